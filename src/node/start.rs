@@ -6,6 +6,7 @@ use std::sync::atomic::AtomicUsize;
 use std::time::Duration;
 
 use axum::Router;
+use futures::FutureExt;
 use overlay_cluster::routing::forwarding;
 use overlay_core::lengths::to_u32;
 use overlay_core::{DateRange, NodeId};
@@ -26,11 +27,10 @@ use overlay_transport::unix_sockets::{self, UnixSocketFirst};
 use parking_lot::Mutex;
 use tokio::sync::watch;
 use tokio::task::JoinSet;
-use tokio::time::MissedTickBehavior;
 
 use super::data::local_datasets::HostData;
 use super::data::placement_follower;
-use super::data::replicas::{ReplicaExchange, maintain_replicas};
+use super::data::replicas::{ReplicaExchange, maintain_replicas, transfer_slots};
 use super::data::uploads::{self, Uploads};
 use super::data::writes::{DatasetWriter, expire_uploads};
 use super::membership::adopted_links::{self, AdoptedLinks};
@@ -59,6 +59,7 @@ use super::runtime::injected_faults::ActiveLessons;
 use super::runtime::log_stream::LogStreams;
 use super::runtime::memory_pressure::MemoryMonitor;
 use super::runtime::os;
+use super::runtime::periodic;
 use super::runtime::sql_threads::SqlThreads;
 use super::runtime::state_dir::StateDir;
 use super::runtime::threads::{SideRuntime, thread_budget};
@@ -140,8 +141,8 @@ impl Node {
             uploads,
             pool: runner.pool().clone(),
             threads: environment.threads,
-            peer_transfers: Arc::default(),
-            client_transfers: Arc::default(),
+            peer_transfers: transfer_slots(),
+            client_transfers: transfer_slots(),
         });
         let peers = PeerApi {
             copies: Arc::clone(&copies),
@@ -216,14 +217,9 @@ impl Node {
             tasks.spawn(async move { serving.await.map_err(NodeError::Serve) });
         }
         spawn_link_tasks(&mut tasks, &process, &node, &links, &dialer, &adopted);
-        let joined = maintain_joined_links(Arc::clone(&node), Arc::clone(&adopted));
-        tasks.spawn(async move {
-            joined.await;
-            Ok(())
-        });
+        tasks.spawn(maintain_joined_links(Arc::clone(&node), Arc::clone(&adopted)).map(Ok));
         tasks.spawn(async move { match departures.await {} });
-        let identity = maintain_identity(Arc::clone(&node), dialer.clone());
-        tasks.spawn(async move { Err(identity.await) });
+        tasks.spawn(maintain_identity(Arc::clone(&node), dialer.clone()).map(Err));
         if let Some(lessons) = lessons {
             tasks.spawn(async move { match lessons.follow(config).await {} });
         }
@@ -296,10 +292,8 @@ async fn open_ports(
     let http = match (process.http_port, cfg!(feature = "http")) {
         (HttpPort::Off, _) | (HttpPort::Default, false) => None,
         (HttpPort::Fixed(_), false) => {
-            return Err(cannot_start(&format!(
-                "{} has an http_port, but this build does not include HTTP support",
-                process.id
-            )));
+            let message = format!("{} has an http_port, but this build does not include HTTP support", process.id);
+            return Err(cannot_start(&message));
         }
         (HttpPort::Fixed(port), true) => Some(open_http(port).await?),
         (HttpPort::Default, true) => match open_http(config.default_http_port(process).unwrap_or(0)).await {
@@ -416,13 +410,8 @@ fn query_runner(
         functions: engine.functions(),
         cache: cache.clone().map(|cache| cache as Arc<_>),
     });
-    let disk_bytes_max = config.limits.result_disk_bytes_max;
-    let spill_dir = SpillDirectory::open(
-        node.membership.state_dir().path(),
-        disk_bytes_max,
-        plans.handle().clone(),
-        &environment.disk,
-    )?;
+    let (state_dir, disk_bytes_max) = (node.membership.state_dir().path(), config.limits.result_disk_bytes_max);
+    let spill_dir = SpillDirectory::open(state_dir, disk_bytes_max, plans.handle().clone(), &environment.disk)?;
     let unknown = |kind: &str| NodeError::Engine(format!("unknown {kind} strategy"));
     let registry = Arc::new(GuardedState::new(query_registry(config, Arc::clone(spill_dir.space()))?));
     let forwarding =
@@ -434,15 +423,11 @@ fn query_runner(
     let cores = CoreMonitor::new(Arc::clone(node), pool.clone(), holds_data, !colocated.is_empty());
     let work_clock = Arc::clone(&relay.work_clock);
     let billing = Arc::new(Billing::new(Arc::clone(node), Arc::clone(&registry), pool, colocated, work_clock));
+    let planner =
+        QueryPlanner::new(Arc::clone(node), Arc::clone(&relay), Arc::clone(&billing), engine, forwarding.into());
     Ok(QueryRunner {
         node: Arc::clone(node),
-        planner: QueryPlanner::new(
-            Arc::clone(node),
-            Arc::clone(&relay),
-            Arc::clone(&billing),
-            engine,
-            forwarding.into(),
-        ),
+        planner,
         runtimes: QueryRuntimes::new(plans.handle().clone(), sql, holds_data),
         results: ResultSpiller::new(Arc::clone(node), Arc::clone(&registry), spill_dir, chunking.into()),
         memory: MemoryMonitor::new(Arc::clone(node), Arc::clone(&registry), Arc::clone(&relay.store)),
@@ -458,21 +443,18 @@ fn query_registry(config: &Config, disk: Arc<SpillBudget>) -> Result<QueryRegist
     let limits = &config.limits;
     let fairness = fairness::by_name(&config.strategies.fairness_strategy)
         .ok_or_else(|| NodeError::Engine("unknown fairness strategy".into()))?;
-    let admission = Admission::new(
-        AdmissionLimits {
-            queue_capacity: limits.queue_capacity,
-            concurrent_max: limits.concurrent_max,
-            team_concurrent_max: limits.team_concurrent_max,
-            cores: thread_budget(config),
-        },
-        fairness,
-    );
+    let admission_limits = AdmissionLimits {
+        queue_capacity: limits.queue_capacity,
+        concurrent_max: limits.concurrent_max,
+        team_concurrent_max: limits.team_concurrent_max,
+        cores: thread_budget(config),
+    };
     let store_limits = StoreLimits {
         bytes_max: limits.result_bytes_max,
         ttl: Duration::from_secs(limits.result_ttl_s),
         idle: Duration::from_secs(limits.idle_s),
     };
-    Ok(QueryRegistry::new(admission, ResultStore::with_disk(store_limits, disk)))
+    Ok(QueryRegistry::new(Admission::new(admission_limits, fairness), ResultStore::with_disk(store_limits, disk)))
 }
 
 /// Completes when the node closes its connections or is dropped.
@@ -493,29 +475,12 @@ fn spawn_link_tasks(
     for neighbor in &process.neighbors {
         let link = dialer.link(neighbor);
         links.insert(neighbor.clone(), link.clone());
-        let link_task = maintain_link(
-            Arc::clone(&node.membership),
-            Arc::clone(links),
-            neighbor.clone(),
-            link,
-            dialer.hello(LinkKind::Configured),
-        );
-        tasks.spawn(async move {
-            link_task.await;
-            Ok(())
-        });
+        let (membership, hello) = (Arc::clone(&node.membership), dialer.hello(LinkKind::Configured));
+        tasks.spawn(maintain_link(membership, Arc::clone(links), neighbor.clone(), link, hello).map(|_| Ok(())));
     }
-    let announcing = run_membership_ticks(Arc::clone(&node.membership));
-    tasks.spawn(async move {
-        announcing.await;
-        Ok(())
-    });
+    tasks.spawn(run_membership_ticks(Arc::clone(&node.membership)).map(Ok));
     let (membership, clock) = (Arc::clone(&node.membership), Arc::clone(&node.clock));
-    let adopting = adopted_links::run_adoption(Arc::downgrade(adopted), membership, clock);
-    tasks.spawn(async move {
-        adopting.await;
-        Ok(())
-    });
+    tasks.spawn(adopted_links::run_adoption(Arc::downgrade(adopted), membership, clock).map(Ok));
 }
 
 /// Spawns the tasks that start queued queries and perform periodic maintenance, such as expiring overdue queries.
@@ -526,8 +491,7 @@ fn spawn_query_tasks(
 ) {
     let maintainer = Arc::clone(runner);
     tasks.spawn(async move {
-        let mut ticks = tokio::time::interval(EXPIRE_INTERVAL);
-        ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        let mut ticks = periodic(EXPIRE_INTERVAL);
         loop {
             ticks.tick().await;
             maintainer.pool().add_slots_for_long_jobs();

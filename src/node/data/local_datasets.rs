@@ -10,6 +10,7 @@ use overlay_ingest::{Error, PartitionReplica, ReplicaStore};
 
 use super::local_partitions::LocalData;
 use super::read_partitions::PartitionFiles;
+use super::replicas::read_replica;
 use crate::config::{Config, DatasetConfig};
 
 /// The partitions of all datasets that are available on this host, for one date range.
@@ -61,14 +62,10 @@ impl HostData {
     /// Reads a partition's file from this node's replicas or else from the datasets. Returns `None` if it is not on
     /// this host.
     pub fn read_replica(&self, id: &PartitionId) -> Result<Option<PartitionReplica>, Error> {
-        let own = self.replicas.get(id).and_then(|cache| {
-            let entry = cache.manifest().partition(id.date)?;
-            Some(PartitionReplica::from_cache(&cache, entry))
-        });
-        match own {
-            Some(Ok(copy)) => Ok(Some(copy)),
+        match read_replica(&self.replicas, id) {
+            Ok(Some(copy)) => Ok(Some(copy)),
             // A corrupt replica is quarantined when it is next loaded.
-            Some(Err(_)) | None => self.read_from_datasets(id),
+            Ok(None) | Err(_) => self.read_from_datasets(id),
         }
     }
 

@@ -29,6 +29,7 @@ use overlay_engine::storage::disk_partition::PartitionOnDisk;
 
 use super::read_partitions::PartitionFiles;
 use super::source::{RowSource, check_name};
+use super::uploads::to_known_partition;
 use crate::config::DatasetConfig;
 
 /// One dataset's partitions on this host, for a date range. [`super::local_datasets`] maps it to its configured
@@ -182,13 +183,7 @@ impl LocalData {
 impl LocalSnapshot {
     fn from_cache(cache: Arc<Cache>, range: DateRange, checked: bool) -> LocalSnapshot {
         let entries = || cache.manifest().partitions(range);
-        let known = entries().map(|entry| KnownPartition {
-            id: entry.id,
-            dataset: DatasetId::default(),
-            csv_bytes: entry.csv_bytes,
-            stats: Some(entry.stats.clone()),
-        });
-        let in_range = Arc::new(known.collect());
+        let in_range = Arc::new(entries().map(to_known_partition).collect());
         let csv_files = entries().map(|entry| (entry.id, entry.sources.len() as u64)).collect();
         let source = RowSource::Cache { cache, checked };
         LocalSnapshot { in_range, out_of_range: source.partitions_outside(range), csv_files, source }

@@ -18,7 +18,7 @@ use overlay_cluster::routing::announcements::NodeState;
 use overlay_cluster::routing::placement::Placement;
 use overlay_core::PartitionId;
 use overlay_engine::storage::store::Store;
-use tokio::time::{Instant, MissedTickBehavior};
+use tokio::time::Instant;
 
 use super::local_datasets::HostData;
 use super::local_partitions::LocalData;
@@ -28,6 +28,7 @@ use super::replicas::{ObtainError, ReplicaExchange, quarantine};
 use super::source::memory_bytes;
 use crate::node::membership::Membership;
 use crate::node::runtime::os;
+use crate::node::runtime::periodic;
 
 /// The interval between checks for a newer cache.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
@@ -64,8 +65,7 @@ pub async fn keep_loaded(
     let mut reloaders = DatasetReloader::for_each_dataset(&membership, &store, &data, exchange.threads);
     let loader = Loader { exchange, membership, store, data };
     let mut retries = Retries::new();
-    let mut polls = tokio::time::interval(POLL_INTERVAL);
-    polls.set_missed_tick_behavior(MissedTickBehavior::Delay);
+    let mut polls = periodic(POLL_INTERVAL);
     loop {
         let placement = placements.borrow_and_update().clone();
         if let Some(placement) = placement {
@@ -197,7 +197,10 @@ impl Loader {
             // The parsed partitions exceed the limit, perhaps after taking over those of other nodes. Create replicas,
             // which can stay on disk.
             self.obtain(missing.iter().copied().filter(has_no_replica), &mut failed).await;
-            check_size(max, parsed_bytes())?;
+            let needed = parsed_bytes();
+            if needed > max {
+                return Err(LoadError::TooLarge { needed, max });
+            }
         }
         self.free_memory(memory_of(&parsed, &missing), max);
         self.load_replicas(&mut missing, &mut failed, max).await?;
@@ -337,8 +340,4 @@ fn memory_of(datasets: &[&Arc<LocalData>], partitions: &BTreeSet<PartitionId>) -
         selected.map(|known| memory_bytes(known.stats.as_ref().map(|stats| stats.rows), known.csv_bytes)).sum()
     };
     datasets.iter().map(dataset_bytes).sum()
-}
-
-fn check_size(max: u64, needed: u64) -> Result<(), LoadError> {
-    if needed > max { Err(LoadError::TooLarge { needed, max }) } else { Ok(()) }
 }

@@ -82,14 +82,11 @@ impl DatasetReloader {
     /// If it cannot be loaded, the error is logged and the node keeps its current data. It then disagrees with the
     /// other nodes, and queries for the affected dates are rejected with an error that names them.
     pub async fn reload_if_changed(&mut self) -> bool {
-        match self.try_reload().await {
-            Ok(reloaded) => reloaded,
-            Err(error) => {
-                let error: &dyn std::error::Error = &error;
-                tracing::error!(error, "cannot load the re-ingested dataset; continuing with the previous data");
-                false
-            }
-        }
+        self.try_reload().await.unwrap_or_else(|error| {
+            let error: &dyn std::error::Error = &error;
+            tracing::error!(error, "cannot load the re-ingested dataset; continuing with the previous data");
+            false
+        })
     }
 
     async fn try_reload(&mut self) -> Result<bool, LoadError> {

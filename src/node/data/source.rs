@@ -201,27 +201,19 @@ impl LocalDates {
     pub fn inspect(config: &DatasetConfig, range: DateRange) -> Result<LocalDates, Error> {
         let found = RowSource::find(config, range)?;
         let source = found.kind();
-        Ok(match found {
+        let (dates, rows, csv_bytes) = match found {
             RowSource::Cache { cache, .. } => {
-                let entries: Vec<_> = cache.manifest().partitions(range).collect();
-                let rows: u64 = entries.iter().map(|entry| entry.rows).sum();
-                let csv_bytes: u64 = entries.iter().map(|entry| entry.csv_bytes).sum();
-                let dates = entries.iter().map(|entry| entry.id.date).collect();
-                LocalDates {
-                    source,
-                    dates,
-                    rows: Some(rows),
-                    csv_bytes,
-                    memory_bytes: memory_bytes(Some(rows), csv_bytes),
-                }
+                let entries = || cache.manifest().partitions(range);
+                let dates = entries().map(|entry| entry.id.date).collect();
+                (dates, Some(entries().map(|entry| entry.rows).sum()), entries().map(|entry| entry.csv_bytes).sum())
             }
             RowSource::Csv { dataset, .. } => {
-                let dates: Vec<Date> = dataset.dates(range).collect();
-                let csv_bytes: u64 = dates.iter().map(|date| dataset.csv_bytes(*date)).sum();
-                LocalDates { source, dates, rows: None, csv_bytes, memory_bytes: memory_bytes(None, csv_bytes) }
+                let csv_bytes = dataset.dates(range).map(|date| dataset.csv_bytes(date)).sum();
+                (dataset.dates(range).collect(), None, csv_bytes)
             }
-            RowSource::Absent => LocalDates { source, dates: Vec::new(), rows: None, csv_bytes: 0, memory_bytes: 0 },
-        })
+            RowSource::Absent => (Vec::new(), None, 0),
+        };
+        Ok(LocalDates { source, dates, rows, csv_bytes, memory_bytes: memory_bytes(rows, csv_bytes) })
     }
 }
 

@@ -19,6 +19,7 @@ use parking_lot::Mutex;
 use tokio::time::Instant;
 
 use super::local_datasets::HostData;
+use super::replicas::read_replica;
 use crate::node::membership::Membership;
 use crate::node::query::billing::Billing;
 use crate::node::runtime::environment::Threads;
@@ -64,9 +65,7 @@ impl Uploads {
 
     /// Reads a complete upload for transfer to another node.
     pub fn copy(&self, id: &PartitionId) -> Result<Option<PartitionReplica>, Error> {
-        let Some(cache) = self.complete.get(id) else { return Ok(None) };
-        let entry = cache.manifest().partition(id.date);
-        entry.map(|entry| PartitionReplica::from_cache(&cache, entry)).transpose()
+        read_replica(&self.complete, id)
     }
 
     /// Returns the number of bytes received for an incomplete upload.

@@ -34,7 +34,7 @@ use overlay_transport::services::{
     AddOutcome, DatasetAddition, DatasetEdit, DatasetService, ReplicaStream, UploadFragment,
 };
 use tokio::sync::Mutex;
-use tokio::time::{Instant, MissedTickBehavior};
+use tokio::time::Instant;
 
 use super::replicas::ReplicaExchange;
 use super::uploads;
@@ -42,6 +42,7 @@ use crate::config::is_table_name;
 use crate::node::membership::{AGREEMENT_TIMEOUT, Membership};
 use crate::node::query::billing::Billing;
 use crate::node::runtime::context::NodeContext;
+use crate::node::runtime::periodic;
 
 /// How long replication may continue without completing another partition.
 const REPLICATION_STALL_TIMEOUT: Duration = Duration::from_secs(30);
@@ -160,9 +161,9 @@ impl DatasetService for DatasetWriter {
             };
             self.commit(&catalog, plan?).await?;
         }
-        let (_, nodes_told) = self.acknowledge(change).await?;
+        let (_, nodes_notified) = self.acknowledge(change).await?;
         tracing::info!(dataset = name, ?edit, "changed the dataset");
-        Ok(nodes_told)
+        Ok(nodes_notified)
     }
 
     async fn download(&self, partition: PartitionId) -> Result<ReplicaStream, Failure> {
@@ -437,8 +438,7 @@ pub async fn until_propagated(membership: &Membership, except: Option<&NodeId>) 
 pub async fn expire_uploads(exchange: Arc<ReplicaExchange>) -> Infallible {
     let (uploads, membership) = (&exchange.uploads, &exchange.node.membership);
     let mut unreferenced_since: BTreeMap<PartitionId, Instant> = BTreeMap::new();
-    let mut checks = tokio::time::interval(UPLOAD_CHECK_INTERVAL);
-    checks.set_missed_tick_behavior(MissedTickBehavior::Delay);
+    let mut checks = periodic(UPLOAD_CHECK_INTERVAL);
     loop {
         checks.tick().await;
         uploads.expire_partial();

@@ -13,11 +13,12 @@ use overlay_cluster::routing::adoption::{Adoption, AdoptionStep};
 use overlay_core::NodeId;
 use overlay_scheduler::executor::Clock;
 use overlay_transport::services::LinkKind;
-use parking_lot::{Mutex, MutexGuard};
+use parking_lot::Mutex;
 use tokio::task::AbortHandle;
 
 use super::Membership;
 use super::link_tasks::{Dialer, maintain_link};
+use crate::node::runtime::periodic;
 use crate::rpc::peer_link::PeerLinks;
 
 /// How often a node checks whether it is cut off from the Leader.
@@ -56,18 +57,14 @@ impl AdoptedLinks {
         AdoptedLinks { membership, links, dialer, state: Mutex::default() }
     }
 
-    fn lock(&self) -> MutexGuard<'_, Links> {
-        self.state.lock()
-    }
-
     /// Returns whether this node has adopted a link to the peer.
     pub fn has_adopted(&self, peer: &NodeId) -> bool {
-        self.lock().by_peer.get(peer).is_some_and(|link| link.kind == LinkKind::Adopted)
+        self.state.lock().by_peer.get(peer).is_some_and(|link| link.kind == LinkKind::Adopted)
     }
 
     /// Opens and maintains a link to the peer, unless one exists. Must be called within a Tokio runtime.
     pub fn open(self: &Arc<Self>, peer: &NodeId, kind: LinkKind) {
-        let mut state = self.lock();
+        let mut state = self.state.lock();
         match state.by_peer.get(peer) {
             // A link that the topology requires replaces a temporary one.
             Some(existing) if kind != LinkKind::Configured || existing.kind == kind => return,
@@ -97,7 +94,7 @@ impl AdoptedLinks {
         let is_obsolete =
             |(peer, link): &(&NodeId, &AdoptedLink)| link.kind == LinkKind::Configured && !peers.contains(*peer);
         let obsolete: Vec<NodeId> =
-            self.lock().by_peer.iter().filter(is_obsolete).map(|(peer, _)| peer.clone()).collect();
+            self.state.lock().by_peer.iter().filter(is_obsolete).map(|(peer, _)| peer.clone()).collect();
         for peer in obsolete {
             self.close_if(&peer, |link| link.kind == LinkKind::Configured, "the link is no longer in the topology");
         }
@@ -106,18 +103,13 @@ impl AdoptedLinks {
         }
     }
 
-    /// Closes a link that this node adopted. Scans that are using it continue.
-    fn close_adopted(&self, peer: &NodeId, reason: &str) {
-        self.close_if(peer, |link| link.kind == LinkKind::Adopted, reason);
-    }
-
     /// Closes all links, for shutdown.
     pub fn close_all(&self) {
-        self.lock().by_peer.clear();
+        self.state.lock().by_peer.clear();
     }
 
     fn close_if(&self, peer: &NodeId, predicate: impl FnOnce(&AdoptedLink) -> bool, reason: &str) {
-        let mut state = self.lock();
+        let mut state = self.state.lock();
         if state.by_peer.get(peer).is_some_and(predicate) {
             state.by_peer.remove(peer);
             self.links.remove(peer);
@@ -130,8 +122,7 @@ impl AdoptedLinks {
 /// Adopts and releases links as needed to reach the Leader, until the node stops.
 pub async fn run_adoption(adopted: Weak<AdoptedLinks>, membership: Arc<Membership>, clock: Clock) {
     let mut adoption = Adoption::new(candidates(&membership), clock());
-    let mut ticks = tokio::time::interval(CHECK_INTERVAL);
-    ticks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
+    let mut ticks = periodic(CHECK_INTERVAL);
     loop {
         ticks.tick().await;
         let Some(adopted) = adopted.upgrade() else { return };
@@ -152,7 +143,9 @@ pub async fn run_adoption(adopted: Weak<AdoptedLinks>, membership: Arc<Membershi
                 }
                 adopted.open(&peer, LinkKind::Adopted);
             }
-            AdoptionStep::Release { node, reason } => adopted.close_adopted(&node, reason),
+            AdoptionStep::Release { node, reason } => {
+                adopted.close_if(&node, |link| link.kind == LinkKind::Adopted, reason)
+            }
         }
     }
 }

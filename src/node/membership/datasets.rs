@@ -2,7 +2,6 @@
 //! The rules for merging are in [`overlay_cluster::datasets`]; [`super::synchronization`] decides when a proposal is committed.
 
 use std::sync::Arc;
-use std::time::{SystemTime, UNIX_EPOCH};
 
 use overlay_cluster::datasets::{Author, ChangeId, DatasetCatalog, EntryPatch, Proposal, WriterId};
 use overlay_core::NodeId;
@@ -10,6 +9,7 @@ use overlay_transport::services::SharedStateUpdate;
 
 use super::Membership;
 use crate::node::runtime::journal::Journal;
+use crate::node::runtime::os;
 use crate::node::runtime::state_dir::{StateDir, StateError};
 
 const DATASETS_FILE: &str = "datasets.json";
@@ -60,10 +60,6 @@ impl CatalogReplica {
 
     pub(super) fn preparing(&self) -> Option<&Arc<DatasetCatalog>> {
         self.preparing.as_ref()
-    }
-
-    fn prepare(&mut self, next: Option<DatasetCatalog>) {
-        self.preparing = next.map(Arc::new);
     }
 
     /// Returns the id under which to write the next change.
@@ -158,7 +154,7 @@ impl Membership {
 
     /// Places the partitions of `next` in addition to those of the catalog; `None` ends that.
     pub fn prepare_datasets(&self, next: Option<DatasetCatalog>) {
-        self.lock().datasets.prepare(next);
+        self.lock().datasets.preparing = next.map(Arc::new);
         self.announce_self();
     }
 
@@ -217,6 +213,5 @@ impl Membership {
 
 /// Returns the Unix time in milliseconds, or 0 if the clock is set before 1970.
 pub fn unix_ms() -> u64 {
-    let since = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
-    u64::try_from(since.as_millis()).unwrap_or(u64::MAX)
+    u64::try_from(os::unix_time().as_millis()).unwrap_or(u64::MAX)
 }

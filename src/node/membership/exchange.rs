@@ -73,14 +73,6 @@ impl NeighborTable {
         NeighborTable { links, rejection: None, id_rejected_by: None }
     }
 
-    fn add(&mut self, neighbor: &NodeId) {
-        self.links.entry(neighbor.clone()).or_default();
-    }
-
-    fn remove(&mut self, neighbor: &NodeId) {
-        self.links.remove(neighbor);
-    }
-
     /// Returns the notification that wakes the task of a link.
     pub(super) fn notifier(&self, neighbor: &NodeId) -> Arc<Notify> {
         self.links.get(neighbor).map(|entry| Arc::clone(&entry.wakeup)).unwrap_or_default()
@@ -204,10 +196,6 @@ impl NeighborTable {
         self.links.get(neighbor).map(|entry| entry.last_failure_at >= Some(since))
     }
 
-    fn record_rejection(&mut self, rejection: String) {
-        self.rejection = Some(rejection);
-    }
-
     pub(super) fn rejection(&self) -> Option<&str> {
         self.rejection.as_deref()
     }
@@ -294,12 +282,12 @@ impl Membership {
 
     /// Registers a link that is not in the configuration.
     pub fn add_neighbor(&self, peer: &NodeId) {
-        self.lock().neighbors.add(peer);
+        self.lock().neighbors.links.entry(peer.clone()).or_default();
     }
 
     /// Removes a link that is not in the configuration.
     pub fn remove_neighbor(&self, peer: &NodeId) {
-        self.lock().neighbors.remove(peer);
+        self.lock().neighbors.links.remove(peer);
         self.announce_self();
     }
 
@@ -355,7 +343,7 @@ impl Membership {
 
     /// Records the message with which a neighbour rejected the link.
     pub fn link_rejected(&self, rejection: String) {
-        self.lock().neighbors.record_rejection(rejection);
+        self.lock().neighbors.rejection = Some(rejection);
     }
 
     /// Returns the nonce of the neighbour's process at the last exchange, or `None` if the link is not live.

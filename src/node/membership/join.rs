@@ -156,10 +156,8 @@ impl MemberService for MemberManager {
         let team = match team {
             Some(team) if !ranges.contains_key(&team) => {
                 let teams = ranges.keys().map(Team::as_str).collect::<Vec<_>>().join(", ");
-                return Err(self.node.fail(
-                    Reason::Query,
-                    format!("team {team:?} does not exist or stores no data; available teams: {teams}"),
-                ));
+                let message = format!("team {team:?} does not exist or stores no data; available teams: {teams}");
+                return Err(self.node.fail(Reason::Query, message));
             }
             Some(team) => Some(team),
             None => before.map(|before| before.team.clone()).or_else(|| self.smallest_team()),
@@ -168,10 +166,8 @@ impl MemberService for MemberManager {
             return Err(self.node.fail(Reason::Query, "the cluster has no team that stores data"));
         };
         if before.is_none() && joined.members().count() >= MEMBERS_MAX {
-            return Err(self.node.fail(
-                Reason::Datasets,
-                format!("the limit of {MEMBERS_MAX} joined nodes is reached; remove a node first"),
-            ));
+            let message = format!("the limit of {MEMBERS_MAX} joined nodes is reached; remove a node first");
+            return Err(self.node.fail(Reason::Datasets, message));
         }
         // Redeem the token after all validation, so that an invalid request does not consume it.
         if let Some(token) = token {
@@ -196,13 +192,8 @@ impl MemberService for MemberManager {
             Some((host.trim_matches(['[', ']']).to_owned(), port.parse().ok()?))
         };
         let key = key_file::read_hex(config).map_err(|error| self.node.fail(Reason::Storage, error.to_string()))?;
-        Ok(JoinAcceptance {
-            id,
-            team,
-            neighbors,
-            shared_config: config.to_shared_json(&membership.joined(), address_of),
-            key,
-        })
+        let shared_config = config.to_shared_json(&membership.joined(), address_of);
+        Ok(JoinAcceptance { id, team, neighbors, shared_config, key })
     }
 
     async fn leave(&self, id: &NodeId, force: bool) -> Result<LeaveOutcome, Failure> {

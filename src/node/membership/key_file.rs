@@ -103,20 +103,20 @@ pub fn read_hex(config: &Config) -> Result<Option<String>, KeyError> {
 
 /// Stores a key received from the cluster, unless this host already has one.
 pub fn store_if_absent(state_dir: &Path, text: &str) -> Result<(), KeyError> {
-    let path = path_in(state_dir);
-    if ClusterKey::parse(text).is_none() {
-        return Err(KeyError::Malformed { path });
-    }
-    write(state_dir, text, false).map_err(|source| KeyError::Io { path, source })
+    store(state_dir, text, false)
 }
 
 /// Replaces this host's key.
 pub fn replace(state_dir: &Path, text: &str) -> Result<(), KeyError> {
+    store(state_dir, text, true)
+}
+
+fn store(state_dir: &Path, text: &str, replaces: bool) -> Result<(), KeyError> {
     let path = path_in(state_dir);
     if ClusterKey::parse(text).is_none() {
         return Err(KeyError::Malformed { path });
     }
-    write(state_dir, text, true).map_err(|source| KeyError::Io { path, source })
+    write(state_dir, text, replaces).map_err(|source| KeyError::Io { path, source })
 }
 
 /// Reads this host's key, and creates it if this is the Leader's host.

@@ -52,13 +52,10 @@ impl KeyRotator {
         let membership = &node.membership;
         let storage = |error: &dyn std::error::Error| node.fail(Reason::Storage, error.to_string());
         let text = key_file::generate().map_err(|error| storage(&error))?;
-        let (mut updated, mut unreachable): (Vec<NodeId>, Vec<NodeId>) = membership
-            .topology()
-            .members
-            .keys()
-            .filter(|id| *id != node.me())
-            .cloned()
-            .partition(|id| membership.is_alive(id));
+        let mut peers: Vec<NodeId> = membership.topology().members.keys().cloned().collect();
+        peers.retain(|id| id != node.me());
+        let (mut updated, mut unreachable): (Vec<_>, Vec<_>) =
+            peers.into_iter().partition(|id| membership.is_alive(id));
         for step in [KeyStep::Accept, KeyStep::Use, KeyStep::Settle] {
             self.apply_step(node, step, &text)?;
             let requests = updated.iter().map(|id| self.send_step(node, id, step, &text));

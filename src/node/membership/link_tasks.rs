@@ -15,7 +15,7 @@ use tokio::time::Instant;
 use super::Membership;
 use crate::node::runtime::context::NodeContext;
 use crate::node::runtime::injected_faults::ActiveLessons;
-use crate::node::runtime::os;
+use crate::node::runtime::{os, periodic};
 use crate::rpc::peer_link::{PeerLink, PeerLinks};
 
 /// The heartbeat interval.
@@ -211,8 +211,7 @@ fn replace_connection(link: &mut PeerLink, neighbor: &NodeId, links: &PeerLinks)
 
 /// Checks every second for changes caused by the passage of time, such as silent links and expired grace periods.
 pub async fn run_membership_ticks(membership: Arc<Membership>) {
-    let mut ticks = tokio::time::interval(ANNOUNCE_INTERVAL);
-    ticks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
+    let mut ticks = periodic(ANNOUNCE_INTERVAL);
     loop {
         ticks.tick().await;
         if let Ok(Some(space)) = os::disk_space(membership.state_dir().path()) {

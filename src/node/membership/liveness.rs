@@ -67,10 +67,6 @@ impl LivenessTable {
         self.unlinked.update(topology, me, all, now);
     }
 
-    fn set_verdicts(&mut self, verdicts: BTreeMap<NodeId, ProbeVerdict>) {
-        self.verdicts = verdicts;
-    }
-
     /// Re-evaluates every member and logs changes of state.
     fn update(&mut self, topology: &Topology, me: &NodeId, announcements: &Announcements, now: Moment) {
         self.members.retain(|id, _| topology.members.contains_key(id));
@@ -120,7 +116,7 @@ impl Membership {
 
     /// Records the failure detector's latest verdicts.
     pub fn set_verdicts(&self, verdicts: BTreeMap<NodeId, ProbeVerdict>) {
-        self.lock().liveness.set_verdicts(verdicts);
+        self.lock().liveness.verdicts = verdicts;
         self.announce_self();
     }
 

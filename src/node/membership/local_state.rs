@@ -127,10 +127,6 @@ impl LocalState {
         is_changed
     }
 
-    fn set_quarantined(&mut self, partitions: Vec<PartitionId>) {
-        self.draft.quarantined = Arc::new(partitions);
-    }
-
     /// Ignores a change of up to a fifth, because free space changes constantly.
     fn set_disk_bytes_free(&mut self, free: u64) {
         if self.draft.disk_bytes_free.abs_diff(free) > self.draft.disk_bytes_free / 5 {
@@ -225,7 +221,7 @@ impl Membership {
 
     /// Records the partitions whose replicas are quarantined as corrupt. They are announced within a second.
     pub fn set_quarantined(&self, partitions: Vec<PartitionId>) {
-        self.lock().own.set_quarantined(partitions);
+        self.lock().own.draft.quarantined = Arc::new(partitions);
     }
 
     /// Records the disk space that is free for replicas.

@@ -41,10 +41,6 @@ impl MemberTable {
         self.digest
     }
 
-    fn handed_over(&self) -> &BTreeSet<PartitionId> {
-        &self.handed_over
-    }
-
     /// Replaces the table and logs the changes. Calls `held_by_others` if `next` removes this node.
     fn replace(
         &mut self,
@@ -105,7 +101,7 @@ impl Membership {
 
     /// Returns the partitions that other members held when this node learned of its removal.
     pub fn handed_over(&self) -> BTreeSet<PartitionId> {
-        self.lock().members.handed_over().clone()
+        self.lock().members.handed_over.clone()
     }
 
     /// Records that a neighbour is linked to another process with this node's id. Ignored while this process has a
@@ -122,12 +118,8 @@ impl Membership {
     pub fn id_conflict(&self) -> Option<String> {
         let state = self.lock();
         let admitted_ms = self.config.members.get(&self.me).map(|own| own.admitted_ms);
-        match state
-            .members
-            .nodes()
-            .member(&self.me)
-            .filter(|entry| admitted_ms.is_some_and(|own| own < entry.admitted_ms))
-        {
+        let entry = state.members.nodes().member(&self.me);
+        match entry.filter(|entry| admitted_ms.is_some_and(|own| own < entry.admitted_ms)) {
             Some(later) => Some(format!(
                 "it was admitted later, at {}; start this node with --join and without --id to rejoin with its replicas",
                 join_host_port(&later.host, later.port)

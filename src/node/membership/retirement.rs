@@ -9,9 +9,10 @@ use std::path::{Path, PathBuf};
 use std::{fs, io};
 
 use overlay_core::{NodeId, PartitionId};
-use overlay_ingest::{Disk, PartitionReplica, ReplicaStore};
+use overlay_ingest::{Disk, ReplicaStore};
 
 use crate::config::Config;
+use crate::node::data::replicas::read_replica;
 use crate::node::runtime::state_dir::StateDir;
 
 /// Below the state directory.
@@ -84,10 +85,8 @@ pub fn restore_replicas(config: &Config, id: &NodeId) -> io::Result<usize> {
         for directory in [state.replicas_dir(), state.uploads_dir()] {
             let retained = open(&node.join(directory.file_name().unwrap_or_default()))?;
             for partition in retained.ids() {
-                let Some(cache) = retained.get(&partition) else { continue };
-                let Some(entry) = cache.manifest().partition(partition.date) else { continue };
                 // A corrupt replica must not prevent the others from being restored.
-                let Ok(copy) = PartitionReplica::from_cache(&cache, entry) else { continue };
+                let Ok(Some(copy)) = read_replica(&retained, &partition) else { continue };
                 own.store(&copy).map_err(io::Error::other)?;
             }
         }

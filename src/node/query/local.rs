@@ -74,11 +74,8 @@ impl LocalQueryEngine {
             all_unassigned.push(unassigned);
         }
         let memory = usize::try_from(config.limits.memory_bytes_max).unwrap_or(usize::MAX);
-        Ok(LocalQueryEngine {
-            unassigned: all_unassigned,
-            remark,
-            ..LocalQueryEngine::from_store(store, tables, memory)?
-        })
+        let engine = LocalQueryEngine::from_store(store, tables, memory)?;
+        Ok(LocalQueryEngine { unassigned: all_unassigned, remark, ..engine })
     }
 
     /// Creates an engine over tables whose partitions are in `store`. Plans may use up to `memory` bytes.
@@ -212,11 +209,8 @@ impl Overview for SingleNodeOverview {
             load: Load::default(),
             alive: true,
         };
-        Snapshot {
-            reader: self.0.me.clone(),
-            graph: Graph::default(),
-            nodes: BTreeMap::from([(self.0.me.clone(), view)]),
-        }
+        let nodes = BTreeMap::from([(self.0.me.clone(), view)]);
+        Snapshot { reader: self.0.me.clone(), graph: Graph::default(), nodes }
     }
 
     fn last_replica_node(&self, _: &overlay_core::PartitionId) -> Option<(NodeId, Vec<NodeId>)> {

@@ -193,13 +193,10 @@ impl QueryRunner {
                         Some(planned) => planned,
                         None => runner.planner.settled_plan(id, &spec, &stop, deadline).await?,
                     };
-                    match planned.plan.is_pass_through() {
-                        true => Ok(ControlFlow::Continue((planned, recorder))),
-                        false => runner
-                            .execute(id, &spec, deadline, planned, recorder, abandoned)
-                            .await
-                            .map(ControlFlow::Break),
+                    if planned.plan.is_pass_through() {
+                        return Ok(ControlFlow::Continue((planned, recorder)));
                     }
+                    runner.execute(id, &spec, deadline, planned, recorder, abandoned).await.map(ControlFlow::Break)
                 };
                 self.run_on(&cpu, compute).await?
             }
@@ -260,9 +257,8 @@ impl QueryRunner {
             let arrived = arrived.map_err(|error| read_failure(&error, self.node.me()))?;
             if arrived.rows() > 0 {
                 recorder = recorder.and_then(|recorder| recorder.record(&arrived));
-                self.results
-                    .store_rows(arrived, context.sink.has_gaps(), &*encoding, &mut writer, &context.meter)
-                    .await?;
+                let has_gaps = context.sink.has_gaps();
+                self.results.store_rows(arrived, has_gaps, &*encoding, &mut writer, &context.meter).await?;
             }
         }
         // Leaves report when they are dropped, so drop the stream first.

@@ -297,29 +297,25 @@ impl QueryService {
 
     /// Performs the validation that is possible before the query is parsed or queued.
     fn check(&self, spec: &QuerySpec, client: &str) -> Result<(), Failure> {
-        let config = self.runner.node.membership.config();
-        if self.runner.node.is_shutting_down() {
-            return Err(self.runner.node.fail(Reason::Draining, format!("{} is draining", self.runner.node.me())));
+        let node = &self.runner.node;
+        let config = node.membership.config();
+        if node.is_shutting_down() {
+            return Err(node.fail(Reason::Draining, format!("{} is draining", node.me())));
         }
-        if !self.runner.node.membership.is_leader() {
-            let leader = self.runner.node.membership.leader().id;
-            let message = format!(
-                "{} is not the Leader; send queries to {leader} at {}",
-                self.runner.node.me(),
-                self.runner.node.address_of(&leader)
-            );
-            return Err(self.runner.node.fail(Reason::NotTheLeader, message));
+        if !node.membership.is_leader() {
+            let leader = node.membership.leader().id;
+            let address = node.address_of(&leader);
+            let message = format!("{} is not the Leader; send queries to {leader} at {address}", node.me());
+            return Err(node.fail(Reason::NotTheLeader, message));
         }
-        let invalid = |message: String| Err(self.runner.node.fail(Reason::Query, message));
+        let invalid = |message: String| Err(node.fail(Reason::Query, message));
         if client.len() > CLIENT_BYTES_MAX {
             return invalid(format!("client_id is too long: {} bytes, the limit is {CLIENT_BYTES_MAX}", client.len()));
         }
         match &spec.kind {
             QueryKind::Sql(sql) if sql.len() > SQL_BYTES_MAX => {
-                return invalid(format!(
-                    "the statement is too long: {} bytes, the limit is {SQL_BYTES_MAX}",
-                    sql.len()
-                ));
+                let bytes = sql.len();
+                return invalid(format!("the statement is too long: {bytes} bytes, the limit is {SQL_BYTES_MAX}"));
             }
             QueryKind::Sql(_) => {}
             QueryKind::Range(filter) => {
@@ -384,19 +380,9 @@ impl QueryService {
     }
 
     async fn encode(&self, id: QueryId, ready: ReadyChunks, with_schema: bool) -> Result<ChunkMessage, Failure> {
-        let ReadyChunks {
-            chunks: plans,
-            bytes,
-            schema,
-            encoding,
-            share,
-            partial,
-            tables_version,
-            total_chunks,
-            footer,
-        } = ready;
-        let (mut chunks, mut loaded) = (Vec::with_capacity(plans.len()), SpillReadCache::default());
-        for plan in plans {
+        let ReadyChunks { bytes, schema, encoding, share, partial, tables_version, total_chunks, footer, .. } = ready;
+        let (mut chunks, mut loaded) = (Vec::with_capacity(ready.chunks.len()), SpillReadCache::default());
+        for plan in ready.chunks {
             let (chunk, read) = self.runner.results.load_chunk(plan, loaded).await?;
             chunks.push(chunk);
             loaded = read;
@@ -418,17 +404,9 @@ impl QueryService {
         let (now, bytes) = (node.now(), data.len() as u64);
         self.runner.registry().encoded(id, Cost { bytes_sent: bytes, ..Cost::cpu(cpu) }, now);
         self.runner.pool().charge(&share, Cost::sent(bytes).core_time());
-        node.traffic().add(metas.iter().map(|meta| meta.rows).sum(), bytes, now);
-        Ok(ChunkMessage {
-            chunks: metas,
-            checksum: data.checksum(),
-            data,
-            partial,
-            schema: head,
-            tables_version,
-            total_chunks,
-            footer,
-        })
+        node.traffic.lock().add(metas.iter().map(|meta| meta.rows).sum(), bytes, now);
+        let checksum = data.checksum();
+        Ok(ChunkMessage { chunks: metas, checksum, data, partial, schema: head, tables_version, total_chunks, footer })
     }
 
     /// Runs a query's work on the CPU pool under its share, and returns the output and the CPU time.

@@ -9,7 +9,7 @@ use overlay_core::api::query_id::QueryId;
 use overlay_core::api::reason::Reason;
 use overlay_core::moment::Moment;
 use overlay_scheduler::executor::Clock;
-use parking_lot::{Mutex, MutexGuard};
+use parking_lot::Mutex;
 use tokio::sync::watch;
 
 use super::environment::Entropy;
@@ -69,10 +69,6 @@ impl NodeContext {
     /// Returns whether shutdown has been requested.
     pub fn is_shutting_down(&self) -> bool {
         self.shutdown.borrow().is_some()
-    }
-
-    pub fn traffic(&self) -> MutexGuard<'_, Traffic> {
-        self.traffic.lock()
     }
 
     /// Generates an unguessable id.

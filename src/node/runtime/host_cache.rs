@@ -85,14 +85,8 @@ impl HostCache {
             .ok()?;
         let recorded = Arc::new(Semaphore::new(writer.entry_bytes_max() as usize * INSERTS_MAX));
         let (flights, hits, misses) = Default::default();
-        Some(Arc::new(HostCache {
-            writer,
-            inserts: Arc::new(Semaphore::new(INSERTS_MAX)),
-            recorded,
-            flights,
-            hits,
-            misses,
-        }))
+        let inserts = Arc::new(Semaphore::new(INSERTS_MAX));
+        Some(Arc::new(HostCache { writer, inserts, recorded, flights, hits, misses }))
     }
 
     /// Returns this node's hit and miss counts.

@@ -11,7 +11,7 @@ use std::path::{Path, PathBuf};
 
 use overlay_core::NodeId;
 
-use super::os::{FileIdentity, file_identity};
+use super::os::file_identity;
 
 /// The log directory, relative to the working directory.
 pub const LOG_DIR: &str = "logs";
@@ -125,7 +125,9 @@ impl LogReader {
         let current = file_identity(&self.file)?;
         let candidates: Vec<File> =
             (0..=LOGS_KEPT).map_while(|age| File::open(rotated_path(&self.path, age)).ok()).collect();
-        let FileIdentity::Known(..) = current else { return self.next_by_length(candidates) };
+        if current.is_none() {
+            return self.next_by_length(candidates);
+        }
         let mut newer = None;
         for candidate in candidates {
             if file_identity(&candidate)? != current {

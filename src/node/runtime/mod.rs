@@ -25,3 +25,14 @@ pub(crate) mod sql_threads;
 pub mod state_dir;
 pub(crate) mod threads;
 pub(crate) mod traffic;
+
+use std::time::Duration;
+
+use tokio::time::{Interval, MissedTickBehavior};
+
+/// Returns a timer for periodic work. After a late tick it waits a whole period, instead of catching up in a burst.
+pub(crate) fn periodic(period: Duration) -> Interval {
+    let mut ticks = tokio::time::interval(period);
+    ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
+    ticks
+}

@@ -42,9 +42,7 @@ pub fn shutdown_signal() -> impl Future<Output = io::Result<()>> {
         }
     }
     #[cfg(not(unix))]
-    {
-        tokio::signal::ctrl_c()
-    }
+    tokio::signal::ctrl_c()
 }
 
 /// Like [`shutdown_signal`], but also completes when the terminal is closed, for programs that must clean up. A process
@@ -64,9 +62,7 @@ pub async fn shutdown_or_hangup_signal() -> io::Result<()> {
         }
     }
     #[cfg(not(unix))]
-    {
-        shutdown_signal().await
-    }
+    shutdown_signal().await
 }
 
 /// Returns whether this process was started with SIGHUP ignored. Always false on systems other than Linux.
@@ -142,9 +138,7 @@ pub fn descriptors_max() -> Option<usize> {
         limit.current.map(|max| usize::try_from(max).unwrap_or(usize::MAX))
     }
     #[cfg(not(unix))]
-    {
-        None
-    }
+    None
 }
 
 /// Raises the soft limit on open files and connections to the hard limit, which is usually much higher.
@@ -187,10 +181,10 @@ fn connection_owner(table: &str, from: SocketAddr, port: u16) -> Option<u32> {
 /// Parses an address such as `0100007F:EA93`, whose host part consists of 32-bit words in native byte order.
 fn socket_address(text: &str) -> Option<SocketAddr> {
     let (host, port) = text.split_once(':')?;
-    let word = |index: usize| u32::from_str_radix(host.get(index * 8..index * 8 + 8)?, 16).ok().map(u32::to_ne_bytes);
+    let group = |index: usize| u32::from_str_radix(host.get(index * 8..index * 8 + 8)?, 16).ok().map(u32::to_ne_bytes);
     let host = match host.len() {
-        8 => IpAddr::from(word(0)?),
-        _ => IpAddr::from(<[u8; 16]>::try_from([word(0)?, word(1)?, word(2)?, word(3)?].concat()).ok()?),
+        8 => IpAddr::from(group(0)?),
+        _ => IpAddr::from(<[u8; 16]>::try_from([group(0)?, group(1)?, group(2)?, group(3)?].concat()).ok()?),
     };
     Some(SocketAddr::new(host.to_canonical(), u16::from_str_radix(port, 16).ok()?))
 }
@@ -282,9 +276,7 @@ pub fn thread_usage() -> Option<ThreadUsage> {
         Some(ThreadUsage { cpu: time(usage.ru_utime)? + time(usage.ru_stime)?, waits: usage.ru_nvcsw })
     }
     #[cfg(not(target_os = "linux"))]
-    {
-        None
-    }
+    None
 }
 
 /// Returns the calling thread's CPU time, with nanosecond resolution. Linux only.
@@ -299,9 +291,7 @@ pub fn thread_cpu_time() -> Option<Duration> {
         (status == 0).then(|| Duration::new(seconds, nanos))
     }
     #[cfg(not(target_os = "linux"))]
-    {
-        None
-    }
+    None
 }
 
 fn parse_cpu_time(stat: &str) -> Option<Duration> {
@@ -352,27 +342,19 @@ pub fn is_private(file: &File) -> io::Result<bool> {
     }
 }
 
-/// The identity of an open file, which does not change when the file is renamed.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum FileIdentity {
-    /// The device and inode numbers.
-    Known(u64, u64),
-    /// The system does not provide file identities.
-    Unknown,
-}
-
-/// Returns the identity of an open file.
-pub fn file_identity(file: &File) -> io::Result<FileIdentity> {
+/// Returns the device and inode numbers of an open file, which do not change when it is renamed, or `None` if the system
+/// does not provide them.
+pub fn file_identity(file: &File) -> io::Result<Option<(u64, u64)>> {
     #[cfg(unix)]
     {
         use std::os::unix::fs::MetadataExt;
         let metadata = file.metadata()?;
-        Ok(FileIdentity::Known(metadata.dev(), metadata.ino()))
+        Ok(Some((metadata.dev(), metadata.ino())))
     }
     #[cfg(not(unix))]
     {
         let _ = file;
-        Ok(FileIdentity::Unknown)
+        Ok(None)
     }
 }
 
@@ -464,9 +446,7 @@ pub fn set_time_slice(length: Duration) {
         }
     }
     #[cfg(not(target_os = "linux"))]
-    {
-        let _ = length;
-    }
+    let _ = length;
 }
 
 /// Increases the calling thread's niceness by `steps`. Each step reduces its CPU share by a fifth relative to a
@@ -486,9 +466,7 @@ pub fn lower_thread_priority(steps: i32) {
         }
     }
     #[cfg(not(target_os = "linux"))]
-    {
-        let _ = steps;
-    }
+    let _ = steps;
 }
 
 /// Sends a state in the format of `sd_notify(3)` to systemd, if this process runs as a `Type=notify` service.

@@ -15,7 +15,7 @@ use std::time::Duration;
 
 use overlay_core::moment::Moment;
 use overlay_scheduler::executor::Clock;
-use parking_lot::{Mutex, MutexGuard};
+use parking_lot::Mutex;
 use tokio::runtime::Handle;
 
 use super::environment::Threads;
@@ -68,18 +68,14 @@ impl SqlThreads {
         Ok(SqlThreads { threads, width, clock, state, lost: AtomicU64::new(0) })
     }
 
-    fn state(&self) -> MutexGuard<'_, SqlThreadsState> {
-        self.state.lock()
-    }
-
     /// Returns the runtime for the next query's tasks.
     pub fn handle(&self) -> Handle {
-        self.state().current.handle().clone()
+        self.state.lock().current.handle().clone()
     }
 
     /// Returns the number of unfinished tasks, including those on replaced runtimes.
     pub fn tasks(&self) -> usize {
-        let state = self.state();
+        let state = self.state.lock();
         let runtimes = state.replaced.iter().chain([&state.current]);
         runtimes.map(|runtime| runtime.handle().metrics().num_alive_tasks()).sum()
     }
@@ -92,7 +88,7 @@ impl SqlThreads {
     /// Replaces the threads if all are blocked. Must be called several times per second.
     pub fn replace_blocked_threads(&self) {
         let now = (self.clock)();
-        let mut state = self.state();
+        let mut state = self.state.lock();
         state.replaced.retain(|runtime| runtime.handle().metrics().num_alive_tasks() > 0);
         if state.probe.has_run.load(Ordering::Relaxed) {
             state.probe = LivenessProbe::spawn(&state.current, now);

@@ -28,6 +28,7 @@ use overlay_ingest::disk::{Disk, FileChange};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
+use super::os;
 use crate::config::Config;
 use crate::config::fingerprint::Fingerprint;
 
@@ -86,9 +87,10 @@ fn node_dir(config: &Config, id: &NodeId) -> PathBuf {
     // If the port changed, identify the node by its data digest: a node of another cluster has other members or dates.
     let data_digest = crate::node::fingerprint(config).data_subset().to_string();
     let has_node_id = |name: &str| name.split('@').next() == Some(id.as_str());
-    let others = fs::read_dir(&nodes).into_iter().flatten().flatten();
-    let others = others.filter(|entry| entry.file_name().to_str().is_some_and(has_node_id)).map(|entry| entry.path());
-    others.filter(|dir| dir.join(&data_digest).is_dir()).min().unwrap_or(own)
+    let candidates = fs::read_dir(&nodes).into_iter().flatten().flatten();
+    let candidates =
+        candidates.filter(|entry| entry.file_name().to_str().is_some_and(has_node_id)).map(|entry| entry.path());
+    candidates.filter(|dir| dir.join(&data_digest).is_dir()).min().unwrap_or(own)
 }
 
 impl Drop for StateDir {
@@ -183,15 +185,11 @@ impl StateDir {
             None => 0,
             Some(text) => {
                 // The stored number may exceed the highest accepted incarnation by one.
-                let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
+                let now = os::unix_time();
                 let number = text.trim().parse::<u64>().ok().filter(|number| *number <= incarnation_max(now) + 1);
-                let problem = || {
-                    format!(
-                        "{:?} is not a number in the valid range for incarnations",
-                        text.chars().take(40).collect::<String>()
-                    )
-                };
-                number.ok_or_else(|| StateError::Corrupt { path: path.clone(), what: problem() })?
+                let shown: String = text.chars().take(40).collect();
+                let what = format!("{shown:?} is not a number in the valid range for incarnations");
+                number.ok_or(StateError::Corrupt { path, what })?
             }
         };
         let next = before + 1;

@@ -100,11 +100,8 @@ impl ClientService for ClientApi {
                 // Cancel in the background, on the caller's runtime.
                 Handle::current().spawn(async move { leader.cancel(id).await });
             }
-            None =>
             // A failure means that there is nothing to cancel.
-            {
-                drop(self.queries.cancel(id))
-            }
+            None => drop(self.queries.cancel(id)),
         }
     }
 

@@ -110,13 +110,13 @@ impl PeerService for PeerApi {
             return Err(Failure::new(Reason::Scans, message).at(me));
         };
         let cancel = CancelToken::default();
-        let timer = Timer(tokio::spawn({
-            let (stop, time_left) = (cancel.clone(), request.time_left);
-            async move {
-                tokio::time::sleep(time_left).await;
-                stop.cancel(CancelReason::Deadline);
-            }
-        }));
+        let (stop, time_left) = (cancel.clone(), request.time_left);
+        // Dropping the set, with the stream, aborts the task.
+        let mut timer = tokio::task::JoinSet::new();
+        timer.spawn(async move {
+            tokio::time::sleep(time_left).await;
+            stop.cancel(CancelReason::Deadline);
+        });
         let share = request.share();
         let messages = schedule_sends(self.relay.run(request, cancel, Output::ForPeer), self.pool.clone(), share);
         let held_until_dropped = (running, timer);
@@ -135,7 +135,7 @@ impl PeerService for PeerApi {
                     ScanMessage::Zones(results) => {
                         let rows = results.iter().map(|result| result.rows).sum();
                         let bytes = results.iter().map(|result| result.payload.bytes_sent()).sum();
-                        node.traffic().add(rows, bytes, node.now());
+                        node.traffic.lock().add(rows, bytes, node.now());
                         ScanMessage::Zones(results)
                     }
                     other => other,
@@ -251,14 +251,5 @@ impl ScanGuard {
 impl Drop for ScanGuard {
     fn drop(&mut self) {
         self.0.scans.fetch_sub(1, Ordering::AcqRel);
-    }
-}
-
-/// A deadline task that is aborted when its stream is dropped.
-struct Timer(tokio::task::JoinHandle<()>);
-
-impl Drop for Timer {
-    fn drop(&mut self) {
-        self.0.abort();
     }
 }

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
-use std::time::{Duration, SystemTime, UNIX_EPOCH};
+use std::time::Duration;
 
 use overlay_cluster::liveness::{Liveness, MemberState};
 use overlay_cluster::routing::announcements::NodeState;
@@ -50,6 +50,7 @@ impl StatusView {
             .map(|entry| {
                 let id = entry.partition.id;
                 let holders = membership.replica_nodes(&id);
+                let placed = placement.as_ref().and_then(|placement| placement.holders.get(&id));
                 PartitionStatus {
                     table: catalog.table_name(entry.partition.dataset).to_owned(),
                     date: id.date.to_string(),
@@ -64,16 +65,11 @@ impl StatusView {
                         holders.iter().filter(|node| is_on_disk(node)).cloned().collect()
                     }),
                     quarantined: membership.with_announcements(|all| {
-                        all.iter()
-                            .filter(|peer| peer.quarantined.binary_search(&id).is_ok())
-                            .map(|peer| peer.origin.clone())
-                            .collect()
+                        let peers = all.iter().filter(|peer| peer.quarantined.binary_search(&id).is_ok());
+                        peers.map(|peer| peer.origin.clone()).collect()
                     }),
                     holders,
-                    placed: placement
-                        .as_ref()
-                        .and_then(|placement| placement.holders.get(&id).cloned())
-                        .unwrap_or_default(),
+                    placed: placed.cloned().unwrap_or_default(),
                 }
             })
             .collect();
@@ -91,7 +87,7 @@ impl StatusView {
             fingerprint: node.fingerprint.to_string(),
             version: env!("CARGO_PKG_VERSION").to_owned(),
             fingerprint_keys: node.fingerprint.keys().clone(),
-            unix_us: unix_us(),
+            unix_us: micros(os::unix_time()),
             data_source: self.data_source(),
             disk: os::disk_identity(membership.state_dir().path()).unwrap_or_default(),
             links,
@@ -151,7 +147,7 @@ impl StatusView {
         let (state, _) = membership.node_state();
         let partitions = self.runner.relay.store.ids();
         let (turns_given, turns_waiting) = runner.pool().load();
-        let (rows_per_s, bytes_per_s) = node.traffic().per_second(node.now());
+        let (rows_per_s, bytes_per_s) = node.traffic.lock().per_second(node.now());
         let (pid, rows_held) = (std::process::id(), self.runner.relay.store.rows());
         let (plans, footers) =
             (runner.planner.engine().plan_cache_metrics(), self.runner.relay.store.footers().metrics());
@@ -217,12 +213,6 @@ impl StatusView {
     fn data_source(&self) -> String {
         self.data.as_ref().map(|data| data.source()).unwrap_or_default()
     }
-}
-
-/// Returns the Unix time in microseconds, or 0 if the clock is set before 1970.
-fn unix_us() -> u64 {
-    let since = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
-    micros(since)
 }
 
 fn flow_metrics(flow: &Flow, counters: &FlowCounters) -> FlowMetrics {

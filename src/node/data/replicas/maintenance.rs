@@ -14,13 +14,14 @@ use std::time::Duration;
 use overlay_cluster::routing::announcements::NodeState;
 use overlay_core::PartitionId;
 use overlay_engine::storage::store::{PartitionStorage, Store};
-use tokio::time::{Instant, MissedTickBehavior};
+use tokio::time::Instant;
 
 use super::super::local_datasets::HostData;
 use super::scrubber::Scrubber;
 use super::transfer::ReplicaExchange;
 use crate::node::membership::Membership;
 use crate::node::runtime::os;
+use crate::node::runtime::periodic;
 
 /// The interval between maintenance passes.
 const MAINTENANCE_INTERVAL: Duration = Duration::from_secs(1);
@@ -59,8 +60,7 @@ pub async fn maintain_replicas(exchange: Arc<ReplicaExchange>, store: Arc<Store>
         removed: BTreeMap::new(),
         seen: BTreeSet::new(),
     };
-    let mut ticks = tokio::time::interval(MAINTENANCE_INTERVAL);
-    ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
+    let mut ticks = periodic(MAINTENANCE_INTERVAL);
     loop {
         ticks.tick().await;
         maintainer.evict_corrupt().await;

@@ -12,10 +12,10 @@ mod scrubber;
 mod transfer;
 
 use overlay_core::PartitionId;
-use overlay_ingest::{Error, ReplicaStore};
+use overlay_ingest::{Error, PartitionReplica, ReplicaStore};
 
 pub use maintenance::maintain_replicas;
-pub use transfer::{ObtainError, ReplicaExchange};
+pub use transfer::{ObtainError, ReplicaExchange, transfer_slots};
 
 /// Logs that a replica is corrupt and quarantines it.
 pub fn quarantine(copies: &ReplicaStore, id: &PartitionId, found: &Error) {
@@ -24,4 +24,10 @@ pub fn quarantine(copies: &ReplicaStore, id: &PartitionId, found: &Error) {
     if let Err(error) = copies.quarantine(id) {
         tracing::warn!(%date, %error, "cannot quarantine the corrupt replica");
     }
+}
+
+/// Reads the file of a replica. Returns `None` if `store` does not have the partition.
+pub fn read_replica(store: &ReplicaStore, id: &PartitionId) -> Result<Option<PartitionReplica>, Error> {
+    let Some(cache) = store.get(id) else { return Ok(None) };
+    cache.manifest().partition(id.date).map(|entry| PartitionReplica::from_cache(&cache, entry)).transpose()
 }

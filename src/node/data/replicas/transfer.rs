@@ -5,7 +5,6 @@
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -22,6 +21,7 @@ use overlay_ingest::{PartitionReplica, ReplicaManifest};
 use overlay_scheduler::cpu_pool::CpuPool;
 use overlay_scheduler::share::{Flow, Share};
 use overlay_transport::services::{FetchRequest, ReplicaFragment, ReplicaStream};
+use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 use super::super::local_datasets::HostData;
 use super::super::uploads::Uploads;
@@ -59,10 +59,10 @@ pub struct ReplicaExchange {
     pub uploads: Arc<Uploads>,
     pub pool: CpuPool,
     pub threads: Threads,
-    /// The number of replicas being sent or relayed to other nodes.
-    pub peer_transfers: Arc<AtomicUsize>,
-    /// The number of transfers for clients. They are counted separately so that clients cannot block replication.
-    pub client_transfers: Arc<AtomicUsize>,
+    /// The slots for replicas being sent or relayed to other nodes.
+    pub peer_transfers: Arc<Semaphore>,
+    /// The slots for transfers to clients. They are separate so that clients cannot block replication.
+    pub client_transfers: Arc<Semaphore>,
 }
 
 impl ReplicaExchange {
@@ -100,8 +100,7 @@ impl ReplicaExchange {
     async fn read_local(&self, id: PartitionId, permit: Permit) -> Result<(Option<PartitionReplica>, Permit), Failure> {
         let (uploads, data) = (Arc::clone(&self.uploads), self.data.clone());
         let copied = self.threads.blocking(move || {
-            let uploaded = uploads.copy(&id);
-            let copy = match (uploaded, data) {
+            let copy = match (uploads.copy(&id), data) {
                 (Ok(None), Some(data)) => data.read_replica(&id),
                 (uploaded, _) => uploaded,
             };
@@ -120,7 +119,7 @@ impl ReplicaExchange {
     /// Reads a partition from this node's disk, or else from another node.
     pub async fn read(&self, id: PartitionId) -> Result<PartitionReplica, Failure> {
         // Writes read one partition at a time, and must not wait for clients that download.
-        self.read_with(id, self.permit(&Arc::default())?).await.map(|(copy, _)| copy)
+        self.read_with(id, self.permit(&transfer_slots())?).await.map(|(copy, _)| copy)
     }
 
     async fn read_with(&self, id: PartitionId, permit: Permit) -> Result<(PartitionReplica, Permit), Failure> {
@@ -181,8 +180,8 @@ impl ReplicaExchange {
         with_permit(fragments.boxed(), permit)
     }
 
-    fn permit(&self, counter: &Arc<AtomicUsize>) -> Result<Permit, Failure> {
-        Permit::try_acquire(counter).ok_or_else(|| {
+    fn permit(&self, slots: &Arc<Semaphore>) -> Result<Permit, Failure> {
+        Arc::clone(slots).try_acquire_owned().map_err(|_| {
             self.no_copy(&format!("the limit of {TRANSFERS_MAX} concurrent transfers is reached; retry later"))
         })
     }
@@ -240,10 +239,9 @@ impl ReplicaExchange {
             return Err(self.node.fail(Reason::NoCopy, format!("partition {id} does not belong to team {team}")));
         }
         if self.node.membership.is_held_elsewhere(&id) {
-            return Err(self.node.fail(
-                Reason::NoCopy,
-                format!("partition {id} is already fully replicated on other nodes; see the replicas setting"),
-            ));
+            let message =
+                format!("partition {id} is already fully replicated on other nodes; see the replicas setting");
+            return Err(self.node.fail(Reason::NoCopy, message));
         }
         if self.verify(id).await > 0 {
             return Ok(false);
@@ -261,17 +259,14 @@ impl ReplicaExchange {
         let Some(data) = self.data.clone().filter(|data| data.replicas().get(&id).is_some()) else { return Ok(false) };
         let _permit = self.permit(&self.client_transfers)?;
         let last_replica_error = |cause| {
-            self.node.fail(
-                Reason::NoCopy,
-                format!("cannot delete the replica of {id} because it may be the last one: {cause}"),
-            )
+            let message = format!("cannot delete the replica of {id} because it may be the last one: {cause}");
+            self.node.fail(Reason::NoCopy, message)
         };
         let fetched = self.fetch(id).await.map_err(last_replica_error)?;
         // Two nodes that receive this request concurrently have each seen the other's replica.
         let is_spare = self.is_spare(id).await;
-        let done = self
-            .threads
-            .blocking(move || if is_spare { data.replicas().remove(&id) } else { data.replicas().store(&fetched) });
+        let apply = move || if is_spare { data.replicas().remove(&id) } else { data.replicas().store(&fetched) };
+        let done = self.threads.blocking(apply);
         let failed = |error: &dyn std::fmt::Display| self.node.fail(Reason::Storage, error.to_string());
         done.await.map_err(|error| failed(&error))?.map_err(|error| failed(&error))?;
         Ok(true)
@@ -391,18 +386,9 @@ struct PartialCopy {
 }
 
 /// One of the [`TRANSFERS_MAX`] transfer slots, released on drop.
-struct Permit(Arc<AtomicUsize>);
+type Permit = OwnedSemaphorePermit;
 
-impl Permit {
-    fn try_acquire(counter: &Arc<AtomicUsize>) -> Option<Permit> {
-        let acquired =
-            counter.fetch_update(Ordering::AcqRel, Ordering::Acquire, |n| (n < TRANSFERS_MAX).then_some(n + 1));
-        acquired.ok().map(|_| Permit(Arc::clone(counter)))
-    }
-}
-
-impl Drop for Permit {
-    fn drop(&mut self) {
-        self.0.fetch_sub(1, Ordering::AcqRel);
-    }
+/// Creates the slots for one class of transfers.
+pub fn transfer_slots() -> Arc<Semaphore> {
+    Arc::new(Semaphore::new(TRANSFERS_MAX))
 }
