@@ -134,7 +134,7 @@ impl Node {
         let adopted = Arc::new(AdoptedLinks::new(Arc::clone(&node.membership), Arc::clone(&links), dialer.clone()));
         let tracer =
             Tracer { node: Arc::clone(&node), links: Arc::clone(&links), store: Arc::clone(&runner.relay.store) };
-        let copies = Arc::new(ReplicaExchange {
+        let exchange = Arc::new(ReplicaExchange {
             node: Arc::clone(&node),
             links: Arc::clone(&links),
             data: data.clone(),
@@ -145,7 +145,7 @@ impl Node {
             client_transfers: transfer_slots(),
         });
         let peers = PeerApi {
-            copies: Arc::clone(&copies),
+            exchange: Arc::clone(&exchange),
             node: Arc::clone(&node),
             relay: Arc::clone(&runner.relay),
             links: Arc::clone(&links),
@@ -172,7 +172,7 @@ impl Node {
             clients(Some(ForwardedQueries::new(Arc::clone(&node), Arc::clone(&environment.connector), key.clone())));
         let datasets = DatasetWriter {
             node: Arc::clone(&node),
-            copies: Arc::clone(&copies),
+            exchange: Arc::clone(&exchange),
             billing: Arc::clone(&runner.billing),
             writing: Default::default(),
         };
@@ -224,13 +224,13 @@ impl Node {
             tasks.spawn(async move { match lessons.follow(config).await {} });
         }
         spawn_query_tasks(&mut tasks, &runner, port.limiter);
-        let expiry = expire_uploads(Arc::clone(&copies));
+        let expiry = expire_uploads(Arc::clone(&exchange));
         tasks.spawn(async move { match expiry.await {} });
         if let Some(data) = &data {
             let store = &runner.relay.store;
-            let loader = placement_follower::keep_loaded(Arc::clone(&copies), Arc::clone(store), Arc::clone(data));
+            let loader = placement_follower::keep_loaded(Arc::clone(&exchange), Arc::clone(store), Arc::clone(data));
             tasks.spawn(async move { Ok(loader.await.map(|never| match never {})?) });
-            let maintenance = maintain_replicas(copies, Arc::clone(store), Arc::clone(data));
+            let maintenance = maintain_replicas(exchange, Arc::clone(store), Arc::clone(data));
             tasks.spawn(async move { match maintenance.await {} });
         }
         health.set_serving(true).await;
@@ -361,14 +361,14 @@ async fn open_data(
     }
     let range = config.teams.get(&process.team).and_then(|team| team.range).unwrap_or(DateRange::ALL);
     let config = Arc::clone(config);
-    let (copies, had_data) = (state_dir.replicas_dir(), membership::had_data(state_dir, &process.id)?);
+    let (dir, had_data) = (state_dir.replicas_dir(), membership::had_data(state_dir, &process.id)?);
     let disk = environment.disk.clone();
     let opened = environment.threads.blocking(move || {
-        let (copies, unusable) = ReplicaStore::open(&copies, &disk).map_err(|error| (copies.clone(), error))?;
+        let (replicas, unusable) = ReplicaStore::open(&dir, &disk).map_err(|error| (dir.clone(), error))?;
         for error in unusable {
             tracing::warn!(%error, "ignoring an unusable local replica");
         }
-        HostData::open(&config, range, copies, had_data)
+        HostData::open(&config, range, replicas, had_data)
     });
     match opened.await.map_err(|error| cannot_start(&error))? {
         Ok(data) => Ok(Some(Arc::new(data))),

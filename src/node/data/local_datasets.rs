@@ -32,19 +32,19 @@ impl HostData {
     pub fn open(
         config: &Config,
         range: DateRange,
-        copies: ReplicaStore,
+        replicas: ReplicaStore,
         had_data: bool,
     ) -> Result<HostData, (PathBuf, Error)> {
         let files_are_optional =
             config.joined.is_some() || !config.datasets.iter().any(|dataset| config.has_files(dataset));
-        let may_be_absent = had_data || !copies.ids().is_empty() || files_are_optional;
+        let may_be_absent = had_data || !replicas.ids().is_empty() || files_are_optional;
         let open = |dataset: &DatasetConfig| match LocalData::open(dataset, range) {
             Err(error) if may_be_absent && error.is_not_found() => Ok(Arc::new(LocalData::absent(dataset, range))),
             opened => opened.map(Arc::new).map_err(|error| (dataset.root.clone(), error)),
         };
         Ok(HostData {
             datasets: config.datasets.iter().map(open).collect::<Result<_, _>>()?,
-            replicas: Arc::new(copies),
+            replicas: Arc::new(replicas),
             files_are_optional,
         })
     }
@@ -63,7 +63,7 @@ impl HostData {
     /// this host.
     pub fn read_replica(&self, id: &PartitionId) -> Result<Option<PartitionReplica>, Error> {
         match read_replica(&self.replicas, id) {
-            Ok(Some(copy)) => Ok(Some(copy)),
+            Ok(Some(replica)) => Ok(Some(replica)),
             // A corrupt replica is quarantined when it is next loaded.
             Ok(None) | Err(_) => self.read_from_datasets(id),
         }
@@ -81,8 +81,8 @@ impl HostData {
 
     /// Returns the dataset of a replica; `None` if there is no such replica or its dataset is no longer configured.
     pub fn dataset_of_replica(&self, id: &PartitionId) -> Option<DatasetId> {
-        let copy = self.replicas.get(id)?;
-        let name = &copy.manifest().dataset;
+        let replica = self.replicas.get(id)?;
+        let name = &replica.manifest().dataset;
         DatasetId::enumerate(&self.datasets).find(|(_, set)| set.name() == name).map(|(dataset, _)| dataset)
     }
 

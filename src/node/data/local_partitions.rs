@@ -222,8 +222,8 @@ impl LocalSnapshot {
                 entry.map(|entry| PartitionReplica::from_cache(cache, entry)).transpose()
             }
             RowSource::Csv { dataset, .. } if self.csv_files.contains_key(id) => {
-                let copy = PartitionReplica::from_csv(dataset, id.date)?;
-                if copy.id() == *id { Ok(Some(copy)) } else { Err(Error::FilesChanged { date: id.date }) }
+                let replica = PartitionReplica::from_csv(dataset, id.date)?;
+                if replica.id() == *id { Ok(Some(replica)) } else { Err(Error::FilesChanged { date: id.date }) }
             }
             RowSource::Csv { .. } | RowSource::Absent => Ok(None),
         }

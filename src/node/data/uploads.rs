@@ -64,7 +64,7 @@ impl Uploads {
     }
 
     /// Reads a complete upload for transfer to another node.
-    pub fn copy(&self, id: &PartitionId) -> Result<Option<PartitionReplica>, Error> {
+    pub fn read(&self, id: &PartitionId) -> Result<Option<PartitionReplica>, Error> {
         read_replica(&self.complete, id)
     }
 
@@ -92,8 +92,8 @@ impl Uploads {
         let Some(complete) = complete else { return Ok(received) };
         let uploads = Arc::clone(self);
         let store = move || {
-            let copy = complete.head.with_file(complete.file)?.with_recomputed_stats()?.into_added();
-            uploads.complete.store(&copy)
+            let replica = complete.head.with_file(complete.file)?.with_recomputed_stats()?.into_added();
+            uploads.complete.store(&replica)
         };
         let storing = async move { threads.blocking(store).await };
         match billing.run_write_job(&id, team.as_ref(), storing).await {
@@ -103,14 +103,14 @@ impl Uploads {
     }
 
     /// Stores a partition that this node computed.
-    pub fn insert(&self, copy: &PartitionReplica) -> Result<KnownPartition, Failure> {
-        if self.complete.bytes() + copy.entry().file_bytes > COMPLETE_BYTES_MAX {
+    pub fn insert(&self, replica: &PartitionReplica) -> Result<KnownPartition, Failure> {
+        if self.complete.bytes() + replica.entry().file_bytes > COMPLETE_BYTES_MAX {
             let message =
                 format!("partitions awaiting replication exceed {COMPLETE_BYTES_MAX} bytes; see `overlay status`");
             return Err(Failure::new(Reason::Datasets, message));
         }
-        self.complete.store(copy).map_err(to_failure)?;
-        Ok(to_known_partition(copy.entry()))
+        self.complete.store(replica).map_err(to_failure)?;
+        Ok(to_known_partition(replica.entry()))
     }
 
     /// Deletes a complete upload, if it exists. A failure is logged.

@@ -55,7 +55,7 @@ const UPLOAD_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// Serves the dataset calls of clients.
 pub struct DatasetWriter {
     pub node: Arc<NodeContext>,
-    pub copies: Arc<ReplicaExchange>,
+    pub exchange: Arc<ReplicaExchange>,
     /// Schedules and bills the CPU time of writes together with that of queries.
     pub billing: Arc<Billing>,
     /// Serialises writes: each is planned against the result of the previous one.
@@ -92,17 +92,17 @@ impl DatasetService for DatasetWriter {
     async fn offer(&self, partitions: Vec<PartitionId>) -> Result<BTreeMap<PartitionId, u64>, Failure> {
         self.node.until_leading(WRITES).await?;
         let missing = partitions.into_iter().filter(|id| self.partition_metadata(id).is_none());
-        Ok(missing.map(|id| (id, self.copies.uploads.received(&id))).collect())
+        Ok(missing.map(|id| (id, self.exchange.uploads.received(&id))).collect())
     }
 
     async fn upload(&self, fragment: UploadFragment) -> Result<u64, Failure> {
         self.node.check_leads(WRITES)?;
-        if self.copies.uploads.entry(&fragment.partition).is_none()
+        if self.exchange.uploads.entry(&fragment.partition).is_none()
             && self.partition_metadata(&fragment.partition).is_some()
         {
             return Ok(u64::MAX);
         }
-        let received = self.copies.uploads.receive(fragment, self.copies.threads, &self.billing).await;
+        let received = self.exchange.uploads.receive(fragment, self.exchange.threads, &self.billing).await;
         received.map_err(|failure| failure.at(self.node.me()))
     }
 
@@ -127,18 +127,18 @@ impl DatasetService for DatasetWriter {
         let referenced = catalog.referenced_partitions();
         // These were merged into other partitions.
         for id in addition.partitions.iter().filter(|id| !referenced.contains(id)) {
-            self.copies.uploads.remove(id);
+            self.exchange.uploads.remove(id);
         }
         let current = catalog.get(&addition.name).ok().flatten().and_then(DatasetEntry::current);
         let written = addition.partitions.iter().filter_map(|id| current?.partition(id.date));
-        let copies = written.map(|partition| self.count_placed_replicas(&partition.known.id)).min().unwrap_or(0);
+        let replicas = written.map(|partition| self.count_placed_replicas(&partition.known.id)).min().unwrap_or(0);
         tracing::info!(
             dataset = addition.name,
             version = summary.version,
             rows = summary.rows,
             "added partitions to the dataset"
         );
-        Ok(AddOutcome { summary, replicas: to_u32(copies), nodes_notified })
+        Ok(AddOutcome { summary, replicas: to_u32(replicas), nodes_notified })
     }
 
     async fn edit(&self, name: &str, edit: DatasetEdit, change: ChangeId) -> Result<u32, Failure> {
@@ -167,7 +167,7 @@ impl DatasetService for DatasetWriter {
     }
 
     async fn download(&self, partition: PartitionId) -> Result<ReplicaStream, Failure> {
-        self.copies.download(partition).await
+        self.exchange.download(partition).await
     }
 }
 
@@ -187,7 +187,7 @@ impl DatasetWriter {
     async fn commit(&self, catalog: &DatasetCatalog, (proposal, partitions): Plan) -> Result<(), Failure> {
         let membership = &self.node.membership;
         // Replica nodes can fetch only partitions that have been announced.
-        uploads::announce_available(&self.copies.uploads, membership, self.copies.data.as_deref());
+        uploads::announce_available(&self.exchange.uploads, membership, self.exchange.data.as_deref());
         let _preparation = Preparation::begin(membership, catalog.with_committed(&proposal));
         self.until_replicated(&partitions).await?;
         if !membership.propose(proposal) {
@@ -302,16 +302,16 @@ impl DatasetWriter {
             let message = format!("nothing was changed: cannot read the existing rows of {}: {failure}", old.date);
             Failure { dates: vec![old.date.to_string()], ..self.node.fail(Reason::NoCopy, message) }
         };
-        let old_copy = self.copies.read(old).await.map_err(unreadable)?;
-        let new_copy = self.copies.read(new).await.map_err(unreadable)?;
-        let (uploads, known) = (Arc::clone(&self.copies.uploads), [existing.known.clone(), incoming.known]);
-        let work = self.copies.threads.blocking(move || {
-            let (merged, counts) = merge(&old_copy, &new_copy, replace).map_err(uploads::to_failure)?;
+        let old_replica = self.exchange.read(old).await.map_err(unreadable)?;
+        let new_replica = self.exchange.read(new).await.map_err(unreadable)?;
+        let (uploads, known) = (Arc::clone(&self.exchange.uploads), [existing.known.clone(), incoming.known]);
+        let work = self.exchange.threads.blocking(move || {
+            let (merged, counts) = merge(&old_replica, &new_replica, replace).map_err(uploads::to_failure)?;
             let [existing, incoming] = known;
             Ok::<_, Failure>(match merged {
                 Merged::Existing => (existing, counts),
                 Merged::Incoming => (incoming, counts),
-                Merged::New(copy) => (uploads.insert(&copy)?, counts),
+                Merged::New(replica) => (uploads.insert(&replica)?, counts),
             })
         });
         let merged = self.billing.run_write_job(&new, team.as_ref(), work).await;
@@ -359,7 +359,7 @@ impl DatasetWriter {
 
     /// Returns the metadata of a partition that is uploaded or held in the cluster.
     fn partition_metadata(&self, id: &PartitionId) -> Option<KnownPartition> {
-        if let Some(entry) = self.copies.uploads.entry(id) {
+        if let Some(entry) = self.exchange.uploads.entry(id) {
             return Some(uploads::to_known_partition(&entry));
         }
         let membership = &self.node.membership;

@@ -208,12 +208,14 @@ fn held_by_others(
     announcements: &Announcements,
     joined: &JoinedNodes,
 ) -> BTreeSet<PartitionId> {
-    let is_held = |id: &PartitionId, holder: &NodeId| {
-        let stays = !joined.is(holder, JoinState::Leaving) && !joined.is(holder, JoinState::Left);
-        stays && announcements.get(holder).is_some_and(|announcement| announcement.holds.binary_search(id).is_ok())
+    let is_held = |id: &PartitionId, replica_node: &NodeId| {
+        let stays = !joined.is(replica_node, JoinState::Leaving) && !joined.is(replica_node, JoinState::Left);
+        stays
+            && announcements.get(replica_node).is_some_and(|announcement| announcement.holds.binary_search(id).is_ok())
     };
     let placed = placement.into_iter().flat_map(|placement| &placement.holders);
-    let held = placed.filter(|(id, nodes)| !nodes.is_empty() && nodes.iter().all(|holder| is_held(id, holder)));
+    let held =
+        placed.filter(|(id, nodes)| !nodes.is_empty() && nodes.iter().all(|replica_node| is_held(id, replica_node)));
     held.map(|(id, _)| *id).collect()
 }
 

@@ -79,8 +79,8 @@ impl Overview for NodeOverview {
         let now = (self.membership.clock)();
         let mut state = self.membership.lock();
         for order in orders {
-            let holder = order.path.destination();
-            state.loads.record_assignment(holder, to_u32(order.partitions.len()), now);
+            let replica_node = order.path.destination();
+            state.loads.record_assignment(replica_node, to_u32(order.partitions.len()), now);
         }
     }
 
@@ -89,14 +89,14 @@ impl Overview for NodeOverview {
     }
 
     fn last_replica_node(&self, id: &PartitionId) -> Option<(NodeId, Vec<NodeId>)> {
-        let holder = self.membership.last_replica_nodes(id).into_iter().next().or_else(|| {
+        let replica_node = self.membership.last_replica_nodes(id).into_iter().next().or_else(|| {
             let placement = self.membership.placement()?;
-            placement.holders.get(id).and_then(|holders| holders.first().cloned())
+            placement.holders.get(id).and_then(|replica_nodes| replica_nodes.first().cloned())
         })?;
         let topology = self.membership.topology();
-        let team = topology.members.get(&holder).map(|member| &member.team);
+        let team = topology.members.get(&replica_node).map(|member| &member.team);
         let prefer = |node: &NodeId| team.is_some_and(|team| topology.is_in_team(node, team));
-        let path = shortest(&topology.links, &self.membership.me, &holder, &prefer, &BTreeSet::new());
-        Some((holder, path.map(|path| path.nodes().to_vec()).unwrap_or_default()))
+        let path = shortest(&topology.links, &self.membership.me, &replica_node, &prefer, &BTreeSet::new());
+        Some((replica_node, path.map(|path| path.nodes().to_vec()).unwrap_or_default()))
     }
 }

@@ -108,8 +108,9 @@ impl Membership {
         if self.is_leaving() {
             return false;
         }
-        let holders = self.placement().and_then(|placement| placement.holders.get(id).cloned());
-        holders.is_some_and(|holders| !holders.contains(&self.me) && self.is_held_by_all(id, &holders))
+        let replica_nodes = self.placement().and_then(|placement| placement.holders.get(id).cloned());
+        replica_nodes
+            .is_some_and(|replica_nodes| !replica_nodes.contains(&self.me) && self.is_held_by_all(id, &replica_nodes))
     }
 
     /// Returns how many nodes of `node`'s team must have a partition before one of its replicas may be deleted.

@@ -77,7 +77,7 @@ pub fn restore_replicas(config: &Config, id: &NodeId) -> io::Result<usize> {
     let Ok(archived) = fs::read_dir(config.state_dir.join(REMOVED)) else { return Ok(0) };
     let disk = Disk::default();
     let open =
-        |directory: &Path| ReplicaStore::open(directory, &disk).map(|(copies, _)| copies).map_err(io::Error::other);
+        |directory: &Path| ReplicaStore::open(directory, &disk).map(|(replicas, _)| replicas).map_err(io::Error::other);
     let state = StateDir::open(config, id, &disk).map_err(io::Error::other)?;
     let own = open(&state.replicas_dir())?;
     for node in archived {
@@ -86,8 +86,8 @@ pub fn restore_replicas(config: &Config, id: &NodeId) -> io::Result<usize> {
             let retained = open(&node.join(directory.file_name().unwrap_or_default()))?;
             for partition in retained.ids() {
                 // A corrupt replica must not prevent the others from being restored.
-                let Ok(Some(copy)) = read_replica(&retained, &partition) else { continue };
-                own.store(&copy).map_err(io::Error::other)?;
+                let Ok(Some(replica)) = read_replica(&retained, &partition) else { continue };
+                own.store(&replica).map_err(io::Error::other)?;
             }
         }
     }

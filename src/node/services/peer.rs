@@ -40,7 +40,7 @@ const SCHEDULED_BYTES_MIN: u64 = 16 << 10;
 
 /// The implementation of [`PeerService`].
 pub struct PeerApi {
-    pub copies: Arc<ReplicaExchange>,
+    pub exchange: Arc<ReplicaExchange>,
     pub node: Arc<NodeContext>,
     pub relay: Arc<ScanRelay>,
     pub links: Arc<PeerLinks>,
@@ -149,19 +149,19 @@ impl PeerService for PeerApi {
     }
 
     async fn fetch(&self, request: FetchRequest) -> Result<ReplicaStream, Failure> {
-        self.copies.serve_fetch(request).await
+        self.exchange.serve_fetch(request).await
     }
 
     fn list_replicas(&self) -> Vec<PartitionId> {
-        self.copies.data.as_ref().map(|data| data.replicas().ids()).unwrap_or_default()
+        self.exchange.data.as_ref().map(|data| data.replicas().ids()).unwrap_or_default()
     }
 
     async fn replicate(&self, partition: PartitionId) -> Result<bool, Failure> {
-        self.copies.replicate(partition).await
+        self.exchange.replicate(partition).await
     }
 
     async fn delete_replica(&self, partition: PartitionId) -> Result<bool, Failure> {
-        self.copies.delete(partition).await
+        self.exchange.delete(partition).await
     }
 
     fn exchange_shared(&self, update: SharedStateUpdate) -> SharedStateUpdate {

@@ -124,8 +124,8 @@ impl ReplicaMaintainer {
     fn quarantined(&self) -> Vec<PartitionId> {
         let Some(placement) = self.membership.placement() else { return Vec::new() };
         let placed = placement.holders.iter().filter(|(_, nodes)| nodes.contains(self.membership.me()));
-        let copies = self.data.replicas();
-        placed.map(|(id, _)| *id).filter(|id| copies.get(id).is_none() && copies.is_quarantined(id)).collect()
+        let replicas = self.data.replicas();
+        placed.map(|(id, _)| *id).filter(|id| replicas.get(id).is_none() && replicas.is_quarantined(id)).collect()
     }
 
     /// Deletes replicas that were moved to other nodes or superseded by a new ingest.

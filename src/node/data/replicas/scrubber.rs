@@ -25,11 +25,11 @@ impl Scrubber {
     }
 
     /// Returns the replica to verify now, or `None` if none is due. `copies` must be in ascending order.
-    pub fn next(&mut self, copies: &[PartitionId], now: Moment) -> Option<PartitionId> {
+    pub fn next(&mut self, replicas: &[PartitionId], now: Moment) -> Option<PartitionId> {
         if now < self.next_at {
             return None;
         }
-        let next = copies.iter().find(|id| self.last.is_none_or(|last| **id > last)).copied();
+        let next = replicas.iter().find(|id| self.last.is_none_or(|last| **id > last)).copied();
         if next.is_none() {
             self.next_at = now + PAUSE;
         }
@@ -50,18 +50,18 @@ mod tests {
     #[test]
     fn reads_each_replica_once_per_round_within_rate_limit() {
         let id = |digest| PartitionId { date: "20200815".parse().unwrap(), digest };
-        let copies: Vec<PartitionId> = (0..5).map(id).collect();
+        let replicas: Vec<PartitionId> = (0..5).map(id).collect();
         let (mut scrubber, mut now) = (Scrubber::new(Moment::START), Moment::START);
         let mut read = Vec::new();
         while now < Moment::START + 2 * PAUSE + Duration::from_secs(60) {
-            if let Some(id) = scrubber.next(&copies, now) {
+            if let Some(id) = scrubber.next(&replicas, now) {
                 read.push((id, now));
                 scrubber.record_read(60_000_000, now);
             }
             now += Duration::from_secs(1);
         }
         let ids: Vec<PartitionId> = read.iter().map(|(id, _)| *id).collect();
-        assert_eq!(ids, [&copies[..], &copies[..]].concat());
+        assert_eq!(ids, [&replicas[..], &replicas[..]].concat());
         assert!(read.windows(2).all(|pair| pair[1].1.since(pair[0].1) >= Duration::from_secs(3)), "{read:?}");
         assert!(read[0].1 >= Moment::START + PAUSE && read[5].1.since(read[4].1) >= PAUSE);
     }

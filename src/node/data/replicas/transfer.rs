@@ -87,44 +87,44 @@ impl ReplicaExchange {
             let is_served = || self.node.membership.replica_nodes(&request.partition).contains(self.node.me());
             return match self.verify(request.partition).await > 0 && is_served() {
                 true => Ok(stream::empty().boxed()),
-                false => Err(self.no_copy("it does not serve a valid replica")),
+                false => Err(self.no_replica("it does not serve a valid replica")),
             };
         }
         // The permit moves into the blocking task, which continues even if the requester times out.
-        let (copy, permit) = self.read_local(request.partition, permit).await?;
-        let copy = copy.ok_or_else(|| self.no_copy("the partition is not stored there"))?;
-        Ok(self.stream_fragments(copy, request.offset, permit))
+        let (replica, permit) = self.read_local(request.partition, permit).await?;
+        let replica = replica.ok_or_else(|| self.no_replica("the partition is not stored there"))?;
+        Ok(self.stream_fragments(replica, request.offset, permit))
     }
 
     /// Reads a partition from this node's own files.
     async fn read_local(&self, id: PartitionId, permit: Permit) -> Result<(Option<PartitionReplica>, Permit), Failure> {
         let (uploads, data) = (Arc::clone(&self.uploads), self.data.clone());
-        let copied = self.threads.blocking(move || {
-            let copy = match (uploads.copy(&id), data) {
+        let read = self.threads.blocking(move || {
+            let replica = match (uploads.read(&id), data) {
                 (Ok(None), Some(data)) => data.read_replica(&id),
                 (uploaded, _) => uploaded,
             };
-            (copy, permit)
+            (replica, permit)
         });
-        let (copy, permit) = copied.await.map_err(|error| self.no_copy(&error.to_string()))?;
-        Ok((copy.map_err(|error| self.no_copy(&error.to_string()))?, permit))
+        let (replica, permit) = read.await.map_err(|error| self.no_replica(&error.to_string()))?;
+        Ok((replica.map_err(|error| self.no_replica(&error.to_string()))?, permit))
     }
 
     /// Streams a partition to a client.
     pub async fn download(&self, id: PartitionId) -> Result<ReplicaStream, Failure> {
-        let (copy, permit) = self.read_with(id, self.permit(&self.client_transfers)?).await?;
-        Ok(self.stream_fragments(copy, 0, permit))
+        let (replica, permit) = self.read_with(id, self.permit(&self.client_transfers)?).await?;
+        Ok(self.stream_fragments(replica, 0, permit))
     }
 
     /// Reads a partition from this node's disk, or else from another node.
     pub async fn read(&self, id: PartitionId) -> Result<PartitionReplica, Failure> {
         // Writes read one partition at a time, and must not wait for clients that download.
-        self.read_with(id, self.permit(&transfer_slots())?).await.map(|(copy, _)| copy)
+        self.read_with(id, self.permit(&transfer_slots())?).await.map(|(replica, _)| replica)
     }
 
     async fn read_with(&self, id: PartitionId, permit: Permit) -> Result<(PartitionReplica, Permit), Failure> {
         match self.read_local(id, permit).await? {
-            (Some(copy), permit) => Ok((copy, permit)),
+            (Some(replica), permit) => Ok((replica, permit)),
             (None, permit) => Ok((self.fetch(id).await?, permit)),
         }
     }
@@ -133,16 +133,19 @@ impl ReplicaExchange {
     /// Announcements are not sufficient: they can be seconds old, and do not reveal a corrupt file.
     pub async fn is_confirmed_by_replica_nodes(&self, id: PartitionId) -> bool {
         let (membership, me) = (&self.node.membership, self.node.me());
-        let holders = membership.placement().and_then(|placement| placement.holders.get(&id).cloned());
-        let Some(holders) = holders.filter(|holders| membership.is_held_by_all(&id, holders)) else { return false };
-        if holders.len() < membership.replicas_required(&holders[0]) {
+        let replica_nodes = membership.placement().and_then(|placement| placement.holders.get(&id).cloned());
+        let Some(replica_nodes) = replica_nodes.filter(|replica_nodes| membership.is_held_by_all(&id, replica_nodes))
+        else {
+            return false;
+        };
+        if replica_nodes.len() < membership.replicas_required(&replica_nodes[0]) {
             return false;
         }
         let graph = membership.with_announcements(|announcements| announcements.graph());
-        for holder in &holders {
-            let path = match holder == me {
+        for replica_node in &replica_nodes {
+            let path = match replica_node == me {
                 true => Path::try_from(vec![me.clone()]).ok(),
-                false => shortest(&graph, me, holder, &|_| false, &BTreeSet::new()),
+                false => shortest(&graph, me, replica_node, &|_| false, &BTreeSet::new()),
             };
             let Some(path) = path else { return false };
             if self.serve_fetch(FetchRequest { path, partition: id, offset: 0, confirm_only: true }).await.is_err() {
@@ -161,9 +164,9 @@ impl ReplicaExchange {
         is_released() && self.is_confirmed_by_replica_nodes(id).await && is_released()
     }
 
-    fn stream_fragments(&self, copy: PartitionReplica, offset: u64, permit: Permit) -> ReplicaStream {
-        let head = copy.header().to_bytes();
-        let file = Bytes::from(copy.into_file());
+    fn stream_fragments(&self, replica: PartitionReplica, offset: u64, permit: Permit) -> ReplicaStream {
+        let head = replica.header().to_bytes();
+        let file = Bytes::from(replica.into_file());
         let begin = usize::try_from(offset).unwrap_or(usize::MAX).min(file.len());
         let pool = self.pool.clone();
         let fragments = stream::unfold((Some(head), begin), move |(head, begin)| {
@@ -182,27 +185,27 @@ impl ReplicaExchange {
 
     fn permit(&self, slots: &Arc<Semaphore>) -> Result<Permit, Failure> {
         Arc::clone(slots).try_acquire_owned().map_err(|_| {
-            self.no_copy(&format!("the limit of {TRANSFERS_MAX} concurrent transfers is reached; retry later"))
+            self.no_replica(&format!("the limit of {TRANSFERS_MAX} concurrent transfers is reached; retry later"))
         })
     }
 
-    fn no_copy(&self, cause: &str) -> Failure {
+    fn no_replica(&self, cause: &str) -> Failure {
         self.node.fail(Reason::NoCopy, format!("{} cannot provide the replica: {cause}", self.node.me()))
     }
 
     /// Stores a replica in this node's directory, created from the dataset on this host or fetched from another node.
     pub async fn obtain(&self, id: PartitionId) -> Result<(), ObtainError> {
         let Some(data) = self.data.clone() else {
-            return Err(ObtainError::Remote(self.no_copy("it does not store data")));
+            return Err(ObtainError::Remote(self.no_replica("it does not store data")));
         };
-        let interrupted = |error: tokio::task::JoinError| ObtainError::Remote(self.no_copy(&error.to_string()));
+        let interrupted = |error: tokio::task::JoinError| ObtainError::Remote(self.no_replica(&error.to_string()));
         let (local, uploads) = (Arc::clone(&data), Arc::clone(&self.uploads));
-        let copied = move || match uploads.copy(&id) {
+        let read = move || match uploads.read(&id) {
             Ok(None) => local.read_from_datasets(&id),
             uploaded => uploaded,
         };
-        let copy = match self.threads.blocking(copied).await.map_err(interrupted)? {
-            Ok(Some(copy)) => copy,
+        let replica = match self.threads.blocking(read).await.map_err(interrupted)? {
+            Ok(Some(replica)) => replica,
             Ok(None) => self.fetch(id).await.map_err(ObtainError::Remote)?,
             Err(error) => {
                 // The caller logs a warning, once, if the fetch fails too.
@@ -210,7 +213,7 @@ impl ReplicaExchange {
                 self.fetch(id).await.map_err(ObtainError::Remote)?
             }
         };
-        self.threads.blocking(move || data.replicas().store(&copy)).await.map_err(interrupted)??;
+        self.threads.blocking(move || data.replicas().store(&replica)).await.map_err(interrupted)??;
         Ok(())
     }
 
@@ -275,12 +278,12 @@ impl ReplicaExchange {
     /// Fetches a replica from another node.
     async fn fetch(&self, id: PartitionId) -> Result<PartitionReplica, Failure> {
         let mut received = None;
-        let mut last_failure = self.no_copy("no other reachable node has the partition");
+        let mut last_failure = self.no_replica("no other reachable node has the partition");
         for path in self.sources(&id) {
             match self.fetch_over(&path, id, &mut received).await {
-                Ok(copy) => {
-                    tracing::info!(partition = %id, %path, bytes = copy.file().len(), "fetched a replica");
-                    return Ok(copy);
+                Ok(replica) => {
+                    tracing::info!(partition = %id, %path, bytes = replica.file().len(), "fetched a replica");
+                    return Ok(replica);
                 }
                 Err(failure) => last_failure = failure,
             }
@@ -297,8 +300,8 @@ impl ReplicaExchange {
             let has_source_files = |announcement: &Announcement| {
                 announcement.known.iter().any(|known| known.binary_search_by_key(id, |known| known.id).is_ok())
             };
-            let others = announcements.iter().filter(|peer| peer.origin != *me);
-            let mut found: Vec<(bool, usize, Path)> = others
+            let peers = announcements.iter().filter(|peer| peer.origin != *me);
+            let mut found: Vec<(bool, usize, Path)> = peers
                 .map(|peer| (peer.holds.binary_search(id).is_ok() || peer.copies.binary_search(id).is_ok(), peer))
                 .filter(|(holds, peer)| *holds || has_source_files(peer))
                 .filter_map(|(holds, peer)| {
@@ -317,9 +320,9 @@ impl ReplicaExchange {
         &self,
         path: &Path,
         id: PartitionId,
-        received: &mut Option<PartialCopy>,
+        received: &mut Option<PartialReplica>,
     ) -> Result<PartitionReplica, Failure> {
-        let next = path.next_after(self.node.me()).ok_or_else(|| self.no_copy("the path has no next hop"))?;
+        let next = path.next_after(self.node.me()).ok_or_else(|| self.no_replica("the path has no next hop"))?;
         let link = self.links.get(next).ok_or_else(|| self.node.fail(Reason::NoLink, format!("no link to {next}")))?;
         let offset = received.as_ref().map_or(0, |received| received.file.len() as u64);
         let request = FetchRequest { path: path.clone(), partition: id, offset, confirm_only: false };
@@ -330,7 +333,7 @@ impl ReplicaExchange {
                 let head = self.parse_header(&head, id)?;
                 let is_same_file = received.as_ref().is_some_and(|before| before.head == head);
                 if !is_same_file {
-                    *received = Some(PartialCopy { head, file: Vec::new() });
+                    *received = Some(PartialReplica { head, file: Vec::new() });
                     if offset > 0 {
                         return Err(self.corrupt("two nodes have different files for the same partition"));
                     }
@@ -344,10 +347,10 @@ impl ReplicaExchange {
                 break;
             }
         }
-        let PartialCopy { head, file } =
+        let PartialReplica { head, file } =
             received.take().ok_or_else(|| self.corrupt("replica transfer contained no data"))?;
         if (file.len() as u64) < head.entry().file_bytes {
-            *received = Some(PartialCopy { head, file });
+            *received = Some(PartialReplica { head, file });
             return Err(self.corrupt("replica transfer ended before the file was complete"));
         }
         head.with_file(file).map_err(|error| self.corrupt(&error.to_string()))
@@ -380,7 +383,7 @@ fn with_permit(fragments: ReplicaStream, permit: Permit) -> ReplicaStream {
 }
 
 /// The part of a replica that has been received so far.
-struct PartialCopy {
+struct PartialReplica {
     head: ReplicaManifest,
     file: Vec<u8>,
 }
