@@ -12,13 +12,11 @@ use super::status::can_reach;
 use crate::cli::arguments::{GlobalArgs, ListArgs, ListFormat};
 use crate::cli::error::{CliError, Exit};
 use crate::cli::output::table::{TextTable, grouped};
-use crate::cli::output::to_json;
-use crate::cli::output::unassigned_days;
+use crate::cli::output::{to_json, unassigned_days};
 
 /// Prints the partitions as the Leader sees them.
 pub fn run(common: &GlobalArgs, arguments: &ListArgs) -> Result<Exit, CliError> {
     let status = call_leader(common, async |client| client.status(Duration::from_secs(5)).await)?;
-
     match arguments.format.unwrap_or(ListFormat::Table) {
         ListFormat::Json => println!("{}", to_json(&status.partitions)?),
         ListFormat::Csv => {

@@ -9,8 +9,7 @@ use overlay_core::plural::{agree, plural};
 use overlay_core::{Link, NodeId};
 use serde::Serialize;
 
-use super::call_leader;
-use super::lessons;
+use super::{call_leader, lessons};
 use crate::cli::arguments::{GlobalArgs, ListArgs, ListFormat, OverrideArgs};
 use crate::cli::error::{CliError, Exit};
 use crate::cli::output::table::TextTable;

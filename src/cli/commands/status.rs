@@ -12,8 +12,7 @@ use overlay_core::{Date, NodeId, Role, date_summary};
 use crate::cli::arguments::{GlobalArgs, ListFormat, OverrideArgs, StatusArgs};
 use crate::cli::error::{CliError, Exit};
 use crate::cli::output::table::{TextTable, grouped};
-use crate::cli::output::to_json;
-use crate::cli::output::unassigned_days;
+use crate::cli::output::{to_json, unassigned_days};
 use crate::cli::target::{self, Target};
 use crate::node::runtime::state_dir;
 

@@ -27,8 +27,7 @@ use super::reload::DatasetReloader;
 use super::replicas::{ObtainError, ReplicaExchange, quarantine};
 use super::source::memory_bytes;
 use crate::node::membership::Membership;
-use crate::node::runtime::os;
-use crate::node::runtime::periodic;
+use crate::node::runtime::{os, periodic};
 
 /// The interval between checks for a newer cache.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);

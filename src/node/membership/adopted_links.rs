@@ -103,6 +103,11 @@ impl AdoptedLinks {
         }
     }
 
+    /// Closes a link that this node adopted. Scans that are using it continue.
+    fn close_adopted(&self, peer: &NodeId, reason: &str) {
+        self.close_if(peer, |link| link.kind == LinkKind::Adopted, reason);
+    }
+
     /// Closes all links, for shutdown.
     pub fn close_all(&self) {
         self.state.lock().by_peer.clear();
@@ -143,9 +148,7 @@ pub async fn run_adoption(adopted: Weak<AdoptedLinks>, membership: Arc<Membershi
                 }
                 adopted.open(&peer, LinkKind::Adopted);
             }
-            AdoptionStep::Release { node, reason } => {
-                adopted.close_if(&node, |link| link.kind == LinkKind::Adopted, reason)
-            }
+            AdoptionStep::Release { node, reason } => adopted.close_adopted(&node, reason),
         }
     }
 }

@@ -186,10 +186,8 @@ impl Departures {
         let membership = &self.node.membership;
         let (catalog, placement, topology) = (membership.catalog(), membership.placement(), membership.topology());
         let team_of = |id: &PartitionId| {
-            let replica_node = placement.as_ref().and_then(|placement| placement.holders.get(id)?.first());
-            let placed = replica_node
-                .and_then(|replica_node| topology.members.get(replica_node))
-                .map(|member| member.team.clone());
+            let first = placement.as_ref().and_then(|placement| placement.holders.get(id)?.first());
+            let placed = first.and_then(|node| topology.members.get(node)).map(|member| member.team.clone());
             placed.or_else(|| catalog.entry(id).map(|entry| entry.team.clone()))
         };
         partitions.iter().filter_map(|id| Some((*id, team_of(id)?))).collect()
@@ -273,7 +271,7 @@ impl Departures {
         for (id, team) in required {
             let Some(nodes) = placement.as_ref().and_then(|placement| placement.holders.get(id)) else { continue };
             if nodes.len() >= needed.get(team).copied().unwrap_or(1)
-                && nodes.iter().all(|replica_node| !joined.is(replica_node, JoinState::Leaving))
+                && nodes.iter().all(|node| !joined.is(node, JoinState::Leaving))
                 && membership.is_held_by_all(id, nodes)
             {
                 served.push((id, nodes));
@@ -284,13 +282,10 @@ impl Departures {
         }
         let replica_nodes: BTreeSet<&NodeId> =
             served.iter().flat_map(|(_, replica_nodes)| replica_nodes.iter()).collect();
-        let lists = join_all(replica_nodes.iter().map(|replica_node| self.replicas_of(replica_node))).await;
+        let lists = join_all(replica_nodes.iter().map(|node| self.replicas_of(node))).await;
         let stored: BTreeMap<&NodeId, Partitions> =
             replica_nodes.into_iter().zip(lists.into_iter().map(Option::unwrap_or_default)).collect();
-        served
-            .iter()
-            .filter(|(id, replica_nodes)| !replica_nodes.iter().all(|replica_node| stored[replica_node].contains(*id)))
-            .count()
+        served.iter().filter(|(id, nodes)| !nodes.iter().all(|node| stored[node].contains(*id))).count()
     }
 
     /// Pauses before the next poll, or fails if there was no progress for too long.

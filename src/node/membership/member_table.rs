@@ -208,14 +208,12 @@ fn held_by_others(
     announcements: &Announcements,
     joined: &JoinedNodes,
 ) -> BTreeSet<PartitionId> {
-    let is_held = |id: &PartitionId, replica_node: &NodeId| {
-        let stays = !joined.is(replica_node, JoinState::Leaving) && !joined.is(replica_node, JoinState::Left);
-        stays
-            && announcements.get(replica_node).is_some_and(|announcement| announcement.holds.binary_search(id).is_ok())
+    let is_held = |id: &PartitionId, node: &NodeId| {
+        let stays = !joined.is(node, JoinState::Leaving) && !joined.is(node, JoinState::Left);
+        stays && announcements.get(node).is_some_and(|announcement| announcement.holds.binary_search(id).is_ok())
     };
     let placed = placement.into_iter().flat_map(|placement| &placement.holders);
-    let held =
-        placed.filter(|(id, nodes)| !nodes.is_empty() && nodes.iter().all(|replica_node| is_held(id, replica_node)));
+    let held = placed.filter(|(id, nodes)| !nodes.is_empty() && nodes.iter().all(|node| is_held(id, node)));
     held.map(|(id, _)| *id).collect()
 }
 

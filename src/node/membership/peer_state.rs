@@ -108,9 +108,8 @@ impl Membership {
         if self.is_leaving() {
             return false;
         }
-        let replica_nodes = self.placement().and_then(|placement| placement.holders.get(id).cloned());
-        replica_nodes
-            .is_some_and(|replica_nodes| !replica_nodes.contains(&self.me) && self.is_held_by_all(id, &replica_nodes))
+        let placed = self.placement().and_then(|placement| placement.holders.get(id).cloned());
+        placed.is_some_and(|placed| !placed.contains(&self.me) && self.is_held_by_all(id, &placed))
     }
 
     /// Returns how many nodes of `node`'s team must have a partition before one of its replicas may be deleted.

@@ -342,8 +342,8 @@ pub fn is_private(file: &File) -> io::Result<bool> {
     }
 }
 
-/// Returns the device and inode numbers of an open file, which do not change when it is renamed, or `None` if the system
-/// does not provide them.
+/// Returns the device and inode numbers of an open file, which do not change when it is renamed, or `None` if the
+/// system does not provide them.
 pub fn file_identity(file: &File) -> io::Result<Option<(u64, u64)>> {
     #[cfg(unix)]
     {

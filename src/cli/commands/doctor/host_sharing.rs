@@ -24,8 +24,8 @@ pub fn sharing(config: &Config, local: &[NodeId], probes: &[Probe]) -> Vec<Findi
         }
         Err(error) if error.kind() != ErrorKind::NotFound => {
             let text = format!("cannot use {}: {error}", config.state_dir.join("host").display());
-            let hint = "the directory must belong to the user that runs the nodes and have mode 0700; until then, links \
-                     use TCP";
+            let hint = "the directory must belong to the user that runs the nodes and have mode 0700; until then, \
+                        links use TCP";
             return vec![Finding::warning(text, hint)];
         }
         _ => {}

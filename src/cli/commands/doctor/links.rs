@@ -8,9 +8,8 @@ use overlay_core::api::status::MemberStatus;
 use overlay_core::ids::names;
 
 use super::finding::Finding;
-use crate::cli::commands::status::can_reach;
-
 use super::probe::{Probe, is_gone, status_of};
+use crate::cli::commands::status::can_reach;
 use crate::config::Config;
 
 /// Returns a finding for each broken link, and summaries of the working and unchecked links.

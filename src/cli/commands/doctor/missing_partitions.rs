@@ -9,9 +9,8 @@ use overlay_core::api::status::PartitionStatus;
 use overlay_core::plural::{agree, plural};
 
 use super::finding::Finding;
-use crate::cli::commands::status::can_reach;
-
 use super::probe::{Probe, is_gone, leader_status};
+use crate::cli::commands::status::can_reach;
 use crate::cli::output::table::grouped;
 use crate::config::Config;
 use crate::node::runtime::log;

@@ -77,7 +77,6 @@ fn run_checks(common: &GlobalArgs, report: &mut DoctorReport) -> Result<(), CliE
         let probes = probe::probe_all(&target, &local).await;
         (probes, data.await)
     });
-
     report.add("ports", local_host::ports(&target, &local, &probes));
     let mut found = nodes::nodes(&target, &probes, &flag);
     found.extend(nodes::joined(&target, &probes, &flag));

@@ -20,8 +20,7 @@ use super::super::local_datasets::HostData;
 use super::scrubber::Scrubber;
 use super::transfer::ReplicaExchange;
 use crate::node::membership::Membership;
-use crate::node::runtime::os;
-use crate::node::runtime::periodic;
+use crate::node::runtime::{os, periodic};
 
 /// The interval between maintenance passes.
 const MAINTENANCE_INTERVAL: Duration = Duration::from_secs(1);

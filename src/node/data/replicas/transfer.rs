@@ -133,16 +133,15 @@ impl ReplicaExchange {
     /// Announcements are not sufficient: they can be seconds old, and do not reveal a corrupt file.
     pub async fn is_confirmed_by_replica_nodes(&self, id: PartitionId) -> bool {
         let (membership, me) = (&self.node.membership, self.node.me());
-        let replica_nodes = membership.placement().and_then(|placement| placement.holders.get(&id).cloned());
-        let Some(replica_nodes) = replica_nodes.filter(|replica_nodes| membership.is_held_by_all(&id, replica_nodes))
-        else {
+        let placed = membership.placement().and_then(|placement| placement.holders.get(&id).cloned());
+        let Some(placed) = placed.filter(|placed| membership.is_held_by_all(&id, placed)) else {
             return false;
         };
-        if replica_nodes.len() < membership.replicas_required(&replica_nodes[0]) {
+        if placed.len() < membership.replicas_required(&placed[0]) {
             return false;
         }
         let graph = membership.with_announcements(|announcements| announcements.graph());
-        for replica_node in &replica_nodes {
+        for replica_node in &placed {
             let path = match replica_node == me {
                 true => Path::try_from(vec![me.clone()]).ok(),
                 false => shortest(&graph, me, replica_node, &|_| false, &BTreeSet::new()),
