@@ -163,7 +163,7 @@ mod tests {
         assert_eq!(threads.lost(), REPLACED_MAX as u64, "the limit is not exceeded");
         // Once unblocked, the replaced runtimes are dropped and only the current one remains.
         drop(blockers);
-        while !threads.state().replaced.is_empty() {
+        while !threads.state.lock().replaced.is_empty() {
             threads.replace_blocked_threads();
             std::thread::yield_now();
         }

@@ -19,7 +19,6 @@
 use std::fs::{self, File, TryLockError};
 use std::io::{self, Read};
 use std::path::{Path, PathBuf};
-use std::time::{SystemTime, UNIX_EPOCH};
 
 use overlay_cluster::routing::JoinedNodes;
 use overlay_cluster::routing::announcements::incarnation_max;
@@ -430,7 +429,7 @@ mod tests {
     fn continues_from_highest_accepted_incarnation() {
         let root = tempfile::tempdir().unwrap();
         let state = StateDir::open(&config(&root), &NodeId::from("A"), &Disk::default()).unwrap();
-        let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap();
+        let now = os::unix_time();
         // The highest incarnation that a peer could claim for this node, plus the increment that supersedes it.
         state.set_incarnation(incarnation_max(now) + 1).unwrap();
         let next = state.next_incarnation().unwrap();
