@@ -108,8 +108,8 @@ impl Membership {
         if self.is_leaving() {
             return false;
         }
-        let holders = self.placement().and_then(|placement| placement.holders.get(id).cloned());
-        holders.is_some_and(|holders| !holders.contains(&self.me) && self.is_held_by_all(id, &holders))
+        let placed = self.placement().and_then(|placement| placement.holders.get(id).cloned());
+        placed.is_some_and(|placed| !placed.contains(&self.me) && self.is_held_by_all(id, &placed))
     }
 
     /// Returns how many nodes of `node`'s team must have a partition before one of its replicas may be deleted.

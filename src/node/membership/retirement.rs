@@ -9,9 +9,10 @@ use std::path::{Path, PathBuf};
 use std::{fs, io};
 
 use overlay_core::{NodeId, PartitionId};
-use overlay_ingest::{Disk, PartitionReplica, ReplicaStore};
+use overlay_ingest::{Disk, ReplicaStore};
 
 use crate::config::Config;
+use crate::node::data::replicas::read_replica;
 use crate::node::runtime::state_dir::StateDir;
 
 /// Below the state directory.
@@ -76,7 +77,7 @@ pub fn restore_replicas(config: &Config, id: &NodeId) -> io::Result<usize> {
     let Ok(archived) = fs::read_dir(config.state_dir.join(REMOVED)) else { return Ok(0) };
     let disk = Disk::default();
     let open =
-        |directory: &Path| ReplicaStore::open(directory, &disk).map(|(copies, _)| copies).map_err(io::Error::other);
+        |directory: &Path| ReplicaStore::open(directory, &disk).map(|(replicas, _)| replicas).map_err(io::Error::other);
     let state = StateDir::open(config, id, &disk).map_err(io::Error::other)?;
     let own = open(&state.replicas_dir())?;
     for node in archived {
@@ -84,11 +85,9 @@ pub fn restore_replicas(config: &Config, id: &NodeId) -> io::Result<usize> {
         for directory in [state.replicas_dir(), state.uploads_dir()] {
             let retained = open(&node.join(directory.file_name().unwrap_or_default()))?;
             for partition in retained.ids() {
-                let Some(cache) = retained.get(&partition) else { continue };
-                let Some(entry) = cache.manifest().partition(partition.date) else { continue };
                 // A corrupt replica must not prevent the others from being restored.
-                let Ok(copy) = PartitionReplica::from_cache(&cache, entry) else { continue };
-                own.store(&copy).map_err(io::Error::other)?;
+                let Ok(Some(replica)) = read_replica(&retained, &partition) else { continue };
+                own.store(&replica).map_err(io::Error::other)?;
             }
         }
     }

@@ -40,7 +40,7 @@ const SCHEDULED_BYTES_MIN: u64 = 16 << 10;
 
 /// The implementation of [`PeerService`].
 pub struct PeerApi {
-    pub copies: Arc<ReplicaExchange>,
+    pub exchange: Arc<ReplicaExchange>,
     pub node: Arc<NodeContext>,
     pub relay: Arc<ScanRelay>,
     pub links: Arc<PeerLinks>,
@@ -110,13 +110,13 @@ impl PeerService for PeerApi {
             return Err(Failure::new(Reason::Scans, message).at(me));
         };
         let cancel = CancelToken::default();
-        let timer = Timer(tokio::spawn({
-            let (stop, time_left) = (cancel.clone(), request.time_left);
-            async move {
-                tokio::time::sleep(time_left).await;
-                stop.cancel(CancelReason::Deadline);
-            }
-        }));
+        let (stop, time_left) = (cancel.clone(), request.time_left);
+        // Dropping the set, with the stream, aborts the task.
+        let mut timer = tokio::task::JoinSet::new();
+        timer.spawn(async move {
+            tokio::time::sleep(time_left).await;
+            stop.cancel(CancelReason::Deadline);
+        });
         let share = request.share();
         let messages = schedule_sends(self.relay.run(request, cancel, Output::ForPeer), self.pool.clone(), share);
         let held_until_dropped = (running, timer);
@@ -135,7 +135,7 @@ impl PeerService for PeerApi {
                     ScanMessage::Zones(results) => {
                         let rows = results.iter().map(|result| result.rows).sum();
                         let bytes = results.iter().map(|result| result.payload.bytes_sent()).sum();
-                        node.traffic().add(rows, bytes, node.now());
+                        node.traffic.lock().add(rows, bytes, node.now());
                         ScanMessage::Zones(results)
                     }
                     other => other,
@@ -149,19 +149,19 @@ impl PeerService for PeerApi {
     }
 
     async fn fetch(&self, request: FetchRequest) -> Result<ReplicaStream, Failure> {
-        self.copies.serve_fetch(request).await
+        self.exchange.serve_fetch(request).await
     }
 
     fn list_replicas(&self) -> Vec<PartitionId> {
-        self.copies.data.as_ref().map(|data| data.replicas().ids()).unwrap_or_default()
+        self.exchange.data.as_ref().map(|data| data.replicas().ids()).unwrap_or_default()
     }
 
     async fn replicate(&self, partition: PartitionId) -> Result<bool, Failure> {
-        self.copies.replicate(partition).await
+        self.exchange.replicate(partition).await
     }
 
     async fn delete_replica(&self, partition: PartitionId) -> Result<bool, Failure> {
-        self.copies.delete(partition).await
+        self.exchange.delete(partition).await
     }
 
     fn exchange_shared(&self, update: SharedStateUpdate) -> SharedStateUpdate {
@@ -251,14 +251,5 @@ impl ScanGuard {
 impl Drop for ScanGuard {
     fn drop(&mut self) {
         self.0.scans.fetch_sub(1, Ordering::AcqRel);
-    }
-}
-
-/// A deadline task that is aborted when its stream is dropped.
-struct Timer(tokio::task::JoinHandle<()>);
-
-impl Drop for Timer {
-    fn drop(&mut self) {
-        self.0.abort();
     }
 }

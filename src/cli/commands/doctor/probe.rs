@@ -1,15 +1,17 @@
 //! Requests the status of every configured node and measures its clock offset.
 
 use std::io;
-use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
+use std::time::{Duration, Instant};
 
 use overlay_client::Client;
 use overlay_core::NodeId;
 use overlay_core::api::status::NodeStatus;
 use overlay_transport::connector::dial;
+use overlay_transport::grpc_status::micros;
 
 use crate::cli::target::Target;
 use crate::config::Config;
+use crate::node::runtime::os;
 
 /// Timeout for probing one node.
 pub const PROBE_TIMEOUT: Duration = Duration::from_secs(2);
@@ -58,7 +60,7 @@ pub struct ClockOffset {
 
 impl Probe {
     /// Returns whether the node is certainly not running, as opposed to merely unreachable.
-    pub fn is_stopped(&self) -> bool {
+    fn is_stopped(&self) -> bool {
         matches!(self.outcome, ProbeOutcome::ConnectionRefused)
             || (self.local && matches!(self.outcome, ProbeOutcome::NoAddress))
     }
@@ -72,12 +74,30 @@ impl Probe {
     }
 }
 
+/// Returns the status of node `id`, if it responded.
+pub fn status_of<'a>(probes: &'a [Probe], id: &NodeId) -> Option<&'a NodeStatus> {
+    probes.iter().find(|probe| probe.id == *id).and_then(Probe::status)
+}
+
+/// Returns the status of the node that leads now. Prefers the `configured` Leader if several nodes lead, as in a split,
+/// or if none of the probed nodes does.
+pub fn leader_status<'a>(probes: &'a [Probe], configured: &NodeId) -> Option<&'a NodeStatus> {
+    let configured = status_of(probes, configured);
+    let mut statuses = configured.into_iter().chain(probes.iter().filter_map(Probe::status));
+    statuses.find(|status| status.leader == status.process_id).or(configured)
+}
+
 /// Returns the address that an unresponsive node has announced to other nodes, if it differs from the probed address.
 pub fn other_address<'a>(probes: &'a [Probe], probe: &Probe) -> Option<&'a str> {
     let members = probes.iter().filter_map(Probe::status).flat_map(|status| &status.members);
     let announced = members.filter(|member| member.process_id == probe.id && !member.announced_address.is_empty());
     let mut addresses = announced.map(|member| member.announced_address.as_str());
     addresses.find(|address| probe.status().is_none() && Some(*address) != probe.address.as_deref())
+}
+
+/// Returns whether node `id` is certainly not running, at its configured address or any other.
+pub fn is_gone(probes: &[Probe], id: &NodeId) -> bool {
+    probes.iter().any(|probe| probe.id == *id && probe.is_stopped() && other_address(probes, probe).is_none())
 }
 
 /// Probes all nodes concurrently. Repeats once if links between running nodes are missing, since they may be about to
@@ -97,10 +117,9 @@ pub async fn probe_all(target: &Target, local: &[NodeId]) -> Vec<Probe> {
 }
 
 fn has_all_links(config: &Config, probes: &[Probe]) -> bool {
-    let status = |id: &NodeId| probes.iter().find(|probe| probe.id == *id).and_then(Probe::status);
     config.links().links().all(|link| {
         let (a, b) = link.ends();
-        match (status(a), status(b)) {
+        match (status_of(probes, a), status_of(probes, b)) {
             (Some(at_a), Some(at_b)) => at_a.links.contains(b) && at_b.links.contains(a),
             _ => true,
         }
@@ -114,9 +133,8 @@ async fn probe_node(target: &Target, id: &NodeId, local: &[NodeId]) -> Probe {
         None => ProbeOutcome::NoAddress,
         Some(address) => {
             let reason = format!("no response within {} s", PROBE_TIMEOUT.as_secs());
-            tokio::time::timeout(PROBE_TIMEOUT, probe_address(address))
-                .await
-                .unwrap_or(ProbeOutcome::Unreachable(reason))
+            let outcome = tokio::time::timeout(PROBE_TIMEOUT, probe_address(address)).await;
+            outcome.unwrap_or(ProbeOutcome::Unreachable(reason))
         }
     };
     Probe { id: id.clone(), host, address, local: local.contains(id), outcome }
@@ -133,13 +151,11 @@ async fn probe_address(address: &str) -> ProbeOutcome {
     let client = Client::new(address);
     let mut best_sample: Option<(NodeStatus, ClockOffset)> = None;
     for _ in 0..CLOCK_SAMPLES {
-        let (before, start) = (unix_us(), Instant::now());
+        let (before, start) = (micros(os::unix_time()), Instant::now());
         let status = match client.status(PROBE_TIMEOUT).await {
             Ok(status) => status,
-            Err(failure) => match best_sample {
-                Some(_) => break,
-                None => return ProbeOutcome::NotANode(failure.message),
-            },
+            Err(_) if best_sample.is_some() => break,
+            Err(failure) => return ProbeOutcome::NotANode(failure.message),
         };
         let clock = clock_offset(before, start.elapsed(), status.unix_us);
         if best_sample.as_ref().is_none_or(|(_, best)| clock.round_trip < best.round_trip) {
@@ -154,20 +170,87 @@ async fn probe_address(address: &str) -> ProbeOutcome {
 
 /// Estimates the clock offset, assuming that the remote clock was read half a round trip after the request was sent.
 fn clock_offset(before_us: u64, round_trip: Duration, remote_us: u64) -> ClockOffset {
-    let half = u64::try_from(round_trip.as_micros() / 2).unwrap_or(u64::MAX);
+    let half = micros(round_trip / 2);
     let local_us = i128::from(before_us) + i128::from(half);
     let ahead = i64::try_from(i128::from(remote_us) - local_us).ok();
     ClockOffset { round_trip, ahead_us: ahead.filter(|_| remote_us != 0) }
 }
 
-fn unix_us() -> u64 {
-    let since = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
-    u64::try_from(since.as_micros()).unwrap_or(u64::MAX)
-}
-
 #[cfg(test)]
-mod tests {
+pub(super) mod tests {
+    use overlay_core::Role;
+    use overlay_core::api::status::MemberStatus;
+
     use super::*;
+
+    /// Returns the probe of node A, which has lost its link to E but still has E's last announcement.
+    pub fn probe_of_a() -> Probe {
+        let e = MemberStatus {
+            process_id: "E".into(),
+            role: Role::Worker,
+            team: "pink".into(),
+            address: String::new(),
+            announced_address: String::new(),
+            state: "ready".to_owned(),
+            rows: 0,
+            partitions: 0,
+            links: vec!["A".into()],
+            socket_links: Vec::new(),
+            neighbors: Vec::new(),
+            liveness: "alive".to_owned(),
+            liveness_reason: String::new(),
+            liveness_ms: 0,
+            incarnation: 1,
+            announcements: 1,
+            cores: 1,
+            disk_bytes_free: 0,
+        };
+        let status = NodeStatus {
+            process_id: "A".into(),
+            role: Role::Leader,
+            team: "green".into(),
+            state: "ready".to_owned(),
+            waiting_for: String::new(),
+            rows: 0,
+            pid: 1,
+            incarnation: 1,
+            fingerprint: String::new(),
+            version: String::new(),
+            fingerprint_keys: Default::default(),
+            unix_us: 0,
+            data_source: String::new(),
+            disk: String::new(),
+            links: Vec::new(),
+            leader: "A".into(),
+            unheard: Vec::new(),
+            members: vec![e],
+            partitions: Vec::new(),
+            left_out: Vec::new(),
+        };
+        let clock = ClockOffset { round_trip: Duration::ZERO, ahead_us: None };
+        probe("A", ProbeOutcome::Responded { status: Box::new(status), clock })
+    }
+
+    pub fn probe(id: &str, outcome: ProbeOutcome) -> Probe {
+        Probe { id: id.into(), host: String::new(), address: None, local: false, outcome }
+    }
+
+    #[test]
+    fn uses_the_status_of_the_successor_after_a_failover() {
+        let node = |id: &str, leader: &str| {
+            let mut outcome = probe_of_a().outcome;
+            if let ProbeOutcome::Responded { status, .. } = &mut outcome {
+                (status.process_id, status.leader) = (id.into(), leader.into());
+            }
+            probe(id, outcome)
+        };
+        let leader = |probes: &[Probe]| leader_status(probes, &"B".into()).map(|status| status.process_id.clone());
+        let stopped = || probe("B", ProbeOutcome::ConnectionRefused);
+        assert_eq!(leader(&[node("A", "C"), stopped(), node("C", "C")]), Some("C".into()));
+        assert_eq!(leader(&[node("A", "B"), stopped()]), None);
+        // In a split, each side has a Leader.
+        assert_eq!(leader(&[node("A", "A"), node("B", "B")]), Some("B".into()));
+    }
 
     #[test]
     fn offset_is_relative_to_midpoint_of_round_trip() {

@@ -14,13 +14,13 @@ use std::time::Duration;
 use overlay_cluster::routing::announcements::NodeState;
 use overlay_core::PartitionId;
 use overlay_engine::storage::store::{PartitionStorage, Store};
-use tokio::time::{Instant, MissedTickBehavior};
+use tokio::time::Instant;
 
 use super::super::local_datasets::HostData;
 use super::scrubber::Scrubber;
 use super::transfer::ReplicaExchange;
 use crate::node::membership::Membership;
-use crate::node::runtime::os;
+use crate::node::runtime::{os, periodic};
 
 /// The interval between maintenance passes.
 const MAINTENANCE_INTERVAL: Duration = Duration::from_secs(1);
@@ -59,8 +59,7 @@ pub async fn maintain_replicas(exchange: Arc<ReplicaExchange>, store: Arc<Store>
         removed: BTreeMap::new(),
         seen: BTreeSet::new(),
     };
-    let mut ticks = tokio::time::interval(MAINTENANCE_INTERVAL);
-    ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
+    let mut ticks = periodic(MAINTENANCE_INTERVAL);
     loop {
         ticks.tick().await;
         maintainer.evict_corrupt().await;
@@ -124,8 +123,8 @@ impl ReplicaMaintainer {
     fn quarantined(&self) -> Vec<PartitionId> {
         let Some(placement) = self.membership.placement() else { return Vec::new() };
         let placed = placement.holders.iter().filter(|(_, nodes)| nodes.contains(self.membership.me()));
-        let copies = self.data.replicas();
-        placed.map(|(id, _)| *id).filter(|id| copies.get(id).is_none() && copies.is_quarantined(id)).collect()
+        let replicas = self.data.replicas();
+        placed.map(|(id, _)| *id).filter(|id| replicas.get(id).is_none() && replicas.is_quarantined(id)).collect()
     }
 
     /// Deletes replicas that were moved to other nodes or superseded by a new ingest.

@@ -12,16 +12,22 @@ mod scrubber;
 mod transfer;
 
 use overlay_core::PartitionId;
-use overlay_ingest::{Error, ReplicaStore};
+use overlay_ingest::{Error, PartitionReplica, ReplicaStore};
 
 pub use maintenance::maintain_replicas;
-pub use transfer::{ObtainError, ReplicaExchange};
+pub use transfer::{ObtainError, ReplicaExchange, transfer_slots};
 
 /// Logs that a replica is corrupt and quarantines it.
-pub fn quarantine(copies: &ReplicaStore, id: &PartitionId, found: &Error) {
+pub fn quarantine(replicas: &ReplicaStore, id: &PartitionId, found: &Error) {
     let date = id.date;
     tracing::error!(%date, %found, "the local replica of the partition is corrupt; quarantining and recreating it");
-    if let Err(error) = copies.quarantine(id) {
+    if let Err(error) = replicas.quarantine(id) {
         tracing::warn!(%date, %error, "cannot quarantine the corrupt replica");
     }
+}
+
+/// Reads the file of a replica. Returns `None` if `store` does not have the partition.
+pub fn read_replica(store: &ReplicaStore, id: &PartitionId) -> Result<Option<PartitionReplica>, Error> {
+    let Some(cache) = store.get(id) else { return Ok(None) };
+    cache.manifest().partition(id.date).map(|entry| PartitionReplica::from_cache(&cache, entry)).transpose()
 }
