@@ -1,5 +1,6 @@
 //! Starts and stops node processes on this host.
 
+use std::fmt;
 use std::fs::File;
 use std::net::{IpAddr, TcpListener, ToSocketAddrs};
 use std::path::PathBuf;
@@ -135,28 +136,30 @@ pub fn stderr_tail(id: &NodeId) -> String {
 }
 
 /// Stops a node whose state directory was removed but which still responds at its address.
-async fn stop_without_state_dir(target: &Target, id: &NodeId) -> &'static str {
+async fn stop_without_state_dir(target: &Target, id: &NodeId) -> StopOutcome {
     const CALL_TIMEOUT: Duration = Duration::from_millis(500);
-    let Ok(address) = target.address(id) else { return "was not running" };
+    let Ok(address) = target.address(id) else { return StopOutcome::NotRunning };
     let client = target.client_for(&address);
     let pid = async || Some(client.status(CALL_TIMEOUT).await.ok().filter(|status| status.process_id == *id)?.pid);
     let is_responding = async || pid().await.is_some();
-    let Some(reported) = pid().await else { return "was not running" };
+    let Some(reported) = pid().await else { return StopOutcome::NotRunning };
     match client.node().shutdown(true, CALL_TIMEOUT).await {
         Ok(()) => {}
         // The key was removed with the directory. Any program can report any process id, so it is verified first.
         Err(failure) if failure.reason == Some(Reason::ClusterKey) => {
             if !is_node_process(reported, id) || os::terminate(reported).is_err() {
-                return "did not stop: its cluster key is not in this state directory; stop it with a signal";
+                return StopOutcome::Failed(
+                    "did not stop: its cluster key is not in this state directory; stop it with a signal",
+                );
             }
         }
-        Err(_) => return "was not running",
+        Err(_) => return StopOutcome::NotRunning,
     }
     let start = Instant::now();
     while is_responding().await && start.elapsed() < STOP_TIMEOUT {
         tokio::time::sleep(Duration::from_millis(20)).await;
     }
-    if is_responding().await { "did not stop in time" } else { "stopped" }
+    if is_responding().await { StopOutcome::Failed("did not stop in time") } else { StopOutcome::Stopped }
 }
 
 /// Returns whether the process was started as `node --id ID`.
@@ -166,15 +169,34 @@ fn is_node_process(pid: u32, id: &NodeId) -> bool {
         && arguments.windows(2).any(|pair| pair == ["--id", id.as_str()])
 }
 
-/// Stops the nodes concurrently and waits for them, killing any that exceed the timeout. Returns a description of each
-/// outcome.
-pub async fn stop(target: &Target, ids: &[NodeId]) -> Vec<(NodeId, &'static str)> {
+/// The result of stopping one node. It is displayed after the node's id.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum StopOutcome {
+    Stopped,
+    NotRunning,
+    /// The node did not shut down gracefully; the text describes what happened.
+    Failed(&'static str),
+}
+
+impl fmt::Display for StopOutcome {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(match self {
+            StopOutcome::Stopped => "stopped",
+            StopOutcome::NotRunning => "was not running",
+            StopOutcome::Failed(description) => description,
+        })
+    }
+}
+
+/// Stops the nodes concurrently and waits for them, killing any that exceed the timeout.
+pub async fn stop(target: &Target, ids: &[NodeId]) -> Vec<(NodeId, StopOutcome)> {
     let local = &local_ids(target);
     let stops = ids.iter().map(|id| async move {
         let running = || state_dir::is_locked(&target.config, id);
         if !running() {
             // Nodes on other hosts must be stopped from there.
-            let outcome = if local.contains(id) { stop_without_state_dir(target, id).await } else { "was not running" };
+            let outcome =
+                if local.contains(id) { stop_without_state_dir(target, id).await } else { StopOutcome::NotRunning };
             return (id.clone(), outcome);
         }
         let pid = || state_dir::local_pid(&target.config, id);
@@ -196,12 +218,12 @@ pub async fn stop(target: &Target, ids: &[NodeId]) -> Vec<(NodeId, &'static str)
             tokio::time::sleep(Duration::from_millis(20)).await;
         }
         if !running() {
-            return (id.clone(), "stopped");
+            return (id.clone(), StopOutcome::Stopped);
         }
         // The node may have been restarted meanwhile, and the original pid may now belong to another process.
         match pid().filter(|pid| Some(*pid) == original_pid).map(os::kill) {
-            Some(Ok(())) => (id.clone(), "did not stop in time and was killed"),
-            _ => (id.clone(), "did not stop in time"),
+            Some(Ok(())) => (id.clone(), StopOutcome::Failed("did not stop in time and was killed")),
+            _ => (id.clone(), StopOutcome::Failed("did not stop in time")),
         }
     });
     futures::future::join_all(stops).await

@@ -353,7 +353,7 @@ fn poll_exits(started: &mut [NodeProcess], exited: &mut BTreeMap<NodeId, bool>) 
 async fn stop_all(target: &Target, started: &mut [NodeProcess]) {
     let ids: Vec<NodeId> = started.iter().map(|process| process.id.clone()).collect();
     for (id, outcome) in spawn::stop(target, &ids).await {
-        if outcome.starts_with("did not") {
+        if matches!(outcome, spawn::StopOutcome::Failed(_)) {
             eprintln!("{id} {outcome}");
         }
     }
@@ -393,12 +393,12 @@ pub fn down(common: &GlobalArgs, arguments: &DownArgs) -> Result<Exit, CliError>
     let mut exit = Exit::OK;
     let mut has_output = false;
     for (id, outcome) in outcomes {
-        if outcome == "was not running" && arguments.only.is_empty() {
+        if outcome == spawn::StopOutcome::NotRunning && arguments.only.is_empty() {
             continue;
         }
         has_output = true;
         println!("{id} {outcome}");
-        if outcome.starts_with("did not") {
+        if matches!(outcome, spawn::StopOutcome::Failed(_)) {
             exit = Exit::FAILED;
         }
     }

@@ -266,7 +266,7 @@ impl Sandbox {
         let outcomes = spawn::stop(target, &ids).await;
         let failures: Vec<String> = outcomes
             .iter()
-            .filter(|(_, outcome)| *outcome != "stopped")
+            .filter(|(_, outcome)| *outcome != spawn::StopOutcome::Stopped)
             .map(|(id, outcome)| format!("{id} {outcome}"))
             .collect();
         // Kill any node that did not respond to the shutdown request.
