@@ -10,7 +10,7 @@ use overlay_ingest::schema::Layout;
 pub fn bench(criterion: &mut Criterion) {
     let mut group = criterion.benchmark_group("csv to parquet");
     group.sample_size(10);
-    for data in super::data::all() {
+    for data in super::data::datasets() {
         let directory = tempfile::tempdir().expect("the temporary directory is writable");
         let options = RunOptions {
             cache: directory.path().join("cache"),
@@ -21,7 +21,7 @@ pub fn bench(criterion: &mut Criterion) {
         let bytes = data.dataset.dates(DateRange::ALL).map(|date| data.dataset.csv_bytes(date)).sum();
         group.throughput(Throughput::Bytes(bytes));
         group.bench_function(BenchmarkId::new("durable", data.name), |bencher| {
-            bencher.iter(|| run(&data.dataset, &options, &progress::Silent).expect("the cache is writable"));
+            bencher.iter(|| run(&data.dataset, &options, &progress::NoProgress).expect("the cache is writable"));
         });
     }
     group.finish();

@@ -7,7 +7,7 @@ use overlay_ingest::schema::Layout;
 
 pub fn bench(criterion: &mut Criterion) {
     let mut group = criterion.benchmark_group("csv to arrow");
-    for data in super::data::all() {
+    for data in super::data::datasets() {
         let date = data.largest_day();
         let parse = || parse_date(&data.dataset, date, Layout::default()).expect("the CSV files are readable");
         let rows = parse().partition.stats.rows;

@@ -24,7 +24,7 @@ impl CachedDataset {
         let dataset = Dataset::open(&root).expect("the directory contains a dataset");
         let options =
             RunOptions { cache: cache.clone(), range: DateRange::ALL, layout: Layout::default(), force: false };
-        run(&dataset, &options, &progress::Silent).expect("the dataset can be ingested");
+        run(&dataset, &options, &progress::NoProgress).expect("the dataset can be ingested");
         CachedDataset { name, root, cache, dataset }
     }
 
@@ -78,25 +78,25 @@ impl CachedDataset {
 }
 
 /// Returns all datasets of this run, preparing them on first use.
-pub fn all() -> &'static [CachedDataset] {
-    static ALL: OnceLock<(tempfile::TempDir, Vec<CachedDataset>)> = OnceLock::new();
-    let (_, all) = ALL.get_or_init(|| {
+pub fn datasets() -> &'static [CachedDataset] {
+    static DATASETS: OnceLock<(tempfile::TempDir, Vec<CachedDataset>)> = OnceLock::new();
+    let (_, prepared) = DATASETS.get_or_init(|| {
         let directory = tempfile::tempdir().expect("the temporary directory is writable");
-        let small = generate_if_missing(directory.path().join("generated"), 4, 300);
-        let mut all = vec![CachedDataset::open("generated", small, directory.path().join("generated-cache"))];
+        let small_root = generate_if_missing(directory.path().join("generated"), 4, 300);
+        let mut prepared = vec![CachedDataset::open("generated", small_root, directory.path().join("generated-cache"))];
         let workspace = Path::new(env!("CARGO_MANIFEST_DIR"));
-        let real = workspace.join("datasets/2020-fire");
-        if real.is_dir() {
-            all.push(CachedDataset::open("2020-fire", real, directory.path().join("real-cache")));
+        let real_root = workspace.join("datasets/2020-fire");
+        if real_root.is_dir() {
+            prepared.push(CachedDataset::open("2020-fire", real_root, directory.path().join("real-cache")));
         }
         if std::env::var_os("OVERLAY_BENCH_LARGE").is_some() {
             // 120 days, 13,500 sites, 12 hours per day and several parameters per site: about 30 million rows.
-            let large = generate_if_missing(workspace.join("target/bench-large/generated"), 120, 13_500);
-            all.push(CachedDataset::open("large", large, workspace.join("target/bench-large/cache")));
+            let large_root = generate_if_missing(workspace.join("target/bench-large/generated"), 120, 13_500);
+            prepared.push(CachedDataset::open("large", large_root, workspace.join("target/bench-large/cache")));
         }
-        (directory, all)
+        (directory, prepared)
     });
-    all
+    prepared
 }
 
 fn generate_if_missing(root: PathBuf, days: u32, sites: u32) -> PathBuf {

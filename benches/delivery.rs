@@ -14,7 +14,7 @@ use overlay_core::moment::Moment;
 use overlay_scheduler::chunking;
 
 pub fn bench(criterion: &mut Criterion) {
-    for data in super::data::all() {
+    for data in super::data::datasets() {
         let partition = data.partition();
         let rows = partition.stats.rows;
         let zones: Vec<_> = (0..partition.zone_count()).map(|zone| partition.zone(zone)).collect();
@@ -27,9 +27,9 @@ pub fn bench(criterion: &mut Criterion) {
                 bencher.iter(|| {
                     let params = ChunkingParams {
                         strategy: Arc::from((strategy.make)()),
-                        estimate: rows,
+                        rows_estimate: rows,
                         limit: None,
-                        base: 200,
+                        chunk_size: 200,
                         chunk_rows_max: 65_536,
                         encoding: encoding::by_name(overlay_core::api::request::DEFAULT_ENCODING)
                             .expect("the default encoding is registered")
@@ -56,13 +56,16 @@ pub fn bench(criterion: &mut Criterion) {
         let chunk = Chunk { index: 0, slices: vec![zone.clone().into()], is_last: true };
         for entry in ENCODINGS {
             let encoding = (entry.make)();
-            let (bytes, metas) =
-                encoding.message(std::slice::from_ref(&chunk), &zone.schema()).expect("the chunk can be encoded");
-            let bytes = bytes.joined();
+            let (bytes, metas) = encoding
+                .encode_message(std::slice::from_ref(&chunk), &zone.schema())
+                .expect("the chunk can be encoded");
+            let bytes = bytes.to_contiguous();
             group.throughput(Throughput::Bytes(bytes.len() as u64));
             group.bench_function(BenchmarkId::new(format!("{} write", entry.name), data.name), |bencher| {
                 bencher.iter(|| {
-                    encoding.message(std::slice::from_ref(&chunk), &zone.schema()).expect("the chunk can be encoded")
+                    encoding
+                        .encode_message(std::slice::from_ref(&chunk), &zone.schema())
+                        .expect("the chunk can be encoded")
                 });
             });
             group.bench_function(BenchmarkId::new(format!("{} read", entry.name), data.name), |bencher| {

@@ -7,7 +7,7 @@ use overlay_ingest::Cache;
 
 pub fn bench(criterion: &mut Criterion) {
     let mut group = criterion.benchmark_group("load from parquet");
-    for data in super::data::all() {
+    for data in super::data::datasets() {
         let cache = Cache::open(&data.cache).expect("the cache was built during setup");
         let entry = cache.manifest().partition(data.largest_day()).expect("the cache contains every day");
         group.throughput(Throughput::Elements(entry.rows));

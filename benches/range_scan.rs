@@ -13,17 +13,17 @@ pub fn bench(criterion: &mut Criterion) {
     let runtime = tokio::runtime::Runtime::new().expect("the runtime can be started");
     let mut group = criterion.benchmark_group("range scan");
     let sql = "SELECT count(*) FROM observations WHERE parameter = 'PM2.5' AND concentration BETWEEN 5 AND 35";
-    let count = QueryKind::Sql(sql.to_owned());
+    let count_query = QueryKind::Sql(sql.to_owned());
     let range =
         RangeFilter { parameter: Some("PM2.5".to_owned()), min: Some(5.0), max: Some(35.0), ..RangeFilter::default() };
-    let rows = QueryKind::Range(range);
-    for data in super::data::all() {
+    let rows_query = QueryKind::Range(range);
+    for data in super::data::datasets() {
         let directory = tempfile::tempdir().expect("the temporary directory is writable");
-        let local = LocalQueryEngine::open(&data.config(directory.path(), 0)).expect("the cache can be loaded");
+        let engine = LocalQueryEngine::open(&data.config(directory.path(), 0)).expect("the cache can be loaded");
         let run_query = |query: &QueryKind, scan_path: ScanPath| {
             let mut batches = Vec::new();
             let execution =
-                local.query_with(scan_path, query, RowSelection::default(), Duration::from_secs(60), |_, batch| {
+                engine.query_with(scan_path, query, RowSelection::default(), Duration::from_secs(60), |_, batch| {
                     batches.extend(batch);
                     Ok(())
                 });
@@ -35,11 +35,11 @@ pub fn bench(criterion: &mut Criterion) {
             [("index", ScanPath::Any), ("compare", ScanPath::NoIndex), ("datafusion", ScanPath::Reference)]
         {
             let id = BenchmarkId::new(format!("count by {name}"), data.name);
-            group.bench_function(id, |bencher| bencher.iter(|| run_query(&count, path)));
+            group.bench_function(id, |bencher| bencher.iter(|| run_query(&count_query, path)));
         }
         for (name, path) in [("compare", ScanPath::Any), ("datafusion", ScanPath::Reference)] {
             let id = BenchmarkId::new(format!("rows by {name}"), data.name);
-            group.bench_function(id, |bencher| bencher.iter(|| run_query(&rows, path)));
+            group.bench_function(id, |bencher| bencher.iter(|| run_query(&rows_query, path)));
         }
     }
     group.finish();

@@ -20,15 +20,15 @@ pub fn bench(criterion: &mut Criterion) {
     let runtime = tokio::runtime::Runtime::new().expect("the runtime can be started");
     let mut group = criterion.benchmark_group("sql group by");
     group.sample_size(20);
-    for data in super::data::all() {
+    for data in super::data::datasets() {
         let directory = tempfile::tempdir().expect("the temporary directory is writable");
-        let local = LocalQueryEngine::open(&data.config(directory.path(), 0)).expect("the cache can be loaded");
+        let engine = LocalQueryEngine::open(&data.config(directory.path(), 0)).expect("the cache can be loaded");
         group.throughput(Throughput::Elements(data.rows()));
         for (name, sql) in STATEMENTS {
             let query = QueryKind::Sql(sql.to_owned());
             group.bench_function(BenchmarkId::new(name, data.name), |bencher| {
                 bencher.iter(|| {
-                    let execution = local.query(&query, None, Duration::from_secs(60), |_, _| Ok(()));
+                    let execution = engine.query(&query, None, Duration::from_secs(60), |_, _| Ok(()));
                     runtime.block_on(execution).expect("the query succeeds")
                 });
             });

@@ -40,12 +40,12 @@ use overlay_transport::listener::tcp_incoming;
 use overlay_transport::node_connection::NodeConnection;
 use overlay_transport::services::{
     AddOutcome, AnnounceResponse, AnnouncementBatch, ClientService, ClientServices, DatasetAddition, DatasetEdit,
-    DatasetService, FetchRequest, Hello, HelloResponse, JoinAcceptance, JoinOffer, KeyRotation, LeaveOutcome,
+    DatasetService, FetchRequest, Hello, HelloResponse, JoinAcceptance, JoinApplication, KeyRotation, LeaveOutcome,
     LogRequest, MemberService, ReplicaStream, SharedStateUpdate, UploadFragment,
 };
 use tokio::sync::mpsc;
 
-const MESSAGES: usize = 64;
+const MESSAGE_COUNT: usize = 64;
 const MESSAGE_BYTES: usize = 1 << 20;
 
 /// A stub service that streams fixed messages: the large ones from index 0, and the small one from any other index.
@@ -92,7 +92,7 @@ impl ClientService for FixedMessages {
         message(&self.small)
     }
 
-    async fn head(&self, _: QueryId) -> Result<ResultHeader, Failure> {
+    async fn result_header(&self, _: QueryId) -> Result<ResultHeader, Failure> {
         unsupported()
     }
 
@@ -103,7 +103,7 @@ impl ClientService for FixedMessages {
         _: Option<u64>,
         _: Option<u64>,
     ) -> BoxStream<'static, Result<ChunkMessage, Failure>> {
-        let (data, count) = if from == 0 { (&self.large, MESSAGES) } else { (&self.small, 1) };
+        let (data, count) = if from == 0 { (&self.large, MESSAGE_COUNT) } else { (&self.small, 1) };
         stream::iter((0..count).map(|_| message(data)).collect::<Vec<_>>()).boxed()
     }
 
@@ -113,7 +113,7 @@ impl ClientService for FixedMessages {
         unsupported()
     }
 
-    fn bill_sent(&self, _: QueryId, _: u64) {}
+    fn bill_bytes_sent(&self, _: QueryId, _: u64) {}
 
     async fn compute(&self, _: QueryId, _: Box<dyn FnOnce() + Send>) -> Result<(), Failure> {
         unsupported()
@@ -151,7 +151,7 @@ impl ClientService for FixedMessages {
         unreachable!("the benchmark does not request metrics")
     }
 
-    async fn forward(&self, _: Duration) -> Trace {
+    async fn trace_routes(&self, _: Duration) -> Trace {
         unreachable!("the benchmark does not request a trace")
     }
 
@@ -166,6 +166,7 @@ impl ClientService for FixedMessages {
     fn shutdown(&self, _: bool) {}
 }
 
+/// A stub for the peer, dataset and membership services, which the benchmark does not call.
 struct NoPeers;
 
 #[async_trait]
@@ -240,7 +241,7 @@ impl MemberService for NoPeers {
         unsupported()
     }
 
-    async fn join(&self, _: JoinOffer) -> Result<JoinAcceptance, Failure> {
+    async fn join(&self, _: JoinApplication) -> Result<JoinAcceptance, Failure> {
         unsupported()
     }
 
@@ -266,9 +267,9 @@ struct Pipe(mpsc::UnboundedSender<io::Result<Connection>>);
 
 impl Connector for Pipe {
     fn connect(&self, _: String) -> BoxFuture<'static, io::Result<Connection>> {
-        let (near, far) = tokio::io::duplex(1 << 20);
-        let connected = match self.0.send(Ok(Connection::new(far))) {
-            Ok(()) => Ok(Connection::new(near)),
+        let (client_end, server_end) = tokio::io::duplex(1 << 20);
+        let connected = match self.0.send(Ok(Connection::new(server_end))) {
+            Ok(()) => Ok(Connection::new(client_end)),
             Err(_) => Err(io::ErrorKind::ConnectionRefused.into()),
         };
         Box::pin(std::future::ready(connected))
@@ -301,7 +302,7 @@ pub fn bench(criterion: &mut Criterion) {
             incoming,
             Arc::new(NoPeers),
             ClientServices {
-                direct: Arc::clone(&service) as _,
+                leader_only: Arc::clone(&service) as _,
                 any_node: service,
                 datasets: Arc::new(NoPeers),
                 members: Arc::new(NoPeers),
@@ -323,8 +324,8 @@ pub fn bench(criterion: &mut Criterion) {
                 bytes
             })
         };
-        assert_eq!(read(0), MESSAGES * MESSAGE_BYTES);
-        group.throughput(Throughput::Bytes((MESSAGES * MESSAGE_BYTES) as u64));
+        assert_eq!(read(0), MESSAGE_COUNT * MESSAGE_BYTES);
+        group.throughput(Throughput::Bytes((MESSAGE_COUNT * MESSAGE_BYTES) as u64));
         group.bench_function(BenchmarkId::new("stream", name), |bencher| bencher.iter(|| read(0)));
         group.throughput(Throughput::Elements(1));
         group.bench_function(BenchmarkId::new("one small call", name), |bencher| bencher.iter(|| read(1)));

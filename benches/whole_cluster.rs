@@ -26,9 +26,9 @@ async fn count_rows(client: &Client, query: QueryKind) -> u64 {
 async fn wait_until_ready(client: &Client) {
     for _ in 0..2_000 {
         if let Ok(status) = client.status(Duration::from_secs(5)).await
-            && status.unheard.is_empty()
+            && status.unannounced_nodes.is_empty()
             && !status.partitions.is_empty()
-            && status.partitions.iter().all(|partition| !partition.holders.is_empty())
+            && status.partitions.iter().all(|partition| !partition.replica_nodes.is_empty())
         {
             return;
         }
@@ -41,7 +41,7 @@ pub fn bench(criterion: &mut Criterion) {
     let runtime = tokio::runtime::Runtime::new().expect("the runtime can be started");
     let mut group = criterion.benchmark_group("whole cluster");
     group.sample_size(20);
-    for data in super::data::all() {
+    for data in super::data::datasets() {
         let directory = tempfile::tempdir().expect("the temporary directory is writable");
         let config = data.config(directory.path(), 3);
         let nodes: Vec<Node> = runtime.block_on(async {

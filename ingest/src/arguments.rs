@@ -48,7 +48,8 @@ enum Generate {
 struct Ingest {
     /// Directory of the dataset, with files named DATASET_DIR/data/YYYYMMDD/YYYYMMDD-HH.csv.
     dataset_dir: Option<PathBuf>,
-    /// Configuration file for teams and the cache directory [default: overlay.json or configs/one_host.json, here or in a parent directory].
+    /// Configuration file for teams and the cache directory [default: overlay.json or configs/one_host.json, here or in
+    /// a parent directory].
     #[arg(long, env = "OVERLAY_CONFIG", value_name = "FILE")]
     config: Option<PathBuf>,
     /// Ingest only the days of this team, as defined in the configuration file.
@@ -98,27 +99,27 @@ pub enum UsageError {
     NoDataset,
     #[error(transparent)]
     Config(#[from] ConfigError),
-    #[error("unknown team {team:?}; configured teams: {known}")]
-    UnknownTeam { team: String, known: String },
+    #[error("unknown team {team:?}; configured teams: {configured_teams}")]
+    UnknownTeam { team: String, configured_teams: String },
     #[error("the date range from {from} to {to} is empty")]
     EmptyRange { from: Date, to: Date },
 }
 
 impl Arguments {
     /// Resolves the arguments to a command, reading the configuration file if necessary.
-    pub fn command(self) -> Result<Command, UsageError> {
+    pub fn into_command(self) -> Result<Command, UsageError> {
         match self.generate {
             Some(Generate::Generate { dir, days, sites, seed, every_hour }) => {
                 let options = GenerateOptions { days, sites, seed, every_hour, ..GenerateOptions::default() };
                 Ok(Command::Generate { dir, options })
             }
-            None => self.ingest.job().map(Command::Ingest),
+            None => self.ingest.into_job().map(Command::Ingest),
         }
     }
 }
 
 impl Ingest {
-    fn job(self) -> Result<Job, UsageError> {
+    fn into_job(self) -> Result<Job, UsageError> {
         let dataset = self.dataset_dir.ok_or(UsageError::NoDataset)?;
         let config = Config::read(self.config.as_deref())?;
         let mut range = match &self.team {
@@ -130,17 +131,21 @@ impl Ingest {
         if range.from > range.to {
             return Err(UsageError::EmptyRange { from: range.from, to: range.to });
         }
-        let cache = self.cache.or_else(|| config.cache_of(&dataset)).unwrap_or_else(|| dataset.join(".overlay"));
+        let cache = self.cache.or_else(|| config.cache_dir(&dataset)).unwrap_or_else(|| dataset.join(".overlay"));
         let options = RunOptions { cache, range, layout: Layout::default(), force: self.force };
-        let name = config.name_of(&dataset);
+        let name = config.dataset_name(&dataset);
         Ok(Job { dataset, name, options, teams: config.teams, threads: self.threads.into(), json: self.json })
     }
 }
 
 fn team_range(teams: &[Team], name: &str) -> Result<DateRange, UsageError> {
     teams.iter().find(|team| team.name == name).map(|team| team.range).ok_or_else(|| {
-        let known: Vec<&str> = teams.iter().map(|team| team.name.as_str()).collect();
-        let known = if known.is_empty() { "none (no configuration file defines any)".into() } else { known.join(", ") };
-        UsageError::UnknownTeam { team: name.to_owned(), known }
+        let team_names: Vec<&str> = teams.iter().map(|team| team.name.as_str()).collect();
+        let configured_teams = if team_names.is_empty() {
+            "none (no configuration file defines any)".into()
+        } else {
+            team_names.join(", ")
+        };
+        UsageError::UnknownTeam { team: name.to_owned(), configured_teams }
     })
 }

@@ -38,17 +38,17 @@ pub(crate) fn with_background_sync(work: impl FnOnce(&SyncQueue) -> Result<(), E
         let threads: Vec<_> = (0..SYNC_THREADS).map(|_| scope.spawn(|| finish_all(&receiver))).collect();
         // The sender is dropped when `work` returns, which stops the threads.
         let work_result = work(&SyncQueue(sender));
-        let finished = threads.into_iter().map(|thread| thread.join().unwrap_or_else(|panic| resume_unwind(panic)));
-        work_result.and(finished.fold(Ok(()), Result::and))
+        let results = threads.into_iter().map(|thread| thread.join().unwrap_or_else(|panic| resume_unwind(panic)));
+        work_result.and(results.fold(Ok(()), Result::and))
     })
 }
 
 fn finish_all(receiver: &Mutex<Receiver<UnsyncedFile>>) -> Result<(), Error> {
-    let mut finished = Ok(());
+    let mut result = Ok(());
     loop {
         let file = receiver.lock().recv();
-        let Ok(file) = file else { return finished };
+        let Ok(file) = file else { return result };
         // One failure fails the run, but keep draining the queue so that senders do not block.
-        finished = finished.and(file.finish());
+        result = result.and(file.finish());
     }
 }

@@ -22,7 +22,7 @@ pub fn batch_stats(batch: &RecordBatch) -> PartitionStats {
             bounds::<TimestampSecondType, i64>(column).map(ColumnStats::Integers)
         }
         DataType::Dictionary(..) if LISTED_COLUMNS.contains(&field.name().as_str()) => {
-            distinct(column).map(ColumnStats::Texts)
+            distinct_strings(column).map(ColumnStats::Texts)
         }
         _ => None,
     });
@@ -33,15 +33,17 @@ fn bounds<A: ArrowPrimitiveType<Native: PartialOrd>, T: From<A::Native>>(array: 
     let array: &PrimitiveArray<A> = array.as_primitive();
     let values = array.values();
     let bounds = match array.nulls() {
-        None => bounds_of(values, None),
-        Some(nulls) => nulls.valid_slices().fold(None, |bounds, (start, end)| bounds_of(&values[start..end], bounds)),
+        None => extend_bounds(values, None),
+        Some(nulls) => {
+            nulls.valid_slices().fold(None, |bounds, (start, end)| extend_bounds(&values[start..end], bounds))
+        }
     }?;
     Some(Bounds { min: bounds.min.into(), max: bounds.max.into() })
 }
 
 /// Extends `initial` to cover `values`, which must not contain NaN. Eight independent lanes let the comparisons run in
 /// parallel.
-fn bounds_of<T: PartialOrd + Copy>(values: &[T], initial: Option<Bounds<T>>) -> Option<Bounds<T>> {
+fn extend_bounds<T: PartialOrd + Copy>(values: &[T], initial: Option<Bounds<T>>) -> Option<Bounds<T>> {
     let initial = initial.or_else(|| values.first().map(|&first| Bounds { min: first, max: first }))?;
     let (mut min, mut max) = ([initial.min; 8], [initial.max; 8]);
     let widen = |value: T, min: &mut T, max: &mut T| {
@@ -64,7 +66,7 @@ fn bounds_of<T: PartialOrd + Copy>(values: &[T], initial: Option<Bounds<T>>) -> 
     Some(Bounds { min: overall_min, max: overall_max })
 }
 
-fn distinct(array: &ArrayRef) -> Option<Arc<[String]>> {
+fn distinct_strings(array: &ArrayRef) -> Option<Arc<[String]>> {
     let array = array.as_dictionary::<Int32Type>();
     let values = array.values().as_string::<i32>();
     // A canonical dictionary has no unused values (see `crate::airnow::dictionary`), but a slice of a batch keeps all

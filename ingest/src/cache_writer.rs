@@ -16,14 +16,14 @@ use overlay_core::PartitionId;
 
 use crate::disk::{Disk, FileChange};
 use crate::error::Error;
-use crate::manifest::{FILE_NAME, Manifest, PartitionEntry, RejectsFile, SourceEntry, has_older_manifest};
+use crate::manifest::{FILE_NAME, Manifest, PartitionEntry, RejectsFile, SourceEntry, has_legacy_manifest};
 use crate::parquet_file::encode;
 use crate::partition::Partition;
 
 const LOCK_NAME: &str = "_lock";
 /// The names of the metadata files in older caches, which had no underscore prefix.
-const OLDER_NAMES: [&str; 2] = ["manifest.json", "lock"];
-const TEMPORARY: &str = ".tmp";
+const LEGACY_FILE_NAMES: [&str; 2] = ["manifest.json", "lock"];
+const TEMPORARY_SUFFIX: &str = ".tmp";
 
 /// Exclusive write access to a cache, across all processes. Dropping it releases the lock.
 pub(crate) struct CacheWriter {
@@ -46,7 +46,7 @@ impl CacheWriter {
     pub(crate) fn open(dir: &Path, disk: &Disk) -> Result<CacheWriter, Error> {
         create_dir(dir, disk)?;
         let path = dir.join(LOCK_NAME);
-        let lock = disk.allow(FileChange::Write, &path).and_then(|()| File::create(&path));
+        let lock = disk.check_allowed(FileChange::Write, &path).and_then(|()| File::create(&path));
         let lock = lock.map_err(Error::io("create", &path))?;
         match lock.try_lock() {
             Ok(()) => Ok(CacheWriter { dir: dir.to_owned(), disk: disk.clone(), lock }),
@@ -58,9 +58,9 @@ impl CacheWriter {
     /// Writes a file under a temporary name. Call [`UnsyncedFile::finish`] before committing a manifest that lists it.
     pub(crate) fn write(&self, name: &str, bytes: &[u8]) -> Result<UnsyncedFile, Error> {
         let path = self.dir.join(name);
-        let temporary = self.dir.join(format!("{name}{TEMPORARY}"));
+        let temporary = self.dir.join(format!("{name}{TEMPORARY_SUFFIX}"));
         let write = || {
-            self.disk.allow(FileChange::Write, &path)?;
+            self.disk.check_allowed(FileChange::Write, &path)?;
             let mut file = File::create(&temporary)?;
             file.write_all(bytes)?;
             Ok(file)
@@ -91,18 +91,19 @@ impl CacheWriter {
     /// Removes files that the committed manifest does not list. Only names that this program generates are removed,
     /// because the directory may also contain the user's files.
     pub(crate) fn sweep(&self, manifest: &Manifest) -> Result<(), Error> {
-        let list = || Error::io("list", &self.dir);
-        let (has_older, listed) = (has_older_manifest(&self.dir), manifest.file_names());
-        for entry in fs::read_dir(&self.dir).map_err(list())? {
-            let entry = entry.map_err(list())?;
+        let list_error = || Error::io("list", &self.dir);
+        let (has_legacy, listed_files) = (has_legacy_manifest(&self.dir), manifest.file_names());
+        for entry in fs::read_dir(&self.dir).map_err(list_error())? {
+            let entry = entry.map_err(list_error())?;
             let name = entry.file_name();
             let is_obsolete = |name: &str| {
-                is_generated_name(name) && !listed.contains(name) || has_older && OLDER_NAMES.contains(&name)
+                is_generated_name(name) && !listed_files.contains(name)
+                    || has_legacy && LEGACY_FILE_NAMES.contains(&name)
             };
             if name.to_str().is_some_and(is_obsolete) {
                 let path = entry.path();
-                let removed = self.disk.allow(FileChange::Remove, &path).and_then(|()| fs::remove_file(&path));
-                removed.map_err(Error::io("remove", &path))?;
+                let result = self.disk.check_allowed(FileChange::Remove, &path).and_then(|()| fs::remove_file(&path));
+                result.map_err(Error::io("remove", &path))?;
             }
         }
         Ok(())
@@ -122,9 +123,9 @@ impl UnsyncedFile {
     /// Syncs the file and renames it to its final name.
     pub(crate) fn finish(self) -> Result<(), Error> {
         let finish = || {
-            self.disk.allow(FileChange::Sync, &self.path)?;
+            self.disk.check_allowed(FileChange::Sync, &self.path)?;
             self.file.sync_all()?;
-            self.disk.allow(FileChange::Rename, &self.path)?;
+            self.disk.check_allowed(FileChange::Rename, &self.path)?;
             fs::rename(&self.temporary, &self.path)
         };
         finish().map_err(|error| discard_failed_write(&self.temporary, &self.path, error))
@@ -151,7 +152,7 @@ pub(crate) fn encode_partition(
 fn is_generated_name(name: &str) -> bool {
     // An interrupted commit leaves a file named `.`, the manifest's name, `.` and random characters.
     let is_temporary_manifest = name.strip_prefix('.').and_then(|name| name.strip_prefix(FILE_NAME)).is_some();
-    let name = name.strip_suffix(TEMPORARY).unwrap_or(name);
+    let name = name.strip_suffix(TEMPORARY_SUFFIX).unwrap_or(name);
     let is_digest = |text: &str| text.len() == 16 && text.bytes().all(|b| b.is_ascii_hexdigit());
     let partition = name.strip_suffix(".parquet").and_then(|name| name.split_once('.'));
     let unprefixed = name.strip_prefix('_').unwrap_or(name);
@@ -166,8 +167,8 @@ fn is_generated_name(name: &str) -> bool {
 
 /// Creates a directory and its parents. Succeeds if it already exists.
 pub(crate) fn create_dir(dir: &Path, disk: &Disk) -> Result<(), Error> {
-    let created = disk.allow(FileChange::CreateDir, dir).and_then(|()| fs::create_dir_all(dir));
-    created.map_err(Error::io("create the directory", dir))
+    let result = disk.check_allowed(FileChange::CreateDir, dir).and_then(|()| fs::create_dir_all(dir));
+    result.map_err(Error::io("create the directory", dir))
 }
 
 /// Syncs a directory, so that its entries survive a power loss.
@@ -182,7 +183,7 @@ mod tests {
     #[test]
     fn sweeps_only_generated_names() {
         let id = format!("20200810-{:032x}", 7);
-        let ours = [
+        let generated_names = [
             format!("{id}.0123456789abcdef.parquet"),
             format!("{id}.0123456789abcdef.parquet.tmp"),
             "_rejects-0123456789abcdef.jsonl".into(),
@@ -190,7 +191,7 @@ mod tests {
             "counts-0123456789abcdef.bin".into(),
             "._manifest.json.Ab3dEf".into(),
         ];
-        let others = [
+        let other_names = [
             "_manifest.json",
             "_lock",
             "manifest.json",
@@ -200,7 +201,7 @@ mod tests {
             "notes.tmp",
             "20200810.parquet",
         ];
-        assert!(ours.iter().all(|name| is_generated_name(name)));
-        assert!(!others.iter().any(|name| is_generated_name(name)));
+        assert!(generated_names.iter().all(|name| is_generated_name(name)));
+        assert!(!other_names.iter().any(|name| is_generated_name(name)));
     }
 }

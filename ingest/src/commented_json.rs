@@ -4,7 +4,7 @@
 /// numbers. An unterminated comment is left for the parser to reject.
 ///
 /// Comments are `// …` and `# …` to the end of the line, and `/* … */`.
-pub fn plain_json(text: &[u8]) -> Vec<u8> {
+pub fn to_plain_json(text: &[u8]) -> Vec<u8> {
     let mut plain = text.to_vec();
     // The offset of the last comma, if no value has followed it yet.
     let mut comma: Option<usize> = None;
@@ -18,7 +18,7 @@ pub fn plain_json(text: &[u8]) -> Vec<u8> {
             b'#' => line_length(rest),
             b'/' if rest.starts_with(b"//") => line_length(rest),
             b'/' if rest.starts_with(b"/*") => match rest.windows(2).skip(2).position(|end| end == b"*/") {
-                Some(inside) => inside + 4,
+                Some(comment_len) => comment_len + 4,
                 None => return plain,
             },
             _ => 1,
@@ -68,7 +68,7 @@ mod tests {
 
     #[track_caller]
     fn check(input: &str, expected: &str) {
-        assert_eq!(String::from_utf8(plain_json(input.as_bytes())).unwrap(), expected);
+        assert_eq!(String::from_utf8(to_plain_json(input.as_bytes())).unwrap(), expected);
     }
 
     #[test]

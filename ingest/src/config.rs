@@ -8,7 +8,7 @@ use std::path::{Path, PathBuf};
 use std::{fs, io};
 
 use overlay_core::{Date, DateRange};
-use overlay_ingest::commented_json::plain_json;
+use overlay_ingest::commented_json::to_plain_json;
 use overlay_ingest::config_file::{PathBase, Project};
 use overlay_ingest::report::Team;
 use serde::Deserialize;
@@ -31,7 +31,7 @@ pub enum ConfigError {
 }
 
 #[derive(Deserialize)]
-struct File {
+struct RawConfigFile {
     #[serde(default)]
     teams: BTreeMap<String, TeamDates>,
     /// A configuration has either `dataset` or `datasets`.
@@ -55,9 +55,10 @@ struct DatasetPaths {
 }
 
 impl Config {
-    /// Reads the named file, or else the nearest one. Returns an empty configuration if there is neither.
-    pub fn read(named: Option<&Path>) -> Result<Config, ConfigError> {
-        let Some(path) = &named.map(Path::to_owned).or_else(|| Project::find()?.path()) else {
+    /// Reads the file at `explicit_path`, or else the nearest configuration file. Returns an empty configuration if
+    /// there is neither.
+    pub fn read(explicit_path: Option<&Path>) -> Result<Config, ConfigError> {
+        let Some(path) = &explicit_path.map(Path::to_owned).or_else(|| Project::find()?.path()) else {
             return Ok(Config::default());
         };
         let text = fs::read(path).map_err(|source| ConfigError::Read { path: path.to_owned(), source })?;
@@ -67,7 +68,7 @@ impl Config {
             cache: paths.cache.map(|cache| base.resolve(&cache)),
             name: paths.name,
         };
-        let file: File = serde_json::from_slice(&plain_json(&text))
+        let file: RawConfigFile = serde_json::from_slice(&to_plain_json(&text))
             .map_err(|source| ConfigError::Json { path: path.to_owned(), source })?;
         let team = |(name, dates): (String, TeamDates)| {
             let (from, to) = dates.from.zip(dates.to)?;
@@ -80,12 +81,12 @@ impl Config {
     }
 
     /// Returns the configured cache directory of the dataset at this path, if any.
-    pub fn cache_of(&self, dataset: &Path) -> Option<PathBuf> {
+    pub fn cache_dir(&self, dataset: &Path) -> Option<PathBuf> {
         self.find_dataset(dataset)?.cache.clone()
     }
 
     /// Returns the configured name of the dataset at this path, if any. The directory name may differ between hosts.
-    pub fn name_of(&self, dataset: &Path) -> Option<String> {
+    pub fn dataset_name(&self, dataset: &Path) -> Option<String> {
         self.find_dataset(dataset)?.name.clone()
     }
 

@@ -6,14 +6,14 @@ use std::path::{Component, Path, PathBuf};
 
 use serde_json::Value;
 
-use crate::commented_json::plain_json;
+use crate::commented_json::to_plain_json;
 
 /// The configuration that the source tree and the release archive include.
-pub const SHIPPED: &str = "configs/one_host.json";
-/// The state directory of a configuration that specifies none, and of a node without a configuration.
+pub const BUNDLED_CONFIG_PATH: &str = "configs/one_host.json";
+/// The default state directory, used if the configuration specifies none or there is no configuration.
 pub const STATE_DIR: &str = ".overlay";
 
-/// The nearest directory that has a configuration file or the state of a node without one.
+/// The nearest directory that contains a configuration file, or the state of a node that was started without one.
 #[derive(Debug, Default)]
 pub struct Project {
     /// Relative to the working directory: empty, `..`, `../..` and so on.
@@ -28,9 +28,11 @@ impl Project {
         let depth = std::env::current_dir().map_or(1, |directory| directory.ancestors().count());
         (0..depth).find_map(|level| {
             let directory: PathBuf = std::iter::repeat_n("..", level).collect();
-            let has = |name: &str| directory.join(name).exists() && (level == 0 || is_trusted(&directory.join(name)));
-            let file = ["overlay.json", SHIPPED].into_iter().find(|name| has(name));
-            let has_node = || ["overlay.json", "joined"].iter().any(|name| has(&format!("{STATE_DIR}/{name}")));
+            let contains_file =
+                |name: &str| directory.join(name).exists() && (level == 0 || is_trusted(&directory.join(name)));
+            let file = ["overlay.json", BUNDLED_CONFIG_PATH].into_iter().find(|name| contains_file(name));
+            let has_node =
+                || ["overlay.json", "joined"].iter().any(|name| contains_file(&format!("{STATE_DIR}/{name}")));
             (file.is_some() || has_node()).then_some(Project { directory, file })
         })
     }
@@ -67,23 +69,25 @@ impl PathBase {
     pub fn for_file(path: &Path, text: &[u8]) -> PathBase {
         let parent = path.parent().unwrap_or(Path::new(""));
         let grandparent = parent.parent().unwrap_or(Path::new(""));
-        // The generated file of a node without a configuration describes the directory above it.
+        // A node started without a configuration generates one in its state directory. Its paths are relative to that
+        // directory's parent.
         let is_generated = path.ends_with(Path::new(STATE_DIR).join("overlay.json"));
         let base = PathBase { directory: if is_generated { grandparent } else { parent }.to_owned(), is_legacy: false };
-        let working = if path.ends_with(SHIPPED) && path.starts_with("..") { grandparent } else { Path::new("") };
-        let legacy = PathBase { directory: working.to_owned(), is_legacy: true };
+        let legacy_dir =
+            if path.ends_with(BUNDLED_CONFIG_PATH) && path.starts_with("..") { grandparent } else { Path::new("") };
+        let legacy = PathBase { directory: legacy_dir.to_owned(), is_legacy: true };
 
-        let file: Value = serde_json::from_slice(&plain_json(text)).unwrap_or_default();
-        let nodes = Path::new(file["state_dir"].as_str().unwrap_or(STATE_DIR)).join("nodes");
+        let file: Value = serde_json::from_slice(&to_plain_json(text)).unwrap_or_default();
+        let nodes_dir = Path::new(file["state_dir"].as_str().unwrap_or(STATE_DIR)).join("nodes");
         let processes = file["processes"].as_object().into_iter().flatten();
-        let states =
-            processes.flat_map(|(id, process)| [nodes.join(id), nodes.join(format!("{id}@{}", process["port"]))]);
+        let state_dirs = processes
+            .flat_map(|(id, process)| [nodes_dir.join(id), nodes_dir.join(format!("{id}@{}", process["port"]))]);
         let datasets = file["datasets"].as_array().into_iter().flatten().chain([&file["dataset"]]);
-        let data = datasets
+        let data_dirs = datasets
             .flat_map(|dataset| [&dataset["root"], &dataset["cache"]])
             .filter_map(Value::as_str)
             .map(PathBuf::from);
-        let (states, data): (Vec<_>, Vec<_>) = (states.collect(), data.collect());
+        let (states, data): (Vec<_>, Vec<_>) = (state_dirs.collect(), data_dirs.collect());
         let exists = |base: &PathBase, paths: &[PathBuf]| {
             paths.iter().any(|path| path.is_relative() && base.resolve(path).exists())
         };
@@ -101,13 +105,13 @@ impl PathBase {
     /// Resolves a configured path relative to the working directory; `configs/../data` becomes `data`.
     pub fn resolve(&self, path: &Path) -> PathBuf {
         let (mut directory, mut rest) = (self.directory.clone(), path);
-        while let Ok(below) = rest.strip_prefix("..")
+        while let Ok(remainder) = rest.strip_prefix("..")
             && matches!(directory.components().next_back(), Some(Component::Normal(_)))
-            && !below.as_os_str().is_empty()
+            && !remainder.as_os_str().is_empty()
             && !directory.is_symlink()
         {
             directory.pop();
-            rest = below;
+            rest = remainder;
         }
         directory.join(rest)
     }

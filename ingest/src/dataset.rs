@@ -81,7 +81,8 @@ pub struct SourceFile {
     pub bytes: u64,
     /// The modification time in nanoseconds since the Unix epoch, or 0 if the file system does not record one.
     pub modified_ns: i64,
-    pub refused: Option<FileRejection>,
+    /// The reason why the scan rejected the file, if it did.
+    pub rejection: Option<FileRejection>,
 }
 
 impl SourceFile {
@@ -100,7 +101,7 @@ pub struct Dataset {
     /// The directory as passed to [`Dataset::open`].
     pub root: PathBuf,
     days: BTreeMap<Date, Vec<SourceFile>>,
-    refused: Vec<SourceFile>,
+    rejected: Vec<SourceFile>,
     ignored: Vec<String>,
 }
 
@@ -114,22 +115,23 @@ impl Dataset {
             Err(error) if error.kind() == ErrorKind::NotFound => return Err(Error::NoSuchDirectory(root)),
             Err(source) => return Err(Error::Io { action: "open", path: root, source }),
         };
-        let data = root.join("data");
-        if !data.is_dir() {
+        let data_dir = root.join("data");
+        if !data_dir.is_dir() {
             return Err(Error::NoDataDirectory(root));
         }
-        let mut walk = Walk { real_root: &real_root, days: BTreeMap::new(), refused: Vec::new(), ignored: Vec::new() };
-        if walk.leads_outside(&data) {
-            walk.refused.push(rejected_link("data".into(), &data)?);
+        let mut scanner =
+            DirScanner { real_root: &real_root, days: BTreeMap::new(), rejected: Vec::new(), ignored: Vec::new() };
+        if scanner.leads_outside(&data_dir) {
+            scanner.rejected.push(rejected_link("data".into(), &data_dir)?);
         } else {
-            walk.scan_data_dir(&data)?;
+            scanner.scan_data_dir(&data_dir)?;
         }
-        let Walk { days, refused, ignored, .. } = walk;
-        let has_csv = days.values().any(|files| !files.is_empty()) || !refused.is_empty();
+        let DirScanner { days, rejected, ignored, .. } = scanner;
+        let has_csv = days.values().any(|files| !files.is_empty()) || !rejected.is_empty();
         if !has_csv {
             return Err(Error::NoCsv { root, ignored: ignored.len() });
         }
-        Ok(Dataset { name: dir_name(&root, &real_root), root, days, refused, ignored })
+        Ok(Dataset { name: dir_name(&root, &real_root), root, days, rejected, ignored })
     }
 
     /// Overrides the dataset's name. Partition IDs depend on it, so it must be the same on every host even if the
@@ -159,12 +161,12 @@ impl Dataset {
 
     /// Returns the total size of a day's files in bytes, excluding those that the scan rejected.
     pub fn csv_bytes(&self, date: Date) -> u64 {
-        self.files(date).iter().filter(|file| file.refused.is_none()).map(|file| file.bytes).sum()
+        self.files(date).iter().filter(|file| file.rejection.is_none()).map(|file| file.bytes).sum()
     }
 
     /// Returns the rejected files that belong to no day, sorted by path.
     pub fn undated_rejected(&self) -> &[SourceFile] {
-        &self.refused
+        &self.rejected
     }
 
     /// Returns the sorted paths of the ignored files, relative to the dataset's directory.
@@ -181,16 +183,16 @@ fn dir_name(root: &Path, real_root: &Path) -> String {
     name.to_string_lossy().into_owned()
 }
 
-struct Walk<'a> {
+struct DirScanner<'a> {
     real_root: &'a Path,
     days: BTreeMap<Date, Vec<SourceFile>>,
-    refused: Vec<SourceFile>,
+    rejected: Vec<SourceFile>,
     ignored: Vec<String>,
 }
 
-impl Walk<'_> {
-    fn scan_data_dir(&mut self, data: &Path) -> Result<(), Error> {
-        for (name, entry) in sorted_entries(data)? {
+impl DirScanner<'_> {
+    fn scan_data_dir(&mut self, data_dir: &Path) -> Result<(), Error> {
+        for (name, entry) in sorted_entries(data_dir)? {
             let path = entry.path();
             let relative = format!("data/{name}");
             // A day has one directory name. With two spellings, its rows could be read twice.
@@ -198,7 +200,7 @@ impl Walk<'_> {
             if is_link(&entry) && self.leads_outside(&path) {
                 match date {
                     Some(date) => self.days.entry(date).or_default().push(rejected_link(relative, &path)?),
-                    None => self.refused.push(rejected_link(relative, &path)?),
+                    None => self.rejected.push(rejected_link(relative, &path)?),
                 }
             } else if !path.is_dir() {
                 self.ignored.push(relative);
@@ -257,7 +259,7 @@ impl Walk<'_> {
                 if metadata.is_dir() {
                     pending.push((path, relative));
                 } else if is_csv && rejection.is_some() {
-                    self.refused.push(source_file(relative, &metadata, rejection));
+                    self.rejected.push(source_file(relative, &metadata, rejection));
                 } else {
                     self.ignored.push(relative);
                 }
@@ -286,12 +288,12 @@ fn rejected_link(relative: String, link: &Path) -> Result<SourceFile, Error> {
     Ok(source_file(relative, &metadata, Some(FileRejection::SymlinkOutside)))
 }
 
-fn source_file(path: String, metadata: &Metadata, refused: Option<FileRejection>) -> SourceFile {
+fn source_file(path: String, metadata: &Metadata, rejection: Option<FileRejection>) -> SourceFile {
     let modified_ns = metadata.modified().ok().map_or(0, |time| match time.duration_since(UNIX_EPOCH) {
         Ok(after) => i64::try_from(after.as_nanos()).unwrap_or(i64::MAX),
         Err(before) => i64::try_from(before.duration().as_nanos()).map_or(i64::MIN, |nanos| -nanos),
     });
-    SourceFile { path, bytes: metadata.len(), modified_ns, refused }
+    SourceFile { path, bytes: metadata.len(), modified_ns, rejection }
 }
 
 fn is_hourly_name(name: &str, date: Date) -> bool {
@@ -302,10 +304,13 @@ fn is_hourly_name(name: &str, date: Date) -> bool {
 /// Lists a directory, sorted by name. Names that are not UTF-8 get replacement characters, so they never match a day or
 /// an hour.
 fn sorted_entries(dir: &Path) -> Result<Vec<(String, DirEntry)>, Error> {
-    let read = Error::io("list", dir);
+    let list_error = Error::io("list", dir);
     let entries: std::io::Result<Vec<DirEntry>> = fs::read_dir(dir).and_then(Iterator::collect);
-    let mut named: Vec<(String, DirEntry)> =
-        entries.map_err(read)?.into_iter().map(|entry| (entry.file_name().to_string_lossy().into(), entry)).collect();
-    named.sort_by(|a, b| a.0.cmp(&b.0));
-    Ok(named)
+    let mut named_entries: Vec<(String, DirEntry)> = entries
+        .map_err(list_error)?
+        .into_iter()
+        .map(|entry| (entry.file_name().to_string_lossy().into(), entry))
+        .collect();
+    named_entries.sort_by(|a, b| a.0.cmp(&b.0));
+    Ok(named_entries)
 }

@@ -40,13 +40,13 @@ impl Disk {
     }
 
     /// Checks whether a change is allowed. Call this before each change, and do not make the change if it fails.
-    pub fn allow(&self, change: FileChange, path: &Path) -> io::Result<()> {
+    pub fn check_allowed(&self, change: FileChange, path: &Path) -> io::Result<()> {
         self.0.as_ref().map_or(Ok(()), |gate| gate(change, path))
     }
 
     /// Syncs a directory, so that its entries survive a power loss.
     pub fn sync_dir(&self, dir: &Path) -> io::Result<()> {
-        self.allow(FileChange::Sync, dir)?;
+        self.check_allowed(FileChange::Sync, dir)?;
         // On other platforms, a directory cannot be opened as a file, and renames are journaled.
         if cfg!(unix) { File::open(dir)?.sync_all() } else { Ok(()) }
     }
@@ -54,20 +54,20 @@ impl Disk {
     /// Atomically replaces a file's content. After an error or a power loss, the file has either its old or its new
     /// content.
     pub fn replace(&self, path: &Path, content: &[u8]) -> io::Result<()> {
-        self.allow(FileChange::Write, path)?;
+        self.check_allowed(FileChange::Write, path)?;
         let mut file = AtomicWriteFile::open(path)?;
         file.write_all(content)?;
-        self.allow(FileChange::Rename, path)?;
+        self.check_allowed(FileChange::Rename, path)?;
         file.commit()
     }
 
     /// Appends `content` to an existing file and syncs it. After an error or a power loss, the file may end with a
     /// prefix of `content`.
     pub fn append(&self, path: &Path, content: &[u8]) -> io::Result<()> {
-        self.allow(FileChange::Write, path)?;
+        self.check_allowed(FileChange::Write, path)?;
         let mut file = File::options().append(true).open(path)?;
         file.write_all(content)?;
-        self.allow(FileChange::Sync, path)?;
+        self.check_allowed(FileChange::Sync, path)?;
         file.sync_data()
     }
 }

@@ -30,12 +30,12 @@ pub enum Error {
     NoCache(PathBuf),
     #[error("the manifest {} cannot be used: {reason}", path.display())]
     BadManifest { path: PathBuf, reason: String },
-    #[error("the cache {} was built for {found}, but this run requires {wanted}", path.display())]
-    LayoutMismatch { path: PathBuf, found: String, wanted: String },
+    #[error("the cache {} was built for {found}, but this run requires {required}", path.display())]
+    LayoutMismatch { path: PathBuf, found: String, required: String },
     /// The cache belongs to another dataset. It is replaced only with `--force`, because that dataset's nodes may be
     /// reading it.
-    #[error("the cache {} was built for dataset {found:?}, but this run is for dataset {wanted:?}", path.display())]
-    DatasetMismatch { path: PathBuf, found: String, wanted: String },
+    #[error("the cache {} was built for dataset {found:?}, but this run is for dataset {required:?}", path.display())]
+    DatasetMismatch { path: PathBuf, found: String, required: String },
     #[error("another overlay-ingest process is writing to the cache {}", .0.display())]
     CacheInUse(PathBuf),
     /// The CSV files have changed since the cache was built.

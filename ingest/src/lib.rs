@@ -60,14 +60,14 @@ pub mod report;
 pub mod run;
 pub mod schema;
 
-pub use airnow::csv_export::CsvTree;
+pub use airnow::csv_export::CsvExporter;
 pub use batch_stats::batch_stats;
 pub use cache::Cache;
 pub use dataset::{Dataset, FileRejection, SourceFile};
 pub use disk::Disk;
 pub use error::Error;
 pub use manifest::{Manifest, PartitionEntry, SourceEntry};
-pub use partition::{Parsed, Partition, identify_date, parse_date};
+pub use partition::{ParsedDay, Partition, identify_date, parse_date};
 pub use partition_file::PartitionFile;
 pub use rejects::{Reason, Reject, RowLocation};
 pub use replicas::{CacheBuilder, PartitionReplica, ReplicaManifest, ReplicaStore};

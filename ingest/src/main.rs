@@ -15,17 +15,17 @@ use std::time::Instant;
 
 use clap::Parser;
 use overlay_core::plural::plural;
-use overlay_ingest::airnow::generate::generate_with;
-use overlay_ingest::progress::Bar;
+use overlay_ingest::airnow::generate::generate_with_progress;
+use overlay_ingest::progress::TerminalProgress;
 use overlay_ingest::report::IngestReport;
 use overlay_ingest::run::run;
 use overlay_ingest::{Dataset, Error};
 
 use crate::arguments::{Arguments, Command, Job};
 
-const FAILED: u8 = 1;
-const USAGE: u8 = 2;
-const REJECTS: u8 = 3;
+const EXIT_FAILURE: u8 = 1;
+const EXIT_USAGE: u8 = 2;
+const EXIT_REJECTS: u8 = 3;
 
 /// Like the standard `eprintln!`, but ignores write errors instead of panicking, since they cannot be reported
 /// anywhere.
@@ -37,22 +37,24 @@ macro_rules! eprintln {
 
 fn main() -> ExitCode {
     let arguments = Arguments::parse();
-    let outcome = match arguments.command() {
-        Ok(Command::Generate { dir, options }) => generate_with(&dir, &options, &Bar::new()).map(|generated| {
-            let megabytes = generated.bytes as f64 / 1e6;
-            let (files, rows) = (plural(generated.files, "file"), plural(generated.rows, "row"));
-            print(&format!("{files}, {rows}, {megabytes:.1} MB in {}\n", dir.display()));
-            ExitCode::SUCCESS
-        }),
+    let outcome = match arguments.into_command() {
+        Ok(Command::Generate { dir, options }) => {
+            generate_with_progress(&dir, &options, &TerminalProgress::new()).map(|generated| {
+                let megabytes = generated.bytes as f64 / 1e6;
+                let (files, rows) = (plural(generated.files, "file"), plural(generated.rows, "row"));
+                print(&format!("{files}, {rows}, {megabytes:.1} MB in {}\n", dir.display()));
+                ExitCode::SUCCESS
+            })
+        }
         Ok(Command::Ingest(job)) => ingest(&job),
         Err(error) => {
             print_error(&error, Some("overlay-ingest --help"));
-            return ExitCode::from(USAGE);
+            return ExitCode::from(EXIT_USAGE);
         }
     };
     outcome.unwrap_or_else(|error| {
         print_error(&error, error.hint());
-        ExitCode::from(FAILED)
+        ExitCode::from(EXIT_FAILURE)
     })
 }
 
@@ -65,7 +67,7 @@ fn ingest(job: &Job) -> Result<ExitCode, Error> {
     }
     // This fails only if the global pool already exists, and nothing has created it yet.
     let _ = rayon::ThreadPoolBuilder::new().num_threads(job.threads).build_global();
-    let outcome = run(&dataset, &job.options, &Bar::new())?;
+    let outcome = run(&dataset, &job.options, &TerminalProgress::new())?;
     let seconds = start.elapsed().as_secs_f64();
     let report = IngestReport::new(&dataset, &job.options.cache, &outcome, job.options.range, &job.teams, seconds);
     if job.json {
@@ -74,7 +76,7 @@ fn ingest(job: &Job) -> Result<ExitCode, Error> {
     } else {
         print(&report.to_string());
     }
-    Ok(if outcome.manifest.has_rejects() { ExitCode::from(REJECTS) } else { ExitCode::SUCCESS })
+    Ok(if outcome.manifest.has_rejects() { ExitCode::from(EXIT_REJECTS) } else { ExitCode::SUCCESS })
 }
 
 /// Writes to stdout. A broken pipe is ignored. Other errors, such as a full disk, are printed, although the cache is

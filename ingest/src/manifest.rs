@@ -29,16 +29,16 @@ pub const FORMAT_VERSION: u32 = 2;
 
 /// The previous format version, which had other file names and stored timestamps in seconds. It is still read but no
 /// longer written.
-const OLDER_VERSION: u32 = 1;
+const LEGACY_FORMAT_VERSION: u32 = 1;
 
 /// The manifest's file name in a cache directory.
 pub const FILE_NAME: &str = "_manifest.json";
 
-/// The manifest's file name in a cache of [`OLDER_VERSION`].
-const OLDER_NAME: &str = "manifest.json";
+/// The manifest's file name in a cache of [`LEGACY_FORMAT_VERSION`].
+const LEGACY_FILE_NAME: &str = "manifest.json";
 
 /// The placeholder for the manifest's digest, used in memory and until the digest is computed.
-const NO_DIGEST: &str = "0000000000000000";
+const DIGEST_PLACEHOLDER: &str = "0000000000000000";
 
 /// The contents of a cache.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
@@ -55,7 +55,8 @@ pub struct Manifest {
     /// One entry per day, sorted by date.
     pub partitions: Vec<PartitionEntry>,
     /// The rejected files that belong to no day.
-    pub refused: Vec<SourceEntry>,
+    #[serde(rename = "refused")]
+    pub rejected_files: Vec<SourceEntry>,
     /// The file with the rejected rows of all partitions, if there are any.
     pub rejects: Option<RejectsFile>,
 }
@@ -86,16 +87,20 @@ pub struct SourceEntry {
     pub modified_ns: i64,
     /// The BLAKE3 digest in hexadecimal. For a rejected link, it covers the target path instead of the content.
     pub digest: String,
-    /// The number of records, excluding blank lines: `ok + rejected`.
+    /// The number of records, excluding blank lines: `accepted + rejected`.
     pub rows_in: u64,
-    pub ok: u64,
+    /// The number of accepted rows.
+    #[serde(rename = "ok")]
+    pub accepted: u64,
     /// The number of accepted rows whose hour differs from the one in the file's name.
     #[serde(default, skip_serializing_if = "is_zero")]
     pub other_hour: u64,
     pub rejected: u64,
     /// The number of rejected rows for each reason.
     pub reasons: BTreeMap<Reason, u64>,
-    pub refused: Option<FileRejection>,
+    /// The reason why the whole file was rejected, if it was.
+    #[serde(rename = "refused")]
+    pub rejection: Option<FileRejection>,
     /// Details for a file that was rejected because of its content, such as the error message in it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub refused_for: Option<String>,
@@ -122,13 +127,13 @@ pub struct RejectsSpan {
 
 /// Returns the error for a manifest with another layout version.
 pub(crate) fn layout_version_error(path: PathBuf, found: u32) -> Error {
-    let (found, wanted) = (format!("layout version {found}"), format!("layout version {LAYOUT_VERSION}"));
-    Error::LayoutMismatch { path, found, wanted }
+    let (found, required) = (format!("layout version {found}"), format!("layout version {LAYOUT_VERSION}"));
+    Error::LayoutMismatch { path, found, required }
 }
 
 /// The fields that manifests of every version have.
 #[derive(Deserialize)]
-struct Head {
+struct ManifestHeader {
     format_version: u32,
     #[serde(default)]
     layout_version: u32,
@@ -136,28 +141,28 @@ struct Head {
 }
 
 /// Returns the dataset name from a cache's manifest, whatever its version.
-pub(crate) fn dataset_of(dir: &Path) -> Option<String> {
-    let text = [FILE_NAME, OLDER_NAME].iter().find_map(|name| fs::read(dir.join(name)).ok())?;
-    serde_json::from_slice::<Head>(&text).ok()?.dataset
+pub(crate) fn read_dataset_name(dir: &Path) -> Option<String> {
+    let text = [FILE_NAME, LEGACY_FILE_NAME].iter().find_map(|name| fs::read(dir.join(name)).ok())?;
+    serde_json::from_slice::<ManifestHeader>(&text).ok()?.dataset
 }
 
 /// Returns whether the directory has a manifest under the older name. The content is checked, because an unrelated file
 /// may have that name.
-pub(crate) fn has_older_manifest(dir: &Path) -> bool {
-    let head = |text: Vec<u8>| serde_json::from_slice::<Head>(&text).ok();
-    let head = fs::read(dir.join(OLDER_NAME)).ok().and_then(head);
-    head.is_some_and(|head| head.format_version == OLDER_VERSION && head.dataset.is_some())
+pub(crate) fn has_legacy_manifest(dir: &Path) -> bool {
+    let parse_header = |text: Vec<u8>| serde_json::from_slice::<ManifestHeader>(&text).ok();
+    let header = fs::read(dir.join(LEGACY_FILE_NAME)).ok().and_then(parse_header);
+    header.is_some_and(|header| header.format_version == LEGACY_FORMAT_VERSION && header.dataset.is_some())
 }
 
 /// Returns the path of a cache's manifest, under its current or older name.
 pub(crate) fn manifest_path(dir: &Path) -> PathBuf {
-    let newer = dir.join(FILE_NAME);
-    if newer.exists() || !has_older_manifest(dir) { newer } else { dir.join(OLDER_NAME) }
+    let current_path = dir.join(FILE_NAME);
+    if current_path.exists() || !has_legacy_manifest(dir) { current_path } else { dir.join(LEGACY_FILE_NAME) }
 }
 
 /// Hashes a serialized manifest, excluding the first occurrence of `stored_digest`. Returns the hash and the excluded
 /// range, or `None` if `stored_digest` does not occur.
-fn digest_of(text: &[u8], stored_digest: &str) -> Option<(String, Range<usize>)> {
+fn compute_digest(text: &[u8], stored_digest: &str) -> Option<(String, Range<usize>)> {
     // The digest is the first field, so the search ends early.
     let start = text.windows(stored_digest.len().max(1)).position(|window| window == stored_digest.as_bytes())?;
     let range = start..start + stored_digest.len();
@@ -195,28 +200,28 @@ impl PartitionEntry {
 impl SourceEntry {
     /// Creates the entry for a file that has not been read yet.
     pub(crate) fn new(file: &SourceFile) -> SourceEntry {
-        let SourceFile { path, bytes, modified_ns, refused } = file.clone();
-        SourceEntry { path, bytes, modified_ns, refused, ..SourceEntry::default() }
+        let SourceFile { path, bytes, modified_ns, rejection } = file.clone();
+        SourceEntry { path, bytes, modified_ns, rejection, ..SourceEntry::default() }
     }
 }
 
 impl Manifest {
     pub(crate) fn new(dataset: &str, layout: Layout) -> Manifest {
         Manifest {
-            digest: NO_DIGEST.to_owned(),
+            digest: DIGEST_PLACEHOLDER.to_owned(),
             format_version: FORMAT_VERSION,
             dataset: dataset.to_owned(),
             layout_version: LAYOUT_VERSION,
             zone_rows: layout.zone_rows,
             partitions: Vec::new(),
-            refused: Vec::new(),
+            rejected_files: Vec::new(),
             rejects: None,
         }
     }
 
     /// Reads a cache's manifest. Fails with [`Error::NoCache`] if there is none.
     pub fn read(cache: &Path) -> Result<Manifest, Error> {
-        for name in [FILE_NAME, OLDER_NAME] {
+        for name in [FILE_NAME, LEGACY_FILE_NAME] {
             let path = cache.join(name);
             match fs::read(&path) {
                 Ok(text) => return Manifest::parse(&text, path),
@@ -229,37 +234,38 @@ impl Manifest {
 
     /// Parses and validates a manifest. `path` is used only in error messages.
     pub(crate) fn parse(text: &[u8], path: PathBuf) -> Result<Manifest, Error> {
-        let bad = |reason: String| Error::BadManifest { path: path.clone(), reason };
+        let invalid_manifest = |reason: String| Error::BadManifest { path: path.clone(), reason };
         let mut manifest = match serde_json::from_slice::<Manifest>(text) {
-            Ok(manifest) if (OLDER_VERSION..=FORMAT_VERSION).contains(&manifest.format_version) => manifest,
+            Ok(manifest) if (LEGACY_FORMAT_VERSION..=FORMAT_VERSION).contains(&manifest.format_version) => manifest,
             // Another version may have a different structure, so report a version mismatch in preference to the parse
             // error.
             other => {
-                let version: Head = serde_json::from_slice(text).map_err(|error| bad(error.to_string()))?;
-                if !(OLDER_VERSION..=FORMAT_VERSION).contains(&version.format_version) {
+                let version: ManifestHeader =
+                    serde_json::from_slice(text).map_err(|error| invalid_manifest(error.to_string()))?;
+                if !(LEGACY_FORMAT_VERSION..=FORMAT_VERSION).contains(&version.format_version) {
                     let found = version.format_version;
-                    return Err(bad(format!(
+                    return Err(invalid_manifest(format!(
                         "it has format version {found}, but this program supports version {FORMAT_VERSION}"
                     )));
                 }
                 if version.layout_version != LAYOUT_VERSION {
                     return Err(layout_version_error(path, version.layout_version));
                 }
-                other.map_err(|error| bad(error.to_string()))?
+                other.map_err(|error| invalid_manifest(error.to_string()))?
             }
         };
         // Other layout versions are rejected by their number and may compute the digest differently.
         let has_digest = manifest.layout_version == LAYOUT_VERSION && !manifest.digest.is_empty();
-        if has_digest && digest_of(text, &manifest.digest).is_none_or(|(digest, _)| digest != manifest.digest) {
-            return Err(bad("it is corrupt: its content does not match its digest".into()));
+        if has_digest && compute_digest(text, &manifest.digest).is_none_or(|(digest, _)| digest != manifest.digest) {
+            return Err(invalid_manifest("it is corrupt: its content does not match its digest".into()));
         }
-        manifest.digest = NO_DIGEST.to_owned();
-        manifest.check().map_err(bad)?;
+        manifest.digest = DIGEST_PLACEHOLDER.to_owned();
+        manifest.validate().map_err(invalid_manifest)?;
         Ok(manifest)
     }
 
     /// Checks the invariants that other code relies on, since the file may have been edited by hand.
-    fn check(&self) -> Result<(), String> {
+    fn validate(&self) -> Result<(), String> {
         if self.zone_rows == 0 {
             return Err("zone_rows is 0".into());
         }
@@ -268,8 +274,9 @@ impl Manifest {
         }
         let files = self.partitions.iter().map(|entry| &entry.file).chain(self.rejects.iter().map(|file| &file.file));
         for file in files {
-            let plain = file.bytes().all(|b| b.is_ascii_alphanumeric() || matches!(b, b'-' | b'_' | b'.'));
-            if !plain || file.starts_with('.') || file.is_empty() {
+            let has_safe_characters =
+                file.bytes().all(|b| b.is_ascii_alphanumeric() || matches!(b, b'-' | b'_' | b'.'));
+            if !has_safe_characters || file.starts_with('.') || file.is_empty() {
                 return Err(format!("{file:?} is not a valid name for a cache file"));
             }
         }
@@ -280,7 +287,7 @@ impl Manifest {
     pub(crate) fn to_bytes(&self) -> Vec<u8> {
         let mut text = serde_json::to_vec_pretty(self).expect("serializing plain values to memory cannot fail");
         text.push(b'\n');
-        if let Some((digest, range)) = digest_of(&text, NO_DIGEST) {
+        if let Some((digest, range)) = compute_digest(&text, DIGEST_PLACEHOLDER) {
             text[range].copy_from_slice(digest.as_bytes());
         }
         text
@@ -330,7 +337,7 @@ impl Manifest {
 
     /// Returns whether any rows or files were rejected.
     pub fn has_rejects(&self) -> bool {
-        let sources = self.partitions.iter().flat_map(|entry| &entry.sources).chain(&self.refused);
-        sources.into_iter().any(|source| source.rejected > 0 || source.refused.is_some())
+        let sources = self.partitions.iter().flat_map(|entry| &entry.sources).chain(&self.rejected_files);
+        sources.into_iter().any(|source| source.rejected > 0 || source.rejection.is_some())
     }
 }

@@ -18,7 +18,7 @@ use crate::schema::{COLUMN_COUNT, ROW_ORDER, observations};
 
 /// The partition that holds the result of a merge.
 #[derive(Debug, Clone, PartialEq)]
-pub enum Merged {
+pub enum MergedPartition {
     /// The existing partition already has exactly these rows.
     Existing,
     /// The incoming partition has exactly these rows.
@@ -37,17 +37,17 @@ pub fn merge(
     existing: &PartitionReplica,
     incoming: &PartitionReplica,
     replace: bool,
-) -> Result<(Merged, RowCounts), Error> {
+) -> Result<(MergedPartition, RowCounts), Error> {
     let date = incoming.id().date;
-    let failed = |error: ArrowError| Error::Encode { date, source: error.into() };
+    let encode_error = |error: ArrowError| Error::Encode { date, source: error.into() };
     let batches = [existing.rows()?, incoming.rows()?];
-    let (sources, counts) = select_rows(&batches).map_err(failed)?;
+    let (sources, counts) = select_rows(&batches).map_err(encode_error)?;
     let keeps_existing_rows = sources.iter().any(|(batch, _)| *batch == EXISTING);
     if counts.inserted + counts.updated == 0 && !(replace && keeps_existing_rows) {
-        return Ok((Merged::Existing, counts));
+        return Ok((MergedPartition::Existing, counts));
     }
     if replace || !keeps_existing_rows {
-        return Ok((Merged::Incoming, counts));
+        return Ok((MergedPartition::Incoming, counts));
     }
     // The merged rows have no CSV file. Placement needs a size, so inserted rows count at their mean length.
     let row_bytes = incoming.entry().csv_bytes.div_ceil(incoming.entry().rows.max(1));
@@ -55,8 +55,8 @@ pub fn merge(
     if csv_bytes > DAY_BYTES_MAX {
         return Err(Error::DayTooLarge { date, bytes: csv_bytes, limit: DAY_BYTES_MAX });
     }
-    let merged = incoming.with_rows(gather(&batches, &sources).map_err(failed)?, csv_bytes)?;
-    Ok((Merged::New(Box::new(merged)), counts))
+    let merged = incoming.with_rows(gather(&batches, &sources).map_err(encode_error)?, csv_bytes)?;
+    Ok((MergedPartition::New(Box::new(merged)), counts))
 }
 
 const EXISTING: usize = 0;
@@ -67,15 +67,17 @@ type RowSource = (usize, usize);
 
 /// Returns one source for each distinct key, in key order. The incoming row wins.
 fn select_rows(batches: &[RecordBatch; 2]) -> Result<(Vec<RowSource>, RowCounts), ArrowError> {
-    let keys = comparable(batches, &ROW_ORDER.map(|column| column as usize))?;
-    let values = comparable(batches, &Vec::from_iter(0..COLUMN_COUNT))?;
+    let keys = to_comparable_rows(batches, &ROW_ORDER.map(|column| column as usize))?;
+    let values = to_comparable_rows(batches, &Vec::from_iter(0..COLUMN_COUNT))?;
     let mut sources: BTreeMap<_, RowSource> =
         keys[EXISTING].iter().enumerate().map(|(row, key)| (key, (EXISTING, row))).collect();
     let mut counts = RowCounts::default();
     for (row, key) in keys[INCOMING].iter().enumerate() {
         match sources.insert(key, (INCOMING, row)) {
             None => counts.inserted += 1,
-            Some((batch, before)) if values[batch].row(before) == values[INCOMING].row(row) => counts.unchanged += 1,
+            Some((batch, previous_row)) if values[batch].row(previous_row) == values[INCOMING].row(row) => {
+                counts.unchanged += 1
+            }
             Some(_) => counts.updated += 1,
         }
     }
@@ -83,7 +85,7 @@ fn select_rows(batches: &[RecordBatch; 2]) -> Result<(Vec<RowSource>, RowCounts)
 }
 
 /// Encodes `columns` of both batches in Arrow's row format, which compares bytewise.
-fn comparable(batches: &[RecordBatch; 2], columns: &[usize]) -> Result<[Rows; 2], ArrowError> {
+fn to_comparable_rows(batches: &[RecordBatch; 2], columns: &[usize]) -> Result<[Rows; 2], ArrowError> {
     let schema = observations().project(columns)?;
     let converter =
         RowConverter::new(schema.fields().iter().map(|field| SortField::new(field.data_type().clone())).collect())?;
@@ -111,7 +113,7 @@ mod tests {
     type Readings = BTreeMap<(&'static str, u8, u8), i16>;
 
     /// Parses the readings from CSV text, which is the oracle for a merged partition.
-    fn parsed(readings: &Readings) -> PartitionReplica {
+    fn parse_readings(readings: &Readings) -> PartitionReplica {
         let root = tempfile::tempdir().unwrap();
         let day = root.path().join("data/20200810");
         fs::create_dir_all(&day).unwrap();
@@ -147,17 +149,17 @@ mod tests {
             let unchanged = new.iter().filter(|(key, value)| old.get(key) == Some(value)).count() as u64;
             let updated = new.len() as u64 - inserted - unchanged;
 
-            let (existing, incoming) = (parsed(&old), parsed(&new));
+            let (existing, incoming) = (parse_readings(&old), parse_readings(&new));
             let (merged, counts) = merge(&existing, &incoming, replace).unwrap();
             assert_eq!(counts, RowCounts { inserted, updated, unchanged }, "seed {seed}");
-            assert_eq!(merged == Merged::Existing, expected == old, "seed {seed}");
+            assert_eq!(merged == MergedPartition::Existing, expected == old, "seed {seed}");
             let (outcome, result) = match merged {
-                Merged::Existing => (0, existing),
-                Merged::Incoming => (1, incoming),
-                Merged::New(replica) => (2, *replica),
+                MergedPartition::Existing => (0, existing),
+                MergedPartition::Incoming => (1, incoming),
+                MergedPartition::New(replica) => (2, *replica),
             };
             outcomes[outcome] += 1;
-            let expected = parsed(&expected);
+            let expected = parse_readings(&expected);
             assert_eq!(result.rows().unwrap(), expected.rows().unwrap(), "seed {seed}");
             assert_eq!(result.entry().stats, expected.entry().stats, "seed {seed}");
         }

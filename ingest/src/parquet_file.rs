@@ -20,7 +20,7 @@ use parquet::errors::ParquetError;
 use parquet::file::metadata::SortingColumn;
 use parquet::file::properties::WriterProperties;
 
-use crate::airnow::dictionary::canonical;
+use crate::airnow::dictionary::canonicalize;
 use crate::schema::{ROW_ORDER, is_file_schema, observations, parquet_schema};
 
 /// The number of values passed to a column writer at a time, if the zone size is a multiple of it.
@@ -96,7 +96,7 @@ fn decode_batches(file: Bytes) -> Result<RecordBatch, ParquetError> {
 /// Sorts and deduplicates the dictionary of a string column; returns other columns unchanged.
 pub(crate) fn canonical_column(column: &ArrayRef) -> Option<ArrayRef> {
     match column.data_type() {
-        DataType::Dictionary(_, _) => Some(Arc::new(canonical(column.as_dictionary_opt::<Int32Type>()?)?)),
+        DataType::Dictionary(_, _) => Some(Arc::new(canonicalize(column.as_dictionary_opt::<Int32Type>()?)?)),
         _ => Some(Arc::clone(column)),
     }
 }

@@ -48,7 +48,7 @@ impl Partition {
 
 /// The result of parsing one day's CSV files.
 #[derive(Debug, Clone)]
-pub struct Parsed {
+pub struct ParsedDay {
     pub partition: Partition,
     /// One entry per file, including rejected files, sorted by path.
     pub sources: Vec<SourceEntry>,
@@ -61,17 +61,17 @@ pub struct Parsed {
 ///
 /// # Errors
 /// Fails only if a file cannot be read or the day exceeds [`DAY_BYTES_MAX`].
-pub fn parse_date(dataset: &Dataset, date: Date, layout: Layout) -> Result<Parsed, Error> {
-    parse_date_with(dataset, date, layout, &|_, _| {})
+pub fn parse_date(dataset: &Dataset, date: Date, layout: Layout) -> Result<ParsedDay, Error> {
+    parse_date_with_progress(dataset, date, layout, &|_, _| {})
 }
 
 /// Like [`parse_date`], but calls `file_done` with the bytes and accepted rows of each finished file.
-pub(crate) fn parse_date_with(
+pub(crate) fn parse_date_with_progress(
     dataset: &Dataset,
     date: Date,
     layout: Layout,
     file_done: &dyn Fn(u64, u64),
-) -> Result<Parsed, Error> {
+) -> Result<ParsedDay, Error> {
     let day_bytes = dataset.csv_bytes(date);
     if day_bytes > DAY_BYTES_MAX {
         return Err(Error::DayTooLarge { date, bytes: day_bytes, limit: DAY_BYTES_MAX });
@@ -80,10 +80,14 @@ pub(crate) fn parse_date_with(
     let batch = sorted_batch(&day.rows);
     let (sources, rejects) = day.into_outcome();
     let id = partition_id(&dataset.name, date, layout, &sources);
-    let is_read = |source: &&SourceEntry| source.refused.is_none_or(FileRejection::requires_parsing);
+    let is_read = |source: &&SourceEntry| source.rejection.is_none_or(FileRejection::requires_parsing);
     let csv_bytes = sources.iter().filter(is_read).map(|source| source.bytes).sum();
     let stats = batch_stats(&batch);
-    Ok(Parsed { partition: Partition { id, batch, zone_rows: layout.zone_rows, csv_bytes, stats }, sources, rejects })
+    Ok(ParsedDay {
+        partition: Partition { id, batch, zone_rows: layout.zone_rows, csv_bytes, stats },
+        sources,
+        rejects,
+    })
 }
 
 /// Returns the partition ID and CSV size that [`parse_date`] would produce, without parsing any rows.
@@ -93,7 +97,7 @@ pub fn identify_date(dataset: &Dataset, date: Date, layout: Layout) -> Result<(P
     let mut csv_bytes = 0;
     for file in dataset.files(date) {
         let summary = digest_file(&dataset.root, file, &mut buffer)?;
-        if file.refused.is_none() && !summary.is_gzip {
+        if file.rejection.is_none() && !summary.is_gzip {
             csv_bytes += summary.bytes;
         }
         sources.push(SourceEntry { digest: summary.digest, ..SourceEntry::new(file) });
@@ -118,6 +122,6 @@ fn partition_id(dataset: &str, date: Date, layout: Layout, sources: &[SourceEntr
         add(source.digest.as_bytes());
     }
     let digest = hasher.finalize();
-    let first: [u8; 16] = std::array::from_fn(|i| digest.as_bytes()[i]);
-    PartitionId { date, digest: u128::from_be_bytes(first) }
+    let digest_prefix: [u8; 16] = std::array::from_fn(|i| digest.as_bytes()[i]);
+    PartitionId { date, digest: u128::from_be_bytes(digest_prefix) }
 }

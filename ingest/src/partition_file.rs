@@ -74,8 +74,8 @@ impl PartitionFile {
     pub(crate) fn new(path: PathBuf, file: Vec<u8>, rows: u64, zone_rows: usize) -> Result<PartitionFile, Error> {
         // Report a decoder panic as a corrupt file instead of crashing the process.
         let file = Bytes::from(file);
-        let read = catch_unwind(AssertUnwindSafe(|| read_footer(&file, rows, zone_rows)));
-        match read.unwrap_or_else(|_| Err("the Parquet decoder panicked".to_owned())) {
+        let result = catch_unwind(AssertUnwindSafe(|| read_footer(&file, rows, zone_rows)));
+        match result.unwrap_or_else(|_| Err("the Parquet decoder panicked".to_owned())) {
             Ok((footer, bounds, pages)) => {
                 let rows = usize::try_from(rows).unwrap_or(usize::MAX);
                 Ok(PartitionFile { path, rows, zone_rows, footer, bounds, pages: Arc::new(pages) })
@@ -95,7 +95,7 @@ impl PartitionFile {
     }
 
     /// Returns the number of rows in a zone, or 0 if it does not exist.
-    pub fn rows_of(&self, zone: usize) -> usize {
+    pub fn rows_in_zone(&self, zone: usize) -> usize {
         self.rows.saturating_sub(zone.saturating_mul(self.zone_rows)).min(self.zone_rows)
     }
 
@@ -117,7 +117,7 @@ impl PartitionFile {
     pub fn read(&self, zones: &[usize], columns: &[usize]) -> Result<PartialRead, Error> {
         let corrupt = |reason: String| Error::CorruptPartition { path: self.path.clone(), reason };
         let schema = observations().project(columns).map_err(|error| corrupt(error.to_string()))?;
-        let rows: usize = zones.iter().map(|zone| self.rows_of(*zone)).sum();
+        let rows: usize = zones.iter().map(|zone| self.rows_in_zone(*zone)).sum();
         if rows == 0 || columns.is_empty() {
             let options = arrow::array::RecordBatchOptions::new().with_row_count(Some(rows));
             let empty_columns =
@@ -127,8 +127,8 @@ impl PartitionFile {
         }
         let file = File::open(&self.path).map_err(Error::io("open", &self.path))?;
         let pages = Arc::clone(&self.pages);
-        let read = Arc::new(AtomicU64::new(0));
-        let source = CheckedPages { file: Mutex::new(file), pages, read: Arc::clone(&read) };
+        let bytes_read = Arc::new(AtomicU64::new(0));
+        let source = CheckedPages { file: Mutex::new(file), pages, bytes_read: Arc::clone(&bytes_read) };
         let decoded = catch_unwind(AssertUnwindSafe(|| self.decode(source, zones, columns, rows)));
         let batch = decoded
             .map_err(|_| corrupt("the Parquet decoder panicked".to_owned()))?
@@ -142,7 +142,7 @@ impl PartitionFile {
         // This also rejects nulls in non-nullable columns.
         let batch = RecordBatch::try_new(Arc::new(schema), converted);
         let batch = batch.map_err(|error| corrupt(error.to_string()))?;
-        Ok(PartialRead { batch, file_bytes: read.load(Ordering::Relaxed) })
+        Ok(PartialRead { batch, file_bytes: bytes_read.load(Ordering::Relaxed) })
     }
 
     fn decode(
@@ -169,8 +169,8 @@ impl PartitionFile {
         for zone in zones {
             let start = zone * self.zone_rows;
             selectors.push(RowSelector::skip(start - next_row));
-            selectors.push(RowSelector::select(self.rows_of(*zone)));
-            next_row = start + self.rows_of(*zone);
+            selectors.push(RowSelector::select(self.rows_in_zone(*zone)));
+            next_row = start + self.rows_in_zone(*zone);
         }
         selectors.push(RowSelector::skip(self.rows - next_row));
         selectors.into()
@@ -207,11 +207,11 @@ fn read_footer(file: &Bytes, rows: u64, zone_rows: usize) -> Result<Footer, Stri
             Ok::<(), String>(())
         };
         let locations = offsets.page_locations();
-        let first =
+        let first_page_offset =
             locations.first().and_then(|first| u64::try_from(first.offset).ok()).ok_or("a column has no pages")?;
         // The bytes before the first data page are the dictionary page.
-        if first > start {
-            add(start, first - start)?;
+        if first_page_offset > start {
+            add(start, first_page_offset - start)?;
         }
         for page in locations {
             let location = u64::try_from(page.offset).ok().zip(u64::try_from(page.compressed_page_size).ok());
@@ -229,9 +229,9 @@ fn zone_bounds(footer: &ArrowReaderMetadata, column: usize, zone_rows: usize) ->
     let offsets = metadata.offset_index()?;
     let locations = offsets.first()?.get(column)?.page_locations();
     let rows = usize::try_from(metadata.file_metadata().num_rows()).ok()?;
-    let is_zone = |(zone, page): (usize, i64)| usize::try_from(page) == Ok(zone * zone_rows);
-    let firsts = locations.iter().map(|page| page.first_row_index);
-    if locations.len() != rows.div_ceil(zone_rows) || !firsts.enumerate().all(is_zone) {
+    let starts_zone = |(zone, page): (usize, i64)| usize::try_from(page) == Ok(zone * zone_rows);
+    let first_rows = locations.iter().map(|page| page.first_row_index);
+    if locations.len() != rows.div_ceil(zone_rows) || !first_rows.enumerate().all(starts_zone) {
         return None;
     }
     let schema = footer.schema();
@@ -251,7 +251,7 @@ fn zone_bounds(footer: &ArrowReaderMetadata, column: usize, zone_rows: usize) ->
 struct CheckedPages {
     file: Mutex<File>,
     pages: Arc<Pages>,
-    read: Arc<AtomicU64>,
+    bytes_read: Arc<AtomicU64>,
 }
 
 impl Length for CheckedPages {
@@ -282,7 +282,7 @@ impl ChunkReader for CheckedPages {
         if xxh3_64(&page) != *checksum {
             return Err(ParquetError::General(format!("the page at offset {start} changed since the file was opened")));
         }
-        self.read.fetch_add(length as u64, Ordering::Relaxed);
+        self.bytes_read.fetch_add(length as u64, Ordering::Relaxed);
         Ok(page.into())
     }
 }
@@ -312,7 +312,7 @@ mod tests {
             generate(&root, &GenerateOptions { days: 1, sites: 30, ..GenerateOptions::default() }).unwrap();
             let layout = Layout { zone_rows };
             let options = RunOptions { cache: cache.clone(), range: DateRange::ALL, layout, force: false };
-            run(&Dataset::open(&root).unwrap(), &options, &progress::Silent).unwrap();
+            run(&Dataset::open(&root).unwrap(), &options, &progress::NoProgress).unwrap();
             Fixture { cache: Cache::open(&cache).unwrap(), dir }
         }
 
@@ -326,7 +326,7 @@ mod tests {
     }
 
     /// Decodes dictionary columns, because equal columns may order their dictionaries differently.
-    fn plain(column: &ArrayRef) -> ArrayRef {
+    fn decode_dictionary(column: &ArrayRef) -> ArrayRef {
         match column.data_type() {
             DataType::Dictionary(_, value_type) => cast(column, value_type).unwrap(),
             _ => Arc::clone(column),
@@ -337,21 +337,25 @@ mod tests {
     fn partial_reads_match_full_load() {
         for zone_rows in [7, 64, 100, 1024, 1500, 1 << 20] {
             let fixture = Fixture::new(zone_rows);
-            let whole = fixture.cache.load(fixture.entry()).unwrap();
+            let partition = fixture.cache.load(fixture.entry()).unwrap();
             let file = fixture.cache.open_partition(fixture.entry()).unwrap();
-            assert_eq!(file.zone_count(), whole.zone_count());
+            assert_eq!(file.zone_count(), partition.zone_count());
             let mut random = fastrand::Rng::with_seed(zone_rows as u64);
             for _ in 0..20 {
                 let zones: Vec<usize> = (0..file.zone_count()).filter(|_| random.u8(0..3) == 0).collect();
                 let columns: Vec<usize> = (0..13).filter(|_| random.u8(0..3) == 0).collect();
                 let partial = file.read(&zones, &columns).unwrap();
                 let expected: Vec<RecordBatch> =
-                    zones.iter().map(|zone| whole.zone(*zone).project(&columns).unwrap()).collect();
+                    zones.iter().map(|zone| partition.zone(*zone).project(&columns).unwrap()).collect();
                 let schema = Arc::new(observations().project(&columns).unwrap());
                 let expected = concat_batches(&schema, &expected).unwrap();
                 assert_eq!(partial.batch.num_rows(), expected.num_rows());
                 for (actual, expected) in partial.batch.columns().iter().zip(expected.columns()) {
-                    assert_eq!(&plain(actual), &plain(expected), "zones {zones:?} of {zone_rows}, columns {columns:?}");
+                    assert_eq!(
+                        &decode_dictionary(actual),
+                        &decode_dictionary(expected),
+                        "zones {zones:?} of {zone_rows}, columns {columns:?}"
+                    );
                 }
                 assert_eq!(partial.file_bytes == 0, zones.is_empty() || columns.is_empty());
             }
@@ -362,12 +366,12 @@ mod tests {
     fn every_column_has_a_zone_map() {
         for zone_rows in [64, 100, 1024, 1500] {
             let fixture = Fixture::new(zone_rows);
-            let whole = fixture.cache.load(fixture.entry()).unwrap();
+            let partition = fixture.cache.load(fixture.entry()).unwrap();
             let file = fixture.cache.open_partition(fixture.entry()).unwrap();
             for column in 0..13 {
                 let bounds = file.bounds(column).unwrap_or_else(|| panic!("zones of {zone_rows}, column {column}"));
-                for zone in 0..whole.zone_count() {
-                    let rows = whole.zone(zone);
+                for zone in 0..partition.zone_count() {
+                    let rows = partition.zone(zone);
                     let values = rows.column(column);
                     assert_eq!(bounds.null_count.value(zone), values.null_count() as u64);
                 }
@@ -376,8 +380,8 @@ mod tests {
             let seconds =
                 |column: &ArrayRef| cast(column, &DataType::Int64).unwrap().as_primitive::<Int64Type>().clone();
             let (mins, maxes) = (seconds(&file.bounds(utc).unwrap().min), seconds(&file.bounds(utc).unwrap().max));
-            for zone in 0..whole.zone_count() {
-                let hours = seconds(whole.zone(zone).column(utc));
+            for zone in 0..partition.zone_count() {
+                let hours = seconds(partition.zone(zone).column(utc));
                 assert_eq!((Some(mins.value(zone)), Some(maxes.value(zone))), (min(&hours), max(&hours)));
             }
         }
@@ -387,12 +391,15 @@ mod tests {
     fn reads_only_requested_pages() {
         let fixture = Fixture::new(256);
         let file = fixture.cache.open_partition(fixture.entry()).unwrap();
-        let all: Vec<usize> = (0..file.zone_count()).collect();
+        let all_zones: Vec<usize> = (0..file.zone_count()).collect();
         let bytes = |zones: &[usize], columns: &[usize]| file.read(zones, columns).unwrap().file_bytes;
-        let (everything, one_column) = (bytes(&all, &(0..13).collect::<Vec<_>>()), bytes(&all, &[4]));
-        assert!(everything < fixture.entry().file_bytes && one_column * 4 < everything, "{one_column} of {everything}");
+        let (all_columns, one_column) = (bytes(&all_zones, &(0..13).collect::<Vec<_>>()), bytes(&all_zones, &[4]));
+        assert!(
+            all_columns < fixture.entry().file_bytes && one_column * 4 < all_columns,
+            "{one_column} of {all_columns}"
+        );
         // Each zone needs the column's dictionary page in addition to its own pages.
-        let zones: u64 = all.iter().map(|zone| bytes(&[*zone], &[4])).sum();
+        let zones: u64 = all_zones.iter().map(|zone| bytes(&[*zone], &[4])).sum();
         assert!(bytes(&[0], &[4]) < one_column && zones >= one_column, "{zones} and {one_column}");
     }
 
@@ -403,12 +410,12 @@ mod tests {
         let columns = [0, 4, 12];
         let before: Vec<RecordBatch> =
             (0..file.zone_count()).map(|zone| file.read(&[zone], &columns).unwrap().batch).collect();
-        let healthy = std::fs::read(fixture.path()).unwrap();
+        let original = std::fs::read(fixture.path()).unwrap();
         let mut random = fastrand::Rng::with_seed(5);
         let mut detected = 0;
         for _ in 0..60 {
-            let mut corrupt = healthy.clone();
-            corrupt[random.usize(..healthy.len())] ^= 1 << random.u8(..8);
+            let mut corrupt = original.clone();
+            corrupt[random.usize(..original.len())] ^= 1 << random.u8(..8);
             std::fs::write(fixture.path(), &corrupt).unwrap();
             for (zone, before) in before.iter().enumerate() {
                 match file.read(&[zone], &columns) {
@@ -422,7 +429,7 @@ mod tests {
             }
         }
         assert!(detected > 20, "{detected} pages");
-        std::fs::write(fixture.path(), &healthy[..healthy.len() / 8]).unwrap();
+        std::fs::write(fixture.path(), &original[..original.len() / 8]).unwrap();
         assert!(matches!(file.read(&[0], &[12]), Err(Error::CorruptPartition { .. })));
         std::fs::remove_file(fixture.path()).unwrap();
         assert!(matches!(file.read(&[0], &columns), Err(Error::Io { .. })));

@@ -14,57 +14,57 @@ pub trait Progress: Sync {
 }
 
 /// Discards all progress updates.
-pub struct Silent;
+pub struct NoProgress;
 
-impl Progress for Silent {}
+impl Progress for NoProgress {}
 
 /// A progress bar on stderr that shows files, rows, MB/s and the remaining time. It is hidden if stderr is not a
 /// terminal.
-pub struct Bar {
+pub struct TerminalProgress {
     bar: ProgressBar,
-    count: parking_lot::Mutex<Count>,
+    counts: parking_lot::Mutex<ProgressCounts>,
 }
 
 #[derive(Default)]
-struct Count {
+struct ProgressCounts {
     files: u64,
     files_total: u64,
     rows: u64,
 }
 
-impl Bar {
-    pub fn new() -> Bar {
+impl TerminalProgress {
+    pub fn new() -> TerminalProgress {
         let bar = ProgressBar::new(0);
         let template = "{bar:32} {msg}  {decimal_bytes_per_sec}  {eta} left";
         bar.set_style(ProgressStyle::with_template(template).expect("the template is valid"));
-        Bar { bar, count: parking_lot::Mutex::default() }
+        TerminalProgress { bar, counts: parking_lot::Mutex::default() }
     }
 
-    fn show(&self, count: &Count) {
+    fn update_message(&self, count: &ProgressCounts) {
         let (files_total, rows) = (plural(count.files_total, "file"), plural(count.rows, "row"));
         self.bar.set_message(format!("{}/{files_total}  {rows}", count.files));
     }
 }
 
-impl Default for Bar {
-    fn default() -> Bar {
-        Bar::new()
+impl Default for TerminalProgress {
+    fn default() -> TerminalProgress {
+        TerminalProgress::new()
     }
 }
 
-impl Progress for Bar {
+impl Progress for TerminalProgress {
     fn start(&self, files: u64, bytes: u64) {
         self.bar.set_length(bytes);
-        let mut count = self.count.lock();
-        *count = Count { files: 0, files_total: files, rows: 0 };
-        self.show(&count);
+        let mut count = self.counts.lock();
+        *count = ProgressCounts { files: 0, files_total: files, rows: 0 };
+        self.update_message(&count);
     }
 
     fn file_done(&self, bytes: u64, rows: u64) {
-        let mut count = self.count.lock();
+        let mut count = self.counts.lock();
         count.files += 1;
         count.rows += rows;
-        self.show(&count);
+        self.update_message(&count);
         self.bar.inc(bytes);
     }
 

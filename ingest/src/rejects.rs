@@ -151,29 +151,29 @@ pub(crate) struct RejectList {
     file: String,
     listed: Vec<Reject>,
     bytes: usize,
-    counted: BTreeMap<Reason, Reject>,
+    summaries: BTreeMap<Reason, Reject>,
 }
 
 impl RejectList {
     pub(crate) fn new(file: &str) -> RejectList {
-        RejectList { file: file.to_owned(), listed: Vec::new(), bytes: 0, counted: BTreeMap::new() }
+        RejectList { file: file.to_owned(), listed: Vec::new(), bytes: 0, summaries: BTreeMap::new() }
     }
 
-    /// Adds a rejected row of `bytes` bytes. `start` is the whole row or at least its first [`RAW_BYTES_MAX`] bytes.
-    pub(crate) fn push(&mut self, line: u64, start: &[u8], bytes: u64, reason: Reason, original: Option<RowLocation>) {
-        let raw = &start[..start.len().min(RAW_BYTES_MAX)];
+    /// Adds a rejected row of `bytes` bytes. `prefix` is the whole row or at least its first [`RAW_BYTES_MAX`] bytes.
+    pub(crate) fn push(&mut self, line: u64, prefix: &[u8], bytes: u64, reason: Reason, original: Option<RowLocation>) {
+        let raw = &prefix[..prefix.len().min(RAW_BYTES_MAX)];
         self.bytes = self.bytes.saturating_add(json_bytes(raw));
         if self.listed.len() < LISTED_ROWS_MAX && self.bytes <= LISTED_BYTES_MAX {
             let location = RowLocation { file: self.file.clone(), line };
             self.listed.push(Reject { location, reason, original, raw: raw.to_vec(), bytes, rows: 1 });
             return;
         }
-        let counted = self.counted.entry(reason).or_insert_with(|| {
+        let summary = self.summaries.entry(reason).or_insert_with(|| {
             let location = RowLocation { file: self.file.clone(), line };
             Reject { location, reason, original: None, raw: Vec::new(), bytes: 0, rows: 0 }
         });
-        counted.rows += 1;
-        counted.location.line = counted.location.line.min(line);
+        summary.rows += 1;
+        summary.location.line = summary.location.line.min(line);
     }
 
     /// Returns the individually listed rows, in insertion order.
@@ -184,7 +184,7 @@ impl RejectList {
     /// Returns the listed rows in line order, followed by the summaries.
     pub(crate) fn into_rejects(mut self) -> impl Iterator<Item = Reject> {
         self.listed.sort_by_key(|reject| reject.location.line);
-        self.listed.into_iter().chain(self.counted.into_values())
+        self.listed.into_iter().chain(self.summaries.into_values())
     }
 }
 

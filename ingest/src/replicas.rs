@@ -43,7 +43,7 @@ const REMOVED_SUFFIX: &str = ".removed";
 
 /// The dataset name in replicas of datasets that were added to a running cluster. Two such datasets may share a
 /// partition, which one replica then serves. No configured dataset can have this name.
-pub const ADDED: &str = "@added";
+pub const ADDED_DATASET_NAME: &str = "@added";
 
 /// A replica in memory, for transfer between hosts or directories: the Parquet file and its manifest.
 #[derive(Debug, Clone, PartialEq)]
@@ -95,7 +95,7 @@ impl PartitionReplica {
         hasher.update(file_hash.as_bytes()).update(&(zone_rows as u64).to_le_bytes()).finalize_xof().fill(&mut digest);
         let id = PartitionId { date, digest: u128::from_be_bytes(digest) };
         let entry = PartitionEntry::new(id, file.len(), file_hash, csv_bytes, batch_stats(&batch));
-        Ok(PartitionReplica::new(ADDED, Layout { zone_rows }, entry, file))
+        Ok(PartitionReplica::new(ADDED_DATASET_NAME, Layout { zone_rows }, entry, file))
     }
 
     /// Decodes the partition's rows.
@@ -114,7 +114,7 @@ impl PartitionReplica {
 
     /// Marks the replica as belonging to a dataset that was added to a running cluster.
     pub fn into_added(mut self) -> PartitionReplica {
-        self.manifest.dataset = ADDED.to_owned();
+        self.manifest.dataset = ADDED_DATASET_NAME.to_owned();
         self
     }
 
@@ -220,7 +220,7 @@ impl ReplicaStore {
     pub fn open(dir: impl Into<PathBuf>, disk: &Disk) -> Result<(ReplicaStore, Vec<Error>), Error> {
         let dir = dir.into();
         create_dir(&dir, disk)?;
-        let (mut healthy, mut quarantined, mut unusable) = (BTreeMap::new(), BTreeSet::new(), Vec::new());
+        let (mut healthy, mut quarantined, mut errors) = (BTreeMap::new(), BTreeSet::new(), Vec::new());
         for entry in fs::read_dir(&dir).map_err(Error::io("list", &dir))? {
             let path = entry.map_err(Error::io("list", &dir))?.path();
             let name = path.file_name().and_then(|name| name.to_str()).unwrap_or_default();
@@ -234,15 +234,15 @@ impl ReplicaStore {
                     healthy.insert(id, Arc::new(cache));
                 }
                 Err(Error::NoCache(_)) => remove_dir(&path, disk)?,
-                Ok(_) => unusable.push(Error::BadManifest {
+                Ok(_) => errors.push(Error::BadManifest {
                     path,
                     reason: "it describes a different partition than its directory name".into(),
                 }),
-                Err(error) => unusable.push(error),
+                Err(error) => errors.push(error),
             }
         }
         let (healthy, quarantined) = (RwLock::new(healthy), RwLock::new(quarantined));
-        Ok((ReplicaStore { dir, disk: disk.clone(), healthy, quarantined }, unusable))
+        Ok((ReplicaStore { dir, disk: disk.clone(), healthy, quarantined }, errors))
     }
 
     /// Returns the IDs of all replicas in ascending order.
@@ -251,8 +251,13 @@ impl ReplicaStore {
     }
 
     /// Returns the IDs of the replicas of added datasets in ascending order.
-    pub fn added(&self) -> Vec<PartitionId> {
-        self.healthy.read().iter().filter(|(_, cache)| cache.manifest().dataset == ADDED).map(|(id, _)| *id).collect()
+    pub fn added_dataset_ids(&self) -> Vec<PartitionId> {
+        self.healthy
+            .read()
+            .iter()
+            .filter(|(_, cache)| cache.manifest().dataset == ADDED_DATASET_NAME)
+            .map(|(id, _)| *id)
+            .collect()
     }
 
     /// Returns the total size of the replicas' Parquet files in bytes.
@@ -325,7 +330,7 @@ impl ReplicaStore {
 
 /// Renames a directory. Succeeds if `from` does not exist.
 fn rename_dir(from: &Path, to: &Path, disk: &Disk) -> Result<(), Error> {
-    match disk.allow(FileChange::Rename, from).and_then(|()| fs::rename(from, to)) {
+    match disk.check_allowed(FileChange::Rename, from).and_then(|()| fs::rename(from, to)) {
         Err(error) if error.kind() != ErrorKind::NotFound => Err(Error::io("rename", from)(error)),
         _ => Ok(()),
     }
@@ -333,7 +338,7 @@ fn rename_dir(from: &Path, to: &Path, disk: &Disk) -> Result<(), Error> {
 
 /// Removes a directory recursively. Succeeds if it does not exist.
 fn remove_dir(path: &Path, disk: &Disk) -> Result<(), Error> {
-    match disk.allow(FileChange::Remove, path).and_then(|()| fs::remove_dir_all(path)) {
+    match disk.check_allowed(FileChange::Remove, path).and_then(|()| fs::remove_dir_all(path)) {
         Err(error) if error.kind() != ErrorKind::NotFound => Err(Error::io("remove", path)(error)),
         _ => Ok(()),
     }
@@ -345,7 +350,7 @@ mod tests {
 
     use super::*;
     use crate::airnow::generate::{GenerateOptions, generate};
-    use crate::progress::Silent;
+    use crate::progress::NoProgress;
     use crate::run::{RunOptions, run};
 
     struct Fixture {
@@ -361,7 +366,7 @@ mod tests {
         let dataset = Dataset::open(&root).unwrap();
         let options =
             RunOptions { cache: cache.clone(), range: DateRange::ALL, layout: Layout::default(), force: false };
-        run(&dataset, &options, &Silent).unwrap();
+        run(&dataset, &options, &NoProgress).unwrap();
         Fixture { cache: Cache::open(&cache).unwrap(), dataset, dir }
     }
 
@@ -387,14 +392,14 @@ mod tests {
         for day in 0..2 {
             let from_csv = PartitionReplica::from_csv(&fixture.dataset, fixture.entry(day).id.date).unwrap();
             assert_eq!(from_csv, fixture.replica(day));
-            let sent = ReplicaManifest::read(&from_csv.header().to_bytes()).unwrap();
-            assert_eq!(sent.with_file(from_csv.file().to_vec()).unwrap(), from_csv);
+            let received = ReplicaManifest::read(&from_csv.header().to_bytes()).unwrap();
+            assert_eq!(received.with_file(from_csv.file().to_vec()).unwrap(), from_csv);
         }
         let replicas = fixture.open_store();
         replicas.store(&fixture.replica(1)).unwrap();
         let cache = replicas.get(&fixture.entry(1).id).unwrap();
-        let again = PartitionReplica::from_cache(&cache, &cache.manifest().partitions[0]).unwrap();
-        assert_eq!(again, fixture.replica(1));
+        let reloaded = PartitionReplica::from_cache(&cache, &cache.manifest().partitions[0]).unwrap();
+        assert_eq!(reloaded, fixture.replica(1));
         assert_eq!(
             cache.load(&cache.manifest().partitions[0]).unwrap().batch,
             fixture.cache.load(fixture.entry(1)).unwrap().batch
@@ -430,11 +435,11 @@ mod tests {
         let replicas = fixture.open_store();
         replicas.store(&fixture.replica(0)).unwrap();
         let path = replicas.replica_dir(&id).join(&fixture.entry(0).file);
-        let healthy = fs::read(&path).unwrap();
+        let original = fs::read(&path).unwrap();
         let mut random = fastrand::Rng::with_seed(3);
         for _ in 0..50 {
-            let mut corrupt = healthy.clone();
-            corrupt[random.usize(..healthy.len())] ^= 1 << random.u8(..8);
+            let mut corrupt = original.clone();
+            corrupt[random.usize(..original.len())] ^= 1 << random.u8(..8);
             fs::write(&path, &corrupt).unwrap();
             assert!(matches!(replicas.verify(&id), Err(Error::CorruptPartition { .. })));
             let header = fixture.replica(0).header();

@@ -46,13 +46,16 @@ pub struct IngestReport {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 pub struct FileReport {
     pub rows_in: u64,
-    pub ok: u64,
+    #[serde(rename = "ok")]
+    pub accepted: u64,
     /// The number of accepted rows whose hour differs from the one in the file's name.
     #[serde(skip_serializing_if = "is_zero")]
     pub other_hour: u64,
     pub rejected: u64,
     pub reasons: BTreeMap<Reason, u64>,
-    pub refused: Option<FileRejection>,
+    /// The reason why the whole file was rejected, if it was.
+    #[serde(rename = "refused")]
+    pub rejection: Option<FileRejection>,
     /// Details for a file that was rejected because of its content, such as the error message in it.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub refused_for: Option<String>,
@@ -62,19 +65,22 @@ pub struct FileReport {
 pub struct Totals {
     /// The number of CSV files, including rejected ones.
     pub files: u64,
-    /// The number of records, excluding blank lines: `ok + rejected`.
+    /// The number of records, excluding blank lines: `accepted + rejected`.
     pub rows_in: u64,
-    pub ok: u64,
+    #[serde(rename = "ok")]
+    pub accepted: u64,
     /// The number of accepted rows whose hour differs from the one in their file's name.
     #[serde(skip_serializing_if = "is_zero")]
     pub other_hour: u64,
     pub rejected: u64,
     pub reasons: BTreeMap<Reason, u64>,
-    pub refused: u64,
+    #[serde(rename = "refused")]
+    pub rejected_files: u64,
     pub ignored: u64,
     pub partitions: u64,
     /// The number of partitions rebuilt in this run.
-    pub redone: u64,
+    #[serde(rename = "redone")]
+    pub rebuilt: u64,
     /// The records of the rebuilt partitions. With `csv_bytes_read`, this is the work that `seconds` measures.
     pub rows_read: u64,
     pub csv_bytes_read: u64,
@@ -85,7 +91,8 @@ pub struct Totals {
     pub teams: BTreeMap<String, u64>,
     /// The number of rows of each day outside every team's date range, if there are teams. Queries on that cluster do
     /// not return these rows.
-    pub no_team: BTreeMap<Date, u64>,
+    #[serde(rename = "no_team")]
+    pub unassigned_rows: BTreeMap<Date, u64>,
     /// The rejects file of the whole cache, including days outside the range, if there is one.
     pub rejects_file: Option<PathBuf>,
 }
@@ -102,7 +109,7 @@ impl IngestReport {
     ) -> IngestReport {
         let manifest = &outcome.manifest;
         let partitions: Vec<_> = manifest.partitions(range).collect();
-        let sources = partitions.iter().flat_map(|entry| &entry.sources).chain(&manifest.refused);
+        let sources = partitions.iter().flat_map(|entry| &entry.sources).chain(&manifest.rejected_files);
         let files: BTreeMap<_, _> = sources.map(|source| (source.path.clone(), FileReport::new(source))).collect();
         let sum = |number: fn(&FileReport) -> u64| files.values().map(number).sum();
         let mut reasons = BTreeMap::new();
@@ -113,33 +120,33 @@ impl IngestReport {
             |days: DateRange| partitions.iter().filter(|entry| days.contains(entry.id.date)).map(|e| e.rows).sum();
         let is_unassigned = |date| !teams.is_empty() && !teams.iter().any(|team| team.range.contains(date));
         let unassigned = partitions.iter().filter(|entry| entry.rows > 0 && is_unassigned(entry.id.date));
-        let redone_dates: BTreeSet<_> = outcome.redone.iter().collect();
-        let redone = || partitions.iter().filter(|entry| redone_dates.contains(&entry.id.date));
+        let rebuilt_dates: BTreeSet<_> = outcome.rebuilt_dates.iter().collect();
+        let rebuilt_entries = || partitions.iter().filter(|entry| rebuilt_dates.contains(&entry.id.date));
         let totals = Totals {
             files: files.len() as u64,
             rows_in: sum(|file| file.rows_in),
-            ok: sum(|file| file.ok),
+            accepted: sum(|file| file.accepted),
             other_hour: sum(|file| file.other_hour),
             rejected: sum(|file| file.rejected),
             reasons,
-            refused: sum(|file| u64::from(file.refused.is_some())),
+            rejected_files: sum(|file| u64::from(file.rejection.is_some())),
             ignored: dataset.ignored().len() as u64,
             partitions: partitions.len() as u64,
-            redone: outcome.redone.len() as u64,
-            rows_read: redone().flat_map(|entry| &entry.sources).map(|source| source.rows_in).sum(),
-            csv_bytes_read: redone().map(|entry| entry.csv_bytes).sum(),
+            rebuilt: outcome.rebuilt_dates.len() as u64,
+            rows_read: rebuilt_entries().flat_map(|entry| &entry.sources).map(|source| source.rows_in).sum(),
+            csv_bytes_read: rebuilt_entries().map(|entry| entry.csv_bytes).sum(),
             csv_bytes: partitions.iter().map(|entry| entry.csv_bytes).sum(),
             parquet_bytes: partitions.iter().map(|entry| entry.file_bytes).sum(),
             seconds,
             teams: teams.iter().map(|team| (team.name.clone(), rows_in(team.range))).collect(),
-            no_team: unassigned.map(|entry| (entry.id.date, entry.rows)).collect(),
+            unassigned_rows: unassigned.map(|entry| (entry.id.date, entry.rows)).collect(),
             rejects_file: manifest.rejects.as_ref().map(|rejects| cache.join(&rejects.file)),
         };
         IngestReport {
             files,
             totals,
             ignored: dataset.ignored().to_vec(),
-            started_over: outcome.started_over.clone(),
+            started_over: outcome.rebuild_reason.clone(),
             dataset: dataset.name.clone(),
             cache: cache.to_owned(),
             teams: teams.to_vec(),
@@ -150,7 +157,7 @@ impl IngestReport {
     fn rejected_file_lines(&self) -> impl Iterator<Item = String> {
         self.files.iter().filter_map(|(path, file)| {
             let suffix = file.refused_for.as_ref().map(|detail| format!(": {detail}")).unwrap_or_default();
-            Some(format!("{:<20}  {path}{suffix}", file.refused?.name()))
+            Some(format!("{:<20}  {path}{suffix}", file.rejection?.name()))
         })
     }
 }
@@ -159,11 +166,11 @@ impl FileReport {
     fn new(source: &SourceEntry) -> FileReport {
         FileReport {
             rows_in: source.rows_in,
-            ok: source.ok,
+            accepted: source.accepted,
             other_hour: source.other_hour,
             rejected: source.rejected,
             reasons: source.reasons.clone(),
-            refused: source.refused,
+            rejection: source.rejection,
             refused_for: source.refused_for.clone(),
         }
     }
@@ -176,31 +183,43 @@ impl fmt::Display for IngestReport {
         if let Some(reason) = &self.started_over {
             writeln!(f, "The cache was rebuilt: {reason}.\n")?;
         }
-        writeln!(f, "  files       {:>11}   {} of CSV", count(totals.files), megabytes(totals.csv_bytes))?;
-        let (ok, rejected) = (count(totals.ok), count(totals.rejected));
-        writeln!(f, "  rows in     {:>11} = {ok} ok + {rejected} rejected", count(totals.rows_in))?;
-        let (redone, bytes) = (totals.redone, megabytes(totals.parquet_bytes));
-        let up_to_date = totals.partitions.saturating_sub(redone);
-        write!(f, "  partitions  {:>11}   {bytes} of Parquet; ", count(totals.partitions))?;
-        writeln!(f, "{redone} written, {up_to_date} up to date")?;
+        writeln!(
+            f,
+            "  files       {:>11}   {} of CSV",
+            format_count(totals.files),
+            format_megabytes(totals.csv_bytes)
+        )?;
+        let (accepted, rejected) = (format_count(totals.accepted), format_count(totals.rejected));
+        writeln!(f, "  rows in     {:>11} = {accepted} ok + {rejected} rejected", format_count(totals.rows_in))?;
+        let (rebuilt, bytes) = (totals.rebuilt, format_megabytes(totals.parquet_bytes));
+        let up_to_date = totals.partitions.saturating_sub(rebuilt);
+        write!(f, "  partitions  {:>11}   {bytes} of Parquet; ", format_count(totals.partitions))?;
+        writeln!(f, "{rebuilt} written, {up_to_date} up to date")?;
         let per_second = |number: u64| (number as f64 / totals.seconds.max(1e-9)) as u64;
         let (rows, bytes) = (per_second(totals.rows_read), per_second(totals.csv_bytes_read));
-        let rate = match totals.redone {
+        let rate = match totals.rebuilt {
             0 => "no files needed parsing".to_owned(),
-            _ => format!("{} rows/s, {}/s", count(rows), megabytes(bytes)),
+            _ => format!("{} rows/s, {}/s", format_count(rows), format_megabytes(bytes)),
         };
         writeln!(f, "  time        {:>9.2} s   {rate}", totals.seconds)?;
         let width = self.teams.iter().map(|team| team.name.chars().count()).max().unwrap_or(0).max(10);
         for (index, team) in self.teams.iter().enumerate() {
-            let rows = count(totals.teams.get(&team.name).copied().unwrap_or(0));
+            let rows = format_count(totals.teams.get(&team.name).copied().unwrap_or(0));
             let noun = agree(&rows, "row ", "rows");
             let gap = if index == 0 { "\n" } else { "" };
             writeln!(f, "{gap}  {:width$}  {rows:>11} {noun}   {} to {}", team.name, team.range.from, team.range.to)?;
         }
-        if !totals.no_team.is_empty() {
-            let (rows, days) = (totals.no_team.values().sum(), date_summary::ranges(totals.no_team.keys().copied()));
+        if !totals.unassigned_rows.is_empty() {
+            let (rows, days) =
+                (totals.unassigned_rows.values().sum(), date_summary::ranges(totals.unassigned_rows.keys().copied()));
             let noun = agree(rows, "row ", "rows");
-            writeln!(f, "  {:width$}  {:>11} {noun}   {}", "no team", count(rows), date_summary::format_ranges(&days))?;
+            writeln!(
+                f,
+                "  {:width$}  {:>11} {noun}   {}",
+                "no team",
+                format_count(rows),
+                date_summary::format_ranges(&days)
+            )?;
             writeln!(
                 f,
                 "  {:width$}  queries will not return these rows; assign these days to a team in the configuration",
@@ -217,31 +236,31 @@ impl IngestReport {
             writeln!(f, "\nrejected rows")?;
         }
         for (reason, rows) in &self.totals.reasons {
-            writeln!(f, "  {:<20}  {:>11}", reason.to_string(), count(*rows))?;
+            writeln!(f, "  {:<20}  {:>11}", reason.to_string(), format_count(*rows))?;
         }
         if let Some(path) = &self.totals.rejects_file {
             writeln!(f, "\nrejects file: {}", path.display())?;
         }
         let other_hours = self.files.iter().filter(|(_, file)| file.other_hour > 0);
         let other_hours: Vec<String> =
-            other_hours.map(|(path, file)| format!("{:>11}  {path}", count(file.other_hour))).collect();
-        list(f, "files with accepted rows from other hours", &other_hours)?;
+            other_hours.map(|(path, file)| format!("{:>11}  {path}", format_count(file.other_hour))).collect();
+        write_list(f, "files with accepted rows from other hours", &other_hours)?;
         let rejected_files: Vec<String> = self.rejected_file_lines().collect();
-        list(f, "rejected files", &rejected_files)?;
+        write_list(f, "rejected files", &rejected_files)?;
         // Rejected files, which include empty ones, are already listed above.
-        let without_rows = self.files.iter().filter(|(_, file)| file.ok == 0 && file.refused.is_none());
+        let without_rows = self.files.iter().filter(|(_, file)| file.accepted == 0 && file.rejection.is_none());
         let without_rows: Vec<String> = without_rows
             .map(|(path, file)| {
                 let reasons: Vec<String> = file.reasons.keys().map(Reason::to_string).collect();
-                format!("{path}: {} rejected ({})", plural(count(file.rejected), "row"), reasons.join(", "))
+                format!("{path}: {} rejected ({})", plural(format_count(file.rejected), "row"), reasons.join(", "))
             })
             .collect();
-        list(f, "files without a valid row", &without_rows)?;
-        list(f, "ignored files", &self.ignored)
+        write_list(f, "files without a valid row", &without_rows)?;
+        write_list(f, "ignored files", &self.ignored)
     }
 }
 
-fn list(f: &mut fmt::Formatter<'_>, title: &str, lines: &[String]) -> fmt::Result {
+fn write_list(f: &mut fmt::Formatter<'_>, title: &str, lines: &[String]) -> fmt::Result {
     if lines.is_empty() {
         return Ok(());
     }
@@ -256,11 +275,11 @@ fn list(f: &mut fmt::Formatter<'_>, title: &str, lines: &[String]) -> fmt::Resul
 }
 
 /// Formats a number with commas as thousands separators.
-fn count(number: u64) -> String {
+fn format_count(number: u64) -> String {
     HumanCount(number).to_string()
 }
 
-fn megabytes(bytes: u64) -> String {
+fn format_megabytes(bytes: u64) -> String {
     format!("{:.1} MB", bytes as f64 / 1e6)
 }
 
@@ -271,7 +290,7 @@ mod tests {
     #[test]
     fn thousands_are_grouped() {
         for (number, text) in [(0, "0"), (999, "999"), (1000, "1,000"), (1_167_525, "1,167,525")] {
-            assert_eq!(count(number), text);
+            assert_eq!(format_count(number), text);
         }
     }
 }

@@ -22,8 +22,10 @@ use crate::cache_writer::{CacheWriter, encode_partition};
 use crate::dataset::{Dataset, FileRejection, SourceFile};
 use crate::disk::Disk;
 use crate::error::Error;
-use crate::manifest::{FORMAT_VERSION, Manifest, PartitionEntry, RejectsSpan, SourceEntry, dataset_of, manifest_path};
-use crate::partition::parse_date_with;
+use crate::manifest::{
+    FORMAT_VERSION, Manifest, PartitionEntry, RejectsSpan, SourceEntry, manifest_path, read_dataset_name,
+};
+use crate::partition::parse_date_with_progress;
 use crate::progress::Progress;
 use crate::rejects::write_lines;
 use crate::schema::{LAYOUT_VERSION, Layout};
@@ -48,24 +50,29 @@ pub struct Outcome {
     /// The current manifest, committed by this run or an earlier one.
     pub manifest: Manifest,
     /// The days that were parsed again.
-    pub redone: Vec<Date>,
+    pub rebuilt_dates: Vec<Date>,
     /// Whether a new manifest was committed.
     pub committed: bool,
     /// The reason why an existing cache was unusable and had to be rebuilt.
-    pub started_over: Option<String>,
+    pub rebuild_reason: Option<String>,
 }
 
 /// Brings the cache up to date with the dataset within the given range. On error, nothing is committed.
 pub fn run(dataset: &Dataset, options: &RunOptions, progress: &dyn Progress) -> Result<Outcome, Error> {
-    run_on(&Disk::default(), dataset, options, progress)
+    run_with_disk(&Disk::default(), dataset, options, progress)
 }
 
 /// Like [`run`], but makes all file changes through `disk`.
-pub fn run_on(disk: &Disk, dataset: &Dataset, options: &RunOptions, progress: &dyn Progress) -> Result<Outcome, Error> {
+pub fn run_with_disk(
+    disk: &Disk,
+    dataset: &Dataset,
+    options: &RunOptions,
+    progress: &dyn Progress,
+) -> Result<Outcome, Error> {
     let writer = CacheWriter::open(&options.cache, disk)?;
-    let (old, started_over) = old_cache(dataset, options)?;
+    let (old, rebuild_reason) = old_cache(dataset, options)?;
     let mut reused = BTreeMap::new();
-    let mut redo = Vec::new();
+    let mut stale_dates = Vec::new();
     for entry in old.iter().flat_map(|old| &old.manifest.partitions) {
         if !options.range.contains(entry.id.date) {
             reused.insert(entry.id.date, entry.clone());
@@ -73,30 +80,30 @@ pub fn run_on(disk: &Disk, dataset: &Dataset, options: &RunOptions, progress: &d
     }
     for date in dataset.dates(options.range) {
         let entry = old.as_ref().filter(|_| !options.force).and_then(|old| old.manifest.partition(date));
-        match entry.map(|entry| up_to_date(dataset, entry, &options.cache)).transpose()?.flatten() {
+        match entry.map(|entry| reusable_entry(dataset, entry, &options.cache)).transpose()?.flatten() {
             Some(entry) => drop(reused.insert(date, entry)),
-            None => redo.push(date),
+            None => stale_dates.push(date),
         }
     }
 
-    let files = redo.iter().map(|&date| dataset.files(date).len() as u64).sum();
-    progress.start(files, redo.iter().flat_map(|&date| dataset.files(date)).map(|file| file.bytes).sum());
-    let built = build_all(dataset, options, &writer, &redo, progress);
+    let files = stale_dates.iter().map(|&date| dataset.files(date).len() as u64).sum();
+    progress.start(files, stale_dates.iter().flat_map(|&date| dataset.files(date)).map(|file| file.bytes).sum());
+    let built = build_all(dataset, options, &writer, &stale_dates, progress);
     progress.finish();
 
     let mut manifest = Manifest::new(&dataset.name, options.layout);
-    manifest.refused =
+    manifest.rejected_files =
         dataset.undated_rejected().iter().map(|file| undated_entry(dataset, file)).collect::<Result<_, _>>()?;
     let mut days = reused.into_iter().map(|(date, entry)| (date, (entry, None))).collect::<BTreeMap<_, _>>();
     days.extend(built?.into_iter().map(|built| (built.entry.id.date, (built.entry.clone(), Some(built)))));
     let mut rejects = Vec::new();
-    for (mut entry, redone) in days.into_values() {
-        let lines = redone.map(|redone| redone.rejects);
+    for (mut entry, built_day) in days.into_values() {
+        let lines = built_day.map(|built_day| built_day.rejects);
         entry.rejects = entry.rejects.map(|span| {
             let offset = rejects.len() as u64;
             match (&lines, &old) {
                 (Some(lines), _) => rejects.extend_from_slice(lines),
-                (None, old) => rejects.extend_from_slice(old.as_ref().map_or(&[], |old| old.rejects_of(span))),
+                (None, old) => rejects.extend_from_slice(old.as_ref().map_or(&[], |old| old.rejects_in_span(span))),
             }
             RejectsSpan { offset, ..span }
         });
@@ -109,12 +116,12 @@ pub fn run_on(disk: &Disk, dataset: &Dataset, options: &RunOptions, progress: &d
         None => writer.write_rejects(rows, &rejects)?,
     };
     // Commit whenever files were rewritten, even under the same names, because the directory must be synced.
-    let committed = !redo.is_empty() || old.is_none_or(|old| old.manifest != manifest);
+    let committed = !stale_dates.is_empty() || old.is_none_or(|old| old.manifest != manifest);
     if committed {
         writer.commit(&manifest)?;
     }
     writer.sweep(&manifest)?;
-    Ok(Outcome { manifest, redone: redo, committed, started_over })
+    Ok(Outcome { manifest, rebuilt_dates: stale_dates, committed, rebuild_reason })
 }
 
 /// The cache of the previous run, with the content of its rejects file for reuse.
@@ -124,7 +131,7 @@ struct OldCache {
 }
 
 impl OldCache {
-    fn rejects_of(&self, span: RejectsSpan) -> &[u8] {
+    fn rejects_in_span(&self, span: RejectsSpan) -> &[u8] {
         &self.rejects[span.offset as usize..(span.offset + span.bytes) as usize]
     }
 }
@@ -149,9 +156,9 @@ fn old_cache(dataset: &Dataset, options: &RunOptions) -> Result<(Option<OldCache
 /// the recorded name.
 fn check_owner(dataset: &Dataset, cache: &Path) -> Result<(), Error> {
     let is_inside = || Some(cache.canonicalize().ok()?.starts_with(dataset.root.canonicalize().ok()?));
-    match dataset_of(cache) {
+    match read_dataset_name(cache) {
         Some(found) if found != dataset.name && is_inside() != Some(true) => {
-            Err(Error::DatasetMismatch { path: manifest_path(cache), found, wanted: dataset.name.clone() })
+            Err(Error::DatasetMismatch { path: manifest_path(cache), found, required: dataset.name.clone() })
         }
         _ => Ok(()),
     }
@@ -168,28 +175,28 @@ fn read_old_cache(dataset: &Dataset, options: &RunOptions) -> Result<OldCache, E
         ]
     };
     let found = describe(&manifest.dataset, manifest.layout_version, manifest.format_version, manifest.zone_rows);
-    let wanted = describe(&dataset.name, LAYOUT_VERSION, FORMAT_VERSION, options.layout.zone_rows);
-    let differing: Vec<usize> = (0..found.len()).filter(|&index| found[index] != wanted[index]).collect();
+    let required = describe(&dataset.name, LAYOUT_VERSION, FORMAT_VERSION, options.layout.zone_rows);
+    let differing: Vec<usize> = (0..found.len()).filter(|&index| found[index] != required[index]).collect();
     if !differing.is_empty() {
         let list = |descriptions: &[String]| {
             differing.iter().map(|&index| descriptions[index].as_str()).collect::<Vec<_>>().join(", ")
         };
-        let (found, wanted) = (list(&found), list(&wanted));
-        return Err(Error::LayoutMismatch { path: manifest_path(&options.cache), found, wanted });
+        let (found, required) = (list(&found), list(&required));
+        return Err(Error::LayoutMismatch { path: manifest_path(&options.cache), found, required });
     }
     let mut rejects = Vec::new();
     if let Some(file) = &manifest.rejects {
         let path = options.cache.join(&file.file);
-        let bad = |reason: String| Error::BadManifest { path: manifest_path(&options.cache), reason };
-        rejects =
-            fs::read(&path).map_err(|error| bad(format!("cannot read its rejects file {}: {error}", file.file)))?;
+        let invalid_manifest = |reason: String| Error::BadManifest { path: manifest_path(&options.cache), reason };
+        rejects = fs::read(&path)
+            .map_err(|error| invalid_manifest(format!("cannot read its rejects file {}: {error}", file.file)))?;
         if blake3::hash(&rejects).to_hex().as_str() != file.digest {
-            return Err(bad(format!("its rejects file {} is corrupt", file.file)));
+            return Err(invalid_manifest(format!("its rejects file {} is corrupt", file.file)));
         }
     }
     let length = rejects.len() as u64;
-    let inside = |span: &RejectsSpan| span.offset.checked_add(span.bytes).is_some_and(|end| end <= length);
-    if !manifest.partitions.iter().flat_map(|entry| &entry.rejects).all(inside) {
+    let is_in_bounds = |span: &RejectsSpan| span.offset.checked_add(span.bytes).is_some_and(|end| end <= length);
+    if !manifest.partitions.iter().flat_map(|entry| &entry.rejects).all(is_in_bounds) {
         let reason = "it refers to data past the end of its rejects file".to_owned();
         return Err(Error::BadManifest { path: manifest_path(&options.cache), reason });
     }
@@ -197,7 +204,7 @@ fn read_old_cache(dataset: &Dataset, options: &RunOptions) -> Result<OldCache, E
 }
 
 /// Returns the entry with current modification times if the day can be reused, or `None` if it must be parsed again.
-fn up_to_date(dataset: &Dataset, entry: &PartitionEntry, cache: &Path) -> Result<Option<PartitionEntry>, Error> {
+fn reusable_entry(dataset: &Dataset, entry: &PartitionEntry, cache: &Path) -> Result<Option<PartitionEntry>, Error> {
     let files = dataset.files(entry.id.date);
     let has_file = fs::metadata(cache.join(&entry.file)).is_ok_and(|metadata| metadata.len() == entry.file_bytes);
     if !has_file || files.len() != entry.sources.len() {
@@ -207,7 +214,7 @@ fn up_to_date(dataset: &Dataset, entry: &PartitionEntry, cache: &Path) -> Result
     let mut buffer = Vec::new();
     for (file, source) in files.iter().zip(&mut entry.sources) {
         let is_outside = |rejection| rejection == Some(FileRejection::SymlinkOutside);
-        let same_link_status = is_outside(file.refused) == is_outside(source.refused);
+        let same_link_status = is_outside(file.rejection) == is_outside(source.rejection);
         if file.path != source.path || file.bytes != source.bytes || !same_link_status {
             return Ok(None);
         }
@@ -222,7 +229,7 @@ fn up_to_date(dataset: &Dataset, entry: &PartitionEntry, cache: &Path) -> Result
 }
 
 /// A day that has been parsed and written.
-struct Built {
+struct BuiltDay {
     entry: PartitionEntry,
     /// Its rejected rows as JSON Lines.
     rejects: Vec<u8>,
@@ -234,7 +241,7 @@ fn build_all(
     writer: &CacheWriter,
     dates: &[Date],
     progress: &dyn Progress,
-) -> Result<Vec<Built>, Error> {
+) -> Result<Vec<BuiltDay>, Error> {
     let mut largest_first = dates.to_vec();
     largest_first.sort_by_key(|&date| std::cmp::Reverse(dataset.csv_bytes(date)));
     // Tasks take the next day from a shared counter. Rayon splits lists in half, so it would start with the largest and
@@ -244,7 +251,7 @@ fn build_all(
     with_background_sync(|sync_queue| {
         largest_first.par_iter().with_max_len(1).try_for_each(|_| {
             let date = largest_first[next.fetch_add(1, Ordering::Relaxed)];
-            let day = build(dataset, options, writer, date, progress, sync_queue)?;
+            let day = build_day(dataset, options, writer, date, progress, sync_queue)?;
             built.lock().push(day);
             Ok(())
         })
@@ -252,15 +259,16 @@ fn build_all(
     Ok(built.into_inner())
 }
 
-fn build(
+fn build_day(
     dataset: &Dataset,
     options: &RunOptions,
     writer: &CacheWriter,
     date: Date,
     progress: &dyn Progress,
     sync_queue: &SyncQueue,
-) -> Result<Built, Error> {
-    let parsed = parse_date_with(dataset, date, options.layout, &|bytes, rows| progress.file_done(bytes, rows))?;
+) -> Result<BuiltDay, Error> {
+    let parsed =
+        parse_date_with_progress(dataset, date, options.layout, &|bytes, rows| progress.file_done(bytes, rows))?;
     let partition = parsed.partition;
     let (entry, file) = encode_partition(&partition, parsed.sources)?;
     sync_queue.send(writer.write(&entry.file, &file)?);
@@ -269,7 +277,7 @@ fn build(
     let rows = parsed.rejects.iter().map(|reject| reject.rows).sum();
     let span = RejectsSpan { offset: 0, bytes: rejects.len() as u64, rows };
     let entry = PartitionEntry { rejects: (span.rows > 0).then_some(span), ..entry };
-    Ok(Built { entry, rejects })
+    Ok(BuiltDay { entry, rejects })
 }
 
 fn undated_entry(dataset: &Dataset, file: &SourceFile) -> Result<SourceEntry, Error> {

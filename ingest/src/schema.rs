@@ -42,22 +42,22 @@ impl Default for Layout {
 /// has six parameters and a few thousand sites.
 pub fn observations() -> SchemaRef {
     static SCHEMA: LazyLock<SchemaRef> = LazyLock::new(|| {
-        let text = DataType::Dictionary(Box::new(DataType::Int32), Box::new(DataType::Utf8));
-        let number = DataType::Float64;
+        let string_type = DataType::Dictionary(Box::new(DataType::Int32), Box::new(DataType::Utf8));
+        let float_type = DataType::Float64;
         Arc::new(Schema::new(vec![
-            Field::new("latitude", number.clone(), false),
-            Field::new("longitude", number.clone(), false),
+            Field::new("latitude", float_type.clone(), false),
+            Field::new("longitude", float_type.clone(), false),
             Field::new("utc", DataType::Timestamp(TimeUnit::Second, Some("UTC".into())), false),
-            Field::new("parameter", text.clone(), false),
-            Field::new("concentration", number.clone(), true),
-            Field::new("unit", text.clone(), false),
-            Field::new("raw_concentration", number, true),
+            Field::new("parameter", string_type.clone(), false),
+            Field::new("concentration", float_type.clone(), true),
+            Field::new("unit", string_type.clone(), false),
+            Field::new("raw_concentration", float_type, true),
             Field::new("aqi", DataType::Int16, true),
             Field::new("category", DataType::Int8, true),
-            Field::new("site_name", text.clone(), false),
-            Field::new("agency", text.clone(), false),
-            Field::new("aqs_id", text.clone(), false),
-            Field::new("full_aqs_id", text, false),
+            Field::new("site_name", string_type.clone(), false),
+            Field::new("agency", string_type.clone(), false),
+            Field::new("aqs_id", string_type.clone(), false),
+            Field::new("full_aqs_id", string_type, false),
         ]))
     });
     Arc::clone(&SCHEMA)
@@ -131,7 +131,7 @@ mod tests {
         assert!(schema.fields().iter().all(|field| !column_description(field.name()).is_empty()));
         let by_name = ROW_ORDER.map(|index| schema.field(index as usize).name().as_str());
         assert_eq!(by_name, ["parameter", "full_aqs_id", "utc"]);
-        let written: Vec<String> = schema
+        let descriptions: Vec<String> = schema
             .fields()
             .iter()
             .map(|field| {
@@ -146,7 +146,7 @@ mod tests {
                 format!("{} {kind}{}", field.name(), if field.is_nullable() { " null" } else { "" })
             })
             .collect();
-        assert_eq!(written.join(", "), schema_text());
+        assert_eq!(descriptions.join(", "), schema_text());
         assert_eq!(schema.fields().len(), COLUMN_COUNT);
     }
 }

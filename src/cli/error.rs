@@ -23,16 +23,16 @@ impl CliError {
     }
 
     /// Creates an error whose causes are `error` and its chain of sources.
-    pub fn caused(exit: Exit, message: impl Into<String>, error: &dyn std::error::Error) -> CliError {
+    pub fn with_cause(exit: Exit, message: impl Into<String>, error: &dyn std::error::Error) -> CliError {
         let causes = std::iter::successors(Some(error), |error| error.source()).map(ToString::to_string).collect();
         CliError { causes, ..CliError::new(exit, message) }
     }
 
     /// Creates an error whose message is that of `error`, with its sources as the causes.
     pub fn from_error(exit: Exit, error: &dyn std::error::Error) -> CliError {
-        let mut caused = CliError::caused(exit, "", error);
-        caused.message = caused.causes.remove(0);
-        caused
+        let mut cli_error = CliError::with_cause(exit, "", error);
+        cli_error.message = cli_error.causes.remove(0);
+        cli_error
     }
 
     /// Converts the failure of a call to `address`, including the node and route where it occurred.
@@ -46,8 +46,8 @@ impl CliError {
         let exit = reason_of(failure).map_or(Exit::FAILED, |reason| reason.row().exit);
         let mut causes = Vec::new();
         let node = failure.node.as_ref().map(|node| format!("node {node}"));
-        let route =
-            (!failure.route.is_empty()).then(|| format!("route {}", overlay_core::ids::names(&failure.route, " → ")));
+        let route = (!failure.route.is_empty())
+            .then(|| format!("route {}", overlay_core::ids::join_ids(&failure.route, " → ")));
         let location = node.into_iter().chain(route).collect::<Vec<_>>().join(", ");
         if !location.is_empty() {
             causes.push(format!("{} at {location} (request sent to {address})", failure.kind.name()));
@@ -56,7 +56,7 @@ impl CliError {
         if failure.dates.iter().any(|date| !failure.message.contains(date.as_str())) {
             causes.push(format!("dates: {}", failure.dates.join(" ")));
         }
-        CliError { causes, hint: hint(failure), ..CliError::new(exit, failure.message.clone()) }
+        CliError { causes, hint: hint_for(failure), ..CliError::new(exit, failure.message.clone()) }
     }
 
     /// Adds a hint, usually a command to run.
@@ -67,7 +67,7 @@ impl CliError {
 
     /// Records that `rows` rows were printed before the error. The output is incomplete, so any exit code other than
     /// "interrupted" becomes a general failure.
-    pub fn after_printing(mut self, rows: u64) -> CliError {
+    pub fn with_printed_rows(mut self, rows: u64) -> CliError {
         if self.exit != Exit::INTERRUPTED {
             self.exit = Exit::FAILED;
         }
@@ -104,7 +104,7 @@ fn reason_of(failure: &Failure) -> Option<Reason> {
     }
 }
 
-fn hint(failure: &Failure) -> Option<String> {
+fn hint_for(failure: &Failure) -> Option<String> {
     let hint = reason_of(failure)?.row().hint?;
     let after = failure.retry_after.map_or(1.0, |after| after.as_secs_f64());
     Some(hint.replace("{after}", &format!("{after:.1} s")))

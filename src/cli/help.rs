@@ -6,7 +6,7 @@ use super::commands::Arguments;
 use super::output::table::wrap;
 
 /// Every command belongs to exactly one group. Summaries come from the commands' definitions.
-const GROUPS: [(&str, &[&str]); 6] = [
+const COMMAND_GROUPS: [(&str, &[&str]); 6] = [
     ("Start", &["demo", "up", "down", "config", "completions", "man"]),
     ("Query", &["query", "sql", "get"]),
     ("Data", &["dataset", "partitions", "host-cache"]),
@@ -50,12 +50,12 @@ pub fn command() -> Command {
     let styles = command.get_styles();
     let (header, literal) = (styles.get_header(), styles.get_literal());
     let mut template = String::from("{about-with-newline}\n{usage-heading} {usage}\n");
-    for (group, names) in GROUPS {
+    for (group, names) in COMMAND_GROUPS {
         template.push_str(&format!("\n{header}{group}:{header:#}\n"));
-        for member in names.iter().filter_map(|name| command.find_subcommand(name)) {
-            let summary = member.get_about().map(ToString::to_string).unwrap_or_default();
+        for subcommand in names.iter().filter_map(|name| command.find_subcommand(name)) {
+            let summary = subcommand.get_about().map(ToString::to_string).unwrap_or_default();
             let summary = wrap(&summary, SUMMARY_WIDTH).join(&format!("\n{:15}", ""));
-            template.push_str(&format!("  {literal}{:11}{literal:#}  {summary}\n", member.get_name()));
+            template.push_str(&format!("  {literal}{:11}{literal:#}  {summary}\n", subcommand.get_name()));
         }
     }
     template.push_str(&format!("\n{header}Options:{header:#}\n{{options}}{{after-help}}"));
@@ -78,7 +78,7 @@ mod tests {
     fn every_command_is_in_exactly_one_group() {
         let command = Arguments::command();
         let mut defined: Vec<&str> = command.get_subcommands().map(Command::get_name).collect();
-        let mut grouped: Vec<&str> = GROUPS.iter().flat_map(|(_, names)| *names).copied().collect();
+        let mut grouped: Vec<&str> = COMMAND_GROUPS.iter().flat_map(|(_, names)| *names).copied().collect();
         defined.sort_unstable();
         grouped.sort_unstable();
         assert_eq!(grouped, defined);

@@ -40,7 +40,7 @@ impl Interrupt {
         let (is_acknowledged, partial_file) =
             (Arc::clone(&interrupt.is_acknowledged), Arc::clone(&interrupt.partial_file));
         let setup_error =
-            |error: std::io::Error| CliError::caused(Exit::FAILED, "cannot install the Ctrl-C handler", &error);
+            |error: std::io::Error| CliError::with_cause(Exit::FAILED, "cannot install the Ctrl-C handler", &error);
         // Use a separate runtime, because the command's own threads may all be busy.
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().map_err(setup_error)?;
         let listen = move || {
@@ -97,6 +97,6 @@ fn force_exit(partial_file: &Mutex<Option<PathBuf>>) {
 }
 
 /// Returns the error of an interrupted command.
-pub fn interrupted() -> CliError {
+pub fn interrupted_error() -> CliError {
     CliError::new(Exit::INTERRUPTED, "interrupted")
 }

@@ -64,7 +64,7 @@ pub fn run() -> ExitCode {
     let outcome = match arguments.command {
         Command::Demo(demo) => commands::demo::run(&demo),
         Command::Node(node) => commands::node::run(common, &node),
-        Command::JoinToken { revoke: false } => commands::members::token(common),
+        Command::JoinToken { revoke: false } => commands::members::create_token(common),
         Command::JoinToken { revoke: true } => commands::members::revoke_tokens(common),
         Command::Leave { id, force } => commands::members::leave(common, &id, force),
         Command::Key(KeyCommand::Rotate) => commands::members::rotate_key(common),

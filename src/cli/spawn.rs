@@ -57,23 +57,24 @@ fn is_local(host: &str) -> bool {
 
 /// Starts `overlay node --id ID` with the same configuration and overrides. Its stderr goes to `logs/ID.err`.
 pub fn start(
-    common: &GlobalArgs,
+    global_args: &GlobalArgs,
     overrides: &OverrideArgs,
     target: &Target,
     id: &NodeId,
     lifetime: Lifetime,
 ) -> Result<NodeProcess, CliError> {
-    let failed =
-        |message: &str, error: &std::io::Error| CliError::caused(Exit::FAILED, format!("{id}: {message}"), error);
-    let program = std::env::current_exe().map_err(|error| failed("cannot locate the overlay executable", &error))?;
+    let to_cli_error =
+        |message: &str, error: &std::io::Error| CliError::with_cause(Exit::FAILED, format!("{id}: {message}"), error);
+    let program =
+        std::env::current_exe().map_err(|error| to_cli_error("cannot locate the overlay executable", &error))?;
     let project = local_state::project();
     std::fs::create_dir_all(project.directory.join(LOG_DIR))
-        .map_err(|error| failed("cannot create the log directory", &error))?;
-    let stderr = File::create(stderr_path(id)).map_err(|error| failed("cannot create the log file", &error))?;
+        .map_err(|error| to_cli_error("cannot create the log directory", &error))?;
+    let stderr = File::create(stderr_path(id)).map_err(|error| to_cli_error("cannot create the log file", &error))?;
     let mut command = Command::new(program);
     command.arg("node");
-    if common.has_config_file() {
-        let file = common.config.strip_prefix(&project.directory).unwrap_or(&common.config);
+    if global_args.has_config_file() {
+        let file = global_args.config.strip_prefix(&project.directory).unwrap_or(&global_args.config);
         command.arg("--config").arg(file).args(["--id", id.as_str()]);
     } else {
         command.env_remove(ID_VARIABLE);
@@ -87,16 +88,16 @@ pub fn start(
     if target.config.limits.threads == 0 {
         // Divide the host's cores evenly among its nodes.
         let cores = std::thread::available_parallelism().map_or(1, usize::from);
-        let nodes = local_ids(target).len().max(1);
-        command.env(THREADS_VARIABLE, (cores / nodes).max(1).to_string());
+        let node_count = local_ids(target).len().max(1);
+        command.env(THREADS_VARIABLE, (cores / node_count).max(1).to_string());
     }
     for (flag, value) in override_flags(&overrides) {
         command.arg(flag).arg(value);
     }
-    os::in_own_group(&mut command);
+    os::use_own_process_group(&mut command);
     set_lifetime(&mut command, lifetime);
     command.stdout(Stdio::null()).stderr(stderr);
-    let child = command.spawn().map_err(|error| failed("cannot start the process", &error))?;
+    let child = command.spawn().map_err(|error| to_cli_error("cannot start the process", &error))?;
     Ok(NodeProcess { id: id.clone(), child })
 }
 
@@ -140,14 +141,16 @@ async fn stop_without_state_dir(target: &Target, id: &NodeId) -> StopOutcome {
     const CALL_TIMEOUT: Duration = Duration::from_millis(500);
     let Ok(address) = target.address(id) else { return StopOutcome::NotRunning };
     let client = target.client_for(&address);
-    let pid = async || Some(client.status(CALL_TIMEOUT).await.ok().filter(|status| status.process_id == *id)?.pid);
-    let is_responding = async || pid().await.is_some();
-    let Some(reported) = pid().await else { return StopOutcome::NotRunning };
+    let fetch_pid =
+        async || Some(client.status(CALL_TIMEOUT).await.ok().filter(|status| status.process_id == *id)?.pid);
+    let is_responding = async || fetch_pid().await.is_some();
+    let Some(reported_pid) = fetch_pid().await else { return StopOutcome::NotRunning };
     match client.node().shutdown(true, CALL_TIMEOUT).await {
         Ok(()) => {}
-        // The key was removed with the directory. Any program can report any process id, so it is verified first.
+        // The cluster key was removed with the directory, so fall back to a signal. Verify the reported process id
+        // first, because any program could have sent it.
         Err(failure) if failure.reason == Some(Reason::ClusterKey) => {
-            if !is_node_process(reported, id) || os::terminate(reported).is_err() {
+            if !is_node_process(reported_pid, id) || os::terminate(reported_pid).is_err() {
                 return StopOutcome::Failed(
                     "did not stop: its cluster key is not in this state directory; stop it with a signal",
                 );
@@ -190,17 +193,20 @@ impl fmt::Display for StopOutcome {
 
 /// Stops the nodes concurrently and waits for them, killing any that exceed the timeout.
 pub async fn stop(target: &Target, ids: &[NodeId]) -> Vec<(NodeId, StopOutcome)> {
-    let local = &local_ids(target);
+    let local_nodes = &local_ids(target);
     let stops = ids.iter().map(|id| async move {
-        let running = || state_dir::is_locked(&target.config, id);
-        if !running() {
+        let is_running = || state_dir::is_locked(&target.config, id);
+        if !is_running() {
             // Nodes on other hosts must be stopped from there.
-            let outcome =
-                if local.contains(id) { stop_without_state_dir(target, id).await } else { StopOutcome::NotRunning };
+            let outcome = if local_nodes.contains(id) {
+                stop_without_state_dir(target, id).await
+            } else {
+                StopOutcome::NotRunning
+            };
             return (id.clone(), outcome);
         }
-        let pid = || state_dir::local_pid(&target.config, id);
-        let original_pid = pid();
+        let read_pid = || state_dir::local_pid(&target.config, id);
+        let original_pid = read_pid();
         if target.config.lessons {
             // A paused node cannot handle the shutdown request.
             let _ = original_pid.map(|pid| os::pause(pid, false));
@@ -214,14 +220,14 @@ pub async fn stop(target: &Target, ids: &[NodeId]) -> Vec<(NodeId, StopOutcome)>
             }
         }
         let start = Instant::now();
-        while running() && start.elapsed() < STOP_TIMEOUT {
+        while is_running() && start.elapsed() < STOP_TIMEOUT {
             tokio::time::sleep(Duration::from_millis(20)).await;
         }
-        if !running() {
+        if !is_running() {
             return (id.clone(), StopOutcome::Stopped);
         }
         // The node may have been restarted meanwhile, and the original pid may now belong to another process.
-        match pid().filter(|pid| Some(*pid) == original_pid).map(os::kill) {
+        match read_pid().filter(|pid| Some(*pid) == original_pid).map(os::kill) {
             Some(Ok(())) => (id.clone(), StopOutcome::Failed("did not stop in time and was killed")),
             _ => (id.clone(), StopOutcome::Failed("did not stop in time")),
         }

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use overlay_client::Client;
 use overlay_core::NodeId;
-use overlay_ingest::config_file::SHIPPED;
+use overlay_ingest::config_file::BUNDLED_CONFIG_PATH;
 use overlay_transport::cluster_key::ClusterKey;
 use overlay_transport::connector::{SharedConnector, Tcp};
 use overlay_transport::unix_sockets::UnixSocketFirst;
@@ -29,34 +29,38 @@ pub struct Target {
     pub config: Arc<Config>,
     pub fingerprint: String,
     /// See [`config_flag`].
-    flag: String,
-    /// See [`local_state::is_displaced`].
-    is_displaced: bool,
+    config_flag: String,
+    /// See [`local_state::is_port_taken_over`].
+    is_port_taken_over: bool,
 }
 
 impl Target {
     /// Loads the configuration file. If none was specified or found, uses the cluster that was founded or joined from
     /// this directory.
-    pub fn read(common: &GlobalArgs, overrides: &OverrideArgs) -> Result<Target, CliError> {
-        if !common.has_config_file()
-            && let Some(mut config) = local_state::configuration()
+    pub fn read(global_args: &GlobalArgs, overrides: &OverrideArgs) -> Result<Target, CliError> {
+        if !global_args.has_config_file()
+            && let Some(mut config) = local_state::load_config()
         {
-            apply(&mut config, overrides)?;
-            return Ok(Target { is_displaced: local_state::is_displaced(&config), ..Target::from_config(config) });
+            apply_overrides(&mut config, overrides)?;
+            return Ok(Target {
+                is_port_taken_over: local_state::is_port_taken_over(&config),
+                ..Target::from_config(config)
+            });
         }
-        let file = common.file();
-        if !common.has_config_file() && !file.exists() {
-            let message = format!("found no overlay.json, {SHIPPED} or node state in this directory or its parents");
+        let file = global_args.config_path();
+        if !global_args.has_config_file() && !file.exists() {
+            let message =
+                format!("found no overlay.json, {BUNDLED_CONFIG_PATH} or node state in this directory or its parents");
             return Err(CliError::new(Exit::USAGE, message).hint(NO_CONFIGURATION_HINT));
         }
         Target::read_file(&file, overrides)
     }
 
     /// Like [`Target::read`], for commands that start nodes: also applies and prints overrides from the environment.
-    pub fn read_for_nodes(common: &GlobalArgs, overrides: &OverrideArgs) -> Result<Target, CliError> {
-        let target = Target::read(common, overrides)?;
+    pub fn read_for_nodes(global_args: &GlobalArgs, overrides: &OverrideArgs) -> Result<Target, CliError> {
+        let target = Target::read(global_args, overrides)?;
         let mut config = Config::clone(&target.config);
-        apply_variables(&mut config)?.iter().for_each(|line| eprintln!("{line}"));
+        apply_env_overrides(&mut config)?.iter().for_each(|line| eprintln!("{line}"));
         local_state::save_key_from_env(&config.state_dir)?;
         Ok(Target { config: Arc::new(config), ..target })
     }
@@ -67,14 +71,14 @@ impl Target {
             let error = CliError::from_error(Exit::USAGE, &error);
             if path.exists() { error } else { error.hint("specify an existing file with --config") }
         })?;
-        apply(&mut config, overrides)?;
-        Ok(Target { flag: flag_of(path), ..Target::from_config(config) })
+        apply_overrides(&mut config, overrides)?;
+        Ok(Target { config_flag: config_flag_for(path), ..Target::from_config(config) })
     }
 
     /// Wraps a configuration that has no file.
     pub fn from_config(config: Config) -> Target {
         let fingerprint = fingerprint(&config).to_string();
-        Target { config: Arc::new(config), fingerprint, flag: String::new(), is_displaced: false }
+        Target { config: Arc::new(config), fingerprint, config_flag: String::new(), is_port_taken_over: false }
     }
 
     /// Sets the `HOST:PORT` at which other nodes reach node `id`.
@@ -88,15 +92,17 @@ impl Target {
     pub fn node_error(&self, error: &NodeError) -> CliError {
         let is_setup_error = matches!(error, NodeError::Key(_));
         let cli_error = CliError::from_error(if is_setup_error { Exit::USAGE } else { Exit::FAILED }, error);
-        let root = error.dataset_root().unwrap_or(&self.config.dataset().root);
-        let command = error.data().and_then(|error| repair_command(error, &ingest_command(root, &self.flag)));
+        let root = error.dataset_root().unwrap_or(&self.config.default_dataset().root);
+        let command =
+            error.data_error().and_then(|error| repair_command(error, &ingest_command(root, &self.config_flag)));
         match command.map(|command| format!("run {command}")).or_else(|| error.hint()) {
             Some(hint) => cli_error.hint(hint),
             None => cli_error,
         }
     }
 
-    /// Returns a client that finds the Leader among all members. Call it within the runtime that drives its connections.
+    /// Returns a client that finds the Leader among all members. Call it within the runtime that drives its
+    /// connections.
     pub fn client(&self) -> Result<Client, CliError> {
         self.client_from(None)
     }
@@ -114,9 +120,9 @@ impl Target {
         self.client_from(leader.map(|leader| leader.address))
     }
 
-    /// Returns a client that tries `first`, then the members in the order of succession.
-    fn client_from(&self, first: Option<String>) -> Result<Client, CliError> {
-        self.check_not_displaced()?;
+    /// Returns a client that tries `preferred_address`, then the members in the order of succession.
+    fn client_from(&self, preferred_address: Option<String>) -> Result<Client, CliError> {
+        self.check_port_not_taken_over()?;
         let members = local_state::members(&self.config);
         let address = |id: &NodeId| {
             dial_address(&self.config, id)
@@ -124,7 +130,7 @@ impl Target {
         };
         let topology = members.extend_topology(&self.config.topology(), 0);
         let addresses: Vec<String> =
-            first.into_iter().chain(topology.succession().into_iter().filter_map(address)).collect();
+            preferred_address.into_iter().chain(topology.succession().into_iter().filter_map(address)).collect();
         if addresses.is_empty() {
             self.address(&self.config.leader().id)?;
         }
@@ -132,8 +138,8 @@ impl Target {
     }
 
     /// Fails if the node's address now belongs to another program, whose responses would be mistaken for the node's.
-    fn check_not_displaced(&self) -> Result<(), CliError> {
-        if !self.is_displaced {
+    fn check_port_not_taken_over(&self) -> Result<(), CliError> {
+        if !self.is_port_taken_over {
             return Ok(());
         }
         let node = self.config.leader();
@@ -154,7 +160,7 @@ impl Target {
 
     /// Returns a node's address. Fails if it is unknown or belongs to another program.
     pub fn address(&self, id: &NodeId) -> Result<String, CliError> {
-        self.check_not_displaced()?;
+        self.check_port_not_taken_over()?;
         dial_address(&self.config, id).ok_or_else(|| {
             CliError::new(
                 Exit::UNREACHABLE,
@@ -176,21 +182,21 @@ impl Target {
 
     /// Returns the id and address of a configured or joined node.
     pub fn node(&self, id: &str, runtime: &Runtime) -> Result<(NodeId, String), CliError> {
-        let unknown = match self.process(id) {
+        let not_found_error = match self.configured_node_id(id) {
             Ok(id) => return self.address(&id).map(|address| (id, address)),
-            Err(unknown) => unknown,
+            Err(not_found_error) => not_found_error,
         };
-        self.joined_nodes(runtime).into_iter().find(|(joined, _)| joined.as_str() == id).ok_or(unknown)
+        self.joined_nodes(runtime).into_iter().find(|(joined_id, _)| joined_id.as_str() == id).ok_or(not_found_error)
     }
 
     /// Returns the id of a configured node, or an error with a suggestion.
-    pub fn process(&self, id: &str) -> Result<NodeId, CliError> {
+    pub fn configured_node_id(&self, id: &str) -> Result<NodeId, CliError> {
         let node = NodeId::from(id);
         match self.config.process(&node) {
             Some(_) => Ok(node),
             None => {
                 let truncated: String = id.chars().take(64).collect();
-                Err(CliError::new(Exit::USAGE, format!("the configuration has no process {truncated:?}"))
+                Err(CliError::new(Exit::USAGE, format!("the configuration has no node {truncated:?}"))
                     .hint(self.config.suggest_process(id)))
             }
         }
@@ -203,7 +209,7 @@ pub fn connector(config: &Config) -> SharedConnector {
 }
 
 /// Applies command-line overrides to the configuration.
-pub fn apply(config: &mut Config, arguments: &OverrideArgs) -> Result<(), CliError> {
+pub fn apply_overrides(config: &mut Config, arguments: &OverrideArgs) -> Result<(), CliError> {
     let overrides = Overrides {
         forwarding_strategy: arguments.forwarding_strategy.clone(),
         async_forwarding: arguments.async_forwarding,
@@ -218,38 +224,39 @@ pub fn apply(config: &mut Config, arguments: &OverrideArgs) -> Result<(), CliErr
 }
 
 /// Applies overrides from environment variables. Returns messages that describe them.
-pub fn apply_variables(config: &mut Config) -> Result<Vec<String>, CliError> {
+pub fn apply_env_overrides(config: &mut Config) -> Result<Vec<String>, CliError> {
     config.apply_variables(|name| std::env::var_os(name)).map_err(|error| CliError::from_error(Exit::USAGE, &error))
 }
 
 /// Returns a client for the current Leader, found among the `--leader` addresses or else the configured nodes. Its
 /// connections run on `runtime`.
-pub fn leader(common: &GlobalArgs, runtime: &Runtime) -> Result<Client, CliError> {
+pub fn leader_client(global_args: &GlobalArgs, runtime: &Runtime) -> Result<Client, CliError> {
     let _runtime_guard = runtime.enter();
-    if !common.leader.is_empty() {
-        let client = Client::with_candidates(Arc::new(Tcp), common.leader.clone());
+    if !global_args.leader.is_empty() {
+        let client = Client::with_candidates(Arc::new(Tcp), global_args.leader.clone());
         // The environment comes first, because this directory may belong to another cluster.
         let key = local_state::key_from_env().unwrap_or_else(|| {
-            Target::read(common, &OverrideArgs::default()).map_or_else(|_| local_state::key(), |target| target.key())
+            Target::read(global_args, &OverrideArgs::default())
+                .map_or_else(|_| local_state::key(), |target| target.key())
         });
         return Ok(client.with_key(key));
     }
-    Target::read(common, &OverrideArgs::default())?.current_client(runtime)
+    Target::read(global_args, &OverrideArgs::default())?.current_client(runtime)
 }
 
 /// Returns the table of the first configured dataset, or `None` if there is none and the Leader's tables decide.
-pub fn configured_table(common: &GlobalArgs) -> Option<String> {
-    let config = Target::read(common, &OverrideArgs::default()).ok()?.config;
-    (!config.has_placeholder()).then(|| config.dataset().table.clone())
+pub fn configured_table(global_args: &GlobalArgs) -> Option<String> {
+    let config = Target::read(global_args, &OverrideArgs::default()).ok()?.config;
+    (!config.has_only_placeholder_dataset()).then(|| config.default_dataset().table.clone())
 }
 
 /// Returns the ` --config FILE` argument to include in suggested commands, or an empty string for the default file.
-pub fn config_flag(common: &GlobalArgs) -> String {
-    flag_of(&common.config)
+pub fn config_flag(global_args: &GlobalArgs) -> String {
+    config_flag_for(&global_args.config)
 }
 
-fn flag_of(config: &Path) -> String {
-    let is_default = config == local_state::project().path().as_deref().unwrap_or(Path::new(SHIPPED));
+fn config_flag_for(config: &Path) -> String {
+    let is_default = config == local_state::project().path().as_deref().unwrap_or(Path::new(BUNDLED_CONFIG_PATH));
     if is_default { String::new() } else { format!(" --config {}", config.display()) }
 }
 
@@ -273,12 +280,12 @@ pub fn repair_command(error: &overlay_ingest::Error, ingest: &str) -> Option<Str
 
 /// Builds the runtime for commands that only do I/O. One worker thread is enough; a second would wake only to find the
 /// work done.
-pub fn runtime() -> Result<Runtime, CliError> {
+pub fn io_runtime() -> Result<Runtime, CliError> {
     build_runtime(1)
 }
 
 /// Builds the runtime for commands that execute plans locally, with one worker thread per core.
-pub fn computing_runtime() -> Result<Runtime, CliError> {
+pub fn compute_runtime() -> Result<Runtime, CliError> {
     build_runtime(std::thread::available_parallelism().map_or(1, usize::from))
 }
 
@@ -287,5 +294,5 @@ fn build_runtime(threads: usize) -> Result<Runtime, CliError> {
         .worker_threads(threads)
         .enable_all()
         .build()
-        .map_err(|error| CliError::caused(Exit::FAILED, "cannot start the runtime threads", &error))
+        .map_err(|error| CliError::with_cause(Exit::FAILED, "cannot start the runtime threads", &error))
 }

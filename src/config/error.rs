@@ -51,7 +51,7 @@ pub enum ConfigError {
     TooLarge { name: String, max: u64 },
     #[error("{name}:{line}:{column}: {message}")]
     Syntax { name: String, line: usize, column: usize, message: String },
-    #[error("{name}: {}{}", plural(problems.len(), "problem"), list(problems))]
+    #[error("{name}: {}{}", plural(problems.len(), "problem"), format_problems(problems))]
     Problems { name: String, problems: Vec<Problem> },
 }
 
@@ -65,7 +65,7 @@ impl ConfigError {
     }
 }
 
-fn list(problems: &[Problem]) -> String {
+fn format_problems(problems: &[Problem]) -> String {
     problems.iter().map(|problem| format!("\n  {problem}")).collect()
 }
 

@@ -19,7 +19,7 @@ use xxhash_rust::xxh3::xxh3_64;
 
 use super::Config;
 
-const RELEASE: &str = "release";
+const RELEASE_KEY: &str = "release";
 
 /// A digest for each key that must match. Displayed as 16 hexadecimal digits.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -53,7 +53,7 @@ impl Fingerprint {
         add("adopt_links".into(), &config.adopt_links.to_string());
         // Omit an empty list, so that fingerprints from before this key existed still match.
         if !config.succession.is_empty() {
-            add("succession".into(), &overlay_core::ids::names(&config.succession, " "));
+            add("succession".into(), &overlay_core::ids::join_ids(&config.succession, " "));
         }
         for (id, process) in config.processes.iter().filter(|(id, _)| config.is_shared(id)) {
             add(format!("processes.{id}.role"), &process.role.to_string());
@@ -70,7 +70,7 @@ impl Fingerprint {
     /// Adds the program's release. Plans refer to functions by name, and a name may mean something else in another
     /// release.
     pub fn with_release(mut self, release: &str) -> Fingerprint {
-        self.0.insert(RELEASE.into(), xxh3_64(release.as_bytes()));
+        self.0.insert(RELEASE_KEY.into(), xxh3_64(release.as_bytes()));
         self
     }
 
@@ -84,8 +84,8 @@ impl Fingerprint {
 
     /// Returns a single digest of all keys.
     pub fn digest(&self) -> u64 {
-        let text = serde_json::to_vec(&self.0).expect("a map from strings to integers serializes");
-        xxh3_64(&text)
+        let json = serde_json::to_vec(&self.0).expect("a map from strings to integers serializes");
+        xxh3_64(&json)
     }
 
     /// Returns the sorted keys whose digests differ or that only one fingerprint has.
@@ -107,11 +107,11 @@ impl Fingerprint {
 
 /// Returns whether a key describes the program, so that a mismatch means a different version of it.
 pub fn is_program_key(key: &str) -> bool {
-    matches!(key, RELEASE | "protocol" | "layout" | "schema")
+    matches!(key, RELEASE_KEY | "protocol" | "layout" | "schema")
 }
 
 fn is_data_key(key: &str) -> bool {
-    (is_program_key(key) && key != RELEASE)
+    (is_program_key(key) && key != RELEASE_KEY)
         || ["dataset", "teams.", "processes."].iter().any(|prefix| key.starts_with(prefix))
 }
 

@@ -3,7 +3,7 @@
 
 use std::fmt;
 
-use overlay_ingest::commented_json::plain_json;
+use overlay_ingest::commented_json::to_plain_json;
 use serde::de::{Deserialize, Deserializer, MapAccess, SeqAccess, Visitor};
 
 use super::ConfigError;
@@ -40,24 +40,24 @@ impl fmt::Display for ConfigValue {
 
 /// Parses exactly one JSON value. `name` identifies the file in errors.
 pub(super) fn parse(bytes: &[u8], name: &str) -> Result<ConfigValue, ConfigError> {
-    let syntax =
+    let syntax_error =
         |line, column, message: &str| ConfigError::Syntax { name: name.into(), line, column, message: message.into() };
     // Skip the byte order mark that some editors write.
     let bytes = bytes.strip_prefix(b"\xef\xbb\xbf").unwrap_or(bytes);
     let error_after = |before: &[u8], message: &str| {
         let line = before.iter().filter(|byte| **byte == b'\n').count() + 1;
         let column = before.iter().rev().take_while(|byte| **byte != b'\n').count() + 1;
-        syntax(line, column, message)
+        syntax_error(line, column, message)
     };
     let text =
         std::str::from_utf8(bytes).map_err(|error| error_after(&bytes[..error.valid_up_to()], "invalid UTF-8"))?;
     if text.trim().is_empty() {
-        return Err(syntax(1, 1, "the file is empty"));
+        return Err(syntax_error(1, 1, "the file is empty"));
     }
-    serde_json::from_slice(&plain_json(text.as_bytes())).map_err(|error| {
+    serde_json::from_slice(&to_plain_json(text.as_bytes())).map_err(|error| {
         let message = error.to_string();
         let message = message.rsplit_once(" at line ").map_or(message.as_str(), |(message, _)| message);
-        syntax(error.line(), error.column(), message)
+        syntax_error(error.line(), error.column(), message)
     })
 }
 

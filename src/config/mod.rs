@@ -56,18 +56,20 @@ const FILE_BYTES_MAX: u64 = 1 << 20;
 const CACHE_DIR: &str = ".overlay";
 /// The name of the flow for queries without a team. It is reserved and cannot name a team.
 const NO_TEAM: &str = "none";
-const CHUNK_SIZE: u32 = 200;
-const CHUNK_ROWS_MAX: u32 = 65_536;
+const DEFAULT_CHUNK_SIZE: u32 = 200;
+const DEFAULT_CHUNK_ROWS_MAX: u32 = 65_536;
 
-/// Returns the valid strategy names, with the default first. The next two functions do likewise.
+/// Returns the names of the forwarding strategies, with the default first.
 fn forwarding_names() -> Vec<&'static str> {
     forwarding::STRATEGIES.iter().map(|entry| entry.name).collect()
 }
 
+/// Returns the names of the chunking strategies, with the default first.
 fn chunking_names() -> Vec<&'static str> {
     chunking::STRATEGIES.iter().map(|entry| entry.name).collect()
 }
 
+/// Returns the names of the fairness strategies, with the default first.
 fn fairness_names() -> Vec<&'static str> {
     fairness::STRATEGIES.iter().map(|entry| entry.name).collect()
 }
@@ -83,7 +85,7 @@ pub struct Config {
     /// The number of team members that store each partition; default 1. Each replica costs another copy of the data in
     /// memory and tolerates one more failed node. A value above the team's size is equivalent to `"all"`.
     pub replicas: Replicas,
-    /// Whether the file has no `replicas`; see [`Config::replicas_with`].
+    /// Whether the file omits `replicas`; see [`Config::effective_replicas`].
     pub is_replicas_default: bool,
     /// The number of replicas that each partition of an added dataset must have before the write is acknowledged; at
     /// most `replicas`.
@@ -159,7 +161,7 @@ pub struct MembershipConfig {
 
 impl MembershipConfig {
     /// Converts these settings for the failure detector.
-    pub fn probes(&self) -> ProbeSettings {
+    pub fn probe_settings(&self) -> ProbeSettings {
         ProbeSettings {
             probe_interval: Duration::from_millis(self.probe_interval_ms),
             down_after: Duration::from_millis(self.down_after_ms),
@@ -257,7 +259,7 @@ pub struct ProcessConfig {
     /// on the same machine can find it.
     pub port: u16,
     /// The address to bind if it differs from the advertised one, such as 0.0.0.0 in a container.
-    pub listens_at: Option<(String, u16)>,
+    pub listen_address: Option<(String, u16)>,
     pub http_port: HttpPort,
     /// The UDP port for failure detection, which the process announces; 0 for any. Defaults to the number of its gRPC
     /// port.
@@ -271,7 +273,7 @@ pub struct ProcessConfig {
 impl ProcessConfig {
     /// Returns the address to bind.
     pub fn bind_address(&self) -> (&str, u16) {
-        self.listens_at.as_ref().map_or((&self.host, self.port), |(host, port)| (host, *port))
+        self.listen_address.as_ref().map_or((&self.host, self.port), |(host, port)| (host, *port))
     }
 
     /// Returns whether the process is reachable only from this machine.
@@ -341,9 +343,9 @@ impl Config {
         if text.len() as u64 > FILE_BYTES_MAX {
             return Err(ConfigError::TooLarge { name: name.into(), max: FILE_BYTES_MAX });
         }
-        let tree = json::parse(text, name)?;
+        let document = json::parse(text, name)?;
         let problems = Problems::default();
-        let draft = read::read(&tree, &problems);
+        let draft = read::read(&document, &problems);
         if let Some(draft) = &draft {
             validate::check(draft, &problems);
         }
@@ -355,7 +357,7 @@ impl Config {
     }
 
     /// Returns the default dataset.
-    pub fn dataset(&self) -> &DatasetConfig {
+    pub fn default_dataset(&self) -> &DatasetConfig {
         self.datasets.first().expect("a valid configuration has at least one dataset")
     }
 
@@ -415,8 +417,8 @@ impl Config {
 
     /// Returns the processes of a team that store data, ordered by id.
     pub fn data_members(&self, team: &Team) -> Vec<NodeId> {
-        let holds = |process: &&ProcessConfig| process.holds_data && process.team == *team;
-        self.processes.values().filter(holds).map(|process| process.id.clone()).collect()
+        let is_data_member = |process: &&ProcessConfig| process.holds_data && process.team == *team;
+        self.processes.values().filter(is_data_member).map(|process| process.id.clone()).collect()
     }
 
     /// Returns the date range of each team that has one.
@@ -454,8 +456,8 @@ impl Config {
             warnings.push(format!("clients_insecure: {message}"));
         }
         for process in self.processes.values().filter(|process| process.port == 0) {
-            let elsewhere = |id: &&NodeId| self.processes.get(*id).is_some_and(|peer| peer.host != process.host);
-            if let Some(peer) = process.neighbors.iter().find(elsewhere) {
+            let is_on_other_host = |id: &&NodeId| self.processes.get(*id).is_some_and(|peer| peer.host != process.host);
+            if let Some(peer) = process.neighbors.iter().find(is_on_other_host) {
                 let path = format!("processes.{}.port", process.id);
                 warnings.push(format!(
                     "{path}: {peer} is on another host and cannot discover the port chosen for port 0; set a fixed \

@@ -29,8 +29,8 @@ impl Config {
     /// Sets the `HOST:PORT` at which others connect to a process, without changing the address that it binds.
     pub fn advertise(&mut self, id: &NodeId, advertised: &str) -> Result<(), ConfigError> {
         let problems = Problems::default();
-        let read = problems.record("--advertise", address(&ConfigValue::String(advertised.to_owned())));
-        match (read, self.processes.get_mut(id)) {
+        let parsed = problems.record("--advertise", address(&ConfigValue::String(advertised.to_owned())));
+        match (parsed, self.processes.get_mut(id)) {
             (Some(_), Some(process)) if process.port == 0 => {
                 let fault = ConfigFault::new(format!(
                     "cannot advertise an address for {id} because its port is 0, so traffic cannot be forwarded to it"
@@ -39,7 +39,7 @@ impl Config {
             }
             (Some((host, port)), Some(process)) => {
                 let previous = (std::mem::replace(&mut process.host, host), std::mem::replace(&mut process.port, port));
-                process.listens_at.get_or_insert(previous);
+                process.listen_address.get_or_insert(previous);
             }
             _ => {}
         }
@@ -49,46 +49,62 @@ impl Config {
     /// Applies all overrides. If any is invalid, applies none and reports every problem.
     pub fn apply(&mut self, overrides: &Overrides) -> Result<(), ConfigError> {
         let problems = Problems::default();
-        let mut changed = self.clone();
-        let strategies = &mut changed.strategies;
-        let name = |flag: &str, value: &Option<String>, names: &[&str], setting: &mut String| {
+        let mut updated = self.clone();
+        let strategies = &mut updated.strategies;
+        let set_strategy = |flag: &str, value: &Option<String>, names: &[&str], setting: &mut String| {
             let Some(value) = value else { return };
             if let Some(name) = problems.record(flag, one_of(names)(&ConfigValue::String(value.clone()))) {
                 *setting = name;
             }
         };
         let forwarding = forwarding_names();
-        name("--forwarding-strategy", &overrides.forwarding_strategy, &forwarding, &mut strategies.forwarding_strategy);
-        name("--chunking-strategy", &overrides.chunking_strategy, &chunking_names(), &mut strategies.chunking_strategy);
-        name("--fairness-strategy", &overrides.fairness_strategy, &fairness_names(), &mut strategies.fairness_strategy);
+        set_strategy(
+            "--forwarding-strategy",
+            &overrides.forwarding_strategy,
+            &forwarding,
+            &mut strategies.forwarding_strategy,
+        );
+        set_strategy(
+            "--chunking-strategy",
+            &overrides.chunking_strategy,
+            &chunking_names(),
+            &mut strategies.chunking_strategy,
+        );
+        set_strategy(
+            "--fairness-strategy",
+            &overrides.fairness_strategy,
+            &fairness_names(),
+            &mut strategies.fairness_strategy,
+        );
         if let Some(asynchronous) = overrides.async_forwarding {
             strategies.async_forwarding = asynchronous;
         }
         if let Some(rows) = overrides.chunk_size {
-            let read = integer(1, self.limits.chunk_rows_max)(&ConfigValue::Integer(i128::from(rows)));
-            strategies.chunk_size = problems.record("--chunk-size", read).unwrap_or(strategies.chunk_size);
+            let parsed = integer(1, self.limits.chunk_rows_max)(&ConfigValue::Integer(i128::from(rows)));
+            strategies.chunk_size = problems.record("--chunk-size", parsed).unwrap_or(strategies.chunk_size);
         }
         if let Some(seconds) = overrides.result_ttl_s {
-            let read: Result<u64, ConfigFault> = integer(1, 86_400)(&ConfigValue::Integer(i128::from(seconds)));
-            changed.limits.result_ttl_s = problems.record("--result-ttl", read).unwrap_or(changed.limits.result_ttl_s);
+            let parsed: Result<u64, ConfigFault> = integer(1, 86_400)(&ConfigValue::Integer(i128::from(seconds)));
+            updated.limits.result_ttl_s =
+                problems.record("--result-ttl", parsed).unwrap_or(updated.limits.result_ttl_s);
         }
         if let Some(size) = &overrides.host_cache {
-            let read =
+            let parsed =
                 bytes_or_zero(&size.parse().map_or_else(|_| ConfigValue::String(size.clone()), ConfigValue::Integer));
-            changed.host_cache.bytes_max = problems.record("--host-cache", read).unwrap_or_default();
+            updated.host_cache.bytes_max = problems.record("--host-cache", parsed).unwrap_or_default();
         }
         if let Some(root) = &overrides.dataset_root {
-            let read = path(&ConfigValue::String(root.to_string_lossy().into_owned()));
-            if problems.record("--dataset-root", read).is_some() {
-                let (before, dataset) = (self.dataset(), &mut changed.datasets[0]);
-                if let Ok(below) = before.cache.strip_prefix(&before.root) {
-                    dataset.cache = root.join(below);
+            let parsed = path(&ConfigValue::String(root.to_string_lossy().into_owned()));
+            if problems.record("--dataset-root", parsed).is_some() {
+                let (original, dataset) = (self.default_dataset(), &mut updated.datasets[0]);
+                if let Ok(relative_path) = original.cache.strip_prefix(&original.root) {
+                    dataset.cache = root.join(relative_path);
                 }
                 dataset.root = root.clone();
             }
         }
         problems.check("command line")?;
-        *self = changed;
+        *self = updated;
         Ok(())
     }
 }
@@ -133,7 +149,7 @@ mod tests {
         assert_eq!((config.strategies.chunk_size, config.limits.result_ttl_s), (7, 9));
         assert_eq!(config.host_cache.bytes_max, 2 << 20);
         assert_eq!(
-            (config.dataset().root.as_path(), config.dataset().cache.as_path()),
+            (config.default_dataset().root.as_path(), config.default_dataset().cache.as_path()),
             (Path::new("/data"), Path::new("/data/.overlay"))
         );
     }

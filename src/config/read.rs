@@ -43,7 +43,7 @@ pub(super) struct DraftProcess {
     pub team: Option<Team>,
     pub host: Option<String>,
     pub port: Option<u16>,
-    pub listens_at: Option<(String, u16)>,
+    pub listen_address: Option<(String, u16)>,
     pub http_port: Option<HttpPort>,
     pub gossip_port: Option<Option<u16>>,
     pub neighbors: Option<Vec<NodeId>>,
@@ -62,7 +62,7 @@ impl Draft {
                 team: draft.team?,
                 host: draft.host?,
                 port: draft.port?,
-                listens_at: draft.listens_at,
+                listen_address: draft.listen_address,
                 http_port: draft.http_port?,
                 gossip_port: draft.gossip_port?,
                 neighbors: draft.neighbors?,
@@ -97,10 +97,10 @@ impl Draft {
     }
 }
 
-pub(super) fn read(tree: &ConfigValue, problems: &Problems) -> Option<Draft> {
-    let root = ConfigSection::root(tree, problems)?;
+pub(super) fn read(document: &ConfigValue, problems: &Problems) -> Option<Draft> {
+    let root = ConfigSection::root(document, problems)?;
     let limits = root.section_or_empty("limits").and_then(read_limits);
-    let chunk_rows_max = limits.as_ref().map_or(CHUNK_ROWS_MAX, |limits| limits.chunk_rows_max);
+    let chunk_rows_max = limits.as_ref().map_or(DEFAULT_CHUNK_ROWS_MAX, |limits| limits.chunk_rows_max);
     let draft = Draft {
         datasets: read_datasets(&root, problems),
         teams: root.section("teams").map(|section| read_teams(section, problems)),
@@ -108,7 +108,7 @@ pub(super) fn read(tree: &ConfigValue, problems: &Problems) -> Option<Draft> {
         limits,
         replicas: root.optional("replicas", Replicas::Count(1), replicas),
         is_replicas_default: !root.has("replicas"),
-        replicas_min: root.optional("replicas_min", None, |tree| replicas_min(tree).map(Some)),
+        replicas_min: root.optional("replicas_min", None, |value| replicas_min(value).map(Some)),
         versions_kept: root.optional("versions_kept", 2, integer(1, 100)),
         repair_after_s: root.optional("repair_after_s", 15, integer(0, 86_400)),
         repair_interval_s: root.optional("repair_interval_s", 10, repair_interval_s),
@@ -122,14 +122,14 @@ pub(super) fn read(tree: &ConfigValue, problems: &Problems) -> Option<Draft> {
         state_dir: root.optional("state_dir", PathBuf::from(".overlay"), path),
         processes: root.section("processes").map(|section| read_processes(section, problems)),
     };
-    root.close();
+    root.report_unknown_keys();
     Some(draft)
 }
 
 fn read_host_cache(section: ConfigSection) -> Option<HostCacheConfig> {
     let bytes_max = section.optional("bytes_max", 0, bytes_or_zero);
     let ttl_ms = section.optional("ttl_ms", 300_000, integer(1, 86_400_000));
-    section.close();
+    section.report_unknown_keys();
     Some(HostCacheConfig { bytes_max: bytes_max?, ttl_ms: ttl_ms? })
 }
 
@@ -139,7 +139,7 @@ fn read_membership(section: ConfigSection) -> Option<MembershipConfig> {
     let gossip_interval_ms = section.optional("gossip_interval_ms", 5_000, interval_ms);
     let gossip_fanout = section.optional("gossip_fanout", 2, gossip_fanout);
     let anti_entropy_interval_ms = section.optional("anti_entropy_interval_ms", 30_000, interval_ms);
-    section.close();
+    section.report_unknown_keys();
     Some(MembershipConfig {
         probe_interval_ms: probe_interval_ms?,
         down_after_ms: down_after_ms?,
@@ -160,8 +160,9 @@ fn read_datasets(root: &ConfigSection, problems: &Problems) -> Option<Vec<Datase
         problems.add("dataset", fault);
     }
     // Read all elements before failing, so that every problem is reported.
-    let read: Vec<_> = root.sections("datasets")?.into_iter().map(|section| section.and_then(read_dataset)).collect();
-    read.into_iter().collect()
+    let datasets: Vec<_> =
+        root.sections("datasets")?.into_iter().map(|section| section.and_then(read_dataset)).collect();
+    datasets.into_iter().collect()
 }
 
 fn read_dataset(section: ConfigSection) -> Option<DatasetConfig> {
@@ -170,13 +171,13 @@ fn read_dataset(section: ConfigSection) -> Option<DatasetConfig> {
     let default_cache = root.as_ref().map(|root| root.join(CACHE_DIR)).unwrap_or_default();
     let cache = section.optional("cache", default_cache, path);
     let table = section.optional("table", DEFAULT_TABLE.to_string(), table_name);
-    section.close();
+    section.report_unknown_keys();
     Some(DatasetConfig { name: name?, root: root?, cache: cache?, table: table? })
 }
 
 fn read_teams(section: ConfigSection, problems: &Problems) -> BTreeMap<Team, Option<TeamConfig>> {
     let mut teams = BTreeMap::new();
-    for (key, team) in section.named() {
+    for (key, team) in section.named_sections() {
         problems.record(&section.path_of(key), name(&ConfigValue::String(key.to_string())));
         if key == NO_TEAM {
             let fault = ConfigFault::new(format!("the team name {NO_TEAM} is reserved for queries without a team"))
@@ -191,9 +192,9 @@ fn read_teams(section: ConfigSection, problems: &Problems) -> BTreeMap<Team, Opt
 fn read_team(section: ConfigSection, problems: &Problems) -> Option<TeamConfig> {
     let weight = section.optional("weight", 1, integer(1, 1000));
     let range = if section.has("from") || section.has("to") { Some(read_date_range(&section, problems)) } else { None };
-    section.close();
+    section.report_unknown_keys();
     match range {
-        Some(read) => Some(TeamConfig { range: Some(read?), weight: weight? }),
+        Some(range) => Some(TeamConfig { range: Some(range?), weight: weight? }),
         None => Some(TeamConfig { range: None, weight: weight? }),
     }
 }
@@ -214,15 +215,15 @@ fn read_date_range(section: &ConfigSection, problems: &Problems) -> Option<DateR
 
 fn read_strategies(section: ConfigSection, chunk_rows_max: u32) -> Option<StrategyConfig> {
     let forwarding = forwarding_names();
-    let name = |key, names: &[&'static str]| section.optional(key, names[0].to_string(), one_of(names));
-    let forwarding_strategy = name("forwarding_strategy", &forwarding);
+    let read_strategy = |key, names: &[&'static str]| section.optional(key, names[0].to_string(), one_of(names));
+    let forwarding_strategy = read_strategy("forwarding_strategy", &forwarding);
     let async_forwarding = section.optional("async_forwarding", false, boolean);
-    let chunking_strategy = name("chunking_strategy", &super::chunking_names());
-    let fairness_strategy = name("fairness_strategy", &super::fairness_names());
-    let chunk_size = section.optional("chunk_size", CHUNK_SIZE.min(chunk_rows_max), integer(1, chunk_rows_max));
+    let chunking_strategy = read_strategy("chunking_strategy", &super::chunking_names());
+    let fairness_strategy = read_strategy("fairness_strategy", &super::fairness_names());
+    let chunk_size = section.optional("chunk_size", DEFAULT_CHUNK_SIZE.min(chunk_rows_max), integer(1, chunk_rows_max));
     // There is only one exchange strategy, so the value is validated but not stored.
-    let exchange = name("exchange", &[EXCHANGE]);
-    section.close();
+    let exchange = read_strategy("exchange", &[EXCHANGE]);
+    section.report_unknown_keys();
     exchange?;
     Some(StrategyConfig {
         forwarding_strategy: forwarding_strategy?,
@@ -234,21 +235,21 @@ fn read_strategies(section: ConfigSection, chunk_rows_max: u32) -> Option<Strate
 }
 
 fn read_limits(section: ConfigSection) -> Option<Limits> {
-    const DAY: u64 = 86_400;
+    const SECONDS_PER_DAY: u64 = 86_400;
     let queue_capacity = section.optional("queue_capacity", 200, integer(1, 1_000_000));
     let concurrent_max = section.optional("concurrent_max", 100, integer(1, 100_000));
     let team_limit: usize = concurrent_max.unwrap_or(100_000);
     let team_concurrent_max = section.optional("team_concurrent_max", 60.min(team_limit), integer(1, team_limit));
-    let result_ttl_s = section.optional("result_ttl_s", 300, integer(1, DAY));
+    let result_ttl_s = section.optional("result_ttl_s", 300, integer(1, SECONDS_PER_DAY));
     let result_bytes_max = section.optional("result_bytes_max", 512 << 20, bytes);
     let result_disk_bytes_max = section.optional("result_disk_bytes_max", 4 << 30, bytes_or_zero);
     let data_bytes_max = section.optional("data_bytes_max", 8 << 30, bytes);
     let memory_bytes_max = section.optional("memory_bytes_max", 2 << 30, bytes);
-    let chunk_rows_max = section.optional("chunk_rows_max", CHUNK_ROWS_MAX, integer(1, 1 << 20));
-    let deadline_s = section.optional("deadline_s", 60, integer(1, DAY));
-    let idle_s = section.optional("idle_s", 30, integer(1, DAY));
+    let chunk_rows_max = section.optional("chunk_rows_max", DEFAULT_CHUNK_ROWS_MAX, integer(1, 1 << 20));
+    let deadline_s = section.optional("deadline_s", 60, integer(1, SECONDS_PER_DAY));
+    let idle_s = section.optional("idle_s", 30, integer(1, SECONDS_PER_DAY));
     let threads = section.optional("threads", 0, integer(0, 1024));
-    section.close();
+    section.report_unknown_keys();
     Some(Limits {
         queue_capacity: queue_capacity?,
         concurrent_max: concurrent_max?,
@@ -267,7 +268,7 @@ fn read_limits(section: ConfigSection) -> Option<Limits> {
 
 fn read_processes(section: ConfigSection, problems: &Problems) -> BTreeMap<NodeId, DraftProcess> {
     let mut processes = BTreeMap::new();
-    for (key, process) in section.named() {
+    for (key, process) in section.named_sections() {
         problems.record(&section.path_of(key), name(&ConfigValue::String(key.to_string())));
         let draft = process.map(|process| read_process(key, process, problems)).unwrap_or_default();
         processes.insert(NodeId::from(key), draft);
@@ -278,23 +279,23 @@ fn read_processes(section: ConfigSection, problems: &Problems) -> BTreeMap<NodeI
 fn read_ids(section: &ConfigSection, key: &'static str, problems: &Problems) -> Option<Vec<NodeId>> {
     // Read all elements before failing, so that every problem is reported.
     let elements = section.elements(key)?;
-    let read: Vec<Option<String>> = elements.iter().map(|(path, tree)| problems.record(path, name(tree))).collect();
-    read.into_iter().map(|id| id.map(|id| NodeId::from(id.as_str()))).collect()
+    let names: Vec<Option<String>> = elements.iter().map(|(path, value)| problems.record(path, name(value))).collect();
+    names.into_iter().map(|id| id.map(|id| NodeId::from(id.as_str()))).collect()
 }
 
 fn read_process(key: &str, section: ConfigSection, problems: &Problems) -> DraftProcess {
-    let must_be_key = |tree: &ConfigValue| match name(tree)? {
+    let parse_matching_id = |value: &ConfigValue| match name(value)? {
         id if id == key => Ok(id),
-        _ => Err(ConfigFault::new(format!("must equal the process's key, {key:?} (got {tree})"))),
+        _ => Err(ConfigFault::new(format!("must equal the process's key, {key:?} (got {value})"))),
     };
-    section.required("id", must_be_key);
+    section.required("id", parse_matching_id);
     let role = section.required("role", role);
     let team = section.required("team", name).map(|team| Team::from(team.as_str()));
     // A process with an advertised address may bind all interfaces.
     let advertised = if section.has("advertise") { Some(section.required("advertise", address)) } else { None };
     let listens_at = section.required("host", if advertised.is_some() { listening_host } else { host });
     let port = section.required("port", integer(if advertised.is_some() { 1 } else { 0 }, u16::MAX));
-    let (host, port, listens_at) = match advertised {
+    let (host, port, listen_address) = match advertised {
         None => (listens_at, port, None),
         Some(advertised) => {
             let (host, advertised_port) = advertised.unzip();
@@ -302,9 +303,9 @@ fn read_process(key: &str, section: ConfigSection, problems: &Problems) -> Draft
         }
     };
     let http_port = section.optional("http_port", HttpPort::Default, http_port);
-    let gossip_port = section.optional("gossip_port", None, |tree| integer(0, u16::MAX)(tree).map(Some));
+    let gossip_port = section.optional("gossip_port", None, |value| integer(0, u16::MAX)(value).map(Some));
     let neighbors = read_ids(&section, "neighbors", problems);
     let holds_data = section.optional("holds_data", role != Some(Role::Leader), boolean);
-    section.close();
-    DraftProcess { role, team, host, port, listens_at, http_port, gossip_port, neighbors, holds_data }
+    section.report_unknown_keys();
+    DraftProcess { role, team, host, port, listen_address, http_port, gossip_port, neighbors, holds_data }
 }

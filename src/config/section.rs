@@ -21,14 +21,14 @@ pub(super) struct ConfigSection<'a> {
 
 impl<'a> ConfigSection<'a> {
     /// Opens the top-level object.
-    pub(super) fn root(tree: &'a ConfigValue, problems: &'a Problems) -> Option<ConfigSection<'a>> {
-        ConfigSection::at(String::new(), tree, problems)
+    pub(super) fn root(value: &'a ConfigValue, problems: &'a Problems) -> Option<ConfigSection<'a>> {
+        ConfigSection::open(String::new(), value, problems)
     }
 
-    fn at(path: String, tree: &'a ConfigValue, problems: &'a Problems) -> Option<ConfigSection<'a>> {
-        let ConfigValue::Object(entries) = tree else {
-            let shown = if path.is_empty() { "(the file)".to_string() } else { path };
-            problems.add(shown, ConfigFault::new(format!("must be an object, {{ … }} (got {tree})")));
+    fn open(path: String, value: &'a ConfigValue, problems: &'a Problems) -> Option<ConfigSection<'a>> {
+        let ConfigValue::Object(entries) = value else {
+            let display_path = if path.is_empty() { "(the file)".to_string() } else { path };
+            problems.add(display_path, ConfigFault::new(format!("must be an object, {{ … }} (got {value})")));
             return None;
         };
         let section = ConfigSection { path, entries, known_keys: RefCell::default(), problems };
@@ -52,9 +52,9 @@ impl<'a> ConfigSection<'a> {
     pub(super) fn required<T>(
         &self,
         key: &'static str,
-        read: impl Fn(&ConfigValue) -> Result<T, ConfigFault>,
+        parse: impl Fn(&ConfigValue) -> Result<T, ConfigFault>,
     ) -> Option<T> {
-        self.problems.record(&self.path_of(key), read(self.find_required(key)?))
+        self.problems.record(&self.path_of(key), parse(self.find_required(key)?))
     }
 
     /// Parses an optional key, using `default` if it is absent. Records a problem and returns `None` if it is invalid.
@@ -62,23 +62,23 @@ impl<'a> ConfigSection<'a> {
         &self,
         key: &'static str,
         default: T,
-        read: impl Fn(&ConfigValue) -> Result<T, ConfigFault>,
+        parse: impl Fn(&ConfigValue) -> Result<T, ConfigFault>,
     ) -> Option<T> {
         match self.find(key) {
-            Some(tree) => self.problems.record(&self.path_of(key), read(tree)),
+            Some(value) => self.problems.record(&self.path_of(key), parse(value)),
             None => Some(default),
         }
     }
 
     /// Opens a required nested object.
     pub(super) fn section(&self, key: &'static str) -> Option<ConfigSection<'a>> {
-        ConfigSection::at(self.path_of(key), self.find_required(key)?, self.problems)
+        ConfigSection::open(self.path_of(key), self.find_required(key)?, self.problems)
     }
 
     /// Opens an optional nested object, which is empty if absent.
     pub(super) fn section_or_empty(&self, key: &'static str) -> Option<ConfigSection<'a>> {
         static EMPTY: ConfigValue = ConfigValue::Object(Vec::new());
-        ConfigSection::at(self.path_of(key), self.find(key).unwrap_or(&EMPTY), self.problems)
+        ConfigSection::open(self.path_of(key), self.find(key).unwrap_or(&EMPTY), self.problems)
     }
 
     /// Returns the elements of a list with their paths. Records a problem and returns `None` if the key is missing or
@@ -97,19 +97,19 @@ impl<'a> ConfigSection<'a> {
     /// `None`.
     pub(super) fn sections(&self, key: &'static str) -> Option<Vec<Option<ConfigSection<'a>>>> {
         let elements = self.elements(key)?;
-        Some(elements.into_iter().map(|(path, tree)| ConfigSection::at(path, tree, self.problems)).collect())
+        Some(elements.into_iter().map(|(path, value)| ConfigSection::open(path, value, self.problems)).collect())
     }
 
     /// Opens the nested objects of an object whose keys are user-chosen names, so no key is unknown.
-    pub(super) fn named(&self) -> Vec<(&'a str, Option<ConfigSection<'a>>)> {
+    pub(super) fn named_sections(&self) -> Vec<(&'a str, Option<ConfigSection<'a>>)> {
         self.entries
             .iter()
-            .map(|(key, tree)| (key.as_str(), ConfigSection::at(self.path_of(key), tree, self.problems)))
+            .map(|(key, value)| (key.as_str(), ConfigSection::open(self.path_of(key), value, self.problems)))
             .collect()
     }
 
     /// Records a problem for each key that was never looked up.
-    pub(super) fn close(self) {
+    pub(super) fn report_unknown_keys(self) {
         let known_keys = self.known_keys.borrow();
         for (key, _) in self.entries {
             if !known_keys.contains(&key.as_str()) {
@@ -135,6 +135,6 @@ impl<'a> ConfigSection<'a> {
         if !known_keys.contains(&key) {
             known_keys.push(key);
         }
-        self.entries.iter().find(|(name, _)| name == key).map(|(_, tree)| tree)
+        self.entries.iter().find(|(name, _)| name == key).map(|(_, value)| value)
     }
 }

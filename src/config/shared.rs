@@ -9,9 +9,9 @@ use serde_json::{Map, Value, json};
 use super::{Config, ConfigError, DEFAULT_TABLE, DatasetConfig, ProcessConfig, join_host_port};
 
 /// The directory under `state_dir` that stands in for the root of a dataset without files on this host.
-const NO_DATA: &str = "no-data";
+const NO_DATA_DIR: &str = "no-data";
 /// The key under which the member table is sent with the configuration.
-const MEMBERS: &str = "members";
+const MEMBERS_KEY: &str = "members";
 
 /// A joining node: its process settings and local directories.
 #[derive(Debug, Clone, Copy)]
@@ -19,7 +19,7 @@ pub struct JoiningProcess<'a> {
     pub process: &'a ProcessConfig,
     pub state_dir: &'a Path,
     /// The root of the first dataset, if its files are on this host.
-    pub data: Option<&'a Path>,
+    pub dataset_root: Option<&'a Path>,
 }
 
 impl Config {
@@ -36,10 +36,10 @@ impl Config {
             let (id, role, team) = (id.as_str(), process.role.to_string(), process.team.as_str());
             let mut object = json!({ "id": id, "role": role, "team": team, "host": host, "port": port,
                 "neighbors": neighbors, "holds_data": process.holds_data });
-            if let Some((listens_at, bound)) = &process.listens_at {
+            if let Some((listens_at, listen_port)) = &process.listen_address {
                 object["advertise"] = json!(join_host_port(&host, port));
                 object["host"] = json!(listens_at);
-                object["port"] = json!(bound);
+                object["port"] = json!(listen_port);
             }
             (id.to_owned(), object)
         };
@@ -52,7 +52,7 @@ impl Config {
             (name.to_string(), object)
         };
         let dataset =
-            |dataset: &DatasetConfig| json!({ "name": dataset.name, "root": NO_DATA, "table": dataset.table });
+            |dataset: &DatasetConfig| json!({ "name": dataset.name, "root": NO_DATA_DIR, "table": dataset.table });
         let succession: Vec<&str> = self.succession.iter().map(NodeId::as_str).collect();
         let mut object = json!({
             "datasets": self.datasets.iter().map(dataset).collect::<Vec<_>>(),
@@ -67,7 +67,7 @@ impl Config {
             "clients_insecure": self.clients_insecure,
             "processes": self.processes.iter().filter(|(id, _)| self.is_shared(id)).map(process).collect::<Map<String, Value>>(),
         });
-        object[MEMBERS] = json!(members);
+        object[MEMBERS_KEY] = json!(members);
         if !self.is_replicas_default {
             object["replicas"] = match self.replicas {
                 Replicas::Count(count) => json!(count),
@@ -83,24 +83,26 @@ impl Config {
     /// Builds a joining node's configuration from the output of [`Config::to_shared_json`].
     pub fn from_shared_json(shared: &str, joining: JoiningProcess) -> Result<Config, ConfigError> {
         let mut document: Value = serde_json::from_str(shared).unwrap_or_default();
-        let members = document.as_object_mut().and_then(|object| object.remove(MEMBERS));
+        let members = document.as_object_mut().and_then(|object| object.remove(MEMBERS_KEY));
         let mut config = Config::parse(document.to_string(), "configuration received from the cluster")?;
-        let JoiningProcess { process, state_dir, data } = joining;
+        let JoiningProcess { process, state_dir, dataset_root } = joining;
         for (index, dataset) in config.datasets.iter_mut().enumerate() {
             // The node receives the other datasets as replicas.
-            dataset.root = match data {
+            dataset.root = match dataset_root {
                 Some(data) if index == 0 => data.to_owned(),
                 _ => Config::placeholder_root(state_dir, &dataset.name),
             };
             dataset.cache = dataset.root.join(super::CACHE_DIR);
         }
         config.state_dir = state_dir.to_owned();
-        // Version 0.1.0 sent no table. Number 0 makes the entry yield to the one that the node has stored.
+        // Version 0.1.0 sent no member table. The entry added below has number 0, so any entry that the node has stored
+        // takes precedence.
         config.members = members.and_then(|members| serde_json::from_value(members).ok()).unwrap_or_default();
         let ProcessConfig { id, team, host, port, neighbors, .. } = process.clone();
-        let own = JoinedNode { admitted_ms: 0, number: 0, state: JoinState::Member, team, host, port, neighbors };
-        config.members.merge(id.clone(), own);
-        // Its links follow the member table, which changes while it runs.
+        let own_entry =
+            JoinedNode { admitted_ms: 0, version: 0, state: JoinState::Member, team, host, port, neighbors };
+        config.members.merge(id.clone(), own_entry);
+        // The joining node's links come from the member table, which changes while the node runs.
         config.processes.insert(id, ProcessConfig { neighbors: Vec::new(), ..process.clone() });
         config.joined = Some(process.id.clone());
         Ok(config)
@@ -108,7 +110,7 @@ impl Config {
 
     /// Returns the placeholder root of a dataset that has no files on this host and needs none.
     pub fn placeholder_root(state_dir: &Path, dataset: &str) -> PathBuf {
-        state_dir.join(NO_DATA).join(dataset)
+        state_dir.join(NO_DATA_DIR).join(dataset)
     }
 
     /// Returns whether this host is expected to have the dataset's files.
@@ -117,7 +119,7 @@ impl Config {
     }
 
     /// Returns whether the only dataset is the empty one that a cluster without a configuration file starts with.
-    pub fn has_placeholder(&self) -> bool {
+    pub fn has_only_placeholder_dataset(&self) -> bool {
         matches!(self.datasets.as_slice(), [only] if only.name == DEFAULT_TABLE && !self.has_files(only))
     }
 
@@ -132,16 +134,16 @@ impl Config {
         !configured.clone().any(|other| other == id) || configured.nth(1).is_none()
     }
 
-    /// Returns the number of replicas in force. Without a setting it is two while the cluster has joined members, so
-    /// that any one node can die.
-    pub fn replicas_with(&self, joined: &JoinedNodes) -> Replicas {
+    /// Returns the effective number of replicas. If `replicas` is not set, it is two while the cluster has joined
+    /// members, so that the failure of any one node is tolerated.
+    pub fn effective_replicas(&self, joined: &JoinedNodes) -> Replicas {
         if self.is_replicas_default && joined.members().next().is_some() { Replicas::Count(2) } else { self.replicas }
     }
 
     /// Returns the process to which a new node of `team` links: the team leader, or else the Leader.
     pub fn initial_neighbor(&self, team: &overlay_core::Team) -> &ProcessConfig {
-        let leads = |process: &&ProcessConfig| process.role == Role::TeamLeader && process.team == *team;
-        self.processes.values().find(leads).unwrap_or_else(|| self.leader())
+        let is_team_leader = |process: &&ProcessConfig| process.role == Role::TeamLeader && process.team == *team;
+        self.processes.values().find(is_team_leader).unwrap_or_else(|| self.leader())
     }
 }
 
@@ -161,14 +163,14 @@ mod tests {
                 team: config.leader().team.clone(),
                 host: "127.0.0.1".into(),
                 port: 7,
-                listens_at: None,
+                listen_address: None,
                 http_port: HttpPort::Default,
                 gossip_port: None,
                 neighbors: vec!["B".into()],
                 holds_data: true,
             };
             let state_dir = PathBuf::from("/state");
-            let joining = JoiningProcess { process: &process, state_dir: &state_dir, data: None };
+            let joining = JoiningProcess { process: &process, state_dir: &state_dir, dataset_root: None };
             let shared = config.to_shared_json(&JoinedNodes::default(), |id| {
                 (id.as_str() == "A").then(|| ("10.0.0.9".to_owned(), 99))
             });
@@ -177,7 +179,7 @@ mod tests {
             assert_eq!(fingerprint(&config).differences(&fingerprint(&joined)), Vec::<String>::new(), "{file}");
             assert_eq!((joined.leader().host.as_str(), joined.leader().port), ("10.0.0.9", 99));
             assert!(joined.members.extend_topology(&joined.topology(), 0).are_neighbors(&"N1".into(), &"B".into()));
-            assert!(joined.dataset().root.starts_with("/state"));
+            assert!(joined.default_dataset().root.starts_with("/state"));
             // The joined node may become Leader and admit others.
             assert!(!joined.to_shared_json(&JoinedNodes::default(), |_| None).contains("N1"));
         }

@@ -20,10 +20,10 @@ fn processes(config: &Config) -> Vec<String> {
 
 #[test]
 fn shipped_files_describe_the_documented_clusters() {
-    let one = load("one_host.json");
-    assert_eq!(links(&one), "A-B A-E B-C B-D D-E E-F");
+    let one_host = load("one_host.json");
+    assert_eq!(links(&one_host), "A-B A-E B-C B-D D-E E-F");
     assert_eq!(
-        processes(&one),
+        processes(&one_host),
         [
             "A leader green 127.0.0.1:60051",
             "B team_leader green 127.0.0.1:60052 data",
@@ -33,15 +33,20 @@ fn shipped_files_describe_the_documented_clusters() {
             "F worker pink 127.0.0.1:60056 data",
         ]
     );
-    let two = load("two_hosts.json");
-    assert_eq!(links(&two), links(&one));
-    let on = |host: &str| two.processes.values().filter(|p| p.host == host).map(|p| p.id.as_str()).collect::<String>();
-    assert_eq!((on("192.168.1.2"), on("192.168.1.1")), ("ABD".to_string(), "CEF".to_string()));
-    assert_eq!(Fingerprint::new(&one, 1, 1, "s"), Fingerprint::new(&two, 1, 1, "s"), "only addresses differ");
-    let five = load("five_process.json");
-    assert_eq!(links(&five), "A-B B-C B-D C-E D-E");
+    let two_hosts = load("two_hosts.json");
+    assert_eq!(links(&two_hosts), links(&one_host));
+    let ids_on_host =
+        |host: &str| two_hosts.processes.values().filter(|p| p.host == host).map(|p| p.id.as_str()).collect::<String>();
+    assert_eq!((ids_on_host("192.168.1.2"), ids_on_host("192.168.1.1")), ("ABD".to_string(), "CEF".to_string()));
     assert_eq!(
-        processes(&five),
+        Fingerprint::new(&one_host, 1, 1, "s"),
+        Fingerprint::new(&two_hosts, 1, 1, "s"),
+        "only addresses differ"
+    );
+    let five_processes = load("five_process.json");
+    assert_eq!(links(&five_processes), "A-B B-C B-D C-E D-E");
+    assert_eq!(
+        processes(&five_processes),
         [
             "A leader all 127.0.0.1:50051",
             "B team_leader all 127.0.0.1:50052 data",
@@ -53,14 +58,14 @@ fn shipped_files_describe_the_documented_clusters() {
     let embedded = load("embedded.json");
     assert_eq!(links(&embedded), "");
     assert_eq!(processes(&embedded), ["A leader all 127.0.0.1:50061 data"]);
-    for config in [one, two, five, embedded] {
+    for config in [one_host, two_hosts, five_processes, embedded] {
         assert!(config.warnings().is_empty(), "{:?}", config.warnings());
         assert_eq!(config.leader().id.as_str(), "A");
         let strategies = &config.strategies;
         assert_eq!((strategies.forwarding_strategy.as_str(), strategies.async_forwarding), ("parallel", true));
         assert_eq!((strategies.chunking_strategy.as_str(), strategies.chunk_size), ("adaptive", 200));
         assert_eq!(strategies.fairness_strategy, "fair_queue");
-        assert_eq!(config.dataset().root, Path::new(env!("CARGO_MANIFEST_DIR")).join("datasets/2020-fire"));
+        assert_eq!(config.default_dataset().root, Path::new(env!("CARGO_MANIFEST_DIR")).join("datasets/2020-fire"));
         for day in ["20200810", "20200924"] {
             assert!(config.team_of_date(day.parse().unwrap()).is_some());
         }
@@ -86,9 +91,9 @@ fn teams_own_their_days_and_members() {
 
 #[test]
 fn team_without_date_range_is_only_billed() {
-    let billed =
+    let parse_with_team =
         |team: &str| Config::parse(ONE_HOST.replacen(r#""teams": {"#, &format!(r#""teams": {{ {team},"#), 1), "f");
-    let config = billed(r#""guests": { "weight": 3 }"#).unwrap();
+    let config = parse_with_team(r#""guests": { "weight": 3 }"#).unwrap();
     let guests = config.teams[&"guests".into()];
     assert_eq!((guests.range, guests.weight), (None, 3));
     assert_eq!(config.team_ranges().len(), 2, "the team has no date range");
@@ -112,12 +117,12 @@ fn team_without_date_range_is_only_billed() {
         "did you mean from?",
     );
     let text = ONE_HOST.replacen(r#""teams": {"#, r#""teams": { "guests": {},"#, 1);
-    let moved = text.replacen(
+    let text_with_guest_worker = text.replacen(
         r#""id": "F", "role": "worker", "team": "pink""#,
         r#""id": "F", "role": "worker", "team": "guests""#,
         1,
     );
-    let message = Config::parse(moved, "f").unwrap_err().to_string();
+    let message = Config::parse(text_with_guest_worker, "f").unwrap_err().to_string();
     assert!(
         message.contains("processes.F.team: team guests has no date range; set `from` and `to` in teams.guests"),
         "{message}"
@@ -155,22 +160,22 @@ fn omitted_keys_have_backward_compatible_defaults() {
     };
     assert_eq!((&config.strategies, &config.limits), (&strategies, &limits));
     assert_eq!(
-        (config.dataset().table.as_str(), config.dataset().cache.as_path()),
+        (config.default_dataset().table.as_str(), config.default_dataset().cache.as_path()),
         ("observations", Path::new("data/.overlay"))
     );
     assert_eq!((config.replicas, config.adopt_links), (Replicas::Count(1), true));
     assert_eq!((config.leader().http_port, config.clients_insecure), (HttpPort::Default, false));
     assert_eq!((config.state_dir.as_path(), config.teams[&"t".into()].weight), (Path::new(".overlay"), 1));
-    let with = |key: &str| Config::parse(text.replacen('{', &format!("{{ {key},"), 1), "small").unwrap();
-    assert_eq!(with(r#""replicas": "all""#).replicas, Replicas::All);
-    assert_eq!(with(r#""limits": { "result_bytes_max": "3KiB" }"#).limits.result_bytes_max, 3072);
-    assert_eq!(with(r#""limits": { "result_bytes_max": 77 }"#).limits.result_bytes_max, 77);
-    for (written, bytes) in [("0", 0), (r#""0MiB""#, 0), (r#""1MiB""#, 1 << 20)] {
-        let text = format!(r#""limits": {{ "result_disk_bytes_max": {written} }}"#);
-        assert_eq!(with(&text).limits.result_disk_bytes_max, bytes, "{written}");
+    let parse_with = |key: &str| Config::parse(text.replacen('{', &format!("{{ {key},"), 1), "small").unwrap();
+    assert_eq!(parse_with(r#""replicas": "all""#).replicas, Replicas::All);
+    assert_eq!(parse_with(r#""limits": { "result_bytes_max": "3KiB" }"#).limits.result_bytes_max, 3072);
+    assert_eq!(parse_with(r#""limits": { "result_bytes_max": 77 }"#).limits.result_bytes_max, 77);
+    for (literal, bytes) in [("0", 0), (r#""0MiB""#, 0), (r#""1MiB""#, 1 << 20)] {
+        let text = format!(r#""limits": {{ "result_disk_bytes_max": {literal} }}"#);
+        assert_eq!(parse_with(&text).limits.result_disk_bytes_max, bytes, "{literal}");
     }
-    assert_eq!(with(r#""limits": { "concurrent_max": 10 }"#).limits.team_concurrent_max, 10);
-    assert_eq!(with(r#""limits": { "chunk_rows_max": 50 }"#).strategies.chunk_size, 50);
+    assert_eq!(parse_with(r#""limits": { "concurrent_max": 10 }"#).limits.team_concurrent_max, 10);
+    assert_eq!(parse_with(r#""limits": { "chunk_rows_max": 50 }"#).strategies.chunk_size, 50);
 }
 
 /// Asserts that `one_host.json`, with `original` replaced, has exactly one problem, at `path`, whose message contains
@@ -275,9 +280,9 @@ fn reports_invalid_values_with_remedy() {
     succession(r#""E", "E""#, "succession[1]", "listed twice");
     succession(r#""E", "A""#, "succession[1]", "A is the leader");
     succession("5", "succession[0]", "5");
-    let elsewhere = r#""adopt_links": true, "lessons": true"#;
+    let with_lessons = r#""adopt_links": true, "lessons": true"#;
     let text = ONE_HOST
-        .replace(r#""adopt_links": true"#, elsewhere)
+        .replace(r#""adopt_links": true"#, with_lessons)
         .replace(r#""host": "127.0.0.1", "port": 60053"#, r#""host": "10.0.0.1", "port": 60053"#);
     let error = Config::parse(&text, "x").expect_err("C is reachable from other hosts").to_string();
     assert!(error.contains("lessons") && error.contains("C uses the non-loopback host 10.0.0.1"), "{error}");
@@ -293,8 +298,8 @@ fn reports_invalid_values_with_remedy() {
     check(r#""port": 60051"#, r#""port": 65536"#, "processes.A.port", "(got 65536)");
     check(r#""port": 60051"#, r#""port": "60051""#, "processes.A.port", "without quotes");
     let http_port = |port: &str, expected| {
-        let both = format!(r#""port": 60051, "http_port": {port}"#);
-        check(r#""port": 60051"#, &both, "processes.A.http_port", expected);
+        let replacement = format!(r#""port": 60051, "http_port": {port}"#);
+        check(r#""port": 60051"#, &replacement, "processes.A.http_port", expected);
     };
     http_port(r#""on""#, r#"from 0 to 65535, or "off" (got "on")"#);
     http_port("65536", "(got 65536)");
@@ -319,17 +324,17 @@ fn http_can_use_dedicated_port() {
         let config = Config::parse(ONE_HOST.replacen("60051", &port.to_string(), 1), "f").unwrap();
         assert_eq!(config.default_http_port(config.leader()), expected, "gRPC port {port}; B uses 60052");
     }
-    for (written, expected) in [("8080", HttpPort::Fixed(8080)), ("0", HttpPort::Fixed(0)), (r#""off""#, HttpPort::Off)]
+    for (literal, expected) in [("8080", HttpPort::Fixed(8080)), ("0", HttpPort::Fixed(0)), (r#""off""#, HttpPort::Off)]
     {
-        let text = ONE_HOST.replacen(r#""port": 60051"#, &format!(r#""port": 60051, "http_port": {written}"#), 1);
-        assert_eq!(Config::parse(text, "f").unwrap().leader().http_port, expected, "{written}");
+        let text = ONE_HOST.replacen(r#""port": 60051"#, &format!(r#""port": 60051, "http_port": {literal}"#), 1);
+        assert_eq!(Config::parse(text, "f").unwrap().leader().http_port, expected, "{literal}");
     }
 }
 
 #[test]
 fn accepts_ipv6_host_with_or_without_brackets() {
-    for written in ["[fd00::7]", "fd00::7"] {
-        let text = ONE_HOST.replacen(r#""host": "127.0.0.1""#, &format!(r#""host": "{written}""#), 1);
+    for literal in ["[fd00::7]", "fd00::7"] {
+        let text = ONE_HOST.replacen(r#""host": "127.0.0.1""#, &format!(r#""host": "{literal}""#), 1);
         let config = Config::parse(text, "f").unwrap();
         let leader = config.leader();
         assert_eq!(join_host_port(&leader.host, leader.port), "[fd00::7]:60051");
@@ -394,14 +399,15 @@ fn reports_all_problems_together() {
         "{text}"
     );
     assert!(text.contains("disconnected groups: A B C D E | F"), "{text}");
-    let upper = ONE_HOST.replace(r#""C""#, r#""b""#);
-    let error = Config::parse(&upper, "f").unwrap_err().to_string();
+    let case_conflict = ONE_HOST.replace(r#""C""#, r#""b""#);
+    let error = Config::parse(&case_conflict, "f").unwrap_err().to_string();
     assert!(error.contains("processes.b: differs from B only in case"), "{error}");
-    let none = Config::parse(ONE_HOST.replace(r#""green""#, r#""none""#), "f").unwrap_err();
+    let reserved_name_error = Config::parse(ONE_HOST.replace(r#""green""#, r#""none""#), "f").unwrap_err();
     assert!(
-        none.to_string()
+        reserved_name_error
+            .to_string()
             .ends_with("teams.none: the team name none is reserved for queries without a team; choose another name"),
-        "{none}"
+        "{reserved_name_error}"
     );
 }
 
@@ -430,9 +436,9 @@ fn reports_syntax_errors_with_position() {
 #[test]
 fn accepts_comments_and_trailing_comma() {
     let root = ONE_HOST.replacen("../datasets/2020-fire", "data//*2020*/#1", 1);
-    let written = format!("// my cluster\n{}, # the end\n}}", root.trim_end().strip_suffix('}').unwrap().trim_end());
-    let config = Config::parse(written, "f").unwrap();
-    assert_eq!(config.dataset().root, Path::new("data//*2020*/#1"));
+    let commented = format!("// my cluster\n{}, # the end\n}}", root.trim_end().strip_suffix('}').unwrap().trim_end());
+    let config = Config::parse(commented, "f").unwrap();
+    assert_eq!(config.default_dataset().root, Path::new("data//*2020*/#1"));
 }
 
 #[test]
@@ -444,12 +450,12 @@ fn corrupt_file_never_panics() {
             if bytes.is_empty() {
                 break;
             }
-            let at = random.usize(..bytes.len());
+            let position = random.usize(..bytes.len());
             match random.u8(..4) {
-                0 => bytes[at] = random.u8(..),
-                1 => drop(bytes.remove(at)),
-                2 => bytes.insert(at, *random.choice(b"{}[]\":,0-9e").expect("it is not empty")),
-                _ => bytes.truncate(at),
+                0 => bytes[position] = random.u8(..),
+                1 => drop(bytes.remove(position)),
+                2 => bytes.insert(position, *random.choice(b"{}[]\":,0-9e").expect("it is not empty")),
+                _ => bytes.truncate(position),
             }
         }
         let result = std::panic::catch_unwind(|| match Config::parse(&bytes, "f") {
@@ -474,8 +480,8 @@ fn warns_about_suspicious_settings() {
         "replicas: 3 exceeds the number of data nodes in team green (2)"
     );
     assert_eq!(warnings(r#""replicas": 2"#, r#""replicas": "all""#), "");
-    let elsewhere = warnings(r#""host": "127.0.0.1", "port": 60051"#, r#""host": "10.0.0.1", "port": 0"#);
-    assert!(elsewhere.starts_with("processes.A.port: B is on another host"), "{elsewhere}");
+    let other_host_warnings = warnings(r#""host": "127.0.0.1", "port": 60051"#, r#""host": "10.0.0.1", "port": 0"#);
+    assert!(other_host_warnings.starts_with("processes.A.port: B is on another host"), "{other_host_warnings}");
     let insecure = r#""replicas": 2, "clients_insecure": true"#;
     assert_eq!(warnings(r#""replicas": 2"#, insecure), "", "other hosts cannot reach 127.0.0.1");
     let text = ONE_HOST.replace(r#""replicas": 2"#, insecure).replace("127.0.0.1", "10.0.0.1");

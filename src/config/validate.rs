@@ -57,10 +57,12 @@ pub(super) fn check_replicas_min(replicas: Replicas, replicas_min: Option<u32>, 
 
 /// Checks that a member is suspected before it is marked down.
 pub(super) fn check_membership(membership: &MembershipConfig, path: &str, problems: &Problems) {
-    let (down, suspect) = (membership.down_after_ms, membership.probe_interval_ms * u64::from(SUSPECTED_AFTER_PROBES));
-    if down <= suspect {
-        let message =
-            format!("must be more than {SUSPECTED_AFTER_PROBES} × probe_interval_ms = {suspect} ms (got {down} ms)");
+    let (down_ms, suspect_ms) =
+        (membership.down_after_ms, membership.probe_interval_ms * u64::from(SUSPECTED_AFTER_PROBES));
+    if down_ms <= suspect_ms {
+        let message = format!(
+            "must be more than {SUSPECTED_AFTER_PROBES} × probe_interval_ms = {suspect_ms} ms (got {down_ms} ms)"
+        );
         problems.add(path, ConfigFault::new(message).hint("a suspected member needs time to respond"));
     }
 }
@@ -71,12 +73,12 @@ fn check_datasets(datasets: &[DatasetConfig], problems: &Problems) {
         problems.add("datasets", ConfigFault::new("must contain at least one dataset"));
     }
     for (i, dataset) in datasets.iter().enumerate() {
-        let other = |same: &dyn Fn(&DatasetConfig) -> bool| datasets[..i].iter().position(same);
+        let find_duplicate = |is_same: &dyn Fn(&DatasetConfig) -> bool| datasets[..i].iter().position(is_same);
         let cache = dataset.cache.display().to_string();
         for (key, value, other) in [
-            ("name", &dataset.name, other(&|other| other.name == dataset.name)),
-            ("table", &dataset.table, other(&|other| other.table == dataset.table)),
-            ("cache", &cache, other(&|other| other.cache == dataset.cache)),
+            ("name", &dataset.name, find_duplicate(&|other| other.name == dataset.name)),
+            ("table", &dataset.table, find_duplicate(&|other| other.table == dataset.table)),
+            ("cache", &cache, find_duplicate(&|other| other.cache == dataset.cache)),
         ] {
             if let Some(other) = other {
                 let fault = ConfigFault::new(format!("{value:?} is already used by datasets[{other}]"));
@@ -124,8 +126,8 @@ fn check_leader(processes: &ProcessTable, problems: &Problems) {
     let leaders: Vec<&NodeId> =
         processes.iter().filter(|(_, draft)| draft.role == Some(Role::Leader)).map(|(id, _)| id).collect();
     // A role that failed to parse may have been `leader`.
-    let all_read = processes.values().all(|draft| draft.role.is_some());
-    if leaders.is_empty() && all_read && !processes.is_empty() {
+    let all_roles_parsed = processes.values().all(|draft| draft.role.is_some());
+    if leaders.is_empty() && all_roles_parsed && !processes.is_empty() {
         let fault = ConfigFault::new("no process has the role leader").hint("exactly one process must have it");
         problems.add("processes", fault);
     }
@@ -138,7 +140,7 @@ fn check_leader(processes: &ProcessTable, problems: &Problems) {
 
 fn check_lessons(processes: &ProcessTable, problems: &Problems) {
     let non_loopback = |(id, draft): (&NodeId, &DraftProcess)| {
-        let mut hosts = draft.host.iter().chain(draft.listens_at.iter().map(|(host, _)| host));
+        let mut hosts = draft.host.iter().chain(draft.listen_address.iter().map(|(host, _)| host));
         hosts
             .find(|host| !is_loopback(host))
             .map(|host| format!("cannot be enabled because {id} uses the non-loopback host {host}"))
@@ -201,7 +203,7 @@ fn check_neighbors(processes: &ProcessTable, problems: &Problems) {
                 match processes.get(neighbor).map(|other| &other.neighbors) {
                     None => ConfigFault::new(format!("unknown process {neighbor}"))
                         .hint(suggestion(neighbor.as_str(), &ids)),
-                    Some(Some(back)) if !back.contains(id) => {
+                    Some(Some(peer_neighbors)) if !peer_neighbors.contains(id) => {
                         ConfigFault::new(format!("{neighbor} does not list {id} as a neighbor")).hint(format!(
                             "links must be listed at both ends, so add \"{id}\" to processes.{neighbor}.neighbors"
                         ))
@@ -219,7 +221,7 @@ fn check_neighbors(processes: &ProcessTable, problems: &Problems) {
     let components = graph.components(processes.keys());
     // An invalid link may be the cause of a disconnected graph, so do not report both.
     if all_valid && components.len() > 1 {
-        let groups: Vec<String> = components.iter().map(|group| overlay_core::ids::names(group, " ")).collect();
+        let groups: Vec<String> = components.iter().map(|group| overlay_core::ids::join_ids(group, " ")).collect();
         let fault =
             ConfigFault::new(format!("the links split the cluster into disconnected groups: {}", groups.join(" | ")));
         problems.add("processes", fault.hint("every process must be reachable from every other"));
@@ -227,26 +229,28 @@ fn check_neighbors(processes: &ProcessTable, problems: &Problems) {
 }
 
 fn check_teams(teams: &BTreeMap<Team, Option<TeamConfig>>, processes: &ProcessTable, problems: &Problems) {
-    let has_no_days = |team: &Team| teams.get(team).is_some_and(|read| read.is_some_and(|read| read.range.is_none()));
-    let has_days = |read: &Option<TeamConfig>| read.is_some_and(|read| read.range.is_some());
-    let with_days: Vec<&Team> = teams.iter().filter(|(_, read)| has_days(read)).map(|(team, _)| team).collect();
+    let lacks_date_range =
+        |team: &Team| teams.get(team).is_some_and(|config| config.is_some_and(|config| config.range.is_none()));
+    let has_date_range = |config: &Option<TeamConfig>| config.is_some_and(|config| config.range.is_some());
+    let teams_with_range: Vec<&Team> =
+        teams.iter().filter(|(_, config)| has_date_range(config)).map(|(team, _)| team).collect();
     let teams: BTreeSet<&Team> = teams.keys().collect();
     let names: Vec<&str> = teams.iter().map(|team| team.as_str()).collect();
     let mut team_leaders: BTreeMap<&Team, &NodeId> = BTreeMap::new();
-    let mut with_data_node: BTreeSet<&Team> = BTreeSet::new();
+    let mut teams_with_data_node: BTreeSet<&Team> = BTreeSet::new();
     for (id, draft) in processes {
         let Some(team) = &draft.team else { continue };
         if !teams.contains(team) {
             let fault = ConfigFault::new(format!("unknown team {team}")).hint(suggestion(team.as_str(), &names));
             problems.add(format!("processes.{id}.team"), fault);
         }
-        if has_no_days(team) {
+        if lacks_date_range(team) {
             let fault = ConfigFault::new(format!("team {team} has no date range"))
                 .hint(format!("set `from` and `to` in teams.{team}"));
             problems.add(format!("processes.{id}.team"), fault);
         }
         if draft.holds_data != Some(false) {
-            with_data_node.insert(team);
+            teams_with_data_node.insert(team);
         }
         if draft.role == Some(Role::TeamLeader)
             && let Some(other) = team_leaders.insert(team, id)
@@ -256,8 +260,8 @@ fn check_teams(teams: &BTreeMap<Team, Option<TeamConfig>>, processes: &ProcessTa
         }
     }
     // A process that failed to parse may be the team's data node.
-    let all_read = processes.values().all(|draft| draft.team.is_some());
-    for team in with_days.into_iter().filter(|team| all_read && !with_data_node.contains(*team)) {
+    let all_teams_parsed = processes.values().all(|draft| draft.team.is_some());
+    for team in teams_with_range.into_iter().filter(|team| all_teams_parsed && !teams_with_data_node.contains(*team)) {
         let fault = ConfigFault::new("no process of the team stores data, so its dates cannot be queried")
             .hint("add a process with \"holds_data\": true");
         problems.add(format!("teams.{team}"), fault);

@@ -11,16 +11,16 @@ use super::HttpPort;
 use super::error::ConfigFault;
 use super::json::ConfigValue;
 
-fn invalid<T>(expected: impl Display, tree: &ConfigValue) -> Result<T, ConfigFault> {
-    Err(ConfigFault::new(format!("must be {expected} (got {tree})")))
+fn invalid<T>(expected: impl Display, value: &ConfigValue) -> Result<T, ConfigFault> {
+    Err(ConfigFault::new(format!("must be {expected} (got {value})")))
 }
 
 /// Parses `true` or `false`.
-pub(super) fn boolean(tree: &ConfigValue) -> Result<bool, ConfigFault> {
-    match tree {
+pub(super) fn boolean(value: &ConfigValue) -> Result<bool, ConfigFault> {
+    match value {
         ConfigValue::Bool(flag) => Ok(*flag),
         ConfigValue::String(text) if text == "true" || text == "false" => {
-            invalid("true or false", tree).map_err(|fault| fault.hint("write it without quotes"))
+            invalid("true or false", value).map_err(|fault| fault.hint("write it without quotes"))
         }
         other => invalid("true or false", other),
     }
@@ -47,17 +47,17 @@ const UNITS: &[(&str, u64)] = &[("KiB", 1 << 10), ("MiB", 1 << 20), ("GiB", 1 <<
 const BYTES_MAX: u64 = 1 << 50;
 
 /// Parses a size of at least 1 byte, such as `1048576` or `"1MiB"`.
-pub(super) fn bytes(tree: &ConfigValue) -> Result<u64, ConfigFault> {
-    bytes_from(1, tree)
+pub(super) fn bytes(value: &ConfigValue) -> Result<u64, ConfigFault> {
+    bytes_at_least(1, value)
 }
 
 /// Parses a size that may be 0.
-pub(super) fn bytes_or_zero(tree: &ConfigValue) -> Result<u64, ConfigFault> {
-    bytes_from(0, tree)
+pub(super) fn bytes_or_zero(value: &ConfigValue) -> Result<u64, ConfigFault> {
+    bytes_at_least(0, value)
 }
 
-fn bytes_from(min: u64, tree: &ConfigValue) -> Result<u64, ConfigFault> {
-    let bytes = match tree {
+fn bytes_at_least(min: u64, value: &ConfigValue) -> Result<u64, ConfigFault> {
+    let bytes = match value {
         ConfigValue::Integer(number) => u64::try_from(*number).ok(),
         ConfigValue::String(text) => UNITS.iter().find_map(|(unit, size)| {
             let digits = text.strip_suffix(unit)?;
@@ -68,30 +68,30 @@ fn bytes_from(min: u64, tree: &ConfigValue) -> Result<u64, ConfigFault> {
     };
     match bytes {
         Some(bytes) if (min..=BYTES_MAX).contains(&bytes) => Ok(bytes),
-        _ => invalid(format!("a number of bytes from {min} to 1024TiB"), tree)
+        _ => invalid(format!("a number of bytes from {min} to 1024TiB"), value)
             .map_err(|fault| fault.hint("for example 1048576, \"512MiB\" or \"8GiB\"")),
     }
 }
 
 /// Parses a non-empty string.
-pub(super) fn non_empty_string(tree: &ConfigValue) -> Result<String, ConfigFault> {
-    match tree {
+pub(super) fn non_empty_string(value: &ConfigValue) -> Result<String, ConfigFault> {
+    match value {
         ConfigValue::String(text) if !text.is_empty() => Ok(text.clone()),
         other => invalid("a non-empty string", other),
     }
 }
 
 /// Parses a path. Relative paths are not resolved here.
-pub(super) fn path(tree: &ConfigValue) -> Result<PathBuf, ConfigFault> {
-    match non_empty_string(tree)? {
-        text if text.contains('\0') => invalid("a path", tree),
+pub(super) fn path(value: &ConfigValue) -> Result<PathBuf, ConfigFault> {
+    match non_empty_string(value)? {
+        text if text.contains('\0') => invalid("a path", value),
         text => Ok(PathBuf::from(text)),
     }
 }
 
 /// Parses a process id or team name. These appear in file names and displayed routes.
-pub(super) fn name(tree: &ConfigValue) -> Result<String, ConfigFault> {
-    match tree {
+pub(super) fn name(value: &ConfigValue) -> Result<String, ConfigFault> {
+    match value {
         ConfigValue::String(text) if is_name(text) => Ok(text.clone()),
         other => invalid("1 to 32 characters from A-Z, a-z, 0-9, '_' and '-'", other),
     }
@@ -103,17 +103,17 @@ pub fn is_name(text: &str) -> bool {
 }
 
 /// Parses a dataset name: like a process id, but up to 64 characters and with dots allowed.
-pub(super) fn dataset_name(tree: &ConfigValue) -> Result<String, ConfigFault> {
-    let fits = |b: u8| b.is_ascii_alphanumeric() || b"_-.".contains(&b);
-    match tree {
-        ConfigValue::String(text) if (1..=64).contains(&text.len()) && text.bytes().all(fits) => Ok(text.clone()),
+pub(super) fn dataset_name(value: &ConfigValue) -> Result<String, ConfigFault> {
+    let is_allowed = |b: u8| b.is_ascii_alphanumeric() || b"_-.".contains(&b);
+    match value {
+        ConfigValue::String(text) if (1..=64).contains(&text.len()) && text.bytes().all(is_allowed) => Ok(text.clone()),
         other => invalid("1 to 64 characters from A-Z, a-z, 0-9, '_', '-' and '.'", other),
     }
 }
 
 /// Parses a table name that needs no quotes in SQL.
-pub(super) fn table_name(tree: &ConfigValue) -> Result<String, ConfigFault> {
-    match tree {
+pub(super) fn table_name(value: &ConfigValue) -> Result<String, ConfigFault> {
+    match value {
         ConfigValue::String(text) if is_table_name(text) => Ok(text.clone()),
         other => invalid("a lower-case letter followed by up to 62 characters from a-z, 0-9 and '_'", other),
     }
@@ -121,15 +121,15 @@ pub(super) fn table_name(tree: &ConfigValue) -> Result<String, ConfigFault> {
 
 /// Returns whether `text` is a valid table name.
 pub fn is_table_name(text: &str) -> bool {
-    let fits = |(i, b): (usize, u8)| b.is_ascii_lowercase() || (i > 0 && (b.is_ascii_digit() || b == b'_'));
-    (1..=63).contains(&text.len()) && text.bytes().enumerate().all(fits)
+    let is_allowed = |(i, b): (usize, u8)| b.is_ascii_lowercase() || (i > 0 && (b.is_ascii_digit() || b == b'_'));
+    (1..=63).contains(&text.len()) && text.bytes().enumerate().all(is_allowed)
 }
 
 /// Parses a host that peers can connect to, without a port.
-pub(super) fn host(tree: &ConfigValue) -> Result<String, ConfigFault> {
-    match listening_host(tree)? {
+pub(super) fn host(value: &ConfigValue) -> Result<String, ConfigFault> {
+    match listening_host(value)? {
         wildcard if ["0.0.0.0", "::"].contains(&wildcard.as_str()) => {
-            invalid("an address that peers can connect to", tree).map_err(|fault| {
+            invalid("an address that peers can connect to", value).map_err(|fault| {
                 fault.hint("use 127.0.0.1 or this machine's address, or add \"advertise\": \"HOST:PORT\"")
             })
         }
@@ -138,62 +138,62 @@ pub(super) fn host(tree: &ConfigValue) -> Result<String, ConfigFault> {
 }
 
 /// Parses a host to bind, which may be a wildcard address.
-pub(super) fn listening_host(tree: &ConfigValue) -> Result<String, ConfigFault> {
-    let text = non_empty_string(tree)?;
+pub(super) fn listening_host(value: &ConfigValue) -> Result<String, ConfigFault> {
+    let text = non_empty_string(value)?;
     // Accept an IPv6 address in brackets, as it is written in URLs and before a port.
     let text = text.strip_prefix('[').and_then(|text| text.strip_suffix(']')).map(str::to_owned).unwrap_or(text);
-    let fits = |c: char| c.is_ascii_alphanumeric() || ".-_:%".contains(c);
-    if text.len() > 253 || !text.chars().all(fits) {
-        return invalid("a host name or an IP address", tree);
+    let is_allowed = |c: char| c.is_ascii_alphanumeric() || ".-_:%".contains(c);
+    if text.len() > 253 || !text.chars().all(is_allowed) {
+        return invalid("a host name or an IP address", value);
     }
     Ok(text)
 }
 
 /// Parses a `HOST:PORT` that peers can connect to.
-pub(super) fn address(tree: &ConfigValue) -> Result<(String, u16), ConfigFault> {
+pub(super) fn address(value: &ConfigValue) -> Result<(String, u16), ConfigFault> {
     const EXPECTED: &str = "HOST:PORT, such as 10.0.0.7:60051";
-    let text = non_empty_string(tree)?;
+    let text = non_empty_string(value)?;
     let parts =
         text.rsplit_once(':').and_then(|(host, port)| Some((host, port.parse().ok().filter(|port| *port > 0)?)));
-    let Some((host_part, port)) = parts else { return invalid(EXPECTED, tree) };
+    let Some((host_part, port)) = parts else { return invalid(EXPECTED, value) };
     // Without brackets, the end of an IPv6 address is ambiguous.
     if host_part.contains(':') && !(host_part.starts_with('[') && host_part.ends_with(']')) {
-        return invalid(EXPECTED, tree);
+        return invalid(EXPECTED, value);
     }
     Ok((host(&ConfigValue::String(host_part.to_owned()))?, port))
 }
 
 /// Parses `"YYYY-MM-DD"` or `"YYYYMMDD"`.
-pub(super) fn date(tree: &ConfigValue) -> Result<Date, ConfigFault> {
-    let date = match tree {
+pub(super) fn date(value: &ConfigValue) -> Result<Date, ConfigFault> {
+    let date = match value {
         ConfigValue::String(text) => text.parse().ok(),
         _ => None,
     };
-    date.map_or_else(|| invalid("a date such as \"2020-08-10\" or \"20200810\"", tree), Ok)
+    date.map_or_else(|| invalid("a date such as \"2020-08-10\" or \"20200810\"", value), Ok)
 }
 
-pub(super) fn role(tree: &ConfigValue) -> Result<Role, ConfigFault> {
+pub(super) fn role(value: &ConfigValue) -> Result<Role, ConfigFault> {
     const ROLES: &[Role] = &[Role::Leader, Role::TeamLeader, Role::Worker];
     let names: Vec<String> = ROLES.iter().map(Role::to_string).collect();
     let names: Vec<&str> = names.iter().map(String::as_str).collect();
-    let chosen = one_of(&names)(tree)?;
+    let chosen = one_of(&names)(value)?;
     Ok(*ROLES.iter().find(|role| role.to_string() == chosen).expect("the name was validated against the roles"))
 }
 
 /// Returns a parser that accepts one of `names`.
 pub(super) fn one_of(names: &[&str]) -> impl Fn(&ConfigValue) -> Result<String, ConfigFault> {
-    move |tree| match tree {
+    move |value| match value {
         ConfigValue::String(text) if names.contains(&text.as_str()) => Ok(text.clone()),
         ConfigValue::String(text) => {
-            invalid(format!("one of {}", names.join(", ")), tree).map_err(|fault| fault.hint(suggestion(text, names)))
+            invalid(format!("one of {}", names.join(", ")), value).map_err(|fault| fault.hint(suggestion(text, names)))
         }
         other => invalid(format!("one of {}", names.join(", ")), other),
     }
 }
 
 /// Parses a dedicated HTTP port, or `"off"`.
-pub(super) fn http_port(tree: &ConfigValue) -> Result<HttpPort, ConfigFault> {
-    match tree {
+pub(super) fn http_port(value: &ConfigValue) -> Result<HttpPort, ConfigFault> {
+    match value {
         ConfigValue::String(text) if text == "off" => Ok(HttpPort::Off),
         ConfigValue::Integer(number) if u16::try_from(*number).is_ok() => {
             Ok(HttpPort::Fixed(u16::try_from(*number).expect("the guard checked the range")))
@@ -203,8 +203,8 @@ pub(super) fn http_port(tree: &ConfigValue) -> Result<HttpPort, ConfigFault> {
 }
 
 /// Parses a replica count of at least 1, or `"all"`.
-pub(super) fn replicas(tree: &ConfigValue) -> Result<Replicas, ConfigFault> {
-    match tree {
+pub(super) fn replicas(value: &ConfigValue) -> Result<Replicas, ConfigFault> {
+    match value {
         ConfigValue::String(text) if text == "all" => Ok(Replicas::All),
         ConfigValue::Integer(number @ 1..=1000) => {
             Ok(Replicas::Count(u32::try_from(*number).expect("the value is between 1 and 1000")))
@@ -214,19 +214,19 @@ pub(super) fn replicas(tree: &ConfigValue) -> Result<Replicas, ConfigFault> {
 }
 
 /// Parses a minimum number of replicas.
-pub(super) fn replicas_min(tree: &ConfigValue) -> Result<u32, ConfigFault> {
-    integer(1, 1000)(tree)
+pub(super) fn replicas_min(value: &ConfigValue) -> Result<u32, ConfigFault> {
+    integer(1, 1000)(value)
 }
 
 /// Parses a membership interval, from 10 ms to one hour.
-pub(super) fn interval_ms(tree: &ConfigValue) -> Result<u64, ConfigFault> {
-    integer(10, 3_600_000)(tree)
+pub(super) fn interval_ms(value: &ConfigValue) -> Result<u64, ConfigFault> {
+    integer(10, 3_600_000)(value)
 }
 
-pub(super) fn gossip_fanout(tree: &ConfigValue) -> Result<usize, ConfigFault> {
-    integer(1, 1000)(tree)
+pub(super) fn gossip_fanout(value: &ConfigValue) -> Result<usize, ConfigFault> {
+    integer(1, 1000)(value)
 }
 
-pub(super) fn repair_interval_s(tree: &ConfigValue) -> Result<u64, ConfigFault> {
-    integer(1, 86_400)(tree)
+pub(super) fn repair_interval_s(value: &ConfigValue) -> Result<u64, ConfigFault> {
+    integer(1, 86_400)(value)
 }

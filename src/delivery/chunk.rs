@@ -51,9 +51,9 @@ impl ChunkPlan {
 
     /// Estimates the encoded size in bytes. Spilled rows count with their share of the size on disk, which is smaller
     /// than most encodings; use [`ChunkPlan::bytes`] for an upper bound.
-    pub fn estimate(&self, encoding: &dyn Encoding) -> u64 {
+    pub fn estimate_bytes(&self, encoding: &dyn Encoding) -> u64 {
         let bytes = |fragment: &ChunkFragment| match fragment {
-            ChunkFragment::InMemory(rows) => encoding.estimate(std::slice::from_ref(rows)),
+            ChunkFragment::InMemory(rows) => encoding.estimate_bytes(std::slice::from_ref(rows)),
             ChunkFragment::Spilled { batch, rows, .. } => {
                 batch.bytes().saturating_mul(*rows as u64) / batch.rows().max(1)
             }

@@ -97,11 +97,11 @@ mod tests {
     fn old_measurements_are_forgotten() {
         let mut speed = ReadingSpeed::default();
         for i in 0..20 {
-            let (start, took) = (ms(i * 1_000), Duration::from_millis(if i < 12 { 500 } else { 1 }));
+            let (start, duration) = (ms(i * 1_000), Duration::from_millis(if i < 12 { 500 } else { 1 }));
             speed.on_request(start);
             speed.on_delivery(10);
             speed.on_encoded(start);
-            speed.on_request(start + took);
+            speed.on_request(start + duration);
         }
         assert_eq!(speed.samples.len(), SAMPLES_MAX);
         assert_eq!(speed.rows_per_s(), Some(10_000.0));

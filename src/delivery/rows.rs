@@ -77,7 +77,7 @@ impl RowBuffer {
     }
 
     /// Returns how much `bytes` would grow if these rows were appended now.
-    pub fn cost(&self, slice: &RowSlice) -> u64 {
+    pub fn append_cost(&self, slice: &RowSlice) -> u64 {
         if slice.rows() == 0 {
             return 0;
         }
@@ -95,7 +95,7 @@ impl RowBuffer {
         if rows == 0 {
             return;
         }
-        let slice = footprint::compacted(slice);
+        let slice = footprint::compact_slice(slice);
         let footprint = footprint::measure(&slice);
         self.bytes += footprint.rows_bytes;
         for dictionary in &footprint.dictionaries {
@@ -126,56 +126,56 @@ impl RowBuffer {
     /// Returns the batches that overlap `from..to`, each with the number of overlapping rows.
     fn overlapping(&self, from: u64, to: u64) -> impl Iterator<Item = (&BufferedBatch, u64)> {
         let first = self.batches.partition_point(|buffered| buffered.end <= from);
-        let within = self.batches.range(first..).take_while(move |buffered| buffered.start() < to);
-        within.map(move |buffered| (buffered, buffered.end.min(to) - buffered.start().max(from)))
+        let batches = self.batches.range(first..).take_while(move |buffered| buffered.start() < to);
+        batches.map(move |buffered| (buffered, buffered.end.min(to) - buffered.start().max(from)))
     }
 
     /// Returns two upper bounds on the encoded size of rows `from..to`: on their own, and when added to a message that
     /// contains the preceding row.
     pub fn size(&self, from: u64, to: u64) -> (u64, u64) {
-        let (mut alone, mut incremental) = (0, 0);
+        let (mut standalone, mut incremental) = (0, 0);
         for (buffered, rows) in self.overlapping(from, to) {
             let bytes = buffered.size.bytes_for(rows);
-            alone += bytes;
+            standalone += bytes;
             let is_already_sent = buffered.start() < from && matches!(buffered.size, Size::Whole(_));
             incremental += if is_already_sent { 0 } else { bytes };
         }
-        (alone, incremental)
+        (standalone, incremental)
     }
 
     /// Returns the largest end offset, up to `to`, at which the rows starting at `from` encode to at most `bytes_max`.
     /// At least one row is always included. The offset may be beyond the rows appended so far.
     pub fn end_within(&self, from: u64, to: u64, bytes_max: u64) -> u64 {
-        let (mut at, mut left) = (from, bytes_max);
+        let (mut end, mut remaining_bytes) = (from, bytes_max);
         for (buffered, rows) in self.overlapping(from, to) {
-            let fitting = buffered.size.rows_that_fit(rows, left);
-            at += fitting;
-            if fitting < rows {
-                return at.max(from + 1);
+            let fitting_rows = buffered.size.rows_that_fit(rows, remaining_bytes);
+            end += fitting_rows;
+            if fitting_rows < rows {
+                return end.max(from + 1);
             }
-            left -= buffered.size.bytes_for(rows);
+            remaining_bytes -= buffered.size.bytes_for(rows);
         }
         to
     }
 
     /// Returns rows `from..to` as slices of their batches. The rows must have been appended and not released.
-    pub fn slices(&self, from: u64, to: u64) -> Vec<ChunkFragment> {
+    pub fn fragments(&self, from: u64, to: u64) -> Vec<ChunkFragment> {
         assert!(from <= to && to <= self.end, "requested rows {from}..{to} of {}", self.end);
-        let mut slices = Vec::new();
-        let mut at = from;
+        let mut fragments = Vec::new();
+        let mut position = from;
         let first = self.batches.partition_point(|buffered| buffered.end <= from);
         for buffered in self.batches.iter().skip(first).take_while(|buffered| buffered.start() < to) {
-            assert!(buffered.start() <= at, "row {at} was released");
-            let offset = (at - buffered.start()) as usize;
-            let rows = (buffered.end.min(to) - at) as usize;
-            slices.push(match &buffered.content {
+            assert!(buffered.start() <= position, "row {position} was released");
+            let offset = (position - buffered.start()) as usize;
+            let rows = (buffered.end.min(to) - position) as usize;
+            fragments.push(match &buffered.content {
                 Content::InMemory(slice, _) => ChunkFragment::InMemory(slice.slice(offset, rows)),
                 Content::Spilled(batch) => ChunkFragment::Spilled { batch: batch.clone(), offset, rows },
             });
-            at += rows as u64;
+            position += rows as u64;
         }
-        assert_eq!(at, to, "rows {at}..{to} were released");
-        slices
+        assert_eq!(position, to, "rows {position}..{to} were released");
+        fragments
     }
 
     /// Returns the first batch end at or after `offset`.
@@ -195,13 +195,13 @@ impl RowBuffer {
     /// Frees the batches that end at or before `offset`.
     pub fn release_before(&mut self, offset: u64) {
         while let Some(buffered) = self.batches.pop_front_if(|buffered| buffered.end <= offset) {
-            self.unaccount(&buffered.content);
+            self.subtract_usage(&buffered.content);
         }
         assert!(!self.batches.is_empty() || self.bytes == 0, "{} bytes are accounted to an empty buffer", self.bytes);
     }
 
     /// Subtracts a batch from the byte counts.
-    fn unaccount(&mut self, content: &Content) {
+    fn subtract_usage(&mut self, content: &Content) {
         let footprint = match content {
             Content::InMemory(_, footprint) => footprint,
             Content::Spilled(batch) => {
@@ -233,7 +233,7 @@ impl RowBuffer {
     }
 
     /// Replaces the batch that ends at `end` with its spilled form, unless it has been released or spilled already.
-    pub fn replace(&mut self, end: u64, batch: SpilledBatch, size: Size) {
+    pub fn replace_with_spilled(&mut self, end: u64, batch: SpilledBatch, size: Size) {
         let Ok(index) = self.batches.binary_search_by_key(&end, |buffered| buffered.end) else { return };
         let buffered = &mut self.batches[index];
         if buffered.rows != batch.rows() || matches!(buffered.content, Content::Spilled(_)) {
@@ -243,7 +243,7 @@ impl RowBuffer {
         self.disk_bytes += batch.bytes();
         buffered.size = size;
         let in_memory = std::mem::replace(&mut buffered.content, Content::Spilled(batch));
-        self.unaccount(&in_memory);
+        self.subtract_usage(&in_memory);
     }
 
     /// Frees everything.
@@ -261,7 +261,7 @@ mod tests {
     use overlay_columnar::encoding::row_block::RowBlock;
 
     use super::*;
-    use crate::delivery::spill::tests::{InMemory, write};
+    use crate::delivery::spill::tests::{InMemorySpillFile, write};
     use crate::delivery::{ChunkPlan, SpillReadCache};
 
     fn numbers(range: std::ops::Range<i64>) -> RecordBatch {
@@ -271,7 +271,7 @@ mod tests {
 
     fn packed(batch: &RecordBatch) -> RowBlock {
         let bytes = RowBlock::from_batch(batch).expect("numbers can be packed").bytes().clone();
-        RowBlock::open(bytes, &batch.schema()).expect("a block")
+        RowBlock::open(bytes, &batch.schema()).expect("the block is valid")
     }
 
     fn strings(values: &StringArray, keys: Vec<i32>) -> RecordBatch {
@@ -281,9 +281,9 @@ mod tests {
 
     fn read(rows: &RowBuffer, from: u64, to: u64) -> Vec<i64> {
         let plan =
-            ChunkPlan { index: 0, fragments: rows.slices(from, to), is_last: true, bytes: 0, incremental_bytes: 0 };
+            ChunkPlan { index: 0, fragments: rows.fragments(from, to), is_last: true, bytes: 0, incremental_bytes: 0 };
         let chunk = plan.load(&mut SpillReadCache::default()).expect("the rows are readable");
-        let batches = chunk.slices.iter().map(|slice| slice.to_batch().expect("readable"));
+        let batches = chunk.slices.iter().map(|slice| slice.to_batch().expect("the slice can be decoded"));
         batches.flat_map(|batch| batch.column(0).as_primitive::<Int64Type>().values().to_vec()).collect()
     }
 
@@ -308,7 +308,7 @@ mod tests {
 
     #[test]
     fn spilled_rows_are_readable_and_use_little_memory() {
-        let file = Arc::new(InMemory::default());
+        let file = Arc::new(InMemorySpillFile::default());
         let mut rows = RowBuffer::default();
         for (n, (from, to)) in [(0, 3), (3, 400), (400, 404), (404, 900)].into_iter().enumerate() {
             if n % 2 == 1 {
@@ -352,7 +352,7 @@ mod tests {
         rows.append(original.clone());
         assert!(bytes <= rows.bytes() && rows.bytes() < bytes + 1_000, "{} for {bytes}", rows.bytes());
         rows.append(numbers(1_000..1_002));
-        match rows.slices(990, 1_001).as_slice() {
+        match rows.fragments(990, 1_001).as_slice() {
             [
                 ChunkFragment::InMemory(RowSlice::Packed { block, from: 990, rows: 10 }),
                 ChunkFragment::InMemory(RowSlice::Batch(_)),
@@ -368,10 +368,10 @@ mod tests {
     fn shared_dictionary_is_counted_once_until_released() {
         let values = StringArray::from(vec!["a value long enough to be noticed in the count"; 100]);
         let mut rows = RowBuffer::default();
-        let first = rows.cost(&strings(&values, vec![0, 1, 2]).into());
+        let first = rows.append_cost(&strings(&values, vec![0, 1, 2]).into());
         rows.append(strings(&values, vec![0, 1, 2]));
         assert_eq!(rows.bytes(), first);
-        let second = rows.cost(&strings(&values, vec![3, 4, 5]).into());
+        let second = rows.append_cost(&strings(&values, vec![3, 4, 5]).into());
         assert!(second + 4_000 < first, "{second} bytes after {first}");
         rows.append(strings(&values, vec![3, 4, 5]));
         assert_eq!(rows.bytes(), first + second);
@@ -385,8 +385,8 @@ mod tests {
     fn a_slice_costs_its_rows_and_not_its_parent() {
         let parent = numbers(0..100_000);
         let rows = RowBuffer::default();
-        assert!(rows.cost(&parent.clone().into()) >= 800_000);
-        assert!(rows.cost(&parent.slice(50, 10).into()) < 1_000);
-        assert_eq!(rows.cost(&parent.slice(50, 0).into()), 0);
+        assert!(rows.append_cost(&parent.clone().into()) >= 800_000);
+        assert!(rows.append_cost(&parent.slice(50, 10).into()) < 1_000);
+        assert_eq!(rows.append_cost(&parent.slice(50, 0).into()), 0);
     }
 }

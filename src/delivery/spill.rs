@@ -57,8 +57,10 @@ impl SpillBudget {
     /// Reserves `bytes` before they are written. Returns `false` if they are not free.
     #[must_use]
     pub fn try_reserve(&self, bytes: u64) -> bool {
-        let more = |reserved: u64| reserved.checked_add(bytes).filter(|sum| *sum <= self.bytes_max);
-        let Ok(before) = self.bytes.fetch_update(Ordering::AcqRel, Ordering::Acquire, more) else { return false };
+        let add_within_limit = |reserved: u64| reserved.checked_add(bytes).filter(|sum| *sum <= self.bytes_max);
+        let Ok(before) = self.bytes.fetch_update(Ordering::AcqRel, Ordering::Acquire, add_within_limit) else {
+            return false;
+        };
         self.bytes_peak.fetch_max(before + bytes, Ordering::AcqRel);
         true
     }
@@ -103,7 +105,7 @@ impl SpillRows {
     }
 
     /// Returns the handle for these rows after they were written completely to `file` at `offset`.
-    pub fn written(&self, file: Arc<dyn SpillFile>, offset: u64) -> SpilledBatch {
+    pub fn to_spilled_batch(&self, file: Arc<dyn SpillFile>, offset: u64) -> SpilledBatch {
         SpilledBatch {
             file,
             offset,
@@ -173,9 +175,9 @@ impl SpilledBatch {
     /// Reads and verifies the rows. Blocks.
     pub fn load(&self) -> Result<RowSlice, SpillReadError> {
         let bytes = self.file.read(self.offset, self.bytes)?;
-        let found = checksum(&bytes);
-        if found != self.checksum {
-            return Err(SpillReadError::Corrupt(format!("checksum is {found:016x}, expected {:016x}", self.checksum)));
+        let actual = checksum(&bytes);
+        if actual != self.checksum {
+            return Err(SpillReadError::Corrupt(format!("checksum is {actual:016x}, expected {:016x}", self.checksum)));
         }
         let block = RowBlock::open(bytes.into(), &self.schema)?;
         if block.rows() as u64 != self.rows {
@@ -209,9 +211,9 @@ pub(super) mod tests {
 
     /// A file in memory.
     #[derive(Default)]
-    pub(in super::super) struct InMemory(pub Mutex<Vec<u8>>);
+    pub(in super::super) struct InMemorySpillFile(pub Mutex<Vec<u8>>);
 
-    impl SpillFile for InMemory {
+    impl SpillFile for InMemorySpillFile {
         fn read(&self, offset: u64, bytes: usize) -> io::Result<Vec<u8>> {
             let content = self.0.lock().unwrap();
             let from = offset as usize;
@@ -220,12 +222,12 @@ pub(super) mod tests {
     }
 
     /// Appends the rows to the file.
-    pub(in super::super) fn write(file: &Arc<InMemory>, slice: &RowSlice) -> SpilledBatch {
-        let payload = SpillRows::new(&slice.clone().into()).expect("it is encoded");
+    pub(in super::super) fn write(file: &Arc<InMemorySpillFile>, slice: &RowSlice) -> SpilledBatch {
+        let payload = SpillRows::new(&slice.clone().into()).expect("the rows can be packed");
         let mut content = file.0.lock().unwrap();
         let offset = content.len() as u64;
         content.extend_from_slice(payload.bytes());
-        payload.written(Arc::clone(file) as Arc<dyn SpillFile>, offset)
+        payload.to_spilled_batch(Arc::clone(file) as Arc<dyn SpillFile>, offset)
     }
 
     fn rows(from: i64, to: i64) -> RecordBatch {
@@ -237,43 +239,43 @@ pub(super) mod tests {
 
     #[test]
     fn spilled_rows_round_trip() {
-        let file = Arc::new(InMemory::default());
+        let file = Arc::new(InMemorySpillFile::default());
         let packed = {
-            let bytes = RowBlock::from_batch(&rows(5, 9)).expect("packs").bytes().clone();
-            RowSlice::from(RowBlock::open(bytes, &rows(0, 0).schema()).expect("a block"))
+            let bytes = RowBlock::from_batch(&rows(5, 9)).expect("the rows can be packed").bytes().clone();
+            RowSlice::from(RowBlock::open(bytes, &rows(0, 0).schema()).expect("the block is valid"))
         };
-        let all = [
+        let slices = [
             rows(0, 3).into(),
             packed.clone(),
             packed.slice(1, 2),
             rows(0, 100).slice(40, 2).into(),
             rows(7, 7).into(),
         ];
-        let spilled: Vec<SpilledBatch> = all.iter().map(|slice| write(&file, slice)).collect();
-        for (original, spilled) in all.iter().zip(&spilled).rev() {
-            let back = spilled.load().expect("the batch is readable");
-            let [back, original] = [&back, original].map(|rows| rows.to_batch().expect("readable"));
+        let spilled: Vec<SpilledBatch> = slices.iter().map(|slice| write(&file, slice)).collect();
+        for (original, spilled) in slices.iter().zip(&spilled).rev() {
+            let loaded = spilled.load().expect("the batch is readable");
+            let [loaded, original] = [&loaded, original].map(|rows| rows.to_batch().expect("the slice can be decoded"));
             let numbers = |batch: &RecordBatch| batch.column(0).as_primitive::<Int64Type>().values().to_vec();
-            assert_eq!(numbers(&back), numbers(&original));
+            assert_eq!(numbers(&loaded), numbers(&original));
             let text = |batch: &RecordBatch| {
                 format!("{:?}", arrow::compute::cast(batch.column(1), &arrow::datatypes::DataType::Utf8))
             };
-            assert_eq!(text(&back), text(&original));
+            assert_eq!(text(&loaded), text(&original));
         }
     }
 
     #[test]
     fn detects_flipped_bits_and_truncation() {
-        let file = Arc::new(InMemory::default());
+        let file = Arc::new(InMemorySpillFile::default());
         let spilled = write(&file, &rows(0, 20).into());
         let length = file.0.lock().unwrap().len();
         let mut random = fastrand::Rng::with_seed(3);
         for _ in 0..200 {
-            let (at, bit) = (random.usize(..length), random.u8(..8));
-            file.0.lock().unwrap()[at] ^= 1 << bit;
+            let (position, bit) = (random.usize(..length), random.u8(..8));
+            file.0.lock().unwrap()[position] ^= 1 << bit;
             let error = spilled.load().expect_err("the corruption is detected");
-            assert!(matches!(error, SpillReadError::Corrupt(_)), "bit {bit} of byte {at}: {error}");
-            file.0.lock().unwrap()[at] ^= 1 << bit;
+            assert!(matches!(error, SpillReadError::Corrupt(_)), "bit {bit} of byte {position}: {error}");
+            file.0.lock().unwrap()[position] ^= 1 << bit;
         }
         spilled.load().expect("the file has been restored");
         file.0.lock().unwrap().truncate(length - 1);
@@ -282,12 +284,12 @@ pub(super) mod tests {
 
     #[test]
     fn budget_reserves_up_to_limit_and_releases() {
-        let space = SpillBudget::new(100);
+        let budget = SpillBudget::new(100);
         for (bytes, fits) in [(60, true), (41, false), (u64::MAX, false), (40, true), (1, false), (0, true)] {
-            assert_eq!((space.has_capacity(bytes), space.try_reserve(bytes)), (fits, fits), "{bytes}");
+            assert_eq!((budget.has_capacity(bytes), budget.try_reserve(bytes)), (fits, fits), "{bytes}");
         }
-        space.release(40);
-        assert_eq!((space.bytes(), space.bytes_peak(), space.try_reserve(40)), (60, 100, true));
+        budget.release(40);
+        assert_eq!((budget.bytes(), budget.bytes_peak(), budget.try_reserve(40)), (60, 100, true));
         assert!(!SpillBudget::new(0).try_reserve(1));
     }
 }

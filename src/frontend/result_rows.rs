@@ -27,7 +27,7 @@ const INLINE_BYTES_MAX: usize = 4 << 10;
 /// The minimum number of rows decoded and encoded per time slice. Decoded, they take 600 kB, which stays in the CPU
 /// cache until sent and is reused for the next rows. Fewer rows would mean more time slices and more batches for the
 /// client.
-const PART_ROWS: usize = 4096;
+const BATCH_ROWS_MIN: usize = 4096;
 
 /// Reads a result, which must have been requested in the row block encoding. Dropping the reader early cancels the
 /// query if its `cancel_on_disconnect` is set.
@@ -42,7 +42,7 @@ pub struct ResultRowReader {
     /// The unread remainder of the last message.
     unread: Option<OpenMessage>,
     /// Bytes already billed as sent when the frontend received them.
-    prepaid: usize,
+    billed_bytes: usize,
 }
 
 struct OpenMessage {
@@ -70,7 +70,7 @@ pub struct FrontendBatch {
 impl OpenMessage {
     /// Decodes the next batch and returns it with the remainder of the message.
     fn split(mut self) -> Result<(FrontendBatch, Option<OpenMessage>), Failure> {
-        let rows = self.rows.next_batch(&self.schema, PART_ROWS).map_err(|error| conversion_failure(&error))?;
+        let rows = self.rows.next_batch(&self.schema, BATCH_ROWS_MIN).map_err(|error| conversion_failure(&error))?;
         Ok(match self.rows.is_empty() {
             true => {
                 (FrontendBatch { rows, footer: self.footer, is_last: self.is_last, next_chunk: self.next_chunk }, None)
@@ -93,7 +93,7 @@ impl ResultRowReader {
             schema: None,
             chunks_left,
             unread: None,
-            prepaid: 0,
+            billed_bytes: 0,
         }
     }
 
@@ -113,8 +113,8 @@ impl ResultRowReader {
             Some(unread) => (unread, false),
             None => self.next_message().await?,
         };
-        let read = move || message.split().and_then(|(part, unread)| Ok((convert(part)?, unread)));
-        let (converted, unread) = if is_small { read()? } else { self.run_on_cpu_pool(read).await?? };
+        let decode = move || message.split().and_then(|(batch, unread)| Ok((convert(batch)?, unread)));
+        let (converted, unread) = if is_small { decode()? } else { self.run_on_cpu_pool(decode).await?? };
         self.unread = unread;
         Ok(converted)
     }
@@ -129,9 +129,9 @@ impl ResultRowReader {
         };
         let is_first = self.schema.replace(Arc::clone(&schema)).is_none();
         let ChunkMessage { data, chunks, footer, .. } = message;
-        self.prepaid += data.len();
-        if let Some(left) = &mut self.chunks_left {
-            *left = left.saturating_sub(chunks.len() as u64);
+        self.billed_bytes += data.len();
+        if let Some(remaining) = &mut self.chunks_left {
+            *remaining = remaining.saturating_sub(chunks.len() as u64);
         }
         let is_last = footer.is_some() || self.chunks_left == Some(0);
         let rows: u64 = chunks.iter().map(|chunk| chunk.rows).sum();
@@ -142,9 +142,9 @@ impl ResultRowReader {
 
     /// Bills the query for `bytes` of encoded output, less the bytes already billed.
     pub fn bill_sent(&mut self, bytes: usize) {
-        let paid = bytes.min(self.prepaid);
-        self.prepaid -= paid;
-        self.service.bill_sent(self.id, (bytes - paid) as u64);
+        let already_billed = bytes.min(self.billed_bytes);
+        self.billed_bytes -= already_billed;
+        self.service.bill_bytes_sent(self.id, (bytes - already_billed) as u64);
     }
 
     /// Runs `work` on the node's CPU pool under fair scheduling and bills it to the query.
@@ -164,16 +164,16 @@ impl ResultRowReader {
 
 /// Prefetches one item, so that the next item is computed while the current one is being sent.
 pub fn prefetch_one<S: Stream + Unpin>(mut stream: S) -> impl Stream<Item = S::Item> {
-    let mut ahead: Option<Option<S::Item>> = None;
+    let mut prefetched: Option<Option<S::Item>> = None;
     stream::poll_fn(move |cx| {
-        let item = match ahead.take() {
+        let item = match prefetched.take() {
             Some(item) => item,
             None => ready!(stream.poll_next_unpin(cx)),
         };
         if item.is_some()
             && let Poll::Ready(next) = stream.poll_next_unpin(cx)
         {
-            ahead = Some(next);
+            prefetched = Some(next);
         }
         Poll::Ready(item)
     })

@@ -37,10 +37,10 @@ impl CatalogSnapshot {
         let build = |(dataset, _)| Manifest::build(expected, dataset, alive.iter().copied(), stored);
         let mut manifests: Vec<Manifest> = configured.map(build).collect();
         let mut names = expected.tables.clone();
-        let mut numbers = vec![None; names.len()];
+        let mut version_numbers = vec![None; names.len()];
         let added = added.tables();
         // The placeholder keeps its index, because the index distinguishes configured datasets from added ones.
-        if expected.has_placeholder
+        if expected.has_only_placeholder_dataset
             && !added.is_empty()
             && manifests.iter().all(|manifest| manifest.partitions.is_empty())
         {
@@ -54,15 +54,19 @@ impl CatalogSnapshot {
             }
             let dataset = DatasetId(u32::try_from(names.len()).unwrap_or(u32::MAX));
             names.push(name);
-            numbers.push(Some(version.number));
+            version_numbers.push(Some(version.number));
             manifests.push(Manifest::for_added_dataset(expected, dataset, &names, version, &replica_nodes));
         }
-        let pinned =
+        let pin_partition =
             |entry: &ManifestEntry| PinnedPartition { id: entry.partition.id, stats: entry.partition.stats.clone() };
         let table = |(name, manifest): (&String, &Manifest)| {
-            PinnedTable::new(name, manifest.partitions.values().map(pinned).collect(), manifest.unassigned.dates())
+            PinnedTable::new(
+                name,
+                manifest.partitions.values().map(pin_partition).collect(),
+                manifest.unassigned_days.dates(),
+            )
         };
-        let tables = names.iter().zip(&manifests).map(table).zip(numbers);
+        let tables = names.iter().zip(&manifests).map(table).zip(version_numbers);
         let tables = Arc::new(tables.map(|(table, version)| PinnedTable { version, ..table }).collect());
         CatalogSnapshot { manifests, tables }
     }
@@ -104,21 +108,21 @@ impl CatalogSnapshot {
     }
 
     /// Returns a digest of everything that a result and its footer depend on. Returns `None` while a node has not
-    /// reported its partitions or reports conflict.
+    /// reported its partitions, or while the nodes' reports conflict.
     pub fn data_version(&self) -> Option<u128> {
-        if !self.unreported().is_empty() || self.manifests.iter().any(|manifest| !manifest.conflicts.is_empty()) {
+        if !self.unreported_nodes().is_empty() || self.manifests.iter().any(|manifest| !manifest.conflicts.is_empty()) {
             return None;
         }
         let mut hash = Xxh3::new();
         hash.update(&self.version().to_be_bytes());
-        let numbers: Vec<Option<u32>> = self.tables.iter().map(|table| table.version).collect();
-        hash.update(&serde_json::to_vec(&(numbers, self.unassigned_days(|_, _| true))).ok()?);
+        let version_numbers: Vec<Option<u32>> = self.tables.iter().map(|table| table.version).collect();
+        hash.update(&serde_json::to_vec(&(version_numbers, self.unassigned_days(|_, _| true))).ok()?);
         Some(hash.digest128())
     }
 
     /// Returns the configured data nodes whose partition list is unknown, ordered by id. A list covers all datasets.
-    pub fn unreported(&self) -> &[NodeId] {
-        self.manifests.first().map_or(&[], |manifest| &manifest.unreported)
+    pub fn unreported_nodes(&self) -> &[NodeId] {
+        self.manifests.first().map_or(&[], |manifest| &manifest.unreported_nodes)
     }
 
     /// Returns all partitions, ordered by dataset.
@@ -132,7 +136,7 @@ impl CatalogSnapshot {
     }
 
     /// Returns the total rows of those partitions that have statistics.
-    pub fn rows_of<'a>(&self, partitions: impl IntoIterator<Item = &'a PartitionId>) -> u64 {
+    pub fn total_rows<'a>(&self, partitions: impl IntoIterator<Item = &'a PartitionId>) -> u64 {
         let entries = partitions.into_iter().filter_map(|id| self.entry(id));
         entries.filter_map(|entry| entry.partition.stats.as_ref()).map(|stats| stats.rows).sum()
     }
@@ -140,7 +144,7 @@ impl CatalogSnapshot {
     /// Returns the unassigned days of all datasets that match `filter`.
     pub fn unassigned_days(&self, filter: impl Fn(DatasetId, &Date) -> bool) -> Vec<UnassignedDays> {
         let days_of =
-            |(dataset, manifest): (DatasetId, &Manifest)| manifest.unassigned.days(|date| filter(dataset, date));
+            |(dataset, manifest): (DatasetId, &Manifest)| manifest.unassigned_days.ranges(|date| filter(dataset, date));
         DatasetId::enumerate(&self.manifests).flat_map(days_of).collect()
     }
 }

@@ -15,52 +15,55 @@ use overlay_engine::exchange::leaf_reader::PinnedTable;
 
 /// Verifies and summarizes the coverage of a query that finished without error.
 ///
-/// `tables` are the query's pinned tables, indexed by dataset. `unheard` lists the members whose partitions are
-/// unknown. Datasets that no leaf reads are not counted.
+/// `tables` are the query's pinned tables, indexed by dataset. `unreported_nodes` lists the members whose partitions
+/// are unknown. Datasets that no leaf reads are not counted.
 pub fn verify(
     sink: &CoverageSink,
     tables: &[PinnedTable],
     manifest_version: u128,
-    unheard: Vec<NodeId>,
+    unreported_nodes: Vec<NodeId>,
 ) -> Result<(CoverageSummary, Vec<NodeWork>), Failure> {
     let leaves = sink.leaves();
     // A partition counts with its worst outcome in any leaf. From worst to best: missing, answered, not needed, pruned.
-    let mut worst: BTreeMap<PartitionId, PartitionOutcome> = BTreeMap::new();
+    let mut worst_outcomes: BTreeMap<PartitionId, PartitionOutcome> = BTreeMap::new();
     let mut work: Vec<NodeWork> = Vec::new();
-    let mut read = BTreeSet::new();
+    let mut datasets_read = BTreeSet::new();
     for (leaf, report) in &leaves {
-        read.insert(report.dataset);
-        for id in ids(report.dataset, tables) {
-            let outcome = outcome(*leaf, report, &id)?;
-            let current = worst.entry(id).or_insert_with(|| outcome.clone());
-            if rank(&outcome) > rank(current) {
+        datasets_read.insert(report.dataset);
+        for id in partition_ids(report.dataset, tables) {
+            let outcome = checked_outcome(*leaf, report, &id)?;
+            let current = worst_outcomes.entry(id).or_insert_with(|| outcome.clone());
+            if severity(&outcome) > severity(current) {
                 *current = outcome;
             }
         }
-        for done in &report.work {
-            match work.iter_mut().find(|total| total.node == done.node && total.route == done.route) {
+        for node_work in &report.work {
+            match work.iter_mut().find(|total| total.node == node_work.node && total.route == node_work.route) {
                 Some(total) => {
-                    total.cpu = total.cpu.saturating_add(done.cpu);
-                    total.rows_scanned = total.rows_scanned.saturating_add(done.rows_scanned);
-                    total.bytes_scanned = total.bytes_scanned.saturating_add(done.bytes_scanned);
-                    total.bytes_sent = total.bytes_sent.saturating_add(done.bytes_sent);
+                    total.cpu = total.cpu.saturating_add(node_work.cpu);
+                    total.rows_scanned = total.rows_scanned.saturating_add(node_work.rows_scanned);
+                    total.bytes_scanned = total.bytes_scanned.saturating_add(node_work.bytes_scanned);
+                    total.bytes_sent = total.bytes_sent.saturating_add(node_work.bytes_sent);
                 }
-                None => work.push(done.clone()),
+                None => work.push(node_work.clone()),
             }
         }
     }
     // A plan without leaves reads nothing. Report the partitions of the first dataset as not needed.
-    if read.is_empty() {
-        read.insert(DatasetId::default());
+    if datasets_read.is_empty() {
+        datasets_read.insert(DatasetId::default());
     }
-    let mut summary =
-        CoverageSummary { manifest_version: format!("{manifest_version:032x}"), unheard, ..CoverageSummary::default() };
-    for id in read.into_iter().flat_map(|dataset| ids(dataset, tables)) {
+    let mut summary = CoverageSummary {
+        manifest_version: format!("{manifest_version:032x}"),
+        unannounced_nodes: unreported_nodes,
+        ..CoverageSummary::default()
+    };
+    for id in datasets_read.into_iter().flat_map(|dataset| partition_ids(dataset, tables)) {
         summary.partitions += 1;
-        match worst.get(&id) {
+        match worst_outcomes.get(&id) {
             Some(PartitionOutcome::Answered { .. } | PartitionOutcome::PartlyRead) => summary.answered += 1,
             Some(PartitionOutcome::Pruned) => summary.pruned += 1,
-            Some(PartitionOutcome::Missing(gap)) => summary.gaps.push(missing(&id, gap)),
+            Some(PartitionOutcome::Missing(gap)) => summary.gaps.push(missing_partition(&id, gap)),
             Some(PartitionOutcome::NotNeeded) | None => summary.not_needed += 1,
         }
     }
@@ -68,12 +71,12 @@ pub fn verify(
 }
 
 /// Returns the ids of a dataset's pinned partitions.
-fn ids(dataset: DatasetId, tables: &[PinnedTable]) -> impl Iterator<Item = PartitionId> {
+fn partition_ids(dataset: DatasetId, tables: &[PinnedTable]) -> impl Iterator<Item = PartitionId> {
     dataset.get_in(tables).into_iter().flat_map(|table| table.partitions.iter().map(|partition| partition.id))
 }
 
 /// Converts a gap to the form reported to clients.
-pub fn missing(id: &PartitionId, gap: &Gap) -> MissingPartition {
+pub fn missing_partition(id: &PartitionId, gap: &Gap) -> MissingPartition {
     MissingPartition {
         date: id.date.to_string(),
         partition: id.to_string(),
@@ -84,25 +87,25 @@ pub fn missing(id: &PartitionId, gap: &Gap) -> MissingPartition {
     }
 }
 
-fn outcome(leaf: u32, report: &LeafReport, id: &PartitionId) -> Result<PartitionOutcome, Failure> {
+fn checked_outcome(leaf: u32, report: &LeafReport, id: &PartitionId) -> Result<PartitionOutcome, Failure> {
     if let Some(outcome) = report.outcomes.get(id)
-        && (report.may_stop || !matches!(outcome, PartitionOutcome::NotNeeded | PartitionOutcome::PartlyRead))
+        && (report.may_stop_early || !matches!(outcome, PartitionOutcome::NotNeeded | PartitionOutcome::PartlyRead))
     {
         return Ok(outcome.clone());
     }
-    if report.may_stop {
+    if report.may_stop_early {
         return Ok(PartitionOutcome::NotNeeded);
     }
     let leaf_state = match report.end {
         LeafEnd::NotExecuted => "was never executed",
         LeafEnd::Dropped => "was dropped before it finished",
-        LeafEnd::Ended => "finished without reading all partitions",
+        LeafEnd::Completed => "finished without reading all partitions",
     };
     let message = format!("COVERAGE_VIOLATION: leaf {leaf} {leaf_state}: partition {id} is not accounted for");
     Err(Failure::new(Reason::CoverageViolation, message))
 }
 
-fn rank(outcome: &PartitionOutcome) -> u8 {
+fn severity(outcome: &PartitionOutcome) -> u8 {
     match outcome {
         PartitionOutcome::Pruned => 0,
         PartitionOutcome::NotNeeded => 1,
@@ -124,7 +127,7 @@ mod tests {
         PartitionId { date: Date::new(2020, 8, day).unwrap(), digest: 0 }
     }
 
-    const OTHER: DatasetId = DatasetId(1);
+    const SECOND_DATASET: DatasetId = DatasetId(1);
 
     fn table(days: &[u8]) -> PinnedTable {
         PinnedTable::new(
@@ -135,7 +138,7 @@ mod tests {
     }
 
     fn answered(rows: u64) -> PartitionOutcome {
-        PartitionOutcome::Answered { rows, how: ZoneAccess::Scanned }
+        PartitionOutcome::Answered { rows, access: ZoneAccess::Scanned }
     }
 
     fn check(
@@ -145,7 +148,7 @@ mod tests {
         expected: Result<(u64, u64, u64), &str>,
     ) {
         let sink = CoverageSink::default();
-        sink.register_leaf(0, OTHER, may_stop, &[id(3)]);
+        sink.register_leaf(0, SECOND_DATASET, may_stop, &[id(3)]);
         if let Some(end) = end {
             let outcomes = outcomes.iter().map(|(day, outcome)| (id(*day), outcome.clone())).collect();
             sink.finish_leaf(0, end, outcomes, Vec::new());
@@ -156,26 +159,31 @@ mod tests {
             (Ok((summary, _)), Ok((answered, pruned, not_needed))) => {
                 assert_eq!((summary.answered, summary.pruned, summary.not_needed), (answered, pruned, not_needed));
             }
-            (Err(failure), Err(part)) => assert!(failure.message.contains(part), "{failure}"),
+            (Err(failure), Err(expected_text)) => assert!(failure.message.contains(expected_text), "{failure}"),
             (verified, expected) => panic!("{verified:?}, expected {expected:?}"),
         }
     }
 
     #[test]
     fn every_partition_needs_an_outcome_that_the_plan_allows() {
-        let both = [(1, answered(5)), (2, answered(6))];
-        check(false, Some(LeafEnd::Ended), &both, Ok((2, 1, 0)));
+        let both_answered = [(1, answered(5)), (2, answered(6))];
+        check(false, Some(LeafEnd::Completed), &both_answered, Ok((2, 1, 0)));
         check(false, None, &[], Err("was never executed"));
-        let partly = [(1, PartitionOutcome::PartlyRead)];
-        check(true, Some(LeafEnd::Dropped), &partly, Ok((1, 1, 1)));
-        check(false, Some(LeafEnd::Dropped), &partly, Err("was dropped before it finished: partition 20200801"));
+        let partly_read = [(1, PartitionOutcome::PartlyRead)];
+        check(true, Some(LeafEnd::Dropped), &partly_read, Ok((1, 1, 1)));
+        check(false, Some(LeafEnd::Dropped), &partly_read, Err("was dropped before it finished: partition 20200801"));
         check(true, None, &[], Ok((0, 1, 2)));
-        check(false, Some(LeafEnd::Dropped), &both[..1], Err("was dropped before it finished: partition 20200802"));
-        check(true, Some(LeafEnd::Dropped), &both[..1], Ok((1, 1, 1)));
-        check(false, Some(LeafEnd::Ended), &both[..1], Err("finished without reading all partitions"));
         check(
             false,
-            Some(LeafEnd::Ended),
+            Some(LeafEnd::Dropped),
+            &both_answered[..1],
+            Err("was dropped before it finished: partition 20200802"),
+        );
+        check(true, Some(LeafEnd::Dropped), &both_answered[..1], Ok((1, 1, 1)));
+        check(false, Some(LeafEnd::Completed), &both_answered[..1], Err("finished without reading all partitions"));
+        check(
+            false,
+            Some(LeafEnd::Completed),
             &[(1, answered(5)), (2, PartitionOutcome::NotNeeded)],
             Err("finished without reading all partitions"),
         );
@@ -186,8 +194,8 @@ mod tests {
         let gap = Gap { node: None, route: Vec::new(), code: FailureKind::Unavailable, message: "gone".into() };
         let sink = CoverageSink::default();
         for (leaf, outcome) in [(0, answered(1)), (1, PartitionOutcome::Missing(gap)), (2, answered(1))] {
-            sink.register_leaf(leaf, OTHER, false, &[]);
-            sink.finish_leaf(leaf, LeafEnd::Ended, BTreeMap::from([(id(1), outcome)]), Vec::new());
+            sink.register_leaf(leaf, SECOND_DATASET, false, &[]);
+            sink.finish_leaf(leaf, LeafEnd::Completed, BTreeMap::from([(id(1), outcome)]), Vec::new());
         }
         let (summary, _) = verify(&sink, &[table(&[]), table(&[1])], 7, Vec::new()).unwrap();
         assert_eq!(summary.gaps.len(), 1);

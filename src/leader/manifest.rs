@@ -15,7 +15,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use overlay_cluster::datasets::{DatasetPartition, DatasetVersion};
-use overlay_cluster::routing::inventory::{Inventory, ListVersion, UNLISTED, toggled};
+use overlay_cluster::routing::inventory::{Inventory, ListVersion, UNLISTED, symmetric_difference};
 use overlay_cluster::routing::{Announcement, DatasetId, KnownPartition};
 use overlay_core::stats::PartitionStats;
 use overlay_core::{Date, DateRange, NodeId, PartitionId, Team};
@@ -34,14 +34,14 @@ pub struct ExpectedData {
     /// The table names of the configured datasets.
     pub tables: Vec<String>,
     /// Whether the only configured dataset is a placeholder, which is hidden once a dataset has been added.
-    pub has_placeholder: bool,
+    pub has_only_placeholder_dataset: bool,
     /// Members that joined later. They are not considered missing before their first report.
-    pub joined: BTreeSet<NodeId>,
+    pub joined_members: BTreeSet<NodeId>,
 }
 
 impl ExpectedData {
     /// Returns the team whose date range contains `date` or is nearest to it; `None` if there are no teams.
-    fn team_near(&self, date: Date) -> Option<&Team> {
+    fn nearest_team(&self, date: Date) -> Option<&Team> {
         let day = date.days();
         let distance = |range: &DateRange| (range.from.days() - day).max(day - range.to.days()).max(0);
         self.ranges.iter().min_by_key(|(_, range)| distance(range)).map(|(team, _)| team)
@@ -56,11 +56,11 @@ pub struct Manifest {
     pub version: u128,
     pub partitions: BTreeMap<Date, ManifestEntry>,
     /// Configured data nodes whose partition list is unknown, ordered by id.
-    pub unreported: Vec<NodeId>,
+    pub unreported_nodes: Vec<NodeId>,
     /// Days for which live nodes report more than one id, with each node's id.
     pub conflicts: BTreeMap<Date, Vec<(NodeId, PartitionId)>>,
     /// Days that exist in the dataset but have no entry in `partitions`.
-    pub unassigned: UnassignedDaySet,
+    pub unassigned_days: UnassignedDaySet,
 }
 
 /// One partition.
@@ -87,38 +87,50 @@ impl Manifest {
         stored: &StoredManifest,
     ) -> Manifest {
         let alive: BTreeMap<&NodeId, &Announcement> = alive.into_iter().map(|a| (&a.origin, a)).collect();
-        let mut unreported = Vec::new();
+        let mut unreported_nodes = Vec::new();
         let mut reports_by_date: BTreeMap<Date, Vec<PartitionReport>> = BTreeMap::new();
-        let mut foreign: Vec<(&KnownPartition, bool)> = Vec::new();
+        let mut foreign_reports: Vec<(&KnownPartition, bool)> = Vec::new();
         for (node, team) in &expected.members {
             let Some(inventory) = inventory_of(alive.get(node).copied(), stored.nodes.get(node)) else {
-                unreported.extend((!expected.joined.contains(node)).then(|| node.clone()));
+                unreported_nodes.extend((!expected.joined_members.contains(node)).then(|| node.clone()));
                 continue;
             };
             let Some(range) = expected.ranges.get(team) else { continue };
-            for known in inventory.known.iter().filter(|known| known.dataset == dataset) {
-                if !range.contains(known.id.date) {
-                    foreign.push((known, inventory.alive));
+            for partition in inventory.partitions.iter().filter(|partition| partition.dataset == dataset) {
+                if !range.contains(partition.id.date) {
+                    foreign_reports.push((partition, inventory.is_alive));
                     continue;
                 }
-                let report = PartitionReport { node, team, known, alive: inventory.alive, changed: inventory.changed };
-                reports_by_date.entry(known.id.date).or_default().push(report);
+                let report = PartitionReport {
+                    node,
+                    team,
+                    partition,
+                    is_alive: inventory.is_alive,
+                    last_change: inventory.last_change,
+                };
+                reports_by_date.entry(partition.id.date).or_default().push(report);
             }
         }
         let mut partitions = BTreeMap::new();
         let mut conflicts = BTreeMap::new();
         for (date, reports) in reports_by_date {
-            let live: Vec<&PartitionReport> = reports.iter().filter(|report| report.alive).collect();
-            let live_ids: BTreeSet<PartitionId> = live.iter().map(|report| report.known.id).collect();
+            let live: Vec<&PartitionReport> = reports.iter().filter(|report| report.is_alive).collect();
+            let live_ids: BTreeSet<PartitionId> = live.iter().map(|report| report.partition.id).collect();
             if live_ids.len() > 1 {
-                conflicts.insert(date, live.iter().map(|report| (report.node.clone(), report.known.id)).collect());
+                conflicts.insert(date, live.iter().map(|report| (report.node.clone(), report.partition.id)).collect());
             }
-            partitions.insert(date, entry(&reports));
+            partitions.insert(date, merge_reports(&reports));
         }
-        foreign.sort_by_key(|(_, alive)| !alive);
-        let foreign = foreign.iter().map(|(known, _)| *known);
-        let unassigned = find_unassigned(expected, dataset, foreign, &partitions, &unreported);
-        Manifest { version: digest_of(&partitions, expected), partitions, unreported, conflicts, unassigned }
+        foreign_reports.sort_by_key(|(_, alive)| !alive);
+        let foreign = foreign_reports.iter().map(|(known, _)| *known);
+        let unassigned_days = find_unassigned(expected, dataset, foreign, &partitions, &unreported_nodes);
+        Manifest {
+            version: manifest_digest(&partitions, expected),
+            partitions,
+            unreported_nodes,
+            conflicts,
+            unassigned_days,
+        }
     }
 
     /// Builds the manifest of an added dataset, whose partitions are listed in the catalog regardless of which nodes
@@ -133,22 +145,22 @@ impl Manifest {
         replica_nodes: &BTreeMap<PartitionId, Vec<NodeId>>,
     ) -> Manifest {
         let entry = |partition: &DatasetPartition| {
-            let date = partition.known.id.date;
+            let date = partition.metadata.id.date;
             let team = partition.team.as_ref().filter(|team| expected.ranges.contains_key(*team));
             let entry = ManifestEntry {
-                partition: KnownPartition { dataset, ..partition.known.clone() },
-                team: team.or_else(|| expected.team_near(date))?.clone(),
-                source_nodes: replica_nodes.get(&partition.known.id).cloned().unwrap_or_default(),
+                partition: KnownPartition { dataset, ..partition.metadata.clone() },
+                team: team.or_else(|| expected.nearest_team(date))?.clone(),
+                source_nodes: replica_nodes.get(&partition.metadata.id).cloned().unwrap_or_default(),
             };
             Some((date, entry))
         };
         let partitions: BTreeMap<Date, ManifestEntry> = version.partitions.iter().filter_map(entry).collect();
         Manifest {
-            version: digest_of(&partitions, expected),
+            version: manifest_digest(&partitions, expected),
             partitions,
-            unreported: Vec::new(),
+            unreported_nodes: Vec::new(),
             conflicts: BTreeMap::new(),
-            unassigned: UnassignedDaySet::new(dataset, names),
+            unassigned_days: UnassignedDaySet::new(dataset, names),
         }
     }
 }
@@ -164,11 +176,11 @@ fn find_unassigned<'a>(
 ) -> UnassignedDaySet {
     let has_unreported_member = |team: &Team| unreported.iter().any(|node| expected.members.get(node) == Some(team));
     let mut unassigned = UnassignedDaySet::new(dataset, &expected.tables);
-    for known in foreign.filter(|known| !partitions.contains_key(&known.id.date)) {
-        let date = known.id.date;
+    for partition in foreign.filter(|partition| !partitions.contains_key(&partition.id.date)) {
+        let date = partition.id.date;
         let team = expected.ranges.iter().find(|(_, range)| range.contains(date)).map(|(team, _)| team);
         if !team.is_some_and(has_unreported_member) {
-            let rows = known.stats.as_ref().map(|stats| stats.rows);
+            let rows = partition.stats.as_ref().map(|stats| stats.rows);
             unassigned.insert(date, UnassignedDay { team: team.cloned(), rows });
         }
     }
@@ -179,17 +191,17 @@ fn find_unassigned<'a>(
 struct PartitionReport<'a> {
     node: &'a NodeId,
     team: &'a Team,
-    known: &'a KnownPartition,
-    alive: bool,
-    changed: u64,
+    partition: &'a KnownPartition,
+    is_alive: bool,
+    last_change: u64,
 }
 
 /// The partitions that one node reports.
 struct NodeInventory<'a> {
-    known: &'a [KnownPartition],
-    alive: bool,
+    partitions: &'a [KnownPartition],
+    is_alive: bool,
     /// The stored manifest's change count when this list last changed. Compared only between dead nodes.
-    changed: u64,
+    last_change: u64,
 }
 
 /// Returns a node's partition list, or `None` if it is unknown.
@@ -200,14 +212,22 @@ fn inventory_of<'a>(
     announcement: Option<&'a Announcement>,
     stored: Option<&'a StoredNode>,
 ) -> Option<NodeInventory<'a>> {
-    let as_stored =
-        |alive| stored.map(|stored| NodeInventory { known: &stored.inventory.known, alive, changed: stored.changed });
+    let as_stored = |is_alive| {
+        stored.map(|stored| NodeInventory {
+            partitions: &stored.inventory.partition_list,
+            is_alive,
+            last_change: stored.changed,
+        })
+    };
     match announcement {
         None => as_stored(false),
-        Some(announcement) if announcement.known_digest == UNLISTED => as_stored(false),
-        Some(Announcement { known: Some(known), .. }) => Some(NodeInventory { known, alive: true, changed: 0 }),
+        Some(announcement) if announcement.partition_list_digest == UNLISTED => as_stored(false),
+        Some(Announcement { partition_list: Some(partitions), .. }) => {
+            Some(NodeInventory { partitions, is_alive: true, last_change: 0 })
+        }
         Some(announcement)
-            if stored.is_some_and(|stored| stored.inventory.known_digest == announcement.known_digest) =>
+            if stored
+                .is_some_and(|stored| stored.inventory.partition_list_digest == announcement.partition_list_digest) =>
         {
             as_stored(true)
         }
@@ -216,26 +236,27 @@ fn inventory_of<'a>(
 }
 
 /// Merges the reports for one day into its entry. `reports` must not be empty.
-fn entry(reports: &[PartitionReport]) -> ManifestEntry {
-    let live_votes = |id: PartitionId| reports.iter().filter(|s| s.alive && s.known.id == id).count();
+fn merge_reports(reports: &[PartitionReport]) -> ManifestEntry {
+    let live_votes =
+        |id: PartitionId| reports.iter().filter(|report| report.is_alive && report.partition.id == id).count();
     let chosen = reports
         .iter()
-        .max_by_key(|report| (live_votes(report.known.id), report.changed, report.known.id))
+        .max_by_key(|report| (live_votes(report.partition.id), report.last_change, report.partition.id))
         .expect("every listed day has at least one report");
-    let id = chosen.known.id;
-    let agreeing: Vec<&PartitionReport> = reports.iter().filter(|report| report.known.id == id).collect();
-    let stats: Option<&PartitionStats> = agreeing.iter().find_map(|report| report.known.stats.as_ref());
+    let id = chosen.partition.id;
+    let agreeing: Vec<&PartitionReport> = reports.iter().filter(|report| report.partition.id == id).collect();
+    let stats: Option<&PartitionStats> = agreeing.iter().find_map(|report| report.partition.stats.as_ref());
     // Include dead nodes only if they agree. Otherwise their files must be assumed to be a different partition.
-    let source_reports = reports.iter().filter(|report| report.alive || report.known.id == id);
+    let source_reports = reports.iter().filter(|report| report.is_alive || report.partition.id == id);
     let source_nodes: BTreeSet<&NodeId> = source_reports.map(|report| report.node).collect();
     ManifestEntry {
-        partition: KnownPartition { stats: stats.cloned(), ..*chosen.known },
+        partition: KnownPartition { stats: stats.cloned(), ..*chosen.partition },
         team: chosen.team.clone(),
         source_nodes: source_nodes.into_iter().cloned().collect(),
     }
 }
 
-fn digest_of(partitions: &BTreeMap<Date, ManifestEntry>, expected: &ExpectedData) -> u128 {
+fn manifest_digest(partitions: &BTreeMap<Date, ManifestEntry>, expected: &ExpectedData) -> u128 {
     let mut text = String::new();
     for entry in partitions.values() {
         text.push_str(&format!("{}\n", entry.partition.id));
@@ -280,17 +301,21 @@ impl StoredManifest {
     /// Replaces a node's inventory by the one that it announces, and returns the change, if there is one. An
     /// announcement whose list has not arrived changes nothing.
     pub fn replace(&mut self, announcement: &Announcement) -> Option<StoredChange> {
-        let Announcement { origin, incarnation, sequence, known_digest, holds, .. } = announcement.clone();
+        let Announcement { origin, incarnation, sequence, partition_list_digest, loaded_partitions, .. } =
+            announcement.clone();
         let change = match self.nodes.get_mut(&origin).map(|node| &mut node.inventory) {
-            _ if known_digest == UNLISTED => return None,
-            Some(before) if before.known_digest == known_digest => {
-                (before.incarnation, before.sequence) = (incarnation, sequence);
-                let toggled = Some(toggled(&holds, &before.holds)).filter(|toggled| !toggled.is_empty())?;
+            _ if partition_list_digest == UNLISTED => return None,
+            Some(current) if current.partition_list_digest == partition_list_digest => {
+                (current.incarnation, current.sequence) = (incarnation, sequence);
+                let toggled = Some(symmetric_difference(&loaded_partitions, &current.loaded_partitions))
+                    .filter(|toggled| !toggled.is_empty())?;
                 StoredChange::Holds { node: origin, toggled }
             }
             _ => {
-                let (known, holds) = (announcement.known.as_ref()?.to_vec(), holds.to_vec());
-                let inventory = Inventory { incarnation, sequence, known_digest, known, holds };
+                let (partition_list, loaded_partitions) =
+                    (announcement.partition_list.as_ref()?.to_vec(), loaded_partitions.to_vec());
+                let inventory =
+                    Inventory { incarnation, sequence, partition_list_digest, partition_list, loaded_partitions };
                 StoredChange::Inventory { node: origin, inventory }
             }
         };
@@ -300,9 +325,11 @@ impl StoredManifest {
 
     /// Imports an inventory that another node stored, if its list is newer, and returns the change.
     pub fn import(&mut self, node: NodeId, inventory: Inventory) -> Option<StoredChange> {
-        let before = self.nodes.get(&node).map(|node| node.inventory.version());
-        let change =
-            inventory.version().supersedes(before.as_ref()).then_some(StoredChange::Inventory { node, inventory });
+        let current_version = self.nodes.get(&node).map(|node| node.inventory.version());
+        let change = inventory
+            .version()
+            .supersedes(current_version.as_ref())
+            .then_some(StoredChange::Inventory { node, inventory });
         change.inspect(|change| self.apply(change))
     }
 
@@ -315,13 +342,14 @@ impl StoredManifest {
             }
             StoredChange::Holds { node, toggled: changed } => {
                 if let Some(StoredNode { inventory, .. }) = self.nodes.get_mut(node) {
-                    inventory.holds = toggled(changed, &inventory.holds);
+                    inventory.loaded_partitions = symmetric_difference(changed, &inventory.loaded_partitions);
                 }
             }
         }
     }
 
-    /// Returns all inventories, the least recently changed first. Importing them in this order preserves it.
+    /// Returns all inventories, the least recently changed first. Importing them in this order preserves the order of
+    /// changes.
     pub fn inventories(&self) -> Vec<(&NodeId, &Inventory)> {
         let mut nodes: Vec<_> = self.nodes.iter().collect();
         nodes.sort_by_key(|(_, node)| node.changed);
@@ -338,32 +366,32 @@ impl StoredManifest {
         let mut hash = Xxh3::new();
         for (id, node) in members.filter_map(|id| self.nodes.get_key_value(id)) {
             hash.update(id.as_str().as_bytes());
-            hash.update(&node.inventory.known_digest.to_le_bytes());
+            hash.update(&node.inventory.partition_list_digest.to_le_bytes());
         }
         hash.digest()
     }
 
-    /// Returns the number of changes, including those of earlier runs. While it is constant, so is the content, apart
-    /// from incarnations and sequence numbers.
-    pub fn changes(&self) -> u64 {
+    /// Returns the number of changes, including those of earlier runs. While this number stays the same, the content
+    /// does not change, apart from incarnations and sequence numbers.
+    pub fn change_count(&self) -> u64 {
         self.changes
     }
 
     /// Returns the partitions that a node last reported, or `None` if it never reported.
     pub fn reported_by(&self, node: &NodeId) -> Option<&[KnownPartition]> {
-        self.nodes.get(node).map(|node| node.inventory.known.as_slice())
+        self.nodes.get(node).map(|node| node.inventory.partition_list.as_slice())
     }
 
     /// Returns the partitions that a node was serving at its last report.
     pub fn served_by(&self, node: &NodeId) -> &[PartitionId] {
-        self.nodes.get(node).map_or(&[], |node| &node.inventory.holds)
+        self.nodes.get(node).map_or(&[], |node| &node.inventory.loaded_partitions)
     }
 
     /// Returns, for each partition, the nodes that were serving it at their last report, ordered by id.
     pub fn replica_nodes_by_partition(&self) -> BTreeMap<PartitionId, Vec<NodeId>> {
         let mut by_partition: BTreeMap<PartitionId, Vec<NodeId>> = BTreeMap::new();
         for (id, node) in &self.nodes {
-            for partition in &node.inventory.holds {
+            for partition in &node.inventory.loaded_partitions {
                 by_partition.entry(*partition).or_default().push(id.clone());
             }
         }
@@ -373,7 +401,8 @@ impl StoredManifest {
     /// Returns the nodes that were serving a partition at their last report, ordered by id. Errors about missing data
     /// name them.
     pub fn last_replica_nodes(&self, partition: &PartitionId) -> Vec<NodeId> {
-        let serving = self.nodes.iter().filter(|(_, node)| node.inventory.holds.binary_search(partition).is_ok());
+        let serving =
+            self.nodes.iter().filter(|(_, node)| node.inventory.loaded_partitions.binary_search(partition).is_ok());
         serving.map(|(id, _)| id.clone()).collect()
     }
 }

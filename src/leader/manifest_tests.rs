@@ -1,14 +1,14 @@
 use std::sync::Arc;
 
-use overlay_cluster::routing::inventory::known_digest;
+use overlay_cluster::routing::inventory::partition_list_digest;
 use overlay_cluster::routing::{Load, NodeState};
 
 use super::*;
 
-const FIRST: DatasetId = DatasetId(0);
+const FIRST_DATASET: DatasetId = DatasetId(0);
 
 /// Green (B, C) owns 20200810..20200812, pink (D) 20200813..20200814.
-fn expected() -> ExpectedData {
+fn expected_data() -> ExpectedData {
     let range = |from: &str, to: &str| DateRange { from: from.parse().unwrap(), to: to.parse().unwrap() };
     ExpectedData {
         members: [("B", "green"), ("C", "green"), ("D", "pink")].map(|(id, team)| (id.into(), team.into())).into(),
@@ -17,8 +17,8 @@ fn expected() -> ExpectedData {
             ("pink".into(), range("20200813", "20200814")),
         ]),
         tables: vec!["observations".to_owned(), "other".to_owned()],
-        has_placeholder: false,
-        joined: BTreeSet::new(),
+        has_only_placeholder_dataset: false,
+        joined_members: BTreeSet::new(),
     }
 }
 
@@ -33,9 +33,9 @@ fn ids(text: &str) -> Vec<PartitionId> {
 }
 
 /// Builds the announcement of a node that lists and serves the given partitions.
-fn announce(node: &str, known: &str) -> Announcement {
-    let holds = Arc::new(ids(known));
-    let known = holds
+fn announce(node: &str, partition_ids: &str) -> Announcement {
+    let loaded_partitions = Arc::new(ids(partition_ids));
+    let known = loaded_partitions
         .iter()
         .map(|id| KnownPartition { id: *id, dataset: DatasetId::default(), csv_bytes: 5, stats: None })
         .collect::<Vec<_>>();
@@ -46,11 +46,11 @@ fn announce(node: &str, known: &str) -> Announcement {
         sequence: 1,
         state: NodeState::Ready,
         links: Vec::new(),
-        known_digest: known_digest(&known),
-        known: Some(Arc::new(known)),
-        holds,
+        partition_list_digest: partition_list_digest(&known),
+        partition_list: Some(Arc::new(known)),
+        loaded_partitions,
         on_disk: Arc::default(),
-        copies: Arc::default(),
+        stored_replicas: Arc::default(),
         quarantined: Arc::default(),
         shared_digest: 0,
         disk_bytes_free: 0,
@@ -63,7 +63,7 @@ fn announce(node: &str, known: &str) -> Announcement {
     }
 }
 
-fn stored(announcements: &[Announcement]) -> StoredManifest {
+fn stored_manifest(announcements: &[Announcement]) -> StoredManifest {
     let mut stored = StoredManifest::default();
     for announcement in announcements {
         assert!(stored.replace(announcement).is_some());
@@ -72,39 +72,39 @@ fn stored(announcements: &[Announcement]) -> StoredManifest {
 }
 
 /// Formats the entries as `"10:1 BC | 13:1 D"`, followed by unreported nodes, conflicts and unassigned days.
-fn show(manifest: &Manifest) -> String {
+fn describe(manifest: &Manifest) -> String {
     let join = |nodes: &[NodeId]| nodes.iter().map(NodeId::as_str).collect::<String>();
     let entries: Vec<String> = manifest
         .partitions
         .values()
         .map(|e| format!("{}:{} {}", e.partition.id.date.ymd().2, e.partition.id.digest, join(&e.source_nodes)))
         .collect();
-    let mut shown = entries.join(" | ");
-    if !manifest.unreported.is_empty() {
-        shown += &format!("; unheard {}", join(&manifest.unreported));
+    let mut description = entries.join(" | ");
+    if !manifest.unreported_nodes.is_empty() {
+        description += &format!("; unreported {}", join(&manifest.unreported_nodes));
     }
     for (date, reports) in &manifest.conflicts {
         let reports: Vec<String> = reports.iter().map(|(node, id)| format!("{node}={}", id.digest)).collect();
-        shown += &format!("; conflict {} {}", date.ymd().2, reports.join(" "));
+        description += &format!("; conflict {} {}", date.ymd().2, reports.join(" "));
     }
-    for days in manifest.unassigned.days(|_| true) {
+    for days in manifest.unassigned_days.ranges(|_| true) {
         let team_suffix = days.team.map(|team| format!(" of {team}")).unwrap_or_default();
-        shown += &format!("; left out {} to {}{team_suffix}", days.from.ymd().2, days.to.ymd().2);
+        description += &format!("; unassigned {} to {}{team_suffix}", days.from.ymd().2, days.to.ymd().2);
     }
-    shown
+    description
 }
 
-fn check(alive: &[Announcement], dead: &[Announcement], shown: &str) {
-    assert_eq!(show(&Manifest::build(&expected(), FIRST, alive, &stored(dead))), shown);
+fn check(alive: &[Announcement], dead: &[Announcement], description: &str) {
+    assert_eq!(describe(&Manifest::build(&expected_data(), FIRST_DATASET, alive, &stored_manifest(dead))), description);
 }
 
 #[test]
 fn manifest_is_union_of_member_reports() {
-    let all = [announce("B", "10:1 11:1"), announce("C", "10:1 11:1 12:1"), announce("D", "13:1")];
-    check(&all, &[], "10:1 BC | 11:1 BC | 12:1 C | 13:1 D");
-    check(&all[..2], &all[2..], "10:1 BC | 11:1 BC | 12:1 C | 13:1 D");
-    check(&all[..2], &[], "10:1 BC | 11:1 BC | 12:1 C; unheard D");
-    check(&[], &[], "; unheard BCD");
+    let announcements = [announce("B", "10:1 11:1"), announce("C", "10:1 11:1 12:1"), announce("D", "13:1")];
+    check(&announcements, &[], "10:1 BC | 11:1 BC | 12:1 C | 13:1 D");
+    check(&announcements[..2], &announcements[2..], "10:1 BC | 11:1 BC | 12:1 C | 13:1 D");
+    check(&announcements[..2], &[], "10:1 BC | 11:1 BC | 12:1 C; unreported D");
+    check(&[], &[], "; unreported BCD");
     check(&[announce("B", ""), announce("C", ""), announce("D", "")], &[], "");
     check(&[announce("B", ""), announce("C", ""), announce("D", ""), announce("A", "10:1")], &[], "");
 }
@@ -113,12 +113,12 @@ fn manifest_is_union_of_member_reports() {
 fn days_reported_only_by_other_teams_are_unassigned() {
     let d = || announce("D", "12:7 13:1");
     check(&[announce("B", "10:1 13:9"), announce("C", ""), announce("D", "10:7 13:1")], &[], "10:1 B | 13:1 D");
-    let all = [announce("B", "10:1 13:9"), announce("C", "09:1 15:1 16:1"), d()];
-    let expected = "10:1 B | 13:1 D; left out 9 to 9; left out 12 to 12 of green; left out 15 to 16";
-    check(&all, &[], expected);
-    check(&all[..1], &all[1..], expected);
+    let announcements = [announce("B", "10:1 13:9"), announce("C", "09:1 15:1 16:1"), d()];
+    let expected = "10:1 B | 13:1 D; unassigned 9 to 9; unassigned 12 to 12 of green; unassigned 15 to 16";
+    check(&announcements, &[], expected);
+    check(&announcements[..1], &announcements[1..], expected);
     // C may have the 12th.
-    check(&[announce("B", "10:1"), d()], &[], "10:1 B | 13:1 D; unheard C");
+    check(&[announce("B", "10:1"), d()], &[], "10:1 B | 13:1 D; unreported C");
 }
 
 #[test]
@@ -135,42 +135,42 @@ fn live_reports_override_dead_ones_and_can_conflict() {
 
 #[test]
 fn stored_list_of_live_node_is_used_only_if_digest_matches() {
-    let without_list = |announcement: &Announcement| Announcement { known: None, ..announcement.clone() };
-    let unlisted = |node| Announcement { known_digest: UNLISTED, known: None, ..announce(node, "") };
+    let without_list = |announcement: &Announcement| Announcement { partition_list: None, ..announcement.clone() };
+    let unlisted = |node| Announcement { partition_list_digest: UNLISTED, partition_list: None, ..announce(node, "") };
     let (b, c, d) = (announce("B", "10:1"), announce("C", "10:2"), announce("D", ""));
-    check(&[b.clone(), without_list(&c), d.clone()], &[], "10:1 B; unheard C");
-    check(&[b.clone(), without_list(&c), d.clone()], &[announce("C", "11:1")], "10:1 B; unheard C");
+    check(&[b.clone(), without_list(&c), d.clone()], &[], "10:1 B; unreported C");
+    check(&[b.clone(), without_list(&c), d.clone()], &[announce("C", "11:1")], "10:1 B; unreported C");
     check(&[b.clone(), without_list(&c), d.clone()], std::slice::from_ref(&c), "10:2 BC; conflict 10 B=1 C=2");
     check(&[b.clone(), unlisted("C"), d.clone()], &[c], "10:1 B");
-    check(&[b, unlisted("C"), d], &[], "10:1 B; unheard C");
+    check(&[b, unlisted("C"), d], &[], "10:1 B; unreported C");
 }
 
 #[test]
 fn version_depends_on_ids_and_date_ranges() {
     let version = |expected: &ExpectedData, alive: &[Announcement]| {
-        Manifest::build(expected, FIRST, alive, &StoredManifest::default()).version
+        Manifest::build(expected, FIRST_DATASET, alive, &StoredManifest::default()).version
     };
-    let base = version(&expected(), &[announce("B", "10:1 11:1")]);
+    let base = version(&expected_data(), &[announce("B", "10:1 11:1")]);
     assert_eq!(
         base,
-        version(&expected(), &[announce("C", "11:1"), announce("B", "10:1")]),
+        version(&expected_data(), &[announce("C", "11:1"), announce("B", "10:1")]),
         "the reporting node does not matter"
     );
-    assert_ne!(base, version(&expected(), &[announce("B", "10:1 11:2")]));
-    assert_ne!(base, version(&expected(), &[announce("B", "10:1")]));
-    let mut longer = expected();
-    longer.ranges.get_mut(&Team::from("pink")).unwrap().to = "20200815".parse().unwrap();
-    assert_ne!(base, version(&longer, &[announce("B", "10:1 11:1")]));
+    assert_ne!(base, version(&expected_data(), &[announce("B", "10:1 11:2")]));
+    assert_ne!(base, version(&expected_data(), &[announce("B", "10:1")]));
+    let mut longer_range = expected_data();
+    longer_range.ranges.get_mut(&Team::from("pink")).unwrap().to = "20200815".parse().unwrap();
+    assert_ne!(base, version(&longer_range, &[announce("B", "10:1 11:1")]));
 }
 
 #[test]
 fn uses_statistics_from_any_node() {
-    let mut counted = announce("C", "10:1");
-    let known = counted.known.as_ref().unwrap()[0].clone();
+    let mut with_stats = announce("C", "10:1");
+    let known = with_stats.partition_list.as_ref().unwrap()[0].clone();
     let stats = PartitionStats::from_row_count(9);
-    counted.known = Some(Arc::new(vec![KnownPartition { stats: Some(stats.clone()), ..known }]));
-    let alive = [announce("B", "10:1"), counted, announce("D", "")];
-    let manifest = Manifest::build(&expected(), FIRST, &alive, &StoredManifest::default());
+    with_stats.partition_list = Some(Arc::new(vec![KnownPartition { stats: Some(stats.clone()), ..known }]));
+    let alive = [announce("B", "10:1"), with_stats, announce("D", "")];
+    let manifest = Manifest::build(&expected_data(), FIRST_DATASET, &alive, &StoredManifest::default());
     let entry = manifest.partitions.values().next().unwrap();
     assert_eq!(entry.partition.stats, Some(stats));
     assert_eq!((manifest.partitions.len(), entry.team.as_str()), (1, "green"));
@@ -178,21 +178,21 @@ fn uses_statistics_from_any_node() {
 
 #[test]
 fn announcement_replaces_stored_inventory() {
-    let mut stored = stored(&[announce("B", "10:1 11:1"), announce("C", "10:1")]);
+    let mut stored = stored_manifest(&[announce("B", "10:1 11:1"), announce("C", "10:1")]);
     assert_eq!(stored.last_replica_nodes(&id("10:1")), ["B", "C"].map(NodeId::from));
     let later = Announcement { sequence: 9, ..announce("B", "10:1 11:1") };
     assert!(stored.replace(&later).is_none(), "a heartbeat alone causes no write");
-    let moved = Announcement { known: None, holds: Arc::new(ids("11:1")), ..later };
-    assert!(stored.replace(&moved).is_some(), "holds changed");
+    let moved = Announcement { partition_list: None, loaded_partitions: Arc::new(ids("11:1")), ..later };
+    assert!(stored.replace(&moved).is_some(), "the served partitions changed");
     assert_eq!(stored.last_replica_nodes(&id("10:1")), [NodeId::from("C")]);
-    let pending = Announcement { known: None, ..announce("B", "12:1") };
+    let pending = Announcement { partition_list: None, ..announce("B", "12:1") };
     assert!(stored.replace(&pending).is_none(), "its list has not arrived");
-    assert!(stored.replace(&Announcement { known_digest: UNLISTED, ..pending }).is_none());
+    assert!(stored.replace(&Announcement { partition_list_digest: UNLISTED, ..pending }).is_none());
     assert_eq!(stored.last_replica_nodes(&id("11:1")), [NodeId::from("B")]);
     assert!(stored.replace(&announce("B", "12:1")).is_some());
     assert!(stored.last_replica_nodes(&id("11:1")).is_empty());
     let text = serde_json::to_string(&stored).unwrap();
     assert_eq!(serde_json::from_str::<StoredManifest>(&text).unwrap(), stored);
-    let manifest = Manifest::build(&expected(), FIRST, [], &stored);
-    assert_eq!(show(&manifest), "10:1 C | 12:1 B; unheard D");
+    let manifest = Manifest::build(&expected_data(), FIRST_DATASET, [], &stored);
+    assert_eq!(describe(&manifest), "10:1 C | 12:1 B; unreported D");
 }

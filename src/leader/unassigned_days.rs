@@ -48,21 +48,21 @@ impl UnassignedDaySet {
 
     /// Returns the days in ascending order, excluding those known to be empty.
     pub fn dates(&self) -> impl Iterator<Item = Date> + '_ {
-        self.with_rows().map(|(date, _)| *date)
+        self.non_empty_days().map(|(date, _)| *date)
     }
 
-    fn with_rows(&self) -> impl Iterator<Item = (&Date, &UnassignedDay)> {
+    fn non_empty_days(&self) -> impl Iterator<Item = (&Date, &UnassignedDay)> {
         self.days.iter().filter(|(_, day)| day.rows != Some(0))
     }
 
     /// Returns the days that match `filter`, merging consecutive days of one team into ranges.
-    pub fn days(&self, filter: impl Fn(&Date) -> bool) -> Vec<UnassignedDays> {
+    pub fn ranges(&self, filter: impl Fn(&Date) -> bool) -> Vec<UnassignedDays> {
         let mut ranges: Vec<UnassignedDays> = Vec::new();
-        for (date, UnassignedDay { team, rows }) in self.with_rows().filter(|(date, _)| filter(date)) {
+        for (date, UnassignedDay { team, rows }) in self.non_empty_days().filter(|(date, _)| filter(date)) {
             match ranges.last_mut() {
                 Some(last) if last.to.next() == *date && last.team == *team => {
                     last.to = *date;
-                    last.rows = last.rows.zip(*rows).map(|(before, rows)| before.saturating_add(rows));
+                    last.rows = last.rows.zip(*rows).map(|(total, rows)| total.saturating_add(rows));
                 }
                 _ => {
                     let (table, team) = (self.table.clone(), team.clone());

@@ -13,8 +13,8 @@ use crate::rpc::server;
 /// An error that prevents a node from starting or continuing. Every variant requires operator action.
 #[derive(Debug, thiserror::Error)]
 pub enum NodeError {
-    #[error("process {id} is not in the configuration; configured processes: {known}")]
-    UnknownProcess { id: NodeId, known: String },
+    #[error("process {id} is not in the configuration; configured processes: {configured_ids}")]
+    UnknownProcess { id: NodeId, configured_ids: String },
     #[error("{id} cannot listen on {address}")]
     Listen { id: NodeId, address: String, source: io::Error },
     #[error("ID_IN_USE: another process has the id {id}: {evidence}")]
@@ -35,12 +35,12 @@ pub enum NodeError {
 
 impl NodeError {
     /// Reports that the node already runs at another address.
-    pub fn runs_at(id: &NodeId, address: &str) -> NodeError {
+    pub fn already_running(id: &NodeId, address: &str) -> NodeError {
         NodeError::IdInUse { id: id.clone(), evidence: format!("it runs at {address}") }
     }
 
     /// Returns the underlying data error, if there is one.
-    pub fn data(&self) -> Option<&overlay_ingest::Error> {
+    pub fn data_error(&self) -> Option<&overlay_ingest::Error> {
         match self {
             NodeError::Data { source, .. } | NodeError::Load(read_partitions::LoadError::Data(source)) => Some(source),
             _ => None,
@@ -57,7 +57,7 @@ impl NodeError {
 
     /// Returns a suggested remedy, if one is known.
     pub fn hint(&self) -> Option<String> {
-        if let Some(error) = self.data() {
+        if let Some(error) = self.data_error() {
             return error.hint().map(str::to_owned);
         }
         match self {

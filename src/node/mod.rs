@@ -40,7 +40,7 @@ use crate::config::{Config, join_host_port};
 use crate::rpc::peer_link::PeerLink;
 use crate::rpc::server;
 
-pub use data::local_partitions::{DataSource, LocalData, LocalDates, local_row_counts};
+pub use data::local_partitions::{DataSource, LocalDataset, LocalDates, local_row_counts};
 pub use error::NodeError;
 pub use runtime::threads::{THREADS_VARIABLE, init_io_thread, io_threads};
 
@@ -80,32 +80,37 @@ pub fn dial_address(config: &Config, id: &NodeId) -> Option<String> {
 /// Fails with `ID_IN_USE` if the node is already running at its configured address. Call this before starting it.
 pub async fn check_not_running(config: &Config, id: &NodeId) -> Result<(), NodeError> {
     let Some(address) = dial_address(config, id) else { return Ok(()) };
-    let (key, dialled) = (membership::key_file::read(config)?.unwrap_or_default(), address.clone());
-    let link = PeerLink::new(Arc::new(Tcp), Arc::new(move || Some(dialled.clone())), key);
+    let (key, link_address) = (membership::key_file::read(config)?.unwrap_or_default(), address.clone());
+    let link = PeerLink::new(Arc::new(Tcp), Arc::new(move || Some(link_address.clone())), key);
     let fingerprint = fingerprint(config).keys().clone();
     let hello = Hello { process_id: id.clone(), incarnation: 0, nonce: 0, fingerprint, kind: LinkKind::Configured };
-    if membership::identity::is_in_use(&link, hello).await { Err(NodeError::runs_at(id, &address)) } else { Ok(()) }
+    if membership::identity::is_id_in_use(&link, hello).await {
+        Err(NodeError::already_running(id, &address))
+    } else {
+        Ok(())
+    }
 }
 
 /// A running node. Dropping it stops it immediately; [`Node::drain`] shuts it down gracefully.
 pub struct Node {
-    node: Arc<NodeContext>,
+    context: Arc<NodeContext>,
     runner: Arc<QueryRunner>,
-    adopted: Arc<AdoptedLinks>,
+    adopted_links: Arc<AdoptedLinks>,
     health: server::Health,
     tasks: JoinSet<Result<(), NodeError>>,
-    close: watch::Sender<bool>,
+    close_connections: watch::Sender<bool>,
+    /// Becomes `Some(is_graceful)` when a shutdown is requested.
     shutdown: watch::Receiver<Option<bool>>,
     log: Arc<LogStreams>,
     _threads: [SideRuntime; 2],
     http_address: Option<String>,
-    data_remark: Option<String>,
+    data_warning: Option<String>,
 }
 
 impl Node {
     /// Returns the node's address.
     pub fn address(&self) -> &str {
-        &self.node.address
+        &self.context.address
     }
 
     /// Returns the address of the HTTP-only port, if there is one.
@@ -130,7 +135,7 @@ impl Node {
 
     /// Returns the admission counters of every flow.
     pub fn admission(&self) -> AdmissionCounters {
-        self.runner.registry().admission()
+        self.runner.registry().admission_counters()
     }
 
     /// Returns the partition store. Tests corrupt it to check that corruption is detected.
@@ -139,14 +144,15 @@ impl Node {
     }
 
     /// Returns a note for the operator about the data source, or `None` if there is nothing unusual.
-    pub fn data_remark(&self) -> Option<&str> {
-        self.data_remark.as_deref()
+    pub fn data_warning(&self) -> Option<&str> {
+        self.data_warning.as_deref()
     }
 
     /// Returns the node's directory if it was removed from the cluster, to be disposed of after it has stopped.
-    pub fn has_left(&self) -> Option<RetiredDirectory> {
-        let membership = &self.node.membership;
-        let retired = || RetiredDirectory::new(membership.config(), membership.state_dir(), membership.handed_over());
+    pub fn retired_directory(&self) -> Option<RetiredDirectory> {
+        let membership = &self.context.membership;
+        let retired =
+            || RetiredDirectory::new(membership.config(), membership.state_dir(), membership.handed_over_partitions());
         membership.has_left().then(retired)
     }
 
@@ -154,7 +160,7 @@ impl Node {
     pub async fn run(&mut self) -> Result<bool, NodeError> {
         loop {
             tokio::select! {
-                ended = self.tasks.join_next() => match ended {
+                task_result = self.tasks.join_next() => match task_result {
                     Some(Ok(Err(error))) => return Err(error),
                     Some(Ok(Ok(()))) => {}
                     Some(Err(error)) => return Err(NodeError::Engine(format!("a node task terminated unexpectedly: {error}"))),
@@ -170,40 +176,40 @@ impl Node {
     /// Shuts the node down: rejects new work, waits up to `timeout` for running queries, then closes its connections.
     pub async fn drain(mut self, timeout: Duration) {
         self.health.set_serving(false).await;
-        self.node.shutdown.send_replace(Some(true));
-        self.node.membership.set_draining();
-        let idle = async {
-            while !self.runner.is_idle() || self.node.scans.load(std::sync::atomic::Ordering::Relaxed) > 0 {
+        self.context.shutdown.send_replace(Some(true));
+        self.context.membership.set_draining();
+        let until_idle = async {
+            while !self.runner.is_idle() || self.context.running_scans.load(std::sync::atomic::Ordering::Relaxed) > 0 {
                 tokio::time::sleep(Duration::from_millis(20)).await;
             }
         };
-        if tokio::time::timeout(timeout, idle).await.is_err() {
+        if tokio::time::timeout(timeout, until_idle).await.is_err() {
             tracing::warn!("the drain timeout expired with queries still running");
         }
-        self.runner.end_all(&format!("{} was shut down", self.node.membership.me()));
+        self.runner.end_all(&format!("{} was shut down", self.context.membership.me()));
         // The socket is named after the port, so it must be removed while this node still owns the port.
-        if let Ok(dir) = HostDirectory::open(&self.node.membership.config().state_dir) {
+        if let Ok(dir) = HostDirectory::open(&self.context.membership.config().state_dir) {
             dir.remove_socket(self.address());
         }
         if let Some(cache) = &self.runner.cache {
-            cache.writer.withdraw();
+            cache.writer.remove_marker();
         }
-        self.close.send_replace(true);
+        self.close_connections.send_replace(true);
         // The server stops when its last connection closes. The other tasks run until they are aborted.
-        let closed = async { while let Some(Ok(Ok(()))) = self.tasks.join_next().await {} };
-        let _ = tokio::time::timeout(CLOSE_TIMEOUT, closed).await;
+        let until_closed = async { while let Some(Ok(Ok(()))) = self.tasks.join_next().await {} };
+        let _ = tokio::time::timeout(CLOSE_TIMEOUT, until_closed).await;
         self.tasks.abort_all();
         let runner = Arc::clone(&self.runner);
         // This fails only if it panics, and the next start then removes the files.
         let _ = tokio::task::spawn_blocking(move || runner.results.clear()).await;
-        self.node.membership.state_dir().remove_address();
+        self.context.membership.state_dir().remove_address();
     }
 }
 
 impl Drop for Node {
     fn drop(&mut self) {
         self.tasks.abort_all();
-        self.adopted.close_all();
+        self.adopted_links.close_all();
     }
 }
 
@@ -215,23 +221,23 @@ mod tests {
     /// A registry whose invariant has failed may be inconsistent, so the node must stop serving.
     #[tokio::test(flavor = "multi_thread")]
     async fn node_stops_after_registry_invariant_fails() {
-        let state = tempfile::tempdir().expect("a temporary directory can be created");
+        let state_dir = tempfile::tempdir().expect("a temporary directory can be created");
         let mut config = Config::parse(include_str!("../../configs/one_host.json"), "one_host.json")
             .expect("the shipped configuration is valid");
-        config.state_dir = state.path().to_owned();
+        config.state_dir = state_dir.path().to_owned();
         config.processes.values_mut().for_each(|process| process.port = 0);
         let mut node =
             Node::start(Arc::new(config), &"A".into(), Environment::system()).await.expect("the node starts");
         let runner = Arc::clone(&node.runner);
-        let failing = std::thread::spawn(move || {
+        let panicking_thread = std::thread::spawn(move || {
             let _registry = runner.registry();
             panic!("simulated invariant failure while holding the lock");
         });
-        assert!(failing.join().is_err());
-        let ended = tokio::time::timeout(Duration::from_secs(30), node.run()).await.expect("the node stops by itself");
+        assert!(panicking_thread.join().is_err());
+        let result = tokio::time::timeout(Duration::from_secs(30), node.run()).await.expect("the node stops by itself");
         assert!(
-            matches!(&ended, Err(NodeError::Engine(message)) if message.contains("a node task terminated")),
-            "{ended:?}"
+            matches!(&result, Err(NodeError::Engine(message)) if message.contains("a node task terminated")),
+            "{result:?}"
         );
     }
 }

@@ -39,13 +39,13 @@ use super::membership::join::{MemberManager, maintain_joined_links};
 use super::membership::join_tokens::JoinTokens;
 use super::membership::key_rotation::KeyRotator;
 use super::membership::known_hosts::KnownHosts;
-use super::membership::leave::Departures;
+use super::membership::leave::DepartureManager;
 use super::membership::link_tasks::{Dialer, maintain_link, run_membership_ticks};
 use super::membership::probing::{GossipPort, Prober};
 use super::membership::{self, Membership, ProcessProperties, key_file};
 use super::query::billing::Billing;
 use super::query::core_monitor::CoreMonitor;
-use super::query::forwarding::ForwardedQueries;
+use super::query::forwarding::QueryForwarder;
 use super::query::planner::QueryPlanner;
 use super::query::runner::QueryRunner;
 use super::query::runtimes::QueryRuntimes;
@@ -86,8 +86,8 @@ impl Node {
     /// Leader's placement.
     pub async fn start(config: Arc<Config>, id: &NodeId, mut environment: Environment) -> Result<Node, NodeError> {
         let Some(process) = config.process(id).cloned() else {
-            let known = overlay_core::ids::names(config.processes.keys(), ", ");
-            return Err(NodeError::UnknownProcess { id: id.clone(), known });
+            let configured_ids = overlay_core::ids::join_ids(config.processes.keys(), ", ");
+            return Err(NodeError::UnknownProcess { id: id.clone(), configured_ids });
         };
         let fingerprint = fingerprint(&config);
         let state_dir = StateDir::open(&config, id, &environment.disk)?;
@@ -97,44 +97,47 @@ impl Node {
             port = port.with_unix_socket(&config);
             environment.connector = UnixSocketFirst::with_fallback(environment.connector, &config.state_dir);
         }
-        let probes = environment.threads.probe_runtime().map_err(|error| cannot_start(&error))?;
-        let gossip = GossipPort::open(&process, port.number, &environment, probes.handle()).await?;
+        let probe_runtime = environment.threads.probe_runtime().map_err(|error| startup_error(&error))?;
+        let gossip = GossipPort::open(&process, port.number, &environment, probe_runtime.handle()).await?;
         let data = open_data(&config, &process, &state_dir, &environment).await?;
 
         let clock = environment.clock();
         let properties = ProcessProperties {
-            nonce: environment.random_u64().map_err(|error| cannot_start(&error))?,
+            nonce: environment.random_u64().map_err(|error| startup_error(&error))?,
             address: port.address.as_str().into(),
             gossip_port: gossip.advertised,
             cores: to_u32(thread_budget(&config)),
         };
-        let list = |before: Option<&[_]>| data.as_ref().and_then(|data| data.all_partitions(before));
+        let list_partitions = |previous: Option<&[_]>| data.as_ref().and_then(|data| data.all_partitions(previous));
         let (shared_config, shared_clock) = (Arc::clone(&config), Arc::clone(&clock));
-        let membership = Membership::new(id.clone(), shared_config, shared_clock, state_dir, list, properties)?;
+        let membership =
+            Membership::new(id.clone(), shared_config, shared_clock, state_dir, list_partitions, properties)?;
         let uploads = open_uploads(&membership, &environment).await?;
         uploads::announce_available(&uploads, &membership, data.as_deref());
         let (shutdown, shutdown_receiver) = watch::channel(None);
-        let node = Arc::new(NodeContext {
+        let context = Arc::new(NodeContext {
             membership: Arc::new(membership),
             clock,
             entropy: Arc::clone(&environment.entropy),
             address: port.address,
             fingerprint,
-            scans: AtomicUsize::new(0),
+            running_scans: AtomicUsize::new(0),
             traffic: Mutex::default(),
             shutdown,
         });
 
         let links = Arc::new(PeerLinks::default());
-        let plans = environment.threads.plan_runtime(thread_budget(&config)).map_err(|error| cannot_start(&error))?;
-        let runner = Arc::new(query_runner(&node, &links, &environment, &plans)?);
+        let plan_runtime =
+            environment.threads.plan_runtime(thread_budget(&config)).map_err(|error| startup_error(&error))?;
+        let runner = Arc::new(query_runner(&context, &links, &environment, &plan_runtime)?);
         let lessons = config.lessons.then(ActiveLessons::default);
-        let dialer = Dialer::new(Arc::clone(&environment.connector), &node, key.clone(), lessons.clone());
-        let adopted = Arc::new(AdoptedLinks::new(Arc::clone(&node.membership), Arc::clone(&links), dialer.clone()));
+        let dialer = Dialer::new(Arc::clone(&environment.connector), &context, key.clone(), lessons.clone());
+        let adopted_links =
+            Arc::new(AdoptedLinks::new(Arc::clone(&context.membership), Arc::clone(&links), dialer.clone()));
         let tracer =
-            Tracer { node: Arc::clone(&node), links: Arc::clone(&links), store: Arc::clone(&runner.relay.store) };
+            Tracer { node: Arc::clone(&context), links: Arc::clone(&links), store: Arc::clone(&runner.relay.store) };
         let exchange = Arc::new(ReplicaExchange {
-            node: Arc::clone(&node),
+            node: Arc::clone(&context),
             links: Arc::clone(&links),
             data: data.clone(),
             uploads,
@@ -143,12 +146,12 @@ impl Node {
             peer_transfers: transfer_slots(),
             client_transfers: transfer_slots(),
         });
-        let peers = PeerApi {
+        let peer_api = PeerApi {
             exchange: Arc::clone(&exchange),
-            node: Arc::clone(&node),
+            node: Arc::clone(&context),
             relay: Arc::clone(&runner.relay),
             links: Arc::clone(&links),
-            adopted: Arc::clone(&adopted),
+            adopted_links: Arc::clone(&adopted_links),
             tracer: tracer.clone(),
             pool: runner.pool().clone(),
             load: {
@@ -156,38 +159,41 @@ impl Node {
                 Arc::new(move || runner.load())
             },
         };
-        let (close, closing) = watch::channel(false);
+        let (close_connections, closing) = watch::channel(false);
         let log = Arc::new(LogStreams::new(closing.clone()));
-        let clients = |forwarded| ClientApi {
+        let client_api = |forwarded| ClientApi {
             queries: QueryService::new(Arc::clone(&runner)),
-            node: Arc::clone(&node),
-            view: StatusView { runner: Arc::clone(&runner), data: data.clone() },
+            node: Arc::clone(&context),
+            status_view: StatusView { runner: Arc::clone(&runner), data: data.clone() },
             tracer: tracer.clone(),
             log: Arc::clone(&log),
             forwarded,
         };
-        let direct = Arc::new(clients(None));
-        let any_node =
-            clients(Some(ForwardedQueries::new(Arc::clone(&node), Arc::clone(&environment.connector), key.clone())));
+        let leader_only = Arc::new(client_api(None));
+        let any_node = client_api(Some(QueryForwarder::new(
+            Arc::clone(&context),
+            Arc::clone(&environment.connector),
+            key.clone(),
+        )));
         let datasets = DatasetWriter {
-            node: Arc::clone(&node),
+            node: Arc::clone(&context),
             exchange: Arc::clone(&exchange),
             billing: Arc::clone(&runner.billing),
-            writing: Default::default(),
+            write_lock: Default::default(),
         };
-        let tokens = Arc::new(JoinTokens::new(Arc::clone(&node)));
+        let tokens = Arc::new(JoinTokens::new(Arc::clone(&context)));
         let key_rotator =
             KeyRotator { connector: Arc::clone(&environment.connector), key: key.clone(), tokens: Arc::clone(&tokens) };
         let members = MemberManager {
-            node: Arc::clone(&node),
-            key: key_rotator,
-            departures: Arc::new(Departures::new(Arc::clone(&node), dialer.clone(), data.clone())),
+            node: Arc::clone(&context),
+            key_rotator: key_rotator,
+            departures: Arc::new(DepartureManager::new(Arc::clone(&context), dialer.clone(), data.clone())),
             dialer: dialer.clone(),
-            admission: Default::default(),
+            admission_lock: Default::default(),
         };
         let (datasets, members) = (Arc::new(datasets), Arc::new(members));
-        let departures = Arc::clone(&members.departures).resume();
-        let clients = ClientServices { direct, any_node: Arc::new(any_node), datasets, members };
+        let departures = Arc::clone(&members.departures).resume_handovers();
+        let clients = ClientServices { leader_only, any_node: Arc::new(any_node), datasets, members };
         let http = match process.http_port {
             HttpPort::Off => Router::new(),
             HttpPort::Default | HttpPort::Fixed(_) => frontend::http_routes(&clients.any_node),
@@ -195,62 +201,63 @@ impl Node {
         let frontends = frontend::grpc_routes(&clients.any_node).merge(http.clone());
         let access = Arc::new(AccessControl {
             key: key.clone(),
-            trust: Arc::new(KnownHosts::new(Arc::clone(&node), port.number)),
+            trust: Arc::new(KnownHosts::new(Arc::clone(&context), port.number)),
             host_name: process.host.clone(),
             frontend_rejection: frontend::rejection,
         });
-        let on_close = closed(closing.clone());
+        let on_close = wait_until_closed(closing.clone());
         let (health, serving) =
-            server::serve(port.incoming, Arc::new(peers), clients, frontends, Arc::clone(&access), on_close);
-        node.membership.state_dir().write_address(&node.address, std::process::id())?;
+            server::serve(port.incoming, Arc::new(peer_api), clients, frontends, Arc::clone(&access), on_close);
+        context.membership.state_dir().write_address(&context.address, std::process::id())?;
 
         let mut tasks = JoinSet::new();
         tasks.spawn(async move { serving.await.map_err(NodeError::Serve) });
         tasks.spawn(async move { match tokens.watch().await {} });
-        let prober = Prober { node: Arc::clone(&node), port: gossip, key, lessons: lessons.clone() };
-        prober.start(&mut tasks, probes.handle(), closed(closing.clone()));
+        let prober = Prober { node: Arc::clone(&context), port: gossip, key, lessons: lessons.clone() };
+        prober.start(&mut tasks, probe_runtime.handle(), wait_until_closed(closing.clone()));
         let http_address = http_port.as_ref().map(|port| port.address.clone());
         if let Some(port) = http_port {
-            node.membership.state_dir().write_http_address(&port.address)?;
-            let serving = server::serve_http(port.incoming, http, access, closed(closing));
+            context.membership.state_dir().write_http_address(&port.address)?;
+            let serving = server::serve_http(port.incoming, http, access, wait_until_closed(closing));
             tasks.spawn(async move { serving.await.map_err(NodeError::Serve) });
         }
-        spawn_link_tasks(&mut tasks, &process, &node, &links, &dialer, &adopted);
-        tasks.spawn(maintain_joined_links(Arc::clone(&node), Arc::clone(&adopted)).map(Ok));
+        spawn_link_tasks(&mut tasks, &process, &context, &links, &dialer, &adopted_links);
+        tasks.spawn(maintain_joined_links(Arc::clone(&context), Arc::clone(&adopted_links)).map(Ok));
         tasks.spawn(async move { match departures.await {} });
-        tasks.spawn(maintain_identity(Arc::clone(&node), dialer.clone()).map(Err));
+        tasks.spawn(maintain_identity(Arc::clone(&context), dialer.clone()).map(Err));
         if let Some(lessons) = lessons {
-            tasks.spawn(async move { match lessons.follow(config).await {} });
+            tasks.spawn(async move { match lessons.poll_file(config).await {} });
         }
         spawn_query_tasks(&mut tasks, &runner, port.limiter);
         let expiry = expire_uploads(Arc::clone(&exchange));
         tasks.spawn(async move { match expiry.await {} });
         if let Some(data) = &data {
             let store = &runner.relay.store;
-            let loader = placement_follower::keep_loaded(Arc::clone(&exchange), Arc::clone(store), Arc::clone(data));
+            let loader =
+                placement_follower::follow_placement(Arc::clone(&exchange), Arc::clone(store), Arc::clone(data));
             tasks.spawn(async move { Ok(loader.await.map(|never| match never {})?) });
             let maintenance = maintain_replicas(exchange, Arc::clone(store), Arc::clone(data));
             tasks.spawn(async move { match maintenance.await {} });
         }
         health.set_serving(true).await;
-        let data_remark = data.and_then(|data| data.remark());
+        let data_warning = data.and_then(|data| data.source_warning());
         Ok(Node {
-            node,
+            context,
             runner,
-            adopted,
+            adopted_links,
             health,
             tasks,
-            close,
+            close_connections,
             shutdown: shutdown_receiver,
             log,
-            _threads: [plans, probes],
+            _threads: [plan_runtime, probe_runtime],
             http_address,
-            data_remark,
+            data_warning,
         })
     }
 }
 
-fn cannot_start(error: &dyn std::fmt::Display) -> NodeError {
+fn startup_error(error: &dyn std::fmt::Display) -> NodeError {
     NodeError::Engine(error.to_string())
 }
 
@@ -275,15 +282,15 @@ async fn open_ports(
     environment: &Environment,
 ) -> Result<(Port, Option<Port>), NodeError> {
     let limiter =
-        ConnectionLimiter::new(os::descriptors_max().map_or(CONNECTIONS_MAX, |all| CONNECTIONS_MAX.min(all / 2)));
-    let open = async |host: &str, port, before| {
-        let opened = Port::open(host, port, before, &limiter, environment).await;
+        ConnectionLimiter::new(os::descriptors_max().map_or(CONNECTIONS_MAX, |limit| CONNECTIONS_MAX.min(limit / 2)));
+    let open = async |host: &str, port, previous_port| {
+        let opened = Port::open(host, port, previous_port, &limiter, environment).await;
         opened.map_err(|(address, source)| NodeError::Listen { id: process.id.clone(), address, source })
     };
     let (host, port) = process.bind_address();
     let mut main = open(host, port, state_dir.previous_port()).await?;
     // Advertise the dial address if it differs from the listening address.
-    if process.listens_at.is_some() {
+    if process.listen_address.is_some() {
         main.address = join_host_port(&process.host, process.port);
     }
     let host = if config.clients_insecure { host } else { "127.0.0.1" };
@@ -292,7 +299,7 @@ async fn open_ports(
         (HttpPort::Off, _) | (HttpPort::Default, false) => None,
         (HttpPort::Fixed(_), false) => {
             let message = format!("{} has an http_port, but this build does not include HTTP support", process.id);
-            return Err(cannot_start(&message));
+            return Err(startup_error(&message));
         }
         (HttpPort::Fixed(port), true) => Some(open_http(port).await?),
         (HttpPort::Default, true) => match open_http(config.default_http_port(process).unwrap_or(0)).await {
@@ -326,16 +333,16 @@ impl Port {
     async fn open(
         host: &str,
         port: u16,
-        before: Option<u16>,
+        previous_port: Option<u16>,
         limiter: &Arc<ConnectionLimiter>,
         environment: &Environment,
     ) -> Result<Port, (String, io::Error)> {
         let listen = |address: String| environment.listener.listen(address, Arc::clone(limiter));
         let limiter = Arc::clone(limiter);
-        if let Some(before) = before.filter(|_| port == 0) {
-            let address = join_host_port(host, before);
+        if let Some(previous_port) = previous_port.filter(|_| port == 0) {
+            let address = join_host_port(host, previous_port);
             if let Ok((_, incoming)) = listen(address.clone()).await {
-                return Ok(Port { address, number: before, incoming, limiter });
+                return Ok(Port { address, number: previous_port, incoming, limiter });
             }
         }
         let address = join_host_port(host, port);
@@ -362,14 +369,14 @@ async fn open_data(
     let config = Arc::clone(config);
     let (dir, had_data) = (state_dir.replicas_dir(), membership::had_data(state_dir, &process.id)?);
     let disk = environment.disk.clone();
-    let opened = environment.threads.blocking(move || {
+    let open_task = environment.threads.run_blocking(move || {
         let (replicas, unusable) = ReplicaStore::open(&dir, &disk).map_err(|error| (dir.clone(), error))?;
         for error in unusable {
             tracing::warn!(%error, "ignoring an unusable local replica");
         }
         HostData::open(&config, range, replicas, had_data)
     });
-    match opened.await.map_err(|error| cannot_start(&error))? {
+    match open_task.await.map_err(|error| startup_error(&error))? {
         Ok(data) => Ok(Some(Arc::new(data))),
         Err((dataset_root, source)) => Err(NodeError::Data { team: process.team.to_string(), dataset_root, source }),
     }
@@ -378,28 +385,28 @@ async fn open_data(
 /// Opens the uploads left by previous runs.
 async fn open_uploads(membership: &Membership, environment: &Environment) -> Result<Arc<Uploads>, NodeError> {
     let (dir, disk) = (membership.state_dir().uploads_dir(), environment.disk.clone());
-    let opened = environment.threads.blocking(move || Uploads::open(&dir, &disk)).await;
-    let opened = opened.map_err(|error| cannot_start(&error))?;
-    opened.map(Arc::new).map_err(|error| cannot_start(&error))
+    let opened = environment.threads.run_blocking(move || Uploads::open(&dir, &disk)).await;
+    let opened = opened.map_err(|error| startup_error(&error))?;
+    opened.map(Arc::new).map_err(|error| startup_error(&error))
 }
 
 fn query_runner(
     node: &Arc<NodeContext>,
     links: &Arc<PeerLinks>,
     environment: &Environment,
-    plans: &SideRuntime,
+    plan_runtime: &SideRuntime,
 ) -> Result<QueryRunner, NodeError> {
     let (config, clock) = (node.membership.config(), &node.clock);
     let threads = thread_budget(config);
-    let pool = environment.threads.scan_pool(threads, clock).map_err(|error| cannot_start(&error))?;
+    let pool = environment.threads.scan_pool(threads, clock).map_err(|error| startup_error(&error))?;
     let sql = SqlThreads::start(environment.threads, threads, Arc::clone(clock));
     let memory = usize::try_from(config.limits.memory_bytes_max).unwrap_or(usize::MAX);
-    // Use at least two: with one, parallel plans would have a different shape for no gain.
-    let engine =
-        Engine::new(memory, &config.tables(), &observations(), threads.max(2)).map_err(|error| cannot_start(&error))?;
+    // Use at least two DataFusion partitions: with one, parallel plans would have a different shape for no gain.
+    let engine = Engine::new(memory, &config.tables(), &observations(), threads.max(2))
+        .map_err(|error| startup_error(&error))?;
     let cache = environment.is_real_host.then(|| HostCache::join(config)).flatten();
     let relay = Arc::new(ScanRelay {
-        me: node.me().clone(),
+        node_id: node.me().clone(),
         store: Arc::new(Store::default()),
         remote: Arc::clone(links) as Arc<_>,
         pool: Arc::new(pool.clone()),
@@ -410,13 +417,14 @@ fn query_runner(
         cache: cache.clone().map(|cache| cache as Arc<_>),
     });
     let (state_dir, disk_bytes_max) = (node.membership.state_dir().path(), config.limits.result_disk_bytes_max);
-    let spill_dir = SpillDirectory::open(state_dir, disk_bytes_max, plans.handle().clone(), &environment.disk)?;
-    let unknown = |kind: &str| NodeError::Engine(format!("unknown {kind} strategy"));
-    let registry = Arc::new(GuardedState::new(query_registry(config, Arc::clone(spill_dir.space()))?));
+    let spill_dir = SpillDirectory::open(state_dir, disk_bytes_max, plan_runtime.handle().clone(), &environment.disk)?;
+    let unknown_strategy = |kind: &str| NodeError::Engine(format!("unknown {kind} strategy"));
+    let registry = Arc::new(GuardedState::new(query_registry(config, Arc::clone(spill_dir.budget()))?));
     let forwarding =
-        forwarding::by_name(&config.strategies.forwarding_strategy).ok_or_else(|| unknown("forwarding"))?;
-    let chunking = chunking::by_name(&config.strategies.chunking_strategy).ok_or_else(|| unknown("chunking"))?;
-    let (sql, holds_data) = (sql.map_err(|error| cannot_start(&error))?, node.membership.member().holds_data);
+        forwarding::by_name(&config.strategies.forwarding_strategy).ok_or_else(|| unknown_strategy("forwarding"))?;
+    let chunking =
+        chunking::by_name(&config.strategies.chunking_strategy).ok_or_else(|| unknown_strategy("chunking"))?;
+    let (sql, holds_data) = (sql.map_err(|error| startup_error(&error))?, node.membership.own_role().holds_data);
     let colocated =
         if environment.is_real_host { super::runtime::threads::colocated_nodes(config, node.me()) } else { [].into() };
     let cores = CoreMonitor::new(Arc::clone(node), pool.clone(), holds_data, !colocated.is_empty());
@@ -427,7 +435,7 @@ fn query_runner(
     Ok(QueryRunner {
         node: Arc::clone(node),
         planner,
-        runtimes: QueryRuntimes::new(plans.handle().clone(), sql, holds_data),
+        runtimes: QueryRuntimes::new(plan_runtime.handle().clone(), sql, holds_data),
         results: ResultSpiller::new(Arc::clone(node), Arc::clone(&registry), spill_dir, chunking.into()),
         memory: MemoryMonitor::new(Arc::clone(node), Arc::clone(&registry), Arc::clone(&relay.store)),
         relay,
@@ -457,7 +465,7 @@ fn query_registry(config: &Config, disk: Arc<SpillBudget>) -> Result<QueryRegist
 }
 
 /// Completes when the node closes its connections or is dropped.
-async fn closed(mut closing: watch::Receiver<bool>) {
+async fn wait_until_closed(mut closing: watch::Receiver<bool>) {
     // An error means that the node was dropped, which also counts as closing.
     let _ = closing.wait_for(|close| *close).await;
 }
@@ -506,7 +514,7 @@ fn spawn_query_tasks(
         loop {
             tokio::select! {
                 () = starter.pool().wait_idle() => {}
-                () = starter.node.membership.capacity_reported() => {}
+                () = starter.node.membership.wait_for_idle_cores() => {}
             }
             starter.start_queued();
         }

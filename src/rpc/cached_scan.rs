@@ -23,8 +23,9 @@ pub fn key(partitions: &[PartitionId], scan: &ZoneScan) -> Option<CacheKey> {
 
 /// Serializes the zone results of each scan message.
 pub fn encode(messages: Vec<Vec<ZoneResult>>) -> Vec<Bytes> {
-    let encode = |zones| scan_message_to_wire(ScanMessage::Zones(zones)).encode_length_delimited_to_vec().into();
-    messages.into_iter().map(encode).collect()
+    let encode_message =
+        |zones| scan_message_to_wire(ScanMessage::Zones(zones)).encode_length_delimited_to_vec().into();
+    messages.into_iter().map(encode_message).collect()
 }
 
 /// Deserializes an entry written by [`encode`] without copying its rows.

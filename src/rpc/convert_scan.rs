@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use overlay_cluster::routing::assignment::Order;
+use overlay_cluster::routing::assignment::ScanOrder;
 use overlay_core::PartitionId;
 use overlay_core::api::failure::Failure;
 use overlay_core::api::query_id::QueryId;
@@ -22,8 +22,8 @@ use overlay_transport::convert::Wire;
 use overlay_transport::convert::bounds::{
     check_column_count, check_cpu_time, check_partition_size, check_scan_size, check_unique, check_zone_size,
 };
-use overlay_transport::convert::membership::position;
-use overlay_transport::grpc_status::{malformed, micros, millis, time_left};
+use overlay_transport::convert::membership::wire_code;
+use overlay_transport::grpc_status::{malformed, micros, millis, time_left_from_millis};
 use overlay_transport::wire;
 use overlay_transport::wire::scan_request::Stage;
 
@@ -41,7 +41,7 @@ pub(crate) fn scan_request_to_wire(request: ScanRequest) -> datafusion::error::R
         leader_incarnation: request.leader.incarnation,
         orders: request.orders.into_wire(),
         zones: request.zones.into_iter().map(zone_list).collect(),
-        in_flight: u32::try_from(request.in_flight).unwrap_or(u32::MAX),
+        in_flight: u32::try_from(request.branch_concurrency).unwrap_or(u32::MAX),
         limit: request.limit,
         ..zone_scan_to_wire(&request.scan)?
     })
@@ -53,7 +53,7 @@ pub(crate) fn zone_scan_to_wire(scan: &ZoneScan) -> datafusion::error::Result<wi
         leaf: scan.leaf,
         projection: scan.projection.iter().map(|column| to_u32(*column)).collect(),
         predicate: scan.predicate.encoded()?.to_vec(),
-        scan_path: position(&PATHS, &scan.scan_path),
+        scan_path: wire_code(&SCAN_PATHS, &scan.scan_path),
         stage: scan.stage.as_deref().map(stage_to_wire),
         ..Default::default()
     })
@@ -89,7 +89,7 @@ fn stage_from_wire(stage: Stage) -> Result<PartialStage, Failure> {
 
 fn aggregate_to_wire(aggregate: &PartialAggregate) -> wire::PartialAggregate {
     let state = |state: &PartialState| wire::PartialState {
-        kind: position(&PARTIAL_STATES, &state.kind),
+        kind: wire_code(&STATE_KINDS, &state.kind),
         argument: state.argument.as_ref().map(|argument| argument.0.clone()).unwrap_or_default(),
     };
     wire::PartialAggregate {
@@ -101,8 +101,7 @@ fn aggregate_to_wire(aggregate: &PartialAggregate) -> wire::PartialAggregate {
 
 fn aggregate_from_wire(aggregate: wire::PartialAggregate) -> Result<PartialAggregate, Failure> {
     let state = |state: wire::PartialState| {
-        let kind =
-            *PARTIAL_STATES.get(state.kind as usize).ok_or_else(|| malformed("unknown partial aggregate state"))?;
+        let kind = *STATE_KINDS.get(state.kind as usize).ok_or_else(|| malformed("unknown partial aggregate state"))?;
         Ok(PartialState { kind, argument: (!state.argument.is_empty()).then_some(WireExpression(state.argument)) })
     };
     Ok(PartialAggregate {
@@ -115,7 +114,7 @@ fn aggregate_from_wire(aggregate: wire::PartialAggregate) -> Result<PartialAggre
 pub(crate) fn scan_request_from_wire(request: wire::ScanRequest) -> Result<ScanRequest, Failure> {
     let wrong_length = |id: Vec<u8>| malformed(format!("query id has {} bytes; expected 16", id.len()));
     let query: [u8; 16] = request.query_id.try_into().map_err(wrong_length)?;
-    let orders: Vec<Order> = Wire::from_wire(request.orders)?;
+    let orders: Vec<ScanOrder> = Wire::from_wire(request.orders)?;
     let zone_list = |list: wire::ZoneList| Ok((PartitionId::from_wire(list.partition)?, list.zones));
     let zones = request.zones.into_iter().map(zone_list).collect::<Result<BTreeMap<_, _>, Failure>>()?;
     // A duplicate would be scanned twice and appear twice in the result.
@@ -127,9 +126,9 @@ pub(crate) fn scan_request_from_wire(request: wire::ScanRequest) -> Result<ScanR
     let scan = ZoneScan {
         leaf: request.leaf,
         projection: request.projection.iter().map(|column| *column as usize).collect(),
-        predicate: WirePredicate::received(request.predicate),
+        predicate: WirePredicate::from_bytes(request.predicate),
         stage: request.stage.map(stage_from_wire).transpose()?.map(Arc::new),
-        scan_path: *PATHS.get(request.scan_path as usize).ok_or_else(|| malformed("unknown scan path"))?,
+        scan_path: *SCAN_PATHS.get(request.scan_path as usize).ok_or_else(|| malformed("unknown scan path"))?,
     };
     Ok(ScanRequest {
         query: QueryId(u128::from_be_bytes(query)),
@@ -137,24 +136,25 @@ pub(crate) fn scan_request_from_wire(request: wire::ScanRequest) -> Result<ScanR
         team: Wire::from_wire(request.team)?,
         weight: request.weight,
         client: request.client,
-        time_left: time_left(request.time_left_ms),
+        time_left: time_left_from_millis(request.time_left_ms),
         hops: Wire::from_wire(request.hops)?,
         leader: NodeInstance { id: Wire::from_wire(request.leader)?, incarnation: request.leader_incarnation },
         orders,
         zones,
-        in_flight: request.in_flight as usize,
+        branch_concurrency: request.in_flight as usize,
         scan: Arc::new(scan),
         limit: request.limit,
     })
 }
 
-const PATHS: [ScanPath; 3] = [ScanPath::Any, ScanPath::NoIndex, ScanPath::Reference];
+/// The wire code of a value is its index in this table. The same applies to the tables below.
+const SCAN_PATHS: [ScanPath; 3] = [ScanPath::Any, ScanPath::NoIndex, ScanPath::Reference];
 
-const PARTIAL_STATES: [StateKind; 4] = [StateKind::Count, StateKind::Sum, StateKind::Min, StateKind::Max];
+const STATE_KINDS: [StateKind; 4] = [StateKind::Count, StateKind::Sum, StateKind::Min, StateKind::Max];
 
 const ZONE_ACCESSES: [ZoneAccess; 4] = [ZoneAccess::Scanned, ZoneAccess::Index, ZoneAccess::ZoneMap, ZoneAccess::Cache];
 
-const CODES: [FailureKind; 8] = [
+const FAILURE_KINDS: [FailureKind; 8] = [
     FailureKind::Unavailable,
     FailureKind::FailedPrecondition,
     FailureKind::DeadlineExceeded,
@@ -174,7 +174,7 @@ pub(crate) fn scan_message_to_wire(message: ScanMessage) -> wire::ScanReply {
         ScanMessage::Failed(failure) => Message::Failed(wire::BranchFailure {
             node: failure.node.to_string(),
             route: failure.route.into_wire(),
-            code: position(&CODES, &failure.code),
+            code: wire_code(&FAILURE_KINDS, &failure.code),
             message: failure.message,
             partitions: failure.partitions.into_wire(),
             load: failure.load.into_wire(),
@@ -202,7 +202,7 @@ pub(crate) fn scan_message_from_wire(reply: wire::ScanReply) -> Result<ScanMessa
         Message::Failed(failure) => ScanMessage::Failed(BranchFailure {
             node: Wire::from_wire(failure.node)?,
             route: Wire::from_wire(failure.route)?,
-            code: CODES.get(failure.code as usize).copied().unwrap_or(FailureKind::Internal),
+            code: FAILURE_KINDS.get(failure.code as usize).copied().unwrap_or(FailureKind::Internal),
             message: failure.message,
             partitions: Wire::from_wire(failure.partitions)?,
             load: Wire::from_wire(failure.load)?,
@@ -234,12 +234,12 @@ fn zone_to_wire(result: ZoneResult) -> wire::ZoneAnswer {
         zone: result.zone,
         zone_count: result.zone_count,
         part: result.part,
-        last: result.last,
+        last: result.is_last_part,
         rows: result.rows,
         rows_scanned: result.rows_scanned,
         bytes_scanned: result.bytes_scanned,
         cpu_ns: u64::try_from(result.cpu.as_nanos()).unwrap_or(u64::MAX),
-        how: position(&ZONE_ACCESSES, &result.access),
+        how: wire_code(&ZONE_ACCESSES, &result.access),
         cut: result.truncated,
         node: result.node.to_string(),
         checksum,
@@ -257,7 +257,7 @@ fn zone_from_wire(result: wire::ZoneAnswer) -> Result<ZoneResult, Failure> {
         zone: result.zone,
         zone_count: result.zone_count,
         part: result.part,
-        last: result.last,
+        is_last_part: result.last,
         rows: check_partition_size(result.rows, "rows")?,
         rows_scanned: check_partition_size(result.rows_scanned, "rows scanned")?,
         bytes_scanned: check_zone_size(result.bytes_scanned, "bytes scanned")?,

@@ -57,12 +57,12 @@ impl PeerLink {
     }
 
     /// Returns a link to the same neighbour over a new connection, unaffected by calls stalled on the old one.
-    pub fn reconnected(&self) -> PeerLink {
+    pub fn with_new_connection(&self) -> PeerLink {
         PeerLink::new(Arc::clone(&self.connector), Arc::clone(&self.address), self.key.clone())
     }
 
     /// Fails the scans in progress on this connection without waiting for its keepalive timeout. Use
-    /// [`PeerLink::reconnected`] for further calls.
+    /// [`PeerLink::with_new_connection`] for further calls.
     pub fn abandon(&self) {
         self.abandoned.cancel(CancelReason::Cancelled);
     }
@@ -87,7 +87,7 @@ impl PeerLink {
     pub async fn fetch(&self, request: FetchRequest, fragment_timeout: Duration) -> Result<ReplicaStream, Failure> {
         let mut client = self.client.clone();
         let fragments = call_with_timeout(fragment_timeout, client.fetch_partition(request.into_wire())).await?;
-        let next = move |mut fragments: tonic::Streaming<wire::CopyPiece>| async move {
+        let next_fragment = move |mut fragments: tonic::Streaming<wire::CopyPiece>| async move {
             let fragment = match tokio::time::timeout(fragment_timeout, fragments.message()).await {
                 Ok(Ok(fragment)) => replica_fragment_from_wire(fragment?),
                 Ok(Err(status)) => Err(from_status(&status)),
@@ -96,7 +96,7 @@ impl PeerLink {
             Some((fragment, fragments))
         };
         // The stream does not end after an error; consumers stop at the first one.
-        Ok(stream::unfold(fragments, next).boxed())
+        Ok(stream::unfold(fragments, next_fragment).boxed())
     }
 
     /// Lists the replicas in the neighbour's directory.
@@ -154,7 +154,7 @@ impl PeerLink {
             scan_message_from_wire(reply.map_err(remote_error)?)
                 .map_err(|failure| RemoteError { code: FailureKind::DataLoss, message: failure.message })
         });
-        let until_silent = stream::unfold(Some((messages, silent)), |state| async {
+        let until_abandoned = stream::unfold(Some((messages, silent)), |state| async {
             let (mut messages, mut silent) = state?;
             tokio::select! {
                 biased;
@@ -162,7 +162,7 @@ impl PeerLink {
                 error = &mut silent => Some((Err(error), None)),
             }
         });
-        Ok(until_silent.boxed())
+        Ok(until_abandoned.boxed())
     }
 }
 

@@ -17,12 +17,12 @@ use overlay_core::api::response::ResultHeader;
 use overlay_engine::message::{ScanMessage, ZoneResult};
 use overlay_engine::scan::PART_BYTES_MAX;
 use overlay_transport::access_control::{self, AccessControl, not_found};
-use overlay_transport::call_tracking::CountedCalls;
+use overlay_transport::call_tracking::CallTracking;
 use overlay_transport::chunk_batch::ChunkBatch;
 use overlay_transport::chunk_message::ChunkMessage;
 use overlay_transport::connector::{Caller, Incoming};
 use overlay_transport::convert::Wire;
-use overlay_transport::convert::query::{batch_to_wire, chunk_to_wire, query_id, spec_from_wire};
+use overlay_transport::convert::query::{batch_to_wire, chunk_to_wire, parse_query_id, spec_from_wire};
 use overlay_transport::convert::replica::replica_fragment_to_wire;
 use overlay_transport::grpc_status::to_status;
 use overlay_transport::node_connection::LEADER_ONLY_HEADER;
@@ -49,8 +49,8 @@ const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(10);
 const KEEPALIVE_TIMEOUT: Duration = Duration::from_secs(15);
 
 /// The default and maximum timeout of a route trace.
-const TRACE_TIME: Duration = Duration::from_secs(2);
-const TRACE_TIME_MAX: Duration = Duration::from_secs(60);
+const DEFAULT_TRACE_TIMEOUT: Duration = Duration::from_secs(2);
+const TRACE_TIMEOUT_MAX: Duration = Duration::from_secs(60);
 
 /// Reports the node's status through the `grpc.health.v1` service.
 #[derive(Clone)]
@@ -91,12 +91,12 @@ pub fn serve(
     shutdown: impl Future<Output = ()> + Send + 'static,
 ) -> (Health, impl Future<Output = Result<(), ServeError>> + Send) {
     let (reporter, health) = tonic_health::server::health_reporter();
-    let peers = PeerServer::new(PeerWire(peers))
+    let peers = PeerServer::new(PeerServiceAdapter(peers))
         .max_decoding_message_size(MESSAGE_BYTES_MAX)
         .max_encoding_message_size(MESSAGE_BYTES_MAX);
     let datasets = datasets::server(Arc::clone(&clients.datasets));
     let members = members::server(Arc::clone(&clients.members));
-    let clients = OverlayServer::new(ClientWire { clients })
+    let clients = OverlayServer::new(ClientServiceAdapter { clients })
         .max_decoding_message_size(REQUEST_BYTES_MAX)
         .max_encoding_message_size(MESSAGE_BYTES_MAX);
     let reflection_builder = || {
@@ -106,7 +106,7 @@ pub fn serve(
     };
     let invariant = "the build script generates valid descriptors";
     // Older tools use the v1alpha reflection service.
-    let (reflection, alpha) =
+    let (reflection, reflection_alpha) =
         (reflection_builder().build_v1().expect(invariant), reflection_builder().build_v1alpha().expect(invariant));
     let routes = Routes::from(frontends.fallback(not_found))
         .add_service(health)
@@ -114,7 +114,8 @@ pub fn serve(
         .add_service(clients)
         .add_service(datasets)
         .add_service(members);
-    let serving = serve_routes(incoming, routes.add_service(reflection).add_service(alpha), access, shutdown);
+    let serving =
+        serve_routes(incoming, routes.add_service(reflection).add_service(reflection_alpha), access, shutdown);
     (Health(reporter), serving)
 }
 
@@ -134,7 +135,7 @@ fn serve_routes(
         .http2_keepalive_interval(Some(KEEPALIVE_INTERVAL))
         .http2_keepalive_timeout(Some(KEEPALIVE_TIMEOUT))
         .accept_http1(true)
-        .layer(layer_fn(CountedCalls))
+        .layer(layer_fn(CallTracking))
         .add_routes(Routes::from(routes))
         .serve_with_incoming_shutdown(incoming, shutdown);
     async move { serving.await.map_err(ServeError) }
@@ -150,15 +151,16 @@ fn respond<W, T: Wire<W>>(outcome: Result<T, Failure>) -> Result<Response<W>, St
     outcome.map(|value| Response::new(value.into_wire())).map_err(to_status)
 }
 
-struct PeerWire(Arc<dyn PeerService>);
+/// Exposes a [`PeerService`] as the generated gRPC service.
+struct PeerServiceAdapter(Arc<dyn PeerService>);
 
 #[async_trait]
-impl Peer for PeerWire {
+impl Peer for PeerServiceAdapter {
     async fn hello(&self, request: Request<wire::HelloRequest>) -> Result<Response<wire::HelloReply>, Status> {
         let caller = request.extensions().get::<Caller>().cloned().unwrap_or_default();
         let response = self.0.hello(parse(request)?).await.map_err(to_status)?;
-        if let Some(slot) = caller.lease {
-            slot.mark_neighbor();
+        if let Some(lease) = caller.lease {
+            lease.mark_neighbor();
         }
         Ok(Response::new(HelloResponse { is_over_unix_socket: caller.is_over_unix_socket, ..response }.into_wire()))
     }
@@ -221,8 +223,8 @@ impl Peer for PeerWire {
 /// Coalesces the zone results that are ready into messages of up to about `PART_BYTES_MAX`. A selective query yields
 /// many zones with few or no rows, whereas a zone with long strings yields many parts.
 fn coalesce(messages: impl Stream<Item = ScanMessage> + Send) -> impl Stream<Item = ScanMessage> + Send {
-    const READY_MAX: usize = 64;
-    messages.ready_chunks(READY_MAX).flat_map(|ready| {
+    const BATCH_MESSAGES_MAX: usize = 64;
+    messages.ready_chunks(BATCH_MESSAGES_MAX).flat_map(|ready| {
         let mut merged: Vec<ScanMessage> = Vec::with_capacity(ready.len());
         let mut bytes = 0;
         for message in ready {
@@ -231,20 +233,22 @@ fn coalesce(messages: impl Stream<Item = ScanMessage> + Send) -> impl Stream<Ite
                 continue;
             };
             // Results that share a payload must stay in the message of the first one, which carries it.
-            let mut sharing = 0;
+            let mut remaining_in_payload = 0;
             for result in results {
-                let (added, shared) = (zone_result_bytes(&result), result.payload.result_count());
+                let (result_bytes, results_in_payload) = (zone_result_bytes(&result), result.payload.result_count());
                 match merged.last_mut() {
-                    Some(ScanMessage::Zones(current)) if sharing > 0 || bytes + added <= PART_BYTES_MAX => {
+                    Some(ScanMessage::Zones(current))
+                        if remaining_in_payload > 0 || bytes + result_bytes <= PART_BYTES_MAX =>
+                    {
                         current.push(result);
-                        bytes += added;
+                        bytes += result_bytes;
                     }
                     _ => {
                         merged.push(ScanMessage::Zones(vec![result]));
-                        bytes = added;
+                        bytes = result_bytes;
                     }
                 }
-                sharing = shared.max(sharing).saturating_sub(1);
+                remaining_in_payload = results_in_payload.max(remaining_in_payload).saturating_sub(1);
             }
         }
         stream::iter(merged)
@@ -269,7 +273,7 @@ fn parse_query(request: Request<wire::QueryRequest>) -> Result<(QuerySpec, Strin
     Ok((spec_from_wire(request).map_err(to_status)?, client))
 }
 
-fn batch(message: Result<ChunkMessage, Failure>) -> Result<ChunkBatch, Status> {
+fn to_chunk_batch(message: Result<ChunkMessage, Failure>) -> Result<ChunkBatch, Status> {
     check_size(batch_to_wire(message.map_err(to_status)?))
 }
 
@@ -290,19 +294,20 @@ fn check_size<M: Message>(message: M) -> Result<M, Status> {
     }
 }
 
-struct ClientWire {
+/// Exposes the [`ClientServices`] as the generated gRPC service.
+struct ClientServiceAdapter {
     clients: ClientServices,
 }
 
-impl ClientWire {
+impl ClientServiceAdapter {
     fn service_for(&self, metadata: &MetadataMap) -> &dyn ClientService {
         let requires_leader = metadata.contains_key(LEADER_ONLY_HEADER);
-        if requires_leader { self.clients.direct.as_ref() } else { self.clients.any_node.as_ref() }
+        if requires_leader { self.clients.leader_only.as_ref() } else { self.clients.any_node.as_ref() }
     }
 }
 
 #[async_trait]
-impl Overlay for ClientWire {
+impl Overlay for ClientServiceAdapter {
     async fn query(&self, request: Request<wire::QueryRequest>) -> Result<Response<wire::QueryReply>, Status> {
         let clients = self.service_for(request.metadata());
         let (spec, client) = parse_query(request)?;
@@ -311,9 +316,10 @@ impl Overlay for ClientWire {
 
     async fn get_chunk(&self, request: Request<wire::ChunkRequest>) -> Result<Response<wire::ChunkReply>, Status> {
         let (metadata, _, request) = request.into_parts();
-        let (clients, id) = (self.service_for(&metadata), query_id(&request.uid).map_err(to_status)?);
+        let (clients, id) = (self.service_for(&metadata), parse_query_id(&request.uid).map_err(to_status)?);
         if request.columns_only {
-            let ResultHeader { schema, total_chunks, total_records } = clients.head(id).await.map_err(to_status)?;
+            let ResultHeader { schema, total_chunks, total_records } =
+                clients.result_header(id).await.map_err(to_status)?;
             let encoding_error = |error: EncodeError| to_status(Failure::new(Reason::Encoding, error.to_string()));
             let (uid, schema) = (request.uid, encode_schema(&schema).map_err(encoding_error)?);
             let rows = total_records.unwrap_or_default();
@@ -331,10 +337,10 @@ impl Overlay for ClientWire {
         request: Request<wire::StreamRequest>,
     ) -> Result<Response<Self::StreamChunksStream>, Status> {
         let (metadata, _, request) = request.into_parts();
-        let id = query_id(&request.uid).map_err(to_status)?;
+        let id = parse_query_id(&request.uid).map_err(to_status)?;
         let wire::StreamRequest { from_index, until_index, acknowledged_through, .. } = request;
         let messages = self.service_for(&metadata).stream(id, from_index, until_index, acknowledged_through);
-        Ok(Response::new(messages.map(batch).boxed()))
+        Ok(Response::new(messages.map(to_chunk_batch).boxed()))
     }
 
     type AskStream = WireStream<ChunkBatch>;
@@ -343,67 +349,67 @@ impl Overlay for ClientWire {
         let clients = self.service_for(request.metadata());
         let (spec, client) = parse_query(request)?;
         let id = clients.submit(spec, &client).await.map_err(to_status)?.id;
-        let opened = ChunkBatch { uid: id.to_string(), ..ChunkBatch::default() };
-        let messages = clients.stream(id, 0, None, None).map(batch);
-        Ok(Response::new(stream::iter([Ok(opened)]).chain(messages).boxed()))
+        let id_message = ChunkBatch { uid: id.to_string(), ..ChunkBatch::default() };
+        let messages = clients.stream(id, 0, None, None).map(to_chunk_batch);
+        Ok(Response::new(stream::iter([Ok(id_message)]).chain(messages).boxed()))
     }
 
     async fn cancel(&self, request: Request<wire::CancelRequest>) -> Result<Response<wire::CancelReply>, Status> {
         let (metadata, _, request) = request.into_parts();
-        let id = query_id(&request.uid).map_err(to_status)?;
-        let before = self.service_for(&metadata).cancel(id).await.map_err(to_status)?;
-        Ok(Response::new(wire::CancelReply { status: before.name().to_owned() }))
+        let id = parse_query_id(&request.uid).map_err(to_status)?;
+        let previous_state = self.service_for(&metadata).cancel(id).await.map_err(to_status)?;
+        Ok(Response::new(wire::CancelReply { status: previous_state.name().to_owned() }))
     }
 
     async fn get_status(&self, request: Request<wire::StatusRequest>) -> Result<Response<wire::StatusReply>, Status> {
         let (metadata, _, wire::StatusRequest { uid }) = request.into_parts();
         let mut reply = wire::StatusReply::default();
         if uid.is_empty() {
-            reply.node = Some(Wire::into_wire(self.clients.direct.node_status()));
+            reply.node = Some(Wire::into_wire(self.clients.leader_only.node_status()));
         } else {
-            let id = query_id(&uid).map_err(to_status)?;
+            let id = parse_query_id(&uid).map_err(to_status)?;
             reply.query = Some(Wire::into_wire(self.service_for(&metadata).query_status(id).await.map_err(to_status)?));
         }
         Ok(Response::new(reply))
     }
 
     async fn get_metrics(&self, _: Request<wire::MetricsRequest>) -> Result<Response<wire::MetricsReply>, Status> {
-        Ok(Response::new(Wire::into_wire(self.clients.direct.metrics())))
+        Ok(Response::new(Wire::into_wire(self.clients.leader_only.metrics())))
     }
 
     async fn get_data_version(
         &self,
         _: Request<wire::DataVersionRequest>,
     ) -> Result<Response<wire::DataVersionReply>, Status> {
-        let version = self.clients.direct.data_version().map_err(to_status)?;
+        let version = self.clients.leader_only.data_version().map_err(to_status)?;
         let version = version.map_or(Vec::new(), |version| version.to_be_bytes().to_vec());
         Ok(Response::new(wire::DataVersionReply { version }))
     }
 
     async fn forward(&self, request: Request<wire::ForwardRequest>) -> Result<Response<wire::ForwardReply>, Status> {
         let time_left = match request.into_inner().time_left_ms {
-            0 => TRACE_TIME,
-            requested => Duration::from_millis(requested).min(TRACE_TIME_MAX),
+            0 => DEFAULT_TRACE_TIMEOUT,
+            requested => Duration::from_millis(requested).min(TRACE_TIMEOUT_MAX),
         };
-        Ok(Response::new(Wire::into_wire(self.clients.direct.forward(time_left).await)))
+        Ok(Response::new(Wire::into_wire(self.clients.leader_only.trace_routes(time_left).await)))
     }
 
     type GetLogsStream = WireStream<wire::LogsReply>;
 
     async fn get_logs(&self, request: Request<wire::LogsRequest>) -> Result<Response<Self::GetLogsStream>, Status> {
-        let lines = self.clients.direct.logs(parse(request)?).map_err(to_status)?;
+        let lines = self.clients.leader_only.logs(parse(request)?).map_err(to_status)?;
         let replies = lines.map(|lines| lines.map(|lines| wire::LogsReply { lines }).map_err(to_status));
         Ok(Response::new(replies.boxed()))
     }
 
     async fn control(&self, request: Request<wire::ControlRequest>) -> Result<Response<wire::ControlReply>, Status> {
         let name = Some(request.into_inner().fairness_strategy).filter(|name| !name.is_empty());
-        let fairness_strategy = self.clients.direct.control(name.as_deref()).map_err(to_status)?;
+        let fairness_strategy = self.clients.leader_only.control(name.as_deref()).map_err(to_status)?;
         Ok(Response::new(wire::ControlReply { fairness_strategy }))
     }
 
     async fn shutdown(&self, request: Request<wire::ShutdownRequest>) -> Result<Response<wire::ShutdownReply>, Status> {
-        self.clients.direct.shutdown(request.into_inner().graceful);
+        self.clients.leader_only.shutdown(request.into_inner().graceful);
         Ok(Response::new(wire::ShutdownReply { status: "draining".to_owned() }))
     }
 }

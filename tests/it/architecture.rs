@@ -47,8 +47,8 @@ fn assert_confined(patterns: &[&str], allowed: &[&str]) {
     let mut violations = Vec::new();
     for (path, code) in sources() {
         if !allowed.iter().any(|prefix| path.starts_with(prefix)) {
-            let used = patterns.iter().filter(|pattern| code.contains(**pattern));
-            violations.extend(used.map(|pattern| format!("{path} contains {pattern}")));
+            let found_patterns = patterns.iter().filter(|pattern| code.contains(**pattern));
+            violations.extend(found_patterns.map(|pattern| format!("{path} contains {pattern}")));
         }
     }
     assert!(violations.is_empty(), "{violations:#?}");
@@ -57,16 +57,17 @@ fn assert_confined(patterns: &[&str], allowed: &[&str]) {
 /// Returns the packages that `package` depends on in `Cargo.lock`, directly or indirectly, including for its tests.
 fn dependencies(package: &str) -> BTreeSet<String> {
     let lock = fs::read_to_string(project_dir().join("Cargo.lock")).unwrap();
-    let (mut reached, mut pending) = (BTreeSet::new(), vec![package.to_owned()]);
+    let (mut visited, mut pending) = (BTreeSet::new(), vec![package.to_owned()]);
     while let Some(name) = pending.pop() {
         let header = format!("\nname = {name:?}\n");
         let entries: Vec<&str> = lock.split("[[package]]").filter(|entry| entry.starts_with(&header)).collect();
         assert!(!entries.is_empty(), "{name} is not in Cargo.lock");
-        let listed = entries.iter().flat_map(|entry| entry.lines()).filter_map(|line| line.strip_prefix(" \""));
-        let names = listed.filter_map(|line| line.split([' ', '"']).next()).map(str::to_owned);
-        pending.extend(names.filter(|name| reached.insert(name.clone())));
+        let dependency_lines =
+            entries.iter().flat_map(|entry| entry.lines()).filter_map(|line| line.strip_prefix(" \""));
+        let names = dependency_lines.filter_map(|line| line.split([' ', '"']).next()).map(str::to_owned);
+        pending.extend(names.filter(|name| visited.insert(name.clone())));
     }
-    reached
+    visited
 }
 
 #[test]

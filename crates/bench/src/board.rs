@@ -14,12 +14,14 @@ const FAILURES_MAX: usize = 8;
 
 /// The statistics of a run at one point in time.
 #[derive(Debug, Clone, Default)]
-pub struct BoardSnapshot {
+pub struct LiveStatsSnapshot {
+    /// Number of finished requests, excluding the warm-up.
     pub total: u64,
     pub ok: u64,
     pub rejected: u64,
     /// Requests that neither succeeded nor were rejected.
     pub failed: u64,
+    /// Rows returned by successful requests.
     pub rows: u64,
     /// Latencies of the most recent successful requests, in milliseconds, oldest first.
     pub latencies_ms: VecDeque<f64>,
@@ -27,8 +29,8 @@ pub struct BoardSnapshot {
     pub failures: BTreeMap<(&'static str, String), u64>,
 }
 
-impl BoardSnapshot {
-    fn count(&mut self, record: &Record) {
+impl LiveStatsSnapshot {
+    fn count_request(&mut self, record: &Record) {
         self.total += 1;
         match record.status {
             Status::Ok => {
@@ -47,14 +49,14 @@ impl BoardSnapshot {
 
 /// The shared live statistics of one run.
 #[derive(Debug, Default)]
-pub struct Board(Mutex<BoardSnapshot>);
+pub struct LiveStats(Mutex<LiveStatsSnapshot>);
 
-impl Board {
+impl LiveStats {
     /// Records a finished request and its error message, if any. For a warm-up request, only the error is recorded.
     pub fn add(&self, record: &Record, error: Option<&str>) {
         let mut state = self.0.lock();
         if record.is_measured() {
-            state.count(record);
+            state.count_request(record);
         }
         if let Some(error) = error {
             // Strip details and numbers, which would otherwise make every rejection a distinct failure.
@@ -70,7 +72,7 @@ impl Board {
     }
 
     /// Returns a copy of the current statistics.
-    pub fn snapshot(&self) -> BoardSnapshot {
+    pub fn snapshot(&self) -> LiveStatsSnapshot {
         self.0.lock().clone()
     }
 }
@@ -81,15 +83,15 @@ mod tests {
     use crate::record::tests::ok_record;
 
     #[test]
-    fn board_is_bounded_and_groups_failures() {
-        let board = Board::default();
+    fn stats_are_bounded_and_group_failures() {
+        let stats = LiveStats::default();
         let ok = ok_record("a", "q", 0, 5);
         let rejected = Record { status: Status::Rejected, ..ok.clone() };
-        (0..5000).for_each(|_| board.add(&ok, None));
-        board.add(&ok_record("a", "q", -1, 5), None);
-        (0..300).for_each(|n| board.add(&rejected, Some(&format!("{n} queries are waiting; try again in {n} ms"))));
-        (0..50).for_each(|n| board.add(&rejected, Some(&"x".repeat(n))));
-        let snapshot = board.snapshot();
+        (0..5000).for_each(|_| stats.add(&ok, None));
+        stats.add(&ok_record("a", "q", -1, 5), None);
+        (0..300).for_each(|n| stats.add(&rejected, Some(&format!("{n} queries are waiting; try again in {n} ms"))));
+        (0..50).for_each(|n| stats.add(&rejected, Some(&"x".repeat(n))));
+        let snapshot = stats.snapshot();
         assert_eq!((snapshot.total, snapshot.ok, snapshot.rejected, snapshot.rows), (5350, 5000, 350, 50_000));
         assert_eq!(snapshot.latencies_ms.len(), LATENCIES_MAX);
         assert_eq!(snapshot.failures.len(), FAILURES_MAX);

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 
 use serde::Serialize;
 
-use crate::board::BoardSnapshot;
+use crate::board::LiveStatsSnapshot;
 use crate::figures::{RunSummary, summarize};
 use crate::record::Record;
 
@@ -20,12 +20,12 @@ pub struct Breakdown {
 impl Breakdown {
     /// Computes the statistics from the records of a run.
     pub fn from_records(records: &[Record]) -> Breakdown {
-        let group_by = |name: fn(&Record) -> &str| {
-            let mut parts: BTreeMap<&str, Vec<&Record>> = BTreeMap::new();
+        let group_by = |group_key: fn(&Record) -> &str| {
+            let mut groups: BTreeMap<&str, Vec<&Record>> = BTreeMap::new();
             for record in records {
-                parts.entry(name(record)).or_default().push(record);
+                groups.entry(group_key(record)).or_default().push(record);
             }
-            parts.into_iter().map(|(name, part)| (name.to_owned(), summarize(part.into_iter()))).collect()
+            groups.into_iter().map(|(name, group)| (name.to_owned(), summarize(group.into_iter()))).collect()
         };
         Breakdown {
             all: summarize(records.iter()),
@@ -36,7 +36,7 @@ impl Breakdown {
 }
 
 /// Returns the failure messages with their counts, most frequent first.
-pub fn failures(snapshot: &BoardSnapshot) -> Vec<(String, u64)> {
+pub fn failure_counts(snapshot: &LiveStatsSnapshot) -> Vec<(String, u64)> {
     let mut failures: Vec<(String, u64)> =
         snapshot.failures.iter().map(|((status, message), count)| (format!("{status}: {message}"), *count)).collect();
     failures.sort_by_key(|(_, count)| Reverse(*count));
@@ -51,9 +51,9 @@ mod tests {
 
     #[test]
     fn groups_by_team_and_query() {
-        let wrong = Record { status: Status::Wrong, ..ok_record("pink", "scan", 0, 9) };
-        let parts =
+        let wrong = Record { status: Status::WrongRowCount, ..ok_record("pink", "scan", 0, 9) };
+        let breakdown =
             Breakdown::from_records(&[ok_record("green", "small", 0, 10), ok_record("pink", "small", 0, 30), wrong]);
-        assert_eq!((parts.all.total, parts.teams["pink"].total, parts.queries["small"].ok), (3, 2, 2));
+        assert_eq!((breakdown.all.total, breakdown.teams["pink"].total, breakdown.queries["small"].ok), (3, 2, 2));
     }
 }

@@ -3,10 +3,10 @@
 use hdrhistogram::Histogram;
 
 /// Maximum recorded latency in microseconds (one hour). Longer latencies are clamped to it.
-const TIME_MAX_US: u64 = 3_600_000_000;
-/// Significant digits of the histogram. With fewer, rounding would be visible when a p99 is compared with its double.
-/// One more would take ten times the memory, which is 2 MB.
-const DIGITS: u8 = 4;
+const LATENCY_MAX_US: u64 = 3_600_000_000;
+/// Precision of the histogram. With fewer digits, rounding would affect checks such as "at most twice the baseline
+/// p99". The histogram takes 2 MB; one more digit would take ten times as much.
+const SIGNIFICANT_DIGITS: u8 = 4;
 
 /// A distribution of request latencies, in milliseconds.
 pub struct Latencies {
@@ -18,7 +18,8 @@ pub struct Latencies {
 impl FromIterator<f64> for Latencies {
     /// Collects latencies in milliseconds. The histogram records negative values as 0.
     fn from_iter<I: IntoIterator<Item = f64>>(times_ms: I) -> Latencies {
-        let histogram = Histogram::new_with_max(TIME_MAX_US, DIGITS).expect("the histogram bounds are valid constants");
+        let histogram = Histogram::new_with_max(LATENCY_MAX_US, SIGNIFICANT_DIGITS)
+            .expect("the histogram bounds are valid constants");
         let mut latencies = Latencies { histogram, sum_ms: 0.0, max_ms: 0.0 };
         for time_ms in times_ms {
             latencies.histogram.saturating_record((time_ms * 1e3).round() as u64);
@@ -61,8 +62,8 @@ mod tests {
             times.sort_unstable_by(f64::total_cmp);
             for percent in [1.0, 50.0, 95.0, 99.0, 100.0] {
                 let rank = (times.len() as f64 * percent / 100.0).ceil() as usize;
-                let (found, expected) = (latencies.percentile(percent), times[rank.max(1) - 1]);
-                assert!((found / expected - 1.0).abs() < 1e-4, "seed {seed}, p{percent}: {found}, not {expected}");
+                let (actual, expected) = (latencies.percentile(percent), times[rank.max(1) - 1]);
+                assert!((actual / expected - 1.0).abs() < 1e-4, "seed {seed}, p{percent}: {actual}, not {expected}");
             }
             assert_eq!(latencies.max(), times[times.len() - 1], "seed {seed}");
         }

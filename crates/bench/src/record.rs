@@ -14,7 +14,7 @@ pub enum Status {
     /// The result had gaps, which the request allowed.
     Partial,
     /// The result had an unexpected number of rows.
-    Wrong,
+    WrongRowCount,
     /// Admission control rejected the request, and it was not retried successfully in time.
     Rejected,
     /// The deadline passed.
@@ -24,19 +24,19 @@ pub enum Status {
     /// The request was never sent, because the generator had reached its limit of outstanding requests.
     Unissued,
     /// The run ended before the request finished.
-    Open,
+    Unfinished,
 }
 
 impl Status {
     const ALL: [Status; 8] = [
         Status::Ok,
         Status::Partial,
-        Status::Wrong,
+        Status::WrongRowCount,
         Status::Rejected,
         Status::Expired,
         Status::Failed,
         Status::Unissued,
-        Status::Open,
+        Status::Unfinished,
     ];
 
     /// Returns the name used in files.
@@ -44,16 +44,16 @@ impl Status {
         match self {
             Status::Ok => "ok",
             Status::Partial => "partial",
-            Status::Wrong => "wrong",
+            Status::WrongRowCount => "wrong",
             Status::Rejected => "refused",
             Status::Expired => "expired",
             Status::Failed => "failed",
             Status::Unissued => "unissued",
-            Status::Open => "open",
+            Status::Unfinished => "open",
         }
     }
 
-    fn by_name(name: &str) -> Option<Status> {
+    fn from_name(name: &str) -> Option<Status> {
         Status::ALL.into_iter().find(|status| status.name() == name)
     }
 }
@@ -78,7 +78,7 @@ pub struct Record {
     pub rows: u64,
     pub bytes: u64,
     /// Number of attempts.
-    pub tries: u32,
+    pub attempts: u32,
     pub status: Status,
 }
 
@@ -109,8 +109,8 @@ impl Record {
             run_us: run_time.parse().ok()?,
             rows: rows.parse().ok()?,
             bytes: bytes.parse().ok()?,
-            tries: tries.parse().ok()?,
-            status: Status::by_name(status)?,
+            attempts: tries.parse().ok()?,
+            status: Status::from_name(status)?,
         })
     }
 }
@@ -119,9 +119,9 @@ impl Record {
 pub fn write(records: &[Record], out: impl Write) -> io::Result<()> {
     let mut out = io::BufWriter::new(out);
     writeln!(out, "{HEADER}")?;
-    for Record { run, team, kind, due_us, start_us, end_us, run_us, rows, bytes, tries, status } in records {
+    for Record { run, team, kind, due_us, start_us, end_us, run_us, rows, bytes, attempts, status } in records {
         let status = status.name();
-        writeln!(out, "{run},{team},{kind},{due_us},{start_us},{end_us},{run_us},{rows},{bytes},{tries},{status}")?;
+        writeln!(out, "{run},{team},{kind},{due_us},{start_us},{end_us},{run_us},{rows},{bytes},{attempts},{status}")?;
     }
     out.flush()
 }
@@ -153,7 +153,7 @@ pub(crate) mod tests {
             run_us: ((end_ms - due_ms) * 1000) as u64,
             rows: 10,
             bytes: 100,
-            tries: 1,
+            attempts: 1,
             status: Status::Ok,
         }
     }
@@ -161,7 +161,7 @@ pub(crate) mod tests {
     #[test]
     fn records_round_trip() {
         let mut records = vec![ok_record("green", "small", -5, 7), ok_record("none", "scan", 3, 900)];
-        records.extend(Status::ALL.map(|status| Record { status, tries: 3, ..ok_record("pink", "q", 1, 2) }));
+        records.extend(Status::ALL.map(|status| Record { status, attempts: 3, ..ok_record("pink", "q", 1, 2) }));
         let mut file = Vec::new();
         write(&records, &mut file).unwrap();
         let text = String::from_utf8(file).unwrap();

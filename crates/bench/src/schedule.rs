@@ -65,7 +65,7 @@ impl Iterator for Schedule {
 #[derive(Debug, Clone)]
 pub struct WeightedChoice<T> {
     items: Vec<(T, f64)>,
-    sum: f64,
+    total_weight: f64,
 }
 
 impl<T> WeightedChoice<T> {
@@ -79,8 +79,8 @@ impl<T> WeightedChoice<T> {
             !items.is_empty() && items.iter().all(|(_, weight)| *weight > 0.0),
             "a weighted choice needs at least one item, and all weights must be positive"
         );
-        let sum = items.iter().map(|(_, weight)| weight).sum();
-        WeightedChoice { items, sum }
+        let total_weight = items.iter().map(|(_, weight)| weight).sum();
+        WeightedChoice { items, total_weight }
     }
 
     /// Creates a choice that always returns `item`.
@@ -90,13 +90,13 @@ impl<T> WeightedChoice<T> {
 
     /// Returns a random item.
     pub fn choose(&self, random: &mut Rng) -> &T {
-        let mut remaining = random.f64() * self.sum;
-        let found = self.items.iter().find(|(_, weight)| {
+        let mut remaining = random.f64() * self.total_weight;
+        let chosen = self.items.iter().find(|(_, weight)| {
             remaining -= weight;
             remaining < 0.0
         });
         // Rounding errors can leave a remainder after the last item.
-        &found.unwrap_or(&self.items[self.items.len() - 1]).0
+        &chosen.unwrap_or(&self.items[self.items.len() - 1]).0
     }
 
     /// Returns all items.
@@ -117,7 +117,7 @@ mod tests {
 
     #[test]
     fn steady_arrivals_are_evenly_spaced() {
-        let millis = |found: Vec<Duration>| found.iter().map(Duration::as_millis).collect::<Vec<_>>();
+        let millis = |due_times: Vec<Duration>| due_times.iter().map(Duration::as_millis).collect::<Vec<_>>();
         assert_eq!(millis(arrivals(Pace::Steady { rate: 4.0 }, 1, 1, 0)), [250, 500, 750]);
         let later = Timing { pace: Pace::Steady { rate: 2.0 }, from: SECOND * 3, until: SECOND * 4 };
         assert_eq!(millis(Schedule::new(later, 1, 0).collect()), [3500]);
@@ -127,17 +127,17 @@ mod tests {
     fn poisson_arrivals_match_rate_and_are_reproducible() {
         for seed in 0..20 {
             for (source, rate) in [400.0_f64, 100.0].into_iter().enumerate() {
-                let found = arrivals(Pace::Poisson { rate }, 10, seed, source);
-                assert_eq!(found, arrivals(Pace::Poisson { rate }, 10, seed, source), "seed {seed}");
-                assert!(found.is_sorted(), "seed {seed}");
+                let due_times = arrivals(Pace::Poisson { rate }, 10, seed, source);
+                assert_eq!(due_times, arrivals(Pace::Poisson { rate }, 10, seed, source), "seed {seed}");
+                assert!(due_times.is_sorted(), "seed {seed}");
                 // Five standard deviations of a Poisson count.
                 let mean = 10.0 * rate;
-                assert!((found.len() as f64 - mean).abs() < 5.0 * mean.sqrt(), "seed {seed}: {}", found.len());
+                assert!((due_times.len() as f64 - mean).abs() < 5.0 * mean.sqrt(), "seed {seed}: {}", due_times.len());
             }
         }
-        let nine = |seed, source| arrivals(Pace::Poisson { rate: 9.0 }, 9, seed, source);
-        assert_ne!(nine(1, 0), nine(2, 0));
-        assert_ne!(nine(1, 0), nine(1, 1));
+        let sample = |seed, source| arrivals(Pace::Poisson { rate: 9.0 }, 9, seed, source);
+        assert_ne!(sample(1, 0), sample(2, 0));
+        assert_ne!(sample(1, 0), sample(1, 1));
     }
 
     #[test]
@@ -150,8 +150,8 @@ mod tests {
     fn choices_follow_their_weights() {
         let mut random = Rng::with_seed(5);
         let weighted = WeightedChoice::new(vec![("a", 1.0), ("b", 3.0)]);
-        let b = (0..4000).filter(|_| *weighted.choose(&mut random) == "b").count();
-        assert!((2850..3150).contains(&b), "{b}");
+        let b_count = (0..4000).filter(|_| *weighted.choose(&mut random) == "b").count();
+        assert!((2850..3150).contains(&b_count), "{b_count}");
         assert_eq!(*WeightedChoice::single(7).choose(&mut random), 7);
     }
 }

@@ -19,7 +19,7 @@ use tokio::time::Instant;
 const SILENCE_MAX: Duration = Duration::from_secs(1);
 /// How long after the deadline an active Leader may take to deliver its first message, which can be megabytes on a slow
 /// link.
-const LATE_MAX: Duration = Duration::from_secs(60);
+const FIRST_MESSAGE_DELAY_MAX: Duration = Duration::from_secs(60);
 /// The longest pause allowed once the Leader has sent data after the deadline: rows may be in transit, and networks
 /// stall briefly. It exceeds the keepalive interval, so a keepalive response counts as activity.
 const PAUSE_MAX: Duration = Duration::from_secs(8);
@@ -37,7 +37,7 @@ impl ActivityMonitor {
     }
 
     /// Completes once no data has arrived for `duration`, measured from this call at the earliest.
-    pub(super) async fn silent_for(&self, duration: Duration) {
+    pub(super) async fn wait_for_silence(&self, duration: Duration) {
         let started = Instant::now();
         loop {
             let last_activity = self.last_received.lock().max(started);
@@ -64,7 +64,7 @@ impl ActivityMonitor {
         let (started, mut work) = (Instant::now(), pin!(work));
         loop {
             let last_activity = self.last_received.lock().max(started);
-            let (until, message) = match last_activity > deadline {
+            let (give_up_at, message) = match last_activity > deadline {
                 false => (deadline + SILENCE_MAX, "query deadline exceeded; the Leader is not responding"),
                 true => (last_activity + PAUSE_MAX, "query deadline exceeded; the Leader stopped responding"),
             };
@@ -75,14 +75,14 @@ impl ActivityMonitor {
             };
             tokio::select! {
                 biased;
-                done = &mut work => return Ok(done),
+                output = &mut work => return Ok(output),
                 () = probe => {}
-                () = tokio::time::sleep_until(until) => {}
+                () = tokio::time::sleep_until(give_up_at) => {}
             }
             if *self.last_received.lock() <= last_activity {
                 return Err(Failure::new(Reason::Deadline, message));
             }
-            if !has_rows && Instant::now() >= deadline + LATE_MAX {
+            if !has_rows && Instant::now() >= deadline + FIRST_MESSAGE_DELAY_MAX {
                 let message = "query deadline exceeded before the Leader returned any rows";
                 return Err(Failure::new(Reason::Deadline, message));
             }

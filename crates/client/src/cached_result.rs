@@ -46,8 +46,8 @@ impl CachedResult {
             time_left: _,
             allow_partial: _,
             cancel_on_disconnect: _,
-            wait: _,
-            in_parts: _,
+            wait_for_totals: _,
+            is_read_in_parts: _,
         } = spec;
         let query = match kind {
             QueryKind::Sql(sql) => json!(sql.trim_ascii()),
@@ -78,37 +78,37 @@ impl CachedResult {
     /// Serializes the result into fragments without copying its blocks. Returns `None` if some rows cannot be packed.
     pub fn encode(&self) -> Option<Vec<Bytes>> {
         let mut fragments = Vec::new();
-        let mut put = |numbers: &[usize], bytes: Bytes| {
+        let mut write_section = |numbers: &[usize], bytes: Bytes| {
             let numbers = numbers.iter().copied().chain([bytes.len()]);
             fragments.extend([numbers.flat_map(|number| to_u32(number).to_le_bytes()).collect(), bytes]);
         };
-        put(&[], Bytes::copy_from_slice(&self.tables_version.to_le_bytes()));
-        put(&[], encode_schema(&self.schema).ok()?.into());
-        put(&[], serde_json::to_vec(&self.coverage).ok()?.into());
+        write_section(&[], Bytes::copy_from_slice(&self.tables_version.to_le_bytes()));
+        write_section(&[], encode_schema(&self.schema).ok()?.into());
+        write_section(&[], serde_json::to_vec(&self.coverage).ok()?.into());
         for slice in self.rows.iter().flat_map(split_into_blocks) {
             let (block, from) = match &slice {
                 RowSlice::Packed { block, from, .. } => (block.clone(), *from),
                 RowSlice::Batch(batch) => (RowBlock::from_batch(batch).ok()?, 0),
             };
             let block = block.with_schema(&self.schema)?;
-            put(&[block.rows(), from, slice.rows()], block.bytes().clone());
+            write_section(&[block.rows(), from, slice.rows()], block.bytes().clone());
         }
         Some(fragments)
     }
 
     /// Deserializes an entry whose checksum has been verified. The rows are not copied.
     pub fn decode(mut entry: Bytes) -> Option<CachedResult> {
-        let number = |entry: &mut Bytes| entry.try_get_u32_le().ok().map(|number| number as usize);
-        let part = |entry: &mut Bytes| {
-            number(entry).filter(|length| *length <= entry.len()).map(|length| entry.split_to(length))
+        let read_u32 = |entry: &mut Bytes| entry.try_get_u32_le().ok().map(|read_u32| read_u32 as usize);
+        let read_section = |entry: &mut Bytes| {
+            read_u32(entry).filter(|length| *length <= entry.len()).map(|length| entry.split_to(length))
         };
-        let tables_version = u128::from_le_bytes(part(&mut entry)?[..].try_into().ok()?);
-        let schema = decode_schema(&part(&mut entry)?).ok()?;
-        let coverage = serde_json::from_slice(&part(&mut entry)?).ok()?;
+        let tables_version = u128::from_le_bytes(read_section(&mut entry)?[..].try_into().ok()?);
+        let schema = decode_schema(&read_section(&mut entry)?).ok()?;
+        let coverage = serde_json::from_slice(&read_section(&mut entry)?).ok()?;
         let mut slices = Vec::new();
         while !entry.is_empty() {
-            let (block_rows, from, rows) = (number(&mut entry)?, number(&mut entry)?, number(&mut entry)?);
-            let block = RowBlock::reopen(part(&mut entry)?, &schema, block_rows);
+            let (block_rows, from, rows) = (read_u32(&mut entry)?, read_u32(&mut entry)?, read_u32(&mut entry)?);
+            let block = RowBlock::open_unchecked(read_section(&mut entry)?, &schema, block_rows);
             slices.push((from + rows <= block_rows).then_some(RowSlice::Packed { block, from, rows })?);
         }
         Some(CachedResult { schema, coverage, tables_version, rows: slices })

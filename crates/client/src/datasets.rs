@@ -1,7 +1,7 @@
 //! Writes datasets through the Leader, and downloads their partitions.
 //!
-//! Only partitions that the cluster lacks are uploaded. An interrupted write is repeated with the same change id, so the
-//! next Leader either applies it or returns the outcome of the earlier attempt.
+//! Only partitions that the cluster lacks are uploaded. An interrupted write is repeated with the same change id, so
+//! the next Leader either applies it or returns the outcome of the earlier attempt.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -52,12 +52,15 @@ pub struct UploadCount {
 
 impl Client {
     /// Makes a call that only the Leader serves, searching for the current Leader if necessary.
-    pub async fn at_leader<T>(&self, call: impl AsyncFn(&NodeConnection) -> Result<T, Failure>) -> Result<T, Failure> {
+    pub async fn call_leader<T>(
+        &self,
+        call: impl AsyncFn(&NodeConnection) -> Result<T, Failure>,
+    ) -> Result<T, Failure> {
         // The search begins at the first failure, which can follow a long upload.
         let mut search = None;
         loop {
-            let index = self.candidates.index();
-            match call(self.candidates.at(index)).await {
+            let index = self.candidates.current_index();
+            match call(self.candidates.connection(index)).await {
                 Err(failure) => {
                     let search = search.get_or_insert_with(|| LeaderSearch::new(None));
                     self.candidates.fail_over(index, failure, search).await?;
@@ -72,7 +75,7 @@ impl Client {
         &self,
         cache: &Arc<Cache>,
         addition: DatasetAddition,
-        sent: &UploadCount,
+        uploaded: &UploadCount,
     ) -> Result<AddOutcome, Failure> {
         let entries = &cache.manifest().partitions;
         let upload = async |datasets: &DatasetConnection| {
@@ -80,7 +83,7 @@ impl Client {
             let missing = entries.iter().filter_map(|entry| Some((entry, *missing.get(&entry.id)?)));
             let team = &addition.team;
             let uploads =
-                missing.map(|(entry, received)| upload_partition(datasets, cache, entry, received, team, sent));
+                missing.map(|(entry, received)| upload_partition(datasets, cache, entry, received, team, uploaded));
             stream::iter(uploads).buffer_unordered(CONCURRENT_UPLOADS).try_collect::<()>().await
         };
         self.write(upload, async |datasets| datasets.add(&addition).await).await
@@ -89,8 +92,8 @@ impl Client {
     /// Removes, renames, tags or resolves a dataset. Returns how many nodes have stored the change.
     pub async fn edit_dataset(&self, name: &str, edit: &DatasetEdit, change: ChangeId) -> Result<u32, Failure> {
         // An empty offer finds the Leader, so that a connection failure before the edit is not an unknown outcome.
-        let locate = async |datasets: &DatasetConnection| datasets.offer(&[]).await.map(drop);
-        self.write(locate, async |datasets| datasets.edit(name, edit.clone(), change).await).await
+        let find_leader = async |datasets: &DatasetConnection| datasets.offer(&[]).await.map(drop);
+        self.write(find_leader, async |datasets| datasets.edit(name, edit.clone(), change).await).await
     }
 
     /// Calls `prepare` and then `commit` on the Leader, and repeats both after a transient failure.
@@ -104,7 +107,7 @@ impl Client {
     ) -> Result<T, Failure> {
         let is_uncertain = AtomicBool::new(false);
         let attempt = async |node: &NodeConnection| {
-            self.while_leading(self.candidates.index(), async {
+            self.unless_leader_replaced(self.candidates.current_index(), async {
                 prepare(node.datasets()).await?;
                 let was_uncertain = is_uncertain.swap(true, Ordering::Relaxed);
                 let outcome = commit(node.datasets()).await;
@@ -119,7 +122,7 @@ impl Client {
         };
         let mut first_failure = None;
         loop {
-            let failure = match self.at_leader(&attempt).await {
+            let failure = match self.call_leader(&attempt).await {
                 Ok(outcome) => return Ok(outcome),
                 Err(failure) => failure,
             };
@@ -142,20 +145,21 @@ impl Client {
     }
 
     /// Downloads and verifies a partition's file.
-    pub async fn partition(&self, id: &PartitionId) -> Result<PartitionReplica, Failure> {
-        self.at_leader(async |node| {
-            let corrupt = |error: overlay_ingest::Error| Failure::new(Reason::Damaged, error.to_string());
+    pub async fn download_partition(&self, id: &PartitionId) -> Result<PartitionReplica, Failure> {
+        self.call_leader(async |node| {
+            let corruption_error = |error: overlay_ingest::Error| Failure::new(Reason::Damaged, error.to_string());
             let mut fragments = node.datasets().download(id).await?;
-            let (mut head, mut file) = (None, Vec::new());
+            let (mut manifest, mut file) = (None, Vec::new());
             while let Some(fragment) = fragments.next().await {
                 let fragment = fragment?;
-                if let Some(text) = fragment.head {
-                    head = Some(ReplicaManifest::read(&text).map_err(corrupt)?);
+                if let Some(manifest_bytes) = fragment.manifest {
+                    manifest = Some(ReplicaManifest::read(&manifest_bytes).map_err(corruption_error)?);
                 }
-                file.extend_from_slice(&fragment.file);
+                file.extend_from_slice(&fragment.data);
             }
-            let head = head.ok_or_else(|| Failure::new(Reason::Damaged, "the downloaded partition has no header"))?;
-            head.with_file(file).map_err(corrupt)
+            let manifest =
+                manifest.ok_or_else(|| Failure::new(Reason::Damaged, "the downloaded partition has no header"))?;
+            manifest.with_file(file).map_err(corruption_error)
         })
         .await
     }
@@ -165,29 +169,29 @@ async fn upload_partition(
     datasets: &DatasetConnection,
     cache: &Arc<Cache>,
     entry: &PartitionEntry,
-    received: u64,
+    resume_offset: u64,
     team: &Option<Team>,
-    sent: &UploadCount,
+    uploaded: &UploadCount,
 ) -> Result<(), Failure> {
     let (cache, owned_entry) = (Arc::clone(cache), entry.clone());
-    let read = tokio::task::spawn_blocking(move || PartitionReplica::from_cache(&cache, &owned_entry)).await;
-    let read = read.map_err(|error| Failure::new(Reason::Ending, error.to_string()))?;
-    let replica = read.map_err(|error| Failure::new(Reason::Storage, error.to_string()))?;
-    let head = replica.header().to_bytes();
+    let task_result = tokio::task::spawn_blocking(move || PartitionReplica::from_cache(&cache, &owned_entry)).await;
+    let read_result = task_result.map_err(|error| Failure::new(Reason::Ending, error.to_string()))?;
+    let replica = read_result.map_err(|error| Failure::new(Reason::Storage, error.to_string()))?;
+    let manifest = replica.header().to_bytes();
     let file = Bytes::from(replica.into_file());
-    sent.partitions.fetch_add(1, Ordering::Relaxed);
-    let (mut offset, mut restarts) = (received, 0);
+    uploaded.partitions.fetch_add(1, Ordering::Relaxed);
+    let (mut offset, mut restarts) = (resume_offset, 0);
     while offset < file.len() as u64 {
         let end = (offset + FRAGMENT_BYTES).min(file.len() as u64);
         let fragment = UploadFragment {
             partition: entry.id,
-            head: (offset == 0).then(|| head.clone()),
+            manifest: (offset == 0).then(|| manifest.clone()),
             offset,
-            file: file.slice(offset as usize..end as usize),
+            data: file.slice(offset as usize..end as usize),
             team: team.clone(),
         };
         let acknowledged = datasets.upload(fragment).await?;
-        sent.bytes.fetch_add(end - offset, Ordering::Relaxed);
+        uploaded.bytes.fetch_add(end - offset, Ordering::Relaxed);
         if acknowledged < end {
             restarts += 1;
         }

@@ -2,12 +2,13 @@
 //!
 //! The next Leader runs the whole query again. Its rows may arrive in a different order, so each is looked up in the
 //! multiset of delivered rows and skipped if present; a row delivered twice is skipped twice. By the end, every
-//! delivered row must have reappeared. The caller then has exactly the rows of the second result, which is complete in
-//! itself, so nothing else about the first result matters. If a row does not reappear, as can happen with LIMIT without
-//! ORDER BY, the caller gets an error.
+//! delivered row must have reappeared. The caller then has exactly the rows of the second result, so no other property
+//! of the first result matters. If a row does not reappear, as can happen with LIMIT without ORDER BY, the caller gets
+//! an error.
 //!
-//! An ORDER BY holds only if the delivered rows are also the first rows of the second result. Comparing rows cannot
-//! show that, so both results must come from the same table versions, and the first must have had no gaps.
+//! The sort order of an ORDER BY is preserved only if the delivered rows are also the first rows of the second result.
+//! Comparing rows cannot prove this, so both results must come from the same table versions, and the first result must
+//! have had no gaps.
 
 use arrow::array::{BooleanArray, RecordBatch};
 use arrow::compute::filter_record_batch;
@@ -27,7 +28,7 @@ const ROWS_MAX: u64 = 5_000_000;
 /// The reason that a result cannot be resumed.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum ResumeError {
-    #[error("too many rows were already delivered to track them")]
+    #[error("the result is too large to resume without repeating rows; run the query again")]
     TooLarge,
     #[error("a limit without a sort order may select different rows")]
     UnorderedLimit,
@@ -39,9 +40,9 @@ pub(super) enum ResumeError {
     SchemaChanged,
     #[error("the new Leader's result lacks {0} of the rows already delivered")]
     MissingRows(u64),
-    #[error("the delivered rows cannot be decoded again: {0}")]
+    #[error("duplicate rows cannot be ruled out because decoding the rows received so far failed: {0}")]
     Unreadable(#[from] DecodeError),
-    #[error("the delivered rows cannot be compared: {0}")]
+    #[error("duplicate rows cannot be ruled out because comparing rows failed: {0}")]
     Incomparable(#[from] ArrowError),
 }
 
@@ -49,7 +50,9 @@ pub(super) enum ResumeError {
 pub(super) struct DeliveredRows {
     /// The encoded messages of the current result; `None` once a limit is exceeded.
     messages: Option<Vec<(EncodedBytes, Vec<ChunkMeta>)>>,
+    /// The total size of the current result's messages.
     bytes: usize,
+    /// The number of rows in the current result's messages.
     rows: u64,
     /// Rows delivered from earlier results that have not reappeared yet.
     pending: PendingRows,
@@ -107,8 +110,8 @@ impl DeliveredRows {
         let Some(schema) = schema else { return Ok(()) };
         let mut delivered = Vec::new();
         for (data, chunks) in messages {
-            for batch in encoding.decode(&data.joined(), &chunks, schema)? {
-                delivered.extend(digests(&batch)?);
+            for batch in encoding.decode(&data.to_contiguous(), &chunks, schema)? {
+                delivered.extend(row_digests(&batch)?);
             }
         }
         self.pending = std::mem::take(&mut self.pending).merge(delivered);
@@ -138,7 +141,8 @@ impl DeliveredRows {
     }
 
     fn filter_undelivered(&mut self, batch: &RecordBatch) -> Result<RecordBatch, ArrowError> {
-        let is_new: BooleanArray = digests(batch)?.into_iter().map(|digest| Some(!self.pending.take(digest))).collect();
+        let is_new: BooleanArray =
+            row_digests(batch)?.into_iter().map(|digest| Some(!self.pending.take(digest))).collect();
         filter_record_batch(batch, &is_new)
     }
 
@@ -162,10 +166,10 @@ impl PendingRows {
     /// Returns this multiset with `added` merged in.
     fn merge(self, mut added: Vec<u128>) -> PendingRows {
         let remaining = self.digests.into_iter().zip(self.counts);
-        added.extend(remaining.flat_map(|(digest, times)| std::iter::repeat_n(digest, times as usize)));
+        added.extend(remaining.flat_map(|(digest, count)| std::iter::repeat_n(digest, count as usize)));
         added.sort_unstable();
         let rows = added.len() as u64;
-        let counts = added.chunk_by(|previous, next| previous == next).map(|same| to_u32(same.len())).collect();
+        let counts = added.chunk_by(|previous, next| previous == next).map(|run| to_u32(run.len())).collect();
         added.dedup();
         PendingRows { digests: added, counts, rows }
     }
@@ -181,7 +185,7 @@ impl PendingRows {
 }
 
 /// Returns a digest of each row. Digests do not depend on the dictionary encoding of strings.
-fn digests(batch: &RecordBatch) -> Result<Vec<u128>, ArrowError> {
+fn row_digests(batch: &RecordBatch) -> Result<Vec<u128>, ArrowError> {
     if batch.num_columns() == 0 {
         return Ok(vec![0; batch.num_rows()]);
     }
@@ -214,28 +218,28 @@ mod tests {
         let strings: DictionaryArray<Int32Type> = DictionaryArray::new(keys, values);
         let numbers = letters.chars().map(|letter| (letter != 'n').then(|| f64::from(u32::from(letter)) / 10.0));
         RecordBatch::try_new(schema(), vec![Arc::new(strings), Arc::new(numbers.collect::<Float64Array>())])
-            .expect("two columns")
+            .expect("the columns match the schema")
     }
 
     fn letters(batches: &[RecordBatch]) -> String {
-        let text = |batch: &RecordBatch| {
+        let first_column = |batch: &RecordBatch| {
             let strings = arrow::compute::cast(batch.column(0), &DataType::Utf8).expect("the column casts to strings");
             strings.as_string::<i32>().iter().flatten().collect::<String>()
         };
-        batches.iter().map(text).collect()
+        batches.iter().map(first_column).collect()
     }
 
     /// Reads `messages` as one result and returns the rows that the caller would see.
     fn read(delivered: &mut DeliveredRows, messages: &[&str], dictionary: &str) -> Result<String, ResumeError> {
-        let encoding = encoding::by_name("arrow_ipc").expect("an encoding");
+        let encoding = encoding::by_name("arrow_ipc").expect("the encoding is registered");
         let mut seen = String::new();
         for message in messages {
             let mut decoded = vec![batch(message, dictionary)];
             delivered.remove_delivered(&mut decoded)?;
             seen += &letters(&decoded);
             let chunk = Chunk { index: 0, slices: vec![batch(message, dictionary).into()], is_last: true };
-            let (data, chunks) = encoding.message(&[chunk], &schema()).expect("encoded");
-            let checksum = checksum(&data.joined());
+            let (data, chunks) = encoding.encode_message(&[chunk], &schema()).expect("the chunk can be encoded");
+            let checksum = checksum(&data.to_contiguous());
             let message = ChunkMessage {
                 chunks,
                 data,
@@ -251,48 +255,48 @@ mod tests {
         Ok(seen)
     }
 
-    fn lose_leader(delivered: &mut DeliveredRows) {
+    fn simulate_failover(delivered: &mut DeliveredRows) {
         delivered
-            .restart(&*encoding::by_name("arrow_ipc").expect("an encoding"), Some(&schema()), false)
+            .restart(&*encoding::by_name("arrow_ipc").expect("the encoding is registered"), Some(&schema()), false)
             .expect("the result can be resumed");
     }
 
     #[test]
     fn delivers_each_row_once_across_repeated_failovers() {
         let mut delivered = DeliveredRows::default();
-        assert_eq!(read(&mut delivered, &["abba", "cn"], "abcn").expect("the first Leader"), "abbacn");
-        lose_leader(&mut delivered);
+        assert_eq!(read(&mut delivered, &["abba", "cn"], "abcn").expect("the first result is readable"), "abbacn");
+        simulate_failover(&mut delivered);
         // The second Leader uses a different order and fails before all rows have reappeared.
-        assert_eq!(read(&mut delivered, &["xnb", "ybc"], "yxcban").expect("the second"), "xy");
-        lose_leader(&mut delivered);
-        assert_eq!(read(&mut delivered, &["aaabbb", "cnxyz"], "abcnxyz").expect("the third"), "abz");
+        assert_eq!(read(&mut delivered, &["xnb", "ybc"], "yxcban").expect("the second result is readable"), "xy");
+        simulate_failover(&mut delivered);
+        assert_eq!(read(&mut delivered, &["aaabbb", "cnxyz"], "abcnxyz").expect("the third result is readable"), "abz");
         delivered.check_all_reappeared().expect("all delivered rows are in the third result");
     }
 
     #[test]
     fn reports_delivered_row_missing_from_new_result() {
         let mut delivered = DeliveredRows::default();
-        read(&mut delivered, &["aab"], "ab").expect("the first Leader");
-        lose_leader(&mut delivered);
-        assert_eq!(read(&mut delivered, &["abc"], "abc").expect("the second"), "c");
-        let message = delivered.check_all_reappeared().expect_err("one a is missing").to_string();
+        read(&mut delivered, &["aab"], "ab").expect("the first result is readable");
+        simulate_failover(&mut delivered);
+        assert_eq!(read(&mut delivered, &["abc"], "abc").expect("the second result is readable"), "c");
+        let message = delivered.check_all_reappeared().expect_err("one of the two `a` rows is missing").to_string();
         assert_eq!(message, "the new Leader's result lacks 1 of the rows already delivered");
     }
 
     #[test]
     fn does_not_resume_unordered_limit() {
-        let encoding = encoding::by_name("arrow_ipc").expect("an encoding");
+        let encoding = encoding::by_name("arrow_ipc").expect("the encoding is registered");
         let mut delivered = DeliveredRows::default();
         delivered.restart(&*encoding, None, true).expect("no rows were delivered yet");
-        read(&mut delivered, &["a"], "a").expect("a row");
-        let rejected = delivered.restart(&*encoding, Some(&schema()), true);
-        assert!(matches!(rejected, Err(ResumeError::UnorderedLimit)));
+        read(&mut delivered, &["a"], "a").expect("the result is readable");
+        let outcome = delivered.restart(&*encoding, Some(&schema()), true);
+        assert!(matches!(outcome, Err(ResumeError::UnorderedLimit)));
     }
 
     #[test]
     fn does_not_resume_a_partial_result() {
         let mut delivered = DeliveredRows::default();
-        read(&mut delivered, &["a"], "a").expect("a row");
+        read(&mut delivered, &["a"], "a").expect("the result is readable");
         delivered.record(&ChunkMessage {
             chunks: vec![],
             data: EncodedBytes::default(),
@@ -303,8 +307,8 @@ mod tests {
             total_chunks: None,
             footer: None,
         });
-        let rejected = delivered.restart(&*encoding::by_name("json").expect("an encoding"), None, false);
-        assert!(matches!(rejected, Err(ResumeError::NotRepeatable)));
+        let outcome = delivered.restart(&*encoding::by_name("json").expect("the encoding is registered"), None, false);
+        assert!(matches!(outcome, Err(ResumeError::NotRepeatable)));
     }
 
     #[test]
@@ -326,7 +330,8 @@ mod tests {
         delivered.record(&message);
         assert!(delivered.messages.is_some());
         delivered.record(&ChunkMessage { data: vec![0].into(), ..message });
-        let rejected = delivered.restart(&*encoding::by_name("json").expect("an encoding"), Some(&schema()), false);
-        assert!(matches!(rejected, Err(ResumeError::TooLarge)) && delivered.messages.is_none());
+        let outcome =
+            delivered.restart(&*encoding::by_name("json").expect("the encoding is registered"), Some(&schema()), false);
+        assert!(matches!(outcome, Err(ResumeError::TooLarge)) && delivered.messages.is_none());
     }
 }

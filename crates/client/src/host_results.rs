@@ -18,13 +18,18 @@ impl Client {
     ///
     /// The Leader confirms the version in the cache ten times per second. If the last confirmation is older than
     /// `age_max`, the version is requested from the Leader.
-    pub async fn cached(&self, cache: &CacheReader, spec: &QuerySpec, age_max: Duration) -> Option<CachedResult> {
+    pub async fn cached_result(
+        &self,
+        cache: &CacheReader,
+        spec: &QuerySpec,
+        age_max: Duration,
+    ) -> Option<CachedResult> {
         let version = match cache.confirmed_version(age_max) {
             Some(version) => version,
             None => {
                 // Results are cached only on the Leader's host; stop if no Leader has ever run here.
                 cache.confirmed_version(Duration::MAX)?;
-                let request = self.candidates.at_any(async |node| node.data_version().await);
+                let request = self.candidates.call_any(async |node| node.data_version().await);
                 tokio::time::timeout(VERSION_TIMEOUT, request).await.ok()?.ok()??
             }
         };

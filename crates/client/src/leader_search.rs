@@ -18,7 +18,7 @@ use tokio::time::Instant;
 use crate::activity_monitor::ActivityMonitor;
 
 /// How long to wait for a new Leader: 5 s to detect the failure, plus twice that for busy machines.
-const SEARCH_MAX: Duration = Duration::from_secs(15);
+const SEARCH_TIMEOUT_MAX: Duration = Duration::from_secs(15);
 /// The pause after each round through all candidates.
 const ROUND_PAUSE: Duration = Duration::from_millis(250);
 
@@ -30,7 +30,7 @@ pub(super) struct Candidates {
 
 struct Candidate {
     address: String,
-    node: NodeConnection,
+    connection: NodeConnection,
     /// Detects when the node is silent.
     monitor: Arc<ActivityMonitor>,
 }
@@ -46,7 +46,7 @@ pub(super) struct LeaderSearch {
 
 impl LeaderSearch {
     pub(super) fn new(time_left: Option<Duration>) -> LeaderSearch {
-        let timeout = time_left.map_or(SEARCH_MAX, |left| left.min(SEARCH_MAX));
+        let timeout = time_left.map_or(SEARCH_TIMEOUT_MAX, |left| left.min(SEARCH_TIMEOUT_MAX));
         LeaderSearch { started: Instant::now(), timeout, attempts: 0, any_responded: false, first_failure: None }
     }
 
@@ -68,21 +68,21 @@ pub(super) fn should_try_other_node(failure: &Failure) -> bool {
 impl Candidates {
     /// Creates the candidates. Each connects on first use.
     pub(super) fn new(connector: &SharedConnector, addresses: Vec<String>, key: &ClusterKey) -> Candidates {
-        let node = |address: String| {
+        let new_candidate = |address: String| {
             let monitor = Arc::new(ActivityMonitor::new(Arc::clone(connector)));
-            let node = NodeConnection::new(Arc::clone(&monitor) as _, address.clone(), key.clone());
-            Candidate { address, node, monitor }
+            let connection = NodeConnection::new(Arc::clone(&monitor) as _, address.clone(), key.clone());
+            Candidate { address, connection, monitor }
         };
-        Candidates { nodes: addresses.into_iter().map(node).collect(), current: AtomicUsize::new(0) }
+        Candidates { nodes: addresses.into_iter().map(new_candidate).collect(), current: AtomicUsize::new(0) }
     }
 
     /// Returns the index of the current candidate.
-    pub(super) fn index(&self) -> usize {
+    pub(super) fn current_index(&self) -> usize {
         self.current.load(Ordering::Relaxed)
     }
 
-    pub(super) fn at(&self, index: usize) -> &NodeConnection {
-        &self.nodes[index].node
+    pub(super) fn connection(&self, index: usize) -> &NodeConnection {
+        &self.nodes[index].connection
     }
 
     pub(super) fn monitor(&self, index: usize) -> &ActivityMonitor {
@@ -95,8 +95,8 @@ impl Candidates {
         let _ = self.current.compare_exchange(index, next, Ordering::Relaxed, Ordering::Relaxed);
     }
 
-    pub(super) fn address(&self) -> &str {
-        &self.nodes[self.index()].address
+    pub(super) fn current_address(&self) -> &str {
+        &self.nodes[self.current_index()].address
     }
 
     pub(super) fn addresses(&self) -> Vec<String> {
@@ -122,8 +122,8 @@ impl Candidates {
         self.advance_from(index);
         if search.attempts.is_multiple_of(self.nodes.len()) {
             let is_over = !search.any_responded || search.started.elapsed() >= search.timeout;
-            if let Some(first) = search.first_failure.take_if(|_| is_over) {
-                return Err(first);
+            if let Some(first_failure) = search.first_failure.take_if(|_| is_over) {
+                return Err(first_failure);
             }
             search.any_responded = false;
             tokio::time::sleep(ROUND_PAUSE).await;
@@ -132,22 +132,22 @@ impl Candidates {
     }
 
     /// Makes a call that any node can serve. Returns the first failure if no candidate responds.
-    pub(super) async fn at_any<T>(
+    pub(super) async fn call_any<T>(
         &self,
         call: impl AsyncFn(&NodeConnection) -> Result<T, Failure>,
     ) -> Result<T, Failure> {
-        let mut first = None;
+        let mut first_failure = None;
         for _ in &self.nodes {
-            let index = self.index();
-            match call(self.at(index)).await {
+            let index = self.current_index();
+            match call(self.connection(index)).await {
                 // A node that times out may be stalled, and any other node can serve the call.
                 Err(failure) if should_try_other_node(&failure) || failure.kind == FailureKind::DeadlineExceeded => {
-                    first.get_or_insert(failure);
+                    first_failure.get_or_insert(failure);
                     self.advance_from(index);
                 }
                 result => return result,
             }
         }
-        Err(first.expect("there is at least one candidate, and all have failed"))
+        Err(first_failure.expect("there is at least one candidate, and all have failed"))
     }
 }

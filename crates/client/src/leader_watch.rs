@@ -24,45 +24,45 @@ impl Client {
     ///
     /// # Errors
     /// `LEADER_SILENT` if it does not respond to a probe and another node reports being the Leader.
-    pub(super) async fn while_leading<T>(
+    pub(super) async fn unless_leader_replaced<T>(
         &self,
         index: usize,
         work: impl Future<Output = Result<T, Failure>>,
     ) -> Result<T, Failure> {
         tokio::select! {
             biased;
-            done = work => done,
-            failure = self.superseded(index) => Err(failure),
+            result = work => result,
+            failure = self.wait_until_replaced(index) => Err(failure),
         }
     }
 
-    async fn superseded(&self, index: usize) -> Failure {
+    async fn wait_until_replaced(&self, index: usize) -> Failure {
         let monitor = self.candidates.monitor(index);
-        monitor.silent_for(SILENCE_MAX).await;
+        monitor.wait_for_silence(SILENCE_MAX).await;
         let mut addresses = self.candidates.addresses();
-        let silent = addresses.remove(index);
+        let suspect_address = addresses.remove(index);
         // Use new connections, because the existing ones may be broken.
-        let node =
+        let connect =
             |address: &String| NodeConnection::new(Arc::clone(&self.connector), address.clone(), self.key.clone());
-        let (suspect, other_nodes) = (node(&silent), addresses.iter().map(node).collect::<Vec<_>>());
+        let (suspect, other_nodes) = (connect(&suspect_address), addresses.iter().map(connect).collect::<Vec<_>>());
         while !other_nodes.is_empty() {
             // A busy node may send no rows for a long time but still responds to probes. So does a former Leader that
             // is finishing its queries.
             if suspect.node_status(PROBE_TIMEOUT).await.is_err()
                 && let Ok((leader, _)) =
-                    select_ok(other_nodes.iter().map(|other| own_name_if_leader(other).boxed())).await
+                    select_ok(other_nodes.iter().map(|other| node_id_if_leader(other).boxed())).await
             {
                 self.candidates.advance_from(index);
-                let message = format!("Leader {silent} stopped responding; {leader} is the new Leader");
+                let message = format!("Leader {suspect_address} stopped responding; {leader} is the new Leader");
                 return Failure::new(Reason::LeaderSilent, message);
             }
-            monitor.silent_for(SILENCE_MAX).await;
+            monitor.wait_for_silence(SILENCE_MAX).await;
         }
         std::future::pending().await
     }
 }
 
-async fn own_name_if_leader(node: &NodeConnection) -> Result<String, ()> {
+async fn node_id_if_leader(node: &NodeConnection) -> Result<String, ()> {
     let status = node.node_status(PROBE_TIMEOUT).await.map_err(drop)?;
     if status.leader == status.process_id { Ok(status.leader.to_string()) } else { Err(()) }
 }

@@ -69,9 +69,10 @@ pub struct Client {
     connector: SharedConnector,
     /// The name that the client reports to the Leader. Clones share it.
     id: Arc<str>,
-    budget: Arc<RetryBudget>,
+    retry_budget: Arc<RetryBudget>,
     key: ClusterKey,
-    resumes: bool,
+    /// Whether a partly read result continues on a new Leader after a failover.
+    resume_enabled: bool,
 }
 
 impl Client {
@@ -88,17 +89,18 @@ impl Client {
 
     /// Creates a client that tries `addresses` in order and stays with the node that is the Leader.
     pub fn with_candidates(connector: SharedConnector, addresses: Vec<String>) -> Client {
-        // Without random bytes, all clients of this process get the same name and so divide one client's share.
-        let number = getrandom::u64().unwrap_or_else(|_| u64::from(std::process::id()));
+        // If the system provides no random bytes, all clients of this process get the same name and are scheduled as
+        // one client.
+        let suffix = getrandom::u64().unwrap_or_else(|_| u64::from(std::process::id()));
         let key = ClusterKey::default();
         let candidates = Arc::new(Candidates::new(&connector, addresses, &key));
         Client {
             candidates,
             connector,
-            id: format!("overlay-{number:016x}").into(),
-            budget: Arc::default(),
+            id: format!("overlay-{suffix:016x}").into(),
+            retry_budget: Arc::default(),
             key,
-            resumes: true,
+            resume_enabled: true,
         }
     }
 
@@ -125,7 +127,7 @@ impl Client {
 
     /// Disables resuming: a result fails if the Leader is lost after rows were delivered.
     pub fn without_resuming(self) -> Client {
-        Client { resumes: false, ..self }
+        Client { resume_enabled: false, ..self }
     }
 
     /// Returns the client's name, which is unique by default. A team's share is divided between its clients by name.
@@ -135,12 +137,12 @@ impl Client {
 
     /// Returns the address of the node currently in use.
     pub fn address(&self) -> &str {
-        self.candidates.address()
+        self.candidates.current_address()
     }
 
     /// Returns the connection to the current node, for making individual calls.
     pub fn node(&self) -> &NodeConnection {
-        self.candidates.at(self.candidates.index())
+        self.candidates.connection(self.candidates.current_index())
     }
 
     /// Opens a query like [`Client::open`], and retries within its deadline if it is rejected with a retry hint or
@@ -153,7 +155,7 @@ impl Client {
         spec: QuerySpec,
         on_retry: impl FnMut(&Failure, Duration) + Send + 'static,
     ) -> Result<ResultReader, Failure> {
-        self.budget.deposit();
+        self.retry_budget.deposit();
         let mut retry = RetryState {
             attempts: RetryAttempts::new(spec.time_left),
             started: Instant::now(),
@@ -171,15 +173,16 @@ impl Client {
     ) -> Result<ResultReader, Failure> {
         loop {
             if let Some(failure) = rejection {
-                let spent = retry.started.elapsed();
-                let Some(pause) = retry.attempts.next_delay(&failure, spent, fastrand::f64(), &self.budget) else {
+                let elapsed = retry.started.elapsed();
+                let Some(pause) = retry.attempts.next_delay(&failure, elapsed, fastrand::f64(), &self.retry_budget)
+                else {
                     return Err(failure);
                 };
                 (retry.on_retry)(&failure, pause);
                 tokio::time::sleep(pause).await;
             }
-            let spent = retry.started.elapsed();
-            let time_left = retry.spec.time_left.map(|left| left.saturating_sub(spent));
+            let elapsed = retry.started.elapsed();
+            let time_left = retry.spec.time_left.map(|left| left.saturating_sub(elapsed));
             match self.open(QuerySpec { time_left, ..retry.spec.clone() }).await {
                 Ok(reader) => return Ok(reader),
                 Err(failure) => rejection = Some(failure),
@@ -196,7 +199,7 @@ impl Client {
                 let message = "no Leader was found before the query's deadline; run `overlay status`";
                 return Err(Failure::new(Reason::Deadline, message));
             }
-            let index = self.candidates.index();
+            let index = self.candidates.current_index();
             match self.open_at(index, QuerySpec { time_left, ..spec.clone() }).await {
                 Err(failure) => self.candidates.fail_over(index, failure, &mut search).await?,
                 opened => return opened,
@@ -204,56 +207,56 @@ impl Client {
         }
     }
 
-    async fn open_at(&self, index: usize, spec: QuerySpec) -> Result<ResultReader, Failure> {
+    async fn open_at(&self, candidate_index: usize, spec: QuerySpec) -> Result<ResultReader, Failure> {
         let encoding = encoding::by_name(spec.encoding)
             .ok_or_else(|| Failure::new(Reason::NoEncoding, format!("unknown encoding {}", spec.encoding)))?;
-        let resumable = !spec.cancel_on_disconnect;
-        let (started, node) = (Instant::now(), self.candidates.at(index).clone());
+        let can_reconnect = !spec.cancel_on_disconnect;
+        let (started, node) = (Instant::now(), self.candidates.connection(candidate_index).clone());
         let deadline = spec.time_left.and_then(|left| started.checked_add(left));
         let request = node.submit_and_stream(spec.clone(), &self.id);
-        let request = self.candidates.monitor(index).while_responsive(&node, deadline, false, request);
-        let (id, messages) = self.while_leading(index, request.map(Result::flatten)).await?;
+        let request = self.candidates.monitor(candidate_index).while_responsive(&node, deadline, false, request);
+        let (id, messages) = self.unless_leader_replaced(candidate_index, request.map(Result::flatten)).await?;
         Ok(ResultReader {
             client: self.clone(),
             node,
-            index,
+            candidate_index,
             id,
             encoding,
             schema: None,
             messages: Some(messages),
-            next_index: 0,
+            next_chunk_index: 0,
             decoded: Vec::new(),
             footer: None,
-            resumable,
+            can_reconnect,
             deadline,
             reconnects: 0,
             retry: None,
             query: OriginalQuery { spec, started, resubmissions: 0 },
-            delivered: self.resumes.then(DeliveredRows::default),
+            delivered: self.resume_enabled.then(DeliveredRows::default),
         })
     }
 
     /// Returns the cluster status as seen by the first reachable node.
     pub async fn status(&self, timeout: Duration) -> Result<NodeStatus, Failure> {
-        self.candidates.at_any(async |node| node.node_status(timeout).await).await
+        self.candidates.call_any(async |node| node.node_status(timeout).await).await
     }
 
     /// Returns the metrics of the first reachable node.
     pub async fn metrics(&self, timeout: Duration) -> Result<Metrics, Failure> {
-        self.candidates.at_any(async |node| node.metrics(timeout).await).await
+        self.candidates.call_any(async |node| node.metrics(timeout).await).await
     }
 
     /// Traces the routes from the first reachable node to all others.
     pub async fn trace(&self, time_left: Duration) -> Result<Trace, Failure> {
-        self.candidates.at_any(async |node| node.forward(time_left).await).await
+        self.candidates.call_any(async |node| node.trace_routes(time_left).await).await
     }
 }
 
 /// Returns whether the result was lost because its Leader failed or was replaced. The query can be sent to the new
 /// Leader.
 pub fn is_leader_lost(failure: &Failure) -> bool {
-    let is_lost = |reason| matches!(reason, Reason::LeaderRestarted | Reason::AnswerChanged);
-    leader_search::should_try_other_node(failure) || failure.reason.is_some_and(is_lost)
+    let indicates_lost_result = |reason| matches!(reason, Reason::LeaderRestarted | Reason::AnswerChanged);
+    leader_search::should_try_other_node(failure) || failure.reason.is_some_and(indicates_lost_result)
 }
 
 /// A callback that receives each rejection and the delay before the next attempt.

@@ -54,18 +54,20 @@ pub struct ResultReader {
     /// The node that stores the result.
     pub(super) node: NodeConnection,
     /// The index of `node` among the candidates.
-    pub(super) index: usize,
+    pub(super) candidate_index: usize,
     pub(super) id: QueryId,
     pub(super) encoding: Box<dyn Encoding>,
     pub(super) schema: Option<SchemaRef>,
     pub(super) messages: Option<BoxStream<'static, Result<ChunkMessage, Failure>>>,
-    pub(super) next_index: u64,
+    pub(super) next_chunk_index: u64,
     /// Decoded chunks that have not been returned yet, in reverse order.
     pub(super) decoded: Vec<RecordBatch>,
     pub(super) footer: Option<Footer>,
-    pub(super) resumable: bool,
+    /// Whether the query survives a broken connection, so that the reader can reconnect to it.
+    pub(super) can_reconnect: bool,
     /// The query's deadline.
     pub(super) deadline: Option<Instant>,
+    /// The number of reconnection attempts since the last message.
     pub(super) reconnects: u32,
     pub(super) retry: Option<RetryState>,
     pub(super) query: OriginalQuery,
@@ -105,7 +107,7 @@ impl ResultReader {
                 Err(failure) => Err(failure),
             };
             if let Err(failure) = decoded {
-                // A caller that reads on must get neither the rejected rows nor their footer.
+                // Further reads must return neither the rejected rows nor their footer.
                 (self.messages, self.footer) = (None, None);
                 self.decoded.clear();
                 return Some(Err(failure));
@@ -118,15 +120,15 @@ impl ResultReader {
     pub async fn count_next(&mut self) -> Option<Result<MessageCounts, Failure>> {
         // Rows that are not decoded cannot be deduplicated after a failover.
         self.delivered = None;
-        let counted = self.next_message().await?.map(|message| MessageCounts {
+        let counts = self.next_message().await?.map(|message| MessageCounts {
             chunks: message.chunks.len() as u64,
             rows: message.chunks.iter().map(|chunk| chunk.rows).sum(),
             bytes: message.data.len() as u64,
         });
-        if counted.is_err() {
+        if counts.is_err() {
             self.messages = None;
         }
-        Some(counted)
+        Some(counts)
     }
 
     /// Returns the next verified message, reconnecting or resubmitting the query within the limits.
@@ -141,7 +143,7 @@ impl ResultReader {
                 return None;
             }
             let failure = match self.receive().await? {
-                Ok(Some(Ok(message))) => return Some(self.accept(&message).map(|()| message)),
+                Ok(Some(Ok(message))) => return Some(self.verify_and_advance(&message).map(|()| message)),
                 // The process that accepted the reconnection does not have the query, so it has restarted.
                 Ok(Some(Err(failure))) if self.reconnects > 0 && failure.reason == Some(Reason::UnknownQuery) => {
                     let message = format!("the Leader restarted and lost the query: {}", failure.message);
@@ -150,12 +152,12 @@ impl ResultReader {
                 Ok(Some(Err(failure))) | Err(failure) => failure,
                 Ok(None) => Failure::new(Reason::NoFooter, "incomplete result: the stream ended before the footer"),
             };
-            let recovered = match failure.kind {
+            let recovery = match failure.kind {
                 FailureKind::Unavailable => self.reconnect(failure).await,
                 FailureKind::ResourceExhausted => self.retry_rejected(failure).await,
                 _ => Err(failure),
             };
-            if let Err(failure) = recovered
+            if let Err(failure) = recovery
                 && let Err(failure) = self.resubmit(failure).await
             {
                 return Some(Err(failure));
@@ -165,27 +167,31 @@ impl ResultReader {
 
     /// Receives the Leader's next message, or fails if the Leader is silent for too long.
     async fn receive(&mut self) -> Option<Result<Option<Result<ChunkMessage, Failure>>, Failure>> {
-        let (next, has_rows) = (self.messages.as_mut()?.next(), self.next_index > 0);
-        let next =
-            self.client.candidates.monitor(self.index).while_responsive(&self.node, self.deadline, has_rows, next);
-        Some(self.client.while_leading(self.index, next).await)
+        let (next, has_rows) = (self.messages.as_mut()?.next(), self.next_chunk_index > 0);
+        let next = self.client.candidates.monitor(self.candidate_index).while_responsive(
+            &self.node,
+            self.deadline,
+            has_rows,
+            next,
+        );
+        Some(self.client.unless_leader_replaced(self.candidate_index, next).await)
     }
 
-    fn accept(&mut self, message: &ChunkMessage) -> Result<(), Failure> {
+    fn verify_and_advance(&mut self, message: &ChunkMessage) -> Result<(), Failure> {
         self.reconnects = 0;
-        let corrupt = |detail: String| Failure::new(Reason::Damaged, detail);
+        let corruption_error = |detail: String| Failure::new(Reason::Damaged, detail);
         if message.data.checksum() != message.checksum {
-            return Err(corrupt("corrupt result message: checksum mismatch".into()));
+            return Err(corruption_error("corrupt result message: checksum mismatch".into()));
         }
         if !message.schema.is_empty() {
-            self.schema = Some(decode_schema(&message.schema).map_err(|error| corrupt(error.to_string()))?);
+            self.schema = Some(decode_schema(&message.schema).map_err(|error| corruption_error(error.to_string()))?);
         }
         for meta in &message.chunks {
-            if meta.index != self.next_index {
-                let detail = format!("received chunk {} but expected chunk {}", meta.index, self.next_index);
-                return Err(corrupt(detail));
+            if meta.index != self.next_chunk_index {
+                let detail = format!("received chunk {} but expected chunk {}", meta.index, self.next_chunk_index);
+                return Err(corruption_error(detail));
             }
-            self.next_index += 1;
+            self.next_chunk_index += 1;
         }
         self.footer.clone_from(&message.footer);
         Ok(())
@@ -193,20 +199,21 @@ impl ResultReader {
 
     /// Decodes a message and queues the rows that have not been delivered yet.
     fn decode(&mut self, message: &ChunkMessage) -> Result<(), Failure> {
-        let corrupt = |what: String| Failure::new(Reason::Damaged, what);
+        let corruption_error = |detail: String| Failure::new(Reason::Damaged, detail);
         if !message.chunks.is_empty() {
-            let schema = self.schema.as_ref().ok_or_else(|| corrupt("received result rows without a schema".into()))?;
-            let batches = self.encoding.decode(&message.data.joined(), &message.chunks, schema);
-            self.decoded = batches.map_err(|error| corrupt(error.to_string()))?;
+            let schema =
+                self.schema.as_ref().ok_or_else(|| corruption_error("received result rows without a schema".into()))?;
+            let batches = self.encoding.decode(&message.data.to_contiguous(), &message.chunks, schema);
+            self.decoded = batches.map_err(|error| corruption_error(error.to_string()))?;
             self.decoded.reverse();
         }
         let Some(delivered) = &mut self.delivered else { return Ok(()) };
-        let checked = delivered.check_version(message).and_then(|()| delivered.remove_delivered(&mut self.decoded));
-        let checked = checked.and_then(|()| match self.footer {
+        let validation = delivered.check_version(message).and_then(|()| delivered.remove_delivered(&mut self.decoded));
+        let validation = validation.and_then(|()| match self.footer {
             Some(_) => delivered.check_all_reappeared(),
             None => Ok(()),
         });
-        checked.map_err(|error| {
+        validation.map_err(|error| {
             Failure::new(Reason::AnswerChanged, format!("cannot resume the result after losing the Leader: {error}"))
         })?;
         if self.footer.is_none() {
@@ -217,7 +224,7 @@ impl ResultReader {
 
     /// Retries a query that was evicted from the queue before any chunk was read.
     async fn retry_rejected(&mut self, failure: Failure) -> Result<(), Failure> {
-        let Some(retry) = self.retry.as_mut().filter(|_| self.next_index == 0) else { return Err(failure) };
+        let Some(retry) = self.retry.as_mut().filter(|_| self.next_chunk_index == 0) else { return Err(failure) };
         let reader = self.client.retry_open(retry, Some(failure)).await?;
         self.switch_to(reader);
         Ok(())
@@ -241,7 +248,7 @@ impl ResultReader {
                     return Err(Failure { message, ..failure });
                 }
             }
-            None if self.next_index > 0 => return Err(failure),
+            None if self.next_chunk_index > 0 => return Err(failure),
             None => {}
         }
         let reader = match &mut self.retry {
@@ -258,24 +265,29 @@ impl ResultReader {
 
     /// Continues with a new result of the same query.
     fn switch_to(&mut self, reader: ResultReader) {
-        let ResultReader { client, node, index, id, encoding, messages, resumable, deadline, .. } = reader;
-        (self.client, self.node, self.index) = (client, node, index);
+        let ResultReader { client, node, candidate_index, id, encoding, messages, can_reconnect, deadline, .. } =
+            reader;
+        (self.client, self.node, self.candidate_index) = (client, node, candidate_index);
         (self.id, self.encoding) = (id, encoding);
-        (self.messages, self.resumable, self.deadline) = (messages, resumable, deadline);
-        (self.next_index, self.reconnects) = (0, 0);
+        (self.messages, self.can_reconnect, self.deadline) = (messages, can_reconnect, deadline);
+        (self.next_chunk_index, self.reconnects) = (0, 0);
     }
 
     async fn reconnect(&mut self, failure: Failure) -> Result<(), Failure> {
         // A failure with a reason code came from the Leader, so the connection works.
-        if !self.resumable || self.reconnects >= RECONNECTS_MAX || failure.reason.is_some() {
+        if !self.can_reconnect || self.reconnects >= RECONNECTS_MAX || failure.reason.is_some() {
             return Err(failure);
         }
         tokio::time::sleep(RECONNECT_PAUSE * 2u32.pow(self.reconnects)).await;
         self.reconnects += 1;
-        let (streaming, has_rows) = (self.node.stream(self.id, self.next_index, None), self.next_index > 0);
-        let streaming =
-            self.client.candidates.monitor(self.index).while_responsive(&self.node, self.deadline, has_rows, streaming);
-        match self.client.while_leading(self.index, streaming).await? {
+        let (streaming, has_rows) = (self.node.stream(self.id, self.next_chunk_index, None), self.next_chunk_index > 0);
+        let streaming = self.client.candidates.monitor(self.candidate_index).while_responsive(
+            &self.node,
+            self.deadline,
+            has_rows,
+            streaming,
+        );
+        match self.client.unless_leader_replaced(self.candidate_index, streaming).await? {
             Ok(messages) => self.messages = Some(messages),
             // The attempt has been counted; the next read retries or gives up.
             Err(error) if error.kind == FailureKind::Unavailable => {

@@ -75,43 +75,43 @@ macro_rules! with_type {
 
 /// A number with a bit pattern that identifies it and a key that orders it.
 trait Number: Copy {
-    fn bits(self) -> u64;
-    fn of_bits(bits: u64) -> Self;
-    fn key(self) -> i64;
+    fn bit_pattern(self) -> u64;
+    fn from_bit_pattern(bits: u64) -> Self;
+    fn sort_key(self) -> i64;
 }
 
 impl Number for f64 {
-    fn bits(self) -> u64 {
+    fn bit_pattern(self) -> u64 {
         self.to_bits()
     }
-    fn of_bits(bits: u64) -> f64 {
+    fn from_bit_pattern(bits: u64) -> f64 {
         f64::from_bits(bits)
     }
-    fn key(self) -> i64 {
+    fn sort_key(self) -> i64 {
         order_key(self)
     }
 }
 
 impl Number for i64 {
-    fn bits(self) -> u64 {
+    fn bit_pattern(self) -> u64 {
         self as u64
     }
-    fn of_bits(bits: u64) -> i64 {
+    fn from_bit_pattern(bits: u64) -> i64 {
         bits as i64
     }
-    fn key(self) -> i64 {
+    fn sort_key(self) -> i64 {
         self
     }
 }
 
 impl Number for i16 {
-    fn bits(self) -> u64 {
+    fn bit_pattern(self) -> u64 {
         i64::from(self) as u64
     }
-    fn of_bits(bits: u64) -> i16 {
+    fn from_bit_pattern(bits: u64) -> i16 {
         bits as i16
     }
-    fn key(self) -> i64 {
+    fn sort_key(self) -> i64 {
         i64::from(self)
     }
 }
@@ -129,18 +129,18 @@ impl DictionaryColumn {
         let value_bytes = size_of::<T::Native>();
         // A code must be smaller than the value it replaces, and one code is reserved for null.
         let codes_max = if value_bytes > size_of::<u16>() { usize::from(u16::MAX) } else { usize::from(u8::MAX) };
-        let mut distinct = Distinct::new(codes_max.min(column.len() / ROWS_PER_VALUE_MIN));
+        let mut distinct = CodeAssigner::new(codes_max.min(column.len() / ROWS_PER_VALUE_MIN));
         let mut unsorted_codes: Vec<u16> = Vec::with_capacity(column.len());
         for (row, value) in column.values().iter().enumerate() {
             let is_null = column.is_null(row);
-            unsorted_codes.push(if is_null { u16::MAX } else { distinct.code(value.bits())? });
+            unsorted_codes.push(if is_null { u16::MAX } else { distinct.code(value.bit_pattern())? });
         }
         let null_code = u16::try_from(distinct.values.len()).ok()?;
         let mut ascending: Vec<u16> = (0..null_code).collect();
         let sort_key = |code: &u16| {
             let bits = distinct.values[usize::from(*code)];
             // +0.0 and -0.0 have the same key, so the bits break the tie.
-            (T::Native::of_bits(bits).key(), bits)
+            (T::Native::from_bit_pattern(bits).sort_key(), bits)
         };
         ascending.sort_unstable_by_key(sort_key);
         let mut rank = vec![null_code; ascending.len()];
@@ -152,8 +152,8 @@ impl DictionaryColumn {
             Ok(_) => Codes::Narrow(codes.map(|code| code as u8).collect()),
             Err(_) => Codes::Wide(codes.collect()),
         };
-        let numbers = ascending.iter().map(|code| T::Native::of_bits(distinct.values[usize::from(*code)]));
-        let keys = numbers.clone().map(Number::key).collect();
+        let numbers = ascending.iter().map(|code| T::Native::from_bit_pattern(distinct.values[usize::from(*code)]));
+        let keys = numbers.clone().map(Number::sort_key).collect();
         let values = PrimitiveArray::<T>::from_iter_values(numbers.chain([T::Native::default()]));
         let values = Arc::new(values.with_data_type(column.data_type().clone()));
         Some(DictionaryColumn { codes, values, keys, has_nulls: column.null_count() > 0 })
@@ -172,8 +172,8 @@ impl DictionaryColumn {
     }
 
     /// Sets bit `row - from` of `words` for each row in `rows` whose code is in `code_range`. Other bits are unchanged.
-    pub fn mark(&self, rows: Range<usize>, code_range: &Range<usize>, from: usize, words: &mut [u64]) {
-        with_codes!(&self.codes, codes => mark(&codes[rows.clone()], code_range, rows.start - from, words));
+    pub fn set_matching_bits(&self, rows: Range<usize>, code_range: &Range<usize>, from: usize, words: &mut [u64]) {
+        with_codes!(&self.codes, codes => set_matching_bits(&codes[rows.clone()], code_range, rows.start - from, words));
     }
 
     /// Returns the minimum and maximum sort key in `rows`, and whether any row is null. If all rows are null, the
@@ -209,14 +209,14 @@ impl DictionaryColumn {
     }
 
     /// Returns the distinct values in ascending order.
-    pub fn table(&self) -> ArrayRef {
+    pub fn dictionary(&self) -> ArrayRef {
         self.values.slice(0, self.value_count())
     }
 
     /// Returns the distinct values, followed by a null if the column has nulls, so that every code is a valid index.
-    pub fn table_with_null(&self) -> ArrayRef {
+    pub fn dictionary_with_null(&self) -> ArrayRef {
         if !self.has_nulls {
-            return self.table();
+            return self.dictionary();
         }
         let mut nulls = NullBufferBuilder::new(self.values.len());
         nulls.append_n_non_nulls(self.value_count());
@@ -228,12 +228,12 @@ impl DictionaryColumn {
 
     /// Returns the codes of a range of rows.
     pub fn codes(&self, rows: Range<usize>) -> Vec<u16> {
-        with_codes!(&self.codes, codes => widened(codes[rows].iter().copied()))
+        with_codes!(&self.codes, codes => widen_codes(codes[rows].iter().copied()))
     }
 
     /// Returns the codes of the rows at the given indices.
     pub fn codes_at(&self, rows: &[u32]) -> Vec<u16> {
-        with_codes!(&self.codes, codes => widened(rows.iter().map(|row| codes[*row as usize])))
+        with_codes!(&self.codes, codes => widen_codes(rows.iter().map(|row| codes[*row as usize])))
     }
 
     /// Decodes a range of rows to the column's original type.
@@ -249,7 +249,7 @@ impl DictionaryColumn {
     fn decode<C: ArrowNativeTypeOp>(&self, codes: &[C]) -> ArrayRef {
         let nulls = self.has_nulls.then(|| {
             let mut present = vec![0_u64; codes.len().div_ceil(64)];
-            mark(codes, &(0..self.value_count()), 0, &mut present);
+            set_matching_bits(codes, &(0..self.value_count()), 0, &mut present);
             NullBuffer::new(BooleanBuffer::new(present.into(), 0, codes.len()))
         });
         let nulls = nulls.filter(|nulls| nulls.null_count() > 0);
@@ -262,34 +262,39 @@ impl DictionaryColumn {
 }
 
 fn array_like<T: ArrowPrimitiveType>(
-    table: &PrimitiveArray<T>,
+    template: &PrimitiveArray<T>,
     values: Vec<T::Native>,
     nulls: Option<NullBuffer>,
 ) -> ArrayRef {
-    Arc::new(PrimitiveArray::<T>::new(values.into(), nulls).with_data_type(table.data_type().clone()))
+    Arc::new(PrimitiveArray::<T>::new(values.into(), nulls).with_data_type(template.data_type().clone()))
 }
 
-fn widened<C: Into<u16>>(codes: impl Iterator<Item = C>) -> Vec<u16> {
+fn widen_codes<C: Into<u16>>(codes: impl Iterator<Item = C>) -> Vec<u16> {
     codes.map(Into::into).collect()
 }
 
 /// Returns a predicate that tests whether a code is in the range. For codes below the start, the subtraction wraps to a
 /// value that is too large.
-fn within<C: ArrowNativeTypeOp>(code_range: &Range<usize>) -> impl Fn(C) -> bool + Copy + use<C> {
+fn range_predicate<C: ArrowNativeTypeOp>(code_range: &Range<usize>) -> impl Fn(C) -> bool + Copy + use<C> {
     // The range never includes the null code, so its length also fits in `C`.
     let (first, length) = (C::usize_as(code_range.start), C::usize_as(code_range.len()));
     move |code| code.sub_wrapping(first) < length
 }
 
 fn count<C: ArrowNativeTypeOp>(codes: &[C], code_range: &Range<usize>) -> u64 {
-    let within = within::<C>(code_range);
+    let within = range_predicate::<C>(code_range);
     // Byte-sized counters vectorize well, and 255 codes cannot overflow one.
-    let in_chunk = |chunk: &[C]| chunk.iter().map(|code| u8::from(within(*code))).sum::<u8>();
-    codes.chunks(usize::from(u8::MAX)).map(|chunk| u64::from(in_chunk(chunk))).sum()
+    let count_chunk = |chunk: &[C]| chunk.iter().map(|code| u8::from(within(*code))).sum::<u8>();
+    codes.chunks(usize::from(u8::MAX)).map(|chunk| u64::from(count_chunk(chunk))).sum()
 }
 
-fn mark<C: ArrowNativeTypeOp>(codes: &[C], code_range: &Range<usize>, first_bit: usize, words: &mut [u64]) {
-    let within = within::<C>(code_range);
+fn set_matching_bits<C: ArrowNativeTypeOp>(
+    codes: &[C],
+    code_range: &Range<usize>,
+    first_bit: usize,
+    words: &mut [u64],
+) {
+    let within = range_predicate::<C>(code_range);
     let bits = |codes: &[C], first_bit: usize| {
         codes.iter().enumerate().fold(0u64, |word, (bit, code)| word | u64::from(within(*code)) << (first_bit + bit))
     };
@@ -315,20 +320,21 @@ fn pack_bits(flags: &[u8; 64]) -> u64 {
 }
 
 /// A hash set that assigns codes to distinct values in order of first appearance.
-pub struct Distinct {
+pub struct CodeAssigner {
     values: Vec<u64>,
     values_max: usize,
     /// A hash table with linear probing. Each slot holds an index into `values` plus one, or 0 if empty. The load
     /// factor is at most 0.5, so that misses end quickly; the table is no larger than that requires, so that it stays
     /// in the L1 cache.
     slots: Vec<u16>,
+    /// The most recent value and its code, which saves a lookup for repeated values.
     last: Option<(u64, u16)>,
 }
 
-impl Distinct {
+impl CodeAssigner {
     /// Creates an empty set. `values_max` must fit in 16 bits.
-    pub fn new(values_max: usize) -> Distinct {
-        Distinct { values: Vec::new(), values_max, slots: vec![0; 64], last: None }
+    pub fn new(values_max: usize) -> CodeAssigner {
+        CodeAssigner { values: Vec::new(), values_max, slots: vec![0; 64], last: None }
     }
 
     /// Returns the code of a value, inserting it if necessary. Returns `None` if that would exceed `values_max`.
@@ -392,15 +398,15 @@ mod tests {
     use super::*;
     use crate::encoding::row_block::DictionaryCodes;
 
-    fn check(column: ArrayRef, distinct: usize) {
-        let coded = DictionaryColumn::encode(&column).expect("few distinct values");
+    fn check_encoding(column: ArrayRef, distinct: usize) {
+        let coded = DictionaryColumn::encode(&column).expect("the column has few enough distinct values to be encoded");
         assert_eq!(coded.value_count(), distinct);
         let mut random = fastrand::Rng::with_seed(3);
         for _ in 0..50 {
             let start = random.usize(0..=column.len());
             let rows = start..random.usize(start..=column.len());
             let array_data = |array: &ArrayRef| array.to_data();
-            let look_up = |codes| DictionaryCodes { table: coded.table(), codes }.decode().unwrap();
+            let look_up = |codes| DictionaryCodes { dictionary: coded.dictionary(), codes }.decode().unwrap();
             assert_eq!(array_data(&coded.slice(rows.clone())), array_data(&column.slice(rows.start, rows.len())));
             let indices: Vec<u32> = rows.clone().map(|row| row as u32).filter(|_| random.bool()).collect();
             let taken = arrow::compute::take(&column, &arrow::array::UInt32Array::from(indices.clone()), None).unwrap();
@@ -414,7 +420,7 @@ mod tests {
             assert_eq!(coded.count(rows.clone(), &code_range), expected.len() as u64);
             let from = random.usize(0..=rows.start);
             let mut words = vec![0; (rows.end - from).div_ceil(64)];
-            coded.mark(rows.clone(), &code_range, from, &mut words);
+            coded.set_matching_bits(rows.clone(), &code_range, from, &mut words);
             let marked = (0..words.len() * 64).filter(|bit| words[bit / 64] >> (bit % 64) & 1 == 1);
             assert_eq!(marked.map(|bit| from + bit).collect::<Vec<_>>(), expected, "{rows:?} from {from}");
         }
@@ -424,25 +430,29 @@ mod tests {
     fn round_trips_values_and_nulls() {
         let edge_cases = [0.1, -0.0, 0.0, f64::NAN, -f64::NAN, f64::INFINITY, 0.30000000000000004, 0.3, -5.0];
         let mut random = fastrand::Rng::with_seed(1);
-        let picked = (0..900).map(|_| edge_cases[random.usize(..edge_cases.len())]).collect::<Vec<f64>>();
-        check(Arc::new(Float64Array::from(picked.clone())), 9);
-        let with_nulls = picked.iter().map(|value| Some(*value).filter(|_| random.u8(..) > 9));
-        check(Arc::new(Float64Array::from_iter(with_nulls)), 9);
-        check(Arc::new(Float64Array::from(vec![None; 12])), 0);
+        let values = (0..900).map(|_| edge_cases[random.usize(..edge_cases.len())]).collect::<Vec<f64>>();
+        check_encoding(Arc::new(Float64Array::from(values.clone())), 9);
+        let with_nulls = values.iter().map(|value| Some(*value).filter(|_| random.u8(..) > 9));
+        check_encoding(Arc::new(Float64Array::from_iter(with_nulls)), 9);
+        check_encoding(Arc::new(Float64Array::from(vec![None; 12])), 0);
         // The most distinct values that fit in one byte along with the null code, and one more.
         for distinct in [255i64, 256] {
             let hours = (0..4000).map(|row| 1_597_017_600 + 3600 * (row % distinct));
             let hours = TimestampSecondArray::from_iter_values(hours).with_timezone("UTC");
-            check(Arc::new(hours), distinct as usize);
+            check_encoding(Arc::new(hours), distinct as usize);
         }
-        check(Arc::new(Int16Array::from_iter((0..3000).map(|row| Some(row % 255 - 9).filter(|v| *v > -9)))), 254);
+        check_encoding(
+            Arc::new(Int16Array::from_iter((0..3000).map(|row| Some(row % 255 - 9).filter(|v| *v > -9)))),
+            254,
+        );
     }
 
     #[test]
     fn skips_columns_that_would_not_shrink() {
-        let many = Float64Array::from_iter_values((0..1000).map(f64::from));
+        let all_distinct = Float64Array::from_iter_values((0..1000).map(f64::from));
         let small = Int16Array::from_iter_values((0..3000).map(|row| row % 256));
-        let columns: [ArrayRef; 3] = [Arc::new(many), Arc::new(small), Arc::new(Float64Array::from(vec![1.0; 3]))];
+        let columns: [ArrayRef; 3] =
+            [Arc::new(all_distinct), Arc::new(small), Arc::new(Float64Array::from(vec![1.0; 3]))];
         for column in columns {
             assert!(DictionaryColumn::encode(&column).is_none());
         }

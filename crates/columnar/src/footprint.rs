@@ -18,7 +18,7 @@ use crate::RowSlice;
 use crate::array_size::array_bytes;
 
 /// The overhead per column of a batch, rounded up: the array struct and its reference counts.
-const COLUMN_BYTES: u64 = 128;
+const COLUMN_OVERHEAD_BYTES: u64 = 128;
 
 /// The largest batch that is copied out of its parent buffers. For larger ones, copying costs more than it saves.
 const COMPACTED_BYTES_MAX: u64 = 64 << 10;
@@ -36,7 +36,7 @@ pub struct Footprint {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub struct Dictionary {
     address: usize,
-    values: usize,
+    value_count: usize,
     /// The size of the values in bytes.
     pub bytes: u64,
 }
@@ -47,16 +47,16 @@ pub fn measure(slice: &RowSlice) -> Footprint {
         RowSlice::Batch(batch) => measure_batch(batch),
         // Any slice of a block keeps the whole block in memory.
         RowSlice::Packed { block, .. } => {
-            Footprint { rows_bytes: COLUMN_BYTES + block.bytes().len() as u64, dictionaries: Vec::new() }
+            Footprint { rows_bytes: COLUMN_OVERHEAD_BYTES + block.bytes().len() as u64, dictionaries: Vec::new() }
         }
     }
 }
 
 /// Copies a small slice out of much larger parent buffers, which it would otherwise keep alive without being charged
 /// for them. Large slices are returned unchanged, because the parent's other rows are probably retained too.
-pub fn compacted(slice: RowSlice) -> RowSlice {
+pub fn compact_slice(slice: RowSlice) -> RowSlice {
     let RowSlice::Batch(batch) = &slice else { return slice };
-    let slice_bytes: u64 = batch.columns().iter().map(|column| COLUMN_BYTES + array_bytes(column)).sum();
+    let slice_bytes: u64 = batch.columns().iter().map(|column| COLUMN_OVERHEAD_BYTES + array_bytes(column)).sum();
     let buffer_bytes: usize = batch.columns().iter().map(|column| column.get_buffer_memory_size()).sum();
     if slice_bytes > COMPACTED_BYTES_MAX || buffer_bytes as u64 <= 2 * slice_bytes {
         return slice;
@@ -82,20 +82,20 @@ fn measure_batch(batch: &RecordBatch) -> Footprint {
     for column in batch.columns() {
         let keys: ArrayRef = match column.as_any_dictionary_opt() {
             Some(dictionary) => {
-                footprint.dictionaries.extend(dictionary_of(dictionary.values()));
+                footprint.dictionaries.extend(identify_dictionary(dictionary.values()));
                 dictionary.keys().slice(0, dictionary.len())
             }
             None => Arc::clone(column),
         };
-        footprint.rows_bytes += COLUMN_BYTES + array_bytes(&keys);
+        footprint.rows_bytes += COLUMN_OVERHEAD_BYTES + array_bytes(&keys);
     }
     footprint
 }
 
 /// Identifies a dictionary. Returns `None` for an empty one, which costs nothing and has no unique address.
-fn dictionary_of(values: &ArrayRef) -> Option<Dictionary> {
+fn identify_dictionary(values: &ArrayRef) -> Option<Dictionary> {
     let address = values.to_data().buffers().first()?.as_ptr() as usize;
-    (!values.is_empty()).then(|| Dictionary { address, values: values.len(), bytes: array_bytes(values) })
+    (!values.is_empty()).then(|| Dictionary { address, value_count: values.len(), bytes: array_bytes(values) })
 }
 
 #[cfg(test)]
@@ -111,12 +111,16 @@ mod tests {
             ("number", Arc::new(Int64Array::from_iter_values(0..10_000))),
             ("text", Arc::new(StringViewArray::from_iter(strings))),
         ];
-        let all = RecordBatch::try_from_iter(columns).unwrap();
-        let few = all.slice(5_000, 3);
-        let RowSlice::Batch(copy) = compacted(RowSlice::from(few.clone())) else { panic!("expected a batch") };
-        assert_eq!(copy, few);
+        let full_batch = RecordBatch::try_from_iter(columns).unwrap();
+        let small_slice = full_batch.slice(5_000, 3);
+        let RowSlice::Batch(copy) = compact_slice(RowSlice::from(small_slice.clone())) else {
+            panic!("expected a batch")
+        };
+        assert_eq!(copy, small_slice);
         assert!(copy.get_array_memory_size() < 2_000, "{}", copy.get_array_memory_size());
-        let RowSlice::Batch(same) = compacted(RowSlice::from(all.clone())) else { panic!("expected a batch") };
-        assert!(Arc::ptr_eq(same.column(0), all.column(0)), "a full batch must not be copied");
+        let RowSlice::Batch(unchanged) = compact_slice(RowSlice::from(full_batch.clone())) else {
+            panic!("expected a batch")
+        };
+        assert!(Arc::ptr_eq(unchanged.column(0), full_batch.column(0)), "a full batch must not be copied");
     }
 }

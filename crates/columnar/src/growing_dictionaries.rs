@@ -24,8 +24,8 @@ pub struct GrowingDictionaries {
     schema: SchemaRef,
     /// One entry per column; `None` for columns that are not string dictionaries.
     columns: Vec<Option<GrowingDictionary>>,
-    waiting: Vec<WaitingRows>,
-    waiting_rows: usize,
+    buffered_batches: Vec<UnsentBatch>,
+    buffered_rows: usize,
 }
 
 /// The distinct strings of a column, in order of first appearance.
@@ -34,11 +34,11 @@ struct GrowingDictionary {
     keys: HashMap<Arc<str>, i32>,
     strings: Vec<Arc<str>>,
     /// The dictionary that was sent most recently.
-    sent: Option<Arc<StringArray>>,
+    last_sent: Option<Arc<StringArray>>,
 }
 
 /// A buffered batch whose dictionaries have not been built yet.
-struct WaitingRows {
+struct UnsentBatch {
     rows: usize,
     /// The keys of each dictionary column, and the final values of every other column.
     columns: Vec<ArrayRef>,
@@ -59,8 +59,8 @@ impl GrowingDictionaries {
         GrowingDictionaries {
             schema: Arc::new(Schema::new(fields.collect::<Vec<_>>())),
             columns: columns.map(|is_dictionary| is_dictionary.then(GrowingDictionary::default)).collect(),
-            waiting: Vec::new(),
-            waiting_rows: 0,
+            buffered_batches: Vec::new(),
+            buffered_rows: 0,
         }
     }
 
@@ -74,40 +74,41 @@ impl GrowingDictionaries {
         let mut columns = Vec::with_capacity(batch.num_columns());
         for (index, column) in batch.columns().iter().enumerate() {
             columns.push(match &mut self.columns[index] {
-                Some(dictionary) => dictionary.keys_of(column)?,
+                Some(dictionary) => dictionary.remap_keys(column)?,
                 None => cast(column, self.schema.field(index).data_type())?,
             });
         }
-        self.waiting.push(WaitingRows { rows: batch.num_rows(), columns });
-        self.waiting_rows += batch.num_rows();
+        self.buffered_batches.push(UnsentBatch { rows: batch.num_rows(), columns });
+        self.buffered_rows += batch.num_rows();
         let dictionary_len =
             self.columns.iter().flatten().map(|dictionary| dictionary.strings.len()).max().unwrap_or(0);
-        if self.waiting_rows < dictionary_len { Ok(Vec::new()) } else { self.finish() }
+        if self.buffered_rows < dictionary_len { Ok(Vec::new()) } else { self.finish() }
     }
 
     /// Returns all buffered batches.
     pub fn finish(&mut self) -> Result<Vec<RecordBatch>, ArrowError> {
-        self.waiting_rows = 0;
+        self.buffered_rows = 0;
         let dictionaries: Vec<_> =
             self.columns.iter_mut().map(|dictionary| dictionary.as_mut().map(GrowingDictionary::dictionary)).collect();
-        let build_batch = |waiting: WaitingRows| {
-            let columns = waiting.columns.into_iter().zip(&dictionaries).map(|(column, dictionary)| match dictionary {
-                Some(strings) => {
-                    let keys = column.as_primitive::<Int32Type>().clone();
-                    let strings: ArrayRef = Arc::clone(strings) as _;
-                    Ok(Arc::new(DictionaryArray::try_new(keys, strings)?) as ArrayRef)
-                }
-                None => Ok(column),
-            });
-            new_batch(&self.schema, columns.collect::<Result<_, ArrowError>>()?, waiting.rows)
+        let build_batch = |buffered: UnsentBatch| {
+            let columns =
+                buffered.columns.into_iter().zip(&dictionaries).map(|(column, dictionary)| match dictionary {
+                    Some(strings) => {
+                        let keys = column.as_primitive::<Int32Type>().clone();
+                        let strings: ArrayRef = Arc::clone(strings) as _;
+                        Ok(Arc::new(DictionaryArray::try_new(keys, strings)?) as ArrayRef)
+                    }
+                    None => Ok(column),
+                });
+            new_batch(&self.schema, columns.collect::<Result<_, ArrowError>>()?, buffered.rows)
         };
-        self.waiting.drain(..).map(build_batch).collect()
+        self.buffered_batches.drain(..).map(build_batch).collect()
     }
 }
 
 impl GrowingDictionary {
     /// Maps a column to keys in this dictionary, appending new strings. Strings that no row references are skipped.
-    fn keys_of(&mut self, column: &ArrayRef) -> Result<ArrayRef, ArrowError> {
+    fn remap_keys(&mut self, column: &ArrayRef) -> Result<ArrayRef, ArrowError> {
         let dictionary = column.as_any_dictionary();
         let strings = cast(dictionary.values(), &DataType::Utf8)?;
         let strings = strings.as_string::<i32>();
@@ -134,8 +135,8 @@ impl GrowingDictionary {
     /// Returns the dictionary. The same array is returned until a string is added, so that the writer does not resend
     /// it.
     fn dictionary(&mut self) -> Arc<StringArray> {
-        self.sent.take_if(|sent| sent.len() != self.strings.len());
-        Arc::clone(self.sent.get_or_insert_with(|| Arc::new(StringArray::from_iter_values(&self.strings))))
+        self.last_sent.take_if(|sent| sent.len() != self.strings.len());
+        Arc::clone(self.last_sent.get_or_insert_with(|| Arc::new(StringArray::from_iter_values(&self.strings))))
     }
 }
 
@@ -158,15 +159,15 @@ mod tests {
             RecordBatch::try_from_iter_with_nullable([("t", Arc::new(dictionary) as ArrayRef, true)]).unwrap()
         };
         let mut dictionaries = GrowingDictionaries::new(&batch(&batches[0]).schema());
-        let mut sent: Vec<RecordBatch> =
+        let mut output: Vec<RecordBatch> =
             batches.iter().flat_map(|strings| dictionaries.push(&batch(strings)).unwrap()).collect();
-        sent.extend(dictionaries.finish().unwrap());
-        let last = sent.last().unwrap().column(0).as_dictionary::<Int32Type>().values().clone();
-        let last = last.as_string::<i32>();
-        let decoded: Vec<Option<String>> = sent
+        output.extend(dictionaries.finish().unwrap());
+        let last_dictionary = output.last().unwrap().column(0).as_dictionary::<Int32Type>().values().clone();
+        let last_dictionary = last_dictionary.as_string::<i32>();
+        let decoded: Vec<Option<String>> = output
             .iter()
             .flat_map(|batch| batch.column(0).as_dictionary::<Int32Type>().keys().iter())
-            .map(|key| key.map(|key| last.value(key as usize).to_owned()))
+            .map(|key| key.map(|key| last_dictionary.value(key as usize).to_owned()))
             .collect();
         assert_eq!(decoded, batches.concat());
     }

@@ -2,7 +2,7 @@
 
 use overlay_core::plural::plural;
 
-const SECOND_NANOS: u64 = 1_000_000_000;
+const NANOS_PER_SECOND: u64 = 1_000_000_000;
 
 /// Formats an interval as PostgreSQL does: `1 year 2 mons`, `3 days 02:00:00`, `-01:30:00.5` or `00:00:00`.
 ///
@@ -10,17 +10,17 @@ const SECOND_NANOS: u64 = 1_000_000_000;
 /// written with `+`.
 pub fn interval_text(months: i32, days: i32, nanos: i64) -> String {
     let mut fields = Vec::new();
-    let mut plus = "";
+    let mut positive_sign = "";
     for (count, unit) in [(months / 12, "year"), (months % 12, "mon"), (days, "day")] {
         if count != 0 {
-            let sign = if count > 0 { plus } else { "" };
+            let sign = if count > 0 { positive_sign } else { "" };
             fields.push(format!("{sign}{}", plural(count, unit)));
-            plus = if count < 0 { "+" } else { "" };
+            positive_sign = if count < 0 { "+" } else { "" };
         }
     }
     if nanos != 0 || fields.is_empty() {
-        let sign = if nanos < 0 { "-" } else { plus };
-        let (seconds, fraction) = (nanos.unsigned_abs() / SECOND_NANOS, nanos.unsigned_abs() % SECOND_NANOS);
+        let sign = if nanos < 0 { "-" } else { positive_sign };
+        let (seconds, fraction) = (nanos.unsigned_abs() / NANOS_PER_SECOND, nanos.unsigned_abs() % NANOS_PER_SECOND);
         let time = format!("{sign}{:02}:{:02}:{:02}.{fraction:09}", seconds / 3600, seconds / 60 % 60, seconds % 60);
         fields.push(time.trim_end_matches('0').trim_end_matches('.').to_owned());
     }
@@ -32,7 +32,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn formats_as_postgresql() {
+    fn formats_like_postgresql() {
         const HOUR: i64 = 3_600_000_000_000;
         for (months, days, nanos, expected) in [
             (0, 0, 0, "00:00:00"),

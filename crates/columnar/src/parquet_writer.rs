@@ -13,7 +13,7 @@ use parquet::basic::{Compression, ZstdLevel};
 use parquet::errors::ParquetError;
 use parquet::file::properties::WriterProperties;
 
-use crate::plain_strings::{cast_to_schema, with_plain_strings, with_types};
+use crate::plain_strings::{cast_to_schema, map_types, with_plain_strings};
 
 /// The maximum number of rows buffered for one row group, on the order of ten megabytes.
 const ROW_GROUP_ROWS: usize = 1 << 17;
@@ -21,14 +21,14 @@ const ROW_GROUP_ROWS: usize = 1 << 17;
 const ROW_GROUP_BYTES: usize = 32 << 20;
 
 /// Writes rows as row groups.
-pub struct ParquetRows<W: Write + Send> {
+pub struct ParquetRowWriter<W: Write + Send> {
     file_schema: SchemaRef,
     writer: ArrowWriter<W>,
 }
 
-impl<W: Write + Send> ParquetRows<W> {
+impl<W: Write + Send> ParquetRowWriter<W> {
     /// Creates a writer for this schema. Fails if Parquet cannot store one of its types.
-    pub fn new(out: W, schema: &Schema) -> Result<ParquetRows<W>, ParquetError> {
+    pub fn new(out: W, schema: &Schema) -> Result<ParquetRowWriter<W>, ParquetError> {
         // The writer would fail only at the first row, after the response has begun.
         if let Some(field) = schema.fields().iter().find(|field| has_intervals(field.data_type())) {
             return Err(ParquetError::General(format!(
@@ -36,14 +36,14 @@ impl<W: Write + Send> ParquetRows<W> {
                 field.name()
             )));
         }
-        let file_schema = Arc::new(in_millis(&with_plain_strings(schema)));
+        let file_schema = Arc::new(with_millisecond_timestamps(&with_plain_strings(schema)));
         let properties = WriterProperties::builder()
             .set_max_row_group_row_count(Some(ROW_GROUP_ROWS))
             .set_max_row_group_bytes(Some(ROW_GROUP_BYTES))
             .set_compression(Compression::ZSTD(ZstdLevel::default()))
             .build();
         let writer = ArrowWriter::try_new(out, Arc::clone(&file_schema), Some(properties))?;
-        Ok(ParquetRows { file_schema, writer })
+        Ok(ParquetRowWriter { file_schema, writer })
     }
 
     /// Writes a batch. Fails if a value is out of range, such as a timestamp in the far future.
@@ -66,8 +66,8 @@ fn has_intervals(data_type: &DataType) -> bool {
     }
 }
 
-fn in_millis(schema: &Schema) -> Schema {
-    with_types(schema, &|data_type| match data_type {
+fn with_millisecond_timestamps(schema: &Schema) -> Schema {
+    map_types(schema, &|data_type| match data_type {
         DataType::Timestamp(TimeUnit::Second, zone) => Some(DataType::Timestamp(TimeUnit::Millisecond, zone.clone())),
         _ => None,
     })

@@ -20,13 +20,13 @@ pub fn is_string_dictionary(data_type: &DataType) -> bool {
 
 /// Returns `schema` with string dictionaries and views changed to `Utf8`, including inside lists and structs.
 pub fn with_plain_strings(schema: &Schema) -> Schema {
-    with_types(schema, &|data_type| {
+    map_types(schema, &|data_type| {
         (*data_type == DataType::Utf8View || is_string_dictionary(data_type)).then_some(DataType::Utf8)
     })
 }
 
 /// Returns `schema` with each type replaced for which `replace` returns `Some`, including inside lists and structs.
-pub fn with_types(schema: &Schema, replace: &impl Fn(&DataType) -> Option<DataType>) -> Schema {
+pub fn map_types(schema: &Schema, replace: &impl Fn(&DataType) -> Option<DataType>) -> Schema {
     fn map_field(field: &Arc<Field>, replace: &impl Fn(&DataType) -> Option<DataType>) -> Arc<Field> {
         let data_type = match field.data_type() {
             DataType::List(item) => Some(DataType::List(map_field(item, replace))),
@@ -34,7 +34,7 @@ pub fn with_types(schema: &Schema, replace: &impl Fn(&DataType) -> Option<DataTy
             DataType::Struct(fields) => {
                 Some(DataType::Struct(fields.iter().map(|field| map_field(field, replace)).collect()))
             }
-            plain => replace(plain),
+            leaf_type => replace(leaf_type),
         };
         data_type.map_or_else(|| Arc::clone(field), |data_type| Arc::new(Field::clone(field).with_data_type(data_type)))
     }
@@ -56,7 +56,7 @@ pub fn cast_to_schema(batch: &RecordBatch, schema: &SchemaRef) -> Result<RecordB
 
 /// Splits a batch into row ranges that each take at most about `bytes_max` with plain strings, or contain a single row.
 /// A batch whose rows share a long dictionary string can become much larger when decoded.
-pub fn plain_parts(batch: &RecordBatch, bytes_max: usize) -> Vec<Range<usize>> {
+pub fn split_by_decoded_size(batch: &RecordBatch, bytes_max: usize) -> Vec<Range<usize>> {
     let mut parts = Vec::new();
     // A stack of ranges, with the earliest on top so that parts are produced in order.
     let mut pending: Vec<Range<usize>> = std::iter::once(0..batch.num_rows()).collect();
@@ -121,8 +121,8 @@ fn decode_dictionary<K: ArrowDictionaryKeyType>(
         }
         bytes.extend_from_slice(text);
         while bytes.len() < end {
-            let more = (bytes.len() - start).min(end - bytes.len());
-            bytes.extend_from_within(start..start + more);
+            let copy_len = (bytes.len() - start).min(end - bytes.len());
+            bytes.extend_from_within(start..start + copy_len);
         }
         offsets.extend((1..=run.len()).map(|rows| (start + rows * text.len()) as i32));
     }
@@ -179,11 +179,11 @@ mod tests {
             long_rows * 1000 + (rows.len() - long_rows) * 5 + rows.len() * 12
         };
         for bytes_max in [1, 1_100, 3_000, 10_000, 100_000] {
-            let parts = plain_parts(&batch, bytes_max);
+            let parts = split_by_decoded_size(&batch, bytes_max);
             assert_eq!(parts.iter().cloned().flatten().collect::<Vec<_>>(), (0..64).collect::<Vec<_>>());
             assert!(parts.iter().all(|rows| rows.len() == 1 || bytes(rows) <= bytes_max), "{bytes_max}: {parts:?}");
         }
-        assert_eq!(plain_parts(&batch, 100_000).len(), 1);
-        assert_eq!(plain_parts(&batch.slice(0, 0), 1).len(), 1);
+        assert_eq!(split_by_decoded_size(&batch, 100_000).len(), 1);
+        assert_eq!(split_by_decoded_size(&batch.slice(0, 0), 1).len(), 1);
     }
 }

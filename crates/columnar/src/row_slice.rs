@@ -71,7 +71,7 @@ impl RowSlice {
     }
 
     /// Merges this slice with `next` if they are adjacent in the same block.
-    pub fn joined(&self, next: &RowSlice) -> Option<RowSlice> {
+    pub fn try_merge(&self, next: &RowSlice) -> Option<RowSlice> {
         match (self, next) {
             (
                 RowSlice::Packed { block, from, rows },
@@ -90,12 +90,12 @@ impl RowSlice {
     pub fn to_batch(&self) -> Result<RecordBatch, ArrowError> {
         match self {
             RowSlice::Batch(batch) => Ok(batch.clone()),
-            RowSlice::Packed { block, from, rows } => read(block, *from..from + rows),
+            RowSlice::Packed { block, from, rows } => decode_range(block, *from..from + rows),
         }
     }
 }
 
-fn read(block: &RowBlock, rows: Range<usize>) -> Result<RecordBatch, ArrowError> {
+fn decode_range(block: &RowBlock, rows: Range<usize>) -> Result<RecordBatch, ArrowError> {
     block.rows_to_batch(rows).map_err(|error| ArrowError::ExternalError(Box::new(error)))
 }
 
@@ -110,7 +110,7 @@ pub(super) struct BlockReader {
     /// The block ranges to decode, in the order of the slices.
     ranges: VecDeque<(RowBlock, Range<usize>)>,
     /// The decoded rows of the first entry of `ranges`, once they have been needed.
-    first: Option<RecordBatch>,
+    decoded_front: Option<RecordBatch>,
 }
 
 impl BlockReader {
@@ -124,7 +124,7 @@ impl BlockReader {
                 _ => ranges.push_back((block.clone(), *from..from + rows)),
             }
         }
-        BlockReader { ranges, first: None }
+        BlockReader { ranges, decoded_front: None }
     }
 
     /// Returns the rows of a slice. Slices must be requested in the order given to [`BlockReader::new`].
@@ -135,15 +135,15 @@ impl BlockReader {
         };
         while self.ranges.front().is_some_and(|first| !contains_slice(first)) {
             self.ranges.pop_front();
-            self.first = None;
+            self.decoded_front = None;
         }
         let Some((block, range)) = self.ranges.front() else { return row_slice.to_batch() };
-        let batch = match self.first.take() {
+        let batch = match self.decoded_front.take() {
             Some(batch) => batch,
-            None => read(block, range.clone())?,
+            None => decode_range(block, range.clone())?,
         };
         let slice = batch.slice(from - range.start, *rows);
-        self.first = Some(batch);
+        self.decoded_front = Some(batch);
         Ok(slice)
     }
 }

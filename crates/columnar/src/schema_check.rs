@@ -16,12 +16,16 @@ pub struct ColumnMismatch {
 /// Compares the columns of two schemas.
 pub fn check(expected: &Schema, actual: &Schema) -> Result<(), ColumnMismatch> {
     let (expected, actual) = (expected.fields(), actual.fields());
-    let same = expected.len() == actual.len()
+    let is_equal = expected.len() == actual.len()
         && expected.iter().zip(actual).all(|(a, b)| a.name() == b.name() && a.data_type() == b.data_type());
-    if same { Ok(()) } else { Err(ColumnMismatch { expected: list(expected), actual: list(actual) }) }
+    if is_equal {
+        Ok(())
+    } else {
+        Err(ColumnMismatch { expected: format_columns(expected), actual: format_columns(actual) })
+    }
 }
 
-fn list(fields: &Fields) -> String {
+fn format_columns(fields: &Fields) -> String {
     let columns: Vec<String> = fields.iter().map(|field| format!("{} {}", field.name(), field.data_type())).collect();
     columns.join(", ")
 }

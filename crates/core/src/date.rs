@@ -72,19 +72,19 @@ impl FromStr for Date {
     type Err = BadDate;
 
     fn from_str(text: &str) -> Result<Date, BadDate> {
-        let bad = || BadDate(text.chars().take(40).collect());
+        let invalid_date = || BadDate(text.chars().take(40).collect());
         let digits = match *text.as_bytes() {
             [y1, y2, y3, y4, m1, m2, d1, d2] | [y1, y2, y3, y4, b'-', m1, m2, b'-', d1, d2] => {
                 [y1, y2, y3, y4, m1, m2, d1, d2]
             }
-            _ => return Err(bad()),
+            _ => return Err(invalid_date()),
         };
         if !digits.iter().all(u8::is_ascii_digit) {
-            return Err(bad());
+            return Err(invalid_date());
         }
         let number = digits.iter().fold(0, |number, digit| number * 10 + u32::from(digit - b'0'));
         let (year, month, day) = (number / 10_000, number / 100 % 100, number % 100);
-        Date::new(year as u16, month as u8, day as u8).ok_or_else(bad)
+        Date::new(year as u16, month as u8, day as u8).ok_or_else(invalid_date)
     }
 }
 

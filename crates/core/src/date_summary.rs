@@ -21,19 +21,19 @@ pub fn ranges(days: impl IntoIterator<Item = Date>) -> Vec<DateRange> {
 
 /// Formats ranges for display, for example `20200925 20201001 to 20201009`.
 pub fn format_ranges(ranges: &[DateRange]) -> String {
-    let days = |range: &DateRange| range.to.days() - range.from.days() + 1;
+    let day_count = |range: &DateRange| range.to.days() - range.from.days() + 1;
     let mut parts = Vec::new();
     for range in ranges.iter().take(SHOWN_RANGES_MAX) {
-        if days(range) > LISTED_DAYS_MAX {
+        if day_count(range) > LISTED_DAYS_MAX {
             parts.push(format!("{} to {}", range.from, range.to));
         } else {
             let dates = std::iter::successors(Some(range.from), |date| Some(date.next()));
             parts.extend(dates.take_while(|date| *date <= range.to).map(|date| date.to_string()));
         }
     }
-    let more: i32 = ranges.iter().skip(SHOWN_RANGES_MAX).map(days).sum();
-    if more > 0 {
-        parts.push(format!("and {more} more"));
+    let omitted_days: i32 = ranges.iter().skip(SHOWN_RANGES_MAX).map(day_count).sum();
+    if omitted_days > 0 {
+        parts.push(format!("and {omitted_days} more"));
     }
     parts.join(" ")
 }
@@ -53,8 +53,8 @@ mod tests {
         check(&["20200929", "20200930", "20201001"], "20200929 20200930 20201001");
         check(&["20200925", "20200929", "20200930", "20201001", "20201002"], "20200925 20200929 to 20201002");
         let first: Date = "20200101".parse().unwrap();
-        let every_other = std::iter::successors(Some(first), |date| Some(date.next().next()));
-        let text = format_ranges(&ranges(every_other.take(23)));
+        let alternate_days = std::iter::successors(Some(first), |date| Some(date.next().next()));
+        let text = format_ranges(&ranges(alternate_days.take(23)));
         assert!(text.starts_with("20200101 20200103 ") && text.ends_with(" 20200208 and 3 more"), "{text}");
     }
 }

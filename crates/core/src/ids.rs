@@ -18,8 +18,8 @@ impl NodeId {
 }
 
 impl From<&str> for NodeId {
-    fn from(text: &str) -> NodeId {
-        NodeId(text.into())
+    fn from(id: &str) -> NodeId {
+        NodeId(id.into())
     }
 }
 
@@ -36,7 +36,7 @@ impl fmt::Debug for NodeId {
 }
 
 /// Joins node ids with `separator`, preserving their order.
-pub fn names<'a>(nodes: impl IntoIterator<Item = &'a NodeId>, separator: &str) -> String {
+pub fn join_ids<'a>(nodes: impl IntoIterator<Item = &'a NodeId>, separator: &str) -> String {
     nodes.into_iter().map(NodeId::as_str).collect::<Vec<_>>().join(separator)
 }
 
@@ -53,8 +53,8 @@ impl Team {
 }
 
 impl From<&str> for Team {
-    fn from(text: &str) -> Team {
-        Team(text.into())
+    fn from(name: &str) -> Team {
+        Team(name.into())
     }
 }
 
@@ -76,7 +76,7 @@ impl fmt::Debug for Team {
 pub enum Role {
     /// Accepts queries from clients and coordinates their execution.
     Leader,
-    /// Is the first hop from the Leader into its team.
+    /// Receives the Leader's requests for its team and forwards them to the workers.
     TeamLeader,
     /// Scans partitions.
     Worker,

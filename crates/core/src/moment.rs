@@ -29,23 +29,23 @@ impl Moment {
         self.0.saturating_sub(earlier.0)
     }
 
-    /// Subtracts `time`, saturating at the start of the clock.
-    pub const fn before(self, time: Duration) -> Moment {
-        Moment(self.0.saturating_sub(time))
+    /// Subtracts `duration`, saturating at the start of the clock.
+    pub const fn before(self, duration: Duration) -> Moment {
+        Moment(self.0.saturating_sub(duration))
     }
 }
 
 impl Add<Duration> for Moment {
     type Output = Moment;
 
-    fn add(self, time: Duration) -> Moment {
-        Moment(self.0.saturating_add(time))
+    fn add(self, duration: Duration) -> Moment {
+        Moment(self.0.saturating_add(duration))
     }
 }
 
 impl AddAssign<Duration> for Moment {
-    fn add_assign(&mut self, time: Duration) {
-        *self = *self + time;
+    fn add_assign(&mut self, duration: Duration) {
+        *self = *self + duration;
     }
 }
 

@@ -44,14 +44,14 @@ impl FromStr for PartitionId {
     type Err = BadPartitionId;
 
     fn from_str(text: &str) -> Result<PartitionId, BadPartitionId> {
-        let bad = || BadPartitionId(text.chars().take(60).collect());
-        let (date, digest) = text.split_once('-').ok_or_else(bad)?;
+        let invalid_id = || BadPartitionId(text.chars().take(60).collect());
+        let (date, digest) = text.split_once('-').ok_or_else(invalid_id)?;
         if digest.len() != 32 || !digest.bytes().all(|b| b.is_ascii_hexdigit()) {
-            return Err(bad());
+            return Err(invalid_id());
         }
         Ok(PartitionId {
-            date: date.parse().map_err(|_| bad())?,
-            digest: u128::from_str_radix(digest, 16).map_err(|_| bad())?,
+            date: date.parse().map_err(|_| invalid_id())?,
+            digest: u128::from_str_radix(digest, 16).map_err(|_| invalid_id())?,
         })
     }
 }

@@ -15,7 +15,7 @@ pub const PARAMETERS_MAX: usize = 64;
 
 /// The columns of `observations` that have statistics, in manifest order. Each entry is the key used in manifests and
 /// messages, and the column's index in the schema.
-const KEYS: [(&str, usize); 8] = [
+const COLUMN_KEYS: [(&str, usize); 8] = [
     ("parameters", 3),
     ("latitude", 0),
     ("longitude", 1),
@@ -68,7 +68,8 @@ impl PartitionStats {
         entries: impl IntoIterator<Item = (K, Option<ColumnStats>)>,
     ) -> PartitionStats {
         let mut columns = Vec::new();
-        for (index, stats) in entries.into_iter().filter_map(|(key, stats)| Some((index_of(key.as_ref())?, stats))) {
+        for (index, stats) in entries.into_iter().filter_map(|(key, stats)| Some((column_index(key.as_ref())?, stats)))
+        {
             columns.resize(columns.len().max(index + 1), None);
             columns[index] = stats;
         }
@@ -93,7 +94,7 @@ impl PartitionStats {
 
     /// Returns the statistics that manifests store under `key`.
     pub fn get(&self, key: &str) -> Option<&ColumnStats> {
-        self.column(index_of(key)?)
+        self.column(column_index(key)?)
     }
 
     /// Returns the distinct values of the `parameter` column, if known.
@@ -105,15 +106,15 @@ impl PartitionStats {
     }
 }
 
-fn index_of(key: &str) -> Option<usize> {
-    KEYS.iter().find(|(name, _)| *name == key).map(|(_, index)| *index)
+fn column_index(key: &str) -> Option<usize> {
+    COLUMN_KEYS.iter().find(|(name, _)| *name == key).map(|(_, index)| *index)
 }
 
 impl Serialize for PartitionStats {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
-        let mut map = serializer.serialize_map(Some(1 + KEYS.len()))?;
+        let mut map = serializer.serialize_map(Some(1 + COLUMN_KEYS.len()))?;
         map.serialize_entry("rows", &self.rows)?;
-        KEYS.iter().try_for_each(|(key, index)| map.serialize_entry(key, &self.column(*index)))?;
+        COLUMN_KEYS.iter().try_for_each(|(key, index)| map.serialize_entry(key, &self.column(*index)))?;
         map.end()
     }
 }
@@ -121,12 +122,12 @@ impl Serialize for PartitionStats {
 impl<'de> Deserialize<'de> for PartitionStats {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<PartitionStats, D::Error> {
         #[derive(Deserialize)]
-        struct Stored {
+        struct SerializedStats {
             rows: u64,
             #[serde(flatten)]
             columns: BTreeMap<String, Option<ColumnStats>>,
         }
-        Stored::deserialize(deserializer).map(|stored| PartitionStats::from_keys(stored.rows, stored.columns))
+        SerializedStats::deserialize(deserializer).map(|stored| PartitionStats::from_keys(stored.rows, stored.columns))
     }
 }
 
@@ -144,9 +145,9 @@ mod tests {
                 ("latitude", Some(ColumnStats::Floats(Bounds { min: -1.5, max: 50.25 }))),
             ],
         );
-        let text = r#"{"rows":7,"parameters":["CO","PM2.5"],"latitude":{"min":-1.5,"max":50.25},"longitude":null,"utc":null,"concentration":null,"raw_concentration":null,"aqi":{"min":0,"max":500},"category":null}"#;
-        assert_eq!(serde_json::to_string(&stats).unwrap(), text);
-        assert_eq!(serde_json::from_str::<PartitionStats>(text).unwrap(), stats);
+        let json = r#"{"rows":7,"parameters":["CO","PM2.5"],"latitude":{"min":-1.5,"max":50.25},"longitude":null,"utc":null,"concentration":null,"raw_concentration":null,"aqi":{"min":0,"max":500},"category":null}"#;
+        assert_eq!(serde_json::to_string(&stats).unwrap(), json);
+        assert_eq!(serde_json::from_str::<PartitionStats>(json).unwrap(), stats);
         assert_eq!(PartitionStats::from_keys(3, [("aqi", None)]), PartitionStats::from_row_count(3));
     }
 

@@ -3,19 +3,19 @@
 use crate::plural::agree;
 
 /// Returns `did you mean X?` if a known name resembles `input`, and otherwise lists all known names.
-pub fn suggestion(input: &str, known: &[&str]) -> String {
-    match closest(input, known) {
+pub fn suggestion(input: &str, valid_names: &[&str]) -> String {
+    match closest_name(input, valid_names) {
         Some(name) => format!("did you mean {name}?"),
-        None => format!("the valid {} {}", agree(known.len(), "name is", "names are"), known.join(", ")),
+        None => format!("the valid {} {}", agree(valid_names.len(), "name is", "names are"), valid_names.join(", ")),
     }
 }
 
 /// Returns the known name that is most similar to `input`, provided that its Jaro-Winkler similarity is at least 0.85.
-pub fn closest<'a>(input: &str, known: &[&'a str]) -> Option<&'a str> {
+pub fn closest_name<'a>(input: &str, valid_names: &[&'a str]) -> Option<&'a str> {
     let input: String = input.chars().take(64).collect();
-    let closest = known
+    let best_match = valid_names
         .iter()
         .map(|name| (strsim::jaro_winkler(&input.to_lowercase(), &name.to_lowercase()), name))
         .max_by(|a, b| a.0.total_cmp(&b.0));
-    closest.filter(|(similarity, _)| *similarity >= 0.85).map(|(_, name)| *name)
+    best_match.filter(|(similarity, _)| *similarity >= 0.85).map(|(_, name)| *name)
 }

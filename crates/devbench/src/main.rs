@@ -1,7 +1,7 @@
 //! `overlay-devbench`: benchmarks for the developers of Overlay.
 //!
-//! Each benchmark creates its own cache and nodes in a temporary directory. The nodes run the `overlay` program from the
-//! directory of this executable, so build both with the same profile:
+//! Each benchmark creates its own cache and nodes in a temporary directory. The nodes run the `overlay` program from
+//! the directory of this executable, so build both with the same profile:
 //!
 //! ```sh
 //! cargo build --release --workspace
@@ -42,8 +42,8 @@ static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 enum Command {
     /// Run each engine workload once and report its time and row count
     ///
-    /// Creates a Parquet cache and starts six nodes on loopback in a temporary directory. With --json, the Parquet files
-    /// are kept for inspection until the next run. Use benches/peers.py to compare with other engines.
+    /// Creates a Parquet cache and starts six nodes on loopback in a temporary directory. With --json, the Parquet
+    /// files are kept for inspection until the next run. Use benches/peers.py to compare with other engines.
     Engine(engine::BenchEngineArgs),
     /// Measure the effect of Unix sockets and the host cache
     Host(engine::host::BenchHostArgs),

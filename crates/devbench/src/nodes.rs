@@ -21,25 +21,25 @@ const START_TIMEOUT: Duration = Duration::from_secs(60);
 const POLL_INTERVAL: Duration = Duration::from_millis(10);
 
 /// Returns the `processes` of `configs/one_host.json`: six nodes in the teams green and pink.
-pub fn one_host() -> Value {
+pub fn one_host_nodes() -> Value {
     json!({
-        "A": process("A", "leader", "green", &["B", "E"]),
-        "B": process("B", "team_leader", "green", &["A", "C", "D"]),
-        "C": process("C", "worker", "green", &["B"]),
-        "D": process("D", "worker", "pink", &["B", "E"]),
-        "E": process("E", "team_leader", "pink", &["A", "F", "D"]),
-        "F": process("F", "worker", "pink", &["E"]),
+        "A": node_config("A", "leader", "green", &["B", "E"]),
+        "B": node_config("B", "team_leader", "green", &["A", "C", "D"]),
+        "C": node_config("C", "worker", "green", &["B"]),
+        "D": node_config("D", "worker", "pink", &["B", "E"]),
+        "E": node_config("E", "team_leader", "pink", &["A", "F", "D"]),
+        "F": node_config("F", "worker", "pink", &["E"]),
     })
 }
 
 /// Returns the `processes` of `configs/embedded.json`: one node in the team `all`.
-pub fn embedded() -> Value {
-    let mut leader = process("A", "leader", "all", &[]);
+pub fn embedded_nodes() -> Value {
+    let mut leader = node_config("A", "leader", "all", &[]);
     leader["holds_data"] = json!(true);
     json!({ "A": leader })
 }
 
-fn process(id: &str, role: &str, team: &str, neighbors: &[&str]) -> Value {
+fn node_config(id: &str, role: &str, team: &str, neighbors: &[&str]) -> Value {
     json!({ "id": id, "role": role, "team": team, "host": "127.0.0.1", "port": 0, "neighbors": neighbors })
 }
 
@@ -48,7 +48,7 @@ fn process(id: &str, role: &str, team: &str, neighbors: &[&str]) -> Value {
 /// `PATH` is not searched, because it could find a build of another version or profile.
 pub fn overlay_program() -> Result<PathBuf, CliError> {
     let executable = std::env::current_exe()
-        .map_err(|error| CliError::caused(Exit::FAILED, "cannot determine the path of overlay-devbench", &error))?;
+        .map_err(|error| CliError::with_cause(Exit::FAILED, "cannot determine the path of overlay-devbench", &error))?;
     let program = executable.with_file_name(format!("overlay{}", std::env::consts::EXE_SUFFIX));
     if !program.is_file() {
         return Err(CliError::new(Exit::FAILED, format!("cannot find the overlay program at {}", program.display()))
@@ -85,25 +85,25 @@ impl Nodes {
     /// Starts the configured nodes and waits until every partition is loaded. The configuration and logs are written to
     /// `directory`. Must be called within the runtime that will drive the clients.
     pub async fn start(configuration: &Value, directory: &Path) -> Result<Nodes, CliError> {
-        let failed = |error: &std::io::Error| CliError::caused(Exit::FAILED, "cannot start a node", error);
+        let start_error = |error: &std::io::Error| CliError::with_cause(Exit::FAILED, "cannot start a node", error);
         let text = configuration.to_string();
         let config = Config::parse(&text, "the benchmark configuration")
             .map_err(|error| CliError::from_error(Exit::FAILED, &error))?;
-        fs::create_dir_all(directory).map_err(|error| failed(&error))?;
+        fs::create_dir_all(directory).map_err(|error| start_error(&error))?;
         let file = directory.join("cluster.json");
-        fs::write(&file, &text).map_err(|error| failed(&error))?;
+        fs::write(&file, &text).map_err(|error| start_error(&error))?;
         let program = overlay_program()?;
         let threads = (machine::cores() / config.processes.len()).max(1).to_string();
         let mut nodes =
             Nodes { children: Vec::new(), leader: String::new(), clients: Vec::new(), config: config.clone() };
         for id in config.processes.keys() {
-            let errors = File::create(directory.join(format!("{id}.err"))).map_err(|error| failed(&error))?;
+            let stderr_file = File::create(directory.join(format!("{id}.err"))).map_err(|error| start_error(&error))?;
             let mut command = Command::new(&program);
             command.arg("node").arg("--config").arg(&file).args(["--id", id.as_str()]);
             command.env(THREADS_VARIABLE, &threads).current_dir(directory);
             set_lifetime(&mut command, Lifetime::TiedToParent);
-            command.stdout(Stdio::null()).stderr(errors);
-            nodes.children.push(command.spawn().map_err(|error| failed(&error))?);
+            command.stdout(Stdio::null()).stderr(stderr_file);
+            nodes.children.push(command.spawn().map_err(|error| start_error(&error))?);
         }
         let started = Instant::now();
         for id in config.processes.keys() {

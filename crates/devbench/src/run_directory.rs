@@ -23,12 +23,12 @@ pub struct RunDirectory {
 impl RunDirectory {
     /// Creates the directory, after removing stale ones from earlier runs.
     pub fn create(keep_cache: bool) -> Result<RunDirectory, CliError> {
-        let temporary = std::env::temp_dir();
-        remove_stale(&temporary);
-        let path = temporary.join(format!("{PREFIX}{}", std::process::id()));
+        let temp_dir = std::env::temp_dir();
+        remove_stale(&temp_dir);
+        let path = temp_dir.join(format!("{PREFIX}{}", std::process::id()));
         // `create_dir` fails if the path exists, which also guards against a planted symbolic link.
         fs::create_dir(&path).map_err(|error| {
-            CliError::caused(Exit::FAILED, format!("cannot create the directory {}", path.display()), &error)
+            CliError::with_cause(Exit::FAILED, format!("cannot create the directory {}", path.display()), &error)
         })?;
         Ok(RunDirectory { path, keep_cache })
     }
@@ -58,8 +58,8 @@ impl Drop for RunDirectory {
 }
 
 /// Removes the stale directories of runs whose process has exited.
-fn remove_stale(temporary: &Path) {
-    let Ok(entries) = fs::read_dir(temporary) else { return };
+fn remove_stale(temp_dir: &Path) {
+    let Ok(entries) = fs::read_dir(temp_dir) else { return };
     for entry in entries.flatten() {
         let is_orphaned = entry
             .file_name()

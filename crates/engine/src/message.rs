@@ -7,7 +7,7 @@ use std::time::Duration;
 use arrow::array::RecordBatch;
 use bytes::Bytes;
 use overlay_cluster::routing::Load;
-use overlay_cluster::routing::assignment::Order;
+use overlay_cluster::routing::assignment::ScanOrder;
 use overlay_columnar::encoding::row_block::RowBlock;
 use overlay_core::api::query_id::QueryId;
 use overlay_core::api::reason::FailureKind;
@@ -73,12 +73,12 @@ pub struct ScanRequest {
     /// The Leader that issued the request.
     pub leader: NodeInstance,
     /// The assignment of partitions to nodes, in request order. Each path runs from the reader to the scanning node.
-    pub orders: Vec<Order>,
+    pub orders: Vec<ScanOrder>,
     /// On a retry, the outstanding zones of each partition. A partition without an entry is scanned completely.
     pub zones: BTreeMap<PartitionId, Vec<u32>>,
     /// The number of branches that a node runs concurrently, at least 1. With 1, a node scans its own partitions first
     /// and forwards the remainder of the limit.
-    pub in_flight: usize,
+    pub branch_concurrency: usize,
     /// The scan, which is identical for every hop and attempt.
     pub scan: Arc<ZoneScan>,
     /// The maximum number of rows needed.
@@ -159,7 +159,7 @@ pub struct ZoneResult {
     /// The zero-based part number, for a large zone that is sent in several parts.
     pub part: u32,
     /// Whether this is the zone's last part.
-    pub last: bool,
+    pub is_last_part: bool,
     /// The number of rows in this part.
     pub rows: u64,
     /// The number of rows in the zone, counted from its batch during the scan. Every part repeats this value.

@@ -63,49 +63,50 @@ impl RangePredicate {
             if *binary.op() == Operator::Or {
                 let left = RangePredicate::from_expr(binary.left(), schema)?;
                 let right = RangePredicate::from_expr(binary.right(), schema)?;
-                let ([Term::Text { column, any_of }], [Term::Text { column: same, any_of: more }]) =
+                let ([Term::Text { column, any_of }], [Term::Text { column: right_column, any_of: right_strings }]) =
                     (left.terms.as_slice(), right.terms.as_slice())
                 else {
                     return None;
                 };
-                return (column == same).then(|| self.insert_text(*column, [any_of.clone(), more.clone()].concat()));
+                return (column == right_column)
+                    .then(|| self.insert_text(*column, [any_of.clone(), right_strings.clone()].concat()));
             }
             if let Some(constant) = binary.right().downcast_ref::<Literal>() {
-                return self.compare(binary.left(), *binary.op(), constant.value(), schema);
+                return self.add_comparison(binary.left(), *binary.op(), constant.value(), schema);
             }
             let constant = binary.left().downcast_ref::<Literal>()?;
-            return self.compare(binary.right(), binary.op().swap()?, constant.value(), schema);
+            return self.add_comparison(binary.right(), binary.op().swap()?, constant.value(), schema);
         }
-        if let Some(present) = predicate.downcast_ref::<IsNotNullExpr>() {
-            let column = present.arg().downcast_ref::<Column>()?.index();
+        if let Some(not_null) = predicate.downcast_ref::<IsNotNullExpr>() {
+            let column = not_null.arg().downcast_ref::<Column>()?.index();
             let data_type = schema.fields().get(column)?.data_type();
             let is_number = matches!(data_type, DataType::Float64 | DataType::Int16 | DataType::Int8);
             return is_number.then(|| self.insert_number(column, i64::MIN, i64::MAX));
         }
         let list = predicate.downcast_ref::<InListExpr>().filter(|list| !list.negated())?;
-        let column = text_column(list.expr(), schema)?;
-        let texts = list.list().iter().map(|value| text_of(value.downcast_ref::<Literal>()?.value()));
-        self.insert_text(column, texts.collect::<Option<Vec<String>>>()?);
+        let column = string_column_index(list.expr(), schema)?;
+        let strings = list.list().iter().map(|value| string_value(value.downcast_ref::<Literal>()?.value()));
+        self.insert_text(column, strings.collect::<Option<Vec<String>>>()?);
         Some(())
     }
 
-    fn compare(
+    fn add_comparison(
         &mut self,
         operand: &Arc<dyn PhysicalExpr>,
         operator: Operator,
         constant: &ScalarValue,
         schema: &Schema,
     ) -> Option<()> {
-        if let Some(column) = text_column(operand, schema) {
+        if let Some(column) = string_column_index(operand, schema) {
             if operator != Operator::Eq {
                 return None;
             }
-            self.insert_text(column, vec![text_of(constant)?]);
+            self.insert_text(column, vec![string_value(constant)?]);
             return Some(());
         }
         let column = operand.downcast_ref::<Column>()?.index();
-        let value = number_of(constant, schema.fields().get(column)?.data_type())?;
-        // A strict comparison with `i64::MAX` or `i64::MIN` yields an empty range.
+        let value = integer_key(constant, schema.fields().get(column)?.data_type())?;
+        // A strict comparison with `i64::MAX` or `i64::CONCENTRATION_MIN` yields an empty range.
         let (low, high) = match operator {
             Operator::Eq => (value, value),
             Operator::GtEq => (value, i64::MAX),
@@ -121,8 +122,8 @@ impl RangePredicate {
     /// Adds a numeric range, intersecting it with any existing range on the column.
     pub fn insert_number(&mut self, column: usize, low: i64, high: i64) {
         for term in &mut self.terms {
-            if let Term::Number { column: same, low: existing_low, high: existing_high } = term
-                && *same == column
+            if let Term::Number { column: existing_column, low: existing_low, high: existing_high } = term
+                && *existing_column == column
             {
                 *existing_low = low.max(*existing_low);
                 *existing_high = high.min(*existing_high);
@@ -133,18 +134,18 @@ impl RangePredicate {
     }
 
     /// Adds a set of allowed strings, intersecting it with any existing set on the column.
-    pub fn insert_text(&mut self, column: usize, mut texts: Vec<String>) {
-        texts.sort_unstable();
-        texts.dedup();
+    pub fn insert_text(&mut self, column: usize, mut strings: Vec<String>) {
+        strings.sort_unstable();
+        strings.dedup();
         for term in &mut self.terms {
-            if let Term::Text { column: same, any_of } = term
-                && *same == column
+            if let Term::Text { column: existing_column, any_of } = term
+                && *existing_column == column
             {
-                any_of.retain(|text| texts.binary_search(text).is_ok());
+                any_of.retain(|text| strings.binary_search(text).is_ok());
                 return;
             }
         }
-        self.terms.push(Term::Text { column, any_of: texts });
+        self.terms.push(Term::Text { column, any_of: strings });
     }
 
     /// Returns whether a partition with these statistics may contain a matching row. Missing statistics never exclude a
@@ -175,7 +176,7 @@ fn bounds_of(stats: &ColumnStats) -> Option<(i64, i64)> {
 }
 
 /// Returns the index of the string column that `operand` refers to, looking through a cast from dictionary to string.
-fn text_column(operand: &Arc<dyn PhysicalExpr>, schema: &Schema) -> Option<usize> {
+fn string_column_index(operand: &Arc<dyn PhysicalExpr>, schema: &Schema) -> Option<usize> {
     let column = match operand.downcast_ref::<CastExpr>() {
         Some(cast) if cast.cast_type().is_string() => cast.expr().downcast_ref::<Column>()?,
         Some(_) => return None,
@@ -187,16 +188,16 @@ fn text_column(operand: &Arc<dyn PhysicalExpr>, schema: &Schema) -> Option<usize
     }
 }
 
-fn text_of(value: &ScalarValue) -> Option<String> {
+fn string_value(value: &ScalarValue) -> Option<String> {
     match value {
-        ScalarValue::Dictionary(_, value) => text_of(value),
+        ScalarValue::Dictionary(_, value) => string_value(value),
         value => value.try_as_str().flatten().map(str::to_owned),
     }
 }
 
 /// Returns the constant as an integer key, if it has exactly the column's type.
-fn number_of(value: &ScalarValue, column: &DataType) -> Option<i64> {
-    match (value, column) {
+fn integer_key(value: &ScalarValue, column_type: &DataType) -> Option<i64> {
+    match (value, column_type) {
         (ScalarValue::Float64(value), DataType::Float64) => value.map(order_key),
         (ScalarValue::Int64(value), DataType::Int64) => *value,
         (ScalarValue::Int16(value), DataType::Int16) => value.map(i64::from),
@@ -242,7 +243,7 @@ mod tests {
     fn prunes_partition_only_with_usable_statistics() {
         let schema = overlay_ingest::observations();
         let column = schema.index_of("concentration").unwrap();
-        let between = |min, max| {
+        let stats_with_bounds = |min, max| {
             let mut columns = vec![None; schema.fields().len()];
             columns[column] = Some(ColumnStats::Floats(Bounds { min, max }));
             PartitionStats::new(1, columns)
@@ -253,11 +254,11 @@ mod tests {
             assert_eq!(conjunction.may_match(stats), expected, "{low} {high}");
         };
         check(&PartitionStats::from_row_count(1), 5.0, 6.0, true);
-        let stats = between(0.0, 5.0);
+        let stats = stats_with_bounds(0.0, 5.0);
         check(&stats, 5.0, 6.0, true);
         check(&stats, 5.1, 6.0, false);
         check(&stats, -0.0, -0.0, true);
         check(&stats, 3.0, 2.0, false);
-        check(&between(f64::NAN, f64::NAN), 5.1, 6.0, true);
+        check(&stats_with_bounds(f64::NAN, f64::NAN), 5.1, 6.0, true);
     }
 }

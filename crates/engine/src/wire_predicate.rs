@@ -38,7 +38,7 @@ struct Representations {
 
 impl WirePredicate {
     /// Wraps a planned predicate over a table with this schema. Fails if it cannot be serialized.
-    pub fn planned(predicate: Option<&Arc<dyn PhysicalExpr>>, schema: &Schema) -> Result<WirePredicate> {
+    pub fn from_expression(predicate: Option<&Arc<dyn PhysicalExpr>>, schema: &Schema) -> Result<WirePredicate> {
         let Some(predicate) = predicate else { return Ok(WirePredicate(None)) };
         let representations = match RangePredicate::from_expr(predicate, schema) {
             Some(_) => Representations { planned: Some(Arc::clone(predicate)), encoded: OnceLock::new() },
@@ -48,7 +48,7 @@ impl WirePredicate {
     }
 
     /// Wraps a received predicate. Empty `bytes` mean that there is no predicate.
-    pub fn received(bytes: Vec<u8>) -> WirePredicate {
+    pub fn from_bytes(bytes: Vec<u8>) -> WirePredicate {
         let representations = Representations { planned: None, encoded: bytes.into() };
         WirePredicate(
             (representations.encoded.get().is_some_and(|bytes| !bytes.is_empty())).then(|| Arc::new(representations)),
@@ -99,8 +99,8 @@ pub fn decode(bytes: &[u8], functions: &TaskContext, schema: &Schema) -> Result<
 
 /// Describes the expression if it is too expensive to allow. The Leader already rejects such statements, but a scanning
 /// node does not rely on that.
-fn forbidden_construct(part: &Arc<dyn PhysicalExpr>) -> Option<&'static str> {
-    let pattern = match (part.downcast_ref::<BinaryExpr>(), part.downcast_ref::<ScalarFunctionExpr>()) {
+fn forbidden_construct(expr: &Arc<dyn PhysicalExpr>) -> Option<&'static str> {
+    let pattern = match (expr.downcast_ref::<BinaryExpr>(), expr.downcast_ref::<ScalarFunctionExpr>()) {
         (Some(binary), _) if is_regex(*binary.op()) => Some(binary.right()),
         (_, Some(call)) if call.name().starts_with("regexp_") => call.args().get(1),
         _ => None,
@@ -108,9 +108,9 @@ fn forbidden_construct(part: &Arc<dyn PhysicalExpr>) -> Option<&'static str> {
     if pattern.is_some_and(|pattern| !collect_columns(pattern).is_empty()) {
         return Some("a non-constant regular expression");
     }
-    let result_type = (part.downcast_ref::<CastExpr>().map(|cast| cast.cast_type().clone()))
-        .or_else(|| part.downcast_ref::<TryCastExpr>().map(|cast| cast.cast_type().clone()))
-        .or_else(|| part.downcast_ref::<Literal>().map(|literal| literal.value().data_type()));
+    let result_type = (expr.downcast_ref::<CastExpr>().map(|cast| cast.cast_type().clone()))
+        .or_else(|| expr.downcast_ref::<TryCastExpr>().map(|cast| cast.cast_type().clone()))
+        .or_else(|| expr.downcast_ref::<Literal>().map(|literal| literal.value().data_type()));
     result_type.is_some_and(|data_type| has_fixed_size(&data_type)).then_some("a fixed-size type")
 }
 

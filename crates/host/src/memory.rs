@@ -27,16 +27,16 @@ impl MemoryAddress {
     }
 
     fn open(self, is_writable: bool) -> io::Result<File> {
-        system::open_memory(self.pid, self.descriptor, &name(self.token), is_writable)
+        system::open_memory(self.pid, self.descriptor, &memory_name(self.token), is_writable)
     }
 }
 
-fn name(token: u64) -> String {
+fn memory_name(token: u64) -> String {
     format!("overlay-{token:016x}")
 }
 
 #[expect(clippy::disallowed_methods, reason = "simulations do not use shared memory")]
-pub fn random() -> io::Result<u64> {
+pub fn random_u64() -> io::Result<u64> {
     getrandom::u64().map_err(|error| io::Error::other(error.to_string()))
 }
 
@@ -51,22 +51,22 @@ pub struct SealedBytes {
 impl SealedBytes {
     /// Copies the concatenation of `parts` into new shared memory and seals it.
     pub fn create<'a>(parts: impl IntoIterator<Item = &'a [u8]>) -> io::Result<SealedBytes> {
-        let token = random()?;
-        let mut writer = BufWriter::new(system::create_memory(&name(token))?);
+        let token = random_u64()?;
+        let mut writer = BufWriter::new(system::create_memory(&memory_name(token))?);
         parts.into_iter().try_for_each(|part| writer.write_all(part))?;
         let file = writer.into_inner()?;
         system::seal(&file, false)?;
-        Ok(SealedBytes { address: MemoryAddress::new(&file, token), bytes: map(&file)?, _file: file })
+        Ok(SealedBytes { address: MemoryAddress::new(&file, token), bytes: map_sealed(&file)?, _file: file })
     }
 
     /// Maps sealed memory of any process without copying. The mapping remains valid after that process closes the
     /// memory or exits.
     pub fn open(address: MemoryAddress) -> io::Result<Bytes> {
-        map(&address.open(false)?)
+        map_sealed(&address.open(false)?)
     }
 }
 
-fn map(sealed: &File) -> io::Result<Bytes> {
+fn map_sealed(sealed: &File) -> io::Result<Bytes> {
     // SAFETY: both callers ensure that the file is sealed against writing and shrinking.
     unsafe { MmapOptions::new().populate().map_copy_read_only(sealed) }.map(Bytes::from_owner)
 }
@@ -82,8 +82,8 @@ pub struct SharedWords {
 impl SharedWords {
     /// Creates `count` words, initialized to zero.
     pub fn create(count: usize) -> io::Result<SharedWords> {
-        let token = random()?;
-        let file = system::create_memory(&name(token))?;
+        let token = random_u64()?;
+        let file = system::create_memory(&memory_name(token))?;
         file.set_len((count * size_of::<u64>()) as u64)?;
         system::seal(&file, true)?;
         Ok(SharedWords { map: MmapRaw::map_raw(&file)?, file, token })

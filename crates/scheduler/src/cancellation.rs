@@ -31,11 +31,11 @@ impl CancelToken {
     /// Cancels the work. Has no effect if the token is already cancelled.
     pub fn cancel(&self, reason: CancelReason) {
         self.0.send_if_modified(|current| {
-            let first = current.is_none();
-            if first {
+            let is_first = current.is_none();
+            if is_first {
                 *current = Some(reason);
             }
-            first
+            is_first
         });
     }
 

@@ -33,7 +33,7 @@ const AVERAGE_WINDOW: u32 = 64;
 ///
 /// The value is well above the duration of the longest job. A lower value would oversubscribe the cores; a higher value
 /// would delay short queries behind a plan that does not yield.
-const OVERRUN: Duration = Duration::from_millis(10);
+const OVERRUN_THRESHOLD: Duration = Duration::from_millis(10);
 
 /// The service deficit at which a flow's short work gets an express slice instead of waiting for running jobs. It is a
 /// sizable part of the burst credit in [`crate::cpu_scheduler`], so only intermittently active flows qualify.
@@ -90,14 +90,14 @@ struct Pool {
     clock: Clock,
     runner: JobRunner,
     state: GuardedState<PoolState>,
-    idle: Notify,
+    idle_notification: Notify,
 }
 
 #[derive(Default)]
 struct PoolState {
     scheduler: CpuScheduler<Work>,
     /// The number of active time slices, excluding the express slice. At most the number of threads plus `extra_slots`.
-    active: usize,
+    active_slices: usize,
     /// The number of slots added to compensate for overrunning slices.
     extra_slots: usize,
     /// The active slices that may overrun. There are at most `active` of them.
@@ -107,7 +107,7 @@ struct PoolState {
     /// The id of the most recent long slice.
     last_long_id: u64,
     /// The exponential moving average of slice durations, or `None` until a slice has ended.
-    average: Option<Duration>,
+    average_duration: Option<Duration>,
     /// Whether a caller has requested a notification when a slot becomes idle.
     notify_when_idle: bool,
 }
@@ -115,7 +115,7 @@ struct PoolState {
 /// An active time slice that may overrun.
 struct LongSlice {
     id: u64,
-    since: Moment,
+    started_at: Moment,
     has_extra_slot: bool,
 }
 
@@ -131,12 +131,12 @@ enum Work {
 enum SliceLength {
     /// Shorter than a scan job.
     Short,
-    /// Possibly longer than `OVERRUN`.
+    /// Possibly longer than `OVERRUN_THRESHOLD`.
     Long,
 }
 
 /// Returns a runner that charges each job the time that elapses on `clock`.
-pub fn charged_by(clock: Clock) -> JobRunner {
+pub fn timed_runner(clock: Clock) -> JobRunner {
     Arc::new(move |job| {
         let start = clock();
         job();
@@ -147,12 +147,18 @@ pub fn charged_by(clock: Clock) -> JobRunner {
 impl CpuPool {
     /// Creates a pool of `threads` threads named `scan-N`, whose jobs are timed with `clock`.
     pub fn new(threads: usize, clock: Clock) -> Result<CpuPool, rayon::ThreadPoolBuildError> {
-        Ok(CpuPool::with_workers(Workers::start(threads, || {})?, charged_by(Arc::clone(&clock)), clock))
+        Ok(CpuPool::with_workers(Workers::start(threads, || {})?, timed_runner(Arc::clone(&clock)), clock))
     }
 
     /// Creates a pool with a custom executor and job runner.
     pub fn with_workers(workers: Workers, runner: JobRunner, clock: Clock) -> CpuPool {
-        CpuPool(Arc::new(Pool { workers, clock, runner, state: GuardedState::default(), idle: Notify::new() }))
+        CpuPool(Arc::new(Pool {
+            workers,
+            clock,
+            runner,
+            state: GuardedState::default(),
+            idle_notification: Notify::new(),
+        }))
     }
 
     /// Waits for a time slice for work on the caller's thread that is shorter than a scan job.
@@ -204,21 +210,22 @@ impl CpuPool {
     }
 
     /// Returns the moving average of slice durations, or `None` until a slice has ended.
-    pub fn average(&self) -> Option<Duration> {
-        self.0.state().average
+    pub fn average_slice_duration(&self) -> Option<Duration> {
+        self.0.state().average_duration
     }
 
     /// Returns whether a slot is free.
     pub fn is_idle(&self) -> bool {
-        self.0.state().active < self.0.workers.width()
+        self.0.state().active_slices < self.0.workers.width()
     }
 
-    /// Requests that one [`CpuPool::wait_idle`] call completes when a slot next becomes free. With `even_now`, a slot
-    /// that is already free also counts; use this if the pool was busy when last checked.
-    pub fn request_idle_notification(&self, even_now: bool) {
+    /// Requests that one [`CpuPool::wait_idle`] call completes when a slot next becomes free. With
+    /// `include_already_idle`, a slot that is already free also counts; use this if the pool was busy when last
+    /// checked.
+    pub fn request_idle_notification(&self, include_already_idle: bool) {
         let mut state = self.0.state();
-        if even_now && state.active < self.0.workers.width() {
-            self.0.idle.notify_one();
+        if include_already_idle && state.active_slices < self.0.workers.width() {
+            self.0.idle_notification.notify_one();
         } else {
             state.notify_when_idle = true;
         }
@@ -226,7 +233,7 @@ impl CpuPool {
 
     /// Waits for the notification requested with [`CpuPool::request_idle_notification`].
     pub async fn wait_idle(&self) {
-        self.0.idle.notified().await;
+        self.0.idle_notification.notified().await;
     }
 
     /// Adds a slot for each overrunning time slice if work is waiting. Call this several times per second. The same
@@ -240,7 +247,7 @@ impl CpuPool {
     /// Returns the number of active time slices and the number of waiting jobs.
     pub fn load(&self) -> (usize, usize) {
         let state = self.0.state();
-        (state.active, state.scheduler.waiting())
+        (state.active_slices, state.scheduler.queued_jobs())
     }
 }
 
@@ -249,8 +256,8 @@ impl ScanPool for CpuPool {
         self.0.push(QueueEnd::Back, share, Work::Job(job));
     }
 
-    fn resume(&self, share: &Share, rest: Job) {
-        self.0.push(QueueEnd::Front, share, Work::Job(rest));
+    fn resume(&self, share: &Share, continuation: Job) {
+        self.0.push(QueueEnd::Front, share, Work::Job(continuation));
     }
 
     fn width(&self) -> usize {
@@ -278,14 +285,15 @@ impl Pool {
     /// Adds a slot for each newly overrunning slice, if work is waiting for one.
     fn add_extra_slots(&self, state: &mut PoolState) {
         if state.long_slices.is_empty()
-            || state.scheduler.waiting() == 0
-            || state.active < self.width() + state.extra_slots
+            || state.scheduler.queued_jobs() == 0
+            || state.active_slices < self.width() + state.extra_slots
         {
             return;
         }
         let now = (self.clock)();
-        let overrun = |slice: &&mut LongSlice| !slice.has_extra_slot && now.since(slice.since) > OVERRUN;
-        for slice in state.long_slices.iter_mut().filter(overrun) {
+        let has_overrun =
+            |slice: &&mut LongSlice| !slice.has_extra_slot && now.since(slice.started_at) > OVERRUN_THRESHOLD;
+        for slice in state.long_slices.iter_mut().filter(has_overrun) {
             slice.has_extra_slot = true;
             state.extra_slots += 1;
         }
@@ -294,7 +302,7 @@ impl Pool {
     /// Grants the express slice if all slots are in use and the next work is short and belongs to an underserved flow.
     fn grant_express(self: &Arc<Self>, state: &mut PoolState) {
         let is_short = |work: &Work| matches!(work, Work::External { length: SliceLength::Short, .. });
-        while !state.is_express_active && state.active >= self.width() + state.extra_slots {
+        while !state.is_express_active && state.active_slices >= self.width() + state.extra_slots {
             let Some((ticket, work)) = state.scheduler.dispatch_if_lagging(EXPRESS_LAG_MIN, is_short) else { return };
             if let Work::External { sender, .. } = work {
                 state.is_express_active = self.grant(state, ticket, sender, SliceKind::Express);
@@ -310,8 +318,8 @@ impl Pool {
         sender: oneshot::Sender<TimeSlice>,
         kind: SliceKind,
     ) -> bool {
-        let start = (self.clock)();
-        let slice = TimeSlice { pool: Arc::clone(self), ticket: Some(ticket), start, kind };
+        let granted_at = (self.clock)();
+        let slice = TimeSlice { pool: Arc::clone(self), ticket: Some(ticket), granted_at, kind };
         let Err(mut undelivered) = sender.send(slice) else { return true };
         // Take the ticket so that dropping the slice does not re-enter the pool while it is locked.
         if let Some(ticket) = undelivered.ticket.take() {
@@ -323,8 +331,8 @@ impl Pool {
     /// Dispatches waiting work until all slots are in use.
     fn start_all(self: &Arc<Self>, mut state: MutexGuard<'_, PoolState>) {
         let mut jobs = Vec::new();
-        while state.active < self.width() + state.extra_slots && state.scheduler.waiting() > 0 {
-            state.active += 1;
+        while state.active_slices < self.width() + state.extra_slots && state.scheduler.queued_jobs() > 0 {
+            state.active_slices += 1;
             jobs.extend(self.next_job(&mut state));
         }
         drop(state);
@@ -338,10 +346,10 @@ impl Pool {
     fn run(self: Arc<Self>, mut ticket: Ticket, mut job: Job) {
         loop {
             // Scan jobs report their own panics. The thread continues with the next job regardless.
-            let guarded = Box::new(move || {
+            let guarded_job = Box::new(move || {
                 let _ = catch_unwind(AssertUnwindSafe(job));
             });
-            let elapsed = (self.runner)(guarded);
+            let elapsed = (self.runner)(guarded_job);
             match self.complete(ticket, elapsed, SliceKind::Regular) {
                 Some(next) => (ticket, job) = next,
                 None => return,
@@ -353,8 +361,11 @@ impl Pool {
     fn complete(self: &Arc<Self>, ticket: Ticket, elapsed: Duration, kind: SliceKind) -> Option<(Ticket, Job)> {
         let mut state = self.state();
         state.scheduler.complete(ticket, elapsed);
-        state.average =
-            Some(state.average.map_or(elapsed, |average| (average * (AVERAGE_WINDOW - 1) + elapsed) / AVERAGE_WINDOW));
+        state.average_duration = Some(
+            state
+                .average_duration
+                .map_or(elapsed, |average| (average * (AVERAGE_WINDOW - 1) + elapsed) / AVERAGE_WINDOW),
+        );
         match kind {
             SliceKind::Regular => {}
             SliceKind::Express => {
@@ -400,18 +411,18 @@ impl Pool {
 
     /// Releases a slot and sends the idle notification if one was requested.
     fn release_slot(&self, state: &mut PoolState) {
-        state.active -= 1;
+        state.active_slices -= 1;
         if std::mem::take(&mut state.notify_when_idle) {
-            self.idle.notify_one();
+            self.idle_notification.notify_one();
         }
     }
 }
 
 impl PoolState {
     /// Registers a long slice and returns its id.
-    fn register_long(&mut self, since: Moment) -> u64 {
+    fn register_long(&mut self, started_at: Moment) -> u64 {
         self.last_long_id += 1;
-        self.long_slices.push(LongSlice { id: self.last_long_id, since, has_extra_slot: false });
+        self.long_slices.push(LongSlice { id: self.last_long_id, started_at, has_extra_slot: false });
         self.last_long_id
     }
 
@@ -429,7 +440,7 @@ pub struct TimeSlice {
     pool: Arc<Pool>,
     /// `None` once the slice has been returned to the scheduler.
     ticket: Option<Ticket>,
-    start: Moment,
+    granted_at: Moment,
     kind: SliceKind,
 }
 
@@ -447,7 +458,7 @@ enum SliceKind {
 impl TimeSlice {
     /// Returns the time since the slice was granted.
     pub fn elapsed(&self) -> Duration {
-        (self.pool.clock)().since(self.start)
+        (self.pool.clock)().since(self.granted_at)
     }
 }
 

@@ -28,13 +28,13 @@ fn pool_with_manual_clock() -> (CpuPool, impl Fn(u64)) {
 
 /// Blocks the pool's only thread until the returned sender is dropped.
 fn block_thread(pool: &CpuPool) -> mpsc::Sender<()> {
-    let (release, released) = mpsc::channel();
+    let (release, release_receiver) = mpsc::channel();
     let (sender, receiver) = mpsc::channel();
     pool.spawn(
         &share("held", 0),
         Box::new(move || {
             sender.send(()).expect("the receiver is alive");
-            let _ = released.recv();
+            let _ = release_receiver.recv();
         }),
     );
     receiver.recv().expect("the job starts");
@@ -45,14 +45,14 @@ fn block_thread(pool: &CpuPool) -> mpsc::Sender<()> {
 fn jobs_alternate_between_flows() {
     let pool = pool(1);
     let release = block_thread(&pool);
-    let (done, order) = mpsc::channel();
+    let (order_sender, order) = mpsc::channel();
     for (flow, query) in [("a", 1), ("a", 1), ("a", 1), ("a", 1), ("b", 2), ("b", 2)] {
-        let done = done.clone();
-        pool.spawn(&share(flow, query), Box::new(move || done.send(query).expect("the receiver is alive")));
+        let order_sender = order_sender.clone();
+        pool.spawn(&share(flow, query), Box::new(move || order_sender.send(query).expect("the receiver is alive")));
     }
     // A panicking job does not affect the others.
     pool.spawn(&share("c", 3), Box::new(|| panic!("intentional panic")));
-    drop((release, done));
+    drop((release, order_sender));
     assert_eq!(order.iter().collect::<Vec<u128>>(), [1, 2, 1, 2, 1, 1]);
 }
 
@@ -92,7 +92,7 @@ fn overrunning_slice_does_not_block_other_work() {
             std::thread::yield_now();
         }
     };
-    let long = pool.long_time_slice(&share("a", 1)).now_or_never().expect("the node is idle");
+    let long_slice = pool.long_time_slice(&share("a", 1)).now_or_never().expect("the node is idle");
     spawn();
     set_time(10);
     pool.add_slots_for_long_jobs();
@@ -108,7 +108,7 @@ fn overrunning_slice_does_not_block_other_work() {
     let release = block_thread(&pool);
     spawn();
     assert_eq!(pool.load(), (2, 1));
-    drop(long);
+    drop(long_slice);
     assert_eq!(pool.load(), (1, 1));
     drop(release);
     receiver.recv().expect("the job runs");
@@ -135,7 +135,7 @@ fn idle_notification_fires_once_per_request() {
     assert!(!pool.is_idle() && !is_notified(&pool));
     drop(slice);
     assert!(is_notified(&pool) && !is_notified(&pool));
-    // A slot that is already free counts only with `even_now`.
+    // A slot that is already free counts only if the argument is true.
     pool.request_idle_notification(false);
     assert!(!is_notified(&pool));
     drop(acquire());
@@ -164,9 +164,9 @@ fn random_traffic_releases_every_slot() {
             waiting.truncate(random.usize(0..5));
         }
         drop((waiting, sender));
-        let mut ran: Vec<usize> = receiver.iter().collect();
-        ran.sort_unstable();
-        assert_eq!(ran, (0..jobs).collect::<Vec<_>>(), "seed {seed}");
+        let mut completed_jobs: Vec<usize> = receiver.iter().collect();
+        completed_jobs.sort_unstable();
+        assert_eq!(completed_jobs, (0..jobs).collect::<Vec<_>>(), "seed {seed}");
         // The last thread releases its slot shortly after its job has sent its message.
         while pool.load() != (0, 0) {
             std::thread::yield_now();
@@ -202,10 +202,10 @@ fn underserved_flow_gets_express_slice() {
     assert!(request("b").now_or_never().is_none(), "the flow has now been charged 20 ms");
     // Long work never gets an express slice.
     let newcomer = share("c", 2);
-    let mut long = Box::pin(pool.long_time_slice(&newcomer));
-    assert!(long.as_mut().now_or_never().is_none());
+    let mut long_request = Box::pin(pool.long_time_slice(&newcomer));
+    assert!(long_request.as_mut().now_or_never().is_none());
     assert_eq!(pool.load(), (1, 3));
-    drop((second, third, long));
+    drop((second, third, long_request));
     assert_eq!(pool.load(), (0, 0));
 }
 
@@ -213,18 +213,20 @@ fn underserved_flow_gets_express_slice() {
 fn sending_waits_only_for_underserved_flows() {
     let (pool, _set_time) = pool_with_manual_clock();
     let release = block_thread(&pool);
-    let (sender, other) = (share("a", 1), share("b", 2));
-    let (done, order) = mpsc::channel();
+    let (sending_share, other_share) = (share("a", 1), share("b", 2));
+    let (order_sender, order) = mpsc::channel();
     let spawn = |share: &Share| {
-        let (done, query) = (done.clone(), share.query.0);
-        pool.spawn(share, Box::new(move || done.send(query).expect("the receiver is alive")));
+        let (order_sender, query) = (order_sender.clone(), share.query.0);
+        pool.spawn(share, Box::new(move || order_sender.send(query).expect("the receiver is alive")));
     };
-    spawn(&sender);
-    pool.wait_to_send(&sender, Duration::from_secs(1)).now_or_never().expect("only the sender's own work is queued");
-    (0..3).for_each(|_| spawn(&other));
-    let mut more = Box::pin(pool.wait_to_send(&sender, Duration::ZERO));
-    assert!(more.as_mut().now_or_never().is_none());
-    drop((release, done));
+    spawn(&sending_share);
+    pool.wait_to_send(&sending_share, Duration::from_secs(1))
+        .now_or_never()
+        .expect("only the sender's own work is queued");
+    (0..3).for_each(|_| spawn(&other_share));
+    let mut second_send = Box::pin(pool.wait_to_send(&sending_share, Duration::ZERO));
+    assert!(second_send.as_mut().now_or_never().is_none());
+    drop((release, order_sender));
     assert_eq!(order.iter().collect::<Vec<u128>>(), [2, 2, 2, 1]);
-    more.now_or_never().expect("the sender has been scheduled");
+    second_send.now_or_never().expect("the sender has been scheduled");
 }

@@ -20,7 +20,7 @@ pub trait ScanPool: Send + Sync {
 
     /// Runs the continuation of a job that has yielded. It precedes the other jobs of its query, which may become
     /// unnecessary once it finishes.
-    fn resume(&self, share: &Share, rest: Job);
+    fn resume(&self, share: &Share, continuation: Job);
 
     /// Returns the number of jobs that can run concurrently. A query keeps a small multiple of this in flight.
     fn width(&self) -> usize;
@@ -34,8 +34,8 @@ impl ScanPool for InlinePool {
         job();
     }
 
-    fn resume(&self, _: &Share, rest: Job) {
-        rest();
+    fn resume(&self, _: &Share, continuation: Job) {
+        continuation();
     }
 
     fn width(&self) -> usize {

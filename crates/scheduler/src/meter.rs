@@ -20,7 +20,7 @@ pub struct Usage {
 /// The usage of one query that has not been charged yet, and the memory held by its plan.
 #[derive(Debug, Default)]
 pub struct Meter {
-    spent: Mutex<Usage>,
+    uncharged: Mutex<Usage>,
     bytes_held: AtomicUsize,
     last_allocation_error: Mutex<Option<String>>,
 }
@@ -28,15 +28,15 @@ pub struct Meter {
 impl Meter {
     /// Adds to the recorded usage.
     pub fn add(&self, usage: Usage) {
-        let mut spent = self.spent.lock();
-        spent.cpu = spent.cpu.saturating_add(usage.cpu);
-        spent.bytes_sent = spent.bytes_sent.saturating_add(usage.bytes_sent);
-        spent.rows_scanned = spent.rows_scanned.saturating_add(usage.rows_scanned);
+        let mut uncharged = self.uncharged.lock();
+        uncharged.cpu = uncharged.cpu.saturating_add(usage.cpu);
+        uncharged.bytes_sent = uncharged.bytes_sent.saturating_add(usage.bytes_sent);
+        uncharged.rows_scanned = uncharged.rows_scanned.saturating_add(usage.rows_scanned);
     }
 
     /// Returns the usage recorded since the last call, and resets it.
     pub fn take(&self) -> Usage {
-        std::mem::take(&mut *self.spent.lock())
+        std::mem::take(&mut *self.uncharged.lock())
     }
 
     /// Records that the plan on this node allocated `bytes`.

@@ -65,8 +65,8 @@ pub async fn enforce(State(access): State<Arc<AccessControl>>, request: Request,
 
 /// Responds, in the caller's protocol, that the path does not exist.
 pub async fn not_found(request: Request) -> Response {
-    let kind = request.headers().get(header::CONTENT_TYPE);
-    if kind.is_some_and(|kind| kind.as_bytes().starts_with(b"application/grpc")) {
+    let content_type = request.headers().get(header::CONTENT_TYPE);
+    if content_type.is_some_and(|value| value.as_bytes().starts_with(b"application/grpc")) {
         return Status::unimplemented("").into_http();
     }
     let message = "not found; available paths: /api/v1/query, /api/v1/openapi.json, /api/v1/status, /metrics, /healthz and \
@@ -81,7 +81,7 @@ impl AccessControl {
             cross_site::check_host_name(head, &self.host_name)?;
         }
         cross_site::check_initiator(head, permission)?;
-        let Err(without_key) = self.key.check(&head.headers) else {
+        let Err(key_error) = self.key.check(&head.headers) else {
             head.extensions.insert(TokenExemption);
             return Ok(());
         };
@@ -93,7 +93,7 @@ impl AccessControl {
                 // Only a pipe within this process has no address.
                 None => Ok(()),
             },
-            Permission::Write | Permission::Admin | Permission::Peer => Err(without_key),
+            Permission::Write | Permission::Admin | Permission::Peer => Err(key_error),
             Permission::Join => {
                 if self.trust.is_local_owner(&caller).await {
                     head.extensions.insert(TokenExemption);

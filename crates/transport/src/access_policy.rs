@@ -90,7 +90,7 @@ pub const HTTP_ROUTES: &[(&str, Permission)] = &[
     ("/readyz", Public),
 ];
 
-/// The table that lists a path.
+/// The kind of API that a path belongs to.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum ApiKind {
     Grpc,

@@ -22,14 +22,14 @@ use crate::response_buffers::SplitMessage;
 
 /// A service wrapper that marks a connection as busy until the last byte of each response has been sent.
 #[derive(Debug, Clone)]
-pub struct CountedCalls<S>(pub S);
+pub struct CallTracking<S>(pub S);
 
-impl<S> Service<http::Request<Body>> for CountedCalls<S>
+impl<S> Service<http::Request<Body>> for CallTracking<S>
 where
     S: Service<http::Request<Body>, Response = http::Response<Body>>,
     S::Future: Send + 'static,
 {
-    type Response = http::Response<CountedBody>;
+    type Response = http::Response<TrackedBody>;
     type Error = S::Error;
     type Future = BoxFuture<'static, Result<Self::Response, S::Error>>;
 
@@ -40,9 +40,9 @@ where
     fn call(&mut self, request: http::Request<Body>) -> Self::Future {
         let is_http1 = request.version() < http::Version::HTTP_2;
         if is_http1 && is_grpc_path(request.uri().path()) {
-            let mut rejection = http::Response::new(CountedBody::default());
+            let mut rejection = http::Response::new(TrackedBody::default());
             *rejection.status_mut() = http::StatusCode::HTTP_VERSION_NOT_SUPPORTED;
-            close(&mut rejection);
+            set_connection_close(&mut rejection);
             return async move { Ok(rejection) }.boxed();
         }
         let lease = request.extensions().get::<Caller>().and_then(|caller| caller.lease.clone());
@@ -50,9 +50,9 @@ where
         let pending_response = self.0.call(request.map(|body| Body::new(RequestBody::new(body, lease.clone()))));
         async move {
             let mut response =
-                pending_response.await?.map(|body| CountedBody { body, lease, message: None, _call: call });
+                pending_response.await?.map(|body| TrackedBody { body, lease, message: None, _call: call });
             if is_http1 {
-                close(&mut response);
+                set_connection_close(&mut response);
             }
             Ok(response)
         }
@@ -61,7 +61,7 @@ where
 }
 
 /// Closes the connection after this response.
-fn close<B>(response: &mut http::Response<B>) {
+fn set_connection_close<B>(response: &mut http::Response<B>) {
     response.headers_mut().insert(http::header::CONNECTION, http::HeaderValue::from_static("close"));
 }
 
@@ -73,7 +73,7 @@ fn is_grpc_path(path: &str) -> bool {
 
 /// A response body that keeps its call active and tracks large messages.
 #[derive(Default)]
-pub struct CountedBody {
+pub struct TrackedBody {
     body: Body,
     lease: Option<ConnectionLease>,
     /// The unsent remainder of a large message.
@@ -81,7 +81,7 @@ pub struct CountedBody {
     _call: Option<CallGuard>,
 }
 
-impl CountedBody {
+impl TrackedBody {
     fn next_fragment(&mut self) -> Option<Frame<Bytes>> {
         let fragment = self.message.as_mut()?.next();
         // Release the message with its last fragment, because the next message may not arrive for a long time.
@@ -90,7 +90,7 @@ impl CountedBody {
     }
 }
 
-impl http_body::Body for CountedBody {
+impl http_body::Body for TrackedBody {
     type Data = Bytes;
     type Error = Status;
 

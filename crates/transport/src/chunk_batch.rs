@@ -13,14 +13,14 @@ use prost::{DecodeError, Message};
 
 use crate::wire;
 
-const CHUNKS: u32 = 1;
-const DATA: u32 = 2;
-const CHECKSUM: u32 = 3;
-const PARTIAL: u32 = 4;
-const FOOTER: u32 = 5;
-const SCHEMA: u32 = 6;
-const UID: u32 = 7;
-const TABLES_VERSION: u32 = 8;
+const CHUNKS_TAG: u32 = 1;
+const DATA_TAG: u32 = 2;
+const CHECKSUM_TAG: u32 = 3;
+const PARTIAL_TAG: u32 = 4;
+const FOOTER_TAG: u32 = 5;
+const SCHEMA_TAG: u32 = 6;
+const UID_TAG: u32 = 7;
+const TABLES_VERSION_TAG: u32 = 8;
 
 /// A message with one or more result chunks, encoded without an intermediate copy of `data`.
 #[derive(Debug, Clone, Default, PartialEq)]
@@ -37,9 +37,9 @@ pub struct ChunkBatch {
 
 impl Message for ChunkBatch {
     fn encode_raw(&self, buf: &mut impl BufMut) {
-        message::encode_repeated(CHUNKS, &self.chunks, buf);
+        message::encode_repeated(CHUNKS_TAG, &self.chunks, buf);
         if !self.data.is_empty() {
-            encode_key(DATA, WireType::LengthDelimited, buf);
+            encode_key(DATA_TAG, WireType::LengthDelimited, buf);
             encode_varint(self.data.len() as u64, buf);
             for fragment in self.data.iter() {
                 buf.put_slice(fragment);
@@ -47,35 +47,39 @@ impl Message for ChunkBatch {
         }
         // As in proto3, fields with default values are omitted.
         if self.checksum != 0 {
-            fixed64::encode(CHECKSUM, &self.checksum, buf);
+            fixed64::encode(CHECKSUM_TAG, &self.checksum, buf);
         }
         if self.partial {
-            bool::encode(PARTIAL, &self.partial, buf);
+            bool::encode(PARTIAL_TAG, &self.partial, buf);
         }
         if let Some(footer) = &self.footer {
-            message::encode(FOOTER, footer, buf);
+            message::encode(FOOTER_TAG, footer, buf);
         }
         if !self.schema.is_empty() {
-            bytes::encode(SCHEMA, &self.schema, buf);
+            bytes::encode(SCHEMA_TAG, &self.schema, buf);
         }
         if !self.uid.is_empty() {
-            string::encode(UID, &self.uid, buf);
+            string::encode(UID_TAG, &self.uid, buf);
         }
         if !self.tables_version.is_empty() {
-            bytes::encode(TABLES_VERSION, &self.tables_version, buf);
+            bytes::encode(TABLES_VERSION_TAG, &self.tables_version, buf);
         }
     }
 
     fn encoded_len(&self) -> usize {
-        let data = self.data.len();
-        message::encoded_len_repeated(CHUNKS, &self.chunks)
-            + if data > 0 { key_len(DATA) + encoded_len_varint(data as u64) + data } else { 0 }
-            + if self.checksum != 0 { fixed64::encoded_len(CHECKSUM, &self.checksum) } else { 0 }
-            + if self.partial { bool::encoded_len(PARTIAL, &self.partial) } else { 0 }
-            + self.footer.as_ref().map_or(0, |footer| message::encoded_len(FOOTER, footer))
-            + if self.schema.is_empty() { 0 } else { bytes::encoded_len(SCHEMA, &self.schema) }
-            + if self.uid.is_empty() { 0 } else { string::encoded_len(UID, &self.uid) }
-            + if self.tables_version.is_empty() { 0 } else { bytes::encoded_len(TABLES_VERSION, &self.tables_version) }
+        let data_len = self.data.len();
+        message::encoded_len_repeated(CHUNKS_TAG, &self.chunks)
+            + if data_len > 0 { key_len(DATA_TAG) + encoded_len_varint(data_len as u64) + data_len } else { 0 }
+            + if self.checksum != 0 { fixed64::encoded_len(CHECKSUM_TAG, &self.checksum) } else { 0 }
+            + if self.partial { bool::encoded_len(PARTIAL_TAG, &self.partial) } else { 0 }
+            + self.footer.as_ref().map_or(0, |footer| message::encoded_len(FOOTER_TAG, footer))
+            + if self.schema.is_empty() { 0 } else { bytes::encoded_len(SCHEMA_TAG, &self.schema) }
+            + if self.uid.is_empty() { 0 } else { string::encoded_len(UID_TAG, &self.uid) }
+            + if self.tables_version.is_empty() {
+                0
+            } else {
+                bytes::encoded_len(TABLES_VERSION_TAG, &self.tables_version)
+            }
     }
 
     fn merge_field(
@@ -86,19 +90,19 @@ impl Message for ChunkBatch {
         ctx: DecodeContext,
     ) -> Result<(), DecodeError> {
         match tag {
-            CHUNKS => message::merge_repeated(wire_type, &mut self.chunks, buf, ctx),
-            DATA => {
+            CHUNKS_TAG => message::merge_repeated(wire_type, &mut self.chunks, buf, ctx),
+            DATA_TAG => {
                 let mut contiguous = Bytes::new();
                 bytes::merge(wire_type, &mut contiguous, buf, ctx)?;
                 self.data = contiguous.into();
                 Ok(())
             }
-            CHECKSUM => fixed64::merge(wire_type, &mut self.checksum, buf, ctx),
-            PARTIAL => bool::merge(wire_type, &mut self.partial, buf, ctx),
-            FOOTER => message::merge(wire_type, self.footer.get_or_insert_default(), buf, ctx),
-            SCHEMA => bytes::merge(wire_type, &mut self.schema, buf, ctx),
-            UID => string::merge(wire_type, &mut self.uid, buf, ctx),
-            TABLES_VERSION => bytes::merge(wire_type, &mut self.tables_version, buf, ctx),
+            CHECKSUM_TAG => fixed64::merge(wire_type, &mut self.checksum, buf, ctx),
+            PARTIAL_TAG => bool::merge(wire_type, &mut self.partial, buf, ctx),
+            FOOTER_TAG => message::merge(wire_type, self.footer.get_or_insert_default(), buf, ctx),
+            SCHEMA_TAG => bytes::merge(wire_type, &mut self.schema, buf, ctx),
+            UID_TAG => string::merge(wire_type, &mut self.uid, buf, ctx),
+            TABLES_VERSION_TAG => bytes::merge(wire_type, &mut self.tables_version, buf, ctx),
             _ => skip_field(wire_type, tag, buf, ctx),
         }
     }
@@ -159,14 +163,14 @@ mod tests {
         let (body, _) = after.split_once('}').expect("the definition has a closing brace");
         let fields = body.lines().map(str::trim).filter(|line| line.ends_with(';'));
         let expected = [
-            ("repeated ChunkMeta chunks", CHUNKS),
-            ("bytes data", DATA),
-            ("fixed64 checksum", CHECKSUM),
-            ("bool partial", PARTIAL),
-            ("Footer footer", FOOTER),
-            ("bytes schema", SCHEMA),
-            ("string uid", UID),
-            ("bytes tables_version", TABLES_VERSION),
+            ("repeated ChunkMeta chunks", CHUNKS_TAG),
+            ("bytes data", DATA_TAG),
+            ("fixed64 checksum", CHECKSUM_TAG),
+            ("bool partial", PARTIAL_TAG),
+            ("Footer footer", FOOTER_TAG),
+            ("bytes schema", SCHEMA_TAG),
+            ("string uid", UID_TAG),
+            ("bytes tables_version", TABLES_VERSION_TAG),
         ];
         let expected = expected.map(|(field, number)| format!("{field} = {number};"));
         assert_eq!(fields.collect::<Vec<_>>(), expected);
@@ -174,28 +178,31 @@ mod tests {
 
     #[test]
     fn fragmentation_does_not_affect_encoding() {
-        let large: Vec<Bytes> = (0..3_u8).map(|n| vec![n; 5_000 + usize::from(n)].into()).collect();
+        let large_fragments: Vec<Bytes> = (0..3_u8).map(|n| vec![n; 5_000 + usize::from(n)].into()).collect();
         let mut writer = overlay_columnar::encoding::encoded_bytes::EncodedBytesWriter::default();
-        large.iter().for_each(|fragment| {
-            writer.put(b"head");
-            writer.share(fragment);
+        large_fragments.iter().for_each(|fragment| {
+            writer.append_copy(b"head");
+            writer.append_shared(fragment);
         });
         let fragments = writer.finish();
         assert!(fragments.iter().count() > 1);
-        let written = batch(fragments.clone()).encode_to_vec();
-        assert_eq!(written, batch(fragments.joined().into()).encode_to_vec());
-        let read = ChunkBatch::decode(&written[..]).expect("the message decodes");
-        assert_eq!((read.data.joined(), read.data.iter().count()), (fragments.joined(), 1));
+        let encoded = batch(fragments.clone()).encode_to_vec();
+        assert_eq!(encoded, batch(fragments.to_contiguous().into()).encode_to_vec());
+        let decoded = ChunkBatch::decode(&encoded[..]).expect("the message decodes");
+        assert_eq!((decoded.data.to_contiguous(), decoded.data.iter().count()), (fragments.to_contiguous(), 1));
     }
 
     #[test]
     fn skips_unknown_fields_and_rejects_truncation() {
-        let mut longer = expected_bytes();
-        longer.extend([0x7a, 2, 1, 2]);
-        assert_eq!(ChunkBatch::decode(&longer[..]).expect("the message decodes").encode_to_vec(), expected_bytes());
+        let mut with_unknown_field = expected_bytes();
+        with_unknown_field.extend([0x7a, 2, 1, 2]);
+        assert_eq!(
+            ChunkBatch::decode(&with_unknown_field[..]).expect("the message decodes").encode_to_vec(),
+            expected_bytes()
+        );
         // A message may end at any field boundary. Truncation anywhere else is an error.
         let encoded = expected_bytes();
-        let ends = (0..=encoded.len()).filter(|end| ChunkBatch::decode(&encoded[..*end]).is_ok());
-        assert_eq!(ends.collect::<Vec<_>>(), [0, 8, 18, 27, 29, 35, 38, 43, 46]);
+        let valid_lengths = (0..=encoded.len()).filter(|end| ChunkBatch::decode(&encoded[..*end]).is_ok());
+        assert_eq!(valid_lengths.collect::<Vec<_>>(), [0, 8, 18, 27, 29, 35, 38, 43, 46]);
     }
 }

@@ -18,6 +18,7 @@ pub struct ChunkMessage {
     /// The version of the tables that the rows come from. `None` if unchanged tables may still produce a different
     /// result.
     pub tables_version: Option<u128>,
+    /// The number of chunks in the whole result, if known.
     pub total_chunks: Option<u64>,
     /// Present with the last chunk.
     pub footer: Option<Footer>,

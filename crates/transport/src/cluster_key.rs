@@ -18,7 +18,7 @@ use tonic::{Request, Status};
 /// The request header that carries the key.
 pub const HEADER: &str = "overlay-key";
 /// The length of a key in hexadecimal digits.
-const DIGITS: usize = 64;
+const KEY_HEX_DIGITS: usize = 64;
 /// The number of bytes that [`ClusterKey::sign`] prepends.
 pub const SIGNATURE_BYTES: usize = blake3::OUT_LEN;
 
@@ -44,14 +44,14 @@ pub enum KeyStep {
     /// Send the new key, and still accept the old one.
     Use,
     /// Stop accepting the old key.
-    Settle,
+    RetireOld,
 }
 
 impl ClusterKey {
     /// Parses the contents of a key file. Returns `None` if they are not a valid key.
     pub fn parse(text: &str) -> Option<ClusterKey> {
         let text = text.trim_end();
-        let is_key = text.len() == DIGITS && text.bytes().all(|byte| byte.is_ascii_hexdigit());
+        let is_key = text.len() == KEY_HEX_DIGITS && text.bytes().all(|byte| byte.is_ascii_hexdigit());
         let mut value = AsciiMetadataValue::try_from(text).ok().filter(|_| is_key)?;
         // Keeps the key out of the debug output of requests.
         value.set_sensitive(true);
@@ -70,8 +70,8 @@ impl ClusterKey {
         match step {
             KeyStep::Accept if ring.current != next => ring.alternate = next,
             KeyStep::Use if ring.current != next => ring.alternate = std::mem::replace(&mut ring.current, next),
-            KeyStep::Settle if ring.current == next => ring.alternate = None,
-            KeyStep::Accept | KeyStep::Use | KeyStep::Settle => {}
+            KeyStep::RetireOld if ring.current == next => ring.alternate = None,
+            KeyStep::Accept | KeyStep::Use | KeyStep::RetireOld => {}
         }
     }
 
@@ -114,7 +114,7 @@ impl ClusterKey {
 
 /// Computes a keyed BLAKE3 hash. Without a key, it still detects corruption and datagrams from other clusters.
 fn signature(key: Option<&AsciiMetadataValue>, cluster: &str, datagram: &[u8]) -> blake3::Hash {
-    let secret = [key.map_or(&[0; DIGITS][..], AsciiMetadataValue::as_bytes), cluster.as_bytes()].concat();
+    let secret = [key.map_or(&[0; KEY_HEX_DIGITS][..], AsciiMetadataValue::as_bytes), cluster.as_bytes()].concat();
     blake3::keyed_hash(&blake3::derive_key("overlay membership datagrams 1", &secret), datagram)
 }
 
@@ -136,7 +136,7 @@ mod tests {
     use super::*;
 
     fn key(digit: &str) -> ClusterKey {
-        ClusterKey::parse(&digit.repeat(DIGITS)).unwrap()
+        ClusterKey::parse(&digit.repeat(KEY_HEX_DIGITS)).unwrap()
     }
 
     #[test]
@@ -146,25 +146,25 @@ mod tests {
             caller.attach(&mut metadata);
             assert_eq!(server.check(&metadata.into_headers()).is_ok(), expected);
         };
-        let (one, other, none) = (key("a"), key("b"), ClusterKey::default());
-        check(&one, &one, true);
-        check(&one, &other, false);
-        check(&none, &one, false);
-        check(&one, &none, false);
-        check(&none, &none, false);
+        let (key_a, key_b, no_key) = (key("a"), key("b"), ClusterKey::default());
+        check(&key_a, &key_a, true);
+        check(&key_a, &key_b, false);
+        check(&no_key, &key_a, false);
+        check(&key_a, &no_key, false);
+        check(&no_key, &no_key, false);
     }
 
     /// Two nodes that are at most one step apart accept each other. A node that never started the rotation is rejected
     /// once it is complete.
     #[test]
     fn rotates_key_without_downtime() {
-        let (before, next) = (key("a"), key("b"));
-        let steps = [KeyStep::Accept, KeyStep::Use, KeyStep::Settle];
-        let after = |count: usize| {
+        let (old_key, new_key) = (key("a"), key("b"));
+        let steps = [KeyStep::Accept, KeyStep::Use, KeyStep::RetireOld];
+        let key_after_steps = |count: usize| {
             let node = key("a");
-            steps[..count].iter().for_each(|step| node.rotate(*step, &next));
+            steps[..count].iter().for_each(|step| node.rotate(*step, &new_key));
             // Repeat the last step, which must have no effect.
-            steps[..count].last().into_iter().for_each(|step| node.rotate(*step, &next));
+            steps[..count].last().into_iter().for_each(|step| node.rotate(*step, &new_key));
             node
         };
         let accepts = |receiver: &ClusterKey, sender: &ClusterKey| {
@@ -175,24 +175,24 @@ mod tests {
             accepts_calls
         };
         for count in 0..=steps.len() {
-            for other in [count, (count + 1).min(steps.len())] {
-                let (one, other) = (after(count), after(other));
-                assert!(accepts(&one, &other) && accepts(&other, &one), "{count}");
+            for peer_count in [count, (count + 1).min(steps.len())] {
+                let (node, peer) = (key_after_steps(count), key_after_steps(peer_count));
+                assert!(accepts(&node, &peer) && accepts(&peer, &node), "{count}");
             }
         }
-        assert!(!accepts(&after(3), &before) && !accepts(&before, &after(3)));
+        assert!(!accepts(&key_after_steps(3), &old_key) && !accepts(&old_key, &key_after_steps(3)));
     }
 
     #[test]
     fn verifies_only_unmodified_datagrams() {
-        let (own, signed) = (key("a"), key("a").sign("ours", b"ping"));
-        assert_eq!(own.verify("ours", &signed), Some(&b"ping"[..]));
-        assert_eq!(own.verify("theirs", &signed), None);
-        assert_eq!(own.verify("ours", &ClusterKey::default().sign("ours", b"ping")), None);
+        let (receiver, signed) = (key("a"), key("a").sign("ours", b"ping"));
+        assert_eq!(receiver.verify("ours", &signed), Some(&b"ping"[..]));
+        assert_eq!(receiver.verify("theirs", &signed), None);
+        assert_eq!(receiver.verify("ours", &ClusterKey::default().sign("ours", b"ping")), None);
         for bit in 0..signed.len() * 8 {
             let mut corrupt = signed.clone();
             corrupt[bit / 8] ^= 1 << (bit % 8);
-            assert_eq!((own.verify("ours", &corrupt), own.verify("ours", &signed[..bit / 8])), (None, None));
+            assert_eq!((receiver.verify("ours", &corrupt), receiver.verify("ours", &signed[..bit / 8])), (None, None));
         }
     }
 

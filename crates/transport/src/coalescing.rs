@@ -20,33 +20,33 @@ const FULL_FRAME_BYTES: usize = 9 + (16 << 10);
 const BUFFER_BYTES_MAX: usize = 8 * FULL_FRAME_BYTES;
 
 /// A stream wrapper that buffers full frames and writes them together.
-pub(super) struct Coalescing<S> {
+pub(super) struct CoalescingStream<S> {
     stream: S,
     buffer: Vec<u8>,
     /// The number of bytes of `buffer` that have been written.
-    sent: usize,
+    bytes_written: usize,
     /// Whether a frame has been buffered since the last flush.
-    is_growing: bool,
+    buffered_since_flush: bool,
 }
 
-impl<S: AsyncWrite + Unpin> Coalescing<S> {
-    pub fn new(stream: S) -> Coalescing<S> {
-        Coalescing { stream, buffer: Vec::new(), sent: 0, is_growing: false }
+impl<S: AsyncWrite + Unpin> CoalescingStream<S> {
+    pub fn new(stream: S) -> CoalescingStream<S> {
+        CoalescingStream { stream, buffer: Vec::new(), bytes_written: 0, buffered_since_flush: false }
     }
 
     fn poll_drain(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        while self.sent < self.buffer.len() {
-            match ready!(Pin::new(&mut self.stream).poll_write(cx, &self.buffer[self.sent..]))? {
+        while self.bytes_written < self.buffer.len() {
+            match ready!(Pin::new(&mut self.stream).poll_write(cx, &self.buffer[self.bytes_written..]))? {
                 0 => return Poll::Ready(Err(io::ErrorKind::WriteZero.into())),
-                bytes => self.sent += bytes,
+                bytes => self.bytes_written += bytes,
             }
         }
-        (self.buffer, self.sent) = (Vec::new(), 0);
+        (self.buffer, self.bytes_written) = (Vec::new(), 0);
         Poll::Ready(Ok(()))
     }
 }
 
-impl<S: AsyncWrite + Unpin> AsyncWrite for Coalescing<S> {
+impl<S: AsyncWrite + Unpin> AsyncWrite for CoalescingStream<S> {
     fn poll_write(mut self: Pin<&mut Self>, cx: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
         ready!(self.poll_drain(cx))?;
         Pin::new(&mut self.stream).poll_write(cx, bytes)
@@ -64,10 +64,10 @@ impl<S: AsyncWrite + Unpin> AsyncWrite for Coalescing<S> {
         if !is_full_frame {
             return Pin::new(&mut self.stream).poll_write_vectored(cx, slices);
         }
-        let spare = BUFFER_BYTES_MAX - self.buffer.len();
-        self.buffer.reserve_exact(spare);
+        let remaining_capacity = BUFFER_BYTES_MAX - self.buffer.len();
+        self.buffer.reserve_exact(remaining_capacity);
         slices.iter().for_each(|slice| self.buffer.extend_from_slice(slice));
-        self.is_growing = true;
+        self.buffered_since_flush = true;
         Poll::Ready(Ok(FULL_FRAME_BYTES))
     }
 
@@ -77,7 +77,7 @@ impl<S: AsyncWrite + Unpin> AsyncWrite for Coalescing<S> {
 
     /// Defers a flush that directly follows a full frame until the next flush.
     fn poll_flush(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        if std::mem::take(&mut self.is_growing) {
+        if std::mem::take(&mut self.buffered_since_flush) {
             cx.waker().wake_by_ref();
             return Poll::Ready(Ok(()));
         }
@@ -91,7 +91,7 @@ impl<S: AsyncWrite + Unpin> AsyncWrite for Coalescing<S> {
     }
 }
 
-impl<S: AsyncRead + Unpin> AsyncRead for Coalescing<S> {
+impl<S: AsyncRead + Unpin> AsyncRead for CoalescingStream<S> {
     fn poll_read(mut self: Pin<&mut Self>, cx: &mut Context<'_>, buffer: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
         Pin::new(&mut self.stream).poll_read(cx, buffer)
     }
@@ -105,7 +105,7 @@ mod tests {
 
     #[tokio::test]
     async fn defers_full_frame_by_one_flush() {
-        let mut connection = Coalescing::new(Vec::new());
+        let mut connection = CoalescingStream::new(Vec::new());
         let frame = vec![7; FULL_FRAME_BYTES];
         for frames in 0..20 {
             assert_eq!(connection.write_vectored(&[IoSlice::new(&frame)]).await.unwrap(), FULL_FRAME_BYTES);
@@ -118,11 +118,11 @@ mod tests {
 
     #[tokio::test]
     async fn preserves_byte_order_with_slow_reader() {
-        let (near, mut far) = tokio::io::duplex(1000);
+        let (writer, mut reader) = tokio::io::duplex(1000);
         let mut random = fastrand::Rng::with_seed(1);
-        let all: Vec<u8> = std::iter::repeat_with(|| random.u8(..)).take(60 * FULL_FRAME_BYTES).collect();
+        let data: Vec<u8> = std::iter::repeat_with(|| random.u8(..)).take(60 * FULL_FRAME_BYTES).collect();
         let writing = async {
-            let (mut connection, mut rest) = (Coalescing::new(near), &all[..]);
+            let (mut connection, mut rest) = (CoalescingStream::new(writer), &data[..]);
             while !rest.is_empty() {
                 let length = if random.u8(0..8) > 0 { FULL_FRAME_BYTES } else { random.usize(1..20_000) };
                 let next = IoSlice::new(&rest[..length.min(rest.len())]);
@@ -134,7 +134,7 @@ mod tests {
             connection.shutdown().await.unwrap();
         };
         let mut received = Vec::new();
-        tokio::join!(writing, far.read_to_end(&mut received)).1.unwrap();
-        assert!(received == all);
+        tokio::join!(writing, reader.read_to_end(&mut received)).1.unwrap();
+        assert!(received == data);
     }
 }

@@ -5,9 +5,10 @@
 //! connections, so no capacity has to be reserved. A client reconnects if it finds its idle connection closed. A busy
 //! connection is evicted only if its host has at least twice as many as the new connection's host will have.
 //!
-//! A neighbor's connection is never evicted. It counts as one once its hello has been accepted.
+//! A neighbor's connection is never evicted. A connection belongs to a neighbor once its link handshake has been
+//! accepted.
 //!
-//! Invariant: `count` equals the number of connections in `by_host`, and is at most `max`.
+//! Invariant: `count` equals the number of connections in `by_host`, and is at most `max_connections`.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -34,10 +35,10 @@ const GUARANTEED_BUFFER_BYTES: u64 = 96 << 10;
 /// Tracks all incoming connections of a node and enforces their limits.
 #[derive(Debug)]
 pub struct ConnectionLimiter {
-    max: usize,
+    max_connections: usize,
     state: Mutex<ConnectionTable>,
     /// A logical clock that orders calls.
-    calls: AtomicU64,
+    logical_clock: AtomicU64,
     /// The total size of incomplete requests in bytes.
     request_bytes: AtomicU64,
     responses: Mutex<ResponseBuffers<ConnectionState>>,
@@ -61,7 +62,7 @@ pub struct ConnectionState {
     /// The size of this connection's incomplete requests in bytes.
     request_bytes: AtomicU64,
     is_evicted: AtomicBool,
-    reader: AtomicWaker,
+    waker: AtomicWaker,
 }
 
 impl ConnectionState {
@@ -71,7 +72,7 @@ impl ConnectionState {
 
     fn evict(&self) {
         self.is_evicted.store(true, Ordering::Release);
-        self.reader.wake();
+        self.waker.wake();
     }
 }
 
@@ -89,22 +90,22 @@ struct Lease {
 impl ConnectionLimiter {
     /// Creates a limiter for `max` connections, or for one if `max` is 0.
     pub fn new(max: usize) -> Arc<ConnectionLimiter> {
-        let (calls, request_bytes) = (AtomicU64::new(0), AtomicU64::new(0));
+        let (logical_clock, request_bytes) = (AtomicU64::new(0), AtomicU64::new(0));
         let (state, responses) = (Mutex::default(), Mutex::default());
-        Arc::new(ConnectionLimiter { max: max.max(1), state, calls, request_bytes, responses })
+        Arc::new(ConnectionLimiter { max_connections: max.max(1), state, logical_clock, request_bytes, responses })
     }
 
     /// Admits a connection from `host`, evicting another if necessary. Returns `None` if the limit is reached and no
     /// connection may be evicted.
     pub fn try_acquire(self: &Arc<Self>, host: IpAddr) -> Option<ConnectionLease> {
-        let host = network(host);
+        let host = host_key(host);
         let connection = Arc::new(ConnectionState::default());
-        connection.last_call.store(self.next_call(), Ordering::Relaxed);
+        connection.last_call.store(self.tick(), Ordering::Relaxed);
         let mut state = self.state.lock();
-        if state.count >= self.max {
+        if state.count >= self.max_connections {
             if !std::mem::replace(&mut state.has_warned_full, true) {
                 tracing::warn!(
-                    connections = self.max,
+                    connections = self.max_connections,
                     "connection limit reached; closing idle connections to admit new ones"
                 );
             }
@@ -121,7 +122,7 @@ impl ConnectionLimiter {
     /// Closes the connections of stalled clients while too many response bytes are buffered. Call this several times
     /// per second.
     pub fn close_stalled(&self, now: Moment) {
-        let overdue = self.responses.lock().overdue(now);
+        let overdue = self.responses.lock().take_overdue(now);
         if !overdue.is_empty() {
             tracing::warn!(
                 connections = overdue.len(),
@@ -131,8 +132,8 @@ impl ConnectionLimiter {
         overdue.iter().for_each(|connection| connection.evict());
     }
 
-    fn next_call(&self) -> u64 {
-        self.calls.fetch_add(1, Ordering::Relaxed)
+    fn tick(&self) -> u64 {
+        self.logical_clock.fetch_add(1, Ordering::Relaxed)
     }
 }
 
@@ -143,11 +144,11 @@ impl ConnectionTable {
         // On a tie, evict from the newcomer's own host.
         let (host, connections) =
             self.by_host.iter().max_by_key(|(host, connections)| (connections.len(), **host == newcomer))?;
-        let may_be_busy = 2 * (newcomer_count + 1) <= connections.len();
+        let may_evict_busy = 2 * (newcomer_count + 1) <= connections.len();
         let victim = connections
             .iter()
             .filter(|connection| {
-                !connection.is_neighbor.load(Ordering::Relaxed) && (connection.is_idle() || may_be_busy)
+                !connection.is_neighbor.load(Ordering::Relaxed) && (connection.is_idle() || may_evict_busy)
             })
             .min_by_key(|connection| (!connection.is_idle(), connection.last_call.load(Ordering::Relaxed)))?;
         Some((*host, Arc::clone(victim)))
@@ -155,8 +156,8 @@ impl ConnectionTable {
 
     fn remove(&mut self, host: IpAddr, connection: &Arc<ConnectionState>) {
         let Some(connections) = self.by_host.get_mut(&host) else { return };
-        let Some(at) = connections.iter().position(|other| Arc::ptr_eq(other, connection)) else { return };
-        connections.swap_remove(at);
+        let Some(index) = connections.iter().position(|other| Arc::ptr_eq(other, connection)) else { return };
+        connections.swap_remove(index);
         if connections.is_empty() {
             self.by_host.remove(&host);
         }
@@ -170,7 +171,7 @@ impl Drop for Lease {
         // An evicted connection has already been removed.
         state.remove(self.host, &self.connection);
         // Hysteresis: without it, the warning would repeat while usage hovers near the limit.
-        if state.count < self.limiter.max / 2 {
+        if state.count < self.limiter.max_connections / 2 {
             state.has_warned_full = false;
         }
     }
@@ -180,7 +181,7 @@ impl ConnectionLease {
     /// Fails if the connection has been evicted. Otherwise registers the task to be woken on eviction.
     pub fn check_evicted(&self, context: &Context<'_>) -> io::Result<()> {
         let connection = &self.0.connection;
-        connection.reader.register(context.waker());
+        connection.waker.register(context.waker());
         match connection.is_evicted.load(Ordering::Acquire) {
             true => Err(io::Error::new(
                 io::ErrorKind::ConnectionAborted,
@@ -213,8 +214,8 @@ impl ConnectionLease {
     /// Splits a response message into fragments that are tracked until they are dropped. Returns `None` for small
     /// messages and for neighbors, which are not tracked.
     pub fn track_response(&self, message: &Bytes) -> Option<SplitMessage<ConnectionState>> {
-        let is_counted = message.len() >= TRACKED_BYTES_MIN && !self.0.connection.is_neighbor.load(Ordering::Relaxed);
-        is_counted.then(|| self.0.limiter.responses.lock().track(&self.0.connection, self.0.host, message.clone()))
+        let is_tracked = message.len() >= TRACKED_BYTES_MIN && !self.0.connection.is_neighbor.load(Ordering::Relaxed);
+        is_tracked.then(|| self.0.limiter.responses.lock().track(&self.0.connection, self.0.host, message.clone()))
     }
 
     /// Starts a call, which lasts until the guard is dropped.
@@ -225,7 +226,7 @@ impl ConnectionLease {
     }
 
     fn record_activity(&self) {
-        self.0.connection.last_call.store(self.0.limiter.next_call(), Ordering::Relaxed);
+        self.0.connection.last_call.store(self.0.limiter.tick(), Ordering::Relaxed);
     }
 }
 
@@ -241,7 +242,7 @@ impl Drop for CallGuard {
 
 /// Maps an address to the host that it counts as. An IPv6 address is truncated to its /64 prefix, because one host may
 /// use the whole prefix.
-fn network(host: IpAddr) -> IpAddr {
+fn host_key(host: IpAddr) -> IpAddr {
     match host.to_canonical() {
         IpAddr::V6(address) => IpAddr::V6(Ipv6Addr::from_bits(address.to_bits() & !u128::from(u64::MAX))),
         address => address,
@@ -265,20 +266,20 @@ mod tests {
     #[test]
     fn evicts_longest_idle_connection_of_busiest_host() {
         let limiter = ConnectionLimiter::new(6);
-        let many: Vec<ConnectionLease> =
+        let busiest_host_leases: Vec<ConnectionLease> =
             (0..5).map(|_| limiter.try_acquire(host(1)).expect("below the limit")).collect();
-        let one = limiter.try_acquire(host(2)).expect("below the limit");
-        let call = many[0].begin_call();
-        drop(many[1].begin_call());
-        let new = limiter.try_acquire(host(3)).expect("an idle connection can be evicted");
-        assert_eq!(many.iter().map(is_evicted).collect::<Vec<_>>(), [false, false, true, false, false]);
-        assert!(!is_evicted(&one) && !is_evicted(&new));
+        let other_host_lease = limiter.try_acquire(host(2)).expect("below the limit");
+        let call = busiest_host_leases[0].begin_call();
+        drop(busiest_host_leases[1].begin_call());
+        let new_host_lease = limiter.try_acquire(host(3)).expect("an idle connection can be evicted");
+        assert_eq!(busiest_host_leases.iter().map(is_evicted).collect::<Vec<_>>(), [false, false, true, false, false]);
+        assert!(!is_evicted(&other_host_lease) && !is_evicted(&new_host_lease));
         // The busiest host evicts one of its own connections.
-        let again = limiter.try_acquire(host(1)).expect("an idle connection can be evicted");
-        assert_eq!(many.iter().map(is_evicted).collect::<Vec<_>>(), [false, false, true, true, false]);
-        assert!(!is_evicted(&again));
+        let extra_lease = limiter.try_acquire(host(1)).expect("an idle connection can be evicted");
+        assert_eq!(busiest_host_leases.iter().map(is_evicted).collect::<Vec<_>>(), [false, false, true, true, false]);
+        assert!(!is_evicted(&extra_lease));
         drop(call);
-        drop((many, one, new, again));
+        drop((busiest_host_leases, other_host_lease, new_host_lease, extra_lease));
         let state = limiter.state.lock();
         assert_eq!((state.count, state.by_host.len()), (0, 0));
     }
@@ -286,14 +287,17 @@ mod tests {
     #[test]
     fn evicts_busy_connection_only_for_much_smaller_host() {
         let limiter = ConnectionLimiter::new(4);
-        let many: Vec<ConnectionLease> =
+        let busiest_host_leases: Vec<ConnectionLease> =
             (0..4).map(|_| limiter.try_acquire(host(1)).expect("below the limit")).collect();
-        let calls: Vec<CallGuard> = many.iter().map(ConnectionLease::begin_call).collect();
+        let calls: Vec<CallGuard> = busiest_host_leases.iter().map(ConnectionLease::begin_call).collect();
         assert!(limiter.try_acquire(host(1)).is_none(), "a host cannot evict its own busy connections");
         let first = limiter.try_acquire(host(2)).expect("a host without connections is admitted");
-        assert!(is_evicted(&many[0]) && !is_evicted(&many[1]));
+        assert!(is_evicted(&busiest_host_leases[0]) && !is_evicted(&busiest_host_leases[1]));
         let _in_use = first.begin_call();
-        assert!(limiter.try_acquire(host(2)).is_none(), "three connections are fewer than twice two");
+        assert!(
+            limiter.try_acquire(host(2)).is_none(),
+            "host 1 has three connections, fewer than twice the two that host 2 would have"
+        );
         drop(calls);
     }
 
@@ -301,27 +305,27 @@ mod tests {
     fn small_requests_pass_when_buffers_are_full() {
         let limiter = ConnectionLimiter::new(100);
         let acquire = || limiter.try_acquire(host(1)).expect("below the limit");
-        let greedy: Vec<ConnectionLease> = (0..13).map(|_| acquire()).collect();
-        assert!(greedy.iter().take(12).all(|lease| lease.reserve_request_bytes(CONNECTION_BUFFER_BYTES_MAX)));
-        assert!(!greedy[0].reserve_request_bytes(1), "the per-connection limit applies");
-        assert!(!greedy[12].reserve_request_bytes(CONNECTION_BUFFER_BYTES_MAX), "the total limit applies");
-        let modest = acquire();
-        assert!(modest.reserve_request_bytes(GUARANTEED_BUFFER_BYTES) && !modest.reserve_request_bytes(1));
-        modest.release_request_bytes(GUARANTEED_BUFFER_BYTES + 1);
-        greedy[0].release_request_bytes(CONNECTION_BUFFER_BYTES_MAX + 1);
-        greedy[12].release_request_bytes(CONNECTION_BUFFER_BYTES_MAX);
-        assert!(modest.reserve_request_bytes(GUARANTEED_BUFFER_BYTES + 1), "the total is below the limit again");
+        let large_senders: Vec<ConnectionLease> = (0..13).map(|_| acquire()).collect();
+        assert!(large_senders.iter().take(12).all(|lease| lease.reserve_request_bytes(CONNECTION_BUFFER_BYTES_MAX)));
+        assert!(!large_senders[0].reserve_request_bytes(1), "the per-connection limit applies");
+        assert!(!large_senders[12].reserve_request_bytes(CONNECTION_BUFFER_BYTES_MAX), "the total limit applies");
+        let small_sender = acquire();
+        assert!(small_sender.reserve_request_bytes(GUARANTEED_BUFFER_BYTES) && !small_sender.reserve_request_bytes(1));
+        small_sender.release_request_bytes(GUARANTEED_BUFFER_BYTES + 1);
+        large_senders[0].release_request_bytes(CONNECTION_BUFFER_BYTES_MAX + 1);
+        large_senders[12].release_request_bytes(CONNECTION_BUFFER_BYTES_MAX);
+        assert!(small_sender.reserve_request_bytes(GUARANTEED_BUFFER_BYTES + 1), "the total is below the limit again");
     }
 
     #[test]
     fn keeps_neighbors_and_groups_ipv6_prefixes() {
         let limiter = ConnectionLimiter::new(2);
-        let address = |end: u16| IpAddr::from([0x2001, 0xdb8, 0, 7, 0, 0, 0, end]);
+        let address = |suffix: u16| IpAddr::from([0x2001, 0xdb8, 0, 7, 0, 0, 0, suffix]);
         let neighbor = limiter.try_acquire(address(1)).expect("below the limit");
         neighbor.mark_neighbor();
         let other = limiter.try_acquire(address(2)).expect("below the limit");
         assert!(limiter.try_acquire(address(3)).is_some());
         assert!(!is_evicted(&neighbor) && is_evicted(&other));
-        assert_eq!(network("::ffff:10.0.0.1".parse().expect("a valid address")), host(1));
+        assert_eq!(host_key("::ffff:10.0.0.1".parse().expect("a valid address")), host(1));
     }
 }

@@ -49,11 +49,11 @@ pub struct Connection {
     stream: Pin<Box<dyn Duplex>>,
     caller: Caller,
     /// The number of bytes transferred since the last yield.
-    transferred: usize,
+    bytes_since_yield: usize,
     /// The number of bytes read since the last write.
-    read: usize,
+    bytes_read_since_write: usize,
     /// Whether the pending write has already yielded to let other tasks add to it.
-    has_waited: bool,
+    write_has_yielded: bool,
     /// Called whenever data arrives.
     on_read: Option<Box<dyn Fn() + Send>>,
 }
@@ -77,9 +77,9 @@ impl Connection {
         Connection {
             stream: Box::pin(stream),
             caller: Caller::default(),
-            transferred: 0,
-            read: 0,
-            has_waited: false,
+            bytes_since_yield: 0,
+            bytes_read_since_write: 0,
+            write_has_yielded: false,
             on_read: None,
         }
     }
@@ -103,18 +103,20 @@ impl Connection {
 
     /// Yields to other tasks once `YIELD_BYTES` have been transferred.
     fn poll_yield(&mut self, cx: &mut Context<'_>) -> Poll<()> {
-        if self.transferred < YIELD_BYTES {
+        if self.bytes_since_yield < YIELD_BYTES {
             return Poll::Ready(());
         }
-        self.transferred = 0;
+        self.bytes_since_yield = 0;
         cx.waker().wake_by_ref();
         Poll::Pending
     }
 
     /// Yields once before a small write if other tasks may have responses to add to it.
     fn poll_batch_write(&mut self, bytes: usize, cx: &mut Context<'_>) -> Poll<()> {
-        self.has_waited = !self.has_waited && bytes < IMMEDIATE_WRITE_BYTES && self.read >= BATCHED_READ_BYTES;
-        match self.has_waited {
+        self.write_has_yielded = !self.write_has_yielded
+            && bytes < IMMEDIATE_WRITE_BYTES
+            && self.bytes_read_since_write >= BATCHED_READ_BYTES;
+        match self.write_has_yielded {
             true => pin!(tokio::task::yield_now()).poll(cx),
             false => Poll::Ready(()),
         }
@@ -126,13 +128,13 @@ impl Connection {
         self.caller.lease.as_ref().map_or(Ok(()), |lease| lease.check_evicted(cx))
     }
 
-    fn count(&mut self, written: Poll<io::Result<usize>>) -> Poll<io::Result<usize>> {
-        match &written {
-            Poll::Ready(Ok(bytes)) => self.transferred += bytes,
+    fn record_transfer(&mut self, result: Poll<io::Result<usize>>) -> Poll<io::Result<usize>> {
+        match &result {
+            Poll::Ready(Ok(bytes)) => self.bytes_since_yield += bytes,
             // The stream is not ready, so other tasks will run anyway.
-            _ => self.transferred = 0,
+            _ => self.bytes_since_yield = 0,
         }
-        written
+        result
     }
 }
 
@@ -145,7 +147,7 @@ impl AsyncRead for Connection {
         if let (Some(callback), Poll::Ready(Ok(1..))) = (&self.on_read, &read) {
             callback();
         }
-        self.count(read).map_ok(|bytes| self.read += bytes)
+        self.record_transfer(read).map_ok(|bytes| self.bytes_read_since_write += bytes)
     }
 }
 
@@ -155,8 +157,8 @@ impl AsyncWrite for Connection {
         self.check_evicted(cx)?;
         ready!(self.poll_batch_write(buf.len(), cx));
         let written = self.stream.as_mut().poll_write(cx, buf);
-        self.read = 0;
-        self.count(written)
+        self.bytes_read_since_write = 0;
+        self.record_transfer(written)
     }
 
     fn poll_flush(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
@@ -177,8 +179,8 @@ impl AsyncWrite for Connection {
         self.check_evicted(cx)?;
         ready!(self.poll_batch_write(buffers.iter().map(|buffer| buffer.len()).sum(), cx));
         let written = self.stream.as_mut().poll_write_vectored(cx, buffers);
-        self.read = 0;
-        self.count(written)
+        self.bytes_read_since_write = 0;
+        self.record_transfer(written)
     }
 
     fn is_write_vectored(&self) -> bool {
@@ -219,7 +221,7 @@ impl Connector for Tcp {
 /// connection a port that a node needs to listen on. Without the option, that node could not start until a minute after
 /// the connection closes.
 pub async fn dial(address: &str) -> io::Result<TcpStream> {
-    let mut last = io::Error::new(ErrorKind::NotFound, format!("could not resolve {address}"));
+    let mut last_error = io::Error::new(ErrorKind::NotFound, format!("could not resolve {address}"));
     for address in lookup_host(address).await? {
         let socket = if address.is_ipv4() { TcpSocket::new_v4() } else { TcpSocket::new_v6() };
         let connected = async {
@@ -232,10 +234,10 @@ pub async fn dial(address: &str) -> io::Result<TcpStream> {
         };
         match connected.await {
             Ok(stream) => return Ok(stream),
-            Err(error) => last = error,
+            Err(error) => last_error = error,
         }
     }
-    Err(last)
+    Err(last_error)
 }
 
 /// Sets the socket options that both ends use.
@@ -314,14 +316,14 @@ mod tests {
     /// A node can listen on the local port of an outgoing connection, both while it is open and after it closes.
     #[tokio::test]
     async fn outgoing_port_remains_bindable() {
-        let theirs = TcpListener::bind("127.0.0.1:0").await.unwrap();
-        let ours = dial(&theirs.local_addr().unwrap().to_string()).await.unwrap();
-        let port = ours.local_addr().unwrap();
-        drop(TcpListener::bind(port).await.expect("the connection is open"));
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let outgoing = dial(&listener.local_addr().unwrap().to_string()).await.unwrap();
+        let local_address = outgoing.local_addr().unwrap();
+        drop(TcpListener::bind(local_address).await.expect("the port can be bound while the connection is open"));
         // The side that closes first keeps the port in TIME_WAIT for a minute.
-        drop(ours);
-        assert_eq!(theirs.accept().await.unwrap().0.read(&mut [0]).await.unwrap(), 0);
-        TcpListener::bind(port).await.expect("the connection was closed");
+        drop(outgoing);
+        assert_eq!(listener.accept().await.unwrap().0.read(&mut [0]).await.unwrap(), 0);
+        TcpListener::bind(local_address).await.expect("the port can be bound after the connection has closed");
     }
 
     /// A stream that records each write and is always readable.
@@ -355,22 +357,22 @@ mod tests {
         let data: Vec<u8> = (0..4 * YIELD_BYTES).map(|byte| byte as u8).collect();
         let (near, far) = tokio::io::duplex(data.len() + 3);
         let (mut near, mut far) = (Connection::new(near), Connection::new(far));
-        let pauses = |mut moving: Pin<Box<dyn Future<Output = ()> + '_>>| {
-            (0..).take_while(|_| moving.as_mut().now_or_never().is_none()).take(100).count()
+        let count_yields = |mut transfer: Pin<Box<dyn Future<Output = ()> + '_>>| {
+            (0..).take_while(|_| transfer.as_mut().now_or_never().is_none()).take(100).count()
         };
         // A single write may transfer all the data, so only one yield is guaranteed.
-        let written = pauses(Box::pin(async {
+        let write_yields = count_yields(Box::pin(async {
             near.write_all(&data).await.expect("the write succeeds");
             near.write_all(b"end").await.expect("the write succeeds");
         }));
-        assert!((1..100).contains(&written), "{written} pauses");
-        let mut found = vec![0; data.len() + 3];
-        let read = pauses(Box::pin(async {
-            for part in found.chunks_mut(YIELD_BYTES / 4) {
+        assert!((1..100).contains(&write_yields), "{write_yields} yields");
+        let mut received = vec![0; data.len() + 3];
+        let read_yields = count_yields(Box::pin(async {
+            for part in received.chunks_mut(YIELD_BYTES / 4) {
                 far.read_exact(part).await.expect("the read succeeds");
             }
         }));
-        assert!((3..100).contains(&read), "{read} pauses");
-        assert!(found[..data.len()] == data && found[data.len()..] == *b"end");
+        assert!((3..100).contains(&read_yields), "{read_yields} yields");
+        assert!(received[..data.len()] == data && received[data.len()..] == *b"end");
     }
 }

@@ -32,20 +32,22 @@ pub(super) fn check_host_name(head: &Parts, own_name: &str) -> Result<(), Failur
 /// Fails if a page of another site may have initiated the request. Links to public routes are allowed. Links to other
 /// routes are not, because a submitted form and a script that navigates send the same headers as a link.
 pub(super) fn check_initiator(head: &Parts, permission: Permission) -> Result<(), Failure> {
-    let is = |name, value: &str| header(head, name).is_some_and(|found| found == value);
-    let is_link = head.method == Method::GET && is("sec-fetch-mode", "navigate") && is("sec-fetch-dest", "document");
+    let header_equals = |name, value: &str| header(head, name).is_some_and(|actual| actual == value);
+    let is_link = head.method == Method::GET
+        && header_equals("sec-fetch-mode", "navigate")
+        && header_equals("sec-fetch-dest", "document");
     let is_public = permission == Permission::Public;
-    let names_other_site = |name| {
+    let refers_to_other_site = |name| {
         let own_authority = authority(head);
         header(head, name).is_some_and(|url| own_authority.is_none() || authority_of(&url) != own_authority.as_deref())
     };
     let site = header(head, "sec-fetch-site");
-    let is_foreign = match site.as_deref() {
+    let is_cross_site = match site.as_deref() {
         Some("same-origin" | "none") => false,
         Some(_) => !(is_public && is_link),
-        None => !is_public && names_other_site("referer"),
+        None => !is_public && refers_to_other_site("referer"),
     };
-    if is_foreign || names_other_site("origin") {
+    if is_cross_site || refers_to_other_site("origin") {
         let message = "requests from pages of other sites are rejected; enter the URL in the address bar instead";
         return Err(Failure::new(Reason::ForeignPage, message));
     }

@@ -49,8 +49,8 @@ impl DatagramSocket for UdpSocket {
 
     async fn resolve(&self, address: &str) -> io::Result<SocketAddr> {
         let local = self.local_addr()?;
-        let found = lookup_host(address).await?.min_by_key(|found| found.is_ipv4() != local.is_ipv4());
-        found.ok_or_else(|| io::Error::new(ErrorKind::NotFound, format!("could not resolve {address}")))
+        let resolved = lookup_host(address).await?.min_by_key(|resolved| resolved.is_ipv4() != local.is_ipv4());
+        resolved.ok_or_else(|| io::Error::new(ErrorKind::NotFound, format!("could not resolve {address}")))
     }
 
     async fn send(&self, datagram: &[u8], to: SocketAddr) -> io::Result<()> {

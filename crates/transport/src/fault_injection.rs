@@ -66,10 +66,10 @@ struct FaultyStream {
 type WakeTimer = Option<Pin<Box<Sleep>>>;
 
 /// Polls `timer` for the deadline `at`, resetting it if necessary.
-fn poll_until(timer: &mut WakeTimer, at: Instant, cx: &mut Context<'_>) -> Poll<()> {
-    let sleep = timer.get_or_insert_with(|| Box::pin(sleep_until(at)));
-    if sleep.deadline() != at {
-        sleep.as_mut().reset(at);
+fn poll_until(timer: &mut WakeTimer, deadline: Instant, cx: &mut Context<'_>) -> Poll<()> {
+    let sleep = timer.get_or_insert_with(|| Box::pin(sleep_until(deadline)));
+    if sleep.deadline() != deadline {
+        sleep.as_mut().reset(deadline);
     }
     sleep.as_mut().poll(cx)
 }
@@ -84,7 +84,7 @@ impl FaultyStream {
     }
 
     /// Reads all available data and queues it for delivery after `delay`.
-    fn fetch(&mut self, delay: Duration, cx: &mut Context<'_>) {
+    fn fill_delay_queue(&mut self, delay: Duration, cx: &mut Context<'_>) {
         let has_ended = |queue: &VecDeque<(Instant, io::Result<Bytes>)>| {
             queue.back().is_some_and(|(_, data)| data.as_ref().map_or(true, Bytes::is_empty))
         };
@@ -107,17 +107,17 @@ impl AsyncRead for FaultyStream {
         if delay.is_zero() && this.delayed.is_empty() {
             return Pin::new(&mut this.connection).poll_read(cx, buf);
         }
-        this.fetch(delay, cx);
-        let Some((at, _)) = this.delayed.front() else { return Poll::Pending };
-        ready!(poll_until(&mut this.read_timer, *at, cx));
+        this.fill_delay_queue(delay, cx);
+        let Some((due_at, _)) = this.delayed.front() else { return Poll::Pending };
+        ready!(poll_until(&mut this.read_timer, *due_at, cx));
         let Some((_, data)) = this.delayed.front_mut() else { return Poll::Pending };
         match data {
             Ok(bytes) => {
-                let taken = bytes.len().min(buf.remaining());
-                buf.put_slice(&bytes[..taken]);
-                bytes.advance(taken);
+                let length = bytes.len().min(buf.remaining());
+                buf.put_slice(&bytes[..length]);
+                bytes.advance(length);
                 // An empty buffer marks the end of the stream and stays in the queue.
-                if taken > 0 && bytes.is_empty() {
+                if length > 0 && bytes.is_empty() {
                     this.delayed.pop_front();
                 }
                 Poll::Ready(Ok(()))
@@ -182,7 +182,7 @@ mod tests {
             Arc::new(move || *state.lock())
         };
         let connector = FaultyConnector { connector: Arc::new(Pipe(Mutex::new(Some(near)))), current_fault };
-        (connector.connect(String::new()).await.expect("a pipe"), far, state)
+        (connector.connect(String::new()).await.expect("the pipe connects"), far, state)
     }
 
     #[tokio::test(start_paused = true)]
@@ -192,19 +192,19 @@ mod tests {
         state.lock().delay = delay;
         let start = Instant::now();
         let sent: Vec<u8> = (0..300_000_u32).map(|number| number as u8).collect();
-        far.write_all(&sent).await.expect("written");
-        let mut read = vec![0; sent.len()];
-        near.read_exact(&mut read).await.expect("read");
-        assert!(read == sent && start.elapsed() >= delay && start.elapsed() < delay * 2, "{:?}", start.elapsed());
+        far.write_all(&sent).await.expect("the write succeeds");
+        let mut received = vec![0; sent.len()];
+        near.read_exact(&mut received).await.expect("the read succeeds");
+        assert!(received == sent && start.elapsed() >= delay && start.elapsed() < delay * 2, "{:?}", start.elapsed());
         // Queued data stays in order after the delay is removed, and the end of the stream comes last.
-        far.write_all(b"last").await.expect("written");
+        far.write_all(b"last").await.expect("the write succeeds");
         let mut first = [0; 1];
-        near.read_exact(&mut first).await.expect("read");
+        near.read_exact(&mut first).await.expect("the read succeeds");
         state.lock().delay = Duration::ZERO;
-        far.write_all(b" words").await.expect("written");
+        far.write_all(b" words").await.expect("the write succeeds");
         drop(far);
         let mut rest = String::new();
-        near.read_to_string(&mut rest).await.expect("read");
+        near.read_to_string(&mut rest).await.expect("the read succeeds");
         assert_eq!(rest, "ast words");
     }
 
@@ -215,15 +215,15 @@ mod tests {
         far.write_all(b"a").await.expect("the remote end does not notice the cut");
         let mut buffer = [0; 1];
         for _ in 0..2 {
-            let waiting = tokio::time::timeout(Duration::from_secs(60), near.read_exact(&mut buffer)).await;
-            assert!(waiting.is_err(), "the read neither returns data nor ends");
+            let read_result = tokio::time::timeout(Duration::from_secs(60), near.read_exact(&mut buffer)).await;
+            assert!(read_result.is_err(), "the read neither returns data nor ends");
         }
         assert!(tokio::time::timeout(Duration::from_secs(60), near.write_all(b"b")).await.is_err());
         state.lock().is_cut = false;
         near.read_exact(&mut buffer).await.expect("pending data is delivered");
-        near.write_all(b"c").await.expect("written");
+        near.write_all(b"c").await.expect("the write succeeds");
         assert_eq!(buffer, *b"a");
-        far.read_exact(&mut buffer).await.expect("read");
+        far.read_exact(&mut buffer).await.expect("the read succeeds");
         assert_eq!(buffer, *b"c");
     }
 }

@@ -12,9 +12,9 @@ use overlay_core::api::request::TIME_LEFT_MAX;
 use tonic::{Code, Response, Status, TimeoutExpired};
 use tonic_types::{ErrorDetails, StatusExt};
 
-const DOMAIN: &str = "overlay";
+const ERROR_DOMAIN: &str = "overlay";
 
-fn code(kind: FailureKind) -> Code {
+fn kind_to_code(kind: FailureKind) -> Code {
     match kind {
         FailureKind::InvalidArgument => Code::InvalidArgument,
         FailureKind::NotFound => Code::NotFound,
@@ -31,7 +31,7 @@ fn code(kind: FailureKind) -> Code {
     }
 }
 
-fn kind(code: Code) -> FailureKind {
+fn code_to_kind(code: Code) -> FailureKind {
     match code {
         Code::InvalidArgument => FailureKind::InvalidArgument,
         Code::NotFound => FailureKind::NotFound,
@@ -55,17 +55,17 @@ pub fn to_status(failure: Failure) -> Status {
         metadata.insert("node".to_owned(), node.to_string());
     }
     if !failure.route.is_empty() {
-        metadata.insert("route".to_owned(), overlay_core::ids::names(&failure.route, " "));
+        metadata.insert("route".to_owned(), overlay_core::ids::join_ids(&failure.route, " "));
     }
     if !failure.dates.is_empty() {
         metadata.insert("dates".to_owned(), failure.dates.iter().take(400).cloned().collect::<Vec<_>>().join(" "));
     }
-    let mut details = ErrorDetails::with_error_info(failure.reason_code(), DOMAIN, metadata);
-    if let Some(after) = failure.retry_after {
-        details.set_retry_info(Some(after));
+    let mut details = ErrorDetails::with_error_info(failure.reason_code(), ERROR_DOMAIN, metadata);
+    if let Some(delay) = failure.retry_after {
+        details.set_retry_info(Some(delay));
     }
     let message: String = failure.message.chars().take(2000).collect();
-    Status::with_error_details(code(failure.kind), message, details)
+    Status::with_error_details(kind_to_code(failure.kind), message, details)
 }
 
 /// Converts a status to a failure. A status that Overlay did not create has no node, route or reason.
@@ -75,12 +75,12 @@ pub fn from_status(status: &Status) -> Failure {
     if message.is_empty() {
         message = status.code().description().to_owned();
     }
-    let kind = if timed_out(status) {
+    let kind = if is_local_timeout(status) {
         FailureKind::DeadlineExceeded
     } else if is_connection_broken(status) {
         FailureKind::Unavailable
     } else {
-        kind(status.code())
+        code_to_kind(status.code())
     };
     let mut failure = Failure::without_reason(kind, message);
     if let Some(info) = details.error_info() {
@@ -122,7 +122,7 @@ pub fn find_failure(error: &(dyn Error + 'static)) -> Option<Failure> {
 }
 
 /// Returns whether the call hit its local timeout, which tonic reports as a cancellation.
-fn timed_out(status: &Status) -> bool {
+fn is_local_timeout(status: &Status) -> bool {
     successors(status.source(), |&error| error.source()).any(|error| error.is::<TimeoutExpired>())
 }
 
@@ -141,7 +141,7 @@ pub fn millis(time: Duration) -> u64 {
 }
 
 /// Converts a received time limit in milliseconds, capping it at `TIME_LEFT_MAX`.
-pub fn time_left(millis: u64) -> Duration {
+pub fn time_left_from_millis(millis: u64) -> Duration {
     Duration::from_millis(millis).min(TIME_LEFT_MAX)
 }
 

@@ -20,7 +20,7 @@ use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::time::{Sleep, sleep};
 
-use crate::coalescing::Coalescing;
+use crate::coalescing::CoalescingStream;
 use crate::connection_limiter::ConnectionLimiter;
 use crate::connector::{Connection, Incoming, Tcp, configure_socket};
 
@@ -37,13 +37,13 @@ const HEAD_BYTES_MAX: usize = 16 << 10;
 /// The size of an HTTP/2 frame header: three bytes of length, one of type, and five more (RFC 9113, 4.1).
 const FRAME_HEADER_BYTES: usize = 9;
 /// The type of the frame that starts a request.
-const HEADERS: u8 = 1;
+const HEADERS_FRAME_TYPE: u8 = 1;
 /// The delay after a failed `accept`. A longer delay keeps clients waiting after descriptors become available.
-const ACCEPT_PAUSE: Duration = Duration::from_millis(200);
+const ACCEPT_RETRY_DELAY: Duration = Duration::from_millis(200);
 
 /// The number of attempts to bind a port that is in use, and the delay between them: two seconds in total.
-const BIND_TRIES: u32 = 20;
-const BIND_PAUSE: Duration = Duration::from_millis(100);
+const BIND_ATTEMPTS_MAX: u32 = 20;
+const BIND_RETRY_DELAY: Duration = Duration::from_millis(100);
 
 /// A source of incoming connections: TCP or a simulated network.
 pub trait Listener: Send + Sync {
@@ -72,11 +72,11 @@ impl Listener for Tcp {
 /// Binds the address, retrying briefly if the port is in use. Overlay's default ports lie in the ephemeral range, so an
 /// outgoing connection of any process may occupy one temporarily.
 async fn bind(address: &str) -> io::Result<TcpListener> {
-    let mut tries = BIND_TRIES;
+    let mut attempts_left = BIND_ATTEMPTS_MAX;
     loop {
-        tries -= 1;
+        attempts_left -= 1;
         match TcpListener::bind(address).await {
-            Err(error) if error.kind() == ErrorKind::AddrInUse && tries > 0 => sleep(BIND_PAUSE).await,
+            Err(error) if error.kind() == ErrorKind::AddrInUse && attempts_left > 0 => sleep(BIND_RETRY_DELAY).await,
             bound => return bound,
         }
     }
@@ -101,9 +101,9 @@ pub fn admit_connections<S: AsyncRead + AsyncWrite + Unpin + Send + 'static>(
     accepted: impl Stream<Item = io::Result<(S, SocketAddr)>> + Unpin + Send + 'static,
     limiter: Arc<ConnectionLimiter>,
 ) -> Incoming {
-    let admitted = Backoff::new(accepted, ACCEPT_PAUSE).filter_map(move |(stream, address)| {
+    let admitted = Backoff::new(accepted, ACCEPT_RETRY_DELAY).filter_map(move |(stream, address)| {
         let lease = limiter.try_acquire(address.ip());
-        let stream = HandshakeTimeout::new(Coalescing::new(stream), PREFACE_TIMEOUT, FIRST_REQUEST_TIMEOUT);
+        let stream = HandshakeTimeout::new(CoalescingStream::new(stream), PREFACE_TIMEOUT, FIRST_REQUEST_TIMEOUT);
         std::future::ready(lease.map(|lease| Ok(Connection::new(stream).with_caller(address, lease))))
     });
     Box::pin(admitted)
@@ -238,7 +238,7 @@ impl Handshake {
             if let [high, middle, low, kind, ..] = self.frame_header[..]
                 && self.frame_header.len() == FRAME_HEADER_BYTES
             {
-                if kind == HEADERS {
+                if kind == HEADERS_FRAME_TYPE {
                     return Ok(true);
                 }
                 self.bytes_to_skip = u32::from_be_bytes([0, high, middle, low]) as usize;
@@ -250,10 +250,10 @@ impl Handshake {
 }
 
 impl<S> HandshakeTimeout<S> {
-    fn new(stream: S, preface_timeout: Duration, first_request: Duration) -> HandshakeTimeout<S> {
+    fn new(stream: S, preface_timeout: Duration, first_request_timeout: Duration) -> HandshakeTimeout<S> {
         let handshake = Handshake {
             deadline: Box::pin(sleep(preface_timeout)),
-            request_timeout: first_request,
+            request_timeout: first_request_timeout,
             bytes_to_skip: PREFACE.len(),
             frame_header: Vec::with_capacity(FRAME_HEADER_BYTES),
             is_protocol_known: false,
@@ -325,7 +325,7 @@ mod tests {
 
     use super::*;
 
-    const LONG: Duration = Duration::from_secs(3600);
+    const LONG_TIMEOUT: Duration = Duration::from_secs(3600);
     /// A timeout that expires only if the test hangs.
     const TEST_TIMEOUT: Duration = Duration::from_secs(10);
 
@@ -344,11 +344,11 @@ mod tests {
             sleep(Duration::from_millis(2)).await;
         }
         let next = async { far.read_u8().await.unwrap_err().kind() };
-        let found = match expected {
+        let actual = match expected {
             Some(_) => timeout(TEST_TIMEOUT, next).await.ok(),
             None => next.now_or_never(),
         };
-        assert_eq!(found, expected, "{} bytes", sent.len());
+        assert_eq!(actual, expected, "{} bytes", sent.len());
     }
 
     #[tokio::test]
@@ -356,13 +356,13 @@ mod tests {
         let preface = PREFACE;
         // A six-byte SETTINGS frame, its acknowledgement, and a HEADERS frame.
         let (settings, settings_ack) = ([0, 0, 6, 4, 0, 0, 0, 0, 0, 1, 1, 1, 1, 1, 1], [0, 0, 0, 4, 1, 0, 0, 0, 0]);
-        let request = [0, 0, 1, HEADERS, 4, 0, 0, 0, 1];
-        let all = [preface, &settings, &settings_ack, &request].concat();
-        for length in 0..all.len() {
-            check(&all[..length], Some(ErrorKind::TimedOut)).await;
+        let request = [0, 0, 1, HEADERS_FRAME_TYPE, 4, 0, 0, 0, 1];
+        let full_handshake = [preface, &settings, &settings_ack, &request].concat();
+        for length in 0..full_handshake.len() {
+            check(&full_handshake[..length], Some(ErrorKind::TimedOut)).await;
         }
-        check(&all, None).await;
-        check(&[&all[..], b"x"].concat(), None).await;
+        check(&full_handshake, None).await;
+        check(&[&full_handshake[..], b"x"].concat(), None).await;
         // "P" is a prefix of both POST and the HTTP/2 preface.
         check(b"P", Some(ErrorKind::TimedOut)).await;
         let get = b"GET / HTTP/1.1\r\nhost: x\r\n\r\n";
@@ -375,7 +375,7 @@ mod tests {
         check(b"\r\n\r\nGET / HTTP/1.1\nhost: x\n\n", None).await;
         let (_near, far) = tokio::io::duplex(1);
         assert!(
-            HandshakeTimeout::new(far, LONG, LONG).read_u8().now_or_never().is_none(),
+            HandshakeTimeout::new(far, LONG_TIMEOUT, LONG_TIMEOUT).read_u8().now_or_never().is_none(),
             "the timeout has not expired"
         );
     }
@@ -384,23 +384,31 @@ mod tests {
     async fn rejects_oversized_request_head() {
         let (mut near, far) = tokio::io::duplex(1 << 20);
         near.write_all(&[b'x'; HEAD_BYTES_MAX + 1]).await.unwrap();
-        let mut far = HandshakeTimeout::new(far, LONG, LONG);
-        let ended = timeout(TEST_TIMEOUT, far.read_to_end(&mut Vec::new()))
+        let mut far = HandshakeTimeout::new(far, LONG_TIMEOUT, LONG_TIMEOUT);
+        let read_result = timeout(TEST_TIMEOUT, far.read_to_end(&mut Vec::new()))
             .await
             .expect("the read fails instead of waiting for more data");
-        assert_eq!(ended.unwrap_err().kind(), ErrorKind::InvalidData);
+        assert_eq!(read_result.unwrap_err().kind(), ErrorKind::InvalidData);
     }
 
     #[tokio::test]
     async fn backs_off_except_after_connection_errors() {
-        let tries = |kind: ErrorKind, delay: Duration| {
-            let mut left = [Ok(7), Err(kind), Err(kind)].into_iter().rev().fuse();
+        let first_item_after_errors = |kind: ErrorKind, delay: Duration| {
+            let mut results = [Ok(7), Err(kind), Err(kind)].into_iter().rev().fuse();
             let inner =
-                stream::poll_fn(move |_| Poll::Ready(left.next().map(|result| result.map_err(io::Error::from))));
+                stream::poll_fn(move |_| Poll::Ready(results.next().map(|result| result.map_err(io::Error::from))));
             async move { Backoff::new(inner, delay).next().await }
         };
-        assert_eq!(tries(ErrorKind::Other, LONG).now_or_never(), None, "the stream pauses after an error");
-        assert_eq!(tries(ErrorKind::Other, Duration::ZERO).await, Some(7), "the stream resumes after the pause");
-        assert_eq!(tries(ErrorKind::ConnectionAborted, LONG).now_or_never(), Some(Some(7)));
+        assert_eq!(
+            first_item_after_errors(ErrorKind::Other, LONG_TIMEOUT).now_or_never(),
+            None,
+            "the stream pauses after an error"
+        );
+        assert_eq!(
+            first_item_after_errors(ErrorKind::Other, Duration::ZERO).await,
+            Some(7),
+            "the stream resumes after the pause"
+        );
+        assert_eq!(first_item_after_errors(ErrorKind::ConnectionAborted, LONG_TIMEOUT).now_or_never(), Some(Some(7)));
     }
 }

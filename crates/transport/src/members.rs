@@ -12,15 +12,15 @@ use tonic::{Request, Response, Status};
 use crate::access_control::TokenExemption;
 use crate::cluster_key::{ClusterKey, KeyStep};
 use crate::convert::Wire;
-use crate::convert::membership::{is_address, position};
+use crate::convert::membership::{is_plausible_address, wire_code};
 use crate::grpc_status::{malformed, to_failure, to_status};
-use crate::services::{JoinAcceptance, JoinOffer, KeyRotation, LeaveOutcome, MemberService};
+use crate::services::{JoinAcceptance, JoinApplication, KeyRotation, LeaveOutcome, MemberService};
 use crate::wire;
 use crate::wire::members_client::MembersClient;
 use crate::wire::members_server::{Members, MembersServer};
 
 /// The rotation steps, indexed by their wire code.
-const KEY_STEPS: [KeyStep; 3] = [KeyStep::Accept, KeyStep::Use, KeyStep::Settle];
+const KEY_STEPS: [KeyStep; 3] = [KeyStep::Accept, KeyStep::Use, KeyStep::RetireOld];
 
 /// Wraps a membership service as a gRPC server.
 pub fn server(members: Arc<dyn MemberService>) -> MembersServer<MemberWire> {
@@ -48,12 +48,12 @@ impl Members for MemberWire {
     async fn join(&self, request: Request<wire::JoinRequest>) -> Result<Response<wire::JoinReply>, Status> {
         let needs_token = request.extensions().get::<TokenExemption>().is_none();
         let request = request.into_inner();
-        if !is_address(&request.host) {
+        if !is_plausible_address(&request.host) {
             return Err(to_status(malformed("the join request has an invalid host name")));
         }
         let port =
             u16::try_from(request.port).map_err(|_| to_status(malformed("the join request has an invalid port")))?;
-        let offer = JoinOffer {
+        let offer = JoinApplication {
             id: Wire::from_wire(request.id).map_err(to_status)?,
             admitted_ms: request.admitted_ms,
             name: Wire::from_wire(request.name).map_err(to_status)?,
@@ -108,7 +108,7 @@ impl MemberConnection {
     }
 
     /// Requests to join the cluster.
-    pub async fn join(&self, offer: JoinOffer) -> Result<JoinAcceptance, Failure> {
+    pub async fn join(&self, offer: JoinApplication) -> Result<JoinAcceptance, Failure> {
         let request = wire::JoinRequest {
             token: offer.token.unwrap_or_default(),
             id: offer.id.into_wire(),
@@ -140,7 +140,7 @@ impl MemberConnection {
 
     /// Applies one step of the rotation to `key` on the node.
     pub async fn change_key(&self, step: KeyStep, key: &str) -> Result<(), Failure> {
-        let change = wire::KeyChange { key: key.to_owned(), step: position(&KEY_STEPS, &step) };
+        let change = wire::KeyChange { key: key.to_owned(), step: wire_code(&KEY_STEPS, &step) };
         self.client.clone().change_key(change).await.map_err(to_failure).map(drop)
     }
 }

@@ -25,7 +25,7 @@ use crate::chunk_message::ChunkMessage;
 use crate::cluster_key::ClusterKey;
 use crate::connector::SharedConnector;
 use crate::convert::Wire;
-use crate::convert::query::{batch_from_wire, chunk_from_wire, query_id, spec_to_wire, state};
+use crate::convert::query::{batch_from_wire, chunk_from_wire, parse_query_id, parse_query_state, spec_to_wire};
 use crate::datasets::DatasetConnection;
 use crate::grpc_status::{call_with_timeout, malformed, millis, to_failure};
 use crate::members::MemberConnection;
@@ -109,7 +109,7 @@ impl NodeConnection {
     ) -> Result<(QueryId, BoxStream<'static, Result<ChunkMessage, Failure>>), Failure> {
         let mut stream = self.client.clone().ask(spec_to_wire(spec, client_id)).await.map_err(to_failure)?.into_inner();
         let first = stream.message().await.map_err(to_failure)?;
-        let id = query_id(&first.ok_or_else(|| malformed("the response does not include a query id"))?.uid)?;
+        let id = parse_query_id(&first.ok_or_else(|| malformed("the response does not include a query id"))?.uid)?;
         Ok((id, stream.map(|batch| batch_from_wire(batch.map_err(to_failure)?)).boxed()))
     }
 
@@ -146,11 +146,11 @@ impl NodeConnection {
         from_index: u64,
         acknowledged_through: Option<u64>,
     ) -> Result<BoxStream<'static, Result<ChunkMessage, Failure>>, Failure> {
-        self.stream_part(id, from_index, None, acknowledged_through).await
+        self.stream_range(id, from_index, None, acknowledged_through).await
     }
 
     /// Streams the chunks from `from_index` up to, but not including, `until_index`.
-    pub async fn stream_part(
+    pub async fn stream_range(
         &self,
         id: QueryId,
         from_index: u64,
@@ -165,7 +165,7 @@ impl NodeConnection {
     /// Cancels the query, or releases its result.
     pub async fn cancel(&self, id: QueryId) -> Result<QueryState, Failure> {
         let request = wire::CancelRequest { uid: id.to_string() };
-        state(&self.client.clone().cancel(request).await.map_err(to_failure)?.into_inner().status)
+        parse_query_state(&self.client.clone().cancel(request).await.map_err(to_failure)?.into_inner().status)
     }
 
     /// Returns the progress of a query.
@@ -188,14 +188,14 @@ impl NodeConnection {
         Wire::from_wire(self.client.clone().get_metrics(request).await.map_err(to_failure)?.into_inner())
     }
 
-    /// Returns the version of the data that the Leader would query now, or `None` if it is not settled.
+    /// Returns the version of the data that the Leader would query now, or `None` if no stable version is available.
     pub async fn data_version(&self) -> Result<Option<u128>, Failure> {
         let reply = self.client.clone().get_data_version(wire::DataVersionRequest {}).await.map_err(to_failure)?;
         Ok(reply.into_inner().version.try_into().ok().map(u128::from_be_bytes))
     }
 
     /// Traces the routes from this node. Each hop reserves 100 ms of `time_left` for itself.
-    pub async fn forward(&self, time_left: Duration) -> Result<Trace, Failure> {
+    pub async fn trace_routes(&self, time_left: Duration) -> Result<Trace, Failure> {
         let request = wire::ForwardRequest { time_left_ms: millis(time_left) };
         let request = with_timeout(request, Some(time_left.saturating_add(Duration::from_secs(1))));
         Wire::from_wire(self.client.clone().forward(request).await.map_err(to_failure)?.into_inner())

@@ -21,15 +21,15 @@ pub const TRACKED_BYTES_MIN: usize = 64 << 10;
 /// The fragment size, equal to one full frame. A client makes progress each time it consumes a whole fragment.
 const FRAGMENT_BYTES: usize = FRAME_BYTES_MAX as usize;
 /// The limit on buffered response bytes: about 30 streams stalled on a message of the maximum size.
-const BYTES_MAX: u64 = 128 << 20;
+const BUFFERED_BYTES_MAX: u64 = 128 << 20;
 
 /// The maximum number of connections closed per check. Finding each one scans all messages while senders are blocked,
 /// and the next check follows shortly.
-const CLOSED_MAX: usize = 32;
+const CLOSED_PER_CHECK_MAX: usize = 32;
 
-/// Returns how long a message may stall while `waiting_bytes` are buffered, or `None` for no limit.
-fn stall_timeout(waiting_bytes: u64) -> Option<Duration> {
-    match waiting_bytes.saturating_sub(1) / BYTES_MAX {
+/// Returns how long a message may stall while `buffered_bytes` are buffered, or `None` for no limit.
+fn stall_timeout(buffered_bytes: u64) -> Option<Duration> {
+    match buffered_bytes.saturating_sub(1) / BUFFERED_BYTES_MAX {
         0 => None,
         1..4 => Some(Duration::from_secs(5)),
         4..8 => Some(Duration::from_secs(1)),
@@ -115,26 +115,26 @@ impl<C> ResponseBuffers<C> {
     }
 
     /// Returns the connections to close now, and stops tracking their messages. Call this several times per second.
-    pub fn overdue(&mut self, now: Moment) -> Vec<Arc<C>> {
-        let mut waiting = Vec::with_capacity(self.0.len());
+    pub fn take_overdue(&mut self, now: Moment) -> Vec<Arc<C>> {
+        let mut buffered_messages = Vec::with_capacity(self.0.len());
         self.0.retain_mut(|tracked| {
             let Some(message) = tracked.message.upgrade() else { return false };
             match message.has_progressed.swap(false, Ordering::Relaxed) {
                 true => tracked.stalled_since = None,
                 false => _ = tracked.stalled_since.get_or_insert(now),
             }
-            waiting.push((message, tracked.stalled_since));
+            buffered_messages.push((message, tracked.stalled_since));
             true
         });
         let mut overdue = Vec::new();
-        while overdue.len() < CLOSED_MAX
-            && let Some(timeout) = stall_timeout(waiting.iter().map(|(message, _)| message.bytes).sum())
-            && let Some(connection) = largest_overdue(&waiting, |since| match since {
+        while overdue.len() < CLOSED_PER_CHECK_MAX
+            && let Some(timeout) = stall_timeout(buffered_messages.iter().map(|(message, _)| message.bytes).sum())
+            && let Some(connection) = largest_overdue(&buffered_messages, |since| match since {
                 Some(since) => now.since(since) >= timeout,
                 None => timeout.is_zero(),
             })
         {
-            waiting.retain(|(message, _)| !Arc::ptr_eq(&message.connection, &connection));
+            buffered_messages.retain(|(message, _)| !Arc::ptr_eq(&message.connection, &connection));
             overdue.push(connection);
         }
         if !overdue.is_empty() {
@@ -149,16 +149,16 @@ impl<C> ResponseBuffers<C> {
 
 /// Returns the largest connection of the host that holds the most bytes, among the connections with an overdue message.
 fn largest_overdue<C>(
-    waiting: &[(Arc<UnreadMessage<C>>, Option<Moment>)],
+    buffered_messages: &[(Arc<UnreadMessage<C>>, Option<Moment>)],
     is_overdue: impl Fn(Option<Moment>) -> bool,
 ) -> Option<Arc<C>> {
     let (mut by_host, mut by_connection) = (BTreeMap::new(), BTreeMap::new());
-    for (message, _) in waiting {
+    for (message, _) in buffered_messages {
         *by_host.entry(message.host).or_insert(0) += message.bytes;
         *by_connection.entry(Arc::as_ptr(&message.connection)).or_insert(0) += message.bytes;
     }
     // On a tie, choose the oldest message.
-    let (message, _) = waiting
+    let (message, _) = buffered_messages
         .iter()
         .rev()
         .filter(|(_, since)| is_overdue(*since))
@@ -172,53 +172,68 @@ mod tests {
 
     use super::*;
 
-    const MESSAGE: usize = 4 << 20;
-    const MESSAGES_AT_LIMIT: usize = BYTES_MAX as usize / MESSAGE;
+    const MESSAGE_BYTES: usize = 4 << 20;
+    const MESSAGES_AT_LIMIT: usize = BUFFERED_BYTES_MAX as usize / MESSAGE_BYTES;
 
     fn seconds(seconds: u64) -> Duration {
         Duration::from_secs(seconds)
     }
 
     /// Tracks `messages` unread messages for one connection.
-    fn begin(unread: &mut ResponseBuffers<u32>, connection: u32, host: u8, messages: usize) -> Vec<SplitMessage<u32>> {
+    fn track_messages(
+        buffers: &mut ResponseBuffers<u32>,
+        connection: u32,
+        host: u8,
+        messages: usize,
+    ) -> Vec<SplitMessage<u32>> {
         let (connection, host) = (Arc::new(connection), IpAddr::from([10, 0, 0, host]));
-        (0..messages).map(|_| unread.track(&connection, host, vec![0; MESSAGE].into())).collect()
+        (0..messages).map(|_| buffers.track(&connection, host, vec![0; MESSAGE_BYTES].into())).collect()
     }
 
-    fn closed(unread: &mut ResponseBuffers<u32>, at: u64) -> Vec<u32> {
-        unread.overdue(Moment::after(seconds(at))).iter().map(|connection| **connection).collect()
+    fn closed_at(buffers: &mut ResponseBuffers<u32>, second: u64) -> Vec<u32> {
+        buffers.take_overdue(Moment::after(seconds(second))).iter().map(|connection| **connection).collect()
     }
 
     #[test]
     fn closes_largest_stalled_connection_until_below_limit() {
-        let mut unread = ResponseBuffers::default();
-        let _held = [begin(&mut unread, 1, 1, MESSAGES_AT_LIMIT / 2), begin(&mut unread, 2, 2, MESSAGES_AT_LIMIT / 2)];
-        assert!((0..100).all(|at| closed(&mut unread, at).is_empty()), "the total is within the limit");
+        let mut buffers = ResponseBuffers::default();
+        let _held = [
+            track_messages(&mut buffers, 1, 1, MESSAGES_AT_LIMIT / 2),
+            track_messages(&mut buffers, 2, 2, MESSAGES_AT_LIMIT / 2),
+        ];
+        assert!((0..100).all(|second| closed_at(&mut buffers, second).is_empty()), "the total is within the limit");
 
-        let _more = [begin(&mut unread, 3, 1, 1), begin(&mut unread, 4, 1, 2)];
-        assert_eq!(closed(&mut unread, 100), [1], "connection 1 is stalled and its host holds the most");
-        assert!((101..200).all(|at| closed(&mut unread, at).is_empty()), "the total is within the limit again");
+        let _more = [track_messages(&mut buffers, 3, 1, 1), track_messages(&mut buffers, 4, 1, 2)];
+        assert_eq!(closed_at(&mut buffers, 100), [1], "connection 1 is stalled and its host holds the most");
+        assert!(
+            (101..200).all(|second| closed_at(&mut buffers, second).is_empty()),
+            "the total is within the limit again"
+        );
     }
 
     #[test]
     fn stall_timeout_shrinks_as_buffers_grow() {
-        for (times, time) in [(1, 5), (4, 1)] {
-            let mut unread = ResponseBuffers::default();
-            let _held = begin(&mut unread, 1, 1, times * MESSAGES_AT_LIMIT + 1);
-            let first = (0..100).find(|at| closed(&mut unread, *at) == [1]);
-            assert_eq!(first, Some(1 + time), "{times} times the limit, first seen stalled at 1 s");
+        for (multiple, timeout_seconds) in [(1, 5), (4, 1)] {
+            let mut buffers = ResponseBuffers::default();
+            let _held = track_messages(&mut buffers, 1, 1, multiple * MESSAGES_AT_LIMIT + 1);
+            let closed_second = (0..100).find(|second| closed_at(&mut buffers, *second) == [1]);
+            assert_eq!(
+                closed_second,
+                Some(1 + timeout_seconds),
+                "{multiple} times the limit, first seen stalled at 1 s"
+            );
         }
     }
 
     #[test]
     fn keeps_connection_that_makes_progress() {
-        let mut unread = ResponseBuffers::default();
-        let _stalled = [1, 2].map(|connection| begin(&mut unread, connection, 1, MESSAGES_AT_LIMIT / 2));
-        let mut slow = begin(&mut unread, 3, 1, 2 * MESSAGES_AT_LIMIT);
+        let mut buffers = ResponseBuffers::default();
+        let _stalled = [1, 2].map(|connection| track_messages(&mut buffers, connection, 1, MESSAGES_AT_LIMIT / 2));
+        let mut slow = track_messages(&mut buffers, 3, 1, 2 * MESSAGES_AT_LIMIT);
         let mut all_closed = Vec::new();
-        for at in 0..MESSAGE as u64 / FRAGMENT_BYTES as u64 {
+        for second in 0..MESSAGE_BYTES as u64 / FRAGMENT_BYTES as u64 {
             assert!(slow.iter_mut().all(|message| message.next().is_some()));
-            all_closed.extend(closed(&mut unread, at));
+            all_closed.extend(closed_at(&mut buffers, second));
         }
         assert_eq!(all_closed, [1, 2]);
         assert!(slow.iter_mut().all(|message| message.next().is_none()));
@@ -227,26 +242,28 @@ mod tests {
     /// Above eight times the limit, connections are closed even if they are making progress.
     #[test]
     fn closes_immediately_above_eight_times_limit() {
-        let mut unread = ResponseBuffers::default();
-        let _held =
-            [begin(&mut unread, 1, 1, 4 * MESSAGES_AT_LIMIT), begin(&mut unread, 2, 1, 4 * MESSAGES_AT_LIMIT + 1)];
-        assert_eq!(closed(&mut unread, 0), [2]);
+        let mut buffers = ResponseBuffers::default();
+        let _held = [
+            track_messages(&mut buffers, 1, 1, 4 * MESSAGES_AT_LIMIT),
+            track_messages(&mut buffers, 2, 1, 4 * MESSAGES_AT_LIMIT + 1),
+        ];
+        assert_eq!(closed_at(&mut buffers, 0), [2]);
     }
 
     /// The last fragment may stay in the connection's buffer long after the response has finished.
     #[test]
     fn tracks_message_until_last_fragment_is_dropped() {
-        let mut unread = ResponseBuffers::default();
-        let data: Vec<u8> = (0..MESSAGE).map(|at| (at / 1_000) as u8).collect();
-        let fragments = unread.track(&Arc::new(1), IpAddr::from([10, 0, 0, 1]), data.clone().into());
+        let mut buffers = ResponseBuffers::default();
+        let data: Vec<u8> = (0..MESSAGE_BYTES).map(|index| (index / 1_000) as u8).collect();
+        let fragments = buffers.track(&Arc::new(1), IpAddr::from([10, 0, 0, 1]), data.clone().into());
         let mut sent: Vec<Bytes> = fragments.collect();
-        assert!(sent.concat() == data && sent.len() == MESSAGE / FRAGMENT_BYTES);
+        assert!(sent.concat() == data && sent.len() == MESSAGE_BYTES / FRAGMENT_BYTES);
         let last = sent.pop();
         drop(sent);
-        assert!(unread.overdue(Moment::after(seconds(0))).is_empty());
-        assert_eq!(unread.0.len(), 1);
+        assert!(buffers.take_overdue(Moment::after(seconds(0))).is_empty());
+        assert_eq!(buffers.0.len(), 1);
         drop(last);
-        assert!(unread.overdue(Moment::after(seconds(0))).is_empty());
-        assert_eq!(unread.0.len(), 0);
+        assert!(buffers.take_overdue(Moment::after(seconds(0))).is_empty());
+        assert_eq!(buffers.0.len(), 0);
     }
 }

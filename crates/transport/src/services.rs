@@ -104,8 +104,8 @@ pub struct FetchRequest {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ReplicaFragment {
     /// The serialized `ReplicaManifest` that describes the replica. Present only in the first fragment.
-    pub head: Option<Vec<u8>>,
-    pub file: Bytes,
+    pub manifest: Option<Vec<u8>>,
+    pub data: Bytes,
 }
 
 /// A request or response with which two neighbours reconcile their replicated state.
@@ -113,10 +113,10 @@ pub struct ReplicaFragment {
 pub struct SharedStateUpdate {
     /// The sender's dataset catalog.
     pub catalog: CatalogSummary,
-    /// The sender's stored partition lists.
-    pub lists: BTreeMap<NodeId, ListVersion>,
+    /// The version of each partition list that the sender stores.
+    pub list_versions: BTreeMap<NodeId, ListVersion>,
     /// The sender's whole member table.
-    pub joined: JoinedNodes,
+    pub joined_nodes: JoinedNodes,
     /// Committed entries that the receiver lacks.
     pub entries: Vec<EntryPatch>,
     /// The entries of a proposal that the receiver lacks.
@@ -126,7 +126,7 @@ pub struct SharedStateUpdate {
 }
 
 impl SharedStateUpdate {
-    /// Returns whether it carries more than summaries and the member table.
+    /// Returns whether the update carries more than summaries and the member table.
     pub fn has_payload(&self) -> bool {
         !(self.entries.is_empty() && self.proposal.is_empty() && self.inventories.is_empty())
     }
@@ -140,9 +140,10 @@ pub type ReplicaStream = BoxStream<'static, Result<ReplicaFragment, Failure>>;
 pub struct UploadFragment {
     pub partition: PartitionId,
     /// The serialized `ReplicaManifest` that describes the partition. Present only in the first fragment.
-    pub head: Option<Vec<u8>>,
+    pub manifest: Option<Vec<u8>>,
+    /// The position of this fragment in the file, in bytes.
     pub offset: u64,
-    pub file: Bytes,
+    pub data: Bytes,
     /// The team to bill. If `None`, the upload is billed like a query without a team.
     pub team: Option<Team>,
 }
@@ -191,7 +192,7 @@ pub enum DatasetEdit {
 
 /// A node's request to join the cluster.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct JoinOffer {
+pub struct JoinApplication {
     /// The node's previous id, if it is rejoining.
     pub id: Option<NodeId>,
     /// If `id` is set, the node's [`overlay_cluster::routing::JoinedNode::admitted_ms`].
@@ -207,7 +208,7 @@ pub struct JoinOffer {
     pub token: Option<String>,
 }
 
-/// The response to an accepted [`JoinOffer`].
+/// The response to an accepted [`JoinApplication`].
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct JoinAcceptance {
     pub id: NodeId,
@@ -223,9 +224,9 @@ pub struct JoinAcceptance {
 /// The result of removing a member.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct LeaveOutcome {
-    /// The number of its partitions that other members store.
+    /// The number of the removed member's partitions that other members store.
     pub partitions: u32,
-    /// The number of its partitions that no live member stores; 0 unless the removal was forced.
+    /// The number of the removed member's partitions that no live member stores; 0 unless the removal was forced.
     pub abandoned: u32,
 }
 
@@ -248,9 +249,9 @@ pub trait MemberService: Send + Sync + 'static {
     fn revoke_tokens(&self) -> Result<u32, Failure>;
 
     /// Admits a node to the cluster.
-    async fn join(&self, offer: JoinOffer) -> Result<JoinAcceptance, Failure>;
+    async fn join(&self, offer: JoinApplication) -> Result<JoinAcceptance, Failure>;
 
-    /// Removes a member once others have its partitions. `force` removes a dead member even if they do not.
+    /// Removes a member once other members store its partitions. `force` removes a dead member even if they do not.
     async fn leave(&self, id: &NodeId, force: bool) -> Result<LeaveOutcome, Failure>;
 
     /// Distributes a new cluster key to all members. The old key is no longer accepted afterwards.
@@ -299,7 +300,7 @@ pub struct LogRequest {
 pub struct ClientServices {
     /// Serves clients that require the Leader itself. On any other node, queries fail with an error that names the
     /// Leader.
-    pub direct: Arc<dyn ClientService>,
+    pub leader_only: Arc<dyn ClientService>,
     /// Serves clients that accept any node.
     pub any_node: Arc<dyn ClientService>,
     /// Serves dataset requests.
@@ -319,7 +320,7 @@ pub trait ClientService: Send + Sync + 'static {
 
     /// Returns the header of a result once its first rows are available. This does not count as reading: the query is
     /// still cancelled if no client reads the rows.
-    async fn head(&self, id: QueryId) -> Result<ResultHeader, Failure>;
+    async fn result_header(&self, id: QueryId) -> Result<ResultHeader, Failure>;
 
     /// Streams the chunks from `from_index` up to, but excluding, `until_index` (by default, to the end).
     fn stream(
@@ -341,7 +342,7 @@ pub trait ClientService: Send + Sync + 'static {
 
     /// Bills a query for bytes that a frontend sends. Rows in a frontend's format can be many times larger than in the
     /// internal encoding.
-    fn bill_sent(&self, id: QueryId, bytes: u64);
+    fn bill_bytes_sent(&self, id: QueryId, bytes: u64);
 
     /// Returns the progress of a query.
     async fn query_status(&self, id: QueryId) -> Result<QueryStatus, Failure>;
@@ -361,14 +362,15 @@ pub trait ClientService: Send + Sync + 'static {
     /// Returns the days that exist in a dataset but cannot be assigned to any node.
     fn unassigned_days(&self) -> Vec<UnassignedDays>;
 
-    /// Returns the data version that a query would read now, if it is settled. Only the Leader serves this call.
+    /// Returns the data version that a query would read now, or `None` if no stable version is available. Only the
+    /// Leader serves this call.
     fn data_version(&self) -> Result<Option<u128>, Failure>;
 
     /// Returns this node's metrics.
     fn metrics(&self) -> Metrics;
 
     /// Traces the routes that a query would take to every node.
-    async fn forward(&self, time_left: Duration) -> Trace;
+    async fn trace_routes(&self, time_left: Duration) -> Trace;
 
     /// Streams lines of this node's log in batches.
     fn logs(&self, request: LogRequest) -> Result<BoxStream<'static, Result<Vec<String>, Failure>>, Failure>;

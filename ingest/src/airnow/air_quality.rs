@@ -13,9 +13,9 @@ use overlay_core::Date;
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub enum Standard {
     /// In effect from 18 March 2013 (for ozone, 28 December 2015) to 5 May 2024.
-    Of2012,
+    Revision2012,
     /// In effect since 6 May 2024.
-    Of2024,
+    Revision2024,
 }
 
 /// A pollutant for which an AQI is defined.
@@ -62,10 +62,10 @@ impl Parameter {
     /// Returns the parameter with this AirNow name, ignoring case, or `None` if the name is unknown.
     pub fn from_name(name: &str) -> Option<Parameter> {
         let pollutant = POLLUTANTS.iter().find(|(candidate, _)| candidate.eq_ignore_ascii_case(name));
-        let other = || WITHOUT_INDEX.iter().any(|candidate| candidate.eq_ignore_ascii_case(name));
+        let is_without_index = || WITHOUT_INDEX.iter().any(|candidate| candidate.eq_ignore_ascii_case(name));
         match pollutant {
             Some((_, pollutant)) => Some(Parameter::Pollutant(*pollutant)),
-            None => other().then_some(Parameter::WithoutIndex),
+            None => is_without_index().then_some(Parameter::WithoutIndex),
         }
     }
 
@@ -77,15 +77,15 @@ impl Parameter {
 
 impl Standard {
     /// Returns the standard in effect for a pollutant on a day, or `None` if the day precedes both standards.
-    pub fn on(day: Date, pollutant: Pollutant) -> Option<Standard> {
-        let first = match pollutant {
+    pub fn in_effect_on(day: Date, pollutant: Pollutant) -> Option<Standard> {
+        let effective_date = match pollutant {
             Pollutant::Ozone => Date::new(2015, 12, 28),
             _ => Date::new(2013, 3, 18),
         };
         if Some(day) >= Date::new(2024, 5, 6) {
-            return Some(Standard::Of2024);
+            return Some(Standard::Revision2024);
         }
-        (Some(day) >= first).then_some(Standard::Of2012)
+        (Some(day) >= effective_date).then_some(Standard::Revision2012)
     }
 }
 
@@ -97,30 +97,32 @@ impl Pollutant {
 
     fn bands(self, standard: Standard) -> &'static [Band] {
         match (self, standard) {
-            (Pollutant::Pm25, Standard::Of2012) => {
+            (Pollutant::Pm25, Standard::Revision2012) => {
                 &[(120, 50), (354, 100), (554, 150), (1504, 200), (2504, 300), (3504, 400), (5004, 500)]
             }
-            (Pollutant::Pm25, Standard::Of2024) => {
+            (Pollutant::Pm25, Standard::Revision2024) => {
                 &[(90, 50), (354, 100), (554, 150), (1254, 200), (2254, 300), (3254, 500)]
             }
-            (Pollutant::Pm10, Standard::Of2012) => {
+            (Pollutant::Pm10, Standard::Revision2012) => {
                 &[(54, 50), (154, 100), (254, 150), (354, 200), (424, 300), (504, 400), (604, 500)]
             }
-            (Pollutant::Pm10, Standard::Of2024) => {
+            (Pollutant::Pm10, Standard::Revision2024) => {
                 &[(54, 50), (154, 100), (254, 150), (354, 200), (424, 300), (604, 500)]
             }
             (Pollutant::Ozone, _) => &[(54, 50), (70, 100), (85, 150), (105, 200), (200, 300)],
-            (Pollutant::No2, Standard::Of2012) => {
+            (Pollutant::No2, Standard::Revision2012) => {
                 &[(53, 50), (100, 100), (360, 150), (649, 200), (1249, 300), (1649, 400), (2049, 500)]
             }
-            (Pollutant::No2, Standard::Of2024) => {
+            (Pollutant::No2, Standard::Revision2024) => {
                 &[(53, 50), (100, 100), (360, 150), (649, 200), (1249, 300), (2049, 500)]
             }
             (Pollutant::So2, _) => &[(35, 50), (75, 100), (185, 150), (304, 200)],
-            (Pollutant::Co, Standard::Of2012) => {
+            (Pollutant::Co, Standard::Revision2012) => {
                 &[(44, 50), (94, 100), (124, 150), (154, 200), (304, 300), (404, 400), (504, 500)]
             }
-            (Pollutant::Co, Standard::Of2024) => &[(44, 50), (94, 100), (124, 150), (154, 200), (304, 300), (504, 500)],
+            (Pollutant::Co, Standard::Revision2024) => {
+                &[(44, 50), (94, 100), (124, 150), (154, 200), (304, 300), (504, 500)]
+            }
         }
     }
 
@@ -135,16 +137,16 @@ impl Pollutant {
     /// concentration is negative, not finite, or outside the range for which the index is defined.
     pub fn aqi(self, standard: Standard, concentration: f64) -> Option<i32> {
         /// Compensates for floating-point error: a mean of tenths can fall just below its exact value.
-        const HALF_A_MILLIONTH: f64 = 5e-7;
-        let tenths = (concentration + HALF_A_MILLIONTH.copysign(concentration)) * 10.0;
+        const EPSILON: f64 = 5e-7;
+        let tenths = (concentration + EPSILON.copysign(concentration)) * 10.0;
         if !tenths.is_finite() {
             return None;
         }
-        self.aqi_of_tenths(standard, tenths as i64)
+        self.aqi_from_tenths(standard, tenths as i64)
     }
 
     /// Like [`Pollutant::aqi`], but takes the concentration in tenths of its unit.
-    pub fn aqi_of_tenths(self, standard: Standard, tenths: i64) -> Option<i32> {
+    pub fn aqi_from_tenths(self, standard: Standard, tenths: i64) -> Option<i32> {
         // Truncate toward zero, so that a value less than one step below zero counts as zero.
         let value = i128::from(if self.has_tenths() { tenths } else { tenths / 10 });
         if value < 0 {
@@ -155,13 +157,13 @@ impl Pollutant {
         let band = bands.iter().position(|(end, _)| value <= i128::from(*end));
         let band_index = band.or((!self.is_capped()).then_some(last))?;
         let (low, index_low) = match band_index.checked_sub(1) {
-            Some(before) => (bands[before].0 + 1, bands[before].1 + 1),
+            Some(previous) => (bands[previous].0 + 1, bands[previous].1 + 1),
             None => (0, 0),
         };
         let (high, index_high) = bands[band_index];
         let (run, rise) = (i128::from(high - low), i128::from(index_high - index_low));
-        let twice = 2 * (value - i128::from(low)) * rise + (2 * i128::from(index_low) + 1) * run;
-        i32::try_from(twice / (2 * run)).ok()
+        let doubled_numerator = 2 * (value - i128::from(low)) * rise + (2 * i128::from(index_low) + 1) * run;
+        i32::try_from(doubled_numerator / (2 * run)).ok()
     }
 }
 
@@ -189,8 +191,8 @@ pub fn category_color(category: i8) -> Option<&'static str> {
 pub fn is_mobile(id: &str) -> bool {
     // Strip only the country codes of the United States, Canada and Mexico. In other IDs, MM may start a country
     // abbreviation: 104MMR010001 is an embassy.
-    let within_country = ["840", "124", "484"].iter().find_map(|country| id.strip_prefix(country));
-    within_country.unwrap_or(id).starts_with("MM")
+    let local_id = ["840", "124", "484"].iter().find_map(|country| id.strip_prefix(country));
+    local_id.unwrap_or(id).starts_with("MM")
 }
 
 #[cfg(test)]
@@ -198,18 +200,19 @@ mod tests {
     use super::*;
 
     #[track_caller]
-    fn check(pollutant: Pollutant, concentration: f64, of_2012: Option<i32>, of_2024: Option<i32>) {
-        let actual = [Standard::Of2012, Standard::Of2024].map(|standard| pollutant.aqi(standard, concentration));
-        assert_eq!(actual, [of_2012, of_2024], "{pollutant:?} {concentration}");
+    fn check(pollutant: Pollutant, concentration: f64, aqi_2012: Option<i32>, aqi_2024: Option<i32>) {
+        let actual =
+            [Standard::Revision2012, Standard::Revision2024].map(|standard| pollutant.aqi(standard, concentration));
+        assert_eq!(actual, [aqi_2012, aqi_2024], "{pollutant:?} {concentration}");
     }
 
     /// The expected values were published with the breakpoints or computed from them by hand.
     #[test]
     fn aqi_matches_published_breakpoints() {
-        let both = |pollutant, cases: &[(f64, Option<i32>)]| {
+        let check_both_standards = |pollutant, cases: &[(f64, Option<i32>)]| {
             cases.iter().for_each(|(concentration, aqi)| check(pollutant, *concentration, *aqi, *aqi));
         };
-        for (concentration, of_2012, of_2024) in [
+        for (concentration, aqi_2012, aqi_2024) in [
             (-0.09, 0, 0),
             (0.6, 3, 3),
             (5.4, 23, 30),
@@ -240,38 +243,47 @@ mod tests {
             (600.4, 566, 1048),
             (5643.8, 3897, 11094),
         ] {
-            check(Pollutant::Pm25, concentration, Some(of_2012), Some(of_2024));
+            check(Pollutant::Pm25, concentration, Some(aqi_2012), Some(aqi_2024));
         }
-        both(Pollutant::Pm25, &[(-0.1, None), (f64::NAN, None), (f64::INFINITY, None), (1e300, None)]);
-        both(Pollutant::Pm10, &[(54.9, Some(50)), (55.0, Some(51)), (425.0, Some(301)), (604.0, Some(500))]);
-        for (concentration, of_2012, of_2024) in
+        check_both_standards(Pollutant::Pm25, &[(-0.1, None), (f64::NAN, None), (f64::INFINITY, None), (1e300, None)]);
+        check_both_standards(
+            Pollutant::Pm10,
+            &[(54.9, Some(50)), (55.0, Some(51)), (425.0, Some(301)), (604.0, Some(500))],
+        );
+        for (concentration, aqi_2012, aqi_2024) in
             [(470.0, 357, 351), (504.0, 400, 389), (505.0, 401, 390), (605.0, 501, 501), (7294.0, 7190, 7937)]
         {
-            check(Pollutant::Pm10, concentration, Some(of_2012), Some(of_2024));
+            check(Pollutant::Pm10, concentration, Some(aqi_2012), Some(aqi_2024));
         }
         let ozone = [(54.9, 50), (55.0, 51), (70.0, 100), (71.0, 101), (72.0, 105), (74.0, 112), (76.0, 119)];
         let ozone = ozone.into_iter().chain([(105.0, 200), (106.0, 201), (152.0, 249), (200.0, 300)]);
-        both(Pollutant::Ozone, &ozone.map(|(ppb, aqi)| (ppb, Some(aqi))).collect::<Vec<_>>());
-        both(Pollutant::Ozone, &[(201.0, None)]);
-        both(Pollutant::No2, &[(-1.0, None), (-0.9, Some(0)), (0.9, Some(0)), (53.9, Some(50)), (77.0, Some(76))]);
-        both(Pollutant::No2, &[(109.6, Some(103))]);
-        both(Pollutant::So2, &[(35.9, Some(50)), (36.0, Some(51)), (152.0, Some(135)), (304.0, Some(200))]);
-        both(Pollutant::So2, &[(305.0, None)]);
-        both(Pollutant::Co, &[(4.49, Some(50)), (4.5, Some(51)), (9.5, Some(101)), (12.4, Some(150))]);
+        check_both_standards(Pollutant::Ozone, &ozone.map(|(ppb, aqi)| (ppb, Some(aqi))).collect::<Vec<_>>());
+        check_both_standards(Pollutant::Ozone, &[(201.0, None)]);
+        check_both_standards(
+            Pollutant::No2,
+            &[(-1.0, None), (-0.9, Some(0)), (0.9, Some(0)), (53.9, Some(50)), (77.0, Some(76))],
+        );
+        check_both_standards(Pollutant::No2, &[(109.6, Some(103))]);
+        check_both_standards(
+            Pollutant::So2,
+            &[(35.9, Some(50)), (36.0, Some(51)), (152.0, Some(135)), (304.0, Some(200))],
+        );
+        check_both_standards(Pollutant::So2, &[(305.0, None)]);
+        check_both_standards(Pollutant::Co, &[(4.49, Some(50)), (4.5, Some(51)), (9.5, Some(101)), (12.4, Some(150))]);
         check(Pollutant::Co, 40.4, Some(400), Some(400));
     }
 
     #[test]
     fn selects_standard_by_date() {
         let check = |pollutant, day: &str, standard| {
-            assert_eq!(Standard::on(day.parse().unwrap(), pollutant), standard, "{pollutant:?} {day}");
+            assert_eq!(Standard::in_effect_on(day.parse().unwrap(), pollutant), standard, "{pollutant:?} {day}");
         };
         check(Pollutant::Pm25, "20130317", None);
-        check(Pollutant::Pm25, "20130318", Some(Standard::Of2012));
-        check(Pollutant::Pm25, "20240505", Some(Standard::Of2012));
-        check(Pollutant::Pm25, "20240506", Some(Standard::Of2024));
+        check(Pollutant::Pm25, "20130318", Some(Standard::Revision2012));
+        check(Pollutant::Pm25, "20240505", Some(Standard::Revision2012));
+        check(Pollutant::Pm25, "20240506", Some(Standard::Revision2024));
         check(Pollutant::Ozone, "20151227", None);
-        check(Pollutant::Ozone, "20151228", Some(Standard::Of2012));
+        check(Pollutant::Ozone, "20151228", Some(Standard::Revision2012));
     }
 
     #[test]

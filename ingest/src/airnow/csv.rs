@@ -23,15 +23,15 @@ pub(crate) type Fields<'a> = [&'a [u8]; COLUMN_COUNT];
 pub(crate) struct Record<'a> {
     pub(crate) fields: Fields<'a>,
     /// The raw record, if it is a single line in which every field is quoted and none contains a quote.
-    pub(crate) quoted: Option<&'a [u8]>,
+    pub(crate) quoted_line: Option<&'a [u8]>,
 }
 
 /// Splits a line on the fast path. Returns `None` unless it is valid UTF-8 without NUL and has 13 simple quoted fields.
 pub(crate) fn split_plain(line: &[u8]) -> Option<Fields<'_>> {
-    let usual = line.len() <= FIELD_BYTES_MAX
+    let is_simple = line.len() <= FIELD_BYTES_MAX
         && memchr3(0, b'\n', b'\r', line).is_none()
         && (line.is_ascii() || std::str::from_utf8(line).is_ok());
-    if usual { split_quoted(line) } else { None }
+    if is_simple { split_quoted(line) } else { None }
 }
 
 /// Splits a line of 13 quoted fields that contain no quotes. Returns `None` for any other line.
@@ -176,9 +176,9 @@ mod tests {
         fields.map(|fields| fields.map(|field| field.to_vec()).to_vec())
     }
 
-    fn check(line: &[u8], note: &str) {
+    fn check(line: &[u8], context: &str) {
         let fields = split(line);
-        assert_eq!(fields, reference_split(line), "{note}: {:?}", String::from_utf8_lossy(line));
+        assert_eq!(fields, reference_split(line), "{context}: {:?}", String::from_utf8_lossy(line));
     }
 
     #[test]

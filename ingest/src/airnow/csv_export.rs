@@ -15,31 +15,31 @@ use crate::airnow::row::MISSING;
 use crate::error::Error;
 use crate::replicas::PartitionReplica;
 
-const HOUR_SECONDS: i64 = 3600;
+const SECONDS_PER_HOUR: i64 = 3600;
 /// The directory that holds the files until the export is complete.
 const STAGING_DIR: &str = ".exporting";
 
 /// An export in progress to `DIR/data/YYYYMMDD/YYYYMMDD-HH.csv`.
-pub struct CsvTree {
+pub struct CsvExporter {
     dir: PathBuf,
     /// The hidden directory that `commit` renames to `data`.
     pub(super) staging: PathBuf,
-    is_new: bool,
+    created_dir: bool,
     is_committed: bool,
 }
 
-impl CsvTree {
+impl CsvExporter {
     /// Starts an export into `dir`, which must be empty or not exist.
-    pub fn create(dir: &Path) -> Result<CsvTree, Error> {
-        CsvTree::staged_in(dir, STAGING_DIR)
+    pub fn create(dir: &Path) -> Result<CsvExporter, Error> {
+        CsvExporter::staged_in(dir, STAGING_DIR)
     }
 
-    /// Like [`CsvTree::create`], with the given name for the staging directory.
-    pub(super) fn staged_in(dir: &Path, staging_name: &str) -> Result<CsvTree, Error> {
-        let is_new = check_output_dir(dir)?;
+    /// Like [`CsvExporter::create`], with the given name for the staging directory.
+    pub(super) fn staged_in(dir: &Path, staging_name: &str) -> Result<CsvExporter, Error> {
+        let created_dir = check_output_dir(dir)?;
         let staging = dir.join(staging_name);
         fs::create_dir_all(&staging).map_err(Error::io("create the directory", &staging))?;
-        Ok(CsvTree { dir: dir.to_owned(), staging, is_new, is_committed: false })
+        Ok(CsvExporter { dir: dir.to_owned(), staging, created_dir, is_committed: false })
     }
 
     /// Writes one file for each hour of the partition that has rows. Returns the number of bytes written.
@@ -60,19 +60,19 @@ impl CsvTree {
 
     /// Publishes the export by renaming the staging directory to `data`.
     pub fn commit(mut self) -> Result<(), Error> {
-        let data = self.dir.join("data");
-        fs::rename(&self.staging, &data).map_err(Error::io("rename to", &data))?;
+        let data_dir = self.dir.join("data");
+        fs::rename(&self.staging, &data_dir).map_err(Error::io("rename to", &data_dir))?;
         self.is_committed = true;
         Ok(())
     }
 }
 
-impl Drop for CsvTree {
+impl Drop for CsvExporter {
     fn drop(&mut self) {
         if !self.is_committed {
             // Ignore errors: a leftover staging directory is hidden and cannot be mistaken for a dataset.
             let _ = fs::remove_dir_all(&self.staging);
-            let _ = if self.is_new { fs::remove_dir(&self.dir) } else { Ok(()) };
+            let _ = if self.created_dir { fs::remove_dir(&self.dir) } else { Ok(()) };
         }
     }
 }
@@ -97,16 +97,16 @@ fn hourly_files(rows: &RecordBatch, date: Date) -> Vec<Vec<u8>> {
     let times = rows.column(2).as_primitive::<TimestampSecondType>();
     let (year, month, day) = date.ymd();
     for row in 0..rows.num_rows() {
-        let second = times.value(row).rem_euclid(24 * HOUR_SECONDS);
-        let (hour, minute) = (second / HOUR_SECONDS, second % HOUR_SECONDS / 60);
+        let second = times.value(row).rem_euclid(24 * SECONDS_PER_HOUR);
+        let (hour, minute) = (second / SECONDS_PER_HOUR, second % SECONDS_PER_HOUR / 60);
         let file = &mut files[hour as usize];
         for (index, cells) in columns.iter().enumerate() {
             file.extend_from_slice(if index == 0 { b"\"" } else { b"\",\"" });
-            let written = match cells {
+            let result = match cells {
                 Cells::Time => write!(file, "{year:04}-{month:02}-{day:02}T{hour:02}:{minute:02}"),
                 cells => cells.write(row, file),
             };
-            written.expect("writing to a Vec cannot fail");
+            result.expect("writing to a Vec cannot fail");
         }
         file.extend_from_slice(b"\"\n");
     }

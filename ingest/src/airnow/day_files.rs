@@ -10,7 +10,7 @@ use std::path::Path;
 use overlay_core::Date;
 use overlay_core::lengths::to_u32;
 
-use crate::airnow::file_diagnosis::{START_BYTES, diagnose};
+use crate::airnow::file_diagnosis::{PREFIX_BYTES, diagnose};
 use crate::airnow::file_window::{FileDigest, FileWindow};
 use crate::airnow::records::{RawRecord, Records};
 use crate::airnow::row::{DayRows, FilePass, NotAccepted};
@@ -26,15 +26,15 @@ pub(crate) struct DayFiles<'a> {
     files: &'a [SourceFile],
     pub(crate) rows: DayRows,
     /// One result per entry of `files`.
-    read: Vec<ReadFile>,
+    results: Vec<FileResult>,
     /// The read buffer, reused for every file.
     buffer: Vec<u8>,
 }
 
-struct ReadFile {
+struct FileResult {
     entry: SourceEntry,
     rejects: RejectList,
-    other_hours: Vec<DeferredRecord>,
+    deferred_records: Vec<DeferredRecord>,
 }
 
 /// The position of a record that is deferred to the second pass. `u32` suffices because a day has fewer than 2^31
@@ -46,19 +46,23 @@ struct DeferredRecord {
 }
 
 impl<'a> DayFiles<'a> {
-    /// Reads the files of a day, calling `done` with the bytes and accepted rows of each finished file.
-    pub(crate) fn read(dataset: &'a Dataset, date: Date, done: &dyn Fn(u64, u64)) -> Result<DayFiles<'a>, Error> {
+    /// Reads the files of a day, calling `on_file_done` with the bytes and accepted rows of each finished file.
+    pub(crate) fn read(
+        dataset: &'a Dataset,
+        date: Date,
+        on_file_done: &dyn Fn(u64, u64),
+    ) -> Result<DayFiles<'a>, Error> {
         let (files, rows) = (dataset.files(date), DayRows::new(date, dataset.csv_bytes(date)));
-        let mut day = DayFiles { root: &dataset.root, date, files, rows, read: Vec::new(), buffer: Vec::new() };
-        for (number, file) in files.iter().enumerate() {
-            let read = day.read_file(number)?;
-            done(file.bytes, read.entry.ok);
-            day.read.push(read);
+        let mut day = DayFiles { root: &dataset.root, date, files, rows, results: Vec::new(), buffer: Vec::new() };
+        for (file_index, file) in files.iter().enumerate() {
+            let result = day.read_file(file_index)?;
+            on_file_done(file.bytes, result.entry.accepted);
+            day.results.push(result);
         }
-        if day.read.iter().any(|read| !read.other_hours.is_empty()) {
+        if day.results.iter().any(|result| !result.deferred_records.is_empty()) {
             day.rows.begin_other_hours();
-            for number in 0..files.len() {
-                day.read_other_hours(number)?;
+            for file_index in 0..files.len() {
+                day.read_other_hours(file_index)?;
             }
         }
         Ok(day)
@@ -66,109 +70,110 @@ impl<'a> DayFiles<'a> {
 
     /// Returns the manifest entry of each file and the rejected rows, both in file order.
     pub(crate) fn into_outcome(self) -> (Vec<SourceEntry>, Vec<Reject>) {
-        let read = self.read.into_iter().map(|read| (read.entry, read.rejects.into_rejects()));
+        let read = self.results.into_iter().map(|read| (read.entry, read.rejects.into_rejects()));
         let (sources, rejects): (Vec<_>, Vec<_>) = read.unzip();
         (sources, rejects.into_iter().flatten().collect())
     }
 
-    fn read_file(&mut self, number: usize) -> Result<ReadFile, Error> {
-        let file = &self.files[number];
+    fn read_file(&mut self, file_index: usize) -> Result<FileResult, Error> {
+        let file = &self.files[file_index];
         let (entry, rejects) = (SourceEntry::new(file), RejectList::new(&file.path));
-        let mut read = ReadFile { entry, rejects, other_hours: Vec::new() };
-        if file.refused.is_some() {
+        let mut read = FileResult { entry, rejects, deferred_records: Vec::new() };
+        if file.rejection.is_some() {
             read.entry.digest = digest_file(self.root, file, &mut self.buffer)?.digest;
             return Ok(read);
         }
         let mut window = FileWindow::open(self.root, file, std::mem::take(&mut self.buffer))?;
         if window.is_gzip() {
-            read.entry.refused = Some(FileRejection::Gzip);
+            read.entry.rejection = Some(FileRejection::Gzip);
         } else {
-            self.rows.begin_file(FilePass { number: number as u8, hour: file.hour() });
-            let start = window.text()[..window.text().len().min(START_BYTES)].to_vec();
+            self.rows.begin_file(FilePass { file_index: file_index as u8, hour: file.hour() });
+            let prefix = window.text()[..window.text().len().min(PREFIX_BYTES)].to_vec();
             self.read_windows(&mut window, &mut read)?;
-            read.reject_if_wrong_format(&start);
+            read.reject_if_wrong_format(&prefix);
         }
         let (summary, buffer) = window.finish()?;
         self.buffer = buffer;
         (read.entry.digest, read.entry.bytes) = (summary.digest, summary.bytes);
-        read.entry.rows_in = read.entry.ok + read.entry.rejected;
+        read.entry.rows_in = read.entry.accepted + read.entry.rejected;
         Ok(read)
     }
 
-    fn read_windows(&mut self, window: &mut FileWindow, read: &mut ReadFile) -> Result<(), Error> {
+    fn read_windows(&mut self, window: &mut FileWindow, result: &mut FileResult) -> Result<(), Error> {
         let mut lines = 0;
         loop {
             let mut records = Records::new(window.text(), lines, window.is_last());
-            let on_skipped = |record: &RawRecord, cause| read.handle_skipped(self.files, window.start(), record, cause);
-            let ok = read_records(&mut records, &mut self.rows, on_skipped);
-            read.entry.ok += ok;
+            let on_skipped =
+                |record: &RawRecord, cause| result.handle_skipped(self.files, window.start(), record, cause);
+            let accepted = read_records(&mut records, &mut self.rows, on_skipped);
+            result.entry.accepted += accepted;
             if window.is_last() {
                 return Ok(());
             }
-            let (line, at, is_cut) = (records.next_line(), records.offset(), records.is_truncated());
+            let (line, offset, is_truncated) = (records.next_line_number(), records.offset(), records.is_truncated());
             lines = line - 1;
-            if is_cut {
-                let start = window.text()[at..][..RAW_BYTES_MAX].to_vec();
-                let bytes = window.skip_line(at)?;
-                read.reject(line, &start, bytes, Reason::RecordTooLong, None);
+            if is_truncated {
+                let prefix = window.text()[offset..][..RAW_BYTES_MAX].to_vec();
+                let bytes = window.skip_line(offset)?;
+                result.reject(line, &prefix, bytes, Reason::RecordTooLong, None);
                 lines = line;
             } else {
-                window.advance(at)?;
+                window.advance(offset)?;
             }
         }
     }
 
     /// Runs the second pass over a file, reading its deferred records.
-    fn read_other_hours(&mut self, number: usize) -> Result<(), Error> {
-        let read = &mut self.read[number];
-        let deferred = std::mem::take(&mut read.other_hours);
+    fn read_other_hours(&mut self, file_index: usize) -> Result<(), Error> {
+        let result = &mut self.results[file_index];
+        let deferred = std::mem::take(&mut result.deferred_records);
         if deferred.is_empty() {
             return Ok(());
         }
-        let changed = || Error::FilesChanged { date: self.date };
-        let mut window = FileWindow::open(self.root, &self.files[number], std::mem::take(&mut self.buffer))?;
-        self.rows.begin_file(FilePass { number: number as u8, hour: None });
+        let files_changed_error = || Error::FilesChanged { date: self.date };
+        let mut window = FileWindow::open(self.root, &self.files[file_index], std::mem::take(&mut self.buffer))?;
+        self.rows.begin_file(FilePass { file_index: file_index as u8, hour: None });
         let mut unquoted = Vec::new();
         for DeferredRecord { line, start, bytes } in deferred {
-            let text = window.seek(start.into(), bytes as usize)?.ok_or_else(changed)?;
+            let text = window.seek(start.into(), bytes as usize)?.ok_or_else(files_changed_error)?;
             let record = RawRecord::from_line(text, line.into());
-            match push(&mut self.rows, &record, &mut unquoted) {
-                Ok(()) => read.entry.other_hour += 1,
-                Err(cause) => read.handle_skipped(self.files, 0, &record, cause),
+            match push_record(&mut self.rows, &record, &mut unquoted) {
+                Ok(()) => result.entry.other_hour += 1,
+                Err(cause) => result.handle_skipped(self.files, 0, &record, cause),
             }
         }
-        read.entry.ok += read.entry.other_hour;
-        read.entry.rows_in = read.entry.ok + read.entry.rejected;
+        result.entry.accepted += result.entry.other_hour;
+        result.entry.rows_in = result.entry.accepted + result.entry.rejected;
         let (summary, buffer) = window.finish()?;
         self.buffer = buffer;
-        if summary.digest == read.entry.digest { Ok(()) } else { Err(changed()) }
+        if summary.digest == result.entry.digest { Ok(()) } else { Err(files_changed_error()) }
     }
 }
 
-impl ReadFile {
+impl FileResult {
     /// Rejects the whole file if it has no valid row and is empty or in another format. Its rows are then not counted.
-    fn reject_if_wrong_format(&mut self, start: &[u8]) {
-        if self.entry.ok > 0 || !self.other_hours.is_empty() {
+    fn reject_if_wrong_format(&mut self, prefix: &[u8]) {
+        if self.entry.accepted > 0 || !self.deferred_records.is_empty() {
             return;
         }
         if self.entry.rejected == 0 {
-            self.entry.refused = Some(FileRejection::Empty);
+            self.entry.rejection = Some(FileRejection::Empty);
             return;
         }
-        let Some((reason, detail)) = diagnose(start, self.rejects.listed()) else { return };
-        (self.entry.refused, self.entry.refused_for) = (Some(reason), detail);
+        let Some((reason, detail)) = diagnose(prefix, self.rejects.listed()) else { return };
+        (self.entry.rejection, self.entry.refused_for) = (Some(reason), detail);
         self.entry.rejected = 0;
         self.entry.reasons.clear();
         self.rejects = RejectList::new(&self.entry.path);
     }
 
-    /// Defers or rejects a record that was not accepted. `window` is the file offset of the current window.
-    fn handle_skipped(&mut self, files: &[SourceFile], window: u64, record: &RawRecord, cause: NotAccepted) {
+    /// Defers or rejects a record that was not accepted. `window_offset` is the file offset of the current window.
+    fn handle_skipped(&mut self, files: &[SourceFile], window_offset: u64, record: &RawRecord, cause: NotAccepted) {
         let (reason, original) = match cause {
             NotAccepted::OtherHour => {
-                let start = (window + record.start as u64) as u32;
+                let start = (window_offset + record.start as u64) as u32;
                 let bytes = to_u32(record.text.len());
-                self.other_hours.push(DeferredRecord { line: record.line as u32, start, bytes });
+                self.deferred_records.push(DeferredRecord { line: record.line as u32, start, bytes });
                 return;
             }
             NotAccepted::Rejected(reason) => (reason, None),
@@ -180,11 +185,11 @@ impl ReadFile {
         self.reject(record.line, record.text, record.text.len() as u64, reason, original);
     }
 
-    /// Records a rejected row of `bytes` bytes. `start` is the row or a prefix of it.
-    fn reject(&mut self, line: u64, start: &[u8], bytes: u64, reason: Reason, original: Option<RowLocation>) {
+    /// Records a rejected row of `bytes` bytes. `prefix` is all or the beginning of the row.
+    fn reject(&mut self, line: u64, prefix: &[u8], bytes: u64, reason: Reason, original: Option<RowLocation>) {
         self.entry.rejected += 1;
         *self.entry.reasons.entry(reason).or_default() += 1;
-        self.rejects.push(line, start, bytes, reason, original);
+        self.rejects.push(line, prefix, bytes, reason, original);
     }
 }
 
@@ -197,13 +202,13 @@ pub(crate) fn read_records(
     let mut accepted = 0;
     let mut unquoted = Vec::new();
     loop {
-        if let Some(bytes) = rows.push_expected(records.rest(), records.next_line()) {
+        if let Some(bytes) = rows.try_push_fast(records.rest(), records.next_line_number()) {
             records.skip_line(bytes);
             accepted += 1;
             continue;
         }
         let Some(record) = records.next() else { return accepted };
-        match push(rows, &record, &mut unquoted) {
+        match push_record(rows, &record, &mut unquoted) {
             Ok(()) => accepted += 1,
             Err(cause) => on_skipped(&record, cause),
         }
@@ -211,7 +216,7 @@ pub(crate) fn read_records(
 }
 
 /// Splits and adds a record on the slow path.
-pub(crate) fn push(rows: &mut DayRows, record: &RawRecord, unquoted: &mut Vec<u8>) -> Result<(), NotAccepted> {
+pub(crate) fn push_record(rows: &mut DayRows, record: &RawRecord, unquoted: &mut Vec<u8>) -> Result<(), NotAccepted> {
     rows.push(&record.split(unquoted)?, record.line)
 }
 
@@ -220,7 +225,7 @@ pub(crate) fn push(rows: &mut DayRows, record: &RawRecord, unquoted: &mut Vec<u8
 /// Files that the directory scan rejected are not read. A link is represented by its target path, and any other such
 /// file by its name alone.
 pub(crate) fn digest_file(root: &Path, file: &SourceFile, buffer: &mut Vec<u8>) -> Result<FileDigest, Error> {
-    let text = match file.refused {
+    let text = match file.rejection {
         Some(FileRejection::BadDirectoryName) => String::new(),
         Some(FileRejection::SymlinkOutside) => {
             let path = root.join(&file.path);

@@ -23,31 +23,31 @@ pub(crate) struct Interner {
     hashes: Vec<u64>,
     /// The hash table of IDs. Its length is a power of two, and it is at most half full.
     table: Vec<u32>,
-    last: u32,
+    last_id: u32,
 }
 
 impl Default for Interner {
     fn default() -> Interner {
-        Interner { arena: Vec::new(), ends: Vec::new(), hashes: Vec::new(), table: vec![EMPTY; 64], last: EMPTY }
+        Interner { arena: Vec::new(), ends: Vec::new(), hashes: Vec::new(), table: vec![EMPTY; 64], last_id: EMPTY }
     }
 }
 
 impl Interner {
     pub(crate) fn intern(&mut self, text: &[u8]) -> u32 {
-        if self.last != EMPTY && self.text(self.last) == text {
-            return self.last;
+        if self.last_id != EMPTY && self.text(self.last_id) == text {
+            return self.last_id;
         }
         let hash = xxh3_64(text);
         let mask = self.table.len() - 1;
         let mut slot = hash as usize & mask;
-        self.last = loop {
+        self.last_id = loop {
             match self.table[slot] {
                 EMPTY => break self.insert(text, hash, slot),
                 id if self.hashes[id as usize] == hash && self.text(id) == text => break id,
                 _ => slot = (slot + 1) & mask,
             }
         };
-        self.last
+        self.last_id
     }
 
     fn text(&self, id: u32) -> &[u8] {
@@ -80,7 +80,7 @@ impl Interner {
     }
 
     /// Returns the strings in sorted order, and for each ID the index of its string in that order.
-    pub(crate) fn ranked(&self) -> (StringArray, Vec<i32>) {
+    pub(crate) fn sorted_with_ranks(&self) -> (StringArray, Vec<i32>) {
         let mut order: Vec<u32> = (0..to_u32(self.ends.len())).collect();
         order.sort_unstable_by_key(|&id| self.text(id));
         let mut ranks = vec![0; order.len()];
@@ -94,7 +94,7 @@ impl Interner {
 
 /// Returns the array with a canonical dictionary. Returns `None` if it contains nulls, which string columns never do,
 /// or is otherwise invalid.
-pub(crate) fn canonical(array: &DictionaryArray<Int32Type>) -> Option<DictionaryArray<Int32Type>> {
+pub(crate) fn canonicalize(array: &DictionaryArray<Int32Type>) -> Option<DictionaryArray<Int32Type>> {
     let values = array.values().as_any().downcast_ref::<StringArray>()?;
     if array.logical_null_count() > 0 {
         return None;
@@ -127,20 +127,20 @@ mod tests {
         let mut interner = Interner::default();
         let strings: Vec<String> = (0..5000).map(|i| format!("{}", (i * 7919) % 1000)).collect();
         let ids: Vec<u32> = strings.iter().map(|text| interner.intern(text.as_bytes())).collect();
-        let (values, ranks) = interner.ranked();
+        let (values, ranks) = interner.sorted_with_ranks();
         assert_eq!(values.len(), 1000);
         for (text, id) in strings.iter().zip(ids) {
             assert_eq!(values.value(ranks[id as usize] as usize), text);
         }
         assert!((1..values.len()).all(|i| values.value(i - 1) < values.value(i)));
-        assert_eq!(Interner::default().ranked().0.len(), 0);
+        assert_eq!(Interner::default().sorted_with_ranks().0.len(), 0);
     }
 
     #[test]
     fn canonical_sorts_merges_and_drops_unused() {
         let values = StringArray::from(vec!["b", "unused", "a", "b"]);
         let array = DictionaryArray::try_new(Int32Array::from(vec![0, 2, 3]), Arc::new(values)).unwrap();
-        let canonical = canonical(&array).unwrap();
+        let canonical = canonicalize(&array).unwrap();
         assert_eq!(canonical.keys().values(), &[1, 0, 1]);
         assert_eq!(
             canonical.values().as_any().downcast_ref::<StringArray>().unwrap(),

@@ -11,7 +11,7 @@ use crate::rejects::{Reason, Reject};
 use crate::schema::COLUMN_COUNT;
 
 /// The number of bytes to inspect at the start of a file.
-pub(crate) const START_BYTES: usize = 4096;
+pub(crate) const PREFIX_BYTES: usize = 4096;
 
 /// The maximum length of an error message quoted from a file.
 const MESSAGE_CHARS_MAX: usize = 200;
@@ -32,7 +32,8 @@ pub(crate) fn diagnose(start: &[u8], rejects: &[Reject]) -> Option<(FileRejectio
     let text = text.trim_start_matches('\u{feff}').trim_start();
     if text.starts_with('<') {
         let lower = text.to_ascii_lowercase();
-        let message = between(text, "<title>", "</title>").or_else(|| between(text, "<Message>", "</Message>"));
+        let message =
+            text_between(text, "<title>", "</title>").or_else(|| text_between(text, "<Message>", "</Message>"));
         let kind = match message {
             _ if lower.contains("<html") || lower.starts_with("<!doctype html") => FileRejection::Html,
             Some(_) => FileRejection::ApiError,
@@ -51,24 +52,25 @@ pub(crate) fn diagnose(start: &[u8], rejects: &[Reject]) -> Option<(FileRejectio
         matches!(reject.reason, Reason::MissingFields | Reason::ExtraFields | Reason::UnterminatedQuote)
     };
     // The first line may be a header, and the last may be truncated.
-    let inner = rejects.get(1..rejects.len().saturating_sub(1)).filter(|inner| inner.len() >= ROWS_MIN);
-    let rows = inner.unwrap_or(rejects);
+    let middle_rows =
+        rejects.get(1..rejects.len().saturating_sub(1)).filter(|middle_rows| middle_rows.len() >= ROWS_MIN);
+    let rows = middle_rows.unwrap_or(rejects);
     if rows.len() < ROWS_MIN || !rows.iter().all(|row| is_structural(&row)) {
         return None;
     }
     // Returns the field count for a delimiter, if it is the same in all rows.
-    let fields_by = |delimiter| {
+    let field_count_for = |delimiter| {
         let count = count_fields(&rows.first()?.raw, delimiter);
         rows.iter().all(|row| count_fields(&row.raw, delimiter) == count).then_some(count)
     };
-    let by_comma = fields_by(',');
-    let candidates = DELIMITERS.iter().filter_map(|(delimiter, name)| Some((fields_by(*delimiter)?, name)));
+    let comma_fields = field_count_for(',');
+    let candidates = DELIMITERS.iter().filter_map(|(delimiter, name)| Some((field_count_for(*delimiter)?, name)));
     match candidates.max_by_key(|(fields, _)| *fields) {
-        Some((fields, name)) if fields > by_comma.unwrap_or(1) => {
+        Some((fields, name)) if fields > comma_fields.unwrap_or(1) => {
             Some((FileRejection::OtherDelimiter, Some(format!("{name}, {fields} columns"))))
         }
         _ => {
-            let columns = by_comma.filter(|columns| *columns > 1 && *columns != COLUMN_COUNT)?;
+            let columns = comma_fields.filter(|columns| *columns > 1 && *columns != COLUMN_COUNT)?;
             Some((FileRejection::OtherColumns, Some(format!("{columns} columns"))))
         }
     }
@@ -76,11 +78,11 @@ pub(crate) fn diagnose(start: &[u8], rejects: &[Reject]) -> Option<(FileRejectio
 
 /// Detects UTF-16 by its byte order mark, or by a zero in every other byte, as Latin text has.
 fn is_utf16(start: &[u8]) -> bool {
-    let every_other_byte = |odd: usize| start.iter().take(16).skip(odd).step_by(2);
-    let is_zero_at = |odd: usize| {
+    let every_other_byte = |offset: usize| start.iter().take(16).skip(offset).step_by(2);
+    let is_zero_at = |offset: usize| {
         start.len() >= 16
-            && every_other_byte(odd).all(|byte| *byte == 0)
-            && every_other_byte(1 - odd).all(|byte| *byte != 0)
+            && every_other_byte(offset).all(|byte| *byte == 0)
+            && every_other_byte(1 - offset).all(|byte| *byte != 0)
     };
     start.starts_with(b"\xff\xfe") || start.starts_with(b"\xfe\xff") || is_zero_at(0) || is_zero_at(1)
 }
@@ -88,14 +90,14 @@ fn is_utf16(start: &[u8]) -> bool {
 /// Counts the fields of a line, ignoring delimiters inside quotes.
 fn count_fields(line: &[u8], delimiter: char) -> usize {
     let mut in_quotes = false;
-    let ends = line.iter().filter(|byte| {
+    let delimiters = line.iter().filter(|byte| {
         in_quotes ^= **byte == b'"';
         !in_quotes && char::from(**byte) == delimiter
     });
-    1 + ends.count()
+    1 + delimiters.count()
 }
 
-fn between(text: &str, from: &str, to: &str) -> Option<String> {
+fn text_between(text: &str, from: &str, to: &str) -> Option<String> {
     let lower = text.to_ascii_lowercase();
     let start = lower.find(&from.to_ascii_lowercase())? + from.len();
     let end = start + lower[start..].find(&to.to_ascii_lowercase())?;
@@ -131,19 +133,20 @@ mod tests {
     use super::*;
     use crate::rejects::RejectList;
 
-    fn diagnosis_of(text: &[u8]) -> Option<(FileRejection, Option<String>)> {
+    fn diagnose_bytes(text: &[u8]) -> Option<(FileRejection, Option<String>)> {
         let mut rejects = RejectList::new("f");
         for (line, row) in text.split(|byte| *byte == b'\n').filter(|row| !row.is_empty()).enumerate() {
             rejects.push(line as u64 + 1, row, row.len() as u64, Reason::MissingFields, None);
         }
-        diagnose(&text[..text.len().min(START_BYTES)], &rejects.into_rejects().collect::<Vec<_>>())
+        diagnose(&text[..text.len().min(PREFIX_BYTES)], &rejects.into_rejects().collect::<Vec<_>>())
     }
 
     #[test]
     fn identifies_error_pages_and_other_formats() {
         let row = "\"41.7\",\"-124.2\",\"2020-08-10T01:00\",\"PM2.5\",\"17.3\",\"UG/M3\",\"18\",\"62\",\"2\",\"A; B\",\"C\",\"84\",\"85\"\n";
-        let utf16 = |text: &str, to: fn(u16) -> [u8; 2]| text.encode_utf16().flat_map(to).collect::<Vec<u8>>();
-        let short = row.rsplit_once(',').unwrap().0;
+        let utf16 =
+            |text: &str, to_bytes: fn(u16) -> [u8; 2]| text.encode_utf16().flat_map(to_bytes).collect::<Vec<u8>>();
+        let short_row = row.rsplit_once(',').unwrap().0;
         for (text, kind, detail) in [
             (
                 b"<!DOCTYPE html>\n<html><head><title>503 Service\n Unavailable</title>".to_vec(),
@@ -188,17 +191,17 @@ mod tests {
                 FileRejection::OtherDelimiter,
                 "vertical bars, 13 columns",
             ),
-            (format!("{short}\n{short}\n").into_bytes(), FileRejection::OtherColumns, "12 columns"),
+            (format!("{short_row}\n{short_row}\n").into_bytes(), FileRejection::OtherColumns, "12 columns"),
         ] {
             let detail = (!detail.is_empty()).then(|| detail.to_owned());
-            assert_eq!(diagnosis_of(&text), Some((kind, detail)), "{}", String::from_utf8_lossy(&text));
+            assert_eq!(diagnose_bytes(&text), Some((kind, detail)), "{}", String::from_utf8_lossy(&text));
         }
     }
 
     #[test]
     fn unrecognized_content_has_no_diagnosis() {
         for text in ["bad\n", "bad\nworse\n", "a,b\n", "a,b\na,b,c\n", "", "\0\0\0\0\0\0\0\0\0\0\0\0\0\0\0\0\0\0"] {
-            assert_eq!(diagnosis_of(text.as_bytes()), None, "{text:?}");
+            assert_eq!(diagnose_bytes(text.as_bytes()), None, "{text:?}");
         }
     }
 }

@@ -83,11 +83,11 @@ impl FileWindow {
         let retained = self.text.len();
         let requested = self.bytes_left.min((WINDOW_BYTES - retained) as u64);
         self.text.reserve(requested as usize);
-        let read = self.file.by_ref().take(requested).read_to_end(&mut self.text);
-        let read = read.map_err(Error::io("read", &self.path))? as u64;
+        let result = self.file.by_ref().take(requested).read_to_end(&mut self.text);
+        let bytes_read = result.map_err(Error::io("read", &self.path))? as u64;
         self.hasher.update(&self.text[retained..]);
-        self.bytes_left -= read;
-        self.is_last = read < requested || self.bytes_left == 0;
+        self.bytes_left -= bytes_read;
+        self.is_last = bytes_read < requested || self.bytes_left == 0;
         Ok(())
     }
 
@@ -100,8 +100,8 @@ impl FileWindow {
             let end = memchr2(b'\n', b'\r', &self.text);
             bytes += end.unwrap_or(self.text.len()) as u64;
             if let Some(end) = end {
-                let line_end = if self.text[end..].starts_with(b"\r\n") { 2 } else { 1 };
-                self.advance(end + line_end)?;
+                let terminator_len = if self.text[end..].starts_with(b"\r\n") { 2 } else { 1 };
+                self.advance(end + terminator_len)?;
                 return Ok(bytes);
             }
             if self.is_last {

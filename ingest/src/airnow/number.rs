@@ -1,7 +1,7 @@
 //! Parses decimal numbers.
 //!
-//! [`number`] parses a complete field. [`short_decimal`] parses the common short format at the start of a longer input,
-//! eight bytes at a time.
+//! [`parse_number`] parses a complete field. [`parse_short_decimal`] parses the common short format at the start of a
+//! longer input, eight bytes at a time.
 //!
 //! Invariant: both return the same bits as `str::parse`, except that -0 becomes 0. An integer below 2^53 and a power of
 //! ten up to 10^15 are both exact in an `f64`, so their quotient is rounded only once. A test verifies this.
@@ -16,13 +16,13 @@ const POWERS_OF_TEN: [f64; 16] = [1e0, 1e1, 1e2, 1e3, 1e4, 1e5, 1e6, 1e7, 1e8, 1
 /// Parses a decimal number. Fails with `BadNumber` if it is malformed, or `NotFinite` if it is infinite or NaN.
 ///
 /// Plain decimals of up to 15 digits are parsed directly, and all other formats by the standard library.
-pub(crate) fn number(text: &[u8]) -> Result<f64, Reason> {
+pub(crate) fn parse_number(text: &[u8]) -> Result<f64, Reason> {
     let (negative, digits) = match text {
         [b'-', digits @ ..] => (true, digits),
         digits => (false, digits),
     };
     if digits.is_empty() || digits.len() > 16 {
-        return any_number(text);
+        return parse_with_std(text);
     }
     let mut mantissa = 0u64;
     let mut point = None;
@@ -30,31 +30,31 @@ pub(crate) fn number(text: &[u8]) -> Result<f64, Reason> {
         match byte {
             b'0'..=b'9' => mantissa = mantissa * 10 + u64::from(byte - b'0'),
             b'.' if point.is_none() && index > 0 => point = Some(index),
-            _ => return any_number(text),
+            _ => return parse_with_std(text),
         }
     }
     let decimals = point.map_or(0, |point| digits.len() - 1 - point);
     if mantissa >= 1 << 53 || (point.is_some() && decimals == 0) {
-        return any_number(text);
+        return parse_with_std(text);
     }
     let value = mantissa as f64 / POWERS_OF_TEN[decimals];
     Ok(if negative { -value + 0.0 } else { value })
 }
 
 /// Parses a number in any format and checks that it has no fractional part.
-pub(crate) fn integer(text: &[u8]) -> Result<f64, Reason> {
-    let value = number(text)?;
+pub(crate) fn parse_integer(text: &[u8]) -> Result<f64, Reason> {
+    let value = parse_number(text)?;
     if value.fract() == 0.0 { Ok(value) } else { Err(Reason::BadNumber) }
 }
 
 /// Parses the remaining float formats that Rust accepts: exponents, a leading plus, many digits, infinities and NaN.
 #[cold]
-fn any_number(text: &[u8]) -> Result<f64, Reason> {
+fn parse_with_std(text: &[u8]) -> Result<f64, Reason> {
     let value: f64 = std::str::from_utf8(text).ok().and_then(|text| text.parse().ok()).ok_or(Reason::BadNumber)?;
     if value.is_finite() { Ok(value + 0.0) } else { Err(Reason::NotFinite) }
 }
 
-/// A decimal of at most seven bytes, as parsed by [`short_decimal`].
+/// A decimal of at most seven bytes, as parsed by [`parse_short_decimal`].
 #[derive(Clone, Copy)]
 pub(crate) struct ShortDecimal {
     negative: bool,
@@ -92,13 +92,13 @@ fn find_byte(word: u64, byte: u8) -> u64 {
 }
 
 /// Parses the decimal at the start of `text`, which must be terminated by a quote within eight bytes. Also returns the
-/// input from that quote on. Returns `None` for any other format; use [`number`] in that case.
+/// input from that quote on. Returns `None` for any other format; use [`parse_number`] in that case.
 ///
 /// This uses SWAR (SIMD within a register) on one little-endian word. The point is removed by shifting the following
 /// bytes down. The digits are then shifted up, so that the last is in the highest byte and zeros precede the first.
 /// Finally, groups of two, four and eight digits are summed with one multiplication per step.
 #[inline]
-pub(crate) fn short_decimal(text: &[u8]) -> Option<(ShortDecimal, &[u8])> {
+pub(crate) fn parse_short_decimal(text: &[u8]) -> Option<(ShortDecimal, &[u8])> {
     let mut word = u64::from_le_bytes(*text.first_chunk()?);
     let quote = find_byte(word, b'"');
     if quote == 0 {
@@ -112,13 +112,13 @@ pub(crate) fn short_decimal(text: &[u8]) -> Option<(ShortDecimal, &[u8])> {
     let point = find_byte(word, b'.');
     let (mut digits, mut decimals) = (length, 0);
     if point != 0 {
-        let at = point.trailing_zeros() / 8;
-        let before = word & bytes_below(at);
-        word = before | (word >> 8 & !bytes_below(at));
+        let point_index = point.trailing_zeros() / 8;
+        let before = word & bytes_below(point_index);
+        word = before | (word >> 8 & !bytes_below(point_index));
         digits -= 1;
-        decimals = digits - at;
+        decimals = digits - point_index;
         // A point needs a digit on either side.
-        if decimals == 0 || at == u32::from(negative) {
+        if decimals == 0 || point_index == u32::from(negative) {
             return None;
         }
     }
@@ -161,21 +161,26 @@ mod tests {
                 text.push(if random.u8(0..12) == 0 { '.' } else { random.digit(10) });
             }
             let expected = text.parse::<f64>().map(|value| (value + 0.0).to_bits()).map_err(|_| Reason::BadNumber);
-            assert_eq!(number(text.as_bytes()).map(f64::to_bits), expected, "seed {}, case {case}: {text}", seed());
+            assert_eq!(
+                parse_number(text.as_bytes()).map(f64::to_bits),
+                expected,
+                "seed {}, case {case}: {text}",
+                seed()
+            );
         }
     }
 
-    /// Returns whether [`short_decimal`] accepts `text`. If so, asserts that it agrees with [`number`] and [`integer`]
-    /// and stops at the first quote.
-    fn check_short(text: &[u8], note: &str) -> bool {
-        let note = format!("{note}: {:?}", String::from_utf8_lossy(text));
-        let Some((decimal, rest)) = short_decimal(text) else { return false };
-        let length = text.iter().position(|&byte| byte == b'"').expect(&note);
-        assert_eq!(rest, &text[length..], "{note}");
+    /// Returns whether [`parse_short_decimal`] accepts `text`. If so, asserts that it agrees with [`parse_number`] and
+    /// [`parse_integer`] and stops at the first quote.
+    fn check_short(text: &[u8], context: &str) -> bool {
+        let context = format!("{context}: {:?}", String::from_utf8_lossy(text));
+        let Some((decimal, rest)) = parse_short_decimal(text) else { return false };
+        let length = text.iter().position(|&byte| byte == b'"').expect(&context);
+        assert_eq!(rest, &text[length..], "{context}");
         let field = &text[..length];
-        assert_eq!(Ok(decimal.value().to_bits()), number(field).map(f64::to_bits), "{note}");
+        assert_eq!(Ok(decimal.value().to_bits()), parse_number(field).map(f64::to_bits), "{context}");
         if let Some(value) = decimal.as_integer() {
-            assert_eq!(Ok(f64::from(value)), integer(field), "{note}");
+            assert_eq!(Ok(f64::from(value)), parse_integer(field), "{context}");
         }
         true
     }
@@ -184,12 +189,12 @@ mod tests {
     fn short_decimal_agrees_with_number() {
         let mut random = fastrand::Rng::with_seed(seed());
         let alphabet = b"0123456789012345678901234567890123456789....---\"\"\"\"\"\" +e,/:\0\x01\x80\xb0\xff";
-        let mut read = 0;
+        let mut accepted = 0;
         for case in 0..400_000 {
             let text: Vec<u8> = (0..random.usize(0..14)).map(|_| *random.choice(alphabet).unwrap()).collect();
-            read += usize::from(check_short(&text, &format!("seed {}, case {case}", seed())));
+            accepted += usize::from(check_short(&text, &format!("seed {}, case {case}", seed())));
         }
-        assert!(read > 10_000, "only {read} inputs were in the short format");
+        assert!(accepted > 10_000, "only {accepted} inputs were in the short format");
     }
 
     #[test]
@@ -204,9 +209,9 @@ mod tests {
         for text in
             ["", "-", ".", "-.", ".5", "-.5", "5.", "-5.", "1.2.3", "1-2", "--1", "+1", "1e3", "12345678", "1 ", " 1"]
         {
-            assert!(short_decimal(format!("{text}\",\"17.3\",\"").as_bytes()).is_none(), "{text}");
+            assert!(parse_short_decimal(format!("{text}\",\"17.3\",\"").as_bytes()).is_none(), "{text}");
         }
         // An input without a quote, and one shorter than eight bytes.
-        assert!(short_decimal(b"12345678").is_none() && short_decimal(b"12\"").is_none());
+        assert!(parse_short_decimal(b"12345678").is_none() && parse_short_decimal(b"12\"").is_none());
     }
 }

@@ -44,7 +44,8 @@ pub(crate) struct RawRecord<'a> {
     pub(crate) start: usize,
     /// Its bytes, without the line ending.
     pub(crate) text: &'a [u8],
-    plain: Option<Fields<'a>>,
+    /// The fields, if the fast splitter accepted the record.
+    plain_fields: Option<Fields<'a>>,
 }
 
 impl<'a> Records<'a> {
@@ -53,8 +54,8 @@ impl<'a> Records<'a> {
     pub(crate) fn new(text: &'a [u8], lines_before: u64, is_last: bool) -> Records<'a> {
         let offset = if lines_before == 0 && text.starts_with(BYTE_ORDER_MARK) { BYTE_ORDER_MARK.len() } else { 0 };
         // Reserve two more bytes for the line ending.
-        let longest = if is_last { 0 } else { RECORD_BYTES_MAX + 2 };
-        Records { text, offset, limit: text.len().saturating_sub(longest), lines_before }
+        let reserved_bytes = if is_last { 0 } else { RECORD_BYTES_MAX + 2 };
+        Records { text, offset, limit: text.len().saturating_sub(reserved_bytes), lines_before }
     }
 
     /// Returns the input from the start of the next line, for the fast path that does not split records. Empty if no
@@ -66,7 +67,7 @@ impl<'a> Records<'a> {
 
     /// Returns the number of the next line, from 1.
     #[inline]
-    pub(crate) fn next_line(&self) -> u64 {
+    pub(crate) fn next_line_number(&self) -> u64 {
         self.lines_before + 1
     }
 
@@ -88,38 +89,38 @@ impl<'a> Records<'a> {
     }
 
     /// Consumes the next line, even if it is blank, and returns its range without the line ending.
-    fn line(&mut self) -> Option<Range<usize>> {
+    fn read_line(&mut self) -> Option<Range<usize>> {
         let rest = &self.text[self.offset..];
         if rest.is_empty() {
             return None;
         }
         let length = memchr2(b'\n', b'\r', rest).unwrap_or(rest.len());
-        let line_end = match rest[length..] {
+        let terminator_len = match rest[length..] {
             [] => 0,
             [b'\r', b'\n', ..] => 2,
             _ => 1,
         };
         let start = self.offset;
-        self.skip_line(length + line_end);
+        self.skip_line(length + terminator_len);
         Some(start..start + length)
     }
 
     /// Returns the end offset of the record whose first line was just consumed, and consumes its remaining lines.
-    fn end(&mut self, first: &Range<usize>) -> usize {
+    fn consume_record(&mut self, first: &Range<usize>) -> usize {
         let mut fields = 0;
         if scan_quotes(&self.text[first.clone()], false, &mut fields) != Some(Quotes::Open) {
             return first.end;
         }
-        let mut ahead = self.clone();
-        while let Some(line) = ahead.line() {
+        let mut lookahead = self.clone();
+        while let Some(line) = lookahead.read_line() {
             let text = &self.text[line.clone()];
             let quotes = scan_quotes(text, true, &mut fields);
-            let too_far = line.end - first.start > RECORD_BYTES_MAX || fields > LOOKAHEAD_FIELDS_MAX;
-            if too_far || quotes.is_none() || is_row(text) {
+            let exceeds_limit = line.end - first.start > RECORD_BYTES_MAX || fields > LOOKAHEAD_FIELDS_MAX;
+            if exceeds_limit || quotes.is_none() || is_row(text) {
                 break;
             }
             if quotes == Some(Quotes::Closed) {
-                *self = ahead;
+                *self = lookahead;
                 return line.end;
             }
         }
@@ -136,7 +137,7 @@ impl<'a> Iterator for Records<'a> {
                 return None;
             }
             let checkpoint = self.clone();
-            let line = self.line()?;
+            let line = self.read_line()?;
             if line.end == self.text.len() && self.limit < line.end {
                 *self = checkpoint;
                 return None;
@@ -146,16 +147,16 @@ impl<'a> Iterator for Records<'a> {
             }
         };
         let (line, start) = (self.lines_before, first.start);
-        let plain = split_plain(&self.text[first.clone()]);
-        let end = if plain.is_some() { first.end } else { self.end(&first) };
-        Some(RawRecord { line, start, text: &self.text[start..end], plain })
+        let plain_fields = split_plain(&self.text[first.clone()]);
+        let end = if plain_fields.is_some() { first.end } else { self.consume_record(&first) };
+        Some(RawRecord { line, start, text: &self.text[start..end], plain_fields })
     }
 }
 
 impl<'a> RawRecord<'a> {
     /// Recreates a record that an earlier pass found at line `line`.
     pub(crate) fn from_line(text: &'a [u8], line: u64) -> RawRecord<'a> {
-        RawRecord { line, start: 0, text, plain: split_plain(text) }
+        RawRecord { line, start: 0, text, plain_fields: split_plain(text) }
     }
 
     /// Splits the record into 13 fields of valid UTF-8 without NUL, or fails with the first applicable syntax error.
@@ -164,9 +165,9 @@ impl<'a> RawRecord<'a> {
     where
         'a: 'u,
     {
-        match self.plain {
-            Some(fields) => Ok(Record { fields, quoted: Some(self.text) }),
-            None => split_any(self.text, unquoted).map(|fields| Record { fields, quoted: None }),
+        match self.plain_fields {
+            Some(fields) => Ok(Record { fields, quoted_line: Some(self.text) }),
+            None => split_any(self.text, unquoted).map(|fields| Record { fields, quoted_line: None }),
         }
     }
 }

@@ -1,7 +1,7 @@
 //! Converts fields to typed values, validates them, and collects the rows of one day.
 //!
 //! There are two entry points. [`DayRows::push`] is the slow path: it parses any row and returns the reason if it
-//! rejects one. [`DayRows::push_expected`] is the fast path: it accepts a row whose series is recognized by its text
+//! rejects one. [`DayRows::try_push_fast`] is the fast path: it accepts a row whose series is recognized by its text
 //! (see [`crate::airnow::series`]) and leaves all other rows to the slow path.
 //!
 //! Invariants: both paths produce the same values for a row that both accept, and a rejected row leaves no trace, not
@@ -18,7 +18,7 @@ use overlay_core::Date;
 
 use crate::airnow::csv::Record;
 use crate::airnow::key_hasher::KeyMap;
-use crate::airnow::number::{ShortDecimal, integer, number};
+use crate::airnow::number::{ShortDecimal, parse_integer, parse_number};
 use crate::airnow::series::{SeriesTable, UTC_BYTES};
 use crate::rejects::Reason;
 
@@ -30,8 +30,8 @@ pub(crate) struct DayRows {
     date: Date,
     file: FilePass,
     last_utc: LastUtc,
-    seen: SeenKeys,
-    pub(crate) table: SeriesTable,
+    seen_keys: SeenKeys,
+    pub(crate) series_table: SeriesTable,
     pub(crate) rows: Vec<Row>,
 }
 
@@ -56,7 +56,7 @@ pub(crate) struct Row {
 #[derive(Clone, Copy, Default)]
 pub(crate) struct FilePass {
     /// The index of the file among the day's files.
-    pub(crate) number: u8,
+    pub(crate) file_index: u8,
     /// The hour of the day whose rows are accepted, or `None` for all hours.
     pub(crate) hour: Option<u16>,
 }
@@ -87,8 +87,8 @@ impl DayRows {
             date,
             file: FilePass::default(),
             last_utc: LastUtc::default(),
-            seen: SeenKeys::default(),
-            table: SeriesTable::default(),
+            seen_keys: SeenKeys::default(),
+            series_table: SeriesTable::default(),
             // Most rows are longer than 128 bytes, so this capacity is usually enough.
             rows: Vec::with_capacity((day_bytes / 128) as usize),
         }
@@ -103,25 +103,25 @@ impl DayRows {
     pub(crate) fn begin_file(&mut self, file: FilePass) {
         self.file = file;
         self.last_utc = LastUtc::default();
-        self.table.begin_file();
+        self.series_table.begin_file();
         if file.hour.is_some() {
-            self.seen.begin_hour(self.rows.len());
+            self.seen_keys.begin_hour(self.rows.len());
         }
     }
 
     /// Starts the second pass, which accepts rows of any hour whose keys are not yet present.
     pub(crate) fn begin_other_hours(&mut self) {
-        let series = self.table.all();
+        let series = self.series_table.all_series();
         let key = |row: &Row| (series[row.series as usize].site_parameter, u32::from(row.minute));
         let other_minutes = self.rows.iter().map(key).zip(0..).collect();
-        self.seen = SeenKeys { other_minutes, first_minute: Some(NO_MINUTE), ..SeenKeys::default() };
+        self.seen_keys = SeenKeys { other_minutes, first_minute: Some(NO_MINUTE), ..SeenKeys::default() };
     }
 
     /// Tries to accept the row at the start of `text` on the fast path. `line` is its line number. Returns the row's
     /// length including the line feed, or `None` if the row must go through [`DayRows::push`].
     #[inline]
-    pub(crate) fn push_expected(&mut self, text: &[u8], line: u64) -> Option<usize> {
-        let row = self.table.recognize(text)?;
+    pub(crate) fn try_push_fast(&mut self, text: &[u8], line: u64) -> Option<usize> {
+        let row = self.series_table.recognize(text)?;
         let minute = self.last_utc.minute?;
         if *row.utc != self.last_utc.text {
             return None;
@@ -130,15 +130,15 @@ impl DayRows {
         let row = Row {
             series: row.series,
             line: line as u32,
-            file: self.file.number,
+            file: self.file.file_index,
             minute,
             aqi: short_integer(row.aqi, i16::MIN..=i16::MAX)?,
             category: short_integer(row.category, i8::MIN.into()..=i8::MAX.into())?,
             concentration: row.concentration.value(),
             raw_concentration: row.raw_concentration.value(),
         };
-        let site_parameter = self.table.all()[row.series as usize].site_parameter;
-        if self.seen.insert(site_parameter, row.minute, self.rows.len()).is_some() {
+        let site_parameter = self.series_table.all_series()[row.series as usize].site_parameter;
+        if self.seen_keys.insert(site_parameter, row.minute, self.rows.len()).is_some() {
             return None;
         }
         self.accept(row);
@@ -155,41 +155,41 @@ impl DayRows {
         }
         let minute = self.last_utc.decode(utc, self.date)?;
         if self.file.hour.is_some_and(|hour| hour != minute / 60) {
-            // Clear the cached time, so that `push_expected` does not accept other rows with this timestamp.
+            // Clear the cached time, so that `try_push_fast` does not accept other rows with this timestamp.
             self.last_utc = LastUtc::default();
             return Err(NotAccepted::OtherHour);
         }
 
-        let numbers = [latitude, longitude, concentration, raw].map(number);
-        let integers = [aqi, category].map(integer);
+        let numbers = [latitude, longitude, concentration, raw].map(parse_number);
+        let integers = [aqi, category].map(parse_integer);
         // `BadNumber` takes precedence over `NotFinite`, regardless of column order.
         if let Some(reason) = numbers.iter().chain(&integers).filter_map(|value| value.err()).min() {
             return Err(reason.into());
         }
         let [latitude, longitude, concentration, raw_concentration] = numbers.map(|value| value.unwrap_or(f64::NAN));
         let [aqi, category] = integers.map(|value| value.unwrap_or(f64::NAN));
-        let aqi = in_bounds(aqi, i16::MIN, i16::MAX)?;
-        let category = in_bounds(category, i8::MIN.into(), i8::MAX.into())?;
+        let aqi = check_bounds(aqi, i16::MIN, i16::MAX)?;
+        let category = check_bounds(category, i8::MIN.into(), i8::MAX.into())?;
         if latitude.abs() > 90.0 || longitude.abs() > 180.0 {
             return Err(Reason::OutOfRange.into());
         }
 
         // The strings of a duplicate are already interned, so interning them before the check leaves no trace.
-        let site_parameter = self.table.site_parameter(full_aqs_id, parameter);
-        if let Some(row) = self.seen.insert(site_parameter.number, minute, self.rows.len()) {
+        let site_parameter = self.series_table.site_parameter(full_aqs_id, parameter);
+        if let Some(row) = self.seen_keys.insert(site_parameter.id, minute, self.rows.len()) {
             let Row { file, line, .. } = self.rows[row as usize];
             return Err(NotAccepted::Duplicate { file, line });
         }
-        let series = self.table.get_or_insert(record, latitude, longitude, site_parameter);
+        let series = self.series_table.get_or_insert(record, latitude, longitude, site_parameter);
         // A day has fewer than 2^31 bytes, so line numbers and row indices fit in a `u32`.
-        let (line, file) = (line as u32, self.file.number);
+        let (line, file) = (line as u32, self.file.file_index);
         self.accept(Row { series, line, file, minute, aqi, category, concentration, raw_concentration });
         Ok(())
     }
 
     #[inline]
     fn accept(&mut self, row: Row) {
-        self.table.mark_accepted(row.series);
+        self.series_table.mark_accepted(row.series);
         self.rows.push(row);
     }
 }
@@ -205,7 +205,7 @@ struct SeenKeys {
     /// The minute of the hour's first row. In an hourly file, all rows have this minute.
     first_minute: Option<u16>,
     /// For each site and parameter, the index plus one of the last row at `first_minute`, or 0 if there is none.
-    last: Vec<u32>,
+    last_rows: Vec<u32>,
     /// The rows at all other minutes.
     other_minutes: KeyMap<(u32, u32), u32>,
 }
@@ -224,17 +224,17 @@ impl SeenKeys {
         if *self.first_minute.get_or_insert(minute) != minute {
             return match self.other_minutes.entry((site_parameter, minute.into())) {
                 Entry::Occupied(existing) => Some(*existing.get()),
-                Entry::Vacant(free) => {
-                    free.insert(row as u32);
+                Entry::Vacant(vacant) => {
+                    vacant.insert(row as u32);
                     None
                 }
             };
         }
         let index = site_parameter as usize;
-        if index >= self.last.len() {
-            self.last.resize(index + 1, 0);
+        if index >= self.last_rows.len() {
+            self.last_rows.resize(index + 1, 0);
         }
-        let last = &mut self.last[index];
+        let last = &mut self.last_rows[index];
         if *last > self.rows_before {
             return Some(*last - 1);
         }
@@ -244,7 +244,7 @@ impl SeenKeys {
 }
 
 /// Checks that a measured integer is within `min..=max` or equals [`MISSING`], which is always allowed.
-fn in_bounds(value: f64, min: i16, max: i16) -> Result<i16, Reason> {
+fn check_bounds(value: f64, min: i16, max: i16) -> Result<i16, Reason> {
     if value == f64::from(MISSING) || (f64::from(min)..=f64::from(max)).contains(&value) {
         // The value is an integer, so the cast is exact.
         Ok(value as i16)
@@ -253,7 +253,7 @@ fn in_bounds(value: f64, min: i16, max: i16) -> Result<i16, Reason> {
     }
 }
 
-/// Like [`in_bounds`], for a short decimal. Returns `None` if it has a decimal point or is out of bounds.
+/// Like [`check_bounds`], for a short decimal. Returns `None` if it has a decimal point or is out of bounds.
 #[inline]
 fn short_integer(number: ShortDecimal, bounds: std::ops::RangeInclusive<i16>) -> Option<i16> {
     let value = i16::try_from(number.as_integer()?).ok()?;

@@ -5,11 +5,11 @@ use arrow::array::Array;
 use super::*;
 use crate::airnow::csv::split_any;
 
-const GOOD: [&str; 13] =
+const VALID_FIELDS: [&str; 13] =
     ["41.7", "-124.2", "2020-08-10T01:00", "PM2.5", "17.3", "UG/M3", "18.0", "62", "2", "Site", "Agency", "84", "85"];
 
 fn fields(changes: &[(usize, &str)]) -> [String; 13] {
-    let mut fields = GOOD.map(str::to_owned);
+    let mut fields = VALID_FIELDS.map(str::to_owned);
     for (index, text) in changes {
         fields[*index] = (*text).to_owned();
     }
@@ -19,7 +19,7 @@ fn fields(changes: &[(usize, &str)]) -> [String; 13] {
 fn push(rows: &mut DayRows, changes: &[(usize, &str)]) -> Result<(), NotAccepted> {
     let fields = fields(changes);
     let line = rows.rows.len() as u64 + 1;
-    rows.push(&Record { fields: std::array::from_fn(|i| fields[i].as_bytes()), quoted: None }, line)
+    rows.push(&Record { fields: std::array::from_fn(|i| fields[i].as_bytes()), quoted_line: None }, line)
 }
 
 fn check(changes: &[(usize, &str)], expected: Result<(), Reason>) {
@@ -45,10 +45,10 @@ fn rejects_malformed_and_impossible_timestamps() {
     for text in ["2020-08-10T00:00", "2020-08-10T23:59"] {
         check(&[(2, text)], Ok(()));
     }
-    let bad = "|2020-08-10|2020-08-10T01:00:00|2020-08-10t01:00|2020-08-10T24:00|2020-08-10T01:60|2020-13-10T01:00|\
+    let malformed = "|2020-08-10|2020-08-10T01:00:00|2020-08-10t01:00|2020-08-10T24:00|2020-08-10T01:60|2020-13-10T01:00|\
                2021-02-29T01:00|2020-8-10T01:00|2020-08-10T1:00|+020-08-10T01:00| 2020-08-10T01:00|2020-08-10T01:00 |\
                2020/08/10T01:00";
-    for text in bad.split('|') {
+    for text in malformed.split('|') {
         check(&[(2, text)], Err(Reason::BadTimestamp));
     }
     check(&[(2, "2020-08-09T23:59")], Err(Reason::WrongDay));
@@ -98,7 +98,7 @@ fn missing_is_null_in_the_measured_columns_only() {
     let measured = |row: &Row| (row.concentration, row.raw_concentration, row.aqi, row.category);
     assert_eq!(measured(&rows.rows[0]), (-999.0, -999.0, MISSING, MISSING));
     assert_eq!(measured(&rows.rows[1]), (-998.9, -68.0, -99, -9));
-    assert_eq!(rows.table.interners.site_name.ranked().0.value(0), "-999");
+    assert_eq!(rows.series_table.interners.site_name.sorted_with_ranks().0.value(0), "-999");
 }
 
 #[test]
@@ -106,7 +106,7 @@ fn negative_zero_is_normalized() {
     for text in ["-0", "-0.0", "-0.00", "-0e3", "-1e-999"] {
         let mut rows = DayRows::new("20200810".parse().unwrap(), 0);
         push(&mut rows, &[(0, text), (1, text), (4, text), (6, text)]).unwrap();
-        let (row, series) = (rows.rows[0], rows.table.all()[0]);
+        let (row, series) = (rows.rows[0], rows.series_table.all_series()[0]);
         let numbers = [series.latitude, series.longitude, row.concentration, row.raw_concentration];
         assert_eq!(numbers.map(f64::to_bits), [0; 4], "{text}");
     }
@@ -127,25 +127,25 @@ fn only_accepted_rows_cause_duplicates() {
     }
     assert_eq!(push(&mut rows, &[(2, "2020-08-10T01:01")]), Err(NotAccepted::Duplicate { file: 0, line: 2 }));
     assert_eq!(rows.rows.len(), 4);
-    assert_eq!(rows.table.interners.full_aqs_id.ranked().0.len(), 2);
-    assert_eq!(rows.table.interners.site_name.ranked().0.len(), 1);
+    assert_eq!(rows.series_table.interners.full_aqs_id.sorted_with_ranks().0.len(), 2);
+    assert_eq!(rows.series_table.interners.site_name.sorted_with_ranks().0.len(), 1);
 }
 
 #[test]
 fn defers_rows_of_other_hours() {
     let mut rows = DayRows::new("20200810".parse().unwrap(), 0);
     let [early, late] = [(2, "2020-08-10T01:00"), (2, "2020-08-10T03:30")];
-    rows.begin_file(FilePass { number: 0, hour: Some(1) });
+    rows.begin_file(FilePass { file_index: 0, hour: Some(1) });
     assert_eq!(push(&mut rows, &[early]), Ok(()));
     assert_eq!(push(&mut rows, &[late]), Err(NotAccepted::OtherHour));
-    rows.begin_file(FilePass { number: 1, hour: Some(3) });
+    rows.begin_file(FilePass { file_index: 1, hour: Some(3) });
     assert_eq!(push(&mut rows, &[early]), Err(NotAccepted::OtherHour));
     assert_eq!(push(&mut rows, &[late]), Ok(()));
     rows.begin_other_hours();
-    rows.begin_file(FilePass { number: 0, hour: None });
+    rows.begin_file(FilePass { file_index: 0, hour: None });
     assert_eq!(push(&mut rows, &[late]), Err(NotAccepted::Duplicate { file: 1, line: 2 }));
     assert_eq!(push(&mut rows, &[late, (12, "86")]), Ok(()));
-    rows.begin_file(FilePass { number: 1, hour: None });
+    rows.begin_file(FilePass { file_index: 1, hour: None });
     assert_eq!(push(&mut rows, &[late, (12, "86")]), Err(NotAccepted::Duplicate { file: 0, line: 3 }));
     assert_eq!(push(&mut rows, &[early]), Err(NotAccepted::Duplicate { file: 0, line: 1 }));
 }

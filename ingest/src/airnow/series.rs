@@ -22,7 +22,7 @@ use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
 use crate::airnow::csv::{Fields, Record};
 use crate::airnow::dictionary::Interner;
 use crate::airnow::key_hasher::KeyMap;
-use crate::airnow::number::{ShortDecimal, short_decimal};
+use crate::airnow::number::{ShortDecimal, parse_short_decimal};
 
 /// The maximum total size of one day's templates. Further series take the slow path, so that a day without repetition
 /// is not held in memory twice.
@@ -64,7 +64,7 @@ pub(crate) struct ColumnInterners {
 #[derive(Clone, Copy)]
 pub(crate) struct SiteParameter {
     /// The ID of the pair, assigned consecutively from 0.
-    pub(crate) number: u32,
+    pub(crate) id: u32,
     full_aqs_id: u32,
     parameter: u32,
 }
@@ -135,7 +135,7 @@ pub(crate) struct RecognizedRow<'a> {
 }
 
 impl SeriesTable {
-    pub(crate) fn all(&self) -> &[Series] {
+    pub(crate) fn all_series(&self) -> &[Series] {
         &self.series
     }
 
@@ -159,9 +159,9 @@ impl SeriesTable {
         let mut quotes = memchr_iter(b'"', &text[..text.len().min(LOOKUP_BYTES_MAX)]);
         // The fifth quote opens the timestamp. The next four close it, enclose the parameter and open the
         // concentration.
-        let head = quotes.nth(4)? + 1;
-        let (parameter, value) = (quotes.next()?, quotes.nth(2)? + 1);
-        self.by_text.get(&text_hash(&text[..head], &text[parameter..value])).copied()
+        let head_end = quotes.nth(4)? + 1;
+        let (parameter_start, value_start) = (quotes.next()?, quotes.nth(2)? + 1);
+        self.by_text.get(&text_hash(&text[..head_end], &text[parameter_start..value_start])).copied()
     }
 
     #[inline]
@@ -171,10 +171,10 @@ impl SeriesTable {
             return None;
         }
         let (utc, rest) = text.strip_prefix(self.template(&pattern.head))?.split_first_chunk()?;
-        let (concentration, rest) = short_decimal(rest.strip_prefix(self.template(&pattern.parameter))?)?;
-        let (raw_concentration, rest) = short_decimal(rest.strip_prefix(self.template(&pattern.unit))?)?;
-        let (aqi, rest) = short_decimal(rest.strip_prefix(b"\",\"")?)?;
-        let (category, rest) = short_decimal(rest.strip_prefix(b"\",\"")?)?;
+        let (concentration, rest) = parse_short_decimal(rest.strip_prefix(self.template(&pattern.parameter))?)?;
+        let (raw_concentration, rest) = parse_short_decimal(rest.strip_prefix(self.template(&pattern.unit))?)?;
+        let (aqi, rest) = parse_short_decimal(rest.strip_prefix(b"\",\"")?)?;
+        let (category, rest) = parse_short_decimal(rest.strip_prefix(b"\",\"")?)?;
         let rest = rest.strip_prefix(self.template(&pattern.tail))?;
         let bytes = text.len() - rest.len();
         Some(RecognizedRow { series, utc, concentration, raw_concentration, aqi, category, bytes })
@@ -196,9 +196,9 @@ impl SeriesTable {
 
     pub(crate) fn site_parameter(&mut self, full_aqs_id: &[u8], parameter: &[u8]) -> SiteParameter {
         let pair = (self.interners.full_aqs_id.intern(full_aqs_id), self.interners.parameter.intern(parameter));
-        let next = to_u32(self.site_parameters.len());
-        let number = *self.site_parameters.entry(pair).or_insert(next);
-        SiteParameter { number, full_aqs_id: pair.0, parameter: pair.1 }
+        let next_id = to_u32(self.site_parameters.len());
+        let id = *self.site_parameters.entry(pair).or_insert(next_id);
+        SiteParameter { id, full_aqs_id: pair.0, parameter: pair.1 }
     }
 
     /// Returns the series ID of a row that is about to be accepted. Adds the series and its template if it is new.
@@ -214,27 +214,27 @@ impl SeriesTable {
             agency: interners.agency.intern(agency),
             aqs_id: interners.aqs_id.intern(aqs_id),
             full_aqs_id: site.full_aqs_id,
-            site_parameter: site.number,
+            site_parameter: site.id,
         };
-        let number = to_u32(self.series.len());
+        let series_id = to_u32(self.series.len());
         let start = self.templates.len();
         let mut pattern = Pattern::default();
-        if let Some(line) = record.quoted.filter(|line| start + line.len() < TEMPLATE_BYTES_MAX) {
+        if let Some(line) = record.quoted_line.filter(|line| start + line.len() < TEMPLATE_BYTES_MAX) {
             let line_pattern = Pattern::new(&record.fields, 0);
             let slice = |range: Range<u32>| &line[range.start as usize..range.end as usize];
             let hash = text_hash(slice(line_pattern.head), slice(line_pattern.parameter));
-            let existing = self.by_text.entry(hash).or_insert(number);
-            if *existing != number && self.series[*existing as usize].key() == series.key() {
+            let existing = self.by_text.entry(hash).or_insert(series_id);
+            if *existing != series_id && self.series[*existing as usize].key() == series.key() {
                 return *existing;
             }
-            *existing = number;
+            *existing = series_id;
             self.templates.extend_from_slice(line);
             self.templates.push(b'\n');
             pattern = Pattern::new(&record.fields, start);
         }
         self.series.push(series);
         self.patterns.push(pattern);
-        number
+        series_id
     }
 }
 

@@ -3,24 +3,24 @@
 use arrow::array::RecordBatch;
 use fastrand::Rng;
 
-use crate::airnow::day_files::{push, read_records};
+use crate::airnow::day_files::{push_record, read_records};
 use crate::airnow::records::{RawRecord, Records};
 use crate::airnow::row::{DayRows, FilePass, NotAccepted};
 use crate::airnow::sorted::sorted_batch;
 
 type Rejected = Vec<(u64, Vec<u8>, NotAccepted)>;
 
-fn rows() -> DayRows {
+fn empty_day() -> DayRows {
     DayRows::new("20200810".parse().unwrap(), 0)
 }
 
 /// Pairs each file with its hour, starting at 0.
 fn with_passes(files: &[Vec<u8>]) -> impl Iterator<Item = (&Vec<u8>, FilePass)> {
-    files.iter().zip(0..).map(|(file, number)| (file, FilePass { number, hour: Some(number.into()) }))
+    files.iter().zip(0..).map(|(file, file_index)| (file, FilePass { file_index, hour: Some(file_index.into()) }))
 }
 
 fn parse_with_fast_path(files: &[Vec<u8>]) -> (RecordBatch, Rejected) {
-    let (mut rows, mut rejected) = (rows(), Vec::new());
+    let (mut rows, mut rejected) = (empty_day(), Vec::new());
     for (file, pass) in with_passes(files) {
         rows.begin_file(pass);
         let on_skipped = |record: &RawRecord, cause| rejected.push((record.line, record.text.to_vec(), cause));
@@ -30,11 +30,11 @@ fn parse_with_fast_path(files: &[Vec<u8>]) -> (RecordBatch, Rejected) {
 }
 
 fn parse_with_slow_path(files: &[Vec<u8>]) -> (RecordBatch, Rejected) {
-    let (mut rows, mut rejected) = (rows(), Vec::new());
+    let (mut rows, mut rejected) = (empty_day(), Vec::new());
     for (file, pass) in with_passes(files) {
         rows.begin_file(pass);
         for record in Records::new(file, 0, true) {
-            if let Err(cause) = push(&mut rows, &record, &mut Vec::new()) {
+            if let Err(cause) = push_record(&mut rows, &record, &mut Vec::new()) {
                 rejected.push((record.line, record.text.to_vec(), cause));
             }
         }
@@ -42,35 +42,35 @@ fn parse_with_slow_path(files: &[Vec<u8>]) -> (RecordBatch, Rejected) {
     (sorted_batch(&rows), rejected)
 }
 
-fn check(files: &[Vec<u8>], note: &str) {
+fn check(files: &[Vec<u8>], context: &str) {
     assert_eq!(
         parse_with_fast_path(files),
         parse_with_slow_path(files),
-        "{note}: {:?}",
+        "{context}: {:?}",
         files.iter().map(|file| String::from_utf8_lossy(file))
     );
 }
 
 /// Returns the number of rows that take the fast path, and the total number of rows.
 fn count_fast_path_rows(files: &[Vec<u8>]) -> (usize, usize) {
-    let (mut rows, mut fast, mut total) = (rows(), 0, 0);
+    let (mut rows, mut fast, mut total) = (empty_day(), 0, 0);
     for (file, pass) in with_passes(files) {
         rows.begin_file(pass);
         let mut records = Records::new(file, 0, true);
         while !records.rest().is_empty() {
             total += 1;
-            if let Some(bytes) = rows.push_expected(records.rest(), records.next_line()) {
+            if let Some(bytes) = rows.try_push_fast(records.rest(), records.next_line_number()) {
                 fast += 1;
                 records.skip_line(bytes);
             } else if let Some(record) = records.next() {
-                let _ = push(&mut rows, &record, &mut Vec::new());
+                let _ = push_record(&mut rows, &record, &mut Vec::new());
             }
         }
     }
     (fast, total)
 }
 
-fn number(random: &mut Rng) -> String {
+fn random_measurement(random: &mut Rng) -> String {
     match random.u8(0..8) {
         0 => "-999".into(),
         1 => "-999.0".into(),
@@ -81,7 +81,7 @@ fn number(random: &mut Rng) -> String {
 }
 
 /// Generates a few hourly files for a few sites, most of which appear in every file.
-fn files(random: &mut Rng) -> Vec<Vec<u8>> {
+fn random_files(random: &mut Rng) -> Vec<Vec<u8>> {
     let parameters = [("PM2.5", "UG/M3"), ("OZONE", "PPB"), ("PM2.5\"", "UG/M3"), ("CO", "")];
     let names = ["Fort Bragg", "A, B", "Ä-Straße", "N/A", "\"x\"", ""];
     let escaped = |text: &str| text.replace('"', "\"\"");
@@ -103,12 +103,15 @@ fn files(random: &mut Rng) -> Vec<Vec<u8>> {
                     continue;
                 }
                 let [head, parameter, unit]: [&str; 3] =
-                    front.split('|').collect::<Vec<_>>().try_into().expect("three parts");
+                    front.split('|').collect::<Vec<_>>().try_into().expect("the prefix has three parts");
                 let minute = if random.u8(0..16) == 0 { 30 } else { 0 };
-                let rare = random.u8(0..16) == 0;
-                let aqi = random.choice(if rare { ["40000", "-40000", "3.0"] } else { ["12", "-999", "62"] }).unwrap();
-                let category = random.choice(if rare { ["200", "1.5", "-128"] } else { ["1", "-999", "6"] }).unwrap();
-                let (value, raw) = (number(random), number(random));
+                let is_edge_case = random.u8(0..16) == 0;
+                let aqi = random
+                    .choice(if is_edge_case { ["40000", "-40000", "3.0"] } else { ["12", "-999", "62"] })
+                    .unwrap();
+                let category =
+                    random.choice(if is_edge_case { ["200", "1.5", "-128"] } else { ["1", "-999", "6"] }).unwrap();
+                let (value, raw) = (random_measurement(random), random_measurement(random));
                 file += &format!(
                     "{head},\"2020-08-10T0{hour}:{minute:02}\",{parameter},\"{value}\",{unit},\"{raw}\",\"{aqi}\",\
                      \"{category}\",{tail}\n"
@@ -129,15 +132,15 @@ fn seed() -> u64 {
 
 #[test]
 fn fast_path_matches_slow_path() {
-    let mut sum = (0, 0);
+    let mut totals = (0, 0);
     for case in 0..3000 {
         let random = &mut Rng::with_seed(seed() + case);
-        let files = files(random);
+        let files = random_files(random);
         check(&files, &format!("seed {}, case {case}", seed()));
         let (fast, total) = count_fast_path_rows(&files);
-        sum = (sum.0 + fast, sum.1 + total);
+        totals = (totals.0 + fast, totals.1 + total);
     }
-    assert!(sum.0 * 6 > sum.1, "only {} of {} rows took the fast path", sum.0, sum.1);
+    assert!(totals.0 * 6 > totals.1, "only {} of {} rows took the fast path", totals.0, totals.1);
 }
 
 #[test]
@@ -168,7 +171,7 @@ fn both_paths_agree_on_mutated_input() {
     ];
     for case in 0..20_000 {
         let random = &mut Rng::with_seed(seed() + case);
-        let mut files = files(random);
+        let mut files = random_files(random);
         for _ in 0..random.usize(1..4) {
             let file = random.choice(&mut files).unwrap();
             let at = random.usize(0..=file.len());

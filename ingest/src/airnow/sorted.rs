@@ -23,59 +23,59 @@ use crate::airnow::row::{DayRows, MISSING, Row};
 use crate::airnow::series::Series;
 use crate::schema::observations;
 
-const DAY_MINUTES: usize = 24 * 60;
+const MINUTES_PER_DAY: usize = 24 * 60;
 
 pub(crate) fn sorted_batch(day: &DayRows) -> RecordBatch {
-    let interners = &day.table.interners;
-    let parameter = Column::new(day, &interners.parameter, |series| series.parameter);
-    let full_aqs_id = Column::new(day, &interners.full_aqs_id, |series| series.full_aqs_id);
+    let interners = &day.series_table.interners;
+    let parameter = SortedStringColumn::new(day, &interners.parameter, |series| series.parameter);
+    let full_aqs_id = SortedStringColumn::new(day, &interners.full_aqs_id, |series| series.full_aqs_id);
 
     let by_time = match day.rows.is_sorted_by_key(|row| row.minute) {
         true => Cow::Borrowed(&day.rows),
-        false => Cow::Owned(counting_sort(&day.rows, DAY_MINUTES, |row| row.minute.into())),
+        false => Cow::Owned(counting_sort(&day.rows, MINUTES_PER_DAY, |row| row.minute.into())),
     };
     let (ranks, rank_count) = series_ranks(day, &parameter, &full_aqs_id);
     let rows = counting_sort(&by_time, rank_count, |row| ranks[row.series as usize] as usize);
 
     let coordinate_column = |coordinate: fn(&Series) -> f64| -> ArrayRef {
-        let values: Vec<f64> = day.table.all().iter().map(coordinate).collect();
+        let values: Vec<f64> = day.series_table.all_series().iter().map(coordinate).collect();
         Arc::new(Float64Array::from_iter_values(rows.iter().map(|row| values[row.series as usize])))
     };
     let midnight = day.date().unix_seconds();
     let utc = rows.iter().map(|row| midnight + i64::from(row.minute) * 60);
-    let concentration = |value: fn(&Row) -> f64| -> ArrayRef {
-        let (values, nulls) = measured(&rows, value, f64::from(MISSING));
+    let concentration_column = |value: fn(&Row) -> f64| -> ArrayRef {
+        let (values, nulls) = measured_column(&rows, value, f64::from(MISSING));
         Arc::new(Float64Array::new(values.into(), nulls))
     };
-    let (aqi, no_aqi) = measured(&rows, |row| row.aqi, MISSING);
-    let (category, no_category) = measured(&rows, |row| row.category, MISSING);
+    let (aqi, aqi_nulls) = measured_column(&rows, |row| row.aqi, MISSING);
+    let (category, category_nulls) = measured_column(&rows, |row| row.category, MISSING);
     let narrow = |value| i8::try_from(value).expect("categories are validated to fit in an i8");
     let category = category.into_iter().map(narrow).collect();
     let columns: Vec<ArrayRef> = vec![
         coordinate_column(|series| series.latitude),
         coordinate_column(|series| series.longitude),
         Arc::new(TimestampSecondArray::from_iter_values(utc).with_timezone("UTC")),
-        parameter.array(&rows),
-        concentration(|row| row.concentration),
-        Column::new(day, &interners.unit, |series| series.unit).array(&rows),
-        concentration(|row| row.raw_concentration),
-        Arc::new(Int16Array::new(aqi.into(), no_aqi)),
-        Arc::new(Int8Array::new(category, no_category)),
-        Column::new(day, &interners.site_name, |series| series.site_name).array(&rows),
-        Column::new(day, &interners.agency, |series| series.agency).array(&rows),
-        Column::new(day, &interners.aqs_id, |series| series.aqs_id).array(&rows),
-        full_aqs_id.array(&rows),
+        parameter.into_array(&rows),
+        concentration_column(|row| row.concentration),
+        SortedStringColumn::new(day, &interners.unit, |series| series.unit).into_array(&rows),
+        concentration_column(|row| row.raw_concentration),
+        Arc::new(Int16Array::new(aqi.into(), aqi_nulls)),
+        Arc::new(Int8Array::new(category, category_nulls)),
+        SortedStringColumn::new(day, &interners.site_name, |series| series.site_name).into_array(&rows),
+        SortedStringColumn::new(day, &interners.agency, |series| series.agency).into_array(&rows),
+        SortedStringColumn::new(day, &interners.aqs_id, |series| series.aqs_id).into_array(&rows),
+        full_aqs_id.into_array(&rows),
     ];
     RecordBatch::try_new(observations(), columns).expect("the columns match the schema and have equal lengths")
 }
 
 /// Returns the rank of each series' `(parameter, full_aqs_id)`, and the number of distinct ranks.
-fn series_ranks(day: &DayRows, parameter: &Column, full_aqs_id: &Column) -> (Vec<u32>, usize) {
-    let all = day.table.all();
+fn series_ranks(day: &DayRows, parameter: &SortedStringColumn, full_aqs_id: &SortedStringColumn) -> (Vec<u32>, usize) {
+    let all_series = day.series_table.all_series();
     let key = |series: usize| (parameter.keys[series], full_aqs_id.keys[series]);
-    let mut sorted: Vec<usize> = (0..all.len()).collect();
+    let mut sorted: Vec<usize> = (0..all_series.len()).collect();
     sorted.sort_unstable_by_key(|&series| key(series));
-    let mut ranks = vec![0; all.len()];
+    let mut ranks = vec![0; all_series.len()];
     let mut count = 0;
     for group in sorted.chunk_by(|&a, &b| key(a) == key(b)) {
         group.iter().for_each(|&series| ranks[series] = count);
@@ -106,7 +106,7 @@ fn counting_sort(rows: &[Row], keys: usize, key: impl Fn(&Row) -> usize) -> Vec<
 }
 
 /// Returns the values of a measured column, with 0 for missing ones, and its null buffer.
-fn measured<T: Copy + Default + PartialEq>(
+fn measured_column<T: Copy + Default + PartialEq>(
     rows: &[Row],
     value: impl Fn(&Row) -> T,
     missing: T,
@@ -120,19 +120,19 @@ fn measured<T: Copy + Default + PartialEq>(
 }
 
 /// A string column: its sorted distinct values, and the dictionary key of each series.
-struct Column {
+struct SortedStringColumn {
     values: StringArray,
     keys: Vec<i32>,
 }
 
-impl Column {
-    fn new(day: &DayRows, interner: &Interner, id: impl Fn(&Series) -> u32) -> Column {
-        let (values, ranks) = interner.ranked();
-        let keys = day.table.all().iter().map(|series| ranks[id(series) as usize]).collect();
-        Column { values, keys }
+impl SortedStringColumn {
+    fn new(day: &DayRows, interner: &Interner, id: impl Fn(&Series) -> u32) -> SortedStringColumn {
+        let (values, ranks) = interner.sorted_with_ranks();
+        let keys = day.series_table.all_series().iter().map(|series| ranks[id(series) as usize]).collect();
+        SortedStringColumn { values, keys }
     }
 
-    fn array(self, rows: &[Row]) -> ArrayRef {
+    fn into_array(self, rows: &[Row]) -> ArrayRef {
         let keys = Int32Array::from_iter_values(rows.iter().map(|row| self.keys[row.series as usize]));
         let array = DictionaryArray::<Int32Type>::try_new(keys, Arc::new(self.values));
         Arc::new(array.expect("every key is an index into the values"))

@@ -6,7 +6,7 @@ use std::time::{Duration, SystemTime};
 use arrow::datatypes::{DataType, TimeUnit};
 use overlay_core::DateRange;
 use overlay_ingest::manifest::PartitionEntry;
-use overlay_ingest::progress::Silent;
+use overlay_ingest::progress::NoProgress;
 use overlay_ingest::run::{RunOptions, run};
 use overlay_ingest::{Cache, Error, LAYOUT_VERSION, Layout, identify_date, parse_date};
 use parquet::arrow::ArrowWriter;
@@ -42,7 +42,7 @@ fn loads_cache_with_obsolete_count_index_and_removes_the_index() {
         cache.load(entry).unwrap();
     }
     let outcome = tree.run();
-    assert_eq!((outcome.redone, outcome.manifest), (Vec::new(), manifest));
+    assert_eq!((outcome.rebuilt_dates, outcome.manifest), (Vec::new(), manifest));
     assert_eq!(tree.cache_files(), names);
 }
 
@@ -51,24 +51,24 @@ fn second_run_rebuilds_only_changed_days() {
     let tree = Tree::generated(3, 10);
     let data = tree.root().join("data");
     let first = tree.run();
-    assert_eq!((first.redone.len(), first.committed), (3, true));
+    assert_eq!((first.rebuilt_dates.len(), first.committed), (3, true));
     assert_eq!(tree.cache_files().len(), 4);
     let manifest_file = tree.cache().join("_manifest.json");
-    let written = fs::metadata(&manifest_file).unwrap().modified().unwrap();
-    let check = |case: &str, redone: &[&str], committed: bool| {
+    let manifest_modified = fs::metadata(&manifest_file).unwrap().modified().unwrap();
+    let check = |case: &str, rebuilt: &[&str], committed: bool| {
         let before = tree.dataset();
-        let stale = Cache::open(tree.cache()).unwrap().manifest().check_fresh(&before, DateRange::ALL);
-        assert_eq!(stale.is_err(), committed, "{case}: {stale:?}");
+        let freshness = Cache::open(tree.cache()).unwrap().manifest().check_fresh(&before, DateRange::ALL);
+        assert_eq!(freshness.is_err(), committed, "{case}: {freshness:?}");
         let outcome = tree.run();
-        let redone: Vec<_> = redone.iter().map(|text| date(text)).collect();
-        assert_eq!((outcome.redone, outcome.committed), (redone, committed), "{case}");
+        let rebuilt: Vec<_> = rebuilt.iter().map(|text| date(text)).collect();
+        assert_eq!((outcome.rebuilt_dates, outcome.committed), (rebuilt, committed), "{case}");
         assert!(outcome.manifest.check_fresh(&tree.dataset(), DateRange::ALL).is_ok(), "{case}");
         assert_eq!(tree.cache_files().len(), outcome.manifest.partitions.len() + 1, "{case}: swept");
         assert_eq!(*Cache::open(tree.cache()).unwrap().manifest(), outcome.manifest, "{case}: reads back");
         outcome.manifest
     };
     check("nothing", &[], false);
-    assert_eq!(fs::metadata(&manifest_file).unwrap().modified().unwrap(), written);
+    assert_eq!(fs::metadata(&manifest_file).unwrap().modified().unwrap(), manifest_modified);
     touch(&data.join("20200811/20200811-01.csv"), 1_600_000_000);
     assert_eq!(
         check("only the modification time", &[], true).partition(date("20200811")).unwrap().id,
@@ -83,8 +83,8 @@ fn second_run_rebuilds_only_changed_days() {
     fs::write(data.join("20200812/20200812-02.csv"), "").unwrap();
     check("a new file", &["20200812"], true);
     fs::remove_file(data.join("20200812/20200812-02.csv")).unwrap();
-    let again = check("a removed file", &["20200812"], true);
-    assert_eq!(again.partitions[2].id, first.manifest.partitions[2].id, "the same files have the same id");
+    let restored = check("a removed file", &["20200812"], true);
+    assert_eq!(restored.partitions[2].id, first.manifest.partitions[2].id, "the same files have the same id");
     fs::remove_dir_all(data.join("20200810")).unwrap();
     assert_eq!(check("a removed day", &[], true).partitions.len(), 2);
 }
@@ -95,39 +95,46 @@ fn rebuilds_missing_partition_file() {
     let first = tree.run();
     fs::remove_file(tree.cache().join(&first.manifest.partitions[1].file)).unwrap();
     let outcome = tree.run();
-    assert_eq!((outcome.redone, outcome.manifest == first.manifest), (vec![date("20200811")], true));
+    assert_eq!((outcome.rebuilt_dates, outcome.manifest == first.manifest), (vec![date("20200811")], true));
     assert!(Cache::open(tree.cache()).unwrap().load(&first.manifest.partitions[1]).is_ok());
 }
 
 #[test]
 fn partial_run_leaves_other_days_unchanged() {
     let tree = Tree::generated(4, 5);
-    let limited = |from: &str, to: &str, force| RunOptions { range: range(from, to), force, ..tree.options() };
-    let outcome = tree.try_run(&limited("20200811", "20200812", false)).unwrap();
-    assert_eq!(outcome.redone, [date("20200811"), date("20200812")]);
+    let options_for_range =
+        |from: &str, to: &str, force| RunOptions { range: range(from, to), force, ..tree.options() };
+    let outcome = tree.try_run(&options_for_range("20200811", "20200812", false)).unwrap();
+    assert_eq!(outcome.rebuilt_dates, [date("20200811"), date("20200812")]);
     fs::remove_dir_all(tree.root().join("data/20200811")).unwrap();
-    let outcome = tree.try_run(&limited("20200812", "20200813", true)).unwrap();
-    assert_eq!(outcome.redone, [date("20200812"), date("20200813")], "--force redoes the range");
+    let outcome = tree.try_run(&options_for_range("20200812", "20200813", true)).unwrap();
+    assert_eq!(outcome.rebuilt_dates, [date("20200812"), date("20200813")], "--force redoes the range");
     let dates: Vec<String> = outcome.manifest.partitions.iter().map(|entry| entry.id.date.to_string()).collect();
     assert_eq!(
         dates,
         ["20200811", "20200812", "20200813"],
         "a day outside the range is retained even if its directory is gone"
     );
-    let stale = |days| outcome.manifest.check_fresh(&tree.dataset(), days).map_err(|error| error.to_string());
-    assert_eq!(stale(range("20200812", "20200813")), Ok(()));
-    assert!(stale(range("20200810", "20200810")).unwrap_err().contains("data/20200810/20200810-01.csv is new"));
-    assert!(stale(range("20200811", "20200811")).unwrap_err().contains("data/20200811/20200811-01.csv was removed"));
-    assert_eq!(tree.try_run(&limited("19990101", "19990102", false)).unwrap().redone, []);
+    let check_freshness = |days| outcome.manifest.check_fresh(&tree.dataset(), days).map_err(|error| error.to_string());
+    assert_eq!(check_freshness(range("20200812", "20200813")), Ok(()));
+    assert!(
+        check_freshness(range("20200810", "20200810")).unwrap_err().contains("data/20200810/20200810-01.csv is new")
+    );
+    assert!(
+        check_freshness(range("20200811", "20200811"))
+            .unwrap_err()
+            .contains("data/20200811/20200811-01.csv was removed")
+    );
+    assert_eq!(tree.try_run(&options_for_range("19990101", "19990102", false)).unwrap().rebuilt_dates, []);
     // One manifest cannot mix layouts, so a partial run fails and a full run rebuilds the cache.
     let layout = Layout { zone_rows: 32 };
-    let other = RunOptions { layout, ..limited("20200812", "20200812", false) };
-    assert!(matches!(tree.try_run(&other), Err(Error::LayoutMismatch { .. })));
+    let other_layout = RunOptions { layout, ..options_for_range("20200812", "20200812", false) };
+    assert!(matches!(tree.try_run(&other_layout), Err(Error::LayoutMismatch { .. })));
     let full_run = tree.try_run(&RunOptions { layout, ..tree.options() }).unwrap();
-    assert_eq!((full_run.redone.len(), full_run.manifest.partitions.len()), (3, 3));
+    assert_eq!((full_run.rebuilt_dates.len(), full_run.manifest.partitions.len()), (3, 3));
     assert!(
         full_run
-            .started_over
+            .rebuild_reason
             .unwrap()
             .ends_with("was built for zones of 64 rows, but this run requires zones of 32 rows")
     );
@@ -173,7 +180,7 @@ fn a_corrupt_partition_is_never_decoded() {
     let manifest = tree.run().manifest;
     let entry = &manifest.partitions[0];
     let path = tree.cache().join(&entry.file);
-    let good = fs::read(&path).unwrap();
+    let original = fs::read(&path).unwrap();
     let check = |bytes: &[u8], expected: &str| {
         fs::write(&path, bytes).unwrap();
         let error = Cache::open(tree.cache()).unwrap().load(entry).unwrap_err();
@@ -182,17 +189,17 @@ fn a_corrupt_partition_is_never_decoded() {
     };
     let mut random = fastrand::Rng::with_seed(11);
     for _ in 0..50 {
-        let mut bytes = good.clone();
+        let mut bytes = original.clone();
         let at = random.usize(0..bytes.len());
         bytes[at] ^= 1 << random.u8(0..8);
         check(&bytes, "digest");
     }
-    check(&good[..good.len() - 1], "bytes");
+    check(&original[..original.len() - 1], "bytes");
     check(b"", "bytes");
     // A file that matches the manifest's digest may still have the wrong rows or not be Parquet.
     let mut forged = entry.clone();
     forged.rows += 1;
-    fs::write(&path, &good).unwrap();
+    fs::write(&path, &original).unwrap();
     assert!(matches!(Cache::open(tree.cache()).unwrap().load(&forged), Err(Error::CorruptPartition { .. })));
     fs::write(&path, b"PAR1PAR1PAR1").unwrap();
     forged.file_bytes = 12;
@@ -205,14 +212,14 @@ fn invalid_manifest_fails_until_forced() {
     let tree = Tree::generated(1, 5);
     assert!(matches!(Cache::open(tree.cache()), Err(Error::NoCache(_))));
     tree.write("20200810/20200810-02.csv", "bad\n");
-    let good = tree.run().manifest;
+    let original = tree.run().manifest;
     let path = tree.cache().join("_manifest.json");
     // Remove the digest, as in older caches. The content must still be validated.
     let is_digest = |line: &&str| line.trim_start().starts_with("\"digest\": \"") && line.contains(",");
     let text = fs::read_to_string(&path).unwrap();
     let digest = text.lines().find(is_digest).unwrap();
     let text = text.replacen(digest, "", 1);
-    let rejects = &good.rejects.as_ref().unwrap().file;
+    let rejects = &original.rejects.as_ref().unwrap().file;
     for (from, to) in [
         ("{", ""),
         ("\"format_version\": 2", "\"format_version\": 99"),
@@ -226,14 +233,14 @@ fn invalid_manifest_fails_until_forced() {
         let error = tree.try_run(&tree.options()).unwrap_err();
         assert!(matches!(error, Error::BadManifest { .. }), "{from}: {error}");
         assert!(error.hint().unwrap().contains("--force"));
-        assert_eq!(tree.try_run(&RunOptions { force: true, ..tree.options() }).unwrap().manifest, good);
+        assert_eq!(tree.try_run(&RunOptions { force: true, ..tree.options() }).unwrap().manifest, original);
     }
 }
 
 #[test]
 fn detects_bit_flips_in_manifest() {
     let tree = Tree::generated(2, 5);
-    let good = tree.run().manifest;
+    let original = tree.run().manifest;
     let path = tree.cache().join("_manifest.json");
     let bytes = fs::read(&path).unwrap();
     let mut random = fastrand::Rng::with_seed(12);
@@ -244,7 +251,7 @@ fn detects_bit_flips_in_manifest() {
         fs::write(&path, corrupt).unwrap();
         match Cache::open(tree.cache()) {
             // The flip changed only the name of the digest field.
-            Ok(cache) => assert_eq!(*cache.manifest(), good),
+            Ok(cache) => assert_eq!(*cache.manifest(), original),
             Err(_) => rejected += 1,
         }
     }
@@ -254,7 +261,7 @@ fn detects_bit_flips_in_manifest() {
 #[test]
 fn rebuilds_older_layout_without_force() {
     let tree = Tree::generated(2, 5);
-    let good = tree.run().manifest;
+    let original = tree.run().manifest;
     let path = tree.cache().join("_manifest.json");
     let current = format!("\"layout_version\": {LAYOUT_VERSION}");
     let older = fs::read_to_string(&path).unwrap().replace(&current, "\"layout_version\": 2");
@@ -267,12 +274,15 @@ fn rebuilds_older_layout_without_force() {
             "{error}"
         );
         assert!(!error.hint().unwrap().contains("--force"));
-        let some_days = RunOptions { range: range("20200810", "20200810"), ..tree.options() };
-        assert!(matches!(tree.try_run(&some_days), Err(Error::LayoutMismatch { .. })), "the other days would be lost");
+        let partial_run = RunOptions { range: range("20200810", "20200810"), ..tree.options() };
+        assert!(
+            matches!(tree.try_run(&partial_run), Err(Error::LayoutMismatch { .. })),
+            "the other days would be lost"
+        );
         let outcome = tree.run();
-        assert_eq!((outcome.redone.len(), outcome.manifest == good), (2, true));
-        assert!(outcome.started_over.unwrap().contains("layout version 2"));
-        assert_eq!(tree.run().started_over, None);
+        assert_eq!((outcome.rebuilt_dates.len(), outcome.manifest == original), (2, true));
+        assert!(outcome.rebuild_reason.unwrap().contains("layout version 2"));
+        assert_eq!(tree.run().rebuild_reason, None);
     }
 }
 
@@ -312,19 +322,19 @@ fn downgrade_cache(tree: &Tree) {
 fn reads_and_rebuilds_previous_format() {
     let tree = Tree::generated(2, 400);
     tree.write("20200811/20200811-22.csv", "bad\n");
-    let good = tree.run().manifest;
+    let original = tree.run().manifest;
     let names = tree.cache_files();
     let rows = |entry: &PartitionEntry| Cache::open(tree.cache()).unwrap().load(entry).unwrap().batch;
-    let expected: Vec<_> = good.partitions.iter().map(rows).collect();
+    let expected: Vec<_> = original.partitions.iter().map(rows).collect();
     downgrade_cache(&tree);
     let older = Cache::open(tree.cache()).unwrap();
     let actual: Vec<_> = older.manifest().partitions.iter().map(rows).collect();
     assert_eq!((actual, older.manifest().format_version), (expected, 1));
-    let some_days = RunOptions { range: range("20200810", "20200810"), ..tree.options() };
-    assert!(matches!(tree.try_run(&some_days), Err(Error::LayoutMismatch { .. })), "the other days would be lost");
+    let partial_run = RunOptions { range: range("20200810", "20200810"), ..tree.options() };
+    assert!(matches!(tree.try_run(&partial_run), Err(Error::LayoutMismatch { .. })), "the other days would be lost");
     let outcome = tree.run();
-    assert_eq!((outcome.redone.len(), outcome.manifest == good), (2, true));
-    assert!(outcome.started_over.unwrap().contains("format version 1"));
+    assert_eq!((outcome.rebuilt_dates.len(), outcome.manifest == original), (2, true));
+    assert!(outcome.rebuild_reason.unwrap().contains("format version 1"));
     assert_eq!(tree.cache_files(), names, "no files of the older cache remain");
     // An unrelated file with that name must not be removed.
     fs::write(tree.cache().join("manifest.json"), "{\"name\": \"a page\"}").unwrap();
@@ -348,8 +358,8 @@ fn files_are_readable_without_arrow_metadata() {
     let names = sorted.iter().map(|column| reader.schema().field(column.column_idx as usize).name().as_str());
     assert_eq!(names.collect::<Vec<_>>(), ["parameter", "full_aqs_id", "utc"]);
     // Tools that read the whole directory skip names that start with an underscore.
-    let others = tree.cache_files().into_iter().filter(|name| !name.starts_with('_'));
-    assert_eq!(others.collect::<Vec<_>>(), [entry.file]);
+    let visible_files = tree.cache_files().into_iter().filter(|name| !name.starts_with('_'));
+    assert_eq!(visible_files.collect::<Vec<_>>(), [entry.file]);
 }
 
 #[test]
@@ -357,7 +367,7 @@ fn replacing_another_datasets_cache_requires_force() {
     let tree = Tree::generated(2, 5);
     let shared_cache = tree.dir.path().join("shared-cache");
     let options = RunOptions { cache: shared_cache.clone(), ..tree.options() };
-    let their_manifest = run(&tree.dataset().with_name("theirs"), &options, &Silent).unwrap().manifest;
+    let their_manifest = run(&tree.dataset().with_name("theirs"), &options, &NoProgress).unwrap().manifest;
     for range in [DateRange::ALL, range("20200810", "20200810")] {
         let error = tree.try_run(&RunOptions { range, ..options.clone() }).unwrap_err();
         assert!(matches!(error, Error::DatasetMismatch { .. }), "{error}");
@@ -368,16 +378,16 @@ fn replacing_another_datasets_cache_requires_force() {
 
 #[test]
 fn partition_ignores_file_order_and_timestamps() {
-    let one = Tree::empty();
-    let two = Tree::empty();
-    for (tree, order) in [(&one, ["01", "03"]), (&two, ["03", "01"])] {
+    let first = Tree::empty();
+    let second = Tree::empty();
+    for (tree, order) in [(&first, ["01", "03"]), (&second, ["03", "01"])] {
         for hour in order {
             tree.write(&format!("20200810/20200810-{hour}.csv"), row(hour));
         }
     }
-    touch(&two.root().join("data/20200810/20200810-01.csv"), 7);
-    let [one, two] = [one, two].map(|tree| tree.run().manifest.partitions.remove(0));
-    assert_eq!((one.id, &one.file), (two.id, &two.file));
+    touch(&second.root().join("data/20200810/20200810-01.csv"), 7);
+    let [first, second] = [first, second].map(|tree| tree.run().manifest.partitions.remove(0));
+    assert_eq!((first.id, &first.file), (second.id, &second.file));
 }
 
 #[test]

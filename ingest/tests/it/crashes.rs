@@ -9,8 +9,8 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 
 use overlay_core::PartitionId;
 use overlay_ingest::disk::FileChange;
-use overlay_ingest::progress::Silent;
-use overlay_ingest::run::run_on;
+use overlay_ingest::progress::NoProgress;
+use overlay_ingest::run::run_with_disk;
 use overlay_ingest::{Cache, Disk, Error, Manifest, PartitionReplica, ReplicaStore};
 
 use crate::tree::{Tree, row};
@@ -18,11 +18,11 @@ use crate::tree::{Tree, row};
 /// Returns a disk that fails after `changes` changes, and a counter of the changes that it has failed.
 fn disk_failing_after(changes: usize) -> (Disk, Arc<AtomicUsize>) {
     let failures = Arc::new(AtomicUsize::new(0));
-    let (remaining, count) = (AtomicUsize::new(changes), Arc::clone(&failures));
+    let (remaining, failure_count) = (AtomicUsize::new(changes), Arc::clone(&failures));
     let disk = Disk::gated(move |_, _| {
         let allowed = remaining.fetch_update(Ordering::SeqCst, Ordering::SeqCst, |remaining| remaining.checked_sub(1));
         allowed.map(drop).map_err(|_| {
-            count.fetch_add(1, Ordering::SeqCst);
+            failure_count.fetch_add(1, Ordering::SeqCst);
             io::Error::other("simulated power loss")
         })
     });
@@ -59,30 +59,30 @@ fn verified_manifest(cache: &Path, when: &str) -> Option<Manifest> {
 #[test]
 fn crash_leaves_old_or_new_cache() {
     let tree = Tree::generated(3, 15);
-    let first = tree.root().join("data/20200810/20200810-01.csv");
-    let text = fs::read(&first).unwrap();
-    let ingest = |disk: &Disk| run_on(disk, &tree.dataset(), &tree.options(), &Silent);
+    let first_file = tree.root().join("data/20200810/20200810-01.csv");
+    let original_contents = fs::read(&first_file).unwrap();
+    let ingest = |disk: &Disk| run_with_disk(disk, &tree.dataset(), &tree.options(), &NoProgress);
     // Three runs: the first ingest, a file replaced, and the file restored with a rejected row.
-    let mut points = 0;
-    for text in [text.clone(), row("a").into(), [b"bad\n".as_slice(), &text].concat()] {
-        let old = verified_manifest(&tree.cache(), "before");
-        fs::write(&first, text).unwrap();
-        let mut new = Vec::new();
-        points += crash_at_every_change(|disk, when| {
+    let mut crash_points = 0;
+    for contents in [original_contents.clone(), row("a").into(), [b"bad\n".as_slice(), &original_contents].concat()] {
+        let old_manifest = verified_manifest(&tree.cache(), "before");
+        fs::write(&first_file, contents).unwrap();
+        let mut new_manifests = Vec::new();
+        crash_points += crash_at_every_change(|disk, when| {
             let result = ingest(disk);
             let current = verified_manifest(&tree.cache(), when);
             match result {
                 Ok(outcome) => assert_eq!(current, Some(outcome.manifest), "{when}"),
-                Err(_) if current == old => {}
-                Err(_) => new.extend(current),
+                Err(_) if current == old_manifest => {}
+                Err(_) => new_manifests.extend(current),
             }
         });
-        let now = tree.run();
-        assert!(!now.committed && new.iter().all(|manifest| *manifest == now.manifest));
+        let final_run = tree.run();
+        assert!(!final_run.committed && new_manifests.iter().all(|manifest| *manifest == final_run.manifest));
         assert!(!tree.cache_files().iter().any(|name| name.contains(".tmp")), "{:?}", tree.cache_files());
     }
-    println!("{points} points");
-    assert!(points > 30, "{points}");
+    println!("{crash_points} crash points");
+    assert!(crash_points > 30, "{crash_points}");
 }
 
 #[test]
@@ -98,39 +98,39 @@ fn crash_leaves_replica_complete_or_absent() {
             replicas
         })
     };
-    let healthy = || open(&Disk::default()).unwrap();
+    let open_without_faults = || open(&Disk::default()).unwrap();
     let corrupt_file = || {
         let entry = replica.header().entry().clone();
         fs::write(dir.join(id.to_string()).join(entry.file), "damaged").unwrap();
     };
-    type Work<'a> = &'a dyn Fn(&ReplicaStore) -> Result<(), Error>;
-    let store: Work = &|replicas| replicas.store(&replica);
-    let quarantine: Work = &|replicas| replicas.quarantine(&id);
-    let remove: Work = &|replicas| replicas.remove(&id);
-    let mut points = 0;
+    type Operation<'a> = &'a dyn Fn(&ReplicaStore) -> Result<(), Error>;
+    let store: Operation = &|replicas| replicas.store(&replica);
+    let quarantine: Operation = &|replicas| replicas.quarantine(&id);
+    let remove: Operation = &|replicas| replicas.remove(&id);
+    let mut crash_points = 0;
     // Each case has a name, the initial replica (`Some(true)` if corrupt), the operation, and whether a replica exists
     // afterwards.
-    for (name, before, work, exists_afterwards) in [
+    for (name, initial_replica, operation, exists_afterwards) in [
         ("store", None, store, true),
         ("store over a corrupt replica", Some(true), store, true),
         ("quarantine", Some(true), quarantine, false),
         ("remove", Some(false), remove, false),
     ] {
-        points += crash_at_every_change(|disk, when| {
+        crash_points += crash_at_every_change(|disk, when| {
             let _ = fs::remove_dir_all(&dir);
-            if let Some(is_corrupt) = before {
-                healthy().store(&replica).unwrap();
+            if let Some(is_corrupt) = initial_replica {
+                open_without_faults().store(&replica).unwrap();
                 if is_corrupt {
                     corrupt_file();
                 }
             }
-            let result = open(disk).and_then(|replicas| work(&replicas));
+            let result = open(disk).and_then(|replicas| operation(&replicas));
             let (replicas, is_listed) =
-                (healthy(), |replicas: &ReplicaStore, id: &PartitionId| replicas.ids().contains(id));
+                (open_without_faults(), |replicas: &ReplicaStore, id: &PartitionId| replicas.ids().contains(id));
             match replicas.verify(&id) {
                 Ok(bytes) => assert_eq!(bytes > 0, is_listed(&replicas, &id), "{name}, {when}"),
                 Err(_) => assert_eq!(
-                    before,
+                    initial_replica,
                     Some(true),
                     "{name}, {when}: only a replica that was already corrupt may fail verification"
                 ),
@@ -143,21 +143,21 @@ fn crash_leaves_replica_complete_or_absent() {
             assert!(replicas.verify(&id).unwrap() > 0 && !replicas.is_quarantined(&id), "{name}, {when}");
         });
     }
-    println!("{points} points");
-    assert!(points > 20, "{points}");
+    println!("{crash_points} crash points");
+    assert!(crash_points > 20, "{crash_points}");
 }
 
 #[test]
 fn full_disk_is_reported_and_keeps_old_cache() {
     let tree = Tree::generated(2, 15);
-    let old = tree.run().manifest;
+    let old_manifest = tree.run().manifest;
     fs::write(tree.root().join("data/20200810/20200810-01.csv"), row("a")).unwrap();
-    let full = Disk::gated(|change, _| match change {
+    let full_disk = Disk::gated(|change, _| match change {
         FileChange::Write | FileChange::CreateDir => Err(ErrorKind::StorageFull.into()),
         _ => Ok(()),
     });
-    let error = run_on(&full, &tree.dataset(), &tree.options(), &Silent).unwrap_err();
+    let error = run_with_disk(&full_disk, &tree.dataset(), &tree.options(), &NoProgress).unwrap_err();
     let cause = std::error::Error::source(&error).unwrap().to_string();
     assert!(cause.contains("no storage space"), "{error}: {cause}");
-    assert_eq!(verified_manifest(&tree.cache(), "afterwards"), Some(old));
+    assert_eq!(verified_manifest(&tree.cache(), "afterwards"), Some(old_manifest));
 }

@@ -1,7 +1,7 @@
 //! Tests that exported CSV files parse back to the same rows.
 
 use overlay_core::{Date, DateRange};
-use overlay_ingest::{CsvTree, Dataset, Error, Layout, PartitionReplica, parse_date};
+use overlay_ingest::{CsvExporter, Dataset, Error, Layout, PartitionReplica, parse_date};
 
 use crate::tree::Tree;
 
@@ -15,25 +15,25 @@ fn csv_export_round_trips() {
     tree.write("20200812/20200812-05.csv", edge_cases.join("\n") + "\n");
     let dataset = tree.dataset();
     let dir = tree.dir.path().join("out");
-    let out = CsvTree::create(&dir).unwrap();
+    let export = CsvExporter::create(&dir).unwrap();
     let dates: Vec<Date> = dataset.dates(DateRange::ALL).collect();
     let replicas: Vec<PartitionReplica> =
         dates.iter().map(|date| PartitionReplica::from_csv(&dataset, *date).unwrap()).collect();
     for replica in &replicas {
-        out.add(replica).unwrap();
+        export.add(replica).unwrap();
     }
     assert!(Dataset::open(&dir).is_err(), "the dataset must not be visible before the commit");
-    out.commit().unwrap();
-    let read = Dataset::open(&dir).unwrap();
-    assert_eq!(read.dates(DateRange::ALL).collect::<Vec<_>>(), dates);
-    assert_eq!(read.files(dates[0]).len(), dataset.files(dates[0]).len());
+    export.commit().unwrap();
+    let exported_dataset = Dataset::open(&dir).unwrap();
+    assert_eq!(exported_dataset.dates(DateRange::ALL).collect::<Vec<_>>(), dates);
+    assert_eq!(exported_dataset.files(dates[0]).len(), dataset.files(dates[0]).len());
     for (date, replica) in dates.iter().zip(&replicas) {
-        let parsed = parse_date(&read, *date, Layout::default()).unwrap();
+        let parsed = parse_date(&exported_dataset, *date, Layout::default()).unwrap();
         assert!(parsed.rejects.is_empty(), "{:?}", parsed.rejects);
         assert_eq!(parsed.partition.batch, replica.rows().unwrap(), "{date}");
     }
     assert_eq!(replicas[2].rows().unwrap().num_rows(), 2);
-    assert!(matches!(CsvTree::create(&dir), Err(Error::NotEmpty(_))));
-    drop(CsvTree::create(&tree.dir.path().join("other")).unwrap());
+    assert!(matches!(CsvExporter::create(&dir), Err(Error::NotEmpty(_))));
+    drop(CsvExporter::create(&tree.dir.path().join("other")).unwrap());
     assert!(!tree.dir.path().join("other").exists());
 }

@@ -5,20 +5,23 @@ use std::fs;
 use std::path::Path;
 
 use overlay_ingest::Error;
-use overlay_ingest::airnow::generate::{GenerateOptions, Generated, generate};
+use overlay_ingest::airnow::generate::{GenerateOptions, GeneratedSize, generate};
 
 const OPTIONS: fn(u32, u32, u64) -> GenerateOptions =
     |days, sites, seed| GenerateOptions { days, sites, seed, ..GenerateOptions::default() };
 
 /// Generates a dataset and returns the 13 fields of every row, grouped by file.
-fn generate_rows(options: &GenerateOptions) -> (Generated, Vec<Vec<Vec<String>>>) {
+///
+/// The tests use these fields: 1 longitude, 2 time, 3 parameter, 4 concentration, 6 raw concentration, 7 AQI, 8
+/// category, 9 site name, 10 agency and 12 site id. A missing value is written as -999.
+fn generate_rows(options: &GenerateOptions) -> (GeneratedSize, Vec<Vec<Vec<String>>>) {
     let dir = tempfile::tempdir().unwrap();
     let root = dir.path().join("set");
     let generated = generate(&root, options).unwrap();
-    assert_eq!(names(&root), ["data"], "no staging directory remains");
+    assert_eq!(sorted_file_names(&root), ["data"], "no staging directory remains");
     let mut files = Vec::new();
-    for day in names(&root.join("data")) {
-        for name in names(&root.join("data").join(&day)) {
+    for day in sorted_file_names(&root.join("data")) {
+        for name in sorted_file_names(&root.join("data").join(&day)) {
             let text = fs::read_to_string(root.join("data").join(&day).join(name)).unwrap();
             let fields = |line: &str| line.trim_matches('"').split("\",\"").map(str::to_owned).collect::<Vec<_>>();
             files.push(text.lines().map(fields).collect());
@@ -27,7 +30,7 @@ fn generate_rows(options: &GenerateOptions) -> (Generated, Vec<Vec<Vec<String>>>
     (generated, files)
 }
 
-fn names(dir: &Path) -> Vec<String> {
+fn sorted_file_names(dir: &Path) -> Vec<String> {
     let entries = fs::read_dir(dir).unwrap();
     let mut names: Vec<String> = entries.map(|entry| entry.unwrap().file_name().into_string().unwrap()).collect();
     names.sort();
@@ -118,21 +121,22 @@ fn distributions_match_2020_data() {
         sites
     });
     assert!(sites.len() > 690, "{} sites", sites.len());
-    let with_gaps = sites.values().filter(|hours| hours.len() < files.len()).count();
-    check_share("sites that miss an hour", with_gaps, sites.len(), 100..600);
+    let sites_with_gaps = sites.values().filter(|hours| hours.len() < files.len()).count();
+    check_share("sites that miss an hour", sites_with_gaps, sites.len(), 100..600);
 }
 
 #[test]
 fn seed_determines_dataset() {
-    let [first, same, other] = [(4, 5), (4, 5), (4, 6)].map(|(sites, seed)| generate_rows(&OPTIONS(1, sites, seed)).1);
-    assert_eq!(first, same);
-    assert_ne!(first, other);
+    let [first, same_seed, other_seed] =
+        [(4, 5), (4, 5), (4, 6)].map(|(sites, seed)| generate_rows(&OPTIONS(1, sites, seed)).1);
+    assert_eq!(first, same_seed);
+    assert_ne!(first, other_seed);
 }
 
 #[test]
 fn requires_empty_directory_and_valid_size() {
-    let temp = tempfile::tempdir().unwrap();
-    let path = |name: &str| temp.path().join(name);
+    let temp_dir = tempfile::tempdir().unwrap();
+    let path = |name: &str| temp_dir.path().join(name);
     let options = OPTIONS(1, 2, 1);
     fs::create_dir_all(path("empty")).unwrap();
     generate(&path("empty"), &options).unwrap();
@@ -142,7 +146,7 @@ fn requires_empty_directory_and_valid_size() {
         let error = generate(&dir, &options).unwrap_err();
         assert!(matches!(&error, Error::NotEmpty(reported) if *reported == dir), "{error}");
         assert!(error.hint().is_some());
-        assert_eq!(names(&dir), [name], "existing entries are unchanged");
+        assert_eq!(sorted_file_names(&dir), [name], "existing entries are unchanged");
     }
     fs::write(path("file"), "mine").unwrap();
     assert!(matches!(generate(&path("file"), &options), Err(Error::NotADirectory(_))));

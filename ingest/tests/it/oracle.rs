@@ -12,13 +12,14 @@ use overlay_ingest::{Cache, observations, parse_date};
 use crate::tree::{LAYOUT, Tree, date};
 
 /// Returns every row as 13 normalized strings, sorted so that rows can be compared as a multiset.
-fn rows_of_text(tree: &Tree, day: &str) -> Vec<Vec<String>> {
+fn rows_from_csv(tree: &Tree, day: &str) -> Vec<Vec<String>> {
     let mut rows = Vec::new();
     for entry in fs::read_dir(tree.root().join("data").join(day)).unwrap() {
         for line in fs::read_to_string(entry.unwrap().path()).unwrap().lines() {
             let mut row: Vec<String> = line.trim_matches('"').split("\",\"").map(str::to_owned).collect();
             for index in [0, 1, 4, 6, 7, 8] {
-                // Adding 0.0 normalizes -0.0.
+                // Columns 0 and 1 are coordinates; in the other numeric columns, -999 means null. Adding 0.0 normalizes
+                // -0.0.
                 let number = row[index].parse::<f64>().unwrap() + 0.0;
                 row[index] = if index > 1 && number == -999.0 { "null".into() } else { number.to_string() };
             }
@@ -29,12 +30,12 @@ fn rows_of_text(tree: &Tree, day: &str) -> Vec<Vec<String>> {
     rows
 }
 
-fn rows_of_batch(batch: &RecordBatch) -> Vec<Vec<String>> {
-    let text = |column: usize, row: usize| {
+fn rows_from_batch(batch: &RecordBatch) -> Vec<Vec<String>> {
+    let string_at = |column: usize, row: usize| {
         let column = batch.column(column).as_dictionary::<Int32Type>();
         column.values().as_string::<i32>().value(column.keys().value(row) as usize).to_owned()
     };
-    let number = |column: usize, row: usize| {
+    let number_at = |column: usize, row: usize| {
         let column = batch.column(column);
         match column.is_null(row) {
             true => "null".to_owned(),
@@ -45,19 +46,19 @@ fn rows_of_batch(batch: &RecordBatch) -> Vec<Vec<String>> {
             },
         }
     };
-    let utc = |row: usize| {
+    let timestamp_at = |row: usize| {
         let seconds = batch.column(2).as_primitive::<TimestampSecondType>().value(row);
         let (year, month, day) = overlay_core::Date::from_unix_seconds(seconds).unwrap().ymd();
-        let of_day = seconds.rem_euclid(86_400);
-        format!("{year:04}-{month:02}-{day:02}T{:02}:{:02}", of_day / 3600, of_day / 60 % 60)
+        let second_of_day = seconds.rem_euclid(86_400);
+        format!("{year:04}-{month:02}-{day:02}T{:02}:{:02}", second_of_day / 3600, second_of_day / 60 % 60)
     };
     (0..batch.num_rows())
         .map(|row| {
             (0..13)
                 .map(|column| match column {
-                    2 => utc(row),
-                    0 | 1 | 4 | 6 | 7 | 8 => number(column, row),
-                    _ => text(column, row),
+                    2 => timestamp_at(row),
+                    0 | 1 | 4 | 6 | 7 | 8 => number_at(column, row),
+                    _ => string_at(column, row),
                 })
                 .collect()
         })
@@ -84,11 +85,11 @@ fn parsed_and_cached_rows_match_csv_text() {
             *nulls += loaded.batch.column(column).null_count();
         }
 
-        let mut actual = rows_of_batch(&loaded.batch);
+        let mut actual = rows_from_batch(&loaded.batch);
         let key = |row: &Vec<String>| (row[3].clone(), row[12].clone(), row[2].clone());
         assert!(actual.is_sorted_by_key(key), "rows are sorted by parameter, full_aqs_id, utc");
         actual.sort();
-        assert_eq!(actual, rows_of_text(&tree, &entry.id.date.to_string()));
+        assert_eq!(actual, rows_from_csv(&tree, &entry.id.date.to_string()));
 
         // The zones must cover the partition exactly.
         assert_eq!(loaded.zone_count(), actual.len().div_ceil(64));
@@ -97,7 +98,7 @@ fn parsed_and_cached_rows_match_csv_text() {
         assert!(zones[..zones.len() - 1].iter().all(|zone| zone.num_rows() == 64));
 
         // Compare the statistics with values computed from the CSV text.
-        let rows = rows_of_text(&tree, &entry.id.date.to_string());
+        let rows = rows_from_csv(&tree, &entry.id.date.to_string());
         let values: Vec<f64> = rows.iter().filter(|row| row[4] != "null").map(|row| row[4].parse().unwrap()).collect();
         let stats = loaded.stats;
         let Some(ColumnStats::Floats(bounds)) = stats.get("concentration") else { panic!("no bounds in {stats:?}") };
@@ -117,10 +118,10 @@ fn generator_is_deterministic_and_includes_edge_cases() {
     let trees = [Tree::generated(1, 80), Tree::generated(1, 80)];
     let contents = trees.each_ref().map(|tree| {
         let dir = tree.root().join("data/20200810");
-        let mut names: Vec<_> = fs::read_dir(dir).unwrap().map(|entry| entry.unwrap().path()).collect();
-        names.sort();
-        assert_eq!(names.len(), 12);
-        names.iter().map(|path| fs::read_to_string(path).unwrap()).collect::<String>()
+        let mut paths: Vec<_> = fs::read_dir(dir).unwrap().map(|entry| entry.unwrap().path()).collect();
+        paths.sort();
+        assert_eq!(paths.len(), 12);
+        paths.iter().map(|path| fs::read_to_string(path).unwrap()).collect::<String>()
     });
     assert_eq!(contents[0], contents[1]);
     for fragment in ["\"-999.0\"", "\"-999\"", "\"N/A\"", " \",\"", ", ", "\"OZONE\"", "\"CO\"", "T23:00", "\"-0."] {

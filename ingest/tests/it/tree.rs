@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 
 use overlay_core::{Date, DateRange};
 use overlay_ingest::airnow::generate::{GenerateOptions, generate};
-use overlay_ingest::progress::Silent;
+use overlay_ingest::progress::NoProgress;
 use overlay_ingest::run::{Outcome, RunOptions, run};
 use overlay_ingest::{Cache, Dataset, Error, Layout};
 use tempfile::TempDir;
@@ -13,6 +13,7 @@ use tempfile::TempDir;
 /// Uses small zones, so that even a small partition has several.
 pub const LAYOUT: Layout = Layout { zone_rows: 64 };
 
+/// A dataset in a temporary directory.
 pub struct Tree {
     pub dir: TempDir,
 }
@@ -41,10 +42,10 @@ impl Tree {
     }
 
     /// Writes `data/NAME`, creating its parent directories.
-    pub fn write(&self, name: &str, text: impl AsRef<[u8]>) -> PathBuf {
+    pub fn write(&self, name: &str, contents: impl AsRef<[u8]>) -> PathBuf {
         let path = self.root().join("data").join(name);
         fs::create_dir_all(path.parent().unwrap()).unwrap();
-        fs::write(&path, text).unwrap();
+        fs::write(&path, contents).unwrap();
         path
     }
 
@@ -57,7 +58,7 @@ impl Tree {
     }
 
     pub fn try_run(&self, options: &RunOptions) -> Result<Outcome, Error> {
-        run(&Dataset::open(self.root())?, options, &Silent)
+        run(&Dataset::open(self.root())?, options, &NoProgress)
     }
 
     pub fn run(&self) -> Outcome {

@@ -13,17 +13,17 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use clap::{Args, ValueEnum};
-use overlay_ingest::config_file::SHIPPED;
+use overlay_ingest::config_file::BUNDLED_CONFIG_PATH;
 
 use super::local_state;
 use crate::config::join_host_port;
 use crate::node::runtime::log::LINES_MAX;
 
-pub use query::{GetArgs, RangeArgs, ResultArgs, RowFormat, SqlArgs, encoding, encoding_help, seconds};
+pub use query::{GetArgs, RangeArgs, ResultArgs, RowFormat, SqlArgs, encoding_help, parse_encoding, parse_seconds};
 pub use sql_help::sql_help;
 pub use strategies::{OverrideArgs, fairness_help};
 
-/// Environment variables for a node's id and advertised address, as an earlier system used them in containers.
+/// Environment variables that set a node's id and advertised address, for use in containers.
 pub const ID_VARIABLE: &str = "NODE_ID";
 pub const ADVERTISE_VARIABLE: &str = "ADVERTISE_ADDR";
 
@@ -31,37 +31,37 @@ pub const ADVERTISE_VARIABLE: &str = "ADVERTISE_ADDR";
 #[derive(Debug, Args)]
 pub struct GlobalArgs {
     /// Configuration file [default: overlay.json or configs/one_host.json, here or in a parent directory]
-    #[arg(long, global = true, env = "OVERLAY_CONFIG", default_value = SHIPPED, hide_default_value = true, value_name = "FILE")]
+    #[arg(long, global = true, env = "OVERLAY_CONFIG", default_value = BUNDLED_CONFIG_PATH, hide_default_value = true, value_name = "FILE")]
     pub config: PathBuf,
     /// Addresses to try for the Leader, instead of those in the configuration
-    #[arg(long, global = true, value_name = "HOST:PORT,…", value_delimiter = ',', value_parser = address)]
+    #[arg(long, global = true, value_name = "HOST:PORT,…", value_delimiter = ',', value_parser = parse_address)]
     pub leader: Vec<String>,
 }
 
 impl GlobalArgs {
     /// Returns whether a configuration file was specified or the default one exists.
     pub fn has_config_file(&self) -> bool {
-        self.config != Path::new(SHIPPED) || self.config.exists()
+        self.config != Path::new(BUNDLED_CONFIG_PATH) || self.config.exists()
     }
 
     /// Returns the configuration file in use, which is the generated one for a node that was started without any.
-    pub fn file(&self) -> PathBuf {
+    pub fn config_path(&self) -> PathBuf {
         let generated = local_state::generated_config_path();
         if !self.has_config_file() && generated.exists() { generated } else { self.config.clone() }
     }
 }
 
-fn address(text: &str) -> Result<String, String> {
+fn parse_address(text: &str) -> Result<String, String> {
     const EXPECTED: &str = "expected HOST:PORT, such as 127.0.0.1:60051 or [::1]:60051";
     let (host, port) = text.rsplit_once(':').ok_or(EXPECTED)?;
     let bracketed = host.strip_prefix('[').and_then(|host| host.strip_suffix(']'));
-    let is_host = match bracketed {
+    let is_valid_host = match bracketed {
         Some(host) => host.split('%').next().is_some_and(|host| host.parse::<Ipv6Addr>().is_ok()),
         // An IPv6 address without brackets cannot be separated from its port.
         None => !host.is_empty() && !host.contains(|c: char| c.is_whitespace() || c.is_control() || "[]:".contains(c)),
     };
     match port.parse::<u16>() {
-        Ok(port @ 1..) if is_host => Ok(join_host_port(bracketed.unwrap_or(host), port)),
+        Ok(port @ 1..) if is_valid_host => Ok(join_host_port(bracketed.unwrap_or(host), port)),
         _ => Err(EXPECTED.to_owned()),
     }
 }
@@ -95,7 +95,7 @@ pub struct NodeArgs {
     #[arg(long, value_name = "HOST:PORT#TOKEN")]
     pub join: Option<String>,
     /// Address that other nodes connect to, if it differs from the listening address
-    #[arg(long, env = ADVERTISE_VARIABLE, value_name = "HOST:PORT", value_parser = address)]
+    #[arg(long, env = ADVERTISE_VARIABLE, value_name = "HOST:PORT", value_parser = parse_address)]
     pub advertise: Option<String>,
     /// Without a configuration: the team to join [default: the team with the fewest nodes]
     #[arg(long)]
@@ -235,7 +235,7 @@ pub enum MetricsFormat {
 }
 
 /// Parses a delay of up to a minute, such as `200ms` or `1.5s`.
-pub fn delay(text: &str) -> Result<Duration, String> {
+pub fn parse_delay(text: &str) -> Result<Duration, String> {
     let number = |digits: &str, unit_s: f64| digits.parse::<f64>().ok().map(|number| number * unit_s);
     let seconds = match (text.strip_suffix("ms"), text.strip_suffix('s')) {
         (Some(digits), _) => number(digits, 0.001),
@@ -248,5 +248,5 @@ pub fn delay(text: &str) -> Result<Duration, String> {
 
 /// Like [`seconds`], but also accepts 0.
 pub fn seconds_or_zero(text: &str) -> Result<f64, String> {
-    if text.parse() == Ok(0.0) { Ok(0.0) } else { seconds(text) }
+    if text.parse() == Ok(0.0) { Ok(0.0) } else { parse_seconds(text) }
 }

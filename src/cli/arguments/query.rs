@@ -8,7 +8,7 @@ use overlay_core::Date;
 use overlay_core::api::request::BoundingBox;
 use overlay_core::time_zone::TimeZone;
 
-use super::strategies::family_help;
+use super::strategies::strategy_help;
 
 /// The output format of result rows.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
@@ -33,10 +33,10 @@ pub struct RangeArgs {
     /// Parameter, such as PM2.5 or ozone (case-insensitive)
     pub parameter: Option<String>,
     /// Minimum concentration, inclusive
-    #[arg(allow_negative_numbers = true, value_parser = bound)]
+    #[arg(allow_negative_numbers = true, value_parser = parse_bound)]
     pub min: Option<f64>,
     /// Maximum concentration, inclusive
-    #[arg(allow_negative_numbers = true, value_parser = bound)]
+    #[arg(allow_negative_numbers = true, value_parser = parse_bound)]
     pub max: Option<f64>,
     /// Table to read [default: the first configured dataset, or the only added one]
     #[arg(long, visible_alias = "dataset", value_name = "NAME")]
@@ -75,7 +75,7 @@ pub struct RangeArgs {
     pub options: ResultArgs,
 }
 
-fn bound(text: &str) -> Result<f64, String> {
+fn parse_bound(text: &str) -> Result<f64, String> {
     text.parse().ok().filter(|bound: &f64| !bound.is_nan()).ok_or_else(|| "expected a number".to_owned())
 }
 
@@ -140,12 +140,12 @@ pub struct ResultArgs {
     #[arg(long)]
     pub allow_partial: bool,
     /// Time limit [default: the Leader's deadline_s]
-    #[arg(long, value_name = "SECONDS", value_parser = seconds)]
+    #[arg(long, value_name = "SECONDS", value_parser = parse_seconds)]
     pub timeout: Option<f64>,
     /// Fail if the Leader dies during the query, instead of resuming on the next Leader
     #[arg(long)]
     pub no_resume: bool,
-    #[arg(long, default_value = overlay_core::api::request::DEFAULT_ENCODING, value_name = "NAME", value_parser = encoding, help = encoding_help())]
+    #[arg(long, default_value = overlay_core::api::request::DEFAULT_ENCODING, value_name = "NAME", value_parser = parse_encoding, help = encoding_help())]
     pub encoding: &'static str,
     /// Use a result from the host cache without contacting the Leader, if it was current at most this long ago
     #[arg(long, value_name = "MS", default_value_t = 0, conflicts_with = "local")]
@@ -161,7 +161,7 @@ pub struct ResultArgs {
     pub verbose: bool,
 }
 
-pub fn seconds(text: &str) -> Result<f64, String> {
+pub fn parse_seconds(text: &str) -> Result<f64, String> {
     let seconds: f64 = text.parse().map_err(|_| format!("{text:?} is not a number of seconds"))?;
     if seconds.is_finite() && seconds > 0.0 && seconds <= 1e9 {
         Ok(seconds)
@@ -171,10 +171,10 @@ pub fn seconds(text: &str) -> Result<f64, String> {
 }
 
 pub fn encoding_help() -> String {
-    family_help("Wire encoding of result chunks", ENCODINGS.iter().map(|entry| (entry.name, entry.help)))
+    strategy_help("Wire encoding of result chunks", ENCODINGS.iter().map(|entry| (entry.name, entry.help)))
 }
 
-pub fn encoding(name: &str) -> Result<&'static str, String> {
+pub fn parse_encoding(name: &str) -> Result<&'static str, String> {
     let names = ENCODINGS.iter().map(|entry| entry.name);
     names.clone().find(|candidate| *candidate == name).ok_or_else(|| {
         format!("unknown encoding {name:?}; available encodings: {}", names.collect::<Vec<_>>().join(", "))

@@ -21,8 +21,8 @@ const WIDTH: usize = 79;
 
 /// Returns the lists of columns and functions that end the help text.
 pub fn sql_help() -> String {
-    let fields = observations();
-    let columns = fields.fields().iter().map(|field| (field.name().as_str(), column_description(field.name())));
+    let schema = observations();
+    let columns = schema.fields().iter().map(|field| (field.name().as_str(), column_description(field.name())));
     let columns = render_list("Columns (run DESCRIBE observations for their types)", columns);
     format!("{columns}\n{}", render_list("Functions in addition to standard SQL", FUNCTIONS.into_iter()))
 }
@@ -30,10 +30,14 @@ pub fn sql_help() -> String {
 fn render_list<'a>(heading: &str, entries: impl Iterator<Item = (&'a str, &'a str)> + Clone) -> String {
     // The width of the empty first column.
     const INDENT: usize = 3;
-    let widest = entries.clone().map(|(name, _)| name.chars().count()).max().unwrap_or(0);
+    let name_width = entries.clone().map(|(name, _)| name.chars().count()).max().unwrap_or(0);
     let mut table = TextTable::new(&["", "", ""]);
-    for (name, text) in entries {
-        table.row(vec![String::new(), name.to_owned(), wrap(text, WIDTH - INDENT - widest - 2).join("\n")]);
+    for (name, description) in entries {
+        table.add_row(vec![
+            String::new(),
+            name.to_owned(),
+            wrap(description, WIDTH - INDENT - name_width - 2).join("\n"),
+        ]);
     }
     let rows = table.render_within(None);
     // The header is empty.

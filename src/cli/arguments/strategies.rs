@@ -33,21 +33,21 @@ pub struct OverrideArgs {
 }
 
 /// Formats the help for a strategy flag: its purpose, followed by each strategy's name and description.
-pub(super) fn family_help<'a>(purpose: &str, table: impl Iterator<Item = (&'a str, &'a str)>) -> String {
-    let lines: Vec<String> = table.map(|(name, help)| format!("{name}: {help}")).collect();
+pub(super) fn strategy_help<'a>(purpose: &str, strategies: impl Iterator<Item = (&'a str, &'a str)>) -> String {
+    let lines: Vec<String> = strategies.map(|(name, help)| format!("{name}: {help}")).collect();
     format!("{purpose} [{}]", lines.join("; "))
 }
 
 fn forwarding_help() -> String {
     let strategies = forwarding::STRATEGIES.iter().map(|strategy| (strategy.name, strategy.help));
-    family_help("Order in which next hops are contacted", strategies)
+    strategy_help("Order in which next hops are contacted", strategies)
 }
 
 fn chunking_help() -> String {
     let strategies = chunking::STRATEGIES.iter().map(|strategy| (strategy.name, strategy.help));
-    family_help("How results are divided into chunks", strategies)
+    strategy_help("How results are divided into chunks", strategies)
 }
 
 pub fn fairness_help() -> String {
-    family_help("Which query starts next", fairness::STRATEGIES.iter().map(|strategy| (strategy.name, strategy.help)))
+    strategy_help("Which query starts next", fairness::STRATEGIES.iter().map(|strategy| (strategy.name, strategy.help)))
 }

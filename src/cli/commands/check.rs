@@ -7,20 +7,20 @@ use overlay_core::api::metrics::{FlowMetrics, Metrics};
 use super::call_leader;
 use crate::cli::arguments::{GlobalArgs, ListArgs, ListFormat};
 use crate::cli::error::{CliError, Exit};
-use crate::cli::output::table::grouped;
+use crate::cli::output::table::format_count;
 use crate::cli::output::{Column, tabulate, to_json};
 
 /// Prints the admission statistics. Exits with 1 if the Leader is not healthy.
-pub fn run(common: &GlobalArgs, arguments: &ListArgs) -> Result<Exit, CliError> {
-    let metrics = call_leader(common, async |client| client.metrics(Duration::from_secs(5)).await)?;
+pub fn run(global: &GlobalArgs, arguments: &ListArgs) -> Result<Exit, CliError> {
+    let metrics = call_leader(global, async |client| client.metrics(Duration::from_secs(5)).await)?;
     match arguments.format.unwrap_or(ListFormat::Table) {
         ListFormat::Json => println!("{}", to_json(&metrics)?),
         ListFormat::Csv => {
             println!("team,running,queued,admitted,refused,displaced,wait_p50_us,wait_p99_us,charged_us");
             for flow in &metrics.flows {
                 let FlowMetrics { flow: team, active, queued, admitted, refused, displaced, charged_us, .. } = flow;
-                let wait = |us: Option<u64>| us.map(|us| us.to_string()).unwrap_or_default();
-                let (p50, p99) = (wait(flow.wait_p50_us), wait(flow.wait_p99_us));
+                let format_wait = |us: Option<u64>| us.map(|us| us.to_string()).unwrap_or_default();
+                let (p50, p99) = (format_wait(flow.wait_p50_us), format_wait(flow.wait_p99_us));
                 println!("{team},{active},{queued},{admitted},{refused},{displaced},{p50},{p99},{charged_us}");
             }
         }
@@ -51,9 +51,9 @@ fn render(metrics: &Metrics) -> String {
         ("team", |flow| flow.flow.clone()),
         (">running", |flow| flow.active.to_string()),
         (">queued", |flow| flow.queued.to_string()),
-        (">admitted", |flow| grouped(flow.admitted)),
-        (">rejected", |flow| grouped(flow.refused)),
-        (">displaced", |flow| grouped(flow.displaced)),
+        (">admitted", |flow| format_count(flow.admitted)),
+        (">rejected", |flow| format_count(flow.refused)),
+        (">displaced", |flow| format_count(flow.displaced)),
         (">wait p50", |flow| flow.wait_p50_us.map(millis).unwrap_or_default()),
         (">wait p99", |flow| flow.wait_p99_us.map(millis).unwrap_or_default()),
         (">charged", |flow| format!("{:.3} s", flow.charged_us as f64 / 1e6)),

@@ -11,19 +11,19 @@ use crate::cli::target::Target;
 use crate::config::join_host_port;
 
 /// Validates the file and prints its nodes, teams, fingerprint and warnings.
-pub fn run(common: &GlobalArgs, file: Option<PathBuf>) -> Result<Exit, CliError> {
-    let path = file.unwrap_or_else(|| common.file());
+pub fn run(global: &GlobalArgs, file: Option<PathBuf>) -> Result<Exit, CliError> {
+    let path = file.unwrap_or_else(|| global.config_path());
     let target = Target::read_file(&path, &OverrideArgs::default())?;
     let config = &target.config;
     let mut table = TextTable::new(&["id", "role", "team", "address", "data", "neighbors"]);
-    for process in config.processes.values() {
-        table.row(vec![
-            process.id.to_string(),
-            process.role.to_string(),
-            process.team.to_string(),
-            join_host_port(&process.host, process.port),
-            if process.holds_data { "yes" } else { "no" }.to_owned(),
-            process.neighbors.iter().map(|id| id.as_str()).collect::<Vec<_>>().join(" "),
+    for node in config.processes.values() {
+        table.add_row(vec![
+            node.id.to_string(),
+            node.role.to_string(),
+            node.team.to_string(),
+            join_host_port(&node.host, node.port),
+            if node.holds_data { "yes" } else { "no" }.to_owned(),
+            node.neighbors.iter().map(|id| id.as_str()).collect::<Vec<_>>().join(" "),
         ]);
     }
     print!("{}", table.render());

@@ -20,24 +20,29 @@ pub struct KeySearch {
 }
 
 /// Runs `overlay get`.
-pub fn run(common: &GlobalArgs, arguments: GetArgs) -> Result<Exit, CliError> {
+pub fn run(global_args: &GlobalArgs, arguments: GetArgs) -> Result<Exit, CliError> {
     let GetArgs { all: _, keys, prefix, by, table, options } = arguments;
     if keys.is_empty() && prefix.is_none() {
-        return query::run(common, QueryKind::Range(RangeFilter { table, ..RangeFilter::default() }), None, options);
+        return query::run(
+            global_args,
+            QueryKind::Range(RangeFilter { table, ..RangeFilter::default() }),
+            None,
+            options,
+        );
     }
-    let table = match table.or_else(|| target::configured_table(common)) {
+    let table = match table.or_else(|| target::configured_table(global_args)) {
         Some(table) => table,
         None if options.local => DEFAULT_TABLE.to_owned(),
         None => {
-            let runtime = target::runtime()?;
-            let client = target::leader(common, &runtime)?;
+            let runtime = target::io_runtime()?;
+            let client = target::leader_client(global_args, &runtime)?;
             runtime.block_on(QueryExecutor::Leader(&client, options.time_zone).default_table())
         }
     };
-    let table = quoted(&table, '"');
+    let table = quote_sql(&table, '"');
     if let Some(prefix) = prefix {
-        let sql = format!("SELECT * FROM {table} WHERE starts_with({by}, {})", quoted(&prefix, '\''));
-        return query::run(common, QueryKind::Sql(sql), None, options);
+        let sql = format!("SELECT * FROM {table} WHERE starts_with({by}, {})", quote_sql(&prefix, '\''));
+        return query::run(global_args, QueryKind::Sql(sql), None, options);
     }
     let mut unique_keys: Vec<String> = Vec::new();
     for key in keys {
@@ -50,7 +55,7 @@ pub fn run(common: &GlobalArgs, arguments: GetArgs) -> Result<Exit, CliError> {
         return Err(CliError::new(Exit::USAGE, message)
             .hint("split the request, or use --prefix or --all, which have no limit"));
     }
-    let literals: Vec<String> = unique_keys.iter().map(|key| quoted(key, '\'')).collect();
+    let literals: Vec<String> = unique_keys.iter().map(|key| quote_sql(key, '\'')).collect();
     let value_rows: Vec<String> = literals.iter().enumerate().map(|(index, key)| format!("({key}, {index})")).collect();
     let predicate = format!("{by} IN ({})", literals.join(", "));
     let sql = format!(
@@ -59,10 +64,10 @@ pub fn run(common: &GlobalArgs, arguments: GetArgs) -> Result<Exit, CliError> {
         value_rows.join(", ")
     );
     let found_keys_query = QueryKind::Sql(format!("SELECT DISTINCT {by} FROM {table} WHERE {predicate}"));
-    query::run(common, QueryKind::Sql(sql), Some(KeySearch { keys: unique_keys, found_keys_query }), options)
+    query::run(global_args, QueryKind::Sql(sql), Some(KeySearch { keys: unique_keys, found_keys_query }), options)
 }
 
 /// Quotes a SQL identifier or string literal, doubling embedded quotes.
-fn quoted(text: &str, quote: char) -> String {
+fn quote_sql(text: &str, quote: char) -> String {
     format!("{quote}{}{quote}", text.replace(quote, &format!("{quote}{quote}")))
 }

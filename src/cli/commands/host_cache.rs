@@ -6,18 +6,18 @@ use serde_json::json;
 use super::HostCacheCommand;
 use crate::cli::arguments::{GlobalArgs, OverrideArgs};
 use crate::cli::error::{CliError, Exit};
-use crate::cli::output::table::{TextTable, bytes, grouped};
+use crate::cli::output::table::{TextTable, format_bytes, format_count};
 use crate::cli::target::Target;
 use crate::node::runtime::host_cache;
 
 /// Maximum number of entries in the table, which lists the largest first.
-const SHOWN_MAX: usize = 20;
+const TABLE_ROWS_MAX: usize = 20;
 
 /// Prints the cache's entries and statistics, or clears it.
-pub fn run(common: &GlobalArgs, command: Option<HostCacheCommand>, as_json: bool) -> Result<Exit, CliError> {
-    let target = Target::read(common, &OverrideArgs::default())?;
+pub fn run(global_args: &GlobalArgs, command: Option<HostCacheCommand>, as_json: bool) -> Result<Exit, CliError> {
+    let target = Target::read(global_args, &OverrideArgs::default())?;
     let cache = host_cache::open(&target.config).map_err(|error| {
-        CliError::caused(Exit::UNREACHABLE, "no host cache is available on this host", &error)
+        CliError::with_cause(Exit::UNREACHABLE, "no host cache is available on this host", &error)
             .hint("enable it with `overlay up --host-cache 256MiB`, or set host_cache.bytes_max in the configuration")
     })?;
     match command {
@@ -48,20 +48,20 @@ fn to_json(
 fn render(mut report: CacheReport) -> String {
     report.entries.sort_by_key(|entry| std::cmp::Reverse(entry.bytes));
     let mut table = TextTable::new(&["entry", ">bytes", ">age", ">stored by pid"]);
-    for entry in report.entries.iter().take(SHOWN_MAX) {
+    for entry in report.entries.iter().take(TABLE_ROWS_MAX) {
         let age = format!("{:.1} s", entry.age.as_secs_f64());
-        table.row(vec![kind_name(entry.kind).to_owned(), bytes(entry.bytes), age, entry.pid.to_string()]);
+        table.add_row(vec![kind_name(entry.kind).to_owned(), format_bytes(entry.bytes), age, entry.pid.to_string()]);
     }
     let entries = match report.entries.len() {
         0 => String::new(),
-        1..=SHOWN_MAX => table.render(),
-        more => format!("{}and {} more\n", table.render(), more - SHOWN_MAX),
+        1..=TABLE_ROWS_MAX => table.render(),
+        total => format!("{}and {} more\n", table.render(), total - TABLE_ROWS_MAX),
     };
-    let [hits, misses, evictions, damaged] =
-        [report.hits, report.misses, report.evictions, report.corrupt].map(grouped);
-    let (count, used, all) = (report.entries.len(), bytes(report.bytes), bytes(report.bytes_max));
+    let [hits, misses, evictions, corrupt_count] =
+        [report.hits, report.misses, report.evictions, report.corrupt].map(format_count);
+    let (count, used, capacity) = (report.entries.len(), format_bytes(report.bytes), format_bytes(report.bytes_max));
     format!(
-        "{entries}entries {count}, {used} of {all}; hits {hits}, misses {misses}, evictions {evictions}, corrupt \
-             {damaged}\n"
+        "{entries}entries {count}, {used} of {capacity}; hits {hits}, misses {misses}, evictions {evictions}, corrupt \
+             {corrupt_count}\n"
     )
 }

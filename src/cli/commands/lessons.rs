@@ -18,19 +18,19 @@ use crate::node::runtime::injected_faults::Lessons;
 use crate::node::runtime::{os, state_dir};
 
 /// Runs one command and prints its effect and how to observe it.
-pub fn run(common: &GlobalArgs, lesson: &Lesson) -> Result<Exit, CliError> {
-    let target = Target::read(common, &OverrideArgs::default())?;
+pub fn run(global_args: &GlobalArgs, lesson: &Lesson) -> Result<Exit, CliError> {
+    let target = Target::read(global_args, &OverrideArgs::default())?;
     if !target.config.lessons {
         let hint = "set \"lessons\": true in the configuration and restart, or try `overlay demo --keep`";
         return Err(CliError::new(Exit::USAGE, "fault injection is disabled for this cluster").hint(hint));
     }
-    let flag = target::config_flag(common);
+    let flag = target::config_flag(global_args);
     let message = match lesson {
-        Lesson::Kill { id } => kill(&target, &target.process(id)?, &flag)?,
-        Lesson::Pause { id } => pause(&target, &target.process(id)?, &flag)?,
-        Lesson::Resume { id } => resume(&target, &target.process(id)?)?,
-        Lesson::Restart { id } => restart(common, &target, &target.process(id)?)?,
-        Lesson::Slow { id, delay } => slow(&target, &target.process(id)?, *delay, &flag)?,
+        Lesson::Kill { id } => kill(&target, &target.configured_node_id(id)?, &flag)?,
+        Lesson::Pause { id } => pause(&target, &target.configured_node_id(id)?, &flag)?,
+        Lesson::Resume { id } => resume(&target, &target.configured_node_id(id)?)?,
+        Lesson::Restart { id } => restart(global_args, &target, &target.configured_node_id(id)?)?,
+        Lesson::Slow { id, delay } => slow(&target, &target.configured_node_id(id)?, *delay, &flag)?,
         Lesson::Cut { link } => cut(&target, link, &flag)?,
         Lesson::Heal => heal(&target, &flag)?,
     };
@@ -44,12 +44,13 @@ pub fn active_faults(config: &Config) -> Option<String> {
 }
 
 /// Returns a note that lists the active faults and the command that removes them.
-pub fn active_faults_note(config: &Config, flag: &str) -> Option<String> {
-    active_faults(config).map(|faults| format!("injected faults: {faults}; remove them with `overlay{flag} heal`"))
+pub fn active_faults_note(config: &Config, config_flag: &str) -> Option<String> {
+    active_faults(config)
+        .map(|faults| format!("injected faults: {faults}; remove them with `overlay{config_flag} heal`"))
 }
 
 /// Returns the process id of a running local node.
-fn pid(target: &Target, id: &NodeId) -> Result<u32, CliError> {
+fn running_pid(target: &Target, id: &NodeId) -> Result<u32, CliError> {
     let pid = state_dir::local_pid(&target.config, id).filter(|_| state_dir::is_locked(&target.config, id));
     pid.ok_or_else(|| {
         CliError::new(Exit::FAILED, format!("{id} is not running"))
@@ -57,81 +58,82 @@ fn pid(target: &Target, id: &NodeId) -> Result<u32, CliError> {
     })
 }
 
-fn check_signal(id: &NodeId, sent: io::Result<()>) -> Result<(), CliError> {
-    sent.map_err(|error| CliError::caused(Exit::FAILED, format!("cannot send a signal to {id}"), &error))
+fn check_signal(id: &NodeId, send_result: io::Result<()>) -> Result<(), CliError> {
+    send_result.map_err(|error| CliError::with_cause(Exit::FAILED, format!("cannot send a signal to {id}"), &error))
 }
 
-fn kill(target: &Target, id: &NodeId, flag: &str) -> Result<String, CliError> {
-    check_signal(id, os::kill(pid(target, id)?))?;
+fn kill(target: &Target, id: &NodeId, config_flag: &str) -> Result<String, CliError> {
+    check_signal(id, os::kill(running_pid(target, id)?))?;
     update_faults(target, |lessons| lessons.pause(id, false))?;
     let repair_delay_s = target.config.repair_after_s + 5;
     let mut message = format!("killed {id}, simulating a power failure");
     if *id == target.config.leader().id {
-        message.push_str(&format!("\nthe next node in the succession becomes Leader; see `overlay{flag} status`"));
+        message
+            .push_str(&format!("\nthe next node in the succession becomes Leader; see `overlay{config_flag} status`"));
     }
     if target.config.process(id).is_some_and(|process| process.holds_data) {
         message.push_str(&format!(
-            "\nits partitions are re-replicated in {repair_delay_s} s; see `overlay{flag} partitions`"
+            "\nits partitions are re-replicated in {repair_delay_s} s; see `overlay{config_flag} partitions`"
         ));
     }
-    message.push_str(&format!("\nstart it again with `overlay{flag} restart {id}`"));
+    message.push_str(&format!("\nstart it again with `overlay{config_flag} restart {id}`"));
     Ok(message)
 }
 
-fn pause(target: &Target, id: &NodeId, flag: &str) -> Result<String, CliError> {
-    check_signal(id, os::pause(pid(target, id)?, true))?;
+fn pause(target: &Target, id: &NodeId, config_flag: &str) -> Result<String, CliError> {
+    check_signal(id, os::pause(running_pid(target, id)?, true))?;
     update_faults(target, |lessons| lessons.pause(id, true))?;
     Ok(format!(
         "paused {id}: it no longer responds, and requests to it time out in a few seconds\nresume it with \
-             `overlay{flag} resume {id}`"
+             `overlay{config_flag} resume {id}`"
     ))
 }
 
 fn resume(target: &Target, id: &NodeId) -> Result<String, CliError> {
-    check_signal(id, os::pause(pid(target, id)?, false))?;
+    check_signal(id, os::pause(running_pid(target, id)?, false))?;
     update_faults(target, |lessons| lessons.pause(id, false))?;
     Ok(format!("resumed {id}"))
 }
 
-fn restart(common: &GlobalArgs, target: &Target, id: &NodeId) -> Result<String, CliError> {
-    let runtime = target::runtime()?;
-    if pid(target, id).is_ok() {
+fn restart(global_args: &GlobalArgs, target: &Target, id: &NodeId) -> Result<String, CliError> {
+    let runtime = target::io_runtime()?;
+    if running_pid(target, id).is_ok() {
         runtime.block_on(spawn::stop(target, std::slice::from_ref(id)));
     }
     update_faults(target, |lessons| lessons.pause(id, false))?;
-    let mut started = [spawn::start(common, &OverrideArgs::default(), target, id, Lifetime::Detached)?];
+    let mut started = [spawn::start(global_args, &OverrideArgs::default(), target, id, Lifetime::Detached)?];
     let statuses = runtime.block_on(up::wait_until_serving(target, &mut started))?;
     let states: Vec<String> = statuses.iter().map(up::describe_state).collect();
     Ok(format!("restarted {id} (pid {}): {}", started[0].child.id(), states.join(", ")))
 }
 
 fn update_faults(target: &Target, update_faults: impl FnOnce(&mut Lessons)) -> Result<(), CliError> {
-    let changed = Lessons::read(&target.config).and_then(|mut lessons| {
+    let result = Lessons::read(&target.config).and_then(|mut lessons| {
         update_faults(&mut lessons);
         lessons.write(&target.config)
     });
-    changed.map_err(|error| {
-        CliError::caused(Exit::FAILED, "cannot update the list of injected faults", &error)
+    result.map_err(|error| {
+        CliError::with_cause(Exit::FAILED, "cannot update the list of injected faults", &error)
             .hint("reset it with `overlay heal`")
     })
 }
 
-fn slow(target: &Target, id: &NodeId, delay: Duration, flag: &str) -> Result<String, CliError> {
+fn slow(target: &Target, id: &NodeId, delay: Duration, config_flag: &str) -> Result<String, CliError> {
     update_faults(target, |lessons| lessons.slow(id, delay))?;
     Ok(match delay.as_millis() {
         0 => format!("removed the delay of {id}"),
         delay => format!(
-            "messages to and from {id} are delayed by {delay} ms; see `overlay{flag} trace`\nremove the delay \
-                 with `overlay{flag} heal`"
+            "messages to and from {id} are delayed by {delay} ms; see `overlay{config_flag} trace`\nremove the delay \
+                 with `overlay{config_flag} heal`"
         ),
     })
 }
 
-fn cut(target: &Target, link: &str, flag: &str) -> Result<String, CliError> {
+fn cut(target: &Target, link: &str, config_flag: &str) -> Result<String, CliError> {
     let ends = link.split_once('-').ok_or_else(|| {
         CliError::new(Exit::USAGE, format!("invalid link {link:?}")).hint("specify two node ids, such as A-B")
     })?;
-    let (a, b) = (target.process(ends.0)?, target.process(ends.1)?);
+    let (a, b) = (target.configured_node_id(ends.0)?, target.configured_node_id(ends.1)?);
     if a == b {
         return Err(CliError::new(Exit::USAGE, format!("{a} has no link to itself")));
     }
@@ -140,30 +142,30 @@ fn cut(target: &Target, link: &str, flag: &str) -> Result<String, CliError> {
         return Ok(format!("{a} and {b} have no configured link, and now cannot adopt one either"));
     }
     Ok(format!(
-        "cut the link between {a} and {b}; `overlay{flag} peers` shows it in a few seconds\nrestore it with \
-             `overlay{flag} heal`"
+        "cut the link between {a} and {b}; `overlay{config_flag} peers` shows it in a few seconds\nrestore it with \
+             `overlay{config_flag} heal`"
     ))
 }
 
 /// Restores all links and resumes all paused nodes.
-fn heal(target: &Target, flag: &str) -> Result<String, CliError> {
+fn heal(target: &Target, config_flag: &str) -> Result<String, CliError> {
     // An unreadable fault file is overwritten too.
     let faults = Lessons::read(&target.config).ok().and_then(|lessons| lessons.describe());
     let reset = Lessons::default().write(&target.config);
-    reset.map_err(|error| CliError::caused(Exit::FAILED, "cannot restore the links", &error))?;
-    let mut dead = Vec::new();
+    reset.map_err(|error| CliError::with_cause(Exit::FAILED, "cannot restore the links", &error))?;
+    let mut stopped_nodes = Vec::new();
     for id in target.config.processes.keys() {
-        match pid(target, id) {
+        match running_pid(target, id) {
             Ok(pid) => check_signal(id, os::pause(pid, false))?,
-            Err(_) => dead.push(id),
+            Err(_) => stopped_nodes.push(id),
         }
     }
     let mut message = "restored all links and resumed all nodes".to_owned();
     if let Some(faults) = faults {
         message.push_str(&format!("; removed faults: {faults}"));
     }
-    for id in dead {
-        message.push_str(&format!("\n{id} is not running; start it with `overlay{flag} restart {id}`"));
+    for id in stopped_nodes {
+        message.push_str(&format!("\n{id} is not running; start it with `overlay{config_flag} restart {id}`"));
     }
     Ok(message)
 }

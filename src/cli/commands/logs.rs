@@ -23,41 +23,46 @@ const CALL_TIMEOUT: Duration = Duration::from_secs(5);
 const CLEANUP_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Prints the last lines of the log and, with `-f`, new lines as they are written.
-pub fn run(common: &GlobalArgs, arguments: &LogsArgs) -> Result<Exit, CliError> {
-    let target = Target::read(common, &OverrideArgs::default())?;
+pub fn run(global_args: &GlobalArgs, arguments: &LogsArgs) -> Result<Exit, CliError> {
+    let target = Target::read(global_args, &OverrideArgs::default())?;
     let interrupt = Interrupt::listen(CLEANUP_TIMEOUT)?;
-    let runtime = target::runtime()?;
-    let (id, address) = match target.process(&arguments.id) {
+    let runtime = target::io_runtime()?;
+    let (id, address) = match target.configured_node_id(&arguments.id) {
         // A node without an address is not running here, and is not known to run elsewhere.
         Ok(id) => (id.clone(), target.address(&id).ok()),
         Err(_) => target.node(&arguments.id, &runtime).map(|(id, address)| (id, Some(address)))?,
     };
     runtime.block_on(async {
         tokio::select! {
-            shown = show(&target, &id, address, arguments) => shown,
+            result = stream_log(&target, &id, address, arguments) => result,
             () = interrupt.wait() => Ok(Exit::INTERRUPTED),
         }
     })
 }
 
-async fn show(target: &Target, id: &NodeId, address: Option<String>, arguments: &LogsArgs) -> Result<Exit, CliError> {
-    let Some(address) = address else { return show_file(target, id, arguments) };
+async fn stream_log(
+    target: &Target,
+    id: &NodeId,
+    address: Option<String>,
+    arguments: &LogsArgs,
+) -> Result<Exit, CliError> {
+    let Some(address) = address else { return print_log_file(target, id, arguments) };
     let client = target.client_for(&address);
     let request = LogRequest { node: id.clone(), lines: arguments.lines, follow: arguments.follow };
     let mut lines = match client.node().logs(request, CALL_TIMEOUT).await {
         Ok(lines) => lines,
-        Err(failure) if is_unreachable(&failure) => return show_file(target, id, arguments),
+        Err(failure) if is_unreachable(&failure) => return print_log_file(target, id, arguments),
         Err(failure) => return Err(CliError::from_failure(&failure, &address)),
     };
-    while let Some(next) = lines.next().await {
-        match next {
-            Ok(next) if print(&next) => {}
+    while let Some(response) = lines.next().await {
+        match response {
+            Ok(batch) if print_lines(&batch) => {}
             // The reader closed the pipe.
             Ok(_) => return Ok(Exit::OK),
             Err(failure) if is_unreachable(&failure) => {
                 let message = format!("lost the connection to {id} at {address}");
                 let hint = format!("run `overlay logs {id}` on its host to see the end of its log");
-                return Err(CliError::caused(Exit::UNREACHABLE, message, &failure).hint(hint));
+                return Err(CliError::with_cause(Exit::UNREACHABLE, message, &failure).hint(hint));
             }
             Err(failure) => return Err(CliError::from_failure(&failure, &address)),
         }
@@ -69,29 +74,29 @@ async fn show(target: &Target, id: &NodeId, address: Option<String>, arguments: 
 }
 
 /// Prints the log file of an unreachable node. Fails if the node belongs on another host.
-fn show_file(target: &Target, id: &NodeId, arguments: &LogsArgs) -> Result<Exit, CliError> {
+fn print_log_file(target: &Target, id: &NodeId, arguments: &LogsArgs) -> Result<Exit, CliError> {
     let host = target.config.process(id).map(|process| process.host.clone()).unwrap_or_default();
     if !spawn::local_ids(target).contains(id) {
         return Err(CliError::new(Exit::UNREACHABLE, format!("cannot reach {id} on {host}"))
             .hint(format!("run `overlay logs {id}` on {host}, or `overlay doctor` on this host")));
     }
-    let path = local_state::project().directory.join(log::path_of(id));
+    let path = local_state::project().directory.join(log::log_path(id));
     let mut reader = LogReader::open(&path, arguments.lines).map_err(|error| {
         let message = format!("{id} is not running, and its log {} cannot be opened", path.display());
-        CliError::caused(Exit::UNREACHABLE, message, &error).hint(format!(
+        CliError::with_cause(Exit::UNREACHABLE, message, &error).hint(format!(
             "start it with `overlay up --only {id}`; with --config, logs are in the directory where the node \
                      was started"
         ))
     })?;
     let unreadable =
-        |error: io::Error| CliError::caused(Exit::FAILED, format!("cannot read {}", path.display()), &error);
+        |error: io::Error| CliError::with_cause(Exit::FAILED, format!("cannot read {}", path.display()), &error);
     loop {
-        let next = reader.next_lines().map_err(unreadable)?;
-        if next.is_empty() || !print(&next) {
+        let lines = reader.next_lines().map_err(unreadable)?;
+        if lines.is_empty() || !print_lines(&lines) {
             break;
         }
     }
-    print(&Vec::from_iter(reader.take_partial_line()));
+    print_lines(&Vec::from_iter(reader.take_partial_line()));
     eprintln!("{id} is not running; these are the last lines of {}", path.display());
     Ok(Exit::OK)
 }
@@ -102,21 +107,21 @@ fn is_unreachable(failure: &Failure) -> bool {
 }
 
 /// Writes the lines to stdout. Returns `false` if the write fails, for example because the pipe is closed.
-fn print(lines: &[String]) -> bool {
+fn print_lines(lines: &[String]) -> bool {
     let mut out = io::stdout().lock();
     lines.iter().try_for_each(|line| writeln!(out, "{}", escape_control_chars(line))).and_then(|()| out.flush()).is_ok()
 }
 
 /// Escapes characters that a terminal would interpret, because a log may quote untrusted input.
 fn escape_control_chars(line: &str) -> String {
-    let mut text = String::with_capacity(line.len());
+    let mut escaped = String::with_capacity(line.len());
     for character in line.chars() {
-        // The second group changes the direction of the following text.
+        // Besides control characters, escape the Unicode line separators and the characters that change text direction.
         let needs_escape = (character.is_control() && character != '\t')
             || matches!(character, '\u{200e}' | '\u{200f}' | '\u{2028}'..='\u{202e}' | '\u{2066}'..='\u{2069}');
-        if needs_escape { text.extend(character.escape_default()) } else { text.push(character) }
+        if needs_escape { escaped.extend(character.escape_default()) } else { escaped.push(character) }
     }
-    text
+    escaped
 }
 
 #[cfg(test)]

@@ -10,12 +10,12 @@ use clap_complete::{Shell, generate};
 use super::Arguments;
 use crate::cli::error::{CliError, Exit};
 
-const NAME: &str = "overlay";
+const PROGRAM_NAME: &str = "overlay";
 
 /// Prints a script that lets the shell complete commands and options.
 pub fn completions(shell: Shell) -> Result<Exit, CliError> {
     let mut script = Vec::new();
-    generate(shell, &mut Arguments::command(), NAME, &mut script);
+    generate(shell, &mut Arguments::command(), PROGRAM_NAME, &mut script);
     print!("{}", String::from_utf8_lossy(&script));
     Ok(Exit::OK)
 }
@@ -24,14 +24,13 @@ pub fn completions(shell: Shell) -> Result<Exit, CliError> {
 pub fn man(directory: Option<&Path>) -> Result<Exit, CliError> {
     let Some(directory) = directory else {
         let mut page = Vec::new();
-        let written = clap_mangen::Man::new(Arguments::command()).render(&mut page);
-        written.map_err(|error| CliError::caused(Exit::FAILED, "cannot render the manual", &error))?;
+        let result = clap_mangen::Man::new(Arguments::command()).render(&mut page);
+        result.map_err(|error| CliError::with_cause(Exit::FAILED, "cannot render the manual", &error))?;
         print!("{}", String::from_utf8_lossy(&page));
         return Ok(Exit::OK);
     };
-    let written =
-        fs::create_dir_all(directory).and_then(|()| clap_mangen::generate_to(Arguments::command(), directory));
+    let result = fs::create_dir_all(directory).and_then(|()| clap_mangen::generate_to(Arguments::command(), directory));
     let message = || format!("cannot write the manual to {}", directory.display());
-    written.map_err(|error| CliError::caused(Exit::FAILED, message(), &error))?;
+    result.map_err(|error| CliError::with_cause(Exit::FAILED, message(), &error))?;
     Ok(Exit::OK)
 }

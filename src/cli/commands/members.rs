@@ -10,34 +10,34 @@ use crate::cli::error::{CliError, Exit};
 
 /// Calls the Leader's member service and returns its response and address.
 fn call_members<T>(
-    common: &GlobalArgs,
+    global_args: &GlobalArgs,
     call: impl AsyncFn(&MemberConnection) -> Result<T, Failure>,
 ) -> Result<(T, String), CliError> {
-    super::call_leader(common, async |client| {
-        let response = client.at_leader(async |node| call(node.members()).await).await?;
+    super::call_leader(global_args, async |client| {
+        let response = client.call_leader(async |node| call(node.members()).await).await?;
         Ok((response, client.address().to_owned()))
     })
 }
 
 /// Creates a join token and prints the argument for `overlay node --join`.
-pub fn token(common: &GlobalArgs) -> Result<Exit, CliError> {
-    let (token, address) = call_members(common, MemberConnection::create_token)?;
+pub fn create_token(global_args: &GlobalArgs) -> Result<Exit, CliError> {
+    let (token, address) = call_members(global_args, MemberConnection::create_token)?;
     println!("{address}#{token}");
     eprintln!("valid for one node and one hour; use it with `overlay node --join HOST:PORT#TOKEN`");
     Ok(Exit::OK)
 }
 
 /// Revokes all unused join tokens.
-pub fn revoke_tokens(common: &GlobalArgs) -> Result<Exit, CliError> {
-    let (count, _) = call_members(common, MemberConnection::revoke_tokens)?;
+pub fn revoke_tokens(global_args: &GlobalArgs) -> Result<Exit, CliError> {
+    let (count, _) = call_members(global_args, MemberConnection::revoke_tokens)?;
     println!("revoked {}", plural(count, "token"));
     Ok(Exit::OK)
 }
 
-/// Removes a member after others have taken over its partitions.
-pub fn leave(common: &GlobalArgs, id: &str, force: bool) -> Result<Exit, CliError> {
+/// Removes a member after other nodes have taken over its partitions.
+pub fn leave(global_args: &GlobalArgs, id: &str, force: bool) -> Result<Exit, CliError> {
     let node = NodeId::from(id);
-    let (outcome, _) = call_members(common, async |members| members.remove(&node, force).await)?;
+    let (outcome, _) = call_members(global_args, async |members| members.remove(&node, force).await)?;
     println!("{id} has left the cluster; other nodes now store its {}", plural(outcome.partitions, "partition"));
     if outcome.abandoned > 0 {
         eprintln!(
@@ -50,15 +50,15 @@ pub fn leave(common: &GlobalArgs, id: &str, force: bool) -> Result<Exit, CliErro
 }
 
 /// Replaces the cluster key, which locks out non-members that have the old key.
-pub fn rotate_key(common: &GlobalArgs) -> Result<Exit, CliError> {
-    let (rotation, _) = call_members(common, MemberConnection::rotate_key)?;
+pub fn rotate_key(global_args: &GlobalArgs) -> Result<Exit, CliError> {
+    let (rotation, _) = call_members(global_args, MemberConnection::rotate_key)?;
     let count = rotation.updated.len();
     let (nodes, verb) = (plural(count, "node"), agree(count, "has", "have"));
     println!("{nodes} now {verb} the new key; the old key is no longer accepted");
     if rotation.unreachable.is_empty() {
         return Ok(Exit::OK);
     }
-    let unreachable = overlay_core::ids::names(&rotation.unreachable, " ");
+    let unreachable = overlay_core::ids::join_ids(&rotation.unreachable, " ");
     eprintln!("unreachable, and locked out until they have the new key: {unreachable}");
     eprintln!("copy STATE_DIR/cluster.key to their hosts, then restart them");
     Ok(Exit::PARTIAL)

@@ -18,11 +18,11 @@ use crate::cli::target::{self, Target};
 const CALL_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Fetches and prints the metrics. Exits with 4 if any node is unreachable.
-pub fn run(common: &GlobalArgs, arguments: &MetricsArgs) -> Result<Exit, CliError> {
-    let runtime = target::runtime()?;
+pub fn run(global_args: &GlobalArgs, arguments: &MetricsArgs) -> Result<Exit, CliError> {
+    let runtime = target::io_runtime()?;
     let mut clients: Vec<(String, Client)> = Vec::new();
     if arguments.all || arguments.id.is_some() {
-        let target = Target::read(common, &OverrideArgs::default())?;
+        let target = Target::read(global_args, &OverrideArgs::default())?;
         let nodes = match &arguments.id {
             Some(id) => vec![target.node(id, &runtime)?],
             None => {
@@ -37,55 +37,55 @@ pub fn run(common: &GlobalArgs, arguments: &MetricsArgs) -> Result<Exit, CliErro
             clients.push((id.to_string(), Client::new(&address)));
         }
     } else {
-        clients.push(("the Leader".to_owned(), target::leader(common, &runtime)?));
+        clients.push(("the Leader".to_owned(), target::leader_client(global_args, &runtime)?));
     }
     let responses =
         runtime.block_on(futures::future::join_all(clients.iter().map(|(_, client)| client.metrics(CALL_TIMEOUT))));
     let mut snapshots: Vec<Metrics> = Vec::new();
-    let mut failed: Vec<(&str, &Client, Failure)> = Vec::new();
+    let mut failures: Vec<(&str, &Client, Failure)> = Vec::new();
     for ((name, client), response) in clients.iter().zip(responses) {
         match response {
             Ok(metrics) => snapshots.push(metrics),
-            Err(failure) => failed.push((name, client, failure)),
+            Err(failure) => failures.push((name, client, failure)),
         }
     }
     if snapshots.is_empty()
-        && let Some((_, client, failure)) = failed.first()
+        && let Some((_, client, failure)) = failures.first()
     {
         return Err(CliError::from_failure(failure, client.address()));
     }
     print!("{}", render(&snapshots, arguments.format.unwrap_or(MetricsFormat::Table), arguments.all)?);
-    for (name, client, failure) in &failed {
+    for (name, client, failure) in &failures {
         eprintln!("{name} at {} did not respond: {failure}", client.address());
     }
-    Ok(if failed.is_empty() { Exit::OK } else { Exit::UNREACHABLE })
+    Ok(if failures.is_empty() { Exit::OK } else { Exit::UNREACHABLE })
 }
 
 /// Returns the scalar metrics as name-value pairs: `process_id` first, then sorted by name. They are derived from the
 /// JSON form, so new metrics appear automatically.
-fn fields(metrics: &Metrics) -> Result<Vec<(String, String)>, CliError> {
+fn scalar_fields(metrics: &Metrics) -> Result<Vec<(String, String)>, CliError> {
     let value = serde_json::to_value(metrics)
-        .map_err(|error| CliError::caused(Exit::FAILED, "cannot serialize the metrics", &error))?;
-    let text = |value: &serde_json::Value| match value {
+        .map_err(|error| CliError::with_cause(Exit::FAILED, "cannot serialize the metrics", &error))?;
+    let format_value = |value: &serde_json::Value| match value {
         serde_json::Value::String(text) => text.clone(),
         serde_json::Value::Number(number) if number.is_f64() => format!("{:.3}", number.as_f64().unwrap_or(0.0)),
         other => other.to_string(),
     };
     let map = value.as_object().cloned().unwrap_or_default();
-    // Nested tables are omitted; `overlay check` shows the one per team.
+    // Array-valued metrics are omitted; `overlay check` shows the per-team statistics.
     let is_scalar = |value: &serde_json::Value| !value.is_array();
     let scalars = map.iter().filter(|(_, value)| is_scalar(value));
-    let mut fields: Vec<_> = scalars.map(|(name, value)| (name.clone(), text(value))).collect();
+    let mut fields: Vec<_> = scalars.map(|(name, value)| (name.clone(), format_value(value))).collect();
     fields.sort_by_key(|(name, _)| name != "process_id");
     Ok(fields)
 }
 
-fn render(snapshots: &[Metrics], format: MetricsFormat, all: bool) -> Result<String, CliError> {
+fn render(snapshots: &[Metrics], format: MetricsFormat, all_nodes: bool) -> Result<String, CliError> {
     match format {
-        MetricsFormat::Json if all => Ok(to_json(&snapshots)? + "\n"),
+        MetricsFormat::Json if all_nodes => Ok(to_json(&snapshots)? + "\n"),
         MetricsFormat::Json => Ok(snapshots.iter().map(to_json).collect::<Result<Vec<_>, _>>()?.join("\n") + "\n"),
         MetricsFormat::Csv => {
-            let rows = snapshots.iter().map(fields).collect::<Result<Vec<_>, _>>()?;
+            let rows = snapshots.iter().map(scalar_fields).collect::<Result<Vec<_>, _>>()?;
             let header = rows.first().map(|row| row.iter().map(|(name, _)| name.as_str()).collect::<Vec<_>>());
             let mut text = header.unwrap_or_default().join(",") + "\n";
             for row in rows {
@@ -93,12 +93,12 @@ fn render(snapshots: &[Metrics], format: MetricsFormat, all: bool) -> Result<Str
             }
             Ok(text)
         }
-        MetricsFormat::Prometheus => Ok(prometheus::exposition(snapshots, ScrapeFormat::Text)),
-        MetricsFormat::Table if all => Ok(metrics_table::render(snapshots)),
+        MetricsFormat::Prometheus => Ok(prometheus::format_metrics(snapshots, ScrapeFormat::Text)),
+        MetricsFormat::Table if all_nodes => Ok(metrics_table::render(snapshots)),
         MetricsFormat::Table => {
             let mut table = TextTable::new(&["metric", "value"]);
             for metrics in snapshots {
-                fields(metrics)?.into_iter().for_each(|(name, value)| table.row(vec![name, value]));
+                scalar_fields(metrics)?.into_iter().for_each(|(name, value)| table.add_row(vec![name, value]));
             }
             Ok(table.render())
         }

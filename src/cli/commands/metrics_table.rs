@@ -6,46 +6,46 @@ use std::time::Duration;
 use overlay_core::api::metrics::Metrics;
 use overlay_core::plural::plural;
 
-use crate::cli::output::table::{bytes, grouped};
+use crate::cli::output::table::{format_bytes, format_count};
 use crate::cli::output::{Column, tabulate};
 
 /// Placeholder for a metric that the node's platform does not provide.
 const UNKNOWN: &str = "unknown";
 /// Maximum line width, in columns.
-const WIDTH: usize = 80;
+const LINE_WIDTH_MAX: usize = 80;
 
 /// Renders all tables.
 pub(crate) fn render(snapshots: &[Metrics]) -> String {
-    let mut parts = vec![nodes(snapshots), work(snapshots), caches(snapshots)];
+    let mut sections = vec![render_nodes(snapshots), render_load(snapshots), render_caches(snapshots)];
     if snapshots.iter().any(|metrics| metrics.host_cache_misses + metrics.host_cache_hits > 0) {
-        parts.push(host_cache(snapshots));
+        sections.push(render_host_cache(snapshots));
     }
-    parts.extend(snapshots.iter().filter(|metrics| metrics.role == "leader").map(leader_summary));
-    let trips = round_trips(snapshots);
-    if !trips.is_empty() {
-        parts.push(trips);
+    sections.extend(snapshots.iter().filter(|metrics| metrics.role == "leader").map(render_leader_summary));
+    let round_trip_section = render_round_trips(snapshots);
+    if !round_trip_section.is_empty() {
+        sections.push(round_trip_section);
     }
-    parts.join("\n")
+    sections.join("\n")
 }
 
 /// Renders each node's role, state and resource usage.
-fn nodes(snapshots: &[Metrics]) -> String {
+fn render_nodes(snapshots: &[Metrics]) -> String {
     let columns: [Column<Metrics>; 9] = [
         ("id", |metrics| metrics.process_id.clone()),
         ("role", |metrics| metrics.role.clone()),
         ("state", |metrics| metrics.state.clone()),
-        (">up", |metrics| duration(Duration::from_millis(metrics.uptime_ms))),
-        (">cpu", |metrics| metrics.cpu_ms.map_or(UNKNOWN.into(), |ms| duration(Duration::from_millis(ms)))),
-        (">memory", |metrics| metrics.memory_bytes.map_or(UNKNOWN.into(), bytes)),
+        (">up", |metrics| format_duration(Duration::from_millis(metrics.uptime_ms))),
+        (">cpu", |metrics| metrics.cpu_ms.map_or(UNKNOWN.into(), |ms| format_duration(Duration::from_millis(ms)))),
+        (">memory", |metrics| metrics.memory_bytes.map_or(UNKNOWN.into(), format_bytes)),
         (">days", |metrics| metrics.partitions_held.to_string()),
-        (">rows", |metrics| grouped(metrics.rows_held)),
-        (">data", |metrics| bytes(metrics.data_bytes_held)),
+        (">rows", |metrics| format_count(metrics.rows_held)),
+        (">data", |metrics| format_bytes(metrics.data_bytes_held)),
     ];
     tabulate(snapshots, &columns).render()
 }
 
 /// Renders each node's current load and recent output rate.
-fn work(snapshots: &[Metrics]) -> String {
+fn render_load(snapshots: &[Metrics]) -> String {
     let columns: [Column<Metrics>; 8] = [
         ("id", |metrics| metrics.process_id.clone()),
         (">running", |metrics| running_queries(metrics).to_string()),
@@ -53,8 +53,8 @@ fn work(snapshots: &[Metrics]) -> String {
         (">scans", |metrics| metrics.scans_running.to_string()),
         (">busy cores", |metrics| metrics.turns_given.to_string()),
         (">ready jobs", |metrics| metrics.turns_waiting.to_string()),
-        (">rows/s", |metrics| grouped(metrics.rows_per_s.round() as u64)),
-        (">bytes/s", |metrics| bytes(metrics.bytes_per_s.round() as u64)),
+        (">rows/s", |metrics| format_count(metrics.rows_per_s.round() as u64)),
+        (">bytes/s", |metrics| format_bytes(metrics.bytes_per_s.round() as u64)),
     ];
     tabulate(snapshots, &columns).render()
 }
@@ -65,41 +65,41 @@ fn running_queries(metrics: &Metrics) -> u64 {
 
 /// Renders the SQL plan cache and the Parquet footer cache, which serves partitions that do not fit in memory. Hits and
 /// misses are counted since startup.
-fn caches(snapshots: &[Metrics]) -> String {
+fn render_caches(snapshots: &[Metrics]) -> String {
     let columns: [Column<Metrics>; 8] = [
         ("id", |metrics| metrics.process_id.clone()),
-        (">plans", |metrics| grouped(metrics.plan_cache_entries)),
-        (">hits", |metrics| grouped(metrics.plan_cache_hits)),
-        (">misses", |metrics| grouped(metrics.plan_cache_misses)),
-        (">footers", |metrics| grouped(metrics.footer_cache_entries)),
-        (">memory", |metrics| bytes(metrics.footer_cache_bytes)),
-        (">hits", |metrics| grouped(metrics.footer_cache_hits)),
-        (">misses", |metrics| grouped(metrics.footer_cache_misses)),
+        (">plans", |metrics| format_count(metrics.plan_cache_entries)),
+        (">hits", |metrics| format_count(metrics.plan_cache_hits)),
+        (">misses", |metrics| format_count(metrics.plan_cache_misses)),
+        (">footers", |metrics| format_count(metrics.footer_cache_entries)),
+        (">memory", |metrics| format_bytes(metrics.footer_cache_bytes)),
+        (">hits", |metrics| format_count(metrics.footer_cache_hits)),
+        (">misses", |metrics| format_count(metrics.footer_cache_misses)),
     ];
     tabulate(snapshots, &columns).render()
 }
 
 /// Renders each node's hits and misses in the host cache.
-fn host_cache(snapshots: &[Metrics]) -> String {
+fn render_host_cache(snapshots: &[Metrics]) -> String {
     let columns: [Column<Metrics>; 3] = [
         ("id", |metrics| metrics.process_id.clone()),
-        (">host cache: hits", |metrics| grouped(metrics.host_cache_hits)),
-        (">misses", |metrics| grouped(metrics.host_cache_misses)),
+        (">host cache: hits", |metrics| format_count(metrics.host_cache_hits)),
+        (">misses", |metrics| format_count(metrics.host_cache_misses)),
     ];
     tabulate(snapshots, &columns).render()
 }
 
 /// Renders the Leader's result storage, admission counts and active strategies.
-fn leader_summary(metrics: &Metrics) -> String {
+fn render_leader_summary(metrics: &Metrics) -> String {
     let mode = if metrics.async_forwarding { "async" } else { "blocking" };
     format!(
         "{}: {} of {} in memory, {} of {} on disk\n{}: {} admitted, {} rejected, {:.1} ms on average\n{} \
              strategies: {} ({mode}), {}, {}\n",
         plural(metrics.results, "result"),
-        bytes(metrics.result_bytes),
-        bytes(metrics.result_bytes_max),
-        bytes(metrics.result_disk_bytes),
-        bytes(metrics.result_disk_bytes_max),
+        format_bytes(metrics.result_bytes),
+        format_bytes(metrics.result_bytes_max),
+        format_bytes(metrics.result_disk_bytes),
+        format_bytes(metrics.result_disk_bytes_max),
         plural(metrics.queries_admitted + metrics.queries_refused, "query"),
         metrics.queries_admitted,
         metrics.queries_refused,
@@ -112,16 +112,16 @@ fn leader_summary(metrics: &Metrics) -> String {
 }
 
 /// Renders the round-trip time of each link as measured from each end, with as many per line as fit.
-fn round_trips(snapshots: &[Metrics]) -> String {
-    let trips = snapshots.iter().flat_map(|metrics| {
+fn render_round_trips(snapshots: &[Metrics]) -> String {
+    let entries = snapshots.iter().flat_map(|metrics| {
         let peers = metrics.peers.iter();
         peers.map(|peer| format!("{} → {} {:.1} ms", metrics.process_id, peer.peer, peer.round_trip_us as f64 / 1e3))
     });
-    let trips: Vec<String> = trips.collect();
-    let widest = trips.iter().map(|trip| trip.chars().count()).max().unwrap_or(0);
-    let per_line = (WIDTH / (widest + 3)).max(1);
-    let lines = trips.chunks(per_line).map(|line| {
-        let cells = line.iter().map(|trip| format!("{trip}{}", " ".repeat(widest - trip.chars().count())));
+    let entries: Vec<String> = entries.collect();
+    let cell_width = entries.iter().map(|entry| entry.chars().count()).max().unwrap_or(0);
+    let per_line = (LINE_WIDTH_MAX / (cell_width + 3)).max(1);
+    let lines = entries.chunks(per_line).map(|line| {
+        let cells = line.iter().map(|entry| format!("{entry}{}", " ".repeat(cell_width - entry.chars().count())));
         cells.collect::<Vec<_>>().join("   ").trim_end().to_owned() + "\n"
     });
     let lines: String = lines.collect();
@@ -129,11 +129,11 @@ fn round_trips(snapshots: &[Metrics]) -> String {
 }
 
 /// Formats a duration with at most two units: `850 ms`, `12.3 s`, `4m 05s`, `2h 07m`, `3d 04h`.
-fn duration(time: Duration) -> String {
-    let seconds = time.as_secs();
+fn format_duration(duration: Duration) -> String {
+    let seconds = duration.as_secs();
     match seconds {
-        0 => format!("{} ms", time.as_millis()),
-        1..60 => format!("{:.1} s", time.as_secs_f64()),
+        0 => format!("{} ms", duration.as_millis()),
+        1..60 => format!("{:.1} s", duration.as_secs_f64()),
         60..3_600 => format!("{}m {:02}s", seconds / 60, seconds % 60),
         3_600..86_400 => format!("{}h {:02}m", seconds / 3_600, seconds / 60 % 60),
         _ => format!("{}d {:02}h", seconds / 86_400, seconds / 3_600 % 24),
@@ -146,8 +146,8 @@ mod tests {
 
     use super::*;
 
-    fn node(id: &str, role: &str) -> Metrics {
-        let trips = ["A", "B", "C", "D"].into_iter().filter(|peer| *peer != id);
+    fn sample_metrics(id: &str, role: &str) -> Metrics {
+        let peer_ids = ["A", "B", "C", "D"].into_iter().filter(|peer| *peer != id);
         Metrics {
             process_id: id.into(),
             role: role.into(),
@@ -180,19 +180,20 @@ mod tests {
             forwarding_strategy: "round_robin".into(),
             chunking_strategy: "query_based".into(),
             fairness_strategy: "fair_queue".into(),
-            peers: trips.map(|peer| PeerMetrics { peer: peer.into(), round_trip_us: 1_234 }).collect(),
+            peers: peer_ids.map(|peer| PeerMetrics { peer: peer.into(), round_trip_us: 1_234 }).collect(),
             ..Metrics::default()
         }
     }
 
     #[test]
     fn large_values_fit_into_eighty_columns() {
-        let mut snapshots = vec![node("A", "leader"), node("B", "team_leader"), node("C", "worker")];
+        let mut snapshots =
+            vec![sample_metrics("A", "leader"), sample_metrics("B", "team_leader"), sample_metrics("C", "worker")];
         snapshots[2].cpu_ms = None;
         snapshots[2].memory_bytes = None;
         let text = render(&snapshots);
         for line in text.lines() {
-            assert!(line.chars().count() <= WIDTH, "{} columns: {line}\n{text}", line.chars().count());
+            assert!(line.chars().count() <= LINE_WIDTH_MAX, "{} columns: {line}\n{text}", line.chars().count());
         }
         for part in ["2h 03m", "2m 03s", "3.0 GiB", UNKNOWN, "123,456,789", "100", "12,345,679", "A → B 1.2 ms"] {
             assert!(text.contains(part), "{part} is not in\n{text}");
@@ -226,7 +227,7 @@ mod tests {
             (86_400_000, "1d 00h"),
             (273_600_000, "3d 04h"),
         ] {
-            assert_eq!(duration(Duration::from_millis(ms)), text);
+            assert_eq!(format_duration(Duration::from_millis(ms)), text);
         }
     }
 }

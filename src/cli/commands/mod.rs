@@ -36,7 +36,7 @@ use overlay_core::api::failure::Failure;
 
 use super::arguments::{
     DatasetAddArgs, DemoArgs, DoctorArgs, DownArgs, GetArgs, GlobalArgs, ListArgs, ListFormat, LogsArgs, MetricsArgs,
-    NodeArgs, RangeArgs, SqlArgs, StatusArgs, TraceArgs, UpArgs, delay, fairness_help, sql_help,
+    NodeArgs, RangeArgs, SqlArgs, StatusArgs, TraceArgs, UpArgs, fairness_help, parse_delay, sql_help,
 };
 use super::commands::bench::BenchArgs;
 use super::commands::system_test::TestArgs;
@@ -248,7 +248,7 @@ pub enum Lesson {
         /// Node id
         id: String,
         /// Delay of up to a minute, such as 200ms; 0s removes it
-        #[arg(value_parser = delay, allow_hyphen_values = true)]
+        #[arg(value_parser = parse_delay, allow_hyphen_values = true)]
         delay: Duration,
     },
     /// Cut the link between two nodes
@@ -350,7 +350,7 @@ pub enum ConfigCommand {
 
 /// Makes a call with a client for the current Leader, and waits for the response.
 fn call_leader<T>(common: &GlobalArgs, call: impl AsyncFnOnce(&Client) -> Result<T, Failure>) -> Result<T, CliError> {
-    let runtime = target::runtime()?;
-    let client = target::leader(common, &runtime)?;
+    let runtime = target::io_runtime()?;
+    let client = target::leader_client(common, &runtime)?;
     runtime.block_on(call(&client)).map_err(|failure| CliError::from_failure(&failure, client.address()))
 }

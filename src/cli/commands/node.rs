@@ -15,7 +15,7 @@ use crate::cli::error::{CliError, Exit};
 use crate::cli::target::Target;
 use crate::cli::{local_state, unconfigured};
 use crate::node::runtime::environment::Environment;
-use crate::node::runtime::log::{self, LOG_BYTES_MAX, LOGS_KEPT};
+use crate::node::runtime::log::{self, LOG_BYTES_MAX, ROTATED_FILES_MAX};
 use crate::node::runtime::os;
 use crate::node::{DRAIN_MAX, Node, init_io_thread, io_threads};
 
@@ -31,14 +31,14 @@ const DEFAULT_LOG_FILTER: &str = "overlay=info,h2=error,hyper=error,warn";
 const PANICS_PRINTED_MAX: usize = 1_000;
 
 /// Runs the node.
-pub fn run(common: &GlobalArgs, arguments: &NodeArgs) -> Result<Exit, CliError> {
-    os::raise_descriptors();
+pub fn run(global_args: &GlobalArgs, arguments: &NodeArgs) -> Result<Exit, CliError> {
+    os::raise_descriptor_limit();
     limit_panic_messages();
-    let (target, id) = resolve_identity(common, arguments)?;
-    let log = (!arguments.log_to_stderr).then(|| local_state::project().directory.join(log::path_of(&id)));
-    start_log(log.as_deref()).map_err(|error| {
-        let path = log.as_deref().unwrap_or(Path::new("stderr")).display();
-        CliError::caused(Exit::FAILED, format!("cannot write the log to {path}"), &error)
+    let (target, id) = resolve_identity(global_args, arguments)?;
+    let log_path = (!arguments.log_to_stderr).then(|| local_state::project().directory.join(log::log_path(&id)));
+    init_logging(log_path.as_deref()).map_err(|error| {
+        let path = log_path.as_deref().unwrap_or(Path::new("stderr")).display();
+        CliError::with_cause(Exit::FAILED, format!("cannot write the log to {path}"), &error)
     })?;
     for warning in target.config.warnings() {
         tracing::warn!("{warning}");
@@ -54,8 +54,8 @@ pub fn run(common: &GlobalArgs, arguments: &NodeArgs) -> Result<Exit, CliError> 
         .global_queue_interval(EVENT_INTERVAL)
         .enable_all()
         .build()
-        .map_err(|error| CliError::caused(Exit::FAILED, "cannot start the node's threads", &error))?;
-    let outcome = runtime.block_on(serve(&target, &id, log, arguments.while_stdin_open));
+        .map_err(|error| CliError::with_cause(Exit::FAILED, "cannot start the node's threads", &error))?;
+    let outcome = runtime.block_on(serve(&target, &id, log_path, arguments.while_stdin_open));
     runtime.shutdown_background();
     if let Err(error) = &outcome {
         tracing::error!("{error:?}");
@@ -66,12 +66,12 @@ pub fn run(common: &GlobalArgs, arguments: &NodeArgs) -> Result<Exit, CliError> 
 /// Determines the configuration and id of this node. It runs unconfigured if it joins a cluster or no configuration is
 /// specified. An id on the command line implies a configuration; an id from the environment does not, because every
 /// container is assigned one that way.
-fn resolve_identity(common: &GlobalArgs, arguments: &NodeArgs) -> Result<(Target, NodeId), CliError> {
+fn resolve_identity(global_args: &GlobalArgs, arguments: &NodeArgs) -> Result<(Target, NodeId), CliError> {
     let is_set = |name: &str| std::env::var_os(name).is_some_and(|value| !value.is_empty());
     let has_id_flag = arguments.id.is_some() && !is_set(ID_VARIABLE);
-    let (target, id) = match arguments.join.is_some() || !(has_id_flag || common.has_config_file()) {
-        true => unconfigured::node(arguments)?,
-        false => configured(common, arguments)?,
+    let (target, id) = match arguments.join.is_some() || !(has_id_flag || global_args.has_config_file()) {
+        true => unconfigured::resolve_node(arguments)?,
+        false => resolve_configured_node(global_args, arguments)?,
     };
     if is_set(ID_VARIABLE) {
         eprintln!("{ID_VARIABLE} is set: this node is {id}");
@@ -82,11 +82,11 @@ fn resolve_identity(common: &GlobalArgs, arguments: &NodeArgs) -> Result<(Target
     Ok((target, id))
 }
 
-fn configured(common: &GlobalArgs, arguments: &NodeArgs) -> Result<(Target, NodeId), CliError> {
-    let target = Target::read_for_nodes(common, &arguments.overrides)?;
-    let file = common.config.display();
+fn resolve_configured_node(global_args: &GlobalArgs, arguments: &NodeArgs) -> Result<(Target, NodeId), CliError> {
+    let target = Target::read_for_nodes(global_args, &arguments.overrides)?;
+    let file = global_args.config.display();
     let Some(id) = &arguments.id else {
-        let ids = overlay_core::ids::names(target.config.processes.keys(), ", ");
+        let ids = overlay_core::ids::join_ids(target.config.processes.keys(), ", ");
         let message = format!("{file} defines several nodes, but no node id was specified");
         return Err(CliError::new(Exit::USAGE, message).hint(format!("pass --id with one of: {ids}")));
     };
@@ -97,19 +97,24 @@ fn configured(common: &GlobalArgs, arguments: &NodeArgs) -> Result<(Target, Node
         );
         return Err(CliError::new(Exit::USAGE, message).hint("edit the configuration file, or use --dataset-root"));
     }
-    let id = target.process(id)?;
+    let id = target.configured_node_id(id)?;
     match &arguments.advertise {
         Some(address) => Ok((target.with_advertised_address(&id, address)?, id)),
         None => Ok((target, id)),
     }
 }
 
-async fn serve(target: &Target, id: &NodeId, log: Option<PathBuf>, while_stdin_open: bool) -> Result<(), CliError> {
-    let failed = |error: crate::node::NodeError| target.node_error(&error);
+async fn serve(
+    target: &Target,
+    id: &NodeId,
+    log_path: Option<PathBuf>,
+    while_stdin_open: bool,
+) -> Result<(), CliError> {
+    let to_cli_error = |error: crate::node::NodeError| target.node_error(&error);
     let config = std::sync::Arc::clone(&target.config);
-    let mut node = Node::start(config, id, Environment::system()).await.map_err(failed)?;
+    let mut node = Node::start(config, id, Environment::system()).await.map_err(to_cli_error)?;
     node.enable_memory_monitor();
-    if let Some(path) = log {
+    if let Some(path) = log_path {
         // Use an absolute path in case the working directory changes.
         node.set_log_path(std::path::absolute(&path).unwrap_or(path));
     }
@@ -122,20 +127,20 @@ async fn serve(target: &Target, id: &NodeId, log: Option<PathBuf>, while_stdin_o
         eprintln!("{id} also serves HTTP at {address}");
     }
     os::notify_service_manager(&format!("READY=1\nSTATUS=serves at {}", node.address()));
-    if let Some(remark) = node.data_remark() {
-        tracing::warn!("{remark}");
-        eprintln!("{remark}");
+    if let Some(warning) = node.data_warning() {
+        tracing::warn!("{warning}");
+        eprintln!("{warning}");
     }
     let graceful = tokio::select! {
-        shutdown = node.run() => shutdown.map_err(failed)?,
+        shutdown = node.run() => shutdown.map_err(to_cli_error)?,
         _ = termination_signal => true,
         () = stdin_closed(), if while_stdin_open => true,
     };
-    let left = node.has_left();
+    let removal = node.retired_directory();
     tracing::info!(graceful, "draining");
     os::notify_service_manager("STOPPING=1");
     node.drain(if graceful { DRAIN_MAX } else { std::time::Duration::ZERO }).await;
-    if let Some(directory) = left {
+    if let Some(directory) = removal {
         local_state::retire(&target.config, id, directory)?;
     }
     tracing::info!("stopped");
@@ -158,10 +163,10 @@ async fn stdin_closed() {
 }
 
 fn limit_panic_messages() {
-    let printed = AtomicUsize::new(0);
-    let print = std::panic::take_hook();
-    std::panic::set_hook(Box::new(move |panic| match printed.fetch_add(1, Ordering::Relaxed) {
-        before if before < PANICS_PRINTED_MAX => print(panic),
+    let panic_count = AtomicUsize::new(0);
+    let default_hook = std::panic::take_hook();
+    std::panic::set_hook(Box::new(move |panic| match panic_count.fetch_add(1, Ordering::Relaxed) {
+        count if count < PANICS_PRINTED_MAX => default_hook(panic),
         // Ignore write errors: a panic inside the hook would abort the process.
         PANICS_PRINTED_MAX => {
             drop(writeln!(io::stderr(), "{PANICS_PRINTED_MAX} panics so far; further panic messages are suppressed"))
@@ -171,20 +176,20 @@ fn limit_panic_messages() {
 }
 
 /// Starts logging to a rotated file, or to stderr if `path` is `None`.
-fn start_log(path: Option<&Path>) -> io::Result<()> {
+fn init_logging(path: Option<&Path>) -> io::Result<()> {
     let filter = EnvFilter::try_from_env("OVERLAY_LOG").unwrap_or_else(|_| EnvFilter::new(DEFAULT_LOG_FILTER));
-    let log = tracing_subscriber::fmt().with_env_filter(filter).with_target(false);
+    let subscriber = tracing_subscriber::fmt().with_env_filter(filter).with_target(false);
     let Some(path) = path else {
-        log.with_writer(|| SingleLineWriter(io::stderr())).init();
+        subscriber.with_writer(|| SingleLineWriter(io::stderr())).init();
         return Ok(());
     };
     if let Some(directory) = path.parent() {
         std::fs::create_dir_all(directory)?;
     }
-    let suffixes = AppendCount::new(LOGS_KEPT);
+    let suffixes = AppendCount::new(ROTATED_FILES_MAX);
     let limit = ContentLimit::BytesSurpassed(LOG_BYTES_MAX);
     let file = FileRotate::new(path, suffixes, limit, Compression::None, None);
-    log.with_ansi(false).with_writer(std::sync::Mutex::new(SingleLineWriter(file))).init();
+    subscriber.with_ansi(false).with_writer(std::sync::Mutex::new(SingleLineWriter(file))).init();
     Ok(())
 }
 

@@ -23,7 +23,7 @@ use overlay_engine::planning::sql_rejection::SQL_BYTES_MAX;
 use super::get::KeySearch;
 use crate::cli::arguments::{GlobalArgs, OverrideArgs, RangeArgs, ResultArgs, RowFormat, SqlArgs};
 use crate::cli::error::{CliError, Exit};
-use crate::cli::interrupt::{Interrupt, interrupted};
+use crate::cli::interrupt::{Interrupt, interrupted_error};
 use crate::cli::output::empty_result::{self, QueryExecutor};
 use crate::cli::output::footer::{self, ClientTiming};
 use crate::cli::output::{OutputFileFormat, RowWriter, WriteError, destination};
@@ -37,9 +37,9 @@ const CLEANUP_TIMEOUT: Duration = Duration::from_secs(4);
 const DEADLINE_GRACE: Duration = Duration::from_secs(3);
 
 /// Runs `overlay query`.
-pub fn run_range(common: &GlobalArgs, mut arguments: RangeArgs) -> Result<Exit, CliError> {
+pub fn run_range(global_args: &GlobalArgs, mut arguments: RangeArgs) -> Result<Exit, CliError> {
     let options = std::mem::take(&mut arguments.options);
-    run(common, range_query(arguments)?, None, options)
+    run(global_args, range_query(arguments)?, None, options)
 }
 
 /// Validates the arguments and builds a range query from them.
@@ -77,16 +77,16 @@ pub fn range_query(arguments: RangeArgs) -> Result<QueryKind, CliError> {
 }
 
 /// Runs `overlay sql`.
-pub fn run_sql(common: &GlobalArgs, arguments: SqlArgs) -> Result<Exit, CliError> {
+pub fn run_sql(global_args: &GlobalArgs, arguments: SqlArgs) -> Result<Exit, CliError> {
     let sql = match (&arguments.file, arguments.sql.as_deref()) {
         (Some(path), _) => std::fs::File::open(path)
             .and_then(read_statement)
-            .map_err(|error| CliError::caused(Exit::USAGE, format!("cannot read {}", path.display()), &error))?,
+            .map_err(|error| CliError::with_cause(Exit::USAGE, format!("cannot read {}", path.display()), &error))?,
         (None, Some("-")) => read_statement(std::io::stdin())
-            .map_err(|error| CliError::caused(Exit::USAGE, "cannot read stdin", &error))?,
+            .map_err(|error| CliError::with_cause(Exit::USAGE, "cannot read stdin", &error))?,
         (None, sql) => sql.unwrap_or_default().to_owned(),
     };
-    run(common, QueryKind::Sql(sql), None, arguments.options)
+    run(global_args, QueryKind::Sql(sql), None, arguments.options)
 }
 
 /// Reads a statement. Reads one byte beyond the limit, so that an oversized statement is rejected instead of truncated.
@@ -99,7 +99,7 @@ fn read_statement(reader: impl Read) -> std::io::Result<String> {
 
 /// Runs a query and writes its result. If `keys` is set, also reports the keys that matched no rows.
 pub fn run(
-    common: &GlobalArgs,
+    global_args: &GlobalArgs,
     query: QueryKind,
     keys: Option<KeySearch>,
     mut options: ResultArgs,
@@ -108,22 +108,22 @@ pub fn run(
     options.output.take_if(|output| output.as_os_str() == "-");
     let options = &options;
     if let Some(output) = &options.output {
-        let usable =
+        let validation =
             destination::check(output).and_then(|()| OutputFileFormat::resolve(options.format, Some(output)).map(drop));
-        usable.map_err(|message| CliError::new(Exit::USAGE, message))?;
+        validation.map_err(|message| CliError::new(Exit::USAGE, message))?;
     } else if matches!(options.format, Some(RowFormat::Arrow | RowFormat::Parquet)) && std::io::stdout().is_terminal() {
         let message = "cannot write binary output (Arrow or Parquet) to a terminal";
         return Err(CliError::new(Exit::USAGE, message).hint("use -o FILE"));
     }
     let interrupt = Interrupt::listen(CLEANUP_TIMEOUT)?;
-    let runtime = if options.local { target::computing_runtime() } else { target::runtime() }?;
+    let runtime = if options.local { target::compute_runtime() } else { target::io_runtime() }?;
     let mut timing = ClientTiming::default();
     // Finding the Leader may block on the runtime, so it cannot run inside it.
-    let client = (!options.local).then(|| target::leader(common, &runtime));
+    let client = (!options.local).then(|| target::leader_client(global_args, &runtime));
     // Ctrl-C skips the note: the result is complete without it.
     let annotate = async |executor: QueryExecutor<'_>, footer: Option<Footer>| {
         let note = tokio::select! {
-            note = note(executor, common, &query, keys.as_ref(), footer.as_ref(), options) => note,
+            note = build_note(executor, global_args, &query, keys.as_ref(), footer.as_ref(), options) => note,
             () = interrupt.wait() => None,
         };
         (note, footer)
@@ -131,14 +131,14 @@ pub fn run(
     let outcome = runtime.block_on(async {
         if let Some(client) = client.transpose()? {
             let client = if options.no_resume { client.without_resuming() } else { client };
-            let (spec, started) = (spec(query.clone(), options), Instant::now());
-            let footer = match look_up_cached(common, &client, &spec, options).await {
+            let (spec, started) = (build_spec(query.clone(), options), Instant::now());
+            let footer = match look_up_cached(global_args, &client, &spec, options).await {
                 Some(cached) => print_cached(cached, started, options, &interrupt, &mut timing)?,
                 None => query_leader(&client, spec, options, &interrupt, &mut timing).await?,
             };
             Ok(annotate(QueryExecutor::Leader(&client, options.time_zone), footer).await)
         } else {
-            let target = Target::read(common, &OverrideArgs::default())?;
+            let target = Target::read(global_args, &OverrideArgs::default())?;
             let local = open_local(&target, &interrupt).await?;
             let footer = query_local(&local, &target, &query, options, &interrupt).await?;
             Ok(annotate(QueryExecutor::Local(&local, options.time_zone), footer).await)
@@ -165,9 +165,9 @@ pub fn run(
 
 /// Returns a note that explains an empty result, lists missing keys, or warns that west and east may be swapped in the
 /// bounding box.
-async fn note(
-    source: QueryExecutor<'_>,
-    common: &GlobalArgs,
+async fn build_note(
+    executor: QueryExecutor<'_>,
+    global_args: &GlobalArgs,
     query: &QueryKind,
     keys: Option<&KeySearch>,
     footer: Option<&Footer>,
@@ -175,7 +175,7 @@ async fn note(
 ) -> Option<String> {
     let footer = footer?;
     if let Some(keys) = keys.filter(|_| !options.quiet && footer.coverage.is_complete()) {
-        return empty_result::missing_keys(source, keys).await;
+        return empty_result::missing_keys(executor, keys).await;
     }
     if let QueryKind::Range(RangeFilter { bbox: Some(BoundingBox { south, west, north, east }), .. }) = query
         && west > east
@@ -189,24 +189,24 @@ async fn note(
     }
     let coverage = &footer.coverage;
     // Unassigned days may explain the empty result, and the footer already lists them.
-    let is_explained = !coverage.is_complete() || !coverage.left_out.is_empty() || options.limit == Some(0);
+    let is_explained = !coverage.is_complete() || !coverage.unassigned_days.is_empty() || options.limit == Some(0);
     if options.quiet || footer.rows > 0 || is_explained {
         return None;
     }
     // If the Leader's default table differs from the configured one, the note may be missing but is never wrong.
-    let default = async || match target::configured_table(common) {
+    let default_table = async || match target::configured_table(global_args) {
         Some(table) => table,
-        None => source.default_table().await,
+        None => executor.default_table().await,
     };
     match query {
         QueryKind::Range(filter) => {
             let table = match &filter.table {
                 Some(table) => table.clone(),
-                None => default().await,
+                None => default_table().await,
             };
-            Some(empty_result::explain(source, &table, filter).await)
+            Some(empty_result::explain(executor, &table, filter).await)
         }
-        QueryKind::Sql(sql) => empty_result::unknown_parameter(source, &default().await, sql).await,
+        QueryKind::Sql(sql) => empty_result::check_parameter_names(executor, &default_table().await, sql).await,
     }
 }
 
@@ -230,15 +230,15 @@ impl Printer<'_> {
     }
 
     /// Discards the unfinished output, and adds the number of rows already printed to `error`.
-    fn abandon(&mut self, error: CliError) -> CliError {
+    fn discard_output(&mut self, error: CliError) -> CliError {
         match self.writer.take().map(RowWriter::abandon) {
-            Some(rows) if rows > 0 => error.after_printing(rows),
+            Some(rows) if rows > 0 => error.with_printed_rows(rows),
             _ => error,
         }
     }
 }
 
-fn spec(query: QueryKind, options: &ResultArgs) -> QuerySpec {
+fn build_spec(query: QueryKind, options: &ResultArgs) -> QuerySpec {
     QuerySpec {
         time_zone: options.time_zone,
         team: options.team.as_deref().map(Team::from),
@@ -254,16 +254,16 @@ fn spec(query: QueryKind, options: &ResultArgs) -> QuerySpec {
 /// Looks up the result in the host cache. The cache is bypassed with `--leader`, which may refer to another cluster,
 /// and with `--team`, because the team must be charged.
 async fn look_up_cached(
-    common: &GlobalArgs,
+    global_args: &GlobalArgs,
     client: &Client,
     spec: &QuerySpec,
     options: &ResultArgs,
 ) -> Option<CachedResult> {
-    if !common.leader.is_empty() || spec.team.is_some() {
+    if !global_args.leader.is_empty() || spec.team.is_some() {
         return None;
     }
-    let cache = host_cache::open(&Target::read(common, &OverrideArgs::default()).ok()?.config).ok()?;
-    client.cached(&cache, spec, Duration::from_millis(options.max_age_ms)).await
+    let cache = host_cache::open(&Target::read(global_args, &OverrideArgs::default()).ok()?.config).ok()?;
+    client.cached_result(&cache, spec, Duration::from_millis(options.max_age_ms)).await
 }
 
 fn print_cached(
@@ -273,23 +273,23 @@ fn print_cached(
     interrupt: &Interrupt,
     timing: &mut ClientTiming,
 ) -> Result<Option<Footer>, CliError> {
-    let (elapsed, count) = (started.elapsed(), rows.iter().map(|slice| slice.rows() as u64).sum());
+    let (elapsed, row_count) = (started.elapsed(), rows.iter().map(|slice| slice.rows() as u64).sum());
     let mut printer = Printer { options, interrupt, writer: None };
     // Like the Leader, emit an empty batch so that an empty result still has its columns.
     let empty_batch = rows.is_empty().then(|| RecordBatch::new_empty(Arc::clone(&schema)).into());
     for slice in rows.into_iter().chain(empty_batch) {
         if interrupt.wait().now_or_never().is_some() {
-            return Err(printer.abandon(interrupted()));
+            return Err(printer.discard_output(interrupted_error()));
         }
         let batch = slice.to_batch().map_err(|error| WriteError::Failed(error.to_string()));
         match batch.and_then(|batch| printer.open(&schema)?.write(&batch)) {
             Ok(()) => {}
             Err(WriteError::Closed) => return Ok(None),
-            Err(WriteError::Failed(reason)) => return Err(printer.abandon(write_error(&reason))),
+            Err(WriteError::Failed(reason)) => return Err(printer.discard_output(write_error(&reason))),
         }
     }
     *timing = ClientTiming { first_rows: Some(elapsed), total: started.elapsed() };
-    close(printer, Some(Footer { rows: count, elapsed, ..Footer::cached(QueryId(0), coverage) }))
+    finish_output(printer, Some(Footer { rows: row_count, elapsed, ..Footer::cached(QueryId(0), coverage) }))
 }
 
 fn write_error(reason: &str) -> CliError {
@@ -315,7 +315,7 @@ async fn query_leader(
     tokio::pin!(overdue);
     let mut stream = tokio::select! {
         opened = client.open_with_retry(spec.clone(), report_retry) => opened.map_err(|failure| to_cli_error(&failure))?,
-        () = interrupt.wait() => return Err(interrupted()),
+        () = interrupt.wait() => return Err(interrupted_error()),
         () = &mut overdue => return Err(timeout_error(client)),
     };
     let mut printer = Printer { options, interrupt, writer: None };
@@ -327,14 +327,14 @@ async fn query_leader(
             () = interrupt.wait() => {
                 eprintln!("interrupted: cancelling query {} (press Ctrl-C again to exit immediately)", stream.id());
                 stream.cancel().await;
-                return Err(printer.abandon(interrupted()));
+                return Err(printer.discard_output(interrupted_error()));
             }
             () = &mut overdue => {
                 stream.cancel().await;
-                return Err(printer.abandon(timeout_error(client)));
+                return Err(printer.discard_output(timeout_error(client)));
             }
         };
-        let written = match batch {
+        let write_result = match batch {
             Some(Ok(batch)) => {
                 timing.first_rows.get_or_insert(started.elapsed());
                 let schema = stream.schema().map(Arc::clone).unwrap_or_else(|| batch.schema());
@@ -349,15 +349,15 @@ async fn query_leader(
                     opened = client.open_with_retry(QuerySpec { time_left, ..spec.clone() }, report_retry) => {
                         opened.map_err(|failure| to_cli_error(&failure))?
                     }
-                    () = interrupt.wait() => return Err(interrupted()),
+                    () = interrupt.wait() => return Err(interrupted_error()),
                     () = &mut overdue => return Err(timeout_error(client)),
                 };
                 continue;
             }
-            Some(Err(failure)) => return Err(printer.abandon(to_cli_error(&failure))),
+            Some(Err(failure)) => return Err(printer.discard_output(to_cli_error(&failure))),
             None => break,
         };
-        match written {
+        match write_result {
             Ok(()) => {}
             Err(WriteError::Closed) => {
                 stream.cancel().await;
@@ -365,7 +365,7 @@ async fn query_leader(
             }
             Err(WriteError::Failed(reason)) => {
                 stream.cancel().await;
-                return Err(printer.abandon(write_error(&reason)));
+                return Err(printer.discard_output(write_error(&reason)));
             }
         }
     }
@@ -373,14 +373,14 @@ async fn query_leader(
     let footer = stream.footer().cloned();
     // The result is complete, so the Leader can release it.
     stream.cancel().await;
-    close(printer, footer)
+    finish_output(printer, footer)
 }
 
-fn report_retry(failure: &Failure, pause: Duration) {
+fn report_retry(failure: &Failure, delay: Duration) {
     if is_leader_lost(failure) {
         return eprintln!("{failure}; resuming the query on the current Leader");
     }
-    eprintln!("rejected: {failure}; retrying in {:.1} s", pause.as_secs_f64());
+    eprintln!("rejected: {failure}; retrying in {:.1} s", delay.as_secs_f64());
 }
 
 fn timeout_error(client: &Client) -> CliError {
@@ -389,16 +389,18 @@ fn timeout_error(client: &Client) -> CliError {
 }
 
 /// Verifies the row count against the footer, then finishes the output and moves the file into place.
-fn close(mut printer: Printer<'_>, footer: Option<Footer>) -> Result<Option<Footer>, CliError> {
+fn finish_output(mut printer: Printer<'_>, footer: Option<Footer>) -> Result<Option<Footer>, CliError> {
     let rows = printer.writer.as_ref().map_or(0, RowWriter::rows);
-    if let Some(counted) = footer.as_ref().map(|footer| footer.rows).filter(|counted| *counted != rows) {
-        let error =
-            CliError::new(Exit::FAILED, format!("received {}, but the footer reports {counted}", plural(rows, "row")));
-        return Err(printer.abandon(error.hint("this is a bug; do not use the result, and please report it")));
+    if let Some(footer_rows) = footer.as_ref().map(|footer| footer.rows).filter(|footer_rows| *footer_rows != rows) {
+        let error = CliError::new(
+            Exit::FAILED,
+            format!("received {}, but the footer reports {footer_rows}", plural(rows, "row")),
+        );
+        return Err(printer.discard_output(error.hint("this is a bug; do not use the result, and please report it")));
     }
     let Some(writer) = printer.writer else { return Ok(footer) };
-    if let Some(remark) = writer.remark() {
-        eprintln!("note: {remark}");
+    if let Some(note) = writer.warning() {
+        eprintln!("note: {note}");
     }
     match writer.finish() {
         Ok(()) => Ok(footer),
@@ -409,17 +411,18 @@ fn close(mut printer: Printer<'_>, footer: Option<Footer>) -> Result<Option<Foot
 
 /// Loads this host's data for `--local`.
 async fn open_local(target: &Target, interrupt: &Interrupt) -> Result<LocalQueryEngine, CliError> {
-    if target.config.has_placeholder() {
+    if target.config.has_only_placeholder_dataset() {
         let error = CliError::new(Exit::USAGE, "--local reads the datasets of a configuration file, and there is none");
         return Err(error.hint("omit --local to query the datasets that were added to the node"));
     }
     let config = Arc::clone(&target.config);
-    let opened = tokio::select! {
+    let join_result = tokio::select! {
         opened = tokio::task::spawn_blocking(move || LocalQueryEngine::open(&config)) => opened,
-        () = interrupt.wait() => return Err(interrupted()),
+        () = interrupt.wait() => return Err(interrupted_error()),
     };
-    let loaded = opened.map_err(|error| CliError::caused(Exit::FAILED, "loading was interrupted", &error))?;
-    loaded.map_err(|error| target.node_error(&error))
+    let load_result =
+        join_result.map_err(|error| CliError::with_cause(Exit::FAILED, "loading was interrupted", &error))?;
+    load_result.map_err(|error| target.node_error(&error))
 }
 
 async fn query_local(
@@ -429,31 +432,31 @@ async fn query_local(
     options: &ResultArgs,
     interrupt: &Interrupt,
 ) -> Result<Option<Footer>, CliError> {
-    if let Some(remark) = local.data_remark() {
-        eprintln!("{remark}");
+    if let Some(warning) = local.data_warning() {
+        eprintln!("{warning}");
     }
     let deadline =
         options.timeout.map_or(Duration::from_secs(target.config.limits.deadline_s), Duration::from_secs_f64);
     let mut printer = Printer { options, interrupt, writer: None };
-    let mut closed = false;
+    let mut is_output_closed = false;
     let selection = RowSelection { limit: options.limit, time_zone: options.time_zone, ..RowSelection::default() };
     let execution = local.query_with(ScanPath::Any, query, selection, deadline, |schema, batch| {
-        let written = printer.open(schema).and_then(|writer| match &batch {
+        let write_result = printer.open(schema).and_then(|writer| match &batch {
             Some(batch) => writer.write(batch),
             None => Ok(()),
         });
-        written.map_err(|error| {
-            closed = matches!(error, WriteError::Closed);
+        write_result.map_err(|error| {
+            is_output_closed = matches!(error, WriteError::Closed);
             Failure::new(Reason::Output, format!("cannot write the result: {error}"))
         })
     });
     let outcome = tokio::select! {
         result = execution => result.map_err(|failure| CliError::from_failure(&failure, "this process")),
-        () = interrupt.wait() => Err(interrupted()),
+        () = interrupt.wait() => Err(interrupted_error()),
     };
     match outcome {
-        Ok(footer) => close(printer, Some(footer)),
-        Err(_) if closed => Ok(None),
-        Err(error) => Err(printer.abandon(error)),
+        Ok(footer) => finish_output(printer, Some(footer)),
+        Err(_) if is_output_closed => Ok(None),
+        Err(error) => Err(printer.discard_output(error)),
     }
 }

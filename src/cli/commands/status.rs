@@ -11,7 +11,7 @@ use overlay_core::{Date, NodeId, Role, date_summary};
 
 use crate::cli::arguments::{GlobalArgs, ListFormat, OverrideArgs, StatusArgs};
 use crate::cli::error::{CliError, Exit};
-use crate::cli::output::table::{TextTable, grouped};
+use crate::cli::output::table::{TextTable, format_count};
 use crate::cli::output::{to_json, unassigned_days};
 use crate::cli::target::{self, Target};
 use crate::node::runtime::state_dir;
@@ -23,19 +23,19 @@ const MISSING_LINES_MAX: usize = 20;
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 /// Prints the cluster's status. With `--wait`, first waits until the cluster is ready.
-pub fn run(common: &GlobalArgs, arguments: &StatusArgs) -> Result<Exit, CliError> {
+pub fn run(global_args: &GlobalArgs, arguments: &StatusArgs) -> Result<Exit, CliError> {
     if arguments.format == Some(ListFormat::Csv) {
         let hint = "use table or json; `overlay partitions`, `peers` and `metrics --all` support csv";
         return Err(CliError::new(Exit::USAGE, "`overlay status` does not support --format csv").hint(hint));
     }
-    let runtime = target::runtime()?;
-    let client = target::leader(common, &runtime)?;
+    let runtime = target::io_runtime()?;
+    let client = target::leader_client(global_args, &runtime)?;
     // The configuration is only needed for the pid column.
-    let target = Target::read(common, &OverrideArgs::default()).ok();
+    let target = Target::read(global_args, &OverrideArgs::default()).ok();
     let status = runtime.block_on(async {
         match arguments.wait {
             Some(seconds) => wait_until_ready(&client, Duration::from_secs_f64(seconds.clamp(0.0, 1e9))).await,
-            None => client.status(CALL_TIMEOUT).await.map_err(|failure| unreachable(&client, &failure)),
+            None => client.status(CALL_TIMEOUT).await.map_err(|failure| to_cli_error(&client, &failure)),
         }
     })?;
     match arguments.format {
@@ -46,7 +46,7 @@ pub fn run(common: &GlobalArgs, arguments: &StatusArgs) -> Result<Exit, CliError
     Ok(if is_ready { Exit::OK } else { Exit::FAILED })
 }
 
-fn unreachable(client: &Client, failure: &Failure) -> CliError {
+fn to_cli_error(client: &Client, failure: &Failure) -> CliError {
     CliError::from_failure(failure, client.address())
 }
 
@@ -59,13 +59,13 @@ pub fn can_reach(status: &NodeStatus, id: &NodeId) -> bool {
 /// Returns the reason why the cluster is not ready, or `None` if it is. Unassigned days are ignored, because no node
 /// will ever store them.
 pub fn not_ready_reason(status: &NodeStatus) -> Option<String> {
-    if let Some(node) = status.unheard.first() {
+    if let Some(node) = status.unannounced_nodes.first() {
         return Some(format!("{node} has not reported its partitions"));
     }
     if let Some(member) = status.members.iter().find(|member| member.state != "ready") {
         return Some(format!("{} is {}", member.process_id, member.state));
     }
-    let missing = status.partitions.iter().find(|partition| partition.holders.is_empty());
+    let missing = status.partitions.iter().find(|partition| partition.replica_nodes.is_empty());
     missing.map(|partition| format!("partition {} has no replica", partition.date))
 }
 
@@ -79,7 +79,7 @@ pub async fn wait_until_ready(client: &Client, timeout: Duration) -> Result<Node
                 let message = format!("the cluster is not ready after {:.1} s: {reason}", timeout.as_secs_f64());
                 CliError::new(Exit::FAILED, message).hint("check `overlay status` and the files in logs/")
             }
-            Err(failure) => unreachable(client, &failure),
+            Err(failure) => to_cli_error(client, &failure),
         };
         if start.elapsed() >= timeout {
             return Err(error);
@@ -89,7 +89,7 @@ pub async fn wait_until_ready(client: &Client, timeout: Duration) -> Result<Node
 }
 
 /// Formats a member's live links, marking the adopted ones.
-fn links(member: &MemberStatus) -> String {
+fn format_links(member: &MemberStatus) -> String {
     let name = |peer: &NodeId| if member.has_adopted(peer) { format!("{peer} (adopted)") } else { peer.to_string() };
     member.links.iter().map(name).collect::<Vec<_>>().join(" ")
 }
@@ -99,89 +99,91 @@ pub fn render(status: &NodeStatus, target: Option<&Target>) -> String {
     let mut table =
         TextTable::new(&["id", "role", "team", "address", "state", ">partitions", ">rows", "links", ">pid"]);
     for member in &status.members {
-        // A killed process leaves its file behind.
+        // A killed process leaves a stale pid in its state directory.
         let pid = target
             .filter(|_| member.state != "dead")
             .and_then(|target| state_dir::local_pid(&target.config, &member.process_id));
-        table.row(vec![
+        table.add_row(vec![
             member.process_id.to_string(),
             member.role.to_string(),
             member.team.to_string(),
             member.address.clone(),
             member.state.clone(),
             member.partitions.to_string(),
-            grouped(member.rows),
-            links(member),
+            format_count(member.rows),
+            format_links(member),
             pid.map(|pid| pid.to_string()).unwrap_or_default(),
         ]);
     }
     let mut text = table.render();
     // Count each partition once, regardless of how many replicas, datasets or versions contain it.
-    let available = status.partitions.iter().filter(|partition| !partition.holders.is_empty());
-    let rows: BTreeMap<&str, u64> =
+    let available = status.partitions.iter().filter(|partition| !partition.replica_nodes.is_empty());
+    let rows_by_partition: BTreeMap<&str, u64> =
         available.map(|partition| (partition.partition.as_str(), partition.rows.unwrap_or(0))).collect();
     let all_partitions: BTreeSet<&str> =
         status.partitions.iter().map(|partition| partition.partition.as_str()).collect();
-    let rows = plural(grouped(rows.values().sum()), "row");
+    let rows = plural(format_count(rows_by_partition.values().sum()), "row");
     text.push_str(&format!("{rows} in {}", plural(all_partitions.len(), "partition")));
     match not_ready_reason(status) {
-        None if status.left_out.is_empty() => text.push_str("; complete\n"),
+        None if status.unassigned_days.is_empty() => text.push_str("; complete\n"),
         None if status.partitions.is_empty() => text.push_str("; no data is assigned\n"),
         None => text.push_str("; all are available\n"),
         Some(reason) => text.push_str(&format!("; incomplete: {reason}\n")),
     }
-    for (_, line) in unassigned_days::lines(&status.left_out) {
+    for (_, line) in unassigned_days::summary_lines(&status.unassigned_days) {
         text.push_str(&format!("{line}; queries do not include them\n"));
     }
-    let configured = status.members.iter().find(|member| member.role == Role::Leader);
+    let configured_leader = status.members.iter().find(|member| member.role == Role::Leader);
     let leader = &status.leader;
-    if let Some(MemberStatus { process_id, state, .. }) = configured.filter(|member| member.process_id != *leader) {
+    if let Some(MemberStatus { process_id, state, .. }) =
+        configured_leader.filter(|member| member.process_id != *leader)
+    {
         text.push_str(&format!("{leader} is the acting Leader, because {process_id} is {state}\n"));
     }
-    text.push_str(&on_disk(status));
-    text.push_str(&hosts(status));
-    text.push_str(&missing_partitions(status));
+    text.push_str(&render_on_disk_partitions(status));
+    text.push_str(&render_hosts(status));
+    text.push_str(&render_missing_partitions(status));
     text
 }
 
 /// Summarizes the partitions without a replica as date ranges, one line per table and set of last replica nodes.
-fn missing_partitions(status: &NodeStatus) -> String {
+fn render_missing_partitions(status: &NodeStatus) -> String {
     let mut groups: BTreeMap<(&str, &[NodeId]), BTreeSet<Date>> = BTreeMap::new();
-    for partition in status.partitions.iter().filter(|partition| partition.holders.is_empty()) {
-        let dates = groups.entry((&partition.table, &partition.last_holders)).or_default();
+    for partition in status.partitions.iter().filter(|partition| partition.replica_nodes.is_empty()) {
+        let dates = groups.entry((&partition.table, &partition.last_replica_nodes)).or_default();
         dates.extend(partition.date.parse::<Date>().ok());
     }
     let mut text = String::new();
-    for ((table, last), dates) in groups.iter().take(MISSING_LINES_MAX) {
-        let history = if last.is_empty() {
+    for ((table, last_replica_nodes), dates) in groups.iter().take(MISSING_LINES_MAX) {
+        let history = if last_replica_nodes.is_empty() {
             "never stored".to_owned()
         } else {
-            format!("last stored on {}", overlay_core::ids::names(*last, " "))
+            format!("last stored on {}", overlay_core::ids::join_ids(*last_replica_nodes, " "))
         };
-        let count = plural(grouped(dates.len() as u64), "partition");
+        let count = plural(format_count(dates.len() as u64), "partition");
         let ranges = date_summary::format_ranges(&date_summary::ranges(dates.iter().copied()));
         text.push_str(&format!("missing: {ranges} ({count} of {table}, {history})\n"));
     }
     let omitted: usize = groups.values().skip(MISSING_LINES_MAX).map(BTreeSet::len).sum();
     if omitted > 0 {
-        text.push_str(&format!("missing: {} more; `overlay partitions` lists them\n", grouped(omitted as u64)));
+        text.push_str(&format!("missing: {} more; `overlay partitions` lists them\n", format_count(omitted as u64)));
     }
     text
 }
 
 /// Renders a line for each node that reads partitions from disk because they do not fit in memory.
-fn on_disk(status: &NodeStatus) -> String {
-    let mut partitions: BTreeMap<&NodeId, usize> = BTreeMap::new();
+fn render_on_disk_partitions(status: &NodeStatus) -> String {
+    let mut counts_by_node: BTreeMap<&NodeId, usize> = BTreeMap::new();
     for node in status.partitions.iter().flat_map(|partition| &partition.on_disk) {
-        *partitions.entry(node).or_default() += 1;
+        *counts_by_node.entry(node).or_default() += 1;
     }
-    let line =
+    let format_line =
         |(node, count)| format!("{node} reads {count} of its partitions from disk: limits.data_bytes_max is reached\n");
-    partitions.into_iter().map(line).collect()
+    counts_by_node.into_iter().map(format_line).collect()
 }
 
 /// Renders one line per host, if there are several.
-fn hosts(status: &NodeStatus) -> String {
+fn render_hosts(status: &NodeStatus) -> String {
     let mut hosts: BTreeMap<&str, Vec<&MemberStatus>> = BTreeMap::new();
     for member in &status.members {
         // Without a port the address is not known.
@@ -191,10 +193,10 @@ fn hosts(status: &NodeStatus) -> String {
     if hosts.len() < 2 {
         return String::new();
     }
-    let line = |(host, members): (&str, Vec<&MemberStatus>)| {
+    let format_line = |(host, members): (&str, Vec<&MemberStatus>)| {
         let ids = members.iter().map(|member| member.process_id.as_str()).collect::<Vec<_>>().join(" ");
-        let ready = members.iter().filter(|member| member.state == "ready").count();
-        format!("host {host}: {ids}; {ready} of {} ready\n", members.len())
+        let ready_count = members.iter().filter(|member| member.state == "ready").count();
+        format!("host {host}: {ids}; {ready_count} of {} ready\n", members.len())
     };
-    hosts.into_iter().map(line).collect()
+    hosts.into_iter().map(format_line).collect()
 }

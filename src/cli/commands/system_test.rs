@@ -24,17 +24,17 @@ use overlay_core::api::request::{QueryKind, QuerySpec, RangeFilter};
 use overlay_core::plural::plural;
 use overlay_transport::chunk_message::ChunkMessage;
 
-use crate::cli::arguments::seconds;
+use crate::cli::arguments::parse_seconds;
 use crate::cli::error::{CliError, Exit};
 use crate::cli::target;
 
 const CALL_TIMEOUT: Duration = Duration::from_secs(5);
-/// Number of concurrent requests. The predecessor systems also sent ten, but required only eight to succeed.
+/// Number of requests that the concurrency check sends at once. All of them must succeed.
 const CONCURRENT_REQUESTS: usize = 10;
 /// Maximum number of chunks fetched individually. A longer result is sampled, including its first and last chunk.
-const SINGLE_CHUNKS_MAX: u64 = 50;
+const FETCHED_CHUNKS_MAX: u64 = 50;
 /// Default row limit, large enough to produce several chunks with every chunking strategy.
-const ROWS: u64 = 5000;
+const DEFAULT_ROWS: u64 = 5000;
 
 #[derive(Debug, Args)]
 pub struct TestArgs {
@@ -42,24 +42,24 @@ pub struct TestArgs {
     #[arg(value_name = "HOST:PORT")]
     pub address: String,
     /// Maximum number of rows in each compared result
-    #[arg(long, value_name = "N", default_value_t = ROWS, value_parser = clap::value_parser!(u64).range(1..=1_000_000))]
+    #[arg(long, value_name = "N", default_value_t = DEFAULT_ROWS, value_parser = clap::value_parser!(u64).range(1..=1_000_000))]
     pub rows: u64,
     /// Team to charge the queries to
     #[arg(long = "as", value_name = "TEAM")]
     pub team: Option<String>,
     /// Timeout for each query
-    #[arg(long, value_name = "SECONDS", default_value = "30", value_parser = seconds)]
+    #[arg(long, value_name = "SECONDS", default_value = "30", value_parser = parse_seconds)]
     pub timeout: f64,
 }
 
 /// Runs all checks in order. A failed check does not stop the others, but an unreachable Leader does.
 pub fn run(arguments: &TestArgs) -> Result<Exit, CliError> {
-    let runtime = target::runtime()?;
+    let runtime = target::io_runtime()?;
     let tester = {
         let _runtime_guard = runtime.enter();
-        Tester { client: Client::new(&arguments.address), arguments, failed: 0 }
+        Tester { client: Client::new(&arguments.address), arguments, failure_count: 0 }
     };
-    let failed = runtime.block_on(tester.test())?;
+    let failed = runtime.block_on(tester.run_checks())?;
     runtime.shutdown_timeout(Duration::from_millis(100));
     if failed == 0 {
         println!("all tests passed");
@@ -72,30 +72,30 @@ pub fn run(arguments: &TestArgs) -> Result<Exit, CliError> {
 struct Tester<'a> {
     client: Client,
     arguments: &'a TestArgs,
-    failed: u32,
+    failure_count: u32,
 }
 
 impl Tester<'_> {
-    async fn test(mut self) -> Result<u32, CliError> {
+    async fn run_checks(mut self) -> Result<u32, CliError> {
         let response = self.client.status(CALL_TIMEOUT).await;
         let status = response.map_err(|failure| CliError::from_failure(&failure, self.client.address()))?;
         println!("{} at {}, {}, overlay {}", status.process_id, self.client.address(), status.role, status.version);
 
-        let single = self.check_single().await;
-        let single = self.report("single request", single);
-        let queue = self.check_queue().await;
-        self.report("queue status", queue);
-        let chunks = self.check_chunked_result().await;
-        self.report("chunks", chunks);
-        if let Some(single) = single {
-            let concurrent = self.check_concurrent(single.rows).await;
-            self.report("concurrent requests", concurrent);
+        let single_result = self.check_single_request().await;
+        let single_outcome = self.report("single request", single_result);
+        let queue_result = self.check_queue().await;
+        self.report("queue status", queue_result);
+        let chunks_result = self.check_chunked_result().await;
+        self.report("chunks", chunks_result);
+        if let Some(single) = single_outcome {
+            let concurrent_result = self.check_concurrent(single.rows).await;
+            self.report("concurrent requests", concurrent_result);
         }
-        let cancelled = self.check_cancel().await;
-        self.report("cancel", cancelled);
+        let cancel_result = self.check_cancel().await;
+        self.report("cancel", cancel_result);
         let rejected = self.check_rejection().await;
         self.report("rejection", rejected);
-        Ok(self.failed)
+        Ok(self.failure_count)
     }
 
     fn report<T: Display>(&mut self, name: &str, outcome: Result<T, String>) -> Option<T> {
@@ -106,7 +106,7 @@ impl Tester<'_> {
             }
             Err(reason) => {
                 println!("✗ {name}: {reason}");
-                self.failed += 1;
+                self.failure_count += 1;
                 None
             }
         }
@@ -122,7 +122,7 @@ impl Tester<'_> {
     }
 
     /// Reads one result to its end, and checks its row count and coverage against the footer.
-    async fn check_single(&self) -> Result<SingleRequestOutcome, String> {
+    async fn check_single_request(&self) -> Result<SingleRequestOutcome, String> {
         let started = Instant::now();
         let mut reader = self.client.open(self.spec()).await.map_err(describe_failure)?;
         let (mut rows, mut chunks) = (0, 0);
@@ -142,8 +142,8 @@ impl Tester<'_> {
         if !footer.coverage.is_complete() {
             return Err("the result is incomplete, but no error was reported".to_owned());
         }
-        let hops = footer.work.iter().map(|work| overlay_core::ids::names(&work.route, " → "));
-        Ok(SingleRequestOutcome { rows, chunks, elapsed, hops: hops.collect() })
+        let hops = footer.work.iter().map(|work| overlay_core::ids::join_ids(&work.route, " → "));
+        Ok(SingleRequestOutcome { rows, chunks, elapsed, routes: hops.collect() })
     }
 
     /// Checks that the admission metrics are plausible.
@@ -174,43 +174,47 @@ impl Tester<'_> {
     /// Checks the chunks of one result: indexes have no gaps, rows add up to the total, and individually fetched chunks
     /// equal the streamed ones.
     async fn check_chunked_result(&self) -> Result<String, String> {
-        let submitted = self.client.node().submit(QuerySpec { wait: true, ..self.spec() }, "overlay-test", None);
+        let submitted =
+            self.client.node().submit(QuerySpec { wait_for_totals: true, ..self.spec() }, "overlay-test", None);
         let submitted = submitted.await.map_err(describe_failure)?;
-        let checked = self.check_chunks(submitted.id, submitted.total_chunks, submitted.total_records).await;
+        let result = self.check_chunks(submitted.id, submitted.total_chunks, submitted.total_records).await;
         // Release the result regardless of the outcome.
         let _ = self.client.node().cancel(submitted.id).await;
-        checked
+        result
     }
 
     async fn check_chunks(&self, id: QueryId, chunks: Option<u64>, records: Option<u64>) -> Result<String, String> {
         let (chunks, records) =
             chunks.zip(records).ok_or("the Leader reported no totals, although the request waited for them")?;
         let mut stream = self.client.node().stream(id, 0, None).await.map_err(describe_failure)?;
-        let (mut streamed, mut schema, mut has_footer) = (Vec::new(), None, false);
+        let (mut streamed_batches, mut schema, mut has_footer) = (Vec::new(), None, false);
         while let Some(message) = stream.next().await {
             let message = message.map_err(describe_failure)?;
-            let expected_indexes = streamed.len() as u64..;
-            if let Some((chunk, due)) =
-                message.chunks.iter().zip(expected_indexes).find(|(chunk, due)| chunk.index != *due)
+            let expected_indexes = streamed_batches.len() as u64..;
+            if let Some((chunk, expected_index)) = message
+                .chunks
+                .iter()
+                .zip(expected_indexes)
+                .find(|(chunk, expected_index)| chunk.index != *expected_index)
             {
-                return Err(format!("received chunk {}, expected chunk {due}", chunk.index));
+                return Err(format!("received chunk {}, expected chunk {expected_index}", chunk.index));
             }
-            streamed.extend(decode_batches(&message, &mut schema)?);
+            streamed_batches.extend(decode_batches(&message, &mut schema)?);
             has_footer |= message.footer.is_some();
         }
-        let rows: u64 = streamed.iter().map(|chunk| chunk.num_rows() as u64).sum();
+        let rows: u64 = streamed_batches.iter().map(|chunk| chunk.num_rows() as u64).sum();
         if !has_footer {
             return Err("the stream ended without its footer".to_owned());
         }
-        if (streamed.len() as u64, rows) != (chunks, records) {
+        if (streamed_batches.len() as u64, rows) != (chunks, records) {
             return Err(format!(
                 "received {} with {}, but the Leader reported {chunks} with {records}",
-                plural(streamed.len(), "chunk"),
+                plural(streamed_batches.len(), "chunk"),
                 plural(rows, "row")
             ));
         }
-        let step = chunks.div_ceil(SINGLE_CHUNKS_MAX).max(1);
-        let mut fetched = 0;
+        let step = chunks.div_ceil(FETCHED_CHUNKS_MAX).max(1);
+        let mut fetched_count = 0;
         // Fetch in reverse, to check that any order works.
         for index in (0..chunks).filter(|index| index % step == 0 || index + 1 == chunks).rev() {
             let message =
@@ -218,10 +222,10 @@ impl Tester<'_> {
             let batches = decode_batches(&message, &mut None)?;
             let has_index = message.chunks.first().is_some_and(|chunk| chunk.index == index);
             let is_last = message.chunks.last().is_some_and(|chunk| chunk.is_last);
-            if !has_index || batches != streamed[index as usize..][..1] || is_last != (index + 1 == chunks) {
+            if !has_index || batches != streamed_batches[index as usize..][..1] || is_last != (index + 1 == chunks) {
                 return Err(format!("chunk {index} differs between the stream and an individual fetch"));
             }
-            fetched += 1;
+            fetched_count += 1;
         }
         match self.client.node().chunk(id, chunks, None, Some(CALL_TIMEOUT)).await {
             Err(failure) if failure.kind == FailureKind::OutOfRange => {}
@@ -231,7 +235,7 @@ impl Tester<'_> {
             }
         }
         Ok(format!(
-            "{} with {}, no gaps; {fetched} fetched individually match the stream",
+            "{} with {}, no gaps; {fetched_count} fetched individually match the stream",
             plural(chunks, "chunk"),
             plural(rows, "row")
         ))
@@ -243,26 +247,30 @@ impl Tester<'_> {
         let outcomes = join_all((0..CONCURRENT_REQUESTS).map(|_| async {
             // A rejection with a retry delay is not a failure.
             let mut reader = self.client.open_with_retry(self.spec(), |_, _| ()).await.map_err(describe_failure)?;
-            let mut found = 0;
+            let mut received_rows = 0;
             while let Some(batch) = reader.next().await {
-                found += batch.map_err(describe_failure)?.num_rows() as u64;
+                received_rows += batch.map_err(describe_failure)?.num_rows() as u64;
             }
             reader.cancel().await;
-            Ok::<u64, String>(found)
+            Ok::<u64, String>(received_rows)
         }))
         .await;
-        let mut wrong = outcomes.iter().filter_map(|outcome| match outcome {
-            Ok(found) if *found == rows => None,
-            Ok(found) => Some(format!("received {}, but a single request returned {rows}", plural(found, "row"))),
+        let mut errors = outcomes.iter().filter_map(|outcome| match outcome {
+            Ok(received_rows) if *received_rows == rows => None,
+            Ok(received_rows) => {
+                Some(format!("received {}, but a single request returned {rows}", plural(received_rows, "row")))
+            }
             Err(reason) => Some(reason.clone()),
         });
-        match wrong.next() {
+        match errors.next() {
             None => Ok(format!(
                 "{CONCURRENT_REQUESTS} of {CONCURRENT_REQUESTS} with {} each in {:.3} s",
                 plural(rows, "row"),
                 started.elapsed().as_secs_f64()
             )),
-            Some(first) => Err(format!("{} of {CONCURRENT_REQUESTS} failed; first error: {first}", wrong.count() + 1)),
+            Some(first_error) => {
+                Err(format!("{} of {CONCURRENT_REQUESTS} failed; first error: {first_error}", errors.count() + 1))
+            }
         }
     }
 
@@ -304,14 +312,14 @@ struct SingleRequestOutcome {
     rows: u64,
     chunks: u64,
     elapsed: Duration,
-    hops: Vec<String>,
+    routes: Vec<String>,
 }
 
 impl Display for SingleRequestOutcome {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        let SingleRequestOutcome { rows, chunks, elapsed, hops } = self;
+        let SingleRequestOutcome { rows, chunks, elapsed, routes } = self;
         let (rows, chunks) = (plural(rows, "row"), plural(chunks, "chunk"));
-        write!(f, "{rows} in {chunks} in {:.3} s; routes {}", elapsed.as_secs_f64(), hops.join(", "))
+        write!(f, "{rows} in {chunks} in {:.3} s; routes {}", elapsed.as_secs_f64(), routes.join(", "))
     }
 }
 
@@ -334,5 +342,5 @@ fn decode_batches(message: &ChunkMessage, schema: &mut Option<SchemaRef>) -> Res
     let schema = schema.as_ref().ok_or("the first message has no schema")?;
     let encoding = encoding::by_name(overlay_core::api::request::DEFAULT_ENCODING)
         .ok_or("the default encoding is not registered")?;
-    encoding.decode(&message.data.joined(), &message.chunks, schema).map_err(|error| error.to_string())
+    encoding.decode(&message.data.to_contiguous(), &message.chunks, schema).map_err(|error| error.to_string())
 }

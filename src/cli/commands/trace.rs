@@ -8,18 +8,18 @@ use overlay_core::NodeId;
 
 use crate::cli::arguments::{GlobalArgs, ListFormat, OverrideArgs, TraceArgs};
 use crate::cli::error::{CliError, Exit};
-use crate::cli::output::table::{TextTable, grouped};
+use crate::cli::output::table::{TextTable, format_count};
 use crate::cli::output::to_json;
 use crate::cli::target::{self, Target};
 
 /// Runs a trace and prints it. Exits with 1 if any node was not reached.
-pub fn run(common: &GlobalArgs, arguments: &TraceArgs) -> Result<Exit, CliError> {
-    let runtime = target::runtime()?;
+pub fn run(global_args: &GlobalArgs, arguments: &TraceArgs) -> Result<Exit, CliError> {
+    let runtime = target::io_runtime()?;
     let client = match &arguments.id {
-        None => target::leader(common, &runtime)?,
+        None => target::leader_client(global_args, &runtime)?,
         Some(id) => {
-            let target = Target::read(common, &OverrideArgs::default())?;
-            let address = target.address(&target.process(id)?)?;
+            let target = Target::read(global_args, &OverrideArgs::default())?;
+            let address = target.address(&target.configured_node_id(id)?)?;
             let _runtime_guard = runtime.enter();
             Client::new(&address)
         }
@@ -37,7 +37,7 @@ pub fn run(common: &GlobalArgs, arguments: &TraceArgs) -> Result<Exit, CliError>
         }
         ListFormat::Table => print!("{}", render(&trace)),
     }
-    let is_success = trace.unreached.is_empty() && is_complete(&trace.root);
+    let is_success = trace.unreachable_nodes.is_empty() && is_complete(&trace.root);
     Ok(if is_success { Exit::OK } else { Exit::FAILED })
 }
 
@@ -48,16 +48,16 @@ fn is_complete(hop: &TraceHop) -> bool {
 /// Prints one CSV line per node, with its path from the root.
 fn print_csv(hop: &TraceHop, ancestors: &[&NodeId], link_us: Option<u64>) {
     let path: Vec<&NodeId> = ancestors.iter().copied().chain([&hop.node]).collect();
-    let names = |path: &[&NodeId]| path.iter().map(|node| node.as_str()).collect::<Vec<_>>().join(" ");
+    let format_path = |path: &[&NodeId]| path.iter().map(|node| node.as_str()).collect::<Vec<_>>().join(" ");
     let link = link_us.map(|us| us.to_string()).unwrap_or_default();
     let TraceHop { role, team, state, partitions, rows, elapsed_us, .. } = hop;
-    println!("{},{role},{team},{state},{partitions},{rows},{link},{elapsed_us},", names(&path));
+    println!("{},{role},{team},{state},{partitions},{rows},{link},{elapsed_us},", format_path(&path));
     for branch in &hop.branches {
         match &branch.hop {
-            Some(next) => print_csv(next, &path, Some(branch.link_us)),
+            Some(child) => print_csv(child, &path, Some(branch.link_us)),
             None => {
                 let failure = branch.failure.as_deref().unwrap_or_default().replace('"', "\"\"");
-                println!("{} {},,,,,,,,\"{failure}\"", names(&path), branch.next);
+                println!("{} {},,,,,,,,\"{failure}\"", format_path(&path), branch.next);
             }
         }
     }
@@ -70,7 +70,7 @@ fn render(trace: &Trace) -> String {
     add_subtree(&mut table, &mut failures, &trace.root, "", "", None);
     let mut text = table.render();
     text.extend(failures.into_iter().map(|failure| failure + "\n"));
-    for node in &trace.unreached {
+    for node in &trace.unreachable_nodes {
         text.push_str(&format!("{node}: no route over live links\n"));
     }
     text
@@ -86,27 +86,27 @@ fn add_subtree(
     child_prefix: &str,
     incoming: Option<&TraceBranch>,
 ) {
-    table.row(vec![
+    table.add_row(vec![
         format!("{prefix}{}", hop.node),
         hop.role.to_string(),
         hop.team.to_string(),
         hop.state.clone(),
         hop.partitions.to_string(),
-        grouped(hop.rows),
-        incoming.map(|branch| millis(branch.link_us)).unwrap_or_default(),
-        millis(hop.elapsed_us),
+        format_count(hop.rows),
+        incoming.map(|branch| format_as_millis(branch.link_us)).unwrap_or_default(),
+        format_as_millis(hop.elapsed_us),
     ]);
     for (i, branch) in hop.branches.iter().enumerate() {
         let is_last = i + 1 == hop.branches.len();
-        let line = if branch.adopted { '⇢' } else { '─' };
-        let prefix = format!("{child_prefix}{}{line} ", if is_last { '└' } else { '├' });
+        let connector = if branch.adopted { '⇢' } else { '─' };
+        let prefix = format!("{child_prefix}{}{connector} ", if is_last { '└' } else { '├' });
         let child_prefix = format!("{child_prefix}{}", if is_last { "   " } else { "│  " });
         match &branch.hop {
-            Some(next) => add_subtree(table, failures, next, &prefix, &child_prefix, Some(branch)),
+            Some(child) => add_subtree(table, failures, child, &prefix, &child_prefix, Some(branch)),
             None => {
                 let mut cells = vec![format!("{prefix}{}", branch.next), String::new(), String::new(), "✗".to_owned()];
                 cells.resize(8, String::new());
-                table.row(cells);
+                table.add_row(cells);
                 let reason = branch.failure.as_deref().unwrap_or("no reason given");
                 failures.push(format!("{} → {}: {reason}", hop.node, branch.next));
             }
@@ -114,6 +114,6 @@ fn add_subtree(
     }
 }
 
-fn millis(us: u64) -> String {
+fn format_as_millis(us: u64) -> String {
     format!("{:.2} ms", us as f64 / 1e3)
 }

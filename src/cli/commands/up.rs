@@ -11,7 +11,7 @@ use overlay_core::plural::plural;
 use super::{lessons, status};
 use crate::cli::arguments::{DownArgs, GlobalArgs, UpArgs};
 use crate::cli::error::{CliError, Exit};
-use crate::cli::output::table::{TextTable, grouped};
+use crate::cli::output::table::{TextTable, format_count};
 use crate::cli::output::unassigned_days;
 use crate::cli::spawn::{self, Lifetime, NodeProcess};
 use crate::cli::target::{self, Target};
@@ -24,18 +24,18 @@ const START_TIMEOUT: Duration = Duration::from_secs(60);
 /// How long the running nodes may wait for other nodes before `up` reports them as waiting and continues.
 const PEER_WAIT_MAX: Duration = Duration::from_secs(10);
 /// How long nodes may load without gaining a row before `up` reports them as loading and continues.
-const STALLED_MAX: Duration = Duration::from_secs(60);
+const LOAD_STALL_TIMEOUT: Duration = Duration::from_secs(60);
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 const LEADER_STATUS_TIMEOUT: Duration = Duration::from_secs(2);
 /// Timeout for the status of a started node. It is long because the node lists every partition while busy loading them.
 const STATUS_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Starts the local nodes and prints their state. Without `--detach`, runs until Ctrl-C and then stops them.
-pub fn run(common: &GlobalArgs, arguments: &UpArgs) -> Result<Exit, CliError> {
-    if !common.has_config_file() {
-        unconfigured::prepare()?;
+pub fn run(global_args: &GlobalArgs, arguments: &UpArgs) -> Result<Exit, CliError> {
+    if !global_args.has_config_file() {
+        unconfigured::ensure_config()?;
     }
-    let target = Target::read_for_nodes(common, &arguments.overrides)?;
+    let target = Target::read_for_nodes(global_args, &arguments.overrides)?;
     let ids = select_nodes(&target, &arguments.only)?;
     if ids.is_empty() {
         return Err(CliError::new(Exit::USAGE, "no process in the configuration has an address of this host")
@@ -43,18 +43,18 @@ pub fn run(common: &GlobalArgs, arguments: &UpArgs) -> Result<Exit, CliError> {
     }
     for id in &ids {
         if state_dir::is_locked(&target.config, id) {
-            let other = state_dir::local_fingerprint(&target.config, id);
-            let has_other_config = other.is_some_and(|other| other != target.fingerprint);
+            let running_fingerprint = state_dir::local_fingerprint(&target.config, id);
+            let has_other_config = running_fingerprint.is_some_and(|other| other != target.fingerprint);
             let detail = if has_other_config { ", with a different or older configuration" } else { "" };
             return Err(CliError::new(Exit::FAILED, format!("{id} is already running{detail}"))
                 .hint("stop it with `overlay down`"));
         }
     }
     ensure_key(&target)?;
-    let runtime = target::runtime()?;
+    let runtime = target::io_runtime()?;
     let mut started = Vec::with_capacity(ids.len());
     for id in &ids {
-        match spawn::start(common, &arguments.overrides, &target, id, Lifetime::Detached) {
+        match spawn::start(global_args, &arguments.overrides, &target, id, Lifetime::Detached) {
             Ok(process) => started.push(process),
             Err(error) => {
                 runtime.block_on(stop_all(&target, &mut started));
@@ -78,7 +78,7 @@ pub fn run(common: &GlobalArgs, arguments: &UpArgs) -> Result<Exit, CliError> {
         };
         print!("{}", render(&target, &statuses));
         let leader = leader_status(&target).await;
-        println!("{}", next_steps(common, &target, leader.as_ref(), arguments.detach));
+        println!("{}", next_steps(global_args, &target, leader.as_ref(), arguments.detach));
         if arguments.detach {
             return Ok(Exit::OK);
         }
@@ -104,14 +104,14 @@ pub fn run(common: &GlobalArgs, arguments: &UpArgs) -> Result<Exit, CliError> {
 /// Creates the cluster key if this is the Leader's host. Other hosts need a copy of that key.
 fn ensure_key(target: &Target) -> Result<(), CliError> {
     let config = &target.config;
-    // The first node creates it, and there is no other host to copy it to.
+    // On loopback, the first node creates the key, and there is no other host to copy it to.
     if config.is_on_loopback() {
         return Ok(());
     }
-    let failed = |error: KeyError| CliError::from_error(Exit::USAGE, &error).hint(error.hint());
+    let to_cli_error = |error: KeyError| CliError::from_error(Exit::USAGE, &error).hint(error.hint());
     let has_leader = spawn::local_ids(target).contains(&config.leader().id);
-    let is_new = key_file::read(config).map_err(failed)?.is_none();
-    key_file::read_or_create(config, has_leader).map_err(failed)?;
+    let is_new = key_file::read(config).map_err(to_cli_error)?.is_none();
+    key_file::read_or_create(config, has_leader).map_err(to_cli_error)?;
     if is_new {
         let path = key_file::path(config);
         eprintln!("created the cluster key {}; copy it to the other hosts and keep it secret", path.display());
@@ -120,14 +120,14 @@ fn ensure_key(target: &Target) -> Result<(), CliError> {
 }
 
 fn select_nodes(target: &Target, only: &[String]) -> Result<Vec<NodeId>, CliError> {
-    let local = spawn::local_ids(target);
+    let local_ids = spawn::local_ids(target);
     if only.is_empty() {
-        return Ok(local);
+        return Ok(local_ids);
     }
     let mut ids = Vec::new();
     for id in only {
-        let id = target.process(id)?;
-        if !local.contains(&id) {
+        let id = target.configured_node_id(id)?;
+        if !local_ids.contains(&id) {
             return Err(wrong_host_error(target, &id, "up"));
         }
         if !ids.contains(&id) {
@@ -146,8 +146,8 @@ fn wrong_host_error(target: &Target, id: &NodeId, command: &str) -> CliError {
 /// Waits until every started process serves and has loaded its partitions. Fails if one of them exits.
 pub async fn wait_until_serving(target: &Target, started: &mut [NodeProcess]) -> Result<Vec<NodeStatus>, CliError> {
     let start = Instant::now();
-    let (mut all_served_at, mut idle_since) = (start, None);
-    let (mut rows_loaded, mut progressed_at, mut has_reported) = (0, start, false);
+    let (mut last_all_responding_at, mut idle_since) = (start, None);
+    let (mut rows_loaded, mut last_progress_at, mut has_reported) = (0, start, false);
     loop {
         check_running(started)?;
         let polled_at = Instant::now();
@@ -169,38 +169,40 @@ pub async fn wait_until_serving(target: &Target, started: &mut [NodeProcess]) ->
             ));
         }
         if statuses.len() == started.len() {
-            all_served_at = Instant::now();
+            last_all_responding_at = Instant::now();
             let rows: u64 = statuses.iter().map(|status| status.rows).sum();
             if rows != rows_loaded {
-                (rows_loaded, progressed_at) = (rows, Instant::now());
+                (rows_loaded, last_progress_at) = (rows, Instant::now());
             }
             // Loading can still fail, so the time limit for waiting on other nodes starts after it.
-            if statuses.iter().any(|status| status.state == "loading") && progressed_at.elapsed() < STALLED_MAX {
+            if statuses.iter().any(|status| status.state == "loading")
+                && last_progress_at.elapsed() < LOAD_STALL_TIMEOUT
+            {
                 idle_since = None;
                 if !has_reported && start.elapsed() > PEER_WAIT_MAX {
-                    eprintln!("still loading partitions; {} so far", plural(grouped(rows), "row"));
+                    eprintln!("still loading partitions; {} so far", plural(format_count(rows), "row"));
                     has_reported = true;
                 }
             }
-            let since = *idle_since.get_or_insert_with(Instant::now);
+            let waiting_since = *idle_since.get_or_insert_with(Instant::now);
             // Wait for the Leader's view of the nodes; otherwise the first query could arrive too early.
-            let complete = match leader_status(target).await {
+            let is_cluster_ready = match leader_status(target).await {
                 Some(leader) if statuses.len() == target.config.processes.len() => {
                     status::not_ready_reason(&leader).is_none()
                 }
-                Some(leader) => statuses.iter().all(|status| is_ready_at(&leader, status)),
+                Some(leader) => statuses.iter().all(|status| is_ready_in_leader_status(&leader, status)),
                 None => statuses.iter().all(|status| status.state == "ready"),
             };
             // The statuses were fetched earlier and may be stale. Avoid printing `loading` for a node that is ready.
             let all_ready = statuses.iter().all(|status| status.state == "ready");
-            if (complete && all_ready) || since.elapsed() > PEER_WAIT_MAX {
+            if (is_cluster_ready && all_ready) || waiting_since.elapsed() > PEER_WAIT_MAX {
                 return check_running(started).map(|()| statuses);
             }
         }
-        if all_served_at.elapsed() > START_TIMEOUT {
+        if last_all_responding_at.elapsed() > START_TIMEOUT {
             let missing = started.iter().map(|process| &process.id);
             let missing = missing.filter(|id| !statuses.iter().any(|status| status.process_id == **id));
-            let names = overlay_core::ids::names(missing, ", ");
+            let names = overlay_core::ids::join_ids(missing, ", ");
             return Err(CliError::new(
                 Exit::FAILED,
                 format!("{names} did not start within {} s", START_TIMEOUT.as_secs()),
@@ -215,11 +217,11 @@ pub async fn wait_until_serving(target: &Target, started: &mut [NodeProcess]) ->
 /// Fails if one of the processes has exited.
 fn check_running(started: &mut [NodeProcess]) -> Result<(), CliError> {
     for process in started {
-        if let Ok(Some(code)) = process.child.try_wait() {
+        if let Ok(Some(exit_status)) = process.child.try_wait() {
             let stderr_tail = spawn::stderr_tail(&process.id);
             return Err(CliError::new(
                 Exit::FAILED,
-                format!("{} exited during startup ({code})\n  {stderr_tail}", process.id),
+                format!("{} exited during startup ({exit_status})\n  {stderr_tail}", process.id),
             ));
         }
     }
@@ -233,9 +235,9 @@ async fn leader_status(target: &Target) -> Option<NodeStatus> {
 }
 
 /// Returns whether the node is ready, and the Leader lists it as ready with all of its rows.
-fn is_ready_at(leader: &NodeStatus, started: &NodeStatus) -> bool {
-    let member = leader.members.iter().find(|member| member.process_id == started.process_id);
-    started.state == "ready" && member.is_some_and(|member| member.state == "ready" && member.rows == started.rows)
+fn is_ready_in_leader_status(leader: &NodeStatus, node: &NodeStatus) -> bool {
+    let member = leader.members.iter().find(|member| member.process_id == node.process_id);
+    node.state == "ready" && member.is_some_and(|member| member.state == "ready" && member.rows == node.rows)
 }
 
 /// Describes a node's state, including anything that it is waiting for.
@@ -252,64 +254,64 @@ fn render(target: &Target, statuses: &[NodeStatus]) -> String {
     for status in statuses {
         let address = target.address(&status.process_id).unwrap_or_default();
         let state = describe_state(status);
-        table.row(vec![
+        table.add_row(vec![
             status.process_id.to_string(),
             status.role.to_string(),
             status.team.to_string(),
             address,
             state,
-            grouped(status.rows),
+            format_count(status.rows),
             status.pid.to_string(),
         ]);
     }
     table.render()
 }
 
-fn next_steps(common: &GlobalArgs, target: &Target, leader: Option<&NodeStatus>, detached: bool) -> String {
-    let config = target::config_flag(common);
+fn next_steps(global_args: &GlobalArgs, target: &Target, leader: Option<&NodeStatus>, detached: bool) -> String {
+    let config_flag = target::config_flag(global_args);
     let mut text = String::new();
     match leader {
         Some(leader) => {
             for (host, ids) in absent_remote_nodes(target, leader) {
-                text.push_str(&format!("\nnot running yet: {ids} on {host}; run `overlay{config} up` there"));
+                text.push_str(&format!("\nnot running yet: {ids} on {host}; run `overlay{config_flag} up` there"));
             }
             if !text.is_empty() {
                 text.push_str("\nuntil then, queries on their teams' dates fail unless you pass --allow-partial\n");
             }
-            for (_, line) in unassigned_days::lines(&leader.left_out) {
-                text.push_str(&format!("\n{line}; queries do not include them (see `overlay{config} doctor`)\n"));
+            for (_, line) in unassigned_days::summary_lines(&leader.unassigned_days) {
+                text.push_str(&format!("\n{line}; queries do not include them (see `overlay{config_flag} doctor`)\n"));
             }
-            let mut table = target.config.dataset().table.as_str();
+            let mut table = target.config.default_dataset().table.as_str();
             let mut table_flag = String::new();
-            if target.config.has_placeholder() {
+            if target.config.has_only_placeholder_dataset() {
                 match leader.partitions.iter().find(|partition| !partition.table.contains('@')) {
                     Some(partition) => {
                         (table, table_flag) = (&partition.table, format!(" --table {}", partition.table))
                     }
                     None => text.push_str(&format!(
                         "\nload:  overlay-ingest generate sample   # or use your own hourly CSV files\
-                         \n       overlay{config} dataset add {table} sample"
+                         \n       overlay{config_flag} dataset add {table} sample"
                     )),
                 }
             }
-            text.push_str(&format!("\nquery: overlay{config} query PM2.5 5 35 --limit 10{table_flag}\n"));
+            text.push_str(&format!("\nquery: overlay{config_flag} query PM2.5 5 35 --limit 10{table_flag}\n"));
             text.push_str(&format!(
-                "       overlay{config} sql \"SELECT parameter, count(*) FROM {table} GROUP BY parameter\"\n"
+                "       overlay{config_flag} sql \"SELECT parameter, count(*) FROM {table} GROUP BY parameter\"\n"
             ));
         }
         None => {
             let leader = target.config.leader();
             text.push_str(&format!("\nthe Leader, {} on {}, is not running yet\n", leader.id, leader.host));
             if !spawn::is_on_this_host(leader) {
-                text.push_str(&format!("run `overlay{config} up` on that host\n"));
+                text.push_str(&format!("run `overlay{config_flag} up` on that host\n"));
             }
         }
     }
-    if let Some(remark) = lessons::active_faults_note(&target.config, &config) {
-        text.push_str(&format!("{remark}\n"));
+    if let Some(note) = lessons::active_faults_note(&target.config, &config_flag) {
+        text.push_str(&format!("{note}\n"));
     }
-    text.push_str(&format!("check: overlay{config} status\n"));
-    text.push_str(&if detached { format!("stop:  overlay{config} down") } else { "stop:  Ctrl-C".to_owned() });
+    text.push_str(&format!("check: overlay{config_flag} status\n"));
+    text.push_str(&if detached { format!("stop:  overlay{config_flag} down") } else { "stop:  Ctrl-C".to_owned() });
     text
 }
 
@@ -332,22 +334,22 @@ fn absent_remote_nodes(target: &Target, leader: &NodeStatus) -> BTreeMap<String,
 /// Reports the processes that have exited since the last call, and records in `exited` whether each exit was clean.
 /// Returns whether any are still running.
 fn poll_exits(started: &mut [NodeProcess], exited: &mut BTreeMap<NodeId, bool>) -> bool {
-    let count = started.len();
+    let process_count = started.len();
     for process in started {
-        let Ok(Some(code)) = process.child.try_wait() else { continue };
-        if exited.insert(process.id.clone(), code.success()).is_some() {
+        let Ok(Some(exit_status)) = process.child.try_wait() else { continue };
+        if exited.insert(process.id.clone(), exit_status.success()).is_some() {
             continue;
         }
-        if code.success() {
+        if exit_status.success() {
             eprintln!("{} stopped", process.id);
             continue;
         }
         eprintln!("{} exited unexpectedly:\n  {}", process.id, spawn::stderr_tail(&process.id));
-        if exited.len() < count {
+        if exited.len() < process_count {
             eprintln!("the other nodes keep running; press Ctrl-C to stop them");
         }
     }
-    exited.len() < count
+    exited.len() < process_count
 }
 
 async fn stop_all(target: &Target, started: &mut [NodeProcess]) {
@@ -365,21 +367,21 @@ async fn stop_all(target: &Target, started: &mut [NodeProcess]) {
 }
 
 /// Stops the nodes that are running on this host.
-pub fn down(common: &GlobalArgs, arguments: &DownArgs) -> Result<Exit, CliError> {
-    let target = Target::read(common, &Default::default())?;
+pub fn down(global_args: &GlobalArgs, arguments: &DownArgs) -> Result<Exit, CliError> {
+    let target = Target::read(global_args, &Default::default())?;
     // Check every node, since one may be running here even though this host no longer has its address.
     let mut ids: Vec<NodeId> = target.config.processes.keys().cloned().collect();
     if !arguments.only.is_empty() {
-        ids = arguments.only.iter().map(|id| target.process(id)).collect::<Result<Vec<_>, _>>()?;
+        ids = arguments.only.iter().map(|id| target.configured_node_id(id)).collect::<Result<Vec<_>, _>>()?;
         ids.sort();
         ids.dedup();
-        let local = spawn::local_ids(&target);
+        let local_ids = spawn::local_ids(&target);
         let is_running = |id: &NodeId| state_dir::is_locked(&target.config, id);
-        if let Some(id) = ids.iter().find(|id| !local.contains(id) && !is_running(id)) {
+        if let Some(id) = ids.iter().find(|id| !local_ids.contains(id) && !is_running(id)) {
             return Err(wrong_host_error(&target, id, "down"));
         }
     }
-    let runtime = target::runtime()?;
+    let runtime = target::io_runtime()?;
     let outcomes = runtime.block_on(async {
         let stopping = spawn::stop(&target, &ids);
         tokio::pin!(stopping);

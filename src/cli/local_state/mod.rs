@@ -45,13 +45,17 @@ pub fn state_path() -> PathBuf {
 
 /// Returns whether a single node on loopback is stopped and another program, such as the node of another directory,
 /// listens on its port.
-pub fn is_displaced(config: &Config) -> bool {
+pub fn is_port_taken_over(config: &Config) -> bool {
     let node = config.leader();
-    let is_taken = |ip| TcpStream::connect_timeout(&SocketAddr::new(ip, node.port), CONNECT_TIMEOUT).is_ok();
+    let is_port_in_use = |ip| TcpStream::connect_timeout(&SocketAddr::new(ip, node.port), CONNECT_TIMEOUT).is_ok();
     let is_stopped = || !state_dir::is_locked(config, &node.id);
-    let is_alone = || config.joined.is_none() && members(config).members().all(|(id, _)| *id == node.id);
+    let is_only_member = || config.joined.is_none() && members(config).members().all(|(id, _)| *id == node.id);
     // The node may have started in between, so the lock is checked again.
-    config.is_on_loopback() && is_stopped() && is_alone() && node.host.parse().is_ok_and(is_taken) && is_stopped()
+    config.is_on_loopback()
+        && is_stopped()
+        && is_only_member()
+        && node.host.parse().is_ok_and(is_port_in_use)
+        && is_stopped()
 }
 
 /// Returns the path of the generated configuration of a cluster founded in this directory. The file may not exist.
@@ -60,11 +64,11 @@ pub fn generated_config_path() -> PathBuf {
 }
 
 /// Returns the configuration of the cluster that was founded or joined from this directory, if any.
-pub fn configuration() -> Option<Config> {
+pub fn load_config() -> Option<Config> {
     if let Ok(config) = Config::load(&generated_config_path()) {
         return Some(config);
     }
-    let mut config = record::configuration()?;
+    let mut config = record::load_config()?;
     // The record's addresses date from the node's last admission, so update them from the member table.
     let members = members(&config);
     for process in config.processes.values_mut().filter(|process| config.joined.as_ref() != Some(&process.id)) {
@@ -79,7 +83,7 @@ pub fn configuration() -> Option<Config> {
 pub fn members(config: &Config) -> JoinedNodes {
     let mut members = config.members.clone();
     for id in config.processes.keys() {
-        members.merge_all(&state_dir::local_joined(config, id));
+        members.merge_all(&state_dir::local_joined_nodes(config, id));
     }
     members
 }
@@ -87,36 +91,37 @@ pub fn members(config: &Config) -> JoinedNodes {
 /// Disposes of the files of a removed node, so that the next start in this directory is a new node.
 pub fn retire(config: &Config, id: &NodeId, directory: RetiredDirectory) -> Result<(), CliError> {
     eprintln!("{id} has left the cluster");
-    let failed =
-        |error: std::io::Error| CliError::caused(Exit::FAILED, format!("cannot clean up the files of {id}"), &error);
-    if let Some(preserved) = directory.dispose().map_err(failed)? {
-        eprintln!("replicas that {id} has not seen on other members are kept in {}", preserved.display());
+    let to_cli_error = |error: std::io::Error| {
+        CliError::with_cause(Exit::FAILED, format!("cannot clean up the files of {id}"), &error)
+    };
+    if let Some(preserved_dir) = directory.dispose().map_err(to_cli_error)? {
+        eprintln!("replicas that {id} has not seen on other members are kept in {}", preserved_dir.display());
     }
-    record::forget(id);
+    record::delete(id);
     let is_founder = config.joined.is_none() && config.state_dir == state_path();
     if is_founder && Config::load(&generated_config_path()).is_ok_and(|founded| founded.processes == config.processes) {
-        fs::remove_file(generated_config_path()).map_err(failed)?;
+        fs::remove_file(generated_config_path()).map_err(to_cli_error)?;
     }
     Ok(())
 }
 
 /// Renames the directory of a restarted node, whose name contains its port, after the port has changed.
-pub fn follow_port(id: &NodeId, before: u16, now: u16) -> Result<(), CliError> {
-    let nodes = state_path().join("nodes");
-    let (previous, target) = (nodes.join(format!("{id}@{before}")), nodes.join(format!("{id}@{now}")));
+pub fn rename_node_dir(id: &NodeId, old_port: u16, new_port: u16) -> Result<(), CliError> {
+    let nodes_dir = state_path().join("nodes");
+    let (previous, target) = (nodes_dir.join(format!("{id}@{old_port}")), nodes_dir.join(format!("{id}@{new_port}")));
     let prefix = format!("{id}@");
-    let entries = fs::read_dir(&nodes).into_iter().flatten().flatten();
+    let entries = fs::read_dir(&nodes_dir).into_iter().flatten().flatten();
     let node_entries = entries.filter(|entry| entry.file_name().to_string_lossy().starts_with(&prefix));
-    let found: Vec<PathBuf> = node_entries.map(|entry| entry.path()).collect();
-    // Version 0.1.0 kept the name of the first port.
-    let current = match found.as_slice() {
-        _ if found.contains(&target) => return Ok(()),
-        [only] => only,
-        _ if found.contains(&previous) => &previous,
+    let node_dirs: Vec<PathBuf> = node_entries.map(|entry| entry.path()).collect();
+    // Version 0.1.0 never renamed the directory, so its name may contain an even older port.
+    let current = match node_dirs.as_slice() {
+        _ if node_dirs.contains(&target) => return Ok(()),
+        [only_dir] => only_dir,
+        _ if node_dirs.contains(&previous) => &previous,
         _ => return Ok(()),
     };
-    let renamed = fs::rename(current, &target);
-    renamed.map_err(|error| CliError::caused(Exit::FAILED, format!("cannot rename {}", current.display()), &error))
+    let result = fs::rename(current, &target);
+    result.map_err(|error| CliError::with_cause(Exit::FAILED, format!("cannot rename {}", current.display()), &error))
 }
 
 /// Returns the cluster key of the current directory; see [`key_in`].
@@ -148,27 +153,27 @@ pub fn save_key_from_env(state_dir: &Path) -> Result<(), CliError> {
 }
 
 /// The address at which other nodes reach a node, and its bind address if that differs.
-pub struct OwnAddress {
+pub struct NodeAddress {
     pub host: String,
     pub port: u16,
     /// The wildcard bind address, used if the advertised address may not belong to a local interface.
-    pub listens_at: Option<(String, u16)>,
+    pub bind_address: Option<(String, u16)>,
 }
 
-impl OwnAddress {
+impl NodeAddress {
     /// Parses an already validated `--advertise HOST:PORT` value.
-    pub fn advertised(address: &str) -> OwnAddress {
+    pub fn advertised(address: &str) -> NodeAddress {
         let (host, port) = address.rsplit_once(':').unwrap_or((address, ""));
         let (host, port) = (host.trim_matches(['[', ']']).to_owned(), port.parse().unwrap_or_default());
         let wildcard = if host.parse::<IpAddr>().is_ok_and(|ip| ip.is_ipv6()) { "::" } else { "0.0.0.0" };
-        OwnAddress { host, port, listens_at: Some((wildcard.to_owned(), port)) }
+        NodeAddress { host, port, bind_address: Some((wildcard.to_owned(), port)) }
     }
 
     /// Finds a free port on `host`: `preferred` if it is available, otherwise any.
-    pub fn free(host: IpAddr, preferred: Option<u16>) -> std::io::Result<OwnAddress> {
-        let free = |port: u16| TcpListener::bind((host, port)).and_then(|listener| listener.local_addr());
-        let bound = preferred.and_then(|port| free(port).ok()).map_or_else(|| free(0), Ok)?;
-        Ok(OwnAddress { host: host.to_string(), port: bound.port(), listens_at: None })
+    pub fn with_free_port(host: IpAddr, preferred: Option<u16>) -> std::io::Result<NodeAddress> {
+        let try_bind = |port: u16| TcpListener::bind((host, port)).and_then(|listener| listener.local_addr());
+        let bound = preferred.and_then(|port| try_bind(port).ok()).map_or_else(|| try_bind(0), Ok)?;
+        Ok(NodeAddress { host: host.to_string(), port: bound.port(), bind_address: None })
     }
 
     /// Formats the address as `HOST:PORT`.

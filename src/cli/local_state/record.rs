@@ -10,7 +10,7 @@ use overlay_core::{NodeId, Role, Team};
 use overlay_ingest::Disk;
 use serde::{Deserialize, Serialize};
 
-use super::{OwnAddress, state_path};
+use super::{NodeAddress, state_path};
 use crate::cli::error::{CliError, Exit};
 use crate::config::{Config, HttpPort, JoiningProcess, ProcessConfig, join_host_port};
 use crate::node::membership::key_file;
@@ -23,30 +23,33 @@ pub struct JoinRecord {
     pub team: Team,
     pub host: String,
     pub port: u16,
+    /// The host and port to bind, if they differ from the advertised `host` and `port`.
     #[serde(default)]
     pub listens_at: Option<(String, u16)>,
     pub neighbors: Vec<NodeId>,
     /// The serialized configuration that all members share.
-    pub agreed: String,
+    #[serde(rename = "agreed")]
+    pub shared_config: String,
 }
 
 impl JoinRecord {
     /// Builds the node's configuration. `data` is its optional CSV directory.
-    pub fn config(&self, data: Option<&Path>) -> Result<Config, CliError> {
+    pub fn config(&self, dataset_root: Option<&Path>) -> Result<Config, CliError> {
         let process = ProcessConfig {
             id: self.id.clone(),
             role: Role::Worker,
             team: self.team.clone(),
             host: self.host.clone(),
             port: self.port,
-            listens_at: self.listens_at.clone(),
+            listen_address: self.listens_at.clone(),
             http_port: HttpPort::Default,
             gossip_port: None,
             neighbors: self.neighbors.clone(),
             holds_data: true,
         };
-        let newcomer = JoiningProcess { process: &process, state_dir: &state_path(), data };
-        Config::from_shared_json(&self.agreed, newcomer).map_err(|error| CliError::from_error(Exit::FAILED, &error))
+        let joining_process = JoiningProcess { process: &process, state_dir: &state_path(), dataset_root };
+        Config::from_shared_json(&self.shared_config, joining_process)
+            .map_err(|error| CliError::from_error(Exit::FAILED, &error))
     }
 
     /// Returns the last known addresses of the other members, in order of succession.
@@ -58,8 +61,8 @@ impl JoinRecord {
             None => config.process(id).map(|process| (&process.host, process.port)),
         };
         let topology = members.extend_topology(&config.topology(), 0);
-        let others = topology.succession().into_iter().filter(|id| **id != self.id).filter_map(address);
-        others.filter(|(_, port)| *port != 0).map(|(host, port)| join_host_port(host, port)).collect()
+        let peer_addresses = topology.succession().into_iter().filter(|id| **id != self.id).filter_map(address);
+        peer_addresses.filter(|(_, port)| *port != 0).map(|(host, port)| join_host_port(host, port)).collect()
     }
 
     /// Returns when the node was admitted; see [`overlay_cluster::routing::JoinedNode::admitted_ms`].
@@ -73,28 +76,28 @@ impl JoinRecord {
     }
 
     /// Returns the record with a new address.
-    pub fn with_address(self, address: &OwnAddress) -> JoinRecord {
-        let OwnAddress { host, port, listens_at } = address;
-        JoinRecord { host: host.clone(), port: *port, listens_at: listens_at.clone(), ..self }
+    pub fn with_address(self, address: &NodeAddress) -> JoinRecord {
+        let NodeAddress { host, port, bind_address } = address;
+        JoinRecord { host: host.clone(), port: *port, listens_at: bind_address.clone(), ..self }
     }
 
     /// Writes the record to disk, along with the cluster key if one is given.
     pub fn save(&self, key: Option<&str>) -> Result<(), CliError> {
-        let failed = |error: &dyn std::error::Error| {
+        let to_cli_error = |error: &dyn std::error::Error| {
             let message = format!("cannot save the join record of {} in {}", self.id, state_path().display());
-            CliError::caused(Exit::FAILED, message, error)
+            CliError::with_cause(Exit::FAILED, message, error)
         };
         if let Some(key) = key {
             // A key that is already here may predate a rotation.
-            key_file::replace(&state_path(), key).map_err(|error| failed(&error))?;
+            key_file::replace(&state_path(), key).map_err(|error| to_cli_error(&error))?;
         }
-        fs::create_dir_all(records_dir()).map_err(|error| failed(&error))?;
-        let text = serde_json::to_vec_pretty(self).map_err(|error| failed(&error))?;
-        Disk::default().replace(&path_of(&self.id), &text).map_err(|error| failed(&error))
+        fs::create_dir_all(records_dir()).map_err(|error| to_cli_error(&error))?;
+        let json = serde_json::to_vec_pretty(self).map_err(|error| to_cli_error(&error))?;
+        Disk::default().replace(&record_path(&self.id), &json).map_err(|error| to_cli_error(&error))
     }
 }
 
-fn path_of(id: &NodeId) -> PathBuf {
+fn record_path(id: &NodeId) -> PathBuf {
     records_dir().join(format!("{id}.json"))
 }
 
@@ -103,7 +106,7 @@ fn records_dir() -> PathBuf {
 }
 
 /// Returns all readable records of this host, ordered by id.
-fn all() -> impl Iterator<Item = JoinRecord> {
+fn read_all() -> impl Iterator<Item = JoinRecord> {
     let mut files: Vec<PathBuf> =
         fs::read_dir(records_dir()).into_iter().flatten().flatten().map(|file| file.path()).collect();
     files.sort();
@@ -112,19 +115,19 @@ fn all() -> impl Iterator<Item = JoinRecord> {
 }
 
 /// Returns whether any node of this host has joined a cluster and not left it.
-pub fn any() -> bool {
-    all().next().is_some()
+pub fn exists() -> bool {
+    read_all().next().is_some()
 }
 
 /// Returns the configuration from the first usable record.
-pub fn configuration() -> Option<Config> {
-    all().find_map(|record| record.config(None).ok())
+pub fn load_config() -> Option<Config> {
+    read_all().find_map(|record| record.config(None).ok())
 }
 
 /// Lazily claims and yields the matching records that this process may resume: those whose node is neither running nor
 /// claimed by another process.
 pub fn claim_resumable(matches: impl Fn(&JoinRecord) -> bool) -> impl Iterator<Item = JoinRecord> {
-    all().filter(matches).filter(|record| {
+    read_all().filter(matches).filter(|record| {
         let is_running = record.config(None).map_or(true, |config| state_dir::is_locked(&config, &record.id));
         !is_running && claim(&record.id)
     })
@@ -140,8 +143,8 @@ pub fn claim(id: &NodeId) -> bool {
 }
 
 /// Deletes the record of a node that has left, so that the next join creates a new node.
-pub fn forget(id: &NodeId) {
+pub fn delete(id: &NodeId) {
     // If the deletion fails, the next join detects the stale record.
-    let _ = fs::remove_file(path_of(id));
+    let _ = fs::remove_file(record_path(id));
     let _ = fs::remove_file(records_dir().join(format!("{id}.lock")));
 }

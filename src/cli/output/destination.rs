@@ -38,35 +38,35 @@ pub fn open(output: Option<&Path>) -> io::Result<(Box<dyn Write + Send>, Option<
 
 /// A temporary file next to its final path. It is deleted on drop unless it was committed.
 pub struct PartFile {
-    temporary: PathBuf,
+    temp_path: PathBuf,
     path: PathBuf,
 }
 
 impl PartFile {
     fn create(path: PathBuf) -> io::Result<(File, PartFile)> {
-        let mut temporary = path.as_os_str().to_owned();
-        temporary.push(format!(".{}.part", std::process::id()));
-        let temporary = PathBuf::from(temporary);
-        let file = File::create(&temporary)?;
-        Ok((file, PartFile { temporary, path }))
+        let mut temp_path = path.as_os_str().to_owned();
+        temp_path.push(format!(".{}.part", std::process::id()));
+        let temp_path = PathBuf::from(temp_path);
+        let file = File::create(&temp_path)?;
+        Ok((file, PartFile { temp_path, path }))
     }
 
     /// Returns the temporary path.
     pub fn temporary_path(&self) -> &Path {
-        &self.temporary
+        &self.temp_path
     }
 
     /// Syncs the file and renames it to its final path.
     pub fn commit(self) -> io::Result<()> {
-        File::open(&self.temporary)?.sync_all()?;
-        fs::rename(&self.temporary, &self.path)
+        File::open(&self.temp_path)?.sync_all()?;
+        fs::rename(&self.temp_path, &self.path)
     }
 }
 
 impl Drop for PartFile {
     fn drop(&mut self) {
         // After `commit`, the temporary file no longer exists and this has no effect.
-        let _ = fs::remove_file(&self.temporary);
+        let _ = fs::remove_file(&self.temp_path);
     }
 }
 
@@ -78,7 +78,7 @@ mod tests {
     fn file_appears_only_after_commit() {
         let directory = tempfile::tempdir().unwrap();
         let path = directory.path().join("rows.csv");
-        let files = || fs::read_dir(directory.path()).unwrap().count();
+        let file_count = || fs::read_dir(directory.path()).unwrap().count();
         for should_commit in [false, true] {
             let (mut out, part) = open(Some(&path)).unwrap();
             out.write_all(b"a,b\n").unwrap();
@@ -88,7 +88,7 @@ mod tests {
                 Some(part) if should_commit => part.commit().unwrap(),
                 part => drop(part),
             }
-            assert_eq!(files(), usize::from(should_commit));
+            assert_eq!(file_count(), usize::from(should_commit));
         }
         assert_eq!(fs::read(&path).unwrap(), b"a,b\n");
     }
@@ -116,7 +116,7 @@ mod tests {
         assert_eq!(fs::read(&target).unwrap(), b"new");
 
         let socket = directory.path().join("socket");
-        let _bound = std::os::unix::net::UnixListener::bind(&socket).unwrap();
+        let _listener = std::os::unix::net::UnixListener::bind(&socket).unwrap();
         assert!(open(Some(&socket)).is_err(), "a socket cannot be opened as a file");
         assert!(!fs::metadata(&socket).unwrap().is_file());
     }

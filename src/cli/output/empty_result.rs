@@ -17,7 +17,7 @@ use overlay_engine::message::ScanPath;
 use overlay_engine::planning::compared_strings::strings_compared_with;
 use overlay_engine::planning::plan_cache::RowSelection;
 
-use super::cells;
+use super::format_cells;
 use crate::cli::commands::get::KeySearch;
 use crate::node::query::local::LocalQueryEngine;
 
@@ -27,7 +27,7 @@ const DIAGNOSIS_TIMEOUT: Duration = Duration::from_secs(3);
 /// Maximum number of parameter names fetched for suggestions.
 const PARAMETERS_MAX: u64 = 40;
 
-/// Enough to list every version of one dataset (at most 100) and a second dataset.
+/// Maximum number of table names fetched: enough for every version of one dataset (at most 100) and a second dataset.
 const TABLES_MAX: u64 = 128;
 
 /// Where the query ran, and in which session time zone.
@@ -45,54 +45,55 @@ pub async fn explain(executor: QueryExecutor<'_>, table: &str, filter: &RangeFil
 }
 
 /// Returns a note if the statement compares `parameter` with a name that no row has.
-pub async fn unknown_parameter(executor: QueryExecutor<'_>, table: &str, sql: &str) -> Option<String> {
-    let requested = strings_compared_with("parameter", sql);
-    if requested.is_empty() {
+pub async fn check_parameter_names(executor: QueryExecutor<'_>, table: &str, sql: &str) -> Option<String> {
+    let requested_names = strings_compared_with("parameter", sql);
+    if requested_names.is_empty() {
         return None;
     }
-    let existing = tokio::time::timeout(DIAGNOSIS_TIMEOUT, executor.parameters(table)).await.ok().flatten()?;
-    let unknown = requested.iter().find(|name| !existing.contains(name))?;
-    Some(unknown_parameter_note(unknown, &existing))
+    let existing_names = tokio::time::timeout(DIAGNOSIS_TIMEOUT, executor.parameters(table)).await.ok().flatten()?;
+    let unknown = requested_names.iter().find(|name| !existing_names.contains(name))?;
+    Some(unknown_parameter_note(unknown, &existing_names))
 }
 
 /// Returns a note that lists the keys without rows, or `None` if there are none or the check fails.
 pub async fn missing_keys(executor: QueryExecutor<'_>, search: &KeySearch) -> Option<String> {
-    let found = executor.rows(search.found_keys_query.clone(), search.keys.len() as u64);
-    let found = tokio::time::timeout(DIAGNOSIS_TIMEOUT, found).await.ok().flatten()?.concat();
-    let missing: Vec<&str> = search.keys.iter().filter(|key| !found.contains(key)).map(String::as_str).collect();
+    let lookup = executor.query_rows(search.found_keys_query.clone(), search.keys.len() as u64);
+    let found_keys = tokio::time::timeout(DIAGNOSIS_TIMEOUT, lookup).await.ok().flatten()?.concat();
+    let missing: Vec<&str> = search.keys.iter().filter(|key| !found_keys.contains(key)).map(String::as_str).collect();
     (!missing.is_empty()).then(|| format!("no rows found for {}", missing.join(", ")))
 }
 
-fn unknown_parameter_note(name: &str, known: &[String]) -> String {
-    let known: Vec<&str> = known.iter().map(String::as_str).collect();
+fn unknown_parameter_note(name: &str, existing_names: &[String]) -> String {
+    let existing_names: Vec<&str> = existing_names.iter().map(String::as_str).collect();
     // O3 is the common name for the parameter OZONE.
     let canonical = if name.eq_ignore_ascii_case("O3") { "OZONE" } else { name };
-    format!("no rows have parameter {name:?}; {}", suggestion(canonical, &known))
+    format!("no rows have parameter {name:?}; {}", suggestion(canonical, &existing_names))
 }
 
 async fn diagnose(executor: QueryExecutor<'_>, table: &str, filter: &RangeFilter) -> Option<String> {
-    let all = RangeFilter { table: filter.table.clone(), columns: vec!["utc".to_owned()], ..RangeFilter::default() };
-    let base = RangeFilter { parameter: filter.parameter.clone(), ..all.clone() };
-    if !executor.has_match(base.clone()).await? {
+    let unfiltered =
+        RangeFilter { table: filter.table.clone(), columns: vec!["utc".to_owned()], ..RangeFilter::default() };
+    let parameter_filter = RangeFilter { parameter: filter.parameter.clone(), ..unfiltered.clone() };
+    if !executor.has_match(parameter_filter.clone()).await? {
         return Some(match &filter.parameter {
-            Some(name) if executor.has_match(all).await? => {
+            Some(name) if executor.has_match(unfiltered).await? => {
                 unknown_parameter_note(name, &executor.parameters(table).await?)
             }
             _ => format!("table {table} is empty; load data with `overlay dataset add NAME DIR`"),
         });
     }
     let bounds = ValueBounds::fetch(executor, table, filter.parameter.as_deref()).await?;
-    let mut unmet = Vec::new();
+    let mut unmet_conditions = Vec::new();
     if let Some(dates) = filter.dates
-        && !executor.has_match(RangeFilter { dates: Some(dates), ..base.clone() }).await?
+        && !executor.has_match(RangeFilter { dates: Some(dates), ..parameter_filter.clone() }).await?
     {
-        unmet.push(format!("no data {}; {}", describe_dates(dates), bounds.days));
+        unmet_conditions.push(format!("no data {}; {}", describe_dates(dates), bounds.date_coverage));
     }
     if let Some(bbox) = filter.bbox
-        && !executor.has_match(RangeFilter { bbox: Some(bbox), ..base.clone() }).await?
+        && !executor.has_match(RangeFilter { bbox: Some(bbox), ..parameter_filter.clone() }).await?
     {
         let BoundingBox { south, west, north, east } = bbox;
-        unmet.push(format!(
+        unmet_conditions.push(format!(
             "no data in the box from south {south}, west {west} to north {north}, east {east}; the data covers \
                  latitudes {} and longitudes {}",
             bounds.latitudes, bounds.longitudes
@@ -100,27 +101,28 @@ async fn diagnose(executor: QueryExecutor<'_>, table: &str, filter: &RangeFilter
         // Many other services expect a box as west,south,east,north.
         let swapped = BoundingBox { south: west, west: south, north: east, east: north };
         if swapped.south <= swapped.north
-            && executor.has_match(RangeFilter { bbox: Some(swapped), ..base.clone() }).await?
+            && executor.has_match(RangeFilter { bbox: Some(swapped), ..parameter_filter.clone() }).await?
         {
-            unmet.push(format!("if you meant west,south,east,north, use --bbox={west},{south},{east},{north}"));
+            unmet_conditions
+                .push(format!("if you meant west,south,east,north, use --bbox={west},{south},{east},{north}"));
         }
     }
     if (filter.min.is_some() || filter.max.is_some())
-        && !executor.has_match(RangeFilter { min: filter.min, max: filter.max, ..base.clone() }).await?
+        && !executor.has_match(RangeFilter { min: filter.min, max: filter.max, ..parameter_filter.clone() }).await?
     {
         let from = filter.min.map(|min| format!(" from {min}")).unwrap_or_default();
         let to = filter.max.map(|max| format!(" up to {max}")).unwrap_or_default();
-        unmet.push(format!("no concentration{from}{to}; observed values: {}", bounds.concentrations));
+        unmet_conditions.push(format!("no concentration{from}{to}; observed values: {}", bounds.concentrations));
     }
-    for (single_condition, message) in other_conditions(filter, &base) {
+    for (single_condition, message) in other_conditions(filter, &parameter_filter) {
         if !executor.has_match(single_condition).await? {
-            unmet.push(message);
+            unmet_conditions.push(message);
         }
     }
     let prefix = filter.parameter.as_ref().map(|name| format!("for {name}, ")).unwrap_or_default();
-    Some(match unmet.is_empty() {
+    Some(match unmet_conditions.is_empty() {
         true => "each condition matches some rows, but no row meets all of them".to_owned(),
-        false => format!("{prefix}there is {}", unmet.join("; ")),
+        false => format!("{prefix}there is {}", unmet_conditions.join("; ")),
     })
 }
 
@@ -132,8 +134,8 @@ fn other_conditions(filter: &RangeFilter, base: &RangeFilter) -> Vec<(RangeFilte
         let message = format!("no agency {name:?}; list the agencies with `SELECT DISTINCT agency`");
         conditions.push((RangeFilter { agency: agency.clone(), ..base.clone() }, message));
     }
-    if let Some(part) = &site_contains {
-        let message = format!("no site name that contains {part:?}");
+    if let Some(substring) = &site_contains {
+        let message = format!("no site name that contains {substring:?}");
         conditions.push((RangeFilter { site_contains: site_contains.clone(), ..base.clone() }, message));
     }
     if let Some(number) = hour {
@@ -155,7 +157,7 @@ fn describe_dates(dates: DateRange) -> String {
 
 /// The formatted minimum and maximum values of one parameter, or of the entire table.
 struct ValueBounds {
-    days: String,
+    date_coverage: String,
     latitudes: String,
     longitudes: String,
     concentrations: String,
@@ -167,12 +169,12 @@ impl ValueBounds {
         let name = parameter.map(|name| name.to_lowercase().replace('\'', "''"));
         let where_clause = name.map(|name| format!(" WHERE lower(parameter) = '{name}'")).unwrap_or_default();
         let sql = format!("SELECT {} FROM {table}{where_clause}", bounds.join(", "));
-        let row: [String; 8] = executor.rows(QueryKind::Sql(sql), 1).await?.pop()?.try_into().ok()?;
+        let row: [String; 8] = executor.query_rows(QueryKind::Sql(sql), 1).await?.pop()?.try_into().ok()?;
         let [first, last, south, north, west, east, min, max] = row;
-        let day = |time: String| time.chars().take(10).filter(|character| *character != '-').collect::<String>();
+        let format_day = |time: String| time.chars().take(10).filter(|character| *character != '-').collect::<String>();
         let concentrations = if min.is_empty() { "none".to_owned() } else { format!("{min} to {max}") };
         Some(ValueBounds {
-            days: format!("the data covers {} to {}", day(first), day(last)),
+            date_coverage: format!("the data covers {} to {}", format_day(first), format_day(last)),
             latitudes: format!("{south} to {north}"),
             longitudes: format!("{west} to {east}"),
             concentrations,
@@ -182,24 +184,24 @@ impl ValueBounds {
 
 impl QueryExecutor<'_> {
     async fn has_match(self, filter: RangeFilter) -> Option<bool> {
-        Some(!self.rows(QueryKind::Range(filter), 1).await?.is_empty())
+        Some(!self.query_rows(QueryKind::Range(filter), 1).await?.is_empty())
     }
 
     /// Returns the default table of a cluster that has no configured dataset.
     pub async fn default_table(self) -> String {
-        let listed = self.rows(QueryKind::Sql("SHOW TABLES".to_owned()), TABLES_MAX);
-        let names = tokio::time::timeout(DIAGNOSIS_TIMEOUT, listed).await.ok().flatten().unwrap_or_default().concat();
+        let listing = self.query_rows(QueryKind::Sql("SHOW TABLES".to_owned()), TABLES_MAX);
+        let names = tokio::time::timeout(DIAGNOSIS_TIMEOUT, listing).await.ok().flatten().unwrap_or_default().concat();
         default_table(&names.iter().map(String::as_str).collect::<Vec<_>>()).to_owned()
     }
 
     /// Returns the distinct parameter names of the table.
     async fn parameters(self, table: &str) -> Option<Vec<String>> {
         let sql = format!("SELECT DISTINCT parameter FROM {table} ORDER BY parameter");
-        Some(self.rows(QueryKind::Sql(sql), PARAMETERS_MAX).await?.concat())
+        Some(self.query_rows(QueryKind::Sql(sql), PARAMETERS_MAX).await?.concat())
     }
 
     /// Runs a query and returns its first `limit` rows as strings, or `None` if it fails.
-    async fn rows(self, query: QueryKind, limit: u64) -> Option<Vec<Vec<String>>> {
+    async fn query_rows(self, query: QueryKind, limit: u64) -> Option<Vec<Vec<String>>> {
         let mut rows = Vec::new();
         match self {
             QueryExecutor::Leader(client, time_zone) => {
@@ -207,13 +209,13 @@ impl QueryExecutor<'_> {
                     QuerySpec { time_zone, limit: Some(limit), cancel_on_disconnect: true, ..QuerySpec::new(query) };
                 let mut reader = client.open(spec).await.ok()?;
                 while let Some(batch) = reader.next().await {
-                    rows.extend(cells(&batch.ok()?).ok()?);
+                    rows.extend(format_cells(&batch.ok()?).ok()?);
                 }
                 reader.cancel().await;
             }
             QueryExecutor::Local(local, time_zone) => {
                 let on_batch = |_: &SchemaRef, batch: Option<RecordBatch>| {
-                    rows.extend(batch.and_then(|batch| cells(&batch).ok()).unwrap_or_default());
+                    rows.extend(batch.and_then(|batch| format_cells(&batch).ok()).unwrap_or_default());
                     Ok(())
                 };
                 let selection = RowSelection { limit: Some(limit), time_zone, ..RowSelection::default() };

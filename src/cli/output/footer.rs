@@ -7,30 +7,34 @@ use overlay_core::api::response::{CoverageSummary, Footer, NodeWork, QueryState}
 use overlay_core::plural::plural;
 use overlay_core::{Link, NodeId};
 
-use super::table::{TextTable, bytes, grouped, terminal_width};
+use super::table::{TextTable, format_bytes, format_count, terminal_width};
 use super::unassigned_days;
 
 /// Renders the row count, elapsed time, scan volume, routes, coverage and query id.
-pub fn render(footer: &Footer, local: bool) -> String {
+pub fn render(footer: &Footer, is_local: bool) -> String {
     let coverage = &footer.coverage;
     let source = match footer.is_cached {
         true => "cached".to_owned(),
         false => {
-            format!("scanned {}, {}", plural(grouped(footer.rows_scanned()), "row"), bytes(footer.bytes_scanned()))
+            format!(
+                "scanned {}, {}",
+                plural(format_count(footer.rows_scanned()), "row"),
+                format_bytes(footer.bytes_scanned())
+            )
         }
     };
     let mut text =
-        format!("{} in {:.3} s; {source}", plural(grouped(footer.rows), "row"), footer.elapsed.as_secs_f64());
-    if footer.queued.as_millis() >= 1 {
-        text.push_str(&format!("; queued {:.3} s", footer.queued.as_secs_f64()));
+        format!("{} in {:.3} s; {source}", plural(format_count(footer.rows), "row"), footer.elapsed.as_secs_f64());
+    if footer.queue_time.as_millis() >= 1 {
+        text.push_str(&format!("; queued {:.3} s", footer.queue_time.as_secs_f64()));
     }
     text.push('\n');
-    if !local {
-        let mut routes: Vec<String> = footer.work.iter().map(|work| route(footer, &work.route)).collect();
+    if !is_local {
+        let mut routes: Vec<String> = footer.work.iter().map(|work| format_route(footer, &work.route)).collect();
         routes.sort();
         routes.dedup();
         if !routes.is_empty() {
-            let legend = if footer.adopted.is_empty() { "" } else { "   (⇢ marks an adopted link)" };
+            let legend = if footer.adopted_links.is_empty() { "" } else { "   (⇢ marks an adopted link)" };
             text.push_str(&format!("routes: {}{legend}\n", routes.join(", ")));
         }
     }
@@ -40,8 +44,8 @@ pub fn render(footer: &Footer, local: bool) -> String {
         text.push_str(&format!("; query {}", footer.id));
     }
     text.push('\n');
-    let unassigned = unassigned_days::lines(&coverage.left_out).into_iter().map(|(_, line)| line);
-    text.extend(gaps(footer).into_iter().chain(unassigned).map(|line| line + "\n"));
+    let unassigned = unassigned_days::summary_lines(&coverage.unassigned_days).into_iter().map(|(_, line)| line);
+    text.extend(describe_gaps(footer).into_iter().chain(unassigned).map(|line| line + "\n"));
     if footer.state == QueryState::Partial {
         text.push_str("PARTIAL: this result omits the rows of the missing partitions\n");
     }
@@ -74,20 +78,23 @@ pub struct ClientTiming {
 /// Renders the `--verbose` breakdown: a timeline of the stages, then the work of each node.
 pub fn render_work(footer: &Footer, timing: Option<&ClientTiming>) -> String {
     let width = terminal_width(&Term::stderr());
-    let planned = footer.queued + footer.planned;
+    let planning_end = footer.queue_time + footer.planning_time;
     let mut stages = vec![
-        ("queued", Duration::ZERO, footer.queued),
-        ("planned", footer.queued, planned),
-        ("scanned and collected", planned, footer.elapsed),
+        ("queued", Duration::ZERO, footer.queue_time),
+        ("planned", footer.queue_time, planning_end),
+        ("scanned and collected", planning_end, footer.elapsed),
     ];
     if let Some(timing) = timing {
-        let first = timing.first_rows.unwrap_or(timing.total);
-        stages.extend([("client: first rows", Duration::ZERO, first), ("client: remaining rows", first, timing.total)]);
+        let first_rows_at = timing.first_rows.unwrap_or(timing.total);
+        stages.extend([
+            ("client: first rows", Duration::ZERO, first_rows_at),
+            ("client: remaining rows", first_rows_at, timing.total),
+        ]);
     }
     let total = stages.iter().map(|(_, _, end)| *end).max().unwrap_or_default();
     let mut table = TextTable::new(&["stage", ">time", ""]);
     for (name, start, end) in stages {
-        table.row(vec![name.to_owned(), millis(end.saturating_sub(start)), bar(start, end, total)]);
+        table.add_row(vec![name.to_owned(), format_millis(end.saturating_sub(start)), render_bar(start, end, total)]);
     }
     let mut text = table.render_within(width);
     let mut work: Vec<&NodeWork> = footer.work.iter().collect();
@@ -95,26 +102,26 @@ pub fn render_work(footer: &Footer, timing: Option<&ClientTiming>) -> String {
     let cpu_max = work.iter().map(|work| work.cpu).max().unwrap_or_default();
     let mut table = TextTable::new(&["node", "route", ">rows scanned", ">bytes scanned", ">bytes sent", ">cpu", ""]);
     for work in &work {
-        table.row(vec![
+        table.add_row(vec![
             work.node.to_string(),
-            route(footer, &work.route),
-            grouped(work.rows_scanned),
-            bytes(work.bytes_scanned),
-            bytes(work.bytes_sent),
-            millis(work.cpu),
+            format_route(footer, &work.route),
+            format_count(work.rows_scanned),
+            format_bytes(work.bytes_scanned),
+            format_bytes(work.bytes_sent),
+            format_millis(work.cpu),
             // Half the usual length, so that the table fits 80 columns.
-            bar(Duration::ZERO, work.cpu, cpu_max.saturating_mul(2)),
+            render_bar(Duration::ZERO, work.cpu, cpu_max.saturating_mul(2)),
         ]);
     }
     if work.len() > 1 {
         let cpu: Duration = work.iter().map(|work| work.cpu).sum();
-        table.row(vec![
+        table.add_row(vec![
             "total".to_owned(),
             String::new(),
-            grouped(footer.rows_scanned()),
-            bytes(footer.bytes_scanned()),
-            bytes(work.iter().map(|work| work.bytes_sent).sum()),
-            millis(cpu),
+            format_count(footer.rows_scanned()),
+            format_bytes(footer.bytes_scanned()),
+            format_bytes(work.iter().map(|work| work.bytes_sent).sum()),
+            format_millis(cpu),
             String::new(),
         ]);
     }
@@ -125,7 +132,7 @@ pub fn render_work(footer: &Footer, timing: Option<&ClientTiming>) -> String {
     text
 }
 
-fn millis(time: Duration) -> String {
+fn format_millis(time: Duration) -> String {
     format!("{:.2} ms", time.as_secs_f64() * 1e3)
 }
 
@@ -134,7 +141,7 @@ const BAR_CELLS: f64 = 24.0;
 
 /// Draws the interval from `start` to `end` on a timeline of length `total`. An interval shorter than one cell gets a
 /// thin mark.
-fn bar(start: Duration, end: Duration, total: Duration) -> String {
+fn render_bar(start: Duration, end: Duration, total: Duration) -> String {
     if total.is_zero() {
         return String::new();
     }
@@ -145,11 +152,11 @@ fn bar(start: Duration, end: Duration, total: Duration) -> String {
 }
 
 /// Returns one line per cause of missing partitions, with the affected dates.
-fn gaps(footer: &Footer) -> Vec<String> {
+fn describe_gaps(footer: &Footer) -> Vec<String> {
     let mut causes: Vec<(String, Vec<&str>)> = Vec::new();
     for gap in &footer.coverage.gaps {
         let node = gap.node.as_ref().map_or("no node", NodeId::as_str);
-        let cause = format!("missing: {node} ({}): {} {}", route(footer, &gap.route), gap.code, gap.message);
+        let cause = format!("missing: {node} ({}): {} {}", format_route(footer, &gap.route), gap.code, gap.message);
         match causes.iter_mut().find(|(existing, _)| *existing == cause) {
             Some((_, dates)) => dates.push(&gap.date),
             None => causes.push((cause, vec![&gap.date])),
@@ -157,18 +164,18 @@ fn gaps(footer: &Footer) -> Vec<String> {
     }
     let mut lines: Vec<String> =
         causes.into_iter().map(|(cause, dates)| format!("{cause}: {}", dates.join(" "))).collect();
-    for node in &footer.coverage.unheard {
+    for node in &footer.coverage.unannounced_nodes {
         lines.push(format!("missing: {node} has not reported its partitions, so its dates are unknown"));
     }
     lines
 }
 
 /// Formats a route as `A → E → F`. An adopted link is drawn as `⇢`.
-pub fn route(footer: &Footer, route: &[NodeId]) -> String {
+pub fn format_route(footer: &Footer, route: &[NodeId]) -> String {
     let mut text = String::new();
     for (i, node) in route.iter().enumerate() {
         if i > 0 {
-            let is_adopted = footer.adopted.contains(&Link::between(&route[i - 1], node));
+            let is_adopted = footer.adopted_links.contains(&Link::between(&route[i - 1], node));
             text.push_str(if is_adopted { " ⇢ " } else { " → " });
         }
         text.push_str(node.as_str());
@@ -182,9 +189,10 @@ mod tests {
 
     #[test]
     fn bar_position_matches_its_interval() {
-        let check = |start: u64, end: u64, total: u64, before: usize, marks: &str| {
-            let drawn = bar(Duration::from_millis(start), Duration::from_millis(end), Duration::from_millis(total));
-            assert_eq!(drawn, format!("{}{marks}", " ".repeat(before)), "{start} {end} {total}");
+        let check = |start: u64, end: u64, total: u64, indent: usize, marks: &str| {
+            let drawn =
+                render_bar(Duration::from_millis(start), Duration::from_millis(end), Duration::from_millis(total));
+            assert_eq!(drawn, format!("{}{marks}", " ".repeat(indent)), "{start} {end} {total}");
         };
         check(0, 24, 24, 0, &"█".repeat(24));
         check(6, 12, 24, 6, &"█".repeat(6));

@@ -27,7 +27,7 @@ pub struct OutputFileFormat {
 
 /// The known file extensions, each with its encoding and `--format` value. `.arrow` and `.arrows` follow the Arrow
 /// documentation.
-const SUFFIXES: [(&str, RowEncoding, RowFormat); 12] = [
+const EXTENSIONS: [(&str, RowEncoding, RowFormat); 12] = [
     ("csv", RowEncoding::Csv, RowFormat::Csv),
     ("tsv", RowEncoding::Tsv, RowFormat::Tsv),
     ("json", RowEncoding::Json, RowFormat::Json),
@@ -67,10 +67,12 @@ impl OutputFileFormat {
         let name = output.and_then(|path| path.file_name()?.to_str()).unwrap_or_default().to_ascii_lowercase();
         let (name, is_gzip) = name.strip_suffix(".gz").map_or((name.as_str(), false), |name| (name, true));
         // A leading dot marks a hidden file, not an extension.
-        let suffix = name.rsplit_once('.').filter(|(before, _)| !before.is_empty()).map(|(_, suffix)| suffix);
-        let known = suffix.and_then(|suffix| SUFFIXES.iter().find(|(known, ..)| *known == suffix));
-        let encoding = match (known, requested) {
-            (Some((_, form, format)), requested) if requested.is_none_or(|requested| requested == *format) => *form,
+        let suffix = name.rsplit_once('.').filter(|(stem, _)| !stem.is_empty()).map(|(_, suffix)| suffix);
+        let table_entry = suffix.and_then(|suffix| EXTENSIONS.iter().find(|(name, ..)| *name == suffix));
+        let encoding = match (table_entry, requested) {
+            (Some((_, encoding, format)), requested) if requested.is_none_or(|requested| requested == *format) => {
+                *encoding
+            }
             (Some((suffix, ..)), Some(requested)) => {
                 let (name, supported) = (format_name(requested), supported_extensions());
                 return Err(format!(
@@ -96,7 +98,7 @@ impl OutputFileFormat {
 }
 
 fn supported_extensions() -> String {
-    let names: Vec<String> = SUFFIXES.iter().map(|(name, ..)| format!(".{name}")).collect();
+    let names: Vec<String> = EXTENSIONS.iter().map(|(name, ..)| format!(".{name}")).collect();
     format!("{} (text formats also with .gz)", names.join(", "))
 }
 
@@ -111,12 +113,12 @@ mod tests {
     #[test]
     fn extension_selects_format_and_must_match_flag() {
         let check = |requested, name: &str, expected: Result<Option<(RowEncoding, bool)>, &str>| {
-            let found = OutputFileFormat::resolve(requested, (!name.is_empty()).then(|| Path::new(name)));
-            match (found, expected) {
+            let actual = OutputFileFormat::resolve(requested, (!name.is_empty()).then(|| Path::new(name)));
+            match (actual, expected) {
                 (Err(found), Err(expected)) => assert!(found.contains(expected), "{name}: {found}"),
                 (found, expected) => {
                     assert_eq!(
-                        found.map(|form| form.map(|form| (form.encoding, form.is_gzip))),
+                        found.map(|format| format.map(|format| (format.encoding, format.is_gzip))),
                         expected.map_err(str::to_owned)
                     );
                 }

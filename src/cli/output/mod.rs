@@ -20,10 +20,10 @@ use console::Term;
 use flate2::Compression;
 use flate2::write::GzEncoder;
 use overlay_columnar::growing_dictionaries::GrowingDictionaries;
-use overlay_columnar::parquet_writer::ParquetRows;
+use overlay_columnar::parquet_writer::ParquetRowWriter;
 use overlay_columnar::plain_strings::{cast_to_schema, with_plain_strings};
-use overlay_columnar::text::csv::CsvRows;
-use overlay_columnar::text::json::JsonRows;
+use overlay_columnar::text::csv::CsvRowWriter;
+use overlay_columnar::text::json::JsonRowWriter;
 use overlay_columnar::text::values;
 use overlay_core::plural::plural;
 use parquet::errors::ParquetError;
@@ -31,7 +31,7 @@ use serde::Serialize;
 
 use super::error::{CliError, Exit};
 use destination::PartFile;
-use table::{TextTable, grouped, terminal_width};
+use table::{TextTable, format_count, terminal_width};
 
 pub(crate) mod destination;
 pub(crate) mod empty_result;
@@ -45,7 +45,7 @@ pub use format::{OutputFileFormat, RowEncoding};
 /// Maximum number of rows printed to a terminal if no format was specified.
 const TERMINAL_ROWS_MAX: usize = 40;
 /// The hint printed when the default table omits rows, columns or text.
-const REMEDY: &str = "use --format table, --format csv or -o FILE to see everything";
+const TRUNCATION_HINT: &str = "use --format table, --format csv or -o FILE to see everything";
 
 /// An error while writing rows.
 #[derive(Debug, thiserror::Error)]
@@ -87,24 +87,24 @@ pub struct RowWriter {
     encoder: OutputEncoder,
     rows: u64,
     /// The temporary output file, until it is committed.
-    part: Option<PartFile>,
+    part_file: Option<PartFile>,
 }
 
 enum OutputEncoder {
     Table {
         schema: SchemaRef,
         batches: Vec<RecordBatch>,
-        shown_max: Option<usize>,
+        rows_max: Option<usize>,
         out: Box<OutputStream>,
     },
-    Csv(Box<CsvRows<Sink>>),
-    Json(Box<JsonRows<Sink>>),
-    JsonLines(Box<JsonRows<Sink, LineDelimited>>),
+    Csv(Box<CsvRowWriter<Sink>>),
+    Json(Box<JsonRowWriter<Sink>>),
+    JsonLines(Box<JsonRowWriter<Sink, LineDelimited>>),
     ArrowStream(Box<StreamWriter<Sink>>, GrowingDictionaries),
     /// The file format allows one dictionary per column, which would be known only at the end, so strings are written
     /// without dictionary encoding.
     ArrowFile(Box<FileWriter<Sink>>, SchemaRef),
-    Parquet(Box<ParquetRows<Sink>>),
+    Parquet(Box<ParquetRowWriter<Sink>>),
 }
 
 type Sink = BufWriter<OutputStream>;
@@ -160,7 +160,7 @@ impl RowWriter {
             let message = format!("CSV cannot represent column {name:?} of type {data_type}; use --format json");
             return Err(WriteError::Failed(message));
         }
-        let (out, part) = destination::open(output).map_err(|error| {
+        let (out, part_file) = destination::open(output).map_err(|error| {
             let name = output.map_or("stdout".to_owned(), |path| path.display().to_string());
             WriteError::Failed(format!("cannot write to {name}: {error}"))
         })?;
@@ -171,26 +171,26 @@ impl RowWriter {
         let sink = |out| BufWriter::with_capacity(1 << 16, out);
         let encoder = match encoding {
             RowEncoding::Table => {
-                let shown_max = (is_terminal && requested.is_none()).then_some(TERMINAL_ROWS_MAX);
+                let rows_max = (is_terminal && requested.is_none()).then_some(TERMINAL_ROWS_MAX);
                 let schema = SchemaRef::clone(schema);
-                OutputEncoder::Table { schema, batches: Vec::new(), shown_max, out: Box::new(out) }
+                OutputEncoder::Table { schema, batches: Vec::new(), rows_max, out: Box::new(out) }
             }
-            RowEncoding::Csv => OutputEncoder::Csv(Box::new(CsvRows::new(sink(out), schema)?)),
-            RowEncoding::Tsv => OutputEncoder::Csv(Box::new(CsvRows::separated_by('\t', sink(out), schema)?)),
-            RowEncoding::Json => OutputEncoder::Json(Box::new(JsonRows::new(sink(out)))),
-            RowEncoding::JsonLines => OutputEncoder::JsonLines(Box::new(JsonRows::new(sink(out)))),
+            RowEncoding::Csv => OutputEncoder::Csv(Box::new(CsvRowWriter::new(sink(out), schema)?)),
+            RowEncoding::Tsv => OutputEncoder::Csv(Box::new(CsvRowWriter::with_separator('\t', sink(out), schema)?)),
+            RowEncoding::Json => OutputEncoder::Json(Box::new(JsonRowWriter::new(sink(out)))),
+            RowEncoding::JsonLines => OutputEncoder::JsonLines(Box::new(JsonRowWriter::new(sink(out)))),
             RowEncoding::ArrowStream => {
                 let dictionaries = GrowingDictionaries::new(schema);
                 let writer = StreamWriter::try_new(sink(out), dictionaries.schema())?;
                 OutputEncoder::ArrowStream(Box::new(writer), dictionaries)
             }
             RowEncoding::ArrowFile => {
-                let plain = Arc::new(with_plain_strings(schema));
-                OutputEncoder::ArrowFile(Box::new(FileWriter::try_new(sink(out), &plain)?), plain)
+                let plain_schema = Arc::new(with_plain_strings(schema));
+                OutputEncoder::ArrowFile(Box::new(FileWriter::try_new(sink(out), &plain_schema)?), plain_schema)
             }
-            RowEncoding::Parquet => OutputEncoder::Parquet(Box::new(ParquetRows::new(sink(out), schema)?)),
+            RowEncoding::Parquet => OutputEncoder::Parquet(Box::new(ParquetRowWriter::new(sink(out), schema)?)),
         };
-        Ok(RowWriter { encoder, rows: 0, part })
+        Ok(RowWriter { encoder, rows: 0, part_file })
     }
 
     /// Returns the number of rows written so far.
@@ -200,11 +200,11 @@ impl RowWriter {
 
     /// Returns the temporary file, which must be deleted if the result is never completed.
     pub fn temporary_path(&self) -> Option<&Path> {
-        self.part.as_ref().map(PartFile::temporary_path)
+        self.part_file.as_ref().map(PartFile::temporary_path)
     }
 
     /// Returns a note if the result contained values that this format cannot represent.
-    pub fn remark(&self) -> Option<&'static str> {
+    pub fn warning(&self) -> Option<&'static str> {
         match &self.encoder {
             OutputEncoder::Json(writer) => writer.warning(),
             OutputEncoder::JsonLines(writer) => writer.warning(),
@@ -219,9 +219,9 @@ impl RowWriter {
         }
         self.rows += batch.num_rows() as u64;
         match &mut self.encoder {
-            OutputEncoder::Table { batches, shown_max, .. } => {
+            OutputEncoder::Table { batches, rows_max, .. } => {
                 let buffered: usize = batches.iter().map(RecordBatch::num_rows).sum();
-                if shown_max.is_none_or(|max| buffered < max) {
+                if rows_max.is_none_or(|max| buffered < max) {
                     batches.push(batch.clone());
                 }
             }
@@ -233,7 +233,7 @@ impl RowWriter {
                     writer.write(&batch)?;
                 }
             }
-            OutputEncoder::ArrowFile(writer, plain) => writer.write(&cast_to_schema(batch, plain)?)?,
+            OutputEncoder::ArrowFile(writer, plain_schema) => writer.write(&cast_to_schema(batch, plain_schema)?)?,
             OutputEncoder::Parquet(writer) => writer.write(batch)?,
         }
         Ok(())
@@ -243,18 +243,18 @@ impl RowWriter {
     pub fn finish(mut self) -> Result<(), WriteError> {
         let rows = self.rows;
         let out = match self.encoder {
-            OutputEncoder::Table { schema, batches, shown_max, mut out } => {
-                write_table(&mut *out, &schema, &batches, shown_max, rows)?;
+            OutputEncoder::Table { schema, batches, rows_max, mut out } => {
+                write_table(&mut *out, &schema, &batches, rows_max, rows)?;
                 *out
             }
-            OutputEncoder::Csv(writer) => unbuffered(writer.into_inner())?,
+            OutputEncoder::Csv(writer) => flush_and_unwrap(writer.into_inner())?,
             OutputEncoder::JsonLines(mut writer) => {
                 writer.finish()?;
-                unbuffered(writer.into_inner())?
+                flush_and_unwrap(writer.into_inner())?
             }
             OutputEncoder::Json(mut writer) => {
                 writer.finish()?;
-                let mut out = unbuffered(writer.into_inner())?;
+                let mut out = flush_and_unwrap(writer.into_inner())?;
                 out.write_all(b"\n")?;
                 out
             }
@@ -267,19 +267,19 @@ impl RowWriter {
                     writer.write(&RecordBatch::new_empty(SchemaRef::clone(dictionaries.schema())))?;
                 }
                 writer.finish()?;
-                unbuffered(writer.into_inner()?)?
+                flush_and_unwrap(writer.into_inner()?)?
             }
-            OutputEncoder::ArrowFile(mut writer, plain) => {
+            OutputEncoder::ArrowFile(mut writer, plain_schema) => {
                 if rows == 0 {
-                    writer.write(&RecordBatch::new_empty(plain))?;
+                    writer.write(&RecordBatch::new_empty(plain_schema))?;
                 }
                 writer.finish()?;
-                unbuffered(writer.into_inner()?)?
+                flush_and_unwrap(writer.into_inner()?)?
             }
-            OutputEncoder::Parquet(writer) => unbuffered(writer.finish()?)?,
+            OutputEncoder::Parquet(writer) => flush_and_unwrap(writer.finish()?)?,
         };
         out.finish()?;
-        if let Some(part) = self.part.take() {
+        if let Some(part) = self.part_file.take() {
             part.commit()?;
         }
         Ok(())
@@ -289,16 +289,16 @@ impl RowWriter {
     /// of rows printed.
     pub fn abandon(self) -> u64 {
         // Dropping the guard deletes the temporary file.
-        if self.part.is_some() {
+        if self.part_file.is_some() {
             return 0;
         }
         // Flush the rows that were counted as printed, but omit the closing markers.
         let _ = match self.encoder {
             // A table is buffered, so nothing was printed yet.
             OutputEncoder::Table { .. } => return 0,
-            OutputEncoder::Csv(writer) => unbuffered(writer.into_inner()).map(drop),
-            OutputEncoder::Json(writer) => unbuffered(writer.into_inner()).map(drop),
-            OutputEncoder::JsonLines(writer) => unbuffered(writer.into_inner()).map(drop),
+            OutputEncoder::Csv(writer) => flush_and_unwrap(writer.into_inner()).map(drop),
+            OutputEncoder::Json(writer) => flush_and_unwrap(writer.into_inner()).map(drop),
+            OutputEncoder::JsonLines(writer) => flush_and_unwrap(writer.into_inner()).map(drop),
             OutputEncoder::ArrowStream(mut writer, _) => {
                 writer.flush().map_err(WriteError::from).map(|()| std::mem::forget(writer))
             }
@@ -309,48 +309,48 @@ impl RowWriter {
     }
 }
 
-fn unbuffered(sink: Sink) -> Result<OutputStream, WriteError> {
+fn flush_and_unwrap(sink: Sink) -> Result<OutputStream, WriteError> {
     let mut out = sink.into_inner().map_err(|error| WriteError::from(error.into_error()))?;
     out.flush()?;
     Ok(out)
 }
 
-/// Writes the first `shown_max` of `rows` rows, fitted to the terminal. Without `shown_max` the table is complete.
+/// Writes the first `rows_max` of `rows` rows, fitted to the terminal. Without `rows_max` the table is complete.
 pub fn write_table(
     out: &mut dyn Write,
     schema: &SchemaRef,
     batches: &[RecordBatch],
-    shown_max: Option<usize>,
+    rows_max: Option<usize>,
     rows: u64,
 ) -> Result<(), WriteError> {
     let columns = schema.fields().iter().map(|field| (field.name().clone(), field.data_type().is_numeric()));
-    let mut table = TextTable::from_columns(columns, REMEDY);
-    let mut remaining = shown_max.unwrap_or(usize::MAX);
+    let mut table = TextTable::from_columns(columns, TRUNCATION_HINT);
+    let mut remaining = rows_max.unwrap_or(usize::MAX);
     for batch in batches {
-        let shown = batch.slice(0, batch.num_rows().min(remaining));
-        cells(&shown)?.into_iter().for_each(|row| table.row(row));
-        remaining -= shown.num_rows();
+        let visible_rows = batch.slice(0, batch.num_rows().min(remaining));
+        format_cells(&visible_rows)?.into_iter().for_each(|row| table.add_row(row));
+        remaining -= visible_rows.num_rows();
     }
-    out.write_all(table.render_within(shown_max.and_then(|_| terminal_width(&Term::stdout()))).as_bytes())?;
-    if let Some(max) = shown_max.filter(|max| rows > *max as u64) {
-        let omitted = plural(grouped(rows - max as u64), "more row");
+    out.write_all(table.render_within(rows_max.and_then(|_| terminal_width(&Term::stdout()))).as_bytes())?;
+    if let Some(max) = rows_max.filter(|max| rows > *max as u64) {
+        let omitted = plural(format_count(rows - max as u64), "more row");
         writeln!(out, "… {omitted} (use --format table, --format csv or -o FILE to see all)")?;
     }
     Ok(())
 }
 
 /// Formats each cell as a string, as shown in a table. Nulls are empty.
-pub fn cells(batch: &RecordBatch) -> Result<Vec<Vec<String>>, ArrowError> {
+pub fn format_cells(batch: &RecordBatch) -> Result<Vec<Vec<String>>, ArrowError> {
     let columns = batch.columns().iter().map(|column| values::formatter(column));
     let columns = columns.collect::<Result<Vec<_>, _>>()?;
-    let row = |row: usize| columns.iter().map(|column| column.value(row).try_to_string()).collect();
-    (0..batch.num_rows()).map(row).collect()
+    let format_row = |row: usize| columns.iter().map(|column| column.value(row).try_to_string()).collect();
+    (0..batch.num_rows()).map(format_row).collect()
 }
 
 /// Serializes a report for `--format json` or `--json`.
 pub fn to_json(value: &impl Serialize) -> Result<String, CliError> {
     serde_json::to_string_pretty(value)
-        .map_err(|error| CliError::caused(Exit::FAILED, "cannot serialize the output as JSON", &error))
+        .map_err(|error| CliError::with_cause(Exit::FAILED, "cannot serialize the output as JSON", &error))
 }
 
 /// A column of a report: its heading as in [`TextTable::new`], and the function that formats its cells.
@@ -360,7 +360,7 @@ pub type Column<T> = (&'static str, fn(&T) -> String);
 pub fn tabulate<T>(items: &[T], columns: &[Column<T>]) -> TextTable {
     let mut table = TextTable::new(&columns.iter().map(|(heading, _)| *heading).collect::<Vec<_>>());
     for item in items {
-        table.row(columns.iter().map(|(_, cell)| cell(item)).collect());
+        table.add_row(columns.iter().map(|(_, cell)| cell(item)).collect());
     }
     table
 }
@@ -380,7 +380,7 @@ mod tests {
     use super::*;
 
     /// 2020-08-10T01:00:00Z
-    const HOUR: i64 = 1_597_021_200;
+    const TIMESTAMP_S: i64 = 1_597_021_200;
 
     fn write_to_string(encoding: RowEncoding, columns: Vec<(&str, ArrayRef)>) -> Result<String, WriteError> {
         let columns = columns.into_iter().map(|(name, column)| (name, column, true));
@@ -397,7 +397,7 @@ mod tests {
     /// Asserts that the column's only value is written as `expected` in table, CSV and JSON format.
     fn check(column: impl arrow::array::Array + 'static, expected: &str) {
         let column: ArrayRef = Arc::new(column);
-        let write = |form| write_to_string(form, vec![("t", Arc::clone(&column))]).unwrap();
+        let write = |encoding| write_to_string(encoding, vec![("t", Arc::clone(&column))]).unwrap();
         assert_eq!(write(RowEncoding::Table), format!("t\n{expected}\n"));
         assert_eq!(write(RowEncoding::Csv), format!("t\n{expected}\n"));
         assert_eq!(write(RowEncoding::Json), format!("[{{\"t\":\"{expected}\"}}]\n"));
@@ -406,40 +406,40 @@ mod tests {
     #[test]
     fn timestamps_include_their_utc_offset() {
         let seconds = |seconds: i64, zone: &str| TimestampSecondArray::from(vec![seconds]).with_timezone(zone);
-        check(seconds(HOUR, "UTC"), "2020-08-10T01:00:00Z");
-        check(seconds(HOUR, "+00:00"), "2020-08-10T01:00:00Z");
-        check(seconds(HOUR, "America/Los_Angeles"), "2020-08-09T18:00:00-07:00");
-        check(seconds(HOUR, "Asia/Kathmandu"), "2020-08-10T06:45:00+05:45");
-        check(seconds(HOUR, "+05:30"), "2020-08-10T06:30:00+05:30");
+        check(seconds(TIMESTAMP_S, "UTC"), "2020-08-10T01:00:00Z");
+        check(seconds(TIMESTAMP_S, "+00:00"), "2020-08-10T01:00:00Z");
+        check(seconds(TIMESTAMP_S, "America/Los_Angeles"), "2020-08-09T18:00:00-07:00");
+        check(seconds(TIMESTAMP_S, "Asia/Kathmandu"), "2020-08-10T06:45:00+05:45");
+        check(seconds(TIMESTAMP_S, "+05:30"), "2020-08-10T06:30:00+05:30");
         // Summer and winter time in one zone, and a historical offset with seconds.
-        check(seconds(HOUR, "Europe/London"), "2020-08-10T02:00:00+01:00");
-        check(seconds(HOUR + 150 * 86_400, "Europe/London"), "2021-01-07T01:00:00Z");
+        check(seconds(TIMESTAMP_S, "Europe/London"), "2020-08-10T02:00:00+01:00");
+        check(seconds(TIMESTAMP_S + 150 * 86_400, "Europe/London"), "2021-01-07T01:00:00Z");
         check(seconds(-2_840_140_800, "America/Los_Angeles"), "1879-12-31T16:07:02-07:52:58");
         let zone = "America/New_York";
-        let millis = TimestampMillisecondArray::from(vec![HOUR * 1000 + 5]).with_timezone(zone);
+        let millis = TimestampMillisecondArray::from(vec![TIMESTAMP_S * 1000 + 5]).with_timezone(zone);
         check(millis, "2020-08-09T21:00:00.005-04:00");
-        let micros = TimestampMicrosecondArray::from(vec![HOUR * 1_000_000 + 5]).with_timezone(zone);
+        let micros = TimestampMicrosecondArray::from(vec![TIMESTAMP_S * 1_000_000 + 5]).with_timezone(zone);
         check(micros, "2020-08-09T21:00:00.000005-04:00");
-        let nanos = TimestampNanosecondArray::from(vec![HOUR * 1_000_000_000 + 5]).with_timezone(zone);
+        let nanos = TimestampNanosecondArray::from(vec![TIMESTAMP_S * 1_000_000_000 + 5]).with_timezone(zone);
         check(nanos, "2020-08-09T21:00:00.000000005-04:00");
-        check(TimestampSecondArray::from(vec![HOUR]), "2020-08-10T01:00:00");
-        check(TimestampMillisecondArray::from(vec![HOUR * 1000 + 50]), "2020-08-10T01:00:00.050");
+        check(TimestampSecondArray::from(vec![TIMESTAMP_S]), "2020-08-10T01:00:00");
+        check(TimestampMillisecondArray::from(vec![TIMESTAMP_S * 1000 + 50]), "2020-08-10T01:00:00.050");
         check(Date32Array::from(vec![18_484]), "2020-08-10");
-        check(Date64Array::from(vec![HOUR * 1000]), "2020-08-10T01:00:00");
+        check(Date64Array::from(vec![TIMESTAMP_S * 1000]), "2020-08-10T01:00:00");
         check(Time32SecondArray::from(vec![3601]), "01:00:01");
     }
 
     #[test]
     fn offsets_follow_daylight_saving_time_and_years_reach_9999() {
-        let local = |seconds| TimestampSecondArray::from(vec![seconds]).with_timezone("America/Los_Angeles");
-        check(local(1_583_661_599), "2020-03-08T01:59:59-08:00");
-        check(local(1_583_661_600), "2020-03-08T03:00:00-07:00");
-        check(local(1_604_219_400), "2020-11-01T01:30:00-07:00");
-        check(local(1_604_223_000), "2020-11-01T01:30:00-08:00");
-        let last = TimestampMicrosecondArray::from(vec![253_402_300_799_999_999]);
-        check(last.clone(), "9999-12-31T23:59:59.999999");
-        check(last.clone().with_timezone("UTC"), "9999-12-31T23:59:59.999999Z");
-        check(last.with_timezone("America/Los_Angeles"), "9999-12-31T15:59:59.999999-08:00");
+        let pacific_time = |seconds| TimestampSecondArray::from(vec![seconds]).with_timezone("America/Los_Angeles");
+        check(pacific_time(1_583_661_599), "2020-03-08T01:59:59-08:00");
+        check(pacific_time(1_583_661_600), "2020-03-08T03:00:00-07:00");
+        check(pacific_time(1_604_219_400), "2020-11-01T01:30:00-07:00");
+        check(pacific_time(1_604_223_000), "2020-11-01T01:30:00-08:00");
+        let max_timestamp = TimestampMicrosecondArray::from(vec![253_402_300_799_999_999]);
+        check(max_timestamp.clone(), "9999-12-31T23:59:59.999999");
+        check(max_timestamp.clone().with_timezone("UTC"), "9999-12-31T23:59:59.999999Z");
+        check(max_timestamp.with_timezone("America/Los_Angeles"), "9999-12-31T15:59:59.999999-08:00");
         check(TimestampMicrosecondArray::from(vec![-62_135_596_800_000_000]), "0001-01-01T00:00:00");
     }
 
@@ -457,7 +457,7 @@ mod tests {
 
     #[test]
     fn lists_show_utc_offsets_and_nulls() {
-        let zoned = TimestampSecondArray::from(vec![Some(HOUR), None]).with_timezone("America/Los_Angeles");
+        let zoned = TimestampSecondArray::from(vec![Some(TIMESTAMP_S), None]).with_timezone("America/Los_Angeles");
         let list = |values: ArrayRef| -> ArrayRef {
             let field = Arc::new(Field::new("item", values.data_type().clone(), true));
             Arc::new(ListArray::new(field, OffsetBuffer::from_lengths([values.len()]), values, None))
@@ -477,11 +477,11 @@ mod tests {
 
     #[test]
     fn out_of_range_timestamp_is_an_error() {
-        for form in [RowEncoding::Table, RowEncoding::Csv, RowEncoding::Json] {
+        for encoding in [RowEncoding::Table, RowEncoding::Csv, RowEncoding::Json] {
             for out_of_range in [TimestampSecondArray::from(vec![i64::MAX]).with_timezone("UTC"), vec![i64::MAX].into()]
             {
-                let error = write_to_string(form, vec![("t", Arc::new(out_of_range))]).unwrap_err().to_string();
-                assert!(error.contains("9223372036854775807"), "{form:?}: {error}");
+                let error = write_to_string(encoding, vec![("t", Arc::new(out_of_range))]).unwrap_err().to_string();
+                assert!(error.contains("9223372036854775807"), "{encoding:?}: {error}");
             }
         }
     }
@@ -496,7 +496,7 @@ mod tests {
             let json = Some(OutputFileFormat { encoding: RowEncoding::Json, is_gzip: false });
             let mut writer = RowWriter::new(&batch.schema(), json, Some(&path)).unwrap();
             writer.write(&batch).unwrap();
-            assert_eq!(writer.remark().is_some(), has_note, "{value}");
+            assert_eq!(writer.warning().is_some(), has_note, "{value}");
             writer.finish().unwrap();
             assert_eq!(std::fs::read_to_string(path).unwrap(), format!("[{{\"n\":{text}}}]\n"));
         };

@@ -12,7 +12,7 @@ use overlay_core::plural::plural;
 use unit_prefix::NumberPrefix;
 
 /// Spaces between two columns.
-const GAP: u16 = 2;
+const COLUMN_GAP: u16 = 2;
 const ELLIPSIS: &str = "…";
 /// Strings are not shortened below this width, at which most names are still recognisable.
 const STRING_WIDTH_MIN: usize = 12;
@@ -20,7 +20,7 @@ const STRING_WIDTH_MIN: usize = 12;
 const NAME_WIDTH_MIN: usize = 20;
 /// Strings that start with a digit are not shortened below this width, which fits timestamps and addresses.
 const DIGITS_WIDTH_MIN: usize = 40;
-/// Omitted columns that are listed by name.
+/// Maximum number of omitted columns that are listed by name.
 const OMITTED_NAMES_MAX: usize = 10;
 
 /// A table with a header.
@@ -29,7 +29,7 @@ pub struct TextTable {
     rows: Vec<Vec<String>>,
     is_right_aligned: Vec<bool>,
     /// The hint on how to get the complete table.
-    remedy: &'static str,
+    truncation_hint: &'static str,
 }
 
 impl TextTable {
@@ -43,13 +43,13 @@ impl TextTable {
     }
 
     /// Creates a table from `(name, is_numeric)` pairs. `remedy` is printed if the table does not fit.
-    pub fn from_columns(columns: impl Iterator<Item = (String, bool)>, remedy: &'static str) -> TextTable {
+    pub fn from_columns(columns: impl Iterator<Item = (String, bool)>, truncation_hint: &'static str) -> TextTable {
         let (header, is_right_aligned) = columns.unzip();
-        TextTable { rows: vec![header], is_right_aligned, remedy }
+        TextTable { rows: vec![header], is_right_aligned, truncation_hint }
     }
 
     /// Adds a row with one cell per column.
-    pub fn row(&mut self, cells: Vec<String>) {
+    pub fn add_row(&mut self, cells: Vec<String>) {
         debug_assert_eq!(cells.len(), self.is_right_aligned.len());
         self.rows.push(cells);
     }
@@ -65,29 +65,39 @@ impl TextTable {
         let mut rows = self.rows.into_iter();
         let mut table = Table::new();
         table.load_preset(NOTHING).set_header(rows.next().unwrap_or_default()).add_rows(rows);
-        for (column, right) in table.column_iter_mut().zip(&self.is_right_aligned) {
-            column.set_padding((0, GAP));
-            column.set_cell_alignment(if *right { CellAlignment::Right } else { CellAlignment::Left });
+        for (column, is_right_aligned) in table.column_iter_mut().zip(&self.is_right_aligned) {
+            column.set_padding((0, COLUMN_GAP));
+            column.set_cell_alignment(if *is_right_aligned { CellAlignment::Right } else { CellAlignment::Left });
         }
         table.trim_fmt() + "\n" + &notes
     }
 
     /// Shortens strings and omits columns until the table fits. Returns the lines that explain the changes.
     fn fit(&mut self, width: usize) -> String {
-        let total = |widths: &[usize]| widths.iter().sum::<usize>() + widths.len().saturating_sub(1) * usize::from(GAP);
-        let columns = self.is_right_aligned.len();
-        let (mut widths, minimums): (Vec<usize>, Vec<usize>) = (0..columns).map(|index| self.widths(index)).unzip();
+        let total_width =
+            |widths: &[usize]| widths.iter().sum::<usize>() + widths.len().saturating_sub(1) * usize::from(COLUMN_GAP);
+        let column_count = self.is_right_aligned.len();
+        let (mut widths, minimums): (Vec<usize>, Vec<usize>) =
+            (0..column_count).map(|index| self.column_widths(index)).unzip();
         // The column of ellipses that replaces the omitted ones needs space too.
-        let available = |kept| if kept < columns { width.saturating_sub(usize::from(GAP) + 1) } else { width };
-        let kept = (2..=columns).rfind(|&kept| total(&minimums[..kept]) <= available(kept)).unwrap_or(columns.min(1));
-        widths.truncate(kept);
-        let limit = |cap: usize| widths.iter().zip(&minimums).map(|(full, min)| cap.min(*full).max(*min)).collect();
-        let fitted = (0..=width).rev().map(limit).find(|widths: &Vec<usize>| total(widths) <= available(kept));
-        let fitted = fitted.unwrap_or_else(|| limit(0));
+        let available_width = |visible_count| {
+            if visible_count < column_count { width.saturating_sub(usize::from(COLUMN_GAP) + 1) } else { width }
+        };
+        let visible_count = (2..=column_count)
+            .rfind(|&visible_count| total_width(&minimums[..visible_count]) <= available_width(visible_count))
+            .unwrap_or(column_count.min(1));
+        widths.truncate(visible_count);
+        let capped_widths =
+            |cap: usize| widths.iter().zip(&minimums).map(|(full, min)| cap.min(*full).max(*min)).collect();
+        let fitted_widths = (0..=width)
+            .rev()
+            .map(capped_widths)
+            .find(|widths: &Vec<usize>| total_width(widths) <= available_width(visible_count));
+        let fitted_widths = fitted_widths.unwrap_or_else(|| capped_widths(0));
 
         let mut notes = Vec::new();
-        if kept < columns {
-            let omitted = &self.rows[0][kept..];
+        if visible_count < column_count {
+            let omitted = &self.rows[0][visible_count..];
             let names = omitted.iter().take(OMITTED_NAMES_MAX).filter(|name| !name.is_empty());
             let mut names: Vec<_> = names.map(|name| truncate_str(name, NAME_WIDTH_MIN, ELLIPSIS)).collect();
             names.extend((omitted.len() > OMITTED_NAMES_MAX).then_some(ELLIPSIS.into()));
@@ -96,31 +106,31 @@ impl TextTable {
         }
         let mut is_shortened = false;
         for row in &mut self.rows {
-            row.truncate(kept);
-            for (cell, width) in row.iter_mut().zip(&fitted) {
+            row.truncate(visible_count);
+            for (cell, width) in row.iter_mut().zip(&fitted_widths) {
                 is_shortened |= fit_cell(cell, *width);
             }
-            row.extend((kept < columns).then(|| ELLIPSIS.to_owned()));
+            row.extend((visible_count < column_count).then(|| ELLIPSIS.to_owned()));
         }
         notes.extend(is_shortened.then(|| "long text shortened".to_owned()));
         if notes.is_empty() {
             return String::new();
         }
-        wrap(&format!("{ELLIPSIS} {}; {}", notes.join("; "), self.remedy), width).join("\n") + "\n"
+        wrap(&format!("{ELLIPSIS} {}; {}", notes.join("; "), self.truncation_hint), width).join("\n") + "\n"
     }
 
     /// Returns the full width of a column and the minimum width to which it may be shortened.
-    fn widths(&self, column: usize) -> (usize, usize) {
+    fn column_widths(&self, column: usize) -> (usize, usize) {
         self.rows.iter().enumerate().fold((1, 1), |(full, minimum), (index, row)| {
             let cell = &row[column];
             let width = cell.lines().map(measure_text_width).max().unwrap_or(0);
-            let protected = match index {
+            let protected_width = match index {
                 0 => NAME_WIDTH_MIN,
                 _ if self.is_right_aligned[column] => width,
                 _ if cell.starts_with(|first: char| first.is_ascii_digit()) => DIGITS_WIDTH_MIN,
                 _ => STRING_WIDTH_MIN,
             };
-            (full.max(width), minimum.max(width.min(protected)))
+            (full.max(width), minimum.max(width.min(protected_width)))
         })
     }
 }
@@ -155,12 +165,12 @@ pub fn terminal_width(stream: &Term) -> Option<usize> {
 }
 
 /// Formats an integer with thousands separators.
-pub fn grouped(number: u64) -> String {
+pub fn format_count(number: u64) -> String {
     HumanCount(number).to_string()
 }
 
 /// Formats a byte count with a binary unit, such as `1.5 KiB`.
-pub fn bytes(count: u64) -> String {
+pub fn format_bytes(count: u64) -> String {
     match NumberPrefix::binary(count as f64) {
         NumberPrefix::Standalone(_) => format!("{count} B"),
         NumberPrefix::Prefixed(unit, number) => format!("{number:.1} {unit}B"),
@@ -196,35 +206,38 @@ mod tests {
     #[test]
     fn columns_line_up() {
         let mut table = TextTable::new(&["id", ">rows"]);
-        table.row(vec!["A".into(), "7".into()]);
-        table.row(vec!["BB".into(), "1,234".into()]);
+        table.add_row(vec!["A".into(), "7".into()]);
+        table.add_row(vec!["BB".into(), "1,234".into()]);
         assert_eq!(table.render_within(None), "id   rows\nA       7\nBB  1,234\n");
         let mut table = TextTable::new(&["plan", "text"]);
-        table.row(vec!["a".into(), "Sort\n  Scan".into()]);
+        table.add_row(vec!["a".into(), "Sort\n  Scan".into()]);
         assert_eq!(table.render_within(None), "plan  text\na     Sort\n        Scan\n");
     }
 
-    fn fitted(header: &[&str], row: &[&str], width: usize) -> String {
+    fn render_fitted(header: &[&str], row: &[&str], width: usize) -> String {
         let mut table = TextTable::new(header);
-        table.remedy = "see all";
-        table.row(row.iter().map(|cell| (*cell).to_owned()).collect());
+        table.truncation_hint = "see all";
+        table.add_row(row.iter().map(|cell| (*cell).to_owned()).collect());
         table.render_within(Some(width))
     }
 
     #[test]
     fn shortens_text_before_omitting_columns_and_never_shortens_numbers() {
         let (header, row) = (["site", ">rows", "team"], ["Crescent City Airport", "1234567890123456", "green"]);
-        assert_eq!(fitted(&header, &row, 46).lines().last(), Some("Crescent City Airport  1234567890123456  green"));
+        assert_eq!(
+            render_fitted(&header, &row, 46).lines().last(),
+            Some("Crescent City Airport  1234567890123456  green")
+        );
         let shortened = "\nCrescent City …  1234567890123456  green\n… long text shortened; see all\n";
-        assert!(fitted(&header, &row, 40).ends_with(shortened));
+        assert!(render_fitted(&header, &row, 40).ends_with(shortened));
         let omitted = "\nCrescent City …  1234567890123456  …\n… 1 column not shown (team); long\n";
-        assert!(fitted(&header, &row, 36).contains(omitted));
-        assert_eq!(fitted(&[">n"], &["1234567890123456"], 5), "               n\n1234567890123456\n");
+        assert!(render_fitted(&header, &row, 36).contains(omitted));
+        assert_eq!(render_fitted(&[">n"], &["1234567890123456"], 5), "               n\n1234567890123456\n");
     }
 
     #[test]
     fn wraps_multi_line_cells() {
-        let plan = fitted(&["plan"], &["Sort\n  Scan: leaf=0, columns=[utc]\n"], 20);
+        let plan = render_fitted(&["plan"], &["Sort\n  Scan: leaf=0, columns=[utc]\n"], 20);
         assert_eq!(plan, "plan\nSort\n  Scan: leaf=0,\n      columns=[utc]\n");
     }
 
@@ -244,9 +257,9 @@ mod tests {
     #[test]
     fn numbers_are_grouped() {
         for (number, text) in [(0, "0"), (999, "999"), (1000, "1,000"), (1_167_525, "1,167,525")] {
-            assert_eq!(grouped(number), text);
+            assert_eq!(format_count(number), text);
         }
-        assert_eq!(bytes(512), "512 B");
-        assert_eq!(bytes(1536), "1.5 KiB");
+        assert_eq!(format_bytes(512), "512 B");
+        assert_eq!(format_bytes(1536), "1.5 KiB");
     }
 }

@@ -4,30 +4,30 @@ use overlay_core::api::response::UnassignedDays;
 use overlay_core::plural::plural;
 use overlay_core::{DateRange, Team, date_summary};
 
-use super::table::grouped;
+use super::table::format_count;
 
 /// Returns one line per cause and table, with the dates and row count. Each line is paired with the team that owns the
 /// dates, if any.
-pub fn lines(unassigned: &[UnassignedDays]) -> Vec<(Option<&Team>, String)> {
-    let mut reasons: Vec<_> = unassigned.iter().map(|days| (days.table.as_ref(), days.team.as_ref())).collect();
-    reasons.sort_unstable();
-    reasons.dedup();
-    let line = |table: Option<&String>, team: Option<&Team>| -> String {
-        let matching =
+pub fn summary_lines(unassigned: &[UnassignedDays]) -> Vec<(Option<&Team>, String)> {
+    let mut groups: Vec<_> = unassigned.iter().map(|days| (days.table.as_ref(), days.team.as_ref())).collect();
+    groups.sort_unstable();
+    groups.dedup();
+    let format_line = |table: Option<&String>, team: Option<&Team>| -> String {
+        let days_in_group =
             || unassigned.iter().filter(move |days| (days.table.as_ref(), days.team.as_ref()) == (table, team));
-        let ranges: Vec<DateRange> = matching().map(UnassignedDays::range).collect();
+        let ranges: Vec<DateRange> = days_in_group().map(UnassignedDays::range).collect();
         let cause = match team {
             None => "outside every team's date range".to_owned(),
             Some(team) => format!("in the date range of team {team}, but none of its nodes has the files"),
         };
-        let rows = match matching().map(|days| days.rows).sum::<Option<u64>>() {
-            Some(rows) => plural(grouped(rows), "row"),
+        let rows = match days_in_group().map(|days| days.rows).sum::<Option<u64>>() {
+            Some(rows) => plural(format_count(rows), "row"),
             None => "row count unknown".to_owned(),
         };
         let table_suffix = table.map(|table| format!(" of {table}")).unwrap_or_default();
         format!("{cause}: {}{table_suffix}, {rows}", date_summary::format_ranges(&ranges))
     };
-    reasons.into_iter().map(|(table, team)| (team, line(table, team))).collect()
+    groups.into_iter().map(|(table, team)| (team, format_line(table, team))).collect()
 }
 
 #[cfg(test)]
@@ -47,8 +47,9 @@ mod tests {
             (days("20200925", "20200925", None, Some(5)), days("20201001", "20201009", None, Some(1_000)));
         let green_days = days("20200811", "20200811", Some("green"), None);
         let other_table_days = UnassignedDays { table: Some("other".to_owned()), ..second.clone() };
-        let render =
-            |unassigned: &[UnassignedDays]| lines(unassigned).into_iter().map(|(_, line)| line).collect::<Vec<_>>();
+        let render = |unassigned: &[UnassignedDays]| {
+            summary_lines(unassigned).into_iter().map(|(_, line)| line).collect::<Vec<_>>()
+        };
         assert!(render(&[]).is_empty());
         assert_eq!(
             render(&[green_days, first, second, other_table_days]),

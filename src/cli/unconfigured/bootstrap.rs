@@ -14,7 +14,9 @@ use serde_json::{Value, json};
 
 use crate::cli::arguments::{NodeArgs, OverrideArgs};
 use crate::cli::error::{CliError, Exit};
-use crate::cli::local_state::{OwnAddress, follow_port, generated_config_path, is_displaced, project, state_path};
+use crate::cli::local_state::{
+    NodeAddress, generated_config_path, is_port_taken_over, project, rename_node_dir, state_path,
+};
 use crate::cli::target::{self, Target};
 use crate::config::{Config, DEFAULT_TABLE, join_host_port};
 use crate::node::check_not_running;
@@ -26,15 +28,14 @@ const DEFAULT_TEAM: &str = "all";
 const DEFAULT_PORT: u16 = 60_051;
 
 /// Writes the configuration of a new single node and returns its address.
-pub fn create(arguments: &NodeArgs) -> Result<OwnAddress, CliError> {
+pub fn create(arguments: &NodeArgs) -> Result<NodeAddress, CliError> {
     let create_error = |error: &dyn std::error::Error| {
-        CliError::caused(Exit::FAILED, "cannot create a cluster in this directory", error)
+        CliError::with_cause(Exit::FAILED, "cannot create a cluster in this directory", error)
     };
     let own_address = match &arguments.advertise {
-        Some(address) => OwnAddress::advertised(address),
-        None => {
-            OwnAddress::free(Ipv4Addr::LOCALHOST.into(), Some(DEFAULT_PORT)).map_err(|error| create_error(&error))?
-        }
+        Some(address) => NodeAddress::advertised(address),
+        None => NodeAddress::with_free_port(Ipv4Addr::LOCALHOST.into(), Some(DEFAULT_PORT))
+            .map_err(|error| create_error(&error))?,
     };
     let (id, team) = (arguments.id.as_deref().unwrap_or("N1"), arguments.team.as_deref().unwrap_or(DEFAULT_TEAM));
     let root = match &arguments.data {
@@ -59,15 +60,15 @@ pub fn create(arguments: &NodeArgs) -> Result<OwnAddress, CliError> {
         "state_dir": STATE_DIR,
         "processes": { id: process },
     });
-    write(&document).map(|()| own_address)
+    write_config(&document).map(|()| own_address)
 }
 
 /// Creates a new cluster and prints how other nodes can join it.
 pub fn start_new(arguments: &NodeArgs) -> Result<(Config, NodeId), CliError> {
     let address = create(arguments)?;
-    let (config, id) = load()?;
+    let (config, id) = load_config()?;
     eprintln!("{id} starts a new cluster; its generated configuration is {}", generated_config_path().display());
-    match address.listens_at {
+    match address.bind_address {
         Some(_) => eprintln!("to add a node, create a token with `overlay join-token`"),
         None => {
             eprintln!("to add a node on this host, run `overlay node --join {}`", address.host_port());
@@ -80,69 +81,69 @@ pub fn start_new(arguments: &NodeArgs) -> Result<(Config, NodeId), CliError> {
 /// Resumes the node created earlier in this directory. `--advertise` changes its address.
 pub fn resume(arguments: &NodeArgs) -> Result<(Config, NodeId), CliError> {
     if arguments.advertise.is_none() {
-        move_if_displaced()?;
+        move_if_port_taken()?;
     }
-    let (config, id) = load()?;
+    let (config, id) = load_config()?;
     if state_dir::is_locked(&config, &id) {
         let address = config.process(&id).map(|process| join_host_port(&process.host, process.port));
         let hint = format!("to add another node, run `overlay node --join {}`", address.unwrap_or_default());
         return Err(CliError::new(Exit::FAILED, format!("{id} is already running in this directory")).hint(hint));
     }
-    let checked = target::runtime()?.block_on(check_not_running(&config, &id));
-    checked.map_err(|error| Target::from_config(config.clone()).node_error(&error))?;
+    let check_result = target::io_runtime()?.block_on(check_not_running(&config, &id));
+    check_result.map_err(|error| Target::from_config(config.clone()).node_error(&error))?;
     let port = config.leader().bind_address().1;
-    follow_port(&id, port, port)?;
+    rename_node_dir(&id, port, port)?;
     let Some(address) = &arguments.advertise else { return Ok((config, id)) };
-    move_to(&id, port, &OwnAddress::advertised(address))?;
-    load()
+    change_address(&id, port, &NodeAddress::advertised(address))?;
+    load_config()
 }
 
 /// Moves the node to a free port if another program has taken its port.
-pub fn move_if_displaced() -> Result<(), CliError> {
-    let (config, id) = load()?;
-    if !is_displaced(&config) {
+pub fn move_if_port_taken() -> Result<(), CliError> {
+    let (config, id) = load_config()?;
+    if !is_port_taken_over(&config) {
         return Ok(());
     }
-    let address = OwnAddress::free(Ipv4Addr::LOCALHOST.into(), None);
-    let address = address.map_err(|error| CliError::caused(Exit::FAILED, "no free port on loopback", &error))?;
+    let address = NodeAddress::with_free_port(Ipv4Addr::LOCALHOST.into(), None);
+    let address = address.map_err(|error| CliError::with_cause(Exit::FAILED, "no free port on loopback", &error))?;
     eprintln!("port {} is in use; {id} moves to {}", config.leader().port, address.host_port());
-    move_to(&id, config.leader().port, &address)
+    change_address(&id, config.leader().port, &address)
 }
 
-/// Stores a new address for the node, which listened on `port` before.
-fn move_to(id: &NodeId, port: u16, address: &OwnAddress) -> Result<(), CliError> {
+/// Stores a new address for the node, which previously listened on `old_port`.
+fn change_address(id: &NodeId, old_port: u16, address: &NodeAddress) -> Result<(), CliError> {
     let parsed = fs::read(generated_config_path()).ok().and_then(|text| serde_json::from_slice::<Value>(&text).ok());
     let mut document = parsed.ok_or_else(|| {
         let message = format!("cannot store the new address: {} is not plain JSON", generated_config_path().display());
         CliError::new(Exit::USAGE, message).hint(format!("set \"port\" or \"advertise\" of {id} in that file"))
     })?;
     set_address(&mut document["processes"][id.as_str()], address);
-    write(&document)?;
-    follow_port(id, port, address.port)
+    write_config(&document)?;
+    rename_node_dir(id, old_port, address.port)
 }
 
-fn load() -> Result<(Config, NodeId), CliError> {
+fn load_config() -> Result<(Config, NodeId), CliError> {
     let target = Target::read_file(&generated_config_path(), &OverrideArgs::default())?;
     Ok((Config::clone(&target.config), target.config.leader().id.clone()))
 }
 
-fn set_address(process: &mut Value, address: &OwnAddress) {
-    let (host, port) = address.listens_at.clone().unwrap_or_else(|| (address.host.clone(), address.port));
+fn set_address(process: &mut Value, address: &NodeAddress) {
+    let (host, port) = address.bind_address.clone().unwrap_or_else(|| (address.host.clone(), address.port));
     process["host"] = json!(host);
     process["port"] = json!(port);
-    if address.listens_at.is_some() {
+    if address.bind_address.is_some() {
         process["advertise"] = json!(address.host_port());
     }
 }
 
 /// Writes the configuration, after checking that it parses and is compatible with the environment's overrides.
-fn write(document: &Value) -> Result<(), CliError> {
+fn write_config(document: &Value) -> Result<(), CliError> {
     let config = Config::parse(document.to_string(), "command line");
-    target::apply_variables(&mut config.map_err(|error| CliError::from_error(Exit::USAGE, &error))?)?;
-    let written = fs::create_dir_all(state_path())
+    target::apply_env_overrides(&mut config.map_err(|error| CliError::from_error(Exit::USAGE, &error))?)?;
+    let result = fs::create_dir_all(state_path())
         .and_then(|()| Ok(serde_json::to_vec_pretty(document)?))
         .and_then(|text| Disk::default().replace(&generated_config_path(), &text));
-    written.map_err(|error| {
-        CliError::caused(Exit::FAILED, format!("cannot write {}", generated_config_path().display()), &error)
+    result.map_err(|error| {
+        CliError::with_cause(Exit::FAILED, format!("cannot write {}", generated_config_path().display()), &error)
     })
 }

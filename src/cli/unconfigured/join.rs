@@ -11,13 +11,13 @@ use overlay_core::api::reason::{FailureKind, Reason};
 use overlay_core::plural::plural;
 use overlay_core::{NodeId, Team};
 use overlay_transport::cluster_key::ClusterKey;
-use overlay_transport::services::{JoinAcceptance, JoinOffer};
+use overlay_transport::services::{JoinAcceptance, JoinApplication};
 use tokio::time::{Instant, sleep, timeout};
 
 use crate::cli::arguments::NodeArgs;
 use crate::cli::error::{CliError, Exit};
 use crate::cli::local_state::record::{JoinRecord, claim, claim_resumable};
-use crate::cli::local_state::{self, OwnAddress};
+use crate::cli::local_state::{self, NodeAddress};
 use crate::cli::target::{self, Target};
 use crate::config::Config;
 use crate::node::check_not_running;
@@ -30,41 +30,41 @@ const PEERS_MAX: usize = 32;
 const JOIN_TIMEOUT: Duration = Duration::from_secs(15);
 /// How long a new node waits for a cluster that is starting or changing its Leader.
 const LEADER_WAIT_MAX: Duration = Duration::from_secs(20);
-const RETRY_PAUSE: Duration = Duration::from_millis(250);
+const RETRY_DELAY: Duration = Duration::from_millis(250);
 
 /// Joins a cluster and returns the configuration and id of this node.
 ///
 /// `invitation` is `HOST:PORT`, followed by `#TOKEN` or `#KEY` if the cluster has a key. Without an invitation, the
 /// node rejoins its previous cluster.
 pub fn join(arguments: &NodeArgs, invitation: Option<&str>) -> Result<(Config, NodeId), CliError> {
-    let (name, secret) = invitation.map_or(("", ""), |text| text.split_once('#').unwrap_or((text, "")));
-    let resolved = if name.is_empty() { Ok(Vec::new()) } else { resolve(name) };
+    let (peer_address, secret) = invitation.map_or(("", ""), |text| text.split_once('#').unwrap_or((text, "")));
+    let resolved = if peer_address.is_empty() { Ok(Vec::new()) } else { resolve(peer_address) };
     let key = ClusterKey::parse(secret).unwrap_or_else(local_state::key);
     let requested_id = arguments.id.as_deref().map(NodeId::from);
     let matches_id = |record: &JoinRecord| requested_id.as_ref().is_none_or(|requested| *requested == record.id);
     // Another cluster on this machine may have taken over an address, and would admit the same user without a token.
     let must_share_key = invitation.is_none() && key.is_set();
-    let runtime = target::runtime()?;
+    let runtime = target::io_runtime()?;
     let mut candidates = claim_resumable(matches_id);
     let record = loop {
         let previous = candidates.next();
         if let Some(previous) = &previous {
             let config = previous.config(None)?;
-            let checked = runtime.block_on(check_not_running(&config, &previous.id));
-            checked.map_err(|error| Target::from_config(config).node_error(&error))?;
-            local_state::follow_port(&previous.id, previous.listening_port(), previous.listening_port())?;
+            let check_result = runtime.block_on(check_not_running(&config, &previous.id));
+            check_result.map_err(|error| Target::from_config(config).node_error(&error))?;
+            local_state::rename_node_dir(&previous.id, previous.listening_port(), previous.listening_port())?;
         }
         let mut peers: Vec<String> = match (&resolved, &previous) {
             (Ok(resolved), _) => resolved.iter().map(SocketAddr::to_string).collect(),
             // The name may have disappeared with its nodes, so rely on the stored peers.
             (Err(_), Some(_)) => Vec::new(),
-            (Err(error), None) => return Err(invalid_address(name, error)),
+            (Err(error), None) => return Err(invalid_address_error(peer_address, error)),
         };
         peers.extend(previous.iter().flat_map(JoinRecord::peers));
         peers.truncate(PEERS_MAX);
-        let address = own_address(arguments, &peers, previous.as_ref())?;
-        let offer = JoinOffer {
-            id: previous.as_ref().map(|before| before.id.clone()),
+        let address = choose_address(arguments, &peers, previous.as_ref())?;
+        let offer = JoinApplication {
+            id: previous.as_ref().map(|record| record.id.clone()),
             admitted_ms: previous.as_ref().map_or(0, JoinRecord::admitted_ms),
             name: requested_id.clone(),
             team: arguments.team.as_deref().map(Team::from),
@@ -77,8 +77,19 @@ pub fn join(arguments: &NodeArgs, invitation: Option<&str>) -> Result<(Config, N
             (Ok((acceptance, leader)), _) => {
                 eprintln!("{} joins team {} of the cluster led by {leader}", acceptance.id, acceptance.team);
                 let JoinAcceptance { id, team, neighbors, shared_config, key } = acceptance;
-                let OwnAddress { host, port, listens_at } = address;
-                (JoinRecord { id, team, host, port, listens_at, neighbors, agreed: shared_config }, key)
+                let NodeAddress { host, port, bind_address } = address;
+                (
+                    JoinRecord {
+                        id,
+                        team,
+                        host,
+                        port,
+                        listens_at: bind_address,
+                        neighbors,
+                        shared_config: shared_config,
+                    },
+                    key,
+                )
             }
             (Err(failure), Some(previous)) if failure.reason == Some(Reason::HasLeft) => {
                 let config = previous.config(None)?;
@@ -101,7 +112,9 @@ pub fn join(arguments: &NodeArgs, invitation: Option<&str>) -> Result<(Config, N
         record.save(key.as_deref())?;
         claim(&record.id);
         match previous {
-            Some(previous) => local_state::follow_port(&record.id, previous.listening_port(), record.listening_port())?,
+            Some(previous) => {
+                local_state::rename_node_dir(&record.id, previous.listening_port(), record.listening_port())?
+            }
             None => match restore_replicas(&record.config(None)?, &record.id) {
                 Ok(0) => {}
                 Ok(count) => eprintln!("{} restored {} from a removed node", record.id, plural(count, "replica")),
@@ -122,7 +135,7 @@ fn is_transient(failure: &Failure) -> bool {
 /// Requests admission. A new node cannot start without it, so it retries until a Leader is available.
 async fn request_join_with_retry(
     peers: &[String],
-    offer: JoinOffer,
+    offer: JoinApplication,
     key: &ClusterKey,
     must_share_key: bool,
 ) -> Result<(JoinAcceptance, NodeId), Failure> {
@@ -136,7 +149,7 @@ async fn request_join_with_retry(
                 if !std::mem::replace(&mut has_reported, true) {
                     eprintln!("waiting up to {} s for a Leader at {}", LEADER_WAIT_MAX.as_secs(), peers.join(", "));
                 }
-                sleep(RETRY_PAUSE).await;
+                sleep(RETRY_DELAY).await;
             }
             outcome => return outcome,
         }
@@ -147,7 +160,7 @@ async fn request_join_with_retry(
 /// itself.
 async fn request_join(
     peers: &[String],
-    offer: &JoinOffer,
+    offer: &JoinApplication,
     key: &ClusterKey,
     must_share_key: bool,
 ) -> Result<(JoinAcceptance, NodeId), Failure> {
@@ -166,15 +179,15 @@ async fn request_join(
     };
     let ((status, responder), _) = select_ok(peers.iter().map(|peer| probe(peer).boxed_local())).await?;
     let join = async |client: &Client| {
-        let joined = timeout(JOIN_TIMEOUT, client.node().members().join(offer.clone())).await;
-        joined.unwrap_or_else(|_| Err(Failure::new(Reason::Timeout, format!("{} did not respond", client.address()))))
+        let result = timeout(JOIN_TIMEOUT, client.node().members().join(offer.clone())).await;
+        result.unwrap_or_else(|_| Err(Failure::new(Reason::Timeout, format!("{} did not respond", client.address()))))
     };
     let leader = status.members.iter().find(|member| member.process_id == status.leader);
     let leader_address = leader.map(|leader| &leader.announced_address).filter(|address| !address.is_empty());
     let acceptance = match leader_address.map(|address| Client::new(address).with_key(key.clone())) {
         Some(leader) if check_key(&leader).await.is_ok() => match join(&leader).await {
             Err(failure) if offer.id.is_some() && is_transient(&failure) => join(&responder).await,
-            joined => joined,
+            result => result,
         },
         _ => join(&responder).await,
     };
@@ -183,35 +196,39 @@ async fn request_join(
 
 /// Resolves a name to all of its addresses, since several nodes may share one name.
 fn resolve(name: &str) -> std::io::Result<Vec<SocketAddr>> {
-    let found: Vec<SocketAddr> = name.to_socket_addrs()?.collect();
-    if found.is_empty() { Err(std::io::Error::other("the name resolves to no address")) } else { Ok(found) }
+    let addresses: Vec<SocketAddr> = name.to_socket_addrs()?.collect();
+    if addresses.is_empty() { Err(std::io::Error::other("the name resolves to no address")) } else { Ok(addresses) }
 }
 
-fn invalid_address(name: &str, error: &std::io::Error) -> CliError {
-    CliError::caused(Exit::USAGE, format!("invalid node address {name:?}"), error)
+fn invalid_address_error(name: &str, error: &std::io::Error) -> CliError {
+    CliError::with_cause(Exit::USAGE, format!("invalid node address {name:?}"), error)
         .hint("use HOST:PORT, or HOST:PORT#TOKEN as printed by `overlay join-token`")
 }
 
 /// Chooses the address at which other nodes reach this one. Uses `--advertise` if given. Otherwise uses the local
 /// interface that routes to the peers, with the previous port if it is free.
-fn own_address(arguments: &NodeArgs, peers: &[String], previous: Option<&JoinRecord>) -> Result<OwnAddress, CliError> {
+fn choose_address(
+    arguments: &NodeArgs,
+    peers: &[String],
+    previous: Option<&JoinRecord>,
+) -> Result<NodeAddress, CliError> {
     if let Some(address) = &arguments.advertise {
-        return Ok(OwnAddress::advertised(address));
+        return Ok(NodeAddress::advertised(address));
     }
-    if let Some(before) = previous.filter(|before| before.listens_at.is_some()) {
-        let JoinRecord { host, port, listens_at, .. } = before.clone();
-        return Ok(OwnAddress { host, port, listens_at });
+    if let Some(record) = previous.filter(|record| record.listens_at.is_some()) {
+        let JoinRecord { host, port, listens_at: bind_address, .. } = record.clone();
+        return Ok(NodeAddress { host, port, bind_address });
     }
     // Connecting a UDP socket sends nothing; it only makes the OS select a route.
     let local_ip_for = |peer: &String| {
         let remote = peer.to_socket_addrs().ok()?.next()?;
-        let any = if remote.is_ipv4() { "0.0.0.0:0" } else { "[::]:0" };
-        let socket = UdpSocket::bind(any).ok()?;
+        let wildcard_address = if remote.is_ipv4() { "0.0.0.0:0" } else { "[::]:0" };
+        let socket = UdpSocket::bind(wildcard_address).ok()?;
         socket.connect(remote).ok()?;
         Some(socket.local_addr().ok()?.ip())
     };
-    let previous_host = || previous.and_then(|before| before.host.parse().ok());
+    let previous_host = || previous.and_then(|record| record.host.parse().ok());
     let host: IpAddr = peers.iter().find_map(local_ip_for).or_else(previous_host).unwrap_or(Ipv4Addr::LOCALHOST.into());
-    OwnAddress::free(host, previous.map(|before| before.port))
-        .map_err(|error| CliError::caused(Exit::FAILED, format!("no free port on {host}"), &error))
+    NodeAddress::with_free_port(host, previous.map(|record| record.port))
+        .map_err(|error| CliError::with_cause(Exit::FAILED, format!("no free port on {host}"), &error))
 }

@@ -15,11 +15,11 @@ use super::target::{self, Target};
 use crate::config::is_name;
 
 /// Creates the configuration of a single node for `overlay up`, or reuses the one from an earlier start.
-pub fn prepare() -> Result<(), CliError> {
+pub fn ensure_config() -> Result<(), CliError> {
     if local_state::generated_config_path().exists() {
-        return bootstrap::move_if_displaced();
+        return bootstrap::move_if_port_taken();
     }
-    if record::any() {
+    if record::exists() {
         let error = CliError::new(Exit::USAGE, "the node of this directory has joined another cluster");
         return Err(error.hint("start it with `overlay node`"));
     }
@@ -29,7 +29,7 @@ pub fn prepare() -> Result<(), CliError> {
 }
 
 /// Determines the configuration and id of a node that has no configuration file.
-pub fn node(arguments: &NodeArgs) -> Result<(Target, NodeId), CliError> {
+pub fn resolve_node(arguments: &NodeArgs) -> Result<(Target, NodeId), CliError> {
     if let Some(data) = arguments.data.as_ref().filter(|data| !data.is_dir()) {
         return Err(CliError::new(Exit::USAGE, format!("--data: directory {} does not exist", data.display())));
     }
@@ -42,10 +42,10 @@ pub fn node(arguments: &NodeArgs) -> Result<(Target, NodeId), CliError> {
     let (mut config, id) = match &arguments.join {
         Some(invitation) => join::join(arguments, Some(invitation))?,
         None if local_state::generated_config_path().exists() => bootstrap::resume(arguments)?,
-        None if record::any() => join::join(arguments, None)?,
+        None if record::exists() => join::join(arguments, None)?,
         None => bootstrap::start_new(arguments)?,
     };
-    target::apply(&mut config, &arguments.overrides)?;
-    target::apply_variables(&mut config)?.iter().for_each(|line| eprintln!("{line}"));
+    target::apply_overrides(&mut config, &arguments.overrides)?;
+    target::apply_env_overrides(&mut config)?.iter().for_each(|line| eprintln!("{line}"));
     Ok((Target::from_config(config), id))
 }

@@ -39,11 +39,11 @@ pub struct ChunkingParams {
     /// The strategy that chooses the rows per chunk.
     pub strategy: Arc<dyn Chunking>,
     /// The initial estimate of the result's row count.
-    pub estimate: u64,
+    pub rows_estimate: u64,
     /// The query's row limit.
     pub limit: Option<u64>,
-    /// `chunk_size`, in rows, at least 1.
-    pub base: usize,
+    /// The configured chunk size in rows, at least 1.
+    pub chunk_size: usize,
     /// The maximum rows per chunk, at least 1.
     pub chunk_rows_max: usize,
     /// The encoding of the chunks. Its size bound takes precedence over the strategy's row count.
@@ -66,15 +66,15 @@ pub struct ResultBuffer {
     frame_bytes: u64,
     phase: Phase,
     /// Offset after the last row of each chunk whose boundary is fixed.
-    ends: Vec<u64>,
+    chunk_ends: Vec<u64>,
     /// Chunks below this index are acknowledged.
-    acknowledged: u64,
+    acknowledged_chunks: u64,
     /// Chunks below this index have been requested.
-    requested: u64,
+    requested_chunks: u64,
     /// One past the highest chunk index that has been delivered.
-    delivered: u64,
-    /// All chunks below this index have been read. It lags `delivered` if a client starts in the middle.
-    read: u64,
+    delivered_chunks: u64,
+    /// All chunks below this index have been read. It lags `delivered_chunks` if a client starts in the middle.
+    read_chunks: u64,
     /// Chunks beyond the first gap that were delivered to readers of other parts.
     read_ahead: BTreeSet<u64>,
     speed: ReadingSpeed,
@@ -101,11 +101,11 @@ impl ResultBuffer {
             chunking,
             rows: RowBuffer::default(),
             phase: Phase::Running,
-            ends: Vec::new(),
-            acknowledged: 0,
-            requested: 0,
-            delivered: 0,
-            read: 0,
+            chunk_ends: Vec::new(),
+            acknowledged_chunks: 0,
+            requested_chunks: 0,
+            delivered_chunks: 0,
+            read_chunks: 0,
             read_ahead: BTreeSet::new(),
             speed: ReadingSpeed::default(),
         }
@@ -122,7 +122,7 @@ impl ResultBuffer {
     }
 
     /// Checks that these rows can be appended.
-    pub(super) fn accepts(&self, rows: &RowSlice) -> Result<(), BatchError> {
+    pub(super) fn check_appendable(&self, rows: &RowSlice) -> Result<(), BatchError> {
         if self.phase != Phase::Running {
             return Err(BatchError::Ended);
         }
@@ -135,7 +135,7 @@ impl ResultBuffer {
     /// Fails without appending if the schema differs or the result has ended.
     pub fn append(&mut self, portion: impl Into<Portion>) -> Result<(), BatchError> {
         let portion = portion.into();
-        self.accepts(&portion.rows)?;
+        self.check_appendable(&portion.rows)?;
         self.rows.append(portion);
         Ok(())
     }
@@ -154,8 +154,8 @@ impl ResultBuffer {
     }
 
     /// Returns how much [`Self::bytes`] would grow if these rows were appended.
-    pub fn cost(&self, rows: &RowSlice) -> u64 {
-        self.rows.cost(rows)
+    pub fn append_cost(&self, rows: &RowSlice) -> u64 {
+        self.rows.append_cost(rows)
     }
 
     /// Marks the result as complete, unless it has already ended.
@@ -177,7 +177,7 @@ impl ResultBuffer {
     /// including it.
     pub fn read_chunk(&mut self, index: u64, now: Moment) -> ChunkState {
         let state = self.peek_chunk(index, now);
-        if matches!(state, ChunkState::Ready(_)) && index >= self.read {
+        if matches!(state, ChunkState::Ready(_)) && index >= self.read_chunks {
             self.read_ahead.insert(index);
             self.close_gaps();
         }
@@ -185,9 +185,9 @@ impl ResultBuffer {
     }
 
     fn close_gaps(&mut self) {
-        while let Some(first) = self.read_ahead.first().copied().filter(|first| *first <= self.read) {
+        while let Some(first) = self.read_ahead.first().copied().filter(|first| *first <= self.read_chunks) {
             self.read_ahead.pop_first();
-            self.read = self.read.max(first + 1);
+            self.read_chunks = self.read_chunks.max(first + 1);
         }
     }
 
@@ -196,23 +196,23 @@ impl ResultBuffer {
         if let Phase::Failed(reason) = &self.phase {
             return ChunkState::Failed(Arc::clone(reason));
         }
-        if index < self.acknowledged {
+        if index < self.acknowledged_chunks {
             return ChunkState::Gone(GoneReason::Acknowledged);
         }
-        if index >= self.requested {
+        if index >= self.requested_chunks {
             self.speed.on_request(now);
-            self.requested = index.saturating_add(1);
+            self.requested_chunks = index.saturating_add(1);
         }
-        self.fix_until(index.saturating_add(1));
+        self.fix_boundaries_until(index.saturating_add(1));
         let Some(chunk) = self.fixed_chunk(index) else {
             return match self.phase {
-                Phase::Finished => ChunkState::OutOfRange { total_chunks: self.ends.len() as u64 },
+                Phase::Finished => ChunkState::OutOfRange { total_chunks: self.chunk_ends.len() as u64 },
                 _ => ChunkState::NotYet,
             };
         };
-        if index >= self.delivered {
+        if index >= self.delivered_chunks {
             self.speed.on_delivery(chunk.rows() as u64);
-            self.delivered = index + 1;
+            self.delivered_chunks = index + 1;
         }
         ChunkState::Ready(chunk)
     }
@@ -224,9 +224,9 @@ impl ResultBuffer {
 
     /// Fixes all boundaries of a finished result and returns the number of chunks. Returns `None` if the query is
     /// running or has failed.
-    pub fn fix_all(&mut self) -> Option<u64> {
+    pub fn fix_all_boundaries(&mut self) -> Option<u64> {
         if self.phase == Phase::Finished {
-            self.fix_until(u64::MAX);
+            self.fix_boundaries_until(u64::MAX);
         }
         self.total_chunks()
     }
@@ -234,12 +234,12 @@ impl ResultBuffer {
     /// Acknowledges all chunks up to and including `index`, and frees the batches that they cover. Later requests for
     /// them return [`GoneReason::Acknowledged`]. `index` is clamped to the last fixed chunk.
     pub fn acknowledge_through(&mut self, index: u64) {
-        let chunks = index.saturating_add(1).min(self.ends.len() as u64);
-        if chunks > self.acknowledged {
-            self.acknowledged = chunks;
-            self.read = self.read.max(chunks);
+        let chunks = index.saturating_add(1).min(self.chunk_ends.len() as u64);
+        if chunks > self.acknowledged_chunks {
+            self.acknowledged_chunks = chunks;
+            self.read_chunks = self.read_chunks.max(chunks);
             self.close_gaps();
-            self.rows.release_before(self.start_of(chunks));
+            self.rows.release_before(self.chunk_start(chunks));
         }
     }
 
@@ -255,7 +255,7 @@ impl ResultBuffer {
 
     /// Returns the total number of chunks, once the result has finished and all boundaries are fixed.
     pub fn total_chunks(&self) -> Option<u64> {
-        self.all_boundaries_fixed().then_some(self.ends.len() as u64)
+        self.all_boundaries_fixed().then_some(self.chunk_ends.len() as u64)
     }
 
     /// Returns the bytes of rows in memory, counting each dictionary once.
@@ -278,7 +278,7 @@ impl ResultBuffer {
 
     /// Returns whether the result is complete and every chunk has been read or acknowledged.
     pub fn is_fully_read(&self) -> bool {
-        self.all_boundaries_fixed() && self.read == self.ends.len() as u64
+        self.all_boundaries_fixed() && self.read_chunks == self.chunk_ends.len() as u64
     }
 
     /// Returns the end offset, rows and encoded size of the last in-memory batch of at least `bytes_min` bytes.
@@ -290,7 +290,7 @@ impl ResultBuffer {
     /// meanwhile.
     pub(super) fn mark_spilled(&mut self, end: u64, batch: SpilledBatch) {
         let size = self.spilled_size(&batch);
-        self.rows.replace(end, batch, size);
+        self.rows.replace_with_spilled(end, batch, size);
     }
 
     /// Returns the encoded size of spilled rows. For an encoding that sends whole blocks, that is the size of their
@@ -303,22 +303,22 @@ impl ResultBuffer {
     }
 
     fn all_boundaries_fixed(&self) -> bool {
-        self.phase == Phase::Finished && self.ends.last() == Some(&self.rows.end())
+        self.phase == Phase::Finished && self.chunk_ends.last() == Some(&self.rows.end())
     }
 
-    fn start_of(&self, index: u64) -> u64 {
-        index.checked_sub(1).map_or(0, |before| self.ends[before as usize])
+    fn chunk_start(&self, index: u64) -> u64 {
+        index.checked_sub(1).map_or(0, |previous| self.chunk_ends[previous as usize])
     }
 
     /// Fixes boundaries until there are `count` or the next chunk is unavailable.
-    fn fix_until(&mut self, count: u64) {
-        while (self.ends.len() as u64) < count && !self.all_boundaries_fixed() {
-            let start = self.ends.last().copied().unwrap_or(0);
+    fn fix_boundaries_until(&mut self, count: u64) {
+        while (self.chunk_ends.len() as u64) < count && !self.all_boundaries_fixed() {
+            let start = self.chunk_ends.last().copied().unwrap_or(0);
             let end = self.next_end(start);
             match self.phase {
-                Phase::Finished => self.ends.push(end.min(self.rows.end())),
+                Phase::Finished => self.chunk_ends.push(end.min(self.rows.end())),
                 // A row beyond the chunk proves that it is not the last.
-                Phase::Running if end < self.rows.end() => self.ends.push(end),
+                Phase::Running if end < self.rows.end() => self.chunk_ends.push(end),
                 _ => return,
             }
         }
@@ -330,27 +330,27 @@ impl ResultBuffer {
         let rows = strategy.next_rows(&input);
         assert!(rows >= 1, "strategy {} returned an empty chunk for {input:?}", strategy.name());
         let bytes_max = CHUNK_BYTES_MAX.saturating_sub(self.frame_bytes);
-        let fitting = |rows: usize| self.rows.end_within(start, start.saturating_add(rows as u64), bytes_max);
-        let Some(rows_min) = strategy.batch_aligned_rows_min(&input) else { return fitting(rows) };
-        let Some(first) = self.rows.first_batch_end(start.saturating_add(rows_min.min(rows) as u64)) else {
-            return fitting(rows);
+        let end_that_fits = |rows: usize| self.rows.end_within(start, start.saturating_add(rows as u64), bytes_max);
+        let Some(rows_min) = strategy.batch_aligned_rows_min(&input) else { return end_that_fits(rows) };
+        let Some(first_end) = self.rows.first_batch_end(start.saturating_add(rows_min.min(rows) as u64)) else {
+            return end_that_fits(rows);
         };
-        if first.is_packed {
+        if first_end.is_packed {
             let rows_max = rows.saturating_mul(BLOCK_OVERSHOOT_MAX).min(input.chunk_rows_max);
-            return if first.offset <= fitting(rows_max) { first.offset } else { fitting(rows) };
+            return if first_end.offset <= end_that_fits(rows_max) { first_end.offset } else { end_that_fits(rows) };
         }
         // Batches may be smaller than the requested chunk size, so a chunk may span several.
-        let end = fitting(rows);
-        self.rows.last_batch_end(end).filter(|last| *last >= first.offset).unwrap_or(end)
+        let end = end_that_fits(rows);
+        self.rows.last_batch_end(end).filter(|last| *last >= first_end.offset).unwrap_or(end)
     }
 
     fn chunking_input(&self) -> ChunkingInput {
-        let chunks = self.ends.len() as u64;
-        let previous = chunks.checked_sub(1).map(|last| (self.start_of(chunks) - self.start_of(last)) as usize);
+        let chunks = self.chunk_ends.len() as u64;
+        let previous = chunks.checked_sub(1).map(|last| (self.chunk_start(chunks) - self.chunk_start(last)) as usize);
         ChunkingInput {
-            estimate: self.total_records().unwrap_or(self.chunking.estimate.max(self.rows.end())),
+            estimated_rows: self.total_records().unwrap_or(self.chunking.rows_estimate.max(self.rows.end())),
             limit: self.chunking.limit,
-            base: self.chunking.base,
+            chunk_size: self.chunking.chunk_size,
             chunk_rows_max: self.chunking.chunk_rows_max,
             previous_rows: previous,
             reader_rows_per_s: self.speed.rows_per_s(),
@@ -358,14 +358,14 @@ impl ResultBuffer {
     }
 
     fn fixed_chunk(&self, index: u64) -> Option<ChunkPlan> {
-        if index >= self.ends.len() as u64 {
+        if index >= self.chunk_ends.len() as u64 {
             return None;
         }
-        let (start, end) = (self.start_of(index), self.start_of(index + 1));
-        let is_last = self.all_boundaries_fixed() && index + 1 == self.ends.len() as u64;
-        let (alone, incremental) = self.rows.size(start, end);
-        let (bytes, incremental_bytes) = (self.frame_bytes + alone, self.frame_bytes + incremental);
-        Some(ChunkPlan { index, fragments: self.rows.slices(start, end), is_last, bytes, incremental_bytes })
+        let (start, end) = (self.chunk_start(index), self.chunk_start(index + 1));
+        let is_last = self.all_boundaries_fixed() && index + 1 == self.chunk_ends.len() as u64;
+        let (standalone, incremental) = self.rows.size(start, end);
+        let (bytes, incremental_bytes) = (self.frame_bytes + standalone, self.frame_bytes + incremental);
+        Some(ChunkPlan { index, fragments: self.rows.fragments(start, end), is_last, bytes, incremental_bytes })
     }
 }
 

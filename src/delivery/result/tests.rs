@@ -16,13 +16,14 @@ fn schema() -> SchemaRef {
 }
 
 fn numbers(from: i64, to: i64) -> RecordBatch {
-    RecordBatch::try_new(schema(), vec![Arc::new(Int64Array::from_iter_values(from..to))]).expect("one column")
+    RecordBatch::try_new(schema(), vec![Arc::new(Int64Array::from_iter_values(from..to))])
+        .expect("the column matches the schema")
 }
 
-fn params(strategy: &str, base: usize, encoding: &str) -> ChunkingParams {
-    let strategy = chunking::by_name(strategy).expect("in the table").into();
-    let encoding = encoding::by_name(encoding).expect("in the table").into();
-    ChunkingParams { strategy, estimate: 0, limit: None, base, chunk_rows_max: 65_536, encoding }
+fn params(strategy: &str, chunk_size: usize, encoding: &str) -> ChunkingParams {
+    let strategy = chunking::by_name(strategy).expect("the strategy exists").into();
+    let encoding = encoding::by_name(encoding).expect("the encoding exists").into();
+    ChunkingParams { strategy, rows_estimate: 0, limit: None, chunk_size, chunk_rows_max: 65_536, encoding }
 }
 
 fn new_result(strategy: &str, base: usize) -> ResultBuffer {
@@ -45,9 +46,15 @@ fn describe(state: &ChunkState) -> String {
     match state {
         ChunkState::Ready(chunk) => {
             let values = |slice: &RowSlice| {
-                slice.to_batch().expect("readable").column(0).as_primitive::<Int64Type>().values().to_vec()
+                slice
+                    .to_batch()
+                    .expect("the slice can be decoded")
+                    .column(0)
+                    .as_primitive::<Int64Type>()
+                    .values()
+                    .to_vec()
             };
-            let loaded = chunk.clone().load(&mut SpillReadCache::default()).expect("all is in memory");
+            let loaded = chunk.clone().load(&mut SpillReadCache::default()).expect("all rows are in memory");
             let rows: Vec<i64> = loaded.slices.iter().flat_map(values).collect();
             let first = rows.first().copied().unwrap_or(0);
             assert_eq!(rows, (first..first + rows.len() as i64).collect::<Vec<_>>());
@@ -56,7 +63,7 @@ fn describe(state: &ChunkState) -> String {
         ChunkState::NotYet => "-".to_owned(),
         ChunkState::OutOfRange { total_chunks } => format!("x{total_chunks}"),
         ChunkState::Failed(reason) => reason.to_string(),
-        ChunkState::Gone(why) => format!("gone: {why}"),
+        ChunkState::Gone(reason) => format!("gone: {reason}"),
     }
 }
 
@@ -72,7 +79,7 @@ fn check(script: &str) {
         } else if let Some(index) = step.strip_prefix("ack ") {
             result.acknowledge_through(index.parse().expect("an index"));
         } else if let Some(total) = step.strip_prefix("all=") {
-            assert_eq!(result.fix_all().map_or("?".to_owned(), |n| n.to_string()), total, "{script}");
+            assert_eq!(result.fix_all_boundaries().map_or("?".to_owned(), |n| n.to_string()), total, "{script}");
         } else if let Some((index, expected)) = step.split_once('=') {
             let state = result.read_chunk(index.parse().expect("an index"), T0);
             assert_eq!(describe(&state), expected, "{step} in {script}");
@@ -134,7 +141,7 @@ fn failed_result_reports_error_and_frees_rows() {
 fn rejects_batch_with_other_schema() {
     let mut result = new_result("fixed", 3);
     let other = RecordBatch::try_from_iter([("m", Arc::new(Int64Array::from(vec![1])) as _)]).expect("one column");
-    let message = result.append(other).expect_err("another column").to_string();
+    let message = result.append(other).expect_err("the schema differs").to_string();
     assert_eq!(message, "columns are (m Int64), expected (n Int64)");
     assert_eq!((result.rows_so_far(), result.bytes()), (0, 0));
 }
@@ -142,12 +149,12 @@ fn rejects_batch_with_other_schema() {
 #[test]
 fn acknowledged_batches_are_freed() {
     let mut result = new_result("fixed", 3);
-    let batch_cost = result.cost(&numbers(0, 3).into());
+    let batch_cost = result.append_cost(&numbers(0, 3).into());
     for i in 0..4 {
         result.append(numbers(i * 3, i * 3 + 3)).expect("same schema");
     }
     result.finish();
-    assert_eq!((result.bytes(), result.fix_all()), (4 * batch_cost, Some(4)));
+    assert_eq!((result.bytes(), result.fix_all_boundaries()), (4 * batch_cost, Some(4)));
     for acknowledged in 0..4 {
         result.acknowledge_through(acknowledged);
         assert_eq!(result.bytes(), (3 - acknowledged) * batch_cost);
@@ -182,11 +189,11 @@ fn chunks_grow_beyond_small_batches() {
 fn chunks_align_to_blocks_within_overshoot_limit() {
     let check = |strategy: &str, block_rows: i64, expected: &[usize]| {
         let mut result = new_result(strategy, 200);
-        result.chunking.estimate = 100_000;
+        result.chunking.rows_estimate = 100_000;
         for block in 0..4 {
             let rows = numbers(block * block_rows, (block + 1) * block_rows);
-            let bytes = RowBlock::from_batch(&rows).expect("packs").bytes().clone();
-            result.append(RowBlock::open(bytes, &schema()).expect("a block")).expect("same schema");
+            let bytes = RowBlock::from_batch(&rows).expect("the rows can be packed").bytes().clone();
+            result.append(RowBlock::open(bytes, &schema()).expect("the block is valid")).expect("the schema matches");
         }
         result.finish();
         let sizes = (0..).map_while(|index| match result.read_chunk(index, T0) {
@@ -211,24 +218,24 @@ fn chunk_size_follows_reading_speed() {
     result.finish();
     let mut now = T0;
     let mut index = 0;
-    let mut read = |chunks: usize, each: Duration| -> Vec<usize> {
+    let mut read = |chunks: usize, time_per_chunk: Duration| -> Vec<usize> {
         let sizes = (0..chunks).map(|_| {
             let rows = read_at(&mut result, index, now);
             index += 1;
-            now += each;
+            now += time_per_chunk;
             rows
         });
         sizes.collect()
     };
-    let quick = read(12, Duration::from_micros(100));
-    assert_eq!((quick[0], quick[11]), (1_000, 65_536), "{quick:?}");
-    let slow = read(12, Duration::from_secs(1));
-    assert!(slow.windows(2).skip(1).all(|pair| pair[1] <= pair[0]), "{slow:?}");
-    assert!(slow[4..].iter().all(|rows| *rows == 1_000), "{slow:?}");
+    let fast_sizes = read(12, Duration::from_micros(100));
+    assert_eq!((fast_sizes[0], fast_sizes[11]), (1_000, 65_536), "{fast_sizes:?}");
+    let slow_sizes = read(12, Duration::from_secs(1));
+    assert!(slow_sizes.windows(2).skip(1).all(|pair| pair[1] <= pair[0]), "{slow_sizes:?}");
+    assert!(slow_sizes[4..].iter().all(|rows| *rows == 1_000), "{slow_sizes:?}");
     // A slow sample leaves the window after eight more chunks.
-    let again = read(20, Duration::from_micros(100));
-    assert!(again[..7].iter().all(|rows| *rows == 1_000), "{again:?}");
-    assert_eq!(again[19], 65_536, "{again:?}");
+    let recovered_sizes = read(20, Duration::from_micros(100));
+    assert!(recovered_sizes[..7].iter().all(|rows| *rows == 1_000), "{recovered_sizes:?}");
+    assert_eq!(recovered_sizes[19], 65_536, "{recovered_sizes:?}");
 }
 
 #[test]
@@ -242,9 +249,9 @@ fn random_reads_are_repeatable_and_cover_each_row_once() {
         let mut rows = 0;
         for step in 0.. {
             if rows < total {
-                let more = random.i64(1..=(total - rows).min(700));
-                result.append(numbers(rows, rows + more)).expect("same schema");
-                rows += more;
+                let added_rows = random.i64(1..=(total - rows).min(700));
+                result.append(numbers(rows, rows + added_rows)).expect("same schema");
+                rows += added_rows;
             } else if random.bool() {
                 result.finish();
             }
@@ -253,23 +260,23 @@ fn random_reads_are_repeatable_and_cover_each_row_once() {
                 result.read_chunk(index as u64, Moment::after(Duration::from_micros(step)))
             {
                 seen.resize(seen.len().max(index + 1), None);
-                let before = seen[index].get_or_insert_with(|| chunk.clone());
-                assert_eq!(before.rows(), chunk.rows(), "chunk {index} moved, seed {seed}, {strategy}");
-                assert_eq!(before.is_last, chunk.is_last, "seed {seed}, {strategy}");
+                let first_read = seen[index].get_or_insert_with(|| chunk.clone());
+                assert_eq!(first_read.rows(), chunk.rows(), "chunk {index} moved, seed {seed}, {strategy}");
+                assert_eq!(first_read.is_last, chunk.is_last, "seed {seed}, {strategy}");
             }
             if result.phase != Phase::Running && random.u8(..10) == 0 {
                 break;
             }
         }
-        let chunks = result.fix_all().expect("finished");
+        let chunks = result.fix_all_boundaries().expect("the result has finished");
         let mut next = 0;
         for index in 0..chunks {
             let state = result.read_chunk(index, T0);
             let text = describe(&state);
             assert!(text.starts_with(&format!("{next}..")), "{text} after {next}, seed {seed}, {strategy}");
             assert_eq!(text.ends_with('!'), index + 1 == chunks, "seed {seed}, {strategy}");
-            if let (ChunkState::Ready(chunk), Some(Some(before))) = (&state, seen.get(index as usize)) {
-                assert_eq!(describe(&ChunkState::Ready(before.clone())), text, "seed {seed}, {strategy}");
+            if let (ChunkState::Ready(chunk), Some(Some(first_read))) = (&state, seen.get(index as usize)) {
+                assert_eq!(describe(&ChunkState::Ready(first_read.clone())), text, "seed {seed}, {strategy}");
                 next += chunk.rows() as i64;
             } else if let ChunkState::Ready(chunk) = &state {
                 next += chunk.rows() as i64;

@@ -12,7 +12,7 @@ use super::{ExpiryReason, StoreLimits};
 use crate::delivery::result::ResultBuffer;
 
 /// The fixed cost of a result, which bounds the number of empty results.
-pub(super) const RESULT_BYTES: u64 = 1024;
+pub(super) const RESULT_OVERHEAD_BYTES: u64 = 1024;
 
 /// How much of a finished result has been read. Variants are listed in eviction order.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -34,7 +34,7 @@ pub(super) struct ResultEntry {
     /// When a chunk was last delivered.
     pub last_read: Option<Moment>,
     /// When it finished or failed.
-    pub ended: Option<Moment>,
+    pub ended_at: Option<Moment>,
     /// Whether it is read in parts.
     pub in_parts: bool,
 }
@@ -42,12 +42,12 @@ pub(super) struct ResultEntry {
 impl ResultEntry {
     /// Creates the entry for a query that has just started.
     pub fn new(result: ResultBuffer, flow: Flow, now: Moment) -> ResultEntry {
-        ResultEntry { result, flow, last_activity: now, last_read: None, ended: None, in_parts: false }
+        ResultEntry { result, flow, last_activity: now, last_read: None, ended_at: None, in_parts: false }
     }
 
     /// Returns the memory accounted to the result.
     pub fn bytes(&self) -> u64 {
-        RESULT_BYTES + self.result.bytes()
+        RESULT_OVERHEAD_BYTES + self.result.bytes()
     }
 
     /// Returns the memory and disk space accounted to the result.
@@ -71,19 +71,19 @@ impl ResultEntry {
 
     /// Returns the later of the last read and the end of the query.
     pub fn unread_since(&self) -> Moment {
-        self.last_read.max(self.ended).unwrap_or(self.last_activity)
+        self.last_read.max(self.ended_at).unwrap_or(self.last_activity)
     }
 
     /// Returns the reason for which the result has expired, if it has.
-    pub fn overdue(&self, limits: &StoreLimits, now: Moment) -> Option<ExpiryReason> {
+    pub fn expiry_reason(&self, limits: &StoreLimits, now: Moment) -> Option<ExpiryReason> {
         let is_failed = self.result.failure().is_some();
-        let is_idle_spare = self.has_all_parts_read() && now.since(self.last_activity) >= limits.idle;
-        if is_idle_spare || (self.ended.is_some() && now.since(self.unread_since()) >= limits.ttl) {
+        let is_delivered_and_idle = self.has_all_parts_read() && now.since(self.last_activity) >= limits.idle;
+        if is_delivered_and_idle || (self.ended_at.is_some() && now.since(self.unread_since()) >= limits.ttl) {
             return Some(ExpiryReason::Ttl);
         }
         // A failed result holds no rows, so its error message stays for the full time to live.
-        let is_waiting = self.ended.is_none() || (self.last_read.is_none() && !is_failed);
-        let idle_time = now.since(self.last_activity.max(self.ended.unwrap_or_default()));
+        let is_waiting = self.ended_at.is_none() || (self.last_read.is_none() && !is_failed);
+        let idle_time = now.since(self.last_activity.max(self.ended_at.unwrap_or_default()));
         (is_waiting && idle_time >= limits.idle).then_some(ExpiryReason::Idle)
     }
 }

@@ -35,11 +35,11 @@ pub(super) struct StoreSpace {
 }
 
 impl StoreSpace {
-    pub fn plus(self, other: StoreSpace) -> StoreSpace {
+    pub fn saturating_add(self, other: StoreSpace) -> StoreSpace {
         StoreSpace { memory: self.memory.saturating_add(other.memory), disk: self.disk.saturating_add(other.disk) }
     }
 
-    pub fn minus(self, other: StoreSpace) -> StoreSpace {
+    pub fn saturating_sub(self, other: StoreSpace) -> StoreSpace {
         StoreSpace { memory: self.memory.saturating_sub(other.memory), disk: self.disk.saturating_sub(other.disk) }
     }
 }
@@ -80,34 +80,35 @@ impl StoreUsage {
     }
 
     /// Returns whether a flow exceeds its share of memory or disk.
-    pub fn is_above_its_share(&self, flow: &Flow) -> bool {
+    pub fn exceeds_share(&self, flow: &Flow) -> bool {
         let (used, share) = (self.by_flow.get(flow).copied().unwrap_or_default(), self.share());
         used.memory > share.memory || used.disk > share.disk
     }
 
     fn satisfies(&self, request: &SpaceRequest) -> bool {
-        let on_disk = request.space.disk > 0 && self.free.disk >= request.space.disk;
-        self.free.memory >= request.space.memory || (on_disk && self.free.memory >= SPILLED_ENTRY_BYTES)
+        let fits_on_disk = request.space.disk > 0 && self.free.disk >= request.space.disk;
+        self.free.memory >= request.space.memory || (fits_on_disk && self.free.memory >= SPILLED_ENTRY_BYTES)
     }
 }
 
 /// Returns the results to evict, in order, or `None` if eviction cannot free enough space.
-pub(super) fn victims(
+pub(super) fn select_victims(
     mut candidates: Vec<EvictionCandidate>,
     request: &SpaceRequest,
     mut usage: StoreUsage,
 ) -> Option<Vec<QueryId>> {
     // Count the request as used, so that a flow at its share evicts its own results.
     let used = usage.by_flow.entry(request.flow.clone()).or_default();
-    *used = used.plus(StoreSpace { memory: request.space.memory, disk: 0 });
+    *used = used.saturating_add(StoreSpace { memory: request.space.memory, disk: 0 });
     let order = |candidate: &EvictionCandidate| {
-        (candidate.progress, !usage.is_above_its_share(&candidate.flow), candidate.unread_since, candidate.id)
+        (candidate.progress, !usage.exceeds_share(&candidate.flow), candidate.unread_since, candidate.id)
     };
     candidates.sort_by_cached_key(order);
     let mut evicted = Vec::new();
     for EvictionCandidate { id, flow, size, progress, .. } in candidates {
-        let is_spare = progress == ReadProgress::Read && usage.free.memory < usage.capacity.memory / HEADROOM_DIVISOR;
-        if usage.satisfies(request) && !is_spare {
+        let evict_for_headroom =
+            progress == ReadProgress::Read && usage.free.memory < usage.capacity.memory / HEADROOM_DIVISOR;
+        if usage.satisfies(request) && !evict_for_headroom {
             break;
         }
         let is_negligible = |bytes: u64, requested: u64, capacity: u64| {
@@ -116,12 +117,12 @@ pub(super) fn victims(
         };
         let frees_little = is_negligible(size.memory, request.space.memory, usage.capacity.memory)
             && (request.space.disk == 0 || is_negligible(size.disk, request.space.disk, usage.capacity.disk));
-        if frees_little || (progress != ReadProgress::Read && !usage.is_above_its_share(&flow)) {
+        if frees_little || (progress != ReadProgress::Read && !usage.exceeds_share(&flow)) {
             continue;
         }
-        usage.free = usage.free.plus(size);
+        usage.free = usage.free.saturating_add(size);
         if let Some(used) = usage.by_flow.get_mut(&flow) {
-            *used = used.minus(size);
+            *used = used.saturating_sub(size);
         }
         evicted.push(id);
     }
@@ -145,13 +146,13 @@ mod tests {
     fn check(results: &str, requested: u64, expected: &str) {
         let (mut candidates, mut by_flow, mut free) = (Vec::new(), BTreeMap::<Flow, StoreSpace>::new(), 1_000);
         for (number, result) in results.split_whitespace().enumerate() {
-            let kind = result.chars().next().expect("a letter");
+            let kind = result.chars().next().expect("the entry is not empty");
             let rest = result.trim_start_matches(['r', 'h', '!']);
             let (name, bytes) = rest.split_at(1);
-            let size = StoreSpace { memory: bytes.parse().expect("a number"), disk: 0 };
-            let flow = flow(name.chars().next().expect("a letter"));
+            let size = StoreSpace { memory: bytes.parse().expect("the size is a number"), disk: 0 };
+            let flow = flow(name.chars().next().expect("the entry names a flow"));
             let used = by_flow.entry(flow.clone()).or_default();
-            *used = used.plus(size);
+            *used = used.saturating_add(size);
             free -= size.memory;
             let progress = match kind {
                 '!' => continue,
@@ -168,7 +169,7 @@ mod tests {
             by_flow,
         };
         let request = SpaceRequest { flow: flow('a'), space: StoreSpace { memory: requested, disk: 0 } };
-        let evicted = victims(candidates, &request, usage).map(|evicted| {
+        let evicted = select_victims(candidates, &request, usage).map(|evicted| {
             let numbers: Vec<String> = evicted.iter().map(|id| id.0.to_string()).collect();
             numbers.join(" ")
         });

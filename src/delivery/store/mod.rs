@@ -4,9 +4,9 @@
 //! I/O and decides what a removal means for the query: failing it, cancelling it or notifying its client.
 //!
 //! A growing result spills its new rows once it holds more memory than remains free. One huge unread result thus takes
-//! half of the memory and a second a quarter, and as much always remains for small results as the largest one holds.
-//! When the disk is full, results may use all memory except a sixteenth, which is reserved for flows within their
-//! share.
+//! half of the memory and a second a quarter, and the memory left for small results is always as much as the largest
+//! result holds. When the disk is full, results may use all memory except a sixteenth, which is reserved for flows
+//! within their share.
 //!
 //! If many results leave no memory for a small one, rows in memory are spilled, starting with the largest result
 //! ([`ResultStore::next_spill`]). Only if that does not help are finished results evicted, by the rules in
@@ -14,8 +14,8 @@
 //! rows that it is waiting for. The query that needs the space fails instead.
 //!
 //! Clients that read a result in parts send no acknowledgements, and none can tell that it is the last reader. Once all
-//! parts are read, the result is *spare*: it stays briefly in case a connection broke, is evicted before any rows are
-//! spilled, and is not billed.
+//! parts are read, the result counts as *delivered*: it stays briefly in case a connection broke, is evicted before any
+//! rows are spilled, and is not billed.
 //!
 //! `entry` holds the state of one result, and `tombstones` records why results were removed.
 //!
@@ -43,7 +43,7 @@ mod entry;
 mod eviction;
 mod tombstones;
 
-use entry::{RESULT_BYTES, ResultEntry};
+use entry::{RESULT_OVERHEAD_BYTES, ResultEntry};
 use eviction::{EvictionCandidate, SpaceRequest, StoreSpace, StoreUsage};
 use tombstones::Tombstones;
 
@@ -53,7 +53,7 @@ pub const TOMBSTONES_MAX: usize = 1024;
 /// One sixteenth of the memory is reserved for flows within their share, so that their small results always fit.
 const RESERVE_DIVISOR: u64 = 16;
 /// The size of a small result. Rows are spilled until one fits in memory.
-const SMALL_BYTES: u64 = 64 << 10;
+const SMALL_RESULT_BYTES: u64 = 64 << 10;
 /// The smallest batch worth spilling.
 const SPILL_BYTES_MIN: u64 = 8 << 10;
 
@@ -195,9 +195,9 @@ impl ResultStore {
         now: Moment,
     ) -> Result<(), StoreError> {
         assert!(!self.results.contains_key(&id), "result {id} is opened twice");
-        self.ensure_space(flow, RESULT_BYTES, 0)?;
+        self.ensure_space(flow, RESULT_OVERHEAD_BYTES, 0)?;
         let entry = ResultEntry::new(ResultBuffer::new(schema, chunking), flow.clone(), now);
-        self.account(flow, StoreSpace::default(), entry.space());
+        self.update_usage(flow, StoreSpace::default(), entry.space());
         self.results.insert(id, entry);
         Ok(())
     }
@@ -208,10 +208,10 @@ impl ResultStore {
     /// Any [`StoreError`]; the query cannot continue.
     pub fn choose_placement(&mut self, id: QueryId, rows: &RowSlice) -> Result<RowPlacement, StoreError> {
         let entry = self.results.get(&id).ok_or_else(|| StoreError::Gone(self.tombstones.reason(id)))?;
-        entry.result.accepts(rows)?;
-        let cost = entry.result.cost(rows);
+        entry.result.check_appendable(rows)?;
+        let cost = entry.result.append_cost(rows);
         let (flow, bytes_after) = (entry.flow.clone(), entry.bytes().saturating_add(cost));
-        self.evict_spare(cost.saturating_add(bytes_after.max(self.limits.bytes_max / RESERVE_DIVISOR)));
+        self.evict_delivered(cost.saturating_add(bytes_after.max(self.limits.bytes_max / RESERVE_DIVISOR)));
         let free_after = self.limits.bytes_max.saturating_sub(self.bytes.saturating_add(cost));
         // Spilling saves nothing if the rows are no larger than the entry that would track them.
         let prefers_memory = cost <= SPILLED_ENTRY_BYTES || bytes_after <= free_after;
@@ -232,12 +232,12 @@ impl ResultStore {
     pub fn append(&mut self, id: QueryId, portion: impl Into<Portion>) -> Result<(), StoreError> {
         let portion = portion.into();
         let entry = self.results.get(&id).ok_or_else(|| StoreError::Gone(self.tombstones.reason(id)))?;
-        entry.result.accepts(&portion.rows)?;
-        let cost = entry.result.cost(&portion.rows);
+        entry.result.check_appendable(&portion.rows)?;
+        let cost = entry.result.append_cost(&portion.rows);
         let flow = entry.flow.clone();
         self.ensure_space(&flow, cost, 0)?;
-        let appended = self.change(id, |entry| entry.result.append(portion));
-        Ok(appended.expect("a running result is never evicted")?)
+        let append_result = self.update_entry(id, |entry| entry.result.append(portion));
+        Ok(append_result.expect("a running result is never evicted")?)
     }
 
     /// Appends rows that were written to disk as directed by [`ResultStore::choose_placement`].
@@ -248,8 +248,8 @@ impl ResultStore {
         let entry = self.results.get(&id).ok_or_else(|| StoreError::Gone(self.tombstones.reason(id)))?;
         let flow = entry.flow.clone();
         self.ensure_space(&flow, SPILLED_ENTRY_BYTES, 0)?;
-        let appended = self.change(id, |entry| entry.result.append_spilled(batch));
-        Ok(appended.expect("a running result is never evicted")?)
+        let append_result = self.update_entry(id, |entry| entry.result.append_spilled(batch));
+        Ok(append_result.expect("a running result is never evicted")?)
     }
 
     /// Returns rows that should be spilled before `flow` stores more. Returns `None` if a small result fits or spilling
@@ -258,22 +258,22 @@ impl ResultStore {
     /// The caller writes the rows, calls [`ResultStore::mark_spilled`] and repeats.
     pub fn next_spill(&mut self, flow: &Flow) -> Option<SpillCandidate> {
         let reserve = self.limits.bytes_max / RESERVE_DIVISOR;
-        self.evict_spare(reserve + SMALL_BYTES.min(reserve));
-        if self.fits_in_memory(flow, SMALL_BYTES.min(reserve)) {
+        self.evict_delivered(reserve + SMALL_RESULT_BYTES.min(reserve));
+        if self.fits_in_memory(flow, SMALL_RESULT_BYTES.min(reserve)) {
             return None;
         }
-        let large = self.results.iter().filter(|(_, entry)| entry.bytes() >= SPILL_BYTES_MIN);
-        let candidates =
-            large.filter_map(|(id, entry)| Some((entry.bytes(), *id, entry.result.spill_candidate(SPILL_BYTES_MIN)?)));
+        let large_results = self.results.iter().filter(|(_, entry)| entry.bytes() >= SPILL_BYTES_MIN);
+        let candidates = large_results
+            .filter_map(|(id, entry)| Some((entry.bytes(), *id, entry.result.spill_candidate(SPILL_BYTES_MIN)?)));
         let largest = candidates.max_by_key(|(bytes, id, _)| (*bytes, *id));
         let (_, id, (end, rows, size)) = largest?;
         let portion = Portion { rows: rows.clone(), size };
-        self.disk.has_capacity(RowBuffer::default().cost(rows)).then_some(SpillCandidate { id, end, portion })
+        self.disk.has_capacity(RowBuffer::default().append_cost(rows)).then_some(SpillCandidate { id, end, portion })
     }
 
     /// Records that the rows ending at `end` are now on disk. If they were freed meanwhile, `batch` is dropped.
     pub fn mark_spilled(&mut self, id: QueryId, end: u64, batch: SpilledBatch) {
-        let _ignored = self.change(id, |entry| entry.result.mark_spilled(end, batch));
+        let _ignored = self.update_entry(id, |entry| entry.result.mark_spilled(end, batch));
     }
 
     /// Returns whether a reader is connected.
@@ -297,34 +297,36 @@ impl ResultStore {
         }
     }
 
-    /// Returns each result that is not spare, with its bytes in memory.
-    pub fn billable(&self) -> impl Iterator<Item = (QueryId, u64)> {
-        self.results.iter().filter(|(id, entry)| !self.is_spare(id, entry)).map(|(id, entry)| (*id, entry.bytes()))
+    /// Returns each result that is not yet delivered, with its bytes in memory.
+    pub fn billable_results(&self) -> impl Iterator<Item = (QueryId, u64)> {
+        self.results.iter().filter(|(id, entry)| !self.is_delivered(id, entry)).map(|(id, entry)| (*id, entry.bytes()))
     }
 
-    /// Marks a result as read in parts, so that it becomes spare once all parts are read.
+    /// Marks a result as read in parts, so that it counts as delivered once all parts are read.
     pub fn set_in_parts(&mut self, id: QueryId) {
-        self.change(id, |entry| entry.in_parts = true);
+        self.update_entry(id, |entry| entry.in_parts = true);
     }
 
-    fn is_spare(&self, id: &QueryId, entry: &ResultEntry) -> bool {
+    fn is_delivered(&self, id: &QueryId, entry: &ResultEntry) -> bool {
         entry.has_all_parts_read() && !self.readers.contains_key(id)
     }
 
-    /// Evicts spare results, oldest first, until `free` bytes of memory are free. Evicts none if that cannot be
-    /// reached.
-    fn evict_spare(&mut self, free: u64) {
-        let Some(bytes_max) = self.limits.bytes_max.checked_sub(free).filter(|allowed| self.bytes > *allowed) else {
+    /// Evicts delivered results, oldest first, until `free_bytes` of memory are free. Evicts none if that target cannot
+    /// be reached.
+    fn evict_delivered(&mut self, free_bytes: u64) {
+        let Some(bytes_max) = self.limits.bytes_max.checked_sub(free_bytes).filter(|allowed| self.bytes > *allowed)
+        else {
             return;
         };
-        let spare = self.results.iter().filter(|(id, entry)| self.is_spare(id, entry));
-        let mut spare: Vec<_> = spare.map(|(id, entry)| (Reverse(entry.last_activity), *id, entry.bytes())).collect();
-        if self.bytes - spare.iter().map(|(.., bytes)| bytes).sum::<u64>() > bytes_max {
+        let delivered = self.results.iter().filter(|(id, entry)| self.is_delivered(id, entry));
+        let mut delivered: Vec<_> =
+            delivered.map(|(id, entry)| (Reverse(entry.last_activity), *id, entry.bytes())).collect();
+        if self.bytes - delivered.iter().map(|(.., bytes)| bytes).sum::<u64>() > bytes_max {
             return;
         }
-        spare.sort_unstable();
+        delivered.sort_unstable();
         while self.bytes > bytes_max
-            && let Some((_, id, _)) = spare.pop()
+            && let Some((_, id, _)) = delivered.pop()
         {
             self.remove(id, GoneReason::Evicted);
         }
@@ -332,18 +334,18 @@ impl ResultStore {
 
     /// Marks a result as complete. Returns `false` if it has been removed.
     pub fn finish(&mut self, id: QueryId, now: Moment) -> bool {
-        self.end(id, now, ResultBuffer::finish)
+        self.end_result(id, now, ResultBuffer::finish)
     }
 
     /// Marks a result as failed and frees its rows. Returns `false` if it has been removed.
     pub fn fail(&mut self, id: QueryId, reason: &str, now: Moment) -> bool {
-        self.end(id, now, |result| result.fail(reason))
+        self.end_result(id, now, |result| result.fail(reason))
     }
 
     /// Reads a chunk; see [`ResultBuffer::read_chunk`]. Counts as client activity, and as a read if the chunk is
     /// available.
     pub fn read_chunk(&mut self, id: QueryId, index: u64, now: Moment) -> ChunkState {
-        let state = self.change(id, |entry| {
+        let state = self.update_entry(id, |entry| {
             let state = entry.result.read_chunk(index, now);
             entry.last_activity = now;
             if matches!(state, ChunkState::Ready(_)) {
@@ -356,7 +358,7 @@ impl ResultStore {
 
     /// Checks whether a chunk is available. Counts as client activity but not as a read.
     pub fn peek_chunk(&mut self, id: QueryId, index: u64, now: Moment) -> ChunkState {
-        let state = self.change(id, |entry| {
+        let state = self.update_entry(id, |entry| {
             entry.last_activity = now;
             entry.result.peek_chunk(index, now)
         });
@@ -365,13 +367,13 @@ impl ResultStore {
 
     /// Records that the last requested chunks have been encoded. Does nothing if the result has been removed.
     pub fn mark_encoded(&mut self, id: QueryId, now: Moment) {
-        let _ignored = self.change(id, |entry| entry.result.mark_encoded(now));
+        let _ignored = self.update_entry(id, |entry| entry.result.mark_encoded(now));
     }
 
     /// Resets the idle timeout. Callers that wait for rows must call this well within `idle`. Returns `false` if the
     /// result has been removed.
     pub fn touch(&mut self, id: QueryId, now: Moment) -> bool {
-        self.change(id, |entry| entry.last_activity = now).is_some()
+        self.update_entry(id, |entry| entry.last_activity = now).is_some()
     }
 
     /// Frees the rows of all chunks up to and including `index`. Returns `false` if the result has been removed.
@@ -380,12 +382,12 @@ impl ResultStore {
             entry.result.acknowledge_through(index);
             entry.last_activity = now;
         };
-        self.change(id, acknowledge).is_some()
+        self.update_entry(id, acknowledge).is_some()
     }
 
     /// Fixes all boundaries of a finished result and returns its number of chunks.
-    pub fn fix_all(&mut self, id: QueryId) -> Option<u64> {
-        self.change(id, |entry| entry.result.fix_all()).flatten()
+    pub fn fix_all_boundaries(&mut self, id: QueryId) -> Option<u64> {
+        self.update_entry(id, |entry| entry.result.fix_all_boundaries()).flatten()
     }
 
     /// Frees a result immediately, even if it is running. Returns `false` if it was already removed.
@@ -397,20 +399,20 @@ impl ResultStore {
     /// thousands of times per second and would displace the useful ones.
     pub fn release(&mut self, id: QueryId) {
         if let Some(entry) = self.results.remove(&id) {
-            self.account(&entry.flow, entry.space(), StoreSpace::default());
+            self.update_usage(&entry.flow, entry.space(), StoreSpace::default());
         }
     }
 
     /// Removes the expired results and returns them with their reasons, ordered by id. Call about once per second.
     pub fn expire(&mut self, now: Moment) -> Vec<(QueryId, ExpiryReason)> {
-        // Delivered rows may be in transit for a long time, so a result is not spare while readers are connected.
+        // Rows may be in transit for a long time, so a result does not count as delivered while readers are connected.
         for id in self.readers.keys() {
             if let Some(entry) = self.results.get_mut(id).filter(|entry| entry.has_all_parts_read()) {
                 entry.last_activity = now;
             }
         }
         let overdue =
-            |(id, entry): (&QueryId, &ResultEntry)| entry.overdue(&self.limits, now).map(|expiry| (*id, expiry));
+            |(id, entry): (&QueryId, &ResultEntry)| entry.expiry_reason(&self.limits, now).map(|expiry| (*id, expiry));
         let mut expired: Vec<(QueryId, ExpiryReason)> = self.results.iter().filter_map(overdue).collect();
         expired.sort_by_key(|(id, _)| *id);
         for (id, expiry) in &expired {
@@ -440,28 +442,28 @@ impl ResultStore {
         }
     }
 
-    fn end(&mut self, id: QueryId, now: Moment, end: impl FnOnce(&mut ResultBuffer)) -> bool {
+    fn end_result(&mut self, id: QueryId, now: Moment, end_result: impl FnOnce(&mut ResultBuffer)) -> bool {
         let change = |entry: &mut ResultEntry| {
-            entry.ended.get_or_insert(now);
-            end(&mut entry.result);
+            entry.ended_at.get_or_insert(now);
+            end_result(&mut entry.result);
         };
-        self.change(id, change).is_some()
+        self.update_entry(id, change).is_some()
     }
 
     /// Modifies a stored result and updates the byte counts. All modifications must go through this function.
-    fn change<R>(&mut self, id: QueryId, change: impl FnOnce(&mut ResultEntry) -> R) -> Option<R> {
+    fn update_entry<R>(&mut self, id: QueryId, update_entry: impl FnOnce(&mut ResultEntry) -> R) -> Option<R> {
         let entry = self.results.get_mut(&id)?;
         let (flow, before) = (entry.flow.clone(), entry.space());
-        let output = change(entry);
+        let output = update_entry(entry);
         let after = entry.space();
         if before != after {
-            self.account(&flow, before, after);
+            self.update_usage(&flow, before, after);
         }
         Some(output)
     }
 
     /// Updates the byte counts after one of `flow`'s results changed in size.
-    fn account(&mut self, flow: &Flow, before: StoreSpace, after: StoreSpace) {
+    fn update_usage(&mut self, flow: &Flow, before: StoreSpace, after: StoreSpace) {
         self.bytes = self.bytes + after.memory - before.memory;
         self.bytes_peak = self.bytes_peak.max(self.bytes);
         assert!(
@@ -471,7 +473,7 @@ impl ResultStore {
             self.limits.bytes_max
         );
         let flow_usage = self.by_flow.entry(flow.clone()).or_default();
-        *flow_usage = flow_usage.plus(after).minus(before);
+        *flow_usage = flow_usage.saturating_add(after).saturating_sub(before);
         if *flow_usage == StoreSpace::default() {
             self.by_flow.remove(flow);
         }
@@ -479,7 +481,7 @@ impl ResultStore {
 
     fn remove(&mut self, id: QueryId, reason: GoneReason) -> bool {
         let Some(entry) = self.results.remove(&id) else { return false };
-        self.account(&entry.flow, entry.space(), StoreSpace::default());
+        self.update_usage(&entry.flow, entry.space(), StoreSpace::default());
         self.tombstones.add(id, reason);
         true
     }
@@ -487,12 +489,11 @@ impl ResultStore {
     /// Returns whether `flow` can add `bytes` in memory. The reserve is available only to flows within their share.
     fn fits_in_memory(&self, flow: &Flow, bytes: u64) -> bool {
         let (bytes_max, after) = (self.limits.bytes_max, self.bytes.saturating_add(bytes));
-        after <= bytes_max - bytes_max / RESERVE_DIVISOR
-            || (after <= bytes_max && self.is_within_its_share(flow, bytes))
+        after <= bytes_max - bytes_max / RESERVE_DIVISOR || (after <= bytes_max && self.is_within_share(flow, bytes))
     }
 
-    fn is_within_its_share(&self, flow: &Flow, more_bytes: u64) -> bool {
-        !self.usage(flow, more_bytes).is_above_its_share(flow)
+    fn is_within_share(&self, flow: &Flow, added_bytes: u64) -> bool {
+        !self.usage(flow, added_bytes).exceeds_share(flow)
     }
 
     /// Returns the usage with `bytes` of memory added to `flow`.
@@ -507,27 +508,27 @@ impl ResultStore {
         StoreUsage { capacity, free, by_flow }
     }
 
-    /// Frees `needed` bytes of memory for a flow, or alternatively `on_disk` bytes of disk if that is not 0.
+    /// Frees `memory_needed` bytes of memory for a flow, or alternatively `disk_needed` bytes of disk if that is not 0.
     ///
     /// Results are evicted only if that is certain to free enough. An evicted result's disk space is released
     /// immediately, unless it is being read.
-    fn ensure_space(&mut self, flow: &Flow, needed: u64, on_disk: u64) -> Result<RowPlacement, StoreError> {
-        if self.fits_in_memory(flow, needed) {
+    fn ensure_space(&mut self, flow: &Flow, memory_needed: u64, disk_needed: u64) -> Result<RowPlacement, StoreError> {
+        if self.fits_in_memory(flow, memory_needed) {
             return Ok(RowPlacement::Memory);
         }
         let mut usage = self.usage(flow, 0);
-        if !self.is_within_its_share(flow, needed) {
+        if !self.is_within_share(flow, memory_needed) {
             usage.free.memory = usage.free.memory.saturating_sub(self.limits.bytes_max / RESERVE_DIVISOR);
         }
         let over_budget = |store: &ResultStore| StoreError::OverBudget {
-            needed_bytes: needed,
+            needed_bytes: memory_needed,
             held_bytes: store.bytes,
             bytes_max: store.limits.bytes_max,
             disk_bytes: store.disk.bytes(),
             disk_bytes_max: store.disk.bytes_max(),
         };
         let to_candidate = |(id, entry): (&QueryId, &ResultEntry)| {
-            let is_protected = entry.ended.is_none() || self.readers.contains_key(id);
+            let is_protected = entry.ended_at.is_none() || self.readers.contains_key(id);
             (!is_protected).then(|| EvictionCandidate {
                 id: *id,
                 flow: entry.flow.clone(),
@@ -537,16 +538,17 @@ impl ResultStore {
             })
         };
         let candidates = self.results.iter().filter_map(to_candidate).collect();
-        let request = SpaceRequest { flow: flow.clone(), space: StoreSpace { memory: needed, disk: on_disk } };
-        let victims = eviction::victims(candidates, &request, usage).ok_or_else(|| over_budget(self))?;
+        let request =
+            SpaceRequest { flow: flow.clone(), space: StoreSpace { memory: memory_needed, disk: disk_needed } };
+        let victims = eviction::select_victims(candidates, &request, usage).ok_or_else(|| over_budget(self))?;
         for id in victims {
             self.remove(id, GoneReason::Evicted);
             self.evictions += 1;
         }
-        if self.fits_in_memory(flow, needed) {
+        if self.fits_in_memory(flow, memory_needed) {
             return Ok(RowPlacement::Memory);
         }
-        match on_disk > 0 && self.disk.has_capacity(on_disk) && self.fits_in_memory(flow, SPILLED_ENTRY_BYTES) {
+        match disk_needed > 0 && self.disk.has_capacity(disk_needed) && self.fits_in_memory(flow, SPILLED_ENTRY_BYTES) {
             true => Ok(RowPlacement::Disk),
             // Happens only if the files of an evicted result are still being read.
             false => Err(over_budget(self)),

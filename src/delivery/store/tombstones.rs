@@ -8,14 +8,14 @@ use crate::delivery::GoneReason;
 
 /// A bounded map from query id to removal reason. At the limit the oldest entry is dropped and then reports `unknown`.
 pub(super) struct Tombstones {
-    max: usize,
+    capacity: usize,
     reasons: HashMap<QueryId, GoneReason>,
     oldest_first: VecDeque<QueryId>,
 }
 
 impl Tombstones {
-    pub fn new(max: usize) -> Tombstones {
-        Tombstones { max, reasons: HashMap::new(), oldest_first: VecDeque::new() }
+    pub fn new(capacity: usize) -> Tombstones {
+        Tombstones { capacity, reasons: HashMap::new(), oldest_first: VecDeque::new() }
     }
 
     /// Records a reason, replacing any earlier one for the same id.
@@ -24,7 +24,7 @@ impl Tombstones {
             return;
         }
         self.oldest_first.push_back(id);
-        if self.oldest_first.len() > self.max
+        if self.oldest_first.len() > self.capacity
             && let Some(oldest) = self.oldest_first.pop_front()
         {
             self.reasons.remove(&oldest);

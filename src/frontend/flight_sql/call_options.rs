@@ -19,10 +19,10 @@ use overlay_transport::connector::Caller;
 use tonic::Request;
 use tonic::metadata::KeyRef;
 
-const PREFIX: &str = "overlay-";
+const HEADER_PREFIX: &str = "overlay-";
 
 /// All supported headers.
-const NAMES: [&str; 8] = [
+const HEADER_NAMES: [&str; 8] = [
     "overlay-team",
     "overlay-client",
     "overlay-tz",
@@ -57,7 +57,7 @@ impl CallOptions {
     /// Reads the headers of a call.
     ///
     /// # Errors
-    /// `QUERY` for an invalid value or an unknown `overlay-` header, so that misspellings are reported.
+    /// `QUERY_PATH` for an invalid value or an unknown `overlay-` header, so that misspellings are reported.
     pub fn from_request<T>(request: &Request<T>) -> Result<CallOptions, Failure> {
         let caller = request.extensions().get::<Caller>().and_then(|caller| caller.host);
         let client = caller.map(|host| host.to_string()).unwrap_or_default();
@@ -65,8 +65,8 @@ impl CallOptions {
         for name in request.metadata().keys() {
             let KeyRef::Ascii(key) = name else { continue };
             let name = key.as_str();
-            // The access layer has checked the key, and no error may repeat it.
-            if !name.starts_with(PREFIX) || name == cluster_key::HEADER {
+            // The access layer has already checked the cluster key, which must never appear in an error message.
+            if !name.starts_with(HEADER_PREFIX) || name == cluster_key::HEADER {
                 continue;
             }
             let mut values = request.metadata().get_all(key).into_iter().map(|value| value.to_str().ok());
@@ -78,13 +78,13 @@ impl CallOptions {
                 "overlay-team" => options.team = Some(Team::from(value)),
                 "overlay-client" => options.client = value.to_owned(),
                 "overlay-tz" => options.time_zone = Some(parse_value(name, value)?),
-                "overlay-timeout" => options.time_left = Some(seconds(name, value)?),
+                "overlay-timeout" => options.time_left = Some(parse_seconds(name, value)?),
                 "overlay-allow-partial" => options.allow_partial = parse_value(name, value)?,
                 "overlay-dictionaries" => options.dictionaries = parse_value(name, value)?,
                 "overlay-from-chunk" => options.from_chunk = Some(parse_value(name, value)?),
                 "overlay-max-endpoints" => options.endpoints_max = Some(parse_value(name, value)?),
                 other => {
-                    let reason = format!("unknown header; expected one of {}", NAMES.join(", "));
+                    let reason = format!("unknown header; expected one of {}", HEADER_NAMES.join(", "));
                     return Err(invalid(other, value, &reason));
                 }
             }
@@ -93,13 +93,13 @@ impl CallOptions {
     }
 
     /// Builds the query that runs a statement with these options.
-    pub fn query(&self, statement: String) -> QuerySpec {
+    pub fn query_spec(&self, statement: String) -> QuerySpec {
         QuerySpec {
             time_zone: self.time_zone.unwrap_or_default(),
             encoding: row_block::NAME,
             // A ticket can be read again, so neither the end nor the loss of a stream frees the result.
             cancel_on_disconnect: false,
-            in_parts: true,
+            is_read_in_parts: true,
             team: self.team.clone(),
             time_left: self.time_left,
             allow_partial: self.allow_partial,
@@ -112,7 +112,7 @@ fn parse_value<T: FromStr<Err: Display>>(name: &str, value: &str) -> Result<T, F
     value.trim().parse().map_err(|error| invalid(name, value, &error))
 }
 
-fn seconds(name: &str, value: &str) -> Result<Duration, Failure> {
+fn parse_seconds(name: &str, value: &str) -> Result<Duration, Failure> {
     let time = Duration::try_from_secs_f64(parse_value(name, value)?).ok().filter(|time| !time.is_zero());
     time.ok_or_else(|| invalid(name, value, &"expected a number of seconds above 0"))
 }
@@ -131,7 +131,7 @@ mod tests {
     fn read(headers: &[(&'static str, &str)]) -> Result<CallOptions, Failure> {
         let mut request = Request::new(());
         for (name, value) in headers {
-            request.metadata_mut().append(*name, MetadataValue::try_from(*value).expect("a value"));
+            request.metadata_mut().append(*name, MetadataValue::try_from(*value).expect("the header value is valid"));
         }
         CallOptions::from_request(&request)
     }
@@ -159,15 +159,15 @@ mod tests {
             from_chunk: Some(7),
             endpoints_max: NonZeroU64::new(4),
         };
-        assert_eq!(parsed.expect("read"), expected);
-        for (name, value, part) in [
+        assert_eq!(parsed.expect("the headers are valid"), expected);
+        for (name, value, expected_text) in [
             ("overlay-tz", "Tokyo", "did you mean Asia/Tokyo?"),
             ("overlay-timeout", "0", "above 0"),
             ("overlay-allow-partial", "perhaps", "overlay-allow-partial: perhaps"),
             ("overlay-taem", "blue", "expected one of overlay-team"),
         ] {
             let failure = read(&[(name, value)]).expect_err(name);
-            assert!(failure.message.contains(part), "{failure}");
+            assert!(failure.message.contains(expected_text), "{failure}");
         }
         let repeated = read(&[("overlay-team", "blue"), ("overlay-team", "green")]);
         assert_eq!(repeated.expect_err("two teams").reason, Some(Reason::Query));

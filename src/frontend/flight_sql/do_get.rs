@@ -25,7 +25,7 @@ use super::{FlightSql, FlightStream, malformed};
 
 /// Streams the rows identified by the request's ticket.
 pub async fn do_get(State(flight): State<FlightSql>, request: Request) -> Response {
-    match async { flight.rows(read_ticket(request).await?).await }.await {
+    match async { flight.stream_rows(read_ticket(request).await?).await }.await {
         Ok(messages) => {
             let mut response = Response::new(Body::new(RowsBody(Some(messages))));
             response.headers_mut().insert(header::CONTENT_TYPE, HeaderValue::from_static("application/grpc"));

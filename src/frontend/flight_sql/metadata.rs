@@ -20,14 +20,14 @@ use overlay_core::api::request::{CATALOG, SCHEMA};
 use overlay_ingest::schema::column_description;
 
 /// The table type of every table.
-const TABLE: &str = "TABLE";
+const TABLE_TYPE: &str = "TABLE";
 
 /// Keys of field metadata that Flight SQL defines.
 const TYPE_NAME: &str = "ARROW:FLIGHT:SQL:TYPE_NAME";
 const REMARKS: &str = "ARROW:FLIGHT:SQL:REMARKS";
 
 /// Returns the result of a metadata command, or `None` for any other command.
-pub fn rows(command: &Command, tables: &[(String, SchemaRef)]) -> Result<Option<RecordBatch>> {
+pub fn command_result(command: &Command, tables: &[(String, SchemaRef)]) -> Result<Option<RecordBatch>> {
     Ok(Some(match command.clone() {
         Command::CommandGetCatalogs(request) => {
             let mut builder = request.into_builder();
@@ -42,13 +42,13 @@ pub fn rows(command: &Command, tables: &[(String, SchemaRef)]) -> Result<Option<
         Command::CommandGetTables(request) => {
             let mut builder = request.into_builder();
             for (name, schema) in tables {
-                builder.append(CATALOG, SCHEMA, name, TABLE, &table_schema(schema))?;
+                builder.append(CATALOG, SCHEMA, name, TABLE_TYPE, &table_schema(schema))?;
             }
             builder.build()?
         }
         Command::CommandGetTableTypes(request) => {
             let mut builder = request.into_builder();
-            builder.append(TABLE);
+            builder.append(TABLE_TYPE);
             builder.build()?
         }
         Command::CommandGetSqlInfo(request) => match &*SQL_INFO {
@@ -60,25 +60,27 @@ pub fn rows(command: &Command, tables: &[(String, SchemaRef)]) -> Result<Option<
             None => return Err(FlightError::protocol("cannot encode the type list")),
         },
         // Tables have no primary or foreign keys.
-        Command::CommandGetPrimaryKeys(_) => RecordBatch::new_empty(primary_keys()),
+        Command::CommandGetPrimaryKeys(_) => RecordBatch::new_empty(primary_keys_schema()),
         Command::CommandGetExportedKeys(_)
         | Command::CommandGetImportedKeys(_)
-        | Command::CommandGetCrossReference(_) => RecordBatch::new_empty(foreign_keys()),
+        | Command::CommandGetCrossReference(_) => RecordBatch::new_empty(foreign_keys_schema()),
         _ => return Ok(None),
     }))
 }
 
 /// Adds to each field the SQL name of its type, if it has one.
 pub fn with_type_names(schema: &Schema) -> Schema {
-    annotated(schema, TYPE_NAME, |field| sql_type(field.data_type()))
+    with_field_metadata(schema, TYPE_NAME, |field| sql_type(field.data_type()))
 }
 
 /// Returns the columns of a table with the type names and descriptions that `DESCRIBE` shows.
 fn table_schema(table: &Schema) -> Schema {
-    annotated(&with_type_names(&with_plain_strings(table)), REMARKS, |field| Some(column_description(field.name())))
+    with_field_metadata(&with_type_names(&with_plain_strings(table)), REMARKS, |field| {
+        Some(column_description(field.name()))
+    })
 }
 
-fn annotated(schema: &Schema, key: &str, value: impl Fn(&Field) -> Option<&'static str>) -> Schema {
+fn with_field_metadata(schema: &Schema, key: &str, value: impl Fn(&Field) -> Option<&'static str>) -> Schema {
     let fields = schema.fields().iter().map(|field| {
         let mut metadata = field.metadata().clone();
         metadata.extend(value(field).map(|value| (key.to_owned(), value.to_owned())));
@@ -87,13 +89,13 @@ fn annotated(schema: &Schema, key: &str, value: impl Fn(&Field) -> Option<&'stat
     Schema::new(fields.collect::<Vec<_>>())
 }
 
-fn columns(columns: &[(&str, DataType, bool)]) -> SchemaRef {
+fn build_schema(build_schema: &[(&str, DataType, bool)]) -> SchemaRef {
     let field = |(name, data_type, nullable): &(&str, DataType, bool)| Field::new(*name, data_type.clone(), *nullable);
-    Arc::new(Schema::new(columns.iter().map(field).collect::<Vec<_>>()))
+    Arc::new(Schema::new(build_schema.iter().map(field).collect::<Vec<_>>()))
 }
 
-fn primary_keys() -> SchemaRef {
-    columns(&[
+fn primary_keys_schema() -> SchemaRef {
+    build_schema(&[
         ("catalog_name", DataType::Utf8, true),
         ("db_schema_name", DataType::Utf8, true),
         ("table_name", DataType::Utf8, false),
@@ -103,8 +105,8 @@ fn primary_keys() -> SchemaRef {
     ])
 }
 
-fn foreign_keys() -> SchemaRef {
-    columns(&[
+fn foreign_keys_schema() -> SchemaRef {
+    build_schema(&[
         ("pk_catalog_name", DataType::Utf8, true),
         ("pk_db_schema_name", DataType::Utf8, true),
         ("pk_table_name", DataType::Utf8, false),
@@ -122,7 +124,7 @@ fn foreign_keys() -> SchemaRef {
 }
 
 /// Boolean properties that are true for this server.
-const TRUE: [SqlInfo; 13] = [
+const TRUE_PROPERTIES: [SqlInfo; 13] = [
     SqlInfo::FlightSqlServerReadOnly,
     SqlInfo::FlightSqlServerSql,
     SqlInfo::FlightSqlServerCancel,
@@ -139,7 +141,7 @@ const TRUE: [SqlInfo; 13] = [
 ];
 
 /// Boolean properties that are false for this server.
-const FALSE: [SqlInfo; 19] = [
+const FALSE_PROPERTIES: [SqlInfo; 19] = [
     SqlInfo::FlightSqlServerSubstrait,
     SqlInfo::FlightSqlServerBulkIngestion,
     SqlInfo::FlightSqlServerIngestTransactionsSupported,
@@ -162,7 +164,7 @@ const FALSE: [SqlInfo; 19] = [
 ];
 
 /// Limits reported as 0, which means unlimited or not expressible as a number.
-const WITHOUT_LIMIT: [SqlInfo; 20] = [
+const UNLIMITED_PROPERTIES: [SqlInfo; 20] = [
     SqlInfo::SqlMaxBinaryLiteralLength,
     SqlInfo::SqlMaxCharLiteralLength,
     SqlInfo::SqlMaxColumnNameLength,
@@ -186,7 +188,7 @@ const WITHOUT_LIMIT: [SqlInfo; 20] = [
 ];
 
 /// Properties whose value is an enum variant or a bit mask.
-const CHOICES: [(SqlInfo, i32); 22] = [
+const ENUM_PROPERTIES: [(SqlInfo, i32); 22] = [
     (SqlInfo::FlightSqlServerTransaction, SqlSupportedTransaction::None as i32),
     // A handle contains the statement itself, so it never expires.
     (SqlInfo::FlightSqlServerStatementTimeout, 0),
@@ -214,7 +216,7 @@ const CHOICES: [(SqlInfo, i32); 22] = [
     (SqlInfo::SqlSupportedConcurrenciesForResultSetScrollSensitive, 0),
 ];
 
-const STRINGS: [(SqlInfo, &str); 9] = [
+const STRING_PROPERTIES: [(SqlInfo, &str); 9] = [
     (SqlInfo::FlightSqlServerName, "Overlay"),
     (SqlInfo::FlightSqlServerVersion, env!("CARGO_PKG_VERSION")),
     (SqlInfo::FlightSqlServerArrowVersion, arrow::ARROW_VERSION),
@@ -227,7 +229,7 @@ const STRINGS: [(SqlInfo, &str); 9] = [
 ];
 
 /// Functions that tools suggest for autocompletion.
-const FUNCTIONS: [(SqlInfo, &[&str]); 5] = [
+const FUNCTION_LISTS: [(SqlInfo, &[&str]); 5] = [
     (SqlInfo::SqlKeywords, &[]),
     (SqlInfo::SqlNumericFunctions, &["abs", "ceil", "exp", "floor", "ln", "log10", "power", "round", "sqrt"]),
     (
@@ -241,12 +243,12 @@ const FUNCTIONS: [(SqlInfo, &[&str]); 5] = [
 /// The values of all `SqlInfo` properties. The JDBC driver maps each to a method and fails if one is missing.
 static SQL_INFO: LazyLock<Option<SqlInfoData>> = LazyLock::new(|| {
     let mut builder = SqlInfoDataBuilder::new();
-    TRUE.iter().for_each(|name| builder.append(*name, true));
-    FALSE.iter().for_each(|name| builder.append(*name, false));
-    WITHOUT_LIMIT.iter().for_each(|name| builder.append(*name, 0_i64));
-    CHOICES.iter().for_each(|(name, value)| builder.append(*name, *value));
-    STRINGS.iter().for_each(|(name, value)| builder.append(*name, *value));
-    FUNCTIONS.iter().for_each(|(name, value)| builder.append(*name, *value));
+    TRUE_PROPERTIES.iter().for_each(|name| builder.append(*name, true));
+    FALSE_PROPERTIES.iter().for_each(|name| builder.append(*name, false));
+    UNLIMITED_PROPERTIES.iter().for_each(|name| builder.append(*name, 0_i64));
+    ENUM_PROPERTIES.iter().for_each(|(name, value)| builder.append(*name, *value));
+    STRING_PROPERTIES.iter().for_each(|(name, value)| builder.append(*name, *value));
+    FUNCTION_LISTS.iter().for_each(|(name, value)| builder.append(*name, *value));
     let numbers = [SqlSupportsConvert::SqlConvertBigint as i32, SqlSupportsConvert::SqlConvertFloat as i32];
     let conversions: BTreeMap<i32, Vec<i32>> = numbers.iter().map(|from| (*from, numbers.to_vec())).collect();
     builder.append(SqlInfo::SqlSupportsConvert, conversions);
@@ -306,24 +308,24 @@ mod tests {
     #[test]
     fn reports_every_sql_info_property() {
         let command = Command::CommandGetSqlInfo(CommandGetSqlInfo::default());
-        let batch = rows(&command, &[]).expect("rows").expect("a metadata command");
+        let batch = command_result(&command, &[]).expect("the command succeeds").expect("a metadata command");
         let names: &UInt32Array = batch.column(0).as_primitive::<UInt32Type>();
         let reported: BTreeSet<i32> = names.values().iter().map(|name| *name as i32).collect();
-        let all: BTreeSet<i32> = (0..1000).filter(|name| SqlInfo::try_from(*name).is_ok()).collect();
+        let defined: BTreeSet<i32> = (0..1000).filter(|name| SqlInfo::try_from(*name).is_ok()).collect();
         // Substrait is not supported, so it has no versions to report.
         let omitted: BTreeSet<i32> =
             [SqlInfo::FlightSqlServerSubstraitMinVersion, SqlInfo::FlightSqlServerSubstraitMaxVersion]
                 .map(|name| name as i32)
                 .into();
-        assert_eq!(all.difference(&reported).copied().collect::<BTreeSet<_>>(), omitted);
+        assert_eq!(defined.difference(&reported).copied().collect::<BTreeSet<_>>(), omitted);
         let types = Command::CommandGetXdbcTypeInfo(CommandGetXdbcTypeInfo { data_type: None });
-        assert!(rows(&types, &[]).expect("rows").expect("a metadata command").num_rows() > 5);
+        assert!(command_result(&types, &[]).expect("the command succeeds").expect("a metadata command").num_rows() > 5);
     }
 
     #[test]
     fn table_columns_have_a_listed_type_name_and_a_description() {
         let types = Command::CommandGetXdbcTypeInfo(CommandGetXdbcTypeInfo { data_type: None });
-        let types = rows(&types, &[]).expect("rows").expect("a metadata command");
+        let types = command_result(&types, &[]).expect("the command succeeds").expect("a metadata command");
         let listed: Vec<&str> = types.column(0).as_string::<i32>().iter().flatten().collect();
         for field in table_schema(&overlay_ingest::observations()).fields() {
             assert!(listed.contains(&field.metadata()[TYPE_NAME].as_str()), "{field}");

@@ -66,7 +66,7 @@ use rows::QueryTicket;
 use status::to_status;
 
 /// How long `PollFlightInfo` waits before reporting that the query is still running.
-const POLL_TIME: Duration = Duration::from_secs(1);
+const POLL_TIMEOUT: Duration = Duration::from_secs(1);
 
 const CANCEL_QUERY: &str = "CancelQuery";
 const CANCEL_FLIGHT_INFO: &str = "CancelFlightInfo";
@@ -82,19 +82,21 @@ const ACTIONS: [(&str, &str); 4] = [
 ];
 
 /// The minimum number of rows per part when a finished result is split for parallel reading.
-const PART_ROWS: u64 = 50_000;
+const PART_ROWS_MIN: u64 = 50_000;
 /// The maximum number of parts. More parts than the client has cores bring no gain.
 const PARTS_MAX: u64 = 8;
 
 /// Returns the routes of the Flight SQL service.
 pub fn routes(service: Service) -> Router {
     let flight = FlightSql(service);
-    let rows = post(do_get::do_get).with_state(flight.clone());
+    let do_get_route = post(do_get::do_get).with_state(flight.clone());
     let other_methods = FlightServiceServer::new(flight)
         .max_decoding_message_size(REQUEST_BYTES_MAX)
         .max_encoding_message_size(MESSAGE_BYTES_MAX);
     let name = FlightServiceServer::<FlightSql>::NAME;
-    Router::new().route(&format!("/{name}/DoGet"), rows).route_service(&format!("/{name}/{{*method}}"), other_methods)
+    Router::new()
+        .route(&format!("/{name}/DoGet"), do_get_route)
+        .route_service(&format!("/{name}/{{*method}}"), other_methods)
 }
 
 /// Formats an access failure, if `path` is a method of this service.
@@ -120,27 +122,27 @@ impl FlightSql {
         match read_command(command)? {
             Command::CommandStatementQuery(request) => {
                 reject_transaction(request.transaction_id.as_deref())?;
-                Ok(FlightRequest::Statement(Box::new(options.query(request.query))))
+                Ok(FlightRequest::Statement(Box::new(options.query_spec(request.query))))
             }
             Command::CommandPreparedStatementQuery(request) => {
-                let prepared = PreparedStatement::read(&request.prepared_statement_handle).map_err(to_status)?;
+                let prepared = PreparedStatement::from_handle(&request.prepared_statement_handle).map_err(to_status)?;
                 let time_zone =
                     options.time_zone.or(prepared.default_time_zone().map_err(to_status)?).unwrap_or_default();
                 let statement = prepared.into_statement(&*self.0).map_err(to_status)?;
-                Ok(FlightRequest::Statement(Box::new(QuerySpec { time_zone, ..options.query(statement) })))
+                Ok(FlightRequest::Statement(Box::new(QuerySpec { time_zone, ..options.query_spec(statement) })))
             }
             other => {
-                let rows =
-                    metadata::rows(&other, &self.0.tables()).map_err(|error| to_status(conversion_failure(&error)))?;
+                let rows = metadata::command_result(&other, &self.0.tables())
+                    .map_err(|error| to_status(conversion_failure(&error)))?;
                 rows.map(FlightRequest::Metadata).ok_or_else(|| unsupported(other.type_url()))
             }
         }
     }
 
     /// Waits for the first rows and returns the result's header, with the schema that the client will receive.
-    async fn head(&self, ticket: &QueryTicket) -> Result<ResultHeader, Failure> {
-        let head = self.0.head(ticket.id).await?;
-        Ok(ResultHeader { schema: ticket.schema(&head.schema), ..head })
+    async fn result_header(&self, ticket: &QueryTicket) -> Result<ResultHeader, Failure> {
+        let header = self.0.result_header(ticket.id).await?;
+        Ok(ResultHeader { schema: ticket.schema(&header.schema), ..header })
     }
 
     /// Starts a query and waits for its first rows. Dropping the future cancels the query.
@@ -148,24 +150,29 @@ impl FlightSql {
         let id = self.0.submit(query, &options.client).await?.id;
         let mut guard = StartGuard { service: Arc::clone(&self.0), id, is_armed: true };
         let ticket = QueryTicket { id, chunks: None, dictionaries: options.dictionaries };
-        let head = self.head(&ticket).await?;
+        let header = self.result_header(&ticket).await?;
         guard.is_armed = false;
-        Ok((ticket, head))
+        Ok((ticket, header))
     }
 
     /// Returns the schema of a statement's result without computing any rows.
     async fn describe(&self, query: QuerySpec, options: &CallOptions) -> Result<SchemaRef, Failure> {
-        let (ticket, head) = self.start(QuerySpec { limit: Some(0), in_parts: false, ..query }, options).await?;
+        let (ticket, header) =
+            self.start(QuerySpec { limit: Some(0), is_read_in_parts: false, ..query }, options).await?;
         // The query may have finished already.
         let _ = self.0.cancel(ticket.id).await;
-        Ok(head.schema)
+        Ok(header.schema)
     }
 
-    async fn info(&self, descriptor: FlightDescriptor, options: &CallOptions) -> Result<FlightInfo, Status> {
+    async fn build_flight_info(
+        &self,
+        descriptor: FlightDescriptor,
+        options: &CallOptions,
+    ) -> Result<FlightInfo, Status> {
         match self.parse_command(&descriptor.cmd, options)? {
             FlightRequest::Statement(query) => {
-                let (ticket, head) = self.start(*query, options).await.map_err(to_status)?;
-                result_info(&ticket, &head, descriptor, options)
+                let (ticket, header) = self.start(*query, options).await.map_err(to_status)?;
+                result_info(&ticket, &header, descriptor, options)
             }
             // Metadata is cheap, so it is computed again when the ticket is read.
             FlightRequest::Metadata(rows) => {
@@ -178,13 +185,13 @@ impl FlightSql {
     /// Returns a column for each parameter of a statement. A parameter whose type cannot be inferred is a string.
     ///
     /// Inference plans the statement, so it runs as a query: with admission, a deadline and billing.
-    async fn parameters(&self, statement: &str, options: &CallOptions) -> Result<Schema, Failure> {
+    async fn parameter_schema(&self, statement: &str, options: &CallOptions) -> Result<Schema, Failure> {
         let (numbered, count) = self.0.number_parameters(statement)?;
         if count == 0 {
             return Ok(Schema::empty());
         }
         let inferred =
-            match self.describe(QuerySpec { parameters_only: true, ..options.query(numbered) }, options).await {
+            match self.describe(QuerySpec { parameters_only: true, ..options.query_spec(numbered) }, options).await {
                 Ok(inferred) => inferred,
                 // Some statements can be planned only with values. An invalid one fails when it is executed.
                 Err(failure) if failure.kind.is_caused_by_query() || failure.reason == Some(Reason::Plan) => {
@@ -204,10 +211,10 @@ impl FlightSql {
         options: &CallOptions,
     ) -> Result<Bytes, Status> {
         reject_transaction(request.transaction_id.as_deref())?;
-        let parameters = self.parameters(&request.query, options).await.map_err(to_status)?;
+        let parameters = self.parameter_schema(&request.query, options).await.map_err(to_status)?;
         let prepared = PreparedStatement::new(request.query, options.time_zone);
-        let statement = prepared.example(&*self.0, &parameters).map_err(to_status)?;
-        let columns = match self.describe(options.query(statement), options).await {
+        let statement = prepared.example_statement(&*self.0, &parameters).map_err(to_status)?;
+        let columns = match self.describe(options.query_spec(statement), options).await {
             Ok(columns) => columns,
             // The statement may succeed with other values; if not, execution reports the error. Return a placeholder
             // column, because drivers treat a statement without columns as an update.
@@ -218,19 +225,19 @@ impl FlightSql {
         };
         let result = ActionCreatePreparedStatementResult {
             prepared_statement_handle: prepared.handle(),
-            dataset_schema: as_ipc(&columns)?,
-            parameter_schema: as_ipc(&parameters)?,
+            dataset_schema: schema_to_ipc(&columns)?,
+            parameter_schema: schema_to_ipc(&parameters)?,
         };
         Ok(result.as_any().encode_to_vec().into())
     }
 
     /// Streams the rows identified by a ticket.
-    async fn rows(self, request: Request<Ticket>) -> Result<FlightStream<Bytes>, Status> {
+    async fn stream_rows(self, request: Request<Ticket>) -> Result<FlightStream<Bytes>, Status> {
         let options = CallOptions::from_request(&request).map_err(to_status)?;
         let ticket = &request.into_inner().ticket;
         match read_command(ticket)? {
             Command::TicketStatementQuery(_) => {
-                rows::stream_query(&self.0, QueryTicket::read(ticket)?, options.from_chunk).map_err(to_status)
+                rows::stream_query(&self.0, QueryTicket::from_bytes(ticket)?, options.from_chunk).map_err(to_status)
             }
             _ => match self.parse_command(ticket, &options)? {
                 FlightRequest::Metadata(rows) => rows::stream_batch(&rows).map_err(to_status),
@@ -246,8 +253,8 @@ impl FlightSql {
     async fn cancel(&self, info: &FlightInfo) -> Result<CancelStatus, Status> {
         let ticket = info.endpoint.first().and_then(|endpoint| endpoint.ticket.as_ref());
         let ticket = ticket.ok_or_else(|| Status::invalid_argument("the FlightInfo has no ticket"))?;
-        let before = self.0.cancel(QueryTicket::read(&ticket.ticket)?.id).await.map_err(to_status)?;
-        Ok(if before.has_ended() { CancelStatus::NotCancellable } else { CancelStatus::Cancelled })
+        let previous_state = self.0.cancel(QueryTicket::from_bytes(&ticket.ticket)?.id).await.map_err(to_status)?;
+        Ok(if previous_state.has_ended() { CancelStatus::NotCancellable } else { CancelStatus::Cancelled })
     }
 }
 
@@ -296,28 +303,28 @@ fn reject_transaction(id: Option<&[u8]>) -> Result<(), Status> {
     }
 }
 
-fn as_ipc(schema: &Schema) -> Result<Bytes, Status> {
+fn schema_to_ipc(schema: &Schema) -> Result<Bytes, Status> {
     let message: Result<IpcMessage, ArrowError> = SchemaAsIpc::new(schema, &IpcWriteOptions::default()).try_into();
     message.map(|message| message.0).map_err(|error| to_status(conversion_failure(&error)))
 }
 
-/// Lists the endpoints of a result: one, or several if the client accepts them and the result is complete and long.
+/// Lists the endpoints of a result: one, or several if the client accepts them and the result is complete and large.
 fn result_info(
     ticket: &QueryTicket,
-    head: &ResultHeader,
+    header: &ResultHeader,
     descriptor: FlightDescriptor,
     options: &CallOptions,
 ) -> Result<FlightInfo, Status> {
-    let (chunks, rows) = (head.total_chunks.unwrap_or_default(), head.total_records.unwrap_or_default());
-    let parts = (rows / PART_ROWS).min(PARTS_MAX).min(chunks).min(options.endpoints_max.map_or(1, u64::from));
+    let (chunks, rows) = (header.total_chunks.unwrap_or_default(), header.total_records.unwrap_or_default());
+    let parts = (rows / PART_ROWS_MIN).min(PARTS_MAX).min(chunks).min(options.endpoints_max.map_or(1, u64::from));
     let part = |part: u64| part * chunks / parts.max(1);
-    let tickets = (0..parts).map(|n| QueryTicket { chunks: Some(part(n)..part(n + 1)), ..ticket.clone() }.encoded());
+    let tickets = (0..parts).map(|n| QueryTicket { chunks: Some(part(n)..part(n + 1)), ..ticket.clone() }.to_bytes());
     let info = match parts {
-        0 | 1 => flight_info(&head.schema, [ticket.encoded()], descriptor)?,
-        _ => flight_info(&head.schema, tickets, descriptor)?,
+        0 | 1 => flight_info(&header.schema, [ticket.to_bytes()], descriptor)?,
+        _ => flight_info(&header.schema, tickets, descriptor)?,
     };
     // Flight uses -1 for an unknown row count.
-    Ok(info.with_total_records(head.total_records.and_then(|rows| i64::try_from(rows).ok()).unwrap_or(-1)))
+    Ok(info.with_total_records(header.total_records.and_then(|rows| i64::try_from(rows).ok()).unwrap_or(-1)))
 }
 
 fn flight_info(
@@ -357,7 +364,7 @@ impl FlightService for FlightSql {
 
     async fn get_flight_info(&self, request: Request<FlightDescriptor>) -> Result<Response<FlightInfo>, Status> {
         let options = CallOptions::from_request(&request).map_err(to_status)?;
-        self.info(request.into_inner(), &options).await.map(Response::new)
+        self.build_flight_info(request.into_inner(), &options).await.map(Response::new)
     }
 
     /// Starts or polls a long-running query. Until rows are available, the response contains a descriptor for the next
@@ -365,7 +372,7 @@ impl FlightService for FlightSql {
     async fn poll_flight_info(&self, request: Request<FlightDescriptor>) -> Result<Response<PollInfo>, Status> {
         let options = CallOptions::from_request(&request).map_err(to_status)?;
         let descriptor = request.into_inner();
-        let ticket = match QueryTicket::read(&descriptor.cmd) {
+        let ticket = match QueryTicket::from_bytes(&descriptor.cmd) {
             Ok(ticket) => ticket,
             Err(_) => match self.parse_command(&descriptor.cmd, &options)? {
                 FlightRequest::Statement(query) => {
@@ -373,15 +380,15 @@ impl FlightService for FlightSql {
                     QueryTicket { id, chunks: None, dictionaries: options.dictionaries }
                 }
                 FlightRequest::Metadata(_) => {
-                    let info = self.info(descriptor, &options).await?;
+                    let info = self.build_flight_info(descriptor, &options).await?;
                     return Ok(Response::new(PollInfo::new().with_info(info)));
                 }
             },
         };
-        let next_poll = FlightDescriptor::new_cmd(ticket.encoded());
-        Ok(Response::new(match tokio::time::timeout(POLL_TIME, self.head(&ticket)).await {
-            Ok(head) => {
-                PollInfo::new().with_info(result_info(&ticket, &head.map_err(to_status)?, descriptor, &options)?)
+        let next_poll = FlightDescriptor::new_cmd(ticket.to_bytes());
+        Ok(Response::new(match tokio::time::timeout(POLL_TIMEOUT, self.result_header(&ticket)).await {
+            Ok(header) => {
+                PollInfo::new().with_info(result_info(&ticket, &header.map_err(to_status)?, descriptor, &options)?)
             }
             Err(_) => {
                 PollInfo::new().with_info(FlightInfo::new().with_descriptor(descriptor)).with_descriptor(next_poll)
@@ -395,7 +402,7 @@ impl FlightService for FlightSql {
             FlightRequest::Statement(query) => self.describe(*query, &options).await.map_err(to_status)?,
             FlightRequest::Metadata(rows) => rows.schema(),
         };
-        Ok(Response::new(SchemaResult { schema: as_ipc(&schema)? }))
+        Ok(Response::new(SchemaResult { schema: schema_to_ipc(&schema)? }))
     }
 
     type DoGetStream = FlightStream<FlightData>;
@@ -414,8 +421,8 @@ impl FlightService for FlightSql {
         let command = first.flight_descriptor.as_ref().map(|descriptor| read_command(&descriptor.cmd)).transpose()?;
         match command {
             Some(Command::CommandPreparedStatementQuery(request)) => {
-                let prepared = PreparedStatement::read(&request.prepared_statement_handle).map_err(to_status)?;
-                let values = prepared::values(first, messages).await?;
+                let prepared = PreparedStatement::from_handle(&request.prepared_statement_handle).map_err(to_status)?;
+                let values = prepared::read_values(first, messages).await?;
                 let bound = prepared.bind(&*self.0, &values).map_err(to_status)?;
                 let result = DoPutPreparedStatementResult { prepared_statement_handle: Some(bound.handle()) };
                 Ok(Response::new(once(PutResult { app_metadata: result.encode_to_vec().into() })))
@@ -462,8 +469,8 @@ impl FlightService for FlightSql {
     type ListActionsStream = FlightStream<ActionType>;
 
     async fn list_actions(&self, _: Request<Empty>) -> Result<Response<Self::ListActionsStream>, Status> {
-        let actions =
-            ACTIONS.map(|(name, about)| Ok(ActionType { r#type: name.to_owned(), description: about.to_owned() }));
+        let actions = ACTIONS
+            .map(|(name, description)| Ok(ActionType { r#type: name.to_owned(), description: description.to_owned() }));
         Ok(Response::new(stream::iter(actions).boxed()))
     }
 }

@@ -35,7 +35,7 @@ pub struct PreparedStatement {
     statement: String,
     /// The statement with the bound values substituted.
     #[prost(string, optional, tag = "2")]
-    with_values: Option<String>,
+    bound_statement: Option<String>,
     /// The session time zone of the call that prepared it.
     #[prost(string, optional, tag = "3")]
     time_zone: Option<String>,
@@ -43,10 +43,10 @@ pub struct PreparedStatement {
 
 impl PreparedStatement {
     pub fn new(statement: String, time_zone: Option<TimeZone>) -> PreparedStatement {
-        PreparedStatement { statement, with_values: None, time_zone: time_zone.map(|zone| zone.to_string()) }
+        PreparedStatement { statement, bound_statement: None, time_zone: time_zone.map(|zone| zone.to_string()) }
     }
 
-    pub fn read(handle: &Bytes) -> Result<PreparedStatement, Failure> {
+    pub fn from_handle(handle: &Bytes) -> Result<PreparedStatement, Failure> {
         let unreadable = |error| Failure::new(Reason::Malformed, format!("invalid prepared statement handle: {error}"));
         PreparedStatement::decode(handle.clone()).map_err(unreadable)
     }
@@ -62,8 +62,9 @@ impl PreparedStatement {
     }
 
     /// Returns the statement with a sample value for each parameter, for determining its result schema.
-    pub fn example(&self, service: &dyn ClientService, parameters: &Schema) -> Result<String, Failure> {
-        // Numbering puts valid constants where not every string would do, as after `AT TIME ZONE`.
+    pub fn example_statement(&self, service: &dyn ClientService, parameters: &Schema) -> Result<String, Failure> {
+        // Numbering substitutes valid constants where an arbitrary string would be rejected, such as after `AT TIME
+        // ZONE`.
         let (numbered, _) = service.number_parameters(&self.statement)?;
         let (_, count) = service.number_parameters(&numbered)?;
         if count == 0 {
@@ -77,13 +78,13 @@ impl PreparedStatement {
 
     /// Binds the single row of `values` to the parameters.
     pub fn bind(self, service: &dyn ClientService, values: &RecordBatch) -> Result<PreparedStatement, Failure> {
-        let with_values = Some(service.bind_parameters(&self.statement, values)?);
-        Ok(PreparedStatement { with_values, ..self })
+        let bound_statement = Some(service.bind_parameters(&self.statement, values)?);
+        Ok(PreparedStatement { bound_statement, ..self })
     }
 
     /// Returns the statement to execute. Fails if it has unbound parameters.
     pub fn into_statement(self, service: &dyn ClientService) -> Result<String, Failure> {
-        match self.with_values {
+        match self.bound_statement {
             Some(statement) => Ok(statement),
             None => match service.number_parameters(&self.statement)?.1 {
                 0 => Ok(self.statement),
@@ -105,7 +106,7 @@ fn example_value(data_type: &DataType) -> Result<ArrayRef, ArrowError> {
 }
 
 /// Reads the single row of parameter values from a `DoPut` stream.
-pub async fn values(first: FlightData, rest: Streaming<FlightData>) -> Result<RecordBatch, Status> {
+pub async fn read_values(first: FlightData, rest: Streaming<FlightData>) -> Result<RecordBatch, Status> {
     let mut bytes = 0;
     let messages = stream::iter([Ok(first)]).chain(rest).map(move |message| {
         let message = message?;
@@ -145,11 +146,12 @@ fn check_lengths(message: &FlightData) -> Result<(), Status> {
     let length = message.data_body.len() as i64;
     let is_within = |offset: i64, bytes: i64| offset >= 0 && bytes >= 0 && offset.saturating_add(bytes) <= length;
     let buffers_fit =
-        batch.buffers().is_none_or(|all| all.iter().all(|buffer| is_within(buffer.offset(), buffer.length())));
-    let is_short = |rows: i64| (0..=length.max(1)).contains(&rows);
-    let rows_fit =
-        batch.nodes().is_none_or(|all| all.iter().all(|node| is_short(node.length()) && is_short(node.null_count())));
-    match buffers_fit && rows_fit && is_short(batch.length()) {
+        batch.buffers().is_none_or(|buffers| buffers.iter().all(|buffer| is_within(buffer.offset(), buffer.length())));
+    let is_valid_count = |rows: i64| (0..=length.max(1)).contains(&rows);
+    let rows_fit = batch.nodes().is_none_or(|nodes| {
+        nodes.iter().all(|node| is_valid_count(node.length()) && is_valid_count(node.null_count()))
+    });
+    match buffers_fit && rows_fit && is_valid_count(batch.length()) {
         true => Ok(()),
         false => Err(malformed(&"the parameter values are shorter than their header specifies")),
     }

@@ -12,12 +12,12 @@ use overlay_core::lengths::to_u32;
 use prost::encoding::{WireType, encode_key, encode_varint, encoded_len_varint, key_len};
 
 // Protobuf field numbers.
-const HEADER: u32 = 2;
-const APP_METADATA: u32 = 3;
-const BODY: u32 = 1000;
+const HEADER_FIELD: u32 = 2;
+const APP_METADATA_FIELD: u32 = 3;
+const BODY_FIELD: u32 = 1000;
 
 /// The prefix of an Arrow IPC message: a continuation marker and the header length.
-const PREFIX_BYTES: usize = 8;
+const IPC_PREFIX_BYTES: usize = 8;
 
 /// The prefix of a gRPC message: a compression flag and the length.
 const GRPC_PREFIX_BYTES: usize = 5;
@@ -40,11 +40,12 @@ impl RowMessage {
         let mut buffers = buffers.into_iter().filter(|buffer| !buffer.is_empty());
         let mut messages = Vec::new();
         while let Some(prefix) = buffers.next() {
-            let length = prefix.get(4..PREFIX_BYTES).and_then(|bytes| bytes.try_into().ok()).map(u32::from_le_bytes);
-            let header = take(&mut buffers, length.ok_or_else(|| invalid("missing length"))? as usize);
+            let length =
+                prefix.get(4..IPC_PREFIX_BYTES).and_then(|bytes| bytes.try_into().ok()).map(u32::from_le_bytes);
+            let header = take_exact(&mut buffers, length.ok_or_else(|| invalid("missing length"))? as usize);
             let first = header.as_ref().and_then(|header| header.first()).ok_or_else(|| invalid("missing header"))?;
             let parsed = root_as_message(first).map_err(|error| invalid(&error.to_string()))?;
-            let body = usize::try_from(parsed.bodyLength()).ok().and_then(|length| take(&mut buffers, length));
+            let body = usize::try_from(parsed.bodyLength()).ok().and_then(|length| take_exact(&mut buffers, length));
             let (header, body) = header.zip(body).ok_or_else(|| invalid("truncated body"))?;
             messages.push(RowMessage { header, app_metadata: Bytes::new(), body });
         }
@@ -53,19 +54,21 @@ impl RowMessage {
 
     fn fields(&self) -> [(u32, usize, &[Buffer]); 2] {
         let length = |buffers: &[Buffer]| buffers.iter().map(Buffer::len).sum();
-        [(HEADER, length(&self.header), &self.header), (BODY, length(&self.body), &self.body)]
+        [(HEADER_FIELD, length(&self.header), &self.header), (BODY_FIELD, length(&self.body), &self.body)]
     }
 
     /// Returns the size of the protobuf encoding in bytes.
     pub fn encoded_len(&self) -> usize {
-        let field = |number, length| key_len(number) + encoded_len_varint(length as u64) + length;
-        let field_bytes = self.fields().map(|(number, length, _)| if length > 0 { field(number, length) } else { 0 });
+        let field_len = |number, length| key_len(number) + encoded_len_varint(length as u64) + length;
+        let field_bytes =
+            self.fields().map(|(number, length, _)| if length > 0 { field_len(number, length) } else { 0 });
         let metadata_bytes = self.app_metadata.len();
-        field_bytes.iter().sum::<usize>() + if metadata_bytes > 0 { field(APP_METADATA, metadata_bytes) } else { 0 }
+        field_bytes.iter().sum::<usize>()
+            + if metadata_bytes > 0 { field_len(APP_METADATA_FIELD, metadata_bytes) } else { 0 }
     }
 
     /// Returns the message with its gRPC prefix. The message must be smaller than 4 GiB.
-    pub fn framed(&self) -> Bytes {
+    pub fn to_grpc_frame(&self) -> Bytes {
         let length = self.encoded_len();
         let mut out = Vec::with_capacity(GRPC_PREFIX_BYTES + length);
         out.put_u8(0);
@@ -75,28 +78,28 @@ impl RowMessage {
     }
 
     fn encode(&self, out: &mut impl BufMut) {
-        let begin = |number, length: usize, out: &mut _| {
+        let write_field_header = |number, length: usize, out: &mut _| {
             encode_key(number, WireType::LengthDelimited, out);
             encode_varint(length as u64, out);
         };
         // Empty fields are omitted.
         if !self.app_metadata.is_empty() {
-            begin(APP_METADATA, self.app_metadata.len(), out);
+            write_field_header(APP_METADATA_FIELD, self.app_metadata.len(), out);
             out.put_slice(&self.app_metadata);
         }
         for (number, length, buffers) in self.fields().into_iter().filter(|(_, length, _)| *length > 0) {
-            begin(number, length, out);
+            write_field_header(number, length, out);
             buffers.iter().for_each(|buffer| out.put_slice(buffer));
         }
     }
 }
 
 /// Takes buffers that total exactly `length` bytes. Returns `None` if no buffer ends at that offset.
-fn take(buffers: &mut impl Iterator<Item = Buffer>, length: usize) -> Option<Vec<Buffer>> {
-    let (mut taken, mut left) = (Vec::new(), length);
-    while left > 0 {
+fn take_exact(buffers: &mut impl Iterator<Item = Buffer>, length: usize) -> Option<Vec<Buffer>> {
+    let (mut taken, mut remaining) = (Vec::new(), length);
+    while remaining > 0 {
         let buffer = buffers.next()?;
-        left = left.checked_sub(buffer.len())?;
+        remaining = remaining.checked_sub(buffer.len())?;
         taken.push(buffer);
     }
     Some(taken)
@@ -133,16 +136,16 @@ mod tests {
             let mut encoder = StreamEncoder::try_new(&rows.schema()).unwrap();
             let mut messages = RowMessage::from_stream(encoder.encode(&rows).unwrap()).unwrap();
             messages.last_mut().unwrap().app_metadata = "the end".into();
-            let written = messages.iter().map(|message| {
+            let decoded = messages.iter().map(|message| {
                 let mut bytes = Vec::new();
                 message.encode(&mut bytes);
                 assert_eq!(bytes.len(), message.encoded_len());
                 Ok(FlightData::decode(&bytes[..]).unwrap())
             });
-            let written: Vec<_> = written.collect();
-            assert_eq!(written.last().unwrap().as_ref().unwrap().app_metadata, "the end");
-            let read = FlightRecordBatchStream::new_from_flight_data(stream::iter(written));
-            assert_eq!(read.try_collect::<Vec<_>>().await.unwrap(), [rows]);
+            let decoded: Vec<_> = decoded.collect();
+            assert_eq!(decoded.last().unwrap().as_ref().unwrap().app_metadata, "the end");
+            let batches = FlightRecordBatchStream::new_from_flight_data(stream::iter(decoded));
+            assert_eq!(batches.try_collect::<Vec<_>>().await.unwrap(), [rows]);
         }
         assert!(RowMessage::from_stream(vec![Buffer::from(&[1u8, 2, 3])]).is_err());
     }

@@ -14,7 +14,7 @@ use futures::{StreamExt, stream};
 use overlay_columnar::encoding::arrow_ipc::ArrowIpc;
 use overlay_columnar::encoding::size;
 use overlay_columnar::growing_dictionaries::GrowingDictionaries;
-use overlay_columnar::plain_strings::{cast_to_schema, plain_parts, with_plain_strings};
+use overlay_columnar::plain_strings::{cast_to_schema, split_by_decoded_size, with_plain_strings};
 use overlay_core::api::failure::Failure;
 use overlay_core::api::query_id::QueryId;
 use overlay_core::api::reason::Reason;
@@ -49,16 +49,16 @@ pub struct QueryTicket {
     pub dictionaries: bool,
 }
 
-const WITH_DICTIONARIES: &str = " with dictionaries";
-const CHUNKS: &str = " chunks ";
+const DICTIONARIES_SUFFIX: &str = " with dictionaries";
+const CHUNKS_SEPARATOR: &str = " chunks ";
 
 impl fmt::Display for QueryTicket {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{}", self.id)?;
         if let Some(Range { start, end }) = self.chunks {
-            write!(f, "{CHUNKS}{start}..{end}")?;
+            write!(f, "{CHUNKS_SEPARATOR}{start}..{end}")?;
         }
-        f.write_str(if self.dictionaries { WITH_DICTIONARIES } else { "" })
+        f.write_str(if self.dictionaries { DICTIONARIES_SUFFIX } else { "" })
     }
 }
 
@@ -66,9 +66,11 @@ impl FromStr for QueryTicket {
     type Err = String;
 
     fn from_str(text: &str) -> Result<QueryTicket, String> {
-        let stripped = text.strip_suffix(WITH_DICTIONARIES);
-        let (id, chunks) = match stripped.unwrap_or(text).split_once(CHUNKS) {
-            Some((id, chunks)) => (id, Some(range(chunks).ok_or_else(|| format!("invalid chunk range {chunks:?}"))?)),
+        let stripped = text.strip_suffix(DICTIONARIES_SUFFIX);
+        let (id, chunks) = match stripped.unwrap_or(text).split_once(CHUNKS_SEPARATOR) {
+            Some((id, chunks)) => {
+                (id, Some(parse_range(chunks).ok_or_else(|| format!("invalid chunk range {chunks:?}"))?))
+            }
             None => (stripped.unwrap_or(text), None),
         };
         let id = id.parse().map_err(|error: overlay_core::api::query_id::BadQueryId| error.to_string())?;
@@ -76,7 +78,7 @@ impl FromStr for QueryTicket {
     }
 }
 
-fn range(text: &str) -> Option<Range<u64>> {
+fn parse_range(text: &str) -> Option<Range<u64>> {
     let (start, end) = text.split_once("..")?;
     let range = start.parse().ok()?..end.parse().ok()?;
     (!range.is_empty()).then_some(range)
@@ -84,18 +86,18 @@ fn range(text: &str) -> Option<Range<u64>> {
 
 impl QueryTicket {
     /// Returns the ticket as sent to the client.
-    pub fn encoded(&self) -> Bytes {
+    pub fn to_bytes(&self) -> Bytes {
         TicketStatementQuery { statement_handle: self.to_string().into() }.as_any().encode_to_vec().into()
     }
 
     /// Returns the ticket's chunks starting at `from`.
     fn chunks_from(&self, from: u64) -> Result<Range<u64>, Failure> {
         let Range { start, end } = self.chunks.clone().unwrap_or(0..u64::MAX);
-        let past = || Failure::new(Reason::PastTheEnd, format!("the ticket's chunks end before chunk {from}"));
-        (from < end).then_some(from.max(start)..end).ok_or_else(past)
+        let past_the_end = || Failure::new(Reason::PastTheEnd, format!("the ticket's chunks end before chunk {from}"));
+        (from < end).then_some(from.max(start)..end).ok_or_else(past_the_end)
     }
 
-    pub fn read(ticket: &[u8]) -> Result<QueryTicket, Status> {
+    pub fn from_bytes(ticket: &[u8]) -> Result<QueryTicket, Status> {
         let Command::TicketStatementQuery(ticket) = read_command(ticket)? else {
             return Err(malformed(&"expected a query ticket"));
         };
@@ -120,7 +122,7 @@ struct FlightWriter {
     /// `None` if strings are sent without dictionaries.
     dictionaries: Option<Box<GrowingDictionaries>>,
     /// Messages that have not been taken yet. The last one is a record batch.
-    written: Vec<RowMessage>,
+    pending_messages: Vec<RowMessage>,
 }
 
 impl FlightWriter {
@@ -128,21 +130,21 @@ impl FlightWriter {
     fn new(result: &Schema, dictionaries: bool) -> Result<FlightWriter, Failure> {
         let dictionaries = dictionaries.then(|| Box::new(GrowingDictionaries::new(result)));
         let schema = match &dictionaries {
-            Some(growing) => Arc::clone(growing.schema()),
+            Some(dictionaries) => Arc::clone(dictionaries.schema()),
             None => Arc::new(with_plain_strings(result)),
         };
         let encoder = StreamEncoder::try_new(&schema).map_err(encoding_failure)?;
-        Ok(FlightWriter { schema, encoder, dictionaries, written: Vec::new() })
+        Ok(FlightWriter { schema, encoder, dictionaries, pending_messages: Vec::new() })
     }
 
     /// Writes a batch, split into messages that fit the clients' size limit.
     fn write(&mut self, batch: &RecordBatch) -> Result<(), Failure> {
         match &mut self.dictionaries {
-            Some(growing) => {
-                let ready = growing.push(batch).map_err(encoding_failure)?;
+            Some(dictionaries) => {
+                let ready = dictionaries.push(batch).map_err(encoding_failure)?;
                 self.write_dictionary_encoded(&ready)
             }
-            None => plain_parts(batch, BATCH_BYTES).into_iter().try_for_each(|rows| {
+            None => split_by_decoded_size(batch, BATCH_BYTES).into_iter().try_for_each(|rows| {
                 let rows = cast_to_schema(&batch.slice(rows.start, rows.len()), &self.schema);
                 self.encode(&rows.map_err(encoding_failure)?)
             }),
@@ -151,7 +153,7 @@ impl FlightWriter {
 
     fn write_dictionary_encoded(&mut self, batches: &[RecordBatch]) -> Result<(), Failure> {
         for batch in batches {
-            for rows in size::parts(batch, &ArrowIpc, BATCH_BYTES as u64).map_err(encoding_failure)? {
+            for rows in size::split_by_size(batch, &ArrowIpc, BATCH_BYTES as u64).map_err(encoding_failure)? {
                 self.encode(&batch.slice(rows.start, rows.len()))?;
             }
         }
@@ -167,22 +169,22 @@ impl FlightWriter {
                     format!("row of {bytes} bytes exceeds the message limit of {CLIENT_MESSAGE_BYTES_MAX} bytes");
                 return Err(Failure::new(Reason::RowBytes, detail));
             }
-            self.written.push(message);
+            self.pending_messages.push(message);
         }
         Ok(())
     }
 
     /// Writes the rows that were buffered until their dictionaries were ready.
     fn flush(&mut self) -> Result<(), Failure> {
-        let Some(growing) = &mut self.dictionaries else { return Ok(()) };
-        let remaining = growing.finish().map_err(encoding_failure)?;
+        let Some(dictionaries) = &mut self.dictionaries else { return Ok(()) };
+        let remaining = dictionaries.finish().map_err(encoding_failure)?;
         self.write_dictionary_encoded(&remaining)
     }
 
     /// Attaches the chunk at which a client can resume to the last message of the preceding chunk.
     fn attach_resume_point(&mut self, next_chunk: u64) -> Result<(), Failure> {
         self.flush()?;
-        if let Some(last) = self.written.last_mut() {
+        if let Some(last) = self.pending_messages.last_mut() {
             last.app_metadata = json!({ "next_chunk": next_chunk }).to_string().into();
         }
         Ok(())
@@ -191,7 +193,7 @@ impl FlightWriter {
     /// Writes the buffered rows, or an empty batch with the schema if there are none.
     fn finish(&mut self) -> Result<(), Failure> {
         self.flush()?;
-        if self.written.is_empty() {
+        if self.pending_messages.is_empty() {
             self.encode(&RecordBatch::new_empty(Arc::clone(&self.schema)))?;
         }
         Ok(())
@@ -199,15 +201,15 @@ impl FlightWriter {
 
     /// Attaches the footer to the last message as `app_metadata`. Overlay's clients read it; others ignore it.
     fn attach_footer(&mut self, footer: &Footer) {
-        let end = json!({ "status": footer.state, "rows": footer.rows, "coverage": footer.coverage });
-        if let Some(last) = self.written.last_mut() {
-            last.app_metadata = end.to_string().into();
+        let metadata = json!({ "status": footer.state, "rows": footer.rows, "coverage": footer.coverage });
+        if let Some(last) = self.pending_messages.last_mut() {
+            last.app_metadata = metadata.to_string().into();
         }
     }
 
     /// Returns the framed messages written since the last call.
-    fn take(&mut self) -> Vec<Bytes> {
-        self.written.drain(..).map(|message| message.framed()).collect()
+    fn take_messages(&mut self) -> Vec<Bytes> {
+        self.pending_messages.drain(..).map(|message| message.to_grpc_frame()).collect()
     }
 }
 
@@ -216,7 +218,7 @@ pub fn stream_batch(rows: &RecordBatch) -> Result<FlightStream<Bytes>, Failure> 
     let mut writer = FlightWriter::new(&rows.schema(), false)?;
     writer.write(rows)?;
     writer.finish()?;
-    Ok(stream::iter(writer.take().into_iter().map(Ok)).boxed())
+    Ok(stream::iter(writer.take_messages().into_iter().map(Ok)).boxed())
 }
 
 /// Streams the result of a query, or a part of it. With `from_chunk`, messages also carry resume points.
@@ -228,10 +230,10 @@ pub fn stream_query(
     ticket: QueryTicket,
     from_chunk: Option<u64>,
 ) -> Result<FlightStream<Bytes>, Failure> {
-    let resumed = from_chunk.map(|from| ticket.chunks_from(from)).transpose()?;
-    let is_resumable = resumed.is_some();
-    let start = Some((ResultRowReader::open(service, ticket.id, resumed.or(ticket.chunks)), None));
-    let messages = stream::unfold(start, move |state| async move {
+    let resume_range = from_chunk.map(|from| ticket.chunks_from(from)).transpose()?;
+    let is_resumable = resume_range.is_some();
+    let initial_state = Some((ResultRowReader::open(service, ticket.id, resume_range.or(ticket.chunks)), None));
+    let messages = stream::unfold(initial_state, move |state| async move {
         let (mut rows, writer) = state?;
         Some(match next_messages(&mut rows, writer, ticket.dictionaries, is_resumable).await {
             Ok((messages, writer)) => {
@@ -252,21 +254,21 @@ async fn next_messages(
     dictionaries: bool,
     is_resumable: bool,
 ) -> Result<(Vec<Bytes>, Option<FlightWriter>), Failure> {
-    let write = move |part: FrontendBatch| {
+    let write = move |batch: FrontendBatch| {
         let mut writer =
-            writer.map_or_else(|| FlightWriter::new(&with_type_names(part.rows.schema_ref()), dictionaries), Ok)?;
-        if part.rows.num_rows() > 0 {
-            writer.write(&part.rows)?;
+            writer.map_or_else(|| FlightWriter::new(&with_type_names(batch.rows.schema_ref()), dictionaries), Ok)?;
+        if batch.rows.num_rows() > 0 {
+            writer.write(&batch.rows)?;
         }
-        if part.is_last {
+        if batch.is_last {
             writer.finish()?;
-        } else if let Some(next_chunk) = part.next_chunk.filter(|_| is_resumable) {
+        } else if let Some(next_chunk) = batch.next_chunk.filter(|_| is_resumable) {
             writer.attach_resume_point(next_chunk)?;
         }
-        if let Some(footer) = &part.footer {
+        if let Some(footer) = &batch.footer {
             writer.attach_footer(footer);
         }
-        Ok((writer.take(), Some(writer).filter(|_| !part.is_last)))
+        Ok((writer.take_messages(), Some(writer).filter(|_| !batch.is_last)))
     };
     rows.next_as(write).await
 }
@@ -280,14 +282,14 @@ mod tests {
         for dictionaries in [false, true] {
             for chunks in [None, Some(3..17)] {
                 let ticket = QueryTicket { id: QueryId(7), chunks, dictionaries };
-                assert_eq!(QueryTicket::read(&ticket.encoded()).expect("a ticket"), ticket);
+                assert_eq!(QueryTicket::from_bytes(&ticket.to_bytes()).expect("the ticket is valid"), ticket);
             }
         }
         let id = QueryId(7);
         for invalid in ["", "SELECT 1", &format!("{id} with more"), &format!("{id} chunks 3..3"), " chunks 1..2"] {
             let ticket = TicketStatementQuery { statement_handle: invalid.to_owned().into() };
-            assert!(QueryTicket::read(&ticket.as_any().encode_to_vec()).is_err(), "{invalid}");
+            assert!(QueryTicket::from_bytes(&ticket.as_any().encode_to_vec()).is_err(), "{invalid}");
         }
-        assert!(QueryTicket::read(b"\xff\xff").is_err());
+        assert!(QueryTicket::from_bytes(b"\xff\xff").is_err());
     }
 }

@@ -20,7 +20,7 @@ pub fn to_status(failure: Failure) -> Status {
         let _ = write!(message, " at {node}");
     }
     if !failure.route.is_empty() {
-        let _ = write!(message, " (route {})", overlay_core::ids::names(&failure.route, " → "));
+        let _ = write!(message, " (route {})", overlay_core::ids::join_ids(&failure.route, " → "));
     }
     if let Some(hint) = hint(&failure) {
         let _ = write!(message, "\nhint: {hint}");
@@ -37,7 +37,7 @@ fn hint(failure: &Failure) -> Option<String> {
         (Reason::MissingPartitions | Reason::NeverAnnounced, _) => {
             "start the missing nodes, or accept a partial result with the header overlay-allow-partial: true".to_owned()
         }
-        (_, Some(after)) => format!("try again in about {:.1} s", after.as_secs_f64()),
+        (_, Some(delay)) => format!("try again in about {:.1} s", delay.as_secs_f64()),
         (_, None) => reason.row().hint.filter(|hint| !hint.contains("{after}"))?.to_owned(),
     })
 }
@@ -53,11 +53,12 @@ mod tests {
     #[test]
     fn message_includes_reason_route_and_hint() {
         let route = ["A", "E", "F"].map(Into::into);
-        let missing = Failure::new(Reason::MissingPartitions, "20200901 is missing").at(&"F".into()).with_route(&route);
+        let missing =
+            Failure::new(Reason::MissingPartitions, "20200901 is missing").with_node(&"F".into()).with_route(&route);
         let status = to_status(missing);
         let expected = "20200901 is missing\nMISSING_PARTITIONS at F (route A → E → F)\nhint: start the missing nodes";
         assert!(status.message().starts_with(expected), "{}", status.message());
-        let info = status.get_details_error_info().expect("details");
+        let info = status.get_details_error_info().expect("the status has error details");
         assert_eq!((info.reason.as_str(), info.metadata["route"].as_str()), ("MISSING_PARTITIONS", "A E F"));
         let full = Failure { retry_after: Some(Duration::from_millis(400)), ..Failure::new(Reason::QueueFull, "full") };
         assert_eq!(to_status(full).message(), "full\nQUEUE_FULL\nhint: try again in about 0.4 s");

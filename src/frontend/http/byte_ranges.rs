@@ -26,11 +26,12 @@ use xxhash_rust::xxh3::xxh3_128;
 
 use super::formats::HttpFormat;
 
-/// Clients that are remembered. A forgotten client has to open the result again.
+/// The maximum number of clients tracked. An evicted client has to open the result again.
 const READERS_MAX: usize = 1024;
-/// Earlier results that are remembered for each client.
+/// The maximum number of earlier results tracked for each client.
 const SUPERSEDED_MAX: usize = 4;
-/// Column chunks that are remembered for a Parquet result: 2.5 million rows of all columns, in 4 KiB.
+/// The maximum number of column chunks tracked for a Parquet result. This covers 2.5 million rows of all columns and
+/// takes 4 KiB.
 const COLUMN_CHUNKS_MAX: usize = 256;
 /// How long after its last request a read counts as in progress.
 const ACTIVE_TIME: Duration = Duration::from_secs(60);
@@ -67,13 +68,15 @@ impl ByteSelection {
             Some(ByteSelection::Part { first: 0, end: None }) => Ok(ByteSelection::All),
             // The client has the start of a stream, whose rows were in no fixed order. The status must be neither 200
             // nor 416: wget takes both for success.
-            Some(ByteSelection::Part { first, end: None }) => Err(inexact(&format!(
+            Some(ByteSelection::Part { first, end: None }) => Err(range_failure(&format!(
                 "a download cannot be resumed at byte {first} without If-Range; delete the partial file and start again"
             ))),
             Some(selection) => Ok(selection),
             None => {
-                let shown: String = String::from_utf8_lossy(range.as_bytes()).chars().take(64).collect();
-                Err(inexact(&format!("Range {shown:?} is not supported; send one range, such as bytes=0-1023")))
+                let range_text: String = String::from_utf8_lossy(range.as_bytes()).chars().take(64).collect();
+                Err(range_failure(&format!(
+                    "Range {range_text:?} is not supported; send one range, such as bytes=0-1023"
+                )))
             }
         }
     }
@@ -91,7 +94,7 @@ impl ByteSelection {
     }
 
     /// Returns the selected range of a result of this length, which may be empty; `None` if no range was requested.
-    pub fn within(self, length: usize) -> Option<Range<usize>> {
+    pub fn byte_range(self, length: usize) -> Option<Range<usize>> {
         match self {
             ByteSelection::All | ByteSelection::Length => None,
             ByteSelection::Part { first, end } => Some(first..end.unwrap_or(length).min(length)),
@@ -115,7 +118,7 @@ fn has_validator(headers: &HeaderMap) -> bool {
 }
 
 /// Builds the error for a range that cannot be served exactly.
-pub fn inexact(message: &str) -> Failure {
+pub fn range_failure(message: &str) -> Failure {
     Failure::new(Reason::ByteRange, message)
 }
 
@@ -164,32 +167,32 @@ pub struct RangeReaders(Mutex<VecDeque<RangeReader>>);
 struct RangeReader {
     key: ReaderKey,
     /// The kind of request with which this client starts a read.
-    opener: Discriminant<ByteSelection>,
+    opening_request: Discriminant<ByteSelection>,
     active_at: Instant,
     /// `None` after the client was sent a stream, whose bytes cannot be reproduced.
-    opened: Option<Arc<FileLayout>>,
-    /// Results that it opened earlier, newest first.
+    opened_result: Option<Arc<FileLayout>>,
+    /// Results that the client opened earlier, newest first.
     superseded: Vec<Arc<FileLayout>>,
 }
 
 impl RangeReaders {
     /// Returns whether the client has a read in progress.
     pub fn is_active(&self, key: ReaderKey) -> bool {
-        self.active_opener(key).is_some()
+        self.active_opening_request(key).is_some()
     }
 
-    fn active_opener(&self, key: ReaderKey) -> Option<Discriminant<ByteSelection>> {
+    fn active_opening_request(&self, key: ReaderKey) -> Option<Discriminant<ByteSelection>> {
         let readers = self.0.lock();
         let reader = readers.iter().find(|reader| reader.key == key)?;
-        (reader.opened.is_some() && reader.active_at.elapsed() < ACTIVE_TIME).then_some(reader.opener)
+        (reader.opened_result.is_some() && reader.active_at.elapsed() < ACTIVE_TIME).then_some(reader.opening_request)
     }
 
     /// Returns whether the request starts a read. After a HEAD, a range at the start or end continues that read.
-    pub fn opens(&self, key: ReaderKey, selection: ByteSelection, headers: &HeaderMap) -> bool {
+    pub fn starts_read(&self, key: ReaderKey, selection: ByteSelection, headers: &HeaderMap) -> bool {
         match selection {
             ByteSelection::Length => true,
             ByteSelection::Part { first: 0, .. } | ByteSelection::Last(_) if !has_validator(headers) => {
-                self.active_opener(key).is_none_or(|opener| opener == discriminant(&selection))
+                self.active_opening_request(key).is_none_or(|opener| opener == discriminant(&selection))
             }
             _ => false,
         }
@@ -198,24 +201,25 @@ impl RangeReaders {
     /// Records that the client opened this result.
     pub fn open(&self, key: ReaderKey, selection: ByteSelection, result: &Arc<FileLayout>) {
         let mut readers = self.0.lock();
-        let before = readers.iter().position(|reader| reader.key == key).and_then(|index| readers.remove(index));
-        let superseded = before.into_iter().flat_map(|before| before.opened.into_iter().chain(before.superseded));
+        let previous = readers.iter().position(|reader| reader.key == key).and_then(|index| readers.remove(index));
+        let superseded =
+            previous.into_iter().flat_map(|previous| previous.opened_result.into_iter().chain(previous.superseded));
         let superseded = superseded.filter(|earlier| earlier.tag != result.tag).take(SUPERSEDED_MAX).collect();
         if readers.len() == READERS_MAX {
             readers.pop_front();
         }
-        let (opener, opened) = (discriminant(&selection), Some(Arc::clone(result)));
-        readers.push_back(RangeReader { key, opener, active_at: Instant::now(), opened, superseded });
+        let (opening_request, opened_result) = (discriminant(&selection), Some(Arc::clone(result)));
+        readers.push_back(RangeReader { key, opening_request, active_at: Instant::now(), opened_result, superseded });
     }
 
     /// Records that the client gets a stream, which no range can continue.
     pub fn close(&self, key: ReaderKey) {
         if let Some(reader) = self.0.lock().iter_mut().find(|reader| reader.key == key) {
-            reader.opened = None;
+            reader.opened_result = None;
         }
     }
 
-    /// Checks that the selected bytes of the current result fit those that the client already has.
+    /// Checks that the selected bytes of the current result are consistent with those that the client already has.
     ///
     /// # Errors
     /// `BYTE_RANGE` if the client opened no result here, `RESULT_CHANGED` if it opened another one.
@@ -226,23 +230,25 @@ impl RangeReaders {
         headers: &HeaderMap,
         current: &FileLayout,
     ) -> Result<(), Failure> {
-        if has_validator(headers) || selection.within(current.length).is_none_or(|range| range == (0..current.length)) {
+        if has_validator(headers)
+            || selection.byte_range(current.length).is_none_or(|range| range == (0..current.length))
+        {
             return Ok(());
         }
         let mut readers = self.0.lock();
-        let Some(index) = readers.iter().position(|reader| reader.key == key && reader.opened.is_some()) else {
-            return Err(inexact("the result that this range continues is unknown; send HEAD first, or If-Range"));
+        let Some(index) = readers.iter().position(|reader| reader.key == key && reader.opened_result.is_some()) else {
+            return Err(range_failure("the result that this range continues is unknown; send HEAD first, or If-Range"));
         };
         let reader = &mut readers[index];
         let is_of_earlier_result =
             !current.is_aligned(selection) && reader.superseded.iter().any(|earlier| earlier.is_aligned(selection));
-        if is_of_earlier_result || reader.opened.as_ref().is_some_and(|opened| opened.tag != current.tag) {
+        if is_of_earlier_result || reader.opened_result.as_ref().is_some_and(|opened| opened.tag != current.tag) {
             let message = "the result has changed since this read began; read it again, starting with HEAD";
             return Err(Failure::new(Reason::ResultChanged, message));
         }
         reader.active_at = Instant::now();
-        let used = readers.remove(index);
-        readers.extend(used);
+        let most_recent = readers.remove(index);
+        readers.extend(most_recent);
         Ok(())
     }
 }

@@ -21,11 +21,11 @@ pub enum BodyCoding {
 
 impl BodyCoding {
     /// Selects the coding that `Accept-Encoding` prefers, or the faster one in case of a tie.
-    pub fn accepted(accept: &str, format: HttpFormat) -> BodyCoding {
+    pub fn from_accept_encoding(accept: &str, format: HttpFormat) -> BodyCoding {
         let quality = |name: &str| {
-            let mut found =
+            let mut entries =
                 accept.split(',').filter(|entry| entry.split(';').next().is_some_and(|token| token.trim() == name));
-            let parameters = found.next()?.split(';').nth(1);
+            let parameters = entries.next()?.split(';').nth(1);
             parameters.map_or(Some(1.0), |q| q.trim().strip_prefix("q=")?.parse::<f32>().ok()).filter(|q| *q > 0.0)
         };
         let supported = [(BodyCoding::Zstd, "zstd"), (BodyCoding::Gzip, "gzip")];
@@ -112,15 +112,15 @@ mod tests {
             ("gzip;q=1.0, zstd;q=0.5", Gzip),
             ("gzip;q=0", Identity),
         ] {
-            assert_eq!(BodyCoding::accepted(accept, HttpFormat::Csv), expected, "{accept}");
-            assert_eq!(BodyCoding::accepted(accept, HttpFormat::Parquet), Identity, "{accept}");
+            assert_eq!(BodyCoding::from_accept_encoding(accept, HttpFormat::Csv), expected, "{accept}");
+            assert_eq!(BodyCoding::from_accept_encoding(accept, HttpFormat::Parquet), Identity, "{accept}");
         }
     }
 
     #[test]
     fn each_fragment_decodes_on_arrival() {
         let text = "utc,parameter\n".repeat(100);
-        let mut encoder = BodyEncoder::new(BodyCoding::Gzip).expect("an encoder");
+        let mut encoder = BodyEncoder::new(BodyCoding::Gzip).expect("the encoder can be created");
         let first = encoder.encode(text.clone().into_bytes(), false).expect("encoding succeeds");
         assert!(first.len() < text.len() / 5, "{} bytes", first.len());
         let mut prefix = vec![0; text.len()];
@@ -129,10 +129,10 @@ mod tests {
             .expect("the first fragment decodes on its own");
         assert_eq!(prefix, text.as_bytes());
         let last = encoder.encode(b"end".to_vec(), true).expect("encoding succeeds");
-        let mut all = String::new();
+        let mut decoded = String::new();
         flate2::read::GzDecoder::new([first, last].concat().as_slice())
-            .read_to_string(&mut all)
+            .read_to_string(&mut decoded)
             .expect("the complete body decodes");
-        assert_eq!(all, text + "end");
+        assert_eq!(decoded, text + "end");
     }
 }

@@ -12,10 +12,10 @@ use arrow::error::ArrowError;
 use arrow::ipc::writer::StreamWriter;
 use arrow::json::writer::LineDelimited;
 use bytes::Bytes;
-use overlay_columnar::parquet_writer::ParquetRows;
+use overlay_columnar::parquet_writer::ParquetRowWriter;
 use overlay_columnar::plain_strings::{cast_to_schema, with_plain_strings};
-use overlay_columnar::text::csv::CsvRows;
-use overlay_columnar::text::json::JsonRows;
+use overlay_columnar::text::csv::CsvRowWriter;
+use overlay_columnar::text::json::JsonRowWriter;
 use overlay_core::api::failure::Failure;
 use overlay_core::api::response::Footer;
 use parking_lot::Mutex;
@@ -29,9 +29,9 @@ use crate::frontend::result_rows::encoding_failure;
 const STEP_BYTES: usize = 4 << 20;
 const STEP_ROWS_MAX: usize = 16_384;
 /// The rows encoded in the first step, while their size is unknown. A single row has at most 3 MiB.
-const FIRST_ROWS: usize = 16;
+const FIRST_STEP_ROWS: usize = 16;
 /// The limit on bytes that are encoded but not yet sent.
-const WRITTEN_BYTES_MAX: usize = 64 << 20;
+const BUFFERED_BYTES_MAX: usize = 64 << 20;
 
 /// The format of a response body.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -54,7 +54,7 @@ const FORMATS: [(HttpFormat, &str, &str, &[&str]); 5] = [
 
 impl HttpFormat {
     /// Returns the first supported format in an `Accept` header, or CSV if there is none.
-    pub fn accepted(accept: Option<&str>) -> HttpFormat {
+    pub fn from_accept_header(accept: Option<&str>) -> HttpFormat {
         let media_types =
             accept.unwrap_or_default().split(',').map(|entry| entry.split(';').next().unwrap_or_default().trim());
         let lookup = |name: &str| FORMATS.iter().find(|(.., names)| names.contains(&name)).map(|(format, ..)| *format);
@@ -96,11 +96,11 @@ pub struct RowEncoder {
 }
 
 enum FormatWriter {
-    Csv(CsvRows<DrainableBuffer>),
-    Json(Box<JsonRows<DrainableBuffer>>),
-    JsonLines(Box<JsonRows<DrainableBuffer, LineDelimited>>),
+    Csv(CsvRowWriter<DrainableBuffer>),
+    Json(Box<JsonRowWriter<DrainableBuffer>>),
+    JsonLines(Box<JsonRowWriter<DrainableBuffer, LineDelimited>>),
     Arrow(Box<StreamWriter<DrainableBuffer>>),
-    Parquet(Option<Box<ParquetRows<DrainableBuffer>>>),
+    Parquet(Option<Box<ParquetRowWriter<DrainableBuffer>>>),
 }
 
 /// An output buffer that can be drained while a writer still holds it.
@@ -109,15 +109,15 @@ struct DrainableBuffer(Arc<Mutex<Vec<u8>>>);
 
 impl Write for DrainableBuffer {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
-        let mut written = self.0.lock();
-        if written.len() + bytes.len() > WRITTEN_BYTES_MAX {
+        let mut buffer = self.0.lock();
+        if buffer.len() + bytes.len() > BUFFERED_BYTES_MAX {
             let message = format!(
                 "a part of the result exceeds the limit of {} MiB when encoded as text",
-                WRITTEN_BYTES_MAX >> 20
+                BUFFERED_BYTES_MAX >> 20
             );
             return Err(io::Error::new(io::ErrorKind::FileTooLarge, message));
         }
-        written.extend_from_slice(bytes);
+        buffer.extend_from_slice(bytes);
         Ok(bytes.len())
     }
 
@@ -138,20 +138,20 @@ impl RowEncoder {
         let writer = match format {
             HttpFormat::Csv => {
                 if let Some(field) = schema.fields().iter().find(|field| field.data_type().is_nested()) {
-                    let (name, kind) = (field.name(), field.data_type());
-                    let message = format!("CSV cannot represent column {name:?} of type {kind}; use format=json");
+                    let (name, data_type) = (field.name(), field.data_type());
+                    let message = format!("CSV cannot represent column {name:?} of type {data_type}; use format=json");
                     return Err(encoding_failure(message));
                 }
-                FormatWriter::Csv(CsvRows::new(out.clone(), &output_schema).map_err(encoding_failure)?)
+                FormatWriter::Csv(CsvRowWriter::new(out.clone(), &output_schema).map_err(encoding_failure)?)
             }
-            HttpFormat::Json => FormatWriter::Json(Box::new(JsonRows::new(out.clone()))),
-            HttpFormat::JsonLines => FormatWriter::JsonLines(Box::new(JsonRows::new(out.clone()))),
+            HttpFormat::Json => FormatWriter::Json(Box::new(JsonRowWriter::new(out.clone()))),
+            HttpFormat::JsonLines => FormatWriter::JsonLines(Box::new(JsonRowWriter::new(out.clone()))),
             HttpFormat::Arrow => FormatWriter::Arrow(Box::new(
                 StreamWriter::try_new(out.clone(), &output_schema).map_err(encoding_failure)?,
             )),
-            HttpFormat::Parquet => {
-                FormatWriter::Parquet(Some(Box::new(ParquetRows::new(out.clone(), schema).map_err(encoding_failure)?)))
-            }
+            HttpFormat::Parquet => FormatWriter::Parquet(Some(Box::new(
+                ParquetRowWriter::new(out.clone(), schema).map_err(encoding_failure)?,
+            ))),
         };
         let body = BodyEncoder::new(coding).map_err(encoding_failure)?;
         Ok(RowEncoder {
@@ -161,7 +161,7 @@ impl RowEncoder {
             body,
             is_finished: false,
             has_rows: false,
-            rows_per_step: FIRST_ROWS,
+            rows_per_step: FIRST_STEP_ROWS,
         })
     }
 
@@ -175,12 +175,12 @@ impl RowEncoder {
             if rows < batch.num_rows() {
                 batches.push_front(batch.slice(rows, batch.num_rows() - rows));
             }
-            let before = self.out.0.lock().len();
+            let bytes_before = self.out.0.lock().len();
             self.write(&batch.slice(0, rows))?;
-            let written = self.out.0.lock().len();
-            let row_bytes = ((written - before) / rows.max(1)).max(1);
+            let buffered_bytes = self.out.0.lock().len();
+            let row_bytes = ((buffered_bytes - bytes_before) / rows.max(1)).max(1);
             self.rows_per_step = (STEP_BYTES / row_bytes).clamp(1, (self.rows_per_step * 8).min(STEP_ROWS_MAX));
-            if written >= STEP_BYTES {
+            if buffered_bytes >= STEP_BYTES {
                 break;
             }
         }
@@ -193,7 +193,7 @@ impl RowEncoder {
         }
         self.has_rows = true;
         let batch = cast_to_schema(batch, &self.output_schema).map_err(encoding_failure)?;
-        let written = match &mut self.writer {
+        let write_result = match &mut self.writer {
             FormatWriter::Csv(rows) => rows.write(&batch),
             FormatWriter::Json(rows) => rows.write(&batch),
             FormatWriter::JsonLines(rows) => rows.write(&batch),
@@ -201,24 +201,25 @@ impl RowEncoder {
             FormatWriter::Parquet(Some(rows)) => rows.write(&batch).map_err(ArrowError::from),
             FormatWriter::Parquet(None) => Ok(()),
         };
-        written.map_err(encoding_failure)
+        write_result.map_err(encoding_failure)
     }
 
     /// Completes the output. JSON Lines ends with a line that reports the status and coverage.
     pub fn finish(&mut self, footer: &Footer) -> Result<(), Failure> {
-        let finished = match &mut self.writer {
+        let finish_result = match &mut self.writer {
             FormatWriter::Csv(_) => Ok(()),
             FormatWriter::Json(rows) => rows.finish().and_then(|()| Ok(self.out.write_all(b"\n")?)),
             FormatWriter::JsonLines(rows) => rows.finish().and_then(|()| {
                 let (status, rows_sent) = (footer.state, footer.rows);
-                let remark = rows.warning();
-                let end = json!({ "status": status, "rows": rows_sent, "coverage": footer.coverage, "remark": remark });
-                Ok(self.out.write_all(format!("{end}\n").as_bytes())?)
+                let warning = rows.warning();
+                let summary =
+                    json!({ "status": status, "rows": rows_sent, "coverage": footer.coverage, "remark": warning });
+                Ok(self.out.write_all(format!("{summary}\n").as_bytes())?)
             }),
             // Arrow readers treat a stream without any batch as corrupt.
             FormatWriter::Arrow(rows) => {
-                let none = (!self.has_rows).then(|| RecordBatch::new_empty(Arc::clone(&self.output_schema)));
-                none.map_or(Ok(()), |none| rows.write(&none)).and_then(|()| rows.finish())
+                let empty_batch = (!self.has_rows).then(|| RecordBatch::new_empty(Arc::clone(&self.output_schema)));
+                empty_batch.map_or(Ok(()), |batch| rows.write(&batch)).and_then(|()| rows.finish())
             }
             FormatWriter::Parquet(rows) => match rows.take() {
                 Some(rows) => rows.finish().map(|_| ()).map_err(ArrowError::from),
@@ -226,12 +227,12 @@ impl RowEncoder {
             },
         };
         self.is_finished = true;
-        finished.map_err(encoding_failure)
+        finish_result.map_err(encoding_failure)
     }
 
     /// Returns the output produced since the last call.
-    pub fn take(&mut self) -> Result<Bytes, Failure> {
-        let written = std::mem::take(&mut *self.out.0.lock());
-        self.body.encode(written, self.is_finished).map(Bytes::from).map_err(encoding_failure)
+    pub fn take_output(&mut self) -> Result<Bytes, Failure> {
+        let output = std::mem::take(&mut *self.out.0.lock());
+        self.body.encode(output, self.is_finished).map(Bytes::from).map_err(encoding_failure)
     }
 }

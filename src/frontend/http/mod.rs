@@ -44,13 +44,13 @@ use tokio::sync::Semaphore;
 
 use super::Service;
 use super::result_rows::{FrontendBatch, ResultRowReader, conversion_failure, prefetch_one};
-use byte_ranges::{ByteSelection, RangeReaders, ReaderKey, has_if_match, inexact};
+use byte_ranges::{ByteSelection, RangeReaders, ReaderKey, has_if_match, range_failure};
 use compression::BodyCoding;
 use formats::{HttpFormat, RowEncoder};
 use parameters::Parameters;
 use retained_results::{RETAINED_BYTES_MAX, RetainedResult, RetainedResults};
 
-const QUERY: &str = "/api/v1/query";
+const QUERY_PATH: &str = "/api/v1/query";
 
 /// The OpenAPI description of these routes.
 const OPENAPI: &str = include_str!("openapi.json");
@@ -59,14 +59,14 @@ const OPENAPI: &str = include_str!("openapi.json");
 const SLICE_ROWS: usize = 16_384;
 
 /// The maximum number of results computed concurrently for HEAD and Range requests.
-const COLLECTING_MAX: usize = 2;
+const CONCURRENT_RANGE_QUERIES_MAX: usize = 2;
 
 /// The state shared by all requests.
 struct HttpFrontend {
     service: Service,
     retained: RetainedResults,
     readers: RangeReaders,
-    collecting: Semaphore,
+    range_query_permits: Semaphore,
 }
 
 /// Builds the router.
@@ -75,7 +75,7 @@ pub fn routes(service: Service) -> Router {
         service,
         retained: RetainedResults::default(),
         readers: RangeReaders::default(),
-        collecting: Semaphore::new(COLLECTING_MAX),
+        range_query_permits: Semaphore::new(CONCURRENT_RANGE_QUERIES_MAX),
     });
     let router = handlers().fold(Router::new(), |router, (path, handler)| router.route(&path, handler));
     router.layer(middleware::from_fn_with_state(Arc::clone(&frontend), expire_results)).with_state(frontend)
@@ -87,8 +87,8 @@ pub fn paths() -> impl Iterator<Item = String> {
 }
 
 fn handlers() -> impl Iterator<Item = (String, MethodRouter<Arc<HttpFrontend>>)> {
-    let fixed = [
-        (QUERY, get(query).post(query)),
+    let fixed_routes = [
+        (QUERY_PATH, get(query).post(query)),
         ("/api/v1/openapi.json", get(|| async { ([(header::CONTENT_TYPE, "application/json")], OPENAPI) })),
         ("/api/v1/status", get(status)),
         ("/metrics", get(metrics)),
@@ -96,8 +96,8 @@ fn handlers() -> impl Iterator<Item = (String, MethodRouter<Arc<HttpFrontend>>)>
         ("/readyz", get(ready)),
     ];
     // Some programs infer the format from the file extension.
-    let named = HttpFormat::names().map(|name| (format!("{QUERY}.{name}"), get(query).post(query)));
-    fixed.into_iter().map(|(path, handler)| (path.to_owned(), handler)).chain(named)
+    let extension_routes = HttpFormat::names().map(|name| (format!("{QUERY_PATH}.{name}"), get(query).post(query)));
+    fixed_routes.into_iter().map(|(path, handler)| (path.to_owned(), handler)).chain(extension_routes)
 }
 
 /// Returns 200 only in the `ready` state, in which a load balancer may send queries to the node.
@@ -108,17 +108,17 @@ async fn ready(State(frontend): State<Arc<HttpFrontend>>) -> (StatusCode, String
 }
 
 async fn status(State(frontend): State<Arc<HttpFrontend>>) -> Response {
-    as_json(&frontend.service.node_status())
+    json_response(&frontend.service.node_status())
 }
 
 async fn metrics(State(frontend): State<Arc<HttpFrontend>>, headers: HeaderMap) -> Response {
     let accept = headers.get(header::ACCEPT).and_then(|value| value.to_str().ok());
     let format = ScrapeFormat::from_accept_header(accept.unwrap_or_default());
-    let text = prometheus::exposition(&[frontend.service.metrics()], format);
+    let text = prometheus::format_metrics(&[frontend.service.metrics()], format);
     ([(header::CONTENT_TYPE, format.media_type())], text).into_response()
 }
 
-fn as_json(value: &impl serde::Serialize) -> Response {
+fn json_response(value: &impl serde::Serialize) -> Response {
     match serde_json::to_vec(value) {
         Ok(text) => ([(header::CONTENT_TYPE, "application/json")], text).into_response(),
         Err(error) => error_response(&Failure::new(Reason::Encoding, error.to_string())),
@@ -142,14 +142,16 @@ async fn serve_query(frontend: &HttpFrontend, request: Request) -> Result<Respon
     let body = read_body(body).await?;
     let query_string = head.uri.query().unwrap_or_default();
     let header_value = |name| head.headers.get(name).and_then(|value| value.to_str().ok());
-    let parameters = Parameters::read(query_string, header_value(header::CONTENT_TYPE), &body)?;
+    let parameters = Parameters::parse(query_string, header_value(header::CONTENT_TYPE), &body)?;
     let path_format: Option<HttpFormat> = head.uri.path().rsplit_once('.').and_then(|(_, name)| name.parse().ok());
-    if parameters.format.zip(path_format).is_some_and(|(given, named)| given != named) {
+    if parameters.format.zip(path_format).is_some_and(|(from_parameter, from_path)| from_parameter != from_path) {
         let message = format!("the format parameter contradicts the path {}; remove one of them", head.uri.path());
         return Err(Failure::new(Reason::Query, message));
     }
-    let format =
-        parameters.format.or(path_format).unwrap_or_else(|| HttpFormat::accepted(header_value(header::ACCEPT)));
+    let format = parameters
+        .format
+        .or(path_format)
+        .unwrap_or_else(|| HttpFormat::from_accept_header(header_value(header::ACCEPT)));
     if parameters.spec.allow_partial && format != HttpFormat::JsonLines {
         let message = "allow_partial needs format=jsonl, whose last line names what is missing";
         return Err(Failure::new(Reason::Query, message));
@@ -160,21 +162,24 @@ async fn serve_query(frontend: &HttpFrontend, request: Request) -> Result<Respon
     let request_key = format!("{} {query_string} {}", format.media_type(), String::from_utf8_lossy(&body));
     let reader = ReaderKey::new(caller, &head.headers, &request_key);
     // A GET that follows a HEAD must have the length and ETag that the HEAD announced.
-    let is_file = selection != ByteSelection::All || has_if_match(&head.headers) || frontend.readers.is_active(reader);
-    if is_file && !parameters.spec.allow_partial {
-        let opens = frontend.readers.opens(reader, selection, &head.headers);
+    let needs_complete_result =
+        selection != ByteSelection::All || has_if_match(&head.headers) || frontend.readers.is_active(reader);
+    if needs_complete_result && !parameters.spec.allow_partial {
+        let starts_read = frontend.readers.starts_read(reader, selection, &head.headers);
         // A new read runs the query again, because its result may also depend on the time.
-        let may_reuse = selection.is_range() && !opens;
-        if let Some(file) = frontend.file(request_key, &parameters.spec, &client, format, may_reuse).await? {
-            if opens {
-                frontend.readers.open(reader, selection, &file.layout);
+        let may_reuse = selection.is_range() && !starts_read;
+        if let Some(retained) =
+            frontend.complete_result(request_key, &parameters.spec, &client, format, may_reuse).await?
+        {
+            if starts_read {
+                frontend.readers.open(reader, selection, &retained.layout);
             }
-            frontend.readers.check(reader, selection, &head.headers, &file.layout)?;
-            return Ok(frontend.with_headers(file.part(selection, &head.headers)?, file.id, format));
+            frontend.readers.check(reader, selection, &head.headers, &retained.layout)?;
+            return Ok(frontend.with_headers(retained.to_response(selection, &head.headers)?, retained.id, format));
         }
     }
     if selection.is_range() || has_if_match(&head.headers) {
-        return Err(inexact(&format!(
+        return Err(range_failure(&format!(
             "Range and If-Match need a result of at most {} MiB, without allow_partial; download it with a plain GET",
             RETAINED_BYTES_MAX >> 20
         )));
@@ -185,7 +190,7 @@ async fn serve_query(frontend: &HttpFrontend, request: Request) -> Result<Respon
         let body = Body::from_stream(stream::empty::<Result<Bytes, Failure>>());
         return Ok(([(header::CONTENT_TYPE, format.media_type())], body).into_response());
     }
-    let coding = BodyCoding::accepted(header_value(header::ACCEPT_ENCODING).unwrap_or_default(), format);
+    let coding = BodyCoding::from_accept_encoding(header_value(header::ACCEPT_ENCODING).unwrap_or_default(), format);
     let id = frontend.service.submit(parameters.spec, &client).await?.id;
     let mut result = EncodedResult::open(&frontend.service, id, format, coding);
     // Type errors surface with the first rows, so encode those before sending the status.
@@ -223,9 +228,9 @@ impl HttpFrontend {
         Some(response)
     }
 
-    /// Returns the complete, sorted result over the current data; `None` if it exceeds [`RETAINED_BYTES_MAX`]. Only a few
-    /// are computed at a time, since each is held in memory.
-    async fn file(
+    /// Returns the complete, sorted result over the current data; `None` if it exceeds [`RETAINED_BYTES_MAX`]. Only a
+    /// few are computed at a time, since each is held in memory.
+    async fn complete_result(
         &self,
         request_key: String,
         spec: &QuerySpec,
@@ -236,13 +241,13 @@ impl HttpFrontend {
         if may_reuse && let Some(retained) = self.retained_if_current(&request_key, spec, client).await? {
             return Ok(Some(retained));
         }
-        let _permit = self.collecting.acquire().await;
+        let _permit = self.range_query_permits.acquire().await;
         // Another range of the same read may have computed it meanwhile.
         if may_reuse && let Some(retained) = self.retained_if_current(&request_key, spec, client).await? {
             return Ok(Some(retained));
         }
         let id = self.service.submit(QuerySpec { fixed_order: true, ..spec.clone() }, client).await?.id;
-        let mut result = EncodedResult::open(&self.service, id, format, BodyCoding::Identity).in_equal_slices();
+        let mut result = EncodedResult::open(&self.service, id, format, BodyCoding::Identity).with_fixed_batches();
         let (mut fragments, mut bytes) = (Vec::new(), 0);
         while let Some(fragment) = result.next().await.transpose()? {
             bytes += fragment.len();
@@ -251,9 +256,9 @@ impl HttpFrontend {
             }
             fragments.push(fragment);
         }
-        let complete = RetainedResult::new(id, result.data_version, format, fragments.concat().into());
-        self.retained.insert(request_key, complete.clone());
-        Ok(Some(complete))
+        let retained = RetainedResult::new(id, result.data_version, format, fragments.concat().into());
+        self.retained.insert(request_key, retained.clone());
+        Ok(Some(retained))
     }
 
     /// Returns the cached result if no table has changed since it was computed.
@@ -281,7 +286,7 @@ impl HttpFrontend {
         let value = |text: String| HeaderValue::try_from(text).unwrap_or(HeaderValue::from_static(""));
         let headers = response.headers_mut();
         headers.insert(header::CONTENT_TYPE, HeaderValue::from_static(format.media_type()));
-        headers.insert(UID, value(id.to_string()));
+        headers.insert(QUERY_ID_HEADER, value(id.to_string()));
         // A proxy cannot detect data changes, so it must revalidate.
         headers.insert(header::CACHE_CONTROL, HeaderValue::from_static("no-cache"));
         headers.insert(header::VARY, HeaderValue::from_static("accept, accept-encoding"));
@@ -293,7 +298,7 @@ impl HttpFrontend {
                 format!("{table}{}-{}", days.from, days.to)
             };
             let days = unassigned.iter().map(format_range).collect::<Vec<_>>().join(", ");
-            headers.insert(UNASSIGNED_DAYS, value(days));
+            headers.insert(UNASSIGNED_DAYS_HEADER, value(days));
         }
         response
     }
@@ -317,9 +322,9 @@ async fn read_body(body: Body) -> Result<Vec<u8>, Failure> {
     Ok(bytes)
 }
 
-const UID: header::HeaderName = header::HeaderName::from_static("overlay-query-id");
+const QUERY_ID_HEADER: header::HeaderName = header::HeaderName::from_static("overlay-query-id");
 /// Lists the days that exist in a dataset but cannot be assigned to any node.
-const UNASSIGNED_DAYS: header::HeaderName = header::HeaderName::from_static("overlay-days-left-out");
+const UNASSIGNED_DAYS_HEADER: header::HeaderName = header::HeaderName::from_static("overlay-days-left-out");
 
 async fn expire_results(State(frontend): State<Arc<HttpFrontend>>, request: Request, next: Next) -> Response {
     frontend.retained.remove_expired();
@@ -334,12 +339,12 @@ struct EncodedResult {
     /// `None` until the first message provides the schema.
     encoder: Option<RowEncoder>,
     /// Whether rows are regrouped into batches of a fixed size, so that equal rows produce equal bytes.
-    is_in_slices: bool,
-    slices: Option<BatchCoalescer>,
+    uses_fixed_batches: bool,
+    coalescer: Option<BatchCoalescer>,
     /// Rows that have not been encoded yet.
     batches: VecDeque<RecordBatch>,
     footer: Option<Footer>,
-    /// From the footer, once the last rows have arrived.
+    /// The data version from the footer, once the last rows have arrived.
     data_version: String,
     is_finished: bool,
 }
@@ -351,8 +356,8 @@ impl EncodedResult {
             coding,
             rows: ResultRowReader::open(service, id, None),
             encoder: None,
-            is_in_slices: false,
-            slices: None,
+            uses_fixed_batches: false,
+            coalescer: None,
             batches: VecDeque::new(),
             footer: None,
             data_version: String::new(),
@@ -361,8 +366,8 @@ impl EncodedResult {
     }
 
     /// Makes the output depend only on the rows and their order, not on how they are batched on arrival.
-    fn in_equal_slices(self) -> EncodedResult {
-        EncodedResult { is_in_slices: true, ..self }
+    fn with_fixed_batches(self) -> EncodedResult {
+        EncodedResult { uses_fixed_batches: true, ..self }
     }
 
     /// Returns the next bytes, or `None` after the last. Must not be called after an error.
@@ -390,15 +395,15 @@ impl EncodedResult {
             && let Some(encoder) = self.encoder.take()
         {
             self.data_version.clone_from(&footer.coverage.manifest_version);
-            let (end, ()) = self.write(encoder, move |encoder| encoder.finish(&footer)).await?;
+            let (final_bytes, ()) = self.write(encoder, move |encoder| encoder.finish(&footer)).await?;
             self.is_finished = true;
-            return Ok(end);
+            return Ok(final_bytes);
         }
         let FrontendBatch { rows, footer, .. } = self.rows.next().await?;
         if self.encoder.is_none() {
             self.encoder = Some(RowEncoder::new(self.format, self.coding, rows.schema_ref())?);
         }
-        self.batches = match self.is_in_slices {
+        self.batches = match self.uses_fixed_batches {
             true => self.regroup(rows, footer.is_some()).await?,
             false => [rows].into(),
         };
@@ -407,20 +412,20 @@ impl EncodedResult {
     }
 
     /// Regroups rows into batches of [`SLICE_ROWS`]. The remainder is buffered until more rows or the last rows arrive.
-    async fn regroup(&mut self, rows: RecordBatch, are_last: bool) -> Result<VecDeque<RecordBatch>, Failure> {
-        let slices = self.slices.take();
-        let cut = move || {
-            let mut slices = slices.unwrap_or_else(|| BatchCoalescer::new(rows.schema(), SLICE_ROWS));
-            slices.push_batch(rows)?;
-            if are_last {
-                slices.finish_buffered_batch()?;
+    async fn regroup(&mut self, rows: RecordBatch, is_last: bool) -> Result<VecDeque<RecordBatch>, Failure> {
+        let coalescer = self.coalescer.take();
+        let coalesce = move || {
+            let mut coalescer = coalescer.unwrap_or_else(|| BatchCoalescer::new(rows.schema(), SLICE_ROWS));
+            coalescer.push_batch(rows)?;
+            if is_last {
+                coalescer.finish_buffered_batch()?;
             }
-            let ready: VecDeque<RecordBatch> = std::iter::from_fn(|| slices.next_completed_batch()).collect();
-            Ok::<_, ArrowError>((slices, ready))
+            let ready: VecDeque<RecordBatch> = std::iter::from_fn(|| coalescer.next_completed_batch()).collect();
+            Ok::<_, ArrowError>((coalescer, ready))
         };
-        let cut = self.rows.run_on_cpu_pool(cut).await?;
-        let (slices, ready) = cut.map_err(|error| conversion_failure(&error))?;
-        self.slices = Some(slices);
+        let coalesce_result = self.rows.run_on_cpu_pool(coalesce).await?;
+        let (coalescer, ready) = coalesce_result.map_err(|error| conversion_failure(&error))?;
+        self.coalescer = Some(coalescer);
         Ok(ready)
     }
 
@@ -429,12 +434,12 @@ impl EncodedResult {
         mut encoder: RowEncoder,
         write: impl FnOnce(&mut RowEncoder) -> Result<T, Failure> + Send + 'static,
     ) -> Result<(Bytes, T), Failure> {
-        let written = self.rows.run_on_cpu_pool(move || {
+        let write_task = self.rows.run_on_cpu_pool(move || {
             let output = write(&mut encoder)?;
-            let bytes = encoder.take()?;
+            let bytes = encoder.take_output()?;
             Ok::<_, Failure>((encoder, bytes, output))
         });
-        let (encoder, bytes, output) = written.await??;
+        let (encoder, bytes, output) = write_task.await??;
         self.encoder = Some(encoder);
         self.rows.bill_sent(bytes.len());
         Ok((bytes, output))
@@ -460,7 +465,7 @@ pub(super) fn error_response(failure: &Failure) -> Response {
         "dates": failure.dates,
         "retry_after_s": failure.retry_after.map(|after| after.as_secs_f64()),
     });
-    let mut response = (status, as_json(&json!({ "error": error }))).into_response();
+    let mut response = (status, json_response(&json!({ "error": error }))).into_response();
     if let Some(after) = failure.retry_after {
         response.headers_mut().insert(header::RETRY_AFTER, HeaderValue::from(whole_seconds(after)));
     }

@@ -16,7 +16,7 @@ use overlay_core::{Date, DateRange, Team};
 use super::formats::HttpFormat;
 
 /// All supported parameters.
-const NAMES: [&str; 20] = [
+const PARAMETER_NAMES: [&str; 20] = [
     "sql",
     "table",
     "parameter",
@@ -40,7 +40,7 @@ const NAMES: [&str; 20] = [
 ];
 
 /// The parameters that define a range query. They cannot be combined with `sql`.
-const RANGE_NAMES: [&str; 12] =
+const RANGE_PARAMETER_NAMES: [&str; 12] =
     ["table", "parameter", "min", "max", "from", "to", "bbox", "agency", "site_contains", "hour", "aqi_min", "columns"];
 
 /// A parsed query request.
@@ -57,11 +57,12 @@ impl Parameters {
     /// label every body as a form, so a body counts as one only if it starts with a known name.
     ///
     /// # Errors
-    /// `QUERY` for anything that would otherwise be ignored or altered: a parameter that is unknown, repeated, empty or
-    /// wrongly encoded, and a JSON or multipart body.
-    pub fn read(query: &str, content_type: Option<&str>, body: &[u8]) -> Result<Parameters, Failure> {
+    /// `QUERY_PATH` for anything that would otherwise be ignored or altered: a parameter that is unknown, repeated,
+    /// empty or wrongly encoded, and a JSON or multipart body.
+    pub fn parse(query: &str, content_type: Option<&str>, body: &[u8]) -> Result<Parameters, Failure> {
         let body = body_text(content_type, body)?;
-        let is_form = NAMES.iter().any(|name| body.strip_prefix(name).is_some_and(|rest| rest.starts_with('=')));
+        let is_form =
+            PARAMETER_NAMES.iter().any(|name| body.strip_prefix(name).is_some_and(|rest| rest.starts_with('=')));
         let (form, statement) = if is_form { (body, "") } else { ("", body) };
         let statement = (!statement.is_empty()).then(|| Ok(("sql".to_owned(), statement.to_owned())));
         let pairs = query.split('&').chain(form.split('&')).filter(|pair| !pair.is_empty()).map(decode_pair);
@@ -74,10 +75,10 @@ impl Parameters {
             if !seen.insert(name.clone()) {
                 return Err(invalid(&name, &value, &"the parameter appears twice in the URL or body; specify it once"));
             }
-            if value.is_empty() && NAMES.contains(&&*name) {
+            if value.is_empty() && PARAMETER_NAMES.contains(&&*name) {
                 return Err(invalid(&name, "", &"the value is empty; specify a value or omit the parameter"));
             }
-            is_range |= RANGE_NAMES.contains(&&*name);
+            is_range |= RANGE_PARAMETER_NAMES.contains(&&*name);
             match &*name {
                 "sql" => sql = Some(value),
                 "table" => filter.table = Some(value),
@@ -89,19 +90,20 @@ impl Parameters {
                 "bbox" => filter.bbox = Some(parse_value("bbox", &value)?),
                 "agency" => filter.agency = Some(value),
                 "site_contains" => filter.site_contains = Some(value),
-                "hour" => filter.hour = Some(hour(&value)?),
+                "hour" => filter.hour = Some(parse_hour(&value)?),
                 "aqi_min" => filter.aqi_min = Some(parse_value("aqi_min", &value)?),
                 "columns" => filter.columns = value.split(',').map(str::to_owned).collect(),
                 "limit" => parsed.spec.limit = Some(parse_value("limit", &value)?),
-                "tz" => parsed.spec.time_zone = time_zone(&value)?,
+                "tz" => parsed.spec.time_zone = parse_time_zone(&value)?,
                 "as" => parsed.spec.team = Some(Team::from(&*value)),
                 "client" => parsed.client = Some(value),
-                "timeout" => parsed.spec.time_left = Some(seconds(&value)?),
+                "timeout" => parsed.spec.time_left = Some(parse_timeout(&value)?),
                 "allow_partial" => parsed.spec.allow_partial = parse_value("allow_partial", &value)?,
                 "format" => parsed.format = Some(parse_value("format", &value)?),
                 other => {
-                    let shown: String = other.chars().take(64).collect();
-                    let message = format!("unknown parameter {shown:?}; expected one of {}", NAMES.join(", "));
+                    let truncated_name: String = other.chars().take(64).collect();
+                    let message =
+                        format!("unknown parameter {truncated_name:?}; expected one of {}", PARAMETER_NAMES.join(", "));
                     return Err(Failure::new(Reason::Query, message));
                 }
             }
@@ -164,19 +166,19 @@ fn parse_value<T: FromStr<Err: Display>>(name: &str, value: &str) -> Result<T, F
     value.trim().parse().map_err(|error| invalid(name, value, &error))
 }
 
-fn hour(value: &str) -> Result<u8, Failure> {
+fn parse_hour(value: &str) -> Result<u8, Failure> {
     let hour: u8 = parse_value("hour", value)?;
     Some(hour).filter(|hour| *hour < 24).ok_or_else(|| invalid("hour", value, &"expected an hour from 0 to 23"))
 }
 
-fn time_zone(value: &str) -> Result<TimeZone, Failure> {
+fn parse_time_zone(value: &str) -> Result<TimeZone, Failure> {
     parse_value("tz", value).map_err(|failure| match value.replace(' ', "+").parse::<TimeZone>() {
         Ok(_) => invalid("tz", value, &"`+` means a space in a URL; write %2B for a plus sign"),
         Err(_) => failure,
     })
 }
 
-fn seconds(value: &str) -> Result<Duration, Failure> {
+fn parse_timeout(value: &str) -> Result<Duration, Failure> {
     let seconds: f64 = parse_value("timeout", value)?;
     let time = Duration::try_from_secs_f64(seconds).ok().filter(|time| !time.is_zero());
     time.ok_or_else(|| invalid("timeout", value, &"expected a number of seconds above 0"))
@@ -193,34 +195,36 @@ mod tests {
 
     #[test]
     fn parses_query_from_url_form_and_body() {
-        let range = Parameters::read(
+        let range = Parameters::parse(
             "table=other&parameter=PM2.5&min=5&max=35&from=2020-08-15&bbox=30,-125,50,-110",
             None,
             b"",
         );
-        let QueryKind::Range(filter) = range.expect("read").spec.kind else { panic!("a range") };
+        let QueryKind::Range(filter) = range.expect("the parameters are valid").spec.kind else {
+            panic!("expected a range query")
+        };
         assert_eq!(filter.table.as_deref(), Some("other"));
         assert_eq!((filter.parameter.as_deref(), filter.min, filter.max), (Some("PM2.5"), Some(5.0), Some(35.0)));
         assert_eq!(filter.dates.map(|dates| dates.from.to_string()).as_deref(), Some("20200815"));
-        assert_eq!(RANGE_NAMES, NAMES[1..=RANGE_NAMES.len()]);
+        assert_eq!(RANGE_PARAMETER_NAMES, PARAMETER_NAMES[1..=RANGE_PARAMETER_NAMES.len()]);
         let sql = "SELECT 1 + 1";
         for (query, body) in [("sql=SELECT%201+%2B+1", ""), ("", "sql=SELECT+1+%2B+1"), ("format=csv", sql)] {
-            let read = Parameters::read(query, None, body.as_bytes()).expect("read");
-            assert_eq!(read.spec.kind, QueryKind::Sql(sql.to_owned()), "{query} {body}");
+            let parsed = Parameters::parse(query, None, body.as_bytes()).expect("the parameters are valid");
+            assert_eq!(parsed.spec.kind, QueryKind::Sql(sql.to_owned()), "{query} {body}");
         }
     }
 
     #[test]
     fn openapi_lists_every_parameter() {
-        let described: serde_json::Value = serde_json::from_str(include_str!("openapi.json")).expect("JSON");
-        let parameters = described["paths"]["/api/v1/query"]["get"]["parameters"].as_array().expect("parameters");
+        let openapi: serde_json::Value = serde_json::from_str(include_str!("openapi.json")).expect("JSON");
+        let parameters = openapi["paths"]["/api/v1/query"]["get"]["parameters"].as_array().expect("parameters");
         let names: Vec<&str> = parameters.iter().filter_map(|parameter| parameter["name"].as_str()).collect();
-        assert_eq!(names, NAMES);
+        assert_eq!(names, PARAMETER_NAMES);
     }
 
     #[test]
     fn errors_name_the_invalid_parameter() {
-        for (query, part) in [
+        for (query, expected_text) in [
             ("min=x", "min=x"),
             ("minimum=5", "unknown parameter \"minimum\""),
             ("from=2020-8-15", "from=2020-8-15"),
@@ -233,10 +237,10 @@ mod tests {
             ("sql=SELECT 1&min=5", "cannot be combined with range parameters"),
             ("bbox=1,2,3", "south,west,north,east"),
         ] {
-            let failure = Parameters::read(query, None, b"").expect_err(query);
+            let failure = Parameters::parse(query, None, b"").expect_err(query);
             assert!(failure.kind == overlay_core::api::reason::FailureKind::InvalidArgument, "{query}");
-            assert!(failure.message.contains(part), "{query}: {failure}");
+            assert!(failure.message.contains(expected_text), "{query}: {failure}");
         }
-        assert!(Parameters::read("", None, &[0xff]).is_err(), "a body that is not UTF-8 is rejected");
+        assert!(Parameters::parse("", None, &[0xff]).is_err(), "a body that is not UTF-8 is rejected");
     }
 }

@@ -64,13 +64,13 @@ impl RetainedResults {
         let mut entries = self.0.lock();
         entries.retain(|entry| entry.request_key != request_key);
         entries.push(RetainedEntry { request_key, result, last_used: Instant::now() });
-        let mut left = RETAINED_BYTES_MAX;
-        let fitting = entries.iter().rev().take_while(|entry| {
-            let fits = left.checked_sub(entry.result.body.len() + entry.request_key.len());
-            left = fits.unwrap_or_default();
-            fits.is_some()
+        let mut remaining_bytes = RETAINED_BYTES_MAX;
+        let entries_that_fit = entries.iter().rev().take_while(|entry| {
+            let bytes_after = remaining_bytes.checked_sub(entry.result.body.len() + entry.request_key.len());
+            remaining_bytes = bytes_after.unwrap_or_default();
+            bytes_after.is_some()
         });
-        let excess = entries.len() - fitting.count();
+        let excess = entries.len() - entries_that_fit.count();
         entries.drain(..excess);
     }
 
@@ -90,7 +90,7 @@ impl RetainedResult {
     ///
     /// # Errors
     /// `RESULT_CHANGED` if `If-Match` names only other results.
-    pub fn part(&self, selection: ByteSelection, headers: &HeaderMap) -> Result<Response, Failure> {
+    pub fn to_response(&self, selection: ByteSelection, headers: &HeaderMap) -> Result<Response, Failure> {
         let (length, tag) = (self.body.len(), format!("\"{:016x}\"", self.layout.tag));
         let lists = headers.get_all(header::IF_MATCH).iter().filter_map(|value| value.to_str().ok());
         let is_match =
@@ -99,10 +99,10 @@ impl RetainedResult {
             let message = format!("If-Match does not name the current result, {tag}; read it again from the start");
             return Err(Failure::new(Reason::ResultChanged, message));
         }
-        let is_same = headers.get_all(header::IF_RANGE).iter().all(|named| named.as_bytes() == tag.as_bytes());
+        let if_range_matches = headers.get_all(header::IF_RANGE).iter().all(|value| value.as_bytes() == tag.as_bytes());
         let common_headers = [(header::ACCEPT_RANGES, "bytes".to_owned()), (header::ETAG, tag)];
         // A failed If-Range selects the whole result. For HEAD the server drops the body and keeps its length.
-        let Some(range) = selection.within(length).filter(|_| is_same) else {
+        let Some(range) = selection.byte_range(length).filter(|_| if_range_matches) else {
             return Ok((common_headers, self.body.clone()).into_response());
         };
         if range.is_empty() {

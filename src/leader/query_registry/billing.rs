@@ -41,7 +41,7 @@ impl QueryRegistry {
 
     /// Records that planning estimates a query to read `rows` rows. `meter` measures its costs from now on.
     /// `tables_version` identifies the tables that it reads, if its result depends on nothing else.
-    pub fn planned(&mut self, id: QueryId, rows: u64, meter: Arc<Meter>, tables_version: Option<u128>) {
+    pub fn record_plan(&mut self, id: QueryId, rows: u64, meter: Arc<Meter>, tables_version: Option<u128>) {
         self.admission.record_plan(id, rows);
         if let Some(query) = self.queries.get_mut(&id) {
             query.meter = Some(meter);
@@ -62,36 +62,36 @@ impl QueryRegistry {
     }
 
     /// See [`Admission::begin_result_work`](overlay_scheduler::admission::Admission::begin_result_work).
-    pub fn work_queued(&mut self, share: &Share) {
+    pub fn begin_result_work(&mut self, share: &Share) {
         self.admission.begin_result_work(share);
     }
 
-    /// Records that queued work has finished. Call once per [`Self::work_queued`].
-    pub fn work_done(&mut self, share: &Share, lingers_from: Option<Moment>) {
+    /// Records that queued work has finished. Call once per [`Self::begin_result_work`].
+    pub fn end_result_work(&mut self, share: &Share, lingers_from: Option<Moment>) {
         self.admission.end_result_work(share, lingers_from);
     }
 
     /// Charges the costs metered since the last call. Called while the query runs and before its permit is released.
-    pub(super) fn charge_spent(&mut self, id: QueryId) {
+    pub(super) fn charge_metered_costs(&mut self, id: QueryId) {
         let Some(query) = self.queries.get(&id) else { return };
-        let Some(spent) = query.meter.as_ref().map(|meter| meter.take()) else { return };
-        let cost = Cost { bytes_sent: spent.bytes_sent, ..Cost::cpu(spent.cpu) };
-        self.admission.charge(id, &query.share, cost, spent.rows_scanned);
+        let Some(usage) = query.meter.as_ref().map(|meter| meter.take()) else { return };
+        let cost = Cost { bytes_sent: usage.bytes_sent, ..Cost::cpu(usage.cpu) };
+        self.admission.charge(id, &query.share, cost, usage.rows_scanned);
     }
 
     /// Charges the metered costs of all running queries. An aggregate produces no rows until it ends, and may be
     /// cancelled before then.
-    pub(super) fn charge_all_spent(&mut self) {
+    pub(super) fn charge_all_metered_costs(&mut self) {
         let running = self.queries.iter().filter(|(_, query)| query.state == QueryState::Running);
         let running: Vec<QueryId> = running.map(|(id, _)| *id).collect();
-        running.into_iter().for_each(|id| self.charge_spent(id));
+        running.into_iter().for_each(|id| self.charge_metered_costs(id));
     }
 
     /// Charges results for the memory that they hold, whether or not their query is still running.
-    pub(super) fn charge_for_holding(&mut self, now: Moment) {
+    pub(super) fn charge_result_memory(&mut self, now: Moment) {
         let seconds = now.since(self.memory_charged_until).as_secs_f64();
         self.memory_charged_until = now;
-        for (id, bytes) in self.results.billable() {
+        for (id, bytes) in self.results.billable_results() {
             if let Some(query) = self.queries.get(&id) {
                 let cost = Cost { byte_seconds_held: bytes as f64 * seconds, ..Cost::default() };
                 self.admission.charge(id, &query.share, cost, 0);

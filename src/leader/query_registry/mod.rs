@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use arrow::datatypes::SchemaRef;
 use overlay_columnar::encoding::Encoding;
-use overlay_columnar::encoding::packing::{MESSAGE_BYTES, Packing};
+use overlay_columnar::encoding::packing::{MessagePacker, TARGET_MESSAGE_BYTES};
 use overlay_columnar::encoding::size::{CHUNK_BYTES_MAX, Portion};
 use overlay_core::api::failure::Failure;
 use overlay_core::api::query_id::QueryId;
@@ -33,11 +33,11 @@ use crate::delivery::{ChunkPlan, ChunkState, GoneReason};
 mod billing;
 
 /// The number of ended queries to retain. Beyond it, the oldest is removed with its result.
-const ENDED_MAX: usize = 10_000;
+const ENDED_QUERIES_MAX: usize = 10_000;
 
 /// The grace period after its deadline in which a running query may still report missing data. Its task normally ends
 /// it within half a second; this limit covers a task that is busy computing.
-const OVERDUE_MAX: Duration = Duration::from_millis(800);
+const DEADLINE_GRACE_PERIOD: Duration = Duration::from_millis(800);
 
 /// One query.
 pub struct Query {
@@ -50,13 +50,13 @@ pub struct Query {
     pub cancel_token: CancelToken,
     /// When the query times out.
     pub deadline: Moment,
-    submitted: Moment,
-    started: Option<Moment>,
+    submitted_at: Moment,
+    started_at: Option<Moment>,
     failure: Option<Failure>,
     footer: Option<Footer>,
     /// Whether some data is known to be missing.
     partial: bool,
-    /// See [`QueryRegistry::planned`].
+    /// See [`QueryRegistry::record_plan`].
     tables_version: Option<u128>,
     /// The chunk count, retained after a fully read result has been released.
     total_chunks: Option<u64>,
@@ -68,9 +68,9 @@ pub struct QueryRegistry {
     admission: Admission,
     results: ResultStore,
     queries: HashMap<QueryId, Query>,
-    ended: VecDeque<QueryId>,
-    rejected: u64,
-    admitted: u64,
+    ended_ids: VecDeque<QueryId>,
+    rejected_count: u64,
+    admitted_count: u64,
     /// The time up to which results have been charged for memory.
     memory_charged_until: Moment,
 }
@@ -110,9 +110,9 @@ impl QueryRegistry {
             admission,
             results,
             queries: HashMap::new(),
-            ended: VecDeque::new(),
-            rejected: 0,
-            admitted: 0,
+            ended_ids: VecDeque::new(),
+            rejected_count: 0,
+            admitted_count: 0,
             memory_charged_until: Moment::START,
         }
     }
@@ -130,15 +130,15 @@ impl QueryRegistry {
         match self.admission.offer(id, share.clone(), deadline, now) {
             Ok(None) => {}
             Ok(Some(displaced)) => {
-                self.rejected += 1;
+                self.rejected_count += 1;
                 self.end(displaced.id, Err(rejection_failure(&displaced.rejection)), now);
             }
             Err(error) => {
-                self.rejected += 1;
+                self.rejected_count += 1;
                 return Err(rejection_failure(&error));
             }
         }
-        self.admitted += 1;
+        self.admitted_count += 1;
         let query = Query {
             spec: Arc::new(spec),
             share,
@@ -146,8 +146,8 @@ impl QueryRegistry {
             state: QueryState::Accepted,
             cancel_token: CancelToken::default(),
             deadline,
-            submitted: now,
-            started: None,
+            submitted_at: now,
+            started_at: None,
             failure: None,
             footer: None,
             partial: false,
@@ -164,14 +164,14 @@ impl QueryRegistry {
         let id = self.admission.start_next(now)?;
         if let Some(query) = self.queries.get_mut(&id) {
             query.state = QueryState::Running;
-            query.started = Some(now);
+            query.started_at = Some(now);
             query.changed.send_replace(());
         }
         Some(id)
     }
 
     /// Returns the specification, cancellation token and deadline of a running query.
-    pub fn running(&self, id: QueryId) -> Option<(Arc<QuerySpec>, CancelToken, Moment)> {
+    pub fn running_query(&self, id: QueryId) -> Option<(Arc<QuerySpec>, CancelToken, Moment)> {
         let query = self.queries.get(&id).filter(|query| query.state == QueryState::Running)?;
         Some((Arc::clone(&query.spec), query.cancel_token.clone(), query.deadline))
     }
@@ -188,7 +188,7 @@ impl QueryRegistry {
         now: Moment,
     ) -> Result<(), Failure> {
         let Some(query) = self.queries.get(&id).filter(|query| !query.state.has_ended()) else {
-            return Err(self.unknown(id));
+            return Err(self.unavailable_failure(id));
         };
         self.results.open(id, &query.share.flow, schema, chunking, now).map_err(store_failure)
     }
@@ -218,7 +218,7 @@ impl QueryRegistry {
     /// Appends rows to a result. If they belong on disk, returns them instead; the caller then writes them and calls
     /// [`QueryRegistry::append_spilled`].
     pub fn append(&mut self, id: QueryId, portion: Portion, partial: bool) -> Result<Option<Portion>, Failure> {
-        self.charge_spent(id);
+        self.charge_metered_costs(id);
         if let Some(query) = self.queries.get_mut(&id) {
             query.partial |= partial;
         }
@@ -245,25 +245,25 @@ impl QueryRegistry {
     /// Ends a query: releases its permit and retains its result or failure for reading. Only the first call has an
     /// effect.
     pub fn end(&mut self, id: QueryId, outcome: Result<Footer, Failure>, now: Moment) {
-        self.charge_spent(id);
+        self.charge_metered_costs(id);
         if !self.admission.finish(id, now) {
             self.admission.withdraw(id);
         }
         let Some(query) = self.queries.get_mut(&id).filter(|query| !query.state.has_ended()) else { return };
         match outcome {
             Ok(mut footer) => {
-                footer.elapsed = now.since(query.submitted);
-                footer.queued = query.started.unwrap_or(now).since(query.submitted);
+                footer.elapsed = now.since(query.submitted_at);
+                footer.queue_time = query.started_at.unwrap_or(now).since(query.submitted_at);
                 footer.rows = self.results.get(id).map_or(0, |result| result.rows_so_far());
                 query.state = footer.state;
                 query.partial |= footer.state == QueryState::Partial;
                 query.footer = Some(footer);
                 self.results.finish(id, now);
-                if query.spec.wait || query.spec.in_parts {
+                if query.spec.wait_for_totals || query.spec.is_read_in_parts {
                     // The client needs the total chunk count, so fix all boundaries now.
-                    self.results.fix_all(id);
+                    self.results.fix_all_boundaries(id);
                 }
-                if query.spec.in_parts {
+                if query.spec.is_read_in_parts {
                     self.results.set_in_parts(id);
                 }
             }
@@ -286,11 +286,11 @@ impl QueryRegistry {
         // Drop the statement: it may be long, and thousands of ended queries are retained.
         query.spec = Arc::new(query.spec.options_only());
         query.changed.send_replace(());
-        self.ended.push_back(id);
+        self.ended_ids.push_back(id);
         // Skip queries that are being read. Their number is bounded by the number of connections.
-        while self.ended.len() > ENDED_MAX {
-            let unread = self.ended.iter().position(|id| !self.results.has_reader(*id));
-            let Some(oldest) = unread.and_then(|index| self.ended.remove(index)) else { break };
+        while self.ended_ids.len() > ENDED_QUERIES_MAX {
+            let removable_index = self.ended_ids.iter().position(|id| !self.results.has_reader(*id));
+            let Some(oldest) = removable_index.and_then(|index| self.ended_ids.remove(index)) else { break };
             self.results.cancel(oldest);
             self.queries.remove(&oldest);
         }
@@ -298,15 +298,15 @@ impl QueryRegistry {
 
     /// Cancels a query at a client's request, or frees its result. Returns the previous state.
     pub fn cancel(&mut self, id: QueryId, message: &str, now: Moment) -> Result<QueryState, Failure> {
-        let Some(query) = self.queries.get(&id) else { return Err(self.unknown(id)) };
-        let before = query.state;
-        if before.has_ended() {
+        let Some(query) = self.queries.get(&id) else { return Err(self.unavailable_failure(id)) };
+        let previous_state = query.state;
+        if previous_state.has_ended() {
             self.results.cancel(id);
         } else {
             query.cancel_token.cancel(CancelReason::Cancelled);
             self.end(id, Err(Failure::new(Reason::Cancelled, message)), now);
         }
-        Ok(before)
+        Ok(previous_state)
     }
 
     /// Returns the chunk at `index` and the following ones, before `until`, that are ready and fit in the same message.
@@ -315,12 +315,12 @@ impl QueryRegistry {
             Ok(chunk) => chunk,
             Err(other) => return other,
         };
-        let Ok(result) = self.results.get(id) else { return ChunkLookup::Failed(self.unknown(id)) };
+        let Ok(result) = self.results.get(id) else { return ChunkLookup::Failed(self.unavailable_failure(id)) };
         let (schema, encoding) = (Arc::clone(result.schema()), Arc::clone(result.encoding()));
-        let (mut packing, mut bytes_max) = (Packing::new(MESSAGE_BYTES), first.bytes);
+        let (mut packing, mut bytes_max) = (MessagePacker::new(TARGET_MESSAGE_BYTES), first.bytes);
         let mut chunks = vec![first];
         while let Some(last) = chunks.last()
-            && packing.add(last.estimate(&*encoding))
+            && packing.add(last.estimate_bytes(&*encoding))
             && !(last.is_last || until == Some(last.index + 1))
         {
             let Ok(next) = self.chunk(id, last.index + 1, now, ResultStore::read_chunk) else { break };
@@ -330,7 +330,7 @@ impl QueryRegistry {
             }
             chunks.push(next);
         }
-        let ends = chunks.last().is_some_and(|chunk| chunk.is_last);
+        let includes_last_chunk = chunks.last().is_some_and(|chunk| chunk.is_last);
         let query = self.queries.get(&id);
         ChunkLookup::Ready(Box::new(ReadyChunks {
             chunks,
@@ -341,14 +341,14 @@ impl QueryRegistry {
             partial: query.is_some_and(|query| query.partial),
             tables_version: query.and_then(|query| query.tables_version),
             total_chunks: self.results.get(id).ok().and_then(|result| result.total_chunks()),
-            footer: query.filter(|_| ends).and_then(|query| query.footer.clone()),
+            footer: query.filter(|_| includes_last_chunk).and_then(|query| query.footer.clone()),
         }))
     }
 
     /// Returns the schema of a result once its first rows are available.
-    pub fn columns(&mut self, id: QueryId, now: Moment) -> Result<SchemaRef, ChunkLookup> {
+    pub fn result_schema(&mut self, id: QueryId, now: Moment) -> Result<SchemaRef, ChunkLookup> {
         self.chunk(id, 0, now, ResultStore::peek_chunk)?;
-        let result = self.results.get(id).map_err(|_| ChunkLookup::Failed(self.unknown(id)))?;
+        let result = self.results.get(id).map_err(|_| ChunkLookup::Failed(self.unavailable_failure(id)))?;
         Ok(Arc::clone(result.schema()))
     }
 
@@ -361,7 +361,7 @@ impl QueryRegistry {
         now: Moment,
         fetch: impl Fn(&mut ResultStore, QueryId, u64, Moment) -> ChunkState,
     ) -> Result<ChunkPlan, ChunkLookup> {
-        let Some(query) = self.queries.get(&id) else { return Err(ChunkLookup::Failed(self.unknown(id))) };
+        let Some(query) = self.queries.get(&id) else { return Err(ChunkLookup::Failed(self.unavailable_failure(id))) };
         if let Some(failure) = &query.failure {
             return Err(ChunkLookup::Failed(failure.clone()));
         }
@@ -398,7 +398,7 @@ impl QueryRegistry {
 
     /// Returns the query's specification. Its statement is cleared once the query has ended.
     pub fn spec(&self, id: QueryId) -> Result<Arc<QuerySpec>, Failure> {
-        self.queries.get(&id).map(|query| Arc::clone(&query.spec)).ok_or_else(|| self.unknown(id))
+        self.queries.get(&id).map(|query| Arc::clone(&query.spec)).ok_or_else(|| self.unavailable_failure(id))
     }
 
     /// Releases a successful result that has been read completely and will not be requested again.
@@ -416,7 +416,7 @@ impl QueryRegistry {
     }
 
     /// Records that the last requested chunks have been encoded, and charges the query for it.
-    pub fn encoded(&mut self, id: QueryId, cost: Cost, now: Moment) {
+    pub fn record_encoding(&mut self, id: QueryId, cost: Cost, now: Moment) {
         self.charge(id, cost, 0);
         self.results.mark_encoded(id, now);
     }
@@ -428,7 +428,7 @@ impl QueryRegistry {
 
     /// Returns the progress of a query.
     pub fn status(&self, id: QueryId) -> Result<QueryStatus, Failure> {
-        let query = self.queries.get(&id).ok_or_else(|| self.unknown(id))?;
+        let query = self.queries.get(&id).ok_or_else(|| self.unavailable_failure(id))?;
         let result = self.results.get(id).ok();
         Ok(QueryStatus {
             id,
@@ -457,8 +457,8 @@ impl QueryRegistry {
     pub fn uses_most_memory(&self, flow: &Flow) -> bool {
         let mut by_flow: BTreeMap<&Flow, usize> = BTreeMap::new();
         self.plan_memory().for_each(|(_, flow, bytes)| *by_flow.entry(flow).or_default() += bytes);
-        let own = by_flow.get(flow).copied().unwrap_or(0);
-        by_flow.values().all(|bytes| *bytes <= own)
+        let flow_bytes = by_flow.get(flow).copied().unwrap_or(0);
+        by_flow.values().all(|bytes| *bytes <= flow_bytes)
     }
 
     /// Returns each running query with its flow and the memory that its plan uses on this node.
@@ -468,19 +468,19 @@ impl QueryRegistry {
     }
 
     /// Subscribes to changes in a query's progress.
-    pub fn changes(&self, id: QueryId) -> Option<watch::Receiver<()>> {
+    pub fn subscribe(&self, id: QueryId) -> Option<watch::Receiver<()>> {
         self.queries.get(&id).map(|query| query.changed.subscribe())
     }
 
     /// Ends queries that are past their deadline or idle. Call a few times per second, from a thread that plan
     /// execution cannot block.
     pub fn expire(&mut self, now: Moment) {
-        self.charge_all_spent();
-        self.charge_for_holding(now);
+        self.charge_all_metered_costs();
+        self.charge_result_memory(now);
         for ExpiredQuery { id, rejection } in self.admission.remove_expired(now) {
             let failure = match &rejection {
                 Some(cause) => {
-                    self.rejected += 1;
+                    self.rejected_count += 1;
                     rejection_failure(cause)
                 }
                 None => Failure::new(Reason::Deadline, "query deadline exceeded while waiting in the queue"),
@@ -494,7 +494,7 @@ impl QueryRegistry {
             if let Some(query) = self.queries.get(&id) {
                 query.cancel_token.cancel(CancelReason::Deadline);
             }
-            if now >= deadline + OVERDUE_MAX {
+            if now >= deadline + DEADLINE_GRACE_PERIOD {
                 let message = "query deadline exceeded during execution";
                 self.end(id, Err(Failure::new(Reason::Deadline, message)), now);
             }
@@ -504,22 +504,22 @@ impl QueryRegistry {
                 let message = "query abandoned: no client waited for or read it within limits.idle_s";
                 self.end(id, Err(Failure::new(Reason::Unattended, message)), now);
             }
-            self.forget(id);
+            self.remove_query(id);
         }
     }
 
-    fn forget(&mut self, id: QueryId) {
+    fn remove_query(&mut self, id: QueryId) {
         self.queries.remove(&id);
-        if let Some(position) = self.ended.iter().position(|ended| *ended == id) {
-            self.ended.remove(position);
+        if let Some(position) = self.ended_ids.iter().position(|ended| *ended == id) {
+            self.ended_ids.remove(position);
         }
     }
 
     /// Ends all queries because the node is shutting down.
     pub fn end_all(&mut self, message: &str, now: Moment) {
-        let running: Vec<QueryId> =
+        let unfinished: Vec<QueryId> =
             self.queries.iter().filter(|(_, query)| !query.state.has_ended()).map(|(id, _)| *id).collect();
-        for id in running {
+        for id in unfinished {
             self.end(id, Err(Failure::new(Reason::Draining, message)), now);
         }
     }
@@ -530,18 +530,18 @@ impl QueryRegistry {
     }
 
     /// Returns the admission counters.
-    pub fn admission(&self) -> AdmissionCounters {
+    pub fn admission_counters(&self) -> AdmissionCounters {
         self.admission.counters()
     }
 
     /// Returns the result store's counters.
-    pub fn results(&self) -> StoreCounters {
+    pub fn result_counters(&self) -> StoreCounters {
         self.results.counters()
     }
 
     /// Returns the numbers of queries admitted and rejected since startup.
-    pub fn totals(&self) -> (u64, u64) {
-        (self.admitted, self.rejected)
+    pub fn admission_totals(&self) -> (u64, u64) {
+        (self.admitted_count, self.rejected_count)
     }
 
     fn notify(&self, id: QueryId) {
@@ -550,7 +550,7 @@ impl QueryRegistry {
         }
     }
 
-    fn unknown(&self, id: QueryId) -> Failure {
+    fn unavailable_failure(&self, id: QueryId) -> Failure {
         unavailable(id, self.results.get(id).err().unwrap_or(GoneReason::Unknown))
     }
 }

@@ -10,7 +10,7 @@ use crate::delivery::store::StoreLimits;
 
 fn registry() -> QueryRegistry {
     let limits = AdmissionLimits { queue_capacity: 2, concurrent_max: 1, team_concurrent_max: 1, cores: 1 };
-    let strategy = fairness::by_name("strict").expect("it is in the table");
+    let strategy = fairness::by_name("strict").expect("the strategy exists");
     let store = StoreLimits { bytes_max: 1 << 20, ttl: Duration::from_secs(300), idle: Duration::from_secs(30) };
     QueryRegistry::new(Admission::new(limits, strategy), ResultStore::new(store))
 }
@@ -20,9 +20,9 @@ fn spec() -> QuerySpec {
 }
 
 fn params() -> ChunkingParams {
-    let strategy = overlay_scheduler::chunking::by_name("fixed").expect("it is in the table").into();
-    let encoding = overlay_columnar::encoding::by_name("json").expect("it is in the table").into();
-    ChunkingParams { strategy, estimate: 0, limit: None, base: 10, chunk_rows_max: 10, encoding }
+    let strategy = overlay_scheduler::chunking::by_name("fixed").expect("the strategy exists").into();
+    let encoding = overlay_columnar::encoding::by_name("json").expect("the encoding exists").into();
+    ChunkingParams { strategy, rows_estimate: 0, limit: None, chunk_size: 10, chunk_rows_max: 10, encoding }
 }
 
 fn share(query: QueryId) -> Share {
@@ -37,8 +37,8 @@ fn work_is_billed_while_a_query_runs_and_when_it_is_cancelled() {
     registry.offer(id, spec(), share(id), at(60_000), at(0)).unwrap();
     assert_eq!(registry.start_next(at(0)), Some(id));
     let meter = Arc::new(Meter::default());
-    registry.planned(id, 1000, Arc::clone(&meter), None);
-    let charged = |registry: &QueryRegistry| registry.admission().flows[&Flow(None)].charged;
+    registry.record_plan(id, 1000, Arc::clone(&meter), None);
+    let charged = |registry: &QueryRegistry| registry.admission_counters().flows[&Flow(None)].cpu_charged;
     for (spent, expected) in [(500, 500), (0, 500), (250, 750)] {
         meter.add(Usage { cpu: Duration::from_millis(spent), ..Usage::default() });
         registry.expire(at(100));
@@ -57,7 +57,7 @@ fn unresponsive_query_is_ended_after_grace_period() {
     registry.offer(first, spec(), share(first), at(1000), at(0)).unwrap();
     registry.offer(second, spec(), share(second), at(9000), at(0)).unwrap();
     assert_eq!(registry.start_next(at(0)), Some(first));
-    let (_, stop, _) = registry.running(first).unwrap();
+    let (_, cancel_token, _) = registry.running_query(first).unwrap();
     for (now, state, reason) in [
         (999, QueryState::Running, None),
         (1000, QueryState::Running, Some(CancelReason::Deadline)),
@@ -65,7 +65,7 @@ fn unresponsive_query_is_ended_after_grace_period() {
         (1800, QueryState::Expired, Some(CancelReason::Deadline)),
     ] {
         registry.expire(at(now));
-        assert_eq!((registry.status(first).unwrap().state, stop.reason()), (state, reason), "at {now} ms");
+        assert_eq!((registry.status(first).unwrap().state, cancel_token.reason()), (state, reason), "at {now} ms");
     }
     assert_eq!(registry.failure(first).unwrap().kind, FailureKind::DeadlineExceeded);
     assert_eq!(registry.start_next(at(2500)), Some(second), "its permit is free");
@@ -79,12 +79,12 @@ fn unresponsive_query_is_ended_after_grace_period() {
 fn ended_query_leaks_no_permit_or_result() {
     let at = |ms| Moment::after(Duration::from_millis(ms));
     let schema: SchemaRef = Arc::new(arrow::datatypes::Schema::empty());
-    type End = fn(&mut QueryRegistry, QueryId);
-    let ends: [(&str, End); 4] = [
+    type EndQuery = fn(&mut QueryRegistry, QueryId);
+    let ends: [(&str, EndQuery); 4] = [
         ("cancel", |registry, id| drop(registry.cancel(id, "on purpose", Moment::after(Duration::from_millis(10))))),
         ("failure", |registry, id| {
-            let lost = Failure::new(Reason::MissingPartitions, "lost");
-            registry.end(id, Err(lost), Moment::after(Duration::from_millis(10)));
+            let failure = Failure::new(Reason::MissingPartitions, "lost");
+            registry.end(id, Err(failure), Moment::after(Duration::from_millis(10)));
         }),
         ("deadline", |registry, _| registry.expire(Moment::after(Duration::from_secs(70)))),
         ("drain", |registry, _| registry.end_all("A was shut down", Moment::after(Duration::from_millis(10)))),
@@ -108,8 +108,8 @@ fn ended_query_leaks_no_permit_or_result() {
             assert!(registry.open_result(id, Arc::clone(&schema), params(), at(20)).is_err() || is_planned, "{name}");
             registry.end(id, Err(Failure::new(Reason::Cancelled, "late")), at(30));
             registry.expire(at(2_000_000));
-            let left = registry.results();
-            assert_eq!((left.results, left.bytes), (0, 0), "{name}, planned: {is_planned}");
+            let counters = registry.result_counters();
+            assert_eq!((counters.results, counters.bytes), (0, 0), "{name}, planned: {is_planned}");
         }
     }
 }
@@ -123,21 +123,21 @@ fn fully_read_result_is_released() {
     assert_eq!(registry.start_next(at(0)), Some(id));
     registry.open_result(id, Arc::new(arrow::datatypes::Schema::empty()), params(), at(1)).unwrap();
     registry.release_result(id);
-    assert_eq!(registry.results().results, 1, "it has not ended");
-    let (none, coverage) = (Duration::ZERO, CoverageSummary::default());
-    let (state, work, adopted) = (QueryState::Ready, Vec::new(), Vec::new());
+    assert_eq!(registry.result_counters().results, 1, "it has not ended");
+    let (zero, coverage) = (Duration::ZERO, CoverageSummary::default());
+    let (state, work, adopted_links) = (QueryState::Ready, Vec::new(), Vec::new());
     registry.end(
         id,
         Ok(Footer {
             id,
             state,
             rows: 0,
-            elapsed: none,
-            queued: none,
-            planned: none,
+            elapsed: zero,
+            queue_time: zero,
+            planning_time: zero,
             is_cached: false,
             work,
-            adopted,
+            adopted_links,
             coverage,
         }),
         at(2),
@@ -147,7 +147,7 @@ fn fully_read_result_is_released() {
     for _ in 0..2 {
         registry.release_result(id);
     }
-    assert_eq!((registry.results().results, registry.results().bytes), (0, 0));
+    assert_eq!((registry.result_counters().results, registry.result_counters().bytes), (0, 0));
     let status = registry.status(id).unwrap();
     assert_eq!((status.state, status.total_chunks, status.total_records), (QueryState::Ready, Some(1), Some(0)));
     assert!(
@@ -173,7 +173,7 @@ fn queued_query_that_cannot_meet_deadline_is_rejected() {
     let rejected = (Reason::DeadlineCannotBeMet, true);
     assert_eq!(outcome(ids[1]), Some(rejected), "9 s of 19 remain, and the previous query took 10 s");
     assert_eq!(outcome(ids[2]), Some((Reason::Deadline, false)));
-    assert_eq!(registry.totals(), (3, 1));
+    assert_eq!(registry.admission_totals(), (3, 1));
 }
 
 #[test]
@@ -194,7 +194,7 @@ fn finds_query_and_flow_using_most_memory() {
         registry.offer(id, spec(), Share { flow: flow.clone(), ..share(id) }, at(9000), at(0)).unwrap();
         assert_eq!(registry.start_next(at(0)), Some(id));
         let meter = Arc::new(Meter::default());
-        registry.planned(id, 1000, Arc::clone(&meter), None);
+        registry.record_plan(id, 1000, Arc::clone(&meter), None);
         meter.record_allocation(bytes);
     }
     assert_eq!(registry.largest_memory_user(), Some((QueryId(3), 70)));

@@ -8,14 +8,14 @@ use overlay_core::{DateRange, PartitionId};
 use overlay_engine::storage::disk_partition::PartitionOnDisk;
 use overlay_ingest::{Error, PartitionReplica, ReplicaStore};
 
-use super::local_partitions::LocalData;
+use super::local_partitions::LocalDataset;
 use super::read_partitions::PartitionFiles;
 use super::replicas::read_replica;
 use crate::config::{Config, DatasetConfig};
 
 /// The partitions of all datasets that are available on this host, for one date range.
 pub struct HostData {
-    datasets: Vec<Arc<LocalData>>,
+    datasets: Vec<Arc<LocalDataset>>,
     replicas: Arc<ReplicaStore>,
     /// Whether the cluster has never relied on this host's files, because the node joined later or started without any.
     files_are_optional: bool,
@@ -38,9 +38,9 @@ impl HostData {
         let files_are_optional =
             config.joined.is_some() || !config.datasets.iter().any(|dataset| config.has_files(dataset));
         let may_be_absent = had_data || !replicas.ids().is_empty() || files_are_optional;
-        let open = |dataset: &DatasetConfig| match LocalData::open(dataset, range) {
-            Err(error) if may_be_absent && error.is_not_found() => Ok(Arc::new(LocalData::absent(dataset, range))),
-            opened => opened.map(Arc::new).map_err(|error| (dataset.root.clone(), error)),
+        let open = |dataset: &DatasetConfig| match LocalDataset::open(dataset, range) {
+            Err(error) if may_be_absent && error.is_not_found() => Ok(Arc::new(LocalDataset::absent(dataset, range))),
+            result => result.map(Arc::new).map_err(|error| (dataset.root.clone(), error)),
         };
         Ok(HostData {
             datasets: config.datasets.iter().map(open).collect::<Result<_, _>>()?,
@@ -50,7 +50,7 @@ impl HostData {
     }
 
     /// Returns the datasets in configuration order.
-    pub fn datasets(&self) -> &[Arc<LocalData>] {
+    pub fn datasets(&self) -> &[Arc<LocalDataset>] {
         &self.datasets
     }
 
@@ -71,22 +71,22 @@ impl HostData {
 
     /// Reads a partition's file from the datasets only.
     pub fn read_from_datasets(&self, id: &PartitionId) -> Result<Option<PartitionReplica>, Error> {
-        self.datasets.iter().find_map(|set| set.view().read_replica(id).transpose()).transpose()
+        self.datasets.iter().find_map(|data| data.snapshot().read_replica(id).transpose()).transpose()
     }
 
     /// Returns the partition as a file that scans can read on demand, preferring this node's own replica.
     pub fn on_disk(&self, id: &PartitionId) -> Option<PartitionOnDisk> {
-        self.replicas.on_disk(id).or_else(|| self.datasets.iter().find_map(|set| set.view().on_disk(id)))
+        self.replicas.on_disk(id).or_else(|| self.datasets.iter().find_map(|data| data.snapshot().on_disk(id)))
     }
 
     /// Returns the dataset of a replica; `None` if there is no such replica or its dataset is no longer configured.
     pub fn dataset_of_replica(&self, id: &PartitionId) -> Option<DatasetId> {
         let replica = self.replicas.get(id)?;
         let name = &replica.manifest().dataset;
-        DatasetId::enumerate(&self.datasets).find(|(_, set)| set.name() == name).map(|(dataset, _)| dataset)
+        DatasetId::enumerate(&self.datasets).find(|(_, data)| data.name() == name).map(|(dataset, _)| dataset)
     }
 
-    /// Returns all partitions of all datasets, ordered by id; see [`LocalData::all_partitions`].
+    /// Returns all partitions of all datasets, ordered by id; see [`LocalDataset::all_partitions`].
     ///
     /// Returns `None` if no dataset is on this host any more. The node's last report then stands until a node that has
     /// the files contradicts it. If only some datasets are absent, their partitions are taken from the `previous`
@@ -96,36 +96,37 @@ impl HostData {
             return self.files_are_optional.then(Vec::new);
         }
         let previous = previous.or_else(|| self.files_are_optional.then_some(&[]));
-        let mut all = Vec::new();
+        let mut partitions = Vec::new();
         for (dataset, data) in DatasetId::enumerate(&self.datasets) {
             match data.is_absent() {
-                true => all.extend(previous?.iter().filter(|known| known.dataset == dataset).cloned()),
-                false => all.extend(data.all_partitions().into_iter().map(|known| KnownPartition { dataset, ..known })),
+                true => partitions.extend(previous?.iter().filter(|partition| partition.dataset == dataset).cloned()),
+                false => partitions
+                    .extend(data.all_partitions().into_iter().map(|partition| KnownPartition { dataset, ..partition })),
             }
         }
-        all.sort_by_key(|known| (known.id, known.dataset));
-        Some(all)
+        partitions.sort_by_key(|partition| (partition.id, partition.dataset));
+        Some(partitions)
     }
 
     /// Returns the number of CSV files from which these partitions are built.
-    pub fn csv_files(&self, ids: &[PartitionId]) -> u64 {
-        self.datasets.iter().map(|data| data.csv_files(ids)).sum()
+    pub fn csv_file_count(&self, ids: &[PartitionId]) -> u64 {
+        self.datasets.iter().map(|data| data.csv_file_count(ids)).sum()
     }
 
     /// Describes the sources of the rows, listing a source once if all datasets share it.
-    pub fn source(&self) -> String {
+    pub fn describe_sources(&self) -> String {
         let mut sources: Vec<String> = self.datasets.iter().map(|data| data.source().to_string()).collect();
         sources.dedup();
         sources.join(", ")
     }
 
     /// Returns a note for the operator if any data source is unusual.
-    pub fn remark(&self) -> Option<String> {
+    pub fn source_warning(&self) -> Option<String> {
         // A node that joined later is not expected to have files.
         if self.files_are_optional && self.datasets.iter().all(|data| data.is_absent()) {
             return None;
         }
-        let remarks: Vec<String> = self.datasets.iter().filter_map(|data| data.remark()).collect();
-        (!remarks.is_empty()).then(|| remarks.join("; "))
+        let warnings: Vec<String> = self.datasets.iter().filter_map(|data| data.source_warning()).collect();
+        (!warnings.is_empty()).then(|| warnings.join("; "))
     }
 }

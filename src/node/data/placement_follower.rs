@@ -21,45 +21,45 @@ use overlay_engine::storage::store::Store;
 use tokio::time::Instant;
 
 use super::local_datasets::HostData;
-use super::local_partitions::LocalData;
-use super::read_partitions::{LoadError, PartitionFiles, fill};
+use super::local_partitions::LocalDataset;
+use super::read_partitions::{LoadError, PartitionFiles, load_partitions};
 use super::reload::DatasetReloader;
 use super::replicas::{ObtainError, ReplicaExchange, quarantine};
-use super::source::memory_bytes;
+use super::source::estimate_memory_bytes;
 use crate::node::membership::Membership;
 use crate::node::runtime::{os, periodic};
 
 /// The interval between checks for a newer cache.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// The delay before retrying a partition whose local files are unusable.
-const RETRY_PAUSE: Duration = Duration::from_secs(10);
+const LOCAL_RETRY_DELAY: Duration = Duration::from_secs(10);
 /// The delay before requesting a partition from other nodes again. They may still be loading it.
-const FETCH_RETRY_PAUSE: Duration = Duration::from_secs(1);
+const FETCH_RETRY_DELAY: Duration = Duration::from_secs(1);
 /// The number of failed fetches after which the failure is no longer considered transient and is logged.
 const LOG_AFTER_ATTEMPTS: u32 = 10;
 /// The number of replicas created concurrently.
 const CONCURRENT_FETCHES: usize = 2;
 /// How long replicas are fetched before they are loaded and announced. Each round takes time proportional to the total
 /// number of partitions, so rounds of a fixed size would make a repair quadratic.
-const OBTAIN_ROUND: Duration = Duration::from_secs(3);
+const FETCH_ROUND_DURATION: Duration = Duration::from_secs(3);
 
 /// The partitions that failed to load. Bounded by the total number of partitions.
 type Retries = BTreeMap<PartitionId, Retry>;
 
 /// The time of a partition's next attempt, and the number of attempts so far.
 struct Retry {
-    at: Instant,
+    due_at: Instant,
     attempts: u32,
 }
 
 /// Follows the placement until the node stops or loading fails.
-pub async fn keep_loaded(
+pub async fn follow_placement(
     exchange: Arc<ReplicaExchange>,
     store: Arc<Store>,
     data: Arc<HostData>,
 ) -> Result<Infallible, LoadError> {
     let membership = Arc::clone(&exchange.node.membership);
-    let mut placements = membership.placements();
+    let mut placements = membership.placement_changes();
     let mut changes = membership.changes();
     let mut reloaders = DatasetReloader::for_each_dataset(&membership, &store, &data, exchange.threads);
     let loader = Loader { exchange, membership, store, data };
@@ -68,18 +68,18 @@ pub async fn keep_loaded(
     loop {
         let placement = placements.borrow_and_update().clone();
         if let Some(placement) = placement {
-            let required = loader.required(&placement);
+            let required = loader.required_partitions(&placement);
             retries.retain(|id, _| required.contains(id));
-            let is_due = |id: &PartitionId| retries.get(id).is_none_or(|retry| retry.at <= Instant::now());
+            let is_due = |id: &PartitionId| retries.get(id).is_none_or(|retry| retry.due_at <= Instant::now());
             let due = required.iter().copied().filter(is_due).collect();
-            let loaded = loader.load_missing(&required, due, &retries).await;
+            let load_result = loader.load_missing(&required, due, &retries).await;
             // A file may have disappeared because a newer cache no longer lists it.
-            let all_loaded = loaded.as_ref().is_ok_and(BTreeMap::is_empty);
+            let all_loaded = load_result.as_ref().is_ok_and(BTreeMap::is_empty);
             if !all_loaded && poll_reloads(&mut reloaders).await {
                 retries.clear();
                 continue;
             }
-            for (id, error) in loaded? {
+            for (id, error) in load_result? {
                 schedule_retry(&mut retries, id, &error);
             }
             loader.drop_unneeded(&placement, &required);
@@ -111,12 +111,12 @@ async fn poll_reloads(reloaders: &mut [DatasetReloader]) -> bool {
 /// Skips a partition until its next retry. Other rows must not be served under its id, so a reported gap is the only
 /// correct outcome.
 fn schedule_retry(retries: &mut Retries, id: PartitionId, cause: &ObtainError) {
-    let (pause, log_at_attempt, hint) = match cause {
-        ObtainError::Local(error) => (RETRY_PAUSE, 1, error.hint()),
-        ObtainError::Remote(_) => (FETCH_RETRY_PAUSE, LOG_AFTER_ATTEMPTS, None),
+    let (delay, log_at_attempt, hint) = match cause {
+        ObtainError::Local(error) => (LOCAL_RETRY_DELAY, 1, error.hint()),
+        ObtainError::Remote(_) => (FETCH_RETRY_DELAY, LOG_AFTER_ATTEMPTS, None),
     };
     let attempts = retries.get(&id).map_or(0, |retry| retry.attempts).saturating_add(1);
-    retries.insert(id, Retry { at: Instant::now() + pause, attempts });
+    retries.insert(id, Retry { due_at: Instant::now() + delay, attempts });
     if attempts != log_at_attempt {
         return;
     }
@@ -139,20 +139,23 @@ impl Loader {
     /// These are the partitions placed on it, plus its replicas that some designated node does not store yet, because
     /// they may be the only ones. A partition is excluded if this host's files for that date now have a different id
     /// while other nodes still report the old one.
-    fn required(&self, placement: &Placement) -> BTreeSet<PartitionId> {
-        let local: BTreeSet<PartitionId> = self.data.datasets().iter().flat_map(|set| ids(set)).collect();
+    fn required_partitions(&self, placement: &Placement) -> BTreeSet<PartitionId> {
+        let local: BTreeSet<PartitionId> =
+            self.data.datasets().iter().flat_map(|dataset| partition_ids(dataset)).collect();
         let catalog = self.membership.catalog();
         let must_fetch = |id: &PartitionId| {
             // Partitions of added datasets have no source files on any host.
             if placement.added.contains(id) {
                 return true;
             }
-            let set = catalog.entry(id).and_then(|entry| entry.partition.dataset.get_in(self.data.datasets()));
-            set.is_some_and(|set| set.partitions().binary_search_by_key(&id.date, |known| known.id.date).is_err())
+            let dataset = catalog.entry(id).and_then(|entry| entry.partition.dataset.get_in(self.data.datasets()));
+            dataset.is_some_and(|dataset| {
+                dataset.partitions().binary_search_by_key(&id.date, |partition| partition.id.date).is_err()
+            })
         };
         let placed = placement.partitions_on(self.membership.me()).into_iter();
         let is_needed =
-            |id: &PartitionId| placement.holders.contains_key(id) && !self.is_fully_replicated(placement, id);
+            |id: &PartitionId| placement.replica_nodes.contains_key(id) && !self.is_fully_replicated(placement, id);
         let mut required: BTreeSet<PartitionId> = placed.filter(|id| local.contains(id) || must_fetch(id)).collect();
         required.extend(self.data.replicas().ids().into_iter().filter(is_needed));
         required
@@ -160,7 +163,7 @@ impl Loader {
 
     /// Returns whether all nodes on which the partition is placed are serving it.
     fn is_fully_replicated(&self, placement: &Placement, id: &PartitionId) -> bool {
-        placement.holders.get(id).is_some_and(|nodes| self.membership.is_held_by_all(id, nodes))
+        placement.replica_nodes.get(id).is_some_and(|nodes| self.membership.is_held_by_all(id, nodes))
     }
 
     /// Loads the partitions in `due` that are not loaded yet. Returns those that could not be obtained, with the cause.
@@ -176,52 +179,59 @@ impl Loader {
         let (node_state, _) = membership.node_state();
         if missing.is_empty() {
             if matches!(node_state, NodeState::Waiting | NodeState::Loading) {
-                membership.set_held(store, NodeState::Ready);
+                membership.set_served_partitions(store, NodeState::Ready);
             }
             return Ok(BTreeMap::new());
         }
-        let max = membership.config().limits.data_bytes_max;
+        let bytes_max = membership.config().limits.data_bytes_max;
         // Partitions parsed from CSV have no file that scans could read, so they must fit in memory and are loaded
         // first.
-        let (parsed, cached): (Vec<_>, Vec<_>) = data.datasets().iter().partition(|data| data.source().is_parsed());
+        let (csv_datasets, cached_datasets): (Vec<_>, Vec<_>) =
+            data.datasets().iter().partition(|data| data.source().is_csv());
         let has_no_replica = |id: &PartitionId| data.replicas().get(id).is_none();
-        let parsed_bytes = || memory_of(&parsed, &required.iter().copied().filter(has_no_replica).collect());
+        let csv_memory_bytes =
+            || estimate_memory(&csv_datasets, &required.iter().copied().filter(has_no_replica).collect());
         // Retries do not put the node in the loading state; they are announced only if they succeed.
-        let is_new = !missing.iter().all(|id| retries.contains_key(id));
-        if is_new {
-            membership.set_held(store, NodeState::Loading);
+        let has_first_attempts = !missing.iter().all(|id| retries.contains_key(id));
+        if has_first_attempts {
+            membership.set_served_partitions(store, NodeState::Loading);
         }
-        let mut failed = BTreeMap::new();
-        if parsed_bytes() > max {
+        let mut failures = BTreeMap::new();
+        if csv_memory_bytes() > bytes_max {
             // The parsed partitions exceed the limit, perhaps after taking over those of other nodes. Create replicas,
             // which can stay on disk.
-            self.obtain(missing.iter().copied().filter(has_no_replica), &mut failed).await;
-            let needed = parsed_bytes();
-            if needed > max {
-                return Err(LoadError::TooLarge { needed, max });
+            self.obtain_replicas(missing.iter().copied().filter(has_no_replica), &mut failures).await;
+            let needed = csv_memory_bytes();
+            if needed > bytes_max {
+                return Err(LoadError::TooLarge { needed, max: bytes_max });
             }
         }
-        self.free_memory(memory_of(&parsed, &missing), max);
-        self.load_replicas(&mut missing, &mut failed, max).await?;
-        for set in parsed.into_iter().chain(cached) {
-            let in_dataset: Vec<PartitionId> = ids(set).into_iter().filter(|id| missing.contains(id)).collect();
-            let errors = self.fill(in_dataset.clone(), set.view(), max).await?;
+        self.free_memory(estimate_memory(&csv_datasets, &missing), bytes_max);
+        self.load_replicas(&mut missing, &mut failures, bytes_max).await?;
+        for dataset in csv_datasets.into_iter().chain(cached_datasets) {
+            let in_dataset: Vec<PartitionId> =
+                partition_ids(dataset).into_iter().filter(|id| missing.contains(id)).collect();
+            let errors = self.load_into_store(in_dataset.clone(), dataset.snapshot(), bytes_max).await?;
             missing.retain(|id| in_dataset.binary_search(id).is_err() || errors.contains_key(id));
-            failed.extend(errors.into_iter().map(|(id, error)| (id, ObtainError::Local(error))));
+            failures.extend(errors.into_iter().map(|(id, error)| (id, ObtainError::Local(error))));
         }
         // Fetch in rounds, so that fetched partitions are served promptly and placement changes take effect.
         let started = Instant::now();
-        self.obtain(missing.iter().copied().take_while(|_| started.elapsed() < OBTAIN_ROUND), &mut failed).await;
-        self.load_replicas(&mut missing, &mut failed, max).await?;
-        failed.retain(|id, _| missing.contains(id));
-        if missing.len() > failed.len() {
-            membership.set_held(store, NodeState::Loading);
-            return Ok(failed);
+        self.obtain_replicas(
+            missing.iter().copied().take_while(|_| started.elapsed() < FETCH_ROUND_DURATION),
+            &mut failures,
+        )
+        .await;
+        self.load_replicas(&mut missing, &mut failures, bytes_max).await?;
+        failures.retain(|id, _| missing.contains(id));
+        if missing.len() > failures.len() {
+            membership.set_served_partitions(store, NodeState::Loading);
+            return Ok(failures);
         }
-        if !is_new && store.ids().len() == loaded.len() {
-            return Ok(failed);
+        if !has_first_attempts && store.ids().len() == loaded.len() {
+            return Ok(failures);
         }
-        membership.set_held(store, NodeState::Ready);
+        membership.set_served_partitions(store, NodeState::Ready);
         tracing::info!(
             partitions = store.ids().len(),
             on_disk = store.ids_on_disk().len(),
@@ -229,7 +239,7 @@ impl Loader {
             bytes = store.memory_bytes(),
             "ready"
         );
-        Ok(failed)
+        Ok(failures)
     }
 
     /// Loads the `missing` partitions of which this node has a replica, and removes them from `missing`. Corrupt
@@ -237,68 +247,70 @@ impl Loader {
     async fn load_replicas(
         &self,
         missing: &mut BTreeSet<PartitionId>,
-        failed: &mut BTreeMap<PartitionId, ObtainError>,
-        max: u64,
+        failures: &mut BTreeMap<PartitionId, ObtainError>,
+        bytes_max: u64,
     ) -> Result<(), LoadError> {
         let replicas = self.data.replicas();
         let replicated: Vec<PartitionId> = missing.iter().copied().filter(|id| replicas.get(id).is_some()).collect();
-        let unreadable = self.fill(replicated.clone(), Arc::clone(replicas), max).await?;
+        let unreadable = self.load_into_store(replicated.clone(), Arc::clone(replicas), bytes_max).await?;
         missing.retain(|id| replicated.binary_search(id).is_err() || unreadable.contains_key(id));
         for (id, error) in unreadable {
             if error.is_corruption() {
                 quarantine(replicas, &id, &error);
             }
-            failed.insert(id, ObtainError::Local(error));
+            failures.insert(id, ObtainError::Local(error));
         }
         Ok(())
     }
 
     /// Loads partitions into the store and returns those that could not be read.
-    async fn fill(
+    async fn load_into_store(
         &self,
         partitions: Vec<PartitionId>,
         files: Arc<impl PartitionFiles + Send + 'static>,
-        max: u64,
+        bytes_max: u64,
     ) -> Result<BTreeMap<PartitionId, overlay_ingest::Error>, LoadError> {
         if partitions.is_empty() {
             return Ok(BTreeMap::new());
         }
         let store = Arc::clone(&self.store);
-        let filled = self.exchange.threads.blocking(move || fill(&store, &*files, &partitions, max)).await;
-        let filled = filled.map_err(|error| LoadError::Interrupted(error.to_string()))??;
+        let result =
+            self.exchange.threads.run_blocking(move || load_partitions(&store, &*files, &partitions, bytes_max)).await;
+        let outcome = result.map_err(|error| LoadError::Interrupted(error.to_string()))??;
         // Decoding temporarily needs several times the memory of the loaded data.
         os::release_freed_memory();
-        self.membership.add_partition_stats(&filled.stats);
-        Ok(filled.failed)
+        self.membership.add_partition_stats(&outcome.stats);
+        Ok(outcome.failed)
     }
 
     /// Creates replicas from this host's files or from other nodes. A failure is recorded only if the partition has no
     /// local error already.
-    async fn obtain(
+    async fn obtain_replicas(
         &self,
         partitions: impl Iterator<Item = PartitionId>,
-        failed: &mut BTreeMap<PartitionId, ObtainError>,
+        failures: &mut BTreeMap<PartitionId, ObtainError>,
     ) {
-        let fetched = stream::iter(partitions)
+        let fetches = stream::iter(partitions)
             .map(|id| async move { (id, self.exchange.obtain(id).await) })
             .buffer_unordered(CONCURRENT_FETCHES);
-        for (id, outcome) in fetched.collect::<Vec<_>>().await {
+        for (id, outcome) in fetches.collect::<Vec<_>>().await {
             if let Err(error) = outcome {
-                failed.entry(id).or_insert(error);
+                failures.entry(id).or_insert(error);
             }
         }
     }
 
     /// Moves partitions out of memory, to be read from their files, until `needed` more bytes fit.
-    fn free_memory(&self, needed: u64, max: u64) {
+    fn free_memory(&self, needed: u64, bytes_max: u64) {
         let on_disk: BTreeSet<PartitionId> = self.store.ids_on_disk().into_iter().collect();
-        let mut used = self.store.memory_bytes();
+        let mut used_bytes = self.store.memory_bytes();
         for id in self.store.ids().into_iter().filter(|id| !on_disk.contains(id)) {
-            if used.saturating_add(needed) <= max {
+            if used_bytes.saturating_add(needed) <= bytes_max {
                 return;
             }
             if let Some(file) = self.data.on_disk(&id) {
-                used = used.saturating_sub(self.store.get(&id).map_or(0, |partition| partition.memory_bytes));
+                used_bytes = used_bytes
+                    .saturating_sub(self.store.get_in_memory(&id).map_or(0, |partition| partition.memory_bytes));
                 self.store.insert_on_disk(file);
             }
         }
@@ -314,7 +326,7 @@ impl Loader {
             }
             // Keep a partition that is placed here under the id that other nodes still report, although this host's
             // files have changed.
-            let is_placed_here = placement.holders.get(&id).is_some_and(|nodes| nodes.contains(membership.me()));
+            let is_placed_here = placement.replica_nodes.get(&id).is_some_and(|nodes| nodes.contains(membership.me()));
             if !is_placed_here && self.is_fully_replicated(placement, &id) {
                 store.remove(&id);
                 has_dropped = true;
@@ -322,21 +334,25 @@ impl Loader {
         }
         if has_dropped {
             os::release_freed_memory();
-            membership.set_held(store, NodeState::Ready);
+            membership.set_served_partitions(store, NodeState::Ready);
         }
     }
 }
 
-fn ids(data: &LocalData) -> Vec<PartitionId> {
-    data.partitions().iter().map(|known| known.id).collect()
+fn partition_ids(data: &LocalDataset) -> Vec<PartitionId> {
+    data.partitions().iter().map(|partition| partition.id).collect()
 }
 
 /// Estimates the memory needed by those `partitions` that belong to `datasets`.
-fn memory_of(datasets: &[&Arc<LocalData>], partitions: &BTreeSet<PartitionId>) -> u64 {
-    let dataset_bytes = |data: &&Arc<LocalData>| -> u64 {
-        let known = data.partitions();
-        let selected = known.iter().filter(|known| partitions.contains(&known.id));
-        selected.map(|known| memory_bytes(known.stats.as_ref().map(|stats| stats.rows), known.csv_bytes)).sum()
+fn estimate_memory(datasets: &[&Arc<LocalDataset>], partitions: &BTreeSet<PartitionId>) -> u64 {
+    let dataset_bytes = |data: &&Arc<LocalDataset>| -> u64 {
+        let dataset_partitions = data.partitions();
+        let selected = dataset_partitions.iter().filter(|partition| partitions.contains(&partition.id));
+        selected
+            .map(|partition| {
+                estimate_memory_bytes(partition.stats.as_ref().map(|stats| stats.rows), partition.csv_bytes)
+            })
+            .sum()
     };
     datasets.iter().map(dataset_bytes).sum()
 }

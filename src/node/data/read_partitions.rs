@@ -59,7 +59,7 @@ pub(crate) struct LoadOutcome {
 ///
 /// # Errors
 /// Fails only if a thread cannot start or panics.
-pub(crate) fn fill(
+pub(crate) fn load_partitions(
     store: &Store,
     files: &dyn PartitionFiles,
     ids: &[PartitionId],
@@ -80,10 +80,10 @@ pub(crate) fn fill(
             Err(error) => return Some((*id, Err(error))),
         };
         let (partition, compacted) = compact(partition)?;
-        let reserved = free_bytes
+        let reservation = free_bytes
             .fetch_update(Ordering::Relaxed, Ordering::Relaxed, |free| free.checked_sub(compacted.memory_bytes));
         match on_disk {
-            Some(on_disk) if reserved.is_err() => {
+            Some(on_disk) if reservation.is_err() => {
                 free_bytes.store(0, Ordering::Relaxed);
                 store.insert_on_disk(on_disk);
             }
@@ -95,12 +95,12 @@ pub(crate) fn fill(
     // decoder's temporary memory could not be returned to the system. These are plain threads, because a rayon worker
     // that waits for another pool steals the next partition onto its own stack, and thousands of partitions overflow
     // it.
-    let next = AtomicUsize::new(0);
+    let next_index = AtomicUsize::new(0);
     let decode = || -> Result<Vec<_>, LoadError> {
         thread::scope(|scope| {
             let ((send_decoded, decoded), (send_compacted, compacted)) =
                 (sync_channel::<Partition>(1), sync_channel(1));
-            let partner = spawn(scope, "keep", move || {
+            let compactor = spawn(scope, "keep", move || {
                 for partition in decoded {
                     let compacted = MemoryPartition::new(&partition);
                     // Fails only if the decoding thread has panicked, which also ends this loop.
@@ -108,20 +108,20 @@ pub(crate) fn fill(
                 }
             })?;
             let compact = |partition| send_decoded.send(partition).ok().and_then(|()| compacted.recv().ok());
-            let claimed = std::iter::from_fn(|| ids.get(next.fetch_add(1, Ordering::Relaxed)));
-            let loaded = claimed.filter_map(|id| load(id, &compact)).collect();
+            let claimed_ids = std::iter::from_fn(|| ids.get(next_index.fetch_add(1, Ordering::Relaxed)));
+            let loaded = claimed_ids.filter_map(|id| load(id, &compact)).collect();
             drop(send_decoded);
-            join(partner).map(|()| loaded)
+            join(compactor).map(|()| loaded)
         })
     };
     let thread_count = thread::available_parallelism().map_or(1, usize::from).min(ids.len());
-    let loaded: Vec<Result<Vec<_>, LoadError>> = thread::scope(|scope| {
+    let results: Vec<Result<Vec<_>, LoadError>> = thread::scope(|scope| {
         let decoders: Vec<_> = (0..thread_count).map(|_| spawn(scope, "load", decode)).collect();
         decoders.into_iter().map(|decoder| join(decoder?)?).collect()
     });
-    let loaded = loaded.into_iter().collect::<Result<Vec<_>, _>>()?;
+    let results = results.into_iter().collect::<Result<Vec<_>, _>>()?;
     let mut outcome = LoadOutcome::default();
-    for (id, stats) in loaded.into_iter().flatten() {
+    for (id, stats) in results.into_iter().flatten() {
         match stats {
             Ok(stats) => drop(outcome.stats.insert(id, stats)),
             Err(error) => drop(outcome.failed.insert(id, error)),
@@ -136,11 +136,11 @@ fn spawn<'scope, T: Send + 'scope>(
     name: &str,
     work: impl FnOnce() -> T + Send + 'scope,
 ) -> Result<ScopedJoinHandle<'scope, T>, LoadError> {
-    let started = thread::Builder::new().name(name.to_owned()).spawn_scoped(scope, || {
+    let spawn_result = thread::Builder::new().name(name.to_owned()).spawn_scoped(scope, || {
         init_scan_thread();
         work()
     });
-    started.map_err(|error| LoadError::Interrupted(error.to_string()))
+    spawn_result.map_err(|error| LoadError::Interrupted(error.to_string()))
 }
 
 /// Waits until the thread has exited, which frees the memory that it cached.

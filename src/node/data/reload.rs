@@ -20,9 +20,9 @@ use overlay_engine::storage::store::Store;
 use tokio::time::Instant;
 
 use super::local_datasets::HostData;
-use super::local_partitions::{LocalData, NewerData};
-use super::read_partitions::{LoadError, fill};
-use super::source::ROW_BYTES;
+use super::local_partitions::{LocalDataset, NewerSnapshot};
+use super::read_partitions::{LoadError, load_partitions};
+use super::source::ROW_BYTES_MAX;
 use crate::node::membership::Membership;
 use crate::node::runtime::environment::Threads;
 use crate::node::runtime::os;
@@ -36,14 +36,14 @@ pub struct DatasetReloader {
     membership: Arc<Membership>,
     store: Arc<Store>,
     /// All datasets on this host, because one announcement covers them all.
-    host: Arc<HostData>,
+    host_data: Arc<HostData>,
     dataset: DatasetId,
-    data: Arc<LocalData>,
+    data: Arc<LocalDataset>,
     threads: Threads,
     /// Partitions of the dataset that may still be in the store but are no longer in the source files.
-    old: BTreeSet<PartitionId>,
+    old_partitions: BTreeSet<PartitionId>,
     /// The time at which each old partition was first seen to be replaced.
-    replaced: BTreeMap<PartitionId, Instant>,
+    replaced_at: BTreeMap<PartitionId, Instant>,
 }
 
 impl DatasetReloader {
@@ -51,28 +51,30 @@ impl DatasetReloader {
     pub fn for_each_dataset(
         membership: &Arc<Membership>,
         store: &Arc<Store>,
-        host: &Arc<HostData>,
+        host_data: &Arc<HostData>,
         threads: Threads,
     ) -> Vec<DatasetReloader> {
-        let new = |(dataset, data): (DatasetId, &Arc<LocalData>)| DatasetReloader {
+        let new_reloader = |(dataset, data): (DatasetId, &Arc<LocalDataset>)| DatasetReloader {
             membership: Arc::clone(membership),
             store: Arc::clone(store),
-            host: Arc::clone(host),
+            host_data: Arc::clone(host_data),
             dataset,
             data: Arc::clone(data),
             threads,
-            old: BTreeSet::new(),
-            replaced: BTreeMap::new(),
+            old_partitions: BTreeSet::new(),
+            replaced_at: BTreeMap::new(),
         };
-        DatasetId::enumerate(host.datasets()).map(new).collect()
+        DatasetId::enumerate(host_data.datasets()).map(new_reloader).collect()
     }
 
     /// Returns the partitions of this dataset that are in the store.
     fn stored_partitions(&self) -> BTreeSet<PartitionId> {
-        let known: BTreeSet<PartitionId> = self.data.partitions().iter().map(|known| known.id).collect();
+        let current_ids: BTreeSet<PartitionId> = self.data.partitions().iter().map(|partition| partition.id).collect();
         // A partition fetched from another node can be attributed only through its replica.
         let is_in_dataset = |id: &PartitionId| {
-            known.contains(id) || self.old.contains(id) || self.host.dataset_of_replica(id) == Some(self.dataset)
+            current_ids.contains(id)
+                || self.old_partitions.contains(id)
+                || self.host_data.dataset_of_replica(id) == Some(self.dataset)
         };
         self.store.ids().into_iter().filter(is_in_dataset).collect()
     }
@@ -91,75 +93,77 @@ impl DatasetReloader {
 
     async fn try_reload(&mut self) -> Result<bool, LoadError> {
         let data = Arc::clone(&self.data);
-        let checked = self.threads.blocking(move || data.poll_newer()).await;
-        let Some(newer) = checked.map_err(|error| LoadError::Interrupted(error.to_string()))?? else {
+        let poll_result = self.threads.run_blocking(move || data.poll_newer()).await;
+        let Some(newer) = poll_result.map_err(|error| LoadError::Interrupted(error.to_string()))?? else {
             return Ok(false);
         };
         let stored = self.stored_partitions();
         let dates: BTreeSet<Date> = stored.iter().map(|id| id.date).collect();
-        let replacing: Vec<PartitionId> = newer.partitions().iter().map(|known| known.id).collect();
-        let replacing: Vec<PartitionId> =
-            replacing.into_iter().filter(|id| dates.contains(&id.date) && !stored.contains(id)).collect();
-        self.evict_old_if_needed(&newer, &replacing);
+        let new_ids: Vec<PartitionId> = newer.partitions().iter().map(|partition| partition.id).collect();
+        let replacement_ids: Vec<PartitionId> =
+            new_ids.into_iter().filter(|id| dates.contains(&id.date) && !stored.contains(id)).collect();
+        self.evict_old_if_needed(&newer, &replacement_ids);
         let store = Arc::clone(&self.store);
-        let count = replacing.len();
-        let max = self.membership.config().limits.data_bytes_max;
-        let loaded = self.threads.blocking(move || {
+        let replacement_count = replacement_ids.len();
+        let bytes_max = self.membership.config().limits.data_bytes_max;
+        let load_task = self.threads.run_blocking(move || {
             // A partition that fails to load is retried and reported once the new version is in use.
-            fill(&store, newer.view(), &replacing, max)?;
-            Ok::<NewerData, LoadError>(newer)
+            load_partitions(&store, newer.snapshot(), &replacement_ids, bytes_max)?;
+            Ok::<NewerSnapshot, LoadError>(newer)
         });
-        let newer = loaded.await.map_err(|error| LoadError::Interrupted(error.to_string()))??;
+        let newer = load_task.await.map_err(|error| LoadError::Interrupted(error.to_string()))??;
         // Decoding temporarily uses several times the memory of the loaded data.
         os::release_freed_memory();
-        self.old = stored;
+        self.old_partitions = stored;
         self.data.adopt(newer);
-        self.membership.set_known(|before| self.host.all_partitions(before), &self.store);
-        tracing::info!(replaced = count, "reloaded the re-ingested dataset");
+        self.membership.set_source_partitions(|previous| self.host_data.all_partitions(previous), &self.store);
+        tracing::info!(replaced = replacement_count, "reloaded the re-ingested dataset");
         Ok(true)
     }
 
     /// Evicts the old partitions if they do not fit in memory together with the new ones.
-    fn evict_old_if_needed(&self, newer: &NewerData, replacing: &[PartitionId]) {
-        let max = self.membership.config().limits.data_bytes_max;
-        let is_new = |id: &PartitionId| newer.partitions().binary_search_by_key(id, |known| known.id).is_ok();
-        let added = newer.partitions().iter().filter(|known| replacing.binary_search(&known.id).is_ok());
-        let added: u64 = added.filter_map(|known| known.stats.as_ref().map(|stats| stats.rows)).sum();
-        if self.store.memory_bytes().saturating_add(added.saturating_mul(ROW_BYTES)) <= max {
+    fn evict_old_if_needed(&self, newer: &NewerSnapshot, replacement_ids: &[PartitionId]) {
+        let bytes_max = self.membership.config().limits.data_bytes_max;
+        let is_new = |id: &PartitionId| newer.partitions().binary_search_by_key(id, |partition| partition.id).is_ok();
+        let replacements =
+            newer.partitions().iter().filter(|partition| replacement_ids.binary_search(&partition.id).is_ok());
+        let added_rows: u64 =
+            replacements.filter_map(|partition| partition.stats.as_ref().map(|stats| stats.rows)).sum();
+        if self.store.memory_bytes().saturating_add(added_rows.saturating_mul(ROW_BYTES_MAX)) <= bytes_max {
             return;
         }
-        let old: Vec<PartitionId> = self.stored_partitions().into_iter().filter(|id| !is_new(id)).collect();
+        let old_ids: Vec<PartitionId> = self.stored_partitions().into_iter().filter(|id| !is_new(id)).collect();
         tracing::warn!(
-            partitions = old.len(),
+            partitions = old_ids.len(),
             "old and new data together exceed data_bytes_max; evicting the old data first"
         );
-        for id in old {
+        for id in old_ids {
             self.store.remove(&id);
         }
     }
 
     /// Evicts partitions that were replaced at least [`REPLACED_RETENTION`] ago.
     pub fn drop_replaced(&mut self, placement: &Placement) {
-        let known: BTreeSet<PartitionId> = self.data.partitions().iter().map(|known| known.id).collect();
+        let current_ids: BTreeSet<PartitionId> = self.data.partitions().iter().map(|partition| partition.id).collect();
         let mut replaced = self.stored_partitions();
-        self.old.retain(|id| replaced.contains(id));
+        self.old_partitions.retain(|id| replaced.contains(id));
         // A partition that belongs to an added dataset is no longer this reloader's responsibility.
         let is_added = |id: &PartitionId| placement.added.contains(id);
-        replaced.retain(|id| !known.contains(id) && !is_added(id) && self.is_replaced(id, placement));
-        self.replaced.retain(|id, _| replaced.contains(id));
+        replaced.retain(|id| !current_ids.contains(id) && !is_added(id) && self.is_replaced(id, placement));
+        self.replaced_at.retain(|id, _| replaced.contains(id));
         let now = Instant::now();
-        let mut evicted = false;
+        let mut has_evicted = false;
         for id in replaced {
-            let since = *self.replaced.entry(id).or_insert(now);
+            let since = *self.replaced_at.entry(id).or_insert(now);
             if now.saturating_duration_since(since) >= REPLACED_RETENTION {
                 self.store.remove(&id);
-                self.replaced.remove(&id);
-                evicted = true;
+                self.replaced_at.remove(&id);
+                has_evicted = true;
             }
         }
-        if evicted {
+        if has_evicted {
             os::release_freed_memory();
-            self.membership.set_known(|before| self.host.all_partitions(before), &self.store);
+            self.membership.set_source_partitions(|previous| self.host_data.all_partitions(previous), &self.store);
         }
     }
 
@@ -171,13 +175,13 @@ impl DatasetReloader {
         let is_in_dataset =
             |other: &PartitionId| catalog.entry(other).is_none_or(|entry| entry.partition.dataset == self.dataset);
         let has_same_date = |other: &PartitionId| other.date == id.date && is_in_dataset(other);
-        if placement.homeless.iter().any(has_same_date) {
+        if placement.unplaceable_partitions.iter().any(has_same_date) {
             return false;
         }
         let is_stored_successor = |(placed, replica_nodes): (&PartitionId, &Vec<NodeId>)| {
             placed != id && self.membership.is_held_by_all(placed, replica_nodes)
         };
         let same_date = PartitionId { digest: 0, ..*id }..=PartitionId { digest: u128::MAX, ..*id };
-        placement.holders.range(same_date).filter(|(placed, _)| has_same_date(placed)).all(is_stored_successor)
+        placement.replica_nodes.range(same_date).filter(|(placed, _)| has_same_date(placed)).all(is_stored_successor)
     }
 }

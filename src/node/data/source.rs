@@ -16,21 +16,22 @@ use crate::config::DatasetConfig;
 /// The maximum size of a row in memory: 5 columns of 8 bytes, 6 dictionary keys of 4 bytes, and 3 bytes of small
 /// integers. If a site's rows are contiguous and have few distinct values, a row takes about a quarter of this; see
 /// `overlay_columnar::zone_rows`.
-pub(crate) const ROW_BYTES: u64 = 67;
+pub(crate) const ROW_BYTES_MAX: u64 = 67;
 /// The minimum ratio of CSV size to memory size; a CSV row has about 160 bytes. Used when the row count is unknown.
-const CSV_BYTES_PER_BYTE: u64 = 2;
+const CSV_TO_MEMORY_RATIO: u64 = 2;
 
 /// Estimates the memory needed for partitions in bytes, excluding dictionaries.
-pub fn memory_bytes(rows: Option<u64>, csv_bytes: u64) -> u64 {
+pub fn estimate_memory_bytes(rows: Option<u64>, csv_bytes: u64) -> u64 {
     match rows {
-        Some(rows) => rows.saturating_mul(ROW_BYTES),
-        None => csv_bytes / CSV_BYTES_PER_BYTE,
+        Some(rows) => rows.saturating_mul(ROW_BYTES_MAX),
+        None => csv_bytes / CSV_TO_MEMORY_RATIO,
     }
 }
 
+/// An opened source of rows. [`DataSource`] describes it without the open files.
 pub(crate) enum RowSource {
-    /// A Parquet cache. `checked` is true if it was validated against the CSV files it was created from.
-    Cache { cache: Arc<Cache>, checked: bool },
+    /// A Parquet cache. `is_verified` is true if it was validated against the CSV files it was created from.
+    Cache { cache: Arc<Cache>, is_verified: bool },
     /// CSV files. `is_fallback` is true if a cache exists but its manifest is unusable.
     Csv { dataset: Dataset, is_fallback: bool },
     /// Neither a cache nor CSV files exist.
@@ -54,12 +55,12 @@ pub enum DataSource {
 
 impl DataSource {
     /// Returns whether loading requires parsing CSV.
-    pub fn is_parsed(self) -> bool {
+    pub fn is_csv(self) -> bool {
         matches!(self, DataSource::Csv | DataSource::CsvFallback)
     }
 
     /// Returns a note for the operator, or `None` for the normal case of a validated cache.
-    pub fn remark(self, config: &DatasetConfig) -> Option<String> {
+    pub fn warning(self, config: &DatasetConfig) -> Option<String> {
         let cache = config.cache.display();
         match self {
             DataSource::Cache => None,
@@ -95,7 +96,9 @@ impl RowSource {
     pub fn find(config: &DatasetConfig, range: DateRange) -> Result<RowSource, Error> {
         let dataset = match Dataset::open(&config.root) {
             Ok(dataset) => Ok(dataset.with_name(&config.name)),
-            Err(absent @ (Error::NoSuchDirectory(_) | Error::NoDataDirectory(_) | Error::NoCsv { .. })) => Err(absent),
+            Err(not_found @ (Error::NoSuchDirectory(_) | Error::NoDataDirectory(_) | Error::NoCsv { .. })) => {
+                Err(not_found)
+            }
             Err(error) => return Err(error),
         };
         let has_dates = |dataset: &Dataset| dataset.dates(range).next().is_some();
@@ -109,20 +112,20 @@ impl RowSource {
             (Err(error), _) => return Err(error),
         };
         if let Some(cache) = &cache {
-            check_name(cache, config)?;
+            check_dataset_name(cache, config)?;
         }
-        let caches_dates = |cache: &Cache| cache.manifest().partitions(range).next().is_some();
+        let cache_has_dates = |cache: &Cache| cache.manifest().partitions(range).next().is_some();
         match (dataset, cache) {
-            (Ok(dataset), Some(cache)) if has_dates(&dataset) && !caches_dates(&cache) => {
+            (Ok(dataset), Some(cache)) if has_dates(&dataset) && !cache_has_dates(&cache) => {
                 Ok(RowSource::Csv { dataset, is_fallback: false })
             }
-            (Ok(dataset), Some(cache)) if has_dates(&dataset) || !caches_dates(&cache) => {
+            (Ok(dataset), Some(cache)) if has_dates(&dataset) || !cache_has_dates(&cache) => {
                 cache.manifest().check_fresh(&dataset, range)?;
-                Ok(RowSource::Cache { cache: Arc::new(cache), checked: true })
+                Ok(RowSource::Cache { cache: Arc::new(cache), is_verified: true })
             }
-            (_, Some(cache)) => Ok(RowSource::Cache { cache: Arc::new(cache), checked: false }),
+            (_, Some(cache)) => Ok(RowSource::Cache { cache: Arc::new(cache), is_verified: false }),
             (Ok(dataset), None) => Ok(RowSource::Csv { dataset, is_fallback: false }),
-            (Err(absent), None) => Err(absent),
+            (Err(not_found), None) => Err(not_found),
         }
     }
 
@@ -132,25 +135,25 @@ impl RowSource {
         match self {
             RowSource::Cache { cache, .. } => {
                 let entries = cache.manifest().partitions(DateRange::ALL).filter(|entry| is_outside(&entry.id.date));
-                let counted = |rows| Some(PartitionStats::from_row_count(rows));
-                let known = entries.map(|entry| KnownPartition {
+                let stats_from_rows = |rows| Some(PartitionStats::from_row_count(rows));
+                let partitions = entries.map(|entry| KnownPartition {
                     id: entry.id,
                     dataset: DatasetId::default(),
                     csv_bytes: entry.csv_bytes,
-                    stats: counted(entry.rows),
+                    stats: stats_from_rows(entry.rows),
                 });
-                known.collect()
+                partitions.collect()
             }
             RowSource::Csv { dataset, .. } => {
-                let unread = |date: Date| KnownPartition {
+                let unread_partition = |date: Date| KnownPartition {
                     id: PartitionId { date, digest: 0 },
                     dataset: DatasetId::default(),
                     // A partition that is too large to ingest still exists.
                     csv_bytes: dataset.csv_bytes(date).min(DAY_BYTES_MAX),
                     stats: None,
                 };
-                let known = dataset.dates(DateRange::ALL).filter(is_outside).map(unread);
-                known.filter(|known| known.csv_bytes > 0).collect()
+                let partitions = dataset.dates(DateRange::ALL).filter(is_outside).map(unread_partition);
+                partitions.filter(|partition| partition.csv_bytes > 0).collect()
             }
             RowSource::Absent => Vec::new(),
         }
@@ -158,8 +161,8 @@ impl RowSource {
 
     pub fn kind(&self) -> DataSource {
         match self {
-            RowSource::Cache { checked: true, .. } => DataSource::Cache,
-            RowSource::Cache { checked: false, .. } => DataSource::CacheOnly,
+            RowSource::Cache { is_verified: true, .. } => DataSource::Cache,
+            RowSource::Cache { is_verified: false, .. } => DataSource::CacheOnly,
             RowSource::Csv { is_fallback: false, .. } => DataSource::Csv,
             RowSource::Csv { is_fallback: true, .. } => DataSource::CsvFallback,
             RowSource::Absent => DataSource::Replicas,
@@ -170,16 +173,17 @@ impl RowSource {
 /// Returns every date of the dataset on this host, with its row count if known, without reading any rows. The result is
 /// empty if there is neither a usable cache nor CSV files.
 pub fn local_row_counts(config: &DatasetConfig) -> BTreeMap<Date, Option<u64>> {
-    let mut days = BTreeMap::new();
+    let mut row_counts = BTreeMap::new();
     if let Ok(dataset) = Dataset::open(&config.root) {
-        days.extend(dataset.dates(DateRange::ALL).filter(|date| dataset.csv_bytes(*date) > 0).map(|date| (date, None)));
+        row_counts
+            .extend(dataset.dates(DateRange::ALL).filter(|date| dataset.csv_bytes(*date) > 0).map(|date| (date, None)));
     }
     if let Ok(cache) = Cache::open(&config.cache)
-        && check_name(&cache, config).is_ok()
+        && check_dataset_name(&cache, config).is_ok()
     {
-        days.extend(cache.manifest().partitions(DateRange::ALL).map(|entry| (entry.id.date, Some(entry.rows))));
+        row_counts.extend(cache.manifest().partitions(DateRange::ALL).map(|entry| (entry.id.date, Some(entry.rows))));
     }
-    days
+    row_counts
 }
 
 /// The dates of a range that are available on this host, determined without reading any rows.
@@ -199,9 +203,9 @@ pub struct LocalDates {
 impl LocalDates {
     /// Inspects this host's files. Fails with any error that would prevent a node from starting.
     pub fn inspect(config: &DatasetConfig, range: DateRange) -> Result<LocalDates, Error> {
-        let found = RowSource::find(config, range)?;
-        let source = found.kind();
-        let (dates, rows, csv_bytes) = match found {
+        let row_source = RowSource::find(config, range)?;
+        let source = row_source.kind();
+        let (dates, rows, csv_bytes) = match row_source {
             RowSource::Cache { cache, .. } => {
                 let entries = || cache.manifest().partitions(range);
                 let dates = entries().map(|entry| entry.id.date).collect();
@@ -213,18 +217,18 @@ impl LocalDates {
             }
             RowSource::Absent => (Vec::new(), None, 0),
         };
-        Ok(LocalDates { source, dates, rows, csv_bytes, memory_bytes: memory_bytes(rows, csv_bytes) })
+        Ok(LocalDates { source, dates, rows, csv_bytes, memory_bytes: estimate_memory_bytes(rows, csv_bytes) })
     }
 }
 
 /// Checks that the cache belongs to the configured dataset.
-pub(crate) fn check_name(cache: &Cache, config: &DatasetConfig) -> Result<(), Error> {
+pub(crate) fn check_dataset_name(cache: &Cache, config: &DatasetConfig) -> Result<(), Error> {
     if cache.manifest().dataset == config.name {
         return Ok(());
     }
     Err(Error::DatasetMismatch {
         path: config.cache.join(FILE_NAME),
         found: cache.manifest().dataset.clone(),
-        wanted: config.name.clone(),
+        required: config.name.clone(),
     })
 }

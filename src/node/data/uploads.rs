@@ -38,7 +38,7 @@ pub struct Uploads {
 }
 
 struct PartialUpload {
-    head: ReplicaManifest,
+    header: ReplicaManifest,
     file: Vec<u8>,
     last_received_at: Instant,
 }
@@ -69,7 +69,7 @@ impl Uploads {
     }
 
     /// Returns the number of bytes received for an incomplete upload.
-    pub fn received(&self, id: &PartitionId) -> u64 {
+    pub fn received_bytes(&self, id: &PartitionId) -> u64 {
         self.partial.lock().get(id).map_or(0, |partial| partial.file.len() as u64)
     }
 
@@ -92,12 +92,12 @@ impl Uploads {
         let Some(complete) = complete else { return Ok(received) };
         let uploads = Arc::clone(self);
         let store = move || {
-            let replica = complete.head.with_file(complete.file)?.with_recomputed_stats()?.into_added();
+            let replica = complete.header.with_file(complete.file)?.with_recomputed_stats()?.into_added();
             uploads.complete.store(&replica)
         };
-        let storing = async move { threads.blocking(store).await };
-        match billing.run_write_job(&id, team.as_ref(), storing).await {
-            Ok(stored) => stored.map(|()| received).map_err(to_failure),
+        let store_task = async move { threads.run_blocking(store).await };
+        match billing.run_write_job(&id, team.as_ref(), store_task).await {
+            Ok(result) => result.map(|()| received).map_err(to_failure),
             Err(error) => Err(Failure::new(Reason::Ending, error.to_string())),
         }
     }
@@ -129,40 +129,41 @@ impl Uploads {
 
     /// Appends a fragment. Returns the number of bytes received so far, and the upload if it is now complete.
     fn append(&self, fragment: UploadFragment) -> Result<(u64, Option<PartialUpload>), Failure> {
-        let UploadFragment { partition: id, head, offset, file, team: _ } = fragment;
+        let UploadFragment { partition: id, manifest, offset, data, team: _ } = fragment;
         let malformed = |message: String| Failure::new(Reason::Malformed, message);
         let mut partial = self.partial.lock();
-        if let (Some(head), 0) = (&head, offset) {
-            let head = ReplicaManifest::read(head).map_err(|error| malformed(error.to_string()))?;
-            let bytes = head.entry().file_bytes;
-            if head.entry().id != id || bytes > DAY_BYTES_MAX {
+        if let (Some(head), 0) = (&manifest, offset) {
+            let header = ReplicaManifest::read(head).map_err(|error| malformed(error.to_string()))?;
+            let file_bytes = header.entry().file_bytes;
+            if header.entry().id != id || file_bytes > DAY_BYTES_MAX {
                 return Err(malformed(format!(
-                    "invalid upload of partition {id}: its header describes partition {} with {bytes} bytes",
-                    head.entry().id
+                    "invalid upload of partition {id}: its header describes partition {} with {file_bytes} bytes",
+                    header.entry().id
                 )));
             }
             partial.remove(&id);
-            let receiving: u64 = partial.values().map(|partial| partial.head.entry().file_bytes).sum();
-            if receiving + bytes > PARTIAL_BYTES_MAX || self.complete.bytes() + bytes > COMPLETE_BYTES_MAX {
+            let partial_bytes: u64 = partial.values().map(|partial| partial.header.entry().file_bytes).sum();
+            if partial_bytes + file_bytes > PARTIAL_BYTES_MAX || self.complete.bytes() + file_bytes > COMPLETE_BYTES_MAX
+            {
                 let message = "too much data is being uploaded concurrently; retry in a minute";
                 return Err(Failure::new(Reason::Datasets, message));
             }
-            partial.insert(id, PartialUpload { head, file: Vec::new(), last_received_at: Instant::now() });
+            partial.insert(id, PartialUpload { header, file: Vec::new(), last_received_at: Instant::now() });
         }
-        let Some(receiving) = partial.get_mut(&id) else { return Ok((0, None)) };
-        if receiving.file.len() as u64 != offset {
-            return Ok((receiving.file.len() as u64, None));
+        let Some(upload) = partial.get_mut(&id) else { return Ok((0, None)) };
+        if upload.file.len() as u64 != offset {
+            return Ok((upload.file.len() as u64, None));
         }
-        receiving.file.extend_from_slice(&file);
-        receiving.last_received_at = Instant::now();
-        let (received, bytes) = (receiving.file.len() as u64, receiving.head.entry().file_bytes);
+        upload.file.extend_from_slice(&data);
+        upload.last_received_at = Instant::now();
+        let (received, file_bytes) = (upload.file.len() as u64, upload.header.entry().file_bytes);
         // A file that is longer than its header declares fails validation later.
-        let complete = if received < bytes { None } else { partial.remove(&id) };
+        let complete = if received < file_bytes { None } else { partial.remove(&id) };
         Ok((received, complete))
     }
 }
 
-fn describe(error: &dyn std::error::Error) -> String {
+fn format_error_chain(error: &dyn std::error::Error) -> String {
     std::iter::successors(Some(error), |error| error.source()).map(ToString::to_string).collect::<Vec<_>>().join(": ")
 }
 
@@ -171,7 +172,7 @@ pub fn to_failure(error: Error) -> Failure {
     match error {
         Error::DayTooLarge { .. } => Failure::new(Reason::Datasets, error.to_string()),
         _ if error.is_corruption() => Failure::new(Reason::Damaged, error.to_string()),
-        _ => Failure::new(Reason::Storage, describe(&error)),
+        _ => Failure::new(Reason::Storage, format_error_chain(&error)),
     }
 }
 
@@ -184,8 +185,8 @@ pub fn to_known_partition(entry: &PartitionEntry) -> KnownPartition {
 /// Announces the partitions of added datasets that other nodes can fetch from this node.
 pub fn announce_available(uploads: &Uploads, membership: &Membership, data: Option<&HostData>) {
     let mut ids = uploads.ids();
-    ids.extend(data.into_iter().flat_map(|data| data.replicas().added()));
+    ids.extend(data.into_iter().flat_map(|data| data.replicas().added_dataset_ids()));
     ids.sort_unstable();
     ids.dedup();
-    membership.set_copies(ids);
+    membership.set_fetchable_partitions(ids);
 }

@@ -28,7 +28,7 @@ use overlay_core::plural::{agree, plural};
 use overlay_core::row_counts::RowCounts;
 use overlay_core::{NodeId, PartitionId};
 use overlay_engine::planning::sql_policy;
-use overlay_ingest::merge::{Merged, merge};
+use overlay_ingest::merge::{MergedPartition, merge};
 use overlay_ingest::observations;
 use overlay_transport::services::{
     AddOutcome, DatasetAddition, DatasetEdit, DatasetService, ReplicaStream, UploadFragment,
@@ -59,55 +59,55 @@ pub struct DatasetWriter {
     /// Schedules and bills the CPU time of writes together with that of queries.
     pub billing: Arc<Billing>,
     /// Serialises writes: each is planned against the result of the previous one.
-    pub writing: Mutex<()>,
+    pub write_lock: Mutex<()>,
 }
 
 /// A proposal, and the partitions that must be stored before it is made.
 type Plan = (Proposal, BTreeSet<PartitionId>);
 
-/// Keeps partitions placed that are not in the catalog yet, until it is dropped.
-struct Preparation<'a>(&'a Membership);
+/// Includes a write's new partitions in the placement before they are in the catalog. Dropping the guard ends this.
+struct PendingPlacementGuard<'a>(&'a Membership);
 
-impl<'a> Preparation<'a> {
-    fn begin(membership: &'a Membership, next: DatasetCatalog) -> Preparation<'a> {
-        membership.prepare_datasets(Some(next));
-        Preparation(membership)
+impl<'a> PendingPlacementGuard<'a> {
+    fn begin(membership: &'a Membership, next: DatasetCatalog) -> PendingPlacementGuard<'a> {
+        membership.set_pending_catalog(Some(next));
+        PendingPlacementGuard(membership)
     }
 }
 
-impl Drop for Preparation<'_> {
+impl Drop for PendingPlacementGuard<'_> {
     fn drop(&mut self) {
-        self.0.prepare_datasets(None);
+        self.0.set_pending_catalog(None);
     }
 }
 
 #[async_trait]
 impl DatasetService for DatasetWriter {
     async fn list(&self) -> Result<Vec<(String, DatasetEntry)>, Failure> {
-        self.node.membership.until_synchronized(AGREEMENT_TIMEOUT).await?;
+        self.node.membership.wait_until_synchronized(AGREEMENT_TIMEOUT).await?;
         let datasets = self.node.membership.datasets();
-        Ok(datasets.present().into_iter().map(|(name, entry)| (name.to_owned(), entry.clone())).collect())
+        Ok(datasets.existing_datasets().into_iter().map(|(name, entry)| (name.to_owned(), entry.clone())).collect())
     }
 
     async fn offer(&self, partitions: Vec<PartitionId>) -> Result<BTreeMap<PartitionId, u64>, Failure> {
-        self.node.until_leading(WRITES).await?;
+        self.node.ensure_synchronized_leader(WRITE_OPERATION).await?;
         let missing = partitions.into_iter().filter(|id| self.partition_metadata(id).is_none());
-        Ok(missing.map(|id| (id, self.exchange.uploads.received(&id))).collect())
+        Ok(missing.map(|id| (id, self.exchange.uploads.received_bytes(&id))).collect())
     }
 
     async fn upload(&self, fragment: UploadFragment) -> Result<u64, Failure> {
-        self.node.check_leads(WRITES)?;
+        self.node.ensure_leader(WRITE_OPERATION)?;
         if self.exchange.uploads.entry(&fragment.partition).is_none()
             && self.partition_metadata(&fragment.partition).is_some()
         {
             return Ok(u64::MAX);
         }
         let received = self.exchange.uploads.receive(fragment, self.exchange.threads, &self.billing).await;
-        received.map_err(|failure| failure.at(self.node.me()))
+        received.map_err(|failure| failure.with_node(self.node.me()))
     }
 
     async fn add(&self, addition: DatasetAddition) -> Result<AddOutcome, Failure> {
-        self.node.check_leads(WRITES)?;
+        self.node.ensure_leader(WRITE_OPERATION)?;
         self.check_name(&addition.name)?;
         let membership = &self.node.membership;
         let teams = membership.config().team_ranges();
@@ -117,21 +117,22 @@ impl DatasetService for DatasetWriter {
         if addition.partitions.is_empty() {
             return Err(self.node.fail(Reason::Dataset, "a dataset must have at least one partition"));
         }
-        let _guard = self.writing.lock().await;
-        if let Some((catalog, author)) = self.begin(addition.change).await? {
+        let _guard = self.write_lock.lock().await;
+        if let Some((catalog, author)) = self.begin_write(addition.change).await? {
             self.commit(&catalog, self.plan_addition(&catalog, &addition, &author).await?).await?;
         }
         let (summary, nodes_notified) = self.acknowledge(addition.change).await?;
 
         let catalog = membership.datasets();
         let referenced = catalog.referenced_partitions();
-        // These were merged into other partitions.
+        // Uploads that the catalog does not refer to were merged into other partitions.
         for id in addition.partitions.iter().filter(|id| !referenced.contains(id)) {
             self.exchange.uploads.remove(id);
         }
         let current = catalog.get(&addition.name).ok().flatten().and_then(DatasetEntry::current);
-        let written = addition.partitions.iter().filter_map(|id| current?.partition(id.date));
-        let replicas = written.map(|partition| self.count_placed_replicas(&partition.known.id)).min().unwrap_or(0);
+        let written_partitions = addition.partitions.iter().filter_map(|id| current?.partition(id.date));
+        let replicas =
+            written_partitions.map(|partition| self.count_placed_replicas(&partition.metadata.id)).min().unwrap_or(0);
         tracing::info!(
             dataset = addition.name,
             version = summary.version,
@@ -142,14 +143,14 @@ impl DatasetService for DatasetWriter {
     }
 
     async fn edit(&self, name: &str, edit: DatasetEdit, change: ChangeId) -> Result<u32, Failure> {
-        self.node.check_leads(WRITES)?;
+        self.node.ensure_leader(WRITE_OPERATION)?;
         if let DatasetEdit::Rename(to) = &edit {
             self.check_name(to)?;
         }
-        let _guard = self.writing.lock().await;
-        if let Some((catalog, author)) = self.begin(change).await? {
+        let _guard = self.write_lock.lock().await;
+        if let Some((catalog, author)) = self.begin_write(change).await? {
             let without_partitions = |proposed: Result<Proposal, DatasetError>| {
-                proposed.map(|proposal| (proposal, BTreeSet::new())).map_err(|fault| self.rejected(&fault))
+                proposed.map(|proposal| (proposal, BTreeSet::new())).map_err(|error| self.rejection_failure(&error))
             };
             let plan = match &edit {
                 DatasetEdit::Remove => without_partitions(catalog.remove(name, &author)),
@@ -171,14 +172,14 @@ impl DatasetService for DatasetWriter {
     }
 }
 
-/// Completes "... by the Leader" in the error of a node that does not lead.
-const WRITES: &str = "datasets are changed";
+/// Describes writes in the error that a node other than the Leader returns: "datasets are changed by the Leader".
+const WRITE_OPERATION: &str = "datasets are changed";
 
 impl DatasetWriter {
     /// Returns the catalog to plan against, or `None` if this is a retry of a change that was committed.
-    async fn begin(&self, change: ChangeId) -> Result<Option<(Arc<DatasetCatalog>, Author)>, Failure> {
-        self.node.membership.until_agreed().await?;
-        self.node.check_leads(WRITES)?;
+    async fn begin_write(&self, change: ChangeId) -> Result<Option<(Arc<DatasetCatalog>, Author)>, Failure> {
+        self.node.membership.wait_until_agreed().await?;
+        self.node.ensure_leader(WRITE_OPERATION)?;
         let (catalog, author) = self.node.membership.begin_change(change);
         Ok(catalog.receipt(change).is_none().then_some((catalog, author)))
     }
@@ -188,21 +189,21 @@ impl DatasetWriter {
         let membership = &self.node.membership;
         // Replica nodes can fetch only partitions that have been announced.
         uploads::announce_available(&self.exchange.uploads, membership, self.exchange.data.as_deref());
-        let _preparation = Preparation::begin(membership, catalog.with_committed(&proposal));
-        self.until_replicated(&partitions).await?;
+        let _placement_guard = PendingPlacementGuard::begin(membership, catalog.with_committed(&proposal));
+        self.wait_until_replicated(&partitions).await?;
         if !membership.propose(proposal) {
-            self.node.check_leads(WRITES)?;
+            self.node.ensure_leader(WRITE_OPERATION)?;
             let message = "another Leader changed the catalog during the write; nothing was changed";
             return Err(self.node.fail(Reason::NotSynchronized, message));
         }
-        membership.until_agreed().await.map_err(|failure| self.unknown_outcome(&failure.message))
+        membership.wait_until_agreed().await.map_err(|failure| self.unknown_outcome(&failure.message))
     }
 
     /// Checks that a change is committed and durable. Returns its summary and how many nodes have it on disk.
     async fn acknowledge(&self, change: ChangeId) -> Result<(ChangeSummary, u32), Failure> {
         let membership = &self.node.membership;
-        membership.until_agreed().await.map_err(|failure| self.unknown_outcome(&failure.message))?;
-        let (catalog, (stored, reachable)) = (membership.datasets(), membership.catalog_replicas());
+        membership.wait_until_agreed().await.map_err(|failure| self.unknown_outcome(&failure.message))?;
+        let (catalog, (stored, reachable)) = (membership.datasets(), membership.count_catalog_replicas());
         let Some(receipt) = catalog.receipt(change).filter(|_| membership.is_leader()) else {
             return Err(self.unknown_outcome("another node became the Leader"));
         };
@@ -221,19 +222,20 @@ impl DatasetWriter {
         author: &Author,
     ) -> Result<Plan, Failure> {
         let current =
-            catalog.get(&request.name).map_err(|fault| self.rejected(&fault))?.and_then(DatasetEntry::current);
+            catalog.get(&request.name).map_err(|error| self.rejection_failure(&error))?.and_then(DatasetEntry::current);
         let (tags, versions_kept) = (request.tags.clone(), self.node.membership.config().versions_kept);
         let mut addition = Addition { tags, replace: request.replace, versions_kept, ..Addition::default() };
         for id in &request.partitions {
-            let known = self.partition_metadata(id);
-            let known =
-                known.ok_or_else(|| self.node.fail(Reason::NoCopy, format!("partition {id} was not uploaded")))?;
-            let incoming = DatasetPartition { known, team: request.team.clone(), stamp: None };
+            let metadata = self.partition_metadata(id);
+            let metadata =
+                metadata.ok_or_else(|| self.node.fail(Reason::NoCopy, format!("partition {id} was not uploaded")))?;
+            let incoming = DatasetPartition { metadata, team: request.team.clone(), stamp: None };
             let inserted = RowCounts { inserted: incoming.rows(), ..RowCounts::default() };
             let (partition, counts) = match current.and_then(|version| version.partition(id.date)) {
                 None => (incoming, inserted),
-                // Replacing is how a partition without replicas is recovered, so it must not need to read it.
-                Some(existing) if request.replace && self.partition_metadata(&existing.known.id).is_none() => {
+                // `--replace` is the way to recover a partition without replicas, so it must not read the existing
+                // partition.
+                Some(existing) if request.replace && self.partition_metadata(&existing.metadata.id).is_none() => {
                     (incoming, inserted)
                 }
                 Some(existing) => self.merge(existing, incoming, request.replace).await?,
@@ -241,8 +243,8 @@ impl DatasetWriter {
             addition.partitions.push(partition);
             addition.written += counts;
         }
-        let ids = addition.partitions.iter().map(|partition| partition.known.id).collect();
-        Ok((catalog.add(&request.name, addition, author).map_err(|fault| self.rejected(&fault))?, ids))
+        let ids = addition.partitions.iter().map(|partition| partition.metadata.id).collect();
+        Ok((catalog.add(&request.name, addition, author).map_err(|error| self.rejection_failure(&error))?, ids))
     }
 
     /// Plans the union of all sides of a conflict, or with `replace` the side `keep` alone.
@@ -254,26 +256,26 @@ impl DatasetWriter {
         replace: bool,
         author: &Author,
     ) -> Result<Plan, Failure> {
-        let mut sides = catalog.conflict(name, keep).map_err(|fault| self.rejected(&fault))?;
+        let mut sides = catalog.conflict(name, keep).map_err(|error| self.rejection_failure(&error))?;
         if replace && keep.is_some() {
             sides.drain(..sides.len() - 1);
         }
-        let (mut partitions, mut merged, mut differing) = (Vec::new(), BTreeSet::new(), BTreeMap::new());
+        let (mut partitions, mut merged_ids, mut differing_rows) = (Vec::new(), BTreeSet::new(), BTreeMap::new());
         for (date, candidates) in partitions_to_merge(&sides) {
-            let Some((first, others)) = candidates.split_first() else { continue };
+            let Some((first, rest)) = candidates.split_first() else { continue };
             let mut partition = DatasetPartition::clone(first);
-            for other in others {
+            for candidate in rest {
                 let counts;
-                (partition, counts) = self.merge(&partition, DatasetPartition::clone(other), false).await?;
+                (partition, counts) = self.merge(&partition, DatasetPartition::clone(candidate), false).await?;
                 if counts.updated > 0 {
-                    *differing.entry(date.to_string()).or_insert(0) += counts.updated;
+                    *differing_rows.entry(date.to_string()).or_insert(0) += counts.updated;
                 }
             }
-            merged.extend((!others.is_empty()).then_some(partition.known.id));
+            merged_ids.extend((!rest.is_empty()).then_some(partition.metadata.id));
             partitions.push(partition);
         }
-        if keep.is_none() && !differing.is_empty() {
-            let (rows, dates) = (differing.values().sum::<u64>(), differing.into_keys().collect::<Vec<_>>());
+        if keep.is_none() && !differing_rows.is_empty() {
+            let (rows, dates) = (differing_rows.values().sum::<u64>(), differing_rows.into_keys().collect::<Vec<_>>());
             let message = format!(
                 "the sides of dataset {name:?} have different values in {}, first on {}; choose one with --keep",
                 plural(rows, "row"),
@@ -282,7 +284,7 @@ impl DatasetWriter {
             return Err(Failure { dates, ..self.node.fail(Reason::DatasetConflict, message) });
         }
         let tags = sides.iter().flat_map(|side| &side.tags).cloned().collect();
-        Ok((catalog.resolve(name, partitions, tags, author), merged))
+        Ok((catalog.resolve(name, partitions, tags, author), merged_ids))
     }
 
     /// Merges two partitions of one day by row key. A new partition is stored with the uploads.
@@ -293,39 +295,40 @@ impl DatasetWriter {
         replace: bool,
     ) -> Result<(DatasetPartition, RowCounts), Failure> {
         let team = incoming.team.clone().or_else(|| existing.team.clone());
-        let (old, new) = (existing.known.id, incoming.known.id);
-        if old == new {
+        let (existing_id, incoming_id) = (existing.metadata.id, incoming.metadata.id);
+        if existing_id == incoming_id {
             let counts = RowCounts { unchanged: incoming.rows(), ..RowCounts::default() };
             return Ok((DatasetPartition { team, ..incoming }, counts));
         }
-        let unreadable = |failure: Failure| {
-            let message = format!("nothing was changed: cannot read the existing rows of {}: {failure}", old.date);
-            Failure { dates: vec![old.date.to_string()], ..self.node.fail(Reason::NoCopy, message) }
+        let read_failure = |failure: Failure| {
+            let message =
+                format!("nothing was changed: cannot read the existing rows of {}: {failure}", existing_id.date);
+            Failure { dates: vec![existing_id.date.to_string()], ..self.node.fail(Reason::NoCopy, message) }
         };
-        let old_replica = self.exchange.read(old).await.map_err(unreadable)?;
-        let new_replica = self.exchange.read(new).await.map_err(unreadable)?;
-        let (uploads, known) = (Arc::clone(&self.exchange.uploads), [existing.known.clone(), incoming.known]);
-        let work = self.exchange.threads.blocking(move || {
+        let old_replica = self.exchange.read(existing_id).await.map_err(read_failure)?;
+        let new_replica = self.exchange.read(incoming_id).await.map_err(read_failure)?;
+        let (uploads, inputs) = (Arc::clone(&self.exchange.uploads), [existing.metadata.clone(), incoming.metadata]);
+        let work = self.exchange.threads.run_blocking(move || {
             let (merged, counts) = merge(&old_replica, &new_replica, replace).map_err(uploads::to_failure)?;
-            let [existing, incoming] = known;
+            let [existing, incoming] = inputs;
             Ok::<_, Failure>(match merged {
-                Merged::Existing => (existing, counts),
-                Merged::Incoming => (incoming, counts),
-                Merged::New(replica) => (uploads.insert(&replica)?, counts),
+                MergedPartition::Existing => (existing, counts),
+                MergedPartition::Incoming => (incoming, counts),
+                MergedPartition::New(replica) => (uploads.insert(&replica)?, counts),
             })
         });
-        let merged = self.billing.run_write_job(&new, team.as_ref(), work).await;
-        let (known, counts) = merged.map_err(|error| self.node.fail(Reason::Ending, error.to_string()))??;
-        Ok((DatasetPartition { known, team, stamp: None }, counts))
+        let merged = self.billing.run_write_job(&incoming_id, team.as_ref(), work).await;
+        let (metadata, counts) = merged.map_err(|error| self.node.fail(Reason::Ending, error.to_string()))??;
+        Ok((DatasetPartition { metadata, team, stamp: None }, counts))
     }
 
-    fn rejected(&self, fault: &DatasetError) -> Failure {
-        let reason = match fault {
+    fn rejection_failure(&self, error: &DatasetError) -> Failure {
+        let reason = match error {
             DatasetError::Conflict { .. } => Reason::DatasetConflict,
             DatasetError::LimitExceeded(_) => Reason::Datasets,
             _ => Reason::Dataset,
         };
-        self.node.fail(reason, fault.to_string())
+        self.node.fail(reason, error.to_string())
     }
 
     fn unknown_outcome(&self, cause: &str) -> Failure {
@@ -335,23 +338,26 @@ impl DatasetWriter {
 
     fn check_name(&self, name: &str) -> Result<(), Failure> {
         let config = self.node.membership.config();
-        let shown: String = name.chars().take(64).collect();
+        let truncated_name: String = name.chars().take(64).collect();
         if !is_table_name(name) {
             let message = format!(
-                "invalid dataset name {shown:?}: expected a lower-case letter followed by up to 62 characters \
+                "invalid dataset name {truncated_name:?}: expected a lower-case letter followed by up to 62 characters \
                      from a-z, 0-9 and _"
             );
             return Err(self.node.fail(Reason::Dataset, message));
         }
         if sql_policy::parse(&format!("SELECT count(*) FROM {name}"), &observations()).is_err() {
-            let message = format!("invalid dataset name {shown:?}: it is a reserved SQL keyword");
+            let message = format!("invalid dataset name {truncated_name:?}: it is a reserved SQL keyword");
             return Err(self.node.fail(Reason::Dataset, message));
         }
         let catalog = self.node.membership.catalog();
         let is_empty = catalog.manifests().first().is_none_or(|manifest| manifest.partitions.is_empty());
-        if config.datasets.iter().any(|dataset| dataset.table == name) && !(config.has_placeholder() && is_empty) {
-            let message =
-                format!("dataset {shown:?} is defined in the configuration file and can only be changed there");
+        if config.datasets.iter().any(|dataset| dataset.table == name)
+            && !(config.has_only_placeholder_dataset() && is_empty)
+        {
+            let message = format!(
+                "dataset {truncated_name:?} is defined in the configuration file and can only be changed there"
+            );
             return Err(self.node.fail(Reason::Dataset, message));
         }
         Ok(())
@@ -363,50 +369,50 @@ impl DatasetWriter {
             return Some(uploads::to_known_partition(&entry));
         }
         let membership = &self.node.membership;
-        let known = membership.catalog().entry(id)?.partition.clone();
-        let is_available = known.stats.is_some() && !membership.replica_nodes(id).is_empty();
-        is_available.then_some(KnownPartition { dataset: Default::default(), ..known })
+        let metadata = membership.catalog().entry(id)?.partition.clone();
+        let is_available = metadata.stats.is_some() && !membership.replica_nodes(id).is_empty();
+        is_available.then_some(KnownPartition { dataset: Default::default(), ..metadata })
     }
 
     /// Counts the nodes that hold a partition and on which it is placed.
     fn count_placed_replicas(&self, id: &PartitionId) -> usize {
         let (placement, replica_nodes) = (self.node.membership.placement(), self.node.membership.replica_nodes(id));
-        let placed = placement.iter().filter_map(|placement| placement.holders.get(id)).flatten();
+        let placed = placement.iter().filter_map(|placement| placement.replica_nodes.get(id)).flatten();
         placed.filter(|node| replica_nodes.contains(node)).count()
     }
 
     /// Waits until each partition is held by `replicas_min` nodes or, if that is not set, by all live nodes on which it
     /// is placed.
-    async fn until_replicated(&self, ids: &BTreeSet<PartitionId>) -> Result<(), Failure> {
+    async fn wait_until_replicated(&self, ids: &BTreeSet<PartitionId>) -> Result<(), Failure> {
         let membership = &self.node.membership;
         let replicas_min = membership.config().replicas_min.map(|replicas_min| replicas_min as usize);
         let mut changes = membership.changes();
-        let (mut fewest, mut progressed) = (usize::MAX, Instant::now());
+        let (mut min_pending, mut last_progress_at) = (usize::MAX, Instant::now());
         loop {
             changes.mark_unchanged();
             // Another Leader would not place these partitions.
-            self.node.check_leads(WRITES)?;
+            self.node.ensure_leader(WRITE_OPERATION)?;
             let placement = membership.placement();
             let is_pending = |id: &&PartitionId| {
-                let placed = placement.iter().filter_map(|placement| placement.holders.get(id)).flatten();
-                let alive = placed.filter(|node| membership.is_alive(node)).count();
-                self.count_placed_replicas(id) < replicas_min.unwrap_or(alive).max(1)
+                let placed = placement.iter().filter_map(|placement| placement.replica_nodes.get(id)).flatten();
+                let alive_count = placed.filter(|node| membership.is_alive(node)).count();
+                self.count_placed_replicas(id) < replicas_min.unwrap_or(alive_count).max(1)
             };
             let pending: Vec<&PartitionId> = ids.iter().filter(is_pending).collect();
             if pending.is_empty() {
                 return Ok(());
             }
-            if pending.len() < fewest {
-                (fewest, progressed) = (pending.len(), Instant::now());
+            if pending.len() < min_pending {
+                (min_pending, last_progress_at) = (pending.len(), Instant::now());
             }
-            if progressed.elapsed() >= REPLICATION_STALL_TIMEOUT {
+            if last_progress_at.elapsed() >= REPLICATION_STALL_TIMEOUT {
                 let requirement = replicas_min
                     .map_or(String::new(), |min| format!(" on {}, as replicas_min requires", plural(min, "node")));
-                let stored = ids.len() - pending.len();
+                let stored_count = ids.len() - pending.len();
                 let message = format!(
-                    "nothing was added: only {stored} of {} {} stored{requirement}",
+                    "nothing was added: only {stored_count} of {} {} stored{requirement}",
                     plural(ids.len(), "partition"),
-                    agree(stored, "is", "are")
+                    agree(stored_count, "is", "are")
                 );
                 let dates = pending.iter().map(|id| id.date.to_string()).collect();
                 return Err(Failure { dates, ..self.node.fail(Reason::NotHeld, message) });
@@ -419,15 +425,15 @@ impl DatasetWriter {
 
 /// Waits until the other live nodes have this node's catalog and member table, ignoring `except`, a node that is
 /// joining or leaving. Returns how many nodes have them, including this one.
-pub async fn until_propagated(membership: &Membership, except: Option<&NodeId>) -> u32 {
+pub async fn wait_until_propagated(membership: &Membership, except: Option<&NodeId>) -> u32 {
     let mut changes = membership.changes();
     let started = Instant::now();
     loop {
         changes.mark_unchanged();
-        let mut others = membership.peer_agreement();
-        others.retain(|(node, _)| Some(node) != except);
-        let up_to_date = others.iter().filter(|(_, agrees)| *agrees).count();
-        if up_to_date == others.len() || started.elapsed() >= PROPAGATION_TIMEOUT {
+        let mut peers = membership.peer_agreement();
+        peers.retain(|(node, _)| Some(node) != except);
+        let up_to_date = peers.iter().filter(|(_, agrees)| *agrees).count();
+        if up_to_date == peers.len() || started.elapsed() >= PROPAGATION_TIMEOUT {
             return u32::try_from(up_to_date + 1).unwrap_or(u32::MAX);
         }
         let _ = tokio::time::timeout(PROPAGATION_TIMEOUT / 10, changes.changed()).await;
@@ -446,15 +452,16 @@ pub async fn expire_uploads(exchange: Arc<ReplicaExchange>) -> Infallible {
         let referenced = if ids.is_empty() { BTreeSet::new() } else { membership.datasets().referenced_partitions() };
         unreferenced_since.retain(|id, _| ids.binary_search(id).is_ok() && !referenced.contains(id));
         for id in ids {
-            let is_spare = match referenced.contains(&id) {
+            let can_delete = match referenced.contains(&id) {
                 true => exchange.is_confirmed_by_replica_nodes(id).await,
                 false => {
-                    let is_placed = membership.placement().is_some_and(|placement| placement.holders.contains_key(&id));
+                    let is_placed =
+                        membership.placement().is_some_and(|placement| placement.replica_nodes.contains_key(&id));
                     unreferenced_since.entry(id).or_insert_with(Instant::now).elapsed() >= UPLOAD_RETENTION
                         && !is_placed
                 }
             };
-            if is_spare {
+            if can_delete {
                 uploads.remove(&id);
             }
         }

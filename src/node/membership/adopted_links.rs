@@ -29,18 +29,18 @@ pub struct AdoptedLinks {
     membership: Arc<Membership>,
     links: Arc<PeerLinks>,
     dialer: Dialer,
-    state: Mutex<Links>,
+    state: Mutex<AdoptedLinksState>,
 }
 
 #[derive(Default)]
-struct Links {
+struct AdoptedLinksState {
     /// The number of links ever opened, which distinguishes a link from a later one to the same peer.
-    opened: u64,
+    opened_count: u64,
     by_peer: BTreeMap<NodeId, AdoptedLink>,
 }
 
 struct AdoptedLink {
-    number: u64,
+    generation: u64,
     kind: LinkKind,
     task: AbortHandle,
 }
@@ -70,8 +70,8 @@ impl AdoptedLinks {
             Some(existing) if kind != LinkKind::Configured || existing.kind == kind => return,
             _ => drop(state.by_peer.remove(peer)),
         }
-        state.opened += 1;
-        let number = state.opened;
+        state.opened_count += 1;
+        let generation = state.opened_count;
         self.membership.add_neighbor(peer);
         let link = self.dialer.link(peer);
         self.links.insert(peer.clone(), link.clone());
@@ -82,10 +82,10 @@ impl AdoptedLinks {
             let reason = link_task.await;
             // The upgrade fails if the node has stopped in the meantime.
             if let Some(this) = this.upgrade() {
-                this.close_if(&peer_id, |link| link.number == number, &reason);
+                this.close_if(&peer_id, |link| link.generation == generation, &reason);
             }
         });
-        state.by_peer.insert(peer.clone(), AdoptedLink { number, kind, task: task.abort_handle() });
+        state.by_peer.insert(peer.clone(), AdoptedLink { generation, kind, task: task.abort_handle() });
     }
 
     /// Opens links to the joined members in `peers`, and closes those to other joined members. Must be called within a
@@ -125,15 +125,15 @@ impl AdoptedLinks {
 }
 
 /// Adopts and releases links as needed to reach the Leader, until the node stops.
-pub async fn run_adoption(adopted: Weak<AdoptedLinks>, membership: Arc<Membership>, clock: Clock) {
-    let mut adoption = Adoption::new(candidates(&membership), clock());
+pub async fn run_adoption(adopted_links: Weak<AdoptedLinks>, membership: Arc<Membership>, clock: Clock) {
+    let mut adoption = Adoption::new(adoption_candidates(&membership), clock());
     let mut ticks = periodic(CHECK_INTERVAL);
     loop {
         ticks.tick().await;
-        let Some(adopted) = adopted.upgrade() else { return };
-        adoption.set_candidates(candidates(&membership), clock());
+        let Some(adopted_links) = adopted_links.upgrade() else { return };
+        adoption.set_candidates(adoption_candidates(&membership), clock());
         if let Some(peer) = adoption.adopted().cloned()
-            && !adopted.has_adopted(&peer)
+            && !adopted_links.has_adopted(&peer)
         {
             adoption.on_link_closed(&peer, clock());
         }
@@ -146,23 +146,23 @@ pub async fn run_adoption(adopted: Weak<AdoptedLinks>, membership: Arc<Membershi
                     true => tracing::debug!(%peer, "this Leader may be cut off from other members; trying a new link"),
                     false => tracing::warn!(%peer, "lost contact with the Leader; adopting a link"),
                 }
-                adopted.open(&peer, LinkKind::Adopted);
+                adopted_links.open(&peer, LinkKind::Adopted);
             }
-            AdoptionStep::Release { node, reason } => adopted.close_adopted(&node, reason),
+            AdoptionStep::Release { node, reason } => adopted_links.close_adopted(&node, reason),
         }
     }
 }
 
 /// Returns the members to which this node may adopt a link, starting with the first in the succession. Excludes this
 /// node and its configured neighbours. An isolated Leader tries any of them.
-fn candidates(membership: &Membership) -> Vec<NodeId> {
+fn adoption_candidates(membership: &Membership) -> Vec<NodeId> {
     let (topology, me) = (membership.topology(), membership.me());
     if !membership.config().adopt_links {
         return Vec::new();
     }
     let is_candidate = |node: &&NodeId| *node != me && !topology.are_neighbors(me, node);
     let mut candidates: Vec<NodeId> = topology.members.keys().filter(is_candidate).cloned().collect();
-    let first = topology.succession().first().copied();
-    candidates.sort_by_key(|node| Some(node) != first);
+    let first_in_succession = topology.succession().first().copied();
+    candidates.sort_by_key(|node| Some(node) != first_in_succession);
     candidates
 }

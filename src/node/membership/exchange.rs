@@ -17,14 +17,14 @@ use super::Membership;
 const LINK_TIMEOUT: Duration = Duration::from_secs(4);
 /// How long digests may differ because announcements are in flight.
 const DIGEST_MISMATCH_MAX: Duration = Duration::from_millis(500);
-/// A message takes no further announcement once it has this many [`partition_entries`], which is about 3 MB. Together,
-/// the announcements of a few nodes with 10,000 partitions each exceed the message limit.
+/// No more announcements are added to a message once its [`partition_entry_count`] reaches this limit, which is about 3
+/// MB. Without it, the announcements of a few nodes with 10,000 partitions each would exceed the message size limit.
 const UPDATE_ENTRIES_MAX: usize = 100_000;
 
 /// The state of this node's links, and the announcements that are queued for each.
 ///
-/// Invariant: an origin leaves a neighbour's queue only for an [`Outgoing`] message, and returns to it if that exchange
-/// fails.
+/// Invariant: an origin leaves a neighbour's queue only for an [`OutgoingBatch`], and returns to the queue if that
+/// exchange fails.
 pub(super) struct NeighborTable {
     links: BTreeMap<NodeId, Neighbor>,
     /// The message with which a neighbour last rejected a link, for `status`.
@@ -44,16 +44,16 @@ struct Neighbor {
     /// The round-trip time, as a moving average over about the last four exchanges.
     round_trip: Option<Duration>,
     /// The nonce of the process that responded last.
-    process: Option<u64>,
+    process_nonce: Option<u64>,
     is_over_unix_socket: bool,
     /// The time since which the neighbour's digest of all announcements has differed from this node's.
     differs_since: Option<Moment>,
     /// The origins whose newest announcement has not been sent to the neighbour.
     unsent: BTreeSet<NodeId>,
     /// By origin, the digest of the partition list that was last sent to the neighbour.
-    sent_known: BTreeMap<NodeId, u64>,
-    /// By origin, the last announcement sent over this link, and the last one received. The next one is encoded as its
-    /// difference from it, so that a change to one partition does not resend the lists of all.
+    sent_list_digests: BTreeMap<NodeId, u64>,
+    /// The last announcement of each origin that was sent (`sent`) or received (`received`) over this link. The next
+    /// announcement is delta-encoded against it, so that a change to one partition does not resend whole lists.
     sent: BTreeMap<NodeId, Announcement>,
     received: BTreeMap<NodeId, Announcement>,
     /// The time of the last failed call to the neighbour.
@@ -61,7 +61,7 @@ struct Neighbor {
 }
 
 /// A message for a neighbour, with the information needed to queue it again if sending fails.
-pub struct Outgoing {
+pub struct OutgoingBatch {
     pub update: AnnouncementBatch,
     /// The origins in the message, each with the digest of the partition list that the neighbour will then have.
     origins: Vec<(NodeId, Option<u64>)>,
@@ -91,19 +91,27 @@ impl NeighborTable {
     }
 
     /// Dequeues as many announcements for a neighbour as fit in one message.
-    fn outgoing(&mut self, neighbor: &NodeId, me: &NodeId, incarnation: u64, all: &Announcements) -> Outgoing {
+    fn next_outgoing(
+        &mut self,
+        neighbor: &NodeId,
+        me: &NodeId,
+        incarnation: u64,
+        all_announcements: &Announcements,
+    ) -> OutgoingBatch {
         let (announcements, bases) = Default::default();
         let mut update = AnnouncementBatch { from: me.clone(), incarnation, announcements, bases };
         let mut origins = Vec::new();
         if let Some(entry) = self.links.get_mut(neighbor) {
-            let mut entries = 0;
-            while entries < UPDATE_ENTRIES_MAX
+            let mut entry_count = 0;
+            while entry_count < UPDATE_ENTRIES_MAX
                 && let Some(origin) = entry.unsent.pop_first()
             {
-                let Some(mut announcement) = all.get_including_expired(&origin).cloned() else { continue };
-                let listed = (!announcement.lacks_partition_list()).then_some(announcement.known_digest);
-                if entry.sent_known.get(&origin) == Some(&announcement.known_digest) {
-                    announcement.known = None;
+                let Some(mut announcement) = all_announcements.get_including_expired(&origin).cloned() else {
+                    continue;
+                };
+                let list_digest = (!announcement.lacks_partition_list()).then_some(announcement.partition_list_digest);
+                if entry.sent_list_digests.get(&origin) == Some(&announcement.partition_list_digest) {
+                    announcement.partition_list = None;
                 }
                 // A failed exchange is followed by a hello, which clears `sent`.
                 let base = entry.sent.insert(origin.clone(), announcement.clone());
@@ -111,35 +119,35 @@ impl NeighborTable {
                     update.bases.insert(origin.clone(), base.sequence);
                     announcement = announcement.toggled(&base);
                 }
-                origins.push((origin, listed));
-                entries += partition_entries(&announcement);
+                origins.push((origin, list_digest));
+                entry_count += partition_entry_count(&announcement);
                 update.announcements.push(announcement);
             }
             if !entry.unsent.is_empty() {
                 entry.wakeup.notify_one();
             }
         }
-        Outgoing { update, origins }
+        OutgoingBatch { update, origins }
     }
 
     /// Records an incoming call. Returns whether it is the first within [`LINK_TIMEOUT`], or `None` if there is no
     /// link.
     pub(super) fn record_call(&mut self, neighbor: &NodeId, now: Moment) -> Option<bool> {
         let entry = self.links.get_mut(neighbor)?;
-        let is_back = !entry.has_called(now);
+        let has_reconnected = !entry.has_called_recently(now);
         entry.last_call_at = Some(now);
-        Some(is_back)
+        Some(has_reconnected)
     }
 
     /// Records a handshake, and queues all announcements for the neighbour in full.
-    fn record_hello(&mut self, neighbor: &NodeId, response: &HelloResponse, all: &Announcements) {
+    fn record_hello(&mut self, neighbor: &NodeId, response: &HelloResponse, all_announcements: &Announcements) {
         self.rejection = None;
         if let Some(entry) = self.links.get_mut(neighbor) {
-            entry.process = Some(response.nonce);
+            entry.process_nonce = Some(response.nonce);
             entry.is_over_unix_socket = response.is_over_unix_socket;
-            entry.sent_known.clear();
+            entry.sent_list_digests.clear();
             entry.sent.clear();
-            entry.unsent.extend(all.iter().map(|announcement| announcement.origin.clone()));
+            entry.unsent.extend(all_announcements.iter().map(|announcement| announcement.origin.clone()));
         }
     }
 
@@ -147,26 +155,29 @@ impl NeighborTable {
     fn record_success(
         &mut self,
         neighbor: &NodeId,
-        outgoing: &Outgoing,
+        outgoing: &OutgoingBatch,
         response: &AnnounceResponse,
         elapsed: Duration,
-        all: &Announcements,
+        all_announcements: &Announcements,
         now: Moment,
     ) -> Option<bool> {
         let entry = self.links.get_mut(neighbor)?;
         let was_live = entry.is_live(now);
         entry.last_success_at = Some(now);
-        entry.process = Some(response.nonce);
-        entry.round_trip = Some(entry.round_trip.map_or(elapsed, |before| (before * 3 + elapsed) / 4));
-        entry.sent_known.extend(outgoing.origins.iter().filter_map(|(origin, list)| Some((origin.clone(), (*list)?))));
-        entry.compare_digest(all, response.digest, now);
+        entry.process_nonce = Some(response.nonce);
+        entry.round_trip = Some(entry.round_trip.map_or(elapsed, |average| (average * 3 + elapsed) / 4));
+        entry
+            .sent_list_digests
+            .extend(outgoing.origins.iter().filter_map(|(origin, list)| Some((origin.clone(), (*list)?))));
+        entry.compare_digest(all_announcements, response.digest, now);
         for origin in &response.resend {
-            entry.sent_known.remove(origin);
+            entry.sent_list_digests.remove(origin);
             entry.sent.remove(origin);
             // A list that this node also lacks is forwarded when it arrives. If the list was just sent and is still
             // requested, the neighbour needs a different one, so resending would not help.
-            let was_omitted = |sent: &Announcement| sent.origin == *origin && sent.known.is_none();
-            let has_list = all.get(origin).is_some_and(|announcement| announcement.known.is_some());
+            let was_omitted = |sent: &Announcement| sent.origin == *origin && sent.partition_list.is_none();
+            let has_list =
+                all_announcements.get(origin).is_some_and(|announcement| announcement.partition_list.is_some());
             let was_difference = outgoing.update.bases.contains_key(origin);
             if was_difference || has_list && outgoing.update.announcements.iter().any(was_omitted) {
                 entry.unsent.insert(origin.clone());
@@ -176,7 +187,13 @@ impl NeighborTable {
     }
 
     /// Records a failed exchange and queues its announcements again. Returns whether the link went down.
-    fn record_failure(&mut self, neighbor: &NodeId, outgoing: Option<Outgoing>, is_down: bool, now: Moment) -> bool {
+    fn record_failure(
+        &mut self,
+        neighbor: &NodeId,
+        outgoing: Option<OutgoingBatch>,
+        is_down: bool,
+        now: Moment,
+    ) -> bool {
         let Some(entry) = self.links.get_mut(neighbor) else { return false };
         if let Some(outgoing) = outgoing {
             entry.unsent.extend(outgoing.origins.into_iter().map(|(origin, _)| origin));
@@ -217,18 +234,18 @@ impl NeighborTable {
         live.filter_map(|(id, entry)| Some((id.clone(), entry.round_trip?))).collect()
     }
 
-    fn live_process(&self, neighbor: &NodeId, now: Moment) -> Option<u64> {
-        self.links.get(neighbor).filter(|entry| entry.is_live(now)).and_then(|entry| entry.process)
+    fn live_process_nonce(&self, neighbor: &NodeId, now: Moment) -> Option<u64> {
+        self.links.get(neighbor).filter(|entry| entry.is_live(now)).and_then(|entry| entry.process_nonce)
     }
 
-    /// Decodes an announcement that `sender` encoded relative to the one with the sequence number `base`. Returns `None`
-    /// if that one is not here.
+    /// Decodes an announcement that `sender` delta-encoded against the announcement with sequence number `base`.
+    /// Returns `None` if this node does not have that base announcement.
     pub(super) fn decode(
         &mut self,
         sender: &NodeId,
         encoded: Announcement,
         base: Option<&u64>,
-        all: &Announcements,
+        all_announcements: &Announcements,
     ) -> Option<Announcement> {
         let received = &mut self.links.get_mut(sender)?.received;
         let decoded = match (base, received.remove(&encoded.origin)) {
@@ -236,8 +253,8 @@ impl NeighborTable {
             (Some(base), Some(last)) if (last.nonce, last.sequence) == (encoded.nonce, *base) => encoded.toggled(&last),
             (Some(_), _) => return None,
         };
-        if all.accepts(&decoded.origin) {
-            received.insert(decoded.origin.clone(), Announcement { known: None, ..decoded.clone() });
+        if all_announcements.accepts(&decoded.origin) {
+            received.insert(decoded.origin.clone(), Announcement { partition_list: None, ..decoded.clone() });
         }
         Some(decoded)
     }
@@ -246,17 +263,25 @@ impl NeighborTable {
     ///
     /// Excludes a neighbour whose last announcement claims a link to this node but that has not called recently. That
     /// link would count as live, and would revive the outdated announcements of the neighbour and the nodes behind it.
-    pub(super) fn live_links(&self, me: &NodeId, all: &Announcements, now: Moment) -> Vec<NodeId> {
-        let claims_link =
-            |id: &NodeId| all.get_including_expired(id).is_some_and(|announcement| announcement.links.contains(me));
-        let live =
-            self.links.iter().filter(|(id, entry)| entry.is_live(now) && (entry.has_called(now) || !claims_link(id)));
+    pub(super) fn live_links(&self, me: &NodeId, all_announcements: &Announcements, now: Moment) -> Vec<NodeId> {
+        let claims_link = |id: &NodeId| {
+            all_announcements.get_including_expired(id).is_some_and(|announcement| announcement.links.contains(me))
+        };
+        let live = self
+            .links
+            .iter()
+            .filter(|(id, entry)| entry.is_live(now) && (entry.has_called_recently(now) || !claims_link(id)));
         live.map(|(id, _)| id.clone()).collect()
     }
 
     /// Returns the time of the last response from any neighbour through which `node` is reachable.
-    pub(super) fn last_response_towards(&self, me: &NodeId, node: &NodeId, all: &Announcements) -> Option<Moment> {
-        let graph = all.graph();
+    pub(super) fn last_response_towards(
+        &self,
+        me: &NodeId,
+        node: &NodeId,
+        all_announcements: &Announcements,
+    ) -> Option<Moment> {
+        let graph = all_announcements.graph();
         let reachable_from_node = graph.subgraph(&|other| other != me).reachable(node);
         let next_hops =
             graph.neighbors(me).filter(|neighbor| *neighbor == node || reachable_from_node.contains(*neighbor));
@@ -275,9 +300,9 @@ impl NeighborTable {
 
 impl Membership {
     /// Returns the next message for a neighbour. If nothing is queued, the empty message serves as a heartbeat.
-    pub fn outgoing(&self, neighbor: &NodeId) -> Outgoing {
+    pub fn next_outgoing(&self, neighbor: &NodeId) -> OutgoingBatch {
         let state = &mut *self.lock();
-        state.neighbors.outgoing(neighbor, &self.me, state.own.incarnation(), &state.announcements)
+        state.neighbors.next_outgoing(neighbor, &self.me, state.own.incarnation(), &state.announcements)
     }
 
     /// Registers a link that is not in the configuration.
@@ -295,7 +320,7 @@ impl Membership {
     pub fn exchange_succeeded(
         &self,
         neighbor: &NodeId,
-        outgoing: &Outgoing,
+        outgoing: &OutgoingBatch,
         response: &AnnounceResponse,
         elapsed: Duration,
     ) {
@@ -326,7 +351,7 @@ impl Membership {
 
     /// Records a failed exchange. If `is_down` is set, the neighbour's process is not running and the link goes down
     /// immediately.
-    pub fn exchange_failed(&self, neighbor: &NodeId, outgoing: Option<Outgoing>, is_down: bool) {
+    pub fn exchange_failed(&self, neighbor: &NodeId, outgoing: Option<OutgoingBatch>, is_down: bool) {
         let now = (self.clock)();
         let went_down = self.lock().neighbors.record_failure(neighbor, outgoing, is_down, now);
         if went_down {
@@ -347,37 +372,37 @@ impl Membership {
     }
 
     /// Returns the nonce of the neighbour's process at the last exchange, or `None` if the link is not live.
-    pub fn live_process(&self, neighbor: &NodeId) -> Option<u64> {
+    pub fn live_process_nonce(&self, neighbor: &NodeId) -> Option<u64> {
         let now = (self.clock)();
-        self.lock().neighbors.live_process(neighbor, now)
+        self.lock().neighbors.live_process_nonce(neighbor, now)
     }
 }
 
 /// Estimates the size of an announcement in partition ids. A partition with its statistics counts as ten.
-fn partition_entries(announcement: &Announcement) -> usize {
-    let known = announcement.known.as_ref().map_or(0, |known| known.len());
-    let placed = announcement.placement.as_ref().map_or(0, |placement| placement.holders.len());
-    10 * known
-        + 2 * placed
-        + announcement.holds.len()
+fn partition_entry_count(announcement: &Announcement) -> usize {
+    let listed_count = announcement.partition_list.as_ref().map_or(0, |partitions| partitions.len());
+    let placed_count = announcement.placement.as_ref().map_or(0, |placement| placement.replica_nodes.len());
+    10 * listed_count
+        + 2 * placed_count
+        + announcement.loaded_partitions.len()
         + announcement.on_disk.len()
         + announcement.quarantined.len()
-        + announcement.copies.len()
+        + announcement.stored_replicas.len()
 }
 
 impl Neighbor {
     /// Performs anti-entropy: queues all announcements for a neighbour whose digest has differed for too long. The
     /// neighbour does likewise.
-    fn compare_digest(&mut self, own: &Announcements, digest: u64, now: Moment) {
-        self.differs_since = (own.digest() != digest).then(|| self.differs_since.unwrap_or(now));
+    fn compare_digest(&mut self, own_announcements: &Announcements, digest: u64, now: Moment) {
+        self.differs_since = (own_announcements.digest() != digest).then(|| self.differs_since.unwrap_or(now));
         if self.differs_since.take_if(|since| now.since(*since) >= DIGEST_MISMATCH_MAX).is_some() {
-            self.unsent.extend(own.iter().map(|announcement| announcement.origin.clone()));
+            self.unsent.extend(own_announcements.iter().map(|announcement| announcement.origin.clone()));
             self.wakeup.notify_one();
         }
     }
 
-    fn has_called(&self, now: Moment) -> bool {
-        self.last_call_at.is_some_and(|called| now.since(called) <= LINK_TIMEOUT)
+    fn has_called_recently(&self, now: Moment) -> bool {
+        self.last_call_at.is_some_and(|called_at| now.since(called_at) <= LINK_TIMEOUT)
     }
 
     fn is_live(&self, now: Moment) -> bool {

@@ -15,7 +15,7 @@ use crate::node::runtime::journal::Journal;
 use crate::node::runtime::state_dir::{StateDir, StateError};
 
 const MANIFEST_FILE: &str = "manifest.json";
-/// A message takes no further inventory once it has this many partitions, which is about 5 MB.
+/// No more inventories are added to a message once it has this many partitions, which is about 5 MB.
 const EXCHANGED_PARTITIONS_MAX: usize = 20_000;
 
 /// The stored partition list of every member.
@@ -39,22 +39,22 @@ impl InventoryStore {
         &self.manifest
     }
 
-    /// Stores the partition list and holdings in a member's current announcement, if it has one.
+    /// Stores the partition list and the served partitions from a member's current announcement, if there is one.
     pub(super) fn record(&mut self, announcement: Option<&Announcement>) {
         // A list that has not arrived yet must not replace the stored one.
         let change = announcement
             .filter(|current| !current.lacks_partition_list())
             .and_then(|current| self.manifest.replace(current));
-        self.write(change);
+        self.journal_change(change);
     }
 
     /// Stores an inventory that a neighbour passed on.
     fn import(&mut self, node: NodeId, inventory: Inventory) {
         let change = self.manifest.import(node, inventory);
-        self.write(change);
+        self.journal_change(change);
     }
 
-    fn write(&mut self, change: Option<StoredChange>) {
+    fn journal_change(&mut self, change: Option<StoredChange>) {
         if let Some(Err(error)) = change.map(|change| self.journal.record(&change, || &self.manifest)) {
             tracing::warn!(%error, "the manifest could not be stored");
         }
@@ -68,17 +68,20 @@ pub fn had_data(state_dir: &StateDir, me: &NodeId) -> Result<bool, StateError> {
 
 impl Membership {
     /// Returns the stored inventories that are newer than a neighbour's and that it will not get from announcements.
-    pub(super) fn inventories_for(&self, theirs: &BTreeMap<NodeId, ListVersion>) -> Vec<(NodeId, Inventory)> {
+    pub(super) fn inventories_for(
+        &self,
+        neighbor_versions: &BTreeMap<NodeId, ListVersion>,
+    ) -> Vec<(NodeId, Inventory)> {
         let (topology, state) = (self.topology(), self.lock());
         let is_missing = |(node, inventory): &(&NodeId, &Inventory)| {
             topology.members.contains_key(*node)
-                && !announces_list(&state.announcements, node)
-                && inventory.version().supersedes(theirs.get(*node))
+                && !has_announced_list(&state.announcements, node)
+                && inventory.version().supersedes(neighbor_versions.get(*node))
         };
-        let mut partitions = 0;
+        let mut partition_count = 0;
         let fits = |(_, inventory): &(&NodeId, &Inventory)| {
-            let fits = partitions < EXCHANGED_PARTITIONS_MAX;
-            partitions += inventory.known.len() + inventory.holds.len();
+            let fits = partition_count < EXCHANGED_PARTITIONS_MAX;
+            partition_count += inventory.partition_list.len() + inventory.loaded_partitions.len();
             fits
         };
         let missing = state.inventories.manifest().inventories().into_iter().filter(is_missing).take_while(fits);
@@ -92,7 +95,7 @@ impl Membership {
         {
             let (topology, mut state) = (self.topology(), self.lock());
             for (node, inventory) in inventories {
-                if topology.members.contains_key(&node) && !announces_list(&state.announcements, &node) {
+                if topology.members.contains_key(&node) && !has_announced_list(&state.announcements, &node) {
                     state.inventories.import(node, inventory);
                 }
             }
@@ -101,6 +104,6 @@ impl Membership {
     }
 }
 
-fn announces_list(announcements: &Announcements, node: &NodeId) -> bool {
-    announcements.get(node).is_some_and(|announcement| announcement.known_digest != UNLISTED)
+fn has_announced_list(announcements: &Announcements, node: &NodeId) -> bool {
+    announcements.get(node).is_some_and(|announcement| announcement.partition_list_digest != UNLISTED)
 }

@@ -10,17 +10,17 @@ use overlay_core::api::failure::Failure;
 use overlay_core::api::reason::Reason;
 use overlay_core::{NodeId, Team};
 use overlay_transport::cluster_key::KeyStep;
-use overlay_transport::services::{Hello, JoinAcceptance, JoinOffer, KeyRotation, LeaveOutcome, MemberService};
+use overlay_transport::services::{Hello, JoinAcceptance, JoinApplication, KeyRotation, LeaveOutcome, MemberService};
 
 use super::adopted_links::AdoptedLinks;
 use super::datasets::unix_ms;
-use super::identity::is_in_use;
+use super::identity::is_id_in_use;
 use super::key_file;
 use super::key_rotation::KeyRotator;
-use super::leave::Departures;
+use super::leave::DepartureManager;
 use super::link_tasks::Dialer;
 use crate::config::is_name;
-use crate::node::data::writes::until_propagated;
+use crate::node::data::writes::wait_until_propagated;
 use crate::node::runtime::context::NodeContext;
 
 /// The maximum number of joined members at any one time.
@@ -29,22 +29,22 @@ const MEMBERS_MAX: usize = 500;
 /// Serves the calls that add and remove members and rotate the cluster key.
 pub struct MemberManager {
     pub node: Arc<NodeContext>,
-    pub key: KeyRotator,
-    pub departures: Arc<Departures>,
+    pub key_rotator: KeyRotator,
+    pub departures: Arc<DepartureManager>,
     pub dialer: Dialer,
     /// Held from choosing an id until it is in the member table.
-    pub admission: tokio::sync::Mutex<()>,
+    pub admission_lock: tokio::sync::Mutex<()>,
 }
 
 impl MemberManager {
     /// Checks the id that a new node requests. The id of an unreachable joined member may be reused, for example after
     /// its disk was lost.
-    fn check_name(&self, name: &NodeId) -> Result<(), Failure> {
+    fn check_requested_id(&self, name: &NodeId) -> Result<(), Failure> {
         let membership = &self.node.membership;
-        let shown: String = name.as_str().chars().take(64).collect();
-        let is_same = |id: &&NodeId| id.as_str().eq_ignore_ascii_case(name.as_str());
+        let truncated_id: String = name.as_str().chars().take(64).collect();
+        let is_same_id = |id: &&NodeId| id.as_str().eq_ignore_ascii_case(name.as_str());
         let (topology, config) = (membership.topology(), membership.config());
-        let problem = match topology.members.keys().chain(config.processes.keys()).find(is_same) {
+        let problem = match topology.members.keys().chain(config.processes.keys()).find(is_same_id) {
             _ if !is_name(name.as_str()) => {
                 "is not a valid node id: expected 1 to 32 characters from A-Z, a-z, 0-9, _ and -"
             }
@@ -54,31 +54,32 @@ impl MemberManager {
             Some(id) if id != name || membership.is_alive(id) => "is already in use; every node needs a unique id",
             Some(_) | None => return Ok(()),
         };
-        Err(self.node.fail(Reason::Query, format!("{shown} {problem}")))
+        Err(self.node.fail(Reason::Query, format!("{truncated_id} {problem}")))
     }
 
     /// Returns the data-storing team with the fewest members.
     fn smallest_team(&self) -> Option<Team> {
         let members = self.node.membership.topology().data_members();
-        let size = |team: &Team| members.values().filter(|other| *other == team).count();
-        self.node.membership.config().team_ranges().into_keys().min_by_key(|team| (size(team), team.clone()))
+        let member_count = |team: &Team| members.values().filter(|other| *other == team).count();
+        self.node.membership.config().team_ranges().into_keys().min_by_key(|team| (member_count(team), team.clone()))
     }
 
     /// Checks that a restarted node may have its id again.
-    async fn check_return(&self, id: &NodeId, admitted_ms: u64, has_key: bool) -> Result<(), Failure> {
+    async fn check_rejoin(&self, id: &NodeId, admitted_ms: u64, has_key: bool) -> Result<(), Failure> {
         let membership = &self.node.membership;
-        let shown: String = id.as_str().chars().take(64).collect();
-        let has_left = || self.node.fail(Reason::HasLeft, format!("{shown} has left this cluster, or never joined it"));
-        let Some(entry) = membership.joined().get(id).cloned() else {
+        let truncated_id: String = id.as_str().chars().take(64).collect();
+        let has_left_failure =
+            || self.node.fail(Reason::HasLeft, format!("{truncated_id} has left this cluster, or never joined it"));
+        let Some(entry) = membership.joined_nodes().get(id).cloned() else {
             // This node may have missed the admission, or lost its own state since.
-            return if has_key { self.check_name(id) } else { Err(has_left()) };
+            return if has_key { self.check_requested_id(id) } else { Err(has_left_failure()) };
         };
         let hello = Hello { nonce: 0, ..self.dialer.hello_as(id) };
         let is_replaced = match entry.state {
             JoinState::Configured => true,
             JoinState::Left => admitted_ms <= entry.admitted_ms,
             _ if admitted_ms < entry.admitted_ms => true,
-            _ if !is_in_use(&self.dialer.link(id), hello).await => false,
+            _ if !is_id_in_use(&self.dialer.link(id), hello).await => false,
             _ if admitted_ms > entry.admitted_ms => true,
             _ => {
                 let message = format!(
@@ -89,7 +90,7 @@ impl MemberManager {
                 return Err(self.node.fail(Reason::IdInUse, message));
             }
         };
-        if is_replaced { Err(has_left()) } else { Ok(()) }
+        if is_replaced { Err(has_left_failure()) } else { Ok(()) }
     }
 
     /// Chooses an id that no Leader on another side of a split can choose.
@@ -120,38 +121,38 @@ impl MemberManager {
 #[async_trait]
 impl MemberService for MemberManager {
     fn create_token(&self) -> Result<String, Failure> {
-        self.key.tokens.issue()
+        self.key_rotator.tokens.issue()
     }
 
     fn revoke_tokens(&self) -> Result<u32, Failure> {
-        self.node.check_leads("members are added and removed")?;
-        Ok(u32::try_from(self.key.tokens.revoke()).unwrap_or(u32::MAX))
+        self.node.ensure_leader("members are added and removed")?;
+        Ok(u32::try_from(self.key_rotator.tokens.revoke()).unwrap_or(u32::MAX))
     }
 
-    async fn join(&self, offer: JoinOffer) -> Result<JoinAcceptance, Failure> {
-        let JoinOffer { id, admitted_ms, name, team, host, port, token } = offer;
+    async fn join(&self, offer: JoinApplication) -> Result<JoinAcceptance, Failure> {
+        let JoinApplication { id, admitted_ms, name, team, host, port, token } = offer;
         if id.is_none() || token.is_some() {
-            self.node.until_leading("members are added and removed").await?;
+            self.node.ensure_synchronized_leader("members are added and removed").await?;
         }
         // Verify the token first, because the errors below reveal details of the cluster.
         if let Some(token) = &token {
-            self.key.tokens.verify(token)?;
+            self.key_rotator.tokens.verify(token)?;
         }
         let (membership, config) = (&self.node.membership, self.node.membership.config());
-        let admission = self.admission.lock().await;
+        let admission_guard = self.admission_lock.lock().await;
         match (&id, &name) {
-            (Some(id), _) => self.check_return(id, admitted_ms, token.is_none()).await?,
-            (None, Some(name)) => self.check_name(name)?,
+            (Some(id), _) => self.check_rejoin(id, admitted_ms, token.is_none()).await?,
+            (None, Some(name)) => self.check_requested_id(name)?,
             (None, None) => {}
         }
-        let (joined, is_returning) = (membership.joined(), id.is_some());
+        let (joined, is_rejoining) = (membership.joined_nodes(), id.is_some());
         let id = id.or(name).map_or_else(|| self.new_id(&joined), Ok)?;
-        let admitted_ms = match is_returning {
+        let admitted_ms = match is_rejoining {
             true => admitted_ms,
             // Later than every other admission, even if an earlier Leader's clock was ahead.
             false => joined.iter().map(|(_, node)| node.admitted_ms.saturating_add(1)).fold(unix_ms(), u64::max),
         };
-        let before = joined.member(&id);
+        let previous_entry = joined.member(&id);
         let ranges = config.team_ranges();
         let team = match team {
             Some(team) if !ranges.contains_key(&team) => {
@@ -160,18 +161,18 @@ impl MemberService for MemberManager {
                 return Err(self.node.fail(Reason::Query, message));
             }
             Some(team) => Some(team),
-            None => before.map(|before| before.team.clone()).or_else(|| self.smallest_team()),
+            None => previous_entry.map(|previous_entry| previous_entry.team.clone()).or_else(|| self.smallest_team()),
         };
         let Some(team) = team else {
             return Err(self.node.fail(Reason::Query, "the cluster has no team that stores data"));
         };
-        if before.is_none() && joined.members().count() >= MEMBERS_MAX {
+        if previous_entry.is_none() && joined.members().count() >= MEMBERS_MAX {
             let message = format!("the limit of {MEMBERS_MAX} joined nodes is reached; remove a node first");
             return Err(self.node.fail(Reason::Datasets, message));
         }
         // Redeem the token after all validation, so that an invalid request does not consume it.
         if let Some(token) = token {
-            self.key.tokens.redeem(&token)?;
+            self.key_rotator.tokens.redeem(&token)?;
         }
         let team_leader = &config.initial_neighbor(&team).id;
         // A node linked only to its team leader would become unreachable with it, and so would receive no replicas
@@ -180,43 +181,44 @@ impl MemberService for MemberManager {
         neighbors
             .extend((team_leader != membership.me() && membership.is_alive(team_leader)).then(|| team_leader.clone()));
         // A restart does not cancel a handover.
-        let state = before.filter(|_| is_returning).map_or(JoinState::Member, |before| before.state);
-        let newcomer =
-            JoinedNode { admitted_ms, number: 0, state, team: team.clone(), host, port, neighbors: neighbors.clone() };
-        membership.change_joined(id.clone(), newcomer)?;
-        drop(admission);
-        until_propagated(membership, Some(&id)).await;
+        let state =
+            previous_entry.filter(|_| is_rejoining).map_or(JoinState::Member, |previous_entry| previous_entry.state);
+        let entry =
+            JoinedNode { admitted_ms, version: 0, state, team: team.clone(), host, port, neighbors: neighbors.clone() };
+        membership.update_member(id.clone(), entry)?;
+        drop(admission_guard);
+        wait_until_propagated(membership, Some(&id)).await;
         let address_of = |id: &NodeId| {
             let address = membership.dial_address(id)?;
             let (host, port) = address.rsplit_once(':')?;
             Some((host.trim_matches(['[', ']']).to_owned(), port.parse().ok()?))
         };
         let key = key_file::read_hex(config).map_err(|error| self.node.fail(Reason::Storage, error.to_string()))?;
-        let shared_config = config.to_shared_json(&membership.joined(), address_of);
+        let shared_config = config.to_shared_json(&membership.joined_nodes(), address_of);
         Ok(JoinAcceptance { id, team, neighbors, shared_config, key })
     }
 
     async fn leave(&self, id: &NodeId, force: bool) -> Result<LeaveOutcome, Failure> {
-        self.node.until_leading("members are added and removed").await?;
+        self.node.ensure_synchronized_leader("members are added and removed").await?;
         self.departures.remove(id, force).await
     }
 
     async fn rotate_key(&self) -> Result<KeyRotation, Failure> {
         // A member that has not announced itself yet would be locked out.
-        self.node.until_leading("the cluster key is rotated").await?;
-        self.key.rotate(&self.node).await
+        self.node.ensure_synchronized_leader("the cluster key is rotated").await?;
+        self.key_rotator.rotate(&self.node).await
     }
 
     fn change_key(&self, step: KeyStep, key: &str) -> Result<(), Failure> {
-        self.key.apply_step(&self.node, step, key)
+        self.key_rotator.apply_step(&self.node, step, key)
     }
 }
 
 /// Maintains the links to neighbours that joined, and shuts this node down once it has left the cluster.
 pub async fn maintain_joined_links(node: Arc<NodeContext>, links: Arc<AdoptedLinks>) {
     let membership = &node.membership;
-    let configured = membership.config().topology();
-    let mut topologies = membership.topologies();
+    let configured_topology = membership.config().topology();
+    let mut topologies = membership.topology_changes();
     loop {
         let topology = Arc::clone(&topologies.borrow_and_update());
         if membership.has_left() {
@@ -224,8 +226,8 @@ pub async fn maintain_joined_links(node: Arc<NodeContext>, links: Arc<AdoptedLin
             node.shutdown.send_replace(Some(true));
             return;
         }
-        let is_new = |peer: &&NodeId| !configured.are_neighbors(node.me(), peer);
-        links.set_joined_peers(topology.links.neighbors(node.me()).filter(is_new).cloned().collect());
+        let is_joined_link = |peer: &&NodeId| !configured_topology.are_neighbors(node.me(), peer);
+        links.set_joined_peers(topology.links.neighbors(node.me()).filter(is_joined_link).cloned().collect());
         if topologies.changed().await.is_err() {
             return;
         }

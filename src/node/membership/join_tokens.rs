@@ -38,7 +38,7 @@ pub struct JoinTokens {
 
 struct TokenState {
     expiries: BTreeMap<String, Moment>,
-    leader: watch::Receiver<NodeInstance>,
+    leader_changes: watch::Receiver<NodeInstance>,
     checked_at: Moment,
     /// Members that have announced themselves before and were unreachable at the last check.
     unreachable: BTreeSet<NodeId>,
@@ -49,7 +49,7 @@ impl JoinTokens {
     pub fn new(node: Arc<NodeContext>) -> JoinTokens {
         let state = TokenState {
             expiries: BTreeMap::new(),
-            leader: node.membership.leader_changes(),
+            leader_changes: node.membership.leader_changes(),
             checked_at: node.now(),
             unreachable: BTreeSet::new(),
         };
@@ -59,9 +59,9 @@ impl JoinTokens {
     /// Issues a token.
     pub fn issue(&self) -> Result<String, Failure> {
         let token = self.node.new_query_id()?.to_string();
-        let mut state = self.current();
-        // Checked after `current`, so that any later change of Leader discards the token.
-        self.node.check_leads("join tokens are issued")?;
+        let mut state = self.lock_and_prune();
+        // Checked after `lock_and_prune`, so that any later change of Leader discards the token.
+        self.node.ensure_leader("join tokens are issued")?;
         if state.expiries.len() >= TOKENS_MAX {
             let oldest = state.expiries.iter().min_by_key(|(_, expiry)| **expiry).map(|(token, _)| token.clone());
             oldest.and_then(|oldest| state.expiries.remove(&oldest));
@@ -72,39 +72,43 @@ impl JoinTokens {
 
     /// Fails unless the token is valid.
     pub fn verify(&self, token: &str) -> Result<(), Failure> {
-        self.current().expiries.get(token).map(drop).ok_or_else(|| self.invalid())
+        self.lock_and_prune().expiries.get(token).map(drop).ok_or_else(|| self.invalid_token_failure())
     }
 
     /// Consumes the token. Fails unless it is valid.
     pub fn redeem(&self, token: &str) -> Result<(), Failure> {
-        self.current().expiries.remove(token).map(drop).ok_or_else(|| self.invalid())
+        self.lock_and_prune().expiries.remove(token).map(drop).ok_or_else(|| self.invalid_token_failure())
     }
 
     /// Discards all tokens and returns how many were valid.
     pub fn revoke(&self) -> usize {
-        std::mem::take(&mut self.current().expiries).len()
+        std::mem::take(&mut self.lock_and_prune().expiries).len()
     }
 
     /// Checks for pauses and returning members until the node stops.
     pub async fn watch(self: Arc<Self>) -> Infallible {
         loop {
             tokio::time::sleep(WATCH_INTERVAL).await;
-            drop(self.current());
+            drop(self.lock_and_prune());
         }
     }
 
     /// Locks the state and discards the tokens that are no longer valid.
-    fn current(&self) -> MutexGuard<'_, TokenState> {
+    fn lock_and_prune(&self) -> MutexGuard<'_, TokenState> {
         let mut state = self.state.lock();
         let (membership, now) = (&self.node.membership, self.node.now());
         let topology = membership.topology();
-        let unreachable: BTreeSet<NodeId> = membership.with_announcements(|all| {
+        let unreachable: BTreeSet<NodeId> = membership.with_announcements(|announcements| {
             let members = topology.members.keys();
-            members.filter(|id| all.newest(id).is_some() && !all.is_reachable(id)).cloned().collect()
+            members
+                .filter(|id| announcements.highest_number(id).is_some() && !announcements.is_reachable(id))
+                .cloned()
+                .collect()
         });
-        let has_returned = state.unreachable.difference(&unreachable).any(|id| topology.members.contains_key(id));
-        let has_new_leader = state.leader.borrow_and_update().has_changed();
-        if has_new_leader || has_returned || now.since(state.checked_at) > PAUSE_MAX {
+        let has_reconnected_member =
+            state.unreachable.difference(&unreachable).any(|id| topology.members.contains_key(id));
+        let has_new_leader = state.leader_changes.borrow_and_update().has_changed();
+        if has_new_leader || has_reconnected_member || now.since(state.checked_at) > PAUSE_MAX {
             state.expiries.clear();
         }
         state.expiries.retain(|_, expiry| *expiry > now);
@@ -112,7 +116,7 @@ impl JoinTokens {
         state
     }
 
-    fn invalid(&self) -> Failure {
+    fn invalid_token_failure(&self) -> Failure {
         self.node.fail(Reason::JoinToken, "the join token is missing, already used, expired or revoked")
     }
 }

@@ -14,7 +14,7 @@ use overlay_transport::cluster_key::ClusterKey;
 use crate::config::Config;
 use crate::node::runtime::os;
 
-const FILE: &str = "cluster.key";
+const FILE_NAME: &str = "cluster.key";
 /// The maximum number of bytes read from the file.
 const FILE_BYTES_MAX: u64 = 1024;
 
@@ -43,8 +43,8 @@ impl KeyError {
     pub fn hint(&self) -> String {
         match self {
             KeyError::Missing { path, leader_host } => {
-                let from = std::path::absolute(path).unwrap_or_else(|_| path.clone());
-                let (from, dir) = (from.display(), path.parent().unwrap_or(path).display());
+                let source_path = std::path::absolute(path).unwrap_or_else(|_| path.clone());
+                let (from, dir) = (source_path.display(), path.parent().unwrap_or(path).display());
                 format!(
                     "run `overlay up` on {leader_host} to create the key, then copy it here: mkdir -p {dir} && \
                          scp -p {leader_host}:{from} {dir}/"
@@ -66,7 +66,7 @@ pub fn path(config: &Config) -> PathBuf {
 }
 
 fn path_in(state_dir: &Path) -> PathBuf {
-    state_dir.join(FILE)
+    state_dir.join(FILE_NAME)
 }
 
 /// Reads this host's key. Returns `None` if the file does not exist.
@@ -76,24 +76,24 @@ pub fn read(config: &Config) -> Result<Option<ClusterKey>, KeyError> {
 
 /// Reads the key in a state directory. Returns `None` if the file does not exist.
 pub fn read_in(state_dir: &Path) -> Result<Option<ClusterKey>, KeyError> {
-    let Some(text) = read_hex_in(state_dir)? else { return Ok(None) };
-    ClusterKey::parse(&text).map(Some).ok_or_else(|| KeyError::Malformed { path: path_in(state_dir) })
+    let Some(key_hex) = read_hex_in(state_dir)? else { return Ok(None) };
+    ClusterKey::parse(&key_hex).map(Some).ok_or_else(|| KeyError::Malformed { path: path_in(state_dir) })
 }
 
 fn read_hex_in(state_dir: &Path) -> Result<Option<String>, KeyError> {
     let path = path_in(state_dir);
-    let failed = |source| KeyError::Io { path: path.clone(), source };
+    let io_error = |source| KeyError::Io { path: path.clone(), source };
     let file = match File::open(&path) {
         Ok(file) => file,
         Err(error) if error.kind() == ErrorKind::NotFound => return Ok(None),
-        Err(error) => return Err(failed(error)),
+        Err(error) => return Err(io_error(error)),
     };
-    if !os::is_private(&file).map_err(failed)? {
+    if !os::is_private(&file).map_err(io_error)? {
         return Err(KeyError::ReadableByOthers { path });
     }
-    let mut text = String::new();
-    file.take(FILE_BYTES_MAX).read_to_string(&mut text).map_err(failed)?;
-    Ok(Some(text.trim_end().to_owned()))
+    let mut contents = String::new();
+    file.take(FILE_BYTES_MAX).read_to_string(&mut contents).map_err(io_error)?;
+    Ok(Some(contents.trim_end().to_owned()))
 }
 
 /// Reads the key as a hexadecimal string, to send to a joining node.
@@ -102,8 +102,8 @@ pub fn read_hex(config: &Config) -> Result<Option<String>, KeyError> {
 }
 
 /// Stores a key received from the cluster, unless this host already has one.
-pub fn store_if_absent(state_dir: &Path, text: &str) -> Result<(), KeyError> {
-    store(state_dir, text, false)
+pub fn store_if_absent(state_dir: &Path, key_hex: &str) -> Result<(), KeyError> {
+    store(state_dir, key_hex, false)
 }
 
 /// Replaces this host's key.
@@ -132,8 +132,8 @@ pub fn read_or_create(config: &Config, has_leader: bool) -> Result<ClusterKey, K
     if !has_leader && !config.is_on_loopback() {
         return Err(KeyError::missing(config));
     }
-    let created = generate().and_then(|text| write(&config.state_dir, &text, false));
-    created.map_err(|source| KeyError::Io { path: path.clone(), source })?;
+    let result = generate().and_then(|key_hex| write(&config.state_dir, &key_hex, false));
+    result.map_err(|source| KeyError::Io { path: path.clone(), source })?;
     read(config)?.ok_or_else(|| KeyError::Io { path, source: ErrorKind::NotFound.into() })
 }
 
@@ -144,22 +144,23 @@ pub fn generate() -> io::Result<String> {
     Ok(bytes.iter().map(|byte| format!("{byte:02x}")).collect())
 }
 
-/// Writes the key atomically. If several processes write concurrently, the first key wins, or the last if `replaces` is
-/// set.
-fn write(state_dir: &Path, text: &str, replaces: bool) -> io::Result<()> {
+/// Writes the key atomically. If several processes write concurrently, the first key wins, or the last if `overwrite`
+/// is set.
+fn write(state_dir: &Path, key_hex: &str, overwrite: bool) -> io::Result<()> {
     let path = path_in(state_dir);
     fs::create_dir_all(state_dir)?;
-    let temporary = state_dir.join(format!(".{FILE}.{}.{}", text.get(..16).unwrap_or_default(), std::process::id()));
-    let result = os::append_to_private_file(&temporary).and_then(|mut file| {
-        file.write_all(format!("{text}\n").as_bytes())?;
+    let temp_path =
+        state_dir.join(format!(".{FILE_NAME}.{}.{}", key_hex.get(..16).unwrap_or_default(), std::process::id()));
+    let result = os::append_to_private_file(&temp_path).and_then(|mut file| {
+        file.write_all(format!("{key_hex}\n").as_bytes())?;
         file.sync_all()?;
-        let published = if replaces { fs::rename(&temporary, &path) } else { fs::hard_link(&temporary, &path) };
-        match published {
+        let publish_result = if overwrite { fs::rename(&temp_path, &path) } else { fs::hard_link(&temp_path, &path) };
+        match publish_result {
             Err(error) if error.kind() != ErrorKind::AlreadyExists => Err(error),
             _ => Disk::default().sync_dir(state_dir),
         }
     });
     // After a rename there is nothing left under this name.
-    let _ = fs::remove_file(&temporary);
+    let _ = fs::remove_file(&temp_path);
     result
 }

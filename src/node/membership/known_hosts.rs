@@ -33,6 +33,7 @@ pub struct KnownHosts {
     node: Arc<NodeContext>,
     /// The TCP port that this node listens on.
     port: u16,
+    /// The time of the last resolution, and the addresses that it returned.
     resolved: Mutex<Option<(Moment, BTreeSet<IpAddr>)>>,
 }
 
@@ -53,8 +54,10 @@ impl CallerTrust for KnownHosts {
         if caller.is_over_unix_socket {
             return true;
         }
-        let (from, port) = (SocketAddr::new(host, caller.port), self.port);
-        tokio::task::spawn_blocking(move || os::is_own_users_connection(from, port)).await.unwrap_or(false)
+        let (caller_address, port) = (SocketAddr::new(host, caller.port), self.port);
+        tokio::task::spawn_blocking(move || os::is_connection_from_same_user(caller_address, port))
+            .await
+            .unwrap_or(false)
     }
 }
 
@@ -88,7 +91,7 @@ async fn resolve(address: String) -> Vec<IpAddr> {
         return vec![address.ip().to_canonical()];
     }
     match timeout(LOOKUP_TIMEOUT, lookup_host(address)).await {
-        Ok(Ok(found)) => found.map(|address| address.ip().to_canonical()).collect(),
+        Ok(Ok(addresses)) => addresses.map(|address| address.ip().to_canonical()).collect(),
         _ => Vec::new(),
     }
 }

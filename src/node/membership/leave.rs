@@ -26,7 +26,7 @@ use tokio::time::Instant;
 use super::Membership;
 use super::link_tasks::Dialer;
 use crate::node::data::local_datasets::HostData;
-use crate::node::data::writes::until_propagated;
+use crate::node::data::writes::wait_until_propagated;
 use crate::node::runtime::context::NodeContext;
 
 /// How long a handover may continue without another partition being confirmed.
@@ -39,20 +39,20 @@ const RESUME_INTERVAL: Duration = Duration::from_secs(2);
 /// The maximum number of dates listed in a failure, which must fit in a response header.
 const DATES_MAX: usize = 50;
 
-type Partitions = BTreeSet<PartitionId>;
+type PartitionSet = BTreeSet<PartitionId>;
 
 /// Runs the handovers of leaving members.
-pub struct Departures {
+pub struct DepartureManager {
     node: Arc<NodeContext>,
     dialer: Dialer,
     data: Option<Arc<HostData>>,
-    /// One element for each handover in progress.
-    running: Mutex<Vec<NodeId>>,
+    /// The id of the leaving node of each handover in progress. An id may occur more than once.
+    active_handovers: Mutex<Vec<NodeId>>,
 }
 
-impl Departures {
-    pub fn new(node: Arc<NodeContext>, dialer: Dialer, data: Option<Arc<HostData>>) -> Departures {
-        Departures { node, dialer, data, running: Mutex::default() }
+impl DepartureManager {
+    pub fn new(node: Arc<NodeContext>, dialer: Dialer, data: Option<Arc<HostData>>) -> DepartureManager {
+        DepartureManager { node, dialer, data, active_handovers: Mutex::default() }
     }
 
     /// Removes a member. `force` removes a dead member immediately, and has no effect on a running one.
@@ -62,44 +62,45 @@ impl Departures {
     /// `LAST_REPLICA` if partitions would be lost, `NOT_HELD` if too few members confirm them. The node stays a member.
     pub async fn remove(&self, id: &NodeId, force: bool) -> Result<LeaveOutcome, Failure> {
         let membership = &*self.node.membership;
-        self.node.check_leads("members are added and removed")?;
+        self.node.ensure_leader("members are added and removed")?;
         // A client that lost the Leader before the response repeats its request.
-        if membership.joined().is(id, JoinState::Left) {
+        if membership.joined_nodes().has_state(id, JoinState::Left) {
             return Ok(LeaveOutcome::default());
         }
         self.check_removable(id)?;
         let handover = Handover::begin(self, id);
-        let mut affected = Partitions::new();
-        let (mut fewest, mut progressed) = (usize::MAX, Instant::now());
+        let mut affected = PartitionSet::new();
+        let (mut min_pending, mut last_progress_at) = (usize::MAX, Instant::now());
         let outcome = loop {
-            let was_leaving = membership.joined().is(id, JoinState::Leaving);
-            let stored = self.replicas_of(id).await;
-            self.node.check_leads("members are added and removed")?;
-            affected.extend(stored.iter().flatten());
-            affected.extend(membership.attributed_to(id));
+            let was_leaving = membership.joined_nodes().has_state(id, JoinState::Leaving);
+            let stored_replicas = self.list_replicas(id).await;
+            self.node.ensure_leader("members are added and removed")?;
+            affected.extend(stored_replicas.iter().flatten());
+            affected.extend(membership.partitions_attributed_to(id));
             let required = self.required_partitions(&affected);
             let outcome = LeaveOutcome { partitions: to_u32(required.len()), abandoned: 0 };
-            if membership.joined().is(id, JoinState::Left) {
+            if membership.joined_nodes().has_state(id, JoinState::Left) {
                 return Ok(outcome);
             }
-            let is_running = stored.is_some();
+            let is_running = stored_replicas.is_some();
             if !is_running && membership.is_alive(id) {
-                // It has just died or is too slow; the failure detector decides which.
-                self.wait(progressed, || format!("{id} is alive but does not list its replicas")).await?;
+                // The node has just died or is too slow; the failure detector decides which.
+                self.wait_for_next_poll(last_progress_at, || format!("{id} is alive but does not list its replicas"))
+                    .await?;
                 continue;
             }
-            let lost = self.lost_with(id, is_running, &affected);
+            let lost_partitions = self.partitions_lost_by_removal(id, is_running, &affected);
             if force && !is_running {
-                let partitions = to_u32(required.keys().filter(|id| !lost.contains(id)).count());
-                break LeaveOutcome { partitions, abandoned: to_u32(lost.len()) };
+                let partitions = to_u32(required.keys().filter(|id| !lost_partitions.contains(id)).count());
+                break LeaveOutcome { partitions, abandoned: to_u32(lost_partitions.len()) };
             }
-            self.check_nothing_lost(id, is_running, &lost)?;
-            let needed = match is_running {
+            self.check_nothing_lost(id, is_running, &lost_partitions)?;
+            let replicas_per_team = match is_running {
                 true => self.replicas_needed(id, required.values().collect())?,
                 false => BTreeMap::new(),
             };
             if !was_leaving {
-                // From here on nothing new is placed on it, so the next list of its replicas is complete.
+                // From here on nothing new is placed on the node, so the next list of its replicas is complete.
                 handover.set_state(JoinState::Leaving)?;
                 continue;
             }
@@ -107,39 +108,40 @@ impl Departures {
                 let message = format!("no other member is reachable that could lead in place of {id}");
                 return Err(self.node.fail(Reason::NotHeld, message));
             }
-            let pending = self.unconfirmed(&required, &needed).await;
+            let pending_count = self.count_unconfirmed(&required, &replicas_per_team).await;
             // A member may know of a write that has not reached this Leader.
-            let is_synchronised = membership.peer_agreement().iter().all(|(_, is_same)| *is_same)
+            let is_synchronized = membership.peer_agreement().iter().all(|(_, is_same)| *is_same)
                 && (!is_running || membership.is_alive(id));
-            if pending == 0 && is_synchronised && membership.joined().is(id, JoinState::Leaving) {
+            if pending_count == 0 && is_synchronized && membership.joined_nodes().has_state(id, JoinState::Leaving) {
                 break outcome;
             }
-            if pending < fewest {
-                (fewest, progressed) = (pending, Instant::now());
+            if pending_count < min_pending {
+                (min_pending, last_progress_at) = (pending_count, Instant::now());
             }
-            self.wait(progressed, || match pending {
+            self.wait_for_next_poll(last_progress_at, || match pending_count {
                 0 => "the members have not agreed on the dataset catalog".to_owned(),
                 _ => format!(
-                    "{pending} of the {} of {id} {} not confirmed elsewhere",
+                    "{pending_count} of the {} of {id} {} not confirmed elsewhere",
                     plural(required.len(), "partition"),
-                    agree(pending, "is", "are")
+                    agree(pending_count, "is", "are")
                 ),
             })
             .await?;
         };
-        self.node.check_leads("members are added and removed")?;
+        self.node.ensure_leader("members are added and removed")?;
         handover.set_state(JoinState::Left)?;
-        until_propagated(membership, Some(id)).await;
+        wait_until_propagated(membership, Some(id)).await;
         Ok(outcome)
     }
 
     /// Resumes the handovers that a previous Leader began, until the node ends.
-    pub async fn resume(self: Arc<Self>) -> Infallible {
+    pub async fn resume_handovers(self: Arc<Self>) -> Infallible {
         let membership = &self.node.membership;
         loop {
             tokio::time::sleep(RESUME_INTERVAL).await;
-            let joined = membership.joined();
-            let is_orphaned = |id: &&NodeId| joined.is(id, JoinState::Leaving) && !self.running.lock().contains(id);
+            let joined = membership.joined_nodes();
+            let is_orphaned =
+                |id: &&NodeId| joined.has_state(id, JoinState::Leaving) && !self.active_handovers.lock().contains(id);
             let orphaned = joined.members().map(|(id, _)| id).find(is_orphaned);
             let Some(id) = orphaned.filter(|_| membership.is_leader()) else { continue };
             tracing::info!(%id, "resuming the handover of a leaving node");
@@ -163,12 +165,12 @@ impl Departures {
         } else {
             return Ok(());
         };
-        let shown: String = id.as_str().chars().take(64).collect();
-        Err(self.node.fail(Reason::Query, format!("{shown} {problem}")))
+        let truncated_id: String = id.as_str().chars().take(64).collect();
+        Err(self.node.fail(Reason::Query, format!("{truncated_id} {problem}")))
     }
 
     /// Requests the list of replicas on a member's disk. Returns `None` if that member does not respond.
-    async fn replicas_of(&self, id: &NodeId) -> Option<Partitions> {
+    async fn list_replicas(&self, id: &NodeId) -> Option<PartitionSet> {
         if id == self.node.me() {
             return Some(self.data.iter().flat_map(|data| data.replicas().ids()).collect());
         }
@@ -182,21 +184,21 @@ impl Departures {
     }
 
     /// Selects the partitions that belong to a retained version or to a write in progress, each with its team.
-    fn required_partitions(&self, partitions: &Partitions) -> BTreeMap<PartitionId, Team> {
+    fn required_partitions(&self, partitions: &PartitionSet) -> BTreeMap<PartitionId, Team> {
         let membership = &self.node.membership;
         let (catalog, placement, topology) = (membership.catalog(), membership.placement(), membership.topology());
         let team_of = |id: &PartitionId| {
-            let first = placement.as_ref().and_then(|placement| placement.holders.get(id)?.first());
-            let placed = first.and_then(|node| topology.members.get(node)).map(|member| member.team.clone());
-            placed.or_else(|| catalog.entry(id).map(|entry| entry.team.clone()))
+            let first = placement.as_ref().and_then(|placement| placement.replica_nodes.get(id)?.first());
+            let placed_team = first.and_then(|node| topology.members.get(node)).map(|member| member.team.clone());
+            placed_team.or_else(|| catalog.entry(id).map(|entry| entry.team.clone()))
         };
         partitions.iter().filter_map(|id| Some((*id, team_of(id)?))).collect()
     }
 
     /// Returns the partitions that no handover can save if the member is removed.
-    fn lost_with(&self, id: &NodeId, is_running: bool, affected: &Partitions) -> Partitions {
+    fn partitions_lost_by_removal(&self, id: &NodeId, is_running: bool, affected: &PartitionSet) -> PartitionSet {
         let membership = &self.node.membership;
-        let (catalog, available) = (membership.catalog(), membership.available_without(id));
+        let (catalog, available) = (membership.catalog(), membership.partitions_available_without(id));
         let lost = catalog.entries().filter(|entry| {
             let partition = &entry.partition.id;
             // A partition of a configured dataset exists only while a member has its source files.
@@ -212,7 +214,7 @@ impl Departures {
         lost.map(|entry| entry.partition.id).collect()
     }
 
-    fn check_nothing_lost(&self, id: &NodeId, is_running: bool, lost: &Partitions) -> Result<(), Failure> {
+    fn check_nothing_lost(&self, id: &NodeId, is_running: bool, lost: &PartitionSet) -> Result<(), Failure> {
         let count = lost.len();
         let message = match is_running {
             _ if lost.is_empty() => return Ok(()),
@@ -232,15 +234,17 @@ impl Departures {
     /// Returns how many replicas each team must confirm. Fails if too few of its members are alive.
     fn replicas_needed(&self, id: &NodeId, teams: BTreeSet<&Team>) -> Result<BTreeMap<Team, usize>, Failure> {
         let membership = &self.node.membership;
-        let (joined, members) = (membership.joined(), membership.topology().data_members());
-        let mut needed = BTreeMap::new();
+        let (joined, members) = (membership.joined_nodes(), membership.topology().data_members());
+        let mut replicas_per_team = BTreeMap::new();
         for team in teams {
-            let of_team = members.iter().filter(|(_, member_team)| *member_team == team).map(|(member, _)| member);
-            let staying = of_team.filter(|member| *member != id && !joined.is(member, JoinState::Leaving));
-            let (alive, absent): (Vec<&NodeId>, Vec<&NodeId>) = staying.partition(|member| membership.is_alive(member));
-            let count = match membership.config().replicas_with(&joined) {
-                Replicas::Count(count) => (alive.len() + absent.len()).min(count as usize),
-                Replicas::All => alive.len() + absent.len(),
+            let team_members = members.iter().filter(|(_, member_team)| *member_team == team).map(|(member, _)| member);
+            let remaining_members =
+                team_members.filter(|member| *member != id && !joined.has_state(member, JoinState::Leaving));
+            let (alive, unreachable): (Vec<&NodeId>, Vec<&NodeId>) =
+                remaining_members.partition(|member| membership.is_alive(member));
+            let count = match membership.config().effective_replicas(&joined) {
+                Replicas::Count(count) => (alive.len() + unreachable.len()).min(count as usize),
+                Replicas::All => alive.len() + unreachable.len(),
             };
             if count == 0 {
                 let message = format!("{id} is the last member of team {team}; let another node join first");
@@ -253,25 +257,31 @@ impl Departures {
                     plural(count, "other member"),
                     alive.len(),
                     agree(alive.len(), "is", "are"),
-                    overlay_core::ids::names(absent, ", ")
+                    overlay_core::ids::join_ids(unreachable, ", ")
                 );
                 return Err(self.node.fail(Reason::NotHeld, message));
             }
-            needed.insert(team.clone(), count);
+            replicas_per_team.insert(team.clone(), count);
         }
-        Ok(needed)
+        Ok(replicas_per_team)
     }
 
     /// Counts the partitions that are not yet served and stored by all their new replica nodes, or that have too few of
     /// them.
-    async fn unconfirmed(&self, required: &BTreeMap<PartitionId, Team>, needed: &BTreeMap<Team, usize>) -> usize {
+    async fn count_unconfirmed(
+        &self,
+        required: &BTreeMap<PartitionId, Team>,
+        replicas_per_team: &BTreeMap<Team, usize>,
+    ) -> usize {
         let membership = &self.node.membership;
-        let (joined, placement) = (membership.joined(), membership.placement());
+        let (joined, placement) = (membership.joined_nodes(), membership.placement());
         let mut served: Vec<(&PartitionId, &Vec<NodeId>)> = Vec::new();
         for (id, team) in required {
-            let Some(nodes) = placement.as_ref().and_then(|placement| placement.holders.get(id)) else { continue };
-            if nodes.len() >= needed.get(team).copied().unwrap_or(1)
-                && nodes.iter().all(|node| !joined.is(node, JoinState::Leaving))
+            let Some(nodes) = placement.as_ref().and_then(|placement| placement.replica_nodes.get(id)) else {
+                continue;
+            };
+            if nodes.len() >= replicas_per_team.get(team).copied().unwrap_or(1)
+                && nodes.iter().all(|node| !joined.has_state(node, JoinState::Leaving))
                 && membership.is_held_by_all(id, nodes)
             {
                 served.push((id, nodes));
@@ -282,15 +292,19 @@ impl Departures {
         }
         let replica_nodes: BTreeSet<&NodeId> =
             served.iter().flat_map(|(_, replica_nodes)| replica_nodes.iter()).collect();
-        let lists = join_all(replica_nodes.iter().map(|node| self.replicas_of(node))).await;
-        let stored: BTreeMap<&NodeId, Partitions> =
+        let lists = join_all(replica_nodes.iter().map(|node| self.list_replicas(node))).await;
+        let stored: BTreeMap<&NodeId, PartitionSet> =
             replica_nodes.into_iter().zip(lists.into_iter().map(Option::unwrap_or_default)).collect();
         served.iter().filter(|(id, nodes)| !nodes.iter().all(|node| stored[node].contains(*id))).count()
     }
 
     /// Pauses before the next poll, or fails if there was no progress for too long.
-    async fn wait(&self, progressed: Instant, problem: impl FnOnce() -> String) -> Result<(), Failure> {
-        if progressed.elapsed() >= PROGRESS_TIMEOUT {
+    async fn wait_for_next_poll(
+        &self,
+        last_progress_at: Instant,
+        problem: impl FnOnce() -> String,
+    ) -> Result<(), Failure> {
+        if last_progress_at.elapsed() >= PROGRESS_TIMEOUT {
             let message = format!("{} after {} s; the node remains a member", problem(), PROGRESS_TIMEOUT.as_secs());
             return Err(self.node.fail(Reason::NotHeld, message));
         }
@@ -299,16 +313,16 @@ impl Departures {
     }
 }
 
-/// A handover in progress. If the last one of a node is dropped unfinished, the node stays a member, unless another
-/// node leads by then and resumes it.
+/// A handover in progress. If a node's last handover is dropped unfinished, the node stays a member, unless another
+/// node has become the Leader and resumes the handover.
 struct Handover<'a> {
-    departures: &'a Departures,
+    departures: &'a DepartureManager,
     id: &'a NodeId,
 }
 
 impl<'a> Handover<'a> {
-    fn begin(departures: &'a Departures, id: &'a NodeId) -> Handover<'a> {
-        departures.running.lock().push(id.clone());
+    fn begin(departures: &'a DepartureManager, id: &'a NodeId) -> Handover<'a> {
+        departures.active_handovers.lock().push(id.clone());
         Handover { departures, id }
     }
 
@@ -318,29 +332,29 @@ impl<'a> Handover<'a> {
 
     fn set_state(&self, state: JoinState) -> Result<(), Failure> {
         let membership = self.membership();
-        // The first node has no entry if it died before it could publish one.
-        let entry = membership.joined().get(self.id).cloned().unwrap_or_else(|| {
-            let first = membership.config().leader();
-            let (team, host, port) = (first.team.clone(), first.host.clone(), first.port);
-            JoinedNode { admitted_ms: 0, number: 0, state, team, host, port, neighbors: Vec::new() }
+        // The cluster's founding node has no entry if it died before it could publish one.
+        let entry = membership.joined_nodes().get(self.id).cloned().unwrap_or_else(|| {
+            let founder = membership.config().leader();
+            let (team, host, port) = (founder.team.clone(), founder.host.clone(), founder.port);
+            JoinedNode { admitted_ms: 0, version: 0, state, team, host, port, neighbors: Vec::new() }
         });
-        membership.change_joined(self.id.clone(), JoinedNode { state, ..entry })
+        membership.update_member(self.id.clone(), JoinedNode { state, ..entry })
     }
 }
 
 impl Drop for Handover<'_> {
     fn drop(&mut self) {
         let is_last = {
-            let mut running = self.departures.running.lock();
-            if let Some(index) = running.iter().position(|id| id == self.id) {
-                running.swap_remove(index);
+            let mut active_handovers = self.departures.active_handovers.lock();
+            if let Some(index) = active_handovers.iter().position(|id| id == self.id) {
+                active_handovers.swap_remove(index);
             }
-            !running.contains(self.id)
+            !active_handovers.contains(self.id)
         };
         let membership = self.membership();
-        if is_last && membership.is_leader() && membership.joined().is(self.id, JoinState::Leaving) {
-            let is_first = membership.config().leader().id == *self.id;
-            if let Err(error) = self.set_state(if is_first { JoinState::Configured } else { JoinState::Member }) {
+        if is_last && membership.is_leader() && membership.joined_nodes().has_state(self.id, JoinState::Leaving) {
+            let is_founder = membership.config().leader().id == *self.id;
+            if let Err(error) = self.set_state(if is_founder { JoinState::Configured } else { JoinState::Member }) {
                 tracing::warn!(id = %self.id, %error, "the handover could not be cancelled");
             }
         }

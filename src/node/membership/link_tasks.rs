@@ -22,11 +22,11 @@ use crate::rpc::peer_link::{PeerLink, PeerLinks};
 pub const ANNOUNCE_INTERVAL: Duration = Duration::from_secs(1);
 /// The timeout for one exchange. It is generous because a process on a busy machine may wait for the CPU.
 const EXCHANGE_TIMEOUT: Duration = Duration::from_secs(3);
-/// The pause after a failed exchange.
-const RETRY_PAUSE: Duration = Duration::from_millis(200);
-/// The pause after a rejection, which usually requires operator action.
-const REJECTED_PAUSE: Duration = Duration::from_secs(2);
-/// Round trips in one catalog exchange. More would delay the link's heartbeat.
+/// The delay after a failed exchange.
+const RETRY_DELAY: Duration = Duration::from_millis(200);
+/// The delay after a rejection, which usually requires operator action.
+const REJECTION_RETRY_DELAY: Duration = Duration::from_secs(2);
+/// The maximum number of round trips in one catalog exchange. More would delay the link's heartbeat.
 const SHARED_ROUNDS_MAX: usize = 4;
 
 /// Creates connections to other members, and this node's handshake messages.
@@ -61,7 +61,7 @@ impl Dialer {
     pub fn link(&self, peer: &NodeId) -> PeerLink {
         let mut connector = Arc::clone(&self.connector);
         if let Some(lessons) = &self.lessons {
-            connector = lessons.disturb(&self.hello.process_id, peer, connector);
+            connector = lessons.wrap_connector(&self.hello.process_id, peer, connector);
         }
         let (membership, peer) = (Arc::downgrade(&self.membership), peer.clone());
         let address = move || membership.upgrade()?.dial_address(&peer);
@@ -95,13 +95,13 @@ pub async fn maintain_link(
 ) -> String {
     let mut link = link;
     let is_configured = hello.kind == LinkKind::Configured;
-    let down_after = membership.config().membership.probes().down_after;
+    let down_after = membership.config().membership.probe_settings().down_after;
     // Do not wait for an adoption candidate that is unreachable.
     let mut unreachable_timeout = if hello.kind == LinkKind::Adopted { Duration::ZERO } else { down_after };
     let mut last_success_at = Instant::now();
     let wakeup = membership.link_notifier(&neighbor);
     // The previous connection, if it timed out. It stays open because its scans may only be waiting for a busy peer.
-    let mut timed_out: Option<PeerLink> = None;
+    let mut timed_out_link: Option<PeerLink> = None;
     'greet: loop {
         let hello = Hello { incarnation: membership.instance().incarnation, ..hello.clone() };
         let handshake = match link.hello(hello, EXCHANGE_TIMEOUT).await {
@@ -113,68 +113,68 @@ pub async fn maintain_link(
                 }
                 tracing::error!("{rejection}");
                 membership.link_rejected(rejection);
-                tokio::time::sleep(REJECTED_PAUSE).await;
+                tokio::time::sleep(REJECTION_RETRY_DELAY).await;
                 continue 'greet;
             }
             Err(failure) => {
-                let rejected = matches!(failure.kind, FailureKind::FailedPrecondition | FailureKind::AlreadyExists);
+                let is_rejected = matches!(failure.kind, FailureKind::FailedPrecondition | FailureKind::AlreadyExists);
                 match failure.reason {
-                    Some(Reason::IdInUse) => membership.id_rejected(&neighbor),
+                    Some(Reason::IdInUse) => membership.record_id_rejection(&neighbor),
                     // The member tables differ: one of the two nodes has missed a join or a removal.
                     Some(Reason::NotANeighbor | Reason::NotAdopted) if membership.has_joined_nodes() => {
-                        exchange_shared(&membership, &link, &neighbor).await;
+                        exchange_shared_state(&membership, &link, &neighbor).await;
                     }
                     _ => {}
                 }
-                if !is_configured && (rejected || last_success_at.elapsed() >= unreachable_timeout) {
+                if !is_configured && (is_rejected || last_success_at.elapsed() >= unreachable_timeout) {
                     return failure.to_string();
                 }
-                if rejected {
+                if is_rejected {
                     tracing::error!(%neighbor, %failure, "the neighbour rejected the link");
                     membership.link_rejected(format!("{neighbor} rejected the link: {failure}"));
                 }
                 membership.exchange_failed(&neighbor, None, failure.kind == FailureKind::Unavailable);
                 // A new connection failed too. Abort the old one so that its scans fail over to other nodes now.
-                if let Some(previous) = timed_out.take() {
+                if let Some(previous) = timed_out_link.take() {
                     previous.abandon();
                 }
                 if failure.kind == FailureKind::DeadlineExceeded {
-                    timed_out = Some(replace_connection(&mut link, &neighbor, &links));
+                    timed_out_link = Some(replace_connection(&mut link, &neighbor, &links));
                 }
-                tokio::time::sleep(if rejected { REJECTED_PAUSE } else { RETRY_PAUSE }).await;
+                tokio::time::sleep(if is_rejected { REJECTION_RETRY_DELAY } else { RETRY_DELAY }).await;
                 continue 'greet;
             }
         };
         membership.catch_up_incarnation(handshake.newest_incarnation);
         membership.handshake_succeeded(&neighbor, &handshake);
-        timed_out = None;
+        timed_out_link = None;
         (unreachable_timeout, last_success_at) = (down_after, Instant::now());
         loop {
             // Clear the notification before reading, so that a change in between triggers the next round.
             let _ = wakeup.notified().now_or_never();
-            let outgoing = membership.outgoing(&neighbor);
+            let outgoing = membership.next_outgoing(&neighbor);
             let sent_at = Instant::now();
             match link.announce(outgoing.update.clone(), EXCHANGE_TIMEOUT).await {
                 Ok(response) => {
-                    let restarted = response.nonce != handshake.nonce;
+                    let has_peer_restarted = response.nonce != handshake.nonce;
                     membership.exchange_succeeded(&neighbor, &outgoing, &response, sent_at.elapsed());
                     last_success_at = Instant::now();
-                    if restarted {
+                    if has_peer_restarted {
                         continue 'greet;
                     }
                     // A neighbour that never calls back may be dialling this node's previous address.
                     let is_silent = membership.has_joined_nodes() && !membership.is_alive(&neighbor);
-                    if is_silent || membership.differs_from(&neighbor) {
-                        exchange_shared(&membership, &link, &neighbor).await;
+                    if is_silent || membership.shared_state_differs_from(&neighbor) {
+                        exchange_shared_state(&membership, &link, &neighbor).await;
                     }
                 }
                 Err(failure) => {
                     let is_down = failure.kind == FailureKind::Unavailable;
                     membership.exchange_failed(&neighbor, Some(outgoing), is_down);
                     if failure.kind == FailureKind::DeadlineExceeded {
-                        timed_out = Some(replace_connection(&mut link, &neighbor, &links));
+                        timed_out_link = Some(replace_connection(&mut link, &neighbor, &links));
                     }
-                    tokio::time::sleep(RETRY_PAUSE).await;
+                    tokio::time::sleep(RETRY_DELAY).await;
                     continue 'greet;
                 }
             }
@@ -184,9 +184,9 @@ pub async fn maintain_link(
     }
 }
 
-/// Reconciles the catalog, the member table and the partition lists with a neighbour. Whatever remains is exchanged after
-/// the next announcement.
-async fn exchange_shared(membership: &Membership, link: &PeerLink, neighbor: &NodeId) {
+/// Reconciles the catalog, the member table and the partition lists with a neighbour. Whatever remains is exchanged
+/// after the next announcement.
+async fn exchange_shared_state(membership: &Membership, link: &PeerLink, neighbor: &NodeId) {
     let mut request = membership.shared_summary();
     for _ in 0..SHARED_ROUNDS_MAX {
         let response = match link.exchange_shared(request, EXCHANGE_TIMEOUT).await {
@@ -204,9 +204,9 @@ async fn exchange_shared(membership: &Membership, link: &PeerLink, neighbor: &No
 /// Replaces a connection that timed out with a new one, and returns the old one. A stalled connection must not block
 /// the link once the peer recovers.
 fn replace_connection(link: &mut PeerLink, neighbor: &NodeId, links: &PeerLinks) -> PeerLink {
-    let next = link.reconnected();
-    links.insert(neighbor.clone(), next.clone());
-    std::mem::replace(link, next)
+    let new_link = link.with_new_connection();
+    links.insert(neighbor.clone(), new_link.clone());
+    std::mem::replace(link, new_link)
 }
 
 /// Checks every second for changes caused by the passage of time, such as silent links and expired grace periods.

@@ -19,29 +19,31 @@ pub struct ProbeTarget {
     pub incarnation: u64,
     /// `HOST:PORT`.
     pub address: String,
+    /// Whether the member is reachable over live links.
     pub is_reachable: bool,
 }
 
 /// The liveness of every member, derived from probes and announcements.
 ///
-/// Invariant: it has an entry for exactly the members of the topology that was last passed to [`LivenessTable::update`].
+/// Invariant: it has an entry for exactly the members of the topology that was last passed to
+/// [`LivenessTable::update`].
 pub(super) struct LivenessTable {
     /// The failure detector's latest verdicts.
     verdicts: BTreeMap<NodeId, ProbeVerdict>,
     /// Each member's liveness, and the time at which it entered its current state.
     members: BTreeMap<NodeId, (Liveness, Moment)>,
     unlinked: UnlinkedNodes,
-    started: Moment,
+    started_at: Moment,
 }
 
 impl LivenessTable {
-    pub(super) fn new(started: Moment) -> LivenessTable {
-        LivenessTable { verdicts: BTreeMap::new(), members: BTreeMap::new(), unlinked: Default::default(), started }
+    pub(super) fn new(started_at: Moment) -> LivenessTable {
+        LivenessTable { verdicts: BTreeMap::new(), members: BTreeMap::new(), unlinked: Default::default(), started_at }
     }
 
     /// Returns the time before which a silent member may be alive but not linked yet.
     pub(super) fn grace_end(&self) -> Moment {
-        self.started + STARTUP_GRACE
+        self.started_at + STARTUP_GRACE
     }
 
     fn get(&self, id: &NodeId) -> Option<(Liveness, Moment)> {
@@ -50,21 +52,27 @@ impl LivenessTable {
 
     /// Returns whether a member's process has ended, or `None` if it is not in the table.
     pub(super) fn has_ended(&self, id: &NodeId) -> Option<bool> {
-        self.get(id).map(|(liveness, _)| liveness.state.has_ended())
+        self.get(id).map(|(liveness, _)| liveness.state.has_stopped())
     }
 
     /// Returns the members whose processes have ended.
-    pub(super) fn ended(&self) -> impl Iterator<Item = &NodeId> {
-        self.members.iter().filter(|(_, (liveness, _))| liveness.state.has_ended()).map(|(id, _)| id)
+    pub(super) fn ended_members(&self) -> impl Iterator<Item = &NodeId> {
+        self.members.iter().filter(|(_, (liveness, _))| liveness.state.has_stopped()).map(|(id, _)| id)
     }
 
     /// Returns the members that count as gone because their neighbours have lost their links to them.
-    pub(super) fn unlinked(&self, now: Moment) -> BTreeSet<NodeId> {
-        self.unlinked.gone(now)
+    pub(super) fn unlinked_members(&self, now: Moment) -> BTreeSet<NodeId> {
+        self.unlinked.failed_nodes(now)
     }
 
-    pub(super) fn update_unlinked(&mut self, topology: &Topology, me: &NodeId, all: &Announcements, now: Moment) {
-        self.unlinked.update(topology, me, all, now);
+    pub(super) fn update_unlinked(
+        &mut self,
+        topology: &Topology,
+        me: &NodeId,
+        announcements: &Announcements,
+        now: Moment,
+    ) {
+        self.unlinked.update(topology, me, announcements, now);
     }
 
     /// Re-evaluates every member and logs changes of state.
@@ -73,12 +81,12 @@ impl LivenessTable {
         for id in topology.members.keys() {
             let liveness =
                 if id == me { Liveness::OWN } else { Liveness::from_evidence(self.evidence(id, announcements, now)) };
-            let (before, since) = self.members.entry(id.clone()).or_insert((liveness, now));
-            if before.state != liveness.state {
+            let (previous, since) = self.members.entry(id.clone()).or_insert((liveness, now));
+            if previous.state != liveness.state {
                 *since = now;
-                log_change(id, before.state, liveness);
+                log_change(id, previous.state, liveness);
             }
-            *before = liveness;
+            *previous = liveness;
         }
     }
 
@@ -87,9 +95,11 @@ impl LivenessTable {
             liveness.state == MemberState::Joining && now.since(*since) < STARTUP_GRACE
         };
         Evidence {
-            probes: self.verdicts.get(id).copied(),
+            probe_verdict: self.verdicts.get(id).copied(),
             is_reachable: announcements.is_reachable(id),
-            is_draining: announcements.get_including_expired(id).is_some_and(|last| last.state == NodeState::Draining),
+            is_draining: announcements
+                .get_including_expired(id)
+                .is_some_and(|announcement| announcement.state == NodeState::Draining),
             is_new: self.members.get(id).is_none_or(has_just_joined),
         }
     }
@@ -99,8 +109,10 @@ impl Membership {
     /// Returns every member that has ever announced itself, including this node.
     pub fn probe_targets(&self) -> Vec<(NodeId, ProbeTarget)> {
         let target = |id: &NodeId| {
-            let (incarnation, port, is_reachable) = self.with_announcements(|all| {
-                all.get_including_expired(id).map(|last| (last.incarnation, last.gossip_port, all.is_reachable(id)))
+            let (incarnation, port, is_reachable) = self.with_announcements(|announcements| {
+                announcements.get_including_expired(id).map(|announcement| {
+                    (announcement.incarnation, announcement.gossip_port, announcements.is_reachable(id))
+                })
             })?;
             Some((id.clone(), ProbeTarget { incarnation, address: self.gossip_address(id, port)?, is_reachable }))
         };
@@ -109,9 +121,9 @@ impl Membership {
 
     /// Returns a member's probe address: its dial address, with the announced gossip port if there is one.
     fn gossip_address(&self, id: &NodeId, port: Option<u16>) -> Option<String> {
-        let dialled = self.dial_address(id)?;
-        let Some(port) = port else { return Some(dialled) };
-        dialled.rsplit_once(':').map(|(host, _)| format!("{host}:{port}"))
+        let address = self.dial_address(id)?;
+        let Some(port) = port else { return Some(address) };
+        address.rsplit_once(':').map(|(host, _)| format!("{host}:{port}"))
     }
 
     /// Records the failure detector's latest verdicts.
@@ -128,9 +140,9 @@ impl Membership {
 
     /// Re-evaluates the liveness of every member. Must be called after each new announcement and every second.
     pub(super) fn update_liveness(&self, state: &mut MembershipState, now: Moment) {
-        for returned in state.announcements.update_reachability(now) {
+        for reconnected_node in state.announcements.update_reachability(now) {
             // Other nodes may have started while this announcement was expired here.
-            state.propagate(&returned, None);
+            state.propagate(&reconnected_node, None);
         }
         state.liveness.update(&self.topology(), &self.me, &state.announcements, now);
         let expired = state.announcements.expire(now, |id| state.liveness.has_ended(id) == Some(true));
@@ -141,9 +153,9 @@ impl Membership {
     }
 }
 
-fn log_change(member: &NodeId, before: MemberState, Liveness { state, reason }: Liveness) {
+fn log_change(member: &NodeId, previous_state: MemberState, Liveness { state, reason }: Liveness) {
     match state {
-        MemberState::Down => tracing::warn!(was = before.name(), reason, "{member}: {}", state.name()),
-        _ => tracing::info!(was = before.name(), reason, "{member}: {}", state.name()),
+        MemberState::Down => tracing::warn!(was = previous_state.name(), reason, "{member}: {}", state.name()),
+        _ => tracing::info!(was = previous_state.name(), reason, "{member}: {}", state.name()),
     }
 }

@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use overlay_cluster::routing::Placement;
 use overlay_cluster::routing::announcements::{Announcement, Load, NodeState, SyncReport};
-use overlay_cluster::routing::inventory::{KnownPartition, UNLISTED, known_digest};
+use overlay_cluster::routing::inventory::{KnownPartition, UNLISTED, partition_list_digest};
 use overlay_core::moment::Moment;
 use overlay_core::stats::PartitionStats;
 use overlay_core::{NodeId, PartitionId};
@@ -15,13 +15,13 @@ use super::{Membership, MembershipState, ProcessProperties};
 
 /// The part of this node's announcement that no other component determines.
 ///
-/// Invariants: the announced digest is that of `known`, or [`UNLISTED`] if the node has no list to announce. A draining
-/// node stays draining.
+/// Invariants: the announced digest is the digest of `source_partitions`, or [`UNLISTED`] if the node has no list to
+/// announce. A draining node stays draining.
 pub(super) struct LocalState {
     /// The next announcement, without its links, partition list, shared digest, placement and synchronisation report.
     draft: Announcement,
     /// The partitions whose source files this node has.
-    known: Arc<Vec<KnownPartition>>,
+    source_partitions: Arc<Vec<KnownPartition>>,
 }
 
 impl LocalState {
@@ -30,7 +30,7 @@ impl LocalState {
         incarnation: u64,
         process: ProcessProperties,
         holds_data: bool,
-        known: Option<Vec<KnownPartition>>,
+        source_partitions: Option<Vec<KnownPartition>>,
     ) -> LocalState {
         let draft = Announcement {
             origin,
@@ -42,26 +42,30 @@ impl LocalState {
             gossip_port: process.gossip_port,
             socket_links: Vec::new(),
             links: Vec::new(),
-            known_digest: known.as_ref().filter(|_| holds_data).map_or(UNLISTED, |known| known_digest(known)),
-            known: None,
-            holds: Arc::default(),
+            partition_list_digest: source_partitions
+                .as_ref()
+                .filter(|_| holds_data)
+                .map_or(UNLISTED, |known| partition_list_digest(known)),
+            partition_list: None,
+            loaded_partitions: Arc::default(),
             on_disk: Arc::default(),
             quarantined: Arc::default(),
-            copies: Arc::default(),
+            stored_replicas: Arc::default(),
             shared_digest: 0,
             load: Load { capacity: process.cores, ..Load::default() },
             disk_bytes_free: 0,
             placement: None,
             sync: SyncReport::default(),
         };
-        LocalState { draft, known: Arc::new(known.unwrap_or_default()) }
+        LocalState { draft, source_partitions: Arc::new(source_partitions.unwrap_or_default()) }
     }
 
     pub(super) fn incarnation(&self) -> u64 {
         self.draft.incarnation
     }
 
-    /// Continues with the incarnation after one that other nodes remember, and returns it.
+    /// Sets this node's incarnation to the successor of `incarnation`, which other nodes have seen, and returns the new
+    /// value.
     pub(super) fn supersede(&mut self, incarnation: u64) -> u64 {
         self.draft.incarnation = incarnation + 1;
         self.draft.incarnation
@@ -79,8 +83,9 @@ impl LocalState {
 
     /// Returns the draft with its partition list and the sequence number of the last announcement.
     fn announcement(&self) -> Announcement {
-        let known = (self.draft.known_digest != UNLISTED).then(|| Arc::clone(&self.known));
-        Announcement { known, ..self.draft.clone() }
+        let partition_list =
+            (self.draft.partition_list_digest != UNLISTED).then(|| Arc::clone(&self.source_partitions));
+        Announcement { partition_list, ..self.draft.clone() }
     }
 
     fn next_sequence(&mut self) -> u64 {
@@ -88,49 +93,53 @@ impl LocalState {
         self.draft.sequence
     }
 
-    fn set_held(&mut self, store: &Store) {
-        self.draft.holds = Arc::new(store.ids());
+    fn set_served_partitions(&mut self, store: &Store) {
+        self.draft.loaded_partitions = Arc::new(store.ids());
         self.draft.on_disk = Arc::new(store.ids_on_disk());
     }
 
-    /// Replaces the partition list with the result of `list`. Returns false if there is none.
-    fn set_known(&mut self, list: impl FnOnce(Option<&[KnownPartition]>) -> Option<Vec<KnownPartition>>) -> bool {
-        let before = (self.draft.known_digest != UNLISTED).then_some(self.known.as_slice());
-        let Some(mut known) = list(before) else { return false };
+    /// Replaces the partition list with the result of `update_list`. Returns false if that result is `None`.
+    fn set_source_partitions(
+        &mut self,
+        update_list: impl FnOnce(Option<&[KnownPartition]>) -> Option<Vec<KnownPartition>>,
+    ) -> bool {
+        let previous_list = (self.draft.partition_list_digest != UNLISTED).then_some(self.source_partitions.as_slice());
+        let Some(mut partitions) = update_list(previous_list) else { return false };
         // The statistics of partitions that were parsed from CSV are not stored in any file.
-        for known in known.iter_mut().filter(|known| known.stats.is_none()) {
-            let before = self.known.binary_search_by_key(&known.id, |before| before.id).ok();
-            known.stats = before.and_then(|index| self.known[index].stats.clone());
+        for partition in partitions.iter_mut().filter(|partition| partition.stats.is_none()) {
+            let previous_index =
+                self.source_partitions.binary_search_by_key(&partition.id, |previous| previous.id).ok();
+            partition.stats = previous_index.and_then(|index| self.source_partitions[index].stats.clone());
         }
-        self.draft.known_digest = known_digest(&known);
-        self.known = Arc::new(known);
+        self.draft.partition_list_digest = partition_list_digest(&partitions);
+        self.source_partitions = Arc::new(partitions);
         true
     }
 
-    fn add_stats(&mut self, counted: &BTreeMap<PartitionId, PartitionStats>) {
-        let is_new = |known: &KnownPartition| known.stats.is_none() && counted.contains_key(&known.id);
-        if !self.known.iter().any(is_new) {
+    fn add_stats(&mut self, stats: &BTreeMap<PartitionId, PartitionStats>) {
+        let is_new = |partition: &KnownPartition| partition.stats.is_none() && stats.contains_key(&partition.id);
+        if !self.source_partitions.iter().any(is_new) {
             return;
         }
-        for known in Arc::make_mut(&mut self.known).iter_mut().filter(|known| is_new(known)) {
-            known.stats = counted.get(&known.id).cloned();
+        for partition in Arc::make_mut(&mut self.source_partitions).iter_mut().filter(|partition| is_new(partition)) {
+            partition.stats = stats.get(&partition.id).cloned();
         }
-        self.draft.known_digest = known_digest(&self.known);
+        self.draft.partition_list_digest = partition_list_digest(&self.source_partitions);
     }
 
-    /// Returns whether the list changed.
-    fn set_copies(&mut self, copies: Vec<PartitionId>) -> bool {
-        let is_changed = *self.draft.copies != copies;
+    /// Sets the partitions that other nodes can fetch from this one. Returns whether the list changed.
+    fn set_fetchable_partitions(&mut self, partitions: Vec<PartitionId>) -> bool {
+        let is_changed = *self.draft.stored_replicas != partitions;
         if is_changed {
-            self.draft.copies = Arc::new(copies);
+            self.draft.stored_replicas = Arc::new(partitions);
         }
         is_changed
     }
 
-    /// Ignores a change of up to a fifth, because free space changes constantly.
-    fn set_disk_bytes_free(&mut self, free: u64) {
-        if self.draft.disk_bytes_free.abs_diff(free) > self.draft.disk_bytes_free / 5 {
-            self.draft.disk_bytes_free = free;
+    /// Records the free disk space. Ignores a change of up to a fifth, because the value changes constantly.
+    fn set_disk_bytes_free(&mut self, free_bytes: u64) {
+        if self.draft.disk_bytes_free.abs_diff(free_bytes) > self.draft.disk_bytes_free / 5 {
+            self.draft.disk_bytes_free = free_bytes;
         }
     }
 }
@@ -157,13 +166,13 @@ impl Membership {
         self.act_on_agreement(state, now);
         // A placement computed from an outdated catalog would move partitions for nothing.
         match self.is_leader() && state.sync.is_synchronized(now) {
-            true => self.place(state, now),
-            false => self.note_absence(state, now),
+            true => self.update_placement(state, now),
+            false => self.update_absent_members(state, now),
         }
         let incarnation = state.own.incarnation();
         let is_own = |placement: &&Arc<Placement>| placement.leader == self.me && placement.incarnation == incarnation;
         let links = state.neighbors.live_links(&self.me, &state.announcements, now);
-        let own = Announcement {
+        let own_announcement = Announcement {
             socket_links: links.iter().filter(|id| state.neighbors.is_over_unix_socket(id)).cloned().collect(),
             links,
             shared_digest: state.shared_digest(),
@@ -171,49 +180,49 @@ impl Membership {
             sync: self.sync_report(state),
             ..state.own.announcement()
         };
-        if state.announcements.get(&self.me) != Some(&own) {
-            state.announcements.announce(Announcement { sequence: state.own.next_sequence(), ..own }, now);
+        if state.announcements.get(&self.me) != Some(&own_announcement) {
+            state.announcements.announce(Announcement { sequence: state.own.next_sequence(), ..own_announcement }, now);
             state.propagate(&self.me, None);
             self.update_liveness(state, now);
         }
     }
 
     /// Announces that this node serves the partitions in `store`.
-    pub fn set_held(&self, store: &Store, node_state: NodeState) {
+    pub fn set_served_partitions(&self, store: &Store, node_state: NodeState) {
         {
             let own = &mut self.lock().own;
-            own.set_held(store);
+            own.set_served_partitions(store);
             own.set_node_state(node_state);
         }
         self.announce_self();
     }
 
-    /// Publishes a new list of source partitions and the contents of `store` in one announcement. `list` receives the
-    /// previously announced list and returns the new one.
-    pub fn set_known(
+    /// Publishes a new list of source partitions and the contents of `store` in one announcement. `update_list`
+    /// receives the previously announced list and returns the new one.
+    pub fn set_source_partitions(
         &self,
-        list: impl FnOnce(Option<&[KnownPartition]>) -> Option<Vec<KnownPartition>>,
+        update_list: impl FnOnce(Option<&[KnownPartition]>) -> Option<Vec<KnownPartition>>,
         store: &Store,
     ) {
         {
             let own = &mut self.lock().own;
-            if !own.set_known(list) {
+            if !own.set_source_partitions(update_list) {
                 return;
             }
-            own.set_held(store);
+            own.set_served_partitions(store);
         }
         self.announce_self();
     }
 
     /// Adds the row counts and bounds of partitions that were listed before they were read. They are published with the
     /// next announcement.
-    pub fn add_partition_stats(&self, counted: &BTreeMap<PartitionId, PartitionStats>) {
-        self.lock().own.add_stats(counted);
+    pub fn add_partition_stats(&self, stats: &BTreeMap<PartitionId, PartitionStats>) {
+        self.lock().own.add_stats(stats);
     }
 
     /// Announces the partitions of added datasets that other nodes can fetch from this one.
-    pub fn set_copies(&self, copies: Vec<PartitionId>) {
-        let is_changed = self.lock().own.set_copies(copies);
+    pub fn set_fetchable_partitions(&self, partitions: Vec<PartitionId>) {
+        let is_changed = self.lock().own.set_fetchable_partitions(partitions);
         if is_changed {
             self.announce_self();
         }
@@ -225,8 +234,8 @@ impl Membership {
     }
 
     /// Records the disk space that is free for replicas.
-    pub fn set_disk_bytes_free(&self, free: u64) {
-        self.lock().own.set_disk_bytes_free(free);
+    pub fn set_disk_bytes_free(&self, free_bytes: u64) {
+        self.lock().own.set_disk_bytes_free(free_bytes);
     }
 
     /// Announces that this node accepts no new work.

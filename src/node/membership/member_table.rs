@@ -17,7 +17,7 @@ use crate::node::runtime::state_dir::{JOINED_FILE, StateDir, StateError};
 
 /// This node's replica of the member table.
 ///
-/// Invariant: `digest` is that of `nodes`, and `handed_over` is empty until this process learns of its removal.
+/// Invariant: `digest` is the digest of `nodes`, and `handed_over` is empty until this process learns of its removal.
 pub(super) struct MemberTable {
     nodes: JoinedNodes,
     digest: u64,
@@ -28,7 +28,7 @@ pub(super) struct MemberTable {
 impl MemberTable {
     /// Reads the stored table and merges the one in the configuration into it.
     pub(super) fn open(state_dir: &StateDir, config: &Config) -> Result<MemberTable, StateError> {
-        let mut nodes: JoinedNodes = state_dir.load_own(JOINED_FILE)?.unwrap_or_default();
+        let mut nodes: JoinedNodes = state_dir.load_value(JOINED_FILE)?.unwrap_or_default();
         nodes.merge_all(&config.members);
         Ok(MemberTable { digest: nodes.digest(), nodes, handed_over: BTreeSet::new() })
     }
@@ -48,14 +48,14 @@ impl MemberTable {
         me: &NodeId,
         held_by_others: impl FnOnce(&JoinedNodes) -> BTreeSet<PartitionId>,
     ) {
-        if next.is(me, JoinState::Left) && !self.nodes.is(me, JoinState::Left) {
+        if next.has_state(me, JoinState::Left) && !self.nodes.has_state(me, JoinState::Left) {
             // This cannot be done later: the node's links close, and it would then compute a placement of its own.
             self.handed_over = held_by_others(&next);
         }
         for (id, node) in next.members().filter(|(id, _)| self.nodes.member(id).is_none()) {
             tracing::info!(%id, team = %node.team, host = node.host, port = node.port, "a node joined the cluster");
         }
-        for (id, _) in self.nodes.members().filter(|(id, _)| next.is(id, JoinState::Left)) {
+        for (id, _) in self.nodes.members().filter(|(id, _)| next.has_state(id, JoinState::Left)) {
             tracing::info!(%id, "a node left the cluster");
         }
         self.digest = next.digest();
@@ -65,7 +65,7 @@ impl MemberTable {
 
 impl Membership {
     /// Returns the member table, including members that have left.
-    pub fn joined(&self) -> JoinedNodes {
+    pub fn joined_nodes(&self) -> JoinedNodes {
         self.lock().members.nodes().clone()
     }
 
@@ -79,8 +79,8 @@ impl Membership {
         self.lock().members.nodes().get(&self.me).cloned()
     }
 
-    /// Returns where a node can be dialled. A configuration file takes precedence over the member table; the copy of
-    /// it that a joined node was given does not.
+    /// Returns the address at which a node can be dialled. A configuration file takes precedence over the member table,
+    /// but the member table takes precedence over the configuration that a node received when it joined.
     pub fn dial_address(&self, id: &NodeId) -> Option<String> {
         let published = || self.lock().members.nodes().get(id).map(|node| join_host_port(&node.host, node.port));
         match self.config.joined.is_some() || self.config.process(id).is_none() {
@@ -96,17 +96,17 @@ impl Membership {
 
     /// Returns whether this node was removed from the cluster.
     pub fn has_left(&self) -> bool {
-        self.config.is_removable(&self.me) && self.lock().members.nodes().is(&self.me, JoinState::Left)
+        self.config.is_removable(&self.me) && self.lock().members.nodes().has_state(&self.me, JoinState::Left)
     }
 
     /// Returns the partitions that other members held when this node learned of its removal.
-    pub fn handed_over(&self) -> BTreeSet<PartitionId> {
+    pub fn handed_over_partitions(&self) -> BTreeSet<PartitionId> {
         self.lock().members.handed_over.clone()
     }
 
-    /// Records that a neighbour is linked to another process with this node's id. Ignored while this process has a
-    /// link of its own: then the member table decides between the two, so that only one of them stops.
-    pub fn id_rejected(&self, neighbor: &NodeId) {
+    /// Records that a neighbour is linked to another process with this node's id. Ignored while this process has a link
+    /// of its own: the member table then decides between the two processes, so that only one of them stops.
+    pub fn record_id_rejection(&self, neighbor: &NodeId) {
         let now = (self.clock)();
         let state = &mut *self.lock();
         if state.neighbors.live_links(&self.me, &state.announcements, now).is_empty() {
@@ -117,70 +117,71 @@ impl Membership {
     /// Returns the evidence that another process has this node's id, if there is any.
     pub fn id_conflict(&self) -> Option<String> {
         let state = self.lock();
-        let admitted_ms = self.config.members.get(&self.me).map(|own| own.admitted_ms);
+        let admitted_ms = self.config.members.get(&self.me).map(|own_entry| own_entry.admitted_ms);
         let entry = state.members.nodes().member(&self.me);
         match entry.filter(|entry| admitted_ms.is_some_and(|own| own < entry.admitted_ms)) {
-            Some(later) => Some(format!(
+            Some(later_entry) => Some(format!(
                 "it was admitted later, at {}; start this node with --join and without --id to rejoin with its replicas",
-                join_host_port(&later.host, later.port)
+                join_host_port(&later_entry.host, later_entry.port)
             )),
             None => state.neighbors.id_rejected_by().map(|neighbor| format!("{neighbor} has a link to it")),
         }
     }
 
     /// Returns the partitions that are placed on a member, or that it last announced.
-    pub fn attributed_to(&self, id: &NodeId) -> BTreeSet<PartitionId> {
+    pub fn partitions_attributed_to(&self, id: &NodeId) -> BTreeSet<PartitionId> {
         let state = self.lock();
         let placed = state.placer.current().into_iter().flat_map(|placement| placement.partitions_on(id));
         let announced = state.announcements.get_including_expired(id).into_iter();
-        let announced = announced.flat_map(|last| last.holds.iter().chain(last.copies.iter()));
+        let announced = announced
+            .flat_map(|announcement| announcement.loaded_partitions.iter().chain(announcement.stored_replicas.iter()));
         announced.chain(state.inventories.manifest().served_by(id)).copied().chain(placed).collect()
     }
 
     /// Returns the partitions that a live member other than `id` can supply.
-    pub fn available_without(&self, id: &NodeId) -> BTreeSet<PartitionId> {
+    pub fn partitions_available_without(&self, id: &NodeId) -> BTreeSet<PartitionId> {
         let state = self.lock();
         let mut available = BTreeSet::new();
         for announcement in state.announcements.iter().filter(|announcement| announcement.origin != *id) {
-            available.extend(announcement.holds.iter().chain(announcement.copies.iter()).copied());
-            available.extend(announcement.known.iter().flat_map(|known| known.iter().map(|known| known.id)));
+            available.extend(announcement.loaded_partitions.iter().chain(announcement.stored_replicas.iter()).copied());
+            available.extend(announcement.partition_list.iter().flat_map(|known| known.iter().map(|known| known.id)));
         }
         available
     }
 
     /// Updates a member's entry. The change is on this node's disk when the call returns.
-    pub fn change_joined(&self, id: NodeId, node: JoinedNode) -> Result<(), Failure> {
+    pub fn update_member(&self, id: NodeId, node: JoinedNode) -> Result<(), Failure> {
         {
             let mut state = self.lock();
             let mut next = state.members.nodes().clone();
-            next.change(id, unix_ms(), node);
-            let stored = self.state_dir.store_own(JOINED_FILE, &next);
-            stored.map_err(|error| Failure::new(Reason::Storage, error.to_string()).at(&self.me))?;
-            self.set_joined(&mut state, next);
+            next.update(id, unix_ms(), node);
+            let result = self.state_dir.store_value(JOINED_FILE, &next);
+            result.map_err(|error| Failure::new(Reason::Storage, error.to_string()).with_node(&self.me))?;
+            self.set_member_table(&mut state, next);
         }
         self.announce_self();
         Ok(())
     }
 
     /// Merges a neighbour's member table into this node's.
-    pub fn merge_joined(&self, theirs: JoinedNodes) {
+    pub fn merge_member_table(&self, neighbor_table: JoinedNodes) {
         {
             let mut state = self.lock();
             let mut next = state.members.nodes().clone();
-            if !next.merge_all(&theirs) {
+            if !next.merge_all(&neighbor_table) {
                 return;
             }
             // A failed write is not fatal: the table can be recovered from other nodes.
-            if let Err(error) = self.state_dir.store_own(JOINED_FILE, &next) {
+            if let Err(error) = self.state_dir.store_value(JOINED_FILE, &next) {
                 tracing::warn!(%error, "cannot store the member table");
             }
-            self.set_joined(&mut state, next);
+            self.set_member_table(&mut state, next);
         }
         self.announce_self();
     }
 
-    fn set_joined(&self, state: &mut MembershipState, next: JoinedNodes) {
-        let topology = topology_of(&self.config, &next, &self.me, self.topology().version + 1);
+    fn set_member_table(&self, state: &mut MembershipState, next: JoinedNodes) {
+        let topology = build_topology(&self.config, &next, &self.me, self.topology().version + 1);
         state
             .members
             .replace(next, &self.me, |next| held_by_others(state.placer.current(), &state.announcements, next));
@@ -189,13 +190,13 @@ impl Membership {
     }
 
     /// Subscribes to changes of the topology.
-    pub fn topologies(&self) -> tokio::sync::watch::Receiver<Arc<Topology>> {
+    pub fn topology_changes(&self) -> tokio::sync::watch::Receiver<Arc<Topology>> {
         self.topology.subscribe()
     }
 }
 
-/// Builds the topology. A removed node stays in its own until it has stopped.
-pub(super) fn topology_of(config: &Config, joined: &JoinedNodes, me: &NodeId, version: u64) -> Topology {
+/// Builds the topology. A removed node stays in its own topology until it has stopped.
+pub(super) fn build_topology(config: &Config, joined: &JoinedNodes, me: &NodeId, version: u64) -> Topology {
     let configured = config.topology();
     let mut topology = joined.extend_topology(&configured, version);
     topology.members.extend(configured.members.into_iter().filter(|(id, _)| id == me));
@@ -209,15 +210,18 @@ fn held_by_others(
     joined: &JoinedNodes,
 ) -> BTreeSet<PartitionId> {
     let is_held = |id: &PartitionId, node: &NodeId| {
-        let stays = !joined.is(node, JoinState::Leaving) && !joined.is(node, JoinState::Left);
-        stays && announcements.get(node).is_some_and(|announcement| announcement.holds.binary_search(id).is_ok())
+        let is_staying = !joined.has_state(node, JoinState::Leaving) && !joined.has_state(node, JoinState::Left);
+        is_staying
+            && announcements
+                .get(node)
+                .is_some_and(|announcement| announcement.loaded_partitions.binary_search(id).is_ok())
     };
-    let placed = placement.into_iter().flat_map(|placement| &placement.holders);
+    let placed = placement.into_iter().flat_map(|placement| &placement.replica_nodes);
     let held = placed.filter(|(id, nodes)| !nodes.is_empty() && nodes.iter().all(|node| is_held(id, node)));
     held.map(|(id, _)| *id).collect()
 }
 
 /// Returns the members that are handing their partitions over.
-pub(super) fn leaving(joined: &JoinedNodes) -> impl Iterator<Item = &NodeId> {
+pub(super) fn leaving_members(joined: &JoinedNodes) -> impl Iterator<Item = &NodeId> {
     joined.members().filter(|(_, node)| node.state == JoinState::Leaving).map(|(id, _)| id)
 }

@@ -20,7 +20,7 @@
 //!
 //! - [`link_tasks`], [`adopted_links`]: maintain configured and dynamic links.
 //! - [`probing`]: runs the failure detector.
-//! - [`join`], [`join_tokens`], [`identity`]: admit nodes and keep their ids unique.
+//! - [`join`], [`join_tokens`], [`unique_key`]: admit nodes and keep their ids unique.
 //! - [`leave`], [`retirement`]: remove nodes and dispose of their files.
 //! - [`key_file`], [`key_rotation`], [`known_hosts`]: store and rotate the cluster key, and identify callers without
 //!   it.
@@ -75,7 +75,7 @@ use liveness::LivenessTable;
 pub use liveness::ProbeTarget;
 use local_state::LocalState;
 use member_table::MemberTable;
-pub use overview::NodeOverview;
+pub use overview::MembershipView;
 use placement::Placer;
 pub use synchronization::AGREEMENT_TIMEOUT;
 use synchronization::Synchronization;
@@ -98,7 +98,7 @@ pub struct Membership {
     /// The placement this node acts on.
     placement: watch::Sender<Option<Arc<Placement>>>,
     /// Incremented whenever an announcement changes the state, and every second.
-    changed: watch::Sender<u64>,
+    change_counter: watch::Sender<u64>,
     /// Notified when another node reports idle cores.
     capacity_reported: Notify,
 }
@@ -143,14 +143,14 @@ pub struct ProcessProperties {
 }
 
 impl Membership {
-    /// Restores the state from the state directory, with no announcements from other nodes yet. `list` receives the
-    /// partition list that this node last announced and returns the current one.
+    /// Restores the state from the state directory, with no announcements from other nodes yet. `update_list` receives
+    /// the partition list that this node last announced and returns the current one.
     pub fn new(
         me: NodeId,
         config: Arc<Config>,
         clock: Clock,
         state_dir: StateDir,
-        list: impl FnOnce(Option<&[KnownPartition]>) -> Option<Vec<KnownPartition>>,
+        update_list: impl FnOnce(Option<&[KnownPartition]>) -> Option<Vec<KnownPartition>>,
         process: ProcessProperties,
     ) -> Result<Membership, super::runtime::state_dir::StateError> {
         let (incarnation, nonce) = (state_dir.next_incarnation()?, process.nonce);
@@ -158,13 +158,13 @@ impl Membership {
         let placer = Placer::open(&state_dir)?;
         let datasets = CatalogReplica::open(&state_dir, nonce)?;
         let members = MemberTable::open(&state_dir, &config)?;
-        let topology = member_table::topology_of(&config, members.nodes(), &me, 0);
-        let known = list(inventories.manifest().reported_by(&me));
+        let topology = member_table::build_topology(&config, members.nodes(), &me, 0);
+        let source_partitions = update_list(inventories.manifest().reported_by(&me));
         let (ids, placement) = (topology.members.keys().cloned().collect(), placer.current().cloned());
         let now = clock();
         let state = MembershipState {
-            own: LocalState::new(me.clone(), incarnation, process, topology.holds_data(&me), known),
-            announcements: Announcements::new(me.clone(), ids, config.membership.probes().down_after),
+            own: LocalState::new(me.clone(), incarnation, process, topology.holds_data(&me), source_partitions),
+            announcements: Announcements::new(me.clone(), ids, config.membership.probe_settings().down_after),
             neighbors: NeighborTable::new(topology.links.neighbors(&me)),
             liveness: LivenessTable::new(now),
             members,
@@ -184,7 +184,7 @@ impl Membership {
             state_dir,
             state: GuardedState::new(state),
             placement: watch::Sender::new(placement),
-            changed: watch::Sender::new(0),
+            change_counter: watch::Sender::new(0),
             capacity_reported: Notify::new(),
         };
         membership.announce_self();
@@ -211,7 +211,7 @@ impl Membership {
     }
 
     /// Returns this node's role in the topology.
-    pub fn member(&self) -> MemberRole {
+    pub fn own_role(&self) -> MemberRole {
         self.topology().members.get(&self.me).expect("a node is always in its own topology").clone()
     }
 
@@ -241,13 +241,13 @@ impl Membership {
     }
 
     /// Subscribes to changes of the placement.
-    pub fn placements(&self) -> watch::Receiver<Option<Arc<Placement>>> {
+    pub fn placement_changes(&self) -> watch::Receiver<Option<Arc<Placement>>> {
         self.placement.subscribe()
     }
 
     /// Subscribes to changes of the membership state.
     pub fn changes(&self) -> watch::Receiver<u64> {
-        self.changed.subscribe()
+        self.change_counter.subscribe()
     }
 
     /// Returns whether this node is the Leader.
@@ -266,14 +266,21 @@ impl Membership {
         let topology = self.topology();
         state.liveness.update_unlinked(&topology, &self.me, &state.announcements, now);
         // Links come up one at a time during startup.
-        let mut gone = if is_starting { BTreeSet::new() } else { state.liveness.unlinked(now) };
+        let mut excluded_nodes = if is_starting { BTreeSet::new() } else { state.liveness.unlinked_members(now) };
         // A leaving node accepts no more writes, and another node completes its removal.
-        gone.extend(member_table::leaving(state.members.nodes()).cloned());
-        let is_eligible = state.own.node_state() != NodeState::Draining && !gone.contains(&self.me);
-        let own = is_eligible.then_some(state.own.incarnation());
-        let found = succession::leader(&topology, &self.me, own, &state.announcements, &gone, is_starting);
+        excluded_nodes.extend(member_table::leaving_members(state.members.nodes()).cloned());
+        let is_eligible = state.own.node_state() != NodeState::Draining && !excluded_nodes.contains(&self.me);
+        let own_incarnation = is_eligible.then_some(state.own.incarnation());
+        let successor = succession::leader(
+            &topology,
+            &self.me,
+            own_incarnation,
+            &state.announcements,
+            &excluded_nodes,
+            is_starting,
+        );
         // A stopping node continues to lead if there is no other candidate.
-        let (id, incarnation) = found.unwrap_or_else(|| (self.me.clone(), state.own.incarnation()));
+        let (id, incarnation) = successor.unwrap_or_else(|| (self.me.clone(), state.own.incarnation()));
         let leader_announcement = state.announcements.get(&id).filter(|_| id != self.me);
         if let Some(placement) = leader_announcement.and_then(|announcement| announcement.placement.clone()) {
             self.adopt_placement(state, placement);
@@ -282,31 +289,31 @@ impl Membership {
             state.sync.begin_term();
         }
         let leader = NodeInstance { id, incarnation };
-        self.leadership.send_if_modified(|before| {
-            if before.id != leader.id {
-                tracing::warn!(leader = %leader.id, before = %before.id, "the Leader changed");
+        self.leadership.send_if_modified(|current| {
+            if current.id != leader.id {
+                tracing::warn!(leader = %leader.id, before = %current.id, "the Leader changed");
             }
-            let is_new = *before != leader;
-            *before = leader;
+            let is_new = *current != leader;
+            *current = leader;
             is_new
         });
     }
 
     fn notify_changed(&self) {
         self.lock().neighbors.notify_pending();
-        self.changed.send_modify(|count| *count += 1);
+        self.change_counter.send_modify(|count| *count += 1);
     }
 
     /// Applies a neighbour's announcements, and forwards the new ones to the other neighbours.
     pub fn receive(&self, update: AnnouncementBatch) -> Result<AnnounceResponse, Failure> {
         let now = (self.clock)();
         let mut resend = Vec::new();
-        let (mut fresh, mut raised) = (false, false);
-        let (incarnation, is_back) = {
+        let (mut has_new_announcement, mut is_incarnation_raised) = (false, false);
+        let (incarnation, has_reconnected) = {
             let state = &mut *self.lock();
-            let Some(is_back) = state.neighbors.record_call(&update.from, now) else {
+            let Some(has_reconnected) = state.neighbors.record_call(&update.from, now) else {
                 let message = format!("{} has no link to {}", self.me, update.from);
-                return Err(Failure::new(Reason::NotANeighbor, message).at(&self.me));
+                return Err(Failure::new(Reason::NotANeighbor, message).with_node(&self.me));
             };
             for announcement in update.announcements {
                 let origin = announcement.origin.clone();
@@ -317,20 +324,20 @@ impl Membership {
                     continue;
                 };
                 let number = announcement.number();
-                let received = state.announcements.receive(announcement, now);
+                let outcome = state.announcements.receive(announcement, now);
                 if state.announcements.get(&origin).is_some_and(Announcement::lacks_partition_list) {
                     resend.push(origin.clone());
                 }
-                match received {
+                match outcome {
                     ReceiveOutcome::Fresh | ReceiveOutcome::NeedsPartitionList => {
-                        fresh = true;
+                        has_new_announcement = true;
                         state.propagate(&origin, Some(&update.from));
                     }
                     ReceiveOutcome::Impostor { incarnation } => {
                         state.own.supersede(incarnation);
-                        raised = true;
+                        is_incarnation_raised = true;
                     }
-                    ReceiveOutcome::Stale if state.announcements.newest(&origin) > Some(number) => {
+                    ReceiveOutcome::Stale if state.announcements.highest_number(&origin) > Some(number) => {
                         // The sender is out of date. If it is the origin itself, its announcements are ignored until it
                         // receives the newer one and continues numbering from there.
                         state.neighbors.enqueue(&update.from, origin);
@@ -338,12 +345,12 @@ impl Membership {
                     ReceiveOutcome::Stale | ReceiveOutcome::Unconfigured => {}
                 }
             }
-            (state.own.incarnation(), is_back)
+            (state.own.incarnation(), has_reconnected)
         };
-        if raised {
+        if is_incarnation_raised {
             self.raise_incarnation(incarnation);
         }
-        if is_back || fresh {
+        if has_reconnected || has_new_announcement {
             self.announce_self();
         }
         Ok(AnnounceResponse { resend, nonce: self.nonce, load: None, digest: self.lock().announcements.digest() })
@@ -362,11 +369,11 @@ impl Membership {
 
     /// Raises this node's incarnation above `newest` if a neighbour has seen a higher one than the current.
     pub fn catch_up_incarnation(&self, newest: u64) {
-        let raised = {
+        let new_incarnation = {
             let own = &mut self.lock().own;
             (own.incarnation() < newest).then(|| own.supersede(newest))
         };
-        if let Some(incarnation) = raised {
+        if let Some(incarnation) = new_incarnation {
             self.raise_incarnation(incarnation);
         }
     }

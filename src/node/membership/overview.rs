@@ -1,15 +1,15 @@
-//! The view of the cluster that the leaves of this node's queries use to assign scans.
+//! The view of the cluster that the leaf operators of this node's queries use to assign scans.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
-use overlay_cluster::routing::assignment::{Order, Snapshot};
+use overlay_cluster::routing::assignment::{ScanOrder, Snapshot};
 use overlay_cluster::routing::path::shortest;
 use overlay_cluster::routing::{Cores, Load};
 use overlay_core::lengths::to_u32;
 use overlay_core::{NodeId, PartitionId};
-use overlay_engine::exchange::leaf_reader::Overview;
+use overlay_engine::exchange::leaf_reader::ClusterStateSource;
 use overlay_engine::exchange::scan_relay::ScanRelay;
 
 use super::Membership;
@@ -19,8 +19,8 @@ use super::Membership;
 /// in which case additional queries do little harm. A higher value lets a stalled node delay queries for longer.
 const LOAD_REPORT_TTL: Duration = Duration::from_millis(250);
 
-/// The [`Overview`] backed by this node's membership state.
-pub struct NodeOverview {
+/// The [`ClusterStateSource`] backed by this node's membership state.
+pub struct MembershipView {
     pub membership: Arc<Membership>,
     pub relay: Arc<ScanRelay>,
 }
@@ -30,21 +30,22 @@ impl Membership {
     pub fn peer_cores(&self) -> Option<Cores> {
         let (now, topology) = ((self.clock)(), self.topology());
         let state = self.lock();
-        let loads = state.announcements.iter().map(|peer| (&peer.origin, peer.load)).filter_map(|(node, announced)| {
-            let scans = *node != self.me && topology.holds_data(node);
-            let reported_at = state.loads.reported_at(node).filter(|at| now.since(*at) <= LOAD_REPORT_TTL);
-            reported_at.filter(|_| scans).map(|_| state.loads.load(node, announced, now))
-        });
+        let loads =
+            state.announcements.iter().map(|peer| (&peer.origin, peer.load)).filter_map(|(node, announced_load)| {
+                let is_scanning_peer = *node != self.me && topology.holds_data(node);
+                let reported_at = state.loads.reported_at(node).filter(|at| now.since(*at) <= LOAD_REPORT_TTL);
+                reported_at.filter(|_| is_scanning_peer).map(|_| state.loads.load(node, announced_load, now))
+            });
         Cores::from_loads(loads)
     }
 
     /// Waits until a node reports idle cores.
-    pub async fn capacity_reported(&self) {
+    pub async fn wait_for_idle_cores(&self) {
         self.capacity_reported.notified().await;
     }
 }
 
-impl Overview for NodeOverview {
+impl ClusterStateSource for MembershipView {
     fn snapshot(&self) -> Snapshot {
         let (now, topology) = ((self.membership.clock)(), self.membership.topology());
         let mut snapshot = {
@@ -57,9 +58,9 @@ impl Overview for NodeOverview {
             snapshot
         };
         // The local store is more recent than this node's last announcement.
-        if let Some(own) = snapshot.nodes.get_mut(&self.membership.me) {
-            own.holds = Arc::new(self.relay.store.ids().into_iter().collect());
-            own.alive = true;
+        if let Some(own_view) = snapshot.nodes.get_mut(&self.membership.me) {
+            own_view.loaded_partitions = Arc::new(self.relay.store.ids().into_iter().collect());
+            own_view.is_alive = true;
         }
         snapshot
     }
@@ -75,7 +76,7 @@ impl Overview for NodeOverview {
         }
     }
 
-    fn record_orders(&self, orders: &[Order]) {
+    fn record_orders(&self, orders: &[ScanOrder]) {
         let now = (self.membership.clock)();
         let mut state = self.membership.lock();
         for order in orders {
@@ -84,19 +85,19 @@ impl Overview for NodeOverview {
         }
     }
 
-    fn may_reconnect(&self, id: &PartitionId, gone: Option<&NodeId>) -> bool {
-        self.membership.may_return(id, gone)
+    fn may_reconnect(&self, id: &PartitionId, failed_node: Option<&NodeId>) -> bool {
+        self.membership.may_reconnect(id, failed_node)
     }
 
     fn last_replica_node(&self, id: &PartitionId) -> Option<(NodeId, Vec<NodeId>)> {
         let replica_node = self.membership.last_replica_nodes(id).into_iter().next().or_else(|| {
             let placement = self.membership.placement()?;
-            placement.holders.get(id).and_then(|replica_nodes| replica_nodes.first().cloned())
+            placement.replica_nodes.get(id).and_then(|replica_nodes| replica_nodes.first().cloned())
         })?;
         let topology = self.membership.topology();
         let team = topology.members.get(&replica_node).map(|member| &member.team);
-        let prefer = |node: &NodeId| team.is_some_and(|team| topology.is_in_team(node, team));
-        let path = shortest(&topology.links, &self.membership.me, &replica_node, &prefer, &BTreeSet::new());
+        let is_preferred = |node: &NodeId| team.is_some_and(|team| topology.is_in_team(node, team));
+        let path = shortest(&topology.links, &self.membership.me, &replica_node, &is_preferred, &BTreeSet::new());
         Some((replica_node, path.map(|path| path.nodes().to_vec()).unwrap_or_default()))
     }
 }

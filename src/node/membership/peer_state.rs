@@ -12,36 +12,37 @@ impl Membership {
     /// Returns this node's state and a description of anything it is waiting for.
     pub fn node_state(&self) -> (NodeState, String) {
         let state = self.lock();
-        let mut waiting = String::new();
+        let mut waiting_for = String::new();
         if state.own.node_state() == NodeState::Waiting {
             let leader = self.leader().id;
             let address = self.config.process(&leader).map(|process| join_host_port(&process.host, process.port));
-            waiting = format!("{leader}{}", address.map(|address| format!(" at {address}")).unwrap_or_default());
+            waiting_for = format!("{leader}{}", address.map(|address| format!(" at {address}")).unwrap_or_default());
         }
         if let Some(rejection) = state.neighbors.rejection() {
-            let separator = if waiting.is_empty() { "" } else { "; " };
-            waiting = format!("{waiting}{separator}{rejection}");
+            let separator = if waiting_for.is_empty() { "" } else { "; " };
+            waiting_for = format!("{waiting_for}{separator}{rejection}");
         }
-        (state.own.node_state(), waiting)
+        (state.own.node_state(), waiting_for)
     }
 
     /// Returns the state of this node's contact with the Leader.
     pub fn leader_contact(&self) -> LeaderContact {
         let (leader, topology) = (self.leader().id, self.topology());
         // A node that leads only because its predecessors are unreachable may itself be the one that is cut off.
-        let is_stand_in = leader == self.me && topology.succession().first() != Some(&&self.me);
+        let is_acting_leader = leader == self.me && topology.succession().first() != Some(&&self.me);
         let state = self.lock();
-        let up: Graph = state.announcements.graph().links().filter(|link| topology.links.contains(link)).collect();
+        let live_configured_links: Graph =
+            state.announcements.graph().links().filter(|link| topology.links.contains(link)).collect();
         let now = (self.clock)();
         LeaderContact {
             is_isolated: state.neighbors.live_links(&self.me, &state.announcements, now).is_empty(),
-            leader_at: match leader == self.me {
-                true => Some(now).filter(|_| !is_stand_in),
+            last_contact_at: match leader == self.me {
+                true => Some(now).filter(|_| !is_acting_leader),
                 false => state.neighbors.last_response_towards(&self.me, &leader, &state.announcements),
             },
-            configured_path: match leader == self.me {
-                true => up.neighbors(&self.me).next().is_some(),
-                false => up.reachable(&self.me).contains(&leader),
+            has_configured_path: match leader == self.me {
+                true => live_configured_links.neighbors(&self.me).next().is_some(),
+                false => live_configured_links.reachable(&self.me).contains(&leader),
             },
         }
     }
@@ -56,27 +57,32 @@ impl Membership {
         if topology.succession().first() == Some(&peer) {
             return true;
         }
-        let others = self.lock().announcements.graph().subgraph(&|node| node != peer).reachable(&self.me);
-        let is_reachable = |node: &&NodeId| *node == peer || **node == self.me || others.contains(*node);
+        let reachable_without_peer =
+            self.lock().announcements.graph().subgraph(&|node| node != peer).reachable(&self.me);
+        let is_reachable =
+            |node: &&NodeId| *node == peer || **node == self.me || reachable_without_peer.contains(*node);
         topology.succession().into_iter().find(is_reachable) != Some(peer)
     }
 
     /// Returns whether a node that stores the partition may be healthy but cut off behind unreachable nodes, including
-    /// `gone`. Such a node adopts a link within seconds. If the node itself were down, its reachable neighbours would
-    /// have detected it.
-    pub fn may_return(&self, id: &PartitionId, gone: Option<&NodeId>) -> bool {
+    /// `failed_node`. Such a node adopts a link within seconds. If the node itself were down, its reachable neighbours
+    /// would have detected it.
+    pub fn may_reconnect(&self, id: &PartitionId, failed_node: Option<&NodeId>) -> bool {
         let topology = self.topology();
         let state = self.lock();
         let reachable = state.announcements.graph().reachable(&self.me);
-        let is_reachable = |node: &NodeId| Some(node) != gone && (*node == self.me || reachable.contains(node));
+        let is_reachable = |node: &NodeId| Some(node) != failed_node && (*node == self.me || reachable.contains(node));
         let is_cut_off = |node: &NodeId| *node != self.me && !topology.links.neighbors(node).any(is_reachable);
         self.config.adopt_links
-            && state.announcements.iter().any(|peer| peer.holds.binary_search(id).is_ok() && is_cut_off(&peer.origin))
+            && state
+                .announcements
+                .iter()
+                .any(|peer| peer.loaded_partitions.binary_search(id).is_ok() && is_cut_off(&peer.origin))
     }
 
     /// Returns the highest incarnation ever seen for a node.
     pub fn newest_incarnation(&self, node: &NodeId) -> u64 {
-        self.lock().announcements.newest(node).map_or(0, |(incarnation, _)| incarnation)
+        self.lock().announcements.highest_number(node).map_or(0, |(incarnation, _)| incarnation)
     }
 
     /// Calls `read` with the announcements of the live nodes.
@@ -92,7 +98,7 @@ impl Membership {
     /// Returns the live nodes that currently serve a partition.
     pub fn replica_nodes(&self, id: &PartitionId) -> Vec<NodeId> {
         let state = self.lock();
-        let serving = state.announcements.iter().filter(|peer| peer.holds.binary_search(id).is_ok());
+        let serving = state.announcements.iter().filter(|peer| peer.loaded_partitions.binary_search(id).is_ok());
         serving.map(|peer| peer.origin.clone()).collect()
     }
 
@@ -108,19 +114,19 @@ impl Membership {
         if self.is_leaving() {
             return false;
         }
-        let placed = self.placement().and_then(|placement| placement.holders.get(id).cloned());
+        let placed = self.placement().and_then(|placement| placement.replica_nodes.get(id).cloned());
         placed.is_some_and(|placed| !placed.contains(&self.me) && self.is_held_by_all(id, &placed))
     }
 
     /// Returns how many nodes of `node`'s team must have a partition before one of its replicas may be deleted.
     pub fn replicas_required(&self, node: &NodeId) -> usize {
-        let (members, joined) = (self.topology().data_members(), self.joined());
-        let leaving: Vec<&NodeId> = super::member_table::leaving(&joined).collect();
-        let team = members.iter().filter(|(id, team)| members.get(node) == Some(team) && !leaving.contains(id));
-        match self.config.replicas_with(&joined) {
-            Replicas::Count(count) => team.count().min(count as usize),
+        let (members, joined) = (self.topology().data_members(), self.joined_nodes());
+        let leaving: Vec<&NodeId> = super::member_table::leaving_members(&joined).collect();
+        let team_members = members.iter().filter(|(id, team)| members.get(node) == Some(team) && !leaving.contains(id));
+        match self.config.effective_replicas(&joined) {
+            Replicas::Count(count) => team_members.count().min(count as usize),
             // Requiring every member would let one dead member retain all uploads.
-            Replicas::All => team.count().min(2),
+            Replicas::All => team_members.count().min(2),
         }
     }
 

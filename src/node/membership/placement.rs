@@ -14,7 +14,7 @@ use overlay_core::moment::Moment;
 use overlay_core::{NodeId, PartitionId};
 
 use super::liveness::LivenessTable;
-use super::member_table::leaving;
+use super::member_table::leaving_members;
 use super::{Membership, MembershipState};
 use crate::leader::catalog_snapshot::CatalogSnapshot;
 use crate::leader::manifest::ExpectedData;
@@ -35,7 +35,7 @@ pub(super) struct Placer {
     journal: Journal,
     /// The most recently built catalog.
     catalog: Option<(CatalogKey, Arc<CatalogSnapshot>)>,
-    placed_from: Option<(PlacementKey, Availability)>,
+    last_inputs: Option<(PlacementKey, Availability)>,
     /// When each absent data member disappeared. Every node tracks this, because any may become the Leader.
     absent_since: BTreeMap<NodeId, Moment>,
     /// The members that have been absent for long enough to have their replicas placed elsewhere.
@@ -52,7 +52,7 @@ impl Placer {
             Arc::new(placement)
         });
         let (absent_since, gone) = Default::default();
-        Ok(Placer { current, journal, catalog: None, placed_from: None, absent_since, gone })
+        Ok(Placer { current, journal, catalog: None, last_inputs: None, absent_since, gone })
     }
 
     pub(super) fn current(&self) -> Option<&Arc<Placement>> {
@@ -61,19 +61,19 @@ impl Placer {
 
     /// Makes `placement` the current one. Returns whether its version differs from the previous one's.
     fn adopt(&mut self, placement: &Arc<Placement>) -> bool {
-        let stored = match self.current.replace(Arc::clone(placement)) {
-            Some(before) if before.version == placement.version => return false,
-            Some(before) => self.journal.record(&placement.toggled(&before), || placement),
+        let result = match self.current.replace(Arc::clone(placement)) {
+            Some(previous) if previous.version == placement.version => return false,
+            Some(previous) => self.journal.record(&placement.toggled(&previous), || placement),
             None => self.journal.rewrite(placement),
         };
-        if let Err(error) = stored {
+        if let Err(error) = result {
             tracing::warn!(%error, "the placement could not be stored");
         }
         true
     }
 
     /// Updates which data members are absent, and which of them are gone.
-    fn note_absence(
+    fn update_absent_members(
         &mut self,
         topology: &Topology,
         announcements: &Announcements,
@@ -99,22 +99,22 @@ impl Placer {
     fn changed_inputs(
         &mut self,
         catalog: &Arc<CatalogSnapshot>,
-        preparing: Option<Arc<DatasetCatalog>>,
+        pending_catalog: Option<Arc<DatasetCatalog>>,
         absent: BTreeSet<NodeId>,
         incarnation: u64,
         announcements: &Announcements,
     ) -> Option<PlacementKey> {
         let previous = self.current().map(|current| (current.leader.clone(), current.incarnation, current.version));
         let (catalog, gone) = (Arc::clone(catalog), self.gone.clone());
-        let key = PlacementKey { catalog, preparing, gone, absent, incarnation, previous };
-        let Some((before, availability)) = &mut self.placed_from else { return Some(key) };
-        (!before.matches(&key) || !availability.is_unchanged(announcements)).then_some(key)
+        let key = PlacementKey { catalog, pending_catalog, gone, absent, incarnation, previous };
+        let Some((last_key, availability)) = &mut self.last_inputs else { return Some(key) };
+        (!last_key.matches(&key) || !availability.is_unchanged(announcements)).then_some(key)
     }
 
     /// Remembers the inputs of the placement that is being computed.
     fn record_inputs(&mut self, key: PlacementKey, partitions: &[PartitionToPlace], announcements: &Announcements) {
         let partitions = partitions.iter().map(|partition| (partition.id, partition.is_fetchable)).collect();
-        self.placed_from = Some((key, Availability { files: files_of(announcements), partitions }));
+        self.last_inputs = Some((key, Availability { files: announced_files(announcements), partitions }));
     }
 
     fn cached_catalog(&self, key: &CatalogKey) -> Option<Arc<CatalogSnapshot>> {
@@ -139,9 +139,9 @@ struct CatalogKey {
 /// The inputs of the last placement. The Leader checks its placement every second under the membership lock, and
 /// computing one for 10,000 partitions takes long enough to delay the exchanges that keep links up.
 struct PlacementKey {
-    /// Stands for the topology, the joined nodes and the partition lists too; see [`CatalogKey`].
+    /// Also covers the topology, the joined nodes and the partition lists; see [`CatalogKey`].
     catalog: Arc<CatalogSnapshot>,
-    preparing: Option<Arc<DatasetCatalog>>,
+    pending_catalog: Option<Arc<DatasetCatalog>>,
     gone: BTreeSet<NodeId>,
     absent: BTreeSet<NodeId>,
     incarnation: u64,
@@ -152,7 +152,7 @@ struct PlacementKey {
 impl PlacementKey {
     fn matches(&self, other: &PlacementKey) -> bool {
         Arc::ptr_eq(&self.catalog, &other.catalog)
-            && self.preparing.as_ref().map(Arc::as_ptr) == other.preparing.as_ref().map(Arc::as_ptr)
+            && self.pending_catalog.as_ref().map(Arc::as_ptr) == other.pending_catalog.as_ref().map(Arc::as_ptr)
             && self.gone == other.gone
             && self.absent == other.absent
             && self.incarnation == other.incarnation
@@ -160,18 +160,19 @@ impl PlacementKey {
     }
 }
 
-/// Which of the placed partitions some live member has. That is all a placement takes from the members' files, which
-/// change every second while partitions are uploaded or copied.
+/// Records which of the placed partitions are available from some live member. The placement depends on the members'
+/// files only through this, whereas the file lists change every second while partitions are uploaded or copied.
 struct Availability {
-    /// The `holds` and `copies` of each live member.
+    /// The served and the fetchable partitions of each live member.
     files: Vec<[Arc<Vec<PartitionId>>; 2]>,
+    /// Each placed partition, and whether it was available.
     partitions: Vec<(PartitionId, bool)>,
 }
 
 impl Availability {
     /// Returns whether the same partitions are available now.
     fn is_unchanged(&mut self, announcements: &Announcements) -> bool {
-        let files = files_of(announcements);
+        let files = announced_files(announcements);
         let is_unchanged = self.files == files
             || self.partitions.iter().all(|(id, was_available)| is_available(announcements, id) == *was_available);
         self.files = files;
@@ -179,37 +180,46 @@ impl Availability {
     }
 }
 
-fn files_of(announcements: &Announcements) -> Vec<[Arc<Vec<PartitionId>>; 2]> {
-    announcements.iter().map(|peer| [Arc::clone(&peer.holds), Arc::clone(&peer.copies)]).collect()
+fn announced_files(announcements: &Announcements) -> Vec<[Arc<Vec<PartitionId>>; 2]> {
+    announcements.iter().map(|peer| [Arc::clone(&peer.loaded_partitions), Arc::clone(&peer.stored_replicas)]).collect()
 }
 
 fn is_available(announcements: &Announcements, id: &PartitionId) -> bool {
     announcements.iter().any(|peer| {
-        let is_listed = |known: &Arc<Vec<KnownPartition>>| known.binary_search_by_key(id, |known| known.id).is_ok();
-        peer.holds.binary_search(id).is_ok()
-            || peer.copies.binary_search(id).is_ok()
-            || peer.known.iter().any(is_listed)
+        let is_listed = |partitions: &Arc<Vec<KnownPartition>>| {
+            partitions.binary_search_by_key(id, |partition| partition.id).is_ok()
+        };
+        peer.loaded_partitions.binary_search(id).is_ok()
+            || peer.stored_replicas.binary_search(id).is_ok()
+            || peer.partition_list.iter().any(is_listed)
     })
 }
 
 impl Membership {
-    pub(super) fn place(&self, state: &mut MembershipState, now: Moment) {
-        let catalog = self.catalog_of(state);
+    pub(super) fn update_placement(&self, state: &mut MembershipState, now: Moment) {
+        let catalog = self.catalog_snapshot(state);
         let topology = self.topology();
-        self.note_absence(state, now);
-        let absent: BTreeSet<NodeId> =
+        self.update_absent_members(state, now);
+        let unreachable_members: BTreeSet<NodeId> =
             topology.members.keys().filter(|member| !state.announcements.is_reachable(member)).cloned().collect();
-        let (preparing, incarnation) = (state.datasets.preparing().cloned(), state.own.incarnation());
-        let key = state.placer.changed_inputs(&catalog, preparing, absent.clone(), incarnation, &state.announcements);
+        let (pending_catalog, incarnation) = (state.datasets.pending_catalog().cloned(), state.own.incarnation());
+        let key = state.placer.changed_inputs(
+            &catalog,
+            pending_catalog,
+            unreachable_members.clone(),
+            incarnation,
+            &state.announcements,
+        );
         let Some(key) = key else { return };
-        let gone = key.gone.iter().chain(leaving(state.members.nodes())).cloned().collect();
-        let preparing = key.preparing.as_ref().map(|next| self.build_catalog(state, &topology, next));
-        let prepared = preparing.iter().flat_map(|next| next.entries()).map(|entry| entry.partition.id);
-        let pending = prepared.filter(|id| catalog.entry(id).is_none()).collect();
-        let mut seen = BTreeSet::new();
+        let lost_members = key.gone.iter().chain(leaving_members(state.members.nodes())).cloned().collect();
+        let pending_snapshot = key.pending_catalog.as_ref().map(|next| self.build_catalog(state, &topology, next));
+        let pending_snapshot_ids =
+            pending_snapshot.iter().flat_map(|next| next.entries()).map(|entry| entry.partition.id);
+        let pending_partitions = pending_snapshot_ids.filter(|id| catalog.entry(id).is_none()).collect();
+        let mut seen_ids = BTreeSet::new();
         // Versions of a dataset share most of their partitions.
-        let entries = catalog.entries().chain(preparing.iter().flat_map(|next| next.entries()));
-        let partitions = entries.filter(|entry| seen.insert(entry.partition.id)).map(|entry| PartitionToPlace {
+        let entries = catalog.entries().chain(pending_snapshot.iter().flat_map(|next| next.entries()));
+        let partitions = entries.filter(|entry| seen_ids.insert(entry.partition.id)).map(|entry| PartitionToPlace {
             id: entry.partition.id,
             csv_bytes: entry.partition.csv_bytes,
             team: entry.team.clone(),
@@ -222,9 +232,9 @@ impl Membership {
         let placement = place(&PlacementInput {
             leader: self.me.clone(),
             incarnation,
-            center: topology.succession().first().map_or_else(|| self.me.clone(), |first| (*first).clone()),
+            root: topology.succession().first().map_or_else(|| self.me.clone(), |first| (*first).clone()),
             members: topology.data_members(),
-            gone,
+            lost_members,
             hosts: {
                 let configured = self.config.processes.values().map(|process| (&process.id, &process.host));
                 let joined = state.members.nodes().members().map(|(id, node)| (id, &node.host));
@@ -232,18 +242,18 @@ impl Membership {
             },
             partitions,
             graph: topology.links.clone(),
-            replicas: self.config.replicas_with(state.members.nodes()),
-            previous: state.placer.current().cloned(),
-            pending,
-            absent,
+            replicas: self.config.effective_replicas(state.members.nodes()),
+            previous_placement: state.placer.current().cloned(),
+            pending_partitions,
+            unreachable_members,
         });
         self.adopt_placement(state, Arc::new(placement));
     }
 
     /// Updates which data members are absent, and which have been absent for long enough to be replaced.
-    pub(super) fn note_absence(&self, state: &mut MembershipState, now: Moment) {
+    pub(super) fn update_absent_members(&self, state: &mut MembershipState, now: Moment) {
         let repair_after = Duration::from_secs(self.config.repair_after_s);
-        state.placer.note_absence(&self.topology(), &state.announcements, &state.liveness, repair_after, now);
+        state.placer.update_absent_members(&self.topology(), &state.announcements, &state.liveness, repair_after, now);
     }
 
     pub(super) fn adopt_placement(&self, state: &mut MembershipState, placement: Arc<Placement>) {
@@ -254,14 +264,16 @@ impl Membership {
 
     /// Returns the catalog. Every query needs it, so it is cached and rebuilt only when the digest of one of its inputs
     /// changes.
-    pub(super) fn catalog_of(&self, state: &mut MembershipState) -> Arc<CatalogSnapshot> {
+    pub(super) fn catalog_snapshot(&self, state: &mut MembershipState) -> Arc<CatalogSnapshot> {
         let topology = self.topology();
-        let lists =
-            state.announcements.iter().map(|peer| (peer.origin.clone(), peer.known_digest, peer.known.is_some()));
+        let lists = state
+            .announcements
+            .iter()
+            .map(|peer| (peer.origin.clone(), peer.partition_list_digest, peer.partition_list.is_some()));
         let key = CatalogKey {
             topology_version: topology.version,
             lists: lists.collect(),
-            manifest_changes: state.inventories.manifest().changes(),
+            manifest_changes: state.inventories.manifest().change_count(),
             shared_digest: state.shared_digest(),
         };
         state.placer.cached_catalog(&key).unwrap_or_else(|| {
@@ -270,20 +282,25 @@ impl Membership {
         })
     }
 
-    fn build_catalog(&self, state: &MembershipState, topology: &Topology, added: &DatasetCatalog) -> CatalogSnapshot {
+    fn build_catalog(
+        &self,
+        state: &MembershipState,
+        topology: &Topology,
+        added_datasets: &DatasetCatalog,
+    ) -> CatalogSnapshot {
         let expected = ExpectedData {
             members: topology.data_members(),
             ranges: self.config.team_ranges(),
             tables: self.config.tables(),
-            has_placeholder: self.config.has_placeholder(),
-            joined: state.members.nodes().members().map(|(id, _)| id.clone()).collect(),
+            has_only_placeholder_dataset: self.config.has_only_placeholder_dataset(),
+            joined_members: state.members.nodes().members().map(|(id, _)| id.clone()).collect(),
         };
-        CatalogSnapshot::build(&expected, state.announcements.iter(), state.inventories.manifest(), added)
+        CatalogSnapshot::build(&expected, state.announcements.iter(), state.inventories.manifest(), added_datasets)
     }
 
     /// Returns the current catalog of all partitions.
     pub fn catalog(&self) -> Arc<CatalogSnapshot> {
-        self.catalog_of(&mut self.lock())
+        self.catalog_snapshot(&mut self.lock())
     }
 
     /// Returns the current placement.

@@ -31,12 +31,12 @@ use crate::node::runtime::injected_faults::ActiveLessons;
 /// The timeout for a DNS lookup. A failed lookup is retried on the next membership change.
 const RESOLVE_TIMEOUT: Duration = Duration::from_secs(1);
 /// How often to contact members that are reachable over links but not by probes, `gossip_fanout` at a time.
-const RECALL_INTERVAL: Duration = Duration::from_secs(1);
+const RECONNECT_INTERVAL: Duration = Duration::from_secs(1);
 /// The maximum time for which a stream of incoming datagrams may delay timers.
-const TIMERS_LATE_MAX: Duration = Duration::from_millis(50);
+const TIMER_DELAY_MAX: Duration = Duration::from_millis(50);
 
 /// The members to probe, including this node, with their addresses.
-type Roster = BTreeMap<NodeId, (ProbeTarget, SocketAddr)>;
+type ProbeTargets = BTreeMap<NodeId, (ProbeTarget, SocketAddr)>;
 type Verdicts = BTreeMap<NodeId, ProbeVerdict>;
 
 /// The socket for probes.
@@ -53,25 +53,25 @@ impl GossipPort {
         process: &ProcessConfig,
         grpc_port: u16,
         environment: &Environment,
-        thread: &Handle,
+        runtime: &Handle,
     ) -> Result<GossipPort, NodeError> {
         let address = |port| join_host_port(process.bind_address().0, port);
         let bind = async |port| {
             let (network, address) = (Arc::clone(&environment.datagrams), address(port));
-            let socket = thread.spawn(async move { network.bind(&address).await }).await??;
+            let socket = runtime.spawn(async move { network.bind(&address).await }).await??;
             let advertised = Some(socket.port()?).filter(|port| *port != grpc_port);
             io::Result::Ok(GossipPort { socket, advertised })
         };
         let preferred = process.gossip_port.unwrap_or(grpc_port);
-        let bound = match bind(preferred).await {
+        let bind_result = match bind(preferred).await {
             Err(error) if process.gossip_port.is_none() => {
                 tracing::warn!(%error, port = preferred, "cannot bind the UDP port for probes; using a free port instead");
                 bind(0).await
             }
-            bound => bound,
+            bind_result => bind_result,
         };
         let address = format!("{} (UDP, gossip_port)", address(preferred));
-        bound.map_err(|source| NodeError::Listen { id: process.id.clone(), address, source })
+        bind_result.map_err(|source| NodeError::Listen { id: process.id.clone(), address, source })
     }
 }
 
@@ -84,112 +84,112 @@ pub struct Prober {
 }
 
 impl Prober {
-    /// Probes on `thread` until `shutdown` completes, and then notifies the other members that this node is leaving.
+    /// Probes on `runtime` until `shutdown` completes, and then notifies the other members that this node is leaving.
     pub fn start(
         self,
         tasks: &mut JoinSet<Result<(), NodeError>>,
-        thread: &Handle,
+        runtime: &Handle,
         shutdown: impl Future<Output = ()> + Send + 'static,
     ) {
         let membership = Arc::clone(&self.node.membership);
-        let (me, settings) = (membership.instance(), membership.config().membership.probes());
+        let (me, settings) = (membership.instance(), membership.config().membership.probe_settings());
         let detector = FailureDetector::new(&me.id, me.incarnation, &settings, membership.nonce());
-        let (roster, roster_receiver) = watch::channel(Roster::new());
+        let (targets, targets_receiver) = watch::channel(ProbeTargets::new());
         let (verdicts, verdicts_receiver) = watch::channel(Verdicts::new());
-        let mediating = mediate(membership, Arc::clone(&self.port.socket), roster, verdicts_receiver);
-        tasks.spawn(async move { match mediating.await {} });
-        let probing = async move {
-            self.probe(detector, roster_receiver, verdicts, shutdown).await;
+        let bridge_task = bridge_to_membership(membership, Arc::clone(&self.port.socket), targets, verdicts_receiver);
+        tasks.spawn(async move { match bridge_task.await {} });
+        let probe_task = async move {
+            self.run_probes(detector, targets_receiver, verdicts, shutdown).await;
             Ok(())
         };
-        tasks.spawn_on(probing, thread);
+        tasks.spawn_on(probe_task, runtime);
     }
 
-    async fn probe(
+    async fn run_probes(
         &self,
         mut detector: FailureDetector,
-        mut rosters: watch::Receiver<Roster>,
+        mut target_updates: watch::Receiver<ProbeTargets>,
         verdicts: watch::Sender<Verdicts>,
         shutdown: impl Future<Output = ()>,
     ) {
         // Sign with the fingerprint too: two clusters on one machine may end up using each other's ports.
-        let cluster = self.node.fingerprint.to_string();
+        let cluster_fingerprint = self.node.fingerprint.to_string();
         let mut random = fastrand::Rng::with_seed(self.node.membership.nonce());
         let mut buffer = [0; SIGNATURE_BYTES + DATAGRAM_BYTES_MAX];
-        let (mut roster, mut recall_at, mut late_since) = (Roster::new(), Moment::START, None);
+        let (mut targets, mut reconnect_at, mut late_since) = (ProbeTargets::new(), Moment::START, None);
         tokio::pin!(shutdown);
         loop {
-            let (now, due) = (self.node.now(), detector.next_due().map_or(recall_at, |due| due.min(recall_at)));
+            let (now, due) = (self.node.now(), detector.next_due().map_or(reconnect_at, |due| due.min(reconnect_at)));
             late_since = (due <= now).then(|| late_since.unwrap_or(now));
-            let may_receive = late_since.is_none_or(|since| now.since(since) < TIMERS_LATE_MAX);
+            let may_receive = late_since.is_none_or(|since| now.since(since) < TIMER_DELAY_MAX);
             tokio::select! {
                 biased;
                 () = &mut shutdown => break,
-                Ok(()) = rosters.changed() => {
-                    let before = std::mem::replace(&mut roster, rosters.borrow_and_update().clone());
-                    for (id, (target, _)) in roster.iter().filter(|(id, entry)| before.get(*id) != Some(*entry)) {
-                        detector.introduce(id, target.incarnation, self.node.now());
+                Ok(()) = target_updates.changed() => {
+                    let previous_targets = std::mem::replace(&mut targets, target_updates.borrow_and_update().clone());
+                    for (id, (target, _)) in targets.iter().filter(|(id, entry)| previous_targets.get(*id) != Some(*entry)) {
+                        detector.register(id, target.incarnation, self.node.now());
                     }
                 }
                 Ok(length) = self.port.socket.receive(&mut buffer), if may_receive => {
-                    let Some(datagram) = self.key.verify(&cluster, &buffer[..length]) else { continue };
+                    let Some(datagram) = self.key.verify(&cluster_fingerprint, &buffer[..length]) else { continue };
                     detector.receive(datagram, self.node.now());
                 }
                 () = tokio::time::sleep(due.since(now)) => {
                     let now = self.node.now();
                     detector.advance(now);
-                    if recall_at <= now {
-                        recall_at = now + RECALL_INTERVAL;
-                        let missed = unconfirmed_members(&roster, &verdicts.borrow(), self.node.me());
+                    if reconnect_at <= now {
+                        reconnect_at = now + RECONNECT_INTERVAL;
+                        let unconfirmed = unconfirmed_members(&targets, &verdicts.borrow(), self.node.me());
                         let fanout = self.node.membership.config().membership.gossip_fanout;
-                        random.choose_multiple(missed, fanout).into_iter().for_each(|id| detector.reconnect(id, roster[id].0.incarnation, now));
+                        random.choose_multiple(unconfirmed, fanout).into_iter().for_each(|id| detector.reconnect(id, targets[id].0.incarnation, now));
                     }
                 }
             }
-            self.send(&mut detector, &roster, &cluster).await;
-            publish(&verdicts, detector.verdicts().map(|(id, verdict)| (id.clone(), verdict)).collect());
+            self.send(&mut detector, &targets, &cluster_fingerprint).await;
+            send_if_changed(&verdicts, detector.verdicts().map(|(id, verdict)| (id.clone(), verdict)).collect());
         }
         detector.leave(self.node.now());
-        self.send(&mut detector, &roster, &cluster).await;
+        self.send(&mut detector, &targets, &cluster_fingerprint).await;
     }
 
-    async fn send(&self, detector: &mut FailureDetector, roster: &Roster, cluster: &str) {
+    async fn send(&self, detector: &mut FailureDetector, targets: &ProbeTargets, cluster_fingerprint: &str) {
         while let Some((to, datagram)) = detector.next_datagram() {
             let is_cut = self.lessons.as_ref().is_some_and(|lessons| lessons.is_cut(self.node.me(), &to));
-            if let Some((_, address)) = roster.get(&to).filter(|_| !is_cut) {
+            if let Some((_, address)) = targets.get(&to).filter(|_| !is_cut) {
                 // Treat a send error as packet loss, which probes are designed to detect.
-                let _ = self.port.socket.send(&self.key.sign(cluster, &datagram), *address).await;
+                let _ = self.port.socket.send(&self.key.sign(cluster_fingerprint, &datagram), *address).await;
             }
         }
     }
 }
 
 /// Returns the members that are reachable over links but that probes do not report as alive.
-fn unconfirmed_members<'a>(roster: &'a Roster, verdicts: &Verdicts, me: &NodeId) -> Vec<&'a NodeId> {
-    let reachable = roster.iter().filter(|(id, (target, _))| target.is_reachable && *id != me).map(|(id, _)| id);
+fn unconfirmed_members<'a>(targets: &'a ProbeTargets, verdicts: &Verdicts, me: &NodeId) -> Vec<&'a NodeId> {
+    let reachable = targets.iter().filter(|(id, (target, _))| target.is_reachable && *id != me).map(|(id, _)| id);
     reachable.filter(|id| verdicts.get(*id) != Some(&ProbeVerdict::Alive)).collect()
 }
 
 /// Passes probe targets to the failure detector and its verdicts to the membership.
-async fn mediate(
+async fn bridge_to_membership(
     membership: Arc<Membership>,
     socket: Arc<dyn DatagramSocket>,
-    roster: watch::Sender<Roster>,
+    targets: watch::Sender<ProbeTargets>,
     mut verdicts: watch::Receiver<Verdicts>,
 ) -> Infallible {
     let mut changes = membership.changes();
     loop {
-        let locate = async |(id, target): (NodeId, ProbeTarget)| {
-            let before = roster.borrow().get(&id).cloned();
-            let address = match before {
+        let resolve_target = async |(id, target): (NodeId, ProbeTarget)| {
+            let cached = targets.borrow().get(&id).cloned();
+            let address = match cached {
                 // Resolve again after a restart or a network outage, because the name may then refer to another host.
                 Some((previous, address)) if previous == target || !target.is_reachable => address,
                 _ => tokio::time::timeout(RESOLVE_TIMEOUT, socket.resolve(&target.address)).await.ok()?.ok()?,
             };
             Some((id, (target, address)))
         };
-        let located = join_all(membership.probe_targets().into_iter().map(locate)).await;
-        publish(&roster, located.into_iter().flatten().collect());
+        let resolved = join_all(membership.probe_targets().into_iter().map(resolve_target)).await;
+        send_if_changed(&targets, resolved.into_iter().flatten().collect());
         tokio::select! {
             biased;
             Ok(()) = verdicts.changed() => {
@@ -203,7 +203,7 @@ async fn mediate(
 }
 
 /// Sends `value` only if it differs from the current one, to avoid needless wakeups.
-fn publish<T: PartialEq>(channel: &watch::Sender<T>, value: T) {
+fn send_if_changed<T: PartialEq>(channel: &watch::Sender<T>, value: T) {
     if *channel.borrow() != value {
         channel.send_replace(value);
     }

@@ -1,8 +1,8 @@
 //! Disposes of the directory of a node that was removed from its cluster.
 //!
 //! Invariant: a replica is deleted only if the node saw it held by all the members that should hold it. If any other
-//! replica remains, the directory moves to `STATE_DIR/removed/`, and only the operator deletes it. A node that joins from
-//! the same state directory brings those replicas back into the cluster.
+//! replica remains, the directory moves to `STATE_DIR/removed/`, and only the operator deletes it. A node that joins
+//! from the same state directory brings those replicas back into the cluster.
 
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
@@ -15,15 +15,15 @@ use crate::config::Config;
 use crate::node::data::replicas::read_replica;
 use crate::node::runtime::state_dir::StateDir;
 
-/// Below the state directory.
-const REMOVED: &str = "removed";
+/// The subdirectory of the state directory that holds the directories of removed nodes.
+const ARCHIVE_DIR: &str = "removed";
 
 /// The files of a removed node.
 #[derive(Debug)]
 pub struct RetiredDirectory {
     directory: PathBuf,
     replica_directories: [PathBuf; 2],
-    archive: PathBuf,
+    archive_dir: PathBuf,
     held_elsewhere: BTreeSet<PartitionId>,
 }
 
@@ -32,7 +32,7 @@ impl RetiredDirectory {
         RetiredDirectory {
             directory: state.path().to_owned(),
             replica_directories: [state.replicas_dir(), state.uploads_dir()],
-            archive: config.state_dir.join(REMOVED),
+            archive_dir: config.state_dir.join(ARCHIVE_DIR),
             held_elsewhere,
         }
     }
@@ -43,10 +43,10 @@ impl RetiredDirectory {
         Ok(RetiredDirectory::new(config, &state, BTreeSet::new()))
     }
 
-    /// Deletes the confirmed replicas. Returns where the others were moved; `None` if the directory is gone entirely.
-    /// The node must have stopped.
+    /// Deletes the replicas that other members are confirmed to hold. If any replicas remain, archives the directory
+    /// and returns its new path; otherwise deletes it and returns `None`. The node must have stopped.
     pub fn dispose(self) -> io::Result<Option<PathBuf>> {
-        let mut is_needed = false;
+        let mut has_unconfirmed_replicas = false;
         for directory in self.replica_directories.iter().filter(|directory| directory.exists()) {
             for entry in fs::read_dir(directory)? {
                 let path = entry?.path();
@@ -54,17 +54,18 @@ impl RetiredDirectory {
                 let id: Option<PartitionId> = path.file_stem().and_then(|name| name.to_str()?.parse().ok());
                 match id.is_some_and(|id| self.held_elsewhere.contains(&id)) {
                     true => fs::remove_dir_all(path)?,
-                    false => is_needed = true,
+                    false => has_unconfirmed_replicas = true,
                 }
             }
         }
-        if !is_needed {
+        if !has_unconfirmed_replicas {
             return fs::remove_dir_all(&self.directory).map(|()| None);
         }
-        fs::create_dir_all(&self.archive)?;
+        fs::create_dir_all(&self.archive_dir)?;
         let name = self.directory.file_name().unwrap_or_default().to_string_lossy();
-        let free = (1..u32::MAX).map(|n| self.archive.join(format!("{name}-{n}"))).find(|path| !path.exists());
-        let destination = free.ok_or(io::ErrorKind::AlreadyExists)?;
+        let unused_path =
+            (1..u32::MAX).map(|n| self.archive_dir.join(format!("{name}-{n}"))).find(|path| !path.exists());
+        let destination = unused_path.ok_or(io::ErrorKind::AlreadyExists)?;
         fs::rename(&self.directory, &destination)?;
         Ok(Some(destination))
     }
@@ -74,22 +75,22 @@ impl RetiredDirectory {
 /// their number. The originals stay, because the node may have joined another cluster, which deletes unknown
 /// partitions.
 pub fn restore_replicas(config: &Config, id: &NodeId) -> io::Result<usize> {
-    let Ok(archived) = fs::read_dir(config.state_dir.join(REMOVED)) else { return Ok(0) };
+    let Ok(archived) = fs::read_dir(config.state_dir.join(ARCHIVE_DIR)) else { return Ok(0) };
     let disk = Disk::default();
     let open =
         |directory: &Path| ReplicaStore::open(directory, &disk).map(|(replicas, _)| replicas).map_err(io::Error::other);
     let state = StateDir::open(config, id, &disk).map_err(io::Error::other)?;
-    let own = open(&state.replicas_dir())?;
-    for node in archived {
-        let node = node?.path();
+    let own_store = open(&state.replicas_dir())?;
+    for entry in archived {
+        let node_dir = entry?.path();
         for directory in [state.replicas_dir(), state.uploads_dir()] {
-            let retained = open(&node.join(directory.file_name().unwrap_or_default()))?;
-            for partition in retained.ids() {
+            let archived_store = open(&node_dir.join(directory.file_name().unwrap_or_default()))?;
+            for partition in archived_store.ids() {
                 // A corrupt replica must not prevent the others from being restored.
-                let Ok(Some(replica)) = read_replica(&retained, &partition) else { continue };
-                own.store(&replica).map_err(io::Error::other)?;
+                let Ok(Some(replica)) = read_replica(&archived_store, &partition) else { continue };
+                own_store.store(&replica).map_err(io::Error::other)?;
             }
         }
     }
-    Ok(own.ids().len())
+    Ok(own_store.ids().len())
 }

@@ -4,9 +4,9 @@
 //! partition lists. If this node leads, each must also repeat its current term. A member does that only once it follows
 //! this node, so its announcement is recent and it has stopped committing changes of its own.
 //!
-//! A new term begins when the process starts, takes over as Leader, or resumes after a pause. The node is *synchronised*
-//! from the first agreement in a term. A Leader commits a proposal only on agreement, so any successor has the proposal
-//! and commits the same change. `docs/design/consistency.md` states the resulting guarantees.
+//! A new term begins when the process starts, takes over as Leader, or resumes after a pause. The node is
+//! *synchronised* from the first agreement in a term. A Leader commits a proposal only on agreement, so any successor
+//! has the proposal and commits the same change. `docs/design/consistency.md` states the resulting guarantees.
 
 use std::time::Duration;
 
@@ -37,12 +37,12 @@ pub(super) struct Synchronization {
     /// When the process started or last resumed.
     awake_since: Moment,
     /// The last tick, also in Unix time: the monotonic clock stops while a machine is suspended.
-    ticked: (Moment, u64),
+    last_tick: (Moment, u64),
 }
 
 impl Synchronization {
-    pub(super) fn new(random: u64, now: Moment) -> Synchronization {
-        Synchronization { term: random, is_synchronized: false, awake_since: now, ticked: (now, unix_ms()) }
+    pub(super) fn new(initial_term: u64, now: Moment) -> Synchronization {
+        Synchronization { term: initial_term, is_synchronized: false, awake_since: now, last_tick: (now, unix_ms()) }
     }
 
     pub(super) fn begin_term(&mut self) {
@@ -57,12 +57,12 @@ impl Synchronization {
             self.begin_term();
             self.awake_since = now;
         }
-        self.ticked = (now, unix_ms());
+        self.last_tick = (now, unix_ms());
     }
 
     fn was_paused(&self, now: Moment) -> bool {
-        let (ticked, ticked_unix_ms) = self.ticked;
-        now.since(ticked).max(Duration::from_millis(unix_ms().saturating_sub(ticked_unix_ms))) >= PAUSE_MIN
+        let (tick_at, tick_unix_ms) = self.last_tick;
+        now.since(tick_at).max(Duration::from_millis(unix_ms().saturating_sub(tick_unix_ms))) >= PAUSE_MIN
     }
 
     pub(super) fn is_synchronized(&self, now: Moment) -> bool {
@@ -78,7 +78,7 @@ impl Membership {
         {
             let mut state = self.lock();
             state.sync.tick(now);
-            state.datasets.retry_storing();
+            state.datasets.retry_save();
         }
         self.announce_self();
     }
@@ -92,37 +92,42 @@ impl Membership {
     ///
     /// # Errors
     /// `NOT_SYNCHRONIZED` after `timeout`, naming the members that do not agree.
-    pub async fn until_synchronized(&self, timeout: Duration) -> Result<(), Failure> {
-        self.until(timeout, |state, now| state.sync.is_synchronized(now)).await
+    pub async fn wait_until_synchronized(&self, timeout: Duration) -> Result<(), Failure> {
+        self.wait_until(timeout, |state, now| state.sync.is_synchronized(now)).await
     }
 
     /// Waits until the members agree and no proposal is pending, or until this node no longer leads.
     ///
     /// # Errors
     /// `NOT_SYNCHRONIZED` after [`AGREEMENT_TIMEOUT`].
-    pub async fn until_agreed(&self) -> Result<(), Failure> {
-        self.until(AGREEMENT_TIMEOUT, |state, now| {
+    pub async fn wait_until_agreed(&self) -> Result<(), Failure> {
+        self.wait_until(AGREEMENT_TIMEOUT, |state, now| {
             let is_idle = state.sync.is_synchronized(now) && state.datasets.catalog().proposal().is_none();
-            !self.is_leader() || (is_idle && self.dissenters(state, now).is_empty())
+            !self.is_leader() || (is_idle && self.disagreeing_members(state, now).is_empty())
         })
         .await
     }
 
-    async fn until(&self, timeout: Duration, is_met: impl Fn(&MembershipState, Moment) -> bool) -> Result<(), Failure> {
+    async fn wait_until(
+        &self,
+        timeout: Duration,
+        is_met: impl Fn(&MembershipState, Moment) -> bool,
+    ) -> Result<(), Failure> {
         let (mut changes, deadline) = (self.changes(), Instant::now() + timeout);
         while !is_met(&self.lock(), (self.clock)()) {
             if tokio::time::timeout_at(deadline, changes.changed()).await.is_err() {
-                let members = overlay_core::ids::names(&self.dissenters(&self.lock(), (self.clock)()), ", ");
+                let members =
+                    overlay_core::ids::join_ids(&self.disagreeing_members(&self.lock(), (self.clock)()), ", ");
                 let (me, seconds) = (&self.me, timeout.as_secs_f64());
                 let message = format!("{me} could not synchronise within {seconds:.1} s; it is waiting for {members}");
-                return Err(Failure::new(Reason::NotSynchronized, message).at(me));
+                return Err(Failure::new(Reason::NotSynchronized, message).with_node(me));
             }
         }
         Ok(())
     }
 
     /// Returns how many nodes, this one included, have this node's catalog on disk, and how many are reachable.
-    pub fn catalog_replicas(&self) -> (usize, usize) {
+    pub fn count_catalog_replicas(&self) -> (usize, usize) {
         let state = self.lock();
         let reachable = || state.announcements.iter().filter(|peer| state.announcements.is_reachable(&peer.origin));
         (reachable().filter(|peer| has_stored_catalog(peer, &state)).count(), reachable().count())
@@ -130,7 +135,7 @@ impl Membership {
 
     /// Returns whether every member, alive or not, is known to have this node's catalog on disk. Only then is it
     /// certain that no member refers to a partition that this catalog does not.
-    pub fn is_catalog_everywhere(&self) -> bool {
+    pub fn is_catalog_stored_by_all(&self) -> bool {
         let (topology, state) = (self.topology(), self.lock());
         let has_catalog = |member| {
             let announcement = state.announcements.get(member);
@@ -145,7 +150,7 @@ impl Membership {
     pub(super) fn act_on_agreement(&self, state: &mut MembershipState, now: Moment) {
         let must_commit = state.datasets.catalog().proposal().is_some() && self.is_leader();
         let has_work = must_commit || !state.sync.is_synchronized;
-        if !has_work || state.sync.was_paused(now) || !self.dissenters(state, now).is_empty() {
+        if !has_work || state.sync.was_paused(now) || !self.disagreeing_members(state, now).is_empty() {
             return;
         }
         if must_commit {
@@ -164,8 +169,8 @@ impl Membership {
             term: state.sync.term,
             leader_term: leader_term.unwrap_or_default(),
             lists_digest: self.lists_digest(state),
-            down: state.liveness.ended().cloned().collect(),
-            is_catalog_unstored: state.datasets.is_unstored(),
+            down: state.liveness.ended_members().cloned().collect(),
+            is_catalog_unstored: state.datasets.has_unsaved_changes(),
         }
     }
 
@@ -174,39 +179,40 @@ impl Membership {
     }
 
     /// Returns the members that must agree and do not.
-    fn dissenters(&self, state: &MembershipState, now: Moment) -> Vec<NodeId> {
+    fn disagreeing_members(&self, state: &MembershipState, now: Moment) -> Vec<NodeId> {
         let (announcements, sync) = (&state.announcements, &state.sync);
         let (lists_digest, is_leader) = (self.lists_digest(state), self.is_leader());
-        let dissents = |peer: &Announcement| {
+        let disagrees = |peer: &Announcement| {
             let is_equal = peer.shared_digest == state.shared_digest() && peer.sync.lists_digest == lists_digest;
             match peer.state {
-                // It commits nothing more and synchronises when it restarts, but this node may lack its last commits.
+                // A draining peer commits nothing more and synchronises when it restarts, but this node may lack its
+                // last commits.
                 NodeState::Draining => !is_equal && !sync.is_synchronized && announcements.is_reachable(&peer.origin),
                 _ => !is_equal || (is_leader && peer.sync.leader_term != sync.term),
             }
         };
         // After a start or a pause the links come up one by one, so a member's absence proves nothing yet.
         let is_connecting = !sync.is_synchronized && now < sync.awake_since + STARTUP_GRACE;
-        let gone = state.liveness.unlinked(now);
+        let unlinked = state.liveness.unlinked_members(now);
         let is_awaited = |member: &&NodeId| match announcements.get(member) {
             _ if **member == self.me => false,
-            Some(peer) if announcements.is_reachable(member) => dissents(peer),
+            Some(peer) if announcements.is_reachable(member) => disagrees(peer),
             _ if is_connecting => !self.is_known_down(state, member),
-            // It is behind a failed node and will adopt a link.
-            Some(peer) => !gone.contains(*member) && dissents(peer),
+            // The member is cut off behind a failed node and will adopt a link.
+            Some(peer) => !unlinked.contains(*member) && disagrees(peer),
             None => false,
         };
         self.topology().members.keys().filter(is_awaited).cloned().collect()
     }
 
-    /// Returns whether all reachable members report `member` as down, and this node failed to call it if it has a link
-    /// to it. This spares a restarted node the grace period when a member has been down for a while.
+    /// Returns whether all reachable members report `member` as down and, if this node has a link to `member`, a call
+    /// over it has failed. This spares a restarted node the grace period when a member has been down for a while.
     fn is_known_down(&self, state: &MembershipState, member: &NodeId) -> bool {
-        let is_witness =
+        let is_reachable_peer =
             |peer: &&Announcement| peer.origin != self.me && state.announcements.is_reachable(&peer.origin);
-        let mut witnesses = state.announcements.iter().filter(is_witness).peekable();
-        witnesses.peek().is_some()
-            && witnesses.all(|peer| peer.sync.down.contains(member))
+        let mut peers = state.announcements.iter().filter(is_reachable_peer).peekable();
+        peers.peek().is_some()
+            && peers.all(|peer| peer.sync.down.contains(member))
             && state.neighbors.has_failed_since(member, state.sync.awake_since).unwrap_or(true)
     }
 }

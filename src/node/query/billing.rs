@@ -35,7 +35,7 @@ use crate::node::runtime::context::NodeContext;
 const REJECTION_COST: Duration = Duration::from_micros(70);
 
 /// The client id under which a team's dataset writes are billed.
-const WRITES_CLIENT: u64 = 0;
+const WRITES_CLIENT_ID: u64 = 0;
 
 /// Measures the work done on the Leader and charges it to the registry and the CPU pool.
 ///
@@ -46,7 +46,7 @@ pub struct Billing {
     /// Schedules planning and encoding together with this node's scans.
     pool: CpuPool,
     /// The nodes that run on the same cores as `pool`.
-    colocated: BTreeSet<NodeId>,
+    colocated_nodes: BTreeSet<NodeId>,
     /// Measures the CPU time of the calling thread.
     work_clock: Clock,
 }
@@ -60,13 +60,13 @@ pub(crate) struct ColocatedCpuCharge<'a> {
 
 impl Drop for ColocatedCpuCharge<'_> {
     fn drop(&mut self) {
-        if self.billing.colocated.is_empty() || std::thread::panicking() {
+        if self.billing.colocated_nodes.is_empty() || std::thread::panicking() {
             return;
         }
-        let work = self.sink.work().into_iter().filter(|work| self.billing.colocated.contains(&work.node));
+        let work = self.sink.work().into_iter().filter(|work| self.billing.colocated_nodes.contains(&work.node));
         let cost = |work: NodeWork| {
-            let links = work.route.len().saturating_sub(1) as u64;
-            Cost { bytes_sent: work.bytes_sent.saturating_mul(links), ..Cost::cpu(work.cpu) }.core_time()
+            let hop_count = work.route.len().saturating_sub(1) as u64;
+            Cost { bytes_sent: work.bytes_sent.saturating_mul(hop_count), ..Cost::cpu(work.cpu) }.core_time()
         };
         self.billing.pool.charge(&self.share, work.map(cost).fold(Duration::ZERO, Duration::saturating_add));
     }
@@ -76,21 +76,22 @@ impl Drop for ColocatedCpuCharge<'_> {
 ///
 /// The job owns this guard, not the task that awaits the job. A stalled reader is never polled again, and would hold
 /// other flows back for work that finished long ago.
-pub(crate) struct Backlog {
+pub(crate) struct BacklogGuard {
     /// Weak, because `Billing` owns the pool, which owns the job.
     billing: Weak<Billing>,
     share: Share,
 }
 
-impl Drop for Backlog {
+impl Drop for BacklogGuard {
     fn drop(&mut self) {
         if let Some(billing) = self.billing.upgrade()
             && let Some(mut registry) = billing.registry.lock_unless_poisoned()
         {
-            // Linger only if other processes share these cores. If the local pool schedules all work, holding one team
-            // back for a lightly loaded one gains nothing, and made its slower scans take a third longer.
-            let lingers_from = (!billing.colocated.is_empty()).then(|| billing.node.now());
-            registry.work_done(&self.share, lingers_from);
+            // Keep counting the finished work as backlog for a moment, but only if other processes share these cores.
+            // If the local pool schedules all work, holding one team back for a lightly loaded one gains nothing, and
+            // made its slower scans take a third longer.
+            let lingers_from = (!billing.colocated_nodes.is_empty()).then(|| billing.node.now());
+            registry.end_result_work(&self.share, lingers_from);
         }
     }
 }
@@ -100,10 +101,10 @@ impl Billing {
         node: Arc<NodeContext>,
         registry: Arc<GuardedState<QueryRegistry>>,
         pool: CpuPool,
-        colocated: BTreeSet<NodeId>,
+        colocated_nodes: BTreeSet<NodeId>,
         work_clock: Clock,
     ) -> Billing {
-        Billing { node, registry, pool, colocated, work_clock }
+        Billing { node, registry, pool, colocated_nodes, work_clock }
     }
 
     /// Returns the pool that schedules this node's CPU work.
@@ -112,31 +113,31 @@ impl Billing {
     }
 
     /// Registers pending work for a share. Returns `None` if work is scheduled in order of arrival.
-    pub(crate) fn backlog(self: &Arc<Self>, share: &Share) -> Option<Backlog> {
+    pub(crate) fn register_backlog(self: &Arc<Self>, share: &Share) -> Option<BacklogGuard> {
         (share.weight > 0).then(|| {
-            self.registry.lock().work_queued(share);
-            Backlog { billing: Arc::downgrade(self), share: share.clone() }
+            self.registry.lock().begin_result_work(share);
+            BacklogGuard { billing: Arc::downgrade(self), share: share.clone() }
         })
     }
 
     /// Charges a team for a rejected request.
     pub(crate) fn bill_rejection(&self, share: &Share) {
-        let by_share = {
+        let is_ordered_by_share = {
             let mut registry = self.registry.lock();
             registry.charge_overhead(share, Cost::cpu(REJECTION_COST));
             registry.scheduling_order() == CpuOrder::ByShare
         };
-        if by_share {
+        if is_ordered_by_share {
             self.pool.charge(share, REJECTION_COST);
         }
     }
 
     /// Returns the flow, client and weight under which a query is billed.
-    pub(crate) fn share_for(&self, id: QueryId, spec: &QuerySpec, client: &str) -> Share {
-        self.share_of(id, spec.team.as_ref(), checksum(client.as_bytes()))
+    pub(crate) fn query_share(&self, id: QueryId, spec: &QuerySpec, client: &str) -> Share {
+        self.build_share(id, spec.team.as_ref(), checksum(client.as_bytes()))
     }
 
-    fn share_of(&self, id: QueryId, team: Option<&Team>, client: u64) -> Share {
+    fn build_share(&self, id: QueryId, team: Option<&Team>, client: u64) -> Share {
         let teams = &self.node.membership.config().teams;
         let weight = team.and_then(|team| teams.get(team)).map_or(1, |team| team.weight);
         Share { flow: Flow(team.cloned()), client, query: id, weight }
@@ -151,7 +152,7 @@ impl Billing {
         work: impl Future<Output = T>,
     ) -> T {
         let configured_team = team.filter(|team| self.node.membership.config().teams.contains_key(*team));
-        let share = self.share_of(QueryId(partition.digest), configured_team, WRITES_CLIENT);
+        let share = self.build_share(QueryId(partition.digest), configured_team, WRITES_CLIENT_ID);
         let slice = self.pool.long_time_slice(&share).await;
         let output = work.await;
         let cost = Cost::cpu(slice.elapsed());
@@ -184,9 +185,9 @@ impl Billing {
         let (mut work, mut cpu) = (pin!(work), Duration::ZERO);
         let measured = poll_fn(|context| {
             let start = (self.work_clock)();
-            let polled = work.as_mut().poll(context);
+            let poll = work.as_mut().poll(context);
             cpu += (self.work_clock)().since(start);
-            polled
+            poll
         });
         (measured.await, cpu)
     }
@@ -201,9 +202,9 @@ impl Billing {
         poll_fn(|context| {
             let Some(meter) = meter else { return rows.poll_next_unpin(context) };
             let start = (self.work_clock)();
-            let polled = rows.poll_next_unpin(context);
+            let poll = rows.poll_next_unpin(context);
             meter.add(Usage { cpu: (self.work_clock)().since(start), ..Usage::default() });
-            polled
+            poll
         })
         .await
     }

@@ -25,7 +25,7 @@ pub struct CoreMonitor {
     /// Whether other nodes run on the same cores.
     has_colocated_nodes: bool,
     /// When the last query started, in nanoseconds of the node's clock.
-    started: AtomicU64,
+    last_query_start_ns: AtomicU64,
 }
 
 /// The cores that can scan, on this node and on others.
@@ -37,13 +37,13 @@ pub struct CoreSnapshot {
 
 impl CoreMonitor {
     pub fn new(node: Arc<NodeContext>, pool: CpuPool, holds_data: bool, has_colocated_nodes: bool) -> CoreMonitor {
-        CoreMonitor { node, pool, holds_data, has_colocated_nodes, started: AtomicU64::new(0) }
+        CoreMonitor { node, pool, holds_data, has_colocated_nodes, last_query_start_ns: AtomicU64::new(0) }
     }
 
     /// Records that a query starts now.
-    pub fn record_start(&self) {
+    pub fn record_query_start(&self) {
         let nanos = u64::try_from(self.node.now().since_start().as_nanos()).unwrap_or(u64::MAX);
-        self.started.store(nanos, Ordering::Relaxed);
+        self.last_query_start_ns.store(nanos, Ordering::Relaxed);
     }
 
     /// Returns whether the local pool becoming idle can allow a queued query to start.
@@ -54,16 +54,20 @@ impl CoreMonitor {
     /// Returns the current estimate.
     pub fn snapshot(&self) -> CoreSnapshot {
         let local = self.holds_data.then(|| (self.pool.width(), self.pool.is_idle()));
-        let others = self.node.membership.peer_cores().map(|others| {
+        let peers = self.node.membership.peer_cores().map(|peer_cores| {
             // A query that has just started has not requested its scans yet, and may be about to use the idle core.
-            let started = Moment::after(Duration::from_nanos(self.started.load(Ordering::Relaxed)));
-            (others.per_node_max, others.has_spare_capacity() && self.node.now().since(started) >= SCAN_REQUEST_DELAY)
+            let last_query_start =
+                Moment::after(Duration::from_nanos(self.last_query_start_ns.load(Ordering::Relaxed)));
+            (
+                peer_cores.per_node_max,
+                peer_cores.has_spare_capacity() && self.node.now().since(last_query_start) >= SCAN_REQUEST_DELAY,
+            )
         });
         // Without any report, no core is known to be busy.
-        let combined = local.into_iter().chain(others).reduce(|a, b| (a.0.max(b.0), a.1 || b.1));
-        let (max_per_node, is_one_idle) = combined.unwrap_or((self.pool.width(), true));
+        let combined = local.into_iter().chain(peers).reduce(|a, b| (a.0.max(b.0), a.1 || b.1));
+        let (max_per_node, is_any_idle) = combined.unwrap_or((self.pool.width(), true));
         // Workers that share this node's cores can be idle while this node keeps those cores busy.
         let is_busy_locally = self.has_colocated_nodes && self.pool.load().1 > 0;
-        CoreSnapshot { max_per_node, has_idle_core: is_one_idle && !is_busy_locally }
+        CoreSnapshot { max_per_node, has_idle_core: is_any_idle && !is_busy_locally }
     }
 }

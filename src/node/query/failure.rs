@@ -15,31 +15,31 @@ pub(crate) fn plan_failure(error: PlanError, me: &NodeId) -> Failure {
         PlanError::Rejected(rejection) => Failure::new(Reason::SqlRefused, rejection.to_string()),
         PlanError::Failed(message) => Failure::new(Reason::Plan, message),
     }
-    .at(me)
+    .with_node(me)
 }
 
 /// Returns the failure for an expired deadline whose cause is unknown.
-pub(crate) fn expired(me: &NodeId) -> Failure {
+pub(crate) fn deadline_failure(me: &NodeId) -> Failure {
     let message = "the query did not finish before its deadline";
-    Failure::new(Reason::Deadline, message).at(me)
+    Failure::new(Reason::Deadline, message).with_node(me)
 }
 
 /// Converts an execution error.
-pub(crate) fn read_failure(error: &DataFusionError, me: &NodeId) -> Failure {
-    let fail = |reason, message: String| Failure::new(reason, message).at(me);
-    if let Some(read) = find_read_error(error) {
-        return match read {
+pub(crate) fn execution_failure(error: &DataFusionError, me: &NodeId) -> Failure {
+    let fail = |reason, message: String| Failure::new(reason, message).with_node(me);
+    if let Some(read_error) = find_read_error(error) {
+        return match read_error {
             ReadError::Missing(gaps) | ReadError::Expired(gaps) => {
-                let reason = match read {
+                let reason = match read_error {
                     ReadError::Expired(_) => Reason::Deadline,
                     _ => Reason::MissingPartitions,
                 };
-                let first = gaps.first().map(|(_, gap)| gap);
+                let first_gap = gaps.first().map(|(_, gap)| gap);
                 Failure {
-                    node: first.and_then(|gap| gap.node.clone()),
-                    route: first.map(|gap| gap.route.clone()).unwrap_or_default(),
+                    node: first_gap.and_then(|gap| gap.node.clone()),
+                    route: first_gap.map(|gap| gap.route.clone()).unwrap_or_default(),
                     dates: gaps.iter().map(|(id, _)| id.date.to_string()).collect(),
-                    ..fail(reason, read.to_string())
+                    ..fail(reason, read_error.to_string())
                 }
             }
             ReadError::Query { code, message, node, route } => {
@@ -47,13 +47,13 @@ pub(crate) fn read_failure(error: &DataFusionError, me: &NodeId) -> Failure {
                     FailureKind::InvalidArgument => Reason::Execution,
                     _ => Reason::Engine,
                 };
-                Failure::new(reason, without_internals(message)).at(node).with_route(route)
+                Failure::new(reason, without_internals(message)).with_node(node).with_route(route)
             }
             ReadError::Violation(violation) => {
                 let node = violation.node().map_or_else(|| me.clone(), NodeId::from);
-                Failure::new(Reason::CoverageViolation, read.to_string()).at(&node)
+                Failure::new(Reason::CoverageViolation, read_error.to_string()).with_node(&node)
             }
-            ReadError::Cancelled => fail(Reason::Cancelled, read.to_string()),
+            ReadError::Cancelled => fail(Reason::Cancelled, read_error.to_string()),
         };
     }
     let message = without_internals(&error.strip_backtrace());
@@ -70,8 +70,8 @@ pub(crate) fn read_failure(error: &DataFusionError, me: &NodeId) -> Failure {
 fn find_read_error(error: &DataFusionError) -> Option<&ReadError> {
     let mut source: Option<&(dyn std::error::Error + 'static)> = Some(error);
     while let Some(error) = source {
-        if let Some(read) = error.downcast_ref::<ReadError>() {
-            return Some(read);
+        if let Some(read_error) = error.downcast_ref::<ReadError>() {
+            return Some(read_error);
         }
         source = match error.downcast_ref::<DataFusionError>() {
             Some(DataFusionError::External(inner)) => Some(inner.as_ref()),

@@ -22,54 +22,59 @@ use parking_lot::Mutex;
 use crate::node::runtime::context::NodeContext;
 
 /// The number of queries whose accepting node is remembered. Older queries are looked up at the current Leader.
-const TRACKED_MAX: usize = 10_000;
+const TRACKED_QUERIES_MAX: usize = 10_000;
 /// How long to wait for a response after the query's deadline.
 const DEADLINE_GRACE: Duration = Duration::from_secs(1);
 /// The maximum number of Leaders to try if the Leader changes during submission.
-const LEADERS_MAX: usize = 3;
+const SUBMIT_ATTEMPTS_MAX: usize = 3;
 
 /// Submits queries to the Leader and tracks which node accepted each.
-pub struct ForwardedQueries {
+pub struct QueryForwarder {
     node: Arc<NodeContext>,
     connector: SharedConnector,
     key: ClusterKey,
     /// The address of the node that accepted each query, newest last. A former Leader keeps its queries.
-    accepted: Mutex<VecDeque<(QueryId, String)>>,
+    accepted_queries: Mutex<VecDeque<(QueryId, String)>>,
 }
 
-impl ForwardedQueries {
+impl QueryForwarder {
     /// Creates a forwarder that reaches the Leader through `connector`.
-    pub fn new(node: Arc<NodeContext>, connector: SharedConnector, key: ClusterKey) -> ForwardedQueries {
-        ForwardedQueries { node, connector, key, accepted: Mutex::default() }
+    pub fn new(node: Arc<NodeContext>, connector: SharedConnector, key: ClusterKey) -> QueryForwarder {
+        QueryForwarder { node, connector, key, accepted_queries: Mutex::default() }
     }
 
     /// Returns the Leader's address, or `None` if this node leads or the address is unknown.
-    fn leader(&self) -> Option<String> {
+    fn leader_address(&self) -> Option<String> {
         let membership = &self.node.membership;
         let leader = (!membership.is_leader()).then(|| membership.leader().id)?;
         membership.dial_address(&leader)
     }
 
     /// Opens a connection for one call, so that a slow or waiting client does not block others.
-    fn connection(&self, address: String) -> NodeConnection {
+    fn connect(&self, address: String) -> NodeConnection {
         NodeConnection::for_forwarding(Arc::clone(&self.connector), address, self.key.clone())
     }
 
     /// Returns a connection to the node that accepted the query, or else to the current Leader.
     pub fn connection_for(&self, id: QueryId) -> Option<NodeConnection> {
-        let accepted =
-            self.accepted.lock().iter().rev().find(|(accepted, _)| *accepted == id).map(|(_, address)| address.clone());
-        accepted.or_else(|| self.leader()).map(|address| self.connection(address))
+        let accepting_address = self
+            .accepted_queries
+            .lock()
+            .iter()
+            .rev()
+            .find(|(query_id, _)| *query_id == id)
+            .map(|(_, address)| address.clone());
+        accepting_address.or_else(|| self.leader_address()).map(|address| self.connect(address))
     }
 
     /// Submits a query to the Leader. Returns `None` if this node leads or the Leader is unreachable.
     pub async fn submit(&self, spec: &QuerySpec, client: &str) -> Result<Option<QueryHandle>, Failure> {
         let membership = &self.node.membership;
         let time_left = spec.time_left.unwrap_or(Duration::from_secs(membership.config().limits.deadline_s));
-        for _ in 0..LEADERS_MAX {
+        for _ in 0..SUBMIT_ATTEMPTS_MAX {
             let mut changes = membership.leader_changes();
-            let Some(address) = self.leader() else { break };
-            let connection = self.connection(address.clone());
+            let Some(address) = self.leader_address() else { break };
+            let connection = self.connect(address.clone());
             let response = tokio::select! {
                 response = connection.submit(spec.clone(), client, Some(time_left.saturating_add(DEADLINE_GRACE))) => response,
                 // The Leader failed or was replaced. No rows were delivered yet, so it is safe to resubmit.
@@ -89,11 +94,11 @@ impl ForwardedQueries {
     }
 
     fn record_accepted(&self, id: QueryId, address: String) {
-        let mut accepted = self.accepted.lock();
-        if accepted.len() == TRACKED_MAX {
-            accepted.pop_front();
+        let mut queries = self.accepted_queries.lock();
+        if queries.len() == TRACKED_QUERIES_MAX {
+            queries.pop_front();
         }
-        accepted.push_back((id, address));
+        queries.push_back((id, address));
     }
 }
 

@@ -21,7 +21,7 @@ use overlay_core::api::request::QueryKind;
 use overlay_core::api::response::{Footer, QueryState};
 use overlay_core::moment::Moment;
 use overlay_core::{NodeId, Role};
-use overlay_engine::exchange::leaf_reader::{Overview, PinnedPartition, PinnedTable, QueryContext};
+use overlay_engine::exchange::leaf_reader::{ClusterStateSource, PinnedPartition, PinnedTable, QueryContext};
 use overlay_engine::exchange::scan_relay::{RemoteError, RemoteScan, ScanRelay};
 use overlay_engine::message::{NodeInstance, ScanMessage, ScanPath, ScanRequest};
 use overlay_engine::planning::plan_cache::RowSelection;
@@ -33,11 +33,11 @@ use overlay_scheduler::cpu_pool::CpuPool;
 use overlay_scheduler::executor::Clock;
 use rayon::prelude::*;
 
-use super::failure::{plan_failure, read_failure};
+use super::failure::{execution_failure, plan_failure};
 use crate::config::Config;
 use crate::leader::coverage_check::verify;
 use crate::leader::unassigned_days::{UnassignedDay, UnassignedDaySet};
-use crate::node::data::local_partitions::LocalData;
+use crate::node::data::local_partitions::LocalDataset;
 use crate::node::{NodeError, PROTOCOL_VERSION};
 
 /// A query engine over the data of all configured teams, loaded into this process.
@@ -47,52 +47,52 @@ pub struct LocalQueryEngine {
     /// Indexed by dataset, as is `unassigned`.
     tables: Arc<Vec<PinnedTable>>,
     unassigned: Vec<UnassignedDaySet>,
-    remark: Option<String>,
+    data_warning: Option<String>,
 }
 
 impl LocalQueryEngine {
     /// Loads all data from the cache, or by parsing CSV files if there is no cache.
     pub fn open(config: &Config) -> Result<LocalQueryEngine, NodeError> {
         let store = Arc::new(Store::default());
-        let names = config.tables();
-        let (mut tables, mut all_unassigned, mut remark) = (Vec::new(), Vec::new(), None);
+        let table_names = config.tables();
+        let (mut tables, mut all_unassigned, mut data_warning) = (Vec::new(), Vec::new(), None);
         for (id, dataset) in DatasetId::enumerate(&config.datasets) {
-            let (mut partitions, mut unassigned) = (Vec::new(), UnassignedDaySet::new(id, &names));
+            let (mut partitions, mut unassigned) = (Vec::new(), UnassignedDaySet::new(id, &table_names));
             for (team, range) in &config.team_ranges() {
                 let root = &dataset.root;
                 let data_error =
                     |source| NodeError::Data { team: team.to_string(), dataset_root: root.clone(), source };
-                let data = LocalData::open(dataset, *range).map_err(data_error)?;
-                remark = remark.or(data.remark());
-                for known in data.all_partitions().iter().filter(|known| config.team_of_date(known.id.date).is_none()) {
-                    let rows = known.stats.as_ref().map(|stats| stats.rows);
-                    unassigned.insert(known.id.date, UnassignedDay { team: None, rows });
+                let data = LocalDataset::open(dataset, *range).map_err(data_error)?;
+                data_warning = data_warning.or(data.source_warning());
+                for entry in data.all_partitions().iter().filter(|entry| config.team_of_date(entry.id.date).is_none()) {
+                    let rows = entry.stats.as_ref().map(|stats| stats.rows);
+                    unassigned.insert(entry.id.date, UnassignedDay { team: None, rows });
                 }
-                partitions.extend(load(&data, &store).map_err(data_error)?);
+                partitions.extend(load_all_partitions(&data, &store).map_err(data_error)?);
             }
             tables.push(PinnedTable::new(&dataset.table, partitions, unassigned.dates()));
             all_unassigned.push(unassigned);
         }
-        let memory = usize::try_from(config.limits.memory_bytes_max).unwrap_or(usize::MAX);
-        let engine = LocalQueryEngine::from_store(store, tables, memory)?;
-        Ok(LocalQueryEngine { unassigned: all_unassigned, remark, ..engine })
+        let memory_bytes_max = usize::try_from(config.limits.memory_bytes_max).unwrap_or(usize::MAX);
+        let engine = LocalQueryEngine::from_store(store, tables, memory_bytes_max)?;
+        Ok(LocalQueryEngine { unassigned: all_unassigned, data_warning, ..engine })
     }
 
-    /// Creates an engine over tables whose partitions are in `store`. Plans may use up to `memory` bytes.
+    /// Creates an engine over tables whose partitions are in `store`. Plans may use up to `memory_bytes_max` bytes.
     pub fn from_store(
         store: Arc<Store>,
         tables: Vec<PinnedTable>,
-        memory: usize,
+        memory_bytes_max: usize,
     ) -> Result<LocalQueryEngine, NodeError> {
         let engine_error = |error: &dyn std::fmt::Display| NodeError::Engine(error.to_string());
-        let names: Vec<String> = tables.iter().map(|table| table.name.to_string()).collect();
+        let table_names: Vec<String> = tables.iter().map(|table| table.name.to_string()).collect();
         let threads = std::thread::available_parallelism().map_or(1, usize::from);
-        let engine =
-            Engine::new(memory, &names, &observations(), threads.max(2)).map_err(|error| engine_error(&error))?;
+        let engine = Engine::new(memory_bytes_max, &table_names, &observations(), threads.max(2))
+            .map_err(|error| engine_error(&error))?;
         let started = Instant::now();
         let clock: Clock = Arc::new(move || Moment::after(started.elapsed()));
         let relay = Arc::new(ScanRelay {
-            me: NodeId::from("local"),
+            node_id: NodeId::from("local"),
             store,
             remote: Arc::new(NoLinks),
             pool: Arc::new(CpuPool::new(threads, Arc::clone(&clock)).map_err(|error| engine_error(&error))?),
@@ -102,12 +102,12 @@ impl LocalQueryEngine {
             functions: engine.functions(),
             cache: None,
         });
-        Ok(LocalQueryEngine { relay, engine, tables: Arc::new(tables), unassigned: Vec::new(), remark: None })
+        Ok(LocalQueryEngine { relay, engine, tables: Arc::new(tables), unassigned: Vec::new(), data_warning: None })
     }
 
     /// Returns a note for the operator about the data source, or `None` if there is nothing unusual.
-    pub fn data_remark(&self) -> Option<&str> {
-        self.remark.as_deref()
+    pub fn data_warning(&self) -> Option<&str> {
+        self.data_warning.as_deref()
     }
 
     /// Runs one query with UTC as the session time zone, and passes the batches to `on_batch` as they arrive.
@@ -131,7 +131,7 @@ impl LocalQueryEngine {
         deadline: Duration,
         mut on_batch: impl FnMut(&SchemaRef, Option<RecordBatch>) -> Result<(), Failure>,
     ) -> Result<Footer, Failure> {
-        let me = &self.relay.me;
+        let me = &self.relay.node_id;
         let start = (self.relay.clock)();
         let context = Arc::new(QueryContext {
             query: QueryId(0),
@@ -140,47 +140,47 @@ impl LocalQueryEngine {
             weight: 1,
             leader: NodeInstance { id: me.clone(), incarnation: u64::from(PROTOCOL_VERSION) },
             relay: Arc::clone(&self.relay),
-            overview: Arc::new(SingleNodeOverview(Arc::clone(&self.relay))),
+            cluster: Arc::new(SingleNodeView(Arc::clone(&self.relay))),
             tables: Arc::clone(&self.tables),
             forwarding: Arc::from((forwarding::STRATEGIES[0].make)()),
             asynchronous: false,
-            turn: 0,
+            rotation: 0,
             allow_partial: false,
-            stop: CancelToken::default(),
+            cancel_token: CancelToken::default(),
             deadline: start + deadline,
-            sink: Arc::default(),
+            coverage: Arc::default(),
             scan_path,
             meter: Arc::default(),
         });
         let plan = self.engine.plan(&context, kind, selection).await.map_err(|error| plan_failure(error, me))?;
-        let planned = (self.relay.clock)().since(start);
+        let planning_time = (self.relay.clock)().since(start);
         let schema = plan.schema();
         on_batch(&schema, None)?;
         let mut rows = 0;
-        let mut batches = plan.execute(false).map_err(|error| read_failure(&error, me))?;
-        while let Some(arrived) = batches.next().await {
-            let batch = arrived.and_then(|arrived| Ok(arrived.to_batch()?));
-            let batch = batch.map_err(|error| read_failure(&error, me))?;
+        let mut batches = plan.execute(false).map_err(|error| execution_failure(&error, me))?;
+        while let Some(next_slice) = batches.next().await {
+            let batch = next_slice.and_then(|slice| Ok(slice.to_batch()?));
+            let batch = batch.map_err(|error| execution_failure(&error, me))?;
             rows += batch.num_rows() as u64;
             on_batch(&schema, Some(batch))?;
         }
         drop(batches);
         drop(plan);
-        let (mut coverage, work) = verify(&context.sink, &self.tables, 0, Vec::new())?;
-        let lacking = context.sink.unassigned_days();
+        let (mut coverage, work) = verify(&context.coverage, &self.tables, 0, Vec::new())?;
+        let queried_unassigned_days = context.coverage.unassigned_days();
         let unassigned_days = |(dataset, unassigned): (DatasetId, &UnassignedDaySet)| {
-            unassigned.days(|date| lacking.contains(&(dataset, *date)))
+            unassigned.ranges(|date| queried_unassigned_days.contains(&(dataset, *date)))
         };
-        coverage.left_out = DatasetId::enumerate(&self.unassigned).flat_map(unassigned_days).collect();
+        coverage.unassigned_days = DatasetId::enumerate(&self.unassigned).flat_map(unassigned_days).collect();
         Ok(Footer {
             id: QueryId(0),
             state: QueryState::Ready,
             rows,
             elapsed: (self.relay.clock)().since(start),
-            queued: Duration::ZERO,
-            planned,
+            queue_time: Duration::ZERO,
+            planning_time,
             work,
-            adopted: Vec::new(),
+            adopted_links: Vec::new(),
             coverage,
             is_cached: false,
         })
@@ -188,29 +188,29 @@ impl LocalQueryEngine {
 }
 
 /// Loads all partitions of a range into the store.
-fn load(data: &LocalData, store: &Store) -> Result<Vec<PinnedPartition>, overlay_ingest::Error> {
-    let load = |known: &KnownPartition| {
-        let Some(partition) = data.load(&known.id)? else { return Ok(None) };
+fn load_all_partitions(data: &LocalDataset, store: &Store) -> Result<Vec<PinnedPartition>, overlay_ingest::Error> {
+    let load_partition = |entry: &KnownPartition| {
+        let Some(partition) = data.load(&entry.id)? else { return Ok(None) };
         store.insert(MemoryPartition::new(&partition));
-        Ok(Some(PinnedPartition { id: known.id, stats: Some(partition.stats) }))
+        Ok(Some(PinnedPartition { id: entry.id, stats: Some(partition.stats) }))
     };
-    data.partitions().par_iter().filter_map(|known| load(known).transpose()).collect()
+    data.partitions().par_iter().filter_map(|entry| load_partition(entry).transpose()).collect()
 }
 
 /// A cluster view in which this process stores every partition.
-struct SingleNodeOverview(Arc<ScanRelay>);
+struct SingleNodeView(Arc<ScanRelay>);
 
-impl Overview for SingleNodeOverview {
+impl ClusterStateSource for SingleNodeView {
     fn snapshot(&self) -> Snapshot {
         let view = NodeView {
             team: None,
             role: Role::Leader,
-            holds: Arc::new(self.0.store.ids().into_iter().collect()),
+            loaded_partitions: Arc::new(self.0.store.ids().into_iter().collect()),
             load: Load::default(),
-            alive: true,
+            is_alive: true,
         };
-        let nodes = BTreeMap::from([(self.0.me.clone(), view)]);
-        Snapshot { reader: self.0.me.clone(), graph: Graph::default(), nodes }
+        let nodes = BTreeMap::from([(self.0.node_id.clone(), view)]);
+        Snapshot { reader: self.0.node_id.clone(), graph: Graph::default(), nodes }
     }
 
     fn last_replica_node(&self, _: &overlay_core::PartitionId) -> Option<(NodeId, Vec<NodeId>)> {

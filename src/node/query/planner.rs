@@ -20,7 +20,7 @@ use overlay_core::api::request::{QueryKind, QuerySpec};
 use overlay_core::moment::Moment;
 use overlay_core::plural::agree;
 use overlay_core::{NodeId, PartitionId};
-use overlay_engine::exchange::leaf_reader::{Overview, QueryContext};
+use overlay_engine::exchange::leaf_reader::{ClusterStateSource, QueryContext};
 use overlay_engine::exchange::scan_relay::ScanRelay;
 use overlay_engine::message::ScanPath;
 use overlay_engine::planning::plan_cache::RowSelection;
@@ -29,28 +29,28 @@ use overlay_engine::planning::session::Engine;
 use overlay_scheduler::cancellation::{CancelReason, CancelToken};
 
 use super::billing::Billing;
-use super::failure::{expired, plan_failure};
+use super::failure::{deadline_failure, plan_failure};
 use crate::leader::catalog_snapshot::CatalogSnapshot;
-use crate::node::membership::{AGREEMENT_TIMEOUT, NodeOverview, STARTUP_GRACE};
+use crate::node::membership::{AGREEMENT_TIMEOUT, MembershipView, STARTUP_GRACE};
 use crate::node::runtime::context::NodeContext;
 
 /// The maximum time that a query waits for the cluster to settle. Nodes check for new data every second. A longer wait
 /// tolerates slower disks, but delays the error for a conflict that needs an operator.
-const SETTLE_MAX: Duration = Duration::from_secs(5);
+const SETTLE_TIMEOUT: Duration = Duration::from_secs(5);
 /// The minimum pause between two planning attempts, however many announcements arrive.
-const REPLAN_PAUSE: Duration = Duration::from_millis(50);
+const REPLAN_DELAY: Duration = Duration::from_millis(50);
 /// A query stops waiting this long before its deadline, so that its error can name the cause.
 const DEADLINE_MARGIN: Duration = Duration::from_millis(100);
 /// Longer statements are planned as long jobs, because they may occupy a slot for a long time. Handwritten SQL has at
 /// most a few hundred bytes.
-const SHORT_SQL_BYTES: usize = 1024;
+const SHORT_SQL_BYTES_MAX: usize = 1024;
 
 /// The reason why a query must wait.
 enum WaitReason {
     /// The set of partitions that a correct result needs is not known yet.
-    Unknown(Failure),
+    PartitionsUnknown(Failure),
     /// A partition is being loaded or is about to become reachable.
-    NotHeld,
+    PartitionUnavailable,
 }
 
 /// Plans queries on the Leader.
@@ -62,8 +62,8 @@ pub struct QueryPlanner {
     billing: Arc<Billing>,
     engine: Engine,
     forwarding: Arc<dyn Forwarding>,
-    /// Numbers the query contexts; see [`QueryContext::turn`].
-    turn: AtomicU64,
+    /// Numbers the query contexts; see [`QueryContext::rotation`].
+    query_counter: AtomicU64,
 }
 
 /// A query that can be executed.
@@ -73,7 +73,7 @@ pub struct ReadyPlan {
     pub context: Arc<QueryContext>,
     pub plan: QueryPlan,
     /// The time spent on this plan, including the wait for the CPU pool.
-    pub took: Duration,
+    pub planning_time: Duration,
 }
 
 impl QueryPlanner {
@@ -84,7 +84,7 @@ impl QueryPlanner {
         engine: Engine,
         forwarding: Arc<dyn Forwarding>,
     ) -> QueryPlanner {
-        QueryPlanner { node, relay, billing, engine, forwarding, turn: AtomicU64::new(0) }
+        QueryPlanner { node, relay, billing, engine, forwarding, query_counter: AtomicU64::new(0) }
     }
 
     pub(crate) fn engine(&self) -> &Engine {
@@ -92,9 +92,9 @@ impl QueryPlanner {
     }
 
     /// Waits until this node's catalog is current, so that neither a plan nor a cached result is stale.
-    pub(crate) async fn until_synchronized(&self, deadline: Moment) -> Result<(), Failure> {
+    pub(crate) async fn wait_until_synchronized(&self, deadline: Moment) -> Result<(), Failure> {
         let time_left = deadline.before(DEADLINE_MARGIN).since(self.node.now());
-        self.node.membership.until_synchronized(time_left.min(AGREEMENT_TIMEOUT)).await
+        self.node.membership.wait_until_synchronized(time_left.min(AGREEMENT_TIMEOUT)).await
     }
 
     /// Plans the query as soon as the partitions that it reads have settled, or when no time is left to wait.
@@ -102,35 +102,35 @@ impl QueryPlanner {
     /// # Errors
     ///
     /// Planning errors, and `NEVER_ANNOUNCED` or `CONFLICT` if the set of partitions is still unknown.
-    pub(crate) async fn settled_plan(
+    pub(crate) async fn plan_when_settled(
         &self,
         id: QueryId,
         spec: &QuerySpec,
         cancel: &CancelToken,
         deadline: Moment,
     ) -> Result<ReadyPlan, Failure> {
-        let until = (self.node.now() + SETTLE_MAX).min(deadline.before(DEADLINE_MARGIN));
+        let wait_deadline = (self.node.now() + SETTLE_TIMEOUT).min(deadline.before(DEADLINE_MARGIN));
         // Subscribe before the first check, so that no change is missed.
         let mut changes = self.node.membership.changes();
         loop {
             changes.mark_unchanged();
             let catalog = self.node.membership.catalog();
-            let time_is_up = self.node.now() >= until;
-            if let Some((failure, is_transient)) = self.unannounced_failure(catalog.unreported()) {
-                if is_transient && !time_is_up {
-                    self.pause(&mut changes, until).await;
+            let is_wait_over = self.node.now() >= wait_deadline;
+            if let Some((failure, is_transient)) = self.unannounced_failure(catalog.unreported_nodes()) {
+                if is_transient && !is_wait_over {
+                    self.wait_for_change(&mut changes, wait_deadline).await;
                     continue;
                 }
                 if !spec.allow_partial {
                     return Err(failure);
                 }
             }
-            let context = self.context(id, spec, cancel, deadline, &catalog);
-            let planning_since = self.node.now();
+            let context = self.build_context(id, spec, cancel, deadline, &catalog);
+            let planning_started_at = self.node.now();
             let plan = {
                 let share = self.billing.scheduling_share(id);
                 let slice = match &spec.kind {
-                    QueryKind::Sql(sql) if sql.len() > SHORT_SQL_BYTES => {
+                    QueryKind::Sql(sql) if sql.len() > SHORT_SQL_BYTES_MAX => {
                         self.billing.pool().long_time_slice(&share).await
                     }
                     _ => self.billing.pool().time_slice(&share).await,
@@ -145,21 +145,23 @@ impl QueryPlanner {
                 drop(slice);
                 self.billing.bill_planning(id, cpu);
                 plan.map_err(|error| match cancel.reason() {
-                    Some(CancelReason::Deadline) => expired(self.node.me()),
+                    Some(CancelReason::Deadline) => deadline_failure(self.node.me()),
                     _ => plan_failure(error, self.node.me()),
                 })?
             };
-            let took = self.node.now().since(planning_since);
-            match self.unsettled(&catalog, &plan.partitions) {
-                None => return Ok(ReadyPlan { catalog, context, plan, took }),
-                Some(WaitReason::NotHeld) if time_is_up => return Ok(ReadyPlan { catalog, context, plan, took }),
-                Some(WaitReason::Unknown(failure)) if time_is_up => return Err(failure),
-                Some(_) => self.pause(&mut changes, until).await,
+            let planning_time = self.node.now().since(planning_started_at);
+            match self.wait_reason(&catalog, &plan.partitions) {
+                None => return Ok(ReadyPlan { catalog, context, plan, planning_time }),
+                Some(WaitReason::PartitionUnavailable) if is_wait_over => {
+                    return Ok(ReadyPlan { catalog, context, plan, planning_time });
+                }
+                Some(WaitReason::PartitionsUnknown(failure)) if is_wait_over => return Err(failure),
+                Some(_) => self.wait_for_change(&mut changes, wait_deadline).await,
             }
         }
     }
 
-    fn context(
+    fn build_context(
         &self,
         id: QueryId,
         spec: &QuerySpec,
@@ -176,30 +178,30 @@ impl QueryPlanner {
             weight: share.weight,
             leader: self.node.membership.instance(),
             relay: Arc::clone(&self.relay),
-            overview: Arc::new(self.overview()),
+            cluster: Arc::new(self.cluster_view()),
             tables: Arc::clone(catalog.tables()),
             forwarding: Arc::clone(&self.forwarding),
             asynchronous: config.strategies.async_forwarding,
-            turn: self.turn.fetch_add(1, Ordering::Relaxed),
+            rotation: self.query_counter.fetch_add(1, Ordering::Relaxed),
             allow_partial: spec.allow_partial,
-            stop: cancel.clone(),
+            cancel_token: cancel.clone(),
             deadline,
-            sink: Arc::default(),
+            coverage: Arc::default(),
             scan_path: ScanPath::Any,
             meter: Arc::default(),
         })
     }
 
-    fn overview(&self) -> NodeOverview {
-        NodeOverview { membership: Arc::clone(&self.node.membership), relay: Arc::clone(&self.relay) }
+    fn cluster_view(&self) -> MembershipView {
+        MembershipView { membership: Arc::clone(&self.node.membership), relay: Arc::clone(&self.relay) }
     }
 
     /// Waits for a membership change, which is signalled at least once per second.
-    async fn pause(&self, changes: &mut tokio::sync::watch::Receiver<u64>, until: Moment) {
-        let left = until.since(self.node.now());
-        tokio::time::sleep(REPLAN_PAUSE.min(left)).await;
+    async fn wait_for_change(&self, changes: &mut tokio::sync::watch::Receiver<u64>, wait_deadline: Moment) {
+        let time_left = wait_deadline.since(self.node.now());
+        tokio::time::sleep(REPLAN_DELAY.min(time_left)).await;
         // Check again after either a change or the timeout. The channel closes only when the node stops.
-        let _ = tokio::time::timeout(left, changes.changed()).await;
+        let _ = tokio::time::timeout(time_left, changes.changed()).await;
     }
 
     /// Returns whether this node started so recently that live members may not have announced themselves yet.
@@ -211,7 +213,7 @@ impl QueryPlanner {
     /// Returns `None` if `members` is empty.
     fn unannounced_failure(&self, members: &[NodeId]) -> Option<(Failure, bool)> {
         let first = members.first()?;
-        let names = overlay_core::ids::names(members, ", ");
+        let names = overlay_core::ids::join_ids(members, ", ");
         let verb = agree(members.len(), "has", "have");
         let message =
             format!("cannot verify that the result is complete: {names} {verb} never announced a partition list");
@@ -223,39 +225,41 @@ impl QueryPlanner {
     }
 
     /// Returns the reason for the query to wait, if there is one that may clear soon.
-    fn unsettled(&self, catalog: &CatalogSnapshot, touched: &[PartitionId]) -> Option<WaitReason> {
+    fn wait_reason(&self, catalog: &CatalogSnapshot, read_partitions: &[PartitionId]) -> Option<WaitReason> {
         let conflict = catalog.manifests().iter().find_map(|manifest| {
-            let is_touched =
-                |date| manifest.partitions.get(date).is_some_and(|entry| touched.contains(&entry.partition.id));
-            let (date, reports) = manifest.conflicts.iter().find(|(date, _)| is_touched(*date))?;
-            Some((manifest.unassigned.table(), date, reports))
+            let is_read =
+                |date| manifest.partitions.get(date).is_some_and(|entry| read_partitions.contains(&entry.partition.id));
+            let (date, reports) = manifest.conflicts.iter().find(|(date, _)| is_read(*date))?;
+            Some((manifest.unassigned_days.table(), date, reports))
         });
         if let Some((table, date, reports)) = conflict {
-            let of_table = table.as_ref().map(|table| format!(" of {table}")).unwrap_or_default();
+            let table_suffix = table.as_ref().map(|table| format!(" of {table}")).unwrap_or_default();
             let versions = reports.iter().map(|(node, id)| format!("{node} has {id}")).collect::<Vec<_>>().join(", ");
-            let message =
-                format!("the nodes disagree about {date}{of_table}: {versions}; run overlay-ingest on the same files");
-            return Some(WaitReason::Unknown(self.node.fail(Reason::Conflict, message)));
+            let message = format!(
+                "the nodes disagree about {date}{table_suffix}: {versions}; run overlay-ingest on the same files"
+            );
+            return Some(WaitReason::PartitionsUnknown(self.node.fail(Reason::Conflict, message)));
         }
-        let snapshot = self.overview().snapshot();
+        let snapshot = self.cluster_view().snapshot();
         let reachable = snapshot.graph.reachable(self.node.me());
         let is_up = |node: &NodeId| node == self.node.me() || reachable.contains(node);
         let placement = self.node.membership.placement();
         let is_available_soon = |id: &PartitionId| {
-            let replica_nodes = || snapshot.nodes.iter().filter(|(_, view)| view.alive && view.holds.contains(id));
+            let replica_nodes =
+                || snapshot.nodes.iter().filter(|(_, view)| view.is_alive && view.loaded_partitions.contains(id));
             if replica_nodes().any(|(node, _)| is_up(node)) {
                 return false;
             }
-            if self.node.membership.may_return(id, None) {
+            if self.node.membership.may_reconnect(id, None) {
                 return true;
             }
-            let placed = placement.as_ref().and_then(|placement| placement.holders.get(id));
+            let placed = placement.as_ref().and_then(|placement| placement.replica_nodes.get(id));
             let will_load = |node: &NodeId| {
                 let view = snapshot.nodes.get(node);
-                view.is_some_and(|view| view.alive && !view.holds.contains(id)) && is_up(node)
+                view.is_some_and(|view| view.is_alive && !view.loaded_partitions.contains(id)) && is_up(node)
             };
             self.is_starting() || placed.is_some_and(|placed| placed.iter().any(will_load))
         };
-        touched.iter().any(is_available_soon).then_some(WaitReason::NotHeld)
+        read_partitions.iter().any(is_available_soon).then_some(WaitReason::PartitionUnavailable)
     }
 }

@@ -18,8 +18,8 @@ use crate::node::runtime::host_cache::{FlightGuard, HostCache};
 
 /// The limits on waiting for an identical running query: an absolute time, and a divisor of the waiting query's
 /// remaining time. The other query may be blocked on a node, while this one occupies an admission slot of its team.
-const FLIGHT_WAIT_MAX: Duration = Duration::from_secs(5);
-const FLIGHT_WAIT_DIVISOR: u32 = 10;
+const IN_FLIGHT_WAIT_MAX: Duration = Duration::from_secs(5);
+const IN_FLIGHT_WAIT_DIVISOR: u32 = 10;
 
 /// The outcome of a cache lookup.
 pub(crate) enum ResultLookup {
@@ -36,17 +36,17 @@ pub(crate) async fn look_up(
     time_left: Duration,
 ) -> ResultLookup {
     let key = CachedResult::key(spec, data_version);
-    let flight =
-        cache.begin_flight((key, spec.team.clone()), FLIGHT_WAIT_MAX.min(time_left / FLIGHT_WAIT_DIVISOR)).await;
+    let in_flight_guard =
+        cache.begin_flight((key, spec.team.clone()), IN_FLIGHT_WAIT_MAX.min(time_left / IN_FLIGHT_WAIT_DIVISOR)).await;
     match cache.look_up(&key).and_then(CachedResult::decode) {
         Some(result) => ResultLookup::Hit(result),
         None => ResultLookup::Miss(Some(ResultRecorder {
             cache: Arc::clone(cache),
             key,
             data_version,
-            flight,
+            in_flight_guard,
             rows: Vec::new(),
-            budget: cache.reservation(),
+            reservation: cache.reservation(),
         })),
     }
 }
@@ -57,9 +57,9 @@ pub(crate) struct ResultRecorder {
     key: CacheKey,
     /// The data version in the key. A plan that is pinned to another version is not recorded.
     pub data_version: u128,
-    flight: Option<FlightGuard>,
+    in_flight_guard: Option<FlightGuard>,
     rows: Vec<RowSlice>,
-    budget: RecordingReservation,
+    reservation: RecordingReservation,
 }
 
 impl ResultRecorder {
@@ -70,14 +70,14 @@ impl ResultRecorder {
             RowSlice::Batch(batch) => batch.get_array_memory_size(),
         };
         self.rows.push(rows.clone());
-        self.budget.try_grow(bytes).then_some(self)
+        self.reservation.try_grow(bytes).then_some(self)
     }
 
     /// Stores the recorded rows in the cache if the result is complete.
     pub fn finish(self, schema: SchemaRef, coverage: &CoverageSummary, tables_version: u128) {
         if coverage.is_complete() {
             let result = CachedResult { schema, coverage: coverage.clone(), tables_version, rows: self.rows };
-            self.cache.insert(self.key, self.flight, move || result.encode());
+            self.cache.insert(self.key, self.in_flight_guard, move || result.encode());
         }
     }
 }

@@ -42,7 +42,7 @@ use tokio::task::JoinSet;
 
 use super::billing::Billing;
 use super::core_monitor::CoreMonitor;
-use super::failure::{expired, read_failure};
+use super::failure::{deadline_failure, execution_failure};
 use super::planner::{QueryPlanner, ReadyPlan};
 use super::result_cache::{self, ResultLookup, ResultRecorder};
 use super::runtimes::QueryRuntimes;
@@ -92,20 +92,20 @@ impl QueryRunner {
         let cores = self.cores.snapshot();
         self.registry().set_cores(cores.max_per_node, cores.has_idle_core);
         loop {
-            let (started, waiting) = {
+            let (started_query, queued_count) = {
                 let mut registry = self.registry();
                 (registry.start_next(self.node.now()), registry.load().1)
             };
-            let Some(id) = started else {
-                if waiting > 0 && self.cores.is_pool_relevant() {
+            let Some(id) = started_query else {
+                if queued_count > 0 && self.cores.is_pool_relevant() {
                     self.pool().request_idle_notification(!is_pool_idle);
                 }
                 return;
             };
-            self.cores.record_start();
+            self.cores.record_query_start();
             let runner = Arc::clone(self);
             self.runtimes.for_query_tasks().spawn(async move {
-                let guard = EndOnPanic { runner: Arc::clone(&runner), id };
+                let guard = PanicGuard { runner: Arc::clone(&runner), id };
                 let outcome = runner.run(id).await;
                 runner.finish(id, outcome);
                 drop(guard);
@@ -113,13 +113,13 @@ impl QueryRunner {
         }
     }
 
-    fn finish(self: &Arc<Self>, id: QueryId, finish: Result<Footer, Failure>) {
-        if let Err(failure) = &finish {
+    fn finish(self: &Arc<Self>, id: QueryId, outcome: Result<Footer, Failure>) {
+        if let Err(failure) = &outcome {
             // The client receives the full message. Thousands of long messages would displace the rest of the log.
             let message: String = failure.to_string().chars().take(LOGGED_CHARS_MAX).collect();
             tracing::info!(query = %id, code = failure.kind.name(), "query failed: {message}");
         }
-        self.registry().end(id, finish, self.node.now());
+        self.registry().end(id, outcome, self.node.now());
         // Skip while unwinding; the next scheduler tick (100 ms) starts waiting queries.
         if !std::thread::panicking() {
             self.start_queued();
@@ -127,27 +127,27 @@ impl QueryRunner {
     }
 
     async fn run(self: &Arc<Self>, id: QueryId) -> Result<Footer, Failure> {
-        let Some((spec, cancel, deadline)) = self.registry().running(id) else {
+        let Some((spec, cancel, deadline)) = self.registry().running_query(id) else {
             return Err(self.node.fail(Reason::Cancelled, "the query was cancelled before it started"));
         };
         let timed_out = {
-            let left = deadline.since(self.node.now());
+            let time_left = deadline.since(self.node.now());
             let cancel = cancel.clone();
             async move {
-                tokio::time::sleep(left).await;
+                tokio::time::sleep(time_left).await;
                 cancel.cancel(CancelReason::Deadline);
                 tokio::time::sleep(DEADLINE_GRACE).await;
             }
         };
         tokio::select! {
             biased;
-            () = self.cancelled(&cancel) => Err(self.node.fail(Reason::Cancelled, "the query was cancelled")),
+            () = self.wait_for_cancellation(&cancel) => Err(self.node.fail(Reason::Cancelled, "the query was cancelled")),
             outcome = self.produce_result(id, spec, &cancel, deadline) => outcome,
-            () = timed_out => Err(expired(self.node.me())),
+            () = timed_out => Err(deadline_failure(self.node.me())),
         }
     }
 
-    async fn cancelled(&self, cancel: &CancelToken) {
+    async fn wait_for_cancellation(&self, cancel: &CancelToken) {
         if cancel.cancelled().await == CancelReason::Deadline {
             // A deadline does not cancel immediately: leaves may still report which partitions are missing.
             std::future::pending::<()>().await;
@@ -161,8 +161,8 @@ impl QueryRunner {
         cancel: &CancelToken,
         deadline: Moment,
     ) -> Result<Footer, Failure> {
-        self.planner.until_synchronized(deadline).await?;
-        let recorder = match self.look_up(&spec, deadline).await {
+        self.planner.wait_until_synchronized(deadline).await?;
+        let recorder = match self.look_up_cached_result(&spec, deadline).await {
             ResultLookup::Miss(recorder) => recorder,
             // The cached blocks are sent unchanged, so no thread switch is needed.
             ResultLookup::Hit(cached) if spec.encoding == row_block::NAME => {
@@ -175,36 +175,36 @@ impl QueryRunner {
             }
         };
         let is_sql = matches!(spec.kind, QueryKind::Sql(_));
-        let cpu = self.runtimes.for_plans(is_sql);
+        let plan_runtime = self.runtimes.for_plans(is_sql);
         // This task already runs on the threads for range queries, most of which only relay rows.
-        let planned = match self.runtimes.plans_in_query_task(is_sql) {
-            true => Some(self.planner.settled_plan(id, &spec, cancel, deadline).await?),
+        let ready_plan = match self.runtimes.plans_in_query_task(is_sql) {
+            true => Some(self.planner.plan_when_settled(id, &spec, cancel, deadline).await?),
             false => None,
         };
-        let planned = match planned {
-            Some(planned) if planned.plan.is_pass_through() => ControlFlow::Continue((planned, recorder)),
-            planned => {
-                let (runner, spec, stop) = (Arc::clone(self), Arc::clone(&spec), cancel.clone());
-                let abandoned = CancelToken::default();
-                let _cancel_on_drop = abandoned.cancel_on_drop();
+        let progress = match ready_plan {
+            Some(ready_plan) if ready_plan.plan.is_pass_through() => ControlFlow::Continue((ready_plan, recorder)),
+            ready_plan => {
+                let (runner, spec, cancel_token) = (Arc::clone(self), Arc::clone(&spec), cancel.clone());
+                let abort_token = CancelToken::default();
+                let _cancel_on_drop = abort_token.cancel_on_drop();
                 // Plan and execute in one task: each thread switch costs a small query 5% of its time.
                 let compute = async move {
-                    let planned = match planned {
-                        Some(planned) => planned,
-                        None => runner.planner.settled_plan(id, &spec, &stop, deadline).await?,
+                    let ready_plan = match ready_plan {
+                        Some(ready_plan) => ready_plan,
+                        None => runner.planner.plan_when_settled(id, &spec, &cancel_token, deadline).await?,
                     };
-                    if planned.plan.is_pass_through() {
-                        return Ok(ControlFlow::Continue((planned, recorder)));
+                    if ready_plan.plan.is_pass_through() {
+                        return Ok(ControlFlow::Continue((ready_plan, recorder)));
                     }
-                    runner.execute(id, &spec, deadline, planned, recorder, abandoned).await.map(ControlFlow::Break)
+                    runner.execute(id, &spec, deadline, ready_plan, recorder, abort_token).await.map(ControlFlow::Break)
                 };
-                self.run_on(&cpu, compute).await?
+                self.run_on(&plan_runtime, compute).await?
             }
         };
-        match planned {
+        match progress {
             ControlFlow::Break(footer) => Ok(footer),
-            ControlFlow::Continue((planned, recorder)) => {
-                self.execute(id, &spec, deadline, planned, recorder, cancel.clone()).await
+            ControlFlow::Continue((ready_plan, recorder)) => {
+                self.execute(id, &spec, deadline, ready_plan, recorder, cancel.clone()).await
             }
         }
     }
@@ -212,11 +212,11 @@ impl QueryRunner {
     /// Runs `work` on the given runtime, and aborts it if the returned future is dropped.
     async fn run_on<T: Send + 'static>(
         &self,
-        cpu: &Handle,
+        runtime: &Handle,
         work: impl Future<Output = Result<T, Failure>> + Send + 'static,
     ) -> Result<T, Failure> {
         let mut task = JoinSet::new();
-        task.spawn_on(work, cpu);
+        task.spawn_on(work, runtime);
         match task.join_next().await {
             Some(Ok(outcome)) => outcome,
             Some(Err(error)) if error.is_panic() => std::panic::resume_unwind(error.into_panic()),
@@ -225,50 +225,53 @@ impl QueryRunner {
         }
     }
 
-    /// Executes the plan and stores its rows. Computation stops soon after `abandoned` is raised.
+    /// Executes the plan and stores its rows. Computation stops soon after `abort_token` is cancelled.
     async fn execute(
         &self,
         id: QueryId,
         spec: &QuerySpec,
         deadline: Moment,
-        planned: ReadyPlan,
+        ready_plan: ReadyPlan,
         recorder: Option<ResultRecorder>,
-        abandoned: CancelToken,
+        abort_token: CancelToken,
     ) -> Result<Footer, Failure> {
-        let ReadyPlan { catalog, context, mut plan, took: planned } = planned;
+        let ReadyPlan { catalog, context, mut plan, planning_time: planning_time } = ready_plan;
         let mut recorder =
             recorder.filter(|recorder| plan.is_repeatable && Some(recorder.data_version) == catalog.data_version());
-        let rows = plan.rows_estimate.unwrap_or_else(|| catalog.rows_of(&plan.partitions));
-        let tables_version = plan.is_repeatable.then(|| catalog.version_of(&context.sink.datasets()));
-        self.registry().planned(id, rows, Arc::clone(&context.meter), tables_version);
+        let estimated_rows = plan.rows_estimate.unwrap_or_else(|| catalog.total_rows(&plan.partitions));
+        let tables_version = plan.is_repeatable.then(|| catalog.version_of(&context.coverage.datasets()));
+        self.registry().record_plan(id, estimated_rows, Arc::clone(&context.meter), tables_version);
         // Held until the last row is stored or the query ends otherwise.
         let _reservation = self.results.reserve(spec, plan.rows_estimate, &plan.schema(), deadline).await;
         let encoding = self.results.open(id, spec, plan.schema(), plan.rows_estimate, &context.meter).await?;
         let (pool, share, meter) = (self.pool().clone(), self.billing.scheduling_share(id), Arc::clone(&context.meter));
-        let scheduling = PlanScheduling::new(pool, share, meter, abandoned, Arc::clone(&self.relay.work_clock));
-        let is_metered = plan.enable_scheduling(&scheduling).map_err(|error| read_failure(&error, self.node.me()))?;
+        let scheduling = PlanScheduling::new(pool, share, meter, abort_token, Arc::clone(&self.relay.work_clock));
+        let is_metered =
+            plan.enable_scheduling(&scheduling).map_err(|error| execution_failure(&error, self.node.me()))?;
         let meter = (!is_metered).then_some(&*context.meter);
         // Declared before the stream so that it is dropped after it: leaves report their work when they are dropped.
-        let _colocated_charge = self.billing.charge_colocated_cpu(id, &context.sink);
-        let mut batches =
-            plan.execute(spec.encoding == row_block::NAME).map_err(|error| read_failure(&error, self.node.me()))?;
+        let _colocated_charge = self.billing.charge_colocated_cpu(id, &context.coverage);
+        let mut batches = plan
+            .execute(spec.encoding == row_block::NAME)
+            .map_err(|error| execution_failure(&error, self.node.me()))?;
         let mut writer = self.results.writer(id);
-        while let Some(arrived) = self.billing.next_rows(&mut batches, meter).await {
-            let arrived = arrived.map_err(|error| read_failure(&error, self.node.me()))?;
-            if arrived.rows() > 0 {
-                recorder = recorder.and_then(|recorder| recorder.record(&arrived));
-                let has_gaps = context.sink.has_gaps();
-                self.results.store_rows(arrived, has_gaps, &*encoding, &mut writer, &context.meter).await?;
+        while let Some(next_slice) = self.billing.next_rows(&mut batches, meter).await {
+            let slice = next_slice.map_err(|error| execution_failure(&error, self.node.me()))?;
+            if slice.rows() > 0 {
+                recorder = recorder.and_then(|recorder| recorder.record(&slice));
+                let has_gaps = context.coverage.has_gaps();
+                self.results.store_rows(slice, has_gaps, &*encoding, &mut writer, &context.meter).await?;
             }
         }
         // Leaves report when they are dropped, so drop the stream first.
         drop(batches);
         let schema = plan.schema();
         drop(plan);
-        let unannounced = catalog.unreported().to_vec();
-        let (mut coverage, work) = verify(&context.sink, &context.tables, catalog.version(), unannounced)?;
-        let lacking = context.sink.unassigned_days();
-        coverage.left_out = catalog.unassigned_days(|dataset, date| lacking.contains(&(dataset, *date)));
+        let unannounced = catalog.unreported_nodes().to_vec();
+        let (mut coverage, work) = verify(&context.coverage, &context.tables, catalog.version(), unannounced)?;
+        let queried_unassigned_days = context.coverage.unassigned_days();
+        coverage.unassigned_days =
+            catalog.unassigned_days(|dataset, date| queried_unassigned_days.contains(&(dataset, *date)));
         if let Some((recorder, tables_version)) = recorder.zip(tables_version) {
             recorder.finish(schema, &coverage, tables_version);
         }
@@ -280,12 +283,23 @@ impl QueryRunner {
             .flat_map(|route| route.windows(2).map(|ends| Link::between(&ends[0], &ends[1])))
             .filter(|link| !topology.links.contains(link))
             .collect();
-        let (elapsed, queued) = (Duration::ZERO, Duration::ZERO);
-        let adopted = adopted.into_iter().collect();
-        Ok(Footer { id, state, rows: 0, elapsed, queued, planned, work, adopted, coverage, is_cached: false })
+        let (elapsed, queue_time) = (Duration::ZERO, Duration::ZERO);
+        let adopted_links = adopted.into_iter().collect();
+        Ok(Footer {
+            id,
+            state,
+            rows: 0,
+            elapsed,
+            queue_time,
+            planning_time,
+            work,
+            adopted_links,
+            coverage,
+            is_cached: false,
+        })
     }
 
-    async fn look_up(&self, spec: &QuerySpec, deadline: Moment) -> ResultLookup {
+    async fn look_up_cached_result(&self, spec: &QuerySpec, deadline: Moment) -> ResultLookup {
         let Some(cache) = &self.cache else { return ResultLookup::Miss(None) };
         let Some(version) = self.node.membership.catalog().data_version() else { return ResultLookup::Miss(None) };
         result_cache::look_up(cache, spec, version, deadline.since(self.node.now())).await
@@ -300,10 +314,10 @@ impl QueryRunner {
         cached: CachedResult,
     ) -> Result<Footer, Failure> {
         let (meter, rows) = (Arc::<Meter>::default(), cached.rows.iter().map(|slice| slice.rows() as u64).sum());
-        self.registry().planned(id, 0, Arc::clone(&meter), Some(cached.tables_version));
+        self.registry().record_plan(id, 0, Arc::clone(&meter), Some(cached.tables_version));
         // As without the cache, SQL reserves nothing and does not wait behind queries that do.
-        let reserved = matches!(spec.kind, QueryKind::Range(_)).then_some(rows);
-        let _reservation = self.results.reserve(spec, reserved, &cached.schema, deadline).await;
+        let reserved_rows = matches!(spec.kind, QueryKind::Range(_)).then_some(rows);
+        let _reservation = self.results.reserve(spec, reserved_rows, &cached.schema, deadline).await;
         let encoding = self.results.open(id, spec, cached.schema, Some(rows), &meter).await?;
         let mut writer = self.results.writer(id);
         let share = self.billing.scheduling_share(id);
@@ -350,21 +364,21 @@ impl QueryRunner {
         let (active, queued) = self.registry().load();
         let (_, waiting) = self.pool().load();
         Load {
-            active: to_u32(active + self.node.scans.load(Ordering::Relaxed)),
+            active: to_u32(active + self.node.running_scans.load(Ordering::Relaxed)),
             queued: to_u32(queued + waiting),
             capacity: to_u32(self.pool().width()),
-            service_ms: self.pool().average().map_or(0.0, |average| average.as_secs_f32() * 1e3),
+            service_ms: self.pool().average_slice_duration().map_or(0.0, |average| average.as_secs_f32() * 1e3),
         }
     }
 }
 
 /// Releases a query's permit if its task panics.
-struct EndOnPanic {
+struct PanicGuard {
     runner: Arc<QueryRunner>,
     id: QueryId,
 }
 
-impl Drop for EndOnPanic {
+impl Drop for PanicGuard {
     fn drop(&mut self) {
         if std::thread::panicking() && self.runner.registry.lock_unless_poisoned().is_some() {
             let failure = self.runner.node.fail(Reason::Panic, "the query's task panicked");

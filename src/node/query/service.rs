@@ -37,7 +37,7 @@ use crate::node::runtime::context::NodeContext;
 /// How often a waiting reader marks its query as active. Well below `idle_s`.
 const TOUCH_INTERVAL: Duration = Duration::from_secs(2);
 /// A message up to this size, built from blocks up to this size, is encoded on the sending thread, which is cheaper
-/// than switching threads. So is a message that only needs to be copied.
+/// than switching threads. A message that only needs to be copied is encoded there at any size.
 const INLINE_ENCODE_BYTES_MAX: u64 = 32 << 10;
 /// How long to wait for a result to finish so that it can be read in parts. A longer wait lets more results be read in
 /// parallel, but delays the first rows of the others.
@@ -67,29 +67,29 @@ impl QueryService {
     /// - `RESOURCE_EXHAUSTED`, with a retry delay, if the queue is full or memory is low.
     /// - With `spec.wait`, any failure of the query.
     pub async fn submit(&self, spec: QuerySpec, client: &str) -> Result<QueryHandle, Failure> {
-        self.check(&spec, client)?;
+        self.validate(&spec, client)?;
         let (runner, node) = (&self.runner, &self.runner.node);
         runner.memory.check_memory(&spec)?;
         let now = node.now();
         let time_left = spec.time_left.unwrap_or(Duration::from_secs(node.membership.config().limits.deadline_s));
         let time_left = time_left.min(TIME_LEFT_MAX);
         let id = node.new_query_id()?;
-        let QuerySpec { wait, allow_partial: partial_allowed, cancel_on_disconnect, .. } = spec;
-        let share = runner.billing.share_for(id, &spec, client);
+        let QuerySpec { wait_for_totals, allow_partial: partial_allowed, cancel_on_disconnect, .. } = spec;
+        let share = runner.billing.query_share(id, &spec, client);
         let cores = runner.cores.snapshot();
-        let offered = {
+        let admission = {
             let mut registry = runner.registry();
             registry.set_cores(cores.max_per_node, cores.has_idle_core);
             registry.offer(id, spec, share.clone(), now + time_left, now)
         };
-        if let Err(failure) = offered {
+        if let Err(failure) = admission {
             runner.billing.bill_rejection(&share);
-            return Err(failure.at(node.me()));
+            return Err(failure.with_node(node.me()));
         }
-        let _connected = ReaderGuard::new(runner, id);
+        let _reader = ReaderGuard::new(runner, id);
         runner.start_queued();
-        if wait {
-            self.until_ended(id, cancel_on_disconnect).await?;
+        if wait_for_totals {
+            self.wait_until_finished(id, cancel_on_disconnect).await?;
         }
         let status = self.status(id)?;
         let mut hops = vec![node.me().clone()];
@@ -110,9 +110,9 @@ impl QueryService {
 
     /// Waits until the query has finished. A waiting client has no stream whose end would signal a disconnect, so
     /// dropping this future does.
-    async fn until_ended(&self, id: QueryId, cancel_on_disconnect: bool) -> Result<(), Failure> {
+    async fn wait_until_finished(&self, id: QueryId, cancel_on_disconnect: bool) -> Result<(), Failure> {
         let mut guard = CancelOnDrop { runner: Arc::clone(&self.runner), id, armed: cancel_on_disconnect };
-        let changes = self.runner.registry().changes(id);
+        let changes = self.runner.registry().subscribe(id);
         if let Some(mut changes) = changes {
             while !self.status(id)?.state.has_ended() {
                 self.wait_for_change(id, &mut changes).await;
@@ -133,7 +133,7 @@ impl QueryService {
         if let Some(through) = acknowledged_through {
             self.runner.registry().acknowledge(id, through, self.runner.node.now());
         }
-        let _connected = ReaderGuard::new(&self.runner, id);
+        let _reader = ReaderGuard::new(&self.runner, id);
         self.next_message(id, index, Some(index.saturating_add(1)), true).await
     }
 
@@ -141,27 +141,27 @@ impl QueryService {
     /// briefly for it to finish, because only a finished result has parts. Keeps the query alive, but does not count as
     /// a read.
     pub async fn head(&self, id: QueryId) -> Result<ResultHeader, Failure> {
-        let _connected = ReaderGuard::new(&self.runner, id);
+        let _reader = ReaderGuard::new(&self.runner, id);
         let schema = loop {
             let now = self.runner.node.now();
-            let lookup = self.runner.registry().columns(id, now);
+            let lookup = self.runner.registry().result_schema(id, now);
             match lookup {
                 Ok(schema) => break schema,
                 Err(ChunkLookup::Failed(failure)) => return Err(failure),
                 Err(ChunkLookup::NotYet { mut changed }) => self.wait_for_change(id, &mut changed).await,
-                // Chunks are not looked up here.
+                // Not expected here, because this lookup returns only the schema.
                 Err(ChunkLookup::Ready(ready)) => break ready.schema,
             }
         };
-        let mut head = ResultHeader { schema, total_chunks: None, total_records: None };
-        if self.runner.registry().spec(id).is_ok_and(|spec| spec.in_parts) {
-            if let Ok(ended) = tokio::time::timeout(PARTS_WAIT, self.until_ended(id, false)).await {
-                ended?;
+        let mut header = ResultHeader { schema, total_chunks: None, total_records: None };
+        if self.runner.registry().spec(id).is_ok_and(|spec| spec.is_read_in_parts) {
+            if let Ok(outcome) = tokio::time::timeout(PARTS_WAIT, self.wait_until_finished(id, false)).await {
+                outcome?;
             }
             let status = self.status(id)?;
-            (head.total_chunks, head.total_records) = (status.total_chunks, status.total_records);
+            (header.total_chunks, header.total_records) = (status.total_chunks, status.total_records);
         }
-        Ok(head)
+        Ok(header)
     }
 
     /// Streams the chunks from `from_index`, several per message, until the end or the first failure. With
@@ -201,8 +201,8 @@ impl QueryService {
         };
         let runner = Arc::clone(&service.runner);
         let (guard, reader) = (CancelOnDrop { runner, id, armed }, ReaderGuard::new(&service.runner, id));
-        let first = Some((guard, from_index, true, None::<PrefetchedMessage>));
-        stream::unfold(first, move |state| {
+        let initial_state = Some((guard, from_index, true, None::<PrefetchedMessage>));
+        stream::unfold(initial_state, move |state| {
             // Keep the reader registered until the last message has been sent.
             let _reader = &reader;
             let service = service.clone();
@@ -241,9 +241,9 @@ impl QueryService {
 
     /// Cancels the query or frees its result. Returns its previous state.
     pub fn cancel(&self, id: QueryId) -> Result<QueryState, Failure> {
-        let before = self.runner.registry().cancel(id, "cancelled by the client", self.runner.node.now())?;
+        let previous_state = self.runner.registry().cancel(id, "cancelled by the client", self.runner.node.now())?;
         self.runner.start_queued();
-        Ok(before)
+        Ok(previous_state)
     }
 
     /// Returns a query's status.
@@ -260,16 +260,16 @@ impl QueryService {
 
     /// Returns the statement with its parameters written as `$n`, for [`QuerySpec::parameters_only`], and their number.
     pub fn number_parameters(&self, sql: &str) -> Result<(String, usize), Failure> {
-        sql_parameters::numbered(sql).map_err(|rejection| self.sql_failure(&rejection))
+        sql_parameters::number_parameters(sql).map_err(|rejection| self.rejection(&rejection))
     }
 
     /// Returns the statement with its parameters replaced by the values in the row.
     pub fn bind_parameters(&self, sql: &str, values: &RecordBatch) -> Result<String, Failure> {
-        sql_parameters::bind(sql, values).map_err(|rejection| self.sql_failure(&rejection))
+        sql_parameters::bind(sql, values).map_err(|rejection| self.rejection(&rejection))
     }
 
-    fn sql_failure(&self, sql_failure: &SqlRejection) -> Failure {
-        self.runner.node.fail(Reason::SqlRefused, sql_failure.to_string())
+    fn rejection(&self, rejection: &SqlRejection) -> Failure {
+        self.runner.node.fail(Reason::SqlRefused, rejection.to_string())
     }
 
     /// Switches to the named fairness strategy, if any, and returns the name of the active one.
@@ -283,8 +283,8 @@ impl QueryService {
         if let Some(name) = fairness_strategy {
             let Some(strategy) = fairness::by_name(name) else {
                 let names = fairness::STRATEGIES.iter().map(|strategy| strategy.name).collect::<Vec<_>>().join(", ");
-                let shown: String = name.chars().take(64).collect();
-                let message = format!("unknown fairness strategy {shown:?}; available strategies: {names}");
+                let truncated_name: String = name.chars().take(64).collect();
+                let message = format!("unknown fairness strategy {truncated_name:?}; available strategies: {names}");
                 return Err(node.fail(Reason::Strategy, message));
             };
             runner.registry().set_fairness(strategy);
@@ -292,11 +292,11 @@ impl QueryService {
             // The new strategy may allow waiting queries to start.
             runner.start_queued();
         }
-        Ok(runner.registry().admission().strategy.to_owned())
+        Ok(runner.registry().admission_counters().strategy.to_owned())
     }
 
     /// Performs the validation that is possible before the query is parsed or queued.
-    fn check(&self, spec: &QuerySpec, client: &str) -> Result<(), Failure> {
+    fn validate(&self, spec: &QuerySpec, client: &str) -> Result<(), Failure> {
         let node = &self.runner.node;
         let config = node.membership.config();
         if node.is_shutting_down() {
@@ -345,8 +345,8 @@ impl QueryService {
             && !config.teams.contains_key(team)
         {
             let teams = config.teams.keys().map(Team::as_str).collect::<Vec<_>>().join(", ");
-            let shown: String = team.as_str().chars().take(64).collect();
-            return invalid(format!("unknown team {shown:?}; available teams: {teams}"));
+            let truncated_name: String = team.as_str().chars().take(64).collect();
+            return invalid(format!("unknown team {truncated_name:?}; available teams: {teams}"));
         }
         Ok(())
     }
@@ -383,15 +383,15 @@ impl QueryService {
         let ReadyChunks { bytes, schema, encoding, share, partial, tables_version, total_chunks, footer, .. } = ready;
         let (mut chunks, mut loaded) = (Vec::with_capacity(ready.chunks.len()), SpillReadCache::default());
         for plan in ready.chunks {
-            let (chunk, read) = self.runner.results.load_chunk(plan, loaded).await?;
+            let (chunk, updated_cache) = self.runner.results.load_chunk(plan, loaded).await?;
             chunks.push(chunk);
-            loaded = read;
+            loaded = updated_cache;
         }
-        let head =
+        let encoded_schema =
             if with_schema { encode_schema(&schema).map_err(|error| self.encode_failure(&error))? } else { Vec::new() };
         let is_cheap = encoding.is_pass_through(&chunks)
             || (bytes <= INLINE_ENCODE_BYTES_MAX && chunks.iter().all(has_small_blocks));
-        let encode = move || encoding.message(&chunks, &schema);
+        let encode = move || encoding.encode_message(&chunks, &schema);
         let (encoded, cpu) = match is_cheap {
             true => {
                 let start = (self.runner.relay.work_clock)();
@@ -402,11 +402,20 @@ impl QueryService {
         let node = &self.runner.node;
         let (data, metas) = encoded.map_err(|error| self.encode_failure(&error))?;
         let (now, bytes) = (node.now(), data.len() as u64);
-        self.runner.registry().encoded(id, Cost { bytes_sent: bytes, ..Cost::cpu(cpu) }, now);
-        self.runner.pool().charge(&share, Cost::sent(bytes).core_time());
+        self.runner.registry().record_encoding(id, Cost { bytes_sent: bytes, ..Cost::cpu(cpu) }, now);
+        self.runner.pool().charge(&share, Cost::network(bytes).core_time());
         node.traffic.lock().add(metas.iter().map(|meta| meta.rows).sum(), bytes, now);
         let checksum = data.checksum();
-        Ok(ChunkMessage { chunks: metas, checksum, data, partial, schema: head, tables_version, total_chunks, footer })
+        Ok(ChunkMessage {
+            chunks: metas,
+            checksum,
+            data,
+            partial,
+            schema: encoded_schema,
+            tables_version,
+            total_chunks,
+            footer,
+        })
     }
 
     /// Runs a query's work on the CPU pool under its share, and returns the output and the CPU time.
@@ -417,7 +426,7 @@ impl QueryService {
     ) -> Result<(T, Duration), Failure> {
         let (sender, receiver) = oneshot::channel();
         let clock = Arc::clone(&self.runner.relay.work_clock);
-        let backlog = self.runner.billing.backlog(share);
+        let backlog = self.runner.billing.register_backlog(share);
         let job = Box::new(move || {
             let _backlog = backlog;
             // The reader has disconnected.
@@ -447,8 +456,8 @@ impl QueryService {
 
     /// Bills a query for the bytes that a frontend sends.
     pub fn bill_sent(&self, id: QueryId, bytes: u64) {
-        self.runner.registry().charge(id, Cost::sent(bytes), 0);
-        self.runner.pool().charge(&self.runner.billing.scheduling_share(id), Cost::sent(bytes).core_time());
+        self.runner.registry().charge(id, Cost::network(bytes), 0);
+        self.runner.pool().charge(&self.runner.billing.scheduling_share(id), Cost::network(bytes).core_time());
     }
 
     fn encode_failure(&self, error: &dyn std::error::Error) -> Failure {
@@ -458,11 +467,11 @@ impl QueryService {
 
 /// Returns whether a chunk can be encoded without decoding a large block, of which its rows may be a small part.
 fn has_small_blocks(chunk: &Chunk) -> bool {
-    let read = |slice: &RowSlice| match slice {
+    let block_bytes = |slice: &RowSlice| match slice {
         RowSlice::Batch(_) => 0,
         RowSlice::Packed { block, .. } => block.bytes().len() as u64,
     };
-    chunk.slices.iter().map(read).sum::<u64>() <= INLINE_ENCODE_BYTES_MAX
+    chunk.slices.iter().map(block_bytes).sum::<u64>() <= INLINE_ENCODE_BYTES_MAX
 }
 
 /// The next message of a stream, encoded while the previous one is being sent. On a busy node, encoding waits for the

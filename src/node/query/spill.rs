@@ -5,7 +5,7 @@ use std::io;
 use std::sync::Arc;
 
 use arrow::datatypes::SchemaRef;
-use overlay_columnar::encoding::size::{Portion, TooLarge, portions};
+use overlay_columnar::encoding::size::{Portion, PortionError, split_into_portions};
 use overlay_columnar::encoding::{self, Encoding};
 use overlay_columnar::{Chunk, RowSlice};
 use overlay_core::api::failure::Failure;
@@ -80,13 +80,14 @@ impl ResultSpiller {
         rows_estimate: Option<u64>,
         meter: &Meter,
     ) -> Result<Arc<dyn Encoding>, Failure> {
-        let unknown = || self.node.fail(Reason::Encoding, format!("unknown encoding {}", spec.encoding));
-        let encoding: Arc<dyn Encoding> = encoding::by_name(spec.encoding).map(Arc::from).ok_or_else(unknown)?;
+        let unknown_encoding = || self.node.fail(Reason::Encoding, format!("unknown encoding {}", spec.encoding));
+        let encoding: Arc<dyn Encoding> =
+            encoding::by_name(spec.encoding).map(Arc::from).ok_or_else(unknown_encoding)?;
         let chunking = ChunkingParams {
             strategy: Arc::clone(&self.chunking),
-            estimate: rows_estimate.unwrap_or(0),
+            rows_estimate: rows_estimate.unwrap_or(0),
             limit: spec.limit,
-            base: self.node.membership.config().strategies.chunk_size as usize,
+            chunk_size: self.node.membership.config().strategies.chunk_size as usize,
             chunk_rows_max: self.node.membership.config().limits.chunk_rows_max as usize,
             encoding: Arc::clone(&encoding),
         };
@@ -106,18 +107,20 @@ impl ResultSpiller {
         if self.registry.lock().next_spill(id).is_none() {
             return;
         }
-        let _guard = self.files.spilling.lock().await;
+        let _guard = self.files.spill_lock.lock().await;
         loop {
-            let Some(SpillCandidate { id: from, end, portion }) = self.registry.lock().next_spill(id) else { return };
+            let Some(SpillCandidate { id: source_id, end, portion }) = self.registry.lock().next_spill(id) else {
+                return;
+            };
             let start = self.node.now();
             let payload = SpillRows::new(&portion);
             meter.add(Usage { cpu: self.node.now().since(start), ..Usage::default() });
-            let written = match payload {
-                Ok(payload) => self.writer(from).write(payload).await,
+            let write_result = match payload {
+                Ok(payload) => self.writer(source_id).write(payload).await,
                 Err(error) => Err(io::Error::other(error)),
             };
-            match written {
-                Ok(Some(batch)) => self.registry.lock().mark_spilled(from, end, batch),
+            match write_result {
+                Ok(Some(batch)) => self.registry.lock().mark_spilled(source_id, end, batch),
                 Ok(None) => return,
                 Err(error) => {
                     tracing::warn!(%error, folder = %self.files.dir.display(), "cannot spill result rows to disk");
@@ -137,7 +140,7 @@ impl ResultSpiller {
         meter: &Meter,
     ) -> Result<(), Failure> {
         let start = self.node.now();
-        let portions = portions(rows, encoding).map_err(|error| self.too_large(&error))?;
+        let portions = split_into_portions(rows, encoding).map_err(|error| self.too_large_failure(&error))?;
         meter.add(Usage { cpu: self.node.now().since(start), ..Usage::default() });
         for portion in portions {
             self.store_portion(portion, partial, writer, meter).await?;
@@ -165,9 +168,9 @@ impl ResultSpiller {
         }
     }
 
-    fn too_large(&self, error: &TooLarge) -> Failure {
+    fn too_large_failure(&self, error: &PortionError) -> Failure {
         match error {
-            TooLarge::Row { .. } => self.node.fail(Reason::RowBytes, error.to_string()),
+            PortionError::Row { .. } => self.node.fail(Reason::RowBytes, error.to_string()),
             _ => self.node.fail(Reason::Encoding, error.to_string()),
         }
     }
@@ -196,8 +199,8 @@ impl ResultSpiller {
             let chunk = plan.load(&mut cache).map_err(|error| self.load_failure(&error))?;
             return Ok((chunk, cache));
         }
-        let read = self.files.runtime.spawn_blocking(move || plan.load(&mut cache).map(|chunk| (chunk, cache)));
-        match read.await {
+        let read_task = self.files.runtime.spawn_blocking(move || plan.load(&mut cache).map(|chunk| (chunk, cache)));
+        match read_task.await {
             Ok(loaded) => loaded.map_err(|error| self.load_failure(&error)),
             // The runtime is shutting down with the node.
             Err(_) => Err(self.node.fail(Reason::Ending, format!("{} is shutting down", self.node.me()))),

@@ -31,49 +31,49 @@ const DIR_NAME: &str = "spool";
 /// A node's spill directory.
 pub struct SpillDirectory {
     pub dir: PathBuf,
-    space: Arc<SpillBudget>,
+    budget: Arc<SpillBudget>,
     disk: Disk,
     /// A runtime whose threads may block.
     pub runtime: Handle,
-    files: AtomicU64,
+    next_file_number: AtomicU64,
     /// Held while rows are spilled. Other tasks wait for it, and then find that memory is free.
-    pub spilling: Mutex<()>,
+    pub spill_lock: Mutex<()>,
 }
 
 impl SpillDirectory {
     /// Creates an empty spill directory. Existing files are removed, because no result outlives its process.
-    pub fn open(state: &Path, bytes_max: u64, runtime: Handle, disk: &Disk) -> Result<SpillDirectory, StateError> {
-        let dir = state.join(DIR_NAME);
-        remove(&dir)
-            .and_then(|()| disk.allow(FileChange::CreateDir, &dir))
+    pub fn open(state_dir: &Path, bytes_max: u64, runtime: Handle, disk: &Disk) -> Result<SpillDirectory, StateError> {
+        let dir = state_dir.join(DIR_NAME);
+        remove_dir_if_exists(&dir)
+            .and_then(|()| disk.check_allowed(FileChange::CreateDir, &dir))
             .and_then(|()| os::create_private_dir(&dir))
             .map_err(|source| StateError::Io { path: dir.clone(), source })?;
-        let space = Arc::new(SpillBudget::new(bytes_max));
+        let budget = Arc::new(SpillBudget::new(bytes_max));
         Ok(SpillDirectory {
             dir,
-            space,
+            budget,
             disk: disk.clone(),
             runtime,
-            files: AtomicU64::new(0),
-            spilling: Mutex::default(),
+            next_file_number: AtomicU64::new(0),
+            spill_lock: Mutex::default(),
         })
     }
 
     /// Returns the disk space budget.
-    pub fn space(&self) -> &Arc<SpillBudget> {
-        &self.space
+    pub fn budget(&self) -> &Arc<SpillBudget> {
+        &self.budget
     }
 
     /// Removes all files at shutdown. Files that cannot be removed now are removed at the next start.
     pub fn clear(&self) {
-        if let Err(error) = remove(&self.dir) {
+        if let Err(error) = remove_dir_if_exists(&self.dir) {
             tracing::warn!(%error, "cannot remove the spill directory");
         }
     }
 }
 
 /// Removes a directory if it exists.
-pub(crate) fn remove(dir: &Path) -> io::Result<()> {
+pub(crate) fn remove_dir_if_exists(dir: &Path) -> io::Result<()> {
     match fs::remove_dir_all(dir) {
         Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error),
         _ => Ok(()),
@@ -83,9 +83,9 @@ pub(crate) fn remove(dir: &Path) -> io::Result<()> {
 /// One spill file of one result.
 struct DiskSpillFile {
     path: PathBuf,
-    /// The bytes reserved from `space`.
+    /// The bytes reserved from `budget`.
     bytes: AtomicU64,
-    space: Arc<SpillBudget>,
+    budget: Arc<SpillBudget>,
     runtime: Handle,
 }
 
@@ -101,7 +101,7 @@ impl SpillFile for DiskSpillFile {
 
 impl Drop for DiskSpillFile {
     fn drop(&mut self) {
-        self.space.release(self.bytes.load(Ordering::Acquire));
+        self.budget.release(self.bytes.load(Ordering::Acquire));
         let path = std::mem::take(&mut self.path);
         // Removing a large file is slow, and the last handle may be dropped anywhere, even under a lock.
         self.runtime.spawn_blocking(move || {
@@ -128,15 +128,15 @@ impl<'a> SpillFileWriter<'a> {
     }
 
     /// Returns the current file, or a new one if it is full.
-    fn file(&mut self) -> Arc<DiskSpillFile> {
+    fn current_file(&mut self) -> Arc<DiskSpillFile> {
         if let Some(file) = self.file.as_ref().filter(|file| file.bytes.load(Ordering::Acquire) < FILE_BYTES_MAX) {
             return Arc::clone(file);
         }
-        let number = self.directory.files.fetch_add(1, Ordering::Relaxed);
+        let number = self.directory.next_file_number.fetch_add(1, Ordering::Relaxed);
         let file = Arc::new(DiskSpillFile {
             path: self.directory.dir.join(format!("{}-{number}.rows", self.id)),
             bytes: AtomicU64::new(0),
-            space: Arc::clone(&self.directory.space),
+            budget: Arc::clone(&self.directory.budget),
             runtime: self.directory.runtime.clone(),
         });
         self.file = Some(Arc::clone(&file));
@@ -146,19 +146,19 @@ impl<'a> SpillFileWriter<'a> {
     /// Writes a batch. Returns `None` if the disk budget is exhausted.
     pub async fn write(&mut self, payload: SpillRows) -> io::Result<Option<SpilledBatch>> {
         let length = payload.bytes().len() as u64;
-        if !self.directory.space.try_reserve(length) {
+        if !self.directory.budget.try_reserve(length) {
             return Ok(None);
         }
-        let file = self.file();
+        let file = self.current_file();
         // Count the bytes before writing, so that a partial write is accounted for in full.
         let offset = file.bytes.fetch_add(length, Ordering::AcqRel);
         let disk = self.directory.disk.clone();
-        let written = self.directory.runtime.spawn_blocking(move || {
-            disk.allow(FileChange::Write, &file.path)?;
-            let mut open = os::append_to_private_file(&file.path)?;
-            open.write_all(payload.bytes())?;
-            Ok(payload.written(file, offset))
+        let write_task = self.directory.runtime.spawn_blocking(move || {
+            disk.check_allowed(FileChange::Write, &file.path)?;
+            let mut handle = os::append_to_private_file(&file.path)?;
+            handle.write_all(payload.bytes())?;
+            Ok(payload.to_spilled_batch(file, offset))
         });
-        written.await.map_err(io::Error::other)?.map(Some)
+        write_task.await.map_err(io::Error::other)?.map(Some)
     }
 }

@@ -27,7 +27,7 @@ pub struct NodeContext {
     pub address: String,
     pub fingerprint: Fingerprint,
     /// The number of scans running on behalf of neighbours.
-    pub scans: AtomicUsize,
+    pub running_scans: AtomicUsize,
     /// The rate of outgoing rows and bytes.
     pub traffic: Mutex<Traffic>,
     /// Set to `Some(graceful)` when shutdown is requested.
@@ -35,6 +35,7 @@ pub struct NodeContext {
 }
 
 impl NodeContext {
+    /// Returns this node's id.
     pub fn me(&self) -> &NodeId {
         self.membership.me()
     }
@@ -45,12 +46,12 @@ impl NodeContext {
 
     /// Creates a failure attributed to this node.
     pub fn fail(&self, reason: Reason, message: impl Into<String>) -> Failure {
-        Failure::new(reason, message).at(self.me())
+        Failure::new(reason, message).with_node(self.me())
     }
 
-    /// Fails with the Leader's id and address unless this node leads. `action` describes the operation in the passive
-    /// voice, such as `datasets are changed`.
-    pub fn check_leads(&self, action: &str) -> Result<(), Failure> {
+    /// Fails with the Leader's id and address unless this node is the Leader. `action` describes the operation in the
+    /// passive voice, such as `datasets are changed`.
+    pub fn ensure_leader(&self, action: &str) -> Result<(), Failure> {
         if self.membership.is_leader() {
             return Ok(());
         }
@@ -59,11 +60,11 @@ impl NodeContext {
         Err(self.fail(Reason::NotTheLeader, message))
     }
 
-    /// Like [`NodeContext::check_leads`], but also waits until this node has synchronised with the cluster.
-    pub async fn until_leading(&self, action: &str) -> Result<(), Failure> {
-        self.check_leads(action)?;
-        self.membership.until_synchronized(AGREEMENT_TIMEOUT).await?;
-        self.check_leads(action)
+    /// Like [`NodeContext::ensure_leader`], but also waits until this node has synchronised with the cluster.
+    pub async fn ensure_synchronized_leader(&self, action: &str) -> Result<(), Failure> {
+        self.ensure_leader(action)?;
+        self.membership.wait_until_synchronized(AGREEMENT_TIMEOUT).await?;
+        self.ensure_leader(action)
     }
 
     /// Returns whether shutdown has been requested.
@@ -74,8 +75,8 @@ impl NodeContext {
     /// Generates an unguessable id.
     pub fn new_query_id(&self) -> Result<QueryId, Failure> {
         let mut bytes = [0; 16];
-        let filled = (self.entropy)(&mut bytes);
-        filled.map_err(|error| self.fail(Reason::Random, format!("cannot obtain random bytes: {error}")))?;
+        let fill_result = (self.entropy)(&mut bytes);
+        fill_result.map_err(|error| self.fail(Reason::Random, format!("cannot obtain random bytes: {error}")))?;
         Ok(QueryId(u128::from_be_bytes(bytes)))
     }
 

@@ -9,7 +9,7 @@ use std::sync::Arc;
 
 use overlay_core::moment::Moment;
 use overlay_ingest::Disk;
-use overlay_scheduler::cpu_pool::{CpuPool, Workers, charged_by};
+use overlay_scheduler::cpu_pool::{CpuPool, Workers, timed_runner};
 use overlay_scheduler::executor::Clock;
 use overlay_transport::connector::{SharedConnector, Tcp};
 use overlay_transport::datagrams::{DatagramNetwork, Udp};
@@ -76,21 +76,23 @@ impl Environment {
 
 impl Threads {
     /// Creates the pool for scans.
-    pub(crate) fn scan_pool(self, width: usize, clock: &Clock) -> io::Result<CpuPool> {
-        let (workers, perform) = match self {
+    pub(crate) fn scan_pool(self, thread_count: usize, clock: &Clock) -> io::Result<CpuPool> {
+        let (workers, job_runner) = match self {
             Threads::Dedicated => {
-                let workers = Workers::start(width, threads::init_scan_thread).map_err(io::Error::other)?;
-                (workers, threads::charged_by_cpu_time(Arc::clone(clock)))
+                let workers = Workers::start(thread_count, threads::init_scan_thread).map_err(io::Error::other)?;
+                (workers, threads::cpu_time_job_runner(Arc::clone(clock)))
             }
-            Threads::Shared => (Workers::Tasks { runtime: Handle::current(), width }, charged_by(Arc::clone(clock))),
+            Threads::Shared => {
+                (Workers::Tasks { runtime: Handle::current(), width: thread_count }, timed_runner(Arc::clone(clock)))
+            }
         };
-        Ok(CpuPool::with_workers(workers, perform, Arc::clone(clock)))
+        Ok(CpuPool::with_workers(workers, job_runner, Arc::clone(clock)))
     }
 
     /// Creates the runtime for plans.
-    pub(crate) fn plan_runtime(self, width: usize) -> io::Result<SideRuntime> {
+    pub(crate) fn plan_runtime(self, thread_count: usize) -> io::Result<SideRuntime> {
         match self {
-            Threads::Dedicated => SideRuntime::for_plans(width),
+            Threads::Dedicated => SideRuntime::for_plans(thread_count),
             Threads::Shared => Ok(SideRuntime::Shared(Handle::current())),
         }
     }
@@ -104,7 +106,7 @@ impl Threads {
     }
 
     /// Runs work that may block on the disk, without blocking other tasks.
-    pub(crate) async fn blocking<T: Send + 'static>(
+    pub(crate) async fn run_blocking<T: Send + 'static>(
         self,
         work: impl FnOnce() -> T + Send + 'static,
     ) -> Result<T, JoinError> {

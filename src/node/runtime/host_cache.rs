@@ -29,11 +29,12 @@ const INSERTS_MAX: usize = 4;
 /// The cache uses at most the memory of the machine or container divided by this number.
 const MEMORY_DIVISOR: u64 = 4;
 
-/// Returns the cache's name. It identifies the build and the cluster, because others may produce different results.
-fn name(config: &Config) -> String {
-    let built = std::env::current_exe().and_then(std::fs::metadata).and_then(|program| program.modified());
-    let built = built.ok().and_then(|at| at.duration_since(UNIX_EPOCH).ok()).unwrap_or_default();
-    format!("{}-{}-{}", env!("CARGO_PKG_VERSION"), built.as_secs(), fingerprint(config))
+/// Returns the cache's name. It identifies the build and the cluster, because another build or cluster may produce
+/// different results.
+fn cache_name(config: &Config) -> String {
+    let modified_at = std::env::current_exe().and_then(std::fs::metadata).and_then(|program| program.modified());
+    let build_time = modified_at.ok().and_then(|at| at.duration_since(UNIX_EPOCH).ok()).unwrap_or_default();
+    format!("{}-{}-{}", env!("CARGO_PKG_VERSION"), build_time.as_secs(), fingerprint(config))
 }
 
 /// Returns the size limit of this host's cache.
@@ -46,15 +47,15 @@ type FlightKey = (CacheKey, Option<Team>);
 
 /// Opens the cache of this configuration's local nodes; see [`CacheReader::open`].
 pub fn open(config: &Config) -> io::Result<CacheReader> {
-    CacheReader::open(&HostDirectory::open(&config.state_dir)?, &name(config))
+    CacheReader::open(&HostDirectory::open(&config.state_dir)?, &cache_name(config))
 }
 
 /// A node's handle to the host cache.
 pub(crate) struct HostCache {
     pub writer: CacheWriter,
-    inserts: Arc<Semaphore>,
+    insert_permits: Arc<Semaphore>,
     /// The budget for rows recorded for future entries, in bytes: enough for [`INSERTS_MAX`] entries of maximum size.
-    recorded: Arc<Semaphore>,
+    recording_budget: Arc<Semaphore>,
     /// The keys being computed. At most one per running query or pending insert.
     flights: Mutex<BTreeMap<FlightKey, watch::Sender<()>>>,
     hits: AtomicU64,
@@ -78,27 +79,27 @@ impl HostCache {
     pub fn join(config: &Config) -> Option<Arc<HostCache>> {
         let bytes_max = Some(bytes_max(config)).filter(|bytes| *bytes > 0)?;
         let limits = CacheLimits { bytes_max, ttl: Duration::from_millis(config.host_cache.ttl_ms) };
-        let joined =
-            HostDirectory::create(&config.state_dir).and_then(|dir| CacheWriter::join(dir, &name(config), limits));
-        let writer = joined
+        let join_result = HostDirectory::create(&config.state_dir)
+            .and_then(|dir| CacheWriter::join(dir, &cache_name(config), limits));
+        let writer = join_result
             .inspect_err(|error| tracing::warn!(%error, "cannot open the host cache; continuing without it"))
             .ok()?;
-        let recorded = Arc::new(Semaphore::new(writer.entry_bytes_max() as usize * INSERTS_MAX));
+        let recording_budget = Arc::new(Semaphore::new(writer.entry_bytes_max() as usize * INSERTS_MAX));
         let (flights, hits, misses) = Default::default();
-        let inserts = Arc::new(Semaphore::new(INSERTS_MAX));
-        Some(Arc::new(HostCache { writer, inserts, recorded, flights, hits, misses }))
+        let insert_permits = Arc::new(Semaphore::new(INSERTS_MAX));
+        Some(Arc::new(HostCache { writer, insert_permits, recording_budget, flights, hits, misses }))
     }
 
     /// Returns this node's hit and miss counts.
-    pub fn lookups(&self) -> (u64, u64) {
+    pub fn hits_and_misses(&self) -> (u64, u64) {
         (self.hits.load(Ordering::Relaxed), self.misses.load(Ordering::Relaxed))
     }
 
     /// Returns the entry for a key, if there is one.
     pub fn look_up(&self, key: &CacheKey) -> Option<Bytes> {
-        let found = self.writer.get(key);
-        (if found.is_some() { &self.hits } else { &self.misses }).fetch_add(1, Ordering::Relaxed);
-        found
+        let entry = self.writer.get(key);
+        (if entry.is_some() { &self.hits } else { &self.misses }).fetch_add(1, Ordering::Relaxed);
+        entry
     }
 
     /// Claims a key before a lookup. Returns a guard if no other request is computing the key. Otherwise waits for that
@@ -123,7 +124,7 @@ impl HostCache {
         flight: Option<FlightGuard>,
         encode: impl FnOnce() -> Option<Vec<Bytes>> + Send + 'static,
     ) {
-        let Ok(permit) = Arc::clone(&self.inserts).try_acquire_owned() else { return };
+        let Ok(permit) = Arc::clone(&self.insert_permits).try_acquire_owned() else { return };
         tokio::task::spawn_blocking(move || {
             if let Some(Err(error)) = encode().map(|content| self.writer.insert(&key, &content)) {
                 tracing::debug!(%error, "cannot write an entry to the host cache");
@@ -145,6 +146,6 @@ impl ScanCache for HostCache {
     }
 
     fn reservation(&self) -> RecordingReservation {
-        RecordingReservation::new(Arc::clone(&self.recorded), self.writer.entry_bytes_max() as usize)
+        RecordingReservation::new(Arc::clone(&self.recording_budget), self.writer.entry_bytes_max() as usize)
     }
 }

@@ -19,7 +19,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::config::Config;
 
-const FILE: &str = "lessons.json";
+const FILE_NAME: &str = "lessons.json";
 /// How often a node reads the file.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
@@ -35,14 +35,14 @@ pub struct Lessons {
 }
 
 fn path(config: &Config) -> PathBuf {
-    config.state_dir.join(FILE)
+    config.state_dir.join(FILE_NAME)
 }
 
 impl Lessons {
     /// Reads the current faults. There are none if the file does not exist.
     pub fn read(config: &Config) -> io::Result<Lessons> {
         match fs::read(path(config)) {
-            Ok(text) => serde_json::from_slice(&text).map_err(io::Error::other),
+            Ok(bytes) => serde_json::from_slice(&bytes).map_err(io::Error::other),
             Err(error) if error.kind() == ErrorKind::NotFound => Ok(Lessons::default()),
             Err(error) => Err(error),
         }
@@ -91,7 +91,7 @@ impl Lessons {
         (!faults.is_empty()).then(|| faults.join(", "))
     }
 
-    fn between(&self, a: &NodeId, b: &NodeId) -> LinkFault {
+    fn fault_between(&self, a: &NodeId, b: &NodeId) -> LinkFault {
         let link = Link::between(a, b);
         let (low, high) = link.ends();
         let delay = |node| self.slow.get(node).copied().unwrap_or(0);
@@ -108,18 +108,21 @@ pub struct ActiveLessons(Arc<Mutex<Lessons>>);
 
 impl ActiveLessons {
     /// Wraps a connector so that connections between two nodes are subject to the active faults.
-    pub fn disturb(&self, me: &NodeId, peer: &NodeId, connector: SharedConnector) -> SharedConnector {
+    pub fn wrap_connector(&self, me: &NodeId, peer: &NodeId, connector: SharedConnector) -> SharedConnector {
         let (active, me, peer) = (self.clone(), me.clone(), peer.clone());
-        Arc::new(FaultyConnector { connector, current_fault: Arc::new(move || active.0.lock().between(&me, &peer)) })
+        Arc::new(FaultyConnector {
+            connector,
+            current_fault: Arc::new(move || active.0.lock().fault_between(&me, &peer)),
+        })
     }
 
     /// Returns whether the link between two nodes is cut.
     pub fn is_cut(&self, me: &NodeId, peer: &NodeId) -> bool {
-        self.0.lock().between(me, peer).is_cut
+        self.0.lock().fault_between(me, peer).is_cut
     }
 
     /// Polls the file until the node stops.
-    pub async fn follow(self, config: Arc<Config>) -> std::convert::Infallible {
+    pub async fn poll_file(self, config: Arc<Config>) -> std::convert::Infallible {
         loop {
             // An unreadable file is being replaced or is invalid; keep the previous faults.
             if let Ok(lessons) = Lessons::read(&config) {

@@ -1,8 +1,8 @@
 //! Stores a large value that changes in small steps, as a snapshot followed by a log of changes.
 //!
-//! The file has one JSON value per line. The first line is the snapshot and is replaced atomically; each further line is
-//! a change and is appended and synced. Once the changes outgrow the snapshot the file is rewritten, so the amortised
-//! cost of a change is proportional to its own size.
+//! The file has one JSON value per line. The first line is the snapshot and is replaced atomically; each further line
+//! is a change and is appended and synced. Once the changes outgrow the snapshot the file is rewritten, so the
+//! amortised cost of a change is proportional to its own size.
 
 use std::io::ErrorKind;
 use std::path::PathBuf;
@@ -22,8 +22,8 @@ pub struct Journal {
     path: PathBuf,
     disk: Disk,
     /// Bytes that may still be appended; 0 if the next write must be a snapshot.
-    capacity: usize,
-    is_behind: bool,
+    remaining_bytes: usize,
+    last_write_failed: bool,
 }
 
 /// The snapshot of a journal and the changes that follow it.
@@ -39,33 +39,36 @@ impl Journal {
         path: PathBuf,
         disk: &Disk,
     ) -> Result<(Journal, Replay<S, C>), StateError> {
-        let mut journal = Journal { path, disk: disk.clone(), capacity: 0, is_behind: false };
-        let text = match std::fs::read(&journal.path) {
-            Ok(text) => text,
+        let mut journal = Journal { path, disk: disk.clone(), remaining_bytes: 0, last_write_failed: false };
+        let contents = match std::fs::read(&journal.path) {
+            Ok(contents) => contents,
             Err(error) if error.kind() == ErrorKind::NotFound => return Ok((journal, None)),
             Err(source) => return Err(StateError::Io { path: journal.path, source }),
         };
-        let mut lines = text.split_inclusive(|byte| *byte == b'\n');
-        let first = lines.next().unwrap_or_default();
-        let snapshot = serde_json::from_slice(first).map_err(|error| journal.corrupt(format!("line 1: {error}")))?;
-        let change = |(line, number)| {
-            serde_json::from_slice(line).map_err(|error| journal.corrupt(format!("line {number}: {error}")))
+        let mut lines = contents.split_inclusive(|byte| *byte == b'\n');
+        let snapshot_line = lines.next().unwrap_or_default();
+        let snapshot = serde_json::from_slice(snapshot_line)
+            .map_err(|error| journal.corruption_error(format!("line 1: {error}")))?;
+        let parse_change = |(line, number)| {
+            serde_json::from_slice(line).map_err(|error| journal.corruption_error(format!("line {number}: {error}")))
         };
-        let changes = lines.filter(|line| line.ends_with(b"\n")).zip(2..).map(change).collect::<Result<_, _>>()?;
-        if text.ends_with(b"\n") {
-            journal.capacity = first.len().max(CHANGES_BYTES_MIN).saturating_sub(text.len() - first.len());
+        let changes =
+            lines.filter(|line| line.ends_with(b"\n")).zip(2..).map(parse_change).collect::<Result<_, _>>()?;
+        if contents.ends_with(b"\n") {
+            journal.remaining_bytes =
+                snapshot_line.len().max(CHANGES_BYTES_MIN).saturating_sub(contents.len() - snapshot_line.len());
         }
         Ok((journal, Some((snapshot, changes))))
     }
 
     /// Returns the error for content that cannot be used.
-    pub fn corrupt(&self, what: String) -> StateError {
-        StateError::Corrupt { path: self.path.clone(), what }
+    pub fn corruption_error(&self, detail: String) -> StateError {
+        StateError::Corrupt { path: self.path.clone(), what: detail }
     }
 
-    /// Returns whether the last write failed, so that the file lacks changes until the next write succeeds.
-    pub fn is_behind(&self) -> bool {
-        self.is_behind
+    /// Returns whether the last write failed, in which case the file lacks changes until the next write succeeds.
+    pub fn last_write_failed(&self) -> bool {
+        self.last_write_failed
     }
 
     /// Stores a change durably. `snapshot` returns the whole value with the change applied.
@@ -74,30 +77,30 @@ impl Journal {
         change: &impl Serialize,
         snapshot: impl FnOnce() -> S,
     ) -> Result<(), StateError> {
-        let line = self.line(change)?;
-        let Some(capacity) = self.capacity.checked_sub(line.len()) else { return self.rewrite(&snapshot()) };
-        let appended = self.disk.append(&self.path, &line);
-        self.finish(appended, capacity)
+        let line = self.encode_line(change)?;
+        let Some(capacity) = self.remaining_bytes.checked_sub(line.len()) else { return self.rewrite(&snapshot()) };
+        let write_result = self.disk.append(&self.path, &line);
+        self.finish_write(write_result, capacity)
     }
 
     /// Replaces the file with a snapshot.
     pub fn rewrite(&mut self, snapshot: &impl Serialize) -> Result<(), StateError> {
-        let line = self.line(snapshot)?;
-        let replaced = self.disk.replace(&self.path, &line);
-        self.finish(replaced, line.len().max(CHANGES_BYTES_MIN))
+        let line = self.encode_line(snapshot)?;
+        let write_result = self.disk.replace(&self.path, &line);
+        self.finish_write(write_result, line.len().max(CHANGES_BYTES_MIN))
     }
 
-    fn line(&self, value: &impl Serialize) -> Result<Vec<u8>, StateError> {
-        let mut line = serde_json::to_vec(value).map_err(|error| self.corrupt(error.to_string()))?;
+    fn encode_line(&self, value: &impl Serialize) -> Result<Vec<u8>, StateError> {
+        let mut line = serde_json::to_vec(value).map_err(|error| self.corruption_error(error.to_string()))?;
         line.push(b'\n');
         Ok(line)
     }
 
-    fn finish(&mut self, written: std::io::Result<()>, capacity: usize) -> Result<(), StateError> {
-        self.is_behind = written.is_err();
+    fn finish_write(&mut self, write_result: std::io::Result<()>, capacity: usize) -> Result<(), StateError> {
+        self.last_write_failed = write_result.is_err();
         // A failed append may have left part of a line.
-        self.capacity = if self.is_behind { 0 } else { capacity };
-        written.map_err(|source| StateError::Io { path: self.path.clone(), source })
+        self.remaining_bytes = if self.last_write_failed { 0 } else { capacity };
+        write_result.map_err(|source| StateError::Io { path: self.path.clone(), source })
     }
 }
 
@@ -151,7 +154,7 @@ mod tests {
         let (mut journal, mut list) = open(&path, &disk).unwrap();
         for (item, fails) in [("one", false), ("two", true), ("three", false)] {
             is_full.store(fails, Ordering::Relaxed);
-            assert_eq!((push(&mut journal, &mut list, item).is_err(), journal.is_behind()), (fails, fails));
+            assert_eq!((push(&mut journal, &mut list, item).is_err(), journal.last_write_failed()), (fails, fails));
         }
         assert_eq!(open(&path, &disk).unwrap().1, list);
     }

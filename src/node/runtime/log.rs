@@ -15,20 +15,22 @@ use super::os::file_identity;
 
 /// The log directory, relative to the working directory.
 pub const LOG_DIR: &str = "logs";
-/// The size at which a log file is rotated. Three old files are retained.
+/// The size at which a log file is rotated.
 pub const LOG_BYTES_MAX: usize = 8 << 20;
-pub const LOGS_KEPT: usize = 3;
+/// The number of rotated files that are retained.
+pub const ROTATED_FILES_MAX: usize = 3;
 
-/// The maximum number of existing lines returned to one reader. `PAST_BYTES_MAX` limits the bytes searched for them.
+/// The maximum number of existing lines returned to one reader.
 pub const LINES_MAX: u32 = 10_000;
-const PAST_BYTES_MAX: u64 = 4 << 20;
+/// The maximum number of bytes searched for existing lines.
+const SEARCH_BYTES_MAX: u64 = 4 << 20;
 /// Longer lines are truncated to limit memory use.
 const LINE_BYTES_MAX: usize = 16 << 10;
 /// The number of bytes read at a time.
 const BLOCK_BYTES: usize = 64 << 10;
 
 /// Returns the path of a node's log, relative to the working directory.
-pub fn path_of(id: &NodeId) -> PathBuf {
+pub fn log_path(id: &NodeId) -> PathBuf {
     Path::new(LOG_DIR).join(format!("{id}.log"))
 }
 
@@ -47,14 +49,14 @@ impl LogReader {
     /// Opens the log before its last `lines` lines. Fewer are returned if the log is shorter or they exceed 4 MiB.
     pub fn open(path: &Path, lines: u32) -> io::Result<LogReader> {
         let newest = File::open(path)?;
-        let older = (1..=LOGS_KEPT).map_while(|age| File::open(rotated_path(path, age)).ok());
+        let older = (1..=ROTATED_FILES_MAX).map_while(|age| File::open(rotated_path(path, age)).ok());
         let mut remaining = lines.min(LINES_MAX);
-        let mut budget = PAST_BYTES_MAX;
+        let mut budget = SEARCH_BYTES_MAX;
         let mut at_end = true;
         let mut start = None;
         for mut file in std::iter::once(newest).chain(older) {
-            let from = search_back(&mut file, &mut remaining, &mut budget, &mut at_end)?;
-            let (found, position) = (from.is_some() || budget == 0, from.unwrap_or(0));
+            let offset = search_back(&mut file, &mut remaining, &mut budget, &mut at_end)?;
+            let (found, position) = (offset.is_some() || budget == 0, offset.unwrap_or(0));
             start = Some((file, position));
             if found {
                 break;
@@ -80,12 +82,12 @@ impl LogReader {
                     self.partial_line.clear();
                     continue;
                 }
-                let Some((next, lost)) = self.next_file()? else { break };
+                let Some((next, has_gap)) = self.next_file()? else { break };
                 // Read any data written between the previous read and the rotation.
                 count = self.file.read(&mut block)?;
                 if count == 0 {
                     lines.extend(self.take_partial_line());
-                    if lost {
+                    if has_gap {
                         lines.push("(lines are missing here: the log was rotated faster than it was read)".to_owned());
                     }
                     self.file = next;
@@ -124,7 +126,7 @@ impl LogReader {
     fn next_file(&mut self) -> io::Result<Option<(File, bool)>> {
         let current = file_identity(&self.file)?;
         let candidates: Vec<File> =
-            (0..=LOGS_KEPT).map_while(|age| File::open(rotated_path(&self.path, age)).ok()).collect();
+            (0..=ROTATED_FILES_MAX).map_while(|age| File::open(rotated_path(&self.path, age)).ok()).collect();
         if current.is_none() {
             return self.next_by_length(candidates);
         }

@@ -24,7 +24,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(200);
 /// Serves this process's log to clients.
 pub struct LogStreams {
     path: OnceLock<PathBuf>,
-    readers: Arc<Semaphore>,
+    reader_permits: Arc<Semaphore>,
     /// Becomes true, or loses its sender, when the node stops.
     closing: watch::Receiver<bool>,
 }
@@ -32,7 +32,7 @@ pub struct LogStreams {
 impl LogStreams {
     /// Creates the service without a log file.
     pub fn new(closing: watch::Receiver<bool>) -> LogStreams {
-        LogStreams { path: OnceLock::new(), readers: Arc::new(Semaphore::new(READERS_MAX)), closing }
+        LogStreams { path: OnceLock::new(), reader_permits: Arc::new(Semaphore::new(READERS_MAX)), closing }
     }
 
     /// Sets the path of the log file. Only the first call has an effect.
@@ -46,17 +46,17 @@ impl LogStreams {
         me: &NodeId,
         request: &LogRequest,
     ) -> Result<BoxStream<'static, Result<Vec<String>, Failure>>, Failure> {
-        let fail = |reason, message: String| Failure::new(reason, message).at(me);
+        let fail = |reason, message: String| Failure::new(reason, message).with_node(me);
         if request.node != *me {
-            let shown: String = request.node.as_str().chars().take(64).collect();
-            let message = format!("requested the log of node {shown:?}, but this is node {me}");
+            let requested_node: String = request.node.as_str().chars().take(64).collect();
+            let message = format!("requested the log of node {requested_node:?}, but this is node {me}");
             return Err(fail(Reason::AnotherNode, message));
         }
         let Some(path) = self.path.get() else {
             let message = format!("{me} has no log file because it logs to stderr");
             return Err(fail(Reason::NoLog, message));
         };
-        let Ok(permit) = Arc::clone(&self.readers).try_acquire_owned() else {
+        let Ok(permit) = Arc::clone(&self.reader_permits).try_acquire_owned() else {
             let message = format!("the limit of {READERS_MAX} concurrent log readers is reached");
             return Err(fail(Reason::LogReaders, message));
         };
@@ -65,7 +65,7 @@ impl LogStreams {
         let remaining = (!request.follow).then_some(request.lines.min(LINES_MAX) as usize);
         let (closing, me) = (self.closing.clone(), me.clone());
         let lines = LogCursor { reader: Some(reader), remaining, closing, me, _permit: permit };
-        Ok(stream::unfold(lines, |mut lines| async move { lines.next().await.map(|next| (next, lines)) }).boxed())
+        Ok(stream::unfold(lines, |mut cursor| async move { cursor.next().await.map(|next| (next, cursor)) }).boxed())
     }
 }
 
@@ -92,9 +92,9 @@ impl LogCursor {
                 Ok(Err(error)) => return Some(Err(self.read_failure(&error))),
                 Err(error) => return Some(Err(self.read_failure(&error))),
             };
-            if let Some(left) = &mut self.remaining {
-                lines.truncate(*left);
-                *left -= lines.len();
+            if let Some(remaining) = &mut self.remaining {
+                lines.truncate(*remaining);
+                *remaining -= lines.len();
             }
             if !lines.is_empty() {
                 self.reader = Some(reader);
@@ -112,6 +112,6 @@ impl LogCursor {
     }
 
     fn read_failure(&self, error: &dyn std::error::Error) -> Failure {
-        Failure::new(Reason::Log, format!("cannot read the log: {error}")).at(&self.me)
+        Failure::new(Reason::Log, format!("cannot read the log: {error}")).with_node(&self.me)
     }
 }

@@ -7,9 +7,9 @@ use file_rotate::{ContentLimit, FileRotate};
 
 use super::*;
 
-fn rotating(path: &Path, bytes: usize) -> FileRotate<AppendCount> {
+fn rotating_log(path: &Path, bytes: usize) -> FileRotate<AppendCount> {
     let limit = ContentLimit::BytesSurpassed(bytes);
-    FileRotate::new(path, AppendCount::new(LOGS_KEPT), limit, Compression::None, None)
+    FileRotate::new(path, AppendCount::new(ROTATED_FILES_MAX), limit, Compression::None, None)
 }
 
 fn line(number: usize) -> String {
@@ -33,23 +33,23 @@ fn read_all(reader: &mut LogReader) -> Vec<String> {
 
 #[test]
 fn finds_last_lines_across_files() {
-    for written in [0, 1, 2, 10, 100] {
+    for line_count in [0, 1, 2, 10, 100] {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("A.log");
-        let mut log = rotating(&path, 300);
-        for number in 0..written {
+        let mut log = rotating_log(&path, 300);
+        for number in 0..line_count {
             write(&mut log, number);
         }
-        let retained: Vec<String> = (0..=LOGS_KEPT)
+        let retained: Vec<String> = (0..=ROTATED_FILES_MAX)
             .rev()
             .flat_map(|age| fs::read_to_string(rotated_path(&path, age)))
             .flat_map(|text| text.lines().map(str::to_owned).collect::<Vec<_>>())
             .collect();
-        assert!(written < 100 || retained.len() < written, "the oldest files were deleted");
+        assert!(line_count < 100 || retained.len() < line_count, "the oldest files were deleted");
         for count in [0, 1, 2, 3, 7, 15, 1000] {
             let mut reader = LogReader::open(&path, count).unwrap();
             let expected = &retained[retained.len().saturating_sub(count as usize)..];
-            assert_eq!(read_all(&mut reader), expected, "the last {count} of {written}");
+            assert_eq!(read_all(&mut reader), expected, "the last {count} of {line_count}");
         }
     }
     assert!(LogReader::open(Path::new("none/A.log"), 1).is_err());
@@ -61,21 +61,21 @@ fn reader_follows_rotations() {
         let mut random = fastrand::Rng::with_seed(seed);
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("A.log");
-        let mut log = rotating(&path, 400);
+        let mut log = rotating_log(&path, 400);
         write(&mut log, 0);
         let mut reader = LogReader::open(&path, 0).unwrap();
-        let (mut written, mut read) = (1, Vec::new());
-        while written < 200 {
+        let (mut line_count, mut lines_read) = (1, Vec::new());
+        while line_count < 200 {
             // Only a few rotations happen between reads, so that no file is deleted unread.
             for _ in 0..random.usize(0..20) {
-                write(&mut log, written);
-                written += 1;
+                write(&mut log, line_count);
+                line_count += 1;
             }
-            read.extend(reader.next_lines().unwrap());
+            lines_read.extend(reader.next_lines().unwrap());
         }
-        read.extend(read_all(&mut reader));
-        let expected: Vec<String> = (1..written).map(line).collect();
-        assert_eq!(read, expected, "seed {seed}");
+        lines_read.extend(read_all(&mut reader));
+        let expected: Vec<String> = (1..line_count).map(line).collect();
+        assert_eq!(lines_read, expected, "seed {seed}");
     }
 }
 
@@ -83,23 +83,23 @@ fn reader_follows_rotations() {
 fn reports_lines_lost_to_rotation() {
     let dir = tempfile::tempdir().unwrap();
     let path = dir.path().join("A.log");
-    let mut log = rotating(&path, 400);
+    let mut log = rotating_log(&path, 400);
     write(&mut log, 0);
     let mut reader = LogReader::open(&path, 1).unwrap();
     assert_eq!(read_all(&mut reader), [line(0)]);
     for number in 1..200 {
         write(&mut log, number);
     }
-    let read = read_all(&mut reader);
-    let gap = read.iter().position(|line| line.contains("lines are missing here")).expect("the gap is reported");
+    let lines_read = read_all(&mut reader);
+    let gap = lines_read.iter().position(|line| line.contains("lines are missing here")).expect("the gap is reported");
     let lines = |numbers: std::ops::Range<usize>| numbers.map(line).collect::<Vec<_>>();
-    assert_eq!(read[..gap], lines(1..gap + 1), "the open file is read to its end");
+    assert_eq!(lines_read[..gap], lines(1..gap + 1), "the open file is read to its end");
     assert_eq!(
-        read[gap + 1..],
-        lines(200 - (read.len() - gap - 1)..200),
+        lines_read[gap + 1..],
+        lines(200 - (lines_read.len() - gap - 1)..200),
         "reading continues with the oldest remaining file"
     );
-    assert!(gap > 5 && read.len() > gap + 20 && read.len() < 150, "{gap} {}", read.len());
+    assert!(gap > 5 && lines_read.len() > gap + 20 && lines_read.len() < 150, "{gap} {}", lines_read.len());
 }
 
 #[test]
@@ -109,9 +109,9 @@ fn truncates_long_lines_and_replaces_invalid_utf8() {
     let long = vec![b'y'; 3 * LINE_BYTES_MAX];
     fs::write(&path, [&b"one\r\n"[..], &long, b"\n\xff\xfe two\nbegun"].concat()).unwrap();
     let mut reader = LogReader::open(&path, 10).unwrap();
-    let read = read_all(&mut reader);
-    assert_eq!((read[0].as_str(), read[2].as_str(), read.len()), ("one", "\u{fffd}\u{fffd} two", 3));
-    assert_eq!(read[1].len(), LINE_BYTES_MAX + " …".len());
+    let lines_read = read_all(&mut reader);
+    assert_eq!((lines_read[0].as_str(), lines_read[2].as_str(), lines_read.len()), ("one", "\u{fffd}\u{fffd} two", 3));
+    assert_eq!(lines_read[1].len(), LINE_BYTES_MAX + " …".len());
     assert_eq!(reader.take_partial_line().as_deref(), Some("begun"));
     fs::write(&path, "anew\n").unwrap();
     assert_eq!(read_all(&mut reader), ["anew"], "a file that was truncated in place is read from its start");
@@ -123,7 +123,7 @@ fn limits_search_in_large_log() {
     let path = dir.path().join("A.log");
     let text: String = (0..).map(|number| format!("{number:0>1000}\n")).take(6000).collect();
     fs::write(&path, text).unwrap();
-    let read = read_all(&mut LogReader::open(&path, LINES_MAX).unwrap());
-    assert!((4000..4200).contains(&read.len()), "{}", read.len());
-    assert!(read.iter().all(|line| line.len() == 1000), "no partial line is returned");
+    let lines_read = read_all(&mut LogReader::open(&path, LINES_MAX).unwrap());
+    assert!((4000..4200).contains(&lines_read.len()), "{}", lines_read.len());
+    assert!(lines_read.iter().all(|line| line.len() == 1000), "no partial line is returned");
 }

@@ -19,9 +19,7 @@ use crate::leader::query_registry::QueryRegistry;
 /// second.
 const RETRY_AFTER: Duration = Duration::from_secs(1);
 
-/// Rejects and ends SQL statements when the process is short of memory.
-///
-/// Invariant: it does nothing before [`MemoryMonitor::enable`], since the process may be shared with other nodes.
+/// Rejects and aborts SQL statements when the process is low on memory.
 pub struct MemoryMonitor {
     node: Arc<NodeContext>,
     registry: Arc<GuardedState<QueryRegistry>>,
@@ -45,13 +43,13 @@ impl MemoryMonitor {
     pub(crate) fn poll(&self) {
         let Some((account, used)) = self.account.get().zip(os::anonymous_memory_bytes()) else { return };
         let (now, data_bytes) = (self.node.now(), self.store.memory_bytes());
-        let over = account.update(used, data_bytes, now);
+        let exceeded_budget = account.update(used, data_bytes, now);
         let mut registry = self.registry.lock();
         if account.should_release(used, data_bytes, registry.load() == (0, 0), now) {
             // This can take tens of milliseconds, so run it in the background.
             drop(tokio::task::spawn_blocking(os::release_freed_memory));
         }
-        let Some(budget) = over else { return };
+        let Some(budget) = exceeded_budget else { return };
         let Some((id, held)) = registry.largest_memory_user() else { return };
         account.record_abort(now);
         tracing::warn!(query = %id, held, used, budget, "aborted the statement that held the most memory");
@@ -64,11 +62,11 @@ impl MemoryMonitor {
         registry.end(id, Err(self.node.fail(Reason::Memory, message)), now);
     }
 
-    /// Rejects SQL while memory is low, unless another team's plans hold more. In that case the statement may use the
-    /// remaining memory, and the other team loses a statement if that is not enough.
+    /// Rejects SQL while memory is low, unless another team's plans use more memory than this team's. In that case the
+    /// statement may use the remaining memory, and a statement of the other team is aborted if that is not enough.
     pub(crate) fn check_memory(&self, spec: &QuerySpec) -> Result<(), Failure> {
-        let is_short = self.account.get().is_some_and(MemoryAccount::is_short);
-        if !is_short
+        let is_memory_low = self.account.get().is_some_and(MemoryAccount::is_low);
+        if !is_memory_low
             || matches!(spec.kind, QueryKind::Range(_))
             || !self.registry.lock().uses_most_memory(&Flow(spec.team.clone()))
         {

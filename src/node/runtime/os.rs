@@ -9,7 +9,7 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 /// Starts a command in its own process group, so that Ctrl-C at the terminal reaches only the parent, which then stops
 /// the child gracefully.
-pub fn in_own_group(command: &mut Command) {
+pub fn use_own_process_group(command: &mut Command) {
     #[cfg(unix)]
     {
         use std::os::unix::process::CommandExt;
@@ -52,13 +52,13 @@ pub async fn shutdown_or_hangup_signal() -> io::Result<()> {
     {
         use tokio::signal::unix::{SignalKind, signal};
         // Check first, because installing a handler stops the signal from being ignored.
-        if ignores_hang_up() {
+        if is_sighup_ignored() {
             return shutdown_signal().await;
         }
-        let mut hung_up = signal(SignalKind::hangup())?;
+        let mut hangup = signal(SignalKind::hangup())?;
         tokio::select! {
             result = shutdown_signal() => result,
-            _ = hung_up.recv() => Ok(()),
+            _ = hangup.recv() => Ok(()),
         }
     }
     #[cfg(not(unix))]
@@ -67,7 +67,7 @@ pub async fn shutdown_or_hangup_signal() -> io::Result<()> {
 
 /// Returns whether this process was started with SIGHUP ignored. Always false on systems other than Linux.
 #[cfg(unix)]
-fn ignores_hang_up() -> bool {
+fn is_sighup_ignored() -> bool {
     let status = std::fs::read_to_string("/proc/self/status").unwrap_or_default();
     let mask = status.lines().find_map(|line| line.strip_prefix("SigIgn:"));
     let mask = mask.and_then(|mask| u64::from_str_radix(mask.trim(), 16).ok());
@@ -142,7 +142,7 @@ pub fn descriptors_max() -> Option<usize> {
 }
 
 /// Raises the soft limit on open files and connections to the hard limit, which is usually much higher.
-pub fn raise_descriptors() {
+pub fn raise_descriptor_limit() {
     #[cfg(unix)]
     {
         use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
@@ -154,7 +154,7 @@ pub fn raise_descriptors() {
 
 /// Returns whether a process of this user has the TCP connection from the local address `from` to `port` open. Always
 /// false on systems other than Linux.
-pub fn is_own_users_connection(from: SocketAddr, port: u16) -> bool {
+pub fn is_connection_from_same_user(from: SocketAddr, port: u16) -> bool {
     #[cfg(unix)]
     let user = Some(rustix::process::geteuid().as_raw());
     #[cfg(not(unix))]
@@ -170,7 +170,7 @@ fn connection_owner(table: &str, from: SocketAddr, port: u16) -> Option<u32> {
     let mut owners = table.lines().filter_map(|line| {
         let fields: Vec<&str> = line.split_whitespace().collect();
         let [_, local, remote, _, _, _, _, user, _, inode, ..] = fields[..] else { return None };
-        let is_match = socket_address(local)? == from && socket_address(remote)?.port() == port;
+        let is_match = parse_socket_address(local)? == from && parse_socket_address(remote)?.port() == port;
         // A socket that its process has closed has no inode, and may be listed as root's.
         is_match.then(|| user.parse::<u32>().ok().filter(|_| inode != "0"))
     });
@@ -179,7 +179,7 @@ fn connection_owner(table: &str, from: SocketAddr, port: u16) -> Option<u32> {
 }
 
 /// Parses an address such as `0100007F:EA93`, whose host part consists of 32-bit words in native byte order.
-fn socket_address(text: &str) -> Option<SocketAddr> {
+fn parse_socket_address(text: &str) -> Option<SocketAddr> {
     let (host, port) = text.split_once(':')?;
     let group = |index: usize| u32::from_str_radix(host.get(index * 8..index * 8 + 8)?, 16).ok().map(u32::to_ne_bytes);
     let host = match host.len() {
@@ -217,18 +217,18 @@ fn read_proc_bytes(path: &str, key: &str) -> Option<u64> {
 pub fn memory_available() -> Option<u64> {
     let machine = read_proc_bytes("/proc/meminfo", "MemTotal:")?;
     let groups = std::fs::read_to_string("/proc/self/cgroup").unwrap_or_default();
-    let limits = group_limits(&groups).filter_map(|path| std::fs::read_to_string(path).ok()?.trim().parse().ok());
+    let limits = cgroup_limit_files(&groups).filter_map(|path| std::fs::read_to_string(path).ok()?.trim().parse().ok());
     limits.chain([machine]).min()
 }
 
 /// Returns the paths of the memory limit files of the given cgroups and their ancestors. `groups` has lines such as
 /// `4:memory:/a/b`, or `0::/a/b` for cgroup v2.
-fn group_limits(groups: &str) -> impl Iterator<Item = PathBuf> {
+fn cgroup_limit_files(groups: &str) -> impl Iterator<Item = PathBuf> {
     groups.lines().flat_map(|line| {
         let mut parts = line.splitn(3, ':').skip(1);
         let (root, file) = match parts.next() {
             Some("") => ("/sys/fs/cgroup", "memory.max"),
-            Some(kinds) if kinds.split(',').any(|kind| kind == "memory") => {
+            Some(controllers) if controllers.split(',').any(|controller| controller == "memory") => {
                 ("/sys/fs/cgroup/memory", "memory.limit_in_bytes")
             }
             _ => ("", ""),
@@ -252,7 +252,7 @@ pub struct ThreadUsage {
     /// The CPU time, with microsecond resolution.
     pub cpu: Duration,
     /// The number of voluntary context switches, in which the thread blocked instead of being preempted.
-    pub waits: i64,
+    pub voluntary_switches: i64,
 }
 
 /// Returns the calling thread's resource usage. Linux only.
@@ -273,7 +273,7 @@ pub fn thread_usage() -> Option<ThreadUsage> {
             let (seconds, micros) = (u64::try_from(value.tv_sec).ok()?, u64::try_from(value.tv_usec).ok()?);
             Some(Duration::from_secs(seconds) + Duration::from_micros(micros))
         };
-        Some(ThreadUsage { cpu: time(usage.ru_utime)? + time(usage.ru_stime)?, waits: usage.ru_nvcsw })
+        Some(ThreadUsage { cpu: time(usage.ru_utime)? + time(usage.ru_stime)?, voluntary_switches: usage.ru_nvcsw })
     }
     #[cfg(not(target_os = "linux"))]
     None
@@ -413,9 +413,9 @@ pub fn release_freed_memory() {
 pub fn disable_huge_pages() {
     #[cfg(target_os = "linux")]
     {
-        let [yes, none]: [libc::c_ulong; 2] = [1, 0];
+        let [disable, unused]: [libc::c_ulong; 2] = [1, 0];
         // SAFETY: this option takes only integers and affects only how the kernel handles later page faults.
-        let _ignored = unsafe { libc::prctl(libc::PR_SET_THP_DISABLE, yes, none, none, none) };
+        let _ignored = unsafe { libc::prctl(libc::PR_SET_THP_DISABLE, disable, unused, unused, unused) };
     }
 }
 
@@ -456,13 +456,13 @@ pub fn set_time_slice(length: Duration) {
 pub fn lower_thread_priority(steps: i32) {
     #[cfg(target_os = "linux")]
     {
-        const NICEST: libc::c_int = 19;
+        const NICENESS_MAX: libc::c_int = 19;
         let this_thread = 0;
         // SAFETY: the calls take and return only integers, and affect only this thread's scheduling. An error reads as
         // a niceness of -1, which is close enough to the default.
         unsafe {
             let current = libc::getpriority(libc::PRIO_PROCESS, this_thread);
-            let _ignored = libc::setpriority(libc::PRIO_PROCESS, this_thread, (current + steps).min(NICEST));
+            let _ignored = libc::setpriority(libc::PRIO_PROCESS, this_thread, (current + steps).min(NICENESS_MAX));
         }
     }
     #[cfg(not(target_os = "linux"))]
@@ -483,8 +483,8 @@ pub fn notify_service_manager(state: &str) {
             [b'@', name @ ..] => SocketAddr::from_abstract_name(name),
             _ => SocketAddr::from_pathname(&path),
         };
-        let sent = address.and_then(|to| UnixDatagram::unbound()?.send_to_addr(state.as_bytes(), &to));
-        if let Err(error) = sent {
+        let send_result = address.and_then(|to| UnixDatagram::unbound()?.send_to_addr(state.as_bytes(), &to));
+        if let Err(error) = send_result {
             tracing::warn!(%error, "cannot notify the service manager of {state}");
         }
     }
@@ -522,21 +522,24 @@ mod tests {
         let usage = || thread_usage().expect("available on Linux");
         let before = usage();
         while usage().cpu < before.cpu + Duration::from_millis(5) {}
-        let waits = usage().waits;
+        let waits = usage().voluntary_switches;
         // Waiting for another thread's reply blocks this thread, though not every time if the other has its own core.
         let (request_tx, request_rx) = std::sync::mpsc::channel::<()>();
         let (reply_tx, reply_rx) = std::sync::mpsc::channel();
         let other = std::thread::spawn(move || {
             request_rx.iter().for_each(|()| reply_tx.send(()).expect("the receiver is alive"))
         });
-        while usage().waits == waits {
+        while usage().voluntary_switches == waits {
             request_tx.send(()).expect("the other thread is running");
             reply_rx.recv().expect("the other thread replies");
         }
         drop(request_tx);
         other.join().expect("the thread exits when its channel closes");
         let after = usage();
-        assert!(after.waits > waits && after.cpu >= before.cpu + Duration::from_millis(5), "{before:?}, {after:?}");
+        assert!(
+            after.voluntary_switches > waits && after.cpu >= before.cpu + Duration::from_millis(5),
+            "{before:?}, {after:?}"
+        );
     }
 
     #[cfg(target_os = "linux")]
@@ -562,23 +565,23 @@ mod tests {
 
     #[test]
     fn lists_limit_files_of_cgroups_and_ancestors() {
-        let limits = |groups| group_limits(groups).map(|path| path.display().to_string()).collect::<Vec<_>>();
+        let limits = |groups| cgroup_limit_files(groups).map(|path| path.display().to_string()).collect::<Vec<_>>();
         let root = "/sys/fs/cgroup";
         assert_eq!(
             limits("9:cpu:/x\n4:memory:/a/b\n"),
             ["a/b/", "a/", ""].map(|group| format!("{root}/memory/{group}memory.limit_in_bytes"))
         );
         assert_eq!(limits("0::/a"), ["a/", ""].map(|group| format!("{root}/{group}memory.max")));
-        assert_eq!(limits("rubbish\n7:\n"), [""; 0]);
+        assert_eq!(limits("malformed\n7:\n"), [""; 0]);
     }
 
     #[cfg(target_os = "linux")]
     #[test]
     fn written_memory_counts_as_used() {
         let before = anonymous_memory_bytes().expect("available on Linux");
-        let written = vec![1_u8; 64 << 20];
+        let buffer = vec![1_u8; 64 << 20];
         let used = anonymous_memory_bytes().expect("available on Linux").saturating_sub(before);
-        assert!(used > 32 << 20, "{used} of {}", written.len());
+        assert!(used > 32 << 20, "{used} of {}", buffer.len());
         assert!(memory_available().expect("available on Linux") > before);
     }
 

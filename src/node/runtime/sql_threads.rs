@@ -31,10 +31,10 @@ const REPLACED_MAX: usize = 8;
 /// The threads for SQL, which are replaced when all are blocked.
 pub struct SqlThreads {
     threads: Threads,
-    width: usize,
+    thread_count: usize,
     clock: Clock,
     state: Mutex<SqlThreadsState>,
-    lost: AtomicU64,
+    replacements: AtomicU64,
 }
 
 struct SqlThreadsState {
@@ -46,7 +46,7 @@ struct SqlThreadsState {
 
 /// A trivial task that shows whether any thread is responsive.
 struct LivenessProbe {
-    since: Moment,
+    spawned_at: Moment,
     has_run: Arc<AtomicBool>,
 }
 
@@ -55,17 +55,17 @@ impl LivenessProbe {
         let has_run = Arc::new(AtomicBool::new(false));
         let flag = Arc::clone(&has_run);
         runtime.handle().spawn(async move { flag.store(true, Ordering::Relaxed) });
-        LivenessProbe { since: now, has_run }
+        LivenessProbe { spawned_at: now, has_run }
     }
 }
 
 impl SqlThreads {
-    /// Starts `width` threads, subject to the minimum of [`SideRuntime::for_plans`].
-    pub fn start(threads: Threads, width: usize, clock: Clock) -> io::Result<SqlThreads> {
-        let current = threads.plan_runtime(width)?;
+    /// Starts `thread_count` threads, subject to the minimum of [`SideRuntime::for_plans`].
+    pub fn start(threads: Threads, thread_count: usize, clock: Clock) -> io::Result<SqlThreads> {
+        let current = threads.plan_runtime(thread_count)?;
         let probe = LivenessProbe::spawn(&current, clock());
         let state = Mutex::new(SqlThreadsState { current, probe, replaced: Vec::new() });
-        Ok(SqlThreads { threads, width, clock, state, lost: AtomicU64::new(0) })
+        Ok(SqlThreads { threads, thread_count, clock, state, replacements: AtomicU64::new(0) })
     }
 
     /// Returns the runtime for the next query's tasks.
@@ -74,15 +74,15 @@ impl SqlThreads {
     }
 
     /// Returns the number of unfinished tasks, including those on replaced runtimes.
-    pub fn tasks(&self) -> usize {
+    pub fn task_count(&self) -> usize {
         let state = self.state.lock();
         let runtimes = state.replaced.iter().chain([&state.current]);
         runtimes.map(|runtime| runtime.handle().metrics().num_alive_tasks()).sum()
     }
 
     /// Returns how many times all threads were blocked and replaced since the start.
-    pub fn lost(&self) -> u64 {
-        self.lost.load(Ordering::Relaxed)
+    pub fn replacement_count(&self) -> u64 {
+        self.replacements.load(Ordering::Relaxed)
     }
 
     /// Replaces the threads if all are blocked. Must be called several times per second.
@@ -94,16 +94,16 @@ impl SqlThreads {
             state.probe = LivenessProbe::spawn(&state.current, now);
             return;
         }
-        if now.since(state.probe.since) < BLOCKED_AFTER || state.replaced.len() >= REPLACED_MAX {
+        if now.since(state.probe.spawned_at) < BLOCKED_AFTER || state.replaced.len() >= REPLACED_MAX {
             return;
         }
-        match self.threads.plan_runtime(self.width) {
-            Ok(fresh) => {
+        match self.threads.plan_runtime(self.thread_count) {
+            Ok(replacement) => {
                 tracing::warn!("all SQL threads have been blocked for {BLOCKED_AFTER:?}; starting replacements");
-                self.lost.fetch_add(1, Ordering::Relaxed);
-                state.probe = LivenessProbe::spawn(&fresh, now);
-                let lost = std::mem::replace(&mut state.current, fresh);
-                state.replaced.push(lost);
+                self.replacements.fetch_add(1, Ordering::Relaxed);
+                state.probe = LivenessProbe::spawn(&replacement, now);
+                let blocked = std::mem::replace(&mut state.current, replacement);
+                state.replaced.push(blocked);
             }
             // The next call retries.
             Err(error) => tracing::warn!("cannot start replacement SQL threads: {error}"),
@@ -145,10 +145,10 @@ mod tests {
         };
         let threads = SqlThreads::start(Threads::Dedicated, 1, clock).unwrap();
         let mut blockers = Vec::new();
-        for lost in 1..=REPLACED_MAX as u64 {
+        for expected_count in 1..=REPLACED_MAX as u64 {
             assert!(is_responsive(&threads));
             blockers.push(keep_all_busy(&threads));
-            while threads.lost() < lost {
+            while threads.replacement_count() < expected_count {
                 threads.replace_blocked_threads();
                 now.fetch_add(100, Ordering::Relaxed);
                 std::thread::yield_now();
@@ -160,7 +160,7 @@ mod tests {
             threads.replace_blocked_threads();
             now.fetch_add(100, Ordering::Relaxed);
         }
-        assert_eq!(threads.lost(), REPLACED_MAX as u64, "the limit is not exceeded");
+        assert_eq!(threads.replacement_count(), REPLACED_MAX as u64, "the limit is not exceeded");
         // Once unblocked, the replaced runtimes are dropped and only the current one remains.
         drop(blockers);
         while !threads.state.lock().replaced.is_empty() {

@@ -31,19 +31,19 @@ use super::os;
 use crate::config::Config;
 use crate::config::fingerprint::Fingerprint;
 
-const INCARNATION: &str = "incarnation";
-const ADDRESS: &str = "address";
+const INCARNATION_FILE: &str = "incarnation";
+const ADDRESS_FILE: &str = "address";
 /// The address of the HTTP-only port, if there is one.
-const HTTP_ADDRESS: &str = "http_address";
-const PID: &str = "pid";
-const FINGERPRINT: &str = "fingerprint";
-const LOCK: &str = "lock";
+const HTTP_ADDRESS_FILE: &str = "http_address";
+const PID_FILE: &str = "pid";
+const FINGERPRINT_FILE: &str = "fingerprint";
+const LOCK_FILE: &str = "lock";
 /// The member table.
 pub(crate) const JOINED_FILE: &str = "joined.json";
-const COPIES: &str = "copies";
-const UPLOADS: &str = "uploads";
+const REPLICAS_DIR: &str = "copies";
+const UPLOADS_DIR: &str = "uploads";
 /// The parent of the nodes' directories.
-const NODES: &str = "nodes";
+const NODES_DIR: &str = "nodes";
 
 /// The maximum number of bytes read from a file. All of these files are small.
 const FILE_BYTES_MAX: u64 = 64 << 20;
@@ -75,13 +75,13 @@ pub struct StateDir {
 }
 
 fn node_dir(config: &Config, id: &NodeId) -> PathBuf {
-    let nodes = config.state_dir.join(NODES);
-    let own = nodes.join(match config.process(id).map_or(0, |process| process.bind_address().1) {
+    let nodes = config.state_dir.join(NODES_DIR);
+    let default_dir = nodes.join(match config.process(id).map_or(0, |process| process.bind_address().1) {
         0 => id.to_string(),
         port => format!("{id}@{port}"),
     });
-    if own.exists() {
-        return own;
+    if default_dir.exists() {
+        return default_dir;
     }
     // If the port changed, identify the node by its data digest: a node of another cluster has other members or dates.
     let data_digest = crate::node::fingerprint(config).data_subset().to_string();
@@ -89,7 +89,7 @@ fn node_dir(config: &Config, id: &NodeId) -> PathBuf {
     let candidates = fs::read_dir(&nodes).into_iter().flatten().flatten();
     let candidates =
         candidates.filter(|entry| entry.file_name().to_str().is_some_and(has_node_id)).map(|entry| entry.path());
-    candidates.filter(|dir| dir.join(&data_digest).is_dir()).min().unwrap_or(own)
+    candidates.filter(|dir| dir.join(&data_digest).is_dir()).min().unwrap_or(default_dir)
 }
 
 impl Drop for StateDir {
@@ -106,16 +106,17 @@ impl StateDir {
         let fingerprint = crate::node::fingerprint(config);
         let dir = node_dir(config, id);
         let data_dir = dir.join(fingerprint.data_subset().to_string());
-        let created = disk.allow(FileChange::CreateDir, &data_dir).and_then(|()| fs::create_dir_all(&data_dir));
-        created.map_err(io_error(&data_dir))?;
+        let create_result =
+            disk.check_allowed(FileChange::CreateDir, &data_dir).and_then(|()| fs::create_dir_all(&data_dir));
+        create_result.map_err(io_error(&data_dir))?;
         let lock = lock(&dir, id)?;
         remove_temporary_files(&dir);
         remove_temporary_files(&data_dir);
         // Remove these so that the previous process is not mistaken for this one.
-        let _ = fs::remove_file(dir.join(PID));
-        let _ = fs::remove_file(dir.join(FINGERPRINT));
+        let _ = fs::remove_file(dir.join(PID_FILE));
+        let _ = fs::remove_file(dir.join(FINGERPRINT_FILE));
         let state = StateDir { dir, data_dir, fingerprint, disk: disk.clone(), lock };
-        if !state.dir.join(INCARNATION).exists() {
+        if !state.dir.join(INCARNATION_FILE).exists() {
             state.migrate_legacy_state(&config.state_dir, id)?;
         }
         Ok(state)
@@ -127,12 +128,12 @@ impl StateDir {
     fn migrate_legacy_state(&self, state_dir: &Path, id: &NodeId) -> Result<(), StateError> {
         let legacy_dir = state_dir.join(self.fingerprint.to_string()).join(id.as_str());
         // A process of the earlier version may still be running.
-        let locked = legacy_dir.is_dir().then(|| lock(&legacy_dir, id)).transpose()?;
-        let number = |dir: PathBuf| {
-            let text = read_bounded(&dir.join(INCARNATION)).ok().flatten()?;
+        let legacy_lock = legacy_dir.is_dir().then(|| lock(&legacy_dir, id)).transpose()?;
+        let read_incarnation = |dir: PathBuf| {
+            let text = read_bounded(&dir.join(INCARNATION_FILE)).ok().flatten()?;
             text.trim().parse::<u64>().ok()
         };
-        let Some(incarnation) = legacy_dirs(state_dir, id).filter_map(number).max() else { return Ok(()) };
+        let Some(incarnation) = legacy_dirs(state_dir, id).filter_map(read_incarnation).max() else { return Ok(()) };
         for file in fs::read_dir(&legacy_dir).into_iter().flatten().flatten() {
             if Path::new(&file.file_name()).extension().is_some_and(|extension| extension == "json") {
                 // A file that cannot be moved is rebuilt.
@@ -140,7 +141,7 @@ impl StateDir {
             }
         }
         self.set_incarnation(incarnation)?;
-        drop(locked);
+        drop(legacy_lock);
         // Leftover files only waste disk space.
         let _ = fs::remove_dir_all(legacy_dir);
         tracing::info!(incarnation, "migrated the state of an earlier version");
@@ -154,33 +155,33 @@ impl StateDir {
 
     /// Returns the port of the previous run, unless that run shut down cleanly.
     pub fn previous_port(&self) -> Option<u16> {
-        self.port_in(ADDRESS)
+        self.read_port(ADDRESS_FILE)
     }
 
     /// Returns the HTTP-only port of the previous run, unless that run shut down cleanly.
     pub fn previous_http_port(&self) -> Option<u16> {
-        self.port_in(HTTP_ADDRESS)
+        self.read_port(HTTP_ADDRESS_FILE)
     }
 
-    fn port_in(&self, file: &str) -> Option<u16> {
+    fn read_port(&self, file: &str) -> Option<u16> {
         let address = read_bounded(&self.dir.join(file)).ok().flatten()?;
         address.trim().rsplit_once(':')?.1.parse().ok()
     }
 
     /// Returns the directory for replicas.
     pub fn replicas_dir(&self) -> PathBuf {
-        self.dir.join(COPIES)
+        self.dir.join(REPLICAS_DIR)
     }
 
     /// Returns the directory for uploaded partitions.
     pub fn uploads_dir(&self) -> PathBuf {
-        self.dir.join(UPLOADS)
+        self.dir.join(UPLOADS_DIR)
     }
 
     /// Increments, stores and returns the incarnation number.
     pub fn next_incarnation(&self) -> Result<u64, StateError> {
-        let path = self.dir.join(INCARNATION);
-        let before = match read_bounded(&path)? {
+        let path = self.dir.join(INCARNATION_FILE);
+        let previous = match read_bounded(&path)? {
             None => 0,
             Some(text) => {
                 // The stored number may exceed the highest accepted incarnation by one.
@@ -191,31 +192,31 @@ impl StateDir {
                 number.ok_or(StateError::Corrupt { path, what })?
             }
         };
-        let next = before + 1;
+        let next = previous + 1;
         self.set_incarnation(next)?;
         Ok(next)
     }
 
     /// Stores the incarnation, for example when the cluster has seen a higher one than this directory.
     pub fn set_incarnation(&self, incarnation: u64) -> Result<(), StateError> {
-        self.write(INCARNATION, incarnation.to_string().as_bytes())
+        self.write(INCARNATION_FILE, incarnation.to_string().as_bytes())
     }
 
     /// Publishes this node's address, process id and configuration fingerprint to local processes.
     pub fn write_address(&self, address: &str, pid: u32) -> Result<(), StateError> {
-        self.write(FINGERPRINT, self.fingerprint.to_string().as_bytes())?;
-        self.write(ADDRESS, address.as_bytes())?;
-        self.write(PID, format!("{pid}\n").as_bytes())
+        self.write(FINGERPRINT_FILE, self.fingerprint.to_string().as_bytes())?;
+        self.write(ADDRESS_FILE, address.as_bytes())?;
+        self.write(PID_FILE, format!("{pid}\n").as_bytes())
     }
 
     /// Publishes the address of the HTTP-only port.
     pub fn write_http_address(&self, address: &str) -> Result<(), StateError> {
-        self.write(HTTP_ADDRESS, address.as_bytes())
+        self.write(HTTP_ADDRESS_FILE, address.as_bytes())
     }
 
     /// Removes the published addresses and process id.
     pub fn remove_address(&self) {
-        for file in [ADDRESS, HTTP_ADDRESS, PID] {
+        for file in [ADDRESS_FILE, HTTP_ADDRESS_FILE, PID_FILE] {
             // Errors are harmless, because the lock determines whether the node is running.
             let _ = fs::remove_file(self.dir.join(file));
         }
@@ -232,7 +233,7 @@ impl StateDir {
     }
 
     /// Stores a value that is valid for any configuration.
-    pub fn store_own<T: Serialize>(&self, name: &str, value: &T) -> Result<(), StateError> {
+    pub fn store_value<T: Serialize>(&self, name: &str, value: &T) -> Result<(), StateError> {
         self.store_at(self.dir.join(name), value)
     }
 
@@ -242,8 +243,8 @@ impl StateDir {
         self.disk.replace(&path, &bytes).map_err(io_error(&path))
     }
 
-    /// Returns the value that [`StateDir::store_own`] stored under a file name, if there is one.
-    pub fn load_own<T: DeserializeOwned>(&self, name: &str) -> Result<Option<T>, StateError> {
+    /// Returns the value that [`StateDir::store_value`] stored under a file name, if there is one.
+    pub fn load_value<T: DeserializeOwned>(&self, name: &str) -> Result<Option<T>, StateError> {
         load_from(self.dir.join(name))
     }
 
@@ -260,12 +261,12 @@ fn load_from<T: DeserializeOwned>(path: PathBuf) -> Result<Option<T>, StateError
 
 /// Locks a directory. Fails if another process holds the lock.
 fn lock(dir: &Path, id: &NodeId) -> Result<File, StateError> {
-    let path = dir.join(LOCK);
+    let path = dir.join(LOCK_FILE);
     let lock = File::create(&path).map_err(io_error(&path))?;
     match lock.try_lock() {
         Ok(()) => Ok(lock),
         Err(TryLockError::WouldBlock) => {
-            let pid = fs::read_to_string(dir.join(PID)).unwrap_or_default().trim().to_owned();
+            let pid = fs::read_to_string(dir.join(PID_FILE)).unwrap_or_default().trim().to_owned();
             Err(StateError::Locked { id: id.clone(), pid, path })
         }
         Err(TryLockError::Error(source)) => Err(StateError::Io { path, source }),
@@ -278,7 +279,7 @@ fn legacy_dirs(state_dir: &Path, id: &NodeId) -> impl Iterator<Item = PathBuf> {
     let entries = fs::read_dir(state_dir).into_iter().flatten().flatten();
     let fingerprint_dirs = entries.filter(move |entry| entry.file_name().to_str().is_some_and(is_fingerprint));
     let node_dirs = fingerprint_dirs.map(move |entry| entry.path().join(id.as_str()));
-    node_dirs.filter(|dir| dir.join(INCARNATION).is_file())
+    node_dirs.filter(|dir| dir.join(INCARNATION_FILE).is_file())
 }
 
 /// Removes the temporary files of a killed process, whose names begin with a dot. Errors are ignored, because such
@@ -292,30 +293,30 @@ fn remove_temporary_files(dir: &Path) {
 
 /// Returns the address that a local node published, or `None` if it is not running.
 pub fn local_address(config: &Config, id: &NodeId) -> Option<String> {
-    let path = node_dir(config, id).join(ADDRESS);
+    let path = node_dir(config, id).join(ADDRESS_FILE);
     read_bounded(&path).ok().flatten().map(|text| text.trim().to_owned())
 }
 
 /// Returns the process id that a local node published, or `None` if it is not running.
 pub fn local_pid(config: &Config, id: &NodeId) -> Option<u32> {
-    let path = node_dir(config, id).join(PID);
+    let path = node_dir(config, id).join(PID_FILE);
     read_bounded(&path).ok().flatten().and_then(|text| text.trim().parse().ok())
 }
 
 /// Returns the configuration fingerprint of a local node, or `None` if it is not running.
 pub fn local_fingerprint(config: &Config, id: &NodeId) -> Option<String> {
-    let path = node_dir(config, id).join(FINGERPRINT);
+    let path = node_dir(config, id).join(FINGERPRINT_FILE);
     read_bounded(&path).ok().flatten().filter(|_| is_locked(config, id))
 }
 
 /// Returns the member table that a local node stored last.
-pub fn local_joined(config: &Config, id: &NodeId) -> JoinedNodes {
+pub fn local_joined_nodes(config: &Config, id: &NodeId) -> JoinedNodes {
     load_from(node_dir(config, id).join(JOINED_FILE)).ok().flatten().unwrap_or_default()
 }
 
 /// Returns whether a process holds the lock on the node's directory.
 pub fn is_locked(config: &Config, id: &NodeId) -> bool {
-    let path = node_dir(config, id).join(LOCK);
+    let path = node_dir(config, id).join(LOCK_FILE);
     File::open(path).is_ok_and(|lock| matches!(lock.try_lock(), Err(TryLockError::WouldBlock)))
 }
 
@@ -393,11 +394,11 @@ mod tests {
         };
         assert_eq!(start(&|_| {}), (1, None));
         assert_eq!(start(&|config| config.replicas = Replicas::All), (2, Some(7)));
-        let moved = |config: &mut Config| config.processes.get_mut(&id).unwrap().port = 60_066;
-        assert_eq!(start(&moved), (3, Some(7)), "a different port");
+        let change_port = |config: &mut Config| config.processes.get_mut(&id).unwrap().port = 60_066;
+        assert_eq!(start(&change_port), (3, Some(7)), "a different port");
         assert_eq!(start(&|config| config.teams.retain(|team, _| team.as_str() == "green")), (4, None));
         let other_cluster = |config: &mut Config| {
-            moved(config);
+            change_port(config);
             config.processes.retain(|other, _| *other == id);
         };
         assert_eq!(start(&other_cluster), (1, None), "a node of another cluster on the same host");
@@ -414,9 +415,9 @@ mod tests {
             fs::write(dir.join("incarnation"), incarnation).unwrap();
             fs::write(dir.join("manifest.json"), manifest).unwrap();
         }
-        let running = lock(&own_dir, &id).unwrap();
+        let legacy_lock = lock(&own_dir, &id).unwrap();
         assert!(matches!(StateDir::open(&config, &id, &Disk::default()), Err(StateError::Locked { .. })));
-        drop(running);
+        drop(legacy_lock);
         let state = StateDir::open(&config, &id, &Disk::default()).unwrap();
         assert_eq!((state.next_incarnation().unwrap(), state.load::<u32>("manifest.json").unwrap()), (10, Some(1)));
         assert!(
@@ -443,24 +444,24 @@ mod tests {
     #[test]
     fn interrupted_write_leaves_old_or_new_value() {
         let root = tempfile::tempdir().unwrap();
-        let left = Arc::new(AtomicUsize::new(usize::MAX));
-        let counted = Arc::clone(&left);
-        let dying = Disk::gated(move |_, _| {
-            let lives = counted.fetch_update(Ordering::SeqCst, Ordering::SeqCst, |left| left.checked_sub(1));
-            lives.map(drop).map_err(|_| io::Error::other("simulated power failure"))
+        let steps_left = Arc::new(AtomicUsize::new(usize::MAX));
+        let gate_steps_left = Arc::clone(&steps_left);
+        let failing_disk = Disk::gated(move |_, _| {
+            let step = gate_steps_left.fetch_update(Ordering::SeqCst, Ordering::SeqCst, |left| left.checked_sub(1));
+            step.map(drop).map_err(|_| io::Error::other("simulated power failure"))
         });
-        let state = StateDir::open(&config(&root), &NodeId::from("A"), &dying).unwrap();
-        let (mut before, mut failed) = (None, 0);
+        let state = StateDir::open(&config(&root), &NodeId::from("A"), &failing_disk).unwrap();
+        let (mut previous, mut failure_count) = (None, 0);
         for value in 0..600 {
-            left.store(value % 4, Ordering::SeqCst);
-            let stored = state.store_own("datasets.json", &vec![value; 999]);
-            failed += usize::from(stored.is_err());
-            let found = state.load_own::<Vec<usize>>("datasets.json").unwrap();
+            steps_left.store(value % 4, Ordering::SeqCst);
+            let store_result = state.store_value("datasets.json", &vec![value; 999]);
+            failure_count += usize::from(store_result.is_err());
+            let loaded = state.load_value::<Vec<usize>>("datasets.json").unwrap();
             let new = Some(vec![value; 999]);
-            assert!(found == new || (stored.is_err() && found == before), "{value}");
-            before = found;
+            assert!(loaded == new || (store_result.is_err() && loaded == previous), "{value}");
+            previous = loaded;
         }
-        assert_eq!(failed, 300, "half of the failure points precede the end of the write");
+        assert_eq!(failure_count, 300, "half of the failure points precede the end of the write");
     }
 
     #[test]

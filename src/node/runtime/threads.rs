@@ -38,10 +38,10 @@ pub(crate) fn thread_budget(config: &Config) -> usize {
 /// therefore compete for them. Otherwise the result is empty.
 pub(crate) fn colocated_nodes(config: &Config, me: &NodeId) -> BTreeSet<NodeId> {
     let host = config.processes.get(me).map(|process| &process.host);
-    let others = config.processes.values().filter(|process| Some(&process.host) == host && process.id != *me);
-    let others: BTreeSet<NodeId> = others.map(|process| process.id.clone()).collect();
+    let processes = config.processes.values().filter(|process| Some(&process.host) == host && process.id != *me);
+    let colocated: BTreeSet<NodeId> = processes.map(|process| process.id.clone()).collect();
     let cores = std::thread::available_parallelism().map_or(1, usize::from);
-    if (others.len() + 1) * thread_budget(config) > cores { others } else { BTreeSet::new() }
+    if (colocated.len() + 1) * thread_budget(config) > cores { colocated } else { BTreeSet::new() }
 }
 
 /// The time slice of scan threads. It exceeds the system default (3 ms), so that other threads preempt them on wakeup.
@@ -69,13 +69,15 @@ pub(crate) fn init_scan_thread() {
 /// Time during which the thread was preempted is excluded: on a saturated machine it is a third of the total, and falls
 /// on teams unevenly. If the thread blocked, for example on the disk, the elapsed time counts instead, because the
 /// thread was unavailable to other jobs.
-pub(crate) fn charged_by_cpu_time(clock: Clock) -> JobRunner {
+pub(crate) fn cpu_time_job_runner(clock: Clock) -> JobRunner {
     Arc::new(move |job| {
         let (start, before) = (clock(), os::thread_usage());
         job();
         let elapsed = clock().since(start);
         match (before, os::thread_usage()) {
-            (Some(before), Some(after)) if before.waits == after.waits => after.cpu.saturating_sub(before.cpu),
+            (Some(before), Some(after)) if before.voluntary_switches == after.voluntary_switches => {
+                after.cpu.saturating_sub(before.cpu)
+            }
             _ => elapsed,
         }
     })

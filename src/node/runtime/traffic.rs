@@ -13,10 +13,10 @@ const WINDOW_S: u64 = 10;
 
 /// The totals of the most recent seconds with traffic, at most [`WINDOW_S`] of them.
 #[derive(Debug, Default)]
-pub struct Traffic(VecDeque<Second>);
+pub struct Traffic(VecDeque<SecondBucket>);
 
 #[derive(Debug, Clone, Copy)]
-struct Second {
+struct SecondBucket {
     number: u64,
     rows: u64,
     bytes: u64,
@@ -33,7 +33,7 @@ impl Traffic {
                 last.bytes = last.bytes.saturating_add(bytes);
             }
             _ => {
-                self.0.push_back(Second { number, rows, bytes });
+                self.0.push_back(SecondBucket { number, rows, bytes });
                 if self.0.len() as u64 > WINDOW_S {
                     self.0.pop_front();
                 }
@@ -43,9 +43,9 @@ impl Traffic {
 
     /// Returns the rows and bytes per second over the window, or since the start if that is more recent.
     pub fn per_second(&self, now: Moment) -> (f64, f64) {
-        let first = now.since_start().as_secs().saturating_sub(WINDOW_S - 1);
-        let recent = || self.0.iter().filter(|second| second.number >= first);
-        let seconds = now.since(Moment::after(Duration::from_secs(first))).as_secs_f64().max(1.0);
+        let first_second = now.since_start().as_secs().saturating_sub(WINDOW_S - 1);
+        let recent = || self.0.iter().filter(|second| second.number >= first_second);
+        let seconds = now.since(Moment::after(Duration::from_secs(first_second))).as_secs_f64().max(1.0);
         let (rows, bytes) = recent().fold((0, 0), |(rows, bytes): (u64, u64), second| {
             (rows.saturating_add(second.rows), bytes.saturating_add(second.bytes))
         });

@@ -22,7 +22,7 @@ use tokio::runtime::Handle;
 
 use super::status::StatusView;
 use super::trace::Tracer;
-use crate::node::query::forwarding::ForwardedQueries;
+use crate::node::query::forwarding::QueryForwarder;
 use crate::node::query::service::QueryService;
 use crate::node::runtime::context::NodeContext;
 use crate::node::runtime::log_stream::LogStreams;
@@ -31,11 +31,11 @@ use crate::node::runtime::log_stream::LogStreams;
 pub struct ClientApi {
     pub queries: QueryService,
     pub node: Arc<NodeContext>,
-    pub view: StatusView,
+    pub status_view: StatusView,
     pub tracer: Tracer,
     pub log: Arc<LogStreams>,
     /// Forwards queries to the Leader. `None` serves clients that locate the Leader themselves.
-    pub forwarded: Option<ForwardedQueries>,
+    pub forwarded: Option<QueryForwarder>,
 }
 
 impl ClientApi {
@@ -53,7 +53,8 @@ impl ClientService for ClientApi {
         {
             return Ok(handle);
         }
-        // Unless this node leads by now, the error names the Leader, which the client may be able to reach.
+        // Unless this node has become the Leader by now, the error names the Leader, which the client may be able to
+        // reach.
         self.queries.submit(spec, client).await
     }
 
@@ -64,7 +65,7 @@ impl ClientService for ClientApi {
         }
     }
 
-    async fn head(&self, id: QueryId) -> Result<ResultHeader, Failure> {
+    async fn result_header(&self, id: QueryId) -> Result<ResultHeader, Failure> {
         match self.remote_owner(id) {
             Some(leader) => leader.result_header(id).await,
             None => self.queries.head(id).await,
@@ -80,8 +81,9 @@ impl ClientService for ClientApi {
     ) -> BoxStream<'static, Result<ChunkMessage, Failure>> {
         match self.remote_owner(id) {
             Some(leader) => {
-                let opened = async move { leader.stream_part(id, from_index, until_index, acknowledged_through).await };
-                opened.try_flatten_stream().boxed()
+                let open_stream =
+                    async move { leader.stream_range(id, from_index, until_index, acknowledged_through).await };
+                open_stream.try_flatten_stream().boxed()
             }
             None => self.queries.stream(id, from_index, until_index, acknowledged_through),
         }
@@ -105,7 +107,7 @@ impl ClientService for ClientApi {
         }
     }
 
-    fn bill_sent(&self, id: QueryId, bytes: u64) {
+    fn bill_bytes_sent(&self, id: QueryId, bytes: u64) {
         self.queries.bill_sent(id, bytes);
     }
 
@@ -133,7 +135,7 @@ impl ClientService for ClientApi {
     }
 
     fn node_status(&self) -> NodeStatus {
-        self.view.status()
+        self.status_view.status()
     }
 
     fn unassigned_days(&self) -> Vec<UnassignedDays> {
@@ -141,16 +143,16 @@ impl ClientService for ClientApi {
     }
 
     fn data_version(&self) -> Result<Option<u128>, Failure> {
-        self.node.check_leads("the data version is reported")?;
+        self.node.ensure_leader("the data version is reported")?;
         let membership = &self.node.membership;
         Ok(membership.is_synchronized().then(|| membership.catalog().data_version()).flatten())
     }
 
     fn metrics(&self) -> Metrics {
-        self.view.metrics()
+        self.status_view.metrics()
     }
 
-    async fn forward(&self, time_left: Duration) -> Trace {
+    async fn trace_routes(&self, time_left: Duration) -> Trace {
         self.tracer.trace_all(time_left).await
     }
 

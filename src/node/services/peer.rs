@@ -44,7 +44,7 @@ pub struct PeerApi {
     pub node: Arc<NodeContext>,
     pub relay: Arc<ScanRelay>,
     pub links: Arc<PeerLinks>,
-    pub adopted: Arc<AdoptedLinks>,
+    pub adopted_links: Arc<AdoptedLinks>,
     pub tracer: Tracer,
     pub pool: CpuPool,
     /// Returns this node's current load.
@@ -55,9 +55,9 @@ pub struct PeerApi {
 impl PeerService for PeerApi {
     async fn hello(&self, hello: Hello) -> Result<HelloResponse, Failure> {
         let me = self.node.membership.me();
-        let reject = |reason, message: String| Err(Failure::new(reason, message).at(me));
-        let theirs = Fingerprint::from_keys(hello.fingerprint.clone());
-        let differences = self.node.fingerprint.differences(&theirs);
+        let reject = |reason, message: String| Err(Failure::new(reason, message).with_node(me));
+        let peer_fingerprint = Fingerprint::from_keys(hello.fingerprint.clone());
+        let differences = self.node.fingerprint.differences(&peer_fingerprint);
         if !differences.is_empty() {
             let keys = differences.join(", ");
             let message = format!("the configurations of {me} and {} {CONFIGURATIONS_DIFFER} {keys}", hello.process_id);
@@ -69,15 +69,15 @@ impl PeerService for PeerApi {
         if let Err((reason, message)) = self.check_link(&hello) {
             return reject(reason, message);
         }
-        if let Some(before) = self.node.membership.live_process(&hello.process_id)
-            && before != hello.nonce
-            && self.is_still_running(&hello.process_id, hello.kind, before).await
+        if let Some(known_nonce) = self.node.membership.live_process_nonce(&hello.process_id)
+            && known_nonce != hello.nonce
+            && self.is_still_running(&hello.process_id, hello.kind, known_nonce).await
         {
             let message = format!("another process is already running as {}", hello.process_id);
-            return Err(Failure::new(Reason::IdInUse, message).at(me));
+            return Err(Failure::new(Reason::IdInUse, message).with_node(me));
         }
         if hello.kind == LinkKind::Adopted {
-            self.adopted.open(&hello.process_id, LinkKind::AdoptedBack);
+            self.adopted_links.open(&hello.process_id, LinkKind::AdoptedBack);
         }
         Ok(HelloResponse {
             process_id: me.clone(),
@@ -95,19 +95,19 @@ impl PeerService for PeerApi {
 
     fn scan(&self, request: ScanRequest) -> Result<ScanStream, Failure> {
         let me = self.node.membership.me();
-        let newest = self.node.membership.newest_incarnation(&request.leader.id);
-        if request.leader.incarnation < newest {
+        let newest_incarnation = self.node.membership.newest_incarnation(&request.leader.id);
+        if request.leader.incarnation < newest_incarnation {
             let message = format!("the Leader {} has restarted since it requested this scan", request.leader.id);
-            return Err(Failure::new(Reason::OldLeader, message).at(me));
+            return Err(Failure::new(Reason::OldLeader, message).with_node(me));
         }
         if request.hops.contains(me) {
-            let route = overlay_core::ids::names(&request.hops, " → ");
+            let route = overlay_core::ids::join_ids(&request.hops, " → ");
             let message = format!("routing loop: {me} is already on the route ({route})");
-            return Err(Failure::new(Reason::Loop, message).at(me));
+            return Err(Failure::new(Reason::Loop, message).with_node(me));
         }
-        let Some(running) = ScanGuard::begin(&self.node) else {
+        let Some(scan_guard) = ScanGuard::begin(&self.node) else {
             let message = format!("the limit of {SCANS_MAX} concurrent scans is reached");
-            return Err(Failure::new(Reason::Scans, message).at(me));
+            return Err(Failure::new(Reason::Scans, message).with_node(me));
         };
         let cancel = CancelToken::default();
         let (stop, time_left) = (cancel.clone(), request.time_left);
@@ -119,11 +119,11 @@ impl PeerService for PeerApi {
         });
         let share = request.share();
         let messages = schedule_sends(self.relay.run(request, cancel, Output::ForPeer), self.pool.clone(), share);
-        let held_until_dropped = (running, timer);
+        let guards = (scan_guard, timer);
         let (me, load, node) = (me.clone(), Arc::clone(&self.load), Arc::clone(&self.node));
         Ok(messages
             .map(move |message| {
-                let _ = &held_until_dropped;
+                let _ = &guards;
                 match message {
                     ScanMessage::Done { work, skipped, load: None } if work.node == me => {
                         ScanMessage::Done { work, skipped, load: Some(without_finished_scan(load())) }
@@ -145,7 +145,7 @@ impl PeerService for PeerApi {
     }
 
     async fn trace(&self, request: TraceRequest) -> Result<TraceHop, Failure> {
-        self.tracer.follow(request).await
+        self.tracer.relay_trace(request).await
     }
 
     async fn fetch(&self, request: FetchRequest) -> Result<ReplicaStream, Failure> {
@@ -171,19 +171,19 @@ impl PeerService for PeerApi {
 
 /// Schedules outgoing rows under their team's share, including rows that are only relayed.
 fn schedule_sends(messages: ScanStream, pool: CpuPool, share: Share) -> ScanStream {
-    let sent = messages.then(move |message| {
+    let scheduled = messages.then(move |message| {
         let (pool, share) = (pool.clone(), share.clone());
         async move {
             if let ScanMessage::Zones(results) = &message
                 && let bytes @ SCHEDULED_BYTES_MIN.. =
                     results.iter().map(|result| result.payload.bytes_sent()).sum::<u64>()
             {
-                pool.wait_to_send(&share, Cost::sent(bytes).core_time()).await;
+                pool.wait_to_send(&share, Cost::network(bytes).core_time()).await;
             }
             message
         }
     });
-    sent.boxed()
+    scheduled.boxed()
 }
 
 /// Returns the load without the scan whose final message carries it.
@@ -199,7 +199,7 @@ impl PeerApi {
         let is_configured = topology.are_neighbors(me, peer);
         match hello.kind {
             LinkKind::Configured if is_configured => Ok(()),
-            LinkKind::AdoptedBack if self.adopted.has_adopted(peer) => Ok(()),
+            LinkKind::AdoptedBack if self.adopted_links.has_adopted(peer) => Ok(()),
             LinkKind::Adopted
                 if config.adopt_links && !is_configured && peer != me && topology.members.contains_key(peer) =>
             {
@@ -243,13 +243,13 @@ struct ScanGuard(Arc<NodeContext>);
 impl ScanGuard {
     fn begin(node: &Arc<NodeContext>) -> Option<ScanGuard> {
         let acquired =
-            node.scans.fetch_update(Ordering::AcqRel, Ordering::Acquire, |n| (n < SCANS_MAX).then_some(n + 1));
+            node.running_scans.fetch_update(Ordering::AcqRel, Ordering::Acquire, |n| (n < SCANS_MAX).then_some(n + 1));
         acquired.ok().map(|_| ScanGuard(Arc::clone(node)))
     }
 }
 
 impl Drop for ScanGuard {
     fn drop(&mut self) {
-        self.0.scans.fetch_sub(1, Ordering::AcqRel);
+        self.0.running_scans.fetch_sub(1, Ordering::AcqRel);
     }
 }

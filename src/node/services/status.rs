@@ -37,20 +37,20 @@ impl StatusView {
         let catalog = membership.catalog();
         let placement = membership.placement();
         let (state, waiting_for) = membership.node_state();
-        let (topology, own) = (membership.topology(), membership.member());
+        let (topology, own_member) = (membership.topology(), membership.own_role());
 
         let members =
-            topology.members.iter().map(|(id, member)| self.member(id, member, &topology, &catalog)).collect();
+            topology.members.iter().map(|(id, member)| self.member_status(id, member, &topology, &catalog)).collect();
 
         // A partition that several versions or datasets share is stored, and listed, once.
-        let mut listed = BTreeSet::new();
+        let mut listed_ids = BTreeSet::new();
         let partitions = catalog
             .entries()
-            .filter(|entry| listed.insert(entry.partition.id))
+            .filter(|entry| listed_ids.insert(entry.partition.id))
             .map(|entry| {
                 let id = entry.partition.id;
-                let holders = membership.replica_nodes(&id);
-                let placed = placement.as_ref().and_then(|placement| placement.holders.get(&id));
+                let replica_nodes = membership.replica_nodes(&id);
+                let placed = placement.as_ref().and_then(|placement| placement.replica_nodes.get(&id));
                 PartitionStatus {
                     table: catalog.table_name(entry.partition.dataset).to_owned(),
                     date: id.date.to_string(),
@@ -58,27 +58,33 @@ impl StatusView {
                     team: entry.team.clone(),
                     rows: entry.partition.stats.as_ref().map(|stats| stats.rows),
                     csv_bytes: entry.partition.csv_bytes,
-                    last_holders: if holders.is_empty() { membership.last_replica_nodes(&id) } else { Vec::new() },
-                    on_disk: membership.with_announcements(|all| {
-                        let is_on_disk =
-                            |node: &NodeId| all.get(node).is_some_and(|peer| peer.on_disk.binary_search(&id).is_ok());
-                        holders.iter().filter(|node| is_on_disk(node)).cloned().collect()
+                    last_replica_nodes: if replica_nodes.is_empty() {
+                        membership.last_replica_nodes(&id)
+                    } else {
+                        Vec::new()
+                    },
+                    on_disk: membership.with_announcements(|announcements| {
+                        let is_on_disk = |node: &NodeId| {
+                            announcements.get(node).is_some_and(|peer| peer.on_disk.binary_search(&id).is_ok())
+                        };
+                        replica_nodes.iter().filter(|node| is_on_disk(node)).cloned().collect()
                     }),
-                    quarantined: membership.with_announcements(|all| {
-                        let peers = all.iter().filter(|peer| peer.quarantined.binary_search(&id).is_ok());
+                    quarantined: membership.with_announcements(|announcements| {
+                        let peers = announcements.iter().filter(|peer| peer.quarantined.binary_search(&id).is_ok());
                         peers.map(|peer| peer.origin.clone()).collect()
                     }),
-                    holders,
-                    placed: placed.cloned().unwrap_or_default(),
+                    replica_nodes,
+                    target_nodes: placed.cloned().unwrap_or_default(),
                 }
             })
             .collect();
 
-        let links: Vec<NodeId> =
-            membership.with_announcements(|all| all.get(&me).map(|own| own.links.clone()).unwrap_or_default());
+        let links: Vec<NodeId> = membership.with_announcements(|announcements| {
+            announcements.get(&me).map(|own| own.links.clone()).unwrap_or_default()
+        });
         NodeStatus {
-            role: own.role,
-            team: own.team,
+            role: own_member.role,
+            team: own_member.team,
             state: state.name().to_owned(),
             waiting_for,
             rows: self.runner.relay.store.rows(),
@@ -92,41 +98,48 @@ impl StatusView {
             disk: os::disk_identity(membership.state_dir().path()).unwrap_or_default(),
             links,
             leader: membership.leader().id,
-            unheard: catalog.unreported().to_vec(),
-            left_out: catalog.unassigned_days(|_, _| true),
+            unannounced_nodes: catalog.unreported_nodes().to_vec(),
+            unassigned_days: catalog.unassigned_days(|_, _| true),
             members,
             partitions,
             process_id: me,
         }
     }
 
-    fn member(&self, id: &NodeId, member: &MemberRole, topology: &Topology, catalog: &CatalogSnapshot) -> MemberStatus {
+    fn member_status(
+        &self,
+        id: &NodeId,
+        member_status: &MemberRole,
+        topology: &Topology,
+        catalog: &CatalogSnapshot,
+    ) -> MemberStatus {
         let (node, membership) = (&self.runner.node, &self.runner.node.membership);
-        let (current, is_reachable, newest) =
-            membership.with_announcements(|all| (all.get(id).cloned(), all.is_reachable(id), all.newest(id)));
+        let (current, is_reachable, newest) = membership.with_announcements(|announcements| {
+            (announcements.get(id).cloned(), announcements.is_reachable(id), announcements.highest_number(id))
+        });
         let (current, (incarnation, announcements)) = (current.as_ref(), newest.unwrap_or_default());
-        let (liveness, since) = membership.liveness(id).unwrap_or((Liveness::NO_CONTACT, Duration::ZERO));
+        let (liveness, time_in_state) = membership.liveness(id).unwrap_or((Liveness::NO_CONTACT, Duration::ZERO));
         let state = match current {
             Some(current) if is_reachable => current.state.name(),
             None if liveness.state != MemberState::Alive => "dead",
             _ => "unreachable",
         };
-        let holds = current.map_or(&[][..], |current| &current.holds);
+        let stored_partitions = current.map_or(&[][..], |current| &current.loaded_partitions);
         MemberStatus {
             process_id: id.clone(),
-            role: member.role,
-            team: member.team.clone(),
+            role: member_status.role,
+            team: member_status.team.clone(),
             address: if id == node.me() { node.address.clone() } else { node.address_of(id) },
             announced_address: current.map(|current| current.address.to_string()).unwrap_or_default(),
             state: state.to_owned(),
-            rows: catalog.rows_of(holds),
-            partitions: holds.len() as u64,
+            rows: catalog.total_rows(stored_partitions),
+            partitions: stored_partitions.len() as u64,
             links: current.map(|current| current.links.clone()).unwrap_or_default(),
             socket_links: current.map(|current| current.socket_links.clone()).unwrap_or_default(),
             neighbors: topology.links.neighbors(id).cloned().collect(),
             liveness: liveness.state.name().to_owned(),
             liveness_reason: liveness.reason.to_owned(),
-            liveness_ms: since.as_millis() as u64,
+            liveness_ms: time_in_state.as_millis() as u64,
             incarnation,
             announcements,
             cores: current.map_or(0, |current| current.load.capacity),
@@ -139,32 +152,35 @@ impl StatusView {
         let (runner, node) = (&self.runner, &self.runner.node);
         let (admission, results, (admitted, rejected)) = {
             let registry = runner.registry();
-            (registry.admission(), registry.results(), registry.totals())
+            (registry.admission_counters(), registry.result_counters(), registry.admission_totals())
         };
         let membership = &node.membership;
         let config = membership.config();
-        let own = membership.member();
+        let own_member = membership.own_role();
         let (state, _) = membership.node_state();
         let partitions = self.runner.relay.store.ids();
         let (turns_given, turns_waiting) = runner.pool().load();
         let (rows_per_s, bytes_per_s) = node.traffic.lock().per_second(node.now());
         let (pid, rows_held) = (std::process::id(), self.runner.relay.store.rows());
-        let (plans, footers) =
+        let (plan_cache, footer_cache) =
             (runner.planner.engine().plan_cache_metrics(), self.runner.relay.store.footers().metrics());
-        let peer =
-            |(peer, trip): (NodeId, Duration)| PeerMetrics { peer: peer.to_string(), round_trip_us: micros(trip) };
-        let (host_cache_hits, host_cache_misses) = runner.cache.as_ref().map_or((0, 0), |cache| cache.lookups());
+        let peer_metrics = |(peer, round_trip): (NodeId, Duration)| PeerMetrics {
+            peer: peer.to_string(),
+            round_trip_us: micros(round_trip),
+        };
+        let (host_cache_hits, host_cache_misses) =
+            runner.cache.as_ref().map_or((0, 0), |cache| cache.hits_and_misses());
         Metrics {
             process_id: membership.me().to_string(),
-            role: own.role.to_string(),
-            team: own.team.to_string(),
+            role: own_member.role.to_string(),
+            team: own_member.team.to_string(),
             state: state.name().to_owned(),
             is_healthy: state == NodeState::Ready,
-            active_requests: to_u32(admission.active + node.scans.load(Ordering::Relaxed)),
+            active_requests: to_u32(admission.active + node.running_scans.load(Ordering::Relaxed)),
             max_capacity: config.limits.concurrent_max as u32,
             queue_size: to_u32(admission.queued),
-            avg_processing_time_ms: admission.service_average.map_or(0.0, |average| average.as_secs_f64() * 1e3),
-            data_files_loaded: self.data.as_ref().map_or(0, |data| data.csv_files(&partitions)),
+            avg_processing_time_ms: admission.mean_service_time.map_or(0.0, |average| average.as_secs_f64() * 1e3),
+            data_files_loaded: self.data.as_ref().map_or(0, |data| data.csv_file_count(&partitions)),
             data_source: self.data_source(),
             forwarding_strategy: config.strategies.forwarding_strategy.clone(),
             async_forwarding: config.strategies.async_forwarding,
@@ -182,17 +198,17 @@ impl StatusView {
             result_bytes_reserved: runner.results.reserved_bytes(),
             turns_given: turns_given as u64,
             turns_waiting: turns_waiting as u64,
-            plan_cache_entries: plans.entries,
-            plan_cache_hits: plans.hits,
-            plan_cache_misses: plans.misses,
-            footer_cache_entries: footers.entries,
-            footer_cache_bytes: footers.bytes,
-            footer_cache_hits: footers.hits,
-            footer_cache_misses: footers.misses,
+            plan_cache_entries: plan_cache.entries,
+            plan_cache_hits: plan_cache.hits,
+            plan_cache_misses: plan_cache.misses,
+            footer_cache_entries: footer_cache.entries,
+            footer_cache_bytes: footer_cache.bytes,
+            footer_cache_hits: footer_cache.hits,
+            footer_cache_misses: footer_cache.misses,
             host_cache_hits,
             host_cache_misses,
-            plan_tasks: runner.runtimes.plan_tasks() as u64,
-            sql_threads_lost: runner.runtimes.sql().lost(),
+            plan_tasks: runner.runtimes.plan_task_count() as u64,
+            sql_threads_lost: runner.runtimes.sql().replacement_count(),
             cpu_ms: os::cpu_time(pid).map(|time| u64::try_from(time.as_millis()).unwrap_or(u64::MAX)),
             memory_bytes: os::resident_bytes(pid),
             rows_per_s,
@@ -203,15 +219,15 @@ impl StatusView {
             active_peak: to_u32(admission.active_peak),
             queries_admitted: admitted,
             queries_refused: rejected,
-            scans_running: node.scans.load(Ordering::Relaxed) as u64,
+            scans_running: node.running_scans.load(Ordering::Relaxed) as u64,
             uptime_ms: node.now().since_start().as_millis() as u64,
-            peers: membership.round_trips().into_iter().map(peer).collect(),
+            peers: membership.round_trips().into_iter().map(peer_metrics).collect(),
             flows: admission.flows.iter().map(|(flow, counters)| flow_metrics(flow, counters)).collect(),
         }
     }
 
     fn data_source(&self) -> String {
-        self.data.as_ref().map(|data| data.source()).unwrap_or_default()
+        self.data.as_ref().map(|data| data.describe_sources()).unwrap_or_default()
     }
 }
 
@@ -223,8 +239,8 @@ fn flow_metrics(flow: &Flow, counters: &FlowCounters) -> FlowMetrics {
         admitted: counters.admitted,
         refused: counters.rejected,
         displaced: counters.displaced,
-        wait_p50_us: counters.waits.p50.map(micros),
-        wait_p99_us: counters.waits.p99.map(micros),
-        charged_us: micros(counters.charged),
+        wait_p50_us: counters.queue_times.p50.map(micros),
+        wait_p99_us: counters.queue_times.p99.map(micros),
+        charged_us: micros(counters.cpu_charged),
     }
 }

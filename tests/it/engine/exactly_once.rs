@@ -18,18 +18,18 @@ use futures::StreamExt;
 use overlay_cluster::routing::assignment::{FailedPaths, assign};
 use overlay_core::PartitionId;
 use overlay_core::api::query_id::QueryId;
-use overlay_engine::aggregation::merge::{Merge, Total};
+use overlay_engine::aggregation::merge::{FinalAggregate, GroupMerger};
 use overlay_engine::aggregation::{PartialAggregate, PartialState, StateKind, WireExpression};
 use overlay_engine::exchange::coverage::PartitionOutcome;
-use overlay_engine::exchange::leaf_reader::{ReadError, Reader};
+use overlay_engine::exchange::leaf_reader::{LeafReader, ReadError};
 use overlay_engine::message::{NodeInstance, PartialStage, ScanMessage, ScanRequest, ZoneScan};
 use overlay_engine::planning::session::Engine;
 use overlay_engine::scan::Output;
 use overlay_scheduler::cancellation::CancelToken;
 
 use crate::support::cluster::WAIT_TIMEOUT;
-use crate::support::random_overlay::{FaultMode, HOUR, World, generate_world};
-use crate::support::scan_faults::{Fault, decoded};
+use crate::support::random_overlay::{FaultMode, HOUR, SimulatedCluster, generate_cluster};
+use crate::support::scan_faults::{Fault, decode_rows};
 
 const SEEDS: u64 = 600;
 
@@ -57,30 +57,30 @@ enum SeedOutcome {
     DuplicateDetected,
 }
 
-async fn check(seed: u64, engine: &Engine) -> SeedOutcome {
-    let (world, _wires) = generate_world(seed, engine, FaultMode::Random);
+async fn check_seed(seed: u64, engine: &Engine) -> SeedOutcome {
+    let (world, _wires) = generate_cluster(seed, engine, FaultMode::Random);
     let mut random = Rng::with_seed(seed ^ 0x5eed);
-    let all = sorted(world.rows.values().flatten().copied());
-    let limit = (random.u8(0..4) == 0).then(|| random.u64(0..all.len() as u64 + 20));
+    let all_rows = sorted(world.rows.values().flatten().copied());
+    let limit = (random.u8(0..4) == 0).then(|| random.u64(0..all_rows.len() as u64 + 20));
     let allow_partial = random.u8(0..3) == 0;
     let context = world.context(allow_partial);
-    let mut reader = Reader::new(Arc::clone(&context), world.leaf(limit));
+    let mut reader = LeafReader::new(Arc::clone(&context), world.leaf(limit));
     let (mut rows, mut error) = (Vec::new(), None);
     while let Some(batch) = reader.next().await {
         match batch {
             Ok(block) => rows.extend(values(&block.to_batch().expect("the batch decodes"))),
-            Err(failed) => error = Some(failed),
+            Err(read_error) => error = Some(read_error),
         }
     }
     let rows = sorted(rows);
     assert!(is_unique(&rows), "a row was delivered twice");
     let faults = world.traffic.faults.lock().unwrap().clone();
-    let unknown_rows: Vec<&i64> = rows.iter().filter(|row| all.binary_search(row).is_err()).collect();
+    let unknown_rows: Vec<&i64> = rows.iter().filter(|row| all_rows.binary_search(row).is_err()).collect();
     assert!(unknown_rows.is_empty(), "received rows that do not exist: {unknown_rows:?}; limit {limit:?}, {faults:?}");
     match error {
         Some(ReadError::Missing(gaps)) => {
             assert!(!allow_partial, "a gap must not be an error if partial results are allowed");
-            gaps.iter().for_each(|(id, _)| world.check_exhausted(id, limit));
+            gaps.iter().for_each(|(id, _)| world.assert_all_paths_tried(id, limit));
             SeedOutcome::Missing
         }
         Some(ReadError::Violation(violation)) => {
@@ -92,7 +92,7 @@ async fn check(seed: u64, engine: &Engine) -> SeedOutcome {
         }
         Some(error) => panic!("{error}"),
         None => {
-            let leaves = context.sink.leaves();
+            let leaves = context.coverage.leaves();
             let outcomes = &leaves[&0].outcomes;
             assert_eq!(outcomes.len(), world.rows.len(), "every partition has an outcome");
             let missing: Vec<PartitionId> = outcomes
@@ -100,23 +100,23 @@ async fn check(seed: u64, engine: &Engine) -> SeedOutcome {
                 .filter(|(_, outcome)| matches!(outcome, PartitionOutcome::Missing(_)))
                 .map(|(id, _)| *id)
                 .collect();
-            let satisfied = limit.is_some_and(|limit| rows.len() as u64 >= limit);
+            let limit_reached = limit.is_some_and(|limit| rows.len() as u64 >= limit);
             if missing.is_empty() {
-                let expected = limit.map_or(all.len(), |limit| all.len().min(limit as usize));
+                let expected = limit.map_or(all_rows.len(), |limit| all_rows.len().min(limit as usize));
                 assert_eq!(
                     rows.len(),
                     expected,
                     "row count of a complete result, with limit {limit:?} and {} rows",
-                    all.len()
+                    all_rows.len()
                 );
-                return if satisfied { SeedOutcome::Limited } else { SeedOutcome::Complete };
+                return if limit_reached { SeedOutcome::Limited } else { SeedOutcome::Complete };
             }
-            assert!(allow_partial && !satisfied, "a gap was silently ignored");
-            missing.iter().for_each(|id| world.check_exhausted(id, limit));
-            let others = world.rows.iter().filter(|(id, _)| !missing.contains(id)).flat_map(|(_, rows)| rows);
+            assert!(allow_partial && !limit_reached, "a gap was silently ignored");
+            missing.iter().for_each(|id| world.assert_all_paths_tried(id, limit));
+            let available_rows = world.rows.iter().filter(|(id, _)| !missing.contains(id)).flat_map(|(_, rows)| rows);
             assert_eq!(
                 rows,
-                sorted(others.copied()),
+                sorted(available_rows.copied()),
                 "the result has exactly the rows of the partitions that are not missing"
             );
             SeedOutcome::Partial
@@ -125,9 +125,9 @@ async fn check(seed: u64, engine: &Engine) -> SeedOutcome {
 }
 
 fn seeds() -> impl Iterator<Item = u64> {
-    let replayed: Option<u64> =
+    let replay_seed: Option<u64> =
         std::env::var("OVERLAY_SEED").ok().map(|seed| seed.parse().expect("OVERLAY_SEED is a number"));
-    (0..SEEDS).filter(move |_| replayed.is_none()).chain(replayed)
+    (0..SEEDS).filter(move |_| replay_seed.is_none()).chain(replay_seed)
 }
 
 fn engine() -> Engine {
@@ -151,7 +151,7 @@ async fn every_row_arrives_once_or_its_partition_is_reported_missing() {
     let mut outcomes: BTreeMap<SeedOutcome, usize> = BTreeMap::new();
     for seed in seeds() {
         let _guard = SeedGuard(seed);
-        *outcomes.entry(check(seed, &engine).await).or_default() += 1;
+        *outcomes.entry(check_seed(seed, &engine).await).or_default() += 1;
     }
     // The test is only meaningful if the seeds produce every kind of outcome.
     let is_replay = std::env::var("OVERLAY_SEED").is_ok();
@@ -164,9 +164,10 @@ async fn result_is_complete_without_faults() {
     let engine = engine();
     for seed in seeds() {
         let _guard = SeedGuard(seed);
-        let (world, _wires) = generate_world(seed, &engine, FaultMode::Random);
-        let faults = |world: &World| world.traffic.faults.lock().unwrap().iter().any(|fault| *fault != "none");
-        let mut reader = Reader::new(world.context(false), world.leaf(None));
+        let (world, _wires) = generate_cluster(seed, &engine, FaultMode::Random);
+        let has_faults =
+            |world: &SimulatedCluster| world.traffic.faults.lock().unwrap().iter().any(|fault| *fault != "none");
+        let mut reader = LeafReader::new(world.context(false), world.leaf(None));
         let (mut rows, mut failed) = (Vec::new(), false);
         while let Some(batch) = reader.next().await {
             match batch {
@@ -174,7 +175,7 @@ async fn result_is_complete_without_faults() {
                 Err(_) => failed = true,
             }
         }
-        if !faults(&world) && world.false_claims.is_empty() {
+        if !has_faults(&world) && world.false_claims.is_empty() {
             assert!(!failed);
             assert_eq!(sorted(rows), sorted(world.rows.values().flatten().copied()));
         }
@@ -183,13 +184,13 @@ async fn result_is_complete_without_faults() {
 
 /// Concatenates zones and retries failed partitions, without the real reader's validation and deduplication. It shows
 /// that the injected faults matter.
-async fn read_naively(world: &World) -> Vec<i64> {
+async fn read_naively(world: &SimulatedCluster) -> Vec<i64> {
     let mut rows = Vec::new();
     let mut pending: Vec<PartitionId> = world.rows.keys().copied().collect();
-    let mut tried = FailedPaths::default();
+    let mut failed_paths = FailedPaths::default();
     for attempt in 0..3 {
-        let assignment = assign(&world.snapshot, &pending, &*world.forwarding, true, 1, &tried);
-        tried.record(&assignment.orders);
+        let assignment = assign(&world.snapshot, &pending, &*world.forwarding, true, 1, &failed_paths);
+        failed_paths.record(&assignment.orders);
         let request = ScanRequest {
             query: QueryId(1),
             attempt,
@@ -201,21 +202,23 @@ async fn read_naively(world: &World) -> Vec<i64> {
             leader: NodeInstance { id: world.reader.clone(), incarnation: 1 },
             orders: assignment.orders,
             zones: BTreeMap::new(),
-            in_flight: 9,
+            branch_concurrency: 9,
             scan: Arc::new(ZoneScan { projection: vec![0], ..ZoneScan::default() }),
             limit: None,
         };
-        let schema = world.hops[&world.reader]
+        let schema = world.relays[&world.reader]
             .schema
             .project(&request.scan.projection)
             .expect("the projection is within the table's columns");
         let schema = Arc::new(schema);
-        let mut messages = world.hops[&world.reader].run(request, CancelToken::default(), Output::ForPeer);
+        let mut messages = world.relays[&world.reader].run(request, CancelToken::default(), Output::ForPeer);
         pending.clear();
         while let Some(message) = messages.next().await {
             match message {
                 ScanMessage::Zones(results) => {
-                    rows.extend(results.iter().flat_map(|result| decoded(result, &schema)).flat_map(|b| values(&b)));
+                    rows.extend(
+                        results.iter().flat_map(|result| decode_rows(result, &schema)).flat_map(|b| values(&b)),
+                    );
                 }
                 ScanMessage::Failed(failure) => pending.extend(failure.partitions),
                 ScanMessage::Done { .. } => {}
@@ -233,11 +236,11 @@ async fn naive_reader_duplicates_and_loses_rows() {
     let engine = engine();
     let (mut duplicated, mut lost) = (0, 0);
     for seed in 0..SEEDS / 4 {
-        let (world, _wires) = generate_world(seed, &engine, FaultMode::Random);
+        let (world, _wires) = generate_cluster(seed, &engine, FaultMode::Random);
         let rows = read_naively(&world).await;
-        let all = sorted(world.rows.values().flatten().copied());
+        let all_rows = sorted(world.rows.values().flatten().copied());
         duplicated += usize::from(!is_unique(&rows));
-        lost += usize::from(all.iter().any(|row| rows.binary_search(row).is_err()));
+        lost += usize::from(all_rows.iter().any(|row| rows.binary_search(row).is_err()));
     }
     assert!(duplicated > 0 && lost > 0, "duplicated {duplicated}, lost {lost}");
 }
@@ -247,24 +250,27 @@ async fn naive_reader_duplicates_and_loses_rows() {
 #[tokio::test]
 async fn one_cut_link_loses_no_rows_with_two_replicas() {
     let engine = engine();
-    let (mut cut, mut naively_wrong) = (0, 0);
+    let (mut cut_runs, mut naive_wrong_runs) = (0, 0);
     for seed in seeds() {
         let _guard = SeedGuard(seed);
-        let (world, _wires) = generate_world(seed, &engine, FaultMode::OneCut);
-        let all = sorted(world.rows.values().flatten().copied());
-        let mut reader = Reader::new(world.context(false), world.leaf(None));
+        let (world, _wires) = generate_cluster(seed, &engine, FaultMode::OneCut);
+        let all_rows = sorted(world.rows.values().flatten().copied());
+        let mut reader = LeafReader::new(world.context(false), world.leaf(None));
         let mut rows = Vec::new();
         while let Some(batch) = reader.next().await {
             rows.extend(values(&batch.expect("no partition is lost").to_batch().expect("the batch decodes")));
         }
-        assert_eq!(sorted(rows), all);
-        cut += u64::from(world.was_cut());
-        let (world, _wires) = generate_world(seed, &engine, FaultMode::OneCut);
-        naively_wrong += u64::from(read_naively(&world).await != all);
+        assert_eq!(sorted(rows), all_rows);
+        cut_runs += u64::from(world.was_cut());
+        let (world, _wires) = generate_cluster(seed, &engine, FaultMode::OneCut);
+        naive_wrong_runs += u64::from(read_naively(&world).await != all_rows);
     }
-    println!("{cut} cut in mid-stream, {naively_wrong} wrong with the naive reader");
+    println!("{cut_runs} cut in mid-stream, {naive_wrong_runs} wrong with the naive reader");
     let is_replay = std::env::var("OVERLAY_SEED").is_ok();
-    assert!(is_replay || (cut > SEEDS / 3 && naively_wrong > SEEDS / 10), "{cut} cut, {naively_wrong} wrong");
+    assert!(
+        is_replay || (cut_runs > SEEDS / 3 && naive_wrong_runs > SEEDS / 10),
+        "{cut_runs} cut, {naive_wrong_runs} wrong"
+    );
 }
 
 #[tokio::test]
@@ -273,9 +279,9 @@ async fn persistently_corrupt_rows_are_not_retried_forever() {
     let mut missing = 0;
     for seed in 0..60 {
         let _guard = SeedGuard(seed);
-        let (world, _wires) = generate_world(seed, &engine, FaultMode::Always(Fault::CorruptAll));
+        let (world, _wires) = generate_cluster(seed, &engine, FaultMode::Always(Fault::CorruptAll));
         // With a limit, each hop skips the zones after the rows that get corrupted in transit.
-        let mut reader = Reader::new(world.context(false), world.leaf(Some(5)));
+        let mut reader = LeafReader::new(world.context(false), world.leaf(Some(5)));
         let drain = async {
             while let Some(batch) = reader.next().await {
                 missing += usize::from(matches!(batch, Err(ReadError::Missing(_))));
@@ -291,28 +297,29 @@ type Groups = BTreeMap<i64, (i64, i64)>;
 
 /// Runs a partial aggregate whose states are merged along the route. Returns the groups and the missing partitions.
 async fn run_grouping(
-    world: &World,
+    world: &SimulatedCluster,
     engine: &Engine,
     allow_partial: bool,
 ) -> Result<(Groups, Vec<PartitionId>), ReadError> {
-    let table = &world.hops[&world.reader].schema;
+    let table_schema = &world.relays[&world.reader].schema;
     let row: Arc<dyn PhysicalExpr> = Arc::new(Column::new("row", 0));
-    let digit = binary(Arc::clone(&row), Operator::Modulo, lit(10_i64), table).expect("the key expression is valid");
+    let digit =
+        binary(Arc::clone(&row), Operator::Modulo, lit(10_i64), table_schema).expect("the key expression is valid");
     let to_wire = |expr| WireExpression::new(expr).expect("the expression is serializable");
     let states = vec![
         PartialState { kind: StateKind::Count, argument: None },
         PartialState { kind: StateKind::Sum, argument: Some(to_wire(&row)) },
     ];
     let aggregate = PartialAggregate { keys: vec![to_wire(&digit)], extra_keys: 0, states };
-    let schema = aggregate.bind(&engine.functions(), table).expect("scanning nodes accept the aggregate").schema;
-    let mut merge = Merge::new(&schema, 1, &[Total::Count, Total::IntegerSum]);
+    let schema = aggregate.bind(&engine.functions(), table_schema).expect("scanning nodes accept the aggregate").schema;
+    let mut merge = GroupMerger::new(&schema, 1, &[FinalAggregate::Count, FinalAggregate::IntegerSum]);
     let leaf = world.staged_leaf(PartialStage::Aggregate(aggregate), schema);
     let context = world.context(allow_partial);
-    let mut reader = Reader::new(Arc::clone(&context), leaf);
+    let mut reader = LeafReader::new(Arc::clone(&context), leaf);
     while let Some(states) = reader.next().await {
         merge.add(&states?.to_batch().expect("the batch decodes")).expect("the batch contains valid states");
     }
-    let outcomes = context.sink.leaves().remove(&0).expect("leaf 0 has a report").outcomes;
+    let outcomes = context.coverage.leaves().remove(&0).expect("leaf 0 has a report").outcomes;
     let missing = outcomes.into_iter().filter(|(_, outcome)| matches!(outcome, PartitionOutcome::Missing(_)));
     let field = |name| Field::new(name, DataType::Int64, true);
     let totals = Arc::new(Schema::new(vec![field("digit"), field("rows"), field("sum")]));
@@ -340,7 +347,7 @@ async fn groups_count_every_row_once_wherever_they_are_merged() {
     let (mut blocks, mut calls) = (0, 0);
     for seed in seeds() {
         let _guard = SeedGuard(seed);
-        let (world, _wires) = generate_world(seed, &engine, FaultMode::Random);
+        let (world, _wires) = generate_cluster(seed, &engine, FaultMode::Random);
         let outcome = run_grouping(&world, &engine, seed % 2 == 0).await;
         let faults = world.traffic.faults.lock().unwrap().clone();
         if faults.iter().all(|fault| *fault == "none") {
@@ -351,8 +358,8 @@ async fn groups_count_every_row_once_wherever_they_are_merged() {
             Ok((groups, missing)) => {
                 partial += usize::from(!missing.is_empty());
                 complete += usize::from(missing.is_empty());
-                let present = world.rows.iter().filter(|(id, _)| !missing.contains(id)).map(|(_, rows)| rows);
-                assert_eq!(groups, expected_groups(present), "without {missing:?}; {faults:?}");
+                let available_rows = world.rows.iter().filter(|(id, _)| !missing.contains(id)).map(|(_, rows)| rows);
+                assert_eq!(groups, expected_groups(available_rows), "without {missing:?}; {faults:?}");
             }
             // A state is rejected entirely if it is a duplicate or overlaps zones that were already received.
             Err(ReadError::Missing(_) | ReadError::Violation(_)) => {

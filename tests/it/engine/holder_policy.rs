@@ -24,31 +24,31 @@ use crate::support::random_overlay::HOUR;
 
 /// Plans an expression with a plain DataFusion session, which has no allow-list.
 fn plan_unchecked(sql: &str) -> Arc<dyn PhysicalExpr> {
-    let (session, table) = (SessionContext::new(), observations().to_dfschema().expect("the table schema is valid"));
-    session.create_physical_expr(session.parse_sql_expr(sql, &table).expect(sql), &table).expect(sql)
+    let (session, schema) = (SessionContext::new(), observations().to_dfschema().expect("the table schema is valid"));
+    session.create_physical_expr(session.parse_sql_expr(sql, &schema).expect(sql), &schema).expect(sql)
 }
 
-fn filtered(condition: &Arc<dyn PhysicalExpr>) -> ZoneScan {
-    let predicate = WirePredicate::received(encode(condition).expect("the expression is serializable"));
+fn filter_scan(condition: &Arc<dyn PhysicalExpr>) -> ZoneScan {
+    let predicate = WirePredicate::from_bytes(encode(condition).expect("the expression is serializable"));
     ZoneScan { projection: vec![0], predicate, ..ZoneScan::default() }
 }
 
-fn staged(stage: PartialStage) -> ZoneScan {
+fn scan_with_stage(stage: PartialStage) -> ZoneScan {
     ZoneScan { projection: vec![0], stage: Some(Arc::new(stage)), ..ZoneScan::default() }
 }
 
-fn counted_by(keys: &[&str], extra_keys: usize) -> ZoneScan {
+fn grouped_count_scan(keys: &[&str], extra_keys: usize) -> ZoneScan {
     let keys = keys
         .iter()
         .map(|key| WireExpression::new(&plan_unchecked(key)).expect("the expression is serializable"))
         .collect();
     let states = vec![PartialState { kind: StateKind::Count, argument: None }];
-    staged(PartialStage::Aggregate(PartialAggregate { keys, extra_keys, states }))
+    scan_with_stage(PartialStage::Aggregate(PartialAggregate { keys, extra_keys, states }))
 }
 
 /// Runs a scan, and returns the number of zones received and the concatenated failure messages.
 async fn run_scan(node: &SingleNodeFixture, scan: ZoneScan) -> (usize, String) {
-    let (all, forwarding) = (node.relay.store.ids(), (forwarding::STRATEGIES[0].make)());
+    let (partition_ids, forwarding) = (node.relay.store.ids(), (forwarding::STRATEGIES[0].make)());
     let request = ScanRequest {
         query: QueryId(1),
         attempt: 0,
@@ -57,10 +57,11 @@ async fn run_scan(node: &SingleNodeFixture, scan: ZoneScan) -> (usize, String) {
         weight: 1,
         time_left: HOUR,
         hops: Vec::new(),
-        leader: NodeInstance { id: node.relay.me.clone(), incarnation: 1 },
-        orders: assign(&node.overview.snapshot(), &all, &*forwarding, false, 0, &FailedPaths::default()).orders,
+        leader: NodeInstance { id: node.relay.node_id.clone(), incarnation: 1 },
+        orders: assign(&node.cluster_view.snapshot(), &partition_ids, &*forwarding, false, 0, &FailedPaths::default())
+            .orders,
         zones: [].into(),
-        in_flight: 1,
+        branch_concurrency: 1,
         scan: Arc::new(scan),
         limit: None,
     };
@@ -79,27 +80,32 @@ async fn run_scan(node: &SingleNodeFixture, scan: ZoneScan) -> (usize, String) {
 async fn scanning_node_rejects_disallowed_plans() {
     let node = SingleNodeFixture::new(32);
     let padded_expression = |bytes: usize| format!("aqi > 5 AND '{}' IS NULL", "x".repeat(bytes));
-    for valid in [filtered(&plan_unchecked("reverse(unit) ~ 'B'")), counted_by(&["aqi", &padded_expression(60_000)], 1)]
-    {
-        let (zones, errors) = run_scan(&node, valid).await;
+    for valid_scan in [
+        filter_scan(&plan_unchecked("reverse(unit) ~ 'B'")),
+        grouped_count_scan(&["aqi", &padded_expression(60_000)], 1),
+    ] {
+        let (zones, errors) = run_scan(&node, valid_scan).await;
         assert!(zones > 0 && errors.is_empty(), "{errors}");
     }
-    let fixed = Arc::new(CastExpr::new(plan_unchecked("NULL"), DataType::FixedSizeBinary(9), None));
-    let first_by =
+    let fixed_size_cast = Arc::new(CastExpr::new(plan_unchecked("NULL"), DataType::FixedSizeBinary(9), None));
+    let top_row_by =
         |column| TopRows { count: 1, order: vec![ColumnOrder { column, descending: false, nulls_first: false }] };
-    for (forged, expected) in [
-        (filtered(&plan_unchecked("repeat(unit, 2) = ''")), "repeat"),
-        (filtered(&plan_unchecked("site_name ~ agency")), "a non-constant regular expression"),
-        (filtered(&plan_unchecked("regexp_like(site_name, agency)")), "a non-constant regular expression"),
-        (filtered(&(Arc::new(IsNullExpr::new(fixed)) as _)), "a fixed-size type"),
-        (counted_by(&["length(lpad(unit, 9))"], 0), "lpad"),
-        (counted_by(&["upper(unit)"], 0), "is not supported as a group key"),
-        (counted_by(&["aqi"], 2), "2 extra keys but has only 1"),
-        (counted_by(&["aqi"; 64], 0), "more than 64 keys and states"),
-        (counted_by(&[&padded_expression(40_000), &padded_expression(40_000)], 0), "exceeds the limit of 65536"),
-        (staged(PartialStage::Top(first_by(99))), "invalid top-k sort keys"),
+    for (forged_scan, expected) in [
+        (filter_scan(&plan_unchecked("repeat(unit, 2) = ''")), "repeat"),
+        (filter_scan(&plan_unchecked("site_name ~ agency")), "a non-constant regular expression"),
+        (filter_scan(&plan_unchecked("regexp_like(site_name, agency)")), "a non-constant regular expression"),
+        (filter_scan(&(Arc::new(IsNullExpr::new(fixed_size_cast)) as _)), "a fixed-size type"),
+        (grouped_count_scan(&["length(lpad(unit, 9))"], 0), "lpad"),
+        (grouped_count_scan(&["upper(unit)"], 0), "is not supported as a group key"),
+        (grouped_count_scan(&["aqi"], 2), "2 extra keys but has only 1"),
+        (grouped_count_scan(&["aqi"; 64], 0), "more than 64 keys and states"),
+        (
+            grouped_count_scan(&[&padded_expression(40_000), &padded_expression(40_000)], 0),
+            "exceeds the limit of 65536",
+        ),
+        (scan_with_stage(PartialStage::Top(top_row_by(99))), "invalid top-k sort keys"),
     ] {
-        let (zones, errors) = run_scan(&node, forged).await;
+        let (zones, errors) = run_scan(&node, forged_scan).await;
         assert!(zones == 0 && errors.contains(expected), "{expected}: {zones} zones, {errors:.300}");
     }
 }

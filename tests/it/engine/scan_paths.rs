@@ -20,7 +20,7 @@ use overlay_core::moment::Moment;
 use overlay_core::time_zone::TimeZone;
 use overlay_core::{DateRange, NodeId, Role};
 use overlay_engine::exchange::coverage::{CoverageSink, LeafReport};
-use overlay_engine::exchange::leaf_reader::{Overview, PinnedPartition, PinnedTable, QueryContext};
+use overlay_engine::exchange::leaf_reader::{ClusterStateSource, PinnedPartition, PinnedTable, QueryContext};
 use overlay_engine::exchange::scan_relay::{RemoteScan, ScanRelay};
 use overlay_engine::message::{NodeInstance, ScanPath};
 use overlay_engine::planning::plan_cache::{PLANS_BYTES_MAX, PLANS_MAX, RowSelection};
@@ -43,16 +43,21 @@ const HOUR: Duration = Duration::from_secs(3600);
 /// A single in-process node that stores a small generated dataset in zones of 64 rows.
 pub(crate) struct SingleNodeFixture {
     pub relay: Arc<ScanRelay>,
-    pub overview: Arc<dyn Overview>,
+    pub cluster_view: Arc<dyn ClusterStateSource>,
     pub engine: Engine,
     pub time_zone: TimeZone,
     partitions: Arc<Vec<PinnedPartition>>,
 }
 
 /// Returns a scan relay that computes on the caller's thread, with a stopped clock.
-pub(crate) fn relay(me: NodeId, store: Arc<Store>, remote: Arc<dyn RemoteScan>, engine: &Engine) -> Arc<ScanRelay> {
+pub(crate) fn relay(
+    node_id: NodeId,
+    store: Arc<Store>,
+    remote: Arc<dyn RemoteScan>,
+    engine: &Engine,
+) -> Arc<ScanRelay> {
     Arc::new(ScanRelay {
-        me,
+        node_id,
         store,
         remote,
         pool: Arc::new(InlinePool),
@@ -65,32 +70,45 @@ pub(crate) fn relay(me: NodeId, store: Arc<Store>, remote: Arc<dyn RemoteScan>, 
 }
 
 /// Returns a fixed view of these nodes, with the first one as the reader.
-pub(crate) fn overview(relays: &[Arc<ScanRelay>], graph: Graph) -> Arc<dyn Overview> {
+pub(crate) fn fixed_cluster_view(relays: &[Arc<ScanRelay>], graph: Graph) -> Arc<dyn ClusterStateSource> {
     let view = |relay: &Arc<ScanRelay>| {
-        let holds = Arc::new(relay.store.ids().into_iter().collect());
-        (relay.me.clone(), NodeView { team: None, role: Role::Worker, holds, load: Load::default(), alive: true })
+        let stored_partitions = Arc::new(relay.store.ids().into_iter().collect());
+        (
+            relay.node_id.clone(),
+            NodeView {
+                team: None,
+                role: Role::Worker,
+                loaded_partitions: stored_partitions,
+                load: Load::default(),
+                is_alive: true,
+            },
+        )
     };
-    Arc::new(FixedOverview(Snapshot { reader: relays[0].me.clone(), graph, nodes: relays.iter().map(view).collect() }))
+    Arc::new(FixedOverview(Snapshot {
+        reader: relays[0].node_id.clone(),
+        graph,
+        nodes: relays.iter().map(view).collect(),
+    }))
 }
 
-/// Replaces some concentrations with edge cases on which comparison methods could disagree. With `many`, most rows get
-/// a distinct value, so that the column is not dictionary-encoded.
-fn with_edge_case_values(partition: Partition, many: bool, random: &mut Rng) -> Partition {
+/// Replaces some concentrations with edge cases on which comparison methods could disagree. With `high_cardinality`,
+/// most rows get a distinct value, so that the column is not dictionary-encoded.
+fn with_edge_case_values(partition: Partition, high_cardinality: bool, random: &mut Rng) -> Partition {
     let schema = partition.batch.schema();
     let column = schema.index_of("concentration").expect("the schema has a concentration column");
-    let before = partition.batch.column(column).as_primitive::<Float64Type>().clone();
-    let after: Float64Array = (0..before.len())
+    let original_values = partition.batch.column(column).as_primitive::<Float64Type>().clone();
+    let new_values: Float64Array = (0..original_values.len())
         .map(|row| match random.u8(0..12) {
             0 => Some(0.0),
             1 => Some(-0.0),
             2 => None,
             3 => Some(f64::from_bits(0.3f64.to_bits() + 1)),
-            _ if many => Some(f64::from(random.i32(-50_000..600_000)) / 10_000.0),
-            _ => before.is_valid(row).then(|| before.value(row)),
+            _ if high_cardinality => Some(f64::from(random.i32(-50_000..600_000)) / 10_000.0),
+            _ => original_values.is_valid(row).then(|| original_values.value(row)),
         })
         .collect();
     let mut columns = partition.batch.columns().to_vec();
-    columns[column] = Arc::new(after);
+    columns[column] = Arc::new(new_values);
     let batch = RecordBatch::try_new(schema, columns).expect("the column types are unchanged");
     Partition { stats: batch_stats(&batch), batch, ..partition }
 }
@@ -99,7 +117,7 @@ pub(crate) fn engine() -> Engine {
     Engine::new(64 << 20, &["observations".to_owned()], &observations(), 2).expect("the engine can be created")
 }
 
-pub(crate) fn pinned(partition: &Partition) -> PinnedPartition {
+pub(crate) fn pin_partition(partition: &Partition) -> PinnedPartition {
     PinnedPartition { id: partition.id, stats: Some(partition.stats.clone()) }
 }
 
@@ -116,7 +134,7 @@ impl SingleNodeFixture {
         for (day, date) in dataset.dates(DateRange::ALL).enumerate() {
             let parsed = parse_date(&dataset, date, LAYOUT).expect("the CSV files are valid");
             let partition = with_edge_case_values(parsed.partition, day == 1, &mut random);
-            partitions.push(pinned(&partition));
+            partitions.push(pin_partition(&partition));
             store.insert(MemoryPartition::new(&partition));
         }
         SingleNodeFixture::from_store(store, partitions)
@@ -131,19 +149,19 @@ impl SingleNodeFixture {
         let parsed: Vec<Partition> = parsed.map(|parsed| parsed.partition).collect();
         let store = Arc::new(Store::default());
         parsed.iter().for_each(|partition| store.insert(MemoryPartition::new(partition)));
-        SingleNodeFixture::from_store(store, parsed.iter().map(pinned).collect())
+        SingleNodeFixture::from_store(store, parsed.iter().map(pin_partition).collect())
     }
 
-    /// Creates a node over the unmodified dataset. The first `in_memory` of its three partitions are in memory, and the
-    /// others on disk.
-    fn partly_on_disk(dataset: &Dataset, cache: &Arc<Cache>, in_memory: usize) -> SingleNodeFixture {
+    /// Creates a node over the unmodified dataset. The first `in_memory_count` of its three partitions are in memory,
+    /// and the others on disk.
+    fn partly_on_disk(dataset: &Dataset, cache: &Arc<Cache>, in_memory_count: usize) -> SingleNodeFixture {
         let store = Arc::new(Store::default());
         let mut partitions = Vec::new();
         for (day, date) in dataset.dates(DateRange::ALL).enumerate() {
             let partition = parse_date(dataset, date, LAYOUT).expect("the CSV files are valid").partition;
-            partitions.push(pinned(&partition));
+            partitions.push(pin_partition(&partition));
             match PartitionOnDisk::new(cache, partition.id) {
-                Some(file) if day >= in_memory => store.insert_on_disk(file),
+                Some(file) if day >= in_memory_count => store.insert_on_disk(file),
                 _ => store.insert(MemoryPartition::new(&partition)),
             }
         }
@@ -154,7 +172,7 @@ impl SingleNodeFixture {
         let engine = engine();
         let relay = relay("alone".into(), store, Arc::new(PeerLinks::default()), &engine);
         SingleNodeFixture {
-            overview: overview(std::slice::from_ref(&relay), Graph::default()),
+            cluster_view: fixed_cluster_view(std::slice::from_ref(&relay), Graph::default()),
             relay,
             engine,
             time_zone: TimeZone::UTC,
@@ -166,7 +184,7 @@ impl SingleNodeFixture {
     pub(crate) fn with_engine(&self, engine: Engine) -> SingleNodeFixture {
         SingleNodeFixture {
             relay: Arc::clone(&self.relay),
-            overview: Arc::clone(&self.overview),
+            cluster_view: Arc::clone(&self.cluster_view),
             engine,
             time_zone: self.time_zone,
             partitions: Arc::clone(&self.partitions),
@@ -206,17 +224,17 @@ impl SingleNodeFixture {
             team: None,
             client: 1,
             weight: 1,
-            leader: NodeInstance { id: self.relay.me.clone(), incarnation: 1 },
+            leader: NodeInstance { id: self.relay.node_id.clone(), incarnation: 1 },
             relay: Arc::clone(&self.relay),
-            overview: Arc::clone(&self.overview),
+            cluster: Arc::clone(&self.cluster_view),
             tables: vec![PinnedTable::new("observations", self.partitions.to_vec(), [])].into(),
             forwarding: Arc::from((forwarding::STRATEGIES[0].make)()),
             asynchronous: false,
-            turn: 0,
+            rotation: 0,
             allow_partial: false,
-            stop: CancelToken::default(),
+            cancel_token: CancelToken::default(),
             deadline: Moment::after(HOUR),
-            sink: Arc::new(CoverageSink::default()),
+            coverage: Arc::new(CoverageSink::default()),
             scan_path,
             meter: Arc::default(),
         });
@@ -239,12 +257,12 @@ impl SingleNodeFixture {
         }
         drop((stream, plan));
         let (coverage, _) =
-            verify(&context.sink, &context.tables, 0, Vec::new()).map_err(|failure| failure.to_string())?;
+            verify(&context.coverage, &context.tables, 0, Vec::new()).map_err(|failure| failure.to_string())?;
         assert!(coverage.is_complete(), "{coverage:?}");
-        Ok((batches, context.sink.leaves().into_values().collect()))
+        Ok((batches, context.coverage.leaves().into_values().collect()))
     }
 
-    async fn check(&self, sql: &str, seed: u64) -> usize {
+    async fn assert_paths_agree(&self, sql: &str, seed: u64) -> usize {
         let reference = self.query(sql, ScanPath::Reference).await;
         for path in [ScanPath::Any, ScanPath::NoIndex] {
             let result = self.query(sql, path).await;
@@ -258,7 +276,7 @@ impl SingleNodeFixture {
 }
 
 /// Returns a random condition. Some are of a form that direct comparisons cannot evaluate.
-fn condition(random: &mut Rng) -> String {
+fn random_condition(random: &mut Rng) -> String {
     let number = |random: &mut Rng| match random.u8(0..6) {
         0 => "0".to_owned(),
         1 => "-0.0".to_owned(),
@@ -302,7 +320,7 @@ async fn all_scan_paths_return_the_same_rows() {
         let mut random = Rng::with_seed(seed ^ 0x5eed);
         for _ in 0..60 {
             let sql = random_query(&mut random);
-            rows += node.check(&sql, seed).await;
+            rows += node.assert_paths_agree(&sql, seed).await;
             queries += 1;
         }
     }
@@ -312,7 +330,7 @@ async fn all_scan_paths_return_the_same_rows() {
 
 #[tokio::test]
 async fn cached_plan_reads_the_data_of_the_current_query() {
-    let [mut one, mut other] = [3, 4].map(SingleNodeFixture::new);
+    let [mut first_node, mut second_node] = [3, 4].map(SingleNodeFixture::new);
     let statements = [
         "SELECT parameter, count(*), max(aqi) FROM observations GROUP BY parameter",
         "SELECT utc, concentration FROM observations WHERE concentration > (SELECT avg(concentration) FROM observations)",
@@ -321,38 +339,38 @@ async fn cached_plan_reads_the_data_of_the_current_query() {
     ];
     let mut expected = Vec::new();
     for sql in statements {
-        let results = [one.query(sql, ScanPath::Any).await, other.query(sql, ScanPath::Any).await];
+        let results = [first_node.query(sql, ScanPath::Any).await, second_node.query(sql, ScanPath::Any).await];
         assert!(results[0].is_ok() && results[0] != results[1], "{sql}: {results:?}");
         expected.push(results);
     }
     // Each engine now plans for the other's data.
-    std::mem::swap(&mut one.engine, &mut other.engine);
+    std::mem::swap(&mut first_node.engine, &mut second_node.engine);
     for (sql, expected) in statements.into_iter().zip(expected) {
-        let results = [one.query(sql, ScanPath::Any).await, other.query(sql, ScanPath::Any).await];
+        let results = [first_node.query(sql, ScanPath::Any).await, second_node.query(sql, ScanPath::Any).await];
         assert_eq!(results, expected, "{sql}");
     }
-    assert_eq!(one.engine.plan_cache_metrics().entries, statements.len() as u64);
+    assert_eq!(first_node.engine.plan_cache_metrics().entries, statements.len() as u64);
 
     // A cached plan must not reuse the `now()` of an earlier query.
     let now = "SELECT now() FROM observations LIMIT 1";
-    let first = one.query(now, ScanPath::Any).await;
-    assert!(first.is_ok() && first != one.query(now, ScanPath::Any).await);
+    let first = first_node.query(now, ScanPath::Any).await;
+    assert!(first.is_ok() && first != first_node.query(now, ScanPath::Any).await);
     for number in 0..150 {
         let sql = format!("SELECT max(aqi) + {number} FROM observations");
-        one.query(&sql, ScanPath::Any).await.expect("the query succeeds");
+        first_node.query(&sql, ScanPath::Any).await.expect("the query succeeds");
     }
-    assert_eq!(one.engine.plan_cache_metrics().entries, PLANS_MAX as u64);
+    assert_eq!(first_node.engine.plan_cache_metrics().entries, PLANS_MAX as u64);
 
     // A short statement can produce a large plan, so the cache also limits its total size.
     let sum = ["aqi"; 100].join(" + ");
-    let copies = ["SELECT * FROM sums"; 20].join(" UNION ALL ");
+    let union_sql = ["SELECT * FROM sums"; 20].join(" UNION ALL ");
     for number in 0..8 {
         let sql = format!(
-            "WITH sums AS (SELECT {sum} + {number} AS x FROM observations) SELECT max(x) FROM ({copies}) AS all_sums"
+            "WITH sums AS (SELECT {sum} + {number} AS x FROM observations) SELECT max(x) FROM ({union_sql}) AS all_sums"
         );
-        one.query(&sql, ScanPath::Any).await.expect("the query succeeds");
+        first_node.query(&sql, ScanPath::Any).await.expect("the query succeeds");
     }
-    let stats = one.engine.plan_cache_metrics();
+    let stats = first_node.engine.plan_cache_metrics();
     assert!((1..PLANS_MAX as u64).contains(&stats.entries), "{stats:?}");
     assert!(stats.bytes <= PLANS_BYTES_MAX as u64, "{stats:?}");
 }
@@ -361,28 +379,28 @@ async fn cached_plan_reads_the_data_of_the_current_query() {
 fn random_query(random: &mut Rng) -> String {
     const PROJECTIONS: [&str; 6] =
         ["count(*)", "COUNT(*)", "*", "utc, concentration", "concentration, parameter, utc", "max(aqi)"];
-    let conditions: Vec<String> = (0..random.usize(0..4)).map(|_| condition(random)).collect();
+    let conditions: Vec<String> = (0..random.usize(0..4)).map(|_| random_condition(random)).collect();
     let filter = if conditions.is_empty() { String::new() } else { format!(" WHERE {}", conditions.join(" AND ")) };
     format!("SELECT {} FROM observations{filter}", PROJECTIONS[random.usize(..PROJECTIONS.len())])
 }
 
 /// A generated dataset of three days, with its Parquet cache.
-pub(crate) struct Ingested {
+pub(crate) struct IngestedDataset {
     directory: tempfile::TempDir,
     dataset: Dataset,
     cache: Arc<Cache>,
 }
 
-impl Ingested {
-    pub(crate) fn new(seed: u64) -> Ingested {
+impl IngestedDataset {
+    pub(crate) fn new(seed: u64) -> IngestedDataset {
         let directory = tempfile::tempdir().expect("the temporary directory is writable");
         let (root, cache) = (directory.path().join("generated"), directory.path().join("cache"));
         generate(&root, &GenerateOptions { days: 3, sites: 25, seed, ..GenerateOptions::default() })
             .expect("the dataset can be generated");
         let dataset = Dataset::open(&root).expect("the dataset was just generated");
         let options = RunOptions { cache: cache.clone(), range: DateRange::ALL, layout: LAYOUT, force: false };
-        run(&dataset, &options, &progress::Silent).expect("the dataset can be ingested");
-        Ingested { directory, dataset, cache: Arc::new(Cache::open(&cache).expect("the cache was just built")) }
+        run(&dataset, &options, &progress::NoProgress).expect("the dataset can be ingested");
+        IngestedDataset { directory, dataset, cache: Arc::new(Cache::open(&cache).expect("the cache was just built")) }
     }
 
     pub(crate) fn node(&self, in_memory: usize) -> SingleNodeFixture {
@@ -398,7 +416,7 @@ impl Ingested {
 
 #[tokio::test]
 async fn partitions_on_disk_return_the_same_rows() {
-    let ingested = Ingested::new(9);
+    let ingested = IngestedDataset::new(9);
     let [in_memory, on_disk] = [3, 1].map(|days| ingested.node(days));
     assert_eq!((in_memory.relay.store.ids_on_disk().len(), on_disk.relay.store.ids_on_disk().len()), (0, 2));
     assert_eq!(in_memory.relay.store.rows(), on_disk.relay.store.rows());
@@ -417,18 +435,18 @@ async fn partitions_on_disk_return_the_same_rows() {
 
     // A missing or modified file must cause an error that names it, never a result without its rows, whether or not the
     // node has read the file before.
-    let fresh = ingested.node(1);
+    let fresh_node = ingested.node(1);
     let (path, name) = ingested.last_file();
-    let healthy = std::fs::read(&path).expect("the file is readable");
-    let mut corrupt = healthy.clone();
-    corrupt[4..healthy.len() / 2].iter_mut().for_each(|byte| *byte ^= 0x10);
-    for bytes in [Some(corrupt), Some(healthy[..99].to_vec()), None] {
+    let intact_bytes = std::fs::read(&path).expect("the file is readable");
+    let mut corrupt = intact_bytes.clone();
+    corrupt[4..intact_bytes.len() / 2].iter_mut().for_each(|byte| *byte ^= 0x10);
+    for bytes in [Some(corrupt), Some(intact_bytes[..99].to_vec()), None] {
         let length = bytes.as_ref().map(Vec::len);
         match bytes {
             Some(bytes) => std::fs::write(&path, bytes).expect("the file is writable"),
             None => std::fs::remove_file(&path).expect("the file can be removed"),
         }
-        for node in [&on_disk, &fresh] {
+        for node in [&on_disk, &fresh_node] {
             let outcome = node.query("SELECT sum(latitude), max(concentration) FROM observations", ScanPath::Any).await;
             assert!(outcome.as_ref().is_err_and(|error| error.contains(name)), "{length:?} bytes: {outcome:?}");
         }
@@ -437,33 +455,41 @@ async fn partitions_on_disk_return_the_same_rows() {
 
 #[tokio::test]
 async fn disk_scans_read_only_the_needed_columns_and_zones() {
-    let ingested = Ingested::new(4);
+    let ingested = IngestedDataset::new(4);
     let on_disk = ingested.node(0);
-    let bytes = async |columns: &str, condition: &str| -> (usize, u64) {
+    let measure_scan = async |columns: &str, condition: &str| -> (usize, u64) {
         let sql = format!("SELECT {columns} FROM observations {condition}");
         let (rows, leaves) = on_disk.query_with_reports(&sql, ScanPath::Any).await.expect("the query succeeds");
         (rows.len(), leaves.iter().flat_map(|leaf| &leaf.work).map(|work| work.bytes_scanned).sum())
     };
-    let (all_rows, everything) = bytes("*", "").await;
-    let files: u64 = ingested.cache.manifest().partitions.iter().map(|entry| entry.file_bytes).sum();
-    assert!(all_rows as u64 == on_disk.relay.store.rows() && everything < files, "{everything} of {files}");
+    let (all_rows, full_scan_bytes) = measure_scan("*", "").await;
+    let file_bytes: u64 = ingested.cache.manifest().partitions.iter().map(|entry| entry.file_bytes).sum();
+    assert!(
+        all_rows as u64 == on_disk.relay.store.rows() && full_scan_bytes < file_bytes,
+        "{full_scan_bytes} of {file_bytes}"
+    );
 
     // Nothing is read if the statistics or the stored row count suffice.
-    assert_eq!(bytes("count(*)", "").await.1, 0);
-    assert_eq!(bytes("*", "WHERE parameter = 'XENON'").await, (0, 0));
+    assert_eq!(measure_scan("count(*)", "").await.1, 0);
+    assert_eq!(measure_scan("*", "WHERE parameter = 'XENON'").await, (0, 0));
     // The rows of one parameter are contiguous, so most zones are skipped and only two columns of the rest are read.
-    let (_, one_parameter) = bytes("count(*)", "WHERE parameter = 'PM2.5' AND concentration BETWEEN 5 AND 35").await;
-    let (_, two_columns) = bytes("concentration, parameter", "").await;
+    let (_, one_parameter) =
+        measure_scan("count(*)", "WHERE parameter = 'PM2.5' AND concentration BETWEEN 5 AND 35").await;
+    let (_, two_columns) = measure_scan("concentration, parameter", "").await;
     assert!(0 < one_parameter && one_parameter < two_columns, "{one_parameter} of {two_columns}");
-    assert!(two_columns * 3 < everything, "{two_columns} of {everything}");
+    assert!(two_columns * 3 < full_scan_bytes, "{two_columns} of {full_scan_bytes}");
     // If no row matches, only the filter columns are read.
     let between_two_values = "WHERE concentration > 5.12 AND concentration < 5.13";
-    let (rows, for_rows) = bytes("*", between_two_values).await;
-    assert_eq!((rows, for_rows), (0, bytes("count(*)", between_two_values).await.1));
-    assert!(for_rows > 0, "zone maps cannot prune this range");
+    let (rows, empty_result_bytes) = measure_scan("*", between_two_values).await;
+    assert_eq!((rows, empty_result_bytes), (0, measure_scan("count(*)", between_two_values).await.1));
+    assert!(empty_result_bytes > 0, "zone maps cannot prune this range");
     // A point query reads one zone of one partition.
-    let (rows, point) = bytes("*", "WHERE parameter = 'CO' AND utc = '2020-08-11T07:00:00' AND latitude > 0").await;
-    assert!(rows > 0 && point * 3 < everything, "{rows} rows, {point} of {everything}");
+    let (rows, point_query_bytes) =
+        measure_scan("*", "WHERE parameter = 'CO' AND utc = '2020-08-11T07:00:00' AND latitude > 0").await;
+    assert!(
+        rows > 0 && point_query_bytes * 3 < full_scan_bytes,
+        "{rows} rows, {point_query_bytes} of {full_scan_bytes}"
+    );
     let stats = on_disk.relay.store.footers().metrics();
     assert_eq!((stats.entries, stats.misses), (3, 3), "each file was read in full once: {stats:?}");
     assert!(stats.hits > stats.misses && stats.bytes > 0, "{stats:?}");
@@ -497,6 +523,6 @@ async fn branch_skipped_by_limit_is_not_a_gap() {
         let (rows, reports) =
             node.query_with_reports(&format!("{union}{limit}"), ScanPath::Any).await.expect("the query succeeds");
         assert!(rows.len() == 2 || !may_stop);
-        assert_eq!(reports.iter().map(|report| report.may_stop).collect::<Vec<_>>(), [may_stop; 2], "{limit:?}");
+        assert_eq!(reports.iter().map(|report| report.may_stop_early).collect::<Vec<_>>(), [may_stop; 2], "{limit:?}");
     }
 }

@@ -7,7 +7,7 @@ use overlay_engine::message::ScanPath;
 use overlay_ingest::airnow::generate::{GenerateOptions, generate};
 use serde_json::json;
 
-use crate::engine::scan_paths::{Ingested, SingleNodeFixture};
+use crate::engine::scan_paths::{IngestedDataset, SingleNodeFixture};
 use crate::support::client::sql;
 use crate::support::cluster::{Cluster, Setup, TestTopology};
 
@@ -75,9 +75,9 @@ const CONDITIONS: [&str; 14] = [
     "false",
 ];
 
-fn sample(random: &mut Rng, from: &[&'static str], at_most: usize) -> Vec<&'static str> {
-    let count = random.usize(0..=at_most);
-    random.choose_multiple(from.iter().copied(), count)
+fn sample(random: &mut Rng, choices: &[&'static str], max_count: usize) -> Vec<&'static str> {
+    let count = random.usize(0..=max_count);
+    random.choose_multiple(choices.iter().copied(), count)
 }
 
 /// Returns a random grouping statement and its number of key columns.
@@ -100,10 +100,10 @@ fn needs_distinct_values(sql: &str) -> bool {
 }
 
 /// Returns whether two rows are equal, allowing for rounding errors in the aggregates.
-fn is_same(row: &str, other: &str, keys: usize) -> bool {
+fn rows_match(row: &str, other: &str, key_count: usize) -> bool {
     let (row, other): (Vec<&str>, Vec<&str>) = (row.split('|').collect(), other.split('|').collect());
     let is_close = |(index, (cell, expected)): (usize, (&&str, &&str))| {
-        let numbers = cell.parse::<f64>().ok().zip(expected.parse::<f64>().ok()).filter(|_| index >= keys);
+        let numbers = cell.parse::<f64>().ok().zip(expected.parse::<f64>().ok()).filter(|_| index >= key_count);
         cell == expected || numbers.is_some_and(|(a, b)| (a - b).abs() <= 1e-9 * a.abs().max(b.abs()))
     };
     row.len() == other.len() && row.iter().zip(&other).enumerate().all(is_close)
@@ -115,26 +115,26 @@ async fn explain(node: &SingleNodeFixture, sql: &str) -> String {
 
 #[tokio::test]
 async fn partial_aggregates_match_the_reference() {
-    let ingested = Ingested::new(21);
+    let ingested = IngestedDataset::new(21);
     let nodes = [SingleNodeFixture::new(21), SingleNodeFixture::new(22), ingested.node(1)];
     let mut random = Rng::with_seed(21);
     // Counts of (all, pushed down) statements, for those that need distinct values and for the others.
-    let (mut distinct, mut others, mut groups) = ((0, 0), (0, 0), 0);
+    let (mut distinct_counts, mut plain_counts, mut groups) = ((0, 0), (0, 0), 0);
     for _ in 0..280 {
         let (sql, keys) = random_grouping(&mut random);
         let node = random.choice(&nodes).expect("there is at least one node");
-        let kind = if needs_distinct_values(&sql) { &mut distinct } else { &mut others };
+        let counts = if needs_distinct_values(&sql) { &mut distinct_counts } else { &mut plain_counts };
         let is_pushed_down = explain(node, &sql).await.contains("stage=partial aggregate");
-        *kind = (kind.0 + 1, kind.1 + usize::from(is_pushed_down));
+        *counts = (counts.0 + 1, counts.1 + usize::from(is_pushed_down));
         let expected = node.query(&sql, ScanPath::Reference).await.unwrap_or_else(|error| panic!("{sql}: {error}"));
         let result = node.query(&sql, ScanPath::Any).await.unwrap_or_else(|error| panic!("{sql}: {error}"));
-        let differs = result.iter().zip(&expected).find(|(row, other)| !is_same(row, other, keys));
-        assert!(result.len() == expected.len() && differs.is_none(), "{sql}: {differs:?}");
+        let mismatch = result.iter().zip(&expected).find(|(row, other)| !rows_match(row, other, keys));
+        assert!(result.len() == expected.len() && mismatch.is_none(), "{sql}: {mismatch:?}");
         groups += result.len();
     }
     assert!(
-        others.1 * 5 > others.0 * 4 && distinct.1 > 10,
-        "too few statements were pushed down: {others:?}, {distinct:?}"
+        plain_counts.1 * 5 > plain_counts.0 * 4 && distinct_counts.1 > 10,
+        "too few statements were pushed down: {plain_counts:?}, {distinct_counts:?}"
     );
     assert!(groups > 15_000, "{groups} groups");
 }
@@ -143,13 +143,14 @@ async fn partial_aggregates_match_the_reference() {
 #[tokio::test]
 async fn multiple_distinct_counts_are_pushed_down() {
     let node = SingleNodeFixture::new(27);
-    let totals = "count(DISTINCT full_aqs_id), count(DISTINCT agency), count(DISTINCT unit), min(site_name), count(*)";
+    let aggregates =
+        "count(DISTINCT full_aqs_id), count(DISTINCT agency), count(DISTINCT unit), min(site_name), count(*)";
     let mixed = "count(DISTINCT agency), count(DISTINCT utc), count(DISTINCT category), count(*), min(aqi), avg(aqi)";
     let keys = ["parameter, ", "agency, parameter, ", "utc::date, ", "utc, ", ""];
-    for (keys, totals) in keys.into_iter().flat_map(|keys| [(keys, totals), (keys, mixed)]) {
+    for (keys, totals) in keys.into_iter().flat_map(|keys| [(keys, aggregates), (keys, mixed)]) {
         let groups = keys.trim_end_matches(", ");
-        let by = if groups.is_empty() { String::new() } else { format!("GROUP BY {groups}") };
-        let sql = format!("SELECT {keys}{totals} FROM observations {by}");
+        let group_by = if groups.is_empty() { String::new() } else { format!("GROUP BY {groups}") };
+        let sql = format!("SELECT {keys}{totals} FROM observations {group_by}");
         assert!(explain(&node, &sql).await.contains("stage=partial aggregate"), "{sql}");
         let expected = node.query(&sql, ScanPath::Reference).await;
         assert!(expected.as_ref().is_ok_and(|rows| !rows.is_empty()), "{expected:?}");
@@ -161,7 +162,7 @@ async fn multiple_distinct_counts_are_pushed_down() {
 async fn top_k_per_zone_matches_the_reference() {
     const COLUMNS: [&str; 8] =
         ["concentration", "aqi", "utc", "site_name", "parameter", "latitude", "category", "full_aqs_id"];
-    let ingested = Ingested::new(23);
+    let ingested = IngestedDataset::new(23);
     let nodes = [SingleNodeFixture::new(23), ingested.node(1)];
     let mut random = Rng::with_seed(23);
     for _ in 0..120 {
@@ -222,42 +223,45 @@ async fn expression_fails_only_on_selected_rows() {
 #[tokio::test]
 async fn result_is_bit_identical_for_any_number_of_nodes() {
     let replicas = json!(2);
-    let single = Cluster::start(Setup { graph: TestTopology::Embedded, ..Setup::default() }).await;
-    let many = Cluster::start(Setup { replicas, ..Setup::default() }).await;
+    let single_node = Cluster::start(Setup { topology: TestTopology::Embedded, ..Setup::default() }).await;
+    let six_nodes = Cluster::start(Setup { replicas, ..Setup::default() }).await;
     let mut random = Rng::with_seed(25);
     // Exclude sums that use floating-point addition: those of values smaller than any real measurement, and those in
     // statements that may fall back to sending rows.
     let is_exact = |text: &String| !text.contains("1e-") && !needs_distinct_values(text);
     let statements = std::iter::repeat_with(|| random_grouping(&mut random).0).filter(is_exact);
-    for text in statements.take(40) {
-        let [one, six] = [&single, &many].map(|cluster| cluster.query(sql(&text)));
-        let (one, six) = (one.await.expect("the query succeeds"), six.await.expect("the query succeeds"));
-        assert_eq!(six.rows, one.rows, "{text}");
-        assert!(six.footer.coverage.is_complete());
+    for statement in statements.take(40) {
+        let [single_result, distributed_result] =
+            [&single_node, &six_nodes].map(|cluster| cluster.query(sql(&statement)));
+        let (single_result, distributed_result) =
+            (single_result.await.expect("the query succeeds"), distributed_result.await.expect("the query succeeds"));
+        assert_eq!(distributed_result.rows, single_result.rows, "{statement}");
+        assert!(distributed_result.footer.coverage.is_complete());
     }
 
     // Traffic is proportional to the number of groups, which each node sends once.
     for (key, groups) in [("parameter", 6), ("full_aqs_id", 20)] {
-        let text = format!("SELECT {key}, avg(concentration) FROM observations GROUP BY {key}");
-        let result = many.query(sql(&text)).await.expect("the query succeeds");
-        assert!(result.rows.len() >= groups, "{text}: {} groups", result.rows.len());
+        let statement = format!("SELECT {key}, avg(concentration) FROM observations GROUP BY {key}");
+        let result = six_nodes.query(sql(&statement)).await.expect("the query succeeds");
+        assert!(result.rows.len() >= groups, "{statement}: {} groups", result.rows.len());
         let bytes = result.footer.work.iter().map(|work| work.bytes_sent).max().expect("at least one node scanned");
         let bound = 32 * result.rows.len() as u64 + 400;
-        assert!(bytes > 0 && bytes <= bound, "{text}: a node sent {bytes} bytes, but the limit is {bound}");
+        assert!(bytes > 0 && bytes <= bound, "{statement}: a node sent {bytes} bytes, but the limit is {bound}");
     }
 }
 
 #[tokio::test]
 async fn pre_aggregates_by_parameter_need_only_one_scan() {
     let cluster = Cluster::start(Setup::default()).await;
-    let query = async |totals: &str, condition: &str| {
-        let text = format!("SELECT parameter, {totals} FROM observations WHERE {condition} GROUP BY 1 ORDER BY 1");
-        let result = cluster.query(sql(&text)).await.expect("the query succeeds");
+    let query = async |aggregates: &str, condition: &str| {
+        let statement =
+            format!("SELECT parameter, {aggregates} FROM observations WHERE {condition} GROUP BY 1 ORDER BY 1");
+        let result = cluster.query(sql(&statement)).await.expect("the query succeeds");
         (result.footer.work.iter().any(|work| work.rows_scanned > 0), result.rows)
     };
     // A filtered aggregate must not be cached as the pre-aggregate of all rows.
     query("avg(concentration), sum(aqi)", "aqi > 30").await;
-    for (totals, is_new) in [
+    for (aggregates, needs_scan) in [
         ("avg(concentration), sum(aqi)", true),
         ("avg(aqi)", true),
         ("avg(raw_concentration), min(aqi), count(*)", true),
@@ -266,23 +270,26 @@ async fn pre_aggregates_by_parameter_need_only_one_scan() {
         ("count(*), max(aqi), sum(concentration), avg(aqi), sum(aqi), count(aqi), min(aqi)", false),
     ] {
         // This condition holds for every row, but the statistics cannot prove it.
-        let (was_scanned, expected) = query(totals, "length(unit) < 99").await;
+        let (was_scanned, expected) = query(aggregates, "length(unit) < 99").await;
         assert!(was_scanned && expected.len() >= 6);
-        assert_eq!(query(totals, "true").await, (is_new, expected), "{totals}");
+        assert_eq!(query(aggregates, "true").await, (needs_scan, expected), "{aggregates}");
     }
 }
 
 #[tokio::test]
 async fn pre_aggregates_do_not_hide_a_dead_node() {
     let mut cluster = Cluster::start(Setup::default()).await;
-    let text = "SELECT parameter, count(*), max(aqi) FROM observations GROUP BY 1";
-    cluster.query(sql(text)).await.expect("the query succeeds");
-    let again = cluster.query(sql(text)).await.expect("the query succeeds");
-    assert!(again.footer.work.iter().all(|work| work.rows_scanned == 0), "the second query uses pre-aggregates");
+    let statement = "SELECT parameter, count(*), max(aqi) FROM observations GROUP BY 1";
+    cluster.query(sql(statement)).await.expect("the query succeeds");
+    let second_result = cluster.query(sql(statement)).await.expect("the query succeeds");
+    assert!(
+        second_result.footer.work.iter().all(|work| work.rows_scanned == 0),
+        "the second query uses pre-aggregates"
+    );
     let days = cluster.stored_dates("F");
     cluster.kill("F");
     assert_eq!(
-        cluster.query(sql(text)).await.err().expect("the query fails because partitions are missing").dates,
+        cluster.query(sql(statement)).await.err().expect("the query fails because partitions are missing").dates,
         days
     );
 }
@@ -290,10 +297,14 @@ async fn pre_aggregates_do_not_hide_a_dead_node() {
 #[tokio::test]
 async fn explain_analyze_reports_the_work_of_each_node() {
     let cluster = Cluster::start(Setup::default()).await;
-    let text = "SELECT parameter, avg(concentration) FROM observations GROUP BY parameter ORDER BY 1";
-    let planned = cluster.query(sql(&format!("EXPLAIN {text}"))).await.expect("EXPLAIN succeeds").rows.join("\n");
-    let analysed =
-        cluster.query(sql(&format!("EXPLAIN ANALYZE {text}"))).await.expect("EXPLAIN ANALYZE succeeds").rows.join("\n");
+    let statement = "SELECT parameter, avg(concentration) FROM observations GROUP BY parameter ORDER BY 1";
+    let planned = cluster.query(sql(&format!("EXPLAIN {statement}"))).await.expect("EXPLAIN succeeds").rows.join("\n");
+    let analysed = cluster
+        .query(sql(&format!("EXPLAIN ANALYZE {statement}")))
+        .await
+        .expect("EXPLAIN ANALYZE succeeds")
+        .rows
+        .join("\n");
     for node in ["B", "C", "D", "E", "F"] {
         assert!(planned.contains(&format!("{node}: ")), "{planned}");
         assert!(analysed.contains(&format!("{node}: ")), "{analysed}");
@@ -338,21 +349,21 @@ async fn high_cardinality_groups_are_sent_as_rows_with_identical_sums() {
     generate(&root, &GenerateOptions { days: 4, sites: 400, seed: 28, ..GenerateOptions::default() })
         .expect("the dataset can be generated");
     let node = SingleNodeFixture::from_directory(&root);
-    let by = |time: &str, condition: &str| {
+    let grouping_sql = |time: &str, condition: &str| {
         format!(
             "SELECT full_aqs_id, {time}, sum(concentration), max(aqi) FROM observations WHERE {condition} GROUP BY 1, 2"
         )
     };
-    let plan = explain(&node, &by("utc", "true")).await;
+    let plan = explain(&node, &grouping_sql("utc", "true")).await;
     assert!(plan.contains("sends rows because there could be nearly as many groups as rows"), "{plan}");
     for coarser in ["date_trunc('day', utc)", "extract(hour FROM utc)"] {
-        assert!(explain(&node, &by(coarser, "true")).await.contains("stage=partial aggregate"), "{coarser}");
+        assert!(explain(&node, &grouping_sql(coarser, "true")).await.contains("stage=partial aggregate"), "{coarser}");
     }
     // This condition selects the same rows, but the planner estimates a fifth of them, which is few enough to push
     // down.
-    let pushed_down = by("utc", "length(unit) < 99");
+    let pushed_down = grouping_sql("utc", "length(unit) < 99");
     assert!(explain(&node, &pushed_down).await.contains("stage=partial aggregate"));
-    let result = node.query(&by("utc", "true"), ScanPath::Any).await.expect("the query succeeds");
+    let result = node.query(&grouping_sql("utc", "true"), ScanPath::Any).await.expect("the query succeeds");
     assert!(
         result.len() > 10_000 && result == node.query(&pushed_down, ScanPath::Any).await.expect("the query succeeds")
     );
@@ -366,14 +377,16 @@ async fn string_views_preserve_rows_order_and_types() {
     generate(&root, &GenerateOptions { days: 2, sites: 300, seed: 29, ..GenerateOptions::default() })
         .expect("the dataset can be generated");
     let node = SingleNodeFixture::from_directory(&root);
-    let before = "lag(aqi) OVER (PARTITION BY full_aqs_id, parameter ORDER BY utc)";
-    let pairs = "observations p LEFT JOIN observations o ON o.full_aqs_id = p.full_aqs_id AND o.utc = p.utc AND o.parameter = 'CO'";
+    let previous_aqi = "lag(aqi) OVER (PARTITION BY full_aqs_id, parameter ORDER BY utc)";
+    let self_join = "observations p LEFT JOIN observations o ON o.full_aqs_id = p.full_aqs_id AND o.utc = p.utc AND o.parameter = 'CO'";
     for sql in [
-        format!("SELECT site_name, {before} FROM observations ORDER BY utc DESC, full_aqs_id, parameter"),
-        format!("SELECT upper(site_name), {before} FROM observations ORDER BY utc, full_aqs_id, parameter"),
-        format!("SELECT o.agency, count(*), max(o.aqi) FROM {pairs} GROUP BY 1 ORDER BY 1 LIMIT 7"),
-        format!("SELECT lower(p.unit) AS u, min(o.aqi) FROM {pairs} GROUP BY p.unit ORDER BY 1"),
-        format!("SELECT rank() OVER (PARTITION BY aqs_id ORDER BY aqi), {before} FROM observations ORDER BY 1, 2"),
+        format!("SELECT site_name, {previous_aqi} FROM observations ORDER BY utc DESC, full_aqs_id, parameter"),
+        format!("SELECT upper(site_name), {previous_aqi} FROM observations ORDER BY utc, full_aqs_id, parameter"),
+        format!("SELECT o.agency, count(*), max(o.aqi) FROM {self_join} GROUP BY 1 ORDER BY 1 LIMIT 7"),
+        format!("SELECT lower(p.unit) AS u, min(o.aqi) FROM {self_join} GROUP BY p.unit ORDER BY 1"),
+        format!(
+            "SELECT rank() OVER (PARTITION BY aqs_id ORDER BY aqi), {previous_aqi} FROM observations ORDER BY 1, 2"
+        ),
         "SELECT agency, median(aqi) FROM observations GROUP BY 1 ORDER BY 1".to_owned(),
     ] {
         assert!(explain(&node, &sql).await.contains("AS Utf8View) as"), "{sql}");
@@ -391,16 +404,16 @@ async fn string_views_preserve_rows_order_and_types() {
 #[tokio::test]
 async fn case_insensitive_parameter_filter_uses_comparisons() {
     let (node, cluster) = (SingleNodeFixture::new(30), Cluster::start(Setup::default()).await);
-    let with = |condition: &str| format!("SELECT utc, aqi FROM observations WHERE {condition} ORDER BY 1, 2");
-    for (condition, equivalent, is_compared) in [
+    let filter_sql = |condition: &str| format!("SELECT utc, aqi FROM observations WHERE {condition} ORDER BY 1, 2");
+    for (condition, equivalent, uses_comparisons) in [
         ("upper(parameter) = 'PM2.5'", "parameter = 'PM2.5'", true),
         ("lower(parameter) = 'ozone' AND aqi > 9", "parameter = 'OZONE' AND aqi > 9", true),
         ("lower(parameter) = 'OZONE'", "false", false),
         ("lower(unit) = 'ppb'", "unit = 'PPB'", false),
     ] {
-        let plan = explain(&node, &with(condition)).await;
-        assert_eq!(plan.contains("path=comparisons"), is_compared, "{plan}");
-        let rows = async |condition| cluster.query(sql(&with(condition))).await.expect("the query succeeds").rows;
+        let plan = explain(&node, &filter_sql(condition)).await;
+        assert_eq!(plan.contains("path=comparisons"), uses_comparisons, "{plan}");
+        let rows = async |condition| cluster.query(sql(&filter_sql(condition))).await.expect("the query succeeds").rows;
         assert_eq!(rows(condition).await, rows(equivalent).await, "{condition}");
     }
 }

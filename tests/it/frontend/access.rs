@@ -17,7 +17,7 @@ use overlay_transport::cluster_key::{ClusterKey, KeyStep};
 use overlay_transport::connection_limiter::ConnectionLimiter;
 use overlay_transport::connector::Incoming;
 use overlay_transport::listener::{Listener, admit_connections};
-use overlay_transport::services::JoinOffer;
+use overlay_transport::services::JoinApplication;
 use prost::Message;
 use tokio::net::TcpListener;
 use tonic::transport::Endpoint;
@@ -58,8 +58,8 @@ struct MethodDescriptor {
 const FLIGHT_METHODS: &str =
     "Handshake ListFlights GetFlightInfo PollFlightInfo GetSchema DoGet DoPut DoExchange DoAction ListActions";
 
-async fn start(graph: TestTopology) -> Cluster {
-    Cluster::start(Setup { graph, days: 8, sites: 2, ..Setup::default() }).await
+async fn start(topology: TestTopology) -> Cluster {
+    Cluster::start(Setup { topology, days: 8, sites: 2, ..Setup::default() }).await
 }
 
 /// Lists the paths of all methods that one version of the reflection service describes.
@@ -68,20 +68,23 @@ async fn reflected_methods(address: &str, version: &str) -> BTreeSet<String> {
         let request = ServerReflectionRequest { host: String::new(), message_request: Some(request) };
         let path = format!("/grpc.reflection.{version}.ServerReflection/ServerReflectionInfo");
         let mut replies = open_path(&channel(address), path, request.encode_to_vec()).await.expect("a response");
-        let reply = replies.message().await.expect("a response").expect("a message");
-        ServerReflectionResponse::decode(&reply[..]).expect("a valid message").message_response
+        let reply = replies.message().await.expect("a response").expect("the stream contains a message");
+        ServerReflectionResponse::decode(&reply[..]).expect("the response decodes").message_response
     };
-    let Some(MessageResponse::ListServicesResponse(listed)) =
+    let Some(MessageResponse::ListServicesResponse(service_list)) =
         reflect(MessageRequest::ListServices(String::new())).await
     else {
         panic!("no list of services")
     };
     let mut paths = BTreeSet::new();
-    for service in listed.service {
-        let found = reflect(MessageRequest::FileContainingSymbol(service.name.clone())).await;
-        let Some(MessageResponse::FileDescriptorResponse(files)) = found else { panic!("{}: {found:?}", service.name) };
+    for service in service_list.service {
+        let response = reflect(MessageRequest::FileContainingSymbol(service.name.clone())).await;
+        let Some(MessageResponse::FileDescriptorResponse(files)) = response else {
+            panic!("{}: {response:?}", service.name)
+        };
         for file in files.file_descriptor_proto {
-            let FileDescriptor { package, services } = FileDescriptor::decode(&file[..]).expect("a descriptor");
+            let FileDescriptor { package, services } =
+                FileDescriptor::decode(&file[..]).expect("the file descriptor decodes");
             for ServiceDescriptor { name, methods } in services {
                 paths.extend(methods.iter().map(|method| format!("/{package}.{name}/{}", method.name)));
             }
@@ -92,13 +95,13 @@ async fn reflected_methods(address: &str, version: &str) -> BTreeSet<String> {
 
 /// Fails unless the table has exactly one row for each served path.
 #[track_caller]
-fn assert_lists(table: &[(&str, Permission)], served: &BTreeSet<String>) {
-    let listed: BTreeSet<String> = table.iter().map(|(path, _)| (*path).to_owned()).collect();
+fn assert_policy_covers(table: &[(&str, Permission)], served_paths: &BTreeSet<String>) {
+    let policy_paths: BTreeSet<String> = table.iter().map(|(path, _)| (*path).to_owned()).collect();
     let (missing, stale): (Vec<_>, Vec<_>) =
-        (served.difference(&listed).collect(), listed.difference(served).collect());
+        (served_paths.difference(&policy_paths).collect(), policy_paths.difference(served_paths).collect());
     assert!(missing.is_empty(), "add these to crates/transport/src/access_policy.rs: {missing:?}");
     assert!(stale.is_empty(), "the policy lists paths that are not served: {stale:?}");
-    assert_eq!(listed.len(), table.len(), "a path is listed twice");
+    assert_eq!(policy_paths.len(), table.len(), "a path is listed twice");
 }
 
 #[tokio::test]
@@ -108,12 +111,12 @@ async fn policy_lists_every_method_and_route() {
     let mut methods = reflected_methods(address, "v1").await;
     methods.extend(reflected_methods(address, "v1alpha").await);
     methods.extend(FLIGHT_METHODS.split(' ').map(|name| format!("/arrow.flight.protocol.FlightService/{name}")));
-    assert_lists(GRPC_METHODS, &methods);
-    assert_lists(HTTP_ROUTES, &overlay::frontend::http::paths().collect());
+    assert_policy_covers(GRPC_METHODS, &methods);
+    assert_policy_covers(HTTP_ROUTES, &overlay::frontend::http::paths().collect());
 }
 
 /// Calls a method with a malformed message, which no handler acts on. Returns the reason code of an access failure.
-async fn rejection(channel: &Channel, path: &str) -> Option<String> {
+async fn rejection_reason(channel: &Channel, path: &str) -> Option<String> {
     let status = open_path(channel, path.to_owned(), vec![0x0f]).await.err()?;
     let reason = status.get_details_error_info()?.reason;
     ["CLUSTER_KEY", "FOREIGN_HOST"].contains(&reason.as_str()).then_some(reason)
@@ -133,22 +136,22 @@ async fn state_changing_calls_need_the_key_on_loopback_and_unix_sockets() {
             let (directory, address) = (HostDirectory::open(&state_dir), socket_address.clone());
             async move { directory?.connect(&address).await.map(TokioIo::new) }
         }));
-    let other_key = ClusterKey::parse(&"ab".repeat(32)).expect("a key");
+    let other_key = ClusterKey::parse(&"ab".repeat(32)).expect("the key is valid");
     let unauthorised =
         [channel(&address), keyed_channel(&address, other_key), Channel::new(over_socket, ClusterKey::default())];
     let authorised = keyed_channel(&address, cluster.key());
     for (path, permission) in GRPC_METHODS {
         for channel in &unauthorised {
             let expected = needs_key(*permission).then_some("CLUSTER_KEY");
-            assert_eq!(rejection(channel, path).await.as_deref(), expected, "{path}");
+            assert_eq!(rejection_reason(channel, path).await.as_deref(), expected, "{path}");
         }
-        assert_eq!(rejection(&authorised, path).await, None, "{path}");
+        assert_eq!(rejection_reason(&authorised, path).await, None, "{path}");
     }
     // Independent of the table, so that weakening a row fails too.
-    let changing = "Overlay/Shutdown Overlay/Control Datasets/UploadPiece Datasets/AddPartitions Datasets/EditDataset \
+    let mutating_methods = "Overlay/Shutdown Overlay/Control Datasets/UploadPiece Datasets/AddPartitions Datasets/EditDataset \
                     Members/CreateJoinToken Members/Leave Members/RotateKey Members/ChangeKey Peer/DeletePartition";
-    for method in changing.split(' ') {
-        let rejected = rejection(&channel(&address), &format!("/overlay.v1.{method}")).await;
+    for method in mutating_methods.split(' ') {
+        let rejected = rejection_reason(&channel(&address), &format!("/overlay.v1.{method}")).await;
         assert_eq!(rejected.as_deref(), Some("CLUSTER_KEY"), "{method}");
     }
 }
@@ -160,31 +163,31 @@ impl Listener for ForeignCallers {
     fn listen(
         &self,
         address: String,
-        places: Arc<ConnectionLimiter>,
+        limiter: Arc<ConnectionLimiter>,
     ) -> BoxFuture<'static, std::io::Result<(SocketAddr, Incoming)>> {
         Box::pin(async move {
             let listener = TcpListener::bind(address).await?;
-            let bound = listener.local_addr()?;
+            let local_address = listener.local_addr()?;
             let accepted = futures::stream::poll_fn(move |context| listener.poll_accept(context).map(Some));
             let foreign = accepted.map_ok(|(stream, from)| (stream, SocketAddr::from(([192, 0, 2, 9], from.port()))));
-            Ok((bound, admit_connections(foreign, places)))
+            Ok((local_address, admit_connections(foreign, limiter)))
         })
     }
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn foreign_hosts_without_the_key_reach_only_public_paths() {
-    let cluster = Cluster::prepare(&Setup { graph: TestTopology::Embedded, days: 1, sites: 2, ..Setup::default() });
+    let cluster = Cluster::prepare(&Setup { topology: TestTopology::Embedded, days: 1, sites: 2, ..Setup::default() });
     let environment = Environment { listener: Arc::new(ForeignCallers), ..Environment::system() };
     let node =
         Node::start(parse_config(&cluster.config_json), &"A".into(), environment).await.expect("the node starts");
     let (foreign, authorised) = (channel(node.address()), keyed_channel(node.address(), cluster.key()));
     let mut reachable = Vec::new();
     for (path, _) in GRPC_METHODS {
-        if rejection(&foreign, path).await.is_none() {
+        if rejection_reason(&foreign, path).await.is_none() {
             reachable.extend(path.rsplit('/').next());
         }
-        assert_eq!(rejection(&authorised, path).await, None, "{path}");
+        assert_eq!(rejection_reason(&authorised, path).await, None, "{path}");
     }
     let reflection = "ServerReflectionInfo";
     assert_eq!(reachable, ["GetStatus", "GetMetrics", "Join", "Check", "Watch", reflection, reflection]);
@@ -202,7 +205,7 @@ async fn foreign_hosts_without_the_key_reach_only_public_paths() {
 async fn pages_of_other_sites_cannot_run_statements() {
     let cluster = start(TestTopology::Embedded).await;
     let node = cluster.node("A");
-    let fetch = |site: &str, mode: &str, destination: &str| {
+    let fetch_headers = |site: &str, mode: &str, destination: &str| {
         format!("Sec-Fetch-Site: {site}\r\nSec-Fetch-Mode: {mode}\r\nSec-Fetch-Dest: {destination}")
     };
     let browser = "User-Agent: Mozilla/5.0\r\nAccept-Language: en";
@@ -213,29 +216,38 @@ async fn pages_of_other_sites_cannot_run_statements() {
         for path in ["/api/v1/query?sql=SELECT+1", "/api/v1/query.csv?sql=SELECT+1"] {
             for site in ["cross-site", "same-site"] {
                 for destination in ["iframe", "frame", "embed", "object", "document"] {
-                    assert_eq!(status(path, &fetch(site, "navigate", destination)).await, 403, "{site} {destination}");
+                    assert_eq!(
+                        status(path, &fetch_headers(site, "navigate", destination)).await,
+                        403,
+                        "{site} {destination}"
+                    );
                 }
                 for destination in ["image", "script", "style", "empty"] {
-                    assert_eq!(status(path, &fetch(site, "no-cors", destination)).await, 403, "{site} {destination}");
+                    assert_eq!(
+                        status(path, &fetch_headers(site, "no-cors", destination)).await,
+                        403,
+                        "{site} {destination}"
+                    );
                 }
             }
             for headers in ["Origin: null", "Origin: http://é", "Referer: http://example.org/localhost", browser] {
                 assert_eq!(status(path, headers).await, 403, "{headers}");
             }
-            let address_bar = format!("{browser}\r\n{}", fetch("none", "navigate", "document"));
+            let address_bar = format!("{browser}\r\n{}", fetch_headers("none", "navigate", "document"));
             for headers in [&address_bar, "Origin: http://localhost", "User-Agent: Mozilla/5.0 PowerShell/7"] {
                 assert_eq!(status(path, headers).await, 200, "{headers}");
             }
         }
-        assert_eq!(status("/metrics", &fetch("cross-site", "navigate", "document")).await, 200, "a link");
-        assert_eq!(status("/metrics", &fetch("cross-site", "navigate", "iframe")).await, 403, "a frame");
+        assert_eq!(status("/metrics", &fetch_headers("cross-site", "navigate", "document")).await, 200, "a link");
+        assert_eq!(status("/metrics", &fetch_headers("cross-site", "navigate", "iframe")).await, 403, "a frame");
     }
     // HTTP/2 names the host in `:authority` instead of `Host`.
-    let endpoint = Endpoint::from_shared(format!("http://{}", node.address())).expect("an address");
+    let endpoint = Endpoint::from_shared(format!("http://{}", node.address())).expect("the address is valid");
     for (name, expected) in [("localhost", 200), ("example.org", 421)] {
-        let channel = endpoint.clone().origin(format!("http://{name}").parse().expect("a URI")).connect_lazy();
+        let channel =
+            endpoint.clone().origin(format!("http://{name}").parse().expect("the URI is valid")).connect_lazy();
         let request = axum::http::Request::get("/api/v1/query?sql=SELECT+1").body(tonic::body::Body::empty());
-        let response = channel.oneshot(request.expect("a request")).await.expect("a response");
+        let response = channel.oneshot(request.expect("the request is valid")).await.expect("a response");
         assert_eq!(response.status().as_u16(), expected, "{name}");
     }
 }
@@ -243,14 +255,15 @@ async fn pages_of_other_sites_cannot_run_statements() {
 /// Presents a token with a team that does not exist, so that a valid token is verified but not consumed.
 async fn try_token(address: &str, token: &str) -> Option<Reason> {
     let (team, token) = (Some("none".into()), Some(token.to_owned()));
-    let offer = JoinOffer { id: None, admitted_ms: 0, name: None, team, host: "127.0.0.1".into(), port: 1, token };
+    let offer =
+        JoinApplication { id: None, admitted_ms: 0, name: None, team, host: "127.0.0.1".into(), port: 1, token };
     Client::new(address).node().members().join(offer).await.expect_err("there is no such team").reason
 }
 
 /// Starts a cluster that does not count as loopback-only, so the node's own user needs a token too. The resolver reads
 /// `127.1` as 127.0.0.1; to the configuration it is a host name.
 async fn start_exposed() -> Cluster {
-    let setup = Setup { graph: TestTopology::Pair, days: 1, sites: 2, ..Setup::default() };
+    let setup = Setup { topology: TestTopology::Pair, days: 1, sites: 2, ..Setup::default() };
     Cluster::start_with_overrides(setup, |config| {
         for id in ["A", "B"] {
             config["processes"][id]["host"] = "127.1".into();
@@ -259,56 +272,62 @@ async fn start_exposed() -> Cluster {
     .await
 }
 
-async fn until_leading(cluster: &Cluster, id: &str, leader: &str) {
+async fn wait_for_leader(cluster: &Cluster, id: &str, leader: &str) {
     wait_until("the Leader changes", async || {
-        let found = cluster.status(id).await.leader;
-        if found.as_str() == leader { Ok(()) } else { Err(format!("{found} leads")) }
+        let current_leader = cluster.status(id).await.leader;
+        if current_leader.as_str() == leader { Ok(()) } else { Err(format!("{current_leader} leads")) }
     })
     .await;
 }
 
 /// Issues a token and checks that it is valid.
 async fn issue_token(cluster: &Cluster, id: &str) -> String {
-    let token = cluster.client_of(id).node().members().create_token().await.expect("a token");
+    let token = cluster.client_of(id).node().members().create_token().await.expect("the Leader issues a token");
     assert_eq!(try_token(cluster.node(id).address(), &token).await, Some(Reason::Query));
     token
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn tokens_end_with_revocation_key_rotation_and_loss_of_leadership() {
+async fn revocation_key_rotation_and_leader_change_invalidate_tokens() {
     let mut cluster = start_exposed().await;
     let (a, b) = (cluster.node("A").address().to_owned(), cluster.node("B").address().to_owned());
     let token = issue_token(&cluster, "A").await;
-    assert_eq!(cluster.client().node().members().revoke_tokens().await.expect("revoked"), 1);
+    assert_eq!(cluster.client().node().members().revoke_tokens().await.expect("revoking tokens succeeds"), 1);
     assert_eq!(try_token(&a, &token).await, Some(Reason::JoinToken), "revoked");
 
     let token = issue_token(&cluster, "A").await;
-    cluster.client().node().members().rotate_key().await.expect("rotated");
+    cluster.client().node().members().rotate_key().await.expect("key rotation succeeds");
     assert_eq!(try_token(&a, &token).await, Some(Reason::JoinToken), "the key was rotated");
 
     let token = issue_token(&cluster, "A").await;
-    cluster.client().node().members().change_key(KeyStep::Accept, &"ab".repeat(32)).await.expect("accepted");
+    cluster
+        .client()
+        .node()
+        .members()
+        .change_key(KeyStep::Accept, &"ab".repeat(32))
+        .await
+        .expect("the node accepts the new key");
     assert_eq!(try_token(&a, &token).await, Some(Reason::JoinToken), "another node began a rotation");
 
     cluster.drain("A").await;
-    until_leading(&cluster, "B", "B").await;
+    wait_for_leader(&cluster, "B", "B").await;
     let token = issue_token(&cluster, "B").await;
     cluster.start_node(&"A".into()).await;
-    until_leading(&cluster, "B", "A").await;
+    wait_for_leader(&cluster, "B", "A").await;
     cluster.drain("A").await;
-    until_leading(&cluster, "B", "B").await;
+    wait_for_leader(&cluster, "B", "B").await;
     assert_eq!(try_token(&b, &token).await, Some(Reason::JoinToken), "another node led in between");
 }
 
 /// A paused Leader never sees that it was replaced.
 #[tokio::test(flavor = "multi_thread")]
-async fn tokens_end_when_revoked_while_their_issuer_is_paused() {
+async fn revocation_invalidates_tokens_of_paused_leader() {
     let cluster = start_exposed().await;
     let token = issue_token(&cluster, "A").await;
     let paused = cluster.freeze("A");
-    until_leading(&cluster, "B", "B").await;
-    cluster.client_of("B").node().members().revoke_tokens().await.expect("revoked");
+    wait_for_leader(&cluster, "B", "B").await;
+    cluster.client_of("B").node().members().revoke_tokens().await.expect("revoking tokens succeeds");
     drop(paused);
-    until_leading(&cluster, "A", "A").await;
+    wait_for_leader(&cluster, "A", "A").await;
     assert_eq!(try_token(cluster.node("A").address(), &token).await, Some(Reason::JoinToken));
 }

@@ -30,7 +30,7 @@ use crate::support::rows::{assert_same, row_strings};
 pub type Driver = FlightSqlServiceClient<Channel>;
 
 async fn start_pair() -> Cluster {
-    Cluster::start(Setup { graph: TestTopology::Pair, ..Setup::default() }).await
+    Cluster::start(Setup { topology: TestTopology::Pair, ..Setup::default() }).await
 }
 
 async fn driver(cluster: &Cluster, id: &str) -> Driver {
@@ -38,22 +38,23 @@ async fn driver(cluster: &Cluster, id: &str) -> Driver {
 }
 
 pub async fn connect(address: &str) -> Driver {
-    let endpoint = Endpoint::from_shared(format!("http://{address}")).expect("an address");
+    let endpoint = Endpoint::from_shared(format!("http://{address}")).expect("the address is valid");
     Driver::new(endpoint.connect().await.expect("a connection"))
 }
 
-async fn read(driver: &mut Driver, info: FlightInfo) -> Result<Vec<RecordBatch>, FlightError> {
-    let announced = info.clone().try_decode_schema().expect("a schema");
-    let ticket = info.endpoint[0].ticket.clone().expect("a ticket");
+async fn read_batches(driver: &mut Driver, info: FlightInfo) -> Result<Vec<RecordBatch>, FlightError> {
+    let announced_schema = info.clone().try_decode_schema().expect("a schema");
+    let ticket = info.endpoint[0].ticket.clone().expect("the endpoint has a ticket");
     let batches: Vec<RecordBatch> = driver.do_get(ticket).await?.try_collect().await?;
     // Drivers reject batches whose schema differs from the announced one, even in nullability.
-    batches.iter().for_each(|batch| assert_eq!(*batch.schema(), announced));
+    batches.iter().for_each(|batch| assert_eq!(*batch.schema(), announced_schema));
     Ok(batches)
 }
 
-async fn rows(driver: &mut Driver, statement: &str) -> Vec<String> {
+async fn query_rows(driver: &mut Driver, statement: &str) -> Vec<String> {
     let info = driver.execute(statement.to_owned(), None).await.expect(statement);
-    let mut rows: Vec<String> = read(driver, info).await.expect(statement).iter().flat_map(row_strings).collect();
+    let mut rows: Vec<String> =
+        read_batches(driver, info).await.expect(statement).iter().flat_map(row_strings).collect();
     rows.sort();
     rows
 }
@@ -61,11 +62,11 @@ async fn rows(driver: &mut Driver, statement: &str) -> Vec<String> {
 #[tokio::test]
 async fn driver_returns_same_rows_as_native_client() {
     let cluster = start_pair().await;
-    let mut plain = driver(&cluster, "A").await;
+    let mut plain_driver = driver(&cluster, "A").await;
     let mut with_dictionaries = driver(&cluster, "A").await;
     with_dictionaries.set_header("overlay-dictionaries", "true");
     // B forwards to the Leader.
-    let mut forwarded = driver(&cluster, "B").await;
+    let mut forwarding_driver = driver(&cluster, "B").await;
     for statement in [
         "SELECT * FROM observations WHERE concentration BETWEEN 5 AND 35",
         "SELECT parameter, avg(concentration), max(utc) FROM \"overlay\".\"public\".\"observations\" GROUP BY parameter",
@@ -73,13 +74,17 @@ async fn driver_returns_same_rows_as_native_client() {
         "SELECT count(*), NULL, 'x' || 1 FROM observations",
     ] {
         let expected = cluster.query(sql(statement)).await.expect(statement).rows;
-        assert_same(&rows(&mut plain, statement).await, &expected, statement);
-        assert_same(&rows(&mut with_dictionaries, statement).await, &expected, statement);
-        assert_same(&rows(&mut forwarded, statement).await, &expected, statement);
+        assert_same(&query_rows(&mut plain_driver, statement).await, &expected, statement);
+        assert_same(&query_rows(&mut with_dictionaries, statement).await, &expected, statement);
+        assert_same(&query_rows(&mut forwarding_driver, statement).await, &expected, statement);
     }
-    let info = plain.execute("SELECT parameter FROM observations".to_owned(), None).await.expect("started");
+    let info =
+        plain_driver.execute("SELECT parameter FROM observations".to_owned(), None).await.expect("the query starts");
     assert_eq!(info.try_decode_schema().expect("a schema").field(0).data_type(), &DataType::Utf8);
-    let info = with_dictionaries.execute("SELECT parameter FROM observations".to_owned(), None).await.expect("started");
+    let info = with_dictionaries
+        .execute("SELECT parameter FROM observations".to_owned(), None)
+        .await
+        .expect("the query starts");
     let schema = info.try_decode_schema().expect("a schema");
     assert!(matches!(schema.field(0).data_type(), DataType::Dictionary(..)), "{schema}");
 }
@@ -89,15 +94,19 @@ async fn last_message_carries_result_status() {
     let cluster = start_pair().await;
     let mut driver = driver(&cluster, "A").await;
     for statement in ["SELECT aqi FROM observations", "SELECT aqi FROM observations WHERE aqi = -7"] {
-        let info = driver.execute(statement.to_owned(), None).await.expect("started");
-        let ticket = info.endpoint[0].ticket.clone().expect("a ticket");
-        let messages = driver.inner_mut().do_get(ticket).await.expect("rows").into_inner();
+        let info = driver.execute(statement.to_owned(), None).await.expect("the query starts");
+        let ticket = info.endpoint[0].ticket.clone().expect("the endpoint has a ticket");
+        let messages = driver.inner_mut().do_get(ticket).await.expect("the rows can be read").into_inner();
         let messages: Vec<_> = messages.try_collect().await.expect(statement);
-        let (last, others) = messages.split_last().expect("at least one message");
-        assert!(others.iter().all(|message| message.app_metadata.is_empty()), "{statement}");
-        let end: Value = serde_json::from_slice(&last.app_metadata).expect("JSON");
+        let (last, earlier_messages) = messages.split_last().expect("at least one message");
+        assert!(earlier_messages.iter().all(|message| message.app_metadata.is_empty()), "{statement}");
+        let end_metadata: Value = serde_json::from_slice(&last.app_metadata).expect("JSON");
         let expected = cluster.query(sql(statement)).await.expect("the request succeeds").rows.len();
-        assert_eq!((&end["status"], &end["rows"]), (&"ready".into(), &expected.into()), "{end}");
+        assert_eq!(
+            (&end_metadata["status"], &end_metadata["rows"]),
+            (&"ready".into(), &expected.into()),
+            "{end_metadata}"
+        );
     }
 }
 
@@ -107,26 +116,27 @@ async fn endpoints_can_be_read_concurrently_and_repeatedly() {
     let cluster = start_pair().await;
     let mut driver = driver(&cluster, "B").await;
     driver.set_header("overlay-max-endpoints", "3");
-    let times = 200_000 / cluster.oracle.rows.len() + 1;
+    let repetitions = 200_000 / cluster.oracle.rows.len() + 1;
     let large_query = format!(
         "SELECT o.aqi, o.site_name FROM observations AS o CROSS JOIN (VALUES {}) AS times (n)",
-        vec!["(1)"; times].join(",")
+        vec!["(1)"; repetitions].join(",")
     );
-    let mut info = driver.execute(large_query, None).await.expect("started");
+    let mut info = driver.execute(large_query, None).await.expect("the query starts");
     // The result may not be complete yet.
     while info.endpoint.len() < 2 {
-        let ticket = info.endpoint[0].ticket.clone().expect("a ticket").ticket;
+        let ticket = info.endpoint[0].ticket.clone().expect("the endpoint has a ticket").ticket;
         let mut request = tonic::Request::new(FlightDescriptor::new_cmd(ticket));
         request.metadata_mut().insert("overlay-max-endpoints", 3_u64.into());
         let polled = driver.inner_mut().poll_flight_info(request).await.expect("polling succeeds");
-        info = polled.into_inner().info.expect("a FlightInfo");
+        info = polled.into_inner().info.expect("the response has a FlightInfo");
     }
-    let all = (times * cluster.oracle.rows.len()) as i64;
-    assert_eq!((info.total_records, info.endpoint.len()), (all, 3));
-    let tickets: Vec<_> = info.endpoint.iter().map(|endpoint| endpoint.ticket.clone().expect("a ticket")).collect();
+    let total_rows = (repetitions * cluster.oracle.rows.len()) as i64;
+    assert_eq!((info.total_records, info.endpoint.len()), (total_rows, 3));
+    let tickets: Vec<_> =
+        info.endpoint.iter().map(|endpoint| endpoint.ticket.clone().expect("the endpoint has a ticket")).collect();
     // Abandoning one stream does not cancel the result.
-    let mut abandoned = driver.inner_mut().do_get(tickets[0].clone()).await.expect("rows").into_inner();
-    abandoned.message().await.expect("the schema").expect("the schema");
+    let mut abandoned = driver.inner_mut().do_get(tickets[0].clone()).await.expect("the rows can be read").into_inner();
+    abandoned.message().await.expect("the stream starts with the schema").expect("the stream starts with the schema");
     drop(abandoned);
     let parts = tickets.iter().map(|ticket| {
         let (mut driver, ticket) = (driver.clone(), ticket.clone());
@@ -135,11 +145,16 @@ async fn endpoints_can_be_read_concurrently_and_repeatedly() {
             Ok::<_, FlightError>(rows.iter().map(|batch| batch.num_rows() as i64).sum::<i64>())
         }
     });
-    let parts = futures::future::try_join_all(parts).await.expect("all parts");
-    assert!(parts.iter().all(|rows| *rows > 0) && parts.iter().sum::<i64>() == all, "{parts:?} of {all}");
-    let again: Vec<RecordBatch> =
-        driver.do_get(tickets[1].clone()).await.expect("rows").try_collect().await.expect("the second read succeeds");
-    assert_eq!(again.iter().map(|batch| batch.num_rows() as i64).sum::<i64>(), parts[1]);
+    let parts = futures::future::try_join_all(parts).await.expect("every endpoint can be read");
+    assert!(parts.iter().all(|rows| *rows > 0) && parts.iter().sum::<i64>() == total_rows, "{parts:?} of {total_rows}");
+    let reread_batches: Vec<RecordBatch> = driver
+        .do_get(tickets[1].clone())
+        .await
+        .expect("the rows can be read")
+        .try_collect()
+        .await
+        .expect("the second read succeeds");
+    assert_eq!(reread_batches.iter().map(|batch| batch.num_rows() as i64).sum::<i64>(), parts[1]);
 }
 
 /// flightsql-dbapi reads only the first endpoint.
@@ -147,39 +162,42 @@ async fn endpoints_can_be_read_concurrently_and_repeatedly() {
 async fn returns_one_endpoint_unless_more_are_requested() {
     let cluster = start_pair().await;
     let mut driver = driver(&cluster, "A").await;
-    let times = 100_000 / cluster.oracle.rows.len() + 1;
+    let repetitions = 100_000 / cluster.oracle.rows.len() + 1;
     let large_query =
-        format!("SELECT aqi FROM observations CROSS JOIN (VALUES {}) AS times (n)", vec!["(1)"; times].join(","));
-    let mut info = driver.execute(large_query, None).await.expect("started");
+        format!("SELECT aqi FROM observations CROSS JOIN (VALUES {}) AS times (n)", vec!["(1)"; repetitions].join(","));
+    let mut info = driver.execute(large_query, None).await.expect("the query starts");
     // Only a complete result could be divided.
     while info.total_records < 0 {
-        let ticket = info.endpoint[0].ticket.clone().expect("a ticket").ticket;
+        let ticket = info.endpoint[0].ticket.clone().expect("the endpoint has a ticket").ticket;
         let polled =
             driver.inner_mut().poll_flight_info(FlightDescriptor::new_cmd(ticket)).await.expect("polling succeeds");
-        info = polled.into_inner().info.expect("a FlightInfo");
+        info = polled.into_inner().info.expect("the response has a FlightInfo");
     }
     assert_eq!(info.endpoint.len(), 1);
-    let rows: usize = read(&mut driver, info).await.expect("rows").iter().map(RecordBatch::num_rows).sum();
-    assert_eq!(rows, times * cluster.oracle.rows.len());
+    let rows: usize =
+        read_batches(&mut driver, info).await.expect("the rows can be read").iter().map(RecordBatch::num_rows).sum();
+    assert_eq!(rows, repetitions * cluster.oracle.rows.len());
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_ticket_can_be_read_again_until_it_expires() {
     let limits = serde_json::json!({ "threads": 1, "idle_s": 3 });
-    let cluster = Cluster::start(Setup { graph: TestTopology::Pair, limits, ..Setup::default() }).await;
+    let cluster = Cluster::start(Setup { topology: TestTopology::Pair, limits, ..Setup::default() }).await;
     // The second result is too long to be sent ahead, so its first stream is dropped in the middle.
-    let long = format!("SELECT concat(full_aqs_id, '{}') FROM observations LIMIT 4000", "x".repeat(3_000));
+    let large_query = format!("SELECT concat(full_aqs_id, '{}') FROM observations LIMIT 4000", "x".repeat(3_000));
     let mut last = None;
-    for (node, statement) in [("A", "SELECT random()"), ("B", "SELECT random()"), ("A", &long), ("B", &long)] {
+    for (node, statement) in
+        [("A", "SELECT random()"), ("B", "SELECT random()"), ("A", &large_query), ("B", &large_query)]
+    {
         let mut driver = driver(&cluster, node).await;
-        let info = driver.execute(statement.to_owned(), None).await.expect("started");
-        let ticket = info.endpoint[0].ticket.clone().expect("a ticket");
-        let mut dropped = driver.inner_mut().do_get(ticket).await.expect("rows").into_inner();
-        dropped.message().await.expect("the schema").expect("the schema");
+        let info = driver.execute(statement.to_owned(), None).await.expect("the query starts");
+        let ticket = info.endpoint[0].ticket.clone().expect("the endpoint has a ticket");
+        let mut dropped = driver.inner_mut().do_get(ticket).await.expect("the rows can be read").into_inner();
+        dropped.message().await.expect("the stream starts with the schema").expect("the stream starts with the schema");
         drop(dropped);
         let mut reads = Vec::new();
         for _ in 0..2 {
-            let batches = read(&mut driver, info.clone()).await.expect("the ticket is valid");
+            let batches = read_batches(&mut driver, info.clone()).await.expect("the ticket is valid");
             reads.push(batches.iter().flat_map(row_strings).collect::<Vec<_>>());
         }
         assert!(!reads[0].is_empty() && reads[0] == reads[1]);
@@ -190,8 +208,8 @@ async fn a_ticket_can_be_read_again_until_it_expires() {
         count => Err(format!("{count} results")),
     })
     .await;
-    let (mut driver, info) = last.expect("a ticket");
-    let expired = read(&mut driver, info).await.expect_err("it has expired");
+    let (mut driver, info) = last.expect("the endpoint has a ticket");
+    let expired = read_batches(&mut driver, info).await.expect_err("the ticket has expired");
     assert!(matches!(&expired, FlightError::Tonic(status) if status.code() == Code::NotFound), "{expired}");
 }
 
@@ -199,11 +217,12 @@ async fn a_ticket_can_be_read_again_until_it_expires() {
 async fn read_to_resume_point(driver: &mut Driver, ticket: &Ticket, from_chunk: u64) -> (Vec<String>, Option<u64>) {
     let mut request = tonic::Request::new(ticket.clone());
     request.metadata_mut().insert("overlay-from-chunk", from_chunk.into());
-    let messages = driver.inner_mut().do_get(request).await.expect("rows").into_inner();
+    let messages = driver.inner_mut().do_get(request).await.expect("the rows can be read").into_inner();
     let mut messages = FlightDataDecoder::new(messages.map_err(FlightError::from));
     let mut rows = Vec::new();
     loop {
-        let message = messages.try_next().await.expect("rows").expect("the stream does not end without metadata");
+        let message =
+            messages.try_next().await.expect("the rows can be read").expect("the stream does not end without metadata");
         if let DecodedPayload::RecordBatch(batch) = &message.payload {
             rows.extend(row_strings(batch));
         }
@@ -229,24 +248,24 @@ async fn ticket_resumes_from_chunk() {
     for (node, dictionaries) in [("A", "false"), ("B", "true")] {
         let mut driver = driver(&cluster, node).await;
         driver.set_header("overlay-dictionaries", dictionaries);
-        let info = driver.execute(statement.clone(), None).await.expect("started");
-        let ticket = info.endpoint[0].ticket.clone().expect("a ticket");
+        let info = driver.execute(statement.clone(), None).await.expect("the query starts");
+        let ticket = info.endpoint[0].ticket.clone().expect("the endpoint has a ticket");
         let (mut rows, mut streams, mut next) = (Vec::new(), 0, Some(0));
         while let Some(from_chunk) = next {
-            let (more, mark) = read_to_resume_point(&mut driver, &ticket, from_chunk).await;
-            rows.extend(more);
-            (streams, next) = (streams + 1, mark);
+            let (new_rows, resume_chunk) = read_to_resume_point(&mut driver, &ticket, from_chunk).await;
+            rows.extend(new_rows);
+            (streams, next) = (streams + 1, resume_chunk);
         }
         assert!(streams > 1, "the result arrived in a single stream");
         rows.sort();
         assert_same(&rows, &expected, node);
     }
     let mut driver = driver(&cluster, "A").await;
-    let info = driver.execute("SELECT 1".to_owned(), None).await.expect("started");
-    for past in ["1", "2", &u64::MAX.to_string()] {
-        driver.set_header("overlay-from-chunk", past);
-        let rejected = read(&mut driver, info.clone()).await.expect_err("there is one chunk");
-        assert!(rejected.to_string().contains("PAST_THE_END"), "{past}: {rejected}");
+    let info = driver.execute("SELECT 1".to_owned(), None).await.expect("the query starts");
+    for chunk_past_end in ["1", "2", &u64::MAX.to_string()] {
+        driver.set_header("overlay-from-chunk", chunk_past_end);
+        let rejected = read_batches(&mut driver, info.clone()).await.expect_err("there is one chunk");
+        assert!(rejected.to_string().contains("PAST_THE_END"), "{chunk_past_end}: {rejected}");
     }
 }
 
@@ -255,7 +274,7 @@ async fn binds_prepared_statement_parameters() {
     let cluster = start_pair().await;
     let mut driver = driver(&cluster, "A").await;
     let statement = "SELECT count(*) FROM observations WHERE parameter = ? AND concentration >= ?";
-    let mut prepared = driver.prepare(statement.to_owned(), None).await.expect("prepared");
+    let mut prepared = driver.prepare(statement.to_owned(), None).await.expect("the statement can be prepared");
     assert_eq!(prepared.parameter_schema().expect("a schema").fields().len(), 2);
     assert_eq!(prepared.dataset_schema().expect("a schema").field(0).data_type(), &DataType::Int64);
     assert!(prepared.execute().await.is_err(), "no values were given");
@@ -264,15 +283,18 @@ async fn binds_prepared_statement_parameters() {
             ("parameter", Arc::new(StringArray::from(vec![parameter]))),
             ("least", Arc::new(Float64Array::from(vec![min]))),
         ];
-        prepared.set_parameters(RecordBatch::try_from_iter(values).expect("a row")).expect("set");
+        prepared
+            .set_parameters(RecordBatch::try_from_iter(values).expect("the parameters form a valid batch"))
+            .expect("the parameters can be bound");
         let info = prepared.execute().await.expect(parameter);
-        let counted = read(&mut driver, info).await.expect(parameter)[0].column(0).as_primitive::<Int64Type>().value(0);
+        let count =
+            read_batches(&mut driver, info).await.expect(parameter)[0].column(0).as_primitive::<Int64Type>().value(0);
         let matches = |row: &&Row| {
             row.text("parameter") == parameter && row.number("concentration").is_some_and(|measured| measured >= min)
         };
-        assert_eq!(counted, cluster.oracle.rows.iter().filter(matches).count() as i64, "{parameter}");
+        assert_eq!(count, cluster.oracle.rows.iter().filter(matches).count() as i64, "{parameter}");
     }
-    prepared.close().await.expect("closed");
+    prepared.close().await.expect("the statement can be closed");
 }
 
 #[tokio::test]
@@ -281,12 +303,12 @@ async fn infers_parameter_types_from_expressions() {
     let cluster = start_pair().await;
     // B forwards to the Leader.
     let mut driver = driver(&cluster, "B").await;
-    let instant = DataType::Timestamp(TimeUnit::Microsecond, Some("UTC".into()));
-    for (rest, expected) in [
+    let timestamp_type = DataType::Timestamp(TimeUnit::Microsecond, Some("UTC".into()));
+    for (clause, expected) in [
         ("WHERE utc::date = ?", vec![Date32]),
         ("WHERE extract(hour FROM utc) = ?", vec![Float64]),
         ("HAVING count(*) > ?", vec![Int64]),
-        ("WHERE ? < concentration AND utc < ?", vec![Float64, instant]),
+        ("WHERE ? < concentration AND utc < ?", vec![Float64, timestamp_type]),
         ("WHERE utc >= now() - ?", vec![DataType::Interval(IntervalUnit::MonthDayNano)]),
         ("WHERE (utc AT TIME ZONE ?)::date = ?", vec![Utf8, Date32]),
         ("WHERE lower(site_name) LIKE ?", vec![Utf8]),
@@ -299,19 +321,19 @@ async fn infers_parameter_types_from_expressions() {
         ),
         ("WHERE ? IS NULL", vec![Utf8]),
     ] {
-        let prepared = driver.prepare(format!("SELECT count(*) FROM observations {rest}"), None).await.expect(rest);
+        let prepared = driver.prepare(format!("SELECT count(*) FROM observations {clause}"), None).await.expect(clause);
         let parameters = prepared.parameter_schema().expect("a schema").fields();
-        assert_eq!(parameters.iter().map(|field| field.data_type().clone()).collect::<Vec<_>>(), expected, "{rest}");
-        assert_eq!(prepared.dataset_schema().expect("a schema").field(0).data_type(), &Int64, "{rest}");
+        assert_eq!(parameters.iter().map(|field| field.data_type().clone()).collect::<Vec<_>>(), expected, "{clause}");
+        assert_eq!(prepared.dataset_schema().expect("a schema").field(0).data_type(), &Int64, "{clause}");
     }
 }
 
 #[cfg(target_os = "linux")]
 #[tokio::test]
 async fn time_zone_header_applies_to_statements_and_prepared_statements() {
-    let with_cache = |text: &mut Value| text["host_cache"] = serde_json::json!({ "bytes_max": "64MiB" });
+    let with_cache = |config: &mut Value| config["host_cache"] = serde_json::json!({ "bytes_max": "64MiB" });
     let cluster =
-        Cluster::start_with_overrides(Setup { graph: TestTopology::Pair, ..Setup::default() }, with_cache).await;
+        Cluster::start_with_overrides(Setup { topology: TestTopology::Pair, ..Setup::default() }, with_cache).await;
     let statement = "SELECT utc FROM observations WHERE utc::date = DATE '2020-08-20'";
     let times = |predicate: fn(&Row) -> bool| {
         let matching = cluster.oracle.rows.iter().filter(|row| predicate(row));
@@ -324,25 +346,29 @@ async fn time_zone_header_applies_to_statements_and_prepared_statements() {
         // B forwards to the Leader.
         let mut driver = driver(&cluster, "B").await;
         driver.set_header("overlay-tz", zone);
-        assert_same(&rows(&mut driver, statement).await, &expected, zone);
-        let mut prepared = driver.prepare(statement.to_owned(), None).await.expect("prepared");
-        let instant = DataType::Timestamp(TimeUnit::Second, Some(zone.into()));
-        assert_eq!(prepared.dataset_schema().expect("a schema").field(0).data_type(), &instant);
-        let info = prepared.execute().await.expect("started");
+        assert_same(&query_rows(&mut driver, statement).await, &expected, zone);
+        let mut prepared = driver.prepare(statement.to_owned(), None).await.expect("the statement can be prepared");
+        let timestamp_type = DataType::Timestamp(TimeUnit::Second, Some(zone.into()));
+        assert_eq!(prepared.dataset_schema().expect("a schema").field(0).data_type(), &timestamp_type);
+        let info = prepared.execute().await.expect("the query starts");
         // The handle keeps the zone for a call without the header.
         let mut plain = connect(cluster.node("B").address()).await;
-        let descriptor = info.flight_descriptor.clone().expect("a descriptor");
-        let again = plain.inner_mut().get_flight_info(descriptor).await.expect("started").into_inner();
-        for info in [info, again] {
-            let mut found: Vec<String> =
-                read(&mut plain, info).await.expect("rows").iter().flat_map(row_strings).collect();
-            found.sort();
-            assert_same(&found, &expected, zone);
+        let descriptor = info.flight_descriptor.clone().expect("the FlightInfo has a descriptor");
+        let second_info = plain.inner_mut().get_flight_info(descriptor).await.expect("the query starts").into_inner();
+        for info in [info, second_info] {
+            let mut actual_rows: Vec<String> = read_batches(&mut plain, info)
+                .await
+                .expect("the rows can be read")
+                .iter()
+                .flat_map(row_strings)
+                .collect();
+            actual_rows.sort();
+            assert_same(&actual_rows, &expected, zone);
         }
     }
     let mut driver = driver(&cluster, "A").await;
     driver.set_header("overlay-tz", "Los Angeles");
-    let rejected = driver.execute(statement.to_owned(), None).await.expect_err("an unknown zone");
+    let rejected = driver.execute(statement.to_owned(), None).await.expect_err("the time zone is unknown");
     assert!(rejected.to_string().contains("did you mean America/Los_Angeles?"), "{rejected}");
 }
 
@@ -350,43 +376,51 @@ async fn time_zone_header_applies_to_statements_and_prepared_statements() {
 async fn lists_catalogs_schemas_and_tables() {
     let cluster = start_pair().await;
     let mut driver = driver(&cluster, "A").await;
-    let info = driver.get_catalogs().await.expect("catalogs");
-    assert_eq!(row_strings(&read(&mut driver, info).await.expect("rows")[0]), ["overlay"]);
-    let info = driver.get_db_schemas(CommandGetDbSchemas::default()).await.expect("schemas");
-    assert_eq!(row_strings(&read(&mut driver, info).await.expect("rows")[0]), ["overlay|public"]);
-    let info = driver.get_table_types().await.expect("types of tables");
-    assert_eq!(row_strings(&read(&mut driver, info).await.expect("rows")[0]), ["TABLE"]);
+    let info = driver.get_catalogs().await.expect("listing catalogs succeeds");
+    assert_eq!(row_strings(&read_batches(&mut driver, info).await.expect("the rows can be read")[0]), ["overlay"]);
+    let info = driver.get_db_schemas(CommandGetDbSchemas::default()).await.expect("the schemas are listed");
+    assert_eq!(
+        row_strings(&read_batches(&mut driver, info).await.expect("the rows can be read")[0]),
+        ["overlay|public"]
+    );
+    let info = driver.get_table_types().await.expect("listing table types succeeds");
+    assert_eq!(row_strings(&read_batches(&mut driver, info).await.expect("the rows can be read")[0]), ["TABLE"]);
     let request = CommandGetTables {
         table_name_filter_pattern: Some("obs%".to_owned()),
         include_schema: true,
         ..CommandGetTables::default()
     };
-    let info = driver.get_tables(request).await.expect("tables");
-    let tables = &read(&mut driver, info).await.expect("rows")[0];
-    assert_eq!(tables.column_by_name("table_name").expect("names").as_string::<i32>().value(0), "observations");
-    let columns = tables.column_by_name("table_schema").expect("schemas").as_binary::<i32>().value(0);
+    let info = driver.get_tables(request).await.expect("listing tables succeeds");
+    let tables = &read_batches(&mut driver, info).await.expect("the rows can be read")[0];
+    assert_eq!(
+        tables.column_by_name("table_name").expect("the result has a table_name column").as_string::<i32>().value(0),
+        "observations"
+    );
+    let columns = tables.column_by_name("table_schema").expect("the schemas are listed").as_binary::<i32>().value(0);
     let columns = Schema::try_from(IpcMessage(columns.to_vec().into())).expect("a schema");
-    let described = cluster.query(sql("DESCRIBE observations")).await.expect("described").in_order;
-    assert_eq!(columns.fields().len(), described.len());
-    for (column, described) in columns.fields().iter().zip(described) {
+    let column_descriptions =
+        cluster.query(sql("DESCRIBE observations")).await.expect("DESCRIBE succeeds").ordered_rows;
+    assert_eq!(columns.fields().len(), column_descriptions.len());
+    for (column, description) in columns.fields().iter().zip(column_descriptions) {
         let [name, remarks] =
             ["TYPE_NAME", "REMARKS"].map(|key| &column.metadata()[&format!("ARROW:FLIGHT:SQL:{key}")]);
         assert!(
-            described.starts_with(&format!("{}|{name}|", column.name())) && described.ends_with(remarks),
+            description.starts_with(&format!("{}|{name}|", column.name())) && description.ends_with(remarks),
             "{column}"
         );
     }
-    let info = driver.execute("SELECT count(*) FROM observations".to_owned(), None).await.expect("started");
+    let info = driver.execute("SELECT count(*) FROM observations".to_owned(), None).await.expect("the query starts");
     let result = info.try_decode_schema().expect("a schema");
     assert_eq!(result.field(0).metadata()["ARROW:FLIGHT:SQL:TYPE_NAME"], "BIGINT");
-    let info = driver.get_sql_info(Vec::new()).await.expect("server capabilities");
-    assert!(read(&mut driver, info).await.expect("rows")[0].num_rows() > 50);
+    let info = driver.get_sql_info(Vec::new()).await.expect("GetSqlInfo succeeds");
+    assert!(read_batches(&mut driver, info).await.expect("the rows can be read")[0].num_rows() > 50);
 }
 
 #[tokio::test]
 async fn reflection_lists_services() {
     let cluster = start_pair().await;
-    let endpoint = Endpoint::from_shared(format!("http://{}", cluster.node("B").address())).expect("an address");
+    let endpoint =
+        Endpoint::from_shared(format!("http://{}", cluster.node("B").address())).expect("the address is valid");
     let mut reflection = ServerReflectionClient::new(endpoint.connect().await.expect("a connection"));
     let message_request = Some(MessageRequest::ListServices(String::new()));
     let request = ServerReflectionRequest { host: String::new(), message_request };
@@ -394,19 +428,28 @@ async fn reflection_lists_services() {
         .server_reflection_info(futures::stream::iter([request.clone()]))
         .await
         .expect("the request succeeds");
-    let reply = replies.into_inner().message().await.expect("the request succeeds").expect("a reply").message_response;
-    let Some(MessageResponse::ListServicesResponse(found)) = reply else { panic!("{reply:?}") };
-    let names: Vec<&str> = found.service.iter().map(|service| service.name.as_str()).collect();
+    let reply = replies
+        .into_inner()
+        .message()
+        .await
+        .expect("the request succeeds")
+        .expect("the server sends a response")
+        .message_response;
+    let Some(MessageResponse::ListServicesResponse(service_list)) = reply else { panic!("{reply:?}") };
+    let names: Vec<&str> = service_list.service.iter().map(|service| service.name.as_str()).collect();
     for name in ["overlay.v1.Overlay", "overlay.v1.Peer", "grpc.health.v1.Health"] {
         assert!(names.contains(&name), "{names:?}");
     }
     // Older tools support only v1alpha, which has identical messages.
-    let mut older = tonic::client::Grpc::new(endpoint.connect().await.expect("a connection"));
-    older.ready().await.expect("ready");
-    let path = "/grpc.reflection.v1alpha.ServerReflection/ServerReflectionInfo".parse().expect("a path");
+    let mut v1alpha_client = tonic::client::Grpc::new(endpoint.connect().await.expect("a connection"));
+    v1alpha_client.ready().await.expect("the channel becomes ready");
+    let path = "/grpc.reflection.v1alpha.ServerReflection/ServerReflectionInfo".parse().expect("the path is valid");
     let codec = tonic_prost::ProstCodec::<_, ServerReflectionResponse>::default();
-    let reply =
-        older.unary(tonic::Request::new(request), path, codec).await.expect("the request succeeds").into_inner();
+    let reply = v1alpha_client
+        .unary(tonic::Request::new(request), path, codec)
+        .await
+        .expect("the request succeeds")
+        .into_inner();
     assert!(format!("{reply:?}").contains("overlay.v1.Overlay"), "{reply:?}");
 }
 
@@ -432,7 +475,7 @@ async fn errors_include_code_and_reason() {
     let rejected = leader.execute("SELECT 1".to_owned(), None).await.expect_err("no such team");
     assert!(rejected.to_string().contains("unknown team"), "{rejected}");
     let garbage = FlightDescriptor::new_cmd(b"\xff\xff\xff".to_vec());
-    let status = worker.inner_mut().get_flight_info(garbage).await.expect_err("no command");
+    let status = worker.inner_mut().get_flight_info(garbage).await.expect_err("the descriptor is not a valid command");
     assert_eq!(status.code(), Code::InvalidArgument);
 }
 
@@ -443,14 +486,14 @@ async fn cancelled_result_ends_with_error() {
     // More data than the server sends ahead to a client that is not reading.
     let large_query =
         format!("SELECT o.* FROM observations AS o CROSS JOIN (VALUES {}) AS times (n)", vec!["(1)"; 100].join(","));
-    let info = driver.execute(large_query, None).await.expect("started");
-    let ticket = info.endpoint[0].ticket.clone().expect("a ticket");
-    let mut messages = driver.inner_mut().do_get(ticket).await.expect("rows").into_inner();
-    messages.message().await.expect("the schema").expect("the schema");
+    let info = driver.execute(large_query, None).await.expect("the query starts");
+    let ticket = info.endpoint[0].ticket.clone().expect("the endpoint has a ticket");
+    let mut messages = driver.inner_mut().do_get(ticket).await.expect("the rows can be read").into_inner();
+    messages.message().await.expect("the stream starts with the schema").expect("the stream starts with the schema");
     let request = CancelFlightInfoRequest { info: Some(info) }.encode_to_vec();
-    let results = driver.do_action(Action::new("CancelFlightInfo", request)).await.expect("cancelled");
-    let results: Vec<_> = results.try_collect().await.expect("cancelled");
-    let result = CancelFlightInfoResult::decode(results[0].body.clone()).expect("a result");
+    let results = driver.do_action(Action::new("CancelFlightInfo", request)).await.expect("cancellation succeeds");
+    let results: Vec<_> = results.try_collect().await.expect("cancellation succeeds");
+    let result = CancelFlightInfoResult::decode(results[0].body.clone()).expect("the cancellation result decodes");
     assert_eq!(result.status(), arrow_flight::CancelStatus::Cancelled);
     let outcome = messages.try_collect::<Vec<_>>().await;
     assert!(outcome.is_err(), "{} messages", outcome.map_or(0, |messages| messages.len()));

@@ -20,7 +20,7 @@ use crate::support::oracle::OracleQuery;
 use crate::support::rows::{assert_same, row_strings};
 
 /// A received HTTP response.
-pub struct Reply {
+pub struct HttpResponse {
     pub status: u16,
     headers: String,
     pub body: Vec<u8>,
@@ -28,7 +28,7 @@ pub struct Reply {
     pub is_complete: bool,
 }
 
-impl Reply {
+impl HttpResponse {
     pub fn text(&self) -> &str {
         std::str::from_utf8(&self.body).expect("valid UTF-8")
     }
@@ -53,51 +53,56 @@ impl Reply {
 
 pub async fn connect(address: &str, request: &str) -> TcpStream {
     let mut stream = TcpStream::connect(address).await.expect("a connection");
-    stream.write_all(request.as_bytes()).await.expect("sent");
+    stream.write_all(request.as_bytes()).await.expect("the request can be sent");
     stream
 }
 
 /// Sends a raw request and reads the response.
-pub async fn send_request(address: &str, request: &str) -> Reply {
+pub async fn send_request(address: &str, request: &str) -> HttpResponse {
     read_response(connect(address, request).await, Vec::new()).await
 }
 
 /// Sends a request to a node that may be down; returns `None` unless a status and the announced body length arrive.
-pub async fn try_send_request(address: &str, request: &str) -> Option<Reply> {
-    let (mut stream, mut all) = (TcpStream::connect(address).await.ok()?, Vec::new());
+pub async fn try_send_request(address: &str, request: &str) -> Option<HttpResponse> {
+    let (mut stream, mut received) = (TcpStream::connect(address).await.ok()?, Vec::new());
     stream.write_all(request.as_bytes()).await.ok()?;
-    let _ = stream.read_to_end(&mut all).await;
-    all.windows(4).position(|four| four == b"\r\n\r\n")?;
-    let reply = read_response(stream, all).await;
+    let _ = stream.read_to_end(&mut received).await;
+    received.windows(4).position(|window| window == b"\r\n\r\n")?;
+    let reply = read_response(stream, received).await;
     let has_length = reply.headers.contains("content-length") && !request.starts_with("HEAD");
     (!has_length || reply.header("content-length") == reply.body.len().to_string()).then_some(reply)
 }
 
-/// Reads the rest of a response; `all` contains the bytes already received.
-pub async fn read_response(mut stream: TcpStream, mut all: Vec<u8>) -> Reply {
+/// Reads the rest of a response; `received` contains the bytes read so far.
+pub async fn read_response(mut stream: TcpStream, mut received: Vec<u8>) -> HttpResponse {
     // An aborted connection also ends the read, possibly with an error.
-    let _ = stream.read_to_end(&mut all).await;
-    let end = all.windows(4).position(|four| four == b"\r\n\r\n").expect("headers");
-    let headers = String::from_utf8(all[..end].to_vec()).expect("valid UTF-8").to_lowercase();
-    let status = headers.split(' ').nth(1).and_then(|code| code.parse().ok()).expect("a status");
-    let mut rest = &all[end + 4..];
+    let _ = stream.read_to_end(&mut received).await;
+    let header_end = received
+        .windows(4)
+        .position(|window| window == b"\r\n\r\n")
+        .expect("the response has a complete header section");
+    let headers = String::from_utf8(received[..header_end].to_vec()).expect("valid UTF-8").to_lowercase();
+    let status = headers.split(' ').nth(1).and_then(|code| code.parse().ok()).expect("the response has a status code");
+    let mut rest = &received[header_end + 4..];
     if !headers.contains("transfer-encoding: chunked") {
-        return Reply { status, headers, body: rest.to_vec(), is_complete: true };
+        return HttpResponse { status, headers, body: rest.to_vec(), is_complete: true };
     }
     let mut body = Vec::new();
-    while let Some(line) = rest.windows(2).position(|two| two == b"\r\n") {
-        let bytes = usize::from_str_radix(std::str::from_utf8(&rest[..line]).expect("a length"), 16).expect("a length");
-        if bytes == 0 {
-            return Reply { status, headers, body, is_complete: true };
+    while let Some(line_end) = rest.windows(2).position(|window| window == b"\r\n") {
+        let chunk_len =
+            usize::from_str_radix(std::str::from_utf8(&rest[..line_end]).expect("the chunk length is valid"), 16)
+                .expect("the chunk length is valid");
+        if chunk_len == 0 {
+            return HttpResponse { status, headers, body, is_complete: true };
         }
-        let chunk = &rest[line + 2..];
-        if chunk.len() < bytes + 2 {
+        let chunk = &rest[line_end + 2..];
+        if chunk.len() < chunk_len + 2 {
             break;
         }
-        body.extend_from_slice(&chunk[..bytes]);
-        rest = &chunk[bytes + 2..];
+        body.extend_from_slice(&chunk[..chunk_len]);
+        rest = &chunk[chunk_len + 2..];
     }
-    Reply { status, headers, body, is_complete: false }
+    HttpResponse { status, headers, body, is_complete: false }
 }
 
 pub fn get(path: &str) -> String {
@@ -116,7 +121,7 @@ fn sorted(mut rows: Vec<String>) -> Vec<String> {
 
 #[tokio::test]
 async fn every_format_has_the_same_rows() {
-    let cluster = Cluster::start(Setup { graph: TestTopology::Pair, ..Setup::default() }).await;
+    let cluster = Cluster::start(Setup { topology: TestTopology::Pair, ..Setup::default() }).await;
     let address = cluster.node("A").address().to_owned();
     let columns = &["parameter", "concentration", "aqi"];
     let query =
@@ -140,22 +145,33 @@ async fn every_format_has_the_same_rows() {
                 let lines = reply.text().lines().skip(1);
                 lines.map(|line| line.split(',').map(cell).collect::<Vec<_>>().join("|")).collect()
             }
-            "json" => reply.json().as_array().expect("an array").iter().map(object_row).collect(),
+            "json" => reply.json().as_array().expect("the body is a JSON array").iter().map(object_row).collect(),
             "jsonl" => {
                 let mut lines: Vec<Value> =
                     reply.text().lines().map(|line| serde_json::from_str(line).expect("JSON")).collect();
-                let end = lines.pop().expect("the end");
-                assert_eq!((&end["status"], &end["rows"]), (&"ready".into(), &expected.len().into()), "{end}");
-                assert!(end["coverage"]["answered"].as_u64() > Some(0), "{end}");
+                let trailer = lines.pop().expect("the body ends with a status line");
+                assert_eq!(
+                    (&trailer["status"], &trailer["rows"]),
+                    (&"ready".into(), &expected.len().into()),
+                    "{trailer}"
+                );
+                assert!(trailer["coverage"]["answered"].as_u64() > Some(0), "{trailer}");
                 lines.iter().map(object_row).collect()
             }
             "arrow" => {
-                let reader = StreamReader::try_new(reply.body.as_slice(), None).expect("a stream");
-                batch_rows(reader.collect::<Result<_, _>>().expect("batches"))
+                let reader = StreamReader::try_new(reply.body.as_slice(), None).expect("the body is an Arrow stream");
+                batch_rows(reader.collect::<Result<_, _>>().expect("the batches decode"))
             }
             _ => {
-                let reader = ParquetRecordBatchReaderBuilder::try_new(Bytes::from(reply.body)).expect("a file");
-                batch_rows(reader.build().expect("a reader").collect::<Result<_, _>>().expect("batches"))
+                let reader =
+                    ParquetRecordBatchReaderBuilder::try_new(Bytes::from(reply.body)).expect("the file can be read");
+                batch_rows(
+                    reader
+                        .build()
+                        .expect("the reader can be created")
+                        .collect::<Result<_, _>>()
+                        .expect("the batches decode"),
+                )
             }
         };
         // JSON and CSV write 5.0 where the oracle writes 5.
@@ -168,57 +184,60 @@ async fn every_format_has_the_same_rows() {
     let reply = send_request(&address, &r_request).await;
     assert!(reply.is_complete && reply.text().lines().count() == expected.len() + 1, "{}", reply.headers);
     let sql = "SELECT count(*) AS n FROM observations";
-    let posted = format!(
+    let post_request = format!(
         "POST /api/v1/query HTTP/1.1\r\nHost: {address}\r\nAccept: application/json\r\nConnection: close\r\n\
          Content-Length: {}\r\n\r\n{sql}",
         sql.len()
     );
-    assert_eq!(send_request(&address, &posted).await.json()[0]["n"], cluster.oracle.rows.len());
+    assert_eq!(send_request(&address, &post_request).await.json()[0]["n"], cluster.oracle.rows.len());
 }
 
 /// Polars and DuckDB read a URL with HEAD and Range requests.
 #[tokio::test]
 async fn byte_ranges_come_from_one_result() {
-    let cluster = Cluster::start(Setup { graph: TestTopology::Pair, ..Setup::default() }).await;
+    let cluster = Cluster::start(Setup { topology: TestTopology::Pair, ..Setup::default() }).await;
     let address = cluster.node("A").address().to_owned();
     let request = get("/api/v1/query.parquet?sql=SELECT+aqi+FROM+observations");
     let head = send_request(&address, &request.replace("GET", "HEAD")).await;
     let head_header = |name: &str| head.header(name);
     let length: usize = head_header("content-length").parse().expect("a number");
     assert!(head.status == 200 && head.body.is_empty() && head_header("accept-ranges") == "bytes");
-    let part = async |headers: &str| {
+    let fetch_range = async |headers: &str| {
         send_request(&address, &request.replace("Connection", &format!("{headers}\r\nConnection"))).await
     };
-    let end = part("Range: bytes=-8").await;
-    assert_eq!((end.status, &end.body[4..]), (206, &b"PAR1"[..]), "{}", end.headers);
+    let tail = fetch_range("Range: bytes=-8").await;
+    assert_eq!((tail.status, &tail.body[4..]), (206, &b"PAR1"[..]), "{}", tail.headers);
     let middle = length / 2;
-    let first = part(&format!("Range: bytes=0-{}", middle - 1)).await;
-    let second = part(&format!("Range: bytes={middle}-\r\nIf-Range: {}", head_header("etag"))).await;
+    let first = fetch_range(&format!("Range: bytes=0-{}", middle - 1)).await;
+    let second = fetch_range(&format!("Range: bytes={middle}-\r\nIf-Range: {}", head_header("etag"))).await;
     assert!(second.headers.contains(&format!("content-range: bytes {middle}-{}/{length}", length - 1)));
     let file = Bytes::from([first.body, second.body].concat());
-    let reader = ParquetRecordBatchReaderBuilder::try_new(file).expect("a file").build().expect("a reader");
-    let rows: usize = reader.map(|batch| batch.expect("rows").num_rows()).sum();
+    let reader = ParquetRecordBatchReaderBuilder::try_new(file)
+        .expect("the file can be read")
+        .build()
+        .expect("the reader can be created");
+    let rows: usize = reader.map(|batch| batch.expect("the batch decodes").num_rows()).sum();
     assert_eq!(rows, cluster.oracle.rows.len());
-    assert_eq!(part(&format!("Range: bytes={length}-{}", length + 5)).await.status, 416);
+    assert_eq!(fetch_range(&format!("Range: bytes={length}-{}", length + 5)).await.status, 416);
     // A recomputed result has the same ETag, so ranges of both can be combined. Continuing any other result is
     // rejected.
-    let again = request.replace("?sql", "?client=another&sql").replace("GET", "HEAD");
-    let again = send_request(&address, &again).await.headers;
-    assert!(again.contains(&head_header("etag")), "{again}");
-    part("Range: bytes=100-").await.assert_rejected(412, "BYTE_RANGE");
+    let repeat_request = request.replace("?sql", "?client=another&sql").replace("GET", "HEAD");
+    let repeat_headers = send_request(&address, &repeat_request).await.headers;
+    assert!(repeat_headers.contains(&head_header("etag")), "{repeat_headers}");
+    fetch_range("Range: bytes=100-").await.assert_rejected(412, "BYTE_RANGE");
     let whole = send_request(&address, &request).await;
     assert_eq!((whole.header("etag"), whole.body.len()), (head_header("etag"), length), "a GET after a HEAD");
-    let other = part("Range: bytes=0-3\r\nIf-Range: \"another\"").await;
-    assert_eq!((other.status, other.body.len()), (200, length));
+    let mismatched_etag = fetch_range("Range: bytes=0-3\r\nIf-Range: \"another\"").await;
+    assert_eq!((mismatched_etag.status, mismatched_etag.body.len()), (200, length));
 }
 
 #[tokio::test]
 async fn rejects_byte_ranges_that_cannot_be_exact() {
-    let cluster = Cluster::start(Setup { graph: TestTopology::Embedded, ..Setup::default() }).await;
+    let cluster = Cluster::start(Setup { topology: TestTopology::Embedded, ..Setup::default() }).await;
     let address = cluster.node("A").address().to_owned();
     let request = get("/api/v1/query.csv?parameter=PM2.5");
     assert_eq!(send_request(&address, &request).await.header("accept-ranges"), "none");
-    // The first three would continue that stream.
+    // The first three ranges would resume the streamed response above, which cannot be reproduced exactly.
     for range in ["bytes=100-", "bytes=100-199", "bytes=100-\r\nIf-Match: *", "bytes=0-1,5-6", "bytes=9-1", "rows=0-1"]
     {
         for method in ["GET", "POST"] {
@@ -229,12 +248,12 @@ async fn rejects_byte_ranges_that_cannot_be_exact() {
     assert_eq!(send_request(&address, &with_headers(&request, "Range: bytes=0-")).await.status, 200);
     let partial = get("/api/v1/query.jsonl?allow_partial=true");
     send_request(&address, &with_headers(&partial, "Range: bytes=0-99")).await.assert_rejected(412, "BYTE_RANGE");
-    // A result that depends on more than its tables is fixed for one read, and not reused for the next.
-    let rng = get("/api/v1/query.csv?sql=SELECT+random()");
-    let head = async || send_request(&address, &rng.replacen("GET", "HEAD", 1)).await.header("etag");
-    let tag = head().await;
-    assert_eq!(send_request(&address, &with_headers(&rng, "Range: bytes=1-2")).await.header("etag"), tag);
-    assert_ne!(head().await, tag);
+    // A non-deterministic result stays fixed for the range requests that follow one HEAD; the next HEAD recomputes it.
+    let random_request = get("/api/v1/query.csv?sql=SELECT+random()");
+    let fetch_etag = async || send_request(&address, &random_request.replacen("GET", "HEAD", 1)).await.header("etag");
+    let tag = fetch_etag().await;
+    assert_eq!(send_request(&address, &with_headers(&random_request, "Range: bytes=1-2")).await.header("etag"), tag);
+    assert_ne!(fetch_etag().await, tag);
 }
 
 #[cfg(target_os = "linux")]
@@ -272,7 +291,7 @@ async fn tz_selects_local_days_in_streamed_and_ranged_results() {
 
 #[tokio::test]
 async fn never_drops_or_alters_a_parameter() {
-    let cluster = Cluster::start(Setup { graph: TestTopology::Embedded, ..Setup::default() }).await;
+    let cluster = Cluster::start(Setup { topology: TestTopology::Embedded, ..Setup::default() }).await;
     let address = cluster.node("A").address().to_owned();
     let post = async |target: &str, body: &str| {
         let request = get(&format!("/api/v1/query{target}")).replacen("GET", "POST", 1);
@@ -306,7 +325,7 @@ async fn never_drops_or_alters_a_parameter() {
 
 #[tokio::test]
 async fn body_is_compressed_as_client_accepts() {
-    let cluster = Cluster::start(Setup { graph: TestTopology::Pair, ..Setup::default() }).await;
+    let cluster = Cluster::start(Setup { topology: TestTopology::Pair, ..Setup::default() }).await;
     let address = cluster.node("A").address().to_owned();
     let request = get("/api/v1/query?sql=SELECT+*+FROM+observations+ORDER+BY+full_aqs_id,parameter,utc");
     let plain = send_request(&address, &request).await;
@@ -325,7 +344,10 @@ async fn body_is_compressed_as_client_accepts() {
         let mut text = Vec::new();
         match encoding {
             "gzip" => std::io::copy(&mut flate2::read::GzDecoder::new(encoded.body.as_slice()), &mut text),
-            _ => std::io::copy(&mut zstd::Decoder::new(encoded.body.as_slice()).expect("a reader"), &mut text),
+            _ => std::io::copy(
+                &mut zstd::Decoder::new(encoded.body.as_slice()).expect("the reader can be created"),
+                &mut text,
+            ),
         }
         .expect(encoding);
         assert_eq!(text, plain.body, "{encoding}");
@@ -334,7 +356,7 @@ async fn body_is_compressed_as_client_accepts() {
 
 #[tokio::test]
 async fn serves_error_statuses_health_and_metrics() {
-    let cluster = Cluster::start(Setup { graph: TestTopology::Pair, ..Setup::default() }).await;
+    let cluster = Cluster::start(Setup { topology: TestTopology::Pair, ..Setup::default() }).await;
     let [leader, worker] = ["A", "B"].map(|id| cluster.node(id).address().to_owned());
     for (address, path, status, reason) in [
         (&leader, "/api/v1/query?minimum=5", 400, "QUERY"),
@@ -353,25 +375,35 @@ async fn serves_error_statuses_health_and_metrics() {
         );
     }
     for path in ["/api/v1/query?sql=SELECT+1", "/api/v1/query?parameter=PM2.5&min=5&format=csv"] {
-        let [own, forwarded] = [send_request(&leader, &get(path)).await, send_request(&worker, &get(path)).await];
+        let [direct, forwarded] = [send_request(&leader, &get(path)).await, send_request(&worker, &get(path)).await];
         let sorted = |text: &str| text.lines().map(str::to_owned).collect::<std::collections::BTreeSet<_>>();
         assert_eq!((forwarded.status, forwarded.is_complete), (200, true), "{}", forwarded.text());
-        assert_eq!(sorted(forwarded.text()), sorted(own.text()), "{path}");
+        assert_eq!(sorted(forwarded.text()), sorted(direct.text()), "{path}");
     }
     // Byte ranges of one result may be fetched from different nodes.
-    let part = get("/api/v1/query.parquet?parameter=PM2.5").replace("Connection", "Range: bytes=0-999\r\nConnection");
-    let [own, forwarded] = [send_request(&leader, &part).await, send_request(&worker, &part).await];
-    assert_eq!((own.status, forwarded.status), (206, 206));
-    assert_eq!(forwarded.body, own.body);
-    let long = format!("/api/v1/query?sql=SELECT+1&timeout={}", "9".repeat(19));
-    assert_eq!(send_request(&leader, &get(&long)).await.status, 200, "an extremely long timeout is accepted");
+    let range_request =
+        get("/api/v1/query.parquet?parameter=PM2.5").replace("Connection", "Range: bytes=0-999\r\nConnection");
+    let [direct, forwarded] =
+        [send_request(&leader, &range_request).await, send_request(&worker, &range_request).await];
+    assert_eq!((direct.status, forwarded.status), (206, 206));
+    assert_eq!(forwarded.body, direct.body);
+    let long_timeout_path = format!("/api/v1/query?sql=SELECT+1&timeout={}", "9".repeat(19));
+    assert_eq!(
+        send_request(&leader, &get(&long_timeout_path)).await.status,
+        200,
+        "an extremely long timeout is accepted"
+    );
     let body = "x".repeat(300 << 10);
     let posted = format!("Content-Length: {}\r\nConnection: close\r\n\r\n{body}", body.len());
     let posted = get("/api/v1/query").replace("GET", "POST").replace("Connection: close\r\n\r\n", &posted);
     assert_eq!(send_request(&leader, &posted).await.status, 413);
     assert_eq!(send_request(&leader, &get("/api/v1/query").replace("GET", "DELETE")).await.status, 405);
-    let old = get("/api/v1/query?sql=SELECT+1").replace("HTTP/1.1", "HTTP/1.0");
-    assert_eq!(send_request(&leader, &old).await.status, 400, "HTTP/1.0 clients cannot detect a truncated response");
+    let http_1_0_request = get("/api/v1/query?sql=SELECT+1").replace("HTTP/1.1", "HTTP/1.0");
+    assert_eq!(
+        send_request(&leader, &http_1_0_request).await.status,
+        400,
+        "HTTP/1.0 clients cannot detect a truncated response"
+    );
     for path in ["/nothing", "/favicon.ico"] {
         assert_eq!(send_request(&leader, &get(path)).await.status, 404, "{path}");
     }
@@ -386,7 +418,7 @@ async fn serves_error_statuses_health_and_metrics() {
 /// Parameter values that look like SQL are treated as plain values.
 #[tokio::test]
 async fn parameter_values_cannot_inject_sql() {
-    let cluster = Cluster::start(Setup { graph: TestTopology::Embedded, ..Setup::default() }).await;
+    let cluster = Cluster::start(Setup { topology: TestTopology::Embedded, ..Setup::default() }).await;
     let address = cluster.node("A").address().to_owned();
     for (name, value, status) in [
         ("parameter", "' OR 1=1 --", 200),
@@ -410,18 +442,20 @@ async fn parameter_values_cannot_inject_sql() {
 
 #[tokio::test]
 async fn dashboard_uses_only_existing_metrics() {
-    let cluster = Cluster::start(Setup { graph: TestTopology::Pair, ..Setup::default() }).await;
+    let cluster = Cluster::start(Setup { topology: TestTopology::Pair, ..Setup::default() }).await;
     cluster.query(crate::support::client::sql("SELECT 1")).await.expect("the query succeeds");
     let metrics = send_request(cluster.node("A").address(), &get("/metrics")).await;
     let path = std::path::Path::new(env!("CARGO_MANIFEST_DIR")).join("packaging/grafana/overlay.json");
-    let dashboard: Value = serde_json::from_str(&std::fs::read_to_string(path).expect("a file")).expect("JSON");
-    let panels = dashboard["panels"].as_array().expect("panels");
-    let expressions = panels.iter().flat_map(|panel| panel["targets"].as_array().expect("targets"));
-    let expressions: Vec<&str> = expressions.map(|target| target["expr"].as_str().expect("an expression")).collect();
+    let dashboard: Value =
+        serde_json::from_str(&std::fs::read_to_string(path).expect("the file can be read")).expect("JSON");
+    let panels = dashboard["panels"].as_array().expect("the dashboard has panels");
+    let expressions = panels.iter().flat_map(|panel| panel["targets"].as_array().expect("every panel has targets"));
+    let expressions: Vec<&str> =
+        expressions.map(|target| target["expr"].as_str().expect("every target has an expression")).collect();
     assert!(expressions.len() >= panels.len() && panels.len() > 10);
     for expression in expressions {
         let tokens = expression.split(|c: char| !c.is_ascii_alphanumeric() && c != '_');
-        let names: Vec<&str> = tokens.filter(|word| word.starts_with("overlay_")).collect();
+        let names: Vec<&str> = tokens.filter(|token| token.starts_with("overlay_")).collect();
         assert!(!names.is_empty(), "{expression}");
         for name in names {
             assert!(metrics.text().contains(&format!("\n{name}{{")), "{name} is not a metric: {expression}");
@@ -431,47 +465,48 @@ async fn dashboard_uses_only_existing_metrics() {
 
 #[tokio::test]
 async fn http_port_can_be_separate_or_off() {
-    let mut cluster = Cluster::prepare(&Setup { graph: TestTopology::Pair, ..Setup::default() });
-    let mut text = cluster.config_json.clone();
-    text["processes"]["A"]["http_port"] = 0.into();
-    text["processes"]["B"]["http_port"] = "off".into();
-    cluster.configure(text);
+    let mut cluster = Cluster::prepare(&Setup { topology: TestTopology::Pair, ..Setup::default() });
+    let mut config = cluster.config_json.clone();
+    config["processes"]["A"]["http_port"] = 0.into();
+    config["processes"]["B"]["http_port"] = "off".into();
+    cluster.configure(config);
     for id in cluster.ids() {
         cluster.start_node(&id).await;
     }
     cluster.wait_until_complete().await;
-    let own = cluster.node("A").http_address().expect("an address").to_owned();
+    let http_address = cluster.node("A").http_address().expect("the node has an HTTP address").to_owned();
     let recorded = std::fs::read_to_string(cluster.dir().join("state/nodes/A/http_address"))
         .expect("the node records its HTTP address");
-    assert_eq!(recorded, own);
-    let count = get("/api/v1/query?sql=SELECT+count(*)+FROM+observations");
-    let [dedicated, shared] = [&own, &cluster.node("A").address().to_owned()];
-    let replies = [send_request(dedicated, &count).await, send_request(shared, &count).await];
+    assert_eq!(recorded, http_address);
+    let count_request = get("/api/v1/query?sql=SELECT+count(*)+FROM+observations");
+    let [dedicated, shared] = [&http_address, &cluster.node("A").address().to_owned()];
+    let replies = [send_request(dedicated, &count_request).await, send_request(shared, &count_request).await];
     assert!(replies.iter().all(|reply| reply.status == 200), "{}", replies[0].text());
     assert_eq!(replies[0].body, replies[1].body);
-    let rejected = Client::new(&own).status(Duration::from_secs(5)).await.expect_err("the port serves only HTTP");
+    let rejected =
+        Client::new(&http_address).status(Duration::from_secs(5)).await.expect_err("the port serves only HTTP");
     assert_eq!(rejected.kind, FailureKind::Internal, "{rejected}");
     for path in ["/api/v1/query?sql=SELECT+1", "/metrics", "/healthz"] {
         assert_eq!(send_request(cluster.node("B").address(), &get(path)).await.status, 404, "{path}");
     }
     cluster.kill("A");
     cluster.start_node(&"A".into()).await;
-    assert_eq!(cluster.node("A").http_address(), Some(own.as_str()), "the address survives a restart");
+    assert_eq!(cluster.node("A").http_address(), Some(http_address.as_str()), "the address survives a restart");
 }
 
 #[tokio::test]
 async fn default_http_port_is_grpc_port_plus_1000_if_free() {
-    let mut cluster = Cluster::prepare(&Setup { graph: TestTopology::Embedded, ..Setup::default() });
+    let mut cluster = Cluster::prepare(&Setup { topology: TestTopology::Embedded, ..Setup::default() });
     let listen = |port: u16| std::net::TcpListener::bind(("127.0.0.1", port));
     // Stay below the ephemeral port range.
     let port = (20_000..30_000).find(|port| listen(*port).and(listen(port + 1000)).is_ok()).expect("two free ports");
-    let mut text = cluster.config_json.clone();
-    text["processes"]["A"]["port"] = port.into();
-    cluster.configure(text);
+    let mut config = cluster.config_json.clone();
+    config["processes"]["A"]["port"] = port.into();
+    cluster.configure(config);
     for is_taken in [true, false] {
-        let _taken = is_taken.then(|| listen(port + 1000).expect("it was free"));
+        let _taken = is_taken.then(|| listen(port + 1000).expect("the port is still free"));
         cluster.start_node(&"A".into()).await;
-        let address = cluster.node("A").http_address().expect("an address").to_owned();
+        let address = cluster.node("A").http_address().expect("the node has an HTTP address").to_owned();
         assert_eq!(address == format!("127.0.0.1:{}", port + 1000), !is_taken, "{address}");
         assert_eq!(send_request(&address, &get("/healthz")).await.status, 200);
         cluster.kill("A");
@@ -481,28 +516,28 @@ async fn default_http_port_is_grpc_port_plus_1000_if_free() {
 /// Covers the requests that a page on another site can make a browser send.
 #[tokio::test]
 async fn rejects_cross_site_requests() {
-    let cluster = Cluster::start(Setup { graph: TestTopology::Pair, ..Setup::default() }).await;
+    let cluster = Cluster::start(Setup { topology: TestTopology::Pair, ..Setup::default() }).await;
     let address = cluster.node("A").address().to_owned();
     for path in ["/api/v1/query?sql=SELECT+1", "/api/v1/status", "/metrics"] {
         let request = get(path);
         assert_eq!(send_request(&address, &request).await.status, 200, "{path}");
-        let renamed = request.replace("localhost", "example.org");
-        assert_eq!(send_request(&address, &renamed).await.status, 421, "{path} with a foreign host name");
+        let foreign_host_request = request.replace("localhost", "example.org");
+        assert_eq!(send_request(&address, &foreign_host_request).await.status, 421, "{path} with a foreign host name");
         for header in ["Origin: http://example.org", "Origin: null", "Sec-Fetch-Site: cross-site"] {
             let foreign = request.replace("Connection", &format!("{header}\r\nConnection"));
             assert_eq!(send_request(&address, &foreign).await.status, 403, "{path} with {header}");
         }
     }
     // An empty message is a valid shutdown request.
-    let end = "POST /overlay.v1.Overlay/Shutdown HTTP/1.1\r\nHost: localhost\r\nContent-Type: application/grpc\r\n\
+    let shutdown_request = "POST /overlay.v1.Overlay/Shutdown HTTP/1.1\r\nHost: localhost\r\nContent-Type: application/grpc\r\n\
                Content-Length: 5\r\nConnection: close\r\n\r\n\0\0\0\0\0";
-    assert_eq!(send_request(&address, end).await.status, 505);
+    assert_eq!(send_request(&address, shutdown_request).await.status, 505);
     assert_eq!(cluster.status("A").await.state, "ready");
 }
 
 #[tokio::test]
 async fn interrupted_response_does_not_appear_complete() {
-    let cluster = Cluster::start(Setup { graph: TestTopology::Embedded, ..Setup::default() }).await;
+    let cluster = Cluster::start(Setup { topology: TestTopology::Embedded, ..Setup::default() }).await;
     let address = cluster.node("A").address().to_owned();
     // More data than can be buffered for a client that is not reading.
     let large_query = "SELECT+observations.*+FROM+observations+CROSS+JOIN+generate_series(1,100)+AS+times+(n)";
@@ -510,11 +545,19 @@ async fn interrupted_response_does_not_appear_complete() {
         large_query.replace("generate_series(1,100)+AS", &format!("(VALUES+{})+AS", ["(1)"; 100].join(",")));
     let mut stream = connect(&address, &get(&format!("/api/v1/query?format=csv&sql={large_query}"))).await;
     let mut received = vec![0; 4096];
-    let bytes = stream.read(&mut received).await.expect("the first bytes");
+    let bytes = stream.read(&mut received).await.expect("the response starts");
     received.truncate(bytes);
     let head = String::from_utf8_lossy(&received).to_lowercase();
-    let uid = head.lines().find_map(|line| line.strip_prefix("overlay-query-id: ")).expect("an id");
-    cluster.client().node().cancel(uid.parse::<QueryId>().expect("an id")).await.expect("cancelled");
+    let query_id = head
+        .lines()
+        .find_map(|line| line.strip_prefix("overlay-query-id: "))
+        .expect("the response has a valid query id");
+    cluster
+        .client()
+        .node()
+        .cancel(query_id.parse::<QueryId>().expect("the response has a valid query id"))
+        .await
+        .expect("cancellation succeeds");
     let reply = read_response(stream, received).await;
     assert!(reply.status == 200 && !reply.is_complete, "{} bytes", reply.body.len());
 }

@@ -23,6 +23,7 @@ const COMMANDS: [&[&str]; 9] = [
 ];
 
 /// Each option that takes a value, the commands that accept it, and invalid values.
+/// U+202E is the invisible right-to-left override character.
 const VALUES: &[(&str, &[&str], &[&str])] = &[
     ("--leader", &["status", "query"], &["nowhere", "host:", ":1", "host:99999", "host:-1", "a b:1", "", "host:1:2x"]),
     (
@@ -63,11 +64,13 @@ fn assert_usage_error(sandbox: &TestSandbox, arguments: &[&str]) {
 fn every_command_rejects_unknown_arguments() {
     let sandbox = TestSandbox::new("one_host.json");
     for command in COMMANDS {
-        for wrong in [&["--nonsense"][..], &["-Z"], &["--config"], &["--leader"], &["--", "a", "b", "c", "d", "e"]] {
-            assert_usage_error(&sandbox, &[command, wrong].concat());
+        for invalid_arguments in
+            [&["--nonsense"][..], &["-Z"], &["--config"], &["--leader"], &["--", "a", "b", "c", "d", "e"]]
+        {
+            assert_usage_error(&sandbox, &[command, invalid_arguments].concat());
         }
     }
-    assert_eq!(sandbox.running(), [""; 0]);
+    assert_eq!(sandbox.running_nodes(), [""; 0]);
 }
 
 #[test]
@@ -76,7 +79,8 @@ fn every_option_rejects_invalid_values() {
     for (option, commands, values) in VALUES {
         for command in *commands {
             for value in *values {
-                let command = COMMANDS.iter().find(|known| known[0] == *command).expect("a command");
+                let command =
+                    COMMANDS.iter().find(|candidate| candidate[0] == *command).expect("the command is in COMMANDS");
                 // A repeated option would be rejected regardless of its value.
                 let command: Vec<&str> = if *option == "--id" { vec!["node"] } else { command.to_vec() };
                 assert_usage_error(&sandbox, &[&command[..], &[option, value]].concat());
@@ -87,7 +91,7 @@ fn every_option_rejects_invalid_values() {
     for bounds in [["x", "1"], ["1", "x"], ["NaN", "1"], ["1", "NaN"], ["2", "1"], ["", ""], ["１", "２"]] {
         assert_usage_error(&sandbox, &["query", "PM2.5", bounds[0], bounds[1]]);
     }
-    assert_eq!(sandbox.running(), [""; 0]);
+    assert_eq!(sandbox.running_nodes(), [""; 0]);
 }
 
 /// Returns a random, probably invalid, argument.
@@ -132,15 +136,15 @@ fn random_arguments_never_hang_or_panic() {
     // There are no nodes and no data, so a command that happens to be valid fails quickly.
     let sandbox = TestSandbox::new("one_host.json");
     for _ in 0..100 {
-        let first =
+        let subcommand =
             *rng.choice(&["query", "sql", "status", "metrics", "partitions", "config", "down"]).expect("not empty");
-        let mut arguments = vec![OsString::from(first)];
+        let mut arguments = vec![OsString::from(subcommand)];
         arguments.extend((0..rng.usize(0..6)).map(|_| random_argument(&mut rng)));
         let mut command = sandbox.command(&[]);
-        let output = command.args(&arguments).stdin(Stdio::null()).output().expect("the node starts");
+        let output = command.args(&arguments).stdin(Stdio::null()).output().expect("the program starts");
         let stderr = String::from_utf8_lossy(&output.stderr).into_owned();
-        let is_known = matches!(output.status.code(), Some(0 | 1 | 2 | 4 | 124));
-        assert!(is_known && !stderr.contains("panicked at"), "{arguments:?}: {:?}\n{stderr}", output.status);
+        let is_expected_code = matches!(output.status.code(), Some(0 | 1 | 2 | 4 | 124));
+        assert!(is_expected_code && !stderr.contains("panicked at"), "{arguments:?}: {:?}\n{stderr}", output.status);
     }
-    assert_eq!(sandbox.running(), [""; 0]);
+    assert_eq!(sandbox.running_nodes(), [""; 0]);
 }

@@ -5,7 +5,7 @@ use tonic::Code;
 
 use super::invalid_values::{announcement, query, scan};
 use super::protobuf::Message;
-use super::raw::{call, check_status, frame, opened_call, send_bytes};
+use super::raw::{call, call_preamble, check_status, frame, send_bytes};
 use super::{NODES, TargetCluster, mutated, seeded_rng};
 
 const METHODS: [&str; 10] = [
@@ -35,7 +35,7 @@ fn make_undecodable(mut bytes: Vec<u8>) -> Vec<u8> {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn malformed_messages_get_error_status() {
     let mut rng = seeded_rng();
-    let cluster = tokio::task::spawn_blocking(TargetCluster::start).await.expect("started");
+    let cluster = tokio::task::spawn_blocking(TargetCluster::start).await.expect("the cluster starts");
     for id in NODES {
         let channel = cluster.channel(id);
         for method in METHODS {
@@ -49,9 +49,9 @@ async fn malformed_messages_get_error_status() {
                 }
             }
             // 17 MiB exceeds the limit of 16 MiB.
-            let large = Message::new().bytes(1, vec![b'x'; 17 << 20]).0;
+            let oversized_message = Message::new().bytes(1, vec![b'x'; 17 << 20]).0;
             if id < "C" {
-                let code = check_status(&channel, method, large, id).await;
+                let code = check_status(&channel, method, oversized_message, id).await;
                 assert_eq!(code, Code::OutOfRange, "{method}");
             }
         }
@@ -81,28 +81,28 @@ fn malformed_connections_do_not_affect_node() {
     let cluster = TargetCluster::start();
     const END_STREAM: u8 = 1;
     for id in NODES {
-        let address = cluster.place.address(id);
+        let address = cluster.sandbox.address(id);
         send_bytes(&address, b"");
         send_bytes(&address, b"GET / HTTP/1.1\r\nHost: overlay\r\n\r\n");
         send_bytes(&address, &random_bytes(&mut rng, 2000));
         for method in METHODS {
-            let opened = opened_call(method);
-            let cut_at = rng.usize(..opened.len());
-            send_bytes(&address, &opened[..cut_at]);
-            send_bytes(&address, &mutated(&mut rng, &opened));
+            let call_prefix = call_preamble(method);
+            let cut_at = rng.usize(..call_prefix.len());
+            send_bytes(&address, &call_prefix[..cut_at]);
+            send_bytes(&address, &mutated(&mut rng, &call_prefix));
             // Message headers that claim 100 bytes (3 follow), 4 GiB, and compression.
-            for head in [[0, 0, 0, 0, 100, 1, 2, 3], [0, 255, 255, 255, 255, 1, 2, 3], [1, 0, 0, 0, 3, 1, 2, 3]] {
+            for header in [[0, 0, 0, 0, 100, 1, 2, 3], [0, 255, 255, 255, 255, 1, 2, 3], [1, 0, 0, 0, 3, 1, 2, 3]] {
                 for flags in [0, END_STREAM] {
-                    send_bytes(&address, &[opened.clone(), frame(0, flags, 1, &head)].concat());
+                    send_bytes(&address, &[call_prefix.clone(), frame(0, flags, 1, &header)].concat());
                 }
             }
             // Frames with a wrong length, an unknown type, or a stream that was never opened.
             let wrong_length =
-                [opened.clone(), vec![255, 255, 255, 0, 0, 0, 0, 0, 1], random_bytes(&mut rng, 300)].concat();
+                [call_prefix.clone(), vec![255, 255, 255, 0, 0, 0, 0, 0, 1], random_bytes(&mut rng, 300)].concat();
             send_bytes(&address, &wrong_length);
             let (kind, stream) = (rng.u8(..), rng.u32(..));
             let unknown_frame = frame(kind, rng.u8(..), stream, &random_bytes(&mut rng, 100));
-            send_bytes(&address, &[opened, unknown_frame].concat());
+            send_bytes(&address, &[call_prefix, unknown_frame].concat());
         }
     }
     cluster.assert_healthy();

@@ -9,14 +9,14 @@ use serde_json::{Value, json};
 use super::{mutated, seeded_rng};
 use crate::support::program::{ProcessOutput, TestSandbox, project_dir};
 
-const SHIPPED: [&str; 4] = ["one_host.json", "two_hosts.json", "five_process.json", "embedded.json"];
-const CORRUPT_FILES: usize = 200;
+const SHIPPED_CONFIGS: [&str; 4] = ["one_host.json", "two_hosts.json", "five_process.json", "embedded.json"];
+const CORRUPT_FILE_COUNT: usize = 200;
 /// The number of concurrent processes.
 const PARALLELISM: usize = 4;
 
 /// Returns the configuration with one to three values replaced, removed, duplicated or renamed.
 fn mutate_config(rng: &mut Rng, text: &str) -> Vec<u8> {
-    let mut config: Value = serde_json::from_str(text).expect("a shipped configuration");
+    let mut config: Value = serde_json::from_str(text).expect("the shipped configuration is valid JSON");
     for _ in 0..rng.usize(1..=3) {
         mutate_value(rng, &mut config);
     }
@@ -27,12 +27,12 @@ fn mutate_value(rng: &mut Rng, value: &mut Value) {
     let descend = rng.u8(0..5) > 0;
     match value {
         Value::Object(map) if !map.is_empty() && descend => {
-            let at = rng.usize(..map.len());
-            let key = map.keys().nth(at).expect("it is in range").clone();
+            let index = rng.usize(..map.len());
+            let key = map.keys().nth(index).expect("the index is in range").clone();
             match rng.u8(0..8) {
                 0 => drop(map.remove(&key)),
                 1 => {
-                    let value = map.remove(&key).expect("it exists");
+                    let value = map.remove(&key).expect("the key exists");
                     map.insert(format!("{key}{}", rng.alphabetic()), value);
                 }
                 2 => drop(map.insert(unusual_string(rng), map[&key].clone())),
@@ -40,18 +40,19 @@ fn mutate_value(rng: &mut Rng, value: &mut Value) {
             }
         }
         Value::Array(list) if !list.is_empty() && descend => {
-            let at = rng.usize(..list.len());
-            mutate_value(rng, &mut list[at]);
+            let index = rng.usize(..list.len());
+            mutate_value(rng, &mut list[index]);
         }
         _ => *value = unusual_value(rng),
     }
 }
 
+/// Returns an edge-case string. U+202E is the invisible right-to-left override character.
 fn unusual_string(rng: &mut Rng) -> String {
-    let texts =
+    let strings =
         ["", " ", "\0", "..", "../../etc/passwd", "A", "NaN", "-1", "512PiB", "20201399", "２", "a:b", "\u{202e}x"];
-    match rng.usize(0..=texts.len()) {
-        at if at < texts.len() => texts[at].to_owned(),
+    match rng.usize(0..=strings.len()) {
+        index if index < strings.len() => strings[index].to_owned(),
         _ => "x".repeat(100_000),
     }
 }
@@ -75,7 +76,7 @@ fn unusual_value(rng: &mut Rng) -> Value {
 
 /// Asserts exit code 0, or code 2 with a location in the file. Returns whether the file was rejected.
 #[track_caller]
-fn check(output: &ProcessOutput, file: &str) -> bool {
+fn check_exit(output: &ProcessOutput, file: &str) -> bool {
     assert!(!output.stderr.contains("panicked at"), "{output}");
     match output.code {
         Some(0) => false,
@@ -97,9 +98,10 @@ fn check(output: &ProcessOutput, file: &str) -> bool {
 fn corrupt_configurations_are_rejected_with_location() {
     let mut rng = seeded_rng();
     let sandbox = TestSandbox::new("one_host.json");
-    let files: Vec<String> = (0..CORRUPT_FILES).map(|n| format!("damaged-{n}.json")).collect();
+    let files: Vec<String> = (0..CORRUPT_FILE_COUNT).map(|n| format!("damaged-{n}.json")).collect();
     for (n, file) in files.iter().enumerate() {
-        let text = fs::read_to_string(project_dir().join("configs").join(SHIPPED[n % SHIPPED.len()])).expect("shipped");
+        let text = fs::read_to_string(project_dir().join("configs").join(SHIPPED_CONFIGS[n % SHIPPED_CONFIGS.len()]))
+            .expect("the shipped configuration is readable");
         let bytes = match n % 3 {
             0 => mutated(&mut rng, text.as_bytes()),
             _ => mutate_config(&mut rng, &text),
@@ -107,27 +109,27 @@ fn corrupt_configurations_are_rejected_with_location() {
         fs::write(sandbox.path(file), bytes).expect("the write succeeds");
     }
     let rejected: usize = std::thread::scope(|scope| {
-        let check_some = |files: &[String]| {
+        let count_rejected = |files: &[String]| {
             let is_rejected = |file: &&String| {
-                let rejected = check(&sandbox.run(&["config", "check", file]), file);
+                let rejected = check_exit(&sandbox.run(&["config", "check", file]), file);
                 // A node must not start with a file that `config check` rejects.
                 if rejected && file.ends_with("0.json") {
                     let node = sandbox.run(&["--config", file, "node", "--id", "A"]);
-                    assert!(check(&node, file), "{node}");
+                    assert!(check_exit(&node, file), "{node}");
                 }
                 rejected
             };
             files.iter().filter(is_rejected).count()
         };
-        let parts: Vec<_> = files
-            .chunks(CORRUPT_FILES.div_ceil(PARALLELISM))
-            .map(|part| scope.spawn(move || check_some(part)))
+        let workers: Vec<_> = files
+            .chunks(CORRUPT_FILE_COUNT.div_ceil(PARALLELISM))
+            .map(|part| scope.spawn(move || count_rejected(part)))
             .collect();
-        parts.into_iter().map(|part| part.join().expect("checked")).sum()
+        workers.into_iter().map(|worker| worker.join().expect("the worker thread does not panic")).sum()
     });
     // Some mutations are harmless, such as a space or a different number, but most are not.
-    assert!(rejected > CORRUPT_FILES / 2, "{rejected} of {CORRUPT_FILES} were rejected");
-    println!("{rejected} of {CORRUPT_FILES} were rejected");
+    assert!(rejected > CORRUPT_FILE_COUNT / 2, "{rejected} of {CORRUPT_FILE_COUNT} were rejected");
+    println!("{rejected} of {CORRUPT_FILE_COUNT} were rejected");
 }
 
 #[test]

@@ -10,7 +10,7 @@ use super::{TargetCluster, mutated, seeded_rng};
 use crate::frontend::http;
 
 /// The number of requests per frontend; override it with `OVERLAY_RUBBISH=10000`.
-const REQUESTS: usize = 200;
+const DEFAULT_REQUEST_COUNT: usize = 200;
 
 const TARGETS: [&str; 6] = [
     "/api/v1/query?parameter=PM2.5&min=5&max=35&from=20200815&to=20200820&bbox=30,-125,50,-110&format=csv&limit=5",
@@ -23,7 +23,7 @@ const TARGETS: [&str; 6] = [
 const STATEMENT: &str = "SELECT parameter, count(*) FROM observations WHERE aqi > 5 GROUP BY parameter LIMIT 3";
 
 /// Returns a mutated request target, without bytes that would end the request line.
-fn target(rng: &mut Rng) -> String {
+fn mutated_target(rng: &mut Rng) -> String {
     let valid = rng.choice(TARGETS).expect("not empty");
     let target: String = mutated(rng, valid.as_bytes())
         .iter()
@@ -40,7 +40,7 @@ async fn send_mutated_http(address: &str, rng: &mut Rng) {
             let length = format!("Content-Length: {}\r\nConnection", body.len());
             http::get("/api/v1/query").replace("GET", "POST").replace("Connection", &length) + &body
         }
-        _ => http::get(&target(rng)),
+        _ => http::get(&mutated_target(rng)),
     };
     let reply = http::send_request(address, &request).await;
     // 505 is the response to a gRPC path over HTTP/1.
@@ -49,30 +49,30 @@ async fn send_mutated_http(address: &str, rng: &mut Rng) {
 
 /// Sends requests that are certainly invalid. A randomly mutated request may still be valid and succeed.
 async fn check_rejections(address: &str, channel: &Channel, rng: &mut Rng) {
-    let word: String = std::iter::repeat_with(|| rng.lowercase()).take(12).collect();
+    let random_word: String = std::iter::repeat_with(|| rng.lowercase()).take(12).collect();
     let (target, status) = match rng.u8(0..5) {
-        0 => (format!("/{word}"), 404),
-        1 => (format!("/api/v1/query?{word}=1"), 400),
-        2 => (format!("/api/v1/query?sql={word}"), 400),
-        3 => (format!("/api/v1/query?format={word}"), 400),
-        _ => (format!("/api/v1/query?min=5%20OR%20{word}"), 400),
+        0 => (format!("/{random_word}"), 404),
+        1 => (format!("/api/v1/query?{random_word}=1"), 400),
+        2 => (format!("/api/v1/query?sql={random_word}"), 400),
+        3 => (format!("/api/v1/query?format={random_word}"), 400),
+        _ => (format!("/api/v1/query?min=5%20OR%20{random_word}"), 400),
     };
     assert_eq!(http::send_request(address, &http::get(&target)).await.status, status, "{target}");
-    let described = |command: Vec<u8>| Message::new().number(1, 2).bytes(2, command);
+    let command_descriptor = |command: Vec<u8>| Message::new().number(1, 2).bytes(2, command);
     let ticket = command("TicketStatementQuery", Message::new().bytes(1, format!("{:032x}", rng.u128(..))));
     let (method, message, code) = match rng.u8(0..3) {
         0 => (
             "GetFlightInfo",
-            described(command("CommandStatementQuery", Message::new().bytes(1, &word))),
+            command_descriptor(command("CommandStatementQuery", Message::new().bytes(1, &random_word))),
             Code::InvalidArgument,
         ),
-        1 => ("DoAction", Message::new().bytes(1, &word), Code::Unimplemented),
+        1 => ("DoAction", Message::new().bytes(1, &random_word), Code::Unimplemented),
         _ => ("DoGet", Message::new().bytes(1, ticket), Code::NotFound),
     };
     assert_eq!(
         call_flight(channel, method, &message).await.map_err(|status| status.code()),
         Err(code),
-        "{method} {word}"
+        "{method} {random_word}"
     );
 }
 
@@ -98,18 +98,18 @@ async fn send_mutated_flight(channel: &Channel, rng: &mut Rng) {
     let tables = command("CommandGetTables", Message::new().bytes(3, "obs%").number(5, 1));
     let ticket = command("TicketStatementQuery", Message::new().bytes(1, "0".repeat(32)));
     let create = command("ActionCreatePreparedStatementRequest", Message::new().bytes(1, STATEMENT));
-    let inner = [statement, prepared, tables, ticket, create];
-    let valid = rng.choice(&inner).expect("not empty");
-    let inner = mutated(rng, valid);
-    let descriptor = Message::new().number(1, 2).bytes(2, &inner);
+    let commands = [statement, prepared, tables, ticket, create];
+    let valid = rng.choice(&commands).expect("not empty");
+    let payload = mutated(rng, valid);
+    let descriptor = Message::new().number(1, 2).bytes(2, &payload);
     let (method, message) = match rng.u8(0..6) {
         0 => ("GetFlightInfo", descriptor),
         1 => ("PollFlightInfo", descriptor),
         2 => ("GetSchema", descriptor),
-        3 => ("DoGet", Message::new().bytes(1, &inner)),
-        4 => ("DoAction", Message::new().bytes(1, "CreatePreparedStatement").bytes(2, &inner)),
+        3 => ("DoGet", Message::new().bytes(1, &payload)),
+        4 => ("DoAction", Message::new().bytes(1, "CreatePreparedStatement").bytes(2, &payload)),
         // Statement parameters with an invalid IPC header.
-        _ => ("DoPut", Message::new().message(1, descriptor).bytes(2, mutated(rng, &inner)).bytes(1000, &inner)),
+        _ => ("DoPut", Message::new().message(1, descriptor).bytes(2, mutated(rng, &payload)).bytes(1000, &payload)),
     };
     if let Err(status) = call_flight(channel, method, &message).await {
         let is_rejection = !matches!(status.code(), Code::Internal | Code::Unknown | Code::DataLoss | Code::Aborted);
@@ -120,12 +120,13 @@ async fn send_mutated_flight(channel: &Channel, rng: &mut Rng) {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn frontends_reject_malformed_requests_with_protocol_codes() {
     let mut rng = seeded_rng();
-    let requests = std::env::var("OVERLAY_RUBBISH").map_or(REQUESTS, |count| count.parse().expect("a number"));
-    let cluster = tokio::task::spawn_blocking(TargetCluster::start).await.expect("started");
+    let request_count =
+        std::env::var("OVERLAY_RUBBISH").map_or(DEFAULT_REQUEST_COUNT, |count| count.parse().expect("a number"));
+    let cluster = tokio::task::spawn_blocking(TargetCluster::start).await.expect("the cluster starts");
     // The Leader, and a node that forwards to it.
-    let addresses = ["A", "D"].map(|id| cluster.place.address(id));
+    let addresses = ["A", "D"].map(|id| cluster.sandbox.address(id));
     let channels = addresses.each_ref().map(|address| channel(address));
-    for round in 0..requests {
+    for round in 0..request_count {
         send_mutated_http(&addresses[round % 2], &mut rng).await;
         send_mutated_flight(&channels[round % 2], &mut rng).await;
         check_rejections(&addresses[round % 2], &channels[round % 2], &mut rng).await;

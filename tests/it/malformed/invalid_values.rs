@@ -41,26 +41,26 @@ fn partition(day: i64, digest: &[u8]) -> Message {
     Message::new().signed(1, day).bytes(2, digest)
 }
 
-fn path(nodes: &[&str], partitions: usize) -> Message {
-    let order = Message::new().each(nodes, |order, node| order.bytes(1, node));
-    order.each(0..partitions, |order, n| order.message(2, partition(DAY, &(n as u128).to_be_bytes())))
+fn scan_order(nodes: &[&str], partitions: usize) -> Message {
+    let order = Message::new().repeated(nodes, |order, node| order.bytes(1, node));
+    order.repeated(0..partitions, |order, n| order.message(2, partition(DAY, &(n as u128).to_be_bytes())))
 }
 
 /// Builds a scan request without orders.
-fn scan_head() -> Message {
+fn scan_without_orders() -> Message {
     Message::new().bytes(1, [7; 16]).number(6, 2_000).bytes(8, "A").number(9, 1000)
 }
 
 /// Builds a scan request for a partition that the node does not store.
 pub fn scan(id: &str) -> Message {
-    scan_head().bytes(7, "A").message(10, path(&["A", id], 1)).number(12, 1).bytes(13, [0, 1])
+    scan_without_orders().bytes(7, "A").message(10, scan_order(&["A", id], 1)).number(12, 1).bytes(13, [0, 1])
 }
 
 /// Builds a message in which `from` relays an announcement of `origin` with the given counters.
-fn announce(from: &str, origin: &str, incarnation: u64, sequence: u64, more: Message) -> Message {
-    let mut announced = Message::new().bytes(1, origin).number(2, incarnation).number(3, sequence).number(4, 2);
-    announced.0.extend(more.0);
-    Message::new().bytes(1, from).number(2, 1).message(3, announced)
+fn announce(from: &str, origin: &str, incarnation: u64, sequence: u64, extra_fields: Message) -> Message {
+    let mut body = Message::new().bytes(1, origin).number(2, incarnation).number(3, sequence).number(4, 2);
+    body.0.extend(extra_fields.0);
+    Message::new().bytes(1, from).number(2, 1).message(3, body)
 }
 
 /// Returns one neighbor of a node.
@@ -75,13 +75,13 @@ fn neighbor(id: &str) -> &'static str {
 
 /// Builds a plausible announcement from a neighbor.
 pub fn announcement(id: &str) -> Message {
-    let known = Message::new().message(1, known(100, Some(stats(10))));
-    announce(neighbor(id), neighbor(id), 1, 1_000_000, Message::new().fixed64(6, 77).message(7, known))
+    let inventory = Message::new().message(1, inventory_entry(100, Some(stats(10))));
+    announce(neighbor(id), neighbor(id), 1, 1_000_000, Message::new().fixed64(6, 77).message(7, inventory))
 }
 
-fn known(csv_bytes: u64, stats: Option<Message>) -> Message {
-    let known = Message::new().message(1, partition(DAY, &[9; 16])).number(2, csv_bytes);
-    stats.into_iter().fold(known, |known, stats| known.message(3, stats))
+fn inventory_entry(csv_bytes: u64, stats: Option<Message>) -> Message {
+    let entry = Message::new().message(1, partition(DAY, &[9; 16])).number(2, csv_bytes);
+    stats.into_iter().fold(entry, |entry, stats| entry.message(3, stats))
 }
 
 fn stats(rows: u64) -> Message {
@@ -90,51 +90,56 @@ fn stats(rows: u64) -> Message {
 
 /// Encodes `NOT (NOT (… utc IS NOT NULL))`. The bytes are wrapped from the inside out, because the encoder would
 /// recurse.
-fn nested_not(times: usize) -> Vec<u8> {
-    let column = col("utc", &observations()).expect("a column");
+fn nested_not(depth: usize) -> Vec<u8> {
+    let column = col("utc", &observations()).expect("the column exists");
     let innermost: Arc<dyn PhysicalExpr> = Arc::new(IsNotNullExpr::new(column));
-    let once = wire_predicate::encode(&(Arc::new(NotExpr::new(Arc::clone(&innermost))) as _)).expect("encoded");
-    let mut predicate = wire_predicate::encode(&innermost).expect("encoded");
+    let single_not = wire_predicate::encode(&(Arc::new(NotExpr::new(Arc::clone(&innermost))) as _))
+        .expect("the expression is serializable");
+    let mut predicate = wire_predicate::encode(&innermost).expect("the expression is serializable");
     // Extract the field key of NOT: a varint of up to two bytes whose low three bits are the wire type.
-    let key = if once[0] < 0x80 { u32::from(once[0]) } else { u32::from(once[0] & 0x7f) | u32::from(once[1]) << 7 };
-    for _ in 0..times {
+    let key = if single_not[0] < 0x80 {
+        u32::from(single_not[0])
+    } else {
+        u32::from(single_not[0] & 0x7f) | u32::from(single_not[1]) << 7
+    };
+    for _ in 0..depth {
         predicate = Message::new().message(key >> 3, Message::new().bytes(1, predicate)).0;
     }
-    if times == 1 {
-        assert_eq!(predicate, once);
+    if depth == 1 {
+        assert_eq!(predicate, single_not);
     }
     predicate
 }
 
 fn queries() -> Vec<(&'static str, Message)> {
-    let long = "x".repeat(1 << 20);
+    let long_string = "x".repeat(1 << 20);
     let nested = |open: &str, close: &str, times| format!("SELECT {}1{}", open.repeat(times), close.repeat(times));
     let numbers = [f64::NAN, f64::INFINITY, f64::NEG_INFINITY, f64::MAX, -0.0];
     let mut queries = vec![
         ("an empty request", Message::new()),
         ("no rows", query().number(7, 0)),
         ("all rows", query().number(7, MAX)),
-        ("all rows, counted signed", query().number(7, i64::MAX as u64)),
+        ("all rows, with the maximum signed limit", query().number(7, i64::MAX as u64)),
         ("maximum timeout", query().number(5, MAX)),
         ("a millisecond", query().number(5, 1)),
         ("no encoding", query().number(4, 7)),
-        ("a long team", query().bytes(3, &long)),
-        ("a long client", query().bytes(10, &long)),
-        ("a long parameter", range_query(Message::new().bytes(1, &long))),
+        ("a long team", query().bytes(3, &long_string)),
+        ("a long client", query().bytes(10, &long_string)),
+        ("a long parameter", range_query(Message::new().bytes(1, &long_string))),
         ("an empty parameter", range_query(Message::new().bytes(1, ""))),
         ("a parameter of zeros", range_query(Message::new().bytes(1, [0; 40]))),
-        ("a long column", range_query(Message::new().bytes(10, &long))),
+        ("a long column", range_query(Message::new().bytes(10, &long_string))),
         ("an empty column", range_query(Message::new().bytes(10, ""))),
         ("a column twice", range_query(Message::new().bytes(10, "utc").bytes(10, "utc"))),
-        ("many columns", range_query(Message::new().each(0..100_000, |range, _| range.bytes(10, "utc")))),
+        ("many columns", range_query(Message::new().repeated(0..100_000, |range, _| range.bytes(10, "utc")))),
         ("an inverted range", range_query(Message::new().double(2, 5.0).double(3, -5.0))),
         ("an inverted box", range_query(Message::new().double(6, 90.0).double(7, -90.0))),
         ("both range and SQL", query().bytes(2, "SELECT 1")),
         ("a parameter that is not UTF-8", range_query(Message::new().bytes(1, [0xff, 0xfe]))),
         ("empty SQL", sql_query("")),
         ("SQL of zeros", sql_query([0; 100])),
-        ("long SQL", sql_query(format!("SELECT '{long}'"))),
-        ("a literal near the limit", sql_query(format!("SELECT '{}'", &long[..60_000]))),
+        ("long SQL", sql_query(format!("SELECT '{long_string}'"))),
+        ("a literal near the limit", sql_query(format!("SELECT '{}'", &long_string[..60_000]))),
         ("open brackets", sql_query("(".repeat(20_000))),
         ("deep brackets", sql_query(nested("(", ")", 8_000))),
         ("deep NOT", sql_query(nested("NOT ", "", 8_000))),
@@ -153,7 +158,7 @@ fn queries() -> Vec<(&'static str, Message)> {
             queries.push(("an extreme bound", range_query(Message::new().double(field, number))));
         }
     }
-    for date in ["", "00000000", "99999999", "20201301", "2020-0810", "２０２００８１０", &long[..9]] {
+    for date in ["", "00000000", "99999999", "20201301", "2020-0810", "２０２００８１０", &long_string[..9]] {
         queries.push(("an invalid date", range_query(Message::new().bytes(4, date))));
     }
     queries.push(("the widest date range", range_query(Message::new().bytes(4, "00010101").bytes(5, "99991231"))));
@@ -161,10 +166,11 @@ fn queries() -> Vec<(&'static str, Message)> {
 }
 
 fn result_requests() -> Vec<(&'static str, &'static str, Message)> {
-    let uids = ["".to_owned(), "x".repeat(1 << 20), "0".repeat(32), "f".repeat(32), "g".repeat(32), "０".repeat(32)];
+    let query_ids =
+        ["".to_owned(), "x".repeat(1 << 20), "0".repeat(32), "f".repeat(32), "g".repeat(32), "０".repeat(32)];
     let mut calls = Vec::new();
-    for uid in &uids {
-        let request = Message::new().bytes(1, uid);
+    for query_id in &query_ids {
+        let request = Message::new().bytes(1, query_id);
         calls.push(("Overlay/GetChunk", "an invalid query id", request.clone().number(2, MAX).number(3, MAX)));
         calls.push(("Overlay/StreamChunks", "an invalid query id", request.clone().number(2, MAX).number(3, MAX)));
         calls.push(("Overlay/Cancel", "an invalid query id", request.clone()));
@@ -174,62 +180,65 @@ fn result_requests() -> Vec<(&'static str, &'static str, Message)> {
 }
 
 fn scans(id: &str) -> Vec<(&'static str, Message)> {
-    let far: Vec<String> = (0..2_000).map(|n| format!("n{n}")).collect();
-    let mut far: Vec<&str> = far.iter().map(String::as_str).collect();
-    far.insert(0, id);
+    let long_path: Vec<String> = (0..2_000).map(|n| format!("n{n}")).collect();
+    let mut long_path: Vec<&str> = long_path.iter().map(String::as_str).collect();
+    long_path.insert(0, id);
     // Every node has a neighbor, so this scan is forwarded, even with the maximum timeout.
-    let onward = scan_head().message(10, path(&["Z", id, neighbor(id)], 3));
-    let with = |field, bytes: Vec<u8>| scan(id).bytes(field, bytes);
+    let forwarded_scan = scan_without_orders().message(10, scan_order(&["Z", id, neighbor(id)], 3));
+    let scan_with_field = |field, bytes: Vec<u8>| scan(id).bytes(field, bytes);
     vec![
         ("nothing", Message::new()),
-        ("no orders", scan_head()),
+        ("no orders", scan_without_orders()),
         ("an id of 3 bytes", scan(id).bytes(1, [1, 2, 3])),
-        ("an empty path", scan_head().message(10, path(&[], 1))),
-        ("a cyclic path", scan_head().message(10, path(&["A", id, "A", id], 1))),
-        ("a path without this node", scan_head().message(10, path(&["Y", "Z"], 1))),
-        ("a path that is far too long", scan_head().message(10, path(&far, 1))),
-        ("an unknown neighbour", scan_head().message(10, path(&["A", id, "Z"], 1))),
-        ("empty names", scan_head().message(10, path(&["", id, ""], 1))),
-        ("maximum timeout, forwarded", onward.clone().number(6, MAX)),
-        ("zero timeout", onward.number(6, 0)),
+        ("an empty path", scan_without_orders().message(10, scan_order(&[], 1))),
+        ("a cyclic path", scan_without_orders().message(10, scan_order(&["A", id, "A", id], 1))),
+        ("a path without this node", scan_without_orders().message(10, scan_order(&["Y", "Z"], 1))),
+        ("a path that is far too long", scan_without_orders().message(10, scan_order(&long_path, 1))),
+        ("an unknown neighbour", scan_without_orders().message(10, scan_order(&["A", id, "Z"], 1))),
+        ("empty names", scan_without_orders().message(10, scan_order(&["", id, ""], 1))),
+        ("maximum timeout, forwarded", forwarded_scan.clone().number(6, MAX)),
+        ("zero timeout", forwarded_scan.number(6, 0)),
         ("maximum timeout", scan(id).number(6, MAX)),
-        ("many partitions", scan_head().message(10, path(&["A", id], 200_000))),
+        ("many partitions", scan_without_orders().message(10, scan_order(&["A", id], 200_000))),
         (
             "a day beyond the calendar",
-            scan_head().message(10, Message::new().bytes(1, id).message(2, partition(i32::MAX.into(), &[0; 16]))),
+            scan_without_orders()
+                .message(10, Message::new().bytes(1, id).message(2, partition(i32::MAX.into(), &[0; 16]))),
         ),
         (
             "a day before the calendar",
-            scan_head().message(10, Message::new().bytes(1, id).message(2, partition(i32::MIN.into(), &[0; 16]))),
+            scan_without_orders()
+                .message(10, Message::new().bytes(1, id).message(2, partition(i32::MIN.into(), &[0; 16]))),
         ),
         (
             "a digest of 3 bytes",
-            scan_head().message(10, Message::new().bytes(1, id).message(2, partition(DAY, &[1, 2, 3]))),
+            scan_without_orders().message(10, Message::new().bytes(1, id).message(2, partition(DAY, &[1, 2, 3]))),
         ),
-        ("a partition without a name", scan_head().message(10, Message::new().bytes(1, id).bytes(2, ""))),
+        ("a partition without a name", scan_without_orders().message(10, Message::new().bytes(1, id).bytes(2, ""))),
         (
             "nonexistent zones",
             scan(id).message(
                 11,
                 Message::new()
                     .message(1, partition(DAY, &[0; 16]))
-                    .each(0..50_000, |zones, n| zones.number(2, MAX - n)),
+                    .repeated(0..50_000, |zones, n| zones.number(2, MAX - n)),
             ),
         ),
         ("maximum parallelism", scan(id).number(12, u32::MAX.into())),
-        ("a repeated column", with(13, vec![0; 50_000])),
+        ("a repeated column", scan_with_field(13, vec![0; 50_000])),
         ("a repeated partition", {
             let order = Message::new().bytes(1, "A").bytes(1, id);
-            scan_head().message(10, order.each(0..50_000, |order, _| order.message(2, partition(DAY, &[1; 16]))))
+            scan_without_orders()
+                .message(10, order.repeated(0..50_000, |order, _| order.message(2, partition(DAY, &[1; 16]))))
         }),
-        ("nonexistent columns", with(13, vec![99; 50_000])),
-        ("a predicate of zeros", with(14, vec![0; 1 << 20])),
-        ("a predicate", with(14, nested_not(1))),
-        ("a deep predicate", with(14, nested_not(40))),
-        ("a predicate that is far too deep", with(14, nested_not(10_000))),
+        ("nonexistent columns", scan_with_field(13, vec![99; 50_000])),
+        ("a predicate of zeros", scan_with_field(14, vec![0; 1 << 20])),
+        ("a predicate", scan_with_field(14, nested_not(1))),
+        ("a deep predicate", scan_with_field(14, nested_not(40))),
+        ("a predicate that is far too deep", scan_with_field(14, nested_not(10_000))),
         ("no rows", scan(id).number(15, 0)),
         ("all rows", scan(id).number(15, MAX)),
-        ("a long list of visited nodes", scan(id).each(0..100_000, |scan, _| scan.bytes(7, "B"))),
+        ("a long list of visited nodes", scan(id).repeated(0..100_000, |scan, _| scan.bytes(7, "B"))),
         ("already visited", scan(id).bytes(7, id)),
         ("an empty Leader", scan(id).bytes(8, "")),
         ("a Leader from the past", scan(id).number(9, 0)),
@@ -240,37 +249,37 @@ fn scans(id: &str) -> Vec<(&'static str, Message)> {
 /// Returns announcements about a configured node, each with its expected error code, or `None` if it is accepted.
 fn announcement_cases() -> Vec<(&'static str, Message, Option<Code>)> {
     let invalid = Some(Code::InvalidArgument);
-    let lists = |known: Message| Message::new().fixed64(6, 5).message(7, Message::new().message(1, known));
+    let with_inventory = |entry: Message| Message::new().fixed64(6, 5).message(7, Message::new().message(1, entry));
     let bounds = |field: u32, min: f64, max: f64| {
-        lists(known(1, Some(stats(1).message(field, Message::new().double(1, min).double(2, max)))))
+        with_inventory(inventory_entry(1, Some(stats(1).message(field, Message::new().double(1, min).double(2, max)))))
     };
-    let placed = Message::new().message(1, partition(DAY, &[1; 16])).bytes(2, "Z").bytes(2, "");
-    let many = Message::new().each(0..5_000_u128, |list, n| {
-        let of_day = partition(DAY + (n % 40) as i64, &n.to_be_bytes());
-        list.message(1, Message::new().message(1, of_day).number(2, 1))
+    let placement_entry = Message::new().message(1, partition(DAY, &[1; 16])).bytes(2, "Z").bytes(2, "");
+    let large_inventory = Message::new().repeated(0..5_000_u128, |list, n| {
+        let partition_id = partition(DAY + (n % 40) as i64, &n.to_be_bytes());
+        list.message(1, Message::new().message(1, partition_id).number(2, 1))
     });
     vec![
         ("nothing", Message::new(), None),
         ("no such state", Message::new().number(4, 9), invalid),
         ("draining", Message::new().number(4, 3), None),
-        ("too many links", Message::new().each(0..10_000, |announced, n| announced.bytes(5, format!("n{n}"))), None),
+        ("too many links", Message::new().repeated(0..10_000, |body, n| body.bytes(5, format!("n{n}"))), None),
         (
             "links to itself and to an empty id",
-            Message::new().each([NODES[0], NODES[5], ""], |announced, id| announced.bytes(5, id)),
+            Message::new().repeated([NODES[0], NODES[5], ""], |body, id| body.bytes(5, id)),
             None,
         ),
         ("a list that is never sent", Message::new().fixed64(6, 1234), None),
         ("an empty list", Message::new().fixed64(6, 3).bytes(7, ""), None),
-        ("a list of unknown partitions", Message::new().fixed64(6, 4).message(7, many), None),
+        ("a list of unknown partitions", Message::new().fixed64(6, 4).message(7, large_inventory), None),
         (
             "too many stored partitions",
-            Message::new().each(0..50_000_u128, |announced, n| announced.message(8, partition(DAY, &n.to_be_bytes()))),
+            Message::new().repeated(0..50_000_u128, |body, n| body.message(8, partition(DAY, &n.to_be_bytes()))),
             None,
         ),
         ("a digest of 3 bytes", Message::new().message(8, partition(DAY, &[1, 2, 3])), invalid),
-        ("too many bytes", lists(known(MAX, None)), invalid),
-        ("too many rows", lists(known(1, Some(stats(MAX)))), invalid),
-        ("more rows than bytes", lists(known(9, Some(stats(10)))), invalid),
+        ("too many bytes", with_inventory(inventory_entry(MAX, None)), invalid),
+        ("too many rows", with_inventory(inventory_entry(1, Some(stats(MAX)))), invalid),
+        ("more rows than bytes", with_inventory(inventory_entry(9, Some(stats(10)))), invalid),
         ("NaN bounds", bounds(4, f64::NAN, f64::NAN), invalid),
         ("inverted bounds", bounds(6, 1.0, -1.0), invalid),
         ("infinite bounds", bounds(6, f64::NEG_INFINITY, f64::INFINITY), None),
@@ -280,7 +289,8 @@ fn announcement_cases() -> Vec<(&'static str, Message, Option<Code>)> {
         ("a huge load", Message::new().message(9, Message::new().number(1, u32::MAX.into()).float(4, 1e30)), None),
         (
             "a placement on unknown nodes",
-            Message::new().message(10, Message::new().bytes(1, "A").number(2, MAX).fixed64(3, 1).message(4, placed)),
+            Message::new()
+                .message(10, Message::new().bytes(1, "A").number(2, MAX).fixed64(3, 1).message(4, placement_entry)),
             None,
         ),
         ("an empty placement", Message::new().message(10, Message::new()), None),
@@ -296,7 +306,7 @@ async fn send_invalid_messages(cluster: &TargetCluster) {
     for (method, label, message) in result_requests() {
         check_status(&leader, method, message.0, label).await;
     }
-    let config = Config::load(&cluster.place.path("overlay.json")).expect("a configuration");
+    let config = Config::load(&cluster.sandbox.path("overlay.json")).expect("the configuration is valid");
     let fingerprint = overlay::node::fingerprint(&config);
     for id in NODES {
         let channel = cluster.channel(id);
@@ -304,44 +314,47 @@ async fn send_invalid_messages(cluster: &TargetCluster) {
             check_status(&channel, "Peer/Scan", message.0, label).await;
         }
         let entry = |key: &str, digest| Message::new().bytes(1, key).fixed64(2, digest);
-        let named = |name: &str| Message::new().bytes(1, name).number(2, MAX).fixed64(5, 1);
-        let other = named(neighbor(id)).each(0..50_000, |hello, n| hello.message(3, entry(&format!("key{n}"), n)));
-        let same =
-            |name| named(name).each(fingerprint.keys(), |hello, (key, digest)| hello.message(3, entry(key, *digest)));
+        let hello_from = |name: &str| Message::new().bytes(1, name).number(2, MAX).fixed64(5, 1);
+        let mismatched_hello =
+            hello_from(neighbor(id)).repeated(0..50_000, |hello, n| hello.message(3, entry(&format!("key{n}"), n)));
+        let matching_hello = |name| {
+            hello_from(name).repeated(fingerprint.keys(), |hello, (key, digest)| hello.message(3, entry(key, *digest)))
+        };
         for (label, hello, code) in [
             ("an empty id", Message::new(), Code::FailedPrecondition),
-            ("a long name", named(&"x".repeat(1 << 20)), Code::FailedPrecondition),
-            ("another configuration", other, Code::FailedPrecondition),
-            ("a node that has no link", same("Z"), Code::FailedPrecondition),
-            ("itself", same(id), Code::AlreadyExists),
-            ("a neighbour that is alive", same(neighbor(id)), Code::AlreadyExists),
+            ("a long name", hello_from(&"x".repeat(1 << 20)), Code::FailedPrecondition),
+            ("another configuration", mismatched_hello, Code::FailedPrecondition),
+            ("a node that has no link", matching_hello("Z"), Code::FailedPrecondition),
+            ("itself", matching_hello(id), Code::AlreadyExists),
+            ("a neighbour that is alive", matching_hello(neighbor(id)), Code::AlreadyExists),
         ] {
             assert_eq!(check_status(&channel, "Peer/Hello", hello.0, label).await, code, "{id}: {label}");
         }
-        for (label, announced, code) in announcement_cases() {
+        for (label, body, code) in announcement_cases() {
             let origin = NODES[rng.usize(..NODES.len())];
             // Smaller than the current Unix time in seconds.
             let number = rng.u64(..) >> rng.u8(34..64);
             for (incarnation, sequence, code) in
                 [(1, MAX, code), (number, rng.u64(..), code), (MAX, 1, Some(Code::InvalidArgument))]
             {
-                let message = announce(neighbor(id), origin, incarnation, sequence, announced.clone());
-                let got = check_status(&channel, "Peer/Announce", message.0, label).await;
+                let message = announce(neighbor(id), origin, incarnation, sequence, body.clone());
+                let actual_code = check_status(&channel, "Peer/Announce", message.0, label).await;
                 assert_eq!(
-                    got,
+                    actual_code,
                     code.unwrap_or(Code::Ok),
                     "announcement to {id} about {origin} ({incarnation}, {sequence}): {label}"
                 );
             }
         }
-        let stranger = check_status(&channel, "Peer/Announce", announce("Z", "A", 1, MAX, Message::new()).0, "Z").await;
-        assert_eq!(stranger, Code::FailedPrecondition);
+        let unknown_sender_code =
+            check_status(&channel, "Peer/Announce", announce("Z", "A", 1, MAX, Message::new()).0, "Z").await;
+        assert_eq!(unknown_sender_code, Code::FailedPrecondition);
     }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn invalid_values_get_status_and_forged_announcements_are_refuted() {
-    let cluster = tokio::task::spawn_blocking(TargetCluster::start).await.expect("started");
+    let cluster = tokio::task::spawn_blocking(TargetCluster::start).await.expect("the cluster starts");
     send_invalid_messages(&cluster).await;
     tokio::task::spawn_blocking(move || {
         cluster.assert_healthy();
@@ -354,35 +367,40 @@ async fn invalid_values_get_status_and_forged_announcements_are_refuted() {
 /// Sends `receiver` a forged announcement that `subject` is draining and stores nothing, and checks that `subject`
 /// refutes it. The forgery has the maximum sequence number, and either the current incarnation or the highest
 /// acceptable one.
-async fn check_refuted(receiver: &str, subject: &str, is_highest: bool) {
+async fn check_refuted(receiver: &str, subject: &str, use_max_incarnation: bool) {
     let cluster = Cluster::start(Setup::default()).await;
-    let now = SystemTime::now().duration_since(UNIX_EPOCH).expect("a clock");
-    let before = if is_highest { incarnation_max(now) } else { cluster.status(subject).await.incarnation };
+    let now = SystemTime::now().duration_since(UNIX_EPOCH).expect("the clock is after the Unix epoch");
+    let forged_incarnation =
+        if use_max_incarnation { incarnation_max(now) } else { cluster.status(subject).await.incarnation };
     let draining = Message::new().number(4, 3);
-    let forged = announce(neighbor(receiver), subject, before, MAX, draining);
+    let forged = announce(neighbor(receiver), subject, forged_incarnation, MAX, draining);
     call(&keyed_channel(cluster.node(receiver).address(), cluster.key()), "Peer/Announce", forged.0)
         .await
         .expect("the forgery is undetectable");
     wait_until("the incarnation increases", async || {
-        let now = cluster.status(subject).await.incarnation;
-        if now > before { Ok(()) } else { Err(format!("{subject} still has incarnation {now}")) }
+        let current_incarnation = cluster.status(subject).await.incarnation;
+        if current_incarnation > forged_incarnation {
+            Ok(())
+        } else {
+            Err(format!("{subject} still has incarnation {current_incarnation}"))
+        }
     })
     .await;
     cluster.wait_until_complete().await;
-    let all = OracleQuery::default();
+    let all_rows_query = OracleQuery::default();
     let result = cluster
-        .query(range(&all))
+        .query(range(&all_rows_query))
         .await
         .unwrap_or_else(|error| panic!("forgery about {subject} sent to {receiver}: {error:?}"));
-    assert_same(&result.rows, &cluster.oracle.expected_rows(&all), "afterwards");
+    assert_same(&result.rows, &cluster.oracle.expected_rows(&all_rows_query), "afterwards");
 }
 
 #[tokio::test]
 async fn forged_announcement_raises_incarnation() {
     // Send the forgery to the subject's only neighbor, to a distant node and to the subject itself; then forge the
     // Leader.
-    for (to, of) in [("E", "F"), ("C", "F"), ("F", "F"), ("B", "A")] {
-        check_refuted(to, of, false).await;
+    for (receiver, subject) in [("E", "F"), ("C", "F"), ("F", "F"), ("B", "A")] {
+        check_refuted(receiver, subject, false).await;
     }
     check_refuted("E", "F", true).await;
 }
@@ -393,8 +411,8 @@ async fn node_with_exhausted_incarnation_fails_to_start() {
     let config = crate::support::cluster::parse_config(&cluster.config_json);
     let state =
         overlay::node::runtime::state_dir::StateDir::open(&config, &"A".into(), &overlay_ingest::Disk::default());
-    state.expect("a directory").set_incarnation(MAX).expect("the write succeeds");
+    state.expect("the state directory opens").set_incarnation(MAX).expect("the write succeeds");
     let mut cluster = cluster;
-    let error = cluster.start_with(&"A".into(), config).await.expect_err("the incarnation cannot increase");
+    let error = cluster.start_node_with_config(&"A".into(), config).await.expect_err("the incarnation cannot increase");
     assert!(error.to_string().contains("valid range for incarnations"), "{error}");
 }

@@ -30,23 +30,23 @@ fn seeded_rng() -> Rng {
 fn mutated(rng: &mut Rng, bytes: &[u8]) -> Vec<u8> {
     let mut bytes = bytes.to_vec();
     for _ in 0..rng.usize(1..=3) {
-        let at = rng.usize(0..=bytes.len());
-        let end = (at + rng.usize(0..20)).min(bytes.len());
+        let start = rng.usize(0..=bytes.len());
+        let end = (start + rng.usize(0..20)).min(bytes.len());
         match rng.u8(0..6) {
-            0 => drop(bytes.drain(at..end)),
+            0 => drop(bytes.drain(start..end)),
             1 => {
-                let doubled = bytes[at..end].to_vec();
-                bytes.splice(at..at, doubled);
+                let duplicate = bytes[start..end].to_vec();
+                bytes.splice(start..start, duplicate);
             }
-            2 => bytes[at..end].iter_mut().for_each(|byte| *byte = rng.u8(..)),
+            2 => bytes[start..end].iter_mut().for_each(|byte| *byte = rng.u8(..)),
             3 => {
-                let new: Vec<u8> = (0..rng.usize(1..20)).map(|_| rng.u8(..)).collect();
-                bytes.splice(at..at, new);
+                let inserted_bytes: Vec<u8> = (0..rng.usize(1..20)).map(|_| rng.u8(..)).collect();
+                bytes.splice(start..start, inserted_bytes);
             }
-            4 => bytes[at..end]
+            4 => bytes[start..end]
                 .iter_mut()
                 .for_each(|byte| *byte = *rng.choice(b"\0\"{}[],:-9e.\xff").expect("not empty")),
-            _ => bytes.truncate(at),
+            _ => bytes.truncate(start),
         }
     }
     bytes
@@ -54,8 +54,8 @@ fn mutated(rng: &mut Rng, bytes: &[u8]) -> Vec<u8> {
 
 /// A multi-process cluster that receives malformed input and must stay healthy.
 struct TargetCluster {
-    place: TestSandbox,
-    up: Process,
+    sandbox: TestSandbox,
+    up_process: Process,
     pids: Vec<u32>,
 }
 
@@ -63,27 +63,28 @@ const NODES: [&str; 6] = ["A", "B", "C", "D", "E", "F"];
 
 impl TargetCluster {
     fn start() -> TargetCluster {
-        let place = TestSandbox::with_data("one_host.json");
-        let up = place.up(&[]);
-        let pids = NODES.map(|id| place.pid(id)).to_vec();
-        TargetCluster { place, up, pids }
+        let sandbox = TestSandbox::with_data("one_host.json");
+        let up_process = sandbox.up(&[]);
+        let pids = NODES.map(|id| sandbox.pid(id)).to_vec();
+        TargetCluster { sandbox, up_process, pids }
     }
 
     /// Connects to a node with the cluster key, so that messages reach their handlers.
     fn channel(&self, id: &str) -> raw::Channel {
-        let key =
-            overlay::node::membership::key_file::read(&self.place.config()).expect("a readable key").expect("a key");
-        raw::keyed_channel(&self.place.address(id), key)
+        let key = overlay::node::membership::key_file::read(&self.sandbox.config())
+            .expect("the key file is readable")
+            .expect("the cluster has a key");
+        raw::keyed_channel(&self.sandbox.address(id), key)
     }
 
     /// Asserts that the original processes are still running, none has panicked, and results are correct.
     #[track_caller]
     fn assert_healthy(&self) {
-        self.place.wait_until_ready();
-        let expected = csv_text::select(&self.place.dataset_dir(), |_| true);
+        self.sandbox.wait_until_ready();
+        let expected = csv_text::select(&self.sandbox.dataset_dir(), |_| true);
         // Until every node has refuted the forged announcements, a query may fail, but it never returns a wrong result.
         let result = eventually("a query succeeds", || {
-            let output = self.place.run(&["query", "--format", "csv"]);
+            let output = self.sandbox.run(&["query", "--format", "csv"]);
             if output.code != Some(0) {
                 output.assert_exit(1, &[]);
                 let reasons = ["A has restarted since it requested this scan", "no longer stores the partition"];
@@ -92,17 +93,17 @@ impl TargetCluster {
             (output.code == Some(0)).then_some(output)
         });
         assert_same(&csv_text::parse_result(&result.stdout_text()), &expected, "afterwards");
-        assert_eq!(NODES.map(|id| self.place.pid(id)).to_vec(), self.pids, "no node was restarted");
-        assert_eq!(self.place.running(), NODES);
-        for log in fs::read_dir(self.place.path("logs")).expect("the log directory") {
-            let path = log.expect("a log").path();
-            let text = String::from_utf8_lossy(&fs::read(&path).expect("a file")).into_owned();
+        assert_eq!(NODES.map(|id| self.sandbox.pid(id)).to_vec(), self.pids, "no node was restarted");
+        assert_eq!(self.sandbox.running_nodes(), NODES);
+        for log in fs::read_dir(self.sandbox.path("logs")).expect("the log directory exists") {
+            let path = log.expect("the directory entry is readable").path();
+            let text = String::from_utf8_lossy(&fs::read(&path).expect("the log file is readable")).into_owned();
             let panic = text.lines().find(|line| line.contains("panicked at"));
             assert!(panic.is_none(), "{}: {panic:?}\n{text}", path.display());
         }
     }
 
     fn shut_down(self) {
-        self.up.terminate().assert_exit(0, &[]);
+        self.up_process.terminate().assert_exit(0, &[]);
     }
 }

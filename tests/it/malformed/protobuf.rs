@@ -62,7 +62,7 @@ impl Message {
     }
 
     /// Calls `add` for each item, to build a repeated field.
-    pub fn each<T>(self, items: impl IntoIterator<Item = T>, add: impl Fn(Message, T) -> Message) -> Message {
+    pub fn repeated<T>(self, items: impl IntoIterator<Item = T>, add: impl Fn(Message, T) -> Message) -> Message {
         items.into_iter().fold(self, add)
     }
 }

@@ -21,40 +21,40 @@ const REPLIES_MAX: usize = 64;
 
 /// A codec that passes bytes through unchanged.
 #[derive(Default)]
-struct Raw;
+struct RawCodec;
 
-impl Codec for Raw {
+impl Codec for RawCodec {
     type Encode = Vec<u8>;
     type Decode = Vec<u8>;
-    type Encoder = Raw;
-    type Decoder = Raw;
+    type Encoder = RawCodec;
+    type Decoder = RawCodec;
 
-    fn encoder(&mut self) -> Raw {
-        Raw
+    fn encoder(&mut self) -> RawCodec {
+        RawCodec
     }
 
-    fn decoder(&mut self) -> Raw {
-        Raw
+    fn decoder(&mut self) -> RawCodec {
+        RawCodec
     }
 }
 
-impl Encoder for Raw {
+impl Encoder for RawCodec {
     type Item = Vec<u8>;
     type Error = Status;
 
-    fn encode(&mut self, message: Vec<u8>, to: &mut EncodeBuf<'_>) -> Result<(), Status> {
-        to.put_slice(&message);
+    fn encode(&mut self, message: Vec<u8>, buffer: &mut EncodeBuf<'_>) -> Result<(), Status> {
+        buffer.put_slice(&message);
         Ok(())
     }
 }
 
-impl Decoder for Raw {
+impl Decoder for RawCodec {
     type Item = Vec<u8>;
     type Error = Status;
 
-    fn decode(&mut self, from: &mut DecodeBuf<'_>) -> Result<Option<Vec<u8>>, Status> {
-        let mut message = vec![0; from.remaining()];
-        from.copy_to_slice(&mut message);
+    fn decode(&mut self, buffer: &mut DecodeBuf<'_>) -> Result<Option<Vec<u8>>, Status> {
+        let mut message = vec![0; buffer.remaining()];
+        buffer.copy_to_slice(&mut message);
         Ok(Some(message))
     }
 }
@@ -69,12 +69,12 @@ pub fn channel(address: &str) -> Channel {
 
 /// Connects to a node with a key.
 pub fn keyed_channel(address: &str, key: ClusterKey) -> Channel {
-    Channel::new(Endpoint::from_shared(format!("http://{address}")).expect("an address").connect_lazy(), key)
+    Channel::new(Endpoint::from_shared(format!("http://{address}")).expect("the address is valid").connect_lazy(), key)
 }
 
 /// Connects with a 64 KiB flow-control window, which limits the unread response data.
-pub fn narrow_channel(address: &str) -> Channel {
-    let endpoint = Endpoint::from_shared(format!("http://{address}")).expect("an address");
+pub fn small_window_channel(address: &str) -> Channel {
+    let endpoint = Endpoint::from_shared(format!("http://{address}")).expect("the address is valid");
     let endpoint = endpoint.initial_connection_window_size(65_535).initial_stream_window_size(65_535);
     Channel::new(endpoint.connect_lazy(), ClusterKey::default())
 }
@@ -86,31 +86,31 @@ pub async fn open(channel: &Channel, method: &str, message: Vec<u8>) -> Result<S
 
 /// Like [`open`], but takes the full gRPC path.
 pub async fn open_path(channel: &Channel, path: String, message: Vec<u8>) -> Result<Streaming<Vec<u8>>, Status> {
-    let path = PathAndQuery::from_maybe_shared(path).expect("a path");
+    let path = PathAndQuery::from_maybe_shared(path).expect("the path is valid");
     let mut grpc = Grpc::new(channel.clone()).max_decoding_message_size(64 << 20);
     grpc.ready().await.map_err(|error| Status::unavailable(error.to_string()))?;
-    Ok(grpc.server_streaming(Request::new(message), path, Raw).await?.into_inner())
+    Ok(grpc.server_streaming(Request::new(message), path, RawCodec).await?.into_inner())
 }
 
 /// Calls a method such as `Peer/Scan` and returns its final status. Reads at most `REPLIES_MAX` replies.
 pub async fn call(channel: &Channel, method: &str, message: Vec<u8>) -> Result<(), Status> {
-    let called = async {
+    let call_future = async {
         let mut replies = open(channel, method, message).await?.take(REPLIES_MAX);
         while let Some(reply) = replies.next().await {
             reply?;
         }
         Ok(())
     };
-    tokio::time::timeout(CALL_TIMEOUT, called).await.unwrap_or_else(|_| panic!("{method} hangs"))
+    tokio::time::timeout(CALL_TIMEOUT, call_future).await.unwrap_or_else(|_| panic!("{method} hangs"))
 }
 
 /// Sends `message` but never finishes the request. Returns the status with which the node ends the call.
-pub async fn call_without_end(channel: &Channel, method: &str, message: Vec<u8>) -> Status {
-    let path = PathAndQuery::from_maybe_shared(format!("/overlay.v1.{method}")).expect("a path");
+pub async fn unfinished_call(channel: &Channel, method: &str, message: Vec<u8>) -> Status {
+    let path = PathAndQuery::from_maybe_shared(format!("/overlay.v1.{method}")).expect("the path is valid");
     let mut grpc = Grpc::new(channel.clone());
     let request = futures::stream::iter([message]).chain(futures::stream::pending());
     match grpc.ready().await {
-        Ok(()) => match grpc.client_streaming(Request::new(request), path, Raw).await {
+        Ok(()) => match grpc.client_streaming(Request::new(request), path, RawCodec).await {
             Ok(_) => panic!("{method} responded before the request was complete"),
             Err(status) => status,
         },
@@ -125,8 +125,9 @@ pub async fn check_status(channel: &Channel, method: &str, message: Vec<u8>, lab
         Ok(()) => Code::Ok,
         Err(status) => {
             assert!(!status.message().is_empty(), "{method}, {label}: no reason in {status:?}");
-            let broke = matches!(status.code(), Code::Unknown) || status.message().contains("h2 protocol error");
-            assert!(!broke, "{method}, {label}: {status:?}");
+            let is_connection_error =
+                matches!(status.code(), Code::Unknown) || status.message().contains("h2 protocol error");
+            assert!(!is_connection_error, "{method}, {label}: {status:?}");
             status.code()
         }
     }
@@ -135,7 +136,7 @@ pub async fn check_status(channel: &Channel, method: &str, message: Vec<u8>, lab
 /// Sends bytes over a new connection and waits briefly for a response.
 pub fn send_bytes(address: &str, bytes: &[u8]) {
     let mut stream = TcpStream::connect(address).expect("the node is listening");
-    stream.set_read_timeout(Some(Duration::from_millis(20))).expect("a timeout");
+    stream.set_read_timeout(Some(Duration::from_millis(20))).expect("the read timeout can be set");
     // The node may close before it has read everything.
     if stream.write_all(bytes).is_ok() {
         let _ = stream.read(&mut [0; 1024]);
@@ -143,7 +144,8 @@ pub fn send_bytes(address: &str, bytes: &[u8]) {
 }
 
 /// Returns an HTTP/2 connection preface followed by the headers of a call to `method`.
-pub fn opened_call(method: &str) -> Vec<u8> {
+/// Frame type 4 is SETTINGS, and type 1 is HEADERS.
+pub fn call_preamble(method: &str) -> Vec<u8> {
     let mut bytes = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n".to_vec();
     bytes.extend(frame(4, 0, 0, &[]));
     let path = format!("/overlay.v1.{method}");
@@ -159,7 +161,7 @@ pub fn opened_call(method: &str) -> Vec<u8> {
         // A literal field that is not indexed, with a new name.
         headers.push(0);
         for text in [name, value] {
-            headers.push(u8::try_from(text.len()).expect("short"));
+            headers.push(u8::try_from(text.len()).expect("the header length fits in one byte"));
             headers.extend(text.as_bytes());
         }
     }

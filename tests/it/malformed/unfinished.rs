@@ -9,63 +9,66 @@ use serde_json::json;
 use tonic::{Code, Streaming};
 
 use super::protobuf::Message;
-use super::raw::{call, call_without_end, channel, narrow_channel, open};
+use super::raw::{call, channel, open, small_window_channel, unfinished_call};
 use crate::support::client::sql;
 use crate::support::cluster::{Cluster, Setup, TestTopology};
 
 /// A connection buffers at most 20 MiB of unfinished requests, and other clients are still served.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn unfinished_requests_are_bounded() {
-    const CALLS: usize = 250;
-    const BYTES: usize = 90 << 10;
+    const CALL_COUNT: usize = 250;
+    const REQUEST_BYTES: usize = 90 << 10;
     // All calls time out after 30 s; this test is about those that are rejected immediately.
-    const SOON: Duration = Duration::from_secs(20);
-    let cluster = Cluster::start(Setup { graph: TestTopology::Embedded, ..Setup::default() }).await;
+    const REJECTION_TIMEOUT: Duration = Duration::from_secs(20);
+    let cluster = Cluster::start(Setup { topology: TestTopology::Embedded, ..Setup::default() }).await;
     let channel = channel(cluster.node("A").address());
     // An unknown field.
-    let message = Message::new().bytes(99, vec![b'x'; BYTES]).0;
+    let message = Message::new().bytes(99, vec![b'x'; REQUEST_BYTES]).0;
     let mut calls: FuturesUnordered<_> =
-        (0..CALLS).map(|_| call_without_end(&channel, "Overlay/GetStatus", message.clone())).collect();
-    let first =
-        tokio::time::timeout(SOON, calls.next()).await.expect("some calls are rejected").expect("there are calls");
-    assert_eq!(first.code(), Code::ResourceExhausted, "{first:?}");
-    assert_eq!(cluster.query(sql("SELECT 1")).await.expect("others are served").rows, ["1"]);
+        (0..CALL_COUNT).map(|_| unfinished_call(&channel, "Overlay/GetStatus", message.clone())).collect();
+    let first_status = tokio::time::timeout(REJECTION_TIMEOUT, calls.next())
+        .await
+        .expect("some calls are rejected")
+        .expect("there are calls");
+    assert_eq!(first_status.code(), Code::ResourceExhausted, "{first_status:?}");
+    assert_eq!(cluster.query(sql("SELECT 1")).await.expect("other clients are still served").rows, ["1"]);
 }
 
 /// A connection that responds to probes but reads no data is closed sooner than a silent one would be (25 s). A client
 /// that keeps reading is unaffected.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn unread_responses_are_bounded() {
-    const UNREAD: usize = 60;
-    const THREE_TIMES: &str = "SELECT observations.* FROM observations CROSS JOIN (VALUES (1), (2), (3)) AS times (n)";
+    const UNREAD_CALLS: usize = 60;
+    const TRIPLED_TABLE_SQL: &str =
+        "SELECT observations.* FROM observations CROSS JOIN (VALUES (1), (2), (3)) AS times (n)";
     let strategies = json!({ "chunking_strategy": "fixed", "chunk_size": 65_536 });
     let cluster =
-        Cluster::start(Setup { graph: TestTopology::Embedded, sites: 160, strategies, ..Setup::default() }).await;
-    let large = QuerySpec { wait: true, encoding: "json", ..sql(THREE_TIMES) };
-    let result = cluster.client().node().submit(large, "test", None).await.expect("submitted");
+        Cluster::start(Setup { topology: TestTopology::Embedded, sites: 160, strategies, ..Setup::default() }).await;
+    let large_query = QuerySpec { wait_for_totals: true, encoding: "json", ..sql(TRIPLED_TABLE_SQL) };
+    let result = cluster.client().node().submit(large_query, "test", None).await.expect("the query is accepted");
     let request = Message::new().bytes(1, result.id.to_string()).0;
     let address = cluster.node("A").address();
 
-    let (unread, read) = (narrow_channel(address), channel(address));
-    let opening = (0..UNREAD).map(|_| open(&unread, "Overlay/GetChunk", request.clone()));
-    let closed = async {
+    let (stalled_channel, reading_channel) = (small_window_channel(address), channel(address));
+    let pending_calls = (0..UNREAD_CALLS).map(|_| open(&stalled_channel, "Overlay/GetChunk", request.clone()));
+    let wait_for_close = async {
         // On a busy machine, the connection may be closed before all calls have responses.
-        let mut replies: Vec<Streaming<Vec<u8>>> = match futures::future::try_join_all(opening).await {
+        let mut replies: Vec<Streaming<Vec<u8>>> = match futures::future::try_join_all(pending_calls).await {
             Ok(replies) => replies,
-            Err(closed) => return closed,
+            Err(status) => return status,
         };
         // The connection's window is full, so the last reply ends only when the connection closes.
         let last = replies.last_mut().expect("not empty").next().await;
-        last.expect("the stream does not end normally").expect_err("a connection that is closed")
+        last.expect("the stream does not end normally").expect_err("the node closes the connection")
     };
-    let reading = async {
+    let keep_reading = async {
         loop {
-            call(&read, "Overlay/GetChunk", request.clone()).await.expect("a reading client gets the chunk");
+            call(&reading_channel, "Overlay/GetChunk", request.clone()).await.expect("a reading client gets the chunk");
         }
     };
     tokio::select! {
-        status = closed => assert_ne!(status.code(), Code::Ok, "{status:?}"),
-        () = reading => {}
+        status = wait_for_close => assert_ne!(status.code(), Code::Ok, "{status:?}"),
+        () = keep_reading => {}
         () = tokio::time::sleep(Duration::from_secs(25)) => panic!("the connection is still open"),
     }
     // Use a new connection, because the old channel may not have noticed that it was closed.

@@ -20,17 +20,17 @@ fn link(a: &str, b: &str) -> Link {
 }
 
 /// Returns the links that are up but not configured, as reported by the Leader.
-fn adopted(status: &NodeStatus) -> Vec<Link> {
+fn adopted_links(status: &NodeStatus) -> Vec<Link> {
     let find_member = |id: &NodeId| status.members.iter().find(|member| member.process_id == *id);
     let mut links: Vec<Link> = Vec::new();
     for member in &status.members {
-        let both = |peer: &&NodeId| find_member(peer).is_some_and(|other| other.has_adopted(&member.process_id));
+        let is_mutual = |peer: &&NodeId| find_member(peer).is_some_and(|other| other.has_adopted(&member.process_id));
         links.extend(
             member
                 .links
                 .iter()
                 .filter(|peer| member.has_adopted(peer))
-                .filter(both)
+                .filter(is_mutual)
                 .map(|peer| Link::between(&member.process_id, peer)),
         );
     }
@@ -42,7 +42,7 @@ fn adopted(status: &NodeStatus) -> Vec<Link> {
 async fn wait_until_adopted(cluster: &Cluster, expected: &[Link]) {
     wait_until(&format!("{expected:?} are adopted"), async || {
         let status = cluster.status("A").await;
-        if adopted(&status) == expected { Ok(()) } else { Err(format!("{status:#?}")) }
+        if adopted_links(&status) == expected { Ok(()) } else { Err(format!("{status:#?}")) }
     })
     .await;
 }
@@ -52,38 +52,41 @@ fn route_to(result: &CollectedResult, node: &str) -> Option<Vec<NodeId>> {
 }
 
 /// Kills a cut vertex. Only its own partitions go missing, and the node behind it is reached over an adopted link.
-async fn check_cut(cut: &str, behind: &str) {
+async fn check_cut(cut_vertex: &str, isolated_node: &str) {
     let mut cluster = Cluster::start(Setup::default()).await;
-    let mut lost = cluster.stored_dates(cut);
-    lost.sort();
-    assert!(!lost.is_empty() && !cluster.stored_dates(behind).is_empty());
-    cluster.kill(cut);
-    wait_until_adopted(&cluster, &[link("A", behind)]).await;
+    let mut lost_dates = cluster.stored_dates(cut_vertex);
+    lost_dates.sort();
+    assert!(!lost_dates.is_empty() && !cluster.stored_dates(isolated_node).is_empty());
+    cluster.kill(cut_vertex);
+    wait_until_adopted(&cluster, &[link("A", isolated_node)]).await;
 
-    let all = range(&OracleQuery::default());
-    let failure = cluster.query(all.clone()).await.err().expect("something is missing");
+    let full_scan = range(&OracleQuery::default());
+    let failure = cluster.query(full_scan.clone()).await.err().expect("the query fails because partitions are missing");
     let mut dates = failure.dates.clone();
     dates.sort();
-    assert_eq!((failure.kind, dates), (FailureKind::Unavailable, lost.clone()), "{failure}");
+    assert_eq!((failure.kind, dates), (FailureKind::Unavailable, lost_dates.clone()), "{failure}");
 
-    let result = cluster.query(QuerySpec { allow_partial: true, ..all.clone() }).await.expect("a partial result");
+    let result = cluster
+        .query(QuerySpec { allow_partial: true, ..full_scan.clone() })
+        .await
+        .expect("a partial result is returned");
     let mut gaps: Vec<String> = result.footer.coverage.gaps.iter().map(|gap| gap.date.clone()).collect();
     gaps.sort();
-    assert_eq!((result.footer.state, gaps), (QueryState::Partial, lost.clone()));
-    let others = cluster.oracle.rows.iter().filter(|row| !lost.contains(&row.date));
-    let mut expected: Vec<String> = others.map(|row| row.canonical(&COLUMNS)).collect();
+    assert_eq!((result.footer.state, gaps), (QueryState::Partial, lost_dates.clone()));
+    let available_rows = cluster.oracle.rows.iter().filter(|row| !lost_dates.contains(&row.date));
+    let mut expected: Vec<String> = available_rows.map(|row| row.canonical(&COLUMNS)).collect();
     expected.sort();
-    assert_same(&result.rows, &expected, cut);
-    assert_eq!(route_to(&result, behind), Some(ids(&format!("A{behind}"))));
-    assert_eq!(result.footer.adopted, [link("A", behind)]);
+    assert_same(&result.rows, &expected, cut_vertex);
+    assert_eq!(route_to(&result, isolated_node), Some(ids(&format!("A{isolated_node}"))));
+    assert_eq!(result.footer.adopted_links, [link("A", isolated_node)]);
 
-    cluster.start_node(&cut.into()).await;
+    cluster.start_node(&cut_vertex.into()).await;
     // A complete cluster has exactly the configured links.
     cluster.wait_until_complete().await;
-    let result = cluster.query(all).await.expect("all partitions are available again");
+    let result = cluster.query(full_scan).await.expect("all partitions are available again");
     assert_same(&result.rows, &cluster.oracle.expected_rows(&OracleQuery::default()), "after the restart");
-    assert_eq!(route_to(&result, behind), Some(ids(&format!("A{cut}{behind}"))));
-    assert_eq!(result.footer.adopted, []);
+    assert_eq!(route_to(&result, isolated_node), Some(ids(&format!("A{cut_vertex}{isolated_node}"))));
+    assert_eq!(result.footer.adopted_links, []);
 }
 
 #[tokio::test]
@@ -98,16 +101,16 @@ async fn f_adopts_link_while_e_is_down() {
 
 #[tokio::test]
 async fn all_nodes_behind_cut_vertex_find_another_route() {
-    let mut cluster = Cluster::start(Setup { graph: TestTopology::Five, ..Setup::default() }).await;
-    let mut lost = cluster.stored_dates("B");
-    lost.sort();
+    let mut cluster = Cluster::start(Setup { topology: TestTopology::FiveNodes, ..Setup::default() }).await;
+    let mut lost_dates = cluster.stored_dates("B");
+    lost_dates.sort();
     cluster.kill("B");
     wait_until("C, D and E are reached", async || {
         let result = cluster.query(QuerySpec { allow_partial: true, ..range(&OracleQuery::default()) }).await;
         let result = result.map_err(|failure| failure.to_string())?;
         let mut gaps: Vec<String> = result.footer.coverage.gaps.iter().map(|gap| gap.date.clone()).collect();
         gaps.sort();
-        if gaps == lost { Ok(()) } else { Err(format!("{gaps:?} are missing")) }
+        if gaps == lost_dates { Ok(()) } else { Err(format!("{gaps:?} are missing")) }
     })
     .await;
     cluster.start_node(&"B".into()).await;
@@ -119,12 +122,12 @@ async fn restarted_leader_regains_adopted_link() {
     let mut cluster = Cluster::start(Setup::default()).await;
     cluster.kill("B");
     wait_until_adopted(&cluster, &[link("A", "C")]).await;
-    let lost = cluster.query(range(&OracleQuery::default())).await.err().expect("B is dead").dates;
+    let lost_dates = cluster.query(range(&OracleQuery::default())).await.err().expect("B is dead").dates;
     cluster.kill("A");
     cluster.start_node(&"A".into()).await;
     wait_until_adopted(&cluster, &[link("A", "C")]).await;
     wait_until("only B's dates are missing", async || match cluster.query(range(&OracleQuery::default())).await {
-        Err(failure) if failure.dates == lost => Ok(()),
+        Err(failure) if failure.dates == lost_dates => Ok(()),
         Err(failure) => Err(failure.to_string()),
         Ok(_) => Err("the result is complete".into()),
     })

@@ -40,31 +40,31 @@ async fn expect_failure(cluster: &Cluster, spec: QuerySpec) -> Failure {
 
 /// Returns the expected rows of all dates except `dates`.
 fn rows_without(cluster: &Cluster, dates: &[String]) -> Vec<String> {
-    let others = cluster.oracle.rows.iter().filter(|row| !dates.contains(&row.date));
-    let mut rows: Vec<String> = others.map(|row| row.canonical(&crate::support::oracle::COLUMNS)).collect();
+    let available_rows = cluster.oracle.rows.iter().filter(|row| !dates.contains(&row.date));
+    let mut rows: Vec<String> = available_rows.map(|row| row.canonical(&crate::support::oracle::COLUMNS)).collect();
     rows.sort();
     rows
 }
 
 /// Checks that the error names the node, route and lost dates, and that `allow_partial` returns all other rows.
-async fn check_lost(cluster: &Cluster, lost: &[String], node: &str, route: &str, label: &str) -> CollectedResult {
-    let all = range(&OracleQuery::default());
-    let failure = expect_failure(cluster, all.clone()).await;
+async fn check_lost(cluster: &Cluster, lost_dates: &[String], node: &str, route: &str, label: &str) -> CollectedResult {
+    let full_scan = range(&OracleQuery::default());
+    let failure = expect_failure(cluster, full_scan.clone()).await;
     assert_eq!((failure.kind, failure.reason_code()), (FailureKind::Unavailable, "MISSING_PARTITIONS"), "{label}");
     let mut dates = failure.dates.clone();
     dates.sort();
-    assert_eq!(dates, lost, "{label}");
+    assert_eq!(dates, lost_dates, "{label}");
     assert_eq!(failure.node, Some(node.into()), "{label}: {failure:?}");
     assert_eq!(failure.route, ids(route), "{label}: {failure:?}");
-    assert!(failure.message.contains(node) && failure.message.contains(&lost[0]), "{label}: {failure}");
+    assert!(failure.message.contains(node) && failure.message.contains(&lost_dates[0]), "{label}: {failure}");
 
-    let result = cluster.query(QuerySpec { allow_partial: true, ..all }).await;
+    let result = cluster.query(QuerySpec { allow_partial: true, ..full_scan }).await;
     let result = result.unwrap_or_else(|error| panic!("{label}: {error}"));
     assert_eq!(result.footer.state, QueryState::Partial, "{label}");
     let mut gaps: Vec<String> = result.footer.coverage.gaps.iter().map(|gap| gap.date.clone()).collect();
     gaps.sort();
-    assert_eq!(gaps, lost, "{label}");
-    assert_same(&result.rows, &rows_without(cluster, lost), label);
+    assert_eq!(gaps, lost_dates, "{label}");
+    assert_same(&result.rows, &rows_without(cluster, lost_dates), label);
 
     let count = QuerySpec { allow_partial: true, ..sql("SELECT count(*) FROM observations") };
     let count = cluster.query(count).await.unwrap_or_else(|error| panic!("{label}: {error}"));
@@ -91,20 +91,20 @@ async fn wait_until_dead(cluster: &Cluster, id: &str) {
 async fn dead_worker_is_reported_until_it_restarts() {
     let mut cluster = Cluster::start(Setup::default()).await;
     check_complete(&cluster, "before").await;
-    let lost = dates_of(&cluster, "F");
+    let lost_dates = dates_of(&cluster, "F");
     let mut incarnations = Vec::new();
     for id in ["A", "B", "C", "D", "E", "F"] {
         incarnations.push(cluster.status(id).await.incarnation);
     }
     cluster.kill("F");
-    check_lost(&cluster, &lost, "F", "AEF", "right after the kill").await;
+    check_lost(&cluster, &lost_dates, "F", "AEF", "right after the kill").await;
     wait_until_dead(&cluster, "F").await;
-    let result = check_lost(&cluster, &lost, "F", "AEF", "after failure detection").await;
+    let result = check_lost(&cluster, &lost_dates, "F", "AEF", "after failure detection").await;
     assert!(result.footer.coverage.gaps.iter().all(|gap| gap.node == Some("F".into()) && gap.route == ids("AEF")));
     // A query that does not need F is complete.
-    let green = OracleQuery { dates: Some(("20200810", "20200820")), ..OracleQuery::default() };
-    let result = cluster.query(range(&green)).await.expect("green's partitions are available");
-    assert_same(&result.rows, &cluster.oracle.expected_rows(&green), "green");
+    let green_query = OracleQuery { dates: Some(("20200810", "20200820")), ..OracleQuery::default() };
+    let result = cluster.query(range(&green_query)).await.expect("green's partitions are available");
+    assert_same(&result.rows, &cluster.oracle.expected_rows(&green_query), "green");
     assert_eq!(result.footer.state, QueryState::Ready);
 
     cluster.start_node(&"F".into()).await;
@@ -120,7 +120,7 @@ async fn dead_worker_is_reported_until_it_restarts() {
 async fn dead_cut_vertex_loses_partitions_and_reroutes_others() {
     let mut cluster = Cluster::start(Setup { adopt_links: false, ..Setup::default() }).await;
     let d_dates = dates_of(&cluster, "D");
-    let lost = dates_of(&cluster, "EF");
+    let lost_dates = dates_of(&cluster, "EF");
     let complete = check_complete(&cluster, "before").await;
     let route_to_d = |result: &CollectedResult| {
         result.footer.work.iter().find(|work| work.node == "D".into()).map(|w| w.route.clone())
@@ -132,14 +132,14 @@ async fn dead_cut_vertex_loses_partitions_and_reroutes_others() {
     assert_eq!(failure.reason_code(), "MISSING_PARTITIONS");
     let mut dates = failure.dates.clone();
     dates.sort();
-    assert_eq!(dates, lost);
-    let partial = QuerySpec { allow_partial: true, ..range(&OracleQuery::default()) };
-    let result = cluster.query(partial.clone()).await.expect("a partial result");
-    assert_same(&result.rows, &rows_without(&cluster, &lost), "right after the kill");
+    assert_eq!(dates, lost_dates);
+    let partial_query = QuerySpec { allow_partial: true, ..range(&OracleQuery::default()) };
+    let result = cluster.query(partial_query.clone()).await.expect("a partial result is returned");
+    assert_same(&result.rows, &rows_without(&cluster, &lost_dates), "right after the kill");
     assert_eq!(route_to_d(&result), Some(ids("ABD")));
     wait_until_dead(&cluster, "E").await;
-    let result = cluster.query(partial).await.expect("a partial result");
-    assert_same(&result.rows, &rows_without(&cluster, &lost), "after failure detection");
+    let result = cluster.query(partial_query).await.expect("a partial result is returned");
+    assert_same(&result.rows, &rows_without(&cluster, &lost_dates), "after failure detection");
     assert_eq!(route_to_d(&result), Some(ids("ABD")));
     for date in &d_dates {
         let statement = format!(
@@ -163,16 +163,16 @@ async fn dead_cut_vertex_loses_partitions_and_reroutes_others() {
 #[tokio::test]
 async fn dead_team_leader_affects_only_nodes_behind_it() {
     let mut cluster = Cluster::start(Setup { adopt_links: false, ..Setup::default() }).await;
-    let lost = dates_of(&cluster, "BC");
+    let lost_dates = dates_of(&cluster, "BC");
     cluster.kill("B");
-    let partial = QuerySpec { allow_partial: true, ..range(&OracleQuery::default()) };
+    let partial_query = QuerySpec { allow_partial: true, ..range(&OracleQuery::default()) };
     for label in ["right after the kill", "after failure detection"] {
         let failure = expect_failure(&cluster, range(&OracleQuery::default())).await;
         let mut dates = failure.dates.clone();
         dates.sort();
-        assert_eq!((dates, failure.reason_code()), (lost.clone(), "MISSING_PARTITIONS"), "{label}");
-        let result = cluster.query(partial.clone()).await.expect("a partial result");
-        assert_same(&result.rows, &rows_without(&cluster, &lost), label);
+        assert_eq!((dates, failure.reason_code()), (lost_dates.clone(), "MISSING_PARTITIONS"), "{label}");
+        let result = cluster.query(partial_query.clone()).await.expect("a partial result is returned");
+        assert_same(&result.rows, &rows_without(&cluster, &lost_dates), label);
         assert_eq!(result.footer.state, QueryState::Partial);
         wait_until_dead(&cluster, "B").await;
         wait_until("C is unreachable but alive", async || match cluster.member("C").await {
@@ -195,17 +195,18 @@ async fn second_replica_replaces_dead_worker() {
 #[tokio::test]
 async fn restarted_leader_remembers_missing_nodes() {
     let mut cluster = Cluster::start(Setup::default()).await;
-    let lost = dates_of(&cluster, "F");
+    let lost_dates = dates_of(&cluster, "F");
     cluster.kill("F");
     cluster.kill("A");
     cluster.start_node(&"A".into()).await;
     wait_until("the other nodes have announced", async || {
         let status = cluster.status("A").await;
-        let ready = status.members.iter().filter(|member| member.state == "ready" && !member.links.is_empty()).count();
-        if ready == 5 && status.unheard.is_empty() { Ok(()) } else { Err(format!("{status:#?}")) }
+        let ready_count =
+            status.members.iter().filter(|member| member.state == "ready" && !member.links.is_empty()).count();
+        if ready_count == 5 && status.unannounced_nodes.is_empty() { Ok(()) } else { Err(format!("{status:#?}")) }
     })
     .await;
-    check_lost(&cluster, &lost, "F", "AEF", "after a restart of the Leader").await;
+    check_lost(&cluster, &lost_dates, "F", "AEF", "after a restart of the Leader").await;
 }
 
 #[tokio::test]
@@ -216,12 +217,13 @@ async fn member_that_never_started_is_reported() {
     }
     wait_until("the others are ready", async || {
         let status = cluster.status("A").await;
-        let ready = status.members.iter().filter(|member| member.state == "ready").count();
-        let placed = status.partitions.len() == 12
+        let ready_count = status.members.iter().filter(|member| member.state == "ready").count();
+        let is_placed = status.partitions.len() == 12
             && status.partitions.iter().all(|partition| {
-                partition.placed == ids("F") || partition.holders == partition.placed && !partition.placed.is_empty()
+                partition.target_nodes == ids("F")
+                    || partition.replica_nodes == partition.target_nodes && !partition.target_nodes.is_empty()
             });
-        if ready == 5 && placed { Ok(()) } else { Err(format!("{status:#?}")) }
+        if ready_count == 5 && is_placed { Ok(()) } else { Err(format!("{status:#?}")) }
     })
     .await;
     let failure = expect_failure(&cluster, range(&OracleQuery::default())).await;
@@ -230,12 +232,12 @@ async fn member_that_never_started_is_reported() {
     let result = cluster
         .query(QuerySpec { allow_partial: true, ..range(&OracleQuery::default()) })
         .await
-        .expect("a partial result");
+        .expect("a partial result is returned");
     let coverage = &result.footer.coverage;
-    assert_eq!((result.footer.state, &coverage.unheard), (QueryState::Partial, &ids("F")));
+    assert_eq!((result.footer.state, &coverage.unannounced_nodes), (QueryState::Partial, &ids("F")));
     // F's teammates have listed the same files, so F's dates are reported as ordinary gaps.
     let status = cluster.status("A").await;
-    let f_dates = status.partitions.iter().filter(|partition| partition.placed == ids("F"));
+    let f_dates = status.partitions.iter().filter(|partition| partition.target_nodes == ids("F"));
     let mut f_dates: Vec<String> = f_dates.map(|partition| partition.date.clone()).collect();
     f_dates.sort();
     assert_eq!(coverage.gaps.iter().map(|gap| gap.date.clone()).collect::<Vec<_>>(), f_dates);
@@ -246,7 +248,7 @@ async fn member_that_never_started_is_reported() {
 }
 
 /// Returns a modified configuration with E's actual port, so that F finds E even with a different state directory.
-fn other_config(cluster: &Cluster, change: impl FnOnce(&mut serde_json::Value)) -> Arc<overlay::config::Config> {
+fn modified_config(cluster: &Cluster, change: impl FnOnce(&mut serde_json::Value)) -> Arc<overlay::config::Config> {
     let mut json = cluster.config_json.clone();
     let port = cluster.node("E").address().rsplit_once(':').expect("host:port").1.parse::<u16>().expect("a port");
     json["processes"]["E"]["port"] = port.into();
@@ -266,8 +268,8 @@ async fn wait_until_link_rejected(cluster: &Cluster, pattern: &str) {
 async fn configuration_mismatch_is_rejected_with_differing_key() {
     let mut cluster = Cluster::prepare(&Setup::default());
     cluster.start_node(&"E".into()).await;
-    let config = other_config(&cluster, |json| json["dataset"]["table"] = "other".into());
-    cluster.start_with(&"F".into(), config).await.expect("the node starts");
+    let config = modified_config(&cluster, |json| json["dataset"]["table"] = "other".into());
+    cluster.start_node_with_config(&"F".into(), config).await.expect("the node starts");
     wait_until_link_rejected(&cluster, "E rejected the link: the configurations of E and F differ in dataset.table")
         .await;
 }
@@ -276,30 +278,30 @@ async fn configuration_mismatch_is_rejected_with_differing_key() {
 async fn rejects_second_process_with_same_id() {
     let mut cluster = Cluster::start(Setup::default()).await;
     // On the same host, the state directory lock rejects it.
-    let same = parse_config(&cluster.config_json);
-    match cluster.start_with(&"F".into(), same).await {
+    let same_config = parse_config(&cluster.config_json);
+    match cluster.start_node_with_config(&"F".into(), same_config).await {
         Err(NodeError::State(error)) => assert!(error.to_string().contains("another process with id F"), "{error}"),
         other => panic!("{:?}", other.map(|()| "it started")),
     }
     // From another host, the neighbor that sees the first process alive rejects it. Both are in their first
     // incarnation.
-    let elsewhere = cluster.dir().join("elsewhere");
-    let config = other_config(&cluster, |json| json["state_dir"] = elsewhere.to_string_lossy().into());
+    let other_state_dir = cluster.dir().join("elsewhere");
+    let config = modified_config(&cluster, |json| json["state_dir"] = other_state_dir.to_string_lossy().into());
     let key = overlay::node::membership::key_file::read_hex(&parse_config(&cluster.config_json))
-        .expect("readable")
-        .expect("a key");
-    overlay::node::membership::key_file::store_if_absent(&elsewhere, &key).expect("the key is copied");
-    let first = cluster.take("F");
-    cluster.start_with(&"F".into(), config).await.expect("the node starts");
+        .expect("the key file is readable")
+        .expect("the cluster has a key");
+    overlay::node::membership::key_file::store_if_absent(&other_state_dir, &key).expect("the key is copied");
+    let original_node = cluster.take_node("F");
+    cluster.start_node_with_config(&"F".into(), config).await.expect("the node starts");
     wait_until_link_rejected(&cluster, "E rejected the link: another process is already running as F").await;
     cluster.kill("F");
-    cluster.put("F", first);
+    cluster.put_node("F", original_node);
     check_complete(&cluster, "the first process still serves").await;
 }
 
 #[tokio::test]
 async fn only_leader_accepts_queries() {
-    let cluster = Cluster::start(Setup { graph: TestTopology::Five, ..Setup::default() }).await;
+    let cluster = Cluster::start(Setup { topology: TestTopology::FiveNodes, ..Setup::default() }).await;
     let failure =
         cluster.client_of("B").open(range(&OracleQuery::default())).await.err().expect("the query is rejected");
     assert_eq!((failure.kind, failure.reason_code()), (FailureKind::FailedPrecondition, "NOT_THE_LEADER"));
@@ -312,8 +314,8 @@ async fn only_leader_accepts_queries() {
 async fn silent_link_is_abandoned_before_keepalive_timeout() {
     let cluster = Cluster::start(Setup::default()).await;
     let _frozen = cluster.freeze("F");
-    let minute = QuerySpec { time_left: Some(Duration::from_secs(60)), ..range(&OracleQuery::default()) };
-    let failure = expect_failure(&cluster, minute).await;
+    let long_timeout_query = QuerySpec { time_left: Some(Duration::from_secs(60)), ..range(&OracleQuery::default()) };
+    let failure = expect_failure(&cluster, long_timeout_query).await;
     assert_eq!((failure.reason_code(), failure.node), ("MISSING_PARTITIONS", Some("F".into())));
     assert!(failure.message.contains("the neighbour stopped responding"), "{}", failure.message);
 }

@@ -13,7 +13,7 @@ use overlay::node::membership::key_file;
 use overlay_core::api::reason::Reason;
 use overlay_core::api::status::NodeStatus;
 use overlay_core::{NodeId, Role};
-use overlay_transport::services::JoinOffer;
+use overlay_transport::services::JoinApplication;
 use serde_json::json;
 
 use crate::membership::succession::wait_until_led_by;
@@ -29,14 +29,15 @@ async fn join(cluster: &mut Cluster, team: Option<&str>) -> NodeId {
 
 /// Joins through the given Leader; returns the id and the configuration of the new node.
 async fn join_at(cluster: &mut Cluster, leader: &str, team: Option<&str>, name: Option<&str>) -> (NodeId, Arc<Config>) {
-    let free = TcpListener::bind("127.0.0.1:0").and_then(|listener| listener.local_addr()).expect("a port");
-    let offer = JoinOffer {
+    let free_address =
+        TcpListener::bind("127.0.0.1:0").and_then(|listener| listener.local_addr()).expect("a free port is available");
+    let offer = JoinApplication {
         id: None,
         admitted_ms: 0,
         name: name.map(Into::into),
         team: team.map(Into::into),
         host: "127.0.0.1".into(),
-        port: free.port(),
+        port: free_address.port(),
         token: None,
     };
     let welcome = cluster.client_of(leader).node().members().join(offer).await.expect("the join is accepted");
@@ -45,21 +46,22 @@ async fn join_at(cluster: &mut Cluster, leader: &str, team: Option<&str>, name: 
         role: Role::Worker,
         team: welcome.team,
         host: "127.0.0.1".into(),
-        port: free.port(),
-        listens_at: None,
+        port: free_address.port(),
+        listen_address: None,
         http_port: HttpPort::Default,
         gossip_port: None,
         neighbors: welcome.neighbors,
         holds_data: true,
     };
-    let state_dir: PathBuf = cluster.dir().join(format!("state of {} at {}", welcome.id, free.port()));
-    key_file::store_if_absent(&state_dir, welcome.key.as_deref().expect("the key")).expect("the key is stored");
-    let newcomer = JoiningProcess { process: &process, state_dir: &state_dir, data: None };
+    let state_dir: PathBuf = cluster.dir().join(format!("state of {} at {}", welcome.id, free_address.port()));
+    key_file::store_if_absent(&state_dir, welcome.key.as_deref().expect("the response contains the cluster key"))
+        .expect("the key is stored");
+    let joining_process = JoiningProcess { process: &process, state_dir: &state_dir, dataset_root: None };
     let mut config =
-        Config::from_shared_json(&welcome.shared_config, newcomer).expect("the shared configuration is valid");
+        Config::from_shared_json(&welcome.shared_config, joining_process).expect("the shared configuration is valid");
     config.limits.threads = 1;
     let config = Arc::new(config);
-    cluster.start_with(&welcome.id, Arc::clone(&config)).await.expect("the node starts");
+    cluster.start_node_with_config(&welcome.id, Arc::clone(&config)).await.expect("the node starts");
     (welcome.id, config)
 }
 
@@ -73,10 +75,11 @@ async fn check_results(cluster: &Cluster, label: &str) {
 async fn wait_until_settled(cluster: &Cluster, members: usize) -> BTreeMap<NodeId, u64> {
     let is_settled = |status: &NodeStatus| {
         let all_placed = status.partitions.iter().all(|partition| {
-            let (mut replica_nodes, mut placed) = (partition.holders.clone(), partition.placed.clone());
+            let (mut replica_nodes, mut assigned_nodes) =
+                (partition.replica_nodes.clone(), partition.target_nodes.clone());
             replica_nodes.sort();
-            placed.sort();
-            !placed.is_empty() && replica_nodes == placed
+            assigned_nodes.sort();
+            !assigned_nodes.is_empty() && replica_nodes == assigned_nodes
         });
         all_placed && status.members.iter().filter(|member| member.state == "ready").count() == members
     };
@@ -105,11 +108,11 @@ async fn nodes_join_store_their_share_and_leave() {
     let members = cluster.client().node().members().clone();
     let rejected = members.leave(&"B".into()).await.expect_err("a configured node cannot leave");
     assert!(rejected.message.contains("configuration"), "{rejected:?}");
-    let taken_over = members.leave(&first).await.expect("others take over");
-    assert_eq!(u64::from(taken_over), counts[&first]);
+    let moved_partitions = members.leave(&first).await.expect("the remaining nodes take over the partitions");
+    assert_eq!(u64::from(moved_partitions), counts[&first]);
     check_results(&cluster, "one node has left").await;
-    let mut left = cluster.take(first.as_str());
-    assert!(left.exits_on_its_own().await, "the node exits after leaving");
+    let mut departed_node = cluster.take_node(first.as_str());
+    assert!(departed_node.exits_on_its_own().await, "the node exits after leaving");
     cluster.kill(second.as_str());
     check_results(&cluster, "the other node is dead, but has replicas elsewhere").await;
     assert_eq!(cluster.status("A").await.members.len(), 7);
@@ -119,8 +122,8 @@ async fn nodes_join_store_their_share_and_leave() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_cluster_without_a_replicas_setting_keeps_two_once_a_node_joins() {
-    let setup = Setup { graph: TestTopology::Embedded, days: 4, sites: 4, ..Setup::default() };
+async fn replicas_default_to_two_once_a_node_joins() {
+    let setup = Setup { topology: TestTopology::Embedded, days: 4, sites: 4, ..Setup::default() };
     let mut cluster =
         Cluster::start_with_overrides(setup, |config| drop(config.as_object_mut().unwrap().remove("replicas"))).await;
     join(&mut cluster, None).await;
@@ -130,7 +133,8 @@ async fn a_cluster_without_a_replicas_setting_keeps_two_once_a_node_joins() {
 /// The kill has not been detected when `leave` begins, so the dead member's replicas are still listed.
 #[tokio::test(flavor = "multi_thread")]
 async fn leave_does_not_count_replicas_on_an_unreachable_member() {
-    let setup = Setup { graph: TestTopology::Embedded, replicas: json!("all"), days: 4, sites: 4, ..Setup::default() };
+    let setup =
+        Setup { topology: TestTopology::Embedded, replicas: json!("all"), days: 4, sites: 4, ..Setup::default() };
     let mut cluster = Cluster::start_with_overrides(setup, |config| {
         config["membership"] = json!({ "down_after_ms": 2000 });
         config["repair_after_s"] = json!(0);
@@ -149,28 +153,29 @@ async fn leave_does_not_count_replicas_on_an_unreachable_member() {
     check_results(&cluster, "both have left").await;
 }
 
-/// Stopping one side while the other runs stands in for a split.
+/// Simulates a network partition by running only one side at a time.
 #[tokio::test(flavor = "multi_thread")]
 async fn ids_assigned_on_two_sides_of_a_split_stay_unique() {
-    let mut cluster = Cluster::start(Setup { graph: TestTopology::Pair, days: 2, sites: 4, ..Setup::default() }).await;
+    let mut cluster =
+        Cluster::start(Setup { topology: TestTopology::Pair, days: 2, sites: 4, ..Setup::default() }).await;
     cluster.kill("B");
-    let (left, left_config) = join_at(&mut cluster, "A", None, None).await;
-    let (twin, earlier_config) = join_at(&mut cluster, "A", None, Some("twin")).await;
-    for id in ["A", left.as_str(), twin.as_str()] {
+    let (joined_via_a, joined_via_a_config) = join_at(&mut cluster, "A", None, None).await;
+    let (duplicate_id, earlier_config) = join_at(&mut cluster, "A", None, Some("twin")).await;
+    for id in ["A", joined_via_a.as_str(), duplicate_id.as_str()] {
         cluster.kill(id);
     }
     cluster.start_node(&"B".into()).await;
     wait_until_led_by(&cluster, "B", "B").await;
-    let (right, _) = join_at(&mut cluster, "B", None, None).await;
-    assert_ne!(left, right);
+    let (joined_via_b, _) = join_at(&mut cluster, "B", None, None).await;
+    assert_ne!(joined_via_a, joined_via_b);
     join_at(&mut cluster, "B", None, Some("twin")).await;
-    let _later = cluster.take("twin");
+    let _later_duplicate = cluster.take_node("twin");
 
     cluster.start_node(&"A".into()).await;
-    cluster.start_with(&left, left_config).await.expect("the node starts");
+    cluster.start_node_with_config(&joined_via_a, joined_via_a_config).await.expect("the node starts");
     wait_until_settled(&cluster, 5).await;
-    cluster.start_with(&twin, earlier_config).await.expect("the node starts");
-    let error = cluster.take("twin").failure().await;
+    cluster.start_node_with_config(&duplicate_id, earlier_config).await.expect("the node starts");
+    let error = cluster.take_node("twin").wait_for_failure().await;
     assert!(matches!(error, NodeError::IdInUse { .. }), "{error}");
     assert_eq!(wait_until_settled(&cluster, 5).await.len(), 5);
     check_results(&cluster, "the split has healed").await;
@@ -183,31 +188,32 @@ async fn many_join_some_leave_and_some_die() {
     let count = std::env::var("OVERLAY_JOINING").ok().and_then(|count| count.parse().ok()).unwrap_or(20);
     let mut cluster = Cluster::start(Setup { replicas: json!(2), days: 41, sites: 8, ..Setup::default() }).await;
     let start = Instant::now();
-    let mut joined = Vec::new();
+    let mut joined_nodes = Vec::new();
     for _ in 0..count {
-        joined.push(join(&mut cluster, None).await);
+        joined_nodes.push(join(&mut cluster, None).await);
         check_results(&cluster, "while they join").await;
     }
     let counts = wait_until_settled(&cluster, 6 + count).await;
     println!("{count} nodes joined and stored their share after {:.1?}: {counts:?}", start.elapsed());
     let start = Instant::now();
     let members = cluster.client().node().members().clone();
-    for id in joined.drain(..count / 2) {
-        members.leave(&id).await.expect("others take over");
+    for id in joined_nodes.drain(..count / 2) {
+        members.leave(&id).await.expect("the remaining nodes take over the partitions");
         check_results(&cluster, "while they leave").await;
     }
     println!("{} have left after {:.1?}", count / 2, start.elapsed());
     let start = Instant::now();
-    for id in joined.drain(..count / 4) {
+    for id in joined_nodes.drain(..count / 4) {
         cluster.kill(id.as_str());
         check_results(&cluster, "while they die").await;
         // Lose only one replica at a time.
         wait_until("every partition has two replicas again", async || {
             let status = cluster.status("A").await;
-            let under_replicated = status.partitions.iter().filter(|partition| partition.holders.len() < 2).count();
+            let under_replicated =
+                status.partitions.iter().filter(|partition| partition.replica_nodes.len() < 2).count();
             // Failure detection takes a few seconds.
-            let is_noticed = status.members.iter().any(|member| member.process_id == id && member.state == "dead");
-            let is_repaired = is_noticed && under_replicated == 0;
+            let is_detected = status.members.iter().any(|member| member.process_id == id && member.state == "dead");
+            let is_repaired = is_detected && under_replicated == 0;
             if is_repaired {
                 Ok(())
             } else {

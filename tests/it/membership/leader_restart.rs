@@ -24,8 +24,10 @@ fn loaded_partitions(cluster: &Cluster) -> LoadedPartitions {
     let ids = cluster.ids().into_iter();
     ids.flat_map(|node| {
         let store = cluster.node(node.as_str()).store();
-        let loaded =
-            store.ids().into_iter().map(|id| (node.to_string(), id, store.get(&id).expect("the partition is stored")));
+        let loaded = store
+            .ids()
+            .into_iter()
+            .map(|id| (node.to_string(), id, store.get_in_memory(&id).expect("the partition is stored")));
         loaded.collect::<Vec<_>>()
     })
     .collect()
@@ -37,20 +39,20 @@ async fn partitions(cluster: &Cluster) -> Vec<PartitionStatus> {
 
 async fn restart_under_load(setup: Setup) {
     let mut cluster = Cluster::start(setup).await;
-    let (before, listed) = (loaded_partitions(&cluster), partitions(&cluster).await);
+    let (before, initial_placement) = (loaded_partitions(&cluster), partitions(&cluster).await);
     for round in 0..3 {
         // Freeze one worker, so that the queries start but cannot finish.
-        let release = cluster.freeze("C");
+        let frozen_worker = cluster.freeze("C");
         let client = cluster.client().without_resuming();
-        let mut running = Vec::new();
+        let mut running_results = Vec::new();
         for encoding in ["arrow_ipc", "json", "packed", "arrow_ipc"] {
             let spec = QuerySpec { encoding, ..range(&OracleQuery::default()) };
             let mut result = client.open(spec).await.expect("the query opens");
-            result.next().await.expect("a first chunk").expect("no error yet");
-            running.push(result);
+            result.next().await.expect("the result has a first chunk").expect("the first chunk is not an error");
+            running_results.push(result);
         }
         cluster.kill("A");
-        drop(release);
+        drop(frozen_worker);
         cluster.start_node(&"A".into()).await;
         let specs = [range(&OracleQuery::default()), sql("SELECT count(*) FROM observations")];
         let [rows, count] = specs.map(|spec| cluster.query(spec));
@@ -59,23 +61,26 @@ async fn restart_under_load(setup: Setup) {
         assert_eq!(rows.footer.state, QueryState::Ready);
         let count = count.await.unwrap_or_else(|error| panic!("round {round}: {error:?}"));
         assert_eq!(count.rows, [rows.rows.len().to_string()]);
-        for mut result in running {
-            let mut end = None;
+        for mut result in running_results {
+            let mut last_error = None;
             while let Some(batch) = result.next().await {
-                end = batch.err();
+                last_error = batch.err();
             }
-            let failure = end.expect("the result must end with an error");
+            let failure = last_error.expect("the result must end with an error");
             assert!(result.footer().is_none(), "an interrupted result has no footer");
-            let is_clear = matches!(failure.kind, FailureKind::Unavailable | FailureKind::NotFound);
-            assert!(is_clear && !failure.message.is_empty(), "{failure:?}");
+            let is_expected_kind = matches!(failure.kind, FailureKind::Unavailable | FailureKind::NotFound);
+            assert!(is_expected_kind && !failure.message.is_empty(), "{failure:?}");
         }
         cluster.wait_until_complete().await;
         let after = loaded_partitions(&cluster);
         assert_eq!(after.len(), before.len());
-        for ((node, id, was), (other, same, is)) in before.iter().zip(&after) {
-            assert!(node == other && id == same && Arc::ptr_eq(was, is), "{node} loaded {id} again");
+        for ((node, id, old_partition), (new_node, new_id, new_partition)) in before.iter().zip(&after) {
+            assert!(
+                node == new_node && id == new_id && Arc::ptr_eq(old_partition, new_partition),
+                "{node} loaded {id} again"
+            );
         }
-        assert_eq!(partitions(&cluster).await, listed, "placement and replicas are unchanged");
+        assert_eq!(partitions(&cluster).await, initial_placement, "placement and replicas are unchanged");
     }
 }
 
@@ -86,7 +91,7 @@ async fn leader_restart_moves_no_partitions() {
 
 #[tokio::test]
 async fn leader_restart_moves_no_partitions_with_two_replicas() {
-    restart_under_load(Setup { graph: TestTopology::Five, replicas: json!(2), ..Setup::default() }).await;
+    restart_under_load(Setup { topology: TestTopology::FiveNodes, replicas: json!(2), ..Setup::default() }).await;
 }
 
 #[tokio::test]
@@ -99,7 +104,7 @@ async fn short_deadline_holds_before_any_announcement() {
     let spec = QuerySpec { time_left: Some(Duration::from_millis(300)), ..range(&OracleQuery::default()) };
     let failure = tokio::time::timeout(WAIT_TIMEOUT, cluster.query(spec))
         .await
-        .expect("in time")
+        .expect("the query ends in time")
         .err()
         .expect("no worker is reachable");
     assert!(matches!(failure.kind, FailureKind::Unavailable | FailureKind::DeadlineExceeded), "{failure:?}");

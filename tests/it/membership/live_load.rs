@@ -9,7 +9,7 @@ use std::time::Duration;
 use futures::StreamExt;
 use overlay::rpc::peer_link::{PeerLink, PeerLinks};
 use overlay_cluster::routing::Load;
-use overlay_cluster::routing::assignment::Order;
+use overlay_cluster::routing::assignment::ScanOrder;
 use overlay_cluster::routing::path::Path;
 use overlay_core::NodeId;
 use overlay_core::api::query_id::QueryId;
@@ -25,7 +25,7 @@ use crate::support::cluster::{Cluster, Setup, TestTopology, wait_until};
 use crate::support::oracle::OracleQuery;
 
 /// The number of jobs queued on the busy node; far more than a query has partitions.
-const WAITING: usize = 500;
+const QUEUED_JOBS: usize = 500;
 
 /// Returns a query that has to scan its zones.
 fn scanning_query() -> OracleQuery {
@@ -33,7 +33,7 @@ fn scanning_query() -> OracleQuery {
 }
 
 /// Runs one query and returns the number of rows that each node scanned.
-async fn scanned(cluster: &Cluster) -> BTreeMap<NodeId, u64> {
+async fn rows_scanned_by_node(cluster: &Cluster) -> BTreeMap<NodeId, u64> {
     let result = cluster.query(range(&scanning_query())).await.expect("the query succeeds");
     assert_eq!(result.rows, cluster.oracle.expected_rows(&scanning_query()));
     let mut rows = BTreeMap::new();
@@ -45,11 +45,11 @@ async fn scanned(cluster: &Cluster) -> BTreeMap<NodeId, u64> {
 
 /// Returns the load that a node reports at the end of a scan.
 async fn load_in_reply(cluster: &Cluster, id: &str) -> Load {
-    let next = NodeId::from(id);
+    let target = NodeId::from(id);
     let address = cluster.node(id).address().to_owned();
     let links = PeerLinks::default();
-    links.insert(next.clone(), PeerLink::new(Arc::new(Tcp), Arc::new(move || Some(address.clone())), cluster.key()));
-    let path = Path::try_from(vec![NodeId::from("A"), next.clone()]).expect("a path");
+    links.insert(target.clone(), PeerLink::new(Arc::new(Tcp), Arc::new(move || Some(address.clone())), cluster.key()));
+    let path = Path::try_from(vec![NodeId::from("A"), target.clone()]).expect("the path is valid");
     let request = ScanRequest {
         query: QueryId(9),
         attempt: 0,
@@ -59,13 +59,13 @@ async fn load_in_reply(cluster: &Cluster, id: &str) -> Load {
         time_left: Duration::from_secs(30),
         hops: vec!["A".into()],
         leader: NodeInstance { id: "A".into(), incarnation: 1 },
-        orders: vec![Order { path, partitions: cluster.node(id).store().ids().into_iter().take(1).collect() }],
+        orders: vec![ScanOrder { path, partitions: cluster.node(id).store().ids().into_iter().take(1).collect() }],
         zones: Default::default(),
-        in_flight: 1,
+        branch_concurrency: 1,
         scan: Arc::new(ZoneScan { projection: vec![0], ..ZoneScan::default() }),
         limit: None,
     };
-    let mut messages = links.scan(&next, request).await.expect("a stream");
+    let mut messages = links.scan(&target, request).await.expect("the scan starts");
     while let Some(message) = messages.next().await {
         if let ScanMessage::Done { load, .. } = message.expect("the link does not fail") {
             return load.expect("the response includes the node's load");
@@ -77,14 +77,14 @@ async fn load_in_reply(cluster: &Cluster, id: &str) -> Load {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn busy_node_is_assigned_less_until_idle() {
     let strategies = json!({ "forwarding_strategy": "capacity", "async_forwarding": true });
-    let setup = Setup { graph: TestTopology::Five, strategies, replicas: json!(2), ..Setup::default() };
+    let setup = Setup { topology: TestTopology::FiveNodes, strategies, replicas: json!(2), ..Setup::default() };
     let cluster = Cluster::start(setup).await;
-    let c = NodeId::from("C");
-    let all: u64 = scanned(&cluster).await.values().sum();
-    let scanned_by_c = async || scanned(&cluster).await.get(&c).copied().unwrap_or(0);
+    let busy_node = NodeId::from("C");
+    let total_rows: u64 = rows_scanned_by_node(&cluster).await.values().sum();
+    let scanned_by_c = async || rows_scanned_by_node(&cluster).await.get(&busy_node).copied().unwrap_or(0);
     wait_until("C scans its share", async || match scanned_by_c().await {
-        rows if rows >= all / 8 => Ok(()),
-        rows => Err(format!("{rows} of {all} rows")),
+        rows if rows >= total_rows / 8 => Ok(()),
+        rows => Err(format!("{rows} of {total_rows} rows")),
     })
     .await;
 
@@ -92,7 +92,7 @@ async fn busy_node_is_assigned_less_until_idle() {
     let busy = Arc::new(AtomicBool::new(true));
     let share = Share { flow: Flow(Some("busy".into())), client: 1, query: QueryId(1), weight: 1 };
     // Each job requeues itself, which lets query zones run in between, so C is slow but not dead.
-    fn work(pool: &overlay_scheduler::cpu_pool::CpuPool, share: &Share, busy: &Arc<AtomicBool>) {
+    fn spawn_busy_job(pool: &overlay_scheduler::cpu_pool::CpuPool, share: &Share, busy: &Arc<AtomicBool>) {
         let (next_pool, next_share, still_busy) = (pool.clone(), share.clone(), Arc::clone(busy));
         pool.spawn(
             share,
@@ -100,24 +100,24 @@ async fn busy_node_is_assigned_less_until_idle() {
                 // The sleep simulates work by occupying one of C's threads; it is not used for synchronization.
                 std::thread::sleep(Duration::from_micros(200));
                 if still_busy.load(Ordering::Relaxed) {
-                    work(&next_pool, &next_share, &still_busy);
+                    spawn_busy_job(&next_pool, &next_share, &still_busy);
                 }
             }),
         );
     }
-    (0..WAITING).for_each(|_| work(&pool, &share, &busy));
+    (0..QUEUED_JOBS).for_each(|_| spawn_busy_job(&pool, &share, &busy));
     let load = load_in_reply(&cluster, "C").await;
-    assert!(load.queued as usize >= WAITING / 2 && load.capacity == 1 && load.service_ms > 0.0, "{load:?}");
-    assert!((load_in_reply(&cluster, "D").await.queued as usize) < WAITING / 2, "D has nothing to do");
+    assert!(load.queued as usize >= QUEUED_JOBS / 2 && load.capacity == 1 && load.service_ms > 0.0, "{load:?}");
+    assert!((load_in_reply(&cluster, "D").await.queued as usize) < QUEUED_JOBS / 2, "D has nothing to do");
     wait_until("C is assigned little work", async || match scanned_by_c().await {
-        rows if rows <= all / 50 => Ok(()),
-        rows => Err(format!("{rows} of {all} rows")),
+        rows if rows <= total_rows / 50 => Ok(()),
+        rows => Err(format!("{rows} of {total_rows} rows")),
     })
     .await;
     busy.store(false, Ordering::Relaxed);
     wait_until("C scans its share again", async || match scanned_by_c().await {
-        rows if rows >= all / 8 => Ok(()),
-        rows => Err(format!("{rows} of {all} rows")),
+        rows if rows >= total_rows / 8 => Ok(()),
+        rows => Err(format!("{rows} of {total_rows} rows")),
     })
     .await;
 }

@@ -53,13 +53,13 @@ const QUERY_TIMEOUT: Duration = Duration::from_secs(8);
 /// The timeout of the other queries; long enough to resume on another Leader.
 const LONG_QUERY_TIMEOUT: Duration = Duration::from_secs(25);
 /// How far a query may overrun its timeout: one second, plus a clock tick.
-const LATE_MAX: Duration = Duration::from_millis(1_100);
+const OVERRUN_MAX: Duration = Duration::from_millis(1_100);
 /// How long the client waits for a Leader that was still sending rows at the deadline and then went silent.
-const PAUSE_MAX: Duration = Duration::from_secs(8);
+const SILENCE_MAX: Duration = Duration::from_secs(8);
 
 /// Prepares a dataset and its cache, which any number of simulations can share.
-fn prepared() -> Arc<Cluster> {
-    Arc::new(Cluster::prepare(&Setup { graph: TestTopology::Six, days: 8, sites: 4, ..Setup::default() }))
+fn prepare_fixture() -> Arc<Cluster> {
+    Arc::new(Cluster::prepare(&Setup { topology: TestTopology::SixNodes, days: 8, sites: 4, ..Setup::default() }))
 }
 
 pub struct SimulatedNetwork;
@@ -74,13 +74,13 @@ impl Listener for SimulatedNetwork {
     fn listen(
         &self,
         _: String,
-        places: Arc<ConnectionLimiter>,
+        limiter: Arc<ConnectionLimiter>,
     ) -> BoxFuture<'static, io::Result<(SocketAddr, Incoming)>> {
         Box::pin(async move {
             let listener = TcpListener::bind((Ipv4Addr::UNSPECIFIED, PORT)).await?;
             let address = listener.local_addr()?;
             let accepted = stream::unfold(listener, async |listener| Some((listener.accept().await, listener)));
-            Ok((address, admit_connections(accepted.boxed(), places)))
+            Ok((address, admit_connections(accepted.boxed(), limiter)))
         })
     }
 }
@@ -126,7 +126,7 @@ impl DatagramSocket for SimulatedSocket {
 }
 
 /// Returns a disk on which writes fail while `is_full` is set.
-fn disk(is_full: Arc<AtomicBool>) -> Disk {
+fn fillable_disk(is_full: Arc<AtomicBool>) -> Disk {
     Disk::gated(move |change, _| match change {
         FileChange::CreateDir | FileChange::Write if is_full.load(Ordering::Relaxed) => {
             Err(io::ErrorKind::StorageFull.into())
@@ -155,15 +155,15 @@ fn has_replicas_only(seed: u64) -> bool {
 
 /// Builds the configuration, with its state below `state`. Seeds that delete the dataset get their own copy of it
 /// there.
-fn config(prepared: &Cluster, state: &Path, seed: u64) -> Arc<Config> {
-    let mut json = prepared.config_json.clone();
+fn config(fixture: &Cluster, state: &Path, seed: u64) -> Arc<Config> {
+    let mut json = fixture.config_json.clone();
     if has_replicas_only(seed) {
-        let (cache, own) = (prepared.dataset_dir().join(".overlay"), state.join(DATASET_DIR).join(".overlay"));
-        fs::create_dir_all(&own).expect("a directory");
-        for file in fs::read_dir(cache).expect("a cache").flatten() {
-            fs::copy(file.path(), own.join(file.file_name())).expect("copied");
+        let (cache, cache_copy) = (fixture.dataset_dir().join(".overlay"), state.join(DATASET_DIR).join(".overlay"));
+        fs::create_dir_all(&cache_copy).expect("the directory can be created");
+        for file in fs::read_dir(cache).expect("the cache directory exists").flatten() {
+            fs::copy(file.path(), cache_copy.join(file.file_name())).expect("the cache file can be copied");
         }
-        json["dataset"]["root"] = state.join(DATASET_DIR).to_str().expect("a valid name").into();
+        json["dataset"]["root"] = state.join(DATASET_DIR).to_str().expect("the path is valid UTF-8").into();
         json["replicas"] = 2.into();
         json["repair_after_s"] = 2.into();
     }
@@ -172,10 +172,10 @@ fn config(prepared: &Cluster, state: &Path, seed: u64) -> Arc<Config> {
 
 /// Adapts a configuration to the simulated network, with its state below `state`.
 pub fn simulated_config(mut json: serde_json::Value, state: &Path) -> Arc<Config> {
-    json["state_dir"] = state.to_str().expect("a valid name").into();
+    json["state_dir"] = state.to_str().expect("the path is valid UTF-8").into();
     // The client runs on its own host, and host names exist only in the simulation.
     json["clients_insecure"] = true.into();
-    for (id, process) in json["processes"].as_object_mut().expect("processes") {
+    for (id, process) in json["processes"].as_object_mut().expect("the configuration lists processes") {
         process["host"] = id.to_lowercase().into();
         process["port"] = PORT.into();
     }
@@ -206,40 +206,40 @@ const QUERIES: [OracleQuery; 4] = [
 ];
 
 /// An aggregate query. A partition must contribute either all of its partial aggregates or none.
-const GROUPS: &str =
+const GROUPING_SQL: &str =
     "SELECT utc::date, parameter, count(*), max(concentration) FROM observations GROUP BY utc::date, parameter";
 
-/// Returns the expected rows of [`GROUPS`], each with its date.
-fn groups(oracle: &Oracle) -> Vec<(String, String)> {
+/// Returns the expected rows of [`GROUPING_SQL`], each with its date.
+fn expected_groups(oracle: &Oracle) -> Vec<(String, String)> {
     let mut groups: BTreeMap<(&str, &str), (usize, Option<f64>)> = BTreeMap::new();
     for row in oracle.matching(&OracleQuery::default()) {
         let (count, max) = groups.entry((&row.date, row.text("parameter"))).or_default();
         *count += 1;
         *max = (*max).into_iter().chain(row.number("concentration")).reduce(f64::max);
     }
-    let text = |((day, parameter), (count, max)): ((&str, &str), (usize, Option<f64>))| {
+    let format_group = |((day, parameter), (count, max)): ((&str, &str), (usize, Option<f64>))| {
         let max = max.map_or("null".to_owned(), |max| max.to_string());
         let date = format!("{}-{}-{}", &day[..4], &day[4..6], &day[6..]);
         (day.to_owned(), format!("{date}|{parameter}|{count}|{max}"))
     };
-    groups.into_iter().map(text).collect()
+    groups.into_iter().map(format_group).collect()
 }
 
 /// Returns the expected rows of a range query, each with its date.
-fn rows(oracle: &Oracle, query: &OracleQuery) -> Vec<(String, String)> {
+fn expected_rows(oracle: &Oracle, query: &OracleQuery) -> Vec<(String, String)> {
     oracle.matching(query).map(|row| (row.date.clone(), row.canonical(query.columns()))).collect()
 }
 
 /// Panics if a result has wrong rows, or lacks rows of a partition that it does not report as missing.
-fn check(result: &CollectedResult, expected: Vec<(String, String)>) {
+fn assert_result_correct(result: &CollectedResult, expected: Vec<(String, String)>) {
     let coverage = &result.footer.coverage;
     let missing: BTreeSet<String> = coverage.gaps.iter().map(|gap| gap.date.replace('-', "")).collect();
     assert_eq!(result.footer.state == QueryState::Ready, coverage.is_complete(), "{:?}", result.footer);
-    let mut found: BTreeMap<&str, usize> = BTreeMap::new();
+    let mut row_counts: BTreeMap<&str, usize> = BTreeMap::new();
     for row in &result.rows {
-        *found.entry(row).or_default() += 1;
+        *row_counts.entry(row).or_default() += 1;
     }
-    let mut take = |row: &str| match found.get_mut(row) {
+    let mut consume_row = |row: &str| match row_counts.get_mut(row) {
         Some(count) if *count > 0 => {
             *count -= 1;
             true
@@ -247,14 +247,14 @@ fn check(result: &CollectedResult, expected: Vec<(String, String)>) {
         _ => false,
     };
     let (optional, required): (Vec<_>, Vec<_>) =
-        expected.into_iter().partition(|(date, _)| missing.contains(date) || !coverage.unheard.is_empty());
-    for (date, text) in required {
-        assert!(take(&text), "a row of {date} is missing but not reported: {text}; {:?}", result.footer);
+        expected.into_iter().partition(|(date, _)| missing.contains(date) || !coverage.unannounced_nodes.is_empty());
+    for (date, row) in required {
+        assert!(consume_row(&row), "a row of {date} is missing but not reported: {row}; {:?}", result.footer);
     }
-    for (_, text) in optional {
-        take(&text);
+    for (_, row) in optional {
+        consume_row(&row);
     }
-    let extra: Vec<_> = found.into_iter().filter(|(_, count)| *count > 0).collect();
+    let extra: Vec<_> = row_counts.into_iter().filter(|(_, count)| *count > 0).collect();
     assert!(extra.is_empty(), "unexpected rows: {extra:?}");
 }
 
@@ -264,13 +264,13 @@ type History = Arc<Mutex<Vec<String>>>;
 /// Returns whether every node follows the first Leader and sees all others as alive (or as suspect, without datagrams).
 async fn all_agree(nodes: &[String], seed: u64) -> bool {
     let liveness = if SimulatedDatagrams::for_seed(seed).0 == 0 { "suspect" } else { "alive" };
-    let has_all = |status: &NodeStatus| {
+    let sees_all_members = |status: &NodeStatus| {
         status.members.iter().all(|member| member.liveness == liveness || member.process_id == status.process_id)
     };
     let clients = nodes.iter().map(|node| Client::with_connector(Arc::new(SimulatedNetwork), node).named("client"));
     for client in clients {
         let status = client.status(Duration::from_secs(1)).await;
-        if !status.is_ok_and(|status| status.leader == "A".into() && has_all(&status)) {
+        if !status.is_ok_and(|status| status.leader == "A".into() && sees_all_members(&status)) {
             return false;
         }
     }
@@ -278,30 +278,33 @@ async fn all_agree(nodes: &[String], seed: u64) -> bool {
 }
 
 /// Runs queries until the faults have ended and the cluster has recovered.
-async fn run_client(prepared: Arc<Cluster>, seed: u64, history: History) -> turmoil::Result {
+async fn run_client(fixture: Arc<Cluster>, seed: u64, history: History) -> turmoil::Result {
     let mut rng = Rng::with_seed(seed);
     let nodes = ["a", "b", "e", "c", "d", "f"].map(|host| format!("{host}:{PORT}"));
     let client = Client::with_candidates(Arc::new(SimulatedNetwork), nodes.to_vec()).named("client");
     loop {
         let query = rng.choice(QUERIES).expect("not empty");
         let (is_grouped, allow_partial) = (rng.u8(..4) == 0, rng.bool());
-        let base_spec = if is_grouped { sql(GROUPS) } else { range(&query) };
-        let time = if rng.u8(..3) == 0 { LONG_QUERY_TIMEOUT } else { QUERY_TIMEOUT };
-        let spec = QuerySpec { time_left: Some(time), allow_partial, ..base_spec };
+        let base_spec = if is_grouped { sql(GROUPING_SQL) } else { range(&query) };
+        let timeout = if rng.u8(..3) == 0 { LONG_QUERY_TIMEOUT } else { QUERY_TIMEOUT };
+        let spec = QuerySpec { time_left: Some(timeout), allow_partial, ..base_spec };
         let start = turmoil::elapsed();
         let outcome = collect_result(&client, spec).await;
         let elapsed = turmoil::elapsed() - start;
-        let fell_silent =
+        let leader_went_silent =
             outcome.as_ref().is_err_and(|failure| failure.message.contains("the Leader stopped responding"));
-        let late = if fell_silent { LATE_MAX + PAUSE_MAX } else { LATE_MAX };
-        assert!(elapsed <= time + late, "the query started at {start:?} took {elapsed:?}");
+        let allowed_overrun = if leader_went_silent { OVERRUN_MAX + SILENCE_MAX } else { OVERRUN_MAX };
+        assert!(elapsed <= timeout + allowed_overrun, "the query started at {start:?} took {elapsed:?}");
         let summary = match &outcome {
             Ok(result) => {
-                let oracle = &prepared.oracle;
-                check(result, if is_grouped { groups(oracle) } else { rows(oracle, &query) });
+                let oracle = &fixture.oracle;
+                assert_result_correct(
+                    result,
+                    if is_grouped { expected_groups(oracle) } else { expected_rows(oracle, &query) },
+                );
                 assert!(allow_partial || result.footer.state == QueryState::Ready, "{:?}", result.footer);
                 let (rows, state, gaps) = (result.rows.len(), result.footer.state, result.footer.coverage.gaps.len());
-                format!("{rows} rows, {state}, {gaps} missing, {} Leaders lost", result.leaders_lost)
+                format!("{rows} rows, {state}, {gaps} missing, {} Leaders lost", result.failovers)
             }
             Err(failure) => {
                 let is_expected = matches!(
@@ -312,7 +315,7 @@ async fn run_client(prepared: Arc<Cluster>, seed: u64, history: History) -> turm
                 format!("{}: {}", failure.kind.name(), failure.reason_code())
             }
         };
-        history.lock().expect("the task does not panic").push(format!("{start:?} + {elapsed:?}: {summary}"));
+        history.lock().expect("the lock is not poisoned").push(format!("{start:?} + {elapsed:?}: {summary}"));
         let is_complete = outcome.is_ok_and(|result| result.footer.coverage.is_complete());
         if start > FAULT_PERIOD && is_complete && all_agree(&nodes, seed).await {
             return Ok(());
@@ -328,7 +331,7 @@ enum Fault {
     /// which would make a seed nondeterministic.
     Crash {
         host: String,
-        others: Vec<String>,
+        other_hosts: Vec<String>,
     },
     Cut(String, String),
     CutOneWay(String, String),
@@ -340,25 +343,28 @@ enum Fault {
 impl Fault {
     fn crash(host: &str, hosts: &[String]) -> Fault {
         let others = hosts.iter().filter(|other_host| *other_host != host).cloned().chain(["client".to_owned()]);
-        Fault::Crash { others: others.collect(), host: host.to_owned() }
+        Fault::Crash { other_hosts: others.collect(), host: host.to_owned() }
     }
 
-    fn draw(hosts: &[String], disks: &[Arc<AtomicBool>], rng: &mut Rng) -> Fault {
-        let mut two = rng.choose_multiple(hosts.iter().cloned(), 2).into_iter();
-        let (first, second) = (two.next().expect("a host"), two.next().expect("another"));
+    fn random(hosts: &[String], disks: &[Arc<AtomicBool>], rng: &mut Rng) -> Fault {
+        let mut host_pair = rng.choose_multiple(hosts.iter().cloned(), 2).into_iter();
+        let (first, second) = (
+            host_pair.next().expect("there are at least two hosts"),
+            host_pair.next().expect("there are at least two hosts"),
+        );
         match rng.u8(..5) {
             0 => Fault::crash(&first, hosts),
             1 => Fault::Cut(first, second),
             2 => Fault::CutOneWay(first, second),
-            3 => Fault::FullDisk(rng.choice(disks).cloned().expect("a disk")),
+            3 => Fault::FullDisk(rng.choice(disks).cloned().expect("there is at least one disk")),
             _ => Fault::Delay(first, second),
         }
     }
 
     fn begin(&self, sim: &mut Sim<'_>) {
         match self {
-            Fault::Crash { host, others } => {
-                others.iter().for_each(|other_host| sim.partition(host.as_str(), other_host.as_str()));
+            Fault::Crash { host, other_hosts } => {
+                other_hosts.iter().for_each(|other_host| sim.partition(host.as_str(), other_host.as_str()));
                 sim.crash(host.as_str());
             }
             Fault::Cut(first, second) => sim.partition(first.as_str(), second.as_str()),
@@ -370,9 +376,9 @@ impl Fault {
 
     fn end(&self, sim: &mut Sim<'_>) {
         match self {
-            Fault::Crash { host, others } => {
+            Fault::Crash { host, other_hosts } => {
                 sim.bounce(host.as_str());
-                others.iter().for_each(|other_host| sim.repair(host.as_str(), other_host.as_str()));
+                other_hosts.iter().for_each(|other_host| sim.repair(host.as_str(), other_host.as_str()));
             }
             Fault::Cut(first, second) => sim.repair(first.as_str(), second.as_str()),
             Fault::CutOneWay(from, to) => sim.repair_oneway(from.as_str(), to.as_str()),
@@ -385,11 +391,12 @@ impl Fault {
 /// Flips one bit in a random replica file.
 fn corrupt_replica(replicas_dir: &Path, rng: &mut Rng) {
     let list_dir = |dir: &Path| fs::read_dir(dir).into_iter().flatten().flatten().map(|entry| entry.path());
-    let mut files: Vec<PathBuf> = list_dir(replicas_dir).flat_map(|copy| list_dir(&copy).collect::<Vec<_>>()).collect();
+    let mut files: Vec<PathBuf> =
+        list_dir(replicas_dir).flat_map(|replica_dir| list_dir(&replica_dir).collect::<Vec<_>>()).collect();
     files.retain(|file| file.extension().is_some_and(|extension| extension == "parquet"));
     files.sort();
     let Some(file) = rng.choice(files) else { return };
-    let mut bytes = fs::read(&file).expect("a replica file");
+    let mut bytes = fs::read(&file).expect("the replica file is readable");
     if !bytes.is_empty() {
         let offset = rng.usize(..bytes.len());
         bytes[offset] ^= 1 << rng.u8(..8);
@@ -423,10 +430,10 @@ pub fn environment(seed: u64) -> Environment {
 }
 
 /// Runs one seed and returns the client's history.
-fn simulate(prepared: &Arc<Cluster>, seed: u64) -> Vec<String> {
+fn simulate(fixture: &Arc<Cluster>, seed: u64) -> Vec<String> {
     fastrand::seed(seed);
     let state = tempfile::tempdir().expect("a temporary directory");
-    let config = config(prepared, state.path(), seed);
+    let config = config(fixture, state.path(), seed);
     let mut rng = Rng::with_seed(seed);
     let mut sim = simulator(seed, FAULT_PERIOD + RECOVERY_MAX + LONG_QUERY_TIMEOUT * 2);
     let environment = environment(seed);
@@ -435,7 +442,7 @@ fn simulate(prepared: &Arc<Cluster>, seed: u64) -> Vec<String> {
     for id in config.processes.keys() {
         let is_full = Arc::new(AtomicBool::new(false));
         disks.push(Arc::clone(&is_full));
-        let environment = Environment { disk: disk(Arc::clone(&is_full)), ..environment.clone() };
+        let environment = Environment { disk: fillable_disk(Arc::clone(&is_full)), ..environment.clone() };
         let (id, config) = (id.clone(), Arc::clone(&config));
         sim.host(host(&id), move || {
             let (id, config, environment) = (id.clone(), Arc::clone(&config), environment.clone());
@@ -455,26 +462,26 @@ fn simulate(prepared: &Arc<Cluster>, seed: u64) -> Vec<String> {
         });
     }
     let history = History::default();
-    sim.client("client", run_client(Arc::clone(prepared), seed, Arc::clone(&history)));
+    sim.client("client", run_client(Arc::clone(fixture), seed, Arc::clone(&history)));
 
-    let mut active: Vec<(Duration, Fault)> = Vec::new();
-    let mut upcoming = Vec::new();
-    let mut next = Duration::from_secs(5);
+    let mut active_faults: Vec<(Duration, Fault)> = Vec::new();
+    let mut scheduled_faults = Vec::new();
+    let mut next_fault_at = Duration::from_secs(5);
     let mut dataset_exists = has_replicas_only(seed);
     let corrupt_node = rng.choice(["B", "C", "D", "E", "F"]).expect("not empty");
     while !sim.step().unwrap_or_else(|error| panic!("{error}; {:#?}", history.lock())) {
         let now = sim.elapsed();
-        let is_over = |(until, _): &mut (Duration, Fault)| *until <= now;
-        for (_, fault) in active.extract_if(.., is_over) {
+        let is_due = |(until, _): &mut (Duration, Fault)| *until <= now;
+        for (_, fault) in active_faults.extract_if(.., is_due) {
             fault.end(&mut sim);
         }
-        for (_, fault) in upcoming.extract_if(.., is_over) {
+        for (_, fault) in scheduled_faults.extract_if(.., is_due) {
             fault.begin(&mut sim);
-            active.push((FAULT_PERIOD.min(now + Duration::from_millis(rng.u64(100..12_000))), fault));
+            active_faults.push((FAULT_PERIOD.min(now + Duration::from_millis(rng.u64(100..12_000))), fault));
         }
-        if next <= now && now < FAULT_PERIOD {
+        if next_fault_at <= now && now < FAULT_PERIOD {
             if std::mem::take(&mut dataset_exists) {
-                fs::remove_dir_all(state.path().join(DATASET_DIR)).expect("it is removed");
+                fs::remove_dir_all(state.path().join(DATASET_DIR)).expect("the dataset can be removed");
             }
             if has_replicas_only(seed) {
                 corrupt_replica(
@@ -485,17 +492,18 @@ fn simulate(prepared: &Arc<Cluster>, seed: u64) -> Vec<String> {
             let fault = match rng.u8(..5) {
                 // Queries that need C's rows have started but cannot finish when the Leader crashes.
                 0 => {
-                    upcoming.push((now + Duration::from_millis(rng.u64(500..2_000)), Fault::crash("a", &hosts)));
+                    scheduled_faults
+                        .push((now + Duration::from_millis(rng.u64(500..2_000)), Fault::crash("a", &hosts)));
                     Fault::Delay("b".to_owned(), "c".to_owned())
                 }
-                _ => Fault::draw(&hosts, &disks, &mut rng),
+                _ => Fault::random(&hosts, &disks, &mut rng),
             };
             fault.begin(&mut sim);
-            active.push((FAULT_PERIOD.min(now + Duration::from_millis(rng.u64(100..12_000))), fault));
-            next = now + Duration::from_millis(rng.u64(500..8_000));
+            active_faults.push((FAULT_PERIOD.min(now + Duration::from_millis(rng.u64(100..12_000))), fault));
+            next_fault_at = now + Duration::from_millis(rng.u64(500..8_000));
         }
     }
-    std::mem::take(&mut history.lock().expect("the task does not panic"))
+    std::mem::take(&mut history.lock().expect("the lock is not poisoned"))
 }
 
 /// Returns the seeds to run, from `OVERLAY_SEEDS` (such as `17` or `0..500`) or the default.
@@ -511,12 +519,12 @@ pub fn seeds(default: std::ops::Range<u64>) -> std::ops::Range<u64> {
 /// Results are correct or report their gaps, queries meet their deadlines, and the cluster recovers.
 #[test]
 fn faults_never_cause_wrong_results() {
-    let prepared = prepared();
-    let (seeds, failed) = (Mutex::new(seeds(0..24)), Mutex::new(Vec::new()));
+    let fixture = prepare_fixture();
+    let (seeds, failed_seeds) = (Mutex::new(seeds(0..24)), Mutex::new(Vec::new()));
     let (results, resumed) = (AtomicUsize::new(0), AtomicUsize::new(0));
     let run_seeds = || {
-        while let Some(seed) = { seeds.lock().expect("the task does not panic").next() } {
-            match std::panic::catch_unwind(AssertUnwindSafe(|| simulate(&prepared, seed))) {
+        while let Some(seed) = { seeds.lock().expect("the lock is not poisoned").next() } {
+            match std::panic::catch_unwind(AssertUnwindSafe(|| simulate(&fixture, seed))) {
                 Ok(history) => {
                     let count_lines = |summary: &str| history.iter().filter(|line| line.contains(summary)).count();
                     results.fetch_add(count_lines("Leaders lost"), Ordering::Relaxed);
@@ -525,7 +533,7 @@ fn faults_never_cause_wrong_results() {
                 Err(panic) => {
                     let summary = panic.downcast_ref::<String>().cloned().unwrap_or_default();
                     eprintln!("seed {seed}: {summary}");
-                    failed.lock().expect("the task does not panic").push(seed);
+                    failed_seeds.lock().expect("the lock is not poisoned").push(seed);
                 }
             }
         }
@@ -537,7 +545,7 @@ fn faults_never_cause_wrong_results() {
     println!("{results:?} results, {resumed:?} of them resumed on another Leader");
     // Every run of fifty seeds or more includes some resumed queries.
     assert!(results.into_inner() < 900 || resumed.into_inner() > 0, "no query resumed on another Leader");
-    let failed = failed.into_inner().expect("the task does not panic");
+    let failed = failed_seeds.into_inner().expect("the lock is not poisoned");
     assert!(failed.is_empty(), "replay a failed seed with OVERLAY_SEEDS=SEED: {failed:?}");
 }
 
@@ -545,9 +553,9 @@ fn faults_never_cause_wrong_results() {
 /// multiple waiters in random order. One reproducible seed out of three is therefore enough.
 #[test]
 fn same_seed_gives_same_history() {
-    let prepared = prepared();
+    let fixture = prepare_fixture();
     let is_reproducible = |seed| {
-        let (first, second) = (simulate(&prepared, seed), simulate(&prepared, seed));
+        let (first, second) = (simulate(&fixture, seed), simulate(&fixture, seed));
         if let Some(difference) = first.iter().zip(&second).find(|(first, second)| first != second) {
             println!("seed {seed} diverges at {difference:?}");
         }

@@ -18,21 +18,21 @@ use crate::support::oracle::OracleQuery;
 use crate::support::rows::{assert_same, row_strings};
 
 /// Returns a client with the current addresses of the given nodes.
-pub fn client(cluster: &Cluster, running: &str) -> Client {
+pub fn client(cluster: &Cluster, node_ids: &str) -> Client {
     // Callers list the Leader first, then team leaders, then workers, to avoid useless attempts.
     Client::with_candidates(
         Arc::new(Tcp),
-        running.chars().map(|id| cluster.node(&id.to_string()).address().to_owned()).collect(),
+        node_ids.chars().map(|id| cluster.node(&id.to_string()).address().to_owned()).collect(),
     )
     .with_key(cluster.key())
 }
 
 async fn check_complete(cluster: &Cluster, client: &Client, label: &str) {
-    let reader = collect_result(client, range(&OracleQuery::default()))
+    let result = collect_result(client, range(&OracleQuery::default()))
         .await
         .unwrap_or_else(|error| panic!("{label}: {error:?}"));
-    assert_same(&reader.rows, &cluster.oracle.expected_rows(&OracleQuery::default()), label);
-    assert_eq!(reader.footer.state, QueryState::Ready, "{label}");
+    assert_same(&result.rows, &cluster.oracle.expected_rows(&OracleQuery::default()), label);
+    assert_eq!(result.footer.state, QueryState::Ready, "{label}");
     let count = collect_result(client, sql("SELECT count(*) FROM observations")).await.expect(label);
     assert_eq!(count.rows, [cluster.oracle.rows.len().to_string()], "{label}");
 }
@@ -41,7 +41,11 @@ fn loaded_partitions(cluster: &Cluster, ids: &str) -> Vec<(PartitionId, Arc<Memo
     let stores = ids.chars().map(|id| cluster.node(&id.to_string()).store());
     stores
         .flat_map(|store| {
-            store.ids().into_iter().map(|id| (id, store.get(&id).expect("the partition is stored"))).collect::<Vec<_>>()
+            store
+                .ids()
+                .into_iter()
+                .map(|id| (id, store.get_in_memory(&id).expect("the partition is stored")))
+                .collect::<Vec<_>>()
         })
         .collect()
 }
@@ -49,9 +53,9 @@ fn loaded_partitions(cluster: &Cluster, ids: &str) -> Vec<(PartitionId, Arc<Memo
 pub async fn wait_until_led_by(cluster: &Cluster, leader: &str, nodes: &str) {
     wait_until(&format!("{leader} leads"), async || {
         for node in nodes.chars() {
-            let seen = cluster.status(&node.to_string()).await.leader;
-            if seen != leader.into() {
-                return Err(format!("{node} sees {seen}"));
+            let reported_leader = cluster.status(&node.to_string()).await.leader;
+            if reported_leader != leader.into() {
+                return Err(format!("{node} sees {reported_leader}"));
             }
         }
         Ok(())
@@ -92,8 +96,8 @@ async fn two_replicas_survive_loss_of_leader_and_worker() {
     cluster.kill("B");
     // C stores the other replicas of B's partitions. It was behind B and must find another route.
     wait_until("a query succeeds without B", async || {
-        let rejected = collect_result(&failover_client, range(&OracleQuery::default())).await.err();
-        rejected.map_or(Ok(()), |failure| Err(format!("{failure:?}")))
+        let query_failure = collect_result(&failover_client, range(&OracleQuery::default())).await.err();
+        query_failure.map_or(Ok(()), |failure| Err(format!("{failure:?}")))
     })
     .await;
     check_complete(&cluster, &failover_client, "the second Leader is gone too").await;
@@ -107,10 +111,10 @@ async fn query_is_retried_if_leader_dies_before_first_rows() {
     // With all other nodes frozen, the Leader cannot produce any rows.
     let frozen: Vec<_> = ["B", "C", "D", "E", "F"].map(|id| cluster.freeze(id)).into();
     let spec = QuerySpec { time_left: Some(WAIT_TIMEOUT), ..sql("SELECT count(*) FROM observations") };
-    let mut reader = failover_client.open(spec).await.expect("it is opened");
+    let mut reader = failover_client.open(spec).await.expect("the query opens");
     cluster.kill("A");
     drop(frozen);
-    let batch = reader.next().await.expect("a chunk").expect("another Leader serves the query");
+    let batch = reader.next().await.expect("the result has a chunk").expect("another Leader serves the query");
     assert_eq!(row_strings(&batch), [cluster.oracle.rows.len().to_string()]);
     assert!(reader.next().await.is_none() && reader.footer().is_some());
 }
@@ -123,16 +127,17 @@ async fn interrupt_queries(
     specs: Vec<QuerySpec>,
 ) -> Vec<(ResultReader, Vec<String>)> {
     let frozen = cluster.freeze("C");
-    let mut started = Vec::new();
+    let mut open_results = Vec::new();
     for spec in specs {
         let mut reader = client.open(spec).await.expect("the query opens");
-        let first = reader.next().await.expect("a first chunk").expect("no error yet");
-        assert!(first.num_rows() > 0);
-        started.push((reader, row_strings(&first)));
+        let first_batch =
+            reader.next().await.expect("the result has a first chunk").expect("the first chunk is not an error");
+        assert!(first_batch.num_rows() > 0);
+        open_results.push((reader, row_strings(&first_batch)));
     }
     cluster.kill("A");
     drop(frozen);
-    started
+    open_results
 }
 
 #[tokio::test]
@@ -140,18 +145,18 @@ async fn successor_resumes_result() {
     let mut cluster = Cluster::start(Setup::default()).await;
     let failover_client = client(&cluster, "ABECDF");
     let ozone = OracleQuery { parameter: Some("OZONE"), columns: &["parameter"], ..OracleQuery::default() };
-    let twice =
+    let union_sql =
         "SELECT parameter FROM observations WHERE parameter = 'OZONE' UNION ALL SELECT parameter FROM observations";
     let specs =
         ["arrow_ipc", "packed", "json"].map(|encoding| QuerySpec { encoding, ..range(&OracleQuery::default()) });
     // Add a result of identical rows, and one that reads the table twice.
-    let specs = [specs.to_vec(), vec![range(&ozone), sql(twice)]].concat();
+    let specs = [specs.to_vec(), vec![range(&ozone), sql(union_sql)]].concat();
     let all_rows = cluster.oracle.expected_rows(&OracleQuery::default());
-    let ozone = cluster.oracle.expected_rows(&ozone);
-    let all = cluster.oracle.expected_rows(&OracleQuery { columns: &["parameter"], ..OracleQuery::default() });
-    let mut all = [all, ozone.clone()].concat();
-    all.sort();
-    let expected = [&all_rows, &all_rows, &all_rows, &ozone, &all];
+    let ozone_rows = cluster.oracle.expected_rows(&ozone);
+    let union_rows = cluster.oracle.expected_rows(&OracleQuery { columns: &["parameter"], ..OracleQuery::default() });
+    let mut union_rows = [union_rows, ozone_rows.clone()].concat();
+    union_rows.sort();
+    let expected = [&all_rows, &all_rows, &all_rows, &ozone_rows, &union_rows];
 
     for ((mut reader, mut rows), expected) in
         interrupt_queries(&mut cluster, &failover_client, specs).await.into_iter().zip(expected)
@@ -172,28 +177,30 @@ async fn client_abandons_silent_leader_once_replaced() {
     let cluster = Cluster::start(Setup::default()).await;
     let failover_client = client(&cluster, "ABECDF");
     let frozen = cluster.freeze("C");
-    let (mut started, all) = (Vec::new(), range(&OracleQuery::default()));
+    let (mut open_results, full_scan) = (Vec::new(), range(&OracleQuery::default()));
     for client in [failover_client.clone().without_resuming(), failover_client] {
-        let mut reader = client.open(all.clone()).await.expect("the query opens");
-        let first = reader.next().await.expect("a first chunk").expect("no error yet");
-        started.push((reader, row_strings(&first)));
+        let mut reader = client.open(full_scan.clone()).await.expect("the query opens");
+        let first_batch =
+            reader.next().await.expect("the result has a first chunk").expect("the first chunk is not an error");
+        open_results.push((reader, row_strings(&first_batch)));
     }
-    let [(mut reader, _), (mut resumed, mut rows)] = started.try_into().ok().expect("two");
+    let [(mut reader, _), (mut resuming_reader, mut rows)] =
+        open_results.try_into().ok().expect("two queries were opened");
     let _leader = cluster.freeze("A");
     let failure = loop {
-        match reader.next().await.expect("C is missing") {
+        match reader.next().await.expect("the result cannot finish while C is frozen") {
             Ok(_) => {}
             Err(failure) => break failure,
         }
     };
     drop(frozen);
     assert!(failure.message.ends_with("stopped responding; B is the new Leader"), "{failure:?}");
-    while let Some(batch) = resumed.next().await {
+    while let Some(batch) = resuming_reader.next().await {
         rows.extend(row_strings(&batch.expect("B resumes the query")));
     }
     rows.sort();
     assert_same(&rows, &cluster.oracle.expected_rows(&OracleQuery::default()), "resumed after a silent Leader");
-    assert_eq!(resumed.times_resumed(), 1);
+    assert_eq!(resuming_reader.times_resumed(), 1);
 }
 
 #[tokio::test]
@@ -202,10 +209,10 @@ async fn interrupted_result_without_resuming_ends_with_error() {
     let failover_client = client(&cluster, "ABECDF").without_resuming();
     let (mut reader, _) =
         interrupt_queries(&mut cluster, &failover_client, vec![range(&OracleQuery::default())]).await.remove(0);
-    let mut end = None;
+    let mut last_error = None;
     while let Some(batch) = reader.next().await {
-        end = batch.err();
+        last_error = batch.err();
     }
-    let failure = end.expect("the result must end with an error");
+    let failure = last_error.expect("the result must end with an error");
     assert!(failure.kind == FailureKind::Unavailable && reader.footer().is_none(), "{failure:?}");
 }

@@ -8,47 +8,57 @@ use crate::support::cluster::{Cluster, Setup, wait_until};
 
 /// Returns every path of the tree as a string of node ids, sorted. A failed branch ends in `!`.
 fn paths(trace: &Trace) -> Vec<String> {
-    fn add(hop: &TraceHop, before: &str, paths: &mut Vec<String>) {
-        let path = format!("{before}{}", hop.node);
+    fn collect_paths(hop: &TraceHop, prefix: &str, paths: &mut Vec<String>) {
+        let path = format!("{prefix}{}", hop.node);
         for branch in &hop.branches {
             match &branch.hop {
-                Some(next) => add(next, &path, paths),
+                Some(next) => collect_paths(next, &path, paths),
                 None => paths.push(format!("{path}{}!", branch.next)),
             }
         }
         paths.push(path);
     }
-    let mut all = Vec::new();
-    add(&trace.root, "", &mut all);
-    all.sort();
-    all
+    let mut all_paths = Vec::new();
+    collect_paths(&trace.root, "", &mut all_paths);
+    all_paths.sort();
+    all_paths
 }
 
 async fn trace(cluster: &Cluster, from: &str) -> Trace {
-    cluster.client_of(from).trace(Duration::from_secs(5)).await.expect("a trace")
+    cluster.client_of(from).trace(Duration::from_secs(5)).await.expect("the trace succeeds")
 }
 
 #[tokio::test]
 async fn every_node_is_visited_over_the_path_of_a_query() {
     let mut cluster = Cluster::start(Setup::default()).await;
-    let whole = trace(&cluster, "A").await;
-    assert_eq!(paths(&whole), ["A", "AB", "ABC", "AE", "AED", "AEF"]);
-    assert_eq!(whole.unreached, []);
+    let full_trace = trace(&cluster, "A").await;
+    assert_eq!(paths(&full_trace), ["A", "AB", "ABC", "AE", "AED", "AEF"]);
+    assert_eq!(full_trace.unreachable_nodes, []);
     assert_eq!(paths(&trace(&cluster, "F").await), ["F", "FE", "FEA", "FEAB", "FEABC", "FED"]);
-    let f = &whole.root.branches.iter().find(|branch| branch.next == "E".into()).expect("E").hop;
-    let f = f.iter().flat_map(|hop| &hop.branches).find(|branch| branch.next == "F".into()).expect("F");
-    let f = f.hop.as_ref().expect("F responds");
-    assert_eq!(f.partitions as usize, cluster.stored_dates("F").len());
-    assert_eq!((f.state.as_str(), f.team.as_str()), ("ready", "pink"));
+    let e_hop = &full_trace
+        .root
+        .branches
+        .iter()
+        .find(|branch| branch.next == "E".into())
+        .expect("the root has a branch to E")
+        .hop;
+    let f_branch = e_hop
+        .iter()
+        .flat_map(|hop| &hop.branches)
+        .find(|branch| branch.next == "F".into())
+        .expect("E has a branch to F");
+    let f_hop = f_branch.hop.as_ref().expect("F responds");
+    assert_eq!(f_hop.partitions as usize, cluster.stored_dates("F").len());
+    assert_eq!((f_hop.state.as_str(), f_hop.team.as_str()), ("ready", "pink"));
 
     cluster.kill("F");
     wait_until("F is not visited", async || {
         let trace = trace(&cluster, "A").await;
         // F first appears as a failed branch, then as unreached once the failure has propagated.
-        let found = (paths(&trace), trace.unreached);
-        match found.0.iter().any(|path| path == "AEF") {
-            false if found.1 == ["F".into()] => Ok(()),
-            _ => Err(format!("{found:?}")),
+        let observed = (paths(&trace), trace.unreachable_nodes);
+        match observed.0.iter().any(|path| path == "AEF") {
+            false if observed.1 == ["F".into()] => Ok(()),
+            _ => Err(format!("{observed:?}")),
         }
     })
     .await;

@@ -1,7 +1,8 @@
 //! Kills the Leader during hourly appends, while clients of every protocol read the table.
 //!
-//! Version N of the table is its first N hours. Every result must be exactly one version: at least the last that was
-//! acknowledged before the query began, and at most the last that was begun before it ended. A query may fail.
+//! Version N of the table consists of its first N hours. A query may fail, but every result must match exactly one
+//! version: no older than the last append acknowledged before the query began, and no newer than the last append
+//! started before the query ended.
 
 use std::fmt::Write as _;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
@@ -16,7 +17,7 @@ use tonic::transport::Endpoint;
 
 use super::versions::write_hour;
 use crate::frontend::flight_sql::Driver;
-use crate::frontend::http::{Reply, get, try_send_request, with_headers};
+use crate::frontend::http::{HttpResponse, get, try_send_request, with_headers};
 use crate::support::program::{TestSandbox, eventually};
 use crate::support::rows::row_strings;
 
@@ -26,7 +27,8 @@ const HEADER: &str = "hour,site\n";
 const SQL: &str = "SELECT CAST(concentration AS BIGINT) AS hour, full_aqs_id AS site FROM live ORDER BY utc DESC, site";
 /// The pause between a reader's queries. It limits the load and is not used for synchronization.
 const READ_PAUSE: Duration = Duration::from_millis(60);
-/// Runs of `dataset add` for one hour. A run may fail with the Leader, but the next must not.
+/// The maximum number of `dataset add` attempts per hour. One attempt may fail because the Leader dies, but the next
+/// must succeed.
 const ATTEMPTS_MAX: usize = 2;
 
 #[derive(Debug, Clone, Copy)]
@@ -41,7 +43,7 @@ enum Protocol {
 }
 
 /// Returns the result of [`SQL`] over the first `hours` hours.
-fn expected(hours: usize) -> String {
+fn expected_csv(hours: usize) -> String {
     let mut text = HEADER.to_owned();
     for hour in (0..hours).rev() {
         (0..SITES).for_each(|site| writeln!(text, "{hour},84006{site:07}").expect("the write succeeds"));
@@ -50,10 +52,10 @@ fn expected(hours: usize) -> String {
 }
 
 fn runtime() -> Runtime {
-    Builder::new_current_thread().enable_all().build().expect("a runtime")
+    Builder::new_current_thread().enable_all().build().expect("the runtime can be created")
 }
 
-async fn http(address: &str, request: &str, status: u16) -> Result<Reply, String> {
+async fn send_expecting(address: &str, request: &str, status: u16) -> Result<HttpResponse, String> {
     let reply = try_send_request(address, request).await.ok_or("no response")?;
     match reply.status == status && reply.is_complete {
         true => Ok(reply),
@@ -62,7 +64,7 @@ async fn http(address: &str, request: &str, status: u16) -> Result<Reply, String
 }
 
 /// Runs [`SQL`] and returns the result as CSV, or the error that the client saw.
-async fn read(sandbox: &TestSandbox, protocol: Protocol, node: &str) -> Result<String, String> {
+async fn run_query(sandbox: &TestSandbox, protocol: Protocol, node: &str) -> Result<String, String> {
     let address = local_address(&sandbox.config(), &node.into()).ok_or("the node is down")?;
     let request = get(&format!("/api/v1/query.csv?timeout=20&sql={}", SQL.replace(' ', "+")));
     let request = with_headers(&request, &format!("User-Agent: {protocol:?}"));
@@ -71,17 +73,17 @@ async fn read(sandbox: &TestSandbox, protocol: Protocol, node: &str) -> Result<S
             let output = sandbox.run(&["sql", SQL, "--format", "csv", "--timeout", "20"]);
             if output.code == Some(0) { Ok(output.stdout_text()) } else { Err(output.stderr) }
         }
-        Protocol::HttpStream => Ok(http(&address, &request, 200).await?.text().to_owned()),
+        Protocol::HttpStream => Ok(send_expecting(&address, &request, 200).await?.text().to_owned()),
         Protocol::HttpRanges | Protocol::HttpValidatedRanges => {
-            let head = http(&address, &request.replacen("GET", "HEAD", 1), 200).await?;
-            let length: usize = head.header("content-length").parse().expect("a length");
+            let head = send_expecting(&address, &request.replacen("GET", "HEAD", 1), 200).await?;
+            let length: usize = head.header("content-length").parse().expect("Content-Length is a number");
             let mut text = String::new();
             for part in 0..3 {
                 let mut headers = format!("Range: bytes={}-{}", length * part / 3, length * (part + 1) / 3 - 1);
                 if matches!(protocol, Protocol::HttpValidatedRanges) {
                     write!(headers, "\r\nIf-Match: {}", head.header("etag")).expect("the write succeeds");
                 }
-                text += http(&address, &with_headers(&request, &headers), 206).await?.text();
+                text += send_expecting(&address, &with_headers(&request, &headers), 206).await?.text();
             }
             Ok(text)
         }
@@ -93,7 +95,7 @@ async fn read_flight(address: &str) -> Result<String, Box<dyn std::error::Error>
     let mut driver = Driver::new(Endpoint::from_shared(format!("http://{address}"))?.connect().await?);
     driver.set_header("overlay-timeout", "20");
     let info = driver.execute(SQL.to_owned(), None).await?;
-    let ticket = info.endpoint[0].ticket.clone().expect("a ticket");
+    let ticket = info.endpoint[0].ticket.clone().expect("the endpoint has a ticket");
     let batches: Vec<RecordBatch> = driver.do_get(ticket).await?.try_collect().await?;
     Ok(batches.iter().flat_map(row_strings).fold(HEADER.to_owned(), |text, row| text + &row.replace('|', ",") + "\n"))
 }
@@ -103,7 +105,7 @@ async fn read_flight(address: &str) -> Result<String, Box<dyn std::error::Error>
 struct Progress {
     started: AtomicUsize,
     acknowledged: AtomicUsize,
-    is_over: AtomicBool,
+    is_finished: AtomicBool,
 }
 
 /// Stops the other threads when one of them exits or panics.
@@ -111,7 +113,7 @@ struct StopOnDrop<'a>(&'a Progress);
 
 impl Drop for StopOnDrop<'_> {
     fn drop(&mut self) {
-        self.0.is_over.store(true, Ordering::SeqCst);
+        self.0.is_finished.store(true, Ordering::SeqCst);
     }
 }
 
@@ -124,12 +126,18 @@ impl Progress {
         protocol: Protocol,
         node: &str,
     ) -> Result<(), String> {
-        let min = self.acknowledged.load(Ordering::SeqCst);
-        let text = runtime.block_on(read(sandbox, protocol, node))?;
-        let max = self.started.load(Ordering::SeqCst);
+        let min_version = self.acknowledged.load(Ordering::SeqCst);
+        let text = runtime.block_on(run_query(sandbox, protocol, node))?;
+        let max_version = self.started.load(Ordering::SeqCst);
         let hours = text.lines().count().saturating_sub(1) / SITES;
-        assert!(text == expected(hours), "{protocol:?} at {node}: none of versions {min} to {max}:\n{text}");
-        assert!((min..=max).contains(&hours), "{protocol:?} at {node}: version {hours}, not {min} to {max}");
+        assert!(
+            text == expected_csv(hours),
+            "{protocol:?} at {node}: none of versions {min_version} to {max_version}:\n{text}"
+        );
+        assert!(
+            (min_version..=max_version).contains(&hours),
+            "{protocol:?} at {node}: version {hours}, not {min_version} to {max_version}"
+        );
         Ok(())
     }
 
@@ -137,11 +145,11 @@ impl Progress {
     fn append(&self, sandbox: &TestSandbox) -> usize {
         let hour = self.started.fetch_add(1, Ordering::SeqCst);
         let directory = write_hour(sandbox, hour, SITES);
-        for failed in 0..ATTEMPTS_MAX {
+        for failed_attempts in 0..ATTEMPTS_MAX {
             let output = sandbox.run(&["dataset", "add", "live", &directory]);
             if output.code == Some(0) {
                 self.acknowledged.store(hour + 1, Ordering::SeqCst);
-                return failed;
+                return failed_attempts;
             }
             println!("hour {hour}: {output}");
         }
@@ -160,9 +168,9 @@ fn follows_a(runtime: &Runtime, sandbox: &TestSandbox, node: &str) -> bool {
 /// `OVERLAY_KILLS` sets the number of kills, at most 900, and `OVERLAY_SEED` their timing.
 #[test]
 fn every_result_is_a_current_version_across_leader_kills() {
-    let setting =
+    let env_or_default =
         |name: &str, default: u64| std::env::var(name).map_or(default, |value| value.parse().expect("a number"));
-    let (kills, seed): (u64, u64) = (setting("OVERLAY_KILLS", 2), setting("OVERLAY_SEED", 23));
+    let (kills, seed): (u64, u64) = (env_or_default("OVERLAY_KILLS", 2), env_or_default("OVERLAY_SEED", 23));
     println!("seed {seed}, {kills} kills");
     let mut rng = fastrand::Rng::with_seed(seed);
     let sandbox = &TestSandbox::with_data_and_config("one_host.json", |config| config["replicas"] = json!(2));
@@ -178,24 +186,24 @@ fn every_result_is_a_current_version_across_leader_kills() {
         for protocol in protocols {
             let mut rng = rng.fork();
             scope.spawn(move || {
-                let (_stop, runtime, mut correct, mut failed) = (StopOnDrop(progress), runtime(), 0, 0);
-                while !progress.is_over.load(Ordering::SeqCst) {
+                let (_stop, runtime, mut correct_count, mut failed_count) = (StopOnDrop(progress), runtime(), 0, 0);
+                while !progress.is_finished.load(Ordering::SeqCst) {
                     // Half of the requests go to the Leader itself, the others to any node.
                     let node = if rng.bool() { "A" } else { NODES[rng.usize(..NODES.len())] };
                     match progress.check_read(&runtime, sandbox, protocol, node) {
-                        Ok(()) => correct += 1,
-                        Err(_) => failed += 1,
+                        Ok(()) => correct_count += 1,
+                        Err(_) => failed_count += 1,
                     }
                     std::thread::sleep(READ_PAUSE);
                 }
-                println!("{protocol:?}: {correct} results checked, {failed} queries failed");
+                println!("{protocol:?}: {correct_count} results checked, {failed_count} queries failed");
             });
         }
         // Time an undisturbed append under this load, so that kills can be aimed inside one.
         let start = Instant::now();
         progress.append(sandbox);
         let append_time = start.elapsed().min(Duration::from_secs(1));
-        for kill in (0..kills).take_while(|_| !progress.is_over.load(Ordering::SeqCst)) {
+        for kill in (0..kills).take_while(|_| !progress.is_finished.load(Ordering::SeqCst)) {
             let append = scope.spawn(|| progress.append(sandbox));
             std::thread::sleep(append_time.mul_f64(1.2 * rng.f64()));
             sandbox.kill("A");

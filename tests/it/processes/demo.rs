@@ -15,18 +15,18 @@ use crate::support::program::{Process, eventually};
 
 /// An empty working directory and an empty `TMPDIR`.
 struct DemoDirs {
-    current: TempDir,
-    temporary: TempDir,
+    working_dir: TempDir,
+    temp_dir: TempDir,
 }
 
 impl DemoDirs {
     fn new() -> DemoDirs {
-        DemoDirs { current: TempDir::new().unwrap(), temporary: TempDir::new().unwrap() }
+        DemoDirs { working_dir: TempDir::new().unwrap(), temp_dir: TempDir::new().unwrap() }
     }
 
     fn command(&self, arguments: &[&str]) -> Command {
         let mut command = Command::new(env!("CARGO_BIN_EXE_overlay"));
-        command.args(arguments).current_dir(self.current.path()).env("TMPDIR", self.temporary.path());
+        command.args(arguments).current_dir(self.working_dir.path()).env("TMPDIR", self.temp_dir.path());
         // No home directory, no configuration, and no sign of having been started by cargo.
         command.env_remove("HOME").env_remove("OVERLAY_CONFIG").env_remove("CARGO").stdin(Stdio::null());
         command
@@ -39,13 +39,17 @@ impl DemoDirs {
 
     /// Returns the temporary directories that demos left behind.
     fn leftovers(&self) -> Vec<PathBuf> {
-        fs::read_dir(self.temporary.path()).unwrap().map(|entry| entry.unwrap().path()).collect()
+        fs::read_dir(self.temp_dir.path()).unwrap().map(|entry| entry.unwrap().path()).collect()
     }
 
     #[track_caller]
     fn check_nothing_left(&self, stdout: &str) {
         assert_eq!(self.leftovers(), [""; 0].map(PathBuf::from), "{stdout}");
-        assert_eq!(fs::read_dir(self.current.path()).unwrap().count(), 0, "the demo wrote to its working directory");
+        assert_eq!(
+            fs::read_dir(self.working_dir.path()).unwrap().count(),
+            0,
+            "the demo wrote to its working directory"
+        );
         for (id, pid) in pids(stdout) {
             assert!(test_kill_process(pid).is_err(), "{id} is still running: {stdout}");
         }
@@ -64,26 +68,26 @@ fn pids(stdout: &str) -> Vec<(String, Pid)> {
 #[track_caller]
 fn labeled_value(stdout: &str, heading: &str, name: &str) -> String {
     let section = stdout.split_once(heading).unwrap_or_else(|| panic!("no {heading:?} in {stdout}")).1;
-    let start = format!("   {name} ");
-    let mut lines = section.lines().skip_while(|line| !line.starts_with(&start));
+    let prefix = format!("   {name} ");
+    let mut lines = section.lines().skip_while(|line| !line.starts_with(&prefix));
     let first = lines.next().unwrap_or_else(|| panic!("no {name:?} after {heading:?} in {stdout}"));
-    let mut fact = first[start.len()..].trim().to_owned();
+    let mut value = first[prefix.len()..].trim().to_owned();
     // Append indented continuation lines.
     for line in lines.take_while(|line| line.starts_with(&" ".repeat(15))) {
-        fact.push(' ');
-        fact.push_str(line.trim());
+        value.push(' ');
+        value.push_str(line.trim());
     }
-    fact
+    value
 }
 
 /// Parses the number at the start of a string.
 #[track_caller]
-fn number(text: &str) -> usize {
+fn leading_number(text: &str) -> usize {
     text.split_whitespace().next().unwrap().replace(',', "").parse().unwrap_or_else(|_| panic!("{text:?}"))
 }
 
 /// Counts the rows that match the demo's query from the date `from` on, except those of the `excluded` dates.
-fn rows(dataset_dir: &Path, from: &str, excluded: &[&str]) -> usize {
+fn count_matching_rows(dataset_dir: &Path, from: &str, excluded: &[&str]) -> usize {
     let predicate = |row: &[String]| {
         let date = row[UTC][..10].replace('-', "");
         let value = concentration(row);
@@ -103,21 +107,21 @@ fn demo_output_matches_data_and_suggested_commands_work() {
     let stdout = output.stdout_text();
     let [dir] = &dirs.leftovers()[..] else { panic!("expected one kept directory: {stdout}") };
     // From here on, a test failure also stops the six nodes.
-    let kept = KeptDemo { dir };
+    let kept_demo = KeptDemo { dir };
     assert_eq!(output.stderr, "", "{stdout}");
     assert!(!stdout.contains('\x1b'), "no colour in a pipe");
-    let wide = stdout.lines().filter(|line| line.chars().count() > 80).collect::<Vec<_>>();
+    let long_lines = stdout.lines().filter(|line| line.chars().count() > 80).collect::<Vec<_>>();
     // Only lines with this test's temporary paths may be longer.
-    assert!(wide.iter().all(|line| line.contains("overlay-demo-")), "{wide:?}");
+    assert!(long_lines.iter().all(|line| line.contains("overlay-demo-")), "{long_lines:?}");
     assert!(stdout.lines().count() <= 190, "{} lines", stdout.lines().count());
 
     let dataset_dir = dir.join("demo");
     let from = stdout.split_once("--from ").unwrap().1.split_whitespace().next().unwrap();
-    let complete = rows(&dataset_dir, from, &[]);
-    assert!(complete > 1000, "{complete} rows are too few for a useful demo");
-    assert_eq!(number(&labeled_value(&stdout, "Run a range query", "result")), complete);
+    let expected_rows = count_matching_rows(&dataset_dir, from, &[]);
+    assert!(expected_rows > 1000, "{expected_rows} rows are too few for a useful demo");
+    assert_eq!(leading_number(&labeled_value(&stdout, "Run a range query", "result")), expected_rows);
     let chunks = labeled_value(&stdout, "Run a range query", "chunks");
-    assert!(number(&chunks.replace(',', " ")) > 1, "{chunks}");
+    assert!(leading_number(&chunks.replace(',', " ")) > 1, "{chunks}");
     assert!(stdout.contains("A → B ") && stdout.contains("A → E"), "{stdout}");
 
     // The lost dates are those stored only on the killed nodes, and the killed processes are those in the table.
@@ -130,9 +134,12 @@ fn demo_output_matches_data_and_suggested_commands_work() {
         let pid = pids(&stdout).into_iter().find(|(id, _)| id == victim).unwrap().1;
         assert!(stdout.contains(&format!("$ kill -9 {}  # node {victim}\n", pid.as_raw_nonzero())), "{stdout}");
     }
-    let killed = stdout.split_once("  # node ").unwrap().1.lines().next().unwrap();
-    let serves = |node: &str, step, label| labeled_value(&stdout, step, label).contains(&format!("→ {node}  "));
-    assert!(serves(killed, "Kill a worker", "before") && !serves(killed, "Kill a worker", "after"), "{stdout}");
+    let killed_node = stdout.split_once("  # node ").unwrap().1.lines().next().unwrap();
+    let is_on_route = |node: &str, step, label| labeled_value(&stdout, step, label).contains(&format!("→ {node}  "));
+    assert!(
+        is_on_route(killed_node, "Kill a worker", "before") && !is_on_route(killed_node, "Kill a worker", "after"),
+        "{stdout}"
+    );
     assert!(labeled_value(&stdout, "Run a SQL query", "plan").starts_with("each node aggregated"), "{stdout}");
     assert_eq!(labeled_value(&stdout, "Kill a second worker", "exit code"), "1");
     assert!(labeled_value(&stdout, "Kill a second worker", "rows.csv").starts_with("not created"));
@@ -147,24 +154,24 @@ fn demo_output_matches_data_and_suggested_commands_work() {
             .split_once("exit code")
             .unwrap()
             .0;
-        let named: Vec<&str> =
+        let listed_dates: Vec<&str> =
             section.split_whitespace().filter(|word| word.len() == 8 && word.starts_with("2020")).collect();
-        assert_eq!(named, lost_dates, "{section}");
+        assert_eq!(listed_dates, lost_dates, "{section}");
     }
     assert_eq!(labeled_value(&stdout, "Accept a partial result", "exit code"), "3");
     assert_eq!(
-        number(&labeled_value(&stdout, "Accept a partial result", "rows.csv")),
-        rows(&dataset_dir, from, &lost_dates)
+        leading_number(&labeled_value(&stdout, "Accept a partial result", "rows.csv")),
+        count_matching_rows(&dataset_dir, from, &lost_dates)
     );
     assert!(labeled_value(&stdout, "Kill the Leader", "resumed").starts_with("on B; "), "{stdout}");
-    let all_days = rows(&dataset_dir, "20200101", &[]);
-    for (heading, complete) in [
-        ("Kill a worker", complete),
-        ("Wait for repair", complete),
-        ("Kill the Leader", all_days),
-        ("Restart the", complete),
+    let all_days_rows = count_matching_rows(&dataset_dir, "20200101", &[]);
+    for (heading, expected_count) in [
+        ("Kill a worker", expected_rows),
+        ("Wait for repair", expected_rows),
+        ("Kill the Leader", all_days_rows),
+        ("Restart the", expected_rows),
     ] {
-        assert_eq!(number(&labeled_value(&stdout, heading, "verified")), complete, "{heading}");
+        assert_eq!(leading_number(&labeled_value(&stdout, heading, "verified")), expected_count, "{heading}");
     }
 
     // The commands printed at the end work verbatim.
@@ -179,22 +186,22 @@ fn demo_output_matches_data_and_suggested_commands_work() {
     assert_eq!(commands.len(), 6, "{suggestions}");
     let run_shell = |line: &str| {
         let mut shell = Command::new("sh");
-        shell.args(["-c", line]).current_dir(dirs.current.path()).stdin(Stdio::null());
+        shell.args(["-c", line]).current_dir(dirs.working_dir.path()).stdin(Stdio::null());
         let output = Process::start(&mut shell, line.to_owned()).wait();
         output.assert_exit(0, &[]);
         output.stdout_text()
     };
-    assert_eq!(run_shell(commands[0]).lines().count(), 1 + complete);
+    assert_eq!(run_shell(commands[0]).lines().count(), 1 + expected_rows);
     let total = csv_text::select(&dataset_dir, |_| true).len();
     assert_eq!(run_shell(commands[1]).trim(), format!("readings\n{total}"));
     assert!(run_shell(commands[2]).contains("; complete"));
-    assert_eq!(kept.running(), ["A", "B", "C", "D", "E", "F"]);
-    assert!(serves(commands[3].rsplit('-').next().unwrap(), "Restart the", "routes"), "{stdout}");
+    assert_eq!(kept_demo.running(), ["A", "B", "C", "D", "E", "F"]);
+    assert!(is_on_route(commands[3].rsplit('-').next().unwrap(), "Restart the", "routes"), "{stdout}");
     assert!(run_shell(commands[3]).contains("cut the link between"));
     let down = run_shell(commands[4]);
     assert_eq!(down.lines().filter(|line| line.ends_with(" stopped")).count(), 6, "{down}");
-    assert_eq!(kept.running(), [""; 0]);
-    drop(kept);
+    assert_eq!(kept_demo.running(), [""; 0]);
+    drop(kept_demo);
     run_shell(commands[5]);
     assert_eq!(dirs.leftovers(), [""; 0].map(PathBuf::from));
 
@@ -202,12 +209,12 @@ fn demo_output_matches_data_and_suggested_commands_work() {
     let dirs = DemoDirs::new();
     let output = dirs.start(&["--step"]).wait();
     output.assert_exit(0, &[]);
-    let again = output.stdout_text();
-    assert_eq!(number(&labeled_value(&again, "Run a range query", "result")), complete);
-    assert_eq!(labeled_value(&again, "Clean up", "stopped"), "A B C D E F");
-    assert_eq!(again.matches("Press Enter").count(), 1, "{again}");
-    assert_eq!(pids(&again).len(), 6, "{again}");
-    dirs.check_nothing_left(&again);
+    let second_stdout = output.stdout_text();
+    assert_eq!(leading_number(&labeled_value(&second_stdout, "Run a range query", "result")), expected_rows);
+    assert_eq!(labeled_value(&second_stdout, "Clean up", "stopped"), "A B C D E F");
+    assert_eq!(second_stdout.matches("Press Enter").count(), 1, "{second_stdout}");
+    assert_eq!(pids(&second_stdout).len(), 6, "{second_stdout}");
+    dirs.check_nothing_left(&second_stdout);
 }
 
 /// The directory of a demo run with `--keep`. Dropping it stops the nodes.
@@ -257,21 +264,21 @@ fn nodes_of_killed_demo_exit_on_their_own() {
     demo.wait();
     // The directory remains, because the killed demo could not remove it.
     let [dir] = &dirs.leftovers()[..] else { panic!("{:?}", dirs.leftovers()) };
-    let left = KeptDemo { dir };
-    eventually("the nodes exit", || left.running().is_empty().then_some(()));
+    let orphaned_demo = KeptDemo { dir };
+    eventually("the nodes exit", || orphaned_demo.running().is_empty().then_some(()));
 }
 
 #[test]
 fn demo_reports_dead_node_and_cleans_up() {
     let dirs = DemoDirs::new();
     let demo = dirs.start(&[]);
-    let d = eventually("the table of processes", || {
+    let node_d = eventually("the table of processes", || {
         let rows = pids(&demo.stdout_text());
         assert!(!demo.has_exited(), "{}", demo.stdout_text());
         (rows.len() == 6).then(|| rows[3].clone())
     });
-    assert_eq!(d.0, "D");
-    kill_process(d.1, Signal::KILL).unwrap();
+    assert_eq!(node_d.0, "D");
+    kill_process(node_d.1, Signal::KILL).unwrap();
     let output = demo.wait();
     output.assert_exit(1, &["D exited unexpectedly"]);
     dirs.check_nothing_left(&output.stdout_text());
@@ -288,7 +295,7 @@ fn demo_cleans_up_after_closed_pipe_or_failed_start() {
     dirs.check_nothing_left("");
 
     let mut command = dirs.command(&["demo"]);
-    let output = Process::start(command.env("TMPDIR", dirs.current.path().join("none")), "demo".to_owned()).wait();
+    let output = Process::start(command.env("TMPDIR", dirs.working_dir.path().join("none")), "demo".to_owned()).wait();
     output.assert_exit(1, &["cannot create a temporary directory"]);
     for arguments in [["--days", "5"], ["--days", "47"], ["--seed", "x"]] {
         dirs.start(&arguments).wait().assert_exit(2, &[arguments[1]]);

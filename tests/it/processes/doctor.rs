@@ -10,12 +10,12 @@ use crate::support::program::{TestSandbox, eventually, free_port};
 /// Runs `overlay doctor` and checks its exit code. For each finding, some line must start with the level and contain
 /// every fragment; fragments are separated by ` … `.
 #[track_caller]
-fn check(sandbox: &TestSandbox, code: i32, findings: &[(&str, &str)]) -> String {
+fn check_doctor(sandbox: &TestSandbox, code: i32, findings: &[(&str, &str)]) -> String {
     let report = sandbox.run_expecting(&["doctor"], code, &[]);
     for (level, patterns) in findings {
         let found = report.lines().any(|line| {
             let line = line.trim_start();
-            line.starts_with(level) && patterns.split(" … ").all(|word| line.contains(word))
+            line.starts_with(level) && patterns.split(" … ").all(|fragment| line.contains(fragment))
         });
         assert!(found, "no line {level:?} {patterns:?} in\n{report}");
     }
@@ -25,7 +25,7 @@ fn check(sandbox: &TestSandbox, code: i32, findings: &[(&str, &str)]) -> String 
 #[test]
 fn healthy_cluster_has_no_findings() {
     let sandbox = TestSandbox::with_data("one_host.json");
-    let before = check(
+    let stopped_report = check_doctor(
         &sandbox,
         0,
         &[
@@ -37,11 +37,11 @@ fn healthy_cluster_has_no_findings() {
             ("ok", "state_dir state is writable … free"),
         ],
     );
-    assert!(before.ends_with(" 0 warnings, 0 problems\n"), "{before}");
+    assert!(stopped_report.ends_with(" 0 warnings, 0 problems\n"), "{stopped_report}");
     assert!(!sandbox.path("state").exists(), "doctor must not create files");
 
     let up = sandbox.up(&[]);
-    let report = check(
+    let report = check_doctor(
         &sandbox,
         0,
         &[
@@ -61,25 +61,29 @@ fn healthy_cluster_has_no_findings() {
 
     sandbox.kill("F");
     eventually("the loss of F is detected", || (sandbox.run(&["status"]).code == Some(1)).then_some(()));
-    check(&sandbox, 1, &[("problem", "no live replica for … last stored on F"), ("ok", "one end is not running: E–F")]);
+    check_doctor(
+        &sandbox,
+        1,
+        &[("problem", "no live replica for … last stored on F"), ("ok", "one end is not running: E–F")],
+    );
     up.terminate().assert_exit(1, &[]);
 }
 
 #[test]
 fn invalid_configuration_is_the_only_finding() {
     let sandbox = TestSandbox::with_config("one_host.json", |config| config["processes"]["C"]["team"] = json!("gren"));
-    let report = check(&sandbox, 1, &[("problem", "processes.C.team"), ("hint:", "green")]);
+    let report = check_doctor(&sandbox, 1, &[("problem", "processes.C.team"), ("hint:", "green")]);
     assert!(report.ends_with("0 ok, 0 warnings, 1 problem\n"), "{report}");
     fs::write(sandbox.path("overlay.json"), "{").unwrap();
-    check(&sandbox, 1, &[("problem", "overlay.json:1:")]);
+    check_doctor(&sandbox, 1, &[("problem", "overlay.json:1:")]);
     fs::remove_file(sandbox.path("overlay.json")).unwrap();
-    check(&sandbox, 1, &[("problem", "overlay.json"), ("hint:", "--config")]);
+    check_doctor(&sandbox, 1, &[("problem", "overlay.json"), ("hint:", "--config")]);
     // 192.0.2.0/24 is reserved for documentation, so no host has this address.
     let sandbox = TestSandbox::with_config("embedded.json", |config| {
         config["processes"]["A"]["host"] = json!("192.0.2.1");
         config["processes"]["A"]["port"] = json!(60051);
     });
-    check(&sandbox, 1, &[("problem", "no process is configured with an address of this host: A (192.0.2.1)")]);
+    check_doctor(&sandbox, 1, &[("problem", "no process is configured with an address of this host: A (192.0.2.1)")]);
 }
 
 #[test]
@@ -88,10 +92,10 @@ fn detects_port_in_use() {
     let port = listener.local_addr().unwrap().port();
     let sandbox =
         TestSandbox::with_data_and_config("embedded.json", |config| config["processes"]["A"]["port"] = json!(port));
-    let taken = format!("A: 127.0.0.1:{port} is in use by another program");
-    check(&sandbox, 1, &[("problem", &taken), ("hint:", "ss -ltnp")]);
+    let port_in_use_finding = format!("A: 127.0.0.1:{port} is in use by another program");
+    check_doctor(&sandbox, 1, &[("problem", &port_in_use_finding), ("hint:", "ss -ltnp")]);
     drop(listener);
-    check(&sandbox, 0, &[("ok", &format!("A: 127.0.0.1:{port} is free; A is not running"))]);
+    check_doctor(&sandbox, 0, &[("ok", &format!("A: 127.0.0.1:{port} is free; A is not running"))]);
 }
 
 #[test]
@@ -104,9 +108,9 @@ fn detects_configuration_mismatch_by_key() {
     let mut config: Value = serde_json::from_slice(&fs::read(sandbox.path("overlay.json")).unwrap()).unwrap();
     config["replicas"] = json!("all");
     config["dataset"]["table"] = json!("readings");
-    let before = fs::read(sandbox.path("overlay.json")).unwrap();
+    let original_config = fs::read(sandbox.path("overlay.json")).unwrap();
     sandbox.configure(&config);
-    check(
+    check_doctor(
         &sandbox,
         1,
         &[
@@ -120,8 +124,8 @@ fn detects_configuration_mismatch_by_key() {
         1,
         &["A is already running, with a different or older configuration", "overlay down"],
     );
-    fs::write(sandbox.path("overlay.json"), before).unwrap();
-    check(&sandbox, 0, &[("ok", "A is running at")]);
+    fs::write(sandbox.path("overlay.json"), original_config).unwrap();
+    check_doctor(&sandbox, 0, &[("ok", "A is running at")]);
     // Running nodes can still be stopped after the file has changed.
     sandbox.configure(&config);
     assert!(sandbox.run_expecting(&["down"], 0, &[]).contains("A stopped"));
@@ -144,31 +148,32 @@ fn detects_one_way_link() {
         }
     });
     // B's host has an older address of A.
-    let before = free_port();
+    let stale_port = free_port();
     let mut config: Value = serde_json::from_slice(&fs::read(sandbox.path("overlay.json")).unwrap()).unwrap();
-    let shared = config.clone();
-    config["processes"]["A"]["port"] = json!(before);
+    let correct_config = config.clone();
+    config["processes"]["A"]["port"] = json!(stale_port);
     fs::write(sandbox.path("of-b.json"), config.to_string()).unwrap();
     let a = sandbox.start(&["node", "--id", "A"]);
     let b = sandbox.start(&["node", "--id", "B", "--config", "of-b.json"]);
     for node in [&a, &b] {
         eventually("the node is serving", || node.stderr_text().contains("serves at").then_some(()));
     }
-    let wrong = format!("one-way link: B dials A at 127.0.0.1:{before}, but its address is 127.0.0.1:{}", ports[0]);
-    check(&sandbox, 1, &[("problem", &wrong), ("hint:", "copy the same configuration file to the host of B")]);
+    let finding =
+        format!("one-way link: B dials A at 127.0.0.1:{stale_port}, but its address is 127.0.0.1:{}", ports[0]);
+    check_doctor(&sandbox, 1, &[("problem", &finding), ("hint:", "copy the same configuration file to the host of B")]);
     b.terminate().assert_exit(0, &[]);
     let b = sandbox.start(&["node", "--id", "B"]);
     sandbox.wait_until_ready();
-    check(&sandbox, 0, &[("ok", "up in both directions: A–B")]);
+    check_doctor(&sandbox, 0, &[("ok", "up in both directions: A–B")]);
 
     // The doctor's own configuration has an outdated address.
     config["processes"]["A"]["port"] = json!(ports[0]);
-    config["processes"]["B"]["port"] = json!(before);
+    config["processes"]["B"]["port"] = json!(stale_port);
     sandbox.configure(&config);
-    let wrong =
-        format!("B is running at 127.0.0.1:{}, but this configuration expects it at 127.0.0.1:{before}", ports[1]);
-    check(&sandbox, 1, &[("problem", &wrong), ("hint:", "the same host and port for processes.B")]);
-    sandbox.configure(&shared);
+    let finding =
+        format!("B is running at 127.0.0.1:{}, but this configuration expects it at 127.0.0.1:{stale_port}", ports[1]);
+    check_doctor(&sandbox, 1, &[("problem", &finding), ("hint:", "the same host and port for processes.B")]);
+    sandbox.configure(&correct_config);
     for node in [b, a] {
         node.terminate().assert_exit(0, &[]);
     }
@@ -178,13 +183,14 @@ fn detects_one_way_link() {
 fn detects_corrupt_stale_and_missing_data() {
     let sandbox = TestSandbox::with_data("one_host.json");
     let parquet = fs::read_dir(sandbox.path("cache")).unwrap().map(|entry| entry.unwrap().path());
-    let mut parquet: Vec<_> = parquet.filter(|path| path.extension().is_some_and(|end| end == "parquet")).collect();
+    let mut parquet: Vec<_> =
+        parquet.filter(|path| path.extension().is_some_and(|extension| extension == "parquet")).collect();
     parquet.sort();
     let intact = fs::read(&parquet[0]).unwrap();
     let mut corrupt = intact.clone();
     corrupt[intact.len() / 2] ^= 1;
     fs::write(&parquet[0], &corrupt).unwrap();
-    check(
+    check_doctor(
         &sandbox,
         1,
         &[
@@ -193,14 +199,14 @@ fn detects_corrupt_stale_and_missing_data() {
         ],
     );
     fs::remove_file(&parquet[0]).unwrap();
-    check(&sandbox, 1, &[("problem", "green: the cache is corrupt for 20200810")]);
+    check_doctor(&sandbox, 1, &[("problem", "green: the cache is corrupt for 20200810")]);
     fs::write(&parquet[0], intact).unwrap();
-    check(&sandbox, 0, &[]);
+    check_doctor(&sandbox, 0, &[]);
 
     let csv = sandbox.dataset_dir().join("data/20200822/20200822-05.csv");
     let text = fs::read(&csv).unwrap();
     fs::write(&csv, &text[..text.len() / 2]).unwrap();
-    check(
+    check_doctor(
         &sandbox,
         1,
         &[
@@ -209,7 +215,7 @@ fn detects_corrupt_stale_and_missing_data() {
         ],
     );
     fs::remove_dir_all(sandbox.path("cache")).unwrap();
-    check(
+    check_doctor(
         &sandbox,
         0,
         &[
@@ -223,9 +229,13 @@ fn detects_corrupt_stale_and_missing_data() {
             fs::remove_dir_all(day.path()).unwrap();
         }
     }
-    check(&sandbox, 0, &[("warning", "pink: none of its days is on this host, so D E F will have no data")]);
+    check_doctor(&sandbox, 0, &[("warning", "pink: none of its days is on this host, so D E F will have no data")]);
     fs::remove_dir_all(sandbox.dataset_dir()).unwrap();
-    check(&sandbox, 1, &[("problem", "green: B C will not start: the dataset directory data-set does not exist")]);
+    check_doctor(
+        &sandbox,
+        1,
+        &[("problem", "green: B C will not start: the dataset directory data-set does not exist")],
+    );
 }
 
 #[test]
@@ -234,7 +244,7 @@ fn detects_insufficient_memory_and_unwritable_state() {
         config["limits"]["data_bytes_max"] = json!(1000);
         config["state_dir"] = json!("overlay.json/state");
     });
-    check(
+    check_doctor(
         &sandbox,
         1,
         &[
@@ -248,5 +258,5 @@ fn detects_insufficient_memory_and_unwritable_state() {
     // Without a cache there is nothing to read the rest from.
     fs::remove_dir_all(sandbox.path("cache")).unwrap();
     let finding = "green: … of memory (data nodes: 2); data_bytes_max is 1000 B per node: not enough";
-    check(&sandbox, 1, &[("problem", finding)]);
+    check_doctor(&sandbox, 1, &[("problem", finding)]);
 }

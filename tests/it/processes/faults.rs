@@ -10,8 +10,8 @@ use crate::support::program::{TestSandbox, eventually};
 
 /// Returns the dates that a node stores, according to `overlay partitions`.
 fn stored_dates(sandbox: &TestSandbox, id: &str) -> Vec<String> {
-    let listed = sandbox.run_expecting(&["partitions", "--format", "csv"], 0, &[]);
-    let rows = listed.lines().skip(1).map(csv_text::cells).filter(|cells| cells[5] == id);
+    let listing = sandbox.run_expecting(&["partitions", "--format", "csv"], 0, &[]);
+    let rows = listing.lines().skip(1).map(csv_text::cells).filter(|cells| cells[5] == id);
     rows.map(|cells| cells[0].clone()).collect()
 }
 
@@ -59,9 +59,9 @@ fn killed_node_is_reported_with_route_and_dates_and_rejoins() {
         "all except F's partitions",
     );
     // Pruned partitions are not requested, so their dead node does not matter.
-    let others = sandbox.run_expecting(&["query", "--to", "20200820"], 0, &["11 answered, 5 pruned"]);
-    let green = csv_text::select(&sandbox.dataset_dir(), |row| &row[UTC][..10] <= "2020-08-20");
-    assert_same(&csv_text::parse_result(&others), &green, "the other team is complete");
+    let green_output = sandbox.run_expecting(&["query", "--to", "20200820"], 0, &["11 answered, 5 pruned"]);
+    let green_rows = csv_text::select(&sandbox.dataset_dir(), |row| &row[UTC][..10] <= "2020-08-20");
+    assert_same(&csv_text::parse_result(&green_output), &green_rows, "the other team is complete");
 
     let node = sandbox.start(&["node", "--id", "F"]);
     sandbox.wait_until_ready();
@@ -102,31 +102,32 @@ fn interrupted_result_does_not_appear_complete() {
     sandbox.signal("F", Signal::CONT);
 
     // Only whole chunks are delivered, so some rows that arrived in time may not be printed. Printed rows are counted.
-    let printed = csv.stdout_text().lines().count() - 1;
-    assert!((1..=rows_except(&sandbox, &dates).len()).contains(&printed), "{printed}");
-    let last = |rows: usize| Some(format!("incomplete: {rows} rows were printed"));
-    for broken in [&json, &csv, &arrow] {
-        broken.assert_exit(1, &["query deadline exceeded", "F (route A → E → F)"]);
+    let printed_rows = csv.stdout_text().lines().count() - 1;
+    assert!((1..=rows_except(&sandbox, &dates).len()).contains(&printed_rows), "{printed_rows}");
+    let incomplete_notice = |rows: usize| Some(format!("incomplete: {rows} rows were printed"));
+    for truncated in [&json, &csv, &arrow] {
+        truncated.assert_exit(1, &["query deadline exceeded", "F (route A → E → F)"]);
     }
-    assert_eq!(csv.stderr.lines().last().map(str::to_owned), last(printed));
+    assert_eq!(csv.stderr.lines().last().map(str::to_owned), incomplete_notice(printed_rows));
     assert_eq!(
         json.stderr.lines().last().map(str::to_owned),
-        last(json.stdout_text().matches("{\"latitude\"").count())
+        incomplete_notice(json.stdout_text().matches("{\"latitude\"").count())
     );
     assert!(arrow.stderr.lines().last().is_some_and(|line| line.starts_with("incomplete: ")));
     assert!(json.stdout.starts_with(b"[{") && !json.stdout_text().trim_end().ends_with(']'), "{json}");
     assert!(!arrow.stdout.ends_with(&[255, 255, 255, 255, 0, 0, 0, 0]), "no end-of-stream marker");
     // Nothing was printed, so this is a timeout and not an incomplete result.
-    for none in [&table, &file] {
-        none.assert_exit(124, &["F (route A → E → F)", "hint: increase the timeout with --timeout"]);
-        assert_eq!(none.stdout_text(), "");
+    for timed_out in [&table, &file] {
+        timed_out.assert_exit(124, &["F (route A → E → F)", "hint: increase the timeout with --timeout"]);
+        assert_eq!(timed_out.stdout_text(), "");
     }
     assert!(!sandbox.path("answer.csv").exists());
     partial.assert_exit(3, &["PARTIAL", "F"]);
     // On a busy machine other nodes may also miss the deadline; each is reported.
-    let named = partial.stderr.lines().filter(|line| line.starts_with("missing: "));
-    let missing: Vec<String> =
-        named.flat_map(|line| line.rsplit(": ").next().unwrap_or_default().split(' ').map(str::to_owned)).collect();
+    let missing_lines = partial.stderr.lines().filter(|line| line.starts_with("missing: "));
+    let missing: Vec<String> = missing_lines
+        .flat_map(|line| line.rsplit(": ").next().unwrap_or_default().split(' ').map(str::to_owned))
+        .collect();
     assert!(dates.iter().all(|date| missing.contains(date)), "{partial}");
     assert_same(
         &csv_text::parse_result(&partial.stdout_text()),
@@ -160,14 +161,14 @@ fn an_interrupt_cancels_on_the_servers() {
         (metrics["active_requests"] == 0 && metrics["results"] == 0).then_some(())
     });
     let query = sandbox.start(&["query", "--timeout", "60", "-o", "answer.csv"]);
-    let partial_file = || {
+    let partial_file_exists = || {
         let mut files = std::fs::read_dir(sandbox.path("")).unwrap().map(|file| file.unwrap().file_name());
         files.any(|name| name.to_string_lossy().starts_with("answer.csv")).then_some(())
     };
-    eventually("the output file is created", partial_file);
+    eventually("the output file is created", partial_file_exists);
     query.signal(Signal::INT);
     query.wait().assert_exit(130, &["interrupted: cancelling query"]);
-    assert_eq!(partial_file(), None, "the partial file is removed");
+    assert_eq!(partial_file_exists(), None, "the partial file is removed");
     sandbox.signal("F", Signal::CONT);
 }
 
@@ -199,9 +200,9 @@ fn full_queue_rejects_with_exit_code_5() {
     });
     let _up = sandbox.up(&[]);
     sandbox.signal("F", Signal::STOP);
-    let running = sandbox.start(&["query", "--timeout", "60"]);
-    eventually("the first rows", || (running.stdout_text().len() > 10_000).then_some(()));
-    let waiting = sandbox.start(&["query", "--timeout", "60", "--format", "json"]);
+    let running_query = sandbox.start(&["query", "--timeout", "60"]);
+    eventually("the first rows", || (running_query.stdout_text().len() > 10_000).then_some(()));
+    let queued_query = sandbox.start(&["query", "--timeout", "60", "--format", "json"]);
     let metric = |name: &str| {
         let metrics: serde_json::Value =
             serde_json::from_str(&sandbox.run_expecting(&["metrics", "--format", "json"], 0, &[])).unwrap();
@@ -215,7 +216,7 @@ fn full_queue_rejects_with_exit_code_5() {
     assert!(metric("queries_refused") >= 1);
     sandbox.signal("F", Signal::CONT);
     // F may have been paused long enough to be marked down; then both queries fail.
-    for query in [running, waiting] {
+    for query in [running_query, queued_query] {
         let output = query.wait();
         assert!(matches!(output.code, Some(0 | 1)), "{output}");
     }

@@ -10,7 +10,7 @@ use crate::support::program::{Process, TestSandbox, project_dir};
 
 /// Runs a command in a subdirectory of the sandbox, without `OVERLAY_CONFIG`, and returns its standard output.
 #[track_caller]
-fn check_in(sandbox: &TestSandbox, directory: &str, arguments: &[&str], code: i32, patterns: &[&str]) -> String {
+fn run_in_dir(sandbox: &TestSandbox, directory: &str, arguments: &[&str], code: i32, patterns: &[&str]) -> String {
     fs::create_dir_all(sandbox.path(directory)).unwrap();
     let mut command = sandbox.command(arguments);
     command.current_dir(sandbox.path(directory)).env_remove("OVERLAY_CONFIG").stdin(Stdio::null());
@@ -34,38 +34,42 @@ fn up_without_configuration_starts_a_node_that_keeps_its_data() {
     fs::remove_file(sandbox.path("overlay.json")).unwrap();
     sandbox.generate();
     let _stop = StopOnDrop(&sandbox);
-    let check = |arguments: &[&str], code, patterns: &[&str]| check_in(&sandbox, "a/b", arguments, code, patterns);
-    check(&["status"], 2, &["overlay up"]);
-    check(&["doctor"], 2, &["overlay up"]);
-    let stdout = check_in(&sandbox, "", &["up", "--detach"], 0, &[]);
+    let run_in_subdir =
+        |arguments: &[&str], code, patterns: &[&str]| run_in_dir(&sandbox, "a/b", arguments, code, patterns);
+    run_in_subdir(&["status"], 2, &["overlay up"]);
+    run_in_subdir(&["doctor"], 2, &["overlay up"]);
+    let stdout = run_in_dir(&sandbox, "", &["up", "--detach"], 0, &[]);
     assert!(stdout.contains("127.0.0.1:") && stdout.contains("overlay dataset add"), "{stdout}");
-    check(&["up"], 1, &["overlay down"]);
+    run_in_subdir(&["up"], 1, &["overlay down"]);
 
     let mut add = sandbox.command(&["dataset", "add", "fire", "data-set"]);
     let added = Process::start(add.env_remove("OVERLAY_CONFIG"), "dataset add".to_owned()).wait();
     added.assert_exit(0, &[]);
     assert!(!added.stderr.contains("other node"), "{}", added.stderr);
-    let rows = |arguments: &[&str]| check(arguments, 0, &[]).lines().count() - 1;
-    let all = rows(&["query", "--table", "fire"]);
-    assert!(all > 0);
-    check(&["query", "--local"], 2, &["omit --local"]);
-    assert_eq!((rows(&["query"]), rows(&["get", "--prefix", ""])), (all, all));
-    assert_eq!(check(&["sql", "SHOW TABLES"], 0, &[]), "table_name\nfire\n");
-    check(&["sql", "SELECT count(*) FROM observations"], 2, &["fire"]);
-    check(&["dataset", "add", "smoke", "../../data-set"], 0, &[]);
-    check(&["query"], 2, &["fire, smoke", "--table"]);
-    check(&["dataset", "add", "observations", "../../data-set"], 0, &[]);
-    assert_eq!((rows(&["query"]), rows(&["sql", "SELECT utc FROM observations"])), (all, all));
-    check(&["down"], 0, &[]);
-    check(&["logs", "N1"], 0, &[]);
+    let count_rows = |arguments: &[&str]| run_in_subdir(arguments, 0, &[]).lines().count() - 1;
+    let total_rows = count_rows(&["query", "--table", "fire"]);
+    assert!(total_rows > 0);
+    run_in_subdir(&["query", "--local"], 2, &["omit --local"]);
+    assert_eq!((count_rows(&["query"]), count_rows(&["get", "--prefix", ""])), (total_rows, total_rows));
+    assert_eq!(run_in_subdir(&["sql", "SHOW TABLES"], 0, &[]), "table_name\nfire\n");
+    run_in_subdir(&["sql", "SELECT count(*) FROM observations"], 2, &["fire"]);
+    run_in_subdir(&["dataset", "add", "smoke", "../../data-set"], 0, &[]);
+    run_in_subdir(&["query"], 2, &["fire, smoke", "--table"]);
+    run_in_subdir(&["dataset", "add", "observations", "../../data-set"], 0, &[]);
+    assert_eq!(
+        (count_rows(&["query"]), count_rows(&["sql", "SELECT utc FROM observations"])),
+        (total_rows, total_rows)
+    );
+    run_in_subdir(&["down"], 0, &[]);
+    run_in_subdir(&["logs", "N1"], 0, &[]);
 
     let config: Value = serde_json::from_slice(&fs::read(sandbox.path(".overlay/overlay.json")).unwrap()).unwrap();
-    // If this fails, another program has taken the port, which has the same effect.
-    let _taken = TcpListener::bind(format!("127.0.0.1:{}", config["processes"]["N1"]["port"]));
-    check(&["query"], 4, &["overlay up"]);
-    check(&["up", "--detach"], 0, &[]);
-    check(&["status", "--wait", "60"], 0, &[]);
-    assert_eq!(rows(&["query"]), all);
+    // Occupies the node's port. If binding fails, another program already occupies it, which has the same effect.
+    let _port_blocker = TcpListener::bind(format!("127.0.0.1:{}", config["processes"]["N1"]["port"]));
+    run_in_subdir(&["query"], 4, &["overlay up"]);
+    run_in_subdir(&["up", "--detach"], 0, &[]);
+    run_in_subdir(&["status", "--wait", "60"], 0, &[]);
+    assert_eq!(count_rows(&["query"]), total_rows);
     assert_eq!(fs::read_dir(sandbox.path("a/b")).unwrap().count(), 0);
 }
 
@@ -78,13 +82,13 @@ fn shipped_configuration_is_found_from_a_subdirectory() {
         fs::create_dir(sandbox.path(directory)).unwrap();
     }
     fs::rename(sandbox.dataset_dir(), sandbox.path("datasets/2020-fire")).unwrap();
-    let shipped = fs::read_to_string(project_dir().join("configs/embedded.json")).unwrap();
-    let mut config: Value = serde_json::from_str(&shipped).unwrap();
+    let shipped_config = fs::read_to_string(project_dir().join("configs/embedded.json")).unwrap();
+    let mut config: Value = serde_json::from_str(&shipped_config).unwrap();
     config["processes"]["A"]["port"] = json!(0);
     fs::write(sandbox.path("configs/one_host.json"), config.to_string()).unwrap();
     let _stop = StopOnDrop(&sandbox);
-    assert!(!check_in(&sandbox, "a", &["up", "--detach"], 0, &[]).contains("--config"));
-    check_in(&sandbox, "", &["query", "--limit", "1"], 0, &["1 row"]);
+    assert!(!run_in_dir(&sandbox, "a", &["up", "--detach"], 0, &[]).contains("--config"));
+    run_in_dir(&sandbox, "", &["query", "--limit", "1"], 0, &["1 row"]);
     assert!(sandbox.path(".overlay/nodes/A").exists() && sandbox.path("logs/A.log").exists());
     assert_eq!(fs::read_dir(sandbox.path("a")).unwrap().count(), 0);
 }
@@ -98,9 +102,9 @@ fn paths_relative_to_the_working_directory_keep_their_state() {
         fs::copy(sandbox.path("overlay.json"), sandbox.path(name)).unwrap();
     }
     sandbox.run_expecting(&["--config", "configs/old.json", "query", "--limit", "1"], 0, &["1 row"]);
-    check_in(&sandbox, "a", &["--config", "../configs/one_host.json", "query", "--limit", "1"], 0, &["1 row"]);
-    let checked = sandbox.run_expecting(&["config", "check", "configs/old.json"], 0, &[]);
-    assert!(checked.contains("warning: paths are resolved against the working directory"), "{checked}");
+    run_in_dir(&sandbox, "a", &["--config", "../configs/one_host.json", "query", "--limit", "1"], 0, &["1 row"]);
+    let check_output = sandbox.run_expecting(&["config", "check", "configs/old.json"], 0, &[]);
+    assert!(check_output.contains("warning: paths are resolved against the working directory"), "{check_output}");
 }
 
 #[test]
@@ -121,7 +125,7 @@ fn up_fails_when_running_nodes_have_another_configuration() {
     sandbox.run_expecting(&["down", "--only", "F"], 0, &[]);
     sandbox.edit_config(|config| config["teams"]["pink"]["to"] = json!("20201231"));
     sandbox.run_expecting(&["up", "--only", "F", "--detach"], 1, &["teams.pink", "overlay down"]);
-    assert!(!sandbox.running().contains(&"F".to_owned()));
+    assert!(!sandbox.running_nodes().contains(&"F".to_owned()));
 }
 
 #[test]
@@ -129,7 +133,7 @@ fn short_help_has_examples_and_omits_rare_options() {
     let sandbox = TestSandbox::new("embedded.json");
     let listing = sandbox.run_expecting(&["--help"], 0, &[]);
     assert!(listing.contains("\nQuery:\n  query ") && listing.contains("Examples:"), "{listing}");
-    let [short, long] = ["-h", "--help"].map(|flag| sandbox.run_expecting(&["sql", flag], 0, &[]));
-    assert!(short.contains("Examples:") && !short.contains("--encoding"), "{short}");
-    assert!(long.contains("Examples:") && long.contains("--encoding"), "{long}");
+    let [short_help, long_help] = ["-h", "--help"].map(|flag| sandbox.run_expecting(&["sql", flag], 0, &[]));
+    assert!(short_help.contains("Examples:") && !short_help.contains("--encoding"), "{short_help}");
+    assert!(long_help.contains("Examples:") && long_help.contains("--encoding"), "{long_help}");
 }

@@ -28,7 +28,7 @@ async fn worker_killed_mid_result_is_an_error_for_every_client() {
         for format in ["csv", "json", "jsonl", "arrow"] {
             let mut stream = connect(address, &get(&format!("/api/v1/query?format={format}"))).await;
             let mut received = vec![0; 1 << 16];
-            let bytes = stream.read(&mut received).await.expect("the first bytes");
+            let bytes = stream.read(&mut received).await.expect("the response starts");
             received.truncate(bytes);
             responses.push((format, stream, received));
         }
@@ -39,9 +39,9 @@ async fn worker_killed_mid_result_is_an_error_for_every_client() {
     for address in &addresses {
         let mut driver: FlightSqlServiceClient<_> = flight_sql::connect(address).await;
         let info = driver.execute("SELECT * FROM observations".to_owned(), None).await.expect("the query starts");
-        let ticket = info.endpoint[0].ticket.clone().expect("a ticket");
-        let mut rows = driver.do_get(ticket).await.expect("rows");
-        assert!(rows.try_next().await.expect("the first rows").is_some());
+        let ticket = info.endpoint[0].ticket.clone().expect("the endpoint has a ticket");
+        let mut rows = driver.do_get(ticket).await.expect("the stream opens");
+        assert!(rows.try_next().await.expect("the first batch arrives").is_some());
         streams.push(rows);
     }
 
@@ -53,8 +53,8 @@ async fn worker_killed_mid_result_is_an_error_for_every_client() {
             "{format}: a response of {} bytes appears complete",
             reply.body.len()
         );
-        let end: &[u8] = b"\"status\":\"ready\"";
-        assert!(!reply.body.windows(end.len()).any(|part| part == end), "{format}");
+        let success_marker: &[u8] = b"\"status\":\"ready\"";
+        assert!(!reply.body.windows(success_marker.len()).any(|window| window == success_marker), "{format}");
     }
     let reply = read_response(parquet, Vec::new()).await;
     assert!(reply.status == 503 && reply.text().contains("MISSING_PARTITIONS"), "Parquet: {}", reply.status);

@@ -16,7 +16,7 @@ const SHUTDOWN_MAX: Duration = Duration::from_secs(25);
 const SQL: &str = "SELECT parameter, count(*) AS readings FROM observations GROUP BY parameter ORDER BY parameter";
 
 /// Returns the value of an environment variable, or `default`.
-fn setting(name: &str, default: &str) -> String {
+fn env_or_default(name: &str, default: &str) -> String {
     std::env::var(name).unwrap_or_else(|_| default.to_owned())
 }
 
@@ -52,13 +52,13 @@ impl Expectation {
 
     fn run_query(&self, sandbox: &TestSandbox, client: usize, round: usize) -> Outcome {
         let (file, start) = (format!("answer-{client}.csv"), Instant::now());
-        let is_file = round.is_multiple_of(2);
-        let output = match is_file {
+        let writes_file = round.is_multiple_of(2);
+        let output = match writes_file {
             true => sandbox.run(&["query", "PM2.5", "5", "35", "--timeout", "30", "-o", &file]),
             false => sandbox.run(&["sql", SQL, "--timeout", "30", "--format", "csv"]),
         };
         let elapsed = start.elapsed();
-        let is_correct = || match is_file {
+        let is_correct = || match writes_file {
             true => {
                 let result = std::fs::read_to_string(sandbox.path(&file)).expect("the output file exists");
                 csv_text::parse_result(&result) == self.rows
@@ -82,13 +82,14 @@ fn report(label: &str, outcomes: &[&Outcome]) -> BTreeMap<&'static str, usize> {
     }
     let mut durations: Vec<Duration> = outcomes.iter().map(|outcome| outcome.elapsed).collect();
     durations.sort();
-    let at = |percent: usize| durations.get((durations.len() * percent / 100).min(durations.len().saturating_sub(1)));
+    let percentile =
+        |percent: usize| durations.get((durations.len() * percent / 100).min(durations.len().saturating_sub(1)));
     println!(
         "{} queries {label}: {counts:?}; median {:?}, p99 {:?}, longest {:?}",
         durations.len(),
-        at(50),
-        at(99),
-        at(100)
+        percentile(50),
+        percentile(99),
+        percentile(100)
     );
     counts
 }
@@ -98,10 +99,10 @@ fn report(label: &str, outcomes: &[&Outcome]) -> BTreeMap<&'static str, usize> {
 #[test]
 #[ignore = "takes minutes"]
 fn killed_one_after_the_other() {
-    let kills: usize = setting("OVERLAY_KILLS", "25").parse().expect("a number");
-    let killed: Vec<String> = setting("OVERLAY_KILLED", "B,C,D,E,F").split(',').map(str::to_owned).collect();
-    let clients: usize = setting("OVERLAY_CLIENTS", "4").parse().expect("a number");
-    let is_graceful = setting("OVERLAY_SIGNAL", "KILL") == "TERM";
+    let kills: usize = env_or_default("OVERLAY_KILLS", "25").parse().expect("a number");
+    let victims: Vec<String> = env_or_default("OVERLAY_KILLED", "B,C,D,E,F").split(',').map(str::to_owned).collect();
+    let clients: usize = env_or_default("OVERLAY_CLIENTS", "4").parse().expect("a number");
+    let is_graceful = env_or_default("OVERLAY_SIGNAL", "KILL") == "TERM";
     let sandbox = TestSandbox::with_data_and_config("one_host.json", |config| {
         config["replicas"] = json!(2);
         config["repair_after_s"] = json!(1);
@@ -110,26 +111,26 @@ fn killed_one_after_the_other() {
     let mut nodes: BTreeMap<String, Process> =
         ["A", "B", "C", "D", "E", "F"].map(|id| (id.to_owned(), sandbox.start(&["node", "--id", id]))).into();
     sandbox.wait_until_ready();
-    let is_over = AtomicBool::new(false);
+    let is_finished = AtomicBool::new(false);
     let mut rng = fastrand::Rng::with_seed(1);
     let mut killed_at = Vec::new();
     let outcomes: Vec<Outcome> = std::thread::scope(|scope| {
         let threads: Vec<_> = (0..clients)
             .map(|client| {
-                let (sandbox, expected, is_over) = (&sandbox, &expected, &is_over);
+                let (sandbox, expected, is_finished) = (&sandbox, &expected, &is_finished);
                 scope.spawn(move || {
-                    let rounds = (0..).take_while(|_| !is_over.load(Ordering::Relaxed));
+                    let rounds = (0..).take_while(|_| !is_finished.load(Ordering::Relaxed));
                     rounds.map(|round| expected.run_query(sandbox, client, round)).collect::<Vec<_>>()
                 })
             })
             .collect();
         // The sleeps define when a node is killed and for how long it is down. They are not used for synchronization.
         for round in 0..kills {
-            let ids = killed[round % killed.len()].split('+').map(str::to_owned);
+            let ids = victims[round % victims.len()].split('+').map(str::to_owned);
             std::thread::sleep(Duration::from_millis(rng.u64(500..3_000)));
             killed_at.push(Instant::now());
             for id in ids.clone() {
-                let node = nodes.remove(&id).expect("it is running");
+                let node = nodes.remove(&id).expect("the node is running");
                 if is_graceful {
                     let output = node.terminate();
                     assert!(output.code == Some(0) && killed_at[round].elapsed() < SHUTDOWN_MAX, "{output}");
@@ -142,13 +143,13 @@ fn killed_one_after_the_other() {
             // With two replicas, only one node may be down at a time.
             eventually("the node is back", || (sandbox.run(&["status"]).code == Some(0)).then_some(()));
         }
-        is_over.store(true, Ordering::Relaxed);
+        is_finished.store(true, Ordering::Relaxed);
         threads.into_iter().flat_map(|client| client.join().expect("the task does not panic")).collect()
     });
     for outcome in outcomes.iter().filter(|outcome| outcome.kind != "right") {
         println!("{}: {}", outcome.kind, outcome.stderr.trim());
     }
-    println!("{kills} times {} {}", if is_graceful { "stopped" } else { "killed" }, killed.join(" "));
+    println!("{kills} times {} {}", if is_graceful { "stopped" } else { "killed" }, victims.join(" "));
     let overlaps_kill =
         |outcome: &&Outcome| killed_at.iter().any(|at| (outcome.start..outcome.start + outcome.elapsed).contains(at));
     report("running during a kill", &outcomes.iter().filter(overlaps_kill).collect::<Vec<_>>());

@@ -10,20 +10,21 @@ use crate::support::program::{ProcessOutput, TestSandbox, eventually};
 const WORKERS: [&str; 5] = ["B", "C", "D", "E", "F"];
 
 /// Returns how many times each worker has loaded its partitions.
-fn loads(sandbox: &TestSandbox) -> Vec<usize> {
-    let logs = WORKERS.map(|id| fs::read_to_string(sandbox.path(&format!("logs/{id}.log"))).expect("a log"));
+fn load_counts(sandbox: &TestSandbox) -> Vec<usize> {
+    let logs = WORKERS
+        .map(|id| fs::read_to_string(sandbox.path(&format!("logs/{id}.log"))).expect("the log file is readable"));
     logs.iter().map(|log| log.lines().filter(|line| line.contains(" ready partitions=")).count()).collect()
 }
 
 /// Checks a failed query. If rows were printed, the exit code is 1 and the last line of stderr counts them; otherwise
 /// it is 1 or 4.
-fn check_interrupted(output: &ProcessOutput, printed: usize) {
-    let last = output.stderr.lines().last().unwrap_or_default();
-    match printed {
+fn check_interrupted(output: &ProcessOutput, printed_rows: usize) {
+    let last_line = output.stderr.lines().last().unwrap_or_default();
+    match printed_rows {
         0 => assert!(matches!(output.code, Some(1 | 4)), "{output}"),
         rows => {
             assert_eq!(output.code, Some(1), "{output}");
-            assert_eq!(last, format!("incomplete: {rows} rows were printed"), "{output}");
+            assert_eq!(last_line, format!("incomplete: {rows} rows were printed"), "{output}");
         }
     }
     assert!(output.stderr.contains("error: "), "{output}");
@@ -34,8 +35,8 @@ fn killed_leader_causes_resume_or_error_and_restarts_correctly() {
     let sandbox = TestSandbox::with_data("one_host.json");
     let up = sandbox.up(&[]);
     let expected = csv_text::select(&sandbox.dataset_dir(), |_| true);
-    let listed = sandbox.run_expecting(&["partitions", "--format", "csv"], 0, &[]);
-    let (pids, loaded) = (WORKERS.map(|id| sandbox.pid(id)), loads(&sandbox));
+    let initial_placement = sandbox.run_expecting(&["partitions", "--format", "csv"], 0, &[]);
+    let (pids, initial_load_counts) = (WORKERS.map(|id| sandbox.pid(id)), load_counts(&sandbox));
 
     sandbox.signal("F", Signal::STOP);
     let csv = sandbox.start(&["query", "--format", "csv", "--timeout", "60"]);
@@ -57,8 +58,8 @@ fn killed_leader_causes_resume_or_error_and_restarts_correctly() {
     let result = fs::read_to_string(sandbox.path("answer.csv")).expect("the output file exists");
     assert_same(&csv_text::parse_result(&result), &expected, "a file resumed on another Leader");
     // The Leader stays down, so its successor serves the query.
-    let next = sandbox.run_expecting(&["query", "--format", "csv"], 0, &[]);
-    assert_same(&csv_text::parse_result(&next), &expected, "the successor's result");
+    let successor_output = sandbox.run_expecting(&["query", "--format", "csv"], 0, &[]);
+    assert_same(&csv_text::parse_result(&successor_output), &expected, "the successor's result");
     sandbox.run_expecting(&["status"], 1, &[]);
     let status: serde_json::Value =
         serde_json::from_str(&sandbox.run_expecting(&["status", "--format", "json"], 1, &[])).unwrap();
@@ -67,16 +68,16 @@ fn killed_leader_causes_resume_or_error_and_restarts_correctly() {
     let leader = sandbox.start(&["node", "--id", "A"]);
     eventually("A serves", || leader.stderr_text().contains("A serves at").then_some(()));
     // Query immediately after the start, without waiting for the cluster.
-    let first = sandbox.run_expecting(&["query", "--format", "csv"], 0, &[]);
-    assert_same(&csv_text::parse_result(&first), &expected, "the first result of the restarted Leader");
+    let restarted_output = sandbox.run_expecting(&["query", "--format", "csv"], 0, &[]);
+    assert_same(&csv_text::parse_result(&restarted_output), &expected, "the first result of the restarted Leader");
     sandbox.wait_until_ready();
     assert_eq!(
         sandbox.run_expecting(&["partitions", "--format", "csv"], 0, &[]),
-        listed,
+        initial_placement,
         "placement and replicas are unchanged"
     );
     assert_eq!(WORKERS.map(|id| sandbox.pid(id)), pids, "no other node was restarted");
-    assert_eq!(loads(&sandbox), loaded, "no node reloaded its partitions");
+    assert_eq!(load_counts(&sandbox), initial_load_counts, "no node reloaded its partitions");
     assert_eq!(leader.terminate().code, Some(0));
     up.terminate().assert_exit(1, &["A exited unexpectedly"]);
 }

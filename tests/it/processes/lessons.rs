@@ -11,9 +11,9 @@ use crate::support::program::{TestSandbox, eventually};
 fn state(sandbox: &TestSandbox, id: &str) -> String {
     let status: Value =
         serde_json::from_str(&sandbox.run(&["status", "--format", "json"]).stdout_text()).expect("JSON");
-    let members = status["members"].as_array().expect("members");
-    let member = members.iter().find(|member| member["process_id"] == id).expect("a member");
-    member["state"].as_str().expect("a state").to_owned()
+    let members = status["members"].as_array().expect("the status lists members");
+    let member = members.iter().find(|member| member["process_id"] == id).expect("the node is a member");
+    member["state"].as_str().expect("the member has a state").to_owned()
 }
 
 #[test]
@@ -38,21 +38,21 @@ fn injected_faults_are_reported_and_healed() {
     assert!(sandbox.run(&["doctor"]).stdout_text().contains("injected faults: A-B cut"));
 
     let delay = Duration::from_millis(400);
-    let quick = sandbox.run(&["query", "--limit", "1", "--from", "20200821"]).elapsed;
+    let baseline_latency = sandbox.run(&["query", "--limit", "1", "--from", "20200821"]).elapsed;
     assert!(sandbox.run_expecting(&["slow", "E", "400ms"], 0, &[]).contains("delayed by 400 ms"));
     eventually("E is slow", || {
         // The pink team's partitions are now reached through E.
-        let slow = sandbox.run(&["query", "PM2.5", "--from", "20200821", "--format", "csv"]);
-        slow.assert_exit(0, &[]);
-        (slow.elapsed >= delay).then_some(())
+        let slow_output = sandbox.run(&["query", "PM2.5", "--from", "20200821", "--format", "csv"]);
+        slow_output.assert_exit(0, &[]);
+        (slow_output.elapsed >= delay).then_some(())
     });
-    assert!(quick < delay, "{quick:?}");
+    assert!(baseline_latency < delay, "{baseline_latency:?}");
 
     sandbox.run_expecting(&["pause", "C"], 0, &[]);
     eventually("C is no longer ready", || (state(&sandbox, "C") != "ready").then_some(()));
     check_complete("C is paused");
-    let healed = sandbox.run_expecting(&["heal"], 0, &[]);
-    assert!(healed.contains("removed faults: A-B cut, C paused, E delayed by 400 ms"), "{healed}");
+    let heal_output = sandbox.run_expecting(&["heal"], 0, &[]);
+    assert!(heal_output.contains("removed faults: A-B cut, C paused, E delayed by 400 ms"), "{heal_output}");
     sandbox.wait_until_ready();
     assert!(!sandbox.run_expecting(&["peers"], 0, &[]).contains("injected faults"));
 
@@ -88,6 +88,8 @@ fn injected_faults_are_reported_and_healed() {
     sandbox.run_expecting(&["down"], 0, &[]);
     up.wait();
 
-    sandbox.edit_config(|config| drop(config.as_object_mut().expect("an object").remove("lessons")));
+    sandbox.edit_config(|config| {
+        drop(config.as_object_mut().expect("the configuration is a JSON object").remove("lessons"))
+    });
     sandbox.run_expecting(&["kill", "A"], 2, &["fault injection is disabled"]);
 }

@@ -13,7 +13,7 @@ use serde_json::{Value, json};
 use crate::support::csv_text;
 use crate::support::program::{Process, TestSandbox, eventually};
 
-const SIX: [&str; 6] = ["A", "B", "C", "D", "E", "F"];
+const NODE_IDS: [&str; 6] = ["A", "B", "C", "D", "E", "F"];
 
 #[test]
 fn up_exits_after_down() {
@@ -27,11 +27,11 @@ fn up_exits_after_down() {
 #[test]
 fn notifies_service_manager() {
     let sandbox = TestSandbox::with_data("embedded.json");
-    let socket = UnixDatagram::bind(sandbox.path("notify")).expect("a socket");
-    socket.set_read_timeout(Some(Duration::from_secs(60))).expect("set");
+    let socket = UnixDatagram::bind(sandbox.path("notify")).expect("the socket can be bound");
+    socket.set_read_timeout(Some(Duration::from_secs(60))).expect("the read timeout can be set");
     let mut command = sandbox.command(&["node", "--id", "A"]);
     command.env("NOTIFY_SOCKET", sandbox.path("notify")).stdout(Stdio::null()).stderr(Stdio::null());
-    let mut node = command.spawn().expect("started");
+    let mut node = command.spawn().expect("the node starts");
     let receive = || {
         let mut buffer = [0; 256];
         let length = socket.recv(&mut buffer).expect("a notification arrives in time");
@@ -41,7 +41,7 @@ fn notifies_service_manager() {
     assert!(ready.starts_with("READY=1\nSTATUS=serves at "), "{ready}");
     sandbox.signal("A", Signal::TERM);
     assert_eq!(receive(), "STOPPING=1");
-    assert!(node.wait().expect("ended").success());
+    assert!(node.wait().expect("the node exits").success());
 }
 
 #[test]
@@ -58,14 +58,14 @@ fn up_lists_its_nodes_and_stops_them_gracefully() {
     let mut lines = stdout.lines();
     let header: Vec<&str> = lines.next().unwrap().split_whitespace().collect();
     assert_eq!(header, ["id", "role", "team", "address", "state", "rows", "pid"]);
-    for id in SIX {
+    for id in NODE_IDS {
         let cells: Vec<&str> = lines.next().unwrap().split_whitespace().collect();
         assert_eq!((cells[0], cells[4], cells[6]), (id, "ready", sandbox.pid(id).to_string().as_str()), "{stdout}");
     }
     for step in ["overlay --config overlay.json query", "overlay --config overlay.json status", "stop:  Ctrl-C"] {
         assert!(stdout.contains(step), "{step}: {stdout}");
     }
-    assert_eq!(sandbox.running(), SIX);
+    assert_eq!(sandbox.running_nodes(), NODE_IDS);
 
     let status = sandbox.run_expecting(&["status"], 0, &[]);
     assert!(status.contains("rows in 16 partitions; complete"), "{status}");
@@ -75,7 +75,7 @@ fn up_lists_its_nodes_and_stops_them_gracefully() {
     assert_eq!(stored_rows, total as u64);
 
     let partitions = sandbox.run_expecting(&["partitions", "--format", "csv"], 0, &[]);
-    let listed: BTreeMap<String, usize> = partitions
+    let listed_rows: BTreeMap<String, usize> = partitions
         .lines()
         .skip(1)
         .map(csv_text::cells)
@@ -88,13 +88,13 @@ fn up_lists_its_nodes_and_stops_them_gracefully() {
         })
         .map(|cells| (cells[0].clone(), cells[3].parse().unwrap()))
         .collect();
-    assert_eq!(listed, rows);
+    assert_eq!(listed_rows, rows);
 
     let metrics = sandbox.run_expecting(&["metrics", "--all", "--format", "csv"], 0, &[]);
     let ids: Vec<String> = metrics.lines().map(|line| csv_text::cells(line)[0].clone()).collect();
     assert_eq!(ids, ["process_id", "A", "B", "C", "D", "E", "F"]);
-    let changed = sandbox.run_expecting(&["control", "fairness", "weighted"], 0, &[]);
-    assert_eq!(changed, "fairness_strategy weighted (was fair_queue), until the Leader restarts\n");
+    let control_output = sandbox.run_expecting(&["control", "fairness", "weighted"], 0, &[]);
+    assert_eq!(control_output, "fairness_strategy weighted (was fair_queue), until the Leader restarts\n");
     sandbox.run(&["control", "fairness", "unfair"]).assert_exit(2, &["unknown fairness strategy", "fair_queue"]);
     sandbox.run_expecting(&["query", "PM2.5", "5", "35", "--as", "pink", "-o", "pink.csv"], 0, &[]);
     let check = sandbox.run_expecting(&["check"], 0, &[]);
@@ -119,8 +119,12 @@ fn up_lists_its_nodes_and_stops_them_gracefully() {
     }
     let metrics_a: Value =
         serde_json::from_str(&sandbox.run_expecting(&["metrics", "A", "--format", "json"], 0, &[])).unwrap();
-    for (name, times) in [("plan_cache_entries", 1), ("plan_cache_hits", 2), ("plan_cache_misses", 1)] {
-        assert_eq!(metrics_a[name], json!(times), "{name}, after running a statement three times: {metrics_a}");
+    for (name, expected_count) in [("plan_cache_entries", 1), ("plan_cache_hits", 2), ("plan_cache_misses", 1)] {
+        assert_eq!(
+            metrics_a[name],
+            json!(expected_count),
+            "{name}, after running a statement three times: {metrics_a}"
+        );
     }
     assert!(metrics_a["bytes_per_s"].as_f64().unwrap() > 0.0, "A has just sent a result: {metrics_a}");
     assert_eq!(metrics_a["peers"].as_array().unwrap().len(), 2, "{metrics_a}");
@@ -138,10 +142,10 @@ fn up_lists_its_nodes_and_stops_them_gracefully() {
         1,
         &["another process with id C is running on this host", &sandbox.pid("C").to_string()],
     );
-    assert_eq!(sandbox.running(), SIX, "the rejected commands stopped no node");
+    assert_eq!(sandbox.running_nodes(), NODE_IDS, "the rejected commands stopped no node");
 
     up.terminate().assert_exit(0, &["stopping; waiting"]);
-    assert_eq!(sandbox.running(), [""; 0]);
+    assert_eq!(sandbox.running_nodes(), [""; 0]);
     sandbox.run_expecting(&["status"], 4, &["the address of A is unknown", "overlay up"]);
 }
 
@@ -151,14 +155,14 @@ fn sighup_stops_up_and_its_nodes() {
     let up = sandbox.up(&[]);
     up.signal(Signal::HUP);
     up.wait().assert_exit(0, &["stopping; waiting"]);
-    assert_eq!(sandbox.running(), [""; 0]);
+    assert_eq!(sandbox.running_nodes(), [""; 0]);
 }
 
 #[test]
 #[cfg(target_os = "linux")]
 fn up_survives_ignored_sighup() {
     let sandbox = TestSandbox::with_data("embedded.json");
-    let mut command = sandbox.command_after("trap '' HUP", &["up"]);
+    let mut command = sandbox.command_with_prelude("trap '' HUP", &["up"]);
     let up = Process::start(command.stdin(Stdio::null()), "up without a terminal".to_owned());
     eventually("up is ready", || up.stdout_text().contains("\nstop: ").then_some(()));
     sandbox.wait_until_ready();
@@ -171,21 +175,21 @@ fn up_survives_ignored_sighup() {
 #[test]
 fn down_stops_detached_nodes() {
     let sandbox = TestSandbox::with_data("five_process.json");
-    let shown = sandbox.run_expecting(&["up", "--detach"], 0, &[]);
-    assert!(shown.contains("overlay --config overlay.json down"), "{shown}");
-    assert_eq!(sandbox.running().len(), 5);
+    let up_output = sandbox.run_expecting(&["up", "--detach"], 0, &[]);
+    assert!(up_output.contains("overlay --config overlay.json down"), "{up_output}");
+    assert_eq!(sandbox.running_nodes().len(), 5);
     sandbox.run_expecting(&["status", "--wait", "60"], 0, &[]);
     assert_eq!(sandbox.run_expecting(&["down", "--only", "E"], 0, &[]), "E stopped\n");
-    assert_eq!(sandbox.running(), ["A", "B", "C", "D"]);
+    assert_eq!(sandbox.running_nodes(), ["A", "B", "C", "D"]);
     eventually("the Leader detects the loss of E", || (sandbox.run(&["status"]).code == Some(1)).then_some(()));
     let stdout = sandbox.run_expecting(&["down"], 0, &[]);
     assert_eq!(stdout.lines().filter(|line| line.ends_with(" stopped")).count(), 4, "{stdout}");
-    assert_eq!(sandbox.running(), [""; 0]);
+    assert_eq!(sandbox.running_nodes(), [""; 0]);
     assert_eq!(sandbox.run_expecting(&["down"], 0, &[]), "no nodes were running\n");
 }
 
 #[test]
-fn only_starts_named_nodes_and_reports_missing_leader() {
+fn only_flag_starts_named_nodes_and_reports_missing_leader() {
     let sandbox = TestSandbox::with_data("one_host.json");
     for command in ["up", "down"] {
         sandbox.run_expecting(&[command, "--only", "A,G"], 2, &["no process \"G\"", "A, B, C, D, E, F"]);
@@ -196,7 +200,7 @@ fn only_starts_named_nodes_and_reports_missing_leader() {
     let up = sandbox.start(&["up", "--only", "C,C"]);
     let stdout = eventually("the table", || Some(up.stdout_text()).filter(|text| text.contains("\nstop: ")));
     assert!(stdout.contains("the Leader, A on 127.0.0.1, is not running yet"), "{stdout}");
-    assert_eq!(sandbox.running(), ["C"]);
+    assert_eq!(sandbox.running_nodes(), ["C"]);
     up.terminate().assert_exit(0, &[]);
 }
 
@@ -208,15 +212,15 @@ fn does_not_manage_nodes_of_other_hosts() {
         config["processes"]["F"]["port"] = json!(60056);
     });
     for command in ["up", "down"] {
-        let there = format!("on 192.0.2.1, run `overlay {command} --only F`");
+        let remote_hint = format!("on 192.0.2.1, run `overlay {command} --only F`");
         sandbox.run_expecting(
             &[command, "--only", "C,F"],
             2,
-            &["F is configured to run on 192.0.2.1, not on this host", &there],
+            &["F is configured to run on 192.0.2.1, not on this host", &remote_hint],
         );
     }
     sandbox.run_expecting(&["logs", "F"], 4, &["cannot reach F on 192.0.2.1", "overlay doctor"]);
-    assert_eq!(sandbox.running(), [""; 0]);
+    assert_eq!(sandbox.running_nodes(), [""; 0]);
     assert_eq!(sandbox.run_expecting(&["down"], 0, &[]), "no nodes were running\n");
 }
 
@@ -229,7 +233,7 @@ fn node_exits_cleanly_on_signal() {
         sandbox.run_expecting(&["query", "CO", "--quiet"], 0, &[]);
         node.signal(signal);
         node.wait().assert_exit(0, &["A serves at 127.0.0.1:"]);
-        assert_eq!(sandbox.running(), [""; 0]);
+        assert_eq!(sandbox.running_nodes(), [""; 0]);
     }
 }
 
@@ -242,8 +246,8 @@ fn csv_files_give_same_results_without_cache() {
     let result = csv_text::parse_result(&sandbox.run_expecting(&["query"], 0, &[]));
     csv_text::assert_same(&result, &expected, "six nodes without a cache");
     let partitions = sandbox.run_expecting(&["partitions", "--format", "csv"], 0, &[]);
-    let counted = partitions.lines().skip(1).map(|line| csv_text::cells(line)[3].parse::<usize>().unwrap());
-    assert_eq!(counted.sum::<usize>(), expected.len(), "parsed rows are counted");
+    let row_counts = partitions.lines().skip(1).map(|line| csv_text::cells(line)[3].parse::<usize>().unwrap());
+    assert_eq!(row_counts.sum::<usize>(), expected.len(), "parsed rows are counted");
     let local = sandbox.run_expecting(&["query", "--local"], 0, &["no cache in cache: parsing the CSV files"]);
     csv_text::assert_same(&csv_text::parse_result(&local), &expected, "--local without a cache");
     up.terminate().assert_exit(0, &[]);
@@ -259,15 +263,15 @@ fn stale_cache_is_rejected_with_file_name() {
     let line = text.lines().next().unwrap().replace("2020-08-22T05:00\",\"", "2020-08-22T05:00\",\"X");
     text.push_str(&line);
     std::fs::write(&file, text).unwrap();
-    let stale = "the cache is not up to date: data/20200822/20200822-05.csv";
-    sandbox.run_expecting(&["node", "--id", "F"], 1, &[stale, "hint: run overlay-ingest"]);
-    sandbox.run_expecting(&["query", "--local"], 1, &[stale, "hint: run overlay-ingest"]);
-    sandbox.run_expecting(&["up"], 1, &["exited during startup", stale]);
-    assert_eq!(sandbox.running(), [""; 0], "the other nodes are stopped too");
+    let stale_error = "the cache is not up to date: data/20200822/20200822-05.csv";
+    sandbox.run_expecting(&["node", "--id", "F"], 1, &[stale_error, "hint: run overlay-ingest"]);
+    sandbox.run_expecting(&["query", "--local"], 1, &[stale_error, "hint: run overlay-ingest"]);
+    sandbox.run_expecting(&["up"], 1, &["exited during startup", stale_error]);
+    assert_eq!(sandbox.running_nodes(), [""; 0], "the other nodes are stopped too");
     // The other team's dates are up to date.
-    let green = sandbox.start(&["node", "--id", "C"]);
-    eventually("C serves", || green.stderr_text().contains("C serves at").then_some(()));
-    green.terminate().assert_exit(0, &[]);
+    let green_node = sandbox.start(&["node", "--id", "C"]);
+    eventually("C serves", || green_node.stderr_text().contains("C serves at").then_some(()));
+    green_node.terminate().assert_exit(0, &[]);
     sandbox.ingest();
     let up = sandbox.up(&[]);
     assert_eq!(

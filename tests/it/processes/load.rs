@@ -6,41 +6,45 @@ use serde_json::{Value, json};
 use crate::support::program::{Process, TestSandbox, eventually};
 
 /// Creates a sandbox for one node that stores all partitions.
-fn embedded() -> TestSandbox {
+fn embedded_sandbox() -> TestSandbox {
     TestSandbox::with_data("embedded.json")
 }
 
 /// Returns the Leader's address.
-fn address(sandbox: &TestSandbox) -> String {
+fn leader_address(sandbox: &TestSandbox) -> String {
     let status: Value = serde_json::from_str(&sandbox.run_expecting(&["status", "--format", "json"], 0, &[])).unwrap();
     status["members"][0]["address"].as_str().unwrap().to_owned()
 }
 
 #[test]
 fn bench_counts_and_verifies_every_request() {
-    let sandbox = embedded();
+    let sandbox = embedded_sandbox();
     let _up = sandbox.up(&[]);
     let bench = |arguments: &[&str], code| {
-        let all = [&["bench", "--json", "--warm-up", "0.1"], arguments].concat();
-        let report: Value = serde_json::from_str(&sandbox.run_expecting(&all, code, &["report: logs/bench-"])).unwrap();
+        let full_arguments = [&["bench", "--json", "--warm-up", "0.1"], arguments].concat();
+        let report: Value =
+            serde_json::from_str(&sandbox.run_expecting(&full_arguments, code, &["report: logs/bench-"])).unwrap();
         report
     };
     let rows =
         sandbox.run_expecting(&["query", "PM2.5", "5", "35", "--format", "csv"], 0, &[]).lines().count() as u64 - 1;
 
-    let closed =
+    let closed_loop_report =
         bench(&["--requests", "20", "--concurrency", "4", "--query", "PM2.5 5 35", "--raw", "requests.csv"], 0);
-    let stats = &closed["figures"]["all"];
+    let stats = &closed_loop_report["figures"]["all"];
     assert_eq!((&stats["total"], &stats["ok"], &stats["records"]), (&json!(20), &json!(20), &json!(20 * rows)));
-    assert_eq!(closed["settings"]["queries and their rows"]["PM2.5 5 35"], rows);
-    assert_eq!(closed["nodes"]["A"]["fairness_strategy"], "fair_queue");
-    let raw = std::fs::read_to_string(sandbox.path("requests.csv")).unwrap();
-    assert_eq!(raw.lines().filter(|line| line.ends_with(",ok")).count(), 20, "{raw}");
+    assert_eq!(closed_loop_report["settings"]["queries and their rows"]["PM2.5 5 35"], rows);
+    assert_eq!(closed_loop_report["nodes"]["A"]["fairness_strategy"], "fair_queue");
+    let raw_csv = std::fs::read_to_string(sandbox.path("requests.csv")).unwrap();
+    assert_eq!(raw_csv.lines().filter(|line| line.ends_with(",ok")).count(), 20, "{raw_csv}");
 
-    let wrong = bench(&["--requests", "5", "--expect", &(rows + 1).to_string(), "--query", "PM2.5 5 35"], 1);
-    assert_eq!((&wrong["figures"]["all"]["wrong"], &wrong["figures"]["all"]["ok"]), (&json!(5), &json!(0)));
+    let mismatch_report = bench(&["--requests", "5", "--expect", &(rows + 1).to_string(), "--query", "PM2.5 5 35"], 1);
+    assert_eq!(
+        (&mismatch_report["figures"]["all"]["wrong"], &mismatch_report["figures"]["all"]["ok"]),
+        (&json!(5), &json!(0))
+    );
 
-    let open = bench(
+    let open_loop_report = bench(
         &[
             "--rate",
             "60",
@@ -57,12 +61,12 @@ fn bench_counts_and_verifies_every_request() {
         ],
         0,
     );
-    let stats = &open["figures"]["all"];
+    let stats = &open_loop_report["figures"]["all"];
     assert!(stats["total"].as_u64().unwrap() > 20, "{stats}");
     assert_eq!((&stats["ok"], &stats["wrong"]), (&stats["total"], &json!(0)));
-    let queries = open["figures"]["queries"].as_object().unwrap();
-    let each: u64 = queries.values().map(|query| query["total"].as_u64().unwrap()).sum();
-    assert_eq!((queries.len(), json!(each)), (2, stats["total"].clone()));
+    let queries = open_loop_report["figures"]["queries"].as_object().unwrap();
+    let per_query_total: u64 = queries.values().map(|query| query["total"].as_u64().unwrap()).sum();
+    assert_eq!((queries.len(), json!(per_query_total)), (2, stats["total"].clone()));
     assert_eq!(queries["no2 --limit 7"]["records"], json!(7 * queries["no2 --limit 7"]["ok"].as_u64().unwrap()));
 
     let mut reports: Vec<_> = std::fs::read_dir(sandbox.path("logs"))
@@ -72,8 +76,8 @@ fn bench_counts_and_verifies_every_request() {
         .collect();
     reports.sort();
     assert_eq!(reports.len(), 3);
-    let compared = sandbox.run_expecting(&["bench", "compare", &reports[0], &reports[2]], 0, &[]);
-    assert!(compared.contains("figures.all.p99_ms"), "{compared}");
+    let comparison = sandbox.run_expecting(&["bench", "compare", &reports[0], &reports[2]], 0, &[]);
+    assert!(comparison.contains("figures.all.p99_ms"), "{comparison}");
     sandbox.run_expecting(
         &["bench", "compare", &reports[0], "requests.csv"],
         2,
@@ -84,12 +88,12 @@ fn bench_counts_and_verifies_every_request() {
 /// Stopping a benchmark early keeps the measurements made so far.
 #[test]
 fn interrupted_bench_writes_report() {
-    let sandbox = embedded();
+    let sandbox = embedded_sandbox();
     let _up = sandbox.up(&[]);
     let arguments = ["bench", "--json", "--rate", "50", "--duration", "600", "--warm-up", "0", "--raw", "requests.csv"];
     let bench = sandbox.start(&[&arguments[..], &["--update-interval", "0.1"]].concat());
-    let has_some = |line: &str| line.contains(" ok, ") && !line.contains(" 0 ok, ");
-    eventually("some requests have ended", || bench.stderr_text().lines().any(has_some).then_some(()));
+    let reports_successes = |line: &str| line.contains(" ok, ") && !line.contains(" 0 ok, ");
+    eventually("some requests have ended", || bench.stderr_text().lines().any(reports_successes).then_some(()));
     bench.signal(Signal::INT);
     let output = bench.wait();
     output.assert_exit(130, &["report: logs/bench-", "interrupted: the report covers only the requests sent so far"]);
@@ -97,8 +101,8 @@ fn interrupted_bench_writes_report() {
     assert_eq!(report["about"]["interrupted"], true);
     let stats = &report["figures"]["all"];
     assert!(stats["ok"].as_u64().unwrap() > 0, "{stats}");
-    let raw = std::fs::read_to_string(sandbox.path("requests.csv")).unwrap();
-    assert_eq!(raw.lines().count() as u64 - 1, stats["total"].as_u64().unwrap());
+    let raw_csv = std::fs::read_to_string(sandbox.path("requests.csv")).unwrap();
+    assert_eq!(raw_csv.lines().count() as u64 - 1, stats["total"].as_u64().unwrap());
 }
 
 #[test]
@@ -119,15 +123,15 @@ fn developer_benchmarks_point_to_overlay_devbench() {
 
 #[test]
 fn system_test_reports_success_failure_and_unreachable_node() {
-    let sandbox = embedded();
+    let sandbox = embedded_sandbox();
     let _up = sandbox.up(&[]);
-    let stdout = sandbox.run_expecting(&["test", &address(&sandbox)], 0, &[]);
+    let stdout = sandbox.run_expecting(&["test", &leader_address(&sandbox)], 0, &[]);
     assert_eq!(stdout.lines().filter(|line| line.starts_with("✓ ")).count(), 6, "{stdout}");
     assert!(
         stdout.contains("fetched individually match the stream") && stdout.ends_with("all tests passed\n"),
         "{stdout}"
     );
-    let stdout = sandbox.run_expecting(&["test", &address(&sandbox), "--as", "nobody"], 1, &[]);
+    let stdout = sandbox.run_expecting(&["test", &leader_address(&sandbox), "--as", "nobody"], 1, &[]);
     assert!(stdout.contains("✗ single request: INVALID_ARGUMENT") && stdout.contains("tests failed"), "{stdout}");
     sandbox.run_expecting(&["test", "127.0.0.1:1"], 4, &["cannot reach a node"]);
 }
@@ -141,8 +145,9 @@ fn rejected_query_retries_until_timeout() {
     };
     let sandbox = TestSandbox::with_data_and_config("embedded.json", limits);
     let _up = sandbox.up(&[]);
-    let endless = "SELECT count(*) FROM observations a, observations b, observations c WHERE a.aqi + b.aqi + c.aqi < 0";
-    let busy: Vec<Process> = (0..2).map(|_| sandbox.start(&["sql", endless])).collect();
+    let endless_query =
+        "SELECT count(*) FROM observations a, observations b, observations c WHERE a.aqi + b.aqi + c.aqi < 0";
+    let blocking_queries: Vec<Process> = (0..2).map(|_| sandbox.start(&["sql", endless_query])).collect();
     eventually("one query runs and one waits", || {
         let metrics: Value =
             serde_json::from_str(&sandbox.run_expecting(&["metrics", "--format", "json"], 0, &[])).unwrap();
@@ -151,7 +156,7 @@ fn rejected_query_retries_until_timeout() {
     sandbox.run_expecting(&["query", "--limit", "1", "--timeout", "3"], 5, &["rejected: ", "retrying in ", "error: "]);
     let retrying = sandbox.start(&["query", "--limit", "1", "--timeout", "60", "--format", "csv"]);
     eventually("the query is rejected", || retrying.stderr_text().contains("retrying in ").then_some(()));
-    drop(busy);
+    drop(blocking_queries);
     let output = retrying.wait();
     output.assert_exit(0, &["1 row in"]);
     assert_eq!(output.stdout_text().lines().count(), 2, "{output}");

@@ -15,29 +15,30 @@ fn shows_and_follows_log_tail() {
     assert_eq!(sandbox.run_expecting(&["logs", "C", "--lines", "1"], 0, &[]).lines().count(), 1);
     assert_eq!(sandbox.run_expecting(&["logs", "C", "--lines", "0"], 0, &[]), "");
     for (id, hint) in [("c", "did you mean C?"), ("X", "A, B, C, D, E")] {
-        sandbox.run_expecting(&["logs", id], 2, &["the configuration has no process", hint]);
+        sandbox.run_expecting(&["logs", id], 2, &["the configuration has no node", hint]);
     }
     sandbox.run_expecting(&["logs", "C", "--lines", "10001"], 2, &["10001"]);
 
-    let interrupted = sandbox.start(&["logs", "C", "-f"]);
-    eventually("earlier lines are shown", || interrupted.stdout_text().contains("serving").then_some(()));
-    interrupted.signal(Signal::INT);
-    interrupted.wait().assert_exit(130, &[]);
+    let c_follower = sandbox.start(&["logs", "C", "-f"]);
+    eventually("earlier lines are shown", || c_follower.stdout_text().contains("serving").then_some(()));
+    c_follower.signal(Signal::INT);
+    c_follower.wait().assert_exit(130, &[]);
 
-    let followed = sandbox.start(&["logs", "E", "--follow", "--lines", "1"]);
-    let killed = sandbox.start(&["logs", "D", "--follow"]);
+    let e_follower = sandbox.start(&["logs", "E", "--follow", "--lines", "1"]);
+    let d_follower = sandbox.start(&["logs", "D", "--follow"]);
     eventually("both are shown", || {
-        (!followed.stdout_text().is_empty() && !killed.stdout_text().is_empty()).then_some(())
+        (!e_follower.stdout_text().is_empty() && !d_follower.stdout_text().is_empty()).then_some(())
     });
     sandbox.kill("D");
-    killed.wait().assert_exit(4, &["lost the connection to D", "overlay logs D"]);
+    d_follower.wait().assert_exit(4, &["lost the connection to D", "overlay logs D"]);
     assert_eq!(sandbox.run_expecting(&["down", "--only", "E"], 0, &[]), "E stopped\n");
-    let output = followed.wait();
+    let output = e_follower.wait();
     output.assert_exit(0, &["E has stopped"]);
     assert!(output.stdout_text().contains("draining"), "lines written while following are shown: {output}");
     up.terminate().assert_exit(1, &[]);
 }
 
+/// The terminal escape sequence and the right-to-left override (U+202E) in the log must be printed escaped.
 #[test]
 fn shows_log_file_of_stopped_node() {
     let sandbox = TestSandbox::new("one_host.json");

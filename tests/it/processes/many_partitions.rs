@@ -12,12 +12,12 @@ use crate::support::program::{TestSandbox, eventually};
 /// The documented limit; see docs/reference/bounds.md.
 const PARTITIONS_MAX: usize = 10_000;
 /// The timeout of one step, for an unoptimized build on a busy machine.
-const STEP_MAX: Duration = Duration::from_secs(900);
+const STEP_TIMEOUT: Duration = Duration::from_secs(900);
 
-/// Writes one row for each of `count` days, beginning `skipped` days after 1990-01-01.
-fn write_days(root: &Path, skipped: usize, count: usize) {
+/// Writes one row for each of `count` days, beginning `offset` days after 1990-01-01.
+fn write_days(root: &Path, offset: usize, count: usize) {
     let days = std::iter::successors("19900101".parse::<Date>().ok(), |date| Some(date.next()));
-    for day in days.skip(skipped).take(count).map(|date| date.to_string()) {
+    for day in days.skip(offset).take(count).map(|date| date.to_string()) {
         let directory = root.join("data").join(&day);
         std::fs::create_dir_all(&directory).unwrap();
         let utc = format!("{}-{}-{}T01:00", &day[..4], &day[4..6], &day[6..]);
@@ -31,8 +31,8 @@ fn write_days(root: &Path, skipped: usize, count: usize) {
 }
 
 /// Configures one team for all dates, with `days` partitions in the configured dataset.
-fn new_sandbox(shipped: &str, days: usize, replicas: u32) -> TestSandbox {
-    let sandbox = TestSandbox::with_config(shipped, |config| {
+fn new_sandbox(config_name: &str, days: usize, replicas: u32) -> TestSandbox {
+    let sandbox = TestSandbox::with_config(config_name, |config| {
         config["teams"] = json!({ "all": { "from": "19900101", "to": "20301231" } });
         for process in config["processes"].as_object_mut().unwrap().values_mut() {
             process["team"] = json!("all");
@@ -59,15 +59,17 @@ fn check_partitions(sandbox: &TestSandbox, table: &str, expected: usize) {
 fn wait_until_replicated(sandbox: &TestSandbox, replicas: usize, dead: &str) {
     let start = Instant::now();
     let is_replicated = |partition: &Value| {
-        partition["holders"].as_array().is_some_and(|all| all.len() == replicas && !all.contains(&json!(dead)))
+        partition["holders"]
+            .as_array()
+            .is_some_and(|replica_nodes| replica_nodes.len() == replicas && !replica_nodes.contains(&json!(dead)))
     };
     loop {
         let status: Value =
             serde_json::from_slice(&sandbox.run(&["status", "--format", "json"]).stdout).unwrap_or_default();
-        if status["partitions"].as_array().is_some_and(|all| all.iter().all(is_replicated)) {
+        if status["partitions"].as_array().is_some_and(|partitions| partitions.iter().all(is_replicated)) {
             return;
         }
-        assert!(start.elapsed() < STEP_MAX, "not replicated: {}", sandbox.run(&["status"]));
+        assert!(start.elapsed() < STEP_TIMEOUT, "not replicated: {}", sandbox.run(&["status"]));
     }
 }
 
@@ -93,7 +95,8 @@ fn up_fails_if_a_node_dies_while_loading() {
     let partition = files.find(|path| path.extension().is_some_and(|extension| extension == "parquet")).unwrap();
     std::fs::remove_file(&partition).unwrap();
     assert!(Command::new("mkfifo").arg(&partition).status().unwrap().success());
-    // The loader compares lengths first. A manifest without a digest is accepted as edited.
+    // The loader checks the file size first, so record the pipe's size of 0. An empty digest marks the manifest as
+    // edited by hand.
     let path = sandbox.path("cache").join(overlay_ingest::manifest::FILE_NAME);
     let mut manifest: Value = serde_json::from_slice(&std::fs::read(&path).unwrap()).unwrap();
     manifest["digest"] = json!("");
@@ -140,11 +143,11 @@ fn added_dataset_works_at_the_partition_limit() {
     let sandbox = new_sandbox("one_host.json", 1, 2);
     sandbox.run_expecting(&["up", "--detach"], 0, &[]);
     // In parts, to stay within the time limit of one command.
-    for (skipped, count) in [(0, 2_500), (2_500, 2_500), (5_000, 2_500), (7_500, 2_499), (9_999, 1)] {
-        let part = format!("from-{skipped}");
-        write_days(&sandbox.path(&part), skipped, count);
-        timed(&format!("add {count} to {skipped}"), || {
-            sandbox.run_expecting(&["dataset", "add", "live", &part], 0, &[])
+    for (offset, count) in [(0, 2_500), (2_500, 2_500), (5_000, 2_500), (7_500, 2_499), (9_999, 1)] {
+        let dir_name = format!("from-{offset}");
+        write_days(&sandbox.path(&dir_name), offset, count);
+        timed(&format!("add {count} to {offset}"), || {
+            sandbox.run_expecting(&["dataset", "add", "live", &dir_name], 0, &[])
         });
     }
     timed("query", || check_partitions(&sandbox, "live", PARTITIONS_MAX));

@@ -17,17 +17,17 @@ fn host_cache_serves_repeated_query_while_leader_is_paused() {
     });
     assert!(sandbox.run(&["doctor"]).stdout_text().contains("host cache: 0 B of 32.0 MiB"));
     let query = ["query", "PM2.5", "5", "35"];
-    let first = sandbox.run_expecting(&query, 0, &["scanned"]);
-    assert_eq!(sandbox.run_expecting(&query, 0, &["; cached"]), first);
+    let first_output = sandbox.run_expecting(&query, 0, &["scanned"]);
+    assert_eq!(sandbox.run_expecting(&query, 0, &["; cached"]), first_output);
     sandbox.signal("A", Signal::STOP);
     assert_eq!(
         sandbox.run_expecting(&[&query[..], &["--max-age-ms", "60000", "--timeout", "1"]].concat(), 0, &["; cached"]),
-        first
+        first_output
     );
     sandbox.signal("A", Signal::CONT);
-    let nothing = ["sql", "SELECT utc FROM observations WHERE aqi < -5"];
+    let empty_query = ["sql", "SELECT utc FROM observations WHERE aqi < -5"];
     assert_eq!(
-        [sandbox.run_expecting(&nothing, 0, &["scanned"]), sandbox.run_expecting(&nothing, 0, &["cached"])],
+        [sandbox.run_expecting(&empty_query, 0, &["scanned"]), sandbox.run_expecting(&empty_query, 0, &["cached"])],
         ["utc\n", "utc\n"]
     );
     assert!(sandbox.run_expecting(&["host-cache"], 0, &[]).contains("answer"));
@@ -41,14 +41,14 @@ fn host_cache_serves_repeated_query_while_leader_is_paused() {
 fn tz_selects_local_days_with_the_host_cache_and_locally() {
     let sandbox = TestSandbox::with_data("one_host.json");
     let _up = sandbox.up(&["--host-cache", "32MiB"]);
-    let by_range = ["query", "--from", "2020-08-20", "--to", "2020-08-20", "--columns", "utc"];
-    let by_sql = ["sql", "SELECT utc FROM observations WHERE utc::date = DATE '2020-08-20'"];
+    let range_query = ["query", "--from", "2020-08-20", "--to", "2020-08-20", "--columns", "utc"];
+    let sql_query = ["sql", "SELECT utc FROM observations WHERE utc::date = DATE '2020-08-20'"];
     for (zone, offset, day) in [
         ("UTC", "Z", "2020-08-20T00".."2020-08-21T00"),
         ("America/Los_Angeles", "-07:00", "2020-08-20T07".."2020-08-21T07"),
     ] {
         let count = csv_text::select(&sandbox.dataset_dir(), |row| day.contains(&row[UTC].as_str())).len();
-        for query in [&by_range[..], &by_sql] {
+        for query in [&range_query[..], &sql_query] {
             for (flags, footer) in [(&[][..], &[][..]), (&[], &["cached"]), (&["--local"], &[])] {
                 let text = sandbox.run_expecting(&[query, &["--tz", zone], flags].concat(), 0, footer);
                 let times: Vec<&str> = text.lines().skip(1).collect();

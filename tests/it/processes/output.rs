@@ -13,8 +13,8 @@ use serde_json::{Value, json};
 use crate::support::csv_text::{self, CONCENTRATION, FULL_AQS_ID, HEADER, PARAMETER, UTC, assert_same, concentration};
 use crate::support::program::{Process, TestSandbox};
 
-/// Returns whether a row in normal form has the given parameter and a concentration within the bounds.
-fn within(row: &[String], parameter: &str, min: f64, max: f64) -> bool {
+/// Returns whether a row has the given parameter and a concentration within the bounds.
+fn matches_range(row: &[String], parameter: &str, min: f64, max: f64) -> bool {
     row[PARAMETER] == parameter && concentration(row).is_some_and(|value| (min..=max).contains(&value))
 }
 
@@ -25,14 +25,14 @@ const CASES: &[(&[&str], RowPredicate)] = &[
     (&[], |_| true),
     // Only a bound excludes rows without a concentration.
     (&["PM2.5"], |row| row[PARAMETER] == "PM2.5"),
-    (&["PM2.5", "5", "35"], |row| within(row, "PM2.5", 5.0, 35.0)),
-    (&["pm2.5", "5", "35"], |row| within(row, "PM2.5", 5.0, 35.0)),
-    (&["NO2", "-5", "0"], |row| within(row, "NO2", -5.0, 0.0)),
-    (&["no2", "-4.8", "-0.1"], |row| within(row, "NO2", -4.8, -0.1)),
-    (&["OZONE", "500", "1000"], |row| within(row, "OZONE", 500.0, 1000.0)),
+    (&["PM2.5", "5", "35"], |row| matches_range(row, "PM2.5", 5.0, 35.0)),
+    (&["pm2.5", "5", "35"], |row| matches_range(row, "PM2.5", 5.0, 35.0)),
+    (&["NO2", "-5", "0"], |row| matches_range(row, "NO2", -5.0, 0.0)),
+    (&["no2", "-4.8", "-0.1"], |row| matches_range(row, "NO2", -4.8, -0.1)),
+    (&["OZONE", "500", "1000"], |row| matches_range(row, "OZONE", 500.0, 1000.0)),
     (&["XENON"], |_| false),
     (&["OZONE", "0", "30", "--from", "20200820", "--to", "20200821"], |row| {
-        within(row, "OZONE", 0.0, 30.0) && ("2020-08-20".."2020-08-22").contains(&&row[UTC][..10])
+        matches_range(row, "OZONE", 0.0, 30.0) && ("2020-08-20".."2020-08-22").contains(&&row[UTC][..10])
     }),
     (&["--from", "2020-08-25"], |row| &row[UTC][..10] >= "2020-08-25"),
     (&["--to", "20190101"], |_| false),
@@ -54,6 +54,7 @@ const CASES: &[(&[&str], RowPredicate)] = &[
     (&["--aqi-min", "100"], |row| row[AQI].parse::<i32>().is_ok_and(|index| index >= 100)),
 ];
 
+/// Column indices. Expected rows join their cells with the unit separator, U+001F.
 const AQI: usize = 7;
 const SITE_NAME: usize = 9;
 const AGENCY: usize = 10;
@@ -65,9 +66,9 @@ const CSV_FORMAT: [&str; 2] = ["--format", "csv"];
 fn get_fetches_rows_by_key() {
     let sandbox = TestSandbox::with_data("one_host.json");
     let up = sandbox.up(&[]);
-    let all = csv_text::select(&sandbox.dataset_dir(), |_| true);
-    let key = |row: &str| row.rsplit('\u{1f}').next().expect("a key").to_owned();
-    let mut keys: Vec<String> = all.iter().map(|row| key(row)).collect();
+    let all_rows = csv_text::select(&sandbox.dataset_dir(), |_| true);
+    let key_of = |row: &str| row.rsplit('\u{1f}').next().expect("the row has a key column").to_owned();
+    let mut keys: Vec<String> = all_rows.iter().map(|row| key_of(row)).collect();
     keys.sort();
     keys.dedup();
     let (last, first) = (keys[keys.len() - 1].as_str(), keys[0].as_str());
@@ -75,12 +76,12 @@ fn get_fetches_rows_by_key() {
     let output = sandbox.run(&["get", "--format", "csv", "--key", last, "8400", first, last]);
     output.assert_exit(0, &["note: no rows found for 8400\n"]);
     let text = output.stdout_text();
-    let mut in_order: Vec<String> =
+    let mut returned_keys: Vec<String> =
         text.lines().skip(1).map(|line| csv_text::cells(line).remove(FULL_AQS_ID)).collect();
-    in_order.dedup();
-    assert_eq!(in_order, [last, first]);
+    returned_keys.dedup();
+    assert_eq!(returned_keys, [last, first]);
     let rows_with_key = |predicate: &dyn Fn(&str) -> bool| -> Vec<String> {
-        all.iter().filter(|row| predicate(&key(row))).cloned().collect()
+        all_rows.iter().filter(|row| predicate(&key_of(row))).cloned().collect()
     };
     assert_same(&csv_text::parse_result(&text), &rows_with_key(&|key| key == last || key == first), "two keys");
 
@@ -89,7 +90,7 @@ fn get_fetches_rows_by_key() {
     assert_same(&csv_text::parse_result(&by_prefix), &rows_with_key(&|key| key.starts_with(prefix)), "a prefix");
     assert_same(
         &csv_text::parse_result(&sandbox.run_expecting(&["get", "--all", "--format", "csv"], 0, &[])),
-        &all,
+        &all_rows,
         "all",
     );
     sandbox.run_expecting(&["get"], 2, &["--all"]);
@@ -156,8 +157,8 @@ fn range_queries_match_csv_files_remotely_and_locally() {
 fn every_format_has_same_rows() {
     let sandbox = TestSandbox::with_data("embedded.json");
     let _up = sandbox.up(&[]);
-    let expected = csv_text::select(&sandbox.dataset_dir(), |row| within(row, "PM2.5", 5.0, 35.0));
-    let run_query = |more: &[&str]| sandbox.run(&[&["query", "PM2.5", "5", "35"], more].concat());
+    let expected = csv_text::select(&sandbox.dataset_dir(), |row| matches_range(row, "PM2.5", 5.0, 35.0));
+    let run_query = |extra_arguments: &[&str]| sandbox.run(&[&["query", "PM2.5", "5", "35"], extra_arguments].concat());
 
     let csv = run_query(&CSV_FORMAT);
     csv.assert_exit(0, &["rows in", "coverage: 16 partitions", "query "]);
@@ -173,79 +174,82 @@ fn every_format_has_same_rows() {
     assert_eq!(quiet.stdout_text().lines().count(), expected.len() + 1, "a pipe gets csv");
     assert_eq!(run_query(&["--limit", "7"]).stdout_text().lines().count(), 8);
     assert_eq!(run_query(&["--limit", "0"]).stdout_text().lines().count(), 1);
-    let empty = [
+    let empty_outputs = [
         ("csv", format!("{HEADER}\n")),
         ("tsv", HEADER.replace(',', "\t") + "\n"),
         ("json", "[]\n".to_owned()),
         ("jsonl", String::new()),
     ];
-    for (format, expected) in empty {
+    for (format, expected) in empty_outputs {
         assert_eq!(sandbox.run_expecting(&["query", "XENON", "--format", format], 0, &[]), expected);
     }
     // Some readers treat a stream without batches as corrupt.
-    let none = sandbox.run(&["query", "XENON", "--format", "arrow"]).stdout;
-    let none: Vec<_> = StreamReader::try_new(Cursor::new(none), None).unwrap().map(Result::unwrap).collect();
-    assert_eq!(none.iter().map(RecordBatch::num_rows).collect::<Vec<_>>(), [0]);
+    let empty_stream = sandbox.run(&["query", "XENON", "--format", "arrow"]).stdout;
+    let empty_batches: Vec<_> =
+        StreamReader::try_new(Cursor::new(empty_stream), None).unwrap().map(Result::unwrap).collect();
+    assert_eq!(empty_batches.iter().map(RecordBatch::num_rows).collect::<Vec<_>>(), [0]);
     let columns =
         sandbox.run_expecting(&["query", "PM2.5", "5", "35", "--columns", "full_aqs_id,concentration"], 0, &[]);
     assert_eq!(columns.lines().next(), Some("full_aqs_id,concentration"));
-    let mut got: Vec<_> = columns.lines().skip(1).map(|line| csv_text::cells(line).join(",")).collect();
-    let pick = |row: &String| {
+    let mut actual_cells: Vec<_> = columns.lines().skip(1).map(|line| csv_text::cells(line).join(",")).collect();
+    let select_cells = |row: &String| {
         let cells: Vec<&str> = row.split('\u{1f}').collect();
         format!("{},{}", cells[FULL_AQS_ID], cells[CONCENTRATION])
     };
-    let mut expected_cells: Vec<_> = expected.iter().map(pick).collect();
-    got.sort();
+    let mut expected_cells: Vec<_> = expected.iter().map(select_cells).collect();
+    actual_cells.sort();
     expected_cells.sort();
-    assert_same(&got, &expected_cells, "two columns");
+    assert_same(&actual_cells, &expected_cells, "two columns");
 }
 
 #[test]
 fn output_file_is_atomic_and_format_follows_extension() {
     let sandbox = TestSandbox::with_data("embedded.json");
     let _up = sandbox.up(&[]);
-    let expected = csv_text::select(&sandbox.dataset_dir(), |row| within(row, "OZONE", 20.0, 40.0));
-    let text = |bytes: Vec<u8>| String::from_utf8(bytes).unwrap();
-    let unpacked = |bytes: &[u8]| {
+    let expected = csv_text::select(&sandbox.dataset_dir(), |row| matches_range(row, "OZONE", 20.0, 40.0));
+    let to_string = |bytes: Vec<u8>| String::from_utf8(bytes).unwrap();
+    let gunzip = |bytes: &[u8]| {
         let mut text = String::new();
         flate2::read::GzDecoder::new(bytes).read_to_string(&mut text).unwrap();
         text
     };
-    type Read<'a> = &'a dyn Fn(Vec<u8>) -> Vec<String>;
-    let csv: Read = &|bytes| csv_text::parse_result(&text(bytes));
-    let as_list = |lines: &str| format!("[{}]", lines.lines().collect::<Vec<_>>().join(","));
-    let lines: Read = &|bytes| from_json(as_list(&text(bytes)).as_bytes());
+    type FileParser<'a> = &'a dyn Fn(Vec<u8>) -> Vec<String>;
+    let parse_csv: FileParser = &|bytes| csv_text::parse_result(&to_string(bytes));
+    let to_json_array = |lines: &str| format!("[{}]", lines.lines().collect::<Vec<_>>().join(","));
+    let parse_jsonl: FileParser = &|bytes| from_json(to_json_array(&to_string(bytes)).as_bytes());
     // `--format` applies where the file name implies no format.
-    let files: [(&[&str], &str, Read); 13] = [
-        (&[], "answer.csv", csv),
-        (&[], "answer.CSV.gz", &|bytes| csv_text::parse_result(&unpacked(&bytes))),
-        (&[], "answer", csv),
-        (&["--format", "csv"], "answer.2020", csv),
+    let files: [(&[&str], &str, FileParser); 13] = [
+        (&[], "answer.csv", parse_csv),
+        (&[], "answer.CSV.gz", &|bytes| csv_text::parse_result(&gunzip(&bytes))),
+        (&[], "answer", parse_csv),
+        (&["--format", "csv"], "answer.2020", parse_csv),
         (&[], "answer.tsv", &|bytes| {
-            let text = text(bytes);
+            let text = to_string(bytes);
             let mut lines = text.lines();
             assert_eq!(lines.next().unwrap().replace('\t', ","), HEADER);
-            csv_text::sorted(lines.map(|line| line.split('\t').map(|cell| cell.trim_matches('"').to_owned()).collect()))
+            csv_text::normalize_and_sort(
+                lines.map(|line| line.split('\t').map(|cell| cell.trim_matches('"').to_owned()).collect()),
+            )
         }),
         (&[], "answer.json", &|bytes| from_json(&bytes)),
-        (&[], "answer.jsonl", lines),
-        (&[], "answer.ndjson.gz", &|bytes| from_json(as_list(&unpacked(&bytes)).as_bytes())),
-        (&["--format", "jsonl"], "lines", lines),
+        (&[], "answer.jsonl", parse_jsonl),
+        (&[], "answer.ndjson.gz", &|bytes| from_json(to_json_array(&gunzip(&bytes)).as_bytes())),
+        (&["--format", "jsonl"], "lines", parse_jsonl),
         (&[], "answer.arrows", &|bytes| from_arrow(&bytes)),
-        (&[], "answer.arrow", &|bytes| rows_of(FileReader::try_new(Cursor::new(bytes), None).unwrap())),
+        (&[], "answer.arrow", &|bytes| batch_rows(FileReader::try_new(Cursor::new(bytes), None).unwrap())),
         (&["--format", "arrow"], "answer.feather", &|bytes| {
-            rows_of(FileReader::try_new(Cursor::new(bytes), None).unwrap())
+            batch_rows(FileReader::try_new(Cursor::new(bytes), None).unwrap())
         }),
         (&[], "answer.parquet", &|bytes| {
             let reader = ParquetRecordBatchReaderBuilder::try_new(bytes::Bytes::from(bytes)).unwrap();
-            rows_of(reader.build().unwrap())
+            batch_rows(reader.build().unwrap())
         }),
     ];
-    for (options, name, read) in files {
+    for (options, name, parse) in files {
         let arguments = ["query", "OZONE", "20", "40", "-o", name];
         let stdout = sandbox.run_expecting(&[&arguments, options].concat(), 0, &["rows in"]);
         assert_eq!(stdout, "");
-        assert_same(&read(std::fs::read(sandbox.path(name)).unwrap()), &expected, name);
+        assert_same(&parse(std::fs::read(sandbox.path(name)).unwrap()), &expected, name);
     }
     for (options, name, message) in [
         (&["--format", "csv"][..], "other.parquet", "--format csv conflicts with the file extension .parquet"),
@@ -256,8 +260,9 @@ fn output_file_is_atomic_and_format_follows_extension() {
         assert!(!sandbox.path(name).exists());
     }
     sandbox.run_expecting(&["query", "--columns", "nothing", "-o", "none.csv"], 2, &["error: ", "nothing"]);
-    let left: Vec<_> = std::fs::read_dir(sandbox.path("")).unwrap().map(|entry| entry.unwrap().file_name()).collect();
-    assert!(!left.iter().any(|name| name.to_string_lossy().contains("none.csv")), "{left:?}");
+    let remaining_files: Vec<_> =
+        std::fs::read_dir(sandbox.path("")).unwrap().map(|entry| entry.unwrap().file_name()).collect();
+    assert!(!remaining_files.iter().any(|name| name.to_string_lossy().contains("none.csv")), "{remaining_files:?}");
 }
 
 #[test]
@@ -284,13 +289,13 @@ fn sql_is_taken_from_an_argument_a_file_or_a_pipe() {
 fn empty_result_explains_unmatched_condition() {
     let sandbox = TestSandbox::with_data("embedded.json");
     let _up = sandbox.up(&[]);
-    let check = |arguments: &[&str], patterns: &str| {
+    let check = |arguments: &[&str], expected_note: &str| {
         for options in [&["--format", "csv"][..], &["--local"]] {
             let output = sandbox.run(&[&["query"], arguments, options].concat());
-            output.assert_exit(0, &["0 rows in", "note: ", patterns]);
+            output.assert_exit(0, &["0 rows in", "note: ", expected_note]);
             assert_eq!(
                 output.stderr.contains("no rows have parameter"),
-                patterns.contains("no rows have parameter"),
+                expected_note.contains("no rows have parameter"),
                 "{output}"
             );
         }
@@ -332,7 +337,7 @@ fn closed_stdout_is_not_an_error() {
 
 fn from_json(bytes: &[u8]) -> Vec<String> {
     let rows: Vec<serde_json::Map<String, Value>> = serde_json::from_slice(bytes).unwrap();
-    csv_text::sorted(rows.iter().map(|row| {
+    csv_text::normalize_and_sort(rows.iter().map(|row| {
         let cell = |name| match &row[name] {
             Value::Null => String::new(),
             Value::String(text) => text.clone(),
@@ -343,12 +348,12 @@ fn from_json(bytes: &[u8]) -> Vec<String> {
 }
 
 fn from_arrow(bytes: &[u8]) -> Vec<String> {
-    rows_of(StreamReader::try_new(Cursor::new(bytes), None).unwrap())
+    batch_rows(StreamReader::try_new(Cursor::new(bytes), None).unwrap())
 }
 
-fn rows_of(batches: impl Iterator<Item = Result<RecordBatch, ArrowError>>) -> Vec<String> {
+fn batch_rows(batches: impl Iterator<Item = Result<RecordBatch, ArrowError>>) -> Vec<String> {
     let batches = batches.map(Result::unwrap);
-    csv_text::sorted(batches.collect::<Vec<RecordBatch>>().iter().flat_map(|batch| {
+    csv_text::normalize_and_sort(batches.collect::<Vec<RecordBatch>>().iter().flat_map(|batch| {
         let options = FormatOptions::default();
         let columns: Vec<_> =
             batch.columns().iter().map(|column| ArrayFormatter::try_new(column, &options).unwrap()).collect();
@@ -371,7 +376,8 @@ fn partition_that_supplies_rows_below_a_limit_counts_as_answered() {
 fn table_fits_a_terminal_and_is_complete_in_a_pipe() {
     let sandbox = TestSandbox::with_data("one_host.json");
     let run = |shell: &str| {
-        let mut command = sandbox.command_after(shell, &["query", "--local", "--limit", "3", "--format", "table"]);
+        let mut command =
+            sandbox.command_with_prelude(shell, &["query", "--local", "--limit", "3", "--format", "table"]);
         let output = Process::start(command.env("COLUMNS", "80").stdin(Stdio::null()), shell.to_owned()).wait();
         output.assert_exit(0, &[]);
         output.stdout_text()

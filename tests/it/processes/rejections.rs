@@ -62,8 +62,8 @@ fn usage_errors_exit_with_2_before_connecting() {
         (&["query", "--encoding", "bson"], &["bson", "arrow_ipc"]),
         (&["sql"], &["Usage"]),
         (&["sql", "-f", "none.sql"], &["cannot read none.sql"]),
-        (&["node", "--id", "Z"], &["the configuration has no process \"Z\"", "A, B, C, D, E, F"]),
-        (&["metrics", "Z"], &["the configuration has no process \"Z\""]),
+        (&["node", "--id", "Z"], &["the configuration has no node \"Z\"", "A, B, C, D, E, F"]),
+        (&["metrics", "Z"], &["the configuration has no node \"Z\""]),
         (&["up", "--chunk-size", "0"], &["chunk"]),
         (&["up", "--forwarding-strategy", "paralel"], &["paralel", "did you mean", "parallel"]),
     ];
@@ -114,11 +114,11 @@ fn unreachable_cluster_exits_with_4() {
         sandbox.run_expecting(&with_leader, 4, &[&format!("cannot reach a node at {address}"), "overlay up"]);
     }
     sandbox.run_expecting(&["status", "--wait", "0.2"], 4, &[]);
-    let worker = TestSandbox::with_data("five_process.json");
-    let _up = worker.up(&[]);
+    let running_cluster = TestSandbox::with_data("five_process.json");
+    let _up = running_cluster.up(&[]);
     let status: serde_json::Value =
-        serde_json::from_str(&worker.run_expecting(&["status", "--format", "json"], 0, &[])).unwrap();
+        serde_json::from_str(&running_cluster.run_expecting(&["status", "--format", "json"], 0, &[])).unwrap();
     let members = status["members"].as_array().unwrap();
     let address = members.iter().find(|member| member["process_id"] == "C").unwrap()["address"].as_str().unwrap();
-    worker.run_expecting(&["--leader", address, "query"], 1, &["C is not the Leader", "send queries to A at"]);
+    running_cluster.run_expecting(&["--leader", address, "query"], 1, &["C is not the Leader", "send queries to A at"]);
 }

@@ -11,10 +11,10 @@ use serde_json::json;
 use crate::sql::rejected::rejected_statements;
 use crate::support::client::{collect_result, sql};
 use crate::support::csv_text;
-use crate::support::program::{MemoryGroup, Process, TestSandbox, eventually, memory};
+use crate::support::program::{MemoryGroup, Process, TestSandbox, eventually, proc_status_bytes};
 
 /// Opens a connection that sends only the HTTP/2 preface.
-fn idle(address: &str) -> TcpStream {
+fn idle_connection(address: &str) -> TcpStream {
     use std::io::Write;
     let mut connection = TcpStream::connect(address).unwrap();
     connection.write_all(b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n\0\0\0\x04\0\0\0\0\0").unwrap();
@@ -24,16 +24,16 @@ fn idle(address: &str) -> TcpStream {
 #[test]
 fn idle_connections_do_not_block_clients() {
     let sandbox = TestSandbox::with_data("embedded.json");
-    let mut limited = sandbox.command_after("ulimit -n 64", &["node", "--id", "A"]);
-    let node = Process::start(limited.stdin(Stdio::null()), "a node with 64 descriptors".to_owned());
+    let mut command = sandbox.command_with_prelude("ulimit -n 64", &["node", "--id", "A"]);
+    let node = Process::start(command.stdin(Stdio::null()), "a node with 64 descriptors".to_owned());
     sandbox.wait_until_ready();
     let address = sandbox.address("A");
-    let connections: Vec<TcpStream> = (0..200).map(|_| idle(&address)).collect();
-    let all = csv_text::select(&sandbox.dataset_dir(), |_| true);
+    let connections: Vec<TcpStream> = (0..200).map(|_| idle_connection(&address)).collect();
+    let all_rows = csv_text::select(&sandbox.dataset_dir(), |_| true);
     let start = Instant::now();
     csv_text::assert_same(
         &csv_text::parse_result(&sandbox.run_expecting(&["query"], 0, &[])),
-        &all,
+        &all_rows,
         "with 200 idle connections",
     );
     // Idle connections are closed after 30 s anyway.
@@ -56,31 +56,31 @@ fn node_survives_memory_hungry_statements() {
         config["limits"]["result_disk_bytes_max"] = json!(0);
         config["teams"]["others"] = json!({ "weight": 1 });
     });
-    let enter = group.as_ref().map_or("true".to_owned(), MemoryGroup::enter);
-    let mut limited = sandbox.command_after(&enter, &["node", "--id", "A"]);
-    let node = Process::start(limited.stdin(Stdio::null()), "a node with little memory".to_owned());
+    let enter_cgroup = group.as_ref().map_or("true".to_owned(), MemoryGroup::enter_command);
+    let mut command = sandbox.command_with_prelude(&enter_cgroup, &["node", "--id", "A"]);
+    let node = Process::start(command.stdin(Stdio::null()), "a node with little memory".to_owned());
     sandbox.wait_until_ready();
-    let pairs = "observations a JOIN observations b ON a.parameter = b.parameter";
-    let greedy = [
+    let self_join = "observations a JOIN observations b ON a.parameter = b.parameter";
+    let expensive_statements = [
         format!(
-            "SELECT a.full_aqs_id || b.site_name || a.utc::text || b.utc::text AS x, count(*) FROM {pairs} GROUP BY x"
+            "SELECT a.full_aqs_id || b.site_name || a.utc::text || b.utc::text AS x, count(*) FROM {self_join} GROUP BY x"
         ),
-        format!("SELECT a.*, b.site_name AS other FROM {pairs} ORDER BY a.raw_concentration, b.raw_concentration"),
-        format!("SELECT a.utc, array_agg(a.site_name || b.site_name) FROM {pairs} GROUP BY a.utc"),
-        format!("SELECT max(length(replace(a.site_name, 'a', b.agency) || b.site_name)) FROM {pairs}"),
-        format!("SELECT count(DISTINCT a.site_name || b.agency || a.utc::text || b.utc::text) FROM {pairs}"),
+        format!("SELECT a.*, b.site_name AS other FROM {self_join} ORDER BY a.raw_concentration, b.raw_concentration"),
+        format!("SELECT a.utc, array_agg(a.site_name || b.site_name) FROM {self_join} GROUP BY a.utc"),
+        format!("SELECT max(length(replace(a.site_name, 'a', b.agency) || b.site_name)) FROM {self_join}"),
+        format!("SELECT count(DISTINCT a.site_name || b.agency || a.utc::text || b.utc::text) FROM {self_join}"),
     ];
-    let queries: Vec<Process> = greedy
+    let queries: Vec<Process> = expensive_statements
         .iter()
         .cycle()
         .take(10)
         .map(|sql| sandbox.start(&["sql", "--as", "all", "--timeout", "20", sql]))
         .collect();
     let pid = sandbox.pid("A");
-    let pm = csv_text::select(&sandbox.dataset_dir(), |row| row[csv_text::PARAMETER] == "PM2.5");
+    let pm25_rows = csv_text::select(&sandbox.dataset_dir(), |row| row[csv_text::PARAMETER] == "PM2.5");
     while queries.iter().any(|query| !query.has_exited()) {
         let result = sandbox.run_expecting(&["query", "PM2.5", "--as", "others"], 0, &[]);
-        csv_text::assert_same(&csv_text::parse_result(&result), &pm, "during the memory-hungry statements");
+        csv_text::assert_same(&csv_text::parse_result(&result), &pm25_rows, "during the memory-hungry statements");
     }
     for query in queries {
         let output = query.wait();
@@ -88,9 +88,9 @@ fn node_survives_memory_hungry_statements() {
     }
     assert!(!node.has_exited() && sandbox.pid("A") == pid, "the node was not restarted");
     // The sum of the limits, the headroom and the table data.
-    let peak = memory(pid, "VmHWM");
+    let peak = proc_status_bytes(pid, "VmHWM");
     assert!(peak < (64 + 32 + 512 + 64) * MIB, "{} MiB", peak / MIB);
-    eventually("the memory is free again", || (memory(pid, "RssAnon") < 300 * MIB).then_some(()));
+    eventually("the memory is free again", || (proc_status_bytes(pid, "RssAnon") < 300 * MIB).then_some(()));
 }
 
 #[cfg(target_os = "linux")]
@@ -101,32 +101,41 @@ async fn rejected_statements_report_reason_and_free_memory() {
     });
     let up = sandbox.up(&[]);
     let (client, pid) = (Client::new(&sandbox.address("A")), sandbox.pid("A"));
-    let expect_failure = async |text: &str| collect_result(&client, sql(text)).await.err().expect(text);
-    let pairs =
+    let expect_failure = async |statement: &str| collect_result(&client, sql(statement)).await.err().expect(statement);
+    let self_join =
         "(SELECT a.utc, a.aqi, b.utc AS other, b.site_name FROM observations a JOIN observations b USING (parameter))";
-    let too_large = [
-        (format!("SELECT count(*) FROM {pairs} a JOIN {pairs} b USING (utc, other, aqi)"), "HashJoinInput needs "),
-        (format!("SELECT max(n) FROM (SELECT rank() OVER (ORDER BY aqi, other) AS n FROM {pairs})"), "ExternalSorter"),
-        (format!("SELECT lag(aqi) OVER (PARTITION BY site_name ORDER BY utc) FROM {pairs}"), "HashWindowExec needs "),
-        // Any of several operators may fail here. It would spill, and its own error only reports that it cannot.
-        (format!("SELECT count(*) FROM (SELECT DISTINCT * FROM {pairs})"), ""),
+    let oversized_statements = [
+        (
+            format!("SELECT count(*) FROM {self_join} a JOIN {self_join} b USING (utc, other, aqi)"),
+            "HashJoinInput needs ",
+        ),
+        (
+            format!("SELECT max(n) FROM (SELECT rank() OVER (ORDER BY aqi, other) AS n FROM {self_join})"),
+            "ExternalSorter",
+        ),
+        (
+            format!("SELECT lag(aqi) OVER (PARTITION BY site_name ORDER BY utc) FROM {self_join}"),
+            "HashWindowExec needs ",
+        ),
+        // Any of several operators may fail here, and its error reports only that spilling is unavailable.
+        (format!("SELECT count(*) FROM (SELECT DISTINCT * FROM {self_join})"), ""),
     ];
-    let (rejected, mut resident) = (rejected_statements(), Vec::new());
+    let (rejected, mut resident_mib) = (rejected_statements(), Vec::new());
     for _ in 0..6 {
-        for (text, operator) in &too_large {
-            let failure = expect_failure(text).await;
-            let is_named = failure.message.starts_with(&format!("out of memory: {operator}"))
+        for (statement, operator) in &oversized_statements {
+            let failure = expect_failure(statement).await;
+            let names_operator = failure.message.starts_with(&format!("out of memory: {operator}"))
                 && failure.message.contains("of 16.0 MB (limits.");
-            assert!(failure.reason == Some(Reason::Memory) && is_named, "{text}: {failure}");
+            assert!(failure.reason == Some(Reason::Memory) && names_operator, "{statement}: {failure}");
         }
-        for text in &rejected {
-            expect_failure(text).await;
+        for statement in &rejected {
+            expect_failure(statement).await;
         }
-        resident.push(memory(pid, "RssAnon") >> 20);
+        resident_mib.push(proc_status_bytes(pid, "RssAnon") >> 20);
     }
     // A leak in 20 statements would retain 320 MiB. The allocator may keep up to 128 MiB of freed memory.
-    eventually(&format!("resident memory returns to about the first of {resident:?} MiB"), || {
-        (memory(pid, "RssAnon") >> 20 <= resident[0] + 128).then_some(())
+    eventually(&format!("resident memory returns to about the first of {resident_mib:?} MiB"), || {
+        (proc_status_bytes(pid, "RssAnon") >> 20 <= resident_mib[0] + 128).then_some(())
     });
     assert_eq!(collect_result(&client, sql("SELECT 1")).await.expect("the node is healthy").rows, ["1"]);
     up.terminate().assert_exit(0, &[]);

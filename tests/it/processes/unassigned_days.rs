@@ -7,7 +7,7 @@ use serde_json::{Value, json};
 
 use crate::support::program::{TestSandbox, eventually};
 
-const EVERYTHING: &str = "SELECT count(*) AS n FROM observations";
+const COUNT_ALL_SQL: &str = "SELECT count(*) AS n FROM observations";
 
 /// Adds the day `day` as a copy of the day `template`.
 fn add_day(sandbox: &TestSandbox, template: &str, day: &str) {
@@ -24,7 +24,7 @@ fn add_day(sandbox: &TestSandbox, template: &str, day: &str) {
 
 /// Runs a query and checks the unassigned days in its summary. An empty `expected` means none.
 #[track_caller]
-fn check(sandbox: &TestSandbox, arguments: &[&str], expected: &str) {
+fn check_unassigned_days(sandbox: &TestSandbox, arguments: &[&str], expected: &str) {
     for options in [&[][..], &["--local"]] {
         let output = sandbox.run(&[arguments, options].concat());
         output.assert_exit(0, &["coverage: "]);
@@ -40,12 +40,16 @@ fn reports_unassigned_days_only_when_queried() {
         TestSandbox::with_data_and_config("one_host.json", |config| config["teams"]["pink"]["to"] = json!("20200823"));
     let up = sandbox.up(&[]);
     assert!(up.stdout_text().contains("outside every team's date range: 20200824 20200825, "), "{}", up.stdout_text());
-    check(&sandbox, &["sql", EVERYTHING], "20200824 20200825");
-    check(&sandbox, &["sql", "SELECT count(*) AS n FROM observations WHERE utc >= '2020-08-25'"], "20200825");
-    check(&sandbox, &["sql", "SELECT max(aqi) FROM observations WHERE utc < '2020-08-24'"], "");
-    check(&sandbox, &["sql", "SELECT 1"], "");
-    check(&sandbox, &["query", "PM2.5", "--from", "20200824"], "20200824 20200825");
-    check(&sandbox, &["query", "PM2.5", "--to", "20200823"], "");
+    check_unassigned_days(&sandbox, &["sql", COUNT_ALL_SQL], "20200824 20200825");
+    check_unassigned_days(
+        &sandbox,
+        &["sql", "SELECT count(*) AS n FROM observations WHERE utc >= '2020-08-25'"],
+        "20200825",
+    );
+    check_unassigned_days(&sandbox, &["sql", "SELECT max(aqi) FROM observations WHERE utc < '2020-08-24'"], "");
+    check_unassigned_days(&sandbox, &["sql", "SELECT 1"], "");
+    check_unassigned_days(&sandbox, &["query", "PM2.5", "--from", "20200824"], "20200824 20200825");
+    check_unassigned_days(&sandbox, &["query", "PM2.5", "--to", "20200823"], "");
 
     add_day(&sandbox, "20200825", "20201001");
     sandbox.ingest();
@@ -76,6 +80,6 @@ fn doctor_suggests_team_dates_if_no_day_is_assigned() {
     );
     assert!(doctor.contains("warning  outside every team's date range: 20200810 to 20200825, "), "{doctor}");
     let up = sandbox.up(&[]);
-    check(&sandbox, &["sql", EVERYTHING], "20200810 to 20200825");
+    check_unassigned_days(&sandbox, &["sql", COUNT_ALL_SQL], "20200810 to 20200825");
     up.terminate().assert_exit(0, &[]);
 }

@@ -26,13 +26,16 @@ impl Host {
 
     /// Starts a node, waits until it is serving, and returns its process and address.
     #[track_caller]
-    fn node(&self, arguments: &[&str], variables: &[(&str, &str)]) -> (Process, String) {
+    fn start_node(&self, arguments: &[&str], variables: &[(&str, &str)]) -> (Process, String) {
         let mut command = self.command(&[&["node"], arguments].concat());
         let node = Process::start(command.envs(variables.iter().copied()), format!("node {arguments:?}"));
-        let serves_at =
+        let logged_address =
             || node.stderr_text().lines().find_map(|line| Some(line.split_once(" serves at ")?.1.to_owned()));
         let address =
-            eventually("the node is serving", || if node.has_exited() { Some(None) } else { serves_at().map(Some) });
+            eventually(
+                "the node is serving",
+                || if node.has_exited() { Some(None) } else { logged_address().map(Some) },
+            );
         let Some(address) = address else { panic!("{}", node.wait()) };
         (node, address)
     }
@@ -42,32 +45,32 @@ impl Host {
     }
 
     #[track_caller]
-    fn check(&self, arguments: &[&str], code: i32, pattern: &[&str]) -> String {
+    fn run_expecting(&self, arguments: &[&str], code: i32, patterns: &[&str]) -> String {
         let output = self.run(arguments);
-        output.assert_exit(code, pattern);
+        output.assert_exit(code, patterns);
         output.stdout_text()
     }
 
     /// Starts a node that has the cluster key, at a new address.
     #[track_caller]
-    fn member(&self, arguments: &[&str]) -> (Process, String) {
+    fn start_member(&self, arguments: &[&str]) -> (Process, String) {
         let address = format!("127.0.0.1:{}", free_port());
-        let variables = [("OVERLAY_KEY", KEY), ("HEARTBEAT_TIMEOUT", "2s")];
-        self.node(&[arguments, &["--advertise", &address]].concat(), &variables)
+        let variables = [("OVERLAY_KEY", CLUSTER_KEY), ("HEARTBEAT_TIMEOUT", "2s")];
+        self.start_node(&[arguments, &["--advertise", &address]].concat(), &variables)
     }
 
-    /// Adds generated days to the dataset `fire`; returns the output of [`SUM`] for them.
+    /// Adds generated days to the dataset `fire`; returns the output of [`SUM_SQL`] for them.
     #[track_caller]
-    fn add(&self, days: u32, seed: u64) -> String {
+    fn add_days(&self, days: u32, seed: u64) -> String {
         let name = format!("files-{seed}");
         let options = GenerateOptions { days, sites: 4, seed, ..GenerateOptions::default() };
         generate(&self.0.path().join(&name), &options).unwrap();
-        self.check(&["dataset", "add", "fire", &name, "--replace"], 0, &[]);
-        self.check(&["sql", SUM], 0, &[])
+        self.run_expecting(&["dataset", "add", "fire", &name, "--replace"], 0, &[]);
+        self.run_expecting(&["sql", SUM_SQL], 0, &[])
     }
 
     /// Copies the directory, as cloning a machine does.
-    fn cloned(&self) -> Host {
+    fn clone_dir(&self) -> Host {
         let clone = Host::new();
         let mut copy = Command::new("cp");
         // Temporary files of the running node may vanish meanwhile, so the status is not checked.
@@ -103,10 +106,10 @@ impl Host {
     }
 }
 
-const COUNT: &str = "SELECT count(*) AS rows FROM fire";
+const COUNT_SQL: &str = "SELECT count(*) AS rows FROM fire";
 /// Reads every partition, which a count does not.
-const SUM: &str = "SELECT sum(aqi) AS total FROM fire";
-const KEY: &str = "00112233445566778899aabbccddeeff00112233445566778899aabbccddeeff";
+const SUM_SQL: &str = "SELECT sum(aqi) AS total FROM fire";
+const CLUSTER_KEY: &str = "00112233445566778899aabbccddeeff00112233445566778899aabbccddeeff";
 
 fn kill(node: Process) {
     node.signal(Signal::KILL);
@@ -116,105 +119,110 @@ fn kill(node: Process) {
 #[test]
 fn the_first_node_can_die_and_nodes_restart_in_any_order_at_new_addresses() {
     let hosts = [(); 4].map(|()| Host::new());
-    let (first, address) = hosts[0].member(&[]);
-    let mut nodes: Vec<Process> = hosts[1..].iter().map(|host| host.member(&["--join", &address]).0).collect();
-    let sum = hosts[0].add(6, 1);
+    let (first, address) = hosts[0].start_member(&[]);
+    let mut nodes: Vec<Process> = hosts[1..].iter().map(|host| host.start_member(&["--join", &address]).0).collect();
+    let sum = hosts[0].add_days(6, 1);
     hosts[0].wait_until_replicated(4);
     kill(first);
     for host in &hosts {
-        assert_eq!(host.check(&["sql", SUM], 0, &[]), sum);
+        assert_eq!(host.run_expecting(&["sql", SUM_SQL], 0, &[]), sum);
     }
 
     nodes.drain(..).for_each(kill);
-    let stopped = hosts[3].cloned();
-    let (_fourth, fourth) = hosts[3].node(&[], &[]);
-    let (_third, third) = hosts[2].member(&[]);
-    let (_second, second) = hosts[1].node(&[], &[]);
-    let (first, moved) = hosts[0].member(&[]);
+    let stale_clone = hosts[3].clone_dir();
+    let (_fourth, fourth_address) = hosts[3].start_node(&[], &[]);
+    let (_third, third_address) = hosts[2].start_member(&[]);
+    let (_second, second_address) = hosts[1].start_node(&[], &[]);
+    let (first, new_address) = hosts[0].start_member(&[]);
     for host in &hosts {
-        host.wait_until_listed(&[("N1", &moved), ("N2", &second), ("N3", &third), ("N4", &fourth)]);
+        host.wait_until_listed(&[
+            ("N1", &new_address),
+            ("N2", &second_address),
+            ("N3", &third_address),
+            ("N4", &fourth_address),
+        ]);
     }
     hosts[3].wait_until_replicated(4);
     // This directory has only the Leader's previous address.
-    assert_eq!(stopped.check(&["sql", SUM], 0, &[]), sum);
+    assert_eq!(stale_clone.run_expecting(&["sql", SUM_SQL], 0, &[]), sum);
 
     // The Leader can leave too, although it created the cluster.
-    hosts[3].check(&["leave", "N1"], 0, &[]);
+    hosts[3].run_expecting(&["leave", "N1"], 0, &[]);
     first.wait().assert_exit(0, &["N1 has left"]);
-    hosts[3].wait_until_listed(&[("N2", &second), ("N3", &third), ("N4", &fourth)]);
+    hosts[3].wait_until_listed(&[("N2", &second_address), ("N3", &third_address), ("N4", &fourth_address)]);
     let newcomer = Host::new();
-    let (_fifth, _) = newcomer.member(&["--join", &third]);
+    let (_fifth, _) = newcomer.start_member(&["--join", &third_address]);
     newcomer.wait_until_replicated(4);
-    assert_eq!(newcomer.check(&["sql", SUM], 0, &[]), sum);
+    assert_eq!(newcomer.run_expecting(&["sql", SUM_SQL], 0, &[]), sum);
 }
 
 #[test]
 fn a_cloned_state_directory_is_rejected() {
     let (first, second) = (Host::new(), Host::new());
-    let (_first, address) = first.member(&[]);
-    let (joined, _) = second.member(&["--join", &address]);
+    let (_first, address) = first.start_member(&[]);
+    let (second_node, _) = second.start_member(&["--join", &address]);
     first.wait_until_replicated(2);
-    let elsewhere = format!("127.0.0.1:{}", free_port());
+    let other_address = format!("127.0.0.1:{}", free_port());
     for host in [&first, &second] {
-        host.cloned().check(&["node"], 1, &["ID_IN_USE"]);
-        host.cloned().check(&["node", "--advertise", &elsewhere], 1, &["ID_IN_USE"]);
+        host.clone_dir().run_expecting(&["node"], 1, &["ID_IN_USE"]);
+        host.clone_dir().run_expecting(&["node", "--advertise", &other_address], 1, &["ID_IN_USE"]);
     }
     // This clone does not know where the original runs now.
-    let backup = second.cloned();
-    kill(joined);
-    let (_joined, moved) = second.member(&[]);
-    backup.check(&["node"], 1, &["ID_IN_USE", &moved]);
-    first.wait_until_listed(&[("N1", &address), ("N2", &moved)]);
+    let backup = second.clone_dir();
+    kill(second_node);
+    let (_joined, new_address) = second.start_member(&[]);
+    backup.run_expecting(&["node"], 1, &["ID_IN_USE", &new_address]);
+    first.wait_until_listed(&[("N1", &address), ("N2", &new_address)]);
 }
 
 #[test]
 fn a_restarted_member_does_not_join_another_cluster_at_its_old_address() {
-    let (first, second, stranger) = (Host::new(), Host::new(), Host::new());
-    let (founder, address) = first.member(&[]);
-    let (member, _) = second.member(&["--join", &address]);
+    let (first, second, unrelated_host) = (Host::new(), Host::new(), Host::new());
+    let (founder, address) = first.start_member(&[]);
+    let (member, _) = second.start_member(&["--join", &address]);
     [member, founder].into_iter().for_each(kill);
-    let _other_cluster = stranger.node(&["--advertise", &address], &[]);
-    second.check(&["node"], 2, &["key"]);
-    assert_eq!(std::fs::read_to_string(second.0.path().join(".overlay/cluster.key")).unwrap().trim(), KEY);
+    let _other_cluster = unrelated_host.start_node(&["--advertise", &address], &[]);
+    second.run_expecting(&["node"], 2, &["key"]);
+    assert_eq!(std::fs::read_to_string(second.0.path().join(".overlay/cluster.key")).unwrap().trim(), CLUSTER_KEY);
 }
 
 #[test]
 fn removing_a_member_never_destroys_a_last_replica() {
     let (first, second) = (Host::new(), Host::new());
-    kill(first.member(&[]).0);
+    kill(first.start_member(&[]).0);
     let file = first.0.path().join(".overlay/overlay.json");
     let mut config: Value = serde_json::from_slice(&std::fs::read(&file).unwrap()).unwrap();
     config["replicas"] = 1.into();
     std::fs::write(&file, config.to_string()).unwrap();
-    let (_first, address) = first.member(&[]);
-    let (joined, _) = second.member(&["--join", &address]);
-    let (older, sum) = (first.add(12, 1), first.add(12, 2));
+    let (_first, address) = first.start_member(&[]);
+    let (second_node, _) = second.start_member(&["--join", &address]);
+    let (first_version_sum, sum) = (first.add_days(12, 1), first.add_days(12, 2));
     let check_versions = || {
-        assert_eq!(first.check(&["sql", SUM], 0, &[]), sum);
-        assert_eq!(first.check(&["sql", &SUM.replace("fire", "\"fire@1\"")], 0, &[]), older);
+        assert_eq!(first.run_expecting(&["sql", SUM_SQL], 0, &[]), sum);
+        assert_eq!(first.run_expecting(&["sql", &SUM_SQL.replace("fire", "\"fire@1\"")], 0, &[]), first_version_sum);
     };
-    // Until then the Leader still has the uploaded files.
+    // Wait for the Leader to delete the uploaded files, which would otherwise serve as extra replicas.
     eventually("the first node has only its share", || {
         let node = std::fs::read_dir(first.0.path().join(".overlay/nodes")).ok()?.next()?.ok()?;
         std::fs::read_dir(node.path().join("uploads")).ok()?.next().is_none().then_some(())
     });
 
-    kill(joined);
-    first.check(&["leave", "N2"], 1, &["no live member has", "--force"]);
-    first.check(&["leave", "N2", "--force"], 0, &["abandoned"]);
+    kill(second_node);
+    first.run_expecting(&["leave", "N2"], 1, &["no live member has", "--force"]);
+    first.run_expecting(&["leave", "N2", "--force"], 0, &["abandoned"]);
     first.wait_until_listed(&[("N1", &address)]);
 
-    // It learns of its removal, and joins as a new node with the replicas that it kept.
-    let (joined, _) = second.member(&["--join", &address]);
-    assert!(joined.stderr_text().contains("are kept in .overlay/removed/N2"), "{}", joined.stderr_text());
-    first.check(&["status", "--wait", "60"], 0, &[]);
+    // The removed node learns of its removal and joins as a new node, with the replicas that it kept.
+    let (second_node, _) = second.start_member(&["--join", &address]);
+    assert!(second_node.stderr_text().contains("are kept in .overlay/removed/N2"), "{}", second_node.stderr_text());
+    first.run_expecting(&["status", "--wait", "60"], 0, &[]);
     check_versions();
 
-    // Right after a restart it has announced none of its replicas.
-    kill(joined);
-    let (joined, _) = second.member(&[]);
-    first.check(&["leave", "N3"], 0, &[]);
-    joined.wait().assert_exit(0, &["N3 has left"]);
+    // Immediately after a restart, the node has not announced any of its replicas yet.
+    kill(second_node);
+    let (second_node, _) = second.start_member(&[]);
+    first.run_expecting(&["leave", "N3"], 0, &[]);
+    second_node.wait().assert_exit(0, &["N3 has left"]);
     assert_eq!(std::fs::read_dir(second.0.path().join(".overlay/nodes")).unwrap().count(), 0);
     check_versions();
 }
@@ -224,86 +232,90 @@ fn single_node_forms_cluster_that_others_join() {
     let (first, second) = (Host::new(), Host::new());
     let files = first.0.path().join("files");
     let generated = generate(&files, &GenerateOptions { days: 3, sites: 10, ..GenerateOptions::default() }).unwrap();
-    let (founder, address) = first.node(&[], &[("GOSSIP_FANOUT", "3")]);
+    let (founder, address) = first.start_node(&[], &[("GOSSIP_FANOUT", "3")]);
     assert!(
         founder.stderr_text().contains("GOSSIP_FANOUT is set: membership.gossip_fanout is 3"),
         "{}",
         founder.stderr_text()
     );
-    first.check(&["node"], 1, &["N1 is already running in this directory", &format!("overlay node --join {address}")]);
+    first.run_expecting(
+        &["node"],
+        1,
+        &["N1 is already running in this directory", &format!("overlay node --join {address}")],
+    );
     // Commands run in the node's directory find it.
-    first.check(&["dataset", "add", "fire", "files"], 0, &[]);
+    first.run_expecting(&["dataset", "add", "fire", "files"], 0, &[]);
     let rows = format!("rows\n{}\n", generated.rows);
-    assert_eq!(first.check(&["sql", COUNT], 0, &[]), rows);
+    assert_eq!(first.run_expecting(&["sql", COUNT_SQL], 0, &[]), rows);
 
     let port = address.rsplit_once(':').unwrap().1;
-    let (joined, _) = second.node(&["--join", &format!("localhost:{port}")], &[("NODE_ID", "west")]);
-    assert!(joined.stderr_text().contains("NODE_ID is set: this node is west"), "{}", joined.stderr_text());
+    let (second_node, _) = second.start_node(&["--join", &format!("localhost:{port}")], &[("NODE_ID", "west")]);
+    assert!(second_node.stderr_text().contains("NODE_ID is set: this node is west"), "{}", second_node.stderr_text());
     first.wait_until_replicated(2);
-    let taken = Host::new();
-    taken.check(&["--leader", &address, "dataset", "remove", "fire"], 2, &["the call has no key"]);
-    taken.check(&["node", "--join", &address, "--id", "west"], 2, &["west is already in use"]);
+    let third_host = Host::new();
+    third_host.run_expecting(&["--leader", &address, "dataset", "remove", "fire"], 2, &["the call has no key"]);
+    third_host.run_expecting(&["node", "--join", &address, "--id", "west"], 2, &["west is already in use"]);
 
     // Simulate a power failure on all hosts. The first node to restart remembers the members and the datasets.
-    for node in [founder, joined] {
+    for node in [founder, second_node] {
         node.signal(Signal::KILL);
         node.wait();
     }
-    let (joined, _) = second.node(&[], &[]);
-    assert!(joined.stderr_text().contains("no known peer of west is reachable"), "{}", joined.stderr_text());
-    let (_founder, again) = first.node(&[], &[]);
-    assert_eq!(again, address);
+    let (second_node, _) = second.start_node(&[], &[]);
+    assert!(second_node.stderr_text().contains("no known peer of west is reachable"), "{}", second_node.stderr_text());
+    let (_founder, restarted_address) = first.start_node(&[], &[]);
+    assert_eq!(restarted_address, address);
     first.wait_until_replicated(2);
-    assert_eq!(second.check(&["sql", COUNT], 0, &[]), rows);
+    assert_eq!(second.run_expecting(&["sql", COUNT_SQL], 0, &[]), rows);
 
-    first.check(&["dataset", "export", "fire", "-o", "out", "--csv"], 0, &[]);
-    first.check(&["dataset", "add", "copy", "out"], 0, &[]);
-    let differing = "SELECT count(*) AS rows FROM (SELECT * FROM fire EXCEPT SELECT * FROM copy)";
-    assert_eq!(first.check(&["sql", differing], 0, &[]), "rows\n0\n");
-    drop(joined);
+    first.run_expecting(&["dataset", "export", "fire", "-o", "out", "--csv"], 0, &[]);
+    first.run_expecting(&["dataset", "add", "copy", "out"], 0, &[]);
+    let difference_sql = "SELECT count(*) AS rows FROM (SELECT * FROM fire EXCEPT SELECT * FROM copy)";
+    assert_eq!(first.run_expecting(&["sql", difference_sql], 0, &[]), "rows\n0\n");
+    drop(second_node);
 }
 
 /// If other machines can reach a node, joining requires a token or the cluster key.
 #[test]
 fn joining_requires_token_or_cluster_key() {
     let (first, second) = (Host::new(), Host::new());
-    let advertised = || format!("127.0.0.1:{}", free_port());
-    let (address, other) = (advertised(), advertised());
-    let (_founder, bound_address) = first.node(&["--advertise", &address], &[]);
+    let free_address = || format!("127.0.0.1:{}", free_port());
+    let (address, second_address) = (free_address(), free_address());
+    let (_founder, bound_address) = first.start_node(&["--advertise", &address], &[]);
     assert_eq!(bound_address, address);
-    second.check(&["node", "--join", &address], 2, &["the join token is missing"]);
-    let token = |revoked: bool| {
-        let line = first.check(&["join-token"], 0, &["valid for one node"]).trim().to_owned();
+    second.run_expecting(&["node", "--join", &address], 2, &["the join token is missing"]);
+    let issue_token = |revoked: bool| {
+        let line = first.run_expecting(&["join-token"], 0, &["valid for one node"]).trim().to_owned();
         if revoked {
-            assert!(first.check(&["join-token", "--revoke"], 0, &[]).starts_with("revoked 1 token"));
+            assert!(first.run_expecting(&["join-token", "--revoke"], 0, &[]).starts_with("revoked 1 token"));
         }
         line
     };
-    second.check(&["node", "--join", &token(true)], 2, &["expired or revoked"]);
-    let (joined, _) = second.node(&["--join", &token(false), "--advertise", &other], &[]);
+    second.run_expecting(&["node", "--join", &issue_token(true)], 2, &["expired or revoked"]);
+    let (second_node, _) = second.start_node(&["--join", &issue_token(false), "--advertise", &second_address], &[]);
     first.wait_until_replicated(2);
 
     // A host that has the key can join without a token, until the key is rotated.
-    let key_of = |host: &Host| host.0.path().join(".overlay/cluster.key");
-    let before = std::fs::read_to_string(key_of(&first)).unwrap();
+    let key_path = |host: &Host| host.0.path().join(".overlay/cluster.key");
+    let old_key = std::fs::read_to_string(key_path(&first)).unwrap();
     let third = Host::new();
-    let (left, _) = third.node(&["--join", &address], &[("OVERLAY_KEY", before.trim())]);
-    third.check(&["join-token"], 0, &[]);
-    first.check(&["leave", "N3"], 0, &[]);
-    left.wait().assert_exit(0, &["N3 has left the cluster"]);
-    let rotated = second.check(&["key", "rotate"], 0, &[]);
-    assert!(rotated.starts_with("2 nodes now have the new key"), "{rotated}");
-    let now = std::fs::read_to_string(key_of(&first)).unwrap();
-    assert!(now != before && now == std::fs::read_to_string(key_of(&second)).unwrap());
-    assert_eq!(std::fs::read_to_string(key_of(&third)).unwrap(), before);
-    let shut_out = ["--leader", &address, "join-token"];
-    third.check(&shut_out, 2, &["the call has the key of another cluster"]);
-    third.check(&["node", "--join", &address], 2, &["the join token is missing"]);
+    let (third_node, _) = third.start_node(&["--join", &address], &[("OVERLAY_KEY", old_key.trim())]);
+    third.run_expecting(&["join-token"], 0, &[]);
+    first.run_expecting(&["leave", "N3"], 0, &[]);
+    third_node.wait().assert_exit(0, &["N3 has left the cluster"]);
+    let rotate_output = second.run_expecting(&["key", "rotate"], 0, &[]);
+    assert!(rotate_output.starts_with("2 nodes now have the new key"), "{rotate_output}");
+    let new_key = std::fs::read_to_string(key_path(&first)).unwrap();
+    assert!(new_key != old_key && new_key == std::fs::read_to_string(key_path(&second)).unwrap());
+    assert_eq!(std::fs::read_to_string(key_path(&third)).unwrap(), old_key);
+    let rejected_arguments = ["--leader", &address, "join-token"];
+    third.run_expecting(&rejected_arguments, 2, &["the call has the key of another cluster"]);
+    third.run_expecting(&["node", "--join", &address], 2, &["the join token is missing"]);
     // The other nodes keep running, and rejoin with the new key after a restart.
-    joined.terminate().assert_exit(0, &[]);
-    let (_joined, _) = second.node(&[], &[]);
+    second_node.terminate().assert_exit(0, &[]);
+    let (_joined, _) = second.start_node(&[], &[]);
     first.wait_until_replicated(2);
-    second.check(&["join-token"], 0, &[]);
+    second.run_expecting(&["join-token"], 0, &[]);
 }
 
 #[test]

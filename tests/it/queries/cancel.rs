@@ -17,22 +17,22 @@ use crate::support::cluster::{Cluster, Setup, TestTopology, WAIT_TIMEOUT, wait_u
 use crate::support::oracle::OracleQuery;
 
 /// The minimum number of cancelled queries. About five in eight are cancelled; the rest end in other ways.
-const CANCELS: usize = 500;
-const QUERIES: usize = 900;
-/// The number of concurrent clients. It exceeds `RUNNING`, so some queries end while queued.
-const CLIENTS: usize = 10;
-const RUNNING: u32 = 6;
+const CANCELLATIONS_MIN: usize = 500;
+const QUERY_COUNT: usize = 900;
+/// The number of concurrent clients. It exceeds `CONCURRENT_MAX`, so some queries end while queued.
+const CLIENT_COUNT: usize = 10;
+const CONCURRENT_MAX: u32 = 6;
 
 /// Starts six nodes with little result memory, so that results wait for memory and spill.
-async fn cluster() -> Cluster {
-    let limits = json!({ "threads": 1, "concurrent_max": RUNNING, "team_concurrent_max": RUNNING, "idle_s": 1,
+async fn start_cluster() -> Cluster {
+    let limits = json!({ "threads": 1, "concurrent_max": CONCURRENT_MAX, "team_concurrent_max": CONCURRENT_MAX, "idle_s": 1,
         "result_ttl_s": 1, "result_bytes_max": "1MiB" });
-    Cluster::start(Setup { graph: TestTopology::Six, limits, sites: 10, ..Setup::default() }).await
+    Cluster::start(Setup { topology: TestTopology::SixNodes, limits, sites: 10, ..Setup::default() }).await
 }
 
 /// Returns a random query; some are slow and some are fast.
 fn random_query(rng: &mut Rng) -> QuerySpec {
-    let texts = [
+    let statements = [
         "SELECT parameter, site_name, avg(concentration) FROM observations GROUP BY parameter, site_name",
         "SELECT a.* FROM observations a JOIN observations b ON a.site_name = b.site_name LIMIT 20000",
         "SELECT * FROM observations ORDER BY concentration DESC",
@@ -41,22 +41,23 @@ fn random_query(rng: &mut Rng) -> QuerySpec {
     match rng.usize(0..6) {
         0 => range(&OracleQuery::default()),
         1 => range(&OracleQuery { parameter: Some("OZONE"), min: Some(20.0), ..OracleQuery::default() }),
-        text => sql(texts[text - 2]),
+        index => sql(statements[index - 2]),
     }
 }
 
-/// Runs one query and ends it at a random moment. Returns how it ended.
+/// Runs one query and ends it at a random moment. Returns how it ended: `cancelled` explicitly, `gone` (cancelled on
+/// disconnect), `deadline`, `left` (abandoned until the idle timeout), or `read` to the end.
 async fn run_and_end_query(client: Client, seed: u64) -> &'static str {
     let mut rng = Rng::with_seed(seed);
-    let latest = if rng.bool() { 3_000 } else { 60_000 };
-    let moment = Duration::from_micros(rng.u64(0..latest));
-    let others = ["gone", "deadline", "left", "read"];
-    let end_mode = if rng.usize(0..8) < 5 { "cancelled" } else { others[rng.usize(..others.len())] };
+    let max_delay_us = if rng.bool() { 3_000 } else { 60_000 };
+    let delay = Duration::from_micros(rng.u64(0..max_delay_us));
+    let other_modes = ["gone", "deadline", "left", "read"];
+    let end_mode = if rng.usize(0..8) < 5 { "cancelled" } else { other_modes[rng.usize(..other_modes.len())] };
     let spec = QuerySpec {
         cancel_on_disconnect: end_mode == "gone",
         allow_partial: rng.bool(),
         encoding: if rng.bool() { "json" } else { "arrow_ipc" },
-        time_left: Some(if end_mode == "deadline" { moment + Duration::from_millis(1) } else { WAIT_TIMEOUT }),
+        time_left: Some(if end_mode == "deadline" { delay + Duration::from_millis(1) } else { WAIT_TIMEOUT }),
         ..random_query(&mut rng)
     };
     if end_mode == "read" {
@@ -70,8 +71,8 @@ async fn run_and_end_query(client: Client, seed: u64) -> &'static str {
         while is_reading && result.next().await.is_some_and(|batch| batch.is_ok()) {}
         std::future::pending::<()>().await;
     };
-    let over = if end_mode == "deadline" { moment + Duration::from_millis(20) } else { moment };
-    let _ = tokio::time::timeout(over, reading).await;
+    let read_timeout = if end_mode == "deadline" { delay + Duration::from_millis(20) } else { delay };
+    let _ = tokio::time::timeout(read_timeout, reading).await;
     if end_mode == "cancelled" || result.footer().is_some() {
         result.cancel().await;
     }
@@ -102,8 +103,8 @@ async fn wait_until_idle(cluster: &Cluster, nodes: &[&str]) {
         let client = cluster.client_of(node);
         wait_until(&format!("nothing is left on {node}"), async || {
             let metrics = client.metrics(WAIT_TIMEOUT).await.map_err(|failure| failure.to_string())?;
-            let left: Vec<_> = resources_in_use(&metrics).into_iter().filter(|(_, count)| *count > 0).collect();
-            if left.is_empty() { Ok(()) } else { Err(format!("{left:?}")) }
+            let leaked: Vec<_> = resources_in_use(&metrics).into_iter().filter(|(_, count)| *count > 0).collect();
+            if leaked.is_empty() { Ok(()) } else { Err(format!("{leaked:?}")) }
         })
         .await;
     }
@@ -113,26 +114,27 @@ async fn wait_until_idle(cluster: &Cluster, nodes: &[&str]) {
 async fn random_cancellations_leak_no_resources() {
     let seed = std::env::var("OVERLAY_SEED").ok().and_then(|text| text.parse().ok()).unwrap_or(5);
     println!("OVERLAY_SEED={seed}");
-    let cluster = cluster().await;
+    let cluster = start_cluster().await;
     let mut end_modes: Vec<&str> = Vec::new();
-    for round in 0..QUERIES / CLIENTS {
-        let seed_of = |n| seed * 1_000_003 + (round * CLIENTS + n) as u64;
-        let ending = (0..CLIENTS).map(|n| run_and_end_query(cluster.client(), seed_of(n)));
-        end_modes.extend(join_all(ending).await);
+    for round in 0..QUERY_COUNT / CLIENT_COUNT {
+        let seed_of = |n| seed * 1_000_003 + (round * CLIENT_COUNT + n) as u64;
+        let queries = (0..CLIENT_COUNT).map(|n| run_and_end_query(cluster.client(), seed_of(n)));
+        end_modes.extend(join_all(queries).await);
     }
     for (end_mode, min) in [
-        ("cancelled", CANCELS),
-        ("gone", QUERIES / 20),
-        ("deadline", QUERIES / 20),
-        ("left", QUERIES / 20),
+        ("cancelled", CANCELLATIONS_MIN),
+        ("gone", QUERY_COUNT / 20),
+        ("deadline", QUERY_COUNT / 20),
+        ("left", QUERY_COUNT / 20),
         ("read", 1),
     ] {
         let count = end_modes.iter().filter(|other| **other == end_mode).count();
-        assert!(count >= min, "{count} of {QUERIES} queries were {end_mode}");
+        assert!(count >= min, "{count} of {QUERY_COUNT} queries were {end_mode}");
     }
     wait_until_idle(&cluster, &["A", "B", "C", "D", "E", "F"]).await;
     // No permit has leaked: the maximum number of concurrent queries all succeed.
-    let queries: Vec<_> = (0..RUNNING).map(|_| cluster.spawn_query(sql("SELECT count(*) FROM observations"))).collect();
+    let queries: Vec<_> =
+        (0..CONCURRENT_MAX).map(|_| cluster.spawn_query(sql("SELECT count(*) FROM observations"))).collect();
     for result in queries {
         let result = result.await.expect("the task does not panic").expect("the query succeeds");
         assert_eq!(result.rows, [cluster.oracle.rows.len().to_string()]);
@@ -143,31 +145,31 @@ async fn random_cancellations_leak_no_resources() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn cancel_reaches_waiting_remote_scans() {
     let limits = json!({ "threads": 1 });
-    let cluster = Cluster::start(Setup { graph: TestTopology::Six, limits, ..Setup::default() }).await;
+    let cluster = Cluster::start(Setup { topology: TestTopology::SixNodes, limits, ..Setup::default() }).await;
     // Holding F's only time slice blocks its scans, but F still accepts requests.
     let share = Share { flow: Flow(None), client: 0, query: QueryId(0), weight: 1 };
     let time_slice = cluster.node("F").pool().time_slice(&share).await;
-    let scans =
+    let running_scans =
         async |node: &str| cluster.client_of(node).metrics(WAIT_TIMEOUT).await.map(|metrics| metrics.scans_running);
-    let scanning = async |expected: bool| {
+    let wait_for_scanning = async |expected: bool| {
         for node in ["E", "F"] {
-            wait_until(&format!("{node} scans: {expected}"), async || match scans(node).await {
+            wait_until(&format!("{node} scans: {expected}"), async || match running_scans(node).await {
                 Ok(count) if (count > 0) == expected => Ok(()),
                 other => Err(format!("{other:?}")),
             })
             .await;
         }
     };
-    for by_call in [true, false] {
-        let spec = QuerySpec { cancel_on_disconnect: !by_call, ..range(&OracleQuery::default()) };
+    for cancel_explicitly in [true, false] {
+        let spec = QuerySpec { cancel_on_disconnect: !cancel_explicitly, ..range(&OracleQuery::default()) };
         let client = cluster.client();
         let mut result = client.open(spec).await.expect("the query is admitted");
-        scanning(true).await;
-        if by_call {
+        wait_for_scanning(true).await;
+        if cancel_explicitly {
             result.cancel().await;
         }
         drop((result, client));
-        scanning(false).await;
+        wait_for_scanning(false).await;
     }
     drop(time_slice);
     wait_until_idle(&cluster, &["A", "B", "C", "D", "E", "F"]).await;
@@ -176,7 +178,7 @@ async fn cancel_reaches_waiting_remote_scans() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn killed_and_draining_nodes_leak_no_resources() {
     let limits = json!({ "threads": 1, "idle_s": 1, "result_ttl_s": 1 });
-    let mut cluster = Cluster::start(Setup { graph: TestTopology::Five, limits, ..Setup::default() }).await;
+    let mut cluster = Cluster::start(Setup { topology: TestTopology::FiveNodes, limits, ..Setup::default() }).await;
     let spec = || QuerySpec { time_left: Some(Duration::from_secs(8)), ..sql("SELECT * FROM observations") };
     let frozen = cluster.freeze("D");
     let queries: Vec<_> = (0..20).map(|_| cluster.spawn_query(spec())).collect();

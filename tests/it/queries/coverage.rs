@@ -22,22 +22,25 @@ const DAY_ROWS: usize = 200;
 
 /// Truncates every day to the same row count, all in its first file, so that row counts cannot distinguish partitions.
 fn equalize_days(root: &Path) {
-    for day in fs::read_dir(root.join("data")).expect("days") {
-        let day = day.expect("a day").path();
-        let mut files: Vec<_> = fs::read_dir(&day).expect("files").map(|file| file.expect("a file").path()).collect();
+    for day in fs::read_dir(root.join("data")).expect("the data directory is readable") {
+        let day = day.expect("the directory entry is readable").path();
+        let mut files: Vec<_> = fs::read_dir(&day)
+            .expect("the day directory is readable")
+            .map(|file| file.expect("the directory entry is readable").path())
+            .collect();
         files.sort();
         let text: String = files.iter().map(|file| fs::read_to_string(file).expect("valid UTF-8")).collect();
         let lines: Vec<&str> = text.lines().take(DAY_ROWS).collect();
         assert_eq!(lines.len(), DAY_ROWS, "a day has enough rows");
         fs::write(&files[0], lines.join("\n") + "\n").expect("the write succeeds");
-        files[1..].iter().for_each(|file| fs::remove_file(file).expect("removed"));
+        files[1..].iter().for_each(|file| fs::remove_file(file).expect("the file can be removed"));
     }
 }
 
 fn with_zones(partition: &MemoryPartition, zones: Vec<Zone>) -> MemoryPartition {
     MemoryPartition {
         id: partition.id,
-        map: ZoneMap::from_index(&zones, &ZoneIndex::build(&zones)),
+        zone_map: ZoneMap::from_index(&zones, &ZoneIndex::build(&zones)),
         index: ZoneIndex::build(&zones),
         zones,
         stats: partition.stats.clone(),
@@ -53,7 +56,7 @@ struct Corruption {
 }
 
 fn change_zones(store: &Store, ids: &[PartitionId], change: fn(&mut Vec<Zone>)) {
-    let partition = store.get(&ids[0]).expect("the partition is stored");
+    let partition = store.get_in_memory(&ids[0]).expect("the partition is stored");
     let mut zones = partition.zones.clone();
     assert_eq!(zones.len(), 4);
     change(&mut zones);
@@ -99,7 +102,7 @@ const CORRUPTIONS: &[Corruption] = &[
     Corruption {
         name: "a partition has another's id",
         apply: |store, ids| {
-            let other = store.get(&ids[1]).expect("the partition is stored");
+            let other = store.get_in_memory(&ids[1]).expect("the partition is stored");
             store.insert_as(ids[0], with_zones(&other, other.zones.clone()));
         },
     },
@@ -123,35 +126,36 @@ async fn check_correct(cluster: &Cluster, query: &OracleQuery, label: &str) {
     assert_same(&result.rows, &cluster.oracle.expected_rows(query), label);
 }
 
-async fn check_all_corruptions(graph: TestTopology, node_id: &str) {
-    let cluster = Cluster::start(Setup { graph, edit: equalize_days, ..Setup::default() }).await;
+async fn check_all_corruptions(topology: TestTopology, node_id: &str) {
+    let cluster = Cluster::start(Setup { topology, edit_dataset: equalize_days, ..Setup::default() }).await;
     let store = cluster.node(node_id).store();
     let ids = store.ids();
     assert!(ids.len() >= 2, "{node_id} stores {ids:?}");
-    let originals: Vec<_> = ids.iter().map(|id| store.get(id).expect("the partition is stored")).collect();
-    let all = OracleQuery::default();
+    let originals: Vec<_> = ids.iter().map(|id| store.get_in_memory(id).expect("the partition is stored")).collect();
+    let full_scan = OracleQuery::default();
     for corruption in CORRUPTIONS {
-        check_correct(&cluster, &all, "before").await;
+        check_correct(&cluster, &full_scan, "before").await;
         (corruption.apply)(store, &ids);
-        let some = OracleQuery { parameter: Some("PM2.5"), min: Some(0.0), ..all.clone() };
-        let nothing = OracleQuery { max: Some(-100.0), ..all.clone() };
-        let none_of_its_columns = OracleQuery { columns: &["utc"], ..all.clone() };
-        for question in [&all, &some, &none_of_its_columns] {
-            check_fails(&cluster, range(question), corruption.name).await;
+        let filtered_query = OracleQuery { parameter: Some("PM2.5"), min: Some(0.0), ..full_scan.clone() };
+        let pruned_query = OracleQuery { max: Some(-100.0), ..full_scan.clone() };
+        let one_column_query = OracleQuery { columns: &["utc"], ..full_scan.clone() };
+        for query in [&full_scan, &filtered_query, &one_column_query] {
+            check_fails(&cluster, range(query), corruption.name).await;
         }
         // All partitions are pruned by their statistics, so no corrupt data is read.
-        check_correct(&cluster, &nothing, corruption.name).await;
-        for text in [
+        check_correct(&cluster, &pruned_query, corruption.name).await;
+        for statement in [
             "SELECT count(*) FROM observations",
             "SELECT parameter, max(concentration) FROM observations GROUP BY parameter",
             "SELECT count(*) FROM observations WHERE site_name = 'nowhere'",
             "SELECT utc FROM observations ORDER BY concentration LIMIT 1",
         ] {
-            check_fails(&cluster, sql(text), corruption.name).await;
+            check_fails(&cluster, sql(statement), corruption.name).await;
         }
         // The error names the node that sent the inconsistent data.
         if corruption.name == "a partition has another's id" {
-            let failure = cluster.query(range(&all)).await.map(|result| result.rows.len()).expect_err(corruption.name);
+            let failure =
+                cluster.query(range(&full_scan)).await.map(|result| result.rows.len()).expect_err(corruption.name);
             assert_eq!(
                 (failure.kind, failure.node.as_ref()),
                 (FailureKind::DataLoss, Some(&node_id.into())),
@@ -159,9 +163,9 @@ async fn check_all_corruptions(graph: TestTopology, node_id: &str) {
             );
         }
         // A limit that the intact partitions can satisfy may succeed, but only with correct, distinct rows.
-        let limited = QuerySpec { limit: Some(30), ..range(&all) };
-        if let Ok(result) = cluster.query(limited).await {
-            let rows = cluster.oracle.expected_rows(&all);
+        let limited_query = QuerySpec { limit: Some(30), ..range(&full_scan) };
+        if let Ok(result) = cluster.query(limited_query).await {
+            let rows = cluster.oracle.expected_rows(&full_scan);
             assert!(result.rows.iter().all(|row| rows.binary_search(row).is_ok()), "{}", corruption.name);
             assert!(
                 result.rows.len() == 30 && result.rows.windows(2).all(|pair| pair[0] != pair[1]),
@@ -170,39 +174,39 @@ async fn check_all_corruptions(graph: TestTopology, node_id: &str) {
             );
         }
         // This limit exceeds the rows of the intact partitions.
-        let nearly_all = QuerySpec { limit: Some(cluster.oracle.rows.len() as u64 - 1), ..range(&all) };
-        check_fails(&cluster, nearly_all, corruption.name).await;
+        let large_limit_query = QuerySpec { limit: Some(cluster.oracle.rows.len() as u64 - 1), ..range(&full_scan) };
+        check_fails(&cluster, large_limit_query, corruption.name).await;
         for partition in &originals {
             store.insert(with_zones(partition, partition.zones.clone()));
         }
     }
-    check_correct(&cluster, &all, "afterwards").await;
+    check_correct(&cluster, &full_scan, "afterwards").await;
 
     // Each zone carries the id of its own partition, and each zone result also carries the requested id. A swap is
     // therefore detected whether a query reads one of the two partitions or both.
-    let [first, second] = [0, 1].map(|n| store.get(&ids[n]).expect("the partition is stored"));
+    let [first, second] = [0, 1].map(|n| store.get_in_memory(&ids[n]).expect("the partition is stored"));
     assert_eq!(first.rows(), second.rows());
     store.insert_as(ids[0], with_zones(&second, second.zones.clone()));
     store.insert_as(ids[1], with_zones(&first, first.zones.clone()));
     for id in &ids[..2] {
         let date = id.date.to_string();
-        let text = format!(
+        let day_filter = format!(
             "utc >= '{0}-{1}-{2}T00:00:00' AND utc <= '{0}-{1}-{2}T23:59:59'",
             &date[..4],
             &date[4..6],
             &date[6..]
         );
         for columns in ["count(*)", "*", "max(concentration)"] {
-            let query = sql(&format!("SELECT {columns} FROM observations WHERE {text}"));
+            let query = sql(&format!("SELECT {columns} FROM observations WHERE {day_filter}"));
             check_fails(&cluster, query, "two partitions are swapped").await;
         }
     }
-    check_fails(&cluster, range(&all), "two partitions are swapped, both read").await;
+    check_fails(&cluster, range(&full_scan), "two partitions are swapped, both read").await;
 }
 
 #[tokio::test]
 async fn detects_corruption_on_worker() {
-    check_all_corruptions(TestTopology::Six, "F").await;
+    check_all_corruptions(TestTopology::SixNodes, "F").await;
 }
 
 #[tokio::test]
@@ -212,12 +216,12 @@ async fn detects_corruption_on_leader() {
 
 #[tokio::test]
 async fn detects_corruption_with_several_replicas() {
-    let setup = Setup { replicas: serde_json::json!("all"), edit: equalize_days, ..Setup::default() };
+    let setup = Setup { replicas: serde_json::json!("all"), edit_dataset: equalize_days, ..Setup::default() };
     let cluster = Cluster::start(setup).await;
-    let all = OracleQuery::default();
+    let full_scan = OracleQuery::default();
     for node in ["D", "E", "F"] {
         let store = cluster.node(node).store();
         change_zones(store, &store.ids(), |zones| drop(zones.pop()));
     }
-    check_fails(&cluster, range(&all), "every replica lacks a zone").await;
+    check_fails(&cluster, range(&full_scan), "every replica lacks a zone").await;
 }

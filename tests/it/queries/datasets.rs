@@ -12,10 +12,10 @@ use overlay_ingest::airnow::generate::{GenerateOptions, generate};
 use serde_json::json;
 
 use crate::support::client::{range, sql};
-use crate::support::cluster::{Cluster, Setup, ZONES, ingest, parse_config, wait_until};
+use crate::support::cluster::{Cluster, Setup, TEST_LAYOUT, ingest, parse_config, wait_until};
 use crate::support::oracle::{Oracle, OracleQuery};
 
-const ALL: OracleQuery = OracleQuery {
+const PM25_QUERY: OracleQuery = OracleQuery {
     parameter: Some("PM2.5"),
     min: None,
     max: None,
@@ -25,24 +25,24 @@ const ALL: OracleQuery = OracleQuery {
 };
 
 /// Generates six weeks of data from the first day of the cluster's own dataset. The last day belongs to no team.
-fn write_other(root: &Path, seed: u64) {
+fn write_second_dataset(root: &Path, seed: u64) {
     let options = GenerateOptions {
         days: 42,
         sites: 5,
         seed,
-        from: "20200815".parse().expect("a date"),
+        from: "20200815".parse().expect("the date is valid"),
         ..GenerateOptions::default()
     };
     let staging = root.with_extension("made");
-    generate(&staging, &options).expect("generated");
+    generate(&staging, &options).expect("the dataset can be generated");
     if root.exists() {
-        fs::remove_dir_all(root.join("data")).expect("removed");
-        fs::rename(staging.join("data"), root.join("data")).expect("renamed");
-        fs::remove_dir_all(staging).expect("removed");
+        fs::remove_dir_all(root.join("data")).expect("the directory can be removed");
+        fs::rename(staging.join("data"), root.join("data")).expect("the directory can be renamed");
+        fs::remove_dir_all(staging).expect("the directory can be removed");
     } else {
-        fs::rename(staging, root).expect("renamed");
+        fs::rename(staging, root).expect("the directory can be renamed");
     }
-    ingest(root, ZONES);
+    ingest(root, TEST_LAYOUT);
 }
 
 /// Builds a range query on the given table.
@@ -54,61 +54,61 @@ pub fn range_on_table(table: &str, query: &OracleQuery) -> QuerySpec {
     spec
 }
 
-fn expected(oracle: &Oracle) -> Vec<String> {
-    let is_owned = |date: &str| date <= "20200924";
-    let rows = oracle.matching(&ALL).filter(|row| is_owned(&row.date));
-    let mut texts: Vec<String> = rows.map(|row| row.canonical(ALL.columns())).collect();
-    texts.sort();
-    texts
+fn expected_rows(oracle: &Oracle) -> Vec<String> {
+    let is_assigned = |date: &str| date <= "20200924";
+    let rows = oracle.matching(&PM25_QUERY).filter(|row| is_assigned(&row.date));
+    let mut row_strings: Vec<String> = rows.map(|row| row.canonical(PM25_QUERY.columns())).collect();
+    row_strings.sort();
+    row_strings
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn each_dataset_is_queried_by_its_table_name() {
     let mut cluster = Cluster::prepare(&Setup::default());
     let root = cluster.dir().join("other");
-    write_other(&root, 8);
+    write_second_dataset(&root, 8);
     let mut config_json = cluster.config_json.clone();
-    let first = config_json["dataset"].take();
-    config_json.as_object_mut().expect("an object").remove("dataset");
-    config_json["datasets"] = json!([first, { "name": "other", "root": root, "table": "other" }]);
+    let first_dataset = config_json["dataset"].take();
+    config_json.as_object_mut().expect("the configuration is a JSON object").remove("dataset");
+    config_json["datasets"] = json!([first_dataset, { "name": "other", "root": root, "table": "other" }]);
     cluster.configure(config_json.clone());
     for id in cluster.ids() {
         cluster.start_node(&id).await;
     }
     cluster.wait_until_complete().await;
 
-    let (ours, theirs) = (expected(&cluster.oracle), expected(&Oracle::read(&root)));
-    assert_ne!(ours, theirs);
-    let result = cluster.query(range(&ALL)).await.expect("the first dataset is the default");
-    assert_eq!((result.rows, result.footer.coverage.partitions), (ours.clone(), 12));
-    assert!(result.footer.coverage.left_out.is_empty(), "the other dataset's unassigned days are not reported");
-    let result = cluster.query(range_on_table("other", &ALL)).await.expect("the other");
-    assert_eq!((result.rows, result.footer.coverage.partitions), (theirs.clone(), 41));
-    let unassigned = &result.footer.coverage.left_out;
+    let (first_rows, second_rows) = (expected_rows(&cluster.oracle), expected_rows(&Oracle::read(&root)));
+    assert_ne!(first_rows, second_rows);
+    let result = cluster.query(range(&PM25_QUERY)).await.expect("the first dataset is the default");
+    assert_eq!((result.rows, result.footer.coverage.partitions), (first_rows.clone(), 12));
+    assert!(result.footer.coverage.unassigned_days.is_empty(), "the other dataset's unassigned days are not reported");
+    let result = cluster.query(range_on_table("other", &PM25_QUERY)).await.expect("the second dataset can be queried");
+    assert_eq!((result.rows, result.footer.coverage.partitions), (second_rows.clone(), 41));
+    let unassigned = &result.footer.coverage.unassigned_days;
     assert_eq!((unassigned.len(), unassigned[0].table.as_deref()), (1, Some("other")), "{unassigned:?}");
-    let failure = cluster.query(range_on_table("third", &ALL)).await.err().expect("the table does not exist");
+    let failure = cluster.query(range_on_table("third", &PM25_QUERY)).await.err().expect("the table does not exist");
     assert!(failure.message.contains("the valid names are observations, other"), "{failure}");
 
     let pm_filter = "WHERE parameter = 'PM2.5'";
-    let counts = [
-        (format!("SELECT count(*) FROM observations {pm_filter}"), ours.len(), 12),
-        (format!("SELECT count(*) FROM other {pm_filter}"), theirs.len(), 41),
-        (format!("SELECT count(utc) FROM other {pm_filter}"), theirs.len(), 41),
+    let cases = [
+        (format!("SELECT count(*) FROM observations {pm_filter}"), first_rows.len(), 12),
+        (format!("SELECT count(*) FROM other {pm_filter}"), second_rows.len(), 41),
+        (format!("SELECT count(utc) FROM other {pm_filter}"), second_rows.len(), 41),
         (
             format!(
                 "SELECT count(*) FROM (SELECT utc FROM observations {pm_filter} UNION ALL SELECT utc FROM other {pm_filter})"
             ),
-            ours.len() + theirs.len(),
+            first_rows.len() + second_rows.len(),
             53,
         ),
     ];
-    let local = parse_config(&config_json);
-    let local = tokio::task::spawn_blocking(move || LocalQueryEngine::open(&local))
+    let local_config = parse_config(&config_json);
+    let local_engine = tokio::task::spawn_blocking(move || LocalQueryEngine::open(&local_config))
         .await
         .expect("the task does not panic")
-        .expect("the query opens");
+        .expect("the local engine opens");
     // Run each statement twice to exercise the plan cache.
-    for (statement, count, partitions) in counts.iter().chain(&counts) {
+    for (statement, count, partitions) in cases.iter().chain(&cases) {
         let result = cluster.query(sql(statement)).await.unwrap_or_else(|failure| panic!("{statement}: {failure}"));
         assert_eq!(
             (result.rows, result.footer.coverage.partitions),
@@ -117,17 +117,19 @@ async fn each_dataset_is_queried_by_its_table_name() {
         );
         let kind = QueryKind::Sql(statement.clone());
         let footer =
-            local.query(&kind, None, Duration::from_secs(30), |_, _| Ok(())).await.expect("the query succeeds");
+            local_engine.query(&kind, None, Duration::from_secs(30), |_, _| Ok(())).await.expect("the query succeeds");
         assert_eq!(footer.coverage.partitions, *partitions, "{statement}");
     }
 
     // Reingesting the second dataset replaces its partitions and none of the first's.
-    let before = tables(&cluster.status("A").await);
-    write_other(&root, 9);
-    let theirs = expected(&Oracle::read(&root));
-    wait_until("queries return the new version", async || match cluster.query(range_on_table("other", &ALL)).await {
-        Ok(result) if result.rows == theirs => Ok(()),
-        other => Err(format!("{:?}", other.map(|result| result.rows.len()))),
+    let before = partition_ids_by_dataset(&cluster.status("A").await);
+    write_second_dataset(&root, 9);
+    let second_rows = expected_rows(&Oracle::read(&root));
+    wait_until("queries return the new version", async || {
+        match cluster.query(range_on_table("other", &PM25_QUERY)).await {
+            Ok(result) if result.rows == second_rows => Ok(()),
+            other => Err(format!("{:?}", other.map(|result| result.rows.len()))),
+        }
     })
     .await;
     wait_until("the old partitions are released", async || {
@@ -135,17 +137,20 @@ async fn each_dataset_is_queried_by_its_table_name() {
         if stored == 53 { Ok(()) } else { Err(format!("{stored} partitions are stored")) }
     })
     .await;
-    assert_eq!(cluster.query(range(&ALL)).await.expect("as before").rows, ours);
-    let after = tables(&cluster.status("A").await);
+    assert_eq!(
+        cluster.query(range(&PM25_QUERY)).await.expect("the first dataset can still be queried").rows,
+        first_rows
+    );
+    let after = partition_ids_by_dataset(&cluster.status("A").await);
     assert_eq!((&after.0, after.1 == before.1), (&before.0, false));
 }
 
 /// Returns the partition ids of the first dataset and of the second.
-fn tables(status: &NodeStatus) -> (Vec<String>, Vec<String>) {
-    let (first, other): (Vec<_>, Vec<_>) =
+fn partition_ids_by_dataset(status: &NodeStatus) -> (Vec<String>, Vec<String>) {
+    let (first, second): (Vec<_>, Vec<_>) =
         status.partitions.iter().partition(|partition| partition.table == "observations");
     let names = |partitions: Vec<&overlay_core::api::status::PartitionStatus>| {
         partitions.into_iter().map(|partition| partition.partition.clone()).collect()
     };
-    (names(first), names(other))
+    (names(first), names(second))
 }

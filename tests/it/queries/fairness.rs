@@ -27,9 +27,9 @@ fn share(flow: &str, query: u128, weight: u32) -> Share {
 }
 
 /// Starts one node. With one thread, it has a single time slice.
-async fn embedded(strategy: &str, limits: Value) -> Cluster {
+async fn start_embedded(strategy: &str, limits: Value) -> Cluster {
     let strategies = json!({ "fairness_strategy": strategy });
-    Cluster::start(Setup { graph: TestTopology::Embedded, strategies, limits, days: 3, ..Setup::default() }).await
+    Cluster::start(Setup { topology: TestTopology::Embedded, strategies, limits, days: 3, ..Setup::default() }).await
 }
 
 /// Takes the node's only time slice. While it is held, admitted queries cannot finish.
@@ -38,8 +38,8 @@ async fn hold_time_slice(cluster: &Cluster) -> TimeSlice {
 }
 
 /// Assigns a query to the team `all`, or to no team.
-fn with_team(team: bool, spec: QuerySpec) -> QuerySpec {
-    QuerySpec { team: team.then(|| "all".into()), ..spec }
+fn with_team(has_team: bool, spec: QuerySpec) -> QuerySpec {
+    QuerySpec { team: has_team.then(|| "all".into()), ..spec }
 }
 
 async fn submit(client: &Client, spec: QuerySpec) -> Result<QueryId, Failure> {
@@ -58,22 +58,22 @@ async fn count_running(client: &Client, ids: &[QueryId]) -> usize {
 /// Submits 110 queries of the team `all`, then 60 without a team, to a stalled node. Checks how many of each are
 /// running.
 async fn check_running(strategy: &str, expected: (usize, usize)) {
-    let cluster = embedded(strategy, json!({ "threads": 1 })).await;
+    let cluster = start_embedded(strategy, json!({ "threads": 1 })).await;
     let time_slice = hold_time_slice(&cluster).await;
     let clients: Vec<Client> = (0..10).map(|_| cluster.client()).collect();
     let (mut team_queries, mut teamless_queries) = (Vec::new(), Vec::new());
     for n in 0..170 {
-        let is_all = n < 110;
-        let id = submit(&clients[n % 10], with_team(is_all, sql("SELECT count(*) FROM observations"))).await;
-        if is_all { &mut team_queries } else { &mut teamless_queries }.push(id.expect("the queue has capacity"));
+        let has_team = n < 110;
+        let id = submit(&clients[n % 10], with_team(has_team, sql("SELECT count(*) FROM observations"))).await;
+        if has_team { &mut team_queries } else { &mut teamless_queries }.push(id.expect("the queue has capacity"));
     }
     let running =
         (count_running(&clients[0], &team_queries).await, count_running(&clients[1], &teamless_queries).await);
     assert_eq!(running, expected, "{strategy}");
     let metrics = cluster.metrics().await;
     assert_eq!(metrics.fairness_strategy, strategy);
-    let all_running = running.0 + running.1;
-    assert_eq!((metrics.active_requests as usize, metrics.queue_size as usize), (all_running, 170 - all_running));
+    let total_running = running.0 + running.1;
+    assert_eq!((metrics.active_requests as usize, metrics.queue_size as usize), (total_running, 170 - total_running));
     drop(time_slice);
     for id in team_queries.iter().chain(&teamless_queries) {
         wait_until("every query succeeds", async || {
@@ -116,22 +116,22 @@ async fn fifo_lets_one_team_take_all_slots() {
 #[tokio::test(flavor = "multi_thread")]
 async fn full_queue_is_shared_between_flows() {
     let limits = json!({ "threads": 1, "concurrent_max": 2, "team_concurrent_max": 1, "queue_capacity": 4 });
-    let cluster = embedded("fair_queue", limits).await;
+    let cluster = start_embedded("fair_queue", limits).await;
     let time_slice = hold_time_slice(&cluster).await;
     let client = cluster.client();
-    let count = || sql("SELECT count(*) FROM observations");
+    let count_query = || sql("SELECT count(*) FROM observations");
     let mut ids = Vec::new();
     for _ in 0..5 {
-        ids.push(submit(&client, with_team(true, count())).await.expect("the queue has capacity"));
+        ids.push(submit(&client, with_team(true, count_query())).await.expect("the queue has capacity"));
     }
-    let full = submit(&client, with_team(true, count())).await.expect_err("the team has filled the queue");
-    assert_eq!((full.kind, full.reason_code()), (FailureKind::ResourceExhausted, "QUEUE_FULL"));
-    assert!(full.retry_after.is_some_and(|after| after > Duration::ZERO), "{full:?}");
+    let rejection = submit(&client, with_team(true, count_query())).await.expect_err("the team has filled the queue");
+    assert_eq!((rejection.kind, rejection.reason_code()), (FailureKind::ResourceExhausted, "QUEUE_FULL"));
+    assert!(rejection.retry_after.is_some_and(|after| after > Duration::ZERO), "{rejection:?}");
     // The first query runs immediately. The next two are queued, and each displaces a query of `all`.
-    for newest in [None, Some(4), Some(3)] {
-        submit(&client, with_team(false, count())).await.expect("another flow gets a queue slot");
-        let displaced = match newest {
-            Some(newest) => read_failure(&client, ids[newest]).await,
+    for displaced_index in [None, Some(4), Some(3)] {
+        submit(&client, with_team(false, count_query())).await.expect("another flow gets a queue slot");
+        let displaced = match displaced_index {
+            Some(displaced_index) => read_failure(&client, ids[displaced_index]).await,
             None => continue,
         };
         assert_eq!((displaced.kind, displaced.reason_code()), (FailureKind::ResourceExhausted, "DISPLACED"));
@@ -141,22 +141,23 @@ async fn full_queue_is_shared_between_flows() {
 }
 
 async fn read_failure(client: &Client, id: QueryId) -> Failure {
-    client.node().chunk(id, 0, None, None).await.expect_err("it was displaced")
+    client.node().chunk(id, 0, None, None).await.expect_err("the query was displaced")
 }
 
-async fn control(cluster: &Cluster, strategy: &str) -> Result<String, Failure> {
+async fn set_strategy(cluster: &Cluster, strategy: &str) -> Result<String, Failure> {
     cluster.client().node().control(Some(strategy), WAIT_TIMEOUT).await
 }
 
 /// Every query succeeds although the strategy changes while queries are queued and running.
 #[tokio::test(flavor = "multi_thread")]
 async fn switching_strategy_drops_no_query() {
-    let cluster = embedded("strict", json!({ "threads": 1, "concurrent_max": 10, "team_concurrent_max": 6 })).await;
+    let cluster =
+        start_embedded("strict", json!({ "threads": 1, "concurrent_max": 10, "team_concurrent_max": 6 })).await;
     let time_slice = hold_time_slice(&cluster).await;
-    let expected = cluster.spawn_query(with_team(true, range(&OracleQuery::default())));
+    let first_query = cluster.spawn_query(with_team(true, range(&OracleQuery::default())));
     let mut results: Vec<_> =
         (0..60).map(|n| cluster.spawn_query(with_team(n % 3 > 0, range(&OracleQuery::default())))).collect();
-    results.push(expected);
+    results.push(first_query);
     wait_until("all are admitted", async || {
         let metrics = cluster.metrics().await;
         let (running, waiting) = (metrics.active_requests, metrics.queue_size);
@@ -166,11 +167,11 @@ async fn switching_strategy_drops_no_query() {
     drop(time_slice);
     for name in ["weighted", "fair_queue", "fifo", "hybrid", "strict", "fair_queue"] {
         let time_slice = hold_time_slice(&cluster).await;
-        assert_eq!(control(&cluster, name).await.expect("the strategy exists"), name);
+        assert_eq!(set_strategy(&cluster, name).await.expect("the strategy exists"), name);
         assert_eq!(cluster.metrics().await.fairness_strategy, name);
         drop(time_slice);
     }
-    let rejected = control(&cluster, "unfair").await.expect_err("there is no such strategy");
+    let rejected = set_strategy(&cluster, "unfair").await.expect_err("there is no such strategy");
     assert_eq!((rejected.kind, rejected.reason_code()), (FailureKind::InvalidArgument, "STRATEGY"), "{rejected}");
     for result in results {
         let result = result.await.expect("the task does not panic").expect("the query succeeds");
@@ -181,7 +182,7 @@ async fn switching_strategy_drops_no_query() {
 /// A query without a team arrives after thirty identical queries of one team, and is among the first to finish.
 #[tokio::test(flavor = "multi_thread")]
 async fn late_query_of_another_flow_finishes_early() {
-    let cluster = embedded("fair_queue", json!({ "threads": 1 })).await;
+    let cluster = start_embedded("fair_queue", json!({ "threads": 1 })).await;
     let time_slice = hold_time_slice(&cluster).await;
     let finish_order = Arc::new(Mutex::new(Vec::new()));
     let wait_for_accepted = async |count: u32| {
@@ -192,13 +193,13 @@ async fn late_query_of_another_flow_finishes_early() {
         })
         .await;
     };
-    let submit_query = |team: bool| {
+    let submit_query = |has_team: bool| {
         let (finish_order, client) = (Arc::clone(&finish_order), cluster.client());
         tokio::spawn(async move {
             // `wait` returns when the query finishes, which excludes the time to read the result.
-            let spec = QuerySpec { wait: true, ..with_team(team, range(&OracleQuery::default())) };
+            let spec = QuerySpec { wait_for_totals: true, ..with_team(has_team, range(&OracleQuery::default())) };
             submit(&client, spec).await.expect("the query succeeds");
-            finish_order.lock().expect("the task does not panic").push(team);
+            finish_order.lock().expect("the task does not panic").push(has_team);
         })
     };
     let mut tasks: Vec<_> = (0..30).map(|_| submit_query(true)).collect();
@@ -220,25 +221,25 @@ async fn scans_are_scheduled_on_worker_and_charged_to_team() {
     for strategy in ["fair_queue", "strict"] {
         let strategies = json!({ "fairness_strategy": strategy });
         let setup =
-            Setup { graph: TestTopology::Pair, strategies, limits: json!({ "threads": 1 }), ..Setup::default() };
+            Setup { topology: TestTopology::Pair, strategies, limits: json!({ "threads": 1 }), ..Setup::default() };
         let cluster = Cluster::start(Setup { days: 3, ..setup }).await;
         let time_slice = cluster.node("B").pool().time_slice(&share("held", 0, 1)).await;
-        let tasks = cluster.spawn_query(with_team(true, range(&OracleQuery::default())));
+        let task = cluster.spawn_query(with_team(true, range(&OracleQuery::default())));
         wait_until("zones wait at the worker", async || match cluster.node("B").pool().load() {
             (1, waiting) if waiting > 0 => Ok(()),
             load => Err(format!("granted and waiting time slices: {load:?}")),
         })
         .await;
         drop(time_slice);
-        let result = tasks.await.expect("the task does not panic").expect("the query succeeds");
+        let result = task.await.expect("the task does not panic").expect("the query succeeds");
         assert_eq!(result.rows.len(), cluster.oracle.rows.len());
         let work = result.footer.work.iter().find(|work| work.node.as_str() == "B").expect("B scanned");
         assert!(work.bytes_sent > 0 && work.cpu > Duration::ZERO, "{work:?}");
         let flows = cluster.node("A").admission().flows;
-        let charged = flows[&Flow(Some("all".into()))].charged;
+        let charged = flows[&Flow(Some("all".into()))].cpu_charged;
         // The charge covers B's CPU time and bytes, plus about as many bytes sent to the client.
-        let min = work.cpu + Duration::from_nanos(work.bytes_sent);
-        assert!(charged >= min, "{charged:?} charged, {min:?} measured at B");
+        let min_charge = work.cpu + Duration::from_nanos(work.bytes_sent);
+        assert!(charged >= min_charge, "{charged:?} charged, {min_charge:?} measured at B");
         assert_eq!(flows.len(), 1, "no other flow is charged");
     }
 }
@@ -266,7 +267,8 @@ impl RecordingPool {
 fn small_query_zones_interleave_with_large_queries() {
     for (weight, bound) in [(1, 20), (0, 88)] {
         let clock: overlay_scheduler::executor::Clock = Arc::new(|| Moment::START);
-        let pool = RecordingPool { pool: CpuPool::new(1, clock).expect("a thread"), order: Arc::default() };
+        let pool =
+            RecordingPool { pool: CpuPool::new(1, clock).expect("the pool starts its thread"), order: Arc::default() };
         let (release, wait) = std::sync::mpsc::channel::<()>();
         pool.spawn(
             &share("held", 99, weight),
@@ -284,10 +286,10 @@ fn small_query_zones_interleave_with_large_queries() {
         let mut counts: BTreeMap<u128, usize> = BTreeMap::new();
         order.iter().for_each(|query| *counts.entry(*query).or_default() += 1);
         assert_eq!((order.len(), counts[&0]), (89, 8));
-        let last = order.iter().rposition(|query| *query == 0).expect("it ran") + 1;
+        let last_position = order.iter().rposition(|query| *query == 0).expect("the small query ran") + 1;
         match weight {
-            0 => assert!(last > bound, "{last} of {order:?}"),
-            _ => assert!(last <= bound, "{last} of {order:?}"),
+            0 => assert!(last_position > bound, "{last_position} of {order:?}"),
+            _ => assert!(last_position <= bound, "{last_position} of {order:?}"),
         }
     }
 }
@@ -296,9 +298,9 @@ fn small_query_zones_interleave_with_large_queries() {
 /// each flow is charged for its own work.
 #[tokio::test(flavor = "multi_thread")]
 async fn endless_joins_do_not_starve_another_flow() {
-    let cluster = embedded("fair_queue", json!({ "threads": 1 })).await;
+    let cluster = start_embedded("fair_queue", json!({ "threads": 1 })).await;
     let client = cluster.client();
-    let endless = [
+    let endless_joins = [
         "SELECT count(*) FROM observations a JOIN observations b ON a.parameter = b.parameter \
          JOIN observations c ON b.parameter = c.parameter",
         "SELECT count(*) FROM observations a, observations b, observations c WHERE a.aqi + b.aqi + c.aqi < 0",
@@ -306,11 +308,11 @@ async fn endless_joins_do_not_starve_another_flow() {
     let mut large_queries = Vec::new();
     for n in 0..4 {
         large_queries
-            .push(submit(&client, with_team(true, sql(endless[n % 2]))).await.expect("the queue has capacity"));
+            .push(submit(&client, with_team(true, sql(endless_joins[n % 2]))).await.expect("the queue has capacity"));
     }
     let charged = |flow: Option<&str>| {
         let flows = cluster.node("A").admission().flows;
-        flows.get(&Flow(flow.map(Into::into))).map_or(Duration::ZERO, |flow| flow.charged)
+        flows.get(&Flow(flow.map(Into::into))).map_or(Duration::ZERO, |flow| flow.cpu_charged)
     };
     wait_until("the joins compute", async || match charged(Some("all")) {
         Duration::ZERO => Err("nothing is charged".to_owned()),
@@ -333,7 +335,7 @@ async fn endless_joins_do_not_starve_another_flow() {
     // CPU time is charged only when an operator yields, so the joins' charge is not meaningful yet.
     assert!(charged(None) > Duration::ZERO, "the small queries are charged to their own flow");
     for id in large_queries {
-        client.node().cancel(id).await.expect("it exists");
+        client.node().cancel(id).await.expect("the query exists");
     }
 }
 
@@ -345,29 +347,29 @@ fn thread_cpu_time() -> Duration {
     Duration::from_nanos(nanos.parse().expect("a number"))
 }
 
-/// A node with a full queue rejects 2,000 queries. The CPU time per rejection, including the client's, stays within the
-/// limit for the node alone, and no resources are retained.
+/// A node with a full queue rejects 2,000 queries. Each rejection takes at most 1 ms of CPU time in the client and the
+/// node together, and no resources are retained.
 #[cfg(target_os = "linux")]
 #[tokio::test(flavor = "current_thread")]
 async fn rejection_is_cheap_and_retains_nothing() {
     const REJECTIONS: u32 = 2_000;
     let limits = json!({ "threads": 1, "concurrent_max": 1, "team_concurrent_max": 1, "queue_capacity": 2 });
-    let cluster = embedded("fair_queue", limits).await;
+    let cluster = start_embedded("fair_queue", limits).await;
     let time_slice = hold_time_slice(&cluster).await;
     let client = cluster.client();
-    let count = || with_team(true, sql("SELECT count(*) FROM observations"));
+    let count_query = || with_team(true, sql("SELECT count(*) FROM observations"));
     for _ in 0..3 {
-        submit(&client, count()).await.expect("one runs and two wait");
+        submit(&client, count_query()).await.expect("one runs and two wait");
     }
     let before = (cluster.metrics().await, thread_cpu_time());
     for _ in 0..REJECTIONS {
-        let rejected = submit(&client, count()).await.expect_err("the queue is full");
+        let rejected = submit(&client, count_query()).await.expect_err("the queue is full");
         assert_eq!(rejected.reason_code(), "QUEUE_FULL");
     }
-    let each = (thread_cpu_time() - before.1) / REJECTIONS;
+    let cpu_per_rejection = (thread_cpu_time() - before.1) / REJECTIONS;
     let after = cluster.metrics().await;
-    println!("a rejection takes {each:?} in client and node together");
-    assert!(each <= Duration::from_millis(1), "{each:?}");
+    println!("a rejection takes {cpu_per_rejection:?} in client and node together");
+    assert!(cpu_per_rejection <= Duration::from_millis(1), "{cpu_per_rejection:?}");
     assert_eq!(after.queries_refused, before.0.queries_refused + u64::from(REJECTIONS));
     let resources = |metrics: &overlay_core::api::metrics::Metrics| {
         (metrics.active_requests, metrics.queue_size, metrics.results, metrics.result_bytes)

@@ -28,39 +28,42 @@ async fn run_query(cluster: &Cluster, spec: &QuerySpec) -> CollectedResult {
 async fn repeated_query_is_served_from_cache() {
     let cluster = start_with_host_cache().await;
     let cache = host_cache::open(&parse_config(&cluster.config_json)).expect("the host cache is enabled");
-    let pm = OracleQuery { parameter: Some("PM2.5"), ..OracleQuery::default() };
+    let pm25_query = OracleQuery { parameter: Some("PM2.5"), ..OracleQuery::default() };
     // Each query differs from the first in one field.
     let queries = [
-        pm.clone(),
-        OracleQuery { parameter: Some("OZONE"), ..pm },
-        OracleQuery { min: Some(20.0), ..pm },
-        OracleQuery { max: Some(20.0), ..pm },
-        OracleQuery { min: Some(f64::INFINITY), ..pm },
-        OracleQuery { dates: Some(("20200817", "20200822")), ..pm },
-        OracleQuery { bbox: Some([30.0, -125.0, 42.0, -110.0]), ..pm },
-        OracleQuery { columns: &["aqs_id", "utc"], ..pm },
+        pm25_query.clone(),
+        OracleQuery { parameter: Some("OZONE"), ..pm25_query },
+        OracleQuery { min: Some(20.0), ..pm25_query },
+        OracleQuery { max: Some(20.0), ..pm25_query },
+        OracleQuery { min: Some(f64::INFINITY), ..pm25_query },
+        OracleQuery { dates: Some(("20200817", "20200822")), ..pm25_query },
+        OracleQuery { bbox: Some([30.0, -125.0, 42.0, -110.0]), ..pm25_query },
+        OracleQuery { columns: &["aqs_id", "utc"], ..pm25_query },
     ];
-    let ranges = queries.iter().map(|query| (range(query), Some(cluster.oracle.expected_rows(query))));
-    let others = [
-        QuerySpec { limit: Some(7), ..range(&pm) },
+    let range_cases = queries.iter().map(|query| (range(query), Some(cluster.oracle.expected_rows(query))));
+    let other_specs = [
+        QuerySpec { limit: Some(7), ..range(&pm25_query) },
         sql("SELECT site_name, avg(aqi), max(utc), min(utc)::date, NULL FROM observations GROUP BY 1 ORDER BY 2, 1"),
         sql("SELECT count(*) FROM observations"),
     ];
-    for (spec, expected) in ranges.chain(others.map(|spec| (spec, None))) {
+    for (spec, expected) in range_cases.chain(other_specs.map(|spec| (spec, None))) {
         let first = run_query(&cluster, &spec).await;
         assert!(!first.footer.is_cached && expected.is_none_or(|rows| rows == first.rows), "{spec:?}");
         for encoding in ["packed", "arrow_ipc", "json"] {
-            let again = run_query(&cluster, &QuerySpec { encoding, ..spec.clone() }).await;
-            assert!(again.footer.is_cached && again.footer.work.is_empty(), "{spec:?}");
-            assert_same(&again.in_order, &first.in_order, encoding);
-            assert_eq!((&again.schema, &again.footer.coverage), (&first.schema, &first.footer.coverage));
+            let repeated = run_query(&cluster, &QuerySpec { encoding, ..spec.clone() }).await;
+            assert!(repeated.footer.is_cached && repeated.footer.work.is_empty(), "{spec:?}");
+            assert_same(&repeated.ordered_rows, &first.ordered_rows, encoding);
+            assert_eq!((&repeated.schema, &repeated.footer.coverage), (&first.schema, &first.footer.coverage));
         }
         let admitted = cluster.metrics().await.queries_admitted;
         wait_until("the client reads the result from shared memory", async || {
-            let found = cluster.client().cached(&cache, &spec, Duration::ZERO).await.ok_or("a miss")?;
-            let rows: Vec<String> =
-                found.rows.iter().flat_map(|slice| row_strings(&slice.to_batch().expect("rows"))).collect();
-            assert_same(&rows, &first.in_order, "from shared memory");
+            let cached_result = cluster.client().cached_result(&cache, &spec, Duration::ZERO).await.ok_or("a miss")?;
+            let rows: Vec<String> = cached_result
+                .rows
+                .iter()
+                .flat_map(|slice| row_strings(&slice.to_batch().expect("the cached rows decode")))
+                .collect();
+            assert_same(&rows, &first.ordered_rows, "from shared memory");
             Ok(())
         })
         .await;
@@ -74,15 +77,15 @@ async fn results_are_cached_per_time_zone() {
     let rows = &cluster.oracle.rows;
     let in_utc = rows.iter().filter(|row| row.date == "20200820").count();
     let in_los_angeles = rows.iter().filter(|row| row.is_on_local_day()).count();
-    let by_range = range(&OracleQuery { dates: Some(("2020-08-20", "2020-08-20")), ..OracleQuery::default() });
-    for spec in [by_range, sql("SELECT utc FROM observations WHERE utc::date = DATE '2020-08-20'")] {
+    let range_query = range(&OracleQuery { dates: Some(("2020-08-20", "2020-08-20")), ..OracleQuery::default() });
+    for spec in [range_query, sql("SELECT utc FROM observations WHERE utc::date = DATE '2020-08-20'")] {
         for is_cached in [false, true] {
             let mut results = Vec::new();
             for (zone, expected) in [("UTC", in_utc), ("America/Los_Angeles", in_los_angeles)] {
                 let result =
                     run_query(&cluster, &QuerySpec { time_zone: zone.parse().expect(zone), ..spec.clone() }).await;
                 assert_eq!((result.rows.len(), result.footer.is_cached), (expected, is_cached), "{zone}: {spec:?}");
-                let utc = result.schema.field_with_name("utc").expect("utc");
+                let utc = result.schema.field_with_name("utc").expect("the result has a utc column");
                 assert_eq!(utc.data_type(), &DataType::Timestamp(TimeUnit::Second, Some(zone.into())));
                 results.push(result.rows);
             }
@@ -119,23 +122,23 @@ async fn concurrent_identical_queries_execute_once() {
     let cluster = start_with_host_cache().await;
     let query = OracleQuery { min: Some(10.0), ..OracleQuery::default() };
     let tasks: Vec<_> = (0..20).map(|_| cluster.spawn_query(range(&query))).collect();
-    let mut computed = 0;
+    let mut execution_count = 0;
     for task in tasks {
         let result = task.await.expect("the task does not panic").expect("the query succeeds");
         assert_same(&result.rows, &cluster.oracle.expected_rows(&query), "one of many");
-        computed += usize::from(!result.footer.is_cached);
+        execution_count += usize::from(!result.footer.is_cached);
     }
-    assert_eq!(computed, 1);
+    assert_eq!(execution_count, 1);
 }
 
 #[tokio::test]
 async fn different_statement_reuses_cached_scan() {
-    for (columns, rest) in [("utc, aqi", ""), ("parameter, avg(aqi)", "GROUP BY 1")] {
+    for (columns, group_by) in [("utc, aqi", ""), ("parameter, avg(aqi)", "GROUP BY 1")] {
         // Use a new cluster. Nodes cache a scan after responding, which could happen after the cache was cleared.
         let cluster = start_with_host_cache().await;
         let cache = host_cache::open(&parse_config(&cluster.config_json)).expect("the host cache is enabled");
         let statement =
-            |min, order| sql(&format!("SELECT {columns} FROM observations WHERE aqi > {min} {rest} {order}"));
+            |min, order| sql(&format!("SELECT {columns} FROM observations WHERE aqi > {min} {group_by} {order}"));
         let first = run_query(&cluster, &statement(20, "")).await;
         wait_until("all five nodes have cached their scan", async || {
             let scans = cache.report().entries.iter().filter(|entry| entry.kind == EntryKind::Scan).count();

@@ -36,7 +36,7 @@ struct RangeQuery {}
 #[derive(Clone, PartialEq, prost::Message)]
 struct QueryReply {
     #[prost(string, tag = "1")]
-    uid: String,
+    query_id: String,
     #[prost(uint64, optional, tag = "3")]
     total_chunks: Option<u64>,
 }
@@ -44,7 +44,7 @@ struct QueryReply {
 #[derive(Clone, PartialEq, prost::Message)]
 struct ChunkRequest {
     #[prost(string, tag = "1")]
-    uid: String,
+    query_id: String,
     #[prost(uint64, tag = "2")]
     chunk_index: u64,
 }
@@ -76,7 +76,7 @@ struct DefaultClient(Channel);
 impl DefaultClient {
     fn new(cluster: &Cluster) -> DefaultClient {
         let address = format!("http://{}", cluster.node("A").address());
-        DefaultClient(Endpoint::from_shared(address).expect("an address").connect_lazy())
+        DefaultClient(Endpoint::from_shared(address).expect("the address is valid").connect_lazy())
     }
 
     async fn grpc(&self) -> Grpc<Channel> {
@@ -99,22 +99,22 @@ impl DefaultClient {
 
     /// Fetches a result chunk by chunk and returns its row count.
     async fn count_by_chunk(&self, request: QueryRequest) -> Result<u64, Status> {
-        let (query, chunk) = ("/overlay.v1.Overlay/Query", "/overlay.v1.Overlay/GetChunk");
+        let (query_path, chunk_path) = ("/overlay.v1.Overlay/Query", "/overlay.v1.Overlay/GetChunk");
         let request = Request::new(QueryRequest { wait: true, ..request });
         let codec = ProstCodec::<QueryRequest, QueryReply>::default();
-        let reply = self.grpc().await.unary(request, PathAndQuery::from_static(query), codec).await?.into_inner();
+        let reply = self.grpc().await.unary(request, PathAndQuery::from_static(query_path), codec).await?.into_inner();
         let mut rows = 0;
         for chunk_index in 0..reply.total_chunks.expect("a finished query reports its totals") {
-            let request = Request::new(ChunkRequest { uid: reply.uid.clone(), chunk_index });
+            let request = Request::new(ChunkRequest { query_id: reply.query_id.clone(), chunk_index });
             let codec = ProstCodec::<ChunkRequest, ChunkReply>::default();
-            let chunk = self.grpc().await.unary(request, PathAndQuery::from_static(chunk), codec).await?;
+            let chunk = self.grpc().await.unary(request, PathAndQuery::from_static(chunk_path), codec).await?;
             rows += chunk.into_inner().rows;
         }
         Ok(rows)
     }
 }
 
-fn everything(encoding: i32) -> QueryRequest {
+fn full_scan_request(encoding: i32) -> QueryRequest {
     QueryRequest { range: Some(RangeQuery {}), encoding, ..QueryRequest::default() }
 }
 
@@ -125,8 +125,8 @@ fn sql(text: &str, encoding: i32) -> QueryRequest {
 /// Adds rows with site names of all accepted lengths to the first hour. They share one zone, and together exceed the
 /// size limit for messages between nodes.
 fn add_long_names(root: &Path, rng: &mut Rng) {
-    let hour = root.join("data/20200815/20200815-01.csv");
-    let mut text = fs::read_to_string(&hour).expect("the first hour");
+    let hour_file = root.join("data/20200815/20200815-01.csv");
+    let mut text = fs::read_to_string(&hour_file).expect("the file of the first hour is readable");
     for site in 0..400 {
         let length = match site {
             0..24 => rng.usize(700_000..=1 << 20),
@@ -141,7 +141,7 @@ fn add_long_names(root: &Path, rng: &mut Rng) {
             r#""41.7","-124.2","2020-08-15T01:00","PM2.5","17.3","UG/M3","18.0","62","2","{name}","Agency","06099{site:04}","84006099{site:04}""#
         );
     }
-    fs::write(hour, text).expect("the write succeeds");
+    fs::write(hour_file, text).expect("the write succeeds");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -149,7 +149,7 @@ async fn long_strings_reach_client_with_default_limits() {
     let seed = std::env::var("OVERLAY_SEED").ok().map(|seed| seed.parse().expect("a number"));
     let seed = seed.unwrap_or_else(|| fastrand::u64(..));
     println!("replay with OVERLAY_SEED={seed}");
-    let mut cluster = Cluster::prepare(&Setup { graph: TestTopology::Pair, days: 2, sites: 4, ..Setup::default() });
+    let mut cluster = Cluster::prepare(&Setup { topology: TestTopology::Pair, days: 2, sites: 4, ..Setup::default() });
     add_long_names(&cluster.dataset_dir(), &mut Rng::with_seed(seed));
     ingest(&cluster.dataset_dir(), Layout::default());
     for id in cluster.ids() {
@@ -157,15 +157,17 @@ async fn long_strings_reach_client_with_default_limits() {
     }
     cluster.wait_until_complete().await;
     let expected = cluster.oracle.rows.len() as u64 + 400;
-    for (strategy, chunk_size, one_by_one) in [("adaptive", 200, false), ("fixed", 1, false), ("fixed", 65_536, true)] {
+    for (strategy, chunk_size, fetch_by_chunk) in
+        [("adaptive", 200, false), ("fixed", 1, false), ("fixed", 65_536, true)]
+    {
         let strategies = json!({ "forwarding_strategy": "parallel", "async_forwarding": true,
             "chunking_strategy": strategy, "fairness_strategy": "strict", "chunk_size": chunk_size });
         cluster.restart_leader(strategies).await;
         let client = DefaultClient::new(&cluster);
         for (encoding, name) in ENCODINGS {
-            let rows = match one_by_one {
-                false => client.count_streamed(everything(encoding)).await,
-                true => client.count_by_chunk(everything(encoding)).await,
+            let rows = match fetch_by_chunk {
+                false => client.count_streamed(full_scan_request(encoding)).await,
+                true => client.count_by_chunk(full_scan_request(encoding)).await,
             };
             assert_eq!(rows.map_err(|error| error.to_string()), Ok(expected), "{strategy} {chunk_size} {name}");
         }
@@ -174,17 +176,22 @@ async fn long_strings_reach_client_with_default_limits() {
     let client = DefaultClient::new(&cluster);
     for (encoding, name) in ENCODINGS {
         let longest = client.count_streamed(sql("SELECT max(length(site_name)) FROM observations", encoding)).await;
-        assert_eq!(longest.expect("a number"), 1, "{name}");
-        let again = "SELECT concat(site_name, '!') AS name, utc FROM observations ORDER BY name";
+        assert_eq!(longest.expect("the length query succeeds"), 1, "{name}");
+        let concat_sql = "SELECT concat(site_name, '!') AS name, utc FROM observations ORDER BY name";
         assert_eq!(
-            client.count_streamed(sql(again, encoding)).await.expect("strings that are not dictionary-encoded"),
+            client
+                .count_streamed(sql(concat_sql, encoding))
+                .await
+                .expect("long strings arrive without dictionary encoding"),
             expected,
             "{name}"
         );
         for aggregate in ["string_agg(site_name, ',')", "array_agg(site_name)"] {
-            let text = format!("SELECT 1 AS one, {aggregate} AS names FROM observations");
-            let rejected =
-                client.count_streamed(sql(&text, encoding)).await.expect_err("the value is larger than any message");
+            let statement = format!("SELECT 1 AS one, {aggregate} AS names FROM observations");
+            let rejected = client
+                .count_streamed(sql(&statement, encoding))
+                .await
+                .expect_err("the value is larger than any message");
             assert_eq!(rejected.code(), Code::InvalidArgument, "{rejected}");
             assert!(rejected.message().contains("column names; the limit is 3145728"), "{rejected}");
         }

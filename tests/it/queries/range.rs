@@ -13,7 +13,7 @@ use crate::support::oracle::OracleQuery;
 use crate::support::rows::assert_same;
 
 /// Asserts that the result is complete and equals the oracle's as a multiset.
-async fn check(cluster: &Cluster, query: &OracleQuery, encoding: &'static str, label: &str) {
+async fn check_query(cluster: &Cluster, query: &OracleQuery, encoding: &'static str, label: &str) {
     let label = format!("{query:?} as {encoding}, {label}");
     let result = cluster.query(QuerySpec { encoding, ..range(query) }).await;
     let result = result.unwrap_or_else(|error| panic!("{label}: {error}"));
@@ -34,30 +34,41 @@ async fn check_limit(cluster: &Cluster, query: &OracleQuery, limit: u64, label: 
     let mut remaining = cluster.oracle.expected_rows(query);
     assert_eq!(result.rows.len(), remaining.len().min(limit as usize), "{label}");
     for row in &result.rows {
-        let at = remaining.binary_search(row).unwrap_or_else(|_| panic!("{label}: unexpected or repeated row: {row}"));
-        remaining.remove(at);
+        let index =
+            remaining.binary_search(row).unwrap_or_else(|_| panic!("{label}: unexpected or repeated row: {row}"));
+        remaining.remove(index);
     }
 }
 
 fn cases() -> Vec<OracleQuery> {
-    let all = OracleQuery::default();
+    let unfiltered = OracleQuery::default();
     vec![
-        all.clone(),
-        OracleQuery { parameter: Some("PM2.5"), min: Some(5.0), max: Some(35.0), ..all.clone() },
-        OracleQuery { parameter: Some("pm2.5"), min: Some(5.0), ..all.clone() },
-        OracleQuery { parameter: Some("Ozone"), max: Some(-0.1), columns: &["concentration", "utc"], ..all.clone() },
-        OracleQuery { min: Some(-30.5), max: Some(-0.1), ..all.clone() },
-        OracleQuery { min: Some(-999.0), max: Some(-999.0), ..all.clone() },
-        OracleQuery { parameter: Some("RADON"), ..all.clone() },
-        OracleQuery { min: Some(8.0), max: Some(3.0), ..all.clone() },
-        OracleQuery { dates: Some(("20200820", "20200821")), ..all.clone() },
-        OracleQuery { dates: Some(("20200821", "20200821")), parameter: Some("CO"), ..all.clone() },
-        OracleQuery { dates: Some(("20190101", "20190102")), ..all.clone() },
-        OracleQuery { bbox: Some([30.0, -115.0, 42.0, -90.0]), ..all.clone() },
-        OracleQuery { bbox: Some([30.0, -115.0, 42.0, -90.0]), parameter: Some("NO2"), min: Some(3.0), ..all.clone() },
-        OracleQuery { columns: &["full_aqs_id", "latitude", "parameter", "category"], ..all.clone() },
-        OracleQuery { columns: &["utc"], parameter: Some("SO2"), ..all.clone() },
-        OracleQuery { bbox: Some([30.0, -90.0, 42.0, -115.0]), max: Some(20.0), ..all },
+        unfiltered.clone(),
+        OracleQuery { parameter: Some("PM2.5"), min: Some(5.0), max: Some(35.0), ..unfiltered.clone() },
+        OracleQuery { parameter: Some("pm2.5"), min: Some(5.0), ..unfiltered.clone() },
+        OracleQuery {
+            parameter: Some("Ozone"),
+            max: Some(-0.1),
+            columns: &["concentration", "utc"],
+            ..unfiltered.clone()
+        },
+        OracleQuery { min: Some(-30.5), max: Some(-0.1), ..unfiltered.clone() },
+        OracleQuery { min: Some(-999.0), max: Some(-999.0), ..unfiltered.clone() },
+        OracleQuery { parameter: Some("RADON"), ..unfiltered.clone() },
+        OracleQuery { min: Some(8.0), max: Some(3.0), ..unfiltered.clone() },
+        OracleQuery { dates: Some(("20200820", "20200821")), ..unfiltered.clone() },
+        OracleQuery { dates: Some(("20200821", "20200821")), parameter: Some("CO"), ..unfiltered.clone() },
+        OracleQuery { dates: Some(("20190101", "20190102")), ..unfiltered.clone() },
+        OracleQuery { bbox: Some([30.0, -115.0, 42.0, -90.0]), ..unfiltered.clone() },
+        OracleQuery {
+            bbox: Some([30.0, -115.0, 42.0, -90.0]),
+            parameter: Some("NO2"),
+            min: Some(3.0),
+            ..unfiltered.clone()
+        },
+        OracleQuery { columns: &["full_aqs_id", "latitude", "parameter", "category"], ..unfiltered.clone() },
+        OracleQuery { columns: &["utc"], parameter: Some("SO2"), ..unfiltered.clone() },
+        OracleQuery { bbox: Some([30.0, -90.0, 42.0, -115.0]), max: Some(20.0), ..unfiltered },
     ]
 }
 
@@ -67,9 +78,9 @@ fn strategies(forwarding: &str, asynchronous: bool, chunking: &str) -> Value {
 }
 
 /// Runs the queries under every chunking strategy and encoding, restarting the Leader for each strategy.
-async fn every_combination(forwarding: &str, asynchronous: bool) {
-    let first = strategies(forwarding, asynchronous, chunking::STRATEGIES[0].name);
-    let mut cluster = Cluster::start(Setup { strategies: first, ..Setup::default() }).await;
+async fn check_all_combinations(forwarding: &str, asynchronous: bool) {
+    let initial_strategies = strategies(forwarding, asynchronous, chunking::STRATEGIES[0].name);
+    let mut cluster = Cluster::start(Setup { strategies: initial_strategies, ..Setup::default() }).await;
     for (round, entry) in chunking::STRATEGIES.iter().enumerate() {
         let label = format!("{forwarding} async={asynchronous} {}", entry.name);
         if round > 0 {
@@ -80,14 +91,14 @@ async fn every_combination(forwarding: &str, asynchronous: bool) {
             for encoding in ENCODINGS {
                 // Fetch the whole table as JSON only once per forwarding strategy.
                 if number > 0 || encoding.name != "json" || round == 0 {
-                    check(&cluster, query, encoding.name, &label).await;
+                    check_query(&cluster, query, encoding.name, &label).await;
                 }
             }
         }
-        let wide = OracleQuery { parameter: Some("OZONE"), ..OracleQuery::default() };
-        let matches = cluster.oracle.expected_rows(&wide).len() as u64;
-        for limit in [0, 1, 65, matches - 1, matches + 1] {
-            check_limit(&cluster, &wide, limit, &label).await;
+        let ozone_query = OracleQuery { parameter: Some("OZONE"), ..OracleQuery::default() };
+        let match_count = cluster.oracle.expected_rows(&ozone_query).len() as u64;
+        for limit in [0, 1, 65, match_count - 1, match_count + 1] {
+            check_limit(&cluster, &ozone_query, limit, &label).await;
         }
         check_limit(&cluster, &cases()[4], 5, &label).await;
         check_limit(&cluster, &cases()[6], 5, &label).await;
@@ -96,32 +107,32 @@ async fn every_combination(forwarding: &str, asynchronous: bool) {
 
 #[tokio::test]
 async fn parallel_async_matches_oracle() {
-    every_combination("parallel", true).await;
+    check_all_combinations("parallel", true).await;
 }
 
 #[tokio::test]
 async fn parallel_blocking_matches_oracle() {
-    every_combination("parallel", false).await;
+    check_all_combinations("parallel", false).await;
 }
 
 #[tokio::test]
 async fn capacity_async_matches_oracle() {
-    every_combination("capacity", true).await;
+    check_all_combinations("capacity", true).await;
 }
 
 #[tokio::test]
 async fn capacity_blocking_matches_oracle() {
-    every_combination("capacity", false).await;
+    check_all_combinations("capacity", false).await;
 }
 
 #[tokio::test]
 async fn round_robin_async_matches_oracle() {
-    every_combination("round_robin", true).await;
+    check_all_combinations("round_robin", true).await;
 }
 
 #[tokio::test]
 async fn round_robin_blocking_matches_oracle() {
-    every_combination("round_robin", false).await;
+    check_all_combinations("round_robin", false).await;
 }
 
 #[test]
@@ -132,12 +143,14 @@ fn every_forwarding_strategy_is_tested() {
 
 #[tokio::test]
 async fn other_topologies_and_replica_counts_match_oracle() {
-    for (graph, replicas) in
-        [(TestTopology::Embedded, json!(1)), (TestTopology::Five, json!(1)), (TestTopology::Six, json!("all"))]
-    {
-        let cluster = Cluster::start(Setup { graph, replicas, ..Setup::default() }).await;
+    for (topology, replicas) in [
+        (TestTopology::Embedded, json!(1)),
+        (TestTopology::FiveNodes, json!(1)),
+        (TestTopology::SixNodes, json!("all")),
+    ] {
+        let cluster = Cluster::start(Setup { topology, replicas, ..Setup::default() }).await;
         for query in cases() {
-            check(&cluster, &query, "arrow_ipc", &format!("{graph:?}")).await;
+            check_query(&cluster, &query, "arrow_ipc", &format!("{topology:?}")).await;
         }
         check_limit(&cluster, &OracleQuery::default(), 1000, &format!("{graph:?}")).await;
     }
@@ -148,8 +161,8 @@ async fn fixed_chunks_have_configured_size() {
     let cluster = Cluster::start(Setup { strategies: strategies("parallel", true, "fixed"), ..Setup::default() }).await;
     for query in [cases().remove(0), cases().remove(1)] {
         let result = cluster.query(range(&query)).await.expect("the query succeeds");
-        let (last, others) = result.chunk_rows.split_last().expect("at least one chunk");
-        assert!(others.iter().all(|rows| *rows == 150), "{:?}", result.chunk_rows);
+        let (last, full_chunks) = result.chunk_rows.split_last().expect("at least one chunk");
+        assert!(full_chunks.iter().all(|rows| *rows == 150), "{:?}", result.chunk_rows);
         assert!((1..=150).contains(last), "{last}");
     }
 }

@@ -20,43 +20,49 @@ use crate::support::oracle::OracleQuery;
 /// The memory limit for results. The results in this file are several times larger.
 const MEMORY_BYTES: u64 = 128 << 10;
 /// Selects all rows in an order that does not depend on which node responds first.
-const ALL: &str = "SELECT * FROM observations ORDER BY parameter, site_name, utc, concentration, latitude, longitude";
+const ALL_ROWS_SQL: &str =
+    "SELECT * FROM observations ORDER BY parameter, site_name, utc, concentration, latitude, longitude";
 
-async fn embedded(limits: Value) -> Cluster {
+async fn start_embedded(limits: Value) -> Cluster {
     let strategies = json!({ "chunking_strategy": "fixed", "chunk_size": 150 });
-    let mut all = json!({ "threads": 1, "result_bytes_max": MEMORY_BYTES });
-    for (key, value) in limits.as_object().expect("limits") {
-        all[key] = value.clone();
+    let mut merged_limits = json!({ "threads": 1, "result_bytes_max": MEMORY_BYTES });
+    for (key, value) in limits.as_object().expect("the limits are a JSON object") {
+        merged_limits[key] = value.clone();
     }
-    Cluster::start(Setup { graph: TestTopology::Embedded, strategies, limits: all, ..Setup::default() }).await
+    Cluster::start(Setup { topology: TestTopology::Embedded, strategies, limits: merged_limits, ..Setup::default() })
+        .await
 }
 
 /// Runs a query to its end without reading it.
 async fn run_to_completion(cluster: &Cluster, spec: QuerySpec) -> (QueryId, u64) {
     let client = cluster.client();
-    let reply =
-        client.node().submit(QuerySpec { wait: true, ..spec }, "test", Some(WAIT_TIMEOUT)).await.expect("ready");
+    let reply = client
+        .node()
+        .submit(QuerySpec { wait_for_totals: true, ..spec }, "test", Some(WAIT_TIMEOUT))
+        .await
+        .expect("the query completes");
     assert_eq!(reply.state, QueryState::Ready);
     (reply.id, reply.total_chunks.expect("a finished query reports its totals"))
 }
 
 /// Returns A's spill directory.
 fn spill_dir(cluster: &Cluster) -> PathBuf {
-    let state = fs::read_dir(cluster.dir().join("state")).expect("the state directory");
-    let dirs: Vec<PathBuf> = state.map(|entry| entry.expect("an entry").path().join("A/spool")).collect();
+    let state = fs::read_dir(cluster.dir().join("state")).expect("the state directory is readable");
+    let dirs: Vec<PathBuf> =
+        state.map(|entry| entry.expect("the directory entry is readable").path().join("A/spool")).collect();
     dirs.into_iter().find(|dir| dir.is_dir()).expect("A has created its spill directory")
 }
 
-fn files(cluster: &Cluster) -> Vec<PathBuf> {
+fn spill_files(cluster: &Cluster) -> Vec<PathBuf> {
     let entries = fs::read_dir(spill_dir(cluster)).expect("the directory exists");
-    entries.map(|entry| entry.expect("an entry").path()).collect()
+    entries.map(|entry| entry.expect("the directory entry is readable").path()).collect()
 }
 
 /// Waits until no result remains in memory or on disk.
 async fn wait_until_empty(cluster: &Cluster) {
     wait_until("all results are released", async || {
         let metrics = cluster.metrics().await;
-        let usage = (metrics.results, metrics.result_bytes, metrics.result_disk_bytes, files(cluster).len());
+        let usage = (metrics.results, metrics.result_bytes, metrics.result_disk_bytes, spill_files(cluster).len());
         if usage == (0, 0, 0, 0) { Ok(()) } else { Err(format!("{usage:?}")) }
     })
     .await;
@@ -64,26 +70,38 @@ async fn wait_until_empty(cluster: &Cluster) {
 
 #[tokio::test]
 async fn spilled_result_is_byte_identical() {
-    let (small, unlimited) = (embedded(json!({})).await, embedded(json!({ "result_bytes_max": "64MiB" })).await);
+    let (limited, unlimited) =
+        (start_embedded(json!({})).await, start_embedded(json!({ "result_bytes_max": "64MiB" })).await);
     for encoding in ["json", "arrow_ipc"] {
-        let spec = || QuerySpec { encoding, ..sql(ALL) };
-        let (id, total) = run_to_completion(&small, spec()).await;
-        let (other, other_total) = run_to_completion(&unlimited, spec()).await;
-        assert_eq!(total, other_total);
-        let metrics = small.metrics().await;
+        let spec = || QuerySpec { encoding, ..sql(ALL_ROWS_SQL) };
+        let (id, total) = run_to_completion(&limited, spec()).await;
+        let (unlimited_id, unlimited_total) = run_to_completion(&unlimited, spec()).await;
+        assert_eq!(total, unlimited_total);
+        let metrics = limited.metrics().await;
         assert!(metrics.result_bytes <= MEMORY_BYTES && metrics.result_disk_bytes > MEMORY_BYTES, "{metrics:?}");
         assert_eq!((unlimited.metrics().await.result_disk_bytes, metrics.result_disk_bytes_max), (0, 4 << 30));
         #[cfg(unix)]
-        for file in files(&small).iter().chain([&spill_dir(&small)]) {
+        for file in spill_files(&limited).iter().chain([&spill_dir(&limited)]) {
             use std::os::unix::fs::PermissionsExt;
-            assert_eq!(fs::metadata(file).expect("it exists").permissions().mode() & 0o077, 0, "{}", file.display());
+            assert_eq!(
+                fs::metadata(file).expect("the spill file exists").permissions().mode() & 0o077,
+                0,
+                "{}",
+                file.display()
+            );
         }
         let mut rng = Rng::with_seed(11);
         let mut order: Vec<u64> = (0..total).chain(0..total / 3).collect();
         rng.shuffle(&mut order);
         for index in order {
-            let from_disk = small.client().node().chunk(id, index, None, None).await.expect("a chunk");
-            let from_memory = unlimited.client().node().chunk(other, index, None, None).await.expect("a chunk");
+            let from_disk =
+                limited.client().node().chunk(id, index, None, None).await.expect("the chunk can be fetched");
+            let from_memory = unlimited
+                .client()
+                .node()
+                .chunk(unlimited_id, index, None, None)
+                .await
+                .expect("the chunk can be fetched");
             // Arrow dictionaries may list their values in a different order.
             let same_bytes = from_disk.data == from_memory.data && from_disk.chunks == from_memory.chunks;
             assert!(same_bytes || encoding == "arrow_ipc", "the bytes of chunk {index}");
@@ -94,68 +112,71 @@ async fn spilled_result_is_byte_identical() {
             );
         }
         // Acknowledging chunks while reading frees their disk space.
-        let client = small.client();
+        let client = limited.client();
         for index in 0..total {
-            client.node().chunk(id, index, index.checked_sub(1), None).await.expect("a chunk");
+            client.node().chunk(id, index, index.checked_sub(1), None).await.expect("the chunk can be fetched");
         }
-        client.node().stream(id, total, Some(total - 1)).await.expect("a stream").next().await;
-        assert_eq!(small.metrics().await.result_disk_bytes, 0);
-        client.node().cancel(id).await.expect("it exists");
-        wait_until_empty(&small).await;
+        client.node().stream(id, total, Some(total - 1)).await.expect("the stream opens").next().await;
+        assert_eq!(limited.metrics().await.result_disk_bytes, 0);
+        client.node().cancel(id).await.expect("the query exists");
+        wait_until_empty(&limited).await;
     }
-    let result = collect_result(&small.client(), sql(ALL)).await.expect("the query succeeds");
-    assert_eq!(result.rows, small.oracle.expected_rows(&OracleQuery::default()));
+    let result = collect_result(&limited.client(), sql(ALL_ROWS_SQL)).await.expect("the query succeeds");
+    assert_eq!(result.rows, limited.oracle.expected_rows(&OracleQuery::default()));
 }
 
 #[tokio::test]
 async fn full_memory_and_disk_fail_query_and_name_both_limits() {
-    let cluster = embedded(json!({ "result_disk_bytes_max": 64 << 10 })).await;
-    let failed =
-        collect_result(&cluster.client(), sql(ALL)).await.map(|result| result.rows.len()).expect_err("too large");
-    assert_eq!((failed.kind, failed.reason_code()), (FailureKind::ResourceExhausted, "RESULT_BYTES"), "{failed:?}");
+    let cluster = start_embedded(json!({ "result_disk_bytes_max": 64 << 10 })).await;
+    let failure = collect_result(&cluster.client(), sql(ALL_ROWS_SQL))
+        .await
+        .map(|result| result.rows.len())
+        .expect_err("the result exceeds both limits");
+    assert_eq!((failure.kind, failure.reason_code()), (FailureKind::ResourceExhausted, "RESULT_BYTES"), "{failure:?}");
     for setting in ["limits.result_bytes_max", "limits.result_disk_bytes_max"] {
-        assert!(failed.message.contains(setting), "{failed}");
+        assert!(failure.message.contains(setting), "{failure}");
     }
-    let few = collect_result(&cluster.client(), sql("SELECT * FROM observations LIMIT 300"))
+    let small_result = collect_result(&cluster.client(), sql("SELECT * FROM observations LIMIT 300"))
         .await
         .expect("the query succeeds");
-    assert_eq!(few.rows.len(), 300);
+    assert_eq!(small_result.rows.len(), 300);
     let metrics = cluster.metrics().await;
     assert!(metrics.result_disk_bytes_peak <= 64 << 10 && metrics.result_bytes_peak <= MEMORY_BYTES, "{metrics:?}");
 }
 
 #[tokio::test]
 async fn disk_failure_affects_only_queries_that_spill() {
-    let cluster = embedded(json!({})).await;
+    let cluster = start_embedded(json!({})).await;
     // A range result is stored zone by zone, so its first chunks are in memory.
     let (id, total) = run_to_completion(&cluster, range(&OracleQuery::default())).await;
-    for file in files(&cluster) {
-        let length = fs::metadata(&file).expect("it exists").len();
+    for file in spill_files(&cluster) {
+        let length = fs::metadata(&file).expect("the spill file exists").len();
         fs::File::options()
             .write(true)
             .open(&file)
             .and_then(|file| file.set_len(length - 9))
             .expect("the file is truncated");
     }
-    let failed = cluster.client().node().chunk(id, total - 1, None, None).await.expect_err("the spill file is corrupt");
-    assert_eq!((failed.kind, failed.reason_code()), (FailureKind::DataLoss, "SPOOL_DAMAGED"), "{failed:?}");
+    let failure =
+        cluster.client().node().chunk(id, total - 1, None, None).await.expect_err("the spill file is corrupt");
+    assert_eq!((failure.kind, failure.reason_code()), (FailureKind::DataLoss, "SPOOL_DAMAGED"), "{failure:?}");
     cluster.client().node().chunk(id, 0, None, None).await.expect("chunks in memory are unaffected");
-    cluster.client().node().cancel(id).await.expect("it exists");
+    cluster.client().node().cancel(id).await.expect("the query exists");
     wait_until_empty(&cluster).await;
 
     let dir = spill_dir(&cluster);
-    fs::remove_dir(&dir).expect("it is empty");
+    fs::remove_dir(&dir).expect("the spill directory is empty");
     fs::write(&dir, "in the way").expect("the write succeeds");
-    let failed = collect_result(&cluster.client(), sql(ALL))
+    let failure = collect_result(&cluster.client(), sql(ALL_ROWS_SQL))
         .await
         .map(|result| result.rows.len())
         .expect_err("the spill directory is missing");
-    assert_eq!((failed.kind, failed.reason_code()), (FailureKind::Internal, "SPOOL"), "{failed:?}");
-    assert!(failed.message.contains("limits.result_disk_bytes_max"), "{failed}");
-    let few = collect_result(&cluster.client(), sql("SELECT * FROM observations LIMIT 300"))
+    assert_eq!((failure.kind, failure.reason_code()), (FailureKind::Internal, "SPOOL"), "{failure:?}");
+    assert!(failure.message.contains("limits.result_disk_bytes_max"), "{failure}");
+    let small_result = collect_result(&cluster.client(), sql("SELECT * FROM observations LIMIT 300"))
         .await
         .expect("the query succeeds");
-    assert_eq!(few.rows.len(), 300);
+    assert_eq!(small_result.rows.len(), 300);
     wait_until("the disk space is released", async || match cluster.metrics().await.result_disk_bytes {
         0 => Ok(()),
         bytes => Err(format!("{bytes} bytes")),
@@ -165,18 +186,18 @@ async fn disk_failure_affects_only_queries_that_spill() {
 
 #[tokio::test]
 async fn leftover_spill_files_are_removed_at_start() {
-    let mut cluster = embedded(json!({})).await;
-    run_to_completion(&cluster, sql(ALL)).await;
+    let mut cluster = start_embedded(json!({})).await;
+    run_to_completion(&cluster, sql(ALL_ROWS_SQL)).await;
     let dir = spill_dir(&cluster);
-    assert!(!files(&cluster).is_empty());
+    assert!(!spill_files(&cluster).is_empty());
     cluster.kill("A");
     // Simulate a file left by a process that could not clean up.
     fs::create_dir_all(&dir).expect("the directory is created");
     fs::write(dir.join("left.rows"), "rows").expect("the write succeeds");
     cluster.start_node(&"A".into()).await;
     cluster.wait_until_complete().await;
-    assert!(files(&cluster).is_empty(), "{:?}", files(&cluster));
+    assert!(spill_files(&cluster).is_empty(), "{:?}", spill_files(&cluster));
     assert_eq!(cluster.metrics().await.result_disk_bytes, 0);
-    let few = collect_result(&cluster.client(), sql(ALL)).await.expect("the query succeeds");
-    assert_eq!(few.rows.len(), cluster.oracle.rows.len());
+    let result = collect_result(&cluster.client(), sql(ALL_ROWS_SQL)).await.expect("the query succeeds");
+    assert_eq!(result.rows.len(), cluster.oracle.rows.len());
 }

@@ -1,18 +1,19 @@
-//! The classic query returns the same rows for every pair of strategies and every encoding.
+//! Checks that the reference query (PM2.5 from 5 to 35) returns the same rows for every pair of strategies and every
+//! encoding.
 
-use super::{CLASSIC, classic, lock_real_data};
+use super::{REFERENCE_QUERY, lock_real_data, reference_rows};
 use crate::support::csv_text::{assert_same, parse_result};
 
 #[test]
 #[ignore = "needs the real dataset in datasets/2020-fire"]
 fn all_strategy_pairs_return_same_rows() {
-    let real = lock_real_data();
-    let sandbox = real.sandbox("one_host.json");
-    for (f, forwarding) in ["round_robin", "parallel"].into_iter().enumerate() {
-        for (a, asynchronous) in ["false", "true"].into_iter().enumerate() {
-            for (c, chunking) in ["fixed", "adaptive", "query_based"].into_iter().enumerate() {
+    let real_data = lock_real_data();
+    let sandbox = real_data.sandbox("one_host.json");
+    for (forwarding_index, forwarding) in ["round_robin", "parallel"].into_iter().enumerate() {
+        for (async_index, asynchronous) in ["false", "true"].into_iter().enumerate() {
+            for (chunking_index, chunking) in ["fixed", "adaptive", "query_based"].into_iter().enumerate() {
                 // Half of the combinations cover every pair, and starting six processes is slow.
-                if (f + a + c) % 2 == 1 {
+                if (forwarding_index + async_index + chunking_index) % 2 == 1 {
                     continue;
                 }
                 let up = sandbox.up(&[
@@ -25,11 +26,11 @@ fn all_strategy_pairs_return_same_rows() {
                 ]);
                 for encoding in ["arrow_ipc", "packed", "json"] {
                     let label = format!("{forwarding}, async {asynchronous}, {chunking}, {encoding}");
-                    let arguments = [&CLASSIC[..], &["--format", "csv", "--encoding", encoding]].concat();
+                    let arguments = [&REFERENCE_QUERY[..], &["--format", "csv", "--encoding", encoding]].concat();
                     let output = sandbox.run(&arguments);
                     output.assert_exit(0, &["225,521 rows in"]);
                     println!("{label}: {:?}", output.elapsed);
-                    assert_same(&parse_result(&output.stdout_text()), classic(), &label);
+                    assert_same(&parse_result(&output.stdout_text()), reference_rows(), &label);
                 }
                 let metrics = sandbox.run_expecting(&["metrics"], 0, &[]);
                 for name in [forwarding, asynchronous, chunking] {

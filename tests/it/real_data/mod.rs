@@ -13,7 +13,7 @@ use std::path::{Path, PathBuf};
 use std::sync::{Mutex, MutexGuard, OnceLock, PoisonError};
 
 use overlay_core::DateRange;
-use overlay_ingest::progress::Silent;
+use overlay_ingest::progress::NoProgress;
 use overlay_ingest::run::{RunOptions, run};
 use overlay_ingest::{Dataset, Layout, Manifest};
 use serde_json::{Value, json};
@@ -21,9 +21,9 @@ use serde_json::{Value, json};
 use crate::support::csv_text::{self, CONCENTRATION, PARAMETER, concentration};
 use crate::support::program::{TestSandbox, project_dir};
 
-/// The classic query (PM2.5 from 5 to 35) and its row count.
-pub const CLASSIC: [&str; 4] = ["query", "PM2.5", "5", "35"];
-pub const CLASSIC_ROWS: usize = 225_521;
+/// The reference query (PM2.5 from 5 to 35) and its row count.
+pub const REFERENCE_QUERY: [&str; 4] = ["query", "PM2.5", "5", "35"];
+pub const REFERENCE_ROW_COUNT: usize = 225_521;
 
 /// The ingested dataset, and a lock that gives one test exclusive use of the machine.
 pub struct RealData {
@@ -40,23 +40,23 @@ pub fn lock_real_data() -> RealData {
     let manifest = MANIFEST.get_or_init(|| {
         let dataset =
             Dataset::open(real_dataset_dir()).unwrap_or_else(|error| panic!("cannot open the real dataset: {error}"));
-        let options = RunOptions { cache: cache(), range: DateRange::ALL, layout: Layout::default(), force: false };
-        run(&dataset, &options, &Silent).unwrap().manifest
+        let options = RunOptions { cache: cache_dir(), range: DateRange::ALL, layout: Layout::default(), force: false };
+        run(&dataset, &options, &NoProgress).unwrap().manifest
     });
     RealData { _guard: guard, manifest }
 }
 
 impl RealData {
     /// Creates a sandbox with a shipped configuration, ephemeral ports and the real dataset.
-    pub fn sandbox(&self, shipped: &str) -> TestSandbox {
-        self.sandbox_with_config(shipped, |_| ())
+    pub fn sandbox(&self, config_name: &str) -> TestSandbox {
+        self.sandbox_with_config(config_name, |_| ())
     }
 
     /// Like [`RealData::sandbox`], but applies `change` to the configuration.
-    pub fn sandbox_with_config(&self, shipped: &str, change: impl FnOnce(&mut Value)) -> TestSandbox {
-        TestSandbox::with_config(shipped, |config| {
+    pub fn sandbox_with_config(&self, config_name: &str, change: impl FnOnce(&mut Value)) -> TestSandbox {
+        TestSandbox::with_config(config_name, |config| {
             config["dataset"]["root"] = json!(real_dataset_dir());
-            config["dataset"]["cache"] = json!(cache());
+            config["dataset"]["cache"] = json!(cache_dir());
             change(config);
         })
     }
@@ -66,12 +66,12 @@ pub fn real_dataset_dir() -> PathBuf {
     project_dir().join("datasets/2020-fire")
 }
 
-fn cache() -> PathBuf {
+fn cache_dir() -> PathBuf {
     Path::new(env!("CARGO_TARGET_TMPDIR")).join("2020-fire-cache")
 }
 
 /// Returns the path of an oracle file, below `OVERLAY_SHARED` or else `../shared`.
-pub fn oracle(name: &str) -> PathBuf {
+pub fn oracle_path(name: &str) -> PathBuf {
     let shared = std::env::var_os("OVERLAY_SHARED").map_or_else(|| project_dir().join("../shared"), PathBuf::from);
     let path = shared.join("oracle").join(name);
     assert!(
@@ -82,18 +82,18 @@ pub fn oracle(name: &str) -> PathBuf {
     path
 }
 
-/// Returns the rows of the classic query, computed from the CSV files.
-pub fn classic() -> &'static [String] {
+/// Returns the rows of the reference query, computed from the CSV files.
+pub fn reference_rows() -> &'static [String] {
     static ROWS: OnceLock<Vec<String>> = OnceLock::new();
     ROWS.get_or_init(|| {
-        let rows = csv_text::select(&real_dataset_dir(), is_classic);
-        assert_eq!(rows.len(), CLASSIC_ROWS, "the CSV oracle has an unexpected row count");
+        let rows = csv_text::select(&real_dataset_dir(), matches_reference_query);
+        assert_eq!(rows.len(), REFERENCE_ROW_COUNT, "the CSV oracle has an unexpected row count");
         rows
     })
 }
 
-/// Returns whether a row in normal form matches the classic query.
-pub fn is_classic(row: &[String]) -> bool {
+/// Returns whether a row matches the reference query.
+pub fn matches_reference_query(row: &[String]) -> bool {
     // Check the parameter first, to avoid parsing numbers for most rows.
     row[PARAMETER] == "PM2.5"
         && !row[CONCENTRATION].is_empty()

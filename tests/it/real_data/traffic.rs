@@ -18,7 +18,7 @@ use tokio::net::tcp::OwnedReadHalf;
 use super::lock_real_data;
 use crate::support::client::{collect_result, sql};
 
-const LINKS: usize = 2;
+const LEADER_LINKS: usize = 2;
 const PARTITIONS: usize = 43;
 
 /// A connector that counts the bytes read from its connections.
@@ -29,8 +29,8 @@ impl Connector for CountingConnector {
     fn connect(&self, address: String) -> BoxFuture<'static, io::Result<Connection>> {
         let bytes = Arc::clone(&self.0);
         Box::pin(async move {
-            let (from, to) = TcpStream::connect(address).await?.into_split();
-            Ok(Connection::new(tokio::io::join(CountingReader(from, bytes), to)))
+            let (read_half, write_half) = TcpStream::connect(address).await?.into_split();
+            Ok(Connection::new(tokio::io::join(CountingReader(read_half, bytes), write_half)))
         })
     }
 }
@@ -47,16 +47,18 @@ impl AsyncRead for CountingReader {
 #[test]
 #[ignore = "needs the real dataset in datasets/2020-fire"]
 fn leader_traffic_scales_with_groups() {
-    let real = lock_real_data();
-    let sandbox = real.sandbox_with_config("one_host.json", |config| config["unix_sockets"] = false.into());
-    let (runtime, bytes) = (tokio::runtime::Runtime::new().expect("a runtime"), Arc::<AtomicUsize>::default());
+    let real_data = lock_real_data();
+    let sandbox = real_data.sandbox_with_config("one_host.json", |config| config["unix_sockets"] = false.into());
+    let (runtime, bytes) =
+        (tokio::runtime::Runtime::new().expect("the runtime can be created"), Arc::<AtomicUsize>::default());
     let environment =
         Environment { connector: Arc::new(CountingConnector(Arc::clone(&bytes))), ..Environment::system() };
-    let leader = runtime.block_on(Node::start(Arc::new(sandbox.config()), &"A".into(), environment)).expect("started");
-    let _others = ["B", "C", "D", "E", "F"].map(|id| sandbox.start(&["node", "--id", id]));
+    let leader =
+        runtime.block_on(Node::start(Arc::new(sandbox.config()), &"A".into(), environment)).expect("the Leader starts");
+    let _workers = ["B", "C", "D", "E", "F"].map(|id| sandbox.start(&["node", "--id", id]));
     sandbox.wait_until_ready();
     let mut over_bound = Vec::new();
-    for (keys, totals, parameter) in [
+    for (keys, aggregates, parameter) in [
         ("parameter", &["count(*)", "avg(concentration)"][..], "parameter"),
         ("full_aqs_id", &["max(concentration)"], "'PM2.5'"),
         ("date_trunc('hour', utc)", &["avg(aqi)"], "parameter"),
@@ -65,17 +67,18 @@ fn leader_traffic_scales_with_groups() {
         ("date_trunc('day', utc)", &["count(DISTINCT full_aqs_id)"], "parameter"),
     ] {
         let condition = format!("parameter = {parameter} AND concentration >= 0.5");
-        let text = format!("SELECT {keys}, {} FROM observations WHERE {condition} GROUP BY {keys}", totals.join(", "));
+        let statement =
+            format!("SELECT {keys}, {} FROM observations WHERE {condition} GROUP BY {keys}", aggregates.join(", "));
         let before = bytes.load(Ordering::Relaxed);
-        let result = runtime.block_on(async { collect_result(&Client::new(leader.address()), sql(&text)).await });
+        let result = runtime.block_on(async { collect_result(&Client::new(leader.address()), sql(&statement)).await });
         let (received, groups) =
             (bytes.load(Ordering::Relaxed) - before, result.expect("the query succeeds").rows.len());
-        let bound = 32 * groups * totals.len() * LINKS + (4 << 10) * PARTITIONS;
+        let bound = 32 * groups * aggregates.len() * LEADER_LINKS + (4 << 10) * PARTITIONS;
         println!("by {keys}: {groups} groups, {received} bytes, target {bound}");
         // Distinct values must be transferred: three bytes per site and day, plus the site ids from each node.
-        let bound = if text.contains("DISTINCT") { 3 * bound } else { bound };
+        let bound = if statement.contains("DISTINCT") { 3 * bound } else { bound };
         assert!(received > groups, "the traffic uses the counted connections");
-        over_bound.extend((received > bound).then_some(text));
+        over_bound.extend((received > bound).then_some(statement));
     }
     assert!(over_bound.is_empty(), "{over_bound:?}");
 }

@@ -9,23 +9,23 @@ use crate::engine::scan_paths::SingleNodeFixture;
 use crate::support::csv_text::{self, FULL_AQS_ID, PARAMETER, UTC};
 
 /// Checks each statement against its sorted rows joined by spaces, or against a fragment of its error.
-async fn check(statements: &[(&str, &str)]) {
+async fn check_statements(statements: &[(&str, &str)]) {
     let node = SingleNodeFixture::new(4);
-    let mut wrong = Vec::new();
+    let mut mismatches = Vec::new();
     for (sql, expected) in statements {
-        let found = match node.query(sql, ScanPath::Any).await {
+        let actual = match node.query(sql, ScanPath::Any).await {
             Ok(rows) => rows.join(" "),
             Err(error) => format!("rejected: {error}"),
         };
         let is_correct = match expected.strip_prefix("rejected: ") {
-            Some(pattern) => found.starts_with("rejected: ") && found.contains(pattern),
-            None => found == *expected,
+            Some(pattern) => actual.starts_with("rejected: ") && actual.contains(pattern),
+            None => actual == *expected,
         };
         if !is_correct {
-            wrong.push(format!("{sql}\n  found    {found}\n  expected {expected}"));
+            mismatches.push(format!("{sql}\n  found    {actual}\n  expected {expected}"));
         }
     }
-    assert!(wrong.is_empty(), "{}", wrong.join("\n"));
+    assert!(mismatches.is_empty(), "{}", mismatches.join("\n"));
 }
 
 /// The breakpoint tables have their own test vectors in `overlay_ingest`.
@@ -33,7 +33,7 @@ async fn check(statements: &[(&str, &str)]) {
 async fn aqi_follows_selected_standard() {
     let aqi_at = |time: &str| format!("SELECT aqi('PM2.5', 12.1, TIMESTAMP '{time}')");
     let times = ["2024-05-05 23:59:59", "2024-05-06 00:00:00", "2013-03-17 23:00:00"].map(aqi_at);
-    check(&[
+    check_statements(&[
         ("SELECT aqi('PM2.5', 9.1, '2012'), aqi('pm2.5', 9.1, '2024')", "38|51"),
         (&times[0], "51"),
         (&times[1], "57"),
@@ -79,8 +79,8 @@ async fn nowcast_matches_reference_values() {
         ("PM10", "0.1 -5 -5", "0.0"),
         ("PM10", "13 16 10 21 74 64 53 82 90 75 80 50", "17.0"),
     ] {
-        let row = |(ago, value): (usize, &str)| {
-            let time = 1_600_000_000 / 3600 * 3600 - 3600 * ago as i64;
+        let row = |(hours_ago, value): (usize, &str)| {
+            let time = 1_600_000_000 / 3600 * 3600 - 3600 * hours_ago as i64;
             (value != "-").then(|| format!("({time}, {value})"))
         };
         let rows: Vec<String> = hours.split(' ').enumerate().filter_map(row).collect();
@@ -91,10 +91,10 @@ async fn nowcast_matches_reference_values() {
              ORDER BY utc DESC LIMIT 1",
             rows.join(", ")
         );
-        let found = node.query(&sql, ScanPath::Any).await;
-        assert_eq!(found, Ok(vec![expected.to_owned()]), "{parameter} {hours}");
+        let actual = node.query(&sql, ScanPath::Any).await;
+        assert_eq!(actual, Ok(vec![expected.to_owned()]), "{parameter} {hours}");
     }
-    check(&[
+    check_statements(&[
         (
             "SELECT nowcast(raw_concentration) OVER (PARTITION BY full_aqs_id, parameter ORDER BY utc) FROM observations",
             "rejected: the ozone NowCast is a two-week regression",
@@ -130,12 +130,12 @@ async fn nowcast_matches_formula_on_generated_dataset() {
         .keys()
         .map(|(site, hour)| {
             let (day, hour_of_day): (i32, i32) = (hour[8..10].parse().unwrap(), hour[11..].parse().unwrap());
-            let at = |ago: i32| {
-                let then = day * 24 + hour_of_day - ago;
-                let then = format!("{}{:02}T{:02}", &hour[..8], then / 24, then % 24);
-                *hours.get(&(site.clone(), then))?
+            let value_at = |hours_ago: i32| {
+                let absolute_hour = day * 24 + hour_of_day - hours_ago;
+                let hour_key = format!("{}{:02}T{:02}", &hour[..8], absolute_hour / 24, absolute_hour % 24);
+                *hours.get(&(site.clone(), hour_key))?
             };
-            (format!("{site}|{hour}:00:00Z"), reference_nowcast((0..12).map(at).collect()))
+            (format!("{site}|{hour}:00:00Z"), reference_nowcast((0..12).map(value_at).collect()))
         })
         .collect();
     assert!(expected.iter().filter(|(_, mean)| mean.is_some()).count() > 1000, "{}", expected.len());
@@ -144,17 +144,17 @@ async fn nowcast_matches_formula_on_generated_dataset() {
     let sql =
         "SELECT full_aqs_id, utc, nowcast(raw_concentration) OVER (PARTITION BY full_aqs_id, parameter ORDER BY utc)
                FROM observations WHERE parameter = 'PM2.5'";
-    let found = node.query(sql, ScanPath::Any).await.unwrap();
-    assert_eq!(found.len(), expected.len());
-    for (found, (key, mean)) in found.iter().zip(&expected) {
-        let (found_key, found) = found.rsplit_once('|').unwrap();
-        assert_eq!(found_key, key);
-        match (found.parse::<f64>().ok(), mean) {
+    let actual = node.query(sql, ScanPath::Any).await.unwrap();
+    assert_eq!(actual.len(), expected.len());
+    for (actual, (key, mean)) in actual.iter().zip(&expected) {
+        let (actual_key, actual) = actual.rsplit_once('|').unwrap();
+        assert_eq!(actual_key, key);
+        match (actual.parse::<f64>().ok(), mean) {
             // The result is truncated to tenths, and rounding error can put a value on either side of a boundary.
-            (Some(found), Some(mean)) => {
-                assert!(found <= mean + 1e-6 && mean - found < 0.1 + 1e-6, "{key}: {found} {mean}")
+            (Some(actual), Some(mean)) => {
+                assert!(actual <= mean + 1e-6 && mean - actual < 0.1 + 1e-6, "{key}: {actual} {mean}")
             }
-            (found, mean) => assert_eq!(found, *mean, "{key}"),
+            (actual, mean) => assert_eq!(actual, *mean, "{key}"),
         }
     }
 }
@@ -164,10 +164,11 @@ fn reference_nowcast(hours: Vec<Option<f64>>) -> Option<f64> {
     if hours[..3].iter().flatten().count() < 2 {
         return None;
     }
-    let present = || hours.iter().flatten().copied();
-    let (min, max) = (present().fold(f64::MAX, f64::min), present().fold(f64::MIN, f64::max));
+    let present_values = || hours.iter().flatten().copied();
+    let (min, max) = (present_values().fold(f64::MAX, f64::min), present_values().fold(f64::MIN, f64::max));
     let weight = if max > 0.0 { (min / max).max(0.5) } else { 1.0 };
-    let weighted = hours.iter().enumerate().filter_map(|(ago, hour)| Some((weight.powi(ago as i32), (*hour)?)));
+    let weighted =
+        hours.iter().enumerate().filter_map(|(hours_ago, hour)| Some((weight.powi(hours_ago as i32), (*hour)?)));
     let (sum, weights) =
         weighted.fold((0.0, 0.0), |(sum, weights), (weight, hour)| (sum + weight * hour, weights + weight));
     Some((sum / weights).max(0.0))
@@ -175,7 +176,7 @@ fn reference_nowcast(hours: Vec<Option<f64>>) -> Option<f64> {
 
 #[tokio::test]
 async fn hours_function_returns_table() {
-    check(&[
+    check_statements(&[
         (
             "SELECT count(*), min(utc), max(utc) FROM hours('2020-08-10', '2020-08-11')",
             "25|2020-08-10T00:00:00Z|2020-08-11T00:00:00Z",
@@ -207,7 +208,7 @@ async fn hours_function_returns_table() {
 #[tokio::test]
 async fn tables_describe_themselves() {
     let columns = "SELECT count(*), min(ordinal_position), max(ordinal_position) FROM information_schema.columns";
-    check(&[
+    check_statements(&[
         ("SHOW TABLES", "observations"),
         ("SHOW TABLES LIKE 'obs%'", "observations"),
         ("SHOW TABLES LIKE 'x%'", ""),
@@ -225,9 +226,9 @@ async fn tables_describe_themselves() {
     ])
     .await;
     let node = SingleNodeFixture::new(4);
-    let described = node.query("DESCRIBE observations", ScanPath::Any).await.unwrap();
-    assert_eq!(described.len(), 13);
-    assert!(described.iter().any(|row| row.starts_with("full_aqs_id|VARCHAR|NO|unique site ID")), "{described:?}");
+    let description = node.query("DESCRIBE observations", ScanPath::Any).await.unwrap();
+    assert_eq!(description.len(), 13);
+    assert!(description.iter().any(|row| row.starts_with("full_aqs_id|VARCHAR|NO|unique site ID")), "{description:?}");
     // Repeating the statement may use a cached plan.
     for statement in [
         "DESCRIBE observations",
@@ -235,6 +236,6 @@ async fn tables_describe_themselves() {
         "SHOW COLUMNS FROM observations",
         "describe public.observations;",
     ] {
-        assert_eq!(node.query(statement, ScanPath::Any).await.as_ref(), Ok(&described), "{statement}");
+        assert_eq!(node.query(statement, ScanPath::Any).await.as_ref(), Ok(&description), "{statement}");
     }
 }

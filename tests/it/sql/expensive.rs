@@ -11,31 +11,34 @@ use overlay_ingest::observations;
 use crate::engine::scan_paths::SingleNodeFixture;
 
 /// Builds a chain of `levels` CTEs, each of which refers to the previous one twice.
-fn chain(levels: usize, first: &str, each: &str) -> String {
-    let next = |level: usize| each.replace("PREVIOUS", &format!("c{}", level - 1));
+fn cte_chain(levels: usize, base_query: &str, step_query: &str) -> String {
+    let next = |level: usize| step_query.replace("PREVIOUS", &format!("c{}", level - 1));
     let tables = (1..=levels).map(|level| format!(", c{level} AS ({})", next(level)));
-    format!("WITH c0 AS ({first}){} SELECT count(*) FROM c{levels} WHERE x > 0", tables.collect::<String>())
+    format!("WITH c0 AS ({base_query}){} SELECT count(*) FROM c{levels} WHERE x > 0", tables.collect::<String>())
 }
 
 #[tokio::test]
 async fn rejects_short_statements_that_expand_hugely() {
     let node = SingleNodeFixture::new(1);
-    let sums = "SELECT aqi AS x FROM observations";
-    let texts = "SELECT site_name AS x FROM observations";
-    let long = "x".repeat(60_000);
-    let thousand = "(SELECT site_name AS x FROM observations ORDER BY utc LIMIT 1000)";
+    let numbers_query = "SELECT aqi AS x FROM observations";
+    let strings_query = "SELECT site_name AS x FROM observations";
+    let long_string = "x".repeat(60_000);
+    let thousand_rows = "(SELECT site_name AS x FROM observations ORDER BY utc LIMIT 1000)";
     let cube = |count: usize| {
         let columns = ["aqi", "utc", "parameter", "unit", "category", "agency", "site_name"];
         format!("SELECT count(*) FROM observations GROUP BY CUBE ({})", columns[..count].join(", "))
     };
     for (sql, pattern) in [
-        (chain(5, sums, "SELECT a.x FROM PREVIOUS a JOIN PREVIOUS b ON a.x = b.x GROUP BY a.x"), ""),
+        (cte_chain(5, numbers_query, "SELECT a.x FROM PREVIOUS a JOIN PREVIOUS b ON a.x = b.x GROUP BY a.x"), ""),
         (
-            chain(7, sums, "SELECT a.x FROM PREVIOUS a JOIN PREVIOUS b ON a.x = b.x GROUP BY a.x"),
+            cte_chain(7, numbers_query, "SELECT a.x FROM PREVIOUS a JOIN PREVIOUS b ON a.x = b.x GROUP BY a.x"),
             "references 128 tables",
         ),
-        (chain(6, "SELECT 1 AS x", "SELECT a.x FROM PREVIOUS a JOIN PREVIOUS b ON a.x = b.x"), ""),
-        (chain(7, "SELECT 1 AS x", "SELECT a.x FROM PREVIOUS a JOIN PREVIOUS b ON a.x = b.x"), "references 128 tables"),
+        (cte_chain(6, "SELECT 1 AS x", "SELECT a.x FROM PREVIOUS a JOIN PREVIOUS b ON a.x = b.x"), ""),
+        (
+            cte_chain(7, "SELECT 1 AS x", "SELECT a.x FROM PREVIOUS a JOIN PREVIOUS b ON a.x = b.x"),
+            "references 128 tables",
+        ),
         (
             format!(
                 "SELECT {}aqi > 1{} FROM observations LIMIT 1",
@@ -52,12 +55,18 @@ async fn rejects_short_statements_that_expand_hugely() {
             ),
             "would be duplicated",
         ),
-        (chain(60, sums, "SELECT a.x FROM PREVIOUS a JOIN PREVIOUS b ON a.x = b.x GROUP BY a.x"), "tables after WITH"),
-        (chain(5, sums, "SELECT x - x + 1 AS x FROM PREVIOUS"), ""),
-        (chain(30, sums, "SELECT x - x + 1 AS x FROM PREVIOUS"), "too complex after its subqueries are inlined"),
-        (chain(3, texts, "SELECT x || x AS x FROM PREVIOUS").replace("x > 0", "length(x) > 0"), ""),
         (
-            chain(30, texts, "SELECT x || x AS x FROM PREVIOUS").replace("x > 0", "length(x) > 0"),
+            cte_chain(60, numbers_query, "SELECT a.x FROM PREVIOUS a JOIN PREVIOUS b ON a.x = b.x GROUP BY a.x"),
+            "tables after WITH",
+        ),
+        (cte_chain(5, numbers_query, "SELECT x - x + 1 AS x FROM PREVIOUS"), ""),
+        (
+            cte_chain(30, numbers_query, "SELECT x - x + 1 AS x FROM PREVIOUS"),
+            "too complex after its subqueries are inlined",
+        ),
+        (cte_chain(3, strings_query, "SELECT x || x AS x FROM PREVIOUS").replace("x > 0", "length(x) > 0"), ""),
+        (
+            cte_chain(30, strings_query, "SELECT x || x AS x FROM PREVIOUS").replace("x > 0", "length(x) > 0"),
             "too complex after its subqueries are inlined",
         ),
         (cube(6), ""),
@@ -81,28 +90,34 @@ async fn rejects_short_statements_that_expand_hugely() {
             "",
         ),
         // Functions that the planner or optimizer substitutes for the written ones.
-        (format!("SELECT max(length(concat(x, '{long}', 'y'))) FROM {thousand}"), "concat could produce"),
-        (format!("SELECT max(length(concat_ws('', x, '{long}', 'y'))) FROM {thousand}"), "concat could produce"),
-        (format!("SELECT max(length(OVERLAY(x PLACING '{long}' FROM 1))) FROM {thousand}"), "overlay could produce"),
+        (format!("SELECT max(length(concat(x, '{long_string}', 'y'))) FROM {thousand_rows}"), "concat could produce"),
+        (
+            format!("SELECT max(length(concat_ws('', x, '{long_string}', 'y'))) FROM {thousand_rows}"),
+            "concat could produce",
+        ),
+        (
+            format!("SELECT max(length(OVERLAY(x PLACING '{long_string}' FROM 1))) FROM {thousand_rows}"),
+            "overlay could produce",
+        ),
     ] {
         match (node.query(&sql, ScanPath::Any).await, pattern) {
             (Ok(_), "") => {}
-            (Err(refused), words) if !words.is_empty() && refused.contains(words) => {}
-            (answer, _) => panic!("{sql:.300}: expected {pattern:?}, got {answer:?}"),
+            (Err(error), fragment) if !fragment.is_empty() && error.contains(fragment) => {}
+            (outcome, _) => panic!("{sql:.300}: expected {pattern:?}, got {outcome:?}"),
         }
     }
 }
 
-/// Builds a statement that repeats `word` `times` times in a position where it may nest.
-fn shape(shape: usize, word: &str, times: usize) -> String {
-    let repeated = |each: &str| each.repeat(times);
-    match shape {
-        0 => format!("{}1", repeated(&format!("{word} "))),
-        1 => format!("SELECT {}1", repeated(&format!("{word} "))),
-        2 => format!("SELECT a{} FROM t", repeated(&format!(" {word} a"))),
-        3 => format!("SELECT a FROM t{}", repeated(&format!(" {word} t"))),
-        4 => format!("SELECT a FROM t WHERE {}a", repeated(&format!("a {word} "))),
-        _ => format!("{}SELECT 1", repeated(&format!("{word} SELECT "))),
+/// Builds a statement that repeats `keyword` `times` times in a position where it may nest.
+fn nested_statement(nested_statement: usize, keyword: &str, times: usize) -> String {
+    let repeated = |fragment: &str| fragment.repeat(times);
+    match nested_statement {
+        0 => format!("{}1", repeated(&format!("{keyword} "))),
+        1 => format!("SELECT {}1", repeated(&format!("{keyword} "))),
+        2 => format!("SELECT a{} FROM t", repeated(&format!(" {keyword} a"))),
+        3 => format!("SELECT a FROM t{}", repeated(&format!(" {keyword} t"))),
+        4 => format!("SELECT a FROM t WHERE {}a", repeated(&format!("a {keyword} "))),
+        _ => format!("{}SELECT 1", repeated(&format!("{keyword} SELECT "))),
     }
 }
 
@@ -110,35 +125,40 @@ fn shape(shape: usize, word: &str, times: usize) -> String {
 /// crash the process.
 #[test]
 fn no_keyword_overflows_parser_stack() {
-    let child = ["sql::expensive::parse_every_keyword_in_every_position", "--exact", "--ignored", "--nocapture"];
+    let child_arguments =
+        ["sql::expensive::parse_every_keyword_in_every_position", "--exact", "--ignored", "--nocapture"];
     let output = Command::new(std::env::current_exe().expect("the test binary's path"))
-        .args(child)
+        .args(child_arguments)
         .output()
         .expect("the child process starts");
-    let printed = String::from_utf8_lossy(&output.stdout);
-    assert!(output.status.success(), "{}: {printed}{}", output.status, String::from_utf8_lossy(&output.stderr));
-    assert!(printed.contains("1 passed"), "{printed}");
+    let stdout = String::from_utf8_lossy(&output.stdout);
+    assert!(output.status.success(), "{}: {stdout}{}", output.status, String::from_utf8_lossy(&output.stderr));
+    assert!(stdout.contains("1 passed"), "{stdout}");
 }
 
 #[test]
 #[ignore = "runs in a child process, which it might crash"]
 fn parse_every_keyword_in_every_position() {
-    let is_counted =
+    let hits_operator_limit =
         |sql: &str| parse(sql, &observations()).is_err_and(|error| error.to_string().contains("operators"));
-    let (mut counted, mut plain) = (0, 0);
-    for word in ALL_KEYWORDS {
+    let (mut limited_count, mut unlimited_count) = (0, 0);
+    for keyword in ALL_KEYWORDS {
         for shape_index in 0..6 {
             // Repeat the keyword as often as the policy allows.
-            if is_counted(&shape(shape_index, word, SQL_OPERATORS_MAX + 1)) {
-                counted += 1;
-                let _ = parse(&shape(shape_index, word, SQL_OPERATORS_MAX), &observations());
+            if hits_operator_limit(&nested_statement(shape_index, keyword, SQL_OPERATORS_MAX + 1)) {
+                limited_count += 1;
+                let _ = parse(&nested_statement(shape_index, keyword, SQL_OPERATORS_MAX), &observations());
             } else {
-                plain += 1;
-                let each = shape(shape_index, word, 2).len() - shape(shape_index, word, 1).len();
-                let _ = parse(&shape(shape_index, word, (SQL_BYTES_MAX - 100) / each), &observations());
+                unlimited_count += 1;
+                let bytes_per_repeat =
+                    nested_statement(shape_index, keyword, 2).len() - nested_statement(shape_index, keyword, 1).len();
+                let _ = parse(
+                    &nested_statement(shape_index, keyword, (SQL_BYTES_MAX - 100) / bytes_per_repeat),
+                    &observations(),
+                );
             }
         }
     }
-    println!("{counted} counted, {plain} not");
-    assert!(counted > 5 * ALL_KEYWORDS.len() && plain > 0);
+    println!("{limited_count} statements hit the operator limit, {unlimited_count} do not");
+    assert!(limited_count > 5 * ALL_KEYWORDS.len() && unlimited_count > 0);
 }

@@ -1,12 +1,12 @@
-//! Filters on local days prune partitions and return the rows that the plain evaluation returns.
+//! Tests that filters on local days prune partitions and return the same rows as the reference scan path.
 
 use overlay_engine::message::ScanPath;
 use overlay_ingest::airnow::generate::{GenerateOptions, generate};
 
 use crate::engine::scan_paths::SingleNodeFixture;
 
-/// Returns a node with every hour of five days, the third of which is `transition`.
-fn around(transition: &str) -> SingleNodeFixture {
+/// Returns a node with every hour of five days, the third of which is the daylight-saving transition `transition`.
+fn node_around_transition(transition: &str) -> SingleNodeFixture {
     let (directory, transition) = (tempfile::tempdir().unwrap(), transition.parse::<overlay_core::Date>().unwrap());
     let from = overlay_core::Date::from_unix_seconds(transition.unix_seconds() - 2 * 86_400).unwrap();
     let root = directory.path().join("data");
@@ -18,7 +18,7 @@ fn around(transition: &str) -> SingleNodeFixture {
 #[tokio::test]
 async fn local_day_reads_two_partitions() {
     for (day, hours) in [("2020-03-08", "23"), ("2020-11-01", "25")] {
-        let mut node = around(&day.replace('-', ""));
+        let mut node = node_around_transition(&day.replace('-', ""));
         node.time_zone = "America/Los_Angeles".parse().unwrap();
         for filter in [
             format!("utc::date = '{day}'"),
@@ -40,7 +40,7 @@ async fn local_day_reads_two_partitions() {
 #[tokio::test]
 async fn ranges_select_the_same_rows_as_the_filter() {
     for day in ["2020-03-08", "2020-11-01"] {
-        let mut node = around(&day.replace('-', ""));
+        let mut node = node_around_transition(&day.replace('-', ""));
         for zone in ["America/Los_Angeles", "America/Havana"] {
             node.time_zone = zone.parse().unwrap();
             let values = ["utc", "utc::timestamp", "utc::date", "date_trunc('day', utc)", "date_trunc('month', utc)"];

@@ -12,7 +12,7 @@ use crate::support::oracle::OracleQuery;
 
 /// Each statement processes pairs of rows for minutes. The first counts them all; the other two evaluate an expensive
 /// predicate on each pair and keep none.
-const ENDLESS: [&str; 3] = [
+const ENDLESS_STATEMENTS: [&str; 3] = [
     "SELECT count(*) FROM observations a, observations b, observations c, observations d",
     "SELECT a.aqi FROM observations a JOIN observations b ON levenshtein(a.site_name, b.site_name) > 999",
     "SELECT count(*) FROM observations a WHERE EXISTS (SELECT 1 FROM observations b WHERE \
@@ -22,11 +22,12 @@ const ENDLESS: [&str; 3] = [
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn endless_statements_do_not_block_other_queries() {
     let limits = json!({ "threads": 2 });
-    let cluster = Cluster::start(Setup { graph: TestTopology::Embedded, limits, sites: 40, ..Setup::default() }).await;
+    let cluster =
+        Cluster::start(Setup { topology: TestTopology::Embedded, limits, sites: 40, ..Setup::default() }).await;
     // Start more statements than there are planning threads.
     let time_left = Some(Duration::from_secs(3));
-    let endless = |text: &&str| cluster.spawn_query(QuerySpec { time_left, ..sql(text) });
-    let tasks: Vec<_> = ENDLESS.iter().cycle().take(9).map(endless).collect();
+    let spawn_endless = |statement: &&str| cluster.spawn_query(QuerySpec { time_left, ..sql(statement) });
+    let tasks: Vec<_> = ENDLESS_STATEMENTS.iter().cycle().take(9).map(spawn_endless).collect();
     wait_until("the statements are running", async || match cluster.metrics().await.active_requests {
         running @ 0..4 => Err(format!("{running}")),
         _ => Ok(()),

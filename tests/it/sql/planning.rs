@@ -6,7 +6,7 @@ use overlay_engine::message::ScanPath;
 use crate::engine::scan_paths::SingleNodeFixture;
 
 async fn plan_of(node: &SingleNodeFixture, sql: &str) -> String {
-    node.query(&format!("EXPLAIN {sql}"), ScanPath::Any).await.expect("planned").join("\n")
+    node.query(&format!("EXPLAIN {sql}"), ScanPath::Any).await.expect("EXPLAIN succeeds").join("\n")
 }
 
 #[tokio::test]
@@ -46,11 +46,11 @@ async fn small_inputs_are_not_repartitioned() {
 #[tokio::test]
 async fn smaller_join_input_is_build_side() {
     let node = SingleNodeFixture::new(7);
-    let few = "f.parameter = 'CO' AND f.utc < '2020-08-10T06:00:00'";
+    let selective_filter = "f.parameter = 'CO' AND f.utc < '2020-08-10T06:00:00'";
     for (from, condition) in [
-        ("observations f JOIN observations m", few.to_owned()),
-        ("observations m JOIN observations f", few.to_owned()),
-        ("observations m JOIN observations f", format!("{few} AND m.aqi > 3")),
+        ("observations f JOIN observations m", selective_filter.to_owned()),
+        ("observations m JOIN observations f", selective_filter.to_owned()),
+        ("observations m JOIN observations f", format!("{selective_filter} AND m.aqi > 3")),
         ("observations f JOIN observations m", "f.site_name = 'nobody'".to_owned()),
         ("observations m JOIN observations f", "f.site_name = 'nobody'".to_owned()),
     ] {

@@ -10,7 +10,7 @@ use crate::support::client::sql;
 use crate::support::cluster::{Cluster, Setup, TestTopology, WAIT_TIMEOUT};
 
 /// Requests without a statement, which an `.slt` file cannot express.
-const EMPTY: [&str; 3] = ["", " ; ", "-- nothing"];
+const EMPTY_STATEMENTS: [&str; 3] = ["", " ; ", "-- nothing"];
 
 /// Returns the statements of `rejected.slt`, which checks the wording of their errors, and the empty ones.
 pub fn rejected_statements() -> Vec<String> {
@@ -20,18 +20,18 @@ pub fn rejected_statements() -> Vec<String> {
         Record::Statement { sql, .. } => Some(sql),
         _ => None,
     });
-    statements.chain(EMPTY.map(str::to_owned)).collect()
+    statements.chain(EMPTY_STATEMENTS.map(str::to_owned)).collect()
 }
 
 #[tokio::test]
 async fn rejected_statements_are_client_errors_and_hold_no_resources() {
-    let cluster = Cluster::start(Setup { graph: TestTopology::Embedded, ..Setup::default() }).await;
+    let cluster = Cluster::start(Setup { topology: TestTopology::Embedded, ..Setup::default() }).await;
     let (statements, mut unexpected) = (rejected_statements(), Vec::new());
     for statement in &statements {
         match cluster.query(QuerySpec { time_left: Some(WAIT_TIMEOUT), ..sql(statement) }).await {
             Err(failure)
                 if failure.kind == FailureKind::InvalidArgument
-                    && failure.message.contains("no statement") == EMPTY.contains(&statement.as_str())
+                    && failure.message.contains("no statement") == EMPTY_STATEMENTS.contains(&statement.as_str())
                     && !failure.message.to_lowercase().contains("internal") => {}
             Err(failure) => unexpected.push(format!("{statement}: {} {failure}", failure.kind.name())),
             Ok(result) => unexpected.push(format!("{statement}: {} rows", result.rows.len())),

@@ -31,7 +31,7 @@ impl AsyncDB for OverlaySession {
 
     async fn run(&mut self, sql: &str) -> Result<Output, QueryError> {
         if let Some(name) = sql.strip_prefix("SET TIME ZONE ") {
-            self.0.time_zone = name.trim_matches('\'').parse().expect("a time zone");
+            self.0.time_zone = name.trim_matches('\'').parse().expect("the time zone is valid");
             return Ok(DBOutput::StatementComplete(0));
         }
         if let Some(query) = sql.strip_prefix("COLUMNS OF ") {
@@ -41,7 +41,7 @@ impl AsyncDB for OverlaySession {
             return Ok(DBOutput::Rows { types: vec![DefaultColumnType::Any; 2], rows });
         }
         let (batches, _) = self.0.batches(sql, ScanPath::Any).await.map_err(QueryError)?;
-        output(&batches)
+        to_output(&batches)
     }
 
     async fn shutdown(&mut self) {}
@@ -56,8 +56,8 @@ impl AsyncDB for UpstreamSession {
     type ColumnType = DefaultColumnType;
 
     async fn run(&mut self, sql: &str) -> Result<Output, QueryError> {
-        let collected = async { self.0.sql(sql).await?.collect().await };
-        output(&collected.await.map_err(|error| QueryError(error.strip_backtrace()))?)
+        let batches = async { self.0.sql(sql).await?.collect().await };
+        to_output(&batches.await.map_err(|error| QueryError(error.strip_backtrace()))?)
     }
 
     async fn shutdown(&mut self) {}
@@ -67,14 +67,14 @@ impl AsyncDB for UpstreamSession {
     }
 }
 
-fn output(batches: &[RecordBatch]) -> Result<Output, QueryError> {
+fn to_output(batches: &[RecordBatch]) -> Result<Output, QueryError> {
     let options = FormatOptions::default().with_null("NULL");
     let mut rows = Vec::new();
     for batch in batches {
         let columns = batch.columns().iter().map(|column| ArrayFormatter::try_new(column, &options));
         let columns = columns.collect::<Result<Vec<_>, _>>().map_err(|error| QueryError(error.to_string()))?;
-        let visible = |text: String| if text.is_empty() { "(empty)".to_owned() } else { text };
-        let row = |row| columns.iter().map(|column| visible(column.value(row).to_string())).collect();
+        let mark_empty = |text: String| if text.is_empty() { "(empty)".to_owned() } else { text };
+        let row = |row| columns.iter().map(|column| mark_empty(column.value(row).to_string())).collect();
         rows.extend((0..batch.num_rows()).map(row));
     }
     let types = vec![DefaultColumnType::Any; batches.first().map_or(0, RecordBatch::num_columns)];
@@ -87,14 +87,17 @@ fn is_upstream(record: &Record<DefaultColumnType>) -> bool {
 }
 
 /// Returns the failures of one file.
-async fn run_file(path: &Path, data: &SingleNodeFixture) -> Vec<String> {
-    let mut ours = Runner::new(|| ready(Ok(OverlaySession(data.with_engine(crate::engine::scan_paths::engine())))));
-    let mut upstream = Runner::new(|| ready(Ok(UpstreamSession(SessionContext::new()))));
+async fn run_file(path: &Path, fixture: &SingleNodeFixture) -> Vec<String> {
+    let mut overlay_runner =
+        Runner::new(|| ready(Ok(OverlaySession(fixture.with_engine(crate::engine::scan_paths::engine())))));
+    let mut upstream_runner = Runner::new(|| ready(Ok(UpstreamSession(SessionContext::new()))));
     let mut failures = Vec::new();
     for record in sqllogictest::parse_file(path).unwrap_or_else(|error| panic!("{error}")) {
         let failure = match is_upstream(&record) {
-            true => upstream.run_async(record).await.err().map(|error| format!("DataFusion has changed: {error}")),
-            false => ours.run_async(record).await.err().map(|error| error.to_string()),
+            true => {
+                upstream_runner.run_async(record).await.err().map(|error| format!("DataFusion has changed: {error}"))
+            }
+            false => overlay_runner.run_async(record).await.err().map(|error| error.to_string()),
         };
         failures.extend(failure);
     }
@@ -104,16 +107,16 @@ async fn run_file(path: &Path, data: &SingleNodeFixture) -> Vec<String> {
 /// `OVERLAY_SLT` selects the files whose name contains it.
 #[tokio::test]
 async fn slt_files_pass() {
-    let selected = std::env::var("OVERLAY_SLT").unwrap_or_default();
+    let name_filter = std::env::var("OVERLAY_SLT").unwrap_or_default();
     let directory = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/sql");
     let mut files: Vec<_> = directory.read_dir().unwrap().map(|entry| entry.unwrap().path()).collect();
     files.retain(|path| path.extension().is_some_and(|extension| extension == "slt"));
-    files.retain(|path| path.file_name().is_some_and(|name| name.to_string_lossy().contains(&selected)));
+    files.retain(|path| path.file_name().is_some_and(|name| name.to_string_lossy().contains(&name_filter)));
     files.sort();
-    assert!(!files.is_empty(), "no file matches {selected:?}");
-    let (data, mut failures) = (SingleNodeFixture::new(3), Vec::new());
+    assert!(!files.is_empty(), "no file matches {name_filter:?}");
+    let (fixture, mut failures) = (SingleNodeFixture::new(3), Vec::new());
     for path in files {
-        failures.extend(run_file(&path, &data).await);
+        failures.extend(run_file(&path, &fixture).await);
     }
     assert!(failures.is_empty(), "{} records failed:\n{}", failures.len(), failures.join("\n"));
 }

@@ -23,15 +23,18 @@ pub fn aggregate(choices: &mut Choices, scope: &[Column], kind: Kind) -> Column 
                 5 => format!("sum({})", argument(choices, kind)),
                 _ => format!("{}({})", choices.pick(&["max", "min"]), argument(choices, kind)),
             },
-            Kind::Exact => format!("{}({})", choices.pick(&["sum", "max", "min"]), argument(choices, kind)),
-            Kind::Rounded => match choices.below(5) {
+            Kind::ExactFloat => format!("{}({})", choices.pick(&["sum", "max", "min"]), argument(choices, kind)),
+            Kind::InexactFloat => match choices.below(5) {
                 0 => format!("avg({})", argument(choices, Kind::Integer)),
-                1 => format!("avg({})", argument(choices, Kind::Exact)),
+                1 => format!("avg({})", argument(choices, Kind::ExactFloat)),
                 2 => format!("var_pop({})", argument(choices, Kind::Integer)),
-                3 if !choices.is_postgresql => format!("median({})", argument(choices, Kind::Exact)),
+                3 if !choices.is_postgresql => format!("median({})", argument(choices, Kind::ExactFloat)),
                 _ => {
                     let fraction = choices.pick(&["0.5", "0.98", "0.333"]);
-                    format!("percentile_cont({fraction}) WITHIN GROUP (ORDER BY {})", argument(choices, Kind::Exact))
+                    format!(
+                        "percentile_cont({fraction}) WITHIN GROUP (ORDER BY {})",
+                        argument(choices, Kind::ExactFloat)
+                    )
                 }
             },
             Kind::Boolean => format!("{}({})", choices.pick(&["bool_and", "bool_or"]), argument(choices, kind)),
@@ -42,7 +45,7 @@ pub fn aggregate(choices: &mut Choices, scope: &[Column], kind: Kind) -> Column 
                 format!("{}({})", choices.pick(&["max", "min"]), argument(choices, kind))
             }
         };
-        let filter = match kind != Kind::Interval && choices.once_in(5) {
+        let filter = match kind != Kind::Interval && choices.one_in(5) {
             true => format!(" FILTER (WHERE {})", condition(choices, scope, 0)),
             false => String::new(),
         };

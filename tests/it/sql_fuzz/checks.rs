@@ -5,7 +5,7 @@ use std::rc::Rc;
 
 use super::choices::Choices;
 use super::engine::{EngineUnderTest, LocalEngine};
-use super::identities::sum;
+use super::identities::sum_identity;
 use super::oracles::SqlOracle;
 use super::queries::{Statement, statement};
 use super::shrink::Failure;
@@ -45,7 +45,7 @@ pub enum Verdict {
     Wrong(Failure),
 }
 
-fn wrong(statement: &str, kind: &str, detail: String) -> Verdict {
+fn wrong_verdict(statement: &str, kind: &str, detail: String) -> Verdict {
     Verdict::Wrong(Failure { statement: statement.to_owned(), kind: kind.to_owned(), detail })
 }
 
@@ -64,34 +64,34 @@ fn unexpected_error(statement: &str, error: String) -> Verdict {
 }
 
 /// Compares values, and the types of dates and times, with those of an oracle in the statement's time zone.
-pub fn check_with_oracle(statement: &Statement, ours: &mut EngineUnderTest, oracle: &mut SqlOracle) -> Verdict {
-    let (Statement { sql, in_order, zone, topic, tolerance }, name) = (statement, oracle.name);
+pub fn check_with_oracle(statement: &Statement, engine: &mut EngineUnderTest, oracle: &mut SqlOracle) -> Verdict {
+    let (Statement { sql, is_ordered, zone, topic, tolerance }, name) = (statement, oracle.name);
     let expected = match oracle.query(zone, sql) {
         Ok(expected) => expected,
         Err(error) => return Verdict::Inconclusive(format!("{name}: {}", error.split('"').next().unwrap_or_default())),
     };
-    let replayable = if *zone == "UTC" { sql.clone() } else { format!("SET TIME ZONE '{zone}'; {sql}") };
-    let actual = match ours.query_in_zone(zone, sql) {
+    let replay_sql = if *zone == "UTC" { sql.clone() } else { format!("SET TIME ZONE '{zone}'; {sql}") };
+    let actual = match engine.query_in_zone(zone, sql) {
         Ok(actual) => actual,
-        Err(error) => return unexpected_error(&replayable, error),
+        Err(error) => return unexpected_error(&replay_sql, error),
     };
-    match (expected.type_difference(&actual), expected.difference_beyond(*tolerance, &actual, *in_order)) {
-        (Some(difference), _) => wrong(&replayable, &format!("{topic}: types differ from {name}"), difference),
-        (_, Some(difference)) => wrong(&replayable, &format!("{topic}: rows differ from {name}"), difference),
+    match (expected.type_difference(&actual), expected.difference_with_tolerance(*tolerance, &actual, *is_ordered)) {
+        (Some(difference), _) => wrong_verdict(&replay_sql, &format!("{topic}: types differ from {name}"), difference),
+        (_, Some(difference)) => wrong_verdict(&replay_sql, &format!("{topic}: rows differ from {name}"), difference),
         _ => Verdict::Correct,
     }
 }
 
 /// Compares with DuckDB, which finds errors that occur under every plan.
-pub fn check_with_duckdb(choices: &mut Choices, ours: &EngineUnderTest, duckdb: &mut SqlOracle) -> Verdict {
-    let Statement { sql, in_order, .. } = statement(choices);
+pub fn check_with_duckdb(choices: &mut Choices, engine: &EngineUnderTest, duckdb: &mut SqlOracle) -> Verdict {
+    let Statement { sql, is_ordered, .. } = statement(choices);
     let expected = match duckdb.query("UTC", &sql) {
         Ok(expected) => expected.without_time_types(),
         Err(error) => return Verdict::Inconclusive(format!("DuckDB: {error}")),
     };
-    match ours.query(&sql) {
-        Ok(actual) => match expected.difference(&actual, in_order) {
-            Some(difference) => wrong(&sql, "rows differ from DuckDB", difference),
+    match engine.query(&sql) {
+        Ok(actual) => match expected.difference(&actual, is_ordered) {
+            Some(difference) => wrong_verdict(&sql, "rows differ from DuckDB", difference),
             None => Verdict::Correct,
         },
         Err(error) => unexpected_error(&sql, error),
@@ -100,37 +100,37 @@ pub fn check_with_duckdb(choices: &mut Choices, ours: &EngineUnderTest, duckdb: 
 
 /// Compares a planner that has all optimizer rules with planners that lack some.
 pub struct RuleCheck {
-    all: Rc<EngineUnderTest>,
+    full_planner: Rc<EngineUnderTest>,
     /// A description of the disabled rules, and the planner without them. The first lacks all optional rules; each of
     /// the others lacks one.
-    reduced: Vec<(String, EngineUnderTest)>,
+    reduced_planners: Vec<(String, EngineUnderTest)>,
 }
 
 impl RuleCheck {
-    pub fn new(ours: Rc<EngineUnderTest>, rules: &[&str]) -> RuleCheck {
-        let optional = rules.iter().filter(|rule| !REQUIRED_RULES.contains(rule)).map(|rule| (*rule).to_owned());
-        let optional: Vec<String> = optional.collect();
-        let mut reduced = vec![("any optional rule".to_owned(), ours.without_rules(&optional))];
-        reduced.extend(optional.into_iter().map(|rule| (rule.clone(), ours.without_rules(&[rule]))));
-        RuleCheck { all: ours, reduced }
+    pub fn new(engine: Rc<EngineUnderTest>, rules: &[&str]) -> RuleCheck {
+        let optional_rules = rules.iter().filter(|rule| !REQUIRED_RULES.contains(rule)).map(|rule| (*rule).to_owned());
+        let optional_rules: Vec<String> = optional_rules.collect();
+        let mut reduced_planners = vec![("any optional rule".to_owned(), engine.without_rules(&optional_rules))];
+        reduced_planners.extend(optional_rules.into_iter().map(|rule| (rule.clone(), engine.without_rules(&[rule]))));
+        RuleCheck { full_planner: engine, reduced_planners }
     }
 
     /// Returns the number of reduced planners.
     pub fn count(&self) -> usize {
-        self.reduced.len()
+        self.reduced_planners.len()
     }
 
     pub fn check(&self, choices: &mut Choices, variant: usize) -> Verdict {
-        let Statement { sql, in_order, .. } = statement(choices);
-        let (rule, planner) = &self.reduced[variant];
-        match (self.all.query(&sql), planner.query(&sql)) {
-            (Ok(given), Ok(without)) => match without.difference(&given, in_order) {
-                Some(difference) => wrong(&sql, &format!("rows differ without {rule}"), difference),
+        let Statement { sql, is_ordered, .. } = statement(choices);
+        let (rule, planner) = &self.reduced_planners[variant];
+        match (self.full_planner.query(&sql), planner.query(&sql)) {
+            (Ok(with_rules), Ok(without_rules)) => match without_rules.difference(&with_rules, is_ordered) {
+                Some(difference) => wrong_verdict(&sql, &format!("rows differ without {rule}"), difference),
                 None => Verdict::Correct,
             },
             // The plan may need the rule, which does not make the result wrong.
             (_, Err(error)) => Verdict::Inconclusive(error),
-            (Err(error), Ok(_)) => wrong(&sql, &format!("succeeds only without {rule}"), error),
+            (Err(error), Ok(_)) => wrong_verdict(&sql, &format!("succeeds only without {rule}"), error),
         }
     }
 }
@@ -143,10 +143,10 @@ pub fn check_distributed(
     distributed: &EngineUnderTest,
     all_reachable: bool,
 ) -> Verdict {
-    let Statement { sql, in_order, .. } = statement(choices);
+    let Statement { sql, is_ordered, .. } = statement(choices);
     match (local.query(&sql), distributed.query(&sql)) {
-        (Ok(right), Ok(actual)) => match right.difference(&actual, in_order) {
-            Some(difference) => wrong(&sql, "rows differ from --local", difference),
+        (Ok(expected), Ok(actual)) => match expected.difference(&actual, is_ordered) {
+            Some(difference) => wrong_verdict(&sql, "rows differ from --local", difference),
             None => Verdict::Correct,
         },
         (Err(error), _) => Verdict::Inconclusive(error),
@@ -158,11 +158,11 @@ pub fn check_distributed(
 }
 
 /// Checks that the parts of a generated identity add up to the total.
-pub fn check_identity(choices: &mut Choices, ours: &EngineUnderTest) -> Verdict {
-    let sum = sum(choices);
+pub fn check_identity(choices: &mut Choices, engine: &EngineUnderTest) -> Verdict {
+    let identity = sum_identity(choices);
     let mut counts = Vec::new();
-    for sql in [&sum.total].into_iter().chain(&sum.parts) {
-        match ours.query(sql) {
+    for sql in [&identity.total].into_iter().chain(&identity.parts) {
+        match engine.query(sql) {
             Ok(result) => counts.push(result.number()),
             Err(error) => return unexpected_error(sql, error),
         }
@@ -170,9 +170,9 @@ pub fn check_identity(choices: &mut Choices, ours: &EngineUnderTest) -> Verdict 
     if counts[0] == counts[1..].iter().sum::<f64>() {
         return Verdict::Correct;
     }
-    wrong(
-        &sum.parts[0],
+    wrong_verdict(
+        &identity.parts[0],
         "parts do not add up",
-        format!("{counts:?} are the results of {} and {:?}", sum.total, sum.parts),
+        format!("{counts:?} are the results of {} and {:?}", identity.total, identity.parts),
     )
 }

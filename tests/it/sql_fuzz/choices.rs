@@ -10,8 +10,9 @@ pub struct Choices {
     /// `None` during a replay, in which every choice beyond the end of the list is 0.
     rng: Option<Rng>,
     recorded: Vec<u32>,
+    /// The start and end index in `recorded` of each part; see [`Choices::part`].
     parts: Vec<(usize, usize)>,
-    names: usize,
+    alias_count: usize,
     /// Whether the grammar is PostgreSQL's, with time zones, instead of the part that DuckDB shares with us.
     pub is_postgresql: bool,
 }
@@ -22,7 +23,14 @@ impl Choices {
     }
 
     pub fn replayed(list: Vec<u32>) -> Choices {
-        Choices { replayed: list, rng: None, recorded: Vec::new(), parts: Vec::new(), names: 0, is_postgresql: false }
+        Choices {
+            replayed: list,
+            rng: None,
+            recorded: Vec::new(),
+            parts: Vec::new(),
+            alias_count: 0,
+            is_postgresql: false,
+        }
     }
 
     /// Returns a number below `count`, which must not be 0.
@@ -38,7 +46,7 @@ impl Choices {
     }
 
     /// Returns true with probability `1 / count`, where `count` is at least 2. False is the simpler choice.
-    pub fn once_in(&mut self, count: usize) -> bool {
+    pub fn one_in(&mut self, count: usize) -> bool {
         self.below(count) + 1 == count
     }
 
@@ -61,8 +69,8 @@ impl Choices {
         let mut items = Vec::new();
         while items.len() < max {
             let next = self.part(|choices| {
-                let more = choices.below(5) > 1;
-                (more || items.len() < min).then(|| item(choices))
+                let wants_more = choices.below(5) > 1;
+                (wants_more || items.len() < min).then(|| item(choices))
             });
             match next {
                 Some(next) => items.push(next),
@@ -73,9 +81,9 @@ impl Choices {
     }
 
     /// Returns an alias that is unique within the statement.
-    pub fn name(&mut self, prefix: char) -> String {
-        self.names += 1;
-        format!("{prefix}{}", self.names)
+    pub fn unique_alias(&mut self, prefix: char) -> String {
+        self.alias_count += 1;
+        format!("{prefix}{}", self.alias_count)
     }
 
     /// Returns all choices, and the start and end index of each part.

@@ -1,14 +1,14 @@
 //! Generates conditions. They have no enclosing parentheses, so that operator precedence is tested.
 
 use super::choices::Choices;
-use super::scope::{Column, KEYS, Kind, any_kind, key_kind};
-use super::values::{comparand, literal, simple, value};
+use super::scope::{Column, KEY_KINDS, Kind, any_kind, key_kind};
+use super::values::{comparand, literal, simple_value, value};
 use super::{subqueries, times};
 
 /// Generates terms joined by AND or OR. OR is more frequent, so that some rows match.
 pub fn condition(choices: &mut Choices, scope: &[Column], depth: usize) -> String {
-    let joined = choices.pick(&[" AND ", " OR ", " OR "]);
-    choices.list(1, 3, |choices| term(choices, scope, depth)).join(joined)
+    let connective = choices.pick(&[" AND ", " OR ", " OR "]);
+    choices.list(1, 3, |choices| term(choices, scope, depth)).join(connective)
 }
 
 fn term(choices: &mut Choices, scope: &[Column], depth: usize) -> String {
@@ -43,54 +43,66 @@ fn comparison(choices: &mut Choices, scope: &[Column], depth: usize) -> String {
         6 => any_kind(choices),
         _ => Kind::Interval,
     };
-    let not = |choices: &mut Choices| choices.pick(&["", "NOT "]);
-    if choices.is_postgresql && choices.once_in(8) {
-        return if choices.once_in(2) { times::comparison(choices, scope, depth) } else { quantified(choices, scope) };
+    let maybe_not = |choices: &mut Choices| choices.pick(&["", "NOT "]);
+    if choices.is_postgresql && choices.one_in(8) {
+        return if choices.one_in(2) {
+            times::comparison(choices, scope, depth)
+        } else {
+            quantified_comparison(choices, scope)
+        };
     }
     match choices.below(10) {
         0..4 => {
             let operator = choices.pick(&["=", "<", ">", "<=", ">=", "<>", "<>"]);
-            let first = value(choices, scope, kind, depth);
-            let other = if choices.once_in(3) { value(choices, scope, kind, depth) } else { comparand(choices, kind) };
-            format!("{first} {operator} {other}")
+            let left = value(choices, scope, kind, depth);
+            let right = if choices.one_in(3) { value(choices, scope, kind, depth) } else { comparand(choices, kind) };
+            format!("{left} {operator} {right}")
         }
         4 => {
-            let first = value(choices, scope, kind, depth);
-            format!("{first} IS {}DISTINCT FROM {}", not(choices), value(choices, scope, kind, depth))
+            let left = value(choices, scope, kind, depth);
+            format!("{left} IS {}DISTINCT FROM {}", maybe_not(choices), value(choices, scope, kind, depth))
         }
-        5 => format!("{} IS {}NULL", value(choices, scope, kind, depth), not(choices)),
+        5 => format!("{} IS {}NULL", value(choices, scope, kind, depth), maybe_not(choices)),
         6 => {
-            let first = value(choices, scope, kind, depth);
-            format!("{first} {}BETWEEN {} AND {}", not(choices), comparand(choices, kind), comparand(choices, kind))
+            let left = value(choices, scope, kind, depth);
+            format!(
+                "{left} {}BETWEEN {} AND {}",
+                maybe_not(choices),
+                comparand(choices, kind),
+                comparand(choices, kind)
+            )
         }
         7 | 8 => {
-            let kind = if KEYS.contains(&kind) { kind } else { key_kind(choices) };
-            let first = value(choices, scope, kind, depth);
+            let kind = if KEY_KINDS.contains(&kind) { kind } else { key_kind(choices) };
+            let left = value(choices, scope, kind, depth);
             let mut list = choices.list(1, 5, |choices| comparand(choices, kind));
-            if choices.once_in(3) {
+            if choices.one_in(3) {
                 list.push("NULL".to_owned());
             }
-            format!("{first} {}IN ({})", not(choices), list.join(", "))
+            format!("{left} {}IN ({})", maybe_not(choices), list.join(", "))
         }
         _ => {
-            let first =
-                if depth == 0 { simple(choices, scope, Kind::Text) } else { value(choices, scope, Kind::Text, depth) };
+            let left = if depth == 0 {
+                simple_value(choices, scope, Kind::Text)
+            } else {
+                value(choices, scope, Kind::Text, depth)
+            };
             let (operator, pattern) = pattern(choices);
-            format!("{first} {}{operator} {pattern}", not(choices))
+            format!("{left} {}{operator} {pattern}", maybe_not(choices))
         }
     }
 }
 
 /// Compares a value with the elements of an array.
-fn quantified(choices: &mut Choices, scope: &[Column]) -> String {
+fn quantified_comparison(choices: &mut Choices, scope: &[Column]) -> String {
     let kind = key_kind(choices);
-    let (first, operator) =
-        (simple(choices, scope, kind), choices.pick(&["= ANY", "= ANY", "<> ALL", "> ANY", "<= ALL"]));
+    let (left, operator) =
+        (simple_value(choices, scope, kind), choices.pick(&["= ANY", "= ANY", "<> ALL", "> ANY", "<= ALL"]));
     let mut list = choices.list(1, 4, |choices| literal(choices, kind));
-    if choices.once_in(5) {
+    if choices.one_in(5) {
         list.push("NULL".to_owned());
     }
-    format!("{first} {operator} (ARRAY[{}])", list.join(", "))
+    format!("{left} {operator} (ARRAY[{}])", list.join(", "))
 }
 
 fn pattern(choices: &mut Choices) -> (&'static str, &'static str) {

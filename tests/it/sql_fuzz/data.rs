@@ -48,7 +48,7 @@ pub fn days() -> Vec<Partition> {
 pub fn transition_days() -> Vec<Partition> {
     let dates = [(3, 7), (3, 8), (3, 9), (10, 3), (10, 25), (10, 31), (11, 1), (11, 2)];
     let minutes: Vec<i64> =
-        (0..24 * 60).step_by(30).filter(|at| at % 60 == 0 || HALF_HOURS.contains(&(at / 60))).collect();
+        (0..24 * 60).step_by(30).filter(|minute| minute % 60 == 0 || HALF_HOURS.contains(&(minute / 60))).collect();
     let is_kept = |rng: &mut Rng, row: &Row| (row.parameter, row.site) == ("PM2.5", 0) || rng.u8(..32) == 0;
     partitions(&dates, &minutes, ZONE_ROWS / 2, is_kept)
 }
@@ -57,7 +57,7 @@ pub fn transition_days() -> Vec<Partition> {
 fn partitions(dates: &[(u8, u8)], minutes: &[i64], zone_rows: usize, is_kept: RowFilter) -> Vec<Partition> {
     let mut rng = Rng::with_seed(SEED);
     let partition = |(&(month, day), digest)| {
-        let id = PartitionId { date: Date::new(2020, month, day).expect("a date"), digest };
+        let id = PartitionId { date: Date::new(2020, month, day).expect("the date is valid"), digest };
         let batch = batch(&rows(&mut rng, id.date, minutes, is_kept));
         Partition { id, zone_rows, csv_bytes: 0, stats: batch_stats(&batch), batch }
     };
@@ -69,13 +69,13 @@ fn rows(rng: &mut Rng, date: Date, minutes: &[i64], is_kept: RowFilter) -> Vec<R
     for parameter in PARAMETERS {
         for site in 0..SITES.len() {
             for minute in minutes {
-                let measured = concentration(rng);
+                let value = concentration(rng);
                 let row = Row {
                     parameter,
                     site,
                     utc: date.unix_seconds() + minute * 60,
-                    concentration: measured,
-                    raw_concentration: if rng.u8(..4) == 0 { measured } else { concentration(rng) },
+                    concentration: value,
+                    raw_concentration: if rng.u8(..4) == 0 { value } else { concentration(rng) },
                     aqi: [None, Some(0), Some(-1), Some(50), Some(100), Some(300), Some(i16::MAX)]
                         .get(rng.usize(..12))
                         .copied()
@@ -93,8 +93,8 @@ fn rows(rng: &mut Rng, date: Date, minutes: &[i64], is_kept: RowFilter) -> Vec<R
 
 /// Returns a multiple of 1/16, so that sums are exact in any order. As after ingestion, there is no negative zero.
 fn concentration(rng: &mut Rng) -> Option<f64> {
-    let common = [None, Some(0.0), Some(-0.25), Some(1.5), Some(2.0), Some(35.5)];
-    common.get(rng.usize(..9)).copied().unwrap_or_else(|| Some(f64::from(rng.i16(-80..800)) / 16.0))
+    let common_values = [None, Some(0.0), Some(-0.25), Some(1.5), Some(2.0), Some(35.5)];
+    common_values.get(rng.usize(..9)).copied().unwrap_or_else(|| Some(f64::from(rng.i16(-80..800)) / 16.0))
 }
 
 fn batch(rows: &[Row]) -> RecordBatch {
@@ -102,26 +102,26 @@ fn batch(rows: &[Row]) -> RecordBatch {
     let coordinate = |start: f64, step: f64| -> ArrayRef {
         Arc::new(Float64Array::from_iter_values(rows.iter().map(|row| start + step * site(row) as f64)))
     };
-    let identifier =
-        |start: &str| -> Vec<String> { rows.iter().map(|row| format!("{start}{:04}", row.site)).collect() };
-    let name =
-        |name: fn(&Row) -> &'static str| -> Vec<String> { rows.iter().map(|row| name(row).to_owned()).collect() };
+    let id_column =
+        |prefix: &str| -> Vec<String> { rows.iter().map(|row| format!("{prefix}{:04}", row.site)).collect() };
+    let string_column =
+        |extract: fn(&Row) -> &'static str| -> Vec<String> { rows.iter().map(|row| extract(row).to_owned()).collect() };
     let columns: Vec<ArrayRef> = vec![
         coordinate(30.5, 1.0),
         coordinate(-100.25, -1.0),
         Arc::new(TimestampSecondArray::from_iter_values(rows.iter().map(|row| row.utc)).with_timezone("UTC")),
-        dictionary(&name(|row| row.parameter)),
+        dictionary(&string_column(|row| row.parameter)),
         Arc::new(Float64Array::from_iter(rows.iter().map(|row| row.concentration))),
-        dictionary(&name(|row| if row.parameter.starts_with("PM") { "UG/M3" } else { "PPB" })),
+        dictionary(&string_column(|row| if row.parameter.starts_with("PM") { "UG/M3" } else { "PPB" })),
         Arc::new(Float64Array::from_iter(rows.iter().map(|row| row.raw_concentration))),
         Arc::new(Int16Array::from_iter(rows.iter().map(|row| row.aqi))),
         Arc::new(Int8Array::from_iter(rows.iter().map(|row| row.category))),
-        dictionary(&name(|row| SITES[row.site].0)),
-        dictionary(&name(|row| SITES[row.site].1)),
-        dictionary(&identifier("06000")),
-        dictionary(&identifier("84006000")),
+        dictionary(&string_column(|row| SITES[row.site].0)),
+        dictionary(&string_column(|row| SITES[row.site].1)),
+        dictionary(&id_column("06000")),
+        dictionary(&id_column("84006000")),
     ];
-    RecordBatch::try_new(observations(), columns).expect("columns of the table")
+    RecordBatch::try_new(observations(), columns).expect("the columns match the table schema")
 }
 
 /// Dictionary-encodes strings as ingestion does: the sorted distinct values, and a key for each row.
@@ -141,17 +141,19 @@ pub fn to_csv(days: &[Partition]) -> String {
     let mut csv = names.join(",") + "\n";
     for day in days {
         let columns: Vec<&ArrayRef> = day.batch.columns().iter().collect();
-        let formatters: Vec<ArrayFormatter> =
-            columns.iter().map(|column| ArrayFormatter::try_new(column, &options).expect("a printable type")).collect();
+        let formatters: Vec<ArrayFormatter> = columns
+            .iter()
+            .map(|column| ArrayFormatter::try_new(column, &options).expect("the column type is printable"))
+            .collect();
         for row in 0..day.batch.num_rows() {
-            for (at, (column, formatter)) in columns.iter().zip(&formatters).enumerate() {
+            for (index, (column, formatter)) in columns.iter().zip(&formatters).enumerate() {
                 let text = formatter.value(row).to_string().replace('"', "\"\"");
-                let end = if at + 1 == columns.len() { '\n' } else { ',' };
-                let written = match column.is_null(row) {
-                    true => write!(csv, "\\N{end}"),
-                    false => write!(csv, "\"{text}\"{end}"),
+                let separator = if index + 1 == columns.len() { '\n' } else { ',' };
+                let write_result = match column.is_null(row) {
+                    true => write!(csv, "\\N{separator}"),
+                    false => write!(csv, "\"{text}\"{separator}"),
                 };
-                written.expect("writing to a string cannot fail");
+                write_result.expect("writing to a string cannot fail");
             }
         }
     }

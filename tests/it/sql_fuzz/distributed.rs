@@ -19,12 +19,12 @@ use overlay_engine::wire_predicate::WirePredicate;
 use overlay_ingest::Partition;
 use overlay_scheduler::cancellation::CancelToken;
 
-use crate::engine::scan_paths::{SingleNodeFixture, overview, relay};
-use crate::support::scan_faults::{Cut, cut_off};
+use crate::engine::scan_paths::{SingleNodeFixture, fixed_cluster_view, relay};
+use crate::support::scan_faults::{LinkCut, fail_when_cut};
 
 /// A node's children, each with the countdown to its failure.
 #[derive(Default)]
-struct Children(BTreeMap<NodeId, (Arc<ScanRelay>, Arc<Cut>)>);
+struct Children(BTreeMap<NodeId, (Arc<ScanRelay>, Arc<LinkCut>)>);
 
 impl RemoteScan for Children {
     fn scan(
@@ -32,64 +32,71 @@ impl RemoteScan for Children {
         next: &NodeId,
         mut request: ScanRequest,
     ) -> BoxFuture<'static, Result<BoxStream<'static, Result<ScanMessage, RemoteError>>, RemoteError>> {
-        let (relay, death) = &self.0[next];
+        let (relay, failure_countdown) = &self.0[next];
         let predicate = &mut Arc::make_mut(&mut request.scan).predicate;
-        *predicate = WirePredicate::received(predicate.encoded().expect("the predicate can be encoded").to_vec());
+        *predicate = WirePredicate::from_bytes(predicate.encoded().expect("the predicate can be encoded").to_vec());
         let messages = relay.run(request, CancelToken::default(), Output::ForPeer);
-        ready(Ok(cut_off(messages.map(Ok).boxed(), Arc::clone(death)))).boxed()
+        ready(Ok(fail_when_cut(messages.map(Ok).boxed(), Arc::clone(failure_countdown)))).boxed()
     }
 }
 
 /// Places the partitions on a random tree of nodes below `reader`. Returns whether every partition stays reachable
 /// after the failure, if any.
-pub fn distribute(reader: &mut SingleNodeFixture, days: &[Partition], seed: u64, kill_one: bool) -> bool {
+pub fn distribute(reader: &mut SingleNodeFixture, partitions: &[Partition], seed: u64, kill_one: bool) -> bool {
     let mut rng = Rng::with_seed(seed);
     let (node_count, replicas) = (rng.usize(1..=6), rng.usize(1..=3));
     let parents: Vec<usize> = (0..=node_count).map(|node| rng.usize(..node.max(1))).collect();
-    let lost = kill_one.then(|| rng.usize(1..=node_count));
+    let failed_node = kill_one.then(|| rng.usize(1..=node_count));
     let stays_reachable = |node: &usize| {
         std::iter::successors(Some(*node), |node| (*node > 0).then(|| parents[*node]))
-            .all(|ancestor| Some(ancestor) != lost)
+            .all(|ancestor| Some(ancestor) != failed_node)
     };
     let stores: Vec<Arc<Store>> = parents.iter().map(|_| Arc::default()).collect();
     let mut all_reachable = true;
-    for day in days {
-        let chosen = rng.choose_multiple(1..=node_count, replicas);
-        chosen.iter().for_each(|node| stores[*node].insert(MemoryPartition::new(day)));
-        all_reachable &= chosen.iter().any(stays_reachable);
+    for partition in partitions {
+        let replica_nodes = rng.choose_multiple(1..=node_count, replicas);
+        replica_nodes.iter().for_each(|node| stores[*node].insert(MemoryPartition::new(partition)));
+        all_reachable &= replica_nodes.iter().any(stays_reachable);
     }
-    let death = lost.map(|node| (node, rng.isize(0..4)));
-    connect(reader, &stores, &parents, death);
+    let failure = failed_node.map(|node| (node, rng.isize(0..4)));
+    connect(reader, &stores, &parents, failure);
     all_reachable
 }
 
 /// Distributes the partitions over six nodes with one replica each. Four of the nodes are reached through one or two
 /// relays.
-pub fn distribute_over_six(reader: &mut SingleNodeFixture, days: &[Partition]) {
+pub fn distribute_over_six(reader: &mut SingleNodeFixture, partitions: &[Partition]) {
     let parents = [0, 0, 0, 1, 1, 2, 5];
     let stores: Vec<Arc<Store>> = parents.iter().map(|_| Arc::default()).collect();
-    assert!(days.len() >= 6, "every node needs a partition");
-    days.iter().zip(stores[1..].iter().cycle()).for_each(|(day, store)| store.insert(MemoryPartition::new(day)));
+    assert!(partitions.len() >= 6, "every node needs a partition");
+    partitions
+        .iter()
+        .zip(stores[1..].iter().cycle())
+        .for_each(|(partition, store)| store.insert(MemoryPartition::new(partition)));
     connect(reader, &stores, &parents, None);
 }
 
-/// Links each node to its parent in `parents`; node 0 is the reader. `death` is a node and the number of messages it
+/// Links each node to its parent in `parents`; node 0 is the reader. `failure` is a node and the number of messages it
 /// sends before failing.
-fn connect(reader: &mut SingleNodeFixture, stores: &[Arc<Store>], parents: &[usize], death: Option<(usize, isize)>) {
+fn connect(reader: &mut SingleNodeFixture, stores: &[Arc<Store>], parents: &[usize], failure: Option<(usize, isize)>) {
     let node_count = stores.len() - 1;
     let id = |node: usize| NodeId::from(format!("n{node}").as_str());
     let (mut children, mut relays) = (BTreeMap::<usize, Children>::new(), Vec::new());
     for node in (0..=node_count).rev() {
         let remote = Arc::new(children.remove(&node).unwrap_or_default());
         let node_relay = relay(id(node), Arc::clone(&stores[node]), remote, &reader.engine);
-        let remaining = AtomicIsize::new(death.filter(|(lost, _)| *lost == node).map_or(isize::MAX, |(_, left)| left));
+        let remaining = AtomicIsize::new(
+            failure
+                .filter(|(failed_node, _)| *failed_node == node)
+                .map_or(isize::MAX, |(_, messages_left)| messages_left),
+        );
         children
             .entry(parents[node])
             .or_default()
             .0
-            .insert(id(node), (Arc::clone(&node_relay), Arc::new(Cut { remaining })));
+            .insert(id(node), (Arc::clone(&node_relay), Arc::new(LinkCut { remaining })));
         relays.insert(0, node_relay);
     }
     let graph: Graph = (1..=node_count).map(|node| Link::between(&id(node), &id(parents[node]))).collect();
-    (reader.overview, reader.relay) = (overview(&relays, graph), Arc::clone(&relays[0]));
+    (reader.cluster_view, reader.relay) = (fixed_cluster_view(&relays, graph), Arc::clone(&relays[0]));
 }

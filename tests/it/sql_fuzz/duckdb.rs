@@ -24,7 +24,7 @@ fn time_function(choices: &mut Choices) -> String {
             let format = choices.pick(&["%Y-%m-%d", "%H:%M", "%Y-%m-%d %H:%M:%S", "%a %d %b %y", "%A %B %j", "%I %p"]);
             format!("strftime({}, '{format}')", time_or_date(choices))
         }
-        4..7 => bucket(choices),
+        4..7 => time_bucket(choices),
         _ => time(choices),
     };
     match choices.below(5) {
@@ -38,7 +38,7 @@ fn time_function(choices: &mut Choices) -> String {
     }
 }
 
-fn bucket(choices: &mut Choices) -> String {
+fn time_bucket(choices: &mut Choices) -> String {
     let width = choices.pick(&["'1 day'", "6 HOUR", "'45 minutes'", "1 DAY", "'1 week'", "'1 month'", "3 MONTH"]);
     let arguments = match choices.below(8) {
         0..5 => time(choices),
@@ -66,7 +66,7 @@ fn time(choices: &mut Choices) -> String {
 }
 
 fn wall_clock(choices: &mut Choices) -> String {
-    match choices.once_in(3) {
+    match choices.one_in(3) {
         true => "CAST(t.utc AS TIMESTAMP)".to_owned(),
         false => format!("(t.utc AT TIME ZONE '{}')", zone_name(choices)),
     }
@@ -74,18 +74,18 @@ fn wall_clock(choices: &mut Choices) -> String {
 
 fn time_or_date(choices: &mut Choices) -> String {
     let time = time(choices);
-    if choices.once_in(5) { format!("CAST({time} AS DATE)") } else { time }
+    if choices.one_in(5) { format!("CAST({time} AS DATE)") } else { time }
 }
 
 fn aggregate(choices: &mut Choices) -> String {
     let call = |choices: &mut Choices| {
-        let extreme = choices.pick(&["arg_max", "arg_min"]);
+        let function = choices.pick(&["arg_max", "arg_min"]);
         let number = choices.pick(&["t.concentration", "t.aqi", "t.raw_concentration"]);
         let call = match choices.below(4) {
             // Within a series `utc` is unique, so there are no ties.
-            0 | 1 => format!("{extreme}({}, t.utc)", choices.pick(&[number, "t.site_name", "t.utc", "t.category"])),
+            0 | 1 => format!("{function}({}, t.utc)", choices.pick(&[number, "t.site_name", "t.utc", "t.category"])),
             // Tied rows have the same result.
-            2 => format!("{extreme}({number} * 2, {number})"),
+            2 => format!("{function}({number} * 2, {number})"),
             _ => format!("quantile_cont({number}, {})", choices.pick(&["0.5", "0.98", "0.25", "0", "1"])),
         };
         call + choices.pick(&["", "", "", " FILTER (WHERE t.category > 0)"])
@@ -95,24 +95,27 @@ fn aggregate(choices: &mut Choices) -> String {
     match choices.below(3) {
         0 => format!("SELECT {series}, {calls} FROM observations AS t GROUP BY 1, 2"),
         1 => format!("SELECT {series}, t.utc::date, {calls} FROM observations AS t GROUP BY 1, 2, 3"),
-        _ => format!("SELECT {calls} FROM observations AS t WHERE {}", one_series(choices)),
+        _ => format!("SELECT {calls} FROM observations AS t WHERE {}", series_filter(choices)),
     }
 }
 
 /// The right side has at most one row for each key and time, so there are no ties.
 fn asof_join(choices: &mut Choices) -> String {
-    let series = one_series(choices);
+    let series = series_filter(choices);
     let (right, keys): (String, &[&str]) = match choices.below(4) {
         0 => ("observations".to_owned(), &["full_aqs_id", "parameter"]),
-        1 => (subset(choices.pick(&["t.aqi > 50", "t.concentration IS NOT NULL"])), &["full_aqs_id", "parameter"]),
-        2 => (subset(choices.pick(&["t.parameter = 'CO'", "t.parameter = 'PM2.5'"])), &["full_aqs_id"]),
-        _ => (subset(&series), [&[][..], &["category"]][choices.below(2)]),
+        1 => (
+            filtered_table(choices.pick(&["t.aqi > 50", "t.concentration IS NOT NULL"])),
+            &["full_aqs_id", "parameter"],
+        ),
+        2 => (filtered_table(choices.pick(&["t.parameter = 'CO'", "t.parameter = 'PM2.5'"])), &["full_aqs_id"]),
+        _ => (filtered_table(&series), [&[][..], &["category"]][choices.below(2)]),
     };
-    let constraint = if choices.once_in(5) {
+    let constraint = if choices.one_in(5) {
         format!("USING ({})", [keys, &["utc"]].concat().join(", "))
     } else {
         let time = choices.pick(&["a.utc", "a.utc", "a.utc - INTERVAL 3 HOUR", "CASE WHEN a.aqi > 0 THEN a.utc END"]);
-        let (first, second) = if choices.once_in(3) { ("b.utc", time) } else { (time, "b.utc") };
+        let (first, second) = if choices.one_in(3) { ("b.utc", time) } else { (time, "b.utc") };
         let mut terms: Vec<String> = keys.iter().map(|key| format!("a.{key} = b.{key}")).collect();
         terms.insert(
             choices.below(keys.len() + 1),
@@ -131,18 +134,18 @@ fn asof_join(choices: &mut Choices) -> String {
     format!("SELECT {items} FROM observations AS a {join} {right} AS b {constraint}{filter}")
 }
 
-fn subset(condition: &str) -> String {
+fn filtered_table(condition: &str) -> String {
     format!("(SELECT * FROM observations AS t WHERE {condition})")
 }
 
-fn one_series(choices: &mut Choices) -> String {
+fn series_filter(choices: &mut Choices) -> String {
     let (parameter, site) = (choices.pick(&["PM2.5", "CO", "RADON"]), choices.below(3));
     format!("t.parameter = '{parameter}' AND t.aqs_id = '06000000{site}'")
 }
 
 fn pivot(choices: &mut Choices) -> String {
     let keys = choices.pick(&["t.site_name, ", "", "t.utc::date AS x1, ", "t.agency, hour(t.utc) AS x1, ", "t.aqi, "]);
-    let (column, values) = match choices.once_in(3) {
+    let (column, values) = match choices.one_in(3) {
         true => ("category", choices.pick(&["1", "0, 1, 2", "3 AS high, 99 AS absent"])),
         false => ("parameter", choices.pick(&["'CO'", "'PM2.5', 'OZONE'", "'PM2.5' AS fine, 'RADON', 'CO'"])),
     };

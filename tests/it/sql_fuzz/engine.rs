@@ -16,36 +16,39 @@ use tokio::runtime::Runtime;
 
 use super::distributed::{distribute, distribute_over_six};
 use super::results::ComparableResult;
-use crate::engine::scan_paths::{SingleNodeFixture, engine, pinned};
+use crate::engine::scan_paths::{SingleNodeFixture, engine, pin_partition};
 
 /// A query takes milliseconds, so one that takes this long has hung.
-const WAIT_MAX: Duration = Duration::from_secs(60);
+const QUERY_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// The engine under test.
 pub struct EngineUnderTest {
     node: SingleNodeFixture,
     runtime: Runtime,
     /// The last statement and its outcome, cached because several checks run the same statement.
-    last: RefCell<Option<(String, QueryOutcome)>>,
+    last_query: RefCell<Option<(String, QueryOutcome)>>,
 }
 
 /// A result, or an error message.
 pub type QueryOutcome = Result<Rc<ComparableResult>, String>;
 
 impl EngineUnderTest {
-    pub fn new(days: &[Partition]) -> EngineUnderTest {
-        EngineUnderTest::from_node(SingleNodeFixture::from_store(build_store(days), days.iter().map(pinned).collect()))
+    pub fn new(partitions: &[Partition]) -> EngineUnderTest {
+        EngineUnderTest::from_node(SingleNodeFixture::from_store(
+            build_store(partitions),
+            partitions.iter().map(pin_partition).collect(),
+        ))
     }
 
     /// Returns an engine whose rows are stored on six other nodes.
-    pub fn on_six_nodes(days: &[Partition]) -> EngineUnderTest {
-        let mut engine = EngineUnderTest::new(days);
-        distribute_over_six(&mut engine.node, days);
+    pub fn on_six_nodes(partitions: &[Partition]) -> EngineUnderTest {
+        let mut engine = EngineUnderTest::new(partitions);
+        distribute_over_six(&mut engine.node, partitions);
         engine
     }
 
     fn from_node(node: SingleNodeFixture) -> EngineUnderTest {
-        EngineUnderTest { node, runtime: runtime(), last: RefCell::default() }
+        EngineUnderTest { node, runtime: runtime(), last_query: RefCell::default() }
     }
 
     /// Returns an engine over the same rows whose planner lacks the given optimizer rules.
@@ -54,31 +57,31 @@ impl EngineUnderTest {
     }
 
     /// Moves the rows to a random tree of other nodes; see [`distribute`].
-    pub fn distribute_randomly(&mut self, days: &[Partition], seed: u64, kill_one: bool) -> bool {
-        self.last.take();
-        distribute(&mut self.node, days, seed, kill_one)
+    pub fn distribute_randomly(&mut self, partitions: &[Partition], seed: u64, kill_one: bool) -> bool {
+        self.last_query.take();
+        distribute(&mut self.node, partitions, seed, kill_one)
     }
 
     pub fn query(&self, sql: &str) -> QueryOutcome {
-        if let Some((_, outcome)) = self.last.borrow().as_ref().filter(|(cached_sql, _)| cached_sql == sql) {
+        if let Some((_, outcome)) = self.last_query.borrow().as_ref().filter(|(cached_sql, _)| cached_sql == sql) {
             return outcome.clone();
         }
         let outcome = self.execute(sql).map(|result| Rc::new(result.without_time_types()));
-        self.last.replace(Some((sql.to_owned(), outcome.clone())));
+        self.last_query.replace(Some((sql.to_owned(), outcome.clone())));
         outcome
     }
 
     /// Runs a statement in a session time zone. The result keeps the types of its dates and times.
     pub fn query_in_zone(&mut self, zone: &str, sql: &str) -> Result<ComparableResult, String> {
-        self.last.take();
-        self.node.time_zone = zone.parse().expect("a time zone");
+        self.last_query.take();
+        self.node.time_zone = zone.parse().expect("the time zone is valid");
         self.execute(sql)
     }
 
     fn execute(&self, sql: &str) -> Result<ComparableResult, String> {
         let query = async {
             let batches = self.node.batches(sql, ScanPath::Any);
-            tokio::time::timeout(WAIT_MAX, batches).await.unwrap_or_else(|_| Err("the query timed out".to_owned()))
+            tokio::time::timeout(QUERY_TIMEOUT, batches).await.unwrap_or_else(|_| Err("the query timed out".to_owned()))
         };
         let outcome = catch_unwind(AssertUnwindSafe(|| self.runtime.block_on(query)));
         let (batches, _) = outcome.unwrap_or_else(|_| Err("the query panicked".to_owned()))?;
@@ -93,17 +96,18 @@ pub struct LocalEngine {
 }
 
 impl LocalEngine {
-    pub fn new(days: &[Partition]) -> LocalEngine {
-        let table = PinnedTable::new("observations", days.iter().map(pinned).collect(), []);
+    pub fn new(partitions: &[Partition]) -> LocalEngine {
+        let table = PinnedTable::new("observations", partitions.iter().map(pin_partition).collect(), []);
         LocalEngine {
-            local: LocalQueryEngine::from_store(build_store(days), vec![table], 64 << 20).expect("the threads start"),
+            local: LocalQueryEngine::from_store(build_store(partitions), vec![table], 64 << 20)
+                .expect("the threads start"),
             runtime: runtime(),
         }
     }
 
     pub fn query(&self, sql: &str) -> QueryOutcome {
         let (kind, mut batches) = (QueryKind::Sql(sql.to_owned()), Vec::new());
-        let outcome = self.local.query(&kind, None, WAIT_MAX, |_, batch| {
+        let outcome = self.local.query(&kind, None, QUERY_TIMEOUT, |_, batch| {
             batches.extend(batch);
             Ok(())
         });
@@ -113,12 +117,12 @@ impl LocalEngine {
     }
 }
 
-fn build_store(days: &[Partition]) -> Arc<Store> {
+fn build_store(partitions: &[Partition]) -> Arc<Store> {
     let store = Arc::new(Store::default());
-    days.iter().for_each(|day| store.insert(MemoryPartition::new(day)));
+    partitions.iter().for_each(|partition| store.insert(MemoryPartition::new(partition)));
     store
 }
 
 fn runtime() -> Runtime {
-    tokio::runtime::Builder::new_current_thread().enable_time().build().expect("a runtime")
+    tokio::runtime::Builder::new_current_thread().enable_time().build().expect("the runtime can be created")
 }

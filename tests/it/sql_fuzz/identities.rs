@@ -13,11 +13,11 @@ pub struct SumIdentity {
     pub parts: Vec<String>,
 }
 
-pub fn sum(choices: &mut Choices) -> SumIdentity {
+pub fn sum_identity(choices: &mut Choices) -> SumIdentity {
     match choices.below(3) {
         0 => ternary_partition(choices),
-        1 => by_day(choices),
-        _ => limited(choices),
+        1 => split_by_day(choices),
+        _ => limit_identity(choices),
     }
 }
 
@@ -30,19 +30,22 @@ fn ternary_partition(choices: &mut Choices) -> SumIdentity {
 }
 
 /// Splits by day. Days are partitions, so this tests pruning by time.
-fn by_day(choices: &mut Choices) -> SumIdentity {
+fn split_by_day(choices: &mut Choices) -> SumIdentity {
     let condition = condition(choices, &columns_of("t"), 2);
     let value = choices.pick(&["count(*)", "count(t.aqi)", "coalesce(sum(t.concentration), 0)"]);
     let select = format!("SELECT {value} AS n FROM observations AS t WHERE ({condition})");
-    let edges = ["2020-08-31", "2020-09-01 00:00:00", "2020-09-02"].map(|day| format!("TIMESTAMP '{day}'"));
-    let mut parts = vec![format!("{select} AND t.utc < {}", edges[0]), format!("{select} AND t.utc >= {}", edges[2])];
+    let day_boundaries = ["2020-08-31", "2020-09-01 00:00:00", "2020-09-02"].map(|day| format!("TIMESTAMP '{day}'"));
+    let mut parts = vec![
+        format!("{select} AND t.utc < {}", day_boundaries[0]),
+        format!("{select} AND t.utc >= {}", day_boundaries[2]),
+    ];
     let between = |pair: &[String]| format!("{select} AND t.utc >= {} AND {} > t.utc", pair[0], pair[1]);
-    parts.extend(edges.windows(2).map(between));
+    parts.extend(day_boundaries.windows(2).map(between));
     SumIdentity { total: select, parts }
 }
 
 /// Checks only the row count of a limit, because it may return any rows.
-fn limited(choices: &mut Choices) -> SumIdentity {
+fn limit_identity(choices: &mut Choices) -> SumIdentity {
     let kinds = choices.list(1, 3, key_kind);
     let (query, limit) = (select(choices, &kinds, 1), choices.pick(&["1", "7", "200"]));
     let total = format!("SELECT least(count(*), {limit}) AS n FROM ({query}) AS q");

@@ -64,21 +64,21 @@ const STATEMENTS_MAX: u64 = 10_000;
 /// set.
 fn run_checks(seeds: impl Iterator<Item = u64>, with_duckdb: bool) -> Report {
     let days = data::days();
-    let ours = Rc::new(EngineUnderTest::new(&days));
+    let engine_under_test = Rc::new(EngineUnderTest::new(&days));
     let engine = engine();
-    let rules = RuleCheck::new(Rc::clone(&ours), &engine.rules());
+    let rules = RuleCheck::new(Rc::clone(&engine_under_test), &engine.rules());
     let mut duckdb = with_duckdb.then(|| SqlOracle::duckdb_without_zones(&days));
     let (local, mut distributed) = (LocalEngine::new(&days), EngineUnderTest::new(&days));
-    let checks = 5 + usize::from(with_duckdb);
-    Report::collect(seeds, checks, shrink_time(), &mut |seed, check, choices| match (check, &mut duckdb) {
+    let check_count = 5 + usize::from(with_duckdb);
+    Report::collect(seeds, check_count, shrink_time(), &mut |seed, check, choices| match (check, &mut duckdb) {
         (0, _) => rules.check(choices, 0),
         (1, _) => rules.check(choices, 1 + seed as usize % (rules.count() - 1)),
         (2 | 3, _) => {
             let all_reachable = distributed.distribute_randomly(&days, seed, check == 3);
             check_distributed(choices, &local, &distributed, all_reachable)
         }
-        (4, Some(duckdb)) => check_with_duckdb(choices, &ours, duckdb),
-        _ => check_identity(choices, &ours),
+        (4, Some(duckdb)) => check_with_duckdb(choices, &engine_under_test, duckdb),
+        _ => check_identity(choices, &engine_under_test),
     })
 }
 
@@ -86,33 +86,33 @@ fn run_checks(seeds: impl Iterator<Item = u64>, with_duckdb: bool) -> Report {
 fn compare_with_oracles(seeds: impl Iterator<Item = u64>) -> Report {
     let days = data::transition_days();
     let (mut postgresql, mut duckdb) = (SqlOracle::postgresql(&days), SqlOracle::duckdb(&days));
-    let mut ours = EngineUnderTest::on_six_nodes(&days);
+    let mut engine_under_test = EngineUnderTest::on_six_nodes(&days);
     Report::collect(seeds, 1, shrink_time(), &mut |seed, _, choices| match seed % 5 {
-        0 => check_with_oracle(&duckdb::statement(choices), &mut ours, &mut duckdb),
-        _ => check_with_oracle(&postgresql::statement(choices), &mut ours, &mut postgresql),
+        0 => check_with_oracle(&duckdb::statement(choices), &mut engine_under_test, &mut duckdb),
+        _ => check_with_oracle(&postgresql::statement(choices), &mut engine_under_test, &mut postgresql),
     })
 }
 
 #[test]
 fn results_are_independent_of_rules_and_distribution() {
     let report = run_checks(0..150, false);
-    report.check();
+    report.print_and_assert();
     assert!(report.correct > 620, "only {} of 750 checks were conclusive", report.correct);
 }
 
 #[test]
 #[ignore = "runs 10,000 statements; needs a Python with duckdb"]
 fn ten_thousand_statements() {
-    let (report, count) = run(|seeds| run_checks(seeds, true));
-    report.check();
+    let (report, count) = run_in_parallel(|seeds| run_checks(seeds, true));
+    report.print_and_assert();
     assert!(report.correct * 2 > count, "only {} checks were conclusive for {count} statements", report.correct);
 }
 
 #[test]
 #[ignore = "runs 10,000 statements; needs PostgreSQL and a Python with psycopg, duckdb and pytz"]
 fn results_match_postgresql_and_duckdb() {
-    let (report, count) = run(compare_with_oracles);
-    report.check();
+    let (report, count) = run_in_parallel(compare_with_oracles);
+    report.print_and_assert();
     // Some correlated subqueries and combinations of ordered aggregates are not supported.
     let unsupported = report.unsupported.len();
     assert!(unsupported <= 5 + count / 50, "{unsupported} of {count} statements are unsupported");
@@ -122,36 +122,36 @@ fn results_match_postgresql_and_duckdb() {
 /// Divides a run among all cores, and returns its report and its number of statements.
 ///
 /// `OVERLAY_SEED` is the seed of the run, 1 by default. `OVERLAY_STATEMENTS`, such as `37` or `0..500`, selects a part.
-fn run(check_seeds: fn(StepBy<Range<u64>>) -> Report) -> (Report, usize) {
-    let run = std::env::var("OVERLAY_SEED").map_or(1, |seed| number(&seed));
+fn run_in_parallel(check_seeds: fn(StepBy<Range<u64>>) -> Report) -> (Report, usize) {
+    let run_seed = std::env::var("OVERLAY_SEED").map_or(1, |seed| parse_number(&seed));
     let selection = std::env::var("OVERLAY_STATEMENTS").unwrap_or_else(|_| format!("0..{STATEMENTS_MAX}"));
     let (first, end) = match selection.split_once("..") {
-        Some((first, end)) => (number(first), number(end)),
-        None => (number(&selection), number(&selection) + 1),
+        Some((first, end)) => (parse_number(first), parse_number(end)),
+        None => (parse_number(&selection), parse_number(&selection) + 1),
     };
     assert!(first < end && end <= STATEMENTS_MAX, "a run has the statements 0..{STATEMENTS_MAX}, not {selection}");
-    let (seeds, count) = (run * STATEMENTS_MAX + first..run * STATEMENTS_MAX + end, (end - first) as usize);
+    let (seeds, count) = (run_seed * STATEMENTS_MAX + first..run_seed * STATEMENTS_MAX + end, (end - first) as usize);
     let threads = std::thread::available_parallelism().map_or(1, usize::from).min(count);
     let mut report = Report::default();
     std::thread::scope(|scope| {
-        let start = |thread| {
+        let spawn_worker = |thread| {
             let seeds = (seeds.start + thread as u64..seeds.end).step_by(threads);
             scope.spawn(move || check_seeds(seeds))
         };
-        let running: Vec<_> = (0..threads).map(start).collect();
-        running
+        let workers: Vec<_> = (0..threads).map(spawn_worker).collect();
+        workers
             .into_iter()
-            .for_each(|thread_handle| report.add(thread_handle.join().expect("the thread does not panic")));
+            .for_each(|thread_handle| report.merge(thread_handle.join().expect("the thread does not panic")));
     });
     (report, count)
 }
 
 /// Returns the time for shrinking the failures of a run: `OVERLAY_SHRINK_S` seconds, 30 by default.
 fn shrink_time() -> Duration {
-    Duration::from_secs(std::env::var("OVERLAY_SHRINK_S").map_or(30, |seconds| number(&seconds)))
+    Duration::from_secs(std::env::var("OVERLAY_SHRINK_S").map_or(30, |seconds| parse_number(&seconds)))
 }
 
-fn number(text: &str) -> u64 {
+fn parse_number(text: &str) -> u64 {
     text.parse().unwrap_or_else(|_| panic!("not a number: {text}"))
 }
 
@@ -160,12 +160,12 @@ fn number(text: &str) -> u64 {
 #[ignore = "shows the results of both oracles and ours for given statements; needs both oracles"]
 fn print_all_results() {
     let days = data::transition_days();
-    let (mut ours, mut oracles) =
+    let (mut engine_under_test, mut oracles) =
         (EngineUnderTest::on_six_nodes(&days), [SqlOracle::postgresql(&days), SqlOracle::duckdb(&days)]);
     for line in std::env::var("OVERLAY_SQL").expect("a statement in OVERLAY_SQL").lines() {
-        let zoned = line.trim().strip_prefix("SET TIME ZONE '").and_then(|rest| rest.split_once("'; "));
-        let (zone, sql) = zoned.unwrap_or(("UTC", line));
-        let actual = ours.query_in_zone(zone, sql);
+        let zone_and_sql = line.trim().strip_prefix("SET TIME ZONE '").and_then(|rest| rest.split_once("'; "));
+        let (zone, sql) = zone_and_sql.unwrap_or(("UTC", line));
+        let actual = engine_under_test.query_in_zone(zone, sql);
         println!("{line}\n    Overlay: {}", summarize(&actual));
         for oracle in &mut oracles {
             let expected = oracle.query(zone, sql);

@@ -5,7 +5,7 @@ use super::choices::Choices;
 use super::conditions::condition;
 use super::queries::{Statement, statement as any_query};
 use super::scope::{Column, Kind, any_kind, columns_of, key_kind};
-use super::selects::{key, select_from};
+use super::selects::{grouping_key, select_from};
 use super::sources::Source;
 use super::times;
 use super::values::value;
@@ -23,7 +23,7 @@ pub fn statement(choices: &mut Choices) -> Statement {
         5..8 => ("local-day filter", local_filter(choices)),
         8 | 9 => ("local grouping", local_grouping(choices, &scope)),
         10 => ("aggregate", aggregate(choices, &scope)),
-        11 if choices.once_in(2) => ("rank division", rank_division(choices, &scope)),
+        11 if choices.one_in(2) => ("rank division", rank_division(choices, &scope)),
         11 => return Statement { tolerance: 1e-6, ..Statement::new("statistics", zone, statistics(choices, &scope)) },
         12 => ("generate_series", series(choices)),
         13 => return Statement { zone, ..distinct_on(choices, &scope) },
@@ -33,11 +33,12 @@ pub fn statement(choices: &mut Choices) -> Statement {
 }
 
 fn time_expression(choices: &mut Choices, scope: &[Column]) -> String {
-    let kinds = [Kind::Time, Kind::Time, Kind::Time, Kind::Date, Kind::Boolean, Kind::Text, Kind::Exact, Kind::Integer];
+    let kinds =
+        [Kind::Time, Kind::Time, Kind::Time, Kind::Date, Kind::Boolean, Kind::Text, Kind::ExactFloat, Kind::Integer];
     let expression = match choices.below(kinds.len() + 2) {
-        at if at < kinds.len() => times::expression(choices, scope, kinds[at], 2),
-        _ if choices.once_in(2) => times::expression(choices, scope, Kind::Rounded, 2),
-        _ if choices.once_in(2) => Some(format!("CAST({} AS TIME)", value(choices, scope, Kind::Time, 2))),
+        index if index < kinds.len() => times::expression(choices, scope, kinds[index], 2),
+        _ if choices.one_in(2) => times::expression(choices, scope, Kind::InexactFloat, 2),
+        _ if choices.one_in(2) => Some(format!("CAST({} AS TIME)", value(choices, scope, Kind::Time, 2))),
         _ => Some(format!("{} - {}", value(choices, scope, Kind::Time, 2), value(choices, scope, Kind::Time, 2))),
     };
     format!("SELECT t.utc, {} AS x1 FROM {TABLE}", expression.expect("these kinds have time expressions"))
@@ -46,7 +47,7 @@ fn time_expression(choices: &mut Choices, scope: &[Column]) -> String {
 fn local_filter(choices: &mut Choices) -> String {
     let filters = choices.list(1, 2, |choices| times::local_filter(choices, "t.utc"));
     let filter = filters.join(choices.pick(&[" AND ", " AND ", " OR "]));
-    let filter = if choices.once_in(8) { format!("NOT ({filter})") } else { filter };
+    let filter = if choices.one_in(8) { format!("NOT ({filter})") } else { filter };
     // A count alone can be computed from the statistics of a partition.
     let items = choices.pick(&["t.utc", "count(*)", "count(*), min(t.utc), max(t.utc)"]);
     format!("SELECT {items} FROM {TABLE} WHERE {filter}")
@@ -54,16 +55,16 @@ fn local_filter(choices: &mut Choices) -> String {
 
 /// Groups by keys that the workers compute.
 fn local_grouping(choices: &mut Choices, scope: &[Column]) -> String {
-    let key = match choices.once_in(2) {
+    let key = match choices.one_in(2) {
         true => {
-            let kind = [Kind::Time, Kind::Date, Kind::Exact][choices.below(3)];
+            let kind = [Kind::Time, Kind::Date, Kind::ExactFloat][choices.below(3)];
             times::expression(choices, scope, kind, 1).expect("these kinds have time expressions")
         }
-        false => times::local(choices, "t.utc").text,
+        false => times::local_value(choices, "t.utc").text,
     };
-    let latest = times::local(choices, "t.utc").text;
-    let aggregate = if choices.once_in(3) { format!("max({latest})") } else { "sum(t.concentration)".to_owned() };
-    let filter = match choices.once_in(3) {
+    let local_value = times::local_value(choices, "t.utc").text;
+    let aggregate = if choices.one_in(3) { format!("max({local_value})") } else { "sum(t.concentration)".to_owned() };
+    let filter = match choices.one_in(3) {
         true => format!(" WHERE {}", times::local_filter(choices, "t.utc")),
         false => String::new(),
     };
@@ -77,8 +78,8 @@ fn aggregate(choices: &mut Choices, scope: &[Column]) -> String {
         0 => format!("string_agg({text}, ';' ORDER BY {text}{})", choices.pick(&DIRECTIONS)),
         1 => format!("string_agg(DISTINCT {text}, ';' ORDER BY {text}{})", choices.pick(&DIRECTIONS)),
         2 => {
-            let first = format!("{}{}", column(choices, scope), choices.pick(&DIRECTIONS));
-            format!("string_agg({text}, ',' ORDER BY {first}, {ROW_ORDER}){}", filter(choices, scope))
+            let first = format!("{}{}", random_column(choices, scope), choices.pick(&DIRECTIONS));
+            format!("string_agg({text}, ',' ORDER BY {first}, {ROW_ORDER}){}", optional_filter_clause(choices, scope))
         }
         3 => {
             format!(
@@ -89,12 +90,13 @@ fn aggregate(choices: &mut Choices, scope: &[Column]) -> String {
         _ => format!("{}(ln(t.concentration)) FILTER (WHERE t.concentration > 0)", choices.pick(&["max", "avg"])),
     };
     // Two different orders in one query may be rejected as unsupported, so they are rare.
-    let max = 1 + usize::from(choices.once_in(3));
-    let calls = choices.list(1, max, call);
-    grouped(choices, scope, &calls.join(", "))
+    let calls_max = 1 + usize::from(choices.one_in(3));
+    let calls = choices.list(1, calls_max, call);
+    grouped_query(choices, scope, &calls.join(", "))
 }
 
-/// These results are only selected, because their last digits would make any ordering or grouping ambiguous.
+/// Generates a two-argument statistical aggregate. Its value is only selected, because rounding errors would make any
+/// ordering or grouping by it ambiguous.
 fn statistics(choices: &mut Choices, scope: &[Column]) -> String {
     let function = choices.pick(&[
         "corr",
@@ -113,24 +115,24 @@ fn statistics(choices: &mut Choices, scope: &[Column]) -> String {
     let y = choices.pick(&["t.concentration", "t.aqi", "t.latitude"]);
     // With this offset a stable formula is still within the tolerance, and one that subtracts sums of squares is not.
     let x = choices.pick(&["t.raw_concentration", "t.category", "t.longitude", "t.raw_concentration + 1000000"]);
-    let call = format!("{function}({y}, {x}){}", filter(choices, scope));
-    grouped(choices, scope, &call)
+    let call = format!("{function}({y}, {x}){}", optional_filter_clause(choices, scope));
+    grouped_query(choices, scope, &call)
 }
 
-fn grouped(choices: &mut Choices, scope: &[Column], aggregates: &str) -> String {
+fn grouped_query(choices: &mut Choices, scope: &[Column], aggregates: &str) -> String {
     let key = match choices.below(4) {
         0 => return format!("SELECT {aggregates} FROM {TABLE}"),
-        1 => times::local(choices, "t.utc").text,
-        _ => column(choices, scope).to_owned(),
+        1 => times::local_value(choices, "t.utc").text,
+        _ => random_column(choices, scope).to_owned(),
     };
     format!("SELECT {key} AS x1, {aggregates} FROM {TABLE} GROUP BY 1")
 }
 
 fn rank_division(choices: &mut Choices, scope: &[Column]) -> String {
     let partition =
-        if choices.once_in(2) { format!("PARTITION BY {} ", column(choices, scope)) } else { String::new() };
-    let order = format!("{partition}ORDER BY {}{}", column(choices, scope), choices.pick(&DIRECTIONS));
-    let rank = match choices.once_in(2) {
+        if choices.one_in(2) { format!("PARTITION BY {} ", random_column(choices, scope)) } else { String::new() };
+    let order = format!("{partition}ORDER BY {}{}", random_column(choices, scope), choices.pick(&DIRECTIONS));
+    let rank = match choices.one_in(2) {
         true => format!("{} OVER ({order}, {ROW_ORDER})", choices.pick(&["row_number()", "ntile(7)"])),
         false => format!("{} OVER ({order})", choices.pick(&["rank()", "dense_rank()", "count(*)"])),
     };
@@ -154,22 +156,22 @@ fn series(choices: &mut Choices) -> String {
         _ => {
             let columns = vec![Column { text: "g.x1".to_owned(), kind: Kind::Time }];
             let kinds = choices.list(1, 2, any_kind);
-            select_from(choices, &Source { text, columns, identity: Vec::new() }, &kinds, 0)
+            select_from(choices, &Source { text, columns, unique_key: Vec::new() }, &kinds, 0)
         }
     }
 }
 
 /// Varies how `ORDER BY` relates to the keys: absent, a prefix, permuted, repeated, or followed by other expressions.
 fn distinct_on(choices: &mut Choices, scope: &[Column]) -> Statement {
-    let key_or_column = |choices: &mut Choices| key(choices, scope).unwrap_or_else(|| scope[0].clone()).text;
+    let key_or_column = |choices: &mut Choices| grouping_key(choices, scope).unwrap_or_else(|| scope[0].clone()).text;
     let mut keys = choices.list(1, 3, key_or_column);
-    let on = keys.join(", ");
+    let key_list = keys.join(", ");
     let first = choices.below(keys.len());
     keys.rotate_left(first);
     // Other columns are determined only if the order is total.
-    let is_total = !choices.once_in(3);
-    let mut items: Vec<String> = keys.iter().filter(|_| !choices.once_in(4)).cloned().collect();
-    if is_total {
+    let is_total_order = !choices.one_in(3);
+    let mut items: Vec<String> = keys.iter().filter(|_| !choices.one_in(4)).cloned().collect();
+    if is_total_order {
         items.extend(choices.list(1, 2, |choices| {
             let kind = key_kind(choices);
             value(choices, scope, kind, 1)
@@ -177,41 +179,42 @@ fn distinct_on(choices: &mut Choices, scope: &[Column]) -> Statement {
     } else if items.is_empty() {
         items.push(keys[0].clone());
     }
-    let ordered = if is_total { keys.len() } else { choices.below(keys.len() + 1) };
-    let mut order = keys[..ordered].to_vec();
-    if is_total {
+    let ordered_key_count = if is_total_order { keys.len() } else { choices.below(keys.len() + 1) };
+    let mut order = keys[..ordered_key_count].to_vec();
+    if is_total_order {
         order.extend(choices.list(0, 2, key_or_column));
         order.extend(ROW_ORDER.split(", ").map(str::to_owned));
     }
     let term = |expression: &String| {
         let name = match (items.iter().position(|item| item == expression), choices.below(3)) {
-            (Some(at), 1) => format!("x{}", at + 1),
-            (Some(at), 2) => (at + 1).to_string(),
+            (Some(index), 1) => format!("x{}", index + 1),
+            (Some(index), 2) => (index + 1).to_string(),
             _ => expression.clone(),
         };
         name + choices.pick(&DIRECTIONS)
     };
     let order: Vec<String> = order.iter().map(term).collect();
-    let items: Vec<String> = items.iter().enumerate().map(|(at, item)| format!("{item} AS x{}", at + 1)).collect();
-    let mut sql = format!("SELECT DISTINCT ON ({on}) {} FROM {TABLE}", items.join(", "));
-    if choices.once_in(4) {
+    let items: Vec<String> =
+        items.iter().enumerate().map(|(index, item)| format!("{item} AS x{}", index + 1)).collect();
+    let mut sql = format!("SELECT DISTINCT ON ({key_list}) {} FROM {TABLE}", items.join(", "));
+    if choices.one_in(4) {
         sql += &format!(" WHERE {}", condition(choices, scope, 0));
     }
     if !order.is_empty() {
         sql += &format!(" ORDER BY {}", order.join(", "));
     }
-    let (in_order, is_nested) = (ordered == keys.len(), choices.once_in(5));
+    let (in_order, is_nested) = (ordered_key_count == keys.len(), choices.one_in(5));
     if in_order {
         sql += choices.pick(&["", "", " LIMIT 3", " OFFSET 1 FETCH FIRST 2 ROWS ONLY"]);
     }
     let sql = if is_nested { format!("SELECT q.x1, count(*) FROM ({sql}) AS q GROUP BY 1") } else { sql };
-    Statement { in_order: in_order && !is_nested, ..Statement::new("DISTINCT ON", "UTC", sql) }
+    Statement { is_ordered: in_order && !is_nested, ..Statement::new("DISTINCT ON", "UTC", sql) }
 }
 
-fn column<'a>(choices: &mut Choices, scope: &'a [Column]) -> &'a str {
+fn random_column<'a>(choices: &mut Choices, scope: &'a [Column]) -> &'a str {
     &scope[choices.below(scope.len())].text
 }
 
-fn filter(choices: &mut Choices, scope: &[Column]) -> String {
-    if choices.once_in(4) { format!(" FILTER (WHERE {})", condition(choices, scope, 0)) } else { String::new() }
+fn optional_filter_clause(choices: &mut Choices, scope: &[Column]) -> String {
+    if choices.one_in(4) { format!(" FILTER (WHERE {})", condition(choices, scope, 0)) } else { String::new() }
 }

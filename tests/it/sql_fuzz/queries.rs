@@ -6,10 +6,11 @@ use super::scope::{Kind, any_kind, key_kind};
 use super::selects::{select, select_from};
 use super::sources::cte_self_join;
 
-/// A generated statement. `in_order` is set if its row order is fully specified.
+/// A generated statement.
 pub struct Statement {
     pub sql: String,
-    pub in_order: bool,
+    /// Whether the row order is fully specified.
+    pub is_ordered: bool,
     /// The session time zone.
     pub zone: &'static str,
     /// The feature under test, by which the report groups failures.
@@ -21,36 +22,36 @@ pub struct Statement {
 impl Statement {
     /// Returns a statement whose rows come in any order.
     pub fn new(topic: &'static str, zone: &'static str, sql: String) -> Statement {
-        Statement { sql, in_order: false, zone, topic, tolerance: TOLERANCE }
+        Statement { sql, is_ordered: false, zone, topic, tolerance: TOLERANCE }
     }
 }
 
 pub fn statement(choices: &mut Choices) -> Statement {
     let kinds = choices.list(1, 4, any_kind);
-    let body = if choices.once_in(10) { with_cte(choices, &kinds) } else { body(choices, &kinds, 2) };
-    let tail = tail(choices, &kinds);
-    Statement { in_order: !tail.is_empty(), ..Statement::new("query", "UTC", body + &tail) }
+    let body = if choices.one_in(10) { with_cte(choices, &kinds) } else { body(choices, &kinds, 2) };
+    let tail = order_and_limit(choices, &kinds);
+    Statement { is_ordered: !tail.is_empty(), ..Statement::new("query", "UTC", body + &tail) }
 }
 
 /// Generates a SELECT from a common table expression that is referenced twice.
 fn with_cte(choices: &mut Choices, kinds: &[Kind]) -> String {
-    let common = choices.list(1, 3, key_kind);
-    let query = query(choices, &common, 1);
-    let twice = cte_self_join(choices, &common);
-    format!("WITH c AS ({query}) {}", select_from(choices, &twice, kinds, 1))
+    let cte_kinds = choices.list(1, 3, key_kind);
+    let query = query(choices, &cte_kinds, 1);
+    let self_join = cte_self_join(choices, &cte_kinds);
+    format!("WITH c AS ({query}) {}", select_from(choices, &self_join, kinds, 1))
 }
 
 /// Generates a subquery with the columns x1, x2 and so on.
 pub fn query(choices: &mut Choices, kinds: &[Kind], depth: usize) -> String {
     choices.part(|choices| {
         let body = body(choices, kinds, depth);
-        if choices.once_in(3) { body + &tail(choices, kinds) } else { body }
+        if choices.one_in(3) { body + &order_and_limit(choices, kinds) } else { body }
     })
 }
 
 fn body(choices: &mut Choices, kinds: &[Kind], depth: usize) -> String {
     choices.part(|choices| {
-        if depth == 0 || kinds.contains(&Kind::Interval) || kinds.contains(&Kind::Rounded) || !choices.once_in(5) {
+        if depth == 0 || kinds.contains(&Kind::Interval) || kinds.contains(&Kind::InexactFloat) || !choices.one_in(5) {
             return select(choices, kinds, depth);
         }
         let operator = choices.pick(&["UNION ALL", "UNION", "INTERSECT", "EXCEPT", "INTERSECT ALL", "EXCEPT ALL"]);
@@ -63,20 +64,20 @@ fn body(choices: &mut Choices, kinds: &[Kind], depth: usize) -> String {
 
 /// Optionally generates ORDER BY and LIMIT. It orders by all columns, inexact ones last, so that a limit selects the
 /// same rows in every system.
-fn tail(choices: &mut Choices, kinds: &[Kind]) -> String {
-    if !choices.once_in(2) {
+fn order_and_limit(choices: &mut Choices, kinds: &[Kind]) -> String {
+    if !choices.one_in(2) {
         return String::new();
     }
     let mut order: Vec<usize> = (0..kinds.len()).collect();
     let first = choices.below(kinds.len());
     order.rotate_left(first);
-    order.sort_by_key(|at| matches!(kinds[*at], Kind::Rounded | Kind::Interval));
+    order.sort_by_key(|index| matches!(kinds[*index], Kind::InexactFloat | Kind::Interval));
     let keys: Vec<String> = order
         .iter()
-        .map(|at| {
+        .map(|index| {
             format!(
                 "x{}{}",
-                at + 1,
+                index + 1,
                 choices.pick(&[" NULLS LAST", " DESC NULLS LAST", " NULLS FIRST", " DESC NULLS FIRST"])
             )
         })

@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 use super::STATEMENTS_MAX;
 use super::checks::Verdict;
 use super::choices::Choices;
-use super::scope::OBSERVATIONS;
+use super::scope::OBSERVATION_COLUMNS;
 use super::shrink::{Failure, shrink};
 
 /// Statements that are shown, and shrunk, for each kind of failure. The others are counted.
@@ -20,12 +20,13 @@ pub type CheckFn<'a> = &'a mut dyn FnMut(u64, usize, &mut Choices) -> Verdict;
 #[derive(Default)]
 pub struct Report {
     pub correct: usize,
-    /// Why there was no reference result, how often, and for which seed first.
+    /// For each reason why there was no reference result: its count, and the first seed with that reason.
     inconclusive: BTreeMap<String, (usize, u64)>,
     pub unsupported: Vec<Finding>,
     wrong: Vec<Finding>,
 }
 
+/// A failure, with the seed and the number of the check that reproduce it.
 pub struct Finding {
     seed: u64,
     check: usize,
@@ -57,41 +58,41 @@ impl Report {
 
     /// Shrinks the shortest failures of each kind in turn, except those that resemble one that was already shrunk.
     fn shrink(&mut self, time: Duration, run_check: CheckFn) {
-        let end = Instant::now() + time;
+        let deadline = Instant::now() + time;
         self.wrong.sort_by_key(|finding| finding.failure.statement.len());
         let mut kinds = BTreeMap::<String, Vec<&mut Finding>>::new();
         for finding in &mut self.wrong {
             kinds.entry(finding.failure.kind.clone()).or_default().push(finding);
         }
-        let time_each = time / (2 * kinds.len().max(3)) as u32;
+        let time_per_failure = time / (2 * kinds.len().max(3)) as u32;
         for _ in 0..SHOWN_MAX {
-            for findings in kinds.values_mut().filter(|findings| !findings.is_empty() && Instant::now() < end) {
+            for findings in kinds.values_mut().filter(|findings| !findings.is_empty() && Instant::now() < deadline) {
                 let Finding { seed, check, failure } = findings.remove(0);
                 let mut fails = |choices: &mut Choices| match run_check(*seed, *check, choices) {
                     Verdict::Wrong(failure) => Some(failure),
                     _ => None,
                 };
                 let mut choices = Choices::seeded(*seed);
-                if let Some(again) = fails(&mut choices) {
-                    *failure = shrink(choices, again, time_each, &mut fails);
+                if let Some(reproduced) = fails(&mut choices) {
+                    *failure = shrink(choices, reproduced, time_per_failure, &mut fails);
                 }
-                let shrunk = words(failure);
-                findings.retain(|finding| !shrunk.is_subset(&words(&finding.failure)));
+                let shrunk_keywords = keywords(failure);
+                findings.retain(|finding| !shrunk_keywords.is_subset(&keywords(&finding.failure)));
             }
         }
     }
 
-    pub fn add(&mut self, other: Report) {
+    pub fn merge(&mut self, other: Report) {
         self.correct += other.correct;
-        for (reason, (count, first)) in other.inconclusive {
-            self.inconclusive.entry(reason).or_insert((0, first)).0 += count;
+        for (reason, (count, first_seed)) in other.inconclusive {
+            self.inconclusive.entry(reason).or_insert((0, first_seed)).0 += count;
         }
         self.unsupported.extend(other.unsupported);
         self.wrong.extend(other.wrong);
     }
 
     /// Prints the report, and panics if a result was wrong.
-    pub fn check(&self) {
+    pub fn print_and_assert(&self) {
         println!("\nWITHOUT A REFERENCE RESULT");
         for (reason, (count, seed)) in &self.inconclusive {
             println!("{count:5} {reason} [{}]", replay_settings(*seed));
@@ -109,13 +110,14 @@ impl Report {
     }
 }
 
-/// Prints the most frequent kind first. A statement stands for the longer ones that contain all of its words.
+/// Prints the findings, most frequent kind first. A statement is omitted if it contains all keywords of a shorter one
+/// that was printed.
 fn print_by_kind(findings: &[Finding], shown_max: usize) {
     let mut kinds = BTreeMap::<&str, Vec<&Finding>>::new();
     findings.iter().for_each(|finding| kinds.entry(&finding.failure.kind).or_default().push(finding));
     let mut kinds: Vec<_> = kinds.into_iter().collect();
     kinds.sort_by_key(|(_, findings)| std::cmp::Reverse(findings.len()));
-    let cut = |text: &str| text.lines().next().unwrap_or_default().chars().take(WIDTH_MAX).collect::<String>();
+    let truncate = |text: &str| text.lines().next().unwrap_or_default().chars().take(WIDTH_MAX).collect::<String>();
     for (kind, mut findings) in kinds {
         println!("{:5} {kind}", findings.len());
         // An error names its cause, so further statements add little.
@@ -123,18 +125,19 @@ fn print_by_kind(findings: &[Finding], shown_max: usize) {
         findings.sort_by_key(|finding| finding.failure.statement.len());
         for _ in 0..shown_max {
             let Some(&Finding { seed, failure, .. }) = findings.first() else { break };
-            let (before, shown_words) = (findings.len(), words(failure));
-            findings.retain(|finding| !shown_words.is_subset(&words(&finding.failure)));
-            let (statement, detail, alike) = (cut(&failure.statement), cut(&failure.detail), before - findings.len());
+            let (count_before, shown_words) = (findings.len(), keywords(failure));
+            findings.retain(|finding| !shown_words.is_subset(&keywords(&finding.failure)));
+            let (statement, detail, alike) =
+                (truncate(&failure.statement), truncate(&failure.detail), count_before - findings.len());
             println!("      {statement}\n          {detail} [{alike} alike; {}]", replay_settings(*seed));
         }
     }
 }
 
 /// Returns the keywords, functions and units of the statement, without columns, aliases, numbers and zones.
-fn words(failure: &Failure) -> BTreeSet<String> {
+fn keywords(failure: &Failure) -> BTreeSet<String> {
     let is_word = |word: &&str| word.len() > 1 && word.chars().all(|c| c.is_ascii_alphabetic() || c == '_');
-    let is_column = |word: &&str| OBSERVATIONS.iter().any(|(column, _)| column == word);
+    let is_column = |word: &&str| OBSERVATION_COLUMNS.iter().any(|(column, _)| column == word);
     let statement = failure.statement.replacen("SET TIME ZONE", "SET", 1);
     let words = statement.split(|c: char| !c.is_alphanumeric() && !"_/".contains(c));
     words.filter(|word| is_word(word) && !is_column(word)).map(str::to_owned).collect()

@@ -9,8 +9,8 @@ use arrow::util::display::{ArrayFormatter, FormatOptions};
 use serde_json::Value;
 use xxhash_rust::xxh3::xxh3_64;
 
-/// The allowed difference between floats, relative to the larger of their magnitudes and 1. Half a second in an epoch
-/// exceeds it.
+/// The allowed difference between floats, relative to the larger of their magnitudes and 1. It is small enough to
+/// detect an error of half a second in a Unix timestamp.
 pub const TOLERANCE: f64 = 1e-10;
 
 #[derive(Debug, Clone, PartialEq)]
@@ -49,7 +49,8 @@ impl ComparableResult {
             },
             Value::String(text) => Cell::Text(text.clone()),
             Value::Array(time) => {
-                let [name, text] = [0, 1].map(|at| time[at].as_str().expect("a type name and a string").to_owned());
+                let [name, text] =
+                    [0, 1].map(|index| time[index].as_str().expect("a type name and a string").to_owned());
                 Cell::Time(name, text)
             }
             other => Cell::Text(other.to_string()),
@@ -92,13 +93,13 @@ impl ComparableResult {
 
     /// Formats the rows as strings, sorted unless `in_order` is set. Floats keep only their reliable digits.
     fn formatted_rows(&self, in_order: bool) -> Vec<(String, &[Cell])> {
-        let text = |row: &Vec<Cell>| row.iter().map(Cell::text).collect::<Vec<_>>().join("|");
+        let text = |row: &Vec<Cell>| row.iter().map(Cell::to_text).collect::<Vec<_>>().join("|");
         let mut rows: Vec<(String, &[Cell])> = self.rows.iter().map(|row| (text(row), row.as_slice())).collect();
         if !in_order {
             // Large floats may differ only beyond the digits of the text.
             let numbers = |row: &[Cell]| row.iter().map(Cell::number).collect::<Vec<_>>();
-            let by_numbers = |left, other| numbers(left).partial_cmp(&numbers(other)).unwrap_or(Ordering::Equal);
-            rows.sort_by(|left, other| left.0.cmp(&other.0).then_with(|| by_numbers(left.1, other.1)));
+            let by_numbers = |left, right| numbers(left).partial_cmp(&numbers(right)).unwrap_or(Ordering::Equal);
+            rows.sort_by(|left, right| left.0.cmp(&right.0).then_with(|| by_numbers(left.1, right.1)));
         }
         rows
     }
@@ -110,26 +111,33 @@ impl ComparableResult {
 
     /// Describes the first difference between this expected result and `other`, if any.
     pub fn difference(&self, other: &ComparableResult, in_order: bool) -> Option<String> {
-        self.difference_beyond(TOLERANCE, other, in_order)
+        self.difference_with_tolerance(TOLERANCE, other, in_order)
     }
 
     /// Like [`ComparableResult::difference`], but with the given tolerance for floats.
-    pub fn difference_beyond(&self, tolerance: f64, other: &ComparableResult, in_order: bool) -> Option<String> {
+    pub fn difference_with_tolerance(
+        &self,
+        tolerance: f64,
+        other: &ComparableResult,
+        in_order: bool,
+    ) -> Option<String> {
         let (reference, actual) = (self.formatted_rows(in_order), other.formatted_rows(in_order));
         if reference.len() != actual.len() {
-            let rows = |at| [&actual, &reference].map(|rows| rows.get(at).map_or("none", |row: &(String, _)| &row.0));
+            let rows_at = |index| {
+                [&actual, &reference].map(|rows_at| rows_at.get(index).map_or("none", |row: &(String, _)| &row.0))
+            };
             let [found, expected] = (0..actual.len().max(reference.len()))
-                .map(rows)
+                .map(rows_at)
                 .find(|[found, expected]| found != expected)
                 .unwrap_or_default();
             return Some(format!("{} rows, not {}; first {found}, not {expected}", actual.len(), reference.len()));
         }
-        let same = |reference: &[Cell], actual: &[Cell]| {
+        let rows_match = |reference: &[Cell], actual: &[Cell]| {
             reference.len() == actual.len()
-                && reference.iter().zip(actual).all(|(reference, actual)| reference.is_same(actual, tolerance))
+                && reference.iter().zip(actual).all(|(reference, actual)| reference.approx_eq(actual, tolerance))
         };
-        let differs = reference.iter().zip(&actual).position(|(reference, actual)| !same(reference.1, actual.1))?;
-        Some(format!("row {}: {}, not {}", differs + 1, actual[differs].0, reference[differs].0))
+        let index = reference.iter().zip(&actual).position(|(reference, actual)| !rows_match(reference.1, actual.1))?;
+        Some(format!("row {}: {}, not {}", index + 1, actual[index].0, reference[index].0))
     }
 }
 
@@ -169,7 +177,7 @@ fn cell(data_type: &DataType, text: String) -> Cell {
         DataType::Date32 | DataType::Date64 => time("date"),
         DataType::Time32(_) | DataType::Time64(_) => time("time"),
         kind if kind.is_numeric() => match (text.parse(), text.parse::<f64>()) {
-            (Ok(whole), _) if !kind.is_floating() => Cell::Integer(whole),
+            (Ok(integer), _) if !kind.is_floating() => Cell::Integer(integer),
             (_, Ok(float)) if float.is_finite() => Cell::Float(float),
             _ => Cell::Text(text),
         },
@@ -186,17 +194,17 @@ impl Cell {
         }
     }
 
-    fn is_same(&self, other: &Cell, tolerance: f64) -> bool {
+    fn approx_eq(&self, other: &Cell, tolerance: f64) -> bool {
         match (self, other) {
             (Cell::Integer(_), Cell::Integer(_)) => self == other,
             _ => match (self.number(), other.number()) {
-                (Some(one), Some(other)) => (one - other).abs() <= tolerance * one.abs().max(other.abs()).max(1.0),
+                (Some(left), Some(right)) => (left - right).abs() <= tolerance * left.abs().max(right.abs()).max(1.0),
                 _ => self == other,
             },
         }
     }
 
-    fn text(&self) -> String {
+    fn to_text(&self) -> String {
         match self {
             Cell::Null => "~".to_owned(),
             Cell::Time(name, text) if name == "timestamptz" => format!("{text}Z"),

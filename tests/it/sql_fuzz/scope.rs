@@ -6,10 +6,10 @@ use super::choices::Choices;
 pub enum Kind {
     Integer,
     /// A float with few binary digits, whose sums are exact in any order.
-    Exact,
+    ExactFloat,
     /// Any other float. It is selected and compared but never grouped by, because its last digit depends on evaluation
     /// order.
-    Rounded,
+    InexactFloat,
     Text,
     Boolean,
     Time,
@@ -19,7 +19,7 @@ pub enum Kind {
 }
 
 /// The kinds that can be result columns, grouping keys and join keys.
-pub const KEYS: [Kind; 6] = [Kind::Text, Kind::Integer, Kind::Exact, Kind::Time, Kind::Date, Kind::Boolean];
+pub const KEY_KINDS: [Kind; 6] = [Kind::Text, Kind::Integer, Kind::ExactFloat, Kind::Time, Kind::Date, Kind::Boolean];
 
 /// A column reference or expression, and its kind.
 #[derive(Debug, Clone)]
@@ -29,38 +29,38 @@ pub struct Column {
 }
 
 /// The columns of the table; the first of a kind is the simplest.
-pub const OBSERVATIONS: [(&str, Kind); 13] = [
+pub const OBSERVATION_COLUMNS: [(&str, Kind); 13] = [
     ("parameter", Kind::Text),
     ("utc", Kind::Time),
     ("aqi", Kind::Integer),
     ("category", Kind::Integer),
-    ("concentration", Kind::Exact),
-    ("raw_concentration", Kind::Exact),
+    ("concentration", Kind::ExactFloat),
+    ("raw_concentration", Kind::ExactFloat),
     ("site_name", Kind::Text),
     ("agency", Kind::Text),
     ("unit", Kind::Text),
-    ("latitude", Kind::Exact),
-    ("longitude", Kind::Exact),
+    ("latitude", Kind::ExactFloat),
+    ("longitude", Kind::ExactFloat),
     ("full_aqs_id", Kind::Text),
     ("aqs_id", Kind::Text),
 ];
 
 pub fn columns_of(alias: &str) -> Vec<Column> {
-    OBSERVATIONS.iter().map(|(name, kind)| Column { text: format!("{alias}.{name}"), kind: *kind }).collect()
+    OBSERVATION_COLUMNS.iter().map(|(name, kind)| Column { text: format!("{alias}.{name}"), kind: *kind }).collect()
 }
 
 pub fn any_kind(choices: &mut Choices) -> Kind {
     match choices.below(9) {
         0 | 1 => Kind::Integer,
         2 | 3 => Kind::Text,
-        4 => Kind::Exact,
+        4 => Kind::ExactFloat,
         5 => Kind::Time,
         6 => Kind::Date,
         7 => Kind::Boolean,
-        _ => Kind::Rounded,
+        _ => Kind::InexactFloat,
     }
 }
 
 pub fn key_kind(choices: &mut Choices) -> Kind {
-    KEYS[choices.below(KEYS.len())]
+    KEY_KINDS[choices.below(KEY_KINDS.len())]
 }

@@ -13,46 +13,50 @@ use super::oracles::SqlOracle;
 use super::queries::statement;
 use super::results::ComparableResult;
 
-const STATEMENTS: usize = 300;
+const STATEMENT_COUNT: usize = 300;
 const REGENERATE_HINT: &str = "if the generator has changed, regenerate the results: OVERLAY_PYTHON=PYTHON cargo test --test it \
      sql_fuzz::stored::regenerate -- --ignored";
 
 /// Formats the stored line: seed, statement hash, row count and result digest.
-fn line(seed: u64, sql: &str, result: &ComparableResult, in_order: bool) -> String {
-    let statement = xxh3_64(sql.as_bytes()) >> 32;
-    format!("{seed} {statement:08x} {} {:016x}", result.rows.len(), result.digest(in_order))
+fn format_line(seed: u64, sql: &str, result: &ComparableResult, in_order: bool) -> String {
+    let statement_hash = xxh3_64(sql.as_bytes()) >> 32;
+    format!("{seed} {statement_hash:08x} {} {:016x}", result.rows.len(), result.digest(in_order))
 }
 
-fn file() -> PathBuf {
+fn expected_path() -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/it/sql_fuzz/expected.txt")
 }
 
-fn digest_of_rows() -> String {
+fn test_data_digest() -> String {
     format!("rows {:016x}", xxh3_64(to_csv(&days()).as_bytes()))
 }
 
 #[test]
 fn results_match_stored_duckdb_results() {
-    let ours = EngineUnderTest::new(&days());
-    let stored = std::fs::read_to_string(file()).expect("expected.txt is in the repository");
+    let engine = EngineUnderTest::new(&days());
+    let stored = std::fs::read_to_string(expected_path()).expect("expected.txt is in the repository");
     let mut lines = stored.lines();
-    assert_eq!(lines.next(), Some(digest_of_rows().as_str()), "the test data has changed; {REGENERATE_HINT}");
-    let (mut checked, mut wrong) = (0, Vec::new());
+    assert_eq!(lines.next(), Some(test_data_digest().as_str()), "the test data has changed; {REGENERATE_HINT}");
+    let (mut checked, mut mismatches) = (0, Vec::new());
     for expected in lines {
         let seed: u64 = expected.split(' ').next().and_then(|seed| seed.parse().ok()).expect("a seed comes first");
         let generated = statement(&mut Choices::seeded(seed));
-        let actual = match ours.query(&generated.sql) {
-            Ok(result) => line(seed, &generated.sql, &result, generated.in_order),
+        let actual = match engine.query(&generated.sql) {
+            Ok(result) => format_line(seed, &generated.sql, &result, generated.is_ordered),
             Err(error) => error,
         };
         if actual != expected {
-            wrong.push(format!("{}\n    expected {expected}\n    got      {actual}", generated.sql));
+            mismatches.push(format!("{}\n    expected {expected}\n    got      {actual}", generated.sql));
         }
         checked += 1;
     }
-    assert_eq!(checked, STATEMENTS);
-    let count = wrong.len();
-    assert!(wrong.is_empty(), "{count} results differ from DuckDB's; {REGENERATE_HINT}\n{}", wrong.join("\n"));
+    assert_eq!(checked, STATEMENT_COUNT);
+    let count = mismatches.len();
+    assert!(
+        mismatches.is_empty(),
+        "{count} results differ from DuckDB's; {REGENERATE_HINT}\n{}",
+        mismatches.join("\n")
+    );
 }
 
 #[test]
@@ -60,14 +64,14 @@ fn results_match_stored_duckdb_results() {
 fn regenerate() {
     let days = days();
     let mut duckdb = SqlOracle::duckdb_without_zones(&days);
-    let mut text = digest_of_rows() + "\n";
+    let mut text = test_data_digest() + "\n";
     let lines = (0..).filter_map(|seed| {
         let generated = statement(&mut Choices::seeded(seed));
         let result = duckdb.query(generated.zone, &generated.sql).ok()?.without_time_types();
-        Some(line(seed, &generated.sql, &result, generated.in_order))
+        Some(format_line(seed, &generated.sql, &result, generated.is_ordered))
     });
-    for line in lines.take(STATEMENTS) {
+    for line in lines.take(STATEMENT_COUNT) {
         writeln!(text, "{line}").expect("writing to a string cannot fail");
     }
-    std::fs::write(file(), text).expect("the write succeeds");
+    std::fs::write(expected_path(), text).expect("the write succeeds");
 }

@@ -3,53 +3,59 @@
 use super::choices::Choices;
 use super::conditions;
 use super::scope::{Column, Kind, columns_of, key_kind};
-use super::values::{simple, value};
+use super::values::{simple_value, value};
 
 pub fn condition(choices: &mut Choices, scope: &[Column]) -> String {
-    let alias = choices.name('s');
-    let inner = columns_of(&alias);
-    let not = choices.pick(&["", "NOT "]);
+    let alias = choices.unique_alias('s');
+    let inner_scope = columns_of(&alias);
+    let negation = choices.pick(&["", "NOT "]);
     let kind = key_kind(choices);
     match choices.below(5) {
         0 => {
-            let (outer, selected) = (value(choices, scope, kind, 0), value(choices, &inner, kind, 1));
-            let correlation = if choices.once_in(3) { correlate(choices, scope, &inner) } else { None };
+            let (outer, selected) = (value(choices, scope, kind, 0), value(choices, &inner_scope, kind, 1));
+            let correlation = if choices.one_in(3) { correlate(choices, scope, &inner_scope) } else { None };
             format!(
-                "{outer} {not}IN (SELECT {selected} FROM observations AS {alias}{})",
-                filter(choices, &inner, correlation)
+                "{outer} {negation}IN (SELECT {selected} FROM observations AS {alias}{})",
+                where_clause(choices, &inner_scope, correlation)
             )
         }
         1 => {
-            let correlation = correlate(choices, scope, &inner);
-            format!("{not}EXISTS (SELECT 1 FROM observations AS {alias}{})", filter(choices, &inner, correlation))
+            let correlation = correlate(choices, scope, &inner_scope);
+            format!(
+                "{negation}EXISTS (SELECT 1 FROM observations AS {alias}{})",
+                where_clause(choices, &inner_scope, correlation)
+            )
         }
         2 => {
             let outer = value(choices, scope, kind, 0);
             let operator = choices.pick(&["=", "<", ">="]);
-            let selected = format!("{}({})", choices.pick(&["max", "min"]), simple(choices, &inner, kind));
-            let correlation = if choices.once_in(2) { correlate(choices, scope, &inner) } else { None };
+            let selected = format!("{}({})", choices.pick(&["max", "min"]), simple_value(choices, &inner_scope, kind));
+            let correlation = if choices.one_in(2) { correlate(choices, scope, &inner_scope) } else { None };
             format!(
                 "{outer} {operator} (SELECT {selected} FROM observations AS {alias}{})",
-                filter(choices, &inner, correlation)
+                where_clause(choices, &inner_scope, correlation)
             )
         }
         3 => {
-            let selected = format!("{}({})", choices.pick(&["max", "min"]), simple(choices, &inner, kind));
-            let correlation = correlate(choices, scope, &inner);
-            let prefix = if choices.once_in(2) {
-                format!("{} {not}IN", value(choices, scope, kind, 0))
+            let selected = format!("{}({})", choices.pick(&["max", "min"]), simple_value(choices, &inner_scope, kind));
+            let correlation = correlate(choices, scope, &inner_scope);
+            let prefix = if choices.one_in(2) {
+                format!("{} {negation}IN", value(choices, scope, kind, 0))
             } else {
-                format!("{not}EXISTS")
+                format!("{negation}EXISTS")
             };
-            format!("{prefix} (SELECT {selected} FROM observations AS {alias}{})", filter(choices, &inner, correlation))
+            format!(
+                "{prefix} (SELECT {selected} FROM observations AS {alias}{})",
+                where_clause(choices, &inner_scope, correlation)
+            )
         }
         _ => {
             let outer = value(choices, scope, kind, 0);
             let operator = choices.pick(&["= ANY", "> ALL", "<> ALL", "<= ANY"]);
-            let selected = simple(choices, &inner, kind);
+            let selected = simple_value(choices, &inner_scope, kind);
             format!(
                 "{outer} {operator} (SELECT {selected} FROM observations AS {alias}{})",
-                filter(choices, &inner, None)
+                where_clause(choices, &inner_scope, None)
             )
         }
     }
@@ -64,8 +70,8 @@ fn correlate(choices: &mut Choices, scope: &[Column], inner: &[Column]) -> Optio
     Some(format!("{} = {}", inner[choices.below(inner.len())].text, outer.text))
 }
 
-fn filter(choices: &mut Choices, inner: &[Column], correlation: Option<String>) -> String {
-    let own = choices.once_in(2).then(|| format!("({})", conditions::condition(choices, inner, 0)));
-    let all: Vec<String> = correlation.into_iter().chain(own).collect();
-    if all.is_empty() { String::new() } else { format!(" WHERE {}", all.join(" AND ")) }
+fn where_clause(choices: &mut Choices, inner: &[Column], correlation: Option<String>) -> String {
+    let local_condition = choices.one_in(2).then(|| format!("({})", conditions::condition(choices, inner, 0)));
+    let conjuncts: Vec<String> = correlation.into_iter().chain(local_condition).collect();
+    if conjuncts.is_empty() { String::new() } else { format!(" WHERE {}", conjuncts.join(" AND ")) }
 }

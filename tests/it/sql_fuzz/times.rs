@@ -5,7 +5,7 @@
 
 use super::choices::Choices;
 use super::scope::{Column, Kind};
-use super::values::{simple, value};
+use super::values::{simple_value, value};
 
 /// Havana changes its offset at midnight, Lord Howe changes it by 30 minutes, and Kolkata is 5:30 ahead of UTC.
 const ZONES: [&str; 7] = [
@@ -18,7 +18,7 @@ const ZONES: [&str; 7] = [
     "America/Los_Angeles",
 ];
 
-/// The days of the transitions in these zones, and their neighbours.
+/// The days on which these zones change to or from daylight saving time, adjacent days, and a leap day.
 const DATES: [&str; 11] = [
     "2020-03-08",
     "2020-11-01",
@@ -60,17 +60,19 @@ pub fn expression(choices: &mut Choices, scope: &[Column], kind: Kind, depth: us
             0..3 => format!("CAST({} AS DATE)", time(choices)),
             3 => format!("({} AT TIME ZONE {})::date", time(choices), zone(choices, scope)),
             4 => format!("({} {} {})", date(choices), sign(choices), choices.pick(&["1", "2", "30"])),
-            5 => format!("({} + CAST({} % 40 AS INTEGER))", date(choices), simple(choices, scope, Kind::Integer)),
+            5 => format!("({} + CAST({} % 40 AS INTEGER))", date(choices), simple_value(choices, scope, Kind::Integer)),
             _ => format!("CAST(CAST({} AS TEXT) AS DATE)", time_or_date(choices, scope, depth)),
         },
         Kind::Integer => match choices.below(6) {
             0..3 => format!("CAST(extract({} FROM {}) AS INTEGER)", choices.pick(&INTEGER_FIELDS), time(choices)),
             3 => format!("({} - {})", date(choices), date(choices)),
-            4 => format!("({} / {})", simple(choices, scope, Kind::Integer), choices.pick(&["2", "7", "-3"])),
+            4 => format!("({} / {})", simple_value(choices, scope, Kind::Integer), choices.pick(&["2", "7", "-3"])),
             _ => format!("extract({} FROM {})::int", choices.pick(&["day", "dow", "doy", "week"]), date(choices)),
         },
-        Kind::Exact => field(choices, scope, depth),
-        Kind::Rounded => format!("({} / {})", field(choices, scope, depth), choices.pick(&["24", "7", "3600"])),
+        Kind::ExactFloat => extract_field(choices, scope, depth),
+        Kind::InexactFloat => {
+            format!("({} / {})", extract_field(choices, scope, depth), choices.pick(&["24", "7", "3600"]))
+        }
         Kind::Text => match choices.below(5) {
             0 | 1 => format!("CAST({} AS TEXT)", time_or_date(choices, scope, depth)),
             2 => format!("('at ' || {})", time_or_date(choices, scope, depth)),
@@ -84,16 +86,16 @@ pub fn expression(choices: &mut Choices, scope: &[Column], kind: Kind, depth: us
 
 fn timestamp(choices: &mut Choices, scope: &[Column], depth: usize) -> String {
     let time = |choices: &mut Choices| value(choices, scope, Kind::Time, depth);
-    let either = |choices: &mut Choices| time_or_date(choices, scope, depth);
+    let temporal = |choices: &mut Choices| time_or_date(choices, scope, depth);
     let unit =
         |choices: &mut Choices| choices.pick(&["day", "hour", "day", "month", "week", "quarter", "year", "minute"]);
     let timestamp_type = |choices: &mut Choices| choices.pick(&["TIMESTAMP", "TIMESTAMPTZ"]);
     match choices.below(20) {
         0..4 => format!("({} AT TIME ZONE {})", time(choices), zone(choices, scope)),
-        4..7 => format!("({} {} {})", either(choices), sign(choices), interval(choices)),
-        7 | 8 => format!("date_trunc('{}', {})", unit(choices), either(choices)),
+        4..7 => format!("({} {} {})", temporal(choices), sign(choices), interval(choices)),
+        7 | 8 => format!("date_trunc('{}', {})", unit(choices), temporal(choices)),
         9 => format!("date_trunc('{}', {}, {})", unit(choices), time(choices), zone(choices, scope)),
-        10 | 11 => format!("CAST({} AS {})", either(choices), timestamp_type(choices)),
+        10 | 11 => format!("CAST({} AS {})", temporal(choices), timestamp_type(choices)),
         12 => {
             let stride = choices.pick(&["1 day", "6 hours", "45 minutes", "7 days"]);
             format!("date_bin(INTERVAL '{stride}', {}, {})", time(choices), timestamp_literal(choices))
@@ -102,14 +104,14 @@ fn timestamp(choices: &mut Choices, scope: &[Column], depth: usize) -> String {
         14 => {
             // The two US transitions.
             let epoch = choices.pick(&["1583661600", "1604221200.5"]);
-            format!("to_timestamp({epoch} - {} % 500 * 60)", simple(choices, scope, Kind::Integer))
+            format!("to_timestamp({epoch} - {} % 500 * 60)", simple_value(choices, scope, Kind::Integer))
         }
-        15 => format!("CAST(CAST({} AS TEXT) AS {})", either(choices), timestamp_type(choices)),
+        15 => format!("CAST(CAST({} AS TEXT) AS {})", temporal(choices), timestamp_type(choices)),
         16 => format!("({} + CAST({} AS TIME))", value(choices, scope, Kind::Date, depth), time(choices)),
         17 => {
-            let step = match choices.once_in(2) {
-                true => format!("({} - {})", simple(choices, scope, Kind::Time), timestamp_literal(choices)),
-                false => format!("{} % 30 * {}", simple(choices, scope, Kind::Integer), interval(choices)),
+            let step = match choices.one_in(2) {
+                true => format!("({} - {})", simple_value(choices, scope, Kind::Time), timestamp_literal(choices)),
+                false => format!("{} % 30 * {}", simple_value(choices, scope, Kind::Integer), interval(choices)),
             };
             format!("({} + {step})", time(choices))
         }
@@ -118,14 +120,14 @@ fn timestamp(choices: &mut Choices, scope: &[Column], depth: usize) -> String {
             format!("{function}({}, {})", time(choices), operand(choices, scope, depth))
         }
         _ => {
-            let condition = simple(choices, scope, Kind::Boolean);
+            let condition = simple_value(choices, scope, Kind::Boolean);
             format!("CASE WHEN {condition} THEN {} ELSE {} END", operand(choices, scope, depth), time(choices))
         }
     }
 }
 
 /// Extracts a field. Its value is a multiple of 0.5.
-fn field(choices: &mut Choices, scope: &[Column], depth: usize) -> String {
+fn extract_field(choices: &mut Choices, scope: &[Column], depth: usize) -> String {
     let time = value(choices, scope, Kind::Time, depth);
     let (field, source) = match choices.below(6) {
         0..3 => (choices.pick(&INTEGER_FIELDS), time),
@@ -136,7 +138,7 @@ fn field(choices: &mut Choices, scope: &[Column], depth: usize) -> String {
             (choices.pick(&["epoch", "day", "hour", "minute"]), difference)
         }
     };
-    if choices.once_in(3) {
+    if choices.one_in(3) {
         format!("date_part('{field}', {source})")
     } else {
         format!("extract({field} FROM {source})")
@@ -145,18 +147,18 @@ fn field(choices: &mut Choices, scope: &[Column], depth: usize) -> String {
 
 /// Compares dates, instants and wall-clock values with each other, or two times of day.
 pub fn comparison(choices: &mut Choices, scope: &[Column], depth: usize) -> String {
-    if choices.once_in(8) {
-        let (time, clock) = (value(choices, scope, Kind::Time, depth), choices.pick(&CLOCK_TIMES));
-        return format!("CAST({time} AS TIME) {} {}'{clock}'", operator(choices), choices.pick(&["TIME ", ""]));
+    if choices.one_in(8) {
+        let (time, time_of_day) = (value(choices, scope, Kind::Time, depth), choices.pick(&CLOCK_TIMES));
+        return format!("CAST({time} AS TIME) {} {}'{time_of_day}'", operator(choices), choices.pick(&["TIME ", ""]));
     }
     let first = time_or_date(choices, scope, depth);
     compare(choices, &first, |choices| operand(choices, scope, 0))
 }
 
 /// Generates the local day, time or hour of `utc`, in the forms that the engine turns into ranges of `utc`.
-pub fn local(choices: &mut Choices, utc: &str) -> Column {
+pub fn local_value(choices: &mut Choices, utc: &str) -> Column {
     let zone = zone_name(choices);
-    let time = if choices.once_in(2) { format!("({utc} AT TIME ZONE '{zone}')") } else { utc.to_owned() };
+    let time = if choices.one_in(2) { format!("({utc} AT TIME ZONE '{zone}')") } else { utc.to_owned() };
     let (text, kind) = match choices.below(10) {
         0..3 => (format!("{time}::date"), Kind::Date),
         3 | 4 => {
@@ -164,17 +166,17 @@ pub fn local(choices: &mut Choices, utc: &str) -> Column {
         }
         5 => (format!("date_trunc('day', {utc}, '{zone}')"), Kind::Time),
         6 => (format!("{time}::timestamp"), Kind::Time),
-        7 => (format!("extract({} FROM {time})", choices.pick(&["hour", "day", "year"])), Kind::Exact),
+        7 => (format!("extract({} FROM {time})", choices.pick(&["hour", "day", "year"])), Kind::ExactFloat),
         _ => (time, Kind::Time),
     };
     Column { text, kind }
 }
 
-/// Compares a [`local`] value with constants at and near the boundaries of local days.
+/// Compares a [`local_value`] with constants at and near the boundaries of local days.
 pub fn local_filter(choices: &mut Choices, utc: &str) -> String {
-    let Column { text, kind } = local(choices, utc);
+    let Column { text, kind } = local_value(choices, utc);
     compare(choices, &text, |choices| match (kind, choices.below(12)) {
-        (Kind::Exact, _) => choices.pick(&["1", "2", "0", "8", "23", "2020", "1.5"]).to_owned(),
+        (Kind::ExactFloat, _) => choices.pick(&["1", "2", "0", "8", "23", "2020", "1.5"]).to_owned(),
         (_, 0..10) => constant(choices),
         (_, 10) => format!("{} {} {}", date_literal(choices), sign(choices), interval(choices)),
         _ => choices.pick(&["'9999-12-31'", "DATE '9999-12-31'", "TIMESTAMP '0001-01-02 00:00:00'"]).to_owned(),
@@ -182,13 +184,13 @@ pub fn local_filter(choices: &mut Choices, utc: &str) -> String {
 }
 
 fn compare(choices: &mut Choices, first: &str, mut other: impl FnMut(&mut Choices) -> String) -> String {
-    let not = choices.pick(&["", "", "NOT "]);
+    let negation = choices.pick(&["", "", "NOT "]);
     match choices.below(10) {
         0..5 => format!("{first} {} {}", operator(choices), other(choices)),
         5 => format!("{} {} {first}", other(choices), operator(choices)),
-        6 | 7 => format!("{first} {not}BETWEEN {} AND {}", other(choices), other(choices)),
-        8 => format!("{first} {not}IN ({})", choices.list(1, 4, other).join(", ")),
-        _ => format!("{first} IS {not}DISTINCT FROM {}", other(choices)),
+        6 | 7 => format!("{first} {negation}BETWEEN {} AND {}", other(choices), other(choices)),
+        8 => format!("{first} {negation}IN ({})", choices.list(1, 4, other).join(", ")),
+        _ => format!("{first} IS {negation}DISTINCT FROM {}", other(choices)),
     }
 }
 
@@ -196,12 +198,12 @@ fn compare(choices: &mut Choices, first: &str, mut other: impl FnMut(&mut Choice
 pub fn series(choices: &mut Choices) -> String {
     let (first, last, step) = match choices.below(5) {
         0 => ("2020-01-31", "2020-12-31", choices.pick(&["1 month", "7 days", "1 month 1 day"])),
-        days => {
-            let [first, last] = if days < 3 { ["2020-03-06", "2020-03-10"] } else { ["2020-10-30", "2020-11-03"] };
+        choice => {
+            let [first, last] = if choice < 3 { ["2020-03-06", "2020-03-10"] } else { ["2020-10-30", "2020-11-03"] };
             (first, last, choices.pick(&["1 day", "1 hour", "24 hours", "90 minutes"]))
         }
     };
-    let (first, last, sign) = if choices.once_in(5) { (last, first, "-") } else { (first, last, "") };
+    let (first, last, sign) = if choices.one_in(5) { (last, first, "-") } else { (first, last, "") };
     let mut bound = |date: &str| match choices.below(5) {
         0 => format!("DATE '{date}'"),
         1 | 2 => format!("TIMESTAMP '{date} {}'", choices.pick(&CLOCK_TIMES)),
@@ -211,7 +213,7 @@ pub fn series(choices: &mut Choices) -> String {
 }
 
 pub fn timestamp_literal(choices: &mut Choices) -> String {
-    match choices.once_in(2) {
+    match choices.one_in(2) {
         true => format!("TIMESTAMPTZ {}", timestamp_string(choices)),
         false => format!("TIMESTAMP '{} {}'", choices.pick(&DATES), choices.pick(&CLOCK_TIMES)),
     }
@@ -237,12 +239,12 @@ fn timestamp_string(choices: &mut Choices) -> String {
 }
 
 fn time_or_date(choices: &mut Choices, scope: &[Column], depth: usize) -> String {
-    let kind = if choices.once_in(4) { Kind::Date } else { Kind::Time };
+    let kind = if choices.one_in(4) { Kind::Date } else { Kind::Time };
     value(choices, scope, kind, depth)
 }
 
 fn operand(choices: &mut Choices, scope: &[Column], depth: usize) -> String {
-    if choices.once_in(2) { time_or_date(choices, scope, depth) } else { constant(choices) }
+    if choices.one_in(2) { time_or_date(choices, scope, depth) } else { constant(choices) }
 }
 
 pub fn zone_name(choices: &mut Choices) -> &'static str {
@@ -252,10 +254,14 @@ pub fn zone_name(choices: &mut Choices) -> &'static str {
 /// Generates a constant zone, or one that depends on the row.
 fn zone(choices: &mut Choices, scope: &[Column]) -> String {
     let first = zone_name(choices);
-    if !choices.once_in(5) {
+    if !choices.one_in(5) {
         return format!("'{first}'");
     }
-    format!("CASE WHEN {} THEN '{first}' ELSE '{}' END", simple(choices, scope, Kind::Boolean), zone_name(choices))
+    format!(
+        "CASE WHEN {} THEN '{first}' ELSE '{}' END",
+        simple_value(choices, scope, Kind::Boolean),
+        zone_name(choices)
+    )
 }
 
 fn interval(choices: &mut Choices) -> String {

@@ -10,9 +10,9 @@ use super::times;
 pub fn value(choices: &mut Choices, scope: &[Column], kind: Kind, depth: usize) -> String {
     choices.part(|choices| {
         if depth == 0 || choices.below(5) < 3 {
-            return simple(choices, scope, kind);
+            return simple_value(choices, scope, kind);
         }
-        if choices.once_in(3) {
+        if choices.one_in(3) {
             generic_expression(choices, scope, kind, depth - 1)
         } else {
             typed_expression(choices, scope, kind, depth - 1)
@@ -22,9 +22,9 @@ pub fn value(choices: &mut Choices, scope: &[Column], kind: Kind, depth: usize) 
 
 /// Generates a column of this kind, or derives a value from another column if there is none. Occasionally generates a
 /// literal.
-pub fn simple(choices: &mut Choices, scope: &[Column], kind: Kind) -> String {
+pub fn simple_value(choices: &mut Choices, scope: &[Column], kind: Kind) -> String {
     let candidates: Vec<&Column> = scope.iter().filter(|column| column.kind == kind).collect();
-    if choices.once_in(10) {
+    if choices.one_in(10) {
         return literal(choices, kind);
     }
     if !candidates.is_empty() {
@@ -38,7 +38,7 @@ pub fn simple(choices: &mut Choices, scope: &[Column], kind: Kind) -> String {
         Kind::Date => format!("CAST({} AS DATE)", first_of_kind(Kind::Time)),
         Kind::Boolean => format!("({} > 50)", first_of_kind(Kind::Integer)),
         Kind::Interval => format!("({} - TIMESTAMP '2020-08-30 09:00:00')", first_of_kind(Kind::Time)),
-        Kind::Rounded => format!("({} / 3.0)", first_of_kind(Kind::Exact)),
+        Kind::InexactFloat => format!("({} / 3.0)", first_of_kind(Kind::ExactFloat)),
         _ => literal(choices, kind),
     }
 }
@@ -48,7 +48,9 @@ pub fn literal(choices: &mut Choices, kind: Kind) -> String {
         Kind::Time if choices.is_postgresql => return times::timestamp_literal(choices),
         Kind::Date if choices.is_postgresql => return times::date_literal(choices),
         Kind::Integer => choices.pick(&["0", "1", "-1", "2", "50", "100", "127", "128", "300", "32767", "40000"]),
-        Kind::Exact | Kind::Rounded => choices.pick(&["0.0", "-0.0", "1.5", "-0.25", "35.5", "0", "2.0", "-7"]),
+        Kind::ExactFloat | Kind::InexactFloat => {
+            choices.pick(&["0.0", "-0.0", "1.5", "-0.25", "35.5", "0", "2.0", "-7"])
+        }
         Kind::Text => {
             choices.pick(&["'CO'", "'PM2.5'", "''", "'NO2'", "'reno'", "'O''Neil'", "'Reno '", "'x'", "'S_1'"])
         }
@@ -85,8 +87,8 @@ fn generic_expression(choices: &mut Choices, scope: &[Column], kind: Kind, depth
         2 => format!("CASE WHEN {} THEN {first} ELSE {second} END", condition(choices, scope, 0)),
         3 => format!("CASE WHEN {} THEN {first} END", condition(choices, scope, 0)),
         4 => {
-            let operand_kind = choices.pick(&[&Kind::Integer, &Kind::Exact, &Kind::Text]);
-            let operand = simple(choices, scope, *operand_kind);
+            let operand_kind = choices.pick(&[&Kind::Integer, &Kind::ExactFloat, &Kind::Text]);
+            let operand = simple_value(choices, scope, *operand_kind);
             let whens = choices.list(1, 3, |choices| (literal(choices, *operand_kind), value(choices, scope, kind, 0)));
             let whens: String = whens.iter().map(|(when, then)| format!(" WHEN {when} THEN {then}")).collect();
             format!("CASE {operand}{whens} ELSE {first} END")
@@ -99,28 +101,28 @@ fn generic_expression(choices: &mut Choices, scope: &[Column], kind: Kind, depth
 /// Generates an expression that is specific to this kind.
 fn typed_expression(choices: &mut Choices, scope: &[Column], kind: Kind, depth: usize) -> String {
     if choices.is_postgresql
-        && (matches!(kind, Kind::Time | Kind::Date) || choices.once_in(3))
+        && (matches!(kind, Kind::Time | Kind::Date) || choices.one_in(3))
         && let Some(expression) = times::expression(choices, scope, kind, depth)
     {
         return expression;
     }
-    let mut part = |kind: Kind, choices: &mut Choices| value(choices, scope, kind, depth);
+    let mut operand = |kind: Kind, choices: &mut Choices| value(choices, scope, kind, depth);
     match kind {
-        Kind::Integer => integer_expression(choices, &mut part),
-        Kind::Exact => {
-            let (first, second) = (part(kind, choices), part(kind, choices));
+        Kind::Integer => integer_expression(choices, &mut operand),
+        Kind::ExactFloat => {
+            let (first, second) = (operand(kind, choices), operand(kind, choices));
             match choices.below(7) {
                 0..3 => format!("({first} {} {second})", choices.pick(&["+", "-"])),
                 3 => format!("({first} * {})", literal(choices, Kind::Integer)),
-                4 => format!("CAST({} AS DOUBLE PRECISION)", part(Kind::Integer, choices)),
+                4 => format!("CAST({} AS DOUBLE PRECISION)", operand(Kind::Integer, choices)),
                 5 => format!("(- {first})"),
                 // PostgreSQL rounds a double half to even; DuckDB and Overlay round it away from zero.
                 _ if choices.is_postgresql => format!("{}({first})", choices.pick(&["abs", "ceil", "floor"])),
                 _ => format!("{}({first})", choices.pick(&["abs", "ceil", "floor", "round"])),
             }
         }
-        Kind::Rounded => {
-            let (first, second) = (part(Kind::Exact, choices), part(Kind::Exact, choices));
+        Kind::InexactFloat => {
+            let (first, second) = (operand(Kind::ExactFloat, choices), operand(Kind::ExactFloat, choices));
             match choices.below(4) {
                 0 => format!("({first} / NULLIF({second}, 0))"),
                 1 => format!("sqrt(abs({first}))"),
@@ -128,71 +130,83 @@ fn typed_expression(choices: &mut Choices, scope: &[Column], kind: Kind, depth: 
                 _ => format!("(({first} + 0.1) * {second})"),
             }
         }
-        Kind::Text => text(choices, &mut part),
+        Kind::Text => text_expression(choices, &mut operand),
         Kind::Boolean => format!("({})", condition(choices, scope, 0)),
         Kind::Time => match choices.below(4) {
-            0 | 1 => format!("({} {} {})", part(kind, choices), choices.pick(&["+", "-"]), step(choices)),
+            0 | 1 => {
+                format!("({} {} {})", operand(kind, choices), choices.pick(&["+", "-"]), interval_literal(choices))
+            }
             2 => format!(
                 "date_trunc('{}', {})",
                 choices.pick(&["day", "hour", "month", "week", "year"]),
-                part(kind, choices)
+                operand(kind, choices)
             ),
-            _ => format!("({} {} {})", part(Kind::Date, choices), choices.pick(&["+", "-"]), step(choices)),
+            _ => format!(
+                "({} {} {})",
+                operand(Kind::Date, choices),
+                choices.pick(&["+", "-"]),
+                interval_literal(choices)
+            ),
         },
         Kind::Date => match choices.below(4) {
-            0..3 => format!("CAST({} AS DATE)", part(Kind::Time, choices)),
-            _ => format!("({} {} {})", part(kind, choices), choices.pick(&["+", "-"]), choices.pick(&["1", "2", "30"])),
+            0..3 => format!("CAST({} AS DATE)", operand(Kind::Time, choices)),
+            _ => format!(
+                "({} {} {})",
+                operand(kind, choices),
+                choices.pick(&["+", "-"]),
+                choices.pick(&["1", "2", "30"])
+            ),
         },
-        Kind::Interval => format!("({} - {})", part(Kind::Time, choices), part(Kind::Time, choices)),
+        Kind::Interval => format!("({} - {})", operand(Kind::Time, choices), operand(Kind::Time, choices)),
     }
 }
 
-fn integer_expression(choices: &mut Choices, part: &mut dyn FnMut(Kind, &mut Choices) -> String) -> String {
-    let first = part(Kind::Integer, choices);
+fn integer_expression(choices: &mut Choices, operand: &mut dyn FnMut(Kind, &mut Choices) -> String) -> String {
+    let first = operand(Kind::Integer, choices);
     match choices.below(14) {
-        0..3 => format!("({first} {} {})", choices.pick(&["+", "-", "*"]), part(Kind::Integer, choices)),
+        0..3 => format!("({first} {} {})", choices.pick(&["+", "-", "*"]), operand(Kind::Integer, choices)),
         3 => format!("({first} % {})", choices.pick(&["2", "7", "100"])),
         4 => format!("(- {first})"),
         5 => format!("abs({first})"),
-        6 => format!("length({})", part(Kind::Text, choices)),
+        6 => format!("length({})", operand(Kind::Text, choices)),
         7 => {
             format!(
                 "CAST(extract({} FROM {}) AS BIGINT)",
                 choices.pick(&["hour", "day", "month", "dow", "doy"]),
-                part(Kind::Time, choices)
+                operand(Kind::Time, choices)
             )
         }
         8 => format!(
             "CAST(extract({} FROM {}) AS BIGINT)",
             choices.pick(&["day", "year", "week"]),
-            part(Kind::Date, choices)
+            operand(Kind::Date, choices)
         ),
-        9 => format!("({} - {})", part(Kind::Date, choices), part(Kind::Date, choices)),
-        10 => format!("CAST({} AS INTEGER)", part(Kind::Boolean, choices)),
+        9 => format!("({} - {})", operand(Kind::Date, choices), operand(Kind::Date, choices)),
+        10 => format!("CAST({} AS INTEGER)", operand(Kind::Boolean, choices)),
         11 => format!("({first} {})", choices.pick(&["& 6", "| 8"])),
-        12 => format!("strpos({}, {})", part(Kind::Text, choices), choices.pick(&["'O'", "'e'", "''"])),
-        _ => format!("CAST(floor({}) AS BIGINT)", part(Kind::Exact, choices)),
+        12 => format!("strpos({}, {})", operand(Kind::Text, choices), choices.pick(&["'O'", "'e'", "''"])),
+        _ => format!("CAST(floor({}) AS BIGINT)", operand(Kind::ExactFloat, choices)),
     }
 }
 
-fn text(choices: &mut Choices, part: &mut dyn FnMut(Kind, &mut Choices) -> String) -> String {
-    let first = part(Kind::Text, choices);
+fn text_expression(choices: &mut Choices, operand: &mut dyn FnMut(Kind, &mut Choices) -> String) -> String {
+    let first = operand(Kind::Text, choices);
     match choices.below(10) {
         0 => format!("upper({first})"),
         1 => format!("lower({first})"),
         2 => format!("substr({first}, {}, {})", choices.pick(&["1", "2", "3"]), choices.pick(&["1", "2", "4"])),
-        3 => format!("({first} || {})", part(Kind::Text, choices)),
+        3 => format!("({first} || {})", operand(Kind::Text, choices)),
         4 => format!("trim({first})"),
         5 => format!("replace({first}, {}, 'y')", choices.pick(&["'O'", "'2'", "'e'"])),
         6 => format!("{}({first}, {})", choices.pick(&["left", "right"]), choices.pick(&["1", "3"])),
-        7 => format!("concat({first}, {})", part(Kind::Text, choices)),
+        7 => format!("concat({first}, {})", operand(Kind::Text, choices)),
         8 => format!("reverse({first})"),
-        _ => format!("CAST({} AS VARCHAR)", part(Kind::Integer, choices)),
+        _ => format!("CAST({} AS VARCHAR)", operand(Kind::Integer, choices)),
     }
 }
 
 /// Generates an interval to add to a time.
-fn step(choices: &mut Choices) -> &'static str {
+fn interval_literal(choices: &mut Choices) -> &'static str {
     choices.pick(&[
         "INTERVAL '7 hours'",
         "INTERVAL '1 day'",
@@ -205,11 +219,11 @@ fn step(choices: &mut Choices) -> &'static str {
 
 /// Generates a constant to compare with a value of this kind. Times are often plain strings.
 pub fn comparand(choices: &mut Choices, kind: Kind) -> String {
-    let texts: &[&str] = match kind {
+    let strings: &[&str] = match kind {
         Kind::Time | Kind::Date if choices.is_postgresql => return times::constant(choices),
         Kind::Time => &["'2020-08-31'", "'2020-08-31 09:00:00'", "'2020-09-01T23:00:00'"],
         Kind::Date => &["'2020-08-31'", "'2020-09-01'"],
         _ => return literal(choices, kind),
     };
-    if choices.once_in(3) { choices.pick(texts).to_owned() } else { literal(choices, kind) }
+    if choices.one_in(3) { choices.pick(strings).to_owned() } else { literal(choices, kind) }
 }

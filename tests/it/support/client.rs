@@ -19,13 +19,13 @@ pub struct CollectedResult {
     /// One string per row, sorted.
     pub rows: Vec<String>,
     /// One string per row, in result order.
-    pub in_order: Vec<String>,
+    pub ordered_rows: Vec<String>,
     /// The number of rows in each chunk.
     pub chunk_rows: Vec<usize>,
     pub schema: SchemaRef,
     pub footer: Footer,
     /// The number of Leader failovers during the query.
-    pub leaders_lost: u32,
+    pub failovers: u32,
 }
 
 /// Runs a query and reads the whole result.
@@ -35,15 +35,15 @@ pub async fn collect_result(client: &Client, spec: QuerySpec) -> Result<Collecte
     while let Some(batch) = reader.next().await {
         batches.push(batch?);
     }
-    let in_order: Vec<String> = batches.iter().flat_map(row_strings).collect();
-    let mut rows = in_order.clone();
+    let ordered_rows: Vec<String> = batches.iter().flat_map(row_strings).collect();
+    let mut rows = ordered_rows.clone();
     rows.sort();
     Ok(CollectedResult {
         rows,
-        in_order,
+        ordered_rows,
         chunk_rows: batches.iter().map(RecordBatch::num_rows).collect(),
         schema: Arc::clone(reader.schema().expect("a finished result has a schema")),
-        leaders_lost: reader.times_resumed(),
+        failovers: reader.times_resumed(),
         footer: reader.footer().expect("a finished result has a footer").clone(),
     })
 }
@@ -60,7 +60,7 @@ pub fn sql(text: &str) -> QuerySpec {
 
 /// Builds the range query that corresponds to an oracle query.
 pub fn range(query: &OracleQuery) -> QuerySpec {
-    let date = |text: &str| text.parse().expect("a date");
+    let date = |text: &str| text.parse().expect("the date is valid");
     let bbox = query.bbox.map(|[south, west, north, east]| BoundingBox { south, west, north, east });
     spec(QueryKind::Range(RangeFilter {
         table: None,

@@ -20,7 +20,7 @@ use overlay_core::api::request::QuerySpec;
 use overlay_core::api::status::{MemberStatus, NodeStatus};
 use overlay_core::{DateRange, NodeId};
 use overlay_ingest::airnow::generate::{GenerateOptions, generate};
-use overlay_ingest::progress::Silent;
+use overlay_ingest::progress::NoProgress;
 use overlay_ingest::run::{RunOptions, run};
 use overlay_ingest::{Dataset, Layout};
 use overlay_transport::cluster_key::ClusterKey;
@@ -40,17 +40,20 @@ const CALL_TIMEOUT: Duration = Duration::from_secs(5);
 /// The cluster topology. Each node is listed as `(id, role, team, neighbors)`.
 #[derive(Debug, Clone, Copy)]
 pub enum TestTopology {
-    Six,
-    Five,
+    /// The two teams of `configs/one_host.json`.
+    SixNodes,
+    /// One team whose links form a cycle.
+    FiveNodes,
     /// A Leader and one worker that stores all partitions.
     Pair,
+    /// A single node, which is the Leader and stores all partitions.
     Embedded,
 }
 
 impl TestTopology {
     fn processes(self) -> &'static [(&'static str, &'static str, &'static str, &'static str)] {
         match self {
-            TestTopology::Six => &[
+            TestTopology::SixNodes => &[
                 ("A", "leader", "green", "BE"),
                 ("B", "team_leader", "green", "ACD"),
                 ("C", "worker", "green", "B"),
@@ -58,7 +61,7 @@ impl TestTopology {
                 ("E", "team_leader", "pink", "AFD"),
                 ("F", "worker", "pink", "E"),
             ],
-            TestTopology::Five => &[
+            TestTopology::FiveNodes => &[
                 ("A", "leader", "all", "B"),
                 ("B", "team_leader", "all", "ACD"),
                 ("C", "worker", "all", "BE"),
@@ -73,7 +76,7 @@ impl TestTopology {
 
 /// Cluster parameters. The defaults match the shipped configuration, except that each node has one thread.
 pub struct Setup {
-    pub graph: TestTopology,
+    pub topology: TestTopology,
     pub strategies: Value,
     pub limits: Value,
     pub replicas: Value,
@@ -81,7 +84,7 @@ pub struct Setup {
     pub days: u32,
     pub sites: u32,
     /// Called with the dataset directory after generation and before ingestion.
-    pub edit: fn(&Path),
+    pub edit_dataset: fn(&Path),
 }
 
 impl Default for Setup {
@@ -91,14 +94,14 @@ impl Default for Setup {
         let limits = json!({ "threads": 1 });
         let replicas = json!(1);
         Setup {
-            graph: TestTopology::Six,
+            topology: TestTopology::SixNodes,
             strategies,
             limits,
             replicas,
             adopt_links: true,
             days: 12,
             sites: 20,
-            edit: |_| {},
+            edit_dataset: |_| {},
         }
     }
 }
@@ -107,7 +110,7 @@ impl Default for Setup {
 const FIRST_DAY: &str = "20200815";
 /// Small enough that each partition has several zones.
 pub const ZONE_ROWS: usize = 64;
-pub const ZONES: Layout = Layout { zone_rows: ZONE_ROWS };
+pub const TEST_LAYOUT: Layout = Layout { zone_rows: ZONE_ROWS };
 
 /// A test cluster with its dataset, configuration and oracle.
 pub struct Cluster {
@@ -138,11 +141,11 @@ impl RunningNode {
     /// Returns whether the node exits cleanly on its own before the timeout.
     pub async fn exits_on_its_own(&mut self) -> bool {
         let node = self.node.as_mut().expect("the node is running");
-        tokio::time::timeout(WAIT_TIMEOUT, node.run()).await.is_ok_and(|output| output.is_ok())
+        tokio::time::timeout(WAIT_TIMEOUT, node.run()).await.is_ok_and(|result| result.is_ok())
     }
 
     /// Waits for the error with which the node stops.
-    pub async fn failure(&mut self) -> NodeError {
+    pub async fn wait_for_failure(&mut self) -> NodeError {
         let node = self.node.as_mut().expect("the node is running");
         tokio::time::timeout(WAIT_TIMEOUT, node.run())
             .await
@@ -171,14 +174,14 @@ impl Cluster {
 
     /// Generates the data and configuration without starting any node.
     pub fn prepare(setup: &Setup) -> Cluster {
-        let dir = tempfile::tempdir().expect("a temporary directory");
+        let dir = tempfile::tempdir().expect("a temporary directory can be created");
         let root = dir.path().join("set");
-        let from = FIRST_DAY.parse().expect("a date");
+        let from = FIRST_DAY.parse().expect("FIRST_DAY is a valid date");
         let options =
             GenerateOptions { days: setup.days, sites: setup.sites, seed: 7, from, ..GenerateOptions::default() };
-        generate(&root, &options).expect("generated");
-        (setup.edit)(&root);
-        ingest(&root, ZONES);
+        generate(&root, &options).expect("the dataset can be generated");
+        (setup.edit_dataset)(&root);
+        ingest(&root, TEST_LAYOUT);
         let config_json = build_config_json(setup, dir.path(), &root);
         let config = parse_config(&config_json);
         let oracle = Oracle::read(&root);
@@ -209,7 +212,7 @@ impl Cluster {
         let config = Arc::clone(&self.config);
         let start = Instant::now();
         loop {
-            match self.start_with(id, Arc::clone(&config)).await {
+            match self.start_node_with_config(id, Arc::clone(&config)).await {
                 Ok(()) => return,
                 // The remaining tasks of a killed node release the state directory lock slightly later.
                 Err(NodeError::State(error)) if start.elapsed() < WAIT_TIMEOUT => {
@@ -222,8 +225,8 @@ impl Cluster {
     }
 
     /// Starts a node with the given configuration.
-    pub async fn start_with(&mut self, id: &NodeId, config: Arc<Config>) -> Result<(), NodeError> {
-        let running = start(id, config).await?;
+    pub async fn start_node_with_config(&mut self, id: &NodeId, config: Arc<Config>) -> Result<(), NodeError> {
+        let running = spawn_node(id, config).await?;
         self.nodes.insert(id.clone(), running);
         Ok(())
     }
@@ -235,7 +238,7 @@ impl Cluster {
 
     /// Shuts a node down gracefully, like SIGTERM.
     pub async fn drain(&mut self, id: &str) {
-        let mut running = self.take(id);
+        let mut running = self.take_node(id);
         let node = running.node.take().expect("the node is running");
         let runtime = running.runtime.as_ref().expect("the node is running");
         runtime.spawn(node.drain(WAIT_TIMEOUT)).await.expect("the task does not panic");
@@ -257,12 +260,12 @@ impl Cluster {
     }
 
     /// Removes a node from the cluster's list without stopping it.
-    pub fn take(&mut self, id: &str) -> RunningNode {
+    pub fn take_node(&mut self, id: &str) -> RunningNode {
         self.nodes.remove(&NodeId::from(id)).expect("the node is running")
     }
 
-    /// Puts back a node that was removed with [`Cluster::take`].
-    pub fn put(&mut self, id: &str, running: RunningNode) {
+    /// Puts back a node that was removed with [`Cluster::take_node`].
+    pub fn put_node(&mut self, id: &str, running: RunningNode) {
         self.nodes.insert(NodeId::from(id), running);
     }
 
@@ -304,11 +307,16 @@ impl Cluster {
 
     /// Returns a member's status as reported by the Leader.
     pub async fn member(&self, id: &str) -> MemberStatus {
-        self.status("A").await.members.into_iter().find(|member| member.process_id == id.into()).expect("a member")
+        self.status("A")
+            .await
+            .members
+            .into_iter()
+            .find(|member| member.process_id == id.into())
+            .expect("the Leader lists the member")
     }
 
     pub async fn metrics(&self) -> Metrics {
-        self.client().metrics(CALL_TIMEOUT).await.expect("metrics")
+        self.client().metrics(CALL_TIMEOUT).await.expect("the Leader returns its metrics")
     }
 
     /// Returns the dates of the partitions that a node stores.
@@ -328,12 +336,13 @@ impl Cluster {
                 member.state == "ready" && links == expected
             });
             let all_placed = status.partitions.iter().all(|partition| {
-                let (mut replica_nodes, mut placed) = (partition.holders.clone(), partition.placed.clone());
+                let (mut replica_nodes, mut placed) = (partition.replica_nodes.clone(), partition.target_nodes.clone());
                 replica_nodes.sort();
                 placed.sort();
                 !replica_nodes.is_empty() && replica_nodes == placed
             });
-            let complete = links_up && all_placed && status.unheard.is_empty() && !status.partitions.is_empty();
+            let complete =
+                links_up && all_placed && status.unannounced_nodes.is_empty() && !status.partitions.is_empty();
             if complete { Ok(()) } else { Err(format!("{status:#?}")) }
         })
         .await;
@@ -365,14 +374,14 @@ pub async fn wait_until(description: &str, mut condition: impl AsyncFnMut() -> R
     }
 }
 
-async fn start(id: &NodeId, config: Arc<Config>) -> Result<RunningNode, NodeError> {
-    let runtime = Builder::new_multi_thread().worker_threads(1).enable_all().build().expect("a runtime");
+async fn spawn_node(id: &NodeId, config: Arc<Config>) -> Result<RunningNode, NodeError> {
+    let runtime = Builder::new_multi_thread().worker_threads(1).enable_all().build().expect("the runtime starts");
     let id = id.clone();
-    let started = runtime
+    let result = runtime
         .spawn(async move { Node::start(config, &id, Environment::system()).await })
         .await
         .expect("the task does not panic");
-    match started {
+    match result {
         Ok(node) => Ok(RunningNode { node: Some(node), runtime: Some(runtime) }),
         Err(error) => {
             runtime.shutdown_background();
@@ -385,22 +394,22 @@ async fn start(id: &NodeId, config: Arc<Config>) -> Result<RunningNode, NodeErro
 pub fn ingest(root: &Path, layout: Layout) {
     let cache: PathBuf = root.join(".overlay");
     let options = RunOptions { cache, range: DateRange::ALL, layout, force: false };
-    let dataset = Dataset::open(root).expect("a dataset");
-    run(&dataset, &options, &Silent).expect("ingested");
+    let dataset = Dataset::open(root).expect("the directory contains a dataset");
+    run(&dataset, &options, &NoProgress).expect("the dataset can be ingested");
 }
 
 fn build_config_json(setup: &Setup, dir: &Path, root: &Path) -> Value {
-    let processes = setup.graph.processes().iter().map(|(id, role, team, neighbors)| {
+    let processes = setup.topology.processes().iter().map(|(id, role, team, neighbors)| {
         let neighbors: Vec<String> = neighbors.chars().map(String::from).collect();
         let mut process = json!({ "id": id, "role": role, "team": team, "host": "127.0.0.1", "port": 0,
             "neighbors": neighbors });
-        if matches!(setup.graph, TestTopology::Embedded) {
+        if matches!(setup.topology, TestTopology::Embedded) {
             process["holds_data"] = json!(true);
         }
         (id.to_string(), process)
     });
-    let teams = match setup.graph {
-        TestTopology::Six => json!({ "green": { "from": "20200810", "to": "20200820" },
+    let teams = match setup.topology {
+        TestTopology::SixNodes => json!({ "green": { "from": "20200810", "to": "20200820" },
             "pink": { "from": "20200821", "to": "20200924" } }),
         _ => json!({ "all": { "from": "20200810", "to": "20200924" } }),
     };

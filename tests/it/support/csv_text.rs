@@ -17,24 +17,26 @@ pub const PARAMETER: usize = 3;
 pub const CONCENTRATION: usize = 4;
 pub const FULL_AQS_ID: usize = 12;
 
-const FLOATS: [usize; 4] = [0, 1, CONCENTRATION, 6];
-const MEASURED_FLOATS: [usize; 2] = [CONCENTRATION, 6];
-const MEASURED_INTEGERS: [usize; 2] = [7, 8];
+/// The indexes of latitude, longitude, concentration and raw_concentration.
+const FLOAT_COLUMNS: [usize; 4] = [0, 1, CONCENTRATION, 6];
+const MEASURED_FLOAT_COLUMNS: [usize; 2] = [CONCENTRATION, 6];
+/// The indexes of aqi and category.
+const MEASURED_INTEGER_COLUMNS: [usize; 2] = [7, 8];
 
 /// Splits one CSV line into cells.
 pub fn cells(line: &str) -> Vec<String> {
     let mut cells = vec![String::new()];
-    let mut quoted = false;
+    let mut in_quotes = false;
     let mut chars = line.trim_end_matches(['\r', '\n']).chars().peekable();
     while let Some(character) = chars.next() {
         let cell = cells.last_mut().expect("`cells` is never empty");
         match character {
-            '"' if quoted && chars.peek() == Some(&'"') => {
+            '"' if in_quotes && chars.peek() == Some(&'"') => {
                 chars.next();
                 cell.push('"');
             }
-            '"' => quoted = !quoted,
-            ',' if !quoted => cells.push(String::new()),
+            '"' => in_quotes = !in_quotes,
+            ',' if !in_quotes => cells.push(String::new()),
             other => cell.push(other),
         }
     }
@@ -44,19 +46,19 @@ pub fn cells(line: &str) -> Vec<String> {
 /// Converts the cells of a result row to normal form.
 pub fn normalize(mut cells: Vec<String>) -> Vec<String> {
     assert_eq!(cells.len(), COLUMN_COUNT, "{cells:?}");
-    for column in FLOATS {
+    for column in FLOAT_COLUMNS {
         if !cells[column].is_empty() {
-            cells[column] = format!("{:?}", number(&cells[column]));
+            cells[column] = format!("{:?}", parse_number(&cells[column]));
         }
     }
     cells
 }
 
 /// Converts the cells of a dataset row to normal form.
-fn from_file(mut cells: Vec<String>) -> Vec<String> {
+fn normalize_dataset_row(mut cells: Vec<String>) -> Vec<String> {
     assert_eq!(cells.len(), COLUMN_COUNT, "{cells:?}");
-    for column in MEASURED_FLOATS.into_iter().chain(MEASURED_INTEGERS) {
-        if number(&cells[column]) == -999.0 {
+    for column in MEASURED_FLOAT_COLUMNS.into_iter().chain(MEASURED_INTEGER_COLUMNS) {
+        if parse_number(&cells[column]) == -999.0 {
             cells[column].clear();
         }
     }
@@ -65,13 +67,13 @@ fn from_file(mut cells: Vec<String>) -> Vec<String> {
 }
 
 /// Parses a number, mapping -0.0 to 0.0.
-fn number(cell: &str) -> f64 {
+fn parse_number(cell: &str) -> f64 {
     cell.parse::<f64>().unwrap_or_else(|_| panic!("{cell:?} is not a number")) + 0.0
 }
 
 /// Returns the concentration of a row in normal form.
 pub fn concentration(row: &[String]) -> Option<f64> {
-    (!row[CONCENTRATION].is_empty()).then(|| number(&row[CONCENTRATION]))
+    (!row[CONCENTRATION].is_empty()).then(|| parse_number(&row[CONCENTRATION]))
 }
 
 /// Returns the concentration in tenths, which is exact because concentrations have one decimal place.
@@ -81,15 +83,25 @@ pub fn tenths(row: &[String]) -> i64 {
 
 /// Returns the names of a dataset's day directories in ascending order.
 pub fn days(root: &Path) -> Vec<String> {
-    let names = paths(&root.join("data")).into_iter();
-    names.map(|path| path.file_name().expect("it has a name").to_str().expect("digits").to_owned()).collect()
+    let names = sorted_paths(&root.join("data")).into_iter();
+    names
+        .map(|path| {
+            path.file_name()
+                .expect("a directory entry has a name")
+                .to_str()
+                .expect("the name is valid UTF-8")
+                .to_owned()
+        })
+        .collect()
 }
 
 /// Returns all rows of a day in normal form.
 pub fn rows_of_day(root: &Path, day: &str) -> Vec<Vec<String>> {
-    let files = paths(&root.join("data").join(day)).into_iter();
+    let files = sorted_paths(&root.join("data").join(day)).into_iter();
     files
-        .flat_map(|file| fs::read_to_string(file).unwrap().lines().map(cells).map(from_file).collect::<Vec<_>>())
+        .flat_map(|file| {
+            fs::read_to_string(file).unwrap().lines().map(cells).map(normalize_dataset_row).collect::<Vec<_>>()
+        })
         .collect()
 }
 
@@ -97,7 +109,7 @@ pub fn rows_of_day(root: &Path, day: &str) -> Vec<Vec<String>> {
 pub fn select(root: &Path, predicate: impl Fn(&[String]) -> bool) -> Vec<String> {
     let mut rows = Vec::new();
     for day in days(root) {
-        rows.extend(rows_of_day(root, &day).into_iter().filter(|row| predicate(row)).map(joined));
+        rows.extend(rows_of_day(root, &day).into_iter().filter(|row| predicate(row)).map(join_row));
     }
     rows.sort_unstable();
     rows
@@ -107,28 +119,28 @@ pub fn select(root: &Path, predicate: impl Fn(&[String]) -> bool) -> Vec<String>
 pub fn parse_result(text: &str) -> Vec<String> {
     let mut lines = text.lines();
     assert_eq!(lines.next(), Some(HEADER));
-    sorted(lines.map(cells))
+    normalize_and_sort(lines.map(cells))
 }
 
 /// Normalizes, joins and sorts rows.
-pub fn sorted(rows: impl Iterator<Item = Vec<String>>) -> Vec<String> {
-    let mut rows: Vec<String> = rows.map(normalize).map(joined).collect();
+pub fn normalize_and_sort(rows: impl Iterator<Item = Vec<String>>) -> Vec<String> {
+    let mut rows: Vec<String> = rows.map(normalize).map(join_row).collect();
     rows.sort_unstable();
     rows
 }
 
-/// Joins a row into one string, with a separator that occurs in no cell.
-pub fn joined(row: Vec<String>) -> String {
+/// Joins a row into one string with the ASCII unit separator (U+001F), which occurs in no cell.
+pub fn join_row(row: Vec<String>) -> String {
     row.join("\u{1f}")
 }
 
 /// Compares two sorted multisets without printing hundreds of thousands of rows.
 #[track_caller]
 pub fn assert_same(actual: &[String], expected: &[String], label: &str) {
-    let differs = actual.iter().zip(expected).position(|(actual, expected)| actual != expected);
-    let first = differs.or((actual.len() != expected.len()).then(|| actual.len().min(expected.len())));
-    if let Some(first) = first {
-        let (actual_row, expected_row) = (actual.get(first), expected.get(first));
+    let mismatch = actual.iter().zip(expected).position(|(actual, expected)| actual != expected);
+    let first_difference = mismatch.or((actual.len() != expected.len()).then(|| actual.len().min(expected.len())));
+    if let Some(index) = first_difference {
+        let (actual_row, expected_row) = (actual.get(index), expected.get(index));
         panic!(
             "{label}: got {} rows, expected {}; first difference: got {actual_row:?}, expected {expected_row:?}",
             actual.len(),
@@ -137,7 +149,7 @@ pub fn assert_same(actual: &[String], expected: &[String], label: &str) {
     }
 }
 
-fn paths(dir: &Path) -> Vec<PathBuf> {
+fn sorted_paths(dir: &Path) -> Vec<PathBuf> {
     let entries = fs::read_dir(dir).unwrap_or_else(|error| panic!("{}: {error}", dir.display()));
     let mut paths: Vec<PathBuf> = entries.map(|entry| entry.unwrap().path()).collect();
     paths.sort();

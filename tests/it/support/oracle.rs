@@ -21,9 +21,9 @@ pub const COLUMNS: [&str; 13] = [
     "full_aqs_id",
 ];
 
-/// The numeric columns. In those also listed in `MEASURED`, -999 marks a missing value.
-const NUMBERS: [&str; 6] = ["latitude", "longitude", "concentration", "raw_concentration", "aqi", "category"];
-const MEASURED: [&str; 4] = ["concentration", "raw_concentration", "aqi", "category"];
+/// The numeric columns. In those also listed in `MEASURED_COLUMNS`, -999 marks a missing value.
+const NUMERIC_COLUMNS: [&str; 6] = ["latitude", "longitude", "concentration", "raw_concentration", "aqi", "category"];
+const MEASURED_COLUMNS: [&str; 4] = ["concentration", "raw_concentration", "aqi", "category"];
 
 /// One CSV record.
 #[derive(Debug, Clone)]
@@ -35,7 +35,7 @@ pub struct Row {
 
 impl Row {
     pub fn text(&self, column: &str) -> &str {
-        &self.fields[position(column)]
+        &self.fields[column_index(column)]
     }
 
     /// Returns whether the row falls on 20 August 2020 in Los Angeles (UTC-7 on that date).
@@ -46,12 +46,12 @@ impl Row {
     /// Returns the number in a column, or `None` if the value is missing (-999).
     pub fn number(&self, column: &str) -> Option<f64> {
         let number: f64 = self.text(column).parse().expect("the generator writes numbers");
-        (number != -999.0 || !MEASURED.contains(&column)).then_some(number)
+        (number != -999.0 || !MEASURED_COLUMNS.contains(&column)).then_some(number)
     }
 
     /// Formats the given columns canonically, for comparison with a result row.
     pub fn canonical(&self, columns: &[&str]) -> String {
-        let formatted = columns.iter().map(|column| match NUMBERS.contains(column) {
+        let formatted = columns.iter().map(|column| match NUMERIC_COLUMNS.contains(column) {
             true => self.number(column).map_or("null".to_owned(), |number| number.to_string()),
             false => self.text(column).to_owned(),
         });
@@ -59,7 +59,7 @@ impl Row {
     }
 }
 
-fn position(column: &str) -> usize {
+fn column_index(column: &str) -> usize {
     COLUMNS.iter().position(|name| *name == column).unwrap_or_else(|| panic!("no column {column}"))
 }
 
@@ -80,7 +80,8 @@ pub struct OracleQuery {
 impl OracleQuery {
     fn matches(&self, row: &Row) -> bool {
         let concentration = row.number("concentration");
-        let lat_lon = [row.number("latitude"), row.number("longitude")].map(|degrees| degrees.expect("never missing"));
+        let lat_lon = [row.number("latitude"), row.number("longitude")]
+            .map(|degrees| degrees.expect("coordinates are never missing"));
         self.parameter.is_none_or(|parameter| parameter.eq_ignore_ascii_case(row.text("parameter")))
             && self.min.is_none_or(|min| concentration.is_some_and(|value| value >= min))
             && self.max.is_none_or(|max| concentration.is_some_and(|value| value <= max))
@@ -110,12 +111,13 @@ impl Oracle {
     /// Reads every `root/data/YYYYMMDD/*.csv`.
     pub fn read(root: &Path) -> Oracle {
         let mut rows = Vec::new();
-        for day in fs::read_dir(root.join("data")).expect("a dataset") {
-            let day = day.expect("a directory").path();
+        for day in fs::read_dir(root.join("data")).expect("the dataset has a data directory") {
+            let day = day.expect("the directory entry is readable").path();
             let date = day.file_name().expect("a valid name").to_string_lossy().into_owned();
-            for file in fs::read_dir(&day).expect("a day") {
-                let text = fs::read_to_string(file.expect("a file").path()).expect("valid UTF-8");
-                rows.extend(records(&text).into_iter().map(|fields| Row { date: date.clone(), fields }));
+            for file in fs::read_dir(&day).expect("the day's directory is readable") {
+                let text =
+                    fs::read_to_string(file.expect("the directory entry is readable").path()).expect("valid UTF-8");
+                rows.extend(parse_records(&text).into_iter().map(|fields| Row { date: date.clone(), fields }));
             }
         }
         Oracle { rows }
@@ -134,7 +136,7 @@ impl Oracle {
     }
 
     /// Groups the rows by a string column and reduces each group to one value.
-    pub fn grouped<T>(&self, column: &str, reduce: impl Fn(&[&Row]) -> T) -> BTreeMap<String, T> {
+    pub fn group_by<T>(&self, column: &str, reduce: impl Fn(&[&Row]) -> T) -> BTreeMap<String, T> {
         let mut groups: BTreeMap<String, Vec<&Row>> = BTreeMap::new();
         for row in &self.rows {
             groups.entry(row.text(column).to_owned()).or_default().push(row);
@@ -144,27 +146,27 @@ impl Oracle {
 }
 
 /// Parses CSV records with quoted or unquoted fields.
-fn records(text: &str) -> Vec<Vec<String>> {
+fn parse_records(text: &str) -> Vec<Vec<String>> {
     let (mut records, mut record, mut field) = (Vec::new(), Vec::new(), String::new());
-    let mut quoted = false;
+    let mut in_quotes = false;
     let mut characters = text.chars().peekable();
     while let Some(character) = characters.next() {
         match character {
-            '"' if quoted && characters.peek() == Some(&'"') => {
+            '"' if in_quotes && characters.peek() == Some(&'"') => {
                 characters.next();
                 field.push('"');
             }
-            '"' => quoted = !quoted,
-            ',' if !quoted => record.push(std::mem::take(&mut field)),
-            '\n' if !quoted => {
+            '"' => in_quotes = !in_quotes,
+            ',' if !in_quotes => record.push(std::mem::take(&mut field)),
+            '\n' if !in_quotes => {
                 record.push(std::mem::take(&mut field));
                 records.push(std::mem::take(&mut record));
             }
-            '\r' if !quoted => {}
+            '\r' if !in_quotes => {}
             other => field.push(other),
         }
     }
-    assert!(!quoted && field.is_empty() && record.is_empty(), "the input ends inside a record");
+    assert!(!in_quotes && field.is_empty() && record.is_empty(), "the input ends inside a record");
     assert!(records.iter().all(|record| record.len() == COLUMNS.len()), "a record does not have 13 fields");
     records
 }
@@ -174,7 +176,7 @@ fn oracle_parses_quoted_fields() {
     let line =
         |name: &str| format!("\"1.50\",\"-2.0\",\"t\",\"CO\",\"-999.0\",\"u\",\"-3.5\",\"-999\",\"1\",{name},b,c,d\n");
     for (text, name) in [("\"a, b\"", "a, b"), ("\"say \"\"x\"\" \"", "say \"x\" "), ("plain", "plain"), ("\"\"", "")] {
-        let fields = records(&line(text)).remove(0);
+        let fields = parse_records(&line(text)).remove(0);
         let row = Row { date: "20200810".into(), fields };
         assert_eq!(row.text("site_name"), name);
         let numbers = row.canonical(&["latitude", "longitude", "concentration", "raw_concentration", "aqi"]);

@@ -14,7 +14,7 @@ use overlay::config::Config;
 use overlay::node::runtime::state_dir::{is_locked, local_address, local_pid};
 use overlay_core::{DateRange, NodeId};
 use overlay_ingest::airnow::generate::{GenerateOptions, generate};
-use overlay_ingest::progress::Silent;
+use overlay_ingest::progress::NoProgress;
 use overlay_ingest::run::{RunOptions, run};
 use overlay_ingest::{Dataset, Layout};
 use rustix::process::{Pid, Signal, kill_process};
@@ -26,7 +26,7 @@ const TIMEOUT: Duration = Duration::from_secs(120);
 const POLL_INTERVAL: Duration = Duration::from_millis(10);
 /// The dataset name in the shipped configurations.
 pub const DATASET_NAME: &str = "2020-fire";
-const CONFIG: &str = "overlay.json";
+const CONFIG_FILE: &str = "overlay.json";
 const STATE_DIR: &str = "state";
 
 /// Returns the repository root, which contains the shipped configurations.
@@ -55,13 +55,13 @@ pub struct TestSandbox {
 impl TestSandbox {
     /// Creates a sandbox from a shipped configuration, with ephemeral ports and a dataset path inside the sandbox. No
     /// data is generated.
-    pub fn new(shipped: &str) -> TestSandbox {
-        TestSandbox::with_config(shipped, |_| ())
+    pub fn new(config_name: &str) -> TestSandbox {
+        TestSandbox::with_config(config_name, |_| ())
     }
 
     /// Like [`TestSandbox::new`], but applies `change` to the configuration.
-    pub fn with_config(shipped: &str, change: impl FnOnce(&mut Value)) -> TestSandbox {
-        let text = std::fs::read_to_string(project_dir().join("configs").join(shipped)).unwrap();
+    pub fn with_config(config_name: &str, change: impl FnOnce(&mut Value)) -> TestSandbox {
+        let text = std::fs::read_to_string(project_dir().join("configs").join(config_name)).unwrap();
         let mut config: Value = serde_json::from_str(&text).unwrap();
         config["dataset"]["root"] = json!("data-set");
         config["dataset"]["cache"] = json!("cache");
@@ -79,13 +79,13 @@ impl TestSandbox {
     }
 
     /// Like [`TestSandbox::new`], but also generates and ingests a dataset with partitions for both teams.
-    pub fn with_data(shipped: &str) -> TestSandbox {
-        TestSandbox::with_data_and_config(shipped, |_| ())
+    pub fn with_data(config_name: &str) -> TestSandbox {
+        TestSandbox::with_data_and_config(config_name, |_| ())
     }
 
     /// Like [`TestSandbox::with_data`], but applies `change` to the configuration.
-    pub fn with_data_and_config(shipped: &str, change: impl FnOnce(&mut Value)) -> TestSandbox {
-        let sandbox = TestSandbox::with_config(shipped, change);
+    pub fn with_data_and_config(config_name: &str, change: impl FnOnce(&mut Value)) -> TestSandbox {
+        let sandbox = TestSandbox::with_config(config_name, change);
         sandbox.generate();
         sandbox.ingest();
         sandbox
@@ -100,19 +100,19 @@ impl TestSandbox {
     pub fn ingest(&self) {
         let layout = Layout { zone_rows: 128 };
         let options = RunOptions { cache: self.path("cache"), range: DateRange::ALL, layout, force: false };
-        run(&Dataset::open(self.dataset_dir()).unwrap().with_name(DATASET_NAME), &options, &Silent).unwrap();
+        run(&Dataset::open(self.dataset_dir()).unwrap().with_name(DATASET_NAME), &options, &NoProgress).unwrap();
     }
 
     /// Changes the configuration.
     pub fn edit_config(&self, edit_config: impl FnOnce(&mut Value)) {
-        let mut config = serde_json::from_slice(&std::fs::read(self.path(CONFIG)).unwrap()).unwrap();
+        let mut config = serde_json::from_slice(&std::fs::read(self.path(CONFIG_FILE)).unwrap()).unwrap();
         edit_config(&mut config);
         self.configure(&config);
     }
 
     /// Replaces the configuration.
     pub fn configure(&self, config: &Value) {
-        std::fs::write(self.path(CONFIG), serde_json::to_vec_pretty(config).unwrap()).unwrap();
+        std::fs::write(self.path(CONFIG_FILE), serde_json::to_vec_pretty(config).unwrap()).unwrap();
     }
 
     pub fn path(&self, name: &str) -> PathBuf {
@@ -132,15 +132,19 @@ impl TestSandbox {
     /// Builds a command that runs the program in this sandbox.
     pub fn command(&self, arguments: &[&str]) -> Command {
         let mut command = Command::new(env!("CARGO_BIN_EXE_overlay"));
-        command.args(arguments).current_dir(self.dir.path()).env("OVERLAY_CONFIG", CONFIG).env_remove("OVERLAY_TZ");
+        command
+            .args(arguments)
+            .current_dir(self.dir.path())
+            .env("OVERLAY_CONFIG", CONFIG_FILE)
+            .env_remove("OVERLAY_TZ");
         command
     }
 
-    /// Builds a command that runs the shell code `before` and then executes the program.
-    pub fn command_after(&self, before: &str, arguments: &[&str]) -> Command {
+    /// Builds a command that runs the shell code `prelude` and then executes the program.
+    pub fn command_with_prelude(&self, prelude: &str, arguments: &[&str]) -> Command {
         let mut command = Command::new("sh");
-        command.args(["-c", &format!("{before}; exec \"$0\" \"$@\""), env!("CARGO_BIN_EXE_overlay")]).args(arguments);
-        command.current_dir(self.dir.path()).env("OVERLAY_CONFIG", CONFIG).env_remove("OVERLAY_TZ");
+        command.args(["-c", &format!("{prelude}; exec \"$0\" \"$@\""), env!("CARGO_BIN_EXE_overlay")]).args(arguments);
+        command.current_dir(self.dir.path()).env("OVERLAY_CONFIG", CONFIG_FILE).env_remove("OVERLAY_TZ");
         command
     }
 
@@ -190,18 +194,18 @@ impl TestSandbox {
     /// Sends a node a signal.
     #[track_caller]
     pub fn signal(&self, id: &str, signal: Signal) {
-        kill_process(pid(self.pid(id)), signal).unwrap();
+        kill_process(to_pid(self.pid(id)), signal).unwrap();
     }
 
     /// Kills a node with SIGKILL and waits until it has exited.
     #[track_caller]
     pub fn kill(&self, id: &str) {
         self.signal(id, Signal::KILL);
-        eventually("the killed node exits", || (!self.running().contains(&id.to_owned())).then_some(()));
+        eventually("the killed node exits", || (!self.running_nodes().contains(&id.to_owned())).then_some(()));
     }
 
     /// Returns the ids of the running nodes, which are those whose state directory is locked.
-    pub fn running(&self) -> Vec<String> {
+    pub fn running_nodes(&self) -> Vec<String> {
         let config = self.config();
         let ids = config.processes.keys().filter(|id| is_locked(&config, id));
         ids.map(|id| id.to_string()).collect()
@@ -209,21 +213,21 @@ impl TestSandbox {
 
     /// Loads the current configuration, with the state directory resolved against the sandbox.
     pub fn config(&self) -> Config {
-        Config { state_dir: self.path(STATE_DIR), ..Config::load(&self.path(CONFIG)).unwrap() }
+        Config { state_dir: self.path(STATE_DIR), ..Config::load(&self.path(CONFIG_FILE)).unwrap() }
     }
 }
 
 impl Drop for TestSandbox {
     fn drop(&mut self) {
         // No node can have started from a configuration that the test broke on purpose.
-        let Ok(config) = Config::load(&self.path(CONFIG)) else { return };
+        let Ok(config) = Config::load(&self.path(CONFIG_FILE)) else { return };
         let config = Config { state_dir: self.path(STATE_DIR), ..config };
         let start = Instant::now();
         for id in config.processes.keys() {
             // A locked directory has a live owner. A node that is still starting will write its process id shortly.
             while is_locked(&config, id) && start.elapsed() < TIMEOUT {
                 if let Some(owner) = local_pid(&config, id) {
-                    let _ = kill_process(pid(owner), Signal::KILL);
+                    let _ = kill_process(to_pid(owner), Signal::KILL);
                 }
                 std::thread::sleep(POLL_INTERVAL);
             }
@@ -231,14 +235,14 @@ impl Drop for TestSandbox {
     }
 }
 
-fn pid(id: u32) -> Pid {
+fn to_pid(id: u32) -> Pid {
     Pid::from_raw(i32::try_from(id).unwrap()).unwrap()
 }
 
 /// Returns a field of Linux's `/proc/PID/status` in bytes, such as `VmHWM` (peak resident memory).
-pub fn memory(pid: u32, line: &str) -> u64 {
-    let text = std::fs::read_to_string(format!("/proc/{pid}/status")).expect("it is running");
-    let value = text.lines().find_map(|l| l.strip_prefix(line)).expect("the field exists");
+pub fn proc_status_bytes(pid: u32, field: &str) -> u64 {
+    let text = std::fs::read_to_string(format!("/proc/{pid}/status")).expect("the process is running");
+    let value = text.lines().find_map(|l| l.strip_prefix(field)).expect("the field exists");
     value.trim_start_matches(':').trim().trim_end_matches(" kB").parse::<u64>().expect("a number of kB") << 10
 }
 
@@ -250,8 +254,8 @@ impl MemoryGroup {
     /// containers.
     pub fn new(bytes: u64) -> Option<MemoryGroup> {
         let name = format!("overlay-test-{}", std::process::id());
-        let version_1 = ("/sys/fs/cgroup/memory", "memory.limit_in_bytes");
-        [version_1, ("/sys/fs/cgroup", "memory.max")].into_iter().find_map(|(root, limit)| {
+        let cgroup_v1 = ("/sys/fs/cgroup/memory", "memory.limit_in_bytes");
+        [cgroup_v1, ("/sys/fs/cgroup", "memory.max")].into_iter().find_map(|(root, limit)| {
             let group = MemoryGroup(Path::new(root).join(&name));
             std::fs::create_dir(&group.0).ok()?;
             std::fs::write(group.0.join(limit), bytes.to_string()).ok().map(|()| group)
@@ -259,7 +263,7 @@ impl MemoryGroup {
     }
 
     /// Returns a shell command that moves the shell, and so its future children, into the group.
-    pub fn enter(&self) -> String {
+    pub fn enter_command(&self) -> String {
         format!("echo $$ > {}/cgroup.procs", self.0.display())
     }
 }
@@ -335,8 +339,8 @@ impl Process {
             reader.join().unwrap();
         }
         let take = |bytes: &Mutex<Vec<u8>>| std::mem::take(&mut *bytes.lock().unwrap());
-        let errors = String::from_utf8_lossy(&take(&self.stderr)).into_owned();
-        ProcessOutput { label, code: status.code(), stdout: take(&self.stdout), stderr: errors, elapsed }
+        let stderr_text = String::from_utf8_lossy(&take(&self.stderr)).into_owned();
+        ProcessOutput { label, code: status.code(), stdout: take(&self.stdout), stderr: stderr_text, elapsed }
     }
 }
 
@@ -348,11 +352,11 @@ impl Drop for Process {
     }
 }
 
-fn read_all(mut from: impl Read + Send + 'static, into: Arc<Mutex<Vec<u8>>>) -> JoinHandle<()> {
+fn read_all(mut source: impl Read + Send + 'static, sink: Arc<Mutex<Vec<u8>>>) -> JoinHandle<()> {
     std::thread::spawn(move || {
         let mut buffer = vec![0; 1 << 16];
-        while let Ok(count @ 1..) = from.read(&mut buffer) {
-            into.lock().unwrap().extend_from_slice(&buffer[..count]);
+        while let Ok(count @ 1..) = source.read(&mut buffer) {
+            sink.lock().unwrap().extend_from_slice(&buffer[..count]);
         }
     })
 }

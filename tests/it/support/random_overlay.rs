@@ -12,7 +12,7 @@ use fastrand::Rng;
 use futures::future::BoxFuture;
 use futures::stream::BoxStream;
 use futures::{FutureExt, StreamExt};
-use overlay_cluster::routing::assignment::{FailedPaths, NodeView, Order, Snapshot, assign};
+use overlay_cluster::routing::assignment::{FailedPaths, NodeView, ScanOrder, Snapshot, assign};
 use overlay_cluster::routing::forwarding::{self, Forwarding};
 use overlay_cluster::routing::{DatasetId, Graph, Load};
 use overlay_core::api::query_id::QueryId;
@@ -20,7 +20,7 @@ use overlay_core::moment::Moment;
 use overlay_core::stats::PartitionStats;
 use overlay_core::{Date, Link, NodeId, PartitionId, Role};
 use overlay_engine::exchange::coverage::CoverageSink;
-use overlay_engine::exchange::leaf_reader::{LeafSpec, Overview, PinnedPartition, PinnedTable, QueryContext};
+use overlay_engine::exchange::leaf_reader::{ClusterStateSource, LeafSpec, PinnedPartition, PinnedTable, QueryContext};
 use overlay_engine::exchange::scan_relay::{RemoteError, RemoteScan, ScanRelay};
 use overlay_engine::message::{NodeInstance, PartialStage, ScanMessage, ScanPath, ScanRequest, ZoneScan};
 use overlay_engine::planning::session::Engine;
@@ -32,7 +32,7 @@ use overlay_engine::storage::zone_index::ZoneIndex;
 use overlay_scheduler::cancellation::CancelToken;
 use overlay_scheduler::executor::InlinePool;
 
-use crate::support::scan_faults::{Cut, Fault, cut_off, inject_fault, unavailable};
+use crate::support::scan_faults::{Fault, LinkCut, fail_when_cut, inject_fault, unavailable};
 
 /// How faults are injected.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -48,9 +48,10 @@ pub enum FaultMode {
 pub const HOUR: Duration = Duration::from_secs(3600);
 
 /// A simulated cluster generated from a seed.
-pub struct World {
+pub struct SimulatedCluster {
+    /// The node that runs the query and reads the scans.
     pub reader: NodeId,
-    pub hops: BTreeMap<NodeId, Arc<ScanRelay>>,
+    pub relays: BTreeMap<NodeId, Arc<ScanRelay>>,
     pub snapshot: Snapshot,
     /// The row ids of every partition.
     pub rows: BTreeMap<PartitionId, Vec<i64>>,
@@ -58,17 +59,17 @@ pub struct World {
     pub false_claims: BTreeSet<(NodeId, PartitionId)>,
     pub traffic: Arc<TrafficLog>,
     pub forwarding: Arc<dyn Forwarding>,
-    cut: Arc<OnceLock<(Link, Arc<Cut>)>>,
+    cut: Arc<OnceLock<(Link, Arc<LinkCut>)>>,
     asynchronous: bool,
-    counted: bool,
+    has_row_counts: bool,
 }
 
 /// A record of the traffic on all links.
 #[derive(Default)]
 pub struct TrafficLog {
     /// The orders sent by the reading node.
-    pub orders: Mutex<Vec<Order>>,
-    pub broken: Mutex<BTreeSet<Link>>,
+    pub orders: Mutex<Vec<ScanOrder>>,
+    pub broken_links: Mutex<BTreeSet<Link>>,
     /// The number of blocks that the reading node received; `calls` counts its calls to neighbors.
     pub blocks: AtomicUsize,
     pub calls: AtomicUsize,
@@ -85,21 +86,21 @@ impl TrafficLog {
 }
 
 /// One node's simulated connections to its neighbors.
-struct Wire {
-    me: NodeId,
-    hops: Weak<OnceLock<BTreeMap<NodeId, Arc<ScanRelay>>>>,
-    dead: BTreeSet<NodeId>,
+struct SimulatedLinks {
+    node_id: NodeId,
+    relays: Weak<OnceLock<BTreeMap<NodeId, Arc<ScanRelay>>>>,
+    dead_nodes: BTreeSet<NodeId>,
     is_reader: bool,
     fault_mode: FaultMode,
     /// The link to cut, set once the links in use are known.
-    cut: Arc<OnceLock<(Link, Arc<Cut>)>>,
+    cut: Arc<OnceLock<(Link, Arc<LinkCut>)>>,
     /// The percentage of calls that fail.
     fault_rate: u8,
     rng: Mutex<Rng>,
     traffic: Arc<TrafficLog>,
 }
 
-impl RemoteScan for Wire {
+impl RemoteScan for SimulatedLinks {
     fn scan(
         &self,
         next: &NodeId,
@@ -109,15 +110,16 @@ impl RemoteScan for Wire {
             self.traffic.orders.lock().unwrap().extend(request.orders.iter().cloned());
         }
         let mut rng = self.rng.lock().unwrap().fork();
-        let random_fault = match (self.dead.contains(next), rng.u8(0..100) < self.fault_rate) {
-            (true, _) => Fault::Refuse,
-            (false, true) => Fault::draw(&mut rng),
+        let random_fault = match (self.dead_nodes.contains(next), rng.u8(0..100) < self.fault_rate) {
+            (true, _) => Fault::RefuseConnection,
+            (false, true) => Fault::random(&mut rng),
             (false, false) => Fault::None,
         };
-        let cut = self.cut.get().filter(|(link, _)| *link == Link::between(&self.me, next)).map(|(_, cut)| cut.clone());
+        let cut =
+            self.cut.get().filter(|(link, _)| *link == Link::between(&self.node_id, next)).map(|(_, cut)| cut.clone());
         let fault = match self.fault_mode {
             FaultMode::Always(fault) => fault,
-            FaultMode::OneCut if cut.as_ref().is_some_and(|cut| cut.is_down()) => Fault::Refuse,
+            FaultMode::OneCut if cut.as_ref().is_some_and(|cut| cut.is_down()) => Fault::RefuseConnection,
             _ => random_fault,
         };
         if (self.fault_rate > 0 || self.fault_mode == FaultMode::OneCut) && rng.bool() {
@@ -126,25 +128,32 @@ impl RemoteScan for Wire {
         }
         self.traffic.faults.lock().unwrap().insert(fault.name());
         if fault.breaks_the_link() {
-            self.traffic.broken.lock().unwrap().insert(Link::between(&self.me, next));
+            self.traffic.broken_links.lock().unwrap().insert(Link::between(&self.node_id, next));
         }
-        let seen = self.is_reader.then(|| Arc::clone(&self.traffic));
-        let relay =
-            self.hops.upgrade().and_then(|hops| hops.get()?.get(next).cloned()).expect("the world is still alive");
+        let traffic_log = self.is_reader.then(|| Arc::clone(&self.traffic));
+        let relay = self
+            .relays
+            .upgrade()
+            .and_then(|hops| hops.get()?.get(next).cloned())
+            .expect("the shared relays are still alive");
         async move {
             match fault {
-                Fault::Refuse => Err(unavailable("refused")),
+                Fault::RefuseConnection => Err(unavailable("refused")),
                 fault => {
-                    let schema =
-                        Arc::new(relay.schema.project(&request.scan.projection).expect("columns of the table"));
+                    let schema = Arc::new(
+                        relay
+                            .schema
+                            .project(&request.scan.projection)
+                            .expect("the projection refers to columns of the table"),
+                    );
                     let mut messages = relay.run(request, CancelToken::default(), Output::ForPeer);
-                    if let Some(seen) = seen {
-                        seen.calls.fetch_add(1, Ordering::Relaxed);
-                        messages = messages.inspect(move |message| seen.count(message)).boxed();
+                    if let Some(traffic_log) = traffic_log {
+                        traffic_log.calls.fetch_add(1, Ordering::Relaxed);
+                        messages = messages.inspect(move |message| traffic_log.count(message)).boxed();
                     }
                     let messages = inject_fault(messages, fault, schema, rng);
                     Ok(match cut {
-                        Some(cut) => cut_off(messages, cut),
+                        Some(cut) => fail_when_cut(messages, cut),
                         None => messages,
                     })
                 }
@@ -155,26 +164,26 @@ impl RemoteScan for Wire {
 }
 
 /// The scan relay of each node. Set after all are built, because they refer to each other.
-pub type Hops = Arc<OnceLock<BTreeMap<NodeId, Arc<ScanRelay>>>>;
+pub type SharedRelays = Arc<OnceLock<BTreeMap<NodeId, Arc<ScanRelay>>>>;
 
-/// Generates the world for a seed. The caller must keep the returned `Hops` alive, because links hold weak references
-/// to it.
-pub fn generate_world(seed: u64, engine: &Engine, fault_mode: FaultMode) -> (World, Hops) {
+/// Generates the cluster for a seed. The caller must keep the returned `SharedRelays` alive, because links hold weak
+/// references to it.
+pub fn generate_cluster(seed: u64, engine: &Engine, fault_mode: FaultMode) -> (SimulatedCluster, SharedRelays) {
     let mut rng = Rng::with_seed(seed);
     let ids: Vec<NodeId> = (0..rng.usize(4..=9)).map(|n| NodeId::from(format!("n{n}").as_str())).collect();
-    let graph = connected(&mut rng, &ids, fault_mode == FaultMode::OneCut);
-    let fault_rate = *rng.choice(&[0u8, 10, 25, 60]).expect("not empty");
+    let graph = connected_graph(&mut rng, &ids, fault_mode == FaultMode::OneCut);
+    let fault_rate = *rng.choice(&[0u8, 10, 25, 60]).expect("the list of rates is not empty");
     let fault_rate = if fault_mode == FaultMode::OneCut { 0 } else { fault_rate };
-    let cut: Arc<OnceLock<(Link, Arc<Cut>)>> = Arc::default();
+    let cut: Arc<OnceLock<(Link, Arc<LinkCut>)>> = Arc::default();
     let dead: BTreeSet<NodeId> = ids[1..].iter().filter(|_| fault_rate > 0 && rng.u8(0..100) < 8).cloned().collect();
-    let shared: Hops = Arc::default();
+    let shared_relays: SharedRelays = Arc::default();
     let traffic = Arc::new(TrafficLog::default());
     let schema: SchemaRef = Arc::new(Schema::new(vec![Field::new("row", DataType::Int64, false)]));
     let relay = |id: &NodeId, rng: &mut Rng| {
-        let wire = Wire {
-            me: id.clone(),
-            hops: Arc::downgrade(&shared),
-            dead: dead.clone(),
+        let links = SimulatedLinks {
+            node_id: id.clone(),
+            relays: Arc::downgrade(&shared_relays),
+            dead_nodes: dead.clone(),
             is_reader: *id == ids[0],
             fault_mode,
             cut: Arc::clone(&cut),
@@ -183,9 +192,9 @@ pub fn generate_world(seed: u64, engine: &Engine, fault_mode: FaultMode) -> (Wor
             traffic: Arc::clone(&traffic),
         };
         Arc::new(ScanRelay {
-            me: id.clone(),
+            node_id: id.clone(),
             store: Arc::new(Store::default()),
-            remote: Arc::new(wire),
+            remote: Arc::new(links),
             pool: Arc::new(InlinePool),
             clock: Arc::new(|| Moment::START),
             work_clock: Arc::new(|| Moment::START),
@@ -194,11 +203,14 @@ pub fn generate_world(seed: u64, engine: &Engine, fault_mode: FaultMode) -> (Wor
             cache: None,
         })
     };
-    let hops: BTreeMap<NodeId, Arc<ScanRelay>> = ids.iter().map(|id| (id.clone(), relay(id, &mut rng))).collect();
-    let mut holds: BTreeMap<NodeId, HashSet<PartitionId>> = BTreeMap::new();
+    let relays: BTreeMap<NodeId, Arc<ScanRelay>> = ids.iter().map(|id| (id.clone(), relay(id, &mut rng))).collect();
+    let mut partitions_by_node: BTreeMap<NodeId, HashSet<PartitionId>> = BTreeMap::new();
     let (mut rows, mut false_claims) = (BTreeMap::new(), BTreeSet::new());
     for number in 0..rng.usize(1..8) {
-        let id = PartitionId { date: Date::new(2020, 8, 1 + number as u8).expect("a date"), digest: number as u128 };
+        let id = PartitionId {
+            date: Date::new(2020, 8, 1 + number as u8).expect("the date is valid"),
+            digest: number as u128,
+        };
         let first = number as i64 * 1000;
         let partition_rows: Vec<i64> = (first..first + rng.i64(0..200)).collect();
         let zone_rows = rng.usize(1..60);
@@ -206,11 +218,11 @@ pub fn generate_world(seed: u64, engine: &Engine, fault_mode: FaultMode) -> (Wor
         rng.shuffle(&mut replica_nodes);
         let replicas = if fault_mode == FaultMode::OneCut { 2 } else { rng.usize(1..=3) };
         for replica_node in replica_nodes.into_iter().take(replicas) {
-            holds.entry(replica_node.clone()).or_default().insert(id);
+            partitions_by_node.entry(replica_node.clone()).or_default().insert(id);
             if fault_rate > 0 && rng.u8(0..100) < 5 {
                 false_claims.insert((replica_node, id));
             } else {
-                hops[&replica_node].store.insert(build_partition(id, &partition_rows, zone_rows, &schema));
+                relays[&replica_node].store.insert(build_partition(id, &partition_rows, zone_rows, &schema));
             }
         }
         rows.insert(id, partition_rows);
@@ -218,17 +230,17 @@ pub fn generate_world(seed: u64, engine: &Engine, fault_mode: FaultMode) -> (Wor
     let view = |id: &NodeId| NodeView {
         team: None,
         role: Role::Worker,
-        holds: Arc::new(holds.get(id).cloned().unwrap_or_default()),
+        loaded_partitions: Arc::new(partitions_by_node.get(id).cloned().unwrap_or_default()),
         load: Load::default(),
-        alive: true,
+        is_alive: true,
     };
     let snapshot =
         Snapshot { reader: ids[0].clone(), graph, nodes: ids.iter().map(|id| (id.clone(), view(id))).collect() };
-    let strategy = rng.choice(forwarding::STRATEGIES).expect("not empty");
-    shared.set(hops.clone()).unwrap_or_else(|_| panic!("set once"));
-    let world = World {
+    let strategy = rng.choice(forwarding::STRATEGIES).expect("at least one strategy is registered");
+    shared_relays.set(relays.clone()).unwrap_or_else(|_| panic!("the relays are set only once"));
+    let cluster = SimulatedCluster {
         reader: ids[0].clone(),
-        hops,
+        relays,
         snapshot,
         rows,
         false_claims,
@@ -236,16 +248,16 @@ pub fn generate_world(seed: u64, engine: &Engine, fault_mode: FaultMode) -> (Wor
         forwarding: Arc::from((strategy.make)()),
         cut,
         asynchronous: rng.bool(),
-        counted: rng.u8(0..4) > 0,
+        has_row_counts: rng.u8(0..4) > 0,
     };
     if fault_mode == FaultMode::OneCut {
-        world.choose_cut(&mut rng);
+        cluster.choose_cut(&mut rng);
     }
-    (world, shared)
+    (cluster, shared_relays)
 }
 
 /// Builds a random tree and adds random links. With `with_cycle`, the graph has at least one cycle.
-fn connected(rng: &mut Rng, ids: &[NodeId], with_cycle: bool) -> Graph {
+fn connected_graph(rng: &mut Rng, ids: &[NodeId], with_cycle: bool) -> Graph {
     let mut graph = Graph::default();
     for (n, id) in ids.iter().enumerate().skip(1) {
         graph.insert(Link::between(id, &ids[rng.usize(..n)]));
@@ -259,15 +271,16 @@ fn connected(rng: &mut Rng, ids: &[NodeId], with_cycle: bool) -> Graph {
     graph
 }
 
-fn stays_connected(graph: &Graph, without: &Link) -> bool {
-    let (node, _) = without.ends();
-    let remaining = graph.without(&BTreeSet::from([without.clone()]));
+fn stays_connected(graph: &Graph, removed_link: &Link) -> bool {
+    let (node, _) = removed_link.ends();
+    let remaining = graph.without_links(&BTreeSet::from([removed_link.clone()]));
     remaining.reachable(node).len() == graph.reachable(node).len()
 }
 
 fn build_partition(id: PartitionId, rows: &[i64], zone_rows: usize, schema: &SchemaRef) -> MemoryPartition {
     let batch = |rows: &[i64]| {
-        RecordBatch::try_new(Arc::clone(schema), vec![Arc::new(Int64Array::from(rows.to_vec()))]).expect("one column")
+        RecordBatch::try_new(Arc::clone(schema), vec![Arc::new(Int64Array::from(rows.to_vec()))])
+            .expect("the column matches the schema")
     };
     let mut batches: Vec<RecordBatch> = rows.chunks(zone_rows).map(batch).collect();
     if batches.is_empty() {
@@ -278,7 +291,7 @@ fn build_partition(id: PartitionId, rows: &[i64], zone_rows: usize, schema: &Sch
     let index = ZoneIndex::build(&zones);
     MemoryPartition {
         id,
-        map: ZoneMap::from_index(&zones, &index),
+        zone_map: ZoneMap::from_index(&zones, &index),
         index,
         zones,
         stats: PartitionStats::from_row_count(rows.len() as u64),
@@ -290,7 +303,7 @@ fn build_partition(id: PartitionId, rows: &[i64], zone_rows: usize, schema: &Sch
 /// A cluster view that never changes.
 pub struct FixedOverview(pub Snapshot);
 
-impl Overview for FixedOverview {
+impl ClusterStateSource for FixedOverview {
     fn snapshot(&self) -> Snapshot {
         self.0.clone()
     }
@@ -300,26 +313,26 @@ impl Overview for FixedOverview {
     }
 }
 
-impl World {
+impl SimulatedCluster {
     pub fn context(&self, allow_partial: bool) -> Arc<QueryContext> {
-        let sink = Arc::new(CoverageSink::default());
-        sink.register_leaf(0, DatasetId::default(), false, &[]);
+        let coverage = Arc::new(CoverageSink::default());
+        coverage.register_leaf(0, DatasetId::default(), false, &[]);
         Arc::new(QueryContext {
             query: QueryId(1),
             team: None,
             client: 1,
             weight: 1,
             leader: NodeInstance { id: self.reader.clone(), incarnation: 1 },
-            relay: Arc::clone(&self.hops[&self.reader]),
-            overview: Arc::new(FixedOverview(self.snapshot.clone())),
-            tables: vec![PinnedTable::new("observations", self.pinned(), [])].into(),
+            relay: Arc::clone(&self.relays[&self.reader]),
+            cluster: Arc::new(FixedOverview(self.snapshot.clone())),
+            tables: vec![PinnedTable::new("observations", self.pinned_partitions(), [])].into(),
             forwarding: Arc::clone(&self.forwarding),
             asynchronous: self.asynchronous,
-            turn: 1,
+            rotation: 1,
             allow_partial,
-            stop: CancelToken::default(),
+            cancel_token: CancelToken::default(),
             deadline: Moment::after(HOUR),
-            sink,
+            coverage,
             scan_path: ScanPath::Any,
             meter: Arc::default(),
         })
@@ -327,19 +340,20 @@ impl World {
 
     /// Chooses the link to cut, preferring one that the first attempt uses.
     fn choose_cut(&self, rng: &mut Rng) {
-        let all: Vec<PartitionId> = self.rows.keys().copied().collect();
-        let first = assign(&self.snapshot, &all, &*self.forwarding, self.asynchronous, 1, &FailedPaths::default());
-        let crossed: BTreeSet<Link> = first
+        let partitions: Vec<PartitionId> = self.rows.keys().copied().collect();
+        let first_assignment =
+            assign(&self.snapshot, &partitions, &*self.forwarding, self.asynchronous, 1, &FailedPaths::default());
+        let used_links: BTreeSet<Link> = first_assignment
             .orders
             .iter()
             .flat_map(|order| order.path.nodes().windows(2).map(|pair| Link::between(&pair[0], &pair[1])))
             .collect();
         let graph = &self.snapshot.graph;
         let redundant: Vec<Link> = graph.links().filter(|link| stays_connected(graph, link)).collect();
-        let preferred: Vec<&Link> = redundant.iter().filter(|link| crossed.contains(link)).collect();
+        let preferred: Vec<&Link> = redundant.iter().filter(|link| used_links.contains(link)).collect();
         let link = rng.choice(&preferred).copied().or(rng.choice(&redundant)).expect("there is a cycle");
-        let cut = Cut { remaining: AtomicIsize::new(rng.isize(0..12)) };
-        self.cut.set((link.clone(), Arc::new(cut))).unwrap_or_else(|_| panic!("set once"));
+        let cut = LinkCut { remaining: AtomicIsize::new(rng.isize(0..12)) };
+        self.cut.set((link.clone(), Arc::new(cut))).unwrap_or_else(|_| panic!("the cut is chosen only once"));
     }
 
     /// Returns whether the link was cut while a message was crossing it.
@@ -347,17 +361,17 @@ impl World {
         self.cut.get().is_some_and(|(_, cut)| cut.remaining.load(Ordering::Relaxed) < 0)
     }
 
-    fn pinned(&self) -> Vec<PinnedPartition> {
-        let stats = |rows: &Vec<i64>| self.counted.then(|| PartitionStats::from_row_count(rows.len() as u64));
+    fn pinned_partitions(&self) -> Vec<PinnedPartition> {
+        let stats = |rows: &Vec<i64>| self.has_row_counts.then(|| PartitionStats::from_row_count(rows.len() as u64));
         self.rows.iter().map(|(id, rows)| PinnedPartition { id: *id, stats: stats(rows) }).collect()
     }
 
     pub fn leaf(&self, limit: Option<u64>) -> LeafSpec {
-        let schema = Arc::clone(&self.hops[&self.reader].schema);
+        let schema = Arc::clone(&self.relays[&self.reader].schema);
         LeafSpec {
             scan: Arc::new(ZoneScan { projection: vec![0], ..ZoneScan::default() }),
             dataset: DatasetId::default(),
-            partitions: self.pinned(),
+            partitions: self.pinned_partitions(),
             schema,
             limit,
         }
@@ -371,14 +385,14 @@ impl World {
 
     /// Asserts that every permitted path to the partition was tried. This cannot be checked with a limit: a hop may
     /// drop an order because the limit is used up, and the order may then be sent again.
-    pub fn check_exhausted(&self, id: &PartitionId, limit: Option<u64>) {
+    pub fn assert_all_paths_tried(&self, id: &PartitionId, limit: Option<u64>) {
         let orders = self.traffic.orders.lock().unwrap();
-        let broken = self.traffic.broken.lock().unwrap();
-        let usable = self.snapshot.graph.without(&broken);
-        for (replica_node, _) in self.snapshot.nodes.iter().filter(|(_, view)| view.holds.contains(id)) {
+        let broken = self.traffic.broken_links.lock().unwrap();
+        let usable = self.snapshot.graph.without_links(&broken);
+        for (replica_node, _) in self.snapshot.nodes.iter().filter(|(_, view)| view.loaded_partitions.contains(id)) {
             let is_false_claim = self.false_claims.contains(&(replica_node.clone(), *id));
             assert!(is_false_claim || *replica_node != self.reader, "the reading node stores {id} but did not scan it");
-            let tried: Vec<&Order> = orders
+            let tried: Vec<&ScanOrder> = orders
                 .iter()
                 .filter(|order| order.path.destination() == replica_node && order.partitions.contains(id))
                 .collect();
@@ -397,15 +411,15 @@ impl World {
     }
 }
 
-fn simple_paths(graph: &Graph, path: &mut Vec<NodeId>, to: &NodeId, found: &mut Vec<Vec<NodeId>>) {
-    let last = path.last().expect("never empty").clone();
+fn simple_paths(graph: &Graph, path: &mut Vec<NodeId>, to: &NodeId, paths: &mut Vec<Vec<NodeId>>) {
+    let last = path.last().expect("the path is never empty").clone();
     if last == *to {
-        return found.push(path.clone());
+        return paths.push(path.clone());
     }
     for next in graph.neighbors(&last) {
-        if !path.contains(next) && found.len() < 4 {
+        if !path.contains(next) && paths.len() < 4 {
             path.push(next.clone());
-            simple_paths(graph, path, to, found);
+            simple_paths(graph, path, to, paths);
             path.pop();
         }
     }

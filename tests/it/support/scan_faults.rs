@@ -20,7 +20,7 @@ use overlay_engine::message::{ScanMessage, ZonePayload, ZoneResult};
 pub enum Fault {
     None,
     /// The call fails before the stream starts.
-    Refuse,
+    RefuseConnection,
     /// The stream fails after this many messages.
     CutAfter(usize),
     /// The stream ends early, without an error, after this many messages.
@@ -34,38 +34,38 @@ pub enum Fault {
     /// One byte of every message is corrupted.
     CorruptAll,
     /// This message is dropped.
-    Lose(usize),
+    DropMessage(usize),
 }
 
 impl Fault {
-    pub fn draw(rng: &mut Rng) -> Fault {
-        let at = rng.usize(0..8);
+    pub fn random(rng: &mut Rng) -> Fault {
+        let index = rng.usize(0..8);
         match rng.u8(0..9) {
-            0 => Fault::Refuse,
-            1..=3 => Fault::CutAfter(at),
-            4 => Fault::EndAfter(at),
-            5 => Fault::Duplicate(at),
-            6 => Fault::Delay(at, rng.usize(1..4)),
-            7 => Fault::Corrupt(at),
-            _ => Fault::Lose(at),
+            0 => Fault::RefuseConnection,
+            1..=3 => Fault::CutAfter(index),
+            4 => Fault::EndAfter(index),
+            5 => Fault::Duplicate(index),
+            6 => Fault::Delay(index, rng.usize(1..4)),
+            7 => Fault::Corrupt(index),
+            _ => Fault::DropMessage(index),
         }
     }
 
     pub fn name(self) -> &'static str {
         match self {
             Fault::None => "none",
-            Fault::Refuse => "refuse",
+            Fault::RefuseConnection => "refuse",
             Fault::CutAfter(_) => "cut",
             Fault::EndAfter(_) => "end",
             Fault::Duplicate(_) => "duplicate",
             Fault::Delay(..) => "delay",
             Fault::Corrupt(_) | Fault::CorruptAll => "damage",
-            Fault::Lose(_) => "lose",
+            Fault::DropMessage(_) => "lose",
         }
     }
 
     pub fn breaks_the_link(self) -> bool {
-        matches!(self, Fault::Refuse | Fault::CutAfter(_))
+        matches!(self, Fault::RefuseConnection | Fault::CutAfter(_))
     }
 }
 
@@ -95,34 +95,35 @@ pub fn inject_fault(
 }
 
 /// A link that is cut after a number of messages, counted over all streams in both directions.
-pub struct Cut {
+pub struct LinkCut {
+    /// The number of messages that may still pass; negative once the link is cut.
     pub remaining: AtomicIsize,
 }
 
-impl Cut {
+impl LinkCut {
     pub fn is_down(&self) -> bool {
         self.remaining.load(Ordering::Relaxed) < 0
     }
 
     /// Counts one message. Returns false if the link is cut.
-    fn pass(&self) -> bool {
+    fn try_pass(&self) -> bool {
         self.remaining.fetch_sub(1, Ordering::Relaxed) > 0
     }
 }
 
 /// Passes messages through until the link is cut, then fails the stream.
-pub fn cut_off(
+pub fn fail_when_cut(
     messages: BoxStream<'static, Result<ScanMessage, RemoteError>>,
-    cut: Arc<Cut>,
+    cut: Arc<LinkCut>,
 ) -> BoxStream<'static, Result<ScanMessage, RemoteError>> {
     messages
-        .scan(false, move |is_over, message| {
-            let next = match (*is_over, cut.pass()) {
+        .scan(false, move |has_failed, message| {
+            let next = match (*has_failed, cut.try_pass()) {
                 (true, _) => None,
                 (false, true) => Some(message),
                 (false, false) => Some(Err(unavailable("the link was cut"))),
             };
-            *is_over = matches!(next, Some(Err(_)));
+            *has_failed = matches!(next, Some(Err(_)));
             std::future::ready(next)
         })
         .boxed()
@@ -141,27 +142,27 @@ impl FaultState {
         let Some(mut message) = message else {
             return Some(self.delayed.take().into_iter().map(|(_, message)| Ok(message)).collect());
         };
-        let at = self.count;
+        let index = self.count;
         self.count += 1;
         let mut out = VecDeque::new();
         match self.fault {
-            Fault::CutAfter(end) if at > end => return None,
-            Fault::CutAfter(end) if at == end => return Some([Err(unavailable("the link was cut"))].into()),
-            Fault::EndAfter(end) if at >= end => return None,
-            Fault::Lose(lost) if at == lost => return Some(out),
-            Fault::Delay(late, by) if at == late => {
-                self.delayed = Some((by, message));
+            Fault::CutAfter(end) if index > end => return None,
+            Fault::CutAfter(end) if index == end => return Some([Err(unavailable("the link was cut"))].into()),
+            Fault::EndAfter(end) if index >= end => return None,
+            Fault::DropMessage(target) if index == target => return Some(out),
+            Fault::Delay(target, delay) if index == target => {
+                self.delayed = Some((delay, message));
                 return Some(out);
             }
-            Fault::Duplicate(twice) if at == twice => out.push_back(Ok(message.clone())),
-            Fault::Corrupt(corrupted) if at == corrupted => corrupt(&mut message),
+            Fault::Duplicate(target) if index == target => out.push_back(Ok(message.clone())),
+            Fault::Corrupt(target) if index == target => corrupt(&mut message),
             Fault::CorruptAll => corrupt(&mut message),
             _ => {}
         }
         out.push_back(Ok(message));
         match self.delayed.take() {
             Some((1, message)) => out.push_back(Ok(message)),
-            Some((by, message)) => self.delayed = Some((by - 1, message)),
+            Some((delay, message)) => self.delayed = Some((delay - 1, message)),
             None => {}
         }
         Some(out)
@@ -181,7 +182,7 @@ fn corrupt(message: &mut ScanMessage) {
 }
 
 /// Decodes the rows of a zone result without verifying the checksum.
-pub fn decoded(zone_result: &ZoneResult, schema: &SchemaRef) -> Option<RecordBatch> {
+pub fn decode_rows(zone_result: &ZoneResult, schema: &SchemaRef) -> Option<RecordBatch> {
     match &zone_result.payload {
         ZonePayload::None => None,
         ZonePayload::Batch(batch) => Some(batch.clone()),
@@ -194,7 +195,7 @@ pub fn decoded(zone_result: &ZoneResult, schema: &SchemaRef) -> Option<RecordBat
 fn split_randomly(message: ScanMessage, schema: &SchemaRef, rng: &mut Rng) -> Vec<ScanMessage> {
     let ScanMessage::Zones(zone_results) = &message else { return vec![message] };
     let Some(batch) =
-        zone_results.first().filter(|first| is_intact(first, zone_results.len())).and_then(|a| decoded(a, schema))
+        zone_results.first().filter(|first| is_intact(first, zone_results.len())).and_then(|a| decode_rows(a, schema))
     else {
         return vec![message];
     };
@@ -202,24 +203,25 @@ fn split_randomly(message: ScanMessage, schema: &SchemaRef, rng: &mut Rng) -> Ve
         return vec![message];
     }
     let mut messages = Vec::new();
-    let mut at = 0;
+    let mut offset = 0;
     for zone_result in zone_results {
         let rows = zone_result.rows as usize;
-        let cut = if rows > 1 && rng.bool() { rng.usize(1..rows) } else { rows };
-        for (part, from, until) in [(0, at, at + cut), (1, at + cut, at + rows)] {
+        let split_at = if rows > 1 && rng.bool() { rng.usize(1..rows) } else { rows };
+        for (part, from, until) in [(0, offset, offset + split_at), (1, offset + split_at, offset + rows)] {
             if part == 0 || from < until {
-                let payload = if from < until { packed(&batch.slice(from, until - from)) } else { ZonePayload::None };
-                let (last, rows) = (until == at + rows, (until - from) as u64);
+                let payload =
+                    if from < until { pack_rows(&batch.slice(from, until - from)) } else { ZonePayload::None };
+                let (is_last_part, rows) = (until == offset + rows, (until - from) as u64);
                 messages.push(ScanMessage::Zones(vec![ZoneResult {
                     part,
-                    last,
+                    is_last_part,
                     rows,
                     payload,
                     ..zone_result.clone()
                 }]));
             }
         }
-        at += rows;
+        offset += rows;
     }
     messages
 }
@@ -228,10 +230,10 @@ fn split_randomly(message: ScanMessage, schema: &SchemaRef, rng: &mut Rng) -> Ve
 /// earlier hop must not get a new checksum.
 fn is_intact(zone_result: &ZoneResult, zones: usize) -> bool {
     let ZonePayload::Packed { bytes, xxh3, result_count } = &zone_result.payload else { return false };
-    *xxh3 == checksum(bytes) && *result_count as usize == zones && zone_result.part == 0 && zone_result.last
+    *xxh3 == checksum(bytes) && *result_count as usize == zones && zone_result.part == 0 && zone_result.is_last_part
 }
 
-fn packed(rows: &RecordBatch) -> ZonePayload {
-    let bytes = RowBlock::from_batch(rows).expect("it was packed before").bytes().clone();
+fn pack_rows(rows: &RecordBatch) -> ZonePayload {
+    let bytes = RowBlock::from_batch(rows).expect("rows that were decoded can be encoded again").bytes().clone();
     ZonePayload::Packed { xxh3: checksum(&bytes), bytes, result_count: 1 }
 }

@@ -19,7 +19,7 @@ use serde_json::json;
 use crate::membership::succession::{client, wait_until_led_by};
 use crate::queries::datasets::range_on_table;
 use crate::support::client::{collect_result, sql};
-use crate::support::cluster::{Cluster, Setup, ZONES, ingest, wait_until};
+use crate::support::cluster::{Cluster, Setup, TEST_LAYOUT, ingest, wait_until};
 use crate::support::oracle::{Oracle, OracleQuery};
 use crate::support::rows::assert_same;
 
@@ -33,9 +33,10 @@ struct GeneratedDataset {
 
 fn generate_dataset(dir: &Path, name: &str, from: &str, days: u32, seed: u64) -> GeneratedDataset {
     let root = dir.join(name);
-    let from = from.parse().expect("a date");
-    generate(&root, &GenerateOptions { days, sites: 6, seed, from, ..GenerateOptions::default() }).expect("generated");
-    ingest(&root, ZONES);
+    let from = from.parse().expect("the date is valid");
+    generate(&root, &GenerateOptions { days, sites: 6, seed, from, ..GenerateOptions::default() })
+        .expect("the dataset can be generated");
+    ingest(&root, TEST_LAYOUT);
     let oracle = Oracle::read(&root);
     GeneratedDataset { root, oracle }
 }
@@ -48,7 +49,7 @@ fn addition(name: &str, tags: &[&str]) -> DatasetAddition {
         tags,
         team: None,
         replace: false,
-        change: new_change_id().expect("an id"),
+        change: new_change_id().expect("a change id can be generated"),
     }
 }
 
@@ -57,10 +58,10 @@ async fn add(
     dataset: &GeneratedDataset,
     addition: DatasetAddition,
 ) -> Result<(AddOutcome, UploadCount), Failure> {
-    let cache = Arc::new(Cache::open(dataset.root.join(".overlay")).expect("a cache"));
+    let cache = Arc::new(Cache::open(dataset.root.join(".overlay")).expect("the cache can be opened"));
     let partitions = cache.manifest().partitions.iter().map(|entry| entry.id).collect();
-    let (sent, addition) = (UploadCount::default(), DatasetAddition { partitions, ..addition });
-    client.add_dataset(&cache, addition, &sent).await.map(|outcome| (outcome, sent))
+    let (upload_count, addition) = (UploadCount::default(), DatasetAddition { partitions, ..addition });
+    client.add_dataset(&cache, addition, &upload_count).await.map(|outcome| (outcome, upload_count))
 }
 
 async fn edit(client: &Client, name: &str, edit: DatasetEdit) -> Result<u32, Failure> {
@@ -68,7 +69,7 @@ async fn edit(client: &Client, name: &str, edit: DatasetEdit) -> Result<u32, Fai
 }
 
 async fn list(client: &Client) -> Vec<(String, DatasetEntry)> {
-    client.node().datasets().list().await.expect("a list")
+    client.node().datasets().list().await.expect("the node lists its datasets")
 }
 
 /// Asserts that the table has exactly the oracles' rows, by range query and by SQL.
@@ -90,38 +91,46 @@ async fn adds_changes_and_removes_dataset_in_running_cluster() {
     let cluster_client = client(&cluster, "ABECDF");
     // The added days lie before, within and after the teams' date ranges.
     let first = generate_dataset(cluster.dir(), "first", "20200808", 4, 3);
-    let (outcome, sent) = add(&cluster_client, &first, addition("fire", &["smoke"])).await.expect("added");
+    let (outcome, sent) =
+        add(&cluster_client, &first, addition("fire", &["smoke"])).await.expect("the dataset is added");
     assert_eq!((outcome.summary.days_added, outcome.summary.version, outcome.nodes_notified), (4, 1, 6));
     assert!(outcome.replicas == 2 && sent.partitions.load(Ordering::Relaxed) == 4, "{outcome:?}");
     check_rows(&cluster_client, "fire", &[&first.oracle], "immediately after adding").await;
 
-    let (outcome, sent) = add(&cluster_client, &first, addition("fire", &["smoke"])).await.expect("nothing to do");
+    let (outcome, sent) =
+        add(&cluster_client, &first, addition("fire", &["smoke"])).await.expect("repeating the addition succeeds");
     assert!(outcome.summary.is_unchanged() && sent.bytes.load(Ordering::Relaxed) == 0, "{outcome:?}");
-    let more = generate_dataset(cluster.dir(), "more", "20200920", 8, 4);
-    let (outcome, _) = add(&cluster_client, &more, addition("fire", &[])).await.expect("added");
+    let second = generate_dataset(cluster.dir(), "more", "20200920", 8, 4);
+    let (outcome, _) = add(&cluster_client, &second, addition("fire", &[])).await.expect("the dataset is added");
     assert_eq!((outcome.summary.days, outcome.summary.version), (12, 2));
-    check_rows(&cluster_client, "fire", &[&first.oracle, &more.oracle], "with more days").await;
+    check_rows(&cluster_client, "fire", &[&first.oracle, &second.oracle], "with more days").await;
     check_rows(&cluster_client, "fire@1", &[&first.oracle], "the version before").await;
-    let by_name = async |name| {
+    let rows_of_table = async |name| {
         collect_result(&cluster_client, range_on_table(name, &OracleQuery::default()))
             .await
             .map(|result| result.rows)
             .ok()
     };
-    assert!(by_name("fire@2").await == by_name("fire").await && by_name("fire@3").await.is_none());
-    let both = "SELECT count(*) FROM (SELECT utc FROM fire UNION ALL SELECT utc FROM observations)";
-    let all = first.oracle.rows.len() + more.oracle.rows.len() + cluster.oracle.rows.len();
-    assert_eq!(collect_result(&cluster_client, sql(both)).await.expect("the query succeeds").rows, [all.to_string()]);
+    assert!(rows_of_table("fire@2").await == rows_of_table("fire").await && rows_of_table("fire@3").await.is_none());
+    let union_sql = "SELECT count(*) FROM (SELECT utc FROM fire UNION ALL SELECT utc FROM observations)";
+    let total_rows = first.oracle.rows.len() + second.oracle.rows.len() + cluster.oracle.rows.len();
+    assert_eq!(
+        collect_result(&cluster_client, sql(union_sql)).await.expect("the query succeeds").rows,
+        [total_rows.to_string()]
+    );
     let (outcome, _) =
-        add(&cluster_client, &more, DatasetAddition { replace: true, ..addition("fire", &[]) }).await.unwrap();
+        add(&cluster_client, &second, DatasetAddition { replace: true, ..addition("fire", &[]) }).await.unwrap();
     assert_eq!((outcome.summary.days_removed, outcome.summary.days, outcome.summary.version), (4, 8, 3));
-    check_rows(&cluster_client, "fire", &[&more.oracle], "only the days of the new directory").await;
+    check_rows(&cluster_client, "fire", &[&second.oracle], "only the days of the new directory").await;
 
     let tags = |text: &str| text.split_whitespace().map(str::to_owned).collect::<BTreeSet<String>>();
     edit(&cluster_client, "fire", DatasetEdit::Tag { added: tags("west"), removed: tags("smoke") })
         .await
-        .expect("tagged");
-    assert_eq!(edit(&cluster_client, "fire", DatasetEdit::Rename("smoke".into())).await.expect("renamed"), 6);
+        .expect("the tags are changed");
+    assert_eq!(
+        edit(&cluster_client, "fire", DatasetEdit::Rename("smoke".into())).await.expect("the dataset is renamed"),
+        6
+    );
     // Every node has the full catalog, and has persisted it.
     for id in ["B", "F"] {
         let entries = list(&cluster.client_of(id)).await;
@@ -147,11 +156,14 @@ async fn adds_changes_and_removes_dataset_in_running_cluster() {
     }
     cluster.wait_until_complete().await;
     let cluster_client = client(&cluster, "ABECDF");
-    check_rows(&cluster_client, "smoke", &[&more.oracle], "after a restart").await;
+    check_rows(&cluster_client, "smoke", &[&second.oracle], "after a restart").await;
 
-    edit(&cluster_client, "smoke", DatasetEdit::Remove).await.expect("removed");
-    let gone = collect_result(&cluster_client, sql("SELECT count(*) FROM smoke")).await.err().expect("it is gone");
-    assert!(gone.message.contains("smoke"), "{gone:?}");
+    edit(&cluster_client, "smoke", DatasetEdit::Remove).await.expect("the dataset is removed");
+    let failure = collect_result(&cluster_client, sql("SELECT count(*) FROM smoke"))
+        .await
+        .err()
+        .expect("the dataset was removed");
+    assert!(failure.message.contains("smoke"), "{failure:?}");
     assert!(list(&cluster_client).await.is_empty());
 }
 
@@ -161,7 +173,7 @@ async fn added_dataset_survives_loss_of_leader() {
     let mut cluster = Cluster::start(Setup { replicas: json!(2), ..Setup::default() }).await;
     let cluster_client = client(&cluster, "ABECDF");
     let fire = generate_dataset(cluster.dir(), "fire", "20200818", 6, 5);
-    add(&cluster_client, &fire, addition("fire", &[])).await.expect("added");
+    add(&cluster_client, &fire, addition("fire", &[])).await.expect("the dataset is added");
     cluster.kill("A");
     check_rows(&cluster_client, "fire", &[&fire.oracle], "the Leader is gone").await;
     wait_until_led_by(&cluster, "B", "BCDEF").await;
@@ -186,33 +198,33 @@ async fn result_never_mixes_versions() {
     let second_data = generate_dataset(cluster.dir(), "other", "20200818", 5, 8);
     let counts = [first_data.oracle.rows.len(), second_data.oracle.rows.len()];
     assert_ne!(counts[0], counts[1]);
-    add(&cluster_client, &first_data, addition("fire", &[])).await.expect("added");
-    let (mut seen, mut completed) = (BTreeSet::new(), 0);
+    add(&cluster_client, &first_data, addition("fire", &[])).await.expect("the dataset is added");
+    let (mut counts_seen, mut completed) = (BTreeSet::new(), 0);
     let queries = async {
-        while completed < 300 || seen.len() < 2 {
+        while completed < 300 || counts_seen.len() < 2 {
             let text = if completed % 2 == 0 { "count(utc)" } else { "sum(one) FROM (SELECT 1 AS one, utc" };
             let closing = if completed % 2 == 0 { "" } else { ")" };
             let result = collect_result(&cluster_client, sql(&format!("SELECT {text} FROM fire{closing}")))
                 .await
                 .expect("the query succeeds");
-            let count: usize = result.rows[0].parse().expect("a number");
+            let count: usize = result.rows[0].parse().expect("the count is a number");
             assert!(counts.contains(&count), "{count} rows match no version; expected one of {counts:?}");
-            seen.insert(count);
+            counts_seen.insert(count);
             completed += 1;
         }
     };
-    let changing = async {
+    let writer = async {
         for dataset in [&second_data, &first_data].into_iter().cycle() {
             let (outcome, _) =
                 add(&cluster.client(), dataset, DatasetAddition { replace: true, ..addition("fire", &[]) })
                     .await
-                    .expect("added");
+                    .expect("the dataset is added");
             assert_eq!(outcome.summary.days_replaced, 5);
         }
     };
     tokio::select! {
         () = queries => {}
-        () = changing => unreachable!("the writer never finishes"),
+        () = writer => unreachable!("the writer never finishes"),
     }
 }
 
@@ -222,46 +234,49 @@ async fn resumed_upload_skips_data_already_sent() {
     let cluster = Cluster::start(Setup::default()).await;
     let cluster_client = cluster.client();
     let fire = generate_dataset(cluster.dir(), "fire", "20200818", 10, 9);
-    let cache = Cache::open(fire.root.join(".overlay")).expect("a cache");
+    let cache = Cache::open(fire.root.join(".overlay")).expect("the cache can be opened");
     let entries = &cache.manifest().partitions;
     let datasets = cluster_client.node().datasets().clone();
-    let send = async |day: usize, part: usize| {
-        let copy = PartitionReplica::from_cache(&cache, &entries[day]).expect("a replica");
-        let file = copy.file()[..copy.file().len() / part].to_vec();
-        let (partition, head) = (copy.id(), Some(copy.header().to_bytes()));
-        let fragment = UploadFragment { partition, head, offset: 0, file: file.into(), team: None };
+    let send = async |day: usize, divisor: usize| {
+        let replica = PartitionReplica::from_cache(&cache, &entries[day]).expect("the replica is readable");
+        let file = replica.file()[..replica.file().len() / divisor].to_vec();
+        let (partition, manifest) = (replica.id(), Some(replica.header().to_bytes()));
+        let fragment = UploadFragment { partition, manifest, offset: 0, data: file.into(), team: None };
         datasets.upload(fragment).await
     };
     for day in 0..9 {
         send(day, 1).await.expect("the upload is accepted");
     }
     send(9, 2).await.expect("half of the partition is accepted");
-    let (_, sent) = add(&cluster_client, &fire, addition("fire", &[])).await.expect("added");
-    let (sent, all) = (sent.bytes.load(Ordering::Relaxed), entries.iter().map(|entry| entry.file_bytes).sum::<u64>());
-    println!("of {all} bytes, 95% of which were already uploaded, {sent} were sent");
-    assert!(sent > 0 && sent * 100 <= all * 15, "{sent} of {all}");
+    let (_, sent) = add(&cluster_client, &fire, addition("fire", &[])).await.expect("the dataset is added");
+    let (sent_bytes, total_bytes) =
+        (sent.bytes.load(Ordering::Relaxed), entries.iter().map(|entry| entry.file_bytes).sum::<u64>());
+    println!("of {total_bytes} bytes, 95% of which were already uploaded, {sent_bytes} were sent");
+    assert!(sent_bytes > 0 && sent_bytes * 100 <= total_bytes * 15, "{sent_bytes} of {total_bytes}");
     check_rows(&cluster_client, "fire", &[&fire.oracle], "after the resumed upload").await;
 
     // A malformed upload is rejected, and existing partitions are unaffected.
-    let copy = PartitionReplica::from_cache(&cache, &entries[0]).expect("a replica");
-    let second_data = entries[1].id;
-    let head = Some(copy.header().to_bytes());
-    let wrong = UploadFragment { partition: second_data, head, offset: 0, file: Default::default(), team: None };
+    let replica = PartitionReplica::from_cache(&cache, &entries[0]).expect("the replica is readable");
+    let existing_id = entries[1].id;
+    let manifest = Some(replica.header().to_bytes());
+    let mismatched =
+        UploadFragment { partition: existing_id, manifest, offset: 0, data: Default::default(), team: None };
     assert_eq!(
-        datasets.upload(wrong.clone()).await.err().map(|failure| failure.reason_code()),
+        datasets.upload(mismatched.clone()).await.err().map(|failure| failure.reason_code()),
         None,
         "the partition already exists"
     );
-    let unknown = overlay_core::PartitionId { digest: 7, ..second_data };
+    let unknown_id = overlay_core::PartitionId { digest: 7, ..existing_id };
     let rejected = datasets
-        .upload(UploadFragment { partition: unknown, ..wrong.clone() })
+        .upload(UploadFragment { partition: unknown_id, ..mismatched.clone() })
         .await
         .expect_err("the request is rejected");
     assert_eq!(rejected.reason_code(), "MALFORMED");
-    let rejected = datasets.upload(UploadFragment { head: Some(b"{}".to_vec()), partition: unknown, ..wrong }).await;
+    let rejected =
+        datasets.upload(UploadFragment { manifest: Some(b"{}".to_vec()), partition: unknown_id, ..mismatched }).await;
     assert_eq!(rejected.expect_err("the request is rejected").reason_code(), "MALFORMED");
-    let missing = DatasetAddition { partitions: vec![unknown], ..addition("other", &[]) };
-    assert_eq!(datasets.add(&missing).await.expect_err("it was not sent").reason_code(), "NO_COPY");
+    let missing = DatasetAddition { partitions: vec![unknown_id], ..addition("other", &[]) };
+    assert_eq!(datasets.add(&missing).await.expect_err("the partition was never uploaded").reason_code(), "NO_COPY");
 }
 
 /// Each side has its own Leader and adds partitions to the same dataset. Nothing is lost, and the conflict is not
@@ -280,22 +295,28 @@ async fn conflicting_writes_across_split_are_kept_until_resolved() {
     cluster.kill("B");
     wait_until_led_by(&cluster, "C", "C").await;
     wait_until_led_by(&cluster, "E", "DEF").await;
-    add(&cluster.client_of("C"), &west, addition("fire", &[])).await.expect("C leads itself");
-    add(&cluster.client_of("E"), &east, addition("fire", &[])).await.expect("E leads the others");
+    add(&cluster.client_of("C"), &west, addition("fire", &[]))
+        .await
+        .expect("C accepts the write as Leader of its side");
+    add(&cluster.client_of("E"), &east, addition("fire", &[]))
+        .await
+        .expect("E accepts the write as Leader of its side");
     // Both sides also write one day of another dataset, and disagree about some of its rows.
     let (ours, theirs) = (generate_dataset(cluster.dir(), "ours", "20200812", 1, 14), cluster.dir().join("theirs"));
-    let line = |root: &Path| std::fs::read_to_string(root.join("data/20200812/20200812-01.csv")).expect("a file");
-    let first = line(&ours.root).lines().next().expect("a row").to_owned();
-    let moved = format!("\"1.5\",{}", first.split_once(',').expect("fields").1);
-    let other_site = format!("{},\"840\"", first.rsplit_once(',').expect("fields").0);
-    std::fs::create_dir_all(theirs.join("data/20200812")).expect("a directory");
-    std::fs::write(theirs.join("data/20200812/20200812-01.csv"), format!("{moved}\n{other_site}\n"))
+    let read_csv = |root: &Path| {
+        std::fs::read_to_string(root.join("data/20200812/20200812-01.csv")).expect("the file is readable")
+    };
+    let first_row = read_csv(&ours.root).lines().next().expect("there is at least one row").to_owned();
+    let changed_row = format!("\"1.5\",{}", first_row.split_once(',').expect("the row has several fields").1);
+    let other_site = format!("{},\"840\"", first_row.rsplit_once(',').expect("the row has several fields").0);
+    std::fs::create_dir_all(theirs.join("data/20200812")).expect("the directory can be created");
+    std::fs::write(theirs.join("data/20200812/20200812-01.csv"), format!("{changed_row}\n{other_site}\n"))
         .expect("the write succeeds");
-    ingest(&theirs, ZONES);
+    ingest(&theirs, TEST_LAYOUT);
     let theirs = GeneratedDataset { oracle: Oracle::read(&theirs), root: theirs };
-    add(&cluster.client_of("C"), &ours, addition("smoke", &[])).await.expect("added");
+    add(&cluster.client_of("C"), &ours, addition("smoke", &[])).await.expect("the dataset is added");
     let on_pink = DatasetAddition { team: Some("pink".into()), ..addition("smoke", &[]) };
-    add(&cluster.client_of("E"), &theirs, on_pink).await.expect("added");
+    add(&cluster.client_of("E"), &theirs, on_pink).await.expect("the dataset is added");
     cluster.start_node(&"B".into()).await;
     cluster.start_node(&"A".into()).await;
     wait_until_led_by(&cluster, "A", "ABCDEF").await;
@@ -310,9 +331,9 @@ async fn conflicting_writes_across_split_are_kept_until_resolved() {
     assert_eq!(rejected.reason_code(), "DATASET_CONFLICT");
     check_rows(&cluster_client, "fire@C", &[&west.oracle], "one side").await;
     check_rows(&cluster_client, "fire@E", &[&east.oracle], "the other").await;
-    let hidden =
+    let failure =
         collect_result(&cluster_client, sql("SELECT count(*) FROM fire")).await.err().expect("the name is ambiguous");
-    assert!(hidden.message.contains("fire@"), "{hidden:?}");
+    assert!(failure.message.contains("fire@"), "{failure:?}");
     edit(&cluster_client, "fire", DatasetEdit::Resolve { keep: None, replace: false })
         .await
         .expect("both sides are merged");
@@ -321,9 +342,10 @@ async fn conflicting_writes_across_split_are_kept_until_resolved() {
     let resolve = |keep: Option<&str>| DatasetEdit::Resolve { keep: keep.map(str::to_owned), replace: false };
     let rejected = edit(&cluster_client, "smoke", resolve(None)).await.expect_err("one row differs");
     assert_eq!((rejected.reason_code(), rejected.dates.as_slice()), ("DATASET_CONFLICT", &["20200812".to_owned()][..]));
-    edit(&cluster_client, "smoke", resolve(Some("E"))).await.expect("E decides that row");
-    let merged =
-        collect_result(&cluster_client, sql("SELECT count(*), min(latitude) FROM smoke")).await.expect("a result");
+    edit(&cluster_client, "smoke", resolve(Some("E"))).await.expect("keeping E's side resolves the conflict");
+    let merged = collect_result(&cluster_client, sql("SELECT count(*), min(latitude) FROM smoke"))
+        .await
+        .expect("the query succeeds");
     assert_eq!(merged.rows, [format!("{}|1.5", ours.oracle.rows.len() + 1)]);
 }
 
@@ -333,7 +355,7 @@ async fn write_gets_all_its_replicas_while_a_member_is_down() {
     let mut cluster = Cluster::start(Setup { replicas: json!(2), ..Setup::default() }).await;
     let fire = generate_dataset(cluster.dir(), "fire", "20200901", 8, 15);
     cluster.kill("F");
-    let (outcome, _) = add(&cluster.client(), &fire, addition("fire", &[])).await.expect("added");
+    let (outcome, _) = add(&cluster.client(), &fire, addition("fire", &[])).await.expect("the dataset is added");
     assert_eq!((outcome.replicas, outcome.nodes_notified), (2, 5));
 }
 
@@ -343,17 +365,23 @@ async fn retry_at_the_next_leader_returns_the_original_outcome() {
     let mut cluster = Cluster::start(Setup { replicas: json!(2), ..Setup::default() }).await;
     let (cluster_client, fire) =
         (client(&cluster, "ABECDF"), generate_dataset(cluster.dir(), "fire", "20200818", 2, 13));
-    let (adding, rename) = (addition("fire", &[]), DatasetEdit::Rename("smoke".into()));
-    let [renaming, removing] = [(); 2].map(|()| new_change_id().expect("an id"));
-    let (first, _) = add(&cluster_client, &fire, adding.clone()).await.expect("added");
-    cluster_client.edit_dataset("fire", &rename, renaming).await.expect("renamed");
-    cluster_client.edit_dataset("smoke", &DatasetEdit::Remove, removing).await.expect("removed");
-    add(&cluster_client, &fire, addition("smoke", &[])).await.expect("created again");
+    let (original_addition, rename) = (addition("fire", &[]), DatasetEdit::Rename("smoke".into()));
+    let [rename_id, remove_id] = [(); 2].map(|()| new_change_id().expect("a change id can be generated"));
+    let (first, _) = add(&cluster_client, &fire, original_addition.clone()).await.expect("the dataset is added");
+    cluster_client.edit_dataset("fire", &rename, rename_id).await.expect("the dataset is renamed");
+    cluster_client.edit_dataset("smoke", &DatasetEdit::Remove, remove_id).await.expect("the dataset is removed");
+    add(&cluster_client, &fire, addition("smoke", &[])).await.expect("the dataset is created again");
     cluster.kill("A");
 
-    assert_eq!(add(&cluster_client, &fire, adding).await.expect("recognised").0.summary, first.summary);
-    cluster_client.edit_dataset("fire", &rename, renaming).await.expect("recognised");
-    cluster_client.edit_dataset("smoke", &DatasetEdit::Remove, removing).await.expect("recognised");
+    assert_eq!(
+        add(&cluster_client, &fire, original_addition).await.expect("the next Leader recognizes the retry").0.summary,
+        first.summary
+    );
+    cluster_client.edit_dataset("fire", &rename, rename_id).await.expect("the next Leader recognizes the retry");
+    cluster_client
+        .edit_dataset("smoke", &DatasetEdit::Remove, remove_id)
+        .await
+        .expect("the next Leader recognizes the retry");
     let names: Vec<String> = list(&cluster_client).await.into_iter().map(|(name, _)| name).collect();
     assert_eq!(names, ["smoke"], "no write is applied twice");
 }
@@ -364,11 +392,14 @@ async fn exported_files_are_byte_identical() {
     let cluster = Cluster::start(Setup::default()).await;
     let cluster_client = cluster.client();
     let fire = generate_dataset(cluster.dir(), "fire", "20200818", 3, 12);
-    add(&cluster_client, &fire, addition("fire", &[])).await.expect("added");
-    let cache = Cache::open(fire.root.join(".overlay")).expect("a cache");
+    add(&cluster_client, &fire, addition("fire", &[])).await.expect("the dataset is added");
+    let cache = Cache::open(fire.root.join(".overlay")).expect("the cache can be opened");
     for entry in &cache.manifest().partitions {
-        let copy = cluster_client.partition(&entry.id).await.expect("a replica");
-        assert_eq!(copy.file(), PartitionReplica::from_cache(&cache, entry).expect("a replica").file());
+        let replica = cluster_client.download_partition(&entry.id).await.expect("the replica is readable");
+        assert_eq!(
+            replica.file(),
+            PartitionReplica::from_cache(&cache, entry).expect("the replica is readable").file()
+        );
     }
     assert!(Dataset::open(&fire.root).is_ok());
 }
@@ -383,26 +414,32 @@ async fn host_cache_never_returns_stale_version() {
     let (client, spec) = (cluster.client(), sql("SELECT count(utc) FROM fire"));
     let [acknowledged, completed, hits] = [0; 3].map(AtomicUsize::new);
     let add_day = async |day: usize| {
-        let more = generate_dataset(cluster.dir(), &format!("day {day}"), &format!("202008{}", 15 + day), 1, 7);
-        add(&client, &more, addition("fire", &[])).await.expect("added");
-        acknowledged.fetch_add(more.oracle.rows.len(), Ordering::SeqCst);
+        let day_data = generate_dataset(cluster.dir(), &format!("day {day}"), &format!("202008{}", 15 + day), 1, 7);
+        add(&client, &day_data, addition("fire", &[])).await.expect("the dataset is added");
+        acknowledged.fetch_add(day_data.oracle.rows.len(), Ordering::SeqCst);
     };
     add_day(0).await;
     let query_loop = async |from_shared_memory: bool| loop {
-        let at_least = acknowledged.load(Ordering::SeqCst);
+        let rows_min = acknowledged.load(Ordering::SeqCst);
         let (rows, is_hit) =
-            match if from_shared_memory { client.cached(&cache, &spec, Duration::ZERO).await } else { None } {
-                Some(found) => (crate::support::rows::row_strings(&found.rows[0].to_batch().expect("a row")), true),
+            match if from_shared_memory { client.cached_result(&cache, &spec, Duration::ZERO).await } else { None } {
+                Some(cached) => (
+                    crate::support::rows::row_strings(&cached.rows[0].to_batch().expect("there is at least one row")),
+                    true,
+                ),
                 None => collect_result(&client, spec.clone())
                     .await
-                    .map(|read| (read.rows, read.footer.is_cached))
+                    .map(|result| (result.rows, result.footer.is_cached))
                     .expect("the query succeeds"),
             };
-        assert!(rows[0].parse::<usize>().expect("a count") >= at_least, "{rows:?} after {at_least} were acknowledged");
+        assert!(
+            rows[0].parse::<usize>().expect("the count is a number") >= rows_min,
+            "{rows:?} after {rows_min} were acknowledged"
+        );
         hits.fetch_add(is_hit.into(), Ordering::Relaxed);
         completed.fetch_add(1, Ordering::Relaxed);
     };
-    let changing = async {
+    let writer = async {
         for day in 1..=10 {
             add_day(day).await;
             wait_until("another thousand queries have run", async || match completed.load(Ordering::Relaxed) {
@@ -414,7 +451,7 @@ async fn host_cache_never_returns_stale_version() {
     };
     tokio::select! {
         _ = futures::future::join_all([query_loop(true), query_loop(true), query_loop(true), query_loop(false)]) => {}
-        () = changing => {}
+        () = writer => {}
     }
     println!("{completed:?} queries, {hits:?} of them hits");
     assert!(hits.into_inner() > 9_000);

@@ -20,20 +20,20 @@ use tokio::time::sleep;
 use turmoil::net::TcpStream;
 
 use crate::support::cluster::ingest;
-use crate::writes::simulation::{DAYS, World, Write, prepared, run_for, upload};
+use crate::writes::simulation::{DAYS, Write, WriteSimulation, run_for, single_row_cache, template_cluster};
 
 /// Bytes that each node has sent to other nodes, by host.
 type Traffic = Arc<Mutex<BTreeMap<String, usize>>>;
 
 /// The simulated network, counting both directions of the connections that one host opens.
 struct CountingNetwork {
-    from: &'static str,
+    host: &'static str,
     traffic: Traffic,
 }
 
 impl Connector for CountingNetwork {
     fn connect(&self, address: String) -> BoxFuture<'static, io::Result<Connection>> {
-        let hosts = [self.from, &address[..1]].map(str::to_owned);
+        let hosts = [self.host, &address[..1]].map(str::to_owned);
         let traffic = Arc::clone(&self.traffic);
         Box::pin(async move {
             Ok(Connection::new(CountingStream { inner: TcpStream::connect(address).await?, hosts, traffic }))
@@ -49,8 +49,8 @@ struct CountingStream {
 }
 
 impl CountingStream {
-    fn count(&self, sender: usize, bytes: usize) {
-        *self.traffic.lock().entry(self.hosts[sender].clone()).or_default() += bytes;
+    fn count(&self, sender_index: usize, bytes: usize) {
+        *self.traffic.lock().entry(self.hosts[sender_index].clone()).or_default() += bytes;
     }
 }
 
@@ -75,18 +75,18 @@ impl AsyncWrite for CountingStream {
     }
 }
 
-/// The limit applies to each node. It is checked against the most bytes that any node sends, including the partition
-/// and three seconds of heartbeats, plus the bytes that all six write apart from the partition's files.
+/// Checks an upper bound on the cost per node: the most bytes that any one node sends (including the partition and
+/// three seconds of heartbeats), plus the bytes that all six nodes write in addition to the partition's files.
 #[test]
 fn append_to_a_large_dataset_costs_at_most_64_kib_per_node() {
-    let (prepared, state) = (prepared(), tempfile::tempdir().unwrap());
+    let (template, state_dir) = (template_cluster(), tempfile::tempdir().unwrap());
     let days = std::env::var("OVERLAY_PARTITIONS").map_or(200, |days| days.parse().unwrap());
-    let (root, from) = (state.path().join("large"), "20200801".parse().unwrap());
+    let (root, from) = (state_dir.path().join("large"), "20200801".parse().unwrap());
     generate(&root, &GenerateOptions { days, sites: 1, from, ..GenerateOptions::default() }).unwrap();
     ingest(&root, Layout::default());
-    let world = World::new(&prepared, state.path(), 0, &Arc::default());
+    let world = WriteSimulation::new(&template, state_dir.path(), 0, &Arc::default());
     let (traffic, client) = (Traffic::default(), world.clone());
-    let mut sim = world.start_with(|from| Arc::new(CountingNetwork { from, traffic: Arc::clone(&traffic) }));
+    let mut sim = world.start_with(|host| Arc::new(CountingNetwork { host, traffic: Arc::clone(&traffic) }));
     sim.host("n", || async { Ok(()) });
     run_for(&mut sim, 2_000);
     sim.client("loader", async move {
@@ -103,23 +103,24 @@ fn append_to_a_large_dataset_costs_at_most_64_kib_per_node() {
     sim.run().unwrap();
     run_for(&mut sim, 2_000);
     // The simulation runs on this thread and has no sockets, so the thread writes nothing but the nodes' files.
-    let written = || -> usize {
+    let bytes_written = || -> usize {
         let counters = fs::read_to_string("/proc/thread-self/io").unwrap();
         counters.lines().find_map(|line| line.strip_prefix("wchar: ")?.parse().ok()).unwrap()
     };
     for (step, day) in (2..).zip(DAYS) {
         let (write, client) = (Write::Add { name: "fire", key: (day, 0), value: 0, replace: false }, world.clone());
         // The upload, the merged partition, and its two replicas.
-        let files = 4 * upload(&world.uploads, (day, 0), 0).manifest().partitions[0].file_bytes as usize;
+        let parquet_bytes =
+            4 * single_row_cache(&world.uploads, (day, 0), 0).manifest().partitions[0].file_bytes as usize;
         traffic.lock().clear();
-        let before = written();
+        let before = bytes_written();
         sim.client(format!("client{step}"), async move {
             Ok(write.send(&client.client(0), &client.uploads, ChangeId(step)).await.map(drop)?)
         });
         sim.run().unwrap();
         run_for(&mut sim, 3_000);
-        let (written, sent) = (written() - before, traffic.lock().clone());
-        println!("{days} partitions: all nodes wrote {written} bytes ({files} of Parquet), and sent {sent:?}");
-        assert!(sent.values().max().unwrap() + written - files <= 64 << 10);
+        let (written, sent) = (bytes_written() - before, traffic.lock().clone());
+        println!("{days} partitions: all nodes wrote {written} bytes ({parquet_bytes} of Parquet), and sent {sent:?}");
+        assert!(sent.values().max().unwrap() + written - parquet_bytes <= 64 << 10);
     }
 }

@@ -15,33 +15,33 @@ use overlay_ingest::Layout;
 use serde_json::json;
 
 use crate::support::client::{collect_result, range, sql};
-use crate::support::cluster::{Cluster, Setup, TestTopology, ZONES, ingest, parse_config, wait_until};
+use crate::support::cluster::{Cluster, Setup, TEST_LAYOUT, TestTopology, ingest, parse_config, wait_until};
 use crate::support::csv_text::{CONCENTRATION, cells};
 use crate::support::oracle::OracleQuery;
 
-/// Two of green's days that change together, with an unchanged day between them.
-const CHANGED: [&str; 2] = ["20200816", "20200818"];
-const VERSIONS: u32 = 5;
+/// Two days of the green team that change together, with an unchanged day between them.
+const CHANGED_DAYS: [&str; 2] = ["20200816", "20200818"];
+const VERSION_COUNT: u32 = 5;
 
 /// Sets the concentration of every row of the changed days to `version`, without ingesting the files.
 fn write_version(root: &Path, version: u32) {
-    for day in CHANGED {
-        for file in fs::read_dir(root.join("data").join(day)).expect("a day") {
-            let path = file.expect("a file").path();
+    for day in CHANGED_DAYS {
+        for file in fs::read_dir(root.join("data").join(day)).expect("the day's directory is readable") {
+            let path = file.expect("the file is readable").path();
             let text = fs::read_to_string(&path).expect("valid UTF-8");
-            let line = |line: &str| {
-                let mut cells = cells(line);
+            let rewrite_line = |rewrite_line: &str| {
+                let mut cells = cells(rewrite_line);
                 cells[CONCENTRATION] = format!("{version}.0");
                 let quoted: Vec<String> =
                     cells.iter().map(|cell| format!("\"{}\"", cell.replace('"', "\"\""))).collect();
                 quoted.join(",") + "\n"
             };
-            fs::write(&path, text.lines().map(line).collect::<String>()).expect("the write succeeds");
+            fs::write(&path, text.lines().map(rewrite_line).collect::<String>()).expect("the write succeeds");
         }
     }
 }
 
-fn first_version(root: &Path) {
+fn write_first_version(root: &Path) {
     write_version(root, 1);
 }
 
@@ -52,7 +52,9 @@ struct VersionProbe {
 
 impl VersionProbe {
     fn new(cluster: &Cluster) -> VersionProbe {
-        VersionProbe { rows: cluster.oracle.rows.iter().filter(|row| CHANGED.contains(&row.date.as_str())).count() }
+        VersionProbe {
+            rows: cluster.oracle.rows.iter().filter(|row| CHANGED_DAYS.contains(&row.date.as_str())).count(),
+        }
     }
 
     /// Runs one of three queries, asserts that its result has a single version, and returns that version.
@@ -60,15 +62,15 @@ impl VersionProbe {
         let versions = match variant % 3 {
             0 => {
                 let days = OracleQuery {
-                    dates: Some((CHANGED[0], CHANGED[1])),
+                    dates: Some((CHANGED_DAYS[0], CHANGED_DAYS[1])),
                     columns: &["utc", "concentration"],
                     ..OracleQuery::default()
                 };
                 let rows = collect_result(client, range(&days)).await?.rows;
-                let is_changed = |row: &&String| CHANGED.iter().any(|day| row.replace('-', "").starts_with(day));
+                let is_changed = |row: &&String| CHANGED_DAYS.iter().any(|day| row.replace('-', "").starts_with(day));
                 let changed: Vec<&String> = rows.iter().filter(is_changed).collect();
                 assert_eq!(changed.len(), self.rows, "all rows of both days");
-                changed.iter().map(|row| row.split_once('|').expect("two columns").1.to_owned()).collect()
+                changed.iter().map(|row| row.split_once('|').expect("the row has two columns").1.to_owned()).collect()
             }
             1 => {
                 let text = "SELECT min(concentration), max(concentration), count(concentration) FROM observations \
@@ -100,60 +102,60 @@ impl VersionProbe {
 async fn wait_for_version(cluster: &Cluster, probe: &VersionProbe, version: u32) {
     let client = cluster.client();
     wait_until("queries return the new version", async || match probe.version(&client, 0).await {
-        Ok(found) if found == version => Ok(()),
+        Ok(current) if current == version => Ok(()),
         other => Err(format!("{other:?}")),
     })
     .await;
 }
 
-async fn check_results_have_one_version(graph: TestTopology) {
-    let cluster = Cluster::start(Setup { graph, edit: first_version, ..Setup::default() }).await;
+async fn check_results_have_one_version(topology: TestTopology) {
+    let cluster = Cluster::start(Setup { topology, edit_dataset: write_first_version, ..Setup::default() }).await;
     let probe = Arc::new(VersionProbe::new(&cluster));
-    let (done, newest) = (Arc::new(AtomicBool::new(false)), Arc::new(AtomicU32::new(1)));
+    let (done, newest_version) = (Arc::new(AtomicBool::new(false)), Arc::new(AtomicU32::new(1)));
     let readers: Vec<_> = (0..3)
         .map(|reader| {
             let (client, probe) = (cluster.client(), Arc::clone(&probe));
-            let (done, newest) = (Arc::clone(&done), Arc::clone(&newest));
+            let (done, newest) = (Arc::clone(&done), Arc::clone(&newest_version));
             tokio::spawn(async move {
-                let (mut seen, mut iteration) = (vec![], reader);
+                let (mut versions, mut iteration) = (vec![], reader);
                 while !done.load(Ordering::Acquire) {
                     match probe.version(&client, iteration).await {
-                        Ok(version) => seen.push(version),
+                        Ok(version) => versions.push(version),
                         // The nodes took longer to agree than a query waits.
                         Err(failure) if failure.reason_code() == "CONFLICT" => println!("{failure}"),
                         Err(failure) => panic!("{failure:?}"),
                     }
                     assert!(
-                        seen.last().is_none_or(|last| *last <= newest.load(Ordering::Acquire)),
+                        versions.last().is_none_or(|last| *last <= newest.load(Ordering::Acquire)),
                         "the version has not been written yet"
                     );
                     iteration += 1;
                 }
-                seen
+                versions
             })
         })
         .collect();
-    for version in 2..=VERSIONS {
-        newest.store(version, Ordering::Release);
+    for version in 2..=VERSION_COUNT {
+        newest_version.store(version, Ordering::Release);
         let root = cluster.dataset_dir();
         tokio::task::spawn_blocking(move || {
             write_version(&root, version);
-            ingest(&root, ZONES);
+            ingest(&root, TEST_LAYOUT);
         })
         .await
-        .expect("ingested");
+        .expect("the ingest task does not panic");
         wait_for_version(&cluster, &probe, version).await;
     }
     done.store(true, Ordering::Release);
     for reader in readers {
-        let seen = reader.await.expect("no result mixed versions");
-        assert!(seen.is_sorted(), "the version decreased: {seen:?}");
-        assert!(seen.len() as u32 > VERSIONS, "too few queries ran: {seen:?}");
+        let versions = reader.await.expect("no result mixed versions");
+        assert!(versions.is_sorted(), "the version decreased: {versions:?}");
+        assert!(versions.len() as u32 > VERSION_COUNT, "too few queries ran: {versions:?}");
     }
     // The other days are unchanged.
-    let others = OracleQuery { dates: Some(("20200819", "20200924")), ..OracleQuery::default() };
-    let result = cluster.query(range(&others)).await.expect("the query succeeds");
-    crate::support::rows::assert_same(&result.rows, &cluster.oracle.expected_rows(&others), "unchanged days");
+    let unchanged_days = OracleQuery { dates: Some(("20200819", "20200924")), ..OracleQuery::default() };
+    let result = cluster.query(range(&unchanged_days)).await.expect("the query succeeds");
+    crate::support::rows::assert_same(&result.rows, &cluster.oracle.expected_rows(&unchanged_days), "unchanged days");
     cluster.wait_until_complete().await;
     // Replaced partitions are released after a delay.
     wait_until("no node stores a replaced partition", async || {
@@ -165,7 +167,7 @@ async fn check_results_have_one_version(graph: TestTopology) {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn results_have_one_version_while_team_reloads() {
-    check_results_have_one_version(TestTopology::Six).await;
+    check_results_have_one_version(TestTopology::SixNodes).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -175,7 +177,11 @@ async fn results_have_one_version_while_single_node_reloads() {
 
 #[tokio::test]
 async fn node_without_cache_ignores_changed_files_until_cache_is_committed() {
-    let mut cluster = Cluster::prepare(&Setup { graph: TestTopology::Pair, edit: first_version, ..Setup::default() });
+    let mut cluster = Cluster::prepare(&Setup {
+        topology: TestTopology::Pair,
+        edit_dataset: write_first_version,
+        ..Setup::default()
+    });
     fs::remove_dir_all(cluster.dataset_dir().join(".overlay")).expect("the cache exists");
     for id in cluster.ids() {
         cluster.start_node(&id).await;
@@ -185,25 +191,25 @@ async fn node_without_cache_ignores_changed_files_until_cache_is_committed() {
     let client = cluster.client();
     write_version(&cluster.dataset_dir(), 2);
     assert_eq!(probe.version(&client, 0).await.expect("the query succeeds"), 1, "editing a CSV file commits nothing");
-    let remark = cluster.node("B").data_remark().map(str::to_owned);
-    assert!(remark.as_ref().is_some_and(|remark| remark.ends_with("parsing the CSV files")), "{remark:?}");
+    let note = cluster.node("B").data_warning().map(str::to_owned);
+    assert!(note.as_ref().is_some_and(|note| note.ends_with("parsing the CSV files")), "{note:?}");
     ingest(&cluster.dataset_dir(), Layout::default());
     wait_for_version(&cluster, &probe, 2).await;
 }
 
 #[tokio::test]
 async fn node_with_different_files_is_reported_as_conflict() {
-    let setup = Setup { graph: TestTopology::Five, edit: first_version, ..Setup::default() };
+    let setup = Setup { topology: TestTopology::FiveNodes, edit_dataset: write_first_version, ..Setup::default() };
     let mut cluster = Cluster::prepare(&setup);
     fs::remove_dir_all(cluster.dataset_dir().join(".overlay")).expect("the cache exists");
     ingest(&cluster.dataset_dir(), Layout::default());
     for id in cluster.ids() {
-        let mut text = cluster.config_json.clone();
+        let mut config = cluster.config_json.clone();
         if id.as_str() == "E" {
             // Simulate a separate host on which `overlay-ingest` was never run.
-            text["dataset"]["cache"] = json!(cluster.dir().join("none"));
+            config["dataset"]["cache"] = json!(cluster.dir().join("none"));
         }
-        cluster.start_with(&id, parse_config(&text)).await.expect("the node starts");
+        cluster.start_node_with_config(&id, parse_config(&config)).await.expect("the node starts");
     }
     cluster.wait_until_complete().await;
     let probe = VersionProbe::new(&cluster);
@@ -222,12 +228,12 @@ async fn node_with_different_files_is_reported_as_conflict() {
     })
     .await;
     // A partial result is impossible too, because the correct version is unknown.
-    let days = OracleQuery { dates: Some((CHANGED[0], CHANGED[1])), ..OracleQuery::default() };
+    let days = OracleQuery { dates: Some((CHANGED_DAYS[0], CHANGED_DAYS[1])), ..OracleQuery::default() };
     let partial = cluster.query(QuerySpec { allow_partial: true, ..range(&days) }).await;
     assert_eq!(partial.err().map(|failure| failure.reason_code()), Some("CONFLICT"));
-    let others = OracleQuery { dates: Some(("20200819", "20200924")), ..OracleQuery::default() };
-    let result = cluster.query(range(&others)).await.expect("the other days have no conflict");
-    crate::support::rows::assert_same(&result.rows, &cluster.oracle.expected_rows(&others), "unchanged days");
+    let unchanged_days = OracleQuery { dates: Some(("20200819", "20200924")), ..OracleQuery::default() };
+    let result = cluster.query(range(&unchanged_days)).await.expect("the other days have no conflict");
+    crate::support::rows::assert_same(&result.rows, &cluster.oracle.expected_rows(&unchanged_days), "unchanged days");
 
     cluster.kill("E");
     cluster.start_node(&"E".into()).await;
@@ -236,7 +242,11 @@ async fn node_with_different_files_is_reported_as_conflict() {
 
 #[tokio::test]
 async fn day_whose_csv_files_changed_after_start_is_missing() {
-    let mut cluster = Cluster::prepare(&Setup { graph: TestTopology::Pair, edit: first_version, ..Setup::default() });
+    let mut cluster = Cluster::prepare(&Setup {
+        topology: TestTopology::Pair,
+        edit_dataset: write_first_version,
+        ..Setup::default()
+    });
     fs::remove_dir_all(cluster.dataset_dir().join(".overlay")).expect("the cache exists");
     // B lists the files now, but loads partitions only after A has placed them.
     cluster.start_node(&"B".into()).await;
@@ -247,13 +257,13 @@ async fn day_whose_csv_files_changed_after_start_is_missing() {
         if stored == (10, "ready".to_owned()) { Ok(()) } else { Err(format!("{stored:?}")) }
     })
     .await;
-    let failed = cluster
+    let failure = cluster
         .query(range(&OracleQuery::default()))
         .await
         .map(|result| result.rows.len())
         .expect_err("partitions are missing");
-    assert_eq!((failed.kind, failed.reason_code()), (FailureKind::Unavailable, "MISSING_PARTITIONS"), "{failed:?}");
-    assert_eq!(failed.dates, CHANGED);
+    assert_eq!((failure.kind, failure.reason_code()), (FailureKind::Unavailable, "MISSING_PARTITIONS"), "{failure:?}");
+    assert_eq!(failure.dates, CHANGED_DAYS);
     let partial = QuerySpec { allow_partial: true, ..range(&OracleQuery::default()) };
     let result = cluster.query(partial).await.expect("the other days are available");
     let changed_rows = VersionProbe::new(&cluster).rows;

@@ -16,7 +16,7 @@ use overlay_transport::connector::Tcp;
 use serde_json::{Value, json};
 
 use crate::support::client::{range, sql};
-use crate::support::cluster::{Cluster, Setup, WAIT_TIMEOUT, ZONES, ingest, wait_until};
+use crate::support::cluster::{Cluster, Setup, TEST_LAYOUT, WAIT_TIMEOUT, ingest, wait_until};
 use crate::support::oracle::{Oracle, OracleQuery};
 use crate::support::rows::assert_same;
 
@@ -34,12 +34,12 @@ fn replicas_dir(cluster: &Cluster, id: &str) -> PathBuf {
 /// concurrently.
 fn replicas_on_disk(cluster: &Cluster, id: &str) -> BTreeMap<PartitionId, bool> {
     let replicas = fs::read_dir(replicas_dir(cluster, id)).into_iter().flatten().flatten();
-    let replica = |entry: fs::DirEntry| {
+    let inspect_replica = |entry: fs::DirEntry| {
         let id = entry.file_name().to_str()?.parse().ok()?;
         let cache = Cache::open(entry.path()).ok()?;
         Some((id, cache.manifest().partitions.iter().all(|partition| cache.verify(partition).is_ok())))
     };
-    replicas.filter_map(replica).collect()
+    replicas.filter_map(inspect_replica).collect()
 }
 
 /// Waits until the replicas on each given node's disk match the partitions that it has loaded.
@@ -62,12 +62,12 @@ async fn wait_until_repaired(cluster: &Cluster, dead: &[&str]) {
     wait_until("every partition has two replicas again", async || {
         let status = cluster.status("A").await;
         let is_repaired = status.partitions.iter().all(|partition| {
-            partition.holders.len() == 2
-                && partition.placed.len() == 2
+            partition.replica_nodes.len() == 2
+                && partition.target_nodes.len() == 2
                 && partition
-                    .placed
+                    .target_nodes
                     .iter()
-                    .all(|node| !dead.contains(&node.as_str()) && partition.holders.contains(node))
+                    .all(|node| !dead.contains(&node.as_str()) && partition.replica_nodes.contains(node))
         });
         if is_repaired && !status.partitions.is_empty() { Ok(()) } else { Err(format!("{:#?}", status.partitions)) }
     })
@@ -90,12 +90,14 @@ async fn check_complete(cluster: &Cluster, label: &str) {
 fn corrupt_replicas(dir: &Path) -> usize {
     let files: Vec<PathBuf> = fs::read_dir(dir)
         .expect("the replica directory")
-        .flat_map(|replica| fs::read_dir(replica.expect("a replica").path()).expect("its files"))
-        .map(|file| file.expect("a file").path())
+        .flat_map(|replica| {
+            fs::read_dir(replica.expect("the replica is readable").path()).expect("the replica directory is readable")
+        })
+        .map(|file| file.expect("the file is readable").path())
         .filter(|path| path.extension().is_some_and(|extension| extension == "parquet"))
         .collect();
     for (index, path) in files.iter().enumerate() {
-        let mut bytes = fs::read(path).expect("a file");
+        let mut bytes = fs::read(path).expect("the file is readable");
         let offset = bytes.len() * (index + 1) / (files.len() + 1);
         bytes[offset] ^= 1 << (index % 8);
         fs::write(path, bytes).expect("the write succeeds");
@@ -140,8 +142,8 @@ async fn corrupt_replicas_are_detected_and_repaired_at_start() {
     wait_until_replicated(&cluster, "BCDEF").await;
     remove_dataset(&cluster);
     cluster.kill("D");
-    let corrupted = corrupt_replicas(&replicas_dir(&cluster, "D"));
-    assert!(corrupted > 0, "there are replicas");
+    let corrupted_count = corrupt_replicas(&replicas_dir(&cluster, "D"));
+    assert!(corrupted_count > 0, "there are replicas");
     cluster.start_node(&"D".into()).await;
     cluster.wait_until_complete().await;
     wait_until_replicated(&cluster, "BCDEF").await;
@@ -162,10 +164,13 @@ async fn node_without_dataset_adopts_reingested_partitions() {
     cluster.start_node(&"D".into()).await;
     wait_until_repaired(&cluster, &[]).await;
     for day in ["20200815", "20200824"] {
-        let hours = fs::read_dir(cluster.dataset_dir().join("data").join(day)).expect("a day").flatten();
-        fs::remove_file(hours.map(|hour| hour.path()).max().expect("an hour")).expect("removed");
+        let hours = fs::read_dir(cluster.dataset_dir().join("data").join(day))
+            .expect("the day's directory is readable")
+            .flatten();
+        fs::remove_file(hours.map(|hour| hour.path()).max().expect("the day has at least one file"))
+            .expect("the file can be removed");
     }
-    ingest(&cluster.dataset_dir(), ZONES);
+    ingest(&cluster.dataset_dir(), TEST_LAYOUT);
     let expected = Oracle::read(&cluster.dataset_dir()).expected_rows(&OracleQuery::default());
     assert!(expected.len() < cluster.oracle.rows.len());
     wait_until("all nodes switch to the reingested data", async || {
@@ -185,11 +190,11 @@ async fn replica_corrupted_in_use_returns_no_wrong_rows_and_is_repaired() {
     wait_until_replicated(&cluster, "BCDEF").await;
     remove_dataset(&cluster);
     check_complete(&cluster, "from replicas only").await;
-    let corrupted = corrupt_replicas(&replicas_dir(&cluster, "D"));
+    let corrupted_count = corrupt_replicas(&replicas_dir(&cluster, "D"));
     wait_until("the corruption is detected and repaired", async || {
         check_complete(&cluster, "while replicas are corrupt").await;
         let intact = replicas_on_disk(&cluster, "D").values().filter(|is_intact| **is_intact).count();
-        if intact > 0 { Ok(()) } else { Err(format!("none of {corrupted} replicas is intact")) }
+        if intact > 0 { Ok(()) } else { Err(format!("none of {corrupted_count} replicas is intact")) }
     })
     .await;
 }
@@ -205,14 +210,17 @@ async fn two_hundred_flipped_bits_are_found_and_repaired_on_request() {
     wait_until_replicated(&cluster, "BCDEF").await;
     remove_dataset(&cluster);
     let link = link_to(&cluster, "C");
-    let loaded = link.list_replicas(WAIT_TIMEOUT).await.expect("listed");
+    let loaded = link.list_replicas(WAIT_TIMEOUT).await.expect("the node lists its replicas");
     assert_eq!(loaded, cluster.node("C").store().ids());
     let mut rng = fastrand::Rng::with_seed(1);
     for id in loaded.iter().cycle().take(200) {
-        assert!(!link.replicate(id, WAIT_TIMEOUT).await.expect("checked"), "an intact replica is kept");
+        assert!(
+            !link.replicate(id, WAIT_TIMEOUT).await.expect("the node verifies the replica"),
+            "an intact replica is kept"
+        );
         let dir = replicas_dir(&cluster, "C").join(id.to_string());
-        let path = dir.join(&Cache::open(&dir).expect("a replica").manifest().partitions[0].file);
-        let intact = fs::read(&path).expect("its file");
+        let path = dir.join(&Cache::open(&dir).expect("the replica is readable").manifest().partitions[0].file);
+        let intact = fs::read(&path).expect("the replica file is readable");
         let (mut corrupted, bit) = (intact.clone(), rng.usize(..intact.len() * 8));
         corrupted[bit / 8] ^= 1 << (bit % 8);
         fs::write(&path, corrupted).expect("the write succeeds");
@@ -221,7 +229,7 @@ async fn two_hundred_flipped_bits_are_found_and_repaired_on_request() {
             link.replicate(id, WAIT_TIMEOUT).await.map(drop).map_err(|failure| failure.message)
         })
         .await;
-        assert!(fs::read(&path).expect("its file") == intact, "bit {bit} of {id}");
+        assert!(fs::read(&path).expect("the replica file is readable") == intact, "bit {bit} of {id}");
     }
     check_complete(&cluster, "afterwards").await;
 }
@@ -231,22 +239,26 @@ async fn replicas_stay_in_team_and_last_one_is_not_lost_silently() {
     let mut cluster = start_cluster(json!({ "threads": 1 })).await;
     wait_until_replicated(&cluster, "BCDEF").await;
     remove_dataset(&cluster);
-    let (link, own, pink_partition) =
+    let (link, green_partition, pink_partition) =
         (link_to(&cluster, "B"), cluster.node("B").store().ids()[0], cluster.node("D").store().ids()[0]);
     let rejected =
         link.replicate(&pink_partition, WAIT_TIMEOUT).await.expect_err("the partition belongs to another team");
     assert!(rejected.message.contains("does not belong to team green"), "{rejected}");
     assert!(!link.delete_replica(&pink_partition, WAIT_TIMEOUT).await.expect("B has no such replica"));
-    assert!(link.delete_replica(&own, WAIT_TIMEOUT).await.expect("C has another replica"));
+    assert!(link.delete_replica(&green_partition, WAIT_TIMEOUT).await.expect("C has another replica"));
     cluster.kill("C");
     wait_until("C is no longer ready", async || {
         if cluster.member("C").await.state == "ready" { Err("ready".into()) } else { Ok(()) }
     })
     .await;
-    let rejected = link.delete_replica(&own, WAIT_TIMEOUT).await.expect_err("the last replica cannot be deleted");
-    assert!(rejected.message.contains("may be the last") && replicas_on_disk(&cluster, "B")[&own], "{rejected}");
+    let rejected =
+        link.delete_replica(&green_partition, WAIT_TIMEOUT).await.expect_err("the last replica cannot be deleted");
+    assert!(
+        rejected.message.contains("may be the last") && replicas_on_disk(&cluster, "B")[&green_partition],
+        "{rejected}"
+    );
     corrupt_replicas(&replicas_dir(&cluster, "B"));
-    link.replicate(&own, WAIT_TIMEOUT).await.expect_err("no intact replica exists");
+    link.replicate(&green_partition, WAIT_TIMEOUT).await.expect_err("no intact replica exists");
     wait_until("the status shows the quarantined replica", async || {
         let partitions = cluster.status("A").await.partitions;
         if partitions[0].quarantined == ["B".into()] { Ok(()) } else { Err(format!("{partitions:#?}")) }

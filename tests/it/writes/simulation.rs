@@ -1,13 +1,13 @@
 //! Checks dataset writes on the simulated cluster against a model of acknowledged writes.
 //!
-//! In a *connected* seed, one node at a time is killed, restarted in order, wiped, or restored from a backup. One client
-//! appends, updates, replaces, renames and removes, and abandons some of its writes. Every reported outcome and every
-//! query result must match the model, and no conflict may occur.
+//! With a *connected* seed, one node at a time is killed, restarted gracefully, wiped, or restored from a backup. One
+//! client appends, updates, replaces, renames and removes, and abandons some of its writes. Every reported outcome and
+//! every query result must match the model, and no conflict may occur.
 //!
-//! In a *split* seed, the network also splits, sometimes with a restored Leader on the small side. The client appends
-//! rows with new keys through any node. After `resolve`, every acknowledged row must be present.
+//! With a *split* seed, the network also splits, sometimes with a restored Leader on the small side. The client appends
+//! rows with new keys through any node. After the conflicts are resolved, every acknowledged row must be present.
 //!
-//! In both, a seventh node joins and leaves.
+//! With either kind of seed, a seventh node joins and leaves.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
@@ -32,7 +32,7 @@ use overlay_core::api::request::QuerySpec;
 use overlay_core::row_counts::RowCounts;
 use overlay_ingest::{Cache, Layout};
 use overlay_transport::connector::Connector;
-use overlay_transport::services::{DatasetAddition, DatasetEdit, JoinOffer};
+use overlay_transport::services::{DatasetAddition, DatasetEdit, JoinApplication};
 use parking_lot::Mutex;
 use tokio::time::{sleep, timeout};
 use turmoil::Sim;
@@ -43,7 +43,7 @@ use crate::support::cluster::{Cluster, Setup, ingest};
 
 /// The configured nodes, in the order of succession.
 const HOSTS: [&str; 6] = ["a", "b", "e", "c", "d", "f"];
-const NAMES: [&str; 2] = ["fire", "smoke"];
+const DATASET_NAMES: [&str; 2] = ["fire", "smoke"];
 /// Two days of each team.
 pub const DAYS: [u8; 4] = [18, 19, 22, 23];
 const FAULT_PERIOD: Duration = Duration::from_secs(40);
@@ -54,9 +54,9 @@ type Rows = BTreeMap<Key, u8>;
 type Datasets = BTreeMap<&'static str, Rows>;
 
 /// Returns a parsed directory with one row. All seeds share these directories, since parsing dominates their cost.
-pub fn upload(directory: &Path, (day, hour): Key, value: u8) -> Arc<Cache> {
-    static PARSING: LazyLock<Mutex<()>> = LazyLock::new(Mutex::default);
-    let (root, _guard) = (directory.join(format!("{day}-{hour}-{value}")), PARSING.lock());
+pub fn single_row_cache(directory: &Path, (day, hour): Key, value: u8) -> Arc<Cache> {
+    static PARSE_LOCK: LazyLock<Mutex<()>> = LazyLock::new(Mutex::default);
+    let (root, _guard) = (directory.join(format!("{day}-{hour}-{value}")), PARSE_LOCK.lock());
     if !root.exists() {
         fs::create_dir_all(root.join(format!("data/202008{day}"))).unwrap();
         let row = format!("41.5,-124.2,2020-08-{day}T{hour:02}:00,PM2.5,17.3,UG/M3,18,{value},2,Site,Agency,6,8406\n");
@@ -77,14 +77,14 @@ pub enum Write {
 pub enum Outcome {
     Added(RowCounts),
     Edited,
-    /// The dataset does not exist, or the new name does.
+    /// The dataset does not exist, or the new name is already in use.
     Rejected,
 }
 
 impl Write {
-    fn draw(rng: &mut Rng) -> Write {
-        let first = rng.usize(..4) / 3;
-        let (name, to) = (NAMES[first], NAMES[1 - first]);
+    fn random(rng: &mut Rng) -> Write {
+        let name_index = rng.usize(..4) / 3;
+        let (name, to) = (DATASET_NAMES[name_index], DATASET_NAMES[1 - name_index]);
         match rng.u8(..12) {
             0 => Write::Remove { name },
             1 => Write::Rename { name, to },
@@ -119,7 +119,7 @@ impl Write {
         let edit = async |name, edit| client.edit_dataset(name, &edit, change).await.map(|_| Outcome::Edited);
         let outcome = match self {
             Write::Add { name, key, value, replace } => {
-                let cache = upload(uploads, key, value);
+                let cache = single_row_cache(uploads, key, value);
                 let (partitions, tags) = (vec![cache.manifest().partitions[0].id], BTreeSet::new());
                 let addition = DatasetAddition { name: name.into(), partitions, tags, team: None, replace, change };
                 let added = client.add_dataset(&cache, addition, &UploadCount::default()).await;
@@ -139,7 +139,7 @@ impl Write {
 type Timeline = Arc<Mutex<Vec<BTreeSet<Datasets>>>>;
 
 #[derive(Debug, Default)]
-pub struct Totals {
+pub struct SimulationCounters {
     acknowledged: u64,
     uncertain: u64,
     reads: u64,
@@ -151,22 +151,33 @@ pub struct Totals {
 
 /// One simulated cluster.
 #[derive(Clone)]
-pub struct World {
+pub struct WriteSimulation {
     seed: u64,
     config: Arc<Config>,
     pub uploads: PathBuf,
-    totals: Arc<Mutex<Totals>>,
+    totals: Arc<Mutex<SimulationCounters>>,
     /// Per host, a flag that makes the node drain and restart.
     restarts: Arc<BTreeMap<&'static str, AtomicBool>>,
 }
 
-impl World {
-    pub fn new(prepared: &Cluster, state: &Path, seed: u64, totals: &Arc<Mutex<Totals>>) -> World {
-        let mut text = prepared.config_json.clone();
-        (text["replicas"], text["repair_after_s"]) = (2.into(), [2, 20][seed as usize % 2].into());
+impl WriteSimulation {
+    pub fn new(
+        template: &Cluster,
+        state_dir: &Path,
+        seed: u64,
+        totals: &Arc<Mutex<SimulationCounters>>,
+    ) -> WriteSimulation {
+        let mut json = template.config_json.clone();
+        (json["replicas"], json["repair_after_s"]) = (2.into(), [2, 20][seed as usize % 2].into());
         let restarts = Arc::new(HOSTS.map(|host| (host, AtomicBool::new(false))).into());
-        let uploads = prepared.dir().join("uploads");
-        World { seed, config: simulated_config(text, state), uploads, totals: Arc::clone(totals), restarts }
+        let uploads = template.dir().join("uploads");
+        WriteSimulation {
+            seed,
+            config: simulated_config(json, state_dir),
+            uploads,
+            totals: Arc::clone(totals),
+            restarts,
+        }
     }
 
     fn start(&self) -> Sim<'static> {
@@ -217,24 +228,24 @@ impl World {
         self.config.state_dir.join(format!("nodes/{}@{PORT}", host.to_uppercase()))
     }
 
-    fn backup(&self, host: &str) -> PathBuf {
+    fn backup_dir(&self, host: &str) -> PathBuf {
         self.config.state_dir.join(format!("backup-{host}"))
     }
 
     fn partition_files(&self, host: &str) -> BTreeSet<std::ffi::OsString> {
-        let listed = ["copies", "uploads"].into_iter().flat_map(|name| fs::read_dir(self.directory(host).join(name)));
-        listed.flatten().flatten().map(|entry| entry.file_name()).collect()
+        let listings = ["copies", "uploads"].into_iter().flat_map(|name| fs::read_dir(self.directory(host).join(name)));
+        listings.flatten().flatten().map(|entry| entry.file_name()).collect()
     }
 
     /// Empties a stopped node's directory, or restores its backup. Does nothing if that would destroy the only replica
     /// of a partition, which no protocol could survive.
     fn lose_disk(&self, host: &str, restore: bool) {
-        let others = HOSTS.iter().chain(&["n"]).filter(|other| **other != host);
-        let elsewhere: BTreeSet<_> = others.flat_map(|other| self.partition_files(other)).collect();
-        if self.partition_files(host).is_subset(&elsewhere) {
+        let other_hosts = HOSTS.iter().chain(&["n"]).filter(|other| **other != host);
+        let files_elsewhere: BTreeSet<_> = other_hosts.flat_map(|other| self.partition_files(other)).collect();
+        if self.partition_files(host).is_subset(&files_elsewhere) {
             fs::remove_dir_all(self.directory(host)).unwrap();
             if restore {
-                copy_tree(&self.backup(host), &self.directory(host));
+                copy_tree(&self.backup_dir(host), &self.directory(host));
             }
             let totals = &mut *self.totals.lock();
             *(if restore { &mut totals.restores } else { &mut totals.wipes }) += 1;
@@ -246,7 +257,7 @@ impl World {
         let (mut rng, client) = (Rng::with_seed(self.seed), self.client(0));
         sleep(Duration::from_millis(rng.u64(1_000..15_000))).await;
         let team = Some(["green", "pink"][rng.usize(..2)].into());
-        let offer = JoinOffer {
+        let offer = JoinApplication {
             id: None,
             admitted_ms: 0,
             name: Some("N".into()),
@@ -255,33 +266,33 @@ impl World {
             port: PORT,
             token: None,
         };
-        let Ok(welcome) = client.at_leader(async |node| node.members().join(offer.clone()).await).await else {
+        let Ok(acceptance) = client.call_leader(async |node| node.members().join(offer.clone()).await).await else {
             return Ok(());
         };
         let process = ProcessConfig {
-            id: welcome.id.clone(),
+            id: acceptance.id.clone(),
             role: Role::Worker,
-            team: welcome.team,
+            team: acceptance.team,
             host: "n".into(),
             port: PORT,
-            listens_at: None,
+            listen_address: None,
             http_port: HttpPort::Off,
             gossip_port: None,
-            neighbors: welcome.neighbors,
+            neighbors: acceptance.neighbors,
             holds_data: true,
         };
-        let newcomer = JoiningProcess { process: &process, state_dir: &self.config.state_dir, data: None };
-        let mut config = Config::from_shared_json(&welcome.shared_config, newcomer)?;
+        let joining = JoiningProcess { process: &process, state_dir: &self.config.state_dir, dataset_root: None };
+        let mut config = Config::from_shared_json(&acceptance.shared_config, joining)?;
         (config.limits.threads, config.clients_insecure) = (1, true);
-        let mut node = Node::start(Arc::new(config), &welcome.id, environment).await?;
+        let mut node = Node::start(Arc::new(config), &acceptance.id, environment).await?;
         let leaving = async {
             loop {
                 sleep(Duration::from_millis(rng.u64(500..15_000))).await;
-                let _ = client.at_leader(async |node| node.members().leave(&welcome.id).await).await;
+                let _ = client.call_leader(async |node| node.members().leave(&acceptance.id).await).await;
             }
         };
         tokio::select! {
-            ended = node.run() => drop(ended?),
+            result = node.run() => drop(result?),
             () = leaving => {}
         }
         drop(node);
@@ -291,42 +302,46 @@ impl World {
 
     async fn write_and_check(self, timeline: Timeline) -> turmoil::Result {
         let mut rng = Rng::with_seed(self.seed + 1);
-        let mut possible = BTreeSet::from([Datasets::new()]);
+        let mut possible_states = BTreeSet::from([Datasets::new()]);
         let mut is_settled = false;
         while turmoil::elapsed() < FAULT_PERIOD || !is_settled {
-            let (write, client) = (Write::draw(&mut rng), self.client(0));
-            let applied: Vec<_> = possible.iter().map(|datasets| write.apply(datasets.clone())).collect();
-            let either: BTreeSet<_> = applied.iter().map(|(after, _)| after).chain(&possible).cloned().collect();
-            timeline.lock().push(either.clone());
+            let (write, client) = (Write::random(&mut rng), self.client(0));
+            let candidates: Vec<_> = possible_states.iter().map(|datasets| write.apply(datasets.clone())).collect();
+            let before_or_after: BTreeSet<_> =
+                candidates.iter().map(|(after, _)| after).chain(&possible_states).cloned().collect();
+            timeline.lock().push(before_or_after.clone());
             let write_timeout = Duration::from_millis(if rng.u8(..6) == 0 { rng.u64(..1_500) } else { 120_000 });
             let outcome = timeout(write_timeout, write.send(&client, &self.uploads, ChangeId(rng.u64(1..)))).await;
-            let at = turmoil::elapsed();
+            let now = turmoil::elapsed();
             is_settled = matches!(outcome, Ok(Ok(_)));
             match outcome {
                 Ok(Ok(outcome)) => {
-                    let matching = applied.iter().filter(|(_, expected)| *expected == outcome);
-                    possible = matching.map(|(after, _)| after.clone()).collect();
-                    assert!(!possible.is_empty(), "{at:?}: {write:?} reported {outcome:?}, expected {applied:?}");
+                    let matching = candidates.iter().filter(|(_, expected)| *expected == outcome);
+                    possible_states = matching.map(|(after, _)| after.clone()).collect();
+                    assert!(
+                        !possible_states.is_empty(),
+                        "{now:?}: {write:?} reported {outcome:?}, expected {candidates:?}"
+                    );
                     self.totals.lock().acknowledged += 1;
                 }
                 Ok(Err(failure)) if failure.reason != Some(Reason::OutcomeUnknown) => {
                     let is_expected =
                         failure.kind == FailureKind::Unavailable || failure.reason == Some(Reason::NotTheLeader);
-                    assert!(is_expected, "{at:?}: {write:?} failed: {failure:?}");
+                    assert!(is_expected, "{now:?}: {write:?} failed: {failure:?}");
                 }
                 _ => {
-                    possible = either;
+                    possible_states = before_or_after;
                     self.totals.lock().uncertain += 1;
                 }
             }
-            timeline.lock().push(possible.clone());
+            timeline.lock().push(possible_states.clone());
             sleep(Duration::from_millis(rng.u64(..1_000))).await;
         }
-        for name in NAMES {
+        for name in DATASET_NAMES {
             let rows = self.rows_eventually(name).await;
             assert!(
-                possible.iter().any(|state| state.get(name) == rows.as_ref()),
-                "{name}: {rows:?}, not {possible:?}"
+                possible_states.iter().any(|state| state.get(name) == rows.as_ref()),
+                "{name}: {rows:?}, not {possible_states:?}"
             );
         }
         Ok(())
@@ -335,11 +350,11 @@ impl World {
     async fn read_and_check(self, timeline: Timeline) -> turmoil::Result {
         let mut rng = Rng::with_seed(self.seed + 2);
         while turmoil::elapsed() < FAULT_PERIOD {
-            let (name, first_state) = (NAMES[rng.usize(..4) / 3], timeline.lock().len() - 1);
+            let (name, first_state) = (DATASET_NAMES[rng.usize(..4) / 3], timeline.lock().len() - 1);
             if let Ok(rows) = rows_of(&self.client(0), name).await {
-                let (allowed, at) = (&timeline.lock()[first_state..], turmoil::elapsed());
+                let (allowed, now) = (&timeline.lock()[first_state..], turmoil::elapsed());
                 let was_current = allowed.iter().flatten().any(|state| state.get(name) == rows.as_ref());
-                assert!(was_current, "{at:?}: stale read of {name}: {rows:?}, expected one of {allowed:?}");
+                assert!(was_current, "{now:?}: stale read of {name}: {rows:?}, expected one of {allowed:?}");
                 self.totals.lock().reads += 1;
             }
             sleep(Duration::from_millis(rng.u64(..600))).await;
@@ -368,9 +383,9 @@ impl World {
         self.totals.lock().acknowledged += acknowledged.len() as u64;
         sleep(Duration::from_secs(15)).await;
         self.resolve(&mut rng).await?;
-        let found: BTreeSet<Key> = self.rows_eventually("fire").await.unwrap_or_default().into_keys().collect();
-        assert!(acknowledged.is_subset(&found), "lost: {:?}", acknowledged.difference(&found));
-        assert!(found.is_subset(&attempted), "{found:?}");
+        let stored_keys: BTreeSet<Key> = self.rows_eventually("fire").await.unwrap_or_default().into_keys().collect();
+        assert!(acknowledged.is_subset(&stored_keys), "lost: {:?}", acknowledged.difference(&stored_keys));
+        assert!(stored_keys.is_subset(&attempted), "{stored_keys:?}");
         Ok(())
     }
 
@@ -440,7 +455,7 @@ pub fn run_for(sim: &mut Sim<'_>, millis: u64) -> bool {
 }
 
 /// Cuts or repairs every link between `side` and the other nodes.
-fn split(sim: &Sim<'_>, side: &[&str], is_cut: bool) {
+fn set_split(sim: &Sim<'_>, side: &[&str], is_cut: bool) {
     for other in HOSTS.iter().chain(&["n"]).filter(|other| !side.contains(other)) {
         for host in side {
             if is_cut { sim.partition(*host, *other) } else { sim.repair(*host, *other) }
@@ -448,10 +463,10 @@ fn split(sim: &Sim<'_>, side: &[&str], is_cut: bool) {
     }
 }
 
-fn run_seed(prepared: &Cluster, seed: u64, totals: &Arc<Mutex<Totals>>) {
+fn run_seed(template: &Cluster, seed: u64, totals: &Arc<Mutex<SimulationCounters>>) {
     fastrand::seed(seed);
     let state = tempfile::tempdir().unwrap();
-    let (world, has_splits) = (World::new(prepared, state.path(), seed, totals), seed % 3 == 2);
+    let (world, has_splits) = (WriteSimulation::new(template, state.path(), seed, totals), seed % 3 == 2);
     let (mut sim, mut rng) = (world.start(), Rng::with_seed(seed + 3));
     let joiner = (world.clone(), environment(!seed));
     sim.host("n", move || joiner.0.clone().join_and_leave(joiner.1.clone()));
@@ -463,7 +478,7 @@ fn run_seed(prepared: &Cluster, seed: u64, totals: &Arc<Mutex<Totals>>) {
         sim.client("reader", world.clone().read_and_check(timeline));
     }
     run_for(&mut sim, 3_000);
-    HOSTS.iter().for_each(|host| copy_tree(&world.directory(host), &world.backup(host)));
+    HOSTS.iter().for_each(|host| copy_tree(&world.directory(host), &world.backup_dir(host)));
     while sim.elapsed() < FAULT_PERIOD - Duration::from_secs(8) {
         run_for(&mut sim, rng.u64(1_500..5_000));
         let host = if rng.bool() { "a" } else { HOSTS[rng.usize(..6)] };
@@ -483,44 +498,45 @@ fn run_seed(prepared: &Cluster, seed: u64, totals: &Arc<Mutex<Totals>>) {
                 }
                 run_for(&mut sim, rng.u64(100..7_000));
                 // Clients reach the node before its links are up.
-                let others = || HOSTS.iter().filter(|other| **other != host);
+                let other_hosts = || HOSTS.iter().filter(|other| **other != host);
                 sim.bounce(host);
-                others().for_each(|other| sim.hold(host, *other));
+                other_hosts().for_each(|other| sim.hold(host, *other));
                 run_for(&mut sim, rng.u64(..1_500));
-                others().for_each(|other| sim.release(host, *other));
+                other_hosts().for_each(|other| sim.release(host, *other));
             }
             _ => {
                 // Each side has a node of both teams, so that both can accept writes.
                 let side = ["a", "b", "d"];
-                split(&sim, &side, true);
+                set_split(&sim, &side, true);
                 // After an outage of all nodes, this side returns first, from empty or restored disks.
                 let is_outage = fault >= 6;
-                let late = HOSTS.iter().filter(|host| is_outage && !side.contains(host));
+                let late_hosts = HOSTS.iter().filter(|host| is_outage && !side.contains(host));
                 if is_outage {
                     HOSTS.iter().for_each(|host| sim.crash(*host));
                     side.iter().for_each(|host| world.lose_disk(host, fault == 7));
                     side.iter().for_each(|host| sim.bounce(*host));
                 }
                 run_for(&mut sim, rng.u64(8_000..14_000));
-                late.for_each(|host| sim.bounce(*host));
-                split(&sim, &side, false);
+                late_hosts.for_each(|host| sim.bounce(*host));
+                set_split(&sim, &side, false);
             }
         }
     }
     while !run_for(&mut sim, 100) {}
 }
 
-pub fn prepared() -> Cluster {
+/// Generates the dataset and configuration that all simulations share.
+pub fn template_cluster() -> Cluster {
     Cluster::prepare(&Setup { days: 8, sites: 1, ..Setup::default() })
 }
 
 #[test]
 fn no_fault_loses_an_acknowledged_write() {
-    let (prepared, totals) = (prepared(), Arc::<Mutex<Totals>>::default());
+    let (template, totals) = (template_cluster(), Arc::<Mutex<SimulationCounters>>::default());
     let (seeds, failed) = (Mutex::new(seeds(0..6)), Mutex::new(Vec::new()));
     let run_seeds = || {
         while let Some(seed) = { seeds.lock().next() } {
-            if std::panic::catch_unwind(AssertUnwindSafe(|| run_seed(&prepared, seed, &totals))).is_err() {
+            if std::panic::catch_unwind(AssertUnwindSafe(|| run_seed(&template, seed, &totals))).is_err() {
                 eprintln!("seed {seed} failed");
                 failed.lock().push(seed);
             }
@@ -532,12 +548,12 @@ fn no_fault_loses_an_acknowledged_write() {
     assert!(totals.lock().acknowledged > 0);
 }
 
-/// One side of a long split removes a dataset, while the other appends to it. The replicas must outlast the split, and be
-/// deleted once all members have acknowledged a removal.
+/// One side of a long split removes a dataset, while the other appends to it. The replicas must outlast the split, and
+/// be deleted once all members have acknowledged a removal.
 #[test]
 fn replicas_are_deleted_only_after_every_member_acknowledged_the_removal() {
-    let (prepared, state) = (prepared(), tempfile::tempdir().unwrap());
-    let world = World::new(&prepared, state.path(), 0, &Arc::default());
+    let (template, state) = (template_cluster(), tempfile::tempdir().unwrap());
+    let world = WriteSimulation::new(&template, state.path(), 0, &Arc::default());
     let mut sim = world.start();
     sim.host("n", || async { Ok(()) });
     let mut step = 0;
@@ -555,17 +571,17 @@ fn replicas_are_deleted_only_after_every_member_acknowledged_the_removal() {
     write(&mut sim, 0, add(18));
     run_for(&mut sim, 2_000);
     // The first row is stored only on B and C.
-    split(&sim, &["a", "b", "c"], true);
+    set_split(&sim, &["a", "b", "c"], true);
     run_for(&mut sim, 12_000);
     write(&mut sim, 0, Write::Remove { name: "fire" });
     write(&mut sim, 2, add(22));
     run_for(&mut sim, 90_000);
-    split(&sim, &["a", "b", "c"], false);
+    set_split(&sim, &["a", "b", "c"], false);
     run_for(&mut sim, 12_000);
-    let checking = world.clone();
+    let resolver = world.clone();
     sim.client("resolver", async move {
-        checking.resolve(&mut Rng::with_seed(0)).await?;
-        assert_eq!(checking.rows_eventually("fire").await, Some([((18, 0), 0), ((22, 0), 0)].into()));
+        resolver.resolve(&mut Rng::with_seed(0)).await?;
+        assert_eq!(resolver.rows_eventually("fire").await, Some([((18, 0), 0), ((22, 0), 0)].into()));
         Ok(())
     });
     sim.run().unwrap();

@@ -73,15 +73,15 @@ impl DatasetCatalog {
     }
 
     /// Returns the datasets that exist. A dataset in conflict appears once for each side.
-    pub fn present(&self) -> Vec<(&str, &DatasetEntry)> {
-        let mut present = Vec::new();
+    pub fn existing_datasets(&self) -> Vec<(&str, &DatasetEntry)> {
+        let mut datasets = Vec::new();
         for (name, entries) in self.iter().filter(|(_, entries)| !is_removed(entries)) {
             match effective_entry(entries) {
-                Some(entry) => present.push((name, entry)),
-                None => present.extend(entries.iter().map(|entry| (name, &**entry))),
+                Some(entry) => datasets.push((name, entry)),
+                None => datasets.extend(entries.iter().map(|entry| (name, &**entry))),
             }
         }
-        present
+        datasets
     }
 
     /// Returns the tables that can be queried: `name` for a current version, `name@2` for an older one, and
@@ -106,7 +106,7 @@ impl DatasetCatalog {
     pub fn referenced_partitions(&self) -> BTreeSet<PartitionId> {
         let proposed = self.proposal.iter().flat_map(|proposal| &proposal.0).map(|(_, entry)| entry);
         let entries = self.entries.values().flatten().chain(proposed);
-        entries.flat_map(|entry| entry.partitions()).map(|partition| partition.known.id).collect()
+        entries.flat_map(|entry| entry.partitions()).map(|partition| partition.metadata.id).collect()
     }
 
     /// Returns the receipt of a committed change.
@@ -120,8 +120,8 @@ impl DatasetCatalog {
         let proposed = self.proposal.iter().map(|proposal| ("", &proposal.0[0].1));
         let committed = self.iter().flat_map(|(name, entries)| entries.iter().map(move |entry| (name, entry)));
         for (name, entry) in committed.chain(proposed) {
-            for text in [name, entry.stamp.writer.as_str()] {
-                hash.update(text.as_bytes());
+            for string in [name, entry.stamp.writer.as_str()] {
+                hash.update(string.as_bytes());
                 hash.update(&[0]);
             }
             hash.update(&entry.stamp.counter.to_le_bytes());
@@ -137,7 +137,7 @@ impl DatasetCatalog {
     /// Stores `proposal` unless it is outdated or a later one is already stored. Returns whether it was stored.
     pub fn propose(&mut self, proposal: Proposal) -> bool {
         let is_accepted =
-            self.is_committable(&proposal) && self.proposal.as_ref().is_none_or(|own| own.id() < proposal.id());
+            self.is_committable(&proposal) && self.proposal.as_ref().is_none_or(|stored| stored.id() < proposal.id());
         if is_accepted {
             self.proposal = Some(proposal);
         }
@@ -161,7 +161,8 @@ impl DatasetCatalog {
     /// Returns whether `proposal` can still be committed without a conflict.
     fn is_committable(&self, proposal: &Proposal) -> bool {
         let is_compatible = |(name, entry): &(String, Arc<DatasetEntry>)| {
-            self.includes(name, &entry.stamp) || self.entries(name).iter().all(|own| entry.clock.includes(&own.stamp))
+            self.includes(name, &entry.stamp)
+                || self.entries(name).iter().all(|committed| entry.clock.includes(&committed.stamp))
         };
         !self.has_committed(proposal) && proposal.0.iter().all(is_compatible)
     }
@@ -177,7 +178,7 @@ impl DatasetCatalog {
         }
         let is_tombstone = entry.versions.is_empty();
         let entries = self.entries.entry(name.to_owned()).or_default();
-        if let Some(replaced) = entries.extract_if(.., |own| entry.clock.includes(&own.stamp)).last() {
+        if let Some(replaced) = entries.extract_if(.., |committed| entry.clock.includes(&committed.stamp)).last() {
             self.replaced.insert(name.to_owned(), replaced);
         }
         entries.push(entry);
@@ -197,8 +198,9 @@ impl DatasetCatalog {
         let removed = self.iter().filter(|(_, entries)| is_removed(entries));
         let mut removed: Vec<(u64, &str)> = removed.map(|(name, entries)| (entries[0].stamp.counter, name)).collect();
         removed.sort_unstable();
-        let oldest: Vec<String> = removed.iter().rev().skip(TOMBSTONES_MAX).map(|(_, name)| name.to_string()).collect();
-        for name in oldest {
+        let oldest_names: Vec<String> =
+            removed.iter().rev().skip(TOMBSTONES_MAX).map(|(_, name)| name.to_string()).collect();
+        for name in oldest_names {
             self.entries.remove(&name);
         }
     }
@@ -215,50 +217,52 @@ impl DatasetCatalog {
     }
 
     /// Returns patches for committed entries that a neighbour lacks, up to the size of one message.
-    pub fn patches_for(&self, theirs: &CatalogSummary) -> Vec<EntryPatch> {
+    pub fn patches_for(&self, peer_summary: &CatalogSummary) -> Vec<EntryPatch> {
         let mut bytes = 0;
         let fits = |patch: &EntryPatch| {
             let is_first = bytes == 0;
             bytes += patch.encoded_bytes();
             is_first || bytes <= EXCHANGED_BYTES_MAX
         };
-        // The neighbor may have a later entry, unknown here, that includes this one. Wait for it to send that entry.
+        // The neighbor may have a later entry that this replica has not received and that includes `entry`. In that
+        // case, wait for the neighbor to send it.
         let is_missing = |name: &str, entry: &DatasetEntry| {
             let may_include = |stamp: &Stamp| {
                 *stamp == entry.stamp || (stamp.counter > entry.stamp.counter && !self.includes(name, stamp))
             };
-            !theirs.stamps.get(name).is_some_and(|stamps| stamps.iter().any(may_include))
+            !peer_summary.stamps.get(name).is_some_and(|stamps| stamps.iter().any(may_include))
         };
-        let all = self.iter().flat_map(|(name, entries)| entries.iter().map(move |entry| (name, entry)));
-        let missing = all.filter(|(name, entry)| is_missing(name, entry));
-        missing.map(|(name, entry)| self.patch(name, entry, theirs)).take_while(fits).collect()
+        let all_entries = self.iter().flat_map(|(name, entries)| entries.iter().map(move |entry| (name, entry)));
+        let missing = all_entries.filter(|(name, entry)| is_missing(name, entry));
+        missing.map(|(name, entry)| self.patch(name, entry, peer_summary)).take_while(fits).collect()
     }
 
-    /// Returns the patches of the proposal, unless the neighbour has it or a later one, or has committed changes to its
-    /// datasets that are unknown here. Such a change is usually the proposal itself.
-    pub fn proposal_for(&self, theirs: &CatalogSummary) -> Vec<EntryPatch> {
-        let is_known = |(name, _): &(String, Arc<DatasetEntry>)| {
-            theirs.stamps.get(name).into_iter().flatten().all(|stamp| self.includes(name, stamp))
+    /// Returns the patches of the proposal for a neighbor. Returns none if the neighbor has this proposal or a later
+    /// one, or if it has committed a change to the same datasets that this replica lacks (usually the proposal itself).
+    pub fn proposal_for(&self, peer_summary: &CatalogSummary) -> Vec<EntryPatch> {
+        let has_peer_changes = |(name, _): &(String, Arc<DatasetEntry>)| {
+            peer_summary.stamps.get(name).into_iter().flatten().all(|stamp| self.includes(name, stamp))
         };
-        let is_missing =
-            |proposal: &&Proposal| Some(proposal.id()) > theirs.proposal && proposal.0.iter().all(is_known);
+        let is_missing = |proposal: &&Proposal| {
+            Some(proposal.id()) > peer_summary.proposal && proposal.0.iter().all(has_peer_changes)
+        };
         let entries = self.proposal.iter().filter(is_missing).flat_map(|proposal| &proposal.0);
-        entries.map(|(name, entry)| self.patch(name, entry, theirs)).collect()
+        entries.map(|(name, entry)| self.patch(name, entry, peer_summary)).collect()
     }
 
     /// Returns patches for all committed entries that `earlier`, a previous state of this replica, does not have.
     pub fn patches_since(&self, earlier: &DatasetCatalog) -> Vec<EntryPatch> {
-        let all = self.iter().flat_map(|(name, entries)| entries.iter().map(move |entry| (name, entry)));
+        let all_entries = self.iter().flat_map(|(name, entries)| entries.iter().map(move |entry| (name, entry)));
         let patch = |(name, entry): (&str, &Arc<DatasetEntry>)| {
             // Another patch in the list may replace any of several entries, so only a sole successor has a base.
             let base = earlier.entries(name).iter().find(|base| entry.clock.includes(&base.stamp));
             EntryPatch::new(name, entry, base.filter(|_| self.entries(name).len() == 1).map(Arc::as_ref))
         };
-        all.filter(|(name, entry)| !earlier.includes(name, &entry.stamp)).map(patch).collect()
+        all_entries.filter(|(name, entry)| !earlier.includes(name, &entry.stamp)).map(patch).collect()
     }
 
-    fn patch(&self, name: &str, entry: &DatasetEntry, theirs: &CatalogSummary) -> EntryPatch {
-        let stamps = theirs.stamps.get(name).into_iter().flatten();
+    fn patch(&self, name: &str, entry: &DatasetEntry, peer_summary: &CatalogSummary) -> EntryPatch {
+        let stamps = peer_summary.stamps.get(name).into_iter().flatten();
         let base = stamps.filter(|stamp| entry.clock.includes(stamp)).find_map(|stamp| self.find(name, stamp));
         EntryPatch::new(name, entry, base)
     }
@@ -330,7 +334,7 @@ pub fn side_names<'a>(entries: impl IntoIterator<Item = &'a DatasetEntry>) -> Ve
 /// with identical results are not a conflict.
 pub(super) fn effective_entry(entries: &[Arc<DatasetEntry>]) -> Option<&DatasetEntry> {
     let latest = entries.iter().max_by_key(|entry| &entry.stamp)?;
-    entries.iter().all(|entry| Arc::ptr_eq(entry, latest) || entry.is_same(latest)).then_some(latest)
+    entries.iter().all(|entry| Arc::ptr_eq(entry, latest) || entry.has_same_content(latest)).then_some(latest)
 }
 
 pub(super) fn is_removed(entries: &[Arc<DatasetEntry>]) -> bool {

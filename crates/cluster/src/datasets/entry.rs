@@ -19,6 +19,7 @@ pub struct DatasetEntry {
     pub stamp: Stamp,
     /// All changes that this entry includes, `stamp` among them.
     pub clock: VersionVector,
+    /// The node that made the change.
     pub changed_by: NodeId,
     /// The time of the change on `changed_by`, in Unix milliseconds. It never decides whether a committed change is
     /// retained.
@@ -37,7 +38,8 @@ pub struct DatasetVersion {
     /// The version number, starting at 1.
     pub number: u32,
     /// The creation time, in Unix milliseconds.
-    pub made_at: u64,
+    #[serde(rename = "made_at")]
+    pub created_at: u64,
     /// One partition per day, sorted by date.
     pub partitions: Vec<DatasetPartition>,
 }
@@ -45,7 +47,9 @@ pub struct DatasetVersion {
 /// One partition of a dataset version.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct DatasetPartition {
-    pub known: KnownPartition,
+    /// The partition's id, source size and statistics.
+    #[serde(rename = "known")]
+    pub metadata: KnownPartition,
     /// The team that stores the partition, if one was specified. Otherwise the date determines the team.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub team: Option<Team>,
@@ -76,9 +80,12 @@ pub struct ChangeSummary {
     /// Days whose rows or team changed.
     pub days_replaced: u64,
     pub days_removed: u64,
+    /// The number of days in the dataset after the addition.
     pub days: u64,
     pub rows_before: u64,
+    /// The number of rows in the dataset after the addition.
     pub rows: u64,
+    /// The effect of the addition on individual rows.
     pub written: RowCounts,
 }
 
@@ -97,19 +104,20 @@ impl ChangeSummary {
 impl DatasetPartition {
     /// Returns the number of rows, or 0 if it is unknown.
     pub fn rows(&self) -> u64 {
-        self.known.stats.as_ref().map_or(0, |stats| stats.rows)
+        self.metadata.stats.as_ref().map_or(0, |stats| stats.rows)
     }
 
     /// Returns whether both partitions have the same rows and team, regardless of which change wrote them.
-    pub(super) fn is_same(&self, other: &DatasetPartition) -> bool {
-        self.known.id == other.known.id && self.team == other.team
+    pub(super) fn has_same_content(&self, other: &DatasetPartition) -> bool {
+        self.metadata.id == other.metadata.id && self.team == other.team
     }
 
     /// Returns an upper bound on the encoded size of the partition's metadata, in bytes.
     pub(super) fn encoded_bytes(&self) -> usize {
         // Covers the id, the team, the stamp and the bounds of seven columns.
         const FIXED_BYTES: usize = 320;
-        let parameters = self.known.stats.iter().filter_map(|stats| stats.parameters()).flat_map(|names| names.iter());
+        let parameters =
+            self.metadata.stats.iter().filter_map(|stats| stats.parameters()).flat_map(|names| names.iter());
         FIXED_BYTES + parameters.map(|name| name.len() + 4).sum::<usize>()
     }
 }
@@ -122,23 +130,23 @@ impl DatasetVersion {
 
     /// Returns the size of the rows as CSV, in bytes; estimated for merged partitions.
     pub fn csv_bytes(&self) -> u64 {
-        self.partitions.iter().fold(0, |sum, partition| sum.saturating_add(partition.known.csv_bytes))
+        self.partitions.iter().fold(0, |sum, partition| sum.saturating_add(partition.metadata.csv_bytes))
     }
 
     /// Returns the first and the last day, or `None` without partitions.
     pub fn dates(&self) -> Option<(Date, Date)> {
-        let date = |partition: &DatasetPartition| partition.known.id.date;
+        let date = |partition: &DatasetPartition| partition.metadata.id.date;
         Some((self.partitions.first().map(date)?, self.partitions.last().map(date)?))
     }
 
     /// Returns the partition of a day.
     pub fn partition(&self, date: Date) -> Option<&DatasetPartition> {
-        let index = self.partitions.binary_search_by_key(&date, |partition| partition.known.id.date).ok()?;
+        let index = self.partitions.binary_search_by_key(&date, |partition| partition.metadata.id.date).ok()?;
         self.partitions.get(index)
     }
 
     pub(super) fn by_date(&self) -> BTreeMap<Date, DatasetPartition> {
-        self.partitions.iter().map(|partition| (partition.known.id.date, partition.clone())).collect()
+        self.partitions.iter().map(|partition| (partition.metadata.id.date, partition.clone())).collect()
     }
 }
 
@@ -158,15 +166,17 @@ impl DatasetEntry {
     }
 
     /// Returns whether both entries have the same tags and current partitions, regardless of their histories.
-    pub(super) fn is_same(&self, other: &DatasetEntry) -> bool {
+    pub(super) fn has_same_content(&self, other: &DatasetEntry) -> bool {
         let (ours, theirs) = (self.current_partitions(), other.current_partitions());
-        self.tags == other.tags && ours.len() == theirs.len() && ours.iter().zip(theirs).all(|(a, b)| a.is_same(b))
+        self.tags == other.tags
+            && ours.len() == theirs.len()
+            && ours.iter().zip(theirs).all(|(a, b)| a.has_same_content(b))
     }
 
     /// Appends the receipts that are new, and drops the oldest beyond [`RECEIPTS_MAX`].
     pub(super) fn add_receipts(&mut self, receipts: impl IntoIterator<Item = Receipt>) {
         for receipt in receipts {
-            if !self.receipts.iter().any(|known| known.change == receipt.change) {
+            if !self.receipts.iter().any(|existing| existing.change == receipt.change) {
                 self.receipts.push(receipt);
                 self.receipts.drain(..self.receipts.len().saturating_sub(RECEIPTS_MAX));
             }

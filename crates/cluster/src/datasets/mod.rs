@@ -1,8 +1,9 @@
 //! The replicated catalog of datasets that are added at run time.
 //!
-//! Every node stores the whole [`catalog`]. The Leader turns a write into a [`Proposal`], replicates it, and then commits
-//! it; `docs/design/consistency.md` describes the protocol. During a split each side has a Leader, so two writes can be
-//! concurrent. The [`version_vector`] detects that, and both results are retained until an operator resolves them.
+//! Every node stores the whole [`catalog`]. The Leader turns a write into a [`Proposal`], replicates it, and then
+//! commits it; `docs/design/consistency.md` describes the protocol. During a split each side has a Leader, so two
+//! writes can be concurrent. The [`version_vector`] detects that, and both results are retained until an operator
+//! resolves them.
 //!
 //! - [`entry`]: the state of one dataset after a change.
 //! - [`writes`]: validates a write and builds its proposal.

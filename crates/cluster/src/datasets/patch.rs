@@ -16,7 +16,9 @@ pub(super) const RETAINED_PARTITIONS_MAX: usize = 20_000;
 /// An entry, encoded relative to an earlier entry `base` of the same dataset.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct EntryPatch {
+    /// The name of the dataset.
     pub name: String,
+    /// The stamp of the base entry, or `None` if the patch encodes the whole entry.
     pub base: Option<Stamp>,
     pub stamp: Stamp,
     /// The changes in the entry's clock that the base does not include.
@@ -34,12 +36,15 @@ pub struct EntryPatch {
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct VersionPatch {
     pub number: u32,
-    pub made_at: u64,
+    /// The creation time, in Unix milliseconds.
+    #[serde(rename = "made_at")]
+    pub created_at: u64,
     /// The number of the version to start from: the preceding version in this patch, or else a version of the base.
     /// `None` starts from an empty version.
     pub from: Option<u32>,
     /// The new partitions. Each replaces the partition with the same date.
     pub written: Vec<DatasetPartition>,
+    /// The partitions whose dates are no longer in the version.
     pub removed: Vec<PartitionId>,
 }
 
@@ -81,7 +86,7 @@ impl EntryPatch {
         };
         entry.clock.extend(self.clock.iter().chain([&self.stamp]).cloned());
         entry.add_receipts(self.receipts.iter().cloned());
-        let mut partitions = 0;
+        let mut partition_count = 0;
         for patch in &self.versions {
             let mut sources = entry.current().into_iter().chain(base.into_iter().flat_map(|base| &base.versions));
             let from = match patch.from {
@@ -91,8 +96,8 @@ impl EntryPatch {
             let version = patch.apply(from);
             // Limit the decoded size, because a short patch can repeat a large version many times. The limit has
             // headroom because resolving a conflict can exceed the write limit.
-            partitions += version.partitions.len();
-            if partitions > 4 * RETAINED_PARTITIONS_MAX {
+            partition_count += version.partitions.len();
+            if partition_count > 4 * RETAINED_PARTITIONS_MAX {
                 return None;
             }
             entry.versions.push(version);
@@ -104,26 +109,27 @@ impl EntryPatch {
     pub(super) fn encoded_bytes(&self) -> usize {
         // An upper bound for one stamp, receipt, tag or partition id.
         const ITEM_BYTES: usize = 128;
-        let removed: usize = self.versions.iter().map(|version| 1 + version.removed.len()).sum();
-        let written = self.versions.iter().flat_map(|version| &version.written);
-        ITEM_BYTES * (3 + self.clock.len() + self.receipts.len() + self.tags.len() + removed)
-            + written.map(DatasetPartition::encoded_bytes).sum::<usize>()
+        let version_items: usize = self.versions.iter().map(|version| 1 + version.removed.len()).sum();
+        let written_partitions = self.versions.iter().flat_map(|version| &version.written);
+        ITEM_BYTES * (3 + self.clock.len() + self.receipts.len() + self.tags.len() + version_items)
+            + written_partitions.map(DatasetPartition::encoded_bytes).sum::<usize>()
     }
 }
 
 impl VersionPatch {
     fn new(version: &DatasetVersion, from: Option<&DatasetVersion>) -> VersionPatch {
         let is_written = |partition: &&DatasetPartition| {
-            let before = from.and_then(|from| from.partition(partition.known.id.date));
-            before.is_none_or(|before| !before.is_same(partition) || before.stamp != partition.stamp)
+            let previous_partition = from.and_then(|from| from.partition(partition.metadata.id.date));
+            previous_partition
+                .is_none_or(|before| !before.has_same_content(partition) || before.stamp != partition.stamp)
         };
-        let before = from.into_iter().flat_map(|from| &from.partitions).map(|partition| partition.known.id);
+        let previous_ids = from.into_iter().flat_map(|from| &from.partitions).map(|partition| partition.metadata.id);
         VersionPatch {
             number: version.number,
-            made_at: version.made_at,
+            created_at: version.created_at,
             from: from.map(|from| from.number),
             written: version.partitions.iter().filter(is_written).cloned().collect(),
-            removed: before.filter(|id| version.partition(id.date).is_none()).collect(),
+            removed: previous_ids.filter(|id| version.partition(id.date).is_none()).collect(),
         }
     }
 
@@ -132,7 +138,11 @@ impl VersionPatch {
         for id in &self.removed {
             partitions.remove(&id.date);
         }
-        partitions.extend(self.written.iter().map(|partition| (partition.known.id.date, partition.clone())));
-        DatasetVersion { number: self.number, made_at: self.made_at, partitions: partitions.into_values().collect() }
+        partitions.extend(self.written.iter().map(|partition| (partition.metadata.id.date, partition.clone())));
+        DatasetVersion {
+            number: self.number,
+            created_at: self.created_at,
+            partitions: partitions.into_values().collect(),
+        }
     }
 }

@@ -11,24 +11,26 @@ use super::*;
 use crate::routing::KnownPartition;
 
 /// Returns the partition of the `day`th day after 31 July 2020.
-fn day(day: i64, digest: u128) -> DatasetPartition {
-    let id = PartitionId { date: Date::from_unix_seconds((18_474 + day) * 86_400).unwrap(), digest };
-    let known = KnownPartition {
+fn partition(partition: i64, digest: u128) -> DatasetPartition {
+    let id = PartitionId { date: Date::from_unix_seconds((18_474 + partition) * 86_400).unwrap(), digest };
+    let metadata = KnownPartition {
         id,
         dataset: Default::default(),
         csv_bytes: 99,
         stats: Some(PartitionStats::from_row_count(10)),
     };
-    DatasetPartition { known, team: None, stamp: None }
+    DatasetPartition { metadata, team: None, stamp: None }
 }
 
-fn tags(text: &str) -> BTreeSet<String> {
-    text.split_whitespace().map(str::to_owned).collect()
+fn tags(names: &str) -> BTreeSet<String> {
+    names.split_whitespace().map(str::to_owned).collect()
 }
 
-fn show<'a>(partitions: impl IntoIterator<Item = &'a DatasetPartition>) -> String {
-    let shown = partitions.into_iter().map(|day| format!("{}:{}", day.known.id.date.ymd().2, day.known.id.digest));
-    shown.collect::<Vec<_>>().join(" ")
+fn format_partitions<'a>(partitions: impl IntoIterator<Item = &'a DatasetPartition>) -> String {
+    let labels = partitions
+        .into_iter()
+        .map(|partition| format!("{}:{}", partition.metadata.id.date.ymd().2, partition.metadata.id.digest));
+    labels.collect::<Vec<_>>().join(" ")
 }
 
 /// A process with its replica of the catalog and its journal.
@@ -56,7 +58,7 @@ impl Replica {
         Replica { catalog, journal, author: Author { writer: WriterId::new(&node, process), node, change, unix_ms: 0 } }
     }
 
-    fn set(&mut self, next: DatasetCatalog) {
+    fn replace_catalog(&mut self, next: DatasetCatalog) {
         self.journal.extend(next.patches_since(&self.catalog));
         self.catalog = next;
     }
@@ -66,12 +68,12 @@ impl Replica {
         write: impl FnOnce(&DatasetCatalog, &Author) -> Result<Proposal, DatasetError>,
     ) -> Result<ChangeSummary, DatasetError> {
         self.author.change.0 += 1;
-        self.set(self.catalog.with_committed(&write(&self.catalog, &self.author)?));
+        self.replace_catalog(self.catalog.with_committed(&write(&self.catalog, &self.author)?));
         Ok(self.catalog.receipt(self.author.change).unwrap().summary.clone())
     }
 
     fn add(&mut self, name: &str, partitions: Vec<DatasetPartition>) -> Result<ChangeSummary, DatasetError> {
-        self.commit(|catalog, by| catalog.add(name, addition(partitions), by))
+        self.commit(|catalog, author| catalog.add(name, addition(partitions), author))
     }
 
     /// Receives one message from `other`.
@@ -81,7 +83,7 @@ impl Replica {
             next.merge_patch(&patch);
         }
         next.merge_proposal(&other.catalog.proposal_for(&summary));
-        self.set(next);
+        self.replace_catalog(next);
     }
 
     fn sync(&mut self, other: &mut Replica) {
@@ -101,7 +103,10 @@ impl Replica {
     /// Lists each table as `name [day:digest ...]`.
     fn tables(&self) -> String {
         let tables = self.catalog.tables().into_iter();
-        tables.map(|(name, version)| format!("{name} [{}]", show(&version.partitions))).collect::<Vec<_>>().join(" ")
+        tables
+            .map(|(name, version)| format!("{name} [{}]", format_partitions(&version.partitions)))
+            .collect::<Vec<_>>()
+            .join(" ")
     }
 }
 
@@ -114,43 +119,43 @@ fn addition(partitions: Vec<DatasetPartition>) -> Addition {
 }
 
 /// Returns two replicas that share the dataset `fire` with two days.
-fn pair() -> (Replica, Replica) {
+fn replica_pair() -> (Replica, Replica) {
     let mut a = Replica::new("A");
-    a.add("fire", vec![day(1, 1), day(2, 1)]).unwrap();
+    a.add("fire", vec![partition(1, 1), partition(2, 1)]).unwrap();
     let d = a.restarted("D", 1);
     (a, d)
 }
 
 #[test]
 fn writes_create_versions_and_retain_the_previous_one() {
-    let (mut a, _) = pair();
-    assert!(a.add("fire", vec![day(2, 1)]).unwrap().is_unchanged());
+    let (mut a, _) = replica_pair();
+    assert!(a.add("fire", vec![partition(2, 1)]).unwrap().is_unchanged());
     assert_eq!(a.tables(), "fire [1:1 2:1]");
-    let second = a.add("fire", vec![day(2, 2), day(3, 1)]).unwrap();
+    let second = a.add("fire", vec![partition(2, 2), partition(3, 1)]).unwrap();
     assert_eq!((second.version, second.days_added, second.days_replaced, second.days), (2, 1, 1, 3));
     assert_eq!(a.tables(), "fire [1:1 2:2 3:1] fire@1 [1:1 2:1]");
-    let replacing = Addition { replace: true, tags: tags("smoke"), ..addition(vec![day(3, 1)]) };
-    let third = a.commit(|catalog, by| catalog.add("fire", replacing, by)).unwrap();
+    let replacing = Addition { replace: true, tags: tags("smoke"), ..addition(vec![partition(3, 1)]) };
+    let third = a.commit(|catalog, author| catalog.add("fire", replacing, author)).unwrap();
     assert_eq!((third.version, third.days_added, third.days_removed, third.rows_removed()), (3, 0, 2, 20));
 
-    a.commit(|catalog, by| catalog.tag("fire", &tags("west 2020"), &tags("smoke"), by)).unwrap();
-    a.commit(|catalog, by| catalog.rename("fire", "smoke", by)).unwrap();
+    a.commit(|catalog, author| catalog.tag("fire", &tags("west 2020"), &tags("smoke"), author)).unwrap();
+    a.commit(|catalog, author| catalog.rename("fire", "smoke", author)).unwrap();
     assert_eq!(a.tables(), "smoke [3:1] smoke@2 [1:1 2:2 3:1]");
     assert_eq!(a.catalog.get("smoke").unwrap().unwrap().tags, tags("west 2020"));
     assert_eq!(a.catalog.rename("fire", "x", &a.author), Err(DatasetError::Unknown("fire".into())));
     assert_eq!(a.catalog.conflict("smoke", None), Err(DatasetError::NoConflict("smoke".into())));
-    a.commit(|catalog, by| catalog.remove("smoke", by)).unwrap();
+    a.commit(|catalog, author| catalog.remove("smoke", author)).unwrap();
     assert_eq!((a.tables(), a.catalog.iter().count()), (String::new(), 2), "both names have a tombstone");
 }
 
 #[test]
 fn write_after_a_restore_conflicts_with_the_lost_history() {
-    let (mut a, mut d) = pair();
+    let (mut a, mut d) = replica_pair();
     let mut restored = a.restarted("A", 2);
-    a.add("fire", vec![day(3, 1)]).unwrap();
+    a.add("fire", vec![partition(3, 1)]).unwrap();
     d.pull(&a);
-    restored.add("fire", vec![day(4, 1)]).unwrap();
-    restored.add("fire", vec![day(5, 1)]).unwrap();
+    restored.add("fire", vec![partition(4, 1)]).unwrap();
+    restored.add("fire", vec![partition(5, 1)]).unwrap();
     d.sync(&mut restored);
     assert_eq!(d.tables(), "fire@A [1:1 2:1 3:1] fire@A.2 [1:1 2:1 4:1 5:1]");
     assert_eq!(d.add("fire", vec![]), Err(DatasetError::Conflict { name: "fire".into(), sides: "A, A.2".into() }));
@@ -159,13 +164,13 @@ fn write_after_a_restore_conflicts_with_the_lost_history() {
 
 #[test]
 fn resolving_merges_only_days_that_both_sides_rewrote() {
-    let (mut a, mut d) = pair();
-    a.add("fire", vec![day(1, 2), day(3, 2)]).unwrap();
-    d.add("fire", vec![day(3, 3), day(4, 3)]).unwrap();
+    let (mut a, mut d) = replica_pair();
+    a.add("fire", vec![partition(1, 2), partition(3, 2)]).unwrap();
+    d.add("fire", vec![partition(3, 3), partition(4, 3)]).unwrap();
     a.sync(&mut d);
     let plan = |keep| {
         let by_date = partitions_to_merge(&a.catalog.conflict("fire", keep).unwrap());
-        by_date.into_values().map(show).collect::<Vec<_>>()
+        by_date.into_values().map(format_partitions).collect::<Vec<_>>()
     };
     assert_eq!(plan(Some("D")), ["1:2", "2:1", "3:2 3:3", "4:3"]);
     assert_eq!(plan(Some("A")), ["1:2", "2:1", "3:3 3:2", "4:3"]);
@@ -173,12 +178,12 @@ fn resolving_merges_only_days_that_both_sides_rewrote() {
 
 #[test]
 fn concurrent_changes_with_equal_results_do_not_conflict() {
-    let (mut a, mut d) = pair();
+    let (mut a, mut d) = replica_pair();
     for replica in [&mut a, &mut d] {
-        replica.add("fire", vec![day(3, 1)]).unwrap();
+        replica.add("fire", vec![partition(3, 1)]).unwrap();
     }
     a.sync(&mut d);
-    a.add("fire", vec![day(4, 1)]).unwrap();
+    a.add("fire", vec![partition(4, 1)]).unwrap();
     assert_eq!(
         (a.tables().as_str(), a.catalog.entries("fire").len()),
         ("fire [1:1 2:1 3:1 4:1] fire@2 [1:1 2:1 3:1]", 1)
@@ -187,13 +192,13 @@ fn concurrent_changes_with_equal_results_do_not_conflict() {
 
 #[test]
 fn proposal_is_invisible_and_yields_to_a_committed_change() {
-    let (mut a, mut d) = pair();
+    let (mut a, mut d) = replica_pair();
     let mut successor = d.restarted("B", 2);
-    let proposal = a.catalog.add("fire", addition(vec![day(3, 1)]), &a.author).unwrap();
+    let proposal = a.catalog.add("fire", addition(vec![partition(3, 1)]), &a.author).unwrap();
     assert!(a.catalog.propose(proposal.clone()));
     successor.pull(&a);
     assert_eq!((successor.catalog.proposal(), successor.tables().as_str()), (Some(&proposal), "fire [1:1 2:1]"));
-    d.add("fire", vec![day(4, 1)]).unwrap();
+    d.add("fire", vec![partition(4, 1)]).unwrap();
     a.sync(&mut d);
     assert_eq!((a.catalog.proposal(), a.tables().as_str()), (None, "fire [1:1 2:1 4:1] fire@1 [1:1 2:1]"));
     assert_eq!(a.catalog.digest(), d.catalog.digest());
@@ -203,11 +208,11 @@ fn proposal_is_invisible_and_yields_to_a_committed_change() {
 fn patch_size_does_not_depend_on_the_size_of_the_dataset() {
     for versions_kept in [1, 2, 5] {
         let mut a = Replica::new("A");
-        a.add("fire", (0..1100).map(|n| day(n, 1)).collect()).unwrap();
+        a.add("fire", (0..1100).map(|n| partition(n, 1)).collect()).unwrap();
         for hour in 2..300 {
             let before = a.catalog.summary();
-            let write = Addition { versions_kept, ..addition(vec![day(1099, hour)]) };
-            a.commit(|catalog, by| catalog.add("fire", write, by)).unwrap();
+            let write = Addition { versions_kept, ..addition(vec![partition(1099, hour)]) };
+            a.commit(|catalog, author| catalog.add("fire", write, author)).unwrap();
             for patch in [a.journal.last().unwrap(), &a.catalog.patches_for(&before)[0]] {
                 assert!(serde_json::to_vec(patch).unwrap().len() < 1500, "{patch:?}");
             }
@@ -218,7 +223,7 @@ fn patch_size_does_not_depend_on_the_size_of_the_dataset() {
 /// Simulates writes on all sides of splits, lost and delayed messages, and restores from old backups. The reference
 /// model tracks the complete history of each change.
 #[test]
-fn replicas_converge_on_exactly_the_changes_that_no_other_includes() {
+fn replicas_converge_on_latest_concurrent_changes() {
     const NODES: [&str; 4] = ["A", "B", "C", "D"];
     let mut conflicts = 0;
     for seed in 0..300 {
@@ -237,13 +242,13 @@ fn replicas_converge_on_exactly_the_changes_that_no_other_includes() {
                     let history =
                         parents.flat_map(|stamp| histories[&(name, stamp.clone())].iter().cloned().chain([stamp]));
                     let history: BTreeSet<Stamp> = history.collect();
-                    let written = vec![day(random.i64(0..9), step.into())];
-                    let changed = replica.commit(|catalog, by| match random.u8(..5) {
-                        0 => catalog.remove(name, by),
-                        1 => catalog.conflict(name, None).map(|_| catalog.resolve(name, written, tags(""), by)),
-                        _ => catalog.add(name, Addition { replace: random.bool(), ..addition(written) }, by),
+                    let partitions = vec![partition(random.i64(0..9), step.into())];
+                    let result = replica.commit(|catalog, author| match random.u8(..5) {
+                        0 => catalog.remove(name, author),
+                        1 => catalog.conflict(name, None).map(|_| catalog.resolve(name, partitions, tags(""), author)),
+                        _ => catalog.add(name, Addition { replace: random.bool(), ..addition(partitions) }, author),
                     });
-                    if changed.is_ok() {
+                    if result.is_ok() {
                         let stamp = replica.catalog.entries(name)[0].stamp.clone();
                         assert!(histories.insert((name, stamp), history).is_none(), "seed {seed}: a stamp is reused");
                     }
@@ -276,9 +281,9 @@ fn replicas_converge_on_exactly_the_changes_that_no_other_includes() {
             let changes = || histories.iter().filter(|((dataset, _), _)| *dataset == name);
             let latest =
                 changes().map(|((_, stamp), _)| stamp).filter(|stamp| !changes().any(|(_, past)| past.contains(stamp)));
-            let found: BTreeSet<&Stamp> = hub.catalog.entries(name).iter().map(|entry| &entry.stamp).collect();
-            assert_eq!(found, latest.collect(), "seed {seed}, {name}");
-            conflicts += usize::from(found.len() > 1);
+            let actual: BTreeSet<&Stamp> = hub.catalog.entries(name).iter().map(|entry| &entry.stamp).collect();
+            assert_eq!(actual, latest.collect(), "seed {seed}, {name}");
+            conflicts += usize::from(actual.len() > 1);
         }
     }
     assert!(conflicts > 100, "{conflicts}");
@@ -286,29 +291,29 @@ fn replicas_converge_on_exactly_the_changes_that_no_other_includes() {
 
 #[test]
 fn remembers_receipts_up_to_the_limit() {
-    let (mut a, _) = pair();
+    let (mut a, _) = replica_pair();
     for _ in 1..RECEIPTS_MAX {
-        a.add("fire", vec![day(1, 1)]).unwrap();
+        a.add("fire", vec![partition(1, 1)]).unwrap();
     }
     assert_eq!(a.catalog.receipt(ChangeId(1)).map(|receipt| receipt.summary.days_added), Some(2));
-    a.add("fire", vec![day(1, 1)]).unwrap();
+    a.add("fire", vec![partition(1, 1)]).unwrap();
     assert_eq!(a.catalog.receipt(ChangeId(1)), None);
 }
 
 #[test]
 fn accepts_appends_at_the_partition_limit_and_rejects_growth() {
     let (mut a, last) = (Replica::new("A"), PARTITIONS_MAX as i64 - 1);
-    a.add("fire", (0..=last).map(|n| day(n, 1)).collect()).unwrap();
-    a.add("fire", vec![day(last, 2)]).unwrap();
-    assert!(matches!(a.add("fire", vec![day(last + 1, 1)]), Err(DatasetError::LimitExceeded(_))));
-    let third_version = Addition { versions_kept: 3, ..addition(vec![day(last, 3)]) };
+    a.add("fire", (0..=last).map(|n| partition(n, 1)).collect()).unwrap();
+    a.add("fire", vec![partition(last, 2)]).unwrap();
+    assert!(matches!(a.add("fire", vec![partition(last + 1, 1)]), Err(DatasetError::LimitExceeded(_))));
+    let third_version = Addition { versions_kept: 3, ..addition(vec![partition(last, 3)]) };
     assert!(matches!(a.catalog.add("fire", third_version, &a.author), Err(DatasetError::LimitExceeded(_))));
-    a.commit(|catalog, by| catalog.rename("fire", "smoke", by)).unwrap();
+    a.commit(|catalog, author| catalog.rename("fire", "smoke", author)).unwrap();
     assert_eq!(a.restarted("A", 1).tables(), a.tables());
 }
 
 /// Builds a catalog in the format of release 0.1.0 with `count` entries that have these versions.
-fn legacy(count: usize, versions: serde_json::Value) -> Replica {
+fn legacy_replica(count: usize, versions: serde_json::Value) -> Replica {
     let entry = |n: usize| {
         let entry = serde_json::json!([{ "clock": { "A": 1_700_000_000_000 + n, "B": 1_800_000_000_000_u64 },
             "changed_by": "A", "changed_at": 7, "tags": [], "versions": versions }]);
@@ -320,13 +325,16 @@ fn legacy(count: usize, versions: serde_json::Value) -> Replica {
 
 #[test]
 fn limits_datasets_and_drops_the_oldest_tombstone() {
-    let mut full = legacy(DATASETS_MAX, serde_json::json!([{ "number": 1, "made_at": 7, "partitions": [day(1, 1)] }]));
-    assert!(matches!(full.add("fire", vec![day(1, 1)]), Err(DatasetError::LimitExceeded(_))));
-    assert_eq!(full.add("d0", vec![day(2, 1)]).unwrap().version, 2);
+    let mut full = legacy_replica(
+        DATASETS_MAX,
+        serde_json::json!([{ "number": 1, "made_at": 7, "partitions": [partition(1, 1)] }]),
+    );
+    assert!(matches!(full.add("fire", vec![partition(1, 1)]), Err(DatasetError::LimitExceeded(_))));
+    assert_eq!(full.add("d0", vec![partition(2, 1)]).unwrap().version, 2);
 
-    let mut removed = legacy(TOMBSTONES_MAX, serde_json::json!([]));
-    removed.add("fire", vec![day(1, 1)]).unwrap();
-    removed.commit(|catalog, by| catalog.remove("fire", by)).unwrap();
+    let mut removed = legacy_replica(TOMBSTONES_MAX, serde_json::json!([]));
+    removed.add("fire", vec![partition(1, 1)]).unwrap();
+    removed.commit(|catalog, author| catalog.remove("fire", author)).unwrap();
     assert_eq!(["d0", "d1", "fire"].map(|name| removed.catalog.entries(name).len()), [0, 1, 1]);
 }
 
@@ -334,7 +342,7 @@ fn limits_datasets_and_drops_the_oldest_tombstone() {
 fn upgrade_retains_both_sides_of_a_conflict_by_one_node() {
     let entry = |clock, digest| {
         serde_json::json!({ "clock": clock, "changed_by": "A", "changed_at": digest, "tags": [],
-            "versions": [{ "number": 1, "made_at": 7, "partitions": [day(1, digest)] }] })
+            "versions": [{ "number": 1, "made_at": 7, "partitions": [partition(1, digest)] }] })
     };
     let (before_wipe, after_wipe) = (serde_json::json!({ "A": 100, "B": 50 }), serde_json::json!({ "A": 300 }));
     let json = serde_json::json!({ "fire": [entry(before_wipe, 1), entry(after_wipe, 2)] });

@@ -35,8 +35,8 @@ impl WriterId {
 }
 
 impl From<&str> for WriterId {
-    fn from(text: &str) -> WriterId {
-        WriterId(text.into())
+    fn from(id: &str) -> WriterId {
+        WriterId(id.into())
     }
 }
 

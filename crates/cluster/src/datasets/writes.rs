@@ -13,8 +13,8 @@ use super::version_vector::{Stamp, WriterId};
 
 /// The maximum number of datasets. Every query pins all of them.
 pub(super) const DATASETS_MAX: usize = 1000;
-/// The maximum number of partitions in the current versions of all datasets. The placement and announcements list every
-/// one.
+/// The maximum number of partitions in the current versions of all datasets. The placement and the announcements list
+/// all of these partitions.
 pub(super) const PARTITIONS_MAX: usize = 10_000;
 /// The maximum size of the metadata of all retained partitions, in bytes. Every entry must fit in one 16 MiB message.
 const METADATA_BYTES_MAX: usize = 12 << 20;
@@ -54,6 +54,7 @@ pub struct Addition {
     /// The new partitions. Each replaces the partition with the same date, so it must already contain any existing rows
     /// that should remain.
     pub partitions: Vec<DatasetPartition>,
+    /// The effect of the addition on individual rows, as reported in the receipt.
     pub written: RowCounts,
     pub tags: BTreeSet<String>,
     /// Whether to remove the partitions of all other dates.
@@ -77,7 +78,7 @@ impl DatasetCatalog {
         }
     }
 
-    fn existing(&self, name: &str) -> Result<&DatasetEntry, DatasetError> {
+    fn get_existing(&self, name: &str) -> Result<&DatasetEntry, DatasetError> {
         self.get(name)?.ok_or_else(|| DatasetError::Unknown(name.to_owned()))
     }
 
@@ -87,41 +88,42 @@ impl DatasetCatalog {
 
     /// Proposes to create a dataset or to write partitions to it. No version is created if no partition changes.
     pub fn add(&self, name: &str, addition: Addition, author: &Author) -> Result<Proposal, DatasetError> {
-        let before = self.get(name)?.and_then(DatasetEntry::current);
+        let previous_version = self.get(name)?.and_then(DatasetEntry::current);
         let mut entry = self.successor(name, author);
         let mut summary = ChangeSummary { written: addition.written, ..ChangeSummary::default() };
-        let mut partitions = before.filter(|_| !addition.replace).map(DatasetVersion::by_date).unwrap_or_default();
+        let mut partitions =
+            previous_version.filter(|_| !addition.replace).map(DatasetVersion::by_date).unwrap_or_default();
         for partition in addition.partitions {
-            let date = partition.known.id.date;
-            let existing = before.and_then(|version| version.partition(date));
-            let unchanged = existing.filter(|existing| existing.is_same(&partition));
+            let date = partition.metadata.id.date;
+            let existing = previous_version.and_then(|version| version.partition(date));
+            let unchanged = existing.filter(|existing| existing.has_same_content(&partition));
             summary.days_added += u64::from(existing.is_none());
             summary.days_replaced += u64::from(existing.is_some() && unchanged.is_none());
-            let written = DatasetPartition { stamp: Some(entry.stamp.clone()), ..partition };
-            partitions.insert(date, unchanged.cloned().unwrap_or(written));
+            let stamped_partition = DatasetPartition { stamp: Some(entry.stamp.clone()), ..partition };
+            partitions.insert(date, unchanged.cloned().unwrap_or(stamped_partition));
         }
         summary.days = partitions.len() as u64;
-        if let Some(before) = before {
-            summary.days_removed = before.partitions.len() as u64 + summary.days_added - summary.days;
-            (summary.version, summary.rows_before) = (before.number, before.rows());
+        if let Some(previous_version) = previous_version {
+            summary.days_removed = previous_version.partitions.len() as u64 + summary.days_added - summary.days;
+            (summary.version, summary.rows_before) = (previous_version.number, previous_version.rows());
         }
         if !summary.is_unchanged() {
             summary.version += 1;
             let partitions = partitions.into_values().collect();
-            entry.versions.push(DatasetVersion { number: summary.version, made_at: author.unix_ms, partitions });
+            entry.versions.push(DatasetVersion { number: summary.version, created_at: author.unix_ms, partitions });
             entry.versions.drain(..entry.versions.len().saturating_sub(addition.versions_kept.max(1)));
             self.check_limits(name, &entry)?;
         }
         summary.rows = entry.current().map_or(0, DatasetVersion::rows);
         entry.tags.extend(addition.tags);
         check_tags(&entry.tags)?;
-        Ok(proposal([(name, entry)], author, summary))
+        Ok(build_proposal([(name, entry)], author, summary))
     }
 
     /// Proposes to remove a dataset with all its versions.
     pub fn remove(&self, name: &str, author: &Author) -> Result<Proposal, DatasetError> {
-        self.existing(name)?;
-        Ok(proposal([(name, self.tombstone(name, author))], author, ChangeSummary::default()))
+        self.get_existing(name)?;
+        Ok(build_proposal([(name, self.tombstone(name, author))], author, ChangeSummary::default()))
     }
 
     /// Proposes to add and remove tags.
@@ -132,23 +134,27 @@ impl DatasetCatalog {
         removed: &BTreeSet<String>,
         author: &Author,
     ) -> Result<Proposal, DatasetError> {
-        self.existing(name)?;
+        self.get_existing(name)?;
         let mut entry = self.successor(name, author);
         entry.tags = &(&entry.tags | added) - removed;
         if !added.is_empty() {
             check_tags(&entry.tags)?;
         }
-        Ok(proposal([(name, entry)], author, ChangeSummary::default()))
+        Ok(build_proposal([(name, entry)], author, ChangeSummary::default()))
     }
 
     /// Proposes to rename a dataset to a name that is not in use.
-    pub fn rename(&self, name: &str, to: &str, author: &Author) -> Result<Proposal, DatasetError> {
-        let DatasetEntry { tags, versions, .. } = self.existing(name)?.clone();
-        if self.get(to)?.is_some() {
-            return Err(DatasetError::AlreadyExists(to.to_owned()));
+    pub fn rename(&self, name: &str, new_name: &str, author: &Author) -> Result<Proposal, DatasetError> {
+        let DatasetEntry { tags, versions, .. } = self.get_existing(name)?.clone();
+        if self.get(new_name)?.is_some() {
+            return Err(DatasetError::AlreadyExists(new_name.to_owned()));
         }
-        let renamed = restamped(DatasetEntry { tags, versions, ..self.successor(to, author) });
-        Ok(proposal([(to, renamed), (name, self.tombstone(name, author))], author, ChangeSummary::default()))
+        let renamed = restamped(DatasetEntry { tags, versions, ..self.successor(new_name, author) });
+        Ok(build_proposal(
+            [(new_name, renamed), (name, self.tombstone(name, author))],
+            author,
+            ChangeSummary::default(),
+        ))
     }
 
     /// Returns the sides of a conflict in the order in which they are merged: by the time of their last change, with
@@ -183,10 +189,10 @@ impl DatasetCatalog {
         if !partitions.is_empty() {
             let numbers = self.entries(name).iter().filter_map(|entry| Some(entry.current()?.number));
             let number = numbers.max().unwrap_or(0).saturating_add(1);
-            entry.versions.push(DatasetVersion { number, made_at: author.unix_ms, partitions });
+            entry.versions.push(DatasetVersion { number, created_at: author.unix_ms, partitions });
             entry.tags = tags;
         }
-        proposal([(name, restamped(entry))], author, ChangeSummary::default())
+        build_proposal([(name, restamped(entry))], author, ChangeSummary::default())
     }
 
     /// Returns an entry that includes all entries of the dataset and has its current content.
@@ -222,12 +228,12 @@ impl DatasetCatalog {
     fn check_limits(&self, name: &str, entry: &DatasetEntry) -> Result<(), DatasetError> {
         let other_datasets = || self.iter().filter(|(other, entries)| *other != name && !is_removed(entries));
         let entries = || other_datasets().flat_map(|(_, entries)| entries).map(Arc::as_ref).chain([entry]);
-        let retained = || entries().flat_map(DatasetEntry::partitions);
+        let retained_partitions = || entries().flat_map(DatasetEntry::partitions);
         let limits = [
             (other_datasets().count() + 1, DATASETS_MAX, "datasets"),
             (entries().map(|entry| entry.current_partitions().len()).sum(), PARTITIONS_MAX, "partitions"),
-            (retained().count(), RETAINED_PARTITIONS_MAX, "partitions in all versions (see versions_kept)"),
-            (retained().map(DatasetPartition::encoded_bytes).sum(), METADATA_BYTES_MAX, "bytes of metadata"),
+            (retained_partitions().count(), RETAINED_PARTITIONS_MAX, "partitions in all versions (see versions_kept)"),
+            (retained_partitions().map(DatasetPartition::encoded_bytes).sum(), METADATA_BYTES_MAX, "bytes of metadata"),
         ];
         match limits.into_iter().find(|(count, max, _)| count > max) {
             Some((count, max, unit)) => Err(DatasetError::LimitExceeded(format!(
@@ -246,24 +252,27 @@ pub fn partitions_to_merge<'a>(sides: &[&'a DatasetEntry]) -> BTreeMap<Date, Vec
     let mut by_date: BTreeMap<Date, Vec<(&DatasetEntry, &DatasetPartition)>> = BTreeMap::new();
     for side in sides {
         for partition in side.current_partitions() {
-            by_date.entry(partition.known.id.date).or_default().push((side, partition));
+            by_date.entry(partition.metadata.id.date).or_default().push((side, partition));
         }
     }
     let has_seen = |side: &DatasetEntry, partition: &DatasetPartition| {
         partition.stamp.as_ref().is_some_and(|stamp| side.clock.includes(stamp))
     };
-    let needed = |candidates: Vec<(&DatasetEntry, &'a DatasetPartition)>| {
-        let mut needed: Vec<&DatasetPartition> = Vec::new();
+    let select_partitions = |candidates: Vec<(&DatasetEntry, &'a DatasetPartition)>| {
+        let mut selected: Vec<&DatasetPartition> = Vec::new();
         for (side, partition) in &candidates {
-            if !candidates.iter().any(|(other, theirs)| has_seen(other, partition) && !has_seen(side, theirs)) {
-                needed.retain(|earlier| earlier.known.id != partition.known.id);
-                needed.push(partition);
+            if !candidates
+                .iter()
+                .any(|(other, other_partition)| has_seen(other, partition) && !has_seen(side, other_partition))
+            {
+                selected.retain(|earlier| earlier.metadata.id != partition.metadata.id);
+                selected.push(partition);
             }
         }
         // Sides that each resolved an earlier conflict differently can rule each other out.
-        if needed.is_empty() { candidates.into_iter().map(|(_, partition)| partition).collect() } else { needed }
+        if selected.is_empty() { candidates.into_iter().map(|(_, partition)| partition).collect() } else { selected }
     };
-    by_date.into_iter().map(|(date, candidates)| (date, needed(candidates))).collect()
+    by_date.into_iter().map(|(date, candidates)| (date, select_partitions(candidates))).collect()
 }
 
 /// Marks every partition as written by the entry's own change, for partitions that come from another history.
@@ -274,7 +283,11 @@ fn restamped(mut entry: DatasetEntry) -> DatasetEntry {
     entry
 }
 
-fn proposal<const N: usize>(entries: [(&str, DatasetEntry); N], author: &Author, summary: ChangeSummary) -> Proposal {
+fn build_proposal<const N: usize>(
+    entries: [(&str, DatasetEntry); N],
+    author: &Author,
+    summary: ChangeSummary,
+) -> Proposal {
     let with_receipt = |(name, mut entry): (&str, DatasetEntry)| {
         entry.add_receipts([Receipt { change: author.change, summary: summary.clone() }]);
         (name.to_owned(), Arc::new(entry))

@@ -25,8 +25,10 @@ use serde::{Deserialize, Serialize};
 
 /// The maximum payload size. With its signature, a datagram fits in the IPv6 minimum MTU of 1,280 bytes.
 pub const DATAGRAM_BYTES_MAX: usize = 1_200;
-/// The typical number of probe intervals from a member's failure until it is suspected: 1.6 until it is first probed (e
-/// / (e − 1), from the paper) plus one for the probe, rounded up.
+/// The typical number of probe intervals from a member's failure until it is suspected.
+///
+/// The first probe takes place after e / (e − 1) ≈ 1.6 intervals (see the SWIM paper) and lasts one interval. The sum
+/// is rounded up.
 pub const SUSPECTED_AFTER_PROBES: u32 = 3;
 /// The maximum number of tracked members, including those that are down. At the limit, datagrams are dropped until some
 /// members expire.
@@ -42,7 +44,9 @@ pub struct ProbeSettings {
     /// intervals.
     pub down_after: Duration,
     pub gossip_interval: Duration,
+    /// The number of members to which each round of gossip is sent.
     pub gossip_fanout: NonZeroUsize,
+    /// The interval at which the member list is requested from another member, and down members are contacted.
     pub anti_entropy_interval: Duration,
 }
 
@@ -66,7 +70,7 @@ struct MemberIdentity {
 }
 
 impl MemberIdentity {
-    fn at_start(id: &NodeId, incarnation: u64) -> MemberIdentity {
+    fn initial(id: &NodeId, incarnation: u64) -> MemberIdentity {
         MemberIdentity { id: id.clone(), incarnation, renewal: 0 }
     }
 }
@@ -98,8 +102,8 @@ pub struct FailureDetector {
 
 impl FailureDetector {
     /// Creates a detector that tracks no other members yet.
-    pub fn new(me: &NodeId, incarnation: u64, settings: &ProbeSettings, seed: u64) -> FailureDetector {
-        let every = |frequency, num_members| Some(PeriodicParams { frequency, num_members });
+    pub fn new(own_id: &NodeId, incarnation: u64, settings: &ProbeSettings, seed: u64) -> FailureDetector {
+        let periodic = |frequency, num_members| Some(PeriodicParams { frequency, num_members });
         let config = foca::Config {
             probe_period: settings.probe_interval,
             // An indirect probe takes two more round trips.
@@ -108,21 +112,21 @@ impl FailureDetector {
             remove_down_after: Some(DOWN_RETENTION),
             max_packet_size: const { NonZeroUsize::new(DATAGRAM_BYTES_MAX).unwrap() },
             notify_down_members: true,
-            periodic_gossip: every(settings.gossip_interval, settings.gossip_fanout),
-            periodic_announce: every(settings.anti_entropy_interval, NonZeroUsize::MIN),
-            periodic_announce_to_down_members: every(settings.anti_entropy_interval, settings.gossip_fanout),
+            periodic_gossip: periodic(settings.gossip_interval, settings.gossip_fanout),
+            periodic_announce: periodic(settings.anti_entropy_interval, NonZeroUsize::MIN),
+            periodic_announce_to_down_members: periodic(settings.anti_entropy_interval, settings.gossip_fanout),
             ..foca::Config::simple()
         };
-        let me = MemberIdentity::at_start(me, incarnation);
-        let swim = Foca::new(me, config, SmallRng::seed_from_u64(seed), PostcardCodec);
+        let identity = MemberIdentity::initial(own_id, incarnation);
+        let swim = Foca::new(identity, config, SmallRng::seed_from_u64(seed), PostcardCodec);
         FailureDetector { swim, output: AccumulatingRuntime::new(), timers: BTreeMap::new() }
     }
 
     /// Registers an incarnation of a member and starts probing it. Does nothing if the incarnation is already known.
     ///
     /// `member` may be this node, if it had lost its incarnation counter.
-    pub fn introduce(&mut self, member: &NodeId, incarnation: u64, now: Moment) {
-        let member = MemberIdentity::at_start(member, incarnation);
+    pub fn register(&mut self, member: &NodeId, incarnation: u64, now: Moment) {
+        let member = MemberIdentity::initial(member, incarnation);
         let result = if member.id != self.swim.identity().id {
             self.swim.apply_many([Member::alive(member)].into_iter(), false, &mut self.output)
         } else if member.win_addr_conflict(self.swim.identity()) {
@@ -133,25 +137,26 @@ impl FailureDetector {
         self.finish_step(result, now);
     }
 
-    /// Contacts a member that is suspect or down although this incarnation appears to be running. If it is running,
-    /// both nodes consider each other alive after a few datagrams.
+    /// Contacts a member that is suspect or down although its given incarnation appears to be running. If the member is
+    /// running, both nodes consider each other alive after a few datagrams.
     pub fn reconnect(&mut self, member: &NodeId, incarnation: u64, now: Moment) {
         // A new node may reuse the id of one that has left, and its incarnation counter starts over.
-        let is_previous_owner = |known: &&MemberIdentity| known.id == *member && known.incarnation > incarnation;
+        let is_previous_owner =
+            |identity: &&MemberIdentity| identity.id == *member && identity.incarnation > incarnation;
         let previous_owner = self.swim.iter_membership_state().map(Member::id).find(is_previous_owner).cloned();
         if let Some(previous_owner) = previous_owner {
             let result = self.swim.handle_timer(Timer::RemoveDown(previous_owner), &mut self.output);
             self.finish_step(result, now);
         }
         self.repeat_suspicion(member);
-        let result = self.swim.announce(MemberIdentity::at_start(member, incarnation), &mut self.output);
+        let result = self.swim.announce(MemberIdentity::initial(member, incarnation), &mut self.output);
         self.finish_step(result, now);
     }
 
     /// Processes a received datagram. Malformed datagrams are dropped.
     pub fn receive(&mut self, datagram: &[u8], now: Moment) {
         if self.swim.iter_membership_state().len() < MEMBERS_MAX {
-            let readdressed = self.readdressed(datagram);
+            let readdressed = self.readdress(datagram);
             let result = self.swim.handle_data(readdressed.as_deref().unwrap_or(datagram), &mut self.output);
             self.finish_step(result, now);
         }
@@ -203,8 +208,10 @@ impl FailureDetector {
     /// Notifies a member if this node suspects it. Only the member itself can refute a suspicion, and gossip is
     /// retransmitted a limited number of times, so a suspicion raised during a split could otherwise persist forever.
     fn repeat_suspicion(&mut self, member: &NodeId) -> Option<()> {
-        let suspect =
-            self.swim.iter_members().find(|known| known.id().id == *member && known.state() == State::Suspect)?;
+        let suspect = self
+            .swim
+            .iter_members()
+            .find(|candidate| candidate.id().id == *member && candidate.state() == State::Suspect)?;
         let (src, dst) = (self.swim.identity().clone(), suspect.id().clone());
         // Follow foca's wire format: the header, the number of updates, then the updates.
         let (header, mut datagram) = (Header { src, src_incarnation: 0, dst, message: Message::Gossip }, Vec::new());
@@ -219,13 +226,14 @@ impl FailureDetector {
     ///
     /// foca would drop the datagram, so two members that renew their identities simultaneously would never reconnect.
     /// See `findings/foca-simultaneous-renewal.sh`.
-    fn readdressed(&self, mut datagram: &[u8]) -> Option<Vec<u8>> {
+    fn readdress(&self, mut datagram: &[u8]) -> Option<Vec<u8>> {
         let header: Header<MemberIdentity> = PostcardCodec.decode_header(&mut datagram).ok()?;
-        let me = Some(self.swim.identity()).filter(|me| me.id == header.dst.id && me.win_addr_conflict(&header.dst))?;
+        let identity = Some(self.swim.identity())
+            .filter(|identity| identity.id == header.dst.id && identity.win_addr_conflict(&header.dst))?;
         // The earlier identity is already known to be down; only the sender's identity is new information.
         let message = if header.message == Message::TurnUndead { Message::Gossip } else { header.message };
         let mut readdressed = Vec::new();
-        PostcardCodec.encode_header(&Header { dst: me.clone(), message, ..header }, &mut readdressed).ok()?;
+        PostcardCodec.encode_header(&Header { dst: identity.clone(), message, ..header }, &mut readdressed).ok()?;
         readdressed.extend_from_slice(datagram);
         Some(readdressed)
     }
@@ -243,8 +251,8 @@ impl FailureDetector {
         if let Err(error) = result.and(resumed) {
             tracing::debug!(%error, "skipped a failure detector step because of an error");
         }
-        while let Some((after, timer)) = self.output.to_schedule() {
-            self.timers.entry(now + after).or_default().push(timer);
+        while let Some((delay, timer)) = self.output.to_schedule() {
+            self.timers.entry(now + delay).or_default().push(timer);
         }
         // Discard notifications: unlike the member list, they do not report suspicions.
         while self.output.to_notify().is_some() {}

@@ -28,7 +28,7 @@ impl MemberState {
     }
 
     /// Returns whether the member's process is considered to have stopped.
-    pub fn has_ended(self) -> bool {
+    pub fn has_stopped(self) -> bool {
         matches!(self, MemberState::Down | MemberState::Left)
     }
 }
@@ -37,7 +37,7 @@ impl MemberState {
 #[derive(Debug, Clone, Copy)]
 pub struct Evidence {
     /// The verdict of the failure detector, or `None` if the member is not being probed.
-    pub probes: Option<ProbeVerdict>,
+    pub probe_verdict: Option<ProbeVerdict>,
     /// Whether a path of links, each reported by both ends, leads to the member.
     pub is_reachable: bool,
     /// Whether the member's last announcement reported that it is shutting down.
@@ -62,7 +62,7 @@ impl Liveness {
     /// Derives the liveness of a member from the evidence.
     pub fn from_evidence(evidence: Evidence) -> Liveness {
         use MemberState::{Alive, Down, Joining, Left, Suspect};
-        let (state, reason) = match (evidence.probes, evidence.is_reachable) {
+        let (state, reason) = match (evidence.probe_verdict, evidence.is_reachable) {
             (Some(ProbeVerdict::Alive), true) => (Alive, "responds to probes"),
             (Some(ProbeVerdict::Alive), false) if evidence.is_new => (Joining, "not reachable over links yet"),
             (Some(ProbeVerdict::Alive), false) => (Alive, "responds to probes but is not reachable over links"),

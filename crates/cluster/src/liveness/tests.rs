@@ -29,9 +29,9 @@ struct Network {
     members: BTreeMap<NodeId, FailureDetector>,
     in_flight: Vec<(Moment, NodeId, Bytes)>,
     /// The (sender, recipient) pairs between which all datagrams are dropped.
-    cuts: BTreeSet<(NodeId, NodeId)>,
-    lost_percent: u8,
-    bytes: usize,
+    blocked_pairs: BTreeSet<(NodeId, NodeId)>,
+    loss_percent: u8,
+    bytes_sent: usize,
     random: fastrand::Rng,
     now: Moment,
 }
@@ -40,15 +40,15 @@ impl Network {
     fn new(count: usize, seed: u64) -> Network {
         let mut random = fastrand::Rng::with_seed(seed);
         let ids: Vec<NodeId> = (0..count).map(id).collect();
-        let start = |me: &NodeId| {
+        let start_detector = |me: &NodeId| {
             let mut detector = FailureDetector::new(me, 1, &SETTINGS, random.u64(..));
-            let at = Moment::after(STEP * random.u32(..25));
-            ids.iter().for_each(|other| detector.introduce(other, 1, at));
+            let start_time = Moment::after(STEP * random.u32(..25));
+            ids.iter().for_each(|other| detector.register(other, 1, start_time));
             (me.clone(), detector)
         };
-        let members = ids.iter().map(start).collect();
-        let (in_flight, cuts) = Default::default();
-        Network { members, in_flight, cuts, lost_percent: 0, bytes: 0, random, now: Moment::START }
+        let members = ids.iter().map(start_detector).collect();
+        let (in_flight, blocked_pairs) = Default::default();
+        Network { members, in_flight, blocked_pairs, loss_percent: 0, bytes_sent: 0, random, now: Moment::START }
     }
 
     fn step(&mut self) {
@@ -61,11 +61,12 @@ impl Network {
         for (from, member) in &mut self.members {
             member.advance(self.now);
             while let Some((to, datagram)) = member.next_datagram() {
-                self.bytes += datagram.len() + OVERHEAD_BYTES;
-                if self.cuts.contains(&(from.clone(), to.clone())) || self.random.u8(..100) < self.lost_percent {
+                self.bytes_sent += datagram.len() + OVERHEAD_BYTES;
+                if self.blocked_pairs.contains(&(from.clone(), to.clone())) || self.random.u8(..100) < self.loss_percent
+                {
                     continue;
                 }
-                for _ in 0..=u8::from(self.random.u8(..100) < self.lost_percent) {
+                for _ in 0..=u8::from(self.random.u8(..100) < self.loss_percent) {
                     self.in_flight.push((self.now + STEP * self.random.u32(..3), to.clone(), datagram.clone()));
                 }
             }
@@ -76,7 +77,7 @@ impl Network {
         (0..seconds * 50).for_each(|_| self.step());
     }
 
-    /// Counts how often the running members hold this verdict.
+    /// Counts the (observer, member) pairs that have this verdict.
     fn count(&self, expected: ProbeVerdict) -> usize {
         self.members.values().flat_map(FailureDetector::verdicts).filter(|(_, verdict)| *verdict == expected).count()
     }
@@ -84,26 +85,26 @@ impl Network {
     /// Returns the seconds (at most 120) until every running member considers running members alive and all others
     /// down.
     fn seconds_to_converge(&mut self) -> usize {
-        let differ = |_: &usize| {
+        let has_not_converged = |_: &usize| {
             self.run(1);
             let expected = |id| if self.members.contains_key(id) { ProbeVerdict::Alive } else { ProbeVerdict::Down };
             self.members.values().flat_map(FailureDetector::verdicts).any(|(id, verdict)| verdict != expected(id))
         };
-        (1..120).take_while(differ).count() + 1
+        (1..120).take_while(has_not_converged).count() + 1
     }
 
     /// Contacts suspect and down members, as a node does every second for members that are reachable over links.
     fn reconnect(&mut self) {
         for member in self.members.values_mut() {
-            let missed = member.verdicts().filter(|(_, verdict)| *verdict != ProbeVerdict::Alive);
-            let missed: Vec<NodeId> = missed.map(|(id, _)| id.clone()).collect();
-            missed.iter().for_each(|id| member.reconnect(id, 1, self.now));
+            let unresponsive = member.verdicts().filter(|(_, verdict)| *verdict != ProbeVerdict::Alive);
+            let unresponsive_ids: Vec<NodeId> = unresponsive.map(|(id, _)| id.clone()).collect();
+            unresponsive_ids.iter().for_each(|id| member.reconnect(id, 1, self.now));
         }
     }
 
-    fn split(&mut self, first_side: usize) {
-        let pairs = (0..first_side).flat_map(|a| (first_side..self.members.len()).map(move |b| (a, b)));
-        self.cuts = pairs.flat_map(|(a, b)| [(id(a), id(b)), (id(b), id(a))]).collect();
+    fn split(&mut self, first_side_size: usize) {
+        let pairs = (0..first_side_size).flat_map(|a| (first_side_size..self.members.len()).map(move |b| (a, b)));
+        self.blocked_pairs = pairs.flat_map(|(a, b)| [(id(a), id(b)), (id(b), id(a))]).collect();
     }
 }
 
@@ -113,8 +114,8 @@ fn all_members_detect_a_crash_within_ten_seconds() {
         let mut network = Network::new(6, seed);
         network.run(3);
         network.members.remove(&id(2));
-        let took = network.seconds_to_converge();
-        assert!((4..=10).contains(&took), "{took} s, seed {seed}");
+        let seconds = network.seconds_to_converge();
+        assert!((4..=10).contains(&seconds), "{seconds} s, seed {seed}");
     }
 }
 
@@ -135,11 +136,11 @@ fn transient_faults_never_mark_a_member_down() {
     let mut suspicions = 0;
     for seed in 0..50 {
         let mut network = Network::new(6, seed);
-        network.lost_percent = 5;
+        network.loss_percent = 5;
         for second in 0..30 {
             match second % 10 {
                 3 => network.split(1),
-                _ => network.cuts = [(id(1), id(2))].into(),
+                _ => network.blocked_pairs = [(id(1), id(2))].into(),
             }
             network.run(1);
             suspicions += network.count(ProbeVerdict::Suspect);
@@ -156,10 +157,10 @@ fn members_reconnect_after_a_split() {
         network.split(side);
         network.run(15);
         assert_eq!(network.count(ProbeVerdict::Down), 2 * side * (6 - side), "seed {seed}");
-        network.cuts.clear();
+        network.blocked_pairs.clear();
         network.reconnect();
-        let took = network.seconds_to_converge();
-        assert!(took <= 10, "{took} s, seed {seed}");
+        let seconds = network.seconds_to_converge();
+        assert!(seconds <= 10, "{seconds} s, seed {seed}");
     }
 }
 
@@ -170,9 +171,9 @@ fn suspicions_clear_after_the_network_heals() {
         for _ in 0..4 {
             network.split(1 + seed as usize % 3);
             let is_one_way = network.random.bool();
-            network.cuts.retain(|(from, to)| !is_one_way || from < to);
+            network.blocked_pairs.retain(|(from, to)| !is_one_way || from < to);
             (0..network.random.u32(..400)).for_each(|_| network.step());
-            network.cuts.clear();
+            network.blocked_pairs.clear();
             for _ in 0..10 {
                 network.reconnect();
                 network.run(1);
@@ -185,7 +186,7 @@ fn suspicions_clear_after_the_network_heals() {
 #[test]
 fn new_member_can_reuse_id_of_down_member() {
     let mut network = Network::new(4, 1);
-    network.members.values_mut().for_each(|member| member.introduce(&id(9), 5, Moment::START));
+    network.members.values_mut().for_each(|member| member.register(&id(9), 5, Moment::START));
     network.run(20);
     network.members.values_mut().for_each(|member| member.reconnect(&id(9), 1, network.now));
     network.members.insert(id(9), FailureDetector::new(&id(9), 1, &SETTINGS, 1));
@@ -207,17 +208,17 @@ fn drops_malformed_datagrams() {
 #[test]
 fn traffic_per_member_does_not_grow_with_cluster_size() {
     let members_max =
-        std::env::var("OVERLAY_MEMBERS").map_or(100, |text| text.parse().expect("OVERLAY_MEMBERS must be a number"));
-    let sent = [members_max / 10, members_max].map(|count| {
+        std::env::var("OVERLAY_MEMBERS").map_or(100, |value| value.parse().expect("OVERLAY_MEMBERS must be a number"));
+    let idle_rates = [members_max / 10, members_max].map(|count| {
         let mut network = Network::new(count, 1);
         network.run(60);
-        let quiet = std::mem::take(&mut network.bytes) / count / 60;
-        (0..count.div_ceil(100)).for_each(|dead| drop(network.members.remove(&id(dead))));
-        let took = network.seconds_to_converge();
-        let (dead, busy) = (count - network.members.len(), network.bytes / count / took);
-        println!("{count} members send {quiet} B/s each; {dead} crashes detected by all after {took} s, at {busy} B/s");
-        assert!(quiet <= 1024 && took <= 30);
-        quiet
+        let idle_rate = std::mem::take(&mut network.bytes_sent) / count / 60;
+        (0..count.div_ceil(100)).for_each(|number| drop(network.members.remove(&id(number))));
+        let seconds = network.seconds_to_converge();
+        let (crash_count, detection_rate) = (count - network.members.len(), network.bytes_sent / count / seconds);
+        println!("{count} members send {idle_rate} B/s each; {crash_count} crashes detected by all after {seconds} s, at {detection_rate} B/s");
+        assert!(idle_rate <= 1024 && seconds <= 30);
+        idle_rate
     });
-    assert!(sent[1] * 4 <= sent[0] * 5, "{sent:?}");
+    assert!(idle_rates[1] * 4 <= idle_rates[0] * 5, "{idle_rates:?}");
 }

@@ -41,9 +41,9 @@ const BACKOFF_MAX: Duration = Duration::from_secs(8);
 pub struct LeaderContact {
     /// The time of the last response from a neighbor that has a route to the Leader, or `None` if there is no such
     /// neighbor.
-    pub leader_at: Option<Moment>,
+    pub last_contact_at: Option<Moment>,
     /// Whether configured links, each reported by both ends, lead to the Leader.
-    pub configured_path: bool,
+    pub has_configured_path: bool,
     /// Whether no neighbor is responding.
     pub is_isolated: bool,
 }
@@ -65,14 +65,15 @@ pub struct Adoption {
     /// The nodes to try, in order, starting with the Leader.
     candidates: Vec<NodeId>,
     /// The index of the next candidate.
-    next: usize,
+    next_candidate: usize,
     /// The earliest time of the next attempt.
     not_before: Moment,
     backoff: Duration,
-    leader_at: Moment,
-    configured_since: Option<Moment>,
+    last_contact_at: Moment,
+    configured_path_since: Option<Moment>,
     isolated_since: Option<Moment>,
-    adopted: Option<(NodeId, Moment)>,
+    /// The peer of the adopted link, and the time of the adoption.
+    adopted_link: Option<(NodeId, Moment)>,
 }
 
 impl Adoption {
@@ -83,31 +84,32 @@ impl Adoption {
     pub fn new(candidates: Vec<NodeId>, now: Moment) -> Adoption {
         Adoption {
             candidates,
-            next: 0,
+            next_candidate: 0,
             not_before: now,
             backoff: BACKOFF_MIN,
-            leader_at: now,
-            configured_since: None,
+            last_contact_at: now,
+            configured_path_since: None,
             isolated_since: None,
-            adopted: None,
+            adopted_link: None,
         }
     }
 
     /// Replaces the candidates after a topology change. If they differ, a new round starts without delay.
     pub fn set_candidates(&mut self, candidates: Vec<NodeId>, now: Moment) {
         if self.candidates != candidates {
-            (self.candidates, self.next, self.not_before, self.backoff) = (candidates, 0, now, BACKOFF_MIN);
+            (self.candidates, self.next_candidate, self.not_before, self.backoff) = (candidates, 0, now, BACKOFF_MIN);
         }
     }
 
     /// Returns the next action. Call this several times per second.
     pub fn step(&mut self, now: Moment, contact: LeaderContact) -> AdoptionStep {
-        self.leader_at = contact.leader_at.map_or(self.leader_at, |at| at.max(self.leader_at));
+        self.last_contact_at = contact.last_contact_at.map_or(self.last_contact_at, |at| at.max(self.last_contact_at));
         self.isolated_since = if contact.is_isolated { self.isolated_since.or(Some(now)) } else { None };
         let is_isolated = self.isolated_since.is_some_and(|since| now.since(since) >= ISOLATION_TIMEOUT);
-        let is_cut_off = is_isolated || now.since(self.leader_at) >= LEADER_TIMEOUT;
-        self.configured_since = if contact.configured_path { self.configured_since.or(Some(now)) } else { None };
-        let Some((node, since)) = self.adopted.clone() else {
+        let is_cut_off = is_isolated || now.since(self.last_contact_at) >= LEADER_TIMEOUT;
+        self.configured_path_since =
+            if contact.has_configured_path { self.configured_path_since.or(Some(now)) } else { None };
+        let Some((node, since)) = self.adopted_link.clone() else {
             return if is_cut_off && now >= self.not_before { self.adopt_next(now) } else { AdoptionStep::Wait };
         };
         if !is_cut_off {
@@ -115,7 +117,7 @@ impl Adoption {
         }
         let reason = if is_cut_off && now.since(since) >= LEADER_TIMEOUT {
             "the link does not reach the Leader"
-        } else if self.configured_since.is_some_and(|since| now.since(since) >= RELEASE_AFTER) {
+        } else if self.configured_path_since.is_some_and(|since| now.since(since) >= RELEASE_AFTER) {
             "configured links reach the Leader again"
         } else {
             return AdoptionStep::Wait;
@@ -123,36 +125,36 @@ impl Adoption {
         if is_cut_off {
             self.skip_candidate(now);
         } else {
-            self.next = 0;
+            self.next_candidate = 0;
         }
-        self.adopted = None;
+        self.adopted_link = None;
         AdoptionStep::Release { node, reason }
     }
 
     /// Records that the adopted link to `node` could not be opened or has closed.
     pub fn on_link_closed(&mut self, node: &NodeId, now: Moment) {
-        if self.adopted.as_ref().is_some_and(|(adopted, _)| adopted == node) {
-            self.adopted = None;
+        if self.adopted_link.as_ref().is_some_and(|(adopted, _)| adopted == node) {
+            self.adopted_link = None;
             self.skip_candidate(now);
         }
     }
 
     /// Returns the peer of the adopted link, which may still be connecting.
     pub fn adopted(&self) -> Option<&NodeId> {
-        self.adopted.as_ref().map(|(node, _)| node)
+        self.adopted_link.as_ref().map(|(node, _)| node)
     }
 
     fn adopt_next(&mut self, now: Moment) -> AdoptionStep {
-        let Some(node) = self.candidates.get(self.next).cloned() else { return AdoptionStep::Wait };
-        self.adopted = Some((node.clone(), now));
+        let Some(node) = self.candidates.get(self.next_candidate).cloned() else { return AdoptionStep::Wait };
+        self.adopted_link = Some((node.clone(), now));
         AdoptionStep::Adopt(node)
     }
 
     /// Advances to the next candidate, and backs off after the last one.
     fn skip_candidate(&mut self, now: Moment) {
-        self.next += 1;
-        if self.next >= self.candidates.len() {
-            self.next = 0;
+        self.next_candidate += 1;
+        if self.next_candidate >= self.candidates.len() {
+            self.next_candidate = 0;
             self.not_before = now + self.backoff;
             self.backoff = (self.backoff * 2).min(BACKOFF_MAX);
         }

@@ -10,10 +10,10 @@ use crate::routing::graph::tests::random_connected;
 
 const TICK: Duration = Duration::from_millis(250);
 
-fn contact(leader_at: u64, configured_path: bool) -> LeaderContact {
+fn contact(last_contact_ms: u64, has_configured_path: bool) -> LeaderContact {
     LeaderContact {
-        leader_at: Some(Moment::after(Duration::from_millis(leader_at))),
-        configured_path,
+        last_contact_at: Some(Moment::after(Duration::from_millis(last_contact_ms))),
+        has_configured_path,
         is_isolated: false,
     }
 }
@@ -47,7 +47,7 @@ fn adopts_leader_after_three_seconds_without_contact() {
 #[test]
 fn isolated_node_adopts_after_one_second() {
     let mut adoption = Adoption::new(vec!["A".into()], at(0));
-    let isolated = |leader_at| LeaderContact { is_isolated: true, ..contact(leader_at, false) };
+    let isolated = |last_contact_ms| LeaderContact { is_isolated: true, ..contact(last_contact_ms, false) };
     assert_eq!(adoption.step(at(1_000), isolated(900)), AdoptionStep::Wait);
     assert_eq!(adoption.step(at(1_750), contact(900, false)), AdoptionStep::Wait, "a link was briefly up");
     assert_eq!(adoption.step(at(2_000), isolated(900)), AdoptionStep::Wait);
@@ -71,13 +71,13 @@ fn tries_next_candidate_and_backs_off_exponentially() {
     let reason = "the link does not reach the Leader";
     assert_eq!(adoption.step(at(6_250), contact(0, false)), AdoptionStep::Release { node: "C".into(), reason });
     let mut now = 6_250;
-    for pause in [1_000, 2_000, 4_000, 8_000, 8_000] {
+    for backoff_ms in [1_000, 2_000, 4_000, 8_000, 8_000] {
         assert_eq!(
-            adoption.step(at(now + pause - 250), contact(0, false)),
+            adoption.step(at(now + backoff_ms - 250), contact(0, false)),
             AdoptionStep::Wait,
-            "backoff of {pause} ms"
+            "backoff of {backoff_ms} ms"
         );
-        now += pause;
+        now += backoff_ms;
         for candidate in ["A", "C"] {
             assert_eq!(adoption.step(at(now), contact(0, false)), AdoptionStep::Adopt(candidate.into()));
             adoption.on_link_closed(&candidate.into(), at(now));
@@ -86,77 +86,87 @@ fn tries_next_candidate_and_backs_off_exponentially() {
 }
 
 #[test]
-fn without_candidates_nothing_is_adopted() {
+fn adopts_no_link_without_candidates() {
     let mut adoption = Adoption::new(Vec::new(), at(0));
     assert_eq!(
-        adoption.step(at(60_000), LeaderContact { leader_at: None, configured_path: false, is_isolated: false }),
+        adoption
+            .step(at(60_000), LeaderContact { last_contact_at: None, has_configured_path: false, is_isolated: false }),
         AdoptionStep::Wait
     );
 }
 
 /// A simulated cluster on a random graph. Contact with the Leader propagates over any number of links in one step.
-struct World {
+struct AdoptionSimulation {
     leader: NodeId,
-    configured: Graph,
-    dead: BTreeSet<NodeId>,
+    configured_links: Graph,
+    failed_nodes: BTreeSet<NodeId>,
     nodes: BTreeMap<NodeId, (Adoption, Moment)>,
-    adopted: BTreeMap<NodeId, NodeId>,
+    adopted_links: BTreeMap<NodeId, NodeId>,
     now: Moment,
 }
 
-impl World {
-    fn new(configured: Graph, leader: NodeId) -> World {
-        let all: BTreeSet<NodeId> = configured.reachable(&leader);
+impl AdoptionSimulation {
+    fn new(configured_links: Graph, leader: NodeId) -> AdoptionSimulation {
+        let all_nodes: BTreeSet<NodeId> = configured_links.reachable(&leader);
         let adoption = |node: &NodeId| {
-            let is_candidate = |other: &&NodeId| *other != node && !configured.contains(&Link::between(node, other));
-            let mut candidates: Vec<NodeId> = all.iter().filter(is_candidate).cloned().collect();
+            let is_candidate =
+                |other: &&NodeId| *other != node && !configured_links.contains(&Link::between(node, other));
+            let mut candidates: Vec<NodeId> = all_nodes.iter().filter(is_candidate).cloned().collect();
             candidates.sort_by_key(|candidate| *candidate != leader);
             (node.clone(), (Adoption::new(candidates, Moment::START), Moment::START))
         };
-        let nodes = all.iter().filter(|node| **node != leader).map(adoption).collect();
-        World { leader, configured, dead: BTreeSet::new(), nodes, adopted: BTreeMap::new(), now: Moment::START }
+        let nodes = all_nodes.iter().filter(|node| **node != leader).map(adoption).collect();
+        AdoptionSimulation {
+            leader,
+            configured_links,
+            failed_nodes: BTreeSet::new(),
+            nodes,
+            adopted_links: BTreeMap::new(),
+            now: Moment::START,
+        }
     }
 
-    fn live(&self, graph: &Graph) -> Graph {
-        graph.subgraph(&|node| !self.dead.contains(node))
+    fn live_subgraph(&self, graph: &Graph) -> Graph {
+        graph.subgraph(&|node| !self.failed_nodes.contains(node))
     }
 
     fn all_links(&self) -> Graph {
-        let adopted = self.adopted.iter().map(|(from, to)| Link::between(from, to));
-        let all: Graph = self.configured.links().chain(adopted).collect();
-        self.live(&all)
+        let adopted = self.adopted_links.iter().map(|(from, to)| Link::between(from, to));
+        let all: Graph = self.configured_links.links().chain(adopted).collect();
+        self.live_subgraph(&all)
     }
 
     fn tick(&mut self) {
         self.now += TICK;
-        let (links, configured) = (self.all_links(), self.live(&self.configured));
-        let connected = if self.dead.contains(&self.leader) { BTreeSet::new() } else { links.reachable(&self.leader) };
+        let (links, configured) = (self.all_links(), self.live_subgraph(&self.configured_links));
+        let connected =
+            if self.failed_nodes.contains(&self.leader) { BTreeSet::new() } else { links.reachable(&self.leader) };
         let mut nodes = std::mem::take(&mut self.nodes);
-        for (node, (adoption, leader_at)) in &mut nodes {
-            if self.dead.contains(node) {
-                self.adopted.remove(node);
+        for (node, (adoption, last_contact_at)) in &mut nodes {
+            if self.failed_nodes.contains(node) {
+                self.adopted_links.remove(node);
                 *adoption = Adoption::new(adoption.candidates.clone(), self.now);
                 continue;
             }
             if connected.contains(node) {
-                *leader_at = self.now;
+                *last_contact_at = self.now;
             }
             let leader_contact = LeaderContact {
-                leader_at: Some(*leader_at),
-                configured_path: configured.reachable(node).contains(&self.leader),
+                last_contact_at: Some(*last_contact_at),
+                has_configured_path: configured.reachable(node).contains(&self.leader),
                 is_isolated: links.neighbors(node).next().is_none(),
             };
             match adoption.step(self.now, leader_contact) {
                 AdoptionStep::Wait => {}
                 AdoptionStep::Release { node: other, .. } => {
-                    drop(self.adopted.remove(node).filter(|peer| *peer == other))
+                    drop(self.adopted_links.remove(node).filter(|peer| *peer == other))
                 }
                 AdoptionStep::Adopt(other) => {
                     let without_requester = links.subgraph(&|hop| hop != node);
-                    let accepts = !self.dead.contains(&other)
+                    let accepts = !self.failed_nodes.contains(&other)
                         && (other == self.leader || without_requester.reachable(&other).contains(&self.leader));
                     if accepts {
-                        self.adopted.insert(node.clone(), other);
+                        self.adopted_links.insert(node.clone(), other);
                     } else {
                         adoption.on_link_closed(&other, self.now);
                     }
@@ -166,43 +176,57 @@ impl World {
         self.nodes = nodes;
     }
 
-    fn cut_off(&self) -> Vec<NodeId> {
+    fn cut_off_nodes(&self) -> Vec<NodeId> {
         let reached = self.all_links().reachable(&self.leader);
-        self.nodes.keys().filter(|node| !self.dead.contains(*node) && !reached.contains(*node)).cloned().collect()
+        self.nodes
+            .keys()
+            .filter(|node| !self.failed_nodes.contains(*node) && !reached.contains(*node))
+            .cloned()
+            .collect()
     }
 }
 
 #[test]
 fn cut_off_nodes_reconnect_and_release_links_after_recovery() {
-    let first = std::env::var("OVERLAY_SEED").ok().and_then(|seed| seed.parse().ok());
-    let seeds = first.map_or(0..300, |seed: u64| seed..seed + 1);
+    let fixed_seed = std::env::var("OVERLAY_SEED").ok().and_then(|seed| seed.parse().ok());
+    let seeds = fixed_seed.map_or(0..300, |seed: u64| seed..seed + 1);
     let mut adopted_total = 0;
     for seed in seeds {
         let mut random = fastrand::Rng::with_seed(seed);
         let size = random.usize(3..=9);
-        let extra = random.usize(0..=2);
-        let configured = random_connected(&mut random, size, extra);
-        let all: Vec<NodeId> =
+        let extra_links = random.usize(0..=2);
+        let configured = random_connected(&mut random, size, extra_links);
+        let all_nodes: Vec<NodeId> =
             configured.links().flat_map(|link| [link.ends().0.clone(), link.ends().1.clone()]).collect();
-        let leader = random.choice(&all).expect("there are links").clone();
-        let mut world = World::new(configured, leader.clone());
+        let leader = random.choice(&all_nodes).expect("a connected graph has at least one link").clone();
+        let mut simulation = AdoptionSimulation::new(configured, leader.clone());
         for round in 0..3 {
-            world.dead = all.iter().filter(|node| **node != leader && random.u8(..) < 70).cloned().collect();
+            simulation.failed_nodes =
+                all_nodes.iter().filter(|node| **node != leader && random.u8(..) < 70).cloned().collect();
             // Allow time for the timeout and for one attempt per candidate.
             for _ in 0..80 {
-                world.tick();
+                simulation.tick();
             }
-            assert_eq!(world.cut_off(), [], "seed {seed}, round {round}: {:?} dead", world.dead);
-            adopted_total += world.adopted.len();
-            world.dead.clear();
+            assert_eq!(
+                simulation.cut_off_nodes(),
+                [],
+                "seed {seed}, round {round}: {:?} dead",
+                simulation.failed_nodes
+            );
+            adopted_total += simulation.adopted_links.len();
+            simulation.failed_nodes.clear();
             for _ in 0..80 {
-                world.tick();
+                simulation.tick();
             }
-            assert!(world.adopted.is_empty(), "seed {seed}, round {round}: {:?} not released", world.adopted);
+            assert!(
+                simulation.adopted_links.is_empty(),
+                "seed {seed}, round {round}: {:?} not released",
+                simulation.adopted_links
+            );
         }
     }
     assert!(
-        first.is_some() || adopted_total > 200,
+        fixed_seed.is_some() || adopted_total > 200,
         "only {adopted_total} links were adopted, too few for a meaningful test"
     );
 }

@@ -32,7 +32,7 @@ use overlay_core::{Link, NodeId, PartitionId};
 use serde::{Deserialize, Serialize};
 use xxhash_rust::xxh3::Xxh3;
 
-use super::inventory::{UNLISTED, toggled};
+use super::inventory::{UNLISTED, symmetric_difference};
 use super::{Graph, KnownPartition, Placement};
 
 /// The lower bound for the current Unix time, in case the clock was never set: the start of 2020.
@@ -113,19 +113,19 @@ pub struct Announcement {
     pub links: Vec<NodeId>,
     /// The subset of `links` that use a Unix socket. For display only.
     pub socket_links: Vec<NodeId>,
-    /// The digest of `known`, or `UNLISTED` until the node has listed its files.
-    pub known_digest: u64,
-    /// The partitions whose files the node has, sorted by id, including those that belong to another team or to none.
-    /// `None` means that the list was omitted and is identified by `known_digest`.
-    pub known: Option<Arc<Vec<KnownPartition>>>,
+    /// The digest of the partition list, or `UNLISTED` until the node has listed its files.
+    pub partition_list_digest: u64,
+    /// The partition list: the partitions whose files the node has, sorted by id, including those that belong to
+    /// another team or to no team. `None` means that the list was omitted and is identified by its digest.
+    pub partition_list: Option<Arc<Vec<KnownPartition>>>,
     /// The partitions that the node can scan now, sorted by id.
-    pub holds: Arc<Vec<PartitionId>>,
-    /// The subset of `holds` that is read from disk for every scan. For display only.
+    pub loaded_partitions: Arc<Vec<PartitionId>>,
+    /// The scannable partitions that are read from disk for every scan. For display only.
     pub on_disk: Arc<Vec<PartitionId>>,
     /// The partitions whose corrupt replica was quarantined and not yet rebuilt. For display only.
     pub quarantined: Arc<Vec<PartitionId>>,
     /// The partitions of added datasets for which the node has a file, loaded or not. Other nodes can fetch them.
-    pub copies: Arc<Vec<PartitionId>>,
+    pub stored_replicas: Arc<Vec<PartitionId>>,
     /// A digest of the state that all nodes replicate: the dataset catalog and the member table.
     pub shared_digest: u64,
     /// The node's load when idle. The current load is sent with scan responses; see [`super::live_load`].
@@ -153,13 +153,17 @@ pub struct SyncReport {
 }
 
 impl Announcement {
-    /// Converts the partition lists and the placement to their differences from those of `base`, or back again.
+    /// Replaces the partition lists and the placement with their symmetric differences from those of `base`. The
+    /// operation is its own inverse, so it both encodes and decodes a delta.
     pub fn toggled(mut self, base: &Announcement) -> Announcement {
-        let lists =
-            [(&mut self.holds, &base.holds), (&mut self.on_disk, &base.on_disk), (&mut self.copies, &base.copies)];
+        let lists = [
+            (&mut self.loaded_partitions, &base.loaded_partitions),
+            (&mut self.on_disk, &base.on_disk),
+            (&mut self.stored_replicas, &base.stored_replicas),
+        ];
         for (list, base) in lists {
             // Sharing an unchanged list saves memory on nodes with many links.
-            *list = if list.is_empty() { Arc::clone(base) } else { Arc::new(toggled(list, base)) };
+            *list = if list.is_empty() { Arc::clone(base) } else { Arc::new(symmetric_difference(list, base)) };
         }
         if let (Some(placement), Some(base)) = (&mut self.placement, &base.placement) {
             *placement = Arc::new(placement.toggled(base));
@@ -174,7 +178,7 @@ impl Announcement {
 
     /// Returns whether the origin has a partition list that this announcement omits.
     pub fn lacks_partition_list(&self) -> bool {
-        self.known.is_none() && self.known_digest != UNLISTED
+        self.partition_list.is_none() && self.partition_list_digest != UNLISTED
     }
 }
 
@@ -197,8 +201,8 @@ pub enum ReceiveOutcome {
 /// The latest announcement of each node, including this node.
 #[derive(Debug)]
 pub struct Announcements {
-    me: NodeId,
-    configured: BTreeSet<NodeId>,
+    own_id: NodeId,
+    members: BTreeSet<NodeId>,
     expire_after: Duration,
     latest: BTreeMap<NodeId, StoredAnnouncement>,
     /// Incremented whenever the result of [`Announcements::graph`] may have changed.
@@ -233,30 +237,30 @@ impl Announcements {
     ///
     /// Call `announce` before the first `receive`; otherwise this node's own old announcements appear to come from an
     /// impostor.
-    pub fn new(me: NodeId, configured: BTreeSet<NodeId>, expire_after: Duration) -> Announcements {
-        Announcements { me, configured, expire_after, latest: BTreeMap::new(), graph_version: 0 }
+    pub fn new(own_id: NodeId, members: BTreeSet<NodeId>, expire_after: Duration) -> Announcements {
+        Announcements { own_id, members, expire_after, latest: BTreeMap::new(), graph_version: 0 }
     }
 
     /// Sets the nodes whose announcements are accepted, and discards the announcements of all others.
     pub fn configure(&mut self, members: BTreeSet<NodeId>) {
         self.latest.retain(|node, _| members.contains(node));
-        self.configured = members;
+        self.members = members;
         self.graph_version += 1;
     }
 
     /// Returns whether announcements from `origin` are accepted.
     pub fn accepts(&self, origin: &NodeId) -> bool {
-        self.configured.contains(origin)
+        self.members.contains(origin)
     }
 
     /// Replaces this node's announcement and returns the message to flood, which includes the partition list only if
-    /// the list has changed. `own.known` must contain the list, or be `None` if the digest is `UNLISTED`.
+    /// the list has changed. `own` must contain the list, unless its digest is `UNLISTED`.
     pub fn announce(&mut self, own: Announcement, now: Moment) -> Announcement {
-        assert_eq!(own.origin, self.me, "a node can announce only itself");
-        let before = self.get(&self.me).map(|previous| previous.known_digest);
+        assert_eq!(own.origin, self.own_id, "a node can announce only itself");
+        let previous_digest = self.get(&self.own_id).map(|previous| previous.partition_list_digest);
         let mut to_flood = own.clone();
-        if before == Some(own.known_digest) {
-            to_flood.known = None;
+        if previous_digest == Some(own.partition_list_digest) {
+            to_flood.partition_list = None;
         }
         self.store(own, now);
         to_flood
@@ -264,37 +268,37 @@ impl Announcements {
 
     /// Processes an announcement that a neighbor sent or relayed.
     pub fn receive(&mut self, mut announcement: Announcement, now: Moment) -> ReceiveOutcome {
-        if !self.configured.contains(&announcement.origin) {
+        if !self.members.contains(&announcement.origin) {
             return ReceiveOutcome::Unconfigured;
         }
-        let newest = self.newest(&announcement.origin);
-        if announcement.origin == self.me {
-            let is_mine = self.get(&self.me).is_some_and(|mine| {
-                announcement.incarnation < mine.incarnation
-                    || (announcement.nonce == mine.nonce && announcement.number() <= mine.number())
+        let highest_number = self.highest_number(&announcement.origin);
+        if announcement.origin == self.own_id {
+            let is_own = self.get(&self.own_id).is_some_and(|own| {
+                announcement.incarnation < own.incarnation
+                    || (announcement.nonce == own.nonce && announcement.number() <= own.number())
             });
             let incarnation = announcement.incarnation;
-            return if is_mine { ReceiveOutcome::Stale } else { ReceiveOutcome::Impostor { incarnation } };
+            return if is_own { ReceiveOutcome::Stale } else { ReceiveOutcome::Impostor { incarnation } };
         }
-        let before = self.latest.get_mut(&announcement.origin).map(|entry| &mut entry.announcement);
-        if newest.is_some_and(|newest| announcement.number() <= newest) {
+        let previous = self.latest.get_mut(&announcement.origin).map(|entry| &mut entry.announcement);
+        if highest_number.is_some_and(|highest| announcement.number() <= highest) {
             // An announcement with an equal number is useful only if it carries the missing partition list.
-            if let Some(stored) = before
+            if let Some(stored) = previous
                 && stored.number() == announcement.number()
                 && stored.lacks_partition_list()
-                && stored.known_digest == announcement.known_digest
-                && announcement.known.is_some()
+                && stored.partition_list_digest == announcement.partition_list_digest
+                && announcement.partition_list.is_some()
             {
-                stored.known = announcement.known;
+                stored.partition_list = announcement.partition_list;
                 return ReceiveOutcome::Fresh;
             }
             return ReceiveOutcome::Stale;
         }
-        if let Some(before) = before
-            && announcement.known.is_none()
-            && before.known_digest == announcement.known_digest
+        if let Some(previous) = previous
+            && announcement.partition_list.is_none()
+            && previous.partition_list_digest == announcement.partition_list_digest
         {
-            announcement.known = before.known.take();
+            announcement.partition_list = previous.partition_list.take();
         }
         let lacks_list = announcement.lacks_partition_list();
         self.store(announcement, now);
@@ -303,10 +307,10 @@ impl Announcements {
 
     /// Recomputes reachability after announcements were received. Returns the expired nodes that are reachable again.
     pub fn update_reachability(&mut self, now: Moment) -> Vec<NodeId> {
-        let reachable = self.build_graph(|node| self.get_including_expired(node)).reachable(&self.me);
+        let reachable = self.build_graph(|node| self.get_including_expired(node)).reachable(&self.own_id);
         let mut restored = Vec::new();
         for (node, entry) in &mut self.latest {
-            if *node == self.me || reachable.contains(node) {
+            if *node == self.own_id || reachable.contains(node) {
                 restored.extend((entry.reachability == Reachability::Expired).then(|| node.clone()));
                 entry.reachability = Reachability::Reachable;
             } else if entry.reachability == Reachability::Reachable {
@@ -324,10 +328,10 @@ impl Announcements {
 
     /// Expires the announcements of unreachable nodes that have stopped or have been unreachable for longer than
     /// `expire_after`. Returns those nodes. This node's own announcement never expires.
-    pub fn expire(&mut self, now: Moment, has_ended: impl Fn(&NodeId) -> bool) -> Vec<NodeId> {
+    pub fn expire(&mut self, now: Moment, has_stopped: impl Fn(&NodeId) -> bool) -> Vec<NodeId> {
         let mut expired = Vec::new();
         for (node, entry) in &mut self.latest {
-            if matches!(entry.reachability, Reachability::UnreachableSince(since) if now.since(since) > self.expire_after || has_ended(node))
+            if matches!(entry.reachability, Reachability::UnreachableSince(since) if now.since(since) > self.expire_after || has_stopped(node))
             {
                 entry.reachability = Reachability::Expired;
                 expired.push(node.clone());
@@ -369,7 +373,7 @@ impl Announcements {
 
     /// Returns the highest (incarnation, sequence) ever accepted from `node`, even if it is down. A node that returns
     /// with a lower number has lost its counter, and receives this number in the link handshake.
-    pub fn newest(&self, node: &NodeId) -> Option<(u64, u64)> {
+    pub fn highest_number(&self, node: &NodeId) -> Option<(u64, u64)> {
         self.get_including_expired(node).map(Announcement::number)
     }
 
@@ -397,10 +401,10 @@ impl Announcements {
 
     fn store(&mut self, announcement: Announcement, now: Moment) {
         let origin = announcement.origin.clone();
-        if self.get(&origin).is_none_or(|before| before.links != announcement.links) {
+        if self.get(&origin).is_none_or(|previous| previous.links != announcement.links) {
             self.graph_version += 1;
         }
-        let reachability = if origin == self.me || self.is_reachable(&origin) {
+        let reachability = if origin == self.own_id || self.is_reachable(&origin) {
             Reachability::Reachable
         } else {
             Reachability::UnreachableSince(now)

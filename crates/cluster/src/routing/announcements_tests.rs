@@ -1,16 +1,16 @@
 use super::super::graph::tests::random_connected;
-use super::super::inventory::known_digest;
+use super::super::inventory::partition_list_digest;
 use super::*;
 use crate::routing::DatasetId;
 
 const SECOND: Duration = Duration::from_secs(1);
 
-fn list(csv_bytes: u64) -> Arc<Vec<KnownPartition>> {
+fn partition_list(csv_bytes: u64) -> Arc<Vec<KnownPartition>> {
     let id = PartitionId { date: "20200810".parse().unwrap(), digest: 7 };
     Arc::new(vec![KnownPartition { id, dataset: DatasetId::default(), csv_bytes, stats: None }])
 }
 
-fn full(origin: &str, incarnation: u64, sequence: u64, known: Arc<Vec<KnownPartition>>) -> Announcement {
+fn full_announcement(origin: &str, incarnation: u64, sequence: u64, known: Arc<Vec<KnownPartition>>) -> Announcement {
     Announcement {
         address: "".into(),
         origin: origin.into(),
@@ -18,11 +18,11 @@ fn full(origin: &str, incarnation: u64, sequence: u64, known: Arc<Vec<KnownParti
         sequence,
         state: NodeState::Ready,
         links: Vec::new(),
-        known_digest: known_digest(&known),
-        known: Some(known),
-        holds: Arc::default(),
+        partition_list_digest: partition_list_digest(&known),
+        partition_list: Some(known),
+        loaded_partitions: Arc::default(),
         on_disk: Arc::default(),
-        copies: Arc::default(),
+        stored_replicas: Arc::default(),
         quarantined: Arc::default(),
         shared_digest: 0,
         disk_bytes_free: 0,
@@ -36,12 +36,12 @@ fn full(origin: &str, incarnation: u64, sequence: u64, known: Arc<Vec<KnownParti
 }
 
 fn without_list(mut announcement: Announcement) -> Announcement {
-    announcement.known = None;
+    announcement.partition_list = None;
     announcement
 }
 
-fn new_database(me: &str) -> Announcements {
-    Announcements::new(me.into(), ["A", "B", "C"].map(NodeId::from).into(), 5 * SECOND)
+fn new_database(own_id: &str) -> Announcements {
+    Announcements::new(own_id.into(), ["A", "B", "C"].map(NodeId::from).into(), 5 * SECOND)
 }
 
 /// Returns a node's announcement, unless its partition list is missing.
@@ -53,8 +53,9 @@ fn get_full(database: &Announcements, origin: &NodeId) -> Option<Announcement> {
 fn accepts_only_higher_numbers() {
     let mut database = new_database("A");
     let mut check = |incarnation, sequence, expected| {
-        let received = database.receive(full("B", incarnation, sequence, list(1)), Moment::after(SECOND));
-        assert_eq!(received, expected, "({incarnation}, {sequence})");
+        let outcome =
+            database.receive(full_announcement("B", incarnation, sequence, partition_list(1)), Moment::after(SECOND));
+        assert_eq!(outcome, expected, "({incarnation}, {sequence})");
     };
     check(1, 5, ReceiveOutcome::Fresh);
     check(1, 5, ReceiveOutcome::Stale);
@@ -62,8 +63,11 @@ fn accepts_only_higher_numbers() {
     check(1, 6, ReceiveOutcome::Fresh);
     check(2, 0, ReceiveOutcome::Fresh);
     check(1, 99, ReceiveOutcome::Stale);
-    assert_eq!(database.newest(&"B".into()), Some((2, 0)));
-    assert_eq!(database.receive(full("X", 1, 1, list(1)), Moment::after(SECOND)), ReceiveOutcome::Unconfigured);
+    assert_eq!(database.highest_number(&"B".into()), Some((2, 0)));
+    assert_eq!(
+        database.receive(full_announcement("X", 1, 1, partition_list(1)), Moment::after(SECOND)),
+        ReceiveOutcome::Unconfigured
+    );
     assert!(database.get(&"X".into()).is_none());
 }
 
@@ -71,22 +75,31 @@ fn accepts_only_higher_numbers() {
 fn distinguishes_own_announcements_from_impostors() {
     let mut database = new_database("A");
     assert_eq!(
-        database.receive(full("A", 9, 3, list(1)), Moment::after(SECOND)),
+        database.receive(full_announcement("A", 9, 3, partition_list(1)), Moment::after(SECOND)),
         ReceiveOutcome::Impostor { incarnation: 9 }
     );
-    assert_eq!(database.announce(full("A", 10, 0, list(1)), Moment::after(SECOND)).known, Some(list(1)));
     assert_eq!(
-        database.announce(full("A", 10, 1, list(1)), Moment::after(SECOND)).known,
+        database.announce(full_announcement("A", 10, 0, partition_list(1)), Moment::after(SECOND)).partition_list,
+        Some(partition_list(1))
+    );
+    assert_eq!(
+        database.announce(full_announcement("A", 10, 1, partition_list(1)), Moment::after(SECOND)).partition_list,
         None,
         "an unchanged list is omitted"
     );
-    assert_eq!(database.announce(full("A", 10, 2, list(2)), Moment::after(SECOND)).known, Some(list(2)));
-    assert_eq!(database.receive(full("A", 10, 1, list(1)), Moment::after(SECOND)), ReceiveOutcome::Stale);
     assert_eq!(
-        database.receive(full("A", 10, 3, list(1)), Moment::after(SECOND)),
+        database.announce(full_announcement("A", 10, 2, partition_list(2)), Moment::after(SECOND)).partition_list,
+        Some(partition_list(2))
+    );
+    assert_eq!(
+        database.receive(full_announcement("A", 10, 1, partition_list(1)), Moment::after(SECOND)),
+        ReceiveOutcome::Stale
+    );
+    assert_eq!(
+        database.receive(full_announcement("A", 10, 3, partition_list(1)), Moment::after(SECOND)),
         ReceiveOutcome::Impostor { incarnation: 10 }
     );
-    let from_another_process = Announcement { nonce: 1, ..full("A", 10, 2, list(1)) };
+    let from_another_process = Announcement { nonce: 1, ..full_announcement("A", 10, 2, partition_list(1)) };
     assert_eq!(
         database.receive(from_another_process, Moment::after(SECOND)),
         ReceiveOutcome::Impostor { incarnation: 10 }
@@ -95,7 +108,7 @@ fn distinguishes_own_announcements_from_impostors() {
         database.expire(Moment::after(100 * SECOND), |_| false).is_empty(),
         "a node's own announcement never expires"
     );
-    assert_eq!(database.get(&"A".into()).unwrap().known, Some(list(2)));
+    assert_eq!(database.get(&"A".into()).unwrap().partition_list, Some(partition_list(2)));
 }
 
 #[test]
@@ -103,29 +116,38 @@ fn retains_partition_list_only_while_digest_matches() {
     let mut database = new_database("A");
     let c = NodeId::from("C");
     assert_eq!(
-        database.receive(without_list(full("C", 1, 0, list(1))), Moment::after(SECOND)),
+        database.receive(without_list(full_announcement("C", 1, 0, partition_list(1))), Moment::after(SECOND)),
         ReceiveOutcome::NeedsPartitionList
     );
     assert_eq!(get_full(&database, &c), None, "the list has not been received");
     assert_eq!(
-        database.receive(full("C", 1, 0, list(2)), Moment::after(SECOND)),
+        database.receive(full_announcement("C", 1, 0, partition_list(2)), Moment::after(SECOND)),
         ReceiveOutcome::Stale,
         "the list does not match the digest"
     );
     assert_eq!(
-        database.receive(full("C", 1, 0, list(1)), Moment::after(SECOND)),
+        database.receive(full_announcement("C", 1, 0, partition_list(1)), Moment::after(SECOND)),
         ReceiveOutcome::Fresh,
         "the requested list is accepted"
     );
-    assert_eq!(database.receive(full("C", 1, 0, list(1)), Moment::after(SECOND)), ReceiveOutcome::Stale);
-    assert_eq!(database.receive(without_list(full("C", 1, 1, list(1))), Moment::after(SECOND)), ReceiveOutcome::Fresh);
-    assert_eq!(get_full(&database, &c), Some(full("C", 1, 1, list(1))));
     assert_eq!(
-        database.receive(without_list(full("C", 1, 2, list(2))), Moment::after(SECOND)),
+        database.receive(full_announcement("C", 1, 0, partition_list(1)), Moment::after(SECOND)),
+        ReceiveOutcome::Stale
+    );
+    assert_eq!(
+        database.receive(without_list(full_announcement("C", 1, 1, partition_list(1))), Moment::after(SECOND)),
+        ReceiveOutcome::Fresh
+    );
+    assert_eq!(get_full(&database, &c), Some(full_announcement("C", 1, 1, partition_list(1))));
+    assert_eq!(
+        database.receive(without_list(full_announcement("C", 1, 2, partition_list(2))), Moment::after(SECOND)),
         ReceiveOutcome::NeedsPartitionList
     );
-    assert_eq!(database.get(&c).unwrap().known, None, "a new digest invalidates the stored list");
-    let unlisted = Announcement { known_digest: UNLISTED, ..without_list(full("C", 2, 0, list(1))) };
+    assert_eq!(database.get(&c).unwrap().partition_list, None, "a new digest invalidates the stored list");
+    let unlisted = Announcement {
+        partition_list_digest: UNLISTED,
+        ..without_list(full_announcement("C", 2, 0, partition_list(1)))
+    };
     assert_eq!(
         database.receive(unlisted.clone(), Moment::after(SECOND)),
         ReceiveOutcome::Fresh,
@@ -138,18 +160,24 @@ fn retains_partition_list_only_while_digest_matches() {
 fn delayed_announcements_do_not_revive_expired_nodes() {
     let mut database = new_database("A");
     let b = NodeId::from("B");
-    database.receive(full("B", 1, 7, list(1)), Moment::after(SECOND));
+    database.receive(full_announcement("B", 1, 7, partition_list(1)), Moment::after(SECOND));
     assert!(
         database.expire(Moment::after(6 * SECOND), |_| false).is_empty(),
         "exactly 5 s does not exceed the timeout"
     );
     assert_eq!(database.expire(Moment::after(7 * SECOND), |_| false), vec![b.clone()]);
     assert!(database.get(&b).is_none());
-    assert_eq!(database.receive(full("B", 1, 6, list(1)), Moment::after(8 * SECOND)), ReceiveOutcome::Stale);
-    assert_eq!(database.receive(full("B", 1, 7, list(1)), Moment::after(8 * SECOND)), ReceiveOutcome::Stale);
+    assert_eq!(
+        database.receive(full_announcement("B", 1, 6, partition_list(1)), Moment::after(8 * SECOND)),
+        ReceiveOutcome::Stale
+    );
+    assert_eq!(
+        database.receive(full_announcement("B", 1, 7, partition_list(1)), Moment::after(8 * SECOND)),
+        ReceiveOutcome::Stale
+    );
     assert!(database.get(&b).is_none());
     assert_eq!(
-        database.receive(without_list(full("B", 1, 8, list(1))), Moment::after(8 * SECOND)),
+        database.receive(without_list(full_announcement("B", 1, 8, partition_list(1))), Moment::after(8 * SECOND)),
         ReceiveOutcome::Fresh
     );
     assert!(database.get(&b).is_some());
@@ -161,7 +189,7 @@ fn link_requires_valid_announcements_from_both_ends() {
     let receive_links = |database: &mut Announcements, origin: &str, sequence, links: &[&str]| {
         let links = links.iter().map(|id| NodeId::from(*id)).collect();
         database.receive(
-            Announcement { links, ..full(origin, 1, sequence, list(1)) },
+            Announcement { links, ..full_announcement(origin, 1, sequence, partition_list(1)) },
             Moment::after(sequence as u32 * SECOND),
         );
     };
@@ -171,21 +199,36 @@ fn link_requires_valid_announcements_from_both_ends() {
     assert_eq!(links(&database), "", "both ends must report a link");
     receive_links(&mut database, "C", 1, &["B"]);
     assert_eq!(links(&database), "B-C");
-    database.announce(Announcement { links: vec!["B".into()], ..full("A", 1, 0, list(1)) }, Moment::after(SECOND));
+    database.announce(
+        Announcement { links: vec!["B".into()], ..full_announcement("A", 1, 0, partition_list(1)) },
+        Moment::after(SECOND),
+    );
     assert_eq!(links(&database), "A-B B-C");
-    let review = |database: &mut Announcements, second: u32, has_ended| {
+    let restore_and_expire = |database: &mut Announcements, second: u32, has_stopped| {
         let now = Moment::after(second * SECOND);
-        format!("{:?} back, {:?} forgotten", database.update_reachability(now), database.expire(now, |_| has_ended))
+        format!("{:?} restored, {:?} expired", database.update_reachability(now), database.expire(now, |_| has_stopped))
     };
-    assert_eq!(review(&mut database, 100, true), "[] back, [] forgotten", "a reachable node does not expire");
+    assert_eq!(
+        restore_and_expire(&mut database, 100, true),
+        "[] restored, [] expired",
+        "a reachable node does not expire"
+    );
     receive_links(&mut database, "B", 100, &["A"]);
-    assert_eq!(review(&mut database, 100, false), "[] back, [] forgotten");
-    assert_eq!(review(&mut database, 106, false), "[] back, [C] forgotten");
+    assert_eq!(restore_and_expire(&mut database, 100, false), "[] restored, [] expired");
+    assert_eq!(restore_and_expire(&mut database, 106, false), "[] restored, [C] expired");
     receive_links(&mut database, "B", 107, &["A", "C"]);
-    assert_eq!(review(&mut database, 107, false), "[C] back, [] forgotten", "C is restored without a new announcement");
+    assert_eq!(
+        restore_and_expire(&mut database, 107, false),
+        "[C] restored, [] expired",
+        "C is restored without a new announcement"
+    );
     assert_eq!(links(&database), "A-B B-C");
     receive_links(&mut database, "B", 108, &["A"]);
-    assert_eq!(review(&mut database, 108, true), "[] back, [C] forgotten", "a stopped node expires immediately");
+    assert_eq!(
+        restore_and_expire(&mut database, 108, true),
+        "[] restored, [C] expired",
+        "a stopped node expires immediately"
+    );
 }
 
 /// A simulated cluster on a random graph, whose messages are dropped, duplicated and reordered.
@@ -213,8 +256,8 @@ enum Body {
 impl LossyCluster {
     fn new(seed: u64) -> LossyCluster {
         let mut random = fastrand::Rng::with_seed(seed);
-        let (count, extra) = (random.usize(2..9), random.usize(0..8));
-        let graph = random_connected(&mut random, count, extra);
+        let (count, extra_links) = (random.usize(2..9), random.usize(0..8));
+        let graph = random_connected(&mut random, count, extra_links);
         let ids = graph.reachable(&"a".into());
         let nodes =
             ids.iter().map(|id| (id.clone(), Announcements::new(id.clone(), ids.clone(), 5 * SECOND))).collect();
@@ -233,14 +276,14 @@ impl LossyCluster {
     fn announce_all(&mut self, sequence: u64) {
         self.now += SECOND;
         for id in self.nodes.keys().cloned().collect::<Vec<_>>() {
-            let own = full(id.as_str(), 1, sequence, list(self.random.u64(..2)));
+            let own = full_announcement(id.as_str(), 1, sequence, partition_list(self.random.u64(..2)));
             let to_flood = self.nodes.get_mut(&id).unwrap().announce(own, self.now);
             self.flood(&id, None, &to_flood);
         }
     }
 
-    fn deliver(&mut self, lost_percent: u8, duplicated_percent: u8, at_most: usize) {
-        for _ in 0..at_most {
+    fn deliver(&mut self, lost_percent: u8, duplicated_percent: u8, messages_max: usize) {
+        for _ in 0..messages_max {
             if self.in_flight.is_empty() {
                 return;
             }
@@ -259,12 +302,12 @@ impl LossyCluster {
                         let body = Body::Announce(announcement.clone());
                         self.in_flight.push(Message { from: from.clone(), to: to.clone(), body });
                     }
-                    let received = self.nodes.get_mut(&to).unwrap().receive(announcement.clone(), self.now);
-                    if received == ReceiveOutcome::NeedsPartitionList {
+                    let outcome = self.nodes.get_mut(&to).unwrap().receive(announcement.clone(), self.now);
+                    if outcome == ReceiveOutcome::NeedsPartitionList {
                         let body = Body::RequestFull(announcement.origin.clone());
                         self.in_flight.push(Message { from: to.clone(), to: from.clone(), body });
                     }
-                    if matches!(received, ReceiveOutcome::Fresh | ReceiveOutcome::NeedsPartitionList) {
+                    if matches!(outcome, ReceiveOutcome::Fresh | ReceiveOutcome::NeedsPartitionList) {
                         self.flood(&to, Some(&from), &announcement);
                     }
                 }

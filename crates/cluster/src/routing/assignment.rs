@@ -1,8 +1,8 @@
 //! Assigns each partition of a query to one replica node and a path to that node.
 //!
-//! The *reader* is the node that requests a scan. [`assign`] turns its [`Snapshot`] of the cluster into [`Order`]s,
+//! The *reader* is the node that requests a scan. [`assign`] turns its [`Snapshot`] of the cluster into [`ScanOrder`]s,
 //! each consisting of a path and the partitions to scan at its end. Every node on a path then uses [`split`] to
-//! separate its own work from the orders to forward. A [`Forwarding`] strategy chooses among replicas and orders the
+//! separate its own work from the orders to forward. A [`Forwarding`] strategy chooses among replicas and sorts the
 //! next hops. Handling responses and deduplicating zones is left to the caller.
 //!
 //! A retry is a new assignment of the missing partitions that takes the [`FailedPaths`] into account. Each replica is
@@ -27,10 +27,11 @@ use super::{Announcements, Forwarding, Graph, Load, NodeState, Path, Topology};
 pub struct NodeView {
     pub team: Option<Team>,
     pub role: Role,
-    pub holds: Arc<HashSet<PartitionId>>,
+    /// The partitions that the node can scan.
+    pub loaded_partitions: Arc<HashSet<PartitionId>>,
     pub load: Load,
     /// Whether the node may scan partitions and forward requests.
-    pub alive: bool,
+    pub is_alive: bool,
 }
 
 /// The reader's view of the cluster at one point in time.
@@ -49,13 +50,13 @@ impl Snapshot {
     pub fn new(reader: NodeId, topology: &Topology, announcements: &Announcements) -> Snapshot {
         let nodes = topology.members.iter().map(|(node, member)| {
             let announcement = announcements.get(node);
-            let holds = announcement.map_or(&[][..], |announcement| &announcement.holds);
+            let holds = announcement.map_or(&[][..], |announcement| &announcement.loaded_partitions);
             let view = NodeView {
                 team: Some(member.team.clone()),
                 role: member.role,
-                holds: Arc::new(holds.iter().copied().collect()),
+                loaded_partitions: Arc::new(holds.iter().copied().collect()),
                 load: announcement.map(|announcement| announcement.load).unwrap_or_default(),
-                alive: announcement.is_some_and(|announcement| announcement.state != NodeState::Draining),
+                is_alive: announcement.is_some_and(|announcement| announcement.state != NodeState::Draining),
             };
             (node.clone(), view)
         });
@@ -63,13 +64,13 @@ impl Snapshot {
     }
 
     fn is_up(&self, node: &NodeId) -> bool {
-        *node == self.reader || self.nodes.get(node).is_some_and(|view| view.alive)
+        *node == self.reader || self.nodes.get(node).is_some_and(|view| view.is_alive)
     }
 }
 
 /// An instruction to scan partitions on the last node of a path.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Order {
+pub struct ScanOrder {
     /// The path from the reader to the replica node, inclusive. It is forwarded unchanged at every hop.
     pub path: Path,
     /// The partitions to scan, sorted by id.
@@ -79,10 +80,10 @@ pub struct Order {
 /// The orders for one attempt of a scan.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Assignment {
-    /// The orders in dispatch order: at each node, its own order first and then one branch after another.
-    pub orders: Vec<Order>,
+    /// The scan orders, sorted for dispatch: at each node, its own order first and then one branch after another.
+    pub orders: Vec<ScanOrder>,
     /// The maximum number of concurrent requests from each node to its next hops.
-    pub in_flight: usize,
+    pub in_flight_max: usize,
     /// The partitions for which no live, reachable replica remains to be tried.
     pub unassigned: Vec<PartitionId>,
 }
@@ -91,14 +92,14 @@ pub struct Assignment {
 #[derive(Debug, Clone, Default)]
 pub struct FailedPaths {
     paths: HashMap<(PartitionId, NodeId), Vec<Path>>,
-    rejected: HashSet<(PartitionId, NodeId)>,
-    broken: BTreeSet<Link>,
+    rejected_replicas: HashSet<(PartitionId, NodeId)>,
+    broken_links: BTreeSet<Link>,
 }
 
 impl FailedPaths {
     /// Records orders that were sent but not completed. Do not record orders that were stopped by a row limit, since
     /// those did not fail.
-    pub fn record(&mut self, orders: &[Order]) {
+    pub fn record(&mut self, orders: &[ScanOrder]) {
         for order in orders {
             for partition in &order.partitions {
                 let paths = self.paths.entry((*partition, order.path.destination().clone())).or_default();
@@ -109,12 +110,12 @@ impl FailedPaths {
 
     /// Marks a link as broken, so that no later path of this query uses it.
     pub fn mark_broken(&mut self, link: Link) {
-        self.broken.insert(link);
+        self.broken_links.insert(link);
     }
 
     /// Records that `node` reported not having the partition, so that it is not retried over another path.
     pub fn mark_rejected(&mut self, partition: PartitionId, node: NodeId) {
-        self.rejected.insert((partition, node));
+        self.rejected_replicas.insert((partition, node));
     }
 }
 
@@ -126,9 +127,9 @@ pub fn assign(
     forwarding: &dyn Forwarding,
     asynchronous: bool,
     query_number: u64,
-    tried: &FailedPaths,
+    failed_paths: &FailedPaths,
 ) -> Assignment {
-    let mut routes = Routes::new(snapshot, &tried.broken);
+    let mut routes = Routes::new(snapshot, &failed_paths.broken_links);
     let mut by_path: BTreeMap<Path, Vec<PartitionId>> = BTreeMap::new();
     let mut unassigned = Vec::new();
     // Partitions assigned so far count toward a node's load when the next partition is assigned.
@@ -138,10 +139,13 @@ pub fn assign(
         let mut retries: Vec<(HopCandidate, Path)> = Vec::new();
         for (node, view) in &snapshot.nodes {
             let key = (partition, node.clone());
-            if !snapshot.is_up(node) || !view.holds.contains(&partition) || tried.rejected.contains(&key) {
+            if !snapshot.is_up(node)
+                || !view.loaded_partitions.contains(&partition)
+                || failed_paths.rejected_replicas.contains(&key)
+            {
                 continue;
             }
-            let (options, path) = match tried.paths.get(&key).map(Vec::as_slice).unwrap_or_default() {
+            let (options, path) = match failed_paths.paths.get(&key).map(Vec::as_slice).unwrap_or_default() {
                 [] => (&mut untried, routes.best_path(node)),
                 [first] => (&mut retries, routes.alternative_path(first)),
                 _ => continue,
@@ -163,10 +167,10 @@ pub fn assign(
         let path = paths.into_iter().find(|path| *path.destination() == chosen.node);
         by_path.entry(path.expect("the strategy chooses one of the candidates")).or_default().push(partition);
     }
-    let orders = by_path.into_iter().map(|(path, partitions)| Order { path, partitions }).collect();
+    let orders = by_path.into_iter().map(|(path, partitions)| ScanOrder { path, partitions }).collect();
     Assignment {
         orders: in_dispatch_order(snapshot, forwarding, query_number, 0, &snapshot.reader, orders),
-        in_flight: forwarding.in_flight(asynchronous),
+        in_flight_max: forwarding.in_flight(asynchronous),
         unassigned,
     }
 }
@@ -179,10 +183,10 @@ fn in_dispatch_order(
     query_number: u64,
     depth: usize,
     node: &NodeId,
-    orders: Vec<Order>,
-) -> Vec<Order> {
+    orders: Vec<ScanOrder>,
+) -> Vec<ScanOrder> {
     let mut sorted = Vec::with_capacity(orders.len());
-    let mut branches: BTreeMap<NodeId, Vec<Order>> = BTreeMap::new();
+    let mut branches: BTreeMap<NodeId, Vec<ScanOrder>> = BTreeMap::new();
     for order in orders {
         match order.path.next_after(node).cloned() {
             None => sorted.push(order),
@@ -194,8 +198,8 @@ fn in_dispatch_order(
         branches.keys().map(|next| HopCandidate { node: next.clone(), load: load(next), hops: depth + 1 }).collect();
     forwarding.order(query_number, &mut next_hops);
     for next in next_hops {
-        let below = branches.remove(&next.node).unwrap_or_default();
-        sorted.extend(in_dispatch_order(snapshot, forwarding, query_number, depth + 1, &next.node, below));
+        let branch_orders = branches.remove(&next.node).unwrap_or_default();
+        sorted.extend(in_dispatch_order(snapshot, forwarding, query_number, depth + 1, &next.node, branch_orders));
     }
     sorted
 }
@@ -203,50 +207,56 @@ fn in_dispatch_order(
 /// A cache of paths from the reader over live nodes.
 struct Routes<'a> {
     snapshot: &'a Snapshot,
-    usable: Graph,
-    best: HashMap<NodeId, Option<Path>>,
+    usable_links: Graph,
+    best_paths: HashMap<NodeId, Option<Path>>,
     alternatives: HashMap<Path, Option<Path>>,
 }
 
 impl<'a> Routes<'a> {
     fn new(snapshot: &'a Snapshot, broken: &BTreeSet<Link>) -> Routes<'a> {
-        let usable = snapshot.graph.without(broken).subgraph(&|node| snapshot.is_up(node));
-        Routes { snapshot, usable, best: HashMap::new(), alternatives: HashMap::new() }
+        let usable_links = snapshot.graph.without_links(broken).subgraph(&|node| snapshot.is_up(node));
+        Routes { snapshot, usable_links, best_paths: HashMap::new(), alternatives: HashMap::new() }
     }
 
     /// Returns the best path to `target`.
     fn best_path(&mut self, target: &NodeId) -> Option<Path> {
-        if let Some(found) = self.best.get(target) {
-            return found.clone();
+        if let Some(cached) = self.best_paths.get(target) {
+            return cached.clone();
         }
-        let found = self.search(target, &BTreeSet::new());
-        self.best.insert(target.clone(), found.clone());
-        found
+        let path = self.search(target, &BTreeSet::new());
+        self.best_paths.insert(target.clone(), path.clone());
+        path
     }
 
-    /// Returns the best path to the same node that differs from `tried`.
+    /// Returns the best path to the same node that differs from `failed_path`.
     ///
-    /// Any other path omits at least one link of `tried`. It therefore suffices to search once without each link and
-    /// take the best result.
-    fn alternative_path(&mut self, tried: &Path) -> Option<Path> {
-        if let Some(found) = self.alternatives.get(tried) {
-            return found.clone();
+    /// Any other path omits at least one link of `failed_path`. It therefore suffices to search once without each link
+    /// and take the best result.
+    fn alternative_path(&mut self, failed_path: &Path) -> Option<Path> {
+        if let Some(cached) = self.alternatives.get(failed_path) {
+            return cached.clone();
         }
-        let found = match self.best_path(tried.destination()) {
-            Some(best) if best != *tried => Some(best),
-            _ => tried
+        let path = match self.best_path(failed_path.destination()) {
+            Some(best) if best != *failed_path => Some(best),
+            _ => failed_path
                 .links()
-                .filter_map(|link| self.search(tried.destination(), &BTreeSet::from([link])))
+                .filter_map(|link| self.search(failed_path.destination(), &BTreeSet::from([link])))
                 .min_by_key(|path| (path.hops(), path.clone())),
         };
-        self.alternatives.insert(tried.clone(), found.clone());
-        found
+        self.alternatives.insert(failed_path.clone(), path.clone());
+        path
     }
 
     fn search(&self, target: &NodeId, avoid: &BTreeSet<Link>) -> Option<Path> {
         let team_of = |node: &NodeId| self.snapshot.nodes.get(node).and_then(|view| view.team.as_ref());
         let team = team_of(target);
-        shortest(&self.usable, &self.snapshot.reader, target, &|node| team.is_some() && team_of(node) == team, avoid)
+        shortest(
+            &self.usable_links,
+            &self.snapshot.reader,
+            target,
+            &|node| team.is_some() && team_of(node) == team,
+            avoid,
+        )
     }
 }
 
@@ -254,23 +264,23 @@ impl<'a> Routes<'a> {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Split {
     /// The partitions that the node scans itself, sorted by id.
-    pub own: Vec<PartitionId>,
+    pub local_partitions: Vec<PartitionId>,
     /// The orders to forward, grouped by next hop, in dispatch order.
     pub branches: Vec<Branch>,
     /// Misrouted orders, whose path does not contain this node. They must be rejected explicitly.
-    pub misrouted: Vec<Order>,
+    pub misrouted: Vec<ScanOrder>,
 }
 
 /// The orders to forward to one next hop.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Branch {
-    pub next: NodeId,
-    pub orders: Vec<Order>,
+    pub next_hop: NodeId,
+    pub orders: Vec<ScanOrder>,
 }
 
 /// Splits the orders received by node `me`. Branches appear in the sequence of their first orders.
-pub fn split(me: &NodeId, orders: Vec<Order>) -> Split {
-    let mut own = BTreeSet::new();
+pub fn split(me: &NodeId, orders: Vec<ScanOrder>) -> Split {
+    let mut local_partitions = BTreeSet::new();
     let mut branches: Vec<Branch> = Vec::new();
     let mut misrouted = Vec::new();
     for order in orders {
@@ -278,16 +288,16 @@ pub fn split(me: &NodeId, orders: Vec<Order>) -> Split {
             misrouted.push(order);
             continue;
         }
-        let Some(next) = order.path.next_after(me).cloned() else {
-            own.extend(order.partitions);
+        let Some(next_hop) = order.path.next_after(me).cloned() else {
+            local_partitions.extend(order.partitions);
             continue;
         };
-        match branches.iter_mut().find(|branch| branch.next == next) {
+        match branches.iter_mut().find(|branch| branch.next_hop == next_hop) {
             Some(branch) => branch.orders.push(order),
-            None => branches.push(Branch { next, orders: vec![order] }),
+            None => branches.push(Branch { next_hop, orders: vec![order] }),
         }
     }
-    Split { own: own.into_iter().collect(), branches, misrouted }
+    Split { local_partitions: local_partitions.into_iter().collect(), branches, misrouted }
 }
 
 #[cfg(test)]

@@ -44,7 +44,7 @@ impl Graph {
     }
 
     /// Returns a copy of the graph without the `broken` links.
-    pub fn without(&self, broken: &BTreeSet<Link>) -> Graph {
+    pub fn without_links(&self, broken: &BTreeSet<Link>) -> Graph {
         self.links().filter(|link| !broken.contains(link)).collect()
     }
 
@@ -55,16 +55,16 @@ impl Graph {
 
     /// Returns all nodes that are reachable from `from`, including `from` itself.
     pub fn reachable(&self, from: &NodeId) -> BTreeSet<NodeId> {
-        let mut seen = BTreeSet::from([from.clone()]);
+        let mut visited = BTreeSet::from([from.clone()]);
         let mut to_visit = VecDeque::from([from]);
         while let Some(node) = to_visit.pop_front() {
             for neighbor in self.neighbors(node) {
-                if seen.insert(neighbor.clone()) {
+                if visited.insert(neighbor.clone()) {
                     to_visit.push_back(neighbor);
                 }
             }
         }
-        seen
+        visited
     }
 
     /// Returns the connected components that contain `nodes`, ordered by their lowest id. A node without links forms
@@ -93,7 +93,7 @@ impl FromIterator<Link> for Graph {
 
 #[cfg(test)]
 pub(crate) mod tests {
-    use overlay_core::ids::names;
+    use overlay_core::ids::join_ids;
 
     use super::*;
 
@@ -108,20 +108,20 @@ pub(crate) mod tests {
         Link::between(&a.into(), &b.into())
     }
 
-    /// Builds a connected graph on the nodes `a`, `b`, … from a random tree and up to `extra` additional links.
-    pub(crate) fn random_connected(random: &mut fastrand::Rng, nodes: usize, extra: usize) -> Graph {
+    /// Builds a connected graph on the nodes `a`, `b`, … from a random tree and up to `extra_links` additional links.
+    pub(crate) fn random_connected(random: &mut fastrand::Rng, nodes: usize, extra_links: usize) -> Graph {
         let ids: Vec<NodeId> = ('a'..='z').take(nodes).map(|c| c.to_string().as_str().into()).collect();
         let mut graph = Graph::default();
         for i in 1..nodes {
             graph.insert(Link::between(&ids[i], &ids[random.usize(..i)]));
         }
-        for _ in 0..extra {
+        for _ in 0..extra_links {
             graph.insert(Link::between(&ids[random.usize(..nodes)], &ids[random.usize(..nodes)]));
         }
         graph
     }
 
-    const ONE_HOST: &str = "A-B A-E B-C B-D D-E E-F";
+    const DEFAULT_TOPOLOGY: &str = "A-B A-E B-C B-D D-E E-F";
 
     #[test]
     fn links_are_undirected() {
@@ -130,23 +130,23 @@ pub(crate) mod tests {
         assert!(!graph.insert(link("B-A")));
         assert!(!graph.insert(link("A-A")), "a node is not its own neighbor");
         assert!(graph.contains(&link("B-A")));
-        assert_eq!(graph.without(&BTreeSet::from([link("B-A")])), Graph::default());
+        assert_eq!(graph.without_links(&BTreeSet::from([link("B-A")])), Graph::default());
     }
 
     #[test]
     fn neighbors_are_sorted_and_reachability_follows_links() {
-        let graph = parse_graph(ONE_HOST);
-        assert_eq!(names(graph.neighbors(&"B".into()), " "), "A C D");
-        assert_eq!(names(graph.neighbors(&"X".into()), " "), "");
-        assert_eq!(names(&graph.reachable(&"F".into()), " "), "A B C D E F");
-        let cut = graph.without(&BTreeSet::from([link("E-F"), link("A-E"), link("D-E")]));
-        assert_eq!(names(&cut.reachable(&"E".into()), " "), "E");
-        assert_eq!(names(&cut.reachable(&"A".into()), " "), "A B C D");
+        let graph = parse_graph(DEFAULT_TOPOLOGY);
+        assert_eq!(join_ids(graph.neighbors(&"B".into()), " "), "A C D");
+        assert_eq!(join_ids(graph.neighbors(&"X".into()), " "), "");
+        assert_eq!(join_ids(&graph.reachable(&"F".into()), " "), "A B C D E F");
+        let split_graph = graph.without_links(&BTreeSet::from([link("E-F"), link("A-E"), link("D-E")]));
+        assert_eq!(join_ids(&split_graph.reachable(&"E".into()), " "), "E");
+        assert_eq!(join_ids(&split_graph.reachable(&"A".into()), " "), "A B C D");
         let nodes: Vec<NodeId> = ["F", "A", "E", "D"].map(NodeId::from).into();
         assert_eq!(
-            cut.components(&nodes).iter().map(|group| names(group, " ")).collect::<Vec<_>>(),
+            split_graph.components(&nodes).iter().map(|group| join_ids(group, " ")).collect::<Vec<_>>(),
             ["A B C D", "E", "F"]
         );
-        assert_eq!(names(&graph.subgraph(&|node| node.as_str() != "E").reachable(&"A".into()), " "), "A B C D");
+        assert_eq!(join_ids(&graph.subgraph(&|node| node.as_str() != "E").reachable(&"A".into()), " "), "A B C D");
     }
 }

@@ -50,8 +50,8 @@ pub struct KnownPartition {
 }
 
 /// Computes the digest of a partition list for announcements. The digest depends on the order, so callers sort by id.
-pub fn known_digest(known: &[KnownPartition]) -> u64 {
-    let json = serde_json::to_vec(known).expect("all map keys in the list are strings");
+pub fn partition_list_digest(partitions: &[KnownPartition]) -> u64 {
+    let json = serde_json::to_vec(partitions).expect("all map keys in the list are strings");
     match xxh3_64(&json) {
         UNLISTED => 1,
         digest => digest,
@@ -64,14 +64,18 @@ pub struct Inventory {
     /// Together with `sequence`, identifies the announcement from which the inventory was taken.
     pub incarnation: u64,
     pub sequence: u64,
-    pub known_digest: u64,
+    /// The digest of the partition list.
+    #[serde(rename = "known_digest")]
+    pub partition_list_digest: u64,
     /// The partitions of configured datasets whose files the node had.
-    pub known: Vec<KnownPartition>,
+    #[serde(rename = "known")]
+    pub partition_list: Vec<KnownPartition>,
     /// The partitions that the node served, sorted by id.
-    pub holds: Vec<PartitionId>,
+    #[serde(rename = "holds")]
+    pub loaded_partitions: Vec<PartitionId>,
 }
 
-/// Identifies the `known` list of an [`Inventory`] and orders it by age.
+/// Identifies the partition list of an [`Inventory`] and orders it by age.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub struct ListVersion {
     pub incarnation: u64,
@@ -80,9 +84,9 @@ pub struct ListVersion {
 }
 
 impl Inventory {
-    /// Returns the version of the `known` list.
+    /// Returns the version of the partition list.
     pub fn version(&self) -> ListVersion {
-        ListVersion { incarnation: self.incarnation, sequence: self.sequence, digest: self.known_digest }
+        ListVersion { incarnation: self.incarnation, sequence: self.sequence, digest: self.partition_list_digest }
     }
 }
 
@@ -93,9 +97,9 @@ impl ListVersion {
     }
 }
 
-/// Returns the ids that are in exactly one of the lists, ascending. Toggling the result by `base` restores `ids`, so
-/// this both encodes and decodes a list as its difference from another.
-pub fn toggled(ids: &[PartitionId], base: &[PartitionId]) -> Vec<PartitionId> {
+/// Returns the ids that are in exactly one of the lists, in ascending order. Applying the function to its result and
+/// `base` restores `ids`, so it both encodes and decodes a list as a delta.
+pub fn symmetric_difference(ids: &[PartitionId], base: &[PartitionId]) -> Vec<PartitionId> {
     if ids == base {
         return Vec::new();
     }

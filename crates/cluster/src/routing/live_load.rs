@@ -26,9 +26,9 @@ pub struct LiveLoads(BTreeMap<NodeId, LoadEntry>);
 
 #[derive(Debug, Default)]
 struct LoadEntry {
-    reported: Option<(Load, Moment)>,
+    last_report: Option<(Load, Moment)>,
     /// The number of partitions assigned since the last report, and the time of the last assignment.
-    assigned: u32,
+    assigned_partitions: u32,
     assigned_at: Moment,
 }
 
@@ -36,32 +36,32 @@ impl LiveLoads {
     /// Records the load that `node` reported in a response.
     pub fn record_report(&mut self, node: &NodeId, load: Load, now: Moment) {
         let entry = self.0.entry(node.clone()).or_default();
-        entry.reported = Some((load, now));
-        entry.assigned = 0;
+        entry.last_report = Some((load, now));
+        entry.assigned_partitions = 0;
     }
 
     /// Records that `node` was assigned `partitions` partitions to scan.
     pub fn record_assignment(&mut self, node: &NodeId, partitions: u32, now: Moment) {
         let entry = self.0.entry(node.clone()).or_default();
         if now.since(entry.assigned_at) >= LOAD_DECAY {
-            entry.assigned = 0;
+            entry.assigned_partitions = 0;
         }
-        entry.assigned = entry.assigned.saturating_add(partitions);
+        entry.assigned_partitions = entry.assigned_partitions.saturating_add(partitions);
         entry.assigned_at = now;
     }
 
     /// Returns the time of the last report from `node`.
     pub fn reported_at(&self, node: &NodeId) -> Option<Moment> {
-        self.0.get(node)?.reported.map(|(_, at)| at)
+        self.0.get(node)?.last_report.map(|(_, at)| at)
     }
 
     /// Estimates the current load of `node`, given its load when idle.
-    pub fn load(&self, node: &NodeId, idle: Load, now: Moment) -> Load {
-        let Some(entry) = self.0.get(node) else { return idle };
-        let decayed = entry.reported.map_or(idle, |(reported, at)| {
-            interpolate(reported, idle, now.since(at).div_duration_f32(LOAD_DECAY).min(1.0))
+    pub fn load(&self, node: &NodeId, idle_load: Load, now: Moment) -> Load {
+        let Some(entry) = self.0.get(node) else { return idle_load };
+        let decayed = entry.last_report.map_or(idle_load, |(reported, at)| {
+            interpolate(reported, idle_load, now.since(at).div_duration_f32(LOAD_DECAY).min(1.0))
         });
-        let assigned = if now.since(entry.assigned_at) < LOAD_DECAY { entry.assigned } else { 0 };
+        let assigned = if now.since(entry.assigned_at) < LOAD_DECAY { entry.assigned_partitions } else { 0 };
         Load { queued: decayed.queued.saturating_add(assigned), ..decayed }
     }
 }
@@ -72,8 +72,8 @@ pub struct Cores {
     /// The core count of the largest node. A query usually runs on all nodes concurrently, so enough queries to
     /// saturate this node saturate all of them.
     pub per_node_max: usize,
-    count: u64,
-    busy: u64,
+    total: u64,
+    jobs: u64,
 }
 
 impl Cores {
@@ -81,8 +81,8 @@ impl Cores {
     pub fn from_loads(loads: impl IntoIterator<Item = Load>) -> Option<Cores> {
         let cores = |load: Load| Cores {
             per_node_max: load.capacity as usize,
-            count: u64::from(load.capacity),
-            busy: u64::from(load.active) + u64::from(load.queued),
+            total: u64::from(load.capacity),
+            jobs: u64::from(load.active) + u64::from(load.queued),
         };
         loads.into_iter().filter(|load| load.capacity > 0).map(cores).reduce(Cores::merge)
     }
@@ -90,31 +90,31 @@ impl Cores {
     fn merge(self, other: Cores) -> Cores {
         Cores {
             per_node_max: self.per_node_max.max(other.per_node_max),
-            count: self.count + other.count,
-            busy: self.busy + other.busy,
+            total: self.total + other.total,
+            jobs: self.jobs + other.jobs,
         }
     }
 
     /// Returns whether there are fewer jobs than cores in total. One overloaded node can outweigh an idle one, because
     /// an additional query would wait for the overloaded node instead of using the idle one.
     pub fn has_spare_capacity(&self) -> bool {
-        self.busy < self.count
+        self.jobs < self.total
     }
 }
 
 /// Interpolates linearly between two loads. A `fraction` of 0 returns `from`, and 1 returns the job counts of `to`.
 fn interpolate(from: Load, to: Load, fraction: f32) -> Load {
-    let mix = |from: f32, to: f32| from + (to - from) * fraction;
-    let count = |from: u32, to: u32| mix(from as f32, to as f32).round() as u32;
+    let lerp = |from: f32, to: f32| from + (to - from) * fraction;
+    let lerp_count = |from: u32, to: u32| lerp(from as f32, to as f32).round() as u32;
     // The core count and the service time are properties of the node and do not decay.
-    Load { active: count(from.active, to.active), queued: count(from.queued, to.queued), ..from }
+    Load { active: lerp_count(from.active, to.active), queued: lerp_count(from.queued, to.queued), ..from }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    fn busy(active: u32) -> Load {
+    fn load_with_jobs(active: u32) -> Load {
         Load { active, queued: 0, capacity: 4, service_ms: active as f32 }
     }
 
@@ -128,11 +128,15 @@ mod tests {
 
     /// Checks the estimate at `now_ms` for a node with an announced load and a later report of (load, time).
     fn check(announced: u32, report: (u32, u64), now_ms: u64, expected: u32) {
-        let (mut live, node) = (LiveLoads::default(), NodeId::from("B"));
-        live.record_report(&node, busy(report.0), at_ms(report.1));
-        let load = live.load(&node, busy(announced), at_ms(now_ms));
+        let (mut loads, node) = (LiveLoads::default(), NodeId::from("B"));
+        loads.record_report(&node, load_with_jobs(report.0), at_ms(report.1));
+        let load = loads.load(&node, load_with_jobs(announced), at_ms(now_ms));
         assert_eq!((load.active, load.service_ms.round() as u32, load.capacity), (expected, report.0, 4));
-        assert_eq!(live.load(&"C".into(), busy(announced), at_ms(now_ms)), busy(announced), "another node");
+        assert_eq!(
+            loads.load(&"C".into(), load_with_jobs(announced), at_ms(now_ms)),
+            load_with_jobs(announced),
+            "another node"
+        );
     }
 
     #[test]
@@ -147,11 +151,11 @@ mod tests {
     }
 
     #[test]
-    fn capacity_is_spare_while_jobs_are_fewer_than_cores() {
+    fn has_spare_capacity_with_fewer_jobs_than_cores() {
         let load = |active, queued, capacity| Load { active, queued, capacity, service_ms: 0.0 };
         let check = |loads: &[Load], expected: Option<(usize, bool)>| {
-            let found = Cores::from_loads(loads.iter().copied());
-            assert_eq!(found.map(|cores| (cores.per_node_max, cores.has_spare_capacity())), expected, "{loads:?}");
+            let actual = Cores::from_loads(loads.iter().copied());
+            assert_eq!(actual.map(|cores| (cores.per_node_max, cores.has_spare_capacity())), expected, "{loads:?}");
         };
         check(&[load(2, 0, 2), load(1, 3, 4)], Some((4, false)));
         check(&[load(2, 0, 2), load(1, 2, 4)], Some((4, true)));
@@ -165,46 +169,46 @@ mod tests {
 
     #[test]
     fn assignments_count_until_next_report() {
-        let (mut live, node) = (LiveLoads::default(), NodeId::from("B"));
-        let queued = |live: &LiveLoads, now| live.load(&"B".into(), busy(0), at_ms(now)).queued;
-        live.record_assignment(&node, 3, at_ms(100));
-        live.record_assignment(&node, 4, at_ms(110));
-        assert_eq!(queued(&live, 120), 7);
-        live.record_report(&node, busy(0), at_ms(130));
-        assert_eq!(queued(&live, 140), 0, "a report supersedes earlier assignments");
-        live.record_assignment(&node, 5, at_ms(150));
-        assert_eq!((queued(&live, 2_149), queued(&live, 2_150)), (5, 0), "unacknowledged assignments expire");
-        live.record_assignment(&node, 1, at_ms(2_170));
-        assert_eq!(queued(&live, 2_180), 1);
-        live.record_assignment(&node, u32::MAX, at_ms(2_170));
-        assert_eq!(queued(&live, 2_180), u32::MAX);
+        let (mut loads, node) = (LiveLoads::default(), NodeId::from("B"));
+        let queued = |loads: &LiveLoads, now| loads.load(&"B".into(), load_with_jobs(0), at_ms(now)).queued;
+        loads.record_assignment(&node, 3, at_ms(100));
+        loads.record_assignment(&node, 4, at_ms(110));
+        assert_eq!(queued(&loads, 120), 7);
+        loads.record_report(&node, load_with_jobs(0), at_ms(130));
+        assert_eq!(queued(&loads, 140), 0, "a report supersedes earlier assignments");
+        loads.record_assignment(&node, 5, at_ms(150));
+        assert_eq!((queued(&loads, 2_149), queued(&loads, 2_150)), (5, 0), "unacknowledged assignments expire");
+        loads.record_assignment(&node, 1, at_ms(2_170));
+        assert_eq!(queued(&loads, 2_180), 1);
+        loads.record_assignment(&node, u32::MAX, at_ms(2_170));
+        assert_eq!(queued(&loads, 2_180), u32::MAX);
     }
 
     #[test]
     fn estimate_stays_between_reported_and_announced_load() {
         for seed in 0..1_000 {
             let mut random = fastrand::Rng::with_seed(seed);
-            let (mut live, node) = (LiveLoads::default(), NodeId::from("B"));
-            let (mut replied, mut now, mut before) = (None, Moment::START, None);
-            let announced = busy(random.u32(..1_000));
+            let (mut loads, node) = (LiveLoads::default(), NodeId::from("B"));
+            let (mut last_report, mut now, mut previous_distance) = (None, Moment::START, None);
+            let announced = load_with_jobs(random.u32(..1_000));
             for _ in 0..20 {
                 now += ms(random.u64(..700));
                 if random.u8(..5) == 0 {
-                    let load = busy(random.u32(..1_000));
-                    live.record_report(&node, load, now);
-                    (replied, before) = (Some(load), None);
+                    let load = load_with_jobs(random.u32(..1_000));
+                    loads.record_report(&node, load, now);
+                    (last_report, previous_distance) = (Some(load), None);
                 }
-                let load = live.load(&node, announced, now);
-                let other = replied.unwrap_or(announced);
-                let bounds = announced.active.min(other.active)..=announced.active.max(other.active);
+                let load = loads.load(&node, announced, now);
+                let reported = last_report.unwrap_or(announced);
+                let bounds = announced.active.min(reported.active)..=announced.active.max(reported.active);
                 assert!(bounds.contains(&load.active), "{load:?} is not in {bounds:?}, seed {seed}");
                 // The estimate approaches the announced load monotonically.
                 let distance = load.active.abs_diff(announced.active);
-                assert!(before.is_none_or(|before| distance <= before), "{load:?}, seed {seed}");
-                before = Some(distance);
+                assert!(previous_distance.is_none_or(|previous| distance <= previous), "{load:?}, seed {seed}");
+                previous_distance = Some(distance);
             }
             now += LOAD_DECAY;
-            assert_eq!(live.load(&node, announced, now).active, announced.active, "seed {seed}");
+            assert_eq!(loads.load(&node, announced, now).active, announced.active, "seed {seed}");
         }
     }
 }

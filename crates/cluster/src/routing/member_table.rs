@@ -1,7 +1,7 @@
 //! The member table: the nodes that joined a running cluster, their addresses, and whether they are leaving.
 //!
-//! Every node keeps the whole table and merges its neighbours' tables into it. Of two entries for one id the greater one
-//! wins, in the order of [`JoinedNode`]. Invariants:
+//! Every node keeps the whole table and merges its neighbours' tables into it. Of two entries for one id the greater
+//! one wins, in the order of [`JoinedNode`]. Invariants:
 //!
 //! - A later admission under an id replaces the earlier one, so an id names one node after a split has healed.
 //! - A removal is final for its admission: no concurrent change of the entry brings the node back.
@@ -16,13 +16,13 @@ use xxhash_rust::xxh3::xxh3_64;
 use super::{MemberRole, Topology};
 
 /// The maximum number of entries. Beyond it, the oldest removal is discarded.
-const JOINED_MAX: usize = 1000;
+const ENTRIES_MAX: usize = 1000;
 /// The number of nodes at the head of the succession to which every joined node has a link. With three, the next Leader
 /// is already connected after two failures; further failures require adopted links. Each additional hub costs one link
 /// per joined node.
-const HUBS: usize = 3;
+const HUB_COUNT: usize = 3;
 /// A bit set in the version of a removal, which makes it greater than any version derived from a clock.
-const FINAL: u64 = 1 << 62;
+const REMOVAL_BIT: u64 = 1 << 62;
 
 /// The state of an entry.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
@@ -46,7 +46,8 @@ pub struct JoinedNode {
     #[serde(default)]
     pub admitted_ms: u64,
     /// The version of the entry: Unix milliseconds, or one more than the previous version.
-    pub number: u64,
+    #[serde(rename = "number")]
+    pub version: u64,
     pub state: JoinState,
     pub team: Team,
     pub host: String,
@@ -88,7 +89,7 @@ impl JoinedNodes {
     }
 
     /// Returns whether the node has an entry in this state.
-    pub fn is(&self, id: &NodeId, state: JoinState) -> bool {
+    pub fn has_state(&self, id: &NodeId, state: JoinState) -> bool {
         self.0.get(id).is_some_and(|node| node.state == state)
     }
 
@@ -112,9 +113,9 @@ impl JoinedNodes {
             Some(existing) if *existing >= incoming => return false,
             _ => drop(self.0.insert(id, incoming)),
         }
-        if self.0.len() > JOINED_MAX {
-            let left = self.0.iter().filter(|(_, node)| node.state == JoinState::Left);
-            let oldest = left.min_by_key(|(_, node)| node.number).map(|(id, _)| id.clone());
+        if self.0.len() > ENTRIES_MAX {
+            let removals = self.0.iter().filter(|(_, node)| node.state == JoinState::Left);
+            let oldest = removals.min_by_key(|(_, node)| node.version).map(|(id, _)| id.clone());
             oldest.and_then(|id| self.0.remove(&id));
         }
         true
@@ -130,14 +131,14 @@ impl JoinedNodes {
     }
 
     /// Writes the next version of an entry. Has no effect if that admission was removed or replaced.
-    pub fn change(&mut self, id: NodeId, unix_ms: u64, node: JoinedNode) {
-        let before = self.0.get(&id).filter(|existing| existing.admitted_ms == node.admitted_ms);
-        if before.is_some_and(|existing| existing.state == JoinState::Left) {
+    pub fn update(&mut self, id: NodeId, unix_ms: u64, node: JoinedNode) {
+        let previous = self.0.get(&id).filter(|existing| existing.admitted_ms == node.admitted_ms);
+        if previous.is_some_and(|existing| existing.state == JoinState::Left) {
             return;
         }
-        let number = unix_ms.max(before.map_or(0, |existing| existing.number.saturating_add(1)));
-        let number = if node.state == JoinState::Left { number | FINAL } else { number };
-        self.merge(id, JoinedNode { number, ..node });
+        let number = unix_ms.max(previous.map_or(0, |existing| existing.version.saturating_add(1)));
+        let version = if node.state == JoinState::Left { number | REMOVAL_BIT } else { number };
+        self.merge(id, JoinedNode { version, ..node });
     }
 
     /// Builds the topology from the configured topology and this table.
@@ -150,19 +151,19 @@ impl JoinedNodes {
             return topology;
         }
         // The first node of a cluster is the only configured one that can be removed.
-        topology.members.retain(|id, member| member.role != Role::Leader || !self.is(id, JoinState::Left));
+        topology.members.retain(|id, member| member.role != Role::Leader || !self.has_state(id, JoinState::Left));
         let mut succession: Vec<NodeId> =
             topology.succession().into_iter().filter(|id| self.member(id).is_none()).cloned().collect();
-        let mut joined: Vec<(&NodeId, &JoinedNode)> = self.members().collect();
-        joined.sort_by_key(|(id, node)| (node.admitted_ms, *id));
-        for (id, node) in &joined {
+        let mut joined_members: Vec<(&NodeId, &JoinedNode)> = self.members().collect();
+        joined_members.sort_by_key(|(id, node)| (node.admitted_ms, *id));
+        for (id, node) in &joined_members {
             let member = MemberRole { team: node.team.clone(), role: Role::Worker, holds_data: true };
             topology.members.entry((*id).clone()).or_insert(member);
             succession.push((*id).clone());
         }
         topology.succession = succession;
-        let hubs: Vec<NodeId> = topology.succession().into_iter().take(HUBS).cloned().collect();
-        for (id, node) in joined {
+        let hubs: Vec<NodeId> = topology.succession().into_iter().take(HUB_COUNT).cloned().collect();
+        for (id, node) in joined_members {
             for other in hubs.iter().chain(&node.neighbors) {
                 if other != id && topology.members.contains_key(other) {
                     topology.links.insert(Link::between(id, other));
@@ -175,33 +176,33 @@ impl JoinedNodes {
 
 #[cfg(test)]
 mod tests {
-    use overlay_core::ids::names;
+    use overlay_core::ids::join_ids;
 
     use super::*;
     use crate::routing::Graph;
 
     fn node(admitted_ms: u64, state: JoinState) -> JoinedNode {
         let (team, host) = ("green".into(), "10.0.0.7".into());
-        JoinedNode { admitted_ms, number: 0, state, team, host, port: 60_051, neighbors: vec!["gone".into()] }
+        JoinedNode { admitted_ms, version: 0, state, team, host, port: 60_051, neighbors: vec!["gone".into()] }
     }
 
-    fn founded_by(id: &str) -> Topology {
+    fn single_node_topology(id: &str) -> Topology {
         let member = MemberRole { team: "green".into(), role: Role::Leader, holds_data: true };
         Topology { version: 0, members: [(id.into(), member)].into(), links: Graph::default(), succession: Vec::new() }
     }
 
     #[test]
-    fn removal_beats_later_changes_but_not_a_new_admission() {
+    fn removal_overrides_later_changes_but_not_new_admission() {
         let id = NodeId::from("N2");
         let table = |unix_ms, entry| {
             let mut table = JoinedNodes::default();
-            table.change(id.clone(), unix_ms, entry);
+            table.update(id.clone(), unix_ms, entry);
             table
         };
-        let (removed, moved) = (table(10, node(5, JoinState::Left)), table(99, node(5, JoinState::Member)));
-        for (mut merged, other) in [(removed.clone(), &moved), (moved.clone(), &removed)] {
+        let (removed, updated) = (table(10, node(5, JoinState::Left)), table(99, node(5, JoinState::Member)));
+        for (mut merged, other) in [(removed.clone(), &updated), (updated.clone(), &removed)] {
             merged.merge_all(other);
-            merged.change(id.clone(), 100, node(5, JoinState::Member));
+            merged.update(id.clone(), 100, node(5, JoinState::Member));
             assert_eq!(merged, removed);
             assert!(merged.merge_all(&table(20, node(20, JoinState::Member))));
             assert!(!merged.merge_all(&removed) && merged.member(&id).is_some());
@@ -209,32 +210,32 @@ mod tests {
     }
 
     #[test]
-    fn any_two_nodes_can_die_without_disconnecting_the_rest() {
-        let (configured, mut joined) = (founded_by("first"), JoinedNodes::default());
+    fn cluster_stays_connected_after_any_two_failures() {
+        let (configured, mut joined) = (single_node_topology("first"), JoinedNodes::default());
         assert_eq!((joined.extend_topology(&configured, 0), joined.digest()), (configured.clone(), 0));
         for (admitted_ms, id) in (1..).zip(["e", "d", "c", "b", "a"]) {
-            joined.change(id.into(), admitted_ms, node(admitted_ms, JoinState::Member));
+            joined.update(id.into(), admitted_ms, node(admitted_ms, JoinState::Member));
         }
         let topology = joined.extend_topology(&configured, 3);
-        assert_eq!(names(topology.succession(), " "), "first e d c b a");
+        assert_eq!(join_ids(topology.succession(), " "), "first e d c b a");
         let ids: Vec<&NodeId> = topology.members.keys().collect();
-        for dead in ids.iter().flat_map(|first| ids.iter().map(move |other| [*first, *other])) {
-            let alive: Vec<&NodeId> = ids.iter().copied().filter(|id| !dead.contains(id)).collect();
-            let reachable = topology.links.subgraph(&|id| !dead.contains(&id)).reachable(alive[0]);
-            assert_eq!(reachable.len(), alive.len(), "without {dead:?}");
+        for failed_nodes in ids.iter().flat_map(|first| ids.iter().map(move |other| [*first, *other])) {
+            let live_nodes: Vec<&NodeId> = ids.iter().copied().filter(|id| !failed_nodes.contains(id)).collect();
+            let reachable = topology.links.subgraph(&|id| !failed_nodes.contains(&id)).reachable(live_nodes[0]);
+            assert_eq!(reachable.len(), live_nodes.len(), "without {failed_nodes:?}");
         }
         for (id, admitted_ms) in [("first", 0), ("d", 2)] {
-            joined.change(id.into(), 9, node(admitted_ms, JoinState::Left));
+            joined.update(id.into(), 9, node(admitted_ms, JoinState::Left));
         }
         let topology = joined.extend_topology(&configured, 4);
-        assert_eq!(names(topology.succession(), " "), "e c b a");
+        assert_eq!(join_ids(topology.succession(), " "), "e c b a");
         assert_eq!(topology.links.links().count(), 6);
     }
 
     #[test]
     fn reads_the_table_of_version_0_1_0() {
-        let text = r#"{"N2":{"number":7,"state":"member","team":"all","host":"h","port":9,"neighbors":["N1"]}}"#;
-        let joined: JoinedNodes = serde_json::from_str(text).unwrap();
-        assert_eq!(names(joined.extend_topology(&founded_by("N1"), 0).succession(), " "), "N1 N2");
+        let json = r#"{"N2":{"number":7,"state":"member","team":"all","host":"h","port":9,"neighbors":["N1"]}}"#;
+        let joined: JoinedNodes = serde_json::from_str(json).unwrap();
+        assert_eq!(join_ids(joined.extend_topology(&single_node_topology("N1"), 0).succession(), " "), "N1 N2");
     }
 }

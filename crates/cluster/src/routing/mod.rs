@@ -33,7 +33,7 @@ pub mod topology;
 pub mod trace;
 
 pub use announcements::{Announcement, Announcements, Load, NodeState, ReceiveOutcome};
-pub use assignment::{Assignment, FailedPaths, Order, Snapshot};
+pub use assignment::{Assignment, FailedPaths, ScanOrder, Snapshot};
 pub use forwarding::Forwarding;
 pub use graph::Graph;
 pub use inventory::{DatasetId, KnownPartition};

@@ -13,7 +13,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 
-use overlay_core::ids::names;
+use overlay_core::ids::join_ids;
 use overlay_core::{Link, NodeId};
 use serde::{Deserialize, Serialize};
 
@@ -27,7 +27,7 @@ pub struct Path(Vec<NodeId>);
 
 /// The error returned when a list of nodes is not a valid path.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-pub enum BadPath {
+pub enum InvalidPath {
     #[error("the path is empty")]
     Empty,
     #[error("the path {path} contains {node} twice")]
@@ -72,16 +72,16 @@ impl Path {
 }
 
 impl TryFrom<Vec<NodeId>> for Path {
-    type Error = BadPath;
+    type Error = InvalidPath;
 
-    fn try_from(nodes: Vec<NodeId>) -> Result<Path, BadPath> {
+    fn try_from(nodes: Vec<NodeId>) -> Result<Path, InvalidPath> {
         if nodes.is_empty() {
-            return Err(BadPath::Empty);
+            return Err(InvalidPath::Empty);
         }
         let mut seen = BTreeSet::new();
         let repeated = nodes.iter().find(|node| !seen.insert(*node)).cloned();
         match repeated {
-            Some(node) => Err(BadPath::Loop { path: Path(nodes).to_string(), node }),
+            Some(node) => Err(InvalidPath::Loop { path: Path(nodes).to_string(), node }),
             None => Ok(Path(nodes)),
         }
     }
@@ -95,11 +95,11 @@ impl From<Path> for Vec<NodeId> {
 
 impl fmt::Display for Path {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(&names(&self.0, " → "))
+        f.write_str(&join_ids(&self.0, " → "))
     }
 }
 
-/// Returns the best path from `from` to `to` that uses no link in `avoid`, or `None` if there is none.
+/// Returns the best path from `from` to `to` that uses none of `avoided_links`, or `None` if there is no such path.
 ///
 /// See the module documentation for the tie-breaking rules. Callers prefer the nodes of the destination's team, so that
 /// a path enters the team through its team leader.
@@ -107,44 +107,45 @@ pub fn shortest(
     graph: &Graph,
     from: &NodeId,
     to: &NodeId,
-    prefer: &dyn Fn(&NodeId) -> bool,
-    avoid: &BTreeSet<Link>,
+    is_preferred: &dyn Fn(&NodeId) -> bool,
+    avoided_links: &BTreeSet<Link>,
 ) -> Option<Path> {
     let mut settled: BTreeSet<NodeId> = BTreeSet::from([from.clone()]);
     let mut layer: BTreeMap<NodeId, BestPath> =
-        BTreeMap::from([(from.clone(), BestPath { preferred: 0, path: Path::single(from.clone()) })]);
+        BTreeMap::from([(from.clone(), BestPath { preferred_count: 0, path: Path::single(from.clone()) })]);
     while !layer.is_empty() {
         if let Some(best) = layer.remove(to) {
             return Some(best.path);
         }
-        let mut next: BTreeMap<NodeId, BestPath> = BTreeMap::new();
+        let mut next_layer: BTreeMap<NodeId, BestPath> = BTreeMap::new();
         for (node, best) in &layer {
             for neighbor in graph.neighbors(node) {
-                if settled.contains(neighbor) || avoid.contains(&Link::between(node, neighbor)) {
+                if settled.contains(neighbor) || avoided_links.contains(&Link::between(node, neighbor)) {
                     continue;
                 }
-                let preferred = best.preferred + usize::from(prefer(neighbor));
-                let candidate = BestPath { preferred, path: best.path.extended(neighbor) };
-                if next.get(neighbor).is_none_or(|found| candidate.is_better_than(found)) {
-                    next.insert(neighbor.clone(), candidate);
+                let preferred_count = best.preferred_count + usize::from(is_preferred(neighbor));
+                let candidate = BestPath { preferred_count, path: best.path.extended(neighbor) };
+                if next_layer.get(neighbor).is_none_or(|found| candidate.is_better_than(found)) {
+                    next_layer.insert(neighbor.clone(), candidate);
                 }
             }
         }
-        settled.extend(next.keys().cloned());
-        layer = next;
+        settled.extend(next_layer.keys().cloned());
+        layer = next_layer;
     }
     None
 }
 
 /// The best path found to one node of the current layer.
 struct BestPath {
-    preferred: usize,
+    preferred_count: usize,
     path: Path,
 }
 
 impl BestPath {
     fn is_better_than(&self, other: &BestPath) -> bool {
-        self.preferred > other.preferred || (self.preferred == other.preferred && self.path < other.path)
+        self.preferred_count > other.preferred_count
+            || (self.preferred_count == other.preferred_count && self.path < other.path)
     }
 }
 
@@ -153,26 +154,26 @@ mod tests {
     use super::super::graph::tests::{link, parse_graph, random_connected};
     use super::*;
 
-    const ONE_HOST: &str = "A-B A-E B-C B-D D-E E-F";
+    const DEFAULT_TOPOLOGY: &str = "A-B A-E B-C B-D D-E E-F";
 
     fn check(links: &str, from: &str, to: &str, preferred: &str, avoid: &str, expected: &str) {
         let avoid = avoid.split_whitespace().map(link).collect();
         let prefer = |node: &NodeId| preferred.contains(node.as_str());
-        let found = shortest(&parse_graph(links), &from.into(), &to.into(), &prefer, &avoid);
-        let found = found.map_or("none".to_string(), |path| path.to_string());
-        assert_eq!(found, expected, "{from} to {to} over {links}, preferring {preferred}");
+        let path = shortest(&parse_graph(links), &from.into(), &to.into(), &prefer, &avoid);
+        let actual = path.map_or("none".to_string(), |path| path.to_string());
+        assert_eq!(actual, expected, "{from} to {to} over {links}, preferring {preferred}");
     }
 
     #[test]
     fn prefers_fewest_hops_then_team_then_id() {
-        check(ONE_HOST, "A", "D", "DEF", "", "A → E → D");
-        check(ONE_HOST, "A", "D", "", "", "A → B → D");
-        check(ONE_HOST, "A", "D", "BC", "", "A → B → D");
-        check(ONE_HOST, "A", "D", "DEF", "A-E", "A → B → D");
-        check(ONE_HOST, "A", "F", "DEF", "A-E", "A → B → D → E → F");
-        check(ONE_HOST, "A", "F", "DEF", "E-F", "none");
-        check(ONE_HOST, "A", "A", "", "", "A");
-        check(ONE_HOST, "A", "X", "", "", "none");
+        check(DEFAULT_TOPOLOGY, "A", "D", "DEF", "", "A → E → D");
+        check(DEFAULT_TOPOLOGY, "A", "D", "", "", "A → B → D");
+        check(DEFAULT_TOPOLOGY, "A", "D", "BC", "", "A → B → D");
+        check(DEFAULT_TOPOLOGY, "A", "D", "DEF", "A-E", "A → B → D");
+        check(DEFAULT_TOPOLOGY, "A", "F", "DEF", "A-E", "A → B → D → E → F");
+        check(DEFAULT_TOPOLOGY, "A", "F", "DEF", "E-F", "none");
+        check(DEFAULT_TOPOLOGY, "A", "A", "", "", "A");
+        check(DEFAULT_TOPOLOGY, "A", "X", "", "", "none");
         check("", "A", "B", "", "", "none");
         check("A-B B-C C-D D-E A-E", "A", "D", "BC", "", "A → E → D");
     }
@@ -180,24 +181,27 @@ mod tests {
     #[test]
     fn rejects_empty_and_looping_paths() {
         let path = |text: &str| Path::try_from(text.split_whitespace().map(NodeId::from).collect::<Vec<_>>());
-        assert_eq!(path(""), Err(BadPath::Empty));
+        assert_eq!(path(""), Err(InvalidPath::Empty));
         assert_eq!(path("A B A").unwrap_err().to_string(), "the path A → B → A contains A twice");
-        let good = path("A E F").unwrap();
-        assert_eq!((good.hops(), good.nodes()[0].as_str(), good.destination().as_str()), (2, "A", "F"));
-        assert_eq!(good.next_after(&"E".into()), Some(&"F".into()));
-        assert_eq!((good.next_after(&"F".into()), good.next_after(&"X".into())), (None, None));
+        let valid_path = path("A E F").unwrap();
+        assert_eq!(
+            (valid_path.hops(), valid_path.nodes()[0].as_str(), valid_path.destination().as_str()),
+            (2, "A", "F")
+        );
+        assert_eq!(valid_path.next_after(&"E".into()), Some(&"F".into()));
+        assert_eq!((valid_path.next_after(&"F".into()), valid_path.next_after(&"X".into())), (None, None));
         assert!(serde_json::from_str::<Path>("[]").is_err());
-        assert_eq!(serde_json::from_str::<Path>(&serde_json::to_string(&good).unwrap()).unwrap(), good);
+        assert_eq!(serde_json::from_str::<Path>(&serde_json::to_string(&valid_path).unwrap()).unwrap(), valid_path);
     }
 
     /// Enumerates all simple paths by depth-first search.
-    fn all_paths(graph: &Graph, path: Path, to: &NodeId, found: &mut Vec<Path>) {
+    fn all_paths(graph: &Graph, path: Path, to: &NodeId, paths: &mut Vec<Path>) {
         if path.destination() == to {
-            return found.push(path);
+            return paths.push(path);
         }
         for neighbor in graph.neighbors(path.destination()) {
             if !path.nodes().contains(neighbor) {
-                all_paths(graph, path.extended(neighbor), to, found);
+                all_paths(graph, path.extended(neighbor), to, paths);
             }
         }
     }
@@ -206,19 +210,19 @@ mod tests {
     fn shortest_path_matches_brute_force() {
         for seed in 0..600 {
             let mut random = fastrand::Rng::with_seed(seed);
-            let (nodes, extra) = (random.usize(2..8), random.usize(0..9));
-            let graph = random_connected(&mut random, nodes, extra);
+            let (nodes, extra_links) = (random.usize(2..8), random.usize(0..9));
+            let graph = random_connected(&mut random, nodes, extra_links);
             let ids: Vec<NodeId> = graph.reachable(&"a".into()).into_iter().collect();
             let team: BTreeSet<NodeId> = ids.iter().filter(|_| random.bool()).cloned().collect();
             let avoid: BTreeSet<Link> = graph.links().filter(|_| random.u8(..) < 30).collect();
             let to = &ids[random.usize(..ids.len())];
             let mut paths = Vec::new();
-            all_paths(&graph.without(&avoid), Path::single("a".into()), to, &mut paths);
+            all_paths(&graph.without_links(&avoid), Path::single("a".into()), to, &mut paths);
             let preferred = |path: &Path| path.nodes().iter().filter(|node| team.contains(*node)).count();
             let expected =
                 paths.into_iter().min_by_key(|path| (path.hops(), usize::MAX - preferred(path), path.clone()));
-            let found = shortest(&graph, &"a".into(), to, &|node| team.contains(node), &avoid);
-            assert_eq!(found, expected, "seed {seed}");
+            let actual = shortest(&graph, &"a".into(), to, &|node| team.contains(node), &avoid);
+            assert_eq!(actual, expected, "seed {seed}");
         }
     }
 }

@@ -2,7 +2,7 @@
 //!
 //! The Leader computes the placement and publishes it in its announcement, and each node then loads its partitions. A
 //! briefly unreachable member keeps its partitions, so a restart moves no data. A member that the caller marks as
-//! `gone` is skipped until it returns.
+//! *lost* is skipped until it returns.
 //!
 //! # Algorithm
 //!
@@ -30,7 +30,7 @@
 //!
 //! - The same input produces the same placement on every host.
 //! - A partition is placed only on members of its team, and at most once on each.
-//! - A partition is placed on a member that is gone only if no other member could store it.
+//! - A partition is placed on a lost member only if no other member could store it.
 //! - While the members and the configured partitions are unchanged, every partition stays on its nodes. A write
 //!   therefore moves no existing partition.
 
@@ -43,7 +43,7 @@ use serde::{Deserialize, Serialize};
 use xxhash_rust::xxh3::{Xxh3, xxh3_64};
 
 use super::Graph;
-use super::inventory::toggled;
+use super::inventory::symmetric_difference;
 
 /// The replication factor.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
@@ -77,11 +77,11 @@ pub struct PlacementInput {
     pub incarnation: u64,
     /// The node from which connectivity is analyzed. This is the first node in the succession and not the current
     /// Leader, so that a failover moves no data.
-    pub center: NodeId,
+    pub root: NodeId,
     /// The members that store data, whether or not they are alive.
     pub members: BTreeMap<NodeId, Team>,
     /// The members that have been unreachable for so long that their replicas are placed elsewhere.
-    pub gone: BTreeSet<NodeId>,
+    pub lost_members: BTreeSet<NodeId>,
     /// The host of each member. A member without an entry is assumed to have its own host.
     pub hosts: BTreeMap<NodeId, String>,
     pub partitions: Vec<PartitionToPlace>,
@@ -89,11 +89,11 @@ pub struct PlacementInput {
     pub graph: Graph,
     pub replicas: Replicas,
     /// The current placement, which may have been computed by another Leader.
-    pub previous: Option<Arc<Placement>>,
+    pub previous_placement: Option<Arc<Placement>>,
     /// The partitions of a write that is waiting for its replicas.
-    pub pending: BTreeSet<PartitionId>,
+    pub pending_partitions: BTreeSet<PartitionId>,
     /// The members that are unreachable now. Pending partitions avoid them, so that the write gets all its replicas.
-    pub absent: BTreeSet<NodeId>,
+    pub unreachable_members: BTreeSet<NodeId>,
 }
 
 /// The nodes that should store each partition.
@@ -101,13 +101,15 @@ pub struct PlacementInput {
 pub struct Placement {
     pub leader: NodeId,
     pub incarnation: u64,
-    /// A digest of `holders`, `homeless` and `added`. Equal versions have equal content, regardless of which Leader
-    /// computed them.
+    /// A digest of the replica nodes and of the unplaceable and added partitions. Equal versions have equal content,
+    /// regardless of which Leader computed them.
     pub version: u64,
     /// The replica nodes of each partition, in order of preference.
-    pub holders: BTreeMap<PartitionId, Vec<NodeId>>,
+    #[serde(rename = "holders")]
+    pub replica_nodes: BTreeMap<PartitionId, Vec<NodeId>>,
     /// The partitions that cannot be placed because no member of their team has their files.
-    pub homeless: Vec<PartitionId>,
+    #[serde(rename = "homeless")]
+    pub unplaceable_partitions: Vec<PartitionId>,
     /// The partitions of datasets that were added at run time.
     #[serde(default)]
     pub added: BTreeSet<PartitionId>,
@@ -117,15 +119,15 @@ pub struct Placement {
 }
 
 impl Placement {
-    /// Converts the placement to its difference from `base`, or back again. In a difference, an entry of `holders` that
-    /// equals the one in `base` stands for its removal.
+    /// Replaces the placement with its difference from `base`. The operation is its own inverse, so it both encodes and
+    /// decodes a delta. In a delta, a partition that has the same replica nodes as in `base` has been removed.
     pub fn toggled(&self, base: &Placement) -> Placement {
-        let changed = self.holders.iter().filter(|(id, nodes)| base.holders.get(id) != Some(nodes));
-        let absent = base.holders.iter().filter(|(id, _)| !self.holders.contains_key(id));
+        let changed = self.replica_nodes.iter().filter(|(id, nodes)| base.replica_nodes.get(id) != Some(nodes));
+        let removed = base.replica_nodes.iter().filter(|(id, _)| !self.replica_nodes.contains_key(id));
         Placement {
             leader: self.leader.clone(),
-            holders: changed.chain(absent).map(|(id, nodes)| (*id, nodes.clone())).collect(),
-            homeless: toggled(&self.homeless, &base.homeless),
+            replica_nodes: changed.chain(removed).map(|(id, nodes)| (*id, nodes.clone())).collect(),
+            unplaceable_partitions: symmetric_difference(&self.unplaceable_partitions, &base.unplaceable_partitions),
             added: &self.added ^ &base.added,
             ..*self
         }
@@ -133,7 +135,7 @@ impl Placement {
 
     /// Returns the partitions that `node` should store, sorted by id.
     pub fn partitions_on(&self, node: &NodeId) -> Vec<PartitionId> {
-        self.holders.iter().filter(|(_, nodes)| nodes.contains(node)).map(|(id, _)| *id).collect()
+        self.replica_nodes.iter().filter(|(_, nodes)| nodes.contains(node)).map(|(id, _)| *id).collect()
     }
 }
 
@@ -147,136 +149,141 @@ pub fn place(input: &PlacementInput) -> Placement {
     let mut partitions: Vec<&PartitionToPlace> = input.partitions.iter().collect();
     // The sort is stable, so partitions with the same date stay in dataset order regardless of their digests.
     partitions.sort_by_cached_key(|partition| hash(partition.id.date, ""));
-    let basis = basis(input);
-    let previous = input.previous.as_deref().filter(|previous| previous.basis == basis);
+    let basis = input_digest(input);
+    let previous = input.previous_placement.as_deref().filter(|previous| previous.basis == basis);
     let previous_nodes =
-        |partition: &PartitionToPlace| previous.and_then(|previous| previous.holders.get(&partition.id));
+        |partition: &PartitionToPlace| previous.and_then(|previous| previous.replica_nodes.get(&partition.id));
     // Place new partitions last, when the load from the existing ones is known.
     partitions.sort_by_cached_key(|partition| previous_nodes(partition).is_none());
     let mut bytes_placed: BTreeMap<&NodeId, u64> = BTreeMap::new();
     let mut replica_nodes = BTreeMap::new();
-    let mut homeless = Vec::new();
+    let mut unplaceable_partitions = Vec::new();
     for partition in partitions {
-        let eligible = eligible(input, partition);
-        if eligible.is_empty() {
-            homeless.push(partition.id);
+        let eligible_members = eligible_members(input, partition);
+        if eligible_members.is_empty() {
+            unplaceable_partitions.push(partition.id);
             continue;
         }
         let replica_count = match input.replicas {
-            Replicas::All => eligible.len(),
-            Replicas::Count(count) => eligible.len().min(count.max(1) as usize),
+            Replicas::All => eligible_members.len(),
+            Replicas::Count(count) => eligible_members.len().min(count.max(1) as usize),
         };
         let fair_share = fair_shares.get(&partition.team).copied().unwrap_or(0);
-        let mut chosen: Vec<NodeId> = Vec::with_capacity(replica_count);
-        let is_avoided = |member: &NodeId| input.absent.contains(member) && input.pending.contains(&partition.id);
+        let mut chosen_nodes: Vec<NodeId> = Vec::with_capacity(replica_count);
+        let is_avoided = |member: &NodeId| {
+            input.unreachable_members.contains(member) && input.pending_partitions.contains(&partition.id)
+        };
         let is_valid = |nodes: &&Vec<NodeId>| {
-            nodes.len() == replica_count && nodes.iter().all(|id| eligible.contains(id) && !is_avoided(id))
+            nodes.len() == replica_count && nodes.iter().all(|id| eligible_members.contains(id) && !is_avoided(id))
         };
         for node in previous_nodes(partition).filter(is_valid).into_iter().flatten() {
             *bytes_placed.entry(node).or_default() += partition.csv_bytes;
-            chosen.push(node.clone());
+            chosen_nodes.push(node.clone());
         }
         // The cut nodes whose loss would disconnect all replicas chosen so far from the Leader.
-        let mut shared: Option<BTreeSet<NodeId>> = None;
-        while chosen.len() < replica_count {
-            let best = eligible.iter().filter(|member| !chosen.contains(member)).min_by_key(|member| {
-                let shares_fate =
-                    shared.as_ref().is_some_and(|s| !s.is_empty() && !s.is_disjoint(&cut_nodes[**member]));
+        let mut shared_cut_nodes: Option<BTreeSet<NodeId>> = None;
+        while chosen_nodes.len() < replica_count {
+            let best = eligible_members.iter().filter(|member| !chosen_nodes.contains(member)).min_by_key(|member| {
+                let shares_fate = shared_cut_nodes
+                    .as_ref()
+                    .is_some_and(|nodes| !nodes.is_empty() && !nodes.is_disjoint(&cut_nodes[**member]));
                 let host = input.hosts.get(**member);
-                let shares_host = host.is_some() && chosen.iter().any(|other| input.hosts.get(other) == host);
+                let shares_host = host.is_some() && chosen_nodes.iter().any(|other| input.hosts.get(other) == host);
                 let must_fetch = !partition.nodes_with_files.contains(member);
-                let placed = bytes_placed.get(*member).copied().unwrap_or(0);
+                let member_bytes = bytes_placed.get(*member).copied().unwrap_or(0);
                 // Prefer the least loaded member if all exceed their fair share, which can happen when only some
                 // members have the files.
-                let excess = if placed < fair_share { 0 } else { placed };
+                let excess = if member_bytes < fair_share { 0 } else { member_bytes };
                 let score = hash(partition.id.date, member.as_str());
-                let first_must_fetch = chosen.is_empty() && must_fetch;
+                let first_must_fetch = chosen_nodes.is_empty() && must_fetch;
                 (is_avoided(member), shares_fate, shares_host, first_must_fetch, excess, u64::MAX - score, **member)
             });
             let best = *best.expect("an eligible member remains because the replica count is capped");
-            shared = Some(match shared {
+            shared_cut_nodes = Some(match shared_cut_nodes {
                 None => cut_nodes[best].clone(),
                 Some(shared) => &shared & &cut_nodes[best],
             });
             *bytes_placed.entry(best).or_default() += partition.csv_bytes;
-            chosen.push(best.clone());
+            chosen_nodes.push(best.clone());
         }
-        replica_nodes.insert(partition.id, chosen);
+        replica_nodes.insert(partition.id, chosen_nodes);
     }
-    homeless.sort();
+    unplaceable_partitions.sort();
     let added = input.partitions.iter().filter(|partition| partition.is_added).map(|partition| partition.id).collect();
     Placement {
         leader: input.leader.clone(),
         incarnation: input.incarnation,
-        version: version(&replica_nodes, &homeless, &added),
-        holders: replica_nodes,
-        homeless,
+        version: content_digest(&replica_nodes, &unplaceable_partitions, &added),
+        replica_nodes: replica_nodes,
+        unplaceable_partitions,
         added,
         basis,
     }
 }
 
-/// Computes [`Placement::basis`]. Platforms may disagree on it, which costs one rebalancing when the Leader changes.
-fn basis(input: &PlacementInput) -> u64 {
+/// Computes the digest of the input, without added datasets. Platforms may compute different digests, which causes one
+/// rebalancing when the Leader changes.
+fn input_digest(input: &PlacementInput) -> u64 {
     let mut hasher = Xxh3::new();
-    (&input.center, &input.members, &input.gone, &input.hosts, input.replicas).hash(&mut hasher);
+    (&input.root, &input.members, &input.lost_members, &input.hosts, input.replicas).hash(&mut hasher);
     input.graph.links().for_each(|link| link.hash(&mut hasher));
     input.partitions.iter().filter(|partition| !partition.is_added).for_each(|partition| partition.hash(&mut hasher));
     hasher.finish()
 }
 
-/// Returns the members that may store a partition: the members of its team that are not gone and that have its files or
-/// can fetch them. If there are none, returns the team members that have the files, even if they are gone.
-fn eligible<'a>(input: &'a PlacementInput, partition: &PartitionToPlace) -> BTreeSet<&'a NodeId> {
+/// Returns the members that may store a partition: the members of its team that are not lost and that have its files or
+/// can fetch them. If there are none, returns the team members that have the files, even if they are lost.
+fn eligible_members<'a>(input: &'a PlacementInput, partition: &PartitionToPlace) -> BTreeSet<&'a NodeId> {
     let team_members = || input.members.iter().filter(|(_, team)| **team == partition.team).map(|(member, _)| member);
     let has_files = |member: &&NodeId| partition.nodes_with_files.contains(member);
-    let is_present = |member: &&NodeId| !input.gone.contains(*member);
-    let present: BTreeSet<&NodeId> =
-        team_members().filter(is_present).filter(|member| partition.is_fetchable || has_files(member)).collect();
-    if present.is_empty() { team_members().filter(has_files).collect() } else { present }
+    let is_available = |member: &&NodeId| !input.lost_members.contains(*member);
+    let available_members: BTreeSet<&NodeId> =
+        team_members().filter(is_available).filter(|member| partition.is_fetchable || has_files(member)).collect();
+    if available_members.is_empty() { team_members().filter(has_files).collect() } else { available_members }
 }
 
-/// Returns the team's total bytes times the replication factor, divided by the number of members that are not gone.
+/// Returns the team's total bytes times the replication factor, divided by the number of members that are not lost.
 fn fair_share(input: &PlacementInput, team: &Team) -> u64 {
     let team_members = || input.members.iter().filter(|(_, other)| *other == team);
-    let present = team_members().filter(|(member, _)| !input.gone.contains(*member)).count();
-    let members = if present == 0 { team_members().count().max(1) } else { present } as u64;
+    let available_count = team_members().filter(|(member, _)| !input.lost_members.contains(*member)).count();
+    let member_count = if available_count == 0 { team_members().count().max(1) } else { available_count } as u64;
     let bytes =
         input.partitions.iter().filter(|p| p.team == *team).fold(0u64, |sum, p| sum.saturating_add(p.csv_bytes));
     match input.replicas {
         Replicas::All => bytes,
-        Replicas::Count(count) => (bytes / members).saturating_mul(u64::from(count.max(1)).min(members)),
+        Replicas::Count(count) => (bytes / member_count).saturating_mul(u64::from(count.max(1)).min(member_count)),
     }
 }
 
 /// Returns, for each member, the nodes whose loss disconnects it from the Leader: the member itself and every cut node
 /// between them. The Leader's set is empty, because losing the Leader ends the query anyway.
 fn cut_nodes(input: &PlacementInput) -> BTreeMap<&NodeId, BTreeSet<NodeId>> {
-    let reachable = input.graph.reachable(&input.center);
-    let mut cut: BTreeMap<&NodeId, BTreeSet<NodeId>> =
+    let reachable = input.graph.reachable(&input.root);
+    let mut cut_nodes_by_member: BTreeMap<&NodeId, BTreeSet<NodeId>> =
         input.members.keys().map(|member| (member, BTreeSet::from([member.clone()]))).collect();
-    cut.insert(&input.center, BTreeSet::new());
-    for lost in reachable.iter().filter(|node| **node != input.center) {
-        let still_reachable = input.graph.subgraph(&|node| node != lost).reachable(&input.center);
-        for (member, nodes) in &mut cut {
+    cut_nodes_by_member.insert(&input.root, BTreeSet::new());
+    for failed_node in reachable.iter().filter(|node| **node != input.root) {
+        let still_reachable = input.graph.subgraph(&|node| node != failed_node).reachable(&input.root);
+        for (member, nodes) in &mut cut_nodes_by_member {
             if reachable.contains(*member) && !still_reachable.contains(*member) {
-                nodes.insert(lost.clone());
+                nodes.insert(failed_node.clone());
             }
         }
     }
-    cut
+    cut_nodes_by_member
 }
 
 fn hash(date: Date, text: &str) -> u64 {
     xxh3_64(&[&date.days().to_le_bytes(), text.as_bytes()].concat())
 }
 
-fn version(
+fn content_digest(
     replica_nodes: &BTreeMap<PartitionId, Vec<NodeId>>,
-    homeless: &[PartitionId],
+    unplaceable_partitions: &[PartitionId],
     added: &BTreeSet<PartitionId>,
 ) -> u64 {
-    let json = serde_json::to_vec(&(replica_nodes, homeless, added)).expect("partition ids serialize as strings");
+    let json = serde_json::to_vec(&(replica_nodes, unplaceable_partitions, added))
+        .expect("partition ids serialize as strings");
     xxh3_64(&json)
 }
 

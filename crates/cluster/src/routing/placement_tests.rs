@@ -21,46 +21,46 @@ fn input(links: &str, leader: &str, members: &str, days: u32, replicas: Replicas
     });
     PlacementInput {
         leader: leader.into(),
-        center: leader.into(),
+        root: leader.into(),
         incarnation: 1,
         partitions: partitions.collect(),
         members,
-        gone: BTreeSet::new(),
+        lost_members: BTreeSet::new(),
         hosts: BTreeMap::new(),
         graph: parse_graph(links),
         replicas,
-        previous: None,
-        pending: BTreeSet::new(),
-        absent: BTreeSet::new(),
+        previous_placement: None,
+        pending_partitions: BTreeSet::new(),
+        unreachable_members: BTreeSet::new(),
     }
 }
 
-fn bytes_of(input: &PlacementInput, placement: &Placement, node: &NodeId) -> u64 {
+fn bytes_placed_on(input: &PlacementInput, placement: &Placement, node: &NodeId) -> u64 {
     let placed = placement.partitions_on(node);
     input.partitions.iter().filter(|p| placed.contains(&p.id)).map(|p| p.csv_bytes).sum()
 }
 
-const COMPLETE: &str = "A-B A-C A-D A-E A-F A-G B-C B-D B-E B-F C-D D-E E-F";
+const DENSE_TOPOLOGY: &str = "A-B A-C A-D A-E A-F A-G B-C B-D B-E B-F C-D D-E E-F";
 
 #[test]
 fn places_all_replicas_within_load_bound() {
     let check = |members: &str, days: u32, replicas: Replicas, expected_replicas: usize| {
-        let input = input(COMPLETE, "A", members, days, replicas);
+        let input = input(DENSE_TOPOLOGY, "A", members, days, replicas);
         let placement = place(&input);
         assert_eq!(placement, place(&input), "placement must be deterministic");
-        assert_eq!(placement.holders.len(), days as usize);
-        assert!(placement.homeless.is_empty());
-        for (id, nodes) in &placement.holders {
+        assert_eq!(placement.replica_nodes.len(), days as usize);
+        assert!(placement.unplaceable_partitions.is_empty());
+        for (id, nodes) in &placement.replica_nodes {
             assert_eq!(nodes.iter().collect::<BTreeSet<_>>().len(), nodes.len(), "{id}: {nodes:?}");
             assert_eq!(nodes.len(), expected_replicas, "{id}: {nodes:?}");
         }
         let total: u64 = input.partitions.iter().map(|p| p.csv_bytes).sum();
-        let fair = total * expected_replicas as u64 / input.members.len() as u64;
+        let fair_share = total * expected_replicas as u64 / input.members.len() as u64;
         for member in input.members.keys() {
-            let bytes = bytes_of(&input, &placement, member);
+            let bytes = bytes_placed_on(&input, &placement, member);
             assert!(
-                bytes <= fair + expected_replicas as u64 * 1_100_000,
-                "{member} of {members} stores {bytes} bytes; its fair share is {fair}"
+                bytes <= fair_share + expected_replicas as u64 * 1_100_000,
+                "{member} of {members} stores {bytes} bytes; its fair share is {fair_share}"
             );
         }
     };
@@ -76,7 +76,7 @@ fn places_all_replicas_within_load_bound() {
 
 #[test]
 fn places_only_on_team_members_that_can_obtain_the_files() {
-    let mut input = input(COMPLETE, "A", "B C D", 6, Replicas::Count(2));
+    let mut input = input(DENSE_TOPOLOGY, "A", "B C D", 6, Replicas::Count(2));
     input.members.insert("D".into(), "other".into());
     input.partitions.iter_mut().for_each(|partition| partition.is_fetchable = false);
     input.partitions[0].nodes_with_files = vec!["D".into(), "X".into()];
@@ -85,90 +85,94 @@ fn places_only_on_team_members_that_can_obtain_the_files() {
     input.partitions[3].team = "nobody".into();
     let placement = place(&input);
     let ids: Vec<PartitionId> = input.partitions.iter().map(|p| p.id).collect();
-    assert_eq!(placement.homeless, [ids[0], ids[2], ids[3]]);
-    assert_eq!(placement.holders[&ids[1]], [NodeId::from("C")]);
+    assert_eq!(placement.unplaceable_partitions, [ids[0], ids[2], ids[3]]);
+    assert_eq!(placement.replica_nodes[&ids[1]], [NodeId::from("C")]);
     assert!(placement.partitions_on(&"D".into()).is_empty());
-    assert_eq!(placement.holders[&ids[4]].len(), 2);
+    assert_eq!(placement.replica_nodes[&ids[4]].len(), 2);
     input.partitions[1].is_fetchable = true;
     assert_eq!(
-        place(&input).holders[&ids[1]],
+        place(&input).replica_nodes[&ids[1]],
         [NodeId::from("C"), NodeId::from("B")],
         "the first replica node has the files"
     );
 }
 
 #[test]
-fn skips_members_that_are_gone() {
+fn skips_lost_members() {
     for replicas in [1, 2] {
-        let before = input(COMPLETE, "A", "D E F G", 60, Replicas::Count(replicas));
-        let mut without = before.clone();
-        without.gone = [NodeId::from("F")].into();
-        let (placed, moved) = (place(&before), replicas_moved(&before, &without));
-        let lost = placed.partitions_on(&"F".into()).len();
-        let after = place(&without);
+        let before = input(DENSE_TOPOLOGY, "A", "D E F G", 60, Replicas::Count(replicas));
+        let mut with_lost_member = before.clone();
+        with_lost_member.lost_members = [NodeId::from("F")].into();
+        let (original_placement, moved) = (place(&before), replicas_moved(&before, &with_lost_member));
+        let lost = original_placement.partitions_on(&"F".into()).len();
+        let after = place(&with_lost_member);
         assert!(after.partitions_on(&"F".into()).is_empty());
-        assert!(after.holders.values().all(|nodes| nodes.len() == replicas as usize));
+        assert!(after.replica_nodes.values().all(|nodes| nodes.len() == replicas as usize));
         println!("{replicas} replicas: {lost} lost, {moved} recreated");
         assert!((lost..=lost + 12).contains(&moved), "{replicas} replicas: {lost} lost, {moved} recreated");
     }
-    // If all members are gone, the placement does not change.
-    let mut all_gone = input(COMPLETE, "A", "D E", 9, Replicas::Count(1));
-    let before = place(&all_gone);
-    all_gone.gone = all_gone.members.keys().cloned().collect();
-    assert_eq!(place(&all_gone).holders, before.holders);
+    // If all members are lost, the placement does not change.
+    let mut all_lost = input(DENSE_TOPOLOGY, "A", "D E", 9, Replicas::Count(1));
+    let before = place(&all_lost);
+    all_lost.lost_members = all_lost.members.keys().cloned().collect();
+    assert_eq!(place(&all_lost).replica_nodes, before.replica_nodes);
 }
 
 #[test]
 fn spreads_replicas_across_hosts() {
-    let mut input = input(COMPLETE, "A", "B C D E", 40, Replicas::Count(2));
+    let mut input = input(DENSE_TOPOLOGY, "A", "B C D E", 40, Replicas::Count(2));
     input.hosts =
         [("B", "one"), ("C", "one"), ("D", "other"), ("E", "other")].map(|(id, host)| (id.into(), host.into())).into();
     // The other host has none of the files.
     input.partitions.iter_mut().for_each(|partition| partition.nodes_with_files = vec!["B".into(), "C".into()]);
-    for (id, nodes) in place(&input).holders {
+    for (id, nodes) in place(&input).replica_nodes {
         assert!(input.hosts[&nodes[0]] == "one" && input.hosts[&nodes[1]] == "other", "{id}: {nodes:?}");
     }
 }
 
 #[test]
 fn reingested_partition_stays_on_its_nodes() {
-    let before = input(COMPLETE, "A", "D E F", 35, Replicas::Count(1));
+    let before = input(DENSE_TOPOLOGY, "A", "D E F", 35, Replicas::Count(1));
     let mut after = before.clone();
     for partition in &mut after.partitions {
         partition.id.digest += 1_000_000;
     }
     let (before, after) = (place(&before), place(&after));
-    assert!(before.holders.values().eq(after.holders.values()));
+    assert!(before.replica_nodes.values().eq(after.replica_nodes.values()));
     assert_ne!(before.version, after.version);
 }
 
 #[test]
 fn version_depends_only_on_content() {
-    let first = input(COMPLETE, "A", "D E F", 35, Replicas::Count(1));
+    let first = input(DENSE_TOPOLOGY, "A", "D E F", 35, Replicas::Count(1));
     let mut later = first.clone();
     (later.leader, later.incarnation) = ("D".into(), 9);
     later.partitions.reverse();
     let (first, later) = (place(&first), place(&later));
-    assert_eq!((first.version, &first.holders), (later.version, &later.holders));
-    let text = serde_json::to_string(&first).unwrap();
-    assert_eq!(serde_json::from_str::<Placement>(&text).unwrap(), first);
+    assert_eq!((first.version, &first.replica_nodes), (later.version, &later.replica_nodes));
+    let json = serde_json::to_string(&first).unwrap();
+    assert_eq!(serde_json::from_str::<Placement>(&json).unwrap(), first);
 }
 
 #[test]
 fn replicas_avoid_sharing_a_cut_node() {
-    let check = |links: &str, members: &str, together: &[(&str, &str)], avoidable: bool| {
+    let check = |links: &str, members: &str, fate_sharing_pairs: &[(&str, &str)], is_avoidable: bool| {
         let input = input(links, "A", members, 40, Replicas::Count(2));
         let placement = place(&input);
-        let both = |a: &str, b: &str| {
-            placement.holders.values().filter(|h| h.contains(&a.into()) && h.contains(&b.into())).count()
+        let partitions_on_both = |a: &str, b: &str| {
+            placement
+                .replica_nodes
+                .values()
+                .filter(|nodes| nodes.contains(&a.into()) && nodes.contains(&b.into()))
+                .count()
         };
-        for (a, b) in together {
-            assert_eq!(both(a, b) == 0, avoidable, "{a} and {b} over {links}");
+        for (a, b) in fate_sharing_pairs {
+            assert_eq!(partitions_on_both(a, b) == 0, is_avoidable, "{a} and {b} over {links}");
         }
     };
-    const ONE_HOST: &str = "A-B A-E B-C B-D D-E E-F";
-    check(ONE_HOST, "D E F", &[("E", "F")], true);
-    check(ONE_HOST, "B C", &[("B", "C")], false);
+    const DEFAULT_TOPOLOGY: &str = "A-B A-E B-C B-D D-E E-F";
+    check(DEFAULT_TOPOLOGY, "D E F", &[("E", "F")], true);
+    check(DEFAULT_TOPOLOGY, "B C", &[("B", "C")], false);
     check("A-B B-C B-D A-E E-F", "B C D E F", &[("C", "D"), ("B", "C"), ("E", "F")], true);
     check("A-B B-C", "A B C", &[("B", "C")], true);
 }
@@ -176,10 +180,10 @@ fn replicas_avoid_sharing_a_cut_node() {
 /// Counts the replicas that must be created when the input changes from `before` to `after`.
 fn replicas_moved(before: &PlacementInput, after: &PlacementInput) -> usize {
     let (before, after) = (place(before), place(after));
-    let new = |(id, nodes): (&PartitionId, &Vec<NodeId>)| {
-        nodes.iter().filter(|node| !before.holders[id].contains(node)).count()
+    let count_new_replicas = |(id, nodes): (&PartitionId, &Vec<NodeId>)| {
+        nodes.iter().filter(|node| !before.replica_nodes[id].contains(node)).count()
     };
-    after.holders.iter().map(new).sum()
+    after.replica_nodes.iter().map(count_new_replicas).sum()
 }
 
 #[test]
@@ -187,12 +191,15 @@ fn adding_or_removing_a_member_moves_few_replicas() {
     let members = ["B", "C", "D", "E", "F", "G"];
     for count in 2..=members.len() {
         for days in [35, 100, 400] {
-            let few = input(COMPLETE, "A", &members[..count - 1].join(" "), days, Replicas::Count(1));
-            let many = input(COMPLETE, "A", &members[..count].join(" "), days, Replicas::Count(1));
+            let smaller_cluster = input(DENSE_TOPOLOGY, "A", &members[..count - 1].join(" "), days, Replicas::Count(1));
+            let larger_cluster = input(DENSE_TOPOLOGY, "A", &members[..count].join(" "), days, Replicas::Count(1));
             // Ideally only one member's share moves. The load bound changes with the member count, which displaces a
             // few more.
             let bound = days as usize / count + days as usize / 8 + 2;
-            for (moved, change) in [(replicas_moved(&few, &many), "added"), (replicas_moved(&many, &few), "removed")] {
+            for (moved, change) in [
+                (replicas_moved(&smaller_cluster, &larger_cluster), "added"),
+                (replicas_moved(&larger_cluster, &smaller_cluster), "removed"),
+            ] {
                 println!("{days} partitions, {count} members, one {change}: {moved} moved");
                 assert!(moved <= bound, "{days} partitions, {count} members, one {change}: {moved} > {bound}");
             }
@@ -208,11 +215,12 @@ fn adding_or_removing_a_member_moves_few_replicas() {
 #[test]
 fn membership_churn_moves_close_to_minimum() {
     let (mut moved, mut minimum) = (0, 0);
-    for set in 0..10 {
+    for date_set in 0..10 {
         let mut current = input("A-B A-E B-C B-D D-E E-F", "A", "B C D E F", 43, Replicas::Count(2));
         for (partition, day) in current.partitions.iter_mut().zip(0..) {
-            partition.id.date =
-                std::iter::successors(Some(partition.id.date), |date| Some(date.next())).nth(set * 50).expect("a date");
+            partition.id.date = std::iter::successors(Some(partition.id.date), |date| Some(date.next()))
+                .nth(date_set * 50)
+                .expect("the sequence of dates is infinite");
             partition.team = if day < 11 { "green" } else { "pink" }.into();
         }
         for (id, team) in &mut current.members {
@@ -222,10 +230,10 @@ fn membership_churn_moves_close_to_minimum() {
         let mut joined = Vec::new();
         for number in 1..=20 {
             let id = NodeId::from(format!("N{number}").as_str());
-            let size = |team: &str| current.members.values().filter(|other| other.as_str() == team).count();
-            let (team, leader) = if size("green") <= size("pink") { ("green", "B") } else { ("pink", "E") };
+            let team_size = |team: &str| current.members.values().filter(|other| other.as_str() == team).count();
+            let (team, leader) = if team_size("green") <= team_size("pink") { ("green", "B") } else { ("pink", "E") };
             let replicas = 2 * current.partitions.iter().filter(|partition| partition.team.as_str() == team).count();
-            minimum += replicas / (size(team) + 1);
+            minimum += replicas / (team_size(team) + 1);
             let mut next = current.clone();
             next.members.insert(id.clone(), team.into());
             next.graph.insert(overlay_core::Link::between(&id, &"A".into()));
@@ -234,12 +242,12 @@ fn membership_churn_moves_close_to_minimum() {
             joined.push(id);
             current = next;
         }
-        for (id, leaves) in joined.iter().take(15).zip((0..).map(|number| number < 10)) {
+        for (id, leaves_gracefully) in joined.iter().take(15).zip((0..).map(|number| number < 10)) {
             minimum += replica_count(&current, id);
             let mut next = current.clone();
-            match leaves {
+            match leaves_gracefully {
                 true => drop(next.members.remove(id)),
-                false => drop(next.gone.insert(id.clone())),
+                false => drop(next.lost_members.insert(id.clone())),
             }
             moved += replicas_moved(&current, &next);
             current = next;
@@ -251,24 +259,25 @@ fn membership_churn_moves_close_to_minimum() {
 
 #[test]
 fn a_write_moves_no_other_partition() {
-    let mut all = input(COMPLETE, "A", "B C D E", 300, Replicas::Count(2));
-    all.partitions.iter_mut().for_each(|partition| partition.is_added = true);
-    let mut growing = PlacementInput { partitions: Vec::new(), ..all.clone() };
-    let mut placement = place(&growing);
-    for partition in &all.partitions {
-        growing.partitions.push(partition.clone());
-        growing.previous = Some(Arc::new(placement.clone()));
-        let next = place(&growing);
+    let mut full_input = input(DENSE_TOPOLOGY, "A", "B C D E", 300, Replicas::Count(2));
+    full_input.partitions.iter_mut().for_each(|partition| partition.is_added = true);
+    let mut growing_input = PlacementInput { partitions: Vec::new(), ..full_input.clone() };
+    let mut placement = place(&growing_input);
+    for partition in &full_input.partitions {
+        growing_input.partitions.push(partition.clone());
+        growing_input.previous_placement = Some(Arc::new(placement.clone()));
+        let next = place(&growing_input);
         let difference = next.toggled(&placement);
-        assert_eq!(Vec::from_iter(difference.holders.keys()), [&partition.id]);
+        assert_eq!(Vec::from_iter(difference.replica_nodes.keys()), [&partition.id]);
         assert_eq!(
             (difference.toggled(&placement), placement.toggled(&next).toggled(&next)),
             (next.clone(), placement)
         );
         placement = next;
     }
-    let bytes: Vec<u64> = all.members.keys().map(|member| bytes_of(&all, &placement, member)).collect();
+    let bytes: Vec<u64> =
+        full_input.members.keys().map(|member| bytes_placed_on(&full_input, &placement, member)).collect();
     assert!(bytes.iter().all(|placed| placed.abs_diff(bytes[0]) < 4 * 1_100_000), "{bytes:?}");
-    growing.members.insert("F".into(), "t".into());
-    assert!(place(&growing).partitions_on(&"F".into()).len() > 100, "a new member gets its share");
+    growing_input.members.insert("F".into(), "t".into());
+    assert!(place(&growing_input).partitions_on(&"F".into()).len() > 100, "a new member gets its share");
 }

@@ -28,53 +28,53 @@ const UNLINKED_MAX: Duration = Duration::from_secs(1);
 #[derive(Debug, Default)]
 pub struct UnlinkedNodes {
     graph_version: u64,
-    since: BTreeMap<NodeId, Moment>,
+    unlinked_since: BTreeMap<NodeId, Moment>,
 }
 
 impl UnlinkedNodes {
     /// Updates the set from the link graph. An unreachable node counts only if one of its configured neighbors is
     /// reachable, because nodes behind a failed node may still be healthy.
-    pub fn update(&mut self, topology: &Topology, me: &NodeId, announcements: &Announcements, now: Moment) {
+    pub fn update(&mut self, topology: &Topology, own_id: &NodeId, announcements: &Announcements, now: Moment) {
         if self.graph_version == announcements.graph_version() {
             return;
         }
         self.graph_version = announcements.graph_version();
-        let reachable = announcements.graph().reachable(me);
+        let reachable = announcements.graph().reachable(own_id);
         let is_unlinked = |node: &NodeId| {
             !reachable.contains(node) && topology.links.neighbors(node).any(|neighbor| reachable.contains(neighbor))
         };
-        self.since.retain(|node, _| is_unlinked(node));
+        self.unlinked_since.retain(|node, _| is_unlinked(node));
         for node in topology.members.keys().filter(|node| is_unlinked(node)) {
-            self.since.entry(node.clone()).or_insert(now);
+            self.unlinked_since.entry(node.clone()).or_insert(now);
         }
     }
 
     /// Returns the nodes that have had no links for at least `UNLINKED_MAX`.
-    pub fn gone(&self, now: Moment) -> BTreeSet<NodeId> {
-        let gone = self.since.iter().filter(|(_, since)| now.since(**since) >= UNLINKED_MAX);
-        gone.map(|(node, _)| node.clone()).collect()
+    pub fn failed_nodes(&self, now: Moment) -> BTreeSet<NodeId> {
+        let failed = self.unlinked_since.iter().filter(|(_, since)| now.since(**since) >= UNLINKED_MAX);
+        failed.map(|(node, _)| node.clone()).collect()
     }
 }
 
-/// Returns the Leader according to node `me`, with its incarnation (0 if it has not announced itself yet).
+/// Returns the Leader according to node `own_id`, with its incarnation (0 if it has not announced itself yet).
 ///
 /// - `own_incarnation` is this node's incarnation, or `None` if it is shutting down.
-/// - The nodes in `gone` are skipped even if their announcements are still valid.
+/// - The `failed_nodes` are skipped even if their announcements are still valid.
 /// - While `is_starting` is true, nodes without an announcement count as available, because their announcements may not
 ///   have arrived yet.
 pub fn leader(
     topology: &Topology,
-    me: &NodeId,
+    own_id: &NodeId,
     own_incarnation: Option<u64>,
     announcements: &Announcements,
-    gone: &BTreeSet<NodeId>,
+    failed_nodes: &BTreeSet<NodeId>,
     is_starting: bool,
 ) -> Option<(NodeId, u64)> {
     topology.succession().into_iter().find_map(|node| {
         let latest = announcements.get_including_expired(node);
         let incarnation = match announcements.get(node) {
-            _ if node == me => own_incarnation,
-            Some(_) if gone.contains(node) => None,
+            _ if node == own_id => own_incarnation,
+            Some(_) if failed_nodes.contains(node) => None,
             _ if latest.is_some_and(|latest| latest.state == NodeState::Draining) => None,
             Some(announcement) => Some(announcement.incarnation),
             None => is_starting.then(|| latest.map_or(0, |latest| latest.incarnation)),
@@ -109,11 +109,11 @@ mod tests {
             sequence: 1,
             state,
             links: Vec::new(),
-            known_digest: 0,
-            known: None,
-            holds: Arc::default(),
+            partition_list_digest: 0,
+            partition_list: None,
+            loaded_partitions: Arc::default(),
             on_disk: Arc::default(),
-            copies: Arc::default(),
+            stored_replicas: Arc::default(),
             quarantined: Arc::default(),
             shared_digest: 0,
             disk_bytes_free: 0,
@@ -135,15 +135,16 @@ mod tests {
             let state = if draining.contains(node) { NodeState::Draining } else { NodeState::Ready };
             announcements.receive(announcement_from(node, state), Moment::START);
         }
-        let found = leader(&topology, &"A".into(), own_incarnation, &announcements, &BTreeSet::new(), is_starting);
-        let shown = found.map(|(node, incarnation)| format!("{node} {incarnation}")).unwrap_or_default();
-        assert_eq!(shown, expected, "announced {announced}, draining {draining}, starting {is_starting}");
+        let selected_leader =
+            leader(&topology, &"A".into(), own_incarnation, &announcements, &BTreeSet::new(), is_starting);
+        let actual = selected_leader.map(|(node, incarnation)| format!("{node} {incarnation}")).unwrap_or_default();
+        assert_eq!(actual, expected, "announced {announced}, draining {draining}, starting {is_starting}");
     }
 
     #[test]
     fn first_available_node_in_succession_leads() {
-        let order = |named: &[&str]| {
-            let succession = named.iter().map(|id| NodeId::from(*id)).collect();
+        let order = |listed_nodes: &[&str]| {
+            let succession = listed_nodes.iter().map(|id| NodeId::from(*id)).collect();
             let topology = Topology { succession, ..topology() };
             topology.succession().into_iter().map(NodeId::as_str).collect::<String>()
         };
@@ -160,33 +161,33 @@ mod tests {
 
     /// Uses the links A-B, B-C, B-D and C-D, as observed by A.
     #[test]
-    fn node_is_gone_after_losing_its_links() {
+    fn node_counts_as_failed_after_losing_its_links() {
         let pairs = ["AB", "BC", "BD", "CD"].map(|pair| Link::between(&pair[..1].into(), &pair[1..].into()));
         let topology = Topology { links: pairs.into_iter().collect(), ..topology() };
         let mut announcements =
             Announcements::new("A".into(), topology.members.keys().cloned().collect(), EXPIRE_AFTER);
         let (mut unlinked, mut sequence) = (UnlinkedNodes::default(), 0);
-        let mut gone = |links: [&str; 4], ms| {
+        let mut failed_nodes_at = |links: [&str; 4], ms| {
             sequence += 1;
-            let at = Moment::START + Duration::from_millis(ms);
+            let now = Moment::START + Duration::from_millis(ms);
             for (node, links) in ["A", "B", "C", "D"].into_iter().zip(links) {
                 let links = links.chars().map(|id| id.to_string().as_str().into()).collect();
                 let announcement = Announcement { links, sequence, ..announcement_from(node, NodeState::Ready) };
                 match node {
-                    "A" => drop(announcements.announce(announcement, at)),
-                    _ => assert_eq!(announcements.receive(announcement, at), ReceiveOutcome::Fresh),
+                    "A" => drop(announcements.announce(announcement, now)),
+                    _ => assert_eq!(announcements.receive(announcement, now), ReceiveOutcome::Fresh),
                 }
             }
-            unlinked.update(&topology, &"A".into(), &announcements, at);
-            unlinked.gone(at).iter().map(NodeId::as_str).collect::<String>()
+            unlinked.update(&topology, &"A".into(), &announcements, now);
+            unlinked.failed_nodes(now).iter().map(NodeId::as_str).collect::<String>()
         };
-        assert_eq!(gone(["B", "ACD", "BD", "BC"], 0), "");
-        assert_eq!(gone(["B", "AD", "BD", "B"], 500), "", "C may still reconnect");
-        assert_eq!(gone(["B", "AD", "BD", "B"], 1_499), "");
-        assert_eq!(gone(["B", "AD", "BD", "B"], 1_500), "C", "C's stale announcement is ignored");
-        assert_eq!(gone(["B", "ACD", "B", "B"], 1_600), "", "C has reconnected");
+        assert_eq!(failed_nodes_at(["B", "ACD", "BD", "BC"], 0), "");
+        assert_eq!(failed_nodes_at(["B", "AD", "BD", "B"], 500), "", "C may still reconnect");
+        assert_eq!(failed_nodes_at(["B", "AD", "BD", "B"], 1_499), "");
+        assert_eq!(failed_nodes_at(["B", "AD", "BD", "B"], 1_500), "C", "C's stale announcement is ignored");
+        assert_eq!(failed_nodes_at(["B", "ACD", "B", "B"], 1_600), "", "C has reconnected");
         // C and D are unreachable only because of B, so they may be healthy.
-        assert_eq!(gone(["", "ACD", "BD", "BC"], 2_000), "");
-        assert_eq!(gone(["", "ACD", "BD", "BC"], 9_000), "B");
+        assert_eq!(failed_nodes_at(["", "ACD", "BD", "BC"], 2_000), "");
+        assert_eq!(failed_nodes_at(["", "ACD", "BD", "BC"], 9_000), "B");
     }
 }

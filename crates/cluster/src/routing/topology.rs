@@ -44,7 +44,7 @@ impl Topology {
     /// Returns the nodes in order of [succession](super::succession): the Leader, the explicitly listed nodes, and then
     /// the rest by role and id.
     pub fn succession(&self) -> Vec<&NodeId> {
-        let rank = |node: &NodeId| self.succession.iter().position(|named| named == node).unwrap_or(usize::MAX);
+        let rank = |node: &NodeId| self.succession.iter().position(|listed| listed == node).unwrap_or(usize::MAX);
         let mut nodes: Vec<(&NodeId, &MemberRole)> = self.members.iter().collect();
         nodes.sort_by_key(|(node, member)| (member.role != Role::Leader, rank(node), member.role, *node));
         nodes.into_iter().map(|(node, _)| node).collect()

@@ -7,15 +7,15 @@ use std::time::Duration;
 use overlay_core::{NodeId, Role, Team};
 use serde::Serialize;
 
-use super::Order;
+use super::ScanOrder;
 
-/// A request that a node forward the probe along the given paths.
+/// A request to forward the probe along the given paths.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct TraceRequest {
     /// The nodes visited so far, starting with the origin of the probe.
     pub hops: Vec<NodeId>,
     /// The paths from the origin of the probe. Each contains the recipient of this request.
-    pub paths: Vec<Order>,
+    pub paths: Vec<ScanOrder>,
     pub time_left: Duration,
 }
 
@@ -27,7 +27,9 @@ pub struct TraceHop {
     pub team: Team,
     /// One of `waiting`, `loading`, `ready` and `draining`.
     pub state: String,
+    /// The number of partitions on the node.
     pub partitions: u64,
+    /// The number of rows on the node.
     pub rows: u64,
     /// The time from receiving the probe to responding, in microseconds. Includes the branches, which run concurrently.
     pub elapsed_us: u64,
@@ -37,6 +39,7 @@ pub struct TraceHop {
 /// One link of the route tree.
 #[derive(Debug, Clone, PartialEq, Serialize)]
 pub struct TraceBranch {
+    /// The node at the far end of the link.
     pub next: NodeId,
     /// Whether the link is adopted instead of configured.
     pub adopted: bool,
@@ -54,5 +57,6 @@ pub struct TraceBranch {
 pub struct Trace {
     pub root: TraceHop,
     /// The configured nodes that are not reachable over live links.
-    pub unreached: Vec<NodeId>,
+    #[serde(rename = "unreached")]
+    pub unreachable_nodes: Vec<NodeId>,
 }

@@ -16,10 +16,10 @@ use crate::row_slice::{BlockReader, new_batch};
 use crate::{Chunk, RowSlice, schema_check};
 
 /// Chunks with at least this many rows can carry their own dictionaries at negligible cost.
-const LARGE_ROWS: usize = 1_000;
+const OWN_DICTIONARY_ROWS_MIN: usize = 1_000;
 
 /// Approximate overhead per column of a chunk, for buffer metadata and padding.
-const COLUMN_BYTES: u64 = 200;
+const COLUMN_OVERHEAD_BYTES: u64 = 200;
 
 /// Encodes chunks as an Arrow IPC stream.
 pub struct ArrowIpc;
@@ -29,21 +29,25 @@ impl Encoding for ArrowIpc {
         NAME
     }
 
-    fn message(&self, chunks: &[Chunk], schema: &SchemaRef) -> Result<(EncodedBytes, Vec<ChunkMeta>), EncodeError> {
-        let written = write_chunks(chunks, schema).map_err(|source| EncodeError { encoding: NAME, source })?;
-        Ok((written.0.into(), written.1))
+    fn encode_message(
+        &self,
+        chunks: &[Chunk],
+        schema: &SchemaRef,
+    ) -> Result<(EncodedBytes, Vec<ChunkMeta>), EncodeError> {
+        let encoded = write_chunks(chunks, schema).map_err(|source| EncodeError { encoding: NAME, source })?;
+        Ok((encoded.0.into(), encoded.1))
     }
 
     fn decode(&self, bytes: &[u8], metas: &[ChunkMeta], schema: &SchemaRef) -> Result<Vec<RecordBatch>, DecodeError> {
-        let (actual, batches) = read_stream(bytes)?;
-        schema_check::check(schema, &actual)?;
+        let (actual_schema, batches) = read_stream(bytes)?;
+        schema_check::check(schema, &actual_schema)?;
         check_counts(bytes, &batches, metas)?;
         Ok(batches)
     }
 
-    fn estimate(&self, rows: &[RowSlice]) -> u64 {
+    fn estimate_bytes(&self, rows: &[RowSlice]) -> u64 {
         let columns = rows.first().map_or(0, |slice| slice.schema().fields().len());
-        packing::arrow_bytes(rows) + COLUMN_BYTES * columns as u64
+        packing::arrow_bytes(rows) + COLUMN_OVERHEAD_BYTES * columns as u64
     }
 }
 
@@ -56,8 +60,9 @@ fn write_chunks(chunks: &[Chunk], schema: &SchemaRef) -> Result<(Vec<u8>, Vec<Ch
     let batches = batches.collect::<Result<Vec<RecordBatch>, ArrowError>>()?;
     // Small chunks share dictionaries. Large chunks that consist of one slice keep their own: merging dictionaries
     // visits every string, whereas repeating a string in the message costs almost nothing.
-    let separate_dictionaries =
-        chunks.iter().all(|chunk| chunk.slices.len() == 1 && (chunk.rows() >= LARGE_ROWS || chunk.is_last));
+    let separate_dictionaries = chunks
+        .iter()
+        .all(|chunk| chunk.slices.len() == 1 && (chunk.rows() >= OWN_DICTIONARY_ROWS_MIN || chunk.is_last));
     let joined = if separate_dictionaries {
         RecordBatch::new_empty(Arc::clone(schema))
     } else {

@@ -221,16 +221,19 @@ mod tests {
 
     use super::*;
 
-    fn column<K: ArrowDictionaryKeyType>(values: &[Option<&str>], keys: Vec<Option<K::Native>>) -> RecordBatch {
+    fn dictionary_batch<K: ArrowDictionaryKeyType>(
+        values: &[Option<&str>],
+        keys: Vec<Option<K::Native>>,
+    ) -> RecordBatch {
         let keys = PrimitiveArray::<K>::from_iter(keys);
         let values = Arc::new(StringArray::from(values.to_vec()));
         let column = DictionaryArray::<K>::try_new(keys, values).expect("valid keys");
         let schema = Schema::new(vec![Field::new("t", column.data_type().clone(), true)]);
-        RecordBatch::try_new(Arc::new(schema), vec![Arc::new(column)]).expect("one column")
+        RecordBatch::try_new(Arc::new(schema), vec![Arc::new(column)]).expect("the column matches the schema")
     }
 
     /// Returns the string of each row and the strings in the dictionary.
-    fn read<K: ArrowDictionaryKeyType>(batch: &RecordBatch) -> (Vec<Option<String>>, Vec<String>) {
+    fn rows_and_dictionary<K: ArrowDictionaryKeyType>(batch: &RecordBatch) -> (Vec<Option<String>>, Vec<String>) {
         let dictionary = batch.column(0).as_dictionary::<K>();
         let plain = cast(dictionary, &DataType::Utf8).expect("the values are strings");
         let to_owned = |text: Option<&str>| text.map(str::to_owned);
@@ -240,11 +243,30 @@ mod tests {
 
     #[test]
     fn join_drops_unused_and_duplicate_dictionary_values() {
-        let a = column::<Int32Type>(&[Some("x"), Some("unused"), Some("y")], vec![Some(0), None, Some(2), Some(0)]);
-        let b = column::<Int32Type>(&[Some("y"), Some("z"), Some("y"), None], vec![Some(2), Some(1), Some(0), Some(3)]);
-        let (rows, mut values) = read::<Int32Type>(&join(&[a.clone(), b], &a.schema()).expect("joins"));
-        let text = |text: &str| Some(text.to_owned());
-        assert_eq!(rows, [text("x"), None, text("y"), text("x"), text("y"), text("z"), text("y"), None]);
+        let a = dictionary_batch::<Int32Type>(
+            &[Some("x"), Some("unused"), Some("y")],
+            vec![Some(0), None, Some(2), Some(0)],
+        );
+        let b = dictionary_batch::<Int32Type>(
+            &[Some("y"), Some("z"), Some("y"), None],
+            vec![Some(2), Some(1), Some(0), Some(3)],
+        );
+        let (rows, mut values) =
+            rows_and_dictionary::<Int32Type>(&join(&[a.clone(), b], &a.schema()).expect("the batches can be joined"));
+        let some_string = |some_string: &str| Some(some_string.to_owned());
+        assert_eq!(
+            rows,
+            [
+                some_string("x"),
+                None,
+                some_string("y"),
+                some_string("x"),
+                some_string("y"),
+                some_string("z"),
+                some_string("y"),
+                None
+            ]
+        );
         values.sort();
         assert_eq!(values, ["x", "y", "z"]);
     }
@@ -253,30 +275,33 @@ mod tests {
     fn slice_keeps_only_referenced_values() {
         let strings: Vec<String> = (0..100).map(|i| i.to_string()).collect();
         let strings: Vec<Option<&str>> = strings.iter().map(|text| Some(text.as_str())).collect();
-        let whole = column::<Int32Type>(&strings, (0..100).map(Some).collect());
-        let (rows, values) = read::<Int32Type>(&join(&[whole.slice(40, 2)], &whole.schema()).expect("joins"));
+        let whole = dictionary_batch::<Int32Type>(&strings, (0..100).map(Some).collect());
+        let (rows, values) = rows_and_dictionary::<Int32Type>(
+            &join(&[whole.slice(40, 2)], &whole.schema()).expect("the batches can be joined"),
+        );
         assert_eq!((rows, values), (vec![Some("40".into()), Some("41".into())], vec!["40".into(), "41".into()]));
     }
 
     #[test]
     fn key_overflow_is_an_error() {
-        let half = |from: usize| {
+        let hundred_strings = |from: usize| {
             let strings: Vec<String> = (from..from + 100).map(|i| i.to_string()).collect();
-            column::<Int8Type>(
+            dictionary_batch::<Int8Type>(
                 &strings.iter().map(|t| Some(t.as_str())).collect::<Vec<_>>(),
                 (0..100).map(Some).collect(),
             )
         };
-        let schema = half(0).schema();
-        let error = join(&[half(0), half(100)], &schema).expect_err("200 values overflow Int8 keys");
+        let schema = hundred_strings(0).schema();
+        let error =
+            join(&[hundred_strings(0), hundred_strings(100)], &schema).expect_err("200 values overflow Int8 keys");
         assert!(matches!(error, ArrowError::DictionaryKeyOverflowError), "{error}");
-        assert!(join(&[half(0), half(0)], &schema).is_ok());
+        assert!(join(&[hundred_strings(0), hundred_strings(0)], &schema).is_ok());
     }
 
     #[test]
     fn joining_no_batches_returns_empty_batch() {
-        let schema = column::<Int32Type>(&[], vec![]).schema();
-        let empty = join(&[], &schema).expect("joins");
+        let schema = dictionary_batch::<Int32Type>(&[], vec![]).schema();
+        let empty = join(&[], &schema).expect("an empty list can be joined");
         assert_eq!((empty.num_rows(), empty.schema()), (0, schema));
     }
 }

@@ -40,7 +40,7 @@ impl EncodedBytes {
     }
 
     /// Returns the bytes as one contiguous buffer, copying only if there are several.
-    pub fn joined(&self) -> Bytes {
+    pub fn to_contiguous(&self) -> Bytes {
         match &self.0[..] {
             [] => Bytes::new(),
             [whole] => whole.clone(),
@@ -63,7 +63,7 @@ impl From<Vec<u8>> for EncodedBytes {
 
 impl PartialEq for EncodedBytes {
     fn eq(&self, other: &EncodedBytes) -> bool {
-        self.len() == other.len() && self.joined() == other.joined()
+        self.len() == other.len() && self.to_contiguous() == other.to_contiguous()
     }
 }
 
@@ -83,15 +83,15 @@ impl EncodedBytesWriter {
     }
 
     /// Appends `bytes` by copying them.
-    pub fn put(&mut self, bytes: &[u8]) {
+    pub fn append_copy(&mut self, bytes: &[u8]) {
         self.length += bytes.len();
         self.tail.extend_from_slice(bytes);
     }
 
     /// Appends `bytes` without copying, unless they are shorter than [`SHARED_BYTES_MIN`].
-    pub fn share(&mut self, bytes: &Bytes) {
+    pub fn append_shared(&mut self, bytes: &Bytes) {
         if bytes.len() < SHARED_BYTES_MIN {
-            return self.put(bytes);
+            return self.append_copy(bytes);
         }
         self.length += bytes.len();
         self.flush_tail();
@@ -123,9 +123,9 @@ mod tests {
             let (mut writer, mut expected) = (EncodedBytesWriter::default(), Vec::new());
             for kind in order.chars() {
                 match kind {
-                    'p' => writer.put(b"header"),
-                    's' => writer.share(&small),
-                    _ => writer.share(&large),
+                    'p' => writer.append_copy(b"header"),
+                    's' => writer.append_shared(&small),
+                    _ => writer.append_shared(&large),
                 }
                 expected.extend_from_slice(match kind {
                     'p' => b"header",
@@ -136,7 +136,7 @@ mod tests {
             }
             let encoded = writer.finish();
             assert_eq!((encoded.len(), encoded.is_empty()), (expected.len(), expected.is_empty()), "{order}");
-            assert_eq!(encoded.joined(), expected, "{order}");
+            assert_eq!(encoded.to_contiguous(), expected, "{order}");
             assert_eq!(encoded.checksum(), crate::encoding::checksum(&expected), "{order}");
             assert_eq!(encoded, EncodedBytes::from(expected), "{order}");
             let shared = encoded.iter().filter(|buffer| buffer.as_ptr() == large.as_ptr()).count();

@@ -15,7 +15,7 @@ use crate::array_size::batch_bytes;
 pub(super) const NAME: &str = "arrow_ipc";
 
 /// The end-of-stream marker. A stream without it is truncated.
-const END_MARK: [u8; 8] = [0xff, 0xff, 0xff, 0xff, 0, 0, 0, 0];
+const END_OF_STREAM: [u8; 8] = [0xff, 0xff, 0xff, 0xff, 0, 0, 0, 0];
 
 /// Encodes one batch as a self-contained stream.
 pub(super) fn write_batch(batch: &RecordBatch) -> Result<Vec<u8>, ArrowError> {
@@ -32,7 +32,7 @@ pub(super) fn write_batch(batch: &RecordBatch) -> Result<Vec<u8>, ArrowError> {
 /// allocate as much memory as a corrupt length field specifies.
 pub(super) fn read_stream(bytes: &[u8]) -> Result<(SchemaRef, Vec<RecordBatch>), DecodeError> {
     catch_decode_panic(NAME, bytes, || {
-        if !bytes.ends_with(&END_MARK) {
+        if !bytes.ends_with(&END_OF_STREAM) {
             return Err(ArrowError::IpcError("the end-of-stream marker is missing".to_owned()));
         }
         // The copy also aligns the values, so that they can be used in place.

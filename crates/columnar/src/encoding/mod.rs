@@ -12,7 +12,7 @@
 //! `bytes` of a message's chunks sum to its length.
 //!
 //! - [`arrow_ipc`], [`row_block`] and `json` implement the encodings.
-//! - [`size`] bounds the size of a chunk, and [`packing`] decides how many chunks a message contains.
+//! - [`size`] bounds the size of a chunk, and [`with_encoded_rows`] decides how many chunks a message contains.
 //! - [`schema`] serializes schemas, and [`encoded_bytes`] holds the buffers of a message.
 //! - `compact` and `ipc_stream` contain Arrow helpers that the encodings share.
 
@@ -66,15 +66,19 @@ pub trait Encoding: Measure + Send + Sync {
     fn name(&self) -> &'static str;
 
     /// Encodes chunks of one result as a message, in the given order. `chunks` must not be empty.
-    fn message(&self, chunks: &[Chunk], schema: &SchemaRef) -> Result<(EncodedBytes, Vec<ChunkMeta>), EncodeError>;
+    fn encode_message(
+        &self,
+        chunks: &[Chunk],
+        schema: &SchemaRef,
+    ) -> Result<(EncodedBytes, Vec<ChunkMeta>), EncodeError>;
 
     /// Decodes a complete message into one batch per entry of `metas`, each with the columns of `schema`. The caller
     /// must have verified the [`checksum`].
     fn decode(&self, bytes: &[u8], metas: &[ChunkMeta], schema: &SchemaRef) -> Result<Vec<RecordBatch>, DecodeError>;
 
     /// Encodes one chunk as a self-contained message.
-    fn chunk(&self, chunk: &Chunk, schema: &SchemaRef) -> Result<Bytes, EncodeError> {
-        Ok(self.message(std::slice::from_ref(chunk), schema)?.0.joined())
+    fn encode_chunk(&self, encode_chunk: &Chunk, schema: &SchemaRef) -> Result<Bytes, EncodeError> {
+        Ok(self.encode_message(std::slice::from_ref(encode_chunk), schema)?.0.to_contiguous())
     }
 
     /// Returns whether these chunks are already encoded, so that building their message only copies bytes.
@@ -83,7 +87,7 @@ pub trait Encoding: Measure + Send + Sync {
     }
 
     /// Estimates the encoded size of these rows in bytes, preferring to overestimate.
-    fn estimate(&self, rows: &[RowSlice]) -> u64;
+    fn estimate_bytes(&self, rows: &[RowSlice]) -> u64;
 }
 
 /// An entry of [`ENCODINGS`].
@@ -152,10 +156,10 @@ pub enum DecodeError {
     #[error(transparent)]
     ColumnMismatch(#[from] ColumnMismatch),
     /// The number of chunks, rows or bytes differs from the metadata.
-    #[error("wrong number of {what}: found {actual}, expected {expected}")]
+    #[error("wrong number of {quantity}: found {actual}, expected {expected}")]
     CountMismatch {
         /// The quantity that was counted.
-        what: &'static str,
+        quantity: &'static str,
         /// The count in the metadata.
         expected: u64,
         /// The count in the message.
@@ -180,9 +184,9 @@ fn catch_decode_panic<R>(
 
 /// Checks that the numbers of bytes, chunks and rows match `metas`.
 fn check_counts(bytes: &[u8], batches: &[RecordBatch], metas: &[ChunkMeta]) -> Result<(), DecodeError> {
-    let check_count = |what, expected, actual| match expected == actual {
+    let check_count = |quantity, expected, actual| match expected == actual {
         true => Ok(()),
-        false => Err(DecodeError::CountMismatch { what, expected, actual }),
+        false => Err(DecodeError::CountMismatch { quantity, expected, actual }),
     };
     let expected_bytes = metas.iter().fold(0, |sum: u64, meta| sum.saturating_add(meta.bytes));
     check_count("bytes in the message", expected_bytes, bytes.len() as u64)?;

@@ -11,21 +11,21 @@ use crate::RowSlice;
 use crate::array_size::{batch_bytes, mean_bytes, sum_over_columns};
 
 /// The target size of an encoded message, large enough to make the per-message overhead negligible.
-pub const MESSAGE_BYTES: u64 = 1 << 20;
+pub const TARGET_MESSAGE_BYTES: u64 = 1 << 20;
 
 /// The longest float has 24 characters. A timestamp with its UTC offset has as many, plus two quotes.
 const JSON_NUMBER_BYTES: f64 = 26.0;
 
 /// Tracks the estimated size of a message while chunks are added.
-pub struct Packing {
+pub struct MessagePacker {
     target_bytes: u64,
     bytes: u64,
 }
 
-impl Packing {
+impl MessagePacker {
     /// Starts an empty message with the given target size.
-    pub fn new(target_bytes: u64) -> Packing {
-        Packing { target_bytes, bytes: 0 }
+    pub fn new(target_bytes: u64) -> MessagePacker {
+        MessagePacker { target_bytes, bytes: 0 }
     }
 
     /// Adds a chunk of the given estimated size and returns whether another of that size would fit. The chunk is always
@@ -76,8 +76,8 @@ fn sum_over_slices(
     let bytes = |slice: &RowSlice| match slice {
         RowSlice::Batch(batch) => batch_size(batch),
         RowSlice::Packed { block, rows, .. } => {
-            let row: u64 = block.schema().fields().iter().map(|field| value_width(field)).sum();
-            row * *rows as u64 + packed_bytes(slice)
+            let row_bytes: u64 = block.schema().fields().iter().map(|field| value_width(field)).sum();
+            row_bytes * *rows as u64 + packed_bytes(slice)
         }
     };
     slices.iter().map(bytes).sum()

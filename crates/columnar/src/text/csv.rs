@@ -13,42 +13,42 @@ use super::values::formatter;
 const BUFFER_BYTES: usize = 1 << 16;
 
 /// Writes a header line followed by rows.
-pub struct CsvRows<W> {
+pub struct CsvRowWriter<W> {
     out: W,
     buffer: String,
     separator: char,
 }
 
-impl<W: Write> CsvRows<W> {
+impl<W: Write> CsvRowWriter<W> {
     /// Creates a CSV writer and writes the header immediately, so that an empty result also has one.
-    pub fn new(out: W, schema: &Schema) -> io::Result<CsvRows<W>> {
-        CsvRows::separated_by(',', out, schema)
+    pub fn new(out: W, schema: &Schema) -> io::Result<CsvRowWriter<W>> {
+        CsvRowWriter::with_separator(',', out, schema)
     }
 
-    /// Like [`CsvRows::new`], but with the given separator.
-    pub fn separated_by(separator: char, mut out: W, schema: &Schema) -> io::Result<CsvRows<W>> {
+    /// Like [`Self::new`], but with the given separator.
+    pub fn with_separator(separator: char, mut out: W, schema: &Schema) -> io::Result<CsvRowWriter<W>> {
         let mut buffer = String::with_capacity(BUFFER_BYTES);
         for (index, field) in schema.fields().iter().enumerate() {
-            end_cell(&mut buffer, index, separator);
+            push_separator(&mut buffer, index, separator);
             let start = buffer.len();
             buffer.push_str(field.name());
-            quote(&mut buffer, start, separator);
+            quote_if_needed(&mut buffer, start, separator);
         }
         buffer.push('\n');
         out.write_all(buffer.as_bytes())?;
         out.flush()?;
         buffer.clear();
-        Ok(CsvRows { out, buffer, separator })
+        Ok(CsvRowWriter { out, buffer, separator })
     }
 
     /// Writes a batch and flushes the output.
     pub fn write(&mut self, batch: &RecordBatch) -> Result<(), ArrowError> {
-        let column = |column| Ok((formatter(column)?, column.logical_nulls()));
-        let columns = batch.columns().iter().map(|values| column(values.as_ref()));
+        let prepare_column = |prepare_column| Ok((formatter(prepare_column)?, prepare_column.logical_nulls()));
+        let columns = batch.columns().iter().map(|values| prepare_column(values.as_ref()));
         let columns = columns.collect::<Result<Vec<_>, ArrowError>>()?;
         for row in 0..batch.num_rows() {
             for (index, (values, nulls)) in columns.iter().enumerate() {
-                end_cell(&mut self.buffer, index, self.separator);
+                push_separator(&mut self.buffer, index, self.separator);
                 let start = self.buffer.len();
                 let is_null = nulls.as_ref().is_some_and(|nulls| nulls.is_null(row));
                 if !is_null {
@@ -56,7 +56,7 @@ impl<W: Write> CsvRows<W> {
                 }
                 // Quote a lone null, because readers skip empty lines and would lose the row.
                 if !is_null || columns.len() == 1 {
-                    quote(&mut self.buffer, start, self.separator);
+                    quote_if_needed(&mut self.buffer, start, self.separator);
                 }
             }
             self.buffer.push('\n');
@@ -69,9 +69,9 @@ impl<W: Write> CsvRows<W> {
     }
 
     fn write_buffer(&mut self) -> io::Result<()> {
-        let written = self.out.write_all(self.buffer.as_bytes());
+        let result = self.out.write_all(self.buffer.as_bytes());
         self.buffer.clear();
-        written
+        result
     }
 
     /// Returns the underlying writer. No data remains buffered.
@@ -80,14 +80,14 @@ impl<W: Write> CsvRows<W> {
     }
 }
 
-fn end_cell(text: &mut String, index: usize, separator: char) {
+fn push_separator(text: &mut String, index: usize, separator: char) {
     if index > 0 {
         text.push(separator);
     }
 }
 
 /// Quotes the cell that begins at byte `start`, if necessary.
-fn quote(text: &mut String, start: usize, separator: char) {
+fn quote_if_needed(text: &mut String, start: usize, separator: char) {
     let cell = &text[start..];
     if cell.is_empty() || cell.contains(['"', separator, '\n', '\r']) {
         let quoted = format!("\"{}\"", cell.replace('"', "\"\""));
@@ -106,24 +106,24 @@ mod tests {
 
     use super::*;
 
-    fn written(columns: Vec<(&str, ArrayRef)>) -> (RecordBatch, String) {
+    fn write_csv(columns: Vec<(&str, ArrayRef)>) -> (RecordBatch, String) {
         let columns = columns.into_iter().map(|(name, column)| (name, column, true));
         let batch = RecordBatch::try_from_iter_with_nullable(columns).unwrap();
-        let mut rows = CsvRows::new(Vec::new(), &batch.schema()).unwrap();
-        rows.write(&batch).unwrap();
-        (batch, String::from_utf8(rows.into_inner()).unwrap())
+        let mut writer = CsvRowWriter::new(Vec::new(), &batch.schema()).unwrap();
+        writer.write(&batch).unwrap();
+        (batch, String::from_utf8(writer.into_inner()).unwrap())
     }
 
     #[test]
     fn distinguishes_null_from_empty_string() {
         let strings: StringArray = [Some(""), None, Some("x")].into_iter().collect();
-        let (_, two_columns) = written(vec![("a", Arc::new(strings.clone())), ("b", Arc::new(strings.clone()))]);
+        let (_, two_columns) = write_csv(vec![("a", Arc::new(strings.clone())), ("b", Arc::new(strings.clone()))]);
         assert_eq!(two_columns, "a,b\n\"\",\"\"\n,\nx,x\n");
-        let (_, one_column) = written(vec![("a", Arc::new(strings))]);
+        let (_, one_column) = write_csv(vec![("a", Arc::new(strings))]);
         assert_eq!(one_column, "a\n\"\"\n\"\"\nx\n", "a row must not be written as an empty line");
         let values = Arc::new(StringArray::from(vec![Some("y"), None]));
         let coded = Arc::new(DictionaryArray::<Int32Type>::try_new(vec![0, 1].into(), values).unwrap());
-        let (_, coded) = written(vec![("a", Arc::clone(&coded) as ArrayRef), ("b", coded)]);
+        let (_, coded) = write_csv(vec![("a", Arc::clone(&coded) as ArrayRef), ("b", coded)]);
         assert_eq!(coded, "a,b\ny,y\n,\n", "a null dictionary value is also an empty cell");
     }
 
@@ -136,10 +136,10 @@ mod tests {
             let strings: StringArray = (0..20).map(|_| Some(text())).collect();
             let numbers = [1.5, -0.0, f64::NAN, f64::INFINITY, 1e300, 5e-324].into_iter().cycle().take(20);
             let numbers = Float64Array::from_iter_values(numbers);
-            let (batch, ours) = written(vec![("t,\"", Arc::new(strings)), ("n", Arc::new(numbers))]);
+            let (batch, actual) = write_csv(vec![("t,\"", Arc::new(strings)), ("n", Arc::new(numbers))]);
             let mut writer = Writer::new(Vec::new());
             writer.write(&batch).unwrap();
-            assert_eq!(ours, String::from_utf8(writer.into_inner()).unwrap(), "seed {seed}");
+            assert_eq!(actual, String::from_utf8(writer.into_inner()).unwrap(), "seed {seed}");
         }
     }
 }

@@ -1,7 +1,7 @@
 //! Writes rows as JSON: either one array of objects, closed after the last row, or one object per line.
 //!
 //! Arrow encodes all values except temporal ones, which are formatted as in the other text formats. JSON cannot
-//! represent NaN or infinity. As is customary they become null, and [`JsonRows::warning`] reports it.
+//! represent NaN or infinity. As is customary they become null, and [`JsonRowWriter::warning`] reports it.
 
 use std::io::Write;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -18,7 +18,7 @@ use arrow::util::display::ArrayFormatter;
 use super::values::formatter;
 
 /// Writes rows as JSON objects in the layout `F`, by default one array.
-pub struct JsonRows<W: Write, F: JsonFormat = JsonArray> {
+pub struct JsonRowWriter<W: Write, F: JsonFormat = JsonArray> {
     writer: Writer<W, F>,
     issues: Arc<EncodingIssues>,
 }
@@ -32,15 +32,15 @@ struct EncodingIssues {
     error: OnceLock<String>,
 }
 
-impl<W: Write, F: JsonFormat> JsonRows<W, F> {
+impl<W: Write, F: JsonFormat> JsonRowWriter<W, F> {
     /// Creates a writer. The planner has made the column names unique.
-    pub fn new(out: W) -> JsonRows<W, F> {
+    pub fn new(out: W) -> JsonRowWriter<W, F> {
         let issues = Arc::default();
         let writer = WriterBuilder::new()
             .with_explicit_nulls(true)
-            .with_encoder_factory(Arc::new(Encoders(Arc::clone(&issues))))
+            .with_encoder_factory(Arc::new(TemporalEncoderFactory(Arc::clone(&issues))))
             .build(out);
-        JsonRows { writer, issues }
+        JsonRowWriter { writer, issues }
     }
 
     /// Writes a batch.
@@ -70,9 +70,9 @@ impl<W: Write, F: JsonFormat> JsonRows<W, F> {
 }
 
 #[derive(Debug)]
-struct Encoders(Arc<EncodingIssues>);
+struct TemporalEncoderFactory(Arc<EncodingIssues>);
 
-impl EncoderFactory for Encoders {
+impl EncoderFactory for TemporalEncoderFactory {
     /// Inspects a column. Arrow calls this for every column, including those nested in lists and structs.
     fn make_default_encoder<'a>(
         &self,
@@ -84,8 +84,9 @@ impl EncoderFactory for Encoders {
             DataType::Float64 => values.as_primitive::<Float64Type>().iter().flatten().any(|value| !value.is_finite()),
             DataType::Float32 => values.as_primitive::<Float32Type>().iter().flatten().any(|value| !value.is_finite()),
             other if other.is_temporal() => {
-                let times = TimeFormat { values: formatter(values)?, text: String::new(), issues: Arc::clone(&self.0) };
-                return Ok(Some(NullableEncoder::new(Box::new(times), values.nulls().cloned())));
+                let encoder =
+                    TemporalEncoder { values: formatter(values)?, text: String::new(), issues: Arc::clone(&self.0) };
+                return Ok(Some(NullableEncoder::new(Box::new(encoder), values.nulls().cloned())));
             }
             _ => false,
         };
@@ -94,17 +95,18 @@ impl EncoderFactory for Encoders {
     }
 }
 
-struct TimeFormat<'a> {
+struct TemporalEncoder<'a> {
     values: ArrayFormatter<'a>,
     text: String,
     issues: Arc<EncodingIssues>,
 }
 
-impl Encoder for TimeFormat<'_> {
+impl Encoder for TemporalEncoder<'_> {
     fn encode(&mut self, row: usize, out: &mut Vec<u8>) {
         self.text.clear();
         if let Err(error) = self.values.value(row).write(&mut self.text) {
-            // `Encoder::encode` cannot return an error. Record the first one, so that `JsonRows::write` fails with it.
+            // `Encoder::encode` cannot return an error. Record the first one, so that `JsonRowWriter::write` fails with
+            // it.
             let _ = self.issues.error.set(error.to_string());
         }
         // Temporal values contain no characters that need escaping.

@@ -14,7 +14,7 @@ use arrow::util::display::{ArrayFormatter, ArrayFormatterFactory, DisplayIndex, 
 
 use crate::interval_text::interval_text;
 
-const DAY_NANOS: i64 = 86_400_000_000_000;
+const NANOS_PER_DAY: i64 = 86_400_000_000_000;
 
 /// A timestamp format that includes the seconds of the UTC offset, which offsets had before standard time zones.
 /// Arrow's default rounds them away and thus denotes a different instant.
@@ -34,7 +34,7 @@ fn formatter_with_options<'a>(
         DataType::Interval(_) | DataType::Duration(_) => {
             Box::new(IntervalFormat { values: as_intervals(values)?, null: options.null() })
         }
-        zoned if has_named_time_zone(zoned) => Box::new(OffsetTimes(ArrayFormatter::try_new(
+        data_type if has_named_time_zone(data_type) => Box::new(ExactOffsetFormat(ArrayFormatter::try_new(
             values,
             &options.clone().with_timestamp_tz_format(Some(EXACT_OFFSET_FORMAT)),
         )?)),
@@ -53,7 +53,7 @@ pub fn as_intervals(values: &dyn Array) -> Result<IntervalMonthDayNanoArray, Arr
         return Ok(cast(values, &DataType::Interval(IntervalUnit::MonthDayNano))?.as_primitive().clone());
     };
     let (unit_nanos, counts) = (unit_nanos(*unit), cast(values, &DataType::Int64)?);
-    let (units_per_day, counts): (i64, &Int64Array) = (DAY_NANOS / unit_nanos, counts.as_primitive());
+    let (units_per_day, counts): (i64, &Int64Array) = (NANOS_PER_DAY / unit_nanos, counts.as_primitive());
     counts.try_unary(|count| match i32::try_from(count / units_per_day) {
         Ok(days) => Ok(IntervalMonthDayNano::new(0, days, count % units_per_day * unit_nanos)),
         Err(_) => Err(ArrowError::CastError(format!("a duration of {count} {unit} is out of range for an interval"))),
@@ -92,14 +92,14 @@ pub fn has_named_time_zone(data_type: &DataType) -> bool {
 }
 
 /// Formats timestamps with exact UTC offsets, omitting the offset's seconds if they are zero.
-struct OffsetTimes<'a>(ArrayFormatter<'a>);
+struct ExactOffsetFormat<'a>(ArrayFormatter<'a>);
 
-impl DisplayIndex for OffsetTimes<'_> {
+impl DisplayIndex for ExactOffsetFormat<'_> {
     fn write(&self, row: usize, out: &mut dyn Write) -> FormatResult {
         let exact = self.0.value(row).try_to_string()?;
         match (exact.strip_suffix("+00:00:00"), exact.strip_suffix(":00")) {
             (Some(utc), _) => write!(out, "{utc}Z")?,
-            (None, Some(short)) => out.write_str(short)?,
+            (None, Some(without_seconds)) => out.write_str(without_seconds)?,
             // The offset has seconds, or the value is null.
             (None, None) => out.write_str(&exact)?,
         }

@@ -15,7 +15,7 @@ use crate::dictionary_column::DictionaryColumn;
 ///
 /// Such columns describe the site and parameter, so they are constant over a site's day. A new run starts wherever one
 /// of them changes.
-pub fn is_by_run(field: &Field) -> bool {
+pub fn is_run_candidate(field: &Field) -> bool {
     !field.is_nullable() && !matches!(field.data_type(), DataType::Timestamp(..))
 }
 
@@ -61,7 +61,7 @@ fn copy_rows(column: &ArrayRef, rows: &UInt32Array) -> Result<ArrayRef, ArrowErr
 fn find_runs(batch: &RecordBatch) -> Option<(Vec<usize>, UInt32Array)> {
     let schema = batch.schema();
     let fields = schema.fields().iter().enumerate();
-    let run_columns: Vec<usize> = fields.filter(|(_, field)| is_by_run(field)).map(|(index, _)| index).collect();
+    let run_columns: Vec<usize> = fields.filter(|(_, field)| is_run_candidate(field)).map(|(index, _)| index).collect();
     if run_columns.is_empty() {
         return None;
     }

@@ -28,7 +28,7 @@ use crate::encoding::EncodeError;
 use crate::encoding::row_block::{self, RowBlock, RowsByRun};
 use crate::row_slice::new_batch;
 use compact::compact;
-pub use compact::is_by_run;
+pub use compact::is_run_candidate;
 use selection::Selection;
 
 /// A zero-copy view of a range of rows in a partition.
@@ -65,7 +65,7 @@ pub enum ZoneColumnView<'a> {
     Rows(ArrayRef),
     /// One code per row. The range selects the zone's rows within the partition's column.
     Coded(&'a DictionaryColumn, Range<usize>),
-    /// One value per run; see [`ZoneRows::rows_of_runs`].
+    /// One value per run; see [`ZoneRows::run_ranges`].
     Runs(ArrayRef),
 }
 
@@ -131,9 +131,9 @@ impl ZoneRows {
     }
 
     /// Merges this view with `next` if they are adjacent in the same partition.
-    pub fn joined(&self, next: &ZoneRows) -> Option<ZoneRows> {
-        let follows = Arc::ptr_eq(&self.shared, &next.shared) && self.start + self.rows == next.start;
-        follows.then(|| ZoneRows { rows: self.rows + next.rows, ..self.clone() })
+    pub fn try_merge(&self, next: &ZoneRows) -> Option<ZoneRows> {
+        let is_adjacent = Arc::ptr_eq(&self.shared, &next.shared) && self.start + self.rows == next.start;
+        is_adjacent.then(|| ZoneRows { rows: self.rows + next.rows, ..self.clone() })
     }
 
     /// Returns the number of rows.
@@ -153,8 +153,8 @@ impl ZoneRows {
 
     /// Decodes all rows and columns to the schema's types.
     pub fn to_batch(&self) -> Result<RecordBatch, ArrowError> {
-        let all: Vec<usize> = (0..self.shared.columns.len()).collect();
-        self.select(&all, None)
+        let all_columns: Vec<usize> = (0..self.shared.columns.len()).collect();
+        self.select(&all_columns, None)
     }
 
     /// Decodes the columns in `projection` for the rows set in `mask`, or for all rows if it is `None`.
@@ -216,7 +216,7 @@ impl ZoneRows {
     }
 
     /// Returns the row range of each overlapping run, clipped to this view and relative to its first row.
-    pub fn rows_of_runs(&self) -> impl Iterator<Item = Range<usize>> + '_ {
+    pub fn run_ranges(&self) -> impl Iterator<Item = Range<usize>> + '_ {
         let mut offset = 0;
         self.shared.run_ends[self.runs()].iter().map(move |run_end| {
             let rows = offset..(*run_end as usize - self.start).min(self.rows);
@@ -243,11 +243,15 @@ mod tests {
         let dataset = Dataset::open(&root).unwrap();
         let date = dataset.dates(DateRange::ALL).next().unwrap();
         let batch = parse_date(&dataset, date, Layout::default()).unwrap().partition.batch;
-        let by = |name: &str| arrow::compute::SortColumn {
+        let sort_column = |name: &str| arrow::compute::SortColumn {
             values: Arc::clone(batch.column_by_name(name).unwrap()),
             options: None,
         };
-        let order = arrow::compute::lexsort_to_indices(&[by("parameter"), by("full_aqs_id"), by("utc")], None).unwrap();
+        let order = arrow::compute::lexsort_to_indices(
+            &[sort_column("parameter"), sort_column("full_aqs_id"), sort_column("utc")],
+            None,
+        )
+        .unwrap();
         arrow::compute::take_record_batch(&batch, &order).unwrap()
     }
 
@@ -262,13 +266,13 @@ mod tests {
         for _ in 0..200 {
             let start = random.usize(0..=batch.num_rows());
             let rows = random.usize(0..=(batch.num_rows() - start).min(300));
-            let [zone, other] = [&compacted, &plain].map(|all| all.slice(start, rows));
+            let [zone, plain_zone] = [&compacted, &plain].map(|all| all.slice(start, rows));
             assert_eq!(zone.to_batch().unwrap(), batch.slice(start, rows));
             let projection: Vec<usize> = (0..batch.num_columns()).filter(|_| random.bool()).collect();
-            let share = random.u8(0..5);
-            let mask = BooleanBuffer::collect_bool(rows, |_| random.u8(0..4) < share);
+            let selected_quarters = random.u8(0..5);
+            let mask = BooleanBuffer::collect_bool(rows, |_| random.u8(0..4) < selected_quarters);
             for selected in [None, Some(&mask)] {
-                let expected = other.select(&projection, selected).unwrap();
+                let expected = plain_zone.select(&projection, selected).unwrap();
                 assert_eq!(zone.select(&projection, selected).unwrap(), expected, "{start} {rows}");
                 let block = zone.pack(&projection, selected).unwrap();
                 let block = RowBlock::open(block.bytes().clone(), &expected.schema()).unwrap();
@@ -282,10 +286,10 @@ mod tests {
         let batch = sorted_partition();
         let one_column = batch.project(&[2]).unwrap();
         let thinned = UInt32Array::from_iter_values((0..batch.num_rows() as u32).step_by(40));
-        for other in [one_column, arrow::compute::take_record_batch(&batch, &thinned).unwrap(), batch.slice(0, 0)] {
-            let compacted = ZoneRows::compact(&other);
+        for input in [one_column, arrow::compute::take_record_batch(&batch, &thinned).unwrap(), batch.slice(0, 0)] {
+            let compacted = ZoneRows::compact(&input);
             assert!(compacted.shared.run_ends.is_empty());
-            assert_eq!(compacted.to_batch().unwrap(), other);
+            assert_eq!(compacted.to_batch().unwrap(), input);
         }
     }
 }

@@ -15,6 +15,7 @@ use crate::encoding::row_block::DictionaryCodes;
 /// The selected rows of a zone, with lazily computed indices that all columns share.
 pub(super) struct Selection<'a> {
     zone: &'a ZoneRows,
+    /// The number of selected rows.
     pub count: usize,
     /// The selected rows, or `None` if all are selected.
     mask: Option<&'a BooleanBuffer>,
@@ -44,7 +45,7 @@ impl<'a> Selection<'a> {
                 Some(mask) => coded.take(self.indices(mask).values()),
                 None => coded.slice(zone.start..zone.start + zone.rows),
             }),
-            StoredColumn::ByRun(values) => take(values, self.runs.get_or_init(|| self.run_of_row()), None),
+            StoredColumn::ByRun(values) => take(values, self.runs.get_or_init(|| self.run_indices()), None),
         }
     }
 
@@ -55,7 +56,7 @@ impl<'a> Selection<'a> {
             Some(mask) => coded.codes_at(self.indices(mask).values()),
             None => coded.codes(zone.start..zone.start + zone.rows),
         };
-        DictionaryCodes { table: coded.table(), codes }
+        DictionaryCodes { dictionary: coded.dictionary(), codes }
     }
 
     fn indices(&self, mask: &BooleanBuffer) -> &UInt32Array {
@@ -70,7 +71,7 @@ impl<'a> Selection<'a> {
     pub fn selected_runs(&self) -> (Vec<u32>, Vec<u32>) {
         let runs = self.zone.runs();
         let Some(mask) = self.mask else {
-            return (runs.map(to_u32).collect(), self.zone.rows_of_runs().map(|rows| to_u32(rows.len())).collect());
+            return (runs.map(to_u32).collect(), self.zone.run_ranges().map(|rows| to_u32(rows.len())).collect());
         };
         let (mut selected, mut counts) = (Vec::new(), Vec::new());
         let mut indices = self.indices(mask).values().as_ref();
@@ -94,14 +95,14 @@ impl<'a> Selection<'a> {
     }
 
     /// Returns the run index of each selected row.
-    fn run_of_row(&self) -> UInt32Array {
+    fn run_indices(&self) -> UInt32Array {
         let mut runs: Vec<u32> = Vec::with_capacity(self.count);
-        let numbered = (self.zone.runs().start as u32..).zip(self.zone.rows_of_runs());
+        let indexed_runs = (self.zone.runs().start as u32..).zip(self.zone.run_ranges());
         match self.mask {
-            None => numbered.for_each(|(run, rows)| runs.extend(std::iter::repeat_n(run, rows.len()))),
+            None => indexed_runs.for_each(|(run, rows)| runs.extend(std::iter::repeat_n(run, rows.len()))),
             Some(mask) => {
                 let mut indices = self.indices(mask).values().iter().peekable();
-                for (run, rows) in numbered {
+                for (run, rows) in indexed_runs {
                     let end = (self.zone.start + rows.end) as u32;
                     while indices.next_if(|index| **index < end).is_some() {
                         runs.push(run);

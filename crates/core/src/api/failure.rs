@@ -42,9 +42,9 @@ impl Failure {
     pub fn without_reason(kind: FailureKind, message: impl Into<String>) -> Failure {
         let mut message = message.into();
         if message.len() > MESSAGE_BYTES_MAX {
-            let omitted = message.len() - message.floor_char_boundary(MESSAGE_BYTES_MAX);
-            message.truncate(message.len() - omitted);
-            message.push_str(&format!("… ({omitted} bytes more)"));
+            let omitted_bytes = message.len() - message.floor_char_boundary(MESSAGE_BYTES_MAX);
+            message.truncate(message.len() - omitted_bytes);
+            message.push_str(&format!("… ({omitted_bytes} bytes more)"));
         }
         Failure { kind, reason: None, message, node: None, route: Vec::new(), dates: Vec::new(), retry_after: None }
     }
@@ -55,7 +55,7 @@ impl Failure {
     }
 
     /// Sets the node on which the error occurred.
-    pub fn at(mut self, node: &NodeId) -> Failure {
+    pub fn with_node(mut self, node: &NodeId) -> Failure {
         self.node = Some(node.clone());
         self
     }

@@ -254,7 +254,7 @@ macro_rules! values {
     };
 }
 
-// Integers above 2^53 are rounded, which exceeds the size in bytes of any real disk.
+// Integers above 2^53 are rounded. No real metric is that large, not even a disk size in bytes.
 values! {
     u32: value => Some(f64::from(*value));
     u64: value => Some(*value as f64);

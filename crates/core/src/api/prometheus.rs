@@ -45,41 +45,43 @@ impl ScrapeFormat {
 }
 
 /// Formats the metrics of `nodes`. Each metric family appears once, with the samples of all nodes.
-pub fn exposition(nodes: &[Metrics], format: ScrapeFormat) -> String {
-    let mut text = format.family_header(
+pub fn format_metrics(nodes: &[Metrics], format: ScrapeFormat) -> String {
+    let mut output = format.family_header(
         "overlay_node_info",
         "gauge",
         "The node's id, role, team and state, as labels. The value is always 1.",
     );
     for node in nodes {
-        let (id, role) = (escaped(&node.process_id), escaped(&node.role));
-        let (team, state) = (escaped(&node.team), escaped(&node.state));
+        let (id, role) = (escape_label(&node.process_id), escape_label(&node.role));
+        let (team, state) = (escape_label(&node.team), escape_label(&node.state));
         let _ =
-            writeln!(text, "overlay_node_info{{node=\"{id}\",role=\"{role}\",team=\"{team}\",state=\"{state}\"}} 1");
+            writeln!(output, "overlay_node_info{{node=\"{id}\",role=\"{role}\",team=\"{team}\",state=\"{state}\"}} 1");
     }
-    let samples = nodes.iter().map(|node| (format!("node=\"{}\"", escaped(&node.process_id)), node.numbers()));
-    write_families(&mut text, format, "", Metrics::ROWS, &samples.collect::<Vec<_>>());
+    let samples = nodes.iter().map(|node| (format!("node=\"{}\"", escape_label(&node.process_id)), node.numbers()));
+    write_families(&mut output, format, "", Metrics::ROWS, &samples.collect::<Vec<_>>());
     let flows = nodes.iter().flat_map(|node| {
-        let labels =
-            |flow: &FlowMetrics| format!("node=\"{}\",team=\"{}\"", escaped(&node.process_id), escaped(&flow.flow));
+        let labels = |flow: &FlowMetrics| {
+            format!("node=\"{}\",team=\"{}\"", escape_label(&node.process_id), escape_label(&flow.flow))
+        };
         node.flows.iter().map(move |flow| (labels(flow), flow.numbers()))
     });
-    write_families(&mut text, format, "team_queries_", FlowMetrics::ROWS, &flows.collect::<Vec<_>>());
+    write_families(&mut output, format, "team_queries_", FlowMetrics::ROWS, &flows.collect::<Vec<_>>());
     let peers = nodes.iter().flat_map(|node| {
-        let labels =
-            |peer: &PeerMetrics| format!("node=\"{}\",peer=\"{}\"", escaped(&node.process_id), escaped(&peer.peer));
+        let labels = |peer: &PeerMetrics| {
+            format!("node=\"{}\",peer=\"{}\"", escape_label(&node.process_id), escape_label(&peer.peer))
+        };
         node.peers.iter().map(move |peer| (labels(peer), peer.numbers()))
     });
-    write_families(&mut text, format, "link_", PeerMetrics::ROWS, &peers.collect::<Vec<_>>());
+    write_families(&mut output, format, "link_", PeerMetrics::ROWS, &peers.collect::<Vec<_>>());
     if format == ScrapeFormat::OpenMetrics {
-        text.push_str("# EOF\n");
+        output.push_str("# EOF\n");
     }
-    text
+    output
 }
 
 /// Appends every metric family that has at least one sample.
 fn write_families(
-    text: &mut String,
+    output: &mut String,
     format: ScrapeFormat,
     prefix: &str,
     rows: &[MetricRow],
@@ -94,9 +96,9 @@ fn write_families(
         }
         let (name, divisor) = name_and_divisor(row);
         let kind = if row.kind == MetricKind::Counter { "counter" } else { "gauge" };
-        text.push_str(&format.family_header(&format!("overlay_{prefix}{name}"), kind, row.help));
+        output.push_str(&format.family_header(&format!("overlay_{prefix}{name}"), kind, row.help));
         for (labels, value) in values {
-            let _ = writeln!(text, "overlay_{prefix}{name}{{{labels}}} {}", value / divisor);
+            let _ = writeln!(output, "overlay_{prefix}{name}{{{labels}}} {}", value / divisor);
         }
     }
 }
@@ -109,13 +111,13 @@ fn name_and_divisor(row: &MetricRow) -> (String, f64) {
         Unit::Micros => (row.name.trim_end_matches("_us"), "_seconds", 1e6),
         Unit::PerSecond => (row.name.trim_end_matches("_per_s"), "_per_second", 1.0),
     };
-    let total = if row.kind == MetricKind::Counter { "_total" } else { "" };
-    (format!("{stem}{unit}{total}"), divisor)
+    let counter_suffix = if row.kind == MetricKind::Counter { "_total" } else { "" };
+    (format!("{stem}{unit}{counter_suffix}"), divisor)
 }
 
 /// Escapes backslashes, quotes and newlines in a label value.
-fn escaped(text: &str) -> String {
-    text.replace('\\', "\\\\").replace('"', "\\\"").replace('\n', "\\n")
+fn escape_label(value: &str) -> String {
+    value.replace('\\', "\\\\").replace('"', "\\\"").replace('\n', "\\n")
 }
 
 #[cfg(test)]
@@ -127,12 +129,15 @@ mod tests {
         let flow = FlowMetrics { flow: "a\"b".into(), admitted: 7, wait_p50_us: Some(1_500), ..FlowMetrics::default() };
         let leader = Metrics { process_id: "A".into(), uptime_ms: 2_500, flows: vec![flow], ..Metrics::default() };
         let worker = Metrics { process_id: "B".into(), cpu_ms: Some(750), ..Metrics::default() };
-        let open = exposition(std::slice::from_ref(&leader), ScrapeFormat::OpenMetrics);
+        let open_metrics = format_metrics(std::slice::from_ref(&leader), ScrapeFormat::OpenMetrics);
         for line in ["# TYPE overlay_node info", "# TYPE overlay_team_queries_admitted counter"] {
-            assert!(open.lines().any(|found| found == line), "{line} is not in\n{open}");
+            assert!(open_metrics.lines().any(|actual| actual == line), "{line} is not in\n{open_metrics}");
         }
-        assert!(open.contains("\noverlay_team_queries_admitted_total{") && open.ends_with("\n# EOF\n"), "{open}");
-        let text = exposition(&[leader, worker], ScrapeFormat::Text);
+        assert!(
+            open_metrics.contains("\noverlay_team_queries_admitted_total{") && open_metrics.ends_with("\n# EOF\n"),
+            "{open_metrics}"
+        );
+        let text = format_metrics(&[leader, worker], ScrapeFormat::Text);
         for line in [
             "# TYPE overlay_uptime_seconds gauge",
             "overlay_uptime_seconds{node=\"A\"} 2.5",
@@ -142,13 +147,13 @@ mod tests {
             "overlay_team_queries_admitted_total{node=\"A\",team=\"a\\\"b\"} 7",
             "overlay_team_queries_wait_p50_seconds{node=\"A\",team=\"a\\\"b\"} 0.0015",
         ] {
-            assert!(text.lines().any(|found| found == line), "{line} is not in\n{text}");
+            assert!(text.lines().any(|actual| actual == line), "{line} is not in\n{text}");
         }
         let mut names: Vec<&str> = text.lines().filter(|line| line.starts_with("# TYPE")).collect();
-        let all = names.len();
+        let family_count = names.len();
         names.sort_unstable();
         names.dedup();
-        assert_eq!(names.len(), all, "duplicate metric family");
+        assert_eq!(names.len(), family_count, "duplicate metric family");
         // Absent values produce no sample, and neither node has a link.
         assert!(!text.contains("overlay_cpu_seconds_total{node=\"A\"}") && !text.contains("link"), "{text}");
     }

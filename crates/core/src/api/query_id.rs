@@ -32,11 +32,11 @@ impl FromStr for QueryId {
 
     fn from_str(text: &str) -> Result<QueryId, BadQueryId> {
         // Check the digits explicitly because `from_str_radix` also accepts a sign.
-        let bad = || BadQueryId(text.chars().take(64).collect());
+        let invalid_id = || BadQueryId(text.chars().take(64).collect());
         if text.len() != 32 || !text.bytes().all(|byte| byte.is_ascii_hexdigit()) {
-            return Err(bad());
+            return Err(invalid_id());
         }
-        u128::from_str_radix(text, 16).map(QueryId).map_err(|_| bad())
+        u128::from_str_radix(text, 16).map(QueryId).map_err(|_| invalid_id())
     }
 }
 

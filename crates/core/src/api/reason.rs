@@ -352,8 +352,8 @@ mod tests {
         for reason in Reason::ALL {
             let row = reason.row();
             assert_eq!(Reason::from_code(row.code), *reason);
-            let is_state = |c: char| c.is_ascii_digit() || c.is_ascii_uppercase();
-            assert!(row.sqlstate.len() == 5 && row.sqlstate.chars().all(is_state), "{row:?}");
+            let is_sqlstate_char = |c: char| c.is_ascii_digit() || c.is_ascii_uppercase();
+            assert!(row.sqlstate.len() == 5 && row.sqlstate.chars().all(is_sqlstate_char), "{row:?}");
             assert!((400..600).contains(&row.http), "{row:?}");
         }
         assert_eq!(Reason::from_code("NEXT_YEARS"), Reason::Unlisted);
@@ -365,11 +365,11 @@ mod tests {
             String::from("| reason | gRPC | HTTP | SQLSTATE | exit | meaning |\n|---|---|---|---|---|---|\n");
         for reason in Reason::ALL {
             let ReasonRow { code, kind, http, sqlstate, exit, description, .. } = reason.row();
-            let (kind, exit, about) = (kind.name(), exit.0, description.trim());
-            let _ = writeln!(table, "| `{code}` | {kind} | {http} | {sqlstate} | {exit} | {about} |");
+            let (kind, exit, meaning) = (kind.name(), exit.0, description.trim());
+            let _ = writeln!(table, "| `{code}` | {kind} | {http} | {sqlstate} | {exit} | {meaning} |");
         }
         let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../docs/reference/errors.md");
-        let text = fs::read_to_string(&path).expect("docs/reference/errors.md");
-        assert!(text.contains(&table), "docs/reference/errors.md should have this table:\n{table}");
+        let documentation = fs::read_to_string(&path).expect("docs/reference/errors.md is readable");
+        assert!(documentation.contains(&table), "docs/reference/errors.md should have this table:\n{table}");
     }
 }

@@ -73,7 +73,9 @@ pub struct RangeFilter {
     pub table: Option<String>,
     /// The pollutant, compared case-insensitively.
     pub parameter: Option<String>,
+    /// The minimum concentration.
     pub min: Option<f64>,
+    /// The maximum concentration.
     pub max: Option<f64>,
     /// An inclusive range of days in the session time zone.
     pub dates: Option<DateRange>,
@@ -102,7 +104,9 @@ pub struct QuerySpec {
     pub encoding: &'static str,
     /// The time remaining until the client's deadline, or `None` to use the Leader's `deadline_s`.
     pub time_left: Option<Duration>,
+    /// Whether to return an incomplete result instead of failing if partitions are missing.
     pub allow_partial: bool,
+    /// The maximum number of rows to return.
     pub limit: Option<u64>,
     /// Whether to sort the rows by their values, so that every run returns an identical result. Sorting takes extra
     /// time.
@@ -110,12 +114,12 @@ pub struct QuerySpec {
     /// Whether losing the chunk stream cancels the query. Otherwise the client can resume the stream.
     pub cancel_on_disconnect: bool,
     /// Whether to delay the response until the row and chunk totals are known.
-    pub wait: bool,
+    pub wait_for_totals: bool,
     /// Whether the finished result can be read in parts, repeatedly and by several readers. Losing the stream of one
     /// part does not cancel the query, and the rows are retained for their time to live.
-    pub in_parts: bool,
-    /// The statement is planned but not run. The result has no rows, and a column `$n` for each parameter whose type
-    /// can be inferred.
+    pub is_read_in_parts: bool,
+    /// Whether to plan the statement without running it. The result then has no rows, and has a column `$n` for each
+    /// parameter whose type can be inferred.
     pub parameters_only: bool,
 }
 
@@ -133,8 +137,8 @@ impl QuerySpec {
             limit: None,
             fixed_order: false,
             cancel_on_disconnect: false,
-            wait: false,
-            in_parts: false,
+            wait_for_totals: false,
+            is_read_in_parts: false,
             parameters_only: false,
         }
     }
@@ -149,9 +153,9 @@ impl QuerySpec {
 ///
 /// Earlier versions and the sides of a conflict (`NAME@…`) do not count.
 pub fn default_table<'a>(tables: &[&'a str]) -> &'a str {
-    let mut current = tables.iter().filter(|name| !name.contains('@'));
-    match (current.next(), current.next()) {
-        (Some(only), None) => only,
+    let mut current_tables = tables.iter().filter(|name| !name.contains('@'));
+    match (current_tables.next(), current_tables.next()) {
+        (Some(table), None) => table,
         _ => "observations",
     }
 }

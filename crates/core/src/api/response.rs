@@ -46,7 +46,7 @@ impl QueryState {
     }
 
     /// Returns the state with this wire name.
-    pub fn by_name(name: &str) -> Option<QueryState> {
+    pub fn from_name(name: &str) -> Option<QueryState> {
         use QueryState::{Accepted, Cancelled, Expired, Failed, Partial, Ready, Running};
         [Accepted, Running, Ready, Partial, Cancelled, Expired, Failed].into_iter().find(|state| state.name() == name)
     }
@@ -75,8 +75,11 @@ pub struct QueryHandle {
 pub struct MissingPartition {
     pub date: String,
     pub partition: String,
+    /// The node that failed to scan the partition, if known.
     pub node: Option<NodeId>,
+    /// The route to that node.
     pub route: Vec<NodeId>,
+    /// The code of the failure.
     pub code: String,
     pub message: String,
 }
@@ -90,20 +93,25 @@ pub struct CoverageSummary {
     pub partitions: u64,
     /// Partitions that were read completely, or that contributed rows before a limit was reached.
     pub answered: u64,
+    /// Partitions that were skipped because they cannot contain matching rows.
     pub pruned: u64,
+    /// Partitions that were not read because the query had already received enough rows.
     pub not_needed: u64,
+    /// Partitions that are missing from the result.
     pub gaps: Vec<MissingPartition>,
     /// Configured members that have never reported their partitions.
-    pub unheard: Vec<NodeId>,
+    #[serde(rename = "unheard")]
+    pub unannounced_nodes: Vec<NodeId>,
     /// Requested days that exist in the dataset but cannot be assigned to any node, and so have no partition.
-    pub left_out: Vec<UnassignedDays>,
+    #[serde(rename = "left_out")]
+    pub unassigned_days: Vec<UnassignedDays>,
 }
 
 impl CoverageSummary {
     /// Returns whether the result covers all relevant partitions of the cluster. Unassigned days are not part of the
     /// cluster's data, so they do not make a result incomplete.
     pub fn is_complete(&self) -> bool {
-        self.gaps.is_empty() && self.unheard.is_empty()
+        self.gaps.is_empty() && self.unannounced_nodes.is_empty()
     }
 }
 
@@ -116,12 +124,13 @@ pub struct Footer {
     /// The time from admission until the last zone arrived.
     pub elapsed: Duration,
     /// The part of `elapsed` spent in the queue.
-    pub queued: Duration,
+    pub queue_time: Duration,
     /// The part of `elapsed` spent planning.
-    pub planned: Duration,
+    pub planning_time: Duration,
+    /// The resources that each node used.
     pub work: Vec<NodeWork>,
     /// The adopted links that the routes used.
-    pub adopted: Vec<Link>,
+    pub adopted_links: Vec<Link>,
     pub coverage: CoverageSummary,
     /// Whether the rows came from the host cache. If so, `coverage` describes the query that populated the cache.
     pub is_cached: bool,
@@ -130,16 +139,16 @@ pub struct Footer {
 impl Footer {
     /// Creates the footer of a result from the host cache. The row count and the times are zero.
     pub fn cached(id: QueryId, coverage: CoverageSummary) -> Footer {
-        let (elapsed, queued, planned, work, adopted) = Default::default();
+        let (elapsed, queue_time, planning_time, work, adopted_links) = Default::default();
         Footer {
             id,
             state: QueryState::Ready,
             rows: 0,
             elapsed,
-            queued,
-            planned,
+            queue_time,
+            planning_time,
             work,
-            adopted,
+            adopted_links,
             coverage,
             is_cached: true,
         }
@@ -173,6 +182,7 @@ pub struct QueryStatus {
     pub total_chunks: Option<u64>,
     pub total_records: Option<u64>,
     pub records_so_far: u64,
+    /// Whether partitions are missing from the result.
     pub partial: bool,
     /// The footer, once the query has ended.
     pub footer: Option<Footer>,

@@ -7,12 +7,14 @@ use serde::Serialize;
 use super::response::UnassignedDays;
 use crate::{NodeId, Role, Team};
 
-/// Appears in [`NodeStatus::waiting_for`], before the keys, when a neighbor rejects a node because of its configuration.
+/// The phrase that precedes the list of differing configuration keys in [`NodeStatus::waiting_for`], when a neighbor
+/// rejects this node because of its configuration.
 pub const CONFIGURATIONS_DIFFER: &str = "differ in";
 
 /// A node's view of itself and of the cluster.
 #[derive(Debug, Clone, PartialEq, Serialize)]
 pub struct NodeStatus {
+    /// The node's id.
     pub process_id: NodeId,
     pub role: Role,
     pub team: Team,
@@ -20,10 +22,13 @@ pub struct NodeStatus {
     pub state: String,
     /// The condition that the node is waiting for, such as `A at 127.0.0.1:60051`. Empty if it is not waiting.
     pub waiting_for: String,
+    /// The number of rows stored on the node.
     pub rows: u64,
     pub pid: u32,
     pub incarnation: u64,
+    /// A digest of the settings that must be equal on all nodes.
     pub fingerprint: String,
+    /// The release of Overlay that the node runs.
     pub version: String,
     /// The settings that must be equal on all nodes, as a map from key path to a digest of the value.
     pub fingerprint_keys: BTreeMap<String, u64>,
@@ -34,15 +39,18 @@ pub struct NodeStatus {
     /// Identifies the disk that contains the state directory. Nodes with equal values would lose their replicas
     /// together. Empty if the operating system does not report it.
     pub disk: String,
+    /// The peers to which the node currently has a link.
     pub links: Vec<NodeId>,
     /// The current Leader, according to this node.
     pub leader: NodeId,
     /// Configured members that store data but have never sent an announcement.
-    pub unheard: Vec<NodeId>,
+    #[serde(rename = "unheard")]
+    pub unannounced_nodes: Vec<NodeId>,
     pub members: Vec<MemberStatus>,
     pub partitions: Vec<PartitionStatus>,
     /// Days that exist in a dataset but cannot be assigned to any node. They have no partition and appear in no result.
-    pub left_out: Vec<UnassignedDays>,
+    #[serde(rename = "left_out")]
+    pub unassigned_days: Vec<UnassignedDays>,
 }
 
 /// The status of a member, according to the reporting node.
@@ -101,11 +109,14 @@ pub struct PartitionStatus {
     pub rows: Option<u64>,
     pub csv_bytes: u64,
     /// The live nodes that store a replica.
-    pub holders: Vec<NodeId>,
+    #[serde(rename = "holders")]
+    pub replica_nodes: Vec<NodeId>,
     /// The nodes that last stored a replica, if no live node does.
-    pub last_holders: Vec<NodeId>,
+    #[serde(rename = "last_holders")]
+    pub last_replica_nodes: Vec<NodeId>,
     /// The nodes that should store a replica according to the placement.
-    pub placed: Vec<NodeId>,
+    #[serde(rename = "placed")]
+    pub target_nodes: Vec<NodeId>,
     /// The replica nodes that could not fit the partition in memory and read it from disk for every scan.
     pub on_disk: Vec<NodeId>,
     /// The nodes that have quarantined a corrupt replica and not yet rebuilt it.

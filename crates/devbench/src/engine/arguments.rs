@@ -14,16 +14,16 @@ pub struct BenchEngineArgs {
     #[arg(long)]
     pub json: bool,
     /// The range to count and fetch
-    #[arg(long, value_name = "PARAMETER,MIN,MAX", default_value = "PM2.5,5,35", value_parser = bench_range)]
+    #[arg(long, value_name = "PARAMETER,MIN,MAX", default_value = "PM2.5,5,35", value_parser = parse_range)]
     pub range: BenchRange,
     /// The row that remote_point fetches [default: a row of the first day]
-    #[arg(long, value_name = "FULL_AQS_ID,PARAMETER,UTC", value_parser = bench_point)]
+    #[arg(long, value_name = "FULL_AQS_ID,PARAMETER,UTC", value_parser = parse_point)]
     pub point: Option<BenchPoint>,
     /// A statement on the table `observations` for warm_sql and remote_sql; may be repeated
     #[arg(long, value_name = "STATEMENT")]
     pub sql: Vec<String>,
     /// The value of {literal} in those statements; warm-up runs use other values
-    #[arg(long, value_name = "NUMBER", default_value_t = 0.5, value_parser = finite)]
+    #[arg(long, value_name = "NUMBER", default_value_t = 0.5, value_parser = parse_finite)]
     pub literal: f64,
     /// Run only these workloads
     #[arg(long, value_delimiter = ',', value_name = "A,B")]
@@ -50,14 +50,14 @@ impl BenchRange {
     }
 }
 
-fn bench_range(text: &str) -> Result<BenchRange, String> {
+fn parse_range(text: &str) -> Result<BenchRange, String> {
     let [parameter, min, max] = text.split(',').collect::<Vec<_>>()[..] else {
         return Err("expected PARAMETER,MIN,MAX".to_owned());
     };
-    Ok(BenchRange { parameter: parameter.to_owned(), min: finite(min)?, max: finite(max)? })
+    Ok(BenchRange { parameter: parameter.to_owned(), min: parse_finite(min)?, max: parse_finite(max)? })
 }
 
-fn finite(text: &str) -> Result<f64, String> {
+fn parse_finite(text: &str) -> Result<f64, String> {
     match text.trim().parse::<f64>() {
         Ok(number) if number.is_finite() => Ok(number),
         _ => Err(format!("{text:?} is not a number")),
@@ -73,7 +73,7 @@ pub struct BenchPoint {
     pub utc: String,
 }
 
-fn bench_point(text: &str) -> Result<BenchPoint, String> {
+fn parse_point(text: &str) -> Result<BenchPoint, String> {
     match text.split(',').collect::<Vec<_>>()[..] {
         [site, parameter, utc] => {
             Ok(BenchPoint { site: site.to_owned(), parameter: parameter.to_owned(), utc: utc.to_owned() })

@@ -16,15 +16,16 @@ use crate::run_directory::RunDirectory;
 
 /// Runs `sql`, which must return a single count, in a new process.
 pub fn count(configuration: &Value, run_dir: &RunDirectory, sql: &str) -> Result<WorkloadResult, CliError> {
-    let failed = |error: std::io::Error| CliError::caused(Exit::FAILED, "cannot run `overlay sql --local`", &error);
-    let file = run_dir.path().join("local.json");
-    fs::write(&file, configuration.to_string()).map_err(failed)?;
+    let to_cli_error =
+        |error: std::io::Error| CliError::with_cause(Exit::FAILED, "cannot run `overlay sql --local`", &error);
+    let config_path = run_dir.path().join("local.json");
+    fs::write(&config_path, configuration.to_string()).map_err(to_cli_error)?;
     let mut command = Command::new(overlay_program()?);
-    command.args(["sql", "--local", "--format", "csv", "--config"]).arg(&file).arg(sql);
+    command.args(["sql", "--local", "--format", "csv", "--config"]).arg(&config_path).arg(sql);
     command.current_dir(run_dir.path()).stdin(Stdio::null());
 
     let start = Instant::now();
-    let output = command.output().map_err(failed)?;
+    let output = command.output().map_err(to_cli_error)?;
     let ms = elapsed_ms(start);
 
     // The first line is the CSV header.

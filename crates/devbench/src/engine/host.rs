@@ -10,7 +10,7 @@ use std::time::{Duration, Instant};
 use arrow::array::RecordBatch;
 use clap::Args;
 use futures::future::try_join_all;
-use overlay::cli::support::{self, TextTable, bytes, grouped};
+use overlay::cli::support::{self, TextTable, format_bytes, format_count};
 use overlay::cli::{CliError, Exit};
 use overlay::node::runtime::host_cache;
 use overlay_client::Client;
@@ -19,7 +19,7 @@ use overlay_host::CacheReader;
 use serde_json::{Value, json};
 
 use super::arguments::BenchRange;
-use super::configuration::{EngineNodes, configuration};
+use super::configuration::{EngineTopology, configuration};
 use super::ingest::{self, BenchDataset, elapsed_ms, sum_tenths};
 use super::remote::fetch;
 use crate::nodes::Nodes;
@@ -27,9 +27,9 @@ use crate::run_directory::RunDirectory;
 
 /// The cache size, small enough that the load test evicts constantly.
 const CACHE_BYTES: u64 = 64 << 20;
-const CLIENTS: u64 = 20;
+const CLIENT_COUNT: u64 = 20;
 /// Number of distinct ranges in the load test.
-const RANGES: u32 = 60;
+const RANGE_COUNT: u32 = 60;
 /// Time for newly started nodes to finish writing their replicas.
 const SETTLE_DELAY: Duration = Duration::from_secs(3);
 /// Pause before each measurement, so that the previous one finishes writing its cache entries.
@@ -65,30 +65,30 @@ pub fn run(arguments: &BenchHostArgs) -> Result<Exit, CliError> {
     let (dataset, run_dir) = (BenchDataset::open(&arguments.dataset)?, RunDirectory::create(false)?);
     ingest::csv_to_parquet(&dataset, &run_dir.cache())?;
     let start = async |name: &str, key: &str, value: Value| {
-        let mut document = configuration(&dataset, &run_dir, EngineNodes::OneHost);
-        document["state_dir"] = json!(run_dir.path().join(name).join("state"));
-        document[key] = value;
-        Nodes::start(&document, &run_dir.path().join(name)).await
+        let mut config = configuration(&dataset, &run_dir, EngineTopology::OneHost);
+        config["state_dir"] = json!(run_dir.path().join(name).join("state"));
+        config[key] = value;
+        Nodes::start(&config, &run_dir.path().join(name)).await
     };
-    support::runtime()?.block_on(async {
+    support::io_runtime()?.block_on(async {
         let tcp = start("tcp", "unix_sockets", json!(false)).await?;
         let sockets = start("sockets", "unix_sockets", json!(true)).await?;
         let cached = start("cached", "host_cache", json!({ "bytes_max": CACHE_BYTES })).await?;
         let cache = host_cache::open(&cached.config);
-        let cache = cache.map_err(|error| CliError::caused(Exit::FAILED, "cannot open the host cache", &error))?;
+        let cache = cache.map_err(|error| CliError::with_cause(Exit::FAILED, "cannot open the host cache", &error))?;
         let bench = HostBench { tcp: tcp.client(), sockets: sockets.client(), cached: cached.client(), cache };
         tokio::time::sleep(SETTLE_DELAY).await;
-        bench.round(0, &mut RoundTimes::default()).await?;
+        bench.run_round(0, &mut RoundTimes::default()).await?;
         let mut times = RoundTimes::default();
         for round in 1..=arguments.rounds {
-            bench.round(round, &mut times).await?;
+            bench.run_round(round, &mut times).await?;
         }
         print!("PM2.5 from 5 to about 35, all columns, {} rounds\n{}", arguments.rounds, times.render());
-        bench.load(Duration::from_secs(arguments.duration)).await
+        bench.run_load_test(Duration::from_secs(arguments.duration)).await
     })
 }
 
-fn up_to(max: f64) -> QueryKind {
+fn range_query(max: f64) -> QueryKind {
     QueryKind::Range(BenchRange { parameter: "PM2.5".to_owned(), min: 5.0, max }.filter())
 }
 
@@ -97,74 +97,82 @@ fn totals(batches: &[RecordBatch]) -> (usize, i64) {
     (batches.iter().map(RecordBatch::num_rows).sum(), batches.iter().map(sum_tenths).sum())
 }
 
-fn check(batches: &[RecordBatch], expected: (usize, i64)) -> Result<(), CliError> {
+fn check_totals(batches: &[RecordBatch], expected: (usize, i64)) -> Result<(), CliError> {
     match totals(batches) {
-        found if found == expected => Ok(()),
-        found => Err(CliError::new(
+        actual if actual == expected => Ok(()),
+        actual => Err(CliError::new(
             Exit::FAILED,
-            format!("wrong result: row count and sum are {found:?}, but {expected:?} over TCP"),
+            format!("wrong result: row count and sum are {actual:?}, but {expected:?} over TCP"),
         )),
     }
 }
 
 impl HostBench {
-    async fn round(&self, round: u32, times: &mut RoundTimes) -> Result<(), CliError> {
-        let max = 35.0 + f64::from(round) / 100.0;
-        let expected = totals(&times.measure("fetched over TCP", fetch(&self.tcp, up_to(max))).await?);
+    async fn run_round(&self, run_round: u32, times: &mut RoundTimes) -> Result<(), CliError> {
+        let max = 35.0 + f64::from(run_round) / 100.0;
+        let expected = totals(&times.measure("fetched over TCP", fetch(&self.tcp, range_query(max))).await?);
         let variants = [
             ("fetched over Unix sockets", &self.sockets),
             ("fetched, cache miss", &self.cached),
             ("fetched, cache hit", &self.cached),
         ];
         for (name, client) in variants {
-            check(&times.measure(name, fetch(client, up_to(max))).await?, expected)?;
+            check_totals(&times.measure(name, fetch(client, range_query(max))).await?, expected)?;
         }
-        let missed =
-            || CliError::new(Exit::FAILED, format!("a result is too large for a cache of {}", bytes(CACHE_BYTES)));
-        check(
-            &times.measure("read from the cache and decoded", self.read_from_cache(max)).await.ok_or_else(missed)?,
+        let cache_miss_error = || {
+            CliError::new(Exit::FAILED, format!("a result is too large for a cache of {}", format_bytes(CACHE_BYTES)))
+        };
+        check_totals(
+            &times
+                .measure("read from the cache and decoded", self.read_from_cache(max))
+                .await
+                .ok_or_else(cache_miss_error)?,
             expected,
         )?;
-        let spec = QuerySpec::new(up_to(max));
+        let spec = QuerySpec::new(range_query(max));
         for (name, age_max) in
             [("cache lookup, one call", Duration::ZERO), ("cache lookup, no call", Duration::from_secs(1))]
         {
-            times.measure(name, self.cached.cached(&self.cache, &spec, age_max)).await.ok_or_else(missed)?;
+            times
+                .measure(name, self.cached.cached_result(&self.cache, &spec, age_max))
+                .await
+                .ok_or_else(cache_miss_error)?;
         }
-        let (leader, failed) = (self.cached.node(), |failure| CliError::from_failure(&failure, self.cached.address()));
+        let (leader, to_cli_error) =
+            (self.cached.node(), |failure| CliError::from_failure(&failure, self.cached.address()));
         for (name, leader_label) in [
             ("submit to ready, cache miss", "  Leader time, cache miss"),
             ("submit to ready, cache hit", "  Leader time, cache hit"),
         ] {
-            let spec = QuerySpec { wait: true, ..QuerySpec::new(up_to(max + 0.005)) };
-            let id = times.measure(name, leader.submit(spec, "bench", None)).await.map_err(failed)?.id;
-            if let Some(footer) = leader.query_status(id).await.map_err(failed)?.footer {
+            let spec = QuerySpec { wait_for_totals: true, ..QuerySpec::new(range_query(max + 0.005)) };
+            let id = times.measure(name, leader.submit(spec, "bench", None)).await.map_err(to_cli_error)?.id;
+            if let Some(footer) = leader.query_status(id).await.map_err(to_cli_error)?.footer {
                 times.add(leader_label, footer.elapsed.as_secs_f64() * 1e3);
             }
-            leader.cancel(id).await.map_err(failed)?;
+            leader.cancel(id).await.map_err(to_cli_error)?;
         }
         Ok(())
     }
 
     /// Reads a result directly from the host cache, as `overlay query` does.
     async fn read_from_cache(&self, max: f64) -> Option<Vec<RecordBatch>> {
-        let found = self.cached.cached(&self.cache, &QuerySpec::new(up_to(max)), Duration::ZERO).await?;
-        found.rows.iter().map(|slice| slice.to_batch().ok()).collect()
+        let cached = self.cached.cached_result(&self.cache, &QuerySpec::new(range_query(max)), Duration::ZERO).await?;
+        cached.rows.iter().map(|slice| slice.to_batch().ok()).collect()
     }
 
-    async fn load(&self, duration: Duration) -> Result<Exit, CliError> {
+    async fn run_load_test(&self, duration: Duration) -> Result<Exit, CliError> {
         let mut ranges = Vec::new();
-        for max in (0..RANGES).map(|step| 6.0 + f64::from(step)) {
-            ranges.push((max, totals(&fetch(&self.tcp, up_to(max)).await?)));
+        for max in (0..RANGE_COUNT).map(|step| 6.0 + f64::from(step)) {
+            ranges.push((max, totals(&fetch(&self.tcp, range_query(max)).await?)));
         }
         let (started, ranges) = (Instant::now(), &ranges);
-        let clients = (0..CLIENTS).map(|seed| async move {
+        let clients = (0..CLIENT_COUNT).map(|seed| async move {
             let (mut random, mut results, mut bytes_peak) = (fastrand::Rng::with_seed(seed), 0, 0);
             while started.elapsed() < duration {
                 let (max, expected) = ranges[random.usize(..ranges.len())];
                 match if random.bool() { self.read_from_cache(max).await } else { None } {
-                    Some(batches) => check(&batches, expected)?,
-                    None => check(&fetch(&self.cached, up_to(max)).await?, expected)?,
+                    Some(batches) => check_totals(&batches, expected)?,
+                    None => check_totals(&fetch(&self.cached, range_query(max)).await?, expected)?,
                 }
                 results += 1;
                 bytes_peak = self.cache.report().entries.iter().map(|entry| entry.bytes).sum::<u64>().max(bytes_peak);
@@ -173,14 +181,15 @@ impl HostBench {
         });
         let per_client = try_join_all(clients).await?.into_iter();
         let (results, peak) =
-            per_client.fold((0, 0), |all: (u64, u64), client| (all.0 + client.0, all.1.max(client.1)));
+            per_client.fold((0, 0), |total: (u64, u64), client| (total.0 + client.0, total.1.max(client.1)));
         let report = self.cache.report();
-        let [results, hits, misses, evictions] = [results, report.hits, report.misses, report.evictions].map(grouped);
-        println!("\n{CLIENTS} clients for {} s: {results} results, all correct", duration.as_secs());
+        let [results, hits, misses, evictions] =
+            [results, report.hits, report.misses, report.evictions].map(format_count);
+        println!("\n{CLIENT_COUNT} clients for {} s: {results} results, all correct", duration.as_secs());
         println!(
             "{hits} hits, {misses} misses, {evictions} evictions; peak size {} of {}",
-            bytes(peak),
-            bytes(CACHE_BYTES)
+            format_bytes(peak),
+            format_bytes(CACHE_BYTES)
         );
         Ok(if peak <= CACHE_BYTES { Exit::OK } else { Exit::FAILED })
     }
@@ -197,7 +206,7 @@ impl RoundTimes {
 
     fn add(&mut self, name: &'static str, ms: f64) {
         match self.0.iter_mut().find(|(existing, _)| *existing == name) {
-            Some((_, all)) => all.push(ms),
+            Some((_, samples)) => samples.push(ms),
             None => self.0.push((name, vec![ms])),
         }
     }
@@ -207,7 +216,7 @@ impl RoundTimes {
         for (name, mut ms) in self.0 {
             ms.sort_by(f64::total_cmp);
             let cells = [ms.len() / 2, 0, ms.len() - 1].map(|index| format!("{:.2}", ms[index]));
-            table.row([name.to_owned()].into_iter().chain(cells).collect());
+            table.add_row([name.to_owned()].into_iter().chain(cells).collect());
         }
         table.render()
     }

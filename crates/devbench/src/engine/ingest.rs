@@ -26,7 +26,7 @@ pub struct BenchDataset {
 impl BenchDataset {
     pub fn open(root: &Path) -> Result<BenchDataset, CliError> {
         let root = std::path::absolute(root).unwrap_or_else(|_| root.to_owned());
-        let dataset = open(&root)?;
+        let dataset = open_dataset(&root)?;
         let dates: Vec<Date> = dataset.dates(DateRange::ALL).collect();
         if dates.is_empty() {
             return Err(CliError::new(Exit::USAGE, format!("{} contains no CSV files for any day", root.display())));
@@ -35,7 +35,7 @@ impl BenchDataset {
     }
 }
 
-fn open(root: &Path) -> Result<Dataset, CliError> {
+fn open_dataset(root: &Path) -> Result<Dataset, CliError> {
     Dataset::open(root).map_err(|error| data_error(&error))
 }
 
@@ -52,9 +52,9 @@ fn data_error(error: &overlay_ingest::Error) -> CliError {
 /// manifest.
 pub fn csv_to_parquet(bench_dataset: &BenchDataset, cache: &Path) -> Result<WorkloadResult, CliError> {
     let start = Instant::now();
-    let dataset = open(&bench_dataset.root)?;
+    let dataset = open_dataset(&bench_dataset.root)?;
     let options = RunOptions { cache: cache.to_owned(), range: DateRange::ALL, layout: Layout::default(), force: true };
-    let outcome = run(&dataset, &options, &progress::Silent).map_err(|error| data_error(&error))?;
+    let outcome = run(&dataset, &options, &progress::NoProgress).map_err(|error| data_error(&error))?;
     let ms = elapsed_ms(start);
     let rows = outcome.manifest.partitions.iter().map(|entry| entry.rows).sum();
     Ok(WorkloadResult { ms, rows, path: Some(cache.to_owned()), ..WorkloadResult::default() })

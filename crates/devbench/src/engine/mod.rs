@@ -24,7 +24,7 @@ use overlay::cli::{CliError, Exit};
 use overlay::config::Config;
 
 use crate::run_directory::RunDirectory;
-use configuration::{EngineNodes, configuration};
+use configuration::{EngineTopology, configuration};
 use ingest::BenchDataset;
 use report::EngineReport;
 
@@ -32,7 +32,7 @@ pub use arguments::BenchEngineArgs;
 
 /// Runs the selected workloads in dependency order and prints the report.
 pub fn run(arguments: &BenchEngineArgs) -> Result<Exit, CliError> {
-    let is_selected = |name: &str| arguments.only.is_empty() || arguments.only.iter().any(|only| only == name);
+    let is_selected = |name: &str| arguments.only.is_empty() || arguments.only.iter().any(|selected| selected == name);
     if let Some(unknown) = arguments.only.iter().find(|name| !report::WORKLOADS.contains(&name.as_str())) {
         return Err(CliError::new(Exit::USAGE, format!("unknown workload {unknown:?}"))
             .hint(format!("available workloads: {}", report::WORKLOADS.join(", "))));
@@ -40,8 +40,8 @@ pub fn run(arguments: &BenchEngineArgs) -> Result<Exit, CliError> {
     let dataset = BenchDataset::open(&arguments.dataset)?;
     let run_dir = RunDirectory::create(arguments.json)?;
     let range = arguments.range.filter();
-    let embedded = configuration(&dataset, &run_dir, EngineNodes::Single { holds_data: true });
-    let config = Config::parse(embedded.to_string(), "the benchmark configuration")
+    let config_json = configuration(&dataset, &run_dir, EngineTopology::Single { holds_data: true });
+    let config = Config::parse(config_json.to_string(), "the benchmark configuration")
         .map_err(|error| CliError::from_error(Exit::FAILED, &error))?;
     let mut report = EngineReport::default();
 
@@ -49,27 +49,27 @@ pub fn run(arguments: &BenchEngineArgs) -> Result<Exit, CliError> {
         report.add("csv_to_memory", warm::csv_to_memory(&config)?);
     }
     // The workloads below read the cache that this one writes.
-    let written = ingest::csv_to_parquet(&dataset, &run_dir.cache())?;
-    report.add_if(is_selected("csv_to_parquet"), "csv_to_parquet", written);
+    let ingest_result = ingest::csv_to_parquet(&dataset, &run_dir.cache())?;
+    report.add_if(is_selected("csv_to_parquet"), "csv_to_parquet", ingest_result);
     if is_selected("cold_count") {
-        let sql = warm::count_sql("*", &config.dataset().table, &range);
-        report.add("cold_count", cold::count(&embedded, &run_dir, &sql)?);
+        let sql = warm::count_sql("*", &config.default_dataset().table, &range);
+        report.add("cold_count", cold::count(&config_json, &run_dir, &sql)?);
     }
 
     if ["warm_count", "warm_count_scan", "warm_rows", "warm_sql"].iter().any(|name| is_selected(name)) {
-        let loaded = warm::WarmData::open(&config)?;
+        let warm_data = warm::WarmData::open(&config)?;
         // The zone index serves only `count(*)`. The range excludes nulls, so both counts are equal.
         for (name, argument) in [("warm_count", "*"), ("warm_count_scan", "concentration")] {
             if is_selected(name) {
-                report.add(name, loaded.count(&range, argument)?);
+                report.add(name, warm_data.count(&range, argument)?);
             }
         }
         if is_selected("warm_rows") {
-            report.add("warm_rows", loaded.rows(&range)?);
+            report.add("warm_rows", warm_data.rows(&range)?);
         }
         if is_selected("warm_sql") {
             report.warm_sql =
-                arguments.sql.iter().map(|sql| loaded.sql(sql, arguments.literal)).collect::<Result<Vec<_>, _>>()?;
+                arguments.sql.iter().map(|sql| warm_data.sql(sql, arguments.literal)).collect::<Result<Vec<_>, _>>()?;
         }
     }
     if is_selected("remote_rows") || is_selected("remote_point") || is_selected("remote_sql") {
@@ -77,18 +77,18 @@ pub fn run(arguments: &BenchEngineArgs) -> Result<Exit, CliError> {
             Some(point) => point.clone(),
             None => remote::default_point(&config)?,
         };
-        let runner = remote::RemoteCluster::start(&dataset, &run_dir)?;
+        let cluster = remote::RemoteCluster::start(&dataset, &run_dir)?;
         if is_selected("remote_rows") {
-            report.add("remote_rows", runner.rows(&range)?);
+            report.add("remote_rows", cluster.rows(&range)?);
         }
         if is_selected("remote_point") {
-            report.add("remote_point", runner.point(&point)?);
+            report.add("remote_point", cluster.point(&point)?);
         }
         if is_selected("remote_sql") {
             report.remote_sql =
-                arguments.sql.iter().map(|sql| runner.sql(sql, arguments.literal)).collect::<Result<Vec<_>, _>>()?;
+                arguments.sql.iter().map(|sql| cluster.sql(sql, arguments.literal)).collect::<Result<Vec<_>, _>>()?;
         }
-        runner.stop()?;
+        cluster.stop()?;
     }
     if is_selected("resident_bytes_per_row") {
         report.resident_bytes_per_row = memory::bytes_per_row(&dataset, &run_dir)?;

@@ -8,7 +8,7 @@
 use std::time::{Duration, Instant};
 
 use arrow::array::RecordBatch;
-use overlay::cli::support::{self, cells};
+use overlay::cli::support::{self, format_cells};
 use overlay::cli::{CliError, Exit};
 use overlay::config::Config;
 use overlay::node::query::local::LocalQueryEngine;
@@ -17,7 +17,7 @@ use overlay_core::api::request::{QueryKind, QuerySpec, RangeFilter};
 use tokio::runtime::Runtime;
 
 use super::arguments::BenchPoint;
-use super::configuration::{EngineNodes, configuration};
+use super::configuration::{EngineTopology, configuration};
 use super::ingest::{BenchDataset, elapsed_ms, sum_tenths};
 use super::report::WorkloadResult;
 use super::warm::{statements, warm_up_ranges};
@@ -35,8 +35,8 @@ pub struct RemoteCluster {
 
 impl RemoteCluster {
     pub fn start(dataset: &BenchDataset, run_dir: &RunDirectory) -> Result<RemoteCluster, CliError> {
-        let runtime = support::runtime()?;
-        let configuration = configuration(dataset, run_dir, EngineNodes::OneHost);
+        let runtime = support::io_runtime()?;
+        let configuration = configuration(dataset, run_dir, EngineTopology::OneHost);
         let nodes = runtime.block_on(Nodes::start(&configuration, run_dir.path()))?;
         // The client connects on the runtime in which it is created.
         let client = runtime.block_on(async { nodes.client() });
@@ -45,18 +45,18 @@ impl RemoteCluster {
 
     /// Fetches all columns of the rows in the range.
     pub fn rows(&self, range: &RangeFilter) -> Result<WorkloadResult, CliError> {
-        for other in warm_up_ranges(range) {
-            self.query(QueryKind::Range(other))?;
+        for warm_up in warm_up_ranges(range) {
+            self.query(QueryKind::Range(warm_up))?;
         }
-        let (measured, batches) = self.measure(QueryKind::Range(range.clone()))?;
-        Ok(WorkloadResult { tenths: Some(batches.iter().map(sum_tenths).sum()), ..measured })
+        let (result, batches) = self.measure(QueryKind::Range(range.clone()))?;
+        Ok(WorkloadResult { tenths: Some(batches.iter().map(sum_tenths).sum()), ..result })
     }
 
     /// Runs a statement, substituting `literal` for `{literal}`.
     pub fn sql(&self, sql: &str, literal: f64) -> Result<WorkloadResult, CliError> {
         let [warm_ups @ .., query] = statements(sql, literal);
-        for other in warm_ups {
-            self.query(other)?;
+        for warm_up in warm_ups {
+            self.query(warm_up)?;
         }
         Ok(self.measure(query)?.0)
     }
@@ -87,14 +87,14 @@ impl RemoteCluster {
         let cpu_ms = |before: Option<Duration>, after: Option<Duration>| {
             Some((after?.saturating_sub(before?)).as_secs_f64() * 1e3)
         };
-        let measured = WorkloadResult {
+        let result = WorkloadResult {
             ms,
             rows: batches.iter().map(|batch| batch.num_rows() as u64).sum(),
             nodes_cpu_ms: cpu_ms(nodes_before, nodes_after),
             client_cpu_ms: cpu_ms(client_before, client_after),
             ..WorkloadResult::default()
         };
-        Ok((measured, batches))
+        Ok((result, batches))
     }
 
     /// Stops the nodes.
@@ -125,19 +125,19 @@ pub async fn fetch(client: &Client, query: QueryKind) -> Result<Vec<RecordBatch>
 
 /// Returns the key of an existing row, as the default for `--point`.
 pub fn default_point(config: &Config) -> Result<BenchPoint, CliError> {
-    let local = LocalQueryEngine::open(config).map_err(|error| CliError::from_error(Exit::FAILED, &error))?;
+    let engine = LocalQueryEngine::open(config).map_err(|error| CliError::from_error(Exit::FAILED, &error))?;
     let columns = ["full_aqs_id", "parameter", "utc"].map(str::to_owned).to_vec();
     let query = QueryKind::Range(RangeFilter { columns, ..RangeFilter::default() });
-    let mut found = None;
-    let execution = local.query(&query, Some(1), DEADLINE, |_, batch| {
-        found = found.take().or(batch);
+    let mut first_batch = None;
+    let execution = engine.query(&query, Some(1), DEADLINE, |_, batch| {
+        first_batch = first_batch.take().or(batch);
         Ok(())
     });
-    support::runtime()?.block_on(execution).map_err(|failure| CliError::from_failure(&failure, "this process"))?;
+    support::io_runtime()?.block_on(execution).map_err(|failure| CliError::from_failure(&failure, "this process"))?;
     let empty_error = || CliError::new(Exit::FAILED, "the dataset has no rows");
-    let batch = found.filter(|batch| batch.num_rows() > 0).ok_or_else(empty_error)?;
-    let format_error = |error| CliError::caused(Exit::FAILED, "cannot format the default point", &error);
-    let mut row = cells(&batch).map_err(format_error)?.into_iter().flatten();
+    let batch = first_batch.filter(|batch| batch.num_rows() > 0).ok_or_else(empty_error)?;
+    let format_error = |error| CliError::with_cause(Exit::FAILED, "cannot format the default point", &error);
+    let mut row = format_cells(&batch).map_err(format_error)?.into_iter().flatten();
     match (row.next(), row.next(), row.next()) {
         (Some(site), Some(parameter), Some(utc)) => Ok(BenchPoint { site, parameter, utc }),
         _ => Err(empty_error()),

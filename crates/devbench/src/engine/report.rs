@@ -2,7 +2,7 @@
 
 use std::path::PathBuf;
 
-use overlay::cli::support::{TextTable, grouped};
+use overlay::cli::support::{TextTable, format_count};
 use overlay::cli::{CliError, Exit};
 use serde::Serialize;
 use serde_json::{Map, Value};
@@ -57,39 +57,39 @@ pub struct EngineReport {
 }
 
 impl EngineReport {
-    pub fn add(&mut self, name: &'static str, measured: WorkloadResult) {
-        self.workloads.push((name, measured));
+    pub fn add(&mut self, name: &'static str, result: WorkloadResult) {
+        self.workloads.push((name, result));
     }
 
     /// Adds the result only if it was selected. Some workloads always run because others depend on them.
-    pub fn add_if(&mut self, is_selected: bool, name: &'static str, measured: WorkloadResult) {
+    pub fn add_if(&mut self, is_selected: bool, name: &'static str, result: WorkloadResult) {
         if is_selected {
-            self.add(name, measured);
+            self.add(name, result);
         }
     }
 
     pub fn print(&self, arguments: &BenchEngineArgs) -> Result<(), CliError> {
         if arguments.json {
-            println!("{}", self.json()?);
+            println!("{}", self.to_json()?);
             return Ok(());
         }
         let range = &arguments.range;
         println!("{} from {} to {}, one run per workload", range.parameter, range.min, range.max);
         let mut table = TextTable::new(&["workload", ">ms", ">rows", ">nodes cpu ms", ">client cpu ms"]);
         let format_ms = |ms: Option<f64>| ms.map_or_else(String::new, |ms| format!("{ms:.3}"));
-        for (name, measured) in &self.workloads {
-            table.row(vec![
+        for (name, result) in &self.workloads {
+            table.add_row(vec![
                 (*name).to_owned(),
-                format!("{:.3}", measured.ms),
-                grouped(measured.rows),
-                format_ms(measured.nodes_cpu_ms),
-                format_ms(measured.client_cpu_ms),
+                format!("{:.3}", result.ms),
+                format_count(result.rows),
+                format_ms(result.nodes_cpu_ms),
+                format_ms(result.client_cpu_ms),
             ]);
         }
-        for (name, statements) in self.statements() {
-            for (number, measured) in (1..).zip(statements) {
-                let cells = [format!("{name} {number}"), format!("{:.3}", measured.ms), grouped(measured.rows)];
-                table.row(cells.into_iter().chain([String::new(), String::new()]).collect());
+        for (name, statements) in self.sql_results() {
+            for (number, result) in (1..).zip(statements) {
+                let cells = [format!("{name} {number}"), format!("{:.3}", result.ms), format_count(result.rows)];
+                table.add_row(cells.into_iter().chain([String::new(), String::new()]).collect());
             }
         }
         print!("{}", table.render());
@@ -99,23 +99,24 @@ impl EngineReport {
         Ok(())
     }
 
-    fn statements(&self) -> [(&str, &[WorkloadResult]); 2] {
+    fn sql_results(&self) -> [(&str, &[WorkloadResult]); 2] {
         [("warm_sql", &self.warm_sql), ("remote_sql", &self.remote_sql)]
     }
 
-    fn json(&self) -> Result<String, CliError> {
-        let failed =
-            |error: serde_json::Error| CliError::caused(Exit::FAILED, "cannot serialize the output as JSON", &error);
+    fn to_json(&self) -> Result<String, CliError> {
+        let to_cli_error = |error: serde_json::Error| {
+            CliError::with_cause(Exit::FAILED, "cannot serialize the output as JSON", &error)
+        };
         let mut object = Map::new();
-        for (name, measured) in &self.workloads {
-            object.insert((*name).to_owned(), serde_json::to_value(measured).map_err(failed)?);
+        for (name, result) in &self.workloads {
+            object.insert((*name).to_owned(), serde_json::to_value(result).map_err(to_cli_error)?);
         }
-        for (name, statements) in self.statements().into_iter().filter(|(_, statements)| !statements.is_empty()) {
-            object.insert(name.to_owned(), serde_json::to_value(statements).map_err(failed)?);
+        for (name, statements) in self.sql_results().into_iter().filter(|(_, statements)| !statements.is_empty()) {
+            object.insert(name.to_owned(), serde_json::to_value(statements).map_err(to_cli_error)?);
         }
         if let Some(bytes) = self.resident_bytes_per_row {
             object.insert("resident_bytes_per_row".to_owned(), Value::from((bytes * 10.0).round() / 10.0));
         }
-        serde_json::to_string(&object).map_err(failed)
+        serde_json::to_string(&object).map_err(to_cli_error)
     }
 }

@@ -24,7 +24,7 @@ const DEADLINE: Duration = Duration::from_secs(60);
 
 /// The dataset, loaded into this process.
 pub struct WarmData {
-    local: LocalQueryEngine,
+    engine: LocalQueryEngine,
     table: String,
     runtime: Runtime,
 }
@@ -36,14 +36,14 @@ pub fn csv_to_memory(config: &Config) -> Result<WorkloadResult, CliError> {
     let start = Instant::now();
     let data = WarmData::open(config)?;
     let ms = elapsed_ms(start);
-    let all = RangeFilter { columns: vec!["concentration".to_owned()], ..RangeFilter::default() };
-    Ok(summarize_batches(ms, &data.query(&QueryKind::Range(all))?))
+    let all_rows = RangeFilter { columns: vec!["concentration".to_owned()], ..RangeFilter::default() };
+    Ok(summarize_batches(ms, &data.query(&QueryKind::Range(all_rows))?))
 }
 
 impl WarmData {
     pub fn open(config: &Config) -> Result<WarmData, CliError> {
-        let local = LocalQueryEngine::open(config).map_err(|error| CliError::from_error(Exit::FAILED, &error))?;
-        Ok(WarmData { local, table: config.dataset().table.clone(), runtime: support::computing_runtime()? })
+        let engine = LocalQueryEngine::open(config).map_err(|error| CliError::from_error(Exit::FAILED, &error))?;
+        Ok(WarmData { engine, table: config.default_dataset().table.clone(), runtime: support::compute_runtime()? })
     }
 
     /// Computes `count(argument)` over the range.
@@ -51,13 +51,13 @@ impl WarmData {
         let query_for = |range: &RangeFilter| QueryKind::Sql(count_sql(argument, &self.table, range));
         let count = |query: &QueryKind| -> Result<u64, CliError> {
             let batches = self.query(query)?;
-            let counted = batches.first().and_then(|batch| batch.column(0).as_primitive_opt::<Int64Type>());
-            let counted = counted.filter(|counted| counted.len() == 1).map(|counted| counted.value(0));
-            let counted = counted.and_then(|counted| u64::try_from(counted).ok());
-            counted.ok_or_else(|| CliError::new(Exit::FAILED, "the count query did not return a single number"))
+            let column = batches.first().and_then(|batch| batch.column(0).as_primitive_opt::<Int64Type>());
+            let value = column.filter(|value| value.len() == 1).map(|value| value.value(0));
+            let value = value.and_then(|value| u64::try_from(value).ok());
+            value.ok_or_else(|| CliError::new(Exit::FAILED, "the count query did not return a single number"))
         };
-        for other in warm_up_ranges(range) {
-            count(&query_for(&other))?;
+        for warm_up in warm_up_ranges(range) {
+            count(&query_for(&warm_up))?;
         }
         let query = query_for(range);
         let start = Instant::now();
@@ -68,8 +68,8 @@ impl WarmData {
     /// Fetches every column of the matching rows. Strings are dictionary-encoded.
     pub fn rows(&self, range: &RangeFilter) -> Result<WorkloadResult, CliError> {
         let rows = |range: &RangeFilter| self.query(&QueryKind::Range(range.clone()));
-        for other in warm_up_ranges(range) {
-            rows(&other)?;
+        for warm_up in warm_up_ranges(range) {
+            rows(&warm_up)?;
         }
         let start = Instant::now();
         let batches = rows(range)?;
@@ -79,8 +79,8 @@ impl WarmData {
     /// Runs a statement, substituting `literal` for `{literal}`. The time includes planning.
     pub fn sql(&self, sql: &str, literal: f64) -> Result<WorkloadResult, CliError> {
         let [warm_ups @ .., query] = statements(sql, literal);
-        for other in warm_ups {
-            self.query(&other)?;
+        for warm_up in warm_ups {
+            self.query(&warm_up)?;
         }
         let start = Instant::now();
         let batches = self.query(&query)?;
@@ -90,7 +90,7 @@ impl WarmData {
 
     fn query(&self, query: &QueryKind) -> Result<Vec<RecordBatch>, CliError> {
         let mut batches = Vec::new();
-        let execution = self.local.query(query, None, DEADLINE, |_, batch| {
+        let execution = self.engine.query(query, None, DEADLINE, |_, batch| {
             batches.extend(batch);
             Ok::<(), Failure>(())
         });
@@ -119,9 +119,9 @@ pub fn statements(sql: &str, literal: f64) -> [QueryKind; 3] {
 
 /// Returns warm-up ranges: the same parameter with shifted bounds.
 pub fn warm_up_ranges(range: &RangeFilter) -> Vec<RangeFilter> {
-    let shifted = |by: f64| RangeFilter {
-        min: range.min.map(|min| min + by),
-        max: range.max.map(|max| max + 3.0 * by),
+    let shifted = |offset: f64| RangeFilter {
+        min: range.min.map(|min| min + offset),
+        max: range.max.map(|max| max + 3.0 * offset),
         ..range.clone()
     };
     vec![shifted(1.0), shifted(0.5), shifted(0.3)]

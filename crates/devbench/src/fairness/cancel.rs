@@ -17,7 +17,7 @@ use overlay_core::api::metrics::Metrics;
 use overlay_core::api::query_id::QueryId;
 use overlay_core::lengths::to_u32;
 
-use super::measures::MODEST;
+use super::measures::MODEST_TEAM;
 use super::scenarios::Scenarios;
 use crate::nodes::Nodes;
 
@@ -28,8 +28,8 @@ const CALL_TIMEOUT: Duration = Duration::from_secs(1);
 const POLL_INTERVAL: Duration = Duration::from_millis(1);
 const CONCURRENT_SCANS_MAX: usize = 6;
 
-/// Runs `cancels` trials. `scan` is the approximate time per scan when several run concurrently.
-pub async fn run(nodes: &Nodes, scenarios: &Scenarios, cancels: usize, scan: Duration) -> Vec<Record> {
+/// Runs `trial_count` trials. `scan_time` is the approximate time per scan when several run concurrently.
+pub async fn run(nodes: &Nodes, scenarios: &Scenarios, trial_count: usize, scan_time: Duration) -> Vec<Record> {
     let mut random = Rng::with_seed(scenarios.seed);
     let client = Client::new(&nodes.leader);
     let name: Arc<str> = format!("{}/cancel", scenarios.label).into();
@@ -43,36 +43,36 @@ pub async fn run(nodes: &Nodes, scenarios: &Scenarios, cancels: usize, scan: Dur
     let mut records = Vec::new();
     // Wait until earlier queries have been released.
     wait_until_idle(nodes).await;
-    for _ in 0..cancels {
+    for _ in 0..trial_count {
         let opened = join_all((0..random.usize(1..=CONCURRENT_SCANS_MAX)).map(|_| {
-            let spec = scenarios.scan.spec(Some(Team::from(MODEST)), options);
+            let spec = scenarios.scan.spec(Some(Team::from(MODEST_TEAM)), options);
             client.open(spec)
         }));
         let mut readers: Vec<_> = opened.await.into_iter().flatten().collect();
         let is_explicit = random.bool();
-        let delay = scan.mul_f64(random.f64() * readers.len().max(1) as f64);
+        let delay = scan_time.mul_f64(random.f64() * readers.len().max(1) as f64);
         read_for(&mut readers, delay).await;
-        let cancelled = Instant::now();
-        let tries = to_u32(readers.len());
+        let cancelled_at = Instant::now();
+        let query_count = to_u32(readers.len());
         // Disconnecting from a finished query does not cancel it, and its result is retained by design.
         let to_cancel = readers.iter_mut().filter(|reader| is_explicit || reader.footer().is_some());
         join_all(to_cancel.map(|reader| reader.cancel())).await;
         let ids: Vec<QueryId> = readers.iter().map(|reader| reader.id()).collect();
         drop(readers);
         release_finished(&client, &ids).await;
-        let freed = wait_until_idle(nodes).await;
+        let is_released = wait_until_idle(nodes).await;
         records.push(Record {
             run: Arc::clone(&name),
-            team: MODEST.into(),
+            team: MODEST_TEAM.into(),
             kind: if is_explicit { "cancelled" } else { "gone" }.into(),
-            due_us: micros(cancelled),
-            start_us: micros(cancelled),
+            due_us: micros(cancelled_at),
+            start_us: micros(cancelled_at),
             end_us: micros(Instant::now()),
             run_us: 0,
             rows: 0,
             bytes: 0,
-            tries,
-            status: if freed { Status::Ok } else { Status::Failed },
+            attempts: query_count,
+            status: if is_released { Status::Ok } else { Status::Failed },
         });
     }
     records

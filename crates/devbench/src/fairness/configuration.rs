@@ -8,38 +8,39 @@ use overlay_scheduler::fairness;
 use serde_json::{Value, json};
 
 use super::data::GeneratedData;
-use super::measures::{GREEDY, MODEST, WEIGHTED};
+use super::measures::{GREEDY_TEAM, MODEST_TEAM, WEIGHTED_TEAMS};
 use crate::nodes;
 
 /// The shape of the cluster.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum FairnessNodes {
+pub enum FairnessTopology {
     /// The single node of `configs/embedded.json`.
     Embedded,
     /// The six nodes of `configs/one_host.json`.
-    Six,
+    SixNodes,
 }
 
 /// Validates the name of a fairness strategy.
-pub fn strategy(name: &str) -> Result<&'static str, CliError> {
-    let mut known = fairness::STRATEGIES.iter().map(|line| line.name);
-    known.clone().find(|known| *known == name).ok_or_else(|| {
-        let names = known.by_ref().collect::<Vec<_>>().join(", ");
+pub fn parse_strategy(name: &str) -> Result<&'static str, CliError> {
+    let mut strategies = fairness::STRATEGIES.iter().map(|entry| entry.name);
+    strategies.clone().find(|candidate| *candidate == name).ok_or_else(|| {
+        let names = strategies.by_ref().collect::<Vec<_>>().join(", ");
         CliError::new(Exit::USAGE, format!("unknown fairness strategy {name:?}"))
             .hint(format!("available strategies: {names}"))
     })
 }
 
-/// Builds the configuration for `shape`. The scenarios' teams are used only for accounting and own no dates.
-pub fn configuration(data: &GeneratedData, shape: FairnessNodes, strategy: &str, directory: &Path) -> Value {
+/// Builds the configuration for `topology`. The scenarios' teams are used only for accounting and own no dates.
+pub fn configuration(data: &GeneratedData, topology: FairnessTopology, strategy: &str, directory: &Path) -> Value {
     let team = |from: &str, to: &str| json!({ "from": from, "to": to });
-    let (mut teams, processes) = match shape {
-        FairnessNodes::Embedded => (json!({ "all": team("20200810", "20200924") }), nodes::embedded()),
-        FairnessNodes::Six => {
-            (json!({ "green": team("20200810", "20200820"), "pink": team("20200821", "20200924") }), nodes::one_host())
-        }
+    let (mut teams, processes) = match topology {
+        FairnessTopology::Embedded => (json!({ "all": team("20200810", "20200924") }), nodes::embedded_nodes()),
+        FairnessTopology::SixNodes => (
+            json!({ "green": team("20200810", "20200820"), "pink": team("20200821", "20200924") }),
+            nodes::one_host_nodes(),
+        ),
     };
-    for (name, weight) in [(MODEST, 1.0), (GREEDY, 1.0)].into_iter().chain(WEIGHTED) {
+    for (name, weight) in [(MODEST_TEAM, 1.0), (GREEDY_TEAM, 1.0)].into_iter().chain(WEIGHTED_TEAMS) {
         teams[name] = json!({ "weight": weight as u32 });
     }
     json!({

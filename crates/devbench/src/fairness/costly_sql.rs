@@ -10,8 +10,8 @@ use overlay_bench::record::Status;
 use overlay_client::Client;
 use overlay_core::Team;
 
-use super::data::costly;
-use super::measures::GREEDY;
+use super::data::costly_queries;
+use super::measures::GREEDY_TEAM;
 use crate::nodes::Nodes;
 
 /// Number of concurrent statements, which exceeds a node's SQL threads.
@@ -21,25 +21,25 @@ const STATEMENT_DEADLINE: Duration = Duration::from_secs(1);
 /// Pause after a rejection.
 const RETRY_PAUSE: Duration = Duration::from_millis(50);
 
-/// Runs costly statements until `measured` completes, and returns its output.
+/// Runs costly statements until `workload` completes, and returns the workload's output.
 ///
 /// # Errors
 /// Fails if a statement ends other than by timeout or rejection, which invalidates the measurement.
-pub async fn run_during<T>(nodes: &Nodes, measured: impl Future<Output = T>) -> Result<T, String> {
+pub async fn run_during<T>(nodes: &Nodes, workload: impl Future<Output = T>) -> Result<T, String> {
     let client = Client::new(&nodes.leader);
     let options = SendOptions {
         deadline: STATEMENT_DEADLINE,
         retry: false,
         encoding: overlay_core::api::request::DEFAULT_ENCODING,
     };
-    let sending = async |first: usize| -> Result<Infallible, String> {
-        for query in costly().iter().cycle().skip(first) {
-            let sent = send(&client, query, Some(Team::from(GREEDY)), options).await;
-            match sent.status {
+    let sending = async |offset: usize| -> Result<Infallible, String> {
+        for query in costly_queries().iter().cycle().skip(offset) {
+            let outcome = send(&client, query, Some(Team::from(GREEDY_TEAM)), options).await;
+            match outcome.status {
                 Status::Expired => {}
                 Status::Rejected => tokio::time::sleep(RETRY_PAUSE).await,
                 status => {
-                    let reason = sent.error.unwrap_or_default();
+                    let reason = outcome.error.unwrap_or_default();
                     return Err(format!("{} ended with status {}: {reason}", query.name, status.name()));
                 }
             }
@@ -47,7 +47,7 @@ pub async fn run_during<T>(nodes: &Nodes, measured: impl Future<Output = T>) -> 
         Err("no costly statements are defined".to_owned())
     };
     tokio::select! {
-        output = measured => Ok(output),
-        ended = try_join_all((0..CONCURRENCY).map(sending)) => Err(ended.err().unwrap_or_default()),
+        output = workload => Ok(output),
+        result = try_join_all((0..CONCURRENCY).map(sending)) => Err(result.err().unwrap_or_default()),
     }
 }

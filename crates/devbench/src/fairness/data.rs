@@ -9,7 +9,7 @@ use overlay_core::DateRange;
 use overlay_core::api::request::{QueryKind, RangeFilter};
 use overlay_core::time_zone::TimeZone;
 use overlay_ingest::airnow::generate::{GenerateOptions, generate};
-use overlay_ingest::progress::Silent;
+use overlay_ingest::progress::NoProgress;
 use overlay_ingest::run::{RunOptions, run};
 use overlay_ingest::{Dataset, Layout};
 
@@ -29,16 +29,16 @@ pub struct GeneratedData {
 impl GeneratedData {
     /// Generates the CSV files and builds the cache.
     pub fn create(sites: u32, seed: u64) -> Result<GeneratedData, CliError> {
-        let failed =
-            |error: &dyn std::error::Error| CliError::caused(Exit::FAILED, "cannot generate the dataset", error);
+        let to_cli_error =
+            |error: &dyn std::error::Error| CliError::with_cause(Exit::FAILED, "cannot generate the dataset", error);
         let from = FIRST_DAY.parse().map_err(|_| CliError::new(Exit::FAILED, "FIRST_DAY is not a valid date"))?;
         let options = GenerateOptions { days: DAYS, sites, seed, from, ..GenerateOptions::default() };
         let mut data = GeneratedData { run_dir: RunDirectory::create(false)?, rows: 0 };
-        data.rows = generate(&data.root(), &options).map_err(|error| failed(&error))?.rows;
-        let dataset = Dataset::open(data.root()).map_err(|error| failed(&error))?;
+        data.rows = generate(&data.root(), &options).map_err(|error| to_cli_error(&error))?.rows;
+        let dataset = Dataset::open(data.root()).map_err(|error| to_cli_error(&error))?;
         let options =
             RunOptions { cache: data.cache(), range: DateRange::ALL, layout: Layout::default(), force: false };
-        run(&dataset, &options, &Silent).map_err(|error| failed(&error))?;
+        run(&dataset, &options, &NoProgress).map_err(|error| to_cli_error(&error))?;
         Ok(data)
     }
 
@@ -76,14 +76,14 @@ pub fn grouping() -> MixQuery {
 }
 
 /// Returns cross joins of all rows, which are too expensive to finish within any deadline.
-pub fn costly() -> [MixQuery; 2] {
-    let pairs = |name, condition| {
+pub fn costly_queries() -> [MixQuery; 2] {
+    let cross_join = |name, condition| {
         let sql = format!("SELECT count(*) FROM observations AS a CROSS JOIN observations AS b WHERE {condition}");
         mix_query(name, QueryKind::Sql(sql))
     };
     [
-        pairs("pairs_of_numbers", "a.concentration + b.concentration < a.latitude * b.longitude"),
-        pairs("pairs_of_texts", "a.site_name || b.agency = b.site_name || a.agency"),
+        cross_join("pairs_of_numbers", "a.concentration + b.concentration < a.latitude * b.longitude"),
+        cross_join("pairs_of_texts", "a.site_name || b.agency = b.site_name || a.agency"),
     ]
 }
 
@@ -103,6 +103,6 @@ fn mix_query(name: &str, query: QueryKind) -> MixQuery {
         time_zone: TimeZone::UTC,
         limit: None,
         allow_partial: false,
-        expected: None,
+        expected_rows: None,
     }
 }

@@ -15,15 +15,15 @@ use tonic::transport::{Channel, Endpoint};
 use tonic::{Code, Request};
 use tonic_prost::ProstCodec;
 
-/// A gRPC channel for such calls.
-pub struct ForeignCalls(Channel);
+/// A gRPC client for Flight SQL queries and malformed requests.
+pub struct RawGrpcClient(Channel);
 
-impl ForeignCalls {
+impl RawGrpcClient {
     /// Creates a channel that connects on its first call, using the current runtime. Fails if the address is invalid.
-    pub fn new(address: &str) -> io::Result<ForeignCalls> {
+    pub fn new(address: &str) -> io::Result<RawGrpcClient> {
         let endpoint = Endpoint::from_shared(format!("http://{address}")).map_err(io::Error::other)?;
         let endpoint = endpoint.initial_stream_window_size(STREAM_WINDOW_BYTES);
-        Ok(ForeignCalls(endpoint.initial_connection_window_size(CONNECTION_WINDOW_BYTES).connect_lazy()))
+        Ok(RawGrpcClient(endpoint.initial_connection_window_size(CONNECTION_WINDOW_BYTES).connect_lazy()))
     }
 
     /// Runs a Flight SQL query on behalf of a team and reads the result without decoding it. Returns the query id and

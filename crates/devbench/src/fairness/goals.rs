@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use serde_json::{Map, Value, json};
 
 use super::measures::{
-    Costs, EqualTeamsMetrics, GroupingMetrics, HostileClientMetrics, NoisyNeighbor, OverloadMetrics, Protocol,
+    Costs, EqualTeamsMetrics, GroupingMetrics, HostileClientMetrics, NoisyNeighborMetrics, OverloadMetrics, Protocol,
     ProtocolShares, Runs, WeightMetrics,
 };
 
@@ -27,9 +27,9 @@ pub struct StrategyMetrics {
     pub weights: Option<WeightMetrics>,
     pub protocols: BTreeMap<Protocol, ProtocolShares>,
     pub overload: Option<OverloadMetrics>,
-    pub slow_reader: Option<NoisyNeighbor>,
-    pub costly_sql: Option<NoisyNeighbor>,
-    pub strangers: Option<HostileClientMetrics>,
+    pub slow_reader: Option<NoisyNeighborMetrics>,
+    pub costly_sql: Option<NoisyNeighborMetrics>,
+    pub hostile_clients: Option<HostileClientMetrics>,
     pub memory: Option<MemoryUsage>,
     pub goodput_ratio_fifo: Option<f64>,
     pub freed_p99_ms: Option<f64>,
@@ -47,7 +47,7 @@ impl StrategyMetrics {
             overload: runs.overload(),
             slow_reader: runs.slow_reader(),
             costly_sql: runs.costly_sql(),
-            strangers: runs.strangers(),
+            hostile_clients: runs.hostile_clients(),
             memory,
             goodput_ratio_fifo: runs.goodput_ratio_fifo(costs),
             freed_p99_ms: runs.freed_p99_ms(),
@@ -55,7 +55,7 @@ impl StrategyMetrics {
     }
 
     /// Returns the metrics as a JSON object keyed by scenario.
-    pub fn json(&self) -> Map<String, Value> {
+    pub fn to_json(&self) -> Map<String, Value> {
         let mut object = Map::new();
         let mut add = |key: &str, value: Value| {
             if !value.is_null() {
@@ -66,7 +66,7 @@ impl StrategyMetrics {
         add("equal_100x", json!(self.equal_100x));
         add("grouping", json!(self.grouping));
         add("weights", json!(self.weights));
-        add("protocols", json!(Some(&self.protocols).filter(|found| !found.is_empty())));
+        add("protocols", json!(Some(&self.protocols).filter(|protocols| !protocols.is_empty())));
         add("overload", json!(self.overload));
         let mut slow_reader = json!(self.slow_reader);
         if let (Some(memory), Some(fields)) = (self.memory, slow_reader.as_object_mut()) {
@@ -74,7 +74,7 @@ impl StrategyMetrics {
             fields.insert("rss_bytes_budget".to_owned(), json!(memory.budget_bytes));
         }
         add("slow_reader", slow_reader);
-        add("strangers", json!(self.strangers));
+        add("strangers", json!(self.hostile_clients));
         add("costly_sql", json!(self.costly_sql));
         add(
             "conservation",
@@ -89,7 +89,7 @@ impl StrategyMetrics {
         let mut goals = Vec::new();
         for (scenario, equal) in [("equal_10x", &self.equal_10x), ("equal_100x", &self.equal_100x)] {
             let Some(equal) = equal else { continue };
-            let alone = equal.victim_small_alone_p99_ms;
+            let baseline_ms = equal.victim_small_alone_p99_ms;
             goals.extend([
                 Goal::at_least(scenario, "jain_1s", equal.jain_1s, 0.98),
                 Goal::at_least(scenario, "min_max_share", equal.min_max_share, 0.95),
@@ -97,7 +97,7 @@ impl StrategyMetrics {
                     scenario,
                     "victim_small_p99_ms",
                     equal.victim_small_p99_ms,
-                    (1.5 * alone).max(alone + 5.0),
+                    (1.5 * baseline_ms).max(baseline_ms + 5.0),
                 ),
                 Goal::at_most(scenario, "victim_scan_p99_ratio", equal.victim_scan_p99_ratio, 2.2),
             ]);
@@ -126,7 +126,7 @@ impl StrategyMetrics {
             let recovery = overload.recovery_s.unwrap_or(f64::INFINITY);
             goals.extend([
                 Goal::at_least("overload", "goodput_ratio_5x", overload.goodput_ratio_5x, 0.95),
-                Goal::at_most("overload", "refuse_p99_ms", overload.refuse_p99_ms, 10.0),
+                Goal::at_most("overload", "refuse_p99_ms", overload.reject_p99_ms, 10.0),
                 Goal::at_most("overload", "recovery_s", recovery, 5.0),
             ]);
         }
@@ -137,24 +137,29 @@ impl StrategyMetrics {
             let (peak, budget) = (memory.rss_bytes_max as f64, memory.budget_bytes as f64);
             goals.push(Goal::at_most("slow_reader", "rss_bytes_max", peak, budget));
         }
-        if let Some(strangers) = &self.strangers {
+        if let Some(hostile) = &self.hostile_clients {
             goals.extend([
-                Goal::at_most("strangers", "idle_p99_ratio", strangers.idle_p99_ratio, 1.2),
-                Goal::at_most("strangers", "unread_p99_ratio", strangers.unread_p99_ratio, 1.2),
-                Goal::at_most("strangers", "rubbish_p99_ratio", strangers.rubbish_p99_ratio, 1.2),
-                Goal::at_most("strangers", "others_lost", strangers.others_lost as f64, 0.0),
+                Goal::at_most("strangers", "idle_p99_ratio", hostile.idle_p99_ratio, 1.2),
+                Goal::at_most("strangers", "unread_p99_ratio", hostile.unread_p99_ratio, 1.2),
+                Goal::at_most("strangers", "rubbish_p99_ratio", hostile.malformed_p99_ratio, 1.2),
+                Goal::at_most("strangers", "others_lost", hostile.others_lost as f64, 0.0),
             ]);
         }
         if let Some(costly) = &self.costly_sql {
-            let bound = |alone: f64| 2.0 * alone + 20.0;
+            let bound = |baseline_ms: f64| 2.0 * baseline_ms + 20.0;
             goals.extend([
                 Goal::at_most(
                     "costly_sql",
                     "others_scan_p99_ms",
                     costly.others_scan_p99_ms,
-                    bound(costly.others_scan_without_p99_ms),
+                    bound(costly.others_scan_baseline_p99_ms),
                 ),
-                Goal::at_most("costly_sql", "others_p99_ms", costly.others_p99_ms, bound(costly.others_without_p99_ms)),
+                Goal::at_most(
+                    "costly_sql",
+                    "others_p99_ms",
+                    costly.others_p99_ms,
+                    bound(costly.others_baseline_p99_ms),
+                ),
                 Goal::at_most("costly_sql", "others_lost", costly.others_lost as f64, 0.0),
             ]);
         }
@@ -176,21 +181,21 @@ pub struct Goal {
     pub value: f64,
     pub bound: f64,
     /// Whether the bound is a minimum rather than a maximum.
-    pub at_least: bool,
+    pub is_minimum: bool,
 }
 
 impl Goal {
     pub fn at_least(scenario: &'static str, key: &'static str, value: f64, bound: f64) -> Goal {
-        Goal { scenario, key, value, bound, at_least: true }
+        Goal { scenario, key, value, bound, is_minimum: true }
     }
 
     pub fn at_most(scenario: &'static str, key: &'static str, value: f64, bound: f64) -> Goal {
-        Goal { scenario, key, value, bound, at_least: false }
+        Goal { scenario, key, value, bound, is_minimum: false }
     }
 
     /// Returns whether the value meets the bound. NaN never does.
     pub fn is_met(&self) -> bool {
-        if self.at_least { self.value >= self.bound } else { self.value <= self.bound }
+        if self.is_minimum { self.value >= self.bound } else { self.value <= self.bound }
     }
 }
 
@@ -212,20 +217,20 @@ mod tests {
 
     #[test]
     fn small_query_bound_scales_with_baseline_latency() {
-        let equal = |alone: f64| EqualTeamsMetrics {
+        let equal = |baseline_ms: f64| EqualTeamsMetrics {
             jain_1s: 1.0,
             jain_1s_worst: 1.0,
             min_max_share: 1.0,
             min_max_share_worst: 1.0,
             victim_small_p99_ms: 15.0,
-            victim_small_alone_p99_ms: alone,
+            victim_small_alone_p99_ms: baseline_ms,
             victim_scan_p99_ms: 2.0,
             victim_scan_alone_p99_ms: 1.0,
             victim_scan_p99_ratio: 2.0,
         };
-        let bound = |alone| {
-            let measured = StrategyMetrics { equal_10x: Some(equal(alone)), ..StrategyMetrics::default() };
-            measured.goals().iter().find(|goal| goal.key == "victim_small_p99_ms").map(|goal| goal.bound)
+        let bound = |baseline_ms| {
+            let metrics = StrategyMetrics { equal_10x: Some(equal(baseline_ms)), ..StrategyMetrics::default() };
+            metrics.goals().iter().find(|goal| goal.key == "victim_small_p99_ms").map(|goal| goal.bound)
         };
         assert_eq!((bound(2.0), bound(10.0), bound(20.0)), (Some(7.0), Some(15.0), Some(30.0)));
     }

@@ -11,10 +11,10 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tokio::sync::oneshot;
 
-use super::foreign_calls::ForeignCalls;
-use super::measures::{Costs, GREEDY, STRANGERS, STRANGERS_WITHOUT};
+use super::foreign_calls::RawGrpcClient;
+use super::measures::{Costs, GREEDY_TEAM, HOSTILE_BASELINE, HOSTILE_RUNS};
 use super::scenarios::Scenarios;
-use super::{run_load, settle};
+use super::{run_load, wait_until_idle};
 use crate::nodes::Nodes;
 
 const IDLE_CONNECTIONS: usize = 1_000;
@@ -30,29 +30,29 @@ const SENDER_NICENESS: i32 = 19;
 
 /// Measures the other clients alone, and then during each kind of hostile load.
 pub async fn run(nodes: &Nodes, scenarios: &Scenarios, costs: Costs) -> Vec<Record> {
-    let time = scenarios.lengths.warm_up + scenarios.lengths.run;
-    let others = async |name| run_load(nodes, scenarios.others(name, costs)).await;
+    let duration = scenarios.durations.warm_up + scenarios.durations.run;
+    let run_bystanders = async |name| run_load(nodes, scenarios.bystanders(name, costs)).await;
     // Wait until the hostile clients' responses have stalled; before that, they are ordinary clients.
     let measure_with = async |name, connections: io::Result<Vec<TcpStream>>| {
         let _connections = connections?;
-        settle(nodes).await;
-        io::Result::Ok(others(name).await)
+        wait_until_idle(nodes).await;
+        io::Result::Ok(run_bystanders(name).await)
     };
-    let [idle_run, unread_run, malformed_run] = STRANGERS;
+    let [idle_run, unread_run, malformed_run] = HOSTILE_RUNS;
     let mut records = Vec::new();
     for _ in 0..ROUNDS {
-        let measured = [
-            Ok(others(STRANGERS_WITHOUT).await),
+        let measurements = [
+            Ok(run_bystanders(HOSTILE_BASELINE).await),
             measure_with(idle_run, Ok(open_idle(&nodes.leader).await)).await,
             measure_with(unread_run, open_unread(&nodes.leader).await).await,
-            match tokio::join!(send_malformed(nodes.leader.clone(), time), others(malformed_run)) {
-                (Ok(()), found) => Ok(found),
+            match tokio::join!(send_malformed(nodes.leader.clone(), duration), run_bystanders(malformed_run)) {
+                (Ok(()), run_records) => Ok(run_records),
                 (Err(error), _) => Err(error),
             },
         ];
-        for found in measured {
-            match found {
-                Ok(found) => records.extend(found),
+        for measurement in measurements {
+            match measurement {
+                Ok(run_records) => records.extend(run_records),
                 Err(error) => eprintln!("  skipped a measurement, because the hostile clients failed: {error}"),
             }
         }
@@ -70,10 +70,10 @@ async fn open_idle(leader: &str) -> Vec<TcpStream> {
         io::Result::Ok(stream)
     };
     let connections = join_all((0..IDLE_CONNECTIONS).map(connect)).await;
-    let open = connections.iter().filter(|stream| stream.is_ok()).count();
-    if open < IDLE_CONNECTIONS {
+    let open_count = connections.iter().filter(|stream| stream.is_ok()).count();
+    if open_count < IDLE_CONNECTIONS {
         eprintln!(
-            "  opened only {open} of {IDLE_CONNECTIONS} connections; the file descriptor limit may be too low \
+            "  opened only {open_count} of {IDLE_CONNECTIONS} connections; the file descriptor limit may be too low \
              (ulimit -n)"
         );
     }
@@ -83,7 +83,7 @@ async fn open_idle(leader: &str) -> Vec<TcpStream> {
 /// Requests all rows on several connections, and reads only the start of each response.
 async fn open_unread(leader: &str) -> io::Result<Vec<TcpStream>> {
     let request = async || {
-        let mut stream = get(leader, &format!("/api/v1/query?as={GREEDY}")).await?;
+        let mut stream = get(leader, &format!("/api/v1/query?as={GREEDY_TEAM}")).await?;
         stream.read_exact(&mut [0; 64]).await?;
         io::Result::Ok(stream)
     };
@@ -97,7 +97,7 @@ async fn send_malformed(leader: String, time: Duration) -> io::Result<()> {
         os::lower_thread_priority(SENDER_NICENESS);
         tokio::runtime::Builder::new_current_thread().enable_all().build()?.block_on(async {
             let (flight, mut ticks) =
-                (ForeignCalls::new(&leader)?, tokio::time::interval(time * ROUNDS / MALFORMED_REQUESTS));
+                (RawGrpcClient::new(&leader)?, tokio::time::interval(time * ROUNDS / MALFORMED_REQUESTS));
             for _ in 0..MALFORMED_REQUESTS / ROUNDS {
                 ticks.tick().await;
                 let mut response = String::new();

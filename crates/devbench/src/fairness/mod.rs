@@ -7,7 +7,7 @@
 //! - [`scenarios`] defines the loads. [`cancel`], [`costly_sql`], [`hostile_clients`], [`protocols`] and
 //!   [`slow_reader`] implement those that need special clients.
 //! - [`data`] and [`mod@configuration`] set up the dataset and nodes.
-//! - [`measures`] and [`shares`] compute the metrics.
+//! - [`measures`] and [`flow_level`] compute the metrics.
 //! - [`goals`] and [`goal_table`] compare them with their targets.
 //!
 //! A scenario that could not run has no metrics, and missed goals are always shown. The load generator shares the cores
@@ -40,24 +40,24 @@ use clap::Args;
 use overlay::cli::support::generator::{self, LoadRun};
 use overlay::cli::support::machine::{self, CpuMeter};
 use overlay::cli::support::request::{MixQuery, SendOptions, send};
-use overlay::cli::support::{about, key_in, query_as_strings};
+use overlay::cli::support::{key_in, query_as_strings, run_metadata};
 use overlay::cli::{CliError, Exit};
 use overlay::node::runtime::os;
-use overlay_bench::board::Board;
+use overlay_bench::board::LiveStats;
 use overlay_bench::record::{self, Record};
 use overlay_client::Client;
 use overlay_core::api::request::QueryKind;
 use serde_json::{Map, Value, json};
 
 use super::nodes::Nodes;
-use configuration::{FairnessNodes, configuration, strategy};
+use configuration::{FairnessTopology, configuration, parse_strategy};
 use data::GeneratedData;
 use goals::{MemoryUsage, StrategyMetrics};
 use measures::{
-    CONSERVATION, ComparedStrategy, Costs, GROUPING, GROUPING_WITHOUT, OVERLOAD_PEAKS, PEAK_GROUPING, PEAK_SCAN,
+    CONSERVATION_RUNS, ComparedStrategy, Costs, GROUPING, GROUPING_BASELINE, OVERLOAD_PEAKS, PEAK_GROUPING, PEAK_SCAN,
     PROTOCOLS, Runs,
 };
-use scenarios::{PhaseTimes, Scenarios};
+use scenarios::{PhaseDurations, Scenarios};
 
 /// Label suffix of the six-node run.
 const SIX_NODES_SUFFIX: &str = "-six";
@@ -137,7 +137,7 @@ pub fn run(arguments: &FairnessArgs) -> Result<Exit, CliError> {
     let runtime = tokio::runtime::Builder::new_current_thread()
         .enable_all()
         .build()
-        .map_err(|error| CliError::caused(Exit::FAILED, "cannot start the runtime", &error))?;
+        .map_err(|error| CliError::with_cause(Exit::FAILED, "cannot start the runtime", &error))?;
     runtime.block_on(async {
         tokio::select! {
             outcome = measure(arguments) => outcome,
@@ -149,22 +149,22 @@ pub fn run(arguments: &FairnessArgs) -> Result<Exit, CliError> {
 
 async fn measure(arguments: &FairnessArgs) -> Result<Exit, CliError> {
     let started = Instant::now();
-    let under_test = strategy(&arguments.strategy)?;
+    let under_test = parse_strategy(&arguments.strategy)?;
     validate_scenarios(&arguments.only)?;
     eprintln!("generating data …");
     let data = GeneratedData::create(arguments.sites, arguments.seed)?;
-    let first = measure_strategy(arguments, &data, FairnessNodes::Embedded, under_test, under_test).await?;
+    let primary = measure_strategy(arguments, &data, FairnessTopology::Embedded, under_test, under_test).await?;
     let baseline = if under_test == FIFO || arguments.alone {
         None
     } else {
-        Some(measure_strategy(arguments, &data, FairnessNodes::Embedded, FIFO, FIFO).await?)
+        Some(measure_strategy(arguments, &data, FairnessTopology::Embedded, FIFO, FIFO).await?)
     };
-    let six = if arguments.six {
+    let six_nodes = if arguments.six {
         Some(
             measure_strategy(
                 arguments,
                 &data,
-                FairnessNodes::Six,
+                FairnessTopology::SixNodes,
                 under_test,
                 &format!("{under_test}{SIX_NODES_SUFFIX}"),
             )
@@ -174,18 +174,18 @@ async fn measure(arguments: &FairnessArgs) -> Result<Exit, CliError> {
         None
     };
 
-    let outcomes: Vec<StrategyOutcome> = [Some(first), baseline, six].into_iter().flatten().collect();
-    let (costs, columns) = columns(&outcomes)?;
-    let mut about = about(arguments.seed);
-    about.insert("strategy".to_owned(), json!(under_test));
-    about.insert("rows".to_owned(), json!(data.rows));
-    about.insert("sites".to_owned(), json!(arguments.sites));
-    about.insert("seconds".to_owned(), json!(started.elapsed().as_secs_f64()));
-    about.insert("quick".to_owned(), json!(arguments.quick));
+    let outcomes: Vec<StrategyOutcome> = [Some(primary), baseline, six_nodes].into_iter().flatten().collect();
+    let (costs, columns) = report_columns(&outcomes)?;
+    let mut metadata = run_metadata(arguments.seed);
+    metadata.insert("strategy".to_owned(), json!(under_test));
+    metadata.insert("rows".to_owned(), json!(data.rows));
+    metadata.insert("sites".to_owned(), json!(arguments.sites));
+    metadata.insert("seconds".to_owned(), json!(started.elapsed().as_secs_f64()));
+    metadata.insert("quick".to_owned(), json!(arguments.quick));
     if let Some(path) = &arguments.raw {
         write_raw(path, &outcomes)?;
     }
-    print(arguments.json, &columns, costs, &outcomes, about);
+    print_report(arguments.json, &columns, costs, &outcomes, metadata);
     Ok(Exit::OK)
 }
 
@@ -201,14 +201,14 @@ fn validate_scenarios(names: &[String]) -> Result<(), CliError> {
 fn recompute(path: &Path, json: bool) -> Result<Exit, CliError> {
     let text = std::fs::read_to_string(path);
     let text =
-        text.map_err(|error| CliError::caused(Exit::USAGE, format!("cannot read {}", path.display()), &error))?;
+        text.map_err(|error| CliError::with_cause(Exit::USAGE, format!("cannot read {}", path.display()), &error))?;
     let records = record::read(&text).map_err(|reason| {
         CliError::new(Exit::USAGE, format!("{}: {reason}", path.display()))
             .hint("specify a file that was written by --raw")
     })?;
     let outcomes = group_by_strategy(records);
-    let (costs, columns) = columns(&outcomes)?;
-    print(json, &columns, costs, &outcomes, Map::new());
+    let (costs, columns) = report_columns(&outcomes)?;
+    print_report(json, &columns, costs, &outcomes, Map::new());
     Ok(Exit::OK)
 }
 
@@ -229,34 +229,34 @@ fn group_by_strategy(records: Vec<Record>) -> Vec<StrategyOutcome> {
 }
 
 /// Returns the query costs of the strategy under test, and the metrics of every strategy, starting with that one.
-fn columns(outcomes: &[StrategyOutcome]) -> Result<(Costs, Vec<(String, StrategyMetrics)>), CliError> {
+fn report_columns(outcomes: &[StrategyOutcome]) -> Result<(Costs, Vec<(String, StrategyMetrics)>), CliError> {
     let costs = |outcome: &StrategyOutcome| {
-        let found = Runs::for_strategy(&outcome.label, &outcome.records).costs();
-        found.ok_or_else(|| CliError::new(Exit::FAILED, format!("{}: no query succeeded", outcome.label)))
+        let measured_costs = Runs::for_strategy(&outcome.label, &outcome.records).costs();
+        measured_costs.ok_or_else(|| CliError::new(Exit::FAILED, format!("{}: no query succeeded", outcome.label)))
     };
     let first = outcomes.first().ok_or_else(|| CliError::new(Exit::USAGE, "the file contains no requests"))?;
-    let our_costs = costs(first)?;
+    let primary_costs = costs(first)?;
     let mut columns = Vec::new();
     for outcome in outcomes {
         // Strategies on the same cluster shape share one set of costs; the six-node run has its own.
-        let costs = if outcome.label.ends_with(SIX_NODES_SUFFIX) { costs(outcome)? } else { our_costs };
+        let costs = if outcome.label.ends_with(SIX_NODES_SUFFIX) { costs(outcome)? } else { primary_costs };
         let runs = Runs::for_strategy(&outcome.label, &outcome.records);
         columns.push((outcome.label.clone(), StrategyMetrics::compute(&runs, costs, outcome.memory)));
     }
-    Ok((our_costs, columns))
+    Ok((primary_costs, columns))
 }
 
-fn print(
+fn print_report(
     json: bool,
     columns: &[(String, StrategyMetrics)],
     costs: Costs,
     outcomes: &[StrategyOutcome],
-    about: Map<String, Value>,
+    metadata: Map<String, Value>,
 ) {
     if json {
-        println!("{}", as_json(columns, costs, outcomes, about));
+        println!("{}", to_json(columns, costs, outcomes, metadata));
     } else {
-        print_table(columns, costs, outcomes, &about);
+        print_table(columns, costs, outcomes, &metadata);
     }
 }
 
@@ -264,7 +264,7 @@ fn print(
 async fn measure_strategy(
     arguments: &FairnessArgs,
     data: &GeneratedData,
-    shape: FairnessNodes,
+    shape: FairnessTopology,
     strategy: &str,
     label: &str,
 ) -> Result<StrategyOutcome, CliError> {
@@ -274,10 +274,10 @@ async fn measure_strategy(
     };
     let nodes = start(label).await?;
     let meter = CpuMeter::start(nodes.pids());
-    let (scan, smalls) = prepare_queries(&nodes.leader, &arguments.parameter).await?;
+    let (scan, small_queries) = prepare_queries(&nodes.leader, &arguments.parameter).await?;
     // The FIFO baseline does not need full precision.
-    let lengths = if arguments.quick || strategy == FIFO { PhaseTimes::QUICK } else { PhaseTimes::FULL };
-    let scenarios = Scenarios { label: label.to_owned(), scan, smalls, lengths, seed: arguments.seed };
+    let durations = if arguments.quick || strategy == FIFO { PhaseDurations::QUICK } else { PhaseDurations::FULL };
+    let scenarios = Scenarios { label: label.to_owned(), scan, small_queries, durations, seed: arguments.seed };
     let mut records = Vec::new();
     records.extend(run_load(&nodes, scenarios.peak_small()).await);
     records.extend(run_load(&nodes, scenarios.peak_scan(PEAK_SCAN)).await);
@@ -286,7 +286,7 @@ async fn measure_strategy(
         .ok_or_else(|| CliError::new(Exit::FAILED, format!("{label}: no query succeeded")))?;
     let is_selected = |key: &str| arguments.only.is_empty() || arguments.only.iter().any(|name| name == key);
     if is_selected("equal_10x") || is_selected("equal_100x") {
-        records.extend(run_load(&nodes, scenarios.alone(costs)).await);
+        records.extend(run_load(&nodes, scenarios.modest_team_alone(costs)).await);
     }
     // The speed of a shared machine drifts, which changes the effective load factor and could push the modest team
     // above its share. Measure the peak again before each run.
@@ -294,10 +294,10 @@ async fn measure_strategy(
     {
         let current_costs =
             remeasure_costs(&nodes, &scenarios, &format!("peak_before_{name}"), costs, &mut records).await;
-        records.extend(run_load(&nodes, scenarios.equal(name, factor, current_costs)).await);
+        records.extend(run_load(&nodes, scenarios.equal_teams(name, factor, current_costs)).await);
     }
     if is_selected(GROUPING) {
-        records.extend(grouping(&nodes, &scenarios, costs).await);
+        records.extend(run_grouping(&nodes, &scenarios, costs).await);
     }
     if is_selected("weights") {
         records.extend(run_load(&nodes, scenarios.weights(costs)).await);
@@ -311,17 +311,17 @@ async fn measure_strategy(
         records.extend(run_load(&nodes, scenarios.peak_scan(OVERLOAD_PEAKS[1])).await);
     }
     if is_selected("slow_reader") {
-        records.extend(run_load(&nodes, scenarios.others("slow_reader_without", costs)).await);
+        records.extend(run_load(&nodes, scenarios.bystanders("slow_reader_without", costs)).await);
     }
     if strategy != FIFO && is_selected("conservation") {
-        records.extend(conservation(&nodes, &scenarios, strategy, costs).await?);
+        records.extend(run_conservation(&nodes, &scenarios, strategy, costs).await?);
     }
     let mut memory = None;
     if is_selected("slow_reader") {
-        let run = scenarios.others("slow_reader", costs);
+        let run = scenarios.bystanders("slow_reader", costs);
         match slow_reader::run_during(&nodes, run_load(&nodes, run)).await {
-            Ok((found, resident)) => {
-                records.extend(found);
+            Ok((new_records, resident)) => {
+                records.extend(new_records);
                 memory = resident;
             }
             Err(reason) => eprintln!("  skipped slow_reader, because the slow reader failed: {reason}"),
@@ -331,9 +331,9 @@ async fn measure_strategy(
         records.extend(hostile_clients::run(&nodes, &scenarios, costs).await);
     }
     if is_selected("costly_sql") {
-        records.extend(run_load(&nodes, scenarios.others("costly_sql_without", costs)).await);
-        match costly_sql::run_during(&nodes, run_load(&nodes, scenarios.others("costly_sql", costs))).await {
-            Ok(found) => records.extend(found),
+        records.extend(run_load(&nodes, scenarios.bystanders("costly_sql_without", costs)).await);
+        match costly_sql::run_during(&nodes, run_load(&nodes, scenarios.bystanders("costly_sql", costs))).await {
+            Ok(new_records) => records.extend(new_records),
             Err(reason) => eprintln!("  skipped costly_sql, because a costly statement ended unexpectedly: {reason}"),
         }
     }
@@ -347,22 +347,22 @@ async fn measure_strategy(
     let nodes = start(&format!("{label}-cancel")).await?;
     eprintln!("{label}/cancel …");
     let scan_time = Duration::from_secs_f64(costs.scan);
-    records.extend(cancel::run(&nodes, &scenarios, lengths.cancels, scan_time).await);
+    records.extend(cancel::run(&nodes, &scenarios, durations.cancel_count, scan_time).await);
     Ok(StrategyOutcome { label: label.to_owned(), records, memory, cores_used })
 }
 
 /// Runs point queries alone, and then with a team that offers ten times its share in groupings.
-async fn grouping(nodes: &Nodes, scenarios: &Scenarios, costs: Costs) -> Vec<Record> {
+async fn run_grouping(nodes: &Nodes, scenarios: &Scenarios, costs: Costs) -> Vec<Record> {
     let scenarios = Scenarios { scan: Arc::new(data::grouping()), ..scenarios.clone() };
-    let mut records = run_load(nodes, scenarios.points(GROUPING_WITHOUT, None)).await;
+    let mut records = run_load(nodes, scenarios.point_queries(GROUPING_BASELINE, None)).await;
     let costs = remeasure_costs(nodes, &scenarios, PEAK_GROUPING, costs, &mut records).await;
-    records.extend(run_load(nodes, scenarios.points(GROUPING, Some(10.0 * 0.5 / costs.scan))).await);
+    records.extend(run_load(nodes, scenarios.point_queries(GROUPING, Some(10.0 * 0.5 / costs.scan))).await);
     records
 }
 
 /// Alternates between `strategy` and FIFO on the same nodes, so that only the strategy differs and machine noise
 /// affects both.
-async fn conservation(
+async fn run_conservation(
     nodes: &Nodes,
     scenarios: &Scenarios,
     strategy: &str,
@@ -370,7 +370,7 @@ async fn conservation(
 ) -> Result<Vec<Record>, CliError> {
     let leader = Client::new(&nodes.leader).with_key(key_in(&nodes.config.state_dir));
     let mut records = Vec::new();
-    let order = CONSERVATION
+    let order = CONSERVATION_RUNS
         .iter()
         .map(|(name, compared)| (Some(*name), *compared))
         .chain([(None, ComparedStrategy::UnderTest)]);
@@ -394,34 +394,34 @@ async fn remeasure_costs(
     before: Costs,
     records: &mut Vec<Record>,
 ) -> Costs {
-    let found = run_load(nodes, scenarios.peak_scan(name)).await;
-    let peak = Runs::for_strategy(&scenarios.label, &found).peak(name);
-    records.extend(found);
+    let new_records = run_load(nodes, scenarios.peak_scan(name)).await;
+    let peak = Runs::for_strategy(&scenarios.label, &new_records).peak_throughput(name);
+    records.extend(new_records);
     Costs { scan: peak.map_or(before.scan, |peak| 1.0 / peak), ..before }
 }
 
 async fn run_load(nodes: &Nodes, run: LoadRun) -> Vec<Record> {
     eprintln!("{} …", run.name);
-    let board = Arc::new(Board::default());
-    let records = generator::run(run, &nodes.leader, &board).await;
-    for ((status, message), count) in &board.snapshot().failures {
+    let stats = Arc::new(LiveStats::default());
+    let records = generator::run(run, &nodes.leader, &stats).await;
+    for ((status, message), count) in &stats.snapshot().failures {
         // Rejections and timeouts are expected in most scenarios; report only other failures.
         if *status != "refused" && *status != "expired" {
             eprintln!("  {count} {status}: {message}");
         }
     }
-    settle(nodes).await;
+    wait_until_idle(nodes).await;
     records
 }
 
 /// Waits until the Leader has no running or queued queries, so that the next run starts on idle nodes.
-async fn settle(nodes: &Nodes) {
-    const SETTLE_MAX: Duration = Duration::from_secs(5);
+async fn wait_until_idle(nodes: &Nodes) {
+    const IDLE_TIMEOUT: Duration = Duration::from_secs(5);
     let started = Instant::now();
     let client = Client::new(&nodes.leader);
-    while started.elapsed() < SETTLE_MAX {
-        let idle = client.metrics(Duration::from_secs(1)).await;
-        if idle.is_ok_and(|metrics| metrics.active_requests == 0 && metrics.queue_size == 0) {
+    while started.elapsed() < IDLE_TIMEOUT {
+        let response = client.metrics(Duration::from_secs(1)).await;
+        if response.is_ok_and(|metrics| metrics.active_requests == 0 && metrics.queue_size == 0) {
             return;
         }
         tokio::time::sleep(Duration::from_millis(20)).await;
@@ -435,58 +435,58 @@ async fn prepare_queries(leader: &str, parameter: &str) -> Result<(Arc<MixQuery>
         "SELECT full_aqs_id, parameter, utc FROM observations WHERE parameter = 'PM2.5' LIMIT {SMALL_QUERY_COUNT}"
     ));
     let points = query_as_strings(&client, points).await?;
-    let smalls = points.iter().filter_map(|row| match &row[..] {
+    let small_queries = points.iter().filter_map(|row| match &row[..] {
         [site, parameter, utc] => Some(data::point(site, parameter, utc)),
         _ => None,
     });
-    let mut counted = Vec::new();
-    for mut query in std::iter::once(data::scan(parameter)).chain(smalls) {
+    let mut queries = Vec::new();
+    for mut query in std::iter::once(data::scan(parameter)).chain(small_queries) {
         let options = SendOptions {
             deadline: Duration::from_secs(60),
             retry: true,
             encoding: overlay_core::api::request::DEFAULT_ENCODING,
         };
-        let sent = send(&client, &query, None, options).await;
-        if sent.status != record::Status::Ok || sent.rows == 0 {
-            let reason = sent.error.unwrap_or_else(|| "it returns no rows".to_owned());
+        let outcome = send(&client, &query, None, options).await;
+        if outcome.status != record::Status::Ok || outcome.rows == 0 {
+            let reason = outcome.error.unwrap_or_else(|| "it returns no rows".to_owned());
             return Err(CliError::new(Exit::FAILED, format!("cannot measure the query {:?}: {reason}", query.name)));
         }
-        query.expected = Some(sent.rows);
-        counted.push(Arc::new(query));
+        query.expected_rows = Some(outcome.rows);
+        queries.push(Arc::new(query));
     }
-    let smalls = counted.split_off(1);
-    let scan = counted.pop().filter(|_| !smalls.is_empty());
+    let small_queries = queries.split_off(1);
+    let scan = queries.pop().filter(|_| !small_queries.is_empty());
     let scan =
         scan.ok_or_else(|| CliError::new(Exit::FAILED, "the generated dataset has no rows for point queries"))?;
-    Ok((scan, smalls))
+    Ok((scan, small_queries))
 }
 
 fn write_raw(path: &Path, outcomes: &[StrategyOutcome]) -> Result<(), CliError> {
     let records: Vec<Record> = outcomes.iter().flat_map(|outcome| outcome.records.iter().cloned()).collect();
-    let written = std::fs::File::create(path).and_then(|file| record::write(&records, file));
-    written.map_err(|error| CliError::caused(Exit::FAILED, format!("cannot write {}", path.display()), &error))
+    let result = std::fs::File::create(path).and_then(|file| record::write(&records, file));
+    result.map_err(|error| CliError::with_cause(Exit::FAILED, format!("cannot write {}", path.display()), &error))
 }
 
 /// Serializes the report. The first strategy's metrics are at the top level, and the others are nested under their
 /// names.
-fn as_json(
+fn to_json(
     columns: &[(String, StrategyMetrics)],
     costs: Costs,
     outcomes: &[StrategyOutcome],
-    about: Map<String, Value>,
+    metadata: Map<String, Value>,
 ) -> String {
-    let mut object = columns[0].1.json();
+    let mut object = columns[0].1.to_json();
     for (label, measured) in &columns[1..] {
         let key = if label.ends_with(SIX_NODES_SUFFIX) { "six" } else { label };
-        object.insert(key.to_owned(), Value::Object(measured.json()));
+        object.insert(key.to_owned(), Value::Object(measured.to_json()));
     }
     object.insert("peak".to_owned(), json!({ "scans_s": 1.0 / costs.scan, "smalls_s": 1.0 / costs.small }));
-    let used = outcomes.iter().filter_map(|outcome| {
+    let cores_by_strategy = outcomes.iter().filter_map(|outcome| {
         let (generator, nodes) = outcome.cores_used?;
         Some((outcome.label.clone(), json!({ "generator": generator, "nodes": nodes })))
     });
-    object.insert("cores_used".to_owned(), Value::Object(used.collect()));
-    object.insert("about".to_owned(), Value::Object(about));
+    object.insert("cores_used".to_owned(), Value::Object(cores_by_strategy.collect()));
+    object.insert("about".to_owned(), Value::Object(metadata));
     serde_json::to_string_pretty(&object).unwrap_or_default()
 }
 
@@ -494,14 +494,18 @@ fn print_table(
     columns: &[(String, StrategyMetrics)],
     costs: Costs,
     outcomes: &[StrategyOutcome],
-    about: &Map<String, Value>,
+    metadata: &Map<String, Value>,
 ) {
     let mut out = std::io::stdout();
     let columns: Vec<_> = columns.iter().map(|(label, measured)| (label.as_str(), measured.goals())).collect();
     // Ignore write errors, such as a closed pipe.
-    let _ = write!(out, "{}", goal_table::table(&columns));
-    let [scans, smalls] = [1.0 / costs.scan, 1.0 / costs.small];
-    let _ = writeln!(out, "\npeak: {scans:.1} scans/s or {smalls:.0} small queries/s; {} cores", machine::cores());
+    let _ = write!(out, "{}", goal_table::render(&columns));
+    let [scan_rate, small_query_rate] = [1.0 / costs.scan, 1.0 / costs.small];
+    let _ = writeln!(
+        out,
+        "\npeak: {scan_rate:.1} scans/s or {small_query_rate:.0} small queries/s; {} cores",
+        machine::cores()
+    );
     for outcome in outcomes {
         if let Some((generator, nodes)) = outcome.cores_used {
             let _ = writeln!(
@@ -511,7 +515,7 @@ fn print_table(
             );
         }
     }
-    if let Some(seconds) = about.get("seconds").and_then(Value::as_f64) {
+    if let Some(seconds) = metadata.get("seconds").and_then(Value::as_f64) {
         let _ = writeln!(out, "{seconds:.0} s in total");
     }
 }

@@ -21,7 +21,7 @@ const WINDOW_US: f64 = 1e6;
 pub type PerWindow = BTreeMap<Arc<str>, Vec<f64>>;
 
 /// Returns the service that each team received. `cost` returns the cost of a request in seconds of the whole machine.
-pub fn received(records: &[&Record], cost: impl Fn(&Record) -> f64, windows: usize) -> PerWindow {
+pub fn received_service(records: &[&Record], cost: impl Fn(&Record) -> f64, windows: usize) -> PerWindow {
     let mut received = PerWindow::new();
     for record in records {
         let shares = received.entry(Arc::clone(&record.team)).or_insert_with(|| vec![0.0; windows]);
@@ -29,19 +29,19 @@ pub fn received(records: &[&Record], cost: impl Fn(&Record) -> f64, windows: usi
             continue;
         }
         // A request with no measurable duration counts in the window in which it finished.
-        let length = (record.run_us as f64).max(1.0);
+        let duration_us = (record.run_us as f64).max(1.0);
         let end = record.end_us as f64;
         for (window, share) in shares.iter_mut().enumerate() {
             let from = window as f64 * WINDOW_US;
-            let overlap = (end.min(from + WINDOW_US) - (end - length).max(from)).max(0.0);
-            *share += cost(record) * overlap / length;
+            let overlap = (end.min(from + WINDOW_US) - (end - duration_us).max(from)).max(0.0);
+            *share += cost(record) * overlap / duration_us;
         }
     }
     received
 }
 
 /// Returns the service that the fluid server would have provided. Teams missing from `weights` have weight 1.
-pub fn ideal(
+pub fn fair_service(
     records: &[&Record],
     cost: impl Fn(&Record) -> f64,
     weights: &BTreeMap<&str, f64>,
@@ -71,7 +71,7 @@ pub fn ideal(
             while let Some((_, team, work)) = due.next_if(|(due_us, ..)| *due_us <= now) {
                 backlog[team] += work;
             }
-            let shares = max_min(capacity / STEPS_PER_WINDOW as f64, &backlog, &weight);
+            let shares = max_min_shares(capacity / STEPS_PER_WINDOW as f64, &backlog, &weight);
             for (team, share) in shares.into_iter().enumerate() {
                 backlog[team] -= share;
                 served[team][window] += share;
@@ -82,15 +82,15 @@ pub fn ideal(
 }
 
 /// Divides `amount` by weighted max-min fairness (progressive filling). No share exceeds its demand.
-fn max_min(amount: f64, demands: &[f64], weights: &[f64]) -> Vec<f64> {
+fn max_min_shares(amount: f64, demands: &[f64], weights: &[f64]) -> Vec<f64> {
     let mut shares = vec![0.0; demands.len()];
     let mut remaining = amount;
-    let mut open: Vec<usize> = (0..demands.len()).filter(|index| demands[*index] > 0.0).collect();
+    let mut unmet: Vec<usize> = (0..demands.len()).filter(|index| demands[*index] > 0.0).collect();
     // Each round either satisfies at least one demand or distributes the remainder.
-    while !open.is_empty() && remaining > 0.0 {
-        let per_weight = remaining / open.iter().map(|index| weights[*index]).sum::<f64>();
+    while !unmet.is_empty() && remaining > 0.0 {
+        let per_weight = remaining / unmet.iter().map(|index| weights[*index]).sum::<f64>();
         let (satisfied, unsatisfied): (Vec<usize>, Vec<usize>) =
-            open.iter().partition(|index| demands[**index] <= per_weight * weights[**index]);
+            unmet.iter().partition(|index| demands[**index] <= per_weight * weights[**index]);
         if satisfied.is_empty() {
             unsatisfied.iter().for_each(|index| shares[*index] = per_weight * weights[*index]);
             break;
@@ -99,14 +99,14 @@ fn max_min(amount: f64, demands: &[f64], weights: &[f64]) -> Vec<f64> {
             shares[index] = demands[index];
             remaining -= demands[index];
         }
-        open = unsatisfied;
+        unmet = unsatisfied;
     }
     shares
 }
 
 /// Fairness indices over all windows: the mean and the worst value of each.
 #[derive(Debug, Clone, Copy, PartialEq)]
-pub struct Evenness {
+pub struct FairnessIndices {
     pub jain: f64,
     pub jain_worst: f64,
     pub min_max: f64,
@@ -115,7 +115,7 @@ pub struct Evenness {
 
 /// Computes fairness indices from each team's ratio of received to fair service per window. Windows without any fair
 /// service are skipped; if all are, the indices are 0.
-pub fn evenness(received: &PerWindow, ideal: &PerWindow) -> Evenness {
+pub fn fairness_indices(received: &PerWindow, ideal: &PerWindow) -> FairnessIndices {
     let windows = ideal.values().map(Vec::len).max().unwrap_or(0);
     let ratios = (0..windows).filter_map(|window| {
         let ratio_for = |team: &Arc<str>| {
@@ -125,30 +125,31 @@ pub fn evenness(received: &PerWindow, ideal: &PerWindow) -> Evenness {
         let ratios: Vec<f64> = ideal.keys().filter_map(ratio_for).collect();
         (!ratios.is_empty()).then_some(ratios)
     });
-    let (jains, min_maxes): (Vec<f64>, Vec<f64>) = ratios.map(|ratios| (jain(&ratios), min_max(&ratios))).unzip();
-    if jains.is_empty() {
-        return Evenness { jain: 0.0, jain_worst: 0.0, min_max: 0.0, min_max_worst: 0.0 };
+    let (jain_values, min_max_values): (Vec<f64>, Vec<f64>) =
+        ratios.map(|ratios| (jain_index(&ratios), min_max_ratio(&ratios))).unzip();
+    if jain_values.is_empty() {
+        return FairnessIndices { jain: 0.0, jain_worst: 0.0, min_max: 0.0, min_max_worst: 0.0 };
     }
     let mean = |numbers: &[f64]| numbers.iter().sum::<f64>() / numbers.len() as f64;
     let worst = |numbers: &[f64]| numbers.iter().copied().fold(f64::INFINITY, f64::min);
-    Evenness {
-        jain: mean(&jains),
-        jain_worst: worst(&jains),
-        min_max: mean(&min_maxes),
-        min_max_worst: worst(&min_maxes),
+    FairnessIndices {
+        jain: mean(&jain_values),
+        jain_worst: worst(&jain_values),
+        min_max: mean(&min_max_values),
+        min_max_worst: worst(&min_max_values),
     }
 }
 
 /// Returns Jain's index: 1 if all shares are equal, and 1/n if one has everything. Returns 1 for empty or all-zero
 /// input.
-fn jain(shares: &[f64]) -> f64 {
+fn jain_index(shares: &[f64]) -> f64 {
     let sum: f64 = shares.iter().sum();
     let squares: f64 = shares.iter().map(|share| share * share).sum();
     if squares == 0.0 { 1.0 } else { sum * sum / (shares.len() as f64 * squares) }
 }
 
 /// Returns the minimum share divided by the maximum. Returns 1 for empty or all-zero input.
-fn min_max(shares: &[f64]) -> f64 {
+fn min_max_ratio(shares: &[f64]) -> f64 {
     let max = shares.iter().copied().fold(0.0, f64::max);
     let min = shares.iter().copied().fold(f64::INFINITY, f64::min);
     if max == 0.0 { 1.0 } else { min / max }
@@ -159,30 +160,30 @@ mod tests {
     use super::*;
     use crate::fairness::test_records::ok_record;
 
-    fn assert_close(found: &[f64], expected: &[f64]) {
-        let same = found.len() == expected.len() && found.iter().zip(expected).all(|(a, b)| (a - b).abs() < 1e-6);
-        assert!(same, "{found:?} is not {expected:?}");
+    fn assert_close(actual: &[f64], expected: &[f64]) {
+        let is_close = actual.len() == expected.len() && actual.iter().zip(expected).all(|(a, b)| (a - b).abs() < 1e-6);
+        assert!(is_close, "{actual:?} is not {expected:?}");
     }
 
     #[test]
     fn computes_jain_and_min_max_indices() {
         let close = |a: f64, b: f64| assert!((a - b).abs() < 1e-12, "{a} is not {b}");
-        close(jain(&[3.0, 3.0, 3.0]), 1.0);
-        close(jain(&[1.0, 0.0, 0.0, 0.0]), 0.25);
-        close(jain(&[1.0, 2.0]), 0.9);
-        close(jain(&[]), 1.0);
-        close(jain(&[0.0, 0.0]), 1.0);
-        close(min_max(&[0.5, 1.0, 2.0]), 0.25);
-        close(min_max(&[0.0, 1.0]), 0.0);
-        close(min_max(&[4.0]), 1.0);
-        close(min_max(&[]), 1.0);
-        close(min_max(&[0.0]), 1.0);
+        close(jain_index(&[3.0, 3.0, 3.0]), 1.0);
+        close(jain_index(&[1.0, 0.0, 0.0, 0.0]), 0.25);
+        close(jain_index(&[1.0, 2.0]), 0.9);
+        close(jain_index(&[]), 1.0);
+        close(jain_index(&[0.0, 0.0]), 1.0);
+        close(min_max_ratio(&[0.5, 1.0, 2.0]), 0.25);
+        close(min_max_ratio(&[0.0, 1.0]), 0.0);
+        close(min_max_ratio(&[4.0]), 1.0);
+        close(min_max_ratio(&[]), 1.0);
+        close(min_max_ratio(&[0.0]), 1.0);
     }
 
     #[test]
     fn max_min_respects_demands_and_weights() {
         let check = |amount, demands: &[f64], weights: &[f64], expected: &[f64]| {
-            assert_close(&max_min(amount, demands, weights), expected);
+            assert_close(&max_min_shares(amount, demands, weights), expected);
         };
         check(10.0, &[2.0, 8.0], &[1.0, 1.0], &[2.0, 8.0]);
         check(10.0, &[2.0, 80.0], &[1.0, 1.0], &[2.0, 8.0]);
@@ -206,14 +207,14 @@ mod tests {
         ];
         let rejected = Record { status: Status::Rejected, ..records[3].clone() };
         let all: Vec<&Record> = records[..3].iter().chain([&rejected]).collect();
-        let found = received(&all, |_| 2.0, 3);
-        assert_close(&found["a"], &[1.0, 1.0, 2.0]);
-        assert_close(&found["b"], &[1.0, 0.0, 0.0]);
+        let service = received_service(&all, |_| 2.0, 3);
+        assert_close(&service["a"], &[1.0, 1.0, 2.0]);
+        assert_close(&service["b"], &[1.0, 0.0, 0.0]);
     }
 
     /// Simulates two teams: `a` offers 40 requests per second, and `b` saturates the server. `served` is how many of
     /// the 100 requests served per second belong to `a`.
-    fn run(served: i64) -> Evenness {
+    fn simulate(served: i64) -> FairnessIndices {
         let mut records = Vec::new();
         for second in 0..3 {
             for index in 0..40 {
@@ -234,16 +235,16 @@ mod tests {
             }
         }
         let all: Vec<&Record> = records.iter().collect();
-        let received = received(&all, |_| 0.01, 3);
-        let ideal = ideal(&all, |_| 0.01, &BTreeMap::new(), &received);
-        evenness(&received, &ideal)
+        let received = received_service(&all, |_| 0.01, 3);
+        let ideal = fair_service(&all, |_| 0.01, &BTreeMap::new(), &received);
+        fairness_indices(&received, &ideal)
     }
 
     #[test]
     fn meeting_the_demand_of_a_modest_team_is_fair() {
-        let fair = run(40);
+        let fair = simulate(40);
         assert!(fair.jain > 0.999 && fair.min_max > 0.95, "{fair:?}");
-        let unfair = run(4);
+        let unfair = simulate(4);
         assert!(unfair.jain < 0.75 && unfair.min_max < 0.1, "{unfair:?}");
         assert!(unfair.jain_worst <= unfair.jain && unfair.min_max_worst <= unfair.min_max);
     }
@@ -260,14 +261,14 @@ mod tests {
         received.insert("light".into(), vec![2.0]);
         received.insert("heavy".into(), vec![6.0]);
         let weights = BTreeMap::from([("light", 1.0), ("heavy", 3.0)]);
-        let found = ideal(&all, |_| 1.0, &weights, &received);
-        assert_close(&found["light"], &[2.0]);
-        assert_close(&found["heavy"], &[6.0]);
-        assert!(evenness(&received, &found).jain > 0.999_999);
+        let service = fair_service(&all, |_| 1.0, &weights, &received);
+        assert_close(&service["light"], &[2.0]);
+        assert_close(&service["heavy"], &[6.0]);
+        assert!(fairness_indices(&received, &service).jain > 0.999_999);
     }
 
     #[test]
     fn empty_input_scores_zero() {
-        assert_eq!(evenness(&PerWindow::new(), &PerWindow::new()).jain, 0.0);
+        assert_eq!(fairness_indices(&PerWindow::new(), &PerWindow::new()).jain, 0.0);
     }
 }

@@ -12,16 +12,16 @@ use overlay_bench::schedule::{Pace, Schedule, Timing};
 use overlay_core::Team;
 
 use super::goals::Goal;
-use super::measures::{CONSERVATION, ComparedStrategy, Costs, PEAK_SCAN, SMALL, WEIGHTED};
-use super::scenarios::{PhaseTimes, Scenarios};
-use super::{FIFO, columns, data, group_by_strategy};
+use super::measures::{CONSERVATION_RUNS, ComparedStrategy, Costs, PEAK_SCAN, SMALL, WEIGHTED_TEAMS};
+use super::scenarios::{PhaseDurations, Scenarios};
+use super::{FIFO, data, group_by_strategy, report_columns};
 
 const STEP_US: i64 = 250;
 const QUEUE_MAX: usize = 200;
 const SCAN_US: f64 = 40_000.0;
 const SMALL_US: f64 = 250.0;
 /// The simulated network round-trip time.
-const WIRE_US: i64 = 400;
+const ROUND_TRIP_US: i64 = 400;
 
 /// All teams of the scenarios.
 const TEAMS: [&str; 5] = ["modest", "greedy", "light", "middle", "heavy"];
@@ -38,7 +38,7 @@ struct SimJob {
 
 /// Simulates a run on one server. If `fair`, time slices go to teams by weight, and within a team to small queries
 /// first. Otherwise jobs run in FIFO order. A full queue rejects requests.
-fn serve(run: &LoadRun, fair: bool) -> Vec<Record> {
+fn simulate(run: &LoadRun, fair: bool) -> Vec<Record> {
     let timings: Vec<Timing> = run.sources.iter().map(|source| source.timing).collect();
     let mut random = fastrand::Rng::with_seed(run.seed);
     let warm_up = run.warm_up.as_micros() as i64;
@@ -70,11 +70,11 @@ fn serve(run: &LoadRun, fair: bool) -> Vec<Record> {
                 team: team.as_str().into(),
                 due_us: at - warm_up,
                 start_us: at - warm_up,
-                end_us: at - warm_up + WIRE_US,
+                end_us: at - warm_up + ROUND_TRIP_US,
                 run_us: 0,
                 rows: 1,
                 bytes: 1,
-                tries: 1,
+                attempts: 1,
                 status: Status::Rejected,
                 kind,
             };
@@ -95,7 +95,7 @@ fn serve(run: &LoadRun, fair: bool) -> Vec<Record> {
         let started = *job.started.get_or_insert(now);
         if job.remaining_us <= 0.0 {
             let SimJob { mut record, source, .. } = waiting.remove(next);
-            record.end_us = now + STEP_US - warm_up + WIRE_US;
+            record.end_us = now + STEP_US - warm_up + ROUND_TRIP_US;
             record.run_us = (now + STEP_US - started) as u64;
             record.status = Status::Ok;
             finished.push(record);
@@ -107,7 +107,7 @@ fn serve(run: &LoadRun, fair: bool) -> Vec<Record> {
     }
     finished.extend(waiting.into_iter().map(|job| Record {
         end_us: end.as_micros() as i64 - warm_up,
-        status: Status::Open,
+        status: Status::Unfinished,
         ..job.record
     }));
     finished.sort_by_key(|record| record.due_us);
@@ -117,7 +117,7 @@ fn serve(run: &LoadRun, fair: bool) -> Vec<Record> {
 /// Picks a job of the team with the least weighted service: a small query if there is one, or else the oldest.
 fn pick_fair(waiting: &[SimJob], served: &mut [f64; TEAMS.len()]) -> Option<usize> {
     let weight =
-        |team: usize| WEIGHTED.iter().find(|(name, _)| *name == TEAMS[team]).map_or(1.0, |(_, weight)| *weight);
+        |team: usize| WEIGHTED_TEAMS.iter().find(|(name, _)| *name == TEAMS[team]).map_or(1.0, |(_, weight)| *weight);
     let active: Vec<usize> = (0..TEAMS.len()).filter(|team| waiting.iter().any(|job| job.team == *team)).collect();
     let team = *active.iter().min_by(|a, b| served[**a].total_cmp(&served[**b]))?;
     served[team] += STEP_US as f64 / weight(team);
@@ -131,56 +131,55 @@ fn pick_fair(waiting: &[SimJob], served: &mut [f64; TEAMS.len()]) -> Option<usiz
 }
 
 fn all_runs(label: &str, fair: bool) -> Vec<Record> {
-    let point = MixQuery { expected: Some(1), ..data::point("840", "PM2.5", "2020-08-10T01:00:00") };
+    let point = MixQuery { expected_rows: Some(1), ..data::point("840", "PM2.5", "2020-08-10T01:00:00") };
     let scenarios = Scenarios {
         label: label.to_owned(),
         scan: Arc::new(data::scan("OZONE")),
-        smalls: vec![Arc::new(point)],
-        lengths: PhaseTimes { run: Duration::from_secs(4), ..PhaseTimes::QUICK },
+        small_queries: vec![Arc::new(point)],
+        durations: PhaseDurations { run: Duration::from_secs(4), ..PhaseDurations::QUICK },
         seed: 11,
     };
     let costs = Costs { scan: SCAN_US / 1e6, small: SMALL_US / 1e6 };
     let runs = [
         scenarios.peak_scan(PEAK_SCAN),
         scenarios.peak_small(),
-        scenarios.alone(costs),
-        scenarios.equal("equal_10x", 10.0, costs),
-        scenarios.equal("equal_100x", 100.0, costs),
+        scenarios.modest_team_alone(costs),
+        scenarios.equal_teams("equal_10x", 10.0, costs),
+        scenarios.equal_teams("equal_100x", 100.0, costs),
         scenarios.weights(costs),
-        scenarios.others("slow_reader_without", costs),
-        scenarios.others("slow_reader", costs),
-        scenarios.others("costly_sql_without", costs),
-        scenarios.others("costly_sql", costs),
+        scenarios.bystanders("slow_reader_without", costs),
+        scenarios.bystanders("slow_reader", costs),
+        scenarios.bystanders("costly_sql_without", costs),
+        scenarios.bystanders("costly_sql", costs),
     ];
-    let conservation = CONSERVATION
-        .iter()
-        .filter(|_| fair)
-        .flat_map(|(name, which)| serve(&scenarios.saturated(name, costs), *which == ComparedStrategy::UnderTest));
-    runs.iter().flat_map(|run| serve(run, fair)).chain(conservation).collect()
+    let conservation = CONSERVATION_RUNS.iter().filter(|_| fair).flat_map(|(name, strategy)| {
+        simulate(&scenarios.saturated(name, costs), *strategy == ComparedStrategy::UnderTest)
+    });
+    runs.iter().flat_map(|run| simulate(run, fair)).chain(conservation).collect()
 }
 
 /// The report depends only on the records, both for a single strategy and for comparisons between strategies.
 #[test]
 fn raw_file_reproduces_the_report() {
     let records: Vec<Record> = [all_runs("fair", true), all_runs(FIFO, false)].concat();
-    let printed = |outcomes: &[super::StrategyOutcome]| {
-        let (costs, columns) = columns(outcomes).unwrap();
-        super::as_json(&columns, costs, outcomes, serde_json::Map::new())
+    let render_report = |outcomes: &[super::StrategyOutcome]| {
+        let (costs, columns) = report_columns(outcomes).unwrap();
+        super::to_json(&columns, costs, outcomes, serde_json::Map::new())
     };
     let mut file = Vec::new();
     record::write(&records, &mut file).unwrap();
     let reloaded = group_by_strategy(record::read(&String::from_utf8(file).unwrap()).unwrap());
-    let measured = printed(&group_by_strategy(records));
-    assert_eq!(printed(&reloaded), measured);
+    let measured = render_report(&group_by_strategy(records));
+    assert_eq!(render_report(&reloaded), measured);
     for key in ["equal_10x", "equal_100x", "weights", "slow_reader", "costly_sql", "conservation", FIFO] {
         assert!(measured.contains(&format!("{key:?}: {{")), "{key} is not in {measured}");
     }
     // Guard against a vacuous comparison: changing the records must change the report.
-    let mut other = reloaded;
+    let mut modified = reloaded;
     let first_small =
-        other[0].records.iter().position(|record| &*record.kind == SMALL && record.is_measured()).unwrap();
-    other[0].records.iter_mut().skip(first_small).for_each(|record| record.end_us += 50_000);
-    assert_ne!(printed(&other), measured);
+        modified[0].records.iter().position(|record| &*record.kind == SMALL && record.is_measured()).unwrap();
+    modified[0].records.iter_mut().skip(first_small).for_each(|record| record.end_us += 50_000);
+    assert_ne!(render_report(&modified), measured);
 }
 
 #[test]
@@ -189,13 +188,14 @@ fn fair_scheduler_meets_goals_and_fifo_misses_them() {
     let records: Vec<Record> = [all_runs("fair", true), all_runs(FIFO, false)].concat();
     record::write(&records, &mut file).unwrap();
     let outcomes = group_by_strategy(record::read(&String::from_utf8(file).unwrap()).unwrap());
-    let (costs, columns) = columns(&outcomes).unwrap();
+    let (costs, columns) = report_columns(&outcomes).unwrap();
     assert!((costs.scan / (SCAN_US / 1e6) - 1.0).abs() < 0.03, "{costs:?}");
     let goals: Vec<(&str, Vec<Goal>)> =
         columns.iter().map(|(label, measured)| (label.as_str(), measured.goals())).collect();
-    let table = super::goal_table::table(&goals);
-    let met = |column: usize| goals[column].1.iter().filter(|goal| goal.is_met()).map(|goal| (goal.scenario, goal.key));
-    assert_eq!(met(0).count(), goals[0].1.len(), "the fair scheduler meets all goals\n{table}");
+    let table = super::goal_table::render(&goals);
+    let met_goals =
+        |column: usize| goals[column].1.iter().filter(|goal| goal.is_met()).map(|goal| (goal.scenario, goal.key));
+    assert_eq!(met_goals(0).count(), goals[0].1.len(), "the fair scheduler meets all goals\n{table}");
     let missed_by_fifo = [
         ("equal_10x", "jain_1s"),
         ("equal_10x", "min_max_share"),
@@ -208,6 +208,6 @@ fn fair_scheduler_meets_goals_and_fifo_misses_them() {
         ("weights", "max_share_error"),
     ];
     for missed in missed_by_fifo {
-        assert!(!met(1).any(|met| met == missed), "FIFO unexpectedly meets {missed:?}\n{table}");
+        assert!(!met_goals(1).any(|met| met == missed), "FIFO unexpectedly meets {missed:?}\n{table}");
     }
 }

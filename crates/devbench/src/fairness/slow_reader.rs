@@ -9,7 +9,7 @@ use overlay_core::Team;
 
 use super::data::full_scan;
 use super::goals::MemoryUsage;
-use super::measures::GREEDY;
+use super::measures::GREEDY_TEAM;
 use crate::nodes::Nodes;
 
 /// Pause after each message of the result.
@@ -17,16 +17,17 @@ const READ_INTERVAL: Duration = Duration::from_secs(1);
 /// Interval between memory samples.
 const SAMPLE_INTERVAL: Duration = Duration::from_millis(20);
 
-/// Runs a slow reader until `measured` completes. Returns its output, and the memory usage if the platform reports it.
+/// Runs a slow reader until `workload` completes. Returns the workload's output, and the memory usage if the platform
+/// reports it.
 ///
 /// # Errors
 /// Fails if the reader is rejected or its result fails, which invalidates the measurement.
 pub async fn run_during<T>(
     nodes: &Nodes,
-    measured: impl Future<Output = T>,
+    workload: impl Future<Output = T>,
 ) -> Result<(T, Option<MemoryUsage>), String> {
-    let before = nodes.resident_bytes();
-    let mut peak = before;
+    let initial_bytes = nodes.resident_bytes();
+    let mut peak_bytes = initial_bytes;
     let options = SendOptions {
         deadline: Duration::from_secs(60),
         retry: false,
@@ -36,7 +37,7 @@ pub async fn run_during<T>(
         let client = Client::new(&nodes.leader);
         // Repeat the query if the result is ever read completely.
         loop {
-            let mut reader = match client.open(full_scan().spec(Some(Team::from(GREEDY)), options)).await {
+            let mut reader = match client.open(full_scan().spec(Some(Team::from(GREEDY_TEAM)), options)).await {
                 Ok(reader) => reader,
                 Err(failure) => return failure.to_string(),
             };
@@ -51,15 +52,15 @@ pub async fn run_during<T>(
     let sampling = async {
         loop {
             tokio::time::sleep(SAMPLE_INTERVAL).await;
-            peak = peak.max(nodes.resident_bytes());
+            peak_bytes = peak_bytes.max(nodes.resident_bytes());
         }
     };
     let output = tokio::select! {
-        output = measured => output,
+        output = workload => output,
         reason = reading => return Err(reason),
         () = sampling => unreachable!("the sampling loop never returns"),
     };
-    let memory = before.zip(peak).map(|(before, rss_bytes_max)| MemoryUsage {
+    let memory = initial_bytes.zip(peak_bytes).map(|(before, rss_bytes_max)| MemoryUsage {
         rss_bytes_max,
         budget_bytes: before + nodes.config.limits.result_bytes_max,
     });

@@ -14,7 +14,7 @@ pub fn ok_record(team: &str, kind: &str, due_ms: i64, end_ms: i64) -> Record {
         run_us: ((end_ms - due_ms) * 1000) as u64,
         rows: 10,
         bytes: 100,
-        tries: 1,
+        attempts: 1,
         status: Status::Ok,
     }
 }

@@ -15,17 +15,17 @@ fn every_workload_returns_the_expected_rows() {
     let sandbox = Sandbox::with_dataset();
     let dataset = sandbox.path("dataset");
     let days = csv_text::days(&dataset).into_iter();
-    let all: Vec<Vec<String>> = days.flat_map(|day| csv_text::rows_of_day(&dataset, &day)).collect();
-    let within = |row: &&Vec<String>| {
+    let all_rows: Vec<Vec<String>> = days.flat_map(|day| csv_text::rows_of_day(&dataset, &day)).collect();
+    let is_in_range = |row: &&Vec<String>| {
         row[PARAMETER] == "OZONE" && concentration(row).is_some_and(|value| (20.0..=41.5).contains(&value))
     };
-    let range: Vec<Vec<String>> = all.iter().filter(within).cloned().collect();
-    assert!(!range.is_empty());
+    let range_rows: Vec<Vec<String>> = all_rows.iter().filter(is_in_range).cloned().collect();
+    assert!(!range_rows.is_empty());
     let sum = |rows: &[Vec<String>]| rows.iter().map(|row| tenths(row)).sum::<i64>();
-    let row = &all[all.len() / 2];
+    let row = &all_rows[all_rows.len() / 2];
     let has_same_key =
         |other: &&Vec<String>| [FULL_AQS_ID, PARAMETER, UTC].iter().all(|column| other[*column] == row[*column]);
-    let points = all.iter().filter(has_same_key).count();
+    let point_row_count = all_rows.iter().filter(has_same_key).count();
     let point = format!("{},{},{}", row[FULL_AQS_ID], row[PARAMETER], row[UTC].trim_end_matches('Z'));
 
     let arguments = ["engine", "--dataset", "dataset", "--range", "OZONE,20,41.5", "--point", &point, "--json"];
@@ -37,13 +37,13 @@ fn every_workload_returns_the_expected_rows() {
         assert_eq!(result.get("tenths").and_then(Value::as_i64), tenths, "{name}: {result}");
         assert!(result["ms"].as_f64().is_some_and(|ms| ms > 0.0), "{name}: {result}");
     };
-    check("csv_to_memory", all.len(), Some(sum(&all)));
-    check("csv_to_parquet", all.len(), None);
+    check("csv_to_memory", all_rows.len(), Some(sum(&all_rows)));
+    check("csv_to_parquet", all_rows.len(), None);
     for name in RANGE_WORKLOADS {
-        let tenths = ["warm_rows", "remote_rows"].contains(&name).then(|| sum(&range));
-        check(name, range.len(), tenths);
+        let tenths = ["warm_rows", "remote_rows"].contains(&name).then(|| sum(&range_rows));
+        check(name, range_rows.len(), tenths);
     }
-    check("remote_point", points, None);
+    check("remote_point", point_row_count, None);
     // With `--json`, the Parquet files are kept for inspection.
     let cache = report["csv_to_parquet"]["path"].as_str().unwrap();
     let files = fs::read_dir(cache).unwrap().map(|entry| entry.unwrap().path());

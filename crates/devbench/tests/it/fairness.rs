@@ -22,15 +22,15 @@ const MISSED_BY_FIFO: [(&str, &str, f64); 2] = [("equal_10x", "jain_1s", 0.98), 
 #[ignore = "measures for a minute on all cores"]
 fn metrics_can_be_recomputed_from_raw_requests() {
     let sandbox = Sandbox::default();
-    let smaller = ["--quick", "--sites", "100"];
-    let measure = [&["fairness", "--json", "--raw", "raw.csv"], &smaller[..]].concat();
-    let measured = sandbox.check(&measure, 0, &[]);
+    let quick_flags = ["--quick", "--sites", "100"];
+    let arguments = [&["fairness", "--json", "--raw", "raw.csv"], &quick_flags[..]].concat();
+    let measured = sandbox.check(&arguments, 0, &[]);
     let recomputed = sandbox.check(&["fairness", "--json", "--from", "raw.csv"], 0, &[]);
     let [mut measured, recomputed]: [Value; 2] =
         [measured, recomputed].map(|text| serde_json::from_str(&text).unwrap());
     // The raw file does not record memory usage.
-    for part in [&["slow_reader"][..], &["fifo", "slow_reader"]] {
-        let object = part.iter().fold(&mut measured, |value, key| &mut value[key]).as_object_mut().unwrap();
+    for key_path in [&["slow_reader"][..], &["fifo", "slow_reader"]] {
+        let object = key_path.iter().fold(&mut measured, |value, key| &mut value[key]).as_object_mut().unwrap();
         assert!(object.remove("rss_bytes_max").is_some() && object.remove("rss_bytes_budget").is_some());
     }
     for scenario in

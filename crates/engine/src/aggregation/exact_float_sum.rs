@@ -10,10 +10,10 @@ const UNIT_BITS: u32 = 64;
 
 /// Values of this magnitude or more are added as floats, so that the accumulator can hold 2^29 of the largest exact
 /// values.
-const EXACT_BELOW: f64 = (1_u64 << 30) as f64;
+const EXACT_UPPER_BOUND: f64 = (1_u64 << 30) as f64;
 
 /// Smaller values are added as floats unless they are multiples of 0.1, because they may have bits finer than one unit.
-const EXACT_FROM: f64 = 1.0 / (1_u64 << 11) as f64;
+const EXACT_LOWER_BOUND: f64 = 1.0 / (1_u64 << 11) as f64;
 
 /// A sum with an exact fixed-point part and a floating-point remainder.
 #[derive(Debug, Clone, Copy, PartialEq, Default)]
@@ -37,7 +37,8 @@ pub fn all_tenths(values: &[f64]) -> Option<impl Iterator<Item = i64>> {
     // therefore rounds to an integer.
     const ROUNDING_BIAS: f64 = (3_u64 << 51) as f64;
     let rounded = |value: &f64| value * 10.0 + ROUNDING_BIAS;
-    let is_tenths = |value: &f64| (value.abs() < EXACT_BELOW) & ((rounded(value) - ROUNDING_BIAS) / 10.0 == *value);
+    let is_tenths =
+        |value: &f64| (value.abs() < EXACT_UPPER_BOUND) & ((rounded(value) - ROUNDING_BIAS) / 10.0 == *value);
     let tenths = values.iter().map(move |value| rounded(value).to_bits().wrapping_sub(ROUNDING_BIAS.to_bits()) as i64);
     values.iter().fold(true, |all, value| all & is_tenths(value)).then_some(tenths)
 }
@@ -53,7 +54,7 @@ impl ExactFloatSum {
         if let Some(tenths) = tenths(value) {
             return ExactFloatSum::from_tenths(tenths);
         }
-        if !(EXACT_FROM..EXACT_BELOW).contains(&value.abs()) {
+        if !(EXACT_LOWER_BOUND..EXACT_UPPER_BOUND).contains(&value.abs()) {
             return ExactFloatSum { units: 0, inexact: value };
         }
         // Scaling by a power of two is exact and yields an integer. Multiplying by ten may need more digits than a
@@ -111,28 +112,31 @@ mod tests {
         for _ in 0..200 {
             let mut values: Vec<f64> = (0..100)
                 .map(|_| {
-                    let size = 10_f64.powi(random.i32(-30..9));
-                    (random.f64() - 0.5) * size
+                    let magnitude = 10_f64.powi(random.i32(-30..9));
+                    (random.f64() - 0.5) * magnitude
                 })
                 .collect();
-            let before = sum(&values);
+            let original_sum = sum(&values);
             random.shuffle(&mut values);
             let (first, rest) = values.split_at(random.usize(0..100));
-            let mut parts = sum(rest);
-            parts.add(sum(first));
-            assert_eq!(parts.units, before.units);
-            assert!((parts.inexact - before.inexact).abs() <= 1e-17, "the inexact values are below {EXACT_FROM}");
-            let plain: f64 = values.iter().sum();
+            let mut shuffled_sum = sum(rest);
+            shuffled_sum.add(sum(first));
+            assert_eq!(shuffled_sum.units, original_sum.units);
+            assert!(
+                (shuffled_sum.inexact - original_sum.inexact).abs() <= 1e-17,
+                "the inexact values are below {EXACT_LOWER_BOUND}"
+            );
+            let naive_sum: f64 = values.iter().sum();
             let largest = values.iter().fold(0.0_f64, |largest, value| largest.max(value.abs()));
-            assert!((before.sum() - plain).abs() <= largest * 1e-13, "{} {plain}", before.sum());
+            assert!((original_sum.sum() - naive_sum).abs() <= largest * 1e-13, "{} {naive_sum}", original_sum.sum());
         }
     }
 
     #[test]
     fn preserves_precision_of_small_values() {
-        for size in [1e-3, 1e-5, 1e-9, 1e-18, 1e-25, 1e-300] {
-            let sum = sum(&[1.1 * size, 2.2 * size, -0.3 * size]).sum();
-            assert!((sum / (3.0 * size) - 1.0).abs() < 1e-15, "{size}: {sum}");
+        for magnitude in [1e-3, 1e-5, 1e-9, 1e-18, 1e-25, 1e-300] {
+            let sum = sum(&[1.1 * magnitude, 2.2 * magnitude, -0.3 * magnitude]).sum();
+            assert!((sum / (3.0 * magnitude) - 1.0).abs() < 1e-15, "{magnitude}: {sum}");
         }
     }
 

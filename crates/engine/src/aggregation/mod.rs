@@ -34,7 +34,7 @@ use crate::wire_predicate::{decode, encode};
 
 /// The maximum number of keys and states combined. Hand-written statements have only a few. Above the limit, the
 /// planner transfers rows instead.
-const PARTS_MAX: usize = 64;
+const KEYS_AND_STATES_MAX: usize = 64;
 
 /// The maximum encoded size of the keys and arguments, equal to the size limit of a statement. Only constants can be
 /// long.
@@ -42,10 +42,10 @@ const WIRE_BYTES_MAX: usize = 64 << 10;
 
 /// The maximum number of nodes in one expression, which is evaluated on a whole zone without yielding. Above the limit,
 /// the planner transfers rows instead.
-const EXPRESSION_PARTS_MAX: usize = 64;
+const EXPRESSION_NODES_MAX: usize = 64;
 
 /// The functions that scanning nodes evaluate in a partial aggregate. Each takes roughly constant time per value.
-const FUNCTIONS: [&str; 14] = [
+const SUPPORTED_FUNCTIONS: [&str; 14] = [
     "date_trunc",
     "date_part",
     "date_bin",
@@ -139,8 +139,8 @@ impl PartialAggregate {
     /// # Errors
     /// Fails if an expression is corrupt, or if the planner would not have pushed the aggregate down.
     pub fn bind(&self, functions: &TaskContext, table: &Schema) -> Result<BoundAggregate> {
-        if self.keys.len() + self.states.len() > PARTS_MAX {
-            return Err(invalid_aggregate(format!("it has more than {PARTS_MAX} keys and states")));
+        if self.keys.len() + self.states.len() > KEYS_AND_STATES_MAX {
+            return Err(invalid_aggregate(format!("it has more than {KEYS_AND_STATES_MAX} keys and states")));
         }
         let arguments = self.states.iter().filter_map(|state| state.argument.as_ref());
         let bytes: usize = self.keys.iter().chain(arguments).map(|expr| expr.0.len()).sum();
@@ -151,16 +151,16 @@ impl PartialAggregate {
             let (extra_keys, keys) = (self.extra_keys, self.keys.len());
             return Err(invalid_aggregate(format!("it declares {extra_keys} extra keys but has only {keys} keys")));
         }
-        let read = |expr: &WireExpression| decode(&expr.0, functions, table);
-        let keys = self.keys.iter().map(read).collect::<Result<Vec<_>>>()?;
-        if let Some(key) = keys.iter().find(|key| !is_key(key, table)) {
+        let decode_expression = |expr: &WireExpression| decode(&expr.0, functions, table);
+        let keys = self.keys.iter().map(decode_expression).collect::<Result<Vec<_>>>()?;
+        if let Some(key) = keys.iter().find(|key| !is_supported_key(key, table)) {
             return Err(invalid_aggregate(format!("{key} is not supported as a group key")));
         }
         let states = self.states.iter().map(|state| {
-            let argument = state.argument.as_ref().map(read).transpose()?;
+            let argument = state.argument.as_ref().map(decode_expression).transpose()?;
             let is_supported = match (&argument, state.kind) {
                 (None, kind) => kind == StateKind::Count,
-                (Some(argument), _) => is_argument(argument, table),
+                (Some(argument), _) => is_supported_argument(argument, table),
             };
             if !is_supported {
                 return Err(invalid_aggregate(format!("{:?} of {argument:?} is not supported", state.kind)));
@@ -180,21 +180,21 @@ fn invalid_aggregate(reason: String) -> DataFusionError {
 
 /// Returns whether scanning nodes can group by `expr`: an unmodified string column, or a numeric, temporal or Boolean
 /// expression.
-pub fn is_key(expr: &Arc<dyn PhysicalExpr>, table: &Schema) -> bool {
+pub fn is_supported_key(expr: &Arc<dyn PhysicalExpr>, table: &Schema) -> bool {
     let is_string = expr.data_type(table).is_ok_and(|data_type| matches!(data_type, DataType::Dictionary(..)));
-    is_computable(expr, table) && (is_string && expr.is::<Column>() || is_number(expr, table))
+    is_cheap_row_expression(expr, table) && (is_string && expr.is::<Column>() || is_number(expr, table))
 }
 
 /// Returns whether scanning nodes can aggregate `expr`.
-pub fn is_argument(expr: &Arc<dyn PhysicalExpr>, table: &Schema) -> bool {
-    is_computable(expr, table) && is_number(expr, table)
+pub fn is_supported_argument(expr: &Arc<dyn PhysicalExpr>, table: &Schema) -> bool {
+    is_cheap_row_expression(expr, table) && is_number(expr, table)
 }
 
 fn is_float(expr: &Arc<dyn PhysicalExpr>, table: &Schema) -> bool {
     expr.data_type(table).is_ok_and(|data_type| data_type == DataType::Float64)
 }
 
-/// Returns whether [`to_numbers`] supports the type of `expr`.
+/// Returns whether [`encode_as_integers`] supports the type of `expr`.
 fn is_number(expr: &Arc<dyn PhysicalExpr>, table: &Schema) -> bool {
     use DataType::{Boolean, Date32, Float64, Int8, Int16, Int32, Int64, Timestamp};
     let is_supported =
@@ -204,30 +204,30 @@ fn is_number(expr: &Arc<dyn PhysicalExpr>, table: &Schema) -> bool {
 
 /// Returns whether `expr` depends on the row and on nothing else, and each of its nodes costs about as much as a
 /// comparison.
-fn is_computable(expr: &Arc<dyn PhysicalExpr>, table: &Schema) -> bool {
-    let (mut is_cheap, mut has_column, mut parts) = (true, false, 0);
-    let walked = expr.apply(|part| {
-        has_column |= part.is::<Column>();
-        parts += 1;
-        is_cheap &= parts <= EXPRESSION_PARTS_MAX;
-        is_cheap &= match part.downcast_ref::<ScalarFunctionExpr>() {
-            Some(call) => FUNCTIONS.contains(&call.name()),
+fn is_cheap_row_expression(expr: &Arc<dyn PhysicalExpr>, table: &Schema) -> bool {
+    let (mut is_cheap, mut has_column, mut node_count) = (true, false, 0);
+    let traversal = expr.apply(|node| {
+        has_column |= node.is::<Column>();
+        node_count += 1;
+        is_cheap &= node_count <= EXPRESSION_NODES_MAX;
+        is_cheap &= match node.downcast_ref::<ScalarFunctionExpr>() {
+            Some(call) => SUPPORTED_FUNCTIONS.contains(&call.name()),
             None => {
-                let is_value = part.is::<Column>() || part.is::<Literal>();
+                let is_value = node.is::<Column>() || node.is::<Literal>();
                 let is_comparison =
-                    part.downcast_ref::<BinaryExpr>().is_some_and(|binary| is_cheap_operator(*binary.op()))
-                        || part.is::<InListExpr>()
-                        || part.is::<IsNullExpr>()
-                        || part.is::<IsNotNullExpr>()
-                        || part.is::<NotExpr>();
+                    node.downcast_ref::<BinaryExpr>().is_some_and(|binary| is_cheap_operator(*binary.op()))
+                        || node.is::<InListExpr>()
+                        || node.is::<IsNullExpr>()
+                        || node.is::<IsNotNullExpr>()
+                        || node.is::<NotExpr>();
                 // Strings may be compared but never computed.
-                let is_conversion = part.is::<CaseExpr>() || part.is::<CastExpr>() || part.is::<NegativeExpr>();
-                is_value || (is_comparison || is_conversion) && is_number(part, table)
+                let is_conversion = node.is::<CaseExpr>() || node.is::<CastExpr>() || node.is::<NegativeExpr>();
+                is_value || (is_comparison || is_conversion) && is_number(node, table)
             }
         };
         Ok(if is_cheap { TreeNodeRecursion::Continue } else { TreeNodeRecursion::Stop })
     });
-    walked.is_ok() && is_cheap && has_column
+    traversal.is_ok() && is_cheap && has_column
 }
 
 /// Returns whether `operator` is a comparison or a logical or arithmetic operator. Regular expression matches are not.
@@ -255,7 +255,7 @@ fn state_schema(keys: &[Arc<dyn PhysicalExpr>], states: &[BoundState], table: &S
     let mut fields = Vec::new();
     for (index, key) in keys.iter().enumerate() {
         let data_type = match key.data_type(table)? {
-            text @ DataType::Dictionary(..) => text,
+            dictionary @ DataType::Dictionary(..) => dictionary,
             _ => DataType::Int64,
         };
         fields.push(Field::new(format!("key{index}"), data_type, true));
@@ -271,7 +271,7 @@ fn state_schema(keys: &[Arc<dyn PhysicalExpr>], states: &[BoundState], table: &S
 ///
 /// # Errors
 /// Fails if the type has no such encoding.
-pub fn to_numbers(values: &ArrayRef) -> Result<ArrayRef, ArrowError> {
+pub fn encode_as_integers(values: &ArrayRef) -> Result<ArrayRef, ArrowError> {
     match values.data_type() {
         DataType::Float64 => Ok(Arc::new(values.as_primitive::<Float64Type>().unary::<_, Int64Type>(order_key))),
         DataType::Date32 => cast(&cast(values, &DataType::Int32)?, &DataType::Int64),
@@ -279,11 +279,8 @@ pub fn to_numbers(values: &ArrayRef) -> Result<ArrayRef, ArrowError> {
     }
 }
 
-/// Decodes integers into values of `data_type`. The inverse of [`to_numbers`].
-///
-/// # Errors
-/// Fails if the type has no such encoding or a number is out of range for it.
-pub fn from_numbers(numbers: &ArrayRef, data_type: &DataType) -> Result<ArrayRef, ArrowError> {
+/// Decodes integers into values of `data_type`. The inverse of [`encode_as_integers`].
+pub fn decode_from_integers(numbers: &ArrayRef, data_type: &DataType) -> Result<ArrayRef, ArrowError> {
     match data_type {
         DataType::Float64 => Ok(Arc::new(numbers.as_primitive::<Int64Type>().unary::<_, Float64Type>(float_from_key))),
         DataType::Date32 => exact_cast(&exact_cast(numbers, &DataType::Int32)?, data_type),

@@ -17,14 +17,15 @@ use crate::message::{BranchFailure, ZoneAccess};
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum PartitionOutcome {
     /// Every zone was accepted. `rows` was counted from the batches during the scan.
-    Answered { rows: u64, how: ZoneAccess },
-    /// It contributed rows, and the query finished without its remaining zones. Valid only if the leaf may stop early.
+    Answered { rows: u64, access: ZoneAccess },
+    /// The partition contributed rows, and the query finished without its remaining zones. Valid only if the leaf may
+    /// stop early.
     PartlyRead,
-    /// Its statistics show that no row can match.
+    /// The partition's statistics show that no row can match.
     Pruned,
     /// The query finished before it needed this partition.
     NotNeeded,
-    /// Some or all of its zones were not received.
+    /// Some or all of the partition's zones were not received.
     Missing(Gap),
 }
 
@@ -53,7 +54,7 @@ pub enum LeafEnd {
     /// Planned, but never executed.
     NotExecuted,
     /// Every assigned partition has an outcome.
-    Ended,
+    Completed,
     /// The consumer stopped reading before the end.
     Dropped,
 }
@@ -64,7 +65,7 @@ pub struct LeafReport {
     /// The dataset that the leaf reads.
     pub dataset: DatasetId,
     /// Whether the leaf is below a limit, fetch or join that can finish early. Only such a leaf may leave data unread.
-    pub may_stop: bool,
+    pub may_stop_early: bool,
     pub end: LeafEnd,
     pub outcomes: BTreeMap<PartitionId, PartitionOutcome>,
     pub work: Vec<NodeWork>,
@@ -75,20 +76,20 @@ pub struct LeafReport {
 pub struct CoverageSink {
     leaves: Mutex<BTreeMap<u32, LeafReport>>,
     /// For each leaf, the unassigned days that it would read if they had partitions.
-    unassigned: Mutex<BTreeMap<u32, BTreeSet<Date>>>,
+    unassigned_days: Mutex<BTreeMap<u32, BTreeSet<Date>>>,
 }
 
 impl CoverageSink {
     /// Records that a planned leaf needs `days`, which have no partitions.
     pub fn record_unassigned_days(&self, leaf: u32, days: BTreeSet<Date>) {
         if !days.is_empty() {
-            self.unassigned.lock().insert(leaf, days);
+            self.unassigned_days.lock().insert(leaf, days);
         }
     }
 
     /// Returns the unassigned days that the leaves of the final plan need.
     pub fn unassigned_days(&self) -> BTreeSet<(DatasetId, Date)> {
-        let unassigned = self.unassigned.lock();
+        let unassigned = self.unassigned_days.lock();
         if unassigned.is_empty() {
             return BTreeSet::new();
         }
@@ -101,9 +102,9 @@ impl CoverageSink {
     }
 
     /// Registers a leaf of the final plan before execution. `pruned` lists the partitions excluded by statistics.
-    pub fn register_leaf(&self, leaf: u32, dataset: DatasetId, may_stop: bool, pruned: &[PartitionId]) {
+    pub fn register_leaf(&self, leaf: u32, dataset: DatasetId, may_stop_early: bool, pruned: &[PartitionId]) {
         let outcomes = pruned.iter().map(|id| (*id, PartitionOutcome::Pruned)).collect();
-        let report = LeafReport { dataset, may_stop, end: LeafEnd::NotExecuted, outcomes, work: Vec::new() };
+        let report = LeafReport { dataset, may_stop_early, end: LeafEnd::NotExecuted, outcomes, work: Vec::new() };
         self.leaves.lock().insert(leaf, report);
     }
 
@@ -122,7 +123,7 @@ impl CoverageSink {
             let keep_existing = match report.outcomes.get(&id) {
                 Some(PartitionOutcome::Missing(_)) => true,
                 // An earlier execution may have returned rows of this partition.
-                Some(_) => report.may_stop && outcome == PartitionOutcome::NotNeeded,
+                Some(_) => report.may_stop_early && outcome == PartitionOutcome::NotNeeded,
                 None => false,
             };
             if !keep_existing {

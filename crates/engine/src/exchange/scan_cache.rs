@@ -32,30 +32,30 @@ pub trait ScanCache: Send + Sync {
 /// The memory reserved for a recording that is not yet known to be complete. Released on drop.
 pub struct RecordingReservation {
     /// The byte budget shared by all recordings on the node.
-    shared: Arc<Semaphore>,
-    reserved: usize,
+    budget: Arc<Semaphore>,
+    reserved_bytes: usize,
     bytes_max: usize,
 }
 
 impl RecordingReservation {
     /// Creates an empty reservation that can grow to `bytes_max`.
-    pub fn new(shared: Arc<Semaphore>, bytes_max: usize) -> RecordingReservation {
-        RecordingReservation { shared, reserved: 0, bytes_max }
+    pub fn new(budget: Arc<Semaphore>, bytes_max: usize) -> RecordingReservation {
+        RecordingReservation { budget, reserved_bytes: 0, bytes_max }
     }
 
     /// Reserves `bytes` more. If this returns `false`, the caller must abandon the recording.
     pub fn try_grow(&mut self, bytes: usize) -> bool {
-        let permits = u32::try_from(bytes).ok().filter(|_| self.reserved + bytes <= self.bytes_max);
-        let Some(permit) = permits.and_then(|permits| self.shared.try_acquire_many(permits).ok()) else { return false };
+        let permits = u32::try_from(bytes).ok().filter(|_| self.reserved_bytes + bytes <= self.bytes_max);
+        let Some(permit) = permits.and_then(|permits| self.budget.try_acquire_many(permits).ok()) else { return false };
         permit.forget();
-        self.reserved += bytes;
+        self.reserved_bytes += bytes;
         true
     }
 }
 
 impl Drop for RecordingReservation {
     fn drop(&mut self) {
-        self.shared.add_permits(self.reserved);
+        self.budget.add_permits(self.reserved_bytes);
     }
 }
 
@@ -84,8 +84,8 @@ pub fn record(
             recorded.push(zones.clone());
             recording = reservation.try_grow(bytes).then_some((recorded, reservation));
         }
-        (ScanMessage::Done { skipped, .. }, Some((complete, _))) if skipped.is_empty() => {
-            Arc::clone(&cache).insert(&partitions, &scan, complete);
+        (ScanMessage::Done { skipped, .. }, Some((recorded, _))) if skipped.is_empty() => {
+            Arc::clone(&cache).insert(&partitions, &scan, recorded);
         }
         _ => {}
     };

@@ -22,7 +22,7 @@ use overlay_scheduler::cancellation::{CancelReason, CancelToken};
 use overlay_scheduler::executor::{Clock, ScanPool};
 
 use super::scan_cache::{self, ScanCache};
-use super::state_merge::{self, StateMerge};
+use super::state_merge::{self, StateMergeConfig};
 use crate::message::{BranchFailure, ScanMessage, ScanRequest, ZoneAccess, ZoneScan};
 use crate::scan::evaluation::RowCost;
 use crate::scan::predicate::ZoneFilter;
@@ -56,11 +56,12 @@ pub trait RemoteScan: Send + Sync {
 
 /// Runs scans on this node and relays them to its neighbors.
 pub struct ScanRelay {
-    pub me: NodeId,
+    pub node_id: NodeId,
     pub store: Arc<Store>,
     pub remote: Arc<dyn RemoteScan>,
     pub pool: Arc<dyn ScanPool>,
     pub clock: Clock,
+    /// Measures CPU time, whereas `clock` measures elapsed time.
     pub work_clock: Clock,
     /// The table's schema.
     pub schema: SchemaRef,
@@ -70,38 +71,38 @@ pub struct ScanRelay {
 }
 
 impl ScanRelay {
-    /// Runs `request`. `output` specifies whether the reader is in this process. The work is cancelled when `stop` is
-    /// signalled or the stream is dropped.
-    pub fn run(self: &Arc<Self>, mut request: ScanRequest, stop: CancelToken, output: Output) -> ScanStream {
-        request.hops.push(self.me.clone());
+    /// Runs `request`. `output` specifies whether the reader is in this process. The work is cancelled when
+    /// `cancel_token` is signalled or the stream is dropped.
+    pub fn run(self: &Arc<Self>, mut request: ScanRequest, cancel_token: CancelToken, output: Output) -> ScanStream {
+        request.hops.push(self.node_id.clone());
         let deadline = (self.clock)() + request.time_left;
         let partitions = request.orders.iter().flat_map(|order| order.partitions.iter().copied()).collect();
-        let split = split(&self.me, std::mem::take(&mut request.orders));
-        let in_flight = request.in_flight.max(1);
+        let split = split(&self.node_id, std::mem::take(&mut request.orders));
+        let in_flight = request.branch_concurrency.max(1);
         let run = Arc::new(ScanRun {
             relay: Arc::clone(self),
-            remaining: Arc::new(RowBudget::new(request.limit)),
+            row_budget: Arc::new(RowBudget::new(request.limit)),
             request,
             partitions,
             deadline,
-            stop: stop.clone(),
+            cancel_token: cancel_token.clone(),
             output,
         });
 
         let mut sources: Vec<BranchSource> = Vec::with_capacity(split.branches.len() + 2);
         if !split.misrouted.is_empty() {
             let partitions = split.misrouted.into_iter().flat_map(|order| order.partitions).collect();
-            let message = format!("node {} is not on the requested path", self.me);
+            let message = format!("node {} is not on the requested path", self.node_id);
             let failure = run.failure(FailureKind::Internal, message, partitions, None);
             sources.push(BranchSource::Rejection(Box::new(failure)));
         }
-        if !split.own.is_empty() {
-            sources.push(BranchSource::Local(split.own));
+        if !split.local_partitions.is_empty() {
+            sources.push(BranchSource::Local(split.local_partitions));
         }
         sources.extend(split.branches.into_iter().map(BranchSource::Branch));
         // The local scan runs concurrently with the branches and does not count against their limit.
-        let width = if in_flight == 1 { 1 } else { in_flight.saturating_add(1) };
-        let guard = stop.cancel_on_drop();
+        let concurrency = if in_flight == 1 { 1 } else { in_flight.saturating_add(1) };
+        let guard = cancel_token.cancel_on_drop();
         // Merge only if several sources feed a remote reader. On the reader's own node, the plan does the merging.
         let state_merge = (sources.len() > 1 && run.has_remote_reader()).then(|| run.state_merge()).flatten();
         let messages = stream::iter(sources)
@@ -110,13 +111,13 @@ impl ScanRelay {
                 BranchSource::Branch(branch) => Arc::clone(&run).forward(branch).flatten_stream().boxed(),
                 BranchSource::Rejection(failure) => single_message(*failure),
             })
-            .flatten_unordered(Some(width))
+            .flatten_unordered(Some(concurrency))
             .inspect(move |_| {
                 let _held_until_the_stream_is_dropped = &guard;
             })
             .boxed();
         match state_merge {
-            Some(state_merge) => state_merge::merged(state_merge, messages),
+            Some(state_merge) => state_merge::merge_partial_states(state_merge, messages),
             None => messages,
         }
     }
@@ -134,9 +135,9 @@ struct ScanRun {
     request: ScanRequest,
     /// All requested partitions, both local and downstream.
     partitions: Vec<PartitionId>,
-    remaining: Arc<RowBudget>,
+    row_budget: Arc<RowBudget>,
     deadline: Moment,
-    stop: CancelToken,
+    cancel_token: CancelToken,
     output: Output,
 }
 
@@ -146,11 +147,11 @@ impl ScanRun {
         code: FailureKind,
         message: impl Into<String>,
         partitions: Vec<PartitionId>,
-        next: Option<&NodeId>,
+        next_hop: Option<&NodeId>,
     ) -> ScanMessage {
         let mut route = self.request.hops.clone();
-        route.extend(next.cloned());
-        let node = next.unwrap_or(&self.relay.me).clone();
+        route.extend(next_hop.cloned());
+        let node = next_hop.unwrap_or(&self.relay.node_id).clone();
         ScanMessage::Failed(BranchFailure { node, route, code, message: message.into(), partitions, load: None })
     }
 
@@ -170,14 +171,14 @@ impl ScanRun {
     }
 
     /// Returns a merger for the partial aggregates that pass through this node, if merging can reduce them.
-    fn state_merge(&self) -> Option<StateMerge> {
+    fn state_merge(&self) -> Option<StateMergeConfig> {
         // An invalid stage is rejected by the node that executes it.
         let Ok(Some(ZoneStage::Groups(groups))) = self.stage() else { return None };
         if groups.has_per_partition_groups() {
             return None;
         }
         let time_left = self.deadline.since((self.relay.clock)());
-        Some(StateMerge {
+        Some(StateMergeConfig {
             groups: Arc::new(groups),
             pool: Arc::clone(&self.relay.pool),
             share: self.request.share(),
@@ -190,7 +191,7 @@ impl ScanRun {
     /// Returns an empty work record for this node.
     fn empty_work(&self) -> NodeWork {
         NodeWork {
-            node: self.relay.me.clone(),
+            node: self.relay.node_id.clone(),
             route: self.request.hops.clone(),
             cpu: Duration::ZERO,
             rows_scanned: 0,
@@ -233,19 +234,19 @@ impl ScanRun {
             }
         }
         let missing = (!missing.is_empty()).then(|| {
-            let message = format!("node {} does not store this version of the partition", self.relay.me);
+            let message = format!("node {} does not store this version of the partition", self.relay.node_id);
             self.failure(FailureKind::FailedPrecondition, message, missing, None)
         });
         let jobs = ScanJobs {
-            node: self.relay.me.clone(),
+            node: self.relay.node_id.clone(),
             pool: Arc::clone(&self.relay.pool),
             share: self.request.share(),
             work_clock: Arc::clone(&self.relay.work_clock),
             filter,
             stage,
-            remaining: Arc::clone(&self.remaining),
+            row_budget: Arc::clone(&self.row_budget),
             row_cost: RowCost::default(),
-            stop: self.stop.clone(),
+            cancel_token: self.cancel_token.clone(),
             output: self.output,
             part_bytes_max: PART_BYTES_MAX,
         };
@@ -258,9 +259,9 @@ impl ScanRun {
                     let outcome = tokio::select! {
                         biased;
                         outcome = zones.next() => outcome,
-                        reason = run.stop.cancelled() => {
+                        reason = run.cancel_token.cancelled() => {
                             // The reader detects the outstanding zones itself, so no partitions are listed.
-                            let message = run.failure(stop_code(reason), reason.to_string(), Vec::new(), None);
+                            let message = run.failure(cancellation_kind(reason), reason.to_string(), Vec::new(), None);
                             return Some((message, (None, run)));
                         }
                     };
@@ -269,8 +270,9 @@ impl ScanRun {
                             work.cpu += cpu;
                             // Do not count zones decided by their zone map, whose rows were not read. Every part of a
                             // zone repeats the row count, so count only the last.
-                            let scanned =
-                                results.iter().filter(|result| result.access == ZoneAccess::Scanned && result.last);
+                            let scanned = results
+                                .iter()
+                                .filter(|result| result.access == ZoneAccess::Scanned && result.is_last_part);
                             work.rows_scanned += scanned.map(|result| result.rows_scanned).sum::<u64>();
                             work.bytes_scanned += results.iter().map(|result| result.bytes_scanned).sum::<u64>();
                             if run.has_remote_reader() {
@@ -300,7 +302,7 @@ impl ScanRun {
     }
 
     async fn forward(self: Arc<Self>, branch: Branch) -> ScanStream {
-        let next = branch.next;
+        let next = branch.next_hop;
         let partitions: Vec<PartitionId> =
             branch.orders.iter().flat_map(|order| order.partitions.iter().copied()).collect();
         let time_left = self.deadline.since((self.relay.clock)()).saturating_sub(HOP_MARGIN);
@@ -312,7 +314,7 @@ impl ScanRun {
             let message = format!("routing loop: the path returns to node {next}");
             return single_message(self.failure(FailureKind::Internal, message, partitions, Some(&next)));
         }
-        let limit = self.remaining.remaining();
+        let limit = self.row_budget.remaining();
         if limit == Some(0) {
             return single_message(ScanMessage::Done { work: self.empty_work(), skipped: partitions, load: None });
         }
@@ -322,7 +324,7 @@ impl ScanRun {
         let opened = tokio::select! {
             biased;
             opened = self.relay.remote.scan(&next, request) => opened,
-            reason = self.stop.cancelled() => Err(cancellation_error(reason)),
+            reason = self.cancel_token.cancelled() => Err(cancellation_error(reason)),
         };
         match opened {
             Ok(messages) => self.relay_messages(next, partitions, messages),
@@ -333,21 +335,21 @@ impl ScanRun {
     /// Relays a neighbor's messages without decoding them, until its stream ends or fails or this scan is cancelled.
     fn relay_messages(
         self: Arc<Self>,
-        next: NodeId,
+        next_hop: NodeId,
         partitions: Vec<PartitionId>,
         messages: BoxStream<'static, Result<ScanMessage, RemoteError>>,
     ) -> ScanStream {
-        stream::unfold((Some(messages), self, next, partitions), |(messages, run, next, partitions)| async move {
+        stream::unfold((Some(messages), self, next_hop, partitions), |(messages, run, next, partitions)| async move {
             let mut messages = messages?;
             let message = tokio::select! {
                 biased;
                 message = messages.next() => message?,
-                reason = run.stop.cancelled() => Err(cancellation_error(reason)),
+                reason = run.cancel_token.cancelled() => Err(cancellation_error(reason)),
             };
             Some(match message {
                 Ok(message) => {
                     if let ScanMessage::Zones(results) = &message {
-                        run.remaining.take(results.iter().map(|result| result.rows).sum());
+                        run.row_budget.take(results.iter().map(|result| result.rows).sum());
                     }
                     (message, (Some(messages), run, next, partitions))
                 }
@@ -365,7 +367,7 @@ fn single_message(message: ScanMessage) -> ScanStream {
     stream::iter([message]).boxed()
 }
 
-fn stop_code(reason: CancelReason) -> FailureKind {
+fn cancellation_kind(reason: CancelReason) -> FailureKind {
     match reason {
         CancelReason::Deadline => FailureKind::DeadlineExceeded,
         CancelReason::Cancelled => FailureKind::Unavailable,
@@ -373,5 +375,5 @@ fn stop_code(reason: CancelReason) -> FailureKind {
 }
 
 fn cancellation_error(reason: CancelReason) -> RemoteError {
-    RemoteError { code: stop_code(reason), message: reason.to_string() }
+    RemoteError { code: cancellation_kind(reason), message: reason.to_string() }
 }

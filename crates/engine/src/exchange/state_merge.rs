@@ -35,7 +35,7 @@ const BUFFERED_BYTES_MAX: usize = 4 * PART_BYTES_MAX;
 const BUFFERED_ZONES_MAX: usize = 1024;
 
 /// The parameters for merging one scan's partial aggregates.
-pub(super) struct StateMerge {
+pub(super) struct StateMergeConfig {
     pub groups: Arc<ZoneGroups>,
     pub pool: Arc<dyn ScanPool>,
     pub share: Share,
@@ -50,48 +50,56 @@ pub(super) struct StateMerge {
 type ZoneStates = Vec<ZoneResult>;
 
 struct MergeBuffer {
-    config: StateMerge,
-    accepted: ZoneTracker,
+    config: StateMergeConfig,
+    tracker: ZoneTracker,
     messages: ScanStream,
     /// The timer that ends buffering, or `None` once buffering has ended.
     timer: Option<Pin<Box<Sleep>>>,
     buffered: Vec<ZoneStates>,
-    done: Vec<ScanMessage>,
-    ready: VecDeque<ScanMessage>,
+    done_messages: Vec<ScanMessage>,
+    output_queue: VecDeque<ScanMessage>,
 }
 
 /// Wraps `messages` in a stream that merges their partial aggregates.
-pub(super) fn merged(config: StateMerge, messages: ScanStream) -> ScanStream {
-    let accepted = ZoneTracker::new(config.partitions.iter().map(|id| (*id, None)), None, false);
+pub(super) fn merge_partial_states(config: StateMergeConfig, messages: ScanStream) -> ScanStream {
+    let tracker = ZoneTracker::new(config.partitions.iter().map(|id| (*id, None)), None, false);
     let timer = Some(Box::pin(sleep(config.time_left)));
-    let (buffered, done, ready) = (Vec::new(), Vec::new(), VecDeque::new());
-    let merging = MergeBuffer { config, accepted, messages: messages.fuse().boxed(), timer, buffered, done, ready };
-    stream::unfold(merging, |mut merging| async move {
+    let (buffered, done_messages, output_queue) = (Vec::new(), Vec::new(), VecDeque::new());
+    let merger = MergeBuffer {
+        config,
+        tracker,
+        messages: messages.fuse().boxed(),
+        timer,
+        buffered,
+        done_messages,
+        output_queue,
+    };
+    stream::unfold(merger, |mut merger| async move {
         loop {
-            if let Some(message) = merging.ready.pop_front() {
-                return Some((message, merging));
+            if let Some(message) = merger.output_queue.pop_front() {
+                return Some((message, merger));
             }
-            let Some(timer) = &mut merging.timer else {
-                return merging.messages.next().await.map(|message| (message, merging));
+            let Some(timer) = &mut merger.timer else {
+                return merger.messages.next().await.map(|message| (message, merger));
             };
             let message = tokio::select! {
                 biased;
-                message = merging.messages.next() => message,
+                message = merger.messages.next() => message,
                 () = timer => None,
             };
             match message {
                 Some(ScanMessage::Zones(results)) => {
-                    merging.buffer(results);
-                    if merging.is_full() {
-                        merging.flush().await;
+                    merger.buffer(results);
+                    if merger.is_full() {
+                        merger.flush().await;
                     }
                 }
-                Some(done @ ScanMessage::Done { .. }) => merging.done.push(done),
-                Some(failed @ ScanMessage::Failed(_)) => merging.ready.push_back(failed),
+                Some(done @ ScanMessage::Done { .. }) => merger.done_messages.push(done),
+                Some(failed @ ScanMessage::Failed(_)) => merger.output_queue.push_back(failed),
                 None => {
-                    merging.timer = None;
-                    merging.flush().await;
-                    merging.ready.extend(std::mem::take(&mut merging.done));
+                    merger.timer = None;
+                    merger.flush().await;
+                    merger.output_queue.extend(std::mem::take(&mut merger.done_messages));
                 }
             }
         }
@@ -105,33 +113,34 @@ impl MergeBuffer {
         let mut unmerged = Vec::new();
         let mut results = results.into_iter();
         while let Some(first) = results.next() {
-            let more = first.payload.result_count().saturating_sub(1) as usize;
-            let block_results: ZoneStates = std::iter::once(first).chain(results.by_ref().take(more)).collect();
-            match self.accepts(&block_results) {
+            let following_count = first.payload.result_count().saturating_sub(1) as usize;
+            let block_results: ZoneStates =
+                std::iter::once(first).chain(results.by_ref().take(following_count)).collect();
+            match self.try_accept(&block_results) {
                 true => self.buffered.push(block_results),
                 false => unmerged.extend(block_results),
             }
         }
         if !unmerged.is_empty() {
-            self.ready.push_back(ScanMessage::Zones(unmerged));
+            self.output_queue.push_back(ScanMessage::Zones(unmerged));
         }
     }
 
     /// Returns whether the results form complete partitions that have not been seen before.
-    fn accepts(&mut self, results: &[ZoneResult]) -> bool {
+    fn try_accept(&mut self, results: &[ZoneResult]) -> bool {
         // A relay makes only one attempt. The reader detects zones that are sent twice.
         const ATTEMPT: u32 = 0;
-        if self.accepted.check_no_overlap(results, ATTEMPT).is_err() {
+        if self.tracker.check_no_overlap(results, ATTEMPT).is_err() {
             return false;
         }
         for result in results {
             let header = ZoneResult { payload: ZonePayload::None, ..result.clone() };
-            if self.accepted.offer(header, None, ATTEMPT).is_err() {
+            if self.tracker.offer(header, None, ATTEMPT).is_err() {
                 return false;
             }
         }
         let origin = |result: &ZoneResult| (result.node.clone(), result.partition);
-        self.accepted.check_complete(&results.iter().map(origin).collect::<Vec<_>>()).is_ok()
+        self.tracker.check_complete(&results.iter().map(origin).collect::<Vec<_>>()).is_ok()
     }
 
     fn is_full(&self) -> bool {
@@ -162,14 +171,14 @@ impl MergeBuffer {
         };
         self.config.pool.spawn(&self.config.share, Box::new(job));
         // If the job is lost, its zones are lost with it and the reader requests them again.
-        self.ready.extend(receiver.await.ok().map(ScanMessage::Zones));
+        self.output_queue.extend(receiver.await.ok().map(ScanMessage::Zones));
     }
 }
 
 /// Merges all states into one block. Returns `None` if merging saves little, or if a state is corrupt, which the reader
 /// must detect.
 fn merged_block(groups: &ZoneGroups, buffered: &[ZoneStates]) -> Option<RowBlock> {
-    let mut merge = groups.merge();
+    let mut merge = groups.new_merger();
     let mut rows = 0;
     for results in buffered {
         let Some(states) = read_block(results, groups.schema())? else { continue };
@@ -211,7 +220,7 @@ mod tests {
     use crate::aggregation::{PartialAggregate, PartialState, StateKind};
     use crate::message::ZoneAccess;
 
-    fn id(day: u8) -> PartitionId {
+    fn partition_id(day: u8) -> PartitionId {
         PartitionId { date: Date::new(2020, 8, day).unwrap(), digest: day.into() }
     }
 
@@ -219,12 +228,12 @@ mod tests {
     fn count_message(day: u8, zone_count: u32, rows: i64) -> ScanMessage {
         let states = RecordBatch::try_from_iter([("count0", Arc::new(Int64Array::from(vec![rows])) as _)]).unwrap();
         let result = ZoneResult {
-            requested: id(day),
-            partition: id(day),
+            requested: partition_id(day),
+            partition: partition_id(day),
             zone: 0,
             zone_count,
             part: 0,
-            last: true,
+            is_last_part: true,
             rows: 1,
             rows_scanned: 100,
             bytes_scanned: 0,
@@ -245,12 +254,12 @@ mod tests {
         let aggregate =
             PartialAggregate { keys: Vec::new(), extra_keys: 0, states }.bind(&TaskContext::default(), &table).unwrap();
         let schema = Arc::clone(&aggregate.schema);
-        let config = StateMerge {
+        let config = StateMergeConfig {
             groups: Arc::new(ZoneGroups::new(aggregate, &table).unwrap()),
             pool: Arc::new(InlinePool),
             share: Share { flow: Flow(None), client: 1, query: QueryId(1), weight: 1 },
             work_clock: Arc::new(|| Moment::START),
-            partitions: (1..=3).map(id).collect(),
+            partitions: (1..=3).map(partition_id).collect(),
             time_left: Duration::from_secs(60),
         };
         let input = [
@@ -261,7 +270,7 @@ mod tests {
             count_message(4, 1, 11),
         ];
         let mut output: Vec<(Vec<u8>, i64)> = Vec::new();
-        let mut messages = merged(config, stream::iter(input).boxed());
+        let mut messages = merge_partial_states(config, stream::iter(input).boxed());
         while let Some(message) = messages.next().await {
             let ScanMessage::Zones(results) = message else { panic!("{message:?}") };
             let states =

@@ -37,17 +37,17 @@ pub enum Violation {
     #[error("node {node} returned partition {returned}, which this leaf did not request")]
     WrongPartition { node: String, returned: PartitionId },
     #[error("node {node} scanned partition {returned} instead of the requested partition {requested}")]
-    Swapped { node: String, requested: PartitionId, returned: PartitionId },
+    PartitionMismatch { node: String, requested: PartitionId, returned: PartitionId },
     #[error(
         "node {node} sent zone {zone} of partition {partition} but reported that it has only {}",
         plural(zones, "zone")
     )]
     NoSuchZone { node: String, partition: PartitionId, zone: u32, zones: u32 },
     #[error(
-        "node {node} reported {} for partition {partition}, but an earlier response reported {known}",
+        "node {node} reported {} for partition {partition}, but an earlier response reported {expected}",
         plural(reported, "zone")
     )]
-    ZoneCount { node: String, partition: PartitionId, reported: u32, known: u32 },
+    ZoneCountMismatch { node: String, partition: PartitionId, reported: u32, expected: u32 },
     #[error("node {node} reported {} for partition {partition}, which can have at most {max}", plural(zones, "zone"))]
     TooManyZones { node: String, partition: PartitionId, zones: u32, max: u64 },
     #[error(
@@ -57,20 +57,20 @@ pub enum Violation {
     )]
     TooManyRows { node: String, partition: PartitionId, zone: u32, rows: u64, scanned: u64, max: u64 },
     #[error("node {node} sent zone {zone} of partition {partition} twice for one request")]
-    Repeated { node: String, partition: PartitionId, zone: u32 },
+    DuplicateZone { node: String, partition: PartitionId, zone: u32 },
     #[error(
         "node {node} sent a merged aggregate that includes zone {zone} of partition {partition}, which was already \
          accepted"
     )]
     Overlap { node: String, partition: PartitionId, zone: u32 },
     #[error("node {node} sent a merged aggregate that covers only part of partition {partition}")]
-    PartOfPartition { node: String, partition: PartitionId },
+    IncompleteMerge { node: String, partition: PartitionId },
     #[error(
-        "partition {partition}: {} {} scanned, but the manifest lists {named}",
-        plural(counted, "row"),
-        agree(counted, "was", "were")
+        "partition {partition}: {} {} scanned, but the manifest lists {manifest_rows}",
+        plural(scanned_rows, "row"),
+        agree(scanned_rows, "was", "were")
     )]
-    RowCount { partition: PartitionId, counted: u64, named: u64 },
+    RowCountMismatch { partition: PartitionId, scanned_rows: u64, manifest_rows: u64 },
 }
 
 impl Violation {
@@ -79,22 +79,22 @@ impl Violation {
     pub fn node(&self) -> Option<&str> {
         match self {
             Violation::WrongPartition { node, .. }
-            | Violation::Swapped { node, .. }
+            | Violation::PartitionMismatch { node, .. }
             | Violation::NoSuchZone { node, .. }
-            | Violation::ZoneCount { node, .. }
+            | Violation::ZoneCountMismatch { node, .. }
             | Violation::TooManyZones { node, .. }
             | Violation::TooManyRows { node, .. }
-            | Violation::Repeated { node, .. }
+            | Violation::DuplicateZone { node, .. }
             | Violation::Overlap { node, .. }
-            | Violation::PartOfPartition { node, .. } => Some(node),
-            Violation::RowCount { .. } => None,
+            | Violation::IncompleteMerge { node, .. } => Some(node),
+            Violation::RowCountMismatch { .. } => None,
         }
     }
 }
 
 /// The action to take for a zone result, decided from its header.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Interest {
+pub enum ZoneDisposition {
     /// The zone is outstanding: decode the result and offer it.
     Needed,
     /// The zone was already accepted from another node or attempt: discard the result.
@@ -102,7 +102,7 @@ pub enum Interest {
 }
 
 #[derive(Debug, Default)]
-struct Progress {
+struct PartitionProgress {
     /// The row count in the manifest, or `None` if it has not been computed yet.
     manifest_rows: Option<u64>,
     /// The origin of each accepted zone. Empty until the first result reports the number of zones.
@@ -116,7 +116,7 @@ struct Progress {
     buffered: Vec<RowSlice>,
 }
 
-impl Progress {
+impl PartitionProgress {
     /// Returns whether every zone has been accepted.
     fn is_complete(&self) -> bool {
         !self.zones.is_empty() && self.outstanding == 0
@@ -152,7 +152,7 @@ struct ZoneOrigin {
 #[derive(Debug)]
 struct PartialZone {
     attempt: u32,
-    next: u32,
+    next_part: u32,
     rows: Vec<RowSlice>,
     row_count: u64,
 }
@@ -174,9 +174,9 @@ pub struct ZoneTracker {
     whole_partitions: bool,
     accepted_rows: u64,
     accepted_zones: u64,
-    partitions: BTreeMap<PartitionId, Progress>,
+    partitions: BTreeMap<PartitionId, PartitionProgress>,
     /// Partially received zones, keyed by partition, zone and sender.
-    parts: BTreeMap<(PartitionId, u32, overlay_core::NodeId), PartialZone>,
+    partial_zones: BTreeMap<(PartitionId, u32, overlay_core::NodeId), PartialZone>,
     truncated: Vec<TruncatedZone>,
 }
 
@@ -188,14 +188,14 @@ impl ZoneTracker {
         limit: Option<u64>,
         whole_partitions: bool,
     ) -> ZoneTracker {
-        let progress = |manifest_rows| Progress { manifest_rows, ..Progress::default() };
+        let progress = |manifest_rows| PartitionProgress { manifest_rows, ..PartitionProgress::default() };
         ZoneTracker {
             limit,
             whole_partitions,
             accepted_rows: 0,
             accepted_zones: 0,
             partitions: partitions.into_iter().map(|(id, rows)| (id, progress(rows))).collect(),
-            parts: BTreeMap::new(),
+            partial_zones: BTreeMap::new(),
             truncated: Vec::new(),
         }
     }
@@ -217,19 +217,23 @@ impl ZoneTracker {
     }
 
     /// Returns whether the released rows have reached the limit.
-    pub fn satisfied(&self) -> bool {
+    pub fn is_limit_reached(&self) -> bool {
         self.rows_left() == Some(0)
     }
 
     /// Validates the header of a zone result and returns whether the zone is still needed.
-    pub fn interest(&self, result: &ZoneResult, attempt: u32) -> Result<Interest, Violation> {
+    pub fn classify(&self, result: &ZoneResult, attempt: u32) -> Result<ZoneDisposition, Violation> {
         let node = || result.node.to_string();
         let partition = result.partition;
         let Some(progress) = self.partitions.get(&partition) else {
             return Err(Violation::WrongPartition { node: node(), returned: partition });
         };
         if result.requested != partition {
-            return Err(Violation::Swapped { node: node(), requested: result.requested, returned: partition });
+            return Err(Violation::PartitionMismatch {
+                node: node(),
+                requested: result.requested,
+                returned: partition,
+            });
         }
         let (zone, zones) = (result.zone, result.zone_count);
         if zone >= zones {
@@ -241,15 +245,15 @@ impl ZoneTracker {
         }
         progress.check_rows(result, result.rows)?;
         if !progress.zones.is_empty() && progress.zones.len() != zones as usize {
-            let known = to_u32(progress.zones.len());
-            return Err(Violation::ZoneCount { node: node(), partition, reported: zones, known });
+            let expected = to_u32(progress.zones.len());
+            return Err(Violation::ZoneCountMismatch { node: node(), partition, reported: zones, expected });
         }
         match progress.zones.get(zone as usize).and_then(Option::as_ref) {
-            None => Ok(Interest::Needed),
+            None => Ok(ZoneDisposition::Needed),
             Some(accepted) if accepted.attempt == attempt && accepted.node == result.node => {
-                Err(Violation::Repeated { node: node(), partition, zone })
+                Err(Violation::DuplicateZone { node: node(), partition, zone })
             }
-            Some(_) => Ok(Interest::Duplicate),
+            Some(_) => Ok(ZoneDisposition::Duplicate),
         }
     }
 
@@ -259,7 +263,7 @@ impl ZoneTracker {
     /// Fails if a zone was already accepted and would be counted twice.
     pub fn check_no_overlap(&self, results: &[ZoneResult], attempt: u32) -> Result<(), Violation> {
         for result in results {
-            if self.interest(result, attempt)? == Interest::Duplicate {
+            if self.classify(result, attempt)? == ZoneDisposition::Duplicate {
                 let ZoneResult { partition, zone, .. } = *result;
                 return Err(Violation::Overlap { node: result.node.to_string(), partition, zone });
             }
@@ -273,10 +277,10 @@ impl ZoneTracker {
     /// Fails if one of their partitions is incomplete. It could be reported as missing although it contributed to the
     /// result.
     pub fn check_complete(&self, results: &[(NodeId, PartitionId)]) -> Result<(), Violation> {
-        let is_incomplete = |id| !self.partitions.get(id).is_some_and(Progress::is_complete);
+        let is_incomplete = |id| !self.partitions.get(id).is_some_and(PartitionProgress::is_complete);
         match results.iter().find(|(_, partition)| is_incomplete(partition)) {
             Some((node, partition)) => {
-                Err(Violation::PartOfPartition { node: node.to_string(), partition: *partition })
+                Err(Violation::IncompleteMerge { node: node.to_string(), partition: *partition })
             }
             None => Ok(()),
         }
@@ -289,10 +293,10 @@ impl ZoneTracker {
         rows: Option<RowSlice>,
         attempt: u32,
     ) -> Result<Vec<RowSlice>, Violation> {
-        if self.interest(&result, attempt)? == Interest::Duplicate {
+        if self.classify(&result, attempt)? == ZoneDisposition::Duplicate {
             return Ok(Vec::new());
         }
-        let Some((result, rows)) = self.complete(result, rows, attempt)? else { return Ok(Vec::new()) };
+        let Some((result, rows)) = self.assemble_zone(result, rows, attempt)? else { return Ok(Vec::new()) };
         if result.truncated && !self.fills_limit(&result) {
             self.truncated.push(TruncatedZone { result, rows, attempt });
             return Ok(Vec::new());
@@ -300,11 +304,11 @@ impl ZoneTracker {
         let mut released = self.accept(&result, rows, attempt)?;
         while let Some(index) = self.truncated.iter().position(|zone| self.fills_limit(&zone.result)) {
             let zone = self.truncated.swap_remove(index);
-            if self.interest(&zone.result, zone.attempt)? == Interest::Needed {
+            if self.classify(&zone.result, zone.attempt)? == ZoneDisposition::Needed {
                 released.extend(self.accept(&zone.result, zone.rows, zone.attempt)?);
             }
         }
-        if self.satisfied() {
+        if self.is_limit_reached() {
             // Once the limit is reached, no partition can be reported as missing.
             released.extend(self.partitions.values_mut().flat_map(|progress| std::mem::take(&mut progress.buffered)));
         }
@@ -314,13 +318,13 @@ impl ZoneTracker {
     /// Ends an attempt. Discards partially received zones and truncated zones that did not complete the limit; they
     /// remain outstanding.
     pub fn end_attempt(&mut self) {
-        self.parts.clear();
+        self.partial_zones.clear();
         self.truncated.clear();
     }
 
     /// Returns the outstanding zones of each incomplete partition. An empty list means the whole partition.
     pub fn missing(&self) -> BTreeMap<PartitionId, Vec<u32>> {
-        let outstanding_zones = |progress: &Progress| match progress.outstanding == progress.zones.len() {
+        let outstanding_zones = |progress: &PartitionProgress| match progress.outstanding == progress.zones.len() {
             true => Vec::new(),
             false => (0..progress.zones.len()).filter(|zone| progress.zones[*zone].is_none()).map(to_u32).collect(),
         };
@@ -329,7 +333,7 @@ impl ZoneTracker {
     }
 
     /// Returns the complete partitions, each with its number of scanned rows and its access method.
-    pub fn answered(&self) -> impl Iterator<Item = (PartitionId, u64, ZoneAccess)> + '_ {
+    pub fn complete_partitions(&self) -> impl Iterator<Item = (PartitionId, u64, ZoneAccess)> + '_ {
         self.partitions
             .iter()
             .filter(|(_, progress)| progress.is_complete())
@@ -349,41 +353,42 @@ impl ZoneTracker {
     }
 
     /// Buffers one part of a zone, and returns the whole zone once the last part has arrived.
-    fn complete(
+    fn assemble_zone(
         &mut self,
         mut result: ZoneResult,
         rows: Option<RowSlice>,
         attempt: u32,
     ) -> Result<Option<(ZoneResult, Vec<RowSlice>)>, Violation> {
-        if result.part == 0 && result.last {
+        if result.part == 0 && result.is_last_part {
             return Ok(Some((result, rows.into_iter().collect())));
         }
         let key = (result.partition, result.zone, result.node.clone());
         if result.part == 0 {
-            self.parts.insert(key.clone(), PartialZone { attempt, next: 0, rows: Vec::new(), row_count: 0 });
+            self.partial_zones
+                .insert(key.clone(), PartialZone { attempt, next_part: 0, rows: Vec::new(), row_count: 0 });
         }
-        let Some(parts) = self.parts.get_mut(&key) else { return Ok(None) };
-        if parts.attempt != attempt || parts.next != result.part {
+        let Some(parts) = self.partial_zones.get_mut(&key) else { return Ok(None) };
+        if parts.attempt != attempt || parts.next_part != result.part {
             // A part was lost or arrived out of order. The zone remains outstanding and is requested again.
-            self.parts.remove(&key);
+            self.partial_zones.remove(&key);
             return Ok(None);
         }
-        parts.next = parts.next.saturating_add(1);
+        parts.next_part = parts.next_part.saturating_add(1);
         parts.row_count += result.rows;
         parts.rows.extend(rows);
         if let Some(progress) = self.partitions.get(&result.partition) {
             progress.check_rows(&result, parts.row_count)?;
         }
-        if !result.last {
+        if !result.is_last_part {
             return Ok(None);
         }
-        let Some(parts) = self.parts.remove(&key) else { return Ok(None) };
+        let Some(parts) = self.partial_zones.remove(&key) else { return Ok(None) };
         result.rows = parts.row_count;
         Ok(Some((result, parts.rows)))
     }
 
     fn accept(&mut self, result: &ZoneResult, rows: Vec<RowSlice>, attempt: u32) -> Result<Vec<RowSlice>, Violation> {
-        let left = self.rows_left();
+        let rows_left = self.rows_left();
         let Some(progress) = self.partitions.get_mut(&result.partition) else { return Ok(Vec::new()) };
         if progress.zones.is_empty() {
             progress.zones = vec![None; result.zone_count as usize];
@@ -394,13 +399,13 @@ impl ZoneTracker {
         self.accepted_zones += 1;
         progress.rows_scanned += result.rows_scanned;
         progress.access = Some(progress.access.map_or(result.access, |access| access.min(result.access)));
-        let counted = progress.rows_scanned;
-        if let Some(named) = progress.manifest_rows
-            && (counted > named || (progress.outstanding == 0 && counted < named))
+        let scanned_rows = progress.rows_scanned;
+        if let Some(manifest_rows) = progress.manifest_rows
+            && (scanned_rows > manifest_rows || (progress.outstanding == 0 && scanned_rows < manifest_rows))
         {
-            return Err(Violation::RowCount { partition: result.partition, counted, named });
+            return Err(Violation::RowCountMismatch { partition: result.partition, scanned_rows, manifest_rows });
         }
-        let count = left.map_or(result.rows, |left| left.min(result.rows));
+        let count = rows_left.map_or(result.rows, |left| left.min(result.rows));
         self.accepted_rows += count;
         progress.has_rows |= count > 0;
         let rows = first_rows(rows, count as usize);
@@ -439,14 +444,14 @@ mod tests {
         PartitionId { date: overlay_core::Date::new(2020, 8, day).unwrap(), digest: day.into() }
     }
 
-    fn zone(day: u8, zone: u32, rows: u64) -> (ZoneResult, Option<RowSlice>) {
+    fn zone_result(day: u8, zone_result: u32, rows: u64) -> (ZoneResult, Option<RowSlice>) {
         let result = ZoneResult {
             requested: id(day),
             partition: id(day),
-            zone,
+            zone: zone_result,
             zone_count: 2,
             part: 0,
-            last: true,
+            is_last_part: true,
             rows,
             rows_scanned: 10,
             bytes_scanned: 0,
@@ -461,91 +466,91 @@ mod tests {
         (result, Some(RecordBatch::try_new(schema, vec![Arc::new(values)]).unwrap().into()))
     }
 
-    fn rows(released: &[RowSlice]) -> usize {
+    fn row_count(released: &[RowSlice]) -> usize {
         released.iter().map(RowSlice::rows).sum()
     }
 
     #[test]
     fn releases_zone_once_regardless_of_sender() {
-        let mut acceptance = ZoneTracker::new([(id(1), Some(20))], None, false);
-        let (result, batch) = zone(1, 0, 4);
-        assert_eq!(rows(&acceptance.offer(result.clone(), batch.clone(), 0).unwrap()), 4);
+        let mut tracker = ZoneTracker::new([(id(1), Some(20))], None, false);
+        let (result, batch) = zone_result(1, 0, 4);
+        assert_eq!(row_count(&tracker.offer(result.clone(), batch.clone(), 0).unwrap()), 4);
         let other = ZoneResult { node: "C".into(), ..result.clone() };
-        assert_eq!(rows(&acceptance.offer(other, batch.clone(), 0).unwrap()), 0);
-        assert_eq!(rows(&acceptance.offer(result.clone(), batch.clone(), 1).unwrap()), 0);
-        assert_eq!(acceptance.missing(), BTreeMap::from([(id(1), vec![1])]));
-        assert!(matches!(acceptance.offer(result, batch, 0), Err(Violation::Repeated { .. })));
+        assert_eq!(row_count(&tracker.offer(other, batch.clone(), 0).unwrap()), 0);
+        assert_eq!(row_count(&tracker.offer(result.clone(), batch.clone(), 1).unwrap()), 0);
+        assert_eq!(tracker.missing(), BTreeMap::from([(id(1), vec![1])]));
+        assert!(matches!(tracker.offer(result, batch, 0), Err(Violation::DuplicateZone { .. })));
     }
 
     #[test]
     fn partition_row_count_must_match_manifest() {
         for (manifest_rows, is_valid) in [(Some(20), true), (None, true), (Some(21), false), (Some(10), false)] {
-            let mut acceptance = ZoneTracker::new([(id(1), manifest_rows)], None, false);
-            let (first, batch) = zone(1, 0, 0);
-            acceptance.offer(first, batch, 0).unwrap();
-            let (second, batch) = zone(1, 1, 3);
-            let end = acceptance.offer(second, batch, 0);
-            assert_eq!(end.is_ok(), is_valid, "{manifest_rows:?}: {end:?}");
+            let mut tracker = ZoneTracker::new([(id(1), manifest_rows)], None, false);
+            let (first, batch) = zone_result(1, 0, 0);
+            tracker.offer(first, batch, 0).unwrap();
+            let (second, batch) = zone_result(1, 1, 3);
+            let outcome = tracker.offer(second, batch, 0);
+            assert_eq!(outcome.is_ok(), is_valid, "{manifest_rows:?}: {outcome:?}");
             if is_valid {
-                assert!(acceptance.missing().is_empty());
-                assert_eq!(acceptance.answered().collect::<Vec<_>>(), [(id(1), 20, ZoneAccess::Scanned)]);
+                assert!(tracker.missing().is_empty());
+                assert_eq!(tracker.complete_partitions().collect::<Vec<_>>(), [(id(1), 20, ZoneAccess::Scanned)]);
             }
         }
     }
 
     #[test]
     fn merged_state_must_cover_complete_new_partitions() {
-        let mut acceptance = ZoneTracker::new([(id(1), Some(20)), (id(2), Some(20)), (id(3), Some(20))], None, true);
-        let mut take = |zones: &[(u8, u32)], node: &str, attempt| {
-            let answers = zones.iter().map(|(day, number)| {
-                let (answer, rows) = zone(*day, *number, 2);
-                (ZoneResult { node: node.into(), ..answer }, rows)
+        let mut tracker = ZoneTracker::new([(id(1), Some(20)), (id(2), Some(20)), (id(3), Some(20))], None, true);
+        let mut offer_merged = |zones: &[(u8, u32)], node: &str, attempt| {
+            let results = zones.iter().map(|(day, number)| {
+                let (result, rows) = zone_result(*day, *number, 2);
+                (ZoneResult { node: node.into(), ..result }, rows)
             });
-            let (answers, rows): (Vec<_>, Vec<_>) = answers.unzip();
-            acceptance.check_no_overlap(&answers, attempt)?;
-            let merged: Vec<_> = answers.iter().map(|answer| (answer.node.clone(), answer.partition)).collect();
-            for (answer, rows) in answers.into_iter().zip(rows) {
-                acceptance.offer(answer, rows, attempt)?;
+            let (results, rows): (Vec<_>, Vec<_>) = results.unzip();
+            tracker.check_no_overlap(&results, attempt)?;
+            let merged: Vec<_> = results.iter().map(|result| (result.node.clone(), result.partition)).collect();
+            for (result, rows) in results.into_iter().zip(rows) {
+                tracker.offer(result, rows, attempt)?;
             }
-            acceptance.check_complete(&merged)
+            tracker.check_complete(&merged)
         };
-        take(&[(1, 0), (1, 1)], "B", 0).expect("the partition is complete");
+        offer_merged(&[(1, 0), (1, 1)], "B", 0).expect("the partition is complete");
         assert!(
-            matches!(take(&[(1, 0), (1, 1)], "B", 0), Err(Violation::Repeated { .. })),
+            matches!(offer_merged(&[(1, 0), (1, 1)], "B", 0), Err(Violation::DuplicateZone { .. })),
             "the same zones were sent twice"
         );
-        assert!(matches!(take(&[(1, 1), (2, 0), (2, 1)], "C", 0), Err(Violation::Overlap { zone: 1, .. })));
-        take(&[(2, 0), (2, 1)], "C", 0).expect("none of the zones was accepted before");
+        assert!(matches!(offer_merged(&[(1, 1), (2, 0), (2, 1)], "C", 0), Err(Violation::Overlap { zone: 1, .. })));
+        offer_merged(&[(2, 0), (2, 1)], "C", 0).expect("none of the zones was accepted before");
         assert!(
-            matches!(take(&[(3, 0)], "C", 0), Err(Violation::PartOfPartition { .. })),
+            matches!(offer_merged(&[(3, 0)], "C", 0), Err(Violation::IncompleteMerge { .. })),
             "the partition is incomplete"
         );
     }
 
     #[test]
     fn rejects_unrequested_partition_and_invalid_zone() {
-        let mut acceptance = ZoneTracker::new([(id(1), None)], None, false);
-        let (result, batch) = zone(2, 0, 1);
-        assert!(matches!(acceptance.offer(result, batch, 0), Err(Violation::WrongPartition { .. })));
-        let (result, batch) = zone(1, 0, 1);
+        let mut tracker = ZoneTracker::new([(id(1), None)], None, false);
+        let (result, batch) = zone_result(2, 0, 1);
+        assert!(matches!(tracker.offer(result, batch, 0), Err(Violation::WrongPartition { .. })));
+        let (result, batch) = zone_result(1, 0, 1);
         let swapped = ZoneResult { requested: id(2), ..result };
-        assert!(matches!(acceptance.offer(swapped, batch, 0), Err(Violation::Swapped { .. })));
-        let (mut result, batch) = zone(1, 2, 1);
-        assert!(matches!(acceptance.offer(result.clone(), batch.clone(), 0), Err(Violation::NoSuchZone { .. })));
+        assert!(matches!(tracker.offer(swapped, batch, 0), Err(Violation::PartitionMismatch { .. })));
+        let (mut result, batch) = zone_result(1, 2, 1);
+        assert!(matches!(tracker.offer(result.clone(), batch.clone(), 0), Err(Violation::NoSuchZone { .. })));
         result.zone = 0;
-        acceptance.offer(result.clone(), batch.clone(), 0).unwrap();
+        tracker.offer(result.clone(), batch.clone(), 0).unwrap();
         result.zone_count = 3;
-        assert!(matches!(acceptance.offer(result, batch, 0), Err(Violation::ZoneCount { .. })));
+        assert!(matches!(tracker.offer(result, batch, 0), Err(Violation::ZoneCountMismatch { .. })));
     }
 
     /// Covers responses for a partition of 20 rows and for one with an unknown row count.
     #[test]
     fn rejects_counts_that_contradict_manifest() {
         let check = |manifest_rows: Option<u64>, tamper: &dyn Fn(&mut ZoneResult), expected: &str| {
-            let (mut result, _) = zone(1, 0, 4);
+            let (mut result, _) = zone_result(1, 0, 4);
             tamper(&mut result);
-            let mut acceptance = ZoneTracker::new([(id(1), manifest_rows)], None, false);
-            let outcome = acceptance.offer(result, None, 0).map(drop).map_err(|violation| violation.to_string());
+            let mut tracker = ZoneTracker::new([(id(1), manifest_rows)], None, false);
+            let outcome = tracker.offer(result, None, 0).map(drop).map_err(|violation| violation.to_string());
             match expected {
                 "" => assert_eq!(outcome, Ok(())),
                 fragment => assert!(
@@ -555,85 +560,89 @@ mod tests {
             }
         };
         check(Some(20), &|_| (), "");
-        check(Some(20), &|answer| answer.zone_count = 20, "");
-        check(Some(20), &|answer| answer.zone_count = 21, "can have at most 20");
-        check(Some(20), &|answer| answer.zone_count = 21, "reported 21 zones");
-        check(Some(20), &|answer| answer.zone_count = u32::MAX, "zones");
-        check(None, &|answer| answer.zone_count = u32::MAX, "can have at most 262144");
-        check(Some(0), &|answer| (answer.zone_count, answer.rows, answer.rows_scanned) = (1, 0, 0), "");
-        check(Some(20), &|answer| answer.rows = 10, "");
-        check(Some(20), &|answer| answer.rows = 11, "11 rows of 10 scanned");
-        check(Some(20), &|answer| answer.rows_scanned = 20, "");
-        check(Some(20), &|answer| answer.rows_scanned = 21, "21 scanned");
-        check(None, &|answer| answer.rows_scanned = u64::MAX, "scanned");
+        check(Some(20), &|result| result.zone_count = 20, "");
+        check(Some(20), &|result| result.zone_count = 21, "can have at most 20");
+        check(Some(20), &|result| result.zone_count = 21, "reported 21 zones");
+        check(Some(20), &|result| result.zone_count = u32::MAX, "zones");
+        check(None, &|result| result.zone_count = u32::MAX, "can have at most 262144");
+        check(Some(0), &|result| (result.zone_count, result.rows, result.rows_scanned) = (1, 0, 0), "");
+        check(Some(20), &|result| result.rows = 10, "");
+        check(Some(20), &|result| result.rows = 11, "11 rows of 10 scanned");
+        check(Some(20), &|result| result.rows_scanned = 20, "");
+        check(Some(20), &|result| result.rows_scanned = 21, "21 scanned");
+        check(None, &|result| result.rows_scanned = u64::MAX, "scanned");
         // The bounds also apply to the sum over parts and over zones.
         for in_parts in [true, false] {
-            let mut acceptance = ZoneTracker::new([(id(1), Some(20))], Some(1_000), false);
-            let ended = (0..3).try_for_each(|number| {
-                let (mut answer, rows) = zone(1, if in_parts { 0 } else { number }, 8);
-                (answer.zone_count, answer.last) = (4, !in_parts);
-                answer.part = if in_parts { number } else { 0 };
-                acceptance.offer(answer, rows, 0).map(drop)
+            let mut tracker = ZoneTracker::new([(id(1), Some(20))], Some(1_000), false);
+            let outcome = (0..3).try_for_each(|number| {
+                let (mut result, rows) = zone_result(1, if in_parts { 0 } else { number }, 8);
+                (result.zone_count, result.is_last_part) = (4, !in_parts);
+                result.part = if in_parts { number } else { 0 };
+                tracker.offer(result, rows, 0).map(drop)
             });
-            assert!(ended.is_err(), "in parts: {in_parts}");
+            assert!(outcome.is_err(), "in parts: {in_parts}");
         }
     }
 
     #[test]
     fn releases_zone_only_after_all_parts_arrive() {
-        let mut acceptance = ZoneTracker::new([(id(1), None)], None, false);
+        let mut tracker = ZoneTracker::new([(id(1), None)], None, false);
         let part = |part, last| {
-            let (mut result, batch) = zone(1, 0, 2);
-            (result.part, result.last) = (part, last);
+            let (mut result, batch) = zone_result(1, 0, 2);
+            (result.part, result.is_last_part) = (part, last);
             (result, batch)
         };
         let (result, batch) = part(0, false);
-        assert_eq!(rows(&acceptance.offer(result, batch, 0).unwrap()), 0);
+        assert_eq!(row_count(&tracker.offer(result, batch, 0).unwrap()), 0);
         let (result, batch) = part(2, true);
-        assert_eq!(rows(&acceptance.offer(result, batch, 0).unwrap()), 0, "part 1 is missing");
+        assert_eq!(row_count(&tracker.offer(result, batch, 0).unwrap()), 0, "part 1 is missing");
         for (number, last, released) in [(0, false, 0), (1, false, 0), (2, true, 6)] {
             let (result, batch) = part(number, last);
-            assert_eq!(rows(&acceptance.offer(result, batch, 1).unwrap()), released);
+            assert_eq!(row_count(&tracker.offer(result, batch, 1).unwrap()), released);
         }
-        assert_eq!(acceptance.accepted_rows(), 6);
+        assert_eq!(tracker.accepted_rows(), 6);
     }
 
     #[test]
     fn accepts_truncated_zone_only_if_it_reaches_limit() {
-        let mut acceptance = ZoneTracker::new([(id(1), None), (id(2), None)], Some(6), false);
-        let (mut cut, batch) = zone(1, 0, 4);
-        cut.truncated = true;
-        assert_eq!(rows(&acceptance.offer(cut, batch, 0).unwrap()), 0);
-        let (whole, batch) = zone(2, 0, 3);
-        assert_eq!(rows(&acceptance.offer(whole, batch, 0).unwrap()), 6, "3 rows, then 3 of the 4 truncated rows");
-        assert!(acceptance.satisfied());
+        let mut tracker = ZoneTracker::new([(id(1), None), (id(2), None)], Some(6), false);
+        let (mut truncated_zone, batch) = zone_result(1, 0, 4);
+        truncated_zone.truncated = true;
+        assert_eq!(row_count(&tracker.offer(truncated_zone, batch, 0).unwrap()), 0);
+        let (complete_zone, batch) = zone_result(2, 0, 3);
+        assert_eq!(
+            row_count(&tracker.offer(complete_zone, batch, 0).unwrap()),
+            6,
+            "3 rows, then 3 of the 4 truncated rows"
+        );
+        assert!(tracker.is_limit_reached());
 
-        let mut acceptance = ZoneTracker::new([(id(1), None)], Some(6), false);
-        let (mut cut, batch) = zone(1, 0, 4);
-        cut.truncated = true;
-        acceptance.offer(cut, batch, 0).unwrap();
-        acceptance.end_attempt();
-        assert_eq!(acceptance.missing(), BTreeMap::from([(id(1), vec![])]));
-        assert_eq!(acceptance.accepted_rows(), 0);
+        let mut tracker = ZoneTracker::new([(id(1), None)], Some(6), false);
+        let (mut truncated_zone, batch) = zone_result(1, 0, 4);
+        truncated_zone.truncated = true;
+        tracker.offer(truncated_zone, batch, 0).unwrap();
+        tracker.end_attempt();
+        assert_eq!(tracker.missing(), BTreeMap::from([(id(1), vec![])]));
+        assert_eq!(tracker.accepted_rows(), 0);
     }
 
     #[test]
     fn partial_results_contain_only_complete_partitions() {
-        let mut acceptance = ZoneTracker::new([(id(1), None), (id(2), None)], None, true);
+        let mut tracker = ZoneTracker::new([(id(1), None), (id(2), None)], None, true);
         for (zone_index, released) in [(1, 0), (0, 7)] {
-            let (mut result, batch) = zone(1, zone_index, 3 + u64::from(zone_index));
+            let (mut result, batch) = zone_result(1, zone_index, 3 + u64::from(zone_index));
             result.zone = zone_index;
-            assert_eq!(rows(&acceptance.offer(result, batch, 0).unwrap()), released);
+            assert_eq!(row_count(&tracker.offer(result, batch, 0).unwrap()), released);
         }
-        let (half, batch) = zone(2, 0, 5);
-        assert_eq!(rows(&acceptance.offer(half, batch, 0).unwrap()), 0, "the partition is incomplete");
+        let (first_zone, batch) = zone_result(2, 0, 5);
+        assert_eq!(row_count(&tracker.offer(first_zone, batch, 0).unwrap()), 0, "the partition is incomplete");
 
-        let mut acceptance = ZoneTracker::new([(id(1), None), (id(2), None)], Some(6), true);
-        let (half, batch) = zone(1, 0, 4);
-        assert_eq!(rows(&acceptance.offer(half, batch, 0).unwrap()), 0);
-        let (half, batch) = zone(2, 0, 4);
+        let mut tracker = ZoneTracker::new([(id(1), None), (id(2), None)], Some(6), true);
+        let (first_zone, batch) = zone_result(1, 0, 4);
+        assert_eq!(row_count(&tracker.offer(first_zone, batch, 0).unwrap()), 0);
+        let (first_zone, batch) = zone_result(2, 0, 4);
         assert_eq!(
-            rows(&acceptance.offer(half, batch, 0).unwrap()),
+            row_count(&tracker.offer(first_zone, batch, 0).unwrap()),
             6,
             "reaching the limit releases incomplete partitions"
         );

@@ -10,7 +10,7 @@ use datafusion::execution::runtime_env::RuntimeEnv;
 use overlay_scheduler::meter::Meter;
 
 /// Returns a copy of `environment` whose memory pool also reports reservations to `meter`.
-pub fn metered(environment: &RuntimeEnv, meter: &Arc<Meter>) -> Arc<RuntimeEnv> {
+pub fn with_metered_pool(environment: &RuntimeEnv, meter: &Arc<Meter>) -> Arc<RuntimeEnv> {
     let pool = MeteredPool { pool: Arc::clone(&environment.memory_pool), meter: Arc::clone(meter) };
     Arc::new(RuntimeEnv { memory_pool: Arc::new(pool), ..environment.clone() })
 }
@@ -30,11 +30,11 @@ impl MeteredPool {
             MemoryLimit::Finite(bytes) => size(bytes),
             MemoryLimit::Infinite | MemoryLimit::Unknown => "unlimited".to_owned(),
         };
-        let shared =
+        let sharing_note =
             if reservation.consumer().can_spill() { ", divided equally among all sorts and aggregations" } else { "" };
         format!(
             "out of memory: {operator} needs {} in addition to its current {}; this statement uses {} and all \
-                 statements use {} of {limit} (limits.memory_bytes_max){shared}. Operators do not spill to disk; \
+                 statements use {} of {limit} (limits.memory_bytes_max){sharing_note}. Operators do not spill to disk; \
                  select fewer rows, columns or groups",
             size(additional),
             size(reservation.size()),
@@ -102,8 +102,9 @@ mod tests {
     #[test]
     fn meters_each_query_separately() {
         let shared = RuntimeEnvBuilder::new().with_memory_pool(Arc::new(GreedyMemoryPool::new(100))).build().unwrap();
-        let (one, other) = (Arc::<Meter>::default(), Arc::<Meter>::default());
-        let pools = [&one, &other].map(|meter| Arc::clone(&metered(&shared, meter).memory_pool));
+        let (first_meter, second_meter) = (Arc::<Meter>::default(), Arc::<Meter>::default());
+        let pools =
+            [&first_meter, &second_meter].map(|meter| Arc::clone(&with_metered_pool(&shared, meter).memory_pool));
         let reserve = |pool, bytes| {
             let reservation = MemoryConsumer::new("test").register(pool);
             reservation.try_grow(bytes).map(|()| reservation)
@@ -111,9 +112,9 @@ mod tests {
         let first = reserve(&pools[0], 60).unwrap();
         let second = reserve(&pools[1], 30).unwrap();
         assert!(reserve(&pools[1], 30).is_err(), "both queries share one limit");
-        assert_eq!((one.bytes_held(), other.bytes_held(), shared.memory_pool.reserved()), (60, 30, 90));
+        assert_eq!((first_meter.bytes_held(), second_meter.bytes_held(), shared.memory_pool.reserved()), (60, 30, 90));
         first.shrink(20);
         drop(second);
-        assert_eq!((one.bytes_held(), other.bytes_held(), shared.memory_pool.reserved()), (40, 0, 40));
+        assert_eq!((first_meter.bytes_held(), second_meter.bytes_held(), shared.memory_pool.reserved()), (40, 0, 40));
     }
 }

@@ -37,7 +37,7 @@ struct ReservationPool {
 }
 
 struct ReservationState {
-    free: u64,
+    free_bytes: u64,
     /// The bytes reserved by each flow. Flows without reservations have no entry.
     reserved: BTreeMap<Flow, u64>,
     /// The waiting queries, in arrival order.
@@ -60,7 +60,8 @@ pub struct Reservation {
 impl ResultReservations {
     /// Creates a pool with the capacity of the result store.
     pub fn new(result_bytes_max: u64) -> ResultReservations {
-        let state = ReservationState { free: result_bytes_max, reserved: BTreeMap::new(), waiting: VecDeque::new() };
+        let state =
+            ReservationState { free_bytes: result_bytes_max, reserved: BTreeMap::new(), waiting: VecDeque::new() };
         ResultReservations(Arc::new(ReservationPool { bytes_max: result_bytes_max, state: Mutex::new(state) }))
     }
 
@@ -83,8 +84,8 @@ impl ResultReservations {
         let (sender, receiver) = oneshot::channel();
         self.0.state.lock().waiting.push_back(Waiter { flow: flow.clone(), bytes, sender });
         // If this query stops waiting, the queries that it was blocking may be able to proceed.
-        let _serve_on_exit = ServeOnDrop(Arc::clone(&self.0));
-        self.0.serve();
+        let _grant_on_exit = GrantOnDrop(Arc::clone(&self.0));
+        self.0.grant_waiters();
         // The sender is dropped only with its waiter, which sends a reservation first.
         tokio::time::timeout(time_left / 2, receiver).await.ok().and_then(Result::ok)
     }
@@ -92,7 +93,7 @@ impl ResultReservations {
 
 impl ReservationPool {
     /// Grants reservations to all waiters that can proceed.
-    fn serve(self: &Arc<Self>) {
+    fn grant_waiters(self: &Arc<Self>) {
         loop {
             let Some(Waiter { flow, bytes, sender }) = self.state.lock().take_next(self.bytes_max) else { return };
             // If the receiver was just dropped, the reservation is dropped too, which releases it.
@@ -114,32 +115,34 @@ impl ReservationState {
         let reserved_by_flow = |index: usize| self.reserved.get(&self.waiting[index].flow).copied().unwrap_or(0);
         // The sort is stable, so among flows with equal reservations the longest waiter comes first.
         flow_heads.sort_by_key(|index| reserved_by_flow(*index));
-        let idle = self.reserved.keys().filter(|flow| self.waiting.iter().all(|waiter| waiter.flow != **flow));
-        let fair_share = bytes_max / (flow_heads.len() + idle.count()).max(1) as u64;
+        let flows_without_waiters =
+            self.reserved.keys().filter(|flow| self.waiting.iter().all(|waiter| waiter.flow != **flow));
+        let fair_share = bytes_max / (flow_heads.len() + flows_without_waiters.count()).max(1) as u64;
         let fits = |rank: usize, index: usize| {
             let bytes = self.waiting[index].bytes;
-            bytes <= self.free && (rank == 0 || reserved_by_flow(index) + bytes <= fair_share)
+            bytes <= self.free_bytes && (rank == 0 || reserved_by_flow(index) + bytes <= fair_share)
         };
-        let at = flow_heads.iter().enumerate().find(|(rank, at)| fits(*rank, **at)).map(|(_, at)| *at)?;
-        let waiter = self.waiting.remove(at)?;
-        self.free -= waiter.bytes;
+        let index =
+            flow_heads.iter().enumerate().find(|(rank, index)| fits(*rank, **index)).map(|(_, index)| *index)?;
+        let waiter = self.waiting.remove(index)?;
+        self.free_bytes -= waiter.bytes;
         *self.reserved.entry(waiter.flow.clone()).or_default() += waiter.bytes;
         Some(waiter)
     }
 }
 
-struct ServeOnDrop(Arc<ReservationPool>);
+struct GrantOnDrop(Arc<ReservationPool>);
 
-impl Drop for ServeOnDrop {
+impl Drop for GrantOnDrop {
     fn drop(&mut self) {
-        self.0.serve();
+        self.0.grant_waiters();
     }
 }
 
 impl Drop for Reservation {
     fn drop(&mut self) {
         let mut state = self.pool.state.lock();
-        state.free += self.bytes;
+        state.free_bytes += self.bytes;
         if let Some(reserved) = state.reserved.get_mut(&self.flow) {
             *reserved -= self.bytes;
             if *reserved == 0 {
@@ -147,14 +150,14 @@ impl Drop for Reservation {
             }
         }
         drop(state);
-        self.pool.serve();
+        self.pool.grant_waiters();
     }
 }
 
 fn value_bytes(data_type: &DataType) -> u64 {
     match data_type {
         DataType::Dictionary(..) => DICTIONARY_BYTES,
-        kind => kind.primitive_width().map_or(STRING_BYTES, |bytes| bytes as u64),
+        other => other.primitive_width().map_or(STRING_BYTES, |bytes| bytes as u64),
     }
 }
 
@@ -191,11 +194,11 @@ mod tests {
         for step in script.split_whitespace() {
             let (kind, rest) = step.split_at(1);
             let number: u64 = rest.trim_end_matches('?').parse().expect("each step has a number");
-            let at = (number as usize).wrapping_sub(1);
+            let index = (number as usize).wrapping_sub(1);
             match kind {
-                "-" => requests[at] = (Box::pin(std::future::pending()), None),
+                "-" => requests[index] = (Box::pin(std::future::pending()), None),
                 "=" => {
-                    let (future, granted) = &mut requests[at];
+                    let (future, granted) = &mut requests[index];
                     *granted = future
                         .as_mut()
                         .now_or_never()
@@ -211,20 +214,20 @@ mod tests {
                     requests.push((future, granted.flatten()));
                 }
             }
-            for (at, (future, granted)) in requests.iter_mut().enumerate() {
-                let is_next = script.split_whitespace().any(|step| step == format!("={}", at + 1));
-                if granted.is_none() && !is_next {
+            for (index, (future, granted)) in requests.iter_mut().enumerate() {
+                let is_granted_later = script.split_whitespace().any(|step| step == format!("={}", index + 1));
+                if granted.is_none() && !is_granted_later {
                     assert!(
                         future.as_mut().now_or_never().is_none(),
                         "request {} was granted after {step} in {script}",
-                        at + 1
+                        index + 1
                     );
                 }
             }
         }
         drop(requests);
         let state = pool.0.state.lock();
-        assert_eq!((state.free, state.reserved.len(), state.waiting.len()), (800, 0, 0), "{script}");
+        assert_eq!((state.free_bytes, state.reserved.len(), state.waiting.len()), (800, 0, 0), "{script}");
     }
 
     #[tokio::test]
@@ -253,8 +256,8 @@ mod tests {
     #[tokio::test]
     async fn proceeds_without_reservation_after_half_the_time() {
         let (pool, flow) = (ResultReservations::new(8), flow("a"));
-        let all = pool.reserve(Some(1), &schema(), &flow, HOUR).await;
-        assert!(all.is_some());
+        let full_reservation = pool.reserve(Some(1), &schema(), &flow, HOUR).await;
+        assert!(full_reservation.is_some());
         assert!(pool.reserve(Some(1), &schema(), &flow, Duration::from_millis(2)).await.is_none());
         assert!(
             pool.reserve(None, &schema(), &flow, HOUR).await.is_none(),
@@ -288,11 +291,11 @@ mod tests {
                 }
                 let reserved_bytes: u64 =
                     requests.iter().flat_map(|(_, granted)| granted).map(|reserved| reserved.bytes).sum();
-                assert_eq!(reserved_bytes + pool.0.state.lock().free, 800, "seed {seed}");
+                assert_eq!(reserved_bytes + pool.0.state.lock().free_bytes, 800, "seed {seed}");
             }
             drop(requests);
             let state = pool.0.state.lock();
-            assert_eq!((state.free, state.reserved.len(), state.waiting.len()), (800, 0, 0), "seed {seed}");
+            assert_eq!((state.free_bytes, state.reserved.len(), state.waiting.len()), (800, 0, 0), "seed {seed}");
         }
     }
 }

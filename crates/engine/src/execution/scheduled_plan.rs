@@ -50,7 +50,7 @@ use overlay_scheduler::share::Share;
 use tokio::runtime::{Handle, RuntimeFlavor};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
-use super::yielding_join::yielding;
+use super::yielding_join::with_yielding_condition;
 
 const NAME: &str = "ScheduledExec";
 
@@ -61,7 +61,7 @@ pub struct PlanScheduling {
     pub share: Share,
     pub meter: Arc<Meter>,
     /// Signalled when the plan's result is no longer needed.
-    pub stop: CancelToken,
+    pub cancel_token: CancelToken,
     /// Measures CPU time; see [`Clock`].
     work_clock: Clock,
     /// The total CPU time of the plan's slices, in nanoseconds.
@@ -72,9 +72,15 @@ pub struct PlanScheduling {
 
 impl PlanScheduling {
     /// Creates the scheduling state for one plan.
-    pub fn new(pool: CpuPool, share: Share, meter: Arc<Meter>, stop: CancelToken, work_clock: Clock) -> PlanScheduling {
+    pub fn new(
+        pool: CpuPool,
+        share: Share,
+        meter: Arc<Meter>,
+        cancel_token: CancelToken,
+        work_clock: Clock,
+    ) -> PlanScheduling {
         let concurrency = Arc::new(Semaphore::new(pool.width()));
-        PlanScheduling { pool, share, meter, stop, work_clock, cpu_nanos: Arc::default(), concurrency }
+        PlanScheduling { pool, share, meter, cancel_token, work_clock, cpu_nanos: Arc::default(), concurrency }
     }
 
     /// Returns how long the plan may currently run before it yields.
@@ -96,7 +102,7 @@ impl PlanScheduling {
     /// is blocked, so the call also does nothing on a single-threaded runtime.
     pub fn pause(&self) {
         let started = ACTIVE_SLICE.with_borrow(|active| active.as_ref().map(|active| active.started));
-        if !started.is_some_and(|since| self.is_slice_expired(since)) {
+        if !started.is_some_and(|started| self.is_slice_expired(started)) {
             return;
         }
         let Ok(runtime) = Handle::try_current() else { return };
@@ -140,7 +146,7 @@ impl fmt::Debug for PlanScheduling {
 pub fn with_scheduling(plan: Arc<dyn ExecutionPlan>, scheduling: &PlanScheduling) -> Result<Arc<dyn ExecutionPlan>> {
     let children: Result<Vec<_>> =
         plan.children().into_iter().map(|child| with_scheduling(Arc::clone(child), scheduling)).collect();
-    let input = yielding(replace_children_if_necessary(plan, children?)?, scheduling)?;
+    let input = with_yielding_condition(replace_children_if_necessary(plan, children?)?, scheduling)?;
     Ok(Arc::new(ScheduledExec { input, scheduling: scheduling.clone() }))
 }
 
@@ -151,7 +157,7 @@ pub fn without_scheduling(displayed: &str) -> String {
     for line in displayed.lines() {
         let operator = line.trim_start();
         let depth = line.len() - operator.len();
-        removed_depths.truncate(removed_depths.partition_point(|above| *above < depth));
+        removed_depths.truncate(removed_depths.partition_point(|removed_depth| *removed_depth < depth));
         if operator.starts_with(NAME) {
             removed_depths.push(depth);
             continue;

@@ -119,7 +119,7 @@ fn scheduling_for(flow: &str, query: u128, recorder: &Arc<PollRecorder>) -> Plan
     PlanScheduling::new(recorder.pool(), share, Arc::default(), CancelToken::default(), recorder.clock())
 }
 
-async fn rows(plan: Arc<dyn ExecutionPlan>) -> usize {
+async fn count_rows(plan: Arc<dyn ExecutionPlan>) -> usize {
     let batches: Vec<RecordBatch> =
         execute_stream(plan, Arc::default()).expect("plan starts").try_collect().await.expect("plan succeeds");
     batches.iter().map(RecordBatch::num_rows).sum()
@@ -132,7 +132,7 @@ async fn every_task_runs_in_a_time_slice() {
         let scheduling = scheduling_for("a", 1, &recorder);
         let scheduled = with_scheduling(plan("a", 40, &recorder), &scheduling).expect("plan is valid");
         assert!(scheduled.is::<CoalescePartitionsExec>(), "the wrapper is transparent to downcasts");
-        assert_eq!(rows(scheduled).await, 40);
+        assert_eq!(count_rows(scheduled).await, 40);
         let slice_counts = std::mem::take(&mut *recorder.active_slices.lock().expect("lock is not poisoned"));
         assert_eq!(slice_counts.len(), 82, "two polls per batch and two for the end");
         assert!(slice_counts.iter().all(|count| (1..=threads).contains(count)), "{slice_counts:?} of {threads}");
@@ -141,9 +141,9 @@ async fn every_task_runs_in_a_time_slice() {
             tokio::task::yield_now().await;
         }
         // Only sources advance the clock. With one thread, a slice cannot include the time of another task.
-        let spent = scheduling.meter.take().cpu;
-        assert!(spent >= 82 * TICK, "{spent:?}");
-        assert!(threads > 1 || spent == 82 * TICK, "{spent:?} is counted twice");
+        let cpu_time = scheduling.meter.take().cpu;
+        assert!(cpu_time >= 82 * TICK, "{cpu_time:?}");
+        assert!(threads > 1 || cpu_time == 82 * TICK, "{cpu_time:?} is counted twice");
     }
 }
 
@@ -155,17 +155,17 @@ async fn divides_time_slices_by_team() {
     let plans = (1..=6).map(|query| {
         let (name, flow) = if query == 6 { ("alone", "b") } else { ("of five", "a") };
         let scheduling = scheduling_for(flow, query, &recorder);
-        rows(with_scheduling(source(name, 20, &recorder), &scheduling).expect("plan is valid"))
+        count_rows(with_scheduling(source(name, 20, &recorder), &scheduling).expect("plan is valid"))
     });
     let blocker = recorder
         .pool()
         .time_slice(&scheduling_for("held", 0, &recorder).share)
         .now_or_never()
         .expect("the pool is idle");
-    let mut all = futures::future::join_all(plans);
-    assert!((&mut all).now_or_never().is_none(), "all plans wait for a time slice");
+    let mut all_plans = futures::future::join_all(plans);
+    assert!((&mut all_plans).now_or_never().is_none(), "all plans wait for a time slice");
     drop(blocker);
-    assert_eq!(all.await, [20; 6]);
+    assert_eq!(all_plans.await, [20; 6]);
     let order = recorder.order.lock().expect("lock is not poisoned");
     let last = order.iter().rposition(|name| *name == "alone").expect("the single plan produced batches") + 1;
     assert!(last <= 80, "the last of twenty batches was the {last}th of 120");
@@ -200,11 +200,11 @@ async fn dropped_plan_releases_time_slice() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
 async fn pause_yields_time_slice_to_waiting_query() {
     let recorder = PollRecorder::with_threads(1);
-    let (scheduling, other) = (scheduling_for("a", 1, &recorder), scheduling_for("b", 2, &recorder).share);
+    let (scheduling, other_share) = (scheduling_for("a", 1, &recorder), scheduling_for("b", 2, &recorder).share);
     let pool = recorder.pool();
     let task = tokio::spawn(async move {
-        let (turn, permit) = scheduling.clone().acquire_slice().await.expect("the semaphore is open");
-        scheduling.begin_slice(turn, permit);
+        let (slice, permit) = scheduling.clone().acquire_slice().await.expect("the semaphore is open");
+        scheduling.begin_slice(slice, permit);
         scheduling.pause();
         assert_eq!(scheduling.pool.load().0, 1, "the slice has not expired yet");
         while scheduling.pool.load().1 == 0 {
@@ -212,17 +212,17 @@ async fn pause_yields_time_slice_to_waiting_query() {
         }
         recorder.clock.fetch_add((2 * CONTENDED_TIME_SLICE).div_duration_f64(TICK) as u32, Ordering::Relaxed);
         scheduling.pause();
-        let is_computing = scheduling.pool.load() == (1, 0);
-        is_computing && scheduling.end_slice().is_some() && scheduling.end_slice().is_none()
+        let holds_slice = scheduling.pool.load() == (1, 0);
+        holds_slice && scheduling.end_slice().is_some() && scheduling.end_slice().is_none()
     });
     while pool.load().0 == 0 {
         tokio::task::yield_now().await;
     }
-    let turn = pool.time_slice(&other).await;
+    let slice = pool.time_slice(&other_share).await;
     // The paused plan must wait for this slice instead of running concurrently.
     while pool.load() != (1, 1) {
         tokio::task::yield_now().await;
     }
-    drop(turn);
+    drop(slice);
     assert!(task.await.expect("task does not panic"), "the plan resumes in a new time slice");
 }

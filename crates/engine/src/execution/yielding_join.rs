@@ -21,22 +21,25 @@ use super::scheduled_plan::PlanScheduling;
 
 /// Wraps the condition of a join so that the join yields and ends soon after cancellation. Returns other operators, and
 /// joins without a condition, unchanged.
-pub fn yielding(plan: Arc<dyn ExecutionPlan>, scheduling: &PlanScheduling) -> Result<Arc<dyn ExecutionPlan>> {
-    let with_pauses = |filter: &JoinFilter| {
+pub fn with_yielding_condition(
+    plan: Arc<dyn ExecutionPlan>,
+    scheduling: &PlanScheduling,
+) -> Result<Arc<dyn ExecutionPlan>> {
+    let wrap_filter = |filter: &JoinFilter| {
         let condition = YieldingCondition { inner: Arc::clone(filter.expression()), scheduling: scheduling.clone() };
         JoinFilter::new(Arc::new(condition), filter.column_indices().to_vec(), Arc::clone(filter.schema()))
     };
     if let Some(join) = plan.downcast_ref::<HashJoinExec>()
         && let Some(filter) = join.filter()
     {
-        return join.builder().with_filter(Some(with_pauses(filter))).build_exec();
+        return join.builder().with_filter(Some(wrap_filter(filter))).build_exec();
     }
     if let Some(join) = plan.downcast_ref::<NestedLoopJoinExec>()
         && let Some(filter) = join.filter()
     {
         let (left, right) = (Arc::clone(join.left()), Arc::clone(join.right()));
         let projection = join.projection().as_ref().map(|columns| columns.to_vec());
-        let join = NestedLoopJoinExec::try_new(left, right, Some(with_pauses(filter)), join.join_type(), projection)?;
+        let join = NestedLoopJoinExec::try_new(left, right, Some(wrap_filter(filter)), join.join_type(), projection)?;
         return Ok(Arc::new(join));
     }
     Ok(plan)
@@ -76,7 +79,7 @@ impl PhysicalExpr for YieldingCondition {
 
     fn evaluate(&self, batch: &RecordBatch) -> Result<ColumnarValue> {
         self.scheduling.pause();
-        match self.scheduling.stop.reason() {
+        match self.scheduling.cancel_token.reason() {
             Some(reason) => Err(DataFusionError::Execution(reason.to_string())),
             None => self.inner.evaluate(batch),
         }

@@ -67,7 +67,7 @@ impl AirQuality {
 }
 
 /// Coerces a string argument. Dictionaries are preserved, so that each distinct string is processed once.
-fn as_string(data_type: &DataType) -> Option<DataType> {
+fn coerce_string(data_type: &DataType) -> Option<DataType> {
     match data_type {
         DataType::Dictionary(_, values) if **values == DataType::Utf8 => Some(data_type.clone()),
         DataType::Utf8 | DataType::Utf8View | DataType::LargeUtf8 | DataType::Null | DataType::Dictionary(..) => {
@@ -79,21 +79,21 @@ fn as_string(data_type: &DataType) -> Option<DataType> {
 
 /// Coerces an index argument. Fractional values such as averages are rounded later. Rejects Int8, the type of a
 /// category, because every category read as an index would be "Good".
-fn as_index(data_type: &DataType) -> Option<DataType> {
+fn coerce_index(data_type: &DataType) -> Option<DataType> {
     let is_index = data_type.is_null() || (data_type.is_numeric() && *data_type != DataType::Int8);
     is_index.then_some(DataType::Float64)
 }
 
-fn as_concentration(data_type: &DataType) -> Option<DataType> {
+fn coerce_concentration(data_type: &DataType) -> Option<DataType> {
     (data_type.is_numeric() || data_type.is_null()).then_some(DataType::Float64)
 }
 
 /// Coerces the argument that selects the standard, which is either its name or a time.
-fn as_standard(data_type: &DataType) -> Option<DataType> {
+fn coerce_standard(data_type: &DataType) -> Option<DataType> {
     match data_type {
         DataType::Timestamp(_, Some(_)) => Some(DataType::Timestamp(TimeUnit::Second, Some("UTC".into()))),
         DataType::Timestamp(_, None) | DataType::Date32 => Some(DataType::Timestamp(TimeUnit::Second, None)),
-        other => as_string(other),
+        other => coerce_string(other),
     }
 }
 
@@ -109,10 +109,10 @@ impl ScalarUDFImpl for AirQuality {
     fn coerce_types(&self, arg_types: &[DataType]) -> Result<Vec<DataType>> {
         let types = match (self.function, arg_types) {
             (Function::Aqi, [parameter, concentration, standard]) => {
-                vec![as_string(parameter), as_concentration(concentration), as_standard(standard)]
+                vec![coerce_string(parameter), coerce_concentration(concentration), coerce_standard(standard)]
             }
-            (Function::Category | Function::CategoryName | Function::Color, [index]) => vec![as_index(index)],
-            (Function::IsMobile, [id]) => vec![as_string(id)],
+            (Function::Category | Function::CategoryName | Function::Color, [index]) => vec![coerce_index(index)],
+            (Function::IsMobile, [id]) => vec![coerce_string(id)],
             _ => vec![None],
         };
         match types.into_iter().collect() {
@@ -128,9 +128,9 @@ impl ScalarUDFImpl for AirQuality {
     fn invoke_with_args(&self, args: ScalarFunctionArgs) -> Result<ColumnarValue> {
         let is_constant = args.args.iter().all(|value| matches!(value, ColumnarValue::Scalar(_)));
         let values = ColumnarValue::values_to_arrays(&args.args)?;
-        let computed: ArrayRef = match (self.function, values.as_slice()) {
+        let result: ArrayRef = match (self.function, values.as_slice()) {
             (Function::Aqi, [parameter, concentration, standard]) => {
-                Arc::new(indices(parameter, concentration, standard)?)
+                Arc::new(compute_aqi(parameter, concentration, standard)?)
             }
             (Function::Category, [index]) => Arc::new(categories(index)?),
             (Function::CategoryName, [index]) => {
@@ -147,8 +147,8 @@ impl ScalarUDFImpl for AirQuality {
             _ => return internal_err!("{} was called with {} arguments", self.name(), values.len()),
         };
         Ok(match is_constant {
-            true => ColumnarValue::Scalar(ScalarValue::try_from_array(&computed, 0)?),
-            false => ColumnarValue::Array(computed),
+            true => ColumnarValue::Scalar(ScalarValue::try_from_array(&result, 0)?),
+            false => ColumnarValue::Array(result),
         })
     }
 }
@@ -186,14 +186,14 @@ impl<T> StringLookup<T> {
 }
 
 /// Computes the AQI of each row. An invalid dictionary entry is an error only if a row uses it.
-fn indices(parameter: &ArrayRef, concentration: &ArrayRef, standard: &ArrayRef) -> Result<Int32Array> {
+fn compute_aqi(parameter: &ArrayRef, concentration: &ArrayRef, standard: &ArrayRef) -> Result<Int32Array> {
     let parameters = StringLookup::new(parameter, |name| Parameter::from_name(name).ok_or_else(|| name.to_owned()))?;
     let concentrations = concentration.as_primitive::<Float64Type>();
     let standards = match standard.data_type() {
         DataType::Timestamp(..) => None,
         _ => Some(StringLookup::new(standard, |name| match name {
-            "2012" => Ok(Standard::Of2012),
-            "2024" => Ok(Standard::Of2024),
+            "2012" => Ok(Standard::Revision2012),
+            "2024" => Ok(Standard::Revision2024),
             other => Err(other.to_owned()),
         })?),
     };
@@ -203,8 +203,8 @@ fn indices(parameter: &ArrayRef, concentration: &ArrayRef, standard: &ArrayRef) 
             Ok(Parameter::Pollutant(pollutant)) => *pollutant,
             Ok(Parameter::WithoutIndex) => return Ok(None),
             Err(name) => {
-                let known = Parameter::names().collect::<Vec<_>>().join(", ");
-                return exec_err!("unrecognized AirNow parameter {name:?}; valid parameters are {known}");
+                let valid_names = Parameter::names().collect::<Vec<_>>().join(", ");
+                return exec_err!("unrecognized AirNow parameter {name:?}; valid parameters are {valid_names}");
             }
         };
         let standard = match &standards {
@@ -229,7 +229,7 @@ fn indices(parameter: &ArrayRef, concentration: &ArrayRef, standard: &ArrayRef) 
 }
 
 fn standard_at(seconds: i64, pollutant: Pollutant) -> Result<Standard> {
-    let applicable = Date::from_unix_seconds(seconds).and_then(|day| Standard::on(day, pollutant));
+    let applicable = Date::from_unix_seconds(seconds).and_then(|day| Standard::in_effect_on(day, pollutant));
     match applicable {
         Some(standard) => Ok(standard),
         None => exec_err!(

@@ -26,9 +26,9 @@ const MONTH_DAYS: i128 = 30;
 
 /// A canonical representation.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
-pub enum Canonical {
+pub enum CanonicalForm {
     /// For floats: replaces -0.0 with 0.0.
-    Zero,
+    PositiveZero,
     /// For intervals and durations: whole days plus the remaining time.
     Days,
     /// For intervals and durations: the length in nanoseconds.
@@ -39,7 +39,13 @@ pub enum Canonical {
     Digits,
 }
 
-const ALL: [Canonical; 5] = [Canonical::Zero, Canonical::Days, Canonical::Nanos, Canonical::Integer, Canonical::Digits];
+const ALL: [CanonicalForm; 5] = [
+    CanonicalForm::PositiveZero,
+    CanonicalForm::Days,
+    CanonicalForm::Nanos,
+    CanonicalForm::Integer,
+    CanonicalForm::Digits,
+];
 
 static FUNCTIONS: LazyLock<[Arc<ScalarUDF>; 5]> = LazyLock::new(|| {
     ALL.map(|canonical| {
@@ -53,7 +59,7 @@ pub fn functions() -> impl Iterator<Item = Arc<ScalarUDF>> {
     FUNCTIONS.iter().cloned()
 }
 
-impl Canonical {
+impl CanonicalForm {
     /// Wraps `expr` in a conversion to this representation.
     pub fn wrap(self, expr: Expr) -> Expr {
         Expr::ScalarFunction(ScalarFunction::new_udf(Arc::clone(&FUNCTIONS[self as usize]), vec![expr]))
@@ -76,50 +82,56 @@ impl Canonical {
 
     fn name(self) -> &'static str {
         match self {
-            Canonical::Zero => "positive_zero",
-            Canonical::Days => "interval_days",
-            Canonical::Nanos => "interval_nanos",
-            Canonical::Integer => "nearest_whole",
-            Canonical::Digits => "significant_digits",
+            CanonicalForm::PositiveZero => "positive_zero",
+            CanonicalForm::Days => "interval_days",
+            CanonicalForm::Nanos => "interval_nanos",
+            CanonicalForm::Integer => "nearest_whole",
+            CanonicalForm::Digits => "significant_digits",
         }
     }
 
     fn return_type(self, argument: &DataType) -> DataType {
         match self {
-            Canonical::Zero => argument.clone(),
-            Canonical::Days => DataType::Interval(IntervalUnit::MonthDayNano),
-            Canonical::Nanos => DataType::Int64,
-            Canonical::Integer => DataType::Float64,
-            Canonical::Digits => DataType::Utf8,
+            CanonicalForm::PositiveZero => argument.clone(),
+            CanonicalForm::Days => DataType::Interval(IntervalUnit::MonthDayNano),
+            CanonicalForm::Nanos => DataType::Int64,
+            CanonicalForm::Integer => DataType::Float64,
+            CanonicalForm::Digits => DataType::Utf8,
         }
     }
 
     fn apply(self, values: &dyn Array) -> Result<ArrayRef> {
         Ok(match self {
-            Canonical::Zero => {
+            CanonicalForm::PositiveZero => {
                 // Adding 0.0 changes nothing but -0.0.
                 let zero = cast(&Float64Array::from(vec![0.0]), values.data_type())?;
                 add(&values, &Scalar::new(zero))?
             }
-            Canonical::Days => Arc::new(as_intervals(values)?.try_unary::<_, IntervalMonthDayNanoType, _>(as_days)?),
-            Canonical::Nanos => Arc::new(as_intervals(values)?.try_unary::<_, Int64Type, _>(nanos_of)?),
-            Canonical::Integer => {
+            CanonicalForm::Days => {
+                Arc::new(as_intervals(values)?.try_unary::<_, IntervalMonthDayNanoType, _>(normalize_to_days)?)
+            }
+            CanonicalForm::Nanos => Arc::new(as_intervals(values)?.try_unary::<_, Int64Type, _>(interval_to_nanos)?),
+            CanonicalForm::Integer => {
                 let floats = cast(values, &DataType::Float64)?;
                 let floats = floats.as_primitive::<Float64Type>();
                 Arc::new(floats.unary::<_, Float64Type>(f64::round_ties_even))
             }
-            Canonical::Digits => {
+            CanonicalForm::Digits => {
                 let digits = if values.data_type() == &DataType::Float64 { f64::DIGITS } else { f32::DIGITS };
                 let floats = cast(values, &DataType::Float64)?;
                 let floats = floats.as_primitive::<Float64Type>().iter();
-                Arc::new(floats.map(|value| value.map(|value| significant(value, digits))).collect::<StringArray>())
+                Arc::new(
+                    floats
+                        .map(|value| value.map(|value| format_significant_digits(value, digits)))
+                        .collect::<StringArray>(),
+                )
             }
         })
     }
 }
 
 /// Formats the first `digits` significant digits without an exponent, which Arrow's cast to a decimal requires.
-fn significant(value: f64, digits: u32) -> String {
+fn format_significant_digits(value: f64, digits: u32) -> String {
     // That cast also fails on more than 76 fractional digits.
     if value.abs() < 1e-60 {
         return "0".to_owned();
@@ -127,23 +139,23 @@ fn significant(value: f64, digits: u32) -> String {
     format!("{value:.*e}", digits as usize - 1).parse().unwrap_or(value).to_string()
 }
 
-fn length(interval: IntervalMonthDayNano) -> i128 {
+fn total_nanos(interval: IntervalMonthDayNano) -> i128 {
     let days = i128::from(interval.months) * MONTH_DAYS + i128::from(interval.days);
     days * DAY_NANOS + i128::from(interval.nanoseconds)
 }
 
 /// Returns the length of an interval in nanoseconds. Fails beyond 292 years.
-pub fn nanos_of(interval: IntervalMonthDayNano) -> std::result::Result<i64, ArrowError> {
-    i64::try_from(length(interval)).map_err(|_| {
+pub fn interval_to_nanos(interval: IntervalMonthDayNano) -> std::result::Result<i64, ArrowError> {
+    i64::try_from(total_nanos(interval)).map_err(|_| {
         ArrowError::ComputeError("interval out of range: window functions support at most 292 years".to_owned())
     })
 }
 
 /// Normalizes an interval to days and time with the same sign. Normalized intervals sort by length.
-fn as_days(interval: IntervalMonthDayNano) -> std::result::Result<IntervalMonthDayNano, ArrowError> {
-    let days = i32::try_from(length(interval) / DAY_NANOS);
+fn normalize_to_days(interval: IntervalMonthDayNano) -> std::result::Result<IntervalMonthDayNano, ArrowError> {
+    let days = i32::try_from(total_nanos(interval) / DAY_NANOS);
     let days = days.map_err(|_| ArrowError::ComputeError("interval out of range".to_owned()))?;
-    Ok(IntervalMonthDayNano::new(0, days, (length(interval) % DAY_NANOS) as i64))
+    Ok(IntervalMonthDayNano::new(0, days, (total_nanos(interval) % DAY_NANOS) as i64))
 }
 
 #[cfg(test)]
@@ -153,7 +165,7 @@ mod tests {
     #[test]
     fn day_is_24_hours_and_month_is_30_days() {
         let check = |months, days, nanos, expected: Option<i64>| {
-            let length = nanos_of(IntervalMonthDayNano::new(months, days, nanos)).ok();
+            let length = interval_to_nanos(IntervalMonthDayNano::new(months, days, nanos)).ok();
             assert_eq!(length, expected, "{months} {days} {nanos}");
         };
         let hour = 3_600_000_000_000;
@@ -165,7 +177,7 @@ mod tests {
 
     #[test]
     fn normalizes_duration_to_whole_days() {
-        let days = |nanos| as_days(IntervalMonthDayNano::new(0, 0, nanos)).unwrap();
+        let days = |nanos| normalize_to_days(IntervalMonthDayNano::new(0, 0, nanos)).unwrap();
         let hour = 3_600_000_000_000;
         assert_eq!(days(95 * hour), IntervalMonthDayNano::new(0, 3, 23 * hour));
         assert_eq!(days(-25 * hour), IntervalMonthDayNano::new(0, -1, -hour));
@@ -174,7 +186,7 @@ mod tests {
     #[test]
     fn changes_only_negative_zero() {
         let values = Float64Array::from(vec![Some(-0.0), Some(0.0), None, Some(-1.5), Some(f64::NEG_INFINITY)]);
-        let changed = Canonical::Zero.apply(&values).unwrap();
+        let changed = CanonicalForm::PositiveZero.apply(&values).unwrap();
         let bits = |values: &Float64Array| values.iter().map(|value| value.map(f64::to_bits)).collect::<Vec<_>>();
         let expected = Float64Array::from(vec![Some(0.0), Some(0.0), None, Some(-1.5), Some(f64::NEG_INFINITY)]);
         assert_eq!(bits(changed.as_primitive()), bits(&expected));

@@ -51,9 +51,9 @@ fn widened_args(args: AccumulatorArgs<'_>) -> AccumulatorArgs<'_> {
     AccumulatorArgs { return_field: accumulator_field(&args.return_field), ..args }
 }
 
-fn with_narrowing(result: DataType, inner: Box<dyn Accumulator>) -> Box<dyn Accumulator> {
+fn with_narrowing(result_type: DataType, inner: Box<dyn Accumulator>) -> Box<dyn Accumulator> {
     let finalize = move |sum: &mut dyn Accumulator| {
-        ScalarValue::try_from_array(&exact_cast(&sum.evaluate()?.to_array()?, &result)?, 0)
+        ScalarValue::try_from_array(&exact_cast(&sum.evaluate()?.to_array()?, &result_type)?, 0)
     };
     Box::new(FinalizedAccumulator { inner, finalize: Arc::new(finalize) })
 }
@@ -92,10 +92,10 @@ impl AggregateUDFImpl for ExactSum {
     }
 
     fn create_groups_accumulator(&self, args: AccumulatorArgs) -> Result<Box<dyn GroupsAccumulator>> {
-        let result = args.return_type().clone();
+        let result_type = args.return_type().clone();
         let inner = sum_udaf().create_groups_accumulator(widened_args(args))?;
         let finalize =
-            move |sums: &mut dyn GroupsAccumulator, emit_to| Ok(exact_cast(&sums.evaluate(emit_to)?, &result)?);
+            move |sums: &mut dyn GroupsAccumulator, emit_to| Ok(exact_cast(&sums.evaluate(emit_to)?, &result_type)?);
         Ok(Box::new(FinalizedGroupsAccumulator { inner, finalize: Arc::new(finalize) }))
     }
 

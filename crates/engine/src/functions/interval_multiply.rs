@@ -15,7 +15,7 @@ use datafusion::logical_expr::planner::{ExprPlanner, PlannerResult, RawBinaryExp
 use datafusion::logical_expr::{Expr, ExprSchemable, ScalarUDF, cast, lit};
 use datafusion::sql::sqlparser::ast::BinaryOperator;
 
-use super::canonical::Canonical;
+use super::canonical::CanonicalForm;
 use super::strict::{self, Notation};
 use crate::functions::datetime::signatures::INTERVAL;
 
@@ -24,39 +24,48 @@ const DAY_SECONDS: f64 = 86_400.0;
 /// Returns the function, for registration in a session.
 pub fn function() -> Arc<ScalarUDF> {
     static FUNCTION: LazyLock<Arc<ScalarUDF>> = LazyLock::new(|| {
-        strict::function("interval_times", Notation::Call, Some([INTERVAL, DataType::Float64]), |_| INTERVAL, products)
+        strict::function(
+            "interval_times",
+            Notation::Call,
+            Some([INTERVAL, DataType::Float64]),
+            |_| INTERVAL,
+            multiply_arrays,
+        )
     });
     Arc::clone(&FUNCTION)
 }
 
 /// Plans the product or quotient of an interval and a number.
 #[derive(Debug)]
-pub struct IntervalProducts;
+pub struct IntervalMultiplyPlanner;
 
-impl ExprPlanner for IntervalProducts {
+impl ExprPlanner for IntervalMultiplyPlanner {
     fn plan_binary_op(&self, expr: RawBinaryExpr, schema: &DFSchema) -> Result<PlannerResult<RawBinaryExpr>> {
         if !matches!(expr.op, BinaryOperator::Multiply | BinaryOperator::Divide) {
             return Ok(PlannerResult::Original(expr));
         }
-        let is_length = |data_type: &DataType| matches!(data_type, DataType::Interval(_) | DataType::Duration(_));
+        let is_interval = |data_type: &DataType| matches!(data_type, DataType::Interval(_) | DataType::Duration(_));
         let (left, right) = (expr.left.get_type(schema)?, expr.right.get_type(schema)?);
-        let (length, length_type, factor) = match expr.op {
-            BinaryOperator::Divide if is_length(&left) && right.is_numeric() => {
+        let (interval, interval_type, factor) = match expr.op {
+            BinaryOperator::Divide if is_interval(&left) && right.is_numeric() => {
                 (expr.left, left, lit(1.0) / cast(expr.right, DataType::Float64))
             }
-            BinaryOperator::Multiply if is_length(&left) && right.is_numeric() => (expr.left, left, expr.right),
-            BinaryOperator::Multiply if is_length(&right) && left.is_numeric() => (expr.right, right, expr.left),
+            BinaryOperator::Multiply if is_interval(&left) && right.is_numeric() => (expr.left, left, expr.right),
+            BinaryOperator::Multiply if is_interval(&right) && left.is_numeric() => (expr.right, right, expr.left),
             _ => return Ok(PlannerResult::Original(expr)),
         };
-        let is_difference = matches!(length_type, DataType::Duration(_));
-        let args = vec![if is_difference { Canonical::Days.wrap(length) } else { length }, factor];
+        let is_duration = matches!(interval_type, DataType::Duration(_));
+        let args = vec![if is_duration { CanonicalForm::Days.wrap(interval) } else { interval }, factor];
         Ok(PlannerResult::Planned(Expr::ScalarFunction(ScalarFunction::new_udf(function(), args))))
     }
 }
 
 /// Multiplies as PostgreSQL does: a fraction of a month becomes days, at 30 a month, and a fraction of a day becomes
 /// time. The result is rounded to microseconds.
-fn product(interval: IntervalMonthDayNano, factor: f64) -> std::result::Result<IntervalMonthDayNano, ArrowError> {
+fn multiply_interval(
+    interval: IntervalMonthDayNano,
+    factor: f64,
+) -> std::result::Result<IntervalMonthDayNano, ArrowError> {
     let to_millionths = |value: f64| (value * 1e6).round() / 1e6;
     let (months, days) = (
         // Division is multiplication by the reciprocal, so the product may fall just short of an integer.
@@ -74,10 +83,10 @@ fn product(interval: IntervalMonthDayNano, factor: f64) -> std::result::Result<I
     }
 }
 
-fn products([intervals, factors]: [&ArrayRef; 2]) -> Result<ArrayRef> {
+fn multiply_arrays([intervals, factors]: [&ArrayRef; 2]) -> Result<ArrayRef> {
     let intervals = intervals.as_primitive::<IntervalMonthDayNanoType>();
     let factors = factors.as_primitive::<Float64Type>();
-    Ok(Arc::new(try_binary::<_, _, _, IntervalMonthDayNanoType>(intervals, factors, product)?))
+    Ok(Arc::new(try_binary::<_, _, _, IntervalMonthDayNanoType>(intervals, factors, multiply_interval)?))
 }
 
 #[cfg(test)]
@@ -87,7 +96,7 @@ mod tests {
     #[test]
     fn multiplies_each_interval_field() {
         let check = |(months, days, nanos), factor, expected: Option<(i32, i32, i64)>| {
-            let actual = product(IntervalMonthDayNano::new(months, days, nanos), factor).ok();
+            let actual = multiply_interval(IntervalMonthDayNano::new(months, days, nanos), factor).ok();
             assert_eq!(actual.map(|interval| (interval.months, interval.days, interval.nanoseconds)), expected);
         };
         check((0, 0, 3_600_000_000_000), -7.0, Some((0, 0, -25_200_000_000_000)));

@@ -2,7 +2,7 @@
 //!
 //! - [`checked_arithmetic`] and [`checked_sum`] detect integer overflow.
 //! - [`datetime`] provides date and time functions, and [`interval_multiply`] multiplies intervals.
-//! - [`distance`] computes great-circle distances.
+//! - [`mean_difference`] computes great-circle distances.
 //! - [`air_quality`] and [`nowcast`] compute the Air Quality Index and the NowCast average.
 //! - [`sliding_window`] aggregates over moving window frames.
 //! - [`moments`] computes variances, correlations and regressions.
@@ -48,29 +48,29 @@ macro_rules! delegate {
 }
 pub(crate) use delegate;
 
-/// Returns the result field of a function that is NULL only if one of the `deciding` arguments is NULL.
+/// Returns the result field of a function that is NULL only if one of `strict_args` is NULL.
 ///
 /// DataFusion assumes that every function is nullable. Inserting a call would then change the plan's schema, which
 /// DataFusion rejects.
 fn strict_return_field(
     function: &dyn ScalarUDFImpl,
     args: &ReturnFieldArgs<'_>,
-    deciding: &[FieldRef],
+    strict_args: &[FieldRef],
 ) -> Result<FieldRef> {
     let types: Vec<DataType> = args.arg_fields.iter().map(|field| field.data_type().clone()).collect();
-    let is_nullable = deciding.iter().any(|field| field.is_nullable());
+    let is_nullable = strict_args.iter().any(|field| field.is_nullable());
     Ok(Arc::new(Field::new(function.name(), function.return_type(&types)?, is_nullable)))
 }
 
 /// Formats a condition as SQL, omitting the internal functions that only pass a value through.
 pub fn display_condition(condition: &Arc<dyn PhysicalExpr>) -> String {
     let functions: Vec<Arc<ScalarUDF>> = canonical::functions().chain([opaque::function()]).collect();
-    let plain = Arc::clone(condition).transform_up(|expr| {
+    let stripped = Arc::clone(condition).transform_up(|expr| {
         let value = expr.downcast_ref::<ScalarFunctionExpr>().and_then(|call| {
             let is_internal = functions.iter().any(|function| function.name() == call.name());
             call.args().first().filter(|_| is_internal).cloned()
         });
         Ok(value.map_or_else(|| Transformed::no(expr), Transformed::yes))
     });
-    fmt_sql(plain.map_or_else(|_| Arc::clone(condition), |plain| plain.data).as_ref()).to_string()
+    fmt_sql(stripped.map_or_else(|_| Arc::clone(condition), |stripped| stripped.data).as_ref()).to_string()
 }

@@ -19,10 +19,10 @@ use datafusion::logical_expr::{Accumulator, AggregateUDF, AggregateUDFImpl, Emit
 use super::delegate;
 use super::sliding_window::{SlidingAccumulator, WindowSummary};
 
-const COUNT: &str = "regr_count";
+const REGR_COUNT: &str = "regr_count";
 
 /// Returns the numerically stable replacement for `function`, or `function` itself if there is none.
-pub fn stable(function: AggregateUDF) -> AggregateUDF {
+pub fn stable_replacement(function: AggregateUDF) -> AggregateUDF {
     match formula(function.name()) {
         Some(_) => AggregateUDF::from(MomentsFunction(function)),
         None => function,
@@ -32,20 +32,22 @@ pub fn stable(function: AggregateUDF) -> AggregateUDF {
 /// Returns the formula of the named function, with PostgreSQL's rules for NULL. The formula requires at least one row.
 fn formula(name: &str) -> Option<fn(Moments) -> Option<f64>> {
     Some(match name {
-        "var" | "covar_samp" => |m| (m.count > 1.0).then(|| m.products / (m.count - 1.0)),
-        "var_pop" | "covar_pop" => |m| Some(m.products / m.count),
-        "stddev" => |m| (m.count > 1.0).then(|| (m.x.squares / (m.count - 1.0)).sqrt()),
-        "stddev_pop" => |m| Some((m.x.squares / m.count).sqrt()),
-        "corr" => |m| (m.x.squares != 0.0 && m.y.squares != 0.0).then(|| m.correlation()),
-        "regr_r2" => |m| (m.x.squares != 0.0).then(|| if m.y.squares == 0.0 { 1.0 } else { m.correlation().powi(2) }),
+        "var" | "covar_samp" => |m| (m.count > 1.0).then(|| m.sum_of_products / (m.count - 1.0)),
+        "var_pop" | "covar_pop" => |m| Some(m.sum_of_products / m.count),
+        "stddev" => |m| (m.count > 1.0).then(|| (m.x.sum_of_squares / (m.count - 1.0)).sqrt()),
+        "stddev_pop" => |m| Some((m.x.sum_of_squares / m.count).sqrt()),
+        "corr" => |m| (m.x.sum_of_squares != 0.0 && m.y.sum_of_squares != 0.0).then(|| m.correlation()),
+        "regr_r2" => |m| {
+            (m.x.sum_of_squares != 0.0).then(|| if m.y.sum_of_squares == 0.0 { 1.0 } else { m.correlation().powi(2) })
+        },
         "regr_slope" => Moments::slope,
         "regr_intercept" => |m| m.slope().map(|slope| m.y.mean() - slope * m.x.mean()),
         "regr_avgx" => |m| Some(m.x.mean()),
         "regr_avgy" => |m| Some(m.y.mean()),
-        "regr_sxx" => |m| Some(m.x.squares),
-        "regr_syy" => |m| Some(m.y.squares),
-        "regr_sxy" => |m| Some(m.products),
-        COUNT => |m| Some(m.count),
+        "regr_sxx" => |m| Some(m.x.sum_of_squares),
+        "regr_syy" => |m| Some(m.y.sum_of_squares),
+        "regr_sxy" => |m| Some(m.sum_of_products),
+        REGR_COUNT => |m| Some(m.count),
         _ => return None,
     })
 }
@@ -58,12 +60,12 @@ struct Variable {
     /// The mean minus the origin.
     offset: f64,
     /// The sum of squared differences from the mean.
-    squares: f64,
+    sum_of_squares: f64,
 }
 
 impl Variable {
     fn new(value: f64) -> Variable {
-        Variable { origin: value, offset: 0.0, squares: if value.is_finite() { 0.0 } else { f64::NAN } }
+        Variable { origin: value, offset: 0.0, sum_of_squares: if value.is_finite() { 0.0 } else { f64::NAN } }
     }
 
     fn mean(self) -> f64 {
@@ -71,7 +73,7 @@ impl Variable {
     }
 
     /// Returns the mean of `other` minus the mean of `self`.
-    fn distance(self, other: Variable) -> f64 {
+    fn mean_difference(self, other: Variable) -> f64 {
         (other.origin - self.origin) + (other.offset - self.offset)
     }
 }
@@ -84,7 +86,7 @@ struct Moments {
     y: Variable,
     x: Variable,
     /// The sum of products of the differences from the means.
-    products: f64,
+    sum_of_products: f64,
 }
 
 /// The number of columns of a partial state.
@@ -92,14 +94,14 @@ const STATE_COLUMNS: usize = 8;
 
 impl Moments {
     fn slope(self) -> Option<f64> {
-        (self.x.squares != 0.0).then(|| self.products / self.x.squares)
+        (self.x.sum_of_squares != 0.0).then(|| self.sum_of_products / self.x.sum_of_squares)
     }
 
     fn correlation(self) -> f64 {
-        let (x, y) = (self.x.squares, self.y.squares);
+        let (x, y) = (self.x.sum_of_squares, self.y.sum_of_squares);
         // A single square root has less rounding error, unless the product overflows or underflows.
         let scale = if (x * y).is_normal() { (x * y).sqrt() } else { x.sqrt() * y.sqrt() };
-        (self.products / scale).clamp(-1.0, 1.0)
+        (self.sum_of_products / scale).clamp(-1.0, 1.0)
     }
 
     /// Returns the moments of each row; they are empty if an argument is NULL or the filter excludes the row.
@@ -108,15 +110,15 @@ impl Moments {
         y.iter().zip(x).enumerate().map(move |(row, pair)| match pair {
             (Some(y), Some(x)) if filter.is_none_or(|filter| filter.is_valid(row) && filter.value(row)) => {
                 let (y, x) = (Variable::new(y), Variable::new(x));
-                Moments { count: 1.0, y, x, products: y.squares + x.squares }
+                Moments { count: 1.0, y, x, sum_of_products: y.sum_of_squares + x.sum_of_squares }
             }
             _ => Moments::default(),
         })
     }
 
     fn to_state(self) -> [f64; STATE_COLUMNS] {
-        let Moments { count, y, x, products } = self;
-        [count, y.origin, y.offset, y.squares, x.origin, x.offset, x.squares, products]
+        let Moments { count, y, x, sum_of_products } = self;
+        [count, y.origin, y.offset, y.sum_of_squares, x.origin, x.offset, x.sum_of_squares, sum_of_products]
     }
 
     fn to_states(moments: &[Moments]) -> Vec<ArrayRef> {
@@ -129,8 +131,8 @@ impl Moments {
         (0..states[0].len()).map(move |row| {
             let value = |index: usize| columns[index].value(row);
             let variable =
-                |index| Variable { origin: value(index), offset: value(index + 1), squares: value(index + 2) };
-            Moments { count: value(0), y: variable(1), x: variable(4), products: value(7) }
+                |index| Variable { origin: value(index), offset: value(index + 1), sum_of_squares: value(index + 2) };
+            Moments { count: value(0), y: variable(1), x: variable(4), sum_of_products: value(7) }
         })
     }
 }
@@ -145,16 +147,21 @@ impl WindowSummary for Moments {
             return if self.count == 0.0 { other } else { self };
         }
         let count = self.count + other.count;
-        let share = other.count / count;
-        let weight = self.count * share;
-        let join = |own: Variable, other: Variable, distance: f64| Variable {
+        let other_fraction = other.count / count;
+        let weight = self.count * other_fraction;
+        let combine_variable = |own: Variable, other: Variable, distance: f64| Variable {
             origin: own.origin,
-            offset: own.offset + distance * share,
-            squares: own.squares + other.squares + distance * distance * weight,
+            offset: own.offset + distance * other_fraction,
+            sum_of_squares: own.sum_of_squares + other.sum_of_squares + distance * distance * weight,
         };
-        let (dy, dx) = (self.y.distance(other.y), self.x.distance(other.x));
-        let products = self.products + other.products + dy * dx * weight;
-        Moments { count, y: join(self.y, other.y, dy), x: join(self.x, other.x, dx), products }
+        let (dy, dx) = (self.y.mean_difference(other.y), self.x.mean_difference(other.x));
+        let sum_of_products = self.sum_of_products + other.sum_of_products + dy * dx * weight;
+        Moments {
+            count,
+            y: combine_variable(self.y, other.y, dy),
+            x: combine_variable(self.x, other.x, dx),
+            sum_of_products,
+        }
     }
 }
 
@@ -167,17 +174,17 @@ struct Formula {
 
 impl Formula {
     fn new(function: &MomentsFunction) -> Formula {
-        Formula { apply: formula(function.name()).unwrap_or(|_| None), is_count: function.name() == COUNT }
+        Formula { apply: formula(function.name()).unwrap_or(|_| None), is_count: function.name() == REGR_COUNT }
     }
 
-    fn float(self, moments: Moments) -> Option<f64> {
+    fn evaluate_float(self, moments: Moments) -> Option<f64> {
         if moments.count > 0.0 { (self.apply)(moments) } else { None }
     }
 
-    fn scalar(self, moments: Moments) -> ScalarValue {
+    fn evaluate_scalar(self, moments: Moments) -> ScalarValue {
         match self.is_count {
             true => ScalarValue::Int64(Some(moments.count as i64)),
-            false => ScalarValue::Float64(self.float(moments)),
+            false => ScalarValue::Float64(self.evaluate_float(moments)),
         }
     }
 }
@@ -197,11 +204,11 @@ impl AggregateUDFImpl for MomentsFunction {
     }
 
     fn return_type(&self, _: &[DataType]) -> Result<DataType> {
-        Ok(Formula::new(self).scalar(Moments::default()).data_type())
+        Ok(Formula::new(self).evaluate_scalar(Moments::default()).data_type())
     }
 
     fn default_value(&self, _: &DataType) -> Result<ScalarValue> {
-        Ok(Formula::new(self).scalar(Moments::default()))
+        Ok(Formula::new(self).evaluate_scalar(Moments::default()))
     }
 
     fn state_fields(&self, args: StateFieldsArgs) -> Result<Vec<FieldRef>> {
@@ -227,7 +234,7 @@ impl AggregateUDFImpl for MomentsFunction {
             return self.accumulator(args);
         }
         let formula = Formula::new(self);
-        Ok(Box::new(SlidingAccumulator::new(move |moments| formula.scalar(moments))))
+        Ok(Box::new(SlidingAccumulator::new(move |moments| formula.evaluate_scalar(moments))))
     }
 
     fn groups_accumulator_supported(&self, args: AccumulatorArgs) -> bool {
@@ -261,7 +268,7 @@ impl Accumulator for MomentsAccumulator {
     }
 
     fn evaluate(&mut self) -> Result<ScalarValue> {
-        Ok(self.formula.scalar(self.moments))
+        Ok(self.formula.evaluate_scalar(self.moments))
     }
 
     fn size(&self) -> usize {
@@ -312,7 +319,7 @@ impl GroupsAccumulator for GroupedMoments {
         let groups = emit_to.take_needed(&mut self.groups).into_iter();
         Ok(match self.formula.is_count {
             true => Arc::new(Int64Array::from_iter_values(groups.map(|group| group.count as i64))),
-            false => Arc::new(groups.map(|group| self.formula.float(group)).collect::<Float64Array>()),
+            false => Arc::new(groups.map(|group| self.formula.evaluate_float(group)).collect::<Float64Array>()),
         })
     }
 

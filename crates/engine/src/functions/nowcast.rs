@@ -22,7 +22,7 @@ use overlay_ingest::airnow::air_quality::{Parameter, Pollutant};
 pub const NAME: &str = "nowcast";
 
 /// The length of the window in hours, including the current hour.
-const HOURS: usize = 12;
+const WINDOW_HOURS: usize = 12;
 const HOUR_SECONDS: i64 = 3600;
 
 /// Returns the function, for registration in a session.
@@ -98,22 +98,22 @@ impl PartitionEvaluator for Evaluator {
         let (times, concentrations) =
             (time.as_primitive::<TimestampSecondType>(), concentration.as_primitive::<Float64Type>());
         // Rows with a NULL time sort to one end and have no preceding hours.
-        let hours = (0..rows).map(|row| times.is_valid(row).then(|| times.value(row)));
-        let hours: Vec<Option<i64>> = hours.collect();
+        let timestamps = (0..rows).map(|row| times.is_valid(row).then(|| times.value(row)));
+        let timestamps: Vec<Option<i64>> = timestamps.collect();
         let nowcast_at = |row: usize| -> Result<Option<f64>> {
-            let Some(now) = hours[row] else { return Ok(None) };
-            let mut recent = [None; HOURS];
-            for earlier_row in (0..=row).rev().take(HOURS) {
-                let Some(then) = hours[earlier_row] else { break };
-                let Ok(ago) = usize::try_from((now - then) / HOUR_SECONDS) else { break };
-                let Some(slot) = recent.get_mut(ago) else { break };
+            let Some(now) = timestamps[row] else { return Ok(None) };
+            let mut recent = [None; WINDOW_HOURS];
+            for earlier_row in (0..=row).rev().take(WINDOW_HOURS) {
+                let Some(earlier_time) = timestamps[earlier_row] else { break };
+                let Ok(hours_ago) = usize::try_from((now - earlier_time) / HOUR_SECONDS) else { break };
+                let Some(slot) = recent.get_mut(hours_ago) else { break };
                 *slot = concentrations.is_valid(earlier_row).then(|| concentrations.value(earlier_row));
             }
             Ok(nowcast(&recent, digits))
         };
-        let is_close =
+        let is_within_one_hour =
             |pair: &[Option<i64>]| matches!(pair, [Some(previous), Some(next)] if next - previous < HOUR_SECONDS);
-        if hours.windows(2).any(is_close) {
+        if timestamps.windows(2).any(is_within_one_hour) {
             return exec_err!(
                 "{NAME} requires at most one row per hour in each partition; use OVER (PARTITION BY full_aqs_id, \
                      parameter ORDER BY utc)"
@@ -137,7 +137,7 @@ fn decimal_places(parameter: &str) -> Result<u32> {
 }
 
 /// Computes the NowCast of hourly concentrations, ordered from newest to oldest.
-fn nowcast(hours: &[Option<f64>; HOURS], digits: u32) -> Option<f64> {
+fn nowcast(hours: &[Option<f64>; WINDOW_HOURS], digits: u32) -> Option<f64> {
     if hours.iter().take(3).flatten().count() < 2 {
         return None;
     }
@@ -148,9 +148,11 @@ fn nowcast(hours: &[Option<f64>; HOURS], digits: u32) -> Option<f64> {
     }
     let weight = (min / max).max(0.5);
     let (mut sum, mut weights) = (0.0, 0.0);
-    for (ago, value) in hours.iter().enumerate().filter_map(|(ago, value)| Some((ago as i32, (*value)?))) {
-        sum += value * weight.powi(ago);
-        weights += weight.powi(ago);
+    for (hours_ago, value) in
+        hours.iter().enumerate().filter_map(|(hours_ago, value)| Some((hours_ago as i32, (*value)?)))
+    {
+        sum += value * weight.powi(hours_ago);
+        weights += weight.powi(hours_ago);
     }
     let mean: f64 = sum / weights;
     if mean.is_nan() {
@@ -159,24 +161,24 @@ fn nowcast(hours: &[Option<f64>; HOURS], digits: u32) -> Option<f64> {
     if mean <= 0.0 {
         return Some(0.0);
     }
-    let steps = 10f64.powi(digits as i32);
-    let (scaled, nearest) = (mean * steps, (mean * steps).round());
+    let scale = 10f64.powi(digits as i32);
+    let (scaled, nearest) = (mean * scale, (mean * scale).round());
     // Near a truncation boundary, use exact arithmetic so that rounding errors cannot change the result.
-    let is_below = (scaled - nearest).abs() < 1e-6 && is_below(hours, (min, max), nearest / steps);
-    Some(if (scaled - nearest).abs() < 1e-6 { nearest - f64::from(u8::from(is_below)) } else { scaled.floor() } / steps)
+    let is_below = (scaled - nearest).abs() < 1e-6 && is_mean_below(hours, (min, max), nearest / scale);
+    Some(if (scaled - nearest).abs() < 1e-6 { nearest - f64::from(u8::from(is_below)) } else { scaled.floor() } / scale)
 }
 
 /// Returns whether the weighted mean is less than `value`, using integer arithmetic. With weight `p/q`, this holds if
 /// the sum of `(c - value) * p^i * q^(n-i)` is negative.
-fn is_below(hours: &[Option<f64>; HOURS], (min, max): (f64, f64), value: f64) -> bool {
+fn is_mean_below(hours: &[Option<f64>; WINDOW_HOURS], (min, max): (f64, f64), value: f64) -> bool {
     /// Concentrations have at most two decimal places.
-    const UNITS: f64 = 100.0;
-    let in_units = |value: f64| {
-        let units = (value * UNITS).round();
-        ((units - value * UNITS).abs() < 1e-6 && units.abs() < 1e7).then_some(units as i64)
+    const HUNDREDTHS_PER_UNIT: f64 = 100.0;
+    let to_hundredths = |value: f64| {
+        let units = (value * HUNDREDTHS_PER_UNIT).round();
+        ((units - value * HUNDREDTHS_PER_UNIT).abs() < 1e-6 && units.abs() < 1e7).then_some(units as i64)
     };
-    let exact = || {
-        let (p, q) = match (in_units(min)?, in_units(max)?) {
+    let compare_exactly = || {
+        let (p, q) = match (to_hundredths(min)?, to_hundredths(max)?) {
             (min, max) if 2 * min <= max => (1, 2),
             (min, max) => {
                 let divisor = gcd(min, max);
@@ -184,24 +186,24 @@ fn is_below(hours: &[Option<f64>; HOURS], (min, max): (f64, f64), value: f64) ->
             }
         };
         let powers = |base: i64| {
-            let mut powers = [i256::ONE; HOURS];
-            (1..HOURS).try_for_each(|exponent| {
+            let mut powers = [i256::ONE; WINDOW_HOURS];
+            (1..WINDOW_HOURS).try_for_each(|exponent| {
                 powers[exponent] = powers[exponent - 1].checked_mul(i256::from(base))?;
                 Some(())
             })?;
             Some(powers)
         };
-        let (p_powers, q_powers, value) = (powers(p)?, powers(q)?, in_units(value)?);
+        let (p_powers, q_powers, value) = (powers(p)?, powers(q)?, to_hundredths(value)?);
         let mut sum = i256::ZERO;
-        for (ago, hour) in hours.iter().enumerate() {
+        for (hours_ago, hour) in hours.iter().enumerate() {
             let Some(hour) = hour else { continue };
-            let weight = p_powers[ago].checked_mul(q_powers[HOURS - 1 - ago])?;
-            sum = sum.checked_add(weight.checked_mul(i256::from(in_units(*hour)? - value))?)?;
+            let weight = p_powers[hours_ago].checked_mul(q_powers[WINDOW_HOURS - 1 - hours_ago])?;
+            sum = sum.checked_add(weight.checked_mul(i256::from(to_hundredths(*hour)? - value))?)?;
         }
         Some(sum.cmp(&i256::ZERO) == Ordering::Less)
     };
     // If the inputs have more digits than any instrument reports, treat a mean this close to `value` as equal to it.
-    exact().unwrap_or(false)
+    compare_exactly().unwrap_or(false)
 }
 
 fn gcd(a: i64, b: i64) -> i64 {
@@ -214,14 +216,14 @@ mod tests {
 
     #[track_caller]
     fn check(hours: &[Option<f64>], expected: Option<f64>) {
-        let mut all = [None; HOURS];
+        let mut all = [None; WINDOW_HOURS];
         all[..hours.len()].copy_from_slice(hours);
         assert_eq!(nowcast(&all, 1), expected, "{hours:?}");
     }
 
     fn padded(newest: &[Option<f64>], value: f64) -> Vec<Option<f64>> {
         let mut hours = newest.to_vec();
-        hours.resize(HOURS, Some(value));
+        hours.resize(WINDOW_HOURS, Some(value));
         hours
     }
 

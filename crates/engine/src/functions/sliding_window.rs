@@ -25,9 +25,9 @@ pub enum MovingAggregate {
 const ALL: [MovingAggregate; 2] = [MovingAggregate::Sum, MovingAggregate::Average];
 
 static FUNCTIONS: LazyLock<[Arc<AggregateUDF>; 2]> = LazyLock::new(|| {
-    ALL.map(|moving| {
+    ALL.map(|aggregate| {
         let signature = Signature::exact(vec![DataType::Float64], Volatility::Immutable);
-        Arc::new(AggregateUDF::from(MovingFunction { moving, signature }))
+        Arc::new(AggregateUDF::from(MovingFunction { aggregate, signature }))
     })
 });
 
@@ -54,13 +54,13 @@ impl MovingAggregate {
 
 #[derive(Debug, PartialEq, Eq, Hash)]
 struct MovingFunction {
-    moving: MovingAggregate,
+    aggregate: MovingAggregate,
     signature: Signature,
 }
 
 impl AggregateUDFImpl for MovingFunction {
     fn name(&self) -> &str {
-        match self.moving {
+        match self.aggregate {
             MovingAggregate::Sum => "moving_sum",
             MovingAggregate::Average => "moving_avg",
         }
@@ -75,8 +75,8 @@ impl AggregateUDFImpl for MovingFunction {
     }
 
     fn accumulator(&self, _: AccumulatorArgs) -> Result<Box<dyn Accumulator>> {
-        let moving = self.moving;
-        Ok(Box::new(SlidingAccumulator::new(move |total| ScalarValue::Float64(moving.result(total)))))
+        let aggregate = self.aggregate;
+        Ok(Box::new(SlidingAccumulator::new(move |total| ScalarValue::Float64(aggregate.result(total)))))
     }
 
     fn reverse_expr(&self) -> ReversedUDAF {
@@ -111,7 +111,7 @@ impl WindowSummary for RunningSum {
 
 /// An accumulator that stores the rows of a sliding window in two stacks.
 pub struct SlidingAccumulator<S> {
-    result: Box<dyn Fn(S) -> ScalarValue + Send + Sync>,
+    finalize: Box<dyn Fn(S) -> ScalarValue + Send + Sync>,
     /// The back stack of individual rows, with the newest on top.
     back: Vec<S>,
     back_summary: S,
@@ -120,9 +120,14 @@ pub struct SlidingAccumulator<S> {
 }
 
 impl<S: WindowSummary> SlidingAccumulator<S> {
-    /// Creates an empty window whose value is `result` of its summary.
+    /// Creates an empty window. `finalize` computes the window's value from its summary.
     pub fn new(result: impl Fn(S) -> ScalarValue + Send + Sync + 'static) -> SlidingAccumulator<S> {
-        SlidingAccumulator { result: Box::new(result), back: Vec::new(), back_summary: S::default(), front: Vec::new() }
+        SlidingAccumulator {
+            finalize: Box::new(result),
+            back: Vec::new(),
+            back_summary: S::default(),
+            front: Vec::new(),
+        }
     }
 
     fn remove_oldest(&mut self) {
@@ -164,7 +169,7 @@ impl<S: WindowSummary> Accumulator for SlidingAccumulator<S> {
 
     fn evaluate(&mut self) -> Result<ScalarValue> {
         let oldest = self.front.last().copied().unwrap_or_default();
-        Ok((self.result)(oldest.combine(self.back_summary)))
+        Ok((self.finalize)(oldest.combine(self.back_summary)))
     }
 
     fn size(&self) -> usize {
@@ -192,8 +197,8 @@ mod tests {
             let mut random = fastrand::Rng::with_seed(seed);
             let values: Vec<Option<f64>> =
                 (0..60).map(|_| (random.u8(..5) > 0).then(|| f64::from(random.i32(-99..99)) / 10.0)).collect();
-            for moving in ALL {
-                let mut window = SlidingAccumulator::new(move |total| ScalarValue::Float64(moving.result(total)));
+            for aggregate in ALL {
+                let mut window = SlidingAccumulator::new(move |total| ScalarValue::Float64(aggregate.result(total)));
                 let (mut from, mut to) = (0, 0);
                 while to < values.len() {
                     let (next_from, next_to) = (random.usize(from..=to), random.usize(to + 1..=values.len()));
@@ -204,7 +209,7 @@ mod tests {
                     let present: Vec<f64> = values[from..to].iter().flatten().copied().collect();
                     let count = present.len() as f64;
                     let mean = present.iter().sum::<f64>() / count;
-                    let expected = match moving {
+                    let expected = match aggregate {
                         _ if present.is_empty() => None,
                         MovingAggregate::Sum => Some(mean * count),
                         MovingAggregate::Average => Some(mean),
@@ -216,7 +221,7 @@ mod tests {
                         (Some(actual), Some(expected)) => (actual - expected).abs() < 1e-9,
                         (actual, expected) => actual == expected,
                     };
-                    assert!(is_same, "seed {seed}, {moving:?} of {present:?}: {actual:?}, not {expected:?}");
+                    assert!(is_same, "seed {seed}, {aggregate:?} of {present:?}: {actual:?}, not {expected:?}");
                 }
             }
         }

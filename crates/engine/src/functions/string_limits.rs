@@ -22,7 +22,7 @@ use datafusion::logical_expr::{
 
 use super::strict::{self, Notation};
 use super::string_reservations::reserve_array;
-use super::wrapped_function::{is_wrapped, wrapped};
+use super::wrapped_function::{is_wrapped, wrap_function};
 
 /// The maximum output of one call on one batch, about a kilobyte for each of a few thousand rows. A statement can use
 /// this much memory for each of its calls.
@@ -43,7 +43,7 @@ pub enum Growth {
 }
 
 /// The functions that allocate strings, with their growth. Other functions return no more than their input.
-pub const GROWING: [(&str, Growth); 14] = [
+pub const GROWTH_BY_FUNCTION: [(&str, Growth); 14] = [
     ("concat", Growth::Sum(1)),
     ("concat_ws", Growth::Separated),
     ("encode", Growth::Sum(2)),
@@ -61,22 +61,22 @@ pub const GROWING: [(&str, Growth); 14] = [
     ("upper", Growth::Sum(3)),
 ];
 
-/// Adds the size check to the functions listed in [`GROWING`], and returns the others unchanged.
-pub fn bounded(functions: Vec<Arc<ScalarUDF>>) -> Vec<Arc<ScalarUDF>> {
-    let bound = |function: Arc<ScalarUDF>| match growth(function.name()) {
-        Some(_) => wrapped(function, invoke_bounded),
+/// Adds the size check to the functions listed in [`GROWTH_BY_FUNCTION`], and returns the others unchanged.
+pub fn with_size_limits(functions: Vec<Arc<ScalarUDF>>) -> Vec<Arc<ScalarUDF>> {
+    let add_limit = |function: Arc<ScalarUDF>| match growth(function.name()) {
+        Some(_) => wrap_function(function, invoke_bounded),
         None => function,
     };
-    functions.into_iter().map(bound).collect()
+    functions.into_iter().map(add_limit).collect()
 }
 
 fn growth(name: &str) -> Option<Growth> {
-    GROWING.iter().find(|(growing, _)| *growing == name).map(|(_, growth)| *growth)
+    GROWTH_BY_FUNCTION.iter().find(|(function, _)| *function == name).map(|(_, growth)| *growth)
 }
 
 fn invoke_bounded(function: &ScalarUDF, args: ScalarFunctionArgs) -> Result<ColumnarValue> {
     if let Some(growth) = growth(function.name()) {
-        check(function.name(), growth, &args)?;
+        check_output_size(function.name(), growth, &args)?;
     }
     invoke_reserved(function, args)
 }
@@ -91,7 +91,7 @@ fn invoke_reserved(function: &ScalarUDF, args: ScalarFunctionArgs) -> Result<Col
 }
 
 /// Fails if the result could exceed the limit.
-fn check(name: &str, growth: Growth, args: &ScalarFunctionArgs) -> Result<()> {
+fn check_output_size(name: &str, growth: Growth, args: &ScalarFunctionArgs) -> Result<()> {
     let rows = args.number_rows as u64;
     let lengths: Vec<StringLengths> = args.args.iter().map(StringLengths::new).collect::<Result<_>>()?;
     let total = || lengths.iter().map(|lengths| lengths.sum(rows)).fold(0, u64::saturating_add);
@@ -107,13 +107,13 @@ fn check(name: &str, growth: Growth, args: &ScalarFunctionArgs) -> Result<()> {
         _ => 0,
     };
     let is_constant = lengths.iter().all(|lengths| matches!(lengths, StringLengths::Constant(_)));
-    let (estimate, bound) = match is_constant {
+    let (estimate, limit) = match is_constant {
         true => (estimate / rows.max(1), CONSTANT_BYTES_MAX),
         false => (estimate, BATCH_STRING_BYTES_MAX),
     };
-    if estimate > bound {
+    if estimate > limit {
         return exec_err!(
-            "{name} could produce {estimate} bytes of text in one call, which exceeds the limit of {bound} bytes"
+            "{name} could produce {estimate} bytes of text in one call, which exceeds the limit of {limit} bytes"
         );
     }
     Ok(())
@@ -189,7 +189,10 @@ pub fn rewrite(expr: Expr, columns: &DFSchema) -> Result<Transformed<Expr>> {
             Ok(Transformed::yes(Expr::ScalarFunction(ScalarFunction::new_udf(function(), vec![*left, *right]))))
         }
         Expr::ScalarFunction(ScalarFunction { func, args }) if growth(func.name()).is_some() && !is_wrapped(&func) => {
-            Ok(Transformed::yes(Expr::ScalarFunction(ScalarFunction::new_udf(wrapped(func, invoke_bounded), args))))
+            Ok(Transformed::yes(Expr::ScalarFunction(ScalarFunction::new_udf(
+                wrap_function(func, invoke_bounded),
+                args,
+            ))))
         }
         other => Ok(Transformed::no(other)),
     }
@@ -199,7 +202,7 @@ pub fn rewrite(expr: Expr, columns: &DFSchema) -> Result<Transformed<Expr>> {
 pub fn function() -> Arc<ScalarUDF> {
     static FUNCTION: LazyLock<Arc<ScalarUDF>> = LazyLock::new(|| {
         let notation = Notation::Infix(Operator::StringConcat);
-        wrapped(strict::function("text_join", notation, None, concat_type, concat), bounded_concat)
+        wrap_function(strict::function("text_join", notation, None, concat_type, concat), bounded_concat)
     });
     Arc::clone(&FUNCTION)
 }
@@ -220,6 +223,6 @@ fn concat([left, right]: [&ArrayRef; 2]) -> Result<ArrayRef> {
 
 /// Checks the size of the result in advance, and counts it as memory of the query.
 fn bounded_concat(function: &ScalarUDF, args: ScalarFunctionArgs) -> Result<ColumnarValue> {
-    check("||", Growth::Sum(1), &args)?;
+    check_output_size("||", Growth::Sum(1), &args)?;
     invoke_reserved(function, args)
 }

@@ -21,7 +21,7 @@ use super::delegate;
 pub type InvokeFn = fn(&ScalarUDF, ScalarFunctionArgs) -> Result<ColumnarValue>;
 
 /// Wraps `function` so that it is invoked through `call`.
-pub fn wrapped(function: Arc<ScalarUDF>, call: InvokeFn) -> Arc<ScalarUDF> {
+pub fn wrap_function(function: Arc<ScalarUDF>, call: InvokeFn) -> Arc<ScalarUDF> {
     Arc::new(ScalarUDF::new_from_impl(WrappedFunction { function, call, prepare_types: <[_]>::to_vec }))
 }
 
@@ -89,9 +89,9 @@ impl ScalarUDFImpl for WrappedFunction {
     /// session.
     fn simplify(&self, args: Vec<Expr>, info: &SimplifyContext) -> Result<ExprSimplifyResult> {
         Ok(match self.function.inner().simplify(args, info)? {
-            ExprSimplifyResult::Simplified(Expr::ScalarFunction(mut next)) if !is_wrapped(&next.func) => {
-                next.func = wrapped(next.func, self.call);
-                ExprSimplifyResult::Simplified(Expr::ScalarFunction(next))
+            ExprSimplifyResult::Simplified(Expr::ScalarFunction(mut simplified)) if !is_wrapped(&simplified.func) => {
+                simplified.func = wrap_function(simplified.func, self.call);
+                ExprSimplifyResult::Simplified(Expr::ScalarFunction(simplified))
             }
             other => other,
         })

@@ -19,18 +19,16 @@ use datafusion::physical_plan::{DisplayAs, DisplayFormatType, Distribution, Exec
 use futures::{StreamExt, TryStreamExt, stream};
 
 use super::unary_operator::{single_partition, unary_operator};
-use crate::aggregation::merge::{Merge, ResultColumn, Total};
+use crate::aggregation::merge::{FinalAggregate, GroupMerger, ResultColumn};
 use crate::scan::zone_groups::ZoneGroups;
 
 /// The kind of data that the input produces.
 #[derive(Debug, Clone)]
 pub enum MergeInput {
+    /// Partial aggregate states, computed by the scanning nodes.
     States,
     /// Rows with the given table columns. They are aggregated here exactly as a scanning node would aggregate them.
-    Rows {
-        groups: Arc<ZoneGroups>,
-        columns: Vec<usize>,
-    },
+    Rows { groups: Arc<ZoneGroups>, columns: Vec<usize> },
 }
 
 /// Merges the partial states of a single-partition input.
@@ -38,9 +36,10 @@ pub enum MergeInput {
 pub struct AggregateMergeExec {
     input: Arc<dyn ExecutionPlan>,
     input_kind: MergeInput,
-    keys: usize,
+    key_count: usize,
     /// The number of extra keys by which the input is also grouped.
-    extra_keys: usize,
+    extra_key_count: usize,
+    /// The aggregate columns of the output.
     totals: Vec<ResultColumn>,
     /// The output schema: the keys, followed by the totals.
     schema: SchemaRef,
@@ -49,34 +48,41 @@ pub struct AggregateMergeExec {
 }
 
 impl AggregateMergeExec {
-    /// Creates the operator. `input` produces the states of `totals`, grouped by `keys` keys and `extra_keys` extra
-    /// keys. `schema` is the aggregate's output schema.
+    /// Creates the operator. `input` produces the states of `totals`, grouped by `key_count` keys and `extra_key_count`
+    /// extra keys. `schema` is the aggregate's output schema.
     pub fn new(
         input: Arc<dyn ExecutionPlan>,
         input_kind: MergeInput,
-        keys: usize,
-        extra_keys: usize,
+        key_count: usize,
+        extra_key_count: usize,
         totals: Vec<ResultColumn>,
         schema: SchemaRef,
     ) -> AggregateMergeExec {
         let properties = single_partition(&schema, EmissionType::Final);
         let metrics = ExecutionPlanMetricsSet::new();
-        AggregateMergeExec { input, input_kind, keys, extra_keys, totals, schema, properties, metrics }
+        AggregateMergeExec { input, input_kind, key_count, extra_key_count, totals, schema, properties, metrics }
     }
 }
 
 impl DisplayAs for AggregateMergeExec {
     fn fmt_as(&self, _: DisplayFormatType, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let names: Vec<&str> = self.schema.fields().iter().map(|field| field.name().as_str()).collect();
-        let (keys, totals) = names.split_at(self.keys);
+        let (keys, totals) = names.split_at(self.key_count);
         write!(f, "AggregateMergeExec: gby=[{}], aggr=[{}]", keys.join(", "), totals.join(", "))
     }
 }
 
 impl ExecutionPlan for AggregateMergeExec {
     unary_operator!("AggregateMergeExec", |this, input| {
-        let AggregateMergeExec { input_kind, keys, extra_keys, totals, schema, .. } = this;
-        AggregateMergeExec::new(input, input_kind.clone(), *keys, *extra_keys, totals.clone(), Arc::clone(schema))
+        let AggregateMergeExec { input_kind, key_count, extra_key_count, totals, schema, .. } = this;
+        AggregateMergeExec::new(
+            input,
+            input_kind.clone(),
+            *key_count,
+            *extra_key_count,
+            totals.clone(),
+            Arc::clone(schema),
+        )
     });
 
     /// Requires a single partition, because each partition would contain only part of every group.
@@ -93,19 +99,20 @@ impl ExecutionPlan for AggregateMergeExec {
             ResultColumn::State(total) => Some(*total),
             ResultColumn::Values(..) => None,
         });
-        let (keys, totals) = (self.keys, self.totals.clone());
+        let (key_count, totals) = (self.key_count, self.totals.clone());
         let input_kind = self.input_kind.clone();
         let state_schema = match &input_kind {
             MergeInput::States => self.input.schema(),
             MergeInput::Rows { groups, .. } => Arc::clone(groups.schema()),
         };
-        let mut merge = Merge::new(&state_schema, keys + self.extra_keys, &states.collect::<Vec<Total>>());
+        let mut merge =
+            GroupMerger::new(&state_schema, key_count + self.extra_key_count, &states.collect::<Vec<FinalAggregate>>());
         let reservation = MemoryConsumer::new(self.name()).register(context.memory_pool());
         let mut input = self.input.execute(partition, Arc::clone(&context))?;
         let schema = Arc::clone(&self.schema);
         let rows_max = context.session_config().batch_size().max(1);
         let metrics = BaselineMetrics::new(&self.metrics, partition);
-        let merged = async move {
+        let merge_future = async move {
             while let Some(batch) = input.try_next().await? {
                 let _timer = metrics.elapsed_compute().timer();
                 reservation.try_resize(merge.memory_bytes(batch.num_rows()))?;
@@ -114,10 +121,10 @@ impl ExecutionPlan for AggregateMergeExec {
                     MergeInput::Rows { groups, columns } => merge.add(&groups.aggregate_batch(&batch, columns)?)?,
                 }
             }
-            reservation.try_resize(merge.memory_bytes(0) + merge.roll_up_bytes(keys, &totals))?;
+            reservation.try_resize(merge.memory_bytes(0) + merge.roll_up_bytes(key_count, &totals))?;
             let merge = {
                 let _timer = metrics.elapsed_compute().timer();
-                merge.roll_up(keys, &totals)?
+                merge.roll_up(key_count, &totals)?
             };
             reservation.resize(merge.memory_bytes(0));
             // Produce batches lazily, so that the plan can yield between them.
@@ -131,7 +138,7 @@ impl ExecutionPlan for AggregateMergeExec {
             });
             Ok::<_, DataFusionError>(stream::iter(batches))
         };
-        let batches = stream::once(merged).try_flatten().boxed();
+        let batches = stream::once(merge_future).try_flatten().boxed();
         Ok(Box::pin(RecordBatchStreamAdapter::new(Arc::clone(&self.schema), batches)))
     }
 
@@ -141,7 +148,7 @@ impl ExecutionPlan for AggregateMergeExec {
 
     fn statistics_from_inputs(&self, inputs: &[Arc<Statistics>], _: &StatisticsArgs) -> Result<Arc<Statistics>> {
         let rows = match inputs.first() {
-            _ if self.keys == 0 => Precision::Exact(1),
+            _ if self.key_count == 0 => Precision::Exact(1),
             Some(input) => input.num_rows.to_inexact(),
             None => Precision::Absent,
         };

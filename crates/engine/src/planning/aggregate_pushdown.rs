@@ -23,8 +23,10 @@ use datafusion::physical_plan::projection::ProjectionExec;
 use super::aggregate_merge::{AggregateMergeExec, MergeInput};
 use super::estimate::groups_per_row;
 use super::leaf::OverlayScanExec;
-use crate::aggregation::merge::{ResultColumn, Total, ValuesTotal};
-use crate::aggregation::{BoundAggregate, PartialAggregate, PartialState, WireExpression, is_argument, is_key};
+use crate::aggregation::merge::{ExtraKeyAggregate, FinalAggregate, ResultColumn};
+use crate::aggregation::{
+    BoundAggregate, PartialAggregate, PartialState, WireExpression, is_supported_argument, is_supported_key,
+};
 use crate::functions::checked_sum::{self, SUMMED_TYPE};
 use crate::message::PartialStage;
 use crate::scan::zone_groups::ZoneGroups;
@@ -32,7 +34,7 @@ use crate::scan::zone_groups::ZoneGroups;
 /// The maximum expected size of a leaf's states if there are nearly as many groups as rows. This is the size of one
 /// message.
 const STATE_BYTES_MAX: f64 = (1 << 20) as f64;
-/// The ratio from which there are nearly as many groups as rows. A mean takes four columns as a state but only two
+/// The number of groups per row at which pushdown stops paying off. A mean takes four columns as a state but only two
 /// bytes as a row.
 const GROUPS_PER_ROW_MAX: f64 = 0.5;
 
@@ -42,11 +44,11 @@ pub const PUSHDOWN_FUNCTIONS: [&str; 6] = ["count", "avg", "sum", checked_sum::N
 /// Pushes down eligible aggregates. Must run before DataFusion's rules insert operators between an aggregate and its
 /// leaf.
 pub fn optimize(plan: Arc<dyn ExecutionPlan>) -> Result<Arc<dyn ExecutionPlan>> {
-    plan.transform_down(|plan| Ok(pushed_down(&plan)?.map_or(Transformed::no(plan), Transformed::yes))).data()
+    plan.transform_down(|plan| Ok(try_push_down(&plan)?.map_or(Transformed::no(plan), Transformed::yes))).data()
 }
 
 /// Returns the replacement for `plan` if it is an aggregate that can be pushed down.
-fn pushed_down(plan: &Arc<dyn ExecutionPlan>) -> Result<Option<Arc<dyn ExecutionPlan>>> {
+fn try_push_down(plan: &Arc<dyn ExecutionPlan>) -> Result<Option<Arc<dyn ExecutionPlan>>> {
     let Some(final_stage) = plan.downcast_ref::<AggregateExec>() else { return Ok(None) };
     let first_stage = match final_stage.mode() {
         AggregateMode::Single | AggregateMode::SinglePartitioned => final_stage,
@@ -67,28 +69,28 @@ fn pushed_down(plan: &Arc<dyn ExecutionPlan>) -> Result<Option<Arc<dyn Execution
         Ok(pushdown) => pushdown,
         Err(reason) => return Ok(decline_pushdown(leaf, reason)),
     };
-    let keys = first_stage.group_expr().expr().len();
+    let key_count = first_stage.group_expr().expr().len();
     let extra_keys = aggregate.extra_keys;
     // Fall back to rows if scanning nodes would reject the aggregate, for example because it is too large or too deep
     // to serialize.
-    let Ok(bound) = leaf.bind_aggregate(&aggregate) else {
+    let Ok(bound_aggregate) = leaf.bind_aggregate(&aggregate) else {
         return Ok(decline_pushdown(leaf, "the aggregate is too large to push down".to_owned()));
     };
-    let (input, input_kind): (Arc<dyn ExecutionPlan>, _) = match too_many_groups(&bound, leaf) {
+    let (input, input_kind): (Arc<dyn ExecutionPlan>, _) = match too_many_groups_reason(&bound_aggregate, leaf) {
         None => (Arc::new(leaf.with_stage(PartialStage::Aggregate(aggregate))?), MergeInput::States),
         Some(reason) => {
             leaf.set_no_pushdown_reason(reason);
-            let groups = Arc::new(ZoneGroups::new(bound, leaf.table_schema())?);
+            let groups = Arc::new(ZoneGroups::new(bound_aggregate, leaf.table_schema())?);
             let rows = source.projection.map_or(first_stage.input(), ProjectionExec::input);
             (Arc::clone(rows), MergeInput::Rows { groups, columns: leaf.projection().to_vec() })
         }
     };
-    Ok(Some(Arc::new(AggregateMergeExec::new(input, input_kind, keys, extra_keys, totals, plan.schema()))))
+    Ok(Some(Arc::new(AggregateMergeExec::new(input, input_kind, key_count, extra_keys, totals, plan.schema()))))
 }
 
 /// Returns the reason to transfer rows if they would be smaller than the states.
-fn too_many_groups(aggregate: &BoundAggregate, leaf: &OverlayScanExec) -> Option<String> {
-    let ratio = groups_per_row(aggregate, leaf.pinned(), leaf.table_schema());
+fn too_many_groups_reason(aggregate: &BoundAggregate, leaf: &OverlayScanExec) -> Option<String> {
+    let ratio = groups_per_row(aggregate, leaf.pinned_partitions(), leaf.table_schema());
     if ratio < GROUPS_PER_ROW_MAX {
         return None;
     }
@@ -119,8 +121,8 @@ impl<'a> Source<'a> {
     }
 
     /// Rewrites an expression over the aggregate's input in terms of the table's columns.
-    fn over_table(&self, expr: &Arc<dyn PhysicalExpr>) -> Result<Arc<dyn PhysicalExpr>> {
-        let replaced = |expr: Arc<dyn PhysicalExpr>, replacement: &dyn Fn(&Column) -> Arc<dyn PhysicalExpr>| {
+    fn to_table_columns(&self, expr: &Arc<dyn PhysicalExpr>) -> Result<Arc<dyn PhysicalExpr>> {
+        let replace_columns = |expr: Arc<dyn PhysicalExpr>, replacement: &dyn Fn(&Column) -> Arc<dyn PhysicalExpr>| {
             let rewritten = expr.transform(|part| {
                 Ok(part.downcast_ref::<Column>().map(replacement).map_or(Transformed::no(part), Transformed::yes))
             });
@@ -128,10 +130,10 @@ impl<'a> Source<'a> {
         };
         let mut expr = Arc::clone(expr);
         if let Some(projection) = self.projection {
-            expr = replaced(expr, &|column| Arc::clone(&projection.expr()[column.index()].expr))?;
+            expr = replace_columns(expr, &|column| Arc::clone(&projection.expr()[column.index()].expr))?;
         }
         let table_indices = self.leaf.projection();
-        replaced(expr, &|column| Arc::new(Column::new(column.name(), table_indices[column.index()])))
+        replace_columns(expr, &|column| Arc::new(Column::new(column.name(), table_indices[column.index()])))
     }
 }
 
@@ -149,23 +151,23 @@ fn partial_aggregate(aggregate: &AggregateExec, source: &Source<'_>) -> Result<P
     for (function, filter) in aggregate.aggr_expr().iter().zip(aggregate.filter_expr()) {
         let unsupported = || Ok(Err(format!("{} cannot be pushed down", function.name())));
         if let Some((total, values)) = distinct_values_total(function, source)? {
-            if filter.is_some() || !is_key(&values, table) {
+            if filter.is_some() || !is_supported_key(&values, table) {
                 return unsupported();
             }
-            let existing = extra_keys.iter().position(|key| key == &values);
-            let index = existing.unwrap_or_else(|| {
+            let existing_index = extra_keys.iter().position(|key| key == &values);
+            let index = existing_index.unwrap_or_else(|| {
                 extra_keys.push(values);
                 extra_keys.len() - 1
             });
             totals.push(ResultColumn::Values(index, total));
             continue;
         }
-        let Some((total, argument)) = total_of(function, source)? else { return unsupported() };
+        let Some((total, argument)) = total_for_function(function, source)? else { return unsupported() };
         let argument = match filter {
-            Some(filter) => Some(only_where(source.over_table(filter)?, argument)?),
+            Some(filter) => Some(case_when(source.to_table_columns(filter)?, argument)?),
             None => argument,
         };
-        if argument.as_ref().is_some_and(|argument| !is_argument(argument, table)) {
+        if argument.as_ref().is_some_and(|argument| !is_supported_argument(argument, table)) {
             return unsupported();
         }
         let argument = argument.as_ref().map(WireExpression::new).transpose()?;
@@ -174,15 +176,15 @@ fn partial_aggregate(aggregate: &AggregateExec, source: &Source<'_>) -> Result<P
     }
     // Check the keys last. An unsupported function causes string keys to be decoded, and it is the more useful reason
     // to report.
-    let mut grouped_by = Vec::new();
+    let mut group_keys = Vec::new();
     for (key, name) in aggregate.group_expr().expr() {
-        let key = source.over_table(key)?;
-        if !is_key(&key, table) {
+        let key = source.to_table_columns(key)?;
+        if !is_supported_key(&key, table) {
             return Ok(Err(format!("grouping by {name} cannot be pushed down")));
         }
-        grouped_by.push(key);
+        group_keys.push(key);
     }
-    let keys = grouped_by.iter().chain(&extra_keys).map(WireExpression::new).collect::<Result<Vec<_>>>()?;
+    let keys = group_keys.iter().chain(&extra_keys).map(WireExpression::new).collect::<Result<Vec<_>>>()?;
     Ok(Ok((PartialAggregate { keys, extra_keys: extra_keys.len(), states }, totals)))
 }
 
@@ -191,13 +193,13 @@ fn partial_aggregate(aggregate: &AggregateExec, source: &Source<'_>) -> Result<P
 fn distinct_values_total(
     function: &AggregateFunctionExpr,
     source: &Source<'_>,
-) -> Result<Option<(ValuesTotal, Arc<dyn PhysicalExpr>)>> {
+) -> Result<Option<(ExtraKeyAggregate, Arc<dyn PhysicalExpr>)>> {
     let arguments = function.expressions();
     let [argument] = arguments.as_slice() else { return Ok(None) };
     if !function.order_bys().is_empty() {
         return Ok(None);
     }
-    let argument = source.over_table(argument)?;
+    let argument = source.to_table_columns(argument)?;
     let is_string = |expr: &Arc<dyn PhysicalExpr>| {
         expr.data_type(source.leaf.table_schema()).is_ok_and(|data_type| matches!(data_type, DataType::Dictionary(..)))
     };
@@ -210,39 +212,39 @@ fn distinct_values_total(
     };
     let is_string = is_string(&argument);
     let total = match function.fun().name() {
-        "count" if function.is_distinct() => ValuesTotal::Count,
-        "min" if is_string => ValuesTotal::Min,
-        "max" if is_string => ValuesTotal::Max,
+        "count" if function.is_distinct() => ExtraKeyAggregate::Count,
+        "min" if is_string => ExtraKeyAggregate::Min,
+        "max" if is_string => ExtraKeyAggregate::Max,
         _ => return Ok(None),
     };
     Ok(Some((total, argument)))
 }
 
 /// A total and its argument. The argument is `None` if rows are counted.
-type TotalWithArgument = (Total, Option<Arc<dyn PhysicalExpr>>);
+type TotalWithArgument = (FinalAggregate, Option<Arc<dyn PhysicalExpr>>);
 
 /// Returns the total that computes `function`, or `None` if it cannot be pushed down.
-fn total_of(function: &AggregateFunctionExpr, source: &Source<'_>) -> Result<Option<TotalWithArgument>> {
+fn total_for_function(function: &AggregateFunctionExpr, source: &Source<'_>) -> Result<Option<TotalWithArgument>> {
     let arguments = function.expressions();
     let [argument] = arguments.as_slice() else { return Ok(None) };
     if function.is_distinct() || function.ignore_nulls() || !function.order_bys().is_empty() {
         return Ok(None);
     }
-    let argument = source.over_table(argument)?;
+    let argument = source.to_table_columns(argument)?;
     let is_float = argument.data_type(source.leaf.table_schema())? == DataType::Float64;
     let total = match function.fun().name() {
-        "count" => return Ok(Some((Total::Count, count_argument(argument, source.leaf.table_schema())?))),
-        "avg" if is_float => Total::Mean,
-        "sum" if is_float => Total::Sum,
-        "sum" if function.field().data_type() == &DataType::Int64 => Total::IntegerSum,
+        "count" => return Ok(Some((FinalAggregate::Count, count_argument(argument, source.leaf.table_schema())?))),
+        "avg" if is_float => FinalAggregate::Mean,
+        "sum" if is_float => FinalAggregate::Sum,
+        "sum" if function.field().data_type() == &DataType::Int64 => FinalAggregate::IntegerSum,
         checked_sum::NAME => {
             // The cast to decimal exists only for DataFusion's sum. Partial states already sum integers in 128 bits.
             let decimal_cast = argument.downcast_ref::<CastExpr>().filter(|cast| cast.cast_type() == &SUMMED_TYPE);
             let Some(decimal_cast) = decimal_cast else { return Ok(None) };
-            return Ok(Some((Total::IntegerSum, Some(Arc::clone(decimal_cast.expr())))));
+            return Ok(Some((FinalAggregate::IntegerSum, Some(Arc::clone(decimal_cast.expr())))));
         }
-        "min" => Total::Min,
-        "max" => Total::Max,
+        "min" => FinalAggregate::Min,
+        "max" => FinalAggregate::Max,
         _ => return Ok(None),
     };
     Ok(Some((total, Some(argument))))
@@ -252,14 +254,14 @@ fn total_of(function: &AggregateFunctionExpr, source: &Source<'_>) -> Result<Opt
 fn count_argument(argument: Arc<dyn PhysicalExpr>, table: &Schema) -> Result<Option<Arc<dyn PhysicalExpr>>> {
     match argument.nullable(table)? {
         false => Ok(None),
-        true if argument.is::<Column>() && is_argument(&argument, table) => Ok(Some(argument)),
+        true if argument.is::<Column>() && is_supported_argument(&argument, table) => Ok(Some(argument)),
         // Only nullness matters, so any type, including strings, can be reduced to a number.
-        true => Ok(Some(only_where(Arc::new(IsNotNullExpr::new(argument)), None)?)),
+        true => Ok(Some(case_when(Arc::new(IsNotNullExpr::new(argument)), None)?)),
     }
 }
 
 /// Builds `CASE WHEN condition THEN value END`. The default `value` is 1.
-fn only_where(condition: Arc<dyn PhysicalExpr>, value: Option<Arc<dyn PhysicalExpr>>) -> Result<Arc<dyn PhysicalExpr>> {
+fn case_when(condition: Arc<dyn PhysicalExpr>, value: Option<Arc<dyn PhysicalExpr>>) -> Result<Arc<dyn PhysicalExpr>> {
     let value = value.unwrap_or_else(|| Arc::new(Literal::new(ScalarValue::Int64(Some(1)))));
     if is_guarded(&value, &condition) {
         return Ok(value);

@@ -10,11 +10,11 @@ use datafusion::execution::SessionStateDefaults as Defaults;
 use datafusion::logical_expr::{AggregateUDF, LogicalPlan, ScalarUDF};
 
 use super::sql;
-use crate::functions::string_limits::GROWING;
+use crate::functions::string_limits::GROWTH_BY_FUNCTION;
 use crate::functions::{air_quality, datetime, distance, nowcast};
 
 /// DataFusion's scalar functions whose output is no larger than their input, or only a few bytes. Other functions are
-/// allowed only with a size limit ([`GROWING`]).
+/// allowed only with a size limit ([`GROWTH_BY_FUNCTION`]).
 const SCALARS: &str = "abs acos acosh arrow_cast arrow_field arrow_metadata arrow_try_cast arrow_typeof ascii asin asinh \
     atan atan2 atanh bit_length btrim cast_to_type cbrt ceil character_length chr coalesce contains cos cosh cot \
     current_date current_time date_bin date_part date_trunc decode degrees ends_with exp factorial file_row_index \
@@ -34,20 +34,23 @@ const AGGREGATES: &str = "any_value approx_distinct approx_median approx_percent
 const WINDOWS: &str = "cume_dist dense_rank lag lead ntile percent_rank rank row_number";
 
 /// Returns the scalar functions that Overlay adds to DataFusion's.
-pub fn own_scalars() -> impl Iterator<Item = Arc<ScalarUDF>> {
+pub fn overlay_scalar_functions() -> impl Iterator<Item = Arc<ScalarUDF>> {
     sql::functions().chain([distance::function()]).chain(air_quality::functions()).chain(datetime::functions())
 }
 
-/// Returns the names of the allowed functions other than [`own_scalars`].
-pub fn listed<'a>() -> impl Iterator<Item = &'a str> {
-    let listed = [SCALARS, AGGREGATES, WINDOWS, nowcast::NAME].into_iter().flat_map(str::split_whitespace);
-    listed.chain(GROWING.map(|(name, _)| name))
+/// Returns the names of the allowed functions other than [`overlay_scalar_functions`].
+pub fn listed_function_names<'a>() -> impl Iterator<Item = &'a str> {
+    let names = [SCALARS, AGGREGATES, WINDOWS, nowcast::NAME].into_iter().flat_map(str::split_whitespace);
+    names.chain(GROWTH_BY_FUNCTION.map(|(name, _)| name))
 }
 
 /// Returns whether a plan may call the function. `name` must be its primary name, not an alias.
-pub fn has_function(name: &str) -> bool {
+pub fn is_function_allowed(name: &str) -> bool {
     static NAMES: LazyLock<HashSet<String>> = LazyLock::new(|| {
-        listed().map(str::to_owned).chain(own_scalars().map(|function| function.name().to_owned())).collect()
+        listed_function_names()
+            .map(str::to_owned)
+            .chain(overlay_scalar_functions().map(|function| function.name().to_owned()))
+            .collect()
     });
     NAMES.contains(name)
 }
@@ -58,8 +61,8 @@ pub fn is_denied(name: &str) -> bool {
         let (scalars, higher_order) =
             (Defaults::default_scalar_functions(), Defaults::default_higher_order_functions());
         let scalars = scalars.iter().map(|function| (function.name(), function.aliases()));
-        let all = scalars.chain(higher_order.iter().map(|function| (function.name(), function.aliases())));
-        let denied = all.filter(|(name, _)| !has_function(name));
+        let functions = scalars.chain(higher_order.iter().map(|function| (function.name(), function.aliases())));
+        let denied = functions.filter(|(name, _)| !is_function_allowed(name));
         denied.flat_map(|(name, aliases)| aliases.iter().cloned().chain([name.to_owned()])).collect()
     });
     NAMES.contains(name)
@@ -73,7 +76,7 @@ pub fn is_aggregate(name: &str) -> bool {
 }
 
 /// Returns whether the plan node is allowed. Allowed nodes are read-only and always terminate.
-pub fn has_node(node: &LogicalPlan) -> bool {
+pub fn is_node_allowed(node: &LogicalPlan) -> bool {
     use LogicalPlan::{
         Aggregate, Analyze, Distinct, EmptyRelation, Explain, Filter, Join, Limit, Projection, Sort, Subquery,
         SubqueryAlias, TableScan, Union, Unnest, Values, Window,
@@ -101,7 +104,7 @@ mod tests {
         for function in datafusion::functions_nested::all_default_nested_functions() {
             names.remove(function.name());
         }
-        let excluded: Vec<&String> = names.iter().filter(|name| !has_function(name)).collect();
+        let excluded: Vec<&String> = names.iter().filter(|name| !is_function_allowed(name)).collect();
         assert_eq!(excluded, ["lpad", "named_struct", "repeat", "rpad", "struct"]);
     }
 }

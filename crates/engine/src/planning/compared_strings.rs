@@ -17,13 +17,13 @@ pub fn strings_compared_with(column: &str, sql: &str) -> Vec<String> {
     for statement in DFParser::parse_sql(sql).unwrap_or_default() {
         let Statement::Statement(statement) = statement else { continue };
         let _ = visit_expressions(&statement, |expr| {
-            let compared: Vec<&Expr> = match expr {
+            let operands: Vec<&Expr> = match expr {
                 Expr::BinaryOp { left, op: BinaryOperator::Eq, right } if is_column(left) => vec![right],
                 Expr::BinaryOp { left, op: BinaryOperator::Eq, right } if is_column(right) => vec![left],
                 Expr::InList { expr, list, negated: false } if is_column(expr) => list.iter().collect(),
                 _ => Vec::new(),
             };
-            strings.extend(compared.into_iter().filter_map(|expr| match expr {
+            strings.extend(operands.into_iter().filter_map(|expr| match expr {
                 Expr::Value(ValueWithSpan { value: Value::SingleQuotedString(text), .. }) => Some(text.clone()),
                 _ => None,
             }));

@@ -10,26 +10,27 @@ use datafusion::error::Result;
 use datafusion::logical_expr::{Expr, LogicalPlan, LogicalPlanBuilder, SortExpr};
 
 /// Adds the sort keys that make the order of `plan` deterministic.
-pub fn in_fixed_order(plan: LogicalPlan) -> Result<LogicalPlan> {
+pub fn with_deterministic_order(plan: LogicalPlan) -> Result<LogicalPlan> {
     match plan {
         LogicalPlan::Explain(_) | LogicalPlan::Analyze(_) => Ok(plan),
         LogicalPlan::Sort(mut sort) => {
-            sort.expr.extend(by_all_columns(&sort.input));
+            sort.expr.extend(sort_keys_for_all_columns(&sort.input));
             Ok(LogicalPlan::Sort(sort))
         }
         // These nodes preserve the order of their input.
         LogicalPlan::Limit(_) => with_ordered_inputs(plan),
         LogicalPlan::Projection(_) if is_ordered(&plan) => with_ordered_inputs(plan),
         other => {
-            let order = by_all_columns(&other);
+            let order = sort_keys_for_all_columns(&other);
             if order.is_empty() { Ok(other) } else { LogicalPlanBuilder::from(other).sort(order)?.build() }
         }
     }
 }
 
 fn with_ordered_inputs(plan: LogicalPlan) -> Result<LogicalPlan> {
-    let ordered =
-        plan.map_children(|input| Ok(Transformed::new(in_fixed_order(input)?, true, TreeNodeRecursion::Continue)))?;
+    let ordered = plan.map_children(|input| {
+        Ok(Transformed::new(with_deterministic_order(input)?, true, TreeNodeRecursion::Continue))
+    })?;
     Ok(ordered.data)
 }
 
@@ -43,7 +44,7 @@ fn is_ordered(plan: &LogicalPlan) -> bool {
 }
 
 /// Returns an ascending sort key for each column, except those of nested types such as lists, which have no order.
-fn by_all_columns(plan: &LogicalPlan) -> Vec<SortExpr> {
+fn sort_keys_for_all_columns(plan: &LogicalPlan) -> Vec<SortExpr> {
     let columns = plan.schema().iter().filter(|(_, field)| !field.data_type().is_nested());
     columns.map(|(table, field)| Expr::Column(Column::from((table, field))).sort(true, false)).collect()
 }

@@ -18,7 +18,7 @@ use datafusion::physical_expr::expressions::CaseExpr;
 use overlay_columnar::float_order::float_from_key;
 use overlay_core::stats::{Bounds, ColumnStats, PartitionStats};
 
-use crate::aggregation::{BoundAggregate, to_numbers};
+use crate::aggregation::{BoundAggregate, encode_as_integers};
 use crate::exchange::leaf_reader::PinnedPartition;
 use crate::range_predicate::{RangePredicate, Term};
 use crate::scan::predicate::project_expr;
@@ -34,9 +34,9 @@ const EQUALITY_SELECTIVITY: f64 = 0.02;
 const SITE_SELECTIVITY: f64 = 0.002;
 
 /// The assumed number of values of a key that classifies measurements. The AQI has six categories.
-const CLASSES: f64 = 6.0;
+const CATEGORY_COUNT: f64 = 6.0;
 /// The assumed number of partitions whose groups one scanning node merges.
-const PARTITIONS_MERGED: usize = 8;
+const PARTITIONS_PER_NODE: usize = 8;
 
 /// The kind of filter that a leaf applies.
 pub enum LeafFilter<'a> {
@@ -47,7 +47,7 @@ pub enum LeafFilter<'a> {
 }
 
 /// Estimates the number of matching rows. Returns `None` if a partition has no statistics.
-pub fn rows_expected(partitions: &[PinnedPartition], filter: &LeafFilter<'_>, schema: &Schema) -> Option<f64> {
+pub fn estimate_matching_rows(partitions: &[PinnedPartition], filter: &LeafFilter<'_>, schema: &Schema) -> Option<f64> {
     let partition_rows = |partition: &PinnedPartition| {
         let stats = partition.stats.as_ref()?;
         let fraction = match filter {
@@ -72,7 +72,7 @@ pub fn leaf_statistics(
     limit: Option<u64>,
 ) -> Statistics {
     let stats = partitions.iter().map(|partition| partition.stats.as_ref()).collect::<Option<Vec<_>>>();
-    let (Some(rows), Some(stats)) = (rows_expected(partitions, filter, schema), stats) else {
+    let (Some(rows), Some(stats)) = (estimate_matching_rows(partitions, filter, schema), stats) else {
         let column_statistics = vec![ColumnStatistics::new_unknown(); projection.len()];
         return Statistics { num_rows: Precision::Absent, total_byte_size: Precision::Absent, column_statistics };
     };
@@ -95,14 +95,14 @@ pub fn leaf_statistics(
 /// gives 1, and by site and day 1/24.
 pub fn groups_per_row(aggregate: &BoundAggregate, partitions: &[PinnedPartition], table: &SchemaRef) -> f64 {
     let Some(stats) = partitions.iter().find_map(|partition| partition.stats.as_ref()) else { return 0.0 };
-    let hours = 24 * partitions.len().min(PARTITIONS_MERGED);
+    let hours = 24 * partitions.len().min(PARTITIONS_PER_NODE);
     let cardinalities: Vec<_> =
         aggregate.keys.iter().map(|key| KeyCardinality::estimate(key, stats, hours, table)).collect();
     let (keys, extra_keys) = cardinalities.split_at(cardinalities.len() - aggregate.extra_keys);
     let ratio_with = |extra_key: &Option<KeyCardinality>| {
         let keys = keys.iter().chain([extra_key]).flatten();
-        let sites = if keys.clone().any(|key| key.identifies_site) { 1.0 } else { SITE_SELECTIVITY };
-        sites * keys.map(|key| key.values).product::<f64>() / hours as f64
+        let site_fraction = if keys.clone().any(|key| key.identifies_site) { 1.0 } else { SITE_SELECTIVITY };
+        site_fraction * keys.map(|key| key.distinct_values).product::<f64>() / hours as f64
     };
     extra_keys.iter().map(ratio_with).sum::<f64>().max(ratio_with(&None)).min(1.0)
 }
@@ -112,7 +112,7 @@ struct KeyCardinality {
     /// Whether the key distinguishes sites.
     identifies_site: bool,
     /// The number of distinct values among the rows of one site and parameter.
-    values: f64,
+    distinct_values: f64,
 }
 
 impl KeyCardinality {
@@ -123,27 +123,31 @@ impl KeyCardinality {
         hours: usize,
         table: &SchemaRef,
     ) -> Option<KeyCardinality> {
-        let is_class = key.is::<CaseExpr>() || matches!(key.data_type(table).ok()?, DataType::Boolean | DataType::Int8);
+        let is_category =
+            key.is::<CaseExpr>() || matches!(key.data_type(table).ok()?, DataType::Boolean | DataType::Int8);
         let (key, columns) = project_expr(key, table).ok()?;
         let is_time = |column: &usize| table.field(*column).data_type().is_temporal();
-        let values = match columns.as_slice() {
-            _ if is_class => CLASSES,
+        let distinct_values = match columns.as_slice() {
+            _ if is_category => CATEGORY_COUNT,
             [time] if is_time(time) => {
                 let seconds = Int64Array::from_iter_values((0..hours as i64).map(|hour| hour * 3600));
                 let times = vec![cast(&seconds, table.field(*time).data_type()).ok()?];
                 let times = RecordBatch::try_new(Arc::new(table.project(&columns).ok()?), times).ok()?;
-                let values = to_numbers(&key.evaluate(&times).ok()?.into_array(hours).ok()?).ok()?;
+                let values = encode_as_integers(&key.evaluate(&times).ok()?.into_array(hours).ok()?).ok()?;
                 values.as_primitive::<Int64Type>().iter().collect::<BTreeSet<_>>().len() as f64
             }
             _ if columns.iter().any(|column| is_time(column) || table.field(*column).is_nullable()) => {
                 1.0 / EQUALITY_SELECTIVITY
             }
             _ => {
-                let is_listed = |column: &usize| matches!(stats.column(*column), Some(ColumnStats::Texts(_)));
-                return Some(KeyCardinality { identifies_site: !columns.iter().all(is_listed), values: 1.0 });
+                let has_value_list = |column: &usize| matches!(stats.column(*column), Some(ColumnStats::Texts(_)));
+                return Some(KeyCardinality {
+                    identifies_site: !columns.iter().all(has_value_list),
+                    distinct_values: 1.0,
+                });
             }
         };
-        Some(KeyCardinality { identifies_site: false, values })
+        Some(KeyCardinality { identifies_site: false, distinct_values })
     }
 }
 
@@ -209,23 +213,23 @@ fn overall_bounds(data_type: &DataType, per_partition: &[&ColumnStats]) -> Optio
         ColumnStats::Floats(bounds) => Some(*bounds),
         _ => None,
     });
-    if let Some(all) = union_of_bounds(floats, f64::min, f64::max) {
-        return Some((ScalarValue::Float64(Some(all.min)), ScalarValue::Float64(Some(all.max))));
+    if let Some(bounds) = union_of_bounds(floats, f64::min, f64::max) {
+        return Some((ScalarValue::Float64(Some(bounds.min)), ScalarValue::Float64(Some(bounds.max))));
     }
     let integers = per_partition.iter().map(|stats| match stats {
         ColumnStats::Integers(bounds) => Some(*bounds),
         _ => None,
     });
-    let all = union_of_bounds(integers, i64::min, i64::max)?;
-    let value = |value: i64| -> Option<ScalarValue> {
+    let bounds = union_of_bounds(integers, i64::min, i64::max)?;
+    let to_scalar = |to_scalar: i64| -> Option<ScalarValue> {
         Some(match data_type {
-            DataType::Int8 => ScalarValue::Int8(Some(i8::try_from(value).ok()?)),
-            DataType::Int16 => ScalarValue::Int16(Some(i16::try_from(value).ok()?)),
-            DataType::Timestamp(_, zone) => ScalarValue::TimestampSecond(Some(value), zone.clone()),
+            DataType::Int8 => ScalarValue::Int8(Some(i8::try_from(to_scalar).ok()?)),
+            DataType::Int16 => ScalarValue::Int16(Some(i16::try_from(to_scalar).ok()?)),
+            DataType::Timestamp(_, zone) => ScalarValue::TimestampSecond(Some(to_scalar), zone.clone()),
             _ => return None,
         })
     };
-    value(all.min).zip(value(all.max))
+    to_scalar(bounds.min).zip(to_scalar(bounds.max))
 }
 
 /// Returns the union of `bounds`, or `None` if there are none or one is missing.
@@ -247,8 +251,8 @@ mod tests {
 
     use super::*;
 
-    fn day(day: u8, rows: u64) -> PinnedPartition {
-        let date = Date::new(2020, 8, day).unwrap();
+    fn partition(partition: u8, rows: u64) -> PinnedPartition {
+        let date = Date::new(2020, 8, partition).unwrap();
         let stats = PartitionStats::from_keys(
             rows,
             [
@@ -266,7 +270,7 @@ mod tests {
                     })),
                 ),
                 ("latitude", Some(ColumnStats::Floats(Bounds { min: 30.0, max: 50.0 }))),
-                ("concentration", Some(ColumnStats::Floats(Bounds { min: f64::from(day) - 30.0, max: 7294.0 }))),
+                ("concentration", Some(ColumnStats::Floats(Bounds { min: f64::from(partition) - 30.0, max: 7294.0 }))),
                 ("aqi", Some(ColumnStats::Integers(Bounds { min: 0, max: 500 }))),
             ],
         );
@@ -279,10 +283,10 @@ mod tests {
 
     #[test]
     fn unfiltered_statistics_are_exact() {
-        let days = [day(10, 100), day(14, 20)];
-        let (schema, all) = (observations(), LeafFilter::Unfiltered);
+        let partitions = [partition(10, 100), partition(14, 20)];
+        let (schema, no_filter) = (observations(), LeafFilter::Unfiltered);
         let projection = ["concentration", "aqi", "parameter", "utc", "full_aqs_id"].map(column);
-        let statistics = leaf_statistics(&days, &all, &schema, &projection, None);
+        let statistics = leaf_statistics(&partitions, &no_filter, &schema, &projection, None);
         assert_eq!(statistics.num_rows, Precision::Exact(120));
         let float = |value| Precision::Exact(ScalarValue::Float64(Some(value)));
         assert_eq!(statistics.column_statistics[0].min_value, float(-20.0));
@@ -297,34 +301,37 @@ mod tests {
                 assert_eq!(&bound.data_type(), field.data_type(), "{}", field.name());
             }
         }
-        assert_eq!(leaf_statistics(&days, &all, &schema, &[4], Some(7)).num_rows, Precision::Exact(7));
-        assert_eq!(leaf_statistics(&days, &all, &schema, &[4], Some(700)).num_rows, Precision::Exact(120));
-        assert_eq!(leaf_statistics(&[], &all, &schema, &[4], None).num_rows, Precision::Exact(0));
-        let uncounted = PinnedPartition { stats: None, ..day(15, 1) };
-        assert_eq!(leaf_statistics(&[day(10, 1), uncounted], &all, &schema, &[4], None).num_rows, Precision::Absent);
+        assert_eq!(leaf_statistics(&partitions, &no_filter, &schema, &[4], Some(7)).num_rows, Precision::Exact(7));
+        assert_eq!(leaf_statistics(&partitions, &no_filter, &schema, &[4], Some(700)).num_rows, Precision::Exact(120));
+        assert_eq!(leaf_statistics(&[], &no_filter, &schema, &[4], None).num_rows, Precision::Exact(0));
+        let without_stats = PinnedPartition { stats: None, ..partition(15, 1) };
+        assert_eq!(
+            leaf_statistics(&[partition(10, 1), without_stats], &no_filter, &schema, &[4], None).num_rows,
+            Precision::Absent
+        );
     }
 
     #[test]
     fn each_condition_lowers_the_estimate() {
-        let (days, schema) = ([day(10, 1000), day(14, 1000)], observations());
-        let expected = |conjunction: &RangePredicate| {
-            let statistics = leaf_statistics(&days, &LeafFilter::Range(conjunction), &schema, &[4], None);
+        let (partitions, schema) = ([partition(10, 1000), partition(14, 1000)], observations());
+        let estimate = |conjunction: &RangePredicate| {
+            let statistics = leaf_statistics(&partitions, &LeafFilter::Range(conjunction), &schema, &[4], None);
             assert!(matches!(statistics.num_rows, Precision::Inexact(_)), "{statistics:?}");
             *statistics.num_rows.get_value().unwrap()
         };
         let mut conjunction = RangePredicate::default();
         conjunction.insert_text(column("parameter"), vec!["CO".into(), "PM2.5".into(), "XENON".into()]);
-        assert_eq!(expected(&conjunction), 1000);
+        assert_eq!(estimate(&conjunction), 1000);
         let start = Date::new(2020, 8, 10).unwrap().unix_seconds();
         conjunction.insert_number(column("utc"), start, start + 86_399);
-        assert_eq!(expected(&conjunction), 500, "the other partition is pruned");
+        assert_eq!(estimate(&conjunction), 500, "the other partition is pruned");
         conjunction.insert_number(column("utc"), start + 7200, start + 7200 + 3600 * 10);
-        assert!((200..260).contains(&expected(&conjunction)), "{}", expected(&conjunction));
+        assert!((200..260).contains(&estimate(&conjunction)), "{}", estimate(&conjunction));
         conjunction.insert_number(column("latitude"), order_key(35.0), order_key(40.0));
-        assert!((50..65).contains(&expected(&conjunction)), "{}", expected(&conjunction));
+        assert!((50..65).contains(&estimate(&conjunction)), "{}", estimate(&conjunction));
         conjunction.insert_text(column("full_aqs_id"), vec!["840060670012".into()]);
-        assert_eq!(expected(&conjunction), 1);
-        let statistics = leaf_statistics(&days, &LeafFilter::Other, &schema, &[4], None);
+        assert_eq!(estimate(&conjunction), 1);
+        let statistics = leaf_statistics(&partitions, &LeafFilter::Other, &schema, &[4], None);
         assert_eq!(statistics.num_rows, Precision::Inexact(400));
         assert!(matches!(statistics.column_statistics[0].min_value, Precision::Inexact(_)));
     }

@@ -58,9 +58,9 @@ enum FastPathSelection {
 }
 
 /// The parsed templates `SELECT * FROM table` and `SELECT count(*) FROM table`.
-struct TableStatements {
-    all: Option<Statement>,
-    counts: Vec<Statement>,
+struct StatementTemplates {
+    select_all: Option<Statement>,
+    select_counts: Vec<Statement>,
 }
 
 /// Recognizes and plans simple single-table queries.
@@ -68,7 +68,7 @@ pub struct FastPathPlanner {
     schema: SchemaRef,
     df_schema: Arc<DFSchema>,
     /// The templates, indexed by dataset.
-    tables: Vec<TableStatements>,
+    templates: Vec<StatementTemplates>,
 }
 
 impl FastPathPlanner {
@@ -76,13 +76,13 @@ impl FastPathPlanner {
     pub fn new(tables: &[String], schema: &SchemaRef) -> Result<FastPathPlanner> {
         let statements = |table: &String| {
             let parse = |columns: &str| sql_policy::parse(&format!("SELECT {columns} FROM {table}"), schema).ok();
-            let counts = ["count(*)", "COUNT(*)"].into_iter().filter_map(parse).collect();
-            TableStatements { all: parse("*"), counts }
+            let select_counts = ["count(*)", "COUNT(*)"].into_iter().filter_map(parse).collect();
+            StatementTemplates { select_all: parse("*"), select_counts }
         };
         Ok(FastPathPlanner {
             schema: Arc::clone(schema),
             df_schema: Arc::new(Arc::clone(schema).to_dfschema()?),
-            tables: tables.iter().map(statements).collect(),
+            templates: tables.iter().map(statements).collect(),
         })
     }
 
@@ -96,11 +96,11 @@ impl FastPathPlanner {
     /// The recognized parts are removed, and the remainder must equal a template. This ensures that no clause is
     /// overlooked.
     pub fn recognize_sql(&self, statement: &Statement, state: &SessionState) -> Option<FastPathQuery> {
-        let mut rest = statement.clone();
-        let select = select_of(&mut rest)?;
+        let mut remainder = statement.clone();
+        let select = as_select_mut(&mut remainder)?;
         let condition = select.selection.take();
-        let (dataset, selection) = DatasetId::enumerate(&self.tables)
-            .find_map(|(dataset, table)| Some((dataset, self.match_template(table, &rest)?)))?;
+        let (dataset, selection) = DatasetId::enumerate(&self.templates)
+            .find_map(|(dataset, table)| Some((dataset, self.match_template(table, &remainder)?)))?;
         let to_logical =
             |expr| state.create_logical_expr_from_sql_expr(ast::ExprWithAlias { expr, alias: None }, &self.df_schema);
         let condition = condition.map(to_logical).transpose().ok()?;
@@ -108,24 +108,24 @@ impl FastPathPlanner {
     }
 
     /// Returns the selection if `statement`, whose condition has been removed, matches one of the table's templates.
-    fn match_template(&self, table: &TableStatements, statement: &Statement) -> Option<FastPathSelection> {
-        if table.counts.contains(statement) {
+    fn match_template(&self, templates: &StatementTemplates, statement: &Statement) -> Option<FastPathSelection> {
+        if templates.select_counts.contains(statement) {
             return Some(FastPathSelection::Count);
         }
-        let all = table.all.as_ref()?;
-        if all == statement {
+        let select_all = templates.select_all.as_ref()?;
+        if select_all == statement {
             return Some(FastPathSelection::Columns((0..self.schema.fields().len()).collect()));
         }
-        let (mut all, mut rest) = (all.clone(), statement.clone());
-        let names = std::mem::take(&mut select_of(&mut rest)?.projection);
-        select_of(&mut all)?.projection.clear();
-        if all != rest {
+        let (mut template, mut remainder) = (select_all.clone(), statement.clone());
+        let names = std::mem::take(&mut as_select_mut(&mut remainder)?.projection);
+        as_select_mut(&mut template)?.projection.clear();
+        if template != remainder {
             return None;
         }
-        Some(FastPathSelection::Columns(names.iter().map(|name| self.column(name)).collect::<Option<Vec<_>>>()?))
+        Some(FastPathSelection::Columns(names.iter().map(|name| self.column_index(name)).collect::<Option<Vec<_>>>()?))
     }
 
-    fn column(&self, item: &ast::SelectItem) -> Option<usize> {
+    fn column_index(&self, item: &ast::SelectItem) -> Option<usize> {
         match item {
             ast::SelectItem::UnnamedExpr(ast::Expr::Identifier(name)) if name.quote_style.is_none() => {
                 self.schema.index_of(&name.value).ok()
@@ -195,12 +195,12 @@ impl FastPathPlanner {
         let scan = ZoneScan {
             leaf: 0,
             projection: projection.clone(),
-            predicate: WirePredicate::planned(predicate.as_ref(), &self.schema).ok()?,
+            predicate: WirePredicate::from_expression(predicate.as_ref(), &self.schema).ok()?,
             stage: None,
             scan_path: context.scan_path,
         };
-        let unassigned_days = table.unassigned.iter().filter(may_match).map(|day| day.id.date).collect();
-        context.sink.record_unassigned_days(scan.leaf, unassigned_days);
+        let unassigned_days = table.unassigned_days.iter().filter(may_match).map(|day| day.id.date).collect();
+        context.coverage.record_unassigned_days(scan.leaf, unassigned_days);
         let partitions = remaining.into_iter().cloned().collect();
         let spec = LeafSpec { scan: Arc::new(scan), dataset: query.dataset, partitions, schema, limit };
         let pruned = pruned.into_iter().map(|partition| partition.id).collect();
@@ -210,12 +210,12 @@ impl FastPathPlanner {
             return Some(Arc::new(RowCountExec::new(plan)));
         }
         if projection != columns {
-            let named = columns.iter().map(|column| {
+            let output_exprs = columns.iter().map(|column| {
                 let name = self.schema.field(*column).name();
                 let index = projection.iter().position(|other| other == column)?;
                 Some(ProjectionExpr { expr: Arc::new(Column::new(name, index)), alias: name.clone() })
             });
-            plan = Arc::new(ProjectionExec::try_new(named.collect::<Option<Vec<_>>>()?, plan).ok()?);
+            plan = Arc::new(ProjectionExec::try_new(output_exprs.collect::<Option<Vec<_>>>()?, plan).ok()?);
         }
         if let Some(limit) = limit {
             plan = Arc::new(GlobalLimitExec::new(plan, 0, Some(usize::try_from(limit).ok()?)));
@@ -243,14 +243,14 @@ impl FastPathPlanner {
         let simplifier = ExprSimplifier::new(context);
         let coerce = |expr| simplifier.coerce(expr, &self.df_schema);
         let typed = analysis::rewrite_expression(condition.clone(), &self.df_schema, zone, coerce).ok()?;
-        let simple = to_time_ranges(simplifier.simplify(typed).ok()?, &self.df_schema).ok()?;
+        let simplified = to_time_ranges(simplifier.simplify(typed).ok()?, &self.df_schema).ok()?;
         let planning = PhysicalPlanningContext::default();
-        create_physical_expr(&simple, &self.df_schema, &ExecutionProps::new(), &planning).ok()
+        create_physical_expr(&simplified, &self.df_schema, &ExecutionProps::new(), &planning).ok()
     }
 }
 
-/// Returns the `SELECT` of a query that consists of exactly one.
-fn select_of(statement: &mut Statement) -> Option<&mut ast::Select> {
+/// Returns the statement's `SELECT`, or `None` if the statement is not a single `SELECT`.
+fn as_select_mut(statement: &mut Statement) -> Option<&mut ast::Select> {
     let Statement::Statement(statement) = statement else { return None };
     let ast::Statement::Query(query) = statement.as_mut() else { return None };
     match query.body.as_mut() {

@@ -40,10 +40,10 @@ const ROW_BYTES: usize = 24;
 /// Replaces eligible windows. Must run after join selection and before DataFusion inserts sorts below windows.
 pub fn optimize(plan: Arc<dyn ExecutionPlan>) -> Result<Arc<dyn ExecutionPlan>> {
     let rewritten = plan.transform_up(|plan| {
-        let hashed = plan.downcast_ref::<BoundedWindowAggExec>().and_then(|window| {
+        let replacement = plan.downcast_ref::<BoundedWindowAggExec>().and_then(|window| {
             Some(HashWindowExec::new(Arc::clone(window.input()), Arc::new(HashedWindow::try_from_window(window)?)))
         });
-        Ok(hashed.map_or(Transformed::no(plan), |hashed| Transformed::yes(Arc::new(hashed) as _)))
+        Ok(replacement.map_or(Transformed::no(plan), |hashed| Transformed::yes(Arc::new(hashed) as _)))
     });
     rewritten.data()
 }
@@ -66,8 +66,8 @@ impl HashedWindow {
         let (functions, schema) = (window.window_expr(), window.schema());
         let first = functions.first()?;
         for function in functions {
-            let called = function.as_any().downcast_ref::<StandardWindowExpr>()?.get_standard_func_expr();
-            let name = called.as_any().downcast_ref::<WindowUDFExpr>()?.fun().name();
+            let function_expr = function.as_any().downcast_ref::<StandardWindowExpr>()?.get_standard_func_expr();
+            let name = function_expr.as_any().downcast_ref::<WindowUDFExpr>()?.fun().name();
             let has_same_window =
                 function.partition_by() == first.partition_by() && function.order_by() == first.order_by();
             if !has_same_window || !FUNCTIONS.contains(&name) {
@@ -94,34 +94,35 @@ impl HashedWindow {
     /// hashed once.
     fn partition_rows(&self, rows: &RecordBatch, memory: &MemoryReservation) -> Result<Vec<Vec<u32>>> {
         /// The bytes for a partition's index list and hash entry, in tables that may be half empty.
-        const PART_BYTES: usize = 160;
+        const PARTITION_BYTES: usize = 160;
         if u32::try_from(rows.num_rows()).is_err() {
             return resources_err!("too many input rows for a window function: {}", rows.num_rows());
         }
         let keys: Vec<ArrayRef> = self.keys.iter().map(|key| Arc::clone(rows.column(*key))).collect();
-        let mut part_indices: HashMap<Vec<Option<&str>>, usize> = HashMap::default();
-        let mut parts: Vec<Vec<u32>> = Vec::new();
+        let mut partition_indices: HashMap<Vec<Option<&str>>, usize> = HashMap::default();
+        let mut partitions: Vec<Vec<u32>> = Vec::new();
         for run in partition(&keys)?.ranges() {
             let strings = keys.iter().map(|key| key.is_valid(run.start).then(|| key.as_string_view().value(run.start)));
-            let index = *part_indices.entry(strings.collect()).or_insert(parts.len());
-            if index == parts.len() {
-                memory.try_grow(PART_BYTES + keys.len() * size_of::<&str>())?;
-                parts.push(Vec::new());
+            let index = *partition_indices.entry(strings.collect()).or_insert(partitions.len());
+            if index == partitions.len() {
+                memory.try_grow(PARTITION_BYTES + keys.len() * size_of::<&str>())?;
+                partitions.push(Vec::new());
             }
-            parts[index].extend(run.start as u32..run.end as u32);
+            partitions[index].extend(run.start as u32..run.end as u32);
         }
-        Ok(parts)
+        Ok(partitions)
     }
 
     /// Sorts the rows of each window partition and appends the results of the functions.
-    fn evaluate(&self, rows: &RecordBatch, order: &[SortColumn], parts: Vec<Vec<u32>>) -> Result<RecordBatch> {
+    fn evaluate(&self, rows: &RecordBatch, order: &[SortColumn], partitions: Vec<Vec<u32>>) -> Result<RecordBatch> {
         let (mut indices, mut spans) = (Vec::new(), Vec::new());
-        for part in parts {
-            let part = UInt32Array::from(part);
-            let order = order.iter().map(|key| Ok(SortColumn { values: take(&key.values, &part, None)?, ..*key }));
+        for row_indices in partitions {
+            let row_indices = UInt32Array::from(row_indices);
+            let order =
+                order.iter().map(|key| Ok(SortColumn { values: take(&key.values, &row_indices, None)?, ..*key }));
             let sorted = lexsort_to_indices(&order.collect::<Result<Vec<_>>>()?, None)?;
-            spans.push((indices.len(), part.len()));
-            indices.extend(sorted.values().iter().map(|row| part.value(*row as usize)));
+            spans.push((indices.len(), row_indices.len()));
+            indices.extend(sorted.values().iter().map(|row| row_indices.value(*row as usize)));
         }
         let sorted = take_record_batch(rows, &UInt32Array::from(indices))?;
         let mut columns = sorted.columns().to_vec();
@@ -152,28 +153,28 @@ impl HashedWindow {
         let rows = concat_batches(&input.schema(), &batches)?;
         drop(batches);
         let order = self.functions[0].order_by_columns(&rows)?;
-        let mut parts = self.partition_rows(&rows, &memory)?.into_iter();
+        let mut partitions = self.partition_rows(&rows, &memory)?.into_iter();
         drop(timer);
-        let computed = std::iter::from_fn(move || {
+        let results = std::iter::from_fn(move || {
             let (_keep_reserved, _timer) = (&memory, metrics.elapsed_compute().timer());
-            let (mut batch_parts, mut count) = (Vec::new(), 0);
-            while count < batch_rows / 2
-                && let Some(part) = parts.next()
+            let (mut batch_partitions, mut row_count) = (Vec::new(), 0);
+            while row_count < batch_rows / 2
+                && let Some(row_indices) = partitions.next()
             {
-                count += part.len();
-                batch_parts.push(part);
+                row_count += row_indices.len();
+                batch_partitions.push(row_indices);
             }
-            metrics.record_output(count);
-            (count > 0).then(|| self.evaluate(&rows, &order, batch_parts))
+            metrics.record_output(row_count);
+            (row_count > 0).then(|| self.evaluate(&rows, &order, batch_partitions))
         });
         // Copy the rows, because a consumer that retains a slice is charged for the whole underlying buffer.
-        let in_batches = move |rows: RecordBatch| {
+        let split_into_batches = move |rows: RecordBatch| {
             stream::iter((0..rows.num_rows()).step_by(batch_rows).map(move |start| {
                 let indices = start as u32..rows.num_rows().min(start + batch_rows) as u32;
                 compact_string_views(&take_record_batch(&rows, &UInt32Array::from_iter_values(indices))?)
             }))
         };
-        Ok(stream::iter(computed).map_ok(in_batches).try_flatten())
+        Ok(stream::iter(results).map_ok(split_into_batches).try_flatten())
     }
 }
 

@@ -19,38 +19,38 @@ use overlay_ingest::schema::column_description;
 pub const INFORMATION_SCHEMA: &str = "information_schema";
 /// The schema that contains, for each table, a table of the same name that describes its columns. Describing an unknown
 /// table therefore produces the usual error.
-pub const DESCRIPTIONS: &str = "descriptions";
+pub const DESCRIPTIONS_SCHEMA: &str = "descriptions";
 
 /// Returns the names and providers of the metadata schemas for `tables`, all of which have `columns`.
 pub fn schemas(tables: &[String], columns: &SchemaRef) -> Result<[(&'static str, Arc<dyn SchemaProvider>); 2]> {
     let (information, descriptions) = (MemorySchemaProvider::new(), MemorySchemaProvider::new());
     for (name, rows) in [("tables", tables_batch(tables)?), ("columns", columns_batch(tables, columns)?)] {
-        information.register_table(name.to_owned(), table(rows)?)?;
+        information.register_table(name.to_owned(), mem_table(rows)?)?;
     }
     for name in tables {
-        descriptions.register_table(name.clone(), table(description(columns)?)?)?;
+        descriptions.register_table(name.clone(), mem_table(description_batch(columns)?)?)?;
     }
-    Ok([(INFORMATION_SCHEMA, Arc::new(information)), (DESCRIPTIONS, Arc::new(descriptions))])
+    Ok([(INFORMATION_SCHEMA, Arc::new(information)), (DESCRIPTIONS_SCHEMA, Arc::new(descriptions))])
 }
 
 /// Returns the query that is equivalent to a `SHOW` or `DESCRIBE` statement, or `None` for any other statement.
 pub fn as_query(statement: &Statement) -> Option<String> {
     match statement {
         Statement::ShowTables { show_options, .. } if show_options.show_in.is_none() => {
-            let filter = condition(show_options, "table_name");
+            let filter = where_clause(show_options, "table_name");
             Some(format!("SELECT table_name FROM {INFORMATION_SCHEMA}.tables{filter} ORDER BY table_name"))
         }
         Statement::ShowColumns { show_options, .. } => {
-            let described = description_of(show_options.show_in.as_ref()?.parent_name.as_ref()?)?;
-            Some(described + &condition(show_options, "column_name"))
+            let query = describe_query(show_options.show_in.as_ref()?.parent_name.as_ref()?)?;
+            Some(query + &where_clause(show_options, "column_name"))
         }
-        Statement::ExplainTable { table_name, .. } => description_of(table_name),
+        Statement::ExplainTable { table_name, .. } => describe_query(table_name),
         _ => None,
     }
 }
 
 /// Returns the WHERE clause for a statement's filter, such as `LIKE 'obs%'`.
-fn condition(options: &ShowStatementOptions, column: &str) -> String {
+fn where_clause(options: &ShowStatementOptions, column: &str) -> String {
     let Some(Position::Infix(filter) | Position::Suffix(filter)) = &options.filter_position else {
         return String::new();
     };
@@ -62,13 +62,13 @@ fn condition(options: &ShowStatementOptions, column: &str) -> String {
     format!(" WHERE {column} {like} '{}'", pattern.replace('\'', "''"))
 }
 
-fn description_of(table: &ObjectName) -> Option<String> {
+fn describe_query(table: &ObjectName) -> Option<String> {
     let (name, schemas) = table.0.split_last()?;
     let is_default_schema =
         schemas.iter().rev().zip([SCHEMA, CATALOG]).all(|(schema, expected)| schema.to_string() == expected);
     // Tables in other schemas have no description. Quote the full name so that the error shows it as written.
     let name = if is_default_schema { name.to_string() } else { format!("\"{}\"", table.to_string().replace('"', "")) };
-    Some(format!("SELECT * FROM {DESCRIPTIONS}.{name}"))
+    Some(format!("SELECT * FROM {DESCRIPTIONS_SCHEMA}.{name}"))
 }
 
 /// Returns the SQL name of a type, or its Arrow name if it has none.
@@ -76,11 +76,11 @@ fn type_name(data_type: &DataType) -> String {
     sql_type(data_type).map_or_else(|| data_type.to_string(), str::to_owned)
 }
 
-fn table(rows: RecordBatch) -> Result<Arc<MemTable>> {
+fn mem_table(rows: RecordBatch) -> Result<Arc<MemTable>> {
     Ok(Arc::new(MemTable::try_new(rows.schema(), vec![vec![rows]])?))
 }
 
-fn string_array<'a>(strings: impl Iterator<Item = &'a str>) -> ArrayRef {
+fn strings<'a>(strings: impl Iterator<Item = &'a str>) -> ArrayRef {
     Arc::new(StringArray::from(strings.collect::<Vec<_>>()))
 }
 
@@ -89,37 +89,41 @@ fn batch(columns: Vec<(&str, ArrayRef)>) -> Result<RecordBatch> {
 }
 
 fn tables_batch(tables: &[String]) -> Result<RecordBatch> {
-    let repeated = |text: &'static str| string_array(tables.iter().map(|_| text));
+    let repeated = |text: &'static str| strings(tables.iter().map(|_| text));
     batch(vec![
         ("table_catalog", repeated(CATALOG)),
         ("table_schema", repeated(SCHEMA)),
-        ("table_name", string_array(tables.iter().map(String::as_str))),
+        ("table_name", strings(tables.iter().map(String::as_str))),
         ("table_type", repeated("BASE TABLE")),
     ])
 }
 
 fn columns_batch(tables: &[String], columns: &SchemaRef) -> Result<RecordBatch> {
-    let all = || tables.iter().flat_map(|table| columns.fields().iter().enumerate().map(move |field| (table, field)));
-    let repeated = |text: &'static str| string_array(all().map(|_| text));
-    let types: Vec<String> = all().map(|(_, (_, field))| type_name(field.data_type())).collect();
+    let table_columns =
+        || tables.iter().flat_map(|table| columns.fields().iter().enumerate().map(move |field| (table, field)));
+    let repeated = |text: &'static str| strings(table_columns().map(|_| text));
+    let types: Vec<String> = table_columns().map(|(_, (_, field))| type_name(field.data_type())).collect();
     batch(vec![
         ("table_catalog", repeated(CATALOG)),
         ("table_schema", repeated(SCHEMA)),
-        ("table_name", string_array(all().map(|(table, _)| table.as_str()))),
-        ("column_name", string_array(all().map(|(_, (_, field))| field.name().as_str()))),
-        ("ordinal_position", Arc::new(Int32Array::from_iter_values(all().map(|(_, (index, _))| index as i32 + 1)))),
-        ("is_nullable", string_array(all().map(|(_, (_, field))| yes_or_no(field.is_nullable())))),
-        ("data_type", string_array(types.iter().map(String::as_str))),
+        ("table_name", strings(table_columns().map(|(table, _)| table.as_str()))),
+        ("column_name", strings(table_columns().map(|(_, (_, field))| field.name().as_str()))),
+        (
+            "ordinal_position",
+            Arc::new(Int32Array::from_iter_values(table_columns().map(|(_, (index, _))| index as i32 + 1))),
+        ),
+        ("is_nullable", strings(table_columns().map(|(_, (_, field))| yes_or_no(field.is_nullable())))),
+        ("data_type", strings(types.iter().map(String::as_str))),
     ])
 }
 
-fn description(columns: &SchemaRef) -> Result<RecordBatch> {
+fn description_batch(columns: &SchemaRef) -> Result<RecordBatch> {
     let types: Vec<String> = columns.fields().iter().map(|field| type_name(field.data_type())).collect();
     batch(vec![
-        ("column_name", string_array(columns.fields().iter().map(|field| field.name().as_str()))),
-        ("data_type", string_array(types.iter().map(String::as_str))),
-        ("is_nullable", string_array(columns.fields().iter().map(|field| yes_or_no(field.is_nullable())))),
-        ("meaning", string_array(columns.fields().iter().map(|field| column_description(field.name())))),
+        ("column_name", strings(columns.fields().iter().map(|field| field.name().as_str()))),
+        ("data_type", strings(types.iter().map(String::as_str))),
+        ("is_nullable", strings(columns.fields().iter().map(|field| yes_or_no(field.is_nullable())))),
+        ("meaning", strings(columns.fields().iter().map(|field| column_description(field.name())))),
     ])
 }
 

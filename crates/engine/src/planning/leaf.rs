@@ -19,7 +19,7 @@ use datafusion::physical_plan::stream::RecordBatchStreamAdapter;
 use datafusion::physical_plan::{DisplayAs, DisplayFormatType, ExecutionPlan, PlanProperties};
 use futures::stream::{self, BoxStream};
 use futures::{Stream, StreamExt, TryStreamExt};
-use overlay_cluster::routing::assignment::{FailedPaths, Order};
+use overlay_cluster::routing::assignment::{FailedPaths, ScanOrder};
 use overlay_cluster::routing::{DatasetId, EXCHANGE};
 use overlay_columnar::RowSlice;
 use overlay_core::api::response::NodeWork;
@@ -29,7 +29,7 @@ use overlay_core::{NodeId, PartitionId};
 use super::estimate::{LeafFilter, leaf_statistics};
 use super::unary_operator::single_partition;
 use crate::aggregation::{BoundAggregate, PartialAggregate};
-use crate::exchange::leaf_reader::{LeafSpec, PinnedPartition, QueryContext, Reader};
+use crate::exchange::leaf_reader::{LeafReader, LeafSpec, PinnedPartition, QueryContext};
 use crate::message::{PartialStage, ScanPath, ZoneScan};
 use crate::range_predicate::RangePredicate;
 use crate::storage::count_index;
@@ -43,7 +43,7 @@ pub struct OverlayScanExec {
     /// The partitions that statistics have excluded.
     pruned: Vec<PartitionId>,
     properties: Arc<PlanProperties>,
-    /// Computed when the planner first requests them.
+    /// The estimated output statistics, computed on first use.
     statistics: OnceLock<Arc<Statistics>>,
     /// The reason that the operator above was not pushed down, for EXPLAIN.
     no_pushdown_reason: OnceLock<String>,
@@ -67,8 +67,8 @@ impl OverlayScanExec {
     /// Returns the rows in the encoding in which they arrived, for a plan that consists only of this leaf. With
     /// `packed`, local rows are encoded as blocks too.
     pub fn row_slices(&self, packed: bool) -> BoxStream<'static, Result<RowSlice>> {
-        let reader = Reader::new(Arc::clone(&self.context), self.spec.clone());
-        read(if packed { reader.packing() } else { reader }).boxed()
+        let reader = LeafReader::new(Arc::clone(&self.context), self.spec.clone());
+        read_stream(if packed { reader.with_encoded_rows() } else { reader }).boxed()
     }
 
     /// Returns a copy of the leaf whose scanning nodes also execute `stage`.
@@ -119,7 +119,7 @@ impl OverlayScanExec {
     }
 
     /// Returns the id of the leaf within the plan.
-    pub fn leaf(&self) -> u32 {
+    pub fn leaf_id(&self) -> u32 {
         self.spec.scan.leaf
     }
 
@@ -129,20 +129,20 @@ impl OverlayScanExec {
     }
 
     /// Returns the partitions to read, with their statistics.
-    pub fn pinned(&self) -> &[PinnedPartition] {
+    pub fn pinned_partitions(&self) -> &[PinnedPartition] {
         &self.spec.partitions
     }
 
     /// Returns the partitions that statistics have excluded.
-    pub fn pruned(&self) -> &[PartitionId] {
+    pub fn pruned_partitions(&self) -> &[PartitionId] {
         &self.pruned
     }
 
     /// Returns the name of the method that evaluates zones which their zone maps cannot decide.
     fn path_name(&self, predicate: &Arc<dyn PhysicalExpr>) -> &'static str {
         let schema = &self.context.relay.schema;
-        let reference = self.context.scan_path == ScanPath::Reference;
-        match RangePredicate::from_expr(predicate, schema).filter(|_| !reference) {
+        let is_reference_path = self.context.scan_path == ScanPath::Reference;
+        match RangePredicate::from_expr(predicate, schema).filter(|_| !is_reference_path) {
             None => "datafusion",
             Some(conjunction) => {
                 let indexed_columns =
@@ -156,17 +156,17 @@ impl OverlayScanExec {
 
     /// Describes the work of each node or, before execution, the number of partitions that each node would currently be
     /// assigned.
-    fn nodes(&self) -> Vec<String> {
-        let report = self.context.sink.leaves().remove(&self.spec.scan.leaf);
+    fn describe_nodes(&self) -> Vec<String> {
+        let report = self.context.coverage.leaves().remove(&self.spec.scan.leaf);
         let work = report.map_or_else(Vec::new, |report| report.work);
         if work.is_empty() {
             let partitions: Vec<PartitionId> = self.partitions().collect();
             let orders = self.context.assignment(&partitions, &FailedPaths::default()).orders;
-            let order = |order: &Order| {
-                let nodes = order.path.nodes();
-                format!("{}: {}", nodes.last().map_or("", NodeId::as_str), order.partitions.len())
+            let describe_assignment = |describe_assignment: &ScanOrder| {
+                let nodes = describe_assignment.path.nodes();
+                format!("{}: {}", nodes.last().map_or("", NodeId::as_str), describe_assignment.partitions.len())
             };
-            return orders.iter().map(order).collect();
+            return orders.iter().map(describe_assignment).collect();
         }
         let describe = |work: &NodeWork| {
             let NodeWork { node, cpu, rows_scanned, bytes_scanned, bytes_sent, .. } = work;
@@ -205,7 +205,7 @@ impl OverlayScanExec {
     }
 }
 
-fn read(reader: Reader) -> impl Stream<Item = Result<RowSlice>> + Send + 'static {
+fn read_stream(reader: LeafReader) -> impl Stream<Item = Result<RowSlice>> + Send + 'static {
     stream::unfold(reader, |mut reader| async move {
         let rows = reader.next().await?;
         Some((rows.map_err(|error| DataFusionError::External(Box::new(error))), reader))
@@ -240,7 +240,7 @@ impl DisplayAs for OverlayScanExec {
         if let Some(limit) = self.spec.limit {
             write!(f, ", limit={limit}")?;
         }
-        write!(f, ", exchange={EXCHANGE}, nodes=[{}]", self.nodes().join("; "))
+        write!(f, ", exchange={EXCHANGE}, nodes=[{}]", self.describe_nodes().join("; "))
     }
 }
 
@@ -278,9 +278,9 @@ impl ExecutionPlan for OverlayScanExec {
                 "invalid partition {partition} for OverlayScanExec, which has only one"
             )));
         }
-        let reader = Reader::new(Arc::clone(&self.context), self.spec.clone());
+        let reader = LeafReader::new(Arc::clone(&self.context), self.spec.clone());
         let metrics = BaselineMetrics::new(&self.metrics, partition);
-        let batches = read(reader).inspect_ok(move |rows| metrics.record_output(rows.rows()));
+        let batches = read_stream(reader).inspect_ok(move |rows| metrics.record_output(rows.rows()));
         let batches = batches.map(|rows| Ok(rows?.to_batch()?));
         Ok(Box::pin(RecordBatchStreamAdapter::new(self.schema(), batches)))
     }

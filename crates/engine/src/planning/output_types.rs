@@ -15,14 +15,14 @@ use super::sql::session_time::literal_str;
 use crate::functions::datetime::FIELD_FUNCTIONS;
 use crate::functions::datetime::calendar::TimeField;
 
-/// Labels the instants of a result with the session time zone, in which clients then display them.
+/// Sets the session time zone on the result's `timestamptz` columns, so that clients display them in that zone.
 pub fn in_time_zone(plan: Arc<dyn ExecutionPlan>, zone: TimeZone) -> Result<Arc<dyn ExecutionPlan>> {
     let (schema, mut is_changed) = (plan.schema(), false);
     let columns = schema.fields().iter().enumerate().map(|(index, field)| {
         let mut column: Arc<dyn PhysicalExpr> = Arc::new(Column::new(field.name(), index));
-        let labelled = with_label(field.data_type(), zone);
-        if labelled != *field.data_type() {
-            column = Arc::new(CastExpr::new(column, labelled, None));
+        let zoned_type = with_time_zone(field.data_type(), zone);
+        if zoned_type != *field.data_type() {
+            column = Arc::new(CastExpr::new(column, zoned_type, None));
             is_changed = true;
         }
         (column, field.name().clone())
@@ -31,25 +31,26 @@ pub fn in_time_zone(plan: Arc<dyn ExecutionPlan>, zone: TimeZone) -> Result<Arc<
     Ok(if is_changed { Arc::new(ProjectionExec::try_new(columns, plan)?) } else { plan })
 }
 
-fn with_label(data_type: &DataType, zone: TimeZone) -> DataType {
+fn with_time_zone(data_type: &DataType, zone: TimeZone) -> DataType {
     match data_type {
         DataType::Timestamp(unit, Some(_)) => DataType::Timestamp(*unit, Some(zone.name().into())),
         DataType::List(item) => {
-            DataType::List(Arc::new(Field::clone(item).with_data_type(with_label(item.data_type(), zone))))
+            DataType::List(Arc::new(Field::clone(item).with_data_type(with_time_zone(item.data_type(), zone))))
         }
         other => other.clone(),
     }
 }
 
 /// Casts date fields such as the hour or year to integers in the result. Inside the plan they are floats, so that
-/// division does not truncate. PostgreSQL's `numeric` has both properties.
+/// division does not truncate. This imitates PostgreSQL's `numeric`, which prints as an integer but divides without
+/// truncating.
 pub fn with_integer_fields(plan: LogicalPlan) -> Result<LogicalPlan> {
-    let is_narrowed =
+    let needs_cast =
         |index: usize| plan.schema().field(index).data_type().is_floating() && is_integral_column(&plan, index);
-    if !(0..plan.schema().fields().len()).any(is_narrowed) {
+    if !(0..plan.schema().fields().len()).any(needs_cast) {
         return Ok(plan);
     }
-    let columns = plan.schema().columns().into_iter().enumerate().map(|(index, column)| match is_narrowed(index) {
+    let columns = plan.schema().columns().into_iter().enumerate().map(|(index, column)| match needs_cast(index) {
         true => cast(Expr::Column(column.clone()), DataType::Int64).alias_qualified(column.relation, column.name),
         false => Expr::Column(column),
     });
@@ -57,6 +58,7 @@ pub fn with_integer_fields(plan: LogicalPlan) -> Result<LogicalPlan> {
     Projection::try_new(columns, Arc::new(plan)).map(LogicalPlan::Projection)
 }
 
+/// Returns whether column `index` of `plan` contains only whole numbers, whatever its type.
 fn is_integral_column(plan: &LogicalPlan, index: usize) -> bool {
     match plan {
         LogicalPlan::Projection(projection) => is_integral(&projection.expr[index], &projection.input),
@@ -67,8 +69,9 @@ fn is_integral_column(plan: &LogicalPlan, index: usize) -> bool {
                 Expr::GroupingSet(sets) => sets.distinct_expr(),
                 key => vec![key],
             });
-            let mut named = keys.chain(&aggregate.aggr_expr).filter(|expr| expr.qualified_name().1 == *name);
-            named.next().is_some_and(|expr| is_integral(expr, &aggregate.input)) && named.next().is_none()
+            let mut matching_exprs = keys.chain(&aggregate.aggr_expr).filter(|expr| expr.qualified_name().1 == *name);
+            matching_exprs.next().is_some_and(|expr| is_integral(expr, &aggregate.input))
+                && matching_exprs.next().is_none()
         }
         LogicalPlan::Join(_) | LogicalPlan::Window(_) | LogicalPlan::Unnest(_) => {
             let column = plan.schema().qualified_field(index).into();
@@ -85,6 +88,7 @@ fn is_integral_column(plan: &LogicalPlan, index: usize) -> bool {
     }
 }
 
+/// Returns whether `expr` always evaluates to a whole number, whatever its type.
 fn is_integral(expr: &Expr, input: &LogicalPlan) -> bool {
     match expr {
         _ if expr.get_type(input.schema()).is_ok_and(|data_type| data_type.is_integer()) => true,

@@ -24,7 +24,8 @@ use crate::functions::datetime::signatures::INTERVAL;
 
 /// Returns a plan without rows that has a column `$n` for each parameter of `plan` whose type is known.
 ///
-/// Unlike `LogicalPlan::get_parameter_types`, it accepts a parameter that is used with two types, and reports one.
+/// Unlike `LogicalPlan::get_parameter_types`, this accepts a parameter that is used with two types, and reports the
+/// first type found.
 pub fn describe(plan: LogicalPlan, options: &ConfigOptions) -> Result<LogicalPlan> {
     // Coercion fails for some untyped arguments, but the other parameters still have their types.
     let plan = TypeCoercion::new().analyze(plan.clone(), options).unwrap_or(plan);
@@ -33,7 +34,7 @@ pub fn describe(plan: LogicalPlan, options: &ConfigOptions) -> Result<LogicalPla
         node.apply_expressions(|expr| {
             expr.apply(|expr| {
                 if let Some((id, data_type)) = typed_parameter(expr).filter(|(_, data_type)| !data_type.is_null()) {
-                    types.entry(id.to_owned()).or_insert_with(|| for_clients(data_type));
+                    types.entry(id.to_owned()).or_insert_with(|| to_client_type(data_type));
                 }
                 Ok(TreeNodeRecursion::Continue)
             })
@@ -48,18 +49,18 @@ fn typed_parameter(expr: &Expr) -> Option<(&str, &DataType)> {
     match expr {
         Expr::Placeholder(Placeholder { id, field: Some(field) }) => Some((id, field.data_type())),
         Expr::Cast(Cast { expr, field }) | Expr::TryCast(TryCast { expr, field }) => {
-            Some((untyped(expr)?, field.data_type()))
+            Some((untyped_placeholder_id(expr)?, field.data_type()))
         }
-        Expr::Negative(expr) => Some((untyped(expr)?, &DataType::Float64)),
+        Expr::Negative(expr) => Some((untyped_placeholder_id(expr)?, &DataType::Float64)),
         // The signatures of these functions accept any type, so coercion adds no cast.
         Expr::WindowFunction(call) if ["lag", "lead", "nth_value"].contains(&call.fun.name()) => {
-            Some((untyped(call.params.args.get(1)?)?, &DataType::Int64))
+            Some((untyped_placeholder_id(call.params.args.get(1)?)?, &DataType::Int64))
         }
         _ => None,
     }
 }
 
-fn untyped(expr: &Expr) -> Option<&str> {
+fn untyped_placeholder_id(expr: &Expr) -> Option<&str> {
     match expr {
         Expr::Placeholder(Placeholder { id, field: None }) => Some(id),
         _ => None,
@@ -67,9 +68,9 @@ fn untyped(expr: &Expr) -> Option<&str> {
 }
 
 /// Replaces the engine's internal representations with types that drivers can bind.
-fn for_clients(data_type: &DataType) -> DataType {
+fn to_client_type(data_type: &DataType) -> DataType {
     match data_type {
-        DataType::Dictionary(_, values) => for_clients(values),
+        DataType::Dictionary(_, values) => to_client_type(values),
         DataType::Duration(_) | DataType::Interval(_) => INTERVAL,
         // Microseconds can represent both fractional seconds and the year 9999.
         DataType::Timestamp(_, zone) => DataType::Timestamp(TimeUnit::Microsecond, zone.clone()),

@@ -23,7 +23,7 @@ use parking_lot::Mutex;
 
 use super::plan_search::{any_expr, any_node};
 use super::query_tables::{QueryTable, QueryTables, reads_observations};
-use crate::storage::cache_metrics::{CacheMetrics, Lookups};
+use crate::storage::cache_metrics::{CacheMetrics, LookupCounters};
 
 /// The maximum number of cached plans. A plan typically takes a few tens of kilobytes.
 pub const PLANS_MAX: usize = 128;
@@ -42,8 +42,9 @@ const NODE_BYTES: usize = 512;
 /// The options that determine which rows a query returns and in which form.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct RowSelection {
+    /// The maximum number of rows to return.
     pub limit: Option<u64>,
-    /// See [`super::deterministic_order`].
+    /// Whether to sort the result deterministically. See [`super::deterministic_order`].
     pub fixed_order: bool,
     /// The session time zone.
     pub time_zone: TimeZone,
@@ -69,7 +70,7 @@ struct CachedPlan {
 #[derive(Debug, Default)]
 pub struct PlanCache {
     plans: Mutex<VecDeque<CachedPlan>>,
-    lookups: Lookups,
+    lookups: LookupCounters,
 }
 
 impl PlanCache {
@@ -78,8 +79,8 @@ impl PlanCache {
         let source = |name: &TableReference| tables.by_name(name).map(QueryTable::source);
         let plan = self.find(key).and_then(|cached| bind_tables(cached, source).ok());
         match plan {
-            Some(_) => self.lookups.hit(),
-            None => self.lookups.miss(),
+            Some(_) => self.lookups.record_hit(),
+            None => self.lookups.record_miss(),
         }
         plan
     }
@@ -143,22 +144,22 @@ fn estimate_bytes(plan: &LogicalPlan) -> usize {
     if walk.is_ok() { bytes } else { usize::MAX }
 }
 
-/// Rebinds every scan in `plan` to the source that `table` returns for its name.
+/// Rebinds every scan in `plan` to the source that `source_for` returns for its table name.
 fn bind_tables(
     plan: LogicalPlan,
-    table: impl Fn(&TableReference) -> Option<Arc<dyn TableSource>>,
+    source_for: impl Fn(&TableReference) -> Option<Arc<dyn TableSource>>,
 ) -> Result<LogicalPlan> {
-    let replaced = plan.transform_up_with_subqueries(|node| {
+    let rebound = plan.transform_up_with_subqueries(|node| {
         Ok(match node {
             LogicalPlan::TableScan(mut scan) => {
                 let unknown = || DataFusionError::Plan(format!("table {} does not exist", scan.table_name));
-                scan.source = table(&scan.table_name).ok_or_else(unknown)?;
+                scan.source = source_for(&scan.table_name).ok_or_else(unknown)?;
                 Transformed::yes(LogicalPlan::TableScan(scan))
             }
             other => Transformed::no(other),
         })
     });
-    Ok(replaced?.data)
+    Ok(rebound?.data)
 }
 
 /// Returns whether every scan reads an observation table, which can be rebound by name.
@@ -177,6 +178,9 @@ pub fn is_repeatable(plan: &LogicalPlan) -> bool {
 
 /// Returns whether every scalar function in `plan` is immutable.
 fn is_immutable(plan: &LogicalPlan) -> bool {
-    let may_vary = |expr: &Expr| matches!(expr, Expr::ScalarFunction(call) if call.func.signature().volatility != Volatility::Immutable);
+    let may_vary = |expr: &Expr| match expr {
+        Expr::ScalarFunction(call) => call.func.signature().volatility != Volatility::Immutable,
+        _ => false,
+    };
     !any_node(plan, |node| any_expr(node, may_vary)).unwrap_or(true)
 }

@@ -30,7 +30,7 @@ pub struct QueryPlan {
     /// The result schema: the plan's schema with user-facing column names.
     pub(super) schema: SchemaRef,
     pub(super) plan: Arc<dyn ExecutionPlan>,
-    pub(super) task: Arc<TaskContext>,
+    pub(super) task_context: Arc<TaskContext>,
     /// The query's meter, which records failed memory reservations.
     pub(super) meter: Arc<Meter>,
     /// Whether the plan came from the fast path. Such a plan computes too little to need time slices.
@@ -75,7 +75,7 @@ impl QueryPlan {
         if let Some(leaf) = self.plan.downcast_ref::<OverlayScanExec>() {
             return Ok(leaf.row_slices(packed));
         }
-        let batches = execute_stream(Arc::clone(&self.plan), Arc::clone(&self.task))?;
+        let batches = execute_stream(Arc::clone(&self.plan), Arc::clone(&self.task_context))?;
         let meter = Arc::clone(&self.meter);
         // A sort that runs out of memory tries to spill and reports only that it cannot. Restore the original error.
         let batches = batches.map_err(move |error| match (error.find_root(), meter.last_allocation_error()) {
@@ -83,7 +83,7 @@ impl QueryPlan {
             _ => error,
         });
         if self.is_explain_analyze {
-            return Ok(batches.map(|batch| Ok(clean_analysis(&batch?)?.into())).boxed());
+            return Ok(batches.map(|batch| Ok(clean_explain_output(&batch?)?.into())).boxed());
         }
         if self.schema == self.plan.schema() {
             return Ok(batches.map_ok(RowSlice::from).boxed());
@@ -100,13 +100,13 @@ impl QueryPlan {
 
 /// Removes the `CooperativeExec` that DataFusion inserts above a lone leaf, so that rows can be forwarded in the blocks
 /// in which they arrived.
-pub(super) fn bare_leaf(plan: Arc<dyn ExecutionPlan>) -> Arc<dyn ExecutionPlan> {
+pub(super) fn unwrap_lone_leaf(plan: Arc<dyn ExecutionPlan>) -> Arc<dyn ExecutionPlan> {
     let input = plan.downcast_ref::<CooperativeExec>().map(CooperativeExec::input);
     input.filter(|input| input.is::<OverlayScanExec>()).cloned().unwrap_or(plan)
 }
 
 /// Removes the scheduling wrappers from the output of EXPLAIN ANALYZE.
-fn clean_analysis(analysis: &RecordBatch) -> Result<RecordBatch> {
+fn clean_explain_output(analysis: &RecordBatch) -> Result<RecordBatch> {
     let columns = analysis.columns().iter().map(|column| match column.as_string_opt::<i32>() {
         Some(strings) => {
             Arc::new(strings.iter().map(|text| text.map(without_scheduling)).collect::<StringArray>()) as ArrayRef
@@ -121,7 +121,7 @@ fn clean_analysis(analysis: &RecordBatch) -> Result<RecordBatch> {
 /// A limit applies unless an operator in between consumes its whole input first. A branch always applies: one side of a
 /// join can make the other unnecessary, and one input of a union can satisfy a limit by itself.
 #[derive(Clone, Copy, Default)]
-pub(super) struct MayStop {
+pub(super) struct EarlyStopCauses {
     limit: bool,
     branch: bool,
 }
@@ -130,12 +130,12 @@ pub(super) struct MayStop {
 pub(super) fn register_leaves(
     plan: &Arc<dyn ExecutionPlan>,
     context: &QueryContext,
-    mut may_stop: MayStop,
+    mut may_stop: EarlyStopCauses,
     on_leaf: &mut dyn FnMut(&OverlayScanExec),
 ) -> Result<()> {
     if let Some(leaf) = plan.downcast_ref::<OverlayScanExec>() {
         let leaf_may_stop = may_stop.limit || may_stop.branch || leaf.fetch().is_some();
-        context.sink.register_leaf(leaf.leaf(), leaf.dataset(), leaf_may_stop, leaf.pruned());
+        context.coverage.register_leaf(leaf.leaf_id(), leaf.dataset(), leaf_may_stop, leaf.pruned_partitions());
         on_leaf(leaf);
     }
     if plan.is::<SortExec>() || plan.is::<HashWindowExec>() {

@@ -41,10 +41,10 @@ pub fn reads_observations(scan: &TableScan) -> bool {
 impl QueryTables {
     /// Creates the tables over the partitions that the query is pinned to.
     pub fn try_new(context: &Arc<QueryContext>) -> Result<QueryTables> {
-        let leaves = Arc::new(AtomicU32::new(0));
+        let next_leaf_id = Arc::new(AtomicU32::new(0));
         let tables =
             DatasetId::enumerate(&context.tables).filter(|(_, pinned)| !pinned.is_hidden()).map(|(dataset, pinned)| {
-                let table = Arc::new(OverlayTable::try_new(context, dataset, pinned, &leaves)?);
+                let table = Arc::new(OverlayTable::try_new(context, dataset, pinned, &next_leaf_id)?);
                 Ok(QueryTable { name: Arc::clone(&pinned.name), table, dataset })
             });
         Ok(QueryTables(tables.collect::<Result<_>>()?))
@@ -71,17 +71,18 @@ impl QueryTables {
     }
 
     /// Estimates the total number of rows that the scans of `plan` return. Returns `None` if statistics are missing.
-    pub fn rows_expected(&self, plan: &LogicalPlan) -> Option<f64> {
-        let mut expected = Some(0.0);
+    pub fn estimate_scanned_rows(&self, plan: &LogicalPlan) -> Option<f64> {
+        let mut total_rows = Some(0.0);
         let walk = plan.apply_with_subqueries(|node| {
             if let LogicalPlan::TableScan(scan) = node
                 && reads_observations(scan)
             {
-                let rows = self.by_name(&scan.table_name).map(|entry| entry.table.rows_expected(scan)).transpose()?;
-                expected = expected.zip(rows.flatten()).map(|(total, rows)| total + rows);
+                let rows =
+                    self.by_name(&scan.table_name).map(|entry| entry.table.estimate_scan_rows(scan)).transpose()?;
+                total_rows = total_rows.zip(rows.flatten()).map(|(total, rows)| total + rows);
             }
             Ok(TreeNodeRecursion::Continue)
         });
-        walk.ok().and(expected)
+        walk.ok().and(total_rows)
     }
 }

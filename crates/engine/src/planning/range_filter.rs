@@ -45,8 +45,8 @@ pub fn filter_expr(filter: &RangeFilter, partitions: &[PinnedPartition], zone: T
         // Some agency names in the dataset have a trailing space.
         conditions.push(lower(btrim(vec![col("agency")])).eq(lit(agency.trim().to_lowercase())));
     }
-    if let Some(part) = &filter.site_contains {
-        conditions.push(contains(lower(col("site_name")), lit(part.to_lowercase())));
+    if let Some(substring) = &filter.site_contains {
+        conditions.push(contains(lower(col("site_name")), lit(substring.to_lowercase())));
     }
     if let Some(hour) = filter.hour {
         conditions.push(call("date_part", vec![lit("hour"), col("utc"), lit(zone.name())])?.eq(lit(f64::from(hour))));

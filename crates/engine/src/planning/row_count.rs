@@ -44,13 +44,13 @@ impl ExecutionPlan for RowCountExec {
     fn execute(&self, partition: usize, context: Arc<TaskContext>) -> Result<SendableRecordBatchStream> {
         let input = self.input.execute(partition, context)?;
         let schema = self.schema();
-        let counted = stream::once(async move {
+        let output = stream::once(async move {
             let rows = input.try_fold(0u64, |rows, batch| async move { Ok(rows + batch.num_rows() as u64) }).await?;
             // No table has more than 2^63 rows.
             let rows = Int64Array::from(vec![i64::try_from(rows).unwrap_or(i64::MAX)]);
             Ok(RecordBatch::try_new(schema, vec![Arc::new(rows)])?)
         });
-        Ok(Box::pin(RecordBatchStreamAdapter::new(self.schema(), counted)))
+        Ok(Box::pin(RecordBatchStreamAdapter::new(self.schema(), output)))
     }
 
     fn statistics_from_inputs(&self, _: &[Arc<Statistics>], _: &StatisticsArgs) -> Result<Arc<Statistics>> {

@@ -36,14 +36,14 @@ use overlay_core::api::request::{CATALOG, QueryKind, RangeFilter, SCHEMA, defaul
 use overlay_core::time_zone::TimeZone;
 use parking_lot::Mutex;
 
-use super::deterministic_order::in_fixed_order;
+use super::deterministic_order::with_deterministic_order;
 use super::exchange_strategy::{ExchangeStrategy, TreeExchange, physical_rule};
 use super::fast_path::FastPathPlanner;
 use super::output_types::{in_time_zone, with_integer_fields};
 use super::parameter_types::{self, ParameterOperands};
 use super::plan_cache::{PlanCache, PlanKey, RowSelection, is_repeatable};
 use super::plan_search::any_node;
-use super::query_plan::{MayStop, QueryPlan, bare_leaf, register_leaves};
+use super::query_plan::{EarlyStopCauses, QueryPlan, register_leaves, unwrap_lone_leaf};
 use super::query_tables::{QueryTable, QueryTables};
 use super::range_filter::filter_expr;
 use super::sql_error::{StatementError, planner_message, unknown_table_message};
@@ -51,14 +51,14 @@ use super::sql_rejection::SqlRejection;
 use super::string_views::{with_dictionaries, with_views};
 use super::{allow_list, hash_window, information_schema, sql_policy};
 use crate::exchange::leaf_reader::{PinnedTable, QueryContext};
-use crate::execution::metered_memory::metered;
-use crate::functions::interval_multiply::IntervalProducts;
+use crate::execution::metered_memory::with_metered_pool;
+use crate::functions::interval_multiply::IntervalMultiplyPlanner;
 use crate::functions::string_reservations::FunctionMemory;
 use crate::functions::{nowcast, string_limits};
 use crate::message::ScanPath;
 use crate::planning::sql::bounded_rules::{bounded_rules, with_cancellation};
 use crate::planning::sql::decimals::DecimalOperators;
-use crate::planning::sql::join_using::SharedColumns;
+use crate::planning::sql::join_using::MergedColumnPlanner;
 use crate::planning::sql::semi_joins::DeduplicateSemiJoins;
 use crate::planning::sql::signed_results::SignedResults;
 use crate::planning::sql::times::TimePlanner;
@@ -113,13 +113,13 @@ enum StringRepresentation {
 /// A physical plan and its execution context.
 struct PhysicalPlan {
     plan: Arc<dyn ExecutionPlan>,
-    task: Arc<TaskContext>,
+    task_context: Arc<TaskContext>,
     /// See [`QueryPlan::is_repeatable`].
     is_repeatable: bool,
 }
 
 /// The metadata schemas for one list of table names.
-struct DescribedTables {
+struct MetadataSchemas {
     names: Vec<String>,
     schemas: [(&'static str, Arc<dyn SchemaProvider>); 2],
 }
@@ -128,11 +128,11 @@ struct DescribedTables {
 pub struct Engine {
     /// The template for per-query sessions. It has the functions and rules but no tables.
     state: SessionState,
-    task: Arc<TaskContext>,
+    task_context: Arc<TaskContext>,
     fast_path: FastPathPlanner,
-    plans: PlanCache,
+    plan_cache: PlanCache,
     /// The metadata schemas for the most recently used list of tables.
-    described: Mutex<Option<Arc<DescribedTables>>>,
+    metadata_cache: Mutex<Option<Arc<MetadataSchemas>>>,
 }
 
 impl Engine {
@@ -149,12 +149,18 @@ impl Engine {
         let runtime = RuntimeEnvBuilder::new()
             .with_memory_pool(Arc::new(FairSpillPool::new(memory_bytes_max)))
             .with_disk_manager_builder(DiskManagerBuilder::default().with_mode(DiskManagerMode::Disabled))
-            .with_object_store_registry(Arc::new(NoStores))
+            .with_object_store_registry(Arc::new(EmptyStoreRegistry))
             .build_arc()?;
         let state = session_state(runtime, target_partitions, &TreeExchange);
-        let task = Arc::new(with_allowed_functions(&state));
+        let task_context = Arc::new(allowed_functions_context(&state));
         let fast_path = FastPathPlanner::new(tables, schema)?;
-        Ok(Engine { state, task, fast_path, plans: PlanCache::default(), described: Mutex::default() })
+        Ok(Engine {
+            state,
+            task_context,
+            fast_path,
+            plan_cache: PlanCache::default(),
+            metadata_cache: Mutex::default(),
+        })
     }
 
     /// Returns the schema that all tables share.
@@ -164,7 +170,7 @@ impl Engine {
 
     /// Returns the metrics of the plan cache.
     pub fn plan_cache_metrics(&self) -> CacheMetrics {
-        self.plans.metrics()
+        self.plan_cache.metrics()
     }
 
     /// Returns the names of the optimizer rules in application order: logical rules, then physical rules.
@@ -188,7 +194,7 @@ impl Engine {
 
     /// Returns a context with the allow-listed functions, which predicates may call.
     pub fn functions(&self) -> Arc<TaskContext> {
-        Arc::clone(&self.task)
+        Arc::clone(&self.task_context)
     }
 
     /// Plans a query over the partitions that `context` is pinned to. No request is sent yet.
@@ -208,14 +214,14 @@ impl Engine {
         let allows_fast_path = !selection.fixed_order && !selection.parameters_only;
         let fast_plan = self.plan_fast_path(context, query, statement.as_ref(), selection).filter(|_| allows_fast_path);
         let is_fast_path = fast_plan.is_some();
-        let PhysicalPlan { plan, task, is_repeatable } = match fast_plan {
+        let PhysicalPlan { plan, task_context, is_repeatable } = match fast_plan {
             // The fast path accepts only columns and literals, so its result is always repeatable.
-            Some(plan) => PhysicalPlan { plan, task: Arc::clone(&self.task), is_repeatable: true },
+            Some(plan) => PhysicalPlan { plan, task_context: Arc::clone(&self.task_context), is_repeatable: true },
             None => self.plan_full(context, query, statement, selection).await?,
         };
         let plan = in_time_zone(plan, selection.time_zone)?;
         let (mut rows_estimate, mut partitions) = (None, Vec::new());
-        register_leaves(&plan, context, MayStop::default(), &mut |leaf| {
+        register_leaves(&plan, context, EarlyStopCauses::default(), &mut |leaf| {
             rows_estimate = leaf.rows_estimate();
             partitions.extend(leaf.partitions());
         })?;
@@ -224,12 +230,12 @@ impl Engine {
         }
         let rows_estimate = rows_estimate.map(|rows| limit.map_or(rows, |limit| rows.min(limit)));
         let is_explain_analyze = plan.is::<AnalyzeExec>();
-        let schema = output_names::unique(&plan.schema());
+        let schema = output_names::with_unique_names(&plan.schema());
         let meter = Arc::clone(&context.meter);
         Ok(QueryPlan {
             schema,
             plan,
-            task,
+            task_context,
             meter,
             is_fast_path,
             is_explain_analyze,
@@ -254,7 +260,7 @@ impl Engine {
         }
         let recognized = match (query, statement) {
             (QueryKind::Range(filter), _) => {
-                let dataset = dataset_of(filter, &context.tables).ok()?;
+                let dataset = resolve_dataset(filter, &context.tables).ok()?;
                 let partitions = &dataset.get_in(&context.tables)?.partitions;
                 self.fast_path.recognize_range(dataset, filter, partitions, time_zone)?
             }
@@ -307,13 +313,13 @@ impl Engine {
             QueryKind::Sql(sql) => Some(PlanKey { sql: sql.clone(), selection }),
             QueryKind::Range(_) => None,
         };
-        let cached = key.as_ref().and_then(|key| self.plans.get(key, &tables));
-        let (optimized, planned_from) = match cached {
+        let cached = key.as_ref().and_then(|key| self.plan_cache.get(key, &tables));
+        let (optimized, unoptimized) = match cached {
             Some(cached) => (cached, None),
             None => {
                 let logical = match (query, statement) {
                     (QueryKind::Range(filter), _) => {
-                        plan_range(&tables, dataset_of(filter, &context.tables)?, filter, selection.time_zone)?
+                        plan_range(&tables, resolve_dataset(filter, &context.tables)?, filter, selection.time_zone)?
                     }
                     (QueryKind::Sql(sql), Some(statement)) => plan_sql(&state, &tables, sql, statement).await?,
                     (QueryKind::Sql(_), None) => {
@@ -324,16 +330,16 @@ impl Engine {
                     true => parameter_types::describe(logical, state.config_options())?,
                     false => with_limit(logical, selection.limit)?,
                 };
-                let logical = if selection.fixed_order { in_fixed_order(logical)? } else { logical };
-                (with_cancellation(&context.stop, || state.optimize(&logical))?, Some(logical))
+                let logical = if selection.fixed_order { with_deterministic_order(logical)? } else { logical };
+                (with_cancellation(&context.cancel_token, || state.optimize(&logical))?, Some(logical))
             }
         };
         let threads = state.config().target_partitions();
         let has_window = has_window(&optimized);
-        let runtime = metered(state.runtime_env(), &context.meter);
+        let runtime = with_metered_pool(state.runtime_env(), &context.meter);
         let options = state.config_mut().options_mut();
         options.extensions.insert(FunctionMemory::new(&runtime.memory_pool));
-        options.execution.target_partitions = match tables.rows_expected(&optimized) {
+        options.execution.target_partitions = match tables.estimate_scanned_rows(&optimized) {
             Some(rows) if rows < parallel_rows_min(&optimized) => 1,
             _ => threads,
         };
@@ -349,34 +355,34 @@ impl Engine {
         };
         // Call the query planner directly, because the session's method would optimize the plan again.
         let plan = state.query_planner().create_physical_plan(&executable, &state).await?;
-        let plan = bare_leaf(with_dictionaries(plan, optimized.schema().as_arrow())?);
+        let plan = unwrap_lone_leaf(with_dictionaries(plan, optimized.schema().as_arrow())?);
         // Only repeatable plans are cached, so a cache hit is repeatable.
-        let is_repeatable = planned_from.as_ref().is_none_or(is_repeatable);
-        if let (Some(key), Some(logical)) = (key, planned_from) {
-            self.plans.insert(key, &logical, &optimized, &context.relay.schema);
+        let is_repeatable = unoptimized.as_ref().is_none_or(is_repeatable);
+        if let (Some(key), Some(logical)) = (key, unoptimized) {
+            self.plan_cache.insert(key, &logical, &optimized, &context.relay.schema);
         }
         // The plan already contains its functions, so the task context needs no function registry.
         let (session, config) = (state.session_id().to_owned(), self.state.config().clone());
         let task = TaskContext::new(None, session, config, [].into(), [].into(), [].into(), [].into(), runtime);
-        Ok(PhysicalPlan { plan, task: Arc::new(task), is_repeatable })
+        Ok(PhysicalPlan { plan, task_context: Arc::new(task), is_repeatable })
     }
 
     /// Returns the metadata schemas for `tables`. They are rebuilt only when the table names change.
-    fn described(&self, tables: &QueryTables) -> Result<Arc<DescribedTables>> {
+    fn metadata_schemas(&self, tables: &QueryTables) -> Result<Arc<MetadataSchemas>> {
         let names = tables.names();
-        let mut described = self.described.lock();
-        match described.as_ref().filter(|described| described.names == names) {
-            Some(described) => Ok(Arc::clone(described)),
+        let mut cache = self.metadata_cache.lock();
+        match cache.as_ref().filter(|cached| cached.names == names) {
+            Some(cached) => Ok(Arc::clone(cached)),
             None => {
                 let schemas = information_schema::schemas(&names, self.schema())?;
-                Ok(Arc::clone(described.insert(Arc::new(DescribedTables { names, schemas }))))
+                Ok(Arc::clone(cache.insert(Arc::new(MetadataSchemas { names, schemas }))))
             }
         }
     }
 
     /// Creates a query's session, which differs from the template only in its catalog.
     fn session(&self, tables: &QueryTables, representation: StringRepresentation) -> Result<SessionState> {
-        let names = &self.state.config_options().catalog;
+        let catalog_options = &self.state.config_options().catalog;
         let (schema, catalog) = (Arc::new(MemorySchemaProvider::new()), Arc::new(MemoryCatalogProvider::new()));
         for entry in tables.iter() {
             let table: Arc<dyn TableProvider> = match representation {
@@ -385,12 +391,12 @@ impl Engine {
             };
             schema.register_table(entry.name.to_string(), table)?;
         }
-        catalog.register_schema(&names.default_schema, schema)?;
-        for (name, schema) in &self.described(tables)?.schemas {
+        catalog.register_schema(&catalog_options.default_schema, schema)?;
+        for (name, schema) in &self.metadata_schemas(tables)?.schemas {
             catalog.register_schema(name, Arc::clone(schema))?;
         }
         let catalogs = Arc::new(MemoryCatalogProviderList::new());
-        catalogs.register_catalog(names.default_catalog.clone(), catalog);
+        catalogs.register_catalog(catalog_options.default_catalog.clone(), catalog);
         let mut state = self.state.clone();
         state.register_catalog_list(catalogs);
         state.mark_start_execution();
@@ -408,12 +414,12 @@ async fn plan_sql(
     let planned = session.statement_to_plan(statement).await;
     let logical =
         planned.map_err(|error| match StatementError::from_planner_error(error.find_root(), &tables.names()) {
-            Some(fault) => PlanError::Invalid(fault.with_excerpt(sql)),
+            Some(statement_error) => PlanError::Invalid(statement_error.with_excerpt(sql)),
             None => error.into(),
         })?;
     let logical = lowering::lower(logical)?;
-    let only_reads = SQLOptions::new().with_allow_ddl(false).with_allow_dml(false).with_allow_statements(false);
-    only_reads.verify_plan(&logical)?;
+    let read_only = SQLOptions::new().with_allow_ddl(false).with_allow_dml(false).with_allow_statements(false);
+    read_only.verify_plan(&logical)?;
     sql_policy::check_plan(&logical)?;
     Ok(with_integer_fields(logical)?)
 }
@@ -421,18 +427,18 @@ async fn plan_sql(
 /// Returns the dataset that a range query reads.
 ///
 /// The default is the first configured dataset. Without one, it is the only added dataset, or else `observations`.
-fn dataset_of(filter: &RangeFilter, tables: &[PinnedTable]) -> Result<DatasetId, PlanError> {
+fn resolve_dataset(filter: &RangeFilter, tables: &[PinnedTable]) -> Result<DatasetId, PlanError> {
     if filter.table.is_none() && !tables.first().is_some_and(PinnedTable::is_hidden) {
         return Ok(DatasetId::default());
     }
-    let visible = || DatasetId::enumerate(tables).filter(|(_, table)| !table.is_hidden());
-    let known = || visible().map(|(_, table)| &*table.name).collect::<Vec<_>>();
-    let find = |name: &str| visible().find(|(_, table)| table.matches_name(name)).map(|(dataset, _)| dataset);
+    let visible_tables = || DatasetId::enumerate(tables).filter(|(_, table)| !table.is_hidden());
+    let table_names = || visible_tables().map(|(_, table)| &*table.name).collect::<Vec<_>>();
+    let find = |name: &str| visible_tables().find(|(_, table)| table.matches_name(name)).map(|(dataset, _)| dataset);
     match &filter.table {
-        Some(name) => find(name).ok_or_else(|| PlanError::Invalid(unknown_table_message(name, &known()))),
-        None => find(default_table(&known())).ok_or_else(|| {
-            let known = known().join(", ");
-            PlanError::Invalid(format!("no default table; choose one of {known} with --table (HTTP: table=NAME)"))
+        Some(name) => find(name).ok_or_else(|| PlanError::Invalid(unknown_table_message(name, &table_names()))),
+        None => find(default_table(&table_names())).ok_or_else(|| {
+            let table_names = table_names().join(", ");
+            PlanError::Invalid(format!("no default table; choose one of {table_names} with --table (HTTP: table=NAME)"))
         }),
     }
 }
@@ -488,8 +494,8 @@ fn is_rule_enabled(rule: &str) -> bool {
     let is_from_statistics = rule == "aggregate_statistics";
     // After an outer join, this rule moves a condition to the wrong side if both sides have a column of the same name.
     // Leaves have already received their conditions by then.
-    let mixes_sides = rule.starts_with("FilterPushdown");
-    !is_from_statistics && !mixes_sides
+    let is_filter_pushdown = rule.starts_with("FilterPushdown");
+    !is_from_statistics && !is_filter_pushdown
 }
 
 fn session_state(runtime: Arc<RuntimeEnv>, target_partitions: usize, exchange: &dyn ExchangeStrategy) -> SessionState {
@@ -529,18 +535,18 @@ fn session_state(runtime: Arc<RuntimeEnv>, target_partitions: usize, exchange: &
     // replacements.
     *state.table_functions() = None;
     state.window_functions().get_or_insert_default().push(nowcast::function());
-    let mut functions = string_limits::bounded(state.scalar_functions().take().unwrap_or_default());
+    let mut functions = string_limits::with_size_limits(state.scalar_functions().take().unwrap_or_default());
     // The first planner that handles an expression wins.
     let planners: Vec<Arc<dyn ExprPlanner>> = vec![
-        Arc::new(SharedColumns),
+        Arc::new(MergedColumnPlanner),
         Arc::new(ParameterOperands),
-        Arc::new(IntervalProducts),
+        Arc::new(IntervalMultiplyPlanner),
         Arc::new(TimePlanner),
         Arc::new(SignedResults),
         Arc::new(DecimalOperators),
     ];
     state.expr_planners().get_or_insert_default().splice(0..0, planners);
-    functions.extend(allow_list::own_scalars().chain([common_types::coalesce()]));
+    functions.extend(allow_list::overlay_scalar_functions().chain([common_types::coalesce()]));
     let aggregates = aggregates::functions(state.aggregate_functions().take().unwrap_or_default());
     state
         .with_type_planner(Arc::new(TimePlanner))
@@ -553,9 +559,9 @@ fn session_state(runtime: Arc<RuntimeEnv>, target_partitions: usize, exchange: &
 
 /// Returns the context for decoding expressions from other nodes. Sessions also register the denied functions, so that
 /// they can report them as unavailable.
-fn with_allowed_functions(state: &SessionState) -> TaskContext {
+fn allowed_functions_context(state: &SessionState) -> TaskContext {
     let mut functions = state.scalar_functions().clone();
-    functions.retain(|_, function| allow_list::has_function(function.name()));
+    functions.retain(|_, function| allow_list::is_function_allowed(function.name()));
     let (id, config, runtime) =
         (state.session_id().to_owned(), state.config().clone(), Arc::clone(state.runtime_env()));
     TaskContext::new(None, id, config, functions, [].into(), [].into(), [].into(), runtime)
@@ -589,9 +595,9 @@ fn with_limit(logical: LogicalPlan, limit: Option<u64>) -> Result<LogicalPlan> {
 
 /// A registry without stores: `SELECT * FROM '/etc/passwd.csv'` finds nothing.
 #[derive(Debug)]
-struct NoStores;
+struct EmptyStoreRegistry;
 
-impl ObjectStoreRegistry for NoStores {
+impl ObjectStoreRegistry for EmptyStoreRegistry {
     fn register_store(&self, _: &url::Url, _: Arc<dyn ObjectStore>) -> Option<Arc<dyn ObjectStore>> {
         None
     }

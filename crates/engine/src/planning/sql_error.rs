@@ -11,12 +11,12 @@ use datafusion::sql::sqlparser::dialect::GenericDialect;
 use datafusion::sql::sqlparser::parser::ParserError;
 use datafusion::sql::sqlparser::tokenizer::{Token, TokenWithSpan, Tokenizer};
 use overlay_core::api::request::{CATALOG, SCHEMA};
-use overlay_core::suggestion::{closest, suggestion};
+use overlay_core::suggestion::{closest_name, suggestion};
 
 use crate::functions::nowcast;
 use crate::planning::allow_list;
-use crate::planning::information_schema::DESCRIPTIONS;
-use crate::planning::sql::column_scope::untagged;
+use crate::planning::information_schema::DESCRIPTIONS_SCHEMA;
+use crate::planning::sql::column_scope::strip_position_tag;
 use crate::planning::sql::table_functions;
 use crate::planning::sql_rejection::SqlRejection;
 
@@ -47,14 +47,14 @@ pub struct StatementError {
 impl StatementError {
     /// Translates a planner error about a name. Returns `None` for other errors. `tables` lists the valid table names.
     pub fn from_planner_error(error: &DataFusionError, tables: &[String]) -> Option<StatementError> {
-        let error_at = |message: String, word: &str| Some(StatementError { message, token: word.to_owned() });
+        let error_at = |message: String, token: &str| Some(StatementError { message, token: token.to_owned() });
         let text = match error {
             DataFusionError::SchemaError(schema, _) => {
                 let (field, valid_fields) = match schema.as_ref() {
-                    SchemaError::FieldNotFound { field, valid_fields } if !shows_internals(&field.name) => {
+                    SchemaError::FieldNotFound { field, valid_fields } if !exposes_internals(&field.name) => {
                         (field, valid_fields)
                     }
-                    SchemaError::AmbiguousReference { field } if !shows_internals(&field.name) => {
+                    SchemaError::AmbiguousReference { field } if !exposes_internals(&field.name) => {
                         let name = &field.name;
                         let message =
                             format!("column reference \"{name}\" is ambiguous; qualify it or use a different alias");
@@ -66,8 +66,9 @@ impl StatementError {
                     }
                     _ => return error_at(NAME_CONFLICT.to_owned(), ""),
                 };
-                let mut candidates: Vec<&str> = valid_fields.iter().map(|column| untagged(&column.name)).collect();
-                candidates.retain(|name| !shows_internals(name));
+                let mut candidates: Vec<&str> =
+                    valid_fields.iter().map(|column| strip_position_tag(&column.name)).collect();
+                candidates.retain(|name| !exposes_internals(name));
                 candidates.sort_unstable();
                 candidates.dedup();
                 let hint = if candidates.is_empty() {
@@ -81,21 +82,23 @@ impl StatementError {
             _ => return None,
         };
         // Extract an argument error raised by one of our functions from DataFusion's wrapper.
-        if let Some(message) = between(text, "coercion failed with: Error during planning: ", " No function matches") {
-            return error_at(message.to_owned(), between(text, "Function '", "'").unwrap_or_default());
+        if let Some(message) =
+            substring_between(text, "coercion failed with: Error during planning: ", " No function matches")
+        {
+            return error_at(message.to_owned(), substring_between(text, "Function '", "'").unwrap_or_default());
         }
-        if let Some(name) = between(text, "table function '", "' not found") {
+        if let Some(name) = substring_between(text, "table function '", "' not found") {
             let hint = suggestion(name, &table_functions::NAMES);
             return error_at(format!("table function {name} does not exist; {hint}"), name);
         }
-        if let Some(name) = between(text, &format!("table '{CATALOG}."), "' not found") {
-            let schemas = [SCHEMA, DESCRIPTIONS].into_iter();
+        if let Some(name) = substring_between(text, &format!("table '{CATALOG}."), "' not found") {
+            let schemas = [SCHEMA, DESCRIPTIONS_SCHEMA].into_iter();
             let unqualified = schemas.filter_map(|schema| name.strip_prefix(schema)?.strip_prefix('.')).next();
             let name = unqualified.unwrap_or(name);
             let candidates: Vec<&str> = tables.iter().map(String::as_str).collect();
             return error_at(unknown_table_message(name, &candidates), name);
         }
-        if let Some(name) = between(text, "Invalid function '", "'") {
+        if let Some(name) = substring_between(text, "Invalid function '", "'") {
             let window_functions = all_default_window_functions();
             if name == nowcast::NAME || window_functions.iter().any(|function| function.name() == name) {
                 let message = format!("window function {name} requires an OVER clause; write {name}(…) OVER (…)");
@@ -106,11 +109,12 @@ impl StatementError {
             }
             // The planner always suggests a name, however dissimilar. Use it only as a candidate, because it covers
             // aliases.
-            let candidates: Vec<&str> = allow_list::listed().chain(between(text, "Did you mean '", "'")).collect();
-            let hint = closest(name, &candidates).map(|hint| format!("; did you mean {hint}?"));
+            let candidates: Vec<&str> =
+                allow_list::listed_function_names().chain(substring_between(text, "Did you mean '", "'")).collect();
+            let hint = closest_name(name, &candidates).map(|hint| format!("; did you mean {hint}?"));
             return error_at(format!("function {name} does not exist{}", hint.unwrap_or_default()), name);
         }
-        let column = between(text, "column \"", "\" must appear in the GROUP BY clause")?;
+        let column = substring_between(text, "column \"", "\" must appear in the GROUP BY clause")?;
         let column = column.rsplit('.').next().unwrap_or(column);
         error_at(
             format!(
@@ -141,7 +145,7 @@ impl StatementError {
 }
 
 /// The message for a subquery that DataFusion cannot turn into a join.
-const SUBQUERY: &str = "a subquery of this form is not supported here; write it as a join, or use it in WHERE and \
+const UNSUPPORTED_SUBQUERY: &str = "a subquery of this form is not supported here; write it as a join, or use it in WHERE and \
     correlate it by equalities only";
 
 /// The message for a conflict between names that DataFusion has generated.
@@ -158,9 +162,9 @@ const REPLACEMENTS: [(&[&str], &str); 14] = [
     (&["logical expression AggregateFunction"], "an aggregate is not supported here; compute it in a subquery"),
     (
         &["Subquery", "Exists", "SetComparison", "OuterRef", "outer_ref(", "outer reference", "__scalar_sq", "__corr"],
-        SUBQUERY,
+        UNSUPPORTED_SUBQUERY,
     ),
-    (&["Correlated scalar", "correlated subquery", "<subquery>"], SUBQUERY),
+    (&["Correlated scalar", "correlated subquery", "<subquery>"], UNSUPPORTED_SUBQUERY),
     (&["require unique expression names"], "repeating a column with * is not supported; list the columns"),
     (&["non-boolean predicate"], "a condition must be of type BOOLEAN; compare the value, as in x <> 0"),
     (&["HAVING clause references"], "HAVING requires GROUP BY or an aggregate; use WHERE"),
@@ -179,16 +183,16 @@ pub fn planner_message(error: &DataFusionError) -> String {
     // Errors in names that the user wrote are handled by `StatementError`. Any other schema error comes from failed
     // decorrelation.
     if matches!(error, DataFusionError::SchemaError(..)) {
-        return SUBQUERY.to_owned();
+        return UNSUPPORTED_SUBQUERY.to_owned();
     }
     let text = error.strip_backtrace();
-    if text.contains(INVALID_STRING) {
+    if text.contains(STRING_CAST_ERROR_PREFIX) {
         return text;
     }
     if let Some((_, message)) = REPLACEMENTS.iter().find(|(parts, _)| parts.iter().any(|part| text.contains(part))) {
         return (*message).to_owned();
     }
-    if let Some(call) = between(&text, "No function matches the given name and argument types '", "'") {
+    if let Some(call) = substring_between(&text, "No function matches the given name and argument types '", "'") {
         return format!("function {call} does not exist; check the number of arguments or add explicit casts");
     }
     if let Some(name) = text.split_once("Unsupported SQL type ").map(|(_, name)| name) {
@@ -198,42 +202,42 @@ pub fn planner_message(error: &DataFusionError) -> String {
     for prefix in ["Error during planning: ", "This feature is not implemented: ", "Internal error: "] {
         line = line.strip_prefix(prefix).unwrap_or(line);
     }
-    if let Some(name) = between(line, "Function '", "' ").filter(|_| shows_internals(line)) {
+    if let Some(name) = substring_between(line, "Function '", "' ").filter(|_| exposes_internals(line)) {
         return format!("invalid arguments for function {name}; check the number of arguments or add explicit casts");
     }
     match error {
-        DataFusionError::NotImplemented(_) if !shows_internals(line) => {
+        DataFusionError::NotImplemented(_) if !exposes_internals(line) => {
             let feature = line.trim_end().trim_end_matches(" yet").trim_end_matches(" not implemented");
             let verb = if feature.to_lowercase().contains("support") { "" } else { " is not supported" };
-            format!("{feature}{verb}; {REFERENCE}")
+            format!("{feature}{verb}; {SEE_REFERENCE_HINT}")
         }
         _ => without_internals(line),
     }
 }
 
 /// The prefix of a message that quotes user data, which must not be mistaken for internals.
-const INVALID_STRING: &str = "Cannot cast string '";
+const STRING_CAST_ERROR_PREFIX: &str = "Cannot cast string '";
 
 /// The advice for errors that have no specific alternative.
-const REFERENCE: &str = "see docs/reference/sql_dialect.md for the supported syntax";
+const SEE_REFERENCE_HINT: &str = "see docs/reference/sql_dialect.md for the supported syntax";
 
 /// Truncates a message before its first clause that exposes internals. Other messages are returned unchanged.
 pub fn without_internals(message: &str) -> String {
-    if message.contains(INVALID_STRING) || !shows_internals(message) {
+    if message.contains(STRING_CAST_ERROR_PREFIX) || !exposes_internals(message) {
         return message.to_owned();
     }
     let ends = message
         .match_indices([':', '.', ','])
         .map(|(end, _)| end)
         .filter(|end| message[end + 1..].starts_with([' ', '\n']));
-    match ends.map(|end| &message[..end]).take_while(|start| !shows_internals(start)).last() {
-        Some(start) => format!("{start}; {REFERENCE}"),
-        None => format!("an expression or clause of this statement is not supported; {REFERENCE}"),
+    match ends.map(|end| &message[..end]).take_while(|start| !exposes_internals(start)).last() {
+        Some(start) => format!("{start}; {SEE_REFERENCE_HINT}"),
+        None => format!("an expression or clause of this statement is not supported; {SEE_REFERENCE_HINT}"),
     }
 }
 
 /// Tests for Rust's debug format, generated names, Cargo features and requests for bug reports.
-fn shows_internals(text: &str) -> bool {
+fn exposes_internals(text: &str) -> bool {
     const MARKERS: [&str; 14] = [
         " { ",
         " BY [",
@@ -254,9 +258,10 @@ fn shows_internals(text: &str) -> bool {
     let is_variant = |word: &str| word.starts_with(char::is_uppercase) && word.contains(char::is_lowercase);
     let types = ["Timestamp", "Time", "Duration", "Interval", "Decimal", "Dictionary", "List"];
     let is_type = |word: &str| types.iter().any(|name| word.starts_with(name));
-    let mut called =
+    let mut words_before_paren =
         text.match_indices('(').filter_map(|(at, _)| text[..at].rsplit(|c: char| !c.is_alphanumeric()).next());
-    MARKERS.iter().any(|sign| text.contains(sign)) || called.any(|word| is_variant(word) && !is_type(word))
+    MARKERS.iter().any(|marker| text.contains(marker))
+        || words_before_paren.any(|word| is_variant(word) && !is_type(word))
 }
 
 /// Returns the error message for a table that is not in `tables`. A dataset that was modified on both sides of a
@@ -299,7 +304,7 @@ pub fn mark_position(message: &str, sql: &str) -> String {
     format!("{description}{}", marked_excerpt(sql, line, column, width))
 }
 
-fn between<'a>(text: &'a str, before: &str, after: &str) -> Option<&'a str> {
+fn substring_between<'a>(text: &'a str, before: &str, after: &str) -> Option<&'a str> {
     let (_, rest) = text.split_once(before)?;
     Some(rest.split_once(after)?.0)
 }
@@ -308,12 +313,12 @@ fn between<'a>(text: &'a str, before: &str, after: &str) -> Option<&'a str> {
 fn marked_excerpt(sql: &str, line: u64, column: u64, width: u64) -> String {
     let line = usize::try_from(line).ok().and_then(|line| sql.lines().nth(line.checked_sub(1)?));
     let (Some(line), Ok(column)) = (line, usize::try_from(column)) else { return String::new() };
-    let before = column.saturating_sub(1);
-    let skipped = before.saturating_sub(EXCERPT_CHARS_BEFORE);
+    let chars_before = column.saturating_sub(1);
+    let skipped = chars_before.saturating_sub(EXCERPT_CHARS_BEFORE);
     let excerpt: String =
         line.chars().skip(skipped).take(EXCERPT_CHARS_MAX).map(|c| if c == '\t' { ' ' } else { c }).collect();
     let width = usize::try_from(width).unwrap_or(1).clamp(1, EXCERPT_CHARS_MAX - EXCERPT_CHARS_BEFORE);
-    format!("\n  {excerpt}\n  {}{}", " ".repeat(before - skipped), "^".repeat(width))
+    format!("\n  {excerpt}\n  {}{}", " ".repeat(chars_before - skipped), "^".repeat(width))
 }
 
 /// Splits a statement into tokens with their positions.
@@ -344,7 +349,7 @@ mod tests {
         ] {
             let message = planner_message(&DataFusionError::Plan(text.to_owned()));
             assert!(
-                message.strip_suffix(REFERENCE).is_some_and(|start| !start.contains(['(', '{', '_', '\n'])),
+                message.strip_suffix(SEE_REFERENCE_HINT).is_some_and(|start| !start.contains(['(', '{', '_', '\n'])),
                 "{message}"
             );
         }

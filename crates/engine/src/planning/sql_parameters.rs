@@ -34,7 +34,7 @@ struct ParameterUse {
 ///
 /// # Errors
 /// Fails if the statement cannot be tokenized, or if a parameter appears where no value is allowed.
-pub fn numbered(sql: &str) -> Result<(String, usize), SqlRejection> {
+pub fn number_parameters(sql: &str) -> Result<(String, usize), SqlRejection> {
     let uses = find_parameters(sql)?;
     let numbered = substitute(sql, &uses, |usage| match usage.preceding_keyword {
         Keyword::ZONE => "'UTC'".to_owned(),
@@ -47,15 +47,15 @@ pub fn numbered(sql: &str) -> Result<(String, usize), SqlRejection> {
 /// Substitutes the single row of `values` into the statement. The first column is the first parameter.
 ///
 /// # Errors
-/// Fails like [`numbered`], and also if the number of values differs from the number of parameters, or a value cannot
-/// be written as a literal.
+/// Fails like [`number_parameters`], and also if the number of values differs from the number of parameters, or a value
+/// cannot be written as a literal.
 pub fn bind(sql: &str, values: &RecordBatch) -> Result<String, SqlRejection> {
     let uses = find_parameters(sql)?;
     let parameters = parameter_count(&uses);
     if parameters != values.num_columns() || values.num_rows() != 1 {
-        return Err(SqlRejection::Parameters { parameters, values: values.num_columns() });
+        return Err(SqlRejection::ParameterCountMismatch { parameters, values: values.num_columns() });
     }
-    let literals = values.columns().iter().map(literal).collect::<Result<Vec<_>, _>>()?;
+    let literals = values.columns().iter().map(to_sql_literal).collect::<Result<Vec<_>, _>>()?;
     // A parameter may occur many times, so check the length before substituting.
     let length = uses.iter().fold(sql.len(), |length, usage| length + literals[usage.parameter].len());
     if length > SQL_BYTES_MAX {
@@ -67,7 +67,7 @@ pub fn bind(sql: &str, values: &RecordBatch) -> Result<String, SqlRejection> {
 fn substitute(sql: &str, uses: &[ParameterUse], replacement: impl Fn(&ParameterUse) -> String) -> String {
     let (mut replaced, mut end) = (String::with_capacity(sql.len()), 0);
     for usage in uses {
-        // Surround it with spaces so that it cannot merge with an adjacent token.
+        // Surround the replacement with spaces so that it cannot merge with an adjacent token.
         replaced.extend([&sql[end..usage.bytes.start], " ", &replacement(usage), " "]);
         end = usage.bytes.end;
     }
@@ -83,26 +83,26 @@ fn find_parameters(sql: &str) -> Result<Vec<ParameterUse>, SqlRejection> {
         return Err(SqlRejection::TooLong(sql.len()));
     }
     let tokens = tokenize(sql)?;
-    let (mut uses, mut unnumbered) = (Vec::new(), 0);
-    let mut spans = Spans::new(sql);
-    let mut before: Option<&TokenWithSpan> = None;
+    let (mut uses, mut unnumbered_count) = (Vec::new(), 0);
+    let mut spans = ByteOffsetCursor::new(sql);
+    let mut previous: Option<&TokenWithSpan> = None;
     for token in &tokens {
         match &token.token {
             Token::Whitespace(Whitespace::Space | Whitespace::Newline | Whitespace::Tab) => continue,
             Token::Placeholder(name) => {
                 let parameter = match (name.as_str(), name[1..].parse::<usize>()) {
                     ("?", _) => {
-                        unnumbered += 1;
-                        unnumbered - 1
+                        unnumbered_count += 1;
+                        unnumbered_count - 1
                     }
                     (_, Ok(number @ 1..=PARAMETERS_MAX)) => number - 1,
                     _ => return Err(SqlRejection::NamedParameter(name.clone())),
                 };
-                let before = before.map(|token| &token.token);
-                if !before.is_some_and(may_precede_value) {
-                    return Err(SqlRejection::ParameterPosition(before.map(ToString::to_string).unwrap_or_default()));
+                let previous = previous.map(|token| &token.token);
+                if !previous.is_some_and(may_precede_value) {
+                    return Err(SqlRejection::ParameterPosition(previous.map(ToString::to_string).unwrap_or_default()));
                 }
-                let preceding_keyword = match before {
+                let preceding_keyword = match previous {
                     Some(Token::Word(word)) => word.keyword,
                     _ => Keyword::NoKeyword,
                 };
@@ -110,11 +110,11 @@ fn find_parameters(sql: &str) -> Result<Vec<ParameterUse>, SqlRejection> {
             }
             _ => {}
         }
-        before = Some(token);
+        previous = Some(token);
     }
-    match unnumbered {
+    match unnumbered_count {
         0 => Ok(uses),
-        all if all == uses.len() => Ok(uses),
+        count if count == uses.len() => Ok(uses),
         _ => Err(SqlRejection::MixedParameters),
     }
 }
@@ -134,15 +134,15 @@ fn may_precede_value(token: &Token) -> bool {
 }
 
 /// Converts the tokenizer's 1-based lines and columns to byte ranges. Tokens must be passed in order.
-struct Spans<'a> {
+struct ByteOffsetCursor<'a> {
     characters: std::str::CharIndices<'a>,
     line: u64,
     column: u64,
 }
 
-impl Spans<'_> {
-    fn new(sql: &str) -> Spans<'_> {
-        Spans { characters: sql.char_indices(), line: 1, column: 1 }
+impl ByteOffsetCursor<'_> {
+    fn new(sql: &str) -> ByteOffsetCursor<'_> {
+        ByteOffsetCursor { characters: sql.char_indices(), line: 1, column: 1 }
     }
 
     fn bytes(&mut self, token: &TokenWithSpan) -> Range<usize> {
@@ -163,11 +163,11 @@ impl Spans<'_> {
 }
 
 /// Formats the first value of a column as a SQL literal.
-fn literal(values: &ArrayRef) -> Result<String, SqlRejection> {
+fn to_sql_literal(values: &ArrayRef) -> Result<String, SqlRejection> {
     let unsupported = || SqlRejection::ParameterType(values.data_type().to_string());
     let cast_to = |data_type: &DataType| cast(values, data_type).map_err(|_| unsupported());
     if let DataType::Dictionary(_, value_type) = values.data_type() {
-        return literal(&cast_to(value_type)?);
+        return to_sql_literal(&cast_to(value_type)?);
     }
     if values.data_type().is_nested() {
         return Err(SqlRejection::ParameterList(values.data_type().to_string()));
@@ -182,16 +182,18 @@ fn literal(values: &ArrayRef) -> Result<String, SqlRejection> {
         text.map_err(|_| unsupported())
     };
     // After an operator, a minus sign could form a different operator or start a comment.
-    let number = |text: String| if text.starts_with('-') { format!("({text})") } else { text };
+    let parenthesize_negative = |text: String| if text.starts_with('-') { format!("({text})") } else { text };
     Ok(match values.data_type() {
         DataType::Boolean => display(values)?,
-        data_type if data_type.is_integer() => number(display(values)?),
-        DataType::Decimal32(..) | DataType::Decimal64(..) | DataType::Decimal128(..) => number(display(values)?),
+        data_type if data_type.is_integer() => parenthesize_negative(display(values)?),
+        DataType::Decimal32(..) | DataType::Decimal64(..) | DataType::Decimal128(..) => {
+            parenthesize_negative(display(values)?)
+        }
         data_type if data_type.is_floating() => {
             let values = cast_to(&DataType::Float64)?;
             match values.as_primitive::<Float64Type>().value(0) {
                 // Debug formatting keeps the decimal point, so the literal stays a float.
-                finite if finite.is_finite() => number(format!("{finite:?}")),
+                finite if finite.is_finite() => parenthesize_negative(format!("{finite:?}")),
                 other => format!("CAST('{other}' AS DOUBLE)"),
             }
         }
@@ -241,31 +243,33 @@ mod tests {
         RecordBatch::try_from_iter_with_nullable(named).expect("the values form one row")
     }
 
-    fn text(text: &str) -> ArrayRef {
-        Arc::new(StringArray::from(vec![text]))
+    fn string_value(string_value: &str) -> ArrayRef {
+        Arc::new(StringArray::from(vec![string_value]))
     }
 
     #[test]
     fn ignores_placeholders_in_strings_and_comments() {
         let sql = "SELECT 'é?', \"a?\" -- ?\nFROM t WHERE a = ?AND b /* $1 */ > ?";
-        let bound = bind(sql, &row(&[text("x"), text("y")])).expect("bound");
+        let bound = bind(sql, &row(&[string_value("x"), string_value("y")])).expect("binding succeeds");
         assert_eq!(bound, "SELECT 'é?', \"a?\" -- ?\nFROM t WHERE a =  'x' AND b /* $1 */ >  'y' ");
-        let numbered = bind("SELECT $2, $1, $2", &row(&[text("a"), text("b")])).expect("bound");
+        let numbered =
+            bind("SELECT $2, $1, $2", &row(&[string_value("a"), string_value("b")])).expect("binding succeeds");
         assert_eq!(numbered, "SELECT  'b' ,  'a' ,  'b' ");
     }
 
     #[test]
     fn numbers_parameters_in_source_order() {
-        let (sql, count) = numbered("SELECT ?, utc AT TIME ZONE ? FROM t LIMIT ?").expect("numbered");
+        let (sql, count) =
+            number_parameters("SELECT ?, utc AT TIME ZONE ? FROM t LIMIT ?").expect("numbering succeeds");
         assert_eq!((sql.as_str(), count), ("SELECT  $1 , utc AT TIME ZONE  'UTC'  FROM t LIMIT  $3 ", 3));
-        assert_eq!(numbered("SELECT '?'").expect("numbered").1, 0);
+        assert_eq!(number_parameters("SELECT '?'").expect("numbering succeeds").1, 0);
     }
 
     #[test]
     fn binds_temporal_values_as_typed_literals() {
         use DataType::{Date64, Duration, Time32, Time64, Timestamp};
         use TimeUnit::{Microsecond, Second};
-        let check = |value: ArrayRef, expected: &str| assert_eq!(literal(&value).expect(expected), expected);
+        let check = |value: ArrayRef, expected: &str| assert_eq!(to_sql_literal(&value).expect(expected), expected);
         for (count, data_type, expected) in [
             (0, Timestamp(Second, Some("Asia/Tokyo".into())), "TIMESTAMPTZ '1970-01-01 00:00:00+00:00'"),
             (-62_135_596_800_000_000, Timestamp(Microsecond, None), "TIMESTAMP '0001-01-01 00:00:00'"),
@@ -277,7 +281,10 @@ mod tests {
         ] {
             check(cast(&Int64Array::from(vec![count]), &data_type).expect(expected), expected);
         }
-        check(cast(&Int32Array::from(vec![21_600]), &Time32(Second)).expect("a time"), "TIME '06:00:00'");
+        check(
+            cast(&Int32Array::from(vec![21_600]), &Time32(Second)).expect("the integer casts to a time"),
+            "TIME '06:00:00'",
+        );
         let interval = IntervalMonthDayNanoArray::from(vec![IntervalMonthDayNano::new(14, -3, 0)]);
         check(Arc::new(interval), "INTERVAL '14 months -3 days 0 seconds'");
     }
@@ -285,14 +292,14 @@ mod tests {
     #[test]
     fn binds_any_value_as_single_literal() {
         let utc = TimestampMillisecondArray::from(vec![1_597_449_600_500]).with_timezone("+00:00");
-        let none = DictionaryArray::<Int32Type>::new(
+        let null_dictionary = DictionaryArray::<Int32Type>::new(
             Int32Array::from(vec![0]),
             Arc::new(StringArray::from(vec![None::<&str>])),
         );
         for (value, expected) in [
-            (text("'; DROP TABLE t; --"), "'''; DROP TABLE t; --'"),
-            (text("\\'"), "'\\'''"),
-            (Arc::new(none) as ArrayRef, "NULL"),
+            (string_value("'; DROP TABLE t; --"), "'''; DROP TABLE t; --'"),
+            (string_value("\\'"), "'\\'''"),
+            (Arc::new(null_dictionary) as ArrayRef, "NULL"),
             (Arc::new(Int64Array::from(vec![-5])) as ArrayRef, "(-5)"),
             (Arc::new(Int64Array::from(vec![None])) as ArrayRef, "NULL"),
             (Arc::new(Float64Array::from(vec![35.0])) as ArrayRef, "35.0"),
@@ -301,7 +308,7 @@ mod tests {
             (Arc::new(Date32Array::from(vec![18_489])) as ArrayRef, "DATE '2020-08-15'"),
             (Arc::new(utc) as ArrayRef, "TIMESTAMPTZ '2020-08-15 00:00:00.500+00:00'"),
         ] {
-            assert_eq!(bind("SELECT ?", &row(&[value])).expect("bound"), format!("SELECT  {expected} "));
+            assert_eq!(bind("SELECT ?", &row(&[value])).expect("binding succeeds"), format!("SELECT  {expected} "));
         }
         let bytes: ArrayRef = Arc::new(BinaryArray::from(vec![&b"x"[..]]));
         assert!(matches!(bind("SELECT ?", &row(&[bytes])), Err(SqlRejection::ParameterType(_))));
@@ -310,22 +317,22 @@ mod tests {
     #[test]
     fn rejects_invalid_parameters() {
         let error_for = |sql: &str, values: &[ArrayRef]| bind(sql, &row(values)).expect_err(sql).to_string();
-        assert!(error_for("SELECT ?, ?", &[text("x")]).contains("2 parameters, but 1 value was"));
-        assert!(error_for("SELECT ?, $1", &[text("x")]).contains("either ? or $1"));
-        assert!(error_for("SELECT $name", &[text("x")]).contains("$name"));
-        assert!(error_for("SELECT $501", &[text("x")]).contains("$501"));
-        assert!(error_for("SELECT 'open", &[text("x")]).contains("nterminated"));
+        assert!(error_for("SELECT ?, ?", &[string_value("x")]).contains("2 parameters, but 1 value was"));
+        assert!(error_for("SELECT ?, $1", &[string_value("x")]).contains("either ? or $1"));
+        assert!(error_for("SELECT $name", &[string_value("x")]).contains("$name"));
+        assert!(error_for("SELECT $501", &[string_value("x")]).contains("$501"));
+        assert!(error_for("SELECT 'open", &[string_value("x")]).contains("nterminated"));
         // Here the literal would extend a number, form an escape string, or be read as an alias or a column position.
         for sql in
             ["SELECT 1?", "SELECT E?", "SELECT aqi ?", "SELECT 1 AS ?", "SELECT 1 GROUP BY ?", "SELECT 1 ORDER BY ?"]
         {
-            assert!(error_for(sql, &[text("x")]).contains("a parameter is not allowed after"), "{sql}");
+            assert!(error_for(sql, &[string_value("x")]).contains("a parameter is not allowed after"), "{sql}");
         }
         let list = ListArray::from_iter_primitive::<arrow::datatypes::Int64Type, _, _>([Some([Some(1)])]);
         assert!(error_for("SELECT 1 IN (?)", &[Arc::new(list)]).contains("write one ? for each"));
         let long = format!("SELECT {}", vec!["$1"; 1000].join(", "));
         assert!(
-            error_for(&long, &[text(&"x".repeat(10_000))]).contains("10"),
+            error_for(&long, &[string_value(&"x".repeat(10_000))]).contains("10"),
             "the length limit applies after substitution"
         );
     }

@@ -21,7 +21,7 @@ use datafusion::sql::sqlparser::dialect::GenericDialect;
 use datafusion::sql::sqlparser::keywords::Keyword;
 use datafusion::sql::sqlparser::tokenizer::Token;
 
-use crate::planning::sql::aggregate_order::COLLECTING;
+use crate::planning::sql::aggregate_order::COLLECTING_AGGREGATES;
 use crate::planning::sql::session_time::literal_str;
 use crate::planning::sql::{asof_join, expanded_size, pivot, pivot_tokens, statement, unsupported};
 use crate::planning::sql_error::{syntax_error_message, tokenize};
@@ -34,7 +34,7 @@ use crate::wire_predicate::{has_fixed_size, is_regex};
 /// The parser's stack budget per operator or nesting level. Up to 40 KiB was measured in unoptimized builds.
 const STACK_BYTES_PER_OPERATOR: usize = 64 << 10;
 /// The parser's base stack budget.
-const STACK_BYTES: usize = 512 << 10;
+const BASE_STACK_BYTES: usize = 512 << 10;
 
 /// Keywords that do not count as operators, because they cannot nest without a counted keyword or a parenthesis.
 const PLAIN_KEYWORDS: [Keyword; 44] = [
@@ -86,17 +86,17 @@ const PLAIN_KEYWORDS: [Keyword; 44] = [
 
 /// Parses the single query in `sql` and rewrites the syntax that the parser or planner would misinterpret.
 ///
-/// `table` is the schema of every table that the statement does not define itself.
-pub fn parse(sql: &str, table: &Schema) -> Result<Statement, SqlRejection> {
+/// `table_schema` is the schema of every table that the statement does not define itself.
+pub fn parse(sql: &str, table_schema: &Schema) -> Result<Statement, SqlRejection> {
     if sql.len() > SQL_BYTES_MAX {
         return Err(SqlRejection::TooLong(sql.len()));
     }
-    let operators = check_tokens(sql)?;
-    let stack = STACK_BYTES + operators * STACK_BYTES_PER_OPERATOR;
-    stacker::maybe_grow(stack, stack + STACK_BYTES, || parse_checked(sql, table))
+    let depth_max = check_tokens(sql)?;
+    let stack = BASE_STACK_BYTES + depth_max * STACK_BYTES_PER_OPERATOR;
+    stacker::maybe_grow(stack, stack + BASE_STACK_BYTES, || parse_checked(sql, table_schema))
 }
 
-fn parse_checked(sql: &str, table: &Schema) -> Result<Statement, SqlRejection> {
+fn parse_checked(sql: &str, table_schema: &Schema) -> Result<Statement, SqlRejection> {
     let dialect = GenericDialect {};
     let parse = |sql: &str| -> Result<VecDeque<Statement>, SqlRejection> {
         let mut tokens = tokenize(sql)?;
@@ -126,7 +126,7 @@ fn parse_checked(sql: &str, table: &Schema) -> Result<Statement, SqlRejection> {
     if let Some(query) = query_of(&mut statement) {
         pivot::rewrite(query)?;
         expanded_size::check(query)?;
-        statement::rewrite(query, table)?;
+        statement::rewrite(query, table_schema)?;
     }
     Ok(statement)
 }
@@ -195,7 +195,7 @@ fn first_word(text: &str) -> String {
 pub fn check_plan(plan: &LogicalPlan) -> Result<(), SqlRejection> {
     let mut rejection = None;
     let walked = plan.apply_with_subqueries(|node| {
-        if !allow_list::has_node(node) {
+        if !allow_list::is_node_allowed(node) {
             rejection = Some(match node {
                 LogicalPlan::RecursiveQuery(_) => SqlRejection::Recursive,
                 _ => SqlRejection::NotAQuery(first_word(&node.display().to_string())),
@@ -204,7 +204,7 @@ pub fn check_plan(plan: &LogicalPlan) -> Result<(), SqlRejection> {
         }
         node.apply_expressions(|expr| {
             expr.apply(|expr| {
-                if let Some(name) = function_name(expr).filter(|name| !allow_list::has_function(name)) {
+                if let Some(name) = function_name(expr).filter(|name| !allow_list::is_function_allowed(name)) {
                     rejection = Some(match name {
                         // The planner calls these for syntax; calls by name were rejected in the parsed statement.
                         "struct" | "named_struct" => {
@@ -218,10 +218,10 @@ pub fn check_plan(plan: &LogicalPlan) -> Result<(), SqlRejection> {
                     rejection = check_expression(expr);
                 }
                 if let Expr::WindowFunction(window) = expr
-                    && COLLECTING.contains(&window.fun.name())
-                    && !is_narrow(&window.params.window_frame)
+                    && COLLECTING_AGGREGATES.contains(&window.fun.name())
+                    && !is_small_frame(&window.params.window_frame)
                 {
-                    rejection = Some(SqlRejection::CollectingWindow(window.fun.name().to_owned()));
+                    rejection = Some(SqlRejection::WindowFrameTooLarge(window.fun.name().to_owned()));
                 }
                 Ok(if rejection.is_some() { TreeNodeRecursion::Stop } else { TreeNodeRecursion::Continue })
             })
@@ -249,7 +249,7 @@ fn check_expression(expr: &Expr) -> Option<SqlRejection> {
     let is_constant = |expr: &Expr| expr.column_refs().is_empty() && !expr.contains_outer();
     match expr {
         Expr::Cast(Cast { field, .. }) | Expr::TryCast(TryCast { field, .. }) if has_fixed_size(field.data_type()) => {
-            Some(SqlRejection::FixedSize)
+            Some(SqlRejection::FixedSizeType)
         }
         Expr::BinaryExpr(BinaryExpr { op, right, .. }) if is_regex(*op) && !is_constant(right) => {
             Some(SqlRejection::RegexNotConstant)
@@ -259,7 +259,7 @@ fn check_expression(expr: &Expr) -> Option<SqlRejection> {
             match function.name() {
                 // The second argument is a type name.
                 "arrow_cast" | "arrow_try_cast" if text.is_some_and(|name| name.contains("Fixed")) => {
-                    Some(SqlRejection::FixedSize)
+                    Some(SqlRejection::FixedSizeType)
                 }
                 name if name.starts_with("regexp_") && !function.args.get(1).is_some_and(is_constant) => {
                     Some(SqlRejection::RegexNotConstant)
@@ -275,14 +275,14 @@ fn check_expression(expr: &Expr) -> Option<SqlRejection> {
 }
 
 /// Returns whether the frame extends at most `COLLECTED_ROWS_MAX` rows in each direction.
-fn is_narrow(frame: &WindowFrame) -> bool {
-    let is_near = |bound: &WindowFrameBound| match bound {
+fn is_small_frame(frame: &WindowFrame) -> bool {
+    let is_within_limit = |bound: &WindowFrameBound| match bound {
         WindowFrameBound::CurrentRow => true,
         WindowFrameBound::Preceding(rows) | WindowFrameBound::Following(rows) => {
             rows.to_string().parse::<u64>().is_ok_and(|rows| rows <= COLLECTED_ROWS_MAX)
         }
     };
-    frame.units == WindowFrameUnits::Rows && is_near(&frame.start_bound) && is_near(&frame.end_bound)
+    frame.units == WindowFrameUnits::Rows && is_within_limit(&frame.start_bound) && is_within_limit(&frame.end_bound)
 }
 
 #[cfg(test)]

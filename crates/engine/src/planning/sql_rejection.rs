@@ -44,7 +44,7 @@ pub enum SqlRejection {
         "window function {0} requires a ROWS frame of at most {COLLECTED_ROWS_MAX} rows on each side; narrow the \
              frame or use GROUP BY"
     )]
-    CollectingWindow(String),
+    WindowFrameTooLarge(String),
     #[error(
         "the WITH query {0:?} calls random() or uuid() and is referenced more than once, which is not supported; \
          reference it once, for example with FILTER or a window function"
@@ -69,7 +69,7 @@ pub enum SqlRejection {
     #[error(
         "fixed-size types are not supported, because even NULL values occupy the full size; use a variable-size type"
     )]
-    FixedSize,
+    FixedSizeType,
     #[error("time format {0:?} is not supported; use specifiers such as %Y-%m-%d %H:%M:%S")]
     TimeFormat(String),
     #[error("window {0:?} does not exist")]
@@ -84,12 +84,12 @@ pub enum SqlRejection {
     #[error("integer {0} is out of the 64-bit range; add a decimal point to use a floating-point number")]
     LargeInteger(String),
     #[error("invalid escape string {0:?}; it must be empty or one character")]
-    Escape(String),
+    InvalidEscape(String),
     #[error(
         "column {0:?} is ambiguous because it appears in several USING joins; qualify it, as in a.{0}, and join with \
          ON"
     )]
-    SharedColumn(String),
+    AmbiguousUsingColumn(String),
     #[error("NATURAL RIGHT JOIN and NATURAL FULL JOIN are not supported; list the columns with USING")]
     NaturalJoin,
     #[error(
@@ -98,7 +98,7 @@ pub enum SqlRejection {
         plural(values, "value"),
         agree(values, "was", "were")
     )]
-    Parameters { parameters: usize, values: usize },
+    ParameterCountMismatch { parameters: usize, values: usize },
     #[error("invalid parameter {0}; use ? for each value, or $1, $2 and so on")]
     NamedParameter(String),
     #[error("cannot mix parameter styles; use either ? or $1")]

@@ -27,15 +27,15 @@ pub fn to_in_list(
     partitions: &[PinnedPartition],
     table: &SchemaRef,
 ) -> Option<Arc<dyn PhysicalExpr>> {
-    if !ignores_case(condition) {
+    if !is_case_insensitive_equality(condition) {
         return None;
     }
     let (condition, columns) = project_expr(condition, table).ok()?;
     let &[column] = columns.as_slice() else { return None };
     let mut strings = BTreeSet::new();
     for partition in partitions {
-        let ColumnStats::Texts(listed) = partition.stats.as_ref()?.column(column)? else { return None };
-        strings.extend(listed.iter());
+        let ColumnStats::Texts(partition_strings) = partition.stats.as_ref()?.column(column)? else { return None };
+        strings.extend(partition_strings.iter());
     }
     let field = table.field(column);
     let values = cast(&StringArray::from_iter_values(&strings), field.data_type()).ok()?;
@@ -49,15 +49,15 @@ pub fn to_in_list(
 
 /// Returns whether the condition compares a case-folded column with a constant. Other conditions may be too expensive
 /// to evaluate during planning.
-fn ignores_case(condition: &Arc<dyn PhysicalExpr>) -> bool {
-    let Some(compared) = condition.downcast_ref::<BinaryExpr>() else { return false };
+fn is_case_insensitive_equality(condition: &Arc<dyn PhysicalExpr>) -> bool {
+    let Some(comparison) = condition.downcast_ref::<BinaryExpr>() else { return false };
     let is_case_fold = |part: &Arc<dyn PhysicalExpr>| {
         part.downcast_ref::<ScalarFunctionExpr>().is_some_and(|call| ["upper", "lower"].contains(&call.name()))
     };
     let contains =
-        |test: &dyn Fn(&Arc<dyn PhysicalExpr>) -> bool| compared.left().exists(|part| Ok(test(part))).unwrap_or(true);
-    *compared.op() == Operator::Eq
-        && compared.right().is::<Literal>()
+        |test: &dyn Fn(&Arc<dyn PhysicalExpr>) -> bool| comparison.left().exists(|part| Ok(test(part))).unwrap_or(true);
+    *comparison.op() == Operator::Eq
+        && comparison.right().is::<Literal>()
         && contains(&is_case_fold)
         && !contains(&|part| !(is_case_fold(part) || part.is::<Column>() || part.is::<CastExpr>()))
 }

@@ -41,20 +41,20 @@ pub fn with_views(plan: LogicalPlan) -> Result<LogicalPlan> {
     if let Some(rewritten) = rebuild_with_views(&plan, ViewBoundary::Output) {
         return Ok(rewritten);
     }
-    let in_parts = plan.transform_down(|node| {
-        let part = rebuild_with_views(&node, ViewBoundary::Projection)
-            .and_then(|part| cast_columns(part, node.schema().as_arrow()));
-        Ok(part.map_or(Transformed::no(node), |part| Transformed::new(part, true, TreeNodeRecursion::Jump)))
+    let rewritten = plan.transform_down(|node| {
+        let subplan = rebuild_with_views(&node, ViewBoundary::Projection)
+            .and_then(|subplan| cast_columns(subplan, node.schema().as_arrow()));
+        Ok(subplan.map_or(Transformed::no(node), |subplan| Transformed::new(subplan, true, TreeNodeRecursion::Jump)))
     });
-    in_parts.data()
+    rewritten.data()
 }
 
 /// Casts the output columns of the final plan back to dictionaries where `expected` has them.
 pub fn with_dictionaries(plan: Arc<dyn ExecutionPlan>, expected: &Schema) -> Result<Arc<dyn ExecutionPlan>> {
     let actual = plan.schema();
     let types = || data_types(&actual).zip(data_types(expected));
-    let is_decoded = |(actual, expected): (&DataType, &DataType)| actual != expected && is_string_dictionary(expected);
-    if !types().any(is_decoded) {
+    let needs_cast = |(actual, expected): (&DataType, &DataType)| actual != expected && is_string_dictionary(expected);
+    if !types().any(needs_cast) {
         return Ok(plan);
     }
     let columns = types().enumerate().map(|(index, (_, expected))| {
@@ -71,7 +71,7 @@ fn rebuild_with_views(node: &LogicalPlan, boundary: ViewBoundary) -> Option<Logi
         return None;
     }
     let input = match rebuild_with_views(input, boundary) {
-        Some(ready) => ready,
+        Some(rebuilt_input) => rebuilt_input,
         None if benefits_from_views(node) => cast_columns(input.clone(), &plain_schema(input.schema().inner()))?,
         None => return None,
     };
@@ -103,22 +103,24 @@ fn benefits_from_views(node: &LogicalPlan) -> bool {
 fn accepts_views(node: &LogicalPlan, columns: &DFSchema, boundary: ViewBoundary) -> bool {
     let is_string = |expr: &Expr| is_string_column(expr, columns);
     let has_no_string = |expr: &Expr| expr.exists(|part| Ok(is_string(part))).is_ok_and(|has| !has);
-    let passes = |expr: &Expr| is_string(expr) || has_no_string(expr);
+    let is_unaffected = |expr: &Expr| is_string(expr) || has_no_string(expr);
     match node {
         LogicalPlan::SubqueryAlias(_) => true,
         LogicalPlan::Limit(_) => boundary == ViewBoundary::Output,
-        LogicalPlan::Sort(sort) => boundary == ViewBoundary::Output && sort.expr.iter().all(|key| passes(&key.expr)),
-        LogicalPlan::Projection(projection) => projection.expr.iter().all(passes),
+        LogicalPlan::Sort(sort) => {
+            boundary == ViewBoundary::Output && sort.expr.iter().all(|key| is_unaffected(&key.expr))
+        }
+        LogicalPlan::Projection(projection) => projection.expr.iter().all(is_unaffected),
         LogicalPlan::Filter(filter) => has_no_string(&filter.predicate),
         LogicalPlan::Aggregate(aggregate) => {
-            aggregate.group_expr.iter().all(passes) && aggregate.aggr_expr.iter().all(has_no_string)
+            aggregate.group_expr.iter().all(is_unaffected) && aggregate.aggr_expr.iter().all(has_no_string)
         }
         LogicalPlan::Window(window) => window.window_expr.iter().all(|function| {
             let Expr::WindowFunction(call) = unaliased(function) else { return false };
             // Frame bounds have the type of the ORDER BY key.
             let order = call.params.order_by.iter().map(|key| &key.expr);
-            let mut computed = call.params.args.iter().chain(call.params.filter.as_deref()).chain(order);
-            call.params.partition_by.iter().all(passes) && computed.all(has_no_string)
+            let mut operands = call.params.args.iter().chain(call.params.filter.as_deref()).chain(order);
+            call.params.partition_by.iter().all(is_unaffected) && operands.all(has_no_string)
         }),
         _ => false,
     }
@@ -126,7 +128,8 @@ fn accepts_views(node: &LogicalPlan, columns: &DFSchema, boundary: ViewBoundary)
 
 /// Returns whether the expression is a plain reference to a string dictionary column.
 fn is_string_column(expr: &Expr, columns: &DFSchema) -> bool {
-    matches!(unaliased(expr), Expr::Column(_)) && expr.get_type(columns).is_ok_and(|found| is_string_dictionary(&found))
+    matches!(unaliased(expr), Expr::Column(_))
+        && expr.get_type(columns).is_ok_and(|data_type| is_string_dictionary(&data_type))
 }
 
 fn unaliased(mut expr: &Expr) -> &Expr {

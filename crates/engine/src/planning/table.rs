@@ -18,7 +18,7 @@ use datafusion::physical_expr::{PhysicalExpr, conjunction, conjunction_opt, crea
 use datafusion::physical_plan::ExecutionPlan;
 use overlay_cluster::routing::DatasetId;
 
-use super::estimate::{LeafFilter, rows_expected};
+use super::estimate::{LeafFilter, estimate_matching_rows};
 use super::leaf::OverlayScanExec;
 use super::string_in_list::to_in_list;
 use super::time_ranges::to_time_ranges;
@@ -37,8 +37,8 @@ pub struct OverlayTable {
     pinned: PinnedTable,
     schema: SchemaRef,
     df_schema: DFSchema,
-    /// The leaf counter, shared by all tables of the query.
-    leaves: Arc<AtomicU32>,
+    /// The id for the next leaf. All tables of the query share this counter.
+    next_leaf_id: Arc<AtomicU32>,
 }
 
 impl OverlayTable {
@@ -47,12 +47,12 @@ impl OverlayTable {
         context: &Arc<QueryContext>,
         dataset: DatasetId,
         pinned: &PinnedTable,
-        leaves: &Arc<AtomicU32>,
+        next_leaf_id: &Arc<AtomicU32>,
     ) -> Result<OverlayTable> {
         let schema = Arc::clone(&context.relay.schema);
         let df_schema = Arc::clone(&schema).to_dfschema()?;
-        let (context, leaves) = (Arc::clone(context), Arc::clone(leaves));
-        Ok(OverlayTable { context, dataset, pinned: pinned.clone(), schema, df_schema, leaves })
+        let (context, next_leaf_id) = (Arc::clone(context), Arc::clone(next_leaf_id));
+        Ok(OverlayTable { context, dataset, pinned: pinned.clone(), schema, df_schema, next_leaf_id })
     }
 
     /// Returns the partitions that the query has pinned.
@@ -98,15 +98,15 @@ impl OverlayTable {
     }
 
     /// Estimates the number of rows that a scan returns. Returns `None` if no row counts are available.
-    pub fn rows_expected(&self, scan: &TableScan) -> Result<Option<f64>> {
+    pub fn estimate_scan_rows(&self, scan: &TableScan) -> Result<Option<f64>> {
         let filters = scan.filters.iter().map(|filter| self.to_physical(filter)).collect::<Result<Vec<_>>>()?;
         let ranges = RangePredicate::from_expr(&conjunction(filters.iter().cloned()), &self.schema);
-        let request = match &ranges {
+        let leaf_filter = match &ranges {
             _ if filters.is_empty() => LeafFilter::Unfiltered,
             Some(ranges) => LeafFilter::Range(ranges),
             None => LeafFilter::Other,
         };
-        let rows = rows_expected(&self.pinned.partitions, &request, &self.schema);
+        let rows = estimate_matching_rows(&self.pinned.partitions, &leaf_filter, &self.schema);
         Ok(rows.map(|rows| scan.fetch.map_or(rows, |fetch| rows.min(fetch as f64))))
     }
 
@@ -116,20 +116,20 @@ impl OverlayTable {
         partitions: &[PinnedPartition],
         predicate: Option<&Arc<dyn PhysicalExpr>>,
     ) -> (Vec<PinnedPartition>, Vec<PinnedPartition>) {
-        let all = partitions.iter();
-        let Some(predicate) = predicate else { return (all.cloned().collect(), Vec::new()) };
+        let candidates = partitions.iter();
+        let Some(predicate) = predicate else { return (candidates.cloned().collect(), Vec::new()) };
         let ranges = RangePredicate::from_expr(predicate, &self.schema);
         if let Some(ranges) = ranges.filter(|_| self.context.scan_path != ScanPath::Reference) {
-            return all.cloned().partition(|partition| partition.may_match(&ranges));
+            return candidates.cloned().partition(|partition| partition.may_match(&ranges));
         }
-        let partitions = all.clone().map(|partition| partition.stats.as_ref()).collect();
+        let partitions = candidates.clone().map(|partition| partition.stats.as_ref()).collect();
         let bounds = PartitionBounds { schema: &self.schema, partitions };
-        let pruning = predicate::pruning(predicate, &self.schema);
+        let pruning = predicate::build_pruning_predicate(predicate, &self.schema);
         let may_match = predicate::prune(pruning.as_ref(), &bounds);
-        let (keep, drop): (Vec<_>, Vec<_>) = all.zip(may_match).partition(|(_, may_match)| *may_match);
-        let ids =
+        let (retained, pruned): (Vec<_>, Vec<_>) = candidates.zip(may_match).partition(|(_, may_match)| *may_match);
+        let to_partitions =
             |list: Vec<(&PinnedPartition, bool)>| list.into_iter().map(|(partition, _)| partition.clone()).collect();
-        (ids(keep), ids(drop))
+        (to_partitions(retained), to_partitions(pruned))
     }
 }
 
@@ -167,18 +167,20 @@ impl TableProvider for OverlayTable {
         let (partitions, pruned) = self.prune(&self.pinned.partitions, predicate.as_ref());
         let schema = Arc::new(self.schema.project(&projection)?);
         let scan = ZoneScan {
-            leaf: self.leaves.fetch_add(1, Ordering::Relaxed),
+            leaf: self.next_leaf_id.fetch_add(1, Ordering::Relaxed),
             projection,
-            predicate: WirePredicate::planned(predicate.as_ref(), &self.schema)?,
+            predicate: WirePredicate::from_expression(predicate.as_ref(), &self.schema)?,
             stage: None,
             scan_path: self.context.scan_path,
         };
         let leaf = scan.leaf;
         let limit = limit.map(|limit| limit as u64);
         let spec = LeafSpec { scan: Arc::new(scan), dataset: self.dataset, partitions, schema, limit };
-        if !self.pinned.unassigned.is_empty() {
-            let (missing, _) = self.prune(&self.pinned.unassigned, conjunction_opt(filters).as_ref());
-            self.context.sink.record_unassigned_days(leaf, missing.iter().map(|partition| partition.id.date).collect());
+        if !self.pinned.unassigned_days.is_empty() {
+            let (unassigned, _) = self.prune(&self.pinned.unassigned_days, conjunction_opt(filters).as_ref());
+            self.context
+                .coverage
+                .record_unassigned_days(leaf, unassigned.iter().map(|partition| partition.id.date).collect());
         }
         let pruned = pruned.into_iter().map(|partition| partition.id).collect();
         Ok(Arc::new(OverlayScanExec::new(Arc::clone(&self.context), spec, predicate, pruned)))

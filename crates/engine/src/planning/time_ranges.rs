@@ -12,7 +12,7 @@ use datafusion::logical_expr::utils::disjunction;
 use datafusion::logical_expr::{BinaryExpr, Cast, Expr, ExprSchemable, Operator, lit};
 
 use super::sql::session_time::literal_str;
-use crate::functions::datetime::calendar::{DAY, HOUR, SECOND, TimeField, in_range, midnight};
+use crate::functions::datetime::calendar::{DAY, HOUR, SECOND, TimeField, check_range, midnight};
 use crate::functions::datetime::signatures::is_instant;
 use crate::functions::datetime::zone_rules::ZoneRules;
 
@@ -23,12 +23,12 @@ const IN_LIST_LEN_MAX: usize = 64;
 pub fn to_time_ranges(filter: Expr, columns: &DFSchema) -> Result<Expr> {
     let ranges = filter.transform_up(|expr| {
         let range = match &expr {
-            Expr::BinaryExpr(BinaryExpr { left, op, right }) => {
-                compare(left, *op, right, columns).or_else(|| compare(right, op.swap()?, left, columns))
-            }
+            Expr::BinaryExpr(BinaryExpr { left, op, right }) => comparison_to_range(left, *op, right, columns)
+                .or_else(|| comparison_to_range(right, op.swap()?, left, columns)),
             Expr::InList(list) if !list.negated && list.list.len() <= IN_LIST_LEN_MAX => {
-                let each = list.list.iter().map(|value| compare(&list.expr, Operator::Eq, value, columns));
-                each.collect::<Option<Vec<_>>>().and_then(disjunction)
+                let ranges =
+                    list.list.iter().map(|value| comparison_to_range(&list.expr, Operator::Eq, value, columns));
+                ranges.collect::<Option<Vec<_>>>().and_then(disjunction)
             }
             _ => None,
         };
@@ -37,7 +37,7 @@ pub fn to_time_ranges(filter: Expr, columns: &DFSchema) -> Result<Expr> {
     ranges.data()
 }
 
-fn compare(value: &Expr, op: Operator, constant: &Expr, columns: &DFSchema) -> Option<Expr> {
+fn comparison_to_range(value: &Expr, op: Operator, constant: &Expr, columns: &DFSchema) -> Option<Expr> {
     // `value = constant` holds where `time` is in `start..end`.
     let (time, start, end) = match (value, constant.as_literal()?) {
         (Expr::Column(_), _) => return None,
@@ -47,21 +47,22 @@ fn compare(value: &Expr, op: Operator, constant: &Expr, columns: &DFSchema) -> O
         (Expr::ScalarFunction(call), ScalarValue::Float64(Some(year))) if call.name() == "date_part" => {
             let [field, time, zone @ ..] = call.args.as_slice() else { return None };
             let is_year = literal_str(field)?.parse().ok() == Some(TimeField::Year) && year.fract() == 0.0;
-            let start_of = |year: f64| zone_of(zone)?.threshold(midnight(NaiveDate::from_ymd_opt(year as i32, 1, 1)?));
+            let start_of =
+                |year: f64| parse_zone_argument(zone)?.threshold(midnight(NaiveDate::from_ymd_opt(year as i32, 1, 1)?));
             (is_year.then_some(time)?, start_of(*year)?, Some(start_of(year + 1.0)?))
         }
         _ => return None,
     };
-    let end = end.unwrap_or(in_range(Some(start)).ok()? + 1);
-    let from = |bound| threshold(time, bound, columns).map(|(column, bound)| column.clone().gt_eq(bound));
+    let end = end.unwrap_or(check_range(Some(start)).ok()? + 1);
+    let at_or_after = |bound| threshold(time, bound, columns).map(|(column, bound)| column.clone().gt_eq(bound));
     let before = |bound| threshold(time, bound, columns).map(|(column, bound)| column.clone().lt(bound));
     match op {
-        Operator::Eq => Some(from(start)?.and(before(end)?)),
-        Operator::NotEq => Some(before(start)?.or(from(end)?)),
+        Operator::Eq => Some(at_or_after(start)?.and(before(end)?)),
+        Operator::NotEq => Some(before(start)?.or(at_or_after(end)?)),
         Operator::Lt => before(start),
         Operator::LtEq => before(end),
-        Operator::Gt => from(end),
-        Operator::GtEq => from(start),
+        Operator::Gt => at_or_after(end),
+        Operator::GtEq => at_or_after(start),
         _ => None,
     }
 }
@@ -94,7 +95,7 @@ fn threshold<'a>(time: &'a Expr, bound: i64, columns: &DFSchema) -> Option<(&'a 
                 _ => return None,
             },
             ("date_trunc", [unit, inner, zone @ ..]) => {
-                (inner, truncation_threshold(literal_str(unit)?.parse().ok()?, bound, zone_of(zone)?)?)
+                (inner, truncation_threshold(literal_str(unit)?.parse().ok()?, bound, parse_zone_argument(zone)?)?)
             }
             _ => return None,
         },
@@ -107,7 +108,7 @@ fn threshold<'a>(time: &'a Expr, bound: i64, columns: &DFSchema) -> Option<(&'a 
 fn truncation_threshold(unit: TimeField, bound: i64, zone: ZoneRules) -> Option<i64> {
     // Adding this step to the start of one unit always lands inside the next unit.
     let step = match unit {
-        TimeField::Clock(length) if zone == ZoneRules::UTC => length,
+        TimeField::SubDay(length) if zone == ZoneRules::UTC => length,
         TimeField::Day => 36 * HOUR,
         TimeField::Week => 10 * DAY,
         TimeField::Month => 45 * DAY,
@@ -121,6 +122,6 @@ fn truncation_threshold(unit: TimeField, bound: i64, zone: ZoneRules) -> Option<
 }
 
 /// Parses a function's optional time zone argument, which defaults to UTC.
-fn zone_of(argument: &[Expr]) -> Option<ZoneRules> {
+fn parse_zone_argument(argument: &[Expr]) -> Option<ZoneRules> {
     argument.first().map_or(Some(ZoneRules::UTC), |zone| literal_str(zone)?.parse().ok())
 }

@@ -18,13 +18,13 @@ use super::leaf::OverlayScanExec;
 use crate::message::{ColumnOrder, PartialStage, TopRows};
 
 /// The largest limit that is pushed down. Selecting more than half of a zone's rows is not worth the cost.
-const COUNT_MAX: usize = 4096;
+const LIMIT_MAX: usize = 4096;
 
 /// Pushes each sort's limit into its leaf. Must run before DataFusion's rules insert operators between the two.
 pub fn optimize(plan: Arc<dyn ExecutionPlan>) -> Result<Arc<dyn ExecutionPlan>> {
     let rewritten = plan.transform_down(|plan| {
         let Some(sort) = plan.downcast_ref::<SortExec>() else { return Ok(Transformed::no(plan)) };
-        let Some(count) = sort.fetch().filter(|count| *count <= COUNT_MAX) else {
+        let Some(count) = sort.fetch().filter(|count| *count <= LIMIT_MAX) else {
             return Ok(Transformed::no(plan));
         };
         let order: Vec<&PhysicalSortExpr> = sort.expr().iter().collect();
@@ -48,8 +48,8 @@ fn push_into_leaf(
     let indices = columns.iter().map(|expr| expr.downcast_ref::<Column>().map(Column::index));
     let Some(indices) = indices.collect::<Option<Vec<usize>>>() else { return Ok(None) };
     if let Some(projection) = plan.downcast_ref::<ProjectionExec>() {
-        let below = indices.iter().map(|index| Arc::clone(&projection.expr()[*index].expr)).collect();
-        let input = push_into_leaf(projection.input(), below, order, count)?;
+        let input_columns = indices.iter().map(|index| Arc::clone(&projection.expr()[*index].expr)).collect();
+        let input = push_into_leaf(projection.input(), input_columns, order, count)?;
         return input.map(|input| replace_children_if_necessary(Arc::clone(plan), vec![input])).transpose();
     }
     let Some(leaf) = plan.downcast_ref::<OverlayScanExec>().filter(|leaf| leaf.accepts_stage()) else {

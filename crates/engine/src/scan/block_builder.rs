@@ -16,13 +16,14 @@ use crate::message::{ZoneAccess, ZoneResult};
 /// Accumulates the zones of one job into blocks.
 pub(super) struct BlockBuilder<'a> {
     jobs: &'a ScanJobs,
+    /// The partition that is being scanned.
     requested: PartitionId,
     outcomes: Vec<ZoneOutcome>,
-    open: Option<Span>,
+    current_span: Option<ZoneSpan>,
 }
 
 /// Consecutive zones and their matching rows.
-struct Span {
+struct ZoneSpan {
     results: Vec<ZoneResult>,
     rows: ZoneRows,
     matches: Matches,
@@ -35,20 +36,22 @@ impl ScanJobs {
         let mut builder = self.block_builder(requested);
         for pending in pending_zones {
             let zone = pending.zone;
-            if self.stop.reason().is_some() {
+            if self.cancel_token.reason().is_some() {
                 builder.outcomes.push(ZoneOutcome::Skipped(requested));
                 continue;
             }
             let start = (self.work_clock)();
-            let matches =
-                match self.matches(pending).and_then(|matches| self.apply_top_k(&pending.entry().rows, matches)) {
-                    Ok(matches) => matches,
-                    Err(error) => {
-                        builder.outcomes.push(self.failed(requested, zone, &error.into()));
-                        continue;
-                    }
-                };
-            let entry = pending.entry();
+            let matches = match self
+                .matches(pending)
+                .and_then(|matches| self.apply_top_k(&pending.stored_zone().rows, matches))
+            {
+                Ok(matches) => matches,
+                Err(error) => {
+                    builder.outcomes.push(self.failure_outcome(requested, zone, &error.into()));
+                    continue;
+                }
+            };
+            let entry = pending.stored_zone();
             let mut result = self.empty_result(requested, entry, pending.partition.zones.len(), ZoneAccess::Scanned);
             result.bytes_scanned = column_bytes(&entry.rows, self.filter.columns());
             result.cpu = pending.evaluation_cpu() + (self.work_clock)().since(start);
@@ -58,10 +61,10 @@ impl ScanJobs {
     }
 
     pub(super) fn block_builder(&self, requested: PartitionId) -> BlockBuilder<'_> {
-        BlockBuilder { jobs: self, requested, outcomes: Vec::new(), open: None }
+        BlockBuilder { jobs: self, requested, outcomes: Vec::new(), current_span: None }
     }
 
-    fn close(&self, requested: PartitionId, span: Span) -> ZoneOutcome {
+    fn finish_span(&self, requested: PartitionId, span: ZoneSpan) -> ZoneOutcome {
         let start = (self.work_clock)();
         let zone = span.results.first().map_or(0, |result| result.zone);
         match self.pack(span) {
@@ -79,8 +82,8 @@ impl ScanJobs {
     }
 
     /// Attaches the rows to the results as one block. If that block is too large, packs each zone separately in parts.
-    fn pack(&self, span: Span) -> Result<Vec<ZoneResult>, Error> {
-        let Span { mut results, rows, matches } = span;
+    fn pack(&self, span: ZoneSpan) -> Result<Vec<ZoneResult>, Error> {
+        let ZoneSpan { mut results, rows, matches } = span;
         if matches.rows == 0 {
             return Ok(results);
         }
@@ -88,20 +91,20 @@ impl ScanJobs {
         if block.bytes().len() <= self.part_bytes_max {
             let count = to_u32(results.len());
             if let Some(first) = results.first_mut() {
-                first.payload = self.packed(block, count);
+                first.payload = self.block_payload(block, count);
             }
             return Ok(results);
         }
-        let all = self.filter.take(&rows, &matches, matches.rows)?;
-        let mut at = 0;
+        let batch = self.filter.take(&rows, &matches, matches.rows)?;
+        let mut offset = 0;
         let mut parts = Vec::new();
         for result in results {
             let count = result.rows as usize;
             match count {
                 0 => parts.push(result),
-                _ => parts.extend(self.pack_in_parts(result, &all.slice(at, count))?),
+                _ => parts.extend(self.pack_in_parts(result, &batch.slice(offset, count))?),
             }
-            at += count;
+            offset += count;
         }
         Ok(parts)
     }
@@ -111,24 +114,24 @@ impl BlockBuilder<'_> {
     /// Appends the next zone, with its rows and matches.
     pub(super) fn add(&mut self, mut result: ZoneResult, rows: &ZoneRows, matches: Matches) {
         result.rows = matches.rows as u64;
-        self.open = Some(match self.open.take() {
-            None => Span { results: vec![result], rows: rows.clone(), matches },
-            Some(previous) => match previous.rows.joined(rows) {
-                Some(joined) => Span {
+        self.current_span = Some(match self.current_span.take() {
+            None => ZoneSpan { results: vec![result], rows: rows.clone(), matches },
+            Some(previous) => match previous.rows.try_merge(rows) {
+                Some(joined) => ZoneSpan {
                     matches: previous.matches.concat(&previous.rows, matches, rows),
                     rows: joined,
                     results: previous.results.into_iter().chain([result]).collect(),
                 },
                 None => {
-                    self.outcomes.push(self.jobs.close(self.requested, previous));
-                    Span { results: vec![result], rows: rows.clone(), matches }
+                    self.outcomes.push(self.jobs.finish_span(self.requested, previous));
+                    ZoneSpan { results: vec![result], rows: rows.clone(), matches }
                 }
             },
         });
     }
 
     pub(super) fn finish(mut self) -> Vec<ZoneOutcome> {
-        self.outcomes.extend(self.open.map(|span| self.jobs.close(self.requested, span)));
+        self.outcomes.extend(self.current_span.map(|span| self.jobs.finish_span(self.requested, span)));
         self.outcomes
     }
 }

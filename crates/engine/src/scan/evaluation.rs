@@ -19,12 +19,12 @@ use super::predicate::{Matches, ZoneFilter};
 /// queries.
 const TIME_SLICE: Duration = Duration::from_millis(2);
 /// The number of rows per step before the cost of a row has been measured.
-const ROWS_INITIAL: usize = 256;
+const STEP_ROWS_INITIAL: usize = 256;
 /// The minimum number of rows per step. Below this, the setup cost dominates.
-const ROWS_MIN: usize = 16;
+const STEP_ROWS_MIN: usize = 16;
 /// The maximum number of rows per step: a quarter of a zone. If one condition guards another, the next rows may take
 /// much longer than the previous ones.
-const ROWS_MAX: usize = 2048;
+const STEP_ROWS_MAX: usize = 2048;
 
 /// The most recently measured cost of one row in nanoseconds, or 0 if unknown. Shared by all jobs of a scan.
 #[derive(Debug, Default)]
@@ -34,8 +34,8 @@ impl RowCost {
     /// Returns the number of rows that can be evaluated in `budget`.
     fn rows_in(&self, budget: Duration) -> usize {
         match u128::from(self.0.load(Ordering::Relaxed)) {
-            0 => ROWS_INITIAL,
-            cost => usize::try_from(budget.as_nanos() / cost).unwrap_or(usize::MAX).clamp(ROWS_MIN, ROWS_MAX),
+            0 => STEP_ROWS_INITIAL,
+            cost => usize::try_from(budget.as_nanos() / cost).unwrap_or(usize::MAX).clamp(STEP_ROWS_MIN, STEP_ROWS_MAX),
         }
     }
 
@@ -63,10 +63,10 @@ impl RowCost {
                 if spent >= TIME_SLICE {
                     return false;
                 }
-                let evaluated = evaluation.advance(filter, rows, self.rows_in(TIME_SLICE - spent));
-                let before = std::mem::replace(&mut spent, work_clock().since(start));
-                evaluation.cpu += spent - before;
-                self.record(evaluated, spent - before);
+                let evaluated_rows = evaluation.advance(filter, rows, self.rows_in(TIME_SLICE - spent));
+                let previously_spent = std::mem::replace(&mut spent, work_clock().since(start));
+                evaluation.cpu += spent - previously_spent;
+                self.record(evaluated_rows, spent - previously_spent);
             }
         }
         true
@@ -115,8 +115,8 @@ impl Evaluation {
         match &self.error {
             Some(error) => Err(DataFusionError::Shared(Arc::clone(error))),
             None if self.is_complete(rows) => Ok(match Matches::from_mask(self.mask.finish_cloned()) {
-                every if every.rows == rows.len() => Matches::all(rows),
-                some => some,
+                matches if matches.rows == rows.len() => Matches::all(rows),
+                matches => matches,
             }),
             None => filter.apply(rows),
         }

@@ -33,17 +33,18 @@ struct GroupMerge {
     jobs: Arc<ScanJobs>,
     zones: BoxStream<'static, ZoneOutcome>,
     /// The number of requested zones in each partition.
-    requested: BTreeMap<PartitionId, usize>,
+    zone_counts: BTreeMap<PartitionId, usize>,
     /// The results of partitions that still have outstanding zones.
-    incomplete: BTreeMap<PartitionId, Vec<ZoneResult>>,
-    complete: Vec<ZoneResult>,
+    incomplete_results: BTreeMap<PartitionId, Vec<ZoneResult>>,
+    /// The results of partitions whose requested zones have all been scanned.
+    complete_results: Vec<ZoneResult>,
     /// The number of state values in all buffered results.
-    values: usize,
+    buffered_values: usize,
     /// The CPU time spent on the buffered results.
     cpu_time: Duration,
     /// Set when merging has proved ineffective because nearly every row was its own group. Disables buffering.
     is_ineffective: bool,
-    ready: VecDeque<ZoneOutcome>,
+    ready_outcomes: VecDeque<ZoneOutcome>,
 }
 
 /// The outcome of merging and packing a set of zone results.
@@ -61,31 +62,40 @@ fn value_count(result: &ZoneResult) -> usize {
     }
 }
 
-/// Wraps a stream of outcomes, merging their states. `requested` is the expected number of zones per partition.
+/// Wraps a stream of outcomes, merging their states. `zone_counts` is the expected number of zones per partition.
 pub(super) fn merge_states(
     jobs: Arc<ScanJobs>,
-    requested: BTreeMap<PartitionId, usize>,
+    zone_counts: BTreeMap<PartitionId, usize>,
     zones: BoxStream<'static, ZoneOutcome>,
 ) -> impl Stream<Item = ZoneOutcome> + Send {
-    let (incomplete, complete, ready) = (BTreeMap::new(), Vec::new(), VecDeque::new());
+    let (incomplete_results, complete_results, ready_outcomes) = (BTreeMap::new(), Vec::new(), VecDeque::new());
     let cpu_time = Duration::ZERO;
-    let merge =
-        GroupMerge { jobs, zones, requested, incomplete, complete, values: 0, cpu_time, is_ineffective: false, ready };
+    let merge = GroupMerge {
+        jobs,
+        zones,
+        zone_counts,
+        incomplete_results,
+        complete_results,
+        buffered_values: 0,
+        cpu_time,
+        is_ineffective: false,
+        ready_outcomes,
+    };
     stream::unfold(Some(merge), |merge| async move {
         let mut merge = merge?;
         loop {
-            if let Some(outcome) = merge.ready.pop_front() {
+            if let Some(outcome) = merge.ready_outcomes.pop_front() {
                 return Some((outcome, Some(merge)));
             }
             match merge.zones.next().await {
                 Some(ZoneOutcome::Completed(results, cpu_time)) => {
                     merge.cpu_time += cpu_time;
                     merge.buffer(results);
-                    let is_full = merge.values >= VALUES_MAX || merge.complete.len() >= ZONES_MAX;
+                    let is_full = merge.buffered_values >= VALUES_MAX || merge.complete_results.len() >= ZONES_MAX;
                     if merge.is_ineffective || is_full {
                         merge.flush().await;
                     }
-                    if merge.values >= VALUES_MAX {
+                    if merge.buffered_values >= VALUES_MAX {
                         // A partition with this many groups is sent unmerged.
                         merge.flush_incomplete().await;
                     }
@@ -95,7 +105,7 @@ pub(super) fn merge_states(
                     merge.flush().await;
                     // Another zone of these partitions failed and will be retried alone, so these must stay unmerged.
                     merge.flush_incomplete().await;
-                    let first = merge.ready.pop_front()?;
+                    let first = merge.ready_outcomes.pop_front()?;
                     // The zone stream is fused and exhausted, so this terminates.
                     return Some((first, Some(merge)));
                 }
@@ -107,16 +117,16 @@ pub(super) fn merge_states(
 impl GroupMerge {
     fn buffer(&mut self, results: Vec<ZoneResult>) {
         if self.is_ineffective {
-            self.complete.extend(results);
+            self.complete_results.extend(results);
             return;
         }
         for result in results {
             let id = result.requested;
-            self.values += value_count(&result);
-            let partition_results = self.incomplete.entry(id).or_default();
+            self.buffered_values += value_count(&result);
+            let partition_results = self.incomplete_results.entry(id).or_default();
             partition_results.push(result);
-            if Some(&partition_results.len()) == self.requested.get(&id) {
-                self.complete.extend(self.incomplete.remove(&id).into_iter().flatten());
+            if Some(&partition_results.len()) == self.zone_counts.get(&id) {
+                self.complete_results.extend(self.incomplete_results.remove(&id).into_iter().flatten());
             }
         }
     }
@@ -124,14 +134,14 @@ impl GroupMerge {
     /// Emits the zones of incomplete partitions unmerged, and disables merging for all later zones.
     async fn flush_incomplete(&mut self) {
         self.is_ineffective = true;
-        self.complete = std::mem::take(&mut self.incomplete).into_values().flatten().collect();
+        self.complete_results = std::mem::take(&mut self.incomplete_results).into_values().flatten().collect();
         self.flush().await;
     }
 
     /// Merges and emits the complete partitions. The work runs on the scan pool, so it is scheduled fairly.
     async fn flush(&mut self) {
-        let results = std::mem::take(&mut self.complete);
-        self.values -= self.values.min(results.iter().map(value_count).sum());
+        let results = std::mem::take(&mut self.complete_results);
+        self.buffered_values -= self.buffered_values.min(results.iter().map(value_count).sum());
         if results.is_empty() {
             return;
         }
@@ -151,16 +161,16 @@ impl GroupMerge {
                 self.is_ineffective |= packed.is_ineffective;
                 let mut cpu_time = std::mem::take(&mut self.cpu_time) + pack_time;
                 for message in packed.messages {
-                    self.ready.push_back(ZoneOutcome::Completed(message, std::mem::take(&mut cpu_time)));
+                    self.ready_outcomes.push_back(ZoneOutcome::Completed(message, std::mem::take(&mut cpu_time)));
                 }
             }
             Ok((Err(error), _)) => {
                 let failed = |id| ZoneOutcome::Failed(id, format!("failed to encode partial aggregates: {error}"));
-                self.ready.extend(partitions.into_iter().map(failed));
+                self.ready_outcomes.extend(partitions.into_iter().map(failed));
             }
             Err(_) => {
-                let lost = |id| ZoneOutcome::Failed(id, "a scan job was dropped before it finished".to_owned());
-                self.ready.extend(partitions.into_iter().map(lost));
+                let job_dropped = |id| ZoneOutcome::Failed(id, "a scan job was dropped before it finished".to_owned());
+                self.ready_outcomes.extend(partitions.into_iter().map(job_dropped));
             }
         }
     }
@@ -183,24 +193,24 @@ impl ScanJobs {
                 ZonePayload::Batch(states) => self.pack_in_parts(result, &states)?,
                 _ => vec![result],
             };
-            let added = parts.iter().map(|part| part.payload.bytes_sent()).sum::<u64>();
+            let part_bytes = parts.iter().map(|part| part.payload.bytes_sent()).sum::<u64>();
             // States are small, so one message per zone would cost more than the states themselves.
-            match messages.last_mut().filter(|_| bytes + added <= self.part_bytes_max as u64) {
+            match messages.last_mut().filter(|_| bytes + part_bytes <= self.part_bytes_max as u64) {
                 Some(message) => {
                     message.extend(parts);
-                    bytes += added;
+                    bytes += part_bytes;
                 }
                 None => {
                     messages.push(parts);
-                    bytes = added;
+                    bytes = part_bytes;
                 }
             }
         }
         Ok(PackedStates { messages, is_ineffective })
     }
 
-    /// Merges all states into one block. Returns `None` if that saves too little, or if the block does not fit in a
-    /// message.
+    /// Merges all states into one block. Returns `None` if that removes less than a quarter of the rows, or if the
+    /// block does not fit in a message.
     fn merged_block(&self, groups: &ZoneGroups, results: &[ZoneResult]) -> Result<Option<RowBlock>, Error> {
         let states = || {
             results.iter().filter_map(|result| match &result.payload {
@@ -212,7 +222,7 @@ impl ScanJobs {
         if states().nth(1).is_none() {
             return Ok(None);
         }
-        let mut merge = groups.merge();
+        let mut merge = groups.new_merger();
         for states in states() {
             merge.add(states)?;
         }

@@ -47,7 +47,7 @@ use crate::storage::pre_aggregates::PreAggregates;
 use crate::storage::store::PartitionStorage;
 use crate::storage::zone::Zone;
 use evaluation::{Evaluation, RowCost};
-use job::{FilterMethod, PendingZone, Task, Tasks, Zones};
+use job::{FilterMethod, JobZones, PendingZone, Task, Tasks};
 use predicate::{EvaluationError, Matches, ZoneFilter};
 use zone_stage::ZoneStage;
 
@@ -76,14 +76,14 @@ impl RowBudget {
 
     /// Takes up to `count` rows from the budget and returns the number taken.
     pub fn take(&self, count: u64) -> u64 {
-        let Some(left) = &self.0 else { return count };
-        let before = left.fetch_update(Ordering::AcqRel, Ordering::Acquire, |left| Some(left - count.min(left)));
-        before.unwrap_or_else(|left| left).min(count)
+        let Some(remaining) = &self.0 else { return count };
+        let previous = remaining.fetch_update(Ordering::AcqRel, Ordering::Acquire, |rows| Some(rows - count.min(rows)));
+        previous.unwrap_or_else(|rows| rows).min(count)
     }
 
     /// Returns the number of remaining rows, or `None` if there is no limit.
     pub fn remaining(&self) -> Option<u64> {
-        self.0.as_ref().map(|left| left.load(Ordering::Acquire))
+        self.0.as_ref().map(|remaining| remaining.load(Ordering::Acquire))
     }
 
     /// Returns whether the limit has been reached.
@@ -111,6 +111,7 @@ impl Output {
 
 /// The state shared by the jobs of one scan.
 pub struct ScanJobs {
+    /// The id of this node, which is recorded in each result.
     pub node: NodeId,
     pub pool: Arc<dyn ScanPool>,
     /// The scheduling share that the jobs are charged to.
@@ -120,9 +121,9 @@ pub struct ScanJobs {
     pub filter: Arc<ZoneFilter>,
     /// The operation applied to the matching rows before they are emitted.
     pub stage: Option<ZoneStage>,
-    pub remaining: Arc<RowBudget>,
+    pub row_budget: Arc<RowBudget>,
     pub row_cost: RowCost,
-    pub stop: CancelToken,
+    pub cancel_token: CancelToken,
     pub output: Output,
     /// See [`PART_BYTES_MAX`].
     pub part_bytes_max: usize,
@@ -156,13 +157,13 @@ impl ScanJob {
             return;
         }
         let jobs = Arc::clone(&self.jobs);
-        let scanned = match catch_unwind(AssertUnwindSafe(|| jobs.prepare(&mut self.task))) {
+        let outcomes = match catch_unwind(AssertUnwindSafe(|| jobs.prepare(&mut self.task))) {
             Ok(false) => return jobs.pool.resume(&jobs.share, Box::new(|| self.run())),
             Ok(true) => catch_unwind(AssertUnwindSafe(|| jobs.execute(self.task))).ok(),
             Err(_) => None,
         };
         // If the receiver has been dropped, the rows are no longer needed.
-        let _ = self.sender.send(scanned);
+        let _ = self.sender.send(outcomes);
     }
 }
 
@@ -174,11 +175,11 @@ impl ScanJobs {
     ) -> impl Stream<Item = ZoneOutcome> + Send {
         let in_flight = self.pool.width() * JOBS_PER_THREAD;
         let jobs = Arc::new(self);
-        let merging = (jobs.is_aggregating() && jobs.output == Output::ForPeer).then(|| {
-            let zones = |(id, stored, zone_ids): &(PartitionId, PartitionStorage, Option<Vec<u32>>)| {
-                (*id, zone_ids.as_ref().map_or_else(|| stored.zone_count(), Vec::len))
+        let merge_args = (jobs.is_aggregating() && jobs.output == Output::ForPeer).then(|| {
+            let zone_count = |(id, storage, zone_ids): &(PartitionId, PartitionStorage, Option<Vec<u32>>)| {
+                (*id, zone_ids.as_ref().map_or_else(|| storage.zone_count(), Vec::len))
             };
-            (Arc::clone(&jobs), partitions.iter().map(zones).collect())
+            (Arc::clone(&jobs), partitions.iter().map(zone_count).collect())
         });
         let outcomes = stream::iter(Tasks::new(&jobs, partitions))
             .map(move |task| {
@@ -189,11 +190,11 @@ impl ScanJobs {
                 if jobs.should_stop() {
                     return Either::Left(std::future::ready(requested.into_iter().map(ZoneOutcome::Skipped).collect()));
                 }
-                let is_tiny = task.is_tiny();
+                let runs_inline = task.should_run_inline();
                 let lost = |id| ZoneOutcome::Failed(id, "a scan job was dropped before it finished".to_owned());
                 let (sender, receiver) = oneshot::channel();
                 let job = ScanJob { jobs: Arc::clone(&jobs), task, sender };
-                match is_tiny {
+                match runs_inline {
                     true => job.run(),
                     false => jobs.pool.spawn(&jobs.share, Box::new(|| job.run())),
                 }
@@ -209,7 +210,7 @@ impl ScanJobs {
             })
             .buffered(in_flight)
             .flat_map(stream::iter);
-        match merging {
+        match merge_args {
             Some((jobs, requested)) => {
                 Either::Left(group_merge::merge_states(jobs, requested, outcomes.fuse().boxed()))
             }
@@ -219,7 +220,7 @@ impl ScanJobs {
 
     /// Returns whether the scan was cancelled or has reached its limit.
     fn should_stop(&self) -> bool {
-        self.stop.reason().is_some() || self.remaining.is_exhausted()
+        self.cancel_token.reason().is_some() || self.row_budget.is_exhausted()
     }
 
     /// Evaluates the DataFusion predicate, if any, for one time slice. Returns whether the task is ready to execute.
@@ -237,9 +238,10 @@ impl ScanJobs {
     /// Executes the task on the calling thread.
     fn execute(&self, task: Task) -> Vec<ZoneOutcome> {
         match task {
-            Task::Zones(Zones { resolved: mut outcomes, pending }) => {
-                let is_same = |previous: &PendingZone, next: &PendingZone| previous.requested == next.requested;
-                for zones in pending.chunk_by(is_same) {
+            Task::Zones(JobZones { resolved: mut outcomes, pending }) => {
+                let is_same_partition =
+                    |previous: &PendingZone, next: &PendingZone| previous.requested == next.requested;
+                for zones in pending.chunk_by(is_same_partition) {
                     match self.shares_blocks() {
                         true => outcomes.extend(self.scan_into_blocks(zones)),
                         false => outcomes.extend(zones.iter().map(|zone| self.scan_zone(zone))),
@@ -257,7 +259,7 @@ impl ScanJobs {
         self.output.is_packed()
             && !self.filter.counts_only()
             && !self.is_aggregating()
-            && self.remaining.remaining().is_none()
+            && self.row_budget.remaining().is_none()
     }
 
     /// Returns whether the scan emits partial aggregate states instead of rows.
@@ -275,7 +277,7 @@ impl ScanJobs {
 
     /// Returns whether a count alone can serve as a zone's result: no column is projected and there is no limit.
     fn counts_suffice(&self) -> bool {
-        self.filter.counts_only() && self.remaining.remaining().is_none()
+        self.filter.counts_only() && self.row_budget.remaining().is_none()
     }
 
     /// Returns the states for all rows of a zone from its pre-aggregates, if they are cached.
@@ -295,7 +297,7 @@ impl ScanJobs {
             zone: zone.index,
             zone_count: to_u32(zone_count),
             part: 0,
-            last: true,
+            is_last_part: true,
             rows: 0,
             rows_scanned: zone.rows.len() as u64,
             bytes_scanned: 0,
@@ -308,9 +310,11 @@ impl ScanJobs {
     }
 
     /// Converts an error to the outcome for a zone, or for a range of zones.
-    fn failed(&self, requested: PartitionId, zone: impl fmt::Display, error: &Error) -> ZoneOutcome {
+    fn failure_outcome(&self, requested: PartitionId, zone: impl fmt::Display, error: &Error) -> ZoneOutcome {
         match EvaluationError::find(error.as_ref()) {
-            Some(failed) => ZoneOutcome::QueryFailed(FailureKind::InvalidArgument, failed.to_string()),
+            Some(evaluation_error) => {
+                ZoneOutcome::QueryFailed(FailureKind::InvalidArgument, evaluation_error.to_string())
+            }
             None => ZoneOutcome::Failed(requested, format!("failed to scan zone {zone}: {error}")),
         }
     }
@@ -330,14 +334,16 @@ impl ScanJobs {
                 ZoneOutcome::Completed(results, cpu_time)
             }
             Ok(None) => ZoneOutcome::Skipped(requested),
-            Err(error) => self.failed(requested, zone, &error),
+            Err(error) => self.failure_outcome(requested, zone, &error),
         }
     }
 
     fn matches(&self, pending: &PendingZone) -> datafusion::error::Result<Matches> {
-        let zone_rows = &pending.entry().rows;
-        match (&pending.selection, self.filter.resolve(&pending.partition.index)) {
-            (FilterMethod::Compare(open), Some(terms)) => self.filter.apply_typed(zone_rows, &terms, open),
+        let zone_rows = &pending.stored_zone().rows;
+        match (&pending.filter_method, self.filter.resolve(&pending.partition.index)) {
+            (FilterMethod::Compare(undecided_terms), Some(terms)) => {
+                self.filter.apply_comparisons(zone_rows, &terms, undecided_terms)
+            }
             (FilterMethod::TakeAll, _) => Ok(Matches::all(zone_rows)),
             (FilterMethod::Evaluate(evaluation), _) => evaluation.matches(&self.filter, zone_rows),
             (FilterMethod::Compare(_), None) => self.filter.apply(zone_rows),
@@ -345,16 +351,16 @@ impl ScanJobs {
     }
 
     fn filter_zone(&self, pending: &PendingZone) -> Result<Option<Vec<ZoneResult>>, Error> {
-        let entry = pending.entry();
+        let stored_zone = pending.stored_zone();
         let mut result =
-            self.empty_result(pending.requested, entry, pending.partition.zones.len(), ZoneAccess::Scanned);
-        result.bytes_scanned = column_bytes(&entry.rows, self.filter.columns());
-        if let (Some(ZoneStage::Groups(groups)), FilterMethod::TakeAll) = (&self.stage, &pending.selection) {
-            let states =
-                groups.aggregate_all(&entry.rows, pending.partition.index.pre_aggregates(pending.zone as usize))?;
+            self.empty_result(pending.requested, stored_zone, pending.partition.zones.len(), ZoneAccess::Scanned);
+        result.bytes_scanned = column_bytes(&stored_zone.rows, self.filter.columns());
+        if let (Some(ZoneStage::Groups(groups)), FilterMethod::TakeAll) = (&self.stage, &pending.filter_method) {
+            let states = groups
+                .aggregate_all(&stored_zone.rows, pending.partition.index.pre_aggregates(pending.zone as usize))?;
             return Ok(Some(vec![Self::emit_states(result, states)]));
         }
-        self.emit_rows(result, &entry.rows, &self.apply_top_k(&entry.rows, self.matches(pending)?)?)
+        self.emit_rows(result, &stored_zone.rows, &self.apply_top_k(&stored_zone.rows, self.matches(pending)?)?)
     }
 
     /// Attaches as many matching rows to `result` as the limit allows. Returns `None` if rows match but the limit
@@ -369,7 +375,7 @@ impl ScanJobs {
             return Ok(Some(vec![Self::emit_states(result, groups.aggregate(zone_rows, matches)?)]));
         }
         let matched = matches.rows as u64;
-        let rows = self.remaining.take(matched);
+        let rows = self.row_budget.take(matched);
         if rows == 0 && matched > 0 {
             return Ok(None);
         }
@@ -412,7 +418,7 @@ impl ScanJobs {
         coalesced
     }
 
-    fn packed(&self, block: RowBlock, result_count: u32) -> ZonePayload {
+    fn block_payload(&self, block: RowBlock, result_count: u32) -> ZonePayload {
         match self.output {
             Output::ForPeer => {
                 let bytes = block.bytes().clone();
@@ -424,19 +430,19 @@ impl ScanJobs {
 
     /// Packs a zone's rows into blocks, split into as many parts as their size requires.
     fn pack_in_parts(&self, result: ZoneResult, batch: &RecordBatch) -> Result<Vec<ZoneResult>, Error> {
-        let parts = size::parts(batch, &PackedEncoding, self.part_bytes_max as u64)?;
+        let parts = size::split_by_size(batch, &PackedEncoding, self.part_bytes_max as u64)?;
         let last = parts.len() - 1;
         let parts = parts.into_iter().enumerate().map(|(part, rows)| {
             // Each part carries only the dictionary entries that its rows use.
             let block = RowBlock::from_batch(&batch.slice(rows.start, rows.len()))?;
             Ok(ZoneResult {
                 part: to_u32(part),
-                last: part == last,
+                is_last_part: part == last,
                 rows: rows.len() as u64,
                 // Charged once, with the first part.
                 bytes_scanned: if part == 0 { result.bytes_scanned } else { 0 },
                 cpu: if part == 0 { result.cpu } else { Duration::ZERO },
-                payload: self.packed(block, 1),
+                payload: self.block_payload(block, 1),
                 ..result.clone()
             })
         });

@@ -71,7 +71,7 @@ pub struct ZoneFilter {
     /// The predicate as direct comparisons, if it has that form and the scan path allows it.
     conjunction: Option<RangePredicate>,
     /// The per-run form of any other predicate, if the scan path allows it.
-    by_run: Option<RunPredicate>,
+    run_predicate: Option<RunPredicate>,
     /// Built on first use, because range predicates do not need it.
     pruning: OnceLock<Option<PruningPredicate>>,
     schema: SchemaRef,
@@ -98,16 +98,17 @@ impl ZoneFilter {
             (Some(predicate), _) => RangePredicate::from_expr(predicate, schema),
         };
         let projected_predicate = predicate.as_ref().map(|predicate| project_expr(predicate, schema)).transpose()?;
-        let evaluated = predicate.as_ref().filter(|_| conjunction.is_none() && path != ScanPath::Reference);
-        let by_run = evaluated.and_then(|predicate| RunPredicate::split(predicate, schema));
+        let general_predicate = predicate.as_ref().filter(|_| conjunction.is_none() && path != ScanPath::Reference);
+        let run_predicate = general_predicate.and_then(|predicate| RunPredicate::split(predicate, schema));
         let (pruning, schema) = (OnceLock::new(), Arc::clone(schema));
-        Ok(ZoneFilter { predicate, projected_predicate, conjunction, by_run, pruning, schema, projection, path })
+        Ok(ZoneFilter { predicate, projected_predicate, conjunction, run_predicate, pruning, schema, projection, path })
     }
 
     /// Returns whether each container may contain a matching row.
     pub fn may_match(&self, statistics: &dyn PruningStatistics) -> Vec<bool> {
-        let pruning =
-            self.pruning.get_or_init(|| self.predicate.as_ref().and_then(|predicate| pruning(predicate, &self.schema)));
+        let pruning = self.pruning.get_or_init(|| {
+            self.predicate.as_ref().and_then(|predicate| build_pruning_predicate(predicate, &self.schema))
+        });
         prune(pruning.as_ref(), statistics)
     }
 
@@ -144,7 +145,7 @@ impl ZoneFilter {
     /// Returns the matching rows of a zone, as evaluated by DataFusion.
     pub fn apply(&self, zone: &ZoneRows) -> Result<Matches> {
         let Some((predicate, columns)) = &self.projected_predicate else { return Ok(Matches::all(zone)) };
-        if let Some(mask) = self.by_run.as_ref().and_then(|predicate| predicate.mask(zone)) {
+        if let Some(mask) = self.run_predicate.as_ref().and_then(|predicate| predicate.mask(zone)) {
             return Ok(Matches::from_mask(mask));
         }
         let batch = zone.select(columns, None)?;
@@ -154,15 +155,20 @@ impl ZoneFilter {
         Ok(Matches::from_mask(mask.values().clone()))
     }
 
-    /// Returns the matching rows by directly comparing the terms in `open`, which the zone's bounds did not decide. If
-    /// only a count is needed, the result may have no mask.
-    pub fn apply_typed(&self, zone: &ZoneRows, terms: &ResolvedTerms<'_>, open: &[usize]) -> Result<Matches> {
+    /// Returns the matching rows by directly comparing `undecided_terms`, the terms that the zone's bounds did not
+    /// decide. If only a count is needed, the result may have no mask.
+    pub fn apply_comparisons(
+        &self,
+        zone: &ZoneRows,
+        terms: &ResolvedTerms<'_>,
+        undecided_terms: &[usize],
+    ) -> Result<Matches> {
         if self.counts_only()
-            && let Some(rows) = terms.count_by_comparing(zone, open)
+            && let Some(rows) = terms.count_by_comparing(zone, undecided_terms)
         {
             return Ok(Matches { rows: rows as usize, mask: None });
         }
-        match terms.mask(zone, open) {
+        match terms.mask(zone, undecided_terms) {
             Some(mask) => Ok(Matches::from_mask(mask)),
             None => self.apply(zone),
         }
@@ -170,8 +176,8 @@ impl ZoneFilter {
 
     /// Returns the first `count` matching rows, projected.
     pub fn take(&self, zone: &ZoneRows, matches: &Matches, count: usize) -> Result<RecordBatch> {
-        let all = zone.select(&self.projection, matches.mask.as_ref())?;
-        Ok(if count < all.num_rows() { all.slice(0, count) } else { all })
+        let batch = zone.select(&self.projection, matches.mask.as_ref())?;
+        Ok(if count < batch.num_rows() { batch.slice(0, count) } else { batch })
     }
 
     /// Returns all matching rows, projected and packed as a block.
@@ -208,10 +214,10 @@ impl Matches {
         if self.mask.is_none() && next.mask.is_none() {
             return Matches { rows, mask: None };
         }
-        let mut both = BooleanBufferBuilder::new(zone.len() + next_zone.len());
-        self.append_to(zone.len(), &mut both);
-        next.append_to(next_zone.len(), &mut both);
-        Matches { rows, mask: Some(both.finish()) }
+        let mut combined = BooleanBufferBuilder::new(zone.len() + next_zone.len());
+        self.append_to(zone.len(), &mut combined);
+        next.append_to(next_zone.len(), &mut combined);
+        Matches { rows, mask: Some(combined.finish()) }
     }
 
     /// Returns the row mask. `None` if all rows match, or if only the count was computed.
@@ -260,7 +266,7 @@ pub(crate) fn project_expr(
 }
 
 /// Builds a pruning predicate, or returns `None` if statistics can never exclude anything.
-pub fn pruning(predicate: &Arc<dyn PhysicalExpr>, schema: &SchemaRef) -> Option<PruningPredicate> {
+pub fn build_pruning_predicate(predicate: &Arc<dyn PhysicalExpr>, schema: &SchemaRef) -> Option<PruningPredicate> {
     let pruning =
         PruningPredicateBuilder::new().with_file_schema(Arc::clone(schema)).try_build(Arc::clone(predicate)).ok()?;
     (!pruning.always_true()).then_some(pruning)
@@ -286,7 +292,7 @@ mod tests {
     use crate::exchange::leaf_reader::PinnedPartition;
     use crate::storage::statistics::PartitionBounds;
 
-    fn physical(filter: &RangeFilter, partitions: &[PinnedPartition]) -> Arc<dyn PhysicalExpr> {
+    fn physical_predicate(filter: &RangeFilter, partitions: &[PinnedPartition]) -> Arc<dyn PhysicalExpr> {
         let schema = Arc::clone(&observations()).to_dfschema().unwrap();
         let expr = crate::planning::range_filter::filter_expr(filter, partitions, Default::default()).unwrap().unwrap();
         SessionContext::new().create_physical_expr(expr, &schema).unwrap()
@@ -316,9 +322,9 @@ mod tests {
             partition(15, &["CO"], (0.0, 90.0)),
         ];
         let check = |filter: &RangeFilter, partitions: &[PinnedPartition], expected: &[bool]| {
-            let predicate = physical(filter, partitions);
+            let predicate = physical_predicate(filter, partitions);
             let schema = observations();
-            let pruning = pruning(&predicate, &schema).expect("statistics can decide this");
+            let pruning = build_pruning_predicate(&predicate, &schema).expect("the predicate supports pruning");
             let partitions = partitions.iter().map(|partition| partition.stats.as_ref()).collect();
             let bounds = PartitionBounds { schema: &schema, partitions };
             assert_eq!(pruning.prune(&bounds).unwrap(), expected, "{predicate}");
@@ -329,8 +335,8 @@ mod tests {
         check(&range(95.0, 99.0), &partitions, &[false, false, false]);
         let parameter = RangeFilter { parameter: Some("Pm2.5".into()), ..RangeFilter::default() };
         check(&parameter, &partitions, &[true, true, false]);
-        let day = |text: &str| text.parse().unwrap();
-        let dates = DateRange { from: day("20200814"), to: day("20200814") };
+        let parse_date = |text: &str| text.parse().unwrap();
+        let dates = DateRange { from: parse_date("20200814"), to: parse_date("20200814") };
         check(&RangeFilter { dates: Some(dates), ..RangeFilter::default() }, &partitions, &[false, true, false]);
         partitions[0].stats = None;
         check(&range(95.0, 99.0), &partitions, &[true, false, false]);
@@ -347,11 +353,11 @@ mod tests {
             partition
         });
         let bbox = BoundingBox { south: 50.0, west: 170.0, north: 55.0, east: -170.0 };
-        let predicate = physical(&RangeFilter { bbox: Some(bbox), ..RangeFilter::default() }, &partitions);
+        let predicate = physical_predicate(&RangeFilter { bbox: Some(bbox), ..RangeFilter::default() }, &partitions);
         let schema = observations();
         let partitions = partitions.iter().map(|partition| partition.stats.as_ref()).collect();
         let bounds = PartitionBounds { schema: &schema, partitions };
-        let pruning = pruning(&predicate, &schema).expect("statistics can decide this");
+        let pruning = build_pruning_predicate(&predicate, &schema).expect("the predicate supports pruning");
         assert_eq!(pruning.prune(&bounds).unwrap(), [true, true, false, true], "{predicate}");
     }
 }

@@ -12,7 +12,7 @@ use arrow::compute::take;
 use arrow::datatypes::{Int32Type, SchemaRef};
 use datafusion::physical_expr::utils::{collect_columns, reassign_expr_columns};
 use datafusion::physical_expr::{PhysicalExpr, conjunction_opt, split_conjunction};
-use overlay_columnar::zone_rows::{ZoneColumnView, ZoneRows, is_by_run};
+use overlay_columnar::zone_rows::{ZoneColumnView, ZoneRows, is_run_candidate};
 
 /// A predicate split into its per-run and per-row conjuncts.
 pub(super) struct RunPredicate {
@@ -33,7 +33,7 @@ impl RunPredicate {
         let is_per_run = |condition: &Arc<dyn PhysicalExpr>| {
             collect_columns(condition)
                 .iter()
-                .all(|column| table.fields().get(column.index()).is_some_and(|field| is_by_run(field)))
+                .all(|column| table.fields().get(column.index()).is_some_and(|field| is_run_candidate(field)))
         };
         let (per_run, per_row): (Vec<_>, Vec<_>) =
             split_conjunction(predicate).into_iter().cloned().partition(is_per_run);
@@ -53,7 +53,7 @@ impl RunPredicate {
         let runs = RecordBatch::try_new(Arc::clone(&self.per_run.schema), columns.collect::<Option<_>>()?).ok()?;
         let run_mask = self.per_run.evaluate(&runs)?;
         let mut mask = BooleanBufferBuilder::new(zone.len());
-        for (is_match, rows) in run_mask.iter().zip(zone.rows_of_runs()) {
+        for (is_match, rows) in run_mask.iter().zip(zone.run_ranges()) {
             mask.append_n(rows.len(), is_match);
         }
         let mask = mask.finish();
@@ -83,9 +83,9 @@ impl Conditions {
 fn compact_dictionary(values: ArrayRef) -> Option<ArrayRef> {
     match values.as_dictionary_opt::<Int32Type>() {
         Some(strings) if strings.values().len() > strings.len() => {
-            let used = take(strings.values(), strings.keys(), None).ok()?;
-            let keys = Int32Array::from_iter_values(0..i32::try_from(used.len()).ok()?);
-            Some(Arc::new(DictionaryArray::try_new(keys, used).ok()?))
+            let used_values = take(strings.values(), strings.keys(), None).ok()?;
+            let keys = Int32Array::from_iter_values(0..i32::try_from(used_values.len()).ok()?);
+            Some(Arc::new(DictionaryArray::try_new(keys, used_values).ok()?))
         }
         _ => Some(values),
     }

@@ -20,10 +20,10 @@ const DEPTH_MAX: usize = 4;
 
 /// Evaluates the condition on each row.
 pub fn evaluate(condition: &Arc<dyn PhysicalExpr>, rows: &RecordBatch) -> Result<BooleanArray> {
-    evaluate_within(condition, rows, DEPTH_MAX)
+    evaluate_to_depth(condition, rows, DEPTH_MAX)
 }
 
-fn evaluate_within(condition: &Arc<dyn PhysicalExpr>, rows: &RecordBatch, depth: usize) -> Result<BooleanArray> {
+fn evaluate_to_depth(condition: &Arc<dyn PhysicalExpr>, rows: &RecordBatch, depth: usize) -> Result<BooleanArray> {
     let error = match evaluate_whole(condition, rows) {
         Ok(values) => return Ok(values),
         Err(error) => error,
@@ -32,31 +32,31 @@ fn evaluate_within(condition: &Arc<dyn PhysicalExpr>, rows: &RecordBatch, depth:
         return Err(error);
     }
     if let Some(inner) = condition.downcast_ref::<NotExpr>() {
-        return Ok(not(&evaluate_within(inner.arg(), rows, depth - 1)?)?);
+        return Ok(not(&evaluate_to_depth(inner.arg(), rows, depth - 1)?)?);
     }
     let Some(operator) = condition.downcast_ref::<BinaryExpr>().map(|binary| *binary.op()) else { return Err(error) };
     // The operand value that determines the result regardless of the other operands.
-    let deciding = match operator {
+    let deciding_value = match operator {
         Operator::And => false,
         Operator::Or => true,
         _ => return Err(error),
     };
-    let mut values = vec![Some(!deciding); rows.num_rows()];
+    let mut values = vec![Some(!deciding_value); rows.num_rows()];
     let mut operands = Vec::new();
     collect_operands(condition, operator, &mut operands);
-    for is_last in [false, true] {
+    for is_retry in [false, true] {
         let mut failed = Vec::new();
         for operand in operands {
-            let open: UInt32Array =
-                (0..values.len()).filter(|row| values[*row] != Some(deciding)).map(to_u32).collect();
-            match evaluate_within(operand, &take_record_batch(rows, &open)?, depth - 1) {
-                Ok(found) => {
-                    for (row, value) in open.values().iter().zip(found.iter()) {
+            let undecided_rows: UInt32Array =
+                (0..values.len()).filter(|row| values[*row] != Some(deciding_value)).map(to_u32).collect();
+            match evaluate_to_depth(operand, &take_record_batch(rows, &undecided_rows)?, depth - 1) {
+                Ok(operand_values) => {
+                    for (row, value) in undecided_rows.values().iter().zip(operand_values.iter()) {
                         let current = &mut values[*row as usize];
-                        *current = combine(*current, value, deciding);
+                        *current = combine(*current, value, deciding_value);
                     }
                 }
-                Err(_) if is_last => return Err(error),
+                Err(_) if is_retry => return Err(error),
                 Err(_) => failed.push(operand),
             }
         }
@@ -67,8 +67,8 @@ fn evaluate_within(condition: &Arc<dyn PhysicalExpr>, rows: &RecordBatch, depth:
 
 fn evaluate_whole(condition: &Arc<dyn PhysicalExpr>, rows: &RecordBatch) -> Result<BooleanArray> {
     let values = condition.evaluate(rows)?.into_array(rows.num_rows())?;
-    let message = || DataFusionError::Plan(format!("predicate must be of type BOOLEAN, not {}", values.data_type()));
-    values.as_boolean_opt().cloned().ok_or_else(message)
+    let type_error = || DataFusionError::Plan(format!("predicate must be of type BOOLEAN, not {}", values.data_type()));
+    values.as_boolean_opt().cloned().ok_or_else(type_error)
 }
 
 /// Flattens a chain of `operator` into its operands.
@@ -86,10 +86,10 @@ fn collect_operands<'a>(
     }
 }
 
-fn combine(left: Option<bool>, right: Option<bool>, deciding: bool) -> Option<bool> {
+fn combine(left: Option<bool>, right: Option<bool>, deciding_value: bool) -> Option<bool> {
     match (left, right) {
-        (Some(value), _) | (_, Some(value)) if value == deciding => Some(deciding),
-        (Some(_), Some(_)) => Some(!deciding),
+        (Some(value), _) | (_, Some(value)) if value == deciding_value => Some(deciding_value),
+        (Some(_), Some(_)) => Some(!deciding_value),
         _ => None,
     }
 }

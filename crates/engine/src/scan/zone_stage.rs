@@ -46,30 +46,30 @@ impl ZoneStage {
 
 /// Narrows the matches to a superset of the top-k rows. If the first sort key is dictionary-encoded, a histogram of its
 /// codes leaves few rows to sort.
-fn candidates(top: &TopRows, zone: &ZoneRows, matches: Matches) -> Matches {
+fn top_candidates(top: &TopRows, zone: &ZoneRows, matches: Matches) -> Matches {
     let Some(order) = top.order.first() else { return matches };
     let ZoneColumnView::Coded(coded, rows) = zone.column(order.column) else { return matches };
-    let (codes, values) = (coded.codes(rows), coded.value_count());
+    let (codes, value_count) = (coded.codes(rows), coded.value_count());
     // The rank of a code in sort order. Nulls rank before or after all values.
     let rank = |code: u16| match usize::from(code) {
-        null_code if null_code == values && order.nulls_first => 0,
-        null_code if null_code == values => values + 1,
-        code if order.descending => values - code,
+        null_code if null_code == value_count && order.nulls_first => 0,
+        null_code if null_code == value_count => value_count + 1,
+        code if order.descending => value_count - code,
         code => code + 1,
     };
-    let mut rows_of_rank = vec![0_usize; values + 2];
-    matches.for_each_span(zone, |span| codes[span].iter().for_each(|code| rows_of_rank[rank(*code)] += 1));
+    let mut rows_per_rank = vec![0_usize; value_count + 2];
+    matches.for_each_span(zone, |span| codes[span].iter().for_each(|code| rows_per_rank[rank(*code)] += 1));
     let mut rows = 0;
-    let last = rows_of_rank.iter().position(|count| {
+    let cutoff_rank = rows_per_rank.iter().position(|count| {
         rows += count;
         rows >= top.count
     });
     // Include one more rank, because 0.0 and -0.0 are adjacent and may sort either way.
-    let last = last.map_or(values + 1, |last| last + 1);
-    let first = BooleanBuffer::collect_bool(zone.len(), |row| rank(codes[row]) <= last);
+    let cutoff_rank = cutoff_rank.map_or(value_count + 1, |cutoff_rank| cutoff_rank + 1);
+    let candidate_mask = BooleanBuffer::collect_bool(zone.len(), |row| rank(codes[row]) <= cutoff_rank);
     Matches::from_mask(match matches.mask() {
-        Some(mask) => mask & &first,
-        None => first,
+        Some(mask) => mask & &candidate_mask,
+        None => candidate_mask,
     })
 }
 
@@ -78,18 +78,18 @@ pub(super) fn top_matches(top: &TopRows, zone: &ZoneRows, matches: Matches) -> R
     if matches.rows <= top.count {
         return Ok(matches);
     }
-    let matches = candidates(top, zone, matches);
+    let matches = top_candidates(top, zone, matches);
     let columns: Vec<usize> = top.order.iter().map(|order| order.column).collect();
     let values = zone.select(&columns, matches.mask())?;
     let sort_columns = values.columns().iter().zip(&top.order).map(|(values, order)| SortColumn {
         values: values.clone(),
         options: Some(SortOptions { descending: order.descending, nulls_first: order.nulls_first }),
     });
-    let first: UInt32Array = lexsort_to_indices(&sort_columns.collect::<Vec<_>>(), Some(top.count))?;
+    let top_indices: UInt32Array = lexsort_to_indices(&sort_columns.collect::<Vec<_>>(), Some(top.count))?;
     let matching_rows: Option<Vec<usize>> = matches.mask().map(|bits| bits.set_indices().collect());
     let mut mask = BooleanBufferBuilder::new(zone.len());
     mask.append_n(zone.len(), false);
-    for row in first.values() {
+    for row in top_indices.values() {
         let row = *row as usize;
         mask.set_bit(matching_rows.as_ref().map_or(row, |rows| rows[row]), true);
     }

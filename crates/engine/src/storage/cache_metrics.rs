@@ -17,19 +17,19 @@ pub struct CacheMetrics {
 
 /// Hit and miss counters.
 #[derive(Debug, Default)]
-pub(crate) struct Lookups {
+pub(crate) struct LookupCounters {
     hits: AtomicU64,
     misses: AtomicU64,
 }
 
-impl Lookups {
+impl LookupCounters {
     /// Records a hit.
-    pub fn hit(&self) {
+    pub fn record_hit(&self) {
         self.hits.fetch_add(1, Ordering::Relaxed);
     }
 
     /// Records a miss.
-    pub fn miss(&self) {
+    pub fn record_miss(&self) {
         self.misses.fetch_add(1, Ordering::Relaxed);
     }
 

@@ -58,35 +58,36 @@ impl Counts {
 
 impl CountIndex {
     /// Builds the index from a string column and a numeric column. Returns `None` if their encodings are unsuitable.
-    pub fn build(zone: &ZoneRows, strings: usize, numbers: usize) -> Option<CountIndex> {
-        let ZoneColumnView::Coded(numbers, range) = zone.column(numbers) else { return None };
+    pub fn build(zone: &ZoneRows, string_column: usize, number_column: usize) -> Option<CountIndex> {
+        let ZoneColumnView::Coded(numbers, range) = zone.column(number_column) else { return None };
         let null_code = numbers.value_count();
-        let mut rows_of_code = vec![0u32; null_code + 1];
-        let mut values = 0;
+        let mut rows_per_code = vec![0u32; null_code + 1];
+        let mut distinct_values = 0;
         let mut groups: Vec<Group> = Vec::new();
-        let mut spans = spans_of_keys(zone, strings)?;
+        let mut spans = key_spans(zone, string_column)?;
         spans.sort_unstable_by_key(|(key, span)| (*key, span.start));
         for same_key in spans.chunk_by(|a, b| a.0 == b.0) {
             for (_, span) in same_key {
-                (range.start + span.start..range.start + span.end).for_each(|row| rows_of_code[numbers.code(row)] += 1);
+                (range.start + span.start..range.start + span.end)
+                    .for_each(|row| rows_per_code[numbers.code(row)] += 1);
             }
             let mut rows = 0;
-            let (mut codes, mut rows_through) = (Vec::new(), Vec::new());
+            let (mut codes, mut cumulative_rows) = (Vec::new(), Vec::new());
             for (code, count) in
-                rows_of_code.iter().enumerate().filter(|(code, count)| *code < null_code && **count > 0)
+                rows_per_code.iter().enumerate().filter(|(code, count)| *code < null_code && **count > 0)
             {
                 rows += count;
                 // Dictionary codes always fit in 16 bits.
                 codes.push(code as u16);
-                rows_through.push(rows);
+                cumulative_rows.push(rows);
             }
-            let rows = rows + rows_of_code[null_code];
-            rows_of_code.fill(0);
-            values += codes.len();
-            let counts = Some(Counts { codes: codes.into(), cumulative_rows: rows_through.into() });
+            let rows = rows + rows_per_code[null_code];
+            rows_per_code.fill(0);
+            distinct_values += codes.len();
+            let counts = Some(Counts { codes: codes.into(), cumulative_rows: cumulative_rows.into() });
             groups.push(Group { key: same_key[0].0, rows, counts });
         }
-        if values * ROWS_PER_VALUE_MIN > zone.len() {
+        if distinct_values * ROWS_PER_VALUE_MIN > zone.len() {
             for group in &mut groups {
                 group.counts = group.counts.take().filter(|counts| counts.is_worthwhile(group.rows));
             }
@@ -123,7 +124,7 @@ impl CountIndex {
 
 /// Returns the ranges of consecutive rows that share a key. Returns `None` if the column has nulls or is not a
 /// dictionary.
-fn spans_of_keys(zone: &ZoneRows, column: usize) -> Option<Vec<(i64, Range<usize>)>> {
+fn key_spans(zone: &ZoneRows, column: usize) -> Option<Vec<(i64, Range<usize>)>> {
     let mut spans: Vec<(i64, Range<usize>)> = Vec::new();
     let mut add = |key: i64, rows: Range<usize>| match spans.last_mut() {
         Some((last, span)) if *last == key && span.end == rows.start => span.end = rows.end,
@@ -131,10 +132,10 @@ fn spans_of_keys(zone: &ZoneRows, column: usize) -> Option<Vec<(i64, Range<usize
     };
     match zone.column(column) {
         ZoneColumnView::Runs(values) => {
-            keys_of(&values)?.into_iter().zip(zone.rows_of_runs()).for_each(|(key, rows)| add(key, rows))
+            dictionary_keys(&values)?.into_iter().zip(zone.run_ranges()).for_each(|(key, rows)| add(key, rows))
         }
         ZoneColumnView::Rows(values) => {
-            keys_of(&values)?.into_iter().enumerate().for_each(|(row, key)| add(key, row..row + 1))
+            dictionary_keys(&values)?.into_iter().enumerate().for_each(|(row, key)| add(key, row..row + 1))
         }
         ZoneColumnView::Coded(..) | ZoneColumnView::NotRead => return None,
     }
@@ -142,7 +143,7 @@ fn spans_of_keys(zone: &ZoneRows, column: usize) -> Option<Vec<(i64, Range<usize
 }
 
 /// Returns the dictionary key of each value, or `None` if the array has nulls or is not a dictionary.
-fn keys_of(texts: &ArrayRef) -> Option<Vec<i64>> {
+fn dictionary_keys(texts: &ArrayRef) -> Option<Vec<i64>> {
     if texts.null_count() > 0 {
         return None;
     }

@@ -13,11 +13,11 @@ use std::sync::{Arc, OnceLock};
 use overlay_core::PartitionId;
 use overlay_ingest::{Cache, Error, PartitionFile};
 
-use super::cache_metrics::{CacheMetrics, Lookups};
+use super::cache_metrics::{CacheMetrics, LookupCounters};
 use super::statistics::ZoneMap;
 
-/// The maximum size of a node's cached file metadata. A partition of the 2020 fire season needs 27 kB, so this covers
-/// about 2,400 partitions.
+/// The maximum size of a node's cached file metadata. A typical partition of the AirNow 2020 dataset needs 27 kB, so
+/// this covers about 2,400 partitions.
 pub const FOOTER_BYTES_MAX: u64 = 64 << 20;
 
 /// A partition in its Parquet file.
@@ -27,8 +27,8 @@ pub struct PartitionOnDisk {
     id: PartitionId,
     rows: u64,
     zone_rows: usize,
-    cached: OnceLock<Arc<OpenPartition>>,
-    footers: Arc<Footers>,
+    cached_file: OnceLock<Arc<OpenPartition>>,
+    footers: Arc<FooterBudget>,
     is_corrupt: AtomicBool,
 }
 
@@ -37,29 +37,29 @@ pub struct PartitionOnDisk {
 pub struct OpenPartition {
     pub file: PartitionFile,
     /// Built from the page bounds in the file.
-    pub map: ZoneMap,
+    pub zone_map: ZoneMap,
 }
 
 /// The memory budget and counters for one node's cached file metadata.
 #[derive(Debug)]
-pub struct Footers {
+pub struct FooterBudget {
     bytes_max: u64,
     bytes: AtomicU64,
     entries: AtomicU64,
-    lookups: Lookups,
+    lookups: LookupCounters,
 }
 
-impl Default for Footers {
-    fn default() -> Footers {
-        Footers::new(FOOTER_BYTES_MAX)
+impl Default for FooterBudget {
+    fn default() -> FooterBudget {
+        FooterBudget::new(FOOTER_BYTES_MAX)
     }
 }
 
-impl Footers {
+impl FooterBudget {
     /// Creates a budget of `bytes_max` bytes.
-    pub fn new(bytes_max: u64) -> Footers {
+    pub fn new(bytes_max: u64) -> FooterBudget {
         let (bytes, entries) = (AtomicU64::new(0), AtomicU64::new(0));
-        Footers { bytes_max, bytes, entries, lookups: Lookups::default() }
+        FooterBudget { bytes_max, bytes, entries, lookups: LookupCounters::default() }
     }
 
     /// Returns the cache's usage metrics.
@@ -85,7 +85,7 @@ impl Footers {
 
 impl OpenPartition {
     fn new(file: PartitionFile) -> OpenPartition {
-        OpenPartition { map: ZoneMap::from_file(&file), file }
+        OpenPartition { zone_map: ZoneMap::from_file(&file), file }
     }
 
     /// Returns the number of zones. An empty partition has one empty zone.
@@ -108,15 +108,15 @@ impl PartitionOnDisk {
             id,
             rows: entry.rows,
             zone_rows: cache.manifest().zone_rows,
-            cached: OnceLock::new(),
+            cached_file: OnceLock::new(),
             footers: Arc::default(),
             is_corrupt: AtomicBool::new(false),
         })
     }
 
     /// Charges this partition's cached metadata to `footers`.
-    pub(super) fn with_footers(mut self, footers: &Arc<Footers>) -> PartitionOnDisk {
-        assert!(self.cached.get().is_none(), "the budget is set before any metadata is cached");
+    pub(super) fn with_footer_budget(mut self, footers: &Arc<FooterBudget>) -> PartitionOnDisk {
+        assert!(self.cached_file.get().is_none(), "the budget is set before any metadata is cached");
         self.footers = Arc::clone(footers);
         self
     }
@@ -149,17 +149,17 @@ impl PartitionOnDisk {
 
     /// Opens the file, using cached metadata if available. Fails like [`Cache::open_partition`].
     pub fn open(&self) -> Result<Arc<OpenPartition>, Error> {
-        if let Some(cached) = self.cached.get() {
-            self.footers.lookups.hit();
+        if let Some(cached) = self.cached_file.get() {
+            self.footers.lookups.record_hit();
             return Ok(Arc::clone(cached));
         }
-        self.footers.lookups.miss();
+        self.footers.lookups.record_miss();
         let entry =
             self.cache.manifest().partition(self.id.date).expect("the constructor found the partition in the manifest");
         let opened = Arc::new(OpenPartition::new(self.cache.open_partition(entry)?));
         let bytes = opened.memory_bytes();
         // Two jobs may open the file concurrently. The second job's copy is dropped after use.
-        if self.footers.try_reserve(bytes) && self.cached.set(Arc::clone(&opened)).is_err() {
+        if self.footers.try_reserve(bytes) && self.cached_file.set(Arc::clone(&opened)).is_err() {
             self.footers.release(bytes);
         }
         Ok(opened)
@@ -168,7 +168,7 @@ impl PartitionOnDisk {
 
 impl Drop for PartitionOnDisk {
     fn drop(&mut self) {
-        if let Some(cached) = self.cached.get() {
+        if let Some(cached) = self.cached_file.get() {
             self.footers.release(cached.memory_bytes());
         }
     }

@@ -54,7 +54,7 @@ impl ZoneMap {
         };
         let columns = (0..schema.fields().len()).map(bounds).collect();
         // A partition without rows has one zone.
-        let rows = (0..file.zone_count().max(1)).map(|zone| file.rows_of(zone) as u64);
+        let rows = (0..file.zone_count().max(1)).map(|zone| file.rows_in_zone(zone) as u64);
         ZoneMap { columns, rows: Arc::new(UInt64Array::from_iter_values(rows)), schema }
     }
 
@@ -84,13 +84,14 @@ impl ZoneMap {
 
 fn column_bounds(index: &ZoneIndex, column: usize, data_type: &DataType, rows: &UInt64Array) -> Option<ColumnBounds> {
     let bounds = index.bounds(column)?;
-    let values = |end: Extreme| -> Option<ArrayRef> {
-        let key =
-            |zone: &ZoneBounds| (zone.low <= zone.high).then(|| end.select(&Bounds { min: zone.low, max: zone.high }));
+    let values = |extreme: Extreme| -> Option<ArrayRef> {
+        let key = |zone: &ZoneBounds| {
+            (zone.low <= zone.high).then(|| extreme.select(&Bounds { min: zone.low, max: zone.high }))
+        };
         let keys: Int64Array = bounds.iter().map(key).collect();
         match data_type {
             // Both zeros have one key, so a lower bound of zero must include -0.0.
-            DataType::Float64 => Some(Arc::new(keys.unary::<_, Float64Type>(|key| match (key, end) {
+            DataType::Float64 => Some(Arc::new(keys.unary::<_, Float64Type>(|key| match (key, extreme) {
                 (0, Extreme::Min) => -0.0,
                 _ => float_from_key(key),
             }))),
@@ -99,7 +100,7 @@ fn column_bounds(index: &ZoneIndex, column: usize, data_type: &DataType, rows: &
         }
     };
     // The index does not count nulls. Pruning only needs to know whether no row or every row is null.
-    let null_count = bounds.iter().zip(rows.values()).map(|(zone, rows)| match zone.nulls {
+    let null_count = bounds.iter().zip(rows.values()).map(|(zone, rows)| match zone.has_nulls {
         true => (zone.low > zone.high).then_some(*rows),
         false => Some(0),
     });
@@ -161,25 +162,25 @@ impl PartitionBounds<'_> {
         self.partitions.iter().map(move |stats| stats.and_then(|stats| stats.column(column)))
     }
 
-    fn extremes(&self, column: &Column, end: Extreme) -> Option<ArrayRef> {
+    fn extremes(&self, column: &Column, extreme: Extreme) -> Option<ArrayRef> {
         let index = self.schema.index_of(&column.name).ok()?;
         let integers = || {
             self.column_stats(index).map(|stats| match stats {
-                Some(ColumnStats::Integers(bounds)) => Some(end.select(bounds)),
+                Some(ColumnStats::Integers(bounds)) => Some(extreme.select(bounds)),
                 _ => None,
             })
         };
         Some(match self.schema.field(index).data_type() {
             DataType::Float64 => Arc::new(Float64Array::from_iter(self.column_stats(index).map(|stats| match stats {
-                Some(ColumnStats::Floats(bounds)) => Some(end.select(bounds)),
+                Some(ColumnStats::Floats(bounds)) => Some(extreme.select(bounds)),
                 _ => None,
             }))),
             DataType::Timestamp(TimeUnit::Second, zone) => {
                 Arc::new(TimestampSecondArray::from_iter(integers()).with_timezone_opt(zone.clone()))
             }
             DataType::Int8 | DataType::Int16 => Arc::new(Int64Array::from_iter(integers())),
-            DataType::Dictionary(..) if self.lists_strings(index) => {
-                Arc::new(StringArray::from_iter(self.column_stats(index).map(|stats| match (stats, end) {
+            DataType::Dictionary(..) if self.has_string_stats(index) => {
+                Arc::new(StringArray::from_iter(self.column_stats(index).map(|stats| match (stats, extreme) {
                     (Some(ColumnStats::Texts(texts)), Extreme::Min) => texts.iter().min(),
                     (Some(ColumnStats::Texts(texts)), Extreme::Max) => texts.iter().max(),
                     _ => None,
@@ -189,7 +190,7 @@ impl PartitionBounds<'_> {
         })
     }
 
-    fn lists_strings(&self, column: usize) -> bool {
+    fn has_string_stats(&self, column: usize) -> bool {
         self.column_stats(column).any(|stats| matches!(stats, Some(ColumnStats::Texts(_))))
     }
 }
@@ -216,7 +217,7 @@ impl PruningStatistics for PartitionBounds<'_> {
     }
 
     fn contained(&self, column: &Column, values: &HashSet<ScalarValue>) -> Option<BooleanArray> {
-        let index = self.schema.index_of(&column.name).ok().filter(|index| self.lists_strings(*index))?;
+        let index = self.schema.index_of(&column.name).ok().filter(|index| self.has_string_stats(*index))?;
         let candidates: Option<Vec<&str>> = values.iter().map(|value| value.try_as_str().flatten()).collect();
         let candidates = candidates?;
         // `false` means that none of the values occurs. `true` would mean that no other value occurs, and is never
@@ -240,7 +241,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn zone_map_has_the_bounds_of_the_index() {
+    fn zone_map_matches_index_bounds() {
         let times = |values: Vec<i64>| Arc::new(TimestampSecondArray::from(values).with_timezone("UTC")) as ArrayRef;
         let batch = RecordBatch::try_from_iter([
             ("f", Arc::new(Float64Array::from(vec![-0.0, 2.5, -7.0, -1.0, 3.0, 3.0])) as ArrayRef),

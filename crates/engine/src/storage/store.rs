@@ -14,7 +14,7 @@ use overlay_core::stats::PartitionStats;
 use overlay_ingest::Partition;
 use parking_lot::RwLock;
 
-use super::disk_partition::{Footers, PartitionOnDisk};
+use super::disk_partition::{FooterBudget, PartitionOnDisk};
 use super::statistics::ZoneMap;
 use super::zone::Zone;
 use super::zone_index::ZoneIndex;
@@ -24,7 +24,7 @@ use super::zone_index::ZoneIndex;
 pub struct MemoryPartition {
     pub id: PartitionId,
     pub zones: Vec<Zone>,
-    pub map: ZoneMap,
+    pub zone_map: ZoneMap,
     /// Bounds and counts for evaluating range predicates.
     pub index: ZoneIndex,
     pub stats: PartitionStats,
@@ -37,18 +37,18 @@ pub struct MemoryPartition {
 impl MemoryPartition {
     /// Encodes a partition's rows with [`ZoneRows::compact`] and splits them into zones.
     pub fn new(partition: &Partition) -> MemoryPartition {
-        let all = ZoneRows::compact(&partition.batch);
-        let zone = |index: usize| {
+        let all_rows = ZoneRows::compact(&partition.batch);
+        let build_zone = |index: usize| {
             let start = index * partition.zone_rows;
-            let rows = all.slice(start, partition.zone_rows.min(all.len() - start));
+            let rows = all_rows.slice(start, partition.zone_rows.min(all_rows.len() - start));
             Zone { partition: partition.id, index: to_u32(index), rows }
         };
-        let zones: Vec<Zone> = (0..partition.zone_count().max(1)).map(zone).collect();
+        let zones: Vec<Zone> = (0..partition.zone_count().max(1)).map(build_zone).collect();
         let index = ZoneIndex::build(&zones);
         MemoryPartition {
             id: partition.id,
-            map: ZoneMap::from_index(&zones, &index),
-            memory_bytes: (all.memory_bytes() + index.memory_bytes()) as u64,
+            zone_map: ZoneMap::from_index(&zones, &index),
+            memory_bytes: (all_rows.memory_bytes() + index.memory_bytes()) as u64,
             index,
             zones,
             stats: partition.stats.clone(),
@@ -91,7 +91,7 @@ impl PartitionStorage {
 #[derive(Debug, Default)]
 pub struct Store {
     partitions: RwLock<BTreeMap<PartitionId, PartitionStorage>>,
-    footers: Arc<Footers>,
+    footers: Arc<FooterBudget>,
 }
 
 impl Store {
@@ -105,7 +105,7 @@ impl Store {
     }
 
     /// Returns the partition with this ID, if it is in memory.
-    pub fn get(&self, id: &PartitionId) -> Option<Arc<MemoryPartition>> {
+    pub fn get_in_memory(&self, id: &PartitionId) -> Option<Arc<MemoryPartition>> {
         match self.find(id)? {
             PartitionStorage::InMemory(partition) => Some(partition),
             PartitionStorage::OnDisk(_) => None,
@@ -124,12 +124,12 @@ impl Store {
 
     /// Registers a partition that is scanned from its file.
     pub fn insert_on_disk(&self, partition: PartitionOnDisk) {
-        let partition = partition.with_footers(&self.footers);
+        let partition = partition.with_footer_budget(&self.footers);
         self.put(partition.id(), PartitionStorage::OnDisk(Arc::new(partition)));
     }
 
     /// Returns the metadata cache of the partitions on disk.
-    pub fn footers(&self) -> &Footers {
+    pub fn footers(&self) -> &FooterBudget {
         &self.footers
     }
 

@@ -31,10 +31,10 @@ pub struct ZoneIndex {
     /// Indexed by zone.
     counts: Vec<Option<CountIndex>>,
     /// The string column and the numeric column that [`CountIndex`] covers.
-    counted: Option<(usize, usize)>,
+    count_columns: Option<(usize, usize)>,
     /// Indexed by zone.
     pre_aggregates: Vec<PreAggregates>,
-    rows: Vec<usize>,
+    rows_per_zone: Vec<usize>,
 }
 
 /// The minimum and maximum of a column in a zone, as an [`order_key`], an integer or a dictionary key. If all values
@@ -43,7 +43,7 @@ pub struct ZoneIndex {
 pub(super) struct Bounds {
     pub low: i64,
     pub high: i64,
-    pub nulls: bool,
+    pub has_nulls: bool,
 }
 
 /// A term resolved against one partition's dictionaries.
@@ -73,12 +73,12 @@ pub enum Verdict {
 /// A range predicate resolved against one partition.
 #[derive(Debug)]
 pub struct ResolvedTerms<'a> {
-    zones: &'a ZoneIndex,
+    index: &'a ZoneIndex,
     terms: Vec<BoundTerm>,
 }
 
 /// The terms that must be compared row by row, each with its column.
-type ByRow<'a, 'z> = Vec<(&'a BoundTerm, ZoneColumnView<'z>)>;
+type RowTerms<'a, 'z> = Vec<(&'a BoundTerm, ZoneColumnView<'z>)>;
 
 impl ZoneIndex {
     /// Builds the index in one pass over the zones.
@@ -89,18 +89,18 @@ impl ZoneIndex {
         let schema = Arc::clone(first.rows.schema());
         let column = |index: usize| zones.iter().map(move |zone| zone.rows.column(index));
         let columns = 0..schema.fields().len();
-        let counted = count_index::indexed_columns(&schema);
+        let count_columns = count_index::indexed_columns(&schema);
         let counts = zones.iter().map(|zone| {
-            let (strings, numbers) = counted?;
+            let (strings, numbers) = count_columns?;
             CountIndex::build(&zone.rows, strings, numbers)
         });
         ZoneIndex {
-            bounds: columns.clone().map(|index| column(index).map(|column| bounds_of(&column)).collect()).collect(),
+            bounds: columns.clone().map(|index| column(index).map(|column| column_bounds(&column)).collect()).collect(),
             dictionaries: columns.map(|index| shared_dictionary(column(index))).collect(),
             counts: counts.collect(),
-            counted,
+            count_columns,
             pre_aggregates: zones.iter().map(|_| PreAggregates::default()).collect(),
-            rows: zones.iter().map(|zone| zone.rows.len()).collect(),
+            rows_per_zone: zones.iter().map(|zone| zone.rows.len()).collect(),
         }
     }
 
@@ -132,7 +132,7 @@ impl ZoneIndex {
             }
         });
         let terms = terms.collect::<Option<Vec<_>>>()?;
-        Some(ResolvedTerms { zones: self, terms })
+        Some(ResolvedTerms { index: self, terms })
     }
 
     /// Returns the bounds of a column in each zone, or `None` if its type is not indexed.
@@ -159,39 +159,39 @@ impl ZoneIndex {
 impl ResolvedTerms<'_> {
     /// Tests the predicate against a zone's bounds. Panics if `zone` is out of range.
     pub fn verdict(&self, zone: usize) -> Verdict {
-        if self.zones.rows[zone] == 0 {
+        if self.index.rows_per_zone[zone] == 0 {
             return Verdict::NoRow;
         }
-        let mut open = Vec::new();
+        let mut undecided = Vec::new();
         for (position, term) in self.terms.iter().enumerate() {
             let (column, Some((low, high))) = (term.column(), term.range()) else { return Verdict::NoRow };
             // `resolve` accepts only columns that have bounds.
-            let Some(bounds) = self.zones.bounds[column].as_ref().map(|bounds| bounds[zone]) else {
-                open.push(position);
+            let Some(bounds) = self.index.bounds[column].as_ref().map(|bounds| bounds[zone]) else {
+                undecided.push(position);
                 continue;
             };
             if bounds.high < low || high < bounds.low || bounds.low > bounds.high {
                 return Verdict::NoRow;
             }
-            let inside = match term {
+            let bounds_within_range = match term {
                 BoundTerm::Number { .. } => low <= bounds.low && bounds.high <= high,
                 // The matching keys need not be contiguous.
                 BoundTerm::Keys { keys, .. } => bounds.low == bounds.high && keys.binary_search(&bounds.low).is_ok(),
             };
-            if !inside || bounds.nulls {
-                open.push(position);
+            if !bounds_within_range || bounds.has_nulls {
+                undecided.push(position);
             }
         }
-        if open.is_empty() { Verdict::EveryRow } else { Verdict::Undecided(open) }
+        if undecided.is_empty() { Verdict::EveryRow } else { Verdict::Undecided(undecided) }
     }
 
     /// Counts a zone's matching rows using its count index. Returns `None` if the index does not cover the terms in
-    /// `open`.
-    pub fn count(&self, zone: usize, rows: &ZoneRows, open: &[usize]) -> Option<u64> {
-        let (strings, numbers) = self.zones.counted?;
-        let index = self.zones.counts[zone].as_ref()?;
+    /// `undecided`.
+    pub fn count(&self, zone: usize, rows: &ZoneRows, undecided: &[usize]) -> Option<u64> {
+        let (strings, numbers) = self.index.count_columns?;
+        let index = self.index.counts[zone].as_ref()?;
         let (mut keys, mut codes) = (None, None);
-        for position in open {
+        for position in undecided {
             match &self.terms[*position] {
                 BoundTerm::Keys { column, keys: matching } if *column == strings => keys = Some(matching.as_slice()),
                 term @ BoundTerm::Number { column, .. } if *column == numbers => {
@@ -204,11 +204,11 @@ impl ResolvedTerms<'_> {
         index.count(keys, codes.as_ref())
     }
 
-    /// Returns the mask of rows that satisfy the terms in `open`, or `None` for an unsupported column type.
-    pub fn mask(&self, rows: &ZoneRows, open: &[usize]) -> Option<BooleanBuffer> {
-        let (spans, by_row) = self.spans(rows, open)?;
+    /// Returns the mask of rows that satisfy the terms in `undecided`, or `None` for an unsupported column type.
+    pub fn mask(&self, rows: &ZoneRows, undecided: &[usize]) -> Option<BooleanBuffer> {
+        let (spans, row_terms) = self.spans(rows, undecided)?;
         let mut mask: Option<BooleanBuffer> = None;
-        for (term, column) in by_row {
+        for (term, column) in row_terms {
             let term_mask = match column {
                 ZoneColumnView::NotRead => return None,
                 ZoneColumnView::Coded(coded, range) => {
@@ -216,35 +216,39 @@ impl ResolvedTerms<'_> {
                     let mut words = vec![0u64; rows.len().div_ceil(64)];
                     for span in &spans {
                         let span = range.start + span.start..range.start + span.end;
-                        coded.mark(span, &codes, range.start, &mut words);
+                        coded.set_matching_bits(span, &codes, range.start, &mut words);
                     }
                     BooleanBuffer::new(words.into(), 0, rows.len())
                 }
                 ZoneColumnView::Rows(values) | ZoneColumnView::Runs(values) => {
                     let matches = term.mask(&values)?;
-                    if spans_all(&spans, rows.len()) { matches } else { &matches & &bits_of_spans(&spans, rows.len()) }
+                    if covers_all_rows(&spans, rows.len()) {
+                        matches
+                    } else {
+                        &matches & &mask_from_spans(&spans, rows.len())
+                    }
                 }
             };
             mask = Some(match mask {
                 None => term_mask,
-                Some(before) => &before & &term_mask,
+                Some(previous) => &previous & &term_mask,
             });
         }
-        Some(mask.unwrap_or_else(|| bits_of_spans(&spans, rows.len())))
+        Some(mask.unwrap_or_else(|| mask_from_spans(&spans, rows.len())))
     }
 
-    /// Counts the rows that satisfy the terms in `open`. Equals the number of bits set in [`ResolvedTerms::mask`], but
-    /// often avoids building the mask.
-    pub fn count_by_comparing(&self, rows: &ZoneRows, open: &[usize]) -> Option<u64> {
-        let (spans, by_row) = self.spans(rows, open)?;
-        match by_row.as_slice() {
+    /// Counts the rows that satisfy the terms in `undecided`. Equals the number of bits set in [`ResolvedTerms::mask`],
+    /// but often avoids building the mask.
+    pub fn count_by_comparing(&self, rows: &ZoneRows, undecided: &[usize]) -> Option<u64> {
+        let (spans, row_terms) = self.spans(rows, undecided)?;
+        match row_terms.as_slice() {
             [] => Some(spans.iter().map(|span| span.len() as u64).sum()),
             [(term, ZoneColumnView::Coded(coded, range))] => {
                 let codes = term.codes(coded)?;
                 let count = |span: &Range<usize>| coded.count(range.start + span.start..range.start + span.end, &codes);
                 Some(spans.iter().map(count).sum())
             }
-            _ => self.mask(rows, open).map(|mask| mask.count_set_bits() as u64),
+            _ => self.mask(rows, undecided).map(|mask| mask.count_set_bits() as u64),
         }
     }
 
@@ -252,40 +256,40 @@ impl ResolvedTerms<'_> {
     /// the remaining terms.
     ///
     /// A partition is sorted by parameter, so there are few ranges, and rows outside them are never read.
-    fn spans<'z>(&self, rows: &'z ZoneRows, open: &[usize]) -> Option<(Vec<Range<usize>>, ByRow<'_, 'z>)> {
+    fn spans<'z>(&self, rows: &'z ZoneRows, undecided: &[usize]) -> Option<(Vec<Range<usize>>, RowTerms<'_, 'z>)> {
         let mut run_mask: Option<BooleanBuffer> = None;
-        let mut by_row = Vec::new();
-        for position in open {
+        let mut row_terms = Vec::new();
+        for position in undecided {
             let term = &self.terms[*position];
             match rows.column(term.column()) {
                 ZoneColumnView::Runs(values) => {
                     let term_mask = term.mask(&values)?;
                     run_mask = Some(match run_mask {
                         None => term_mask,
-                        Some(before) => &before & &term_mask,
+                        Some(previous) => &previous & &term_mask,
                     });
                 }
-                column => by_row.push((term, column)),
+                column => row_terms.push((term, column)),
             }
         }
-        let Some(run_mask) = run_mask else { return Some((std::iter::once(0..rows.len()).collect(), by_row)) };
+        let Some(run_mask) = run_mask else { return Some((std::iter::once(0..rows.len()).collect(), row_terms)) };
         let mut spans: Vec<Range<usize>> = Vec::new();
-        for (is_match, run) in run_mask.iter().zip(rows.rows_of_runs()) {
+        for (is_match, run) in run_mask.iter().zip(rows.run_ranges()) {
             match spans.last_mut() {
                 _ if !is_match => {}
                 Some(last) if last.end == run.start => last.end = run.end,
                 _ => spans.push(run),
             }
         }
-        Some((spans, by_row))
+        Some((spans, row_terms))
     }
 }
 
-fn spans_all(spans: &[Range<usize>], rows: usize) -> bool {
+fn covers_all_rows(spans: &[Range<usize>], rows: usize) -> bool {
     matches!(spans, [only] if only.len() == rows)
 }
 
-fn bits_of_spans(spans: &[Range<usize>], rows: usize) -> BooleanBuffer {
+fn mask_from_spans(spans: &[Range<usize>], rows: usize) -> BooleanBuffer {
     let mut bits = BooleanBufferBuilder::new(rows);
     for span in spans {
         bits.append_n(span.start - bits.len(), false);
@@ -325,17 +329,17 @@ impl BoundTerm {
                 let within = |value: i64| (*low <= value) & (value <= *high);
                 match column.data_type() {
                     DataType::Float64 => {
-                        bits(column.as_primitive::<Float64Type>().values(), |value| within(order_key(value)))
+                        collect_mask(column.as_primitive::<Float64Type>().values(), |value| within(order_key(value)))
                     }
-                    DataType::Int64 => bits(column.as_primitive::<Int64Type>().values(), within),
+                    DataType::Int64 => collect_mask(column.as_primitive::<Int64Type>().values(), within),
                     DataType::Timestamp(TimeUnit::Second, _) => {
-                        bits(column.as_primitive::<TimestampSecondType>().values(), within)
+                        collect_mask(column.as_primitive::<TimestampSecondType>().values(), within)
                     }
                     DataType::Int16 => {
-                        bits(column.as_primitive::<Int16Type>().values(), |value| within(i64::from(value)))
+                        collect_mask(column.as_primitive::<Int16Type>().values(), |value| within(i64::from(value)))
                     }
                     DataType::Int8 => {
-                        bits(column.as_primitive::<Int8Type>().values(), |value| within(i64::from(value)))
+                        collect_mask(column.as_primitive::<Int8Type>().values(), |value| within(i64::from(value)))
                     }
                     _ => return None,
                 }
@@ -359,16 +363,16 @@ fn key_bits<K: ArrowNativeType>(keys: &[K], matching: &[i64]) -> BooleanBuffer {
     match matching {
         [] => BooleanBuffer::new_unset(keys.len()),
         // A key that does not fit the key type cannot occur in any row.
-        [one] => match K::from_usize(*one as usize) {
-            Some(one) => bits(keys, |key| key == one),
+        [only_key] => match K::from_usize(*only_key as usize) {
+            Some(only_key) => collect_mask(keys, |key| key == only_key),
             None => BooleanBuffer::new_unset(keys.len()),
         },
-        many => bits(keys, |key| many.binary_search(&(key.as_usize() as i64)).is_ok()),
+        sorted_keys => collect_mask(keys, |key| sorted_keys.binary_search(&(key.as_usize() as i64)).is_ok()),
     }
 }
 
 /// Computes one bit per value, 64 at a time, so that the inner loop has no branches or bounds checks.
-fn bits<T: Copy>(values: &[T], is_match: impl Fn(T) -> bool) -> BooleanBuffer {
+fn collect_mask<T: Copy>(values: &[T], is_match: impl Fn(T) -> bool) -> BooleanBuffer {
     let mut buffer = MutableBuffer::with_capacity(values.len().div_ceil(64) * 8);
     for chunk in values.chunks(64) {
         let word = chunk.iter().enumerate().fold(0u64, |word, (bit, value)| word | u64::from(is_match(*value)) << bit);
@@ -377,45 +381,45 @@ fn bits<T: Copy>(values: &[T], is_match: impl Fn(T) -> bool) -> BooleanBuffer {
     BooleanBuffer::new(buffer.into(), 0, values.len())
 }
 
-fn bounds_of(column: &ZoneColumnView<'_>) -> Option<Bounds> {
+fn column_bounds(column: &ZoneColumnView<'_>) -> Option<Bounds> {
     match column {
         ZoneColumnView::NotRead => None,
-        ZoneColumnView::Rows(values) | ZoneColumnView::Runs(values) => bounds_of_values(values),
+        ZoneColumnView::Rows(values) | ZoneColumnView::Runs(values) => array_bounds(values),
         ZoneColumnView::Coded(coded, rows) => {
             let bounds = coded.bounds(rows.clone());
-            Some(Bounds { low: bounds.0, high: bounds.1, nulls: bounds.2 })
+            Some(Bounds { low: bounds.0, high: bounds.1, has_nulls: bounds.2 })
         }
     }
 }
 
-fn bounds_of_values(column: &ArrayRef) -> Option<Bounds> {
+fn array_bounds(column: &ArrayRef) -> Option<Bounds> {
     let nulls = column.nulls().filter(|nulls| nulls.null_count() > 0);
     let range = match column.data_type() {
-        DataType::Float64 => range(column.as_primitive::<Float64Type>().values(), nulls, order_key),
-        DataType::Int64 => range(column.as_primitive::<Int64Type>().values(), nulls, |value| value),
-        DataType::Int16 => range(column.as_primitive::<Int16Type>().values(), nulls, i64::from),
-        DataType::Int8 => range(column.as_primitive::<Int8Type>().values(), nulls, i64::from),
+        DataType::Float64 => min_max(column.as_primitive::<Float64Type>().values(), nulls, order_key),
+        DataType::Int64 => min_max(column.as_primitive::<Int64Type>().values(), nulls, |value| value),
+        DataType::Int16 => min_max(column.as_primitive::<Int16Type>().values(), nulls, i64::from),
+        DataType::Int8 => min_max(column.as_primitive::<Int8Type>().values(), nulls, i64::from),
         DataType::Timestamp(TimeUnit::Second, _) => {
-            range(column.as_primitive::<TimestampSecondType>().values(), nulls, |value| value)
+            min_max(column.as_primitive::<TimestampSecondType>().values(), nulls, |value| value)
         }
         DataType::Dictionary(_, values) if **values == DataType::Utf8 => key_range(column)?,
         _ => return None,
     };
-    Some(Bounds { low: range.0, high: range.1, nulls: nulls.is_some() })
+    Some(Bounds { low: range.0, high: range.1, has_nulls: nulls.is_some() })
 }
 
-fn range<T: Copy>(values: &[T], nulls: Option<&NullBuffer>, key: impl Fn(T) -> i64) -> (i64, i64) {
-    let wider = |(low, high): (i64, i64), value: T| (low.min(key(value)), high.max(key(value)));
+fn min_max<T: Copy>(values: &[T], nulls: Option<&NullBuffer>, key: impl Fn(T) -> i64) -> (i64, i64) {
+    let widen = |(low, high): (i64, i64), value: T| (low.min(key(value)), high.max(key(value)));
     let empty = (i64::MAX, i64::MIN);
     match nulls {
-        None => values.iter().fold(empty, |range, value| wider(range, *value)),
-        Some(nulls) => nulls.valid_indices().fold(empty, |range, row| wider(range, values[row])),
+        None => values.iter().fold(empty, |range, value| widen(range, *value)),
+        Some(nulls) => nulls.valid_indices().fold(empty, |range, row| widen(range, values[row])),
     }
 }
 
 fn key_range(column: &ArrayRef) -> Option<(i64, i64)> {
     downcast_dictionary_array!(
-        column => Some(range(column.keys().values(), column.nulls().filter(|nulls| nulls.null_count() > 0), |key| key.as_usize() as i64)),
+        column => Some(min_max(column.keys().values(), column.nulls().filter(|nulls| nulls.null_count() > 0), |key| key.as_usize() as i64)),
         _ => None
     )
 }

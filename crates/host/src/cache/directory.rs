@@ -22,12 +22,12 @@ use crate::slots::{Record, SLOT_WORDS, Slot, Slots};
 /// The prefix of marker files. The digit is the version of the segment layout.
 const MARKER_PREFIX: &str = "cache1-";
 /// The number of slots. A lookup scans all of them (32 KiB).
-pub const SLOTS: usize = 512;
+pub const SLOT_COUNT: usize = 512;
 /// The size of the header in words: the [`Counter`]s, the size limit, and four words for the data version.
 pub const HEADER_WORDS: usize = 16;
 const BYTES_MAX_INDEX: usize = 7;
 const VERSION_INDEX: usize = 8;
-const WORDS: usize = HEADER_WORDS + SLOTS * SLOT_WORDS;
+const SEGMENT_WORDS: usize = HEADER_WORDS + SLOT_COUNT * SLOT_WORDS;
 
 /// Writers that start concurrently take a file lock so that they do not each create a segment. A writer waits at most
 /// one second for the lock, because a second segment only reduces the hit rate.
@@ -41,40 +41,41 @@ pub enum Counter {
     Evictions,
     Corrupt,
     /// The position of the hand in the CLOCK eviction algorithm.
-    Hand,
+    ClockHand,
 }
 
 /// The metadata that a slot stores about an entry.
 #[derive(Debug, Clone, Copy)]
-pub struct Listing {
+pub struct SlotMetadata {
+    /// The first eight bytes of the key digest.
     pub tag: u64,
     pub kind: EntryKind,
     pub bytes: u64,
     /// The creation time, measured from the boot of the host.
-    pub created: Duration,
+    pub created_at: Duration,
     pub address: MemoryAddress,
 }
 
-impl Listing {
-    pub fn record(&self, slot: Slot) -> Record {
+impl SlotMetadata {
+    pub fn to_record(&self, slot: Slot) -> Record {
         let MemoryAddress { pid, descriptor, token } = self.address;
         let location = u64::from(pid) << 32 | u64::from(descriptor);
-        let created_and_kind = (self.created.as_millis() as u64) << 1 | self.kind as u64;
+        let created_and_kind = (self.created_at.as_millis() as u64) << 1 | self.kind as u64;
         let (writer, generation) = (slot.writer.into(), slot.generation.into());
         let check = checksum([self.tag, location, token, created_and_kind, self.bytes, writer, generation]);
         [self.tag, location, token, created_and_kind, check]
     }
 
-    fn read(slot: Slot, bytes: u64, record: Record) -> Option<Listing> {
+    fn from_record(slot: Slot, bytes: u64, record: Record) -> Option<SlotMetadata> {
         let [tag, location, token, created_and_kind, _] = record;
-        let listing = Listing {
+        let metadata = SlotMetadata {
             tag,
             kind: [EntryKind::Query, EntryKind::Scan][created_and_kind as usize & 1],
             bytes,
-            created: Duration::from_millis(created_and_kind >> 1),
+            created_at: Duration::from_millis(created_and_kind >> 1),
             address: MemoryAddress { pid: (location >> 32) as u32, descriptor: location as u32, token },
         };
-        (listing.record(slot) == record).then_some(listing)
+        (metadata.to_record(slot) == record).then_some(metadata)
     }
 }
 
@@ -82,38 +83,41 @@ fn checksum<const N: usize>(words: [u64; N]) -> u64 {
     xxh3_64(words.map(u64::to_le_bytes).as_flattened())
 }
 
+/// The shared memory segment that contains the index.
 #[derive(Debug)]
-pub struct Directory(pub SharedWords);
+pub struct IndexSegment(pub SharedWords);
 
-impl Directory {
+impl IndexSegment {
     /// Opens the segment through the marker of any running writer.
-    pub fn find(dir: &HostDirectory, name: &str) -> io::Result<Directory> {
+    pub fn find(dir: &HostDirectory, name: &str) -> io::Result<IndexSegment> {
         let mut matching = markers(dir)?.filter(|marker| marker.name == name);
-        let found = matching.find_map(|marker| SharedWords::open(marker.address, WORDS).ok());
-        found.map(Directory).ok_or_else(|| {
+        let words = matching.find_map(|marker| SharedWords::open(marker.address, SEGMENT_WORDS).ok());
+        words.map(IndexSegment).ok_or_else(|| {
             io::Error::new(ErrorKind::NotFound, "no running process that holds the host cache is visible")
         })
     }
 
     /// Opens or creates the segment, and creates this process's marker file. Returns the segment and the marker's path.
     /// Also removes the markers of exited processes.
-    pub fn join(dir: &HostDirectory, name: &str, bytes_max: u64) -> io::Result<(Directory, PathBuf)> {
+    pub fn join(dir: &HostDirectory, name: &str, bytes_max: u64) -> io::Result<(IndexSegment, PathBuf)> {
         let lock_file = File::open(dir.path())?;
         for _ in (0..LOCK_ATTEMPTS).take_while(|_| lock_file.try_lock().is_err()) {
             std::thread::sleep(LOCK_RETRY_DELAY);
         }
         for marker in markers(dir)? {
-            if SharedWords::open(marker.address, WORDS).is_err_and(|error| error.kind() == ErrorKind::NotFound) {
+            if SharedWords::open(marker.address, SEGMENT_WORDS).is_err_and(|error| error.kind() == ErrorKind::NotFound)
+            {
                 // Ignore errors, because stale markers are skipped.
                 let _ = fs::remove_file(marker.path);
             }
         }
-        let directory = Directory::find(dir, name).or_else(|_| SharedWords::create(WORDS).map(Directory))?;
-        directory.word(BYTES_MAX_INDEX).store(bytes_max, Relaxed);
-        let MemoryAddress { pid, descriptor, token } = directory.0.address();
+        let segment =
+            IndexSegment::find(dir, name).or_else(|_| SharedWords::create(SEGMENT_WORDS).map(IndexSegment))?;
+        segment.word(BYTES_MAX_INDEX).store(bytes_max, Relaxed);
+        let MemoryAddress { pid, descriptor, token } = segment.0.address();
         let marker = dir.path().join(format!("{MARKER_PREFIX}{name}.{pid}.{descriptor}.{token}"));
         File::create(&marker)?;
-        Ok((directory, marker))
+        Ok((segment, marker))
     }
 
     fn word(&self, index: usize) -> &AtomicU64 {
@@ -125,16 +129,16 @@ impl Directory {
     }
 
     /// Iterates over the slots that are ready. Corrupt slots are discarded as they are found.
-    pub fn listings(&self) -> impl Iterator<Item = (Slot, Listing)> {
+    pub fn ready_slots(&self) -> impl Iterator<Item = (Slot, SlotMetadata)> {
         let slots = self.slots();
-        (0..SLOTS).filter_map(move |index| {
+        (0..SLOT_COUNT).filter_map(move |index| {
             let slot = slots.at(index);
             let (bytes, record) = slots.read(slot)?;
-            let listing = Listing::read(slot, bytes, record);
-            if listing.is_none() {
+            let metadata = SlotMetadata::from_record(slot, bytes, record);
+            if metadata.is_none() {
                 self.discard_corrupt(slot);
             }
-            Some((slot, listing?))
+            Some((slot, metadata?))
         })
     }
 
@@ -160,8 +164,8 @@ impl Directory {
         self.word(BYTES_MAX_INDEX).load(Relaxed)
     }
 
-    pub fn set_version(&self, version: u128, at: Duration) {
-        let words = [(version >> 64) as u64, version as u64, at.as_micros() as u64];
+    pub fn set_version(&self, version: u128, confirmed_at: Duration) {
+        let words = [(version >> 64) as u64, version as u64, confirmed_at.as_micros() as u64];
         for (index, value) in words.into_iter().chain([checksum(words)]).enumerate() {
             self.word(VERSION_INDEX + index).store(value, Relaxed);
         }
@@ -170,9 +174,10 @@ impl Directory {
     /// Returns the data version and the time at which it was confirmed. Returns `None` if it was never set or is being
     /// written.
     pub fn version(&self) -> Option<(u128, Duration)> {
-        let [high, low, at, check] = std::array::from_fn(|index| self.word(VERSION_INDEX + index).load(Relaxed));
-        (checksum([high, low, at]) == check)
-            .then(|| (u128::from(high) << 64 | u128::from(low), Duration::from_micros(at)))
+        let [high, low, confirmed_at, stored_checksum] =
+            std::array::from_fn(|index| self.word(VERSION_INDEX + index).load(Relaxed));
+        (checksum([high, low, confirmed_at]) == stored_checksum)
+            .then(|| (u128::from(high) << 64 | u128::from(low), Duration::from_micros(confirmed_at)))
     }
 }
 

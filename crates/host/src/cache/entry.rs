@@ -29,44 +29,44 @@ const PAGE_BYTES: usize = 4096;
 #[derive(Debug, Clone)]
 pub struct Entry {
     pub digest: [u8; 32],
-    pub expires: Duration,
+    pub expires_at: Duration,
     pub content: Bytes,
 }
 
 impl Entry {
     /// Returns the memory used by an entry with this content, rounded up to whole pages.
     pub fn bytes_for(content: &[Bytes]) -> u64 {
-        (HEADER_BYTES + length(content) + CHECKSUM_BYTES).next_multiple_of(PAGE_BYTES) as u64
+        (HEADER_BYTES + total_length(content) + CHECKSUM_BYTES).next_multiple_of(PAGE_BYTES) as u64
     }
 
     pub fn write(
         key: &CacheKey,
         generation: u32,
-        expires: Duration,
+        expires_at: Duration,
         content: &[Bytes],
     ) -> io::Result<(Entry, SealedBytes)> {
-        let numbers =
-            [MAGIC, generation.into(), length(content) as u64, expires.as_micros() as u64].map(u64::to_le_bytes);
-        let parts = [numbers.as_flattened(), &key.digest].into_iter().chain(content.iter().map(|part| &part[..]));
+        let header_words = [MAGIC, generation.into(), total_length(content) as u64, expires_at.as_micros() as u64]
+            .map(u64::to_le_bytes);
+        let parts = [header_words.as_flattened(), &key.digest].into_iter().chain(content.iter().map(|part| &part[..]));
         let mut checksum = Xxh3::new();
         parts.clone().for_each(|part| checksum.update(part));
         let sealed = SealedBytes::create(parts.chain([&checksum.digest().to_le_bytes()[..]]))?;
-        let content = sealed.bytes.slice(HEADER_BYTES..HEADER_BYTES + length(content));
-        Ok((Entry { digest: key.digest, expires, content }, sealed))
+        let content = sealed.bytes.slice(HEADER_BYTES..HEADER_BYTES + total_length(content));
+        Ok((Entry { digest: key.digest, expires_at, content }, sealed))
     }
 
     /// Validates and parses an entry. Returns `None` if it is corrupt or belongs to another generation of the slot.
-    pub fn check(bytes: &Bytes, generation: u32) -> Option<Entry> {
-        let (covered, checksum) = bytes.split_last_chunk::<CHECKSUM_BYTES>()?;
-        let (header, content) = covered.split_first_chunk::<HEADER_BYTES>()?;
-        let number = |index: usize| u64::from_le_bytes(header.as_chunks().0[index]);
-        let is_valid = [0, 1, 2].map(number) == [MAGIC, generation.into(), content.len() as u64]
-            && xxh3_64(covered) == u64::from_le_bytes(*checksum);
-        let (digest, expires) = (*header.last_chunk()?, Duration::from_micros(number(3)));
-        is_valid.then(|| Entry { digest, expires, content: bytes.slice_ref(content) })
+    pub fn parse(bytes: &Bytes, generation: u32) -> Option<Entry> {
+        let (checksummed_bytes, checksum) = bytes.split_last_chunk::<CHECKSUM_BYTES>()?;
+        let (header, content) = checksummed_bytes.split_first_chunk::<HEADER_BYTES>()?;
+        let header_word = |index: usize| u64::from_le_bytes(header.as_chunks().0[index]);
+        let is_valid = [0, 1, 2].map(header_word) == [MAGIC, generation.into(), content.len() as u64]
+            && xxh3_64(checksummed_bytes) == u64::from_le_bytes(*checksum);
+        let (digest, expires_at) = (*header.last_chunk()?, Duration::from_micros(header_word(3)));
+        is_valid.then(|| Entry { digest, expires_at, content: bytes.slice_ref(content) })
     }
 }
 
-fn length(content: &[Bytes]) -> usize {
+fn total_length(content: &[Bytes]) -> usize {
     content.iter().map(Bytes::len).sum()
 }

@@ -23,7 +23,7 @@ use crate::HostDirectory;
 use crate::memory::SealedBytes;
 use crate::slots::{Phase, Slot};
 use crate::system::uptime;
-use directory::{Counter, Directory, Listing};
+use directory::{Counter, IndexSegment, SlotMetadata};
 use entry::Entry;
 pub use writer::{CacheLimits, CacheWriter};
 
@@ -86,7 +86,7 @@ pub struct EntryReport {
 /// Reads the cache without communicating with any other process.
 #[derive(Debug)]
 pub struct CacheReader {
-    directory: Directory,
+    segment: IndexSegment,
 }
 
 impl CacheReader {
@@ -96,62 +96,66 @@ impl CacheReader {
     /// Returns `NotFound` if no writer is running or if the writers' file descriptors are not visible, for example from
     /// another container.
     pub fn open(dir: &HostDirectory, name: &str) -> io::Result<CacheReader> {
-        Directory::find(dir, name).map(|directory| CacheReader { directory })
+        IndexSegment::find(dir, name).map(|segment| CacheReader { segment })
     }
 
     /// Returns the content stored under `key`, without copying and aligned to 64 bytes. Any error counts as a miss.
     pub fn get(&self, key: &CacheKey) -> Option<Bytes> {
-        self.get_with(key, |slot, listing| self.map(slot, listing))
+        self.get_with(key, |slot, metadata| self.map_entry(slot, metadata))
     }
 
-    fn get_with(&self, key: &CacheKey, open: impl Fn(Slot, &Listing) -> Option<Entry>) -> Option<Bytes> {
-        let mut listed = self.directory.listings().filter(|(_, listing)| listing.tag == key.tag());
-        let found = listed.find_map(|(slot, listing)| {
-            let entry = open(slot, &listing).filter(|entry| entry.digest == key.digest && uptime() < entry.expires)?;
-            self.directory.slots().set_referenced(slot, true);
+    fn get_with(&self, key: &CacheKey, open: impl Fn(Slot, &SlotMetadata) -> Option<Entry>) -> Option<Bytes> {
+        let mut candidates = self.segment.ready_slots().filter(|(_, metadata)| metadata.tag == key.tag());
+        let content = candidates.find_map(|(slot, metadata)| {
+            let entry =
+                open(slot, &metadata).filter(|entry| entry.digest == key.digest && uptime() < entry.expires_at)?;
+            self.segment.slots().set_referenced(slot, true);
             Some(entry.content)
         });
-        self.directory.increment(if found.is_some() { Counter::Hits } else { Counter::Misses });
-        found
+        self.segment.increment(if content.is_some() { Counter::Hits } else { Counter::Misses });
+        content
     }
 
-    fn map(&self, slot: Slot, listing: &Listing) -> Option<Entry> {
+    fn map_entry(&self, slot: Slot, metadata: &SlotMetadata) -> Option<Entry> {
         // Opening fails if the writer has just released the entry.
-        let entry = Entry::check(&SealedBytes::open(listing.address).ok()?, slot.generation);
+        let entry = Entry::parse(&SealedBytes::open(metadata.address).ok()?, slot.generation);
         if entry.is_none() {
-            self.directory.discard_corrupt(slot);
+            self.segment.discard_corrupt(slot);
         }
         entry
     }
 
     /// Returns the version last set by [`CacheWriter::confirm_version`], unless it is older than `age_max`.
     pub fn confirmed_version(&self, age_max: Duration) -> Option<u128> {
-        self.directory.version().filter(|(_, at)| uptime().saturating_sub(*at) <= age_max).map(|(version, _)| version)
+        self.segment
+            .version()
+            .filter(|(_, confirmed_at)| uptime().saturating_sub(*confirmed_at) <= age_max)
+            .map(|(version, _)| version)
     }
 
     /// Evicts all entries and returns their number. Each writer frees the memory at its next sweep.
     pub fn clear(&self) -> usize {
-        let slots = self.directory.slots();
+        let slots = self.segment.slots();
         slots.iter().filter(|slot| slots.evict(*slot)).count()
     }
 
     /// Returns the current statistics.
     pub fn report(&self) -> CacheReport {
-        let (directory, now) = (&self.directory, uptime());
-        let entry = |(_, Listing { kind, bytes, created, address, .. })| EntryReport {
+        let (segment, now) = (&self.segment, uptime());
+        let entry = |(_, SlotMetadata { kind, bytes, created_at, address, .. })| EntryReport {
             kind,
             bytes,
-            age: now.saturating_sub(created),
+            age: now.saturating_sub(created_at),
             pid: address.pid,
         };
         CacheReport {
-            entries: directory.listings().map(entry).collect(),
-            bytes: directory.slots().usage(|slot| slot.phase != Phase::Free).1,
-            bytes_max: directory.bytes_max(),
-            hits: directory.counter_value(Counter::Hits),
-            misses: directory.counter_value(Counter::Misses),
-            evictions: directory.counter_value(Counter::Evictions),
-            corrupt: directory.counter_value(Counter::Corrupt),
+            entries: segment.ready_slots().map(entry).collect(),
+            bytes: segment.slots().usage(|slot| slot.phase != Phase::Free).1,
+            bytes_max: segment.bytes_max(),
+            hits: segment.counter_value(Counter::Hits),
+            misses: segment.counter_value(Counter::Misses),
+            evictions: segment.counter_value(Counter::Evictions),
+            corrupt: segment.counter_value(Counter::Corrupt),
         }
     }
 }

@@ -17,14 +17,14 @@ use crate::slots::SLOT_WORDS;
 
 const LIMITS: CacheLimits = CacheLimits { bytes_max: 512 << 10, ttl: Duration::from_secs(3600) };
 /// The number of distinct keys, about three times as many as fit in the cache.
-const KEYS: u64 = 200;
+const KEY_COUNT: u64 = 200;
 
-fn writer(state: &Path, limits: CacheLimits) -> CacheWriter {
-    CacheWriter::join(HostDirectory::create(state).unwrap(), "test", limits).unwrap()
+fn writer(state_dir: &Path, limits: CacheLimits) -> CacheWriter {
+    CacheWriter::join(HostDirectory::create(state_dir).unwrap(), "test", limits).unwrap()
 }
 
-fn reader(state: &Path) -> io::Result<CacheReader> {
-    CacheReader::open(&HostDirectory::open(state)?, "test")
+fn reader(state_dir: &Path) -> io::Result<CacheReader> {
+    CacheReader::open(&HostDirectory::open(state_dir)?, "test")
 }
 
 fn key(number: u64) -> CacheKey {
@@ -40,17 +40,17 @@ fn insert(writer: &CacheWriter, number: u64) -> bool {
 }
 
 /// Returns whether the lookup was a hit. Panics if the content is wrong.
-fn is_valid_hit(found: Option<Bytes>, number: u64) -> bool {
-    found.inspect(|found| assert!(*found == content(number), "wrong content for key {number}")).is_some()
+fn is_valid_hit(lookup_result: Option<Bytes>, number: u64) -> bool {
+    lookup_result.inspect(|actual| assert!(*actual == content(number), "wrong content for key {number}")).is_some()
 }
 
-fn has(reader: &CacheReader, number: u64) -> bool {
+fn is_cached(reader: &CacheReader, number: u64) -> bool {
     is_valid_hit(reader.get(&key(number)), number)
 }
 
 /// Looks up a random key and inserts it on a miss, as a node would.
 fn get_or_insert(writer: &CacheWriter, random: &mut Rng) {
-    let number = random.u64(..KEYS);
+    let number = random.u64(..KEY_COUNT);
     if !is_valid_hit(writer.get(&key(number)), number) && !insert(writer, number) {
         writer.sweep();
     }
@@ -78,12 +78,12 @@ fn cache_exists_until_last_writer_exits() {
     let state = tempdir().unwrap();
     let (first, second) = (writer(state.path(), LIMITS), writer(state.path(), LIMITS));
     assert!(insert(&first, 1) && insert(&second, 2));
-    let being_read = second.get(&key(1));
+    let retained_content = second.get(&key(1));
     drop(first);
-    let late = reader(state.path()).unwrap();
-    assert!(!has(&late, 1) && has(&late, 2));
-    assert_eq!(being_read.as_ref().unwrap().as_ptr().addr() % 64, 0);
-    assert!(is_valid_hit(being_read, 1));
+    let late_reader = reader(state.path()).unwrap();
+    assert!(!is_cached(&late_reader, 1) && is_cached(&late_reader, 2));
+    assert_eq!(retained_content.as_ref().unwrap().as_ptr().addr() % 64, 0);
+    assert!(is_valid_hit(retained_content, 1));
     drop(second);
     assert_eq!(reader(state.path()).unwrap_err().kind(), io::ErrorKind::NotFound);
     assert_eq!(fs::read_dir(state.path().join("host")).unwrap().count(), 0);
@@ -104,7 +104,7 @@ fn entries_and_versions_expire_despite_reads() {
     assert_eq!(writer.reader().confirmed_version(Duration::MAX), None);
     writer.confirm_version(|| Some(7 << 100));
     insert(&writer, 1);
-    eventually(|| !has(writer.reader(), 1));
+    eventually(|| !is_cached(writer.reader(), 1));
     assert!(uptime() - started >= ttl);
     assert_eq!([ttl / 2, LIMITS.ttl].map(|age| writer.reader().confirmed_version(age)), [None, Some(7 << 100)]);
     writer.sweep();
@@ -118,16 +118,19 @@ fn retains_hot_entries_within_size_limit() {
     assert!(!writer.insert(&key(0), &[vec![0; 65 << 10].into()]).unwrap(), "too large");
     let mut misses = 0;
     for number in 1..1_000 {
-        misses += usize::from(!has(writer.reader(), 0) && insert(&writer, 0));
+        misses += usize::from(!is_cached(writer.reader(), 0) && insert(&writer, 0));
         assert!(insert(&writer, number) && writer.reader().report().bytes <= LIMITS.bytes_max);
     }
     assert_eq!(misses, 1, "only the first lookup may miss");
     // Another writer's evicted entries count toward the limit until that writer releases them.
-    let other = self::writer(state.path(), LIMITS);
-    assert!(other.reader().clear() > 10 && !has(other.reader(), 0));
-    assert!(!(0..50).all(|number| insert(&other, number)) && other.reader().report().bytes <= LIMITS.bytes_max);
+    let other_writer = self::writer(state.path(), LIMITS);
+    assert!(other_writer.reader().clear() > 10 && !is_cached(other_writer.reader(), 0));
+    assert!(
+        !(0..50).all(|number| insert(&other_writer, number))
+            && other_writer.reader().report().bytes <= LIMITS.bytes_max
+    );
     writer.sweep();
-    assert!((50..100).all(|number| insert(&other, number)));
+    assert!((50..100).all(|number| insert(&other_writer, number)));
 }
 
 #[test]
@@ -140,7 +143,7 @@ fn concurrent_operations_never_return_wrong_content() {
             scope.spawn(move || {
                 for _ in 0..500 {
                     get_or_insert(&writers[random.usize(..6)], &mut random);
-                    (0..9).for_each(|_| _ = has(&reader, random.u64(..KEYS)));
+                    (0..9).for_each(|_| _ = is_cached(&reader, random.u64(..KEY_COUNT)));
                 }
             });
         }
@@ -156,9 +159,9 @@ fn flipped_slot_bit_causes_miss_and_recovers() {
     let (writer, reader) = (writer(state.path(), LIMITS), reader(state.path()).unwrap());
     // Skip the second word, which is only a hint.
     for bit in (0..64).chain(128..SLOT_WORDS * 64) {
-        assert!(insert(&writer, 1) && has(&reader, 1));
-        reader.directory.0.words()[HEADER_WORDS + bit / 64].fetch_xor(1 << (bit % 64), Relaxed);
-        assert!(!has(&reader, 1) && writer.get(&key(1)).is_none(), "bit {bit}");
+        assert!(insert(&writer, 1) && is_cached(&reader, 1));
+        reader.segment.0.words()[HEADER_WORDS + bit / 64].fetch_xor(1 << (bit % 64), Relaxed);
+        assert!(!is_cached(&reader, 1) && writer.get(&key(1)).is_none(), "bit {bit}");
         writer.sweep();
         assert_eq!(reader.report().bytes, 0, "bit {bit}");
     }
@@ -169,12 +172,12 @@ fn flipped_slot_bit_causes_miss_and_recovers() {
 #[test]
 fn detects_every_flipped_bit_in_an_entry() {
     let (_, sealed) = Entry::write(&key(1), 5, LIMITS.ttl, &[content(1)]).unwrap();
-    assert!(Entry::check(&sealed.bytes, 5).is_some() && Entry::check(&sealed.bytes, 6).is_none());
+    assert!(Entry::parse(&sealed.bytes, 5).is_some() && Entry::parse(&sealed.bytes, 6).is_none());
     for bit in 0..sealed.bytes.len() * 8 {
         let mut corrupt = sealed.bytes.to_vec();
         corrupt[bit / 8] ^= 1 << (bit % 8);
         assert!(
-            Entry::check(&corrupt.into(), 5).is_none() && Entry::check(&sealed.bytes.slice(..bit / 8), 5).is_none()
+            Entry::parse(&corrupt.into(), 5).is_none() && Entry::parse(&sealed.bytes.slice(..bit / 8), 5).is_none()
         );
     }
 }
@@ -184,19 +187,19 @@ fn sealed_memory_cannot_be_truncated() {
     let state = tempdir().unwrap();
     let writer = writer(state.path(), LIMITS);
     insert(&writer, 1);
-    let (_, listing) = writer.reader().directory.listings().next().unwrap();
+    let (_, listing) = writer.reader().segment.ready_slots().next().unwrap();
     let mut entry = File::options().write(true).open(format!("/proc/self/fd/{}", listing.address.descriptor)).unwrap();
     assert!(entry.set_len(0).is_err() && entry.write(b"x").is_err());
-    assert!(writer.reader().directory.0.file.set_len(0).is_err());
-    assert!(has(writer.reader(), 1));
+    assert!(writer.reader().segment.0.file.set_len(0).is_err());
+    assert!(is_cached(writer.reader(), 1));
 }
 
 /// The test runs its own executable as the child processes that it kills, selecting itself by the prefix of its name.
 #[test]
 fn writers_that_are_killed_leak_no_entries() {
-    const STATE: &str = "OVERLAY_KILLED_WRITER_IN";
+    const STATE_DIR_VARIABLE: &str = "OVERLAY_KILLED_WRITER_IN";
     let limits = CacheLimits { bytes_max: 64 << 20, ..LIMITS };
-    if let Some(state) = std::env::var_os(STATE) {
+    if let Some(state) = std::env::var_os(STATE_DIR_VARIABLE) {
         // The child's entries expire almost immediately, so it is constantly writing or releasing them.
         let writer = writer(Path::new(&state), CacheLimits { ttl: Duration::from_millis(3), ..limits });
         let mut random = Rng::new();
@@ -206,20 +209,20 @@ fn writers_that_are_killed_leak_no_entries() {
     let (state, mut random) = (tempdir().unwrap(), Rng::with_seed(1));
     let survivor = writer(state.path(), limits);
     assert!((0..20).all(|number| insert(&survivor, number)));
-    let (before, mut left_behind) = (survivor.reader().report().bytes, 0);
+    let (bytes_before, mut children_with_entries) = (survivor.reader().report().bytes, 0);
     for _ in 0..200 {
         let mut command = Command::new(std::env::current_exe().unwrap());
-        command.args(["writers_that_are_killed", "--nocapture"]).env(STATE, state.path());
+        command.args(["writers_that_are_killed", "--nocapture"]).env(STATE_DIR_VARIABLE, state.path());
         let mut child = command.stdout(Stdio::null()).stderr(Stdio::piped()).spawn().unwrap();
         assert_eq!(BufReader::new(child.stderr.take().unwrap()).lines().next().unwrap().unwrap(), "writing");
-        (0..random.usize(..200)).for_each(|_| _ = has(survivor.reader(), random.u64(..KEYS)));
+        (0..random.usize(..200)).for_each(|_| _ = is_cached(survivor.reader(), random.u64(..KEY_COUNT)));
         child.kill().unwrap();
         assert_eq!(child.wait().unwrap().code(), None, "the child must not fail before it is killed");
-        left_behind += usize::from(survivor.reader().report().bytes > before);
+        children_with_entries += usize::from(survivor.reader().report().bytes > bytes_before);
         survivor.sweep();
-        assert_eq!(survivor.reader().report().bytes, before);
-        assert!((0..20).all(|number| has(survivor.reader(), number)));
+        assert_eq!(survivor.reader().report().bytes, bytes_before);
+        assert!((0..20).all(|number| is_cached(survivor.reader(), number)));
     }
-    println!("{left_behind} of 200 had entries when they were killed");
-    assert!(left_behind > 0 && fs::read_dir(state.path().join("host")).unwrap().count() <= 2);
+    println!("{children_with_entries} of 200 had entries when they were killed");
+    assert!(children_with_entries > 0 && fs::read_dir(state.path().join("host")).unwrap().count() <= 2);
 }

@@ -11,12 +11,12 @@ use std::{fs, io};
 use bytes::Bytes;
 use parking_lot::Mutex;
 
-use super::directory::{Counter, Directory, Listing, SLOTS};
+use super::directory::{Counter, IndexSegment, SLOT_COUNT, SlotMetadata};
 use super::entry::Entry;
 use super::{CacheKey, CacheReader};
 use crate::HostDirectory;
-use crate::memory::{SealedBytes, random};
-use crate::slots::{Phase, Slot, WRITERS_END};
+use crate::memory::{SealedBytes, random_u64};
+use crate::slots::{Phase, Slot, WRITER_ID_LIMIT};
 use crate::system::{is_byte_locked, lock_byte, uptime};
 
 /// The reciprocal of the fraction of bytes and slots that is kept free. That fraction is also the maximum entry size.
@@ -42,7 +42,7 @@ pub struct CacheWriter {
     /// is alive.
     id: u32,
     /// This writer's entries by slot index. The value is `None` while the entry is being written.
-    own: Mutex<BTreeMap<usize, Option<OwnEntry>>>,
+    own_entries: Mutex<BTreeMap<usize, Option<OwnEntry>>>,
     marker_path: PathBuf,
     /// Kept open because `marker_path` goes through this directory's descriptor.
     _dir: HostDirectory,
@@ -58,10 +58,17 @@ struct OwnEntry {
 impl CacheWriter {
     /// Joins the cache called `name`, creating it if necessary. May block for up to one second.
     pub fn join(dir: HostDirectory, name: &str, limits: CacheLimits) -> io::Result<CacheWriter> {
-        let (directory, marker_path) = Directory::join(&dir, name, limits.bytes_max)?;
-        let id = random()? as u32 % WRITERS_END;
-        lock_byte(&directory.0.file, id)?;
-        Ok(CacheWriter { reader: CacheReader { directory }, limits, id, own: Mutex::default(), marker_path, _dir: dir })
+        let (segment, marker_path) = IndexSegment::join(&dir, name, limits.bytes_max)?;
+        let id = random_u64()? as u32 % WRITER_ID_LIMIT;
+        lock_byte(&segment.0.file, id)?;
+        Ok(CacheWriter {
+            reader: CacheReader { segment },
+            limits,
+            id,
+            own_entries: Mutex::default(),
+            marker_path,
+            _dir: dir,
+        })
     }
 
     /// Returns a reader for the same cache.
@@ -76,9 +83,9 @@ impl CacheWriter {
 
     /// Looks up `key` like [`CacheReader::get`], but skips mapping and validation for this writer's own entries.
     pub fn get(&self, key: &CacheKey) -> Option<Bytes> {
-        self.reader.get_with(key, |slot, listing| match slot.writer == self.id {
-            true => self.own.lock().get(&slot.index)?.as_ref().map(|own| own.entry.clone()),
-            false => self.reader.map(slot, listing),
+        self.reader.get_with(key, |slot, metadata| match slot.writer == self.id {
+            true => self.own_entries.lock().get(&slot.index)?.as_ref().map(|own_entry| own_entry.entry.clone()),
+            false => self.reader.map_entry(slot, metadata),
         })
     }
 
@@ -92,41 +99,41 @@ impl CacheWriter {
         if bytes > self.entry_bytes_max() {
             return Ok(false);
         }
-        if self.reader.directory.listings().any(|(_, listing)| listing.tag == key.tag()) {
+        if self.reader.segment.ready_slots().any(|(_, metadata)| metadata.tag == key.tag()) {
             return Ok(true);
         }
-        let claimed = self.claim(bytes);
+        let claimed_slot = self.claim(bytes);
         // Evict before publishing, so that the new entry cannot be the victim.
-        self.evict_for_insert(claimed.map_or(0, |_| bytes));
-        let inserted = claimed.map_or(Ok(false), |claimed| self.fill(claimed, key, content));
+        self.evict_for_insert(claimed_slot.map_or(0, |_| bytes));
+        let inserted = claimed_slot.map_or(Ok(false), |claimed| self.fill(claimed, key, content));
         self.release_stale();
         inserted
     }
 
     fn claim(&self, bytes: u64) -> Option<Slot> {
-        let mut own = self.own.lock();
-        let claimed = self.reader.directory.slots().claim(self.id, bytes, self.limits.bytes_max)?;
-        own.insert(claimed.index, None);
+        let mut own_entries = self.own_entries.lock();
+        let claimed = self.reader.segment.slots().claim(self.id, bytes, self.limits.bytes_max)?;
+        own_entries.insert(claimed.index, None);
         Some(claimed)
     }
 
-    fn fill(&self, claimed: Slot, key: &CacheKey, content: &[Bytes]) -> io::Result<bool> {
-        let created = uptime();
-        let written = Entry::write(key, claimed.generation, created + self.limits.ttl, content);
-        let mut own = self.own.lock();
-        own.remove(&claimed.index);
-        let (entry, memory) = written?;
+    fn fill(&self, claimed_slot: Slot, key: &CacheKey, content: &[Bytes]) -> io::Result<bool> {
+        let created_at = uptime();
+        let write_result = Entry::write(key, claimed_slot.generation, created_at + self.limits.ttl, content);
+        let mut own_entries = self.own_entries.lock();
+        own_entries.remove(&claimed_slot.index);
+        let (entry, memory) = write_result?;
         let bytes = Entry::bytes_for(content);
-        let listing = Listing { tag: key.tag(), kind: key.kind, bytes, created, address: memory.address };
-        let Some(slot) = self.reader.directory.slots().publish(claimed, &listing.record(claimed)) else {
+        let listing = SlotMetadata { tag: key.tag(), kind: key.kind, bytes, created_at, address: memory.address };
+        let Some(slot) = self.reader.segment.slots().publish(claimed_slot, &listing.to_record(claimed_slot)) else {
             return Ok(false);
         };
-        own.insert(slot.index, Some(OwnEntry { slot, entry, _memory: memory }));
+        own_entries.insert(slot.index, Some(OwnEntry { slot, entry, _memory: memory }));
         Ok(true)
     }
 
     fn evict_for_insert(&self, incoming_bytes: u64) {
-        let count_max = SLOTS - SLOTS / HEADROOM_DIVISOR as usize;
+        let count_max = SLOT_COUNT - SLOT_COUNT / HEADROOM_DIVISOR as usize;
         let bytes_max = self.limits.bytes_max - self.entry_bytes_max() - incoming_bytes;
         self.evict_down_to(OWN_ENTRIES_MAX - 1, bytes_max, |slot| slot.phase == Phase::Ready && slot.writer == self.id);
         self.evict_down_to(count_max, bytes_max, |slot| slot.phase == Phase::Ready);
@@ -135,26 +142,29 @@ impl CacheWriter {
     /// Evicts with the CLOCK algorithm: the hand cycles through the slots and evicts entries that have not been read
     /// since its previous pass.
     fn evict_down_to(&self, count_max: usize, bytes_max: u64, is_candidate: impl Fn(&Slot) -> bool) {
-        let (directory, slots) = (&self.reader.directory, self.reader.directory.slots());
-        let mut hand =
-            (0..2 * SLOTS).map(|_| slots.at(directory.increment(Counter::Hand) as usize % SLOTS)).filter(&is_candidate);
+        let (segment, slots) = (&self.reader.segment, self.reader.segment.slots());
+        let mut hand = (0..2 * SLOT_COUNT)
+            .map(|_| slots.at(segment.increment(Counter::ClockHand) as usize % SLOT_COUNT))
+            .filter(&is_candidate);
         while matches!(slots.usage(&is_candidate), (count, bytes) if count > count_max || bytes > bytes_max) {
             let Some(slot) = hand.next() else { return };
             if slots.is_referenced(slot) {
                 slots.set_referenced(slot, false);
             } else if slots.evict(slot) {
-                directory.increment(Counter::Evictions);
+                segment.increment(Counter::Evictions);
             }
         }
     }
 
     /// Closes this writer's evicted and expired entries, then frees its slots that no longer have an entry.
     fn release_stale(&self) {
-        let (slots, now) = (self.reader.directory.slots(), uptime());
-        let mut own = self.own.lock();
-        own.retain(|index, own| own.as_ref().is_none_or(|own| slots.at(*index) == own.slot && now < own.entry.expires));
+        let (slots, now) = (self.reader.segment.slots(), uptime());
+        let mut own_entries = self.own_entries.lock();
+        own_entries.retain(|index, own| {
+            own.as_ref().is_none_or(|own| slots.at(*index) == own.slot && now < own.entry.expires_at)
+        });
         let is_orphaned =
-            |slot: &Slot| slot.phase != Phase::Free && slot.writer == self.id && !own.contains_key(&slot.index);
+            |slot: &Slot| slot.phase != Phase::Free && slot.writer == self.id && !own_entries.contains_key(&slot.index);
         slots.iter().filter(is_orphaned).for_each(|slot| slots.free(slot));
     }
 
@@ -162,11 +172,11 @@ impl CacheWriter {
     /// second.
     pub fn sweep(&self) {
         self.release_stale();
-        let (directory, slots) = (&self.reader.directory, self.reader.directory.slots());
-        let mut alive = BTreeSet::from([self.id]);
+        let (segment, slots) = (&self.reader.segment, self.reader.segment.slots());
+        let mut live_writers = BTreeSet::from([self.id]);
         for slot in slots.iter().filter(|slot| slot.phase != Phase::Free) {
-            if alive.contains(&slot.writer) || is_byte_locked(&directory.0.file, slot.writer) {
-                alive.insert(slot.writer);
+            if live_writers.contains(&slot.writer) || is_byte_locked(&segment.0.file, slot.writer) {
+                live_writers.insert(slot.writer);
             } else {
                 slots.free(slot);
             }
@@ -176,14 +186,14 @@ impl CacheWriter {
     /// Publishes the current data version to readers, if `current` returns one. The timestamp is taken before `current`
     /// is called, so the age is never underestimated.
     pub fn confirm_version(&self, current: impl FnOnce() -> Option<u128>) {
-        let at = uptime();
+        let confirmed_at = uptime();
         if let Some(version) = current() {
-            self.reader.directory.set_version(version, at);
+            self.reader.segment.set_version(version, confirmed_at);
         }
     }
 
     /// Removes this writer's marker file. Call this before the process exits.
-    pub fn withdraw(&self) {
+    pub fn remove_marker(&self) {
         // If this fails, the next writer that starts removes the marker.
         let _ = fs::remove_file(&self.marker_path);
     }
@@ -191,6 +201,6 @@ impl CacheWriter {
 
 impl Drop for CacheWriter {
     fn drop(&mut self) {
-        self.withdraw();
+        self.remove_marker();
     }
 }

@@ -21,15 +21,15 @@ use std::sync::atomic::Ordering::{self, AcqRel, Acquire, Relaxed, Release, SeqCs
 
 /// Words per slot, filling one CPU cache line: the state, the reference bit, the size in bytes and the record.
 pub const SLOT_WORDS: usize = 8;
-const STATE: usize = 0;
-const REFERENCED: usize = 1;
-const BYTES: usize = 2;
-const RECORD: usize = 3;
+const STATE_OFFSET: usize = 0;
+const REFERENCED_OFFSET: usize = 1;
+const BYTES_OFFSET: usize = 2;
+const RECORD_OFFSET: usize = 3;
 
 /// The payload that a writer publishes in a slot.
-pub type Record = [u64; SLOT_WORDS - RECORD];
+pub type Record = [u64; SLOT_WORDS - RECORD_OFFSET];
 /// Exclusive upper bound on writer IDs.
-pub const WRITERS_END: u32 = 1 << 30;
+pub const WRITER_ID_LIMIT: u32 = 1 << 30;
 
 /// An atomic 64-bit word, implemented for both the standard library's and loom's `AtomicU64`.
 pub trait Word {
@@ -82,6 +82,7 @@ pub struct Slot {
 }
 
 impl Slot {
+    /// Decodes a state word: the phase in bits 0 to 1, the writer ID in bits 2 to 31, and the generation above them.
     fn from_state(index: usize, state: u64) -> Slot {
         let phase = [Phase::Free, Phase::Claimed, Phase::Ready, Phase::Evicted][state as usize & 3];
         Slot { index, phase, writer: state as u32 >> 2, generation: (state >> 32) as u32 }
@@ -101,7 +102,7 @@ impl<W: Word> Slots<'_, W> {
     }
 
     pub fn at(&self, index: usize) -> Slot {
-        Slot::from_state(index, self.word(index, STATE).get(Acquire))
+        Slot::from_state(index, self.word(index, STATE_OFFSET).get(Acquire))
     }
 
     pub fn iter(&self) -> impl Iterator<Item = Slot> {
@@ -109,7 +110,7 @@ impl<W: Word> Slots<'_, W> {
     }
 
     fn transition(&self, from: Slot, to: Slot) -> Option<Slot> {
-        self.word(from.index, STATE).swap_if(from.state(), to.state()).then_some(to)
+        self.word(from.index, STATE_OFFSET).swap_if(from.state(), to.state()).then_some(to)
     }
 
     /// Claims a free slot and reserves `bytes` of the budget. Returns `None` if no slot is free or usage would exceed
@@ -122,7 +123,7 @@ impl<W: Word> Slots<'_, W> {
         let claimed = self.iter().filter(|slot| slot.phase == Phase::Free).find_map(try_claim)?;
         // A reader that observes any later write also observes the claim when it reloads the state word.
         W::fence(Release);
-        self.word(claimed.index, BYTES).set(bytes, Relaxed);
+        self.word(claimed.index, BYTES_OFFSET).set(bytes, Relaxed);
         W::fence(SeqCst);
         if self.usage(|slot| slot.phase != Phase::Free).1 > bytes_max {
             self.free(claimed);
@@ -134,7 +135,7 @@ impl<W: Word> Slots<'_, W> {
     /// Writes the record and marks the slot ready. Only the writer that claimed the slot may call this.
     pub fn publish(&self, claimed: Slot, record: &Record) -> Option<Slot> {
         for (offset, value) in record.iter().enumerate() {
-            self.word(claimed.index, RECORD + offset).set(*value, Relaxed);
+            self.word(claimed.index, RECORD_OFFSET + offset).set(*value, Relaxed);
         }
         self.set_referenced(claimed, false);
         self.transition(claimed, Slot { phase: Phase::Ready, ..claimed })
@@ -145,10 +146,10 @@ impl<W: Word> Slots<'_, W> {
         if slot.phase != Phase::Ready {
             return None;
         }
-        let copy = |word| self.word(slot.index, word).get(Relaxed);
-        let copied = (copy(BYTES), std::array::from_fn(|offset| copy(RECORD + offset)));
+        let load = |word| self.word(slot.index, word).get(Relaxed);
+        let size_and_record = (load(BYTES_OFFSET), std::array::from_fn(|offset| load(RECORD_OFFSET + offset)));
         W::fence(Acquire);
-        (copy(STATE) == slot.state()).then_some(copied)
+        (load(STATE_OFFSET) == slot.state()).then_some(size_and_record)
     }
 
     /// Hides a ready slot from readers and returns whether it succeeded. Any process may call this.
@@ -163,16 +164,16 @@ impl<W: Word> Slots<'_, W> {
 
     /// Returns the number and total bytes of the slots that match `predicate`.
     pub fn usage(&self, predicate: impl Fn(&Slot) -> bool) -> (usize, u64) {
-        let bytes = self.iter().filter(predicate).map(|slot| self.word(slot.index, BYTES).get(Relaxed));
+        let bytes = self.iter().filter(predicate).map(|slot| self.word(slot.index, BYTES_OFFSET).get(Relaxed));
         bytes.fold((0, 0), |(count, sum), bytes| (count + 1, bytes.saturating_add(sum)))
     }
 
     /// Sets the reference bit. It is only a hint for eviction, so a lost update is harmless.
     pub fn set_referenced(&self, slot: Slot, is_referenced: bool) {
-        self.word(slot.index, REFERENCED).set(is_referenced.into(), Relaxed);
+        self.word(slot.index, REFERENCED_OFFSET).set(is_referenced.into(), Relaxed);
     }
 
     pub fn is_referenced(&self, slot: Slot) -> bool {
-        self.word(slot.index, REFERENCED).get(Relaxed) != 0
+        self.word(slot.index, REFERENCED_OFFSET).get(Relaxed) != 0
     }
 }

@@ -10,7 +10,7 @@ use super::{SLOT_WORDS, Slot, Slots};
 
 type Words = Arc<Vec<AtomicU64>>;
 
-fn check(what: &str, slots: usize, scenario: fn(Words)) {
+fn check(description: &str, slots: usize, scenario: fn(Words)) {
     let schedules = Arc::new(AtomicUsize::new(0));
     let (mut model, counted) = (loom::model::Builder::new(), Arc::clone(&schedules));
     model.preemption_bound = Some(4);
@@ -18,7 +18,7 @@ fn check(what: &str, slots: usize, scenario: fn(Words)) {
         counted.fetch_add(1, Ordering::Relaxed);
         scenario(Arc::new((0..slots * SLOT_WORDS).map(|_| AtomicU64::new(0)).collect()));
     });
-    println!("{what}: {schedules:?} schedules");
+    println!("{description}: {schedules:?} schedules");
 }
 
 /// Inserts a record in which every word equals the writer's ID.

@@ -14,14 +14,16 @@ use rustix::process::geteuid;
 pub type Socket = tokio::net::UnixStream;
 pub type Listener = tokio::net::UnixListener;
 
-fn denied(reason: &str) -> io::Error {
+fn permission_denied(reason: &str) -> io::Error {
     io::Error::new(ErrorKind::PermissionDenied, reason)
 }
 
 fn check_private(file: &File) -> io::Result<()> {
     match file.metadata()? {
-        metadata if metadata.uid() != geteuid().as_raw() => Err(denied("it is owned by another user")),
-        metadata if metadata.mode() & 0o077 != 0 => Err(denied("its permissions allow access by other users")),
+        metadata if metadata.uid() != geteuid().as_raw() => Err(permission_denied("it is owned by another user")),
+        metadata if metadata.mode() & 0o077 != 0 => {
+            Err(permission_denied("its permissions allow access by other users"))
+        }
         _ => Ok(()),
     }
 }
@@ -91,13 +93,13 @@ pub fn open_memory(pid: u32, descriptor: u32, name: &str, is_writable: bool) -> 
     if fcntl_get_seals(&memory)?.contains(seals(is_writable)) {
         Ok(memory)
     } else {
-        Err(denied("the shared memory file is not sealed"))
+        Err(permission_denied("the shared memory file is not sealed"))
     }
 }
 
 /// Sets or tests an open file description (OFD) lock on one byte. The lock belongs to the open file, not the process:
 /// the kernel releases it on close, and a process that reuses a PID does not inherit it.
-fn byte_lock(file: &File, command: libc::c_int, byte: u32) -> io::Result<libc::c_int> {
+fn fcntl_byte_lock(file: &File, command: libc::c_int, byte: u32) -> io::Result<libc::c_int> {
     // SAFETY: `flock` contains only integers, so all zeros is a valid value.
     let mut lock: libc::flock = unsafe { std::mem::zeroed() };
     (lock.l_type, lock.l_start, lock.l_len) = (libc::F_WRLCK as _, byte as _, 1);
@@ -110,12 +112,12 @@ fn byte_lock(file: &File, command: libc::c_int, byte: u32) -> io::Result<libc::c
 
 /// Locks the byte at offset `number` until the file is closed. Fails immediately if it is already locked.
 pub fn lock_byte(file: &File, number: u32) -> io::Result<()> {
-    byte_lock(file, libc::F_OFD_SETLK, number).map(drop)
+    fcntl_byte_lock(file, libc::F_OFD_SETLK, number).map(drop)
 }
 
 /// Returns whether another open file holds the lock on the byte at offset `number`. Returns `true` on error.
 pub fn is_byte_locked(file: &File, number: u32) -> bool {
-    !byte_lock(file, libc::F_OFD_GETLK, number).is_ok_and(|lock_type| lock_type == libc::F_UNLCK)
+    !fcntl_byte_lock(file, libc::F_OFD_GETLK, number).is_ok_and(|lock_type| lock_type == libc::F_UNLCK)
 }
 
 /// Returns the time since boot. All processes on the host share this clock, and it cannot be set.

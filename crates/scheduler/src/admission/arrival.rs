@@ -38,13 +38,14 @@ impl Admission {
         if self.strategy.may_start(&share.flow, share.client, &self.account, &limits) {
             return Ok(Decision::Start);
         }
-        // Require enough time for a slow query, since a query with less would be picked only after all others. Add 25%
-        // to the estimated wait, because a query that barely fits may wait slightly longer and be evicted after all.
-        let service = self.pessimistic_service(share, left);
-        let needed = self.expected_wait(share).map(|wait| wait.saturating_add(wait / 4).saturating_add(service));
-        let too_late = needed.filter(|needed| *needed > left);
+        // Require enough time for a slow query, because a query with less time left would be picked only after all
+        // others. Add 25% to the estimated wait, because a query that barely fits may wait slightly longer and be
+        // evicted after all.
+        let service_time = self.pessimistic_service_time(share, left);
+        let needed = self.expected_wait(share).map(|wait| wait.saturating_add(wait / 4).saturating_add(service_time));
+        let excessive_time = needed.filter(|needed| *needed > left);
         if self.queue.len() < self.limits.queue_capacity {
-            return match too_late {
+            return match excessive_time {
                 Some(needed) => {
                     let retry_after = deadline_retry_delay(needed, left);
                     Err(AdmissionRejection::DeadlineCannotBeMet { needed, left, retry_after })
@@ -53,8 +54,8 @@ impl Admission {
             };
         }
         let (queued, active) = (self.queue.len(), self.running.len());
-        let retry_after = self.hints.next(self.services.average(), active, now);
-        if too_late.is_some() {
+        let retry_after = self.retry_hints.next(self.service_times.average(), active, now);
+        if excessive_time.is_some() {
             // Do not displace another query for one that would miss its deadline.
             return Err(AdmissionRejection::QueueFull { queued, active, retry_after });
         }
@@ -69,12 +70,14 @@ impl Admission {
 
     /// Returns the queue position of the query to evict in favor of an arriving one, if any.
     fn victim(&self, share: &Share) -> Option<usize> {
-        let own = self.flows.get(&share.flow);
-        let queued = own.map_or(0, |own| own.counters.queued);
-        let victim_flow = self.with_occupancy(share, queued, |occupancy| self.strategy.displaces(share, occupancy));
+        let flow_state = self.flows.get(&share.flow);
+        let queued = flow_state.map_or(0, |state| state.counters.queued);
+        let victim_flow =
+            self.with_occupancy(share, queued, |occupancy| self.strategy.flow_to_displace(share, occupancy));
         let flow = victim_flow.as_ref().unwrap_or(&share.flow);
         let (client, victim_queued) = self.flows.get(flow)?.busiest_client()?;
-        let client_queued = own.and_then(|own| own.queued_by_client.get(&share.client)).copied().unwrap_or(0);
+        let client_queued =
+            flow_state.and_then(|state| state.queued_by_client.get(&share.client)).copied().unwrap_or(0);
         let should_evict = victim_flow.is_some() || self.strategy.displaces_client(client_queued, victim_queued);
         let newest = || self.queue.iter().rposition(|query| query.share.client == client && query.share.flow == *flow);
         should_evict.then(newest).flatten()
@@ -85,13 +88,13 @@ impl Admission {
     /// The mean would be dominated by long queries and cause short ones to be rejected. The estimate is zero until one
     /// of the flow's queries has finished. It is capped at half the timeout, because a short timeout indicates a short
     /// query.
-    pub(super) fn optimistic_service(&self, share: &Share, timeout: Duration) -> Duration {
-        self.flows.get(&share.flow).map_or(Duration::ZERO, |own| own.service_p25.min(timeout / 2))
+    pub(super) fn optimistic_service_time(&self, share: &Share, timeout: Duration) -> Duration {
+        self.flows.get(&share.flow).map_or(Duration::ZERO, |state| state.service_p25.min(timeout / 2))
     }
 
     /// Returns a pessimistic estimate of a query's service time: the 98th percentile, capped at half the timeout.
-    pub(super) fn pessimistic_service(&self, share: &Share, timeout: Duration) -> Duration {
-        self.flows.get(&share.flow).map_or(Duration::ZERO, |own| own.service_p98.min(timeout / 2))
+    pub(super) fn pessimistic_service_time(&self, share: &Share, timeout: Duration) -> Duration {
+        self.flows.get(&share.flow).map_or(Duration::ZERO, |state| state.service_p98.min(timeout / 2))
     }
 
     /// Estimates how long a query that arrives now would wait. Returns `None` until a query has finished.
@@ -102,19 +105,20 @@ impl Admission {
         let wait = |service: Duration, ahead: usize, active: usize| {
             (active > 0).then(|| service.mul_f64((ahead + 1) as f64 / active as f64))
         };
-        let service = self.services.average()?;
-        let own = self.flows.get(&share.flow);
-        let own_service = own.and_then(|own| own.services.average()).unwrap_or(service);
-        let own_ahead = own.map_or(0, |own| {
-            let client_queued = own.queued_by_client.get(&share.client).copied().unwrap_or(0);
-            let others = own.queued_by_client.iter().filter(|(client, _)| **client != share.client);
-            self.strategy.ahead_in_flow(client_queued, &mut others.map(|(_, count)| *count))
+        let mean_service_time = self.service_times.average()?;
+        let flow_state = self.flows.get(&share.flow);
+        let flow_service_time = flow_state.and_then(|state| state.service_times.average()).unwrap_or(mean_service_time);
+        let ahead_in_flow = flow_state.map_or(0, |state| {
+            let client_queued = state.queued_by_client.get(&share.client).copied().unwrap_or(0);
+            let other_clients = state.queued_by_client.iter().filter(|(client, _)| **client != share.client);
+            self.strategy.ahead_in_flow(client_queued, &mut other_clients.map(|(_, count)| *count))
         });
-        let ahead = self.with_occupancy(share, own_ahead, |occupancy| self.strategy.ahead(share, occupancy));
-        let global_wait = wait(service, ahead, self.account.total_running());
-        let flow_wait = match own.and_then(|own| own.completion_interval()) {
-            Some(interval) => Some(interval.saturating_mul(u32::try_from(own_ahead + 1).unwrap_or(u32::MAX))),
-            None => wait(own_service, own_ahead, self.account.running_in(&share.flow)),
+        let ahead =
+            self.with_occupancy(share, ahead_in_flow, |occupancy| self.strategy.queries_ahead(share, occupancy));
+        let global_wait = wait(mean_service_time, ahead, self.account.total_running());
+        let flow_wait = match flow_state.and_then(|state| state.completion_interval()) {
+            Some(interval) => Some(interval.saturating_mul(u32::try_from(ahead_in_flow + 1).unwrap_or(u32::MAX))),
+            None => wait(flow_service_time, ahead_in_flow, self.account.running_in(&share.flow)),
         };
         if self.account.total_running() < self.limits.concurrent_max {
             return flow_wait.or(global_wait);

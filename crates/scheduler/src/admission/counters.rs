@@ -24,9 +24,9 @@ pub struct FlowCounters {
     /// longer meet their deadline.
     pub displaced: u64,
     /// The queue times of the last 200 started queries.
-    pub waits: WaitStats,
+    pub queue_times: WaitStats,
     /// The total CPU time charged.
-    pub charged: Duration,
+    pub cpu_charged: Duration,
 }
 
 /// The queue times of recent queries. All values are `None` until a query has started.
@@ -56,7 +56,7 @@ pub struct AdmissionCounters {
     /// The statistics of each flow that has submitted a query.
     pub flows: BTreeMap<Flow, FlowCounters>,
     /// The queue times of the last 200 started queries.
-    pub waits: WaitStats,
+    pub queue_times: WaitStats,
     /// The mean run time of the last 200 finished queries, or `None` until a query has finished.
-    pub service_average: Option<Duration>,
+    pub mean_service_time: Option<Duration>,
 }

@@ -18,12 +18,12 @@ const INTERVAL_SAMPLES: RangeInclusive<usize> = 16..=100;
 pub(super) struct FlowState {
     /// The counters, except for the fields that are computed on demand.
     pub counters: FlowCounters,
-    pub waits: RecentDurations,
-    pub services: RecentDurations,
+    pub queue_times: RecentDurations,
+    pub service_times: RecentDurations,
     /// The intervals between consecutive completions while other queries of the flow were queued.
     pub completion_intervals: RecentDurations,
     /// The time of the last completion, if other queries were queued at that time.
-    last_end: Option<Moment>,
+    last_completion: Option<Moment>,
     /// The 25th and 98th percentiles of recent service times. They are cached because every arrival and every pick uses
     /// them.
     pub service_p25: Duration,
@@ -48,7 +48,7 @@ impl FlowState {
         self.counters.queued -= 1;
         if (self.counters.queued, self.counters.active) == (0, 0) {
             // The flow is idle, and idle time must not count as a completion interval.
-            self.last_end = None;
+            self.last_completion = None;
         }
         if let Some(count) = self.queued_by_client.get_mut(&client) {
             *count -= 1;
@@ -73,21 +73,21 @@ impl FlowState {
 
     /// Records that a query started after being queued for `waited`.
     pub fn on_start(&mut self, waited: Duration) {
-        self.waits.add(waited);
+        self.queue_times.add(waited);
         self.counters.admitted += 1;
         self.counters.active += 1;
         self.counters.active_peak = self.counters.active_peak.max(self.counters.active);
     }
 
-    /// Records that a query finished after running for `service`.
-    pub fn on_finish(&mut self, service: Duration, now: Moment) {
-        self.services.add(service);
+    /// Records that a query finished after running for `service_time`.
+    pub fn on_finish(&mut self, service_time: Duration, now: Moment) {
+        self.service_times.add(service_time);
         let has_backlog = self.counters.queued > 0;
-        if let Some(last) = self.last_end.filter(|_| has_backlog) {
+        if let Some(last) = self.last_completion.filter(|_| has_backlog) {
             self.completion_intervals.add(now.since(last));
         }
-        self.last_end = has_backlog.then_some(now);
-        self.service_p25 = self.services.percentile(25).unwrap_or_default();
-        self.service_p98 = self.services.percentile(98).unwrap_or_default();
+        self.last_completion = has_backlog.then_some(now);
+        self.service_p25 = self.service_times.percentile(25).unwrap_or_default();
+        self.service_p98 = self.service_times.percentile(98).unwrap_or_default();
     }
 }

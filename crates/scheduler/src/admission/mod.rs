@@ -7,10 +7,10 @@
 //!
 //! # Usage
 //!
-//! A query takes its permit inside [`Admission::offer`] or [`Admission::start_next`], and the latter also returns the
-//! queries that the former started. A full queue therefore never rejects a query that could start immediately, and the
-//! queue needs no spare slot. After each offer, finish or withdrawal, and about once a second, call
-//! [`Admission::remove_expired`] and then call [`Admission::start_next`] until it returns `None`.
+//! A query takes its permit inside [`Admission::offer`] or [`Admission::start_next`]. In both cases, it is returned by
+//! `start_next`. A full queue therefore never rejects a query that could start immediately, and the queue needs no
+//! spare slot. After each offer, finish or withdrawal, and about once a second, call [`Admission::remove_expired`] and
+//! then call [`Admission::start_next`] until it returns `None`.
 //!
 //! # Deadlines
 //!
@@ -42,7 +42,7 @@ use std::time::Duration;
 use overlay_core::api::query_id::QueryId;
 use overlay_core::moment::Moment;
 
-use crate::fairness::{Account, Bill, Cost, CpuOrder, Fairness, FairnessLimits, Flow, QueueOccupancy, Share};
+use crate::fairness::{Account, Cost, CpuOrder, Fairness, FairnessLimits, Flow, QueryBill, QueueOccupancy, Share};
 use arrival::Decision;
 pub use counters::{AdmissionCounters, FlowCounters, WaitStats};
 use flow::FlowState;
@@ -94,8 +94,8 @@ pub struct ExpiredQuery {
 }
 
 struct RunningQuery {
-    bill: Bill,
-    started: Moment,
+    bill: QueryBill,
+    started_at: Moment,
 }
 
 /// The admission controller, which owns the queue and the permits.
@@ -107,14 +107,14 @@ pub struct Admission {
     running: BTreeMap<QueryId, RunningQuery>,
     account: Account,
     /// Running queries that `start_next` has not returned yet.
-    started: VecDeque<QueryId>,
+    newly_started: VecDeque<QueryId>,
     flows: BTreeMap<Flow, FlowState>,
     is_core_idle: bool,
     active_peak: usize,
     queued_peak: usize,
-    waits: RecentDurations,
-    services: RecentDurations,
-    hints: RetryHints,
+    queue_times: RecentDurations,
+    service_times: RecentDurations,
+    retry_hints: RetryHints,
 }
 
 impl Admission {
@@ -126,14 +126,14 @@ impl Admission {
             queue: VecDeque::new(),
             running: BTreeMap::new(),
             account: Account::default(),
-            started: VecDeque::new(),
+            newly_started: VecDeque::new(),
             flows: BTreeMap::new(),
             is_core_idle: true,
             active_peak: 0,
             queued_peak: 0,
-            waits: RecentDurations::default(),
-            services: RecentDurations::default(),
-            hints: RetryHints::default(),
+            queue_times: RecentDurations::default(),
+            service_times: RecentDurations::default(),
+            retry_hints: RetryHints::default(),
         }
     }
 
@@ -183,7 +183,7 @@ impl Admission {
             });
         }
         self.account.on_arrival(&share);
-        let query = QueuedQuery { id, share, offered: now, deadline };
+        let query = QueuedQuery { id, share, arrived_at: now, deadline };
         if decision == Decision::Start {
             self.start(query, now);
         } else {
@@ -198,7 +198,7 @@ impl Admission {
     /// Returns the next query to execute, or `None` if none may start. The query holds a permit until [`Self::finish`].
     pub fn start_next(&mut self, now: Moment) -> Option<QueryId> {
         self.start_eligible(now);
-        self.started.pop_front()
+        self.newly_started.pop_front()
     }
 
     /// Updates the cost estimate of a running query after planning. `rows` is the number of rows in its unpruned
@@ -238,11 +238,11 @@ impl Admission {
     /// Releases the permit of a query that has ended for any reason. Returns false and does nothing if the query is not
     /// running.
     pub fn finish(&mut self, id: QueryId, now: Moment) -> bool {
-        let Some(started) = self.running.get(&id).map(|running| running.started) else { return false };
-        let service = now.since(started);
+        let Some(started) = self.running.get(&id).map(|running| running.started_at) else { return false };
+        let service_time = now.since(started);
         if let Some(flow) = self.stop(id) {
-            self.flow_state(&flow).on_finish(service, now);
-            self.services.add(service);
+            self.flow_state(&flow).on_finish(service_time, now);
+            self.service_times.add(service_time);
         }
         self.check_invariants();
         true
@@ -253,7 +253,7 @@ impl Admission {
     pub fn withdraw(&mut self, id: QueryId) -> bool {
         if let Some(position) = self.queue.iter().position(|query| query.id == id) {
             self.discard(position);
-        } else if self.started.contains(&id) {
+        } else if self.newly_started.contains(&id) {
             self.stop(id);
         } else {
             return false;
@@ -268,7 +268,7 @@ impl Admission {
     /// Also marks queries that have been running for a long time as long.
     pub fn remove_expired(&mut self, now: Moment) -> Vec<ExpiredQuery> {
         for running in self.running.values_mut() {
-            if now.since(running.started) > LONG_QUERY_AGE {
+            if now.since(running.started_at) > LONG_QUERY_AGE {
                 self.account.mark_long(&mut running.bill);
             }
         }
@@ -278,8 +278,8 @@ impl Admission {
             let left = query.deadline.since(now);
             let rejection = (!left.is_zero()).then(|| {
                 self.flow_state(&query.share.flow).counters.displaced += 1;
-                let least = self.optimistic_service(&query.share, query.timeout());
-                let retry_after = self.hints.next(self.services.average(), self.running.len(), now);
+                let least = self.optimistic_service_time(&query.share, query.timeout());
+                let retry_after = self.retry_hints.next(self.service_times.average(), self.running.len(), now);
                 AdmissionRejection::TooLate { left, least, retry_after }
             });
             expired.push(ExpiredQuery { id: query.id, rejection });
@@ -305,8 +305,8 @@ impl Admission {
     /// every query.
     pub fn counters(&self) -> AdmissionCounters {
         let flow = |(flow, state): (&Flow, &FlowState)| {
-            let charged = self.account.charged(flow);
-            (flow.clone(), FlowCounters { waits: state.waits.summary(), charged, ..state.counters })
+            let cpu_charged = self.account.charged(flow);
+            (flow.clone(), FlowCounters { queue_times: state.queue_times.summary(), cpu_charged, ..state.counters })
         };
         AdmissionCounters {
             strategy: self.strategy.name(),
@@ -315,8 +315,8 @@ impl Admission {
             queued: self.queue.len(),
             queued_peak: self.queued_peak,
             flows: self.flows.iter().map(flow).collect(),
-            waits: self.waits.summary(),
-            service_average: self.services.average(),
+            queue_times: self.queue_times.summary(),
+            mean_service_time: self.service_times.average(),
         }
     }
 
@@ -362,34 +362,36 @@ impl Admission {
             let mut waiting = selected.map(|(position, query)| query.waiting_at(position));
             self.strategy.pick(&mut waiting, &self.account, &limits)
         };
-        pick_among(&|query| self.has_time_left(query, self.pessimistic_service(&query.share, query.timeout()), now))
-            .or_else(|| pick_among(&|query| self.can_meet_deadline(query, now)))
+        pick_among(&|query| {
+            self.has_time_left(query, self.pessimistic_service_time(&query.share, query.timeout()), now)
+        })
+        .or_else(|| pick_among(&|query| self.can_meet_deadline(query, now)))
     }
 
     /// Returns whether a queued query could still finish before its deadline.
     fn can_meet_deadline(&self, query: &QueuedQuery, now: Moment) -> bool {
-        self.has_time_left(query, self.optimistic_service(&query.share, query.timeout()), now)
+        self.has_time_left(query, self.optimistic_service_time(&query.share, query.timeout()), now)
     }
 
-    fn has_time_left(&self, query: &QueuedQuery, time: Duration, now: Moment) -> bool {
+    fn has_time_left(&self, query: &QueuedQuery, required_time: Duration, now: Moment) -> bool {
         let time_left = query.deadline.since(now);
-        !time_left.is_zero() && time <= time_left
+        !time_left.is_zero() && required_time <= time_left
     }
 
     fn start(&mut self, query: QueuedQuery, now: Moment) {
-        let QueuedQuery { id, share, offered, .. } = query;
-        let waited = now.since(offered);
-        self.waits.add(waited);
-        self.flow_state(&share.flow).on_start(waited);
-        self.running.insert(id, RunningQuery { bill: self.account.on_start(&share), started: now });
+        let QueuedQuery { id, share, arrived_at, .. } = query;
+        let queue_time = now.since(arrived_at);
+        self.queue_times.add(queue_time);
+        self.flow_state(&share.flow).on_start(queue_time);
+        self.running.insert(id, RunningQuery { bill: self.account.on_start(&share), started_at: now });
         self.active_peak = self.active_peak.max(self.running.len());
-        self.started.push_back(id);
+        self.newly_started.push_back(id);
         self.is_core_idle = false;
     }
 
     fn stop(&mut self, id: QueryId) -> Option<Flow> {
         let RunningQuery { bill, .. } = self.running.remove(&id)?;
-        self.started.retain(|started| *started != id);
+        self.newly_started.retain(|started| *started != id);
         let flow = bill.share().flow.clone();
         self.account.on_finish(bill);
         self.flow_state(&flow).counters.active -= 1;
@@ -408,12 +410,19 @@ impl Admission {
         Some(query)
     }
 
-    /// Calls `inspect` with the queue occupancy of each flow. The arriving query's flow is always included, with `own`
-    /// slots.
-    fn with_occupancy<R>(&self, arriving: &Share, own: usize, inspect: impl FnOnce(&QueueOccupancy<'_>) -> R) -> R {
-        let others = self.flows.iter().filter(|(flow, state)| **flow != arriving.flow && state.counters.queued > 0);
-        let others = others.map(|(flow, state)| (flow, state.weight.max(1), state.counters.queued));
-        let flows: Vec<_> = [(&arriving.flow, arriving.weight.max(1), own)].into_iter().chain(others).collect();
+    /// Calls `inspect` with the queue occupancy of each flow. The arriving query's flow is always included, with
+    /// `arriving_slots` slots.
+    fn with_occupancy<R>(
+        &self,
+        arriving: &Share,
+        arriving_slots: usize,
+        inspect: impl FnOnce(&QueueOccupancy<'_>) -> R,
+    ) -> R {
+        let other_flows =
+            self.flows.iter().filter(|(flow, state)| **flow != arriving.flow && state.counters.queued > 0);
+        let other_slots = other_flows.map(|(flow, state)| (flow, state.weight.max(1), state.counters.queued));
+        let flows: Vec<_> =
+            [(&arriving.flow, arriving.weight.max(1), arriving_slots)].into_iter().chain(other_slots).collect();
         inspect(&QueueOccupancy { capacity: self.limits.queue_capacity, flows: &flows })
     }
 

@@ -20,14 +20,14 @@ pub(super) struct RecentDurations {
 }
 
 impl RecentDurations {
-    pub fn add(&mut self, time: Duration) {
+    pub fn add(&mut self, sample: Duration) {
         if self.samples.len() == SAMPLES_MAX
             && let Some(oldest) = self.samples.pop_front()
         {
             self.sum -= oldest;
         }
-        self.samples.push_back(time);
-        self.sum += time;
+        self.samples.push_back(sample);
+        self.sum += sample;
     }
 
     /// Returns the mean, or `None` if there are no samples.

@@ -7,9 +7,9 @@ use overlay_core::moment::Moment;
 use overlay_core::plural::{agree, plural};
 
 /// The retry delay used until service times are known.
-const RETRY_AFTER_UNKNOWN: Duration = Duration::from_secs(1);
+const DEFAULT_RETRY_DELAY: Duration = Duration::from_secs(1);
 /// The range of retry delays. An earlier retry would be rejected again, and a later one would leave the node idle.
-const RETRY_AFTER: std::ops::RangeInclusive<Duration> = Duration::from_millis(100)..=Duration::from_secs(30);
+const RETRY_DELAY_RANGE: std::ops::RangeInclusive<Duration> = Duration::from_millis(100)..=Duration::from_secs(30);
 
 /// The reason why a query was rejected or evicted from the queue. Maps to `RESOURCE_EXHAUSTED`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
@@ -81,7 +81,7 @@ impl AdmissionRejection {
 
 /// Returns the retry delay for a query that would miss its deadline: the amount by which the wait must shrink.
 pub(super) fn deadline_retry_delay(needed: Duration, time_left: Duration) -> Duration {
-    clamped(needed.saturating_sub(time_left))
+    clamp_delay(needed.saturating_sub(time_left))
 }
 
 /// Staggers the retry delays of rejected queries to match the rate at which slots become free, which avoids a
@@ -97,25 +97,27 @@ pub(super) struct RetryHints {
 impl RetryHints {
     /// Returns the delay until the next free slot that has not been suggested to another client. With n running
     /// queries, one finishes every 1/n of a mean service time.
-    pub fn next(&mut self, service_average: Option<Duration>, active: usize, now: Moment) -> Duration {
-        let next_end = service_average.map_or(RETRY_AFTER_UNKNOWN, |service| service / to_u32(active.max(1)));
-        self.latest_retry = self.latest_retry.max(now) + next_end;
-        let (shortest, longest) = (*RETRY_AFTER.start(), *RETRY_AFTER.end());
-        let hint = self.latest_retry.since(now).max(next_end);
-        if hint <= longest || next_end > longest {
-            return clamped(hint);
+    pub fn next(&mut self, mean_service_time: Option<Duration>, active: usize, now: Moment) -> Duration {
+        let completion_interval =
+            mean_service_time.map_or(DEFAULT_RETRY_DELAY, |service| service / to_u32(active.max(1)));
+        self.latest_retry = self.latest_retry.max(now) + completion_interval;
+        let (delay_min, delay_max) = (*RETRY_DELAY_RANGE.start(), *RETRY_DELAY_RANGE.end());
+        let hint = self.latest_retry.since(now).max(completion_interval);
+        if hint <= delay_max || completion_interval > delay_max {
+            return clamp_delay(hint);
         }
         // More clients are waiting than slots become free within the maximum delay. Spread them over the upper half of
-        // the range in steps of the golden ratio, which covers an interval evenly for any number of steps.
-        self.latest_retry = now + longest;
+        // the range in steps of the golden ratio, which covers an interval evenly for any number of steps. The constant
+        // below is 2^32 divided by the golden ratio.
+        self.latest_retry = now + delay_max;
         self.overflow_sequence = self.overflow_sequence.wrapping_add(2_654_435_769);
         let fraction = f64::from(self.overflow_sequence) / f64::from(u32::MAX);
-        ((shortest + longest) / 2 + (longest - shortest).mul_f64(fraction / 2.0)).min(longest)
+        ((delay_min + delay_max) / 2 + (delay_max - delay_min).mul_f64(fraction / 2.0)).min(delay_max)
     }
 }
 
-fn clamped(hint: Duration) -> Duration {
-    hint.clamp(*RETRY_AFTER.start(), *RETRY_AFTER.end())
+fn clamp_delay(hint: Duration) -> Duration {
+    hint.clamp(*RETRY_DELAY_RANGE.start(), *RETRY_DELAY_RANGE.end())
 }
 
 #[cfg(test)]
@@ -127,12 +129,12 @@ mod tests {
     #[test]
     fn staggers_retry_delays() {
         let mut hints = RetryHints::default();
-        let service = Some(Duration::from_secs(2));
+        let service_time = Some(Duration::from_secs(2));
         for n in 1..=10 {
-            assert_eq!(hints.next(service, 4, Moment::START), n * 500 * MS);
+            assert_eq!(hints.next(service_time, 4, Moment::START), n * 500 * MS);
         }
         // Five seconds later, all suggested retry times have passed.
-        assert_eq!(hints.next(service, 4, Moment::after(Duration::from_secs(5))), 500 * MS);
+        assert_eq!(hints.next(service_time, 4, Moment::after(Duration::from_secs(5))), 500 * MS);
         assert_eq!(RetryHints::default().next(None, 4, Moment::START), 1000 * MS);
         assert_eq!(RetryHints::default().next(Some(Duration::ZERO), 4, Moment::START), 100 * MS);
         assert_eq!(RetryHints::default().next(Some(Duration::from_secs(9999)), 4, Moment::START), 30_000 * MS);
@@ -144,7 +146,7 @@ mod tests {
         let mut per_second = [0_u32; 31];
         for _ in 0..16_000 {
             let hint = hints.next(Some(Duration::from_secs(100)), 100, Moment::START);
-            assert!(RETRY_AFTER.contains(&hint), "{hint:?}");
+            assert!(RETRY_DELAY_RANGE.contains(&hint), "{hint:?}");
             per_second[hint.as_secs() as usize] += 1;
         }
         assert!(per_second[16..30].iter().all(|count| (900..1300).contains(count)), "{per_second:?}");

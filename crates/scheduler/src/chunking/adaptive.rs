@@ -1,5 +1,5 @@
 //! The `adaptive` strategy. Small results use small chunks, so that the first chunk arrives quickly. Large results
-//! start at 1000 rows per chunk and grow with the client's read speed.
+//! (more than 2000 rows) start at 1000 rows per chunk, and their chunks grow with the client's read speed.
 //!
 //! A chunk should take the client about [`READING_TIME_S`] to read. With smaller chunks, the fixed cost of each call
 //! becomes significant; larger chunks delay cancellation and other streams.
@@ -24,26 +24,26 @@ impl Chunking for Adaptive {
     }
 
     fn next_rows(&self, input: &ChunkingInput) -> usize {
-        let rows = match input.estimate {
+        let rows = match input.estimated_rows {
             ..=100 => 50,
-            101..=500 => input.base,
-            501..=2_000 => input.base.saturating_mul(2).min(LARGE_CHUNK_ROWS),
+            101..=500 => input.chunk_size,
+            501..=2_000 => input.chunk_size.saturating_mul(2).min(LARGE_CHUNK_ROWS),
             _ => rows_for_large_result(input),
         };
-        input.within_bounds(rows)
+        input.clamp_rows(rows)
     }
 
     fn batch_aligned_rows_min(&self, input: &ChunkingInput) -> Option<usize> {
-        (input.estimate > 2_000).then_some(LARGE_CHUNK_ROWS)
+        (input.estimated_rows > 2_000).then_some(LARGE_CHUNK_ROWS)
     }
 }
 
 fn rows_for_large_result(input: &ChunkingInput) -> usize {
     // The cast saturates and converts NaN to 0, so any measured speed is safe.
-    let readable = input.reader_rows_per_s.map_or(0, |speed| (speed * READING_TIME_S) as usize);
+    let readable_rows = input.reader_rows_per_s.map_or(0, |speed| (speed * READING_TIME_S) as usize);
     let growth_max =
         input.previous_rows.map_or(LARGE_CHUNK_ROWS, |previous| previous.saturating_mul(2)).max(LARGE_CHUNK_ROWS);
-    readable.clamp(LARGE_CHUNK_ROWS, growth_max)
+    readable_rows.clamp(LARGE_CHUNK_ROWS, growth_max)
 }
 
 #[cfg(test)]
@@ -56,7 +56,7 @@ mod tests {
         for (estimate, rows) in [(0, 50), (100, 50), (101, 200), (500, 200), (501, 400), (2_000, 400), (2_001, 1_000)] {
             assert_eq!(Adaptive.next_rows(&input_with_estimate(estimate)), rows, "estimate {estimate}");
         }
-        assert_eq!(Adaptive.next_rows(&ChunkingInput { base: 800, ..input_with_estimate(2_000) }), 1_000);
+        assert_eq!(Adaptive.next_rows(&ChunkingInput { chunk_size: 800, ..input_with_estimate(2_000) }), 1_000);
     }
 
     #[test]

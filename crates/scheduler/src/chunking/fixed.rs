@@ -11,7 +11,7 @@ impl Chunking for FixedChunking {
     }
 
     fn next_rows(&self, input: &ChunkingInput) -> usize {
-        input.within_bounds(input.base)
+        input.clamp_rows(input.chunk_size)
     }
 }
 

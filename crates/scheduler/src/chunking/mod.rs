@@ -16,11 +16,11 @@ mod query_based;
 pub struct ChunkingInput {
     /// The estimated size of the result: the rows in unpruned partitions capped at the limit, or the exact total once
     /// it is known.
-    pub estimate: u64,
+    pub estimated_rows: u64,
     /// The query's row limit, if any.
     pub limit: Option<u64>,
     /// The configured `chunk_size`, in rows. At least 1.
-    pub base: usize,
+    pub chunk_size: usize,
     /// The configured `chunk_rows_max`, which no strategy may exceed.
     pub chunk_rows_max: usize,
     /// The number of rows in the previous chunk, or `None` for the first chunk.
@@ -31,7 +31,7 @@ pub struct ChunkingInput {
 
 impl ChunkingInput {
     /// Clamps `rows` to `1..=chunk_rows_max`.
-    fn within_bounds(&self, rows: usize) -> usize {
+    fn clamp_rows(&self, rows: usize) -> usize {
         rows.clamp(1, self.chunk_rows_max.max(1))
     }
 }
@@ -92,11 +92,11 @@ pub(crate) mod tests {
     use super::*;
 
     /// Returns an input with the default configuration and no limit, previous chunk or read speed.
-    pub(crate) fn input_with_estimate(estimate: u64) -> ChunkingInput {
+    pub(crate) fn input_with_estimate(estimated_rows: u64) -> ChunkingInput {
         ChunkingInput {
-            estimate,
+            estimated_rows,
             limit: None,
-            base: 200,
+            chunk_size: 200,
             chunk_rows_max: 65_536,
             previous_rows: None,
             reader_rows_per_s: None,
@@ -107,14 +107,15 @@ pub(crate) mod tests {
         let mut inputs = Vec::new();
         for estimate in [0, 1, 100, 101, 500, 501, 2_000, 2_001, 225_521, u64::MAX] {
             for limit in [None, Some(0), Some(1), Some(3_000), Some(u64::MAX)] {
-                for (base, chunk_rows_max) in [(200, 65_536), (1, 1), (700, 50), (1, 65_536), (usize::MAX, usize::MAX)]
+                for (chunk_size, chunk_rows_max) in
+                    [(200, 65_536), (1, 1), (700, 50), (1, 65_536), (usize::MAX, usize::MAX)]
                 {
                     for previous_rows in [None, Some(1), Some(1_000), Some(usize::MAX)] {
                         for reader_rows_per_s in [None, Some(0.0), Some(1e6), Some(f64::INFINITY), Some(f64::NAN)] {
                             let defaults = input_with_estimate(estimate);
                             inputs.push(ChunkingInput {
                                 limit,
-                                base,
+                                chunk_size,
                                 chunk_rows_max,
                                 previous_rows,
                                 reader_rows_per_s,

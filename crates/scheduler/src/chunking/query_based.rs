@@ -14,9 +14,9 @@ impl Chunking for QueryBasedChunking {
     }
 
     fn next_rows(&self, input: &ChunkingInput) -> usize {
-        let tenth = input.limit.unwrap_or(input.estimate) / 10;
+        let tenth = input.limit.unwrap_or(input.estimated_rows) / 10;
         let rows = usize::try_from(tenth).unwrap_or(usize::MAX);
-        input.within_bounds(rows.clamp(input.base, input.base.max(ROWS_MAX)))
+        input.clamp_rows(rows.clamp(input.chunk_size, input.chunk_size.max(ROWS_MAX)))
     }
 }
 
@@ -27,7 +27,7 @@ mod tests {
 
     #[test]
     fn uses_a_tenth_of_the_limit_or_estimate() {
-        for (limit, estimate, base, rows) in [
+        for (limit, estimate, chunk_size, rows) in [
             (Some(3_000), 1_000_000, 200, 300),
             (Some(10), 1_000_000, 200, 200),
             (Some(1_000_000), 100, 200, 500),
@@ -35,8 +35,12 @@ mod tests {
             (None, 0, 200, 200),
             (None, 1_000_000, 800, 800),
         ] {
-            let input = ChunkingInput { limit, base, ..input_with_estimate(estimate) };
-            assert_eq!(QueryBasedChunking.next_rows(&input), rows, "limit {limit:?}, estimate {estimate}, base {base}");
+            let input = ChunkingInput { limit, chunk_size, ..input_with_estimate(estimate) };
+            assert_eq!(
+                QueryBasedChunking.next_rows(&input),
+                rows,
+                "limit {limit:?}, estimate {estimate}, base {chunk_size}"
+            );
         }
     }
 }

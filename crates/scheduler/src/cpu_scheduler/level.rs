@@ -31,12 +31,12 @@ pub struct VirtualTime(u128);
 
 impl VirtualTime {
     /// Advances the time by `cost` of service to a member of this weight.
-    pub fn plus(self, cost: Duration, weight: u32) -> VirtualTime {
+    pub fn add_service(self, cost: Duration, weight: u32) -> VirtualTime {
         VirtualTime(self.0.saturating_add(virtual_cost(cost, weight)))
     }
 
     /// Moves the time back by `cost` of service to a member of this weight.
-    pub fn minus(self, cost: Duration, weight: u32) -> VirtualTime {
+    pub fn subtract_service(self, cost: Duration, weight: u32) -> VirtualTime {
         VirtualTime(self.0.saturating_sub(virtual_cost(cost, weight)))
     }
 
@@ -56,7 +56,7 @@ struct Member<C> {
     /// The number of queued or running jobs. The member is idle at 0.
     jobs: usize,
     is_ready: bool,
-    inner: C,
+    value: C,
 }
 
 /// A set of members that share service by weight. Each member stores a value of type `C` for the caller.
@@ -66,9 +66,9 @@ pub struct Level<K, C = ()> {
     ready: BTreeSet<(VirtualTime, K)>,
     /// The idle members with debt, smallest debt first.
     debtors: BTreeSet<(VirtualTime, K)>,
-    now: VirtualTime,
+    virtual_now: VirtualTime,
     credit: Duration,
-    active: usize,
+    active_members: usize,
 }
 
 impl<K, C> Default for Level<K, C> {
@@ -81,29 +81,29 @@ impl<K, C> Level<K, C> {
     /// Creates a level that grants `credit`, expressed as service at weight 1.
     pub fn with_credit(credit: Duration) -> Level<K, C> {
         let (members, ready, debtors) = (BTreeMap::new(), BTreeSet::new(), BTreeSet::new());
-        Level { members, ready, debtors, now: VirtualTime::default(), credit, active: 0 }
+        Level { members, ready, debtors, virtual_now: VirtualTime::default(), credit, active_members: 0 }
     }
 }
 
 impl<K: Ord + Clone, C: Default> Level<K, C> {
     /// Registers one job of a member, updates the member's weight, and returns its stored value.
     pub fn join(&mut self, key: &K, weight: u32) -> &mut C {
-        let start = self.start();
+        let start = self.start_time();
         let member = self.members.entry(key.clone()).or_insert_with(|| Member {
             time: start,
             weight,
             jobs: 0,
             is_ready: false,
-            inner: C::default(),
+            value: C::default(),
         });
         if member.jobs == 0 {
             self.debtors.remove(&(member.time, key.clone()));
             member.time = member.time.max(start);
-            self.active += 1;
+            self.active_members += 1;
         }
         member.jobs += 1;
         member.weight = weight;
-        &mut member.inner
+        &mut member.value
     }
 
     /// Unregisters one job that has finished or was cancelled.
@@ -113,28 +113,29 @@ impl<K: Ord + Clone, C: Default> Level<K, C> {
         if member.jobs > 0 {
             return;
         }
-        self.active -= 1;
+        self.active_members -= 1;
         let time = member.time;
-        if self.active > 0 {
+        if self.active_members > 0 {
             self.debtors.insert((time, key.clone()));
             self.prune_debtors();
             return;
         }
         // All members are idle, so debts no longer matter.
-        self.now = self.members.values().map(|member| member.time).max().unwrap_or(self.now).max(self.now);
+        self.virtual_now =
+            self.members.values().map(|member| member.time).max().unwrap_or(self.virtual_now).max(self.virtual_now);
         self.members.clear();
         self.debtors.clear();
     }
 
     /// Sets whether the member has queued work.
-    pub fn set_ready(&mut self, key: &K, ready: bool) {
+    pub fn set_ready(&mut self, key: &K, is_ready: bool) {
         let member = self.members.get_mut(key).expect("a member must join before it becomes ready");
-        if ready && !member.is_ready {
+        if is_ready && !member.is_ready {
             self.ready.insert((member.time, key.clone()));
-        } else if !ready && member.is_ready {
+        } else if !is_ready && member.is_ready {
             self.ready.remove(&(member.time, key.clone()));
         }
-        member.is_ready = ready;
+        member.is_ready = is_ready;
     }
 
     /// Returns the ready member with the lowest virtual time.
@@ -143,35 +144,35 @@ impl<K: Ord + Clone, C: Default> Level<K, C> {
     }
 
     /// Starts serving a member, which advances the level's virtual time to the member's.
-    pub fn begin(&mut self, key: &K) {
-        self.now = self.now.max(self.time(key));
+    pub fn begin_service(&mut self, key: &K) {
+        self.virtual_now = self.virtual_now.max(self.time(key));
         self.prune_debtors();
     }
 
     /// Advances the member's time so that it trails the level's time by at most `lag`, expressed as service at weight
     /// 1.
     pub fn limit_lag(&mut self, key: &K, lag: Duration) {
-        let earliest = self.now.minus(lag, 1);
+        let earliest = self.virtual_now.subtract_service(lag, 1);
         self.set_time(key, |time, _| time.max(earliest));
     }
 
     /// Charges a member for `cost` of service. An idle member is charged too, provided that another member is active.
     pub fn charge(&mut self, key: &K, cost: Duration, weight: u32) {
         if !self.members.contains_key(key) {
-            if self.active == 0 || cost.is_zero() {
+            if self.active_members == 0 || cost.is_zero() {
                 return;
             }
-            let member = Member { time: self.start(), weight, jobs: 0, is_ready: false, inner: C::default() };
+            let member = Member { time: self.start_time(), weight, jobs: 0, is_ready: false, value: C::default() };
             self.members.insert(key.clone(), member);
         }
-        self.set_time(key, |time, weight| time.plus(cost, weight));
+        self.set_time(key, |time, weight| time.add_service(cost, weight));
     }
 
     /// Refunds an overcharge to an active member. Its time returns to the value it would have had without that charge,
     /// so a refund never creates credit.
     pub fn refund(&mut self, key: &K, cost: Duration) {
         if self.members.contains_key(key) {
-            self.set_time(key, |time, weight| time.minus(cost, weight));
+            self.set_time(key, |time, weight| time.subtract_service(cost, weight));
         }
     }
 
@@ -179,24 +180,24 @@ impl<K: Ord + Clone, C: Default> Level<K, C> {
     pub fn time(&self, key: &K) -> VirtualTime {
         match self.members.get(key) {
             Some(member) if member.jobs > 0 => member.time,
-            Some(member) => member.time.max(self.start()),
-            None => self.start(),
+            Some(member) => member.time.max(self.start_time()),
+            None => self.start_time(),
         }
     }
 
     /// Returns how far a member trails the level's time, as service at weight 1.
     pub fn lag(&self, key: &K) -> Duration {
-        self.now.ahead_of(self.time(key))
+        self.virtual_now.ahead_of(self.time(key))
     }
 
     /// Returns the value stored for a member.
     pub fn get(&self, key: &K) -> Option<&C> {
-        self.members.get(key).map(|member| &member.inner)
+        self.members.get(key).map(|member| &member.value)
     }
 
     /// Returns the value stored for a member, mutably.
     pub fn get_mut(&mut self, key: &K) -> Option<&mut C> {
-        self.members.get_mut(key).map(|member| &mut member.inner)
+        self.members.get_mut(key).map(|member| &mut member.value)
     }
 
     /// Returns the number of tracked members, including idle debtors.
@@ -205,29 +206,29 @@ impl<K: Ord + Clone, C: Default> Level<K, C> {
     }
 
     /// Returns the start time of a member without debt.
-    fn start(&self) -> VirtualTime {
-        self.now.minus(self.credit, 1)
+    fn start_time(&self) -> VirtualTime {
+        self.virtual_now.subtract_service(self.credit, 1)
     }
 
     fn set_time(&mut self, key: &K, update: impl FnOnce(VirtualTime, u32) -> VirtualTime) {
         let Some(member) = self.members.get_mut(key) else { return };
-        let before = member.time;
-        member.time = update(before, member.weight);
-        let after = member.time;
+        let old_time = member.time;
+        member.time = update(old_time, member.weight);
+        let new_time = member.time;
         if member.is_ready {
-            self.ready.remove(&(before, key.clone()));
-            self.ready.insert((after, key.clone()));
+            self.ready.remove(&(old_time, key.clone()));
+            self.ready.insert((new_time, key.clone()));
         }
         if member.jobs == 0 {
-            self.debtors.remove(&(before, key.clone()));
-            self.debtors.insert((after, key.clone()));
+            self.debtors.remove(&(old_time, key.clone()));
+            self.debtors.insert((new_time, key.clone()));
             self.prune_debtors();
         }
     }
 
     /// Removes idle members whose debt has been paid off, and the smallest debtors beyond [`DEBTORS_MAX`].
     fn prune_debtors(&mut self) {
-        let start = self.start();
+        let start = self.start_time();
         while let Some((time, key)) = self.debtors.first()
             && (*time <= start || self.debtors.len() > DEBTORS_MAX)
         {

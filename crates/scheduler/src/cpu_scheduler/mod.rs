@@ -40,25 +40,25 @@ const JOB_COST_MIN: Duration = Duration::from_micros(1);
 /// node against one competitor), however little the team used in the last second. A higher value speeds up bursts but
 /// lets them delay other flows for longer. It also bounds how far one second of service can deviate from the fair
 /// share.
-const CREDIT: Duration = Duration::from_millis(40);
+const BURST_CREDIT: Duration = Duration::from_millis(40);
 
 /// A member of the top level: a flow, or all work with weight 0.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 enum Lane {
-    Arrival,
+    ArrivalOrder,
     Flow(Flow),
 }
 
 /// The queued jobs of one query.
 struct Jobs<T> {
-    waiting: VecDeque<T>,
+    queue: VecDeque<T>,
     /// The cost of the query's last job, used as the estimate for the next.
     last_cost: Duration,
 }
 
 impl<T> Default for Jobs<T> {
     fn default() -> Jobs<T> {
-        Jobs { waiting: VecDeque::new(), last_cost: INITIAL_JOB_COST }
+        Jobs { queue: VecDeque::new(), last_cost: INITIAL_JOB_COST }
     }
 }
 
@@ -76,7 +76,7 @@ type ClientLevel<T> = Level<u64, QueryLevel<T>>;
 /// A fair queue of jobs of type `T`.
 pub struct CpuScheduler<T> {
     lanes: Level<Lane, ClientLevel<T>>,
-    waiting: usize,
+    queued_jobs: usize,
 }
 
 /// Identifies a dispatched job. It must be passed to [`CpuScheduler::complete`].
@@ -85,16 +85,16 @@ pub struct Ticket {
     lane: Lane,
     client: u64,
     query: QueryId,
-    charged: Duration,
+    estimated_cost: Duration,
 }
 
 impl<T> Default for CpuScheduler<T> {
     fn default() -> CpuScheduler<T> {
-        CpuScheduler { lanes: Level::with_credit(CREDIT), waiting: 0 }
+        CpuScheduler { lanes: Level::with_credit(BURST_CREDIT), queued_jobs: 0 }
     }
 }
 
-const HAS_JOINED: &str = "a queued or running job is registered at every level";
+const JOB_IS_REGISTERED: &str = "a queued or running job is registered at every level";
 
 impl<T> CpuScheduler<T> {
     /// Adds a job at the back of its query's queue.
@@ -107,41 +107,41 @@ impl<T> CpuScheduler<T> {
         let (lane, client, query) = level_keys(share);
         let clients = self.lanes.join(&lane, share.weight.max(1));
         let queries = clients.join(&client, 1);
-        let waiting = &mut queries.join(&query, 1).waiting;
+        let queue = &mut queries.join(&query, 1).queue;
         match end {
-            QueueEnd::Front => waiting.push_front(job),
-            QueueEnd::Back => waiting.push_back(job),
+            QueueEnd::Front => queue.push_front(job),
+            QueueEnd::Back => queue.push_back(job),
         }
         queries.set_ready(&query, true);
         clients.set_ready(&client, true);
         self.lanes.set_ready(&lane, true);
-        self.waiting += 1;
+        self.queued_jobs += 1;
     }
 
     /// Dequeues the next job in fair-queueing order. Call [`CpuScheduler::complete`] when it finishes.
     pub fn dispatch(&mut self) -> Option<(Ticket, T)> {
         let lane = self.lanes.first()?.clone();
-        let clients = self.lanes.get_mut(&lane).expect(HAS_JOINED);
+        let clients = self.lanes.get_mut(&lane).expect(JOB_IS_REGISTERED);
         let client = *clients.first().expect("a ready lane has a ready client");
-        let queries = clients.get_mut(&client).expect(HAS_JOINED);
+        let queries = clients.get_mut(&client).expect(JOB_IS_REGISTERED);
         let query = *queries.first().expect("a ready client has a ready query");
-        let jobs = queries.get_mut(&query).expect(HAS_JOINED);
-        let job = jobs.waiting.pop_front().expect("a ready query has work");
-        let (charged, has_more) = (jobs.last_cost, !jobs.waiting.is_empty());
+        let jobs = queries.get_mut(&query).expect(JOB_IS_REGISTERED);
+        let job = jobs.queue.pop_front().expect("a ready query has work");
+        let (estimated_cost, has_more) = (jobs.last_cost, !jobs.queue.is_empty());
 
-        queries.begin(&query);
-        queries.charge(&query, charged, 1);
+        queries.begin_service(&query);
+        queries.charge(&query, estimated_cost, 1);
         queries.set_ready(&query, has_more);
         let has_more = queries.first().is_some();
-        clients.begin(&client);
-        clients.charge(&client, charged, 1);
+        clients.begin_service(&client);
+        clients.charge(&client, estimated_cost, 1);
         clients.set_ready(&client, has_more);
         let has_more = clients.first().is_some();
-        self.lanes.begin(&lane);
-        self.lanes.charge(&lane, charged, 1);
+        self.lanes.begin_service(&lane);
+        self.lanes.charge(&lane, estimated_cost, 1);
         self.lanes.set_ready(&lane, has_more);
-        self.waiting -= 1;
-        Some((Ticket { lane, client, query, charged }, job))
+        self.queued_jobs -= 1;
+        Some((Ticket { lane, client, query, estimated_cost }, job))
     }
 
     /// Dispatches the next job only if it satisfies `predicate` and its flow trails the flows being served by at least
@@ -150,18 +150,18 @@ impl<T> CpuScheduler<T> {
         let lane = self.lanes.first()?;
         let clients = self.lanes.get(lane)?;
         let queries = clients.get(clients.first()?)?;
-        let next = queries.get(queries.first()?)?.waiting.front()?;
+        let next = queries.get(queries.first()?)?.queue.front()?;
         let is_behind = self.lanes.lag(lane) >= lag_min;
         (is_behind && predicate(next)).then(|| self.dispatch()).flatten()
     }
 
     /// Returns whether the next job belongs to a query other than that of `share`.
     pub fn is_other_query_next(&self, share: &Share) -> bool {
-        let (own, client, query) = level_keys(share);
+        let (own_lane, client, query) = level_keys(share);
         let Some(lane) = self.lanes.first() else { return false };
         let clients = self.lanes.get(lane);
         let queries = clients.and_then(|clients| clients.get(clients.first()?));
-        *lane != own
+        *lane != own_lane
             || clients.and_then(Level::first) != Some(&client)
             || queries.and_then(Level::first) != Some(&query)
     }
@@ -173,14 +173,14 @@ impl<T> CpuScheduler<T> {
 
     /// Completes a dispatched job and corrects its charge to the measured time.
     pub fn complete(&mut self, ticket: Ticket, elapsed: Duration) {
-        let Ticket { lane, client, query, charged } = ticket;
+        let Ticket { lane, client, query, estimated_cost } = ticket;
         let elapsed = elapsed.max(JOB_COST_MIN);
-        let clients = self.lanes.get_mut(&lane).expect(HAS_JOINED);
-        let queries = clients.get_mut(&client).expect(HAS_JOINED);
-        queries.get_mut(&query).expect(HAS_JOINED).last_cost = elapsed;
-        settle(queries, &query, charged, elapsed);
-        settle(clients, &client, charged, elapsed);
-        settle(&mut self.lanes, &lane, charged, elapsed);
+        let clients = self.lanes.get_mut(&lane).expect(JOB_IS_REGISTERED);
+        let queries = clients.get_mut(&client).expect(JOB_IS_REGISTERED);
+        queries.get_mut(&query).expect(JOB_IS_REGISTERED).last_cost = elapsed;
+        settle(queries, &query, estimated_cost, elapsed);
+        settle(clients, &client, estimated_cost, elapsed);
+        settle(&mut self.lanes, &lane, estimated_cost, elapsed);
     }
 
     /// Charges the share's flow for CPU time used outside scheduled jobs.
@@ -191,8 +191,8 @@ impl<T> CpuScheduler<T> {
     }
 
     /// Returns the number of queued jobs.
-    pub fn waiting(&self) -> usize {
-        self.waiting
+    pub fn queued_jobs(&self) -> usize {
+        self.queued_jobs
     }
 
     /// Returns the number of tracked lanes.
@@ -204,17 +204,17 @@ impl<T> CpuScheduler<T> {
 /// Returns the share's key at each level.
 fn level_keys(share: &Share) -> (Lane, u64, QueryId) {
     match share.weight {
-        0 => (Lane::Arrival, 0, QueryId(0)),
+        0 => (Lane::ArrivalOrder, 0, QueryId(0)),
         _ => (Lane::Flow(share.flow.clone()), share.client, share.query),
     }
 }
 
 /// Replaces the estimated charge with the measured time, and unregisters the job.
-fn settle<K: Ord + Clone, C: Default>(level: &mut Level<K, C>, key: &K, charged: Duration, elapsed: Duration) {
-    if elapsed >= charged {
-        level.charge(key, elapsed - charged, 1);
+fn settle<K: Ord + Clone, C: Default>(level: &mut Level<K, C>, key: &K, estimated_cost: Duration, elapsed: Duration) {
+    if elapsed >= estimated_cost {
+        level.charge(key, elapsed - estimated_cost, 1);
     } else {
-        level.refund(key, charged - elapsed);
+        level.refund(key, estimated_cost - elapsed);
     }
     level.leave(key);
 }

@@ -4,7 +4,7 @@ use overlay_core::moment::Moment;
 
 use super::*;
 
-const JOB_MAX: u64 = 1000;
+const JOB_MICROS_MAX: u64 = 1000;
 
 fn us(micros: u64) -> Duration {
     Duration::from_micros(micros)
@@ -16,7 +16,7 @@ fn share(flow: &str, weight: u32, client: u64, query: u128) -> Share {
 
 /// Runs a script on one thread and checks the order of the jobs. A step that starts with `+` pushes a job, and a number
 /// dispatches that many jobs of 100 µs each.
-fn check(script: &str, expected: &str) {
+fn run_script(script: &str, expected: &str) {
     let mut scheduler = CpuScheduler::default();
     let mut served = String::new();
     for step in script.split(' ') {
@@ -24,9 +24,9 @@ fn check(script: &str, expected: &str) {
             // `+a17`: flow a, client 1, query 7.
             Some(name) => {
                 let mut letters = name.chars();
-                let mut next = || letters.next().expect("flow, client, query");
+                let mut next = || letters.next().expect("a job name consists of a flow, a client and a query");
                 let flow = next();
-                let digit = |c: char| u64::from(c.to_digit(10).expect("a digit"));
+                let digit = |c: char| u64::from(c.to_digit(10).expect("the client and the query are digits"));
                 let (client, query) = (digit(next()), u128::from(digit(next())));
                 let weight = if flow == '-' { 0 } else { 1 + u32::from(flow.is_uppercase()) };
                 scheduler.push(&share(&flow.to_string(), weight, client, query), name.to_owned());
@@ -45,58 +45,58 @@ fn check(script: &str, expected: &str) {
 
 #[test]
 fn alternates_between_flows_then_clients_then_queries() {
-    check("+a11 +a11 +b11 +b11 9", "a11 b11 a11 b11");
+    run_script("+a11 +a11 +b11 +b11 9", "a11 b11 a11 b11");
     // One client of `a` has three queries, and the other has one.
-    check("+a11 +a12 +a13 +a21 +a21 +a21 9", "a11 a21 a12 a21 a13 a21");
+    run_script("+a11 +a12 +a13 +a21 +a21 +a21 9", "a11 a21 a12 a21 a13 a21");
     // A flow of weight 2 runs two jobs for each job of a flow of weight 1.
-    check("+B11 +B11 +B11 +B11 +a11 +a11 6", "B11 a11 B11 B11 a11 B11");
+    run_script("+B11 +B11 +B11 +B11 +a11 +a11 6", "B11 a11 B11 B11 a11 B11");
     // A client or query that arrives later gets no credit for the time before its arrival.
-    check("+a11 +a11 +a11 +a11 +a11 2 +a21 +a21 +a21 9", "a11 a11 a21 a11 a21 a11 a21 a11");
-    check("+a11 +a11 +a11 +a11 +a11 2 +a12 +a12 +a12 9", "a11 a11 a12 a11 a12 a11 a12 a11");
+    run_script("+a11 +a11 +a11 +a11 +a11 2 +a21 +a21 +a21 9", "a11 a11 a21 a11 a21 a11 a21 a11");
+    run_script("+a11 +a11 +a11 +a11 +a11 2 +a12 +a12 +a12 9", "a11 a11 a12 a11 a12 a11 a12 a11");
     // A flow may reclaim a small amount of unused service.
-    check("+a11 +a11 +a11 +a11 +a11 2 +b11 +b11 +b11 9", "a11 a11 b11 b11 a11 b11 a11 a11");
-    check("+a11 9 +b11 +b11 9 +a11 +b11 9", "a11 b11 b11 a11 b11");
+    run_script("+a11 +a11 +a11 +a11 +a11 2 +b11 +b11 +b11 9", "a11 a11 b11 b11 a11 b11 a11 a11");
+    run_script("+a11 9 +b11 +b11 9 +a11 +b11 9", "a11 b11 b11 a11 b11");
     // Work with weight 0 runs in arrival order and competes as a single flow.
-    check("+-17 +-28 +-19 9", "-17 -28 -19");
-    check("+-17 +-28 +-19 +a11 +a11 9", "-17 a11 -28 a11 -19");
+    run_script("+-17 +-28 +-19 9", "-17 -28 -19");
+    run_script("+-17 +-28 +-19 +a11 +a11 9", "-17 a11 -28 a11 -19");
 }
 
 /// A server with `width` threads in simulated time.
 struct Server {
     scheduler: CpuScheduler<(usize, Duration)>,
-    busy: Vec<(Moment, Ticket, usize, Duration)>,
+    running_jobs: Vec<(Moment, Ticket, usize, Duration)>,
     width: usize,
     now: Moment,
-    received: BTreeMap<usize, Duration>,
-    dispatched: u64,
+    service_by_owner: BTreeMap<usize, Duration>,
+    dispatch_count: u64,
 }
 
 impl Server {
     fn new(width: usize) -> Server {
-        let (scheduler, busy, received) = (CpuScheduler::default(), Vec::new(), BTreeMap::new());
-        Server { scheduler, busy, width, now: Moment::START, received, dispatched: 0 }
+        let (scheduler, running_jobs, service_by_owner) = (CpuScheduler::default(), Vec::new(), BTreeMap::new());
+        Server { scheduler, running_jobs, width, now: Moment::START, service_by_owner, dispatch_count: 0 }
     }
 
     /// Dispatches jobs to the free threads and returns their owners.
-    fn begin(&mut self) -> Vec<usize> {
+    fn start_jobs(&mut self) -> Vec<usize> {
         let mut started = Vec::new();
-        while self.busy.len() < self.width
+        while self.running_jobs.len() < self.width
             && let Some((ticket, (owner, cost))) = self.scheduler.dispatch()
         {
-            self.busy.push((self.now + cost, ticket, owner, cost));
-            self.dispatched += 1;
+            self.running_jobs.push((self.now + cost, ticket, owner, cost));
+            self.dispatch_count += 1;
             started.push(owner);
         }
         started
     }
 
     /// Advances time to the next job completion and returns the job's owner.
-    fn end(&mut self) -> Option<usize> {
-        let (index, _) = self.busy.iter().enumerate().min_by_key(|(_, job)| job.0)?;
-        let (end, ticket, owner, cost) = self.busy.remove(index);
+    fn finish_next_job(&mut self) -> Option<usize> {
+        let (index, _) = self.running_jobs.iter().enumerate().min_by_key(|(_, job)| job.0)?;
+        let (end, ticket, owner, cost) = self.running_jobs.remove(index);
         self.now = end;
         self.scheduler.complete(ticket, cost);
-        *self.received.entry(owner).or_default() += cost;
+        *self.service_by_owner.entry(owner).or_default() += cost;
         Some(owner)
     }
 }
@@ -109,26 +109,27 @@ fn backlogged_flows_differ_by_at_most_one_job_each() {
         let mut random = fastrand::Rng::with_seed(seed);
         let (flows, width) = (random.usize(2..=5), random.usize(1..=4));
         let weights: Vec<u32> = (0..flows).map(|_| random.u32(1..=8)).collect();
-        let longest: Vec<u64> = (0..flows).map(|_| random.u64(1..=JOB_MAX)).collect();
+        let job_micros_max: Vec<u64> = (0..flows).map(|_| random.u64(1..=JOB_MICROS_MAX)).collect();
         let mut server = Server::new(width);
         let push = |server: &mut Server, random: &mut fastrand::Rng, flow: usize| {
             let (client, query) = (random.u64(0..3), random.u128(0..6));
             let share = share(&flow.to_string(), weights[flow], client, query);
-            server.scheduler.push(&share, (flow, us(random.u64(1..=longest[flow]))));
+            server.scheduler.push(&share, (flow, us(random.u64(1..=job_micros_max[flow]))));
         };
         for flow in 0..flows {
             (0..=width).for_each(|_| push(&mut server, &mut random, flow));
         }
         for _ in 0..150 {
-            for flow in server.begin() {
+            for flow in server.start_jobs() {
                 push(&mut server, &mut random, flow);
             }
-            server.end();
+            server.finish_next_job();
             for (a, b) in (0..flows).flat_map(|a| (0..a).map(move |b| (a, b))) {
                 let per_weight = |flow: usize| {
-                    server.received.get(&flow).copied().unwrap_or_default().as_secs_f64() / f64::from(weights[flow])
+                    server.service_by_owner.get(&flow).copied().unwrap_or_default().as_secs_f64()
+                        / f64::from(weights[flow])
                 };
-                let job_max = |flow: usize| us(longest[flow].max(500)).as_secs_f64() / f64::from(weights[flow]);
+                let job_max = |flow: usize| us(job_micros_max[flow].max(500)).as_secs_f64() / f64::from(weights[flow]);
                 let (lag, bound) = ((per_weight(a) - per_weight(b)).abs(), width as f64 * (job_max(a) + job_max(b)));
                 assert!(lag <= bound + 1e-9, "{lag} s > {bound} s: {a} and {b} of weights {weights:?}, seed {seed}");
             }
@@ -141,20 +142,22 @@ fn backlogged_flows_differ_by_at_most_one_job_each() {
 fn new_flow_waits_for_at_most_one_job_of_each_other_flow() {
     for seed in 0..3_000 {
         let mut random = fastrand::Rng::with_seed(seed);
-        let others = random.usize(1..=5);
+        let other_flow_count = random.usize(1..=5);
         let mut server = Server::new(1);
         for round in 0..20 {
             for _ in 0..random.usize(0..30) {
-                let flow = random.usize(0..others);
+                let flow = random.usize(0..other_flow_count);
                 let share = share(&flow.to_string(), 1 + flow as u32, random.u64(0..3), random.u128(0..5));
-                server.scheduler.push(&share, (flow, us(random.u64(1..=JOB_MAX))));
+                server.scheduler.push(&share, (flow, us(random.u64(1..=JOB_MICROS_MAX))));
             }
             let newcomer = 100 + round;
-            server.scheduler.push(&share(&newcomer.to_string(), 1, 0, 0), (newcomer, us(random.u64(1..=JOB_MAX))));
+            server
+                .scheduler
+                .push(&share(&newcomer.to_string(), 1, 0, 0), (newcomer, us(random.u64(1..=JOB_MICROS_MAX))));
             let mut served = BTreeMap::<usize, usize>::new();
             loop {
-                let started = server.begin();
-                server.end();
+                let started = server.start_jobs();
+                server.finish_next_job();
                 if started.contains(&newcomer) {
                     break;
                 }
@@ -181,20 +184,20 @@ fn zero_cost_jobs_are_scheduled_fairly() {
 
 #[test]
 fn reports_whether_another_query_is_next() {
-    let (own, same_team, other) = (share("a", 1, 1, 1), share("a", 1, 2, 2), share("b", 1, 3, 3));
+    let (own_query, same_team, other_team) = (share("a", 1, 1, 1), share("a", 1, 2, 2), share("b", 1, 3, 3));
     let mut scheduler = CpuScheduler::default();
-    assert!(!scheduler.is_other_query_next(&own), "the queue is empty");
-    scheduler.push(&own, 1);
-    assert!(!scheduler.is_other_query_next(&own));
-    assert!(scheduler.is_other_query_next(&same_team) && scheduler.is_other_query_next(&other));
+    assert!(!scheduler.is_other_query_next(&own_query), "the queue is empty");
+    scheduler.push(&own_query, 1);
+    assert!(!scheduler.is_other_query_next(&own_query));
+    assert!(scheduler.is_other_query_next(&same_team) && scheduler.is_other_query_next(&other_team));
     let (ticket, _) = scheduler.dispatch().unwrap();
-    scheduler.push(&own, 2);
+    scheduler.push(&own_query, 2);
     scheduler.push(&same_team, 3);
-    assert!(scheduler.is_other_query_next(&own), "another client of the team has received less service");
+    assert!(scheduler.is_other_query_next(&own_query), "another client of the team has received less service");
     scheduler.complete(ticket, Duration::from_millis(100));
-    scheduler.push(&other, 4);
+    scheduler.push(&other_team, 4);
     assert!(
-        scheduler.is_other_query_next(&own) && scheduler.is_other_query_next(&same_team),
+        scheduler.is_other_query_next(&own_query) && scheduler.is_other_query_next(&same_team),
         "the other team has received less service"
     );
 }
@@ -219,43 +222,43 @@ fn idle_flow_earns_bounded_credit() {
     };
     (0..2_000).for_each(|_| push(&mut server, 0));
     for _ in 0..1_000 {
-        server.begin();
-        server.end();
+        server.start_jobs();
+        server.finish_next_job();
     }
     (0..500).for_each(|_| push(&mut server, 1));
     for _ in 0..400 {
-        server.begin();
-        server.end();
+        server.start_jobs();
+        server.finish_next_job();
     }
-    let (first, second) = (server.received[&0] - us(1_000_000), server.received[&1]);
+    let (first, second) = (server.service_by_owner[&0] - us(1_000_000), server.service_by_owner[&1]);
     let ahead = second - first;
-    assert!(ahead <= CREDIT + us(1000) && ahead + us(1000) >= CREDIT, "{ahead:?} ahead");
+    assert!(ahead <= BURST_CREDIT + us(1000) && ahead + us(1000) >= BURST_CREDIT, "{ahead:?} ahead");
 }
 
 /// Runs a query of 10 zones against one of 10,000 zones from the same client, another client or another flow.
 #[test]
 fn long_query_at_most_doubles_latency_of_short_query() {
-    for (small, width) in [("a12", 1), ("a22", 1), ("b12", 1), ("a12", 4), ("b12", 4)] {
-        let name: Vec<char> = small.chars().collect();
-        let digit = |index: usize| name[index].to_digit(10).expect("a digit");
+    for (short_query, width) in [("a12", 1), ("a22", 1), ("b12", 1), ("a12", 4), ("b12", 4)] {
+        let name: Vec<char> = short_query.chars().collect();
+        let digit = |index: usize| name[index].to_digit(10).expect("the client and the query are digits");
         let mut server = Server::new(width);
         let long_share = share("a", 1, 1, 1);
-        let small_share = share(&name[0].to_string(), 1, u64::from(digit(1)), u128::from(digit(2)));
+        let short_share = share(&name[0].to_string(), 1, u64::from(digit(1)), u128::from(digit(2)));
         (0..10_000).for_each(|_| server.scheduler.push(&long_share, (0, us(700))));
         for _ in 0..500 {
-            server.begin();
-            server.end();
+            server.start_jobs();
+            server.finish_next_job();
         }
-        (0..10).for_each(|_| server.scheduler.push(&small_share, (1, us(700))));
-        let before = server.dispatched;
-        while server.received.get(&1) != Some(&us(7_000)) {
-            server.begin();
-            server.end();
+        (0..10).for_each(|_| server.scheduler.push(&short_share, (1, us(700))));
+        let dispatched_before = server.dispatch_count;
+        while server.service_by_owner.get(&1) != Some(&us(7_000)) {
+            server.start_jobs();
+            server.finish_next_job();
         }
-        let dispatched = server.dispatched - before;
+        let dispatched = server.dispatch_count - dispatched_before;
         assert!(
             dispatched <= 20 + 2 * width as u64,
-            "{dispatched} jobs were dispatched for the 10 jobs of {small} on {width} threads"
+            "{dispatched} jobs were dispatched for the 10 jobs of {short_query} on {width} threads"
         );
     }
 }
@@ -266,12 +269,12 @@ fn short_query_waits_for_long_query_in_arrival_order() {
     let mut scheduler = CpuScheduler::default();
     (0..1_000).for_each(|_| scheduler.push(&share("a", 0, 1, 1), "long"));
     scheduler.push(&share("b", 0, 2, 2), "small");
-    let mut before = 0;
+    let mut earlier_jobs = 0;
     while let Some((ticket, "long")) = scheduler.dispatch() {
         scheduler.complete(ticket, us(100));
-        before += 1;
+        earlier_jobs += 1;
     }
-    assert_eq!(before, 1_000);
+    assert_eq!(earlier_jobs, 1_000);
 }
 
 #[test]
@@ -280,8 +283,8 @@ fn dispatches_every_job_once_and_retains_no_state() {
         let mut random = fastrand::Rng::with_seed(seed);
         let mut scheduler = CpuScheduler::default();
         let (mut dispatched, mut tickets) = (Vec::new(), Vec::new());
-        let pushed = random.usize(1..400);
-        for job in 0..pushed {
+        let job_count = random.usize(1..400);
+        for job in 0..job_count {
             let flow = random.u8(0..4).to_string();
             scheduler.push(&share(&flow, random.u32(0..4), random.u64(..), random.u128(0..9)), job);
             while random.bool()
@@ -292,7 +295,7 @@ fn dispatches_every_job_once_and_retains_no_state() {
             }
             if random.bool() && !tickets.is_empty() {
                 let ticket = tickets.swap_remove(random.usize(..tickets.len()));
-                scheduler.complete(ticket, us(random.u64(0..JOB_MAX)));
+                scheduler.complete(ticket, us(random.u64(0..JOB_MICROS_MAX)));
             }
         }
         while let Some((ticket, job)) = scheduler.dispatch() {
@@ -301,8 +304,8 @@ fn dispatches_every_job_once_and_retains_no_state() {
         }
         tickets.into_iter().for_each(|ticket| scheduler.complete(ticket, us(1)));
         dispatched.sort_unstable();
-        assert_eq!(dispatched, (0..pushed).collect::<Vec<_>>(), "seed {seed}");
-        assert_eq!((scheduler.waiting(), scheduler.lane_count()), (0, 0), "seed {seed}");
+        assert_eq!(dispatched, (0..job_count).collect::<Vec<_>>(), "seed {seed}");
+        assert_eq!((scheduler.queued_jobs(), scheduler.lane_count()), (0, 0), "seed {seed}");
     }
 }
 
@@ -312,7 +315,7 @@ fn number_of_idle_members_is_bounded() {
     level.join(&0, 1);
     for client in 1..100_000 {
         level.join(&client, 1);
-        level.begin(&client);
+        level.begin_service(&client);
         // Each client leaves with a debt, but only a bounded number of debts is retained.
         level.charge(&client, Duration::from_secs(client), 1);
         level.leave(&client);

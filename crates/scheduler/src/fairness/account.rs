@@ -40,7 +40,7 @@ const LAG_MAX: Duration = Duration::from_millis(500);
 #[derive(Default)]
 pub struct Account {
     flows: BTreeMap<Flow, FlowAccount>,
-    shares: Level<Flow, Level<u64>>,
+    flow_level: Level<Flow, Level<u64>>,
     running: usize,
 }
 
@@ -55,18 +55,18 @@ struct FlowAccount {
     lingering: Option<(Share, Moment)>,
     running: usize,
     /// The number of running queries that are not long, in total and per client. Clients with none have no entry.
-    short: usize,
+    short_queries: usize,
     short_by_client: BTreeMap<u64, usize>,
     weight: u32,
     charged: Duration,
     /// Moving averages of the cost per query and per row, in nanoseconds. `None` until a query has finished.
-    per_query: Option<f64>,
-    per_row: Option<f64>,
+    cost_per_query: Option<f64>,
+    cost_per_row: Option<f64>,
 }
 
 impl FlowAccount {
     fn remove_short(&mut self, client: u64) {
-        self.short -= 1;
+        self.short_queries -= 1;
         if let Some(count) = self.short_by_client.get_mut(&client) {
             *count -= 1;
             if *count == 0 {
@@ -78,23 +78,23 @@ impl FlowAccount {
 
 /// The charges of one running query.
 #[derive(Debug)]
-pub struct Bill {
+pub struct QueryBill {
     share: Share,
-    charged: Duration,
-    measured: Duration,
+    charged_cost: Duration,
+    measured_cost: Duration,
     cpu: Duration,
     rows_scanned: u64,
     is_long: bool,
 }
 
-impl Bill {
+impl QueryBill {
     /// Returns the share that is charged.
     pub fn share(&self) -> &Share {
         &self.share
     }
 }
 
-const HAS_ARRIVED: &str = "the flow was registered when its query arrived";
+const FLOW_IS_REGISTERED: &str = "the flow was registered when its query arrived";
 
 impl Account {
     /// Returns the number of running queries of all flows.
@@ -109,12 +109,12 @@ impl Account {
 
     /// Returns the number of running queries of `flow` that are not known to be long.
     pub fn short_queries(&self, flow: &Flow) -> usize {
-        self.flows.get(flow).map_or(0, |account| account.short)
+        self.flows.get(flow).map_or(0, |account| account.short_queries)
     }
 
     /// Returns whether any flow is running a long query.
     pub fn has_long_query(&self) -> bool {
-        self.flows.values().any(|account| account.running > account.short)
+        self.flows.values().any(|account| account.running > account.short_queries)
     }
 
     /// Returns the number of running queries of one client that are not known to be long.
@@ -129,24 +129,27 @@ impl Account {
 
     /// Returns the virtual times of the flow and of the client within it. Lower times are served first.
     pub fn virtual_times(&self, share: &Share) -> (VirtualTime, VirtualTime) {
-        let clients = self.shares.get(&share.flow);
-        (self.shares.time(&share.flow), clients.map_or_else(VirtualTime::default, |level| level.time(&share.client)))
+        let clients = self.flow_level.get(&share.flow);
+        (
+            self.flow_level.time(&share.flow),
+            clients.map_or_else(VirtualTime::default, |level| level.time(&share.client)),
+        )
     }
 
     /// Returns how far `flow` is ahead of the least served backlogged flow, as service at weight 1.
     ///
     /// Returns zero if `flow` has no waiting work. Lingering work can throttle other flows, but never its own.
     pub fn lead(&self, flow: &Flow) -> Duration {
-        let backlogged = || self.flows.iter().filter(|(_, account)| account.waiting > 0).map(|(flow, _)| flow);
-        let min_time = backlogged().map(|flow| self.shares.time(flow)).min();
+        let backlogged_flows = || self.flows.iter().filter(|(_, account)| account.waiting > 0).map(|(flow, _)| flow);
+        let min_time = backlogged_flows().map(|flow| self.flow_level.time(flow)).min();
         let has_backlog = |account: &FlowAccount| account.waiting > usize::from(account.lingering.is_some());
         let min_time = min_time.filter(|_| self.flows.get(flow).is_some_and(has_backlog));
-        min_time.map_or(Duration::ZERO, |min_time| self.shares.time(flow).ahead_of(min_time))
+        min_time.map_or(Duration::ZERO, |min_time| self.flow_level.time(flow).ahead_of(min_time))
     }
 
     /// Returns the number of tracked clients of `flow`.
-    pub fn clients(&self, flow: &Flow) -> usize {
-        self.shares.get(flow).map_or(0, Level::member_count)
+    pub fn client_count(&self, flow: &Flow) -> usize {
+        self.flow_level.get(flow).map_or(0, Level::member_count)
     }
 
     /// Records the arrival of a query and updates the weight of its flow.
@@ -155,26 +158,26 @@ impl Account {
         let account = self.flows.entry(share.flow.clone()).or_default();
         account.weight = weight;
         account.waiting += 1;
-        self.shares.join(&share.flow, weight).join(&share.client, 1);
+        self.flow_level.join(&share.flow, weight).join(&share.client, 1);
     }
 
     /// Records that a query or work item stopped waiting without starting.
     pub(crate) fn on_departure(&mut self, share: &Share) {
-        self.flows.get_mut(&share.flow).expect(HAS_ARRIVED).waiting -= 1;
+        self.flows.get_mut(&share.flow).expect(FLOW_IS_REGISTERED).waiting -= 1;
         self.leave_levels(share);
     }
 
     /// Records that work on a result is waiting for a core or running.
     pub(crate) fn begin_result_work(&mut self, share: &Share) {
         self.on_arrival(share);
-        self.flows.get_mut(&share.flow).expect(HAS_ARRIVED).result_work += 1;
+        self.flows.get_mut(&share.flow).expect(FLOW_IS_REGISTERED).result_work += 1;
     }
 
     /// Records that work on a result has finished. If `lingers_from` is set, the work counts as a backlog for another
     /// [`LINGER_TIME`], because its bytes are still being sent and more work will follow.
     pub(crate) fn end_result_work(&mut self, share: &Share, lingers_from: Option<Moment>) {
         let Some(now) = lingers_from else { return self.remove_result_work(share) };
-        let account = self.flows.get_mut(&share.flow).expect(HAS_ARRIVED);
+        let account = self.flows.get_mut(&share.flow).expect(FLOW_IS_REGISTERED);
         if let Some((previous, _)) = account.lingering.replace((share.clone(), now + LINGER_TIME)) {
             self.remove_result_work(&previous);
         }
@@ -189,34 +192,34 @@ impl Account {
     }
 
     fn remove_result_work(&mut self, share: &Share) {
-        self.flows.get_mut(&share.flow).expect(HAS_ARRIVED).result_work -= 1;
+        self.flows.get_mut(&share.flow).expect(FLOW_IS_REGISTERED).result_work -= 1;
         self.on_departure(share);
     }
 
     fn leave_levels(&mut self, share: &Share) {
-        self.shares.get_mut(&share.flow).expect(HAS_ARRIVED).leave(&share.client);
-        self.shares.leave(&share.flow);
+        self.flow_level.get_mut(&share.flow).expect(FLOW_IS_REGISTERED).leave(&share.client);
+        self.flow_level.leave(&share.flow);
     }
 
     /// Records the start of a query and charges it the average cost of its flow's queries.
-    pub(crate) fn on_start(&mut self, share: &Share) -> Bill {
-        let account = self.flows.get_mut(&share.flow).expect(HAS_ARRIVED);
+    pub(crate) fn on_start(&mut self, share: &Share) -> QueryBill {
+        let account = self.flows.get_mut(&share.flow).expect(FLOW_IS_REGISTERED);
         account.waiting -= 1;
         account.running += 1;
-        account.short += 1;
+        account.short_queries += 1;
         *account.short_by_client.entry(share.client).or_default() += 1;
         self.running += 1;
-        let estimate = account.per_query.map_or(INITIAL_QUERY_COST, nanos);
-        let clients = self.shares.get_mut(&share.flow).expect(HAS_ARRIVED);
-        clients.begin(&share.client);
-        self.shares.begin(&share.flow);
+        let estimate = account.cost_per_query.map_or(INITIAL_QUERY_COST, duration_from_nanos);
+        let clients = self.flow_level.get_mut(&share.flow).expect(FLOW_IS_REGISTERED);
+        clients.begin_service(&share.client);
+        self.flow_level.begin_service(&share.flow);
         for (flow, _) in self.flows.iter().filter(|(_, account)| account.waiting == account.result_work) {
-            self.shares.limit_lag(flow, LAG_MAX);
+            self.flow_level.limit_lag(flow, LAG_MAX);
         }
-        let mut bill = Bill {
+        let mut bill = QueryBill {
             share: share.clone(),
-            charged: Duration::ZERO,
-            measured: Duration::ZERO,
+            charged_cost: Duration::ZERO,
+            measured_cost: Duration::ZERO,
             cpu: Duration::ZERO,
             rows_scanned: 0,
             is_long: false,
@@ -227,50 +230,50 @@ impl Account {
 
     /// Refines the estimate of a query after planning, if its flow's cost per row is known. `rows` is the number of
     /// rows in the unpruned partitions.
-    pub(crate) fn on_planned(&mut self, bill: &mut Bill, rows: u64) {
-        let per_row = self.flows.get(&bill.share.flow).and_then(|account| account.per_row);
+    pub(crate) fn on_planned(&mut self, bill: &mut QueryBill, rows: u64) {
+        let per_row = self.flows.get(&bill.share.flow).and_then(|account| account.cost_per_row);
         if let Some(per_row) = per_row {
-            let estimate = nanos(per_row * rows as f64).max(bill.measured);
+            let estimate = duration_from_nanos(per_row * rows as f64).max(bill.measured_cost);
             self.set_charged(bill, estimate);
         }
     }
 
     /// Adds measured cost and scanned rows to a running query.
-    pub(crate) fn charge(&mut self, bill: &mut Bill, cost: Cost, rows_scanned: u64) {
-        bill.measured = bill.measured.saturating_add(cost.core_time());
+    pub(crate) fn charge(&mut self, bill: &mut QueryBill, cost: Cost, rows_scanned: u64) {
+        bill.measured_cost = bill.measured_cost.saturating_add(cost.core_time());
         bill.cpu = bill.cpu.saturating_add(cost.cpu);
         bill.rows_scanned += rows_scanned;
-        if bill.measured > bill.charged {
-            self.set_charged(bill, bill.measured);
+        if bill.measured_cost > bill.charged_cost {
+            self.set_charged(bill, bill.measured_cost);
         }
-        if bill.measured > LONG_QUERY_COST {
+        if bill.measured_cost > LONG_QUERY_COST {
             self.mark_long(bill);
         }
     }
 
     /// Marks a running query as long regardless of its measured cost, because an operator that never yields reports
     /// none.
-    pub(crate) fn mark_long(&mut self, bill: &mut Bill) {
+    pub(crate) fn mark_long(&mut self, bill: &mut QueryBill) {
         if !std::mem::replace(&mut bill.is_long, true) {
-            self.flows.get_mut(&bill.share.flow).expect(HAS_ARRIVED).remove_short(bill.share.client);
+            self.flows.get_mut(&bill.share.flow).expect(FLOW_IS_REGISTERED).remove_short(bill.share.client);
         }
     }
 
     /// Records the end of a query. Its charge is corrected to the measured cost, which also updates the flow's
     /// averages.
-    pub(crate) fn on_finish(&mut self, mut bill: Bill) {
-        let measured = bill.measured;
+    pub(crate) fn on_finish(&mut self, mut bill: QueryBill) {
+        let measured = bill.measured_cost;
         self.set_charged(&mut bill, measured);
-        let Bill { share, cpu, rows_scanned, is_long, .. } = bill;
-        let account = self.flows.get_mut(&share.flow).expect(HAS_ARRIVED);
+        let QueryBill { share, cpu, rows_scanned, is_long, .. } = bill;
+        let account = self.flows.get_mut(&share.flow).expect(FLOW_IS_REGISTERED);
         account.running -= 1;
         if !is_long {
             account.remove_short(share.client);
         }
         self.running -= 1;
-        update_average(&mut account.per_query, measured.as_nanos() as f64);
+        update_average(&mut account.cost_per_query, measured.as_nanos() as f64);
         if rows_scanned > 0 {
-            update_average(&mut account.per_row, cpu.as_nanos() as f64 / rows_scanned as f64);
+            update_average(&mut account.cost_per_row, cpu.as_nanos() as f64 / rows_scanned as f64);
         }
         self.leave_levels(&share);
     }
@@ -281,37 +284,37 @@ impl Account {
         if let Some(account) = self.flows.get_mut(&share.flow) {
             account.charged += cost;
         }
-        self.shares.charge(&share.flow, cost, share.weight.max(1));
+        self.flow_level.charge(&share.flow, cost, share.weight.max(1));
     }
 
     /// Charges cost that arises after a query has finished, from storing and sending its result.
     pub(crate) fn charge_after_finish(&mut self, share: &Share, cost: Cost) {
         self.charge_flow(share, cost);
-        if let Some(clients) = self.shares.get_mut(&share.flow) {
+        if let Some(clients) = self.flow_level.get_mut(&share.flow) {
             clients.charge(&share.client, cost.core_time(), 1);
         }
     }
 
-    fn set_charged(&mut self, bill: &mut Bill, charged: Duration) {
+    fn set_charged(&mut self, bill: &mut QueryBill, charged: Duration) {
         let share = &bill.share;
-        let account = self.flows.get_mut(&share.flow).expect(HAS_ARRIVED);
-        let clients = self.shares.get_mut(&share.flow).expect(HAS_ARRIVED);
-        if charged >= bill.charged {
-            let increase = charged - bill.charged;
+        let account = self.flows.get_mut(&share.flow).expect(FLOW_IS_REGISTERED);
+        let clients = self.flow_level.get_mut(&share.flow).expect(FLOW_IS_REGISTERED);
+        if charged >= bill.charged_cost {
+            let increase = charged - bill.charged_cost;
             account.charged += increase;
             clients.charge(&share.client, increase, 1);
-            self.shares.charge(&share.flow, increase, account.weight);
+            self.flow_level.charge(&share.flow, increase, account.weight);
         } else {
-            let refund = bill.charged - charged;
+            let refund = bill.charged_cost - charged;
             account.charged = account.charged.saturating_sub(refund);
             clients.refund(&share.client, refund);
-            self.shares.refund(&share.flow, refund);
+            self.flow_level.refund(&share.flow, refund);
         }
-        bill.charged = charged;
+        bill.charged_cost = charged;
     }
 }
 
-fn nanos(nanos: f64) -> Duration {
+fn duration_from_nanos(nanos: f64) -> Duration {
     Duration::from_nanos(nanos as u64)
 }
 

@@ -5,14 +5,15 @@ fn ms(millis: u64) -> Duration {
     Duration::from_millis(millis)
 }
 
-fn start(account: &mut Account, share: &Share) -> Bill {
+fn start(account: &mut Account, share: &Share) -> QueryBill {
     account.on_arrival(share);
     account.on_start(share)
 }
 
-/// Returns how far the flow of `a` is ahead of the flow of `other`, which keeps the account active.
-fn ahead(account: &Account, a: &Share, other: &Share) -> Duration {
-    account.virtual_times(a).0.ahead_of(account.virtual_times(other).0)
+/// Returns how far the flow of `leading` is ahead of the flow of `other`. A query of `other` must keep the account
+/// active.
+fn flow_lead(account: &Account, leading: &Share, other: &Share) -> Duration {
+    account.virtual_times(leading).0.ahead_of(account.virtual_times(other).0)
 }
 
 #[test]
@@ -27,7 +28,10 @@ fn final_charge_equals_measured_cost() {
         }
         account.on_finish(bill);
         assert_eq!(account.charged(&green.flow), ms(increments.iter().sum()), "{increments:?}");
-        assert_eq!((account.total_running(), account.running_in(&green.flow), account.clients(&green.flow)), (0, 0, 0));
+        assert_eq!(
+            (account.total_running(), account.running_in(&green.flow), account.client_count(&green.flow)),
+            (0, 0, 0)
+        );
     }
 }
 
@@ -40,19 +44,19 @@ fn long_query_is_charged_at_planning_and_while_running() {
     let mut first = start(&mut account, &green);
     account.charge(&mut first, Cost::cpu(ms(1)), 1000);
     account.on_finish(first);
-    let before = account.charged(&green.flow);
+    let charged_before = account.charged(&green.flow);
     let mut long_query = start(&mut account, &green);
     account.on_planned(&mut long_query, 5_000_000);
     assert_eq!(
-        account.charged(&green.flow) - before,
+        account.charged(&green.flow) - charged_before,
         ms(5000),
         "the query is charged for its estimated rows before it runs"
     );
-    assert!(ahead(&account, &green, &pink) >= ms(4900));
+    assert!(flow_lead(&account, &green, &pink) >= ms(4900));
     account.charge(&mut long_query, Cost::cpu(ms(3000)), 3_000_000);
-    assert_eq!(account.charged(&green.flow) - before, ms(5000), "the cost is still within the estimate");
+    assert_eq!(account.charged(&green.flow) - charged_before, ms(5000), "the cost is still within the estimate");
     account.charge(&mut long_query, Cost::cpu(ms(4000)), 2_000_000);
-    assert_eq!(account.charged(&green.flow) - before, ms(7000), "the cost exceeds the estimate");
+    assert_eq!(account.charged(&green.flow) - charged_before, ms(7000), "the cost exceeds the estimate");
     account.on_finish(long_query);
     account.on_finish(background);
 }
@@ -64,24 +68,24 @@ fn overestimate_never_becomes_credit() {
         let mut account = Account::default();
         let (green, pink) = (share("green", 1), share("pink", 2));
         account.on_arrival(&pink);
-        let mut sum = Duration::ZERO;
+        let mut total_cost = Duration::ZERO;
         for _ in 0..30 {
             // Pink keeps running, which advances the account's virtual time.
-            let mut other = start(&mut account, &pink);
-            account.charge(&mut other, Cost::cpu(ms(random.u64(0..20))), random.u64(0..1000));
-            account.on_finish(other);
+            let mut pink_bill = start(&mut account, &pink);
+            account.charge(&mut pink_bill, Cost::cpu(ms(random.u64(0..20))), random.u64(0..1000));
+            account.on_finish(pink_bill);
             account.on_arrival(&green);
-            let at_start = account.virtual_times(&green).0;
+            let time_at_start = account.virtual_times(&green).0;
             let mut bill = account.on_start(&green);
             account.on_planned(&mut bill, random.u64(0..1_000_000));
             for _ in 0..random.u8(0..3) {
                 let cost = ms(random.u64(0..30));
-                sum += cost;
+                total_cost += cost;
                 account.charge(&mut bill, Cost::cpu(cost), random.u64(0..10_000));
             }
             account.on_finish(bill);
-            assert!(account.virtual_times(&green).0 >= at_start, "green gained credit from a refund, seed {seed}");
-            assert_eq!(account.charged(&green.flow), sum, "seed {seed}");
+            assert!(account.virtual_times(&green).0 >= time_at_start, "green gained credit from a refund, seed {seed}");
+            assert_eq!(account.charged(&green.flow), total_cost, "seed {seed}");
         }
         account.on_departure(&pink);
     }
@@ -92,14 +96,14 @@ fn cost_after_finish_is_debt_while_other_flows_are_active() {
     let mut account = Account::default();
     let (green, pink) = (share("green", 1), share("pink", 2));
     let memory_cost = Cost { byte_seconds_held: (512 << 20) as f64, ..Cost::default() };
-    let busy = start(&mut account, &pink);
+    let pink_bill = start(&mut account, &pink);
     let bill = start(&mut account, &green);
     account.on_finish(bill);
     account.charge_after_finish(&green, memory_cost);
-    assert!(ahead(&account, &green, &pink) > ms(900));
+    assert!(flow_lead(&account, &green, &pink) > ms(900));
     assert_eq!(account.charged(&green.flow), ms(1000));
-    account.on_finish(busy);
-    assert_eq!(ahead(&account, &green, &pink), Duration::ZERO, "debts are cleared when all flows are idle");
+    account.on_finish(pink_bill);
+    assert_eq!(flow_lead(&account, &green, &pink), Duration::ZERO, "debts are cleared when all flows are idle");
 }
 
 /// Runs one query of this cost to completion.
@@ -130,7 +134,7 @@ fn result_work_counts_as_backlog_until_grace_period_ends() {
     account.on_arrival(&querying);
     account.expire(Moment::after(LINGER_TIME + ms(2)));
     assert_eq!(account.lead(&querying.flow), Duration::ZERO);
-    assert_eq!(account.clients(&streaming.flow), 0, "no state is retained for the flow's client");
+    assert_eq!(account.client_count(&streaming.flow), 0, "no state is retained for the flow's client");
 }
 
 #[test]
@@ -157,7 +161,7 @@ fn number_of_idle_clients_is_bounded() {
         let mut bill = start(&mut account, &share);
         account.charge(&mut bill, Cost::cpu(ms(client)), 1);
         account.on_finish(bill);
-        let retained = account.clients(&share.flow);
+        let retained = account.client_count(&share.flow);
         assert!(retained <= crate::cpu_scheduler::level::DEBTORS_MAX + 1, "{retained} clients");
     }
     account.on_finish(background);

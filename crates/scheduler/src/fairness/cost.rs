@@ -33,15 +33,15 @@ impl Cost {
     }
 
     /// Creates a cost that consists only of sent bytes.
-    pub fn sent(bytes_sent: u64) -> Cost {
+    pub fn network(bytes_sent: u64) -> Cost {
         Cost { bytes_sent, ..Cost::default() }
     }
 
     /// Returns the total cost, converted to CPU time.
     pub fn core_time(&self) -> Duration {
-        let sent = Duration::from_nanos(self.bytes_sent.saturating_mul(NANOS_PER_BYTE_SENT));
-        let held = self.byte_seconds_held.max(0.0) * 1e9 / BYTES_HELD_PER_CORE as f64;
-        self.cpu.saturating_add(sent).saturating_add(Duration::from_nanos(held as u64))
+        let network_time = Duration::from_nanos(self.bytes_sent.saturating_mul(NANOS_PER_BYTE_SENT));
+        let memory_nanos = self.byte_seconds_held.max(0.0) * 1e9 / BYTES_HELD_PER_CORE as f64;
+        self.cpu.saturating_add(network_time).saturating_add(Duration::from_nanos(memory_nanos as u64))
     }
 }
 

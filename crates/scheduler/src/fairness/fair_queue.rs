@@ -58,7 +58,7 @@
 
 use std::time::Duration;
 
-use super::{Account, CpuOrder, Fairness, FairnessLimits, Flow, QueueOccupancy, Share, Waiting};
+use super::{Account, CpuOrder, Fairness, FairnessLimits, Flow, QueueOccupancy, Share, WaitingQuery};
 
 /// The maximum time after its arrival at which a query is considered due, even if its deadline is later.
 const DUE_AFTER_MAX: Duration = Duration::from_secs(5);
@@ -92,67 +92,72 @@ impl Fairness for FairQueue {
     }
 
     fn may_any_start(&self, flow: &Flow, account: &Account, limits: &FairnessLimits) -> bool {
-        let free = limits.concurrent_max.saturating_sub(account.total_running());
+        let free_permits = limits.concurrent_max.saturating_sub(account.total_running());
         let reserved_for_others = limits.concurrent_max.saturating_sub(limits.team_concurrent_max);
         let is_within_lead = || account.has_long_query() || account.lead(flow) <= LEAD_MAX;
         let is_useful = limits.is_core_idle
             || (account.short_queries(flow) < NEW_CLIENT_FACTOR * QUERIES_PER_CORE * limits.cores && is_within_lead());
-        is_useful && free > 0 && account.running_in(flow) * reserved_for_others < free * limits.team_concurrent_max
+        is_useful
+            && free_permits > 0
+            && account.running_in(flow) * reserved_for_others < free_permits * limits.team_concurrent_max
     }
 
     fn pick(
         &self,
-        waiting: &mut dyn Iterator<Item = Waiting<'_>>,
+        waiting: &mut dyn Iterator<Item = WaitingQuery<'_>>,
         account: &Account,
         limits: &FairnessLimits,
     ) -> Option<usize> {
-        // Adjacent queries usually belong to the same client, so cache the result of `may_start` for each such run.
-        let mut run: Option<(&Flow, u64, bool)> = None;
-        let mut is_eligible = |flow, client| match run {
+        // Adjacent queries usually belong to the same client, so cache the last result of `may_start`.
+        let mut cached_decision: Option<(&Flow, u64, bool)> = None;
+        let mut is_eligible = |flow, client| match cached_decision {
             Some((cached_flow, cached_client, allowed)) if cached_client == client && cached_flow == flow => allowed,
-            _ => run.insert((flow, client, self.may_start(flow, client, account, limits))).2,
+            _ => cached_decision.insert((flow, client, self.may_start(flow, client, account, limits))).2,
         };
         let first =
             waiting.filter(|waiting| is_eligible(&waiting.share.flow, waiting.share.client)).min_by_key(|waiting| {
                 let (flow_time, client_time) = account.virtual_times(waiting.share);
-                let due = waiting.deadline.min(waiting.offered + DUE_AFTER_MAX);
+                let due = waiting.deadline.min(waiting.arrived_at + DUE_AFTER_MAX);
                 (flow_time, &waiting.share.flow, client_time, waiting.share.client, due, waiting.position)
             });
         first.map(|waiting| waiting.position)
     }
 
-    fn displaces(&self, arriving: &Share, occupancy: &QueueOccupancy<'_>) -> Option<Flow> {
-        let weights: u64 = occupancy.flows.iter().map(|(_, weight, _)| u64::from(*weight)).sum();
+    fn flow_to_displace(&self, arriving: &Share, occupancy: &QueueOccupancy<'_>) -> Option<Flow> {
+        let total_weight: u64 = occupancy.flows.iter().map(|(_, weight, _)| u64::from(*weight)).sum();
         // Compare a flow's slots with its share by cross-multiplying, to avoid rounding.
-        let is_above =
-            |count: usize, weight: u32| count as u64 * weights > occupancy.capacity as u64 * u64::from(weight);
-        let own = occupancy.flows.iter().find(|(flow, _, _)| **flow == arriving.flow);
-        let (_, weight, count) = own?;
-        if is_above(*count + 1, *weight) {
+        let exceeds_share =
+            |count: usize, weight: u32| count as u64 * total_weight > occupancy.capacity as u64 * u64::from(weight);
+        let arriving_flow = occupancy.flows.iter().find(|(flow, _, _)| **flow == arriving.flow);
+        let (_, weight, count) = arriving_flow?;
+        if exceeds_share(*count + 1, *weight) {
             return None;
         }
-        let above = occupancy.flows.iter().filter(|(_, weight, count)| is_above(*count, *weight));
-        let furthest_above = above.max_by(|a, b| (a.2 as u64 * u64::from(b.1)).cmp(&(b.2 as u64 * u64::from(a.1))));
+        let flows_above_share = occupancy.flows.iter().filter(|(_, weight, count)| exceeds_share(*count, *weight));
+        let furthest_above =
+            flows_above_share.max_by(|a, b| (a.2 as u64 * u64::from(b.1)).cmp(&(b.2 as u64 * u64::from(a.1))));
         furthest_above.map(|(flow, _, _)| (*flow).clone())
     }
 
-    fn displaces_client(&self, own: usize, busiest: usize) -> bool {
-        own + 1 < busiest
+    fn displaces_client(&self, arriving_slots: usize, busiest_slots: usize) -> bool {
+        arriving_slots + 1 < busiest_slots
     }
 
     /// Counts the client's own queries, plus the queries of each other client that start in the meantime.
-    fn ahead_in_flow(&self, own: usize, others: &mut dyn Iterator<Item = usize>) -> usize {
-        own + others.map(|theirs| theirs.min(own + 1)).sum::<usize>()
+    fn ahead_in_flow(&self, own_queued: usize, other_clients: &mut dyn Iterator<Item = usize>) -> usize {
+        own_queued + other_clients.map(|queued| queued.min(own_queued + 1)).sum::<usize>()
     }
 
     /// Counts the queries ahead in the same flow, plus those that each other flow may start in the meantime according
     /// to its weight.
-    fn ahead(&self, arriving: &Share, occupancy: &QueueOccupancy<'_>) -> usize {
-        let own = occupancy.flows.iter().find(|(flow, _, _)| **flow == arriving.flow).map_or(0, |(_, _, count)| *count);
-        let others = occupancy.flows.iter().filter(|(flow, _, _)| **flow != arriving.flow);
+    fn queries_ahead(&self, arriving: &Share, occupancy: &QueueOccupancy<'_>) -> usize {
+        let ahead_in_flow =
+            occupancy.flows.iter().find(|(flow, _, _)| **flow == arriving.flow).map_or(0, |(_, _, count)| *count);
+        let other_flows = occupancy.flows.iter().filter(|(flow, _, _)| **flow != arriving.flow);
         let weight = arriving.weight.max(1) as usize;
-        let ahead = others.map(|(_, theirs, count)| (*count).min(((own + 1) * *theirs as usize).div_ceil(weight)));
-        own + ahead.sum::<usize>()
+        let ahead = other_flows
+            .map(|(_, theirs, count)| (*count).min(((ahead_in_flow + 1) * *theirs as usize).div_ceil(weight)));
+        ahead_in_flow + ahead.sum::<usize>()
     }
 
     fn cpu_order(&self) -> CpuOrder {
@@ -166,7 +171,7 @@ mod tests {
 
     use super::*;
     use crate::fairness::Cost;
-    use crate::fairness::tests::{busy, check_starts, limits, running, share, team};
+    use crate::fairness::tests::{account_with_running, check_starts, limits, share, team, with_busy_cores};
 
     #[test]
     fn flow_stops_at_its_limit_and_leaves_permits_for_new_flows() {
@@ -186,32 +191,32 @@ mod tests {
                 account.on_arrival(&share(name, 1));
                 account.on_start(&share(name, 1));
             }
-            let newcomer = FairQueue.may_start(&team("new"), 1, &account, &limits(100, 60));
-            assert!(newcomer, "{flows} flows took {} of 100", account.total_running());
+            let new_flow_may_start = FairQueue.may_start(&team("new"), 1, &account, &limits(100, 60));
+            assert!(new_flow_may_start, "{flows} flows took {} of 100", account.total_running());
         }
     }
 
     #[test]
     fn limits_concurrency_while_all_cores_are_busy() {
         let cases = [(0, 60, true), (3, 0, true), (3, 30, true), (4, 0, false), (4, 30, false)];
-        check_starts(&FairQueue, busy(limits(100, 60)), &cases);
-        check_starts(&FairQueue, busy(limits(3, 3)), &[(2, 0, true), (3, 0, false), (2, 1, false)]);
+        check_starts(&FairQueue, with_busy_cores(limits(100, 60)), &cases);
+        check_starts(&FairQueue, with_busy_cores(limits(3, 3)), &[(2, 0, true), (3, 0, false), (2, 1, false)]);
     }
 
     #[test]
     fn idle_client_does_not_wait_for_its_team() {
-        let limits = busy(limits(100, 60));
+        let limits = with_busy_cores(limits(100, 60));
         // Client 1 runs `existing` queries. New clients then start one query each, as long as they are allowed to.
         for (existing, newcomers) in [(4, 4), (5, 3), (7, 1), (8, 0)] {
-            let mut account = running(&[("a", existing)]);
+            let mut account = account_with_running(&[("a", existing)]);
             let mut started = 0;
             while FairQueue.may_start(&team("a"), 100 + started, &account, &limits) {
                 let share = share("a", 100 + started);
                 account.on_arrival(&share);
                 account.on_start(&share);
                 started += 1;
-                let again = FairQueue.may_start(&share.flow, share.client, &account, &limits);
-                assert!(!again, "the client now has a running query");
+                let may_start_another = FairQueue.may_start(&share.flow, share.client, &account, &limits);
+                assert!(!may_start_another, "the client now has a running query");
             }
             assert_eq!(started, newcomers, "with {existing} queries of client 1");
             assert!(!FairQueue.may_start(&team("a"), 1, &account, &limits));
@@ -220,8 +225,8 @@ mod tests {
 
     #[test]
     fn long_query_does_not_count_against_its_client() {
-        let limits = busy(limits(100, 60));
-        let mut account = running(&[("a", 4)]);
+        let limits = with_busy_cores(limits(100, 60));
+        let mut account = account_with_running(&[("a", 4)]);
         let long_query = share("a", 2);
         account.on_arrival(&long_query);
         let mut bill = account.on_start(&long_query);
@@ -236,7 +241,7 @@ mod tests {
     #[test]
     fn throttles_leading_flow_unless_a_core_is_idle() {
         let may_start = |served_ms, waiting: &[&str], limits| {
-            let mut account = running(&[("behind", 1)]);
+            let mut account = account_with_running(&[("behind", 1)]);
             let ahead = share("ahead", 1);
             account.on_arrival(&ahead);
             let mut bill = account.on_start(&ahead);
@@ -245,7 +250,7 @@ mod tests {
             assert!(FairQueue.may_start(&team("behind"), 1, &account, &limits));
             FairQueue.may_start(&ahead.flow, 1, &account, &limits)
         };
-        let (idle, busy) = (limits(100, 60), busy(limits(100, 60)));
+        let (idle, busy) = (limits(100, 60), with_busy_cores(limits(100, 60)));
         assert!(!may_start(200, &["ahead", "behind"], busy));
         assert!(may_start(200, &["ahead", "behind"], idle));
         assert!(may_start(5_000, &["ahead", "behind"], busy), "throttling is suspended while a long query runs");
@@ -256,12 +261,12 @@ mod tests {
 
     #[test]
     fn long_query_of_third_flow_suspends_throttling() {
-        let mut account = running(&[("behind", 1)]);
+        let mut account = account_with_running(&[("behind", 1)]);
         let (ahead, third) = (share("ahead", 1), share("third", 1));
         [&ahead, &ahead, &third, &share("behind", 1)].into_iter().for_each(|share| account.on_arrival(share));
         let (mut bill, mut long_bill) = (account.on_start(&ahead), account.on_start(&third));
         account.charge(&mut bill, Cost::cpu(Duration::from_millis(200)), 1);
-        let limits = busy(limits(100, 60));
+        let limits = with_busy_cores(limits(100, 60));
         assert!(!FairQueue.may_start(&ahead.flow, 1, &account, &limits));
         account.mark_long(&mut long_bill);
         assert!(FairQueue.may_start(&ahead.flow, 1, &account, &limits));
@@ -276,10 +281,10 @@ mod tests {
         let mut remaining: Vec<usize> = (0..queue.len()).collect();
         let mut picked = Vec::new();
         while !remaining.is_empty() {
-            let waiting = |position: &usize| Waiting {
+            let waiting = |position: &usize| WaitingQuery {
                 position: *position,
                 share: &shares[*position],
-                offered: Moment::START,
+                arrived_at: Moment::START,
                 deadline: Moment::after(Duration::from_secs(queue[*position].2)),
             };
             let next = FairQueue
@@ -306,13 +311,13 @@ mod tests {
     /// Checks which flow is displaced from a queue of 12 slots. Each flow is given as (name, weight, slots), and the
     /// last one is arriving.
     fn check_displaced(flows: &[(&str, u32, usize)], expected: Option<&str>) {
-        let named: Vec<(Flow, u32, usize)> =
+        let owned_flows: Vec<(Flow, u32, usize)> =
             flows.iter().map(|(name, weight, count)| (team(name), *weight, *count)).collect();
         let flows: Vec<(&Flow, u32, usize)> =
-            named.iter().map(|(flow, weight, count)| (flow, *weight, *count)).collect();
-        let (name, weight, _) = named.last().expect("the last flow is the arriving one");
+            owned_flows.iter().map(|(flow, weight, count)| (flow, *weight, *count)).collect();
+        let (name, weight, _) = owned_flows.last().expect("the last flow is the arriving one");
         let arriving = Share { flow: name.clone(), weight: *weight, ..share("x", 1) };
-        let displaced = FairQueue.displaces(&arriving, &QueueOccupancy { capacity: 12, flows: &flows });
+        let displaced = FairQueue.flow_to_displace(&arriving, &QueueOccupancy { capacity: 12, flows: &flows });
         assert_eq!(displaced, expected.map(team), "{flows:?}");
     }
 
@@ -340,10 +345,12 @@ mod tests {
             (vec![("a", 4, 100), ("b", 1, 0)], 4),
             (vec![("b", 1, 0)], 0),
         ] {
-            let named: Vec<(Flow, u32, usize)> =
-                flows.iter().map(|(name, w, count)| (team(name), *w, *count)).collect();
-            let borrowed: Vec<(&Flow, u32, usize)> = named.iter().map(|(flow, w, count)| (flow, *w, *count)).collect();
-            let ahead = FairQueue.ahead(&share("b", 1), &QueueOccupancy { capacity: 200, flows: &borrowed });
+            let owned_flows: Vec<(Flow, u32, usize)> =
+                flows.iter().map(|(name, weight, count)| (team(name), *weight, *count)).collect();
+            let borrowed_flows: Vec<(&Flow, u32, usize)> =
+                owned_flows.iter().map(|(flow, weight, count)| (flow, *weight, *count)).collect();
+            let ahead =
+                FairQueue.queries_ahead(&share("b", 1), &QueueOccupancy { capacity: 200, flows: &borrowed_flows });
             assert_eq!(ahead, expected, "{flows:?}");
         }
     }

@@ -5,7 +5,7 @@ use super::weighted::WeightedStrategy;
 use super::{Account, Fairness, FairnessLimits, Flow};
 
 /// The utilization, in tenths of `concurrent_max`, from which the per-flow limit is enforced.
-const STRICT_TENTHS: usize = 8;
+const STRICT_THRESHOLD_TENTHS: usize = 8;
 
 pub(super) struct Hybrid;
 
@@ -15,7 +15,7 @@ impl Fairness for Hybrid {
     }
 
     fn may_start(&self, flow: &Flow, client: u64, account: &Account, limits: &FairnessLimits) -> bool {
-        if account.total_running() * 10 >= STRICT_TENTHS * limits.concurrent_max {
+        if account.total_running() * 10 >= STRICT_THRESHOLD_TENTHS * limits.concurrent_max {
             Strict.may_start(flow, client, account, limits)
         } else {
             WeightedStrategy.may_start(flow, client, account, limits)

@@ -22,7 +22,7 @@ mod weighted;
 
 use overlay_core::moment::Moment;
 
-pub use account::{Account, Bill};
+pub use account::{Account, QueryBill};
 pub use cost::Cost;
 
 pub use crate::share::{Flow, Share};
@@ -43,12 +43,12 @@ pub struct FairnessLimits {
 
 /// A queued query, as presented to a strategy.
 #[derive(Debug, Clone, Copy)]
-pub struct Waiting<'a> {
+pub struct WaitingQuery<'a> {
     /// The query's index in the queue, which is in arrival order.
     pub position: usize,
     pub share: &'a Share,
-    pub offered: Moment,
-    /// The deadline, on the same clock as `offered`.
+    pub arrived_at: Moment,
+    /// The deadline, on the same clock as the arrival time.
     pub deadline: Moment,
 }
 
@@ -94,7 +94,7 @@ pub trait Fairness: Send + Sync {
     /// Returns the position of the next query to start, or `None` if none may start. `waiting` is in arrival order.
     fn pick(
         &self,
-        waiting: &mut dyn Iterator<Item = Waiting<'_>>,
+        waiting: &mut dyn Iterator<Item = WaitingQuery<'_>>,
         account: &Account,
         limits: &FairnessLimits,
     ) -> Option<usize> {
@@ -105,26 +105,26 @@ pub trait Fairness: Send + Sync {
 
     /// Chooses the flow that loses a slot to an arriving query when the queue is full. The newest query of that flow's
     /// busiest client is evicted.
-    fn displaces(&self, _arriving: &Share, _occupancy: &QueueOccupancy<'_>) -> Option<Flow> {
+    fn flow_to_displace(&self, _arriving: &Share, _occupancy: &QueueOccupancy<'_>) -> Option<Flow> {
         None
     }
 
-    /// Returns whether a client with `own` slots may evict a query of the client with `busiest` slots in the same flow.
-    /// Called when the queue is full and no other flow loses a slot. If it returns false, the arriving query is
-    /// rejected.
-    fn displaces_client(&self, _own: usize, _busiest: usize) -> bool {
+    /// Returns whether the arriving client may evict a query of the busiest client in the same flow, given the number
+    /// of queue slots that each occupies. Called when the queue is full and no other flow loses a slot. If it returns
+    /// false, the arriving query is rejected.
+    fn displaces_client(&self, _arriving_slots: usize, _busiest_slots: usize) -> bool {
         false
     }
 
-    /// Returns how many of a flow's queued queries would start before a new arrival. `own` is the number queued by the
-    /// arriving client, and `others` yields the numbers of the other clients.
-    fn ahead_in_flow(&self, own: usize, others: &mut dyn Iterator<Item = usize>) -> usize {
-        own + others.sum::<usize>()
+    /// Returns how many of a flow's queued queries would start before a new arrival. `own_queued` is the number queued
+    /// by the arriving client, and `other_clients` yields the number queued by each other client.
+    fn ahead_in_flow(&self, own_queued: usize, other_clients: &mut dyn Iterator<Item = usize>) -> usize {
+        own_queued + other_clients.sum::<usize>()
     }
 
     /// Returns how many queued queries would start before a new arrival. For the arriving flow, `occupancy` counts only
     /// the queries that are ahead of it.
-    fn ahead(&self, _arriving: &Share, occupancy: &QueueOccupancy<'_>) -> usize {
+    fn queries_ahead(&self, _arriving: &Share, occupancy: &QueueOccupancy<'_>) -> usize {
         occupancy.flows.iter().map(|(_, _, count)| *count).sum()
     }
 

@@ -1,5 +1,5 @@
 //! A discrete-event simulation of one node, using the real admission controller and CPU scheduler with simulated cores
-//! and teams. It checks over thousands of seeds the properties that a benchmark measures once.
+//! and teams. It checks fairness, latency and throughput over many random seeds.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -12,7 +12,7 @@ use super::*;
 use crate::admission::{Admission, AdmissionLimits};
 use crate::cpu_scheduler::{CpuScheduler, Ticket};
 
-const ZONE: Duration = Duration::from_millis(1);
+const ZONE_SCAN_TIME: Duration = Duration::from_millis(1);
 const NEVER: Moment = Moment::after(Duration::MAX);
 
 /// The workload of one team.
@@ -31,22 +31,22 @@ struct SimWorkload {
 
 #[derive(Debug, Clone)]
 struct SimRequest {
-    at: Moment,
+    arrived_at: Moment,
     share: Share,
     zones: u32,
 }
 
 /// Generates the queries of all teams in arrival order. Bursts arrive as a Poisson process.
-fn arrivals(workloads: &[SimWorkload], cores: usize, until: Duration, random: &mut Rng) -> Vec<SimRequest> {
+fn generate_arrivals(workloads: &[SimWorkload], cores: usize, duration: Duration, random: &mut Rng) -> Vec<SimRequest> {
     let mut arrivals = Vec::new();
     for workload in workloads {
         let mean_zones = f64::from(workload.zones.start() + workload.zones.end()) / 2.0;
-        let per_second = workload.load * cores as f64 / (mean_zones * ZONE.as_secs_f64());
-        let mean_gap = f64::from(workload.burst) / per_second.max(1e-9);
-        let mut at = 0.0;
+        let queries_per_second = workload.load * cores as f64 / (mean_zones * ZONE_SCAN_TIME.as_secs_f64());
+        let mean_gap = f64::from(workload.burst) / queries_per_second.max(1e-9);
+        let mut arrival_seconds = 0.0;
         loop {
-            at -= (1.0 - random.f64()).ln() * mean_gap;
-            if at >= until.as_secs_f64() {
+            arrival_seconds -= (1.0 - random.f64()).ln() * mean_gap;
+            if arrival_seconds >= duration.as_secs_f64() {
                 break;
             }
             for _ in 0..workload.burst {
@@ -57,14 +57,14 @@ fn arrivals(workloads: &[SimWorkload], cores: usize, until: Duration, random: &m
                     weight: workload.weight,
                 };
                 arrivals.push(SimRequest {
-                    at: Moment::after(Duration::from_secs_f64(at)),
+                    arrived_at: Moment::after(Duration::from_secs_f64(arrival_seconds)),
                     share,
                     zones: random.u32(workload.zones.clone()),
                 });
             }
         }
     }
-    arrivals.sort_by_key(|request| request.at);
+    arrivals.sort_by_key(|request| request.arrived_at);
     for (id, request) in arrivals.iter_mut().enumerate() {
         request.share.query = QueryId(id as u128);
     }
@@ -74,10 +74,10 @@ fn arrivals(workloads: &[SimWorkload], cores: usize, until: Duration, random: &m
 /// The results of a simulation.
 struct SimOutcome {
     /// The CPU time received by each flow, per time window.
-    received: Vec<BTreeMap<Flow, Duration>>,
+    service_by_window: Vec<BTreeMap<Flow, Duration>>,
     /// The latency of each query, or `None` if it was rejected.
     latencies: Vec<Option<Duration>>,
-    rejected: usize,
+    rejected_count: usize,
     /// The time at which the last query finished.
     end: Moment,
 }
@@ -94,68 +94,75 @@ fn simulate(strategy: &str, cores: usize, arrivals: &[SimRequest], window: Durat
     let mut admission = Admission::new(limits, by_name(strategy).expect("the strategy is registered"));
     let order = admission.strategy().1;
     let mut scheduler: CpuScheduler<usize> = CpuScheduler::default();
-    let mut busy: Vec<SimZone> = Vec::new();
+    let mut running_zones: Vec<SimZone> = Vec::new();
     // Per query: the number of zones not yet queued, and the number not yet scanned.
     let mut remaining: Vec<(u32, u32)> = arrivals.iter().map(|request| (request.zones, request.zones)).collect();
-    let mut outcome =
-        SimOutcome { received: Vec::new(), latencies: vec![None; arrivals.len()], rejected: 0, end: Moment::START };
-    let (mut now, mut next) = (Moment::START, 0);
+    let mut outcome = SimOutcome {
+        service_by_window: Vec::new(),
+        latencies: vec![None; arrivals.len()],
+        rejected_count: 0,
+        end: Moment::START,
+    };
+    let (mut now, mut next_request) = (Moment::START, 0);
     let cpu_share = |query: usize| match order {
         CpuOrder::ByShare => arrivals[query].share.clone(),
         CpuOrder::Arrival => Share { weight: 0, ..arrivals[query].share.clone() },
     };
     loop {
-        while let Some(request) = arrivals.get(next).filter(|request| request.at <= now) {
-            admission.update_cores(cores, busy.len() < cores);
-            match admission.offer(QueryId(next as u128), request.share.clone(), NEVER, now) {
-                Ok(displaced) => outcome.rejected += usize::from(displaced.is_some()),
-                Err(_) => outcome.rejected += 1,
+        while let Some(request) = arrivals.get(next_request).filter(|request| request.arrived_at <= now) {
+            admission.update_cores(cores, running_zones.len() < cores);
+            match admission.offer(QueryId(next_request as u128), request.share.clone(), NEVER, now) {
+                Ok(displaced) => outcome.rejected_count += usize::from(displaced.is_some()),
+                Err(_) => outcome.rejected_count += 1,
             }
-            next += 1;
+            next_request += 1;
         }
         loop {
-            while busy.len() < cores
+            while running_zones.len() < cores
                 && let Some((ticket, query)) = scheduler.dispatch()
             {
-                busy.push(SimZone { query, end: now + ZONE, ticket });
+                running_zones.push(SimZone { query, end: now + ZONE_SCAN_TIME, ticket });
             }
-            admission.update_cores(cores, busy.len() < cores);
+            admission.update_cores(cores, running_zones.len() < cores);
             let Some(id) = admission.start_next(now) else { break };
             let query = id.0 as usize;
-            let pushed = remaining[query].0.min(2 * cores as u32);
-            remaining[query].0 -= pushed;
-            (0..pushed).for_each(|_| scheduler.push(&cpu_share(query), query));
+            let zones_to_queue = remaining[query].0.min(2 * cores as u32);
+            remaining[query].0 -= zones_to_queue;
+            (0..zones_to_queue).for_each(|_| scheduler.push(&cpu_share(query), query));
         }
         let (_, waiting) = admission.load();
-        assert!(busy.len() == cores || waiting == 0, "{strategy}: a core is idle while {waiting} queries are queued");
-        let next_completion = busy.iter().map(|zone| zone.end).min();
-        let next_arrival = arrivals.get(next).map(|request| request.at);
+        assert!(
+            running_zones.len() == cores || waiting == 0,
+            "{strategy}: a core is idle while {waiting} queries are queued"
+        );
+        let next_completion = running_zones.iter().map(|zone| zone.end).min();
+        let next_arrival = arrivals.get(next_request).map(|request| request.arrived_at);
         let Some(next_event) = next_completion.into_iter().chain(next_arrival).min() else { break };
         now = next_event;
-        while let Some(index) = busy.iter().position(|zone| zone.end <= now) {
-            let SimZone { query, ticket, .. } = busy.swap_remove(index);
-            scheduler.complete(ticket, ZONE);
+        while let Some(index) = running_zones.iter().position(|zone| zone.end <= now) {
+            let SimZone { query, ticket, .. } = running_zones.swap_remove(index);
+            scheduler.complete(ticket, ZONE_SCAN_TIME);
             let share = &arrivals[query].share;
             let id = QueryId(query as u128);
-            admission.charge(id, share, Cost::cpu(ZONE), 8192);
+            admission.charge(id, share, Cost::cpu(ZONE_SCAN_TIME), 8192);
             let window_index = (now.since_start().as_nanos() / window.as_nanos()) as usize;
-            outcome.received.resize_with(outcome.received.len().max(window_index + 1), BTreeMap::new);
-            *outcome.received[window_index].entry(share.flow.clone()).or_default() += ZONE;
-            let (unpushed, unfinished) = &mut remaining[query];
-            *unfinished -= 1;
-            if *unpushed > 0 {
-                *unpushed -= 1;
+            outcome.service_by_window.resize_with(outcome.service_by_window.len().max(window_index + 1), BTreeMap::new);
+            *outcome.service_by_window[window_index].entry(share.flow.clone()).or_default() += ZONE_SCAN_TIME;
+            let (unqueued_zones, unscanned_zones) = &mut remaining[query];
+            *unscanned_zones -= 1;
+            if *unqueued_zones > 0 {
+                *unqueued_zones -= 1;
                 scheduler.push(&cpu_share(query), query);
-            } else if *unfinished == 0 {
+            } else if *unscanned_zones == 0 {
                 assert!(admission.finish(id, now));
-                outcome.latencies[query] = Some(now.since(arrivals[query].at));
+                outcome.latencies[query] = Some(now.since(arrivals[query].arrived_at));
             }
         }
     }
     let counters = admission.counters();
     assert_eq!((counters.active, counters.queued, scheduler.lane_count()), (0, 0, 0), "{strategy}: no work may remain");
     assert_eq!(
-        outcome.latencies.iter().flatten().count() + outcome.rejected,
+        outcome.latencies.iter().flatten().count() + outcome.rejected_count,
         arrivals.len(),
         "{strategy}: every query must finish or be rejected"
     );
@@ -165,7 +172,7 @@ fn simulate(strategy: &str, cores: usize, arrivals: &[SimRequest], window: Durat
 
 /// Computes each team's ideal CPU time per window by weighted max-min fairness. Unused capacity goes to the other
 /// teams, and unmet demand carries over to the next window.
-fn ideal(
+fn ideal_service(
     workloads: &[SimWorkload],
     cores: usize,
     arrivals: &[SimRequest],
@@ -176,30 +183,31 @@ fn ideal(
     (0..windows)
         .map(|index| {
             let (from, to) = (window * index as u32, window * (index as u32 + 1));
-            for request in
-                arrivals.iter().filter(|request| request.at >= Moment::after(from) && request.at < Moment::after(to))
+            for request in arrivals
+                .iter()
+                .filter(|request| request.arrived_at >= Moment::after(from) && request.arrived_at < Moment::after(to))
             {
                 let team = workloads
                     .iter()
                     .position(|workload| team(workload.name) == request.share.flow)
                     .expect("the team has a workload");
-                demand[team] += f64::from(request.zones) * ZONE.as_secs_f64();
+                demand[team] += f64::from(request.zones) * ZONE_SCAN_TIME.as_secs_f64();
             }
             let mut allocated = vec![0.0; workloads.len()];
-            let mut free = cores as f64 * window.as_secs_f64();
+            let mut free_capacity = cores as f64 * window.as_secs_f64();
             loop {
                 let unsatisfied: Vec<usize> =
                     (0..workloads.len()).filter(|team| demand[*team] - allocated[*team] > 1e-9).collect();
-                let weights: f64 = unsatisfied.iter().map(|team| f64::from(workloads[*team].weight)).sum();
-                if unsatisfied.is_empty() || free < 1e-9 {
+                let total_weight: f64 = unsatisfied.iter().map(|team| f64::from(workloads[*team].weight)).sum();
+                if unsatisfied.is_empty() || free_capacity < 1e-9 {
                     break;
                 }
                 let unmet = unsatisfied
                     .iter()
                     .map(|team| (demand[*team] - allocated[*team]) / f64::from(workloads[*team].weight));
-                let step = unmet.fold(free / weights, f64::min);
+                let step = unmet.fold(free_capacity / total_weight, f64::min);
                 unsatisfied.iter().for_each(|team| allocated[*team] += step * f64::from(workloads[*team].weight));
-                free -= step * weights;
+                free_capacity -= step * total_weight;
             }
             demand.iter_mut().zip(&allocated).for_each(|(demand, allocated)| *demand -= allocated);
             allocated
@@ -208,15 +216,16 @@ fn ideal(
 }
 
 /// Returns Jain's index of received / ideal service over the teams with nonzero demand.
-fn jain(received: &BTreeMap<Flow, Duration>, ideal: &[f64], workloads: &[SimWorkload]) -> f64 {
+fn jain_index(received: &BTreeMap<Flow, Duration>, ideal: &[f64], workloads: &[SimWorkload]) -> f64 {
     let ratios: Vec<f64> = workloads
         .iter()
         .zip(ideal)
         .filter(|(_, ideal)| **ideal > 0.0)
         .map(|(workload, ideal)| received.get(&team(workload.name)).map_or(0.0, Duration::as_secs_f64) / ideal)
         .collect();
-    let (sum, squares) = ratios.iter().fold((0.0, 0.0), |(sum, squares), x| (sum + x, squares + x * x));
-    if squares == 0.0 { 1.0 } else { sum * sum / (ratios.len() as f64 * squares) }
+    let (sum, sum_of_squares) =
+        ratios.iter().fold((0.0, 0.0), |(sum, sum_of_squares), x| (sum + x, sum_of_squares + x * x));
+    if sum_of_squares == 0.0 { 1.0 } else { sum * sum / (ratios.len() as f64 * sum_of_squares) }
 }
 
 fn percentile(mut times: Vec<Duration>, percent: usize) -> Duration {
@@ -242,12 +251,12 @@ fn no_query_starves_and_no_core_idles() {
         let teams: Vec<SimWorkload> = ["a", "b", "c", "d", "e"][..random.usize(2..=5)]
             .iter()
             .map(|name| {
-                let longest = random.u32(1..30);
-                let workload = team_workload(name, random.u32(1..=4), random.f64() * 2.0, 1..=longest);
+                let zones_max = random.u32(1..30);
+                let workload = team_workload(name, random.u32(1..=4), random.f64() * 2.0, 1..=zones_max);
                 SimWorkload { clients: random.u64(1..6), burst: random.u32(1..20), ..workload }
             })
             .collect();
-        let arrivals = arrivals(&teams, cores, Duration::from_millis(20), &mut random);
+        let arrivals = generate_arrivals(&teams, cores, Duration::from_millis(20), &mut random);
         let entry = &STRATEGIES[seed as usize % STRATEGIES.len()];
         simulate(entry.name, cores, &arrivals, Duration::from_secs(1));
     }
@@ -256,7 +265,7 @@ fn no_query_starves_and_no_core_idles() {
 /// Teams that saturate the node receive CPU time in proportion to their weights, regardless of query size.
 #[test]
 fn saturating_teams_share_by_weight() {
-    let until = Duration::from_millis(1500);
+    let duration = Duration::from_millis(1500);
     for seed in 0..5 {
         let mut random = Rng::with_seed(seed);
         let teams = [
@@ -264,12 +273,12 @@ fn saturating_teams_share_by_weight() {
             team_workload("b", 2, 2.0, 1..=60),
             team_workload("c", 4, 2.0, 10..=20),
         ];
-        let arrivals = arrivals(&teams, 2, until, &mut random);
-        let worst = |strategy: &str| {
+        let arrivals = generate_arrivals(&teams, 2, duration, &mut random);
+        let max_deviation = |strategy: &str| {
             // Measure after the ramp-up, while every team still has a backlog.
             let outcome = simulate(strategy, 2, &arrivals, Duration::from_millis(100));
             let service = |workload: &SimWorkload| {
-                let windows = &outcome.received[3..15];
+                let windows = &outcome.service_by_window[3..15];
                 windows.iter().filter_map(|window| window.get(&team(workload.name))).sum::<Duration>().as_secs_f64()
             };
             let sum: f64 = teams.iter().map(service).sum();
@@ -278,9 +287,9 @@ fn saturating_teams_share_by_weight() {
                 .map(|workload| (service(workload) / sum * 7.0 / f64::from(workload.weight) - 1.0).abs())
                 .fold(0.0, f64::max)
         };
-        let (fair, fifo) = (worst("fair_queue"), worst("fifo"));
-        assert!(fair <= 0.05, "fair_queue deviates from the weights by {fair}, seed {seed}");
-        assert!(fifo > 0.2, "fifo deviates by only {fifo}, seed {seed}");
+        let (fair_deviation, fifo_deviation) = (max_deviation("fair_queue"), max_deviation("fifo"));
+        assert!(fair_deviation <= 0.05, "fair_queue deviates from the weights by {fair_deviation}, seed {seed}");
+        assert!(fifo_deviation > 0.2, "fifo deviates by only {fifo_deviation}, seed {seed}");
     }
 }
 
@@ -296,10 +305,10 @@ fn no_team_lags_its_share_by_more_than_a_few_zones() {
         let teams: Vec<SimWorkload> = ["a", "b", "c", "d"][..random.usize(2..=4)]
             .iter()
             .map(|name| {
-                let shortest = random.u32(1..8);
+                let zones_min = random.u32(1..8);
                 SimWorkload {
                     clients: random.u64(1..6),
-                    ..team_workload(name, random.u32(1..=4), 0.0, shortest..=shortest * 2)
+                    ..team_workload(name, random.u32(1..=4), 0.0, zones_min..=zones_min * 2)
                 }
             })
             .collect();
@@ -309,15 +318,15 @@ fn no_team_lags_its_share_by_more_than_a_few_zones() {
             arrivals.extend((0..QUERIES).map(|_| {
                 let (flow, client) = (team(workload.name), random.u64(0..workload.clients));
                 let share = Share { flow, client, query: QueryId(0), weight: workload.weight };
-                SimRequest { at: Moment::START, share, zones: random.u32(workload.zones.clone()) }
+                SimRequest { arrived_at: Moment::START, share, zones: random.u32(workload.zones.clone()) }
             }));
         }
         random.shuffle(&mut arrivals);
         (0..).zip(&mut arrivals).for_each(|(id, request)| request.share.query = QueryId(id));
-        let outcome = simulate("fair_queue", cores, &arrivals, ZONE);
+        let outcome = simulate("fair_queue", cores, &arrivals, ZONE_SCAN_TIME);
 
-        let weights: f64 = teams.iter().map(|workload| f64::from(workload.weight)).sum();
-        let fraction = |workload: &SimWorkload| f64::from(workload.weight) / weights;
+        let total_weight: f64 = teams.iter().map(|workload| f64::from(workload.weight)).sum();
+        let fraction = |workload: &SimWorkload| f64::from(workload.weight) / total_weight;
         let work = |workload: &SimWorkload| -> u32 {
             arrivals
                 .iter()
@@ -328,57 +337,63 @@ fn no_team_lags_its_share_by_more_than_a_few_zones() {
         // Check only until the first team is down to its last few queries.
         let backlog_duration =
             |workload: &SimWorkload| f64::from(work(workload)) / (fraction(workload) * cores as f64) * 0.7;
-        let until = teams.iter().map(backlog_duration).fold(f64::INFINITY, f64::min) as usize;
+        let checked_windows = teams.iter().map(backlog_duration).fold(f64::INFINITY, f64::min) as usize;
         let mut served = vec![0.0; teams.len()];
-        for (at, received) in outcome.received.iter().enumerate().take(until) {
+        for (window_index, received) in outcome.service_by_window.iter().enumerate().take(checked_windows) {
             for (workload, served) in teams.iter().zip(&mut served) {
-                *served +=
-                    received.get(&team(workload.name)).map_or(0.0, |time| time.as_secs_f64() / ZONE.as_secs_f64());
-                let lag = fraction(workload) * (at * cores) as f64 - *served;
+                *served += received
+                    .get(&team(workload.name))
+                    .map_or(0.0, |time| time.as_secs_f64() / ZONE_SCAN_TIME.as_secs_f64());
+                let lag = fraction(workload) * (window_index * cores) as f64 - *served;
                 let zones_max = (teams.len() + 2 * cores) as f64;
                 assert!(
                     lag <= zones_max,
-                    "{} of {teams:?} lags {lag} zones at {at}, {cores} cores, seed {seed}",
+                    "{} of {teams:?} lags {lag} zones at {window_index}, {cores} cores, seed {seed}",
                     workload.name
                 );
             }
         }
-        assert!(until > 10, "{until} ms is too short for a meaningful check, seed {seed}");
+        assert!(checked_windows > 10, "{checked_windows} ms is too short for a meaningful check, seed {seed}");
     }
 }
 
-/// A light team competes with one that requests ten times the node's capacity. Its latency is nearly the same as when
-/// it runs alone, and both teams receive their fair share in every window. `fifo` achieves neither.
+/// A light team competes with one that requests ten times the node's capacity. Under `fair_queue`, the light team's
+/// latency is nearly the same as when it runs alone, and both teams receive their fair share in every window. Under
+/// `fifo`, the light team is slowed down and the shares are unfair.
 #[test]
 fn greedy_team_does_not_slow_down_light_team() {
-    let (until, window) = (Duration::from_secs(3), Duration::from_secs(1));
+    let (duration, window) = (Duration::from_secs(3), Duration::from_secs(1));
     for seed in 0..8 {
         let mut random = Rng::with_seed(seed);
         let teams = [team_workload("modest", 1, 0.3, 1..=4), team_workload("greedy", 1, 10.0, 1..=40)];
-        let both = arrivals(&teams, 2, until, &mut random);
-        let alone: Vec<SimRequest> =
-            both.iter().filter(|request| request.share.flow == team("modest")).cloned().collect();
-        let ideal = ideal(&teams, 2, &both, window, 3);
+        let all_arrivals = generate_arrivals(&teams, 2, duration, &mut random);
+        let light_arrivals: Vec<SimRequest> =
+            all_arrivals.iter().filter(|request| request.share.flow == team("modest")).cloned().collect();
+        let ideal = ideal_service(&teams, 2, &all_arrivals, window, 3);
         let measure = |strategy: &str| {
-            let outcome = simulate(strategy, 2, &both, window);
-            let jain = (0..3).map(|index| jain(&outcome.received[index], &ideal[index], &teams)).fold(1.0, f64::min);
-            (jain, percentile(team_latencies(&outcome, &both, "modest"), 99), outcome)
+            let outcome = simulate(strategy, 2, &all_arrivals, window);
+            let jain_min = (0..3)
+                .map(|index| jain_index(&outcome.service_by_window[index], &ideal[index], &teams))
+                .fold(1.0, f64::min);
+            (jain_min, percentile(team_latencies(&outcome, &all_arrivals, "modest"), 99), outcome)
         };
-        let p99_alone =
-            percentile(simulate("fair_queue", 2, &alone, window).latencies.into_iter().flatten().collect(), 99);
+        let p99_alone = percentile(
+            simulate("fair_queue", 2, &light_arrivals, window).latencies.into_iter().flatten().collect(),
+            99,
+        );
         let bound = p99_alone.mul_f64(1.5).max(p99_alone + Duration::from_millis(5));
-        let (fair, p99, outcome) = measure("fair_queue");
-        assert!(fair >= 0.98, "Jain's index {fair}, seed {seed}");
+        let (fair_index, p99, outcome) = measure("fair_queue");
+        assert!(fair_index >= 0.98, "Jain's index {fair_index}, seed {seed}");
         assert!(p99 <= bound, "p99 {p99:?}, alone {p99_alone:?}, seed {seed}");
         assert_eq!(
-            team_latencies(&outcome, &both, "modest").len(),
-            alone.len(),
+            team_latencies(&outcome, &all_arrivals, "modest").len(),
+            light_arrivals.len(),
             "no query of the light team may be rejected, seed {seed}"
         );
-        let (unfair, p99, outcome) = measure("fifo");
-        assert!(unfair < 0.9 && p99 > bound, "fifo: {unfair}, {p99:?}, seed {seed}");
+        let (fifo_index, p99, outcome) = measure("fifo");
+        assert!(fifo_index < 0.9 && p99 > bound, "fifo: {fifo_index}, {p99:?}, seed {seed}");
         assert!(
-            team_latencies(&outcome, &both, "modest").len() < alone.len(),
+            team_latencies(&outcome, &all_arrivals, "modest").len() < light_arrivals.len(),
             "fifo must reject queries of the light team, seed {seed}"
         );
     }
@@ -390,10 +405,10 @@ fn total_goodput_matches_fifo() {
     for seed in 0..100 {
         let mut random = Rng::with_seed(seed);
         let teams = [team_workload("a", 1, 0.9, 1..=10), team_workload("b", 3, 0.9, 1..=30)];
-        let arrivals = arrivals(&teams, 2, Duration::from_millis(60), &mut random);
+        let arrivals = generate_arrivals(&teams, 2, Duration::from_millis(60), &mut random);
         let [fair, fifo] = ["fair_queue", "fifo"].map(|name| simulate(name, 2, &arrivals, Duration::from_secs(1)));
-        assert_eq!((fair.rejected, fifo.rejected), (0, 0), "seed {seed}");
+        assert_eq!((fair.rejected_count, fifo.rejected_count), (0, 0), "seed {seed}");
         // A long query that finishes last may run alone on one core.
-        assert!(fair.end <= fifo.end + ZONE * 4, "{:?} and {:?}, seed {seed}", fair.end, fifo.end);
+        assert!(fair.end <= fifo.end + ZONE_SCAN_TIME * 4, "{:?} and {:?}, seed {seed}", fair.end, fifo.end);
     }
 }

@@ -34,10 +34,10 @@ mod tests {
     #[test]
     fn queries_without_a_team_share_one_team_limit() {
         let mut account = Account::default();
-        let none = crate::fairness::Share { flow: Flow(None), ..share("x", 1) };
+        let teamless_share = crate::fairness::Share { flow: Flow(None), ..share("x", 1) };
         for _ in 0..60 {
-            account.on_arrival(&none);
-            account.on_start(&none);
+            account.on_arrival(&teamless_share);
+            account.on_start(&teamless_share);
         }
         assert!(!Strict.may_start(&Flow(None), 1, &account, &limits(100, 60)));
     }

@@ -9,7 +9,7 @@ use super::{Account, Fairness, FairnessLimits, Flow};
 /// The threshold for the other flows' combined usage, in tenths of `concurrent_max` − `team_concurrent_max`. A flow may
 /// exceed its limit only below this threshold. The remainder is headroom, so that the other flows can start queries
 /// immediately.
-const OTHERS_TENTHS: usize = 8;
+const BORROW_THRESHOLD_TENTHS: usize = 8;
 
 pub(super) struct WeightedStrategy;
 
@@ -22,9 +22,10 @@ impl Fairness for WeightedStrategy {
         if account.total_running() >= limits.concurrent_max {
             return false;
         }
-        let others = account.total_running() - account.running_in(flow);
+        let running_in_other_flows = account.total_running() - account.running_in(flow);
         let reserved_for_others = limits.concurrent_max.saturating_sub(limits.team_concurrent_max);
-        Strict.may_start(flow, client, account, limits) || others * 10 < OTHERS_TENTHS * reserved_for_others
+        Strict.may_start(flow, client, account, limits)
+            || running_in_other_flows * 10 < BORROW_THRESHOLD_TENTHS * reserved_for_others
     }
 }
 

@@ -14,12 +14,12 @@ use crate::grpc_status::malformed;
 
 /// The maximum rows or bytes of a scan. It exceeds the total of a maximum-size partition for every date, yet many such
 /// values can be summed without overflow.
-const SCAN_MAX: u64 = 1 << 53;
+const SCAN_SIZE_MAX: u64 = 1 << 53;
 /// The maximum size of a zone's columns in bytes. A row in memory is less than 100 times the size of the shortest CSV
 /// row.
 const ZONE_BYTES_MAX: u64 = DAY_BYTES_MAX * 100;
 /// The maximum CPU time of a scan: a thousand cores for one day.
-const CORE_TIME_MAX: Duration = Duration::from_secs(1_000 * 86_400);
+const CPU_TIME_MAX: Duration = Duration::from_secs(1_000 * 86_400);
 /// The maximum number of columns in a scan. A table has 13.
 const COLUMNS_MAX: u64 = 256;
 /// The maximum number of cores of a node. The query concurrency is derived from this count.
@@ -37,7 +37,7 @@ pub fn check_zone_size(number: u64, quantity: &str) -> Result<u64, Failure> {
 
 /// Checks a row or byte count that a node reports for one scan.
 pub fn check_scan_size(number: u64, quantity: &str) -> Result<u64, Failure> {
-    check_max(number, SCAN_MAX, "a scan", quantity)
+    check_max(number, SCAN_SIZE_MAX, "a scan", quantity)
 }
 
 /// Checks the core count that a node reports.
@@ -47,7 +47,7 @@ pub fn check_cores(number: u32) -> Result<u32, Failure> {
 
 /// Checks the CPU time that a node reports for one scan.
 pub fn check_cpu_time(time: Duration) -> Result<Duration, Failure> {
-    check_max(time.as_secs(), CORE_TIME_MAX.as_secs(), "a scan", "seconds of CPU time").map(|_| time)
+    check_max(time.as_secs(), CPU_TIME_MAX.as_secs(), "a scan", "seconds of CPU time").map(|_| time)
 }
 
 /// Checks the number of columns that a scan requests. A column is copied each time it is listed.

@@ -14,7 +14,7 @@ use overlay_core::{NodeId, PartitionId, Team};
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::bounds::check_unique;
-use super::membership::{incarnation, is_address, position, sorted_partition_ids};
+use super::membership::{check_incarnation, is_plausible_address, sorted_partition_ids, wire_code};
 use super::{Wire, list_to_wire, message, representation, required};
 use crate::grpc_status::malformed;
 use crate::services::{AddOutcome, DatasetAddition, DatasetEdit, SharedStateUpdate, UploadFragment};
@@ -28,8 +28,8 @@ message! {
         name, base, stamp, clock, changed_by, changed_at: changed_at_ms, tags, versions, receipts,
     }
 }
-message! { VersionPatch as wire::DatasetVersion { number, made_at: made_at_ms, from, written: partitions, removed } }
-message! { DatasetPartition as wire::DatasetPartition { known, team, stamp } }
+message! { VersionPatch as wire::DatasetVersion { number, created_at: made_at_ms, from, written: partitions, removed } }
+message! { DatasetPartition as wire::DatasetPartition { metadata: known, team, stamp } }
 message! { Receipt as wire::Receipt { change, summary } }
 message! { Stamp as wire::Stamp { counter, writer } checked by check_counter }
 message! {
@@ -89,7 +89,10 @@ impl Wire<wire::ListVersion> for (NodeId, ListVersion) {
         if digest == UNLISTED {
             return Err(malformed("a partition list has no digest"));
         }
-        Ok((NodeId::from(node.as_str()), ListVersion { incarnation: incarnation(number, &node)?, sequence, digest }))
+        Ok((
+            NodeId::from(node.as_str()),
+            ListVersion { incarnation: check_incarnation(number, &node)?, sequence, digest },
+        ))
     }
 }
 
@@ -97,14 +100,22 @@ impl Wire<wire::Inventory> for (NodeId, Inventory) {
     fn into_wire(self) -> wire::Inventory {
         let (node, inventory) = self;
         let version = Some((node, inventory.version()).into_wire());
-        wire::Inventory { version, known: inventory.known.into_wire(), holds: inventory.holds.into_wire() }
+        wire::Inventory {
+            version,
+            known: inventory.partition_list.into_wire(),
+            holds: inventory.loaded_partitions.into_wire(),
+        }
     }
 
     fn from_wire(inventory: wire::Inventory) -> Result<Self, Failure> {
         let version = inventory.version.unwrap_or_default();
         let (node, ListVersion { incarnation, sequence, digest }) = Wire::from_wire(version)?;
-        let (known, holds) = (Wire::from_wire(inventory.known)?, sorted_partition_ids(inventory.holds)?);
-        Ok((node, Inventory { incarnation, sequence, known_digest: digest, known, holds }))
+        let (partition_list, loaded_partitions) =
+            (Wire::from_wire(inventory.known)?, sorted_partition_ids(inventory.holds)?);
+        Ok((
+            node,
+            Inventory { incarnation, sequence, partition_list_digest: digest, partition_list, loaded_partitions },
+        ))
     }
 }
 
@@ -114,8 +125,8 @@ impl Wire<wire::SharedNews> for SharedStateUpdate {
             stamps: self.catalog.stamps.into_wire(),
             proposed_at_ms: self.catalog.proposal.as_ref().map_or(0, |id| id.changed_at),
             proposed: self.catalog.proposal.map(|id| id.stamp.into_wire()),
-            lists: self.lists.into_wire(),
-            joined: self.joined.iter().map(joined_to_wire).collect(),
+            lists: self.list_versions.into_wire(),
+            joined: self.joined_nodes.iter().map(joined_to_wire).collect(),
             entries: self.entries.into_wire(),
             proposal: self.proposal.into_wire(),
             inventories: self.inventories.into_wire(),
@@ -123,18 +134,18 @@ impl Wire<wire::SharedNews> for SharedStateUpdate {
     }
 
     fn from_wire(update: wire::SharedNews) -> Result<SharedStateUpdate, Failure> {
-        let mut joined = JoinedNodes::default();
+        let mut joined_nodes = JoinedNodes::default();
         for node in update.joined {
             let (id, node) = joined_from_wire(node)?;
-            joined.merge(id, node);
+            joined_nodes.merge(id, node);
         }
         let stamps = Wire::from_wire(update.stamps)?;
         let proposed: Option<Stamp> = Wire::from_wire(update.proposed)?;
         let proposal = proposed.map(|stamp| ProposalId { changed_at: update.proposed_at_ms, stamp });
         Ok(SharedStateUpdate {
             catalog: CatalogSummary { stamps, proposal },
-            lists: Wire::from_wire(update.lists)?,
-            joined,
+            list_versions: Wire::from_wire(update.lists)?,
+            joined_nodes,
             entries: Wire::from_wire(update.entries)?,
             proposal: Wire::from_wire(update.proposal)?,
             inventories: Wire::from_wire(update.inventories)?,
@@ -148,8 +159,8 @@ fn joined_to_wire((id, node): (&NodeId, &JoinedNode)) -> wire::JoinedNode {
     wire::JoinedNode {
         id: id.to_string(),
         admitted_ms: node.admitted_ms,
-        number: node.number,
-        state: position(&JOIN_STATES, &node.state),
+        number: node.version,
+        state: wire_code(&JOIN_STATES, &node.state),
         team: node.team.to_string(),
         host: node.host.clone(),
         port: u32::from(node.port),
@@ -159,12 +170,12 @@ fn joined_to_wire((id, node): (&NodeId, &JoinedNode)) -> wire::JoinedNode {
 
 fn joined_from_wire(node: wire::JoinedNode) -> Result<(NodeId, JoinedNode), Failure> {
     let state = JOIN_STATES.get(node.state as usize).copied();
-    if !is_address(&node.host) {
+    if !is_plausible_address(&node.host) {
         return Err(malformed("a joined node has an invalid host name"));
     }
     let joined = JoinedNode {
         admitted_ms: node.admitted_ms,
-        number: node.number,
+        version: node.number,
         state: state.ok_or_else(|| malformed(format!("unknown join state {}", node.state)))?,
         team: Team::from(node.team.as_str()),
         host: node.host,
@@ -182,10 +193,10 @@ pub(crate) fn check_unique_dates(partitions: &[PartitionId]) -> Result<(), Failu
 pub(crate) fn upload_fragment_to_wire(fragment: UploadFragment) -> wire::PartitionPiece {
     wire::PartitionPiece {
         partition: fragment.partition.into_wire(),
-        manifest: fragment.head.unwrap_or_default(),
+        manifest: fragment.manifest.unwrap_or_default(),
         offset: fragment.offset,
-        checksum: xxh3_64(&fragment.file),
-        file: fragment.file,
+        checksum: xxh3_64(&fragment.data),
+        file: fragment.data,
         team: fragment.team.into_wire(),
     }
 }
@@ -197,9 +208,9 @@ pub(crate) fn upload_fragment_from_wire(fragment: wire::PartitionPiece) -> Resul
     }
     Ok(UploadFragment {
         partition: Wire::from_wire(fragment.partition)?,
-        head: (!fragment.manifest.is_empty()).then_some(fragment.manifest),
+        manifest: (!fragment.manifest.is_empty()).then_some(fragment.manifest),
         offset: fragment.offset,
-        file: fragment.file,
+        data: fragment.file,
         team: Wire::from_wire(fragment.team)?,
     })
 }

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::{SystemTime, UNIX_EPOCH};
 
-use overlay_cluster::routing::Order;
+use overlay_cluster::routing::ScanOrder;
 use overlay_cluster::routing::announcements::{Announcement, Load, NodeState, SyncReport, incarnation_max};
 use overlay_cluster::routing::inventory::{DatasetId, KnownPartition};
 use overlay_cluster::routing::placement::Placement;
@@ -32,8 +32,12 @@ message! {
 message! { AnnouncementBatch as wire::AnnounceRequest { from, incarnation, announcements, bases } }
 message! { AnnounceResponse as wire::AnnounceReply { resend: wanted, nonce, load, digest } }
 message! { Load as wire::Load { active, queued, capacity, service_ms } checked by check_load }
-message! { Placement as wire::Placement { leader, incarnation, version, holders: partitions, homeless, added, basis } }
-message! { Order as wire::ScanOrder { path, partitions } }
+message! {
+    Placement as wire::Placement {
+        leader, incarnation, version, replica_nodes: partitions, unplaceable_partitions: homeless, added, basis,
+    }
+}
+message! { ScanOrder as wire::ScanOrder { path, partitions } }
 message! { JoinAcceptance as wire::JoinReply { id, team, neighbors, shared_config: agreed, key } }
 message! { LeaveOutcome as wire::LeaveReply { partitions, abandoned } }
 message! { KeyRotation as wire::RotateKeyReply { updated: told, unreachable: untold } }
@@ -41,7 +45,9 @@ message! { KeyRotation as wire::RotateKeyReply { updated: told, unreachable: unt
 representation!(Announcement as wire::Announcement, |sent| announcement_to_wire(sent), |received| {
     announcement_from_wire(received)
 });
-representation!(KnownPartition as wire::KnownPartition, |known| known_to_wire(&known), |known| known_from_wire(known));
+representation!(KnownPartition as wire::KnownPartition, |known| known_partition_to_wire(&known), |known| {
+    known_partition_from_wire(known)
+});
 representation!(PartitionId as wire::PartitionRef, |id| partition_ref(id), |partition| partition_id(partition));
 required!(PartitionId as wire::PartitionRef, "a partition reference is missing");
 representation!(
@@ -91,11 +97,11 @@ fn partition_id(partition: wire::PartitionRef) -> Result<PartitionId, Failure> {
 }
 
 /// Returns the wire code of `value`: its index in `table`.
-pub fn position<T: PartialEq>(table: &[T], value: &T) -> u32 {
+pub fn wire_code<T: PartialEq>(table: &[T], value: &T) -> u32 {
     table.iter().position(|entry| entry == value).map_or(u32::MAX, to_u32)
 }
 
-const STATES: [NodeState; 4] = [NodeState::Waiting, NodeState::Loading, NodeState::Ready, NodeState::Draining];
+const NODE_STATES: [NodeState; 4] = [NodeState::Waiting, NodeState::Loading, NodeState::Ready, NodeState::Draining];
 
 fn announcement_to_wire(announcement: Announcement) -> wire::Announcement {
     wire::Announcement {
@@ -103,18 +109,18 @@ fn announcement_to_wire(announcement: Announcement) -> wire::Announcement {
         incarnation: announcement.incarnation,
         sequence: announcement.sequence,
         nonce: announcement.nonce,
-        state: position(&STATES, &announcement.state),
+        state: wire_code(&NODE_STATES, &announcement.state),
         address: announcement.address.to_string(),
         gossip_port: announcement.gossip_port.map_or(0, u32::from),
         links: list_to_wire(&announcement.links),
         socket_links: list_to_wire(&announcement.socket_links),
-        known_digest: announcement.known_digest,
-        known: (announcement.known.as_ref())
-            .map(|known| wire::KnownPartitions { partitions: known.iter().map(known_to_wire).collect() }),
-        holds: list_to_wire(&announcement.holds),
+        known_digest: announcement.partition_list_digest,
+        known: (announcement.partition_list.as_ref())
+            .map(|known| wire::KnownPartitions { partitions: known.iter().map(known_partition_to_wire).collect() }),
+        holds: list_to_wire(&announcement.loaded_partitions),
         on_disk: list_to_wire(&announcement.on_disk),
         quarantined: list_to_wire(&announcement.quarantined),
-        copies: list_to_wire(&announcement.copies),
+        copies: list_to_wire(&announcement.stored_replicas),
         shared_digest: announcement.shared_digest,
         disk_bytes_free: announcement.disk_bytes_free,
         load: Some(announcement.load.into_wire()),
@@ -127,7 +133,7 @@ fn announcement_to_wire(announcement: Announcement) -> wire::Announcement {
     }
 }
 
-fn known_to_wire(known: &KnownPartition) -> wire::KnownPartition {
+fn known_partition_to_wire(known: &KnownPartition) -> wire::KnownPartition {
     wire::KnownPartition {
         partition: known.id.into_wire(),
         dataset: known.dataset.0,
@@ -144,12 +150,12 @@ fn check_load(&Load { capacity, service_ms, .. }: &Load) -> Result<(), Failure> 
 }
 
 fn check_newest_incarnation(response: &HelloResponse) -> Result<(), Failure> {
-    incarnation(response.newest_incarnation, "this node").map(drop)
+    check_incarnation(response.newest_incarnation, "this node").map(drop)
 }
 
 /// Validates an incarnation number, so that the node can always restart with a higher one.
 #[expect(clippy::disallowed_methods, reason = "the limit depends on wall-clock time, not on the node's injected clock")]
-pub(super) fn incarnation(number: u64, node: &str) -> Result<u64, Failure> {
+pub(super) fn check_incarnation(number: u64, node: &str) -> Result<u64, Failure> {
     let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
     if number > incarnation_max(now) {
         let node: String = node.chars().take(64).collect();
@@ -159,10 +165,10 @@ pub(super) fn incarnation(number: u64, node: &str) -> Result<u64, Failure> {
 }
 
 fn announcement_from_wire(announcement: wire::Announcement) -> Result<Announcement, Failure> {
-    let incarnation = incarnation(announcement.incarnation, &announcement.origin)?;
-    let state = STATES.get(announcement.state as usize);
+    let incarnation = check_incarnation(announcement.incarnation, &announcement.origin)?;
+    let state = NODE_STATES.get(announcement.state as usize);
     let load = Load::from_wire(announcement.load.unwrap_or_default())?;
-    let known = announcement.known.map(|known| Wire::from_wire(known.partitions)).transpose()?.map(Arc::new);
+    let partition_list = announcement.known.map(|known| Wire::from_wire(known.partitions)).transpose()?.map(Arc::new);
     Ok(Announcement {
         origin: NodeId::from(announcement.origin.as_str()),
         incarnation,
@@ -170,16 +176,16 @@ fn announcement_from_wire(announcement: wire::Announcement) -> Result<Announceme
         nonce: announcement.nonce,
         state: *state.ok_or_else(|| malformed(format!("unknown node state {}", announcement.state)))?,
         // The address is never used to connect, so an invalid one is dropped instead of rejected.
-        address: Some(announcement.address).filter(|address| is_address(address)).unwrap_or_default().into(),
+        address: Some(announcement.address).filter(|address| is_plausible_address(address)).unwrap_or_default().into(),
         gossip_port: u16::try_from(announcement.gossip_port).ok().filter(|port| *port != 0),
         links: Wire::from_wire(announcement.links)?,
         socket_links: Wire::from_wire(announcement.socket_links)?,
-        known_digest: announcement.known_digest,
-        known,
-        holds: Arc::new(sorted_partition_ids(announcement.holds)?),
+        partition_list_digest: announcement.known_digest,
+        partition_list,
+        loaded_partitions: Arc::new(sorted_partition_ids(announcement.holds)?),
         on_disk: Arc::new(sorted_partition_ids(announcement.on_disk)?),
         quarantined: Arc::new(sorted_partition_ids(announcement.quarantined)?),
-        copies: Arc::new(sorted_partition_ids(announcement.copies)?),
+        stored_replicas: Arc::new(sorted_partition_ids(announcement.copies)?),
         shared_digest: announcement.shared_digest,
         disk_bytes_free: announcement.disk_bytes_free,
         load,
@@ -202,11 +208,11 @@ pub(super) fn sorted_partition_ids(partitions: Vec<wire::PartitionRef>) -> Resul
 }
 
 /// Returns whether the string is plausible as a host and port.
-pub(crate) fn is_address(text: &str) -> bool {
+pub(crate) fn is_plausible_address(text: &str) -> bool {
     text.len() <= 300 && text.bytes().all(|byte| byte.is_ascii_graphic())
 }
 
-fn known_from_wire(known: wire::KnownPartition) -> Result<KnownPartition, Failure> {
+fn known_partition_from_wire(known: wire::KnownPartition) -> Result<KnownPartition, Failure> {
     let id = PartitionId::from_wire(known.partition)?;
     let csv_bytes = check_partition_size(known.csv_bytes, "bytes of CSV")?;
     let stats = known.stats.map(stats_from_wire).transpose()?;

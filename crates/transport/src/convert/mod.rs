@@ -91,8 +91,8 @@ pub(super) use {message, representation, required};
 unchanged!(bool, u32, u64, f32, f64, String, BTreeMap<String, u64>);
 representation!(NodeId as String, |id| id.to_string(), |name| Ok(name.as_str().into()));
 representation!(Team as String, |team| team.to_string(), |name| Ok(name.as_str().into()));
-representation!(Role as String, |role| role.to_string(), |name| role(&name));
-representation!(Date as String, |date| date.to_string(), |text| date(&text));
+representation!(Role as String, |role| role.to_string(), |name| parse_role(&name));
+representation!(Date as String, |date| date.to_string(), |text| parse_date(&text));
 representation!(Path as Vec<String>, |path| list_to_wire(path.nodes()), |names| {
     Path::try_from(Vec::<NodeId>::from_wire(names)?).map_err(|error| malformed(error.to_string()))
 });
@@ -104,12 +104,12 @@ pub fn list_to_wire<W, T: Wire<W> + Clone>(items: &[T]) -> Vec<W> {
     items.iter().cloned().map(T::into_wire).collect()
 }
 
-fn role(name: &str) -> Result<Role, Failure> {
+fn parse_role(name: &str) -> Result<Role, Failure> {
     let role = [Role::Leader, Role::TeamLeader, Role::Worker].into_iter().find(|role| role.to_string() == name);
     role.ok_or_else(|| malformed(format!("unknown role {name:?}")))
 }
 
-fn date(text: &str) -> Result<Date, Failure> {
+fn parse_date(text: &str) -> Result<Date, Failure> {
     text.parse::<Date>().map_err(|error| malformed(error.to_string()))
 }
 

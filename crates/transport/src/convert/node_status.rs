@@ -12,7 +12,8 @@ use crate::wire;
 message! {
     NodeStatus as wire::NodeStatus {
         process_id, role, team, state, waiting_for, rows, pid, incarnation, fingerprint, version, fingerprint_keys,
-        unix_us, data_source, disk, links, leader, unheard, members, partitions, left_out,
+        unix_us, data_source, disk, links, leader, unannounced_nodes: unheard, members, partitions,
+        unassigned_days: left_out,
     }
 }
 
@@ -25,7 +26,8 @@ message! {
 
 message! {
     PartitionStatus as wire::PartitionStatus {
-        table, date, partition, team, rows, csv_bytes, holders, last_holders, placed, on_disk, quarantined,
+        table, date, partition, team, rows, csv_bytes, replica_nodes: holders, last_replica_nodes: last_holders,
+        target_nodes: placed, on_disk, quarantined,
     }
 }
 

@@ -14,18 +14,18 @@ use overlay_core::{Date, DateRange, Link};
 use super::{Wire, message, representation, required};
 use crate::chunk_batch::ChunkBatch;
 use crate::chunk_message::ChunkMessage;
-use crate::grpc_status::{malformed, millis, time_left};
+use crate::grpc_status::{malformed, millis, time_left_from_millis};
 use crate::wire;
 
-pub fn query_id(uid: &str) -> Result<QueryId, Failure> {
+pub fn parse_query_id(uid: &str) -> Result<QueryId, Failure> {
     uid.parse().map_err(|_| {
         let excerpt: String = uid.chars().take(40).collect();
-        Failure::new(Reason::BadUid, format!("invalid query uid {excerpt:?}"))
+        Failure::new(Reason::BadUid, format!("invalid query id {excerpt:?}"))
     })
 }
 
-pub(crate) fn state(name: &str) -> Result<QueryState, Failure> {
-    QueryState::by_name(name).ok_or_else(|| malformed(format!("unknown query state {name:?}")))
+pub(crate) fn parse_query_state(name: &str) -> Result<QueryState, Failure> {
+    QueryState::from_name(name).ok_or_else(|| malformed(format!("unknown query state {name:?}")))
 }
 
 fn encoding_to_wire(name: &str) -> wire::Encoding {
@@ -76,10 +76,10 @@ pub(crate) fn spec_to_wire(spec: QuerySpec, client_id: &str) -> wire::QueryReque
         allow_partial: spec.allow_partial,
         limit: spec.limit,
         cancel_on_disconnect: spec.cancel_on_disconnect,
-        wait: spec.wait,
+        wait: spec.wait_for_totals,
         client_id: client_id.to_owned(),
         fixed_order: spec.fixed_order,
-        in_parts: spec.in_parts,
+        in_parts: spec.is_read_in_parts,
         parameters_only: spec.parameters_only,
         time_zone: (spec.time_zone != TimeZone::UTC).then(|| spec.time_zone.to_string()),
     }
@@ -96,14 +96,14 @@ pub fn spec_from_wire(request: wire::QueryRequest) -> Result<QuerySpec, Failure>
         time_zone: time_zone.map_err(|error| Failure::new(Reason::Query, error.to_string()))?.unwrap_or_default(),
         team: Wire::from_wire(request.team)?,
         encoding: encoding_from_wire(request.encoding)?,
-        time_left: (request.time_left_ms > 0).then(|| time_left(request.time_left_ms)),
+        time_left: (request.time_left_ms > 0).then(|| time_left_from_millis(request.time_left_ms)),
         allow_partial: request.allow_partial,
         limit: request.limit,
         fixed_order: request.fixed_order,
-        in_parts: request.in_parts,
+        is_read_in_parts: request.in_parts,
         parameters_only: request.parameters_only,
         cancel_on_disconnect: request.cancel_on_disconnect,
-        wait: request.wait,
+        wait_for_totals: request.wait,
     })
 }
 
@@ -184,7 +184,7 @@ pub fn chunk_to_wire(id: QueryId, message: ChunkMessage, state: QueryState) -> w
         uid: id.to_string(),
         chunk_index: meta.map_or(0, |meta| meta.index),
         total_chunks: message.total_chunks,
-        data: message.data.joined(),
+        data: message.data.to_contiguous(),
         is_last: meta.is_some_and(|meta| meta.is_last),
         status: state.name().to_owned(),
         rows: meta.map_or(0, |meta| meta.rows),
@@ -209,8 +209,8 @@ pub(crate) fn chunk_from_wire(reply: wire::ChunkReply) -> Result<ChunkMessage, F
     })
 }
 
-representation!(QueryId as String, |id| id.to_string(), |uid| query_id(&uid));
-representation!(QueryState as String, |state| state.name().to_owned(), |name| state(&name));
+representation!(QueryId as String, |id| id.to_string(), |uid| parse_query_id(&uid));
+representation!(QueryState as String, |state| state.name().to_owned(), |name| parse_query_state(&name));
 representation!(
     Link as wire::LinkEnds,
     |link| wire::LinkEnds { a: link.ends().0.to_string(), b: link.ends().1.to_string() },
@@ -228,14 +228,15 @@ message! {
 }
 message! {
     Footer as wire::Footer {
-        rows, coverage, id: uid, state: status, elapsed: elapsed_us, queued: queued_us, planned: planned_us,
-        is_cached: cached, work: nodes, adopted: adopted_links,
+        rows, coverage, id: uid, state: status, elapsed: elapsed_us, queue_time: queued_us, planning_time: planned_us,
+        is_cached: cached, work: nodes, adopted_links,
     }
     derived { rows_scanned, bytes_scanned }
 }
 message! {
     CoverageSummary as wire::Coverage {
-        manifest_version, partitions, answered, pruned, not_needed, gaps, unheard, left_out,
+        manifest_version, partitions, answered, pruned, not_needed, gaps, unannounced_nodes: unheard,
+        unassigned_days: left_out,
     }
 }
 

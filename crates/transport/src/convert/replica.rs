@@ -12,9 +12,9 @@ message! { FetchRequest as wire::FetchRequest { path, partition, offset, confirm
 
 pub fn replica_fragment_to_wire(fragment: ReplicaFragment) -> wire::CopyPiece {
     wire::CopyPiece {
-        manifest: fragment.head.unwrap_or_default(),
-        checksum: xxh3_64(&fragment.file),
-        file: fragment.file,
+        manifest: fragment.manifest.unwrap_or_default(),
+        checksum: xxh3_64(&fragment.data),
+        file: fragment.data,
     }
 }
 
@@ -23,7 +23,7 @@ pub fn replica_fragment_from_wire(fragment: wire::CopyPiece) -> Result<ReplicaFr
     if xxh3_64(&fragment.file) != fragment.checksum {
         return Err(Failure::new(Reason::Damaged, "checksum mismatch in a replica fragment"));
     }
-    Ok(ReplicaFragment { head: (!fragment.manifest.is_empty()).then_some(fragment.manifest), file: fragment.file })
+    Ok(ReplicaFragment { manifest: (!fragment.manifest.is_empty()).then_some(fragment.manifest), data: fragment.file })
 }
 
 #[cfg(test)]
@@ -32,7 +32,7 @@ mod tests {
 
     #[test]
     fn rejects_corrupt_fragment() {
-        let fragment = ReplicaFragment { head: Some(b"{}".to_vec()), file: b"PAR1 and more".to_vec().into() };
+        let fragment = ReplicaFragment { manifest: Some(b"{}".to_vec()), data: b"PAR1 and more".to_vec().into() };
         let sent = replica_fragment_to_wire(fragment.clone());
         assert_eq!(replica_fragment_from_wire(sent.clone()).unwrap(), fragment);
         let mut corrupt = sent.file.to_vec();

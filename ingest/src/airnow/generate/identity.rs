@@ -82,13 +82,13 @@ pub fn region_of(longitude: i32) -> usize {
 }
 
 /// Returns a random latitude and longitude in millionths of a degree.
-pub fn coordinates(random: &mut Rng) -> (i32, i32) {
+pub fn random_coordinates(random: &mut Rng) -> (i32, i32) {
     let mut sample = |quantiles| interpolate(&COORDINATE_RANKS, quantiles, random.i32(0..=RANK_MAX));
     (sample(&LATITUDES), sample(&LONGITUDES))
 }
 
 /// Returns a site's name. Names are not unique: mobile monitors are called `N/A`, and some sites share a name.
-pub fn name(number: u32, mobile: bool) -> String {
+pub fn site_name(number: u32, mobile: bool) -> String {
     if mobile {
         return "N/A".to_owned();
     }
@@ -102,7 +102,7 @@ pub fn name(number: u32, mobile: bool) -> String {
     }
 }
 
-pub fn agency(number: u32, mobile: bool, random: &mut Rng) -> &'static str {
+pub fn choose_agency(number: u32, mobile: bool, random: &mut Rng) -> &'static str {
     if mobile {
         return "AIRSIS";
     }
@@ -117,7 +117,7 @@ pub fn agency(number: u32, mobile: bool, random: &mut Rng) -> &'static str {
 }
 
 /// Returns the short and the full ID. Both contain the site's number, so both are unique.
-pub fn ids(number: u32, mobile: bool, random: &mut Rng) -> (String, String) {
+pub fn site_ids(number: u32, mobile: bool, random: &mut Rng) -> (String, String) {
     if mobile {
         let aqs_id = format!("MMAIR{number:04}");
         return (aqs_id, format!("840MMA{number:06}"));
@@ -129,10 +129,10 @@ pub fn ids(number: u32, mobile: bool, random: &mut Rng) -> (String, String) {
 }
 
 /// Formats millionths of a degree without trailing zeros, like the real files, which have four to six decimals.
-pub fn degrees(number: i32) -> String {
-    let sign = if number < 0 { "-" } else { "" };
-    let number = number.unsigned_abs();
+pub fn format_degrees(microdegrees: i32) -> String {
+    let sign = if microdegrees < 0 { "-" } else { "" };
+    let number = microdegrees.unsigned_abs();
     let text = format!("{sign}{}.{:06}", number / 1_000_000, number % 1_000_000);
-    let short = text.trim_end_matches('0');
-    if short.ends_with('.') { format!("{short}0") } else { short.to_owned() }
+    let trimmed = text.trim_end_matches('0');
+    if trimmed.ends_with('.') { format!("{trimmed}0") } else { trimmed.to_owned() }
 }

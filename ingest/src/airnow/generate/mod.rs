@@ -27,9 +27,9 @@ use fastrand::Rng;
 use overlay_core::Date;
 
 use crate::airnow::air_quality::{Pollutant, Standard};
-use crate::airnow::csv_export::CsvTree;
+use crate::airnow::csv_export::CsvExporter;
 use crate::error::Error;
-use crate::progress::{Progress, Silent};
+use crate::progress::{NoProgress, Progress};
 use site::{Hour, Region, Site};
 
 /// The maximum number of days. With [`SITES_MAX`] sites, this is 1.4 billion rows, or twice as many with `every_hour`.
@@ -66,7 +66,7 @@ impl Default for GenerateOptions {
 
 /// The size of a generated dataset.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Generated {
+pub struct GeneratedSize {
     pub files: u64,
     pub rows: u64,
     pub bytes: u64,
@@ -74,52 +74,56 @@ pub struct Generated {
 
 /// Writes `dir/data/YYYYMMDD/YYYYMMDD-HH.csv`. Fails with [`Error::NotEmpty`] if `dir` has any entries, so that two
 /// datasets are never mixed.
-pub fn generate(dir: &Path, options: &GenerateOptions) -> Result<Generated, Error> {
-    generate_with(dir, options, &Silent)
+pub fn generate(dir: &Path, options: &GenerateOptions) -> Result<GeneratedSize, Error> {
+    generate_with_progress(dir, options, &NoProgress)
 }
 
 /// Like [`generate`], but reports progress. The expected total of bytes is an estimate and is a few percent too high.
 /// On error, all output is removed.
-pub fn generate_with(dir: &Path, options: &GenerateOptions, progress: &dyn Progress) -> Result<Generated, Error> {
+pub fn generate_with_progress(
+    dir: &Path,
+    options: &GenerateOptions,
+    progress: &dyn Progress,
+) -> Result<GeneratedSize, Error> {
     if !(1..=DAYS_MAX).contains(&options.days) || !(1..=SITES_MAX).contains(&options.sites) {
         let reason = format!("days must be 1 to {DAYS_MAX}, sites 1 to {SITES_MAX}");
         return Err(Error::Generate { days: options.days, sites: options.sites, reason });
     }
-    let tree = CsvTree::staged_in(dir, STAGING_DIR)?;
+    let tree = CsvExporter::staged_in(dir, STAGING_DIR)?;
     let written = write_days(&tree.staging, options, progress).and_then(|generated| tree.commit().map(|()| generated));
     progress.finish();
     written
 }
 
-fn write_days(data: &Path, options: &GenerateOptions, progress: &dyn Progress) -> Result<Generated, Error> {
+fn write_days(data_dir: &Path, options: &GenerateOptions, progress: &dyn Progress) -> Result<GeneratedSize, Error> {
     let random = &mut Rng::with_seed(options.seed);
     let hours_of_day: Vec<u32> = (0..24).filter(|hour| options.every_hour || hour % 2 == 1).collect();
     let hours = options.days * hours_of_day.len() as u32;
     let mut sites: Vec<Site> = (0..options.sites).map(|number| Site::new(number, hours, random)).collect();
     sites.sort_by_key(|site| site.longitude);
     let mut regions = [Region::default(); Region::COUNT];
-    let bytes_expected = sites.iter().map(|site| site.hour_bytes() * site.hours_expected()).sum();
+    let bytes_expected = sites.iter().map(|site| site.bytes_per_hour() * site.active_hours()).sum();
     progress.start(hours.into(), bytes_expected);
 
-    let mut generated = Generated { files: 0, rows: 0, bytes: 0 };
+    let mut generated = GeneratedSize { files: 0, rows: 0, bytes: 0 };
     let mut text = Vec::new();
     let mut date = options.from;
-    let mut number = 0;
+    let mut hour_index = 0;
     for _ in 0..options.days {
-        let day_dir = data.join(date.to_string());
+        let day_dir = data_dir.join(date.to_string());
         fs::create_dir_all(&day_dir).map_err(Error::io("create the directory", &day_dir))?;
         let (year, month, day_of_month) = date.ymd();
-        let standard = Standard::on(date, Pollutant::Pm25).unwrap_or(Standard::Of2012);
+        let standard = Standard::in_effect_on(date, Pollutant::Pm25).unwrap_or(Standard::Revision2012);
         for &hour in &hours_of_day {
             let utc = format!("{year:04}-{month:02}-{day_of_month:02}T{hour:02}:00");
             regions.iter_mut().for_each(|region| region.advance_hour(random));
             text.clear();
             let mut rows = 0;
             for site in &mut sites {
-                let hour = Hour { number, of_day: hour, utc: &utc, standard };
+                let hour = Hour { index: hour_index, hour_of_day: hour, utc: &utc, standard };
                 rows += site.write_hour(hour, &regions, random, &mut text);
             }
-            number += 1;
+            hour_index += 1;
             let path = day_dir.join(format!("{date}-{hour:02}.csv"));
             fs::write(&path, &text).map_err(Error::io("write", &path))?;
             generated.files += 1;

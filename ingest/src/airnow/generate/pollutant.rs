@@ -29,9 +29,9 @@ pub struct Pollutant {
     /// Whether values are rounded to integers.
     is_integral: bool,
     /// The number of rows per 10,000 without a concentration (and therefore without an AQI), and without a raw value.
-    missing: [u32; 2],
+    missing_rates: [u32; 2],
     /// The pollutant whose AQI breakpoints apply, if hourly files have an AQI for this parameter.
-    indexed: Option<air_quality::Pollutant>,
+    aqi_pollutant: Option<air_quality::Pollutant>,
     /// The amplitude of the daily cycle, in ranks.
     pub daily_amplitude: i32,
 }
@@ -43,8 +43,8 @@ pub static POLLUTANTS: [Pollutant; 6] = [
         concentration: [0, 0, 0, 20, 70, 100, 180, 270, 380, 500, 560, 650, 710, 770, 930, 1170, 1420, 1520],
         raw: Some([-220, -30, 0, 0, 40, 80, 170, 280, 400, 530, 600, 700, 770, 850, 1050, 1420, 1680, 1730]),
         is_integral: true,
-        missing: [165, 188],
-        indexed: Some(air_quality::Pollutant::Ozone),
+        missing_rates: [165, 188],
+        aqi_pollutant: Some(air_quality::Pollutant::Ozone),
         daily_amplitude: 220_000,
     },
     Pollutant {
@@ -53,8 +53,8 @@ pub static POLLUTANTS: [Pollutant; 6] = [
         concentration: [0, 0, 0, 0, 20, 32, 53, 86, 150, 365, 711, 1413, 2413, 3587, 5834, 13912, 54010, 56438],
         raw: Some([-249, -91, -42, -10, 18, 30, 50, 86, 150, 360, 710, 1420, 2426, 3646, 5993, 13250, 53740, 58630]),
         is_integral: false,
-        missing: [24, 64],
-        indexed: Some(air_quality::Pollutant::Pm25),
+        missing_rates: [24, 64],
+        aqi_pollutant: Some(air_quality::Pollutant::Pm25),
         daily_amplitude: 30_000,
     },
     Pollutant {
@@ -65,8 +65,8 @@ pub static POLLUTANTS: [Pollutant; 6] = [
             -680, -120, -30, 20, 80, 100, 160, 270, 460, 800, 1220, 2000, 2750, 3980, 11140, 21690, 32160, 39400,
         ]),
         is_integral: true,
-        missing: [18, 40],
-        indexed: Some(air_quality::Pollutant::Pm10),
+        missing_rates: [18, 40],
+        aqi_pollutant: Some(air_quality::Pollutant::Pm10),
         daily_amplitude: 40_000,
     },
     Pollutant {
@@ -75,8 +75,8 @@ pub static POLLUTANTS: [Pollutant; 6] = [
         concentration: [-48, -39, -8, 0, 6, 10, 21, 50, 110, 198, 264, 350, 404, 455, 574, 768, 1096, 1096],
         raw: None,
         is_integral: false,
-        missing: [0, 0],
-        indexed: Some(air_quality::Pollutant::No2),
+        missing_rates: [0, 0],
+        aqi_pollutant: Some(air_quality::Pollutant::No2),
         daily_amplitude: 100_000,
     },
     Pollutant {
@@ -85,8 +85,8 @@ pub static POLLUTANTS: [Pollutant; 6] = [
         concentration: [-34, -21, -19, -3, 0, 0, 0, 3, 9, 16, 26, 46, 66, 110, 311, 940, 1520, 1520],
         raw: None,
         is_integral: false,
-        missing: [0, 0],
-        indexed: Some(air_quality::Pollutant::So2),
+        missing_rates: [0, 0],
+        aqi_pollutant: Some(air_quality::Pollutant::So2),
         daily_amplitude: 0,
     },
     Pollutant {
@@ -96,8 +96,8 @@ pub static POLLUTANTS: [Pollutant; 6] = [
         concentration: [-2, -1, 0, 0, 1, 1, 2, 3, 4, 7, 9, 12, 14, 16, 25, 44, 60, 32982],
         raw: None,
         is_integral: false,
-        missing: [0, 0],
-        indexed: None,
+        missing_rates: [0, 0],
+        aqi_pollutant: None,
         daily_amplitude: 60_000,
     },
 ];
@@ -117,24 +117,26 @@ impl Pollutant {
     }
 
     /// Returns the reading at `rank`, with a slightly perturbed raw value and the AQI under `standard`.
-    pub fn read(&self, rank: i32, standard: Standard, random: &mut Rng) -> Reading {
-        let value = self.at(&self.concentration, rank);
+    pub fn sample(&self, rank: i32, standard: Standard, random: &mut Rng) -> Reading {
+        let value = self.value_at(&self.concentration, rank);
         let raw = match &self.raw {
-            Some(table) => self.at(table, fold(rank + random.i32(-RAW_DEVIATION_MAX..=RAW_DEVIATION_MAX))),
+            Some(table) => {
+                self.value_at(table, reflect_rank(rank + random.i32(-RAW_DEVIATION_MAX..=RAW_DEVIATION_MAX)))
+            }
             None => value,
         };
-        let dice = random.u32(0..10_000);
-        let [without_value, without_raw] = self.missing;
-        let has_value = dice >= without_value;
-        let has_raw = !(without_value..without_value + without_raw).contains(&dice);
+        let roll = random.u32(0..10_000);
+        let [missing_value_rate, missing_raw_rate] = self.missing_rates;
+        let has_value = roll >= missing_value_rate;
+        let has_raw = !(missing_value_rate..missing_value_rate + missing_raw_rate).contains(&roll);
         let concentration = has_value.then_some(value);
         let aqi = concentration
-            .zip(self.indexed)
-            .and_then(|(tenths, pollutant)| pollutant.aqi_of_tenths(standard, tenths.into()));
+            .zip(self.aqi_pollutant)
+            .and_then(|(tenths, pollutant)| pollutant.aqi_from_tenths(standard, tenths.into()));
         Reading { concentration, raw: has_raw.then_some(raw), aqi }
     }
 
-    fn at(&self, table: &[i32; RANKS.len()], rank: i32) -> i32 {
+    fn value_at(&self, table: &[i32; RANKS.len()], rank: i32) -> i32 {
         let value = interpolate(&RANKS, table, rank);
         if self.is_integral { (value + 5).div_euclid(10) * 10 } else { value }
     }
@@ -145,15 +147,15 @@ const RAW_DEVIATION_MAX: i32 = 40_000;
 
 /// Reflects a rank into `0..=RANK_MAX` at both ends. Uniform ranks remain uniform whatever offset is added, so the
 /// values keep the distribution of the tables.
-pub fn fold(rank: i32) -> i32 {
-    let within = rank.rem_euclid(2 * RANK_MAX);
-    within.min(2 * RANK_MAX - within)
+pub fn reflect_rank(rank: i32) -> i32 {
+    let wrapped = rank.rem_euclid(2 * RANK_MAX);
+    wrapped.min(2 * RANK_MAX - wrapped)
 }
 
 /// Interpolates linearly at `x`. `xs` must be ascending, and its range must include `x`.
 pub fn interpolate<const N: usize>(xs: &[i32; N], ys: &[i32; N], x: i32) -> i32 {
-    let after = xs.partition_point(|&point| point <= x).clamp(1, N - 1);
-    let (x0, x1, y0, y1) = (xs[after - 1], xs[after], ys[after - 1], ys[after]);
+    let upper = xs.partition_point(|&point| point <= x).clamp(1, N - 1);
+    let (x0, x1, y0, y1) = (xs[upper - 1], xs[upper], ys[upper - 1], ys[upper]);
     let rise = i64::from(y1 - y0) * i64::from(x - x0);
     y0 + (rise / i64::from(x1 - x0)) as i32
 }
@@ -163,15 +165,16 @@ mod tests {
     use super::*;
 
     #[test]
-    fn folds_ranks_and_reproduces_table_values() {
-        for (rank, folded) in [(0, 0), (-3, 3), (RANK_MAX + 7, RANK_MAX - 7), (2 * RANK_MAX, 0), (-RANK_MAX, RANK_MAX)]
+    fn reflects_ranks_and_reproduces_table_values() {
+        for (rank, reflected) in
+            [(0, 0), (-3, 3), (RANK_MAX + 7, RANK_MAX - 7), (2 * RANK_MAX, 0), (-RANK_MAX, RANK_MAX)]
         {
-            assert_eq!(fold(rank), folded, "{rank}");
+            assert_eq!(reflect_rank(rank), reflected, "{rank}");
         }
         for pollutant in &POLLUTANTS {
             assert!(pollutant.concentration.is_sorted() && pollutant.raw.is_none_or(|raw| raw.is_sorted()));
             for (rank, value) in RANKS.into_iter().zip(pollutant.concentration) {
-                assert_eq!(pollutant.at(&pollutant.concentration, rank), value, "{} {rank}", pollutant.name);
+                assert_eq!(pollutant.value_at(&pollutant.concentration, rank), value, "{} {rank}", pollutant.name);
             }
         }
     }

@@ -7,8 +7,8 @@
 
 use fastrand::Rng;
 
-use super::identity::{agency, coordinates, degrees, ids, name, region_of};
-use super::pollutant::{Pollutant, RANK_MAX, fold};
+use super::identity::{choose_agency, format_degrees, random_coordinates, region_of, site_ids, site_name};
+use super::pollutant::{Pollutant, RANK_MAX, reflect_rank};
 use crate::airnow::air_quality::{Standard, category};
 
 /// The maximum hourly step and the maximum total offset of the per-series and per-region random walks, in ranks.
@@ -16,11 +16,11 @@ const DRIFT_STEP: i32 = 170_000;
 const DRIFT_MAX: i32 = 300_000;
 const REGION_STEP: i32 = 40_000;
 const REGION_MAX: i32 = 250_000;
-/// An outage starts in one of this many hours and lasts up to [`OUTAGE_HOURS_MAX`] hours.
+/// An outage starts with a probability of 1 in this number each hour, and lasts up to [`OUTAGE_HOURS_MAX`] hours.
 const OUTAGE_ONE_IN: u32 = 300;
 const OUTAGE_HOURS_MAX: u32 = 12;
 /// The fractional part of the golden ratio, in millionths. Its multiples are spread evenly between 0 and 1.
-const GOLDEN: u64 = 618_034;
+const GOLDEN_RATIO_FRACTION: u64 = 618_034;
 const MILLION: u64 = 1_000_000;
 
 /// The parameter sets that sites measure, each with its number of sites out of 1,384. As in the real data, most sites
@@ -62,9 +62,9 @@ impl Region {
 #[derive(Clone, Copy)]
 pub struct Hour<'a> {
     /// The index among all generated hours, from 0.
-    pub number: u32,
+    pub index: u32,
     /// The hour of the day, from 0 to 23.
-    pub of_day: u32,
+    pub hour_of_day: u32,
     pub utc: &'a str,
     /// The AQI standard in effect.
     pub standard: Standard,
@@ -101,19 +101,21 @@ impl Site {
         let temporary = mobile || number % 13 == 12;
         let active_hours = if temporary { random.u32(1..=hours.div_ceil(2)) } else { hours };
         let from_hour = random.u32(0..=hours - active_hours);
-        let (latitude, longitude) = coordinates(random);
+        let (latitude, longitude) = random_coordinates(random);
         let equipment: &[&str] = if mobile { &["PM2.5"] } else { equipment(number) };
         let pollutants = equipment.iter().filter_map(|name| Pollutant::by_name(name));
         let series: Vec<Series> = pollutants
             .enumerate()
             .map(|(index, pollutant)| {
-                let even = (u64::from(number) * GOLDEN + index as u64 * 271_828 + random.u64(0..20_000)) % MILLION;
-                let base = if mobile { RANK_MAX - even as i32 / 8 } else { even as i32 };
+                let uniform_rank =
+                    (u64::from(number) * GOLDEN_RATIO_FRACTION + index as u64 * 271_828 + random.u64(0..20_000))
+                        % MILLION;
+                let base = if mobile { RANK_MAX - uniform_rank as i32 / 8 } else { uniform_rank as i32 };
                 Series { pollutant, base, drift: 0 }
             })
             .collect();
-        let (name, agency) = (name(number, mobile), agency(number, mobile, random));
-        let (aqs_id, full_aqs_id) = ids(number, mobile, random);
+        let (name, agency) = (site_name(number, mobile), choose_agency(number, mobile, random));
+        let (aqs_id, full_aqs_id) = site_ids(number, mobile, random);
         Site {
             longitude,
             region: (random.usize(0..2) + region_of(longitude)).min(Region::COUNT - 1),
@@ -121,27 +123,27 @@ impl Site {
             to_hour: from_hour + active_hours,
             outage_until: 0,
             series,
-            head: format!("\"{}\",\"{}\",\"", degrees(latitude), degrees(longitude)).into_bytes(),
+            head: format!("\"{}\",\"{}\",\"", format_degrees(latitude), format_degrees(longitude)).into_bytes(),
             tail: format!("\",\"{name}\",\"{agency}\",\"{aqs_id}\",\"{full_aqs_id}\"\n").into_bytes(),
         }
     }
 
     /// Estimates the number of bytes that the site writes per hour.
-    pub fn hour_bytes(&self) -> u64 {
+    pub fn bytes_per_hour(&self) -> u64 {
         /// The approximate number of bytes between `head` and `tail`.
-        const MIDDLE: usize = 60;
-        ((self.head.len() + MIDDLE + self.tail.len()) * self.series.len()) as u64
+        const VARIABLE_BYTES: usize = 60;
+        ((self.head.len() + VARIABLE_BYTES + self.tail.len()) * self.series.len()) as u64
     }
 
     /// Returns the number of hours in which the site is active, including outages.
-    pub fn hours_expected(&self) -> u64 {
+    pub fn active_hours(&self) -> u64 {
         (self.to_hour - self.from_hour).into()
     }
 
     /// Appends the site's rows for one hour and returns their number.
     pub fn write_hour(
         &mut self,
-        Hour { number: hour, of_day, utc, standard }: Hour<'_>,
+        Hour { index: hour, hour_of_day, utc, standard }: Hour<'_>,
         regions: &[Region],
         random: &mut Rng,
         text: &mut Vec<u8>,
@@ -152,12 +154,17 @@ impl Site {
         if !(self.from_hour..self.to_hour).contains(&hour) || hour < self.outage_until {
             return 0;
         }
-        let region = regions[self.region].drift;
+        let region_drift = regions[self.region].drift;
         for series in &mut self.series {
             let pollutant = series.pollutant;
             series.drift = random_walk(series.drift, DRIFT_STEP, DRIFT_MAX, random);
-            let daily = pollutant.daily_amplitude * (6 - (of_day as i32 + 3).rem_euclid(24).abs_diff(12) as i32) / 6;
-            let reading = pollutant.read(fold(series.base + series.drift + region + daily), standard, random);
+            let daily_offset =
+                pollutant.daily_amplitude * (6 - (hour_of_day as i32 + 3).rem_euclid(24).abs_diff(12) as i32) / 6;
+            let reading = pollutant.sample(
+                reflect_rank(series.base + series.drift + region_drift + daily_offset),
+                standard,
+                random,
+            );
             for fragment in [&self.head[..], utc.as_bytes(), b"\",\"", pollutant.name.as_bytes(), b"\",\""] {
                 text.extend_from_slice(fragment);
             }
@@ -193,7 +200,7 @@ fn random_walk(from: i32, step: i32, max: i32, random: &mut Rng) -> i32 {
 /// parameters.
 fn equipment(number: u32) -> &'static [&'static str] {
     let total: u32 = EQUIPMENT.iter().map(|(count, _)| count).sum();
-    let mut position = (u64::from(number) * GOLDEN % MILLION * u64::from(total) / MILLION) as u32;
+    let mut position = (u64::from(number) * GOLDEN_RATIO_FRACTION % MILLION * u64::from(total) / MILLION) as u32;
     for (count, equipment) in EQUIPMENT {
         if position < count {
             return equipment;
@@ -222,7 +229,7 @@ fn push_integer(number: i32, text: &mut Vec<u8>) {
 }
 
 fn push_digits(mut number: u32, text: &mut Vec<u8>) {
-    let from = text.len();
+    let start = text.len();
     loop {
         text.push(b'0' + (number % 10) as u8);
         number /= 10;
@@ -230,5 +237,5 @@ fn push_digits(mut number: u32, text: &mut Vec<u8>) {
             break;
         }
     }
-    text[from..].reverse();
+    text[start..].reverse();
 }

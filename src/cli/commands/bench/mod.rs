@@ -39,14 +39,14 @@ pub struct MovedArgs {
 }
 
 /// Runs the load generator or a subcommand.
-pub fn run(common: &GlobalArgs, arguments: &BenchArgs) -> Result<Exit, CliError> {
-    let moved = match &arguments.command {
-        None => return load::run(common, &arguments.load),
+pub fn run(global: &GlobalArgs, arguments: &BenchArgs) -> Result<Exit, CliError> {
+    let subcommand = match &arguments.command {
+        None => return load::run(global, &arguments.load),
         Some(BenchCommand::Compare(compare)) => return load::compare(compare),
         Some(BenchCommand::Engine(_)) => "engine",
         Some(BenchCommand::Host(_)) => "host",
         Some(BenchCommand::Fairness(_)) => "fairness",
     };
-    Err(CliError::new(Exit::USAGE, format!("`overlay bench {moved}` is now `overlay-devbench {moved}`"))
+    Err(CliError::new(Exit::USAGE, format!("`overlay bench {subcommand}` is now `overlay-devbench {subcommand}`"))
         .hint("build that program with `cargo build --release --workspace`; it accepts the same flags"))
 }

@@ -1,4 +1,5 @@
-//! `overlay dataset add`: parses a directory, uploads the partitions that the cluster lacks, and writes them to a dataset.
+//! `overlay dataset add`: parses a directory, uploads the partitions that the cluster lacks, and writes them to a
+//! dataset.
 
 use std::collections::BTreeSet;
 use std::io::ErrorKind;
@@ -11,8 +12,8 @@ use overlay_client::Client;
 use overlay_client::datasets::{UploadCount, new_change_id};
 use overlay_core::plural::{agree, plural};
 use overlay_core::{DateRange, PartitionId, Team};
-use overlay_ingest::progress::Bar;
-use overlay_ingest::replicas::ADDED;
+use overlay_ingest::progress::TerminalProgress;
+use overlay_ingest::replicas::ADDED_DATASET_NAME;
 use overlay_ingest::run::{RunOptions, run as ingest};
 use overlay_ingest::{Cache, Dataset, Error, Layout, PartitionEntry};
 use overlay_transport::services::{AddOutcome, DatasetAddition};
@@ -22,7 +23,7 @@ use super::to_cli_error;
 use super::watch::{FinishedFiles, POLL_INTERVAL};
 use crate::cli::arguments::{DatasetAddArgs, GlobalArgs};
 use crate::cli::error::{CliError, Exit};
-use crate::cli::output::table::{bytes, grouped};
+use crate::cli::output::table::{format_bytes, format_count};
 use crate::cli::target;
 use crate::node::runtime::os;
 
@@ -38,24 +39,26 @@ const PARSE_NICENESS: i32 = 10;
 const CACHE_DIR: &str = ".overlay-added";
 
 /// Adds the directory once, or with `--watch` whenever files in it are finished.
-pub async fn run(common: &GlobalArgs, client: &Client, arguments: DatasetAddArgs) -> Result<Exit, CliError> {
+pub async fn run(global: &GlobalArgs, client: &Client, arguments: DatasetAddArgs) -> Result<Exit, CliError> {
     // An export is complete and does not change.
     if arguments.watch && Cache::open(&arguments.folder).is_err() {
-        return watch(common, client, &arguments).await;
+        return watch(global, client, &arguments).await;
     }
     let directory = arguments.folder.clone();
     let source = parse_in_background(move || ParsedDirectory::open(&directory)).await?;
     let partitions = source.partitions().map(|entry| entry.id).collect();
-    write(common, client, &arguments, &source, partitions, arguments.replace).await
+    write(global, client, &arguments, &source, partitions, arguments.replace).await
 }
 
 /// Runs until it is interrupted. Errors are printed and the write is retried.
-async fn watch(common: &GlobalArgs, client: &Client, arguments: &DatasetAddArgs) -> Result<Exit, CliError> {
+async fn watch(global: &GlobalArgs, client: &Client, arguments: &DatasetAddArgs) -> Result<Exit, CliError> {
     eprintln!("watching {}; press Ctrl-C to stop", arguments.folder.display());
-    let (mut files, mut added, mut last_error) = (FinishedFiles::default(), BTreeSet::new(), String::new());
+    let (mut files, mut added_partitions, mut last_error) = (FinishedFiles::default(), BTreeSet::new(), String::new());
     loop {
-        let written = match files.poll(&arguments.folder, Instant::now()) {
-            Ok(Some(dataset)) => write_finished(common, client, arguments, dataset, &mut files, &mut added).await,
+        let result = match files.poll(&arguments.folder, Instant::now()) {
+            Ok(Some(dataset)) => {
+                write_finished(global, client, arguments, dataset, &mut files, &mut added_partitions).await
+            }
             Ok(None) => Ok(()),
             Err(error) if error.to_string() == last_error => Ok(()),
             Err(error) => {
@@ -63,37 +66,39 @@ async fn watch(common: &GlobalArgs, client: &Client, arguments: &DatasetAddArgs)
                 Err(ingest_error(&error))
             }
         };
-        if let Err(error) = &written {
+        if let Err(error) = &result {
             error.print();
             files.retry();
         }
-        tokio::time::sleep(if written.is_ok() { POLL_INTERVAL } else { RETRY_PAUSE }).await;
+        tokio::time::sleep(if result.is_ok() { POLL_INTERVAL } else { RETRY_PAUSE }).await;
     }
 }
 
-/// Writes the finished files in `dataset`. `added` holds the partitions that earlier calls wrote.
+/// Writes the finished files in `dataset`. `added_partitions` contains the partitions that earlier calls wrote.
 async fn write_finished(
-    common: &GlobalArgs,
+    global: &GlobalArgs,
     client: &Client,
     arguments: &DatasetAddArgs,
     dataset: Dataset,
     files: &mut FinishedFiles,
-    added: &mut BTreeSet<PartitionId>,
+    added_partitions: &mut BTreeSet<PartitionId>,
 ) -> Result<(), CliError> {
     let source = parse_in_background(move || ParsedDirectory::parse(dataset)).await?;
     // A file that was reopened while it was parsed may end in the middle of a row.
-    let modified = files.modified_dates(&arguments.folder).map_err(|error| ingest_error(&error))?;
+    let modified_dates = files.modified_dates(&arguments.folder).map_err(|error| ingest_error(&error))?;
     // Replacing would remove the rows of every file that is not part of this write.
-    let replace = arguments.replace && files.are_all_finished() && modified.is_empty() && source.skipped().is_empty();
-    let stable = source.partitions().map(|entry| entry.id).filter(|id| !modified.contains(&id.date));
-    let stable: BTreeSet<PartitionId> = stable.collect();
-    let partitions: Vec<PartitionId> = stable.iter().filter(|id| replace || !added.contains(id)).copied().collect();
+    let replace =
+        arguments.replace && files.are_all_finished() && modified_dates.is_empty() && source.skipped_files().is_empty();
+    let stable = source.partitions().map(|entry| entry.id).filter(|id| !modified_dates.contains(&id.date));
+    let stable_partitions: BTreeSet<PartitionId> = stable.collect();
+    let partitions: Vec<PartitionId> =
+        stable_partitions.iter().filter(|id| replace || !added_partitions.contains(id)).copied().collect();
     if partitions.is_empty() {
         source.report_problems(&arguments.folder);
     } else {
-        write(common, client, arguments, &source, partitions, replace).await?;
+        write(global, client, arguments, &source, partitions, replace).await?;
     }
-    *added = stable;
+    *added_partitions = stable_partitions;
     Ok(())
 }
 
@@ -106,9 +111,10 @@ async fn parse_in_background(
         os::lower_thread_priority(PARSE_NICENESS);
         parse()
     };
-    let read = tokio::task::spawn_blocking(task).await;
-    let read = read.map_err(|error| CliError::caused(Exit::FAILED, "parsing the directory was interrupted", &error))?;
-    read.map_err(|error| ingest_error(&error))
+    let joined = tokio::task::spawn_blocking(task).await;
+    let parsed =
+        joined.map_err(|error| CliError::with_cause(Exit::FAILED, "parsing the directory was interrupted", &error))?;
+    parsed.map_err(|error| ingest_error(&error))
 }
 
 fn ingest_error(error: &Error) -> CliError {
@@ -120,7 +126,7 @@ fn ingest_error(error: &Error) -> CliError {
 }
 
 async fn write(
-    common: &GlobalArgs,
+    global: &GlobalArgs,
     client: &Client,
     arguments: &DatasetAddArgs,
     source: &ParsedDirectory,
@@ -131,7 +137,7 @@ async fn write(
     if partitions.is_empty() {
         return Err(CliError::new(Exit::FAILED, "nothing was added: no file has a valid row"));
     }
-    if replace && !source.skipped().is_empty() {
+    if replace && !source.skipped_files().is_empty() {
         let error =
             CliError::new(Exit::FAILED, "nothing was added: --replace would remove the rows of the skipped files");
         return Err(error.hint("repair or delete those files, or omit --replace"));
@@ -144,10 +150,10 @@ async fn write(
         replace,
         change: new_change_id().map_err(to_cli_error(client))?,
     };
-    let (sent, started) = (UploadCount::default(), Instant::now());
-    let outcome = client.add_dataset(&source.cache, addition, &sent).await.map_err(to_cli_error(client))?;
-    let flag = target::config_flag(common);
-    report(&arguments.name, &outcome, &sent, started.elapsed(), &flag);
+    let (upload_count, started) = (UploadCount::default(), Instant::now());
+    let outcome = client.add_dataset(&source.cache, addition, &upload_count).await.map_err(to_cli_error(client))?;
+    let flag = target::config_flag(global);
+    print_outcome(&arguments.name, &outcome, &upload_count, started.elapsed(), &flag);
     if outcome.nodes_notified == 1 && outcome.replicas > 0 && !outcome.summary.is_unchanged() {
         let status = client.status(Duration::from_secs(2)).await;
         if !status.is_ok_and(|status| status.members.len() == 1) {
@@ -161,21 +167,21 @@ async fn write(
 struct ParsedDirectory {
     cache: Arc<Cache>,
     /// Holds the cache if the directory is read-only.
-    _temporary: Option<TempDir>,
+    _temp_dir: Option<TempDir>,
 }
 
 impl ParsedDirectory {
     /// Opens an export, or parses CSV files.
     fn open(directory: &Path) -> Result<ParsedDirectory, Error> {
         match Cache::open(directory) {
-            Ok(cache) => Ok(ParsedDirectory { cache: Arc::new(cache), _temporary: None }),
+            Ok(cache) => Ok(ParsedDirectory { cache: Arc::new(cache), _temp_dir: None }),
             Err(error) if error.is_not_found() => ParsedDirectory::parse(Dataset::open(directory)?),
             Err(error) => Err(error),
         }
     }
 
     fn parse(dataset: Dataset) -> Result<ParsedDirectory, Error> {
-        let dataset = dataset.with_name(ADDED);
+        let dataset = dataset.with_name(ADDED_DATASET_NAME);
         match build_cache(&dataset, &dataset.root.join(CACHE_DIR)) {
             Err(Error::Io { source, .. })
                 if matches!(source.kind(), ErrorKind::PermissionDenied | ErrorKind::ReadOnlyFilesystem) =>
@@ -183,9 +189,9 @@ impl ParsedDirectory {
                 let failed = |source| Error::Io { action: "create a directory in", path: std::env::temp_dir(), source };
                 let temporary = tempfile::tempdir().map_err(failed)?;
                 let cache = Arc::new(build_cache(&dataset, temporary.path())?);
-                Ok(ParsedDirectory { cache, _temporary: Some(temporary) })
+                Ok(ParsedDirectory { cache, _temp_dir: Some(temporary) })
             }
-            cache => Ok(ParsedDirectory { cache: Arc::new(cache?), _temporary: None }),
+            cache => Ok(ParsedDirectory { cache: Arc::new(cache?), _temp_dir: None }),
         }
     }
 
@@ -195,23 +201,25 @@ impl ParsedDirectory {
     }
 
     /// Returns the path of each file without a valid row, and the reason.
-    fn skipped(&self) -> Vec<(&str, &'static str)> {
+    fn skipped_files(&self) -> Vec<(&str, &'static str)> {
         let manifest = self.cache.manifest();
-        let files = manifest.partitions.iter().flat_map(|entry| &entry.sources).chain(&manifest.refused);
-        let skipped = files.filter(|file| file.ok == 0);
-        skipped.map(|file| (file.path.as_str(), file.refused.map_or("no valid row", |reason| reason.name()))).collect()
+        let files = manifest.partitions.iter().flat_map(|entry| &entry.sources).chain(&manifest.rejected_files);
+        let skipped = files.filter(|file| file.accepted == 0);
+        skipped
+            .map(|file| (file.path.as_str(), file.rejection.map_or("no valid row", |reason| reason.name())))
+            .collect()
     }
 
     /// Prints the skipped files and the number of rejected rows. Returns whether there were any.
     fn report_problems(&self, directory: &Path) -> bool {
-        let skipped = self.skipped();
+        let skipped = self.skipped_files();
         for (path, reason) in skipped.iter().take(SKIPPED_FILES_SHOWN) {
             eprintln!("skipped {}: {reason}", directory.join(path).display());
         }
         let rejected = self.cache.manifest().rejects.as_ref().map_or(0, |rejects| rejects.rows);
         let has_problems = !skipped.is_empty() || rejected > 0;
         if has_problems {
-            let (files, rows) = (plural(skipped.len(), "file"), plural(grouped(rejected), "row"));
+            let (files, rows) = (plural(skipped.len(), "file"), plural(format_count(rejected), "row"));
             eprintln!("{files} skipped, {rows} rejected; run `overlay-ingest {}` for details", directory.display());
         }
         has_problems
@@ -221,16 +229,20 @@ impl ParsedDirectory {
 /// Brings the Parquet cache in `directory` up to date and opens it.
 fn build_cache(dataset: &Dataset, directory: &Path) -> Result<Cache, Error> {
     let (range, layout) = (DateRange::ALL, Layout::default());
-    ingest(dataset, &RunOptions { cache: directory.to_owned(), range, layout, force: false }, &Bar::new())?;
+    ingest(
+        dataset,
+        &RunOptions { cache: directory.to_owned(), range, layout, force: false },
+        &TerminalProgress::new(),
+    )?;
     Cache::open(directory)
 }
 
-fn report(name: &str, outcome: &AddOutcome, sent: &UploadCount, elapsed: Duration, flag: &str) {
+fn print_outcome(name: &str, outcome: &AddOutcome, upload_count: &UploadCount, elapsed: Duration, config_flag: &str) {
     let summary = &outcome.summary;
-    let size = format!("{}, {}", plural(summary.days, "day"), plural(grouped(summary.rows), "row"));
+    let size = format!("{}, {}", plural(summary.days, "day"), plural(format_count(summary.rows), "row"));
     let [inserted, updated, unchanged, removed] =
         [summary.written.inserted, summary.written.updated, summary.written.unchanged, summary.rows_removed()]
-            .map(grouped);
+            .map(format_count);
     let removed = if summary.rows_removed() > 0 { format!(", {removed} removed") } else { String::new() };
     println!("rows: {inserted} inserted, {updated} updated, {unchanged} unchanged{removed}");
     if summary.is_unchanged() {
@@ -240,14 +252,16 @@ fn report(name: &str, outcome: &AddOutcome, sent: &UploadCount, elapsed: Duratio
     println!("{name} is at version {}: {size}", summary.version);
     println!(
         "sent {}, {}, in {:.1} s; each day is on {}, {} {} of it",
-        plural(sent.partitions.load(Ordering::Relaxed), "day"),
-        bytes(sent.bytes.load(Ordering::Relaxed)),
+        plural(upload_count.partitions.load(Ordering::Relaxed), "day"),
+        format_bytes(upload_count.bytes.load(Ordering::Relaxed)),
         elapsed.as_secs_f64(),
         plural(outcome.replicas, "node"),
         plural(outcome.nodes_notified, "node"),
         agree(outcome.nodes_notified, "knows", "know")
     );
     if summary.rows_before == 0 {
-        eprintln!("query it with: overlay{flag} sql \"SELECT parameter, count(*) FROM {name} GROUP BY parameter\"");
+        eprintln!(
+            "query it with: overlay{config_flag} sql \"SELECT parameter, count(*) FROM {name} GROUP BY parameter\""
+        );
     }
 }

@@ -21,25 +21,25 @@ use serde_json::{Value, json};
 use super::DatasetCommand;
 use crate::cli::arguments::{GlobalArgs, ListFormat};
 use crate::cli::error::{CliError, Exit};
-use crate::cli::output::table::{TextTable, bytes, grouped};
-use crate::cli::output::to_json;
+use crate::cli::output::table::{TextTable, format_bytes, format_count};
 use crate::cli::target;
 
-/// Catalog entries with their dataset names. A dataset with a conflict has one entry per side.
+/// Catalog entries with their dataset names. A dataset that was changed on both sides of a network split has one entry
+/// per side.
 type NamedEntries = Vec<(String, DatasetEntry)>;
 
 /// Runs a `dataset` subcommand.
-pub fn run(common: &GlobalArgs, command: DatasetCommand) -> Result<Exit, CliError> {
-    let runtime = target::runtime()?;
-    let client = target::leader(common, &runtime)?;
+pub fn run(global: &GlobalArgs, command: DatasetCommand) -> Result<Exit, CliError> {
+    let runtime = target::io_runtime()?;
+    let client = target::leader_client(global, &runtime)?;
     let task = async {
         match command {
-            DatasetCommand::Add(arguments) => add::run(common, &client, arguments).await,
+            DatasetCommand::Add(arguments) => add::run(global, &client, arguments).await,
             DatasetCommand::Export { name, output, csv } => export::run(&client, &name, &output, csv).await,
             DatasetCommand::List { tags, format } => {
-                let entries = entries(&client).await?;
-                let has_all = |entry: &DatasetEntry| tags.iter().all(|tag| entry.tags.contains(tag));
-                let matching = entries.into_iter().filter(|(_, entry)| has_all(entry)).collect();
+                let entries = fetch_entries(&client).await?;
+                let has_all_tags = |entry: &DatasetEntry| tags.iter().all(|tag| entry.tags.contains(tag));
+                let matching = entries.into_iter().filter(|(_, entry)| has_all_tags(entry)).collect();
                 let empty_message = match tags.is_empty() {
                     true => "no datasets; add one with `overlay dataset add NAME DIR`",
                     false => "no dataset has all of these tags",
@@ -47,9 +47,9 @@ pub fn run(common: &GlobalArgs, command: DatasetCommand) -> Result<Exit, CliErro
                 list(&matching, format.unwrap_or(ListFormat::Table), empty_message)
             }
             DatasetCommand::Conflicts { format } => {
-                let all = entries(&client).await?;
-                let has_conflict = |name: &String| all.iter().filter(|(other, _)| other == name).count() > 1;
-                let conflicts = all.iter().filter(|(name, _)| has_conflict(name)).cloned().collect();
+                let all_entries = fetch_entries(&client).await?;
+                let has_conflict = |name: &String| all_entries.iter().filter(|(other, _)| other == name).count() > 1;
+                let conflicts = all_entries.iter().filter(|(name, _)| has_conflict(name)).cloned().collect();
                 list(&conflicts, format.unwrap_or(ListFormat::Table), "no conflicts")
             }
             DatasetCommand::Show { name, format } => show(&client, &name, format).await,
@@ -78,8 +78,8 @@ fn to_cli_error(client: &Client) -> impl Fn(Failure) -> CliError + '_ {
     |failure| CliError::from_failure(&failure, client.address())
 }
 
-async fn entries(client: &Client) -> Result<NamedEntries, CliError> {
-    client.at_leader(async |node| node.datasets().list().await).await.map_err(to_cli_error(client))
+async fn fetch_entries(client: &Client) -> Result<NamedEntries, CliError> {
+    client.call_leader(async |node| node.datasets().list().await).await.map_err(to_cli_error(client))
 }
 
 async fn edit(client: &Client, name: &str, edit: DatasetEdit, outcome: &str) -> Result<Exit, CliError> {
@@ -90,8 +90,8 @@ async fn edit(client: &Client, name: &str, edit: DatasetEdit, outcome: &str) -> 
 }
 
 /// Returns the catalog entry of a dataset. Fails if the dataset does not exist or has a conflict.
-async fn entry(client: &Client, name: &str) -> Result<DatasetEntry, CliError> {
-    let mut entries = entries(client).await?;
+async fn fetch_entry(client: &Client, name: &str) -> Result<DatasetEntry, CliError> {
+    let mut entries = fetch_entries(client).await?;
     let names: Vec<String> = entries.iter().map(|(name, _)| name.clone()).collect();
     entries.retain(|(other, _)| other == name);
     match entries.len() {
@@ -113,7 +113,7 @@ async fn entry(client: &Client, name: &str) -> Result<DatasetEntry, CliError> {
 fn format_dates(version: &DatasetVersion) -> String {
     match version.dates() {
         Some((from, to)) if from != to => format!("{from} to {to}"),
-        Some((only, _)) => only.to_string(),
+        Some((date, _)) => date.to_string(),
         None => String::new(),
     }
 }
@@ -123,15 +123,15 @@ fn format_tags(tags: &BTreeSet<String>) -> String {
 }
 
 /// Converts a catalog entry for `--format json`.
-fn as_json((name, entry): &(String, DatasetEntry)) -> Value {
+fn dataset_json((name, entry): &(String, DatasetEntry)) -> Value {
     let version = |version: &DatasetVersion| {
         let partition = |partition: &overlay_cluster::datasets::DatasetPartition| {
-            let known = &partition.known;
-            let rows = known.stats.as_ref().map(|stats| stats.rows);
-            json!({ "date": known.id.date.to_string(), "partition": known.id.to_string(), "rows": rows,
-                "csv_bytes": known.csv_bytes })
+            let info = &partition.metadata;
+            let rows = info.stats.as_ref().map(|stats| stats.rows);
+            json!({ "date": info.id.date.to_string(), "partition": info.id.to_string(), "rows": rows,
+                "csv_bytes": info.csv_bytes })
         };
-        json!({ "version": version.number, "made_at_ms": version.made_at, "rows": version.rows(),
+        json!({ "version": version.number, "made_at_ms": version.created_at, "rows": version.rows(),
             "partitions": version.partitions.iter().map(partition).collect::<Vec<_>>() })
     };
     json!({ "name": name, "tags": entry.tags, "changed_by": entry.changed_by.to_string(),
@@ -146,7 +146,7 @@ fn print_json(value: &Value) -> Result<Exit, CliError> {
 /// Prints the entries. In table format, prints `empty_message` instead if there are none.
 fn list(entries: &NamedEntries, format: ListFormat, empty_message: &str) -> Result<Exit, CliError> {
     if format == ListFormat::Json {
-        return print_json(&Value::Array(entries.iter().map(as_json).collect()));
+        return print_json(&Value::Array(entries.iter().map(dataset_json).collect()));
     }
     let has_conflict = |name: &String| entries.iter().filter(|(other, _)| other == name).count() > 1;
     let mut table = TextTable::new(&["name", ">days", "dates", ">rows", ">csv", ">version", "tags"]);
@@ -156,11 +156,11 @@ fn list(entries: &NamedEntries, format: ListFormat, empty_message: &str) -> Resu
     let datasets = entries.chunk_by(|previous, next| previous.0 == next.0);
     let sides = datasets.flat_map(|entries| side_names(entries.iter().map(|(_, entry)| entry)));
     for ((name, entry), side) in entries.iter().zip(sides) {
-        let by = &entry.changed_by;
+        let changed_by = &entry.changed_by;
         let Some(version) = entry.current() else {
             let mut cells = vec![format!("{name}@{side}"), "removed".into()];
             cells.resize(7, String::new());
-            table.row(cells);
+            table.add_row(cells);
             continue;
         };
         let label = if has_conflict(name) { format!("{name}@{side}") } else { name.clone() };
@@ -169,15 +169,15 @@ fn list(entries: &NamedEntries, format: ListFormat, empty_message: &str) -> Resu
             let (from, to) =
                 version.dates().map_or_else(Default::default, |(from, to)| (from.to_string(), to.to_string()));
             let (rows, csv, tags) = (version.rows(), version.csv_bytes(), format_tags(&entry.tags));
-            println!("{label},{count},{from},{to},{rows},{csv},{},{tags},{by}", version.number);
+            println!("{label},{count},{from},{to},{rows},{csv},{},{tags},{changed_by}", version.number);
             continue;
         }
-        table.row(vec![
+        table.add_row(vec![
             label,
             count.to_string(),
             format_dates(version),
-            grouped(version.rows()),
-            bytes(version.csv_bytes()),
+            format_count(version.rows()),
+            format_bytes(version.csv_bytes()),
             version.number.to_string(),
             format_tags(&entry.tags),
         ]);
@@ -191,17 +191,17 @@ fn list(entries: &NamedEntries, format: ListFormat, empty_message: &str) -> Resu
 }
 
 async fn show(client: &Client, name: &str, format: Option<ListFormat>) -> Result<Exit, CliError> {
-    let entry = entry(client, name).await?;
+    let entry = fetch_entry(client, name).await?;
     if format == Some(ListFormat::Json) {
-        return print_json(&as_json(&(name.to_owned(), entry)));
+        return print_json(&dataset_json(&(name.to_owned(), entry)));
     }
     let mut table = TextTable::new(&["table", ">version", ">days", "dates", ">rows", ">csv"]);
     for (age, version) in entry.versions.iter().rev().enumerate() {
         // The table name to use in SQL.
         let table_name = if age == 0 { name.to_owned() } else { format!("\"{name}@{}\"", version.number) };
-        let (rows, csv) = (grouped(version.rows()), bytes(version.csv_bytes()));
+        let (rows, csv) = (format_count(version.rows()), format_bytes(version.csv_bytes()));
         let number = version.number.to_string();
-        table.row(vec![table_name, number, version.partitions.len().to_string(), format_dates(version), rows, csv]);
+        table.add_row(vec![table_name, number, version.partitions.len().to_string(), format_dates(version), rows, csv]);
     }
     print!("{}", table.render());
     if !entry.tags.is_empty() {

@@ -2,7 +2,7 @@
 
 use overlay_core::NodeId;
 
-const CLUSTER: &str = "\
+const CLUSTER_DIAGRAM: &str = "\
 A ──── B ──── C
 │      │
 │      │
@@ -12,11 +12,11 @@ F
 ";
 
 /// Marks a killed node.
-pub const DEAD: &str = "✗";
+pub const DEAD_MARKER: &str = "✗";
 
 /// Draws the nodes and their links, with the `dead` nodes crossed out.
 pub fn cluster(dead: &[NodeId]) -> String {
-    dead.iter().fold(CLUSTER.to_owned(), |diagram, node| diagram.replace(node.as_str(), DEAD))
+    dead.iter().fold(CLUSTER_DIAGRAM.to_owned(), |diagram, node| diagram.replace(node.as_str(), DEAD_MARKER))
 }
 
 /// Joins two blocks of text horizontally.
@@ -26,13 +26,13 @@ pub fn side_by_side(left: &str, right: &str) -> String {
     let (mut left, mut right) = (left.lines(), right.lines());
     let mut text = String::new();
     loop {
-        let (one, other) = (left.next(), right.next());
-        if one.is_none() && other.is_none() {
+        let (left_line, right_line) = (left.next(), right.next());
+        if left_line.is_none() && right_line.is_none() {
             return text;
         }
-        let one = one.unwrap_or_default();
-        let gap = " ".repeat(width - one.chars().count());
-        text.push_str(format!("{one}{gap}{}", other.unwrap_or_default()).trim_end());
+        let left_line = left_line.unwrap_or_default();
+        let gap = " ".repeat(width - left_line.chars().count());
+        text.push_str(format!("{left_line}{gap}{}", right_line.unwrap_or_default()).trim_end());
         text.push('\n');
     }
 }
@@ -50,7 +50,7 @@ mod tests {
     #[test]
     fn draws_each_node_once_and_marks_dead_nodes() {
         for id in ["A", "B", "C", "D", "E", "F"] {
-            assert_eq!(CLUSTER.matches(id).count(), 1, "{id}");
+            assert_eq!(CLUSTER_DIAGRAM.matches(id).count(), 1, "{id}");
         }
         assert!(cluster(&["D".into(), "F".into()]).ends_with("E ──── ✗\n│\n✗\n"));
     }

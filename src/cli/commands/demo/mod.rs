@@ -37,7 +37,7 @@ impl From<io::Error> for DemoError {
     fn from(error: io::Error) -> DemoError {
         match error.kind() {
             io::ErrorKind::BrokenPipe => DemoError::StdoutClosed,
-            _ => DemoError::Failed(CliError::caused(Exit::FAILED, "cannot write to stdout", &error)),
+            _ => DemoError::Failed(CliError::with_cause(Exit::FAILED, "cannot write to stdout", &error)),
         }
     }
 }
@@ -55,7 +55,7 @@ pub fn run(arguments: &DemoArgs) -> Result<Exit, CliError> {
     let lifetime = if arguments.keep { Lifetime::Detached } else { Lifetime::TiedToParent };
     // Declared before the runtime, so that no task uses the directory when it is removed.
     let mut sandbox = Sandbox::new(lifetime);
-    let runtime = target::runtime()?;
+    let runtime = target::io_runtime()?;
     let result = runtime.block_on(async {
         tokio::select! {
             biased;
@@ -91,12 +91,14 @@ async fn run_steps(arguments: &DemoArgs, invocation: &Invocation, sandbox: &mut 
     demo.kill_workers(&workers, &baseline).await?;
     demo.repair(&workers, &baseline).await?;
     let leader = demo.kill_leader().await?;
-    let last = demo.restart(&[&[leader], &workers[..]].concat(), &baseline).await?;
-    let query = demo.command(&[]).join(" ");
+    let final_result = demo.restart(&[&[leader], &workers[..]].concat(), &baseline).await?;
+    let query = demo.query_arguments(&[]).join(" ");
 
     if arguments.keep {
         out.step("Try it yourself", "The cluster is still running. Stop it when you have finished.").await?;
-        for (note, command) in invocation.suggestions(sandbox.directory(), &query, summary::longest_route(&last)) {
+        for (note, command) in
+            invocation.suggestions(sandbox.directory(), &query, summary::longest_route(&final_result))
+        {
             out.note(&note)?;
             out.block(Style::Bold, &command)?;
         }
@@ -105,10 +107,10 @@ async fn run_steps(arguments: &DemoArgs, invocation: &Invocation, sandbox: &mut 
     out.step("Clean up", "Each node finishes its queries and exits. The temporary directory is removed.").await?;
     out.field("stopped", &sandbox.stop().await?)?;
     let message = format!("cannot remove {}", sandbox.directory().display());
-    sandbox.remove().map_err(|error| CliError::caused(Exit::FAILED, message, &error))?;
+    sandbox.remove().map_err(|error| CliError::with_cause(Exit::FAILED, message, &error))?;
     out.field("total time", &format!("{:.1} s", start.elapsed().as_secs_f64()))?;
     out.blank()?;
     out.note("To run your own queries, keep the cluster running:")?;
-    out.block(Style::Bold, &invocation.line(&["demo", "--keep"]))?;
+    out.block(Style::Bold, &invocation.command_line(&["demo", "--keep"]))?;
     Ok(())
 }

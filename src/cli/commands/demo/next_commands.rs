@@ -5,7 +5,7 @@ use std::path::Path;
 
 use overlay_core::NodeId;
 
-use super::sandbox::CONFIG;
+use super::sandbox::CONFIG_FILE;
 
 /// Longer commands are continued with a backslash, except on Windows.
 const LINE_CHARS_MAX: usize = 76;
@@ -21,20 +21,21 @@ impl Invocation {
         let exe = env::current_exe().unwrap_or_default();
         let argv0 = env::args().next().unwrap_or_else(|| "overlay".to_owned());
         // `cargo run` sets both variables and runs the executable in the directory of the build profile.
-        let by_cargo = env::var_os("CARGO").is_some() && env::var_os("CARGO_MANIFEST_DIR").is_some();
+        let is_cargo_run = env::var_os("CARGO").is_some() && env::var_os("CARGO_MANIFEST_DIR").is_some();
         let profile = exe.parent().and_then(Path::file_name).and_then(|name| name.to_str());
-        Invocation { program: program(by_cargo, profile, &argv0) }
+        Invocation { program: program_command(is_cargo_run, profile, &argv0) }
     }
 
     /// Formats a command of this program on one line.
-    pub fn line(&self, arguments: &[&str]) -> String {
+    pub fn command_line(&self, arguments: &[&str]) -> String {
         [&[self.program.as_str()][..], arguments].concat().join(" ")
     }
 
     /// Returns commands to try on a kept cluster, each with a comment. `route` is one that served `query`.
     pub fn suggestions(&self, directory: &Path, query: &str, route: &[NodeId]) -> Vec<(String, String)> {
-        let config = quoted(&directory.join(CONFIG).display().to_string());
-        let entry = |note: &str, command: &str| (note.to_owned(), self.wrapped(&["--config", &config], &[command]));
+        let config = shell_quote(&directory.join(CONFIG_FILE).display().to_string());
+        let entry =
+            |note: &str, command: &str| (note.to_owned(), self.wrapped_command(&["--config", &config], &[command]));
         let mut commands = vec![
             entry("Run a range query:", query),
             entry("Run a SQL query:", "sql \"SELECT count(*) AS readings FROM observations\""),
@@ -48,32 +49,34 @@ impl Invocation {
             commands.push(entry(&note, &format!("cut {previous}-{node}")));
         }
         commands.push(entry("Stop the cluster:", "down"));
-        commands
-            .push(("Remove its files:".to_owned(), format!("rm -r {}\n", quoted(&directory.display().to_string()))));
+        commands.push((
+            "Remove its files:".to_owned(),
+            format!("rm -r {}\n", shell_quote(&directory.display().to_string())),
+        ));
         commands
     }
 
-    fn wrapped(&self, common: &[&str], command: &[&str]) -> String {
-        let line = self.line(&[common, command].concat());
+    fn wrapped_command(&self, global_flags: &[&str], command: &[&str]) -> String {
+        let line = self.command_line(&[global_flags, command].concat());
         if line.chars().count() <= LINE_CHARS_MAX || cfg!(windows) {
             return format!("{line}\n");
         }
-        format!("{} \\\n  {}\n", self.line(common), command.join(" "))
+        format!("{} \\\n  {}\n", self.command_line(global_flags), command.join(" "))
     }
 }
 
-fn program(by_cargo: bool, profile: Option<&str>, argv0: &str) -> String {
-    match (by_cargo, profile) {
+fn program_command(is_cargo_run: bool, profile: Option<&str>, argv0: &str) -> String {
+    match (is_cargo_run, profile) {
         (true, Some("release")) => "cargo run --release --".to_owned(),
         (true, Some("debug")) => "cargo run --".to_owned(),
-        _ => quoted(argv0),
+        _ => shell_quote(argv0),
     }
 }
 
 /// Quotes a string so that a shell reads it as one word.
-fn quoted(word: &str) -> String {
-    let plain = |c: char| c.is_ascii_alphanumeric() || "/._-+:\\".contains(c);
-    if !word.is_empty() && word.chars().all(plain) {
+fn shell_quote(word: &str) -> String {
+    let is_safe = |c: char| c.is_ascii_alphanumeric() || "/._-+:\\".contains(c);
+    if !word.is_empty() && word.chars().all(is_safe) {
         word.to_owned()
     } else {
         format!("'{}'", word.replace('\'', r"'\''"))
@@ -86,14 +89,14 @@ mod tests {
 
     #[test]
     fn names_the_program_as_it_was_started() {
-        for (by_cargo, profile, argv0, program_line) in [
+        for (is_cargo_run, profile, argv0, expected) in [
             (true, "release", "target/release/overlay", "cargo run --release --"),
             (true, "debug", "target/debug/overlay", "cargo run --"),
             (true, "dist", "target/dist/overlay", "target/dist/overlay"),
             (false, "release", "overlay", "overlay"),
             (false, "bin", "/my programs/overlay", "'/my programs/overlay'"),
         ] {
-            assert_eq!(program(by_cargo, Some(profile), argv0), program_line);
+            assert_eq!(program_command(is_cargo_run, Some(profile), argv0), expected);
         }
     }
 

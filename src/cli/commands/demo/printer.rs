@@ -3,7 +3,7 @@
 use std::env;
 use std::io::{self, IsTerminal, Write};
 
-use super::diagram::DEAD;
+use super::diagram::DEAD_MARKER;
 use crate::cli::output::table::wrap;
 
 /// Maximum line width, including the margin.
@@ -22,7 +22,7 @@ pub enum Style {
 }
 
 impl Style {
-    fn code(self) -> &'static str {
+    fn ansi_code(self) -> &'static str {
         match self {
             Style::Plain => "",
             Style::Bold => "\x1b[1m",
@@ -34,8 +34,8 @@ impl Style {
 
 /// Writes the demo's output to stdout.
 pub struct Printer {
-    colour: bool,
-    steps: u32,
+    use_color: bool,
+    step_count: u32,
     /// Whether to wait for Enter before each step.
     is_stepping: bool,
     /// The output of each step since [`Printer::defer`].
@@ -45,9 +45,14 @@ pub struct Printer {
 impl Printer {
     pub fn new(is_stepping: bool) -> Printer {
         // See https://no-color.org.
-        let no_colour = env::var_os("NO_COLOR").is_some_and(|value| !value.is_empty());
-        let dumb = env::var_os("TERM").is_some_and(|term| term == "dumb");
-        Printer { colour: io::stdout().is_terminal() && !no_colour && !dumb, steps: 0, is_stepping, deferred: None }
+        let no_color = env::var_os("NO_COLOR").is_some_and(|value| !value.is_empty());
+        let is_dumb_terminal = env::var_os("TERM").is_some_and(|term| term == "dumb");
+        Printer {
+            use_color: io::stdout().is_terminal() && !no_color && !is_dumb_terminal,
+            step_count: 0,
+            is_stepping,
+            deferred: None,
+        }
     }
 
     /// Starts a step: waits for Enter if requested, then prints the heading and the explanation.
@@ -56,9 +61,9 @@ impl Printer {
             Some(steps) => steps.push(String::new()),
             None => self.wait_for_enter().await?,
         }
-        self.steps += 1;
+        self.step_count += 1;
         self.blank()?;
-        self.line(Style::Bold, &format!("{}  {title}", self.steps))?;
+        self.line(Style::Bold, &format!("{}  {title}", self.step_count))?;
         self.block(Style::Dim, &wrap(explanation, WIDTH - MARGIN.len()).join("\n"))?;
         if self.deferred.is_some() {
             self.block(Style::Dim, "(Recorded right after the first kill, before the cluster could repair.)")?;
@@ -97,9 +102,9 @@ impl Printer {
     pub fn line(&mut self, style: Style, text: &str) -> io::Result<()> {
         let text = text.trim_end();
         let line = match style {
-            _ if !self.colour || text.is_empty() => text.to_owned(),
-            Style::Plain => text.replace(DEAD, &format!("{}{DEAD}\x1b[0m", Style::Error.code())),
-            _ => format!("{}{text}\x1b[0m", style.code()),
+            _ if !self.use_color || text.is_empty() => text.to_owned(),
+            Style::Plain => text.replace(DEAD_MARKER, &format!("{}{DEAD_MARKER}\x1b[0m", Style::Error.ansi_code())),
+            _ => format!("{}{text}\x1b[0m", style.ansi_code()),
         } + "\n";
         match self.deferred.as_mut().and_then(|steps| steps.last_mut()) {
             Some(step) => step.push_str(&line),
@@ -112,7 +117,7 @@ impl Printer {
         self.line(Style::Plain, "")
     }
 
-    /// Prints lines behind the margin without wrapping them.
+    /// Prints lines indented by the margin, without wrapping them.
     pub fn block(&mut self, style: Style, text: &str) -> io::Result<()> {
         text.lines().try_for_each(|line| self.line(style, &format!("{MARGIN}{line}")))
     }
@@ -126,7 +131,7 @@ impl Printer {
     pub fn field(&mut self, label: &str, value: &str) -> io::Result<()> {
         for (index, line) in value.lines().flat_map(|line| wrap(line, WIDTH - MARGIN.len() - LABEL_WIDTH)).enumerate() {
             let label = format!("{:LABEL_WIDTH$}", if index == 0 { label } else { "" });
-            let label = if self.colour { format!("{}{label}\x1b[0m", Style::Dim.code()) } else { label };
+            let label = if self.use_color { format!("{}{label}\x1b[0m", Style::Dim.ansi_code()) } else { label };
             self.block(Style::Plain, &format!("{label}{line}"))?;
         }
         Ok(())

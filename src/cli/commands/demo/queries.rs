@@ -16,10 +16,10 @@ use overlay_core::api::response::Footer;
 
 use super::sandbox::Sandbox;
 use crate::cli::error::{CliError, Exit};
-use crate::cli::output::cells;
+use crate::cli::output::format_cells;
 
 /// A command that runs longer is assumed to hang.
-const COMMAND_MAX: Duration = Duration::from_secs(60);
+const COMMAND_TIMEOUT: Duration = Duration::from_secs(60);
 const POLL_INTERVAL: Duration = Duration::from_millis(5);
 
 /// A complete query result.
@@ -35,10 +35,10 @@ pub struct QueryResult {
 impl QueryResult {
     /// Returns the rows as sorted strings, so that results can be compared regardless of row order.
     pub fn sorted_rows(&self) -> Result<Vec<String>, CliError> {
-        let failed = |error| CliError::caused(Exit::FAILED, "cannot format the rows", &error);
+        let format_error = |error| CliError::with_cause(Exit::FAILED, "cannot format the rows", &error);
         let mut rows = Vec::new();
         for batch in &self.batches {
-            rows.extend(cells(batch).map_err(failed)?.into_iter().map(|row| row.join("\t")));
+            rows.extend(format_cells(batch).map_err(format_error)?.into_iter().map(|row| row.join("\t")));
         }
         rows.sort_unstable();
         Ok(rows)
@@ -54,10 +54,10 @@ pub struct RunningQuery {
 impl RunningQuery {
     /// Submits a query and waits for its first chunk.
     pub async fn start(client: &Client, query: QueryKind) -> Result<RunningQuery, CliError> {
-        let failed = |failure: Failure| CliError::from_failure(&failure, client.address());
+        let to_cli_error = |failure: Failure| CliError::from_failure(&failure, client.address());
         let spec = QuerySpec { cancel_on_disconnect: true, ..QuerySpec::new(query) };
-        let mut stream = client.open(spec).await.map_err(failed)?;
-        let first = stream.next().await.transpose().map_err(failed)?;
+        let mut stream = client.open(spec).await.map_err(to_cli_error)?;
+        let first = stream.next().await.transpose().map_err(to_cli_error)?;
         Ok(RunningQuery { stream, batches: first.into_iter().collect() })
     }
 
@@ -68,22 +68,22 @@ impl RunningQuery {
 
     /// Reads the remaining chunks.
     pub async fn finish(self, client: &Client) -> Result<QueryResult, CliError> {
-        let failed = |failure: Failure| CliError::from_failure(&failure, client.address());
+        let to_cli_error = |failure: Failure| CliError::from_failure(&failure, client.address());
         let RunningQuery { mut stream, mut batches } = self;
         while let Some(batch) = stream.next().await {
-            batches.push(batch.map_err(failed)?);
+            batches.push(batch.map_err(to_cli_error)?);
         }
         let schema = stream.schema().cloned().unwrap_or_else(|| Arc::new(Schema::empty()));
         let (footer, failovers) = (stream.footer().cloned(), stream.times_resumed());
         stream.cancel().await;
-        let footer = footer.ok_or_else(|| failed(Failure::new(Reason::NoFooter, "the result has no footer")))?;
+        let footer = footer.ok_or_else(|| to_cli_error(Failure::new(Reason::NoFooter, "the result has no footer")))?;
         Ok(QueryResult { schema, batches, footer, failovers })
     }
 }
 
 /// The outcome of a child process.
 pub struct CommandResult {
-    pub code: i32,
+    pub exit_code: i32,
     pub stderr: String,
     /// The number of rows in the output file, or `None` if the file does not exist.
     pub rows: Option<u64>,
@@ -102,20 +102,21 @@ impl Drop for ChildGuard {
 
 /// Runs this program in the demo's directory. The arguments must make it write CSV to `file`.
 pub async fn run_command(sandbox: &Sandbox, arguments: &[String], file: &str) -> Result<CommandResult, CliError> {
-    let failed = |error: std::io::Error| CliError::caused(Exit::FAILED, "cannot run the query command", &error);
-    let stderr = sandbox.directory().join("stderr");
-    let mut command = Command::new(std::env::current_exe().map_err(failed)?);
+    let to_cli_error =
+        |error: std::io::Error| CliError::with_cause(Exit::FAILED, "cannot run the query command", &error);
+    let stderr_path = sandbox.directory().join("stderr");
+    let mut command = Command::new(std::env::current_exe().map_err(to_cli_error)?);
     command.args(arguments).arg("--config").arg(sandbox.config()).current_dir(sandbox.directory());
-    command.stdin(Stdio::null()).stdout(Stdio::null()).stderr(File::create(&stderr).map_err(failed)?);
-    let mut running = ChildGuard(command.spawn().map_err(failed)?);
+    command.stdin(Stdio::null()).stdout(Stdio::null()).stderr(File::create(&stderr_path).map_err(to_cli_error)?);
+    let mut child = ChildGuard(command.spawn().map_err(to_cli_error)?);
     let start = Instant::now();
-    let code = loop {
-        match running.0.try_wait().map_err(failed)? {
+    let exit_code = loop {
+        match child.0.try_wait().map_err(to_cli_error)? {
             // A process killed by a signal has no exit code. Shells report 128 or more.
             Some(status) => break status.code().unwrap_or(128),
-            None if start.elapsed() > COMMAND_MAX => {
+            None if start.elapsed() > COMMAND_TIMEOUT => {
                 let message =
-                    format!("`overlay {}` did not finish within {} s", arguments.join(" "), COMMAND_MAX.as_secs());
+                    format!("`overlay {}` did not finish within {} s", arguments.join(" "), COMMAND_TIMEOUT.as_secs());
                 return Err(CliError::new(Exit::FAILED, message));
             }
             None => tokio::time::sleep(POLL_INTERVAL).await,
@@ -123,9 +124,9 @@ pub async fn run_command(sandbox: &Sandbox, arguments: &[String], file: &str) ->
     };
     let rows = match fs::read_to_string(sandbox.directory().join(file)) {
         // Generated fields contain no line breaks, so each line after the header is a row.
-        Ok(table) => Some(table.lines().count().saturating_sub(1) as u64),
+        Ok(csv) => Some(csv.lines().count().saturating_sub(1) as u64),
         Err(error) if error.kind() == ErrorKind::NotFound => None,
-        Err(error) => return Err(failed(error)),
+        Err(error) => return Err(to_cli_error(error)),
     };
-    Ok(CommandResult { code, stderr: fs::read_to_string(stderr).map_err(failed)?, rows })
+    Ok(CommandResult { exit_code, stderr: fs::read_to_string(stderr_path).map_err(to_cli_error)?, rows })
 }

@@ -10,8 +10,8 @@ use std::{env, fs};
 use overlay_client::Client;
 use overlay_core::api::status::{NodeStatus, PartitionStatus};
 use overlay_core::{Date, DateRange, NodeId};
-use overlay_ingest::airnow::generate::{GenerateOptions, Generated, generate};
-use overlay_ingest::progress::Silent;
+use overlay_ingest::airnow::generate::{GenerateOptions, GeneratedSize, generate};
+use overlay_ingest::progress::NoProgress;
 use overlay_ingest::run::{RunOptions, run};
 use overlay_ingest::{Dataset, Layout};
 use serde_json::{Value, json};
@@ -25,15 +25,15 @@ use crate::cli::target::Target;
 use crate::node::runtime::os;
 
 /// The demo's configuration, except for its ports and paths.
-const SHIPPED: &str = include_str!("../../../../configs/one_host.json");
+const CONFIG_TEMPLATE: &str = include_str!("../../../../configs/one_host.json");
 const DATASET: &str = "demo";
-pub const CONFIG: &str = "overlay.json";
+pub const CONFIG_FILE: &str = "overlay.json";
 /// The first date of the second team in the shipped configuration.
-const SECOND_TEAM: (u16, u8, u8) = (2020, 8, 21);
+const SECOND_TEAM_START: (u16, u8, u8) = (2020, 8, 21);
 const FIRST_TEAM_DAYS_MAX: u32 = 11;
 const SITES: u32 = 60;
 /// Longest wait for the cluster to start or repair itself. Starting takes about a second.
-const WAIT_MAX: Duration = Duration::from_secs(60);
+const READY_TIMEOUT: Duration = Duration::from_secs(60);
 const STATUS_TIMEOUT: Duration = Duration::from_secs(2);
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
@@ -65,7 +65,7 @@ impl Drop for DemoProcesses {
 
 /// Statistics of the generated and ingested dataset.
 pub struct DemoData {
-    pub generated: Generated,
+    pub generated: GeneratedSize,
     pub dates: Vec<Date>,
     pub parquet_bytes: u64,
     pub rows_rejected: u64,
@@ -85,36 +85,39 @@ impl Sandbox {
 
     /// Creates the directory, the configuration, the dataset and its Parquet cache.
     pub async fn create(&mut self, days: u32, seed: u64) -> Result<DemoData, CliError> {
-        let failed = |message: &'static str| move |error: io::Error| CliError::caused(Exit::FAILED, message, &error);
+        let io_error =
+            |message: &'static str| move |error: io::Error| CliError::with_cause(Exit::FAILED, message, &error);
         let directory = tempfile::Builder::new().prefix("overlay-demo-").tempdir();
-        let directory = directory.map_err(failed("cannot create a temporary directory"))?;
-        let path = fs::canonicalize(directory.path()).map_err(failed("cannot resolve the temporary directory"))?;
+        let directory = directory.map_err(io_error("cannot create a temporary directory"))?;
+        let path = fs::canonicalize(directory.path()).map_err(io_error("cannot resolve the temporary directory"))?;
         self.directory = Some(directory);
         // Nodes inherit the working directory and write their logs there.
         self.original_directory = env::current_dir().ok();
-        env::set_current_dir(&path).map_err(failed("cannot enter the temporary directory"))?;
-        let config = path.join(CONFIG);
-        fs::write(&config, config_text(&path)).map_err(failed("cannot write the configuration"))?;
-        let common = GlobalArgs { config, leader: Vec::new() };
-        let target = Target::read(&common, &OverrideArgs::default())?;
-        self.cluster = Some((common, target));
+        env::set_current_dir(&path).map_err(io_error("cannot enter the temporary directory"))?;
+        let config = path.join(CONFIG_FILE);
+        fs::write(&config, config_text(&path)).map_err(io_error("cannot write the configuration"))?;
+        let global = GlobalArgs { config, leader: Vec::new() };
+        let target = Target::read(&global, &OverrideArgs::default())?;
+        self.cluster = Some((global, target));
         let data = tokio::task::spawn_blocking(move || generate_and_ingest(&path, days, seed)).await;
-        data.map_err(|error| CliError::caused(Exit::FAILED, "data generation was interrupted", &error))?
+        data.map_err(|error| CliError::with_cause(Exit::FAILED, "data generation was interrupted", &error))?
             .map_err(|error| CliError::from_error(Exit::FAILED, &error))
     }
 
     fn cluster(&self) -> Result<&(GlobalArgs, Target), CliError> {
-        self.cluster.as_ref().ok_or_else(|| CliError::new(Exit::FAILED, "there is no configuration yet"))
+        self.cluster
+            .as_ref()
+            .ok_or_else(|| CliError::new(Exit::FAILED, "internal error: the demo configuration has not been created"))
     }
 
     /// Returns the directory, or an empty path before [`Sandbox::create`].
     pub fn directory(&self) -> &Path {
-        self.cluster.as_ref().and_then(|(common, _)| common.config.parent()).unwrap_or(Path::new(""))
+        self.cluster.as_ref().and_then(|(global, _)| global.config.parent()).unwrap_or(Path::new(""))
     }
 
     /// Returns the path of the configuration file.
     pub fn config(&self) -> PathBuf {
-        self.directory().join(CONFIG)
+        self.directory().join(CONFIG_FILE)
     }
 
     /// Returns the configured Leader.
@@ -156,55 +159,58 @@ impl Sandbox {
         let mut incarnations = Vec::new();
         for id in ids {
             let pid = self.pid(id);
-            let address = |place: &Sandbox| place.cluster().and_then(|(_, target)| target.address(id));
-            let is_new = |status: &NodeStatus| Some(status.pid) == pid && status.state == "ready";
-            let missing = |status: &NodeStatus| (!is_new(status)).then(|| format!("{id} is not ready"));
-            incarnations.push((id, self.wait_for_status(id.as_str(), address, missing).await?.incarnation));
+            let address = |sandbox: &Sandbox| sandbox.cluster().and_then(|(_, target)| target.address(id));
+            let is_restarted = |status: &NodeStatus| Some(status.pid) == pid && status.state == "ready";
+            let unmet_condition = |status: &NodeStatus| (!is_restarted(status)).then(|| format!("{id} is not ready"));
+            incarnations.push((id, self.wait_for_status(id.as_str(), address, unmet_condition).await?.incarnation));
         }
-        let missing = |status: &NodeStatus| {
-            let is_old = |(id, incarnation): &&(&NodeId, u64)| {
+        let unmet_condition = |status: &NodeStatus| {
+            let has_not_rejoined = |(id, incarnation): &&(&NodeId, u64)| {
                 !status.members.iter().any(|member| member.process_id == **id && member.incarnation >= *incarnation)
             };
-            let absent = incarnations.iter().find(is_old).map(|(id, _)| format!("node {id} has not rejoined"));
-            absent.or_else(|| not_ready_reason(status))
+            let reason =
+                incarnations.iter().find(has_not_rejoined).map(|(id, _)| format!("node {id} has not rejoined"));
+            reason.or_else(|| not_ready_reason(status))
         };
-        self.wait_for_status("the Leader", Sandbox::leader_address, missing).await.map(drop)
+        self.wait_for_status("the Leader", Sandbox::leader_address, unmet_condition).await.map(drop)
     }
 
     fn spawn(&mut self, id: &NodeId) -> Result<(), CliError> {
-        let (common, target) = self.cluster()?;
-        let started = spawn::start(common, &OverrideArgs::default(), target, id, self.lifetime)?;
-        self.processes.0.push(started);
+        let (global, target) = self.cluster()?;
+        let process = spawn::start(global, &OverrideArgs::default(), target, id, self.lifetime)?;
+        self.processes.0.push(process);
         Ok(())
     }
 
     /// Waits until every partition has a replica outside the `killed` nodes.
     pub async fn wait_for_repair(&mut self, killed: &[NodeId]) -> Result<(), CliError> {
-        let missing = |status: &NodeStatus| {
-            let is_lost = |partition: &&PartitionStatus| partition.holders.iter().all(|holder| killed.contains(holder));
+        let unmet_condition = |status: &NodeStatus| {
+            let is_lost =
+                |partition: &&PartitionStatus| partition.replica_nodes.iter().all(|holder| killed.contains(holder));
             let lost = status.partitions.iter().find(is_lost);
             lost.map(|partition| format!("partition {} has no live replica", partition.date))
         };
-        self.wait_for_status("the Leader", Sandbox::leader_address, missing).await.map(drop)
+        self.wait_for_status("the Leader", Sandbox::leader_address, unmet_condition).await.map(drop)
     }
 
     async fn wait_for_replicas(&mut self) -> Result<NodeStatus, CliError> {
-        let missing = |status: &NodeStatus| {
-            let is_held =
-                |partition: &&PartitionStatus| partition.placed.iter().all(|node| partition.holders.contains(node));
-            let lacking = status.partitions.iter().find(|partition| !is_held(partition));
+        let unmet_condition = |status: &NodeStatus| {
+            let is_fully_replicated = |partition: &&PartitionStatus| {
+                partition.target_nodes.iter().all(|node| partition.replica_nodes.contains(node))
+            };
+            let under_replicated = status.partitions.iter().find(|partition| !is_fully_replicated(partition));
             not_ready_reason(status)
-                .or_else(|| lacking.map(|partition| format!("a replica of {} is missing", partition.date)))
+                .or_else(|| under_replicated.map(|partition| format!("a replica of {} is missing", partition.date)))
         };
-        self.wait_for_status("the Leader", Sandbox::leader_address, missing).await
+        self.wait_for_status("the Leader", Sandbox::leader_address, unmet_condition).await
     }
 
-    /// Polls a node's status until `missing`, which describes an unmet condition, returns `None`.
+    /// Polls a node's status until `unmet_condition` returns `None`. Its last description appears in the timeout error.
     async fn wait_for_status(
         &mut self,
         node: &str,
         address: impl Fn(&Sandbox) -> Result<String, CliError>,
-        missing: impl Fn(&NodeStatus) -> Option<String>,
+        unmet_condition: impl Fn(&NodeStatus) -> Option<String>,
     ) -> Result<NodeStatus, CliError> {
         let start = Instant::now();
         loop {
@@ -212,15 +218,15 @@ impl Sandbox {
             let mut reason = format!("{node} has no address yet");
             if let Ok(address) = address(self) {
                 match Client::new(&address).status(STATUS_TIMEOUT).await {
-                    Ok(status) => match missing(&status) {
+                    Ok(status) => match unmet_condition(&status) {
                         None => return Ok(status),
-                        Some(missing) => reason = missing,
+                        Some(condition) => reason = condition,
                     },
                     Err(failure) => reason = failure.message,
                 }
             }
-            if start.elapsed() > WAIT_MAX {
-                let message = format!("the cluster is not ready after {} s: {reason}", WAIT_MAX.as_secs());
+            if start.elapsed() > READY_TIMEOUT {
+                let message = format!("the cluster is not ready after {} s: {reason}", READY_TIMEOUT.as_secs());
                 return Err(CliError::new(Exit::FAILED, message));
             }
             tokio::time::sleep(POLL_INTERVAL).await;
@@ -232,8 +238,8 @@ impl Sandbox {
         let index = self.processes.0.iter().position(|process| process.id == *id);
         let index = index.ok_or_else(|| CliError::new(Exit::FAILED, format!("node {id} is not running")))?;
         let mut process = self.processes.0.remove(index);
-        let killed = process.child.kill().and_then(|()| process.child.wait());
-        killed.map_err(|error| CliError::caused(Exit::FAILED, format!("cannot kill node {id}"), &error))?;
+        let result = process.child.kill().and_then(|()| process.child.wait());
+        result.map_err(|error| CliError::with_cause(Exit::FAILED, format!("cannot kill node {id}"), &error))?;
         Ok(process.child.id())
     }
 
@@ -244,7 +250,7 @@ impl Sandbox {
         };
         match os::pause(pid, is_paused) {
             Err(error) if error.kind() != ErrorKind::Unsupported => {
-                Err(CliError::caused(Exit::FAILED, format!("cannot pause node {id}"), &error))
+                Err(CliError::with_cause(Exit::FAILED, format!("cannot pause node {id}"), &error))
             }
             _ => Ok(()),
         }
@@ -275,7 +281,7 @@ impl Sandbox {
             [] => {
                 let mut ids = ids;
                 ids.sort();
-                Ok(overlay_core::ids::names(&ids, " "))
+                Ok(overlay_core::ids::join_ids(&ids, " "))
             }
             failures => Err(CliError::new(Exit::FAILED, failures.join("; "))),
         }
@@ -306,7 +312,7 @@ impl Sandbox {
 
 impl Drop for Sandbox {
     fn drop(&mut self) {
-        // Stop the writers and leave the directory before dropping its field removes it.
+        // Stop the nodes and leave the directory first; dropping the `directory` field then removes it.
         drop(std::mem::take(&mut self.processes));
         self.leave_directory();
     }
@@ -319,7 +325,7 @@ fn generate_and_ingest(directory: &Path, days: u32, seed: u64) -> Result<DemoDat
     let dataset = Dataset::open(&root)?;
     let cache = directory.join("cache");
     let options = RunOptions { cache, range: DateRange::ALL, layout: Layout::default(), force: false };
-    let manifest = run(&dataset, &options, &Silent)?.manifest;
+    let manifest = run(&dataset, &options, &NoProgress)?.manifest;
     Ok(DemoData {
         generated,
         dates: manifest.partitions.iter().map(|entry| entry.id.date).collect(),
@@ -331,14 +337,15 @@ fn generate_and_ingest(directory: &Path, days: u32, seed: u64) -> Result<DemoDat
 /// Returns the start date that gives the first team a third of the days, up to its maximum.
 fn first_day(days: u32) -> Date {
     const DAY_SECONDS: i64 = 86_400;
-    let (year, month, day) = SECOND_TEAM;
-    let second = Date::new(year, month, day).expect("SECOND_TEAM is a valid date");
-    let before = i64::from((days / 3).min(FIRST_TEAM_DAYS_MAX));
-    Date::from_unix_seconds(second.unix_seconds() - before * DAY_SECONDS).expect("the date is in 2020")
+    let (year, month, day) = SECOND_TEAM_START;
+    let second_team_start = Date::new(year, month, day).expect("SECOND_TEAM_START is a valid date");
+    let first_team_days = i64::from((days / 3).min(FIRST_TEAM_DAYS_MAX));
+    Date::from_unix_seconds(second_team_start.unix_seconds() - first_team_days * DAY_SECONDS)
+        .expect("the date is in 2020")
 }
 
 fn config_text(directory: &Path) -> String {
-    let mut config: Value = serde_json::from_str(SHIPPED).expect("the shipped configuration is valid JSON");
+    let mut config: Value = serde_json::from_str(CONFIG_TEMPLATE).expect("the shipped configuration is valid JSON");
     let path = |name: &str| json!(directory.join(name).display().to_string());
     config["dataset"]["name"] = json!(DATASET);
     config["dataset"]["root"] = path(DATASET);
@@ -361,12 +368,15 @@ mod tests {
     #[test]
     fn configuration_uses_own_directory_and_covers_all_dates() {
         let directory = tempfile::tempdir().unwrap();
-        let path = directory.path().join(CONFIG);
+        let path = directory.path().join(CONFIG_FILE);
         fs::write(&path, config_text(directory.path())).unwrap();
         let config = Config::load(&path).unwrap();
         let teams: Vec<DateRange> = config.teams.values().filter_map(|team| team.range).collect();
         assert!(config.processes.values().all(|process| process.port == 0));
-        assert!(config.state_dir.starts_with(directory.path()) && config.dataset().root.starts_with(directory.path()));
+        assert!(
+            config.state_dir.starts_with(directory.path())
+                && config.default_dataset().root.starts_with(directory.path())
+        );
         // For any number of days, both teams have data and every date belongs to a team.
         for days in [6, 7, 24, 46] {
             let first = first_day(days);

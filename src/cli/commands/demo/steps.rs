@@ -14,12 +14,12 @@ use super::sandbox::{DemoData, Sandbox};
 use super::{DemoError, diagram, summary};
 use crate::cli::arguments::DemoArgs;
 use crate::cli::error::{CliError, Exit};
-use crate::cli::output::table::{TextTable, bytes, grouped, wrap};
+use crate::cli::output::table::{TextTable, format_bytes, format_count, wrap};
 
 /// The range query selects good to moderate PM2.5 concentrations, in µg/m³.
 const PARAMETER: &str = "PM2.5";
-const MIN: f64 = 5.0;
-const MAX: f64 = 35.0;
+const CONCENTRATION_MIN: f64 = 5.0;
+const CONCENTRATION_MAX: f64 = 35.0;
 const COLUMNS: [&str; 4] = ["utc", "site_name", "concentration", "aqi"];
 /// The range query excludes the first days, so that some partitions are pruned.
 const DAYS_SKIPPED: usize = 2;
@@ -36,31 +36,34 @@ pub async fn generate_data(
     sandbox: &mut Sandbox,
     arguments: &DemoArgs,
 ) -> Result<DemoData, DemoError> {
-    let text = "The demo generates hourly air-quality readings as CSV files. Ingest converts each day into one \
+    let explanation = "The demo generates hourly air-quality readings as CSV files. Ingest converts each day into one \
                 Parquet partition.";
-    out.step("Generate and ingest data", text).await?;
+    out.step("Generate and ingest data", explanation).await?;
     let data = sandbox.create(arguments.days, arguments.seed).await?;
     let dates = format!("{} to {}", data.dates[0], data.dates[data.dates.len() - 1]);
-    let (csv, files) = (&data.generated, plural(grouped(data.generated.files), "CSV file"));
-    out.field("generated", &format!("{} in {files}, {}, {dates}", summary::rows(csv.rows), bytes(csv.bytes)))?;
-    let (partitions, rejected) = (plural(data.dates.len(), "partition"), summary::rows(data.rows_rejected));
-    out.field("ingested", &format!("{partitions}, {}, {rejected} rejected", bytes(data.parquet_bytes)))?;
+    let (csv, files) = (&data.generated, plural(format_count(data.generated.files), "CSV file"));
+    out.field(
+        "generated",
+        &format!("{} in {files}, {}, {dates}", summary::format_rows(csv.rows), format_bytes(csv.bytes)),
+    )?;
+    let (partitions, rejected) = (plural(data.dates.len(), "partition"), summary::format_rows(data.rows_rejected));
+    out.field("ingested", &format!("{partitions}, {}, {rejected} rejected", format_bytes(data.parquet_bytes)))?;
     Ok(data)
 }
 
 pub async fn start_cluster(out: &mut Printer, sandbox: &mut Sandbox) -> Result<NodeStatus, DemoError> {
-    let text = "Each node is a process that sends queries only to its neighbours. A is the Leader, which coordinates \
+    let explanation = "Each node is a process that sends queries only to its neighbours. A is the Leader, which coordinates \
                 queries. The other nodes form two teams, and each team stores two replicas of its partitions.";
-    out.step("Start six nodes", text).await?;
+    out.step("Start six nodes", explanation).await?;
     let status = sandbox.start().await?;
     let mut table = TextTable::new(&["id", "role", "team", ">partitions", ">rows", ">port", ">pid"]);
     for member in &status.members {
-        table.row(vec![
+        table.add_row(vec![
             member.process_id.to_string(),
             member.role.to_string(),
             member.team.to_string(),
             member.partitions.to_string(),
-            grouped(member.rows),
+            format_count(member.rows),
             member.address.rsplit(':').next().unwrap_or_default().to_owned(),
             sandbox.pid(&member.process_id).map(|pid| pid.to_string()).unwrap_or_default(),
         ]);
@@ -91,8 +94,8 @@ impl<'a> Demo<'a> {
         let from = data.dates[DAYS_SKIPPED.min(data.dates.len() - 1)];
         let filter = RangeFilter {
             parameter: Some(PARAMETER.to_owned()),
-            min: Some(MIN),
-            max: Some(MAX),
+            min: Some(CONCENTRATION_MIN),
+            max: Some(CONCENTRATION_MAX),
             dates: Some(DateRange { from, ..DateRange::ALL }),
             columns: COLUMNS.map(str::to_owned).to_vec(),
             ..RangeFilter::default()
@@ -101,16 +104,16 @@ impl<'a> Demo<'a> {
     }
 
     /// Returns the command-line arguments of the range query, followed by `options`.
-    pub fn command(&self, options: &[&str]) -> Vec<String> {
+    pub fn query_arguments(&self, options: &[&str]) -> Vec<String> {
         ["query", PARAMETER, "5", "35", "--from", &self.from].iter().chain(options).map(|&word| word.into()).collect()
     }
 
     /// Runs the range query. Later results are compared with the one returned here.
     pub async fn range_query(&mut self) -> Result<QueryResult, DemoError> {
-        let text = "The Leader prunes the partitions that cannot match and assigns each of the others to one replica. \
+        let explanation = "The Leader prunes the partitions that cannot match and assigns each of the others to one replica. \
                     The nodes scan in parallel, and the client receives the rows in chunks.";
-        self.out.step("Run a range query", text).await?;
-        self.out.overlay_command(&self.command(&["--columns", &COLUMNS.join(",")]))?;
+        self.out.step("Run a range query", explanation).await?;
+        self.out.overlay_command(&self.query_arguments(&["--columns", &COLUMNS.join(",")]))?;
         let result = self.query(QueryKind::Range(self.filter.clone())).await?;
         self.out.block(Style::Plain, &summary::first_rows(&result, ROWS_SHOWN)?)?;
         self.out.blank()?;
@@ -122,9 +125,9 @@ impl<'a> Demo<'a> {
     }
 
     pub async fn sql_query(&mut self) -> Result<(), DemoError> {
-        let text = "The Leader plans the statement and decides which part of it runs on the nodes that store the data. \
+        let explanation = "The Leader plans the statement and decides which part of it runs on the nodes that store the data. \
                     EXPLAIN shows the plan.";
-        self.out.step("Run a SQL query", text).await?;
+        self.out.step("Run a SQL query", explanation).await?;
         self.out.overlay_command(&["sql", SQL].map(String::from))?;
         let result = self.query(QueryKind::Sql(SQL.to_owned())).await?;
         let plan = self.query(QueryKind::Sql(format!("EXPLAIN {SQL}"))).await?.sorted_rows()?.concat();
@@ -153,12 +156,12 @@ impl<'a> Demo<'a> {
 
     /// Kills both workers in turn, showing failover, a failed query and a partial result.
     pub async fn kill_workers(&mut self, workers: &[NodeId; 2], baseline: &QueryResult) -> Result<(), DemoError> {
-        let text = format!(
+        let explanation = format!(
             "{} served part of the range query. Each of its partitions has a second replica, so the same query \
              succeeds without it.",
             workers[0]
         );
-        self.out.step("Kill a worker", &text).await?;
+        self.out.step("Kill a worker", &explanation).await?;
         self.kill(&workers[0])?;
         self.out.blank()?;
         let result = self.query(QueryKind::Range(self.filter.clone())).await?;
@@ -174,33 +177,35 @@ impl<'a> Demo<'a> {
     }
 
     async fn kill_second_worker(&mut self, workers: &[NodeId; 2], baseline: &QueryResult) -> Result<(), DemoError> {
-        let text = "Some partitions now have no live replica. An incomplete result would look correct, so the query \
+        let explanation = "Some partitions now have no live replica. An incomplete result would look correct, so the query \
                     fails and reports the node, the route and the missing dates.";
-        self.out.step("Kill a second worker before repair starts", text).await?;
+        self.out.step("Kill a second worker before repair starts", explanation).await?;
         self.kill(&workers[1])?;
         self.out.blank()?;
-        let ([first, second], lost) = (workers, self.dates_stored_only_on(workers));
-        let (count, dates) = (plural(lost.len(), "partition"), wrap(&lost.join(" "), 50).join("\n"));
+        let ([first, second], lost_dates) = (workers, self.dates_stored_only_on(workers));
+        let (count, dates) = (plural(lost_dates.len(), "partition"), wrap(&lost_dates.join(" "), 50).join("\n"));
         let caption = format!("{first} and {second} had both replicas of {count}:\n{dates}");
         self.out.block(Style::Plain, &diagram::side_by_side(&diagram::cluster(workers), &caption))?;
         self.out.blank()?;
         if self.export(&[], Exit::FAILED).await?.is_some() {
-            return Err(unexpected("a failed query created its output file").into());
+            return Err(unexpected_outcome("a failed query created its output file").into());
         }
         self.out.field(OUTPUT_FILE, "not created, because the query failed")?;
 
-        let text = "With --allow-partial, the query returns the available rows and lists the missing partitions. \
+        let explanation = "With --allow-partial, the query returns the available rows and lists the missing partitions. \
                     Scripts can detect this from the exit code.";
-        self.out.step("Accept a partial result", text).await?;
+        self.out.step("Accept a partial result", explanation).await?;
         let rows = self.export(&["--allow-partial"], Exit::PARTIAL).await?;
-        let rows = rows.ok_or_else(|| unexpected("a partial query did not create its output file"))?;
-        Ok(self.out.field(OUTPUT_FILE, &format!("{} of {}", grouped(rows), summary::rows(baseline.footer.rows)))?)
+        let rows = rows.ok_or_else(|| unexpected_outcome("a partial query did not create its output file"))?;
+        Ok(self
+            .out
+            .field(OUTPUT_FILE, &format!("{} of {}", format_count(rows), summary::format_rows(baseline.footer.rows)))?)
     }
 
     pub async fn repair(&mut self, workers: &[NodeId; 2], baseline: &QueryResult) -> Result<(), DemoError> {
-        let text = "The cluster detects both failures. The rest of the team reloads the lost partitions from the \
+        let explanation = "The cluster detects both failures. The rest of the team reloads the lost partitions from the \
                     ingested files, without an operator.";
-        self.out.step("Wait for repair", text).await?;
+        self.out.step("Wait for repair", explanation).await?;
         let start = Instant::now();
         self.sandbox.wait_for_repair(workers).await?;
         let seconds = start.elapsed().as_secs_f64();
@@ -210,17 +215,17 @@ impl<'a> Demo<'a> {
 
     /// Kills the Leader after the first chunk of a result has arrived, and returns its id.
     pub async fn kill_leader(&mut self) -> Result<NodeId, DemoError> {
-        let text = "The next node in the order of succession becomes the Leader. The client repeats the query there \
+        let explanation = "The next node in the order of succession becomes the Leader. The client repeats the query there \
                     and skips the rows that it has already received.";
-        self.out.step("Kill the Leader during a query", text).await?;
+        self.out.step("Kill the Leader during a query", explanation).await?;
         // Query all dates, so that both teams have rows even with a small `--days`.
         let query = QueryKind::Range(RangeFilter { dates: None, ..self.filter.clone() });
         let expected = self.query(query.clone()).await?;
         // Pausing one node keeps the query from finishing before the Leader is killed.
         let has_data = |member: &&MemberStatus| member.partitions > 0 && self.sandbox.pid(&member.process_id).is_some();
-        let paused = self.status.members.iter().rfind(has_data).map(|member| member.process_id.clone());
-        let paused = paused.ok_or_else(|| unexpected("no running node stores a partition"))?;
-        self.sandbox.set_paused(&paused, true)?;
+        let paused_node = self.status.members.iter().rfind(has_data).map(|member| member.process_id.clone());
+        let paused_node = paused_node.ok_or_else(|| unexpected_outcome("no running node stores a partition"))?;
+        self.sandbox.set_paused(&paused_node, true)?;
         self.out.overlay_command(&["query", PARAMETER, "5", "35"].map(String::from))?;
         let client = self.sandbox.client()?;
         let mut starting = std::pin::pin!(RunningQuery::start(&client, query));
@@ -228,14 +233,14 @@ impl<'a> Demo<'a> {
             Ok(running) => running?,
             // With few days, the other nodes cannot fill the first chunk.
             Err(_) => {
-                self.sandbox.set_paused(&paused, false)?;
+                self.sandbox.set_paused(&paused_node, false)?;
                 starting.await?
             }
         };
-        self.out.field("received", &summary::rows(running.rows()))?;
+        self.out.field("received", &summary::format_rows(running.rows()))?;
         let leader = self.sandbox.leader()?;
         self.kill(&leader)?;
-        self.sandbox.set_paused(&paused, false)?;
+        self.sandbox.set_paused(&paused_node, false)?;
         let start = Instant::now();
         let result = running.finish(&client).await?;
         let resumed = match summary::longest_route(&result).first().filter(|_| result.failovers > 0) {
@@ -249,8 +254,8 @@ impl<'a> Demo<'a> {
 
     /// Restarts the killed nodes and returns the result of the range query on the complete cluster.
     pub async fn restart(&mut self, nodes: &[NodeId], baseline: &QueryResult) -> Result<QueryResult, DemoError> {
-        let text = "The nodes load their replicas from disk and rejoin the cluster in their previous roles.";
-        self.out.step("Restart the killed nodes", text).await?;
+        let explanation = "The nodes load their replicas from disk and rejoin the cluster in their previous roles.";
+        self.out.step("Restart the killed nodes", explanation).await?;
         for node in nodes {
             self.out.command(&format!("overlay node --id {node}"))?;
         }
@@ -275,14 +280,18 @@ impl<'a> Demo<'a> {
 
     /// Runs the range query as a command that writes a file, and checks its exit code. Returns the file's row count.
     async fn export(&mut self, options: &[&str], expected: Exit) -> Result<Option<u64>, DemoError> {
-        let arguments = self.command(&[options, &["-o", OUTPUT_FILE]].concat());
+        let arguments = self.query_arguments(&[options, &["-o", OUTPUT_FILE]].concat());
         self.out.overlay_command(&arguments)?;
         let result = run_command(self.sandbox, &arguments, OUTPUT_FILE).await?;
         self.out.command_output(&result.stderr)?;
         self.out.blank()?;
-        self.out.field("exit code", &result.code.to_string())?;
-        if result.code != i32::from(expected.0) {
-            return Err(unexpected(&format!("the query exited with {}, expected {}", result.code, expected.0)).into());
+        self.out.field("exit code", &result.exit_code.to_string())?;
+        if result.exit_code != i32::from(expected.0) {
+            return Err(unexpected_outcome(&format!(
+                "the query exited with {}, expected {}",
+                result.exit_code, expected.0
+            ))
+            .into());
         }
         Ok(result.rows)
     }
@@ -294,21 +303,24 @@ impl<'a> Demo<'a> {
 
     fn verify(&mut self, result: &QueryResult, expected: &QueryResult) -> Result<(), DemoError> {
         if result.sorted_rows()? != expected.sorted_rows()? {
-            return Err(unexpected("the query returned different rows after a node failure").into());
+            return Err(unexpected_outcome("the query returned different rows after a node failure").into());
         }
-        Ok(self
-            .out
-            .field("verified", &format!("{}, identical to the earlier result", summary::rows(result.footer.rows)))?)
+        Ok(self.out.field(
+            "verified",
+            &format!("{}, identical to the earlier result", summary::format_rows(result.footer.rows)),
+        )?)
     }
 
     fn dates_stored_only_on(&self, nodes: &[NodeId; 2]) -> Vec<String> {
-        let is_lost = |holders: &[NodeId]| !holders.is_empty() && holders.iter().all(|holder| nodes.contains(holder));
-        let lost = self.status.partitions.iter().filter(|partition| is_lost(&partition.holders));
+        let is_lost = |replica_nodes: &[NodeId]| {
+            !replica_nodes.is_empty() && replica_nodes.iter().all(|node| nodes.contains(node))
+        };
+        let lost = self.status.partitions.iter().filter(|partition| is_lost(&partition.replica_nodes));
         lost.map(|partition| partition.date.clone()).collect()
     }
 }
 
 /// Reports an outcome that indicates a bug, or a machine too slow for the demo's timing.
-fn unexpected(message: &str) -> CliError {
+fn unexpected_outcome(message: &str) -> CliError {
     CliError::new(Exit::FAILED, message).hint("please report this, with the values of --seed and --days")
 }

@@ -7,23 +7,23 @@ use overlay_core::plural::plural;
 
 use super::queries::QueryResult;
 use crate::cli::error::{CliError, Exit};
-use crate::cli::output::table::{TextTable, bytes, grouped};
+use crate::cli::output::table::{TextTable, format_bytes, format_count};
 use crate::cli::output::{self, footer};
 
 /// Formats a row count: `1,200 rows`.
-pub fn rows(count: u64) -> String {
-    plural(grouped(count), "row")
+pub fn format_rows(count: u64) -> String {
+    plural(format_count(count), "row")
 }
 
 /// Formats the first rows as a table, followed by the number of remaining rows.
 pub fn first_rows(result: &QueryResult, shown_max: usize) -> Result<String, CliError> {
     let mut text = Vec::new();
     output::write_table(&mut text, &result.schema, &result.batches, Some(shown_max), 0)
-        .map_err(|error| CliError::caused(Exit::FAILED, "cannot format the rows", &error))?;
+        .map_err(|error| CliError::with_cause(Exit::FAILED, "cannot format the rows", &error))?;
     let table = String::from_utf8_lossy(&text);
     Ok(match result.footer.rows.saturating_sub(shown_max as u64) {
         0 => table.into_owned(),
-        more => format!("{table}… {}\n", plural(grouped(more), "more row")),
+        remaining => format!("{table}… {}\n", plural(format_count(remaining), "more row")),
     })
 }
 
@@ -32,20 +32,22 @@ pub fn totals(result: &QueryResult) -> String {
     let footer = &result.footer;
     format!(
         "{} in {:.0} ms; scanned {} ({})",
-        rows(footer.rows),
+        format_rows(footer.rows),
         footer.elapsed.as_secs_f64() * 1e3,
-        rows(footer.rows_scanned()),
-        bytes(footer.bytes_scanned()),
+        format_rows(footer.rows_scanned()),
+        format_bytes(footer.bytes_scanned()),
     )
 }
 
 /// Describes where an aggregation ran, given the statement's `EXPLAIN` output.
 pub fn plan(explain: &str, result: &QueryResult) -> String {
     const PUSHDOWN: &str = "stage=partial aggregate";
-    let sent = bytes(result.footer.work.iter().map(|work| work.bytes_sent).sum());
+    let bytes_sent = format_bytes(result.footer.work.iter().map(|work| work.bytes_sent).sum());
     match explain.contains(PUSHDOWN) {
-        true => format!("each node aggregated its own rows ({PUSHDOWN}); the Leader merged {sent} of partial results"),
-        false => format!("the nodes sent {sent} of rows, and the Leader aggregated them"),
+        true => {
+            format!("each node aggregated its own rows ({PUSHDOWN}); the Leader merged {bytes_sent} of partial results")
+        }
+        false => format!("the nodes sent {bytes_sent} of rows, and the Leader aggregated them"),
     }
 }
 
@@ -53,13 +55,13 @@ pub fn plan(explain: &str, result: &QueryResult) -> String {
 pub fn routes(result: &QueryResult) -> String {
     let mut routes: BTreeMap<String, (u64, f64)> = BTreeMap::new();
     for work in result.footer.work.iter().filter(|work| work.rows_scanned > 0) {
-        let (scanned, cpu_ms) = routes.entry(footer::route(&result.footer, &work.route)).or_default();
+        let (scanned, cpu_ms) = routes.entry(footer::format_route(&result.footer, &work.route)).or_default();
         *scanned += work.rows_scanned;
         *cpu_ms += work.cpu.as_secs_f64() * 1e3;
     }
     let mut table = TextTable::new(&["", ">", ">"]);
     for (route, (scanned, cpu_ms)) in routes {
-        table.row(vec![route, format!("{} scanned", rows(scanned)), format!("{cpu_ms:.1} ms of CPU")]);
+        table.add_row(vec![route, format!("{} scanned", format_rows(scanned)), format!("{cpu_ms:.1} ms of CPU")]);
     }
     // Drop the empty header line.
     table.render_within(None).split_once('\n').map(|(_, rows)| rows.to_owned()).unwrap_or_default()
@@ -67,8 +69,8 @@ pub fn routes(result: &QueryResult) -> String {
 
 /// Returns the longest route from the Leader to a node that scanned rows.
 pub fn longest_route(result: &QueryResult) -> &[NodeId] {
-    let served = result.footer.work.iter().filter(|work| work.rows_scanned > 0);
-    served.map(|work| work.route.as_slice()).max_by_key(|route| route.len()).unwrap_or_default()
+    let scans = result.footer.work.iter().filter(|work| work.rows_scanned > 0);
+    scans.map(|work| work.route.as_slice()).max_by_key(|route| route.len()).unwrap_or_default()
 }
 
 /// Formats the number of partitions with each outcome.
@@ -80,5 +82,5 @@ pub fn coverage(result: &QueryResult) -> String {
 /// Formats the number of chunks and the size of the largest.
 pub fn chunks(result: &QueryResult) -> String {
     let largest = result.batches.iter().map(|batch| batch.num_rows() as u64).max().unwrap_or(0);
-    format!("{} of up to {}", plural(result.batches.len(), "chunk"), rows(largest))
+    format!("{} of up to {}", plural(result.batches.len(), "chunk"), format_rows(largest))
 }

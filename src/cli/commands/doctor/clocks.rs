@@ -12,9 +12,9 @@ use super::probe::{ClockOffset, Probe, ProbeOutcome};
 const SKEW_MAX_US: u64 = 500_000;
 
 /// Returns one finding per remote host, based on the probe with the shortest round trip.
-pub fn clocks(probes: &[Probe]) -> Vec<Finding> {
+pub fn check_clocks(probes: &[Probe]) -> Vec<Finding> {
     let mut hosts: BTreeMap<&str, (&NodeId, ClockOffset)> = BTreeMap::new();
-    for probe in probes.iter().filter(|probe| !probe.local) {
+    for probe in probes.iter().filter(|probe| !probe.is_local) {
         let ProbeOutcome::Responded { clock, .. } = probe.outcome else { continue };
         let best = hosts.entry(&probe.host).or_insert((&probe.id, clock));
         if clock.round_trip < best.1.round_trip {
@@ -24,19 +24,19 @@ pub fn clocks(probes: &[Probe]) -> Vec<Finding> {
     hosts.into_iter().map(|(host, (id, clock))| check_skew(host, id, clock)).collect()
 }
 
-fn check_skew(host: &str, id: &NodeId, clock: ClockOffset) -> Finding {
-    let Some(ahead) = clock.ahead_us else {
+fn check_skew(host: &str, id: &NodeId, offset: ClockOffset) -> Finding {
+    let Some(ahead_us) = offset.ahead_us else {
         let text = format!("{id} on {host} does not report its time");
         return Finding::warning(text, "install the same version of overlay on every host");
     };
-    let uncertainty = format_millis(clock.round_trip / 2);
-    let direction = if ahead < 0 { "behind" } else { "ahead of" };
+    let uncertainty = format_millis(offset.round_trip / 2);
+    let direction = if ahead_us < 0 { "behind" } else { "ahead of" };
     let text = format!(
         "{host} is {} {direction} this host (±{uncertainty}, measured at {id})",
-        format_micros(ahead.unsigned_abs())
+        format_micros(ahead_us.unsigned_abs())
     );
-    let error = u64::try_from(clock.round_trip.as_micros() / 2).unwrap_or(u64::MAX);
-    if ahead.unsigned_abs().saturating_sub(error) <= SKEW_MAX_US {
+    let uncertainty_us = u64::try_from(offset.round_trip.as_micros() / 2).unwrap_or(u64::MAX);
+    if ahead_us.unsigned_abs().saturating_sub(uncertainty_us) <= SKEW_MAX_US {
         return Finding::ok(text);
     }
     Finding::warning(text, "synchronize both clocks with NTP, for example: timedatectl set-ntp true")
@@ -59,8 +59,8 @@ mod tests {
     #[test]
     fn warns_only_if_skew_exceeds_limit_plus_uncertainty() {
         let check = |ahead_ms: i64, trip_ms: u64| {
-            let clock = ClockOffset { round_trip: Duration::from_millis(trip_ms), ahead_us: Some(ahead_ms * 1000) };
-            check_skew("10.0.0.9", &"C".into(), clock)
+            let offset = ClockOffset { round_trip: Duration::from_millis(trip_ms), ahead_us: Some(ahead_ms * 1000) };
+            check_skew("10.0.0.9", &"C".into(), offset)
         };
         for (ahead, trip, level) in [
             (0, 1, Severity::Ok),

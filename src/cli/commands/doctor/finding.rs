@@ -75,7 +75,7 @@ impl DoctorReport {
     }
 
     /// Returns the exit code: failure if any finding is a problem.
-    pub fn exit(&self) -> Exit {
+    pub fn exit_code(&self) -> Exit {
         if self.count(Severity::Problem) == 0 { Exit::OK } else { Exit::FAILED }
     }
 
@@ -113,7 +113,7 @@ impl DoctorReport {
     }
 
     /// Serializes the report as JSON.
-    pub fn json(&self) -> Result<String, CliError> {
+    pub fn to_json(&self) -> Result<String, CliError> {
         to_json(&serde_json::json!({
             "ok": self.count(Severity::Ok),
             "warnings": self.count(Severity::Warning),
@@ -132,14 +132,14 @@ mod tests {
         let mut report = DoctorReport::default();
         report.add("nothing", vec![]);
         report.add("ports", vec![Finding::ok("A is free"), Finding::warning("B is odd", "look at B")]);
-        assert_eq!(report.exit(), Exit::OK);
+        assert_eq!(report.exit_code(), Exit::OK);
         report.add("disk", vec![Finding::problem("it is full", "make room")]);
-        assert_eq!(report.exit(), Exit::FAILED);
+        assert_eq!(report.exit_code(), Exit::FAILED);
         let expected = "ports\n  ok       A is free\n  warning  B is odd\n           hint: look at B\n\n\
                         disk\n  problem  it is full\n           hint: make room\n\n1 ok, 1 warning, 1 problem\n";
         assert_eq!(report.render(false), expected);
         assert!(report.render(true).contains("\x1b[1;31mproblem\x1b[0m  it is full"));
-        let json: serde_json::Value = serde_json::from_str(&report.json().unwrap()).unwrap();
+        let json: serde_json::Value = serde_json::from_str(&report.to_json().unwrap()).unwrap();
         assert_eq!((&json["problems"], &json["sections"][1]["findings"][0]["level"]), (&1.into(), &"problem".into()));
     }
 }

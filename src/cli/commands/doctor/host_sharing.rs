@@ -7,14 +7,14 @@ use overlay_host::HostDirectory;
 
 use super::finding::Finding;
 use super::probe::Probe;
-use crate::cli::commands::peers::transport;
-use crate::cli::output::table::bytes;
+use crate::cli::commands::peers::describe_transport;
+use crate::cli::output::table::format_bytes;
 use crate::config::Config;
 use crate::node::runtime::host_cache;
 
 /// Reports the transport of each link and the state of the host cache. Returns no findings if no local node is running.
-pub fn sharing(config: &Config, local: &[NodeId], probes: &[Probe]) -> Vec<Finding> {
-    let Some(status) = probes.iter().filter(|probe| local.contains(&probe.id)).find_map(Probe::status) else {
+pub fn check_host_sharing(config: &Config, local_nodes: &[NodeId], probes: &[Probe]) -> Vec<Finding> {
+    let Some(status) = probes.iter().filter(|probe| local_nodes.contains(&probe.id)).find_map(Probe::status) else {
         return Vec::new();
     };
     match HostDirectory::open(&config.state_dir) {
@@ -33,12 +33,16 @@ pub fn sharing(config: &Config, local: &[NodeId], probes: &[Probe]) -> Vec<Findi
     let mut links_by_transport = std::collections::BTreeMap::<&str, Vec<String>>::new();
     for link in config.links().links() {
         let (a, b) = link.ends();
-        if let Some(kind) = transport(status, &link) {
+        if let Some(kind) = describe_transport(status, &link) {
             links_by_transport.entry(kind).or_default().push(format!("{a}–{b}"));
         }
     }
-    let cache = match host_cache::open(config).map(|cache| cache.report()) {
-        Ok(report) => Finding::ok(format!("host cache: {} of {} used", bytes(report.bytes), bytes(report.bytes_max))),
+    let cache_finding = match host_cache::open(config).map(|cache_finding| cache_finding.report()) {
+        Ok(report) => Finding::ok(format!(
+            "host cache: {} of {} used",
+            format_bytes(report.bytes),
+            format_bytes(report.bytes_max)
+        )),
         Err(_) if config.host_cache.bytes_max == 0 => Finding::ok("host cache is disabled: host_cache.bytes_max is 0"),
         Err(error) => Finding::warning(
             format!("host cache is unavailable: {error}"),
@@ -46,5 +50,5 @@ pub fn sharing(config: &Config, local: &[NodeId], probes: &[Probe]) -> Vec<Findi
         ),
     };
     let links = links_by_transport.into_iter().map(|(kind, links)| format!("{} over {kind}", links.join(" ")));
-    links.map(Finding::ok).chain([cache]).collect()
+    links.map(Finding::ok).chain([cache_finding]).collect()
 }

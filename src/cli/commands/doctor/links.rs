@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 
 use overlay_core::NodeId;
 use overlay_core::api::status::MemberStatus;
-use overlay_core::ids::names;
+use overlay_core::ids::join_ids;
 
 use super::finding::Finding;
 use super::probe::{Probe, is_gone, status_of};
@@ -13,54 +13,55 @@ use crate::cli::commands::status::can_reach;
 use crate::config::Config;
 
 /// Returns a finding for each broken link, and summaries of the working and unchecked links.
-pub fn links(config: &Config, probes: &[Probe]) -> Vec<Finding> {
+pub fn check_links(config: &Config, probes: &[Probe]) -> Vec<Finding> {
     let mut findings = Vec::new();
-    let (mut both, mut unknown) = (Vec::new(), Vec::new());
+    let (mut working_links, mut unchecked_links) = (Vec::new(), Vec::new());
     for link in config.links().links() {
         let (a, b) = link.ends();
         match (reaches(probes, a, b), reaches(probes, b, a)) {
-            (Some(true), Some(true)) => both.push(format!("{a}–{b}")),
-            (Some(true), Some(false)) => findings.push(one_way(config, probes, a, b)),
-            (Some(false), Some(true)) => findings.push(one_way(config, probes, b, a)),
+            (Some(true), Some(true)) => working_links.push(format!("{a}–{b}")),
+            (Some(true), Some(false)) => findings.push(one_way_finding(config, probes, a, b)),
+            (Some(false), Some(true)) => findings.push(one_way_finding(config, probes, b, a)),
             (Some(false), Some(false)) => {
                 let text = format!("{a} and {b} are both running, but neither can reach the other");
                 findings.push(Finding::problem(text, format!("see `overlay logs {a}` and `overlay logs {b}`")));
             }
-            _ => unknown.push(format!("{a}–{b}")),
+            _ => unchecked_links.push(format!("{a}–{b}")),
         }
     }
-    if !both.is_empty() {
-        findings.insert(0, Finding::ok(format!("up in both directions: {}", both.join(" "))));
+    if !working_links.is_empty() {
+        findings.insert(0, Finding::ok(format!("up in both directions: {}", working_links.join(" "))));
     }
-    if !unknown.is_empty() && unknown.len() < config.links().links().count() {
+    if !unchecked_links.is_empty() && unchecked_links.len() < config.links().links().count() {
         // A stopped node has a finding of its own.
-        findings.push(Finding::ok(format!("not checked, because one end is not running: {}", unknown.join(" "))));
+        findings
+            .push(Finding::ok(format!("not checked, because one end is not running: {}", unchecked_links.join(" "))));
     }
     findings
 }
 
-/// Warns about members that are reachable over links but have been suspect for longer than a refutation takes. This
-/// indicates that UDP probes are blocked.
-pub fn blocked_probes(config: &Config, probes: &[Probe]) -> Option<Finding> {
-    let is_unprobed = |member: &&MemberStatus| {
+/// Warns about members that are reachable over links but have been suspected of failure for longer than a live node
+/// needs to refute the suspicion. This indicates that the failure detector's UDP pings are blocked.
+pub fn check_udp_blocked(config: &Config, probes: &[Probe]) -> Option<Finding> {
+    let is_long_suspect = |member: &&MemberStatus| {
         member.state == "ready"
             && member.liveness == "suspect"
             && member.liveness_ms > 2 * config.membership.down_after_ms
     };
     let members = probes.iter().filter_map(Probe::status).flat_map(|status| &status.members);
-    let ids: BTreeSet<&NodeId> = members.filter(is_unprobed).map(|member| &member.process_id).collect();
+    let ids: BTreeSet<&NodeId> = members.filter(is_long_suspect).map(|member| &member.process_id).collect();
     let hint = "open their ports for UDP as well as TCP; otherwise a busy node may be declared dead";
-    (!ids.is_empty()).then(|| Finding::warning(format!("UDP probes do not reach {}", names(ids, " ")), hint))
+    (!ids.is_empty()).then(|| Finding::warning(format!("UDP probes do not reach {}", join_ids(ids, " ")), hint))
 }
 
-fn one_way(config: &Config, probes: &[Probe], from: &NodeId, to: &NodeId) -> Finding {
+fn one_way_finding(config: &Config, probes: &[Probe], from: &NodeId, to: &NodeId) -> Finding {
     // Each end uses its own configuration file, and the two may disagree.
     let dialled =
         status_of(probes, to).and_then(|status| status.members.iter().find(|member| member.process_id == *from));
-    if let Some(dialled) =
+    if let Some(dial_target) =
         dialled.filter(|member| !member.announced_address.is_empty() && member.announced_address != member.address)
     {
-        let (configured, actual) = (&dialled.address, &dialled.announced_address);
+        let (configured, actual) = (&dial_target.address, &dial_target.announced_address);
         let text = format!("one-way link: {to} dials {from} at {configured}, but its address is {actual}");
         let hint = format!("copy the same configuration file to the host of {to}, then restart {to}");
         return Finding::problem(text, hint);
@@ -72,7 +73,8 @@ fn one_way(config: &Config, probes: &[Probe], from: &NodeId, to: &NodeId) -> Fin
     Finding::problem(text, hint)
 }
 
-/// Returns whether `from` has a link to `to`, by its own status or else by its announcement; `None` if it is down.
+/// Returns whether `from` has a link to `to`, according to its own status or else its last announcement. Returns `None`
+/// if `from` is down.
 fn reaches(probes: &[Probe], from: &NodeId, to: &NodeId) -> Option<bool> {
     if let Some(own) = status_of(probes, from) {
         return Some(own.links.contains(to));

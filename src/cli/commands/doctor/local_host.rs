@@ -10,10 +10,10 @@ use overlay_core::NodeId;
 use overlay_core::plural::{agree, plural};
 
 use super::finding::Finding;
-use super::probe::{Probe, ProbeOutcome, other_address};
+use super::probe::{Probe, ProbeOutcome, conflicting_address};
 use crate::cli::arguments::GlobalArgs;
 use crate::cli::local_state;
-use crate::cli::output::table::bytes;
+use crate::cli::output::table::format_bytes;
 use crate::cli::target::Target;
 use crate::config::{Config, ProcessConfig};
 use crate::node::membership::key_file::{self, KeyError};
@@ -26,35 +26,38 @@ const FREE_BYTES_LOW: u64 = 1 << 30;
 const FREE_BYTES_MIN: u64 = 64 << 20;
 
 /// Summarizes the configuration and reports which nodes belong on this host.
-pub fn configuration(common: &GlobalArgs, target: &Target, local: &[NodeId]) -> Vec<Finding> {
+pub fn check_configuration(global_args: &GlobalArgs, target: &Target, local_ids: &[NodeId]) -> Vec<Finding> {
     let config = &target.config;
     let teams = config.teams.keys().map(|team| team.as_str()).collect::<Vec<_>>().join(", ");
-    let links = config.links().links().count();
+    let link_count = config.links().links().count();
     let count = config.processes.len();
     let processes = format!("{count} {}", agree(count, "process", "processes"));
-    let (file, links, fingerprint) = (common.file().display().to_string(), plural(links, "link"), &target.fingerprint);
+    let (file, links, fingerprint) =
+        (global_args.config_path().display().to_string(), plural(link_count, "link"), &target.fingerprint);
     let mut findings =
         vec![Finding::ok(format!("{file}: {processes}, {links}, teams {teams}; fingerprint {fingerprint}"))];
     for warning in config.warnings() {
         findings.push(Finding::warning(warning, format!("change it in {file}")));
     }
-    let (here, elsewhere): (Vec<_>, Vec<_>) =
-        config.processes.values().partition(|process| local.contains(&process.id));
-    findings.push(match (here.as_slice(), elsewhere.as_slice()) {
+    let (local_nodes, remote_nodes): (Vec<_>, Vec<_>) =
+        config.processes.values().partition(|process| local_ids.contains(&process.id));
+    findings.push(match (local_nodes.as_slice(), remote_nodes.as_slice()) {
         ([], all) => {
-            let text = format!("no process is configured with an address of this host: {}", by_host(all));
+            let message = format!("no process is configured with an address of this host: {}", format_by_host(all));
             let hint = "set processes.ID.host to an address of this host, in the configuration file of every host";
-            Finding::problem(text, hint)
+            Finding::problem(message, hint)
         }
-        (here, []) => Finding::ok(format!("all processes are on this host: {}", by_host(here))),
-        (here, elsewhere) => Finding::ok(format!("on this host: {}; elsewhere: {}", by_host(here), by_host(elsewhere))),
+        (here, []) => Finding::ok(format!("all processes are on this host: {}", format_by_host(here))),
+        (here, elsewhere) => {
+            Finding::ok(format!("on this host: {}; elsewhere: {}", format_by_host(here), format_by_host(elsewhere)))
+        }
     });
-    findings.extend(cluster_key(config, here.iter().any(|process| process.id == config.leader().id)));
+    findings.extend(check_cluster_key(config, local_nodes.iter().any(|process| process.id == config.leader().id)));
     findings
 }
 
 /// Checks the cluster key. On loopback the nodes create it themselves, so only an unusable one is reported.
-fn cluster_key(config: &Config, has_leader: bool) -> Option<Finding> {
+fn check_cluster_key(config: &Config, has_leader: bool) -> Option<Finding> {
     Some(match key_file::read(config) {
         Ok(_) if config.is_on_loopback() => return None,
         Ok(Some(_)) => Finding::ok("the cluster key is present on this host"),
@@ -68,7 +71,7 @@ fn cluster_key(config: &Config, has_leader: bool) -> Option<Finding> {
 }
 
 /// Formats node ids grouped by host, such as `A B (10.0.0.1), C (10.0.0.2)`.
-fn by_host(processes: &[&ProcessConfig]) -> String {
+fn format_by_host(processes: &[&ProcessConfig]) -> String {
     let mut hosts: BTreeMap<&str, Vec<&str>> = BTreeMap::new();
     for process in processes {
         hosts.entry(&process.host).or_default().push(process.id.as_str());
@@ -77,38 +80,40 @@ fn by_host(processes: &[&ProcessConfig]) -> String {
 }
 
 /// Checks that the port of each local node is free or in use by that node.
-pub fn ports(target: &Target, local: &[NodeId], probes: &[Probe]) -> Vec<Finding> {
+pub fn check_ports(target: &Target, local_ids: &[NodeId], probes: &[Probe]) -> Vec<Finding> {
     // A node that runs at another address is reported in the `nodes` section.
-    let here = probes.iter().filter(|probe| local.contains(&probe.id) && other_address(probes, probe).is_none());
-    here.map(|probe| port(target, probe)).collect()
+    let local_probes =
+        probes.iter().filter(|probe| local_ids.contains(&probe.id) && conflicting_address(probes, probe).is_none());
+    local_probes.map(|probe| check_port(target, probe)).collect()
 }
 
-fn port(target: &Target, probe: &Probe) -> Finding {
+fn check_port(target: &Target, probe: &Probe) -> Finding {
     let id = &probe.id;
     let is_running = state_dir::is_locked(&target.config, id);
     let pid = state_dir::local_pid(&target.config, id).map(|pid| format!(", pid {pid}")).unwrap_or_default();
     let Some(address) = &probe.address else {
         return Finding::ok(format!("{id} is not running; it will use any free port on {}", probe.host));
     };
-    let number = address.rsplit(':').next().unwrap_or_default();
-    let hint =
-        format!("find the program with `ss -ltnp 'sport = :{number}'`, or change processes.{id}.port on every host");
+    let port_number = address.rsplit(':').next().unwrap_or_default();
+    let hint = format!(
+        "find the program with `ss -ltnp 'sport = :{port_number}'`, or change processes.{id}.port on every host"
+    );
     match &probe.outcome {
         ProbeOutcome::Responded { status, .. } if status.process_id == *id && is_running => {
             Finding::ok(format!("{id} is running at {address}{pid}"))
         }
         ProbeOutcome::Responded { status, .. } => {
-            let text = format!(
+            let message = format!(
                 "{id}: {address} is in use by node {}, started from another directory (pid {})",
                 status.process_id, status.pid
             );
-            Finding::problem(text, "stop it with `overlay down` in the directory where it was started")
+            Finding::problem(message, "stop it with `overlay down` in the directory where it was started")
         }
         _ if is_running => {
-            let text = format!("{id} is running{pid}, but does not respond at {address}");
-            Finding::problem(text, format!("see `overlay logs {id}`; if it hangs, run `overlay down --only {id}`"))
+            let message = format!("{id} is running{pid}, but does not respond at {address}");
+            Finding::problem(message, format!("see `overlay logs {id}`; if it hangs, run `overlay down --only {id}`"))
         }
-        _ => match can_bind(address) {
+        _ => match try_bind(address) {
             Ok(()) => Finding::ok(format!("{id}: {address} is free; {id} is not running")),
             Err(error) if error.kind() == io::ErrorKind::AddrInUse => {
                 Finding::problem(format!("{id}: {address} is in use by another program"), hint)
@@ -118,7 +123,7 @@ fn port(target: &Target, probe: &Probe) -> Finding {
     }
 }
 
-fn can_bind(address: &str) -> io::Result<()> {
+fn try_bind(address: &str) -> io::Result<()> {
     let mut result = Err(io::Error::other("the host name resolves to no address"));
     for address in address.to_socket_addrs()? {
         result = TcpListener::bind(address).map(drop);
@@ -130,34 +135,35 @@ fn can_bind(address: &str) -> io::Result<()> {
 }
 
 /// Checks that the state and log directories are writable, and that they and the caches have free space.
-pub fn disks(config: &Config) -> Vec<Finding> {
-    let logs = local_state::project().directory.join(log::LOG_DIR);
-    let mut findings: Vec<Finding> = [("state_dir", config.state_dir.as_path()), ("log directory", logs.as_path())]
+pub fn check_disks(config: &Config) -> Vec<Finding> {
+    let log_dir = local_state::project().directory.join(log::LOG_DIR);
+    let mut findings: Vec<Finding> = [("state_dir", config.state_dir.as_path()), ("log directory", log_dir.as_path())]
         .into_iter()
-        .map(|(label, path)| match can_write(path) {
-            Ok(()) => with_space(&format!("{label} {} is writable", path.display()), path),
+        .map(|(label, path)| match try_write(path) {
+            Ok(()) => check_disk_of(&format!("{label} {} is writable", path.display()), path),
             Err(error) => {
-                let text = format!("{label} {} is not writable: {error}", path.display());
-                Finding::problem(text, "grant this user write permission, or run in another directory")
+                let message = format!("{label} {} is not writable: {error}", path.display());
+                Finding::problem(message, "grant this user write permission, or run in another directory")
             }
         })
         .collect();
     let caches = config.datasets.iter().map(|dataset| &dataset.cache);
-    findings.extend(caches.map(|cache| with_space(&format!("cache {}", cache.display()), cache)));
+    findings.extend(caches.map(|cache| check_disk_of(&format!("cache {}", cache.display()), cache)));
     findings
 }
 
-fn with_space(text: &str, path: &Path) -> Finding {
-    let Some(existing) = nearest_existing(path) else { return Finding::ok(format!("{text}; disk space unknown")) };
-    match disk_space(&existing) {
-        Ok(Some(space)) => check_space(text, space),
+/// Returns a finding that appends the free space of the disk containing `path` to `text`.
+fn check_disk_of(text: &str, path: &Path) -> Finding {
+    let Some(existing_path) = nearest_existing(path) else { return Finding::ok(format!("{text}; disk space unknown")) };
+    match disk_space(&existing_path) {
+        Ok(Some(space)) => evaluate_free_space(text, space),
         Ok(None) => Finding::ok(format!("{text}; disk space unknown on this system")),
         Err(error) => Finding::warning(format!("{text}; disk space unknown: {error}"), "check it with `df`"),
     }
 }
 
-fn check_space(text: &str, space: DiskSpace) -> Finding {
-    let text = format!("{text}; {} of {} free", bytes(space.free), bytes(space.total));
+fn evaluate_free_space(text: &str, space: DiskSpace) -> Finding {
+    let text = format!("{text}; {} of {} free", format_bytes(space.free), format_bytes(space.total));
     match space.free {
         ..FREE_BYTES_MIN => {
             Finding::problem(text, "free some disk space: nodes cannot save their state on a full disk")
@@ -172,11 +178,11 @@ fn check_space(text: &str, space: DiskSpace) -> Finding {
 }
 
 /// Creates and removes a file in `directory`, or in its nearest existing ancestor.
-fn can_write(directory: &Path) -> io::Result<()> {
-    let existing = nearest_existing(directory).ok_or_else(|| io::Error::other("no parent directory exists"))?;
-    let probe = existing.join(format!(".overlay-doctor-{}", std::process::id()));
-    File::create_new(&probe)?;
-    fs::remove_file(&probe)
+fn try_write(directory: &Path) -> io::Result<()> {
+    let existing_dir = nearest_existing(directory).ok_or_else(|| io::Error::other("no parent directory exists"))?;
+    let test_file = existing_dir.join(format!(".overlay-doctor-{}", std::process::id()));
+    File::create_new(&test_file)?;
+    fs::remove_file(&test_file)
 }
 
 /// Returns `path` if it exists, or else its nearest existing ancestor.
@@ -199,16 +205,16 @@ mod tests {
             (FREE_BYTES_LOW - 1, Severity::Warning),
             (FREE_BYTES_LOW, Severity::Ok),
         ] {
-            assert_eq!(check_space("x", DiskSpace { free, total: 1 << 40 }).level, level, "{free}");
+            assert_eq!(evaluate_free_space("x", DiskSpace { free, total: 1 << 40 }).level, level, "{free}");
         }
     }
 
     #[test]
     fn write_check_uses_nearest_existing_directory() {
         let directory = tempfile::tempdir().unwrap();
-        can_write(&directory.path().join("a/b")).unwrap();
+        try_write(&directory.path().join("a/b")).unwrap();
         assert_eq!(fs::read_dir(directory.path()).unwrap().count(), 0, "the test file is removed");
         fs::write(directory.path().join("file"), "").unwrap();
-        assert!(can_write(&directory.path().join("file/state")).is_err(), "a file cannot be a parent directory");
+        assert!(try_write(&directory.path().join("file/state")).is_err(), "a file cannot be a parent directory");
     }
 }

@@ -11,47 +11,56 @@ use overlay_core::plural::{agree, plural};
 use super::finding::Finding;
 use super::probe::{Probe, is_gone, leader_status};
 use crate::cli::commands::status::can_reach;
-use crate::cli::output::table::grouped;
+use crate::cli::output::table::format_count;
 use crate::config::Config;
 use crate::node::runtime::log;
 
 /// Returns findings based on the current Leader's status, or none if the Leader did not respond.
-pub fn check(config: &Config, probes: &[Probe], flag: &str) -> Vec<Finding> {
+pub fn check(config: &Config, probes: &[Probe], config_flag: &str) -> Vec<Finding> {
     let Some(status) = leader_status(probes, &config.leader().id) else { return Vec::new() };
     let leader = &status.process_id;
     let mut findings = Vec::new();
-    if !status.unheard.is_empty() {
-        let verb = agree(status.unheard.len(), "has", "have");
-        let text = format!(
+    if !status.unannounced_nodes.is_empty() {
+        let verb = agree(status.unannounced_nodes.len(), "has", "have");
+        let message = format!(
             "{} {verb} never reported to the Leader, so queries on the team's dates will fail",
-            overlay_core::ids::names(&status.unheard, " ")
+            overlay_core::ids::join_ids(&status.unannounced_nodes, " ")
         );
-        let hosts = status.unheard.iter().filter_map(|id| config.process(id)).map(|process| process.host.as_str());
+        let hosts =
+            status.unannounced_nodes.iter().filter_map(|id| config.process(id)).map(|process| process.host.as_str());
         let hosts = hosts.collect::<BTreeSet<_>>().into_iter().collect::<Vec<_>>().join(" and ");
-        findings.push(Finding::warning(text, format!("on {hosts}, run `overlay{flag} up`")));
+        findings.push(Finding::warning(message, format!("on {hosts}, run `overlay{config_flag} up`")));
     }
     // The Leader keeps listing the replicas of an unreachable or stopped node for a few seconds.
     let is_alive = |node: &NodeId| can_reach(status, node) && !is_gone(probes, node);
-    let is_missing = |partition: &&PartitionStatus| !partition.holders.iter().any(is_alive);
+    let is_missing = |partition: &&PartitionStatus| !partition.replica_nodes.iter().any(is_alive);
     let missing: Vec<&PartitionStatus> = status.partitions.iter().filter(is_missing).collect();
     if !missing.is_empty() {
         let dates: Vec<&str> = missing.iter().map(|partition| partition.date.as_str()).collect();
-        let last = missing.iter().flat_map(|partition| partition.holders.iter().chain(&partition.last_holders));
-        let last = overlay_core::ids::names(last.collect::<BTreeSet<_>>(), " ");
-        let last_stored = if last.is_empty() { String::new() } else { format!("; last stored on {last}") };
-        let (count, all) = (missing.len(), status.partitions.len());
-        let text =
-            format!("no live replica for {count} of {}: {}{last_stored}", plural(all, "partition"), abbreviate(&dates));
-        let hint = format!("start the nodes that stored them; see `overlay{flag} status` and {}/", log::LOG_DIR);
-        findings.push(Finding::problem(text, hint));
+        let last_replica_nodes =
+            missing.iter().flat_map(|partition| partition.replica_nodes.iter().chain(&partition.last_replica_nodes));
+        let last_replica_nodes = overlay_core::ids::join_ids(last_replica_nodes.collect::<BTreeSet<_>>(), " ");
+        let last_stored = if last_replica_nodes.is_empty() {
+            String::new()
+        } else {
+            format!("; last stored on {last_replica_nodes}")
+        };
+        let (missing_count, total) = (missing.len(), status.partitions.len());
+        let message = format!(
+            "no live replica for {missing_count} of {}: {}{last_stored}",
+            plural(total, "partition"),
+            abbreviate(&dates)
+        );
+        let hint = format!("start the nodes that stored them; see `overlay{config_flag} status` and {}/", log::LOG_DIR);
+        findings.push(Finding::problem(message, hint));
     } else if !status.partitions.is_empty() {
         let rows: u64 = status.partitions.iter().filter_map(|partition| partition.rows).sum();
-        let text = format!(
+        let message = format!(
             "{leader} lists {} with {}; all are available",
             plural(status.partitions.len(), "partition"),
-            plural(grouped(rows), "row")
+            plural(format_count(rows), "row")
         );
-        findings.push(Finding::ok(text));
+        findings.push(Finding::ok(message));
     }
     findings
 }
@@ -59,9 +68,9 @@ pub fn check(config: &Config, probes: &[Probe], flag: &str) -> Vec<Finding> {
 /// Formats the first few items, followed by the number omitted.
 pub fn abbreviate<T: Display>(items: &[T]) -> String {
     const SHOWN_MAX: usize = 6;
-    let more = items.len().saturating_sub(SHOWN_MAX);
+    let omitted_count = items.len().saturating_sub(SHOWN_MAX);
     let shown = items.iter().take(SHOWN_MAX).map(T::to_string).collect::<Vec<_>>().join(" ");
-    if more == 0 { shown } else { format!("{shown} and {more} more") }
+    if omitted_count == 0 { shown } else { format!("{shown} and {omitted_count} more") }
 }
 
 #[cfg(test)]

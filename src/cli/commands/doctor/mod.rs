@@ -4,8 +4,8 @@
 //!
 //! - [`local_host`], [`host_sharing`] and [`data`] check this host's configuration, ports, disks, sockets and data.
 //! - [`probe`] requests the status of all nodes concurrently, with a timeout of two seconds.
-//! - [`nodes`], [`links`], [`clocks`], [`shared_disks`] and [`missing_partitions`] evaluate the responses.
-//! - [`unassigned_days`] uses both sources to find days that no node serves.
+//! - [`nodes`], [`links`], [`check_clocks`], [`shared_disks`] and [`render_missing_partitions`] evaluate the responses.
+//! - [`unassigned_days`] uses the local files and the Leader's status to find days that no node serves.
 //! - [`finding`] renders the report.
 
 mod clocks;
@@ -31,19 +31,19 @@ use crate::config::{Config, ConfigError};
 use finding::{DoctorReport, Finding};
 
 /// Runs all checks and prints the report.
-pub fn run(common: &GlobalArgs, arguments: &DoctorArgs) -> Result<Exit, CliError> {
+pub fn run(global_args: &GlobalArgs, arguments: &DoctorArgs) -> Result<Exit, CliError> {
     let mut report = DoctorReport::default();
-    match Config::load(&common.config) {
+    match Config::load(&global_args.config) {
         // Without a file, the checks use the configuration that a node generated, or report that there is none.
-        Err(error) if common.has_config_file() => report.add("configuration", config_error_findings(&error)),
-        _ => run_checks(common, &mut report)?,
+        Err(error) if global_args.has_config_file() => report.add("configuration", config_error_findings(&error)),
+        _ => run_checks(global_args, &mut report)?,
     }
     if arguments.json {
-        println!("{}", report.json()?);
+        println!("{}", report.to_json()?);
     } else {
         report.print();
     }
-    Ok(report.exit())
+    Ok(report.exit_code())
 }
 
 /// Converts a configuration error into findings. No other check can run without a configuration.
@@ -59,42 +59,42 @@ fn config_error_findings(error: &ConfigError) -> Vec<Finding> {
     findings.collect()
 }
 
-fn run_checks(common: &GlobalArgs, report: &mut DoctorReport) -> Result<(), CliError> {
-    let target = Arc::new(Target::read(common, &OverrideArgs::default())?);
-    let flag = target::config_flag(common);
-    let local = spawn::local_ids(&target);
-    report.add("configuration", local_host::configuration(common, &target, &local));
-    let runtime = target::runtime()?;
+fn run_checks(global_args: &GlobalArgs, report: &mut DoctorReport) -> Result<(), CliError> {
+    let target = Arc::new(Target::read(global_args, &OverrideArgs::default())?);
+    let flag = target::config_flag(global_args);
+    let local_ids = spawn::local_ids(&target);
+    report.add("configuration", local_host::check_configuration(global_args, &target, &local_ids));
+    let runtime = target::io_runtime()?;
     let (probes, data) = runtime.block_on(async {
         let data = tokio::task::spawn_blocking({
-            let (target, local, flag) = (Arc::clone(&target), local.clone(), flag.clone());
+            let (target, local, flag) = (Arc::clone(&target), local_ids.clone(), flag.clone());
             move || {
                 let unassigned = unassigned_days::find_local(&target.config);
-                (data::data(&target.config, &local, &unassigned, &flag), unassigned)
+                (data::check_data(&target.config, &local, &unassigned, &flag), unassigned)
             }
         });
-        let probes = probe::probe_all(&target, &local).await;
+        let probes = probe::probe_all(&target, &local_ids).await;
         (probes, data.await)
     });
-    report.add("ports", local_host::ports(&target, &local, &probes));
-    let mut found = nodes::nodes(&target, &probes, &flag);
-    found.extend(nodes::joined(&target, &probes, &flag));
-    found.extend(links::blocked_probes(&target.config, &probes));
-    report.add("nodes", found);
-    let injected = lessons::active_faults(&target.config).map(|faults| {
+    report.add("ports", local_host::check_ports(&target, &local_ids, &probes));
+    let mut node_findings = nodes::check_configured_nodes(&target, &probes, &flag);
+    node_findings.extend(nodes::check_joined_nodes(&target, &probes, &flag));
+    node_findings.extend(links::check_udp_blocked(&target.config, &probes));
+    report.add("nodes", node_findings);
+    let fault_warning = lessons::active_faults(&target.config).map(|faults| {
         Finding::warning(format!("injected faults: {faults}"), format!("remove them with `overlay{flag} heal`"))
     });
-    report.add("links", injected.into_iter().chain(links::links(&target.config, &probes)).collect());
-    report.add("this host", host_sharing::sharing(&target.config, &local, &probes));
-    report.add("clocks", clocks::clocks(&probes));
+    report.add("links", fault_warning.into_iter().chain(links::check_links(&target.config, &probes)).collect());
+    report.add("this host", host_sharing::check_host_sharing(&target.config, &local_ids, &probes));
+    report.add("clocks", clocks::check_clocks(&probes));
     let data = match data {
         Ok((findings, unassigned)) => [findings, unassigned_days::check(&target.config, &unassigned, &probes)].concat(),
         Err(error) => vec![Finding::problem(format!("cannot check the data: {error}"), "try again")],
     };
     report.add("data", data);
     report.add("overlay", missing_partitions::check(&target.config, &probes, &flag));
-    let mut disks = local_host::disks(&target.config);
-    disks.extend(shared_disks::shared(&target.config, &probes));
-    report.add("disk", disks);
+    let mut disk_findings = local_host::check_disks(&target.config);
+    disk_findings.extend(shared_disks::check(&target.config, &probes));
+    report.add("disk", disk_findings);
     Ok(())
 }

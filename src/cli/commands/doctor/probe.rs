@@ -28,7 +28,7 @@ pub struct Probe {
     /// `None` if the node is configured with port 0 and is not running on this host.
     pub address: Option<String>,
     /// Whether the node's address belongs to this host.
-    pub local: bool,
+    pub is_local: bool,
     pub outcome: ProbeOutcome,
 }
 
@@ -62,7 +62,7 @@ impl Probe {
     /// Returns whether the node is certainly not running, as opposed to merely unreachable.
     fn is_stopped(&self) -> bool {
         matches!(self.outcome, ProbeOutcome::ConnectionRefused)
-            || (self.local && matches!(self.outcome, ProbeOutcome::NoAddress))
+            || (self.is_local && matches!(self.outcome, ProbeOutcome::NoAddress))
     }
 
     /// Returns the node's status, if the expected node responded.
@@ -88,7 +88,7 @@ pub fn leader_status<'a>(probes: &'a [Probe], configured: &NodeId) -> Option<&'a
 }
 
 /// Returns the address that an unresponsive node has announced to other nodes, if it differs from the probed address.
-pub fn other_address<'a>(probes: &'a [Probe], probe: &Probe) -> Option<&'a str> {
+pub fn conflicting_address<'a>(probes: &'a [Probe], probe: &Probe) -> Option<&'a str> {
     let members = probes.iter().filter_map(Probe::status).flat_map(|status| &status.members);
     let announced = members.filter(|member| member.process_id == probe.id && !member.announced_address.is_empty());
     let mut addresses = announced.map(|member| member.announced_address.as_str());
@@ -97,17 +97,17 @@ pub fn other_address<'a>(probes: &'a [Probe], probe: &Probe) -> Option<&'a str> 
 
 /// Returns whether node `id` is certainly not running, at its configured address or any other.
 pub fn is_gone(probes: &[Probe], id: &NodeId) -> bool {
-    probes.iter().any(|probe| probe.id == *id && probe.is_stopped() && other_address(probes, probe).is_none())
+    probes.iter().any(|probe| probe.id == *id && probe.is_stopped() && conflicting_address(probes, probe).is_none())
 }
 
 /// Probes all nodes concurrently. Repeats once if links between running nodes are missing, since they may be about to
 /// come up.
-pub async fn probe_all(target: &Target, local: &[NodeId]) -> Vec<Probe> {
+pub async fn probe_all(target: &Target, local_ids: &[NodeId]) -> Vec<Probe> {
     // The first node of a cluster may have been removed from it.
     let members =
         crate::cli::local_state::members(&target.config).extend_topology(&target.config.topology(), 0).members;
     let ids = || target.config.processes.keys().filter(|id| members.contains_key(*id));
-    let probe_round = async || futures::future::join_all(ids().map(|id| probe_node(target, id, local))).await;
+    let probe_round = async || futures::future::join_all(ids().map(|id| probe_node(target, id, local_ids))).await;
     let probes = probe_round().await;
     if has_all_links(&target.config, &probes) {
         return probes;
@@ -120,13 +120,13 @@ fn has_all_links(config: &Config, probes: &[Probe]) -> bool {
     config.links().links().all(|link| {
         let (a, b) = link.ends();
         match (status_of(probes, a), status_of(probes, b)) {
-            (Some(at_a), Some(at_b)) => at_a.links.contains(b) && at_b.links.contains(a),
+            (Some(status_a), Some(status_b)) => status_a.links.contains(b) && status_b.links.contains(a),
             _ => true,
         }
     })
 }
 
-async fn probe_node(target: &Target, id: &NodeId, local: &[NodeId]) -> Probe {
+async fn probe_node(target: &Target, id: &NodeId, local_ids: &[NodeId]) -> Probe {
     let host = target.config.process(id).map(|process| process.host.clone()).unwrap_or_default();
     let address = target.address(id).ok();
     let outcome = match &address {
@@ -137,7 +137,7 @@ async fn probe_node(target: &Target, id: &NodeId, local: &[NodeId]) -> Probe {
             outcome.unwrap_or(ProbeOutcome::Unreachable(reason))
         }
     };
-    Probe { id: id.clone(), host, address, local: local.contains(id), outcome }
+    Probe { id: id.clone(), host, address, is_local: local_ids.contains(id), outcome }
 }
 
 async fn probe_address(address: &str) -> ProbeOutcome {
@@ -151,13 +151,13 @@ async fn probe_address(address: &str) -> ProbeOutcome {
     let client = Client::new(address);
     let mut best_sample: Option<(NodeStatus, ClockOffset)> = None;
     for _ in 0..CLOCK_SAMPLES {
-        let (before, start) = (micros(os::unix_time()), Instant::now());
+        let (sent_at_us, start) = (micros(os::unix_time()), Instant::now());
         let status = match client.status(PROBE_TIMEOUT).await {
             Ok(status) => status,
             Err(_) if best_sample.is_some() => break,
             Err(failure) => return ProbeOutcome::NotANode(failure.message),
         };
-        let clock = clock_offset(before, start.elapsed(), status.unix_us);
+        let clock = clock_offset(sent_at_us, start.elapsed(), status.unix_us);
         if best_sample.as_ref().is_none_or(|(_, best)| clock.round_trip < best.round_trip) {
             best_sample = Some((status, clock));
         }
@@ -169,9 +169,9 @@ async fn probe_address(address: &str) -> ProbeOutcome {
 }
 
 /// Estimates the clock offset, assuming that the remote clock was read half a round trip after the request was sent.
-fn clock_offset(before_us: u64, round_trip: Duration, remote_us: u64) -> ClockOffset {
-    let half = micros(round_trip / 2);
-    let local_us = i128::from(before_us) + i128::from(half);
+fn clock_offset(sent_at_us: u64, round_trip: Duration, remote_us: u64) -> ClockOffset {
+    let half_round_trip_us = micros(round_trip / 2);
+    let local_us = i128::from(sent_at_us) + i128::from(half_round_trip_us);
     let ahead = i64::try_from(i128::from(remote_us) - local_us).ok();
     ClockOffset { round_trip, ahead_us: ahead.filter(|_| remote_us != 0) }
 }
@@ -222,17 +222,17 @@ pub(super) mod tests {
             disk: String::new(),
             links: Vec::new(),
             leader: "A".into(),
-            unheard: Vec::new(),
+            unannounced_nodes: Vec::new(),
             members: vec![e],
             partitions: Vec::new(),
-            left_out: Vec::new(),
+            unassigned_days: Vec::new(),
         };
         let clock = ClockOffset { round_trip: Duration::ZERO, ahead_us: None };
         probe("A", ProbeOutcome::Responded { status: Box::new(status), clock })
     }
 
     pub fn probe(id: &str, outcome: ProbeOutcome) -> Probe {
-        Probe { id: id.into(), host: String::new(), address: None, local: false, outcome }
+        Probe { id: id.into(), host: String::new(), address: None, is_local: false, outcome }
     }
 
     #[test]
@@ -254,11 +254,11 @@ pub(super) mod tests {
 
     #[test]
     fn offset_is_relative_to_midpoint_of_round_trip() {
-        let trip = Duration::from_millis(10);
+        let round_trip = Duration::from_millis(10);
         for (remote_us, ahead) in
             [(1_005_000, Some(0)), (1_605_000, Some(600_000)), (5_000, Some(-1_000_000)), (0, None)]
         {
-            assert_eq!(clock_offset(1_000_000, trip, remote_us).ahead_us, ahead);
+            assert_eq!(clock_offset(1_000_000, round_trip, remote_us).ahead_us, ahead);
         }
     }
 }

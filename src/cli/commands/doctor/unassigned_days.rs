@@ -6,7 +6,7 @@ use overlay_core::{Date, Team, date_summary};
 
 use super::finding::Finding;
 use super::probe::{Probe, leader_status};
-use crate::cli::output::unassigned_days::lines;
+use crate::cli::output::unassigned_days::summary_lines;
 use crate::config::Config;
 use crate::leader::unassigned_days::{UnassignedDay, UnassignedDaySet};
 use crate::node::local_row_counts;
@@ -27,15 +27,15 @@ pub fn find_local(config: &Config) -> Vec<UnassignedDaySet> {
 }
 
 /// Returns one warning per cause. `local` is the result of [`find_local`].
-pub fn check(config: &Config, local: &[UnassignedDaySet], probes: &[Probe]) -> Vec<Finding> {
+pub fn check(config: &Config, local_days: &[UnassignedDaySet], probes: &[Probe]) -> Vec<Finding> {
     let status = leader_status(probes, &config.leader().id);
-    let mut unassigned: Vec<UnassignedDays> = status.map(|status| status.left_out.clone()).unwrap_or_default();
+    let mut unassigned: Vec<UnassignedDays> = status.map(|status| status.unassigned_days.clone()).unwrap_or_default();
     // The Leader only has the days that nodes found at startup, so add any that appeared since.
     let is_reported = |table: &Option<String>, date: Date| {
         unassigned.iter().any(|days| days.table == *table && days.range().contains(date))
     };
     let unreported: Vec<UnassignedDays> =
-        local.iter().flat_map(|dataset| dataset.days(|date| !is_reported(dataset.table(), *date))).collect();
+        local_days.iter().flat_map(|dataset| dataset.ranges(|date| !is_reported(dataset.table(), *date))).collect();
     unassigned.extend(unreported);
     unassigned.sort_by_key(|days| days.from);
     let hint = |team: Option<&Team>| match team {
@@ -48,12 +48,12 @@ pub fn check(config: &Config, local: &[UnassignedDaySet], probes: &[Probe]) -> V
     let finding = |(team, line): (Option<&Team>, String)| {
         Finding::warning(format!("{line}; queries do not include them"), hint(team))
     };
-    lines(&unassigned).into_iter().map(finding).collect()
+    summary_lines(&unassigned).into_iter().map(finding).collect()
 }
 
 /// Returns a hint for a team without data on this host, if the host has days outside every team's range.
-pub fn date_range_hint(team: &Team, local: &UnassignedDaySet) -> Option<String> {
-    let ranges = date_summary::ranges(local.dates());
+pub fn date_range_hint(team: &Team, local_days: &UnassignedDaySet) -> Option<String> {
+    let ranges = date_summary::ranges(local_days.dates());
     let has_days = !ranges.is_empty();
     has_days.then(|| {
         format!(

@@ -25,10 +25,11 @@ use crate::node::runtime::{os, periodic};
 /// The interval between maintenance passes.
 const MAINTENANCE_INTERVAL: Duration = Duration::from_secs(1);
 /// How long a partition is still served after its removal from the catalog, for queries that began earlier.
-const SERVED_AFTER_REMOVAL: Duration = Duration::from_secs(60);
+const REMOVED_PARTITION_TTL: Duration = Duration::from_secs(60);
 /// How long a partition is served if this process never saw it in the catalog. Its write may still be retried.
-const SERVED_WITHOUT_DATASET: Duration = Duration::from_secs(3600);
-/// How much longer its file is retained. A Leader may have seen it served and be adding it to a dataset again.
+const UNREFERENCED_PARTITION_TTL: Duration = Duration::from_secs(3600);
+/// How long a replica's file is retained after the partition is no longer served. A Leader may have seen the partition
+/// served and be adding it to a dataset again.
 const DELETION_DELAY: Duration = Duration::from_secs(10);
 
 struct ReplicaMaintainer {
@@ -40,9 +41,9 @@ struct ReplicaMaintainer {
     retry_at: BTreeMap<PartitionId, Instant>,
     scrubber: Scrubber,
     /// The time since which each replica has not belonged to any added dataset.
-    removed: BTreeMap<PartitionId, Instant>,
+    removed_at: BTreeMap<PartitionId, Instant>,
     /// The partitions that this node has seen in an added dataset.
-    seen: BTreeSet<PartitionId>,
+    ever_referenced: BTreeSet<PartitionId>,
 }
 
 /// Runs replica maintenance until the node stops.
@@ -56,14 +57,14 @@ pub async fn maintain_replicas(exchange: Arc<ReplicaExchange>, store: Arc<Store>
         data,
         retry_at: BTreeMap::new(),
         scrubber,
-        removed: BTreeMap::new(),
-        seen: BTreeSet::new(),
+        removed_at: BTreeMap::new(),
+        ever_referenced: BTreeSet::new(),
     };
     let mut ticks = periodic(MAINTENANCE_INTERVAL);
     loop {
         ticks.tick().await;
         maintainer.evict_corrupt().await;
-        maintainer.membership.set_quarantined(maintainer.quarantined());
+        maintainer.membership.set_quarantined(maintainer.quarantined_partitions());
         // Loading takes priority.
         if maintainer.membership.node_state().0 == NodeState::Ready {
             maintainer.create_missing_replicas().await;
@@ -89,8 +90,8 @@ impl ReplicaMaintainer {
             }
             if let Err(error) = self.exchange.obtain(id).await {
                 // A full disk or an unreachable node is unlikely to recover immediately.
-                let pause = Duration::from_secs(self.membership.config().repair_interval_s);
-                if self.retry_at.insert(id, Instant::now() + pause).is_none() {
+                let delay = Duration::from_secs(self.membership.config().repair_interval_s);
+                if self.retry_at.insert(id, Instant::now() + delay).is_none() {
                     let (date, hint) = (id.date, "queries are not affected; the node retries every repair_interval_s");
                     tracing::warn!(%date, %error, hint, "cannot store a replica of the partition");
                 }
@@ -115,25 +116,25 @@ impl ReplicaMaintainer {
             self.store.remove(id);
         }
         if !corrupt.is_empty() {
-            self.membership.set_held(&self.store, NodeState::Loading);
+            self.membership.set_served_partitions(&self.store, NodeState::Loading);
         }
     }
 
     /// Returns the partitions that are placed on this node and whose only local replica is corrupt.
-    fn quarantined(&self) -> Vec<PartitionId> {
+    fn quarantined_partitions(&self) -> Vec<PartitionId> {
         let Some(placement) = self.membership.placement() else { return Vec::new() };
-        let placed = placement.holders.iter().filter(|(_, nodes)| nodes.contains(self.membership.me()));
+        let placed = placement.replica_nodes.iter().filter(|(_, nodes)| nodes.contains(self.membership.me()));
         let replicas = self.data.replicas();
         placed.map(|(id, _)| *id).filter(|id| replicas.get(id).is_none() && replicas.is_quarantined(id)).collect()
     }
 
     /// Deletes replicas that were moved to other nodes or superseded by a new ingest.
     async fn drop_unneeded(&self) {
-        let begun = Instant::now();
-        for id in self.data.replicas().ids().into_iter().take_while(|_| begun.elapsed() < MAINTENANCE_INTERVAL) {
+        let started = Instant::now();
+        for id in self.data.replicas().ids().into_iter().take_while(|_| started.elapsed() < MAINTENANCE_INTERVAL) {
             // The loader may load the partition again while the replica nodes are being queried.
-            let is_idle = || self.store.find(&id).is_none();
-            if !(is_idle() && self.is_confirmed_elsewhere(id).await && is_idle()) {
+            let is_unloaded = || self.store.find(&id).is_none();
+            if !(is_unloaded() && self.is_confirmed_elsewhere(id).await && is_unloaded()) {
                 continue;
             }
             match self.data.replicas().remove(&id) {
@@ -149,30 +150,33 @@ impl ReplicaMaintainer {
     /// unreachable the files are retained, because its catalog may refer to them.
     fn drop_removed(&mut self) {
         let Some(placement) = self.membership.placement() else { return };
-        let (added, referenced) = (self.data.replicas().added(), self.membership.datasets().referenced_partitions());
-        let is_placed = |id: &PartitionId| placement.added.contains(id) || placement.holders.contains_key(id);
+        let (added, referenced) =
+            (self.data.replicas().added_dataset_ids(), self.membership.datasets().referenced_partitions());
+        let is_placed = |id: &PartitionId| placement.added.contains(id) || placement.replica_nodes.contains_key(id);
         let removed: Vec<PartitionId> =
             added.iter().filter(|id| !referenced.contains(id) && !is_placed(id)).copied().collect();
-        self.removed.retain(|id, _| removed.binary_search(id).is_ok());
-        self.seen = added.into_iter().filter(|id| self.seen.contains(id) || referenced.contains(id)).collect();
-        let is_acknowledged = self.membership.is_catalog_everywhere();
-        let mut evicted = false;
+        self.removed_at.retain(|id, _| removed.binary_search(id).is_ok());
+        self.ever_referenced =
+            added.into_iter().filter(|id| self.ever_referenced.contains(id) || referenced.contains(id)).collect();
+        let is_acknowledged = self.membership.is_catalog_stored_by_all();
+        let mut has_evicted = false;
         for id in removed {
-            let served_for = if self.seen.contains(&id) { SERVED_AFTER_REMOVAL } else { SERVED_WITHOUT_DATASET };
-            let removed_for = self.removed.entry(id).or_insert_with(Instant::now).elapsed();
-            if removed_for >= served_for && self.store.find(&id).is_some() {
+            let ttl =
+                if self.ever_referenced.contains(&id) { REMOVED_PARTITION_TTL } else { UNREFERENCED_PARTITION_TTL };
+            let time_since_removal = self.removed_at.entry(id).or_insert_with(Instant::now).elapsed();
+            if time_since_removal >= ttl && self.store.find(&id).is_some() {
                 self.store.remove(&id);
-                evicted = true;
-            } else if removed_for >= served_for + DELETION_DELAY
+                has_evicted = true;
+            } else if time_since_removal >= ttl + DELETION_DELAY
                 && is_acknowledged
                 && let Err(error) = self.data.replicas().remove(&id)
             {
                 tracing::warn!(partition = %id, %error, "cannot delete a replica of a removed dataset");
             }
         }
-        if evicted {
+        if has_evicted {
             os::release_freed_memory();
-            self.membership.set_held(&self.store, NodeState::Ready);
+            self.membership.set_served_partitions(&self.store, NodeState::Ready);
         }
     }
 
@@ -180,11 +184,11 @@ impl ReplicaMaintainer {
     async fn is_confirmed_elsewhere(&self, id: PartitionId) -> bool {
         let catalog = self.membership.catalog();
         if catalog.entry(&id).is_some() {
-            return self.exchange.is_spare(id).await;
+            return self.exchange.is_redundant(id).await;
         }
         let manifest = self.data.dataset_of_replica(&id).and_then(|dataset| dataset.get_in(catalog.manifests()));
         match manifest.and_then(|manifest| manifest.partitions.get(&id.date)) {
-            Some(newer) => self.exchange.is_confirmed_by_replica_nodes(newer.partition.id).await,
+            Some(successor) => self.exchange.is_confirmed_by_replica_nodes(successor.partition.id).await,
             None => false,
         }
     }

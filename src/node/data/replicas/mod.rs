@@ -18,9 +18,9 @@ pub use maintenance::maintain_replicas;
 pub use transfer::{ObtainError, ReplicaExchange, transfer_slots};
 
 /// Logs that a replica is corrupt and quarantines it.
-pub fn quarantine(replicas: &ReplicaStore, id: &PartitionId, found: &Error) {
+pub fn quarantine(replicas: &ReplicaStore, id: &PartitionId, cause: &Error) {
     let date = id.date;
-    tracing::error!(%date, %found, "the local replica of the partition is corrupt; quarantining and recreating it");
+    tracing::error!(%date, %cause, "the local replica of the partition is corrupt; quarantining and recreating it");
     if let Err(error) = replicas.quarantine(id) {
         tracing::warn!(%date, %error, "cannot quarantine the corrupt replica");
     }

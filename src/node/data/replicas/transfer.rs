@@ -69,7 +69,7 @@ impl ReplicaExchange {
     /// Streams a local replica, or relays one from a node further along the path.
     pub async fn serve_fetch(&self, request: FetchRequest) -> Result<ReplicaStream, Failure> {
         let me = self.node.me();
-        let permit = self.permit(&self.peer_transfers)?;
+        let permit = self.acquire_permit(&self.peer_transfers)?;
         let fragments = match request.path.next_after(me) {
             _ if request.path.destination() == me => return self.serve_local(request, permit).await,
             Some(next) => match self.links.get(next) {
@@ -99,7 +99,7 @@ impl ReplicaExchange {
     /// Reads a partition from this node's own files.
     async fn read_local(&self, id: PartitionId, permit: Permit) -> Result<(Option<PartitionReplica>, Permit), Failure> {
         let (uploads, data) = (Arc::clone(&self.uploads), self.data.clone());
-        let read = self.threads.blocking(move || {
+        let read = self.threads.run_blocking(move || {
             let replica = match (uploads.read(&id), data) {
                 (Ok(None), Some(data)) => data.read_replica(&id),
                 (uploaded, _) => uploaded,
@@ -112,17 +112,17 @@ impl ReplicaExchange {
 
     /// Streams a partition to a client.
     pub async fn download(&self, id: PartitionId) -> Result<ReplicaStream, Failure> {
-        let (replica, permit) = self.read_with(id, self.permit(&self.client_transfers)?).await?;
+        let (replica, permit) = self.read_with_permit(id, self.acquire_permit(&self.client_transfers)?).await?;
         Ok(self.stream_fragments(replica, 0, permit))
     }
 
     /// Reads a partition from this node's disk, or else from another node.
     pub async fn read(&self, id: PartitionId) -> Result<PartitionReplica, Failure> {
         // Writes read one partition at a time, and must not wait for clients that download.
-        self.read_with(id, self.permit(&transfer_slots())?).await.map(|(replica, _)| replica)
+        self.read_with_permit(id, self.acquire_permit(&transfer_slots())?).await.map(|(replica, _)| replica)
     }
 
-    async fn read_with(&self, id: PartitionId, permit: Permit) -> Result<(PartitionReplica, Permit), Failure> {
+    async fn read_with_permit(&self, id: PartitionId, permit: Permit) -> Result<(PartitionReplica, Permit), Failure> {
         match self.read_local(id, permit).await? {
             (Some(replica), permit) => Ok((replica, permit)),
             (None, permit) => Ok((self.fetch(id).await?, permit)),
@@ -133,7 +133,7 @@ impl ReplicaExchange {
     /// Announcements are not sufficient: they can be seconds old, and do not reveal a corrupt file.
     pub async fn is_confirmed_by_replica_nodes(&self, id: PartitionId) -> bool {
         let (membership, me) = (&self.node.membership, self.node.me());
-        let placed = membership.placement().and_then(|placement| placement.holders.get(&id).cloned());
+        let placed = membership.placement().and_then(|placement| placement.replica_nodes.get(&id).cloned());
         let Some(placed) = placed.filter(|placed| membership.is_held_by_all(&id, placed)) else {
             return false;
         };
@@ -156,7 +156,7 @@ impl ReplicaExchange {
 
     /// Returns whether this node may delete its replica. It must stop serving the partition before it queries the
     /// replica nodes, so that two nodes that follow different placements cannot each rely on the other's replica.
-    pub async fn is_spare(&self, id: PartitionId) -> bool {
+    pub async fn is_redundant(&self, id: PartitionId) -> bool {
         let membership = &self.node.membership;
         let is_released =
             || membership.is_held_elsewhere(&id) && !membership.replica_nodes(&id).contains(self.node.me());
@@ -164,25 +164,25 @@ impl ReplicaExchange {
     }
 
     fn stream_fragments(&self, replica: PartitionReplica, offset: u64, permit: Permit) -> ReplicaStream {
-        let head = replica.header().to_bytes();
+        let header = replica.header().to_bytes();
         let file = Bytes::from(replica.into_file());
-        let begin = usize::try_from(offset).unwrap_or(usize::MAX).min(file.len());
+        let start = usize::try_from(offset).unwrap_or(usize::MAX).min(file.len());
         let pool = self.pool.clone();
-        let fragments = stream::unfold((Some(head), begin), move |(head, begin)| {
+        let fragments = stream::unfold((Some(header), start), move |(header, start)| {
             let (pool, file) = (pool.clone(), file.clone());
             async move {
-                if head.is_none() && begin == file.len() {
+                if header.is_none() && start == file.len() {
                     return None;
                 }
                 let _slice = pool.time_slice(&BACKGROUND_SHARE).await;
-                let end = file.len().min(begin + FRAGMENT_BYTES);
-                Some((Ok(ReplicaFragment { head, file: file.slice(begin..end) }), (None, end)))
+                let end = file.len().min(start + FRAGMENT_BYTES);
+                Some((Ok(ReplicaFragment { manifest: header, data: file.slice(start..end) }), (None, end)))
             }
         });
         with_permit(fragments.boxed(), permit)
     }
 
-    fn permit(&self, slots: &Arc<Semaphore>) -> Result<Permit, Failure> {
+    fn acquire_permit(&self, slots: &Arc<Semaphore>) -> Result<Permit, Failure> {
         Arc::clone(slots).try_acquire_owned().map_err(|_| {
             self.no_replica(&format!("the limit of {TRANSFERS_MAX} concurrent transfers is reached; retry later"))
         })
@@ -197,13 +197,13 @@ impl ReplicaExchange {
         let Some(data) = self.data.clone() else {
             return Err(ObtainError::Remote(self.no_replica("it does not store data")));
         };
-        let interrupted = |error: tokio::task::JoinError| ObtainError::Remote(self.no_replica(&error.to_string()));
-        let (local, uploads) = (Arc::clone(&data), Arc::clone(&self.uploads));
+        let to_obtain_error = |error: tokio::task::JoinError| ObtainError::Remote(self.no_replica(&error.to_string()));
+        let (host_data, uploads) = (Arc::clone(&data), Arc::clone(&self.uploads));
         let read = move || match uploads.read(&id) {
-            Ok(None) => local.read_from_datasets(&id),
+            Ok(None) => host_data.read_from_datasets(&id),
             uploaded => uploaded,
         };
-        let replica = match self.threads.blocking(read).await.map_err(interrupted)? {
+        let replica = match self.threads.run_blocking(read).await.map_err(to_obtain_error)? {
             Ok(Some(replica)) => replica,
             Ok(None) => self.fetch(id).await.map_err(ObtainError::Remote)?,
             Err(error) => {
@@ -212,7 +212,7 @@ impl ReplicaExchange {
                 self.fetch(id).await.map_err(ObtainError::Remote)?
             }
         };
-        self.threads.blocking(move || data.replicas().store(&replica)).await.map_err(interrupted)??;
+        self.threads.run_blocking(move || data.replicas().store(&replica)).await.map_err(to_obtain_error)??;
         Ok(())
     }
 
@@ -220,7 +220,7 @@ impl ReplicaExchange {
     /// is no intact replica.
     pub async fn verify(&self, id: PartitionId) -> u64 {
         let Some(data) = self.data.clone() else { return 0 };
-        let verified = self.threads.blocking(move || match data.replicas().verify(&id) {
+        let verify_task = self.threads.run_blocking(move || match data.replicas().verify(&id) {
             Ok(bytes) => bytes,
             Err(error) => {
                 if error.is_corruption() {
@@ -230,13 +230,13 @@ impl ReplicaExchange {
             }
         });
         // The task fails only if the process is exiting.
-        verified.await.unwrap_or(0)
+        verify_task.await.unwrap_or(0)
     }
 
     /// Verifies this node's replica or creates one, on explicit request. Returns whether it created one.
     pub async fn replicate(&self, id: PartitionId) -> Result<bool, Failure> {
-        let _permit = self.permit(&self.client_transfers)?;
-        let team = self.node.membership.member().team;
+        let _permit = self.acquire_permit(&self.client_transfers)?;
+        let team = self.node.membership.own_role().team;
         if self.node.membership.catalog().entry(&id).is_none_or(|entry| entry.team != team) {
             return Err(self.node.fail(Reason::NoCopy, format!("partition {id} does not belong to team {team}")));
         }
@@ -259,18 +259,18 @@ impl ReplicaExchange {
     /// still needs a replica, the fetched one replaces it in the same step. Returns whether a replica existed.
     pub async fn delete(&self, id: PartitionId) -> Result<bool, Failure> {
         let Some(data) = self.data.clone().filter(|data| data.replicas().get(&id).is_some()) else { return Ok(false) };
-        let _permit = self.permit(&self.client_transfers)?;
+        let _permit = self.acquire_permit(&self.client_transfers)?;
         let last_replica_error = |cause| {
             let message = format!("cannot delete the replica of {id} because it may be the last one: {cause}");
             self.node.fail(Reason::NoCopy, message)
         };
         let fetched = self.fetch(id).await.map_err(last_replica_error)?;
         // Two nodes that receive this request concurrently have each seen the other's replica.
-        let is_spare = self.is_spare(id).await;
-        let apply = move || if is_spare { data.replicas().remove(&id) } else { data.replicas().store(&fetched) };
-        let done = self.threads.blocking(apply);
-        let failed = |error: &dyn std::fmt::Display| self.node.fail(Reason::Storage, error.to_string());
-        done.await.map_err(|error| failed(&error))?.map_err(|error| failed(&error))?;
+        let is_redundant = self.is_redundant(id).await;
+        let apply = move || if is_redundant { data.replicas().remove(&id) } else { data.replicas().store(&fetched) };
+        let done = self.threads.run_blocking(apply);
+        let storage_failure = |error: &dyn std::fmt::Display| self.node.fail(Reason::Storage, error.to_string());
+        done.await.map_err(|error| storage_failure(&error))?.map_err(|error| storage_failure(&error))?;
         Ok(true)
     }
 
@@ -278,7 +278,7 @@ impl ReplicaExchange {
     async fn fetch(&self, id: PartitionId) -> Result<PartitionReplica, Failure> {
         let mut received = None;
         let mut last_failure = self.no_replica("no other reachable node has the partition");
-        for path in self.sources(&id) {
+        for path in self.source_paths(&id) {
             match self.fetch_over(&path, id, &mut received).await {
                 Ok(replica) => {
                     tracing::info!(partition = %id, %path, bytes = replica.file().len(), "fetched a replica");
@@ -292,24 +292,30 @@ impl ReplicaExchange {
 
     /// Returns the paths to nodes that can supply a partition: nodes with a replica first, then nodes with its source
     /// files. Within each group, shorter paths come first.
-    fn sources(&self, id: &PartitionId) -> Vec<Path> {
+    fn source_paths(&self, id: &PartitionId) -> Vec<Path> {
         let me = self.node.me();
         self.node.membership.with_announcements(|announcements| {
             let graph = announcements.graph();
             let has_source_files = |announcement: &Announcement| {
-                announcement.known.iter().any(|known| known.binary_search_by_key(id, |known| known.id).is_ok())
+                announcement.partition_list.iter().any(|known| known.binary_search_by_key(id, |known| known.id).is_ok())
             };
             let peers = announcements.iter().filter(|peer| peer.origin != *me);
-            let mut found: Vec<(bool, usize, Path)> = peers
-                .map(|peer| (peer.holds.binary_search(id).is_ok() || peer.copies.binary_search(id).is_ok(), peer))
-                .filter(|(holds, peer)| *holds || has_source_files(peer))
-                .filter_map(|(holds, peer)| {
+            let mut candidates: Vec<(bool, usize, Path)> = peers
+                .map(|peer| {
+                    (
+                        peer.loaded_partitions.binary_search(id).is_ok()
+                            || peer.stored_replicas.binary_search(id).is_ok(),
+                        peer,
+                    )
+                })
+                .filter(|(has_replica, peer)| *has_replica || has_source_files(peer))
+                .filter_map(|(has_replica, peer)| {
                     let path = shortest(&graph, me, &peer.origin, &|_| false, &BTreeSet::new())?;
-                    Some((!holds, path.hops(), path))
+                    Some((!has_replica, path.hops(), path))
                 })
                 .collect();
-            found.sort();
-            found.into_iter().map(|(_, _, path)| path).collect()
+            candidates.sort();
+            candidates.into_iter().map(|(_, _, path)| path).collect()
         })
     }
 
@@ -327,47 +333,47 @@ impl ReplicaExchange {
         let request = FetchRequest { path: path.clone(), partition: id, offset, confirm_only: false };
         let mut fragments = link.fetch(request, FRAGMENT_TIMEOUT).await?;
         while let Some(fragment) = fragments.next().await {
-            let ReplicaFragment { head, file } = fragment?;
-            if let Some(head) = head {
-                let head = self.parse_header(&head, id)?;
-                let is_same_file = received.as_ref().is_some_and(|before| before.head == head);
+            let ReplicaFragment { manifest, data } = fragment?;
+            if let Some(head) = manifest {
+                let header = self.parse_header(&head, id)?;
+                let is_same_file = received.as_ref().is_some_and(|partial| partial.header == header);
                 if !is_same_file {
-                    *received = Some(PartialReplica { head, file: Vec::new() });
+                    *received = Some(PartialReplica { header, file: Vec::new() });
                     if offset > 0 {
-                        return Err(self.corrupt("two nodes have different files for the same partition"));
+                        return Err(self.corruption_failure("two nodes have different files for the same partition"));
                     }
                 }
             }
             let Some(received) = received.as_mut() else {
-                return Err(self.corrupt("replica transfer started without a header"));
+                return Err(self.corruption_failure("replica transfer started without a header"));
             };
-            received.file.extend_from_slice(&file);
-            if received.file.len() as u64 > received.head.entry().file_bytes {
+            received.file.extend_from_slice(&data);
+            if received.file.len() as u64 > received.header.entry().file_bytes {
                 break;
             }
         }
-        let PartialReplica { head, file } =
-            received.take().ok_or_else(|| self.corrupt("replica transfer contained no data"))?;
-        if (file.len() as u64) < head.entry().file_bytes {
-            *received = Some(PartialReplica { head, file });
-            return Err(self.corrupt("replica transfer ended before the file was complete"));
+        let PartialReplica { header, file } =
+            received.take().ok_or_else(|| self.corruption_failure("replica transfer contained no data"))?;
+        if (file.len() as u64) < header.entry().file_bytes {
+            *received = Some(PartialReplica { header, file });
+            return Err(self.corruption_failure("replica transfer ended before the file was complete"));
         }
-        head.with_file(file).map_err(|error| self.corrupt(&error.to_string()))
+        header.with_file(file).map_err(|error| self.corruption_failure(&error.to_string()))
     }
 
     /// Parses a replica's header and checks that it describes the requested partition.
     fn parse_header(&self, encoded: &[u8], id: PartitionId) -> Result<ReplicaManifest, Failure> {
-        let head = ReplicaManifest::read(encoded).map_err(|error| self.corrupt(&error.to_string()))?;
-        let (entry, catalog) = (head.entry(), self.node.membership.catalog());
+        let header = ReplicaManifest::read(encoded).map_err(|error| self.corruption_failure(&error.to_string()))?;
+        let (entry, catalog) = (header.entry(), self.node.membership.catalog());
         let expected_rows = catalog.entry(&id).and_then(|entry| entry.partition.stats.as_ref()).map(|stats| stats.rows);
         if entry.id != id || expected_rows.is_some_and(|rows| rows != entry.rows) || entry.file_bytes > DAY_BYTES_MAX {
             let actual = format!("{} with {} and {} bytes", entry.id, plural(entry.rows, "row"), entry.file_bytes);
-            return Err(self.corrupt(&format!("requested partition {id} but received {actual}")));
+            return Err(self.corruption_failure(&format!("requested partition {id} but received {actual}")));
         }
-        Ok(head)
+        Ok(header)
     }
 
-    fn corrupt(&self, message: &str) -> Failure {
+    fn corruption_failure(&self, message: &str) -> Failure {
         self.node.fail(Reason::Damaged, message)
     }
 }
@@ -383,7 +389,7 @@ fn with_permit(fragments: ReplicaStream, permit: Permit) -> ReplicaStream {
 
 /// The part of a replica that has been received so far.
 struct PartialReplica {
-    head: ReplicaManifest,
+    header: ReplicaManifest,
     file: Vec<u8>,
 }
 

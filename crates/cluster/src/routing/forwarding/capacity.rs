@@ -12,13 +12,13 @@ use super::{Forwarding, HopCandidate, Load};
 pub(super) struct Capacity;
 
 /// The service time assumed for a node that has not reported one. Such nodes are compared by queue length only.
-const SERVICE_MS_UNKNOWN: f32 = 1.0;
+const DEFAULT_SERVICE_MS: f32 = 1.0;
 
 /// Estimates the time until one more scan would finish, in milliseconds.
 fn wait_ms(load: &Load) -> f32 {
-    let service = if load.service_ms > 0.0 { load.service_ms } else { SERVICE_MS_UNKNOWN };
+    let service_ms = if load.service_ms > 0.0 { load.service_ms } else { DEFAULT_SERVICE_MS };
     let cores = load.capacity.max(1) as f32;
-    service * (1.0 + (load.active as f32 + load.queued as f32) / cores)
+    service_ms * (1.0 + (load.active as f32 + load.queued as f32) / cores)
 }
 
 impl Forwarding for Capacity {
@@ -63,21 +63,22 @@ mod tests {
             (load(0, 0, 0, 0.0), load(1, 0, 0, 0.0)),
         ] {
             assert!(wait_ms(&faster) < wait_ms(&slower), "{faster:?} and {slower:?}");
-            let both = [("a", faster), ("b", slower)].map(|(id, load)| HopCandidate { node: id.into(), load, hops: 1 });
+            let candidates =
+                [("a", faster), ("b", slower)].map(|(id, load)| HopCandidate { node: id.into(), load, hops: 1 });
             for query_number in 0..4 {
-                assert_eq!(Capacity.choose_replica(query_number, &both), &both[0]);
-                let mut hops = vec![both[1].clone(), both[0].clone()];
+                assert_eq!(Capacity.choose_replica(query_number, &candidates), &candidates[0]);
+                let mut hops = vec![candidates[1].clone(), candidates[0].clone()];
                 Capacity.order(query_number, &mut hops);
-                assert_eq!(hops, both);
+                assert_eq!(hops, candidates);
             }
         }
     }
 
     #[test]
     fn breaks_ties_round_robin() {
-        let idle = ["a", "b", "c"].map(|id| HopCandidate { node: id.into(), load: load(0, 0, 4, 1.0), hops: 1 });
+        let idle_nodes = ["a", "b", "c"].map(|id| HopCandidate { node: id.into(), load: load(0, 0, 4, 1.0), hops: 1 });
         let chosen: Vec<&str> =
-            (0..4).map(|query_number| Capacity.choose_replica(query_number, &idle).node.as_str()).collect();
+            (0..4).map(|query_number| Capacity.choose_replica(query_number, &idle_nodes).node.as_str()).collect();
         assert_eq!(chosen, ["a", "b", "c", "a"]);
     }
 }

@@ -129,9 +129,9 @@ mod tests {
             let observed = observe(&*strategy);
             assert_eq!(observed, observe(&*(entry.make)()), "{}: must be stateless", entry.name);
             assert!(observed.in_flight_max.iter().all(|limit| *limit >= 1));
-            let only = [candidate("B", 9, 3)];
+            let single_candidate = [candidate("B", 9, 3)];
             for query_number in [0, 1, u64::MAX] {
-                assert_eq!(strategy.choose_replica(query_number, &only), &only[0]);
+                assert_eq!(strategy.choose_replica(query_number, &single_candidate), &single_candidate[0]);
                 let mut empty = Vec::new();
                 strategy.order(query_number, &mut empty);
                 assert!(empty.is_empty());

@@ -11,17 +11,17 @@ impl Forwarding for RoundRobin {
     }
 
     fn choose_replica<'a>(&self, query_number: u64, candidates: &'a [HopCandidate]) -> &'a HopCandidate {
-        &candidates[start(query_number, candidates.len())]
+        &candidates[start_index(query_number, candidates.len())]
     }
 
     fn order(&self, query_number: u64, next_hops: &mut Vec<HopCandidate>) {
         if !next_hops.is_empty() {
-            let start = start(query_number, next_hops.len());
+            let start = start_index(query_number, next_hops.len());
             next_hops.rotate_left(start);
         }
     }
 }
 
-fn start(query_number: u64, count: usize) -> usize {
+fn start_index(query_number: u64, count: usize) -> usize {
     (query_number % count as u64) as usize
 }

@@ -30,9 +30,13 @@ impl Encoding for JsonEncoding {
         NAME
     }
 
-    fn message(&self, chunks: &[Chunk], _schema: &SchemaRef) -> Result<(EncodedBytes, Vec<ChunkMeta>), EncodeError> {
+    fn encode_message(
+        &self,
+        chunks: &[Chunk],
+        _schema: &SchemaRef,
+    ) -> Result<(EncodedBytes, Vec<ChunkMeta>), EncodeError> {
         assert!(!chunks.is_empty(), "a message must contain at least one chunk");
-        let estimate: u64 = chunks.iter().map(|chunk| self.estimate(&chunk.slices)).sum();
+        let estimate: u64 = chunks.iter().map(|chunk| self.estimate_bytes(&chunk.slices)).sum();
         let mut bytes = Vec::with_capacity(estimate.min(CHUNK_BYTES_MAX) as usize);
         let mut metas = Vec::with_capacity(chunks.len());
         let mut reader = BlockReader::new(chunks.iter().flat_map(|chunk| &chunk.slices));
@@ -57,7 +61,7 @@ impl Encoding for JsonEncoding {
         Ok(batches)
     }
 
-    fn estimate(&self, rows: &[RowSlice]) -> u64 {
+    fn estimate_bytes(&self, rows: &[RowSlice]) -> u64 {
         packing::json_bytes(rows)
     }
 }
@@ -100,7 +104,7 @@ fn write_array(slices: &[RowSlice], reader: &mut BlockReader, bytes: &mut Vec<u8
     bytes.push(b'[');
     let mut is_first = true;
     for slice in slices {
-        write::rows(&reader.batch(slice)?, &mut is_first, bytes)?;
+        write::append_rows(&reader.batch(slice)?, &mut is_first, bytes)?;
     }
     bytes.push(b']');
     Ok(())
@@ -111,12 +115,15 @@ fn write_array(slices: &[RowSlice], reader: &mut BlockReader, bytes: &mut Vec<u8
 /// Arrow's reader expects objects without enclosing brackets. It is therefore configured to read the array as a single
 /// list value whose items are the rows.
 fn read_array(array: &[u8], schema: &SchemaRef) -> Result<RecordBatch, ArrowError> {
-    let plain: Vec<Field> = schema.fields().iter().map(|field| without_dictionary(field)).collect();
-    let row = Field::new("row", DataType::Struct(plain.into()), false);
+    let plain_fields: Vec<Field> = schema.fields().iter().map(|field| without_dictionary(field)).collect();
+    let row = Field::new("row", DataType::Struct(plain_fields.into()), false);
     let mut decoder = ReaderBuilder::new_with_field(Field::new_list("rows", row, false)).build_decoder()?;
-    let read = decoder.decode(array)?;
-    if read != array.len() || decoder.len() != 1 {
-        return Err(ArrowError::JsonError(format!("{} unexpected bytes after the JSON array", array.len() - read)));
+    let bytes_read = decoder.decode(array)?;
+    if bytes_read != array.len() || decoder.len() != 1 {
+        return Err(ArrowError::JsonError(format!(
+            "{} unexpected bytes after the JSON array",
+            array.len() - bytes_read
+        )));
     }
     let lists = decoder.flush()?.ok_or_else(|| ArrowError::JsonError("expected a JSON array".to_owned()))?;
     let rows = lists.column(0).as_list::<i32>().value(0);

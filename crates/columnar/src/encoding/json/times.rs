@@ -24,21 +24,21 @@ pub(super) fn is_interval(data_type: &DataType) -> bool {
 /// returns `None`.
 pub(super) fn replacements(values: &ArrayRef) -> Result<Option<StringArray>, ArrowError> {
     match values.data_type() {
-        interval if is_interval(interval) => strings(values, |_| true).map(Some),
-        zoned @ DataType::Timestamp(unit, _) if has_named_time_zone(zoned) => {
+        interval if is_interval(interval) => format_selected(values, |_| true).map(Some),
+        data_type @ DataType::Timestamp(unit, _) if has_named_time_zone(data_type) => {
             let (counts, units_per_second) = (cast(values, &DataType::Int64)?, 1_000_000_000 / unit_nanos(*unit));
             let counts = counts.as_primitive::<Int64Type>();
-            let is_early = |row| counts.value(row) < WHOLE_MINUTE_OFFSETS_FROM_S * units_per_second;
-            if !(0..counts.len()).any(is_early) {
+            let is_before_cutoff = |row| counts.value(row) < WHOLE_MINUTE_OFFSETS_FROM_S * units_per_second;
+            if !(0..counts.len()).any(is_before_cutoff) {
                 return Ok(None);
             }
-            strings(&cast(values, &DataType::Timestamp(*unit, Some("UTC".into())))?, is_early).map(Some)
+            format_selected(&cast(values, &DataType::Timestamp(*unit, Some("UTC".into())))?, is_before_cutoff).map(Some)
         }
         _ => Ok(None),
     }
 }
 
-fn strings(values: &ArrayRef, is_selected: impl Fn(usize) -> bool) -> Result<StringArray, ArrowError> {
+fn format_selected(values: &ArrayRef, is_selected: impl Fn(usize) -> bool) -> Result<StringArray, ArrowError> {
     let format = formatter(values)?;
     let string =
         |row| (values.is_valid(row) && is_selected(row)).then(|| format.value(row).try_to_string()).transpose();

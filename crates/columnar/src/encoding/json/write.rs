@@ -12,7 +12,7 @@ use super::times;
 
 /// Appends the rows as comma-separated objects. `is_first` must be true if no row has been written yet, and is cleared
 /// by the first row.
-pub(super) fn rows(batch: &RecordBatch, is_first: &mut bool, out: &mut Vec<u8>) -> Result<(), ArrowError> {
+pub(super) fn append_rows(batch: &RecordBatch, is_first: &mut bool, out: &mut Vec<u8>) -> Result<(), ArrowError> {
     let options = EncoderOptions::default();
     let schema = batch.schema();
     let fields = schema.fields().iter().zip(batch.columns()).enumerate();
@@ -35,27 +35,27 @@ pub(super) fn rows(batch: &RecordBatch, is_first: &mut bool, out: &mut Vec<u8>) 
 
 /// Returns the bytes that a column name adds to each row, including quotes, colon and separator.
 pub(super) fn name_bytes(name: &str) -> u64 {
-    let mut written = Vec::new();
-    escape(name, &mut written);
-    written.len() as u64 + 2
+    let mut escaped = Vec::new();
+    escape(name, &mut escaped);
+    escaped.len() as u64 + 2
 }
 
 /// Returns the encoded length of each value in bytes, excluding the column name.
 pub(super) fn value_bytes(field: &FieldRef, values: &ArrayRef) -> Result<Vec<u64>, ArrowError> {
     let options = EncoderOptions::default();
     let mut column = JsonColumn::new(0, field, values, &options)?;
-    let (mut written, name) = (Vec::new(), column.name.len());
+    let (mut buffer, prefix_len) = (Vec::new(), column.prefix.len());
     let bytes = (0..values.len()).map(|row| {
-        written.clear();
-        column.write(row, &mut written);
-        (written.len() - name) as u64
+        buffer.clear();
+        column.write(row, &mut buffer);
+        (buffer.len() - prefix_len) as u64
     });
     Ok(bytes.collect())
 }
 
 struct JsonColumn<'a> {
     /// The separator and the column name that precede each value.
-    name: Vec<u8>,
+    prefix: Vec<u8>,
     /// See [`times::replacements`].
     replacements: Option<StringArray>,
     encoder: NullableEncoder<'a>,
@@ -68,15 +68,15 @@ impl<'a> JsonColumn<'a> {
         values: &'a ArrayRef,
         options: &'a EncoderOptions,
     ) -> Result<JsonColumn<'a>, ArrowError> {
-        let mut name = vec![if index == 0 { b'{' } else { b',' }];
-        escape(field.name(), &mut name);
-        name.push(b':');
+        let mut prefix = vec![if index == 0 { b'{' } else { b',' }];
+        escape(field.name(), &mut prefix);
+        prefix.push(b':');
         let encoder = make_encoder(field, values.as_ref(), options)?;
-        Ok(JsonColumn { name, replacements: times::replacements(values)?, encoder })
+        Ok(JsonColumn { prefix, replacements: times::replacements(values)?, encoder })
     }
 
     fn write(&mut self, row: usize, out: &mut Vec<u8>) {
-        out.extend_from_slice(&self.name);
+        out.extend_from_slice(&self.prefix);
         match &self.replacements {
             _ if self.encoder.is_null(row) => out.extend_from_slice(b"null"),
             Some(strings) if strings.is_valid(row) => escape(strings.value(row), out),
@@ -102,7 +102,7 @@ mod tests {
     use super::*;
 
     /// Asserts that the output matches Arrow's writer byte for byte, for the whole batch and for slices of it.
-    fn check(columns: Vec<(&str, ArrayRef)>) {
+    fn assert_matches_arrow(columns: Vec<(&str, ArrayRef)>) {
         let batch =
             RecordBatch::try_from_iter_with_nullable(columns.into_iter().map(|(name, column)| (name, column, true)))
                 .unwrap();
@@ -113,11 +113,11 @@ mod tests {
             writer.write(&part).unwrap();
             writer.write(&part).unwrap();
             writer.finish().unwrap();
-            let (mut ours, mut is_first) = (vec![b'['], true);
-            super::rows(&part, &mut is_first, &mut ours).unwrap();
-            super::rows(&part, &mut is_first, &mut ours).unwrap();
-            ours.push(b']');
-            assert_eq!(String::from_utf8(ours).unwrap(), String::from_utf8(writer.into_inner()).unwrap());
+            let (mut actual, mut is_first) = (vec![b'['], true);
+            super::append_rows(&part, &mut is_first, &mut actual).unwrap();
+            super::append_rows(&part, &mut is_first, &mut actual).unwrap();
+            actual.push(b']');
+            assert_eq!(String::from_utf8(actual).unwrap(), String::from_utf8(writer.into_inner()).unwrap());
         }
     }
 
@@ -185,7 +185,8 @@ mod tests {
                     maybe_null(random, text)
                 })
                 .collect();
-            let few: DictionaryArray<Int8Type> = (0..count).map(|_| Some(STRINGS[random.usize(..3)])).collect();
+            let low_cardinality: DictionaryArray<Int8Type> =
+                (0..count).map(|_| Some(STRINGS[random.usize(..3)])).collect();
             let seconds: Vec<i64> = (0..count)
                 .map(|_| match random.u8(0..8) {
                     0 => random.i64(-62_167_219_200..253_402_300_800),
@@ -197,7 +198,7 @@ mod tests {
             let offset = TimestampSecondArray::from(seconds.clone()).with_timezone("+00:00");
             let local = TimestampSecondArray::from(seconds);
             let plain: StringViewArray = (0..count).map(|_| Some(STRINGS[random.usize(..STRINGS.len())])).collect();
-            check(vec![
+            assert_matches_arrow(vec![
                 ("tenths", tenths),
                 ("places", coordinates),
                 ("bits", bits),
@@ -205,7 +206,7 @@ mod tests {
                 ("whole", integral),
                 ("edges", edges),
                 ("texts \"quoted\"", Arc::new(strings)),
-                ("few", Arc::new(few)),
+                ("few", Arc::new(low_cardinality)),
                 ("utc", Arc::new(utc)),
                 ("offset", Arc::new(offset)),
                 ("local", Arc::new(local)),
@@ -229,7 +230,7 @@ mod tests {
     fn null_dictionary_value_matches_arrow_writer() {
         let strings = Arc::new(StringArray::from(vec![Some("a"), None]));
         let dictionary = DictionaryArray::<Int32Type>::try_new(vec![0, 1, 0, 1].into(), strings).unwrap();
-        check(vec![("t", Arc::new(dictionary))]);
-        check(vec![("n", Arc::new(arrow::array::NullArray::new(3)))]);
+        assert_matches_arrow(vec![("t", Arc::new(dictionary))]);
+        assert_matches_arrow(vec![("n", Arc::new(arrow::array::NullArray::new(3)))]);
     }
 }

@@ -17,19 +17,20 @@ impl<'a> Input<'a> {
         self.0.len()
     }
 
-    pub fn bytes(&mut self, count: usize) -> Result<&'a [u8], String> {
+    pub fn read_bytes(&mut self, count: usize) -> Result<&'a [u8], String> {
         let (taken, rest) = self.0.split_at_checked(count).ok_or("the block is truncated")?;
         self.0 = rest;
         Ok(taken)
     }
 
-    pub fn array<const N: usize>(&mut self) -> Result<[u8; N], String> {
+    pub fn read_array<const N: usize>(&mut self) -> Result<[u8; N], String> {
         let (taken, rest) = self.0.split_first_chunk::<N>().ok_or("the block is truncated")?;
         self.0 = rest;
         Ok(*taken)
     }
 
-    pub fn count(&mut self) -> Result<usize, String> {
-        Ok(u32::from_le_bytes(self.array()?) as usize)
+    /// Reads a count or length, stored as a little-endian `u32`.
+    pub fn read_count(&mut self) -> Result<usize, String> {
+        Ok(u32::from_le_bytes(self.read_array()?) as usize)
     }
 }

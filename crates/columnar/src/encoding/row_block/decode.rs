@@ -41,36 +41,40 @@ impl<'a> Block<'a> {
     /// Panics if the range is out of bounds.
     pub fn part(&'a self, rows: Range<usize>) -> BlockPart<'a> {
         assert!(
-            rows.start <= rows.end && rows.end <= self.head.rows,
+            rows.start <= rows.end && rows.end <= self.header.rows,
             "row range {rows:?} is out of bounds for a block of {} rows",
-            self.head.rows
+            self.header.rows
         );
-        let run_lengths = self.head.runs.as_slice();
-        if rows == (0..self.head.rows) {
+        let run_lengths = self.header.run_lengths.as_slice();
+        if rows == (0..self.header.rows) {
             return BlockPart { block: self, rows, runs: 0..run_lengths.len(), run_rows: Cow::Borrowed(run_lengths) };
         }
-        let (mut first, mut run_rows, mut start) = (0, Vec::new(), 0);
+        let (mut first_run, mut run_rows, mut start) = (0, Vec::new(), 0);
         for (run, count) in run_lengths.iter().enumerate() {
             let end = start + *count as usize;
             let overlap = rows.end.min(end).saturating_sub(rows.start.max(start));
             if overlap > 0 {
-                first = if run_rows.is_empty() { run } else { first };
+                first_run = if run_rows.is_empty() { run } else { first_run };
                 run_rows.push(to_u32(overlap));
             }
             start = end;
         }
-        BlockPart { block: self, rows, runs: first..first + run_rows.len(), run_rows: Cow::Owned(run_rows) }
+        BlockPart { block: self, rows, runs: first_run..first_run + run_rows.len(), run_rows: Cow::Owned(run_rows) }
     }
 }
 
 /// Decodes a range of rows from an encoded block.
-pub(super) fn rows(bytes: &[u8], schema: &SchemaRef, rows: Range<usize>) -> Result<RecordBatch, String> {
+pub(super) fn decode_range(
+    bytes: &[u8],
+    schema: &SchemaRef,
+    decode_range: Range<usize>,
+) -> Result<RecordBatch, String> {
     let block = Block::parse(bytes, schema)?;
-    batch(&[block.part(rows)], schema)
+    decode_parts(&[block.part(decode_range)], schema)
 }
 
 /// Decodes `parts` in order into one batch, without intermediate batches.
-pub(super) fn batch(parts: &[BlockPart<'_>], schema: &SchemaRef) -> Result<RecordBatch, String> {
+pub(super) fn decode_parts(parts: &[BlockPart<'_>], schema: &SchemaRef) -> Result<RecordBatch, String> {
     if parts.is_empty() {
         return Ok(RecordBatch::new_empty(Arc::clone(schema)));
     }
@@ -101,12 +105,12 @@ impl<'a> JoinedColumn<'a> {
         }
         let to_message = |error: ArrowError| error.to_string();
         Ok(match data_type {
-            DataType::Int8 => Arc::new(self.integers::<Int8Type>()?),
-            DataType::Int16 => Arc::new(self.integers::<Int16Type>()?),
-            DataType::Int32 => Arc::new(self.integers::<Int32Type>()?),
-            DataType::Int64 => Arc::new(self.integers::<Int64Type>()?),
+            DataType::Int8 => Arc::new(self.read_integers::<Int8Type>()?),
+            DataType::Int16 => Arc::new(self.read_integers::<Int16Type>()?),
+            DataType::Int32 => Arc::new(self.read_integers::<Int32Type>()?),
+            DataType::Int64 => Arc::new(self.read_integers::<Int64Type>()?),
             DataType::Timestamp(TimeUnit::Second, zone) => {
-                Arc::new(self.integers::<TimestampSecondType>()?.with_timezone_opt(zone.clone()))
+                Arc::new(self.read_integers::<TimestampSecondType>()?.with_timezone_opt(zone.clone()))
             }
             DataType::Float64 => {
                 let values = self.values(|view, range, out| match &view.body {
@@ -115,21 +119,21 @@ impl<'a> JoinedColumn<'a> {
                         out.extend(bits.iter().map(|bits| f64::from_le_bytes(*bits)));
                     }
                     Body::Decimals(scale, numbers) => {
-                        numbers.part(range).append(|number: i32| f64::from(number) / scale, out);
+                        numbers.slice(range).decode_into(|number: i32| f64::from(number) / scale, out);
                     }
                     _ => {}
                 });
                 Arc::new(Float64Array::try_new(values.into(), self.nulls()).map_err(to_message)?)
             }
             DataType::Dictionary(key, _) => match key.as_ref() {
-                DataType::Int8 => self.strings::<Int8Type>(data_type)?,
-                DataType::Int16 => self.strings::<Int16Type>(data_type)?,
-                DataType::Int32 => self.strings::<Int32Type>(data_type)?,
-                DataType::Int64 => self.strings::<Int64Type>(data_type)?,
-                DataType::UInt8 => self.strings::<UInt8Type>(data_type)?,
-                DataType::UInt16 => self.strings::<UInt16Type>(data_type)?,
-                DataType::UInt32 => self.strings::<UInt32Type>(data_type)?,
-                DataType::UInt64 => self.strings::<UInt64Type>(data_type)?,
+                DataType::Int8 => self.read_strings::<Int8Type>(data_type)?,
+                DataType::Int16 => self.read_strings::<Int16Type>(data_type)?,
+                DataType::Int32 => self.read_strings::<Int32Type>(data_type)?,
+                DataType::Int64 => self.read_strings::<Int64Type>(data_type)?,
+                DataType::UInt8 => self.read_strings::<UInt8Type>(data_type)?,
+                DataType::UInt16 => self.read_strings::<UInt16Type>(data_type)?,
+                DataType::UInt32 => self.read_strings::<UInt32Type>(data_type)?,
+                DataType::UInt64 => self.read_strings::<UInt64Type>(data_type)?,
                 other => return Err(format!("unsupported dictionary key type {other}")),
             },
             other => return Err(format!("invalid column encoding for type {other}")),
@@ -177,13 +181,13 @@ impl<'a> JoinedColumn<'a> {
         values
     }
 
-    fn integers<T: ArrowPrimitiveType>(&self) -> Result<PrimitiveArray<T>, String>
+    fn read_integers<T: ArrowPrimitiveType>(&self) -> Result<PrimitiveArray<T>, String>
     where
         T::Native: Integer,
     {
         let values = self.values(|view, range, out| {
             if let Body::Integers(numbers) = &view.body {
-                numbers.part(range).append(|number: T::Native| number, out);
+                numbers.slice(range).decode_into(|number: T::Native| number, out);
             }
         });
         PrimitiveArray::try_new(values.into(), self.nulls()).map_err(|error| error.to_string())
@@ -191,7 +195,7 @@ impl<'a> JoinedColumn<'a> {
 
     /// Decodes a dictionary column by concatenating the dictionaries of all blocks. Strings that occur in several
     /// blocks are repeated, because deduplicating them costs more than it saves.
-    fn strings<K: ArrowDictionaryKeyType>(&self, data_type: &DataType) -> Result<ArrayRef, String>
+    fn read_strings<K: ArrowDictionaryKeyType>(&self, data_type: &DataType) -> Result<ArrayRef, String>
     where
         K::Native: Integer,
     {
@@ -200,7 +204,7 @@ impl<'a> JoinedColumn<'a> {
         for (_, view) in self.views() {
             if let Body::Strings { lengths, bytes, .. } = &view.body {
                 string_bytes.extend_from_slice(bytes);
-                lengths.append(|length: u32| length as usize, &mut all_lengths);
+                lengths.decode_into(|length: u32| length as usize, &mut all_lengths);
                 strings_max = view.strings_max();
             }
         }
@@ -212,7 +216,7 @@ impl<'a> JoinedColumn<'a> {
         let mut strings_before = 0;
         let keys = self.values(|view, range, out| {
             if let Body::Strings { lengths, keys, .. } = &view.body {
-                keys.shifted(strings_before).part(range).append(|key: K::Native| key, out);
+                keys.shifted(strings_before).slice(range).decode_into(|key: K::Native| key, out);
                 strings_before += lengths.len() as i64;
             }
         });

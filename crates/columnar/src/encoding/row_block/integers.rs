@@ -14,6 +14,7 @@ pub(super) trait Integer: Copy + Send + Sync + 'static {
     fn widened(self) -> i64;
     /// Truncates `number` to this type.
     fn narrowed(number: i64) -> Self;
+    /// Returns `min + step * steps`, wrapping on overflow.
     fn stepped(min: Self, step: Self, steps: Self) -> Self;
 }
 
@@ -35,7 +36,7 @@ macro_rules! integer {
 integer!(i8, i16, i32, i64, u8, u16, u32, u64);
 
 /// One hour in seconds, the step between most timestamps.
-const HOUR: u64 = 3600;
+const SECONDS_PER_HOUR: u64 = 3600;
 
 /// Encodes `values`. Values at indices for which `is_skipped` returns true are ignored and decode as the minimum.
 pub(super) fn write<T: Integer>(values: &[T], is_skipped: Option<&dyn Fn(usize) -> bool>, out: &mut Vec<u8>) {
@@ -58,12 +59,12 @@ fn write_all<T: Integer>(values: &[T], out: &mut Vec<u8>) {
     // The difference between any two `i64` values fits in a `u64`.
     let offset = |value: &T| value.widened().wrapping_sub(min) as u64;
     let spread = max.wrapping_sub(min) as u64;
-    let by_hour = spread >= HOUR && values.iter().all(|value| offset(value) % HOUR == 0);
+    let is_hourly = spread >= SECONDS_PER_HOUR && values.iter().all(|value| offset(value) % SECONDS_PER_HOUR == 0);
     out.extend_from_slice(&min.to_le_bytes());
-    match by_hour {
+    match is_hourly {
         true => {
-            out.extend_from_slice(&(HOUR as i64).to_le_bytes());
-            write_steps(values.iter().map(|value| offset(value) / HOUR), spread / HOUR, out);
+            out.extend_from_slice(&(SECONDS_PER_HOUR as i64).to_le_bytes());
+            write_steps(values.iter().map(|value| offset(value) / SECONDS_PER_HOUR), spread / SECONDS_PER_HOUR, out);
         }
         false => {
             out.extend_from_slice(&1_i64.to_le_bytes());
@@ -72,16 +73,16 @@ fn write_all<T: Integer>(values: &[T], out: &mut Vec<u8>) {
     }
 }
 
-/// Encodes values given as `codes` into an ascending `table`. An out-of-bounds code means null and decodes as the
-/// minimum. The minimum, maximum and step are computed from the table, which is shorter than `codes`.
-pub(super) fn write_codes(table: &[i64], codes: impl ExactSizeIterator<Item = usize>, out: &mut Vec<u8>) {
-    let (min, max) = (table.first().copied().unwrap_or(0), table.last().copied().unwrap_or(0));
+/// Encodes values given as `codes` into an ascending `dictionary`. An out-of-bounds code means null and decodes as the
+/// minimum. The minimum, maximum and step are computed from the dictionary, which is shorter than `codes`.
+pub(super) fn write_codes(dictionary: &[i64], codes: impl ExactSizeIterator<Item = usize>, out: &mut Vec<u8>) {
+    let (min, max) = (dictionary.first().copied().unwrap_or(0), dictionary.last().copied().unwrap_or(0));
     let spread = max.wrapping_sub(min) as u64;
-    let mut steps: Vec<u64> = table.iter().map(|number| number.wrapping_sub(min) as u64).collect();
-    let by_hour = spread >= HOUR && steps.iter().all(|offset| offset % HOUR == 0);
-    let step = if by_hour { HOUR } else { 1 };
-    if by_hour {
-        steps.iter_mut().for_each(|offset| *offset /= HOUR);
+    let mut steps: Vec<u64> = dictionary.iter().map(|number| number.wrapping_sub(min) as u64).collect();
+    let is_hourly = spread >= SECONDS_PER_HOUR && steps.iter().all(|offset| offset % SECONDS_PER_HOUR == 0);
+    let step = if is_hourly { SECONDS_PER_HOUR } else { 1 };
+    if is_hourly {
+        steps.iter_mut().for_each(|offset| *offset /= SECONDS_PER_HOUR);
     }
     out.extend_from_slice(&min.to_le_bytes());
     out.extend_from_slice(&(step as i64).to_le_bytes());
@@ -132,14 +133,14 @@ pub(super) struct EncodedIntegers<'a> {
 
 impl<'a> EncodedIntegers<'a> {
     /// Parses the next `count` integers from `input` without decoding them.
-    pub fn take(input: &mut Input<'a>, count: usize) -> Result<EncodedIntegers<'a>, String> {
-        let (min, step) = (i64::from_le_bytes(input.array()?), i64::from_le_bytes(input.array()?));
-        let [width] = input.array()?;
+    pub fn parse(input: &mut Input<'a>, count: usize) -> Result<EncodedIntegers<'a>, String> {
+        let (min, step) = (i64::from_le_bytes(input.read_array()?), i64::from_le_bytes(input.read_array()?));
+        let [width] = input.read_array()?;
         if ![0, 1, 2, 4, 8].contains(&width) {
             return Err(format!("invalid integer width of {width} bytes; expected 0, 1, 2, 4 or 8"));
         }
-        let steps =
-            input.bytes(count.checked_mul(width.into()).ok_or("the size of an integer column overflows usize")?)?;
+        let steps = input
+            .read_bytes(count.checked_mul(width.into()).ok_or("the size of an integer column overflows usize")?)?;
         Ok(EncodedIntegers { min, step, width, steps, count })
     }
 
@@ -152,7 +153,7 @@ impl<'a> EncodedIntegers<'a> {
     ///
     /// # Panics
     /// Panics if the range is out of bounds.
-    pub fn part(&self, range: Range<usize>) -> EncodedIntegers<'a> {
+    pub fn slice(&self, range: Range<usize>) -> EncodedIntegers<'a> {
         assert!(range.end <= self.count, "range {range:?} is out of bounds for {} values", self.count);
         let width = usize::from(self.width);
         EncodedIntegers { steps: &self.steps[range.start * width..range.end * width], count: range.len(), ..*self }
@@ -165,7 +166,7 @@ impl<'a> EncodedIntegers<'a> {
 
     /// Decodes the values, applies `convert` and appends the results. The compiler fuses decoding and conversion into
     /// one loop.
-    pub fn append<T: Integer, U: Clone>(&self, convert: impl Fn(T) -> U, out: &mut Vec<U>) {
+    pub fn decode_into<T: Integer, U: Clone>(&self, convert: impl Fn(T) -> U, out: &mut Vec<U>) {
         let (min, step) = (T::narrowed(self.min), T::narrowed(self.step));
         let number = |steps: i64| convert(T::stepped(min, step, T::narrowed(steps)));
         match self.width {
@@ -180,7 +181,7 @@ impl<'a> EncodedIntegers<'a> {
     /// Decodes all values.
     pub fn to_vec<T: Integer>(self) -> Vec<T> {
         let mut numbers = Vec::with_capacity(self.count);
-        self.append(|number: T| number, &mut numbers);
+        self.decode_into(|number: T| number, &mut numbers);
         numbers
     }
 }

@@ -15,7 +15,7 @@ use overlay_core::lengths::to_u32;
 use super::cursor::Input;
 use super::decode::{self, BlockPart};
 use super::read::Block;
-use super::{BLOCK_ROWS_MAX, NAME, RowBlock, RowsByRun, unreadable, write};
+use super::{BLOCK_ROWS_MAX, NAME, RowBlock, RowsByRun, decode_error, write};
 use crate::encoding::encoded_bytes::EncodedBytesWriter;
 use crate::encoding::size::{self, CHUNK_BYTES_MAX, Measure, ROW_BYTES_MAX, Size};
 use crate::encoding::{
@@ -24,12 +24,12 @@ use crate::encoding::{
 use crate::{Chunk, RowSlice, schema_check};
 
 /// The size of the header before each block: three `u32` values.
-const PART_HEAD_BYTES: u64 = 12;
+const PART_HEADER_BYTES: u64 = 12;
 /// The wire size of a chunk's metadata (index, row count and byte count), which is sent alongside the message.
 const CHUNK_META_BYTES: u64 = 32;
 
 /// Consecutive batches are merged until they reach this many rows, so that they share one block and its strings.
-const LARGE_ROWS: usize = 1_000;
+const MERGED_ROWS_TARGET: usize = 1_000;
 
 /// The encoding used between nodes and by Overlay's own client.
 pub struct PackedEncoding;
@@ -39,17 +39,21 @@ impl Encoding for PackedEncoding {
         NAME
     }
 
-    fn message(&self, chunks: &[Chunk], schema: &SchemaRef) -> Result<(EncodedBytes, Vec<ChunkMeta>), EncodeError> {
+    fn encode_message(
+        &self,
+        chunks: &[Chunk],
+        schema: &SchemaRef,
+    ) -> Result<(EncodedBytes, Vec<ChunkMeta>), EncodeError> {
         write_chunks(chunks, schema).map_err(|source| EncodeError { encoding: NAME, source })
     }
 
     fn decode(&self, bytes: &[u8], metas: &[ChunkMeta], schema: &SchemaRef) -> Result<Vec<RecordBatch>, DecodeError> {
-        let read = catch_decode_panic(NAME, bytes, || Ok(read_chunks(bytes, metas, schema)))?;
-        let (chunks, extra_rows) = read.map_err(|reason| unreadable(bytes, reason))?;
+        let result = catch_decode_panic(NAME, bytes, || Ok(read_chunks(bytes, metas, schema)))?;
+        let (chunks, extra_rows) = result.map_err(|reason| decode_error(bytes, reason))?;
         let expected = metas.iter().map(|meta| meta.rows).sum::<u64>();
         if extra_rows > 0 {
             let actual = expected + extra_rows;
-            return Err(DecodeError::CountMismatch { what: "rows in the message", expected, actual });
+            return Err(DecodeError::CountMismatch { quantity: "rows in the message", expected, actual });
         }
         for chunk in &chunks {
             schema_check::check(schema, &chunk.schema())?;
@@ -62,7 +66,7 @@ impl Encoding for PackedEncoding {
         segments(chunks).iter().all(|(_, segment)| segment.is_pass_through())
     }
 
-    fn estimate(&self, rows: &[RowSlice]) -> u64 {
+    fn estimate_bytes(&self, rows: &[RowSlice]) -> u64 {
         rows.iter().map(packing::packed_bytes).sum()
     }
 }
@@ -75,7 +79,7 @@ impl Measure for PackedEncoding {
 
     /// Returns the overhead of giving a portion its own block.
     fn portion_bytes(&self, schema: &SchemaRef) -> u64 {
-        PART_HEAD_BYTES + size::arrow_frame_bytes(schema)
+        PART_HEADER_BYTES + size::arrow_frame_bytes(schema)
     }
 
     fn sends_blocks(&self) -> bool {
@@ -84,7 +88,7 @@ impl Measure for PackedEncoding {
 
     /// Returns `None` for a partial or oversized block. A block is oversized only if it contains an oversized row.
     fn size_of_block(&self, block: &RowBlock, rows: usize) -> Option<Size> {
-        let bytes = block.bytes().len() as u64 + PART_HEAD_BYTES;
+        let bytes = block.bytes().len() as u64 + PART_HEADER_BYTES;
         let bytes_max = if rows == 1 { ROW_BYTES_MAX } else { CHUNK_BYTES_MAX };
         (rows == block.rows() && bytes <= bytes_max).then_some(Size::Whole(bytes))
     }
@@ -120,7 +124,7 @@ fn segments(chunks: &[Chunk]) -> Vec<(usize, Segment<'_>)> {
             (RowSlice::Packed { block, from, rows }, _) => {
                 segments.push((chunk_index, Segment::Existing { block, from: *from, to: from + rows }));
             }
-            (RowSlice::Batch(batch), Some((_, Segment::Joined { batches, rows }))) if *rows < LARGE_ROWS => {
+            (RowSlice::Batch(batch), Some((_, Segment::Joined { batches, rows }))) if *rows < MERGED_ROWS_TARGET => {
                 batches.push(batch.clone());
                 *rows += batch.num_rows();
             }
@@ -144,7 +148,7 @@ fn write_chunks(chunks: &[Chunk], schema: &SchemaRef) -> Result<(EncodedBytes, V
             }
             &Segment::Existing { block, from, to } => {
                 let batch = RowSlice::Packed { block: block.clone(), from, rows: to - from }.to_batch()?;
-                let reencoded: Bytes = write::block(&RowsByRun::from_batch(&batch))?.into();
+                let reencoded: Bytes = write::encode_block(&RowsByRun::from_batch(&batch))?.into();
                 match reencoded.len() <= block.bytes().len() {
                     true => write_part(0, to - from, &reencoded, &mut out),
                     // Without run-end encoding, a few rows can be larger than the whole original block.
@@ -155,7 +159,12 @@ fn write_chunks(chunks: &[Chunk], schema: &SchemaRef) -> Result<(EncodedBytes, V
                 let joined = compact::join(batches, schema)?;
                 for from in (0..*rows).step_by(BLOCK_ROWS_MAX) {
                     let part = joined.slice(from, BLOCK_ROWS_MAX.min(rows - from));
-                    write_part(0, part.num_rows(), &write::block(&RowsByRun::from_batch(&part))?.into(), &mut out);
+                    write_part(
+                        0,
+                        part.num_rows(),
+                        &write::encode_block(&RowsByRun::from_batch(&part))?.into(),
+                        &mut out,
+                    );
                 }
             }
         }
@@ -166,9 +175,9 @@ fn write_chunks(chunks: &[Chunk], schema: &SchemaRef) -> Result<(EncodedBytes, V
 
 fn write_part(first_row: usize, rows: usize, block: &Bytes, out: &mut EncodedBytesWriter) {
     for number in [first_row, rows, block.len()] {
-        out.put(&to_u32(number).to_le_bytes());
+        out.append_copy(&to_u32(number).to_le_bytes());
     }
-    out.share(block);
+    out.append_shared(block);
 }
 
 /// Decodes one batch per entry of `metas`. Also returns the number of rows left over.
@@ -178,14 +187,14 @@ fn read_chunks(bytes: &[u8], metas: &[ChunkMeta], schema: &SchemaRef) -> Result<
         parts.push(read_part(&mut input, schema)?);
     }
     let mut rest = RemainingRows { parts: &parts, offset: 0 };
-    let chunks = metas.iter().map(|meta| decode::batch(&rest.chunk(meta.rows), schema));
+    let chunks = metas.iter().map(|meta| decode::decode_parts(&rest.take_rows(meta.rows), schema));
     let chunks = chunks.collect::<Result<Vec<_>, String>>()?;
     Ok((chunks, rest.rows()))
 }
 
 fn read_part<'a>(input: &mut Input<'a>, schema: &'a SchemaRef) -> Result<(Block<'a>, Range<usize>), String> {
-    let (first_row, rows, length) = (input.count()?, input.count()?, input.count()?);
-    let block = Block::parse(input.bytes(length)?, schema)?;
+    let (first_row, rows, length) = (input.read_count()?, input.read_count()?, input.read_count()?);
+    let block = Block::parse(input.read_bytes(length)?, schema)?;
     match first_row.checked_add(rows).filter(|end| *end <= block.rows()) {
         Some(end) => Ok((block, first_row..end)),
         None => {
@@ -222,7 +231,7 @@ impl PackedRows {
     /// # Errors
     /// Fails if the bytes are corrupt or the number of rows differs from the metadata.
     pub fn next_batch(&mut self, schema: &SchemaRef, rows_min: usize) -> Result<RecordBatch, DecodeError> {
-        let bytes = &self.unread.joined();
+        let bytes = &self.unread.to_contiguous();
         let read = || {
             let (mut input, mut parts, mut count) = (Input::new(bytes), Vec::new(), 0);
             while count < rows_min && !input.is_empty() {
@@ -231,13 +240,13 @@ impl PackedRows {
                 parts.push((block, rows));
             }
             let parts: Vec<_> = parts.iter().map(|(block, rows)| block.part(rows.clone())).collect();
-            Ok((decode::batch(&parts, schema)?, input.len()))
+            Ok((decode::decode_parts(&parts, schema)?, input.len()))
         };
         let (batch, bytes_left) =
-            catch_decode_panic(NAME, bytes, || Ok(read()))?.map_err(|reason| unreadable(bytes, reason))?;
+            catch_decode_panic(NAME, bytes, || Ok(read()))?.map_err(|reason| decode_error(bytes, reason))?;
         let (expected, actual) = (self.rows_left, batch.num_rows() as u64);
         if actual > expected || (bytes_left == 0 && actual < expected) {
-            return Err(DecodeError::CountMismatch { what: "rows remaining in the message", expected, actual });
+            return Err(DecodeError::CountMismatch { quantity: "rows remaining in the message", expected, actual });
         }
         *self = PackedRows { unread: bytes.slice(bytes.len() - bytes_left..).into(), rows_left: expected - actual };
         Ok(batch)
@@ -257,15 +266,15 @@ impl<'a> RemainingRows<'a> {
     }
 
     /// Takes the next `rows` rows, or fewer at the end of the message.
-    fn chunk(&mut self, rows: u64) -> Vec<BlockPart<'a>> {
-        let mut needed = usize::try_from(rows).unwrap_or(usize::MAX);
+    fn take_rows(&mut self, rows: u64) -> Vec<BlockPart<'a>> {
+        let mut rows_needed = usize::try_from(rows).unwrap_or(usize::MAX);
         let mut selected = Vec::new();
         while let [(block, rows), after @ ..] = self.parts {
-            let taken = needed.min(rows.len() - self.offset);
+            let taken = rows_needed.min(rows.len() - self.offset);
             if taken > 0 {
                 let start = rows.start + self.offset;
                 selected.push(block.part(start..start + taken));
-                needed -= taken;
+                rows_needed -= taken;
                 self.offset += taken;
             }
             if self.offset < rows.len() {

@@ -69,9 +69,9 @@ pub(crate) enum BlockColumn {
 
 /// A dictionary-encoded numeric column. It can usually be written to a block without being decoded.
 pub(crate) struct DictionaryCodes {
-    /// The dictionary in ascending order. It may contain unreferenced values.
-    pub table: ArrayRef,
-    /// One index into `table` per row. The index `table.len()` means null.
+    /// The distinct values in ascending order. Some may be unreferenced.
+    pub dictionary: ArrayRef,
+    /// One index into `dictionary` per row. The index `dictionary.len()` means null.
     pub codes: Vec<u16>,
 }
 
@@ -79,15 +79,15 @@ impl DictionaryCodes {
     /// Decodes the column.
     ///
     /// # Errors
-    /// Fails if a code is greater than the length of the table.
+    /// Fails if a code is greater than the length of the dictionary.
     pub fn decode(&self) -> Result<ArrayRef, ArrowError> {
-        let null_code = self.table.len();
+        let null_code = self.dictionary.len();
         if null_code == 0 {
             // Arrow's `take` rejects an empty array, even if all indices are null.
-            return Ok(new_null_array(self.table.data_type(), self.codes.len()));
+            return Ok(new_null_array(self.dictionary.data_type(), self.codes.len()));
         }
         let indices = self.codes.iter().map(|code| Some(u32::from(*code)).filter(|code| *code as usize != null_code));
-        take(&self.table, &indices.collect::<UInt32Array>(), None)
+        take(&self.dictionary, &indices.collect::<UInt32Array>(), None)
     }
 }
 
@@ -100,7 +100,7 @@ impl RowsByRun {
 
     /// Encodes the rows as a block. Fails in the same cases as [`RowBlock::from_batch`].
     pub fn pack(&self) -> Result<RowBlock, EncodeError> {
-        let bytes = write::block(self).map_err(encode_error)?;
+        let bytes = write::encode_block(self).map_err(encode_error)?;
         Ok(RowBlock { bytes: bytes.into(), schema: Arc::clone(&self.schema), rows: self.rows })
     }
 }
@@ -131,13 +131,13 @@ impl RowBlock {
     /// Validates that `bytes` are a block of this schema, without decoding the rows. The caller must have verified
     /// their checksum: validation guards against a faulty sender, not against corruption.
     pub fn open(bytes: Bytes, schema: &SchemaRef) -> Result<RowBlock, DecodeError> {
-        let rows = read::validate(&bytes, schema).map_err(|reason| unreadable(&bytes, reason))?;
+        let rows = read::validate(&bytes, schema).map_err(|reason| decode_error(&bytes, reason))?;
         Ok(RowBlock { bytes, schema: Arc::clone(schema), rows })
     }
 
     /// Wraps a block of `rows` rows without validating it. The block must have been validated or created with this
     /// schema earlier, and its checksum must show that it is unchanged.
-    pub fn reopen(bytes: Bytes, schema: &SchemaRef, rows: usize) -> RowBlock {
+    pub fn open_unchecked(bytes: Bytes, schema: &SchemaRef, rows: usize) -> RowBlock {
         RowBlock { bytes, schema: Arc::clone(schema), rows }
     }
 
@@ -182,7 +182,7 @@ impl RowBlock {
     pub(super) fn dictionaries(&self) -> Result<Vec<Option<ArrayRef>>, DecodeError> {
         let dictionaries = read::Block::parse(&self.bytes, &self.schema)
             .and_then(|block| block.columns.iter().map(|column| column.dictionary().transpose()).collect());
-        dictionaries.map_err(|reason| unreadable(&self.bytes, reason))
+        dictionaries.map_err(|reason| decode_error(&self.bytes, reason))
     }
 
     /// Decodes all rows.
@@ -195,11 +195,11 @@ impl RowBlock {
     /// # Panics
     /// Panics if the range is out of bounds.
     pub fn rows_to_batch(&self, rows: Range<usize>) -> Result<RecordBatch, DecodeError> {
-        decode::rows(&self.bytes, &self.schema, rows).map_err(|reason| unreadable(&self.bytes, reason))
+        decode::decode_range(&self.bytes, &self.schema, rows).map_err(|reason| decode_error(&self.bytes, reason))
     }
 }
 
-fn unreadable(bytes: &[u8], reason: String) -> DecodeError {
+fn decode_error(bytes: &[u8], reason: String) -> DecodeError {
     DecodeError::Unreadable { encoding: NAME, bytes: bytes.len(), reason }
 }
 

@@ -17,10 +17,10 @@ use super::{BLOCK_ROWS_MAX, BY_RUN, ColumnEncoding, HAS_NULLS, MAGIC, columns_di
 use crate::encoding::ipc_stream::read_stream;
 
 /// The header of a block.
-pub(super) struct Head {
+pub(super) struct BlockHeader {
     pub rows: usize,
     /// The length of each run.
-    pub runs: Vec<u32>,
+    pub run_lengths: Vec<u32>,
 }
 
 /// A column that has been parsed but not decoded.
@@ -30,54 +30,61 @@ pub(super) struct ColumnView<'a> {
     pub by_run: bool,
     /// The number of stored values: one per run if `by_run` is set, otherwise one per row.
     count: usize,
+    /// The validity bitmap, if the column has nulls.
     pub nulls: Option<&'a [u8]>,
     pub body: Body<'a>,
 }
 
+/// The encoded values of a column; see [`ColumnEncoding`].
 pub(super) enum Body<'a> {
     Ipc(&'a [u8]),
     Integers(EncodedIntegers<'a>),
     Floats(&'a [u8]),
+    /// The scale factor and the scaled integers.
     Decimals(f64, EncodedIntegers<'a>),
-    Strings { lengths: EncodedIntegers<'a>, bytes: &'a [u8], keys: EncodedIntegers<'a> },
+    Strings {
+        lengths: EncodedIntegers<'a>,
+        bytes: &'a [u8],
+        keys: EncodedIntegers<'a>,
+    },
 }
 
 /// A block whose columns have been parsed but not decoded.
 pub(super) struct Block<'a> {
-    pub head: Head,
+    pub header: BlockHeader,
     pub columns: Vec<ColumnView<'a>>,
 }
 
 impl<'a> Block<'a> {
     pub fn parse(bytes: &'a [u8], schema: &'a SchemaRef) -> Result<Block<'a>, String> {
         let mut input = Input::new(bytes);
-        if input.array()? != MAGIC {
+        if input.read_array()? != MAGIC {
             return Err("not a row block, or written by another version of the format".to_owned());
         }
-        let (rows, run_count) = (input.count()?, input.count()?);
+        let (rows, run_count) = (input.read_count()?, input.read_count()?);
         if rows > BLOCK_ROWS_MAX || run_count > rows {
             return Err(format!("invalid block header: {} in {run_count} runs", plural(rows, "row")));
         }
-        if u64::from_le_bytes(input.array()?) != columns_digest(schema) {
+        if u64::from_le_bytes(input.read_array()?) != columns_digest(schema) {
             return Err("the block's columns do not match the expected schema".to_owned());
         }
-        let runs: Vec<u32> = EncodedIntegers::take(&mut input, run_count)?.to_vec();
-        let run_total: u64 = runs.iter().map(|rows| u64::from(*rows)).sum();
+        let run_lengths: Vec<u32> = EncodedIntegers::parse(&mut input, run_count)?.to_vec();
+        let run_total: u64 = run_lengths.iter().map(|rows| u64::from(*rows)).sum();
         if run_count > 0 && run_total != rows as u64 {
             return Err(format!("the block has {}, but its run lengths sum to {run_total}", plural(rows, "row")));
         }
-        let head = Head { rows, runs };
-        let columns = schema.fields().iter().map(|field| ColumnView::take(&mut input, field, &head));
+        let header = BlockHeader { rows, run_lengths };
+        let columns = schema.fields().iter().map(|field| ColumnView::parse(&mut input, field, &header));
         let columns = columns.collect::<Result<Vec<_>, String>>()?;
         match input.len() {
-            0 => Ok(Block { head, columns }),
+            0 => Ok(Block { header, columns }),
             trailing => Err(format!("{trailing} unexpected bytes after the last column")),
         }
     }
 
     /// Returns the number of rows.
     pub fn rows(&self) -> usize {
-        self.head.rows
+        self.header.rows
     }
 }
 
@@ -89,32 +96,32 @@ pub(super) fn validate(bytes: &[u8], schema: &SchemaRef) -> Result<usize, String
 }
 
 impl<'a> ColumnView<'a> {
-    fn take(input: &mut Input<'a>, field: &'a Field, head: &Head) -> Result<ColumnView<'a>, String> {
-        let [tag] = input.array()?;
+    fn parse(input: &mut Input<'a>, field: &'a Field, header: &BlockHeader) -> Result<ColumnView<'a>, String> {
+        let [tag] = input.read_array()?;
         let by_run = tag & BY_RUN != 0;
-        let count = if by_run { head.runs.len() } else { head.rows };
-        if by_run && head.runs.is_empty() && head.rows > 0 {
+        let count = if by_run { header.run_lengths.len() } else { header.rows };
+        if by_run && header.run_lengths.is_empty() && header.rows > 0 {
             return Err("a column is run-end encoded, but the block has no runs".to_owned());
         }
         let nulls = match tag & HAS_NULLS != 0 {
-            true => Some(input.bytes(count.div_ceil(8))?),
+            true => Some(input.read_bytes(count.div_ceil(8))?),
             false => None,
         };
         let encoding = ColumnEncoding::from_byte(tag & !(BY_RUN | HAS_NULLS))
             .ok_or_else(|| format!("unknown column encoding {tag}"))?;
         let body = match encoding {
             ColumnEncoding::Ipc => {
-                let length = input.count()?;
-                Body::Ipc(input.bytes(length)?)
+                let length = input.read_count()?;
+                Body::Ipc(input.read_bytes(length)?)
             }
-            ColumnEncoding::Integers => Body::Integers(EncodedIntegers::take(input, count)?),
-            ColumnEncoding::Floats => Body::Floats(input.bytes(count * size_of::<f64>())?),
+            ColumnEncoding::Integers => Body::Integers(EncodedIntegers::parse(input, count)?),
+            ColumnEncoding::Floats => Body::Floats(input.read_bytes(count * size_of::<f64>())?),
             ColumnEncoding::Decimals => {
-                let [digits] = input.array()?;
-                Body::Decimals(10_f64.powi(i32::from(digits)), EncodedIntegers::take(input, count)?)
+                let [digits] = input.read_array()?;
+                Body::Decimals(10_f64.powi(i32::from(digits)), EncodedIntegers::parse(input, count)?)
             }
             ColumnEncoding::Strings => {
-                let string_count = input.count()?;
+                let string_count = input.read_count()?;
                 // Empty strings take no bytes, so the input length does not bound this count. Check it against the
                 // number of values.
                 if string_count > count {
@@ -124,13 +131,13 @@ impl<'a> ColumnView<'a> {
                         plural(count, "value")
                     ));
                 }
-                let lengths = EncodedIntegers::take(input, string_count)?;
+                let lengths = EncodedIntegers::parse(input, string_count)?;
                 let total_bytes = lengths.to_vec::<u32>().iter().map(|length| u64::from(*length)).sum::<u64>();
-                let bytes = input.bytes(
+                let bytes = input.read_bytes(
                     usize::try_from(total_bytes)
                         .map_err(|_| "the total length of the dictionary's strings overflows usize")?,
                 )?;
-                Body::Strings { lengths, bytes, keys: EncodedIntegers::take(input, count)? }
+                Body::Strings { lengths, bytes, keys: EncodedIntegers::parse(input, count)? }
             }
         };
         let view =
@@ -199,10 +206,10 @@ impl<'a> ColumnView<'a> {
     /// Decodes the string dictionary, or returns `None` if the column is not dictionary-encoded.
     pub fn dictionary(&self) -> Option<Result<ArrayRef, String>> {
         let Body::Strings { lengths, bytes, .. } = &self.body else { return None };
-        let mut ends = Vec::with_capacity(lengths.len());
-        lengths.append(|length: u32| length as usize, &mut ends);
-        let strings = StringArray::try_new(OffsetBuffer::from_lengths(ends), bytes.to_vec().into(), None);
-        Some(strings.map(|texts| Arc::new(texts) as ArrayRef).map_err(|error| error.to_string()))
+        let mut string_lengths = Vec::with_capacity(lengths.len());
+        lengths.decode_into(|length: u32| length as usize, &mut string_lengths);
+        let strings = StringArray::try_new(OffsetBuffer::from_lengths(string_lengths), bytes.to_vec().into(), None);
+        Some(strings.map(|array| Arc::new(array) as ArrayRef).map_err(|error| error.to_string()))
     }
 
     pub fn read_ipc(&self, stream: &[u8]) -> Result<ArrayRef, String> {

@@ -12,29 +12,29 @@ use fastrand::Rng;
 
 use super::*;
 
-fn packed(rows: &RowsByRun) -> Vec<u8> {
-    rows.pack().expect("packs").bytes().to_vec()
+fn encode(rows: &RowsByRun) -> Vec<u8> {
+    rows.pack().expect("the rows can be encoded").bytes().to_vec()
 }
 
-fn block(rows: &RowsByRun) -> RowBlock {
-    RowBlock::open(packed(rows).into(), &rows.schema).expect("a block")
+fn encode_and_open(rows: &RowsByRun) -> RowBlock {
+    RowBlock::open(encode(rows).into(), &rows.schema).expect("the block is valid")
 }
 
 fn batch(columns: Vec<ArrayRef>) -> RecordBatch {
     let named = columns.into_iter().enumerate().map(|(index, column)| (format!("c{index}"), column, true));
-    RecordBatch::try_from_iter_with_nullable(named).expect("columns of one length")
+    RecordBatch::try_from_iter_with_nullable(named).expect("the columns have equal lengths")
 }
 
 /// Round-trips the column and slices of it. Returns the encoded bytes per value, rounded to two decimals.
-fn check(column: impl Array + 'static) -> f64 {
+fn round_trip_width(column: impl Array + 'static) -> f64 {
     let batch = batch(vec![Arc::new(column)]);
     let rows = batch.num_rows();
     for slice in [batch.clone(), batch.slice(rows / 3, rows / 2), batch.slice(rows, 0)] {
-        let decoded = block(&RowsByRun::from_batch(&slice)).to_batch().expect("readable");
+        let decoded = encode_and_open(&RowsByRun::from_batch(&slice)).to_batch().expect("the block decodes");
         assert_eq!(decoded, slice);
     }
-    let bytes = packed(&RowsByRun::from_batch(&batch)).len();
-    let empty = packed(&RowsByRun::from_batch(&batch.slice(rows, 0))).len();
+    let bytes = encode(&RowsByRun::from_batch(&batch)).len();
+    let empty = encode(&RowsByRun::from_batch(&batch.slice(rows, 0))).len();
     ((bytes as f64 - empty as f64) / rows as f64 * 100.0).round() / 100.0
 }
 
@@ -46,21 +46,23 @@ fn floats(values: impl IntoIterator<Item = f64>) -> Float64Array {
 fn encoded_width_depends_on_value_range() {
     let n = 4_000_i64;
     let base = 1_597_741_200;
-    assert_eq!(check(Int64Array::from(vec![base; n as usize])), 0.0);
-    assert_eq!(check(Int64Array::from_iter_values((0..n).map(|i| base + i % 256))), 1.0);
-    assert_eq!(check(Int64Array::from_iter_values((0..n).map(|i| base + i % 257))), 2.0);
-    assert_eq!(check(Int64Array::from_iter_values((0..n).map(|i| base + i * 20))), 4.0);
-    assert_eq!(check(Int64Array::from_iter_values((0..n).map(|i| i << 40))), 8.0);
+    assert_eq!(round_trip_width(Int64Array::from(vec![base; n as usize])), 0.0);
+    assert_eq!(round_trip_width(Int64Array::from_iter_values((0..n).map(|i| base + i % 256))), 1.0);
+    assert_eq!(round_trip_width(Int64Array::from_iter_values((0..n).map(|i| base + i % 257))), 2.0);
+    assert_eq!(round_trip_width(Int64Array::from_iter_values((0..n).map(|i| base + i * 20))), 4.0);
+    assert_eq!(round_trip_width(Int64Array::from_iter_values((0..n).map(|i| i << 40))), 8.0);
     assert_eq!(
-        check(TimestampSecondArray::from_iter_values((0..n).map(|i| base + i % 24 * 3600)).with_timezone("UTC")),
+        round_trip_width(
+            TimestampSecondArray::from_iter_values((0..n).map(|i| base + i % 24 * 3600)).with_timezone("UTC")
+        ),
         1.0
     );
-    assert_eq!(check(Int16Array::from_iter_values((0..n).map(|i| i as i16))), 2.0);
-    assert_eq!(check(floats((0..n).map(|i| (i % 200) as f64 / 10.0))), 1.0);
-    assert_eq!(check(floats((0..n).map(|i| (i % 2_000 - 50) as f64 / 10.0))), 2.0);
-    assert_eq!(check(floats((0..n).map(|i| (41_500_000 + i) as f64 / 1e6))), 2.0);
-    assert_eq!(check(floats((0..n).map(|i| i as f64 / 3.0))), 8.0);
-    assert_eq!(check(Int16Array::from_iter((0..n).map(|i| (i % 3 > 0).then_some(i as i16 % 100)))), 1.13);
+    assert_eq!(round_trip_width(Int16Array::from_iter_values((0..n).map(|i| i as i16))), 2.0);
+    assert_eq!(round_trip_width(floats((0..n).map(|i| (i % 200) as f64 / 10.0))), 1.0);
+    assert_eq!(round_trip_width(floats((0..n).map(|i| (i % 2_000 - 50) as f64 / 10.0))), 2.0);
+    assert_eq!(round_trip_width(floats((0..n).map(|i| (41_500_000 + i) as f64 / 1e6))), 2.0);
+    assert_eq!(round_trip_width(floats((0..n).map(|i| i as f64 / 3.0))), 8.0);
+    assert_eq!(round_trip_width(Int16Array::from_iter((0..n).map(|i| (i % 3 > 0).then_some(i as i16 % 100)))), 1.13);
 }
 
 #[test]
@@ -102,25 +104,25 @@ fn floats_round_trip_exactly() {
             };
         }
         let batch = batch(vec![Arc::new(floats(values))]);
-        let decoded = block(&RowsByRun::from_batch(&batch)).to_batch().expect("readable");
+        let decoded = encode_and_open(&RowsByRun::from_batch(&batch)).to_batch().expect("the block decodes");
         assert_eq!(bits(decoded.column(0)), bits(batch.column(0)), "seed {seed}");
     }
     for value in edge_cases {
         let batch = batch(vec![Arc::new(floats([value, 0.1]))]);
-        let decoded = block(&RowsByRun::from_batch(&batch)).to_batch().expect("readable");
+        let decoded = encode_and_open(&RowsByRun::from_batch(&batch)).to_batch().expect("the block decodes");
         assert_eq!(bits(decoded.column(0)), bits(batch.column(0)), "{value}");
     }
 }
 
 #[test]
 fn extreme_integers_round_trip() {
-    check(Int64Array::from(vec![i64::MIN, i64::MAX, 0, -1]));
-    check(Int64Array::from(vec![i64::MIN, i64::MIN + 3600]));
-    check(Int64Array::from(vec![i64::MIN, i64::MAX - 1208]));
-    check(Int8Array::from(vec![i8::MIN, i8::MAX]));
-    check(Int16Array::from(vec![Some(i16::MIN), None, Some(i16::MAX)]));
-    check(Int64Array::from(vec![None, None]));
-    check(Int64Array::new_null(0));
+    round_trip_width(Int64Array::from(vec![i64::MIN, i64::MAX, 0, -1]));
+    round_trip_width(Int64Array::from(vec![i64::MIN, i64::MIN + 3600]));
+    round_trip_width(Int64Array::from(vec![i64::MIN, i64::MAX - 1208]));
+    round_trip_width(Int8Array::from(vec![i8::MIN, i8::MAX]));
+    round_trip_width(Int16Array::from(vec![Some(i16::MIN), None, Some(i16::MAX)]));
+    round_trip_width(Int64Array::from(vec![None, None]));
+    round_trip_width(Int64Array::new_null(0));
 }
 
 #[test]
@@ -128,7 +130,7 @@ fn ignores_values_in_null_slots() {
     let nulls = NullBuffer::from(vec![true, false, true]);
     let wide = Int64Array::new(vec![1, i64::MAX, 3].into(), Some(nulls.clone()));
     let batch = batch(vec![Arc::new(wide), Arc::new(Float64Array::new(vec![0.5, f64::NAN, 0.1].into(), Some(nulls)))]);
-    assert_eq!(block(&RowsByRun::from_batch(&batch)).to_batch().expect("readable"), batch);
+    assert_eq!(encode_and_open(&RowsByRun::from_batch(&batch)).to_batch().expect("the block decodes"), batch);
 }
 
 fn dictionary<K: ArrowDictionaryKeyType>(strings: &[&str], keys: &[Option<usize>]) -> DictionaryArray<K> {
@@ -142,7 +144,7 @@ fn strings_round_trip_without_unused_dictionary_values() {
     let keys = [Some(1), Some(3), None, Some(2), Some(4), Some(1)];
     fn check_key_type<K: ArrowDictionaryKeyType>(strings: &[&str], keys: &[Option<usize>]) {
         let batch = batch(vec![Arc::new(dictionary::<K>(strings, keys))]);
-        let decoded = block(&RowsByRun::from_batch(&batch)).to_batch().expect("readable");
+        let decoded = encode_and_open(&RowsByRun::from_batch(&batch)).to_batch().expect("the block decodes");
         assert_eq!(decoded, batch);
         assert_eq!(decoded.column(0).as_dictionary::<K>().values().len(), 4);
     }
@@ -154,18 +156,24 @@ fn strings_round_trip_without_unused_dictionary_values() {
     check_key_type::<UInt16Type>(&strings, &keys);
     check_key_type::<UInt32Type>(&strings, &keys);
     check_key_type::<UInt64Type>(&strings, &keys);
-    check(dictionary::<Int32Type>(&[], &[None, None]));
+    round_trip_width(dictionary::<Int32Type>(&[], &[None, None]));
     let (first, last) = ("a", "b");
     let nulls = StringArray::from(vec![Some(first), None, Some(last)]);
-    check(DictionaryArray::<Int32Type>::try_new(vec![0, 1, 2, 1].into(), Arc::new(nulls)).expect("valid keys"));
+    round_trip_width(
+        DictionaryArray::<Int32Type>::try_new(vec![0, 1, 2, 1].into(), Arc::new(nulls)).expect("valid keys"),
+    );
 }
 
 #[test]
 fn other_types_round_trip_as_arrow_ipc() {
-    check(StringViewArray::from(vec![Some("a"), None, Some("a text that does not fit into a view of its own")]));
-    check(BooleanArray::from(vec![Some(true), None, Some(false), Some(true)]));
-    check(Date32Array::from(vec![Some(18_492), None]));
-    check(UInt8Array::from(vec![1, 255]));
+    round_trip_width(StringViewArray::from(vec![
+        Some("a"),
+        None,
+        Some("a text that does not fit into a view of its own"),
+    ]));
+    round_trip_width(BooleanArray::from(vec![Some(true), None, Some(false), Some(true)]));
+    round_trip_width(Date32Array::from(vec![Some(18_492), None]));
+    round_trip_width(UInt8Array::from(vec![1, 255]));
 }
 
 #[test]
@@ -194,8 +202,8 @@ fn run_encoded_columns_expand_to_rows() {
         let expected = batch(expected);
         let columns =
             std::iter::once(BlockColumn::Rows(by_row)).chain(run_columns.into_iter().map(BlockColumn::Runs)).collect();
-        let packed = block(&RowsByRun { schema: expected.schema(), rows, runs, columns });
-        assert_eq!((packed.rows(), packed.to_batch().expect("readable")), (rows, expected), "seed {seed}");
+        let packed = encode_and_open(&RowsByRun { schema: expected.schema(), rows, runs, columns });
+        assert_eq!((packed.rows(), packed.to_batch().expect("the block decodes")), (rows, expected), "seed {seed}");
     }
 }
 
@@ -203,7 +211,7 @@ fn run_encoded_columns_expand_to_rows() {
 #[test]
 fn dictionary_codes_round_trip_as_their_values() {
     let decimals: ArrayRef = Arc::new(floats((0..300).map(|tenth| f64::from(tenth - 20) / 10.0)));
-    let tables: Vec<ArrayRef> = vec![
+    let dictionaries: Vec<ArrayRef> = vec![
         Arc::clone(&decimals),
         Arc::new(floats((0..200).map(|index| f64::from(index) / 1e6 + 40.0))),
         // Values without an exact decimal representation are decoded before they are written.
@@ -217,20 +225,25 @@ fn dictionary_codes_round_trip_as_their_values() {
         decimals.slice(7, 1),
         decimals.slice(0, 0),
     ];
-    for (table_index, table) in tables.iter().enumerate() {
+    for (table_index, dictionary) in dictionaries.iter().enumerate() {
         for seed in 0..40 {
             let mut random = Rng::with_seed(seed);
-            let nulls = usize::from(table.is_empty() || random.bool());
-            let from = random.usize(0..=table.len() / 2);
-            let codes: Vec<u16> =
-                (0..random.usize(0..90)).map(|_| random.usize(from..table.len().max(from) + nulls) as u16).collect();
-            let column = DictionaryCodes { table: Arc::clone(table), codes };
+            let nulls = usize::from(dictionary.is_empty() || random.bool());
+            let from = random.usize(0..=dictionary.len() / 2);
+            let codes: Vec<u16> = (0..random.usize(0..90))
+                .map(|_| random.usize(from..dictionary.len().max(from) + nulls) as u16)
+                .collect();
+            let column = DictionaryCodes { dictionary: Arc::clone(dictionary), codes };
             let decoded = batch(vec![column.decode().expect("valid codes")]);
             let (schema, rows) = (decoded.schema(), decoded.num_rows());
             let input = RowsByRun { schema, rows, runs: Vec::new(), columns: vec![BlockColumn::Codes(column)] };
-            let bytes = packed(&input);
-            assert_eq!(block(&input).to_batch().expect("readable"), decoded, "table {table_index} seed {seed}");
-            let as_rows = packed(&RowsByRun::from_batch(&decoded));
+            let bytes = encode(&input);
+            assert_eq!(
+                encode_and_open(&input).to_batch().expect("the block decodes"),
+                decoded,
+                "table {table_index} seed {seed}"
+            );
+            let as_rows = encode(&RowsByRun::from_batch(&decoded));
             assert!(
                 bytes.len() <= as_rows.len(),
                 "table {table_index} seed {seed}: {} and {}",
@@ -283,27 +296,29 @@ fn decodes_parts_of_several_blocks_as_one_batch() {
                 Field::new(format!("c{index}"), values.data_type().clone(), true)
             };
             let schema = Arc::new(Schema::new(columns.iter().enumerate().map(field).collect::<Vec<_>>()));
-            block(&RowsByRun { schema, rows, runs, columns })
+            encode_and_open(&RowsByRun { schema, rows, runs, columns })
         };
         let blocks: Vec<RowBlock> = (0..random.usize(1..40)).map(|seed| random_block(&mut random, seed)).collect();
         let schema = Arc::clone(blocks[0].schema());
         let parsed: Vec<read::Block<'_>> =
-            blocks.iter().map(|block| read::Block::parse(block.bytes(), &schema).expect("a block")).collect();
+            blocks.iter().map(|block| read::Block::parse(block.bytes(), &schema).expect("the block parses")).collect();
         let (mut parts, mut expected) = (Vec::new(), Vec::new());
         for (parsed, block) in parsed.iter().zip(&blocks) {
             let start = if random.bool() { 0 } else { random.usize(0..=block.rows()) };
             let end = if random.bool() { block.rows() } else { random.usize(start..=block.rows()) };
             parts.push(parsed.part(start..end));
-            expected.push(block.to_batch().expect("readable").slice(start, end - start));
+            expected.push(block.to_batch().expect("the block decodes").slice(start, end - start));
         }
-        let joined = decode::batch(&parts, &schema).expect("one batch");
+        let joined = decode::decode_parts(&parts, &schema).expect("the parts decode as one batch");
         let plain_column = |column: &ArrayRef| match column.as_any_dictionary_opt() {
-            Some(_) => arrow::compute::cast(column, &arrow::datatypes::DataType::Utf8).expect("strings"),
+            Some(_) => arrow::compute::cast(column, &arrow::datatypes::DataType::Utf8)
+                .expect("the dictionary contains strings"),
             None => Arc::clone(column),
         };
         let plain = |rows: &RecordBatch| batch(rows.columns().iter().map(plain_column).collect());
         let expected: Vec<RecordBatch> = expected.iter().map(plain).collect();
-        let expected = arrow::compute::concat_batches(&expected[0].schema(), &expected).expect("one schema");
+        let expected =
+            arrow::compute::concat_batches(&expected[0].schema(), &expected).expect("the batches share a schema");
         assert_eq!(plain(&joined), expected, "seed {seed}");
     }
 }
@@ -312,7 +327,7 @@ fn decodes_parts_of_several_blocks_as_one_batch() {
 fn preserves_row_count_without_columns() {
     let schema = Arc::new(Schema::empty());
     let rows = RowsByRun { schema: Arc::clone(&schema), rows: 7, runs: Vec::new(), columns: Vec::new() };
-    assert_eq!(block(&rows).to_batch().expect("readable").num_rows(), 7);
+    assert_eq!(encode_and_open(&rows).to_batch().expect("the block decodes").num_rows(), 7);
 }
 
 /// Returns whether the block passes validation. If it does, asserts that it decodes.
@@ -349,7 +364,7 @@ fn mutated_block_is_rejected_or_decodes() {
             BlockColumn::Runs(Arc::new(BooleanArray::from(vec![true, false, true]))),
         ],
     };
-    let bytes = packed(&rows);
+    let bytes = encode(&rows);
     assert!(open_and_read(bytes.clone(), &rows.schema));
     for length in 0..bytes.len() {
         assert!(!open_and_read(bytes[..length].to_vec(), &rows.schema), "truncated to {length} bytes");
@@ -358,12 +373,12 @@ fn mutated_block_is_rejected_or_decodes() {
     let (mut accepted, mut rejected) = (0, 0);
     for seed in 0..20_000 {
         let mut random = Rng::with_seed(seed);
-        let mut changed = bytes.clone();
+        let mut mutated = bytes.clone();
         for _ in 0..random.usize(1..4) {
-            let at = random.usize(..changed.len());
-            changed[at] = if random.bool() { random.u8(..) } else { changed[at] ^ 1 << random.u8(..8) };
+            let at = random.usize(..mutated.len());
+            mutated[at] = if random.bool() { random.u8(..) } else { mutated[at] ^ 1 << random.u8(..8) };
         }
-        match open_and_read(changed, &rows.schema) {
+        match open_and_read(mutated, &rows.schema) {
             true => accepted += 1,
             false => rejected += 1,
         }
@@ -374,17 +389,18 @@ fn mutated_block_is_rejected_or_decodes() {
 #[test]
 fn rejects_invalid_header() {
     let batch = batch(vec![Arc::new(Int64Array::from(vec![7; 1_000]))]);
-    let good = packed(&RowsByRun::from_batch(&batch));
-    let mut huge_row_count = good.clone();
+    let valid_block = encode(&RowsByRun::from_batch(&batch));
+    let mut huge_row_count = valid_block.clone();
     huge_row_count[4..8].copy_from_slice(&u32::MAX.to_le_bytes());
     let error = RowBlock::open(huge_row_count.into(), &batch.schema()).expect_err("4 billion rows in 60 bytes");
     assert!(error.to_string().contains("4294967295 rows"), "{error}");
-    let mut other_version = good.clone();
+    let mut other_version = valid_block.clone();
     other_version[3] += 1;
-    let error = RowBlock::open(other_version.into(), &batch.schema()).expect_err("another version");
+    let error =
+        RowBlock::open(other_version.into(), &batch.schema()).expect_err("an unknown format version is rejected");
     assert!(error.to_string().contains("another version"), "{error}");
     let renamed = Arc::new(Schema::new(vec![Field::new("other", arrow::datatypes::DataType::Int64, true)]));
-    let error = RowBlock::open(good.into(), &renamed).expect_err("another column");
+    let error = RowBlock::open(valid_block.into(), &renamed).expect_err("a different schema is rejected");
     assert!(error.to_string().contains("columns do not match the expected schema"), "{error}");
 }
 
@@ -394,14 +410,16 @@ fn incremental_decoding_checks_row_count() {
     use crate::encoding::Encoding;
 
     let all = batch(vec![Arc::new(Int64Array::from_iter_values(0..100))]);
-    let slices = (0..10).map(|tenth| block(&RowsByRun::from_batch(&all.slice(tenth * 10, 10))).into()).collect();
+    let slices =
+        (0..10).map(|tenth| encode_and_open(&RowsByRun::from_batch(&all.slice(tenth * 10, 10))).into()).collect();
     let chunk = Chunk { index: 0, is_last: true, slices };
-    let (bytes, mut metas) = message::PackedEncoding.message(&[chunk], &all.schema()).expect("a message");
+    let (bytes, mut metas) =
+        message::PackedEncoding.encode_message(&[chunk], &all.schema()).expect("the chunk can be encoded");
     for declared in [100, 99, 101, 90] {
         metas[0].rows = declared;
         let mut rows = message::PackedRows::new(bytes.clone(), &metas);
         for start in [0, 30, 60] {
-            assert_eq!(rows.next_batch(&all.schema(), 25).expect("readable"), all.slice(start, 30));
+            assert_eq!(rows.next_batch(&all.schema(), 25).expect("the next batch decodes"), all.slice(start, 30));
         }
         assert!(!rows.is_empty());
         let last = rows.next_batch(&all.schema(), 25).ok();

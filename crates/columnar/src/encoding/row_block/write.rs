@@ -1,9 +1,9 @@
 //! Encodes a block.
 //!
 //! A block starts with [`MAGIC`], the row count (u32), the run count (u32), the schema digest (u64) and the run
-//! lengths, encoded as [`integers`](super::integers). Each column follows as an encoding byte with flags (u8), a
-//! validity bitmap if it has nulls (one bit per value, least significant first), and the encoded values. All numbers
-//! are little-endian.
+//! lengths, encoded as [`write_integers`](super::write_integers). Each column follows as an encoding byte with flags
+//! (u8), a validity bitmap if it has nulls (one bit per value, least significant first), and the encoded values. All
+//! numbers are little-endian.
 
 use std::sync::Arc;
 
@@ -28,7 +28,7 @@ use crate::encoding::ipc_stream::write_batch;
 /// The decimal places to try, each with its scale factor. Measurements have one place, and coordinates have six.
 const SCALES: [(u8, f64); 2] = [(1, 10.0), (6, 1e6)];
 
-pub(super) fn block(rows: &RowsByRun) -> Result<Vec<u8>, ArrowError> {
+pub(super) fn encode_block(rows: &RowsByRun) -> Result<Vec<u8>, ArrowError> {
     if rows.rows > BLOCK_ROWS_MAX {
         let message = format!("cannot encode {} rows in one block; the limit is {BLOCK_ROWS_MAX}", rows.rows);
         return Err(ArrowError::InvalidArgumentError(message));
@@ -54,28 +54,28 @@ pub(super) fn block(rows: &RowsByRun) -> Result<Vec<u8>, ArrowError> {
 /// Writes a dictionary-encoded column without decoding it. Returns `false`, having written nothing, if that is not
 /// possible.
 ///
-/// Only the part of the table between the smallest and largest referenced codes is examined. It may include
+/// Only the part of the dictionary between the smallest and largest referenced codes is examined. It may include
 /// unreferenced values. If one of those does not fit the encoding that suits the others, the caller must decode the
 /// column after all.
 fn try_write_codes(column: &DictionaryCodes, out: &mut Vec<u8>) -> bool {
-    let null_code = column.table.len();
+    let null_code = column.dictionary.len();
     let non_null_codes = column.codes.iter().map(|code| usize::from(*code)).filter(|code| *code < null_code);
     let (first, last) = non_null_codes.fold((null_code, 0), |(first, last), code| (first.min(code), last.max(code)));
     if first == null_code {
         return false;
     }
-    let table = column.table.slice(first, last - first + 1);
-    let (encoding, digits, numbers) = match table.data_type() {
+    let used_values = column.dictionary.slice(first, last - first + 1);
+    let (encoding, digits, numbers) = match used_values.data_type() {
         DataType::Float64 => {
-            let values = table.as_primitive::<Float64Type>().values();
+            let values = used_values.as_primitive::<Float64Type>().values();
             let try_scale = |(digits, scale): (u8, f64)| Some((digits, scale_to_integers(values, scale)?));
             let Some((digits, scaled)) = SCALES.into_iter().find_map(try_scale) else { return false };
             (ColumnEncoding::Decimals, Some(digits), scaled.into_iter().map(i64::from).collect::<Vec<i64>>())
         }
-        DataType::Int16 => (ColumnEncoding::Integers, None, widened::<Int16Type>(&table)),
-        DataType::Int64 => (ColumnEncoding::Integers, None, widened::<Int64Type>(&table)),
+        DataType::Int16 => (ColumnEncoding::Integers, None, to_i64_values::<Int16Type>(&used_values)),
+        DataType::Int64 => (ColumnEncoding::Integers, None, to_i64_values::<Int64Type>(&used_values)),
         DataType::Timestamp(TimeUnit::Second, _) => {
-            (ColumnEncoding::Integers, None, widened::<TimestampSecondType>(&table))
+            (ColumnEncoding::Integers, None, to_i64_values::<TimestampSecondType>(&used_values))
         }
         _ => return false,
     };
@@ -94,11 +94,11 @@ fn try_write_codes(column: &DictionaryCodes, out: &mut Vec<u8>) -> bool {
     true
 }
 
-fn widened<T: ArrowPrimitiveType>(table: &ArrayRef) -> Vec<i64>
+fn to_i64_values<T: ArrowPrimitiveType>(array: &ArrayRef) -> Vec<i64>
 where
     T::Native: Integer,
 {
-    table.as_primitive::<T>().values().iter().map(|number| number.widened()).collect()
+    array.as_primitive::<T>().values().iter().map(|number| number.widened()).collect()
 }
 
 fn write_column(
@@ -109,11 +109,11 @@ fn write_column(
     out: &mut Vec<u8>,
 ) -> Result<(), ArrowError> {
     match values.data_type() {
-        DataType::Int8 => integers::<Int8Type>(values, flags, out),
-        DataType::Int16 => integers::<Int16Type>(values, flags, out),
-        DataType::Int32 => integers::<Int32Type>(values, flags, out),
-        DataType::Int64 => integers::<Int64Type>(values, flags, out),
-        DataType::Timestamp(TimeUnit::Second, _) => integers::<TimestampSecondType>(values, flags, out),
+        DataType::Int8 => write_integers::<Int8Type>(values, flags, out),
+        DataType::Int16 => write_integers::<Int16Type>(values, flags, out),
+        DataType::Int32 => write_integers::<Int32Type>(values, flags, out),
+        DataType::Int64 => write_integers::<Int64Type>(values, flags, out),
+        DataType::Timestamp(TimeUnit::Second, _) => write_integers::<TimestampSecondType>(values, flags, out),
         DataType::Float64 => write_floats(values.as_primitive(), flags, out),
         DataType::Dictionary(_, value_type)
             if **value_type == DataType::Utf8 && !has_null_dictionary_values(values) =>
@@ -150,7 +150,7 @@ fn write_column_header(encoding: ColumnEncoding, flags: u8, values: &dyn Array, 
     }
 }
 
-fn integers<T: ArrowPrimitiveType>(values: &ArrayRef, flags: u8, out: &mut Vec<u8>)
+fn write_integers<T: ArrowPrimitiveType>(values: &ArrayRef, flags: u8, out: &mut Vec<u8>)
 where
     T::Native: Integer,
 {
@@ -219,12 +219,12 @@ fn write_dictionary<K: ArrowDictionaryKeyType>(values: &DictionaryArray<K>, flag
     write_column_header(ColumnEncoding::Strings, flags, values, out);
     let strings: &StringArray = values.values().as_string();
     let mut new_keys = vec![UNUSED; strings.len()];
-    let mut used = Vec::new();
+    let mut used_keys = Vec::new();
     let keys = values.keys();
     let mut remap = |key: usize| {
         if new_keys[key] == UNUSED {
-            new_keys[key] = to_u32(used.len());
-            used.push(key);
+            new_keys[key] = to_u32(used_keys.len());
+            used_keys.push(key);
         }
         new_keys[key]
     };
@@ -233,10 +233,10 @@ fn write_dictionary<K: ArrowDictionaryKeyType>(values: &DictionaryArray<K>, flag
         None => keys.values().iter().map(|key| remap(key.as_usize())).collect(),
         Some(_) => keys.iter().map(|key| key.map_or(0, |key| remap(key.as_usize()))).collect(),
     };
-    let lengths: Vec<u32> = used.iter().map(|index| to_u32(strings.value(*index).len())).collect();
-    out.extend_from_slice(&to_u32(used.len()).to_le_bytes());
+    let lengths: Vec<u32> = used_keys.iter().map(|index| to_u32(strings.value(*index).len())).collect();
+    out.extend_from_slice(&to_u32(used_keys.len()).to_le_bytes());
     integers::write(&lengths, None, out);
-    for index in used {
+    for index in used_keys {
         out.extend_from_slice(strings.value(index).as_bytes());
     }
     write_non_null(values, &keys, out);

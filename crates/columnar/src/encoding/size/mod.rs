@@ -170,7 +170,7 @@ pub trait Measure {
 
 /// Rows cannot be delivered to the client. Retrying does not help.
 #[derive(Debug, thiserror::Error)]
-pub enum TooLarge {
+pub enum PortionError {
     /// A single row does not fit in a message.
     #[error(
         "a result row takes {bytes} bytes as {encoding}, {column_bytes} of them in column {column}; the limit is \
@@ -188,7 +188,7 @@ pub enum TooLarge {
 ///
 /// # Errors
 /// Fails if a row exceeds [`ROW_BYTES_MAX`]. None of the rows may then be delivered.
-pub fn portions(rows: RowSlice, encoding: &dyn Encoding) -> Result<Vec<Portion>, TooLarge> {
+pub fn split_into_portions(rows: RowSlice, encoding: &dyn Encoding) -> Result<Vec<Portion>, PortionError> {
     let block_size = match &rows {
         RowSlice::Packed { block, rows: count, .. } => encoding.size_of_block(block, *count),
         RowSlice::Batch(_) => None,
@@ -197,10 +197,10 @@ pub fn portions(rows: RowSlice, encoding: &dyn Encoding) -> Result<Vec<Portion>,
         return Ok(vec![Portion { rows, size }]);
     }
     let batch = rows.to_batch()?;
-    let portions = SizedRows::new(&batch, encoding)?.parts(PORTION_BYTES).into_iter().map(|part| {
+    let portions = SizedRows::new(&batch, encoding)?.into_parts(PORTION_BYTES).into_iter().map(|part| {
         let slice = batch.slice(part.rows.start, part.rows.len());
         let size = match part.size.bytes_for(1) > ROW_BYTES_MAX {
-            true => Size::Whole(row_bytes(&slice, encoding)?),
+            true => Size::Whole(exact_row_bytes(&slice, encoding)?),
             false => part.size,
         };
         Ok(Portion { rows: slice.into(), size })
@@ -209,9 +209,9 @@ pub fn portions(rows: RowSlice, encoding: &dyn Encoding) -> Result<Vec<Portion>,
 }
 
 /// Returns the exact size of a single row by encoding it, because the measured bound may be an overestimate.
-fn row_bytes(row: &RecordBatch, encoding: &dyn Encoding) -> Result<u64, TooLarge> {
+fn exact_row_bytes(row: &RecordBatch, encoding: &dyn Encoding) -> Result<u64, PortionError> {
     let chunk = Chunk { index: 0, slices: vec![row.clone().into()], is_last: true };
-    let bytes = encoding.chunk(&chunk, &row.schema())?.len() as u64;
+    let bytes = encoding.encode_chunk(&chunk, &row.schema())?.len() as u64;
     if bytes <= ROW_BYTES_MAX {
         return Ok(bytes);
     }
@@ -222,15 +222,19 @@ fn row_bytes(row: &RecordBatch, encoding: &dyn Encoding) -> Result<u64, TooLarge
     }
     let (column_bytes, name) = largest;
     let column = name.chars().take(NAME_CHARS_MAX).collect();
-    Err(TooLarge::Row { bytes, encoding: encoding.name(), column_bytes, column })
+    Err(PortionError::Row { bytes, encoding: encoding.name(), column_bytes, column })
 }
 
 /// Splits a batch into row ranges whose encoded size is not much above `bytes_max`, unless a single row is larger.
 ///
 /// # Errors
 /// Fails only because of an internal bug.
-pub fn parts(batch: &RecordBatch, encoding: &dyn Encoding, bytes_max: u64) -> Result<Vec<Range<usize>>, ArrowError> {
-    let parts = SizedRows::new(batch, encoding)?.parts(bytes_max);
+pub fn split_by_size(
+    batch: &RecordBatch,
+    encoding: &dyn Encoding,
+    bytes_max: u64,
+) -> Result<Vec<Range<usize>>, ArrowError> {
+    let parts = SizedRows::new(batch, encoding)?.into_parts(bytes_max);
     Ok(parts.into_iter().map(|part| part.rows).collect())
 }
 
@@ -243,8 +247,8 @@ fn estimate_block(block: &RowBlock, encoding: &(impl Measure + ?Sized)) -> Optio
             per_row += encoding.fixed_bytes(field.data_type())?;
             continue;
         };
-        let plain = Arc::new(field.as_ref().clone().with_data_type(DataType::Utf8));
-        let bytes = encoding.value_bytes(&plain, &strings).ok()?;
+        let plain_field = Arc::new(field.as_ref().clone().with_data_type(DataType::Utf8));
+        let bytes = encoding.value_bytes(&plain_field, &strings).ok()?;
         let longest = bytes.iter().copied().max().unwrap_or(0).max(NULL_BYTES);
         match encoding.repeats_strings() {
             true => per_row += longest,

@@ -29,7 +29,7 @@ enum VaryingSize {
         keys: Vec<usize>,
         bytes: Vec<u64>,
         /// For each value, the number of the last part in which it was counted.
-        counted: Vec<u32>,
+        last_counted_in: Vec<u32>,
     },
 }
 
@@ -54,10 +54,14 @@ impl SizedRows {
                     if dictionary.values().is_empty() {
                         continue;
                     }
-                    let plain = Arc::new(Field::new(field.name(), dictionary.values().data_type().clone(), true));
-                    let bytes = encoding.value_bytes(&plain, dictionary.values())?;
-                    let counted = vec![0; bytes.len()];
-                    variable_columns.push(VaryingSize::Shared { keys: dictionary.normalized_keys(), bytes, counted });
+                    let plain_field = Arc::new(Field::new(field.name(), dictionary.values().data_type().clone(), true));
+                    let bytes = encoding.value_bytes(&plain_field, dictionary.values())?;
+                    let last_counted_in = vec![0; bytes.len()];
+                    variable_columns.push(VaryingSize::Shared {
+                        keys: dictionary.normalized_keys(),
+                        bytes,
+                        last_counted_in,
+                    });
                 }
             }
         }
@@ -75,11 +79,11 @@ impl SizedRows {
                     added += bytes[row];
                     standalone += bytes[row];
                 }
-                VaryingSize::Shared { keys, bytes, counted } => {
+                VaryingSize::Shared { keys, bytes, last_counted_in } => {
                     let key = keys[row];
                     standalone += bytes[key];
-                    if counted[key] != part {
-                        counted[key] = part;
+                    if last_counted_in[key] != part {
+                        last_counted_in[key] = part;
                         added += bytes[key];
                     }
                 }
@@ -90,26 +94,26 @@ impl SizedRows {
 
     /// Splits the rows into parts. A part has at most `bytes_max` bytes or, if that is more, the size of its first row
     /// plus [`EXTRA_PORTION_BYTES`].
-    pub fn parts(mut self, bytes_max: u64) -> Vec<SizedPart> {
+    pub fn into_parts(mut self, bytes_max: u64) -> Vec<SizedPart> {
         let (frame, per_row) = (self.frame, self.per_row);
-        let (mut parts, mut number): (Vec<SizedPart>, u32) = (Vec::new(), 1);
+        let (mut parts, mut part_number): (Vec<SizedPart>, u32) = (Vec::new(), 1);
         // The state of the current part.
         let (mut start, mut variable_total, mut variable_row_max, mut first_row_bytes) = (0, 0, 0, 0);
-        let close = |rows: Range<usize>, variable_total, variable_row_max| SizedPart {
+        let make_part = |rows: Range<usize>, variable_total, variable_row_max| SizedPart {
             rows,
             size: Size::Rows { frame, per_row, variable_total, variable_row_max },
         };
         for row in 0..self.rows {
-            let (mut added, standalone) = self.add(row, number);
+            let (mut added, standalone) = self.add(row, part_number);
             let bytes = (row + 1 - start) as u64 * per_row + variable_total + added;
             let is_full = bytes > bytes_max && bytes - first_row_bytes > EXTRA_PORTION_BYTES;
             // A row that may exceed the message limit gets its own part, so that it can be measured exactly.
             let may_be_oversized = frame + first_row_bytes.max(standalone + per_row) > ROW_BYTES_MAX;
             if row > start && (is_full || may_be_oversized) {
-                parts.push(close(start..row, variable_total, variable_row_max));
-                number += 1;
+                parts.push(make_part(start..row, variable_total, variable_row_max));
+                part_number += 1;
                 (start, variable_total, variable_row_max) = (row, 0, 0);
-                added = self.add(row, number).0;
+                added = self.add(row, part_number).0;
             }
             if row == start {
                 first_row_bytes = added + per_row;
@@ -117,7 +121,7 @@ impl SizedRows {
             variable_total += added;
             variable_row_max = variable_row_max.max(standalone);
         }
-        parts.push(close(start..self.rows, variable_total, variable_row_max));
+        parts.push(make_part(start..self.rows, variable_total, variable_row_max));
         parts
     }
 }

@@ -8,7 +8,7 @@ use crate::encoding::{ENCODINGS, by_name};
 fn rows_with_string(text: String) -> RowSlice {
     let column: ArrayRef = Arc::new(StringArray::from(vec!["short", &text]));
     RecordBatch::try_from_iter([("n", Arc::new(Int16Array::from(vec![1, 2])) as ArrayRef), ("names", column)])
-        .expect("two columns")
+        .expect("the columns have equal lengths")
         .into()
 }
 
@@ -18,14 +18,21 @@ fn rejects_row_above_3_mib_and_names_its_column() {
     let (fits, too_large) = ("x".repeat((3 << 20) - 4_096), "x".repeat((3 << 20) + 1));
     for entry in ENCODINGS {
         let encoding = (entry.make)();
-        assert_eq!(portions(rows_with_string(fits.clone()), &*encoding).expect("it fits").len(), 2, "{}", entry.name);
-        let error = portions(rows_with_string(too_large.clone()), &*encoding).expect_err("too large").to_string();
+        assert_eq!(
+            split_into_portions(rows_with_string(fits.clone()), &*encoding).expect("the row is within the limit").len(),
+            2,
+            "{}",
+            entry.name
+        );
+        let error = split_into_portions(rows_with_string(too_large.clone()), &*encoding)
+            .expect_err("the row exceeds the limit")
+            .to_string();
         assert!(error.contains("column names") && error.contains(" 31457") && error.contains(entry.name), "{error}");
     }
     // JSON escapes this byte as six characters.
-    let control = rows_with_string("\u{1}".repeat(1 << 20));
-    assert!(portions(control.clone(), &*by_name("arrow_ipc").expect("a known encoding")).is_ok());
-    assert!(portions(control, &*by_name("json").expect("a known encoding")).is_err());
+    let control_characters = rows_with_string("\u{1}".repeat(1 << 20));
+    assert!(split_into_portions(control_characters.clone(), &*by_name("arrow_ipc").expect("a known encoding")).is_ok());
+    assert!(split_into_portions(control_characters, &*by_name("json").expect("a known encoding")).is_err());
 }
 
 #[test]
@@ -34,5 +41,8 @@ fn counts_shared_values_once_per_part() {
     let keys: Vec<i32> = (0..4_000).map(|row| row / 2_000).collect();
     let column = DictionaryArray::<Int32Type>::try_new(keys.into(), Arc::new(strings)).expect("valid keys");
     let batch = RecordBatch::try_from_iter([("agency", Arc::new(column) as ArrayRef)]).expect("one column");
-    assert_eq!(parts(&batch, &PackedEncoding, PORTION_BYTES).expect("measured"), [0..2_000, 2_000..4_000]);
+    assert_eq!(
+        split_by_size(&batch, &PackedEncoding, PORTION_BYTES).expect("the rows can be measured"),
+        [0..2_000, 2_000..4_000]
+    );
 }

@@ -22,10 +22,10 @@ use datafusion::common::HashMap;
 use datafusion::common::hash_map::{Entry, EntryRef};
 
 use super::exact_float_sum::ExactFloatSum;
-use super::{BoundState, StateKind, exact_cast, from_numbers};
-use pairs::{Pairs, slots_needed};
+use super::{BoundState, StateKind, decode_from_integers, exact_cast};
+use pairs::{PairInterner, slots_needed};
 
-pub use regroup::{ResultColumn, ValuesTotal};
+pub use regroup::{ExtraKeyAggregate, ResultColumn};
 
 /// The bytes per entry in a hash table of keys: the entry, its control byte, and the eighth of the table that stays
 /// free.
@@ -33,7 +33,7 @@ const KEY_ENTRY_BYTES: usize = 29;
 
 /// The final aggregate that is computed from a partial state.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Total {
+pub enum FinalAggregate {
     Count,
     /// The sum of floats.
     Sum,
@@ -45,37 +45,38 @@ pub enum Total {
     Max,
 }
 
-impl Total {
-    /// Returns a total that is compatible with `state`, for callers that only merge states and never finalize them.
-    pub fn for_state(state: &BoundState) -> Total {
+impl FinalAggregate {
+    /// Returns an aggregate that is compatible with `state`, for callers that only merge states and never finalize
+    /// them.
+    pub fn for_state(state: &BoundState) -> FinalAggregate {
         match state.kind {
-            StateKind::Count => Total::Count,
-            StateKind::Sum if state.is_float => Total::Sum,
-            StateKind::Sum => Total::IntegerSum,
-            StateKind::Min => Total::Min,
-            StateKind::Max => Total::Max,
+            StateKind::Count => FinalAggregate::Count,
+            StateKind::Sum if state.is_float => FinalAggregate::Sum,
+            StateKind::Sum => FinalAggregate::IntegerSum,
+            StateKind::Min => FinalAggregate::Min,
+            StateKind::Max => FinalAggregate::Max,
         }
     }
 
-    /// Returns the kind of state that this total is computed from.
+    /// Returns the kind of state that this aggregate is computed from.
     pub fn state(self) -> StateKind {
         match self {
-            Total::Count => StateKind::Count,
-            Total::Sum | Total::Mean | Total::IntegerSum => StateKind::Sum,
-            Total::Min => StateKind::Min,
-            Total::Max => StateKind::Max,
+            FinalAggregate::Count => StateKind::Count,
+            FinalAggregate::Sum | FinalAggregate::Mean | FinalAggregate::IntegerSum => StateKind::Sum,
+            FinalAggregate::Min => StateKind::Min,
+            FinalAggregate::Max => StateKind::Max,
         }
     }
 }
 
 /// A hash aggregation over partial states.
 #[derive(Debug)]
-pub struct Merge {
+pub struct GroupMerger {
     keys: Vec<DistinctKeys>,
     /// The group ids for each key after the first.
-    pairs: Vec<Pairs>,
-    totals: Vec<Column>,
-    groups: usize,
+    pairs: Vec<PairInterner>,
+    accumulators: Vec<AccumulatorColumn>,
+    group_count: usize,
 }
 
 /// The distinct values of one key column, each with an id.
@@ -102,7 +103,7 @@ enum DistinctKeys {
 
 /// The accumulators of one aggregate, indexed by group.
 #[derive(Debug)]
-enum Column {
+enum AccumulatorColumn {
     Counts(Vec<i64>),
     Floats {
         is_mean: bool,
@@ -121,11 +122,11 @@ enum Column {
 fn intern<K: Eq + std::hash::Hash + Clone>(ids: &mut HashMap<K, u32>, values: &mut Vec<K>, value: K) -> u32 {
     match ids.entry(value) {
         Entry::Occupied(entry) => *entry.get(),
-        Entry::Vacant(new) => {
+        Entry::Vacant(entry) => {
             // There is at most one id per row, and a node stores fewer than 2^32 rows.
             let id = values.len() as u32;
-            values.push(new.key().clone());
-            *new.insert(id)
+            values.push(entry.key().clone());
+            *entry.insert(id)
         }
     }
 }
@@ -152,7 +153,7 @@ impl DistinctKeys {
                 // Remember the last value, because all groups of a zone have the same date.
                 let mut last = None;
                 let ids = column.iter().map(|number| match last {
-                    Some((same, id)) if same == number => id,
+                    Some((previous, id)) if previous == number => id,
                     _ => last.insert((number, intern(ids, numbers, number))).1,
                 });
                 Ok(ids.collect())
@@ -163,7 +164,7 @@ impl DistinctKeys {
                 let dictionary = column.values();
                 let entries = dictionary.as_string_opt::<i32>().ok_or_else(type_error)?;
                 let (_, entry_ids) = match last_dictionary {
-                    Some(known) if Arc::ptr_eq(&known.0, dictionary) => known,
+                    Some(cached) if Arc::ptr_eq(&cached.0, dictionary) => cached,
                     _ => last_dictionary.insert((Arc::clone(dictionary), vec![None; dictionary.len()])),
                 };
                 let nulls = column.nulls();
@@ -181,14 +182,14 @@ impl DistinctKeys {
                     }
                     *entry_ids[code].get_or_insert_with(|| match ids.entry_ref(entries.value(code)) {
                         EntryRef::Occupied(entry) => *entry.get(),
-                        EntryRef::Vacant(new) => {
+                        EntryRef::Vacant(entry) => {
                             let text: Arc<str> = Arc::from(entries.value(code));
                             // The string is stored twice: in an `Arc` with two reference counts, and in the array with
                             // an offset.
                             *string_bytes += 2 * text.len() + 20;
                             strings.push(Some(Arc::clone(&text)));
                             let id = strings.len() as u32 - 1;
-                            *new.insert_with_key(text, id)
+                            *entry.insert_with_key(text, id)
                         }
                     })
                 });
@@ -234,7 +235,7 @@ impl DistinctKeys {
             }
             DistinctKeys::Numbers { numbers, .. } => {
                 let numbers: Int64Array = ids.iter().map(|id| numbers[*id as usize]).collect();
-                from_numbers(&(Arc::new(numbers) as ArrayRef), data_type)
+                decode_from_integers(&(Arc::new(numbers) as ArrayRef), data_type)
             }
         }
     }
@@ -244,11 +245,11 @@ impl DistinctKeys {
             // The vector and the hash table each add a two-word pointer per string. This runs after every zone, so it
             // must not iterate over the strings.
             DistinctKeys::Strings { ids, strings, last_dictionary, string_bytes, .. } => {
-                let cache_bytes = last_dictionary.as_ref().map_or(0, |(_, cache_bytes)| cache_bytes.capacity() * 8);
+                let entry_ids = last_dictionary.as_ref().map_or(0, |(_, entry_ids)| entry_ids.capacity() * 8);
                 string_bytes
                     + bytes_needed(strings, additional)
                     + slots_needed(ids.len(), ids.capacity(), additional) * KEY_ENTRY_BYTES
-                    + cache_bytes
+                    + entry_ids
             }
             DistinctKeys::Numbers { ids, numbers } => {
                 bytes_needed(numbers, additional)
@@ -258,79 +259,85 @@ impl DistinctKeys {
     }
 }
 
-impl Column {
-    fn new(total: Total) -> Column {
-        match total {
-            Total::Count => Column::Counts(Vec::new()),
-            Total::Sum | Total::Mean => Column::Floats { is_mean: total == Total::Mean, sums: Vec::new() },
-            Total::IntegerSum => Column::Integers(Vec::new()),
-            Total::Min | Total::Max => Column::Extremes { is_min: total == Total::Min, extremes: Vec::new() },
+impl AccumulatorColumn {
+    fn new(aggregate: FinalAggregate) -> AccumulatorColumn {
+        match aggregate {
+            FinalAggregate::Count => AccumulatorColumn::Counts(Vec::new()),
+            FinalAggregate::Sum | FinalAggregate::Mean => {
+                AccumulatorColumn::Floats { is_mean: aggregate == FinalAggregate::Mean, sums: Vec::new() }
+            }
+            FinalAggregate::IntegerSum => AccumulatorColumn::Integers(Vec::new()),
+            FinalAggregate::Min | FinalAggregate::Max => {
+                AccumulatorColumn::Extremes { is_min: aggregate == FinalAggregate::Min, extremes: Vec::new() }
+            }
         }
     }
 
     fn grow(&mut self, groups: usize) {
         match self {
-            Column::Counts(counts) => counts.resize(groups, 0),
-            Column::Floats { sums, .. } => sums.resize(groups, Default::default()),
-            Column::Integers(sums) => sums.resize(groups, Default::default()),
-            Column::Extremes { extremes, .. } => extremes.resize(groups, None),
-            Column::Strings(found) => found.resize(groups, None),
+            AccumulatorColumn::Counts(counts) => counts.resize(groups, 0),
+            AccumulatorColumn::Floats { sums, .. } => sums.resize(groups, Default::default()),
+            AccumulatorColumn::Integers(sums) => sums.resize(groups, Default::default()),
+            AccumulatorColumn::Extremes { extremes, .. } => extremes.resize(groups, None),
+            AccumulatorColumn::Strings(strings) => strings.resize(groups, None),
         }
     }
 
     /// Adds each row's state to its group. Consumes only this aggregate's columns from `columns`.
     fn add<'a>(&mut self, groups: &[u32], mut columns: impl Iterator<Item = &'a ArrayRef>) -> Result<(), ArrowError> {
-        let mut next =
+        let mut next_column =
             || columns.next().ok_or_else(|| ArrowError::SchemaError("partial state is missing a column".to_owned()));
         let rows = groups.iter().map(|group| *group as usize).enumerate();
         match self {
-            Column::Counts(counts) => {
-                let added = count_values(next()?)?;
+            AccumulatorColumn::Counts(counts) => {
+                let added = count_values(next_column()?)?;
                 for (row, group) in rows {
                     counts[group] = counts[group].checked_add(added[row]).ok_or_else(overflow_error)?;
                 }
             }
-            Column::Floats { sums, .. } => {
-                let (count, high, low) = (count_values(next()?)?, integer_values(next()?)?, integer_values(next()?)?);
-                let inexact_sums = non_null(next()?)?.as_primitive::<Float64Type>().values();
+            AccumulatorColumn::Floats { sums, .. } => {
+                let (count, high, low) =
+                    (count_values(next_column()?)?, integer_values(next_column()?)?, integer_values(next_column()?)?);
+                let inexact_sums = non_null(next_column()?)?.as_primitive::<Float64Type>().values();
                 for (row, group) in rows {
                     let units = from_halves(high[row], low[row]);
                     sums[group].0 = sums[group].0.checked_add(count[row]).ok_or_else(overflow_error)?;
                     sums[group].1.add(ExactFloatSum { units, inexact: inexact_sums[row] });
                 }
             }
-            Column::Integers(sums) => {
-                let (count, high, low) = (count_values(next()?)?, integer_values(next()?)?, integer_values(next()?)?);
+            AccumulatorColumn::Integers(sums) => {
+                let (count, high, low) =
+                    (count_values(next_column()?)?, integer_values(next_column()?)?, integer_values(next_column()?)?);
                 for (row, group) in rows {
                     let (sum, added) = (&mut sums[group], from_halves(high[row], low[row]));
                     sum.0 = sum.0.checked_add(count[row]).ok_or_else(overflow_error)?;
                     sum.1 = sum.1.checked_add(added).ok_or_else(overflow_error)?;
                 }
             }
-            Column::Extremes { is_min, extremes } => {
-                let values = next()?.as_primitive::<Int64Type>();
+            AccumulatorColumn::Extremes { is_min, extremes } => {
+                let values = next_column()?.as_primitive::<Int64Type>();
                 for (row, group) in rows.filter(|(row, _)| values.is_valid(*row)) {
                     let value = values.value(row);
                     let best = extremes[group].get_or_insert(value);
                     *best = if *is_min { value.min(*best) } else { value.max(*best) };
                 }
             }
-            Column::Strings(_) => {}
+            AccumulatorColumn::Strings(_) => {}
         }
         Ok(())
     }
 
     fn finish(&self, groups: Range<usize>, data_type: &DataType) -> Result<ArrayRef, ArrowError> {
         Ok(match self {
-            Column::Counts(counts) => Arc::new(Int64Array::from(counts[groups].to_vec())),
-            Column::Floats { is_mean, sums } => {
+            AccumulatorColumn::Counts(counts) => Arc::new(Int64Array::from(counts[groups].to_vec())),
+            AccumulatorColumn::Floats { is_mean, sums } => {
                 let total = |(count, sum): &(i64, ExactFloatSum)| match count {
                     0 => None,
                     count => Some(if *is_mean { sum.mean(*count) } else { sum.sum() }),
                 };
                 Arc::new(sums[groups].iter().map(total).collect::<Float64Array>())
             }
-            Column::Integers(sums) => {
+            AccumulatorColumn::Integers(sums) => {
                 let total = |(count, sum): &(i64, i128)| match (count, i64::try_from(*sum)) {
                     (0, _) => Ok(None),
                     (_, Ok(sum)) => Ok(Some(sum)),
@@ -338,12 +345,12 @@ impl Column {
                 };
                 Arc::new(sums[groups].iter().map(total).collect::<Result<Int64Array, _>>()?)
             }
-            Column::Extremes { extremes, .. } => {
+            AccumulatorColumn::Extremes { extremes, .. } => {
                 let numbers: ArrayRef = Arc::new(extremes[groups].iter().copied().collect::<Int64Array>());
-                from_numbers(&numbers, data_type)?
+                decode_from_integers(&numbers, data_type)?
             }
-            Column::Strings(found) => {
-                exact_cast(&found[groups].iter().map(Option::as_deref).collect::<StringArray>(), data_type)?
+            AccumulatorColumn::Strings(strings) => {
+                exact_cast(&strings[groups].iter().map(Option::as_deref).collect::<StringArray>(), data_type)?
             }
         })
     }
@@ -351,31 +358,33 @@ impl Column {
     /// Returns the states of all groups in the format that `add` accepts.
     fn states(&self) -> Vec<ArrayRef> {
         let int64_array = |numbers: Vec<i64>| Arc::new(Int64Array::from(numbers)) as ArrayRef;
-        let sums = |sums: &mut dyn Iterator<Item = (i64, i128)>| {
-            let (counts, (high, low)): (_, (_, _)) = sums.map(|(count, sum)| (count, halves(sum))).unzip();
+        let sum_columns = |sum_columns: &mut dyn Iterator<Item = (i64, i128)>| {
+            let (counts, (high, low)): (_, (_, _)) = sum_columns.map(|(count, sum)| (count, split_halves(sum))).unzip();
             vec![int64_array(counts), int64_array(high), int64_array(low)]
         };
         match self {
-            Column::Counts(counts) => vec![int64_array(counts.clone())],
-            Column::Integers(of_groups) => sums(&mut of_groups.iter().copied()),
-            Column::Floats { sums: of_groups, .. } => {
-                let mut columns = sums(&mut of_groups.iter().map(|(count, sum)| (*count, sum.units)));
-                columns.push(Arc::new(Float64Array::from_iter_values(of_groups.iter().map(|(_, sum)| sum.inexact))));
+            AccumulatorColumn::Counts(counts) => vec![int64_array(counts.clone())],
+            AccumulatorColumn::Integers(group_sums) => sum_columns(&mut group_sums.iter().copied()),
+            AccumulatorColumn::Floats { sums: group_sums, .. } => {
+                let mut columns = sum_columns(&mut group_sums.iter().map(|(count, sum)| (*count, sum.units)));
+                columns.push(Arc::new(Float64Array::from_iter_values(group_sums.iter().map(|(_, sum)| sum.inexact))));
                 columns
             }
-            Column::Extremes { extremes, .. } => vec![Arc::new(extremes.iter().copied().collect::<Int64Array>())],
-            Column::Strings(_) => Vec::new(),
+            AccumulatorColumn::Extremes { extremes, .. } => {
+                vec![Arc::new(extremes.iter().copied().collect::<Int64Array>())]
+            }
+            AccumulatorColumn::Strings(_) => Vec::new(),
         }
     }
 
     fn memory_bytes(&self, additional: usize) -> usize {
         match self {
-            Column::Counts(counts) => bytes_needed(counts, additional),
-            Column::Floats { sums, .. } => bytes_needed(sums, additional),
-            Column::Integers(sums) => bytes_needed(sums, additional),
-            Column::Extremes { extremes, .. } => bytes_needed(extremes, additional),
+            AccumulatorColumn::Counts(counts) => bytes_needed(counts, additional),
+            AccumulatorColumn::Floats { sums, .. } => bytes_needed(sums, additional),
+            AccumulatorColumn::Integers(sums) => bytes_needed(sums, additional),
+            AccumulatorColumn::Extremes { extremes, .. } => bytes_needed(extremes, additional),
             // The strings themselves are counted with the keys.
-            Column::Strings(found) => bytes_needed(found, additional),
+            AccumulatorColumn::Strings(strings) => bytes_needed(strings, additional),
         }
     }
 }
@@ -417,21 +426,23 @@ fn from_halves(high: i64, low: i64) -> i128 {
 }
 
 /// Splits a sum into its upper and lower 64 bits. The inverse of `from_halves`.
-pub fn halves(sum: i128) -> (i64, i64) {
+pub fn split_halves(sum: i128) -> (i64, i64) {
     ((sum >> 64) as i64, sum as i64)
 }
 
-impl Merge {
-    /// Creates a merge for states with the given schema: `keys` key columns, followed by the columns of `totals`.
-    pub fn new(states: &SchemaRef, keys: usize, totals: &[Total]) -> Merge {
+impl GroupMerger {
+    /// Creates a merger for states with the given schema: `key_count` key columns, followed by the state columns of
+    /// `aggregates`.
+    pub fn new(states: &SchemaRef, key_count: usize, aggregates: &[FinalAggregate]) -> GroupMerger {
         let keys: Vec<DistinctKeys> =
-            states.fields().iter().take(keys).map(|field| DistinctKeys::new(field.data_type())).collect();
-        let pairs = keys.iter().skip(1).map(|_| Pairs::default()).collect();
-        let mut totals: Vec<Column> = totals.iter().map(|total| Column::new(*total)).collect();
+            states.fields().iter().take(key_count).map(|field| DistinctKeys::new(field.data_type())).collect();
+        let pairs = keys.iter().skip(1).map(|_| PairInterner::default()).collect();
+        let mut accumulators: Vec<AccumulatorColumn> =
+            aggregates.iter().map(|total| AccumulatorColumn::new(*total)).collect();
         // An aggregate without keys has one group even if there are no rows.
-        let groups = usize::from(keys.is_empty());
-        totals.iter_mut().for_each(|total| total.grow(groups));
-        Merge { keys, pairs, totals, groups }
+        let group_count = usize::from(keys.is_empty());
+        accumulators.iter_mut().for_each(|accumulator| accumulator.grow(group_count));
+        GroupMerger { keys, pairs, accumulators, group_count }
     }
 
     /// Adds the partial states of a zone.
@@ -445,41 +456,38 @@ impl Merge {
             let ids = keys.ids(column)?;
             if index == 0 {
                 groups = ids;
-                self.groups = keys.len();
+                self.group_count = keys.len();
                 continue;
             }
             let pairs = &mut self.pairs[index - 1];
             for (group, id) in groups.iter_mut().zip(ids) {
                 *group = pairs.intern(*group, id);
             }
-            self.groups = pairs.parts.len();
+            self.group_count = pairs.pairs_by_id.len();
         }
-        for total in &mut self.totals {
-            total.grow(self.groups);
-            total.add(&groups, &mut columns)?;
+        for accumulator in &mut self.accumulators {
+            accumulator.grow(self.group_count);
+            accumulator.add(&groups, &mut columns)?;
         }
         Ok(())
     }
 
     /// Returns the number of groups.
     pub fn len(&self) -> usize {
-        self.groups
+        self.group_count
     }
 
     /// Returns whether there are no groups.
     pub fn is_empty(&self) -> bool {
-        self.groups == 0
+        self.group_count == 0
     }
 
-    /// Returns the final rows of `groups`: the keys, followed by the totals.
-    ///
-    /// # Errors
-    /// Fails if a sum is out of range for its column.
+    /// Returns the final rows of `groups`: the keys, followed by the aggregates.
     pub fn rows(&self, groups: Range<usize>, schema: &SchemaRef) -> Result<RecordBatch, ArrowError> {
         let mut columns = self.key_columns(groups.clone(), schema)?;
         let types = schema.fields().iter().skip(self.keys.len()).map(|field| field.data_type());
-        for (total, data_type) in self.totals.iter().zip(types) {
-            columns.push(total.finish(groups.clone(), data_type)?);
+        for (accumulator, data_type) in self.accumulators.iter().zip(types) {
+            columns.push(accumulator.finish(groups.clone(), data_type)?);
         }
         RecordBatch::try_new(Arc::clone(schema), columns)
     }
@@ -489,8 +497,8 @@ impl Merge {
     /// # Errors
     /// Fails if a key has more distinct strings than its dictionary type can index.
     pub fn states(&self, schema: &SchemaRef) -> Result<RecordBatch, ArrowError> {
-        let mut columns = self.key_columns(0..self.groups, schema)?;
-        columns.extend(self.totals.iter().flat_map(Column::states));
+        let mut columns = self.key_columns(0..self.group_count, schema)?;
+        columns.extend(self.accumulators.iter().flat_map(AccumulatorColumn::states));
         RecordBatch::try_new(Arc::clone(schema), columns)
     }
 
@@ -498,9 +506,9 @@ impl Merge {
         // Walk from the last key to the first. Each pair refers to its group over the preceding keys.
         let mut ids: Vec<Vec<u32>> = Vec::with_capacity(self.keys.len());
         let mut group_ids: Vec<u32> = groups.map(|group| group as u32).collect();
-        for Pairs { parts, .. } in self.pairs.iter().rev() {
-            ids.push(group_ids.iter().map(|group| parts[*group as usize].1).collect());
-            group_ids.iter_mut().for_each(|group| *group = parts[*group as usize].0);
+        for PairInterner { pairs_by_id, .. } in self.pairs.iter().rev() {
+            ids.push(group_ids.iter().map(|group| pairs_by_id[*group as usize].1).collect());
+            group_ids.iter_mut().for_each(|group| *group = pairs_by_id[*group as usize].0);
         }
         if !self.keys.is_empty() {
             ids.push(group_ids);
@@ -513,7 +521,7 @@ impl Merge {
     pub fn memory_bytes(&self, additional: usize) -> usize {
         let pairs = self.pairs.iter().map(|pairs| pairs.memory_bytes(additional));
         let keys = self.keys.iter().map(|keys| keys.memory_bytes(additional));
-        let totals = self.totals.iter().map(|total| total.memory_bytes(additional));
+        let totals = self.accumulators.iter().map(|accumulator| accumulator.memory_bytes(additional));
         keys.chain(pairs).chain(totals).sum()
     }
 }
@@ -527,18 +535,18 @@ mod tests {
     /// Returns the state of a mean without keys, for `count` values that sum to `tenths / 10`.
     fn state(count: Option<i64>, tenths: i64) -> RecordBatch {
         let integer = |name, number: Option<i64>| (name, Arc::new(Int64Array::from(vec![number])) as ArrayRef);
-        let beyond = ("beyond", Arc::new(Float64Array::from(vec![0.0])) as ArrayRef);
+        let inexact = ("beyond", Arc::new(Float64Array::from(vec![0.0])) as ArrayRef);
         RecordBatch::try_from_iter([
             integer("count", count),
             integer("high", Some(tenths)),
             integer("low", Some(0)),
-            beyond,
+            inexact,
         ])
         .unwrap()
     }
 
-    fn merged(states: &[RecordBatch]) -> Result<Merge, ArrowError> {
-        let mut merge = Merge::new(&states[0].schema(), 0, &[Total::Mean]);
+    fn merged(states: &[RecordBatch]) -> Result<GroupMerger, ArrowError> {
+        let mut merge = GroupMerger::new(&states[0].schema(), 0, &[FinalAggregate::Mean]);
         states.iter().try_for_each(|state| merge.add(state))?;
         Ok(merge)
     }
@@ -549,7 +557,7 @@ mod tests {
             let numbers = Arc::new(Int64Array::from_iter_values(from..from + 100)) as ArrayRef;
             RecordBatch::try_from_iter([("key", Arc::clone(&numbers)), ("count", numbers)]).unwrap()
         };
-        let mut merge = Merge::new(&states(0).schema(), 1, &[Total::Count]);
+        let mut merge = GroupMerger::new(&states(0).schema(), 1, &[FinalAggregate::Count]);
         merge.add(&states(0)).unwrap();
         for from in (100..5_000).step_by(100) {
             let estimate = merge.memory_bytes(100);

@@ -5,49 +5,50 @@ use datafusion::common::HashMap;
 
 /// Pairs below both bounds, such as the sites of each parameter or day, are indexed directly. The index takes at most
 /// 16 MiB.
-const DIRECT_GROUPS: usize = 256;
-const DIRECT_IDS: usize = 8192;
+const DIRECT_GROUPS_MAX: usize = 256;
+const DIRECT_IDS_MAX: usize = 8192;
 
-const UNSEEN: u32 = u32::MAX;
+/// Marks a slot whose pair has no id yet.
+const NO_ID: u32 = u32::MAX;
 
 /// Assigns ids to pairs in order of first appearance. Most lookups need no hashing.
 #[derive(Debug, Default)]
-pub(super) struct Pairs {
+pub(super) struct PairInterner {
     /// The pairs, indexed by id.
-    pub parts: Vec<(u32, u32)>,
+    pub pairs_by_id: Vec<(u32, u32)>,
     /// The first pair of each parent group. It is the only pair if the key depends functionally on the preceding keys,
     /// as a site's name does.
-    first: Vec<u32>,
-    direct: Vec<Vec<u32>>,
-    hashed: HashMap<(u32, u32), u32>,
+    first_pair_ids: Vec<u32>,
+    direct_index: Vec<Vec<u32>>,
+    hash_index: HashMap<(u32, u32), u32>,
 }
 
-impl Pairs {
+impl PairInterner {
     /// Returns the id of a pair, assigning the next id if the pair is new.
     #[inline]
     pub fn intern(&mut self, group: u32, id: u32) -> u32 {
-        let first = slot(&mut self.first, group, UNSEEN);
-        let entry = if *first == UNSEEN || self.parts[*first as usize].1 == id {
+        let first = slot(&mut self.first_pair_ids, group, NO_ID);
+        let entry = if *first == NO_ID || self.pairs_by_id[*first as usize].1 == id {
             first
-        } else if (group as usize) < DIRECT_GROUPS && (id as usize) < DIRECT_IDS {
-            slot(slot(&mut self.direct, group, Vec::new()), id, UNSEEN)
+        } else if (group as usize) < DIRECT_GROUPS_MAX && (id as usize) < DIRECT_IDS_MAX {
+            slot(slot(&mut self.direct_index, group, Vec::new()), id, NO_ID)
         } else {
-            self.hashed.entry((group, id)).or_insert(UNSEEN)
+            self.hash_index.entry((group, id)).or_insert(NO_ID)
         };
-        if *entry == UNSEEN {
-            *entry = self.parts.len() as u32;
-            self.parts.push((group, id));
+        if *entry == NO_ID {
+            *entry = self.pairs_by_id.len() as u32;
+            self.pairs_by_id.push((group, id));
         }
         *entry
     }
 
     /// Returns the peak memory in bytes while `additional` pairs are added.
     pub fn memory_bytes(&self, additional: usize) -> usize {
-        let direct: usize = self.direct.iter().map(Vec::capacity).sum();
-        (direct + slots_needed(self.first.len(), self.first.capacity(), additional)) * 4
-            + slots_needed(self.parts.len(), self.parts.capacity(), additional) * 8
+        let direct_slots: usize = self.direct_index.iter().map(Vec::capacity).sum();
+        (direct_slots + slots_needed(self.first_pair_ids.len(), self.first_pair_ids.capacity(), additional)) * 4
+            + slots_needed(self.pairs_by_id.len(), self.pairs_by_id.capacity(), additional) * 8
             // The entry, its control byte, and the eighth of the table that stays free.
-            + slots_needed(self.hashed.len(), self.hashed.capacity(), additional) * 15
+            + slots_needed(self.hash_index.len(), self.hash_index.capacity(), additional) * 15
     }
 }
 
@@ -72,13 +73,13 @@ mod tests {
 
     #[test]
     fn assigns_ids_in_order_of_first_appearance() {
-        let (mut pairs, mut expected) = (Pairs::default(), HashMap::new());
+        let (mut pairs, mut expected) = (PairInterner::default(), HashMap::new());
         let mut random = fastrand::Rng::with_seed(1);
-        let mut around = |bound: usize| random.u32(bound as u32 - 20..bound as u32 + 20);
+        let mut random_near = |bound: usize| random.u32(bound as u32 - 20..bound as u32 + 20);
         for _ in 0..5_000 {
-            let (pair, next) = ((around(DIRECT_GROUPS), around(DIRECT_IDS)), expected.len() as u32);
-            let number = pairs.intern(pair.0, pair.1);
-            assert_eq!((number, pairs.parts[number as usize]), (*expected.entry(pair).or_insert(next), pair));
+            let (pair, next) = ((random_near(DIRECT_GROUPS_MAX), random_near(DIRECT_IDS_MAX)), expected.len() as u32);
+            let id = pairs.intern(pair.0, pair.1);
+            assert_eq!((id, pairs.pairs_by_id[id as usize]), (*expected.entry(pair).or_insert(next), pair));
         }
     }
 }

@@ -6,20 +6,20 @@
 
 use arrow::error::ArrowError;
 
-use super::{Column, DistinctKeys, Merge, Total};
+use super::{AccumulatorColumn, DistinctKeys, FinalAggregate, GroupMerger};
 
 /// The source of a result column.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum ResultColumn {
     /// Computed from the next partial state.
-    State(Total),
+    State(FinalAggregate),
     /// Computed from the values of the extra key with this zero-based index.
-    Values(usize, ValuesTotal),
+    Values(usize, ExtraKeyAggregate),
 }
 
 /// An aggregate over the values of an extra key. NULLs are ignored.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum ValuesTotal {
+pub enum ExtraKeyAggregate {
     /// The number of distinct values.
     Count,
     /// The minimum string in byte order.
@@ -28,85 +28,88 @@ pub enum ValuesTotal {
     Max,
 }
 
-impl Merge {
-    /// Regroups by the first `keys` keys and computes `columns`. The remaining keys are the extra keys.
-    ///
-    /// # Errors
-    /// Fails if a sum or count overflows.
-    pub fn roll_up(mut self, keys: usize, columns: &[ResultColumn]) -> Result<Merge, ArrowError> {
-        if keys == self.keys.len() {
+impl GroupMerger {
+    /// Regroups by the first `key_count` keys and computes `columns`. The remaining keys are the extra keys.
+    pub fn roll_up(mut self, key_count: usize, columns: &[ResultColumn]) -> Result<GroupMerger, ArrowError> {
+        if key_count == self.keys.len() {
             return Ok(self);
         }
-        let (groups, values) = self.split_groups(keys);
-        let count = self.count_by(keys);
-        let mut states = std::mem::take(&mut self.totals).into_iter();
+        let (groups, values) = self.split_groups(key_count);
+        let group_count = self.group_count_for(key_count);
+        let mut states = std::mem::take(&mut self.accumulators).into_iter();
         for column in columns {
             let column = match *column {
-                ResultColumn::State(total) => {
-                    let mut merged = Column::new(total);
-                    merged.grow(count);
+                ResultColumn::State(aggregate) => {
+                    let mut merged = AccumulatorColumn::new(aggregate);
+                    merged.grow(group_count);
                     if let Some(state) = states.next() {
                         merged.add(&groups, state.states().iter())?;
                     }
                     merged
                 }
-                ResultColumn::Values(index, total) => {
-                    let key = &self.keys[keys + index];
+                ResultColumn::Values(index, aggregate) => {
+                    let key = &self.keys[key_count + index];
                     let pairs = groups.iter().copied().zip(values[index].iter().copied());
                     let pairs = pairs.filter(|(_, value)| !key.is_null(*value));
-                    match total {
+                    match aggregate {
                         // With a single extra key, each value occurs only once per group.
-                        ValuesTotal::Count => Column::Counts(count_distinct(pairs, count, values.len() > 1)),
-                        ValuesTotal::Min => Column::Strings(extreme_strings(pairs, count, key, str::lt)),
-                        ValuesTotal::Max => Column::Strings(extreme_strings(pairs, count, key, str::gt)),
+                        ExtraKeyAggregate::Count => {
+                            AccumulatorColumn::Counts(count_distinct(pairs, group_count, values.len() > 1))
+                        }
+                        ExtraKeyAggregate::Min => {
+                            AccumulatorColumn::Strings(extreme_strings(pairs, group_count, key, str::lt))
+                        }
+                        ExtraKeyAggregate::Max => {
+                            AccumulatorColumn::Strings(extreme_strings(pairs, group_count, key, str::gt))
+                        }
                     }
                 }
             };
-            self.totals.push(column);
+            self.accumulators.push(column);
         }
-        self.keys.truncate(keys);
-        self.pairs.truncate(keys.saturating_sub(1));
-        self.groups = count;
+        self.keys.truncate(key_count);
+        self.pairs.truncate(key_count.saturating_sub(1));
+        self.group_count = group_count;
         Ok(self)
     }
 
-    /// Returns an upper bound on the additional bytes that [`Merge::roll_up`] needs. Reserve this amount before calling
-    /// it.
-    pub fn roll_up_bytes(&self, keys: usize, columns: &[ResultColumn]) -> usize {
-        /// The size of a sum, which is the widest state, stored once as a state and once as a total.
+    /// Returns an upper bound on the additional bytes that [`GroupMerger::roll_up`] needs. Reserve this amount before
+    /// calling it.
+    pub fn roll_up_bytes(&self, key_count: usize, columns: &[ResultColumn]) -> usize {
+        /// The size of a sum, which is the widest state, stored once as a partial state and once in an accumulator.
         const STATE_BYTES: usize = 32 + 48;
         /// The size of a count or of a pointer to a shared string.
         const VALUES_BYTES: usize = 16;
-        if keys == self.keys.len() {
+        if key_count == self.keys.len() {
             return 0;
         }
         // Each group needs its key ids, plus one pair of ids for sorting.
-        let id_bytes = (self.keys.len() - keys + 3) * size_of::<u32>();
-        let state_bytes = if self.totals.is_empty() { 0 } else { STATE_BYTES };
-        self.groups * (id_bytes + state_bytes) + self.count_by(keys) * columns.len() * VALUES_BYTES
+        let id_bytes = (self.keys.len() - key_count + 3) * size_of::<u32>();
+        let state_bytes = if self.accumulators.is_empty() { 0 } else { STATE_BYTES };
+        self.group_count * (id_bytes + state_bytes) + self.group_count_for(key_count) * columns.len() * VALUES_BYTES
     }
 
-    /// Returns the number of groups over the first `keys` keys.
-    fn count_by(&self, keys: usize) -> usize {
-        match keys {
+    /// Returns the number of groups over the first `key_count` keys.
+    fn group_count_for(&self, key_count: usize) -> usize {
+        match key_count {
             0 => 1,
             1 => self.keys[0].len(),
-            _ => self.pairs[keys - 2].parts.len(),
+            _ => self.pairs[key_count - 2].pairs_by_id.len(),
         }
     }
 
-    /// Returns, for each group, its parent group over the first `keys` keys and the value id of each extra key.
-    fn split_groups(&self, keys: usize) -> (Vec<u32>, Vec<Vec<u32>>) {
-        let mut groups: Vec<u32> = (0..self.groups as u32).collect();
-        let mut values = Vec::with_capacity(self.keys.len() - keys);
-        for index in (keys..self.keys.len()).rev() {
+    /// Returns, for each group, its parent group over the first `key_count` keys and the value id of each extra key.
+    fn split_groups(&self, key_count: usize) -> (Vec<u32>, Vec<Vec<u32>>) {
+        let mut groups: Vec<u32> = (0..self.group_count as u32).collect();
+        let mut values = Vec::with_capacity(self.keys.len() - key_count);
+        for index in (key_count..self.keys.len()).rev() {
             let Some(previous) = index.checked_sub(1) else {
                 // For the first key, group ids equal value ids.
-                let all = vec![0; groups.len()];
-                values.push(std::mem::replace(&mut groups, all));
+                let root_groups = vec![0; groups.len()];
+                values.push(std::mem::replace(&mut groups, root_groups));
                 break;
             };
-            let parts = &self.pairs[previous].parts;
+            let parts = &self.pairs[previous].pairs_by_id;
             values.push(groups.iter().map(|group| parts[*group as usize].1).collect());
             groups.iter_mut().for_each(|group| *group = parts[*group as usize].0);
         }

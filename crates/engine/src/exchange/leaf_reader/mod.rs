@@ -14,7 +14,7 @@ use std::time::Duration;
 
 use arrow::array::{RecordBatch, RecordBatchOptions};
 use futures::StreamExt;
-use overlay_cluster::routing::assignment::{FailedPaths, Order};
+use overlay_cluster::routing::assignment::{FailedPaths, ScanOrder};
 use overlay_columnar::RowSlice;
 use overlay_columnar::encoding::checksum;
 use overlay_columnar::encoding::row_block::RowBlock;
@@ -27,11 +27,11 @@ use overlay_scheduler::meter::Usage;
 
 use super::coverage::{Gap, LeafEnd, PartitionOutcome};
 use super::scan_relay::ScanStream;
-use super::zone_deduplication::{Interest, ZoneTracker};
+use super::zone_deduplication::{ZoneDisposition, ZoneTracker};
 use crate::message::{BranchFailure, PartialStage, ScanMessage, ScanRequest, ZoneAccess, ZonePayload, ZoneResult};
 use crate::scan::Output;
 
-pub use query::{LeafSpec, Overview, PinnedPartition, PinnedTable, QueryContext, ReadError};
+pub use query::{ClusterStateSource, LeafSpec, PinnedPartition, PinnedTable, QueryContext, ReadError};
 
 /// The maximum time to wait for nodes that were cut off by a failed node. They look for another route after one second,
 /// and take longer if the first nodes that they contact decline the link.
@@ -39,84 +39,84 @@ const RECONNECT_WAIT_MAX: Duration = Duration::from_secs(4);
 const RECONNECT_POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// One execution of one leaf.
-pub struct Reader {
+pub struct LeafReader {
     context: Arc<QueryContext>,
     spec: LeafSpec,
     /// Whether local rows are also returned as encoded blocks.
-    is_packing: bool,
-    acceptance: ZoneTracker,
-    tried: FailedPaths,
+    encodes_local_rows: bool,
+    tracker: ZoneTracker,
+    failed_paths: FailedPaths,
     attempt: u32,
     /// The number of zones accepted before the current attempt.
-    zones_before: u64,
-    running: Option<ScanStream>,
-    /// The order through which each partition was requested in the current attempt.
-    requested: BTreeMap<PartitionId, Order>,
-    skipped: BTreeSet<PartitionId>,
+    zones_before_attempt: u64,
+    active_scan: Option<ScanStream>,
+    /// The scan order (target node and path) that requested each partition in the current attempt.
+    orders_by_partition: BTreeMap<PartitionId, ScanOrder>,
+    skipped_partitions: BTreeSet<PartitionId>,
     /// The partitions for which corrupt rows arrived in the current attempt.
-    corrupt: BTreeSet<PartitionId>,
+    corrupt_partitions: BTreeSet<PartitionId>,
     gaps: BTreeMap<PartitionId, Gap>,
     work: Vec<NodeWork>,
     /// The work reported so far in zone results, for nodes that have not yet sent their final totals.
-    unfinished: BTreeMap<NodeId, NodeWork>,
-    released: VecDeque<RowSlice>,
+    provisional_work: BTreeMap<NodeId, NodeWork>,
+    ready_rows: VecDeque<RowSlice>,
     /// The time spent waiting for nodes to reconnect.
-    waited: Duration,
-    ended: bool,
+    reconnect_wait: Duration,
+    is_finished: bool,
 }
 
 /// The outcome of starting an attempt.
 #[derive(PartialEq, Eq)]
-enum Start {
+enum AttemptStart {
     /// The attempt is running, or nothing is left to do.
     Done,
     /// The missing partitions may become reachable shortly.
     Wait,
 }
 
-impl Reader {
-    /// Creates a reader. No request is sent until [`Reader::next`] is first called.
-    pub fn new(context: Arc<QueryContext>, spec: LeafSpec) -> Reader {
+impl LeafReader {
+    /// Creates a reader. No request is sent until [`LeafReader::next`] is first called.
+    pub fn new(context: Arc<QueryContext>, spec: LeafSpec) -> LeafReader {
         let expected = spec.partitions.iter().map(|partition| (partition.id, partition.stats.as_ref().map(|s| s.rows)));
-        Reader {
-            acceptance: ZoneTracker::new(expected.collect::<Vec<_>>(), spec.limit, context.allow_partial),
+        LeafReader {
+            tracker: ZoneTracker::new(expected.collect::<Vec<_>>(), spec.limit, context.allow_partial),
             context,
             spec,
-            is_packing: false,
-            tried: FailedPaths::default(),
+            encodes_local_rows: false,
+            failed_paths: FailedPaths::default(),
             attempt: 0,
-            zones_before: 0,
-            running: None,
-            requested: BTreeMap::new(),
-            skipped: BTreeSet::new(),
-            corrupt: BTreeSet::new(),
+            zones_before_attempt: 0,
+            active_scan: None,
+            orders_by_partition: BTreeMap::new(),
+            skipped_partitions: BTreeSet::new(),
+            corrupt_partitions: BTreeSet::new(),
             gaps: BTreeMap::new(),
             work: Vec::new(),
-            unfinished: BTreeMap::new(),
-            released: VecDeque::new(),
-            waited: Duration::ZERO,
-            ended: false,
+            provisional_work: BTreeMap::new(),
+            ready_rows: VecDeque::new(),
+            reconnect_wait: Duration::ZERO,
+            is_finished: false,
         }
     }
 
     /// Returns local rows as encoded blocks, like remote rows. Useful if the caller forwards them.
-    pub fn packing(mut self) -> Reader {
-        self.is_packing = true;
+    pub fn with_encoded_rows(mut self) -> LeafReader {
+        self.encodes_local_rows = true;
         self
     }
 
     /// Returns the next batch, or `None` once every partition has an outcome.
     pub async fn next(&mut self) -> Option<Result<RowSlice, ReadError>> {
         loop {
-            if let Some(rows) = self.released.pop_front() {
+            if let Some(rows) = self.ready_rows.pop_front() {
                 return Some(Ok(rows));
             }
-            if self.ended {
+            if self.is_finished {
                 return None;
             }
             if let Err(error) = self.step().await {
-                self.running = None;
-                self.ended = true;
+                self.active_scan = None;
+                self.is_finished = true;
                 return Some(Err(error));
             }
         }
@@ -124,22 +124,22 @@ impl Reader {
 
     /// Processes one message, starts the next attempt, or finishes the leaf.
     async fn step(&mut self) -> Result<(), ReadError> {
-        if self.acceptance.satisfied() {
+        if self.tracker.is_limit_reached() {
             return self.finish(None);
         }
         let context = Arc::clone(&self.context);
-        let Some(running) = &mut self.running else {
-            if self.start()? == Start::Wait {
-                self.waited += RECONNECT_POLL_INTERVAL;
+        let Some(active_scan) = &mut self.active_scan else {
+            if self.start_attempt()? == AttemptStart::Wait {
+                self.reconnect_wait += RECONNECT_POLL_INTERVAL;
                 // The result can be ignored, because the next attempt checks for cancellation.
-                let _ = tokio::time::timeout(RECONNECT_POLL_INTERVAL, context.stop.cancelled()).await;
+                let _ = tokio::time::timeout(RECONNECT_POLL_INTERVAL, context.cancel_token.cancelled()).await;
             }
             return Ok(());
         };
         let message = tokio::select! {
             biased;
-            reason = context.stop.cancelled() => return self.finish(Some(reason)),
-            message = running.next() => message,
+            reason = context.cancel_token.cancelled() => return self.finish(Some(reason)),
+            message = active_scan.next() => message,
         };
         match message {
             Some(ScanMessage::Zones(results)) => {
@@ -151,7 +151,7 @@ impl Reader {
             }
             Some(ScanMessage::Failed(failure)) => {
                 if let Some(load) = failure.load {
-                    context.overview.record_load(&failure.node, load);
+                    context.cluster.record_load(&failure.node, load);
                 }
                 if failure.code.is_caused_by_query() {
                     let BranchFailure { code, message, node, route, .. } = failure;
@@ -161,46 +161,47 @@ impl Reader {
             }
             Some(ScanMessage::Done { work, skipped, load }) => {
                 if let Some(load) = load {
-                    context.overview.record_load(&work.node, load);
+                    context.cluster.record_load(&work.node, load);
                 }
-                self.settle(&work);
+                self.record_final_work(&work);
                 if work.rows_scanned > 0 || work.bytes_scanned > 0 || skipped.is_empty() {
                     self.work.push(work);
                 }
-                self.skipped.extend(skipped);
+                self.skipped_partitions.extend(skipped);
             }
             None => self.end_attempt(),
         }
         Ok(())
     }
 
-    fn start(&mut self) -> Result<Start, ReadError> {
-        let ended = |()| Start::Done;
-        if let Some(reason) = self.context.stop.reason() {
-            return self.finish(Some(reason)).map(ended);
+    fn start_attempt(&mut self) -> Result<AttemptStart, ReadError> {
+        let to_done = |()| AttemptStart::Done;
+        if let Some(reason) = self.context.cancel_token.reason() {
+            return self.finish(Some(reason)).map(to_done);
         }
-        let missing = self.acceptance.missing();
+        let missing = self.tracker.missing();
         if missing.is_empty() {
-            return self.finish(None).map(ended);
+            return self.finish(None).map(to_done);
         }
         let time_left = self.context.deadline.since((self.context.relay.clock)());
         let partitions: Vec<PartitionId> = missing.keys().copied().collect();
-        let assignment = self.context.assignment(&partitions, &self.tried);
+        let assignment = self.context.assignment(&partitions, &self.failed_paths);
         for id in &assignment.unassigned {
-            self.gaps.entry(*id).or_insert_with(|| no_replica_gap(&*self.context.overview, id));
+            self.gaps.entry(*id).or_insert_with(|| no_replica_gap(&*self.context.cluster, id));
         }
         if assignment.orders.is_empty() {
-            if self.waited < RECONNECT_WAIT_MAX.min(time_left / 2) && self.may_reconnect(&assignment.unassigned) {
-                return Ok(Start::Wait);
+            if self.reconnect_wait < RECONNECT_WAIT_MAX.min(time_left / 2) && self.may_reconnect(&assignment.unassigned)
+            {
+                return Ok(AttemptStart::Wait);
             }
-            return self.finish(None).map(ended);
+            return self.finish(None).map(to_done);
         }
-        self.context.overview.record_orders(&assignment.orders);
-        self.requested.clear();
+        self.context.cluster.record_orders(&assignment.orders);
+        self.orders_by_partition.clear();
         for order in &assignment.orders {
             for id in &order.partitions {
-                let single = Order { path: order.path.clone(), partitions: vec![*id] };
-                self.requested.insert(*id, single);
+                let partition_order = ScanOrder { path: order.path.clone(), partitions: vec![*id] };
+                self.orders_by_partition.insert(*id, partition_order);
             }
         }
         let request = ScanRequest {
@@ -214,37 +215,37 @@ impl Reader {
             leader: self.context.leader.clone(),
             orders: assignment.orders,
             zones: missing.into_iter().filter(|(_, zones)| !zones.is_empty()).collect(),
-            in_flight: assignment.in_flight,
+            branch_concurrency: assignment.in_flight_max,
             scan: Arc::clone(&self.spec.scan),
-            limit: self.acceptance.rows_left(),
+            limit: self.tracker.rows_left(),
         };
         // Use a separate token, so that dropping the stream cancels this attempt's jobs but not the query.
-        let output = if self.is_packing { Output::Packed } else { Output::Batches };
-        self.running = Some(self.context.relay.run(request, CancelToken::default(), output));
-        Ok(Start::Done)
+        let output = if self.encodes_local_rows { Output::Packed } else { Output::Batches };
+        self.active_scan = Some(self.context.relay.run(request, CancelToken::default(), output));
+        Ok(AttemptStart::Done)
     }
 
     /// Returns whether any missing partition may become reachable shortly. A query that allows partial results does not
     /// wait.
     fn may_reconnect(&self, missing: &[PartitionId]) -> bool {
         let failed_node = |id: &PartitionId| self.gaps.get(id).and_then(|gap| gap.node.as_ref());
-        !self.context.allow_partial && missing.iter().any(|id| self.context.overview.may_reconnect(id, failed_node(id)))
+        !self.context.allow_partial && missing.iter().any(|id| self.context.cluster.may_reconnect(id, failed_node(id)))
     }
 
     /// Meters the work of one zone result. A node sends its totals last, so a reader that finishes early never receives
     /// them.
     fn record_work(&mut self, result: &ZoneResult) {
-        let requested = self.requested.get(&result.partition);
+        let requested = self.orders_by_partition.get(&result.partition);
         let links = requested.map_or(0, |order| order.path.nodes().len().saturating_sub(1) as u64);
         // Every part of a zone repeats the number of scanned rows, so count only the last.
-        let counts = result.last && result.access == ZoneAccess::Scanned;
-        let spent = Usage {
+        let counts_rows = result.is_last_part && result.access == ZoneAccess::Scanned;
+        let usage = Usage {
             cpu: result.cpu,
             bytes_sent: result.payload.bytes_sent() * links,
-            rows_scanned: if counts { result.rows_scanned } else { 0 },
+            rows_scanned: if counts_rows { result.rows_scanned } else { 0 },
         };
-        self.context.meter.add(spent);
-        let work = self.unfinished.entry(result.node.clone()).or_insert_with(|| NodeWork {
+        self.context.meter.add(usage);
+        let work = self.provisional_work.entry(result.node.clone()).or_insert_with(|| NodeWork {
             node: result.node.clone(),
             route: requested.map(|order| order.path.nodes().to_vec()).unwrap_or_default(),
             cpu: Duration::ZERO,
@@ -253,18 +254,19 @@ impl Reader {
             bytes_sent: 0,
         });
         work.cpu += result.cpu;
-        work.rows_scanned += spent.rows_scanned;
+        work.rows_scanned += usage.rows_scanned;
         work.bytes_scanned += result.bytes_scanned;
         // Local rows do not cross the network.
         work.bytes_sent += if links > 0 { result.payload.bytes_sent() } else { 0 };
     }
 
     /// Meters the difference between a node's final totals and the work already reported in its zone results.
-    fn settle(&mut self, work: &NodeWork) {
-        let metered = self.unfinished.remove(&work.node);
+    fn record_final_work(&mut self, work: &NodeWork) {
+        let metered = self.provisional_work.remove(&work.node);
         let links = work.route.len().saturating_sub(1) as u64;
-        let (cpu, sent, rows) =
-            metered.map_or_else(Default::default, |known| (known.cpu, known.bytes_sent, known.rows_scanned));
+        let (cpu, sent, rows) = metered.map_or_else(Default::default, |provisional| {
+            (provisional.cpu, provisional.bytes_sent, provisional.rows_scanned)
+        });
         self.context.meter.add(Usage {
             cpu: work.cpu.saturating_sub(cpu),
             bytes_sent: work.bytes_sent.saturating_sub(sent) * links,
@@ -277,7 +279,7 @@ impl Reader {
         let mut is_needed = false;
         for result in &results {
             // Validate first, so that invalid results are not charged.
-            is_needed |= self.acceptance.interest(result, self.attempt)? == Interest::Needed;
+            is_needed |= self.tracker.classify(result, self.attempt)? == ZoneDisposition::Needed;
             self.record_work(result);
         }
         if !is_needed {
@@ -287,7 +289,7 @@ impl Reader {
         let is_merged =
             results.len() > 1 && matches!(self.spec.scan.stage.as_deref(), Some(PartialStage::Aggregate(_)));
         if is_merged {
-            self.acceptance.check_no_overlap(&results, self.attempt)?;
+            self.tracker.check_no_overlap(&results, self.attempt)?;
         }
         match self.read_payload(&results) {
             Ok(rows) => {
@@ -299,19 +301,19 @@ impl Reader {
                     let count = result.rows as usize;
                     let zone_rows = rows.as_ref().filter(|_| count > 0).map(|rows| rows.slice(offset, count));
                     offset += count;
-                    for rows in self.acceptance.offer(result, zone_rows, self.attempt)? {
+                    for rows in self.tracker.offer(result, zone_rows, self.attempt)? {
                         self.release(rows);
                     }
                 }
-                self.acceptance.check_complete(&merged)?;
+                self.tracker.check_complete(&merged)?;
             }
             // The zones remain outstanding, so the next attempt requests them again.
             Err(message) => {
                 for result in results {
-                    let order = self.requested.get(&result.partition);
+                    let order = self.orders_by_partition.get(&result.partition);
                     let route = order.map_or_else(Vec::new, |order| order.path.nodes().to_vec());
                     let (node, code, message) = (Some(result.node), FailureKind::DataLoss, message.clone());
-                    self.corrupt.insert(result.partition);
+                    self.corrupt_partitions.insert(result.partition);
                     self.gaps.insert(result.partition, Gap { node, route, code, message });
                 }
             }
@@ -321,9 +323,9 @@ impl Reader {
 
     /// Queues rows for the consumer, rejoining zones that arrived in the same block.
     fn release(&mut self, rows: RowSlice) {
-        match self.released.back_mut() {
-            Some(previous) if let Some(joined) = previous.joined(&rows) => *previous = joined,
-            _ => self.released.push_back(rows),
+        match self.ready_rows.back_mut() {
+            Some(previous) if let Some(joined) = previous.try_merge(&rows) => *previous = joined,
+            _ => self.ready_rows.push_back(rows),
         }
     }
 
@@ -385,58 +387,60 @@ impl Reader {
 
     fn record_failure(&mut self, failure: &BranchFailure) {
         for id in &failure.partitions {
-            if self.requested.contains_key(id) {
+            if self.orders_by_partition.contains_key(id) {
                 // Report the node that used up the deadline, not a later one that had no time left.
                 if self.gaps.get(id).is_none_or(|gap| gap.code != FailureKind::DeadlineExceeded) {
                     self.gaps.insert(*id, Gap::from_failure(failure));
                 }
-                self.skipped.remove(id);
+                self.skipped_partitions.remove(id);
                 if failure.code == FailureKind::FailedPrecondition {
-                    self.tried.mark_rejected(*id, failure.node.clone());
+                    self.failed_paths.mark_rejected(*id, failure.node.clone());
                 }
             }
         }
         if let [.., from, to] = failure.route.as_slice()
             && failure.code == FailureKind::Unavailable
         {
-            self.tried.mark_broken(Link::between(from, to));
+            self.failed_paths.mark_broken(Link::between(from, to));
         }
     }
 
     fn end_attempt(&mut self) {
-        self.running = None;
-        self.acceptance.end_attempt();
-        let missing: Vec<PartitionId> = self.acceptance.missing().into_keys().collect();
+        self.active_scan = None;
+        self.tracker.end_attempt();
+        let missing: Vec<PartitionId> = self.tracker.missing().into_keys().collect();
         // A partition skipped for a limit that was not reached is not a failure, so the same replica may be used again.
-        let was_only_skipped = |id: &PartitionId| self.skipped.contains(id) && !self.corrupt.contains(id);
+        let was_only_skipped =
+            |id: &PartitionId| self.skipped_partitions.contains(id) && !self.corrupt_partitions.contains(id);
         // If the attempt made no progress and nothing failed, treat all as failed. Otherwise they could be skipped and
         // requested forever.
-        let stuck = self.acceptance.accepted_zones() == self.zones_before && missing.iter().all(was_only_skipped);
-        let failed = missing.iter().filter(|id| stuck || !was_only_skipped(id));
-        let failed_orders: Vec<Order> = failed.filter_map(|id| self.requested.get(id).cloned()).collect();
-        self.tried.record(&failed_orders);
-        self.zones_before = self.acceptance.accepted_zones();
-        self.skipped.clear();
-        self.corrupt.clear();
+        let is_stuck =
+            self.tracker.accepted_zones() == self.zones_before_attempt && missing.iter().all(was_only_skipped);
+        let failed = missing.iter().filter(|id| is_stuck || !was_only_skipped(id));
+        let failed_orders: Vec<ScanOrder> = failed.filter_map(|id| self.orders_by_partition.get(id).cloned()).collect();
+        self.failed_paths.record(&failed_orders);
+        self.zones_before_attempt = self.tracker.accepted_zones();
+        self.skipped_partitions.clear();
+        self.corrupt_partitions.clear();
         self.attempt += 1;
     }
 
-    fn finish(&mut self, stopped: Option<CancelReason>) -> Result<(), ReadError> {
-        self.running = None;
-        self.acceptance.end_attempt();
-        self.ended = true;
-        if stopped == Some(CancelReason::Cancelled) {
+    fn finish(&mut self, cancel_reason: Option<CancelReason>) -> Result<(), ReadError> {
+        self.active_scan = None;
+        self.tracker.end_attempt();
+        self.is_finished = true;
+        if cancel_reason == Some(CancelReason::Cancelled) {
             return Err(ReadError::Cancelled);
         }
-        let satisfied = self.acceptance.satisfied();
+        let satisfied = self.tracker.is_limit_reached();
         let missing: Vec<(PartitionId, Gap)> = match satisfied {
             true => Vec::new(),
-            false => self.acceptance.missing().into_keys().map(|id| (id, self.gap(&id, stopped))).collect(),
+            false => self.tracker.missing().into_keys().map(|id| (id, self.gap(&id, cancel_reason))).collect(),
         };
         if !missing.is_empty() && !self.context.allow_partial {
             // A hop's deadline expires slightly before the query's, and is reported in the same way.
-            let late = missing.iter().any(|(_, gap)| gap.code == FailureKind::DeadlineExceeded);
-            return Err(match stopped.is_some() || late {
+            let is_past_deadline = missing.iter().any(|(_, gap)| gap.code == FailureKind::DeadlineExceeded);
+            return Err(match cancel_reason.is_some() || is_past_deadline {
                 true => ReadError::Expired(missing),
                 false => ReadError::Missing(missing),
             });
@@ -446,29 +450,32 @@ impl Reader {
             outcomes.entry(partition.id).or_insert(PartitionOutcome::NotNeeded);
         }
         outcomes.extend(missing.into_iter().map(|(id, gap)| (id, PartitionOutcome::Missing(gap))));
-        let work = self.all_work();
-        self.context.sink.finish_leaf(self.spec.scan.leaf, LeafEnd::Ended, outcomes, work);
+        let work = self.take_work();
+        self.context.coverage.finish_leaf(self.spec.scan.leaf, LeafEnd::Completed, outcomes, work);
         Ok(())
     }
 
     /// Returns the outcomes of the partitions that were read completely or contributed rows.
     fn read_outcomes(&self) -> BTreeMap<PartitionId, PartitionOutcome> {
-        let answered = self.acceptance.answered().map(|(id, rows, how)| (id, PartitionOutcome::Answered { rows, how }));
-        answered.chain(self.acceptance.partly_read().map(|id| (id, PartitionOutcome::PartlyRead))).collect()
+        let answered = self
+            .tracker
+            .complete_partitions()
+            .map(|(id, rows, access)| (id, PartitionOutcome::Answered { rows, access }));
+        answered.chain(self.tracker.partly_read().map(|id| (id, PartitionOutcome::PartlyRead))).collect()
     }
 
-    fn all_work(&mut self) -> Vec<NodeWork> {
+    fn take_work(&mut self) -> Vec<NodeWork> {
         let mut work = std::mem::take(&mut self.work);
-        work.extend(std::mem::take(&mut self.unfinished).into_values());
+        work.extend(std::mem::take(&mut self.provisional_work).into_values());
         work
     }
 
-    fn gap(&self, id: &PartitionId, stopped: Option<CancelReason>) -> Gap {
+    fn gap(&self, id: &PartitionId, cancel_reason: Option<CancelReason>) -> Gap {
         if let Some(gap) = self.gaps.get(id) {
             return gap.clone();
         }
-        let path = self.requested.get(id).map(|order| order.path.nodes().to_vec()).unwrap_or_default();
-        let (code, message) = match stopped {
+        let path = self.orders_by_partition.get(id).map(|order| order.path.nodes().to_vec()).unwrap_or_default();
+        let (code, message) = match cancel_reason {
             Some(_) => (FailureKind::DeadlineExceeded, "did not respond before the deadline"),
             None => (FailureKind::Unavailable, "did not return all zones"),
         };
@@ -476,25 +483,25 @@ impl Reader {
     }
 }
 
-impl Drop for Reader {
+impl Drop for LeafReader {
     fn drop(&mut self) {
-        if !self.ended {
+        if !self.is_finished {
             let outcomes = self.read_outcomes();
-            let work = self.all_work();
-            self.context.sink.finish_leaf(self.spec.scan.leaf, LeafEnd::Dropped, outcomes, work);
+            let work = self.take_work();
+            self.context.coverage.finish_leaf(self.spec.scan.leaf, LeafEnd::Dropped, outcomes, work);
         }
     }
 }
 
-fn no_replica_gap(overview: &dyn Overview, id: &PartitionId) -> Gap {
+fn no_replica_gap(cluster: &dyn ClusterStateSource, id: &PartitionId) -> Gap {
     let gap = |node, route, message: &str| Gap { node, route, code: FailureKind::Unavailable, message: message.into() };
-    let Some((node, route)) = overview.last_replica_node(id) else {
+    let Some((node, route)) = cluster.last_replica_node(id) else {
         return gap(None, Vec::new(), "no reachable node stores the partition");
     };
     // A reachable node failed to load the partition and has logged the reason. A node that is still marked
     // alive may already be down, so check the link graph too.
-    let snapshot = overview.snapshot();
-    let is_reachable = snapshot.nodes.get(&node).is_some_and(|view| view.alive)
+    let snapshot = cluster.snapshot();
+    let is_reachable = snapshot.nodes.get(&node).is_some_and(|view| view.is_alive)
         && (node == snapshot.reader || snapshot.graph.reachable(&snapshot.reader).contains(&node));
     match is_reachable {
         true => gap(Some(node), route, "the node is reachable but no longer stores the partition"),

@@ -5,7 +5,7 @@ use std::fmt;
 use std::sync::Arc;
 
 use arrow::datatypes::SchemaRef;
-use overlay_cluster::routing::assignment::{Assignment, FailedPaths, Order, Snapshot, assign};
+use overlay_cluster::routing::assignment::{Assignment, FailedPaths, ScanOrder, Snapshot, assign};
 use overlay_cluster::routing::forwarding::Forwarding;
 use overlay_cluster::routing::{DatasetId, Load};
 use overlay_core::api::query_id::QueryId;
@@ -48,7 +48,7 @@ pub struct PinnedTable {
     /// The pinned manifest.
     pub partitions: Arc<Vec<PinnedPartition>>,
     /// Placeholders for the dataset's days that have no partition. They are pruned like real partitions.
-    pub unassigned: Arc<Vec<PinnedPartition>>,
+    pub unassigned_days: Arc<Vec<PinnedPartition>>,
 }
 
 impl PinnedTable {
@@ -62,8 +62,8 @@ impl PinnedTable {
             id: PartitionId { date, digest: 0 },
             stats: Some(PartitionStats::for_date(date)),
         };
-        let unassigned = Arc::new(unassigned.into_iter().map(placeholder).collect());
-        PinnedTable { name: name.into(), version: None, partitions: Arc::new(partitions), unassigned }
+        let unassigned_days = Arc::new(unassigned.into_iter().map(placeholder).collect());
+        PinnedTable { name: name.into(), version: None, partitions: Arc::new(partitions), unassigned_days }
     }
 
     /// Returns whether this is a placeholder without a name, which queries can neither list nor read.
@@ -79,7 +79,7 @@ impl PinnedTable {
 }
 
 /// The view of the cluster used for assignment: live nodes, their partitions and working links.
-pub trait Overview: Send + Sync {
+pub trait ClusterStateSource: Send + Sync {
     /// Returns the current state of the cluster.
     fn snapshot(&self) -> Snapshot;
 
@@ -87,7 +87,7 @@ pub trait Overview: Send + Sync {
     fn record_load(&self, _node: &NodeId, _load: Load) {}
 
     /// Records that `orders` are being sent.
-    fn record_orders(&self, _orders: &[Order]) {}
+    fn record_orders(&self, _orders: &[ScanOrder]) {}
 
     /// Returns whether a node that stores the partition may be healthy but cut off by other nodes, including `failed`.
     /// Such a node finds another route within seconds.
@@ -110,19 +110,20 @@ pub struct QueryContext {
     pub weight: u32,
     pub leader: NodeInstance,
     pub relay: Arc<ScanRelay>,
-    pub overview: Arc<dyn Overview>,
+    pub cluster: Arc<dyn ClusterStateSource>,
     /// The readable tables, indexed by dataset.
     pub tables: Arc<Vec<PinnedTable>>,
     pub forwarding: Arc<dyn Forwarding>,
+    /// Whether a node sends requests to its branches concurrently instead of one at a time.
     pub asynchronous: bool,
     /// The query's sequence number on the Leader, by which forwarding strategies rotate.
-    pub turn: u64,
+    pub rotation: u64,
     pub allow_partial: bool,
     /// Signalled when the query is cancelled or its deadline passes.
-    pub stop: CancelToken,
+    pub cancel_token: CancelToken,
     /// The query's deadline on the relay's clock.
     pub deadline: Moment,
-    pub sink: Arc<CoverageSink>,
+    pub coverage: Arc<CoverageSink>,
     pub scan_path: ScanPath,
     /// Accumulates the resources that nodes use for the query.
     pub meter: Arc<Meter>,
@@ -135,10 +136,9 @@ impl fmt::Debug for QueryContext {
 }
 
 impl QueryContext {
-    /// Assigns each partition to a replica and a path in the current cluster state, avoiding the failed paths in
-    /// `tried`.
-    pub fn assignment(&self, partitions: &[PartitionId], tried: &FailedPaths) -> Assignment {
-        assign(&self.overview.snapshot(), partitions, &*self.forwarding, self.asynchronous, self.turn, tried)
+    /// Assigns each partition to a replica and a path in the current cluster state, avoiding `failed_paths`.
+    pub fn assignment(&self, partitions: &[PartitionId], failed_paths: &FailedPaths) -> Assignment {
+        assign(&self.cluster.snapshot(), partitions, &*self.forwarding, self.asynchronous, self.rotation, failed_paths)
     }
 }
 
@@ -181,7 +181,7 @@ fn describe_gaps(gaps: &[(PartitionId, Gap)]) -> String {
     let mut text = format!("{} {} missing", plural(gaps.len(), "partition"), agree(gaps.len(), "is", "are"));
     let mut by_cause: BTreeMap<(String, String), Vec<String>> = BTreeMap::new();
     for (id, gap) in gaps {
-        let route = overlay_core::ids::names(&gap.route, " → ");
+        let route = overlay_core::ids::join_ids(&gap.route, " → ");
         let node = gap.node.as_ref().map_or_else(|| "unknown node".to_owned(), NodeId::to_string);
         let source = if route.is_empty() { node } else { format!("{node} (route {route})") };
         by_cause.entry((source, gap.message.clone())).or_default().push(id.date.to_string());

@@ -29,7 +29,7 @@ pub struct CalendarInterval {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum TimeField {
     /// A unit of this many microseconds, at most an hour.
-    Clock(i64),
+    SubDay(i64),
     Day,
     Week,
     Month,
@@ -56,11 +56,11 @@ impl FromStr for TimeField {
         // `EXTRACT('hour' FROM ...)` passes the field name with its quotes.
         let unquoted = ['\'', '"'].into_iter().find_map(|quote| name.strip_prefix(quote)?.strip_suffix(quote));
         Ok(match unquoted.unwrap_or(name).to_ascii_lowercase().as_str() {
-            "microsecond" | "microseconds" | "us" => TimeField::Clock(1),
-            "millisecond" | "milliseconds" | "ms" => TimeField::Clock(1000),
-            "second" | "seconds" | "sec" | "s" => TimeField::Clock(SECOND),
-            "minute" | "minutes" | "min" | "m" => TimeField::Clock(MINUTE),
-            "hour" | "hours" | "h" => TimeField::Clock(HOUR),
+            "microsecond" | "microseconds" | "us" => TimeField::SubDay(1),
+            "millisecond" | "milliseconds" | "ms" => TimeField::SubDay(1000),
+            "second" | "seconds" | "sec" | "s" => TimeField::SubDay(SECOND),
+            "minute" | "minutes" | "min" | "m" => TimeField::SubDay(MINUTE),
+            "hour" | "hours" | "h" => TimeField::SubDay(HOUR),
             "day" | "days" | "d" | "dayofmonth" => TimeField::Day,
             "week" | "weeks" | "w" | "weekofyear" => TimeField::Week,
             "month" | "months" | "mon" => TimeField::Month,
@@ -86,7 +86,7 @@ impl FromStr for TimeField {
 impl TimeField {
     /// Returns whether the field never has a fraction.
     pub fn is_integral(self) -> bool {
-        !matches!(self, TimeField::Clock(1000 | SECOND) | TimeField::Epoch | TimeField::Julian)
+        !matches!(self, TimeField::SubDay(1000 | SECOND) | TimeField::Epoch | TimeField::Julian)
     }
 
     /// Returns whether the field depends on the UTC offset, and not only on the wall-clock time.
@@ -98,9 +98,9 @@ impl TimeField {
     pub fn extract_from_time(self, instant: i64, zone: ZoneRules) -> Result<f64> {
         let offset = zone.offset_at(instant);
         let local = instant + offset;
-        let date = civil(local)?.date();
+        let date = to_datetime(local)?.date();
         let number: i64 = match self {
-            TimeField::Clock(unit) => return Ok(clock_field(local.rem_euclid(DAY), unit)),
+            TimeField::SubDay(unit) => return Ok(time_of_day_field(local.rem_euclid(DAY), unit)),
             TimeField::Epoch => return Ok(instant as f64 / SECOND as f64),
             TimeField::Julian => return Ok(JULIAN_DAY_OF_1970 + local as f64 / DAY as f64),
             TimeField::Day => date.day().into(),
@@ -126,7 +126,7 @@ impl TimeField {
     pub fn extract_from_interval(self, CalendarInterval { months, days, micros }: CalendarInterval) -> Result<f64> {
         let (years, months) = (months / 12, months % 12);
         Ok(match self {
-            TimeField::Clock(unit) => clock_field(micros, unit),
+            TimeField::SubDay(unit) => time_of_day_field(micros, unit),
             TimeField::Day => days.into(),
             TimeField::Month => months.into(),
             TimeField::Quarter => (months / 3 + 1).into(),
@@ -146,10 +146,10 @@ impl TimeField {
     /// repeated hour stay distinct.
     pub fn truncate(self, instant: i64, zone: ZoneRules) -> Result<i64> {
         let local = zone.to_local(instant);
-        let date = civil(local)?.date();
+        let date = to_datetime(local)?.date();
         let first_of = |year, month| NaiveDate::from_ymd_opt(year, month, 1);
         let start = match self {
-            TimeField::Clock(unit) => return Ok(instant - local.rem_euclid(unit)),
+            TimeField::SubDay(unit) => return Ok(instant - local.rem_euclid(unit)),
             TimeField::Day => Some(date),
             TimeField::Week => date.week(chrono::Weekday::Mon).checked_first_day(),
             TimeField::Month => first_of(date.year(), date.month()),
@@ -165,7 +165,7 @@ impl TimeField {
 }
 
 /// Returns the hours, the minutes, or the seconds with their fraction in `unit`.
-fn clock_field(micros: i64, unit: i64) -> f64 {
+fn time_of_day_field(micros: i64, unit: i64) -> f64 {
     match unit {
         HOUR => (micros / HOUR) as f64,
         MINUTE => (micros % HOUR / MINUTE) as f64,
@@ -183,30 +183,30 @@ impl CalendarInterval {
     /// Adds months and then days to the wall clock of `zone`, and the rest to the instant.
     pub fn add_to(self, mut instant: i64, zone: ZoneRules) -> Result<i64> {
         if self.months != 0 {
-            let (local, months) = (civil(zone.to_local(instant))?, Months::new(self.months.unsigned_abs()));
-            let moved =
+            let (local, months) = (to_datetime(zone.to_local(instant))?, Months::new(self.months.unsigned_abs()));
+            let shifted =
                 if self.months < 0 { local.checked_sub_months(months) } else { local.checked_add_months(months) };
-            instant = zone.to_instant(in_range(moved.map(|moved| moved.and_utc().timestamp_micros()))?);
+            instant = zone.to_instant(check_range(shifted.map(|shifted| shifted.and_utc().timestamp_micros()))?);
         }
         if self.days != 0 {
-            let days = in_range(i64::from(self.days).checked_mul(DAY))?;
-            instant = zone.to_instant(in_range(Some(zone.to_local(instant) + days))?);
+            let days = check_range(i64::from(self.days).checked_mul(DAY))?;
+            instant = zone.to_instant(check_range(Some(zone.to_local(instant) + days))?);
         }
-        in_range(instant.checked_add(self.micros))
+        check_range(instant.checked_add(self.micros))
     }
 
     /// Returns the start of the bucket of this width that contains `time`. Buckets are aligned to `origin` or, if the
     /// width is in months, to the first day of its month.
     pub fn bucket(self, time: i64, origin: i64) -> Result<i64> {
-        let width = in_range(i64::from(self.days).checked_mul(DAY))? + in_range(Some(self.micros))?;
+        let width = check_range(i64::from(self.days).checked_mul(DAY))? + check_range(Some(self.micros))?;
         match (self.months, width) {
-            (0, 1..) => in_range(time.checked_sub((time - origin).rem_euclid(width))),
+            (0, 1..) => check_range(time.checked_sub((time - origin).rem_euclid(width))),
             (1.., 0) => {
-                let month_of = |time| civil(time).map(|time| time.year() * 12 + time.month0() as i32);
-                let (month, first) = (month_of(time)?, month_of(origin)?);
-                let start = month.saturating_sub((month - first).rem_euclid(self.months));
+                let month_of = |time| to_datetime(time).map(|time| time.year() * 12 + time.month0() as i32);
+                let (month, origin_month) = (month_of(time)?, month_of(origin)?);
+                let start = month.saturating_sub((month - origin_month).rem_euclid(self.months));
                 let date = NaiveDate::from_ymd_opt(start.div_euclid(12), start.rem_euclid(12) as u32 + 1, 1);
-                in_range(date.map(midnight))
+                check_range(date.map(midnight))
             }
             _ => exec_err!("bucket width must be greater than zero and cannot mix months with shorter units"),
         }
@@ -214,7 +214,7 @@ impl CalendarInterval {
 }
 
 /// Converts a time to calendar fields.
-pub fn civil(time: i64) -> Result<NaiveDateTime> {
+pub fn to_datetime(time: i64) -> Result<NaiveDateTime> {
     DateTime::from_timestamp_micros(time).map(|time| time.naive_utc()).ok_or_else(out_of_range)
 }
 
@@ -224,7 +224,7 @@ pub fn midnight(date: NaiveDate) -> i64 {
 }
 
 /// Checks that a computed time is in the supported range. `None` represents an overflow.
-pub fn in_range(time: Option<i64>) -> Result<i64> {
+pub fn check_range(time: Option<i64>) -> Result<i64> {
     time.filter(|time| (-TIME_MAX..TIME_MAX).contains(time)).ok_or_else(out_of_range)
 }
 

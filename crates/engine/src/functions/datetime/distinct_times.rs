@@ -1,7 +1,7 @@
 //! Evaluates a function once for each distinct time of a batch.
 //!
-//! A batch of hourly readings has at most 24 distinct times. Applying the calendar to every row would cost more than the
-//! rest of a query that groups by hour or day.
+//! A batch of hourly readings has at most 24 distinct times. Applying the calendar to every row would cost more than
+//! the rest of a query that groups by hour or day.
 
 use std::sync::Arc;
 
@@ -10,7 +10,7 @@ use arrow::compute::take;
 use arrow::datatypes::TimestampSecondType;
 use datafusion::common::Result;
 use datafusion::logical_expr::ColumnarValue;
-use overlay_columnar::dictionary_column::Distinct;
+use overlay_columnar::dictionary_column::CodeAssigner;
 
 /// The minimum number of rows per distinct time for which deduplication is used.
 const ROWS_PER_TIME_MIN: usize = 4;
@@ -35,7 +35,7 @@ pub fn evaluate(args: &[ColumnarValue], function: impl Fn(&[ColumnarValue]) -> R
 
 /// Returns the distinct times, and for each row the position of its time among them; `None` if there are too many.
 fn distinct_times(times: &TimestampSecondArray) -> Option<(ArrayRef, UInt32Array)> {
-    let mut distinct = Distinct::new((times.len() / ROWS_PER_TIME_MIN).min(usize::from(u16::MAX)));
+    let mut distinct = CodeAssigner::new((times.len() / ROWS_PER_TIME_MIN).min(usize::from(u16::MAX)));
     let mut positions = Vec::with_capacity(times.len());
     for time in times.values() {
         positions.push(u32::from(distinct.code(*time as u64)?));
@@ -54,10 +54,11 @@ mod tests {
     fn evaluates_each_distinct_time_once_if_there_are_few() {
         for (distinct, expected) in [(25, 25), (26, 100)] {
             let times: ArrayRef = Arc::new(TimestampSecondArray::from_iter_values((0..100).map(|row| row % distinct)));
-            let seen = Cell::new(0);
-            let identity = |args: &[ColumnarValue]| args[0].to_array(1).inspect(|times| seen.set(times.len()));
+            let evaluated_rows = Cell::new(0);
+            let identity =
+                |args: &[ColumnarValue]| args[0].to_array(1).inspect(|times| evaluated_rows.set(times.len()));
             assert_eq!(&evaluate(&[ColumnarValue::Array(Arc::clone(&times))], identity).unwrap(), &times);
-            assert_eq!(seen.get(), expected);
+            assert_eq!(evaluated_rows.get(), expected);
         }
     }
 }

@@ -14,9 +14,9 @@ use arrow::datatypes::{DataType, Float64Type, Int64Type, IntervalMonthDayNanoTyp
 use datafusion::common::{DataFusionError, Result, exec_err, internal_err, plan_datafusion_err};
 use overlay_columnar::interval_text::interval_text;
 
-use super::calendar::{CalendarInterval, DAY, HOUR, SECOND, TimeField, in_range};
+use super::calendar::{CalendarInterval, DAY, HOUR, SECOND, TimeField, check_range};
 use super::signatures::{INTERVAL, in_micros, is_instant};
-use super::text::{float_text, parse_interval, parse_timestamp, time_text, timestamp_text};
+use super::text::{format_float, format_time_of_day, format_timestamp, parse_interval, parse_timestamp};
 use super::zone_rules::ZoneRules;
 
 /// The maximum number of values in one series, enough for more than eleven years of hours.
@@ -32,70 +32,90 @@ type ArgumentValues<T> = Vec<Option<T>>;
 /// `timezone(zone, time)`.
 pub fn timezone(args: &[ArrayRef], result: &DataType) -> Result<ArrayRef> {
     let convert = if is_instant(result) { ZoneRules::to_instant } else { ZoneRules::to_local };
-    to_array(zip(zones(args, 0)?, micros(&args[1])?, |zone, time| Ok(convert(zone, time)))?, result)
+    to_array(
+        try_zip_with(read_time_zones(args, 0)?, read_micros(&args[1])?, |zone, time| Ok(convert(zone, time)))?,
+        result,
+    )
 }
 
 /// `date_part(field, value [, zone])`.
 pub fn date_part(args: &[ArrayRef], _: &DataType) -> Result<ArrayRef> {
-    let (fields, data_type) = (parsed::<TimeField>(&args[0], |error| error)?, args[1].data_type());
+    let (fields, data_type) = (parse_cached::<TimeField>(&args[0], |error| error)?, args[1].data_type());
     let parts = match data_type {
-        DataType::Timestamp(..) => zip(fields, pairs(micros(&args[1])?, zones(args, 2)?), |field, (time, zone)| {
-            if field.needs_offset() && field != TimeField::Epoch && !is_instant(data_type) {
-                return exec_err!(
-                    "UTC offset is not defined for type timestamp without time zone; extract it from a timestamp \
+        DataType::Timestamp(..) => try_zip_with(
+            fields,
+            zip_non_null(read_micros(&args[1])?, read_time_zones(args, 2)?),
+            |field, (time, zone)| {
+                if field.needs_offset() && field != TimeField::Epoch && !is_instant(data_type) {
+                    return exec_err!(
+                        "UTC offset is not defined for type timestamp without time zone; extract it from a timestamp \
                      with time zone"
-                );
-            }
-            field.extract_from_time(time, zone)
-        })?,
-        _ => zip(fields, intervals(&args[1])?, TimeField::extract_from_interval)?,
+                    );
+                }
+                field.extract_from_time(time, zone)
+            },
+        )?,
+        _ => try_zip_with(fields, read_intervals(&args[1])?, TimeField::extract_from_interval)?,
     };
     Ok(Arc::new(Float64Array::from(parts)))
 }
 
 /// `date_trunc(unit, time [, zone])`.
 pub fn date_trunc(args: &[ArrayRef], result: &DataType) -> Result<ArrayRef> {
-    let (units, times) = (parsed::<TimeField>(&args[0], |error| error)?, pairs(micros(&args[1])?, zones(args, 2)?));
-    to_array(zip(units, times, |unit, (time, zone)| unit.truncate(time, zone))?, result)
+    let (units, times) = (
+        parse_cached::<TimeField>(&args[0], |error| error)?,
+        zip_non_null(read_micros(&args[1])?, read_time_zones(args, 2)?),
+    );
+    to_array(try_zip_with(units, times, |unit, (time, zone)| unit.truncate(time, zone))?, result)
 }
 
 /// `date_bin(width, time [, origin])`.
 pub fn date_bin(args: &[ArrayRef], result: &DataType) -> Result<ArrayRef> {
-    let origins = args.get(2).map_or_else(|| Ok(vec![Some(0); args[0].len()]), micros)?;
-    let bins = zip(intervals(&args[0])?, pairs(micros(&args[1])?, origins), |width, (time, origin)| {
-        if width.months != 0 {
-            return exec_err!(
-                "timestamps cannot be binned into intervals containing months or years; use date_trunc or time_bucket"
-            );
-        }
-        width.bucket(time, origin)
-    })?;
+    let origins = args.get(2).map_or_else(|| Ok(vec![Some(0); args[0].len()]), read_micros)?;
+    let bins = try_zip_with(
+        read_intervals(&args[0])?,
+        zip_non_null(read_micros(&args[1])?, origins),
+        |width, (time, origin)| {
+            if width.months != 0 {
+                return exec_err!(
+                    "timestamps cannot be binned into intervals containing months or years; use date_trunc or time_bucket"
+                );
+            }
+            width.bucket(time, origin)
+        },
+    )?;
     to_array(bins, result)
 }
 
 /// `time_bucket(width, time [, origin | offset | zone])`.
 pub fn time_bucket(args: &[ArrayRef], result: &DataType) -> Result<ArrayRef> {
-    let rows = pairs(intervals(&args[0])?, micros(&args[1])?);
+    let rows = zip_non_null(read_intervals(&args[0])?, read_micros(&args[1])?);
     let buckets = match args.get(2).map(Array::data_type) {
-        None | Some(DataType::Utf8) => zip(rows, zones(args, 2)?, |(width, time), zone| match width.micros {
-            0 => Ok(zone.to_first_instant(width.bucket(zone.to_local(time), BUCKET_ORIGIN)?)),
-            _ => width.bucket(time, zone.to_instant(BUCKET_ORIGIN)),
-        }),
-        Some(DataType::Interval(_)) => zip(rows, intervals(&args[2])?, |(width, time), offset| {
+        None | Some(DataType::Utf8) => {
+            try_zip_with(rows, read_time_zones(args, 2)?, |(width, time), zone| match width.micros {
+                0 => Ok(zone.to_first_instant(width.bucket(zone.to_local(time), BUCKET_ORIGIN)?)),
+                _ => width.bucket(time, zone.to_instant(BUCKET_ORIGIN)),
+            })
+        }
+        Some(DataType::Interval(_)) => try_zip_with(rows, read_intervals(&args[2])?, |(width, time), offset| {
             let shifted = negated(offset).add_to(time, ZoneRules::UTC)?;
             offset.add_to(width.bucket(shifted, BUCKET_ORIGIN)?, ZoneRules::UTC)
         }),
-        Some(_) => zip(rows, micros(&args[2])?, |(width, time), origin| width.bucket(time, origin)),
+        Some(_) => try_zip_with(rows, read_micros(&args[2])?, |(width, time), origin| width.bucket(time, origin)),
     };
     to_array(buckets?, result)
 }
 
 /// `add_interval(instant, interval, is_subtracted, zone)`.
 pub fn add_interval(args: &[ArrayRef], result: &DataType) -> Result<ArrayRef> {
-    let signed = pairs(intervals(&args[1])?, args[2].as_boolean().iter().collect());
-    let sums = zip(pairs(micros(&args[0])?, zones(args, 3)?), signed, |(time, zone), (interval, is_subtracted)| {
-        if is_subtracted { negated(interval) } else { interval }.add_to(time, zone)
-    })?;
+    let signed_intervals = zip_non_null(read_intervals(&args[1])?, args[2].as_boolean().iter().collect());
+    let sums = try_zip_with(
+        zip_non_null(read_micros(&args[0])?, read_time_zones(args, 3)?),
+        signed_intervals,
+        |(time, zone), (interval, is_subtracted)| {
+            if is_subtracted { negated(interval) } else { interval }.add_to(time, zone)
+        },
+    )?;
     to_array(sums, result)
 }
 
@@ -109,7 +129,7 @@ pub fn to_timestamp(args: &[ArrayRef], result: &DataType) -> Result<ArrayRef> {
     let micros = |seconds: f64| {
         let fraction = (seconds.fract() * SECOND as f64).round_ties_even() as i64;
         let whole = (seconds as i64).checked_mul(SECOND).filter(|_| seconds.is_finite());
-        in_range(whole.map(|whole| whole.saturating_add(fraction)))
+        check_range(whole.map(|whole| whole.saturating_add(fraction)))
     };
     to_array(seconds.iter().map(|seconds| seconds.map(micros).transpose()).collect::<Result<_>>()?, result)
 }
@@ -120,9 +140,9 @@ pub fn in_microseconds(args: &[ArrayRef], result: &DataType) -> Result<ArrayRef>
 }
 
 /// `parse_timestamp(string, is_strict [, zone])`. Unless `is_strict` is set, an invalid string yields NULL.
-pub fn from_text(args: &[ArrayRef], result: &DataType) -> Result<ArrayRef> {
-    let strings = pairs(args[0].as_string::<i32>().iter().collect(), args[1].as_boolean().iter().collect());
-    let times = zip(strings, zones(args, 2)?, |(text, is_strict), zone| {
+pub fn timestamp_from_text(args: &[ArrayRef], result: &DataType) -> Result<ArrayRef> {
+    let strings = zip_non_null(args[0].as_string::<i32>().iter().collect(), args[1].as_boolean().iter().collect());
+    let times = try_zip_with(strings, read_time_zones(args, 2)?, |(text, is_strict), zone| {
         or_null(parse_timestamp(text, is_instant(result).then_some(zone)), is_strict)
     })?;
     to_array(times.into_iter().map(Option::flatten).collect(), result)
@@ -131,7 +151,7 @@ pub fn from_text(args: &[ArrayRef], result: &DataType) -> Result<ArrayRef> {
 /// `parse_interval(string, is_strict)`.
 pub fn interval_from_text(args: &[ArrayRef], _: &DataType) -> Result<ArrayRef> {
     let (strings, is_strict) = (args[0].as_string::<i32>().iter().collect(), args[1].as_boolean().iter().collect());
-    let intervals = zip(strings, is_strict, |text, is_strict| or_null(parse_interval(text), is_strict))?;
+    let intervals = try_zip_with(strings, is_strict, |text, is_strict| or_null(parse_interval(text), is_strict))?;
     Ok(Arc::new(intervals.into_iter().map(Option::flatten).collect::<IntervalMonthDayNanoArray>()))
 }
 
@@ -143,15 +163,17 @@ fn or_null<T>(parsed: Result<T>, is_strict: bool) -> Result<Option<T>> {
 pub fn to_text(args: &[ArrayRef], _: &DataType) -> Result<ArrayRef> {
     let (values, data_type) = (&args[0], args[0].data_type());
     let strings: ArgumentValues<String> = match data_type {
-        DataType::Float64 => values.as_primitive::<Float64Type>().iter().map(|value| value.map(float_text)).collect(),
-        DataType::Timestamp(..) => zip(micros(values)?, zones(args, 1)?, |time, zone| {
-            timestamp_text(time, is_instant(data_type).then_some(zone))
+        DataType::Float64 => values.as_primitive::<Float64Type>().iter().map(|value| value.map(format_float)).collect(),
+        DataType::Timestamp(..) => try_zip_with(read_micros(values)?, read_time_zones(args, 1)?, |time, zone| {
+            format_timestamp(time, is_instant(data_type).then_some(zone))
         })?,
-        DataType::Time32(_) | DataType::Time64(_) => micros(values)?.iter().map(|time| time.map(time_text)).collect(),
+        DataType::Time32(_) | DataType::Time64(_) => {
+            read_micros(values)?.iter().map(|time| time.map(format_time_of_day)).collect()
+        }
         _ => {
             let text =
                 |interval: CalendarInterval| interval_text(interval.months, interval.days, interval.micros * 1000);
-            intervals(values)?.iter().map(|interval| interval.map(text)).collect()
+            read_intervals(values)?.iter().map(|interval| interval.map(text)).collect()
         }
     };
     Ok(Arc::new(StringArray::from(strings)))
@@ -159,23 +181,28 @@ pub fn to_text(args: &[ArrayRef], _: &DataType) -> Result<ArrayRef> {
 
 /// `generate_series(first, last [, step [, zone]])` as one list per row.
 pub fn generate_series(args: &[ArrayRef], result: &DataType) -> Result<ArrayRef> {
-    let bounds = pairs(micros_or_integers(&args[0])?, micros_or_integers(&args[1])?);
+    let bounds = zip_non_null(micros_or_integers(&args[0])?, micros_or_integers(&args[1])?);
     if args[0].data_type().is_integer() {
         let steps = args.get(2).map_or_else(|| Ok(vec![Some(1); args[0].len()]), micros_or_integers)?;
-        return lists(pairs(bounds, steps), result, |((first, last), step)| {
+        return build_lists(zip_non_null(bounds, steps), result, |((first, last), step)| {
             series(first, last, step.signum(), |value| Ok(value.checked_add(step)))
         });
     }
-    lists(pairs(bounds, pairs(intervals(&args[2])?, zones(args, 3)?)), result, |((first, last), (step, zone))| {
-        // PostgreSQL derives the direction from the length of the step, assuming 30-day months.
-        let length = (i128::from(step.months) * 30 + i128::from(step.days)) * i128::from(DAY) + i128::from(step.micros);
-        series(first, last, length.signum() as i64, |time| step.add_to(time, zone).map(Some))
-    })
+    build_lists(
+        zip_non_null(bounds, zip_non_null(read_intervals(&args[2])?, read_time_zones(args, 3)?)),
+        result,
+        |((first, last), (step, zone))| {
+            // PostgreSQL derives the direction from the length of the step, assuming 30-day months.
+            let length =
+                (i128::from(step.months) * 30 + i128::from(step.days)) * i128::from(DAY) + i128::from(step.micros);
+            series(first, last, length.signum() as i64, |time| step.add_to(time, zone).map(Some))
+        },
+    )
 }
 
 /// `hours(from, to)` as one list per row: the full hours of UTC between two instants.
 pub fn hours(args: &[ArrayRef], result: &DataType) -> Result<ArrayRef> {
-    lists(pairs(micros(&args[0])?, micros(&args[1])?), result, |(from, to)| {
+    build_lists(zip_non_null(read_micros(&args[0])?, read_micros(&args[1])?), result, |(from, to)| {
         if from > to {
             return exec_err!("hours(from, to): start time must not be after end time");
         }
@@ -200,7 +227,7 @@ fn series(first: i64, last: i64, direction: i64, next: impl Fn(i64) -> Result<Op
     Ok(values)
 }
 
-fn lists<T: Copy>(
+fn build_lists<T: Copy>(
     rows: ArgumentValues<T>,
     result: &DataType,
     list: impl Fn(T) -> Result<Vec<i64>>,
@@ -227,7 +254,7 @@ fn lists<T: Copy>(
 }
 
 /// Applies a function to the rows in which neither value is NULL.
-fn zip<A, B, R>(
+fn try_zip_with<A, B, R>(
     left: ArgumentValues<A>,
     right: ArgumentValues<B>,
     function: impl Fn(A, B) -> Result<R>,
@@ -235,7 +262,7 @@ fn zip<A, B, R>(
     left.into_iter().zip(right).map(|(a, b)| a.zip(b).map(|(a, b)| function(a, b)).transpose()).collect()
 }
 
-fn pairs<A, B>(left: ArgumentValues<A>, right: ArgumentValues<B>) -> ArgumentValues<(A, B)> {
+fn zip_non_null<A, B>(left: ArgumentValues<A>, right: ArgumentValues<B>) -> ArgumentValues<(A, B)> {
     left.into_iter().zip(right).map(|(a, b)| a.zip(b)).collect()
 }
 
@@ -246,13 +273,13 @@ fn checked_cast(values: &dyn Array, to: &DataType) -> Result<ArrayRef> {
 fn micros_or_integers(values: &ArrayRef) -> Result<ArgumentValues<i64>> {
     match values.as_primitive_opt::<Int64Type>() {
         Some(integers) => Ok(integers.iter().collect()),
-        None => micros(values),
+        None => read_micros(values),
     }
 }
 
-fn micros(times: &ArrayRef) -> Result<ArgumentValues<i64>> {
+fn read_micros(times: &ArrayRef) -> Result<ArgumentValues<i64>> {
     let micros = checked_cast(&checked_cast(times, &in_micros(times.data_type()))?, &DataType::Int64)?;
-    micros.as_primitive::<Int64Type>().iter().map(|time| time.map(|time| in_range(Some(time))).transpose()).collect()
+    micros.as_primitive::<Int64Type>().iter().map(|time| time.map(|time| check_range(Some(time))).transpose()).collect()
 }
 
 fn to_array(micros: ArgumentValues<i64>, data_type: &DataType) -> Result<ArrayRef> {
@@ -260,9 +287,9 @@ fn to_array(micros: ArgumentValues<i64>, data_type: &DataType) -> Result<ArrayRe
 }
 
 /// Reads intervals, differences of times, or times of day.
-fn intervals(values: &ArrayRef) -> Result<ArgumentValues<CalendarInterval>> {
+fn read_intervals(values: &ArrayRef) -> Result<ArgumentValues<CalendarInterval>> {
     if !matches!(values.data_type(), DataType::Interval(_)) {
-        return Ok(micros(values)?.iter().map(|micros| micros.map(CalendarInterval::from_difference)).collect());
+        return Ok(read_micros(values)?.iter().map(|micros| micros.map(CalendarInterval::from_difference)).collect());
     }
     let values = checked_cast(values, &INTERVAL)?;
     let values = values.as_primitive::<IntervalMonthDayNanoType>().iter();
@@ -272,7 +299,7 @@ fn intervals(values: &ArrayRef) -> Result<ArgumentValues<CalendarInterval>> {
 }
 
 /// Reads an optional argument of zone names or offsets; UTC if it is absent.
-fn zones(args: &[ArrayRef], index: usize) -> Result<ArgumentValues<ZoneRules>> {
+fn read_time_zones(args: &[ArrayRef], index: usize) -> Result<ArgumentValues<ZoneRules>> {
     let fixed = |offset: CalendarInterval| match offset {
         CalendarInterval { months: 0, days: 0, micros } if micros.abs() < DAY => {
             Ok(ZoneRules::Fixed(micros / SECOND * SECOND))
@@ -281,13 +308,18 @@ fn zones(args: &[ArrayRef], index: usize) -> Result<ArgumentValues<ZoneRules>> {
     };
     match args.get(index) {
         None => Ok(vec![Some(ZoneRules::UTC); args[0].len()]),
-        Some(names) if names.data_type() == &DataType::Utf8 => parsed(names, |error| plan_datafusion_err!("{error}")),
-        Some(offsets) => intervals(offsets)?.iter().map(|offset| offset.map(fixed).transpose()).collect(),
+        Some(names) if names.data_type() == &DataType::Utf8 => {
+            parse_cached(names, |error| plan_datafusion_err!("{error}"))
+        }
+        Some(offsets) => read_intervals(offsets)?.iter().map(|offset| offset.map(fixed).transpose()).collect(),
     }
 }
 
 /// Parses each distinct string once.
-fn parsed<T: FromStr + Copy>(names: &ArrayRef, to_error: fn(T::Err) -> DataFusionError) -> Result<ArgumentValues<T>> {
+fn parse_cached<T: FromStr + Copy>(
+    names: &ArrayRef,
+    to_error: fn(T::Err) -> DataFusionError,
+) -> Result<ArgumentValues<T>> {
     let (mut cache, mut last) = (HashMap::new(), None);
     let mut parse = |name| {
         let value = match last.filter(|(previous, _)| *previous == name).or_else(|| Some((name, *cache.get(name)?))) {

@@ -31,7 +31,7 @@ use datafusion::logical_expr::{
 use signatures::{CallTypes, TIMESTAMP, timestamptz};
 
 /// Functions that only the planner may call.
-pub const INTERNAL: [&str; 6] =
+pub const INTERNAL_FUNCTIONS: [&str; 6] =
     ["add_interval", "in_microseconds", "parse_interval", "parse_timestamp", "to_text", "untyped"];
 
 /// DuckDB's shorthand functions, each of which extracts the field with the same name.
@@ -72,7 +72,7 @@ pub fn functions() -> impl Iterator<Item = Arc<ScalarUDF>> {
             ("hours", "'2020-08-10', '2020-08-12T23:00'", s::hours, Some(k::hours)),
             ("add_interval", "", s::add_interval, Some(k::add_interval)),
             ("in_microseconds", "", s::in_microseconds, Some(k::in_microseconds)),
-            ("parse_timestamp", "", s::from_text, Some(k::from_text)),
+            ("parse_timestamp", "", s::timestamp_from_text, Some(k::timestamp_from_text)),
             ("parse_interval", "", s::interval_from_text, Some(k::interval_from_text)),
             ("to_text", "", s::to_text, Some(k::to_text)),
             ("untyped", "", |types| (types.len() == 1).then(|| (types.to_vec(), DataType::Null)), None),
@@ -109,15 +109,17 @@ struct DateTimeFunction {
     name: &'static str,
     /// The arguments of a valid call, for error messages.
     example: &'static str,
-    types: TypeRule,
+    type_rule: TypeRule,
     kernel: Option<Kernel>,
     signature: Signature,
     aliases: Vec<String>,
 }
 
 impl DateTimeFunction {
-    fn udf((name, example, types, kernel): (&'static str, &'static str, TypeRule, Option<Kernel>)) -> Arc<ScalarUDF> {
-        let signature = match types(&[]) {
+    fn udf(
+        (name, example, type_rule, kernel): (&'static str, &'static str, TypeRule, Option<Kernel>),
+    ) -> Arc<ScalarUDF> {
+        let signature = match type_rule(&[]) {
             // Functions without arguments read the clock.
             Some(_) => Signature::nullary(Volatility::Stable),
             None => Signature::user_defined(Volatility::Immutable),
@@ -132,12 +134,12 @@ impl DateTimeFunction {
             _ => None,
         };
         let aliases = alias.into_iter().map(str::to_owned).collect();
-        Arc::new(ScalarUDF::new_from_impl(DateTimeFunction { name, example, types, kernel, signature, aliases }))
+        Arc::new(ScalarUDF::new_from_impl(DateTimeFunction { name, example, type_rule, kernel, signature, aliases }))
     }
 
     fn call_types(&self, types: &[DataType]) -> Result<(Vec<DataType>, DataType)> {
         let DateTimeFunction { name, example, .. } = self;
-        (self.types)(types).ok_or_else(|| plan_datafusion_err!("invalid arguments; use {name}({example})"))
+        (self.type_rule)(types).ok_or_else(|| plan_datafusion_err!("invalid arguments; use {name}({example})"))
     }
 }
 
@@ -195,14 +197,15 @@ impl ScalarUDFImpl for DateTimeFunction {
     fn invoke_with_args(&self, args: ScalarFunctionArgs) -> Result<ColumnarValue> {
         let types: Vec<DataType> = args.args.iter().map(ColumnarValue::data_type).collect();
         // An expression from another node has not been through this node's type coercion.
-        let checked = (self.types)(&types).filter(|(expected, _)| *expected == types);
-        let (Some(kernel), Some((_, result))) = (self.kernel, checked) else {
+        let call_types = (self.type_rule)(&types).filter(|(expected, _)| *expected == types);
+        let (Some(kernel), Some((_, result))) = (self.kernel, call_types) else {
             return internal_err!("{} cannot be evaluated on {types:?}", self.name);
         };
         let evaluate = |args: &[ColumnarValue]| kernel(&ColumnarValue::values_to_arrays(args)?, &result);
         // Series are not deduplicated, because their per-batch limit must count every row.
-        let is_direct = result.is_nested() || self.name == "in_microseconds";
-        let values = if is_direct { evaluate(&args.args)? } else { distinct_times::evaluate(&args.args, evaluate)? };
+        let skips_deduplication = result.is_nested() || self.name == "in_microseconds";
+        let values =
+            if skips_deduplication { evaluate(&args.args)? } else { distinct_times::evaluate(&args.args, evaluate)? };
         match args.args.iter().all(|arg| matches!(arg, ColumnarValue::Scalar(_))) {
             true => ScalarValue::try_from_array(&values, 0).map(ColumnarValue::Scalar),
             false => Ok(ColumnarValue::Array(values)),

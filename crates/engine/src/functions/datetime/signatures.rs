@@ -1,7 +1,7 @@
 //! Argument and result types of the date and time functions.
 //!
-//! Each type rule maps the argument types of a call to the coerced argument types and the result type. It returns `None`
-//! for an invalid call.
+//! Each type rule maps the argument types of a call to the coerced argument types and the result type. It returns
+//! `None` for an invalid call.
 
 use arrow::datatypes::DataType::{self, Boolean, Date32, Duration, Float64, Int64, Interval, Null, Timestamp, Utf8};
 use arrow::datatypes::{IntervalUnit, TimeUnit};
@@ -54,7 +54,7 @@ pub fn common_type<'a>(types: impl IntoIterator<Item = &'a DataType>) -> Option<
 }
 
 /// Coerces a time argument. Timestamps keep their type; dates and strings become `timestamptz`, as in PostgreSQL.
-fn time(data_type: &DataType) -> Option<DataType> {
+fn coerce_time(data_type: &DataType) -> Option<DataType> {
     match data_type {
         Timestamp(..) => Some(data_type.clone()),
         Date32 | DataType::Date64 | Null => Some(timestamptz()),
@@ -62,49 +62,53 @@ fn time(data_type: &DataType) -> Option<DataType> {
     }
 }
 
-fn instant(data_type: &DataType) -> Option<DataType> {
-    time(data_type).map(|time| if is_instant(&time) { time } else { timestamptz() })
+fn coerce_instant(data_type: &DataType) -> Option<DataType> {
+    coerce_time(data_type).map(|time| if is_instant(&time) { time } else { timestamptz() })
 }
 
-/// Like [`time`], but coerces a date to `timestamp`, so that its calendar fields do not depend on a time zone.
-fn calendar_time(data_type: &DataType) -> Option<DataType> {
-    if matches!(data_type, Date32 | DataType::Date64) { Some(TIMESTAMP) } else { time(data_type) }
+/// Like [`coerce_time`], but coerces a date to `timestamp`, so that its calendar fields do not depend on a time zone.
+fn coerce_calendar_time(data_type: &DataType) -> Option<DataType> {
+    if matches!(data_type, Date32 | DataType::Date64) { Some(TIMESTAMP) } else { coerce_time(data_type) }
 }
 
 /// Returns the common type of two times, in microseconds.
 fn common_time(left: &DataType, right: &DataType) -> Option<DataType> {
-    time(left).and(time(right))?;
+    coerce_time(left).and(coerce_time(right))?;
     Some(if matches!(common_type([left, right]), Some(Timestamp(_, None))) { TIMESTAMP } else { timestamptz() })
 }
 
-fn string(data_type: &DataType) -> Option<DataType> {
+fn coerce_string(data_type: &DataType) -> Option<DataType> {
     (is_string(data_type) || *data_type == Null).then_some(Utf8)
 }
 
-fn interval(data_type: &DataType) -> Option<DataType> {
+fn coerce_interval(data_type: &DataType) -> Option<DataType> {
     match data_type {
         Duration(_) => Some(data_type.clone()),
         Interval(_) => Some(INTERVAL),
-        other => string(other).map(|_| INTERVAL),
+        other => coerce_string(other).map(|_| INTERVAL),
     }
 }
 
-fn field_source(data_type: &DataType) -> Option<DataType> {
-    let is_length = matches!(data_type, Interval(_) | Duration(_) | DataType::Time32(_) | DataType::Time64(_));
-    if is_length { Some(data_type.clone()) } else { calendar_time(data_type) }
+/// Coerces the value from which a field is extracted.
+fn coerce_field_source(data_type: &DataType) -> Option<DataType> {
+    let is_interval_or_time_of_day =
+        matches!(data_type, Interval(_) | Duration(_) | DataType::Time32(_) | DataType::Time64(_));
+    if is_interval_or_time_of_day { Some(data_type.clone()) } else { coerce_calendar_time(data_type) }
 }
 
 pub fn timezone(types: &[DataType]) -> CallTypes {
     let [zone, value] = types else { return None };
-    let value @ Timestamp(unit, _) = time(value)? else { return None };
+    let value @ Timestamp(unit, _) = coerce_time(value)? else { return None };
     let result = Timestamp(unit, (!is_instant(&value)).then(|| "UTC".into()));
-    Some((vec![string(zone).or_else(|| interval(zone))?, value], result))
+    Some((vec![coerce_string(zone).or_else(|| coerce_interval(zone))?, value], result))
 }
 
 pub fn date_part(types: &[DataType]) -> CallTypes {
     match types {
-        [field, value] => Some((vec![string(field)?, field_source(value)?], Float64)),
-        [field, value, zone] => Some((vec![string(field)?, instant(value)?, string(zone)?], Float64)),
+        [field, value] => Some((vec![coerce_string(field)?, coerce_field_source(value)?], Float64)),
+        [field, value, zone] => {
+            Some((vec![coerce_string(field)?, coerce_instant(value)?, coerce_string(zone)?], Float64))
+        }
         _ => None,
     }
 }
@@ -112,16 +116,18 @@ pub fn date_part(types: &[DataType]) -> CallTypes {
 /// `hour(value)` and the other single-field functions.
 pub fn named_field(types: &[DataType]) -> CallTypes {
     let [value] = types else { return None };
-    Some((vec![field_source(value)?], Float64))
+    Some((vec![coerce_field_source(value)?], Float64))
 }
 
 pub fn date_trunc(types: &[DataType]) -> CallTypes {
     match types {
         [unit, value @ (DataType::Time32(_) | DataType::Time64(_))] => {
-            Some((vec![string(unit)?, value.clone()], value.clone()))
+            Some((vec![coerce_string(unit)?, value.clone()], value.clone()))
         }
-        [unit, value] => Some((vec![string(unit)?, time(value)?], time(value)?)),
-        [unit, value, zone] => Some((vec![string(unit)?, instant(value)?, string(zone)?], instant(value)?)),
+        [unit, value] => Some((vec![coerce_string(unit)?, coerce_time(value)?], coerce_time(value)?)),
+        [unit, value, zone] => {
+            Some((vec![coerce_string(unit)?, coerce_instant(value)?, coerce_string(zone)?], coerce_instant(value)?))
+        }
         _ => None,
     }
 }
@@ -131,15 +137,17 @@ pub fn date_bin(types: &[DataType]) -> CallTypes {
     let result = common_time(value, types.last()?)?;
     // Preserve the input type if possible, because timestamps in seconds are evaluated once per distinct value.
     let keeps_type = matches!(value, Timestamp(..)) && is_instant(value) == is_instant(&result);
-    let args = [interval(width)?, if keeps_type { value.clone() } else { result.clone() }, result.clone()];
+    let args = [coerce_interval(width)?, if keeps_type { value.clone() } else { result.clone() }, result.clone()];
     Some((args[..types.len()].to_vec(), result))
 }
 
 pub fn time_bucket(types: &[DataType]) -> CallTypes {
     match types {
-        [width, value, zone] if is_string(zone) => Some((vec![interval(width)?, instant(value)?, Utf8], timestamptz())),
+        [width, value, zone] if is_string(zone) => {
+            Some((vec![coerce_interval(width)?, coerce_instant(value)?, Utf8], timestamptz()))
+        }
         [width, Date32] | [width, Date32, Date32] => {
-            Some(([interval(width)?, Date32, Date32][..types.len()].to_vec(), Date32))
+            Some(([coerce_interval(width)?, Date32, Date32][..types.len()].to_vec(), Date32))
         }
         [_, _, Interval(_) | Duration(_)] => {
             time_bucket(&types[..2]).map(|(args, result)| ([args, vec![INTERVAL]].concat(), result))
@@ -150,14 +158,14 @@ pub fn time_bucket(types: &[DataType]) -> CallTypes {
 
 pub fn add_interval(types: &[DataType]) -> CallTypes {
     let [value, added, _, _] = types else { return None };
-    Some((vec![instant(value)?, interval(added)?, Boolean, Utf8], instant(value)?))
+    Some((vec![coerce_instant(value)?, coerce_interval(added)?, Boolean, Utf8], coerce_instant(value)?))
 }
 
 pub fn to_timestamp(types: &[DataType]) -> CallTypes {
     let args = match types {
         [seconds] if seconds.is_numeric() || *seconds == Null => vec![Float64],
-        [value] => vec![time(value).map(|_| timestamptz())?],
-        [_, ..] => types.iter().map(string).collect::<Option<_>>()?,
+        [value] => vec![coerce_time(value).map(|_| timestamptz())?],
+        [_, ..] => types.iter().map(coerce_string).collect::<Option<_>>()?,
         [] => return None,
     };
     Some((args, timestamptz()))
@@ -165,10 +173,10 @@ pub fn to_timestamp(types: &[DataType]) -> CallTypes {
 
 pub fn in_microseconds(types: &[DataType]) -> CallTypes {
     let [value] = types else { return None };
-    calendar_time(value).map(|time| (vec![time.clone()], in_micros(&time)))
+    coerce_calendar_time(value).map(|time| (vec![time.clone()], in_micros(&time)))
 }
 
-pub fn from_text(types: &[DataType]) -> CallTypes {
+pub fn timestamp_from_text(types: &[DataType]) -> CallTypes {
     match types {
         [_, _] => Some((vec![Utf8, Boolean], TIMESTAMP)),
         [_, _, _] => Some((vec![Utf8, Boolean, Utf8], timestamptz())),
@@ -183,8 +191,8 @@ pub fn interval_from_text(types: &[DataType]) -> CallTypes {
 pub fn to_text(types: &[DataType]) -> CallTypes {
     match types {
         [Float64] => Some((vec![Float64], Utf8)),
-        [value] => Some((vec![field_source(value)?], Utf8)),
-        [value, _] => Some((vec![instant(value)?, Utf8], Utf8)),
+        [value] => Some((vec![coerce_field_source(value)?], Utf8)),
+        [value, _] => Some((vec![coerce_instant(value)?, Utf8], Utf8)),
         _ => None,
     }
 }
@@ -192,14 +200,14 @@ pub fn to_text(types: &[DataType]) -> CallTypes {
 /// `dayname(time)` and `monthname(time)`.
 pub fn day_or_month_name(types: &[DataType]) -> CallTypes {
     let [value] = types else { return None };
-    Some((vec![calendar_time(value)?], Utf8))
+    Some((vec![coerce_calendar_time(value)?], Utf8))
 }
 
 /// `strftime(time, format)`. DuckDB accepts the arguments in either order.
 pub fn strftime(types: &[DataType]) -> CallTypes {
     match types {
-        [value, format] if is_string(format) => Some((vec![calendar_time(value)?, Utf8], Utf8)),
-        [format, value] => Some((vec![string(format)?, calendar_time(value)?], Utf8)),
+        [value, format] if is_string(format) => Some((vec![coerce_calendar_time(value)?, Utf8], Utf8)),
+        [format, value] => Some((vec![coerce_string(format)?, coerce_calendar_time(value)?], Utf8)),
         _ => None,
     }
 }
@@ -207,7 +215,7 @@ pub fn strftime(types: &[DataType]) -> CallTypes {
 /// `date(value)`, which is equivalent to a cast.
 pub fn date(types: &[DataType]) -> CallTypes {
     let [value] = types else { return None };
-    time(value).map(|_| (vec![Date32], Date32))
+    coerce_time(value).map(|_| (vec![Date32], Date32))
 }
 
 pub fn generate_series(types: &[DataType]) -> CallTypes {
@@ -216,7 +224,7 @@ pub fn generate_series(types: &[DataType]) -> CallTypes {
         [_, _] | [_, _, _] if types.iter().all(is_integer) => Some((vec![Int64; types.len()], list_of(Int64))),
         [first, last, step] | [first, last, step, Utf8] => {
             let time = common_time(first, last)?;
-            Some(([time.clone(), time.clone(), interval(step)?, Utf8][..types.len()].to_vec(), list_of(time)))
+            Some(([time.clone(), time.clone(), coerce_interval(step)?, Utf8][..types.len()].to_vec(), list_of(time)))
         }
         _ => None,
     }
@@ -224,7 +232,7 @@ pub fn generate_series(types: &[DataType]) -> CallTypes {
 
 pub fn hours(types: &[DataType]) -> CallTypes {
     let [from, to] = types else { return None };
-    Some((vec![instant(from)?, instant(to)?], list_of(Timestamp(TimeUnit::Second, Some("UTC".into())))))
+    Some((vec![coerce_instant(from)?, coerce_instant(to)?], list_of(Timestamp(TimeUnit::Second, Some("UTC".into())))))
 }
 
 fn list_of(item: DataType) -> DataType {

@@ -5,7 +5,7 @@ use arrow::datatypes::IntervalMonthDayNano;
 use chrono::NaiveDate;
 use datafusion::common::{Result, plan_datafusion_err};
 
-use super::calendar::{DAY, HOUR, MINUTE, SECOND, civil, midnight};
+use super::calendar::{DAY, HOUR, MINUTE, SECOND, midnight, to_datetime};
 use super::zone_rules::{ZoneRules, parse_offset};
 
 /// Parses `2020-09-10[ 01:00[:00[.5]][ zone]]`. The date may also be written `20200910`, and `T` may precede the time.
@@ -86,20 +86,20 @@ pub fn expand_interval_time(text: &str) -> String {
 }
 
 /// Formats a wall-clock time, or with `zone` an instant: `2020-09-10 01:00:00.5-07`.
-pub fn timestamp_text(time: i64, zone: Option<ZoneRules>) -> Result<String> {
+pub fn format_timestamp(time: i64, zone: Option<ZoneRules>) -> Result<String> {
     let offset = zone.map(|zone| zone.offset_at(time));
     let local = time + offset.unwrap_or(0);
-    let mut text = format!("{} {}", civil(local)?.date(), time_text(local.rem_euclid(DAY)));
+    let mut text = format!("{} {}", to_datetime(local)?.date(), format_time_of_day(local.rem_euclid(DAY)));
     if let Some(offset) = offset {
-        let digits = time_text(offset.abs());
-        let short = digits.strip_suffix(":00:00").or_else(|| digits.strip_suffix(":00")).unwrap_or(&digits);
-        text.extend([if offset < 0 { "-" } else { "+" }, short]);
+        let digits = format_time_of_day(offset.abs());
+        let trimmed_offset = digits.strip_suffix(":00:00").or_else(|| digits.strip_suffix(":00")).unwrap_or(&digits);
+        text.extend([if offset < 0 { "-" } else { "+" }, trimmed_offset]);
     }
     Ok(text)
 }
 
 /// Formats microseconds since midnight: `01:00:00.5`.
-pub fn time_text(micros: i64) -> String {
+pub fn format_time_of_day(micros: i64) -> String {
     let text = format!("{:02}:{:02}:{:02}", micros / HOUR, micros % HOUR / MINUTE, micros % MINUTE / SECOND);
     match micros % SECOND {
         0 => text,
@@ -108,7 +108,7 @@ pub fn time_text(micros: i64) -> String {
 }
 
 /// Formats a float with the fewest digits that identify it: `2020`, `0.5`, `1e+20`.
-pub fn float_text(value: f64) -> String {
+pub fn format_float(value: f64) -> String {
     if value.is_infinite() {
         return if value < 0.0 { "-Infinity" } else { "Infinity" }.to_owned();
     }

@@ -82,9 +82,9 @@ impl FromStr for ZoneRules {
     /// Parses an abbreviation, an IANA name, or a POSIX offset such as `UTC+8` or `+08:00`, both 8 hours *behind* UTC.
     fn from_str(name: &str) -> Result<ZoneRules, UnknownTimeZone> {
         let mut words = ABBREVIATIONS.split_whitespace().skip_while(|word| !word.eq_ignore_ascii_case(name));
-        let abbreviated = words.nth(1).and_then(|hours| hours.parse::<i64>().ok()).map(|hours| hours * HOUR);
+        let abbreviation_offset = words.nth(1).and_then(|hours| hours.parse::<i64>().ok()).map(|hours| hours * HOUR);
         let posix = name.trim_start_matches(|c: char| c.is_ascii_alphabetic());
-        match abbreviated.or_else(|| parse_offset(posix).map(|behind| -behind)) {
+        match abbreviation_offset.or_else(|| parse_offset(posix).map(|behind| -behind)) {
             Some(offset) => Ok(ZoneRules::Fixed(offset)),
             None => name.parse::<TimeZone>().map(ZoneRules::from),
         }
@@ -124,13 +124,13 @@ mod tests {
         for (name, transition) in transitions {
             let (zone, transition): (ZoneRules, i64) = (name.parse().unwrap(), transition * SECOND);
             assert_ne!(zone.offset_at(transition - 1), zone.offset_at(transition), "{name}");
-            let around = |time: i64| (-16..16).map(move |quarter| time + quarter * 15 * MINUTE);
-            let thresholds =
-                around(zone.to_local(transition)).filter_map(|local| Some((local, zone.threshold(local)?)));
+            let quarter_hours_around = |time: i64| (-16..16).map(move |quarter| time + quarter * 15 * MINUTE);
+            let thresholds = quarter_hours_around(zone.to_local(transition))
+                .filter_map(|local| Some((local, zone.threshold(local)?)));
             let thresholds: Vec<(i64, i64)> = thresholds.collect();
             assert!(thresholds.len() >= 29, "{name}: {}", thresholds.len());
             for (local, threshold) in thresholds {
-                for instant in around(transition).flat_map(|instant| [instant - 1, instant]) {
+                for instant in quarter_hours_around(transition).flat_map(|instant| [instant - 1, instant]) {
                     assert_eq!(zone.to_local(instant) >= local, instant >= threshold, "{name} {local} {instant}");
                 }
             }

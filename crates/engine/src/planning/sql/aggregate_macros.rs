@@ -85,6 +85,6 @@ impl AggregateUDFImpl for AggregateMacro {
     }
 
     fn accumulator(&self, _: AccumulatorArgs) -> Result<Box<dyn Accumulator>> {
-        internal_err!("{} was not replaced by its definition", self.name)
+        internal_err!("aggregate macro {} was not expanded before execution", self.name)
     }
 }

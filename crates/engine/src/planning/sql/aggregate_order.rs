@@ -26,9 +26,9 @@ use overlay_columnar::decode_dictionaries::is_string_dictionary;
 use crate::functions::delegate;
 
 /// Aggregates that return all their values in order.
-pub const COLLECTING: [&str; 2] = ["array_agg", "string_agg"];
+pub const COLLECTING_AGGREGATES: [&str; 2] = ["array_agg", "string_agg"];
 /// Aggregates that return the value at one position.
-const POSITIONAL: [&str; 3] = ["first_value", "last_value", "nth_value"];
+const POSITIONAL_AGGREGATES: [&str; 3] = ["first_value", "last_value", "nth_value"];
 
 /// Removes sort keys that have no effect, and makes `any_value` honour its order.
 pub fn rewrite(expr: Expr, _: &DFSchema) -> Result<Transformed<Expr>> {
@@ -37,8 +37,9 @@ pub fn rewrite(expr: Expr, _: &DFSchema) -> Result<Transformed<Expr>> {
     if call.params.distinct && name == "nth_value" {
         return plan_err!("nth_value(DISTINCT …) is not supported; use SELECT DISTINCT in a subquery");
     }
-    let uses_order =
-        COLLECTING.contains(&name) || POSITIONAL.contains(&name) || call.func.supports_within_group_clause();
+    let uses_order = COLLECTING_AGGREGATES.contains(&name)
+        || POSITIONAL_AGGREGATES.contains(&name)
+        || call.func.supports_within_group_clause();
     if call.params.order_by.is_empty() {
         return Ok(Transformed::no(Expr::AggregateFunction(call)));
     }
@@ -57,8 +58,9 @@ pub fn rewrite(expr: Expr, _: &DFSchema) -> Result<Transformed<Expr>> {
 pub fn match_distinct_key(expr: Expr, columns: &DFSchema) -> Result<Transformed<Expr>> {
     let Expr::AggregateFunction(mut call) = expr else { return Ok(Transformed::no(expr)) };
     let params = &mut call.params;
-    let applies = params.distinct && !params.order_by.is_empty() && COLLECTING.contains(&call.func.name());
-    let Some(value) = params.args.first().filter(|_| applies) else {
+    let needs_rewrite =
+        params.distinct && !params.order_by.is_empty() && COLLECTING_AGGREGATES.contains(&call.func.name());
+    let Some(value) = params.args.first().filter(|_| needs_rewrite) else {
         return Ok(Transformed::no(Expr::AggregateFunction(call)));
     };
     let uncast = without_string_casts(value, columns);
@@ -81,8 +83,8 @@ fn without_string_casts<'a>(expr: &'a Expr, columns: &DFSchema) -> &'a Expr {
     }
 }
 
-/// Wraps a [`COLLECTING`] aggregate so that it requires no input order and is never reversed. Its accumulator then
-/// sorts the values of each group.
+/// Wraps one of the [`COLLECTING_AGGREGATES`] so that it requires no input order and is never reversed. Its accumulator
+/// then sorts the values of each group.
 pub fn self_sorting(function: Arc<AggregateUDF>) -> AggregateUDF {
     AggregateUDF::from(SelfSorting(function))
 }

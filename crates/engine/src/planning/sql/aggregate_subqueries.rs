@@ -11,7 +11,7 @@ use datafusion::common::{Result, not_impl_err};
 use datafusion::logical_expr::expr::{Exists, InSubquery};
 use datafusion::logical_expr::{Expr, FetchType, LogicalPlan, SkipType, lit};
 
-/// Rewrites such conditions in a filter.
+/// Rewrites `EXISTS` and `IN` over an ungrouped aggregate in the predicate of a filter.
 pub fn rewrite(plan: LogicalPlan) -> Result<Transformed<LogicalPlan>> {
     let LogicalPlan::Filter(mut filter) = plan else { return Ok(Transformed::no(plan)) };
     let rewritten = filter.predicate.transform_down(|expr| match expr {

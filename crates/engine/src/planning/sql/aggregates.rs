@@ -12,10 +12,10 @@ pub fn functions(upstream: Vec<Arc<AggregateUDF>>) -> Vec<Arc<AggregateUDF>> {
     let replace = |function: Arc<AggregateUDF>| match function.name() {
         "percentile_cont" => percentile::exact(function),
         "bool_and" => Arc::unwrap_or_clone(function).with_aliases(["every"]),
-        "var" => moments::stable(Arc::unwrap_or_clone(function).with_aliases(["variance"])),
-        name if aggregate_order::COLLECTING.contains(&name) => aggregate_order::self_sorting(function),
-        _ => moments::stable(Arc::unwrap_or_clone(function)),
+        "var" => moments::stable_replacement(Arc::unwrap_or_clone(function).with_aliases(["variance"])),
+        name if aggregate_order::COLLECTING_AGGREGATES.contains(&name) => aggregate_order::self_sorting(function),
+        _ => moments::stable_replacement(Arc::unwrap_or_clone(function)),
     };
-    let added = aggregate_macros::functions().into_iter().chain(ordered_sets::functions());
-    upstream.into_iter().map(replace).chain(added).map(Arc::new).collect()
+    let additional_functions = aggregate_macros::functions().into_iter().chain(ordered_sets::functions());
+    upstream.into_iter().map(replace).chain(additional_functions).map(Arc::new).collect()
 }

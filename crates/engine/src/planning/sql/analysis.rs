@@ -131,11 +131,13 @@ pub fn rewrite_expression(
 /// A group of rewrites that share one traversal of the plan, because planning dominates the time of a small query.
 struct RewritePass {
     name: &'static str,
+    /// Applied to each plan node before its expressions are rewritten.
     nodes_first: &'static [RewriteNode],
     /// Applied top-down, so their output is visited again.
     top_down: &'static [Rewrite],
     /// Applied bottom-up.
     bottom_up: &'static [Rewrite],
+    /// Applied to each plan node after its expressions are rewritten.
     nodes_last: &'static [RewriteNode],
     /// Whether type coercion must run again after a rewrite.
     changes_types: bool,
@@ -164,7 +166,7 @@ impl RewritePass {
 
     /// Rewrites the expressions of one node, preserving output column names.
     fn rewrite_expressions(&self, plan: LogicalPlan, zone: TimeZone) -> Result<Transformed<LogicalPlan>> {
-        let columns = columns_of(&plan)?;
+        let columns = input_columns(&plan)?;
         let names = NamePreserver::new(&plan);
         let mut rewrite = |expr: Expr| {
             if matches!(expr, Expr::Column(_)) {
@@ -198,14 +200,17 @@ impl AnalyzerRule for RewritePass {
         let mut is_changed = false;
         let rewritten = plan.transform_up_with_subqueries(|plan| {
             let apply = |rewrite: &RewriteNode, plan| rewrite(plan);
-            let first = apply_in_sequence(plan, self.nodes_first, apply)?;
-            let inner = self.rewrite_expressions(first.data, zone)?;
-            let last = apply_in_sequence(inner.data, self.nodes_last, apply)?;
+            let after_first_rewrites = apply_in_sequence(plan, self.nodes_first, apply)?;
+            let after_expressions = self.rewrite_expressions(after_first_rewrites.data, zone)?;
+            let after_last_rewrites = apply_in_sequence(after_expressions.data, self.nodes_last, apply)?;
             // DataFusion's own coercion may also have changed a column's type, so refresh even if nothing was
             // rewritten.
-            let columns = columns_of(&last.data)?;
-            let refreshed = outer_types::refresh(last.data, &columns)?;
-            is_changed |= first.transformed || inner.transformed || last.transformed || refreshed.transformed;
+            let columns = input_columns(&after_last_rewrites.data)?;
+            let refreshed = outer_types::refresh(after_last_rewrites.data, &columns)?;
+            is_changed |= after_first_rewrites.transformed
+                || after_expressions.transformed
+                || after_last_rewrites.transformed
+                || refreshed.transformed;
             match is_changed {
                 // Recompute the schemas of the changed node and of all nodes above it.
                 true => Ok(Transformed::yes(refreshed.data.recompute_schema()?)),
@@ -225,18 +230,18 @@ impl AnalyzerRule for RewritePass {
 
 /// Applies `rewrites` in order, each to the output of the previous one.
 fn apply_in_sequence<T, R>(
-    start: T,
+    input: T,
     rewrites: &[R],
     apply: impl Fn(&R, T) -> Result<Transformed<T>>,
 ) -> Result<Transformed<T>> {
-    rewrites.iter().try_fold(Transformed::no(start), |before, rewrite| {
+    rewrites.iter().try_fold(Transformed::no(input), |before, rewrite| {
         let after = apply(rewrite, before.data)?;
         Ok(Transformed::new_transformed(after.data, before.transformed || after.transformed))
     })
 }
 
 /// Returns the columns that the expressions of `plan` may reference.
-fn columns_of(plan: &LogicalPlan) -> Result<DFSchema> {
+fn input_columns(plan: &LogicalPlan) -> Result<DFSchema> {
     let mut columns = merge_schema(&plan.inputs());
     if let LogicalPlan::TableScan(scan) = plan
         && !scan.filters.is_empty()

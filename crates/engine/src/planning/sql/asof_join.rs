@@ -69,7 +69,7 @@ fn mark_joins_in(from: &mut ast::TableWithJoins) -> Result<(), SqlRejection> {
         from.joins.push(join);
         if is_asof {
             let marker = subqueries::select(Vec::new(), None);
-            let relation = subqueries::derived(marker, Some(subqueries::table_alias(ASOF_MARKER)));
+            let relation = subqueries::derived_table(marker, Some(subqueries::table_alias(ASOF_MARKER)));
             let join_operator = JoinOperator::CrossJoin(ast::JoinConstraint::None);
             from.joins.push(ast::Join { relation, global: false, join_operator });
         }
@@ -107,11 +107,11 @@ fn with_filtered_left_side(plan: &LogicalPlan, predicate: &Expr) -> Result<Optio
     let (true, LogicalPlan::Join(asof)) = (is_marker(&join.right), filtered.as_ref().unwrap_or(&join.left)) else {
         return Ok(filtered.map(|left| with_left(join, left)));
     };
-    let applies = |condition: &&Expr| {
+    let is_pushable = |condition: &&Expr| {
         !condition.is_volatile() && !has_subquery(condition) && references_only(condition, asof.left.schema())
     };
     let mut left = LogicalPlanBuilder::from(Arc::clone(&asof.left));
-    if let Some(condition) = conjunction(split_conjunction(predicate).into_iter().filter(applies).cloned()) {
+    if let Some(condition) = conjunction(split_conjunction(predicate).into_iter().filter(is_pushable).cloned()) {
         left = left.filter(condition)?;
     }
     Ok(Some(with_left(join, with_left(asof, left.build()?))))
@@ -213,13 +213,13 @@ impl AsofCondition {
 
 /// Builds the merge plan for `join`, with the same output columns.
 fn merge(join: &Join, AsofCondition { keys, times, inequality, filters }: AsofCondition) -> Result<LogicalPlan> {
-    let name = |index: usize| format!("__asof_{index}");
-    let column = |index: usize| Expr::Column(Column::from_name(name(index)));
+    let column_name = |index: usize| format!("__asof_{index}");
+    let column = |index: usize| Expr::Column(Column::from_name(column_name(index)));
     let (left_columns, right_columns) = (join.left.schema().columns(), join.right.schema().columns());
 
     // The columns of the union, as pairs of values: the keys, the time, the side, and the columns of both sides.
-    let (time, is_right) = (keys.len(), keys.len() + 1);
-    let (first_left, first_right) = (is_right + 1, is_right + 1 + left_columns.len());
+    let (time_index, side_index) = (keys.len(), keys.len() + 1);
+    let (first_left, first_right) = (side_index + 1, side_index + 1 + left_columns.len());
     let mut pairs = keys;
     // A left row with a NULL time sorts before all right rows, so it has no match.
     pairs.push(match conjunction(filters.0) {
@@ -234,7 +234,7 @@ fn merge(join: &Join, AsofCondition { keys, times, inequality, filters }: AsofCo
     let mut fields = Vec::new();
     for (index, (left, right)) in pairs.iter().enumerate() {
         let value = if index < first_right { left } else { right };
-        fields.push(Field::new(name(index), value.get_type(&join.schema)?, true));
+        fields.push(Field::new(column_name(index), value.get_type(&join.schema)?, true));
     }
     // Reading a key from the partition column lets the optimizer apply a condition on it to both sides.
     let sources: Vec<usize> = (first_left..first_right)
@@ -242,12 +242,12 @@ fn merge(join: &Join, AsofCondition { keys, times, inequality, filters }: AsofCo
             let is_copy = |(left, right): &(Expr, Expr)| {
                 *left == pairs[index].0 && left.get_type(&join.schema).ok() == right.get_type(&join.schema).ok()
             };
-            pairs[..time].iter().position(is_copy).unwrap_or(index)
+            pairs[..time_index].iter().position(is_copy).unwrap_or(index)
         })
         .collect();
     let width = pairs.len();
     let (left, right): (Vec<Expr>, Vec<Expr>) = (pairs.into_iter().enumerate())
-        .map(|(index, (left, right))| (left.alias(name(index)), right.alias(name(index))))
+        .map(|(index, (left, right))| (left.alias(column_name(index)), right.alias(column_name(index))))
         .unzip();
     let left = LogicalPlanBuilder::from(Arc::clone(&join.left)).project(left)?.build()?;
     let right = LogicalPlanBuilder::from(Arc::clone(&join.right))
@@ -259,25 +259,25 @@ fn merge(join: &Join, AsofCondition { keys, times, inequality, filters }: AsofCo
 
     // At equal times the right row comes first, unless the inequality is strict.
     let order = vec![
-        column(time).sort(matches!(inequality, Operator::Gt | Operator::GtEq), true),
-        column(is_right).sort(matches!(inequality, Operator::Gt | Operator::Lt), true),
+        column(time_index).sort(matches!(inequality, Operator::Gt | Operator::GtEq), true),
+        column(side_index).sort(matches!(inequality, Operator::Gt | Operator::Lt), true),
     ];
-    let latest = |index: usize| {
+    let latest_right_value = |index: usize| {
         let mut window = WindowFunction::new(last_value_udaf(), vec![column(index)]);
-        window.params.partition_by = (0..time).map(column).collect();
+        window.params.partition_by = (0..time_index).map(column).collect();
         window.params.order_by.clone_from(&order);
         window.params.window_frame = WindowFrame::new(Some(true));
-        window.params.filter = Some(Box::new(column(is_right)));
-        Expr::from(window).alias(name(width + index))
+        window.params.filter = Some(Box::new(column(side_index)));
+        Expr::from(window).alias(column_name(width + index))
     };
-    let mut is_result = !column(is_right);
+    let mut is_output_row = !column(side_index);
     if join.join_type == JoinType::Inner {
-        is_result = is_result.and(column(width + is_right).is_not_null());
+        is_output_row = is_output_row.and(column(width + side_index).is_not_null());
     }
     let outputs = sources.into_iter().chain(width + first_right..2 * width).zip(join.schema.iter());
     LogicalPlanBuilder::from(union)
-        .window(std::iter::once(is_right).chain(first_right..width).map(latest))?
-        .filter(is_result)?
+        .window(std::iter::once(side_index).chain(first_right..width).map(latest_right_value))?
+        .filter(is_output_row)?
         .project(outputs.map(|(index, (table, field))| column(index).alias_qualified(table.cloned(), field.name())))?
         .build()
 }

@@ -32,15 +32,15 @@ pub fn bounded_rules(
     rules.map(|rule| Arc::new(BoundedRule(rule)) as Arc<dyn OptimizerRule + Send + Sync>).collect()
 }
 
-/// Runs `optimize` on this thread. The bounded rules fail once `stop` is signalled.
-pub fn with_cancellation<T>(stop: &CancelToken, optimize: impl FnOnce() -> T) -> T {
+/// Runs `optimize` on this thread. The bounded rules fail once `cancel_token` is cancelled.
+pub fn with_cancellation<T>(cancel_token: &CancelToken, optimize: impl FnOnce() -> T) -> T {
     struct ClearTokenOnDrop;
     impl Drop for ClearTokenOnDrop {
         fn drop(&mut self) {
             CANCEL_TOKEN.set(None);
         }
     }
-    CANCEL_TOKEN.set(Some(stop.clone()));
+    CANCEL_TOKEN.set(Some(cancel_token.clone()));
     let _guard = ClearTokenOnDrop;
     optimize()
 }
@@ -58,7 +58,7 @@ impl OptimizerRule for BoundedRule {
     }
 
     fn rewrite(&self, plan: LogicalPlan, config: &dyn OptimizerConfig) -> Result<Transformed<LogicalPlan>> {
-        let reason = CANCEL_TOKEN.with_borrow(|stop| stop.as_ref().and_then(CancelToken::reason));
+        let reason = CANCEL_TOKEN.with_borrow(|token| token.as_ref().and_then(CancelToken::reason));
         if let Some(reason) = reason {
             return plan_err!("planning was interrupted: {reason}");
         }

@@ -8,18 +8,19 @@ use overlay_core::api::request::SCHEMA;
 
 /// Separates the name of an output column from its position; see [`super::output_names`]. U+2063 is invisible, so it
 /// does not occur in aliases.
-pub const TAG: &str = "\u{2063}#";
+pub const POSITION_TAG: &str = "\u{2063}#";
 
-/// The alias of the table that marks an ASOF JOIN; see [`super::asof_join`]. It has one row and no columns.
+/// The alias of the table that marks an ASOF JOIN; see [`super::asof_join`]. The table has one row and no columns. The
+/// invisible U+2063 keeps the alias distinct from user aliases.
 pub const ASOF_MARKER: &str = "\u{2063}asof";
 
 /// Returns the name without its tag.
-pub fn untagged(name: &str) -> &str {
-    name.split_once(TAG).map_or(name, |(name, _)| name)
+pub fn strip_position_tag(name: &str) -> &str {
+    name.split_once(POSITION_TAG).map_or(name, |(name, _)| name)
 }
 
 /// Returns a name as the planner compares it: in lower case unless it is quoted.
-pub fn normalized(name: &Ident) -> String {
+pub fn normalize_ident(name: &Ident) -> String {
     match name.quote_style {
         Some(_) => name.value.clone(),
         None => name.value.to_ascii_lowercase(),
@@ -39,13 +40,13 @@ pub fn table_name(table: &TableFactor) -> Option<Ident> {
 /// The names of the WITH queries in a statement. Any other table is assumed to have the observation schema.
 pub struct NamedQueries<'a> {
     names: BTreeSet<String>,
-    table: &'a Schema,
+    table_schema: &'a Schema,
 }
 
 impl<'a> NamedQueries<'a> {
-    /// Creates an empty set of names. `table` is the observation schema.
-    pub fn new(table: &'a Schema) -> NamedQueries<'a> {
-        NamedQueries { names: BTreeSet::new(), table }
+    /// Creates an empty set of names. `table_schema` is the observation schema.
+    pub fn new(table_schema: &'a Schema) -> NamedQueries<'a> {
+        NamedQueries { names: BTreeSet::new(), table_schema }
     }
 
     /// Records the names in the query's WITH clause. Call this before visiting the query's contents.
@@ -68,23 +69,23 @@ impl<'a> NamedQueries<'a> {
                 if self.names.contains(&name.value.to_lowercase()) || is_description {
                     return None;
                 }
-                (alias, self.table.fields().iter().map(|field| Ident::new(field.name().as_str())).collect())
+                (alias, self.table_schema.fields().iter().map(|field| Ident::new(field.name().as_str())).collect())
             }
-            TableFactor::Derived { subquery, alias, .. } => (alias, self.outputs(&subquery.body)?),
+            TableFactor::Derived { subquery, alias, .. } => (alias, self.output_columns(&subquery.body)?),
             _ => return None,
         };
         // A renamed column is listed under both names. An extra column is harmless, because it only prevents a name
         // from being rewritten.
-        let renamed = alias.iter().flat_map(|alias| &alias.columns).map(|column| column.name.clone());
-        Some(columns.into_iter().chain(renamed).collect())
+        let column_aliases = alias.iter().flat_map(|alias| &alias.columns).map(|column| column.name.clone());
+        Some(columns.into_iter().chain(column_aliases).collect())
     }
 
     /// Returns the output columns of a query, omitting those that cannot be referenced by name.
-    fn outputs(&self, body: &SetExpr) -> Option<Vec<Ident>> {
+    fn output_columns(&self, body: &SetExpr) -> Option<Vec<Ident>> {
         let select = match body {
             SetExpr::Select(select) => select,
-            SetExpr::SetOperation { left, .. } => return self.outputs(left),
-            SetExpr::Query(query) => return self.outputs(&query.body),
+            SetExpr::SetOperation { left, .. } => return self.output_columns(left),
+            SetExpr::Query(query) => return self.output_columns(&query.body),
             SetExpr::Values(values) => {
                 let width = values.rows.first().map_or(0, |row| row.len());
                 return Some((1..=width).map(|number| Ident::new(format!("column{number}"))).collect());
@@ -93,7 +94,7 @@ impl<'a> NamedQueries<'a> {
         };
         let columns = select.projection.iter().map(|item| match item {
             SelectItem::ExprWithAlias { alias, .. } => {
-                Some(vec![Ident { value: untagged(&alias.value).to_owned(), ..alias.clone() }])
+                Some(vec![Ident { value: strip_position_tag(&alias.value).to_owned(), ..alias.clone() }])
             }
             SelectItem::UnnamedExpr(Expr::Identifier(name)) => Some(vec![name.clone()]),
             SelectItem::UnnamedExpr(Expr::CompoundIdentifier(names)) => {

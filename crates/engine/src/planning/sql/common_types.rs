@@ -19,7 +19,7 @@ use crate::functions::datetime::signatures::{INTERVAL, common_type, in_micros, i
 use crate::functions::wrapped_function::with_prepared_types;
 
 /// Functions whose arguments must have a common type.
-const UNIFORM: [&str; 5] = ["coalesce", "greatest", "least", "nullif", "nvl"];
+const COMMON_TYPE_FUNCTIONS: [&str; 5] = ["coalesce", "greatest", "least", "nullif", "nvl"];
 
 /// Returns a `coalesce` that accepts strings together with times. DataFusion's fails before [`rewrite`] can cast a
 /// literal.
@@ -53,9 +53,9 @@ pub fn rewrite(mut expr: Expr, columns: &DFSchema) -> Result<Transformed<Expr>> 
         Expr::Between(between) => unify([&mut *between.expr, &mut *between.low, &mut *between.high], columns)?,
         Expr::InList(list) => unify(std::iter::once(&mut *list.expr).chain(&mut list.list), columns)?,
         Expr::InSubquery(test) => {
-            let listed = test.subquery.subquery.schema().fields().first().map(|field| field.data_type());
-            if let Some(listed) = listed.filter(|_| !matches!(*test.expr, Expr::Literal(..))) {
-                check([&type_of(&test.expr), listed])?;
+            let subquery_type = test.subquery.subquery.schema().fields().first().map(|field| field.data_type());
+            if let Some(subquery_type) = subquery_type.filter(|_| !matches!(*test.expr, Expr::Literal(..))) {
+                check_no_mixed_strings([&type_of(&test.expr), subquery_type])?;
             }
             false
         }
@@ -63,9 +63,9 @@ pub fn rewrite(mut expr: Expr, columns: &DFSchema) -> Result<Transformed<Expr>> 
             let is_unwrapped = case.when_then_expr.iter_mut().fold(false, |any, (_, then)| any | unwrap_untyped(then));
             let (tests, results): (Vec<_>, Vec<_>) =
                 case.when_then_expr.iter_mut().map(|(when, then)| (when.as_mut(), then.as_mut())).unzip();
-            let tested = case.expr.as_deref_mut().map(|value| unify(tests.into_iter().chain([value]), columns));
+            let tests_changed = case.expr.as_deref_mut().map(|value| unify(tests.into_iter().chain([value]), columns));
             is_unwrapped
-                | tested.transpose()?.unwrap_or(false)
+                | tests_changed.transpose()?.unwrap_or(false)
                 | unify(results.into_iter().chain(case.else_expr.as_deref_mut()), columns)?
         }
         // The result has the type of the first argument.
@@ -77,7 +77,7 @@ pub fn rewrite(mut expr: Expr, columns: &DFSchema) -> Result<Transformed<Expr>> 
             }
             is_equal.transformed
         }
-        Expr::ScalarFunction(call) if UNIFORM.contains(&call.name()) => unify(&mut call.args, columns)?,
+        Expr::ScalarFunction(call) if COMMON_TYPE_FUNCTIONS.contains(&call.name()) => unify(&mut call.args, columns)?,
         Expr::WindowFunction(call) if matches!(call.fun.name(), "lag" | "lead") => match &mut call.params.args[..] {
             [value, _, default] => unify_with_default(value, default, columns)?,
             _ => false,
@@ -85,7 +85,7 @@ pub fn rewrite(mut expr: Expr, columns: &DFSchema) -> Result<Transformed<Expr>> 
         // The average of whole seconds can be fractional.
         Expr::AggregateFunction(call) if call.func.name() == "avg" => match &mut call.params.args[..] {
             [length] if matches!(type_of(length), DataType::Duration(_)) => {
-                convert(length, in_micros(&type_of(length)))
+                cast_operand(length, in_micros(&type_of(length)))
             }
             _ => false,
         },
@@ -135,7 +135,7 @@ pub fn rewrite_node(mut plan: LogicalPlan) -> Result<Transformed<LogicalPlan>> {
         }
         LogicalPlan::Join(join) => {
             for (left, right) in &join.on {
-                check([&left.get_type(join.left.schema())?, &right.get_type(join.right.schema())?])?;
+                check_no_mixed_strings([&left.get_type(join.left.schema())?, &right.get_type(join.right.schema())?])?;
             }
             false
         }
@@ -158,7 +158,7 @@ fn unify_columns(mut inputs: Vec<&mut Arc<LogicalPlan>>) -> Result<bool> {
         let types: Vec<DataType> =
             inputs.iter().map(|input| input.schema().field(column).data_type().clone()).collect();
         // Skip temporal types, because a string that is combined with a time may be a literal.
-        check(types.iter().filter(|data_type| !data_type.is_temporal()))?;
+        check_no_mixed_strings(types.iter().filter(|data_type| !data_type.is_temporal()))?;
         let Some(common) = common_type(&types) else { continue };
         for (input, _) in inputs.iter_mut().zip(&types).filter(|(_, input_type)| **input_type != common) {
             let mut columns: Vec<Expr> = input.schema().columns().into_iter().map(Expr::Column).collect();
@@ -179,10 +179,10 @@ fn is_comparison(op: Operator) -> bool {
 /// Casts the operands to their common type. Returns whether any operand was cast.
 fn unify<'a>(operands: impl IntoIterator<Item = &'a mut Expr>, columns: &DFSchema) -> Result<bool> {
     let typed = operands.into_iter().map(|operand| (operand.get_type(columns).unwrap_or(DataType::Null), operand));
-    let (literals, others): (Vec<_>, Vec<_>) =
+    let (literals, typed_operands): (Vec<_>, Vec<_>) =
         typed.partition(|(data_type, operand)| data_type.is_string() && matches!(operand, Expr::Literal(..)));
-    let types = || others.iter().map(|(data_type, _)| data_type);
-    check(types())?;
+    let types = || typed_operands.iter().map(|(data_type, _)| data_type);
+    check_no_mixed_strings(types())?;
     let target = match common_type(types()) {
         Some(time @ DataType::Timestamp(..)) if !literals.is_empty() => in_micros(&time),
         Some(time) => time,
@@ -193,30 +193,31 @@ fn unify<'a>(operands: impl IntoIterator<Item = &'a mut Expr>, columns: &DFSchem
         None if types().any(|data_type| *data_type == DataType::Boolean) => DataType::Boolean,
         None => return Ok(false),
     };
-    let times = others.into_iter().filter(|(data_type, _)| *data_type != target && common_type([data_type]).is_some());
-    Ok(literals.into_iter().chain(times).fold(false, |_, (_, operand)| convert(operand, target.clone())))
+    let times =
+        typed_operands.into_iter().filter(|(data_type, _)| *data_type != target && common_type([data_type]).is_some());
+    Ok(literals.into_iter().chain(times).fold(false, |_, (_, operand)| cast_operand(operand, target.clone())))
 }
 
 /// Unifies the value and default of `lag` or `lead`. DataFusion would cast the default to the value's type even if that
 /// loses information.
 fn unify_with_default(value: &mut Expr, default: &mut Expr, columns: &DFSchema) -> Result<bool> {
     Ok(match (value.get_type(columns)?, default.get_type(columns)?) {
-        (integer, float) if integer.is_integer() && float.is_floating() => convert(value, float),
-        (time, number) if time.is_temporal() && number.is_numeric() => convert(default, time),
+        (integer, float) if integer.is_integer() && float.is_floating() => cast_operand(value, float),
+        (time, number) if time.is_temporal() && number.is_numeric() => cast_operand(default, time),
         _ => unify([value, default], columns)?,
     })
 }
 
 /// Casts an operand, and returns true.
-fn convert(operand: &mut Expr, to: DataType) -> bool {
+fn cast_operand(operand: &mut Expr, to: DataType) -> bool {
     *operand = cast(std::mem::take(operand), to);
     true
 }
 
 /// Rejects a mix of strings and values of other types.
-fn check<'a>(types: impl IntoIterator<Item = &'a DataType>) -> Result<()> {
-    let (strings, others): (Vec<_>, Vec<_>) = types.into_iter().partition(|data_type| is_string(data_type));
-    let other = others.into_iter().find_map(|data_type| match data_type {
+fn check_no_mixed_strings<'a>(types: impl IntoIterator<Item = &'a DataType>) -> Result<()> {
+    let (strings, non_strings): (Vec<_>, Vec<_>) = types.into_iter().partition(|data_type| is_string(data_type));
+    let other = non_strings.into_iter().find_map(|data_type| match data_type {
         DataType::Boolean => Some("a boolean"),
         other if other.is_temporal() => Some("a date or time"),
         other => other.is_numeric().then_some("a number"),

@@ -42,6 +42,6 @@ fn with_key_columns(filter: &Filter, count: &mut usize) -> Result<Option<Logical
     }
     let Some(predicate) = conjunction(conditions).filter(|_| !keys.is_empty()) else { return Ok(None) };
     let columns = || filter.input.schema().columns().into_iter().map(Expr::Column);
-    let keyed = LogicalPlanBuilder::from(Arc::clone(&filter.input)).project(columns().chain(keys))?;
-    keyed.filter(predicate)?.project(columns())?.build().map(Some)
+    let with_keys = LogicalPlanBuilder::from(Arc::clone(&filter.input)).project(columns().chain(keys))?;
+    with_keys.filter(predicate)?.project(columns())?.build().map(Some)
 }

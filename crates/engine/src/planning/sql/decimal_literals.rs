@@ -9,8 +9,9 @@ use datafusion::sql::sqlparser::ast::{BinaryOperator, DataType, ExactNumberInfo,
 /// The maximum number of fractional digits in a folded result. Expressions with more are left to DataFusion.
 const SCALE_MAX: u32 = 12;
 
-/// `numeric` without a precision. It holds every `bigint`, and all 15 digits of a float from 0.01 upwards.
-const UNCONSTRAINED: ExactNumberInfo = ExactNumberInfo::PrecisionAndScale(38, 16);
+/// The precision and scale of a plain `numeric`. It holds every `bigint`, and all 15 digits of a float from 0.01
+/// upwards.
+const DEFAULT_PRECISION_AND_SCALE: ExactNumberInfo = ExactNumberInfo::PrecisionAndScale(38, 16);
 
 /// A decimal number with the value `units * 10^-scale`.
 #[derive(Clone, Copy)]
@@ -26,13 +27,13 @@ pub fn rewrite(expr: &mut Expr) {
         if let Some(decimal) =
             Decimal::from_literal(value).filter(|decimal| decimal.scale > 0 && is_integer_type(data_type))
         {
-            **value = decimal.rounded().literal();
+            **value = decimal.rounded().to_literal();
         }
         if let DataType::Numeric(digits) | DataType::Decimal(digits) = data_type {
             if *digits == ExactNumberInfo::None {
-                *digits = UNCONSTRAINED;
+                *digits = DEFAULT_PRECISION_AND_SCALE;
             }
-            keep_digits(value);
+            quote_long_literal(value);
         }
         return;
     }
@@ -49,12 +50,12 @@ pub fn rewrite(expr: &mut Expr) {
         _ => return,
     };
     if let Some(units) = units.filter(|_| scale <= SCALE_MAX) {
-        *expr = Decimal { units, scale }.literal();
+        *expr = Decimal { units, scale }.to_literal();
     }
 }
 
 /// Turns a literal with more digits than a float can hold into a string, which is cast to a decimal exactly.
-fn keep_digits(expr: &mut Expr) {
+fn quote_long_literal(expr: &mut Expr) {
     if let Expr::Value(literal) = expr
         && let Value::Number(text, _) = &literal.value
         && text.len() > f64::DIGITS as usize + 1
@@ -97,11 +98,11 @@ impl Decimal {
 
     /// Rounds to the nearest integer, with ties away from zero.
     fn rounded(self) -> Decimal {
-        let one = 10_i128.pow(self.scale);
-        Decimal { units: (self.units + self.units.signum() * one / 2) / one, scale: 0 }
+        let divisor = 10_i128.pow(self.scale);
+        Decimal { units: (self.units + self.units.signum() * divisor / 2) / divisor, scale: 0 }
     }
 
-    fn literal(self) -> Expr {
+    fn to_literal(self) -> Expr {
         let digits = format!("{:0>width$}", self.units.unsigned_abs(), width = self.scale as usize + 1);
         let (whole, fraction) = digits.split_at(digits.len() - self.scale as usize);
         let text = if fraction.is_empty() { whole.to_owned() } else { format!("{whole}.{fraction}") };

@@ -1,10 +1,11 @@
-//! Quotients and averages of decimals have at least 20 fractional digits.
+//! Gives quotients and averages of decimals at least 20 fractional digits.
 //!
-//! PostgreSQL chooses a scale for each value that keeps 16 significant digits. An Arrow column has one scale, and
-//! DataFusion 55 adds four digits to that of the input: `1::numeric(5, 0) / 3` is 0.3333. Twenty fractional digits keep
-//! 16 significant ones down to 0.00001, and leave 18 of the 38 for the integer part. A larger result is an error.
+//! PostgreSQL chooses a scale for each value that keeps 16 significant digits. An Arrow column has a single scale, and
+//! DataFusion 55 adds four digits to the input's scale: `1::numeric(5, 0) / 3` is 0.3333. Twenty fractional digits keep
+//! 16 significant digits down to 0.00001, and leave 18 of the 38 for the integer part. A larger result is an error.
 //!
-//! A product has the sum of its operands' scales, which would then leave no integer digits. It is rounded likewise.
+//! The scale of a product is the sum of its operands' scales, so multiplying two such quotients would leave no integer
+//! digits. Products are therefore rounded too.
 
 use arrow::datatypes::{DECIMAL128_MAX_PRECISION, DECIMAL256_MAX_PRECISION, DataType};
 use datafusion::common::tree_node::Transformed;
@@ -27,8 +28,8 @@ pub struct DecimalOperators;
 impl ExprPlanner for DecimalOperators {
     fn plan_binary_op(&self, expr: RawBinaryExpr, columns: &DFSchema) -> Result<PlannerResult<RawBinaryExpr>> {
         let planned = match expr.op {
-            BinaryOperator::Divide => rounded(&expr.left, Operator::Divide, &expr.right, columns),
-            BinaryOperator::Multiply => rounded(&expr.left, Operator::Multiply, &expr.right, columns),
+            BinaryOperator::Divide => rounded_operation(&expr.left, Operator::Divide, &expr.right, columns),
+            BinaryOperator::Multiply => rounded_operation(&expr.left, Operator::Multiply, &expr.right, columns),
             _ => None,
         };
         Ok(planned.map_or(PlannerResult::Original(expr), PlannerResult::Planned))
@@ -39,7 +40,7 @@ impl ExprPlanner for DecimalOperators {
 pub fn rewrite(mut expr: Expr, columns: &DFSchema) -> Result<Transformed<Expr>> {
     let args = match &mut expr {
         Expr::BinaryExpr(BinaryExpr { left, op: op @ (Operator::Divide | Operator::Multiply), right }) => {
-            return Ok(rounded(left, *op, right, columns).map_or(Transformed::no(expr), Transformed::yes));
+            return Ok(rounded_operation(left, *op, right, columns).map_or(Transformed::no(expr), Transformed::yes));
         }
         Expr::AggregateFunction(call) if matches!(call.func.name(), "avg" | "median") => &mut call.params.args,
         Expr::WindowFunction(call) if matches!(call.fun.name(), "avg" | "median") => &mut call.params.args,
@@ -49,17 +50,17 @@ pub fn rewrite(mut expr: Expr, columns: &DFSchema) -> Result<Transformed<Expr>> 
     let Some(digits) = DecimalDigits::from_expr(value, columns).filter(|digits| digits.is_decimal) else {
         return Ok(Transformed::no(expr));
     };
-    let scale = result_scale(digits.scale.saturating_add(SIGNIFICANT_DIGITS), digits.integer) - AVERAGE_DIGITS;
+    let scale = result_scale(digits.scale.saturating_add(SIGNIFICANT_DIGITS), digits.integer_digits) - AVERAGE_DIGITS;
     if scale <= digits.scale {
         return Ok(Transformed::no(expr));
     }
-    *value = cast(std::mem::take(value), if digits.is_wide { wide(scale) } else { narrow(scale) });
+    *value = cast(std::mem::take(value), if digits.is_wide { decimal256(scale) } else { decimal128(scale) });
     Ok(Transformed::yes(expr))
 }
 
 /// The digits of a decimal or integer type.
 struct DecimalDigits {
-    integer: i16,
+    integer_digits: i16,
     scale: i8,
     is_decimal: bool,
     /// Whether the type has 256 bits.
@@ -74,30 +75,35 @@ impl DecimalDigits {
             ref integer if integer.is_integer() => (20, 0),
             _ => return None,
         };
-        let (integer, is_wide) =
+        let (integer_digits, is_wide) =
             (i16::from(precision) - i16::from(scale), matches!(data_type, DataType::Decimal256(..)));
-        Some(DecimalDigits { integer, scale, is_decimal: data_type.is_decimal(), is_wide })
+        Some(DecimalDigits { integer_digits, scale, is_decimal: data_type.is_decimal(), is_wide })
     }
 }
 
 /// Returns the quotient or product computed in 256 bits and rounded, or `None` if DataFusion's result is already
 /// correct.
-fn rounded(left: &Expr, op: Operator, right: &Expr, columns: &DFSchema) -> Option<Expr> {
-    let second = DecimalDigits::from_expr(right, columns)?;
-    let first = DecimalDigits::from_expr(left, columns).filter(|first| first.is_decimal || second.is_decimal)?;
-    let computed = |scale| binary_expr(cast(left.clone(), wide(scale)), op, cast(right.clone(), wide(second.scale)));
+fn rounded_operation(left: &Expr, op: Operator, right: &Expr, columns: &DFSchema) -> Option<Expr> {
+    let right_digits = DecimalDigits::from_expr(right, columns)?;
+    let left_digits = DecimalDigits::from_expr(left, columns)
+        .filter(|left_digits| left_digits.is_decimal || right_digits.is_decimal)?;
+    let wide_operation = |scale| {
+        binary_expr(cast(left.clone(), decimal256(scale)), op, cast(right.clone(), decimal256(right_digits.scale)))
+    };
     let is_quotient = op == Operator::Divide;
-    if first.is_wide || second.is_wide {
-        return (is_quotient && first.scale < SCALE_MIN).then(|| computed(SCALE_MIN));
+    if left_digits.is_wide || right_digits.is_wide {
+        return (is_quotient && left_digits.scale < SCALE_MIN).then(|| wide_operation(SCALE_MIN));
     }
-    let finer = first.scale.max(second.scale);
+    let max_scale = left_digits.scale.max(right_digits.scale);
     if is_quotient {
-        let scale = result_scale(finer + SIGNIFICANT_DIGITS, first.integer + i16::from(second.scale)).max(first.scale);
-        return Some(cast(computed(scale), narrow(scale)));
+        let scale =
+            result_scale(max_scale + SIGNIFICANT_DIGITS, left_digits.integer_digits + i16::from(right_digits.scale))
+                .max(left_digits.scale);
+        return Some(cast(wide_operation(scale), decimal128(scale)));
     }
-    let exact = first.scale + second.scale;
-    let scale = result_scale(exact, first.integer + second.integer).max(finer);
-    (scale < exact).then(|| cast(computed(first.scale), narrow(scale)))
+    let exact_scale = left_digits.scale + right_digits.scale;
+    let scale = result_scale(exact_scale, left_digits.integer_digits + right_digits.integer_digits).max(max_scale);
+    (scale < exact_scale).then(|| cast(wide_operation(left_digits.scale), decimal128(scale)))
 }
 
 /// Returns the largest scale up to `desired` that leaves space for the `integer` digits, but at least [`SCALE_MIN`].
@@ -106,10 +112,10 @@ fn result_scale(desired: i8, integer: i16) -> i8 {
     desired.min(i8::try_from(available).unwrap_or(0)).max(SCALE_MIN)
 }
 
-fn narrow(scale: i8) -> DataType {
+fn decimal128(scale: i8) -> DataType {
     DataType::Decimal128(DECIMAL128_MAX_PRECISION, scale)
 }
 
-fn wide(scale: i8) -> DataType {
+fn decimal256(scale: i8) -> DataType {
     DataType::Decimal256(DECIMAL256_MAX_PRECISION, scale)
 }

@@ -14,8 +14,8 @@ use super::output_names::first_select;
 use super::session_time::literal_str;
 
 /// The prefix of a string that encodes a position in the select list. A plain number would be ambiguous, because an
-/// alias can resolve to one.
-const POSITION: &str = "\u{2063}position ";
+/// alias can resolve to a number. The invisible U+2063 keeps the prefix distinct from user strings.
+const POSITION_PREFIX: &str = "\u{2063}position ";
 
 /// Bits of the digit that describes a sort key.
 const ASCENDING: u8 = 1;
@@ -59,13 +59,13 @@ fn encode_in(body: &mut ast::SetExpr, order_by: &mut Option<ast::OrderBy>) {
         }
         *order_by = None;
     }
-    let string = |text| ast::Expr::value(ast::Value::SingleQuotedString(text));
+    let string_literal = |text| ast::Expr::value(ast::Value::SingleQuotedString(text));
     for key in keys.iter_mut() {
         if let ast::Expr::Value(ast::ValueWithSpan { value: ast::Value::Number(position, _), .. }) = key {
-            *key = string(format!("{POSITION}{position}"));
+            *key = string_literal(format!("{POSITION_PREFIX}{position}"));
         }
     }
-    keys.push(string(directions));
+    keys.push(string_literal(directions));
 }
 
 /// Replaces an encoded DISTINCT ON with an aggregate that takes the first row of each group, and a sort.
@@ -81,12 +81,12 @@ pub fn lower(plan: LogicalPlan) -> Result<Transformed<LogicalPlan>> {
 
     // Each distinct expression is computed once below the aggregate, and is referred to by its index from here on.
     let mut values: Vec<Expr> = select_expr.into_iter().map(|expr| expr.unalias_nested().data).collect();
-    let selected = values.len();
+    let selected_count = values.len();
     let mut indices = Vec::new();
     for expr in on_expr {
-        let expr = match literal_str(&expr).and_then(|text| text.strip_prefix(POSITION)) {
+        let expr = match literal_str(&expr).and_then(|text| text.strip_prefix(POSITION_PREFIX)) {
             Some(position) => (position.parse::<usize>().ok())
-                .and_then(|position| values[..selected].get(position.checked_sub(1)?).cloned())
+                .and_then(|position| values[..selected_count].get(position.checked_sub(1)?).cloned())
                 .ok_or_else(|| plan_datafusion_err!("position {position} is not in the select list"))?,
             None => expr.unalias_nested().data,
         };
@@ -102,12 +102,12 @@ pub fn lower(plan: LogicalPlan) -> Result<Transformed<LogicalPlan>> {
     let mut keys = indices[..key_count].to_vec();
     keys.sort_unstable();
     keys.dedup();
-    let (mut sorted, mut group_order, mut within_group) = (Vec::new(), Vec::new(), Vec::<SortExpr>::new());
+    let (mut sorted_indices, mut group_order, mut within_group) = (Vec::new(), Vec::new(), Vec::<SortExpr>::new());
     for (&index, bits) in indices[key_count..].iter().zip(directions.bytes()) {
-        if sorted.contains(&index) {
+        if sorted_indices.contains(&index) {
             continue;
         }
-        sorted.push(index);
+        sorted_indices.push(index);
         let sort = column(index).sort(bits & ASCENDING != 0, bits & NULLS_FIRST != 0);
         if keys.contains(&index) {
             group_order.push(sort);
@@ -118,10 +118,14 @@ pub fn lower(plan: LogicalPlan) -> Result<Transformed<LogicalPlan>> {
         }
     }
 
-    let first = |index: usize| first_value(column(index), within_group.clone()).alias(format!("__first_{index}"));
+    let first_in_group =
+        |index: usize| first_value(column(index), within_group.clone()).alias(format!("__first_{index}"));
     let mut plan = LogicalPlanBuilder::from(input)
         .project(values.into_iter().enumerate().map(|(index, value)| value.alias(name(index))))?
-        .aggregate(keys.iter().copied().map(column), (0..selected).filter(|index| !keys.contains(index)).map(first))?;
+        .aggregate(
+            keys.iter().copied().map(column),
+            (0..selected_count).filter(|index| !keys.contains(index)).map(first_in_group),
+        )?;
     if !group_order.is_empty() {
         plan = plan.sort(group_order)?;
     }

@@ -23,7 +23,7 @@ pub fn check(statement: &Statement) -> Result<(), SqlRejection> {
 #[derive(Default)]
 struct ExpansionCounter {
     /// The enclosing queries, outermost first.
-    queries: Vec<QueryExtent>,
+    queries: Vec<QueryTableCounts>,
     /// The number of times that each enclosing expression is duplicated, outermost first.
     multiplicities: Vec<u64>,
     /// The total number of expression copies, not counting the originals.
@@ -32,7 +32,7 @@ struct ExpansionCounter {
 
 /// The table counts of one query.
 #[derive(Default)]
-struct QueryExtent {
+struct QueryTableCounts {
     /// The names of its WITH queries that have not been visited yet. They are visited before its other subqueries.
     pending_ctes: VecDeque<String>,
     /// The number of tables that each of its WITH queries reads.
@@ -63,7 +63,7 @@ impl Visitor for ExpansionCounter {
     fn pre_visit_query(&mut self, query: &Query) -> ControlFlow<SqlRejection> {
         let with = query.with.iter().flat_map(|with| &with.cte_tables);
         let pending_ctes = with.map(|table| folded_name(&table.alias.name)).collect();
-        self.queries.push(QueryExtent { pending_ctes, ..QueryExtent::default() });
+        self.queries.push(QueryTableCounts { pending_ctes, ..QueryTableCounts::default() });
         ControlFlow::Continue(())
     }
 
@@ -128,16 +128,16 @@ fn duplication_factor(expr: &Expr) -> u64 {
         },
         // See `in_subqueries`.
         Expr::InSubquery { .. } => 3,
-        other => quantified::copies(other),
+        other => quantified::operand_copy_count(other),
     }
 }
 
 /// Returns the number of grouping sets that `keys` produce together.
 fn grouping_set_count(keys: &[Expr]) -> u64 {
-    keys.iter().map(groupings).fold(1, u64::saturating_mul)
+    keys.iter().map(grouping_sets_of_key).fold(1, u64::saturating_mul)
 }
 
-fn groupings(key: &Expr) -> u64 {
+fn grouping_sets_of_key(key: &Expr) -> u64 {
     match key {
         Expr::Cube(columns) => 1u64.checked_shl(columns.len().min(64) as u32).unwrap_or(u64::MAX),
         Expr::Rollup(columns) => columns.len() as u64 + 1,

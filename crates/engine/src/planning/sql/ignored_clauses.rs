@@ -39,18 +39,18 @@ pub fn is_scalar_function(name: &ObjectName) -> bool {
 
 /// Returns whether a call such as `quantile_cont(x, 0.5 ORDER BY y)` sorts by a value other than its argument. The
 /// planner would aggregate `y`.
-fn replaces_value(name: &ObjectName, list: &FunctionArgumentList) -> bool {
+fn sorts_by_other_value(name: &ObjectName, list: &FunctionArgumentList) -> bool {
     let name = name.to_string().to_lowercase();
     let [value, _, ..] = list.args.as_slice() else { return false };
-    let is_other = |clause: &FunctionArgumentClause| match clause {
+    let has_other_key = |clause: &FunctionArgumentClause| match clause {
         FunctionArgumentClause::OrderBy(keys) => keys.iter().any(|key| key.expr.to_string() != value.to_string()),
         _ => false,
     };
-    (name.contains("percentile_") || name.contains("quantile_")) && list.clauses.iter().any(is_other)
+    (name.contains("percentile_") || name.contains("quantile_")) && list.clauses.iter().any(has_other_key)
 }
 
 /// Breaks with the name of the first clause that is present.
-fn first_present(clauses: &[(bool, &'static str)]) -> ControlFlow<&'static str> {
+fn reject_first_present(clauses: &[(bool, &'static str)]) -> ControlFlow<&'static str> {
     match clauses.iter().find(|(is_present, _)| *is_present) {
         Some((_, name)) => ControlFlow::Break(*name),
         None => ControlFlow::Continue(()),
@@ -80,9 +80,9 @@ impl Visitor for IgnoredClauseFinder {
             pipe_operators: _,
         } = query;
         let tables = || with.iter().flat_map(|with| &with.cte_tables);
-        let is_from = |Cte { alias: _, query: _, from, materialized: _, closing_paren_token: _ }: &Cte| from.is_some();
-        first_present(&[
-            (tables().any(is_from), "FROM after a WITH query"),
+        let has_from = |Cte { alias: _, query: _, from, materialized: _, closing_paren_token: _ }: &Cte| from.is_some();
+        reject_first_present(&[
+            (tables().any(has_from), "FROM after a WITH query"),
             (!locks.is_empty(), "FOR UPDATE or FOR SHARE"),
             (for_clause.is_some(), "FOR XML or FOR JSON"),
             (settings.is_some(), "SETTINGS"),
@@ -119,7 +119,7 @@ impl Visitor for IgnoredClauseFinder {
             flavor,
         } = select;
         let (GroupByExpr::All(modifiers) | GroupByExpr::Expressions(_, modifiers)) = group_by;
-        first_present(&[
+        reject_first_present(&[
             (exclude.is_some(), "EXCLUDE after the select list"),
             (into.is_some(), "INTO"),
             (prewhere.is_some(), "PREWHERE"),
@@ -145,7 +145,7 @@ impl Visitor for IgnoredClauseFinder {
                 json_path,
                 sample,
                 index_hints,
-            } => first_present(&[
+            } => reject_first_present(&[
                 (alias.as_ref().is_some_and(is_final), "FINAL"),
                 (!with_hints.is_empty(), "a WITH table hint"),
                 (version.is_some(), "a table version clause"),
@@ -156,7 +156,7 @@ impl Visitor for IgnoredClauseFinder {
                 (!index_hints.is_empty(), "an index hint"),
             ]),
             TableFactor::Derived { lateral: _, subquery: _, alias: _, sample } => {
-                first_present(&[(sample.is_some(), "TABLESAMPLE or SAMPLE")])
+                reject_first_present(&[(sample.is_some(), "TABLESAMPLE or SAMPLE")])
             }
             // The planner either fully supports or rejects the other kinds of table.
             _ => ControlFlow::Continue(()),
@@ -167,9 +167,12 @@ impl Visitor for IgnoredClauseFinder {
         let Expr::Function(function) = expr else { return ControlFlow::Continue(()) };
         let Function { name, uses_odbc_syntax: _, parameters, args, filter, null_treatment, over, within_group } =
             function;
-        first_present(&[(*parameters != FunctionArguments::None, "a second argument list")])?;
-        let is_replaced = matches!(args, FunctionArguments::List(list) if replaces_value(name, list));
-        first_present(&[(is_replaced, "ORDER BY on an expression other than the percentile's argument")])?;
+        reject_first_present(&[(*parameters != FunctionArguments::None, "a second argument list")])?;
+        let has_other_sort_key = matches!(args, FunctionArguments::List(list) if sorts_by_other_value(name, list));
+        reject_first_present(&[(
+            has_other_sort_key,
+            "ORDER BY on an expression other than the percentile's argument",
+        )])?;
         let has_aggregate_clause = match args {
             FunctionArguments::List(FunctionArgumentList { duplicate_treatment, args: _, clauses }) => {
                 duplicate_treatment.is_some() || !clauses.is_empty()
@@ -183,6 +186,6 @@ impl Visitor for IgnoredClauseFinder {
             || !within_group.is_empty();
         // The planner honors these clauses only for aggregate and window functions.
         let is_ignored = has_aggregate_clause && is_scalar_function(name);
-        first_present(&[(is_ignored, "DISTINCT, ORDER BY, FILTER or OVER on a scalar function")])
+        reject_first_present(&[(is_ignored, "DISTINCT, ORDER BY, FILTER or OVER on a scalar function")])
     }
 }

@@ -17,12 +17,12 @@ pub fn rewrite(expr: Expr, _: &DFSchema) -> Result<Transformed<Expr>> {
     }
     let (values, non_constants): (Vec<Expr>, Vec<Expr>) = list.into_iter().partition(is_non_null_constant);
     let in_values = (!values.is_empty()).then(|| Expr::InList(InList { expr: expr.clone(), list: values, negated }));
-    let compared = non_constants.into_iter().map(|other| match (is_null(&other), negated) {
+    let comparisons = non_constants.into_iter().map(|element| match (is_null(&element), negated) {
         (true, _) => lit(ScalarValue::Boolean(None)),
-        (false, true) => expr.as_ref().clone().not_eq(other),
-        (false, false) => expr.as_ref().clone().eq(other),
+        (false, true) => expr.as_ref().clone().not_eq(element),
+        (false, false) => expr.as_ref().clone().eq(element),
     });
-    let all = in_values.into_iter().chain(compared).reduce(if negated { Expr::and } else { Expr::or });
+    let all = in_values.into_iter().chain(comparisons).reduce(if negated { Expr::and } else { Expr::or });
     // The parser rejects empty lists.
     Ok(Transformed::yes(all.unwrap_or_else(|| lit(negated))))
 }

@@ -20,7 +20,7 @@ use datafusion::logical_expr::{
 
 use crate::functions::opaque::opaque;
 
-/// Rewrites such conditions in a filter.
+/// Rewrites the `IN` subqueries in the predicate of a filter.
 pub fn rewrite(plan: LogicalPlan) -> Result<Transformed<LogicalPlan>> {
     let LogicalPlan::Filter(mut filter) = plan else { return Ok(Transformed::no(plan)) };
     let columns = Arc::clone(filter.input.schema());
@@ -75,8 +75,8 @@ fn expand_condition(condition: Expr, columns: &DFSchema) -> Result<Transformed<E
         Expr::BinaryExpr(BinaryExpr { left, op: op @ (Operator::And | Operator::Or), right }) => {
             let (left, right) = (expand_condition(*left, columns)?, expand_condition(*right, columns)?);
             let is_changed = left.transformed || right.transformed;
-            let both = BinaryExpr::new(Box::new(left.data), op, Box::new(right.data));
-            Ok(Transformed::new_transformed(Expr::BinaryExpr(both), is_changed))
+            let combined = BinaryExpr::new(Box::new(left.data), op, Box::new(right.data));
+            Ok(Transformed::new_transformed(Expr::BinaryExpr(combined), is_changed))
         }
         // A filter treats NULL like false, as long as the test is not negated.
         Expr::InSubquery(InSubquery { negated: false, .. }) => Ok(Transformed::no(condition)),

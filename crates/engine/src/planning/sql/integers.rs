@@ -19,10 +19,10 @@ use crate::functions::checked_arithmetic::CheckedOperator;
 use crate::functions::checked_sum::{SUMMED_TYPE, exact_sum};
 
 /// The largest magnitude that can be summed in 64 bits over the maximum of 2^32 rows.
-const SUMMED_MAX: u128 = 1 << 31;
+const SUMMAND_MAX: u128 = 1 << 31;
 
 /// The largest decimal precision that can be summed in 128 bits over 2^32 rows.
-const SUMMED_DIGITS_MAX: u8 = 28;
+const SUMMAND_DIGITS_MAX: u8 = 28;
 
 /// Replaces an integer operator, negation or sum with an overflow-safe equivalent.
 pub fn rewrite(expr: Expr, columns: &DFSchema) -> Result<Transformed<Expr>> {
@@ -41,7 +41,7 @@ pub fn rewrite(expr: Expr, columns: &DFSchema) -> Result<Transformed<Expr>> {
         }
         // `abs` computes in its argument's type, in which the minimum value cannot be negated.
         Expr::ScalarFunction(mut call)
-            if call.name() == "abs" && call.args.iter().all(|arg| is_narrow(arg, columns)) =>
+            if call.name() == "abs" && call.args.iter().all(|arg| needs_widening(arg, columns)) =>
         {
             call.args = call.args.into_iter().map(|arg| cast(arg, DataType::Int64)).collect();
             Ok(Transformed::yes(Expr::ScalarFunction(call)))
@@ -73,12 +73,13 @@ fn build_operation(checked: CheckedOperator, left: Expr, right: Expr, columns: &
         CheckedOperator::Divide | CheckedOperator::Modulo => left_max.min(i64::MAX as u128),
         CheckedOperator::ShiftLeft => u128::MAX,
     };
-    let is_wide = [&left, &right].into_iter().all(|side| side.get_type(columns).is_ok_and(|t| t == DataType::Int64));
+    let are_both_int64 =
+        [&left, &right].into_iter().all(|side| side.get_type(columns).is_ok_and(|t| t == DataType::Int64));
     let (left, right) = (widen(left, columns)?, widen(right, columns)?);
     Ok(match result_max <= i64::MAX as u128 {
         true => {
             let unchecked = Expr::BinaryExpr(BinaryExpr::new(Box::new(left), checked.operator(), Box::new(right)));
-            Transformed::new_transformed(unchecked, !is_wide)
+            Transformed::new_transformed(unchecked, !are_both_int64)
         }
         false => Transformed::yes(Expr::ScalarFunction(ScalarFunction::new_udf(checked.function(), vec![left, right]))),
     })
@@ -90,13 +91,13 @@ fn rewrite_sum(function: &mut Arc<AggregateUDF>, args: &mut [Expr], columns: &DF
     if function.name() != "sum" {
         return Ok(false);
     }
-    let summed = match value.get_type(columns)? {
-        DataType::Decimal128(digits, scale) if digits > SUMMED_DIGITS_MAX => DataType::Decimal256(digits, scale),
-        integer if integer.is_integer() && magnitude_bound(value, columns)? > SUMMED_MAX => SUMMED_TYPE,
+    let sum_type = match value.get_type(columns)? {
+        DataType::Decimal128(digits, scale) if digits > SUMMAND_DIGITS_MAX => DataType::Decimal256(digits, scale),
+        integer if integer.is_integer() && magnitude_bound(value, columns)? > SUMMAND_MAX => SUMMED_TYPE,
         _ => return Ok(false),
     };
     *function = exact_sum();
-    *value = cast(std::mem::replace(value, lit(0_i64)), summed);
+    *value = cast(std::mem::replace(value, lit(0_i64)), sum_type);
     Ok(true)
 }
 
@@ -104,7 +105,7 @@ fn is_integer(expr: &Expr, columns: &DFSchema) -> bool {
     expr.get_type(columns).is_ok_and(|data_type| data_type.is_integer())
 }
 
-fn is_narrow(expr: &Expr, columns: &DFSchema) -> bool {
+fn needs_widening(expr: &Expr, columns: &DFSchema) -> bool {
     is_integer(expr, columns) && !expr.get_type(columns).is_ok_and(|data_type| data_type == DataType::Int64)
 }
 

@@ -1,7 +1,7 @@
 //! Compares intervals by their length.
 //!
 //! DataFusion 55 compares months, then days, then time (datafusion#8468), so it considers 48 hours less than one day.
-//! Wherever intervals are compared, sorted or grouped, they are therefore normalized with [`Canonical::Days`].
+//! Wherever intervals are compared, sorted or grouped, they are therefore normalized with [`CanonicalForm::Days`].
 //! Intervals that are added to a time are not normalized, because a calendar day is not always 24 hours.
 
 use std::sync::Arc;
@@ -13,10 +13,10 @@ use datafusion::logical_expr::expr::WindowFunctionParams;
 use datafusion::logical_expr::expr_rewriter::NamePreserver;
 use datafusion::logical_expr::{BinaryExpr, Distinct, Expr, ExprSchemable, LogicalPlan, LogicalPlanBuilder, cast, lit};
 
-use crate::functions::canonical::Canonical;
+use crate::functions::canonical::CanonicalForm;
 
 /// Functions that compare their arguments.
-const COMPARING: [&str; 3] = ["nullif", "greatest", "least"];
+const COMPARING_FUNCTIONS: [&str; 3] = ["nullif", "greatest", "least"];
 /// Aggregates that compare their arguments.
 const COMPARING_AGGREGATES: [&str; 4] = ["min", "max", "mode", "percentile_disc"];
 
@@ -33,7 +33,7 @@ pub fn rewrite(mut expr: Expr, columns: &DFSchema) -> Result<Transformed<Expr>> 
             compared.extend(case.expr.as_deref_mut());
             compared.extend(case.when_then_expr.iter_mut().map(|(when, _)| when.as_mut()));
         }
-        Expr::ScalarFunction(call) if COMPARING.contains(&call.name()) => compared.extend(&mut call.args),
+        Expr::ScalarFunction(call) if COMPARING_FUNCTIONS.contains(&call.name()) => compared.extend(&mut call.args),
         Expr::AggregateFunction(call) => {
             if call.params.distinct || COMPARING_AGGREGATES.contains(&call.func.name()) {
                 compared.extend(&mut call.params.args);
@@ -59,12 +59,12 @@ pub fn rewrite_windows(expr: Expr, columns: &DFSchema) -> Result<Transformed<Exp
     let Expr::WindowFunction(mut call) = expr else { return Ok(Transformed::no(expr)) };
     let mut is_changed = false;
     for key in &mut call.params.order_by {
-        let as_range: fn(Expr) -> Expr = match key.expr.get_type(columns)? {
-            DataType::Duration(_) | DataType::Interval(_) => |length| Canonical::Nanos.wrap(length),
+        let to_int64: fn(Expr) -> Expr = match key.expr.get_type(columns)? {
+            DataType::Duration(_) | DataType::Interval(_) => |length| CanonicalForm::Nanos.wrap(length),
             small if small.is_integer() && small != DataType::Int64 => |small| cast(small, DataType::Int64),
             _ => continue,
         };
-        key.expr = as_range(std::mem::replace(&mut key.expr, lit(0_i64)));
+        key.expr = to_int64(std::mem::replace(&mut key.expr, lit(0_i64)));
         is_changed = true;
     }
     Ok(Transformed::new_transformed(Expr::WindowFunction(call), is_changed))
@@ -101,8 +101,8 @@ pub fn rewrite_keys(mut plan: LogicalPlan) -> Result<Transformed<LogicalPlan>> {
 fn normalize<'a>(exprs: impl IntoIterator<Item = &'a mut Expr>, columns: &DFSchema) -> bool {
     let mut is_changed = false;
     for expr in exprs {
-        if matches!(expr.get_type(columns), Ok(DataType::Interval(_))) && !Canonical::Days.is_applied_to(expr) {
-            *expr = Canonical::Days.wrap(std::mem::take(expr));
+        if matches!(expr.get_type(columns), Ok(DataType::Interval(_))) && !CanonicalForm::Days.is_applied_to(expr) {
+            *expr = CanonicalForm::Days.wrap(std::mem::take(expr));
             is_changed = true;
         }
     }

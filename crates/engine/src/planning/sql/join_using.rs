@@ -22,7 +22,7 @@ use datafusion::sql::sqlparser::ast::{
     TableWithJoins, VisitMut, VisitorMut, WildcardAdditionalOptions,
 };
 
-use super::column_scope::{ASOF_MARKER, NamedQueries, normalized, table_name, tables_of};
+use super::column_scope::{ASOF_MARKER, NamedQueries, normalize_ident, table_name, tables_of};
 use super::function_call::call;
 use super::subqueries::binary;
 use crate::functions::datetime::signatures::common_type;
@@ -40,13 +40,13 @@ struct UsingColumn {
 /// queries.
 pub fn rewrite(query: &mut Query, ctes: &NamedQueries<'_>) -> Result<(), SqlRejection> {
     let SetExpr::Select(select) = query.body.as_mut() else { return rewrite_selects(&mut query.body, ctes) };
-    let shared = rewrite_select(select, ctes)?;
+    let merged = rewrite_select(select, ctes)?;
     let outputs: Vec<&Ident> = select.projection.iter().filter_map(output_name).collect();
     if let Some(OrderByKind::Expressions(keys)) = query.order_by.as_mut().map(|order_by| &mut order_by.kind) {
         for key in keys {
             // A bare name refers to the output column of that name, if there is one.
             if !matches!(&key.expr, Expr::Identifier(name) if outputs.iter().any(|output| is_same_name(output, name))) {
-                let _ = key.expr.visit(&mut UsingColumnExpander::new(&shared, ctes));
+                let _ = key.expr.visit(&mut UsingColumnExpander::new(&merged, ctes));
             }
         }
     }
@@ -81,17 +81,17 @@ fn rewrite_select(select: &mut Select, ctes: &NamedQueries<'_>) -> Result<Vec<Us
         return Err(SqlRejection::unsupported(feature, "list the columns"));
     }
     let has_wildcard = select.projection.iter().any(|item| matches!(item, SelectItem::Wildcard(_)));
-    let mut shared = Vec::new();
+    let mut merged = Vec::new();
     for from in &mut select.from {
-        shared.extend(shared_columns(from, has_wildcard)?);
+        merged.extend(merged_columns(from, has_wildcard)?);
     }
-    if !shared.is_empty() {
+    if !merged.is_empty() {
         for item in &mut select.projection {
-            prepare_select_item(item, &shared)?;
+            prepare_select_item(item, &merged)?;
         }
-        let _ = visit_clauses(select, &mut UsingColumnExpander::new(&shared, ctes));
+        let _ = visit_clauses(select, &mut UsingColumnExpander::new(&merged, ctes));
     }
-    Ok(shared)
+    Ok(merged)
 }
 
 /// Returns whether `*` would show the right side's column of a LEFT JOIN with USING. Of the two columns, DataFusion
@@ -102,7 +102,7 @@ fn prefers_right_side(from: &TableWithJoins) -> bool {
 
     let mut operators = from.joins.iter().map(|join| &join.join_operator);
     operators.any(|join| matches!(join, Left(Using(_) | Natural) | LeftOuter(Using(_) | Natural)))
-        && !tables_of(from).filter_map(table_name).map(|name| normalized(&name)).is_sorted()
+        && !tables_of(from).filter_map(table_name).map(|name| normalize_ident(&name)).is_sorted()
 }
 
 /// Rewrites `*` to `a.*, b.* EXCLUDE (columns of USING)`, which has the left side's columns. Returns `None` and changes
@@ -115,9 +115,10 @@ pub fn expand_wildcard(select: &mut Select) -> Option<()> {
     if select.projection[position] != SelectItem::Wildcard(WildcardAdditionalOptions::default()) {
         return None;
     }
-    let wildcard = |table: &TableFactor, shared: &[ObjectName]| {
+    let wildcard = |table: &TableFactor, excluded: &[ObjectName]| {
         let table = SelectItemQualifiedWildcardKind::ObjectName(table_name(table)?.into());
-        let shared = shared.iter().filter_map(|name| Some(Ident::new(normalized(name.0.last()?.as_ident()?)).into()));
+        let shared =
+            excluded.iter().filter_map(|name| Some(Ident::new(normalize_ident(name.0.last()?.as_ident()?)).into()));
         let opt_exclude = Some(ExcludeSelectItem::Multiple(shared.collect()));
         Some(SelectItem::QualifiedWildcard(table, WildcardAdditionalOptions { opt_exclude, ..Default::default() }))
     };
@@ -154,21 +155,21 @@ fn visit_clauses(select: &mut Select, visitor: &mut UsingColumnExpander<'_>) -> 
 }
 
 /// Prepares a select item for expansion: aliases a merged column to preserve its name, and adds REPLACE to `*`.
-fn prepare_select_item(item: &mut SelectItem, shared: &[UsingColumn]) -> Result<(), SqlRejection> {
+fn prepare_select_item(item: &mut SelectItem, merged: &[UsingColumn]) -> Result<(), SqlRejection> {
     match item {
-        SelectItem::UnnamedExpr(Expr::Identifier(name)) if find(shared, name).is_some() => {
+        SelectItem::UnnamedExpr(Expr::Identifier(name)) if find_merged_column(merged, name).is_some() => {
             let alias = name.clone();
             *item = SelectItem::ExprWithAlias { expr: Expr::Identifier(alias.clone()), alias };
         }
-        SelectItem::Wildcard(options) => replace_in_wildcard(options, shared)?,
+        SelectItem::Wildcard(options) => replace_in_wildcard(options, merged)?,
         _ => {}
     }
     Ok(())
 }
 
 /// Adds a REPLACE option to `*` for each merged column whose value differs from the left side's.
-fn replace_in_wildcard(options: &mut WildcardAdditionalOptions, shared: &[UsingColumn]) -> Result<(), SqlRejection> {
-    let replaced = shared.iter().filter(|column| column.differs_from_left);
+fn replace_in_wildcard(options: &mut WildcardAdditionalOptions, merged: &[UsingColumn]) -> Result<(), SqlRejection> {
+    let replaced = merged.iter().filter(|column| column.differs_from_left);
     let items: Vec<_> = replaced
         .map(|column| {
             let (expr, column_name) = (column.value.clone(), column.name.clone());
@@ -177,7 +178,7 @@ fn replace_in_wildcard(options: &mut WildcardAdditionalOptions, shared: &[UsingC
         .collect();
     let Some(first) = items.first() else { return Ok(()) };
     if options.opt_replace.is_some() || options.opt_exclude.is_some() || options.opt_except.is_some() {
-        return Err(SqlRejection::SharedColumn(first.column_name.value.clone()));
+        return Err(SqlRejection::AmbiguousUsingColumn(first.column_name.value.clone()));
     }
     options.opt_replace = Some(ReplaceSelectItem { items });
     Ok(())
@@ -192,8 +193,8 @@ fn output_name(item: &SelectItem) -> Option<&Ident> {
 
 /// Returns the merged columns after all joins of one FROM item. `has_wildcard` means that the select list contains `*`,
 /// which would have too many columns if USING became ON.
-fn shared_columns(from: &mut TableWithJoins, has_wildcard: bool) -> Result<Vec<UsingColumn>, SqlRejection> {
-    let mut shared: Vec<UsingColumn> = Vec::new();
+fn merged_columns(from: &mut TableWithJoins, has_wildcard: bool) -> Result<Vec<UsingColumn>, SqlRejection> {
+    let mut merged: Vec<UsingColumn> = Vec::new();
     for (join_index, join) in from.joins.iter_mut().enumerate() {
         let is_right = matches!(join.join_operator, JoinOperator::Right(_) | JoinOperator::RightOuter(_));
         let is_full = matches!(join.join_operator, JoinOperator::FullOuter(_));
@@ -206,28 +207,28 @@ fn shared_columns(from: &mut TableWithJoins, has_wildcard: bool) -> Result<Vec<U
             JoinConstraint::Natural if is_right || is_full => return Err(SqlRejection::NaturalJoin),
             _ => continue,
         };
-        let is_merged = |name: &Ident| find(&shared, name).is_some();
-        let reused = names.iter().find(|name| is_merged(name)).cloned();
-        let is_plain = !is_right && !is_full && shared.iter().all(|column| !column.differs_from_left);
-        // The planner itself supports this for a third table.
+        let is_merged = |name: &Ident| find_merged_column(&merged, name).is_some();
+        let reused_name = names.iter().find(|name| is_merged(name)).cloned();
+        let is_plain = !is_right && !is_full && merged.iter().all(|column| !column.differs_from_left);
+        // DataFusion itself supports reusing a merged column in the second join.
         let keeps_using = has_wildcard && join_index == 1 && is_plain;
-        if let Some(name) = reused.as_ref().filter(|_| has_wildcard && !keeps_using) {
-            return Err(SqlRejection::SharedColumn(name.value.clone()));
+        if let Some(name) = reused_name.as_ref().filter(|_| has_wildcard && !keeps_using) {
+            return Err(SqlRejection::AmbiguousUsingColumn(name.value.clone()));
         }
         let mut conditions = Vec::new();
         for name in names {
-            let rejection = || SqlRejection::SharedColumn(name.value.clone());
+            let rejection = || SqlRejection::AmbiguousUsingColumn(name.value.clone());
             let existing =
-                shared.iter().position(|column| is_same_name(&column.name, &name)).map(|index| shared.remove(index));
+                merged.iter().position(|column| is_same_name(&column.name, &name)).map(|index| merged.remove(index));
             let already_differs = existing.as_ref().is_some_and(|column| column.differs_from_left);
             // With several preceding tables, the syntax tree does not show which one has the column.
             let left = existing.map(|column| column.value).or_else(|| match join_index {
-                0 => column_of(&from.relation, &name),
+                0 => qualified_column(&from.relation, &name),
                 _ => None,
             });
-            let (left, right) = match (left, column_of(&join.relation, &name)) {
+            let (left, right) = match (left, qualified_column(&join.relation, &name)) {
                 (Some(left), Some(right)) => (left, right),
-                _ if is_right || is_full || reused.is_some() => return Err(rejection()),
+                _ if is_right || is_full || reused_name.is_some() => return Err(rejection()),
                 _ => continue,
             };
             conditions.push(binary(left.clone(), BinaryOperator::Eq, right.clone()));
@@ -236,35 +237,35 @@ fn shared_columns(from: &mut TableWithJoins, has_wildcard: bool) -> Result<Vec<U
                 (_, true) => call("coalesce", vec![left, right]),
                 _ => in_common_type(left, right),
             };
-            shared.push(UsingColumn { name, value, differs_from_left: already_differs || is_right || is_full });
+            merged.push(UsingColumn { name, value, differs_from_left: already_differs || is_right || is_full });
         }
         // The last USING column of an ASOF JOIN is its time column.
         if let (true, Some(Expr::BinaryOp { op, .. })) = (join.global, conditions.last_mut()) {
             *op = BinaryOperator::GtEq;
         }
         let both = |left, right| binary(left, BinaryOperator::And, right);
-        if let (Some(_), false, Some(condition)) = (reused, keeps_using, conditions.into_iter().reduce(both)) {
+        if let (Some(_), false, Some(condition)) = (reused_name, keeps_using, conditions.into_iter().reduce(both)) {
             *constraint = JoinConstraint::On(condition);
         }
     }
-    Ok(shared)
+    Ok(merged)
 }
 
 /// An internal operator that cannot be written in SQL. It returns the left operand in the common type of both operands.
-const SHARED_WITH: &str = "shared with";
+const COMMON_TYPE_OPERATOR: &str = "shared with";
 
-fn in_common_type(value: Expr, partner: Expr) -> Expr {
-    Expr::Nested(Box::new(binary(value, BinaryOperator::Custom(SHARED_WITH.to_owned()), partner)))
+fn in_common_type(value: Expr, other_operand: Expr) -> Expr {
+    Expr::Nested(Box::new(binary(value, BinaryOperator::Custom(COMMON_TYPE_OPERATOR.to_owned()), other_operand)))
 }
 
 /// Plans a merged column. A date that is joined with a timestamp, or either of them with an instant, is promoted to
 /// that type.
 #[derive(Debug)]
-pub struct SharedColumns;
+pub struct MergedColumnPlanner;
 
-impl ExprPlanner for SharedColumns {
+impl ExprPlanner for MergedColumnPlanner {
     fn plan_binary_op(&self, expr: RawBinaryExpr, columns: &DFSchema) -> PlanResult<PlannerResult<RawBinaryExpr>> {
-        if !matches!(&expr.op, BinaryOperator::Custom(name) if name == SHARED_WITH) {
+        if !matches!(&expr.op, BinaryOperator::Custom(name) if name == COMMON_TYPE_OPERATOR) {
             return Ok(PlannerResult::Original(expr));
         }
         let types = [&expr.left, &expr.right].map(|side| side.get_type(columns).unwrap_or(DataType::Null));
@@ -284,37 +285,37 @@ fn constraint(join: &mut JoinOperator) -> Option<&mut JoinConstraint> {
 }
 
 /// Returns `column` qualified with the table's name, or `None` if the table has no name.
-fn column_of(table: &TableFactor, column: &Ident) -> Option<Expr> {
+fn qualified_column(table: &TableFactor, column: &Ident) -> Option<Expr> {
     Some(Expr::CompoundIdentifier(vec![table_name(table)?, column.clone()]))
 }
 
 /// Compares names as the planner does, folding unquoted names to lower case.
 fn is_same_name(left: &Ident, right: &Ident) -> bool {
-    normalized(left) == normalized(right)
+    normalize_ident(left) == normalize_ident(right)
 }
 
-fn find<'a>(shared: &'a [UsingColumn], name: &Ident) -> Option<&'a UsingColumn> {
-    shared.iter().find(|column| is_same_name(&column.name, name))
+fn find_merged_column<'a>(merged: &'a [UsingColumn], name: &Ident) -> Option<&'a UsingColumn> {
+    merged.iter().find(|column| is_same_name(&column.name, name))
 }
 
 struct UsingColumnExpander<'a> {
-    shared: &'a [UsingColumn],
+    merged: &'a [UsingColumn],
     ctes: &'a NamedQueries<'a>,
     /// The columns of each enclosing subquery, if known. They shadow the merged columns.
     scopes: Vec<Option<Vec<Ident>>>,
 }
 
 impl<'a> UsingColumnExpander<'a> {
-    fn new(shared: &'a [UsingColumn], ctes: &'a NamedQueries<'a>) -> UsingColumnExpander<'a> {
-        UsingColumnExpander { shared, ctes, scopes: Vec::new() }
+    fn new(merged: &'a [UsingColumn], ctes: &'a NamedQueries<'a>) -> UsingColumnExpander<'a> {
+        UsingColumnExpander { merged, ctes, scopes: Vec::new() }
     }
 
     /// Returns whether `name` certainly does not resolve within any enclosing subquery.
     fn is_outer_reference(&self, name: &Ident) -> bool {
-        let lacks = |columns: &Option<Vec<Ident>>| {
+        let lacks_name = |columns: &Option<Vec<Ident>>| {
             columns.as_ref().is_some_and(|columns| columns.iter().all(|column| !is_same_name(column, name)))
         };
-        self.scopes.iter().all(lacks)
+        self.scopes.iter().all(lacks_name)
     }
 }
 
@@ -337,7 +338,7 @@ impl VisitorMut for UsingColumnExpander<'_> {
 
     fn post_visit_expr(&mut self, expr: &mut Expr) -> ControlFlow<()> {
         if let Expr::Identifier(name) = expr
-            && let Some(column) = find(self.shared, name)
+            && let Some(column) = find_merged_column(self.merged, name)
             && self.is_outer_reference(name)
         {
             *expr = column.value.clone();

@@ -13,18 +13,18 @@ pub fn rewrite(expr: &mut Expr) -> Result<(), SqlRejection> {
     let escape = match escape_char.as_ref().map(|escape| &escape.value) {
         None => return Ok(()),
         Some(Value::SingleQuotedString(escape)) if escape.chars().count() <= 1 => escape.chars().next(),
-        Some(other) => return Err(SqlRejection::Escape(other.to_string())),
+        Some(other) => return Err(SqlRejection::InvalidEscape(other.to_string())),
     };
     if let Expr::Value(value) = pattern.as_mut()
         && let Value::SingleQuotedString(text) = &mut value.value
     {
-        *text = with_backslash(text, escape);
+        *text = with_backslash_escape(text, escape);
         *escape_char = None;
     }
     Ok(())
 }
 
-fn with_backslash(pattern: &str, escape: Option<char>) -> String {
+fn with_backslash_escape(pattern: &str, escape: Option<char>) -> String {
     let mut rewritten = String::with_capacity(pattern.len());
     let mut characters = pattern.chars();
     while let Some(character) = characters.next() {
@@ -51,7 +51,7 @@ mod tests {
             (r"a\%", Some('\\'), r"a\%"),
             (r"a\%", None, r"a\\%"),
         ] {
-            assert_eq!(with_backslash(pattern, escape), expected, "{pattern}");
+            assert_eq!(with_backslash_escape(pattern, escape), expected, "{pattern}");
         }
     }
 }

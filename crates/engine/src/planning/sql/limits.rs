@@ -26,22 +26,22 @@ pub fn rewrite(plan: LogicalPlan) -> Result<Transformed<LogicalPlan>> {
             Ok(Transformed::yes(LogicalPlan::Limit(limit)))
         }
         LogicalPlan::Filter(mut filter) => {
-            let totals = columns_over_totals(&filter.input);
-            if totals.is_empty() {
+            let total_columns = columns_over_totals(&filter.input);
+            if total_columns.is_empty() {
                 return Ok(Transformed::no(LogicalPlan::Filter(filter)));
             }
             if filter.input.all_out_ref_exprs().is_empty() && !filter.predicate.contains_outer() {
                 filter.input = Arc::new(with_limits(Arc::unwrap_or_clone(filter.input))?);
                 return Ok(Transformed::yes(LogicalPlan::Filter(filter)));
             }
-            let pin = |condition: Expr| {
-                let uses_only_totals = condition.column_refs().into_iter().all(|column| totals.contains(column));
+            let keep_above_aggregate = |condition: Expr| {
+                let uses_only_totals = condition.column_refs().into_iter().all(|column| total_columns.contains(column));
                 match uses_only_totals {
-                    true => opaque(condition, totals.iter().cloned().map(Expr::Column)),
+                    true => opaque(condition, total_columns.iter().cloned().map(Expr::Column)),
                     false => condition,
                 }
             };
-            let conditions = split_conjunction_owned(filter.predicate).into_iter().map(pin);
+            let conditions = split_conjunction_owned(filter.predicate).into_iter().map(keep_above_aggregate);
             filter.predicate = conjunction(conditions).unwrap_or_else(|| lit(true));
             Ok(Transformed::yes(LogicalPlan::Filter(filter)))
         }
@@ -53,7 +53,7 @@ pub fn rewrite(plan: LogicalPlan) -> Result<Transformed<LogicalPlan>> {
 fn with_limits(plan: LogicalPlan) -> Result<LogicalPlan> {
     match plan {
         LogicalPlan::Limit(_) => Ok(plan),
-        LogicalPlan::Aggregate(aggregate) if is_total(&aggregate.group_expr) => {
+        LogicalPlan::Aggregate(aggregate) if produces_grand_total(&aggregate.group_expr) => {
             let input = Arc::new(LogicalPlan::Aggregate(aggregate));
             Ok(LogicalPlan::Limit(Limit { skip: None, fetch: Some(Box::new(lit(UNREACHABLE_LIMIT))), input }))
         }
@@ -71,20 +71,20 @@ fn columns_over_totals(plan: &LogicalPlan) -> Vec<Column> {
             columns.retain(|column| join.schema.has_column(column));
             columns
         }
-        other if has_total(other) => other.schema().columns(),
+        other if has_grand_total(other) => other.schema().columns(),
         _ => Vec::new(),
     }
 }
 
 /// Returns whether the plan contains an aggregate with a grand-total row.
-fn has_total(plan: &LogicalPlan) -> bool {
+fn has_grand_total(plan: &LogicalPlan) -> bool {
     match plan {
-        LogicalPlan::Aggregate(aggregate) if is_total(&aggregate.group_expr) => true,
-        other => other.inputs().into_iter().any(has_total),
+        LogicalPlan::Aggregate(aggregate) if produces_grand_total(&aggregate.group_expr) => true,
+        other => other.inputs().into_iter().any(has_grand_total),
     }
 }
 
 /// Returns whether grouping by `keys` may produce a grand-total row, which exists even for empty input.
-fn is_total(keys: &[Expr]) -> bool {
+fn produces_grand_total(keys: &[Expr]) -> bool {
     keys.is_empty() || keys.iter().any(|key| matches!(key, Expr::GroupingSet(_)))
 }

@@ -1,4 +1,5 @@
-//! Rewrites that give SQL PostgreSQL's semantics where DataFusion 55 or its parser differ; see `docs/reference/sql_dialect.md`.
+//! Rewrites that give SQL PostgreSQL's semantics where DataFusion 55 or its parser differ; see
+//! `docs/reference/sql_dialect.md`.
 //!
 //! A statement is validated ([`super::sql_policy`]), rewritten ([`statement`]) and planned by DataFusion. The plan is
 //! rewritten again during type analysis ([`analysis`]). Each module works around one documented upstream defect and can
@@ -6,8 +7,8 @@
 //!
 //! Syntax that DataFusion lacks or plans differently, handled in the parsed statement and then in the plan
 //! ([`lowering`]):
-//! - [`asof_join`], [`pivot`] with [`pivot_tokens`], [`fetch`], [`distinct_on`], and [`quantified`] for `ANY` and
-//!   `ALL`;
+//! - [`asof_join`], [`pivot`] with [`pivot_tokens`], [`fetch`], [`distinct_on`], and [`quantified_comparison`] for
+//!   `ANY` and `ALL`;
 //! - [`output_names`] names the output columns and makes the names unique;
 //! - [`unsupported`] rejects other syntax by name.
 //!
@@ -25,13 +26,13 @@
 //! - [`times`] and [`common_types`] choose PostgreSQL's types, and [`session_time`] applies the session time zone;
 //! - [`range_frames`] parses temporal frame offsets, and [`interval_multiply`] multiplies intervals;
 //! - [`string_arguments`] decodes dictionaries for functions that do not accept them;
-//! - [`in_lists`], [`negative_zero`] and [`intervals`] make equal values compare equal, using [`canonical`];
+//! - [`in_lists`], [`negative_zero`] and [`read_intervals`] make equal values compare equal, using [`canonical`];
 //! - [`in_subqueries`] and [`boolean_tests`] correct the handling of NULL;
 //! - [`aggregate_subqueries`] handles subqueries that always return a row;
 //! - [`cast_equalities`], [`limits`] and [`running_extrema`] block invalid optimizer inferences, using [`opaque`];
 //! - [`correlated_keys`] allows a subquery to be correlated by an expression;
 //! - [`outer_types`] propagates changed column types into correlated subqueries;
-//! - [`windows`] regroups window functions by sort key;
+//! - [`window_count`] regroups window functions by sort key;
 //! - [`nowcasts`] passes a window's keys to `nowcast` as arguments;
 //! - [`multiset_operations`] counts duplicates in `INTERSECT ALL` and `EXCEPT ALL`;
 //! - [`percentile`] interpolates at full precision, and [`rounded_casts`] rounds numeric casts;
@@ -122,7 +123,7 @@ use crate::functions::{canonical, checked_arithmetic, datetime, interval_multipl
 
 /// Returns the internal functions that rewritten plans call, on the Leader and on the scanning nodes.
 pub fn functions() -> impl Iterator<Item = Arc<ScalarUDF>> {
-    let times = datetime::functions().filter(|function| datetime::INTERNAL.contains(&function.name()));
+    let times = datetime::functions().filter(|function| datetime::INTERNAL_FUNCTIONS.contains(&function.name()));
     checked_arithmetic::functions().chain(canonical::functions()).chain(times).chain([
         cast_labels::function(),
         string_limits::function(),

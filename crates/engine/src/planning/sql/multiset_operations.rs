@@ -16,8 +16,8 @@ use datafusion::logical_expr::{
 use super::running_extrema;
 
 /// The names of the row-number columns, chosen not to collide with any table column.
-const LEFT: &str = "copy of the left row";
-const RIGHT: &str = "copy of the right row";
+const LEFT_ROW_NUMBER: &str = "copy of the left row";
+const RIGHT_ROW_NUMBER: &str = "copy of the right row";
 
 /// Numbers the duplicate rows on both sides of a join that implements `INTERSECT ALL` or `EXCEPT ALL`.
 pub fn rewrite(plan: LogicalPlan) -> Result<Transformed<LogicalPlan>> {
@@ -33,9 +33,9 @@ pub fn rewrite(plan: LogicalPlan) -> Result<Transformed<LogicalPlan>> {
         other => return Ok(Transformed::no(other)),
     };
     let columns = join.left.schema().columns();
-    let left = number_duplicates(join.left, LEFT)?;
-    let right = number_duplicates(join.right, RIGHT)?;
-    join.on.push((col(Column::from_name(LEFT)), col(Column::from_name(RIGHT))));
+    let left = number_duplicates(join.left, LEFT_ROW_NUMBER)?;
+    let right = number_duplicates(join.right, RIGHT_ROW_NUMBER)?;
+    join.on.push((col(Column::from_name(LEFT_ROW_NUMBER)), col(Column::from_name(RIGHT_ROW_NUMBER))));
     let join = Join::try_new(
         left,
         right,
@@ -47,13 +47,13 @@ pub fn rewrite(plan: LogicalPlan) -> Result<Transformed<LogicalPlan>> {
         join.null_aware,
     )?;
     let columns = columns.into_iter().map(Expr::Column).collect();
-    let rows = Projection::try_new(columns, Arc::new(LogicalPlan::Join(join)))?;
-    Ok(Transformed::yes(LogicalPlan::Projection(rows)))
+    let projection = Projection::try_new(columns, Arc::new(LogicalPlan::Join(join)))?;
+    Ok(Transformed::yes(LogicalPlan::Projection(projection)))
 }
 
 /// Adds a column `name` that numbers each row among its duplicates.
-fn number_duplicates(rows: Arc<LogicalPlan>, name: &str) -> Result<Arc<LogicalPlan>> {
-    let columns = rows.schema().columns().into_iter().map(Expr::Column).collect();
+fn number_duplicates(input: Arc<LogicalPlan>, name: &str) -> Result<Arc<LogicalPlan>> {
+    let columns = input.schema().columns().into_iter().map(Expr::Column).collect();
     let number = row_number().partition_by(columns).build()?.alias(name);
-    Ok(Arc::new(running_extrema::rewrite(LogicalPlanBuilder::from(rows).window(vec![number])?.build()?)?.data))
+    Ok(Arc::new(running_extrema::rewrite(LogicalPlanBuilder::from(input).window(vec![number])?.build()?)?.data))
 }

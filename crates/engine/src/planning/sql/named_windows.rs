@@ -13,7 +13,7 @@ use crate::planning::sql_rejection::SqlRejection;
 
 /// The window definitions of one SELECT. A definition may refer to earlier ones.
 #[derive(Default)]
-struct Windows(Vec<(Ident, WindowSpec)>);
+struct WindowDefinitions(Vec<(Ident, WindowSpec)>);
 
 /// Returns whether the expression refers to a named window.
 pub fn uses_named_window(expr: &Expr) -> bool {
@@ -33,10 +33,10 @@ pub fn rewrite(query: &mut Query) -> Result<(), SqlRejection> {
 }
 
 /// Inlines the named windows of `body` and returns those visible to ORDER BY. Only a plain SELECT has any.
-fn rewrite_body(body: &mut SetExpr) -> Result<Windows, SqlRejection> {
+fn rewrite_body(body: &mut SetExpr) -> Result<WindowDefinitions, SqlRejection> {
     match body {
         SetExpr::Select(select) => {
-            let mut windows = Windows::default();
+            let mut windows = WindowDefinitions::default();
             for NamedWindowDefinition(name, window) in std::mem::take(&mut select.named_window) {
                 let window = match window {
                     NamedWindowExpr::NamedWindow(other) => windows.find(&other)?.clone(),
@@ -50,13 +50,13 @@ fn rewrite_body(body: &mut SetExpr) -> Result<Windows, SqlRejection> {
         SetExpr::SetOperation { left, right, .. } => {
             rewrite_body(left)?;
             rewrite_body(right)?;
-            Ok(Windows::default())
+            Ok(WindowDefinitions::default())
         }
-        _ => Ok(Windows::default()),
+        _ => Ok(WindowDefinitions::default()),
     }
 }
 
-impl Windows {
+impl WindowDefinitions {
     fn find(&self, name: &Ident) -> Result<&WindowSpec, SqlRejection> {
         let normalize = |name: &Ident| match name.quote_style {
             Some(_) => name.value.clone(),
@@ -70,14 +70,14 @@ impl Windows {
     /// has none.
     fn resolve(&self, mut window: WindowSpec) -> Result<WindowSpec, SqlRejection> {
         let Some(name) = window.window_name.take() else { return Ok(window) };
-        let named = self.find(&name)?;
-        let is_ordered_twice = !named.order_by.is_empty() && !window.order_by.is_empty();
-        if !window.partition_by.is_empty() || is_ordered_twice || named.window_frame.is_some() {
+        let base_window = self.find(&name)?;
+        let is_ordered_twice = !base_window.order_by.is_empty() && !window.order_by.is_empty();
+        if !window.partition_by.is_empty() || is_ordered_twice || base_window.window_frame.is_some() {
             return Err(SqlRejection::WindowOverride(name.value));
         }
-        window.partition_by.clone_from(&named.partition_by);
+        window.partition_by.clone_from(&base_window.partition_by);
         if window.order_by.is_empty() {
-            window.order_by.clone_from(&named.order_by);
+            window.order_by.clone_from(&base_window.order_by);
         }
         Ok(window)
     }
@@ -87,7 +87,7 @@ impl Windows {
     }
 }
 
-struct WindowInliner<'a>(&'a Windows);
+struct WindowInliner<'a>(&'a WindowDefinitions);
 
 impl VisitorMut for WindowInliner<'_> {
     type Break = SqlRejection;

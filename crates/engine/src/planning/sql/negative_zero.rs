@@ -10,7 +10,7 @@ use datafusion::common::{DFSchema, Result, ScalarValue};
 use datafusion::logical_expr::{BinaryExpr, Expr, ExprSchemable, Operator, lit};
 
 use super::cast_labels;
-use crate::functions::canonical::Canonical;
+use crate::functions::canonical::CanonicalForm;
 
 /// Functions that return a negative zero only if an argument is one.
 const ZERO_PRESERVING_FUNCTIONS: [&str; 11] = [
@@ -32,17 +32,18 @@ const SIGN_INSENSITIVE_AGGREGATES: [&str; 3] = ["sum", "avg", "count"];
 /// Normalizes any negative zero that the expression may compute.
 pub fn rewrite(expr: Expr, columns: &DFSchema) -> Result<Transformed<Expr>> {
     let is_float = |expr: &Expr| expr.get_type(columns).is_ok_and(|data_type| data_type.is_floating());
-    let strip = |expr: Box<Expr>| Box::new(Canonical::Zero.strip(*expr));
+    let strip = |expr: Box<Expr>| Box::new(CanonicalForm::PositiveZero.strip(*expr));
     Ok(match expr {
         Expr::BinaryExpr(BinaryExpr { left, op, right })
             if is_arithmetic(op) && (is_float(&left) || is_float(&right)) =>
         {
-            let may_have_negative_zero = [&left, &right].into_iter().any(|side| Canonical::Zero.is_applied_to(side));
-            let computed = Expr::BinaryExpr(BinaryExpr::new(strip(left), op, strip(right)));
+            let may_have_negative_zero =
+                [&left, &right].into_iter().any(|side| CanonicalForm::PositiveZero.is_applied_to(side));
+            let result = Expr::BinaryExpr(BinaryExpr::new(strip(left), op, strip(right)));
             match may_have_negative_zero || !matches!(op, Operator::Plus | Operator::Minus) {
-                true => Transformed::yes(Canonical::Zero.wrap(computed)),
+                true => Transformed::yes(CanonicalForm::PositiveZero.wrap(result)),
                 // The sum or difference of two positive zeros is never negative.
-                false => Transformed::no(computed),
+                false => Transformed::no(result),
             }
         }
         // DataFusion compares with a constant correctly, and removing the wrapper lets statistics decide the
@@ -56,22 +57,22 @@ pub fn rewrite(expr: Expr, columns: &DFSchema) -> Result<Transformed<Expr>> {
             Transformed::yes(lit(0.0))
         }
         Expr::Negative(inner) if is_float(&inner) => {
-            Transformed::yes(Canonical::Zero.wrap(Expr::Negative(strip(inner))))
+            Transformed::yes(CanonicalForm::PositiveZero.wrap(Expr::Negative(strip(inner))))
         }
         Expr::Cast(cast) if may_round_to_zero(&cast.expr, cast.field.data_type(), columns) => {
-            Transformed::yes(Canonical::Zero.wrap(Expr::Cast(cast)))
+            Transformed::yes(CanonicalForm::PositiveZero.wrap(Expr::Cast(cast)))
         }
         Expr::ScalarFunction(call) if !ZERO_PRESERVING_FUNCTIONS.contains(&call.name()) => {
             let call = Expr::ScalarFunction(call);
             match is_float(&call) {
-                true => Transformed::yes(Canonical::Zero.wrap(call)),
+                true => Transformed::yes(CanonicalForm::PositiveZero.wrap(call)),
                 false => Transformed::no(call),
             }
         }
         Expr::AggregateFunction(mut call)
             if !call.params.distinct && SIGN_INSENSITIVE_AGGREGATES.contains(&call.func.name()) =>
         {
-            call.params.args = call.params.args.into_iter().map(|arg| Canonical::Zero.strip(arg)).collect();
+            call.params.args = call.params.args.into_iter().map(|arg| CanonicalForm::PositiveZero.strip(arg)).collect();
             Transformed::yes(Expr::AggregateFunction(call))
         }
         other => Transformed::no(other),

@@ -19,7 +19,7 @@ use datafusion::logical_expr::{Accumulator, AggregateUDF, AggregateUDFImpl, Sign
 use super::percentile;
 use crate::functions::finalized_accumulator::FinalizedAccumulator;
 
-/// Returns both functions.
+/// Returns `mode` and `percentile_disc`.
 pub fn functions() -> [AggregateUDF; 2] {
     let new =
         |is_mode| AggregateUDF::from(OrderedSet { is_mode, signature: Signature::user_defined(Volatility::Immutable) });
@@ -53,13 +53,13 @@ impl AggregateUDFImpl for OrderedSet {
     }
 
     fn coerce_types(&self, arg_types: &[DataType]) -> Result<Vec<DataType>> {
-        let decoded = |value: &DataType| match value {
+        let value_type = |value: &DataType| match value {
             DataType::Dictionary(_, values) => values.as_ref().clone(),
             other => other.clone(),
         };
         match (self.is_mode, arg_types) {
-            (true, [value]) => Ok(vec![decoded(value)]),
-            (false, [value, fraction]) if fraction.is_numeric() => Ok(vec![decoded(value), DataType::Float64]),
+            (true, [value]) => Ok(vec![value_type(value)]),
+            (false, [value, fraction]) if fraction.is_numeric() => Ok(vec![value_type(value), DataType::Float64]),
             (true, _) => plan_err!("invalid arguments for mode; use mode() WITHIN GROUP (ORDER BY value)"),
             (false, _) => plan_err!(
                 "invalid arguments for percentile_disc; use percentile_disc(fraction) WITHIN GROUP (ORDER BY value) \
@@ -81,10 +81,10 @@ impl AggregateUDFImpl for OrderedSet {
         if args.is_distinct {
             return plan_err!("{}(DISTINCT …) is not supported; use SELECT DISTINCT in a subquery", self.name());
         }
-        let fraction = if self.is_mode { None } else { Some(percentile::fraction(self.name(), &args)?) };
+        let fraction = if self.is_mode { None } else { Some(percentile::fraction_argument(self.name(), &args)?) };
         let order = args.order_bys.first().map(|key| key.options);
-        let finalize = move |collected: &mut dyn Accumulator| {
-            let ScalarValue::List(list) = collected.evaluate()? else {
+        let finalize = move |accumulator: &mut dyn Accumulator| {
+            let ScalarValue::List(list) = accumulator.evaluate()? else {
                 return internal_err!("array_agg did not return a list");
             };
             if list.values().is_empty() {

@@ -1,11 +1,11 @@
-//! Names of output columns.
+//! Assigns the names of output columns.
 //!
 //! A column without an alias is named after the column that it selects or casts, as in PostgreSQL, or else after its
-//! SQL text. [`unique`] then numbers repeated names: the second `x` is `x_2`. It is applied to the result and to every
-//! subquery in FROM.
+//! SQL text. [`with_unique_names`] then numbers repeated names: the second `x` is `x_2`. This applies to the result and
+//! to every subquery in FROM.
 //!
 //! DataFusion 55 rejects a select list with a repeated name, and confuses an output column with an input column of the
-//! same name. So a name that may collide carries a tag while the statement is planned, which [`unique`] removes.
+//! same name. A name that may collide therefore carries a tag during planning, which [`with_unique_names`] removes.
 
 use std::collections::{HashMap, HashSet};
 use std::ops::ControlFlow;
@@ -21,26 +21,26 @@ use datafusion::sql::sqlparser::ast::{
     SetQuantifier, TableFactor, Visit, visit_expressions, visit_expressions_mut,
 };
 
-use super::column_scope::{TAG, normalized, untagged};
+use super::column_scope::{POSITION_TAG, normalize_ident, strip_position_tag};
 use super::subqueries;
 use crate::planning::sql_rejection::SqlRejection;
 
 /// Returns the schema with unique, untagged names. A number is skipped if another column already has that name.
-pub fn unique(schema: &SchemaRef) -> SchemaRef {
+pub fn with_unique_names(schema: &SchemaRef) -> SchemaRef {
     let Some(names) = unique_names(schema.fields()) else { return Arc::clone(schema) };
     let fields = schema.fields().iter().zip(names).map(|(field, name)| Field::clone(field).with_name(name));
     Arc::new(Schema::new_with_metadata(fields.collect::<Fields>(), schema.metadata().clone()))
 }
 
-/// Returns `None` if no name changes.
+/// Returns a unique name for each field, or `None` if no name changes.
 fn unique_names(fields: &Fields) -> Option<Vec<String>> {
-    let taken: HashSet<&str> = fields.iter().map(|field| untagged(field.name())).collect();
+    let existing_names: HashSet<&str> = fields.iter().map(|field| strip_position_tag(field.name())).collect();
     let mut numbers: HashMap<&str, usize> = HashMap::new();
     let mut names = Vec::with_capacity(fields.len());
-    for name in fields.iter().map(|field| untagged(field.name())) {
+    for name in fields.iter().map(|field| strip_position_tag(field.name())) {
         let number = numbers.entry(name).or_default();
         *number += 1;
-        while *number > 1 && taken.contains(format!("{name}_{number}").as_str()) {
+        while *number > 1 && existing_names.contains(format!("{name}_{number}").as_str()) {
             *number += 1;
         }
         names.push(if *number == 1 { name.to_owned() } else { format!("{name}_{number}") });
@@ -48,7 +48,7 @@ fn unique_names(fields: &Fields) -> Option<Vec<String>> {
     fields.iter().zip(&names).any(|(field, name)| field.name() != name).then_some(names)
 }
 
-/// Applies the rule of [`unique`] to subqueries in FROM.
+/// Applies the rule of [`with_unique_names`] to subqueries in FROM.
 #[derive(Debug)]
 pub struct UniqueSubqueryColumns;
 
@@ -72,19 +72,19 @@ impl RelationPlanner for UniqueSubqueryColumns {
 }
 
 /// Names the columns of a query's own select lists. Must run before any expression in them is rewritten.
-pub fn assign(query: &mut Query) {
-    assign_in(&mut query.body, query.order_by.as_ref());
+pub fn assign_names(query: &mut Query) {
+    assign_in_body(&mut query.body, query.order_by.as_ref());
 }
 
-fn assign_in(body: &mut SetExpr, order_by: Option<&OrderBy>) {
+fn assign_in_body(body: &mut SetExpr, order_by: Option<&OrderBy>) {
     match body {
         SetExpr::Select(select) => {
             name_subqueries(select);
             assign_in_select(select, order_by);
         }
         SetExpr::SetOperation { left, right, .. } => {
-            assign_in(left, order_by);
-            assign_in(right, None);
+            assign_in_body(left, order_by);
+            assign_in_body(right, None);
         }
         _ => {}
     }
@@ -113,7 +113,7 @@ fn assign_in_select(select: &mut Select, order_by: Option<&OrderBy>) {
     let has_wildcard = select.projection.iter().any(is_wildcard);
     let references = NameReferences::collect(select, order_by);
     let is_distinct_on = matches!(select.distinct, Some(Distinct::On(_)));
-    let inputs = if references.in_order.is_empty() { HashSet::new() } else { known_inputs(select) };
+    let inputs = if references.in_order_by.is_empty() { HashSet::new() } else { known_inputs(select) };
     let mut seen = HashSet::new();
     for (position, item) in select.projection.iter_mut().enumerate() {
         let (expr, name, may_collide) = match &*item {
@@ -122,11 +122,11 @@ fn assign_in_select(select: &mut Select, order_by: Option<&OrderBy>) {
                 (expr, default_name(expr), has_wildcard || hides_input)
             }
             SelectItem::ExprWithAlias { expr, alias } => {
-                let name = normalized(alias);
+                let name = normalize_ident(alias);
                 // A tag would hide the alias from the clauses that refer to it. In an ORDER BY expression a name
                 // means the input column, as in PostgreSQL, if there is known to be one.
-                let is_input = references.in_order.contains(&name) && (is_distinct_on || inputs.contains(&name));
-                let is_used = references.in_order.contains(&name) || references.in_others.contains(&name);
+                let is_input = references.in_order_by.contains(&name) && (is_distinct_on || inputs.contains(&name));
+                let is_used = references.in_order_by.contains(&name) || references.in_other_clauses.contains(&name);
                 let may_collide = is_input || !is_used && (has_wildcard || references.qualified.contains(&name));
                 (expr, name, may_collide)
             }
@@ -134,7 +134,7 @@ fn assign_in_select(select: &mut Select, order_by: Option<&OrderBy>) {
         };
         let is_repeated = !seen.insert(name.clone());
         let name = match item {
-            _ if is_repeated || may_collide => format!("{name}{TAG}{position}"),
+            _ if is_repeated || may_collide => format!("{name}{POSITION_TAG}{position}"),
             SelectItem::UnnamedExpr(_) if column_name(expr).is_none() => name,
             _ => continue,
         };
@@ -142,15 +142,15 @@ fn assign_in_select(select: &mut Select, order_by: Option<&OrderBy>) {
     }
 }
 
-/// Column names in the clauses that can see output columns, except for the keys that [`resolve`] handles.
+/// Column names in the clauses that can see output columns, except for the keys that [`resolve_names`] handles.
 #[derive(Default)]
 struct NameReferences {
     /// Unqualified names in the expressions of ORDER BY and DISTINCT ON.
-    in_order: HashSet<String>,
+    in_order_by: HashSet<String>,
     /// Qualified names in those clauses.
     qualified: HashSet<String>,
     /// Unqualified names in GROUP BY, HAVING and QUALIFY.
-    in_others: HashSet<String>,
+    in_other_clauses: HashSet<String>,
 }
 
 impl NameReferences {
@@ -164,12 +164,12 @@ impl NameReferences {
         }
         let mut references = NameReferences::default();
         for key in keys.into_iter().filter(|key| !matches!(key, Expr::Identifier(_))) {
-            collect_names(key, &mut references.in_order, &mut references.qualified);
+            collect_names(key, &mut references.in_order_by, &mut references.qualified);
         }
         let ignored = &mut HashSet::new();
-        collect_names(&select.group_by, &mut references.in_others, ignored);
-        collect_names(&select.having, &mut references.in_others, ignored);
-        collect_names(&select.qualify, &mut references.in_others, ignored);
+        collect_names(&select.group_by, &mut references.in_other_clauses, ignored);
+        collect_names(&select.having, &mut references.in_other_clauses, ignored);
+        collect_names(&select.qualify, &mut references.in_other_clauses, ignored);
         references
     }
 }
@@ -194,8 +194,8 @@ fn known_inputs(select: &Select) -> HashSet<String> {
 fn collect_names(clause: &impl Visit, unqualified: &mut HashSet<String>, qualified: &mut HashSet<String>) {
     let _ = visit_expressions(clause, |expr| {
         match expr {
-            Expr::Identifier(name) => unqualified.extend([normalized(name)]),
-            Expr::CompoundIdentifier(names) => qualified.extend(names.last().map(normalized)),
+            Expr::Identifier(name) => unqualified.extend([normalize_ident(name)]),
+            Expr::CompoundIdentifier(names) => qualified.extend(names.last().map(normalize_ident)),
             _ => {}
         }
         ControlFlow::<()>::Continue(())
@@ -205,7 +205,7 @@ fn collect_names(clause: &impl Visit, unqualified: &mut HashSet<String>, qualifi
 /// Returns the name of an expression without an alias.
 pub fn default_name(expr: &Expr) -> String {
     inherited_name(expr).unwrap_or_else(|| {
-        let fold = |name: &mut Ident| name.value = normalized(name);
+        let fold = |name: &mut Ident| name.value = normalize_ident(name);
         let mut expr = expr.clone();
         let _ = visit_expressions_mut(&mut expr, |expr| {
             match expr {
@@ -230,7 +230,7 @@ fn inherited_name(expr: &Expr) -> Option<String> {
         Expr::Nested(inner) | Expr::Cast { expr: inner, .. } => inherited_name(inner),
         Expr::Subquery(query) => match first_select(&query.body)?.projection.first()? {
             SelectItem::UnnamedExpr(expr) => Some(default_name(expr)),
-            SelectItem::ExprWithAlias { alias, .. } => Some(normalized(alias)),
+            SelectItem::ExprWithAlias { alias, .. } => Some(normalize_ident(alias)),
             _ => None,
         },
         other => column_name(other),
@@ -239,19 +239,19 @@ fn inherited_name(expr: &Expr) -> Option<String> {
 
 fn column_name(expr: &Expr) -> Option<String> {
     match expr {
-        Expr::Identifier(name) => Some(normalized(name)),
-        Expr::CompoundIdentifier(names) => names.last().map(normalized),
+        Expr::Identifier(name) => Some(normalize_ident(name)),
+        Expr::CompoundIdentifier(names) => names.last().map(normalize_ident),
         _ => None,
     }
 }
 
 /// Points the keys of ORDER BY and DISTINCT ON at tagged columns, and removes the tags where names are matched: in WITH
-/// and in set operations. Must run after [`assign`] has seen the query and its subqueries.
+/// and in set operations. Must run after [`assign_names`] has seen the query and its subqueries.
 ///
 /// # Errors
 /// If a key is the name of several different output columns.
-pub fn resolve(query: &mut Query) -> Result<(), SqlRejection> {
-    resolve_in(&mut query.body)?;
+pub fn resolve_names(query: &mut Query) -> Result<(), SqlRejection> {
+    resolve_in_body(&mut query.body)?;
     if let Some(OrderByKind::Expressions(keys)) = query.order_by.as_mut().map(|order_by| &mut order_by.kind)
         && let Some(select) = first_select(&query.body)
     {
@@ -271,14 +271,14 @@ pub fn resolve(query: &mut Query) -> Result<(), SqlRejection> {
     }
     for table in query.with.iter_mut().flat_map(|with| &mut with.cte_tables) {
         if may_repeat_names(&table.query.body) {
-            let inner = std::mem::replace(table.query.as_mut(), subqueries::query(empty()));
+            let inner = std::mem::replace(table.query.as_mut(), subqueries::query(empty_select()));
             *table.query.body = select_all(inner);
         }
     }
     Ok(())
 }
 
-fn resolve_in(body: &mut SetExpr) -> Result<(), SqlRejection> {
+fn resolve_in_body(body: &mut SetExpr) -> Result<(), SqlRejection> {
     use SetQuantifier::{AllByName, ByName, DistinctByName};
     match body {
         SetExpr::Select(select) => {
@@ -287,12 +287,13 @@ fn resolve_in(body: &mut SetExpr) -> Result<(), SqlRejection> {
         }
         SetExpr::SetOperation { left, right, set_quantifier, .. } => {
             for side in [left, right] {
-                resolve_in(side)?;
-                let joins_all = |select: &Select| has_join(select) && select.projection.iter().any(is_wildcard);
+                resolve_in_body(side)?;
+                let selects_all_from_join =
+                    |select: &Select| has_join(select) && select.projection.iter().any(is_wildcard);
                 if matches!(set_quantifier, ByName | AllByName | DistinctByName)
-                    || matches!(side.as_ref(), SetExpr::Select(select) if joins_all(select))
+                    || matches!(side.as_ref(), SetExpr::Select(select) if selects_all_from_join(select))
                 {
-                    **side = select_all(subqueries::query(std::mem::replace(side.as_mut(), empty())));
+                    **side = select_all(subqueries::query(std::mem::replace(side.as_mut(), empty_select())));
                 }
             }
             Ok(())
@@ -303,12 +304,12 @@ fn resolve_in(body: &mut SetExpr) -> Result<(), SqlRejection> {
 
 fn resolve_key(key: &mut Expr, projection: &[SelectItem]) -> Result<(), SqlRejection> {
     let Expr::Identifier(name) = &*key else { return Ok(()) };
-    let name = normalized(name);
+    let name = normalize_ident(name);
     let mut columns: Vec<(&Expr, Option<&Ident>)> = Vec::new();
     for item in projection {
         match item {
             SelectItem::UnnamedExpr(expr) if column_name(expr).as_ref() == Some(&name) => columns.push((expr, None)),
-            SelectItem::ExprWithAlias { expr, alias } if untagged(&normalized(alias)) == name => {
+            SelectItem::ExprWithAlias { expr, alias } if strip_position_tag(&normalize_ident(alias)) == name => {
                 columns.push((expr, Some(alias)));
             }
             _ => {}
@@ -345,7 +346,7 @@ pub fn first_select(body: &SetExpr) -> Option<&Select> {
 
 fn may_repeat_names(body: &SetExpr) -> bool {
     let may_repeat = |item: &SelectItem| match item {
-        SelectItem::ExprWithAlias { alias, .. } => alias.value.contains(TAG),
+        SelectItem::ExprWithAlias { alias, .. } => alias.value.contains(POSITION_TAG),
         other => is_wildcard(other),
     };
     first_select(body).is_some_and(|select| select.projection.iter().any(may_repeat))
@@ -361,6 +362,6 @@ fn select_all(query: Query) -> SetExpr {
     SetExpr::Select(Box::new(subqueries::select(vec![SelectItem::Wildcard(Default::default())], Some(table))))
 }
 
-fn empty() -> SetExpr {
+fn empty_select() -> SetExpr {
     SetExpr::Select(Box::new(subqueries::select(Vec::new(), None)))
 }

@@ -32,11 +32,11 @@ struct ExactPercentile(Arc<AggregateUDF>);
 fn interpolate(values: &mut [f64], fraction: f64) -> Option<f64> {
     let last = values.len().checked_sub(1)?;
     let position = fraction * last as f64;
-    let below = (position.floor() as usize).min(last);
-    let (_, low, above) = values.select_nth_unstable_by(below, f64::total_cmp);
+    let low_index = (position.floor() as usize).min(last);
+    let (_, low, larger_values) = values.select_nth_unstable_by(low_index, f64::total_cmp);
     let low = *low;
-    let high = above.iter().copied().min_by(f64::total_cmp).unwrap_or(low);
-    let weight = position - below as f64;
+    let high = larger_values.iter().copied().min_by(f64::total_cmp).unwrap_or(low);
+    let weight = position - low_index as f64;
     Some(if weight > 0.0 { low + (high - low) * weight } else { low })
 }
 
@@ -47,7 +47,7 @@ fn percentile_of(values: &dyn Array, fraction: f64) -> Result<Option<f64>> {
 }
 
 /// Returns the second argument of the percentile function `name`.
-pub fn fraction(name: &str, args: &AccumulatorArgs<'_>) -> Result<f64> {
+pub fn fraction_argument(name: &str, args: &AccumulatorArgs<'_>) -> Result<f64> {
     let empty_batch = RecordBatch::new_empty(Arc::new(Schema::empty()));
     match args.exprs.get(1).map(|fraction| fraction.evaluate(&empty_batch)) {
         Some(Ok(ColumnarValue::Scalar(ScalarValue::Float64(Some(fraction))))) if (0.0..=1.0).contains(&fraction) => {
@@ -59,7 +59,7 @@ pub fn fraction(name: &str, args: &AccumulatorArgs<'_>) -> Result<f64> {
 
 /// Returns the requested fraction, converted to ascending order.
 fn ascending_fraction(args: &AccumulatorArgs<'_>) -> Result<f64> {
-    let requested = fraction("percentile_cont", args)?;
+    let requested = fraction_argument("percentile_cont", args)?;
     let is_descending = args.order_bys.first().is_some_and(|order| order.options.descending);
     Ok(if is_descending { 1.0 - requested } else { requested })
 }
@@ -82,14 +82,14 @@ impl AggregateUDFImpl for ExactPercentile {
             return self.0.accumulator(args);
         }
         let (fraction, data_type) = (ascending_fraction(&args)?, args.return_type().clone());
-        let finalize = move |collected: &mut dyn Accumulator| {
-            let state = collected.state()?.iter().map(ScalarValue::to_array).collect::<Result<Vec<ArrayRef>>>()?;
+        let finalize = move |accumulator: &mut dyn Accumulator| {
+            let state = accumulator.state()?.iter().map(ScalarValue::to_array).collect::<Result<Vec<ArrayRef>>>()?;
             let value = match state.first().and_then(|lists| lists.as_list_opt::<i32>()) {
                 Some(lists) if lists.len() == 1 => percentile_of(&lists.value(0), fraction)?,
                 _ => return exec_err!("the state of percentile_cont is not a single list"),
             };
             // Restore the state, because a window function continues to use this accumulator.
-            collected.merge_batch(&state)?;
+            accumulator.merge_batch(&state)?;
             ScalarValue::Float64(value).cast_to(&data_type)
         };
         Ok(Box::new(FinalizedAccumulator { inner: self.0.accumulator(args)?, finalize: Arc::new(finalize) }))
@@ -97,8 +97,8 @@ impl AggregateUDFImpl for ExactPercentile {
 
     fn create_groups_accumulator(&self, args: AccumulatorArgs) -> Result<Box<dyn GroupsAccumulator>> {
         let (fraction, data_type) = (ascending_fraction(&args)?, args.return_type().clone());
-        let finalize = move |collected: &mut dyn GroupsAccumulator, emit_to| {
-            let state = collected.state(emit_to)?;
+        let finalize = move |accumulator: &mut dyn GroupsAccumulator, emit_to| {
+            let state = accumulator.state(emit_to)?;
             let Some(lists) = state.first().and_then(|lists| lists.as_list_opt::<i32>()) else {
                 return exec_err!("the state of percentile_cont is not a list array");
             };
@@ -121,8 +121,8 @@ mod tests {
 
     #[test]
     fn interpolates_linearly_between_adjacent_values() {
-        let check = |values: &[f64], part, expected: Option<f64>| {
-            assert_eq!(interpolate(&mut values.to_vec(), part), expected, "{part} of {values:?}");
+        let check = |values: &[f64], fraction, expected: Option<f64>| {
+            assert_eq!(interpolate(&mut values.to_vec(), fraction), expected, "{fraction} of {values:?}");
         };
         check(&[], 0.5, None);
         check(&[4.0], 0.98, Some(4.0));

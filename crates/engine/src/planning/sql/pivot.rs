@@ -12,7 +12,7 @@ use datafusion::sql::sqlparser::ast::{
     WildcardAdditionalOptions, visit_expressions_mut,
 };
 
-use super::column_scope::normalized;
+use super::column_scope::normalize_ident;
 use super::output_names::default_name;
 use super::subqueries::binary;
 use super::{pivot_tokens, subqueries};
@@ -47,13 +47,13 @@ impl PivotExpansion {
         let PivotValueSource::List(values) = value_source else {
             return Err(SqlRejection::unsupported("PIVOT without a list of values", "write FOR column IN ('a', 'b')"));
         };
-        let mut used = UsedColumns::default();
-        if aggregate_functions.visit(&mut used).is_break() || value_column.visit(&mut used).is_break() {
+        let mut used_columns = UsedColumns::default();
+        if aggregate_functions.visit(&mut used_columns).is_break() || value_column.visit(&mut used_columns).is_break() {
             return Err(SqlRejection::unsupported("a subquery inside PIVOT (...)", "compute it in the pivoted table"));
         }
         let mut columns = match default_on_null {
             None => {
-                let excluded = used.0.into_iter().map(|name| Ident::with_quote('"', name).into()).collect();
+                let excluded = used_columns.0.into_iter().map(|name| Ident::with_quote('"', name).into()).collect();
                 let opt_exclude = Some(ExcludeSelectItem::Multiple(excluded));
                 vec![SelectItem::Wildcard(WildcardAdditionalOptions { opt_exclude, ..Default::default() })]
             }
@@ -61,26 +61,26 @@ impl PivotExpansion {
                 .ok_or_else(|| SqlRejection::unsupported("DEFAULT ON NULL", "apply coalesce to the result"))?,
         };
         for value in values.iter() {
-            let (condition, value_name) = matching(value_column, value)?;
+            let (condition, value_name) = entry_condition(value_column, value)?;
             for ExprWithAlias { expr, alias } in aggregate_functions.iter() {
                 let name = match alias {
-                    Some(alias) => format!("{value_name}_{}", normalized(alias)),
+                    Some(alias) => format!("{value_name}_{}", normalize_ident(alias)),
                     None if aggregate_functions.len() == 1 => value_name.clone(),
                     None => format!("{value_name}_{}", default_name(expr).replace("count(*)", "count_star()")),
                 };
-                let expr = self.filtered(expr.clone(), &condition)?;
+                let expr = self.add_filter(expr.clone(), &condition)?;
                 columns.push(SelectItem::ExprWithAlias { expr, alias: Ident::with_quote('"', name) });
             }
         }
-        let placeholder = subqueries::derived(subqueries::select(Vec::new(), None), None);
+        let placeholder = subqueries::derived_table(subqueries::select(Vec::new(), None), None);
         let mut select = subqueries::select(columns, Some(std::mem::replace(table.as_mut(), placeholder)));
         select.group_by = GroupByExpr::All(Vec::new());
-        *pivot = subqueries::derived(select, alias.take());
+        *pivot = subqueries::derived_table(select, alias.take());
         Ok(())
     }
 
     /// Adds the condition to the FILTER of each aggregate in `expr`.
-    fn filtered(&mut self, mut expr: Expr, condition: &Expr) -> Result<Expr, SqlRejection> {
+    fn add_filter(&mut self, mut expr: Expr, condition: &Expr) -> Result<Expr, SqlRejection> {
         self.bytes += expr.to_string().len();
         let mut has_aggregate = false;
         let _ = visit_expressions_mut(&mut expr, |expr| {
@@ -115,11 +115,11 @@ fn group_by_columns(clause: &Expr) -> Option<Vec<SelectItem>> {
         FunctionArg::Unnamed(FunctionArgExpr::Expr(expr)) => Some(SelectItem::UnnamedExpr(expr.clone())),
         _ => None,
     };
-    (name.to_string() == pivot_tokens::GROUP_BY).then(|| list.args.iter().map(column).collect())?
+    (name.to_string() == pivot_tokens::GROUP_BY_FUNCTION).then(|| list.args.iter().map(column).collect())?
 }
 
 /// Returns the condition for the rows of one entry of the IN list, and the name of the entry.
-fn matching(columns: &[Expr], entry: &ExprWithAlias) -> Result<(Expr, String), SqlRejection> {
+fn entry_condition(columns: &[Expr], entry: &ExprWithAlias) -> Result<(Expr, String), SqlRejection> {
     let values = match &entry.expr {
         Expr::Tuple(values) => values.as_slice(),
         value => std::slice::from_ref(value),
@@ -138,11 +138,12 @@ fn matching(columns: &[Expr], entry: &ExprWithAlias) -> Result<(Expr, String), S
             _ => binary(column, BinaryOperator::Eq, Expr::Nested(Box::new(value))),
         });
     }
-    let condition = subqueries::balanced(conditions, &BinaryOperator::And).filter(|_| values.len() == columns.len());
+    let condition =
+        subqueries::combine_balanced(conditions, &BinaryOperator::And).filter(|_| values.len() == columns.len());
     let condition = condition.ok_or_else(|| {
         SqlRejection::Syntax("each entry in the IN list of PIVOT needs one value per column after FOR".to_owned())
     })?;
-    Ok((condition, entry.alias.as_ref().map_or_else(|| names.join("_"), normalized)))
+    Ok((condition, entry.alias.as_ref().map_or_else(|| names.join("_"), normalize_ident)))
 }
 
 fn value_name(value: &Expr) -> String {
@@ -168,8 +169,8 @@ impl VisitorMut for UsedColumns {
 
     fn pre_visit_expr(&mut self, expr: &mut Expr) -> ControlFlow<()> {
         match expr {
-            Expr::Identifier(name) => self.0.extend([normalized(name)]),
-            Expr::CompoundIdentifier(names) => self.0.extend(names.last().map(normalized)),
+            Expr::Identifier(name) => self.0.extend([normalize_ident(name)]),
+            Expr::CompoundIdentifier(names) => self.0.extend(names.last().map(normalize_ident)),
             _ => {}
         }
         ControlFlow::Continue(())

@@ -11,8 +11,9 @@ use datafusion::sql::sqlparser::tokenizer::{Token, TokenWithSpan};
 
 use crate::planning::sql_rejection::SqlRejection;
 
-/// The function whose arguments are the GROUP BY columns of a PIVOT.
-pub const GROUP_BY: &str = "\u{2063}group_by";
+/// The name of the internal function whose arguments are the GROUP BY columns of a PIVOT. The invisible U+2063 keeps it
+/// distinct from names that users write.
+pub const GROUP_BY_FUNCTION: &str = "\u{2063}group_by";
 
 /// Rewrites every PIVOT among the tokens.
 pub fn rewrite(tokens: &mut Vec<TokenWithSpan>) -> Result<(), SqlRejection> {
@@ -20,12 +21,12 @@ pub fn rewrite(tokens: &mut Vec<TokenWithSpan>) -> Result<(), SqlRejection> {
         return Ok(());
     }
     tokens.retain(|token| !matches!(token.token, Token::Whitespace(_)));
-    let mut at = 0;
-    while at < tokens.len() {
-        if keyword(&tokens[at]) == Keyword::PIVOT && !rewrite_statement(tokens, at)? {
-            rewrite_group_by(tokens, at);
+    let mut index = 0;
+    while index < tokens.len() {
+        if keyword(&tokens[index]) == Keyword::PIVOT && !rewrite_statement(tokens, index)? {
+            rewrite_group_by(tokens, index);
         }
-        at += 1;
+        index += 1;
     }
     Ok(())
 }
@@ -33,31 +34,31 @@ pub fn rewrite(tokens: &mut Vec<TokenWithSpan>) -> Result<(), SqlRejection> {
 /// Rewrites the PIVOT statement that starts at `start`. Returns `false` if there is none.
 fn rewrite_statement(tokens: &mut Vec<TokenWithSpan>, start: usize) -> Result<bool, SqlRejection> {
     use Keyword::{ANALYZE, EXPLAIN, FOR, FROM, GROUP, IN, LIMIT, ON, ORDER, USING};
-    let is_at = |at: usize, expected| tokens.get(at).is_some_and(|token| keyword(token) == expected);
+    let is_at = |index: usize, expected| tokens.get(index).is_some_and(|token| keyword(token) == expected);
     let may_start = tokens[..start].last().is_none_or(|before| {
         matches!(before.token, Token::LParen | Token::RParen) || matches!(keyword(before), EXPLAIN | ANALYZE)
     });
-    let is_clause = is_at(find(tokens, start + 2, &[FOR, FROM]), FOR);
-    let on = find(tokens, start, &[ON, FROM]);
+    let is_clause = is_at(find_keyword(tokens, start + 2, &[FOR, FROM]), FOR);
+    let on = find_keyword(tokens, start, &[ON, FROM]);
     if !may_start || is_clause || !is_at(on, ON) {
         return Ok(false);
     }
-    let using = find(tokens, on, &[USING, GROUP, ORDER, LIMIT]);
-    let group = find(tokens, using, &[GROUP, ORDER, LIMIT]);
-    let end = find(tokens, group, &[ORDER, LIMIT]);
-    if find(tokens, on, &[IN]) >= using {
+    let using = find_keyword(tokens, on, &[USING, GROUP, ORDER, LIMIT]);
+    let group = find_keyword(tokens, using, &[GROUP, ORDER, LIMIT]);
+    let end = find_keyword(tokens, group, &[ORDER, LIMIT]);
+    if find_keyword(tokens, on, &[IN]) >= using {
         return Err(SqlRejection::unsupported("PIVOT without a list of values", "write ON column IN ('a', 'b')"));
     }
-    let aggregates = if using < group { tokens[using + 1..group].to_vec() } else { generated("count ( * )") };
+    let aggregates = if using < group { tokens[using + 1..group].to_vec() } else { make_tokens("count ( * )") };
     let rewritten = [
-        &generated("SELECT * FROM"),
+        &make_tokens("SELECT * FROM"),
         &tokens[start + 1..on],
-        &generated("PIVOT ("),
+        &make_tokens("PIVOT ("),
         &aggregates,
-        &generated("FOR"),
+        &make_tokens("FOR"),
         &tokens[on + 1..using],
         &tokens[group..end],
-        &generated(")"),
+        &make_tokens(")"),
     ]
     .concat();
     tokens.splice(start..end, rewritten);
@@ -65,23 +66,23 @@ fn rewrite_statement(tokens: &mut Vec<TokenWithSpan>, start: usize) -> Result<bo
 }
 
 fn rewrite_group_by(tokens: &mut Vec<TokenWithSpan>, pivot: usize) {
-    let group = find(tokens, find(tokens, pivot + 2, &[Keyword::FOR]), &[Keyword::GROUP]);
+    let group = find_keyword(tokens, find_keyword(tokens, pivot + 2, &[Keyword::FOR]), &[Keyword::GROUP]);
     if tokens.get(group + 1).is_some_and(|by| keyword(by) == Keyword::BY) && keyword(&tokens[group]) == Keyword::GROUP {
-        let end = find(tokens, group, &[]);
-        tokens.splice(end..end, generated(") )"));
-        tokens.splice(group..group + 2, generated(&format!("DEFAULT ON NULL ( {GROUP_BY} (")));
+        let end = find_keyword(tokens, group, &[]);
+        tokens.splice(end..end, make_tokens(") )"));
+        tokens.splice(group..group + 2, make_tokens(&format!("DEFAULT ON NULL ( {GROUP_BY_FUNCTION} (")));
     }
 }
 
 /// Returns the index of the first of these keywords outside parentheses, or else of the end of the enclosing query.
-fn find(tokens: &[TokenWithSpan], from: usize, keywords: &[Keyword]) -> usize {
+fn find_keyword(tokens: &[TokenWithSpan], from: usize, keywords: &[Keyword]) -> usize {
     let mut depth = 0usize;
-    for (at, token) in tokens.iter().enumerate().skip(from) {
+    for (index, token) in tokens.iter().enumerate().skip(from) {
         match token.token {
-            Token::RParen | Token::SemiColon if depth == 0 => return at,
+            Token::RParen | Token::SemiColon if depth == 0 => return index,
             Token::LParen => depth += 1,
             Token::RParen => depth -= 1,
-            _ if depth == 0 && keywords.contains(&keyword(token)) => return at,
+            _ if depth == 0 && keywords.contains(&keyword(token)) => return index,
             _ => {}
         }
     }
@@ -95,7 +96,7 @@ fn keyword(token: &TokenWithSpan) -> Keyword {
     }
 }
 
-fn generated(words: &str) -> Vec<TokenWithSpan> {
+fn make_tokens(words: &str) -> Vec<TokenWithSpan> {
     let token = |word| match word {
         "(" => Token::LParen,
         ")" => Token::RParen,

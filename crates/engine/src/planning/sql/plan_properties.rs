@@ -38,7 +38,7 @@ use crate::planning::unary_operator::unary_operator;
 /// exchanges are planned.
 pub fn optimize(plan: Arc<dyn ExecutionPlan>) -> Result<Arc<dyn ExecutionPlan>> {
     let wrap = |plan: Arc<dyn ExecutionPlan>| match trusted_properties(plan.as_ref()) {
-        Some(claims) => Ok(Transformed::yes(Arc::new(FewerClaimsExec::new(plan, claims)?) as Arc<dyn ExecutionPlan>)),
+        Some(trusted) => Ok(Transformed::yes(Arc::new(FewerClaimsExec::new(plan, trusted)?) as Arc<dyn ExecutionPlan>)),
         None => Ok(Transformed::no(plan)),
     };
     plan.transform_up(wrap).data()
@@ -77,14 +77,14 @@ fn trusted_properties(plan: &dyn ExecutionPlan) -> Option<TrustedProperties> {
 #[derive(Debug)]
 struct FewerClaimsExec {
     input: Arc<dyn ExecutionPlan>,
-    claims: TrustedProperties,
+    trusted: TrustedProperties,
     properties: Arc<PlanProperties>,
 }
 
 impl FewerClaimsExec {
-    fn new(input: Arc<dyn ExecutionPlan>, claims: TrustedProperties) -> Result<FewerClaimsExec> {
+    fn new(input: Arc<dyn ExecutionPlan>, trusted: TrustedProperties) -> Result<FewerClaimsExec> {
         let mut equivalences = EquivalenceProperties::new(input.schema());
-        if claims == TrustedProperties::Equivalences {
+        if trusted == TrustedProperties::Equivalences {
             // Equivalences can save an exchange before a later join on the same key.
             let classes = input.properties().equivalence_properties().eq_group().iter();
             let without_literals = |class: &EquivalenceClass| {
@@ -93,7 +93,7 @@ impl FewerClaimsExec {
             equivalences.add_equivalence_group(EquivalenceGroup::new(classes.map(without_literals)))?;
         }
         let properties = PlanProperties::clone(input.properties()).with_eq_properties(equivalences);
-        Ok(FewerClaimsExec { input, claims, properties: Arc::new(properties) })
+        Ok(FewerClaimsExec { input, trusted, properties: Arc::new(properties) })
     }
 }
 
@@ -104,7 +104,7 @@ impl DisplayAs for FewerClaimsExec {
 }
 
 impl ExecutionPlan for FewerClaimsExec {
-    unary_operator!("FewerClaimsExec", |this, input| FewerClaimsExec::new(input, this.claims)?);
+    unary_operator!("FewerClaimsExec", |this, input| FewerClaimsExec::new(input, this.trusted)?);
 
     fn benefits_from_input_partitioning(&self) -> Vec<bool> {
         vec![false]
@@ -140,8 +140,8 @@ impl ExecutionPlan for FewerClaimsExec {
         let columns = projection.expr().iter().map(|projected| Some(projected.expr.downcast_ref::<Column>()?.index()));
         match columns.collect::<Option<HashSet<usize>>>() {
             Some(columns) if columns.len() == projection.expr().len() => {
-                let below = make_with_child(projection, &self.input)?;
-                Ok(Some(Arc::new(FewerClaimsExec::new(below, self.claims)?)))
+                let pushed_projection = make_with_child(projection, &self.input)?;
+                Ok(Some(Arc::new(FewerClaimsExec::new(pushed_projection, self.trusted)?)))
             }
             _ => Ok(None),
         }

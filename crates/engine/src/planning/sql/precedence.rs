@@ -17,7 +17,7 @@ use datafusion::sql::sqlparser::ast::{BinaryOperator, Expr, UnaryOperator, Value
 use super::function_call::call;
 use super::subqueries::binary;
 
-type OperatorChain = Peekable<IntoIter<(BinaryOperator, Expr)>>;
+type RemainingOperations = Peekable<IntoIter<(BinaryOperator, Expr)>>;
 
 /// Operands and the operators between them, in source order.
 #[derive(Default)]
@@ -28,7 +28,7 @@ struct Chain {
 
 /// Rebuilds the operator chain rooted at `expr` if the parser may have grouped it incorrectly. Does not descend into
 /// the operands.
-pub fn rebind(expr: &mut Expr) {
+pub fn regroup_operators(expr: &mut Expr) {
     let flatten = if has_misparsed_distinct(expr) {
         flatten_conditions
     } else if has_misparsed_terms(expr) {
@@ -58,7 +58,7 @@ fn precedence(operator: &BinaryOperator) -> u8 {
     }
 }
 
-fn climb(mut left: Expr, rest: &mut OperatorChain, min_precedence: u8) -> Expr {
+fn climb(mut left: Expr, rest: &mut RemainingOperations, min_precedence: u8) -> Expr {
     while let Some((op, mut right)) = rest.next_if(|(operator, _)| precedence(operator) >= min_precedence) {
         let current = precedence(&op);
         while let Some(next) = rest.peek().map(|(operator, _)| precedence(operator)).filter(|next| *next > current) {
@@ -83,7 +83,7 @@ fn is_connective(operator: &BinaryOperator) -> bool {
     matches!(operator, BinaryOperator::And | BinaryOperator::Or)
 }
 
-fn is_term(operator: &BinaryOperator) -> bool {
+fn is_value_operator(operator: &BinaryOperator) -> bool {
     use BinaryOperator::{
         BitwiseAnd, BitwiseOr, BitwiseXor, Divide, Minus, Modulo, Multiply, PGBitwiseShiftLeft, PGBitwiseShiftRight,
         Plus, StringConcat,
@@ -149,12 +149,12 @@ fn has_misparsed_terms(expr: &Expr) -> bool {
 /// Returns whether `test` holds for any operator in a chain of terms.
 fn has_term(expr: &Expr, test: fn(&BinaryOperator) -> bool) -> bool {
     let Expr::BinaryOp { left, op, right } = expr else { return false };
-    is_term(op) && (test(op) || has_term(left, test) || has_term(right, test))
+    is_value_operator(op) && (test(op) || has_term(left, test) || has_term(right, test))
 }
 
 fn flatten_terms(expr: Expr, chain: &mut Chain) {
     match expr {
-        Expr::BinaryOp { left, op, right } if is_term(&op) => {
+        Expr::BinaryOp { left, op, right } if is_value_operator(&op) => {
             flatten_terms(*left, chain);
             chain.operators.push(op);
             flatten_terms(*right, chain);
@@ -210,7 +210,7 @@ mod tests {
             ("a & b ^ 2 + c", "a & (power(1e0 * b, 2) + c)"),
         ] {
             let mut parsed = parse(text);
-            rebind(&mut parsed);
+            regroup_operators(&mut parsed);
             assert_eq!(without_parentheses(parsed), without_parentheses(parse(expected)), "{text}");
         }
         assert_ne!(

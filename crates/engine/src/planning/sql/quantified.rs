@@ -1,10 +1,10 @@
-//! Comparisons with `ANY`, `SOME` and `ALL`, with PostgreSQL's handling of NULL.
+//! Implements comparisons with `ANY`, `SOME` and `ALL`, with PostgreSQL's handling of NULL.
 //!
 //! Over an array, DataFusion 55 calls array functions, which are not allowed here and ignore NULL elements. An array
 //! literal is therefore expanded to `IN` or to single comparisons, which can also prune partitions.
 //!
-//! Over a subquery, it compares every row with every value and supports this in WHERE and HAVING only. A subquery that
-//! is not correlated is therefore reduced to scalar subqueries.
+//! Over a subquery, DataFusion compares every row with every value, and only in WHERE and HAVING. An uncorrelated
+//! subquery is therefore reduced to scalar subqueries.
 
 use std::ops::ControlFlow;
 use std::sync::Arc;
@@ -19,22 +19,22 @@ use datafusion::logical_expr::{
 };
 use datafusion::sql::sqlparser::ast::{self, ArrayElemTypeDef, BinaryOperator, Value};
 
-use super::subqueries::balanced;
+use super::subqueries::combine_balanced;
 use crate::planning::sql_rejection::SqlRejection;
 
 /// Returns how many copies of an operand of `expr` the rewrites in this module make, at most.
-pub fn copies(expr: &ast::Expr) -> u64 {
-    match parts(expr) {
+pub fn operand_copy_count(expr: &ast::Expr) -> u64 {
+    match split_comparison(expr) {
         Some((_, _, ast::Expr::Subquery(_), _)) => 4,
         Some((_, op, array, is_any)) if !is_membership(op, is_any) => {
-            elements(array).map_or(1, |elements| elements.len().max(1) as u64)
+            array_elements(array).map_or(1, |elements| elements.len().max(1) as u64)
         }
         _ => 1,
     }
 }
 
 /// Returns the left operand, the operator, the right operand, and whether the quantifier is ANY.
-fn parts(expr: &ast::Expr) -> Option<(&ast::Expr, &BinaryOperator, &ast::Expr, bool)> {
+fn split_comparison(expr: &ast::Expr) -> Option<(&ast::Expr, &BinaryOperator, &ast::Expr, bool)> {
     match expr {
         ast::Expr::AnyOp { left, compare_op, right, .. } => Some((left, compare_op, right, true)),
         ast::Expr::AllOp { left, compare_op, right } => Some((left, compare_op, right, false)),
@@ -49,7 +49,7 @@ fn is_membership(op: &BinaryOperator, is_any: bool) -> bool {
 
 /// Rewrites a comparison with an array, and a test for membership in a subquery.
 pub fn rewrite(expr: &mut ast::Expr) -> Result<(), SqlRejection> {
-    let Some((left, op, right, is_any)) = parts(expr) else { return Ok(()) };
+    let Some((left, op, right, is_any)) = split_comparison(expr) else { return Ok(()) };
     let (is_membership, negated) = (is_membership(op, is_any), !is_any);
     let left = Box::new(ast::Expr::Nested(Box::new(left.clone())));
     if let ast::Expr::Subquery(subquery) = right {
@@ -59,7 +59,8 @@ pub fn rewrite(expr: &mut ast::Expr) -> Result<(), SqlRejection> {
         return Ok(());
     }
     let alternative = "use a subquery, ARRAY[a, b] or '{a,b}' of one dimension";
-    let list = elements(right).ok_or_else(|| SqlRejection::unsupported("this operand of ANY or ALL", alternative))?;
+    let list =
+        array_elements(right).ok_or_else(|| SqlRejection::unsupported("this operand of ANY or ALL", alternative))?;
     if is_membership && !list.is_empty() {
         *expr = ast::Expr::InList { expr: left, list, negated };
         return Ok(());
@@ -72,7 +73,7 @@ pub fn rewrite(expr: &mut ast::Expr) -> Result<(), SqlRejection> {
         ast::Expr::BinaryOp { left: left.clone(), op: op.clone(), right }
     };
     let connective = if is_any { BinaryOperator::Or } else { BinaryOperator::And };
-    let combined = balanced(list.into_iter().map(compare).collect(), &connective);
+    let combined = combine_balanced(list.into_iter().map(compare).collect(), &connective);
     *expr = combined.unwrap_or_else(|| ast::Expr::value(Value::Boolean(!is_any)));
     Ok(())
 }
@@ -88,9 +89,9 @@ fn calls_random(expr: &ast::Expr) -> bool {
 }
 
 /// Returns the elements of an array literal. A NULL array compares like an array of one NULL.
-fn elements(array: &ast::Expr) -> Option<Vec<ast::Expr>> {
+fn array_elements(array: &ast::Expr) -> Option<Vec<ast::Expr>> {
     match array {
-        ast::Expr::Nested(inner) => elements(inner),
+        ast::Expr::Nested(inner) => array_elements(inner),
         ast::Expr::Array(array) => Some(array.elem.clone()),
         ast::Expr::Value(value) => match &value.value {
             Value::Null => Some(vec![array.clone()]),
@@ -106,7 +107,7 @@ fn elements(array: &ast::Expr) -> Option<Vec<ast::Expr>> {
                 array: false,
                 format: None,
             };
-            Some(elements(expr)?.into_iter().map(cast).collect())
+            Some(array_elements(expr)?.into_iter().map(cast).collect())
         }
         _ => None,
     }
@@ -147,7 +148,7 @@ fn parse_array(text: &str) -> Option<Vec<Value>> {
 /// Reduces the uncorrelated ANY and ALL subqueries of a plan node, and IN subqueries in a select list.
 pub fn lower(plan: LogicalPlan) -> Result<Transformed<LogicalPlan>> {
     let is_projection = matches!(plan, LogicalPlan::Projection(_));
-    let is_reduced = |expr: &Expr| match expr {
+    let is_reducible = |expr: &Expr| match expr {
         Expr::SetComparison(comparison) => comparison.subquery.outer_ref_columns.is_empty(),
         Expr::InSubquery(test) => is_projection && test.subquery.outer_ref_columns.is_empty(),
         _ => false,
@@ -155,11 +156,11 @@ pub fn lower(plan: LogicalPlan) -> Result<Transformed<LogicalPlan>> {
     let inputs: Vec<_> = plan.inputs().into_iter().map(|input| Arc::clone(input.schema())).collect();
     let names = NamePreserver::new(&plan);
     plan.map_expressions(|expr| {
-        if !expr.exists(|expr| Ok(is_reduced(expr)))? {
+        if !expr.exists(|expr| Ok(is_reducible(expr)))? {
             return Ok(Transformed::no(expr));
         }
         let name = names.save(&expr);
-        let reduced = expr.transform_up(|expr| match (is_reduced(&expr), expr, inputs.first()) {
+        let reduced = expr.transform_up(|expr| match (is_reducible(&expr), expr, inputs.first()) {
             (true, Expr::SetComparison(comparison), _) => compare_with_extremes(comparison).map(Transformed::yes),
             (true, Expr::InSubquery(test), Some(input)) => lower_in_subquery(test, input).map(Transformed::yes),
             (_, other, _) => Ok(Transformed::no(other)),
@@ -172,7 +173,11 @@ pub fn lower(plan: LogicalPlan) -> Result<Transformed<LogicalPlan>> {
 /// them, and `x < ALL (values)` if it holds for both.
 fn compare_with_extremes(SetComparison { expr, subquery, op, quantifier }: SetComparison) -> Result<Expr> {
     let compare = |extreme: fn(Expr) -> Expr| -> Result<Expr> {
-        Ok(binary_expr(expr.as_ref().clone(), op, aggregate_subquery(values(&subquery)?, extreme(value()))?))
+        Ok(binary_expr(
+            expr.as_ref().clone(),
+            op,
+            aggregate_subquery(subquery_values(&subquery)?, extreme(value_column()))?,
+        ))
     };
     let is_any = quantifier == SetQuantifier::Any;
     let outcome = match (op, is_any) {
@@ -182,14 +187,14 @@ fn compare_with_extremes(SetComparison { expr, subquery, op, quantifier }: SetCo
         (Operator::Eq, false) => compare(min)?.and(compare(max)?),
         _ => return Ok(Expr::SetComparison(SetComparison { expr, subquery, op, quantifier })),
     };
-    Ok(if is_any { any(outcome, &subquery)? } else { !any(!outcome, &subquery)? })
+    Ok(if is_any { with_any_semantics(outcome, &subquery)? } else { !with_any_semantics(!outcome, &subquery)? })
 }
 
 /// Rewrites `x IN (values)` with a correlated scalar subquery, which DataFusion turns into a hash join.
 fn lower_in_subquery(InSubquery { expr, subquery, negated }: InSubquery, input: &DFSchema) -> Result<Expr> {
     let outcome = if is_ungrouped_aggregate(&subquery.subquery) {
         // DataFusion cannot decorrelate a condition on an ungrouped aggregate.
-        (*expr).eq(aggregate_subquery(values(&subquery)?, max(value()))?)
+        (*expr).eq(aggregate_subquery(subquery_values(&subquery)?, max(value_column()))?)
     } else {
         let outer = expr.as_ref().clone().transform_up(|expr| match expr {
             Expr::Column(column) => {
@@ -197,11 +202,14 @@ fn lower_in_subquery(InSubquery { expr, subquery, negated }: InSubquery, input: 
             }
             other => Ok(Transformed::no(other)),
         })?;
-        let is_found =
-            aggregate_subquery(values(&subquery)?.filter(value().eq(outer.data))?, max(value()))?.is_not_null();
-        is_found.or(expr.is_null().and(unknown()))
+        let is_found = aggregate_subquery(
+            subquery_values(&subquery)?.filter(value_column().eq(outer.data))?,
+            max(value_column()),
+        )?
+        .is_not_null();
+        is_found.or(expr.is_null().and(null_boolean()))
     };
-    let is_in = any(outcome, &subquery)?;
+    let is_in = with_any_semantics(outcome, &subquery)?;
     Ok(if negated { !is_in } else { is_in })
 }
 
@@ -219,28 +227,28 @@ fn is_ungrouped_aggregate(plan: &LogicalPlan) -> bool {
 }
 
 /// Extends the outcome of ANY over the values that are not NULL to subqueries that are empty or contain a NULL.
-fn any(outcome: Expr, subquery: &Subquery) -> Result<Expr> {
-    let has_null = aggregate_subquery(values(subquery)?, bool_or(value().is_null()))?;
-    Ok(outcome.or(has_null.clone().and(unknown())).and(has_null.is_not_null()))
+fn with_any_semantics(outcome: Expr, subquery: &Subquery) -> Result<Expr> {
+    let has_null = aggregate_subquery(subquery_values(subquery)?, bool_or(value_column().is_null()))?;
+    Ok(outcome.or(has_null.clone().and(null_boolean())).and(has_null.is_not_null()))
 }
 
-/// Renames the column of the subquery to [`value`], which no outer column can collide with.
-fn values(subquery: &Subquery) -> Result<LogicalPlanBuilder> {
+/// Renames the subquery's column to [`value_column`], which cannot collide with an outer column.
+fn subquery_values(subquery: &Subquery) -> Result<LogicalPlanBuilder> {
     let column = subquery.subquery.schema().columns().into_iter().take(1);
     let column = column.map(|column| Expr::Column(column).alias("__value"));
     LogicalPlanBuilder::from(Arc::clone(&subquery.subquery)).project(column)?.alias("__values")
 }
 
-fn value() -> Expr {
+fn value_column() -> Expr {
     Expr::Column(Column::new(Some("__values"), "__value"))
 }
 
 fn aggregate_subquery(values: LogicalPlanBuilder, aggregate: Expr) -> Result<Expr> {
-    let total = values.aggregate(Vec::<Expr>::new(), [aggregate])?;
-    let column = total.schema().columns().into_iter().map(Expr::Column);
-    Ok(scalar_subquery(Arc::new(total.project(column)?.build()?)))
+    let aggregated = values.aggregate(Vec::<Expr>::new(), [aggregate])?;
+    let column = aggregated.schema().columns().into_iter().map(Expr::Column);
+    Ok(scalar_subquery(Arc::new(aggregated.project(column)?.build()?)))
 }
 
-fn unknown() -> Expr {
+fn null_boolean() -> Expr {
     lit(ScalarValue::Boolean(None))
 }

@@ -11,7 +11,7 @@ use datafusion::common::{DFSchema, Result, ScalarValue, plan_err};
 use datafusion::logical_expr::expr::WindowFunctionParams;
 use datafusion::logical_expr::{Expr, ExprSchemable, WindowFrameBound, WindowFrameUnits, cast};
 
-use crate::functions::canonical::nanos_of;
+use crate::functions::canonical::interval_to_nanos;
 use crate::functions::datetime::call;
 use crate::functions::datetime::signatures::is_instant;
 use crate::functions::datetime::text::parse_interval;
@@ -26,7 +26,7 @@ pub fn rewrite(mut expr: Expr, columns: &DFSchema) -> Result<Transformed<Expr>> 
     if frame.units != WindowFrameUnits::Range || !key_type.is_temporal() {
         return Ok(Transformed::no(expr));
     }
-    let mut is_too_coarse = false;
+    let mut needs_finer_key = false;
     for bound in [&mut frame.start_bound, &mut frame.end_bound] {
         let (WindowFrameBound::Preceding(offset) | WindowFrameBound::Following(offset)) = bound else { continue };
         let Some(text) = offset.try_as_str().flatten() else { continue };
@@ -37,17 +37,17 @@ pub fn rewrite(mut expr: Expr, columns: &DFSchema) -> Result<Transformed<Expr>> 
         if interval.months < 0 || interval.days < 0 || interval.nanoseconds < 0 {
             return plan_err!("the offset of a RANGE frame must not be negative; swap PRECEDING and FOLLOWING");
         }
-        is_too_coarse |= match key_type {
+        needs_finer_key |= match key_type {
             Date32 | Date64 => interval.nanoseconds != 0,
             Timestamp(TimeUnit::Second, _) => interval.nanoseconds % 1_000_000_000 != 0,
             _ => false,
         };
         *offset = match key_type {
-            Time32(_) | Time64(_) | Duration(_) | Interval(_) => ScalarValue::Int64(Some(nanos_of(interval)?)),
+            Time32(_) | Time64(_) | Duration(_) | Interval(_) => ScalarValue::Int64(Some(interval_to_nanos(interval)?)),
             _ => ScalarValue::IntervalMonthDayNano(Some(interval)),
         };
     }
-    if is_too_coarse {
+    if needs_finer_key {
         *key = call("in_microseconds", vec![std::mem::take(key)])?;
     } else if matches!(key_type, Time32(_) | Time64(_)) {
         *key = cast(cast(std::mem::take(key), Time64(TimeUnit::Nanosecond)), DataType::Int64);

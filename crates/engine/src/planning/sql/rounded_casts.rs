@@ -13,10 +13,11 @@ use datafusion::common::{DFSchema, Result};
 use datafusion::functions::math::expr_fn::round;
 use datafusion::logical_expr::{BinaryExpr, Cast, Expr, ExprSchemable, TryCast, cast};
 
-use crate::functions::canonical::Canonical;
+use crate::functions::canonical::CanonicalForm;
 
-/// Up to this scale, decimals below 9e9 are exact in a float before the division, so it rounds once.
-const DIVIDED_SCALE_MAX: i8 = 6;
+/// The largest scale at which DataFusion's cast to a float is correct. Up to this scale, the unscaled value of a
+/// decimal below 9e9 is exact as a float, so only the division rounds.
+const EXACT_DIVISION_SCALE_MAX: i8 = 6;
 
 /// Rounds the operand of a numeric cast as PostgreSQL would.
 pub fn rewrite(mut expr: Expr, columns: &DFSchema) -> Result<Transformed<Expr>> {
@@ -25,19 +26,19 @@ pub fn rewrite(mut expr: Expr, columns: &DFSchema) -> Result<Transformed<Expr>> 
     };
     let to = field.data_type();
     let prepare: fn(Expr) -> Expr = match value.get_type(columns) {
-        Ok(from) if from.is_floating() && to.is_integer() && !Canonical::Integer.is_applied_to(value) => {
-            match is_extracted(value, columns) {
+        Ok(from) if from.is_floating() && to.is_integer() && !CanonicalForm::Integer.is_applied_to(value) => {
+            match derives_from_extract(value, columns) {
                 // In PostgreSQL `extract` is a `numeric`, whose halves are rounded away from zero.
-                true => |value| Canonical::Integer.wrap(round(vec![value])),
-                false => |value| Canonical::Integer.wrap(value),
+                true => |value| CanonicalForm::Integer.wrap(round(vec![value])),
+                false => |value| CanonicalForm::Integer.wrap(value),
             }
         }
-        Ok(from) if from.is_floating() && to.is_decimal() => |value| Canonical::Digits.wrap(value),
+        Ok(from) if from.is_floating() && to.is_decimal() => |value| CanonicalForm::Digits.wrap(value),
         Ok(DataType::Decimal128(_, scale) | DataType::Decimal256(_, scale)) if scale > 0 && to.is_integer() => {
             |value| round(vec![value])
         }
         Ok(DataType::Decimal128(_, scale) | DataType::Decimal256(_, scale))
-            if scale > DIVIDED_SCALE_MAX && to.is_floating() =>
+            if scale > EXACT_DIVISION_SCALE_MAX && to.is_floating() =>
         {
             |value| cast(value, DataType::Utf8)
         }
@@ -48,17 +49,19 @@ pub fn rewrite(mut expr: Expr, columns: &DFSchema) -> Result<Transformed<Expr>> 
 }
 
 /// Returns whether the value is arithmetic on `extract`, integers and literals.
-fn is_extracted(value: &Expr, columns: &DFSchema) -> bool {
+fn derives_from_extract(value: &Expr, columns: &DFSchema) -> bool {
     let is_exact = |operand: &Expr| match operand {
         Expr::Cast(cast) => cast.expr.get_type(columns).is_ok_and(|data_type| data_type.is_integer()),
-        other => matches!(other, Expr::Literal(..)) || is_extracted(other, columns),
+        other => matches!(other, Expr::Literal(..)) || derives_from_extract(other, columns),
     };
     match value {
         Expr::ScalarFunction(call) => call.name() == "extract",
-        Expr::BinaryExpr(BinaryExpr { left, right, .. }) => match is_extracted(left, columns) {
+        Expr::BinaryExpr(BinaryExpr { left, right, .. }) => match derives_from_extract(left, columns) {
             true => is_exact(right),
             false => {
-                is_extracted(right, columns) && matches!(**left, Expr::Literal(..) | Expr::Cast(_)) && is_exact(left)
+                derives_from_extract(right, columns)
+                    && matches!(**left, Expr::Literal(..) | Expr::Cast(_))
+                    && is_exact(left)
             }
         },
         _ => false,

@@ -11,14 +11,14 @@ use crate::planning::sql::subqueries::binary;
 pub fn rewrite(expr: &mut Expr) {
     let expanded = match expr {
         Expr::InList { expr: row, list, negated } => {
-            let Some(columns) = columns(row) else { return };
+            let Some(columns) = as_column_tuple(row) else { return };
             let rows = list.iter().map(|other| row_equality(columns, other)).collect::<Option<Vec<Expr>>>();
-            let any = rows.and_then(|rows| join(rows, BinaryOperator::Or));
-            any.map(|any| if *negated { not(any) } else { any })
+            let disjunction = rows.and_then(|rows| combine_conditions(rows, BinaryOperator::Or));
+            disjunction.map(|condition| if *negated { not(condition) } else { condition })
         }
         Expr::BinaryOp { left, op: op @ (BinaryOperator::Eq | BinaryOperator::NotEq), right } => {
-            let equal = columns(left).and_then(|columns| row_equality(columns, right));
-            equal.map(|equal| if *op == BinaryOperator::NotEq { not(equal) } else { equal })
+            let equality = as_column_tuple(left).and_then(|columns| row_equality(columns, right));
+            equality.map(|equality| if *op == BinaryOperator::NotEq { not(equality) } else { equality })
         }
         _ => return,
     };
@@ -27,7 +27,7 @@ pub fn rewrite(expr: &mut Expr) {
     }
 }
 
-fn columns(row: &Expr) -> Option<&[Expr]> {
+fn as_column_tuple(row: &Expr) -> Option<&[Expr]> {
     let Expr::Tuple(columns) = row else { return None };
     let is_column = |expr: &Expr| matches!(expr, Expr::Identifier(_) | Expr::CompoundIdentifier(_));
     columns.iter().all(is_column).then_some(columns)
@@ -39,11 +39,11 @@ fn row_equality(columns: &[Expr], values: &Expr) -> Option<Expr> {
         return None;
     }
     let equal = |(column, value): (&Expr, &Expr)| binary(column.clone(), BinaryOperator::Eq, value.clone());
-    join(columns.iter().zip(values).map(equal).collect(), BinaryOperator::And)
+    combine_conditions(columns.iter().zip(values).map(equal).collect(), BinaryOperator::And)
 }
 
 /// Combines the conditions with `op`, in parentheses.
-fn join(conditions: Vec<Expr>, op: BinaryOperator) -> Option<Expr> {
+fn combine_conditions(conditions: Vec<Expr>, op: BinaryOperator) -> Option<Expr> {
     let joined = conditions.into_iter().reduce(|left, right| binary(left, op.clone(), right));
     joined.map(|joined| Expr::Nested(Box::new(joined)))
 }

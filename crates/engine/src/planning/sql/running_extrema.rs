@@ -26,7 +26,7 @@ pub fn rewrite(plan: LogicalPlan) -> Result<Transformed<LogicalPlan>> {
     match plan {
         LogicalPlan::Sort(mut sort) => {
             let mut is_changed = false;
-            for key in sort.expr.iter_mut().filter(|key| is_running(&key.expr, &sort.input)) {
+            for key in sort.expr.iter_mut().filter(|key| uses_window_result(&key.expr, &sort.input)) {
                 key.expr = opaque(std::mem::take(&mut key.expr), []);
                 is_changed = true;
             }
@@ -40,49 +40,50 @@ pub fn rewrite(plan: LogicalPlan) -> Result<Transformed<LogicalPlan>> {
 /// Projects the affected keys as opaque columns below the window, and removes those columns above it.
 fn hide_keys(window: Window) -> Result<Transformed<LogicalPlan>> {
     let Window { input, mut window_expr, schema } = window;
-    let mut hidden: Vec<Expr> = Vec::new();
+    let mut hidden_keys: Vec<Expr> = Vec::new();
     for expr in &mut window_expr {
         let name = NamePreserver::new_for_projection().save(expr);
-        let Some(function) = function(expr) else { continue };
+        let Some(function) = as_window_function(expr) else { continue };
         // If one key is affected, hide all of them: the window could still rely on the ordering of the others.
-        if !keys(function).any(|key| is_running(key, &input)) {
+        if !window_keys(function).any(|key| uses_window_result(key, &input)) {
             continue;
         }
-        for key in keys(function) {
-            let index = hidden.iter().position(|existing| existing == key).unwrap_or(hidden.len());
+        for key in window_keys(function) {
+            let index = hidden_keys.iter().position(|existing| existing == key).unwrap_or(hidden_keys.len());
             let column = Expr::Column(Column::new_unqualified(format!("{KEY_PREFIX}{index}")));
             let key = std::mem::replace(key, column);
-            if index == hidden.len() {
-                hidden.push(key);
+            if index == hidden_keys.len() {
+                hidden_keys.push(key);
             }
         }
         *expr = name.restore(std::mem::take(expr));
     }
-    if hidden.is_empty() {
+    if hidden_keys.is_empty() {
         return Ok(Transformed::no(LogicalPlan::Window(Window { input, window_expr, schema })));
     }
     let columns = input.schema().columns().into_iter().map(Expr::Column);
-    let keys = hidden.into_iter().enumerate().map(|(index, key)| opaque(key, []).alias(format!("{KEY_PREFIX}{index}")));
-    let below = LogicalPlanBuilder::from(input).project(columns.chain(keys))?.build()?;
-    let window = LogicalPlan::Window(Window::try_new(window_expr, Arc::new(below))?);
+    let keys =
+        hidden_keys.into_iter().enumerate().map(|(index, key)| opaque(key, []).alias(format!("{KEY_PREFIX}{index}")));
+    let keyed_input = LogicalPlanBuilder::from(input).project(columns.chain(keys))?.build()?;
+    let window = LogicalPlan::Window(Window::try_new(window_expr, Arc::new(keyed_input))?);
     let columns = schema.columns().into_iter().map(Expr::Column);
     Ok(Transformed::yes(LogicalPlanBuilder::from(window).project(columns)?.build()?))
 }
 
-fn function(expr: &mut Expr) -> Option<&mut WindowFunction> {
+fn as_window_function(expr: &mut Expr) -> Option<&mut WindowFunction> {
     match expr {
         Expr::WindowFunction(function) => Some(function),
-        Expr::Alias(alias) => function(&mut alias.expr),
+        Expr::Alias(alias) => as_window_function(&mut alias.expr),
         _ => None,
     }
 }
 
-fn keys(function: &mut WindowFunction) -> impl Iterator<Item = &mut Expr> {
+fn window_keys(function: &mut WindowFunction) -> impl Iterator<Item = &mut Expr> {
     let params = &mut function.params;
     params.partition_by.iter_mut().chain(params.order_by.iter_mut().map(|key| &mut key.expr))
 }
 
-fn is_running(key: &Expr, input: &Arc<LogicalPlan>) -> bool {
+fn uses_window_result(key: &Expr, input: &Arc<LogicalPlan>) -> bool {
     key.column_refs().into_iter().any(|column| derives_from_window(input, column))
 }
 

@@ -18,7 +18,7 @@ use datafusion::logical_expr::{BinaryExpr, Cast, Expr, ExprSchemable, Operator, 
 use overlay_core::time_zone::TimeZone;
 
 use super::range_frames;
-use crate::functions::canonical::Canonical;
+use crate::functions::canonical::CanonicalForm;
 use crate::functions::datetime::calendar::{SECOND, TimeField};
 use crate::functions::datetime::signatures::{TIMESTAMP, in_micros, is_instant, is_string, timestamptz};
 use crate::functions::datetime::text::{parse_interval, parse_timestamp};
@@ -27,16 +27,17 @@ use crate::functions::datetime::{FIELD_FUNCTIONS, call};
 use crate::functions::string_limits;
 
 /// DataFusion's `to_char`, with our bound on the size of its result.
-static TO_CHAR: LazyLock<Arc<ScalarUDF>> = LazyLock::new(|| string_limits::bounded(vec![to_char()]).swap_remove(0));
+static TO_CHAR: LazyLock<Arc<ScalarUDF>> =
+    LazyLock::new(|| string_limits::with_size_limits(vec![to_char()]).swap_remove(0));
 
 /// Rewrites one expression whose operands have been rewritten.
 pub fn rewrite(expr: Expr, columns: &DFSchema, zone: TimeZone) -> Result<Transformed<Expr>> {
     let session = SessionTime { columns, zone };
     let rewritten = match &expr {
-        Expr::Cast(Cast { expr, field }) => session.convert(expr, field.data_type(), true)?,
-        Expr::TryCast(TryCast { expr, field }) => session.convert(expr, field.data_type(), false)?,
-        Expr::BinaryExpr(sum) if zone != TimeZone::UTC => session.add(sum)?,
-        Expr::ScalarFunction(function) => session.function(function)?,
+        Expr::Cast(Cast { expr, field }) => session.rewrite_cast(expr, field.data_type(), true)?,
+        Expr::TryCast(TryCast { expr, field }) => session.rewrite_cast(expr, field.data_type(), false)?,
+        Expr::BinaryExpr(sum) if zone != TimeZone::UTC => session.rewrite_addition(sum)?,
+        Expr::ScalarFunction(function) => session.rewrite_call(function)?,
         Expr::WindowFunction(window) if zone != TimeZone::UTC => {
             range_frames::check_local_days(&window.params, columns).map(|()| None)?
         }
@@ -56,12 +57,12 @@ struct SessionTime<'a> {
 }
 
 impl SessionTime<'_> {
-    fn name(&self) -> Expr {
+    fn zone_name(&self) -> Expr {
         lit(self.zone.name())
     }
 
     /// Returns the replacement for a cast, if it needs one. A non-strict cast returns NULL for an invalid string.
-    fn convert(&self, value: &Expr, to: &DataType, is_strict: bool) -> Result<Option<Expr>> {
+    fn rewrite_cast(&self, value: &Expr, to: &DataType, is_strict: bool) -> Result<Option<Expr>> {
         let from = value.get_type(self.columns)?;
         let converted = match (&from, to) {
             (number, Timestamp(..) | Date32 | Date64 | Time32(_) | Time64(_)) if number.is_numeric() => {
@@ -76,23 +77,25 @@ impl SessionTime<'_> {
                 );
             }
             (string, Timestamp(..) | Date32) if is_string(string) => self.parse(value, is_instant(to), is_strict)?,
-            (Duration(_), Interval(_)) => Canonical::Days.wrap(value.clone()),
+            (Duration(_), Interval(_)) => CanonicalForm::Days.wrap(value.clone()),
             (string, Interval(_)) if is_string(string) => match literal_str(value).filter(|_| is_strict) {
                 Some(text) => lit(ScalarValue::IntervalMonthDayNano(Some(parse_interval(text)?))),
                 None => call("parse_interval", vec![cast(value.clone(), DataType::Utf8), lit(is_strict)])?,
             },
-            (Timestamp(_, Some(_)), string) if is_string(string) => call("to_text", vec![value.clone(), self.name()])?,
+            (Timestamp(_, Some(_)), string) if is_string(string) => {
+                call("to_text", vec![value.clone(), self.zone_name()])?
+            }
             (Timestamp(..) | Time32(_) | Time64(_) | Duration(_) | Interval(_) | DataType::Float64, string)
                 if is_string(string) =>
             {
                 call("to_text", vec![value.clone()])?
             }
-            (Timestamp(_, Some(_)), Date32 | Date64 | Time32(_) | Time64(_)) => self.wall_clock(value.clone())?,
-            (Date32 | Date64, Timestamp(_, Some(_))) => self.instant(cast(value.clone(), TIMESTAMP))?,
+            (Timestamp(_, Some(_)), Date32 | Date64 | Time32(_) | Time64(_)) => self.to_wall_clock(value.clone())?,
+            (Date32 | Date64, Timestamp(_, Some(_))) => self.to_instant(cast(value.clone(), TIMESTAMP))?,
             (Timestamp(..), Timestamp(unit, _)) => {
                 let converted = match (is_instant(&from), is_instant(to)) {
-                    (true, false) => self.wall_clock(value.clone())?,
-                    (false, true) => self.instant(value.clone())?,
+                    (true, false) => self.to_wall_clock(value.clone())?,
+                    (false, true) => self.to_instant(value.clone())?,
                     _ => value.clone(),
                 };
                 self.in_unit(converted, *unit)?
@@ -107,16 +110,16 @@ impl SessionTime<'_> {
     }
 
     /// Converts an instant to the session's wall clock. In UTC the cast that follows is enough.
-    fn wall_clock(&self, instant: Expr) -> Result<Expr> {
+    fn to_wall_clock(&self, instant: Expr) -> Result<Expr> {
         match instant.get_type(self.columns)? {
             Timestamp(_, Some(label)) if self.zone == TimeZone::UTC && &*label == "UTC" => Ok(instant),
-            Timestamp(_, Some(_)) => call("timezone", vec![self.name(), instant]),
+            Timestamp(_, Some(_)) => call("timezone", vec![self.zone_name(), instant]),
             _ => Ok(instant),
         }
     }
 
-    fn instant(&self, wall_clock: Expr) -> Result<Expr> {
-        call("timezone", vec![self.name(), wall_clock])
+    fn to_instant(&self, wall_clock: Expr) -> Result<Expr> {
+        call("timezone", vec![self.zone_name(), wall_clock])
     }
 
     /// Prepares a timestamp for a cast to another unit.
@@ -124,13 +127,13 @@ impl SessionTime<'_> {
         let source_type = time.get_type(self.columns)?;
         let Timestamp(source_unit, _) = source_type else { return Ok(time) };
         let step = match unit {
-            // DataFusion 55 removes a widening cast from a comparison by cutting the fraction off the other side.
+            // A widening cast is unsafe: DataFusion 55 removes it from a comparison by truncating the other operand.
             _ if source_unit < unit => return call("in_microseconds", vec![time]),
             TimeUnit::Second if source_unit > unit => SECOND,
             TimeUnit::Millisecond if source_unit > unit => 1000,
             _ => return Ok(time),
         };
-        // PostgreSQL rounds.
+        // Round to the nearest unit, as PostgreSQL does.
         let interval = |micros: i64| lit(ScalarValue::new_interval_mdn(0, 0, micros * 1000));
         call("date_bin", vec![interval(step), cast(time, in_micros(&source_type)) + interval(step / 2)])
     }
@@ -143,32 +146,32 @@ impl SessionTime<'_> {
             return Ok(lit(ScalarValue::TimestampMicrosecond(Some(time), is_instant.then(|| "UTC".into()))));
         }
         let args = [cast(string.clone(), DataType::Utf8), lit(is_strict)];
-        call("parse_timestamp", args.into_iter().chain(is_instant.then(|| self.name())).collect())
+        call("parse_timestamp", args.into_iter().chain(is_instant.then(|| self.zone_name())).collect())
     }
 
     /// Adds days and months to an instant on the session's wall clock.
-    fn add(&self, BinaryExpr { left, op, right }: &BinaryExpr) -> Result<Option<Expr>> {
+    fn rewrite_addition(&self, BinaryExpr { left, op, right }: &BinaryExpr) -> Result<Option<Expr>> {
         if !matches!(op, Operator::Plus | Operator::Minus) {
             return Ok(None);
         }
-        let (time, added) = match (left.get_type(self.columns)?, right.get_type(self.columns)?) {
+        let (time, interval) = match (left.get_type(self.columns)?, right.get_type(self.columns)?) {
             (Timestamp(_, Some(_)), Interval(_) | Duration(_)) => (left, right),
             (Interval(_) | Duration(_), Timestamp(_, Some(_))) => (right, left),
             _ => return Ok(None),
         };
-        if matches!(&**added, Expr::Literal(ScalarValue::IntervalMonthDayNano(Some(n)), _) if n.months == 0 && n.days == 0)
+        if matches!(&**interval, Expr::Literal(ScalarValue::IntervalMonthDayNano(Some(n)), _) if n.months == 0 && n.days == 0)
         {
             return Ok(None);
         }
-        let args = vec![Expr::clone(time), Expr::clone(added), lit(*op == Operator::Minus), self.name()];
+        let args = vec![Expr::clone(time), Expr::clone(interval), lit(*op == Operator::Minus), self.zone_name()];
         call("add_interval", args).map(Some)
     }
 
     /// Returns the replacement of a call, if it needs one.
-    fn function(&self, function: &ScalarFunction) -> Result<Option<Expr>> {
+    fn rewrite_call(&self, function: &ScalarFunction) -> Result<Option<Expr>> {
         let has_instant = |expr: &Expr| expr.get_type(self.columns).is_ok_and(|data_type| is_instant(&data_type));
         let has_string = |expr: &Expr| expr.get_type(self.columns).is_ok_and(|data_type| is_string(&data_type));
-        let local_now = || call("timezone", vec![self.name(), call("now", Vec::new())?]);
+        let local_now = || call("timezone", vec![self.zone_name(), call("now", Vec::new())?]);
         let with_args = |args: Vec<Expr>| function.func.call(args);
         Ok(Some(match (function.name(), function.args.as_slice()) {
             ("timezone", [zone, _]) | ("date_part" | "date_trunc" | "time_bucket", [_, _, zone]) => {
@@ -180,9 +183,11 @@ impl SessionTime<'_> {
             (name, [time]) if FIELD_FUNCTIONS.contains(&name) => self.date_part(lit(name), time)?,
             ("date_trunc", [unit, time]) => {
                 literal_str(unit).map(str::parse::<TimeField>).transpose()?;
-                with_args(self.with_zone(vec![unit.clone(), time.clone()], has_instant(time)))
+                with_args(self.with_zone_argument(vec![unit.clone(), time.clone()], has_instant(time)))
             }
-            ("generate_series", args @ [first, _, _]) => with_args(self.with_zone(args.to_vec(), has_instant(first))),
+            ("generate_series", args @ [first, _, _]) => {
+                with_args(self.with_zone_argument(args.to_vec(), has_instant(first)))
+            }
             ("date", [date]) => date.clone(),
             ("localtimestamp", []) => local_now()?,
             ("current_date", []) => cast(local_now()?, Date32),
@@ -194,7 +199,7 @@ impl SessionTime<'_> {
             }
             ("to_char", [time, format]) if has_instant(time) => self.format(time, format.clone())?,
             ("to_date" | "to_time" | "to_local_time", [time]) if has_instant(time) => {
-                with_args(vec![self.wall_clock(time.clone())?])
+                with_args(vec![self.to_wall_clock(time.clone())?])
             }
             ("to_date", [text]) if has_string(text) => cast(self.parse(text, false, true)?, Date32),
             ("to_date", [number]) if number.get_type(self.columns)?.is_numeric() => {
@@ -207,7 +212,7 @@ impl SessionTime<'_> {
             (name, [time])
                 if name.starts_with("to_timestamp") && matches!(time.get_type(self.columns)?, Timestamp(_, None)) =>
             {
-                with_args(vec![self.instant(time.clone())?])
+                with_args(vec![self.to_instant(time.clone())?])
             }
             (name, args @ [_, formats @ ..]) if name.starts_with("to_timestamp") && !formats.is_empty() => {
                 let parsed = match name {
@@ -216,14 +221,14 @@ impl SessionTime<'_> {
                     }
                     _ => with_args(args.to_vec()),
                 };
-                self.parsed_with(parsed, formats)?
+                self.correct_parsed_zone(parsed, formats)?
             }
             _ => return Ok(None),
         }))
     }
 
-    fn with_zone(&self, mut args: Vec<Expr>, is_instant: bool) -> Vec<Expr> {
-        args.extend((is_instant && self.zone != TimeZone::UTC).then(|| self.name()));
+    fn with_zone_argument(&self, mut args: Vec<Expr>, is_instant: bool) -> Vec<Expr> {
+        args.extend((is_instant && self.zone != TimeZone::UTC).then(|| self.zone_name()));
         args
     }
 
@@ -231,7 +236,7 @@ impl SessionTime<'_> {
         let parsed = literal_str(&field).map(str::parse::<TimeField>).transpose()?;
         let is_instant = is_instant(&time.get_type(self.columns)?);
         let args = match time {
-            // One function instead of two makes a local hour as fast as an hour of UTC.
+            // Merging the two calls makes extracting a local hour as fast as extracting a UTC hour.
             Expr::ScalarFunction(inner)
                 if inner.name() == "timezone"
                     && !is_instant
@@ -240,7 +245,7 @@ impl SessionTime<'_> {
             {
                 vec![field, inner.args[1].clone(), inner.args[0].clone()]
             }
-            _ => self.with_zone(vec![field, time.clone()], is_instant),
+            _ => self.with_zone_argument(vec![field, time.clone()], is_instant),
         };
         call("date_part", args)
     }
@@ -255,7 +260,7 @@ impl SessionTime<'_> {
     }
 
     /// Corrects an instant that DataFusion parsed as UTC because the format has no offset.
-    fn parsed_with(&self, parsed: Expr, formats: &[Expr]) -> Result<Expr> {
+    fn correct_parsed_zone(&self, parsed: Expr, formats: &[Expr]) -> Result<Expr> {
         let has_offset = |format| {
             literal_str(format).map(|format| ["%z", ":z", "%#z", "%+", "%s"].iter().any(|part| format.contains(part)))
         };
@@ -264,7 +269,7 @@ impl SessionTime<'_> {
             _ if self.zone == TimeZone::UTC => Ok(parsed),
             Some(offsets) if offsets[0] => Ok(parsed),
             Some(_) if !formats.iter().filter_map(literal_str).any(|format| format.contains("%Z")) => {
-                self.instant(call("timezone", vec![lit("UTC"), parsed])?)
+                self.to_instant(call("timezone", vec![lit("UTC"), parsed])?)
             }
             _ => plan_err!("outside UTC, to_timestamp needs one constant format without %Z"),
         }

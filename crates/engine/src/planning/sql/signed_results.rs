@@ -10,15 +10,15 @@ use datafusion::logical_expr::planner::{ExprPlanner, PlannerResult, RawAggregate
 use datafusion::logical_expr::{Expr, cast};
 
 /// The functions that return `UInt64`.
-const UNSIGNED: [&str; 5] = ["row_number", "rank", "dense_rank", "ntile", "approx_distinct"];
+const UNSIGNED_FUNCTIONS: [&str; 5] = ["row_number", "rank", "dense_rank", "ntile", "approx_distinct"];
 
-/// Casts the results of the `UNSIGNED` functions to `Int64`.
+/// Casts the results of the `UNSIGNED_FUNCTIONS` to `Int64`.
 #[derive(Debug)]
 pub struct SignedResults;
 
 impl ExprPlanner for SignedResults {
     fn plan_aggregate(&self, call: RawAggregateExpr) -> Result<PlannerResult<RawAggregateExpr>> {
-        if !UNSIGNED.contains(&call.func.name()) {
+        if !UNSIGNED_FUNCTIONS.contains(&call.func.name()) {
             return Ok(PlannerResult::Original(call));
         }
         let RawAggregateExpr { func, args, distinct, filter, order_by, null_treatment } = call;
@@ -27,7 +27,7 @@ impl ExprPlanner for SignedResults {
     }
 
     fn plan_window(&self, call: RawWindowExpr) -> Result<PlannerResult<RawWindowExpr>> {
-        if !UNSIGNED.contains(&call.func_def.name()) {
+        if !UNSIGNED_FUNCTIONS.contains(&call.func_def.name()) {
             return Ok(PlannerResult::Original(call));
         }
         let RawWindowExpr { func_def, args, partition_by, order_by, window_frame, filter, null_treatment, distinct } =

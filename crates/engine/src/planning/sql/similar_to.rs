@@ -14,8 +14,8 @@ pub fn rewrite(expr: &mut Expr) -> Result<(), SqlRejection> {
     let escape = match escape_char.as_ref().map(|escape| &escape.value) {
         None => Some('\\'),
         Some(Value::SingleQuotedString(escape)) if escape.chars().count() <= 1 => escape.chars().next(),
-        Some(Value::SingleQuotedString(escape)) => return Err(SqlRejection::Escape(escape.clone())),
-        Some(other) => return Err(SqlRejection::Escape(other.to_string())),
+        Some(Value::SingleQuotedString(escape)) => return Err(SqlRejection::InvalidEscape(escape.clone())),
+        Some(other) => return Err(SqlRejection::InvalidEscape(other.to_string())),
     };
     let op = if *negated { BinaryOperator::PGRegexNotMatch } else { BinaryOperator::PGRegexMatch };
     let regex = match &value.value {
@@ -34,14 +34,14 @@ fn to_regex(pattern: &str, escape: Option<char>) -> String {
     let mut regex = String::from("^(?s:");
     let mut characters = pattern.chars().peekable();
     // Inside a bracket expression: the number of characters read so far.
-    let mut in_brackets: Option<usize> = None;
+    let mut bracket_position: Option<usize> = None;
     while let Some(character) = characters.next() {
         if Some(character) == escape {
             push_literal(characters.next().unwrap_or(character), &mut regex);
-        } else if let Some(before) = in_brackets {
+        } else if let Some(position) = bracket_position {
             match character {
-                ']' if before > 0 => regex.push(']'),
-                '^' if before == 0 => regex.push('^'),
+                ']' if position > 0 => regex.push(']'),
+                '^' if position == 0 => regex.push('^'),
                 '-' => regex.push('-'),
                 // A class such as [:alpha:].
                 '[' if characters.peek() == Some(&':') => {
@@ -55,10 +55,10 @@ fn to_regex(pattern: &str, escape: Option<char>) -> String {
                 }
                 other => push_literal(other, &mut regex),
             }
-            in_brackets = match character {
-                ']' if before > 0 => None,
-                '^' if before == 0 => Some(0),
-                _ => Some(before + 1),
+            bracket_position = match character {
+                ']' if position > 0 => None,
+                '^' if position == 0 => Some(0),
+                _ => Some(position + 1),
             };
         } else {
             match character {
@@ -66,7 +66,7 @@ fn to_regex(pattern: &str, escape: Option<char>) -> String {
                 '_' => regex.push('.'),
                 '[' => {
                     regex.push('[');
-                    in_brackets = Some(0);
+                    bracket_position = Some(0);
                 }
                 '|' | '*' | '+' | '?' | '{' | '}' | '(' | ')' => regex.push(character),
                 literal => push_literal(literal, &mut regex),

@@ -13,14 +13,14 @@ pub fn rewrite(expr: Expr, columns: &DFSchema) -> Result<Transformed<Expr>> {
     let Expr::WindowFunction(mut call) = expr else { return Ok(Transformed::no(expr)) };
     let params = &call.params;
     let is_sliding = !params.window_frame.is_ever_expanding() && !params.distinct;
-    let moving = match &call.fun {
+    let aggregate = match &call.fun {
         WindowFunctionDefinition::AggregateUDF(function) if is_sliding => MovingAggregate::from_name(function.name()),
         _ => None,
     };
     let is_float = |arg: &Expr| arg.get_type(columns).is_ok_and(|data_type| data_type == DataType::Float64);
-    match moving.filter(|_| params.args.iter().all(is_float)) {
-        Some(moving) => {
-            call.fun = WindowFunctionDefinition::AggregateUDF(moving.function());
+    match aggregate.filter(|_| params.args.iter().all(is_float)) {
+        Some(aggregate) => {
+            call.fun = WindowFunctionDefinition::AggregateUDF(aggregate.function());
             Ok(Transformed::yes(Expr::WindowFunction(call)))
         }
         None => Ok(Transformed::no(Expr::WindowFunction(call))),

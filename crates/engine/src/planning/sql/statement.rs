@@ -16,28 +16,28 @@ use super::{
 use crate::planning::sql_rejection::SqlRejection;
 
 /// Rejects clauses that DataFusion would ignore, and rewrites syntax that it would misinterpret.
-pub fn rewrite(statement: &mut Statement, table: &Schema) -> Result<(), SqlRejection> {
+pub fn rewrite(statement: &mut Statement, table_schema: &Schema) -> Result<(), SqlRejection> {
     ignored_clauses::check(statement)?;
-    statement.visit(&mut Desugaring).break_value().map_or(Ok(()), Err)?;
-    match statement.visit(&mut Rewriting { named: NamedQueries::new(table), uses_named_windows: false }) {
+    statement.visit(&mut DesugarPass).break_value().map_or(Ok(()), Err)?;
+    match statement.visit(&mut SyntaxRewritePass { ctes: NamedQueries::new(table_schema), uses_named_windows: false }) {
         ControlFlow::Continue(()) => volatile_copies::rewrite(statement),
         ControlFlow::Break(rejection) => Err(rejection),
     }
 }
 
 /// The first pass, which sees each part of the statement as the user wrote it.
-struct Desugaring;
+struct DesugarPass;
 
-impl VisitorMut for Desugaring {
+impl VisitorMut for DesugarPass {
     type Break = SqlRejection;
 
     fn pre_visit_query(&mut self, query: &mut Query) -> ControlFlow<SqlRejection> {
-        output_names::assign(query);
+        output_names::assign_names(query);
         break_on_error(fetch::rewrite(query))
     }
 
     fn post_visit_query(&mut self, query: &mut Query) -> ControlFlow<SqlRejection> {
-        break_on_error(output_names::resolve(query))
+        break_on_error(output_names::resolve_names(query))
     }
 
     fn pre_visit_select(&mut self, select: &mut Select) -> ControlFlow<SqlRejection> {
@@ -54,8 +54,8 @@ impl VisitorMut for Desugaring {
 }
 
 /// The second pass, which applies the remaining rewrites.
-struct Rewriting<'a> {
-    named: NamedQueries<'a>,
+struct SyntaxRewritePass<'a> {
+    ctes: NamedQueries<'a>,
     /// Whether any expression visited so far refers to a named window.
     uses_named_windows: bool,
 }
@@ -67,7 +67,7 @@ fn break_on_error(result: Result<(), SqlRejection>) -> ControlFlow<SqlRejection>
     }
 }
 
-impl VisitorMut for Rewriting<'_> {
+impl VisitorMut for SyntaxRewritePass<'_> {
     type Break = SqlRejection;
 
     /// Runs top-down, so that an operator chain is regrouped as a whole before its operands are visited.
@@ -80,13 +80,13 @@ impl VisitorMut for Rewriting<'_> {
             }
         }
         self.uses_named_windows |= named_windows::uses_named_window(expr);
-        precedence::rebind(expr);
+        precedence::regroup_operators(expr);
         row_values::rewrite(expr);
         break_on_error(like_escape::rewrite(expr).and_then(|()| similar_to::rewrite(expr)))
     }
 
     fn pre_visit_query(&mut self, query: &mut Query) -> ControlFlow<SqlRejection> {
-        self.named.register(query);
+        self.ctes.register(query);
         ControlFlow::Continue(())
     }
 
@@ -117,7 +117,7 @@ impl VisitorMut for Rewriting<'_> {
         if self.uses_named_windows {
             break_on_error(named_windows::rewrite(query))?;
         }
-        break_on_error(join_using::rewrite(query, &self.named))?;
+        break_on_error(join_using::rewrite(query, &self.ctes))?;
         distinct_on::encode(query);
         ControlFlow::Continue(())
     }

@@ -53,7 +53,7 @@ pub fn query(body: SetExpr) -> Query {
 }
 
 /// Returns `(select) [AS alias]`.
-pub fn derived(select: Select, alias: Option<TableAlias>) -> TableFactor {
+pub fn derived_table(select: Select, alias: Option<TableAlias>) -> TableFactor {
     let subquery = Box::new(query(SetExpr::Select(Box::new(select))));
     TableFactor::Derived { lateral: false, subquery, alias, sample: None }
 }
@@ -64,12 +64,12 @@ pub fn table_alias(name: &str) -> TableAlias {
 }
 
 /// Combines conditions with AND or OR, in parentheses. The tree is balanced because the planner recurses into it.
-pub fn balanced(mut conditions: Vec<Expr>, op: &BinaryOperator) -> Option<Expr> {
+pub fn combine_balanced(mut conditions: Vec<Expr>, op: &BinaryOperator) -> Option<Expr> {
     if conditions.len() < 2 {
         return conditions.pop().map(|condition| Expr::Nested(Box::new(condition)));
     }
-    let right = balanced(conditions.split_off(conditions.len() / 2), op)?;
-    Some(Expr::Nested(Box::new(binary(balanced(conditions, op)?, op.clone(), right))))
+    let right = combine_balanced(conditions.split_off(conditions.len() / 2), op)?;
+    Some(Expr::Nested(Box::new(binary(combine_balanced(conditions, op)?, op.clone(), right))))
 }
 
 /// Builds `left op right`, without parentheses.

@@ -6,7 +6,7 @@
 use datafusion::sql::sqlparser::ast::{Expr, FunctionArg, FunctionArgExpr, Ident, ObjectName, SelectItem, TableFactor};
 
 use super::function_call::call;
-use super::subqueries::{derived, select, table_alias};
+use super::subqueries::{derived_table, select, table_alias};
 use crate::planning::sql_rejection::SqlRejection;
 
 const SERIES: &str = "generate_series";
@@ -17,7 +17,7 @@ pub const NAMES: [&str; 2] = [SERIES, HOURS];
 /// Replaces a call in `FROM` by a subquery. Its arguments must have been rewritten.
 pub fn rewrite(table: &mut TableFactor) -> Result<(), SqlRejection> {
     let TableFactor::Table { name, alias, args: Some(args), .. } = table else { return Ok(()) };
-    let Some(name) = NAMES.into_iter().find(|candidate| is_called(name, candidate)) else { return Ok(()) };
+    let Some(name) = NAMES.into_iter().find(|candidate| has_name(name, candidate)) else { return Ok(()) };
     let values = args.args.drain(..).map(|arg| match arg {
         FunctionArg::Unnamed(FunctionArgExpr::Expr(value)) => Ok(value),
         _ => {
@@ -28,15 +28,15 @@ pub fn rewrite(table: &mut TableFactor) -> Result<(), SqlRejection> {
     let alias = alias.take().unwrap_or_else(|| table_alias(name));
     // As in PostgreSQL, the column of a series has the name of its table.
     let column = if name == HOURS { Ident::new("utc") } else { alias.name.clone() };
-    *table = derived(select(vec![SelectItem::ExprWithAlias { expr, alias: column }], None), Some(alias));
+    *table = derived_table(select(vec![SelectItem::ExprWithAlias { expr, alias: column }], None), Some(alias));
     Ok(())
 }
 
 /// Rewrites a call in an expression.
 pub fn rewrite_call(expr: &mut Expr) -> Result<(), SqlRejection> {
     match expr {
-        Expr::Function(function) if is_called(&function.name, SERIES) => *expr = call("unnest", vec![expr.clone()]),
-        Expr::Function(function) if is_called(&function.name, HOURS) => {
+        Expr::Function(function) if has_name(&function.name, SERIES) => *expr = call("unnest", vec![expr.clone()]),
+        Expr::Function(function) if has_name(&function.name, HOURS) => {
             return Err(SqlRejection::Syntax(format!("{HOURS} is a table function; use it as FROM {HOURS}(…)")));
         }
         _ => {}
@@ -44,6 +44,6 @@ pub fn rewrite_call(expr: &mut Expr) -> Result<(), SqlRejection> {
     Ok(())
 }
 
-fn is_called(name: &ObjectName, expected: &str) -> bool {
+fn has_name(name: &ObjectName, expected: &str) -> bool {
     name.0.last().and_then(|part| part.as_ident()).is_some_and(|name| name.value.eq_ignore_ascii_case(expected))
 }

@@ -22,12 +22,12 @@ pub fn rewrite(expr: &mut Expr) {
     match expr {
         Expr::AtTimeZone { timestamp, time_zone } => *expr = call("timezone", vec![take(time_zone), take(timestamp)]),
         Expr::Function(Function { name, args: FunctionArguments::List(list), .. }) => {
-            let integers = match &*name.to_string().to_lowercase() {
+            let integer_arg_count = match &*name.to_string().to_lowercase() {
                 "make_date" => 3,
                 "make_time" => 2,
                 _ => 0,
             };
-            for arg in list.args.iter_mut().take(integers) {
+            for arg in list.args.iter_mut().take(integer_arg_count) {
                 if let FunctionArg::Unnamed(FunctionArgExpr::Expr(field)) = arg {
                     let (expr, data_type) = (Box::new(take(field)), DataType::Int(None));
                     *field = Expr::Cast { kind: CastKind::Cast, expr, data_type, array: false, format: None };

@@ -22,7 +22,7 @@ use crate::functions::datetime::call;
 use crate::functions::datetime::signatures::{INTERVAL, in_micros};
 use crate::functions::opaque::opaque;
 
-const SECOND_NANOS: i64 = 1_000_000_000;
+const NANOS_PER_SECOND: i64 = 1_000_000_000;
 
 /// Plans timestamp types, `EXTRACT`, and sums of times and intervals.
 #[derive(Debug)]
@@ -52,14 +52,14 @@ impl ExprPlanner for TimePlanner {
         call("extract", args).map(PlannerResult::Planned)
     }
 
-    fn plan_binary_op(&self, sum: RawBinaryExpr, columns: &DFSchema) -> Result<PlannerResult<RawBinaryExpr>> {
+    fn plan_binary_op(&self, expr: RawBinaryExpr, columns: &DFSchema) -> Result<PlannerResult<RawBinaryExpr>> {
         use BinaryOperator::{Eq, Minus, NotEq, Plus, StringConcat};
         // DataFusion takes the type of a `CASE` from its first branch.
-        let typed = |operand: Expr| match operand {
+        let unify_case = |operand: Expr| match operand {
             Expr::Case(_) => common_types::rewrite(operand, columns).map(|typed| typed.data),
             other => Ok(other),
         };
-        let (op, mut left, mut right) = (sum.op, typed(sum.left)?, typed(sum.right)?);
+        let (op, mut left, mut right) = (expr.op, unify_case(expr.left)?, unify_case(expr.right)?);
         let (Ok(left_type), Ok(right_type)) = (left.get_type(columns), right.get_type(columns)) else {
             return Ok(PlannerResult::Original(RawBinaryExpr { op, left, right }));
         };
@@ -92,11 +92,11 @@ impl ExprPlanner for TimePlanner {
 
 /// Promotes a date or timestamp to a type precise enough for the added interval. Uses a function instead of a cast,
 /// because [`common_types`] may later promote a date column to an instant.
-fn promote_for_interval(expr: Expr, added: &Expr, columns: &DFSchema) -> Result<Expr> {
-    let types = (expr.get_type(columns), added.get_type(columns));
+fn promote_for_interval(expr: Expr, addend: &Expr, columns: &DFSchema) -> Result<Expr> {
+    let types = (expr.get_type(columns), addend.get_type(columns));
     let (Ok(expr_type), Ok(DataType::Interval(_) | DataType::Duration(_))) = types else { return Ok(expr) };
-    let is_whole_seconds = matches!(added, Expr::Literal(ScalarValue::IntervalMonthDayNano(Some(interval)), _)
-        if interval.nanoseconds % SECOND_NANOS == 0);
+    let is_whole_seconds = matches!(addend, Expr::Literal(ScalarValue::IntervalMonthDayNano(Some(interval)), _)
+        if interval.nanoseconds % NANOS_PER_SECOND == 0);
     match expr_type {
         DataType::Timestamp(TimeUnit::Second, _) if is_whole_seconds => Ok(expr),
         DataType::Date32 | DataType::Date64 | DataType::Timestamp(TimeUnit::Second, _) => {
@@ -109,7 +109,7 @@ fn promote_for_interval(expr: Expr, added: &Expr, columns: &DFSchema) -> Result<
 /// Hides the difference of two dates from the optimizer. Runs after type coercion.
 pub fn hide_date_difference(expr: Expr, columns: &DFSchema) -> Result<Transformed<Expr>> {
     let is_date = |expr: &Expr| expr.get_type(columns).is_ok_and(|data_type| data_type == DataType::Date32);
-    let is_days = matches!(&expr, Expr::BinaryExpr(BinaryExpr { left, op: Operator::Minus, right })
+    let is_date_difference = matches!(&expr, Expr::BinaryExpr(BinaryExpr { left, op: Operator::Minus, right })
         if is_date(left) && is_date(right));
-    Ok(if is_days { Transformed::yes(opaque(expr, [])) } else { Transformed::no(expr) })
+    Ok(if is_date_difference { Transformed::yes(opaque(expr, [])) } else { Transformed::no(expr) })
 }

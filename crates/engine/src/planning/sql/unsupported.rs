@@ -11,16 +11,16 @@ use datafusion::sql::sqlparser::tokenizer::{Token, TokenWithSpan};
 use crate::planning::allow_list;
 use crate::planning::sql_rejection::SqlRejection;
 
-const FOR_UNPIVOT: &str = "use UNION ALL with one SELECT per column";
-const FOR_ARRAYS: &str = "use IN (a, b), = ANY (ARRAY[a, b]) or rows of VALUES";
+const UNPIVOT_ALTERNATIVE: &str = "use UNION ALL with one SELECT per column";
+const ARRAY_ALTERNATIVE: &str = "use IN (a, b), = ANY (ARRAY[a, b]) or rows of VALUES";
 
 /// Token sequences that the parser rejects or misreads, each with the feature's name and an alternative. In a sequence,
 /// `^` matches the start of the statement and `_` matches any token.
-const PHRASES: [(&str, &str, &str); 15] = [
+const UNSUPPORTED_PHRASES: [(&str, &str, &str); 15] = [
     ("MATCH_CONDITION (", "Snowflake's form of ASOF JOIN", "write a ASOF JOIN b ON a.k = b.k AND a.utc >= b.utc"),
     ("POSITIONAL JOIN", "POSITIONAL JOIN", "join on row_number() OVER (ORDER BY ...)"),
-    ("^ UNPIVOT", "UNPIVOT", FOR_UNPIVOT),
-    ("( UNPIVOT _ ON", "UNPIVOT", FOR_UNPIVOT),
+    ("^ UNPIVOT", "UNPIVOT", UNPIVOT_ALTERNATIVE),
+    ("( UNPIVOT _ ON", "UNPIVOT", UNPIVOT_ALTERNATIVE),
     ("^ SUMMARIZE", "SUMMARIZE", "use DESCRIBE and aggregates"),
     (") OVERLAPS (", "OVERLAPS", "write start1 < end2 AND start2 < end1"),
     ("BETWEEN SYMMETRIC", "BETWEEN SYMMETRIC", "write BETWEEN least(a, b) AND greatest(a, b)"),
@@ -44,7 +44,7 @@ pub fn check_tokens(tokens: &[TokenWithSpan]) -> Result<(), SqlRejection> {
         _ => Some(""),
     });
     let words: Vec<&str> = std::iter::once("^").chain(words).collect();
-    for (phrase, feature, alternative) in PHRASES {
+    for (phrase, feature, alternative) in UNSUPPORTED_PHRASES {
         let phrase: Vec<&str> = phrase.split(' ').collect();
         let is_phrase = |words: &[&str]| {
             words.iter().zip(&phrase).all(|(word, expected)| *expected == "_" || word.eq_ignore_ascii_case(expected))
@@ -77,7 +77,7 @@ pub fn check_joins(select: &Select) -> Result<(), SqlRejection> {
 /// Checks one item of FROM.
 pub fn check_table(table: &TableFactor) -> Result<(), SqlRejection> {
     let (feature, alternative) = match table {
-        TableFactor::Unpivot { .. } => ("UNPIVOT", FOR_UNPIVOT),
+        TableFactor::Unpivot { .. } => ("UNPIVOT", UNPIVOT_ALTERNATIVE),
         TableFactor::MatchRecognize { .. } => ("MATCH_RECOGNIZE", "use the window functions lag and lead"),
         TableFactor::JsonTable { .. } | TableFactor::OpenJsonTable { .. } => ("JSON as a table", "use VALUES"),
         TableFactor::XmlTable { .. } => ("XMLTABLE", "use VALUES"),
@@ -99,7 +99,7 @@ pub fn check_expr(expr: &Expr) -> Result<(), SqlRejection> {
             // Checked here because the plan has only the canonical name.
             return if allow_list::is_denied(&name) { Err(SqlRejection::DeniedFunction(name)) } else { Ok(()) };
         }
-        Expr::Array(_) | Expr::InUnnest { .. } => ("an array outside ANY or ALL", FOR_ARRAYS),
+        Expr::Array(_) | Expr::InUnnest { .. } => ("an array outside ANY or ALL", ARRAY_ALTERNATIVE),
         Expr::CompoundFieldAccess { access_chain, .. }
             if access_chain.iter().any(|access| matches!(access, AccessExpr::Subscript(_))) =>
         {
@@ -113,7 +113,7 @@ pub fn check_expr(expr: &Expr) -> Result<(), SqlRejection> {
             ("JSON access", "use string functions such as split_part")
         }
         Expr::BinaryOp { op: op @ (AtArrow | ArrowAt | PGOverlap), .. } => {
-            return Err(SqlRejection::unsupported(format!("the operator {op}"), FOR_ARRAYS));
+            return Err(SqlRejection::unsupported(format!("the operator {op}"), ARRAY_ALTERNATIVE));
         }
         Expr::UnaryOp { op, .. } if !matches!(op, UnaryOperator::Not | UnaryOperator::Plus | UnaryOperator::Minus) => {
             return Err(SqlRejection::unsupported(format!("the operator {op}"), "use a function such as abs or sqrt"));

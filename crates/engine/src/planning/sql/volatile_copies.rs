@@ -18,11 +18,11 @@ use datafusion::sql::sqlparser::ast::{
 use super::{cast_labels, function_call, ignored_clauses};
 use crate::planning::sql_rejection::SqlRejection;
 
-const VOLATILE: [&str; 3] = ["random", "rand", "uuid"];
+const VOLATILE_FUNCTIONS: [&str; 3] = ["random", "rand", "uuid"];
 
-/// Rejects or rewrites the statement.
+/// Rejects a statement whose volatile calls the planner would copy, and labels the calls that it would merge.
 pub fn rewrite(statement: &mut Statement) -> Result<(), SqlRejection> {
-    if !has_call(statement) {
+    if !has_volatile_call(statement) {
         return Ok(());
     }
     VisitMut::visit(statement, &mut VolatileCopies::default()).break_value().map_or(Ok(()), Err)
@@ -32,13 +32,16 @@ fn is_named(name: &ObjectName, expected: &str) -> bool {
     matches!(name.0.as_slice(), [name] if name.as_ident().is_some_and(|name| name.value.eq_ignore_ascii_case(expected)))
 }
 
-fn is_call(expr: &Expr) -> bool {
-    matches!(expr, Expr::Function(function) if VOLATILE.iter().any(|name| is_named(&function.name, name)))
+fn is_volatile_call(expr: &Expr) -> bool {
+    matches!(expr, Expr::Function(function) if VOLATILE_FUNCTIONS.iter().any(|name| is_named(&function.name, name)))
 }
 
-fn has_call(node: &impl Visit) -> bool {
-    visit_expressions(node, |expr| if is_call(expr) { ControlFlow::Break(()) } else { ControlFlow::Continue(()) })
-        .is_break()
+fn has_volatile_call(node: &impl Visit) -> bool {
+    visit_expressions(
+        node,
+        |expr| if is_volatile_call(expr) { ControlFlow::Break(()) } else { ControlFlow::Continue(()) },
+    )
+    .is_break()
 }
 
 /// Returns whether the expression is a call of an aggregate or window function.
@@ -49,14 +52,14 @@ fn is_aggregate(expr: &Expr) -> bool {
 /// Returns whether the expression has a volatile call outside aggregates and window functions, whose results are
 /// computed once.
 fn has_direct_call(expr: &Expr) -> bool {
-    let mut outside = expr.clone();
-    let _ = visit_expressions_mut(&mut outside, |part| {
+    let mut without_aggregates = expr.clone();
+    let _ = visit_expressions_mut(&mut without_aggregates, |part| {
         if is_aggregate(part) {
             *part = Expr::value(Value::Null);
         }
         ControlFlow::<()>::Continue(())
     });
-    has_call(&outside)
+    has_volatile_call(&without_aggregates)
 }
 
 fn mentions(condition: &Option<Expr>, column: &Ident) -> bool {
@@ -68,7 +71,7 @@ fn mentions(condition: &Option<Expr>, column: &Ident) -> bool {
 }
 
 /// Counts the references to a table. Ignores case and shadowing, so it may count too many but never too few.
-fn references(query: &Query, table: &Ident) -> usize {
+fn count_references(query: &Query, table: &Ident) -> usize {
     let mut count = 0;
     let _ = visit_relations(query, |name| {
         count += usize::from(is_named(name, &table.value));
@@ -80,20 +83,20 @@ fn references(query: &Query, table: &Ident) -> usize {
 #[derive(Default)]
 struct VolatileCopies {
     /// The `WITH` queries so far that call a volatile function, directly or through another one.
-    tables: Vec<Ident>,
-    labels: usize,
+    volatile_ctes: Vec<Ident>,
+    label_count: usize,
 }
 
 impl VolatileCopies {
     /// Labels the volatile calls in `expr` if an equal expression is already in `seen`.
     fn label_if_repeated(&mut self, expr: &mut Expr, seen: &mut HashSet<String>) {
-        if !has_call(expr) || seen.insert(expr.to_string().to_lowercase()) {
+        if !has_volatile_call(expr) || seen.insert(expr.to_string().to_lowercase()) {
             return;
         }
         let _ = visit_expressions_mut(expr, |call| {
-            if is_call(call) {
-                self.labels += 1;
-                let label = Value::SingleQuotedString(format!("{call}_{}", self.labels));
+            if is_volatile_call(call) {
+                self.label_count += 1;
+                let label = Value::SingleQuotedString(format!("{call}_{}", self.label_count));
                 *call = function_call::call(cast_labels::NAME, vec![call.clone(), Expr::value(label)]);
             }
             ControlFlow::<()>::Continue(())
@@ -106,12 +109,14 @@ impl VisitorMut for VolatileCopies {
 
     fn pre_visit_query(&mut self, query: &mut Query) -> ControlFlow<SqlRejection> {
         for table in query.with.iter().flat_map(|with| &with.cte_tables) {
-            if has_call(&table.query) || self.tables.iter().any(|other| references(&table.query, other) > 0) {
+            if has_volatile_call(&table.query)
+                || self.volatile_ctes.iter().any(|other| count_references(&table.query, other) > 0)
+            {
                 let name = &table.alias.name;
-                if references(query, name) - references(&table.query, name) > 1 {
+                if count_references(query, name) - count_references(&table.query, name) > 1 {
                     return ControlFlow::Break(SqlRejection::VolatileWith(name.value.clone()));
                 }
-                self.tables.push(name.clone());
+                self.volatile_ctes.push(name.clone());
             }
         }
         ControlFlow::Continue(())

@@ -12,14 +12,14 @@ use datafusion::logical_expr::utils::generate_sort_key;
 use datafusion::logical_expr::{Expr, LogicalPlan, LogicalPlanBuilder, Window};
 
 /// Sort keys, each with a flag that is true for a PARTITION BY key.
-type Keys = Vec<(Sort, bool)>;
+type WindowSortKeys = Vec<(Sort, bool)>;
 
 /// Splits a window node into one node per distinct set of keys. The output columns are unchanged.
 pub fn regroup(plan: LogicalPlan) -> Result<Transformed<LogicalPlan>> {
     let LogicalPlan::Window(window) = plan else { return Ok(Transformed::no(plan)) };
-    let mut groups: Vec<(Keys, Vec<Expr>)> = Vec::new();
+    let mut groups: Vec<(WindowSortKeys, Vec<Expr>)> = Vec::new();
     for function in &window.window_expr {
-        let keys = keys(function)?;
+        let keys = required_sort_keys(function)?;
         match groups.iter_mut().find(|(existing, _)| *existing == keys) {
             Some((_, functions)) => functions.push(function.clone()),
             None => groups.push((keys, vec![function.clone()])),
@@ -36,10 +36,10 @@ pub fn regroup(plan: LogicalPlan) -> Result<Transformed<LogicalPlan>> {
 }
 
 /// Returns the sort keys that a window function requires.
-fn keys(function: &Expr) -> Result<Keys> {
+fn required_sort_keys(function: &Expr) -> Result<WindowSortKeys> {
     match function {
         Expr::WindowFunction(function) => generate_sort_key(&function.params.partition_by, &function.params.order_by),
-        Expr::Alias(alias) => keys(&alias.expr),
+        Expr::Alias(alias) => required_sort_keys(&alias.expr),
         other => internal_err!("{other} is not a window function"),
     }
 }

@@ -40,14 +40,14 @@ const RESOLVED_PARTITIONS_MAX: usize = 256;
 /// The work of one job.
 pub(super) enum Task {
     /// Zones in memory, scanned in order.
-    Zones(Zones),
+    Zones(JobZones),
     /// Zones that must first be read from a partition's file.
     Read(FileScan),
 }
 
 /// The in-memory zones of one job.
 #[derive(Default)]
-pub(super) struct Zones {
+pub(super) struct JobZones {
     /// The outcomes that needed no scan, grouped by partition.
     pub resolved: Vec<ZoneOutcome>,
     pub pending: Vec<PendingZone>,
@@ -55,10 +55,11 @@ pub(super) struct Zones {
 
 /// A zone whose rows must be scanned.
 pub(super) struct PendingZone {
+    /// The partition that the request named.
     pub requested: PartitionId,
     pub partition: Arc<MemoryPartition>,
     pub zone: u32,
-    pub selection: FilterMethod,
+    pub filter_method: FilterMethod,
 }
 
 impl Task {
@@ -75,23 +76,25 @@ impl Task {
     }
 
     /// Returns whether running the task inline is cheaper than dispatching it.
-    pub fn is_tiny(&self) -> bool {
-        let is_compared = |pending: &PendingZone| matches!(pending.selection, FilterMethod::Compare(_));
+    pub fn should_run_inline(&self) -> bool {
+        let is_compared = |pending: &PendingZone| matches!(pending.filter_method, FilterMethod::Compare(_));
         match self {
-            Task::Zones(Zones { pending, .. }) => pending.len() <= INLINE_ZONES_MAX && pending.iter().all(is_compared),
+            Task::Zones(JobZones { pending, .. }) => {
+                pending.len() <= INLINE_ZONES_MAX && pending.iter().all(is_compared)
+            }
             Task::Read(_) => false,
         }
     }
 }
 
 impl PendingZone {
-    pub fn entry(&self) -> &Zone {
+    pub fn stored_zone(&self) -> &Zone {
         &self.partition.zones[self.zone as usize]
     }
 
     /// Returns the evaluation state and the rows, if DataFusion evaluates the predicate for this zone.
     pub fn evaluation(&mut self) -> Option<(&mut Evaluation, &ZoneRows)> {
-        match &mut self.selection {
+        match &mut self.filter_method {
             FilterMethod::Evaluate(evaluation) => Some((evaluation, &self.partition.zones[self.zone as usize].rows)),
             FilterMethod::Compare(_) | FilterMethod::TakeAll => None,
         }
@@ -99,14 +102,14 @@ impl PendingZone {
 
     /// Returns the CPU time already spent evaluating the predicate.
     pub fn evaluation_cpu(&self) -> Duration {
-        match &self.selection {
+        match &self.filter_method {
             FilterMethod::Evaluate(evaluation) => evaluation.cpu,
             FilterMethod::Compare(_) | FilterMethod::TakeAll => Duration::ZERO,
         }
     }
 }
 
-impl Zones {
+impl JobZones {
     fn is_empty(&self) -> bool {
         self.resolved.is_empty() && self.pending.is_empty()
     }
@@ -121,7 +124,7 @@ impl Zones {
         let mut weight = 0;
         let fits = self.pending.iter().take_while(|pending| {
             let fits = weight < ZONES_PER_JOB;
-            weight += pending.selection.weight();
+            weight += pending.filter_method.weight();
             fits
         });
         fits.count()
@@ -153,7 +156,7 @@ pub(super) struct Tasks {
     jobs: Arc<ScanJobs>,
     partitions: std::vec::IntoIter<(PartitionId, PartitionStorage, Option<Vec<u32>>)>,
     /// The zones for the next job, including those that did not fit in the previous one.
-    zones: Zones,
+    zones: JobZones,
     /// The remaining zones of a partition on disk. They follow the zones in memory.
     file: Option<PendingFile>,
 }
@@ -168,7 +171,7 @@ struct PendingFile {
 impl Tasks {
     /// Creates the tasks for `partitions`. Each entry lists the requested zones, or `None` for all of them.
     pub fn new(jobs: &Arc<ScanJobs>, partitions: Vec<(PartitionId, PartitionStorage, Option<Vec<u32>>)>) -> Tasks {
-        Tasks { jobs: Arc::clone(jobs), partitions: partitions.into_iter(), zones: Zones::default(), file: None }
+        Tasks { jobs: Arc::clone(jobs), partitions: partitions.into_iter(), zones: JobZones::default(), file: None }
     }
 }
 
@@ -177,8 +180,8 @@ impl Iterator for Tasks {
 
     fn next(&mut self) -> Option<Task> {
         while self.file.is_none() && !self.zones.is_full() {
-            let Some((requested, stored, zone_ids)) = self.partitions.next() else { break };
-            match stored {
+            let Some((requested, storage, zone_ids)) = self.partitions.next() else { break };
+            match storage {
                 PartitionStorage::InMemory(partition) => {
                     self.jobs.plan_partition(requested, &partition, zone_ids, &mut self.zones)
                 }
@@ -190,7 +193,7 @@ impl Iterator for Tasks {
         }
         if !self.zones.is_empty() {
             let rest = self.zones.pending.split_off(self.zones.fitting_count());
-            let next = Zones { resolved: Vec::new(), pending: rest };
+            let next = JobZones { resolved: Vec::new(), pending: rest };
             return Some(Task::Zones(std::mem::replace(&mut self.zones, next)));
         }
         let mut file = self.file.take()?;
@@ -210,7 +213,7 @@ impl ScanJobs {
         requested: PartitionId,
         partition: &Arc<MemoryPartition>,
         zone_ids: Option<Vec<u32>>,
-        job: &mut Zones,
+        job: &mut JobZones,
     ) {
         if self.should_stop() {
             job.resolved.push(ZoneOutcome::Skipped(requested));
@@ -218,20 +221,20 @@ impl ScanJobs {
         }
         let zone_ids = zone_ids.unwrap_or_else(|| (0..to_u32(partition.zones.len())).collect());
         let terms = self.filter.resolve(&partition.index);
-        let may_match = if terms.is_none() { self.filter.may_match(&partition.map) } else { Vec::new() };
+        let may_match = if terms.is_none() { self.filter.may_match(&partition.zone_map) } else { Vec::new() };
         let mut resolved = Vec::new();
         for zone in zone_ids {
-            let Some(entry) = partition.zones.get(zone as usize) else {
+            let Some(stored_zone) = partition.zones.get(zone as usize) else {
                 let message = format!("zone {zone} does not exist; the partition has {} zones", partition.zones.len());
                 job.resolved.push(ZoneOutcome::Failed(requested, message));
                 continue;
             };
-            let rows = entry.rows.len() as u64;
-            let mut resolve = |access: ZoneAccess, matched: u64| {
-                let result = self.empty_result(requested, entry, partition.zones.len(), access);
-                resolved.push(ZoneResult { rows: matched, ..result });
+            let rows = stored_zone.rows.len() as u64;
+            let mut resolve = |access: ZoneAccess, matching_rows: u64| {
+                let result = self.empty_result(requested, stored_zone, partition.zones.len(), access);
+                resolved.push(ZoneResult { rows: matching_rows, ..result });
             };
-            let selection = match &terms {
+            let filter_method = match &terms {
                 None if may_match.get(zone as usize).copied().unwrap_or(true) => {
                     FilterMethod::Evaluate(Evaluation::new())
                 }
@@ -250,24 +253,26 @@ impl ScanJobs {
                     }
                     Verdict::EveryRow => {
                         if let Some(states) = self.pre_aggregated(partition.index.pre_aggregates(zone as usize)) {
-                            let result = self.empty_result(requested, entry, partition.zones.len(), ZoneAccess::Index);
+                            let result =
+                                self.empty_result(requested, stored_zone, partition.zones.len(), ZoneAccess::Index);
                             resolved.push(Self::emit_states(result, states));
                             continue;
                         }
                         FilterMethod::TakeAll
                     }
-                    Verdict::Undecided(open) => {
+                    Verdict::Undecided(undecided_terms) => {
                         let may_count = self.counts_suffice() && self.filter.may_use_index();
-                        if let Some(count) = may_count.then(|| terms.count(zone as usize, &entry.rows, &open)).flatten()
+                        if let Some(count) =
+                            may_count.then(|| terms.count(zone as usize, &stored_zone.rows, &undecided_terms)).flatten()
                         {
                             resolve(ZoneAccess::Index, count);
                             continue;
                         }
-                        FilterMethod::Compare(open)
+                        FilterMethod::Compare(undecided_terms)
                     }
                 },
             };
-            job.pending.push(PendingZone { requested, partition: Arc::clone(partition), zone, selection });
+            job.pending.push(PendingZone { requested, partition: Arc::clone(partition), zone, filter_method });
         }
         if !resolved.is_empty() {
             job.resolved.push(ZoneOutcome::Completed(resolved, Duration::ZERO));

@@ -48,14 +48,14 @@ fn partitions_with_zone_rows(zone_rows: usize) -> Vec<Arc<MemoryPartition>> {
 fn partitions_on_disk(dir: &TempDir, zone_rows: usize) -> ScanTargets {
     let (dataset, path) = (generate_dataset(dir), dir.path().join("cache"));
     let options = RunOptions { cache: path.clone(), range: DateRange::ALL, layout: Layout { zone_rows }, force: false };
-    run(&dataset, &options, &progress::Silent).unwrap();
+    run(&dataset, &options, &progress::NoProgress).unwrap();
     let cache = Arc::new(Cache::open(&path).unwrap());
     let on_disk = |id| PartitionStorage::OnDisk(Arc::new(PartitionOnDisk::new(&cache, id).unwrap()));
     cache.manifest().partitions.iter().map(|entry| (entry.id, on_disk(entry.id), None)).collect()
 }
 
 /// Returns a scan with no predicate and the given projection.
-fn jobs(projection: Vec<usize>, cancel: CancelToken) -> Arc<ScanJobs> {
+fn scan_jobs(projection: Vec<usize>, cancel: CancelToken) -> Arc<ScanJobs> {
     let schema = overlay_ingest::schema::observations();
     Arc::new(ScanJobs {
         node: NodeId::from("a"),
@@ -64,19 +64,19 @@ fn jobs(projection: Vec<usize>, cancel: CancelToken) -> Arc<ScanJobs> {
         work_clock: Arc::new(|| Moment::START),
         filter: Arc::new(ZoneFilter::new(None, projection, &schema, ScanPath::Any).unwrap()),
         stage: None,
-        remaining: Arc::new(RowBudget::new(None)),
+        row_budget: Arc::new(RowBudget::new(None)),
         row_cost: RowCost::default(),
-        stop: cancel,
+        cancel_token: cancel,
         output: Output::Packed,
         part_bytes_max: PART_BYTES_MAX,
     })
 }
 
 fn targets(partitions: &[Arc<MemoryPartition>], zones: impl Fn(usize) -> Option<Vec<u32>>) -> ScanTargets {
-    let each = |(day, partition): (usize, &Arc<MemoryPartition>)| {
-        (partition.id, PartitionStorage::InMemory(Arc::clone(partition)), zones(day))
+    let to_target = |(index, partition): (usize, &Arc<MemoryPartition>)| {
+        (partition.id, PartitionStorage::InMemory(Arc::clone(partition)), zones(index))
     };
-    partitions.iter().enumerate().map(each).collect()
+    partitions.iter().enumerate().map(to_target).collect()
 }
 
 /// Returns, for each task, its zones to scan and its number of resolved outcomes.
@@ -93,24 +93,24 @@ fn summarize(tasks: Tasks) -> Vec<(Vec<(PartitionId, u32)>, usize)> {
 #[test]
 fn scans_each_zone_once_in_equal_jobs() {
     let partitions = small_partitions();
-    assert!(partitions.iter().all(|day| day.zones.len() > 1), "each partition has several zones");
-    for few in [false, true] {
+    assert!(partitions.iter().all(|partition| partition.zones.len() > 1), "each partition has several zones");
+    for is_sparse in [false, true] {
         // Either all zones of every partition, or the last zone of every second partition.
-        let zones = |day: usize| {
-            few.then(|| Vec::from_iter(day.is_multiple_of(2).then(|| partitions[day].zones.len() as u32 - 1)))
+        let zones = |index: usize| {
+            is_sparse.then(|| Vec::from_iter(index.is_multiple_of(2).then(|| partitions[index].zones.len() as u32 - 1)))
         };
-        let found = summarize(Tasks::new(&jobs(vec![0, 4], CancelToken::default()), targets(&partitions, zones)));
+        let actual = summarize(Tasks::new(&scan_jobs(vec![0, 4], CancelToken::default()), targets(&partitions, zones)));
         let expected: Vec<(PartitionId, u32)> = partitions
             .iter()
             .enumerate()
-            .flat_map(|(at, day)| {
-                let all = zones(at).unwrap_or_else(|| (0..day.zones.len() as u32).collect());
-                all.into_iter().map(|zone| (day.id, zone))
+            .flat_map(|(index, partition)| {
+                let zone_ids = zones(index).unwrap_or_else(|| (0..partition.zones.len() as u32).collect());
+                zone_ids.into_iter().map(|zone| (partition.id, zone))
             })
             .collect();
         // Returning every row weighs twice as much as comparing.
         let jobs = expected.chunks(ZONES_PER_JOB / 2).map(|zones| (zones.to_vec(), 0)).collect::<Vec<_>>();
-        assert_eq!(found, jobs);
+        assert_eq!(actual, jobs);
     }
 }
 
@@ -119,31 +119,33 @@ fn reports_resolved_zones_in_one_task() {
     let partitions = small_partitions();
     // No column is projected, so the zone map provides the counts.
     assert_eq!(
-        summarize(Tasks::new(&jobs(vec![], CancelToken::default()), targets(&partitions, |_| None))),
+        summarize(Tasks::new(&scan_jobs(vec![], CancelToken::default()), targets(&partitions, |_| None))),
         [(vec![], partitions.len())]
     );
     let cancel = CancelToken::default();
     cancel.cancel(CancelReason::Cancelled);
-    let found = summarize(Tasks::new(&jobs(vec![0], cancel), targets(&partitions, |_| None)));
-    assert_eq!(found, [(vec![], partitions.len())], "each partition is reported as skipped");
+    let actual = summarize(Tasks::new(&scan_jobs(vec![0], cancel), targets(&partitions, |_| None)));
+    assert_eq!(actual, [(vec![], partitions.len())], "each partition is reported as skipped");
     // A nonexistent zone fails without affecting the others.
-    let found =
-        summarize(Tasks::new(&jobs(vec![0], CancelToken::default()), targets(&partitions[..1], |_| Some(vec![0, 99]))));
-    assert_eq!(found, [(vec![(partitions[0].id, 0)], 1)]);
+    let actual = summarize(Tasks::new(
+        &scan_jobs(vec![0], CancelToken::default()),
+        targets(&partitions[..1], |_| Some(vec![0, 99])),
+    ));
+    assert_eq!(actual, [(vec![(partitions[0].id, 0)], 1)]);
 }
 
 #[test]
 fn only_small_comparisons_run_inline() {
     let partition = small_partitions().swap_remove(0);
-    let check = |selections: Vec<FilterMethod>, expected: bool| {
-        let pending_zone = |pending_zone| PendingZone {
+    let check = |filter_methods: Vec<FilterMethod>, expected: bool| {
+        let pending_zone = |filter_method| PendingZone {
             requested: partition.id,
             partition: Arc::clone(&partition),
             zone: 0,
-            selection: pending_zone,
+            filter_method: filter_method,
         };
-        let pending = selections.into_iter().map(pending_zone).collect();
-        assert_eq!(Task::Zones(Zones { resolved: Vec::new(), pending }).is_tiny(), expected);
+        let pending = filter_methods.into_iter().map(pending_zone).collect();
+        assert_eq!(Task::Zones(JobZones { resolved: Vec::new(), pending }).should_run_inline(), expected);
     };
     let compare = || FilterMethod::Compare(vec![0]);
     check(vec![compare()], true);
@@ -191,18 +193,18 @@ fn limits_jobs_in_flight_for_unread_scan() {
     let partitions = partitions_with_zone_rows(5);
     for width in [1, 2] {
         let pool = Arc::new(ManualPool { width, jobs: Mutex::default() });
-        let base = Arc::into_inner(jobs(vec![0, 4], CancelToken::default())).expect("the Arc is not shared");
+        let base = Arc::into_inner(scan_jobs(vec![0, 4], CancelToken::default())).expect("the Arc is not shared");
         let jobs = ScanJobs { pool: Arc::clone(&pool) as Arc<dyn ScanPool>, ..base };
         let mut outcomes = Box::pin(jobs.run(targets(&partitions, |_| None)));
-        let waiting = || pool.jobs.lock().unwrap().len();
+        let queued_jobs = || pool.jobs.lock().unwrap().len();
         assert!(outcomes.next().now_or_never().is_none());
-        assert_eq!(waiting(), width * JOBS_PER_THREAD);
+        assert_eq!(queued_jobs(), width * JOBS_PER_THREAD);
         // Each consumed job is replaced by a new one.
-        let done = pool.jobs.lock().unwrap().drain(..3).collect::<Vec<_>>();
-        done.into_iter().for_each(|job| job());
-        let taken = std::iter::from_fn(|| outcomes.next().now_or_never()).count();
-        assert!(taken >= 3, "{taken} outcomes");
-        assert_eq!(waiting(), width * JOBS_PER_THREAD);
+        let queued = pool.jobs.lock().unwrap().drain(..3).collect::<Vec<_>>();
+        queued.into_iter().for_each(|job| job());
+        let outcome_count = std::iter::from_fn(|| outcomes.next().now_or_never()).count();
+        assert!(outcome_count >= 3, "{outcome_count} outcomes");
+        assert_eq!(queued_jobs(), width * JOBS_PER_THREAD);
     }
 }
 
@@ -215,31 +217,40 @@ fn tiny_scan_bypasses_pool() {
     let expr = crate::planning::range_filter::filter_expr(&filter, &pinned, Default::default()).unwrap().unwrap();
     let predicate =
         SessionContext::new().create_physical_expr(expr, &Arc::clone(&schema).to_dfschema().unwrap()).unwrap();
-    let scanned = |count: usize| {
-        let base = Arc::into_inner(jobs(vec![0, 4], CancelToken::default())).expect("the Arc is not shared");
+    let matching_rows = |count: usize| {
+        let base = Arc::into_inner(scan_jobs(vec![0, 4], CancelToken::default())).expect("the Arc is not shared");
         let filter = ZoneFilter::new(Some(Arc::clone(&predicate)), vec![0, 4], &schema, ScanPath::Any).unwrap();
         let jobs = ScanJobs { pool: Arc::new(StalledPool), filter: Arc::new(filter), ..base };
-        let is_open = |partition: &MemoryPartition, zone: u32| {
+        let is_undecided = |partition: &MemoryPartition, zone: u32| {
             let terms = jobs.filter.resolve(&partition.index).expect("the predicate is a range predicate");
             matches!(terms.verdict(zone as usize), Verdict::Undecided(_))
         };
         // Pick the first `count` undecided zones, from any partition.
-        let all = partitions
+        let all_zones = partitions
             .iter()
             .enumerate()
-            .flat_map(|(day, partition)| (0..partition.zones.len()).map(move |zone| (day, zone)));
-        let open = all.filter(|(day, zone)| is_open(&partitions[*day], *zone as u32)).take(count).collect::<Vec<_>>();
-        assert_eq!(open.len(), count, "there are enough partly matching zones");
-        let zones_of = |day| open.iter().filter(|(of, _)| *of == day).map(|(_, zone)| *zone as u32).collect();
-        futures::executor::block_on_stream(Box::pin(jobs.run(targets(&partitions, |day| Some(zones_of(day))))))
+            .flat_map(|(index, partition)| (0..partition.zones.len()).map(move |zone| (index, zone)));
+        let undecided = all_zones
+            .filter(|(index, zone)| is_undecided(&partitions[*index], *zone as u32))
+            .take(count)
+            .collect::<Vec<_>>();
+        assert_eq!(undecided.len(), count, "there are enough partly matching zones");
+        let zones_of = |index| {
+            undecided
+                .iter()
+                .filter(|(partition_index, _)| *partition_index == index)
+                .map(|(_, zone)| *zone as u32)
+                .collect()
+        };
+        futures::executor::block_on_stream(Box::pin(jobs.run(targets(&partitions, |index| Some(zones_of(index))))))
             .map(|outcome| match outcome {
                 ZoneOutcome::Completed(results, _) => results.iter().map(|result| result.rows).sum::<u64>(),
                 ZoneOutcome::Failed(..) | ZoneOutcome::QueryFailed(..) | ZoneOutcome::Skipped(_) => 0,
             })
             .sum::<u64>()
     };
-    assert!(scanned(1) > 0 && scanned(2) > scanned(1));
-    assert_eq!(scanned(3), 0, "three zones must wait for the pool");
+    assert!(matching_rows(1) > 0 && matching_rows(2) > matching_rows(1));
+    assert_eq!(matching_rows(3), 0, "three zones must wait for the pool");
 }
 
 /// A pool that runs each job immediately and counts how often jobs yield.
@@ -279,22 +290,22 @@ fn slow_evaluation_yields_between_time_slices() {
             work_clock: Arc::new(move || {
                 Moment::after(Duration::from_millis(step * clock_reads.fetch_add(1, Ordering::Relaxed)))
             }),
-            ..Arc::into_inner(jobs(vec![0], CancelToken::default())).expect("the Arc is not shared")
+            ..Arc::into_inner(scan_jobs(vec![0], CancelToken::default())).expect("the Arc is not shared")
         };
         let outcomes = futures::executor::block_on_stream(Box::pin(jobs.run(partitions.clone())));
         let results = outcomes.flat_map(|outcome| match outcome {
             ZoneOutcome::Completed(results, _) => results,
             ZoneOutcome::Failed(..) | ZoneOutcome::QueryFailed(..) | ZoneOutcome::Skipped(_) => Vec::new(),
         });
-        let mut found: Vec<_> = results.map(|result| (result.partition, result.zone, result.rows)).collect();
-        found.sort_unstable();
-        (found, pool.0.load(Ordering::Relaxed))
+        let mut zone_rows: Vec<_> = results.map(|result| (result.partition, result.zone, result.rows)).collect();
+        zone_rows.sort_unstable();
+        (zone_rows, pool.0.load(Ordering::Relaxed))
     };
     let (expected, baseline_pauses) = scan(&in_memory, 0);
     assert!(baseline_pauses == 0 && expected.iter().any(|(_, _, rows)| *rows > 0), "{baseline_pauses} pauses");
     for (partitions, step) in [(&in_memory, 5), (&on_disk, 0), (&on_disk, 5)] {
-        let (found, pauses) = scan(partitions, step);
-        assert_eq!(found, expected);
+        let (actual, pauses) = scan(partitions, step);
+        assert_eq!(actual, expected);
         assert!(if step == 0 { pauses == 0 } else { pauses >= partitions.len() }, "{pauses} pauses");
     }
 }

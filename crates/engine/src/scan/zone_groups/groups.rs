@@ -12,20 +12,20 @@ use overlay_columnar::zone_rows::ZoneRows;
 
 use super::{RunLookup, ValueIndexing, Values, joint_codes, refine};
 use crate::aggregation::exact_float_sum::{ExactFloatSum, all_tenths};
-use crate::aggregation::merge::halves;
-use crate::aggregation::{BoundState, StateKind, to_numbers};
+use crate::aggregation::merge::split_halves;
+use crate::aggregation::{BoundState, StateKind, encode_as_integers};
 use crate::scan::predicate::Matches;
 
 /// The number of key codes below which totals are indexed by code instead of by group, so rows are aggregated in place.
 /// A table is allocated for each aggregate of each zone and must stay small relative to the zone.
-const DENSE_MAX: usize = 1 << 11;
+const DENSE_CODES_MAX: usize = 1 << 11;
 
-/// Indexing by code visits every row, so it is used only if at least one row in `DENSE_ROWS` matches.
-const DENSE_ROWS: usize = 4;
+/// Indexing by code visits every row, so it is used only if at least one in this many rows matches.
+const DENSE_ROWS_PER_MATCH_MAX: usize = 4;
 
 /// The magnitude below which a zone's sum and count fit together in 64 bits. Measurements in tenths ([`all_tenths`])
 /// are below it.
-const SMALL: u64 = 1 << 34;
+const SMALL_VALUE_LIMIT: u64 = 1 << 34;
 /// The number of bits for the count. It covers twice the usual zone size; a zone read from a file may be larger.
 const COUNT_BITS: u32 = 14;
 
@@ -34,15 +34,15 @@ type Sums = (Vec<i64>, Vec<i128>, Vec<f64>);
 
 /// The groups of a zone.
 pub(super) struct Groups {
-    members: Members,
+    members: GroupMembership,
     /// One representative row per group, from which its keys are read.
-    pub rows: Vec<u32>,
+    pub representative_rows: Vec<u32>,
     /// The number of rows in all groups.
-    matching: usize,
+    matching_rows: usize,
 }
 
 /// The mapping from rows to groups.
-enum Members {
+enum GroupMembership {
     /// Ranges of consecutive rows, such as runs. `mask` has a bit set for each matching row, and is empty if all rows
     /// match.
     Spans { spans: Vec<RowSpan>, mask: Vec<u64> },
@@ -57,7 +57,7 @@ struct RowSpan {
     group: u32,
     rows: Range<usize>,
     /// The number of matching rows in the range.
-    matching: usize,
+    matching_rows: usize,
 }
 
 impl Groups {
@@ -73,7 +73,7 @@ impl Groups {
             keys.push(key.codes()?);
         }
         let (codes, count) = joint_codes(zone, &keys);
-        if count < DENSE_MAX && matches.rows >= zone.len() / DENSE_ROWS {
+        if count < DENSE_CODES_MAX && matches.rows >= zone.len() / DENSE_ROWS_PER_MATCH_MAX {
             return Ok(Groups::by_code(codes, count, matches));
         }
         let mut rows = Vec::with_capacity(matches.rows);
@@ -84,7 +84,11 @@ impl Groups {
         for (row, group) in rows.iter().zip(&groups) {
             representatives[*group as usize] = *row;
         }
-        Ok(Groups { members: Members::Rows { rows, groups }, rows: representatives, matching: matches.rows })
+        Ok(Groups {
+            members: GroupMembership::Rows { rows, groups },
+            representative_rows: representatives,
+            matching_rows: matches.rows,
+        })
     }
 
     /// Groups by keys that are constant within each run, or by no keys.
@@ -92,14 +96,14 @@ impl Groups {
         let mask: Option<Vec<u64>> = matches.mask().map(|mask| mask.bit_chunks().iter_padded().collect());
         let span = |rows: Range<usize>| RowSpan {
             group: 0,
-            matching: mask.as_ref().map_or(rows.len(), |mask| count_set(mask, &rows)),
+            matching_rows: mask.as_ref().map_or(rows.len(), |mask| count_set_bits(mask, &rows)),
             rows,
         };
         let mut runs: Vec<(usize, RowSpan)> = match keys {
             [] => vec![(0, span(0..zone.len()))],
-            _ => zone.rows_of_runs().map(span).enumerate().collect(),
+            _ => zone.run_ranges().map(span).enumerate().collect(),
         };
-        runs.retain(|(_, span)| span.matching > 0);
+        runs.retain(|(_, span)| span.matching_rows > 0);
         let (mut groups, mut count) = (vec![0; runs.len()], runs.len().min(1));
         for key in keys {
             // Once every run is its own group, further keys (a site's name and location after its ID) add nothing.
@@ -108,21 +112,25 @@ impl Groups {
                 count = refine(&mut groups, count, runs.iter().map(|(run, _)| key.codes[*run]), key.count);
             }
         }
-        let mut rows = Vec::with_capacity(count);
+        let mut representative_rows = Vec::with_capacity(count);
         let mut spans: Vec<RowSpan> = Vec::with_capacity(runs.len());
         for ((_, span), group) in runs.into_iter().zip(groups) {
-            if group as usize == rows.len() {
-                rows.push(span.rows.start as u32);
+            if group as usize == representative_rows.len() {
+                representative_rows.push(span.rows.start as u32);
             }
             match spans.last_mut() {
                 Some(last) if last.group == group && last.rows.end == span.rows.start => {
                     last.rows.end = span.rows.end;
-                    last.matching += span.matching;
+                    last.matching_rows += span.matching_rows;
                 }
                 _ => spans.push(RowSpan { group, ..span }),
             }
         }
-        Ok(Groups { members: Members::Spans { spans, mask: mask.unwrap_or_default() }, rows, matching: matches.rows })
+        Ok(Groups {
+            members: GroupMembership::Spans { spans, mask: mask.unwrap_or_default() },
+            representative_rows,
+            matching_rows: matches.rows,
+        })
     }
 
     /// Groups rows by `codes`, which are all below `count`.
@@ -131,19 +139,24 @@ impl Groups {
         if let Some(mask) = matches.mask() {
             fill_unset(&mut codes, mask, excluded_code);
         }
-        let (mut first_rows, mut unseen) = (vec![None; count], count);
+        let (mut first_rows, mut unseen_codes) = (vec![None; count], count);
         for (row, code) in codes.iter().enumerate() {
             if let Some(first @ None) = first_rows.get_mut(*code as usize) {
                 *first = Some(row as u32);
-                unseen -= 1;
+                unseen_codes -= 1;
                 // Usually exits early, because the first sites cover all hours of the day.
-                if unseen == 0 {
+                if unseen_codes == 0 {
                     break;
                 }
             }
         }
-        let (groups, rows) = (0..excluded_code).zip(first_rows).filter_map(|(code, row)| Some((code, row?))).unzip();
-        Groups { members: Members::Codes { codes, count: count + 1, groups }, rows, matching: matches.rows }
+        let (groups, representative_rows) =
+            (0..excluded_code).zip(first_rows).filter_map(|(code, row)| Some((code, row?))).unzip();
+        Groups {
+            members: GroupMembership::Codes { codes, count: count + 1, groups },
+            representative_rows,
+            matching_rows: matches.rows,
+        }
     }
 
     /// Computes one aggregate state for all groups and appends its columns to `columns`.
@@ -176,7 +189,7 @@ impl Groups {
         }
     }
 
-    /// Like `aggregate`, with `index_of` mapping each row to its index in `values`.
+    /// Like `aggregate`, with `column_index` mapping each row to its index in `values`.
     fn aggregate_values(
         &self,
         state: &BoundState,
@@ -193,29 +206,31 @@ impl Groups {
                     true => self.float_sums(values, nulls, index_of)?,
                     false => self.integer_sums(values, nulls, index_of)?,
                 };
-                let (high, low) = sums.into_iter().map(halves).unzip();
+                let (high, low) = sums.into_iter().map(split_halves).unzip();
                 columns.extend([int_array(counts), int_array(high), int_array(low)]);
                 if state.is_float {
-                    let remainders = if remainders.is_empty() { vec![0.0; self.rows.len()] } else { remainders };
+                    let remainders =
+                        if remainders.is_empty() { vec![0.0; self.representative_rows.len()] } else { remainders };
                     columns.push(Arc::new(Float64Array::from(remainders)));
                 }
             }
             StateKind::Min | StateKind::Max => {
                 let is_min = state.kind == StateKind::Min;
                 let identity = if is_min { i64::MAX } else { i64::MIN };
-                let numbers = numbers(values, identity)?;
-                let found = match is_min {
+                let numbers = to_i64_values(values, identity)?;
+                let extremes = match is_min {
                     true => self.fold(identity, |best, row| numbers[index_of(row)].min(best)),
                     false => self.fold(identity, |best, row| numbers[index_of(row)].max(best)),
                 };
-                if !found.contains(&identity) {
+                if !extremes.contains(&identity) {
                     // Every group has a value.
-                    columns.push(int_array(found));
+                    columns.push(int_array(extremes));
                     return Ok(());
                 }
                 let counts = self.counts(nulls, index_of);
-                let found = found.into_iter().zip(counts).map(|(found, count)| (count > 0).then_some(found));
-                columns.push(Arc::new(found.collect::<Int64Array>()));
+                let extremes =
+                    extremes.into_iter().zip(counts).map(|(extremes, count)| (count > 0).then_some(extremes));
+                columns.push(Arc::new(extremes.collect::<Int64Array>()));
             }
         }
         Ok(())
@@ -223,9 +238,9 @@ impl Groups {
 
     /// Returns the number of rows in each group.
     fn sizes(&self) -> Vec<i64> {
-        let Members::Spans { spans, .. } = &self.members else { return self.fold(0, |size, _| size + 1) };
-        let mut sizes = vec![0; self.rows.len()];
-        spans.iter().for_each(|span| sizes[span.group as usize] += span.matching as i64);
+        let GroupMembership::Spans { spans, .. } = &self.members else { return self.fold(0, |size, _| size + 1) };
+        let mut sizes = vec![0; self.representative_rows.len()];
+        spans.iter().for_each(|span| sizes[span.group as usize] += span.matching_rows as i64);
         sizes
     }
 
@@ -243,10 +258,10 @@ impl Groups {
 
     /// Counts the non-null values one span at a time. Returns `None` unless all rows match and the groups are spans.
     fn counts_of_whole_spans(&self, argument: &Values) -> Option<Vec<i64>> {
-        let Members::Spans { spans, mask } = &self.members else { return None };
+        let GroupMembership::Spans { spans, mask } = &self.members else { return None };
         let nulls = argument.values.nulls().filter(|_| mask.is_empty())?;
         let null_code = nulls.len().checked_sub(1).filter(|last| nulls.null_count() == 1 && nulls.is_null(*last));
-        let mut counts = vec![0; self.rows.len()];
+        let mut counts = vec![0; self.representative_rows.len()];
         for RowSpan { group, rows, .. } in spans {
             counts[*group as usize] += match (&argument.indexing, null_code) {
                 (ValueIndexing::Rows, _) => {
@@ -261,23 +276,23 @@ impl Groups {
         Some(counts)
     }
 
-    /// Returns each group's count and sum. All values are below [`SMALL`], so both accumulate in one integer, with the
-    /// count in the low bits.
+    /// Returns each group's count and sum. All values are below [`SMALL_VALUE_LIMIT`], so the count and sum accumulate
+    /// in one integer, with the count in the low bits.
     fn small_sums(
         &self,
         values: impl Iterator<Item = i64>,
         nulls: Option<&NullBuffer>,
         index_of: impl Fn(usize) -> usize + Copy,
     ) -> (Vec<i64>, Vec<i64>) {
-        if self.matching >= 1 << COUNT_BITS {
+        if self.matching_rows >= 1 << COUNT_BITS {
             let mut values: Vec<i64> = values.collect();
             fill_nulls(&mut values, nulls, 0);
             return (self.counts(nulls, index_of), self.fold(0, |sum, row| sum + values[index_of(row)]));
         }
-        let mut counted: Vec<i64> = values.map(|value| (value << COUNT_BITS) + 1).collect();
-        fill_nulls(&mut counted, nulls, 0);
-        let both = self.fold(0, |sum, row| sum + counted[index_of(row)]);
-        both.into_iter().map(|both| (both & ((1 << COUNT_BITS) - 1), both >> COUNT_BITS)).unzip()
+        let mut packed_values: Vec<i64> = values.map(|value| (value << COUNT_BITS) + 1).collect();
+        fill_nulls(&mut packed_values, nulls, 0);
+        let packed_totals = self.fold(0, |sum, row| sum + packed_values[index_of(row)]);
+        packed_totals.into_iter().map(|packed| (packed & ((1 << COUNT_BITS) - 1), packed >> COUNT_BITS)).unzip()
     }
 
     /// Returns the counts, the sums in units of [`ExactFloatSum`], and the remainders, if there are any.
@@ -289,12 +304,12 @@ impl Groups {
     ) -> Result<Sums> {
         if values.data_type().is_integer() {
             let (counts, sums, remainders) = self.integer_sums(values, nulls, index_of)?;
-            let one = ExactFloatSum::from_tenths(10).units;
-            return Ok((counts, sums.into_iter().map(|sum| sum * one).collect(), remainders));
+            let units_per_one = ExactFloatSum::from_tenths(10).units;
+            return Ok((counts, sums.into_iter().map(|sum| sum * units_per_one).collect(), remainders));
         }
-        let mut present = values.as_primitive::<Float64Type>().values().to_vec();
-        fill_nulls(&mut present, nulls, 0.0);
-        if let Some(tenths) = all_tenths(&present) {
+        let mut floats = values.as_primitive::<Float64Type>().values().to_vec();
+        fill_nulls(&mut floats, nulls, 0.0);
+        if let Some(tenths) = all_tenths(&floats) {
             let (counts, sums) = self.small_sums(tenths, nulls, index_of);
             return Ok((
                 counts,
@@ -324,8 +339,8 @@ impl Groups {
         if let Some(small) = values.as_primitive_opt::<Int16Type>() {
             return Ok(widened(self.small_sums(small.values().iter().map(|value| i64::from(*value)), nulls, index_of)));
         }
-        let numbers = numbers(values, 0)?;
-        if numbers.iter().fold(0, |bits, number| bits | number.unsigned_abs()) < SMALL {
+        let numbers = to_i64_values(values, 0)?;
+        if numbers.iter().fold(0, |bits, number| bits | number.unsigned_abs()) < SMALL_VALUE_LIMIT {
             return Ok(widened(self.small_sums(numbers.into_iter(), nulls, index_of)));
         }
         let sums = self.fold(0_i128, |sum, row| sum + i128::from(numbers[index_of(row)]));
@@ -334,28 +349,28 @@ impl Groups {
 
     /// Folds the rows of each group, in order.
     fn fold<T: Copy>(&self, start: T, add: impl Fn(T, usize) -> T) -> Vec<T> {
-        let mut totals = vec![start; self.rows.len()];
+        let mut totals = vec![start; self.representative_rows.len()];
         match &self.members {
-            Members::Spans { spans, mask } => {
+            GroupMembership::Spans { spans, mask } => {
                 // Matches are unpredictable, and a mispredicted branch costs more than ten additions.
                 let add_if_match = |total, row: usize| {
                     select_unpredictable(mask[row / 64] >> (row % 64) & 1 == 1, add(total, row), total)
                 };
-                for RowSpan { group, rows, matching } in spans {
+                for RowSpan { group, rows, matching_rows } in spans {
                     let total = &mut totals[*group as usize];
-                    *total = match *matching == rows.len() {
+                    *total = match *matching_rows == rows.len() {
                         true => rows.clone().fold(*total, &add),
                         false => rows.clone().fold(*total, add_if_match),
                     };
                 }
             }
-            Members::Rows { rows, groups } => {
+            GroupMembership::Rows { rows, groups } => {
                 for (row, group) in rows.iter().zip(groups) {
                     let total = &mut totals[*group as usize];
                     *total = add(*total, *row as usize);
                 }
             }
-            Members::Codes { codes, count, groups } => {
+            GroupMembership::Codes { codes, count, groups } => {
                 totals.resize(*count, start);
                 for (row, code) in codes.iter().enumerate() {
                     let total = &mut totals[*code as usize];
@@ -369,43 +384,43 @@ impl Groups {
 }
 
 /// Counts the set bits in the range `bits`.
-fn count_set(words: &[u64], bits: &Range<usize>) -> usize {
-    let (mut at, mut count) = (bits.start, 0);
-    while at < bits.end {
-        let taken = (64 - at % 64).min(bits.end - at);
-        count += (words[at / 64] >> (at % 64) << (64 - taken)).count_ones() as usize;
-        at += taken;
+fn count_set_bits(words: &[u64], bits: &Range<usize>) -> usize {
+    let (mut position, mut count) = (bits.start, 0);
+    while position < bits.end {
+        let bit_count = (64 - position % 64).min(bits.end - position);
+        count += (words[position / 64] >> (position % 64) << (64 - bit_count)).count_ones() as usize;
+        position += bit_count;
     }
     count
 }
 
-/// Converts values as [`to_numbers`] does, replacing nulls with `missing`.
-fn numbers(values: &ArrayRef, missing: i64) -> Result<Vec<i64>> {
+/// Converts values as [`encode_as_integers`] does, replacing nulls with `null_value`.
+fn to_i64_values(values: &ArrayRef, null_value: i64) -> Result<Vec<i64>> {
     let mut numbers: Vec<i64> = match values.as_primitive_opt::<Int16Type>() {
         Some(small) => small.values().iter().map(|value| i64::from(*value)).collect(),
-        None => to_numbers(values)?.as_primitive::<Int64Type>().values().to_vec(),
+        None => encode_as_integers(values)?.as_primitive::<Int64Type>().values().to_vec(),
     };
-    fill_nulls(&mut numbers, values.nulls(), missing);
+    fill_nulls(&mut numbers, values.nulls(), null_value);
     Ok(numbers)
 }
 
-fn fill_nulls<T: Copy>(values: &mut [T], nulls: Option<&NullBuffer>, with: T) {
+fn fill_nulls<T: Copy>(values: &mut [T], nulls: Option<&NullBuffer>, fill_value: T) {
     if let Some(nulls) = nulls {
-        fill_unset(values, nulls.inner(), with);
+        fill_unset(values, nulls.inner(), fill_value);
     }
 }
 
 /// Replaces the values whose bit is unset. Optimized for the common cases: a few scattered values, or all rows of one
 /// parameter.
-fn fill_unset<T: Copy>(values: &mut [T], bits: &BooleanBuffer, with: T) {
+fn fill_unset<T: Copy>(values: &mut [T], bits: &BooleanBuffer, fill_value: T) {
     for (values, word) in values.chunks_mut(64).zip(bits.bit_chunks().iter_padded()) {
         if word == 0 {
-            values.fill(with);
+            values.fill(fill_value);
             continue;
         }
         let mut unset = !word;
         while let Some(value) = values.get_mut(unset.trailing_zeros() as usize) {
-            *value = with;
+            *value = fill_value;
             unset &= unset - 1;
         }
     }

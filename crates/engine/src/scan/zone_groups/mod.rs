@@ -20,27 +20,28 @@ use datafusion::physical_expr::expressions::{CastExpr, Column, Literal};
 use overlay_columnar::zone_rows::{ZoneColumnView, ZoneRows};
 
 use super::predicate::{EvaluationError, Matches, project_expr};
-use crate::aggregation::merge::{Merge, Total};
-use crate::aggregation::{BoundAggregate, BoundState, StateKind, to_numbers};
+use crate::aggregation::merge::{FinalAggregate, GroupMerger};
+use crate::aggregation::{BoundAggregate, BoundState, StateKind, encode_as_integers};
 use crate::storage::count_index;
 use crate::storage::pre_aggregates::{PreAggregates, StateColumn};
 use groups::Groups;
 
 /// The maximum number of codes for a direct lookup table; more are hashed. A table is allocated per zone, and at 256
 /// KiB it still fits in the CPU cache.
-const TABLE_MAX: usize = 1 << 16;
+const LOOKUP_CODES_MAX: usize = 1 << 16;
 
 /// A partial aggregate, ready to be applied to zones.
 #[derive(Debug)]
 pub struct ZoneGroups {
     keys: Vec<Operand>,
+    /// The number of trailing `keys` that may be grouped separately; see [`Self::grouping_sets`].
     extra_keys: usize,
     states: Vec<(BoundState, Option<Operand>)>,
-    table: SchemaRef,
+    table_schema: SchemaRef,
     /// The schema of the emitted states.
     schema: SchemaRef,
     /// The names of the output columns in [`PreAggregates`], if this aggregate can be cached there.
-    pre_aggregated: Option<Vec<StateColumn>>,
+    pre_aggregate_columns: Option<Vec<StateColumn>>,
 }
 
 /// An expression rewritten over only the columns it references, with their indices in the table.
@@ -93,8 +94,8 @@ impl ZoneGroups {
             Ok((state, argument))
         });
         let states = states.collect::<Result<Vec<_>>>()?;
-        let pre_aggregated = pre_aggregated(&keys, &states, table);
-        Ok(ZoneGroups { keys, extra_keys, states, table: Arc::clone(table), schema, pre_aggregated })
+        let pre_aggregate_columns = pre_aggregate_names(&keys, &states, table);
+        Ok(ZoneGroups { keys, extra_keys, states, table_schema: Arc::clone(table), schema, pre_aggregate_columns })
     }
 
     /// Returns the schema of the states.
@@ -108,9 +109,10 @@ impl ZoneGroups {
     }
 
     /// Creates a merger for the states of several zones.
-    pub fn merge(&self) -> Merge {
-        let totals: Vec<Total> = self.states.iter().map(|(state, _)| Total::for_state(state)).collect();
-        Merge::new(&self.schema, self.keys.len(), &totals)
+    pub fn new_merger(&self) -> GroupMerger {
+        let totals: Vec<FinalAggregate> =
+            self.states.iter().map(|(state, _)| FinalAggregate::for_state(state)).collect();
+        GroupMerger::new(&self.schema, self.keys.len(), &totals)
     }
 
     /// Aggregates the matching rows into one row per group. The batch is empty if no row matches.
@@ -132,24 +134,24 @@ impl ZoneGroups {
 
     /// Aggregates a batch that contains the given table columns. Fails like [`ZoneGroups::aggregate`].
     pub fn aggregate_batch(&self, rows: &RecordBatch, columns: &[usize]) -> Result<RecordBatch> {
-        let mut by_column = vec![None; self.table.fields().len()];
+        let mut by_column = vec![None; self.table_schema.fields().len()];
         for (column, values) in columns.iter().zip(rows.columns()) {
             by_column[*column] = Some(Arc::clone(values));
         }
-        let rows = ZoneRows::from_columns(&self.table, by_column, rows.num_rows());
+        let rows = ZoneRows::from_columns(&self.table_schema, by_column, rows.num_rows());
         self.group(&rows, &Matches::all(&rows))
     }
 
     /// Returns the states for a whole zone from its pre-aggregates, if they are cached.
     pub fn cached_states(&self, cache: &PreAggregates) -> Option<RecordBatch> {
-        RecordBatch::try_new(Arc::clone(&self.schema), cache.get(self.pre_aggregated.as_ref()?)?).ok()
+        RecordBatch::try_new(Arc::clone(&self.schema), cache.get(self.pre_aggregate_columns.as_ref()?)?).ok()
     }
 
     /// Aggregates all rows of a zone, and caches the states if they qualify as pre-aggregates. Fails like
     /// [`ZoneGroups::aggregate`].
     pub fn aggregate_all(&self, zone: &ZoneRows, cache: &PreAggregates) -> Result<RecordBatch> {
         let all = Matches::all(zone);
-        let Some(names) = &self.pre_aggregated else { return self.aggregate(zone, &all) };
+        let Some(names) = &self.pre_aggregate_columns else { return self.aggregate(zone, &all) };
         self.group(zone, &all).inspect(|states| cache.insert(names, states.columns()))
     }
 
@@ -160,49 +162,49 @@ impl ZoneGroups {
     fn group(&self, zone: &ZoneRows, matches: &Matches) -> Result<RecordBatch> {
         let keys = self.keys.iter().map(|key| key.values(zone)).collect::<Result<Vec<_>>>()?;
         let sets = self.grouping_sets(zone, matches, &keys)?;
-        let count: usize = sets.iter().map(|set| set.groups.rows.len()).sum();
+        let count: usize = sets.iter().map(|set| set.groups.representative_rows.len()).sum();
         let mut columns: Vec<ArrayRef> = Vec::with_capacity(self.schema.fields().len());
         let runs = RunLookup::new(zone);
         for (key_index, key) in keys.iter().enumerate() {
             let mut indices = UInt32Builder::with_capacity(count);
             for GroupingSet { keys, groups } in &sets {
                 match keys.contains(&key_index) {
-                    true => indices.append_slice(&key.indices_of(&groups.rows, &runs)),
-                    false => indices.append_nulls(groups.rows.len()),
+                    true => indices.append_slice(&key.indices_of(&groups.representative_rows, &runs)),
+                    false => indices.append_nulls(groups.representative_rows.len()),
                 }
             }
             let values = take(&key.values, &indices.finish(), None)?;
-            columns.push(if values.as_any_dictionary_opt().is_some() { values } else { to_numbers(&values)? });
+            columns.push(if values.as_any_dictionary_opt().is_some() { values } else { encode_as_integers(&values)? });
         }
         // Only the first grouping set carries aggregate values.
         for (state, argument) in &self.states {
             let argument = argument.as_ref().map(|argument| argument.values(zone)).transpose()?;
-            let before = columns.len();
+            let first_state_column = columns.len();
             sets[0].groups.aggregate(state, argument.as_ref(), &runs, &mut columns)?;
-            for column in columns[before..].iter_mut().filter(|column| column.len() < count) {
-                *column = padded(column, state.kind, count)?;
+            for column in columns[first_state_column..].iter_mut().filter(|column| column.len() < count) {
+                *column = pad_states(column, state.kind, count)?;
             }
         }
         Ok(RecordBatch::try_new(Arc::clone(&self.schema), columns)?)
     }
 
-    /// Returns at least one grouping set. Additional keys are grouped separately where that is smaller: a day's sites
-    /// and hours form a few hundred groups separately, but one group per row in combination.
+    /// Returns at least one grouping set. The extra keys are grouped separately if that yields fewer groups: a day's
+    /// sites and hours form a few hundred groups separately, but one group per row in combination.
     fn grouping_sets(&self, zone: &ZoneRows, matches: &Matches, values: &[Values]) -> Result<Vec<GroupingSet>> {
-        let by = |keys: Vec<usize>| {
+        let group_by = |keys: Vec<usize>| {
             let groups = Groups::build(zone, matches, keys.iter().map(|key| &values[*key]))?;
             Ok(GroupingSet { keys, groups })
         };
         let extra = values.len() - self.extra_keys..values.len();
         if extra.len() > 1 && values[extra.clone()].iter().any(|key| !matches!(key.indexing, ValueIndexing::Runs)) {
-            let sets = extra.clone().map(|key| by((0..extra.start).chain([key]).collect()));
+            let sets = extra.clone().map(|key| group_by((0..extra.start).chain([key]).collect()));
             let sets = sets.collect::<Result<Vec<_>>>()?;
             // Receivers reject a zone that has more groups than rows.
-            if sets.iter().map(|set| set.groups.rows.len()).sum::<usize>() <= matches.rows {
+            if sets.iter().map(|set| set.groups.representative_rows.len()).sum::<usize>() <= matches.rows {
                 return Ok(sets);
             }
         }
-        Ok(vec![by((0..values.len()).collect())?])
+        Ok(vec![group_by((0..values.len()).collect())?])
     }
 }
 
@@ -213,7 +215,7 @@ struct GroupingSet {
 }
 
 /// Pads a state column to `groups` entries with the state of an empty group.
-fn padded(column: &ArrayRef, kind: StateKind, groups: usize) -> Result<ArrayRef> {
+fn pad_states(column: &ArrayRef, kind: StateKind, groups: usize) -> Result<ArrayRef> {
     let missing = groups - column.len();
     let padding = match kind {
         StateKind::Count | StateKind::Sum => cast(&Int64Array::from_value(0, missing), column.data_type())?,
@@ -224,7 +226,7 @@ fn padded(column: &ArrayRef, kind: StateKind, groups: usize) -> Result<ArrayRef>
 
 /// Returns the pre-aggregate names of the state columns. Returns `None` unless the only key is the parameter and every
 /// argument is a plain measurement column.
-fn pre_aggregated(
+fn pre_aggregate_names(
     keys: &[Operand],
     states: &[(BoundState, Option<Operand>)],
     table: &SchemaRef,
@@ -247,7 +249,7 @@ fn pre_aggregated(
 
 /// Returns whether the expression is a row's time, or that time truncated to the hour or day.
 fn is_day_or_finer(expr: &Arc<dyn PhysicalExpr>, columns: &SchemaRef) -> bool {
-    let is_fine = |unit: &Arc<dyn PhysicalExpr>| {
+    let is_hour_or_day = |unit: &Arc<dyn PhysicalExpr>| {
         unit.downcast_ref::<Literal>()
             .is_some_and(|unit| matches!(unit.value().try_as_str().flatten(), Some("hour" | "day")))
     };
@@ -255,7 +257,7 @@ fn is_day_or_finer(expr: &Arc<dyn PhysicalExpr>, columns: &SchemaRef) -> bool {
         && match expr.children().as_slice() {
             [] => expr.is::<Column>(),
             [time] => is_day_or_finer(time, columns),
-            [unit, time] => is_fine(unit) && is_day_or_finer(time, columns),
+            [unit, time] => is_hour_or_day(unit) && is_day_or_finer(time, columns),
             _ => false,
         }
 }
@@ -278,14 +280,14 @@ impl Operand {
     fn values(&self, zone: &ZoneRows) -> Result<Values> {
         let input = match self.columns.as_slice() {
             [column] => Values::from_column(zone, *column)?,
-            several => {
-                let by_run = |column: &usize| match zone.column(*column) {
+            columns => {
+                let run_values = |column: &usize| match zone.column(*column) {
                     ZoneColumnView::Runs(values) => Some(values),
                     _ => None,
                 };
-                let (indexing, batch) = match several.iter().map(by_run).collect::<Option<Vec<_>>>() {
+                let (indexing, batch) = match columns.iter().map(run_values).collect::<Option<Vec<_>>>() {
                     Some(runs) => (ValueIndexing::Runs, RecordBatch::try_new(Arc::clone(&self.schema), runs)?),
-                    None => (ValueIndexing::Rows, zone.select(several, None)?),
+                    None => (ValueIndexing::Rows, zone.select(columns, None)?),
                 };
                 return Ok(Values { indexing, values: self.evaluate(&batch)? });
             }
@@ -309,7 +311,7 @@ impl Values {
             ZoneColumnView::Rows(values) => Values { indexing: ValueIndexing::Rows, values },
             ZoneColumnView::Runs(values) => Values { indexing: ValueIndexing::Runs, values },
             ZoneColumnView::Coded(coded, rows) => {
-                Values { indexing: ValueIndexing::Codes(coded.codes(rows)), values: coded.table_with_null() }
+                Values { indexing: ValueIndexing::Codes(coded.codes(rows)), values: coded.dictionary_with_null() }
             }
             ZoneColumnView::NotRead => return Err(DataFusionError::Internal(format!("column {column} was not read"))),
         })
@@ -332,19 +334,19 @@ impl Values {
                 (codes.collect(), strings.values().len())
             }
             None => {
-                let numbers = to_numbers(&self.values)?;
-                let mut seen: HashMap<i64, u32> = HashMap::default();
+                let numbers = encode_as_integers(&self.values)?;
+                let mut code_by_value: HashMap<i64, u32> = HashMap::default();
                 // Equal values are often adjacent, such as the buckets of ascending values or the categories of one
                 // site.
                 let mut last = None;
                 let codes = numbers.as_primitive::<Int64Type>().values().iter().map(|number| match last {
-                    Some((same, code)) if same == number => code,
+                    Some((last_number, code)) if last_number == number => code,
                     _ => {
-                        let next = seen.len() as u32;
-                        last.insert((number, *seen.entry(*number).or_insert(next))).1
+                        let next = code_by_value.len() as u32;
+                        last.insert((number, *code_by_value.entry(*number).or_insert(next))).1
                     }
                 });
-                (codes.collect::<Vec<u32>>(), seen.len())
+                (codes.collect::<Vec<u32>>(), code_by_value.len())
             }
         };
         let mut coded = KeyCodes { indexing: &self.indexing, codes, count: count + usize::from(has_nulls) };
@@ -369,7 +371,7 @@ impl<'a> RunLookup<'a> {
 
     /// Returns the first row of every run except the first run.
     fn starts(&self) -> &[u32] {
-        self.starts.get_or_init(|| self.zone.rows_of_runs().skip(1).map(|rows| rows.start as u32).collect())
+        self.starts.get_or_init(|| self.zone.run_ranges().skip(1).map(|rows| rows.start as u32).collect())
     }
 
     fn runs_of(&self, rows: &[u32]) -> Vec<u32> {
@@ -414,7 +416,7 @@ fn joint_codes(zone: &ZoneRows, keys: &[KeyCodes<'_>]) -> (Vec<u32>, usize) {
         };
         joint = Some(match joint {
             None => (row_codes, *count),
-            Some((mut before, before_count)) if before_count * count <= TABLE_MAX => {
+            Some((mut before, before_count)) if before_count * count <= LOOKUP_CODES_MAX => {
                 before.iter_mut().zip(&row_codes).for_each(|(joint, code)| *joint = *joint * *count as u32 + code);
                 (before, before_count * count)
             }
@@ -432,22 +434,22 @@ fn joint_codes(zone: &ZoneRows, keys: &[KeyCodes<'_>]) -> (Vec<u32>, usize) {
 fn refine(groups: &mut [u32], group_count: usize, codes: impl Iterator<Item = u32>, code_count: usize) -> usize {
     const UNSEEN: u32 = u32::MAX;
     let mut count = 0;
-    let mut number = |slot: &mut u32| {
+    let mut assign_group = |slot: &mut u32| {
         if *slot == UNSEEN {
             *slot = count;
             count += 1;
         }
         *slot
     };
-    if group_count * code_count <= TABLE_MAX {
-        let mut table = vec![UNSEEN; group_count * code_count];
+    if group_count * code_count <= LOOKUP_CODES_MAX {
+        let mut lookup = vec![UNSEEN; group_count * code_count];
         for (group, code) in groups.iter_mut().zip(codes) {
-            *group = number(&mut table[*group as usize * code_count + code as usize]);
+            *group = assign_group(&mut lookup[*group as usize * code_count + code as usize]);
         }
     } else {
-        let mut table: HashMap<(u32, u32), u32> = HashMap::with_capacity(groups.len());
+        let mut lookup: HashMap<(u32, u32), u32> = HashMap::with_capacity(groups.len());
         for (group, code) in groups.iter_mut().zip(codes) {
-            *group = number(table.entry((*group, code)).or_insert(UNSEEN));
+            *group = assign_group(lookup.entry((*group, code)).or_insert(UNSEEN));
         }
     }
     count as usize

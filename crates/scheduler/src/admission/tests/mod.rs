@@ -6,26 +6,26 @@ use crate::fairness::tests::{share, team};
 
 const NEVER: Moment = Moment::after(Duration::MAX);
 
-fn s(seconds: u64) -> Duration {
+fn secs(seconds: u64) -> Duration {
     Duration::from_secs(seconds)
 }
 
 fn at(seconds: u64) -> Moment {
-    Moment::after(s(seconds))
+    Moment::after(secs(seconds))
 }
 
-fn strict(queue_capacity: usize, concurrent_max: usize, team_concurrent_max: usize) -> Admission {
+fn strict_admission(queue_capacity: usize, concurrent_max: usize, team_concurrent_max: usize) -> Admission {
     let limits = AdmissionLimits { queue_capacity, concurrent_max, team_concurrent_max, cores: 1 };
     Admission::new(limits, fairness::by_name("strict").expect("the strategy is registered"))
 }
 
-fn with_strategy(
+fn admission_with(
     strategy: &str,
     queue_capacity: usize,
     concurrent_max: usize,
     team_concurrent_max: usize,
 ) -> Admission {
-    let mut admission = strict(queue_capacity, concurrent_max, team_concurrent_max);
+    let mut admission = strict_admission(queue_capacity, concurrent_max, team_concurrent_max);
     admission.set_strategy(fairness::by_name(strategy).expect("the strategy is registered"));
     admission
 }
@@ -35,7 +35,7 @@ fn flow_share(flow: Flow) -> Share {
     Share { flow, ..share("", 1) }
 }
 
-fn drain(admission: &mut Admission, now: Moment) -> Vec<u128> {
+fn start_all(admission: &mut Admission, now: Moment) -> Vec<u128> {
     std::iter::from_fn(|| admission.start_next(now)).map(|id| id.0).collect()
 }
 
@@ -43,10 +43,10 @@ fn drain(admission: &mut Admission, now: Moment) -> Vec<u128> {
 /// - `g1` offers query 1 for team green (`p` for pink, `n` for no team). The suffix `!` expects a rejection.
 /// - `1 2` expects these queries to start, and `-` expects none.
 /// - `/1` finishes query 1 and `~1` withdraws it. The suffix `?` expects no effect.
-fn check(mut admission: Admission, script: &str) {
+fn run_script(mut admission: Admission, script: &str) {
     for step in script.split(", ") {
         let (kind, rest) = step.split_at(1);
-        let id = || QueryId(rest.trim_end_matches(['!', '?']).parse().expect("an id"));
+        let id = || QueryId(rest.trim_end_matches(['!', '?']).parse().expect("the step contains a query id"));
         let succeeds = !rest.ends_with(['!', '?']);
         let flow = match kind {
             "g" => Some(team("green")),
@@ -66,7 +66,7 @@ fn check(mut admission: Admission, script: &str) {
             (None, "~") => assert_eq!(admission.withdraw(id()), succeeds, "{step} in {script}"),
             (None, _) => {
                 let expected: Vec<u128> = step.split(' ').filter_map(|id| id.parse().ok()).collect();
-                assert_eq!(drain(&mut admission, at(0)), expected, "{step} in {script}");
+                assert_eq!(start_all(&mut admission, at(0)), expected, "{step} in {script}");
             }
         }
     }
@@ -74,34 +74,34 @@ fn check(mut admission: Admission, script: &str) {
 
 #[test]
 fn eligible_queries_start_in_arrival_order() {
-    check(strict(5, 2, 2), "g1, g2, g3, p4, 1 2, /2, 3, -, /1, /1?, 4, /3, /4, -");
-    check(strict(5, 9, 1), "g1, g2, g3, p4, n5, n6, 1 4 5, /5, 6, /1, 2, /2, 3");
+    run_script(strict_admission(5, 2, 2), "g1, g2, g3, p4, 1 2, /2, 3, -, /1, /1?, 4, /3, /4, -");
+    run_script(strict_admission(5, 9, 1), "g1, g2, g3, p4, n5, n6, 1 4 5, /5, 6, /1, 2, /2, 3");
 }
 
 #[test]
 fn full_queue_rejects_only_queries_that_cannot_start() {
-    check(strict(1, 1, 1), "g1, g2, g3!, 1, p4!, /1, 2, g5, p6!");
-    check(strict(0, 1, 1), "g1, g2!, /1, g3, 3");
+    run_script(strict_admission(1, 1, 1), "g1, g2, g3!, 1, p4!, /1, 2, g5, p6!");
+    run_script(strict_admission(0, 1, 1), "g1, g2!, /1, g3, 3");
     // Green is at its limit and fills the queue. Pink bypasses it, even before `start_next` is called.
-    check(strict(2, 3, 1), "g1, g2, g3, g4!, p5, p6!, n7, 1 5 7, /5, p8, 8");
+    run_script(strict_admission(2, 3, 1), "g1, g2, g3, g4!, p5, p6!, n7, 1 5 7, /5, p8, 8");
     // A released permit goes to the queued query and not to the new arrival.
-    check(strict(1, 1, 1), "g1, g2, 1, /1, p3, p4!, 2, /2, 3");
+    run_script(strict_admission(1, 1, 1), "g1, g2, 1, /1, p3, p4!, 2, /2, 3");
 }
 
 #[test]
 fn rejects_query_beyond_permits_and_queue_capacity() {
-    let mut admission = strict(200, 100, 60);
+    let mut admission = strict_admission(200, 100, 60);
     for id in 0..300 {
         let flow = team(if id % 2 == 0 { "green" } else { "pink" });
         assert_eq!(admission.offer(QueryId(id), flow_share(flow), NEVER, at(0)), Ok(None));
     }
     let rejection = admission.offer(QueryId(300), flow_share(Flow(None)), NEVER, at(0)).expect_err("the queue is full");
-    assert_eq!(rejection, AdmissionRejection::QueueFull { queued: 200, active: 100, retry_after: s(1) });
+    assert_eq!(rejection, AdmissionRejection::QueueFull { queued: 200, active: 100, retry_after: secs(1) });
     assert_eq!(
         rejection.to_string(),
         "the queue is full: 200 queries are waiting and 100 running; try again in 1000 ms"
     );
-    assert_eq!(drain(&mut admission, at(0)).len(), 100);
+    assert_eq!(start_all(&mut admission, at(0)).len(), 100);
     assert_eq!(
         (admission.position(QueryId(99)), admission.position(QueryId(101))),
         (Some(QueuePosition::Running), Some(QueuePosition::Queued(1)))
@@ -111,12 +111,12 @@ fn rejects_query_beyond_permits_and_queue_capacity() {
 
 #[test]
 fn other_teams_overtake_a_team_at_its_limit() {
-    let mut admission = strict(200, 100, 60);
+    let mut admission = strict_admission(200, 100, 60);
     for id in 0..150 {
         assert_eq!(admission.offer(QueryId(id), share("green", 1), NEVER, at(0)), Ok(None));
     }
     assert_eq!(admission.offer(QueryId(500), share("pink", 1), NEVER, at(0)), Ok(None));
-    let started = drain(&mut admission, at(0));
+    let started = start_all(&mut admission, at(0));
     assert_eq!(started, (0..60).chain([500]).collect::<Vec<_>>());
     let green = admission.counters().flows[&team("green")];
     assert_eq!((green.active, green.active_peak, green.queued, green.admitted), (60, 60, 90, 60));
@@ -124,97 +124,99 @@ fn other_teams_overtake_a_team_at_its_limit() {
 
 #[test]
 fn withdrawal_frees_queue_slot_and_permit() {
-    check(strict(5, 1, 1), "g1, g2, g3, ~2, ~2?, 1, ~1?, /1, 3");
+    run_script(strict_admission(5, 1, 1), "g1, g2, g3, ~2, ~2?, 1, ~1?, /1, 3");
     // A query that has started but was not yet returned releases its permit.
-    check(strict(5, 1, 1), "g1, g2, ~1, 2, /1?, /2, -");
+    run_script(strict_admission(5, 1, 1), "g1, g2, ~1, 2, /1?, /2, -");
     // A query that finishes before `start_next` is called is never returned.
-    check(strict(5, 1, 1), "g1, /1, -, g2, 2");
+    run_script(strict_admission(5, 1, 1), "g1, /1, -, g2, 2");
 }
 
 /// Returns a controller whose only core is busy. One client has offered `queries` queries, of which two are running.
-fn busy_with(queries: u128) -> Admission {
-    let mut admission = with_strategy("fair_queue", 200, 100, 60);
+fn busy_admission(queries: u128) -> Admission {
+    let mut admission = admission_with("fair_queue", 200, 100, 60);
     admission.update_cores(1, false);
     for id in 0..queries {
         assert_eq!(admission.offer(QueryId(id), share("green", 1), NEVER, at(0)), Ok(None));
     }
-    assert_eq!(drain(&mut admission, at(0)), [0, 1]);
+    assert_eq!(start_all(&mut admission, at(0)), [0, 1]);
     admission
 }
 
 /// While all cores are busy, a flow runs only enough queries to saturate them. Each idle core admits one more.
 #[test]
 fn idle_core_admits_one_more_query() {
-    let mut admission = busy_with(20);
+    let mut admission = busy_admission(20);
     admission.update_cores(1, true);
-    assert_eq!((drain(&mut admission, at(0)), drain(&mut admission, at(0))), (vec![2], vec![]));
+    assert_eq!((start_all(&mut admission, at(0)), start_all(&mut admission, at(0))), (vec![2], vec![]));
     // Three are running, one more than needed, so the next completion starts no query.
     admission.finish(QueryId(0), at(1));
-    assert_eq!(drain(&mut admission, at(1)), []);
+    assert_eq!(start_all(&mut admission, at(1)), []);
     admission.finish(QueryId(1), at(1));
-    assert_eq!(drain(&mut admission, at(1)), [3]);
+    assert_eq!(start_all(&mut admission, at(1)), [3]);
     // The limit applies to each flow separately.
     for id in 20..23 {
         assert_eq!(admission.offer(QueryId(id), share("pink", 1), NEVER, at(1)), Ok(None));
     }
-    assert_eq!(drain(&mut admission, at(1)), [20, 21]);
+    assert_eq!(start_all(&mut admission, at(1)), [20, 21]);
     // A node with more cores joins.
     admission.update_cores(2, false);
-    assert_eq!(drain(&mut admission, at(1)), [4, 5, 22]);
+    assert_eq!(start_all(&mut admission, at(1)), [4, 5, 22]);
 }
 
 /// Once a client's queries are recognized as long, they no longer prevent its other queries from starting.
 #[test]
 fn long_queries_do_not_block_their_flow() {
-    let mut admission = busy_with(5);
+    let mut admission = busy_admission(5);
     let mut charge = |id: u128, millis| {
         admission.charge(QueryId(id), &share("green", 1), Cost::cpu(Duration::from_millis(millis)), 1);
-        drain(&mut admission, at(1))
+        start_all(&mut admission, at(1))
     };
     assert_eq!(charge(0, 200), []);
     assert_eq!(charge(0, 200), [2]);
     assert_eq!(charge(0, 200), [], "the query already counts as long");
     assert_eq!(charge(1, 300), [3]);
     assert!(admission.finish(QueryId(0), at(1)), "query 0 is running");
-    assert_eq!(drain(&mut admission, at(1)), []);
+    assert_eq!(start_all(&mut admission, at(1)), []);
     assert!(admission.finish(QueryId(2), at(1)));
-    assert_eq!(drain(&mut admission, at(1)), [4]);
+    assert_eq!(start_all(&mut admission, at(1)), [4]);
     // A query that never yields reports no cost, but becomes long through its run time.
-    let mut admission = busy_with(5);
+    let mut admission = busy_admission(5);
     admission.remove_expired(Moment::after(LONG_QUERY_AGE));
-    assert_eq!(drain(&mut admission, Moment::after(LONG_QUERY_AGE)), []);
-    admission.remove_expired(Moment::after(LONG_QUERY_AGE + s(1)));
-    assert_eq!(drain(&mut admission, Moment::after(LONG_QUERY_AGE + s(1))), [2, 3]);
+    assert_eq!(start_all(&mut admission, Moment::after(LONG_QUERY_AGE)), []);
+    admission.remove_expired(Moment::after(LONG_QUERY_AGE + secs(1)));
+    assert_eq!(start_all(&mut admission, Moment::after(LONG_QUERY_AGE + secs(1))), [2, 3]);
 }
 
 /// A client's first query starts immediately, even if another client of its team has running and queued queries.
 #[test]
 fn new_client_does_not_wait_for_its_team() {
-    let mut admission = busy_with(10);
+    let mut admission = busy_admission(10);
     for (id, client) in [(10, 2), (11, 3), (12, 2), (13, 4)] {
         assert_eq!(admission.offer(QueryId(id), share("green", client), NEVER, at(1)), Ok(None));
     }
     // Each new client gets one query, up to twice the usual limit of the flow.
-    assert_eq!(drain(&mut admission, at(1)), [10, 11]);
+    assert_eq!(start_all(&mut admission, at(1)), [10, 11]);
     admission.charge(QueryId(10), &share("green", 2), Cost::cpu(Duration::from_millis(5)), 1);
     assert!(admission.finish(QueryId(10), at(2)));
     // Neither client has a running query, so the one with less service goes first.
-    assert_eq!(drain(&mut admission, at(2)), [13]);
+    assert_eq!(start_all(&mut admission, at(2)), [13]);
     assert!(admission.finish(QueryId(11), at(2)));
-    assert_eq!(drain(&mut admission, at(2)), [12]);
+    assert_eq!(start_all(&mut admission, at(2)), [12]);
     for id in [12, 13] {
         assert!(admission.finish(QueryId(id), at(3)));
     }
-    assert_eq!(drain(&mut admission, at(3)), [], "client 1 still has two running queries");
+    assert_eq!(start_all(&mut admission, at(3)), [], "client 1 still has two running queries");
 }
 
 #[test]
 fn retry_hint_follows_service_time() {
-    for (service, expected) in [(s(8), s(4)), (s(1_000), s(30)), (Duration::ZERO, Duration::from_millis(100))] {
-        let mut admission = strict(0, 2, 2);
+    for (service, expected) in
+        [(secs(8), secs(4)), (secs(1_000), secs(30)), (Duration::ZERO, Duration::from_millis(100))]
+    {
+        let mut admission = strict_admission(0, 2, 2);
         for id in 0..3 {
             assert_eq!(admission.offer(QueryId(id), flow_share(Flow(None)), NEVER, at(0)), Ok(None));
-            drain(&mut admission, at(0));
+            start_all(&mut admission, at(0));
             if id == 0 {
                 admission.finish(QueryId(0), Moment::after(service));
             }
@@ -235,7 +237,7 @@ fn random_traffic_agrees_with_a_naive_model() {
     for seed in 0..150 {
         let mut random = fastrand::Rng::with_seed(seed);
         let (capacity, global_max, flow_max) = (random.usize(0..6), random.usize(1..7), random.usize(1..5));
-        let mut admission = strict(capacity, global_max, flow_max);
+        let mut admission = strict_admission(capacity, global_max, flow_max);
         let mut queue: Vec<(u128, usize)> = Vec::new();
         let mut running: Vec<(u128, usize)> = Vec::new();
         let mut next_id = 0;
@@ -275,7 +277,7 @@ fn random_traffic_agrees_with_a_naive_model() {
                 running.push(started);
                 expected.push(started.0);
             }
-            assert_eq!(drain(&mut admission, at(step)), expected, "step {step}, seed {seed}");
+            assert_eq!(start_all(&mut admission, at(step)), expected, "step {step}, seed {seed}");
             let counters = admission.counters();
             assert_eq!((counters.active, counters.queued), (running.len(), queue.len()), "step {step}, seed {seed}");
         }
@@ -290,20 +292,24 @@ fn random_traffic_agrees_with_a_naive_model() {
 
 #[test]
 fn fair_queue_prevents_one_team_from_filling_the_queue() {
-    let mut admission = with_strategy("fair_queue", 4, 1, 1);
+    let mut admission = admission_with("fair_queue", 4, 1, 1);
     for id in 0..5 {
         assert_eq!(admission.offer(QueryId(id), share("green", 1), NEVER, at(0)), Ok(None));
     }
-    let full = |active| AdmissionRejection::QueueFull { queued: 4, active, retry_after: s(1) };
-    assert_eq!(admission.offer(QueryId(5), share("green", 1), NEVER, at(0)), Err(full(1)), "green occupies every slot");
+    let queue_full = |active| AdmissionRejection::QueueFull { queued: 4, active, retry_after: secs(1) };
+    assert_eq!(
+        admission.offer(QueryId(5), share("green", 1), NEVER, at(0)),
+        Err(queue_full(1)),
+        "green occupies every slot"
+    );
     for (id, expected) in [(6, Some(4)), (7, Some(3)), (8, None)] {
-        let offered = admission.offer(QueryId(id), share("pink", 1), NEVER, at(100));
-        match (offered, expected) {
+        let outcome = admission.offer(QueryId(id), share("pink", 1), NEVER, at(100));
+        match (outcome, expected) {
             (Ok(Some(DisplacedQuery { id, rejection: AdmissionRejection::Displaced { .. } })), Some(newest)) => {
                 assert_eq!(id.0, newest)
             }
             (Err(AdmissionRejection::QueueFull { .. }), None) => {}
-            (offered, expected) => panic!("{offered:?}, not {expected:?}"),
+            (outcome, expected) => panic!("{outcome:?}, not {expected:?}"),
         }
     }
     // Green cannot reclaim the slots.
@@ -312,49 +318,49 @@ fn fair_queue_prevents_one_team_from_filling_the_queue() {
     assert_eq!((flows[&team("green")].queued, flows[&team("pink")].queued), (2, 2));
     assert_eq!((flows[&team("green")].displaced, flows[&team("green")].rejected), (2, 2));
     // Displaced queries never start, and the rest alternate between the teams.
-    let mut order = drain(&mut admission, at(100));
+    let mut order = start_all(&mut admission, at(100));
     while let Some(last) = order.last().copied() {
         let id = QueryId(last);
-        admission.charge(id, &share("", 1), Cost::cpu(s(1)), 1);
+        admission.charge(id, &share("", 1), Cost::cpu(secs(1)), 1);
         if !admission.finish(id, at(101)) {
             break;
         }
-        order.extend(drain(&mut admission, at(101)));
+        order.extend(start_all(&mut admission, at(101)));
     }
     assert_eq!(order, [0, 6, 1, 7, 2]);
 }
 
 #[test]
 fn fair_queue_prevents_one_client_from_filling_its_team_slots() {
-    let mut admission = with_strategy("fair_queue", 4, 1, 1);
+    let mut admission = admission_with("fair_queue", 4, 1, 1);
     for id in 0..5 {
         assert_eq!(admission.offer(QueryId(id), share("green", 1), NEVER, at(0)), Ok(None));
     }
     for (id, client, expected) in [(5, 2, Some(4)), (6, 2, Some(3)), (7, 3, Some(6)), (8, 4, Some(2)), (9, 1, None)] {
-        let offered = admission.offer(QueryId(id), share("green", client), NEVER, at(0));
-        match (offered, expected) {
+        let outcome = admission.offer(QueryId(id), share("green", client), NEVER, at(0));
+        match (outcome, expected) {
             (Ok(Some(DisplacedQuery { id, rejection: AdmissionRejection::Displaced { .. } })), Some(newest)) => {
                 assert_eq!(id.0, newest)
             }
             (Err(AdmissionRejection::QueueFull { .. }), None) => {}
-            (offered, expected) => panic!("{id}: {offered:?}, not {expected:?}"),
+            (outcome, expected) => panic!("{id}: {outcome:?}, not {expected:?}"),
         }
     }
     // A query from another team displaces one of green's queries.
-    let offered = admission.offer(QueryId(10), share("pink", 9), NEVER, at(0));
-    assert!(matches!(offered, Ok(Some(DisplacedQuery { id: QueryId(8), .. }))), "{offered:?}");
+    let outcome = admission.offer(QueryId(10), share("pink", 9), NEVER, at(0));
+    assert!(matches!(outcome, Ok(Some(DisplacedQuery { id: QueryId(8), .. }))), "{outcome:?}");
 }
 
 /// Returns a controller at time 1 s, where one client of green has one finished query, two running (the limit) and 47
 /// queued.
-fn with_a_backlog(strategy: &str) -> Admission {
-    let mut admission = with_strategy(strategy, 200, 2, 2);
+fn backlogged_admission(strategy: &str) -> Admission {
+    let mut admission = admission_with(strategy, 200, 2, 2);
     for id in 0..50 {
         assert_eq!(admission.offer(QueryId(id), share("green", 1), NEVER, at(0)), Ok(None));
     }
-    assert_eq!(drain(&mut admission, at(0)).len(), 2);
+    assert_eq!(start_all(&mut admission, at(0)).len(), 2);
     admission.finish(QueryId(0), at(1));
-    assert_eq!(drain(&mut admission, at(1)).len(), 1);
+    assert_eq!(start_all(&mut admission, at(1)).len(), 1);
     admission
 }
 
@@ -363,16 +369,16 @@ fn with_a_backlog(strategy: &str) -> Admission {
 #[test]
 fn expected_wait_ignores_backlog_of_other_clients() {
     for (strategy, client, expected) in [("fair_queue", 2, true), ("fair_queue", 1, false), ("strict", 2, false)] {
-        let mut admission = with_a_backlog(strategy);
-        let offered = admission.offer(QueryId(99), share("green", client), at(4), at(1));
-        assert_eq!(offered.is_ok(), expected, "{strategy}, client {client}: {offered:?}");
+        let mut admission = backlogged_admission(strategy);
+        let outcome = admission.offer(QueryId(99), share("green", client), at(4), at(1));
+        assert_eq!(outcome.is_ok(), expected, "{strategy}, client {client}: {outcome:?}");
     }
 }
 
 #[test]
 fn other_strategies_reject_new_arrivals_when_full() {
     for entry in fairness::STRATEGIES.iter().filter(|entry| entry.name != "fair_queue") {
-        let mut admission = with_strategy(entry.name, 4, 1, 1);
+        let mut admission = admission_with(entry.name, 4, 1, 1);
         (0..5).for_each(|id| assert_eq!(admission.offer(QueryId(id), share("green", 1), NEVER, at(0)), Ok(None)));
         let outcome = admission.offer(QueryId(6), share("pink", 1), NEVER, at(0));
         assert!(matches!(outcome, Err(AdmissionRejection::QueueFull { .. })), "{}: {outcome:?}", entry.name);
@@ -383,10 +389,10 @@ fn other_strategies_reject_new_arrivals_when_full() {
 #[test]
 fn expected_wait_depends_on_strategy() {
     // Under `fifo` the wait is 24 s plus 25%. There is no run time estimate for pink.
-    for (strategy, expected) in [("fair_queue", Ok(None)), ("fifo", Err(s(30)))] {
-        let mut admission = with_a_backlog(strategy);
-        let offered = admission.offer(QueryId(99), share("pink", 1), at(4), at(1));
-        let wait = offered.map_err(|rejection| match rejection {
+    for (strategy, expected) in [("fair_queue", Ok(None)), ("fifo", Err(secs(30)))] {
+        let mut admission = backlogged_admission(strategy);
+        let outcome = admission.offer(QueryId(99), share("pink", 1), at(4), at(1));
+        let wait = outcome.map_err(|rejection| match rejection {
             AdmissionRejection::DeadlineCannotBeMet { needed, .. } => needed,
             other => panic!("{other:?}"),
         });
@@ -399,16 +405,16 @@ fn expected_wait_depends_on_strategy() {
 #[test]
 fn expected_wait_stays_accurate_after_strategy_change() {
     let ms = Duration::from_millis;
-    let mut admission = with_strategy("fifo", 200, 40, 40);
+    let mut admission = admission_with("fifo", 200, 40, 40);
     admission.update_cores(2, false);
-    let (mut now, mut next) = (at(0), 0);
+    let (mut now, mut last_id) = (at(0), 0);
     let mut offer = |admission: &mut Admission, now: Moment| {
-        next += 1;
-        admission.offer(QueryId(next), share("green", 1), now + s(5), now).is_ok()
+        last_id += 1;
+        admission.offer(QueryId(last_id), share("green", 1), now + secs(5), now).is_ok()
     };
     // One query finishes every 25 ms with 40 running and one queued, so each takes a second.
     (0..41).for_each(|_| assert!(offer(&mut admission, Moment::after(ms(0)))));
-    let mut running: VecDeque<u128> = drain(&mut admission, Moment::after(ms(0))).into();
+    let mut running: VecDeque<u128> = start_all(&mut admission, Moment::after(ms(0))).into();
     for completions in 0..400 {
         if completions == 200 {
             admission.set_strategy(fairness::by_name("fair_queue").expect("the strategy is registered"));
@@ -419,7 +425,7 @@ fn expected_wait_stays_accurate_after_strategy_change() {
             offer(&mut admission, now),
             "after {completions} completions, at most 41 queries are queued at 25 ms each"
         );
-        running.extend(drain(&mut admission, now));
+        running.extend(start_all(&mut admission, now));
     }
     assert_eq!((running.len(), admission.load()), (4, (4, 37)));
     // 128 queries fit in 5 s, given 25 ms plus 25% per query ahead and the earlier service time of 1 s.
@@ -430,38 +436,38 @@ fn expected_wait_stays_accurate_after_strategy_change() {
 /// The cost of handling a flood of rejected requests is charged to the team that sends them.
 #[test]
 fn rejections_are_charged_to_their_team() {
-    let mut admission = with_strategy("fair_queue", 9, 1, 1);
+    let mut admission = admission_with("fair_queue", 9, 1, 1);
     for (id, flow) in [(0, "held"), (1, "green"), (2, "pink")] {
         assert_eq!(admission.offer(QueryId(id), share(flow, 1), NEVER, at(0)), Ok(None));
     }
-    assert_eq!(drain(&mut admission, at(0)), [0]);
-    admission.charge_overhead(&share("green", 7), Cost::cpu(s(1)));
-    assert_eq!(admission.counters().flows[&team("green")].charged, s(1));
-    assert_eq!(admission.account.clients(&team("green")), 1, "no state is retained for the client");
+    assert_eq!(start_all(&mut admission, at(0)), [0]);
+    admission.charge_overhead(&share("green", 7), Cost::cpu(secs(1)));
+    assert_eq!(admission.counters().flows[&team("green")].cpu_charged, secs(1));
+    assert_eq!(admission.account.client_count(&team("green")), 1, "no state is retained for the client");
     assert!(admission.finish(QueryId(0), at(1)));
-    assert_eq!(drain(&mut admission, at(1)), [2], "pink overtakes green");
+    assert_eq!(start_all(&mut admission, at(1)), [2], "pink overtakes green");
 }
 
 /// The time for which a flow was idle does not count as an interval between completions.
 #[test]
 fn idle_time_does_not_inflate_expected_wait() {
     // The queries wait for the team's limit and not for the global one.
-    let mut admission = strict(9, 2, 1);
+    let mut admission = strict_admission(9, 2, 1);
     let mut now = at(0);
     for burst in 0..40 {
         for id in [0, 1, 2] {
-            let timeout = if id == 2 { s(4) } else { s(9) };
-            let offered = admission.offer(QueryId(burst * 3 + id), share("green", 1), now + timeout, now);
-            assert_eq!(offered, Ok(None), "burst {burst}, query {id}");
+            let timeout = if id == 2 { secs(4) } else { secs(9) };
+            let outcome = admission.offer(QueryId(burst * 3 + id), share("green", 1), now + timeout, now);
+            assert_eq!(outcome, Ok(None), "burst {burst}, query {id}");
         }
         for id in [0, 1] {
-            assert_eq!(drain(&mut admission, now), [burst * 3 + id]);
-            now += s(1);
+            assert_eq!(start_all(&mut admission, now), [burst * 3 + id]);
+            now += secs(1);
             assert!(admission.finish(QueryId(burst * 3 + id), now));
         }
         // The third query is withdrawn, and the flow is then idle for an hour.
         assert!(admission.withdraw(QueryId(burst * 3 + 2)));
-        now += s(3600);
+        now += secs(3600);
     }
 }
 
@@ -469,32 +475,32 @@ fn idle_time_does_not_inflate_expected_wait() {
 fn strategies_are_switched_without_dropping_a_query() {
     for seed in 0..200 {
         let mut random = fastrand::Rng::with_seed(seed);
-        let mut admission = with_strategy("fifo", 500, 10, 6);
-        let (mut running, mut ended) = (Vec::new(), Vec::new());
+        let mut admission = admission_with("fifo", 500, 10, 6);
+        let (mut running, mut finished_ids) = (Vec::new(), Vec::new());
         for id in 0..200_u128 {
             let flow = ["green", "pink", "blue"][random.usize(..3)];
             assert_eq!(admission.offer(QueryId(id), share(flow, random.u64(..3)), NEVER, at(0)), Ok(None));
             if random.u8(..5) == 0 {
-                let entry = random.choice(fairness::STRATEGIES).expect("not empty");
+                let entry = random.choice(fairness::STRATEGIES).expect("at least one strategy is registered");
                 let before = admission.counters();
                 admission.set_strategy((entry.make)());
                 let after = admission.counters();
                 assert_eq!((after.active, after.queued, &after.flows), (before.active, before.queued, &before.flows));
                 assert_eq!(admission.strategy().0, entry.name);
             }
-            running.extend(drain(&mut admission, at(1)));
+            running.extend(start_all(&mut admission, at(1)));
             if random.bool() && !running.is_empty() {
-                ended.push(running.swap_remove(random.usize(..running.len())));
-                assert!(admission.finish(QueryId(*ended.last().expect("a query was just pushed")), at(1)));
+                finished_ids.push(running.swap_remove(random.usize(..running.len())));
+                assert!(admission.finish(QueryId(*finished_ids.last().expect("a query was just pushed")), at(1)));
             }
         }
         while let Some(id) = running.pop() {
             assert!(admission.finish(QueryId(id), at(1)));
-            ended.push(id);
-            running.extend(drain(&mut admission, at(1)));
+            finished_ids.push(id);
+            running.extend(start_all(&mut admission, at(1)));
         }
-        ended.sort_unstable();
-        assert_eq!(ended, (0..200).collect::<Vec<_>>(), "seed {seed}");
+        finished_ids.sort_unstable();
+        assert_eq!(finished_ids, (0..200).collect::<Vec<_>>(), "seed {seed}");
     }
 }
 
@@ -502,19 +508,19 @@ fn strategies_are_switched_without_dropping_a_query() {
 #[test]
 fn rejections_retain_no_state() {
     for entry in fairness::STRATEGIES {
-        let mut admission = with_strategy(entry.name, 20, 10, 6);
+        let mut admission = admission_with(entry.name, 20, 10, 6);
         for id in 0..40 {
             let _ = admission.offer(QueryId(id), share(["green", "pink"][id as usize % 2], id as u64), NEVER, at(0));
         }
-        let size = |admission: &Admission| {
-            let retained = admission.queue.len() + admission.running.len() + admission.started.len();
-            (retained, admission.flows.len(), admission.account.clients(&team("green")))
+        let state_size = |admission: &Admission| {
+            let retained = admission.queue.len() + admission.running.len() + admission.newly_started.len();
+            (retained, admission.flows.len(), admission.account.client_count(&team("green")))
         };
-        let before = size(&admission);
+        let before = state_size(&admission);
         for id in 0..100_000 {
             let share = share(["green", "pink"][id as usize % 2], id as u64);
             assert!(admission.offer(QueryId(1000 + id), share, NEVER, at(0)).is_err(), "{} {id}", entry.name);
         }
-        assert_eq!(size(&admission), before, "{}", entry.name);
+        assert_eq!(state_size(&admission), before, "{}", entry.name);
     }
 }

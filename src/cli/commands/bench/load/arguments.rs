@@ -10,7 +10,7 @@ use overlay_core::api::request::QueryKind;
 use overlay_core::time_zone::TimeZone;
 
 use super::request::MixQuery;
-use crate::cli::arguments::{RangeArgs, SqlArgs, encoding, encoding_help, seconds, seconds_or_zero};
+use crate::cli::arguments::{RangeArgs, SqlArgs, encoding_help, parse_encoding, parse_seconds, seconds_or_zero};
 use crate::cli::commands::query::range_query;
 use crate::cli::error::{CliError, Exit};
 
@@ -28,13 +28,13 @@ pub struct LoadArgs {
     #[arg(long, value_name = "C", conflicts_with_all = ["rate", "duration"], value_parser = clap::value_parser!(u64).range(1..=10_000))]
     pub concurrency: Option<u64>,
     /// Open loop: requests per second, at random times; latency is measured from each request's scheduled time
-    #[arg(long, value_name = "R", value_parser = positive)]
+    #[arg(long, value_name = "R", value_parser = parse_positive)]
     pub rate: Option<f64>,
     /// Open loop: duration of the run [default: 10]
-    #[arg(long, value_name = "SECONDS", requires = "rate", value_parser = seconds)]
+    #[arg(long, value_name = "SECONDS", requires = "rate", value_parser = parse_seconds)]
     pub duration: Option<f64>,
     /// Team to bill, with its relative share of the requests; may be repeated [default: none]
-    #[arg(long = "as", value_name = "TEAM[=WEIGHT]", value_parser = team)]
+    #[arg(long = "as", value_name = "TEAM[=WEIGHT]", value_parser = parse_team)]
     pub teams: Vec<(String, f64)>,
     /// Arguments for `overlay query`; may be repeated, and all queries run equally often [default: "PM2.5 5 35"]
     #[arg(long, value_name = "TEXT", allow_hyphen_values = true)]
@@ -52,7 +52,7 @@ pub struct LoadArgs {
     #[arg(long, value_name = "SECONDS", default_value = "1", value_parser = seconds_or_zero)]
     pub warm_up: f64,
     /// Time limit for each request
-    #[arg(long, value_name = "SECONDS", default_value = "60", value_parser = seconds)]
+    #[arg(long, value_name = "SECONDS", default_value = "60", value_parser = parse_seconds)]
     pub timeout: f64,
     /// Retry rejected requests after the delay that the Leader suggests, instead of counting them as rejected
     #[arg(long)]
@@ -60,10 +60,10 @@ pub struct LoadArgs {
     /// Open loop: maximum number of requests in flight; further requests are counted as unissued
     #[arg(long, value_name = "N", default_value_t = 1000, value_parser = clap::value_parser!(u64).range(1..=10_000))]
     pub outstanding: u64,
-    #[arg(long, default_value = overlay_core::api::request::DEFAULT_ENCODING, value_name = "NAME", value_parser = encoding, help = encoding_help())]
+    #[arg(long, default_value = overlay_core::api::request::DEFAULT_ENCODING, value_name = "NAME", value_parser = parse_encoding, help = encoding_help())]
     pub encoding: &'static str,
     /// Interval between updates of the live display
-    #[arg(long, value_name = "SECONDS", default_value = "1", value_parser = seconds)]
+    #[arg(long, value_name = "SECONDS", default_value = "1", value_parser = parse_seconds)]
     pub update_interval: f64,
     /// Directory for the timestamped text and JSON reports
     #[arg(long, value_name = "DIR", default_value = "logs")]
@@ -91,18 +91,18 @@ impl LoadArgs {
 
     /// Returns the queries, each named after its text.
     pub fn queries(&self) -> Result<Vec<MixQuery>, CliError> {
-        let default = [DEFAULT_QUERY.to_owned()];
+        let default_queries = [DEFAULT_QUERY.to_owned()];
         let use_default = self.query.is_empty() && self.sql.is_empty();
-        let texts = if use_default { &default[..] } else { &self.query[..] };
+        let texts = if use_default { &default_queries[..] } else { &self.query[..] };
         let mut queries = texts.iter().map(|text| parse_range_query(text)).collect::<Result<Vec<_>, _>>()?;
         for sql in &self.sql {
             // Apply the argument validation of `overlay sql`, with the same error messages.
             parse::<SqlArgs>("sql", &[sql])?;
-            let (name, kind, time_zone) = (name(sql), QueryKind::Sql(sql.clone()), self.time_zone);
-            queries.push(MixQuery { name, kind, time_zone, limit: None, allow_partial: false, expected: None });
+            let (name, kind, time_zone) = (query_name(sql), QueryKind::Sql(sql.clone()), self.time_zone);
+            queries.push(MixQuery { name, kind, time_zone, limit: None, allow_partial: false, expected_rows: None });
         }
         for query in &mut queries {
-            query.expected = self.expect;
+            query.expected_rows = self.expect;
         }
         Ok(queries)
     }
@@ -117,7 +117,14 @@ fn parse_range_query(text: &str) -> Result<MixQuery, CliError> {
         return Err(CliError::new(Exit::USAGE, message).hint("to choose teams, pass --as separately from --query"));
     }
     let (time_zone, limit, allow_partial) = (options.time_zone, options.limit, options.allow_partial);
-    Ok(MixQuery { name: name(text), kind: range_query(range)?, time_zone, limit, allow_partial, expected: None })
+    Ok(MixQuery {
+        name: query_name(text),
+        kind: range_query(range)?,
+        time_zone,
+        limit,
+        allow_partial,
+        expected_rows: None,
+    })
 }
 
 /// Parses `args` as the arguments of `command`.
@@ -137,20 +144,20 @@ fn parse<T: Args>(command: &'static str, args: &[&str]) -> Result<T, CliError> {
 }
 
 /// Returns a query's name: its text on one line and without commas, so that it can appear in CSV files.
-fn name(text: &str) -> Arc<str> {
+fn query_name(text: &str) -> Arc<str> {
     text.split_whitespace().collect::<Vec<_>>().join(" ").replace(',', ";").into()
 }
 
-fn positive(text: &str) -> Result<f64, String> {
+fn parse_positive(text: &str) -> Result<f64, String> {
     match text.parse::<f64>() {
         Ok(number) if number.is_finite() && number > 0.0 => Ok(number),
         _ => Err("expected a number above 0".to_owned()),
     }
 }
 
-fn team(text: &str) -> Result<(String, f64), String> {
+fn parse_team(text: &str) -> Result<(String, f64), String> {
     match text.split_once('=') {
-        Some((team, weight)) if !team.is_empty() => Ok((team.to_owned(), positive(weight)?)),
+        Some((team, weight)) if !team.is_empty() => Ok((team.to_owned(), parse_positive(weight)?)),
         None if !text.is_empty() => Ok((text.to_owned(), 1.0)),
         _ => Err("expected TEAM or TEAM=WEIGHT".to_owned()),
     }
@@ -160,12 +167,12 @@ fn team(text: &str) -> Result<(String, f64), String> {
 mod tests {
     use super::*;
 
-    fn load(args: &[&str]) -> Result<LoadArgs, CliError> {
+    fn parse_load_args(args: &[&str]) -> Result<LoadArgs, CliError> {
         parse("bench", args)
     }
 
     fn error_for(args: &[&str]) -> String {
-        match load(args).and_then(|load| load.queries().map(|_| ())) {
+        match parse_load_args(args).and_then(|load| load.queries().map(|_| ())) {
             Ok(()) => panic!("{args:?} was accepted"),
             Err(error) => format!("{error:?}"),
         }
@@ -173,8 +180,16 @@ mod tests {
 
     #[test]
     fn parses_queries_like_query_and_sql_commands() {
-        let parsed =
-            load(&["--as", "green=10", "--as", "pink", "--query", "no2 -5 0 --limit 7", "--sql", "SELECT 1, 2"]);
+        let parsed = parse_load_args(&[
+            "--as",
+            "green=10",
+            "--as",
+            "pink",
+            "--query",
+            "no2 -5 0 --limit 7",
+            "--sql",
+            "SELECT 1, 2",
+        ]);
         let parsed = parsed.unwrap();
         assert_eq!(parsed.teams, [("green".to_owned(), 10.0), ("pink".to_owned(), 1.0)]);
         let queries = parsed.queries().unwrap();
@@ -182,8 +197,8 @@ mod tests {
         let QueryKind::Range(filter) = &queries[0].kind else { panic!("{:?}", queries[0]) };
         assert_eq!((filter.parameter.as_deref(), filter.min, filter.max), (Some("no2"), Some(-5.0), Some(0.0)));
         assert_eq!((queries[0].limit, &queries[1].kind), (Some(7), &QueryKind::Sql("SELECT 1, 2".into())));
-        let default = load(&["--expect", "9"]).unwrap();
-        assert_eq!((default.queries().unwrap().len(), default.queries().unwrap()[0].expected), (1, Some(9)));
+        let default = parse_load_args(&["--expect", "9"]).unwrap();
+        assert_eq!((default.queries().unwrap().len(), default.queries().unwrap()[0].expected_rows), (1, Some(9)));
     }
 
     #[test]

@@ -25,7 +25,7 @@ pub struct CompareArgs {
 
 /// Prints the comparison.
 pub fn run(arguments: &CompareArgs) -> Result<Exit, CliError> {
-    let [before, after] = [read(&arguments.before)?, read(&arguments.after)?];
+    let [before, after] = [read_report(&arguments.before)?, read_report(&arguments.after)?];
     let text = render(&before, &after);
     if text.is_empty() {
         let [a, b] = [&arguments.before, &arguments.after].map(|path| path.display().to_string());
@@ -38,27 +38,27 @@ pub fn run(arguments: &CompareArgs) -> Result<Exit, CliError> {
     Ok(Exit::OK)
 }
 
-fn read(path: &Path) -> Result<Value, CliError> {
-    let failed = |error: &dyn std::error::Error| {
-        CliError::caused(Exit::USAGE, format!("cannot read {} as a benchmark report", path.display()), error)
+fn read_report(path: &Path) -> Result<Value, CliError> {
+    let read_error = |error: &dyn std::error::Error| {
+        CliError::with_cause(Exit::USAGE, format!("cannot read {} as a benchmark report", path.display()), error)
             .hint("reports are written by `overlay bench --output-dir` and `overlay-devbench fairness --json`")
     };
-    let length = std::fs::metadata(path).map_err(|error| failed(&error))?.len();
+    let length = std::fs::metadata(path).map_err(|error| read_error(&error))?.len();
     if length > REPORT_BYTES_MAX {
         let message = format!("{} is too large to be a benchmark report: {length} bytes", path.display());
         return Err(CliError::new(Exit::USAGE, message));
     }
-    let text = std::fs::read(path).map_err(|error| failed(&error))?;
-    serde_json::from_slice(&text).map_err(|error| failed(&error))
+    let bytes = std::fs::read(path).map_err(|error| read_error(&error))?;
+    serde_json::from_slice(&bytes).map_err(|error| read_error(&error))
 }
 
 fn render(before: &Value, after: &Value) -> String {
-    let (before, after) = (numbers(before), numbers(after));
+    let (before, after) = (flatten_metrics(before), flatten_metrics(after));
     let mut table = TextTable::new(&["", ">before", ">after", ">change"]);
     let mut rows = 0;
     for (name, old) in &before {
         let Some(new) = after.get(name) else { continue };
-        table.row(vec![name.clone(), format_number(*old), format_number(*new), change(*old, *new)]);
+        table.add_row(vec![name.clone(), format_number(*old), format_number(*new), format_change(*old, *new)]);
         rows += 1;
     }
     if rows == 0 { String::new() } else { table.render() }
@@ -67,8 +67,8 @@ fn render(before: &Value, after: &Value) -> String {
 /// Returns the differing settings, which may make the runs incomparable or explain their results.
 fn differences(before: &Value, after: &Value) -> Vec<String> {
     let mut differences = Vec::new();
-    for part in ["about", "settings"] {
-        let (Some(before), Some(after)) = (before[part].as_object(), after[part].as_object()) else { continue };
+    for section in ["about", "settings"] {
+        let (Some(before), Some(after)) = (before[section].as_object(), after[section].as_object()) else { continue };
         for (name, old) in before {
             let is_setting = !["command", "seconds", "at"].contains(&name.as_str());
             if let Some(new) = after.get(name).filter(|new| *new != old && is_setting) {
@@ -80,15 +80,15 @@ fn differences(before: &Value, after: &Value) -> Vec<String> {
 }
 
 /// Returns every metric in a report, keyed by its path.
-fn numbers(report: &Value) -> BTreeMap<String, f64> {
-    let mut found = BTreeMap::new();
+fn flatten_metrics(report: &Value) -> BTreeMap<String, f64> {
+    let mut metrics = BTreeMap::new();
     let sections = report.as_object().into_iter().flatten();
     let sections = sections.filter(|(name, _)| !METADATA_SECTIONS.contains(&name.as_str()));
     let mut pending: Vec<(String, &Value)> = sections.map(|(name, value)| (name.clone(), value)).collect();
     while let Some((path, value)) = pending.pop() {
         match value {
             Value::Number(number) => {
-                found.extend(number.as_f64().map(|number| (path, number)));
+                metrics.extend(number.as_f64().map(|number| (path, number)));
             }
             Value::Object(fields) => {
                 pending.extend(fields.iter().map(|(name, value)| (format!("{path}.{name}"), value)));
@@ -96,14 +96,14 @@ fn numbers(report: &Value) -> BTreeMap<String, f64> {
             _ => {}
         }
     }
-    found
+    metrics
 }
 
 fn format_number(number: f64) -> String {
     if number.fract() == 0.0 { format!("{number:.0}") } else { format!("{number:.3}") }
 }
 
-fn change(old: f64, new: f64) -> String {
+fn format_change(old: f64, new: f64) -> String {
     if old == new {
         "=".to_owned()
     } else if old == 0.0 {

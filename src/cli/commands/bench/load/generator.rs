@@ -16,7 +16,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 use fastrand::Rng;
-use overlay_bench::board::Board;
+use overlay_bench::board::LiveStats;
 use overlay_bench::record::{Record, Status};
 use overlay_bench::schedule::{Pace, Schedule, Timing, WeightedChoice};
 use overlay_client::Client;
@@ -65,39 +65,39 @@ pub struct LoadRun {
 pub type StopSignal = watch::Receiver<bool>;
 
 /// Runs the load against a Leader. Dropping the future cancels all requests.
-pub async fn run(run: LoadRun, address: &str, board: &Arc<Board>) -> Vec<Record> {
-    let (_never, stop) = watch::channel(false);
-    run_until(run, address, board, stop).await
+pub async fn run(run: LoadRun, address: &str, stats: &Arc<LiveStats>) -> Vec<Record> {
+    let (_stop_sender, stop) = watch::channel(false);
+    run_until(run, address, stats, stop).await
 }
 
 /// Like [`run`], but returns early when `stop` becomes true. The records then cover finished and in-flight requests.
-pub async fn run_until(run: LoadRun, address: &str, board: &Arc<Board>, mut stop: StopSignal) -> Vec<Record> {
+pub async fn run_until(run: LoadRun, address: &str, stats: &Arc<LiveStats>, mut stop: StopSignal) -> Vec<Record> {
     let origin = Instant::now() + STARTUP_DELAY;
-    let last = run.sources.iter().map(|source| source.timing.until).max().unwrap_or_default();
+    let last_source_end = run.sources.iter().map(|source| source.timing.until).max().unwrap_or_default();
     // A closed loop with a fixed number of requests has no time limit.
-    let end = origin.checked_add(last.saturating_add(run.grace));
-    let (clock, seed) = (RunClock { name: run.name, origin, measured: origin + run.warm_up }, run.seed);
+    let deadline = origin.checked_add(last_source_end.saturating_add(run.grace));
+    let (clock, seed) = (RunClock { name: run.name, origin, measurement_start: origin + run.warm_up }, run.seed);
     let mut clients: HashMap<usize, Client> = HashMap::new();
     let senders = run.sources.into_iter().enumerate().map(|(index, source)| {
         let schedule = Schedule::new(source.timing, seed, index);
         let client = clients.entry(source.client).or_insert_with(|| Client::new(address));
-        Sender::start(source, schedule, clock.clone(), Rng::with_seed(seed ^ index as u64), client, Arc::clone(board))
+        Sender::start(source, schedule, clock.clone(), Rng::with_seed(seed ^ index as u64), client, Arc::clone(stats))
     });
     let senders = Senders(senders.collect());
     let all_ended = async {
         for sender in &senders.0 {
-            sender.ended().await;
+            sender.wait_until_done().await;
         }
     };
-    let ended_or_late = async {
-        match end {
-            // Requests that have not finished by then are recorded as open.
+    let ended_or_timed_out = async {
+        match deadline {
+            // Requests that are still in flight at the deadline are recorded as unfinished.
             Some(end) => drop(tokio::time::timeout_at(end.into(), all_ended).await),
             None => all_ended.await,
         }
     };
     tokio::select! {
-        () = ended_or_late => {}
+        () = ended_or_timed_out => {}
         // An error means that the sender was dropped, so the run can no longer be stopped early.
         Ok(_) = stop.wait_for(|stopped| *stopped) => {}
     }
@@ -121,15 +121,17 @@ impl Drop for Senders {
 #[derive(Clone)]
 struct RunClock {
     name: Arc<str>,
+    /// The start of the run, including the warm-up.
     origin: Instant,
-    measured: Instant,
+    measurement_start: Instant,
 }
 
 impl RunClock {
+    /// Returns the microseconds since the start of the measurement period; negative during the warm-up.
     fn micros(&self, time: Instant) -> i64 {
-        match time.checked_duration_since(self.measured) {
+        match time.checked_duration_since(self.measurement_start) {
             Some(after) => after.as_micros() as i64,
-            None => -(self.measured.duration_since(time).as_micros() as i64),
+            None => -(self.measurement_start.duration_since(time).as_micros() as i64),
         }
     }
 }
@@ -137,11 +139,11 @@ impl RunClock {
 /// A running source.
 struct Sender {
     source: RequestSource,
-    times: RunClock,
+    clock: RunClock,
     /// The runtime that sends requests and reads results.
     handle: Handle,
     clients: Vec<Client>,
-    board: Arc<Board>,
+    stats: Arc<LiveStats>,
     state: Mutex<GeneratorState>,
     /// Notified when the last request has finished.
     done: Notify,
@@ -153,7 +155,7 @@ struct GeneratorState {
     issued: u64,
     in_flight: HashMap<u64, InFlightRequest>,
     /// The number of requests in flight on each connection.
-    on_connection: Vec<usize>,
+    requests_per_connection: Vec<usize>,
     tasks: JoinSet<()>,
     records: Vec<Record>,
     /// Whether the schedule has more requests.
@@ -161,7 +163,7 @@ struct GeneratorState {
     /// The due times of requests that the sending thread has yet to issue.
     pending: VecDeque<Duration>,
     /// Dropping this stops the sending thread.
-    _end: oneshot::Sender<()>,
+    _shutdown: oneshot::Sender<()>,
 }
 
 struct InFlightRequest {
@@ -175,18 +177,18 @@ impl Sender {
     fn start(
         source: RequestSource,
         schedule: Schedule,
-        times: RunClock,
+        clock: RunClock,
         random: Rng,
         client: &Client,
-        board: Arc<Board>,
+        stats: Arc<LiveStats>,
     ) -> Arc<Sender> {
         let concurrency = match source.timing.pace {
             Pace::Closed { concurrency, .. } => concurrency,
             _ => source.outstanding_max,
         };
         let connections = concurrency.div_ceil(REQUESTS_PER_CONNECTION_MAX).max(1);
-        let (end, ended) = oneshot::channel();
-        let handle = sending_thread(ended).unwrap_or_else(Handle::current);
+        let (shutdown_sender, shutdown_receiver) = oneshot::channel();
+        let handle = spawn_sending_thread(shutdown_receiver).unwrap_or_else(Handle::current);
         let clients = {
             let _runtime_guard = handle.enter();
             (0..connections).map(|_| client.with_new_connection()).collect()
@@ -195,17 +197,17 @@ impl Sender {
             random,
             issued: 0,
             in_flight: HashMap::new(),
-            on_connection: vec![0; connections],
+            requests_per_connection: vec![0; connections],
             tasks: JoinSet::new(),
             records: Vec::new(),
             is_pacing: true,
             pending: VecDeque::new(),
-            _end: end,
+            _shutdown: shutdown_sender,
         };
         let (state, done, is_stopped) = (Mutex::new(state), Notify::new(), AtomicBool::new(false));
-        let sender = Arc::new(Sender { source, times, handle, clients, board, state, done, is_stopped });
-        let paced = Arc::clone(&sender);
-        std::thread::spawn(move || paced.pace(schedule));
+        let sender = Arc::new(Sender { source, clock, handle, clients, stats, state, done, is_stopped });
+        let pacer = Arc::clone(&sender);
+        std::thread::spawn(move || pacer.pace(schedule));
         sender
     }
 
@@ -216,7 +218,7 @@ impl Sender {
     /// Dispatches requests according to the schedule. For a closed loop, dispatches the initial requests at the start.
     fn pace(self: &Arc<Self>, schedule: Schedule) {
         init_io_thread();
-        let origin = self.times.origin;
+        let origin = self.clock.origin;
         let sleep_until = |time: Duration| {
             std::thread::sleep((origin + time).saturating_duration_since(Instant::now()));
         };
@@ -267,7 +269,7 @@ impl Sender {
 
     fn continue_closed_loop(self: &Arc<Self>, state: &mut GeneratorState) {
         let Timing { pace: Pace::Closed { requests, .. }, until, .. } = self.source.timing else { return };
-        let now = self.times.origin.elapsed();
+        let now = self.clock.origin.elapsed();
         if now < until && !self.is_stopped() && requests.is_none_or(|requests| state.issued < requests) {
             self.issue(state, now);
         }
@@ -289,25 +291,26 @@ impl Sender {
 
     fn record_unissued(&self, state: &mut GeneratorState, request: &InFlightRequest, cause: &str) {
         let record = self.record(request, request.start, Status::Unissued);
-        self.board.add(&record, Some(cause));
+        self.stats.add(&record, Some(cause));
         state.records.push(record);
     }
 
     fn issue(self: &Arc<Self>, state: &mut GeneratorState, due: Duration) {
         let start = Instant::now();
         let (team, query, in_flight) = self.choose(state, due, start);
-        let free = state.on_connection.iter().position(|requests| *requests < REQUESTS_PER_CONNECTION_MAX);
-        let free = free.filter(|_| state.in_flight.len() < self.source.outstanding_max);
-        let Some(connection) = free else {
+        let free_connection =
+            state.requests_per_connection.iter().position(|requests| *requests < REQUESTS_PER_CONNECTION_MAX);
+        let free_connection = free_connection.filter(|_| state.in_flight.len() < self.source.outstanding_max);
+        let Some(connection) = free_connection else {
             self.record_unissued(state, &in_flight, "the generator reached its limit on requests in flight");
             return;
         };
         let id = state.issued;
         state.issued += 1;
-        state.on_connection[connection] += 1;
+        state.requests_per_connection[connection] += 1;
         state.in_flight.insert(id, in_flight);
         while state.tasks.try_join_next().is_some() {}
-        let request = Request { sender: Arc::clone(self), id, connection, outcome: None };
+        let request = RequestGuard { sender: Arc::clone(self), id, connection, outcome: None };
         let (client, options) = (self.clients[connection].clone(), self.source.options);
         let sending = async move { request.complete(send(&client, &query, team, options).await) };
         state.tasks.spawn_on(sending, &self.handle);
@@ -315,15 +318,15 @@ impl Sender {
 
     fn request_ended(self: &Arc<Self>, id: u64, connection: usize, outcome: Option<RequestOutcome>) {
         let mut state = self.state.lock();
-        state.on_connection[connection] -= 1;
-        // A request whose task panicked or was cancelled has no outcome, and is recorded as open.
+        state.requests_per_connection[connection] -= 1;
+        // A request whose task panicked or was cancelled has no outcome, and is recorded as unfinished.
         if let Some(outcome) = outcome
             && let Some(request) = state.in_flight.remove(&id)
         {
             let mut record = self.record(&request, outcome.end, outcome.status);
-            record.run_us = outcome.run.as_micros() as u64;
-            (record.rows, record.bytes, record.tries) = (outcome.rows, outcome.bytes, outcome.tries);
-            self.board.add(&record, outcome.error.as_deref());
+            record.run_us = outcome.execution_time.as_micros() as u64;
+            (record.rows, record.bytes, record.attempts) = (outcome.rows, outcome.bytes, outcome.attempts);
+            self.stats.add(&record, outcome.error.as_deref());
             state.records.push(record);
         }
         // Issue the next request under the same lock; otherwise the source would briefly appear finished.
@@ -332,13 +335,16 @@ impl Sender {
     }
 
     fn notify_if_done(&self, state: &GeneratorState) {
-        if !state.is_pacing && state.pending.is_empty() && state.on_connection.iter().all(|requests| *requests == 0) {
+        if !state.is_pacing
+            && state.pending.is_empty()
+            && state.requests_per_connection.iter().all(|requests| *requests == 0)
+        {
             self.done.notify_one();
         }
     }
 
     /// Waits until all of the source's requests have been issued and have finished.
-    async fn ended(&self) {
+    async fn wait_until_done(&self) {
         self.done.notified().await;
     }
 
@@ -350,10 +356,10 @@ impl Sender {
             let (_, _, request) = self.choose(&mut state, due, now);
             self.record_unissued(&mut state, &request, "the generator fell behind its schedule");
         }
-        let open: Vec<InFlightRequest> = state.in_flight.drain().map(|(_, request)| request).collect();
-        for request in open {
-            let record = self.record(&request, now, Status::Open);
-            self.board.add(&record, None);
+        let unfinished: Vec<InFlightRequest> = state.in_flight.drain().map(|(_, request)| request).collect();
+        for request in unfinished {
+            let record = self.record(&request, now, Status::Unfinished);
+            self.stats.add(&record, None);
             state.records.push(record);
         }
         std::mem::take(&mut state.records)
@@ -368,51 +374,51 @@ impl Sender {
     }
 
     fn record(&self, request: &InFlightRequest, end: Instant, status: Status) -> Record {
-        let times = &self.times;
+        let clock = &self.clock;
         Record {
-            run: Arc::clone(&times.name),
+            run: Arc::clone(&clock.name),
             team: Arc::clone(&request.team),
             kind: Arc::clone(&request.kind),
-            due_us: times.micros(times.origin + request.due),
-            start_us: times.micros(request.start),
-            end_us: times.micros(end),
+            due_us: clock.micros(clock.origin + request.due),
+            start_us: clock.micros(request.start),
+            end_us: clock.micros(end),
             run_us: 0,
             rows: 0,
             bytes: 0,
-            tries: 1,
+            attempts: 1,
             status,
         }
     }
 }
 
 /// An in-flight request, which notifies its sender however its task ends.
-struct Request {
+struct RequestGuard {
     sender: Arc<Sender>,
     id: u64,
     connection: usize,
     outcome: Option<RequestOutcome>,
 }
 
-impl Request {
+impl RequestGuard {
     fn complete(mut self, outcome: RequestOutcome) {
         self.outcome = Some(outcome);
     }
 }
 
-impl Drop for Request {
+impl Drop for RequestGuard {
     fn drop(&mut self) {
         self.sender.request_ended(self.id, self.connection, self.outcome.take());
     }
 }
 
 /// Starts a runtime on a new thread. Returns `None` if that fails, in which case the sources share the current runtime.
-fn sending_thread(ended: oneshot::Receiver<()>) -> Option<Handle> {
+fn spawn_sending_thread(shutdown: oneshot::Receiver<()>) -> Option<Handle> {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().ok()?;
     let handle = runtime.handle().clone();
     let run = move || {
         init_io_thread();
         // Stop on either a message or the drop of the sender.
-        let _ = runtime.block_on(ended);
+        let _ = runtime.block_on(shutdown);
     };
     std::thread::Builder::new().name("load".to_owned()).spawn(run).ok()?;
     Some(handle)

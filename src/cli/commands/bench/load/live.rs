@@ -11,7 +11,7 @@ use std::time::{Duration, Instant};
 
 use futures::StreamExt;
 use futures::future::join_all;
-use overlay_bench::board::{Board, BoardSnapshot};
+use overlay_bench::board::{LiveStats, LiveStatsSnapshot};
 use overlay_bench::latency::Latencies;
 use overlay_client::Client;
 use overlay_core::api::metrics::Metrics;
@@ -20,7 +20,7 @@ use overlay_core::plural::plural;
 use overlay_transport::cluster_key::ClusterKey;
 use overlay_transport::services::LogRequest;
 
-use crate::cli::output::table::{TextTable, grouped};
+use crate::cli::output::table::{TextTable, format_count};
 
 const POLL_TIMEOUT: Duration = Duration::from_millis(500);
 /// The number of log lines shown per node.
@@ -31,7 +31,7 @@ const LOG_COLUMNS: usize = 110;
 /// The data for one update of the display.
 pub struct LiveSnapshot {
     pub elapsed: Duration,
-    pub progress: BoardSnapshot,
+    pub progress: LiveStatsSnapshot,
     /// The Leader's view, or `None` if it did not respond.
     pub status: Option<NodeStatus>,
     pub metrics: BTreeMap<String, Metrics>,
@@ -41,44 +41,44 @@ pub struct LiveSnapshot {
 
 /// A live display that stops when dropped.
 pub struct LiveDisplay {
-    end: Option<Sender<()>>,
+    shutdown: Option<Sender<()>>,
     thread: Option<JoinHandle<()>>,
 }
 
 impl LiveDisplay {
     /// Starts the display.
-    pub fn start(leader: &str, key: ClusterKey, board: Arc<Board>, interval: Duration) -> LiveDisplay {
-        let (end, ended) = channel();
+    pub fn start(leader: &str, key: ClusterKey, stats: Arc<LiveStats>, interval: Duration) -> LiveDisplay {
+        let (shutdown, shutdown_receiver) = channel();
         let leader = leader.to_owned();
         let thread = std::thread::spawn(move || {
             // Without a runtime there is no display, but the load still runs.
             let Ok(runtime) = tokio::runtime::Builder::new_current_thread().enable_all().build() else { return };
             let (started, is_terminal) = (Instant::now(), std::io::stderr().is_terminal());
-            while let Err(RecvTimeoutError::Timeout) = ended.recv_timeout(interval) {
+            while let Err(RecvTimeoutError::Timeout) = shutdown_receiver.recv_timeout(interval) {
                 let text = if is_terminal {
-                    let current = runtime.block_on(take_snapshot(&leader, &key, &board, started.elapsed()));
+                    let snapshot = runtime.block_on(take_snapshot(&leader, &key, &stats, started.elapsed()));
                     // Move the cursor home and clear the screen.
-                    format!("\x1b[H\x1b[J{}", render(&current))
+                    format!("\x1b[H\x1b[J{}", render(&snapshot))
                 } else {
-                    line(started.elapsed(), &board.snapshot())
+                    progress_line(started.elapsed(), &stats.snapshot())
                 };
                 let _ = std::io::stderr().write_all(text.as_bytes());
             }
         });
-        LiveDisplay { end: Some(end), thread: Some(thread) }
+        LiveDisplay { shutdown: Some(shutdown), thread: Some(thread) }
     }
 }
 
 impl Drop for LiveDisplay {
     fn drop(&mut self) {
-        self.end = None;
+        self.shutdown = None;
         if let Some(thread) = self.thread.take() {
             let _ = thread.join();
         }
     }
 }
 
-async fn take_snapshot(leader: &str, key: &ClusterKey, board: &Board, elapsed: Duration) -> LiveSnapshot {
+async fn take_snapshot(leader: &str, key: &ClusterKey, stats: &LiveStats, elapsed: Duration) -> LiveSnapshot {
     let status = Client::new(leader).status(POLL_TIMEOUT).await.ok();
     let members = status.iter().flat_map(|status| &status.members);
     let requests = members.map(|member| async {
@@ -91,7 +91,7 @@ async fn take_snapshot(leader: &str, key: &ClusterKey, board: &Board, elapsed: D
         (!lines.is_empty()).then(|| (member.process_id.to_string(), lines))
     });
     let logs = join_all(requests).await.into_iter().flatten().collect();
-    LiveSnapshot { elapsed, progress: board.snapshot(), status, metrics, logs }
+    LiveSnapshot { elapsed, progress: stats.snapshot(), status, metrics, logs }
 }
 
 /// Fetches the last lines of a node's log. Returns no lines if the request fails.
@@ -100,8 +100,8 @@ async fn last_lines(member: &MemberStatus, key: &ClusterKey) -> Vec<String> {
     let request = LogRequest { node: member.process_id.clone(), lines: LOG_LINES, follow: false };
     let Ok(mut stream) = client.node().logs(request, POLL_TIMEOUT).await else { return Vec::new() };
     let mut lines = Vec::new();
-    while let Ok(Some(Ok(more))) = tokio::time::timeout(POLL_TIMEOUT, stream.next()).await {
-        lines.extend(more.iter().map(|line| sanitize(line)));
+    while let Ok(Some(Ok(batch))) = tokio::time::timeout(POLL_TIMEOUT, stream.next()).await {
+        lines.extend(batch.iter().map(|line| sanitize(line)));
     }
     lines
 }
@@ -112,7 +112,7 @@ fn sanitize(line: &str) -> String {
 }
 
 /// Formats one progress line, for output that is not a terminal.
-fn line(elapsed: Duration, progress: &BoardSnapshot) -> String {
+fn progress_line(elapsed: Duration, progress: &LiveStatsSnapshot) -> String {
     let latencies: Latencies = progress.latencies_ms.iter().copied().collect();
     format!(
         "{:.1} s: {}, {} ok, {} rejected, {} failed; p50 {:.1} ms, p99 {:.1} ms\n",
@@ -134,7 +134,7 @@ pub fn render(snapshot: &LiveSnapshot) -> String {
     let mut table = TextTable::new(&header);
     for member in members {
         let metrics = snapshot.metrics.get(member.process_id.as_str());
-        let number = |format_metric: fn(&Metrics) -> String| metrics.map_or_else(|| "-".to_owned(), format_metric);
+        let metric_cell = |format_metric: fn(&Metrics) -> String| metrics.map_or_else(|| "-".to_owned(), format_metric);
         let is_busy = metrics.is_some_and(|metrics| metrics.active_requests > 0 || metrics.scans_running > 0);
         let state = match (metrics, is_busy) {
             (None, _) => "✗ not responding".to_owned(),
@@ -142,15 +142,15 @@ pub fn render(snapshot: &LiveSnapshot) -> String {
             (Some(_), false) if member.state == "ready" => "✓ ready".to_owned(),
             (Some(_), false) => member.state.clone(),
         };
-        table.row(vec![
+        table.add_row(vec![
             member.process_id.to_string(),
             member.role.to_string(),
             member.team.to_string(),
             host(member).to_owned(),
             if metrics.is_some() { "yes" } else { "no" }.to_owned(),
-            number(|metrics| metrics.active_requests.max(metrics.scans_running as u32).to_string()),
-            number(|metrics| metrics.queue_size.to_string()),
-            number(|metrics| format!("{:.1}", metrics.avg_processing_time_ms)),
+            metric_cell(|metrics| metrics.active_requests.max(metrics.scans_running as u32).to_string()),
+            metric_cell(|metrics| metrics.queue_size.to_string()),
+            metric_cell(|metrics| format!("{:.1}", metrics.avg_processing_time_ms)),
             member.partitions.to_string(),
             state,
         ]);
@@ -163,15 +163,15 @@ pub fn render(snapshot: &LiveSnapshot) -> String {
     let progress = &snapshot.progress;
     let latencies: Latencies = progress.latencies_ms.iter().copied().collect();
     let seconds = snapshot.elapsed.as_secs_f64().max(1e-9);
-    let success = 100.0 * progress.ok as f64 / progress.total.max(1) as f64;
+    let success_percent = 100.0 * progress.ok as f64 / progress.total.max(1) as f64;
     // Writing to a string does not fail.
     let _ = writeln!(
         text,
-        "\n{seconds:.0} s: {}, {} ok, {} failed, {} rejected, {success:.1} % success",
-        plural(grouped(progress.total), "request"),
-        grouped(progress.ok),
-        grouped(progress.failed),
-        grouped(progress.rejected)
+        "\n{seconds:.0} s: {}, {} ok, {} failed, {} rejected, {success_percent:.1} % success",
+        plural(format_count(progress.total), "request"),
+        format_count(progress.ok),
+        format_count(progress.failed),
+        format_count(progress.rejected)
     );
     let _ = writeln!(
         text,
@@ -182,7 +182,7 @@ pub fn render(snapshot: &LiveSnapshot) -> String {
         latencies.percentile(99.0),
         latencies.max(),
         progress.ok as f64 / seconds,
-        grouped(progress.rows),
+        format_count(progress.rows),
     );
 
     let mut hosts: BTreeMap<&str, (u64, u64)> = BTreeMap::new();
@@ -191,10 +191,10 @@ pub fn render(snapshot: &LiveSnapshot) -> String {
         *partitions += member.partitions;
         *rows += member.rows;
     }
-    let all: u64 = hosts.values().map(|(_, rows)| rows).sum();
+    let total_rows: u64 = hosts.values().map(|(_, rows)| rows).sum();
     for (host, (partitions, rows)) in hosts {
-        let percent = 100.0 * rows as f64 / all.max(1) as f64;
-        let (partitions, rows) = (plural(partitions, "partition"), plural(grouped(rows), "row"));
+        let percent = 100.0 * rows as f64 / total_rows.max(1) as f64;
+        let (partitions, rows) = (plural(partitions, "partition"), plural(format_count(rows), "row"));
         let _ = writeln!(text, "data on {host}: {partitions}, {rows}, {percent:.0} %");
     }
     for (id, lines) in &snapshot.logs {
@@ -258,43 +258,43 @@ mod tests {
             disk: String::new(),
             links: Vec::new(),
             leader: "A".into(),
-            unheard: Vec::new(),
+            unannounced_nodes: Vec::new(),
             members: vec![
                 member("C", "10.0.0.1:1", 100),
                 member("D", "10.0.0.1:2", 200),
                 member("E", "10.0.0.2:1", 700),
             ],
             partitions: Vec::new(),
-            left_out: Vec::new(),
+            unassigned_days: Vec::new(),
         };
         let busy = Metrics { active_requests: 2, queue_size: 5, avg_processing_time_ms: 1.25, ..Metrics::default() };
         let snapshot = LiveSnapshot {
             elapsed: Duration::from_secs(10),
-            progress: BoardSnapshot {
+            progress: LiveStatsSnapshot {
                 total: 40,
                 ok: 30,
                 rejected: 10,
                 rows: 3000,
                 latencies_ms: [5.0, 7.0].into(),
-                ..BoardSnapshot::default()
+                ..LiveStatsSnapshot::default()
             },
             status: Some(status),
             metrics: [("C".to_owned(), busy), ("D".to_owned(), Metrics::default())].into(),
             logs: [("C".to_owned(), vec!["serving".to_owned()])].into(),
         };
         let text = render(&snapshot);
-        let has = |expected: &str| assert!(text.contains(expected), "{expected:?} is not in\n{text}");
+        let assert_contains = |expected: &str| assert!(text.contains(expected), "{expected:?} is not in\n{text}");
         let line = |id: &str| text.lines().find(|line| line.starts_with(&format!("{id}   "))).unwrap_or_default();
         assert!(line("C").ends_with("→ processing") && line("C").contains("1.2"), "{text}");
         assert!(line("D").ends_with("✓ ready"), "{text}");
         assert!(line("E").ends_with("✗ not responding"), "{text}");
-        has("40 requests, 30 ok, 0 failed, 10 rejected, 75.0 % success");
-        has("average 6.0 ms, p50 5.0, p95 7.0, p99 7.0, max 7.0; 3.0 requests/s, 3,000 records");
-        has("data on 10.0.0.1: 6 partitions, 300 rows, 30 %");
-        has("data on 10.0.0.2: 3 partitions, 700 rows, 70 %");
-        has("C: serving");
-        let silent = LiveSnapshot { status: None, metrics: BTreeMap::new(), logs: BTreeMap::new(), ..snapshot };
-        assert!(render(&silent).contains("the Leader is not responding"));
+        assert_contains("40 requests, 30 ok, 0 failed, 10 rejected, 75.0 % success");
+        assert_contains("average 6.0 ms, p50 5.0, p95 7.0, p99 7.0, max 7.0; 3.0 requests/s, 3,000 records");
+        assert_contains("data on 10.0.0.1: 6 partitions, 300 rows, 30 %");
+        assert_contains("data on 10.0.0.2: 3 partitions, 700 rows, 70 %");
+        assert_contains("C: serving");
+        let unresponsive = LiveSnapshot { status: None, metrics: BTreeMap::new(), logs: BTreeMap::new(), ..snapshot };
+        assert!(render(&unresponsive).contains("the Leader is not responding"));
     }
 
     #[test]

@@ -2,11 +2,11 @@
 //!
 //! - [`arguments`]: the command-line arguments.
 //! - [`request`]: sends one request and checks its result.
-//! - [`generator`]: sends requests according to an [`overlay_bench::schedule`] and keeps a
+//! - [`generator_cpu_at_start`]: sends requests according to an [`overlay_bench::schedule`] and keeps a
 //!   [record](overlay_bench::record) of each.
-//! - [`live`]: shows progress during the run.
+//! - [`live_subgraph`]: shows progress during the run.
 //! - [`machine`]: measures CPU usage.
-//! - [`report`]: presents the metrics from [`overlay_bench::figures`].
+//! - [`report`]: presents the metrics from [`overlay_bench::statistics`].
 //! - [`compare`](mod@compare): compares two reports.
 //!
 //! Invariant: every request that was due has exactly one record, however it ended.
@@ -25,8 +25,8 @@ use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
-use overlay_bench::board::Board;
-use overlay_bench::breakdown::{Breakdown, failures};
+use overlay_bench::board::LiveStats;
+use overlay_bench::breakdown::{Breakdown, failure_counts};
 use overlay_bench::record::{self, Record, Status};
 use overlay_bench::schedule::{Pace, Timing, WeightedChoice};
 use overlay_client::Client;
@@ -38,9 +38,9 @@ use tokio::sync::watch;
 
 use crate::cli::arguments::GlobalArgs;
 use crate::cli::error::{CliError, Exit};
-use crate::cli::interrupt::{Interrupt, interrupted};
-use crate::cli::output::cells;
-use crate::cli::output::table::{grouped, terminal_width};
+use crate::cli::interrupt::{Interrupt, interrupted_error};
+use crate::cli::output::format_cells;
+use crate::cli::output::table::{format_count, terminal_width};
 use crate::cli::target;
 use crate::node::runtime::os;
 use generator::{LoadRun, RequestSource, StopSignal};
@@ -52,17 +52,17 @@ pub use arguments::LoadArgs;
 pub use compare::CompareArgs;
 pub use compare::run as compare;
 
-const REQUESTS: u64 = 100;
-const CONCURRENCY: u64 = 10;
-const DURATION: f64 = 10.0;
+const DEFAULT_REQUESTS: u64 = 100;
+const DEFAULT_CONCURRENCY: u64 = 10;
+const DEFAULT_DURATION_S: f64 = 10.0;
 const STATUS_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Runs `overlay bench` without a subcommand.
-pub fn run(common: &GlobalArgs, arguments: &LoadArgs) -> Result<Exit, CliError> {
-    if let (Some(rate), duration) = (arguments.rate, arguments.duration.unwrap_or(DURATION))
+pub fn run(global: &GlobalArgs, arguments: &LoadArgs) -> Result<Exit, CliError> {
+    if let (Some(rate), duration) = (arguments.rate, arguments.duration.unwrap_or(DEFAULT_DURATION_S))
         && rate * (duration + arguments.warm_up) > arguments::REQUESTS_MAX as f64
     {
-        let max = grouped(arguments::REQUESTS_MAX);
+        let max = format_count(arguments::REQUESTS_MAX);
         return Err(CliError::new(Exit::USAGE, format!("the run would exceed the limit of {max} requests"))
             .hint("use a lower --rate or a shorter --duration, or split the load into several runs"));
     }
@@ -70,15 +70,15 @@ pub fn run(common: &GlobalArgs, arguments: &LoadArgs) -> Result<Exit, CliError> 
     let runtime = tokio::runtime::Builder::new_current_thread()
         .enable_all()
         .build()
-        .map_err(|error| CliError::caused(Exit::FAILED, "cannot start the async runtime", &error))?;
-    let client = target::leader(common, &runtime)?;
+        .map_err(|error| CliError::with_cause(Exit::FAILED, "cannot start the async runtime", &error))?;
+    let client = target::leader_client(global, &runtime)?;
     // The first interrupt stops the run and allows unlimited time to finish. A second one exits without a report.
     let interrupt = Interrupt::listen(Duration::MAX)?;
     runtime.block_on(async {
         let (stop_sender, stop) = watch::channel(false);
-        let mut measuring = pin!(measure(common, arguments, &client, stop));
+        let mut measuring = pin!(measure(global, arguments, &client, stop));
         tokio::select! {
-            done = &mut measuring => return done,
+            result = &mut measuring => return result,
             () = interrupt.wait() => stop_sender.send_replace(true),
         };
         measuring.await
@@ -86,7 +86,7 @@ pub fn run(common: &GlobalArgs, arguments: &LoadArgs) -> Result<Exit, CliError> 
 }
 
 async fn measure(
-    common: &GlobalArgs,
+    global: &GlobalArgs,
     arguments: &LoadArgs,
     client: &Client,
     mut stop: StopSignal,
@@ -98,48 +98,48 @@ async fn measure(
         retry: arguments.retry,
         encoding: arguments.encoding,
     };
-    for query in queries.iter_mut().filter(|query| query.expected.is_none() && !query.allow_partial) {
-        let counted = tokio::select! {
-            counted = expected_rows(client, query, &teams, options) => counted?,
-            _ = stop.wait_for(|stopped| *stopped) => return Err(interrupted()),
+    for query in queries.iter_mut().filter(|query| query.expected_rows.is_none() && !query.allow_partial) {
+        let row_count = tokio::select! {
+            result = expected_rows(client, query, &teams, options) => result?,
+            _ = stop.wait_for(|stopped| *stopped) => return Err(interrupted_error()),
         };
-        query.expected = Some(counted);
+        query.expected_rows = Some(row_count);
     }
     let queries: Vec<Arc<MixQuery>> = queries.into_iter().map(Arc::new).collect();
 
-    let board = Arc::new(Board::default());
+    let stats = Arc::new(LiveStats::default());
     let meter = machine::CpuMeter::start(Vec::new());
-    let records = load(arguments, client, &queries, options, &board, &stop).await;
+    let records = run_load(arguments, client, &queries, options, &stats, &stop).await;
     let is_interrupted = *stop.borrow();
     if is_interrupted && records.is_empty() {
-        return Err(interrupted());
+        return Err(interrupted_error());
     }
-    let mut about = about(arguments.seed);
+    let mut metadata = run_metadata(arguments.seed);
     if is_interrupted {
-        about.insert("interrupted".to_owned(), json!(true));
+        metadata.insert("interrupted".to_owned(), json!(true));
     }
     let report = LoadReport {
-        about,
+        metadata,
         settings: settings(arguments, client.address(), &queries),
-        nodes: nodes(client).await,
-        config: config(common),
-        figures: Breakdown::from_records(&records),
+        nodes: node_metrics(client).await,
+        config: read_config(global),
+        statistics: Breakdown::from_records(&records),
         generator_cores: meter.cores_used().map(|(generator, _)| generator),
-        failures: failures(&board.snapshot()),
+        failures: failure_counts(&stats.snapshot()),
     };
     let text = report.render(terminal_width(&console::Term::stdout()));
     let json = serde_json::to_string_pretty(&report)
-        .map_err(|error| CliError::caused(Exit::FAILED, "cannot serialize the report as JSON", &error))?;
+        .map_err(|error| CliError::with_cause(Exit::FAILED, "cannot serialize the report as JSON", &error))?;
     write_reports(arguments, &report.render(None), &json, &records)?;
     println!("{}", if arguments.json { &json } else { &text });
     if is_interrupted {
         eprintln!("interrupted: the report covers only the requests sent so far");
         return Ok(Exit::INTERRUPTED);
     }
-    let all = &report.figures.all;
+    let summary = &report.statistics.all;
     // Rejections are a valid response to overload. A wrong or missing result is a failure of the system under test.
-    let is_sound = all.ok > 0 && all.wrong + all.failed == 0;
-    Ok(if is_sound { Exit::OK } else { Exit::FAILED })
+    let passed = summary.ok > 0 && summary.wrong + summary.failed == 0;
+    Ok(if passed { Exit::OK } else { Exit::FAILED })
 }
 
 /// Determines a query's expected row count from one complete result.
@@ -167,12 +167,12 @@ async fn expected_rows(
 }
 
 /// Runs the warm-up and then the measured requests.
-async fn load(
+async fn run_load(
     arguments: &LoadArgs,
     client: &Client,
     queries: &[Arc<MixQuery>],
     options: SendOptions,
-    board: &Arc<Board>,
+    stats: &Arc<LiveStats>,
     stop: &StopSignal,
 ) -> Vec<Record> {
     let leader = client.address();
@@ -193,14 +193,14 @@ async fn load(
         seed: arguments.seed,
     };
     let interval = Duration::from_secs_f64(arguments.update_interval);
-    let show = || LiveDisplay::start(leader, client.key().clone(), Arc::clone(board), interval);
+    let show = || LiveDisplay::start(leader, client.key().clone(), Arc::clone(stats), interval);
     if let Some(rate) = arguments.rate {
-        let duration = Duration::from_secs_f64(arguments.duration.unwrap_or(DURATION));
+        let duration = Duration::from_secs_f64(arguments.duration.unwrap_or(DEFAULT_DURATION_S));
         let source = source(Pace::Poisson { rate }, warm_up + duration);
         let _live = show();
-        return generator::run_until(run(source, warm_up), leader, board, stop.clone()).await;
+        return generator::run_until(run(source, warm_up), leader, stats, stop.clone()).await;
     }
-    let concurrency = arguments.concurrency.unwrap_or(CONCURRENCY) as usize;
+    let concurrency = arguments.concurrency.unwrap_or(DEFAULT_CONCURRENCY) as usize;
     if !warm_up.is_zero() {
         let source = source(Pace::Closed { concurrency, requests: None }, warm_up);
         generator::run_until(run(source, Duration::ZERO), leader, &Arc::default(), stop.clone()).await;
@@ -208,14 +208,14 @@ async fn load(
             return Vec::new();
         }
     }
-    let requests = Some(arguments.requests.unwrap_or(REQUESTS));
+    let requests = Some(arguments.requests.unwrap_or(DEFAULT_REQUESTS));
     let source = source(Pace::Closed { concurrency, requests }, Duration::MAX);
     let _live = show();
-    generator::run_until(run(source, Duration::ZERO), leader, board, stop.clone()).await
+    generator::run_until(run(source, Duration::ZERO), leader, stats, stop.clone()).await
 }
 
 /// Returns the metadata of a run: version, build, system, cores, command line, seed and time.
-pub fn about(seed: u64) -> Map<String, Value> {
+pub fn run_metadata(seed: u64) -> Map<String, Value> {
     let command: Vec<String> = std::env::args().skip(1).collect();
     Map::from_iter([
         ("version".to_owned(), json!(env!("CARGO_PKG_VERSION"))),
@@ -235,11 +235,11 @@ fn settings(arguments: &LoadArgs, leader: &str, mix: &[Arc<MixQuery>]) -> Map<St
     match arguments.rate {
         Some(rate) => {
             add("rate", json!(rate));
-            add("duration_s", json!(arguments.duration.unwrap_or(DURATION)));
+            add("duration_s", json!(arguments.duration.unwrap_or(DEFAULT_DURATION_S)));
         }
         None => {
-            add("requests", json!(arguments.requests.unwrap_or(REQUESTS)));
-            add("concurrency", json!(arguments.concurrency.unwrap_or(CONCURRENCY)));
+            add("requests", json!(arguments.requests.unwrap_or(DEFAULT_REQUESTS)));
+            add("concurrency", json!(arguments.concurrency.unwrap_or(DEFAULT_CONCURRENCY)));
         }
     }
     add("warm_up_s", json!(arguments.warm_up));
@@ -247,19 +247,19 @@ fn settings(arguments: &LoadArgs, leader: &str, mix: &[Arc<MixQuery>]) -> Map<St
     add("retry", json!(arguments.retry));
     add("encoding", json!(arguments.encoding));
     add("teams", json!(arguments.teams.iter().cloned().collect::<std::collections::BTreeMap<_, _>>()));
-    let queries = mix.iter().map(|query| (query.name.to_string(), json!(query.expected)));
+    let queries = mix.iter().map(|query| (query.name.to_string(), json!(query.expected_rows)));
     add("queries and their rows", Value::Object(queries.collect()));
     settings
 }
 
 /// Returns the configuration file if it was used to find the Leader, and null otherwise.
-fn config(common: &GlobalArgs) -> Value {
-    let text = if common.leader.is_empty() { fs::read(&common.config).ok() } else { None };
-    text.and_then(|text| serde_json::from_slice(&text).ok()).unwrap_or_default()
+fn read_config(global: &GlobalArgs) -> Value {
+    let bytes = if global.leader.is_empty() { fs::read(&global.config).ok() } else { None };
+    bytes.and_then(|bytes| serde_json::from_slice(&bytes).ok()).unwrap_or_default()
 }
 
 /// Returns each node's metrics after the run, including its strategies. Omits nodes that do not respond.
-async fn nodes(client: &Client) -> Map<String, Value> {
+async fn node_metrics(client: &Client) -> Map<String, Value> {
     let Ok(status) = client.status(STATUS_TIMEOUT).await else { return Map::new() };
     let requests = status.members.iter().map(|member| async {
         let metrics = Client::new(&member.address).metrics(STATUS_TIMEOUT).await.ok()?;
@@ -270,20 +270,20 @@ async fn nodes(client: &Client) -> Map<String, Value> {
 
 /// Writes the text and JSON reports and, if requested, the record of every request.
 fn write_reports(arguments: &LoadArgs, text: &str, json: &str, records: &[Record]) -> Result<(), CliError> {
-    let failed = |path: &Path, error: &std::io::Error| {
-        CliError::caused(Exit::FAILED, format!("cannot write {}", path.display()), error)
+    let write_error = |path: &Path, error: &std::io::Error| {
+        CliError::with_cause(Exit::FAILED, format!("cannot write {}", path.display()), error)
     };
     let dir = &arguments.output_dir;
-    fs::create_dir_all(dir).map_err(|error| failed(dir, &error))?;
+    fs::create_dir_all(dir).map_err(|error| write_error(dir, &error))?;
     let seconds = os::unix_time().as_secs();
     for (extension, content) in [("txt", text), ("json", json)] {
         let path = dir.join(format!("bench-{seconds}-{}.{extension}", std::process::id()));
-        fs::write(&path, content).map_err(|error| failed(&path, &error))?;
+        fs::write(&path, content).map_err(|error| write_error(&path, &error))?;
         eprintln!("report: {}", path.display());
     }
     let Some(path) = &arguments.raw else { return Ok(()) };
-    let written = fs::File::create(path).and_then(|file| record::write(records, file));
-    written.map_err(|error| failed(path, &error))
+    let result = fs::File::create(path).and_then(|file| record::write(records, file));
+    result.map_err(|error| write_error(path, &error))
 }
 
 /// Runs a query with a small result and returns its rows as strings.
@@ -295,8 +295,8 @@ pub async fn query_as_strings(client: &Client, kind: QueryKind) -> Result<Vec<Ve
     let mut rows = Vec::new();
     while let Some(batch) = reader.next().await {
         let batch = batch.map_err(to_cli_error)?;
-        let format_error = |error| CliError::caused(Exit::FAILED, "cannot format the result", &error);
-        rows.extend(cells(&batch).map_err(format_error)?);
+        let format_error = |error| CliError::with_cause(Exit::FAILED, "cannot format the result", &error);
+        rows.extend(format_cells(&batch).map_err(format_error)?);
     }
     reader.cancel().await;
     Ok(rows)

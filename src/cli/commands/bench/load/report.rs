@@ -5,21 +5,23 @@ use overlay_bench::figures::RunSummary;
 use serde::Serialize;
 use serde_json::{Map, Value};
 
-use crate::cli::output::table::{bytes, grouped};
+use crate::cli::output::table::{format_bytes, format_count};
 use crate::cli::output::{Column, tabulate};
 
 /// The results of a load run.
 #[derive(Debug, Clone, Serialize)]
 pub struct LoadReport {
     /// The metadata of the run, such as version, cores, command line and seed.
-    pub about: Map<String, Value>,
+    #[serde(rename = "about")]
+    pub metadata: Map<String, Value>,
     /// The load settings.
     pub settings: Map<String, Value>,
     /// The metrics that the nodes reported after the run, by node id.
     pub nodes: Map<String, Value>,
     /// The configuration file, or null if the Leader was specified by address.
     pub config: Value,
-    pub figures: Breakdown,
+    #[serde(rename = "figures")]
+    pub statistics: Breakdown,
     /// The average number of cores that the generator used, or `None` if unavailable.
     pub generator_cores: Option<f64>,
     /// Each failure message and its number of occurrences.
@@ -30,35 +32,35 @@ impl LoadReport {
     /// Renders the report, with its table fitted to `width` if given.
     pub fn render(&self, width: Option<usize>) -> String {
         let mut text = String::new();
-        for (name, value) in self.about.iter().chain(&self.settings) {
+        for (name, value) in self.metadata.iter().chain(&self.settings) {
             let value = value.as_str().map_or_else(|| value.to_string(), str::to_owned);
             text += &format!("{name}: {value}\n");
         }
         text.push('\n');
-        text += &render(&self.figures, width);
+        text += &render_breakdown(&self.statistics, width);
         for (message, count) in &self.failures {
             text += &format!("{count} {message}\n");
         }
         if let Some(cores) = self.generator_cores {
             text += &format!("the generator used {cores:.2} cores\n");
         }
-        let late = self.figures.all.late_p99_ms;
-        if late > 2.0 {
+        let send_delay_ms = self.statistics.all.send_delay_p99_ms;
+        if send_delay_ms > 2.0 {
             text += &format!(
-                "note: the generator sent requests late, p99 {late:.1} ms; the latencies include this delay\n"
+                "note: the generator sent requests late, p99 {send_delay_ms:.1} ms; the latencies include this delay\n"
             );
         }
         text
     }
 }
 
-fn render(breakdown: &Breakdown, width: Option<usize>) -> String {
+fn render_breakdown(breakdown: &Breakdown, width: Option<usize>) -> String {
     let columns: [Column<(String, RunSummary)>; 15] = [
         ("", |(name, _)| name.clone()),
-        (">total", |(_, run)| grouped(run.total)),
-        (">ok", |(_, run)| grouped(run.ok)),
-        (">rejected", |(_, run)| grouped(run.refused)),
-        (">failed", |(_, run)| grouped(run.total - run.ok - run.refused)),
+        (">total", |(_, run)| format_count(run.total)),
+        (">ok", |(_, run)| format_count(run.ok)),
+        (">rejected", |(_, run)| format_count(run.rejected)),
+        (">failed", |(_, run)| format_count(run.total - run.ok - run.rejected)),
         (">success", |(_, run)| format!("{:.1} %", run.success_percent)),
         (">average", |(_, run)| format!("{:.1}", run.average_ms)),
         (">p50", |(_, run)| format!("{:.1}", run.p50_ms)),
@@ -66,15 +68,15 @@ fn render(breakdown: &Breakdown, width: Option<usize>) -> String {
         (">p99", |(_, run)| format!("{:.1}", run.p99_ms)),
         (">max ms", |(_, run)| format!("{:.1}", run.max_ms)),
         (">req/s", |(_, run)| format!("{:.1}", run.throughput)),
-        (">records", |(_, run)| grouped(run.records)),
-        (">records/s", |(_, run)| grouped(run.records_per_second as u64)),
-        (">bytes", |(_, run)| bytes(run.bytes)),
+        (">records", |(_, run)| format_count(run.rows)),
+        (">records/s", |(_, run)| format_count(run.rows_per_second as u64)),
+        (">bytes", |(_, run)| format_bytes(run.bytes)),
     ];
     let mut rows = vec![("all".to_owned(), breakdown.all.clone())];
     // A breakdown with a single entry would repeat the total.
-    for (label, parts) in [("team", &breakdown.teams), ("query", &breakdown.queries)] {
-        for (name, part) in parts.iter().filter(|_| parts.len() > 1) {
-            rows.push((format!("{label} {name}"), part.clone()));
+    for (label, groups) in [("team", &breakdown.teams), ("query", &breakdown.queries)] {
+        for (name, summary) in groups.iter().filter(|_| groups.len() > 1) {
+            rows.push((format!("{label} {name}"), summary.clone()));
         }
     }
     let mut text = tabulate(&rows, &columns).render_within(width);
@@ -85,11 +87,11 @@ fn render(breakdown: &Breakdown, width: Option<usize>) -> String {
         ("past their deadline", total.expired),
         ("failed for other reasons", total.failed),
         ("not sent because too many requests were in flight", total.unissued),
-        ("still in flight when the run ended", total.open),
+        ("still in flight when the run ended", total.unfinished),
         ("retries after rejections", total.retries),
     ];
     for (description, count) in outcomes.into_iter().filter(|(_, count)| *count > 0) {
-        text += &format!("{} {description}\n", grouped(count));
+        text += &format!("{} {description}\n", format_count(count));
     }
     text
 }
@@ -113,13 +115,13 @@ mod tests {
     #[test]
     fn report_includes_all_sections() {
         let report = LoadReport {
-            about: Map::from_iter([("version".to_owned(), Value::from("1.2.3"))]),
+            metadata: Map::from_iter([("version".to_owned(), Value::from("1.2.3"))]),
             settings: Map::new(),
             nodes: Map::new(),
             config: Value::Null,
-            figures: breakdown_of(&[("green", "small", "ok"), ("pink", "small", "ok"), ("pink", "scan", "wrong")]),
+            statistics: breakdown_of(&[("green", "small", "ok"), ("pink", "small", "ok"), ("pink", "scan", "wrong")]),
             generator_cores: Some(0.25),
-            failures: vec![("wrong: # rows came".to_owned(), 1)],
+            failures: vec![("wrong: received # rows".to_owned(), 1)],
         };
         let text = report.render(None);
         for expected in
@@ -133,7 +135,7 @@ mod tests {
 
     #[test]
     fn omits_breakdown_with_single_entry() {
-        let text = render(&breakdown_of(&[("none", "q", "ok")]), None);
+        let text = render_breakdown(&breakdown_of(&[("none", "q", "ok")]), None);
         assert!(!text.contains("team") && !text.contains("query") && text.starts_with(' '), "{text}");
     }
 }

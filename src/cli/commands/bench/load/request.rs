@@ -30,7 +30,7 @@ pub struct MixQuery {
     pub limit: Option<u64>,
     pub allow_partial: bool,
     /// The expected row count, or `None` to accept any.
-    pub expected: Option<u64>,
+    pub expected_rows: Option<u64>,
 }
 
 /// The options with which requests are sent.
@@ -48,10 +48,10 @@ pub struct SendOptions {
 pub struct RequestOutcome {
     pub end: Instant,
     /// The Leader's execution time according to the footer, excluding time in the queue.
-    pub run: Duration,
+    pub execution_time: Duration,
     pub rows: u64,
     pub bytes: u64,
-    pub tries: u32,
+    pub attempts: u32,
     pub status: Status,
     /// The error message, if the request did not succeed.
     pub error: Option<String>,
@@ -77,38 +77,38 @@ impl MixQuery {
 pub async fn send(client: &Client, query: &MixQuery, team: Option<Team>, options: SendOptions) -> RequestOutcome {
     let mut outcome = RequestOutcome {
         end: Instant::now(),
-        run: Duration::ZERO,
+        execution_time: Duration::ZERO,
         rows: 0,
         bytes: 0,
-        tries: 1,
+        attempts: 1,
         status: Status::Failed,
         error: None,
     };
     let spec = query.spec(team, options);
-    let (tries, mut reader) = (Arc::new(AtomicU32::new(1)), None);
-    let counted = Arc::clone(&tries);
+    let (attempts, mut reader) = (Arc::new(AtomicU32::new(1)), None);
+    let attempt_counter = Arc::clone(&attempts);
     let on_retry = move |_: &Failure, _| {
-        counted.fetch_add(1, Ordering::Relaxed);
+        attempt_counter.fetch_add(1, Ordering::Relaxed);
     };
     let reading = async {
         let opened = match options.retry {
             true => client.open_with_retry(spec, on_retry).await?,
             false => client.open(spec).await?,
         };
-        read(reader.insert(opened), &mut outcome).await
+        read_result(reader.insert(opened), &mut outcome).await
     };
     let read = tokio::time::timeout(options.deadline + GRACE, reading).await;
     let read =
         read.unwrap_or_else(|_| Err(Failure::new(Reason::Timeout, "the Leader did not respond before the deadline")));
     outcome.end = Instant::now();
-    outcome.tries = tries.load(Ordering::Relaxed);
-    let expected = query.expected.filter(|expected| *expected != outcome.rows);
-    (outcome.status, outcome.error) = match (read, expected) {
+    outcome.attempts = attempts.load(Ordering::Relaxed);
+    let mismatched_rows = query.expected_rows.filter(|mismatched_rows| *mismatched_rows != outcome.rows);
+    (outcome.status, outcome.error) = match (read, mismatched_rows) {
         (Err(failure), _) => (status_of(&failure), Some(failure.message)),
         // The row count of a partial result cannot be checked.
         (Ok(QueryState::Partial), _) => (Status::Partial, None),
         (Ok(_), Some(expected)) => {
-            (Status::Wrong, Some(format!("received {}, expected {expected}", plural(outcome.rows, "row"))))
+            (Status::WrongRowCount, Some(format!("received {}, expected {expected}", plural(outcome.rows, "row"))))
         }
         (Ok(_), None) => (Status::Ok, None),
     };
@@ -118,11 +118,11 @@ pub async fn send(client: &Client, query: &MixQuery, team: Option<Team>, options
     outcome
 }
 
-async fn read(reader: &mut ResultReader, outcome: &mut RequestOutcome) -> Result<QueryState, Failure> {
-    while let Some(counted) = reader.count_next().await {
-        let counted = counted?;
-        outcome.rows += counted.rows;
-        outcome.bytes += counted.bytes;
+async fn read_result(reader: &mut ResultReader, outcome: &mut RequestOutcome) -> Result<QueryState, Failure> {
+    while let Some(chunk) = reader.count_next().await {
+        let chunk = chunk?;
+        outcome.rows += chunk.rows;
+        outcome.bytes += chunk.bytes;
     }
     let corrupt = |message: String| Failure::new(Reason::Damaged, message);
     let footer = reader.footer().ok_or_else(|| corrupt("the result has no footer".into()))?;
@@ -130,7 +130,7 @@ async fn read(reader: &mut ResultReader, outcome: &mut RequestOutcome) -> Result
         let received = plural(outcome.rows, "row");
         return Err(corrupt(format!("received {received}, but the footer reports {}", footer.rows)));
     }
-    outcome.run = footer.elapsed.saturating_sub(footer.queued);
+    outcome.execution_time = footer.elapsed.saturating_sub(footer.queue_time);
     Ok(footer.state)
 }
 
