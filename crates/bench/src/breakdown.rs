@@ -5,9 +5,9 @@ use std::collections::BTreeMap;
 
 use serde::Serialize;
 
-use crate::board::LiveStatsSnapshot;
-use crate::figures::{RunSummary, summarize};
+use crate::live_stats::LiveStatsSnapshot;
 use crate::record::Record;
+use crate::summary::{RunSummary, summarize};
 
 /// The overall statistics of a run, and those of each team and query.
 #[derive(Debug, Clone, Serialize)]

@@ -19,9 +19,9 @@
 //! assert_eq!(latencies.max(), 9.0);
 //! ```
 
-pub mod board;
 pub mod breakdown;
-pub mod figures;
 pub mod latency;
+pub mod live_stats;
 pub mod record;
 pub mod schedule;
+pub mod summary;

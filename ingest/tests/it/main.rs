@@ -4,7 +4,7 @@
 
 mod caches;
 mod crashes;
-mod csv_tree;
+mod csv_export;
 mod generate;
 mod oracle;
 mod process;

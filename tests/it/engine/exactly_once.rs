@@ -28,7 +28,7 @@ use overlay_engine::scan::Output;
 use overlay_scheduler::cancellation::CancelToken;
 
 use crate::support::cluster::WAIT_TIMEOUT;
-use crate::support::random_overlay::{FaultMode, HOUR, SimulatedCluster, generate_cluster};
+use crate::support::random_cluster::{FaultMode, HOUR, SimulatedCluster, generate_cluster};
 use crate::support::scan_faults::{Fault, decode_rows};
 
 const SEEDS: u64 = 600;

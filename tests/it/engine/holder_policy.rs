@@ -20,7 +20,7 @@ use overlay_ingest::observations;
 use overlay_scheduler::cancellation::CancelToken;
 
 use crate::engine::scan_paths::SingleNodeFixture;
-use crate::support::random_overlay::HOUR;
+use crate::support::random_cluster::HOUR;
 
 /// Plans an expression with a plain DataFusion session, which has no allow-list.
 fn plan_unchecked(sql: &str) -> Arc<dyn PhysicalExpr> {

@@ -35,7 +35,7 @@ use overlay_ingest::{Cache, Dataset, Partition, batch_stats, observations, parse
 use overlay_scheduler::cancellation::CancelToken;
 use overlay_scheduler::executor::InlinePool;
 
-use crate::support::random_overlay::FixedOverview;
+use crate::support::random_cluster::FixedOverview;
 
 const LAYOUT: Layout = Layout { zone_rows: 64 };
 const HOUR: Duration = Duration::from_secs(3600);

@@ -3,7 +3,7 @@
 //! - `cluster` runs nodes inside the test process, and `client` queries them.
 //! - `program` runs the `overlay` binary as child processes.
 //! - `oracle` and `csv_text` compute expected results from the CSV files; `rows` converts Arrow batches for comparison.
-//! - `random_overlay` and `scan_faults` simulate a network of scan relays with injected faults.
+//! - `random_cluster` and `scan_faults` simulate a network of scan relays with injected faults.
 
 pub mod client;
 pub mod cluster;
@@ -11,6 +11,6 @@ pub mod csv_text;
 pub mod oracle;
 #[cfg(unix)]
 pub mod program;
-pub mod random_overlay;
+pub mod random_cluster;
 pub mod rows;
 pub mod scan_faults;

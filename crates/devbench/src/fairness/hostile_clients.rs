@@ -11,8 +11,8 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tokio::sync::oneshot;
 
-use super::foreign_calls::RawGrpcClient;
 use super::measures::{Costs, GREEDY_TEAM, HOSTILE_BASELINE, HOSTILE_RUNS};
+use super::raw_calls::RawGrpcClient;
 use super::scenarios::Scenarios;
 use super::{run_load, wait_until_idle};
 use crate::nodes::Nodes;

@@ -13,8 +13,8 @@ use overlay_core::api::query_id::QueryId;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 
-use super::foreign_calls::RawGrpcClient;
 use super::measures::{GREEDY_TEAM, MODEST_TEAM, PROTOCOL_ROUNDS, Protocol};
+use super::raw_calls::RawGrpcClient;
 use super::scenarios::Scenarios;
 use super::{run_load, wait_until_idle};
 use crate::nodes::Nodes;

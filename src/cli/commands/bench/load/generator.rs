@@ -16,7 +16,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 use fastrand::Rng;
-use overlay_bench::board::LiveStats;
+use overlay_bench::live_stats::LiveStats;
 use overlay_bench::record::{Record, Status};
 use overlay_bench::schedule::{Pace, Schedule, Timing, WeightedChoice};
 use overlay_client::Client;

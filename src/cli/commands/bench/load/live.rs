@@ -11,8 +11,8 @@ use std::time::{Duration, Instant};
 
 use futures::StreamExt;
 use futures::future::join_all;
-use overlay_bench::board::{LiveStats, LiveStatsSnapshot};
 use overlay_bench::latency::Latencies;
+use overlay_bench::live_stats::{LiveStats, LiveStatsSnapshot};
 use overlay_client::Client;
 use overlay_core::api::metrics::Metrics;
 use overlay_core::api::status::{MemberStatus, NodeStatus};

@@ -25,8 +25,8 @@ use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
-use overlay_bench::board::LiveStats;
 use overlay_bench::breakdown::{Breakdown, failure_counts};
+use overlay_bench::live_stats::LiveStats;
 use overlay_bench::record::{self, Record, Status};
 use overlay_bench::schedule::{Pace, Timing, WeightedChoice};
 use overlay_client::Client;

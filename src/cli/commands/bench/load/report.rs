@@ -1,7 +1,7 @@
 //! The final report: metrics for the whole run, for each team and for each query, as a table or as JSON.
 
 use overlay_bench::breakdown::Breakdown;
-use overlay_bench::figures::RunSummary;
+use overlay_bench::summary::RunSummary;
 use serde::Serialize;
 use serde_json::{Map, Value};
 
