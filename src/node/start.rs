@@ -186,7 +186,7 @@ impl Node {
             KeyRotator { connector: Arc::clone(&environment.connector), key: key.clone(), tokens: Arc::clone(&tokens) };
         let members = MemberManager {
             node: Arc::clone(&context),
-            key_rotator: key_rotator,
+            key_rotator,
             departures: Arc::new(DepartureManager::new(Arc::clone(&context), dialer.clone(), data.clone())),
             dialer: dialer.clone(),
             admission_lock: Default::default(),

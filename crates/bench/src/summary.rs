@@ -80,7 +80,7 @@ pub fn summarize<'a>(records: impl Iterator<Item = &'a Record>) -> RunSummary {
         max_ms: latencies.max(),
         seconds,
         throughput: per_second(successes.len() as u64),
-        rows: rows,
+        rows,
         rows_per_second: per_second(rows),
         bytes: successes.iter().map(|record| record.bytes).sum(),
         send_delay_p99_ms: send_delays.percentile(99.0),

@@ -78,18 +78,7 @@ pub fn join(arguments: &NodeArgs, invitation: Option<&str>) -> Result<(Config, N
                 eprintln!("{} joins team {} of the cluster led by {leader}", acceptance.id, acceptance.team);
                 let JoinAcceptance { id, team, neighbors, shared_config, key } = acceptance;
                 let NodeAddress { host, port, bind_address } = address;
-                (
-                    JoinRecord {
-                        id,
-                        team,
-                        host,
-                        port,
-                        listens_at: bind_address,
-                        neighbors,
-                        shared_config: shared_config,
-                    },
-                    key,
-                )
+                (JoinRecord { id, team, host, port, listens_at: bind_address, neighbors, shared_config }, key)
             }
             (Err(failure), Some(previous)) if failure.reason == Some(Reason::HasLeft) => {
                 let config = previous.config(None)?;

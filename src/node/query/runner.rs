@@ -235,7 +235,7 @@ impl QueryRunner {
         recorder: Option<ResultRecorder>,
         abort_token: CancelToken,
     ) -> Result<Footer, Failure> {
-        let ReadyPlan { catalog, context, mut plan, planning_time: planning_time } = ready_plan;
+        let ReadyPlan { catalog, context, mut plan, planning_time } = ready_plan;
         let mut recorder =
             recorder.filter(|recorder| plan.is_repeatable && Some(recorder.data_version) == catalog.data_version());
         let estimated_rows = plan.rows_estimate.unwrap_or_else(|| catalog.total_rows(&plan.partitions));

@@ -214,7 +214,7 @@ pub fn place(input: &PlacementInput) -> Placement {
         leader: input.leader.clone(),
         incarnation: input.incarnation,
         version: content_digest(&replica_nodes, &unplaceable_partitions, &added),
-        replica_nodes: replica_nodes,
+        replica_nodes,
         unplaceable_partitions,
         added,
         basis,

@@ -57,7 +57,7 @@ pub struct SlotMetadata {
 }
 
 impl SlotMetadata {
-    pub fn to_record(&self, slot: Slot) -> Record {
+    pub fn to_record(self, slot: Slot) -> Record {
         let MemoryAddress { pid, descriptor, token } = self.address;
         let location = u64::from(pid) << 32 | u64::from(descriptor);
         let created_and_kind = (self.created_at.as_millis() as u64) << 1 | self.kind as u64;

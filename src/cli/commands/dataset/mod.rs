@@ -22,6 +22,7 @@ use super::DatasetCommand;
 use crate::cli::arguments::{GlobalArgs, ListFormat};
 use crate::cli::error::{CliError, Exit};
 use crate::cli::output::table::{TextTable, format_bytes, format_count};
+use crate::cli::output::to_json;
 use crate::cli::target;
 
 /// Catalog entries with their dataset names. A dataset that was changed on both sides of a network split has one entry

@@ -142,7 +142,7 @@ fn only_small_comparisons_run_inline() {
             requested: partition.id,
             partition: Arc::clone(&partition),
             zone: 0,
-            filter_method: filter_method,
+            filter_method,
         };
         let pending = filter_methods.into_iter().map(pending_zone).collect();
         assert_eq!(Task::Zones(JobZones { resolved: Vec::new(), pending }).should_run_inline(), expected);
