@@ -110,6 +110,19 @@ fn column_index(key: &str) -> Option<usize> {
     COLUMN_KEYS.iter().find(|(name, _)| *name == key).map(|(_, index)| *index)
 }
 
+/// Converts stored statistics to the type of their column, because JSON tools may rewrite `5.0` as `5`. Returns `None`
+/// for any other mismatch: bounds of the wrong type would prune partitions that have matching rows.
+fn with_column_type(key: &str, stats: ColumnStats) -> Option<ColumnStats> {
+    match (key, stats) {
+        ("parameters", stats) => matches!(stats, ColumnStats::Texts(_)).then_some(stats),
+        ("utc" | "aqi" | "category", stats) => matches!(stats, ColumnStats::Integers(_)).then_some(stats),
+        (_, ColumnStats::Integers(Bounds { min, max })) => {
+            Some(ColumnStats::Floats(Bounds { min: min as f64, max: max as f64 }))
+        }
+        (_, stats) => matches!(stats, ColumnStats::Floats(_)).then_some(stats),
+    }
+}
+
 impl Serialize for PartitionStats {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
         let mut map = serializer.serialize_map(Some(1 + COLUMN_KEYS.len()))?;
@@ -127,7 +140,12 @@ impl<'de> Deserialize<'de> for PartitionStats {
             #[serde(flatten)]
             columns: BTreeMap<String, Option<ColumnStats>>,
         }
-        SerializedStats::deserialize(deserializer).map(|stored| PartitionStats::from_keys(stored.rows, stored.columns))
+        let stored = SerializedStats::deserialize(deserializer)?;
+        let columns = stored.columns.into_iter().map(|(key, stats)| {
+            let stats = stats.and_then(|stats| with_column_type(&key, stats));
+            (key, stats)
+        });
+        Ok(PartitionStats::from_keys(stored.rows, columns))
     }
 }
 
@@ -149,6 +167,14 @@ mod tests {
         assert_eq!(serde_json::to_string(&stats).unwrap(), json);
         assert_eq!(serde_json::from_str::<PartitionStats>(json).unwrap(), stats);
         assert_eq!(PartitionStats::from_keys(3, [("aqi", None)]), PartitionStats::from_row_count(3));
+    }
+
+    #[test]
+    fn stored_bounds_take_the_type_of_their_column() {
+        let json = r#"{"rows":1,"concentration":{"min":0,"max":500},"aqi":{"min":0.5,"max":1.5}}"#;
+        let stats: PartitionStats = serde_json::from_str(json).unwrap();
+        assert_eq!(stats.get("concentration"), Some(&ColumnStats::Floats(Bounds { min: 0.0, max: 500.0 })));
+        assert_eq!(stats.get("aqi"), None);
     }
 
     #[test]
