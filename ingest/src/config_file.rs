@@ -87,17 +87,15 @@ impl PathBase {
             .flat_map(|dataset| [&dataset["root"], &dataset["cache"]])
             .filter_map(Value::as_str)
             .map(PathBuf::from);
-        let (states, data): (Vec<_>, Vec<_>) = (state_dirs.collect(), data_dirs.collect());
-        let exists = |base: &PathBase, paths: &[PathBuf]| {
-            paths.iter().any(|path| path.is_relative() && base.resolve(path).exists())
-        };
-        // A failed start leaves a state directory without replicas, which must not decide the base.
-        let has_replicas =
-            |state: &PathBuf| base.resolve(state).join("copies").read_dir().is_ok_and(|mut dir| dir.next().is_some());
-        let is_legacy =
-            exists(&legacy, &states) && !exists(&base, &states) || exists(&legacy, &data) && !exists(&base, &data);
-        if is_legacy && !is_generated && !states.iter().any(|state| state.is_relative() && has_replicas(state)) {
-            return legacy;
+        for paths in [state_dirs.collect::<Vec<_>>(), data_dirs.collect()] {
+            let exists_in =
+                |base: &PathBase| paths.iter().any(|path| path.is_relative() && base.resolve(path).exists());
+            if is_generated || exists_in(&base) {
+                break;
+            }
+            if exists_in(&legacy) {
+                return legacy;
+            }
         }
         base
     }

@@ -80,7 +80,8 @@ impl Error {
     pub fn hint(&self) -> Option<&'static str> {
         Some(match self {
             Error::NoSuchDirectory(_) | Error::NotADirectory(_) => {
-                "check the path, or create a dataset there with: overlay-ingest generate DIR"
+                "check the path (in a configuration, it is relative to the file), or create a dataset there with: \
+                 overlay-ingest generate DIR"
             }
             Error::NoDataDirectory(_) | Error::NoCsv { .. } => {
                 "a dataset is a directory with files named data/YYYYMMDD/YYYYMMDD-HH.csv; create one with: \

@@ -108,14 +108,15 @@ fn paths_relative_to_the_working_directory_keep_their_state() {
 }
 
 #[test]
-fn failed_start_does_not_hide_data_relative_to_the_working_directory() {
+fn data_in_the_working_directory_does_not_move_existing_state() {
     let sandbox = TestSandbox::new("embedded.json");
     fs::create_dir(sandbox.path("configs")).unwrap();
     fs::copy(sandbox.path("overlay.json"), sandbox.path("configs/old.json")).unwrap();
     let up = ["--config", "configs/old.json", "up", "--detach"];
     sandbox.run_expecting(&up, 1, &["does not exist"]);
     sandbox.generate();
-    sandbox.run_expecting(&up, 0, &[]);
+    sandbox.run_expecting(&up, 1, &["configs/data-set", "relative to the file"]);
+    assert!(!sandbox.path("state").exists());
 }
 
 #[test]
