@@ -267,7 +267,7 @@ impl Manifest {
     /// Checks the invariants that other code relies on, since the file may have been edited by hand.
     fn validate(&self) -> Result<(), String> {
         if self.zone_rows == 0 {
-            return Err("zone_rows is 0".into());
+            return Err("its zone_rows is 0, but must be at least 1".into());
         }
         if !self.partitions.is_sorted_by(|a, b| a.id.date < b.id.date) {
             return Err("its partitions are not sorted by date, or a date is repeated".into());

@@ -97,7 +97,7 @@ pub fn start(
     os::use_own_process_group(&mut command);
     set_lifetime(&mut command, lifetime);
     command.stdout(Stdio::null()).stderr(stderr);
-    let child = command.spawn().map_err(|error| to_cli_error("cannot start the process", &error))?;
+    let child = command.spawn().map_err(|error| to_cli_error("cannot start the node", &error))?;
     Ok(NodeProcess { id: id.clone(), child })
 }
 

@@ -276,7 +276,7 @@ fn reports_invalid_values_with_remedy() {
     let succession = |ids: &str, path, expected| {
         check(r#""adopt_links": true"#, &format!(r#""succession": [{ids}]"#), path, expected);
     };
-    succession(r#""E", "G""#, "succession[1]", "unknown process G");
+    succession(r#""E", "G""#, "succession[1]", "unknown node G");
     succession(r#""E", "E""#, "succession[1]", "listed twice");
     succession(r#""E", "A""#, "succession[1]", "A is the leader");
     succession("5", "succession[0]", "5");
@@ -344,7 +344,7 @@ fn accepts_ipv6_host_with_or_without_brackets() {
 #[test]
 fn reports_each_inconsistency_once() {
     check(r#""from": "20200821""#, r#""from": "20200820""#, "teams.pink", "overlaps that of team green");
-    check(r#""role": "leader""#, r#""role": "worker""#, "processes", "no process has the role leader");
+    check(r#""role": "leader""#, r#""role": "worker""#, "processes", "no node has the role leader");
     check(
         r#""role": "team_leader", "team": "green""#,
         r#""role": "leader", "team": "green", "holds_data": true"#,
@@ -367,12 +367,12 @@ fn reports_each_inconsistency_once() {
         r#""teams": {"#,
         r#""teams": { "red": { "from": "20210101", "to": "20210101" },"#,
         "teams.red",
-        "no process of the team stores data",
+        "no node of the team stores data",
     );
     check(r#""port": 60052"#, r#""port": 60051"#, "processes.B.port", "A already uses the address 127.0.0.1:60051");
     check(r#"["B", "E"]"#, r#"["B", "E", "A"]"#, "processes.A.neighbors[2]", "cannot be its own neighbor");
     check(r#"["B", "E"]"#, r#"["B", "E", "B"]"#, "processes.A.neighbors[2]", "B is listed twice");
-    check(r#"["B", "E"]"#, r#"["B", "E", "X"]"#, "processes.A.neighbors[2]", "unknown process X");
+    check(r#"["B", "E"]"#, r#"["B", "E", "X"]"#, "processes.A.neighbors[2]", "unknown node X");
     check(
         r#"["B", "E"]"#,
         r#"["B", "E", "F"]"#,

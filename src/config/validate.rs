@@ -63,7 +63,10 @@ pub(super) fn check_membership(membership: &MembershipConfig, path: &str, proble
         let message = format!(
             "must be more than {SUSPECTED_AFTER_PROBES} × probe_interval_ms = {suspect_ms} ms (got {down_ms} ms)"
         );
-        problems.add(path, ConfigFault::new(message).hint("a suspected member needs time to respond"));
+        problems.add(
+            path,
+            ConfigFault::new(message).hint("a node that is suspected of having failed needs time to respond"),
+        );
     }
 }
 
@@ -110,7 +113,7 @@ fn check_dates(teams: &BTreeMap<Team, Option<TeamConfig>>, problems: &Problems) 
 
 fn check_ids(processes: &ProcessTable, problems: &Problems) {
     if processes.is_empty() {
-        problems.add("processes", ConfigFault::new("must contain at least one process"));
+        problems.add("processes", ConfigFault::new("must contain at least one node"));
     }
     let mut seen: BTreeMap<String, &NodeId> = BTreeMap::new();
     for id in processes.keys() {
@@ -128,12 +131,13 @@ fn check_leader(processes: &ProcessTable, problems: &Problems) {
     // A role that failed to parse may have been `leader`.
     let all_roles_parsed = processes.values().all(|draft| draft.role.is_some());
     if leaders.is_empty() && all_roles_parsed && !processes.is_empty() {
-        let fault = ConfigFault::new("no process has the role leader").hint("exactly one process must have it");
+        let fault =
+            ConfigFault::new("no node has the role leader").hint("set \"role\": \"leader\" on exactly one node");
         problems.add("processes", fault);
     }
     for second in leaders.iter().skip(1) {
-        let fault = ConfigFault::new(format!("{} is already the leader", leaders[0]))
-            .hint("only one process can have this role");
+        let fault =
+            ConfigFault::new(format!("{} is already the leader", leaders[0])).hint("only one node can have this role");
         problems.add(format!("processes.{second}.role"), fault);
     }
 }
@@ -146,7 +150,7 @@ fn check_lessons(processes: &ProcessTable, problems: &Problems) {
             .map(|host| format!("cannot be enabled because {id} uses the non-loopback host {host}"))
     };
     if let Some(message) = processes.iter().find_map(non_loopback) {
-        let hint = "lessons inject faults, so use 127.0.0.1 for every process or remove `lessons`";
+        let hint = "lessons inject faults, so use 127.0.0.1 for every node or remove `lessons`";
         problems.add("lessons", ConfigFault::new(message).hint(hint));
     }
 }
@@ -156,7 +160,7 @@ fn check_succession(succession: &[NodeId], processes: &ProcessTable, problems: &
     let ids: Vec<&str> = processes.keys().map(NodeId::as_str).collect();
     for (i, id) in succession.iter().enumerate() {
         let fault = match processes.get(id) {
-            None => ConfigFault::new(format!("unknown process {id}")).hint(suggestion(id.as_str(), &ids)),
+            None => ConfigFault::new(format!("unknown node {id}")).hint(suggestion(id.as_str(), &ids)),
             Some(_) if succession[..i].contains(id) => ConfigFault::new(format!("{id} is listed twice")),
             Some(draft) if i > 0 && draft.role == Some(Role::Leader) => ConfigFault::new(format!("{id} is the leader"))
                 .hint("it always leads while it is up, so list it first or omit it"),
@@ -196,13 +200,14 @@ fn check_neighbors(processes: &ProcessTable, problems: &Problems) {
         let mut seen = BTreeSet::new();
         for (i, neighbor) in neighbors.iter().enumerate() {
             let fault = if neighbor == id {
-                ConfigFault::new("a process cannot be its own neighbor")
+                ConfigFault::new("a node cannot be its own neighbor")
             } else if !seen.insert(neighbor) {
                 ConfigFault::new(format!("{neighbor} is listed twice"))
             } else {
                 match processes.get(neighbor).map(|other| &other.neighbors) {
-                    None => ConfigFault::new(format!("unknown process {neighbor}"))
-                        .hint(suggestion(neighbor.as_str(), &ids)),
+                    None => {
+                        ConfigFault::new(format!("unknown node {neighbor}")).hint(suggestion(neighbor.as_str(), &ids))
+                    }
                     Some(Some(peer_neighbors)) if !peer_neighbors.contains(id) => {
                         ConfigFault::new(format!("{neighbor} does not list {id} as a neighbor")).hint(format!(
                             "links must be listed at both ends, so add \"{id}\" to processes.{neighbor}.neighbors"
@@ -224,7 +229,7 @@ fn check_neighbors(processes: &ProcessTable, problems: &Problems) {
         let groups: Vec<String> = components.iter().map(|group| overlay_core::ids::join_ids(group, " ")).collect();
         let fault =
             ConfigFault::new(format!("the links split the cluster into disconnected groups: {}", groups.join(" | ")));
-        problems.add("processes", fault.hint("every process must be reachable from every other"));
+        problems.add("processes", fault.hint("add `neighbors` so that every node is reachable from every other"));
     }
 }
 
@@ -262,8 +267,8 @@ fn check_teams(teams: &BTreeMap<Team, Option<TeamConfig>>, processes: &ProcessTa
     // A process that failed to parse may be the team's data node.
     let all_teams_parsed = processes.values().all(|draft| draft.team.is_some());
     for team in teams_with_range.into_iter().filter(|team| all_teams_parsed && !teams_with_data_node.contains(*team)) {
-        let fault = ConfigFault::new("no process of the team stores data, so its dates cannot be queried")
-            .hint("add a process with \"holds_data\": true");
+        let fault = ConfigFault::new("no node of the team stores data, so its dates cannot be queried")
+            .hint("add a node with \"holds_data\": true");
         problems.add(format!("teams.{team}"), fault);
     }
 }

@@ -121,7 +121,12 @@ impl ResultRowReader {
 
     /// Receives the next message. The flag is set if it is a complete result small enough to decode inline.
     async fn next_message(&mut self) -> Result<(OpenMessage, bool), Failure> {
-        let no_footer = || Failure::new(Reason::NoFooter, "incomplete result: the stream ended before the footer");
+        let no_footer = || {
+            Failure::new(
+                Reason::NoFooter,
+                "incomplete result: the stream ended before the footer that marks its end; run the query again",
+            )
+        };
         let message = self.messages.next().await.ok_or_else(no_footer)??;
         let schema = match &self.schema {
             Some(schema) => Arc::clone(schema),

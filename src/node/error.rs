@@ -13,23 +13,23 @@ use crate::rpc::server;
 /// An error that prevents a node from starting or continuing. Every variant requires operator action.
 #[derive(Debug, thiserror::Error)]
 pub enum NodeError {
-    #[error("process {id} is not in the configuration; configured processes: {configured_ids}")]
+    #[error("node {id} is not in the configuration; configured nodes: {configured_ids}")]
     UnknownProcess { id: NodeId, configured_ids: String },
     #[error("{id} cannot listen on {address}")]
     Listen { id: NodeId, address: String, source: io::Error },
-    #[error("ID_IN_USE: another process has the id {id}: {evidence}")]
+    #[error("ID_IN_USE: another node has the id {id}: {evidence}")]
     IdInUse { id: NodeId, evidence: String },
-    #[error("cannot use the data of team {team}")]
+    #[error("cannot open the dataset files of team {team}")]
     Data { team: String, dataset_root: PathBuf, source: overlay_ingest::Error },
     #[error(transparent)]
     State(#[from] state_dir::StateError),
     #[error(transparent)]
     Key(#[from] key_file::KeyError),
-    #[error("cannot start the query engine: {0}")]
+    #[error("cannot run the node: {0}")]
     Engine(String),
-    #[error("cannot load the data")]
+    #[error("cannot load this node's partitions")]
     Load(#[from] read_partitions::LoadError),
-    #[error("the server failed")]
+    #[error("the node's server stopped accepting requests")]
     Serve(#[source] server::ServeError),
 }
 
@@ -62,8 +62,7 @@ impl NodeError {
         }
         match self {
             NodeError::Load(read_partitions::LoadError::TooLarge { .. }) => {
-                let hint = "run overlay-ingest so that data that does not fit in memory is read from the cache, or \
-                         raise limits.data_bytes_max";
+                let hint = "raise limits.data_bytes_max, or run overlay-ingest to let the node read the data from disk";
                 Some(hint.to_owned())
             }
             NodeError::IdInUse { .. } => Some(

@@ -157,8 +157,9 @@ impl Client {
                 }
                 file.extend_from_slice(&fragment.data);
             }
-            let manifest =
-                manifest.ok_or_else(|| Failure::new(Reason::Damaged, "the downloaded partition has no header"))?;
+            let manifest = manifest.ok_or_else(|| {
+                Failure::new(Reason::Damaged, "the downloaded partition has no header; try the download again")
+            })?;
             manifest.with_file(file).map_err(corruption_error)
         })
         .await

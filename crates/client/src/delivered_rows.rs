@@ -30,13 +30,13 @@ const ROWS_MAX: u64 = 5_000_000;
 pub(super) enum ResumeError {
     #[error("the result is too large to resume without repeating rows; run the query again")]
     TooLarge,
-    #[error("a limit without a sort order may select different rows")]
+    #[error("a limit without a sort order may select different rows; run the query again, or add ORDER BY")]
     UnorderedLimit,
-    #[error("the result is partial, or depends on more than its tables, as with now() or random()")]
+    #[error("the result is partial, or may differ between runs, as with now() or random(); run the query again")]
     NotRepeatable,
     #[error("a table has changed since the first rows were delivered; run the query again")]
     VersionChanged,
-    #[error("the new Leader's result has different columns")]
+    #[error("the new Leader's result has different columns; run the query again")]
     SchemaChanged,
     #[error("the new Leader's result lacks {0} of the rows already delivered")]
     MissingRows(u64),

@@ -150,7 +150,10 @@ impl ResultReader {
                     Failure::new(Reason::LeaderRestarted, message)
                 }
                 Ok(Some(Err(failure))) | Err(failure) => failure,
-                Ok(None) => Failure::new(Reason::NoFooter, "incomplete result: the stream ended before the footer"),
+                Ok(None) => Failure::new(
+                    Reason::NoFooter,
+                    "incomplete result: the stream ended before the footer that marks its end; run the query again",
+                ),
             };
             let recovery = match failure.kind {
                 FailureKind::Unavailable => self.reconnect(failure).await,

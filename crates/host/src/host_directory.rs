@@ -74,8 +74,9 @@ impl SocketListener {
 fn require_same_user(socket: Socket) -> io::Result<Socket> {
     match system::is_same_user(&socket) {
         true => Ok(socket),
-        false => {
-            Err(io::Error::new(ErrorKind::ConnectionRefused, "the peer of the Unix socket belongs to another user"))
-        }
+        false => Err(io::Error::new(
+            ErrorKind::ConnectionRefused,
+            "the process at the other end of the Unix socket belongs to another user",
+        )),
     }
 }

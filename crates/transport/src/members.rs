@@ -77,7 +77,11 @@ impl Members for MemberWire {
 
     async fn change_key(&self, request: Request<wire::KeyChange>) -> Result<Response<wire::KeyChanged>, Status> {
         let wire::KeyChange { key, step } = request.into_inner();
-        let step = KEY_STEPS.get(step as usize).ok_or_else(|| to_status(malformed("unknown key rotation step")))?;
+        let step = KEY_STEPS.get(step as usize).ok_or_else(|| {
+            to_status(malformed(
+                "the request has an unknown key rotation step; run the same version on the client and the node",
+            ))
+        })?;
         self.0.change_key(*step, &key).map_err(to_status)?;
         Ok(Response::new(wire::KeyChanged {}))
     }

@@ -135,7 +135,10 @@ fn cut(target: &Target, link: &str, config_flag: &str) -> Result<String, CliErro
     })?;
     let (a, b) = (target.configured_node_id(ends.0)?, target.configured_node_id(ends.1)?);
     if a == b {
-        return Err(CliError::new(Exit::USAGE, format!("{a} has no link to itself")));
+        return Err(CliError::new(
+            Exit::USAGE,
+            format!("{a} has no link to itself; specify two different nodes, such as A-B"),
+        ));
     }
     update_faults(target, |lessons| lessons.cut(&Link::between(&a, &b)))?;
     if !target.config.links().contains(&Link::between(&a, &b)) {
@@ -152,7 +155,13 @@ fn heal(target: &Target, config_flag: &str) -> Result<String, CliError> {
     // An unreadable fault file is overwritten too.
     let faults = Lessons::read(&target.config).ok().and_then(|lessons| lessons.describe());
     let reset = Lessons::default().write(&target.config);
-    reset.map_err(|error| CliError::with_cause(Exit::FAILED, "cannot restore the links", &error))?;
+    reset.map_err(|error| {
+        CliError::with_cause(
+            Exit::FAILED,
+            "cannot undo the injected faults: cannot write the fault list in the state directory",
+            &error,
+        )
+    })?;
     let mut stopped_nodes = Vec::new();
     for id in target.config.processes.keys() {
         match running_pid(target, id) {

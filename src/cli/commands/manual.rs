@@ -25,7 +25,7 @@ pub fn man(directory: Option<&Path>) -> Result<Exit, CliError> {
     let Some(directory) = directory else {
         let mut page = Vec::new();
         let result = clap_mangen::Man::new(Arguments::command()).render(&mut page);
-        result.map_err(|error| CliError::with_cause(Exit::FAILED, "cannot render the manual", &error))?;
+        result.map_err(|error| CliError::with_cause(Exit::FAILED, "cannot generate the manual page", &error))?;
         print!("{}", String::from_utf8_lossy(&page));
         return Ok(Exit::OK);
     };

@@ -65,7 +65,7 @@ pub fn run(global_args: &GlobalArgs, arguments: &MetricsArgs) -> Result<Exit, Cl
 /// JSON form, so new metrics appear automatically.
 fn scalar_fields(metrics: &Metrics) -> Result<Vec<(String, String)>, CliError> {
     let value = serde_json::to_value(metrics)
-        .map_err(|error| CliError::with_cause(Exit::FAILED, "cannot serialize the metrics", &error))?;
+        .map_err(|error| CliError::with_cause(Exit::FAILED, "cannot format the node's metrics for output", &error))?;
     let format_value = |value: &serde_json::Value| match value {
         serde_json::Value::String(text) => text.clone(),
         serde_json::Value::Number(number) if number.is_f64() => format!("{:.3}", number.as_f64().unwrap_or(0.0)),

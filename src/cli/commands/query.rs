@@ -83,7 +83,7 @@ pub fn run_sql(global_args: &GlobalArgs, arguments: SqlArgs) -> Result<Exit, Cli
             .and_then(read_statement)
             .map_err(|error| CliError::with_cause(Exit::USAGE, format!("cannot read {}", path.display()), &error))?,
         (None, Some("-")) => read_statement(std::io::stdin())
-            .map_err(|error| CliError::with_cause(Exit::USAGE, "cannot read stdin", &error))?,
+            .map_err(|error| CliError::with_cause(Exit::USAGE, "cannot read the SQL statement from stdin", &error))?,
         (None, sql) => sql.unwrap_or_default().to_owned(),
     };
     run(global_args, QueryKind::Sql(sql), None, arguments.options)
@@ -394,7 +394,7 @@ fn finish_output(mut printer: Printer<'_>, footer: Option<Footer>) -> Result<Opt
     if let Some(footer_rows) = footer.as_ref().map(|footer| footer.rows).filter(|footer_rows| *footer_rows != rows) {
         let error = CliError::new(
             Exit::FAILED,
-            format!("received {}, but the footer reports {footer_rows}", plural(rows, "row")),
+            format!("received {}, but the Leader reports sending {footer_rows}", plural(rows, "row")),
         );
         return Err(printer.discard_output(error.hint("this is a bug; do not use the result, and please report it")));
     }
@@ -412,7 +412,10 @@ fn finish_output(mut printer: Printer<'_>, footer: Option<Footer>) -> Result<Opt
 /// Loads this host's data for `--local`.
 async fn open_local(target: &Target, interrupt: &Interrupt) -> Result<LocalQueryEngine, CliError> {
     if target.config.has_only_placeholder_dataset() {
-        let error = CliError::new(Exit::USAGE, "--local reads the datasets of a configuration file, and there is none");
+        let error = CliError::new(
+            Exit::USAGE,
+            "--local reads the datasets of a configuration file, but no such file was found",
+        );
         return Err(error.hint("omit --local to query the datasets that were added to the node"));
     }
     let config = Arc::clone(&target.config);
@@ -420,8 +423,9 @@ async fn open_local(target: &Target, interrupt: &Interrupt) -> Result<LocalQuery
         opened = tokio::task::spawn_blocking(move || LocalQueryEngine::open(&config)) => opened,
         () = interrupt.wait() => return Err(interrupted_error()),
     };
-    let load_result =
-        join_result.map_err(|error| CliError::with_cause(Exit::FAILED, "loading was interrupted", &error))?;
+    let load_result = join_result.map_err(|error| {
+        CliError::with_cause(Exit::FAILED, "the task that loads the data for --local stopped unexpectedly", &error)
+    })?;
     load_result.map_err(|error| target.node_error(&error))
 }
 

@@ -131,10 +131,10 @@ impl Tester<'_> {
             chunks += 1;
         }
         let elapsed = started.elapsed();
-        let footer = reader.footer().cloned().ok_or("the result has no footer")?;
+        let footer = reader.footer().cloned().ok_or("the result ended before it was complete")?;
         reader.cancel().await;
         if footer.rows != rows {
-            return Err(format!("received {}, but the footer reports {}", plural(rows, "row"), footer.rows));
+            return Err(format!("received {}, but the Leader reports sending {}", plural(rows, "row"), footer.rows));
         }
         if rows > self.arguments.rows {
             return Err(format!("received {}, but the limit was {}", plural(rows, "row"), self.arguments.rows));

@@ -38,7 +38,7 @@ pub fn run(global_args: &GlobalArgs, arguments: &UpArgs) -> Result<Exit, CliErro
     let target = Target::read_for_nodes(global_args, &arguments.overrides)?;
     let ids = select_nodes(&target, &arguments.only)?;
     if ids.is_empty() {
-        return Err(CliError::new(Exit::USAGE, "no process in the configuration has an address of this host")
+        return Err(CliError::new(Exit::USAGE, "no node in the configuration has an address of this host")
             .hint("check the hosts with `overlay config check`"));
     }
     for id in &ids {
@@ -67,7 +67,7 @@ pub fn run(global_args: &GlobalArgs, arguments: &UpArgs) -> Result<Exit, CliErro
         let mut interrupted = std::pin::pin!(os::shutdown_or_hangup_signal());
         let ready = tokio::select! {
             ready = wait_until_serving(&target, &mut started) => ready,
-            _ = &mut interrupted => Err(CliError::new(Exit::INTERRUPTED, "interrupted while starting")),
+            _ = &mut interrupted => Err(CliError::new(Exit::INTERRUPTED, "interrupted while starting the nodes")),
         };
         let statuses = match ready {
             Ok(statuses) => statuses,

@@ -105,7 +105,9 @@ pub fn move_if_port_taken() -> Result<(), CliError> {
         return Ok(());
     }
     let address = NodeAddress::with_free_port(Ipv4Addr::LOCALHOST.into(), None);
-    let address = address.map_err(|error| CliError::with_cause(Exit::FAILED, "no free port on loopback", &error))?;
+    let address = address.map_err(|error| {
+        CliError::with_cause(Exit::FAILED, "cannot find a free port on 127.0.0.1 for the node", &error)
+    })?;
     eprintln!("port {} is in use; {id} moves to {}", config.leader().port, address.host_port());
     change_address(&id, config.leader().port, &address)
 }

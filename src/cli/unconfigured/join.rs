@@ -129,7 +129,10 @@ async fn request_join_with_retry(
     must_share_key: bool,
 ) -> Result<(JoinAcceptance, NodeId), Failure> {
     if peers.is_empty() {
-        return Err(Failure::without_reason(FailureKind::Unavailable, "no address is known"));
+        return Err(Failure::without_reason(
+            FailureKind::Unavailable,
+            "no address is known for the cluster; use `overlay node --join HOST:PORT`",
+        ));
     }
     let (deadline, mut has_reported) = (Instant::now() + LEADER_WAIT_MAX, false);
     loop {
@@ -186,7 +189,11 @@ async fn request_join(
 /// Resolves a name to all of its addresses, since several nodes may share one name.
 fn resolve(name: &str) -> std::io::Result<Vec<SocketAddr>> {
     let addresses: Vec<SocketAddr> = name.to_socket_addrs()?.collect();
-    if addresses.is_empty() { Err(std::io::Error::other("the name resolves to no address")) } else { Ok(addresses) }
+    if addresses.is_empty() {
+        Err(std::io::Error::other("the host name resolves to no address"))
+    } else {
+        Ok(addresses)
+    }
 }
 
 fn invalid_address_error(name: &str, error: &std::io::Error) -> CliError {
@@ -218,6 +225,7 @@ fn choose_address(
     };
     let previous_host = || previous.and_then(|record| record.host.parse().ok());
     let host: IpAddr = peers.iter().find_map(local_ip_for).or_else(previous_host).unwrap_or(Ipv4Addr::LOCALHOST.into());
-    NodeAddress::with_free_port(host, previous.map(|record| record.port))
-        .map_err(|error| CliError::with_cause(Exit::FAILED, format!("no free port on {host}"), &error))
+    NodeAddress::with_free_port(host, previous.map(|record| record.port)).map_err(|error| {
+        CliError::with_cause(Exit::FAILED, format!("cannot find a free port on {host} for the node"), &error)
+    })
 }

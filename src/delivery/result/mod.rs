@@ -87,7 +87,7 @@ pub enum BatchError {
     #[error(transparent)]
     SchemaMismatch(#[from] ColumnMismatch),
     /// The result has finished or failed.
-    #[error("the result has already ended")]
+    #[error("cannot add rows: the result has already ended")]
     Ended,
 }
 

@@ -39,7 +39,7 @@ async fn read_ticket(request: Request) -> Result<tonic::Request<Ticket>, Status>
     let (head, body) = request.into_parts();
     let decoder = ProstCodec::<Ticket, Ticket>::default().decoder();
     let ticket = Streaming::new_request(decoder, body, None, Some(REQUEST_BYTES_MAX)).message().await?;
-    let ticket = ticket.ok_or_else(|| malformed(&"the request has no ticket"))?;
+    let ticket = ticket.ok_or_else(|| malformed(&"the request has no ticket; call GetFlightInfo to get one"))?;
     Ok(tonic::Request::from_parts(MetadataMap::from_headers(head.headers), head.extensions, ticket))
 }
 

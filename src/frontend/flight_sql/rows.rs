@@ -99,7 +99,7 @@ impl QueryTicket {
 
     pub fn from_bytes(ticket: &[u8]) -> Result<QueryTicket, Status> {
         let Command::TicketStatementQuery(ticket) = read_command(ticket)? else {
-            return Err(malformed(&"expected a query ticket"));
+            return Err(malformed(&"expected a query ticket from GetFlightInfo"));
         };
         let text = String::from_utf8_lossy(&ticket.statement_handle);
         text.parse().map_err(|error: String| to_status(Failure::new(Reason::BadUid, error)))

@@ -237,7 +237,10 @@ impl RangeReaders {
         }
         let mut readers = self.0.lock();
         let Some(index) = readers.iter().position(|reader| reader.key == key && reader.opened_result.is_some()) else {
-            return Err(range_failure("the result that this range continues is unknown; send HEAD first, or If-Range"));
+            return Err(range_failure(
+                "the result that this range continues is unknown; send a HEAD request first, or add If-Range with \
+                 the ETag",
+            ));
         };
         let reader = &mut readers[index];
         let is_of_earlier_result =

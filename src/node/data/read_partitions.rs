@@ -41,7 +41,7 @@ pub enum LoadError {
     /// The partitions do not fit in memory. Occurs only without a Parquet cache.
     #[error("the partitions placed on this node need about {needed} bytes of memory, but data_bytes_max is {max}")]
     TooLarge { needed: u64, max: u64 },
-    #[error("loading was interrupted: {0}")]
+    #[error("the task that reads the partitions stopped unexpectedly: {0}")]
     Interrupted(String),
 }
 

@@ -112,7 +112,10 @@ impl DatasetService for DatasetWriter {
         let membership = &self.node.membership;
         let teams = membership.config().team_ranges();
         if let Some(team) = addition.team.as_ref().filter(|team| !teams.contains_key(*team)) {
-            return Err(self.node.fail(Reason::Query, format!("team {team:?} does not exist or stores no data")));
+            return Err(self.node.fail(
+                Reason::Query,
+                format!("team {team:?} does not exist or stores no data; see `overlay status` for the teams"),
+            ));
         }
         if addition.partitions.is_empty() {
             return Err(self.node.fail(Reason::Dataset, "a dataset must have at least one partition"));
@@ -227,8 +230,9 @@ impl DatasetWriter {
         let mut addition = Addition { tags, replace: request.replace, versions_kept, ..Addition::default() };
         for id in &request.partitions {
             let metadata = self.partition_metadata(id);
-            let metadata =
-                metadata.ok_or_else(|| self.node.fail(Reason::NoCopy, format!("partition {id} was not uploaded")))?;
+            let metadata = metadata.ok_or_else(|| {
+                self.node.fail(Reason::NoCopy, format!("partition {id} was not uploaded; add the dataset again"))
+            })?;
             let incoming = DatasetPartition { metadata, team: request.team.clone(), stamp: None };
             let inserted = RowCounts { inserted: incoming.rows(), ..RowCounts::default() };
             let (partition, counts) = match current.and_then(|version| version.partition(id.date)) {

@@ -49,7 +49,7 @@ impl MemberManager {
                 "is not a valid node id: expected 1 to 32 characters from A-Z, a-z, 0-9, _ and -"
             }
             Some(id) if config.process(id).is_some() && config.joined.as_ref() != Some(id) => {
-                "is the id of a process in the configuration file; choose another id"
+                "is the id of a node in the configuration file; choose another id"
             }
             Some(id) if id != name || membership.is_alive(id) => "is already in use; every node needs a unique id",
             Some(_) | None => return Ok(()),
@@ -83,7 +83,7 @@ impl MemberManager {
             _ if admitted_ms > entry.admitted_ms => true,
             _ => {
                 let message = format!(
-                    "ID_IN_USE: another process has the id {id}: it runs at {}. If this state directory is a copy, stop \
+                    "ID_IN_USE: another node has the id {id}: it runs at {}. If this state directory is a copy, stop \
                      the original first, or join from an empty directory",
                     self.node.address_of(id)
                 );

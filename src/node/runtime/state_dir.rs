@@ -55,7 +55,7 @@ pub enum StateError {
     Io { path: PathBuf, source: io::Error },
     #[error("{path} is corrupt: {what}; remove the file to start without it")]
     Corrupt { path: PathBuf, what: String },
-    #[error("another process with id {id} is running on this host (pid {pid}) and holds the lock {path}")]
+    #[error("another node with id {id} is running on this host (pid {pid}) and holds the lock {path}")]
     Locked { id: NodeId, pid: String, path: PathBuf },
 }
 

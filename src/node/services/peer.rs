@@ -64,7 +64,7 @@ impl PeerService for PeerApi {
             return reject(Reason::Fingerprint, message);
         }
         if hello.process_id == *me && hello.nonce != self.node.membership.nonce() {
-            return reject(Reason::IdInUse, format!("another process is already running as {me}"));
+            return reject(Reason::IdInUse, format!("another node is already running as {me}"));
         }
         if let Err((reason, message)) = self.check_link(&hello) {
             return reject(reason, message);
@@ -73,7 +73,7 @@ impl PeerService for PeerApi {
             && known_nonce != hello.nonce
             && self.is_still_running(&hello.process_id, hello.kind, known_nonce).await
         {
-            let message = format!("another process is already running as {}", hello.process_id);
+            let message = format!("another node is already running as {}", hello.process_id);
             return Err(Failure::new(Reason::IdInUse, message).with_node(me));
         }
         if hello.kind == LinkKind::Adopted {
@@ -211,9 +211,10 @@ impl PeerApi {
             LinkKind::Configured => {
                 Err((Reason::NotANeighbor, format!("{me} has no link to {peer} in its configuration")))
             }
-            LinkKind::Adopted | LinkKind::AdoptedBack => {
-                Err((Reason::NotAdopted, format!("{me} has no adopted link to {peer}")))
-            }
+            LinkKind::Adopted | LinkKind::AdoptedBack => Err((
+                Reason::NotAdopted,
+                format!("{me} has no adopted link to {peer} (a temporary link that bypasses a failed node)"),
+            )),
         }
     }
 

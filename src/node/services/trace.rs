@@ -92,7 +92,7 @@ impl Tracer {
         let sent_at = self.node.now();
         let response = match self.links.get(&next_hop) {
             Some(link) => link.trace(TraceRequest { hops, paths: orders, time_left }, time_left).await,
-            None => Err(Failure::new(Reason::NoLink, "the link no longer exists")),
+            None => Err(Failure::new(Reason::NoLink, "the link to the next node on the route no longer exists")),
         };
         let elapsed = self.node.now().since(sent_at);
         let (hop, failure) = match response {

@@ -280,7 +280,7 @@ async fn rejects_second_process_with_same_id() {
     // On the same host, the state directory lock rejects it.
     let same_config = parse_config(&cluster.config_json);
     match cluster.start_node_with_config(&"F".into(), same_config).await {
-        Err(NodeError::State(error)) => assert!(error.to_string().contains("another process with id F"), "{error}"),
+        Err(NodeError::State(error)) => assert!(error.to_string().contains("another node with id F"), "{error}"),
         other => panic!("{:?}", other.map(|()| "it started")),
     }
     // From another host, the neighbor that sees the first process alive rejects it. Both are in their first
@@ -293,7 +293,7 @@ async fn rejects_second_process_with_same_id() {
     overlay::node::membership::key_file::store_if_absent(&other_state_dir, &key).expect("the key is copied");
     let original_node = cluster.take_node("F");
     cluster.start_node_with_config(&"F".into(), config).await.expect("the node starts");
-    wait_until_link_rejected(&cluster, "E rejected the link: another process is already running as F").await;
+    wait_until_link_rejected(&cluster, "E rejected the link: another node is already running as F").await;
     cluster.kill("F");
     cluster.put_node("F", original_node);
     check_complete(&cluster, "the first process still serves").await;

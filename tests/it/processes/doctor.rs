@@ -83,7 +83,7 @@ fn invalid_configuration_is_the_only_finding() {
         config["processes"]["A"]["host"] = json!("192.0.2.1");
         config["processes"]["A"]["port"] = json!(60051);
     });
-    check_doctor(&sandbox, 1, &[("problem", "no process is configured with an address of this host: A (192.0.2.1)")]);
+    check_doctor(&sandbox, 1, &[("problem", "no node is configured with an address of this host: A (192.0.2.1)")]);
 }
 
 #[test]

@@ -83,7 +83,7 @@ fn injected_faults_are_reported_and_healed() {
     sandbox.run_expecting(&["restart", "F"], 0, &[]);
     sandbox.wait_until_ready();
     assert_ne!(sandbox.pid("F"), pid);
-    sandbox.run_expecting(&["cut", "A-X"], 2, &["no process \"X\""]);
+    sandbox.run_expecting(&["cut", "A-X"], 2, &["no node \"X\""]);
     sandbox.run_expecting(&["slow", "A", "soon"], 2, &["200ms"]);
     sandbox.run_expecting(&["down"], 0, &[]);
     up.wait();

@@ -140,7 +140,7 @@ fn up_lists_its_nodes_and_stops_them_gracefully() {
     sandbox.run_expecting(
         &["node", "--id", "C"],
         1,
-        &["another process with id C is running on this host", &sandbox.pid("C").to_string()],
+        &["another node with id C is running on this host", &sandbox.pid("C").to_string()],
     );
     assert_eq!(sandbox.running_nodes(), NODE_IDS, "the rejected commands stopped no node");
 
@@ -192,8 +192,8 @@ fn down_stops_detached_nodes() {
 fn only_flag_starts_named_nodes_and_reports_missing_leader() {
     let sandbox = TestSandbox::with_data("one_host.json");
     for command in ["up", "down"] {
-        sandbox.run_expecting(&[command, "--only", "A,G"], 2, &["no process \"G\"", "A, B, C, D, E, F"]);
-        sandbox.run_expecting(&[command, "--only", "b"], 2, &["no process \"b\"", "did you mean B?"]);
+        sandbox.run_expecting(&[command, "--only", "A,G"], 2, &["no node \"G\"", "A, B, C, D, E, F"]);
+        sandbox.run_expecting(&[command, "--only", "b"], 2, &["no node \"b\"", "did you mean B?"]);
     }
     assert_eq!(sandbox.run_expecting(&["down", "--only", "C,B"], 0, &[]), "B was not running\nC was not running\n");
     // Without the other nodes, C becomes the Leader and stores the partitions for which it has files.

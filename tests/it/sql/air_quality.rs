@@ -97,7 +97,7 @@ async fn nowcast_matches_reference_values() {
     check_statements(&[
         (
             "SELECT nowcast(raw_concentration) OVER (PARTITION BY full_aqs_id, parameter ORDER BY utc) FROM observations",
-            "rejected: the ozone NowCast is a two-week regression",
+            "rejected: read the ozone NowCast from column",
         ),
         (
             "SELECT nowcast(raw_concentration) OVER (ORDER BY utc) FROM observations WHERE parameter = 'PM2.5'",

@@ -24,7 +24,7 @@ const TAG_BYTES_MAX: usize = 64;
 /// The reason why a write is rejected.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum DatasetError {
-    #[error("dataset {0:?} is not in the catalog of added datasets")]
+    #[error("dataset {0:?} is not in the catalog of added datasets; see `overlay dataset list`")]
     Unknown(String),
     #[error("dataset {0:?} already exists")]
     AlreadyExists(String),

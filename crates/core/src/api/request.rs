@@ -49,7 +49,7 @@ impl FromStr for BoundingBox {
             return Err(format!("found {}; expected south,west,north,east", plural(numbers.len(), "number")));
         };
         if numbers.iter().any(|number| !number.is_finite()) {
-            return Err("coordinates must be finite".to_owned());
+            return Err("coordinates must be finite numbers; expected south,west,north,east".to_owned());
         }
         if !(-90.0..=90.0).contains(&south) || !(-90.0..=90.0).contains(&north) {
             return Err("south and north must be latitudes from -90 to 90; expected south,west,north,east".to_owned());

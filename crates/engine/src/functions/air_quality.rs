@@ -211,7 +211,9 @@ fn compute_aqi(parameter: &ArrayRef, concentration: &ArrayRef, standard: &ArrayR
             Some(lookup) => match lookup.get(row) {
                 Some(Ok(standard)) => *standard,
                 Some(Err(name)) => {
-                    return exec_err!("unrecognized AQI standard {name:?}; use '2012', '2024', or a time such as utc");
+                    return exec_err!(
+                        "unrecognized AQI standard {name:?}; use '2012', '2024', or a timestamp such as the column utc"
+                    );
                 }
                 None => return Ok(None),
             },
@@ -233,8 +235,8 @@ fn standard_at(seconds: i64, pollutant: Pollutant) -> Result<Standard> {
     match applicable {
         Some(standard) => Ok(standard),
         None => exec_err!(
-            "no AQI standard is available for this date: supported dates start on 2015-12-28 for ozone and on \
-                 2013-03-18 for other pollutants; pass '2012' or '2024' instead of the time"
+            "no AQI standard is available for this date (from 2015-12-28 for ozone, 2013-03-18 for other \
+             pollutants); name a standard, as in aqi(parameter, concentration, '2012')"
         ),
     }
 }

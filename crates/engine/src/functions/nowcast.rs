@@ -129,8 +129,8 @@ fn decimal_places(parameter: &str) -> Result<u32> {
         Some(Parameter::Pollutant(Pollutant::Pm25)) => Ok(1),
         Some(Parameter::Pollutant(Pollutant::Pm10)) => Ok(0),
         Some(Parameter::Pollutant(Pollutant::Ozone)) => exec_err!(
-            "{NAME} supports only PM2.5 and PM10; since 2019, the ozone NowCast is a two-week regression per \
-                 site, which is available in column `concentration`; add WHERE parameter = 'PM2.5'"
+            "{NAME} supports only PM2.5 and PM10; add WHERE parameter = 'PM2.5', or read the ozone NowCast from \
+             column `concentration`"
         ),
         _ => exec_err!("{NAME} supports only PM2.5 and PM10, not {parameter}; add WHERE parameter = 'PM2.5'"),
     }

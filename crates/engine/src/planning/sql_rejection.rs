@@ -24,9 +24,9 @@ pub const PIVOT_BYTES_MAX: usize = SQL_BYTES_MAX;
 pub enum SqlRejection {
     #[error("statement is too long: {0} bytes exceeds the limit of {SQL_BYTES_MAX}")]
     TooLong(usize),
-    #[error("statement has more than {SQL_OPERATORS_MAX} operators")]
+    #[error("statement has more than {SQL_OPERATORS_MAX} operators; split it into smaller queries")]
     TooManyOperators,
-    #[error("statement is nested deeper than {SQL_NESTING_MAX} levels")]
+    #[error("statement is nested deeper than {SQL_NESTING_MAX} levels; move inner parts into WITH queries")]
     TooDeep,
     #[error("query contains no statement")]
     Empty,
@@ -72,7 +72,7 @@ pub enum SqlRejection {
     FixedSizeType,
     #[error("time format {0:?} is not supported; use specifiers such as %Y-%m-%d %H:%M:%S")]
     TimeFormat(String),
-    #[error("window {0:?} does not exist")]
+    #[error("window {0:?} does not exist; define it in a WINDOW clause")]
     NoSuchWindow(String),
     #[error(
         "cannot override the PARTITION BY, ORDER BY or frame clause of window \"{0}\"; OVER ({0} …) may only add an \

@@ -259,7 +259,9 @@ impl ZoneReads {
         indices: &[usize],
         projection: &[usize],
     ) -> Result<ZoneReads, Error> {
-        let Some(id) = self.zones.first().map(|zone| zone.partition) else { return Err("no zone was read".into()) };
+        let Some(id) = self.zones.first().map(|zone| zone.partition) else {
+            return Err("internal error: the Parquet scan has no zone to read".into());
+        };
         let zones: Vec<usize> = indices.iter().map(|index| self.zones[*index].index as usize).collect();
         let mut missing_columns: Vec<usize> =
             projection.iter().copied().filter(|column| self.columns[*column].is_none()).collect();

@@ -30,8 +30,8 @@ pub enum AdmissionRejection {
     /// The query was evicted because its team or client had more than its share of a full queue, and another query
     /// needed the slot.
     #[error(
-        "evicted from the full queue in favor of a team or client with fewer queued queries ({} {} waiting and \
-             {active} running); try again in {} ms",
+        "the query was evicted from the full queue ({} {} waiting and {active} running) because its team or client \
+         had more than its share; try again in {} ms",
         plural(queued, "query"), agree(queued, "is", "are"), retry_after.as_millis())]
     Displaced {
         /// The number of queued queries, which equals the queue capacity.
@@ -43,7 +43,7 @@ pub enum AdmissionRejection {
     },
     /// The query would start too late to finish before its deadline. A longer timeout or a later retry may succeed.
     #[error(
-        "the query may need {} ms to wait and run, but its deadline is in {} ms",
+        "the query may need {} ms to wait and run, but its deadline is in {} ms; increase the timeout or retry later",
         needed.as_millis(), left.as_millis()
     )]
     DeadlineCannotBeMet {

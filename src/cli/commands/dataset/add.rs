@@ -112,8 +112,13 @@ async fn parse_in_background(
         parse()
     };
     let joined = tokio::task::spawn_blocking(task).await;
-    let parsed =
-        joined.map_err(|error| CliError::with_cause(Exit::FAILED, "parsing the directory was interrupted", &error))?;
+    let parsed = joined.map_err(|error| {
+        CliError::with_cause(
+            Exit::FAILED,
+            "nothing was added: the task that parses the CSV files stopped unexpectedly",
+            &error,
+        )
+    })?;
     parsed.map_err(|error| ingest_error(&error))
 }
 

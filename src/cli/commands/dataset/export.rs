@@ -42,7 +42,7 @@ impl Export {
 pub async fn run(client: &Client, name: &str, output: &Path, csv: bool) -> Result<Exit, CliError> {
     let entry = fetch_entry(client, name).await?;
     let Some(version) = entry.current() else {
-        return Err(CliError::new(Exit::USAGE, format!("dataset {name:?} was removed")));
+        return Err(CliError::new(Exit::USAGE, format!("dataset {name:?} was removed, so it cannot be exported")));
     };
     let write_error = |error: Error| CliError::from_error(Exit::FAILED, &error);
     let writer = match csv {

@@ -35,7 +35,8 @@ pub struct QueryResult {
 impl QueryResult {
     /// Returns the rows as sorted strings, so that results can be compared regardless of row order.
     pub fn sorted_rows(&self) -> Result<Vec<String>, CliError> {
-        let format_error = |error| CliError::with_cause(Exit::FAILED, "cannot format the rows", &error);
+        let format_error =
+            |error| CliError::with_cause(Exit::FAILED, "cannot format the rows of the demo query", &error);
         let mut rows = Vec::new();
         for batch in &self.batches {
             rows.extend(format_cells(batch).map_err(format_error)?.into_iter().map(|row| row.join("\t")));
@@ -76,7 +77,12 @@ impl RunningQuery {
         let schema = stream.schema().cloned().unwrap_or_else(|| Arc::new(Schema::empty()));
         let (footer, failovers) = (stream.footer().cloned(), stream.times_resumed());
         stream.cancel().await;
-        let footer = footer.ok_or_else(|| to_cli_error(Failure::new(Reason::NoFooter, "the result has no footer")))?;
+        let footer = footer.ok_or_else(|| {
+            to_cli_error(Failure::new(
+                Reason::NoFooter,
+                "the demo query's result ended before it was complete; run the demo again",
+            ))
+        })?;
         Ok(QueryResult { schema, batches, footer, failovers })
     }
 }
@@ -102,8 +108,9 @@ impl Drop for ChildGuard {
 
 /// Runs this program in the demo's directory. The arguments must make it write CSV to `file`.
 pub async fn run_command(sandbox: &Sandbox, arguments: &[String], file: &str) -> Result<CommandResult, CliError> {
-    let to_cli_error =
-        |error: std::io::Error| CliError::with_cause(Exit::FAILED, "cannot run the query command", &error);
+    let to_cli_error = |error: std::io::Error| {
+        CliError::with_cause(Exit::FAILED, "cannot run `overlay` as a subprocess for the demo query", &error)
+    };
     let stderr_path = sandbox.directory().join("stderr");
     let mut command = Command::new(std::env::current_exe().map_err(to_cli_error)?);
     command.args(arguments).arg("--config").arg(sandbox.config()).current_dir(sandbox.directory());

@@ -88,20 +88,24 @@ impl Sandbox {
         let io_error =
             |message: &'static str| move |error: io::Error| CliError::with_cause(Exit::FAILED, message, &error);
         let directory = tempfile::Builder::new().prefix("overlay-demo-").tempdir();
-        let directory = directory.map_err(io_error("cannot create a temporary directory"))?;
-        let path = fs::canonicalize(directory.path()).map_err(io_error("cannot resolve the temporary directory"))?;
+        let directory =
+            directory.map_err(io_error("cannot create a temporary directory for the demo; check TMPDIR"))?;
+        let path = fs::canonicalize(directory.path())
+            .map_err(io_error("cannot find the absolute path of the demo's temporary directory"))?;
         self.directory = Some(directory);
         // Nodes inherit the working directory and write their logs there.
         self.original_directory = env::current_dir().ok();
-        env::set_current_dir(&path).map_err(io_error("cannot enter the temporary directory"))?;
+        env::set_current_dir(&path).map_err(io_error("cannot change to the demo's temporary directory"))?;
         let config = path.join(CONFIG_FILE);
-        fs::write(&config, config_text(&path)).map_err(io_error("cannot write the configuration"))?;
+        fs::write(&config, config_text(&path)).map_err(io_error("cannot write the demo's configuration file"))?;
         let global = GlobalArgs { config, leader: Vec::new() };
         let target = Target::read(&global, &OverrideArgs::default())?;
         self.cluster = Some((global, target));
         let data = tokio::task::spawn_blocking(move || generate_and_ingest(&path, days, seed)).await;
-        data.map_err(|error| CliError::with_cause(Exit::FAILED, "data generation was interrupted", &error))?
-            .map_err(|error| CliError::from_error(Exit::FAILED, &error))
+        data.map_err(|error| {
+            CliError::with_cause(Exit::FAILED, "the task that generates the demo data stopped unexpectedly", &error)
+        })?
+        .map_err(|error| CliError::from_error(Exit::FAILED, &error))
     }
 
     fn cluster(&self) -> Result<&(GlobalArgs, Target), CliError> {

@@ -149,8 +149,11 @@ impl<'a> Demo<'a> {
             .flat_map(|first| workers().map(move |second| [first.process_id.clone(), second.process_id.clone()]));
         let pair = pairs.max_by_key(|pair| self.dates_stored_only_on(pair).len());
         pair.filter(|pair| !self.dates_stored_only_on(pair).is_empty()).ok_or_else(|| {
-            CliError::new(Exit::FAILED, "no worker that served the query shares a partition with another worker")
-                .hint("use a larger --days or another --seed")
+            CliError::new(
+                Exit::FAILED,
+                "cannot demonstrate a node failure: no two workers of the query store the same partition",
+            )
+            .hint("use a larger --days or another --seed")
         })
     }
 
@@ -188,7 +191,7 @@ impl<'a> Demo<'a> {
         self.out.block(Style::Plain, &diagram::side_by_side(&diagram::cluster(workers), &caption))?;
         self.out.blank()?;
         if self.export(&[], Exit::FAILED).await?.is_some() {
-            return Err(unexpected_outcome("a failed query created its output file").into());
+            return Err(unexpected_outcome("the demo query failed as intended, but left an output file behind").into());
         }
         self.out.field(OUTPUT_FILE, "not created, because the query failed")?;
 
@@ -288,7 +291,7 @@ impl<'a> Demo<'a> {
         self.out.field("exit code", &result.exit_code.to_string())?;
         if result.exit_code != i32::from(expected.0) {
             return Err(unexpected_outcome(&format!(
-                "the query exited with {}, expected {}",
+                "the demo query exited with {}, expected {}",
                 result.exit_code, expected.0
             ))
             .into());

@@ -43,7 +43,7 @@ pub fn check_configuration(global_args: &GlobalArgs, target: &Target, local_ids:
         config.processes.values().partition(|process| local_ids.contains(&process.id));
     findings.push(match (local_nodes.as_slice(), remote_nodes.as_slice()) {
         ([], all) => {
-            let message = format!("no process is configured with an address of this host: {}", format_by_host(all));
+            let message = format!("no node is configured with an address of this host: {}", format_by_host(all));
             let hint = "set processes.ID.host to an address of this host, in the configuration file of every host";
             Finding::problem(message, hint)
         }

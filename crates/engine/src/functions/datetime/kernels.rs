@@ -125,7 +125,9 @@ fn negated(CalendarInterval { months, days, micros }: CalendarInterval) -> Calen
 
 /// `to_timestamp(seconds)`.
 pub fn to_timestamp(args: &[ArrayRef], result: &DataType) -> Result<ArrayRef> {
-    let Some(seconds) = args[0].as_primitive_opt::<Float64Type>() else { return internal_err!("expected seconds") };
+    let Some(seconds) = args[0].as_primitive_opt::<Float64Type>() else {
+        return internal_err!("to_timestamp expected seconds as a floating-point number");
+    };
     let micros = |seconds: f64| {
         let fraction = (seconds.fract() * SECOND as f64).round_ties_even() as i64;
         let whole = (seconds as i64).checked_mul(SECOND).filter(|_| seconds.is_finite());

@@ -42,7 +42,7 @@ pub fn rewrite(mut expr: Expr, _: &DFSchema) -> Result<Transformed<Expr>> {
         Expr::AggregateFunction(call) if matches!(call.func.name(), "arg_min" | "arg_max") => {
             let params = &mut call.params;
             let Some(key) = params.args.pop() else {
-                return internal_err!("{} requires two arguments", call.func.name());
+                return internal_err!("{} requires two arguments, as in arg_max(value, key)", call.func.name());
             };
             let has_key = key.clone().is_not_null();
             params.filter =

@@ -87,7 +87,7 @@ pub fn lower(plan: LogicalPlan) -> Result<Transformed<LogicalPlan>> {
         let expr = match literal_str(&expr).and_then(|text| text.strip_prefix(POSITION_PREFIX)) {
             Some(position) => (position.parse::<usize>().ok())
                 .and_then(|position| values[..selected_count].get(position.checked_sub(1)?).cloned())
-                .ok_or_else(|| plan_datafusion_err!("position {position} is not in the select list"))?,
+                .ok_or_else(|| plan_datafusion_err!("DISTINCT ON position {position} is not in the select list"))?,
             None => expr.unalias_nested().data,
         };
         let index = values.iter().position(|value| *value == expr).unwrap_or(values.len());

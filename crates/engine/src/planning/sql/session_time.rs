@@ -271,7 +271,7 @@ impl SessionTime<'_> {
             Some(_) if !formats.iter().filter_map(literal_str).any(|format| format.contains("%Z")) => {
                 self.to_instant(call("timezone", vec![lit("UTC"), parsed])?)
             }
-            _ => plan_err!("outside UTC, to_timestamp needs one constant format without %Z"),
+            _ => plan_err!("outside UTC, to_timestamp needs one constant format without %Z, such as '%Y-%m-%d %H:%M'"),
         }
     }
 }

@@ -115,7 +115,11 @@ fn rejects_unmeetable_deadline_once_service_times_are_known() {
         rejection,
         AdmissionRejection::DeadlineCannotBeMet { needed: secs(3), left: secs(1), retry_after: secs(2) }
     );
-    assert_eq!(rejection.to_string(), "the query may need 3000 ms to wait and run, but its deadline is in 1000 ms");
+    assert_eq!(
+        rejection.to_string(),
+        "the query may need 3000 ms to wait and run, but its deadline is in 1000 ms; increase the timeout or \
+         retry later"
+    );
     // The query needs 2.5 s to wait, plus 4 s or half its timeout to run, whichever is less.
     assert!(admission.offer(QueryId(4), share("green", 1), at(8), at(4)).is_err(), "4 s is also too short");
     assert_eq!(admission.offer(QueryId(4), share("green", 1), at(9), at(4)), Ok(None));

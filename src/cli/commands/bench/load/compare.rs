@@ -29,7 +29,10 @@ pub fn run(arguments: &CompareArgs) -> Result<Exit, CliError> {
     let text = render(&before, &after);
     if text.is_empty() {
         let [a, b] = [&arguments.before, &arguments.after].map(|path| path.display().to_string());
-        return Err(CliError::new(Exit::USAGE, format!("{a} and {b} have no metrics in common")));
+        return Err(CliError::new(
+            Exit::USAGE,
+            format!("{a} and {b} have no metrics in common; compare reports of the same benchmark"),
+        ));
     }
     print!("{text}");
     for difference in differences(&before, &after) {

@@ -295,7 +295,7 @@ pub async fn query_as_strings(client: &Client, kind: QueryKind) -> Result<Vec<Ve
     let mut rows = Vec::new();
     while let Some(batch) = reader.next().await {
         let batch = batch.map_err(to_cli_error)?;
-        let format_error = |error| CliError::with_cause(Exit::FAILED, "cannot format the result", &error);
+        let format_error = |error| CliError::with_cause(Exit::FAILED, "cannot format the benchmark result", &error);
         rows.extend(format_cells(&batch).map_err(format_error)?);
     }
     reader.cancel().await;

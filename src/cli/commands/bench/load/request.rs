@@ -125,10 +125,10 @@ async fn read_result(reader: &mut ResultReader, outcome: &mut RequestOutcome) ->
         outcome.bytes += chunk.bytes;
     }
     let corrupt = |message: String| Failure::new(Reason::Damaged, message);
-    let footer = reader.footer().ok_or_else(|| corrupt("the result has no footer".into()))?;
+    let footer = reader.footer().ok_or_else(|| corrupt("the result ended before it was complete".into()))?;
     if footer.rows != outcome.rows {
         let received = plural(outcome.rows, "row");
-        return Err(corrupt(format!("received {received}, but the footer reports {}", footer.rows)));
+        return Err(corrupt(format!("received {received}, but the Leader reports sending {}", footer.rows)));
     }
     outcome.execution_time = footer.elapsed.saturating_sub(footer.queue_time);
     Ok(footer.state)
