@@ -1,12 +1,11 @@
 //! Criterion microbenchmarks, one topic per module. Run them with `cargo bench --profile dist`.
 //!
-//! Compare ratios only within one run. `benches/peers.py` compares Overlay with other engines. The benchmarks use:
+//! Compare timings only within one run. `benches/peers.py` compares Overlay with other engines. The benchmarks use:
 //!
 //! - a small generated dataset, created for each run;
 //! - the real dataset, if `datasets/2020-fire` exists;
-//! - with `OVERLAY_BENCH_LARGE=1`, a generated dataset of about 30 million rows, because data that fits in a cache is
-//!   not representative of data that does not. It is kept in `target/`, needs about 6 GB and takes a few minutes to
-//!   create.
+//! - with `OVERLAY_BENCH_LARGE=1`, a generated dataset of about 30 million rows, which is too large for the CPU caches.
+//!   It is kept in `target/`, needs about 6 GB and takes a few minutes to create.
 
 #![allow(clippy::disallowed_methods)]
 

@@ -8,10 +8,10 @@ use arrow::datatypes::{
 };
 use overlay_core::stats::{Bounds, ColumnStats, PARAMETERS_MAX, PartitionStats};
 
-use crate::schema::LISTED_COLUMNS;
+use crate::schema::LOW_CARDINALITY_COLUMNS;
 
 /// Returns the statistics of a batch. A column without a non-null value has no bounds. Distinct strings are listed only
-/// for the low-cardinality columns that the schema names.
+/// for the columns in `LOW_CARDINALITY_COLUMNS`.
 pub fn batch_stats(batch: &RecordBatch) -> PartitionStats {
     let schema = batch.schema();
     let columns = schema.fields().iter().zip(batch.columns()).map(|(field, column)| match field.data_type() {
@@ -21,7 +21,7 @@ pub fn batch_stats(batch: &RecordBatch) -> PartitionStats {
         DataType::Timestamp(TimeUnit::Second, _) => {
             bounds::<TimestampSecondType, i64>(column).map(ColumnStats::Integers)
         }
-        DataType::Dictionary(..) if LISTED_COLUMNS.contains(&field.name().as_str()) => {
+        DataType::Dictionary(..) if LOW_CARDINALITY_COLUMNS.contains(&field.name().as_str()) => {
             distinct_strings(column).map(ColumnStats::Texts)
         }
         _ => None,

@@ -8,7 +8,7 @@ pub fn to_plain_json(text: &[u8]) -> Vec<u8> {
     let mut plain = text.to_vec();
     // The offset of the last comma, if no value has followed it yet.
     let mut comma: Option<usize> = None;
-    // Whether a value precedes the comma. `[,]` must remain invalid.
+    // Whether the current array or object has a value yet. A comma without one, as in `[,]`, must remain invalid.
     let mut has_value = false;
     let mut offset = 0;
     while let Some(&byte) = text.get(offset) {

@@ -64,8 +64,9 @@ pub struct PathBase {
 impl PathBase {
     /// Returns the base for the file at `path`, whose content is `text`.
     ///
-    /// The base is the file's directory. If the nodes' state (or, before their first start, the data) exists only
-    /// where version 0.1.0 looked for it, that location is kept: an empty state directory would look like data loss.
+    /// The base is normally the file's directory. Version 0.1.0 resolved paths against the working directory instead.
+    /// That older base is used if the nodes' state directories or the data exist only there, because starting with an
+    /// empty state directory would look like data loss.
     pub fn for_file(path: &Path, text: &[u8]) -> PathBase {
         let parent = path.parent().unwrap_or(Path::new(""));
         let grandparent = parent.parent().unwrap_or(Path::new(""));

@@ -101,7 +101,7 @@ pub struct SourceEntry {
     /// The reason why the whole file was rejected, if it was.
     #[serde(rename = "refused")]
     pub rejection: Option<FileRejection>,
-    /// Details for a file that was rejected because of its content, such as the error message in it.
+    /// Details about a rejection that was caused by the file's content, such as the error message of a web service.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub refused_for: Option<String>,
 }

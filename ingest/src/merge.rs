@@ -49,7 +49,8 @@ pub fn merge(
     if replace || !keeps_existing_rows {
         return Ok((MergedPartition::Incoming, counts));
     }
-    // The merged rows have no CSV file. Placement needs a size, so inserted rows count at their mean length.
+    // The merged partition has no CSV file, but placement needs a CSV size. Estimate it by adding the mean size of an
+    // incoming row for each inserted row.
     let row_bytes = incoming.entry().csv_bytes.div_ceil(incoming.entry().rows.max(1));
     let csv_bytes = existing.entry().csv_bytes.saturating_add(row_bytes.saturating_mul(counts.inserted));
     if csv_bytes > DAY_BYTES_MAX {

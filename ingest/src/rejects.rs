@@ -60,11 +60,11 @@ impl fmt::Display for Reason {
     }
 }
 
-/// The number of bytes of a rejected row that are recorded. The longest row of the 2020 data has 219.
+/// The maximum number of bytes recorded for a rejected row. The longest row of the 2020 data has 219 bytes.
 pub const RAW_BYTES_MAX: usize = 4096;
 
-/// The maximum number of rejected rows listed individually per file, which is more than an hour normally has. A lower
-/// limit would shrink the rejects file but show less of a file whose rows are all rejected.
+/// The maximum number of rejected rows that are listed individually per source file. An hourly file normally has fewer
+/// rows than this, so it is listed in full even if all its rows are rejected.
 pub const LISTED_ROWS_MAX: usize = 5000;
 
 /// The maximum number of bytes that one file's rows may take in the rejects file.

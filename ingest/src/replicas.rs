@@ -41,8 +41,8 @@ const CORRUPT_SUFFIX: &str = ".damaged";
 /// could still look complete after a crash.
 const REMOVED_SUFFIX: &str = ".removed";
 
-/// The dataset name in replicas of datasets that were added to a running cluster. Two such datasets may share a
-/// partition, which one replica then serves. No configured dataset can have this name.
+/// The placeholder dataset name stored in replicas of datasets that were added to a running cluster. The real name is
+/// not stored, because one replica can belong to several such datasets. No configured dataset can have this name.
 pub const ADDED_DATASET_NAME: &str = "@added";
 
 /// A replica in memory, for transfer between hosts or directories: the Parquet file and its manifest.
@@ -84,8 +84,8 @@ impl PartitionReplica {
         &self.manifest.partitions[0]
     }
 
-    /// Encodes `batch`, sorted by row key, as a partition with this one's date and layout. It has no source files, so
-    /// its id is a digest of its Parquet file.
+    /// Creates a replica from `batch`, which must be sorted by row key. The date and layout are taken from `self`. The
+    /// new partition has no source files, so its ID is derived from its Parquet file.
     pub(crate) fn with_rows(&self, batch: RecordBatch, csv_bytes: u64) -> Result<PartitionReplica, Error> {
         let (date, zone_rows) = (self.id().date, self.manifest.zone_rows);
         let file = encode(&batch, zone_rows).map_err(|source| Error::Encode { date, source })?;

@@ -56,7 +56,7 @@ pub struct FileReport {
     /// The reason why the whole file was rejected, if it was.
     #[serde(rename = "refused")]
     pub rejection: Option<FileRejection>,
-    /// Details for a file that was rejected because of its content, such as the error message in it.
+    /// Details about a rejection that was caused by the file's content, such as the error message of a web service.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub refused_for: Option<String>,
 }
@@ -81,7 +81,7 @@ pub struct Totals {
     /// The number of partitions rebuilt in this run.
     #[serde(rename = "redone")]
     pub rebuilt: u64,
-    /// The records of the rebuilt partitions. With `csv_bytes_read`, this is the work that `seconds` measures.
+    /// The number of records parsed in this run. Divided by `seconds`, this and `csv_bytes_read` give the throughput.
     pub rows_read: u64,
     pub csv_bytes_read: u64,
     pub csv_bytes: u64,
@@ -89,8 +89,8 @@ pub struct Totals {
     pub seconds: f64,
     /// The number of rows in each team's date range.
     pub teams: BTreeMap<String, u64>,
-    /// The number of rows of each day outside every team's date range, if there are teams. Queries on that cluster do
-    /// not return these rows.
+    /// The row count of each day that is outside every team's date range. Queries do not return these rows. Empty if no
+    /// teams are configured.
     #[serde(rename = "no_team")]
     pub unassigned_rows: BTreeMap<Date, u64>,
     /// The rejects file of the whole cache, including days outside the range, if there is one.

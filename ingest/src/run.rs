@@ -4,8 +4,9 @@
 //! time. If only the time differs, the digests are compared. Days outside the run's range are not touched, and a run
 //! that changes nothing writes nothing.
 //!
-//! Each day is one task, and the largest run first. The files of a day can then share dictionaries, and a dataset has
-//! many more days than a machine has cores. The caller's rayon pool determines the concurrency.
+//! Each day is parsed by one task, so that its files can share dictionaries. This provides enough parallelism, because
+//! a dataset has many more days than a machine has cores. The largest days start first. The caller's rayon pool
+//! determines the concurrency.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -244,8 +245,8 @@ fn build_all(
 ) -> Result<Vec<BuiltDay>, Error> {
     let mut largest_first = dates.to_vec();
     largest_first.sort_by_key(|&date| std::cmp::Reverse(dataset.csv_bytes(date)));
-    // Tasks take the next day from a shared counter. Rayon splits lists in half, so it would start with the largest and
-    // the median day and could finish with a large one running alone.
+    // Each task ignores its own list element and takes the next day from a shared counter. Rayon splits lists in half,
+    // so it would not process the days in order, and a large day could be left to run alone at the end.
     let next = AtomicUsize::new(0);
     let built = Mutex::new(Vec::with_capacity(dates.len()));
     with_background_sync(|sync_queue| {

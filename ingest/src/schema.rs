@@ -21,7 +21,7 @@ pub const ZONE_ROWS: usize = 8192;
 pub(crate) const COLUMN_COUNT: usize = 13;
 
 /// The low-cardinality string columns whose distinct values are listed in the statistics.
-pub(crate) const LISTED_COLUMNS: [&str; 1] = ["parameter"];
+pub(crate) const LOW_CARDINALITY_COLUMNS: [&str; 1] = ["parameter"];
 
 /// The layout parameters that tests may override.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

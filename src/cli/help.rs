@@ -41,7 +41,7 @@ const RARE_OPTIONS: [&str; 22] = [
     "by",
 ];
 
-/// Columns for a summary, so that a line of the listing fits 80 columns.
+/// The width of a command's summary, chosen so that each line of the listing fits in 80 columns.
 const SUMMARY_WIDTH: usize = 65;
 
 /// Returns the command line parser with its help layout.

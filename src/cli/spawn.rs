@@ -43,8 +43,8 @@ pub fn local_ids(target: &Target) -> Vec<NodeId> {
     local.map(|process| process.id.clone()).collect()
 }
 
-/// Returns whether a node belongs on this host. For a node that binds a wildcard address, its advertised address
-/// decides.
+/// Returns whether a node is configured to run on this host. If the node binds a wildcard address, its advertised
+/// address is checked instead.
 pub fn is_on_this_host(process: &ProcessConfig) -> bool {
     let (host, _) = process.bind_address();
     is_local(if host.parse::<IpAddr>().is_ok_and(|ip| ip.is_unspecified()) { &process.host } else { host })
@@ -80,7 +80,8 @@ pub fn start(
         command.env_remove(ID_VARIABLE);
     }
     let mut overrides = overrides.clone();
-    // The node runs in the project directory: it writes its log there, and the subdirectory may be removed.
+    // Run the node in the project directory, where its log belongs. The current directory may be a subdirectory that is
+    // removed later.
     if !project.directory.as_os_str().is_empty() {
         command.current_dir(&project.directory);
         overrides.dataset_root = overrides.dataset_root.map(|root| std::path::absolute(&root).unwrap_or(root));

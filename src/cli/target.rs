@@ -35,7 +35,7 @@ pub struct Target {
 }
 
 impl Target {
-    /// Loads the configuration file. If none was specified or found, uses the cluster that was founded or joined from
+    /// Loads the configuration file. If none was specified or found, uses the cluster that was created or joined from
     /// this directory.
     pub fn read(global_args: &GlobalArgs, overrides: &OverrideArgs) -> Result<Target, CliError> {
         if !global_args.has_config_file()
@@ -107,8 +107,8 @@ impl Target {
         self.client_from(None)
     }
 
-    /// Like [`Target::client`], but first requests the Leader's address from a member if no local node is running to
-    /// keep the stored member table current.
+    /// Like [`Target::client`], but first requests the Leader's address from the cluster if no local node is running.
+    /// In that case, the member table stored on this host may be out of date.
     fn current_client(&self, runtime: &Runtime) -> Result<Client, CliError> {
         let client = self.client()?;
         let is_running = self.config.processes.keys().any(|id| state_dir::is_locked(&self.config, id));
@@ -244,7 +244,8 @@ pub fn leader_client(global_args: &GlobalArgs, runtime: &Runtime) -> Result<Clie
     Target::read(global_args, &OverrideArgs::default())?.current_client(runtime)
 }
 
-/// Returns the table of the first configured dataset, or `None` if there is none and the Leader's tables decide.
+/// Returns the table of the first configured dataset. Returns `None` if no dataset is configured; the default table
+/// must then be chosen from the Leader's tables.
 pub fn configured_table(global_args: &GlobalArgs) -> Option<String> {
     let config = Target::read(global_args, &OverrideArgs::default()).ok()?.config;
     (!config.has_only_placeholder_dataset()).then(|| config.default_dataset().table.clone())
@@ -278,8 +279,7 @@ pub fn repair_command(error: &overlay_ingest::Error, ingest: &str) -> Option<Str
     }
 }
 
-/// Builds the runtime for commands that only do I/O. One worker thread is enough; a second would wake only to find the
-/// work done.
+/// Builds the runtime for commands that only do I/O. One worker thread is enough; a second would only add wakeups.
 pub fn io_runtime() -> Result<Runtime, CliError> {
     build_runtime(1)
 }

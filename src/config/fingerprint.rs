@@ -1,13 +1,13 @@
 //! A digest of each setting that all processes of a cluster must share.
 //!
-//! Peers exchange fingerprints in the link handshake. A mismatch is rejected with the keys that differ, which locates
-//! the problem without sending the file.
+//! Peers exchange fingerprints in the link handshake. On a mismatch, the link is rejected with a list of the keys that
+//! differ, which locates the problem without sending the file.
 //!
-//! The fingerprint covers the program's versions and the datasets, which can never differ, and the current members,
-//! team date ranges and links. Stored partition lists do not depend on the links ([`Fingerprint::data_subset`]).
+//! The fingerprint covers the program's versions, the datasets, the configured members, the teams' date ranges and the
+//! links. Stored partition lists depend on only some of these ([`Fingerprint::data_subset`]).
 //!
-//! It excludes nodes that joined later, which neighbours replicate separately. It also excludes settings that may
-//! differ between hosts: paths, addresses, limits, strategies, weights and teams without a date range.
+//! It excludes nodes that joined later, because the member table is replicated separately. It also excludes settings
+//! that may differ between hosts: paths, addresses, limits, strategies, weights and teams without a date range.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;

@@ -117,7 +117,8 @@ pub struct Config {
     /// Whether nodes accept unauthenticated queries from any host. The default, false, accepts them only from the
     /// cluster's own hosts.
     pub clients_insecure: bool,
-    /// Whether lesson commands may inject faults; default false. Allowed only if all processes are on this machine.
+    /// Whether commands may inject faults, such as cutting a link; default false. Allowed only if all processes are on
+    /// this machine.
     pub lessons: bool,
     /// The directory for state that must survive a restart; default `.overlay`.
     pub state_dir: PathBuf,
@@ -135,7 +136,8 @@ pub struct Config {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct HostCacheConfig {
     /// The total size for all processes, capped at a quarter of the machine's memory. One entry may use an eighth of
-    /// it. The default, 0, disables the cache, so that every query shows routes, shares and failures.
+    /// it. The default, 0, disables the cache, so that every query really runs and its routes, costs and failures can
+    /// be observed.
     pub bytes_max: u64,
     /// The lifetime of an entry; default 300,000. Entries never become stale, so a lower value only frees memory
     /// sooner.
@@ -226,8 +228,8 @@ pub struct Limits {
     /// Seconds that a result is retained after its last read; default 300. A higher value gives slow clients more time
     /// and keeps `result_bytes_max` occupied for longer.
     pub result_ttl_s: u64,
-    /// Bytes of results in the Leader's memory; default 512 MiB. A result that holds more than remains free spills its
-    /// further rows to disk.
+    /// Bytes of results in the Leader's memory; default 512 MiB. Once a result is larger than the remaining free
+    /// memory, its further rows are spilled to disk.
     pub result_bytes_max: u64,
     /// Bytes of results on the Leader's disk, under `state_dir`; default 4 GiB, and 0 disables spilling. When this is
     /// also exhausted, finished results are evicted, fully read ones first, and then queries fail. A higher value gives
@@ -261,8 +263,8 @@ pub struct ProcessConfig {
     /// The address to bind if it differs from the advertised one, such as 0.0.0.0 in a container.
     pub listen_address: Option<(String, u16)>,
     pub http_port: HttpPort,
-    /// The UDP port for failure detection, which the process announces; 0 for any. Defaults to the number of its gRPC
-    /// port.
+    /// The UDP port for failure detection; 0 for any free port. Defaults to the same number as the gRPC port. Other
+    /// nodes learn it from the process's announcements.
     pub gossip_port: Option<u16>,
     /// The process's links in the overlay network. Each link is listed at both ends.
     pub neighbors: Vec<NodeId>,

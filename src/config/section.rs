@@ -85,12 +85,12 @@ impl<'a> ConfigSection<'a> {
     /// not a list.
     pub(super) fn elements(&self, key: &'static str) -> Option<Vec<(String, &'a ConfigValue)>> {
         let path = self.path_of(key);
-        let tree = self.find_required(key)?;
-        let ConfigValue::List(list) = tree else {
-            self.problems.add(path, ConfigFault::new(format!("must be a list, [ … ] (got {tree})")));
+        let value = self.find_required(key)?;
+        let ConfigValue::List(list) = value else {
+            self.problems.add(path, ConfigFault::new(format!("must be a list, [ … ] (got {value})")));
             return None;
         };
-        Some(list.iter().enumerate().map(|(i, tree)| (format!("{path}[{i}]"), tree)).collect())
+        Some(list.iter().enumerate().map(|(i, element)| (format!("{path}[{i}]"), element)).collect())
     }
 
     /// Opens each object in a list. An invalid element, or an invalid list, is recorded as a problem and becomes

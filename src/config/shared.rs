@@ -95,8 +95,8 @@ impl Config {
             dataset.cache = dataset.root.join(super::CACHE_DIR);
         }
         config.state_dir = state_dir.to_owned();
-        // Version 0.1.0 sent no member table. The entry added below has number 0, so any entry that the node has stored
-        // takes precedence.
+        // Version 0.1.0 sent no member table, so add an entry for this node. Its version is 0, so any entry that the
+        // node has stored takes precedence.
         config.members = members.and_then(|members| serde_json::from_value(members).ok()).unwrap_or_default();
         let ProcessConfig { id, team, host, port, neighbors, .. } = process.clone();
         let own_entry =

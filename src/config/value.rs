@@ -31,9 +31,9 @@ pub(super) fn integer<T>(low: T, high: T) -> impl Fn(&ConfigValue) -> Result<T, 
 where
     T: TryFrom<i128> + PartialOrd + Display,
 {
-    move |tree| {
-        let fault = || ConfigFault::new(format!("must be an integer from {low} to {high} (got {tree})"));
-        match tree {
+    move |value| {
+        let fault = || ConfigFault::new(format!("must be an integer from {low} to {high} (got {value})"));
+        match value {
             ConfigValue::Integer(number) => {
                 T::try_from(*number).ok().filter(|number| (&low..=&high).contains(&number)).ok_or_else(fault)
             }

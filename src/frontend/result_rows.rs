@@ -24,9 +24,9 @@ use super::Service;
 const INLINE_ROWS_MAX: u64 = 32;
 const INLINE_BYTES_MAX: usize = 4 << 10;
 
-/// The minimum number of rows decoded and encoded per time slice. Decoded, they take 600 kB, which stays in the CPU
-/// cache until sent and is reused for the next rows. Fewer rows would mean more time slices and more batches for the
-/// client.
+/// The minimum number of rows decoded and encoded per time slice. This many decoded rows take about 600 kB, so they
+/// stay in the CPU cache until sent, and their memory is reused for the next rows. Fewer rows would mean more time
+/// slices and more batches for the client.
 const BATCH_ROWS_MIN: usize = 4096;
 
 /// Reads a result, which must have been requested in the row block encoding. Dropping the reader early cancels the

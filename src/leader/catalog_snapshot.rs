@@ -39,7 +39,8 @@ impl CatalogSnapshot {
         let mut names = expected.tables.clone();
         let mut version_numbers = vec![None; names.len()];
         let added = added.tables();
-        // The placeholder keeps its index, because the index distinguishes configured datasets from added ones.
+        // Hide the empty placeholder dataset by clearing its name. It cannot be removed, because the index
+        // distinguishes configured datasets from added ones.
         if expected.has_only_placeholder_dataset
             && !added.is_empty()
             && manifests.iter().all(|manifest| manifest.partitions.is_empty())
@@ -48,7 +49,8 @@ impl CatalogSnapshot {
         }
         let replica_nodes = if added.is_empty() { Default::default() } else { stored.replica_nodes_by_partition() };
         for (name, version) in added {
-            // A dataset that was configured later takes precedence for the name; the added one can be renamed.
+            // If a configured dataset has the same name, it takes precedence. The added one is hidden until it is
+            // renamed.
             if names.contains(&name) {
                 continue;
             }

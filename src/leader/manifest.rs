@@ -3,11 +3,14 @@
 //! It is built from the announcements of live nodes and the stored last announcements of dead ones. It does not record
 //! which nodes currently serve a partition (`routing::assignment`) or how a query handles missing data (coverage).
 //!
-//! A node's report counts only for the days of its own team. Its reports of other days only reveal days that the
-//! responsible team cannot store ([`super::unassigned_days`]). A live node's report overrides a dead node's; among dead
-//! nodes the latest change wins. If live nodes report different ids for one day, the day is in conflict: the correct id
-//! is unknown, and queries that touch the day must be rejected. The entry remains, with the id that most nodes report
-//! and all nodes that report any id, so that placement does not move data while files are being replaced.
+//! The nodes' reports are merged by these rules:
+//!
+//! - A node's report counts only for the days of its own team. A day that only other teams report is unassigned
+//!   ([`super::unassigned_days`]).
+//! - A live node's report overrides a dead node's. Among dead nodes, the latest change wins.
+//! - If live nodes report different partition ids for one day, the day is in conflict, and queries that read it must be
+//!   rejected. Its entry remains, so that placement does not move data while files are being replaced. The entry has
+//!   the id that most nodes report, and lists every live node that reports the day.
 //!
 //! Invariants: the version depends only on the ids and the teams' date ranges, not on which nodes reported them. A node
 //! is `unreported` while its list has been neither received nor stored; a team with such a node may lack partitions.
@@ -293,7 +296,8 @@ struct StoredNode {
 pub enum StoredChange {
     /// The node has a new partition list.
     Inventory { node: NodeId, inventory: Inventory },
-    /// The node has started or stopped serving these partitions.
+    /// The node has started or stopped serving partitions. `toggled` is the symmetric difference between the old and
+    /// new sets.
     Holds { node: NodeId, toggled: Vec<PartitionId> },
 }
 

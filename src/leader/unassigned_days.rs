@@ -13,7 +13,7 @@ use overlay_core::{Date, Team};
 /// The unassigned days of one dataset, by date.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct UnassignedDaySet {
-    /// The dataset's table name, unless it is the first dataset.
+    /// The dataset's table name, or `None` for the default dataset.
     table: Option<String>,
     days: BTreeMap<Date, UnassignedDay>,
 }
@@ -34,7 +34,7 @@ impl UnassignedDaySet {
         UnassignedDaySet { table, days: BTreeMap::new() }
     }
 
-    /// Returns the dataset's table name, unless it is the first dataset.
+    /// Returns the dataset's table name, or `None` for the default dataset.
     pub fn table(&self) -> &Option<String> {
         &self.table
     }

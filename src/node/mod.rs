@@ -47,7 +47,7 @@ pub use runtime::threads::{THREADS_VARIABLE, init_io_thread, io_threads};
 use query::runner::QueryRunner;
 use runtime::context::NodeContext;
 use runtime::log_stream::LogStreams;
-use runtime::threads::SideRuntime;
+use runtime::threads::BackgroundRuntime;
 
 use membership::adopted_links::AdoptedLinks;
 use membership::retirement::RetiredDirectory;
@@ -102,7 +102,7 @@ pub struct Node {
     /// Becomes `Some(is_graceful)` when a shutdown is requested.
     shutdown: watch::Receiver<Option<bool>>,
     log: Arc<LogStreams>,
-    _threads: [SideRuntime; 2],
+    _threads: [BackgroundRuntime; 2],
     http_address: Option<String>,
     data_warning: Option<String>,
 }

@@ -55,12 +55,12 @@ use super::query::spill_files::SpillDirectory;
 use super::runtime::context::NodeContext;
 use super::runtime::environment::Environment;
 use super::runtime::host_cache::HostCache;
-use super::runtime::injected_faults::ActiveLessons;
+use super::runtime::injected_faults::ActiveFaults;
 use super::runtime::log_stream::LogStreams;
 use super::runtime::memory_pressure::MemoryMonitor;
 use super::runtime::sql_threads::SqlThreads;
 use super::runtime::state_dir::StateDir;
-use super::runtime::threads::{SideRuntime, thread_budget};
+use super::runtime::threads::{BackgroundRuntime, thread_budget};
 use super::runtime::{os, periodic};
 use super::services::client::ClientApi;
 use super::services::peer::PeerApi;
@@ -93,7 +93,7 @@ impl Node {
         let state_dir = StateDir::open(&config, id, &environment.disk)?;
         let key = key_file::read_or_create(&config, config.leader().host == process.host)?;
         let (mut port, http_port) = open_ports(&config, &process, &state_dir, &environment).await?;
-        if environment.is_real_host && config.unix_sockets {
+        if environment.shares_host_resources && config.unix_sockets {
             port = port.with_unix_socket(&config);
             environment.connector = UnixSocketFirst::with_fallback(environment.connector, &config.state_dir);
         }
@@ -130,8 +130,8 @@ impl Node {
         let plan_runtime =
             environment.threads.plan_runtime(thread_budget(&config)).map_err(|error| startup_error(&error))?;
         let runner = Arc::new(query_runner(&context, &links, &environment, &plan_runtime)?);
-        let lessons = config.lessons.then(ActiveLessons::default);
-        let dialer = Dialer::new(Arc::clone(&environment.connector), &context, key.clone(), lessons.clone());
+        let faults = config.lessons.then(ActiveFaults::default);
+        let dialer = Dialer::new(Arc::clone(&environment.connector), &context, key.clone(), faults.clone());
         let adopted_links =
             Arc::new(AdoptedLinks::new(Arc::clone(&context.membership), Arc::clone(&links), dialer.clone()));
         let tracer =
@@ -161,13 +161,13 @@ impl Node {
         };
         let (close_connections, closing) = watch::channel(false);
         let log = Arc::new(LogStreams::new(closing.clone()));
-        let client_api = |forwarded| ClientApi {
+        let client_api = |forwarder| ClientApi {
             queries: QueryService::new(Arc::clone(&runner)),
             node: Arc::clone(&context),
             status_view: StatusView { runner: Arc::clone(&runner), data: data.clone() },
             tracer: tracer.clone(),
             log: Arc::clone(&log),
-            forwarded,
+            forwarder,
         };
         let leader_only = Arc::new(client_api(None));
         let any_node = client_api(Some(QueryForwarder::new(
@@ -213,7 +213,7 @@ impl Node {
         let mut tasks = JoinSet::new();
         tasks.spawn(async move { serving.await.map_err(NodeError::Serve) });
         tasks.spawn(async move { match tokens.watch().await {} });
-        let prober = Prober { node: Arc::clone(&context), port: gossip, key, lessons: lessons.clone() };
+        let prober = Prober { node: Arc::clone(&context), port: gossip, key, faults: faults.clone() };
         prober.start(&mut tasks, probe_runtime.handle(), wait_until_closed(closing.clone()));
         let http_address = http_port.as_ref().map(|port| port.address.clone());
         if let Some(port) = http_port {
@@ -225,8 +225,8 @@ impl Node {
         tasks.spawn(maintain_joined_links(Arc::clone(&context), Arc::clone(&adopted_links)).map(Ok));
         tasks.spawn(async move { match departures.await {} });
         tasks.spawn(maintain_identity(Arc::clone(&context), dialer.clone()).map(Err));
-        if let Some(lessons) = lessons {
-            tasks.spawn(async move { match lessons.poll_file(config).await {} });
+        if let Some(faults) = faults {
+            tasks.spawn(async move { match faults.poll_file(config).await {} });
         }
         spawn_query_tasks(&mut tasks, &runner, port.limiter);
         let expiry = expire_uploads(Arc::clone(&exchange));
@@ -367,14 +367,14 @@ async fn open_data(
     }
     let range = config.teams.get(&process.team).and_then(|team| team.range).unwrap_or(DateRange::ALL);
     let config = Arc::clone(config);
-    let (dir, had_data) = (state_dir.replicas_dir(), membership::had_data(state_dir, &process.id)?);
+    let (dir, has_stored_list) = (state_dir.replicas_dir(), membership::has_stored_list(state_dir, &process.id)?);
     let disk = environment.disk.clone();
     let open_task = environment.threads.run_blocking(move || {
         let (replicas, unusable) = ReplicaStore::open(&dir, &disk).map_err(|error| (dir.clone(), error))?;
         for error in unusable {
             tracing::warn!(%error, "ignoring an unusable local replica");
         }
-        HostData::open(&config, range, replicas, had_data)
+        HostData::open(&config, range, replicas, has_stored_list)
     });
     match open_task.await.map_err(|error| startup_error(&error))? {
         Ok(data) => Ok(Some(Arc::new(data))),
@@ -394,7 +394,7 @@ fn query_runner(
     node: &Arc<NodeContext>,
     links: &Arc<PeerLinks>,
     environment: &Environment,
-    plan_runtime: &SideRuntime,
+    plan_runtime: &BackgroundRuntime,
 ) -> Result<QueryRunner, NodeError> {
     let (config, clock) = (node.membership.config(), &node.clock);
     let threads = thread_budget(config);
@@ -404,7 +404,7 @@ fn query_runner(
     // Use at least two DataFusion partitions: with one, parallel plans would have a different shape for no gain.
     let engine = Engine::new(memory, &config.tables(), &observations(), threads.max(2))
         .map_err(|error| startup_error(&error))?;
-    let cache = environment.is_real_host.then(|| HostCache::join(config)).flatten();
+    let cache = environment.shares_host_resources.then(|| HostCache::join(config)).flatten();
     let relay = Arc::new(ScanRelay {
         node_id: node.me().clone(),
         store: Arc::new(Store::default()),
@@ -425,8 +425,11 @@ fn query_runner(
     let chunking =
         chunking::by_name(&config.strategies.chunking_strategy).ok_or_else(|| unknown_strategy("chunking"))?;
     let (sql, holds_data) = (sql.map_err(|error| startup_error(&error))?, node.membership.own_role().holds_data);
-    let colocated =
-        if environment.is_real_host { super::runtime::threads::colocated_nodes(config, node.me()) } else { [].into() };
+    let colocated = if environment.shares_host_resources {
+        super::runtime::threads::colocated_nodes(config, node.me())
+    } else {
+        [].into()
+    };
     let cores = CoreMonitor::new(Arc::clone(node), pool.clone(), holds_data, !colocated.is_empty());
     let work_clock = Arc::clone(&relay.work_clock);
     let billing = Arc::new(Billing::new(Arc::clone(node), Arc::clone(&registry), pool, colocated, work_clock));

@@ -1,4 +1,5 @@
-//! The key and byte layout of a scan result in the host cache. Both reuse the protobuf messages sent between nodes.
+//! The key and byte layout of a scan result in the host cache. Keys and entries reuse the protobuf messages that nodes
+//! exchange.
 
 use bytes::Bytes;
 use overlay_core::PartitionId;

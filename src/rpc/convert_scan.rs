@@ -222,6 +222,9 @@ pub(crate) fn scan_message_from_wire(reply: wire::ScanReply) -> Result<ScanMessa
     })
 }
 
+/// Converts a zone result for sending. In the protobuf message, `asked` is the requested partition, `how` the access
+/// method, `cut` marks a zone truncated by a limit, and `sharing` counts the following results that share this result's
+/// block.
 fn zone_to_wire(result: ZoneResult) -> wire::ZoneAnswer {
     let (checksum, block, result_count) = match result.payload {
         ZonePayload::Packed { bytes, xxh3, result_count } => (xxh3, bytes, result_count),

@@ -232,7 +232,8 @@ fn coalesce(messages: impl Stream<Item = ScanMessage> + Send) -> impl Stream<Ite
                 merged.push(message);
                 continue;
             };
-            // Results that share a payload must stay in the message of the first one, which carries it.
+            // Consecutive results may share one payload, which the first of them carries. They must stay in one
+            // message.
             let mut remaining_in_payload = 0;
             for result in results {
                 let (result_bytes, results_in_payload) = (zone_result_bytes(&result), result.payload.result_count());

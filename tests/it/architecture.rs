@@ -150,7 +150,8 @@ fn only_air_quality_code_names_columns() {
     assert_confined(&names.iter().map(String::as_str).collect::<Vec<_>>(), &allowed);
 }
 
-/// A rayon worker that waits for another pool steals more jobs onto its stack, without a bound.
+/// While a rayon worker waits for another pool, it runs further jobs on its own stack, which can then grow without
+/// bound. The patterns are the rayon calls that wait.
 #[test]
 fn no_code_waits_for_another_rayon_pool() {
     assert_confined(&[".install(", ".in_place_scope(", ".scope(", ".scope_fifo(", ".broadcast("], &[]);

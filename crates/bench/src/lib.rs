@@ -2,8 +2,8 @@
 //!
 //! - [`schedule`] computes when each request is due, before any is sent.
 //! - [`record`] defines the measurement of one request and its file format.
-//! - [`stats`] tracks live statistics during a run.
-//! - [`latency`] and [`statistics`] compute percentiles and throughput; [`breakdown`] groups them by team and query.
+//! - [`live_stats`] tracks statistics during a run.
+//! - [`latency`] and [`summary`] compute percentiles and throughput; [`breakdown`] groups them by team and query.
 //!
 //! This crate depends on no other Overlay crate, and never sends requests, sleeps or reads a clock. `overlay bench`
 //! does that, so every statistic can be recomputed from a file of records.

@@ -37,7 +37,7 @@ pub struct Schedule {
 
 impl Schedule {
     /// Creates the schedule for source number `source`. Each source has its own random stream, so omitting one does not
-    /// affect the others.
+    /// affect the others. Multiples of the golden-ratio constant spread their seeds apart.
     pub fn new(timing: Timing, seed: u64, source: usize) -> Schedule {
         let random = Rng::with_seed(seed.wrapping_add(0x9E37_79B9 * (source as u64 + 1)));
         Schedule { timing, random, last_due: timing.from }

@@ -25,7 +25,7 @@ const BLOCK_ROWS: usize = 1_000;
 pub struct CachedResult {
     pub schema: SchemaRef,
     pub coverage: CoverageSummary,
-    /// Identifies the tables that the query read.
+    /// The combined version of the tables that the query read.
     pub tables_version: u128,
     /// The rows, in result order.
     pub rows: Vec<RowSlice>,
@@ -98,7 +98,7 @@ impl CachedResult {
 
     /// Deserializes an entry whose checksum has been verified. The rows are not copied.
     pub fn decode(mut entry: Bytes) -> Option<CachedResult> {
-        let read_u32 = |entry: &mut Bytes| entry.try_get_u32_le().ok().map(|read_u32| read_u32 as usize);
+        let read_u32 = |entry: &mut Bytes| entry.try_get_u32_le().ok().map(|number| number as usize);
         let read_section = |entry: &mut Bytes| {
             read_u32(entry).filter(|length| *length <= entry.len()).map(|length| entry.split_to(length))
         };

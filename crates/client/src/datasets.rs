@@ -26,7 +26,7 @@ use crate::leader_search::{LeaderSearch, should_try_other_node};
 const FRAGMENT_BYTES: u64 = 256 << 10;
 /// Partitions uploaded concurrently, so that the link stays busy while one upload awaits a response.
 const CONCURRENT_UPLOADS: usize = 4;
-/// How often an upload restarts after the Leader has discarded the partial file.
+/// The maximum number of times that an upload restarts because the Leader has discarded the partial file.
 const RESTARTS_MAX: u32 = 3;
 /// How long a write is retried after its first failure: enough for a failover and the next Leader's synchronisation.
 const WRITE_RETRY_TIME: Duration = Duration::from_secs(30);
@@ -56,7 +56,7 @@ impl Client {
         &self,
         call: impl AsyncFn(&NodeConnection) -> Result<T, Failure>,
     ) -> Result<T, Failure> {
-        // The search begins at the first failure, which can follow a long upload.
+        // Start the search timeout at the first failure, because the call itself may be a long upload.
         let mut search = None;
         loop {
             let index = self.candidates.current_index();
@@ -91,7 +91,8 @@ impl Client {
 
     /// Removes, renames, tags or resolves a dataset. Returns how many nodes have stored the change.
     pub async fn edit_dataset(&self, name: &str, edit: &DatasetEdit, change: ChangeId) -> Result<u32, Failure> {
-        // An empty offer finds the Leader, so that a connection failure before the edit is not an unknown outcome.
+        // Find the Leader first, by offering no partitions. If connecting fails at that point, the edit was certainly
+        // not applied.
         let find_leader = async |datasets: &DatasetConnection| datasets.offer(&[]).await.map(drop);
         self.write(find_leader, async |datasets| datasets.edit(name, edit.clone(), change).await).await
     }
@@ -111,7 +112,7 @@ impl Client {
                 prepare(node.datasets()).await?;
                 let was_uncertain = is_uncertain.swap(true, Ordering::Relaxed);
                 let outcome = commit(node.datasets()).await;
-                // Any other reason code means that the Leader has not proposed the change.
+                // A reason code other than `OUTCOME_UNKNOWN` means that this attempt changed nothing.
                 let reason = outcome.as_ref().err().and_then(|failure| failure.reason);
                 if reason.is_some_and(|reason| reason != Reason::OutcomeUnknown) {
                     is_uncertain.store(was_uncertain, Ordering::Relaxed);

@@ -60,7 +60,7 @@ pub(super) struct DeliveredRows {
     schema: Option<SchemaRef>,
     /// The table version of the delivered rows; `None` if running the query again may not reproduce them.
     tables_version: Option<u128>,
-    /// The version that the current result must have, because rows of an earlier one were delivered.
+    /// The table version that the current result must have. Set once rows of an earlier result have been delivered.
     required_version: Option<u128>,
 }
 

@@ -17,7 +17,7 @@ use tokio::time::Instant;
 
 use crate::activity_monitor::ActivityMonitor;
 
-/// How long to wait for a new Leader: 5 s to detect the failure, plus twice that for busy machines.
+/// How long to wait for a new Leader: 5 s to detect the failure, plus a margin of 10 s for busy machines.
 const SEARCH_TIMEOUT_MAX: Duration = Duration::from_secs(15);
 /// The pause after each round through all candidates.
 const ROUND_PAUSE: Duration = Duration::from_millis(250);

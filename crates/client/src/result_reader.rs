@@ -25,8 +25,8 @@ use crate::{Client, RetryState, is_leader_lost};
 const RECONNECTS_MAX: u32 = 3;
 /// The pause before the first reconnection attempt. It doubles with each attempt.
 const RECONNECT_PAUSE: Duration = Duration::from_millis(100);
-/// How often a query is resubmitted after losing its Leader. Limited because the query itself may be crashing the
-/// Leaders.
+/// The maximum number of times that a query is resubmitted after losing its Leader. The query itself may be what
+/// crashes the Leaders.
 const RESUBMISSIONS_MAX: u32 = 2;
 /// The timeout for cancelling a query or draining its finished stream.
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(2);
@@ -44,7 +44,7 @@ pub struct MessageCounts {
 pub(super) struct OriginalQuery {
     pub(super) spec: QuerySpec,
     pub(super) started: Instant,
-    /// How often the query was resubmitted after losing its Leader.
+    /// The number of times that the query was resubmitted after losing its Leader.
     pub(super) resubmissions: u32,
 }
 
@@ -91,7 +91,7 @@ impl ResultReader {
         self.footer.as_ref()
     }
 
-    /// Returns how often the query resumed on a new Leader.
+    /// Returns the number of times that the query resumed on a new Leader.
     pub fn times_resumed(&self) -> u32 {
         self.query.resubmissions
     }
@@ -168,7 +168,10 @@ impl ResultReader {
         }
     }
 
-    /// Receives the Leader's next message, or fails if the Leader is silent for too long.
+    /// Receives the Leader's next message.
+    ///
+    /// Returns `None` if no stream is open, `Some(Err(_))` if the Leader is silent for too long, and otherwise the
+    /// stream's next item.
     async fn receive(&mut self) -> Option<Result<Option<Result<ChunkMessage, Failure>>, Failure>> {
         let (next, has_rows) = (self.messages.as_mut()?.next(), self.next_chunk_index > 0);
         let next = self.client.candidates.monitor(self.candidate_index).while_responsive(

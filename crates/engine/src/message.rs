@@ -58,7 +58,7 @@ pub struct ZoneScan {
 #[derive(Debug, Clone)]
 pub struct ScanRequest {
     pub query: QueryId,
-    /// The zero-based number of the leaf's assignment that this request belongs to.
+    /// The zero-based attempt number, which increases each time the reader retries missing zones.
     pub attempt: u32,
     /// The team that is charged for the work.
     pub team: Option<Team>,

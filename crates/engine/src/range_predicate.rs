@@ -106,7 +106,7 @@ impl RangePredicate {
         }
         let column = operand.downcast_ref::<Column>()?.index();
         let value = integer_key(constant, schema.fields().get(column)?.data_type())?;
-        // A strict comparison with `i64::MAX` or `i64::CONCENTRATION_MIN` yields an empty range.
+        // `> i64::MAX` and `< i64::MIN` match nothing, which is represented by the empty range `(1, 0)`.
         let (low, high) = match operator {
             Operator::Eq => (value, value),
             Operator::GtEq => (value, i64::MAX),

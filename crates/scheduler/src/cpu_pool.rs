@@ -1,12 +1,15 @@
 //! A thread pool that executes work in the order chosen by [`CpuScheduler`].
 //!
-//! Scan jobs run on the pool's threads. Work that runs on other threads, such as planning and chunk encoding, first
-//! acquires a [`TimeSlice`]. Together they keep `threads` cores busy and no more.
+//! The pool has one *slot* per thread, and each running piece of work occupies a slot for one *time slice*. Scan jobs
+//! run on the pool's threads. Work that runs on other threads, such as planning and chunk encoding, first acquires a
+//! [`TimeSlice`]. Both kinds of work together therefore use at most as many cores as the pool has threads.
 //!
-//! At most `threads` time slices are active, with two exceptions: one *express* slice for short work of an underserved
-//! flow, and one extra slot for each long slice that overruns. Each slice is charged its duration, as measured by
-//! [`JobRunner`] or the clock. A thread that finishes a job takes the next one itself, so a saturated node needs no
-//! wake-ups.
+//! There are two exceptions to this limit:
+//! - One additional *express* slice is available for short work of an underserved flow.
+//! - A slot is added temporarily for each slice that *overruns*, that is, lasts longer than 10 ms.
+//!
+//! Each slice is charged its duration, as measured by [`JobRunner`] or the clock. A thread that finishes a job takes
+//! the next one itself, so a saturated node needs no wake-ups.
 //!
 //! Invariants:
 //! - Work waits only while all slots are in use.
@@ -35,8 +38,8 @@ const AVERAGE_WINDOW: u32 = 64;
 /// would delay short queries behind a plan that does not yield.
 const OVERRUN_THRESHOLD: Duration = Duration::from_millis(10);
 
-/// The service deficit at which a flow's short work gets an express slice instead of waiting for running jobs. It is a
-/// sizable part of the burst credit in [`crate::cpu_scheduler`], so only intermittently active flows qualify.
+/// The amount of CPU time by which a flow must trail the others to get an express slice. Busy flows stay level with
+/// each other, so only intermittently active flows fall this far behind.
 const EXPRESS_LAG_MIN: Duration = Duration::from_millis(5);
 
 /// Runs a job and returns the time to charge to its share. It is called on the pool's threads, so it may read the
@@ -49,7 +52,7 @@ pub enum Workers {
     /// Dedicated threads.
     Threads(rayon::ThreadPool),
     /// Tasks on a Tokio runtime, interleaved with its other tasks. Used in simulations.
-    Tasks { runtime: Handle, width: usize },
+    Tasks { runtime: Handle, thread_count: usize },
 }
 
 impl Workers {
@@ -66,10 +69,10 @@ impl Workers {
         Ok(Workers::Threads(threads))
     }
 
-    fn width(&self) -> usize {
+    fn threads(&self) -> usize {
         match self {
             Workers::Threads(threads) => threads.current_num_threads(),
-            Workers::Tasks { width, .. } => *width,
+            Workers::Tasks { thread_count, .. } => *thread_count,
         }
     }
 
@@ -100,7 +103,7 @@ struct PoolState {
     active_slices: usize,
     /// The number of slots added to compensate for overrunning slices.
     extra_slots: usize,
-    /// The active slices that may overrun. There are at most `active` of them.
+    /// The active slices that may overrun. There are at most `active_slices` of them.
     long_slices: Vec<LongSlice>,
     /// Whether the express slice is in use.
     is_express_active: bool,
@@ -216,7 +219,7 @@ impl CpuPool {
 
     /// Returns whether a slot is free.
     pub fn is_idle(&self) -> bool {
-        self.0.state().active_slices < self.0.workers.width()
+        self.0.state().active_slices < self.0.workers.threads()
     }
 
     /// Requests that one [`CpuPool::wait_idle`] call completes when a slot next becomes free. With
@@ -224,7 +227,7 @@ impl CpuPool {
     /// checked.
     pub fn request_idle_notification(&self, include_already_idle: bool) {
         let mut state = self.0.state();
-        if include_already_idle && state.active_slices < self.0.workers.width() {
+        if include_already_idle && state.active_slices < self.0.workers.threads() {
             self.0.idle_notification.notify_one();
         } else {
             state.notify_when_idle = true;
@@ -260,8 +263,8 @@ impl ScanPool for CpuPool {
         self.0.push(QueueEnd::Front, share, Work::Job(continuation));
     }
 
-    fn width(&self) -> usize {
-        self.0.workers.width()
+    fn threads(&self) -> usize {
+        self.0.workers.threads()
     }
 }
 
@@ -278,15 +281,15 @@ impl Pool {
         self.start_all(state);
     }
 
-    fn width(&self) -> usize {
-        self.workers.width()
+    fn threads(&self) -> usize {
+        self.workers.threads()
     }
 
     /// Adds a slot for each newly overrunning slice, if work is waiting for one.
     fn add_extra_slots(&self, state: &mut PoolState) {
         if state.long_slices.is_empty()
             || state.scheduler.queued_jobs() == 0
-            || state.active_slices < self.width() + state.extra_slots
+            || state.active_slices < self.threads() + state.extra_slots
         {
             return;
         }
@@ -302,7 +305,7 @@ impl Pool {
     /// Grants the express slice if all slots are in use and the next work is short and belongs to an underserved flow.
     fn grant_express(self: &Arc<Self>, state: &mut PoolState) {
         let is_short = |work: &Work| matches!(work, Work::External { length: SliceLength::Short, .. });
-        while !state.is_express_active && state.active_slices >= self.width() + state.extra_slots {
+        while !state.is_express_active && state.active_slices >= self.threads() + state.extra_slots {
             let Some((ticket, work)) = state.scheduler.dispatch_if_lagging(EXPRESS_LAG_MIN, is_short) else { return };
             if let Work::External { sender, .. } = work {
                 state.is_express_active = self.grant(state, ticket, sender, SliceKind::Express);
@@ -331,7 +334,7 @@ impl Pool {
     /// Dispatches waiting work until all slots are in use.
     fn start_all(self: &Arc<Self>, mut state: MutexGuard<'_, PoolState>) {
         let mut jobs = Vec::new();
-        while state.active_slices < self.width() + state.extra_slots && state.scheduler.queued_jobs() > 0 {
+        while state.active_slices < self.threads() + state.extra_slots && state.scheduler.queued_jobs() > 0 {
             state.active_slices += 1;
             jobs.extend(self.next_job(&mut state));
         }

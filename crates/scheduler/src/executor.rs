@@ -23,7 +23,7 @@ pub trait ScanPool: Send + Sync {
     fn resume(&self, share: &Share, continuation: Job);
 
     /// Returns the number of jobs that can run concurrently. A query keeps a small multiple of this in flight.
-    fn width(&self) -> usize;
+    fn threads(&self) -> usize;
 }
 
 /// A pool that runs each job immediately on the caller's thread.
@@ -38,7 +38,7 @@ impl ScanPool for InlinePool {
         continuation();
     }
 
-    fn width(&self) -> usize {
+    fn threads(&self) -> usize {
         1
     }
 }

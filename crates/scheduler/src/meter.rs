@@ -1,7 +1,7 @@
 //! Accumulates the resource use of one query as responses arrive, so that the query can be charged while it runs.
 //!
-//! Each zone result reports its own cost, and the end of a node's scan reports the remainder. Duplicate responses are
-//! counted twice, because the work was done twice.
+//! Each zone result includes the cost of scanning that zone. A node's final message adds any cost that belongs to no
+//! zone. Duplicate responses are counted twice, because the work was done twice.
 
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;

@@ -25,7 +25,7 @@ use crate::grpc_status::to_status;
 /// Identifies callers that do not present the cluster key.
 #[async_trait]
 pub trait CallerTrust: Send + Sync + 'static {
-    /// Fails unless clients on this host may read.
+    /// Fails unless clients on `host` have the read permission.
     async fn check_host(&self, host: IpAddr) -> Result<(), Failure>;
 
     /// Returns whether the cluster listens on loopback only and the caller runs as the same user as this node.

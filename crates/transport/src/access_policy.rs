@@ -18,8 +18,8 @@ pub enum Permission {
     Admin,
     /// Calls between nodes. Requires the cluster key.
     Peer,
-    /// Joining the cluster. Requires the cluster key, the node's own user in a loopback-only cluster, or a join token.
-    /// The token is part of the message, so the handler verifies it.
+    /// Joining the cluster. Requires the cluster key or a join token, unless the cluster listens on loopback only and
+    /// the caller runs as the same user as the node. The token is part of the message, so the handler verifies it.
     Join,
 }
 

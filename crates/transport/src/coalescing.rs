@@ -75,7 +75,8 @@ impl<S: AsyncWrite + Unpin> AsyncWrite for CoalescingStream<S> {
         self.stream.is_write_vectored()
     }
 
-    /// Defers a flush that directly follows a full frame until the next flush.
+    /// Flushes the stream, unless a full frame was just buffered. In that case it wakes the task instead, so that the
+    /// next poll either adds another frame or flushes.
     fn poll_flush(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         if std::mem::take(&mut self.buffered_since_flush) {
             cx.waker().wake_by_ref();

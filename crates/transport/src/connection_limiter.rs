@@ -3,7 +3,8 @@
 //! Each connection costs a file descriptor and buffer memory. At the limit, a new connection evicts one from the host
 //! that has the most, preferring the connection that has been idle longest. No host can lock others out by opening many
 //! connections, so no capacity has to be reserved. A client reconnects if it finds its idle connection closed. A busy
-//! connection is evicted only if its host has at least twice as many as the new connection's host will have.
+//! connection is evicted only if its host has at least twice as many connections as the new connection's host, counting
+//! the new one.
 //!
 //! A neighbor's connection is never evicted. A connection belongs to a neighbor once its link handshake has been
 //! accepted.

@@ -27,8 +27,8 @@ const YIELD_BYTES: usize = 256 << 10;
 ///
 /// A smaller write first yields to other ready tasks if at least `BATCHED_READ_BYTES` have been read since the last
 /// write. In that case several requests arrived together, and sending their responses together saves system calls and
-/// remote wake-ups. The response to a single small request is never delayed, because yielding next to busy connections
-/// took milliseconds.
+/// remote wake-ups. The response to a single small request is never delayed, because a yield can take milliseconds when
+/// other connections are busy.
 const IMMEDIATE_WRITE_BYTES: usize = 16 << 10;
 const BATCHED_READ_BYTES: usize = 512;
 

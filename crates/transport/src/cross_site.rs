@@ -1,7 +1,7 @@
 //! Rejects requests that a browser sends on behalf of another site: cross-site request forgery and DNS rebinding.
 //!
-//! A browser on a host of the cluster may read, so any page that it displays could otherwise run statements. See
-//! <https://www.w3.org/TR/fetch-metadata/> for the `Sec-Fetch-*` headers.
+//! Every client on a host of the cluster has the read permission, including a browser. Without these checks, any page
+//! that it displays could run queries. See <https://www.w3.org/TR/fetch-metadata/> for the `Sec-Fetch-*` headers.
 
 use std::borrow::Cow;
 use std::net::IpAddr;
@@ -13,8 +13,8 @@ use overlay_core::api::reason::Reason;
 
 use crate::access_policy::Permission;
 
-/// Fails unless the request addresses this node by an IP address, `localhost` or `own_name`. Another site could point
-/// one of its own names at this host, and its pages could then read the responses.
+/// Fails unless the request addresses this node by an IP address, `localhost` or `own_name`. This prevents DNS
+/// rebinding, in which a site points its own domain name at this host so that its pages can read the responses.
 pub(super) fn check_host_name(head: &Parts, own_name: &str) -> Result<(), Failure> {
     let Some(authority) = authority(head) else { return Ok(()) };
     let name = without_port(&authority);
@@ -51,8 +51,9 @@ pub(super) fn check_initiator(head: &Parts, permission: Permission) -> Result<()
         let message = "requests from pages of other sites are rejected; enter the URL in the address bar instead";
         return Err(Failure::new(Reason::ForeignPage, message));
     }
-    // Over plain HTTP, browsers send `Sec-Fetch-*` to loopback addresses only, and a page can suppress `Referer`.
-    // Programs that imitate a browser's user agent do not send a language.
+    // Over plain HTTP, browsers send `Sec-Fetch-*` to loopback addresses only, and a page can suppress `Referer`. A
+    // browser request without `Sec-Fetch-Site` may therefore come from any page. `Accept-Language` distinguishes real
+    // browsers from programs that only imitate their user agent.
     let is_browser = header(head, "user-agent").is_some_and(|agent| agent.starts_with("Mozilla/"))
         && head.headers.contains_key("accept-language");
     if !is_public && is_browser && site.is_none() {

@@ -29,16 +29,17 @@ use crate::{MESSAGE_BYTES_MAX, WireStream, wire};
 const REQUEST_BYTES_MAX: usize = 1 << 20;
 
 /// Wraps a dataset service as a gRPC server.
-pub fn server(datasets: Arc<dyn DatasetService>) -> DatasetsServer<DatasetWire> {
-    DatasetsServer::new(DatasetWire(datasets))
+pub fn server(datasets: Arc<dyn DatasetService>) -> DatasetsServer<DatasetAdapter> {
+    DatasetsServer::new(DatasetAdapter(datasets))
         .max_decoding_message_size(REQUEST_BYTES_MAX)
         .max_encoding_message_size(MESSAGE_BYTES_MAX)
 }
 
-pub struct DatasetWire(Arc<dyn DatasetService>);
+/// Exposes a [`DatasetService`] as the generated gRPC service.
+pub struct DatasetAdapter(Arc<dyn DatasetService>);
 
 #[async_trait]
-impl Datasets for DatasetWire {
+impl Datasets for DatasetAdapter {
     type ListDatasetsStream = WireStream<wire::DatasetEntry>;
 
     async fn list_datasets(
@@ -109,7 +110,7 @@ impl DatasetConnection {
         DatasetConnection { client }
     }
 
-    /// Lists all added datasets by name. Several entries with one name are conflicting versions.
+    /// Lists the datasets added at run time, with their names. Several entries with one name are conflicting versions.
     pub async fn list(&self) -> Result<Vec<(String, DatasetEntry)>, Failure> {
         let entries = self.client.clone().list_datasets(wire::DatasetListRequest {}).await.map_err(to_failure)?;
         entries.into_inner().map(|entry| entry_from_wire(entry.map_err(to_failure)?)).try_collect().await
@@ -133,7 +134,7 @@ impl DatasetConnection {
         Wire::from_wire(reply.into_inner())
     }
 
-    /// Edits a dataset. Returns the number of nodes that have received the change.
+    /// Edits a dataset. Returns the number of nodes that have stored the change.
     pub async fn edit(&self, name: &str, edit: DatasetEdit, change: ChangeId) -> Result<u32, Failure> {
         let reply = self.client.clone().edit_dataset(edit_to_wire(name, edit, change)).await.map_err(to_failure)?;
         Ok(reply.into_inner().nodes_told)

@@ -65,7 +65,7 @@ struct FaultyStream {
 
 type WakeTimer = Option<Pin<Box<Sleep>>>;
 
-/// Polls `timer` for the deadline `at`, resetting it if necessary.
+/// Polls `timer` until `deadline`, resetting the timer if its deadline differs.
 fn poll_until(timer: &mut WakeTimer, deadline: Instant, cx: &mut Context<'_>) -> Poll<()> {
     let sleep = timer.get_or_insert_with(|| Box::pin(sleep_until(deadline)));
     if sleep.deadline() != deadline {

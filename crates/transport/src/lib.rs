@@ -9,7 +9,7 @@
 //! | Protocol | [`wire`] (generated), `convert`, `grpc_status`, `codec`, `chunk_batch`, [`chunk_message`] |
 //! | Services and clients | [`services`], [`node_connection`], [`datasets`], [`members`] |
 //! | Connections | [`connector`], [`listener`], [`channel`], [`unix_sockets`], [`datagrams`], `coalescing` |
-//! | Access control | [`access_policy`], [`access_control`], [`check_cluster_key`], `cross_site` |
+//! | Access control | [`access_policy`], [`access_control`], [`cluster_key`], `cross_site` |
 //! | Limits | [`connection_limiter`], `call_tracking`, `request_buffers`, `response_buffers` |
 //! | Failure experiments | [`fault_injection`] |
 //!

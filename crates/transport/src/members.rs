@@ -23,14 +23,15 @@ use crate::wire::members_server::{Members, MembersServer};
 const KEY_STEPS: [KeyStep; 3] = [KeyStep::Accept, KeyStep::Use, KeyStep::RetireOld];
 
 /// Wraps a membership service as a gRPC server.
-pub fn server(members: Arc<dyn MemberService>) -> MembersServer<MemberWire> {
-    MembersServer::new(MemberWire(members))
+pub fn server(members: Arc<dyn MemberService>) -> MembersServer<MemberAdapter> {
+    MembersServer::new(MemberAdapter(members))
 }
 
-pub struct MemberWire(Arc<dyn MemberService>);
+/// Exposes a [`MemberService`] as the generated gRPC service.
+pub struct MemberAdapter(Arc<dyn MemberService>);
 
 #[async_trait]
-impl Members for MemberWire {
+impl Members for MemberAdapter {
     async fn create_join_token(
         &self,
         _: Request<wire::JoinTokenRequest>,
@@ -53,7 +54,7 @@ impl Members for MemberWire {
         }
         let port =
             u16::try_from(request.port).map_err(|_| to_status(malformed("the join request has an invalid port")))?;
-        let offer = JoinApplication {
+        let application = JoinApplication {
             id: Wire::from_wire(request.id).map_err(to_status)?,
             admitted_ms: request.admitted_ms,
             name: Wire::from_wire(request.name).map_err(to_status)?,
@@ -62,7 +63,7 @@ impl Members for MemberWire {
             port,
             token: needs_token.then_some(request.token),
         };
-        Ok(Response::new(self.0.join(offer).await.map_err(to_status)?.into_wire()))
+        Ok(Response::new(self.0.join(application).await.map_err(to_status)?.into_wire()))
     }
 
     async fn leave(&self, request: Request<wire::LeaveRequest>) -> Result<Response<wire::LeaveReply>, Status> {
@@ -112,15 +113,15 @@ impl MemberConnection {
     }
 
     /// Requests to join the cluster.
-    pub async fn join(&self, offer: JoinApplication) -> Result<JoinAcceptance, Failure> {
+    pub async fn join(&self, application: JoinApplication) -> Result<JoinAcceptance, Failure> {
         let request = wire::JoinRequest {
-            token: offer.token.unwrap_or_default(),
-            id: offer.id.into_wire(),
-            admitted_ms: offer.admitted_ms,
-            name: offer.name.into_wire(),
-            team: offer.team.into_wire(),
-            host: offer.host,
-            port: u32::from(offer.port),
+            token: application.token.unwrap_or_default(),
+            id: application.id.into_wire(),
+            admitted_ms: application.admitted_ms,
+            name: application.name.into_wire(),
+            team: application.team.into_wire(),
+            host: application.host,
+            port: u32::from(application.port),
         };
         Wire::from_wire(self.client.clone().join(request).await.map_err(to_failure)?.into_inner())
     }
@@ -130,7 +131,7 @@ impl MemberConnection {
         Ok(self.remove(id, false).await?.partitions)
     }
 
-    /// Removes a member. `force` removes a dead one even if it has the only replica of a partition.
+    /// Removes a node. With `force`, a dead node is removed even if it has the only replica of a partition.
     pub async fn remove(&self, id: &NodeId, force: bool) -> Result<LeaveOutcome, Failure> {
         let request = wire::LeaveRequest { id: id.to_string(), force };
         Wire::from_wire(self.client.clone().leave(request).await.map_err(to_failure)?.into_inner())

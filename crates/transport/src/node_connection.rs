@@ -33,8 +33,8 @@ use crate::services::LogRequest;
 use crate::wire::overlay_client::OverlayClient;
 use crate::{MESSAGE_BYTES_MAX, wire};
 
-/// A header that requests the Leader itself. Any other node responds with the Leader's identity instead of forwarding
-/// the call.
+/// A header that marks a call as intended for the Leader only. Any other node responds with the Leader's identity
+/// instead of forwarding the call.
 pub const LEADER_ONLY_HEADER: &str = "overlay-wants-leader";
 
 /// Adds [`LEADER_ONLY_HEADER`] to every call, and the key if there is one.

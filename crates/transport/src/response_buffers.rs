@@ -1,9 +1,9 @@
 //! Limits the memory held by responses to slow clients.
 //!
 //! A message stays in memory until the client has accepted all of it, and one connection can have hundreds of stalled
-//! streams. Above the limit, stalled connections are closed, starting with the largest connection of the host that
-//! holds the most bytes. A client that keeps reading is closed only if the limit is exceeded eightfold. Query results
-//! are unaffected, so a client can reconnect and request the missing chunks.
+//! streams. Above the limit, stalled connections are closed. The host with the most buffered bytes goes first, and
+//! within a host, the connection with the most. A client that keeps reading is disconnected only if the limit is
+//! exceeded eightfold. Query results are unaffected, so a client can reconnect and request the missing chunks.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
@@ -147,7 +147,8 @@ impl<C> ResponseBuffers<C> {
     }
 }
 
-/// Returns the largest connection of the host that holds the most bytes, among the connections with an overdue message.
+/// Chooses a connection to close among those with an overdue message. Prefers the host with the most buffered bytes,
+/// then the connection with the most.
 fn largest_overdue<C>(
     buffered_messages: &[(Arc<UnreadMessage<C>>, Option<Moment>)],
     is_overdue: impl Fn(Option<Moment>) -> bool,
@@ -175,8 +176,8 @@ mod tests {
     const MESSAGE_BYTES: usize = 4 << 20;
     const MESSAGES_AT_LIMIT: usize = BUFFERED_BYTES_MAX as usize / MESSAGE_BYTES;
 
-    fn seconds(seconds: u64) -> Duration {
-        Duration::from_secs(seconds)
+    fn seconds(count: u64) -> Duration {
+        Duration::from_secs(count)
     }
 
     /// Tracks `messages` unread messages for one connection.

@@ -70,8 +70,8 @@ pub struct AnnouncementBatch {
     pub from: NodeId,
     pub incarnation: u64,
     pub announcements: Vec<Announcement>,
-    /// For each origin whose announcement is a difference ([`Announcement::toggled`]), the sequence number of its base:
-    /// the previous announcement of that origin on this link.
+    /// The base of each delta-encoded announcement, by origin. A delta contains only the changes since its base, which
+    /// is the origin's previous announcement on this link and is identified by its sequence number.
     pub bases: BTreeMap<NodeId, u64>,
 }
 
@@ -181,7 +181,7 @@ pub enum DatasetEdit {
         added: BTreeSet<String>,
         removed: BTreeSet<String>,
     },
-    /// Ends a conflict by merging the rows of all sides.
+    /// Resolves a conflict between concurrent versions of the dataset (its *sides*) by merging their rows.
     Resolve {
         /// The side whose values win where a row differs.
         keep: Option<String>,
@@ -249,7 +249,7 @@ pub trait MemberService: Send + Sync + 'static {
     fn revoke_tokens(&self) -> Result<u32, Failure>;
 
     /// Admits a node to the cluster.
-    async fn join(&self, offer: JoinApplication) -> Result<JoinAcceptance, Failure>;
+    async fn join(&self, application: JoinApplication) -> Result<JoinAcceptance, Failure>;
 
     /// Removes a member once other members store its partitions. `force` removes a dead member even if they do not.
     async fn leave(&self, id: &NodeId, force: bool) -> Result<LeaveOutcome, Failure>;
@@ -264,7 +264,7 @@ pub trait MemberService: Send + Sync + 'static {
 /// Lists, uploads, changes and downloads datasets. Only the Leader accepts changes.
 #[async_trait]
 pub trait DatasetService: Send + Sync + 'static {
-    /// Returns all added datasets by name, excluding removed ones.
+    /// Returns the datasets added at run time, with their names, excluding removed ones.
     async fn list(&self) -> Result<Vec<(String, DatasetEntry)>, Failure>;
 
     /// Returns the partitions that must be uploaded, each with the number of bytes already received.
@@ -350,7 +350,8 @@ pub trait ClientService: Send + Sync + 'static {
     /// Returns the name and schema of each table that can be queried.
     fn tables(&self) -> Vec<(String, SchemaRef)>;
 
-    /// Returns the statement with its parameters written as `$n`, for [`QuerySpec::parameters_only`], and their number.
+    /// Rewrites the statement's parameters as `$1`, `$2`, …, as [`QuerySpec::parameters_only`] requires. Returns the
+    /// new statement and the number of parameters.
     fn number_parameters(&self, sql: &str) -> Result<(String, usize), Failure>;
 
     /// Returns the statement with its parameters replaced by the single row of `values`.

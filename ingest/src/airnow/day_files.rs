@@ -70,33 +70,33 @@ impl<'a> DayFiles<'a> {
 
     /// Returns the manifest entry of each file and the rejected rows, both in file order.
     pub(crate) fn into_outcome(self) -> (Vec<SourceEntry>, Vec<Reject>) {
-        let read = self.results.into_iter().map(|read| (read.entry, read.rejects.into_rejects()));
-        let (sources, rejects): (Vec<_>, Vec<_>) = read.unzip();
+        let result = self.results.into_iter().map(|result| (result.entry, result.rejects.into_rejects()));
+        let (sources, rejects): (Vec<_>, Vec<_>) = result.unzip();
         (sources, rejects.into_iter().flatten().collect())
     }
 
     fn read_file(&mut self, file_index: usize) -> Result<FileResult, Error> {
         let file = &self.files[file_index];
         let (entry, rejects) = (SourceEntry::new(file), RejectList::new(&file.path));
-        let mut read = FileResult { entry, rejects, deferred_records: Vec::new() };
+        let mut result = FileResult { entry, rejects, deferred_records: Vec::new() };
         if file.rejection.is_some() {
-            read.entry.digest = digest_file(self.root, file, &mut self.buffer)?.digest;
-            return Ok(read);
+            result.entry.digest = digest_file(self.root, file, &mut self.buffer)?.digest;
+            return Ok(result);
         }
         let mut window = FileWindow::open(self.root, file, std::mem::take(&mut self.buffer))?;
         if window.is_gzip() {
-            read.entry.rejection = Some(FileRejection::Gzip);
+            result.entry.rejection = Some(FileRejection::Gzip);
         } else {
             self.rows.begin_file(FilePass { file_index: file_index as u8, hour: file.hour() });
             let prefix = window.text()[..window.text().len().min(PREFIX_BYTES)].to_vec();
-            self.read_windows(&mut window, &mut read)?;
-            read.reject_if_wrong_format(&prefix);
+            self.read_windows(&mut window, &mut result)?;
+            result.reject_if_wrong_format(&prefix);
         }
         let (summary, buffer) = window.finish()?;
         self.buffer = buffer;
-        (read.entry.digest, read.entry.bytes) = (summary.digest, summary.bytes);
-        read.entry.rows_in = read.entry.accepted + read.entry.rejected;
-        Ok(read)
+        (result.entry.digest, result.entry.bytes) = (summary.digest, summary.bytes);
+        result.entry.rows_in = result.entry.accepted + result.entry.rejected;
+        Ok(result)
     }
 
     fn read_windows(&mut self, window: &mut FileWindow, result: &mut FileResult) -> Result<(), Error> {

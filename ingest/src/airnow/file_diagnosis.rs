@@ -22,13 +22,13 @@ const ROWS_MIN: usize = 2;
 /// Other common field delimiters, with their names.
 const DELIMITERS: [(char, &str); 3] = [(';', "semicolons"), ('\t', "tabs"), ('|', "vertical bars")];
 
-/// Returns the reason to reject a file and optional details, or `None` if its format is not recognized. `start` is the
+/// Returns the reason to reject a file and optional details, or `None` if its format is not recognized. `prefix` is the
 /// beginning of the file, and `rejects` are its rows, none of which was accepted.
-pub(crate) fn diagnose(start: &[u8], rejects: &[Reject]) -> Option<(FileRejection, Option<String>)> {
-    if is_utf16(start) {
+pub(crate) fn diagnose(prefix: &[u8], rejects: &[Reject]) -> Option<(FileRejection, Option<String>)> {
+    if is_utf16(prefix) {
         return Some((FileRejection::Utf16, None));
     }
-    let text = String::from_utf8_lossy(start);
+    let text = String::from_utf8_lossy(prefix);
     let text = text.trim_start_matches('\u{feff}').trim_start();
     if text.starts_with('<') {
         let lower = text.to_ascii_lowercase();
@@ -77,14 +77,14 @@ pub(crate) fn diagnose(start: &[u8], rejects: &[Reject]) -> Option<(FileRejectio
 }
 
 /// Detects UTF-16 by its byte order mark, or by a zero in every other byte, as Latin text has.
-fn is_utf16(start: &[u8]) -> bool {
-    let every_other_byte = |offset: usize| start.iter().take(16).skip(offset).step_by(2);
+fn is_utf16(prefix: &[u8]) -> bool {
+    let every_other_byte = |offset: usize| prefix.iter().take(16).skip(offset).step_by(2);
     let is_zero_at = |offset: usize| {
-        start.len() >= 16
+        prefix.len() >= 16
             && every_other_byte(offset).all(|byte| *byte == 0)
             && every_other_byte(1 - offset).all(|byte| *byte != 0)
     };
-    start.starts_with(b"\xff\xfe") || start.starts_with(b"\xfe\xff") || is_zero_at(0) || is_zero_at(1)
+    prefix.starts_with(b"\xff\xfe") || prefix.starts_with(b"\xfe\xff") || is_zero_at(0) || is_zero_at(1)
 }
 
 /// Counts the fields of a line, ignoring delimiters inside quotes.

@@ -23,8 +23,8 @@ impl Hasher for KeyHasher {
     }
 
     fn write_u64(&mut self, value: u64) {
-        // The high half of a product depends on all lower bits. The XOR, the next round and `finish` mix it into the
-        // low half.
+        // Multiplicative hashing with 2^64 divided by the golden ratio. Only the high half of the product depends on
+        // all input bits, so the XOR folds it into the low half.
         let product = (self.0.rotate_left(23) ^ value).wrapping_mul(0x9e37_79b9_7f4a_7c15);
         self.0 = product ^ (product >> 32);
     }

@@ -81,11 +81,11 @@ const fn splat(byte: u8) -> u64 {
     u64::from_ne_bytes([byte; 8])
 }
 
-/// Returns a word whose lowest set bit is the top bit of the first byte equal to `byte`, or 0 if there is none. Higher
-/// bits are meaningless.
+/// Searches `word` for `byte`. In the result, the lowest set bit is the top bit of the first matching byte, and higher
+/// bits are meaningless. Returns 0 if no byte matches.
 ///
-/// This is the standard zero-byte test. Subtracting 1 from every byte borrows only from a zero byte, so up to the first
-/// zero byte, only that byte's top bit changes from clear to set.
+/// The XOR turns matching bytes into zeros, and the standard zero-byte test then finds the first one. Subtracting 1
+/// from each byte changes the top bit from clear to set only in a zero byte. The borrow may corrupt the bytes after it.
 fn find_byte(word: u64, byte: u8) -> u64 {
     let zeroed = word ^ splat(byte);
     zeroed.wrapping_sub(splat(1)) & !zeroed & splat(0x80)

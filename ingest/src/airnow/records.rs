@@ -5,9 +5,9 @@
 //! only if its quotes are eventually closed and none of the added lines is a row on its own. Otherwise the record is
 //! just that line.
 //!
-//! Lookahead takes linear time. A line that leaves a quote open also ends a field of every record that is scanned
-//! across it, and a record is scanned for at most [`LOOKAHEAD_FIELDS_MAX`] fields. No line is therefore scanned more
-//! often than that.
+//! Lookahead takes linear time. It starts only at a line that leaves a quote open, and gives up after
+//! [`LOOKAHEAD_FIELDS_MAX`] fields. Every further such line that it crosses counts as at least one field, so no line is
+//! scanned by more than that many lookaheads.
 
 use std::ops::Range;
 

@@ -197,7 +197,8 @@ impl DayRows {
 /// A sentinel that differs from every minute of a day.
 const NO_MINUTE: u16 = u16::MAX;
 
-/// Detects duplicate keys. It maps site, parameter and minute to a row, for the rows that the next row could duplicate.
+/// Detects duplicate keys by mapping site, parameter and minute to a row index. In the first pass, it covers only the
+/// rows of the current hour.
 #[derive(Default)]
 struct SeenKeys {
     /// The number of rows accepted before the current hour.

@@ -8,6 +8,7 @@ use crate::airnow::csv::split_any;
 const VALID_FIELDS: [&str; 13] =
     ["41.7", "-124.2", "2020-08-10T01:00", "PM2.5", "17.3", "UG/M3", "18.0", "62", "2", "Site", "Agency", "84", "85"];
 
+/// Returns `VALID_FIELDS` with each `(column index, value)` in `changes` substituted.
 fn fields(changes: &[(usize, &str)]) -> [String; 13] {
     let mut fields = VALID_FIELDS.map(str::to_owned);
     for (index, text) in changes {
@@ -22,6 +23,7 @@ fn push(rows: &mut DayRows, changes: &[(usize, &str)]) -> Result<(), NotAccepted
     rows.push(&Record { fields: std::array::from_fn(|i| fields[i].as_bytes()), quoted_line: None }, line)
 }
 
+/// Pushes one modified row into an empty day, and asserts that it is accepted or rejected as expected.
 fn check(changes: &[(usize, &str)], expected: Result<(), Reason>) {
     let mut rows = DayRows::new("20200810".parse().unwrap(), 0);
     assert_eq!(push(&mut rows, changes), expected.map_err(NotAccepted::Rejected), "{changes:?}");
@@ -30,7 +32,8 @@ fn check(changes: &[(usize, &str)], expected: Result<(), Reason>) {
 
 #[test]
 fn reasons_apply_in_order_of_precedence() {
-    // Columns: 0 latitude, 1 longitude, 2 utc, 4 concentration, 6 raw, 7 aqi, 8 category.
+    // Columns: 0 latitude, 1 longitude, 2 utc, 3 parameter, 4 concentration, 6 raw concentration, 7 aqi, 8 category, 9
+    // site name, 10 agency, 12 full site ID.
     check(&[(0, "LaTitude"), (2, "utc")], Err(Reason::Header));
     check(&[(0, "latitude ")], Err(Reason::BadNumber));
     check(&[(0, "x"), (2, "2020-08-10 01:00")], Err(Reason::BadTimestamp));

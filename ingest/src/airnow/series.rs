@@ -3,13 +3,16 @@
 //! A *series* consists of all fields of a row except the timestamp and the four measured values: the location, the
 //! parameter and the site's identity. A day has one series per site and parameter, each with one row per hour, and
 //! every file lists them in nearly the same order. A row is therefore stored as a series ID and five values, and most
-//! of its text is predictable. [`SeriesTable::recognize`] compares a line with the template of the series that came
-//! next last time, or else of a series with the same coordinates and parameter, and parses only the variable fields.
+//! of its text is predictable.
+//!
+//! The *template* of a series is the text of its first line. [`SeriesTable::recognize`] predicts the next series from
+//! the order in the previous file and compares the line with that template. If the prediction fails, it looks the
+//! series up by coordinates and parameter. After a match, only the five variable fields are parsed.
 //!
 //! This is correct because a template is taken only from an accepted line in which every field is quoted and none
-//! contains a quote. Consider a line with exactly those bytes and five fields of digits, points and minus signs.
-//! [`crate::airnow::csv`] would split it into the same fields, it is valid UTF-8 without NUL, and it decodes to the
-//! same values. Any other line takes the slow path. A test compares the two paths.
+//! contains a quote. Consider a line that matches a template and whose variable fields contain only a valid timestamp
+//! and decimal numbers. [`crate::airnow::csv`] would split it into the same fields, it is valid UTF-8 without NUL, and
+//! it decodes to the same values. Any other line takes the slow path. A test compares the two paths.
 //!
 //! [`crate::airnow::row`] decides whether a row is accepted.
 

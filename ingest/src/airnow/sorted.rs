@@ -84,9 +84,9 @@ fn series_ranks(day: &DayRows, parameter: &SortedStringColumn, full_aqs_id: &Sor
     (ranks, count as usize)
 }
 
-/// Sorts rows by `key` with a stable counting sort. Every key must be less than `keys`.
-fn counting_sort(rows: &[Row], keys: usize, key: impl Fn(&Row) -> usize) -> Vec<Row> {
-    let mut next = vec![0u32; keys + 1];
+/// Sorts rows by `key` with a stable counting sort. Every key must be less than `key_count`.
+fn counting_sort(rows: &[Row], key_count: usize, key: impl Fn(&Row) -> usize) -> Vec<Row> {
+    let mut next = vec![0u32; key_count + 1];
     for row in rows {
         next[key(row) + 1] += 1;
     }

@@ -250,7 +250,8 @@ fn detects_bit_flips_in_manifest() {
         corrupt[random.usize(0..bytes.len())] ^= 1 << random.u8(0..8);
         fs::write(&path, corrupt).unwrap();
         match Cache::open(tree.cache()) {
-            // The flip changed only the name of the digest field.
+            // A flip in the name of the digest field goes undetected, because the digest is optional. The content must
+            // then be intact.
             Ok(cache) => assert_eq!(*cache.manifest(), original),
             Err(_) => rejected += 1,
         }

@@ -15,7 +15,7 @@ use overlay_ingest::{Cache, Disk, Error, Manifest, PartitionReplica, ReplicaStor
 
 use crate::tree::{Tree, row};
 
-/// Returns a disk that fails after `changes` changes, and a counter of the changes that it has failed.
+/// Returns a disk that allows `changes` file changes and fails all later ones, and a counter of those failures.
 fn disk_failing_after(changes: usize) -> (Disk, Arc<AtomicUsize>) {
     let failures = Arc::new(AtomicUsize::new(0));
     let (remaining, failure_count) = (AtomicUsize::new(changes), Arc::clone(&failures));

@@ -309,8 +309,8 @@ fn reports_malformed_files_and_ingests_the_rest() {
     let utf16 = |text: &str| text.encode_utf16().flat_map(u16::to_le_bytes).collect::<Vec<u8>>();
     let without_last_field = |text: &str| text.rsplit_once(',').unwrap().0.to_owned();
     type Corruption<'a> = &'a dyn Fn(&str) -> Vec<u8>;
-    // Each case has the corruption, the reason for rejecting the whole file and, if the file is accepted, the numbers
-    // of lost and of rejected rows (`u64::MAX` means as many as the original file has).
+    // Each case is (corruption, reason for rejecting the whole file, valid rows lost, rows rejected). The two counts
+    // apply only if the file is accepted. `u64::MAX` stands for the row count of the original file.
     let cases: [(Corruption, Option<FileRejection>, u64, u64); 14] = [
         (&|_| b"<html><title>502 Bad Gateway</title></html>\n".to_vec(), Some(FileRejection::Html), 0, 0),
         (&|_| b"{\"WebServiceError\":[{\"Message\":\"No data\"}]}".to_vec(), Some(FileRejection::ApiError), 0, 0),

@@ -44,7 +44,8 @@ impl GlobalArgs {
         self.config != Path::new(BUNDLED_CONFIG_PATH) || self.config.exists()
     }
 
-    /// Returns the configuration file in use, which is the generated one for a node that was started without any.
+    /// Returns the path of the configuration file in use. If a node was started without one, this is the file that the
+    /// node generated.
     pub fn config_path(&self) -> PathBuf {
         let generated = local_state::generated_config_path();
         if !self.has_config_file() && generated.exists() { generated } else { self.config.clone() }
@@ -246,7 +247,7 @@ pub fn parse_delay(text: &str) -> Result<Duration, String> {
     delay.ok_or_else(|| "expected a duration of up to a minute, such as 200ms or 1.5s".to_owned())
 }
 
-/// Like [`seconds`], but also accepts 0.
+/// Like [`parse_seconds`], but also accepts 0.
 pub fn seconds_or_zero(text: &str) -> Result<f64, String> {
     if text.parse() == Ok(0.0) { Ok(0.0) } else { parse_seconds(text) }
 }

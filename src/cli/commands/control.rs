@@ -10,11 +10,11 @@ const CALL_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Switches the Leader's fairness strategy.
 pub fn fairness(global: &GlobalArgs, name: &str) -> Result<Exit, CliError> {
-    let (before, now) = call_leader(global, async |client| {
+    let (previous, current) = call_leader(global, async |client| {
         let previous = client.node().control(None, CALL_TIMEOUT).await?;
         let current = client.node().control(Some(name), CALL_TIMEOUT).await?;
         Ok((previous, current))
     })?;
-    println!("fairness_strategy {now} (was {before}), until the Leader restarts");
+    println!("fairness_strategy {current} (was {previous}), until the Leader restarts");
     Ok(Exit::OK)
 }

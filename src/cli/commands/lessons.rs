@@ -1,7 +1,7 @@
 //! `overlay kill`, `pause`, `resume`, `restart`, `slow`, `cut` and `heal`: fault injection for a cluster on one host.
 //!
-//! These commands require `"lessons": true` in the configuration. Process faults use signals; link faults are recorded
-//! in [`Lessons`].
+//! The help calls these commands "lessons", and they require `"lessons": true` in the configuration. Nodes are killed
+//! and paused with signals. Delays and cut links are recorded in a file that the nodes read; see [`InjectedFaults`].
 
 use std::io;
 use std::time::Duration;
@@ -14,7 +14,7 @@ use crate::cli::error::{CliError, Exit};
 use crate::cli::spawn::{self, Lifetime};
 use crate::cli::target::{self, Target};
 use crate::config::Config;
-use crate::node::runtime::injected_faults::Lessons;
+use crate::node::runtime::injected_faults::InjectedFaults;
 use crate::node::runtime::{os, state_dir};
 
 /// Runs one command and prints its effect and how to observe it.
@@ -40,7 +40,7 @@ pub fn run(global_args: &GlobalArgs, lesson: &Lesson) -> Result<Exit, CliError> 
 
 /// Describes the injected faults that are active, if any.
 pub fn active_faults(config: &Config) -> Option<String> {
-    Lessons::read(config).ok().filter(|_| config.lessons)?.describe()
+    InjectedFaults::read(config).ok().filter(|_| config.lessons)?.describe()
 }
 
 /// Returns a note that lists the active faults and the command that removes them.
@@ -64,7 +64,7 @@ fn check_signal(id: &NodeId, send_result: io::Result<()>) -> Result<(), CliError
 
 fn kill(target: &Target, id: &NodeId, config_flag: &str) -> Result<String, CliError> {
     check_signal(id, os::kill(running_pid(target, id)?))?;
-    update_faults(target, |lessons| lessons.pause(id, false))?;
+    update_faults(target, |faults| faults.pause(id, false))?;
     let repair_delay_s = target.config.repair_after_s + 5;
     let mut message = format!("killed {id}, simulating a power failure");
     if *id == target.config.leader().id {
@@ -82,7 +82,7 @@ fn kill(target: &Target, id: &NodeId, config_flag: &str) -> Result<String, CliEr
 
 fn pause(target: &Target, id: &NodeId, config_flag: &str) -> Result<String, CliError> {
     check_signal(id, os::pause(running_pid(target, id)?, true))?;
-    update_faults(target, |lessons| lessons.pause(id, true))?;
+    update_faults(target, |faults| faults.pause(id, true))?;
     Ok(format!(
         "paused {id}: it no longer responds, and requests to it time out in a few seconds\nresume it with \
              `overlay{config_flag} resume {id}`"
@@ -91,7 +91,7 @@ fn pause(target: &Target, id: &NodeId, config_flag: &str) -> Result<String, CliE
 
 fn resume(target: &Target, id: &NodeId) -> Result<String, CliError> {
     check_signal(id, os::pause(running_pid(target, id)?, false))?;
-    update_faults(target, |lessons| lessons.pause(id, false))?;
+    update_faults(target, |faults| faults.pause(id, false))?;
     Ok(format!("resumed {id}"))
 }
 
@@ -100,17 +100,17 @@ fn restart(global_args: &GlobalArgs, target: &Target, id: &NodeId) -> Result<Str
     if running_pid(target, id).is_ok() {
         runtime.block_on(spawn::stop(target, std::slice::from_ref(id)));
     }
-    update_faults(target, |lessons| lessons.pause(id, false))?;
+    update_faults(target, |faults| faults.pause(id, false))?;
     let mut started = [spawn::start(global_args, &OverrideArgs::default(), target, id, Lifetime::Detached)?];
     let statuses = runtime.block_on(up::wait_until_serving(target, &mut started))?;
     let states: Vec<String> = statuses.iter().map(up::describe_state).collect();
     Ok(format!("restarted {id} (pid {}): {}", started[0].child.id(), states.join(", ")))
 }
 
-fn update_faults(target: &Target, update_faults: impl FnOnce(&mut Lessons)) -> Result<(), CliError> {
-    let result = Lessons::read(&target.config).and_then(|mut lessons| {
-        update_faults(&mut lessons);
-        lessons.write(&target.config)
+fn update_faults(target: &Target, change: impl FnOnce(&mut InjectedFaults)) -> Result<(), CliError> {
+    let result = InjectedFaults::read(&target.config).and_then(|mut faults| {
+        change(&mut faults);
+        faults.write(&target.config)
     });
     result.map_err(|error| {
         CliError::with_cause(Exit::FAILED, "cannot update the list of injected faults", &error)
@@ -119,7 +119,7 @@ fn update_faults(target: &Target, update_faults: impl FnOnce(&mut Lessons)) -> R
 }
 
 fn slow(target: &Target, id: &NodeId, delay: Duration, config_flag: &str) -> Result<String, CliError> {
-    update_faults(target, |lessons| lessons.slow(id, delay))?;
+    update_faults(target, |faults| faults.slow(id, delay))?;
     Ok(match delay.as_millis() {
         0 => format!("removed the delay of {id}"),
         delay => format!(
@@ -140,7 +140,7 @@ fn cut(target: &Target, link: &str, config_flag: &str) -> Result<String, CliErro
             format!("{a} has no link to itself; specify two different nodes, such as A-B"),
         ));
     }
-    update_faults(target, |lessons| lessons.cut(&Link::between(&a, &b)))?;
+    update_faults(target, |faults| faults.cut(&Link::between(&a, &b)))?;
     if !target.config.links().contains(&Link::between(&a, &b)) {
         return Ok(format!("{a} and {b} have no configured link, and now cannot adopt one either"));
     }
@@ -153,8 +153,8 @@ fn cut(target: &Target, link: &str, config_flag: &str) -> Result<String, CliErro
 /// Restores all links and resumes all paused nodes.
 fn heal(target: &Target, config_flag: &str) -> Result<String, CliError> {
     // An unreadable fault file is overwritten too.
-    let faults = Lessons::read(&target.config).ok().and_then(|lessons| lessons.describe());
-    let reset = Lessons::default().write(&target.config);
+    let faults = InjectedFaults::read(&target.config).ok().and_then(|active| active.describe());
+    let reset = InjectedFaults::default().write(&target.config);
     reset.map_err(|error| {
         CliError::with_cause(
             Exit::FAILED,

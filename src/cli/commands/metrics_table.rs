@@ -44,7 +44,7 @@ fn render_nodes(snapshots: &[Metrics]) -> String {
     tabulate(snapshots, &columns).render()
 }
 
-/// Renders each node's current load and recent output rate.
+/// Renders each node's current load and recent output rate. A "turn" in a metric's name is a CPU time slice.
 fn render_load(snapshots: &[Metrics]) -> String {
     let columns: [Column<Metrics>; 8] = [
         ("id", |metrics| metrics.process_id.clone()),
@@ -63,8 +63,8 @@ fn running_queries(metrics: &Metrics) -> u64 {
     u64::from(metrics.active_requests).saturating_sub(metrics.scans_running)
 }
 
-/// Renders the SQL plan cache and the Parquet footer cache, which serves partitions that do not fit in memory. Hits and
-/// misses are counted since startup.
+/// Renders the statistics of the SQL plan cache and of the Parquet footer cache. The latter is used for partitions that
+/// do not fit in memory. Hits and misses are counted since startup.
 fn render_caches(snapshots: &[Metrics]) -> String {
     let columns: [Column<Metrics>; 8] = [
         ("id", |metrics| metrics.process_id.clone()),

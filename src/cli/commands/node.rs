@@ -63,9 +63,10 @@ pub fn run(global_args: &GlobalArgs, arguments: &NodeArgs) -> Result<Exit, CliEr
     outcome.map(|()| Exit::OK)
 }
 
-/// Determines the configuration and id of this node. It runs unconfigured if it joins a cluster or no configuration is
-/// specified. An id on the command line implies a configuration; an id from the environment does not, because every
-/// container is assigned one that way.
+/// Determines the configuration and id of this node.
+///
+/// The node runs without a configuration file if it has `--join`, or if there is neither a file nor an `--id` flag. An
+/// id from the environment does not require a file, because every container gets its id that way.
 fn resolve_identity(global_args: &GlobalArgs, arguments: &NodeArgs) -> Result<(Target, NodeId), CliError> {
     let is_set = |name: &str| std::env::var_os(name).is_some_and(|value| !value.is_empty());
     let has_id_flag = arguments.id.is_some() && !is_set(ID_VARIABLE);
@@ -136,11 +137,11 @@ async fn serve(
         _ = termination_signal => true,
         () = stdin_closed(), if while_stdin_open => true,
     };
-    let removal = node.retired_directory();
+    let retired_dir = node.retired_directory();
     tracing::info!(graceful, "draining");
     os::notify_service_manager("STOPPING=1");
     node.drain(if graceful { DRAIN_MAX } else { std::time::Duration::ZERO }).await;
-    if let Some(directory) = removal {
+    if let Some(directory) = retired_dir {
         local_state::retire(&target.config, id, directory)?;
     }
     tracing::info!("stopped");

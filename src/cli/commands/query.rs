@@ -120,7 +120,7 @@ pub fn run(
     let mut timing = ClientTiming::default();
     // Finding the Leader may block on the runtime, so it cannot run inside it.
     let client = (!options.local).then(|| target::leader_client(global_args, &runtime));
-    // Ctrl-C skips the note: the result is complete without it.
+    // Ctrl-C skips the explanatory note, because the result is complete without it.
     let annotate = async |executor: QueryExecutor<'_>, footer: Option<Footer>| {
         let note = tokio::select! {
             note = build_note(executor, global_args, &query, keys.as_ref(), footer.as_ref(), options) => note,
@@ -252,7 +252,7 @@ fn build_spec(query: QueryKind, options: &ResultArgs) -> QuerySpec {
 }
 
 /// Looks up the result in the host cache. The cache is bypassed with `--leader`, which may refer to another cluster,
-/// and with `--team`, because the team must be charged.
+/// and with `--as`, because that team must be charged for the query.
 async fn look_up_cached(
     global_args: &GlobalArgs,
     client: &Client,

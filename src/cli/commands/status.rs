@@ -88,7 +88,7 @@ pub async fn wait_until_ready(client: &Client, timeout: Duration) -> Result<Node
     }
 }
 
-/// Formats a member's live links, marking the adopted ones.
+/// Formats a member's live links. Links that are not in the configuration are marked as adopted.
 fn format_links(member: &MemberStatus) -> String {
     let name = |peer: &NodeId| if member.has_adopted(peer) { format!("{peer} (adopted)") } else { peer.to_string() };
     member.links.iter().map(name).collect::<Vec<_>>().join(" ")

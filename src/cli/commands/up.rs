@@ -23,7 +23,7 @@ use crate::node::runtime::{os, state_dir};
 const START_TIMEOUT: Duration = Duration::from_secs(60);
 /// How long the running nodes may wait for other nodes before `up` reports them as waiting and continues.
 const PEER_WAIT_MAX: Duration = Duration::from_secs(10);
-/// How long nodes may load without gaining a row before `up` reports them as loading and continues.
+/// How long loading may make no progress before `up` reports the nodes as loading and continues.
 const LOAD_STALL_TIMEOUT: Duration = Duration::from_secs(60);
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 const LEADER_STATUS_TIMEOUT: Duration = Duration::from_secs(2);

@@ -1,5 +1,5 @@
 //! State that the CLI keeps in the project directory when there is no configuration file: the generated configuration
-//! of a cluster founded here, the [`record`]s of nodes that joined another cluster, and the cluster key.
+//! of a cluster created here, the [`record`]s of nodes that joined another cluster, and the cluster key.
 
 pub mod record;
 
@@ -28,7 +28,8 @@ const CONNECT_TIMEOUT: Duration = Duration::from_millis(500);
 
 static PROJECT: OnceLock<Project> = OnceLock::new();
 
-/// Selects the nearest project for this process, and returns its configuration file.
+/// Searches this directory and its parents for a project, uses it for the rest of this process, and returns its
+/// configuration file.
 pub fn discover() -> Option<PathBuf> {
     PROJECT.get_or_init(|| Project::find().unwrap_or_default()).path()
 }
@@ -43,14 +44,14 @@ pub fn state_path() -> PathBuf {
     project().directory.join(STATE_DIR)
 }
 
-/// Returns whether a single node on loopback is stopped and another program, such as the node of another directory,
-/// listens on its port.
+/// Returns whether the cluster is a single stopped node on loopback whose port is now used by another program. That
+/// program could be a node started from another directory.
 pub fn is_port_taken_over(config: &Config) -> bool {
     let node = config.leader();
     let is_port_in_use = |ip| TcpStream::connect_timeout(&SocketAddr::new(ip, node.port), CONNECT_TIMEOUT).is_ok();
     let is_stopped = || !state_dir::is_locked(config, &node.id);
     let is_only_member = || config.joined.is_none() && members(config).members().all(|(id, _)| *id == node.id);
-    // The node may have started in between, so the lock is checked again.
+    // Check the lock again at the end, because the node may have started while its port was being probed.
     config.is_on_loopback()
         && is_stopped()
         && is_only_member()
@@ -58,12 +59,12 @@ pub fn is_port_taken_over(config: &Config) -> bool {
         && is_stopped()
 }
 
-/// Returns the path of the generated configuration of a cluster founded in this directory. The file may not exist.
+/// Returns the path of the generated configuration of a cluster created in this directory. The file may not exist.
 pub fn generated_config_path() -> PathBuf {
     state_path().join("overlay.json")
 }
 
-/// Returns the configuration of the cluster that was founded or joined from this directory, if any.
+/// Returns the configuration of the cluster that was created or joined from this directory, if any.
 pub fn load_config() -> Option<Config> {
     if let Ok(config) = Config::load(&generated_config_path()) {
         return Some(config);
@@ -88,7 +89,8 @@ pub fn members(config: &Config) -> JoinedNodes {
     members
 }
 
-/// Disposes of the files of a removed node, so that the next start in this directory is a new node.
+/// Cleans up the files of a node that has left the cluster, so that the next start in this directory creates a new
+/// node.
 pub fn retire(config: &Config, id: &NodeId, directory: RetiredDirectory) -> Result<(), CliError> {
     eprintln!("{id} has left the cluster");
     let to_cli_error = |error: std::io::Error| {
@@ -105,7 +107,7 @@ pub fn retire(config: &Config, id: &NodeId, directory: RetiredDirectory) -> Resu
     Ok(())
 }
 
-/// Renames the directory of a restarted node, whose name contains its port, after the port has changed.
+/// Renames a node's directory, `ID@PORT`, after the node's port has changed.
 pub fn rename_node_dir(id: &NodeId, old_port: u16, new_port: u16) -> Result<(), CliError> {
     let nodes_dir = state_path().join("nodes");
     let (previous, target) = (nodes_dir.join(format!("{id}@{old_port}")), nodes_dir.join(format!("{id}@{new_port}")));
@@ -129,8 +131,8 @@ pub fn key() -> ClusterKey {
     key_in(&state_path())
 }
 
-/// Returns the cluster key of a state directory, or else that of the environment. Without either, nodes reject the
-/// calls that need a key and explain the remedy.
+/// Returns the cluster key from a state directory, or else from `OVERLAY_KEY`. If there is none, nodes reject the calls
+/// that need a key, with an error that explains how to get it.
 pub fn key_in(state_dir: &Path) -> ClusterKey {
     key_file::read_in(state_dir).ok().flatten().or_else(key_from_env).unwrap_or_default()
 }

@@ -33,7 +33,7 @@ pub struct JoinRecord {
 }
 
 impl JoinRecord {
-    /// Builds the node's configuration. `data` is its optional CSV directory.
+    /// Builds the node's configuration. `dataset_root` is its optional CSV directory.
     pub fn config(&self, dataset_root: Option<&Path>) -> Result<Config, CliError> {
         let process = ProcessConfig {
             id: self.id.clone(),
@@ -88,7 +88,7 @@ impl JoinRecord {
             CliError::with_cause(Exit::FAILED, message, error)
         };
         if let Some(key) = key {
-            // A key that is already here may predate a rotation.
+            // Overwrite any existing key, because the cluster key may have been rotated since it was stored.
             key_file::replace(&state_path(), key).map_err(|error| to_cli_error(&error))?;
         }
         fs::create_dir_all(records_dir()).map_err(|error| to_cli_error(&error))?;
@@ -124,8 +124,8 @@ pub fn load_config() -> Option<Config> {
     read_all().find_map(|record| record.config(None).ok())
 }
 
-/// Lazily claims and yields the matching records that this process may resume: those whose node is neither running nor
-/// claimed by another process.
+/// Returns the matching records whose nodes this process may restart, claiming each one as it is yielded. Skips nodes
+/// that are running or that another process has claimed.
 pub fn claim_resumable(matches: impl Fn(&JoinRecord) -> bool) -> impl Iterator<Item = JoinRecord> {
     read_all().filter(matches).filter(|record| {
         let is_running = record.config(None).map_or(true, |config| state_dir::is_locked(&config, &record.id));

@@ -126,7 +126,8 @@ async fn diagnose(executor: QueryExecutor<'_>, table: &str, filter: &RangeFilter
     })
 }
 
-/// Returns a filter for each condition that has no range to report, with the message to show if it matches nothing.
+/// Returns one filter for each of the agency, site, hour and AQI conditions, with the message to show if that filter
+/// matches nothing.
 fn other_conditions(filter: &RangeFilter, base: &RangeFilter) -> Vec<(RangeFilter, String)> {
     let RangeFilter { agency, site_contains, hour, aqi_min, .. } = filter.clone();
     let mut conditions = Vec::new();

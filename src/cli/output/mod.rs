@@ -101,8 +101,8 @@ enum OutputEncoder {
     Json(Box<JsonRowWriter<Sink>>),
     JsonLines(Box<JsonRowWriter<Sink, LineDelimited>>),
     ArrowStream(Box<StreamWriter<Sink>>, GrowingDictionaries),
-    /// The file format allows one dictionary per column, which would be known only at the end, so strings are written
-    /// without dictionary encoding.
+    /// Strings are written without dictionary encoding. The file format allows only one dictionary per column, and its
+    /// contents would not be known until the last batch.
     ArrowFile(Box<FileWriter<Sink>>, SchemaRef),
     Parquet(Box<ParquetRowWriter<Sink>>),
 }
@@ -315,7 +315,8 @@ fn flush_and_unwrap(sink: Sink) -> Result<OutputStream, WriteError> {
     Ok(out)
 }
 
-/// Writes the first `rows_max` of `rows` rows, fitted to the terminal. Without `rows_max` the table is complete.
+/// Writes a table of at most `rows_max` rows, fitted to the terminal. `rows` is the row count of the whole result. If
+/// `rows_max` is `None`, nothing is omitted or shortened.
 pub fn write_table(
     out: &mut dyn Write,
     schema: &SchemaRef,

@@ -42,7 +42,7 @@ impl TextTable {
         TextTable::from_columns(columns, "widen the terminal or add `| cat` to see everything")
     }
 
-    /// Creates a table from `(name, is_numeric)` pairs. `remedy` is printed if the table does not fit.
+    /// Creates a table from `(name, is_numeric)` pairs. `truncation_hint` is printed if the table does not fit.
     pub fn from_columns(columns: impl Iterator<Item = (String, bool)>, truncation_hint: &'static str) -> TextTable {
         let (header, is_right_aligned) = columns.unzip();
         TextTable { rows: vec![header], is_right_aligned, truncation_hint }

@@ -26,7 +26,8 @@ use crate::node::membership::retirement::{RetiredDirectory, restore_replicas};
 const CALL_TIMEOUT: Duration = Duration::from_secs(5);
 /// Maximum number of peers to contact, counting both resolved addresses and previously known members.
 const PEERS_MAX: usize = 32;
-/// How long a node may take to admit this one: it probes the previous address, then notifies the other members.
+/// Timeout for a join request. It allows time for the Leader to probe this node's previous address and to notify the
+/// other members.
 const JOIN_TIMEOUT: Duration = Duration::from_secs(15);
 /// How long a new node waits for a cluster that is starting or changing its Leader.
 const LEADER_WAIT_MAX: Duration = Duration::from_secs(20);
@@ -42,7 +43,8 @@ pub fn join(arguments: &NodeArgs, invitation: Option<&str>) -> Result<(Config, N
     let key = ClusterKey::parse(secret).unwrap_or_else(local_state::key);
     let requested_id = arguments.id.as_deref().map(NodeId::from);
     let matches_id = |record: &JoinRecord| requested_id.as_ref().is_none_or(|requested| *requested == record.id);
-    // Another cluster on this machine may have taken over an address, and would admit the same user without a token.
+    // When rejoining, contact only nodes that have the same key. A stored address may now belong to another cluster on
+    // this machine, which would admit the same user without a token.
     let must_share_key = invitation.is_none() && key.is_set();
     let runtime = target::io_runtime()?;
     let mut candidates = claim_resumable(matches_id);
@@ -56,14 +58,14 @@ pub fn join(arguments: &NodeArgs, invitation: Option<&str>) -> Result<(Config, N
         }
         let mut peers: Vec<String> = match (&resolved, &previous) {
             (Ok(resolved), _) => resolved.iter().map(SocketAddr::to_string).collect(),
-            // The name may have disappeared with its nodes, so rely on the stored peers.
+            // The host name may no longer resolve because its nodes are gone, so rely on the stored peers.
             (Err(_), Some(_)) => Vec::new(),
             (Err(error), None) => return Err(invalid_address_error(peer_address, error)),
         };
         peers.extend(previous.iter().flat_map(JoinRecord::peers));
         peers.truncate(PEERS_MAX);
         let address = choose_address(arguments, &peers, previous.as_ref())?;
-        let offer = JoinApplication {
+        let application = JoinApplication {
             id: previous.as_ref().map(|record| record.id.clone()),
             admitted_ms: previous.as_ref().map_or(0, JoinRecord::admitted_ms),
             name: requested_id.clone(),
@@ -72,7 +74,7 @@ pub fn join(arguments: &NodeArgs, invitation: Option<&str>) -> Result<(Config, N
             port: address.port,
             token: Some(secret.to_owned()),
         };
-        let response = runtime.block_on(request_join_with_retry(&peers, offer, &key, must_share_key));
+        let response = runtime.block_on(request_join_with_retry(&peers, application, &key, must_share_key));
         let (record, key) = match (response, &previous) {
             (Ok((acceptance, leader)), _) => {
                 eprintln!("{} joins team {} of the cluster led by {leader}", acceptance.id, acceptance.team);
@@ -124,7 +126,7 @@ fn is_transient(failure: &Failure) -> bool {
 /// Requests admission. A new node cannot start without it, so it retries until a Leader is available.
 async fn request_join_with_retry(
     peers: &[String],
-    offer: JoinApplication,
+    application: JoinApplication,
     key: &ClusterKey,
     must_share_key: bool,
 ) -> Result<(JoinAcceptance, NodeId), Failure> {
@@ -136,8 +138,8 @@ async fn request_join_with_retry(
     }
     let (deadline, mut has_reported) = (Instant::now() + LEADER_WAIT_MAX, false);
     loop {
-        match request_join(peers, &offer, key, must_share_key).await {
-            Err(failure) if offer.id.is_none() && is_transient(&failure) && Instant::now() < deadline => {
+        match request_join(peers, &application, key, must_share_key).await {
+            Err(failure) if application.id.is_none() && is_transient(&failure) && Instant::now() < deadline => {
                 if !std::mem::replace(&mut has_reported, true) {
                     eprintln!("waiting up to {} s for a Leader at {}", LEADER_WAIT_MAX.as_secs(), peers.join(", "));
                 }
@@ -148,11 +150,11 @@ async fn request_join_with_retry(
     }
 }
 
-/// Sends the request to the Leader named by the first responding peer. A restarted member falls back to that peer
-/// itself.
+/// Finds the Leader through the first peer that responds, and sends it the join request. If the Leader is unavailable,
+/// a restarted member sends the request to that peer instead.
 async fn request_join(
     peers: &[String],
-    offer: &JoinApplication,
+    application: &JoinApplication,
     key: &ClusterKey,
     must_share_key: bool,
 ) -> Result<(JoinAcceptance, NodeId), Failure> {
@@ -171,14 +173,14 @@ async fn request_join(
     };
     let ((status, responder), _) = select_ok(peers.iter().map(|peer| probe(peer).boxed_local())).await?;
     let join = async |client: &Client| {
-        let result = timeout(JOIN_TIMEOUT, client.node().members().join(offer.clone())).await;
+        let result = timeout(JOIN_TIMEOUT, client.node().members().join(application.clone())).await;
         result.unwrap_or_else(|_| Err(Failure::new(Reason::Timeout, format!("{} did not respond", client.address()))))
     };
     let leader = status.members.iter().find(|member| member.process_id == status.leader);
     let leader_address = leader.map(|leader| &leader.announced_address).filter(|address| !address.is_empty());
     let acceptance = match leader_address.map(|address| Client::new(address).with_key(key.clone())) {
         Some(leader) if check_key(&leader).await.is_ok() => match join(&leader).await {
-            Err(failure) if offer.id.is_some() && is_transient(&failure) => join(&responder).await,
+            Err(failure) if application.id.is_some() && is_transient(&failure) => join(&responder).await,
             result => result,
         },
         _ => join(&responder).await,

@@ -4,10 +4,11 @@
 //! number of rows, [`overlay_columnar::encoding::size`] bounds their encoded size, [`super::store`] enforces memory
 //! limits and lifetimes, and [`overlay_columnar::encoding`] produces the bytes.
 //!
-//! A boundary is fixed, permanently, when its chunk is available and that chunk or a later one is requested. A chunk is
-//! available once all its rows have arrived and it is known whether it is the last. While the query runs, that requires
-//! one row beyond the chunk. So only the newest chunk ever waits, and `is_last` is always accurate. A request fixes no
-//! boundary for an unavailable chunk, so requests cannot make a result grow.
+//! A chunk is *available* once all its rows have arrived and it is known whether it is the last. While the query runs,
+//! that requires one row beyond the chunk. So only the newest chunk ever waits, and `is_last` is always accurate.
+//!
+//! Boundaries are fixed lazily and never move. A request for chunk `n` fixes the boundaries of the available chunks up
+//! to `n`. Unavailable chunks get no boundary, so requests cannot make a result grow.
 //!
 //! Invariants: chunks are consecutive and disjoint, and cover all rows. Only the single chunk of an empty result is
 //! empty. A failed result holds no rows, because it can never be completed.
@@ -75,7 +76,7 @@ pub struct ResultBuffer {
     delivered_chunks: u64,
     /// All chunks below this index have been read. It lags `delivered_chunks` if a client starts in the middle.
     read_chunks: u64,
-    /// Chunks beyond the first gap that were delivered to readers of other parts.
+    /// Chunks above `read_chunks` that have been read out of order, as happens when a result is read in parallel parts.
     read_ahead: BTreeSet<u64>,
     speed: ReadingSpeed,
 }
@@ -184,6 +185,7 @@ impl ResultBuffer {
         state
     }
 
+    /// Advances `read_chunks` past the chunks in `read_ahead` that directly follow it.
     fn close_gaps(&mut self) {
         while let Some(first) = self.read_ahead.first().copied().filter(|first| *first <= self.read_chunks) {
             self.read_ahead.pop_first();

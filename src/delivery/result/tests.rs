@@ -26,8 +26,8 @@ fn params(strategy: &str, chunk_size: usize, encoding: &str) -> ChunkingParams {
     ChunkingParams { strategy, rows_estimate: 0, limit: None, chunk_size, chunk_rows_max: 65_536, encoding }
 }
 
-fn new_result(strategy: &str, base: usize) -> ResultBuffer {
-    ResultBuffer::new(schema(), params(strategy, base, "json"))
+fn new_result(strategy: &str, chunk_size: usize) -> ResultBuffer {
+    ResultBuffer::new(schema(), params(strategy, chunk_size, "json"))
 }
 
 /// Reads an available chunk, treats its encoding as instantaneous, and returns its row count.
@@ -40,8 +40,8 @@ fn read_at(result: &mut ResultBuffer, index: u64, now: Moment) -> usize {
     rows
 }
 
-/// Formats a state: `first..end` for a chunk (with `!` for the last), `-` for not yet, `x` for out of range, `gone`, or
-/// the failure.
+/// Formats a state: `first..end` for a chunk (with `!` for the last), `-` for not yet available, `xN` for out of range
+/// in a result of N chunks, `gone: REASON`, or the failure message.
 fn describe(state: &ChunkState) -> String {
     match state {
         ChunkState::Ready(chunk) => {

@@ -1,8 +1,8 @@
 //! One result in the store, with its flow, eviction priority and expiry.
 //!
 //! Two timeouts apply. A result that has been read or has failed stays for its time to live. An unread result, running
-//! or finished, stays until the idle timeout passes without client activity. A result whose parts have all been read is
-//! subject to both.
+//! or finished, stays until the idle timeout passes without client activity. A result that was read completely in
+//! parallel parts expires at whichever timeout comes first.
 
 use overlay_core::moment::Moment;
 use overlay_scheduler::share::Flow;
@@ -35,7 +35,7 @@ pub(super) struct ResultEntry {
     pub last_read: Option<Moment>,
     /// When it finished or failed.
     pub ended_at: Option<Moment>,
-    /// Whether it is read in parts.
+    /// Whether clients read the result in parts, that is, as several ranges of chunks in parallel.
     pub in_parts: bool,
 }
 

@@ -1,8 +1,10 @@
 //! Selects the finished results to evict when space is needed.
 //!
+//! Each flow (the queries billed to one team) is entitled to an equal share of the capacity.
+//!
 //! - Fully read results are evicted first, because no client loses data.
-//! - Other results are evicted only from a flow above its share, and only until it is within it. Shares are equal and
-//!   add up to the capacity, so a flow within its share loses nothing, regardless of other flows.
+//! - Other results are evicted only while their flow exceeds its share. A flow within its share therefore loses
+//!   nothing, whatever other flows do.
 //! - Running results and results with a connected reader are never candidates.
 //! - Results that would free very little are skipped, so that one request does not evict many.
 //! - If evicting all eligible results would not free enough, none is evicted.
@@ -54,8 +56,8 @@ pub(super) struct EvictionCandidate {
     pub unread_since: Moment,
 }
 
-/// A flow's request for space. Either the memory or the disk amount satisfies it; a disk amount of 0 means that only
-/// memory does.
+/// A flow's request for space. It is satisfied by `space.memory` bytes of memory or, if `space.disk` is not 0, by that
+/// many bytes of disk.
 #[derive(Debug, Clone)]
 pub(super) struct SpaceRequest {
     pub flow: Flow,
@@ -187,8 +189,8 @@ mod tests {
     fn evicts_unread_results_only_from_flows_above_share() {
         check("a100 b900", 100, "1");
         check("a100 a200 hb400 b200 a100", 100, "3");
-        // After the first eviction b is within its share. The request would put a above its own, so a's result is
-        // evicted next.
+        // After the first eviction, flow `b` is within its share. The request would put flow `a` above its share, so
+        // its result is evicted next.
         check("b250 b300 a450", 300, "0 2");
         check("a300 !b700", 100, "-");
         check("a300 !b700", 300, "0");

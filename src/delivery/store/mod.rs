@@ -3,19 +3,18 @@
 //! The store decides where new rows go, which results to evict and when results expire. The caller performs the disk
 //! I/O and decides what a removal means for the query: failing it, cancelling it or notifying its client.
 //!
-//! A growing result spills its new rows once it holds more memory than remains free. One huge unread result thus takes
-//! half of the memory and a second a quarter, and the memory left for small results is always as much as the largest
-//! result holds. When the disk is full, results may use all memory except a sixteenth, which is reserved for flows
-//! within their share.
+//! A growing result spills its new rows once it holds more memory than remains free. For example, one huge unread
+//! result takes half of the memory and a second takes a quarter, which leaves a quarter for small results. When the
+//! disk is full, results may use all memory except a sixteenth, which is reserved for flows within their share.
 //!
 //! If many results leave no memory for a small one, rows in memory are spilled, starting with the largest result
 //! ([`ResultStore::next_spill`]). Only if that does not help are finished results evicted, by the rules in
 //! [`eviction`]. Running results and results with a connected reader are never evicted, because a client would lose
 //! rows that it is waiting for. The query that needs the space fails instead.
 //!
-//! Clients that read a result in parts send no acknowledgements, and none can tell that it is the last reader. Once all
-//! parts are read, the result counts as *delivered*: it stays briefly in case a connection broke, is evicted before any
-//! rows are spilled, and is not billed.
+//! A result can be read in *parts*: ranges of chunks that are fetched in parallel. Such readers send no
+//! acknowledgements, and none can tell that it is the last. Once all parts are read, the result counts as *delivered*.
+//! It stays briefly in case a connection broke, is evicted before any rows are spilled, and is not billed.
 //!
 //! `entry` holds the state of one result, and `tombstones` records why results were removed.
 //!
@@ -236,7 +235,7 @@ impl ResultStore {
         let cost = entry.result.append_cost(&portion.rows);
         let flow = entry.flow.clone();
         self.ensure_space(&flow, cost, 0)?;
-        let append_result = self.update_entry(id, |entry| entry.result.append(portion));
+        let append_result = self.update(id, |entry| entry.result.append(portion));
         Ok(append_result.expect("a running result is never evicted")?)
     }
 
@@ -248,7 +247,7 @@ impl ResultStore {
         let entry = self.results.get(&id).ok_or_else(|| StoreError::Gone(self.tombstones.reason(id)))?;
         let flow = entry.flow.clone();
         self.ensure_space(&flow, SPILLED_ENTRY_BYTES, 0)?;
-        let append_result = self.update_entry(id, |entry| entry.result.append_spilled(batch));
+        let append_result = self.update(id, |entry| entry.result.append_spilled(batch));
         Ok(append_result.expect("a running result is never evicted")?)
     }
 
@@ -273,7 +272,7 @@ impl ResultStore {
 
     /// Records that the rows ending at `end` are now on disk. If they were freed meanwhile, `batch` is dropped.
     pub fn mark_spilled(&mut self, id: QueryId, end: u64, batch: SpilledBatch) {
-        let _ignored = self.update_entry(id, |entry| entry.result.mark_spilled(end, batch));
+        let _ignored = self.update(id, |entry| entry.result.mark_spilled(end, batch));
     }
 
     /// Returns whether a reader is connected.
@@ -304,7 +303,7 @@ impl ResultStore {
 
     /// Marks a result as read in parts, so that it counts as delivered once all parts are read.
     pub fn set_in_parts(&mut self, id: QueryId) {
-        self.update_entry(id, |entry| entry.in_parts = true);
+        self.update(id, |entry| entry.in_parts = true);
     }
 
     fn is_delivered(&self, id: &QueryId, entry: &ResultEntry) -> bool {
@@ -334,18 +333,18 @@ impl ResultStore {
 
     /// Marks a result as complete. Returns `false` if it has been removed.
     pub fn finish(&mut self, id: QueryId, now: Moment) -> bool {
-        self.end_result(id, now, ResultBuffer::finish)
+        self.end(id, now, ResultBuffer::finish)
     }
 
     /// Marks a result as failed and frees its rows. Returns `false` if it has been removed.
     pub fn fail(&mut self, id: QueryId, reason: &str, now: Moment) -> bool {
-        self.end_result(id, now, |result| result.fail(reason))
+        self.end(id, now, |result| result.fail(reason))
     }
 
     /// Reads a chunk; see [`ResultBuffer::read_chunk`]. Counts as client activity, and as a read if the chunk is
     /// available.
     pub fn read_chunk(&mut self, id: QueryId, index: u64, now: Moment) -> ChunkState {
-        let state = self.update_entry(id, |entry| {
+        let state = self.update(id, |entry| {
             let state = entry.result.read_chunk(index, now);
             entry.last_activity = now;
             if matches!(state, ChunkState::Ready(_)) {
@@ -358,7 +357,7 @@ impl ResultStore {
 
     /// Checks whether a chunk is available. Counts as client activity but not as a read.
     pub fn peek_chunk(&mut self, id: QueryId, index: u64, now: Moment) -> ChunkState {
-        let state = self.update_entry(id, |entry| {
+        let state = self.update(id, |entry| {
             entry.last_activity = now;
             entry.result.peek_chunk(index, now)
         });
@@ -367,13 +366,13 @@ impl ResultStore {
 
     /// Records that the last requested chunks have been encoded. Does nothing if the result has been removed.
     pub fn mark_encoded(&mut self, id: QueryId, now: Moment) {
-        let _ignored = self.update_entry(id, |entry| entry.result.mark_encoded(now));
+        let _ignored = self.update(id, |entry| entry.result.mark_encoded(now));
     }
 
     /// Resets the idle timeout. Callers that wait for rows must call this well within `idle`. Returns `false` if the
     /// result has been removed.
     pub fn touch(&mut self, id: QueryId, now: Moment) -> bool {
-        self.update_entry(id, |entry| entry.last_activity = now).is_some()
+        self.update(id, |entry| entry.last_activity = now).is_some()
     }
 
     /// Frees the rows of all chunks up to and including `index`. Returns `false` if the result has been removed.
@@ -382,12 +381,12 @@ impl ResultStore {
             entry.result.acknowledge_through(index);
             entry.last_activity = now;
         };
-        self.update_entry(id, acknowledge).is_some()
+        self.update(id, acknowledge).is_some()
     }
 
     /// Fixes all boundaries of a finished result and returns its number of chunks.
     pub fn fix_all_boundaries(&mut self, id: QueryId) -> Option<u64> {
-        self.update_entry(id, |entry| entry.result.fix_all_boundaries()).flatten()
+        self.update(id, |entry| entry.result.fix_all_boundaries()).flatten()
     }
 
     /// Frees a result immediately, even if it is running. Returns `false` if it was already removed.
@@ -442,19 +441,19 @@ impl ResultStore {
         }
     }
 
-    fn end_result(&mut self, id: QueryId, now: Moment, end_result: impl FnOnce(&mut ResultBuffer)) -> bool {
+    fn end(&mut self, id: QueryId, now: Moment, end: impl FnOnce(&mut ResultBuffer)) -> bool {
         let change = |entry: &mut ResultEntry| {
             entry.ended_at.get_or_insert(now);
-            end_result(&mut entry.result);
+            end(&mut entry.result);
         };
-        self.update_entry(id, change).is_some()
+        self.update(id, change).is_some()
     }
 
     /// Modifies a stored result and updates the byte counts. All modifications must go through this function.
-    fn update_entry<R>(&mut self, id: QueryId, update_entry: impl FnOnce(&mut ResultEntry) -> R) -> Option<R> {
+    fn update<R>(&mut self, id: QueryId, update: impl FnOnce(&mut ResultEntry) -> R) -> Option<R> {
         let entry = self.results.get_mut(&id)?;
         let (flow, before) = (entry.flow.clone(), entry.space());
-        let output = update_entry(entry);
+        let output = update(entry);
         let after = entry.space();
         if before != after {
             self.update_usage(&flow, before, after);

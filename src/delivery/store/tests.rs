@@ -20,7 +20,8 @@ fn at(seconds: u64) -> Moment {
     Moment::after(secs(seconds))
 }
 
-/// Builds rows that are about as large on disk as in memory, because the values are far apart.
+/// Builds rows that are about as large on disk as in memory. A large odd multiplier scatters the values, so that they
+/// do not compress.
 fn rows(count: i64) -> RecordBatch {
     let schema = Arc::new(Schema::new(vec![Field::new("n", DataType::Int64, false)]));
     let numbers = Int64Array::from_iter_values((0..count).map(|n| n.wrapping_mul(0x1e37_79b9_7f4a_7c15)));

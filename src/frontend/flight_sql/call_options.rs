@@ -57,7 +57,7 @@ impl CallOptions {
     /// Reads the headers of a call.
     ///
     /// # Errors
-    /// `QUERY_PATH` for an invalid value or an unknown `overlay-` header, so that misspellings are reported.
+    /// `QUERY` for an invalid value or an unknown `overlay-` header, so that misspellings are reported.
     pub fn from_request<T>(request: &Request<T>) -> Result<CallOptions, Failure> {
         let caller = request.extensions().get::<Caller>().and_then(|caller| caller.host);
         let client = caller.map(|host| host.to_string()).unwrap_or_default();

@@ -89,13 +89,13 @@ fn with_field_metadata(schema: &Schema, key: &str, value: impl Fn(&Field) -> Opt
     Schema::new(fields.collect::<Vec<_>>())
 }
 
-fn build_schema(build_schema: &[(&str, DataType, bool)]) -> SchemaRef {
+fn columns(columns: &[(&str, DataType, bool)]) -> SchemaRef {
     let field = |(name, data_type, nullable): &(&str, DataType, bool)| Field::new(*name, data_type.clone(), *nullable);
-    Arc::new(Schema::new(build_schema.iter().map(field).collect::<Vec<_>>()))
+    Arc::new(Schema::new(columns.iter().map(field).collect::<Vec<_>>()))
 }
 
 fn primary_keys_schema() -> SchemaRef {
-    build_schema(&[
+    columns(&[
         ("catalog_name", DataType::Utf8, true),
         ("db_schema_name", DataType::Utf8, true),
         ("table_name", DataType::Utf8, false),
@@ -106,7 +106,7 @@ fn primary_keys_schema() -> SchemaRef {
 }
 
 fn foreign_keys_schema() -> SchemaRef {
-    build_schema(&[
+    columns(&[
         ("pk_catalog_name", DataType::Utf8, true),
         ("pk_db_schema_name", DataType::Utf8, true),
         ("pk_table_name", DataType::Utf8, false),
@@ -187,7 +187,8 @@ const UNLIMITED_PROPERTIES: [SqlInfo; 20] = [
     SqlInfo::SqlMaxUsernameLength,
 ];
 
-/// Properties whose value is an enum variant or a bit mask.
+/// Properties whose value is an enum variant or a bit mask. In a mask, bit `n` is set if variant `n` of the
+/// corresponding enum in `FlightSql.proto` is supported.
 const ENUM_PROPERTIES: [(SqlInfo, i32); 22] = [
     (SqlInfo::FlightSqlServerTransaction, SqlSupportedTransaction::None as i32),
     // A handle contains the statement itself, so it never expires.

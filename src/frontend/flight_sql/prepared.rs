@@ -63,8 +63,8 @@ impl PreparedStatement {
 
     /// Returns the statement with a sample value for each parameter, for determining its result schema.
     pub fn example_statement(&self, service: &dyn ClientService, parameters: &Schema) -> Result<String, Failure> {
-        // Numbering substitutes valid constants where an arbitrary string would be rejected, such as after `AT TIME
-        // ZONE`.
+        // Some parameters cannot take an arbitrary string, such as the one after `AT TIME ZONE`. The first call
+        // replaces those with valid constants, and the second counts the parameters that remain.
         let (numbered, _) = service.number_parameters(&self.statement)?;
         let (_, count) = service.number_parameters(&numbered)?;
         if count == 0 {
@@ -97,7 +97,7 @@ impl PreparedStatement {
     }
 }
 
-/// Returns one value of a type that is valid in most places.
+/// Returns a sample value of `data_type` that is valid in most expressions.
 fn example_value(data_type: &DataType) -> Result<ArrayRef, ArrowError> {
     match data_type {
         DataType::Interval(_) => cast(&StringArray::from(vec!["1 hour"]), data_type),

@@ -1,8 +1,8 @@
 //! Encodes `arrow.flight.protocol.FlightData` messages directly from column buffers.
 //!
-//! Each buffer is copied once, into the bytes passed to the connection, by the thread that produced it and in the
-//! query's time slice. The generated service would copy every row two or three times, on the single thread that all
-//! connections share.
+//! Each buffer is copied only once, into the bytes passed to the connection. The thread that produced the buffer makes
+//! the copy, within the query's time slice. The service that tonic generates would copy every row two or three times,
+//! on the single thread that all connections share.
 
 use arrow::buffer::Buffer;
 use arrow::error::ArrowError;

@@ -35,8 +35,9 @@ use crate::frontend::result_rows::{FrontendBatch, ResultRowReader, encoding_fail
 /// slices.
 const BATCH_BYTES: usize = 2 << 20;
 
-/// The billed cost of a Flight byte relative to an HTTP byte. Drivers accept frames of at most 16 KiB, which cost the
-/// sending thread a third more. `overlay-devbench fairness --only protocols` shows the effect on team shares.
+/// The billed cost of a byte sent over Flight, as a percentage of the cost over HTTP. Drivers accept frames of at most
+/// 16 KiB, so sending takes a third more CPU time. `overlay-devbench fairness --only protocols` shows the effect on
+/// team shares.
 const BILLED_PERCENT: usize = 133;
 
 /// Identifies the result of a query, or a part of it.
@@ -181,7 +182,8 @@ impl FlightWriter {
         self.write_dictionary_encoded(&remaining)
     }
 
-    /// Attaches the chunk at which a client can resume to the last message of the preceding chunk.
+    /// Records `next_chunk` in the metadata of the last pending message, so that a client that has received that
+    /// message can resume at that chunk.
     fn attach_resume_point(&mut self, next_chunk: u64) -> Result<(), Failure> {
         self.flush()?;
         if let Some(last) = self.pending_messages.last_mut() {

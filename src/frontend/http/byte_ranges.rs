@@ -1,11 +1,13 @@
-//! Decides whether a byte range can be served exactly, that is, from the result whose other bytes the client has.
+//! Ensures that all byte ranges of one download come from the same result, even if the data changes in between.
 //!
-//! A validator (`If-Range`, `If-Match`) settles that. Polars, DuckDB and wget send none, so [`RangeReaders`] records
-//! which result each client *opened*: with HEAD, or with a range at the start or end of the result. Any other range
-//! continues a read, and is served only while the current result has the same bytes as the opened one.
+//! A client can guarantee this with a validator (`If-Range`, `If-Match`). Polars, DuckDB and wget send none, so
+//! [`RangeReaders`] records which result each client *opened*. A client opens a result with HEAD, or with a range at
+//! its start or end. Any other range continues that read, and is served only while the current result has the same
+//! bytes as the opened one.
 //!
-//! Two concurrent reads by one client (same host, `User-Agent` and request) share a record. If the data changes and the
-//! second read opens the new result, the first is recognised by its offsets: see [`FileLayout::is_aligned`].
+//! Two concurrent reads by one client (same host, `User-Agent` and request) share a record. If the data changes between
+//! them, the record points to the new result. Ranges of the older read are then recognised by their offsets, and
+//! rejected; see [`FileLayout::is_aligned`].
 
 use std::collections::VecDeque;
 use std::mem::{Discriminant, discriminant};
@@ -66,8 +68,8 @@ impl ByteSelection {
         match selection {
             Some(selection) if has_validator(&request.headers) => Ok(selection),
             Some(ByteSelection::Part { first: 0, end: None }) => Ok(ByteSelection::All),
-            // The client has the start of a stream, whose rows were in no fixed order. The status must be neither 200
-            // nor 416: wget takes both for success.
+            // The client is resuming a streamed download. Its rows were in no fixed order, so the remaining bytes
+            // cannot be reproduced. The status must be neither 200 nor 416, because wget treats both as success.
             Some(ByteSelection::Part { first, end: None }) => Err(range_failure(&format!(
                 "a download cannot be resumed at byte {first} without If-Range; delete the partial file and start again"
             ))),
@@ -140,8 +142,8 @@ impl FileLayout {
         FileLayout { tag, length: body.len(), column_chunks: chunks.take(COLUMN_CHUNKS_MAX).collect() }
     }
 
-    /// Returns whether a reader of this result would request the range: it ends with the result, or consists of whole
-    /// column chunks. A reader of another result does so only by coincidence.
+    /// Returns whether the range fits this result's layout: it ends at the end of the result, or consists of whole
+    /// column chunks. A range meant for another result fits only by coincidence.
     fn is_aligned(&self, selection: ByteSelection) -> bool {
         let ByteSelection::Part { first, end: Some(end) } = selection else { return false };
         let chunks = || self.column_chunks.iter();

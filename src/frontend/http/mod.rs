@@ -263,8 +263,8 @@ impl HttpFrontend {
 
     /// Returns the cached result if no table has changed since it was computed.
     ///
-    /// The current version comes from a trivial query, so it is exactly as fresh as a query's: this node's own catalog
-    /// may lag behind the Leader's.
+    /// This node's own catalog may lag behind the Leader's, so the current data version is obtained by running `SELECT
+    /// 1`.
     async fn retained_if_current(
         &self,
         request_key: &str,

@@ -53,12 +53,12 @@ pub struct Parameters {
 }
 
 impl Parameters {
-    /// Reads the query string and the body, which is a form with the same names or else a SQL statement. Many clients
-    /// label every body as a form, so a body counts as one only if it starts with a known name.
+    /// Parses the query string and the body. The body is either a form with the same parameters or a SQL statement.
+    /// Many clients label every body as a form, so it is treated as one only if it starts with a known parameter name.
     ///
     /// # Errors
-    /// `QUERY_PATH` for anything that would otherwise be ignored or altered: a parameter that is unknown, repeated,
-    /// empty or wrongly encoded, and a JSON or multipart body.
+    /// `QUERY` for anything that would otherwise be ignored or altered: a parameter that is unknown, repeated, empty or
+    /// wrongly encoded, and a JSON or multipart body.
     pub fn parse(query: &str, content_type: Option<&str>, body: &[u8]) -> Result<Parameters, Failure> {
         let body = body_text(content_type, body)?;
         let is_form =
@@ -137,10 +137,12 @@ fn body_text<'a>(content_type: Option<&str>, body: &'a [u8]) -> Result<&'a str, 
     std::str::from_utf8(body).map_err(|error| Failure::new(Reason::Query, format!("the body is not UTF-8: {error}")))
 }
 
-/// Decodes `name=value` of `application/x-www-form-urlencoded`. Unlike the WHATWG parser, it repairs nothing.
+/// Decodes one `name=value` pair of `application/x-www-form-urlencoded`. Unlike the WHATWG parser, it rejects malformed
+/// input.
 fn decode_pair(pair: &str) -> Result<(String, String), Failure> {
     let (name, value) = pair.split_once('=').unwrap_or((pair, ""));
-    // An encoder never leaves a space, so this is raw text, as from `curl -d`: `a + b` would silently become `a b`.
+    // A literal space shows that the value was never encoded, as with `curl -d`. Decoding it would silently drop the
+    // plus sign from `a + b`.
     if value.contains(' ') && value.contains('+') {
         let reason = "`+` means a space in a form; write %2B for a plus sign, or use curl --data-urlencode";
         return Err(invalid(name, value, &reason));

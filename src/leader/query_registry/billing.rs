@@ -39,8 +39,9 @@ impl QueryRegistry {
         share.unwrap_or(Share { flow: Flow(None), client: 0, query: id, weight: 0 })
     }
 
-    /// Records that planning estimates a query to read `rows` rows. `meter` measures its costs from now on.
-    /// `tables_version` identifies the tables that it reads, if its result depends on nothing else.
+    /// Records a query's plan, which is estimated to read `rows` rows. `meter` measures the query's costs from now on.
+    /// `tables_version` identifies the tables that it reads; it is `None` if the result also depends on something else,
+    /// such as the time.
     pub fn record_plan(&mut self, id: QueryId, rows: u64, meter: Arc<Meter>, tables_version: Option<u128>) {
         self.admission.record_plan(id, rows);
         if let Some(query) = self.queries.get_mut(&id) {

@@ -309,7 +309,7 @@ impl QueryRegistry {
         Ok(previous_state)
     }
 
-    /// Returns the chunk at `index` and the following ones, before `until`, that are ready and fit in the same message.
+    /// Returns the chunk at `index`, followed by as many ready chunks as fit in the same message. Stops before `until`.
     pub fn next_chunks(&mut self, id: QueryId, index: u64, until: Option<u64>, now: Moment) -> ChunkLookup {
         let first = match self.chunk(id, index, now, ResultStore::read_chunk) {
             Ok(chunk) => chunk,
@@ -317,10 +317,10 @@ impl QueryRegistry {
         };
         let Ok(result) = self.results.get(id) else { return ChunkLookup::Failed(self.unavailable_failure(id)) };
         let (schema, encoding) = (Arc::clone(result.schema()), Arc::clone(result.encoding()));
-        let (mut packing, mut bytes_max) = (MessagePacker::new(TARGET_MESSAGE_BYTES), first.bytes);
+        let (mut packer, mut bytes_max) = (MessagePacker::new(TARGET_MESSAGE_BYTES), first.bytes);
         let mut chunks = vec![first];
         while let Some(last) = chunks.last()
-            && packing.add(last.estimate_bytes(&*encoding))
+            && packer.add(last.estimate_bytes(&*encoding))
             && !(last.is_last || until == Some(last.index + 1))
         {
             let Ok(next) = self.chunk(id, last.index + 1, now, ResultStore::read_chunk) else { break };
@@ -334,7 +334,7 @@ impl QueryRegistry {
         let query = self.queries.get(&id);
         ChunkLookup::Ready(Box::new(ReadyChunks {
             chunks,
-            bytes: packing.bytes(),
+            bytes: packer.bytes(),
             schema,
             encoding,
             share: self.scheduling_share(id),

@@ -17,15 +17,16 @@ use crate::config::{Config, DatasetConfig};
 pub struct HostData {
     datasets: Vec<Arc<LocalDataset>>,
     replicas: Arc<ReplicaStore>,
-    /// Whether the cluster has never relied on this host's files, because the node joined later or started without any.
+    /// Whether this node is expected to work without dataset files, because it joined at run time or no dataset has
+    /// any.
     files_are_optional: bool,
 }
 
 impl HostData {
     /// Finds the partitions in `range`.
     ///
-    /// A dataset that is missing from this host is treated as absent if the node `had_data`, has replicas or needs no
-    /// files.
+    /// A dataset that is missing from this host is normally an error. It is merely marked as absent if the node has
+    /// served data before, has replicas, or needs no files.
     ///
     /// # Errors
     /// Returns the root directory and the error of a dataset that cannot be used.
@@ -33,11 +34,11 @@ impl HostData {
         config: &Config,
         range: DateRange,
         replicas: ReplicaStore,
-        had_data: bool,
+        has_served_before: bool,
     ) -> Result<HostData, (PathBuf, Error)> {
         let files_are_optional =
             config.joined.is_some() || !config.datasets.iter().any(|dataset| config.has_files(dataset));
-        let may_be_absent = had_data || !replicas.ids().is_empty() || files_are_optional;
+        let may_be_absent = has_served_before || !replicas.ids().is_empty() || files_are_optional;
         let open = |dataset: &DatasetConfig| match LocalDataset::open(dataset, range) {
             Err(error) if may_be_absent && error.is_not_found() => Ok(Arc::new(LocalDataset::absent(dataset, range))),
             result => result.map(Arc::new).map_err(|error| (dataset.root.clone(), error)),
@@ -86,11 +87,12 @@ impl HostData {
         DatasetId::enumerate(&self.datasets).find(|(_, data)| data.name() == name).map(|(dataset, _)| dataset)
     }
 
-    /// Returns all partitions of all datasets, ordered by id; see [`LocalDataset::all_partitions`].
+    /// Returns all partitions of all datasets, ordered by id; see [`LocalDataset::all_partitions`]. `previous` is the
+    /// list that this node last reported.
     ///
-    /// Returns `None` if no dataset is on this host any more. The node's last report then stands until a node that has
-    /// the files contradicts it. If only some datasets are absent, their partitions are taken from the `previous`
-    /// report.
+    /// Returns `None` if all datasets have disappeared from this host. The previous list then remains valid until a
+    /// node that has the files reports a different one. If only some datasets are absent, their partitions are copied
+    /// from `previous`.
     pub fn all_partitions(&self, previous: Option<&[KnownPartition]>) -> Option<Vec<KnownPartition>> {
         if self.datasets.iter().all(|data| data.is_absent()) {
             return self.files_are_optional.then(Vec::new);

@@ -1,10 +1,13 @@
 //! Lists and loads the partitions of one dataset on this host.
 //!
-//! With an up-to-date Parquet cache, the partition ids come from its manifest and the rows from its files. If the cache
-//! has none of the dates, the CSV files are used instead: their digests yield the same ids at startup, and a date is
-//! parsed into the same rows when it is placed here. A host with a cache but no CSV files for the dates serves the
-//! cache as it is. A cache older than its CSV files would return stale rows, so the node rejects it at startup and
-//! names the file.
+//! The source of the rows depends on which files exist for the node's dates:
+//!
+//! - With an up-to-date Parquet cache, the partition ids come from its manifest and the rows from its files.
+//! - If the cache has none of the dates, the CSV files are hashed at startup, and each date is parsed when it is placed
+//!   on this node. The ids and rows are the same as with a cache.
+//! - A cache without CSV files is served without validation.
+//! - A cache that is older than its CSV files would return stale rows, so the node fails to start and reports the
+//!   changed file.
 //!
 //! While the node runs, only the commit of a cache's manifest signals a data change. CSV files have no commit point: a
 //! file that is still being copied looks complete. A node without a cache therefore keeps the file list from its
@@ -32,8 +35,8 @@ use super::source::{RowSource, check_dataset_name};
 use super::uploads::to_known_partition;
 use crate::config::DatasetConfig;
 
-/// One dataset's partitions on this host, for a date range. [`super::local_datasets`] maps it to its configured
-/// dataset.
+/// The partitions of one dataset on this host, for a date range. [`super::local_datasets`] has one of these for each
+/// configured dataset.
 pub struct LocalDataset {
     config: DatasetConfig,
     range: DateRange,

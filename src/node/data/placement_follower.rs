@@ -136,9 +136,11 @@ struct Loader {
 impl Loader {
     /// Returns the partitions that this node should serve.
     ///
-    /// These are the partitions placed on it, plus its replicas that some designated node does not store yet, because
-    /// they may be the only ones. A partition is excluded if this host's files for that date now have a different id
-    /// while other nodes still report the old one.
+    /// These are the partitions placed on this node. Any other local replica is included too until all the nodes that
+    /// it is placed on serve it, because it may be the only replica.
+    ///
+    /// A placed partition is excluded if this host's files for its date have changed. The files then have a new id,
+    /// while the placement still uses the old one that other nodes report.
     fn required_partitions(&self, placement: &Placement) -> BTreeSet<PartitionId> {
         let local: BTreeSet<PartitionId> =
             self.data.datasets().iter().flat_map(|dataset| partition_ids(dataset)).collect();
@@ -324,8 +326,8 @@ impl Loader {
             if required.contains(&id) {
                 continue;
             }
-            // Keep a partition that is placed here under the id that other nodes still report, although this host's
-            // files have changed.
+            // A partition that is still placed here is kept, even though it is not required. This happens if this
+            // host's files have changed, but other nodes still report the old id.
             let is_placed_here = placement.replica_nodes.get(&id).is_some_and(|nodes| nodes.contains(membership.me()));
             if !is_placed_here && self.is_fully_replicated(placement, &id) {
                 store.remove(&id);

@@ -91,10 +91,11 @@ pub(crate) fn load_partitions(
         }
         Some((*id, Ok(partition.stats)))
     };
-    // Each decoding thread has a partner thread that makes the long-lived allocations. Interleaved with those, the
-    // decoder's temporary memory could not be returned to the system. These are plain threads, because a rayon worker
-    // that waits for another pool steals the next partition onto its own stack, and thousands of partitions overflow
-    // it.
+    // Each decoding thread has a partner thread that makes the long-lived allocations. If one thread did both, the
+    // decoder's temporary memory would be interleaved with them and could not be returned to the system.
+    //
+    // These are plain threads instead of rayon pools. A rayon worker that waits for another pool steals the next
+    // partition onto its own stack, so thousands of partitions would overflow the stack.
     let next_index = AtomicUsize::new(0);
     let decode = || -> Result<Vec<_>, LoadError> {
         thread::scope(|scope| {
@@ -130,7 +131,7 @@ pub(crate) fn load_partitions(
     Ok(outcome)
 }
 
-/// Starts a thread that yields to queries.
+/// Starts a thread at reduced priority, so that loading does not delay queries.
 fn spawn<'scope, T: Send + 'scope>(
     scope: &'scope Scope<'scope, '_>,
     name: &str,

@@ -1,13 +1,16 @@
 //! Reloads a dataset that was ingested again while the node is running.
 //!
-//! The node loads the new partitions for its dates alongside the old ones. It then publishes the new partition list and
-//! both sets of replicas in one announcement. A query pinned to the old ids reads the old rows, a query pinned to the
-//! new ids reads the new rows, and every date has a replica throughout. The dates of one team change together, as they
-//! were committed; while the team's nodes disagree, the Leader delays queries for those dates.
+//! The node loads the new partitions for its dates alongside the old ones. It then publishes the new partition list,
+//! and its replicas of both versions, in one announcement. A query pinned to the old ids reads the old rows, a query
+//! pinned to the new ids reads the new rows, and every date has a replica throughout.
 //!
-//! An old partition stays until its successor is on all of its replica nodes, and then for [`REPLACED_RETENTION`], so
-//! that queries planned earlier can still start their scans. Running scans keep it alive until they finish. If both do
-//! not fit in memory, the old partition is evicted first, and late scans for its id are rejected.
+//! All dates of a team switch to the new version together. While the team's nodes report different versions, the Leader
+//! delays queries for those dates.
+//!
+//! An old partition stays until its successor is on all of its replica nodes. It is then retained for
+//! [`REPLACED_RETENTION`], so that queries planned earlier can still start their scans. Running scans keep it alive
+//! until they finish. If the two versions do not fit in memory together, the old one is evicted first, and later scans
+//! of it are rejected.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -27,8 +30,8 @@ use crate::node::membership::Membership;
 use crate::node::runtime::environment::Threads;
 use crate::node::runtime::os;
 
-/// How long a replaced partition is retained for queries that were planned earlier. A longer time helps queries that
-/// contact one hop after another, but keeps the replaced data in memory for longer.
+/// How long a replaced partition is retained for queries that were planned earlier. With sequential forwarding, a query
+/// may reach this node long after it was planned. A longer time helps such queries, but uses memory for longer.
 const REPLACED_RETENTION: Duration = Duration::from_secs(10);
 
 /// Switches a node from the loaded version of a dataset to the latest committed one.
@@ -70,7 +73,7 @@ impl DatasetReloader {
     /// Returns the partitions of this dataset that are in the store.
     fn stored_partitions(&self) -> BTreeSet<PartitionId> {
         let current_ids: BTreeSet<PartitionId> = self.data.partitions().iter().map(|partition| partition.id).collect();
-        // A partition fetched from another node can be attributed only through its replica.
+        // A partition fetched from another node is in neither list, so look up its dataset in the replica's manifest.
         let is_in_dataset = |id: &PartitionId| {
             current_ids.contains(id)
                 || self.old_partitions.contains(id)
@@ -147,9 +150,9 @@ impl DatasetReloader {
         let current_ids: BTreeSet<PartitionId> = self.data.partitions().iter().map(|partition| partition.id).collect();
         let mut replaced = self.stored_partitions();
         self.old_partitions.retain(|id| replaced.contains(id));
-        // A partition that belongs to an added dataset is no longer this reloader's responsibility.
-        let is_added = |id: &PartitionId| placement.added.contains(id);
-        replaced.retain(|id| !current_ids.contains(id) && !is_added(id) && self.is_replaced(id, placement));
+        // A partition that also belongs to a dataset from `overlay dataset add` must not be evicted here.
+        let in_added_dataset = |id: &PartitionId| placement.added.contains(id);
+        replaced.retain(|id| !current_ids.contains(id) && !in_added_dataset(id) && self.is_replaced(id, placement));
         self.replaced_at.retain(|id, _| replaced.contains(id));
         let now = Instant::now();
         let mut has_evicted = false;

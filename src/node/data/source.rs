@@ -1,4 +1,5 @@
-//! Locates the source of a date range's rows on this host, a Parquet cache or CSV files, without reading the rows.
+//! Determines whether the rows of a date range come from a Parquet cache or from CSV files on this host, without
+//! reading the rows.
 
 use std::collections::BTreeMap;
 use std::fmt;

@@ -132,8 +132,8 @@ impl Uploads {
         let UploadFragment { partition: id, manifest, offset, data, team: _ } = fragment;
         let malformed = |message: String| Failure::new(Reason::Malformed, message);
         let mut partial = self.partial.lock();
-        if let (Some(head), 0) = (&manifest, offset) {
-            let header = ReplicaManifest::read(head).map_err(|error| malformed(error.to_string()))?;
+        if let (Some(header_bytes), 0) = (&manifest, offset) {
+            let header = ReplicaManifest::read(header_bytes).map_err(|error| malformed(error.to_string()))?;
             let file_bytes = header.entry().file_bytes;
             if header.entry().id != id || file_bytes > DAY_BYTES_MAX {
                 return Err(malformed(format!(

@@ -62,10 +62,10 @@ pub struct DatasetWriter {
     pub write_lock: Mutex<()>,
 }
 
-/// A proposal, and the partitions that must be stored before it is made.
+/// A proposed catalog change, and the partitions that must be replicated before it is proposed.
 type Plan = (Proposal, BTreeSet<PartitionId>);
 
-/// Includes a write's new partitions in the placement before they are in the catalog. Dropping the guard ends this.
+/// While this guard exists, the placement includes a write's new partitions, although they are not in the catalog yet.
 struct PendingPlacementGuard<'a>(&'a Membership);
 
 impl<'a> PendingPlacementGuard<'a> {
@@ -237,8 +237,8 @@ impl DatasetWriter {
             let inserted = RowCounts { inserted: incoming.rows(), ..RowCounts::default() };
             let (partition, counts) = match current.and_then(|version| version.partition(id.date)) {
                 None => (incoming, inserted),
-                // `--replace` is the way to recover a partition without replicas, so it must not read the existing
-                // partition.
+                // `--replace` is how a user recovers a partition that has lost all its replicas, so do not try to read
+                // the existing partition.
                 Some(existing) if request.replace && self.partition_metadata(&existing.metadata.id).is_none() => {
                     (incoming, inserted)
                 }
@@ -251,7 +251,7 @@ impl DatasetWriter {
         Ok((catalog.add(&request.name, addition, author).map_err(|error| self.rejection_failure(&error))?, ids))
     }
 
-    /// Plans the union of all sides of a conflict, or with `replace` the side `keep` alone.
+    /// Plans a change that merges all sides of a conflict. With `replace`, keeps only the side named `keep`.
     async fn plan_resolution(
         &self,
         catalog: &DatasetCatalog,
@@ -367,7 +367,7 @@ impl DatasetWriter {
         Ok(())
     }
 
-    /// Returns the metadata of a partition that is uploaded or held in the cluster.
+    /// Returns the metadata of a partition that was uploaded to this node or has a replica in the cluster.
     fn partition_metadata(&self, id: &PartitionId) -> Option<KnownPartition> {
         if let Some(entry) = self.exchange.uploads.entry(id) {
             return Some(uploads::to_known_partition(&entry));
@@ -378,15 +378,15 @@ impl DatasetWriter {
         is_available.then_some(KnownPartition { dataset: Default::default(), ..metadata })
     }
 
-    /// Counts the nodes that hold a partition and on which it is placed.
+    /// Counts the partition's replicas, ignoring those on nodes where it is not placed.
     fn count_placed_replicas(&self, id: &PartitionId) -> usize {
         let (placement, replica_nodes) = (self.node.membership.placement(), self.node.membership.replica_nodes(id));
         let placed = placement.iter().filter_map(|placement| placement.replica_nodes.get(id)).flatten();
         placed.filter(|node| replica_nodes.contains(node)).count()
     }
 
-    /// Waits until each partition is held by `replicas_min` nodes or, if that is not set, by all live nodes on which it
-    /// is placed.
+    /// Waits until each partition is stored on `replicas_min` nodes. If that is not configured, waits for all live
+    /// nodes on which it is placed.
     async fn wait_until_replicated(&self, ids: &BTreeSet<PartitionId>) -> Result<(), Failure> {
         let membership = &self.node.membership;
         let replicas_min = membership.config().replicas_min.map(|replicas_min| replicas_min as usize);

@@ -23,7 +23,7 @@ pub(super) struct CatalogReplica {
     catalog: Arc<DatasetCatalog>,
     digest: u64,
     journal: Journal,
-    /// The initially random part of this process's [`WriterId`].
+    /// The numeric part of this process's [`WriterId`]. It starts at a random value.
     writer_number: u64,
     last_proposal: Option<Proposal>,
     /// The catalog that will be proposed once its new partitions have reached the nodes they are placed on.

@@ -23,8 +23,8 @@ const UPDATE_ENTRIES_MAX: usize = 100_000;
 
 /// The state of this node's links, and the announcements that are queued for each.
 ///
-/// Invariant: an origin leaves a neighbour's queue only for an [`OutgoingBatch`], and returns to the queue if that
-/// exchange fails.
+/// Invariant: no queued announcement is lost. It leaves a neighbour's queue only to be sent in an [`OutgoingBatch`],
+/// and is queued again if that exchange fails.
 pub(super) struct NeighborTable {
     links: BTreeMap<NodeId, Neighbor>,
     /// The message with which a neighbour last rejected a link, for `status`.
@@ -117,7 +117,7 @@ impl NeighborTable {
                 let base = entry.sent.insert(origin.clone(), announcement.clone());
                 if let Some(base) = base.filter(|base| base.nonce == announcement.nonce) {
                     update.bases.insert(origin.clone(), base.sequence);
-                    announcement = announcement.toggled(&base);
+                    announcement = announcement.symmetric_diff(&base);
                 }
                 origins.push((origin, list_digest));
                 entry_count += partition_entry_count(&announcement);
@@ -173,13 +173,14 @@ impl NeighborTable {
         for origin in &response.resend {
             entry.sent_list_digests.remove(origin);
             entry.sent.remove(origin);
-            // A list that this node also lacks is forwarded when it arrives. If the list was just sent and is still
-            // requested, the neighbour needs a different one, so resending would not help.
+            // Queue the announcement again only if it was sent as a delta, or without a partition list that this node
+            // has. If this node lacks the list too, it forwards the list when it arrives. If the list was just sent,
+            // the neighbour needs a different one, so resending would not help.
             let was_omitted = |sent: &Announcement| sent.origin == *origin && sent.partition_list.is_none();
             let has_list =
                 all_announcements.get(origin).is_some_and(|announcement| announcement.partition_list.is_some());
-            let was_difference = outgoing.update.bases.contains_key(origin);
-            if was_difference || has_list && outgoing.update.announcements.iter().any(was_omitted) {
+            let was_delta = outgoing.update.bases.contains_key(origin);
+            if was_delta || has_list && outgoing.update.announcements.iter().any(was_omitted) {
                 entry.unsent.insert(origin.clone());
             }
         }
@@ -250,7 +251,9 @@ impl NeighborTable {
         let received = &mut self.links.get_mut(sender)?.received;
         let decoded = match (base, received.remove(&encoded.origin)) {
             (None, _) => encoded,
-            (Some(base), Some(last)) if (last.nonce, last.sequence) == (encoded.nonce, *base) => encoded.toggled(&last),
+            (Some(base), Some(last)) if (last.nonce, last.sequence) == (encoded.nonce, *base) => {
+                encoded.symmetric_diff(&last)
+            }
             (Some(_), _) => return None,
         };
         if all_announcements.accepts(&decoded.origin) {
@@ -261,8 +264,9 @@ impl NeighborTable {
 
     /// Returns the neighbours that respond.
     ///
-    /// Excludes a neighbour whose last announcement claims a link to this node but that has not called recently. That
-    /// link would count as live, and would revive the outdated announcements of the neighbour and the nodes behind it.
+    /// A neighbour is excluded if it has not called recently but its last announcement still lists a link to this node.
+    /// Including it would make the link count as live at both ends, which would revive the outdated announcements of
+    /// that neighbour and of the nodes behind it.
     pub(super) fn live_links(&self, me: &NodeId, all_announcements: &Announcements, now: Moment) -> Vec<NodeId> {
         let claims_link = |id: &NodeId| {
             all_announcements.get_including_expired(id).is_some_and(|announcement| announcement.links.contains(me))

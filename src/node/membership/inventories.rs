@@ -62,12 +62,13 @@ impl InventoryStore {
 }
 
 /// Returns whether this node has announced a partition list before, in the same cluster.
-pub fn had_data(state_dir: &StateDir, me: &NodeId) -> Result<bool, StateError> {
+pub fn has_stored_list(state_dir: &StateDir, me: &NodeId) -> Result<bool, StateError> {
     Ok(InventoryStore::open(state_dir)?.manifest().reported_by(me).is_some())
 }
 
 impl Membership {
-    /// Returns the stored inventories that are newer than a neighbour's and that it will not get from announcements.
+    /// Returns the stored inventories that a neighbour needs: those that are newer than its own, of members that are
+    /// not currently announcing a partition list.
     pub(super) fn inventories_for(
         &self,
         neighbor_versions: &BTreeMap<NodeId, ListVersion>,

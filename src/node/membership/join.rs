@@ -93,11 +93,11 @@ impl MemberManager {
         if is_replaced { Err(has_left_failure()) } else { Ok(()) }
     }
 
-    /// Chooses an id that no Leader on another side of a split can choose.
+    /// Chooses an id for a new node. The id is unique even if another Leader admits a node during a network split.
     ///
-    /// Only the configured Leader assigns plain numbers, such as `N4`, and only once it has received an announcement
-    /// from every member since it started, as its table may come from a backup. In all other cases the id has a random
-    /// suffix: `N4-7c1e09`.
+    /// Only the configured Leader assigns plain ids, such as `N4`. It does so only after every member has announced
+    /// itself since the Leader started, because its member table may come from an old backup. In all other cases the id
+    /// has a random suffix: `N4-7c1e09`.
     fn new_id(&self, joined: &JoinedNodes) -> Result<NodeId, Failure> {
         let (membership, config) = (&self.node.membership, self.node.membership.config());
         let ids = || joined.iter().map(|(id, _)| id).chain(config.processes.keys());
@@ -129,8 +129,8 @@ impl MemberService for MemberManager {
         Ok(u32::try_from(self.key_rotator.tokens.revoke()).unwrap_or(u32::MAX))
     }
 
-    async fn join(&self, offer: JoinApplication) -> Result<JoinAcceptance, Failure> {
-        let JoinApplication { id, admitted_ms, name, team, host, port, token } = offer;
+    async fn join(&self, application: JoinApplication) -> Result<JoinAcceptance, Failure> {
+        let JoinApplication { id, admitted_ms, name, team, host, port, token } = application;
         if id.is_none() || token.is_some() {
             self.node.ensure_synchronized_leader("members are added and removed").await?;
         }
@@ -175,8 +175,9 @@ impl MemberService for MemberManager {
             self.key_rotator.tokens.redeem(&token)?;
         }
         let team_leader = &config.initial_neighbor(&team).id;
-        // A node linked only to its team leader would become unreachable with it, and so would receive no replicas
-        // meant to survive that failure. An unreachable team leader could not accept the link.
+        // Always link the new node to this Leader. With a link to its team leader only, it would be cut off whenever
+        // the team leader fails, so it would be given no replicas that must survive that failure. Link it to the team
+        // leader too, if that node is alive.
         let mut neighbors = vec![membership.me().clone()];
         neighbors
             .extend((team_leader != membership.me() && membership.is_alive(team_leader)).then(|| team_leader.clone()));

@@ -107,20 +107,20 @@ pub fn store_if_absent(state_dir: &Path, key_hex: &str) -> Result<(), KeyError> 
 }
 
 /// Replaces this host's key.
-pub fn replace(state_dir: &Path, text: &str) -> Result<(), KeyError> {
-    store(state_dir, text, true)
+pub fn replace(state_dir: &Path, key_hex: &str) -> Result<(), KeyError> {
+    store(state_dir, key_hex, true)
 }
 
-fn store(state_dir: &Path, text: &str, replaces: bool) -> Result<(), KeyError> {
+fn store(state_dir: &Path, key_hex: &str, overwrite: bool) -> Result<(), KeyError> {
     let path = path_in(state_dir);
-    if ClusterKey::parse(text).is_none() {
+    if ClusterKey::parse(key_hex).is_none() {
         return Err(KeyError::Malformed { path });
     }
-    write(state_dir, text, replaces).map_err(|source| KeyError::Io { path, source })
+    write(state_dir, key_hex, overwrite).map_err(|source| KeyError::Io { path, source })
 }
 
 /// Reads this host's key, and creates it if this is the Leader's host.
-pub fn read_or_create(config: &Config, has_leader: bool) -> Result<ClusterKey, KeyError> {
+pub fn read_or_create(config: &Config, is_leader_host: bool) -> Result<ClusterKey, KeyError> {
     if let Some(key) = read(config)? {
         return Ok(key);
     }
@@ -129,7 +129,7 @@ pub fn read_or_create(config: &Config, has_leader: bool) -> Result<ClusterKey, K
     if config.joined.is_some() {
         return Err(KeyError::NotReceived { path });
     }
-    if !has_leader && !config.is_on_loopback() {
+    if !is_leader_host && !config.is_on_loopback() {
         return Err(KeyError::missing(config));
     }
     let result = generate().and_then(|key_hex| write(&config.state_dir, &key_hex, false));

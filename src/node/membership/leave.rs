@@ -1,11 +1,12 @@
 //! Removes a member from the cluster. Runs on the Leader.
 //!
-//! A running member is removed only after every partition that it stores or that is placed on it is on the disks of
-//! enough other members: `replicas`, or all that remain in the team if they are fewer. Both sides are queried directly,
-//! because announcements lag and do not list the partitions that a node has yet to load.
+//! A running member is removed only after its partitions, both stored and newly placed, are on the disks of enough
+//! other members. That number is `replicas`, or the number of remaining team members if that is lower. The Leader
+//! queries the leaving member and the receiving members directly, because announcements lag and omit partitions that
+//! are not loaded yet.
 //!
-//! Removing a dead member destroys no live replica, so it needs only the replicas that the live members can hold. The
-//! removal is rejected if a partition has no live replica, unless the operator forces it.
+//! Removing a dead member destroys no live replica, so the Leader waits only for as many replicas as the live members
+//! can hold. The removal is rejected if a partition has no live replica, unless the operator forces it.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::convert::Infallible;
@@ -175,7 +176,8 @@ impl DepartureManager {
             return Some(self.data.iter().flat_map(|data| data.replicas().ids()).collect());
         }
         let link = self.dialer.link(id);
-        // Another node may have taken over the address of a dead one.
+        // Another node may have taken over the address of a dead one. To check, send a handshake under the member's own
+        // id: the member rejects it, and the rejection names the node that responded.
         let rejection = link.hello(Hello { nonce: 0, ..self.dialer.hello_as(id) }, LIST_TIMEOUT).await.err()?;
         if rejection.node.as_ref() != Some(id) {
             return None;
@@ -266,8 +268,8 @@ impl DepartureManager {
         Ok(replicas_per_team)
     }
 
-    /// Counts the partitions that are not yet served and stored by all their new replica nodes, or that have too few of
-    /// them.
+    /// Counts the partitions whose handover is incomplete: they are placed on too few nodes, or one of those nodes does
+    /// not serve and store them yet.
     async fn count_unconfirmed(
         &self,
         required: &BTreeMap<PartitionId, Team>,

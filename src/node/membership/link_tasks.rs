@@ -14,7 +14,7 @@ use tokio::time::Instant;
 
 use super::Membership;
 use crate::node::runtime::context::NodeContext;
-use crate::node::runtime::injected_faults::ActiveLessons;
+use crate::node::runtime::injected_faults::ActiveFaults;
 use crate::node::runtime::{os, periodic};
 use crate::rpc::peer_link::{PeerLink, PeerLinks};
 
@@ -36,7 +36,7 @@ pub struct Dialer {
     membership: Arc<Membership>,
     hello: Hello,
     key: ClusterKey,
-    lessons: Option<ActiveLessons>,
+    faults: Option<ActiveFaults>,
 }
 
 impl Dialer {
@@ -44,7 +44,7 @@ impl Dialer {
         connector: SharedConnector,
         node: &NodeContext,
         key: ClusterKey,
-        lessons: Option<ActiveLessons>,
+        faults: Option<ActiveFaults>,
     ) -> Dialer {
         let membership = &node.membership;
         let hello = Hello {
@@ -54,14 +54,14 @@ impl Dialer {
             fingerprint: node.fingerprint.keys().clone(),
             kind: LinkKind::Configured,
         };
-        Dialer { connector, membership: Arc::clone(membership), hello, key, lessons }
+        Dialer { connector, membership: Arc::clone(membership), hello, key, faults }
     }
 
     /// Returns a lazy connection to a peer. The peer's address is looked up when the connection is dialled.
     pub fn link(&self, peer: &NodeId) -> PeerLink {
         let mut connector = Arc::clone(&self.connector);
-        if let Some(lessons) = &self.lessons {
-            connector = lessons.wrap_connector(&self.hello.process_id, peer, connector);
+        if let Some(faults) = &self.faults {
+            connector = faults.wrap_connector(&self.hello.process_id, peer, connector);
         }
         let (membership, peer) = (Arc::downgrade(&self.membership), peer.clone());
         let address = move || membership.upgrade()?.dial_address(&peer);

@@ -13,10 +13,7 @@ use overlay_engine::storage::store::Store;
 
 use super::{Membership, MembershipState, ProcessProperties};
 
-/// The part of this node's announcement that no other component determines.
-///
-/// Invariants: the announced digest is the digest of `source_partitions`, or [`UNLISTED`] if the node has no list to
-/// announce. A draining node stays draining.
+/// The fields of this node's announcement that describe the node itself. Other components supply the remaining fields.
 pub(super) struct LocalState {
     /// The next announcement, without its links, partition list, shared digest, placement and synchronisation report.
     draft: Announcement,

@@ -1,8 +1,8 @@
 //! This node's view of the cluster: members, announcements, links, the dataset catalog and placement.
 //!
 //! The state is synchronous and behind one lock; the tasks in [`link_tasks`] and [`super::data::placement_follower`]
-//! act on it. Each component of `MembershipState` has its own module, which also holds the methods of [`Membership`]
-//! that take the lock, combine that component with others, and announce the result.
+//! act on it. Each component of `MembershipState` has its own module. That module also defines the methods of
+//! [`Membership`] that use the component: they take the lock, update the state and announce the result.
 //!
 //! State:
 //!
@@ -20,10 +20,10 @@
 //!
 //! - [`link_tasks`], [`adopted_links`]: maintain configured and dynamic links.
 //! - [`probing`]: runs the failure detector.
-//! - [`join`], [`join_tokens`], [`unique_key`]: admit nodes and keep their ids unique.
+//! - [`join`], [`join_tokens`], [`identity`]: admit nodes and keep their ids unique.
 //! - [`leave`], [`retirement`]: remove nodes and dispose of their files.
-//! - [`key_file`], [`key_rotation`], [`known_hosts`]: store and rotate the cluster key, and identify callers without
-//!   it.
+//! - [`key_file`], [`key_rotation`]: store and rotate the cluster key.
+//! - [`known_hosts`]: identifies callers that do not have the cluster key.
 
 pub(crate) mod adopted_links;
 pub mod datasets;
@@ -70,7 +70,7 @@ use crate::config::Config;
 use datasets::CatalogReplica;
 use exchange::NeighborTable;
 use inventories::InventoryStore;
-pub use inventories::had_data;
+pub use inventories::has_stored_list;
 use liveness::LivenessTable;
 pub use liveness::ProbeTarget;
 use local_state::LocalState;

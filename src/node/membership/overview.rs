@@ -14,9 +14,10 @@ use overlay_engine::exchange::scan_relay::ScanRelay;
 
 use super::Membership;
 
-/// How long a node's load report remains valid. Busy nodes reply many times per second. A node that has been silent for
-/// longer is either stalled, in which case its pending scans must not keep the other nodes idle, or running long scans,
-/// in which case additional queries do little harm. A higher value lets a stalled node delay queries for longer.
+/// How long a node's load report remains valid. Busy nodes report many times per second, so a node that is silent for
+/// longer is stalled or is running long scans. Its report can be ignored in both cases: the pending scans of a stalled
+/// node must not keep other nodes idle, and a few more queries do little harm to long scans. A higher value lets a
+/// stalled node delay queries for longer.
 const LOAD_REPORT_TTL: Duration = Duration::from_millis(250);
 
 /// The [`ClusterStateSource`] backed by this node's membership state.

@@ -125,7 +125,7 @@ impl Membership {
         let team_members = members.iter().filter(|(id, team)| members.get(node) == Some(team) && !leaving.contains(id));
         match self.config.effective_replicas(&joined) {
             Replicas::Count(count) => team_members.count().min(count as usize),
-            // Requiring every member would let one dead member retain all uploads.
+            // If every member were required, one dead member would prevent any upload from being deleted.
             Replicas::All => team_members.count().min(2),
         }
     }

@@ -43,12 +43,12 @@ pub(super) struct Placer {
 }
 
 impl Placer {
-    /// Reads the last placement. Its journal records differences; see [`Placement::toggled`].
+    /// Reads the last placement. Each journal entry is the symmetric difference between two consecutive placements.
     pub(super) fn open(state_dir: &StateDir) -> Result<Placer, StateError> {
         let (journal, replay) =
             Journal::open::<Placement, Placement>(state_dir.data_file(PLACEMENT_FILE), state_dir.disk())?;
         let current = replay.map(|(mut placement, changes)| {
-            changes.iter().for_each(|change| placement = change.toggled(&placement));
+            changes.iter().for_each(|change| placement = change.symmetric_diff(&placement));
             Arc::new(placement)
         });
         let (absent_since, gone) = Default::default();
@@ -63,7 +63,7 @@ impl Placer {
     fn adopt(&mut self, placement: &Arc<Placement>) -> bool {
         let result = match self.current.replace(Arc::clone(placement)) {
             Some(previous) if previous.version == placement.version => return false,
-            Some(previous) => self.journal.record(&placement.toggled(&previous), || placement),
+            Some(previous) => self.journal.record(&placement.symmetric_diff(&previous), || placement),
             None => self.journal.rewrite(placement),
         };
         if let Err(error) = result {
@@ -160,8 +160,10 @@ impl PlacementKey {
     }
 }
 
-/// Records which of the placed partitions are available from some live member. The placement depends on the members'
-/// files only through this, whereas the file lists change every second while partitions are uploaded or copied.
+/// Records which of the placed partitions are available from some live member.
+///
+/// The members' file lists change every second during uploads and copies, but the placement depends only on whether
+/// each partition is available. Comparing availability therefore avoids needless recomputation.
 struct Availability {
     /// The served and the fetchable partitions of each live member.
     files: Vec<[Arc<Vec<PartitionId>>; 2]>,
@@ -225,7 +227,7 @@ impl Membership {
             team: entry.team.clone(),
             nodes_with_files: entry.source_nodes.clone(),
             is_fetchable: is_available(&state.announcements, &entry.partition.id),
-            is_added: entry.partition.dataset.get_in(&self.config.datasets).is_none(),
+            added_at_runtime: entry.partition.dataset.get_in(&self.config.datasets).is_none(),
         });
         let partitions: Vec<PartitionToPlace> = partitions.collect();
         state.placer.record_inputs(key, &partitions, &state.announcements);

@@ -26,7 +26,7 @@ use crate::config::{ProcessConfig, join_host_port};
 use crate::node::NodeError;
 use crate::node::runtime::context::NodeContext;
 use crate::node::runtime::environment::Environment;
-use crate::node::runtime::injected_faults::ActiveLessons;
+use crate::node::runtime::injected_faults::ActiveFaults;
 
 /// The timeout for a DNS lookup. A failed lookup is retried on the next membership change.
 const RESOLVE_TIMEOUT: Duration = Duration::from_secs(1);
@@ -47,8 +47,8 @@ pub struct GossipPort {
 }
 
 impl GossipPort {
-    /// Binds the configured gossip port. If none is configured, binds the port with the number of `grpc_port`, or any
-    /// free port if that one is in use.
+    /// Binds the configured gossip port. If none is configured, binds the UDP port with the same number as `grpc_port`,
+    /// or any free port if that one is in use.
     pub async fn open(
         process: &ProcessConfig,
         grpc_port: u16,
@@ -80,7 +80,7 @@ pub struct Prober {
     pub node: Arc<NodeContext>,
     pub port: GossipPort,
     pub key: ClusterKey,
-    pub lessons: Option<ActiveLessons>,
+    pub faults: Option<ActiveFaults>,
 }
 
 impl Prober {
@@ -155,7 +155,7 @@ impl Prober {
 
     async fn send(&self, detector: &mut FailureDetector, targets: &ProbeTargets, cluster_fingerprint: &str) {
         while let Some((to, datagram)) = detector.next_datagram() {
-            let is_cut = self.lessons.as_ref().is_some_and(|lessons| lessons.is_cut(self.node.me(), &to));
+            let is_cut = self.faults.as_ref().is_some_and(|faults| faults.is_cut(self.node.me(), &to));
             if let Some((_, address)) = targets.get(&to).filter(|_| !is_cut) {
                 // Treat a send error as packet loss, which probes are designed to detect.
                 let _ = self.port.socket.send(&self.key.sign(cluster_fingerprint, &datagram), *address).await;

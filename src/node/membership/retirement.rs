@@ -1,8 +1,8 @@
 //! Disposes of the directory of a node that was removed from its cluster.
 //!
-//! Invariant: a replica is deleted only if the node saw it held by all the members that should hold it. If any other
-//! replica remains, the directory moves to `STATE_DIR/removed/`, and only the operator deletes it. A node that joins
-//! from the same state directory brings those replicas back into the cluster.
+//! Invariant: a replica is deleted only if the node has confirmed that every member on which the partition is placed
+//! holds it. If any replica remains, the directory moves to `STATE_DIR/removed/`, and only the operator deletes it. A
+//! node that joins from the same state directory brings those replicas back into the cluster.
 
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
@@ -37,7 +37,8 @@ impl RetiredDirectory {
         }
     }
 
-    /// Finds the directory of a node that was removed while it was not running, and so has confirmed no replica.
+    /// Finds the directory of a node that was removed while it was not running. Such a node could not confirm that
+    /// other members hold its replicas, so all of them are kept.
     pub fn for_stopped_node(config: &Config, id: &NodeId) -> io::Result<RetiredDirectory> {
         let state = StateDir::open(config, id, &Disk::default()).map_err(io::Error::other)?;
         Ok(RetiredDirectory::new(config, &state, BTreeSet::new()))

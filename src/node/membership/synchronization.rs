@@ -1,8 +1,9 @@
 //! Decides when this node knows the cluster's state well enough to serve queries and commit writes.
 //!
-//! The members *agree* with this node when each one that it can reach announces the same catalog, member table and
-//! partition lists. If this node leads, each must also repeat its current term. A member does that only once it follows
-//! this node, so its announcement is recent and it has stopped committing changes of its own.
+//! The members *agree* with this node when every reachable member announces the same catalog, member table and
+//! partition lists. If this node is the Leader, every member must also echo its current term. A member echoes the term
+//! only after it has accepted this node as Leader, which proves that its announcement is recent and that it has stopped
+//! committing changes of its own.
 //!
 //! A new term begins when the process starts, takes over as Leader, or resumes after a pause. The node is
 //! *synchronised* from the first agreement in a term. A Leader commits a proposal only on agreement, so any successor
@@ -21,8 +22,8 @@ use tokio::time::Instant;
 use super::datasets::unix_ms;
 use super::{Membership, MembershipState, STARTUP_GRACE};
 
-/// A gap between two ticks, normally 1 s, that counts as a pause. It must be less than the time after which the others
-/// replace a silent Leader: 3 s for an exchange to time out and 1 s without links.
+/// The shortest gap between two ticks that counts as a pause; ticks are normally 1 s apart. It must be less than the
+/// time after which the other nodes replace a silent Leader: 3 s for an exchange to time out, plus 1 s without links.
 const PAUSE_MIN: Duration = Duration::from_millis(2_500);
 /// How long a request waits for agreement. An unreachable member stops counting within about 10 s.
 pub const AGREEMENT_TIMEOUT: Duration = Duration::from_secs(20);
@@ -133,8 +134,8 @@ impl Membership {
         (reachable().filter(|peer| has_stored_catalog(peer, &state)).count(), reachable().count())
     }
 
-    /// Returns whether every member, alive or not, is known to have this node's catalog on disk. Only then is it
-    /// certain that no member refers to a partition that this catalog does not.
+    /// Returns whether every member, alive or not, is known to have this node's catalog on disk. Until then, a member
+    /// with an older catalog may still refer to partitions that this catalog has dropped.
     pub fn is_catalog_stored_by_all(&self) -> bool {
         let (topology, state) = (self.topology(), self.lock());
         let has_catalog = |member| {

@@ -87,9 +87,9 @@ impl Drop for BacklogGuard {
         if let Some(billing) = self.billing.upgrade()
             && let Some(mut registry) = billing.registry.lock_unless_poisoned()
         {
-            // Keep counting the finished work as backlog for a moment, but only if other processes share these cores.
-            // If the local pool schedules all work, holding one team back for a lightly loaded one gains nothing, and
-            // made its slower scans take a third longer.
+            // If other processes share these cores, keep counting the finished work as backlog for a moment. Otherwise
+            // the local pool schedules all work, and delaying a busy team in favour of a lightly loaded one gains
+            // nothing. In measurements, it made the slower scans take a third longer.
             let lingers_from = (!billing.colocated_nodes.is_empty()).then(|| billing.node.now());
             registry.end_result_work(&self.share, lingers_from);
         }

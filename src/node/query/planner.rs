@@ -41,8 +41,8 @@ const SETTLE_TIMEOUT: Duration = Duration::from_secs(5);
 const REPLAN_DELAY: Duration = Duration::from_millis(50);
 /// A query stops waiting this long before its deadline, so that its error can name the cause.
 const DEADLINE_MARGIN: Duration = Duration::from_millis(100);
-/// Longer statements are planned as long jobs, because they may occupy a slot for a long time. Handwritten SQL has at
-/// most a few hundred bytes.
+/// The maximum length of a statement that is planned in a normal time slice. Longer ones are planned as long jobs,
+/// because they may occupy a pool slot for a long time. Handwritten SQL has at most a few hundred bytes.
 const SHORT_SQL_BYTES_MAX: usize = 1024;
 
 /// The reason why a query must wait.

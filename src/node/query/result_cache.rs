@@ -16,8 +16,8 @@ use overlay_host::CacheKey;
 
 use crate::node::runtime::host_cache::{FlightGuard, HostCache};
 
-/// The limits on waiting for an identical running query: an absolute time, and a divisor of the waiting query's
-/// remaining time. The other query may be blocked on a node, while this one occupies an admission slot of its team.
+/// The maximum wait for an identical running query. The wait is also limited to the remaining time divided by
+/// [`IN_FLIGHT_WAIT_DIVISOR`], because the other query may be stalled while the waiting one occupies an admission slot.
 const IN_FLIGHT_WAIT_MAX: Duration = Duration::from_secs(5);
 const IN_FLIGHT_WAIT_DIVISOR: u32 = 10;
 

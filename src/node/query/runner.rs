@@ -3,14 +3,14 @@
 //! A query's task holds its admission permit until its last zone is stored, it fails, or it is cancelled, regardless of
 //! when the client fetches the result.
 //!
-//! Work is assigned to threads as follows:
+//! A *pass-through* plan only relays the rows that scans return. Work is assigned to threads as follows:
 //!
-//! - Planning, and plans that do more than read, run on the plan threads. SQL has separate threads for both
-//!   ([`crate::node::runtime::sql_threads`]), because it may block them.
-//! - A range query that only relays rows runs on the I/O threads that receive them. Inspecting a block once and passing
-//!   it on costs less than two thread switches.
+//! - Planning, and all other plans, run on the plan threads. SQL is planned and executed on separate threads
+//!   ([`crate::node::runtime::sql_threads`]), because a statement may block them.
+//! - A pass-through range query runs on the I/O threads that receive its rows. Inspecting a block once and passing it
+//!   on costs less than two thread switches.
 //! - On a node that also scans, the query's task itself runs on the plan threads, because I/O must not wait for scans.
-//! - A plan that does more than read always has a task of its own, so that its query can time out even if the plan
+//! - A plan that is not pass-through always has a task of its own, so that its query can time out even if the plan
 //!   computes for a long time without yielding.
 
 use std::collections::BTreeSet;
@@ -85,8 +85,8 @@ impl QueryRunner {
         self.billing.pool()
     }
 
-    /// Starts all queued queries that admission allows. Must be called whenever a query arrives or finishes, and when
-    /// an awaited core becomes idle on this or another node.
+    /// Starts all queued queries that admission allows. Must be called whenever a query arrives or finishes, and
+    /// whenever a core on any node becomes idle while queries are queued.
     pub fn start_queued(self: &Arc<Self>) {
         let is_pool_idle = self.pool().is_idle();
         let cores = self.cores.snapshot();
@@ -97,7 +97,7 @@ impl QueryRunner {
                 (registry.start_next(self.node.now()), registry.load().1)
             };
             let Some(id) = started_query else {
-                if queued_count > 0 && self.cores.is_pool_relevant() {
+                if queued_count > 0 && self.cores.scans_use_local_cores() {
                     self.pool().request_idle_notification(!is_pool_idle);
                 }
                 return;
@@ -176,7 +176,7 @@ impl QueryRunner {
         };
         let is_sql = matches!(spec.kind, QueryKind::Sql(_));
         let plan_runtime = self.runtimes.for_plans(is_sql);
-        // This task already runs on the threads for range queries, most of which only relay rows.
+        // Plan in this task if it already runs on the plan threads. Most range queries then need no second task.
         let ready_plan = match self.runtimes.plans_in_query_task(is_sql) {
             true => Some(self.planner.plan_when_settled(id, &spec, cancel, deadline).await?),
             false => None,
@@ -315,7 +315,7 @@ impl QueryRunner {
     ) -> Result<Footer, Failure> {
         let (meter, rows) = (Arc::<Meter>::default(), cached.rows.iter().map(|slice| slice.rows() as u64).sum());
         self.registry().record_plan(id, 0, Arc::clone(&meter), Some(cached.tables_version));
-        // As without the cache, SQL reserves nothing and does not wait behind queries that do.
+        // Only range queries reserve result space. SQL queries reserve none, whether or not their result is cached.
         let reserved_rows = matches!(spec.kind, QueryKind::Range(_)).then_some(rows);
         let _reservation = self.results.reserve(spec, reserved_rows, &cached.schema, deadline).await;
         let encoding = self.results.open(id, spec, cached.schema, Some(rows), &meter).await?;
@@ -366,7 +366,7 @@ impl QueryRunner {
         Load {
             active: to_u32(active + self.node.running_scans.load(Ordering::Relaxed)),
             queued: to_u32(queued + waiting),
-            capacity: to_u32(self.pool().width()),
+            capacity: to_u32(self.pool().threads()),
             service_ms: self.pool().average_slice_duration().map_or(0.0, |average| average.as_secs_f32() * 1e3),
         }
     }

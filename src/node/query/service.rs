@@ -36,8 +36,8 @@ use crate::node::runtime::context::NodeContext;
 
 /// How often a waiting reader marks its query as active. Well below `idle_s`.
 const TOUCH_INTERVAL: Duration = Duration::from_secs(2);
-/// A message up to this size, built from blocks up to this size, is encoded on the sending thread, which is cheaper
-/// than switching threads. A message that only needs to be copied is encoded there at any size.
+/// The size limit for encoding a message on the sending thread, which is cheaper than switching threads. It applies
+/// both to the message and to its source blocks. A message that needs only copying is encoded there at any size.
 const INLINE_ENCODE_BYTES_MAX: u64 = 32 << 10;
 /// How long to wait for a result to finish so that it can be read in parts. A longer wait lets more results be read in
 /// parallel, but delays the first rows of the others.
@@ -108,8 +108,8 @@ impl QueryService {
         })
     }
 
-    /// Waits until the query has finished. A waiting client has no stream whose end would signal a disconnect, so
-    /// dropping this future does.
+    /// Waits until the query has finished. If `cancel_on_disconnect` is set, dropping this future cancels the query: a
+    /// waiting client has no stream yet, so this is the only sign that it has disconnected.
     async fn wait_until_finished(&self, id: QueryId, cancel_on_disconnect: bool) -> Result<(), Failure> {
         let mut guard = CancelOnDrop { runner: Arc::clone(&self.runner), id, armed: cancel_on_disconnect };
         let changes = self.runner.registry().subscribe(id);
@@ -381,11 +381,11 @@ impl QueryService {
 
     async fn encode(&self, id: QueryId, ready: ReadyChunks, with_schema: bool) -> Result<ChunkMessage, Failure> {
         let ReadyChunks { bytes, schema, encoding, share, partial, tables_version, total_chunks, footer, .. } = ready;
-        let (mut chunks, mut loaded) = (Vec::with_capacity(ready.chunks.len()), SpillReadCache::default());
+        let (mut chunks, mut read_cache) = (Vec::with_capacity(ready.chunks.len()), SpillReadCache::default());
         for plan in ready.chunks {
-            let (chunk, updated_cache) = self.runner.results.load_chunk(plan, loaded).await?;
+            let (chunk, updated_cache) = self.runner.results.load_chunk(plan, read_cache).await?;
             chunks.push(chunk);
-            loaded = updated_cache;
+            read_cache = updated_cache;
         }
         let encoded_schema =
             if with_schema { encode_schema(&schema).map_err(|error| self.encode_failure(&error))? } else { Vec::new() };

@@ -18,7 +18,7 @@ use tokio::runtime::Handle;
 use tokio::task::JoinError;
 use tokio::time::Instant;
 
-use super::threads::{self, SideRuntime};
+use super::threads::{self, BackgroundRuntime};
 
 /// A function that fills a buffer with unguessable bytes.
 pub type Entropy = Arc<dyn Fn(&mut [u8]) -> io::Result<()> + Send + Sync>;
@@ -32,8 +32,8 @@ pub struct Environment {
     pub entropy: Entropy,
     pub threads: Threads,
     pub disk: Disk,
-    /// Whether nodes with the same state directory are on the same host, and may share sockets and memory.
-    pub is_real_host: bool,
+    /// Whether nodes with the same state directory may share Unix sockets and memory. False in a simulation.
+    pub shares_host_resources: bool,
 }
 
 /// The threads on which a node computes.
@@ -56,7 +56,7 @@ impl Environment {
             entropy: Arc::new(|bytes| getrandom::fill(bytes).map_err(io::Error::other)),
             threads: Threads::Dedicated,
             disk: Disk::default(),
-            is_real_host: true,
+            shares_host_resources: true,
         }
     }
 
@@ -83,25 +83,25 @@ impl Threads {
                 (workers, threads::cpu_time_job_runner(Arc::clone(clock)))
             }
             Threads::Shared => {
-                (Workers::Tasks { runtime: Handle::current(), width: thread_count }, timed_runner(Arc::clone(clock)))
+                (Workers::Tasks { runtime: Handle::current(), thread_count }, timed_runner(Arc::clone(clock)))
             }
         };
         Ok(CpuPool::with_workers(workers, job_runner, Arc::clone(clock)))
     }
 
     /// Creates the runtime for plans.
-    pub(crate) fn plan_runtime(self, thread_count: usize) -> io::Result<SideRuntime> {
+    pub(crate) fn plan_runtime(self, thread_count: usize) -> io::Result<BackgroundRuntime> {
         match self {
-            Threads::Dedicated => SideRuntime::for_plans(thread_count),
-            Threads::Shared => Ok(SideRuntime::Shared(Handle::current())),
+            Threads::Dedicated => BackgroundRuntime::for_plans(thread_count),
+            Threads::Shared => Ok(BackgroundRuntime::Shared(Handle::current())),
         }
     }
 
     /// Creates the runtime for probes.
-    pub(crate) fn probe_runtime(self) -> io::Result<SideRuntime> {
+    pub(crate) fn probe_runtime(self) -> io::Result<BackgroundRuntime> {
         match self {
-            Threads::Dedicated => SideRuntime::for_probes(),
-            Threads::Shared => Ok(SideRuntime::Shared(Handle::current())),
+            Threads::Dedicated => BackgroundRuntime::for_probes(),
+            Threads::Shared => Ok(BackgroundRuntime::Shared(Handle::current())),
         }
     }
 

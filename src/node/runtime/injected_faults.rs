@@ -1,7 +1,7 @@
 //! Faults injected between the nodes of this machine, stored in `STATE_DIR/lessons.json`. Commands write the file and
 //! every node polls it, so that a fault can be removed even from an isolated node.
 //!
-//! Faults apply only if the configuration enables lessons, which is allowed only for a cluster on one machine.
+//! Faults apply only if the configuration key `lessons` is set, which is allowed only for a cluster on one machine.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
@@ -25,7 +25,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// The injected faults: cut links, and slow or paused nodes.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Lessons {
+pub struct InjectedFaults {
     cut: BTreeSet<(NodeId, NodeId)>,
     /// The delay added to all messages from and to each node, in milliseconds.
     slow: BTreeMap<NodeId, u64>,
@@ -38,19 +38,19 @@ fn path(config: &Config) -> PathBuf {
     config.state_dir.join(FILE_NAME)
 }
 
-impl Lessons {
+impl InjectedFaults {
     /// Reads the current faults. There are none if the file does not exist.
-    pub fn read(config: &Config) -> io::Result<Lessons> {
+    pub fn read(config: &Config) -> io::Result<InjectedFaults> {
         match fs::read(path(config)) {
             Ok(bytes) => serde_json::from_slice(&bytes).map_err(io::Error::other),
-            Err(error) if error.kind() == ErrorKind::NotFound => Ok(Lessons::default()),
+            Err(error) if error.kind() == ErrorKind::NotFound => Ok(InjectedFaults::default()),
             Err(error) => Err(error),
         }
     }
 
     /// Replaces the current faults with these.
     pub fn write(&self, config: &Config) -> io::Result<()> {
-        if *self == Lessons::default() {
+        if *self == InjectedFaults::default() {
             return match fs::remove_file(path(config)) {
                 Err(error) if error.kind() != ErrorKind::NotFound => Err(error),
                 _ => Ok(()),
@@ -104,9 +104,9 @@ impl Lessons {
 
 /// The faults that a node read most recently.
 #[derive(Clone, Default)]
-pub struct ActiveLessons(Arc<Mutex<Lessons>>);
+pub struct ActiveFaults(Arc<Mutex<InjectedFaults>>);
 
-impl ActiveLessons {
+impl ActiveFaults {
     /// Wraps a connector so that connections between two nodes are subject to the active faults.
     pub fn wrap_connector(&self, me: &NodeId, peer: &NodeId, connector: SharedConnector) -> SharedConnector {
         let (active, me, peer) = (self.clone(), me.clone(), peer.clone());
@@ -125,8 +125,8 @@ impl ActiveLessons {
     pub async fn poll_file(self, config: Arc<Config>) -> std::convert::Infallible {
         loop {
             // An unreadable file is being replaced or is invalid; keep the previous faults.
-            if let Ok(lessons) = Lessons::read(&config) {
-                *self.0.lock() = lessons;
+            if let Ok(faults) = InjectedFaults::read(&config) {
+                *self.0.lock() = faults;
             }
             tokio::time::sleep(POLL_INTERVAL).await;
         }

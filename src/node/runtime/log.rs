@@ -166,8 +166,11 @@ fn decode_line(line: &[u8]) -> String {
     String::from_utf8_lossy(line.strip_suffix(b"\r").unwrap_or(line)).into_owned()
 }
 
-/// Searches backwards from the end of the file for the start of the last `remaining` lines, and decrements `remaining`
-/// for each line found.
+/// Searches backwards from the end of the file for the start of the last `remaining` lines. Returns the offset at which
+/// the search stopped, or `None` if it must continue in the previous file.
+///
+/// Decrements `remaining` for each line found and `budget` for each byte read. `at_end` is true until the last byte of
+/// the log has been examined.
 fn search_back(file: &mut File, remaining: &mut u32, budget: &mut u64, at_end: &mut bool) -> io::Result<Option<u64>> {
     let mut end = file.metadata()?.len();
     if *remaining == 0 {

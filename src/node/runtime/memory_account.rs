@@ -4,8 +4,8 @@
 //! is not counted: batches between operators, function outputs, messages in transit and pages retained by the
 //! allocator.
 //!
-//! Several times per second, the process's memory use is compared with the sum of its limits, or with the memory of the
-//! machine or container if that is less. Near this budget, new SQL statements are rejected. Nearer still, the statement
+//! The process's budget is the sum of its limits, or the memory of the machine or container if that is less. Memory use
+//! is checked several times per second. At 80% of the budget, new SQL statements are rejected. At 90%, the statement
 //! whose plan holds the most memory is aborted. Range queries continue, because they hold only their results.
 
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -27,8 +27,8 @@ const ABORT_PERCENT: u64 = 90;
 /// How long an aborted statement has to release its memory before another one is aborted.
 const ABORT_INTERVAL: Duration = Duration::from_millis(500);
 
-/// The memory use, in excess of stored rows, above which freed memory is returned to the system. The allocator
-/// reconsiders freed memory only on later allocations, so after a burst an idle process would stay at its peak size.
+/// Freed memory is returned to the system once the process uses this much more than its stored rows need. The allocator
+/// returns memory only during later allocations, so after a burst an idle process would stay at its peak size.
 const RELEASE_THRESHOLD_BYTES: u64 = 128 << 20;
 /// The minimum interval between releases, each of which takes a few milliseconds.
 const RELEASE_INTERVAL: Duration = Duration::from_secs(1);

@@ -62,8 +62,8 @@ impl MemoryMonitor {
         registry.end(id, Err(self.node.fail(Reason::Memory, message)), now);
     }
 
-    /// Rejects SQL while memory is low, unless another team's plans use more memory than this team's. In that case the
-    /// statement may use the remaining memory, and a statement of the other team is aborted if that is not enough.
+    /// Rejects a SQL statement if memory is low and its team's plans use the most memory. Statements of other teams are
+    /// admitted; if memory then runs out, the statement that holds the most is aborted.
     pub(crate) fn check_memory(&self, spec: &QuerySpec) -> Result<(), Failure> {
         let is_memory_low = self.account.get().is_some_and(MemoryAccount::is_low);
         if !is_memory_low

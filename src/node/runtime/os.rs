@@ -152,8 +152,8 @@ pub fn raise_descriptor_limit() {
     }
 }
 
-/// Returns whether a process of this user has the TCP connection from the local address `from` to `port` open. Always
-/// false on systems other than Linux.
+/// Returns whether the TCP connection from the local address `from` to `port` belongs to a process of the current user.
+/// Always false on systems other than Linux.
 pub fn is_connection_from_same_user(from: SocketAddr, port: u16) -> bool {
     #[cfg(unix)]
     let user = Some(rustix::process::geteuid().as_raw());
@@ -406,9 +406,9 @@ pub fn release_freed_memory() {
 
 /// Disables transparent huge pages for this process and its children.
 ///
-/// The allocator requests huge pages for its arenas. On a virtual machine, the first access to each measured 5 ms, and
-/// four such faults occurred before a process did any work, with no measurable benefit later. If the system rejects the
-/// request, nothing changes.
+/// The allocator requests huge pages for its arenas. On a virtual machine, the first access to each huge page took 5
+/// ms, and a process made four such accesses during startup, with no measurable benefit later. If the system rejects
+/// the request, nothing changes.
 #[allow(unsafe_code)]
 pub fn disable_huge_pages() {
     #[cfg(target_os = "linux")]

@@ -19,7 +19,7 @@ use parking_lot::Mutex;
 use tokio::runtime::Handle;
 
 use super::environment::Threads;
-use super::threads::SideRuntime;
+use super::threads::BackgroundRuntime;
 
 /// How long a probe may stay unscheduled before the threads count as blocked. A lower value replaces threads that are
 /// merely busy; a higher one delays SQL.
@@ -38,10 +38,10 @@ pub struct SqlThreads {
 }
 
 struct SqlThreadsState {
-    current: SideRuntime,
+    current: BackgroundRuntime,
     probe: LivenessProbe,
     /// The runtimes that stopped responding, oldest first.
-    replaced: Vec<SideRuntime>,
+    replaced: Vec<BackgroundRuntime>,
 }
 
 /// A trivial task that shows whether any thread is responsive.
@@ -51,7 +51,7 @@ struct LivenessProbe {
 }
 
 impl LivenessProbe {
-    fn spawn(runtime: &SideRuntime, now: Moment) -> LivenessProbe {
+    fn spawn(runtime: &BackgroundRuntime, now: Moment) -> LivenessProbe {
         let has_run = Arc::new(AtomicBool::new(false));
         let flag = Arc::clone(&has_run);
         runtime.handle().spawn(async move { flag.store(true, Ordering::Relaxed) });
@@ -60,7 +60,7 @@ impl LivenessProbe {
 }
 
 impl SqlThreads {
-    /// Starts `thread_count` threads, subject to the minimum of [`SideRuntime::for_plans`].
+    /// Starts `thread_count` threads, subject to the minimum of [`BackgroundRuntime::for_plans`].
     pub fn start(threads: Threads, thread_count: usize, clock: Clock) -> io::Result<SqlThreads> {
         let current = threads.plan_runtime(thread_count)?;
         let probe = LivenessProbe::spawn(&current, clock());

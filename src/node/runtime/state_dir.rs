@@ -379,7 +379,8 @@ mod tests {
         assert_eq!(other.next_incarnation().unwrap(), 1);
     }
 
-    /// The partition metadata remains valid as long as the dates and members are the same.
+    /// The incarnation survives changes to the configuration. The manifest survives only if the dates and members stay
+    /// the same.
     #[test]
     fn identity_survives_configuration_change() {
         let root = tempfile::tempdir().unwrap();

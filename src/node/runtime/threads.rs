@@ -34,8 +34,8 @@ pub(crate) fn thread_budget(config: &Config) -> usize {
     }
 }
 
-/// Returns the other nodes on this host if all nodes together have more scan threads than the host has cores, and
-/// therefore compete for them. Otherwise the result is empty.
+/// Returns the other nodes on this host if they compete with this node for cores, that is, if the host has fewer cores
+/// than its nodes have scan threads. Otherwise returns an empty set.
 pub(crate) fn colocated_nodes(config: &Config, me: &NodeId) -> BTreeSet<NodeId> {
     let host = config.processes.get(me).map(|process| &process.host);
     let processes = config.processes.values().filter(|process| Some(&process.host) == host && process.id != *me);
@@ -45,17 +45,17 @@ pub(crate) fn colocated_nodes(config: &Config, me: &NodeId) -> BTreeSet<NodeId> 
 }
 
 /// The time slice of scan threads. It exceeds the system default (3 ms), so that other threads preempt them on wakeup.
-/// A query switches threads five times, and on a saturated machine each switch otherwise waited up to 4 ms. A longer
-/// slice gains nothing.
+/// This matters because a query switches threads five times, and with the default each switch waited up to 4 ms on a
+/// saturated machine. A longer slice gains nothing.
 const SCAN_TIME_SLICE: Duration = Duration::from_millis(20);
 /// The time slice of I/O threads.
 const IO_TIME_SLICE: Duration = Duration::from_micros(500);
 
 /// The niceness added to scan threads.
 ///
-/// An I/O thread does little work per scan, but serves all scans. At equal priority it soon uses up its fair share of
-/// the core and waits for the next scan, which delays everything queued behind it, including rejections and small
-/// results. The cost is that scans get a ninth of the CPU share of other CPU-bound programs.
+/// An I/O thread does little work per scan, but serves all scans. At equal priority it would soon use up its fair share
+/// of the core and have to wait for a scan thread. That would delay all I/O, including rejections and small results.
+/// The drawback is that a scan thread gets only a ninth as much CPU time as a competing program.
 const SCAN_NICENESS: i32 = 10;
 
 /// Sets the scheduling parameters of a scan thread.
@@ -66,9 +66,9 @@ pub(crate) fn init_scan_thread() {
 
 /// Returns a function that runs a job and measures its CPU time.
 ///
-/// Time during which the thread was preempted is excluded: on a saturated machine it is a third of the total, and falls
-/// on teams unevenly. If the thread blocked, for example on the disk, the elapsed time counts instead, because the
-/// thread was unavailable to other jobs.
+/// Time during which the thread was preempted is excluded: on a saturated machine it is a third of the total, and
+/// affects some teams more than others. If the thread blocked, for example on the disk, the elapsed time counts
+/// instead, because the thread was unavailable to other jobs.
 pub(crate) fn cpu_time_job_runner(clock: Clock) -> JobRunner {
     Arc::new(move |job| {
         let (start, before) = (clock(), os::thread_usage());
@@ -95,23 +95,23 @@ pub fn init_io_thread() {
     os::set_time_slice(IO_TIME_SLICE);
 }
 
-/// Returns the number of I/O threads. It never exceeds the available cores, because work on one thread wakes the others
-/// to look for tasks.
+/// Returns the number of I/O threads. It never exceeds the available cores, because extra threads would only be woken
+/// needlessly to look for tasks.
 pub fn io_threads(config: &Config) -> usize {
     thread_budget(config).min(IO_THREADS_MAX)
 }
 
 /// A runtime for work other than serving connections.
-pub(crate) enum SideRuntime {
+pub(crate) enum BackgroundRuntime {
     /// A dedicated runtime that shuts down on drop. It is `None` only during the drop.
     Dedicated(Option<tokio::runtime::Runtime>),
     /// The runtime that started the node.
     Shared(Handle),
 }
 
-impl SideRuntime {
+impl BackgroundRuntime {
     /// Starts a runtime for plans with `threads` threads, and at least [`PLAN_THREADS_MIN`].
-    pub fn for_plans(threads: usize) -> io::Result<SideRuntime> {
+    pub fn for_plans(threads: usize) -> io::Result<BackgroundRuntime> {
         let runtime = tokio::runtime::Builder::new_multi_thread()
             .worker_threads(threads.max(PLAN_THREADS_MIN))
             .thread_name("plan")
@@ -120,28 +120,30 @@ impl SideRuntime {
             .thread_stack_size(16 << 20)
             .enable_time()
             .build()?;
-        Ok(SideRuntime::Dedicated(Some(runtime)))
+        Ok(BackgroundRuntime::Dedicated(Some(runtime)))
     }
 
     /// Starts the single-threaded runtime for probes.
-    pub fn for_probes() -> io::Result<SideRuntime> {
+    pub fn for_probes() -> io::Result<BackgroundRuntime> {
         let mut builder = tokio::runtime::Builder::new_multi_thread();
         builder.worker_threads(1).thread_name("probe").on_thread_start(init_io_thread).enable_all();
-        Ok(SideRuntime::Dedicated(Some(builder.build()?)))
+        Ok(BackgroundRuntime::Dedicated(Some(builder.build()?)))
     }
 
     /// Returns the handle for spawning tasks.
     pub fn handle(&self) -> &Handle {
         match self {
-            SideRuntime::Dedicated(runtime) => runtime.as_ref().expect("the runtime is taken only on drop").handle(),
-            SideRuntime::Shared(handle) => handle,
+            BackgroundRuntime::Dedicated(runtime) => {
+                runtime.as_ref().expect("the runtime is taken only on drop").handle()
+            }
+            BackgroundRuntime::Shared(handle) => handle,
         }
     }
 }
 
-impl Drop for SideRuntime {
+impl Drop for BackgroundRuntime {
     fn drop(&mut self) {
-        if let SideRuntime::Dedicated(runtime) = self
+        if let BackgroundRuntime::Dedicated(runtime) = self
             && let Some(runtime) = runtime.take()
         {
             // This drop runs inside another runtime, where blocking on tasks is not allowed.

@@ -17,6 +17,7 @@ pub struct Traffic(VecDeque<SecondBucket>);
 
 #[derive(Debug, Clone, Copy)]
 struct SecondBucket {
+    /// The second that this bucket covers, counted from the node's start.
     number: u64,
     rows: u64,
     bytes: u64,

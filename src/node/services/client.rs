@@ -34,27 +34,27 @@ pub struct ClientApi {
     pub status_view: StatusView,
     pub tracer: Tracer,
     pub log: Arc<LogStreams>,
-    /// Forwards queries to the Leader. `None` serves clients that locate the Leader themselves.
-    pub forwarded: Option<QueryForwarder>,
+    /// Forwards queries to the Leader. `None` in the instance that serves clients that locate the Leader themselves.
+    pub forwarder: Option<QueryForwarder>,
 }
 
 impl ClientApi {
     /// Returns a connection to the node that runs the query, or `None` if this node must handle the request.
     fn remote_owner(&self, id: QueryId) -> Option<NodeConnection> {
-        self.forwarded.as_ref().filter(|_| self.queries.status(id).is_err())?.connection_for(id)
+        self.forwarder.as_ref().filter(|_| self.queries.status(id).is_err())?.connection_for(id)
     }
 }
 
 #[async_trait]
 impl ClientService for ClientApi {
     async fn submit(&self, spec: QuerySpec, client: &str) -> Result<QueryHandle, Failure> {
-        if let Some(forwarded) = &self.forwarded
-            && let Some(handle) = forwarded.submit(&spec, client).await?
+        if let Some(forwarder) = &self.forwarder
+            && let Some(handle) = forwarder.submit(&spec, client).await?
         {
             return Ok(handle);
         }
-        // Unless this node has become the Leader by now, the error names the Leader, which the client may be able to
-        // reach.
+        // Submit locally. If this node is not the Leader, the error names the Leader, so the client can try it
+        // directly.
         self.queries.submit(spec, client).await
     }
 

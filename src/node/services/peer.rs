@@ -186,7 +186,8 @@ fn schedule_sends(messages: ScanStream, pool: CpuPool, share: Share) -> ScanStre
     scheduled.boxed()
 }
 
-/// Returns the load without the scan whose final message carries it.
+/// Subtracts the scan that has just finished from the load. That scan still counts as running while its final message,
+/// which reports the load, is being sent.
 fn without_finished_scan(load: Load) -> Load {
     Load { active: load.active.saturating_sub(1), ..load }
 }

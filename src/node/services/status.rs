@@ -109,7 +109,7 @@ impl StatusView {
     fn member_status(
         &self,
         id: &NodeId,
-        member_status: &MemberRole,
+        member: &MemberRole,
         topology: &Topology,
         catalog: &CatalogSnapshot,
     ) -> MemberStatus {
@@ -127,8 +127,8 @@ impl StatusView {
         let stored_partitions = current.map_or(&[][..], |current| &current.loaded_partitions);
         MemberStatus {
             process_id: id.clone(),
-            role: member_status.role,
-            team: member_status.team.clone(),
+            role: member.role,
+            team: member.team.clone(),
             address: if id == node.me() { node.address.clone() } else { node.address_of(id) },
             announced_address: current.map(|current| current.address.to_string()).unwrap_or_default(),
             state: state.to_owned(),
@@ -147,7 +147,8 @@ impl StatusView {
         }
     }
 
-    /// Returns the node's metrics.
+    /// Returns the node's metrics. `turns_given` and `turns_waiting` count the CPU pool's running and waiting time
+    /// slices.
     pub fn metrics(&self) -> Metrics {
         let (runner, node) = (&self.runner, &self.runner.node);
         let (admission, results, (admitted, rejected)) = {

@@ -72,7 +72,7 @@ impl Tracer {
         let hops: Vec<NodeId> = request.hops.iter().chain([me]).cloned().collect();
         let time_left = request.time_left.saturating_sub(HOP_MARGIN);
         let branches = split(me, request.paths).branches.into_iter();
-        let branches = join_all(branches.map(|branch| self.trace_branch(branch, hops.clone(), time_left))).await;
+        let branches = join_all(branches.map(|branch| self.branch(branch, hops.clone(), time_left))).await;
         let member = self.node.membership.own_role();
         TraceHop {
             node: me.clone(),
@@ -86,8 +86,8 @@ impl Tracer {
         }
     }
 
-    async fn trace_branch(&self, trace_branch: Branch, hops: Vec<NodeId>, time_left: Duration) -> TraceBranch {
-        let Branch { next_hop, orders } = trace_branch;
+    async fn branch(&self, branch: Branch, hops: Vec<NodeId>, time_left: Duration) -> TraceBranch {
+        let Branch { next_hop, orders } = branch;
         let adopted = !self.node.membership.topology().are_neighbors(self.node.membership.me(), &next_hop);
         let sent_at = self.node.now();
         let response = match self.links.get(&next_hop) {

@@ -58,13 +58,13 @@ enum SeedOutcome {
 }
 
 async fn check_seed(seed: u64, engine: &Engine) -> SeedOutcome {
-    let (world, _wires) = generate_cluster(seed, engine, FaultMode::Random);
+    let (cluster, _relays) = generate_cluster(seed, engine, FaultMode::Random);
     let mut random = Rng::with_seed(seed ^ 0x5eed);
-    let all_rows = sorted(world.rows.values().flatten().copied());
+    let all_rows = sorted(cluster.rows.values().flatten().copied());
     let limit = (random.u8(0..4) == 0).then(|| random.u64(0..all_rows.len() as u64 + 20));
     let allow_partial = random.u8(0..3) == 0;
-    let context = world.context(allow_partial);
-    let mut reader = LeafReader::new(Arc::clone(&context), world.leaf(limit));
+    let context = cluster.context(allow_partial);
+    let mut reader = LeafReader::new(Arc::clone(&context), cluster.leaf(limit));
     let (mut rows, mut error) = (Vec::new(), None);
     while let Some(batch) = reader.next().await {
         match batch {
@@ -74,13 +74,13 @@ async fn check_seed(seed: u64, engine: &Engine) -> SeedOutcome {
     }
     let rows = sorted(rows);
     assert!(is_unique(&rows), "a row was delivered twice");
-    let faults = world.traffic.faults.lock().unwrap().clone();
+    let faults = cluster.traffic.faults.lock().unwrap().clone();
     let unknown_rows: Vec<&i64> = rows.iter().filter(|row| all_rows.binary_search(row).is_err()).collect();
     assert!(unknown_rows.is_empty(), "received rows that do not exist: {unknown_rows:?}; limit {limit:?}, {faults:?}");
     match error {
         Some(ReadError::Missing(gaps)) => {
             assert!(!allow_partial, "a gap must not be an error if partial results are allowed");
-            gaps.iter().for_each(|(id, _)| world.assert_all_paths_tried(id, limit));
+            gaps.iter().for_each(|(id, _)| cluster.assert_all_paths_tried(id, limit));
             SeedOutcome::Missing
         }
         Some(ReadError::Violation(violation)) => {
@@ -94,7 +94,7 @@ async fn check_seed(seed: u64, engine: &Engine) -> SeedOutcome {
         None => {
             let leaves = context.coverage.leaves();
             let outcomes = &leaves[&0].outcomes;
-            assert_eq!(outcomes.len(), world.rows.len(), "every partition has an outcome");
+            assert_eq!(outcomes.len(), cluster.rows.len(), "every partition has an outcome");
             let missing: Vec<PartitionId> = outcomes
                 .iter()
                 .filter(|(_, outcome)| matches!(outcome, PartitionOutcome::Missing(_)))
@@ -112,8 +112,8 @@ async fn check_seed(seed: u64, engine: &Engine) -> SeedOutcome {
                 return if limit_reached { SeedOutcome::Limited } else { SeedOutcome::Complete };
             }
             assert!(allow_partial && !limit_reached, "a gap was silently ignored");
-            missing.iter().for_each(|id| world.assert_all_paths_tried(id, limit));
-            let available_rows = world.rows.iter().filter(|(id, _)| !missing.contains(id)).flat_map(|(_, rows)| rows);
+            missing.iter().for_each(|id| cluster.assert_all_paths_tried(id, limit));
+            let available_rows = cluster.rows.iter().filter(|(id, _)| !missing.contains(id)).flat_map(|(_, rows)| rows);
             assert_eq!(
                 rows,
                 sorted(available_rows.copied()),
@@ -164,10 +164,10 @@ async fn result_is_complete_without_faults() {
     let engine = engine();
     for seed in seeds() {
         let _guard = SeedGuard(seed);
-        let (world, _wires) = generate_cluster(seed, &engine, FaultMode::Random);
+        let (cluster, _relays) = generate_cluster(seed, &engine, FaultMode::Random);
         let has_faults =
-            |world: &SimulatedCluster| world.traffic.faults.lock().unwrap().iter().any(|fault| *fault != "none");
-        let mut reader = LeafReader::new(world.context(false), world.leaf(None));
+            |cluster: &SimulatedCluster| cluster.traffic.faults.lock().unwrap().iter().any(|fault| *fault != "none");
+        let mut reader = LeafReader::new(cluster.context(false), cluster.leaf(None));
         let (mut rows, mut failed) = (Vec::new(), false);
         while let Some(batch) = reader.next().await {
             match batch {
@@ -175,21 +175,21 @@ async fn result_is_complete_without_faults() {
                 Err(_) => failed = true,
             }
         }
-        if !has_faults(&world) && world.false_claims.is_empty() {
+        if !has_faults(&cluster) && cluster.false_claims.is_empty() {
             assert!(!failed);
-            assert_eq!(sorted(rows), sorted(world.rows.values().flatten().copied()));
+            assert_eq!(sorted(rows), sorted(cluster.rows.values().flatten().copied()));
         }
     }
 }
 
 /// Concatenates zones and retries failed partitions, without the real reader's validation and deduplication. It shows
 /// that the injected faults matter.
-async fn read_naively(world: &SimulatedCluster) -> Vec<i64> {
+async fn read_naively(cluster: &SimulatedCluster) -> Vec<i64> {
     let mut rows = Vec::new();
-    let mut pending: Vec<PartitionId> = world.rows.keys().copied().collect();
+    let mut pending: Vec<PartitionId> = cluster.rows.keys().copied().collect();
     let mut failed_paths = FailedPaths::default();
     for attempt in 0..3 {
-        let assignment = assign(&world.snapshot, &pending, &*world.forwarding, true, 1, &failed_paths);
+        let assignment = assign(&cluster.snapshot, &pending, &*cluster.forwarding, true, 1, &failed_paths);
         failed_paths.record(&assignment.orders);
         let request = ScanRequest {
             query: QueryId(1),
@@ -199,19 +199,19 @@ async fn read_naively(world: &SimulatedCluster) -> Vec<i64> {
             weight: 1,
             time_left: HOUR,
             hops: Vec::new(),
-            leader: NodeInstance { id: world.reader.clone(), incarnation: 1 },
+            leader: NodeInstance { id: cluster.reader.clone(), incarnation: 1 },
             orders: assignment.orders,
             zones: BTreeMap::new(),
             branch_concurrency: 9,
             scan: Arc::new(ZoneScan { projection: vec![0], ..ZoneScan::default() }),
             limit: None,
         };
-        let schema = world.relays[&world.reader]
+        let schema = cluster.relays[&cluster.reader]
             .schema
             .project(&request.scan.projection)
             .expect("the projection is within the table's columns");
         let schema = Arc::new(schema);
-        let mut messages = world.relays[&world.reader].run(request, CancelToken::default(), Output::ForPeer);
+        let mut messages = cluster.relays[&cluster.reader].run(request, CancelToken::default(), Output::ForPeer);
         pending.clear();
         while let Some(message) = messages.next().await {
             match message {
@@ -236,9 +236,9 @@ async fn naive_reader_duplicates_and_loses_rows() {
     let engine = engine();
     let (mut duplicated, mut lost) = (0, 0);
     for seed in 0..SEEDS / 4 {
-        let (world, _wires) = generate_cluster(seed, &engine, FaultMode::Random);
-        let rows = read_naively(&world).await;
-        let all_rows = sorted(world.rows.values().flatten().copied());
+        let (cluster, _relays) = generate_cluster(seed, &engine, FaultMode::Random);
+        let rows = read_naively(&cluster).await;
+        let all_rows = sorted(cluster.rows.values().flatten().copied());
         duplicated += usize::from(!is_unique(&rows));
         lost += usize::from(all_rows.iter().any(|row| rows.binary_search(row).is_err()));
     }
@@ -253,17 +253,17 @@ async fn one_cut_link_loses_no_rows_with_two_replicas() {
     let (mut cut_runs, mut naive_wrong_runs) = (0, 0);
     for seed in seeds() {
         let _guard = SeedGuard(seed);
-        let (world, _wires) = generate_cluster(seed, &engine, FaultMode::OneCut);
-        let all_rows = sorted(world.rows.values().flatten().copied());
-        let mut reader = LeafReader::new(world.context(false), world.leaf(None));
+        let (cluster, _relays) = generate_cluster(seed, &engine, FaultMode::OneCut);
+        let all_rows = sorted(cluster.rows.values().flatten().copied());
+        let mut reader = LeafReader::new(cluster.context(false), cluster.leaf(None));
         let mut rows = Vec::new();
         while let Some(batch) = reader.next().await {
             rows.extend(values(&batch.expect("no partition is lost").to_batch().expect("the batch decodes")));
         }
         assert_eq!(sorted(rows), all_rows);
-        cut_runs += u64::from(world.was_cut());
-        let (world, _wires) = generate_cluster(seed, &engine, FaultMode::OneCut);
-        naive_wrong_runs += u64::from(read_naively(&world).await != all_rows);
+        cut_runs += u64::from(cluster.was_cut());
+        let (cluster, _relays) = generate_cluster(seed, &engine, FaultMode::OneCut);
+        naive_wrong_runs += u64::from(read_naively(&cluster).await != all_rows);
     }
     println!("{cut_runs} cut in mid-stream, {naive_wrong_runs} wrong with the naive reader");
     let is_replay = std::env::var("OVERLAY_SEED").is_ok();
@@ -279,9 +279,9 @@ async fn persistently_corrupt_rows_are_not_retried_forever() {
     let mut missing = 0;
     for seed in 0..60 {
         let _guard = SeedGuard(seed);
-        let (world, _wires) = generate_cluster(seed, &engine, FaultMode::Always(Fault::CorruptAll));
-        // With a limit, each hop skips the zones after the rows that get corrupted in transit.
-        let mut reader = LeafReader::new(world.context(false), world.leaf(Some(5)));
+        let (cluster, _relays) = generate_cluster(seed, &engine, FaultMode::Always(Fault::CorruptAll));
+        // The corrupt rows count toward the limit, so each hop skips its remaining zones and the reader has to retry.
+        let mut reader = LeafReader::new(cluster.context(false), cluster.leaf(Some(5)));
         let drain = async {
             while let Some(batch) = reader.next().await {
                 missing += usize::from(matches!(batch, Err(ReadError::Missing(_))));
@@ -297,11 +297,11 @@ type Groups = BTreeMap<i64, (i64, i64)>;
 
 /// Runs a partial aggregate whose states are merged along the route. Returns the groups and the missing partitions.
 async fn run_grouping(
-    world: &SimulatedCluster,
+    cluster: &SimulatedCluster,
     engine: &Engine,
     allow_partial: bool,
 ) -> Result<(Groups, Vec<PartitionId>), ReadError> {
-    let table_schema = &world.relays[&world.reader].schema;
+    let table_schema = &cluster.relays[&cluster.reader].schema;
     let row: Arc<dyn PhysicalExpr> = Arc::new(Column::new("row", 0));
     let digit =
         binary(Arc::clone(&row), Operator::Modulo, lit(10_i64), table_schema).expect("the key expression is valid");
@@ -312,18 +312,18 @@ async fn run_grouping(
     ];
     let aggregate = PartialAggregate { keys: vec![to_wire(&digit)], extra_keys: 0, states };
     let schema = aggregate.bind(&engine.functions(), table_schema).expect("scanning nodes accept the aggregate").schema;
-    let mut merge = GroupMerger::new(&schema, 1, &[FinalAggregate::Count, FinalAggregate::IntegerSum]);
-    let leaf = world.staged_leaf(PartialStage::Aggregate(aggregate), schema);
-    let context = world.context(allow_partial);
+    let mut merger = GroupMerger::new(&schema, 1, &[FinalAggregate::Count, FinalAggregate::IntegerSum]);
+    let leaf = cluster.staged_leaf(PartialStage::Aggregate(aggregate), schema);
+    let context = cluster.context(allow_partial);
     let mut reader = LeafReader::new(Arc::clone(&context), leaf);
     while let Some(states) = reader.next().await {
-        merge.add(&states?.to_batch().expect("the batch decodes")).expect("the batch contains valid states");
+        merger.add(&states?.to_batch().expect("the batch decodes")).expect("the batch contains valid states");
     }
     let outcomes = context.coverage.leaves().remove(&0).expect("leaf 0 has a report").outcomes;
     let missing = outcomes.into_iter().filter(|(_, outcome)| matches!(outcome, PartitionOutcome::Missing(_)));
     let field = |name| Field::new(name, DataType::Int64, true);
     let totals = Arc::new(Schema::new(vec![field("digit"), field("rows"), field("sum")]));
-    let groups = merge.rows(0..merge.len(), &totals).expect("the totals can be computed");
+    let groups = merger.rows(0..merger.len(), &totals).expect("the totals can be computed");
     let column = |index: usize| groups.column(index).as_primitive::<Int64Type>().values().to_vec();
     let totals = column(1).into_iter().zip(column(2));
     Ok((column(0).into_iter().zip(totals).collect(), missing.map(|(id, _)| id).collect()))
@@ -347,24 +347,24 @@ async fn groups_count_every_row_once_wherever_they_are_merged() {
     let (mut blocks, mut calls) = (0, 0);
     for seed in seeds() {
         let _guard = SeedGuard(seed);
-        let (world, _wires) = generate_cluster(seed, &engine, FaultMode::Random);
-        let outcome = run_grouping(&world, &engine, seed % 2 == 0).await;
-        let faults = world.traffic.faults.lock().unwrap().clone();
+        let (cluster, _relays) = generate_cluster(seed, &engine, FaultMode::Random);
+        let outcome = run_grouping(&cluster, &engine, seed % 2 == 0).await;
+        let faults = cluster.traffic.faults.lock().unwrap().clone();
         if faults.iter().all(|fault| *fault == "none") {
-            blocks += world.traffic.blocks.load(Ordering::Relaxed);
-            calls += world.traffic.calls.load(Ordering::Relaxed);
+            blocks += cluster.traffic.blocks.load(Ordering::Relaxed);
+            calls += cluster.traffic.calls.load(Ordering::Relaxed);
         }
         match outcome {
             Ok((groups, missing)) => {
                 partial += usize::from(!missing.is_empty());
                 complete += usize::from(missing.is_empty());
-                let available_rows = world.rows.iter().filter(|(id, _)| !missing.contains(id)).map(|(_, rows)| rows);
+                let available_rows = cluster.rows.iter().filter(|(id, _)| !missing.contains(id)).map(|(_, rows)| rows);
                 assert_eq!(groups, expected_groups(available_rows), "without {missing:?}; {faults:?}");
             }
             // A state is rejected entirely if it is a duplicate or overlaps zones that were already received.
             Err(ReadError::Missing(_) | ReadError::Violation(_)) => {
                 assert!(
-                    faults.iter().any(|fault| *fault != "none") || !world.false_claims.is_empty(),
+                    faults.iter().any(|fault| *fault != "none") || !cluster.false_claims.is_empty(),
                     "the query failed without an injected fault"
                 );
                 rejected += 1;

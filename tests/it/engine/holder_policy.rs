@@ -37,6 +37,8 @@ fn scan_with_stage(stage: PartialStage) -> ZoneScan {
     ZoneScan { projection: vec![0], stage: Some(Arc::new(stage)), ..ZoneScan::default() }
 }
 
+/// Builds a scan that counts rows per group. The second parameter is the number of keys that are arguments of DISTINCT
+/// aggregates.
 fn grouped_count_scan(keys: &[&str], extra_keys: usize) -> ZoneScan {
     let keys = keys
         .iter()

@@ -1,5 +1,5 @@
-//! Tests that all scan paths return the same rows: the short and the full planning path, the zone index, direct
-//! comparisons, and DataFusion's own evaluation, which is the reference.
+//! Tests that a query returns the same rows however it is planned and scanned. Filters can be evaluated with the zone
+//! index, by direct comparisons, or by DataFusion, which is the reference.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -35,7 +35,7 @@ use overlay_ingest::{Cache, Dataset, Partition, batch_stats, observations, parse
 use overlay_scheduler::cancellation::CancelToken;
 use overlay_scheduler::executor::InlinePool;
 
-use crate::support::random_cluster::FixedOverview;
+use crate::support::random_cluster::FixedClusterView;
 
 const LAYOUT: Layout = Layout { zone_rows: 64 };
 const HOUR: Duration = Duration::from_secs(3600);
@@ -84,7 +84,7 @@ pub(crate) fn fixed_cluster_view(relays: &[Arc<ScanRelay>], graph: Graph) -> Arc
             },
         )
     };
-    Arc::new(FixedOverview(Snapshot {
+    Arc::new(FixedClusterView(Snapshot {
         reader: relays[0].node_id.clone(),
         graph,
         nodes: relays.iter().map(view).collect(),
@@ -513,7 +513,8 @@ async fn explain_shows_the_scan_path() {
     }
 }
 
-/// One branch of a union may satisfy the limit before the other starts, or while it is still sorting.
+/// One branch of a union may satisfy the limit before the other branch has read all its partitions. Those partitions
+/// must not be reported as missing.
 #[tokio::test]
 async fn branch_skipped_by_limit_is_not_a_gap() {
     let node = SingleNodeFixture::new(4);

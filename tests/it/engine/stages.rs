@@ -96,7 +96,7 @@ fn random_grouping(random: &mut Rng) -> (String, usize) {
 
 /// Returns whether the statement has an aggregate that needs the distinct values of each group.
 fn needs_distinct_values(sql: &str) -> bool {
-    ["DISTINCT", "min(site_name)", "max(agency)"].iter().any(|total| sql.contains(total))
+    ["DISTINCT", "min(site_name)", "max(agency)"].iter().any(|aggregate| sql.contains(aggregate))
 }
 
 /// Returns whether two rows are equal, allowing for rounding errors in the aggregates.
@@ -118,7 +118,8 @@ async fn partial_aggregates_match_the_reference() {
     let ingested = IngestedDataset::new(21);
     let nodes = [SingleNodeFixture::new(21), SingleNodeFixture::new(22), ingested.node(1)];
     let mut random = Rng::with_seed(21);
-    // Counts of (all, pushed down) statements, for those that need distinct values and for the others.
+    // Each pair counts (all statements, pushed-down statements). Statements that need distinct values are counted
+    // separately.
     let (mut distinct_counts, mut plain_counts, mut groups) = ((0, 0), (0, 0), 0);
     for _ in 0..280 {
         let (sql, keys) = random_grouping(&mut random);
@@ -226,8 +227,8 @@ async fn result_is_bit_identical_for_any_number_of_nodes() {
     let single_node = Cluster::start(Setup { topology: TestTopology::Embedded, ..Setup::default() }).await;
     let six_nodes = Cluster::start(Setup { replicas, ..Setup::default() }).await;
     let mut random = Rng::with_seed(25);
-    // Exclude sums that use floating-point addition: those of values smaller than any real measurement, and those in
-    // statements that may fall back to sending rows.
+    // Exclude statements whose sums depend on the order of addition. Tiny values (`1e-9`, `1e-20`) are summed in
+    // floating point, and statements that need distinct values may be aggregated on the Leader.
     let is_exact = |text: &String| !text.contains("1e-") && !needs_distinct_values(text);
     let statements = std::iter::repeat_with(|| random_grouping(&mut random).0).filter(is_exact);
     for statement in statements.take(40) {
@@ -418,8 +419,8 @@ async fn case_insensitive_parameter_filter_uses_comparisons() {
     }
 }
 
-/// This holds even for a statement that goes through the full planner: the Leader has nothing to compute, so it
-/// forwards the rows without decoding them.
+/// The Leader has nothing to compute for a statement that only filters, so it forwards the rows without decoding them.
+/// This holds even if the statement goes through the full planner.
 #[tokio::test]
 async fn filter_only_statement_plans_to_a_bare_leaf() {
     let node = SingleNodeFixture::new(33);

@@ -115,7 +115,8 @@ async fn policy_lists_every_method_and_route() {
     assert_policy_covers(HTTP_ROUTES, &overlay::frontend::http::paths().collect());
 }
 
-/// Calls a method with a malformed message, which no handler acts on. Returns the reason code of an access failure.
+/// Calls a method with a malformed message, so that the call has no effect even if access is granted. Returns the
+/// reason code if access is denied.
 async fn rejection_reason(channel: &Channel, path: &str) -> Option<String> {
     let status = open_path(channel, path.to_owned(), vec![0x0f]).await.err()?;
     let reason = status.get_details_error_info()?.reason;
@@ -147,7 +148,7 @@ async fn state_changing_calls_need_the_key_on_loopback_and_unix_sockets() {
         }
         assert_eq!(rejection_reason(&authorised, path).await, None, "{path}");
     }
-    // Independent of the table, so that weakening a row fails too.
+    // This list repeats part of `GRPC_METHODS`, so that the test fails if one of these permissions is weakened there.
     let mutating_methods = "Overlay/Shutdown Overlay/Control Datasets/UploadPiece Datasets/AddPartitions Datasets/EditDataset \
                     Members/CreateJoinToken Members/Leave Members/RotateKey Members/ChangeKey Peer/DeletePartition";
     for method in mutating_methods.split(' ') {
@@ -260,8 +261,8 @@ async fn try_token(address: &str, token: &str) -> Option<Reason> {
     Client::new(address).node().members().join(offer).await.expect_err("there is no such team").reason
 }
 
-/// Starts a cluster that does not count as loopback-only, so the node's own user needs a token too. The resolver reads
-/// `127.1` as 127.0.0.1; to the configuration it is a host name.
+/// Starts a cluster that appears reachable from other hosts, so that even a local join needs a token. The configuration
+/// treats `127.1` as a host name, but it resolves to 127.0.0.1.
 async fn start_exposed() -> Cluster {
     let setup = Setup { topology: TestTopology::Pair, days: 1, sites: 2, ..Setup::default() };
     Cluster::start_with_overrides(setup, |config| {

@@ -166,7 +166,7 @@ async fn returns_one_endpoint_unless_more_are_requested() {
     let large_query =
         format!("SELECT aqi FROM observations CROSS JOIN (VALUES {}) AS times (n)", vec!["(1)"; repetitions].join(","));
     let mut info = driver.execute(large_query, None).await.expect("the query starts");
-    // Only a complete result could be divided.
+    // Wait for the result to complete, because only then could it be split into several endpoints.
     while info.total_records < 0 {
         let ticket = info.endpoint[0].ticket.clone().expect("the endpoint has a ticket").ticket;
         let polled =
@@ -183,7 +183,7 @@ async fn returns_one_endpoint_unless_more_are_requested() {
 async fn a_ticket_can_be_read_again_until_it_expires() {
     let limits = serde_json::json!({ "threads": 1, "idle_s": 3 });
     let cluster = Cluster::start(Setup { topology: TestTopology::Pair, limits, ..Setup::default() }).await;
-    // The second result is too long to be sent ahead, so its first stream is dropped in the middle.
+    // This result is too large to be buffered in transit, so dropping its first stream interrupts the transfer.
     let large_query = format!("SELECT concat(full_aqs_id, '{}') FROM observations LIMIT 4000", "x".repeat(3_000));
     let mut last = None;
     for (node, statement) in
@@ -351,7 +351,7 @@ async fn time_zone_header_applies_to_statements_and_prepared_statements() {
         let timestamp_type = DataType::Timestamp(TimeUnit::Second, Some(zone.into()));
         assert_eq!(prepared.dataset_schema().expect("a schema").field(0).data_type(), &timestamp_type);
         let info = prepared.execute().await.expect("the query starts");
-        // The handle keeps the zone for a call without the header.
+        // The prepared statement keeps its time zone, even for a client that does not send the header.
         let mut plain = connect(cluster.node("B").address()).await;
         let descriptor = info.flight_descriptor.clone().expect("the FlightInfo has a descriptor");
         let second_info = plain.inner_mut().get_flight_info(descriptor).await.expect("the query starts").into_inner();

@@ -219,8 +219,8 @@ async fn byte_ranges_come_from_one_result() {
     let rows: usize = reader.map(|batch| batch.expect("the batch decodes").num_rows()).sum();
     assert_eq!(rows, cluster.oracle.rows.len());
     assert_eq!(fetch_range(&format!("Range: bytes={length}-{}", length + 5)).await.status, 416);
-    // A recomputed result has the same ETag, so ranges of both can be combined. Continuing any other result is
-    // rejected.
+    // A recomputed result has the same ETag, so ranges of both can be combined. An open-ended range without a validator
+    // might continue a different result, so it is rejected.
     let repeat_request = request.replace("?sql", "?client=another&sql").replace("GET", "HEAD");
     let repeat_headers = send_request(&address, &repeat_request).await.headers;
     assert!(repeat_headers.contains(&head_header("etag")), "{repeat_headers}");

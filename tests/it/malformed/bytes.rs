@@ -32,6 +32,7 @@ fn make_undecodable(mut bytes: Vec<u8>) -> Vec<u8> {
     bytes
 }
 
+/// Every node gets undecodable, random and mutated messages. Only A and B also get oversized ones.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn malformed_messages_get_error_status() {
     let mut rng = seeded_rng();
@@ -75,6 +76,7 @@ async fn malformed_messages_get_error_status() {
     .expect("the cluster is healthy");
 }
 
+/// Sends truncated and invalid HTTP/2 traffic. Frame type 0 is DATA.
 #[test]
 fn malformed_connections_do_not_affect_node() {
     let mut rng = seeded_rng();

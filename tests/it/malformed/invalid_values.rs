@@ -1,5 +1,8 @@
 //! Well-formed messages with invalid values: huge limits, NaN bounds, unknown partitions, and announcements with
 //! impossible counters.
+//!
+//! The messages are built field by field. The first argument of each builder method is a field number from the schemas
+//! in `proto/`.
 
 use std::sync::Arc;
 use std::time::{SystemTime, UNIX_EPOCH};

@@ -22,7 +22,7 @@ async fn unfinished_requests_are_bounded() {
     const REJECTION_TIMEOUT: Duration = Duration::from_secs(20);
     let cluster = Cluster::start(Setup { topology: TestTopology::Embedded, ..Setup::default() }).await;
     let channel = channel(cluster.node("A").address());
-    // An unknown field.
+    // Pad the request with field 99, which the node does not know and ignores.
     let message = Message::new().bytes(99, vec![b'x'; REQUEST_BYTES]).0;
     let mut calls: FuturesUnordered<_> =
         (0..CALL_COUNT).map(|_| unfinished_call(&channel, "Overlay/GetStatus", message.clone())).collect();
@@ -34,8 +34,8 @@ async fn unfinished_requests_are_bounded() {
     assert_eq!(cluster.query(sql("SELECT 1")).await.expect("other clients are still served").rows, ["1"]);
 }
 
-/// A connection that responds to probes but reads no data is closed sooner than a silent one would be (25 s). A client
-/// that keeps reading is unaffected.
+/// A client that responds to keepalive pings but reads no data is disconnected before the 25 s timeout for silent
+/// connections. A client that keeps reading is unaffected.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn unread_responses_are_bounded() {
     const UNREAD_CALLS: usize = 60;

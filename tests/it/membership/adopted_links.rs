@@ -1,4 +1,5 @@
-//! When a cut vertex dies, the nodes behind it adopt a link to the Leader, serve queries over it, and drop it later.
+//! Tests the death of a cut vertex, a node whose loss disconnects the link graph. The disconnected nodes adopt a
+//! temporary link to the Leader, serve queries over it, and drop it when the node returns.
 
 use overlay_core::api::reason::FailureKind;
 use overlay_core::api::request::QuerySpec;
@@ -11,6 +12,7 @@ use crate::support::cluster::{Cluster, Setup, TestTopology, wait_until};
 use crate::support::oracle::{COLUMNS, OracleQuery};
 use crate::support::rows::assert_same;
 
+/// Returns one node id per letter: `"AB"` stands for A and B.
 fn ids(names: &str) -> Vec<NodeId> {
     names.chars().map(|name| NodeId::from(name.to_string().as_str())).collect()
 }

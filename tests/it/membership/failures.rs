@@ -16,6 +16,7 @@ use crate::support::cluster::{Cluster, Setup, TestTopology, parse_config, wait_u
 use crate::support::oracle::OracleQuery;
 use crate::support::rows::assert_same;
 
+/// Returns one node id per letter: `"AEF"` stands for A, E and F.
 fn ids(names: &str) -> Vec<NodeId> {
     names.chars().map(|name| NodeId::from(name.to_string().as_str())).collect()
 }
@@ -283,8 +284,8 @@ async fn rejects_second_process_with_same_id() {
         Err(NodeError::State(error)) => assert!(error.to_string().contains("another node with id F"), "{error}"),
         other => panic!("{:?}", other.map(|()| "it started")),
     }
-    // From another host, the neighbor that sees the first process alive rejects it. Both are in their first
-    // incarnation.
+    // On another host there is no shared lock, so the neighbor E rejects the second process, because it sees that the
+    // first is alive. Both processes have the same incarnation number.
     let other_state_dir = cluster.dir().join("elsewhere");
     let config = modified_config(&cluster, |json| json["state_dir"] = other_state_dir.to_string_lossy().into());
     let key = overlay::node::membership::key_file::read_hex(&parse_config(&cluster.config_json))

@@ -30,7 +30,8 @@ async fn killed_node_is_suspected_and_drained_node_has_left() {
     wait_for_liveness(&cluster, "C", "left", 0).await;
 }
 
-/// The node is probed on a port that only its announcement contains.
+/// F's gossip port is chosen by the operating system, so the other nodes must learn it from F's announcement to probe
+/// it.
 #[tokio::test]
 async fn busy_node_stays_alive_and_keeps_its_partitions() {
     let cluster = Cluster::start_with_overrides(Setup::default(), |config| {

@@ -261,7 +261,8 @@ fn assert_result_correct(result: &CollectedResult, expected: Vec<(String, String
 /// The start time, duration and outcome of each client query.
 type History = Arc<Mutex<Vec<String>>>;
 
-/// Returns whether every node follows the first Leader and sees all others as alive (or as suspect, without datagrams).
+/// Returns whether every node regards A as the Leader and sees all other nodes as alive. If the seed blocks datagrams,
+/// probes get no response, so the others must be suspect instead.
 async fn all_agree(nodes: &[String], seed: u64) -> bool {
     let liveness = if SimulatedDatagrams::for_seed(seed).0 == 0 { "suspect" } else { "alive" };
     let sees_all_members = |status: &NodeStatus| {
@@ -425,7 +426,7 @@ pub fn environment(seed: u64) -> Environment {
         entropy: entropy(seed),
         threads: Threads::Shared,
         disk: Disk::default(),
-        is_real_host: false,
+        shares_host_resources: false,
     }
 }
 
@@ -543,7 +544,7 @@ fn faults_never_cause_wrong_results() {
         threads.map(|thread| thread.join().expect("panics are caught"))
     });
     println!("{results:?} results, {resumed:?} of them resumed on another Leader");
-    // Every run of fifty seeds or more includes some resumed queries.
+    // A run of fifty seeds or more (at least 900 results) always includes a resumed query.
     assert!(results.into_inner() < 900 || resumed.into_inner() > 0, "no query resumed on another Leader");
     let failed = failed_seeds.into_inner().expect("the lock is not poisoned");
     assert!(failed.is_empty(), "replay a failed seed with OVERLAY_SEEDS=SEED: {failed:?}");

@@ -54,7 +54,7 @@ async fn every_node_is_visited_over_the_path_of_a_query() {
     cluster.kill("F");
     wait_until("F is not visited", async || {
         let trace = trace(&cluster, "A").await;
-        // F first appears as a failed branch, then as unreached once the failure has propagated.
+        // F first appears as a failed branch, then as unreachable once the other nodes have detected the failure.
         let observed = (paths(&trace), trace.unreachable_nodes);
         match observed.0.iter().any(|path| path == "AEF") {
             false if observed.1 == ["F".into()] => Ok(()),

@@ -31,6 +31,7 @@ fn write_config(sandbox: &TestSandbox, file: &str, root: &str, cache: &str) {
     fs::write(sandbox.path(file), config.to_string()).unwrap();
 }
 
+/// The sandbox's cache directory is named `cache`, so messages about it read "the cache cache".
 #[test]
 fn hosts_with_and_without_cache_return_same_rows() {
     let sandbox = new_sandbox();

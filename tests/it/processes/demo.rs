@@ -124,7 +124,8 @@ fn demo_output_matches_data_and_suggested_commands_work() {
     assert!(leading_number(&chunks.replace(',', " ")) > 1, "{chunks}");
     assert!(stdout.contains("A → B ") && stdout.contains("A → E"), "{stdout}");
 
-    // The lost dates are those stored only on the killed nodes, and the killed processes are those in the table.
+    // Read from the output which nodes were killed and which dates were stored only on them. Each `kill` command must
+    // use the process id from the process table.
     let (before, after) = stdout.split_once(" had both replicas of").unwrap();
     let victims: Vec<&str> = before.split_whitespace().rev().take(3).filter(|word| *word != "and").collect();
     let after = after.split_once("$ overlay").unwrap().0.split_whitespace();

@@ -22,6 +22,7 @@ fn check_doctor(sandbox: &TestSandbox, code: i32, findings: &[(&str, &str)]) -> 
     report
 }
 
+/// The sandbox's cache directory is named `cache`, so the report calls it "cache cache".
 #[test]
 fn healthy_cluster_has_no_findings() {
     let sandbox = TestSandbox::with_data("one_host.json");

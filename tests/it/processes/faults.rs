@@ -36,7 +36,7 @@ fn killed_node_is_reported_with_route_and_dates_and_rejoins() {
     sandbox.run_expecting(&["query", "-o", "answer.csv"], 1, &patterns);
     assert!(!sandbox.path("answer.csv").exists());
     eventually("the Leader lists F as dead", || {
-        // F must not be described as present just because it announced recently.
+        // The error must not claim that F is reachable just because F's last announcement is recent.
         let output = sandbox.run(&["query", "--format", "table"]);
         assert!(output.code == Some(1) && !output.stderr.contains("is reachable"), "{output}");
         let status = sandbox.run(&["status"]);

@@ -28,6 +28,7 @@ struct Outcome {
     elapsed: Duration,
 }
 
+/// The expected results of the range query (`rows`) and of [`SQL`] (`groups`).
 struct Expectation {
     rows: Vec<String>,
     groups: String,
@@ -94,8 +95,12 @@ fn report(label: &str, outcomes: &[&Outcome]) -> BTreeMap<&'static str, usize> {
     counts
 }
 
-/// Kills `OVERLAY_KILLS` nodes in turn, from the list `OVERLAY_KILLED` (`A+F` kills both together), while
-/// `OVERLAY_CLIENTS` clients run queries. `OVERLAY_SIGNAL=TERM` shuts them down gracefully instead.
+/// Kills and restarts nodes while clients run queries. Environment variables configure the run:
+///
+/// - `OVERLAY_KILLS`: the number of kills.
+/// - `OVERLAY_KILLED`: the nodes to kill in turn, separated by commas; `A+F` kills both together.
+/// - `OVERLAY_CLIENTS`: the number of concurrent clients.
+/// - `OVERLAY_SIGNAL`: `TERM` stops the nodes gracefully instead.
 #[test]
 #[ignore = "takes minutes"]
 fn killed_one_after_the_other() {

@@ -16,8 +16,8 @@ fn load_counts(sandbox: &TestSandbox) -> Vec<usize> {
     logs.iter().map(|log| log.lines().filter(|line| line.contains(" ready partitions=")).count()).collect()
 }
 
-/// Checks a failed query. If rows were printed, the exit code is 1 and the last line of stderr counts them; otherwise
-/// it is 1 or 4.
+/// Checks the output of a failed query. If rows were printed, the exit code must be 1 and the last line of stderr must
+/// report their number. Otherwise the exit code may be 1 or 4 (unreachable).
 fn check_interrupted(output: &ProcessOutput, printed_rows: usize) {
     let last_line = output.stderr.lines().last().unwrap_or_default();
     match printed_rows {

@@ -48,7 +48,8 @@ fn new_sandbox(config_name: &str, days: usize, replicas: u32) -> TestSandbox {
     sandbox
 }
 
-/// Checks a sum that has to read every partition, each of which contributes 1.
+/// Checks that the table has `expected` partitions. Each has one row with an AQI of 1, so the sum of the AQI counts
+/// them, and computing it reads them all.
 #[track_caller]
 fn check_partitions(sandbox: &TestSandbox, table: &str, expected: usize) {
     let sql = format!("SELECT sum(aqi) AS n FROM {table} WHERE concentration + aqi > 0");
@@ -142,7 +143,7 @@ fn configured_dataset_works_at_the_partition_limit() {
 fn added_dataset_works_at_the_partition_limit() {
     let sandbox = new_sandbox("one_host.json", 1, 2);
     sandbox.run_expecting(&["up", "--detach"], 0, &[]);
-    // In parts, to stay within the time limit of one command.
+    // Add the days in several steps, so that no command exceeds its timeout.
     for (offset, count) in [(0, 2_500), (2_500, 2_500), (5_000, 2_500), (7_500, 2_499), (9_999, 1)] {
         let dir_name = format!("from-{offset}");
         write_days(&sandbox.path(&dir_name), offset, count);

@@ -42,8 +42,9 @@ fn idle_connections_do_not_block_clients() {
     assert!(!node.has_exited());
 }
 
-/// Runs several memory-hungry statements concurrently on a node with little memory. Its limits add up to 600 MiB plus
-/// the table data; where control groups are available, it gets 500 MiB.
+/// Runs several memory-hungry statements concurrently on a node with little memory. The node's limits and headroom
+/// allow about 600 MiB in addition to the table data. Where control groups are available, the process is restricted to
+/// 500 MiB.
 #[cfg(target_os = "linux")]
 #[test]
 fn node_survives_memory_hungry_statements() {
@@ -87,7 +88,7 @@ fn node_survives_memory_hungry_statements() {
         assert!(matches!(output.code, Some(0 | 1 | 2 | 5 | 124)), "{output}");
     }
     assert!(!node.has_exited() && sandbox.pid("A") == pid, "the node was not restarted");
-    // The sum of the limits, the headroom and the table data.
+    // The bound in MiB: 64 for queries, 32 for results, 512 of headroom and 64 for the table data.
     let peak = proc_status_bytes(pid, "VmHWM");
     assert!(peak < (64 + 32 + 512 + 64) * MIB, "{} MiB", peak / MIB);
     eventually("the memory is free again", || (proc_status_bytes(pid, "RssAnon") < 300 * MIB).then_some(()));
@@ -133,7 +134,8 @@ async fn rejected_statements_report_reason_and_free_memory() {
         }
         resident_mib.push(proc_status_bytes(pid, "RssAnon") >> 20);
     }
-    // A leak in 20 statements would retain 320 MiB. The allocator may keep up to 128 MiB of freed memory.
+    // If 20 statements each leaked their 16 MiB, memory would grow by 320 MiB. Without a leak, the allocator may still
+    // keep up to 128 MiB of freed memory.
     eventually(&format!("resident memory returns to about the first of {resident_mib:?} MiB"), || {
         (proc_status_bytes(pid, "RssAnon") >> 20 <= resident_mib[0] + 128).then_some(())
     });

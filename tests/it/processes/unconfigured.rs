@@ -107,7 +107,7 @@ impl Host {
 }
 
 const COUNT_SQL: &str = "SELECT count(*) AS rows FROM fire";
-/// Reads every partition, which a count does not.
+/// A query that has to read every partition, unlike [`COUNT_SQL`].
 const SUM_SQL: &str = "SELECT sum(aqi) AS total FROM fire";
 const CLUSTER_KEY: &str = "00112233445566778899aabbccddeeff00112233445566778899aabbccddeeff";
 

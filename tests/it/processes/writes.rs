@@ -55,7 +55,7 @@ fn add_merges_by_key_and_removes_rows_only_with_replace() {
     check_add(&sandbox, &["first", "--replace"], 0, "0 inserted, 1 updated, 1 unchanged, 2 removed");
     assert_eq!(aqi_values(&sandbox, "live"), "10 20");
 
-    // The file of hour 4 changes on every poll.
+    // Keep rewriting the file of hour 4, so that the watcher treats it as unfinished and adds only hour 3.
     write_hour(&sandbox, "watched", 3, &[(1, 40)]);
     let watcher = sandbox.start(&["dataset", "add", "live", "watched", "--watch", "--replace"]);
     eventually("the finished file is added", || {
@@ -77,7 +77,8 @@ fn paused_or_wiped_leader_serves_the_current_data() {
     sandbox.signal("A", Signal::STOP);
     write_hour(&sandbox, "in", 2, &[(1, 20)]);
     check_add(&sandbox, &["in"], 0, "1 inserted, 0 updated, 1 unchanged");
-    // This request is the first thing that A sees when it resumes.
+    // This request is the first thing that A sees when it resumes. It must include both rows: (10 + 20) * 1001 = 30030.
+    // The factor makes the value easy to find in the raw response.
     let mut connection = TcpStream::connect(sandbox.address("A")).unwrap();
     let path = "/api/v1/query.csv?sql=SELECT+sum(aqi)*1001+FROM+live";
     write!(connection, "GET {path} HTTP/1.1\r\nHost: localhost\r\nConnection: close\r\n\r\n").unwrap();

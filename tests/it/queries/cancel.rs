@@ -45,8 +45,13 @@ fn random_query(rng: &mut Rng) -> QuerySpec {
     }
 }
 
-/// Runs one query and ends it at a random moment. Returns how it ended: `cancelled` explicitly, `gone` (cancelled on
-/// disconnect), `deadline`, `left` (abandoned until the idle timeout), or `read` to the end.
+/// Runs one query and ends it at a random moment. Returns how it ended:
+///
+/// - `cancelled`: the client cancelled it.
+/// - `gone`: the client disconnected, with `cancel_on_disconnect` set.
+/// - `deadline`: its deadline passed.
+/// - `left`: the client abandoned it, so the idle timeout applies.
+/// - `read`: the client read the whole result.
 async fn run_and_end_query(client: Client, seed: u64) -> &'static str {
     let mut rng = Rng::with_seed(seed);
     let max_delay_us = if rng.bool() { 3_000 } else { 60_000 };

@@ -200,7 +200,7 @@ async fn reports_totals_once_known() {
     assert_eq!(reply.hops, ["A".into(), "B".into()]);
     let status = client.node().query_status(reply.id).await.expect("the query has a status");
     assert_eq!((status.state, status.total_records, status.partial), (QueryState::Ready, Some(expected), false));
-    // With `wait`, the submit call returns the query's failure.
+    // With `wait_for_totals`, the submit call returns the query's failure.
     let outcome = client
         .node()
         .submit(QuerySpec { wait_for_totals: true, ..sql("SELECT x FROM observations") }, "test", None)
@@ -397,6 +397,7 @@ const REPEATED_TABLE_SQL: &str = "SELECT observations.* FROM observations \
 /// The time a slow reader takes per message. Any long delay works, because a slower reader never gets larger chunks.
 const SLOW_READ_DELAY: Duration = Duration::from_millis(300);
 
+/// For a large result, adaptive chunks start at 1,000 rows, and return to that size when the reader is slow.
 #[tokio::test]
 async fn adaptive_chunks_grow_for_fast_reader_and_shrink_for_slow_one() {
     // Use Arrow, so that only part of the result is in flight when the reader slows down.

@@ -24,7 +24,7 @@ const PM25_QUERY: OracleQuery = OracleQuery {
     columns: &["utc", "concentration"],
 };
 
-/// Generates six weeks of data from the first day of the cluster's own dataset. The last day belongs to no team.
+/// Generates 42 days of data that start on the same day as the first dataset. The last day belongs to no team.
 fn write_second_dataset(root: &Path, seed: u64) {
     let options = GenerateOptions {
         days: 42,

@@ -103,7 +103,8 @@ async fn hybrid_admits_expected_shares() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn fair_queue_admits_expected_shares() {
-    // Each flow runs two queries, which keep the only core busy, plus two more from clients that have none running.
+    // Each flow may run two queries, which is enough to keep the only core busy. It may run two more for clients that
+    // have no running query.
     check_running("fair_queue", (4, 4)).await;
 }
 
@@ -196,7 +197,8 @@ async fn late_query_of_another_flow_finishes_early() {
     let submit_query = |has_team: bool| {
         let (finish_order, client) = (Arc::clone(&finish_order), cluster.client());
         tokio::spawn(async move {
-            // `wait` returns when the query finishes, which excludes the time to read the result.
+            // With `wait_for_totals`, the call returns when the query finishes, so the time to read the result is
+            // excluded.
             let spec = QuerySpec { wait_for_totals: true, ..with_team(has_team, range(&OracleQuery::default())) };
             submit(&client, spec).await.expect("the query succeeds");
             finish_order.lock().expect("the task does not panic").push(has_team);
@@ -261,8 +263,8 @@ impl RecordingPool {
     }
 }
 
-/// Ten large queries each queue as many zones as a scan may, then a small query queues eight. With fair shares, its
-/// last zone is among the first twenty; in FIFO order, it comes after all the others.
+/// Ten large queries and then one small query each queue eight zones, the most that a scan may queue. With fair shares
+/// (weight 1), the small query's last zone is among the first twenty to run. In FIFO order (weight 0), it runs last.
 #[test]
 fn small_query_zones_interleave_with_large_queries() {
     for (weight, bound) in [(1, 20), (0, 88)] {
@@ -330,7 +332,7 @@ async fn endless_joins_do_not_starve_another_flow() {
         })
         .await;
     }
-    // Two run per core, and more once the scheduler has seen how long they take.
+    // The scheduler admits two queries per core, and more once it has measured how long they take.
     assert!(count_running(&client, &large_queries).await >= 2, "the joins are still running");
     // CPU time is charged only when an operator yields, so the joins' charge is not meaningful yet.
     assert!(charged(None) > Duration::ZERO, "the small queries are charged to their own flow");

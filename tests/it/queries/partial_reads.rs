@@ -25,7 +25,8 @@ const STALLED_STREAMS: usize = 20;
 /// The flow-control window of a stream. A larger stream stalls when it is not read.
 const STREAM_WINDOW_BYTES: usize = 4 << 20;
 
-/// Starts a cluster with larger zones than other tests, which are faster to send, and with no more data than needed.
+/// Starts a cluster with just enough data to fill a stream's window. Its zones are larger than in other tests, because
+/// large zones are faster to send.
 async fn start_large(topology: TestTopology) -> Cluster {
     let mut cluster = Cluster::prepare(&Setup { topology, sites: 160, ..Setup::default() });
     ingest(&cluster.dataset_dir(), Layout::default());

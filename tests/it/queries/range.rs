@@ -152,7 +152,7 @@ async fn other_topologies_and_replica_counts_match_oracle() {
         for query in cases() {
             check_query(&cluster, &query, "arrow_ipc", &format!("{topology:?}")).await;
         }
-        check_limit(&cluster, &OracleQuery::default(), 1000, &format!("{query:?}")).await;
+        check_limit(&cluster, &OracleQuery::default(), 1000, &format!("{topology:?}")).await;
     }
 }
 

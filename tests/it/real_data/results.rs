@@ -74,7 +74,8 @@ fn five_processes_and_one_process_have_the_same_totals() {
     }
 }
 
-/// Compares the computed AQI of every row with the one that AirNow published. CO has none.
+/// Compares the computed AQI of every row with the one that AirNow published. CO is excluded, because it has no
+/// published AQI.
 #[test]
 #[ignore = "needs the real dataset in datasets/2020-fire"]
 fn computed_aqi_matches_published_aqi() {

@@ -18,6 +18,7 @@ use tokio::net::tcp::OwnedReadHalf;
 use super::lock_real_data;
 use crate::support::client::{collect_result, sql};
 
+/// The number of the Leader's neighbors, each of which sends every group at most once.
 const LEADER_LINKS: usize = 2;
 const PARTITIONS: usize = 43;
 
@@ -44,6 +45,7 @@ impl AsyncRead for CountingReader {
     }
 }
 
+/// The target is 32 bytes per group, aggregate and link, plus 4 KiB per partition.
 #[test]
 #[ignore = "needs the real dataset in datasets/2020-fire"]
 fn leader_traffic_scales_with_groups() {

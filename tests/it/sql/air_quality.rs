@@ -8,7 +8,8 @@ use overlay_ingest::airnow::generate::{GenerateOptions, generate};
 use crate::engine::scan_paths::SingleNodeFixture;
 use crate::support::csv_text::{self, FULL_AQS_ID, PARAMETER, UTC};
 
-/// Checks each statement against its sorted rows joined by spaces, or against a fragment of its error.
+/// Runs each statement and compares its sorted rows, joined by spaces, with the expected string. If that string is
+/// `rejected: TEXT`, the statement must instead fail with an error that contains TEXT.
 async fn check_statements(statements: &[(&str, &str)]) {
     let node = SingleNodeFixture::new(4);
     let mut mismatches = Vec::new();
@@ -50,7 +51,7 @@ async fn aqi_follows_selected_standard() {
         ("SELECT aqi_category_name(7190), aqi_color(100)", "Hazardous|#FFFF00"),
         ("SELECT aqi_category(100.4), aqi_category(100.5), aqi_category_name(avg(aqi)) FROM observations WHERE aqi < 9",
          "2|3|Good"),
-        // Interpreted as an index, every category would be "Good".
+        // A category is a small number, so treating it as an AQI value would always give "Good".
         ("SELECT aqi_color(category) FROM observations", "rejected: use aqi_color(aqi) with an index value"),
         ("SELECT count(*) FROM observations WHERE aqi_category(aqi) <> category", "0"),
         ("SELECT is_mobile('840MMA000123'), is_mobile('840060010001'), is_mobile(NULL)", "true|false|null"),
@@ -59,8 +60,8 @@ async fn aqi_follows_selected_standard() {
     .await;
 }
 
-/// Each case lists hourly values, newest first (`-` for a missing row), and their NowCast. The cases are published with
-/// the method, or were computed exactly with fractions.
+/// Each case lists hourly values, newest first (`-` for a missing row), and their NowCast. The expected values are
+/// either published examples of the method or were computed with exact fractions.
 #[tokio::test]
 async fn nowcast_matches_reference_values() {
     let node = SingleNodeFixture::new(4);

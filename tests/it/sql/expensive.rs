@@ -17,6 +17,7 @@ fn cte_chain(levels: usize, base_query: &str, step_query: &str) -> String {
     format!("WITH c0 AS ({base_query}){} SELECT count(*) FROM c{levels} WHERE x > 0", tables.collect::<String>())
 }
 
+/// Each case is a statement and a fragment of its expected error. An empty fragment means that it must succeed.
 #[tokio::test]
 async fn rejects_short_statements_that_expand_hugely() {
     let node = SingleNodeFixture::new(1);
@@ -89,7 +90,7 @@ async fn rejects_short_statements_that_expand_hugely() {
             ),
             "",
         ),
-        // Functions that the planner or optimizer substitutes for the written ones.
+        // The limit also applies to functions that the planner or optimizer substitutes for those in the statement.
         (format!("SELECT max(length(concat(x, '{long_string}', 'y'))) FROM {thousand_rows}"), "concat could produce"),
         (
             format!("SELECT max(length(concat_ws('', x, '{long_string}', 'y'))) FROM {thousand_rows}"),
@@ -108,10 +109,10 @@ async fn rejects_short_statements_that_expand_hugely() {
     }
 }
 
-/// Builds a statement that repeats `keyword` `times` times in a position where it may nest.
-fn nested_statement(nested_statement: usize, keyword: &str, times: usize) -> String {
+/// Builds a statement that repeats `keyword` `times` times. `shape`, from 0 to 5, selects where in the statement.
+fn nested_statement(shape: usize, keyword: &str, times: usize) -> String {
     let repeated = |fragment: &str| fragment.repeat(times);
-    match nested_statement {
+    match shape {
         0 => format!("{}1", repeated(&format!("{keyword} "))),
         1 => format!("SELECT {}1", repeated(&format!("{keyword} "))),
         2 => format!("SELECT a{} FROM t", repeated(&format!(" {keyword} a"))),

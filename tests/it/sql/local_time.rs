@@ -36,7 +36,8 @@ async fn local_day_reads_two_partitions() {
     }
 }
 
-/// Havana skips and repeats midnight. The reference path evaluates the filter as it is written.
+/// The engine rewrites filters on local time to ranges of `utc`, while the reference path evaluates them as written.
+/// Havana is included because its daylight-saving transitions skip and repeat midnight.
 #[tokio::test]
 async fn ranges_select_the_same_rows_as_the_filter() {
     for day in ["2020-03-08", "2020-11-01"] {

@@ -19,6 +19,7 @@ const ENDLESS_STATEMENTS: [&str; 3] = [
      levenshtein(a.site_name, b.site_name) > 999)",
 ];
 
+/// The metric `turns_given` is the number of time slices in use.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn endless_statements_do_not_block_other_queries() {
     let limits = json!({ "threads": 2 });

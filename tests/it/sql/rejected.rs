@@ -12,7 +12,8 @@ use crate::support::cluster::{Cluster, Setup, TestTopology, WAIT_TIMEOUT};
 /// Requests without a statement, which an `.slt` file cannot express.
 const EMPTY_STATEMENTS: [&str; 3] = ["", " ; ", "-- nothing"];
 
-/// Returns the statements of `rejected.slt`, which checks the wording of their errors, and the empty ones.
+/// Returns the statements of `rejected.slt`, followed by [`EMPTY_STATEMENTS`]. The wording of the errors is checked by
+/// the `.slt` file itself.
 pub fn rejected_statements() -> Vec<String> {
     let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/sql/rejected.slt");
     let records = sqllogictest::parse_file::<DefaultColumnType>(path).unwrap_or_else(|error| panic!("{error}"));
@@ -23,6 +24,7 @@ pub fn rejected_statements() -> Vec<String> {
     statements.chain(EMPTY_STATEMENTS.map(str::to_owned)).collect()
 }
 
+/// The metric `turns_given` is the number of time slices in use.
 #[tokio::test]
 async fn rejected_statements_are_client_errors_and_hold_no_resources() {
     let cluster = Cluster::start(Setup { topology: TestTopology::Embedded, ..Setup::default() }).await;

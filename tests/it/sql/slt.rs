@@ -12,7 +12,7 @@ use sqllogictest::{AsyncDB, Condition, DBOutput, DefaultColumnType, Record, Runn
 
 use crate::engine::scan_paths::SingleNodeFixture;
 
-/// The label of records that describe DataFusion without our rewrites.
+/// The label of records that run on unmodified DataFusion (`onlyif datafusion`) instead of on Overlay.
 const UPSTREAM: &str = "datafusion";
 
 type Output = DBOutput<DefaultColumnType>;
@@ -104,7 +104,7 @@ async fn run_file(path: &Path, fixture: &SingleNodeFixture) -> Vec<String> {
     failures
 }
 
-/// `OVERLAY_SLT` selects the files whose name contains it.
+/// Set `OVERLAY_SLT` to run only the files whose name contains its value.
 #[tokio::test]
 async fn slt_files_pass() {
     let name_filter = std::env::var("OVERLAY_SLT").unwrap_or_default();

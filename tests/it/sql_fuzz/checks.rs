@@ -33,7 +33,7 @@ const REQUIRED_RULES: [&str; 12] = [
     "EnsureRequirements",
 ];
 
-/// Errors for unsupported features and exhausted memory. They produce no result, and so no wrong result.
+/// Fragments of the errors for unsupported features and exhausted memory. These errors do not count as wrong results.
 const UNSUPPORTED_ERRORS: [&str; 2] = ["not supported", "Resources exhausted"];
 
 pub enum Verdict {
@@ -63,7 +63,8 @@ fn unexpected_error(statement: &str, error: String) -> Verdict {
     if is_unsupported { Verdict::Unsupported(failure) } else { Verdict::Wrong(failure) }
 }
 
-/// Compares values, and the types of dates and times, with those of an oracle in the statement's time zone.
+/// Runs a statement in its time zone on Overlay and on an oracle. Compares the values, and also the column types of
+/// dates and times.
 pub fn check_with_oracle(statement: &Statement, engine: &mut EngineUnderTest, oracle: &mut SqlOracle) -> Verdict {
     let (Statement { sql, is_ordered, zone, topic, tolerance }, name) = (statement, oracle.name);
     let expected = match oracle.query(zone, sql) {
@@ -82,7 +83,7 @@ pub fn check_with_oracle(statement: &Statement, engine: &mut EngineUnderTest, or
     }
 }
 
-/// Compares with DuckDB, which finds errors that occur under every plan.
+/// Compares with DuckDB. Unlike [`RuleCheck`], this finds bugs that affect every plan.
 pub fn check_with_duckdb(choices: &mut Choices, engine: &EngineUnderTest, duckdb: &mut SqlOracle) -> Verdict {
     let Statement { sql, is_ordered, .. } = statement(choices);
     let expected = match duckdb.query("UTC", &sql) {

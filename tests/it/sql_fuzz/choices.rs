@@ -13,7 +13,8 @@ pub struct Choices {
     /// The start and end index in `recorded` of each part; see [`Choices::part`].
     parts: Vec<(usize, usize)>,
     alias_count: usize,
-    /// Whether the grammar is PostgreSQL's, with time zones, instead of the part that DuckDB shares with us.
+    /// Whether to generate PostgreSQL's grammar, including time zones. Otherwise only syntax that both DuckDB and
+    /// Overlay accept is generated.
     pub is_postgresql: bool,
 }
 

@@ -22,7 +22,8 @@ const PARAMETERS: [&str; 5] = ["CO", "NO2", "OZONE", "PM10", "PM2.5"];
 const SITES: [(&str, &str); 6] =
     [("Reno ", "NDEP"), ("S_1", "NDEP"), ("", "CARB"), ("O'Neil", "CARB"), ("Zürich 7", "50%"), ("reno", "CARB")];
 const HOURS: [i64; 5] = [0, 1, 9, 17, 23];
-/// Hours with a row at half past: the repeated hour in Los Angeles, and midnight on Lord Howe Island and in Kolkata.
+/// The UTC hours that also have a row at half past. These rows fall in the repeated hour in Los Angeles, or at midnight
+/// on Lord Howe Island or in Kolkata.
 const HALF_HOURS: [i64; 4] = [8, 9, 13, 18];
 
 type RowFilter = fn(&mut Rng, &Row) -> bool;
@@ -43,8 +44,9 @@ pub fn days() -> Vec<Partition> {
     partitions(&dates, &HOURS.map(|hour| hour * 60), ZONE_ROWS, |rng, _| rng.u8(..3) > 0)
 }
 
-/// Returns eight days of about 50 rows around the daylight-saving transitions of 2020: both in the United States, one
-/// on Lord Howe Island and one in Europe. One series has a row at every hour and at some local midnights in between.
+/// Returns eight days of about 50 rows each around the daylight-saving transitions of 2020: two in the United States,
+/// one on Lord Howe Island and one in Europe. The PM2.5 series of the first site has a row at every hour and at the
+/// [`HALF_HOURS`]; the other series are sparse.
 pub fn transition_days() -> Vec<Partition> {
     let dates = [(3, 7), (3, 8), (3, 9), (10, 3), (10, 25), (10, 31), (11, 1), (11, 2)];
     let minutes: Vec<i64> =
@@ -53,7 +55,7 @@ pub fn transition_days() -> Vec<Partition> {
     partitions(&dates, &minutes, ZONE_ROWS / 2, is_kept)
 }
 
-/// Generates a partition for each month and day of 2020, with rows at these minutes of the day.
+/// Generates a partition for each `(month, day)` in `dates`, all in 2020. Rows are at the given minutes of the day.
 fn partitions(dates: &[(u8, u8)], minutes: &[i64], zone_rows: usize, is_kept: RowFilter) -> Vec<Partition> {
     let mut rng = Rng::with_seed(SEED);
     let partition = |(&(month, day), digest)| {

@@ -60,8 +60,8 @@ use results::ComparableResult;
 /// The number of statements in a run.
 const STATEMENTS_MAX: u64 = 10_000;
 
-/// Applies all checks of the shared grammar to the statements of these seeds. DuckDB is used only if `with_duckdb` is
-/// set.
+/// Runs the four checks that share a grammar on the statements of these seeds. The DuckDB check runs only if
+/// `with_duckdb` is set.
 fn run_checks(seeds: impl Iterator<Item = u64>, with_duckdb: bool) -> Report {
     let days = data::days();
     let engine_under_test = Rc::new(EngineUnderTest::new(&days));
@@ -121,7 +121,8 @@ fn results_match_postgresql_and_duckdb() {
 
 /// Divides a run among all cores, and returns its report and its number of statements.
 ///
-/// `OVERLAY_SEED` is the seed of the run, 1 by default. `OVERLAY_STATEMENTS`, such as `37` or `0..500`, selects a part.
+/// `OVERLAY_SEED` is the seed of the run, 1 by default. `OVERLAY_STATEMENTS` selects statements by number, such as `37`
+/// or `0..500`.
 fn run_in_parallel(check_seeds: fn(StepBy<Range<u64>>) -> Report) -> (Report, usize) {
     let run_seed = std::env::var("OVERLAY_SEED").map_or(1, |seed| parse_number(&seed));
     let selection = std::env::var("OVERLAY_STATEMENTS").unwrap_or_else(|_| format!("0..{STATEMENTS_MAX}"));
@@ -155,7 +156,8 @@ fn parse_number(text: &str) -> u64 {
     text.parse().unwrap_or_else(|_| panic!("not a number: {text}"))
 }
 
-/// `OVERLAY_SQL` has one statement per line, each optionally preceded by `SET TIME ZONE 'name'; ` as in a report.
+/// Prints the results of Overlay and both oracles for the statements in `OVERLAY_SQL`, one per line. A statement may be
+/// preceded by `SET TIME ZONE 'name'; `, as in a failure report.
 #[test]
 #[ignore = "shows the results of both oracles and ours for given statements; needs both oracles"]
 fn print_all_results() {

@@ -20,8 +20,8 @@ pub fn statement(choices: &mut Choices) -> Statement {
     let (zone, scope) = (times::zone_name(choices), columns_of("t"));
     let (topic, sql) = match choices.below(20) {
         0..5 => ("time expression", time_expression(choices, &scope)),
-        5..8 => ("local-day filter", local_filter(choices)),
-        8 | 9 => ("local grouping", local_grouping(choices, &scope)),
+        5..8 => ("local-day filter", local_time_filter(choices)),
+        8 | 9 => ("local grouping", local_time_grouping(choices, &scope)),
         10 => ("aggregate", aggregate(choices, &scope)),
         11 if choices.one_in(2) => ("rank division", rank_division(choices, &scope)),
         11 => return Statement { tolerance: 1e-6, ..Statement::new("statistics", zone, statistics(choices, &scope)) },
@@ -44,7 +44,7 @@ fn time_expression(choices: &mut Choices, scope: &[Column]) -> String {
     format!("SELECT t.utc, {} AS x1 FROM {TABLE}", expression.expect("these kinds have time expressions"))
 }
 
-fn local_filter(choices: &mut Choices) -> String {
+fn local_time_filter(choices: &mut Choices) -> String {
     let filters = choices.list(1, 2, |choices| times::local_filter(choices, "t.utc"));
     let filter = filters.join(choices.pick(&[" AND ", " AND ", " OR "]));
     let filter = if choices.one_in(8) { format!("NOT ({filter})") } else { filter };
@@ -53,8 +53,8 @@ fn local_filter(choices: &mut Choices) -> String {
     format!("SELECT {items} FROM {TABLE} WHERE {filter}")
 }
 
-/// Groups by keys that the workers compute.
-fn local_grouping(choices: &mut Choices, scope: &[Column]) -> String {
+/// Generates a grouping by local date or time. Such keys are pushed down to the workers.
+fn local_time_grouping(choices: &mut Choices, scope: &[Column]) -> String {
     let key = match choices.one_in(2) {
         true => {
             let kind = [Kind::Time, Kind::Date, Kind::ExactFloat][choices.below(3)];
@@ -95,8 +95,8 @@ fn aggregate(choices: &mut Choices, scope: &[Column]) -> String {
     grouped_query(choices, scope, &calls.join(", "))
 }
 
-/// Generates a two-argument statistical aggregate. Its value is only selected, because rounding errors would make any
-/// ordering or grouping by it ambiguous.
+/// Generates a two-argument statistical aggregate. It appears only in the select list: its value has rounding errors,
+/// so ordering or grouping by it could differ between systems.
 fn statistics(choices: &mut Choices, scope: &[Column]) -> String {
     let function = choices.pick(&[
         "corr",
@@ -113,7 +113,7 @@ fn statistics(choices: &mut Choices, scope: &[Column]) -> String {
         "regr_syy",
     ]);
     let y = choices.pick(&["t.concentration", "t.aqi", "t.latitude"]);
-    // With this offset a stable formula is still within the tolerance, and one that subtracts sums of squares is not.
+    // The large offset tests numerical stability: a formula that subtracts sums of squares would exceed the tolerance.
     let x = choices.pick(&["t.raw_concentration", "t.category", "t.longitude", "t.raw_concentration + 1000000"]);
     let call = format!("{function}({y}, {x}){}", optional_filter_clause(choices, scope));
     grouped_query(choices, scope, &call)
@@ -128,6 +128,7 @@ fn grouped_query(choices: &mut Choices, scope: &[Column], aggregates: &str) -> S
     format!("SELECT {key} AS x1, {aggregates} FROM {TABLE} GROUP BY 1")
 }
 
+/// Generates a division that involves a rank or row number, to check its result type and rounding.
 fn rank_division(choices: &mut Choices, scope: &[Column]) -> String {
     let partition =
         if choices.one_in(2) { format!("PARTITION BY {} ", random_column(choices, scope)) } else { String::new() };
@@ -161,14 +162,15 @@ fn series(choices: &mut Choices) -> String {
     }
 }
 
-/// Varies how `ORDER BY` relates to the keys: absent, a prefix, permuted, repeated, or followed by other expressions.
+/// Generates a `DISTINCT ON` query. Its `ORDER BY` may be absent, or may list a prefix of the keys, permute or repeat
+/// them, or add other expressions.
 fn distinct_on(choices: &mut Choices, scope: &[Column]) -> Statement {
     let key_or_column = |choices: &mut Choices| grouping_key(choices, scope).unwrap_or_else(|| scope[0].clone()).text;
     let mut keys = choices.list(1, 3, key_or_column);
     let key_list = keys.join(", ");
     let first = choices.below(keys.len());
     keys.rotate_left(first);
-    // Other columns are determined only if the order is total.
+    // Columns other than the keys have deterministic values only if the order is total.
     let is_total_order = !choices.one_in(3);
     let mut items: Vec<String> = keys.iter().filter(|_| !choices.one_in(4)).cloned().collect();
     if is_total_order {

@@ -9,12 +9,13 @@ use super::choices::Choices;
 use super::scope::OBSERVATION_COLUMNS;
 use super::shrink::{Failure, shrink};
 
-/// Statements that are shown, and shrunk, for each kind of failure. The others are counted.
+/// The maximum number of statements that are shrunk and shown for each kind of failure. The others are only counted.
 const SHOWN_MAX: usize = 5;
-/// Characters of a statement or of an error that are shown.
+/// The maximum number of characters shown of a statement or an error.
 const WIDTH_MAX: usize = 600;
 
-/// Checks the statement that the choices generate. Its other arguments are the seed and the number of the check.
+/// A function that generates a statement and checks it. Its arguments are the seed, the index of the check, and the
+/// choices.
 pub type CheckFn<'a> = &'a mut dyn FnMut(u64, usize, &mut Choices) -> Verdict;
 
 #[derive(Default)]

@@ -96,7 +96,7 @@ impl ComparableResult {
         let text = |row: &Vec<Cell>| row.iter().map(Cell::to_text).collect::<Vec<_>>().join("|");
         let mut rows: Vec<(String, &[Cell])> = self.rows.iter().map(|row| (text(row), row.as_slice())).collect();
         if !in_order {
-            // Large floats may differ only beyond the digits of the text.
+            // Large floats can have equal strings but different values, so break ties by value.
             let numbers = |row: &[Cell]| row.iter().map(Cell::number).collect::<Vec<_>>();
             let by_numbers = |left, right| numbers(left).partial_cmp(&numbers(right)).unwrap_or(Ordering::Equal);
             rows.sort_by(|left, right| left.0.cmp(&right.0).then_with(|| by_numbers(left.1, right.1)));
@@ -123,9 +123,8 @@ impl ComparableResult {
     ) -> Option<String> {
         let (reference, actual) = (self.formatted_rows(in_order), other.formatted_rows(in_order));
         if reference.len() != actual.len() {
-            let rows_at = |index| {
-                [&actual, &reference].map(|rows_at| rows_at.get(index).map_or("none", |row: &(String, _)| &row.0))
-            };
+            let rows_at =
+                |index| [&actual, &reference].map(|rows| rows.get(index).map_or("none", |row: &(String, _)| &row.0));
             let [found, expected] = (0..actual.len().max(reference.len()))
                 .map(rows_at)
                 .find(|[found, expected]| found != expected)

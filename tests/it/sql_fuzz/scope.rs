@@ -7,8 +7,8 @@ pub enum Kind {
     Integer,
     /// A float with few binary digits, whose sums are exact in any order.
     ExactFloat,
-    /// Any other float. It is selected and compared but never grouped by, because its last digit depends on evaluation
-    /// order.
+    /// Any other float. It may appear in select lists and comparisons, but not in GROUP BY, because its last digit
+    /// depends on evaluation order.
     InexactFloat,
     Text,
     Boolean,

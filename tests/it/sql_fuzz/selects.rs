@@ -36,10 +36,10 @@ pub fn select_from(choices: &mut Choices, from: &Source, kinds: &[Kind], depth: 
     })
 }
 
-fn select_list(choices: &mut Choices, scope: &[Column], identity: &[String], kinds: &[Kind]) -> String {
+fn select_list(choices: &mut Choices, scope: &[Column], unique_key: &[String], kinds: &[Kind]) -> String {
     let item = |(index, kind): (usize, &Kind)| {
         let text = choices.part(|choices| {
-            if choices.one_in(5) { window(choices, scope, identity, *kind) } else { value(choices, scope, *kind, 2) }
+            if choices.one_in(5) { window(choices, scope, unique_key, *kind) } else { value(choices, scope, *kind, 2) }
         });
         format!("{text} AS x{}", index + 1)
     };
@@ -64,8 +64,8 @@ fn grouped_select(choices: &mut Choices, from: &Source, filter: &str, kinds: &[K
         false => String::new(),
     };
     // With several grouping sets, two rows may have the same keys.
-    let identity = if sets == names.join(", ") { names } else { Vec::new() };
-    format!("SELECT {} FROM {}{filter}{group}{having}", select_list(choices, &scope, &identity, kinds), from.text)
+    let unique_key = if sets == names.join(", ") { names } else { Vec::new() };
+    format!("SELECT {} FROM {}{filter}{group}{having}", select_list(choices, &scope, &unique_key, kinds), from.text)
 }
 
 /// Generates a column or an expression on one. A literal would be read as a column position.

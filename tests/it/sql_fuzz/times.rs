@@ -7,7 +7,8 @@ use super::choices::Choices;
 use super::scope::{Column, Kind};
 use super::values::{simple_value, value};
 
-/// Havana changes its offset at midnight, Lord Howe changes it by 30 minutes, and Kolkata is 5:30 ahead of UTC.
+/// Time zones with edge cases: Havana changes its offset at midnight, Lord Howe changes it by 30 minutes, and Kolkata
+/// is 5:30 ahead of UTC. Repeated entries in these lists are chosen more often.
 const ZONES: [&str; 7] = [
     "UTC",
     "America/Los_Angeles",
@@ -102,7 +103,7 @@ fn timestamp(choices: &mut Choices, scope: &[Column], depth: usize) -> String {
         }
         13 => format!("to_timestamp(extract(epoch FROM {}))", time(choices)),
         14 => {
-            // The two US transitions.
+            // The Unix times of the two US daylight-saving transitions of 2020, the second with an extra half second.
             let epoch = choices.pick(&["1583661600", "1604221200.5"]);
             format!("to_timestamp({epoch} - {} % 500 * 60)", simple_value(choices, scope, Kind::Integer))
         }

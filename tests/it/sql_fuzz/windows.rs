@@ -1,19 +1,19 @@
-//! Generates window functions whose result does not depend on the order of ties. Functions of individual rows get a
-//! total order, and are omitted if no columns are known to identify a row.
+//! Generates window functions with deterministic results. Functions that depend on row position, such as `lag`, need a
+//! total order, so they are generated only if the input has a unique key.
 
 use super::choices::Choices;
 use super::scope::{Column, Kind};
 use super::values::simple_value;
 
-/// Generates a window function call. `identity` lists columns that identify an input row, or is empty if there are
+/// Generates a window function call. `unique_key` lists columns that identify an input row, or is empty if there are
 /// none.
-pub fn window(choices: &mut Choices, scope: &[Column], identity: &[String], kind: Kind) -> String {
+pub fn window(choices: &mut Choices, scope: &[Column], unique_key: &[String], kind: Kind) -> String {
     let partition = match choices.one_in(2) {
         true => format!("PARTITION BY {}", any_column(choices, scope)),
         false => String::new(),
     };
-    if !identity.is_empty() && choices.one_in(2) {
-        let total_order = format!("{partition} ORDER BY {}", order_by_keys(choices, identity));
+    if !unique_key.is_empty() && choices.one_in(2) {
+        let total_order = format!("{partition} ORDER BY {}", order_by_keys(choices, unique_key));
         row_window(choices, scope, &total_order, kind)
     } else {
         peer_window(choices, scope, &partition, kind)
@@ -88,8 +88,8 @@ fn any_column(choices: &mut Choices, scope: &[Column]) -> String {
     scope[choices.below(scope.len())].text.clone()
 }
 
-fn order_by_keys(choices: &mut Choices, identity: &[String]) -> String {
+fn order_by_keys(choices: &mut Choices, unique_key: &[String]) -> String {
     let direction = choices.pick(&[" NULLS LAST", " DESC NULLS FIRST"]);
-    let keys: Vec<String> = identity.iter().map(|key| format!("{key}{direction}")).collect();
+    let keys: Vec<String> = unique_key.iter().map(|key| format!("{key}{direction}")).collect();
     keys.join(", ")
 }

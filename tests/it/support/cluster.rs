@@ -37,7 +37,7 @@ pub const WAIT_TIMEOUT: Duration = Duration::from_secs(30);
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 const CALL_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// The cluster topology. Each node is listed as `(id, role, team, neighbors)`.
+/// The cluster topology.
 #[derive(Debug, Clone, Copy)]
 pub enum TestTopology {
     /// The two teams of `configs/one_host.json`.
@@ -51,6 +51,7 @@ pub enum TestTopology {
 }
 
 impl TestTopology {
+    /// Returns `(id, role, team, neighbors)` for each node, with one letter per neighbor.
     fn processes(self) -> &'static [(&'static str, &'static str, &'static str, &'static str)] {
         match self {
             TestTopology::SixNodes => &[
@@ -336,10 +337,11 @@ impl Cluster {
                 member.state == "ready" && links == expected
             });
             let all_placed = status.partitions.iter().all(|partition| {
-                let (mut replica_nodes, mut placed) = (partition.replica_nodes.clone(), partition.target_nodes.clone());
+                let (mut replica_nodes, mut targets) =
+                    (partition.replica_nodes.clone(), partition.target_nodes.clone());
                 replica_nodes.sort();
-                placed.sort();
-                !replica_nodes.is_empty() && replica_nodes == placed
+                targets.sort();
+                !replica_nodes.is_empty() && replica_nodes == targets
             });
             let complete =
                 links_up && all_placed && status.unannounced_nodes.is_empty() && !status.partitions.is_empty();

@@ -104,9 +104,9 @@ impl TestSandbox {
     }
 
     /// Changes the configuration.
-    pub fn edit_config(&self, edit_config: impl FnOnce(&mut Value)) {
+    pub fn edit_config(&self, change: impl FnOnce(&mut Value)) {
         let mut config = serde_json::from_slice(&std::fs::read(self.path(CONFIG_FILE)).unwrap()).unwrap();
-        edit_config(&mut config);
+        change(&mut config);
         self.configure(&config);
     }
 

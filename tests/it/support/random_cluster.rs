@@ -134,7 +134,7 @@ impl RemoteScan for SimulatedLinks {
         let relay = self
             .relays
             .upgrade()
-            .and_then(|hops| hops.get()?.get(next).cloned())
+            .and_then(|relays| relays.get()?.get(next).cloned())
             .expect("the shared relays are still alive");
         async move {
             match fault {
@@ -301,9 +301,9 @@ fn build_partition(id: PartitionId, rows: &[i64], zone_rows: usize, schema: &Sch
 }
 
 /// A cluster view that never changes.
-pub struct FixedOverview(pub Snapshot);
+pub struct FixedClusterView(pub Snapshot);
 
-impl ClusterStateSource for FixedOverview {
+impl ClusterStateSource for FixedClusterView {
     fn snapshot(&self) -> Snapshot {
         self.0.clone()
     }
@@ -324,7 +324,7 @@ impl SimulatedCluster {
             weight: 1,
             leader: NodeInstance { id: self.reader.clone(), incarnation: 1 },
             relay: Arc::clone(&self.relays[&self.reader]),
-            cluster: Arc::new(FixedOverview(self.snapshot.clone())),
+            cluster: Arc::new(FixedClusterView(self.snapshot.clone())),
             tables: vec![PinnedTable::new("observations", self.pinned_partitions(), [])].into(),
             forwarding: Arc::clone(&self.forwarding),
             asynchronous: self.asynchronous,
@@ -383,8 +383,8 @@ impl SimulatedCluster {
         LeafSpec { scan: Arc::new(scan), schema, ..self.leaf(None) }
     }
 
-    /// Asserts that every permitted path to the partition was tried. This cannot be checked with a limit: a hop may
-    /// drop an order because the limit is used up, and the order may then be sent again.
+    /// Asserts that every permitted path to the partition was tried. For a query with a limit, paths are not checked: a
+    /// hop may drop a scan order once the limit is reached, and the reader may then send that order again.
     pub fn assert_all_paths_tried(&self, id: &PartitionId, limit: Option<u64>) {
         let orders = self.traffic.orders.lock().unwrap();
         let broken = self.traffic.broken_links.lock().unwrap();

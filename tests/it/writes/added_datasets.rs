@@ -189,7 +189,7 @@ async fn added_dataset_survives_loss_of_leader() {
     check_rows(&cluster_client, "fire", &[&fire.oracle, &later.oracle], "a replica node is gone").await;
 }
 
-/// Two contents alternate under one name. Each result must be exactly one of them.
+/// A writer keeps replacing a dataset with one of two sets of rows. Each result must match exactly one of the sets.
 #[tokio::test(flavor = "multi_thread")]
 async fn result_never_mixes_versions() {
     let cluster = Cluster::start(Setup { replicas: json!(2), ..Setup::default() }).await;
@@ -279,8 +279,8 @@ async fn resumed_upload_skips_data_already_sent() {
     assert_eq!(datasets.add(&missing).await.expect_err("the partition was never uploaded").reason_code(), "NO_COPY");
 }
 
-/// Each side has its own Leader and adds partitions to the same dataset. Nothing is lost, and the conflict is not
-/// resolved automatically.
+/// During a network split, each side has its own Leader and adds partitions to the same dataset. Nothing is lost, and
+/// the conflict is not resolved automatically.
 #[tokio::test(flavor = "multi_thread")]
 async fn conflicting_writes_across_split_are_kept_until_resolved() {
     let setup = Setup { adopt_links: false, ..Setup::default() };
@@ -349,7 +349,7 @@ async fn conflicting_writes_across_split_are_kept_until_resolved() {
     assert_eq!(merged.rows, [format!("{}|1.5", ours.oracle.rows.len() + 1)]);
 }
 
-/// The dead member stays in the placement for `repair_after_s`, but a write must not count on it.
+/// A dead node stays in the placement for `repair_after_s`, but a write must store its replicas on live nodes.
 #[tokio::test(flavor = "multi_thread")]
 async fn write_gets_all_its_replicas_while_a_member_is_down() {
     let mut cluster = Cluster::start(Setup { replicas: json!(2), ..Setup::default() }).await;

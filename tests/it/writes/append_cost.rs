@@ -75,8 +75,10 @@ impl AsyncWrite for CountingStream {
     }
 }
 
-/// Checks an upper bound on the cost per node: the most bytes that any one node sends (including the partition and
-/// three seconds of heartbeats), plus the bytes that all six nodes write in addition to the partition's files.
+/// The cost of an append is the sum of two amounts:
+///
+/// - The most bytes that any one node sends, including the partition and three seconds of heartbeats.
+/// - The bytes that all six nodes write to disk, excluding the partition's Parquet files.
 #[test]
 fn append_to_a_large_dataset_costs_at_most_64_kib_per_node() {
     let (template, state_dir) = (template_cluster(), tempfile::tempdir().unwrap());
@@ -109,7 +111,7 @@ fn append_to_a_large_dataset_costs_at_most_64_kib_per_node() {
     };
     for (step, day) in (2..).zip(DAYS) {
         let (write, client) = (Write::Add { name: "fire", key: (day, 0), value: 0, replace: false }, world.clone());
-        // The upload, the merged partition, and its two replicas.
+        // The file is written four times: as the upload, as the merged partition, and as its two replicas.
         let parquet_bytes =
             4 * single_row_cache(&world.uploads, (day, 0), 0).manifest().partitions[0].file_bytes as usize;
         traffic.lock().clear();

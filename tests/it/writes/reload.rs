@@ -29,8 +29,8 @@ fn write_version(root: &Path, version: u32) {
         for file in fs::read_dir(root.join("data").join(day)).expect("the day's directory is readable") {
             let path = file.expect("the file is readable").path();
             let text = fs::read_to_string(&path).expect("valid UTF-8");
-            let rewrite_line = |rewrite_line: &str| {
-                let mut cells = cells(rewrite_line);
+            let rewrite_line = |line: &str| {
+                let mut cells = cells(line);
                 cells[CONCENTRATION] = format!("{version}.0");
                 let quoted: Vec<String> =
                     cells.iter().map(|cell| format!("\"{}\"", cell.replace('"', "\"\""))).collect();
@@ -121,7 +121,7 @@ async fn check_results_have_one_version(topology: TestTopology) {
                 while !done.load(Ordering::Acquire) {
                     match probe.version(&client, iteration).await {
                         Ok(version) => versions.push(version),
-                        // The nodes took longer to agree than a query waits.
+                        // The query gave up waiting for the nodes to agree on the new version.
                         Err(failure) if failure.reason_code() == "CONFLICT" => println!("{failure}"),
                         Err(failure) => panic!("{failure:?}"),
                     }

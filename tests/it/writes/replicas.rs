@@ -152,7 +152,8 @@ async fn corrupt_replicas_are_detected_and_repaired_at_start() {
     assert!(on_disk.values().all(|is_intact| *is_intact), "{on_disk:?}");
 }
 
-/// The node's earlier partition list must not conflict with newer lists from nodes that have the files.
+/// D restarts without the dataset's files, and the dataset is then reingested. D's outdated partition list must not
+/// conflict with the new lists of the other nodes.
 #[tokio::test]
 async fn node_without_dataset_adopts_reingested_partitions() {
     let mut cluster = start_cluster(json!({ "threads": 1 })).await;

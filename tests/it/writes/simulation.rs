@@ -1,13 +1,15 @@
 //! Checks dataset writes on the simulated cluster against a model of acknowledged writes.
 //!
-//! With a *connected* seed, one node at a time is killed, restarted gracefully, wiped, or restored from a backup. One
-//! client appends, updates, replaces, renames and removes, and abandons some of its writes. Every reported outcome and
-//! every query result must match the model, and no conflict may occur.
+//! The seed selects one of two scenarios. In the first, the network stays connected, and one node at a time is killed,
+//! restarted gracefully, wiped, or restored from a backup. One client appends, updates, replaces, renames and removes
+//! datasets, and abandons some of its writes. Every reported outcome and every query result must match the model, and
+//! no conflict may occur.
 //!
-//! With a *split* seed, the network also splits, sometimes with a restored Leader on the small side. The client appends
-//! rows with new keys through any node. After the conflicts are resolved, every acknowledged row must be present.
+//! In the second, the network also splits, and sometimes the Leader on one side has been restored from a backup. The
+//! client appends rows with new keys through any node. After the conflicts are resolved, every acknowledged row must be
+//! present.
 //!
-//! With either kind of seed, a seventh node joins and leaves.
+//! In both scenarios, a seventh node joins and leaves.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
@@ -44,7 +46,7 @@ use crate::support::cluster::{Cluster, Setup, ingest};
 /// The configured nodes, in the order of succession.
 const HOSTS: [&str; 6] = ["a", "b", "e", "c", "d", "f"];
 const DATASET_NAMES: [&str; 2] = ["fire", "smoke"];
-/// Two days of each team.
+/// The days of August 2020 that writes use: two from each team's date range.
 pub const DAYS: [u8; 4] = [18, 19, 22, 23];
 const FAULT_PERIOD: Duration = Duration::from_secs(40);
 
@@ -53,7 +55,8 @@ type Key = (u8, u8);
 type Rows = BTreeMap<Key, u8>;
 type Datasets = BTreeMap<&'static str, Rows>;
 
-/// Returns a parsed directory with one row. All seeds share these directories, since parsing dominates their cost.
+/// Returns the Parquet cache of a dataset with one row. All seeds share these caches, since building them is most of a
+/// seed's run time.
 pub fn single_row_cache(directory: &Path, (day, hour): Key, value: u8) -> Arc<Cache> {
     static PARSE_LOCK: LazyLock<Mutex<()>> = LazyLock::new(Mutex::default);
     let (root, _guard) = (directory.join(format!("{day}-{hour}-{value}")), PARSE_LOCK.lock());
@@ -463,6 +466,8 @@ fn set_split(sim: &Sim<'_>, side: &[&str], is_cut: bool) {
     }
 }
 
+/// Runs one simulation, injecting random faults: 0 restarts a node gracefully, 1 crashes it, 2 also wipes its disk, and
+/// 3 restores its backup instead. Faults 4 to 7 split the network, 6 and 7 after an outage of all nodes.
 fn run_seed(template: &Cluster, seed: u64, totals: &Arc<Mutex<SimulationCounters>>) {
     fastrand::seed(seed);
     let state = tempfile::tempdir().unwrap();
@@ -548,8 +553,8 @@ fn no_fault_loses_an_acknowledged_write() {
     assert!(totals.lock().acknowledged > 0);
 }
 
-/// One side of a long split removes a dataset, while the other appends to it. The replicas must outlast the split, and
-/// be deleted once all members have acknowledged a removal.
+/// One side of a long network split removes a dataset, while the other appends to it. The replicas must survive the
+/// split, and may be deleted only after all members have acknowledged a removal.
 #[test]
 fn replicas_are_deleted_only_after_every_member_acknowledged_the_removal() {
     let (template, state) = (template_cluster(), tempfile::tempdir().unwrap());

@@ -29,7 +29,7 @@ const EXCHANGED_BYTES_MAX: usize = 8 << 20;
 pub struct DatasetCatalog {
     /// Committed entries, sorted by node and stamp.
     entries: BTreeMap<String, Vec<Arc<DatasetEntry>>>,
-    /// The entry that each dataset's last change replaced: the base of the patch for a node that is one change behind.
+    /// The previous entry of each dataset. It is kept as a patch base for neighbors that are one change behind.
     replaced: BTreeMap<String, Arc<DatasetEntry>>,
     /// The uncommitted change, if any. It is held only in memory and is invisible to queries.
     proposal: Option<Proposal>,
@@ -216,7 +216,7 @@ impl DatasetCatalog {
         }
     }
 
-    /// Returns patches for committed entries that a neighbour lacks, up to the size of one message.
+    /// Returns patches for committed entries that a neighbor lacks, up to the size of one message.
     pub fn patches_for(&self, peer_summary: &CatalogSummary) -> Vec<EntryPatch> {
         let mut bytes = 0;
         let fits = |patch: &EntryPatch| {
@@ -224,8 +224,8 @@ impl DatasetCatalog {
             bytes += patch.encoded_bytes();
             is_first || bytes <= EXCHANGED_BYTES_MAX
         };
-        // The neighbor may have a later entry that this replica has not received and that includes `entry`. In that
-        // case, wait for the neighbor to send it.
+        // If the neighbor has a later entry that is unknown here, that entry may already include `entry`. Send nothing
+        // until the neighbor's entry has arrived.
         let is_missing = |name: &str, entry: &DatasetEntry| {
             let may_include = |stamp: &Stamp| {
                 *stamp == entry.stamp || (stamp.counter > entry.stamp.counter && !self.includes(name, stamp))
@@ -237,8 +237,10 @@ impl DatasetCatalog {
         missing.map(|(name, entry)| self.patch(name, entry, peer_summary)).take_while(fits).collect()
     }
 
-    /// Returns the patches of the proposal for a neighbor. Returns none if the neighbor has this proposal or a later
-    /// one, or if it has committed a change to the same datasets that this replica lacks (usually the proposal itself).
+    /// Returns the proposal as patches for a neighbor. The list is empty in two cases:
+    /// - The neighbor already has this proposal or a later one.
+    /// - The neighbor has committed a change to one of the proposal's datasets that this replica lacks. Usually that
+    ///   change is the proposal itself.
     pub fn proposal_for(&self, peer_summary: &CatalogSummary) -> Vec<EntryPatch> {
         let has_peer_changes = |(name, _): &(String, Arc<DatasetEntry>)| {
             peer_summary.stamps.get(name).into_iter().flatten().all(|stamp| self.includes(name, stamp))
@@ -254,7 +256,8 @@ impl DatasetCatalog {
     pub fn patches_since(&self, earlier: &DatasetCatalog) -> Vec<EntryPatch> {
         let all_entries = self.iter().flat_map(|(name, entries)| entries.iter().map(move |entry| (name, entry)));
         let patch = |(name, entry): (&str, &Arc<DatasetEntry>)| {
-            // Another patch in the list may replace any of several entries, so only a sole successor has a base.
+            // Use a base only if the dataset has a single entry. With several entries, applying the first patch could
+            // remove the base that the next one needs.
             let base = earlier.entries(name).iter().find(|base| entry.clock.includes(&base.stamp));
             EntryPatch::new(name, entry, base.filter(|_| self.entries(name).len() == 1).map(Arc::as_ref))
         };
@@ -282,7 +285,7 @@ impl DatasetCatalog {
             && self.decode(patch).is_some_and(|entry| self.merge(&patch.name, entry))
     }
 
-    /// Decodes a neighbour's proposal and offers it to [`DatasetCatalog::propose`].
+    /// Decodes a neighbor's proposal and passes it to [`DatasetCatalog::propose`].
     pub fn merge_proposal(&mut self, patches: &[EntryPatch]) -> bool {
         let entries: Option<Vec<_>> =
             patches.iter().map(|patch| Some((patch.name.clone(), self.decode(patch)?))).collect();
@@ -306,7 +309,8 @@ impl DatasetCatalog {
                 let stamp = clock.stamps().find(|stamp| stamp.writer.as_str() == changed_by.as_str());
                 let mut stamp =
                     stamp.ok_or_else(|| serde::de::Error::custom(format!("{name} has an invalid clock")))?;
-                // Counters were wall-clock times, so a sibling by the same node can falsely include this entry.
+                // Release 0.1.0 used wall-clock times as counters, so a concurrent entry from the same node can appear
+                // to include this one. Assign this entry its own writer to keep the two concurrent.
                 if clocks.iter().filter(|clock| clock.includes(&stamp)).count() > 1 {
                     stamp.writer = WriterId::new(&changed_by, changed_at);
                     clock.extend([stamp.clone()]);
@@ -319,8 +323,8 @@ impl DatasetCatalog {
     }
 }
 
-/// Names the sides of a conflict after the nodes that wrote them. A node that was restored from a backup can have
-/// written several; they are named `A`, `A.2` and so on.
+/// Names each side of a conflict after the node that wrote it. A node that was restored from a backup can have written
+/// several sides, which are then named `A`, `A.2` and so on.
 pub fn side_names<'a>(entries: impl IntoIterator<Item = &'a DatasetEntry>) -> Vec<String> {
     let mut counts: BTreeMap<&NodeId, u32> = BTreeMap::new();
     let name = |entry: &'a DatasetEntry| match *counts.entry(&entry.changed_by).and_modify(|n| *n += 1).or_insert(1) {

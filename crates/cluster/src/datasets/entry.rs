@@ -21,8 +21,8 @@ pub struct DatasetEntry {
     pub clock: VersionVector,
     /// The node that made the change.
     pub changed_by: NodeId,
-    /// The time of the change on `changed_by`, in Unix milliseconds. It never decides whether a committed change is
-    /// retained.
+    /// The time of the change according to the clock of `changed_by`, in Unix milliseconds. It is never used to discard
+    /// a committed change.
     pub changed_at: u64,
     pub tags: BTreeSet<String>,
     /// The retained versions in ascending order; the last is current. Empty in a tombstone, which prevents older
@@ -71,7 +71,7 @@ pub struct Receipt {
     pub summary: ChangeSummary,
 }
 
-/// The effect of an addition.
+/// The effect of an addition, that is, of a write that adds rows to a dataset (`overlay dataset add`).
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ChangeSummary {
     /// The current version after the addition.

@@ -9,8 +9,8 @@ use serde::{Deserialize, Serialize};
 use super::entry::{DatasetEntry, DatasetPartition, DatasetVersion, Receipt};
 use super::version_vector::Stamp;
 
-/// The maximum number of partitions in all retained versions of all datasets, counted once per version. It allows two
-/// versions of the largest catalog.
+/// The maximum number of partitions in all retained versions of all datasets, counted once per version. It is twice the
+/// limit for current versions, so that every dataset can retain one previous version.
 pub(super) const RETAINED_PARTITIONS_MAX: usize = 20_000;
 
 /// An entry, encoded relative to an earlier entry `base` of the same dataset.

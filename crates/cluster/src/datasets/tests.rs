@@ -10,9 +10,10 @@ use super::writes::{DATASETS_MAX, PARTITIONS_MAX, partitions_to_merge};
 use super::*;
 use crate::routing::KnownPartition;
 
-/// Returns the partition of the `day`th day after 31 July 2020.
-fn partition(partition: i64, digest: u128) -> DatasetPartition {
-    let id = PartitionId { date: Date::from_unix_seconds((18_474 + partition) * 86_400).unwrap(), digest };
+/// Returns a partition for the given day, where day 1 is 2020-08-01. The constant 18,474 is 2020-07-31 in days since
+/// 1970.
+fn day(day: i64, digest: u128) -> DatasetPartition {
+    let id = PartitionId { date: Date::from_unix_seconds((18_474 + day) * 86_400).unwrap(), digest };
     let metadata = KnownPartition {
         id,
         dataset: Default::default(),
@@ -93,7 +94,8 @@ impl Replica {
         }
     }
 
-    /// Returns all entries. After a resolution, the order of the receipts depends on the base of the patch.
+    /// Returns all entries with their receipts sorted, because replicas can order the receipts differently after a
+    /// conflict is resolved.
     fn entries(&self) -> Vec<DatasetEntry> {
         let mut entries: Vec<_> = self.catalog.iter().flat_map(|(_, all)| all).map(|entry| (**entry).clone()).collect();
         entries.iter_mut().for_each(|entry| entry.receipts.sort_by_key(|receipt| receipt.change.0));
@@ -121,7 +123,7 @@ fn addition(partitions: Vec<DatasetPartition>) -> Addition {
 /// Returns two replicas that share the dataset `fire` with two days.
 fn replica_pair() -> (Replica, Replica) {
     let mut a = Replica::new("A");
-    a.add("fire", vec![partition(1, 1), partition(2, 1)]).unwrap();
+    a.add("fire", vec![day(1, 1), day(2, 1)]).unwrap();
     let d = a.restarted("D", 1);
     (a, d)
 }
@@ -129,12 +131,12 @@ fn replica_pair() -> (Replica, Replica) {
 #[test]
 fn writes_create_versions_and_retain_the_previous_one() {
     let (mut a, _) = replica_pair();
-    assert!(a.add("fire", vec![partition(2, 1)]).unwrap().is_unchanged());
+    assert!(a.add("fire", vec![day(2, 1)]).unwrap().is_unchanged());
     assert_eq!(a.tables(), "fire [1:1 2:1]");
-    let second = a.add("fire", vec![partition(2, 2), partition(3, 1)]).unwrap();
+    let second = a.add("fire", vec![day(2, 2), day(3, 1)]).unwrap();
     assert_eq!((second.version, second.days_added, second.days_replaced, second.days), (2, 1, 1, 3));
     assert_eq!(a.tables(), "fire [1:1 2:2 3:1] fire@1 [1:1 2:1]");
-    let replacing = Addition { replace: true, tags: tags("smoke"), ..addition(vec![partition(3, 1)]) };
+    let replacing = Addition { replace: true, tags: tags("smoke"), ..addition(vec![day(3, 1)]) };
     let third = a.commit(|catalog, author| catalog.add("fire", replacing, author)).unwrap();
     assert_eq!((third.version, third.days_added, third.days_removed, third.rows_removed()), (3, 0, 2, 20));
 
@@ -152,10 +154,10 @@ fn writes_create_versions_and_retain_the_previous_one() {
 fn write_after_a_restore_conflicts_with_the_lost_history() {
     let (mut a, mut d) = replica_pair();
     let mut restored = a.restarted("A", 2);
-    a.add("fire", vec![partition(3, 1)]).unwrap();
+    a.add("fire", vec![day(3, 1)]).unwrap();
     d.pull(&a);
-    restored.add("fire", vec![partition(4, 1)]).unwrap();
-    restored.add("fire", vec![partition(5, 1)]).unwrap();
+    restored.add("fire", vec![day(4, 1)]).unwrap();
+    restored.add("fire", vec![day(5, 1)]).unwrap();
     d.sync(&mut restored);
     assert_eq!(d.tables(), "fire@A [1:1 2:1 3:1] fire@A.2 [1:1 2:1 4:1 5:1]");
     assert_eq!(d.add("fire", vec![]), Err(DatasetError::Conflict { name: "fire".into(), sides: "A, A.2".into() }));
@@ -165,8 +167,8 @@ fn write_after_a_restore_conflicts_with_the_lost_history() {
 #[test]
 fn resolving_merges_only_days_that_both_sides_rewrote() {
     let (mut a, mut d) = replica_pair();
-    a.add("fire", vec![partition(1, 2), partition(3, 2)]).unwrap();
-    d.add("fire", vec![partition(3, 3), partition(4, 3)]).unwrap();
+    a.add("fire", vec![day(1, 2), day(3, 2)]).unwrap();
+    d.add("fire", vec![day(3, 3), day(4, 3)]).unwrap();
     a.sync(&mut d);
     let plan = |keep| {
         let by_date = partitions_to_merge(&a.catalog.conflict("fire", keep).unwrap());
@@ -180,10 +182,10 @@ fn resolving_merges_only_days_that_both_sides_rewrote() {
 fn concurrent_changes_with_equal_results_do_not_conflict() {
     let (mut a, mut d) = replica_pair();
     for replica in [&mut a, &mut d] {
-        replica.add("fire", vec![partition(3, 1)]).unwrap();
+        replica.add("fire", vec![day(3, 1)]).unwrap();
     }
     a.sync(&mut d);
-    a.add("fire", vec![partition(4, 1)]).unwrap();
+    a.add("fire", vec![day(4, 1)]).unwrap();
     assert_eq!(
         (a.tables().as_str(), a.catalog.entries("fire").len()),
         ("fire [1:1 2:1 3:1 4:1] fire@2 [1:1 2:1 3:1]", 1)
@@ -194,11 +196,11 @@ fn concurrent_changes_with_equal_results_do_not_conflict() {
 fn proposal_is_invisible_and_yields_to_a_committed_change() {
     let (mut a, mut d) = replica_pair();
     let mut successor = d.restarted("B", 2);
-    let proposal = a.catalog.add("fire", addition(vec![partition(3, 1)]), &a.author).unwrap();
+    let proposal = a.catalog.add("fire", addition(vec![day(3, 1)]), &a.author).unwrap();
     assert!(a.catalog.propose(proposal.clone()));
     successor.pull(&a);
     assert_eq!((successor.catalog.proposal(), successor.tables().as_str()), (Some(&proposal), "fire [1:1 2:1]"));
-    d.add("fire", vec![partition(4, 1)]).unwrap();
+    d.add("fire", vec![day(4, 1)]).unwrap();
     a.sync(&mut d);
     assert_eq!((a.catalog.proposal(), a.tables().as_str()), (None, "fire [1:1 2:1 4:1] fire@1 [1:1 2:1]"));
     assert_eq!(a.catalog.digest(), d.catalog.digest());
@@ -208,10 +210,10 @@ fn proposal_is_invisible_and_yields_to_a_committed_change() {
 fn patch_size_does_not_depend_on_the_size_of_the_dataset() {
     for versions_kept in [1, 2, 5] {
         let mut a = Replica::new("A");
-        a.add("fire", (0..1100).map(|n| partition(n, 1)).collect()).unwrap();
+        a.add("fire", (0..1100).map(|n| day(n, 1)).collect()).unwrap();
         for hour in 2..300 {
             let before = a.catalog.summary();
-            let write = Addition { versions_kept, ..addition(vec![partition(1099, hour)]) };
+            let write = Addition { versions_kept, ..addition(vec![day(1099, hour)]) };
             a.commit(|catalog, author| catalog.add("fire", write, author)).unwrap();
             for patch in [a.journal.last().unwrap(), &a.catalog.patches_for(&before)[0]] {
                 assert!(serde_json::to_vec(patch).unwrap().len() < 1500, "{patch:?}");
@@ -242,7 +244,7 @@ fn replicas_converge_on_latest_concurrent_changes() {
                     let history =
                         parents.flat_map(|stamp| histories[&(name, stamp.clone())].iter().cloned().chain([stamp]));
                     let history: BTreeSet<Stamp> = history.collect();
-                    let partitions = vec![partition(random.i64(0..9), step.into())];
+                    let partitions = vec![day(random.i64(0..9), step.into())];
                     let result = replica.commit(|catalog, author| match random.u8(..5) {
                         0 => catalog.remove(name, author),
                         1 => catalog.conflict(name, None).map(|_| catalog.resolve(name, partitions, tags(""), author)),
@@ -293,20 +295,20 @@ fn replicas_converge_on_latest_concurrent_changes() {
 fn remembers_receipts_up_to_the_limit() {
     let (mut a, _) = replica_pair();
     for _ in 1..RECEIPTS_MAX {
-        a.add("fire", vec![partition(1, 1)]).unwrap();
+        a.add("fire", vec![day(1, 1)]).unwrap();
     }
     assert_eq!(a.catalog.receipt(ChangeId(1)).map(|receipt| receipt.summary.days_added), Some(2));
-    a.add("fire", vec![partition(1, 1)]).unwrap();
+    a.add("fire", vec![day(1, 1)]).unwrap();
     assert_eq!(a.catalog.receipt(ChangeId(1)), None);
 }
 
 #[test]
 fn accepts_appends_at_the_partition_limit_and_rejects_growth() {
     let (mut a, last) = (Replica::new("A"), PARTITIONS_MAX as i64 - 1);
-    a.add("fire", (0..=last).map(|n| partition(n, 1)).collect()).unwrap();
-    a.add("fire", vec![partition(last, 2)]).unwrap();
-    assert!(matches!(a.add("fire", vec![partition(last + 1, 1)]), Err(DatasetError::LimitExceeded(_))));
-    let third_version = Addition { versions_kept: 3, ..addition(vec![partition(last, 3)]) };
+    a.add("fire", (0..=last).map(|n| day(n, 1)).collect()).unwrap();
+    a.add("fire", vec![day(last, 2)]).unwrap();
+    assert!(matches!(a.add("fire", vec![day(last + 1, 1)]), Err(DatasetError::LimitExceeded(_))));
+    let third_version = Addition { versions_kept: 3, ..addition(vec![day(last, 3)]) };
     assert!(matches!(a.catalog.add("fire", third_version, &a.author), Err(DatasetError::LimitExceeded(_))));
     a.commit(|catalog, author| catalog.rename("fire", "smoke", author)).unwrap();
     assert_eq!(a.restarted("A", 1).tables(), a.tables());
@@ -325,15 +327,13 @@ fn legacy_replica(count: usize, versions: serde_json::Value) -> Replica {
 
 #[test]
 fn limits_datasets_and_drops_the_oldest_tombstone() {
-    let mut full = legacy_replica(
-        DATASETS_MAX,
-        serde_json::json!([{ "number": 1, "made_at": 7, "partitions": [partition(1, 1)] }]),
-    );
-    assert!(matches!(full.add("fire", vec![partition(1, 1)]), Err(DatasetError::LimitExceeded(_))));
-    assert_eq!(full.add("d0", vec![partition(2, 1)]).unwrap().version, 2);
+    let mut full =
+        legacy_replica(DATASETS_MAX, serde_json::json!([{ "number": 1, "made_at": 7, "partitions": [day(1, 1)] }]));
+    assert!(matches!(full.add("fire", vec![day(1, 1)]), Err(DatasetError::LimitExceeded(_))));
+    assert_eq!(full.add("d0", vec![day(2, 1)]).unwrap().version, 2);
 
     let mut removed = legacy_replica(TOMBSTONES_MAX, serde_json::json!([]));
-    removed.add("fire", vec![partition(1, 1)]).unwrap();
+    removed.add("fire", vec![day(1, 1)]).unwrap();
     removed.commit(|catalog, author| catalog.remove("fire", author)).unwrap();
     assert_eq!(["d0", "d1", "fire"].map(|name| removed.catalog.entries(name).len()), [0, 1, 1]);
 }
@@ -342,7 +342,7 @@ fn limits_datasets_and_drops_the_oldest_tombstone() {
 fn upgrade_retains_both_sides_of_a_conflict_by_one_node() {
     let entry = |clock, digest| {
         serde_json::json!({ "clock": clock, "changed_by": "A", "changed_at": digest, "tags": [],
-            "versions": [{ "number": 1, "made_at": 7, "partitions": [partition(1, digest)] }] })
+            "versions": [{ "number": 1, "made_at": 7, "partitions": [day(1, digest)] }] })
     };
     let (before_wipe, after_wipe) = (serde_json::json!({ "A": 100, "B": 50 }), serde_json::json!({ "A": 300 }));
     let json = serde_json::json!({ "fire": [entry(before_wipe, 1), entry(after_wipe, 2)] });

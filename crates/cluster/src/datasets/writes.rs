@@ -11,7 +11,7 @@ use super::entry::{ChangeId, ChangeSummary, DatasetEntry, DatasetPartition, Data
 use super::patch::RETAINED_PARTITIONS_MAX;
 use super::version_vector::{Stamp, WriterId};
 
-/// The maximum number of datasets. Every query pins all of them.
+/// The maximum number of datasets. Every query takes a snapshot of all of them.
 pub(super) const DATASETS_MAX: usize = 1000;
 /// The maximum number of partitions in the current versions of all datasets. The placement and the announcements list
 /// all of these partitions.
@@ -244,10 +244,10 @@ impl DatasetCatalog {
     }
 }
 
-/// Returns, for each date, the distinct partitions that the sides of a conflict must merge, in the order of `sides`.
+/// Returns, for each date, the distinct partitions to merge when a conflict is resolved, in the order of `sides`.
 ///
-/// A partition is omitted if another side had it and has since rewritten that day. A day that another side removed is
-/// retained, because resolving must not delete rows.
+/// A partition is omitted if it is superseded, that is, if another side had the same partition and later rewrote that
+/// day. A day that one side removed is retained, because resolving must not delete rows.
 pub fn partitions_to_merge<'a>(sides: &[&'a DatasetEntry]) -> BTreeMap<Date, Vec<&'a DatasetPartition>> {
     let mut by_date: BTreeMap<Date, Vec<(&DatasetEntry, &DatasetPartition)>> = BTreeMap::new();
     for side in sides {
@@ -269,13 +269,15 @@ pub fn partitions_to_merge<'a>(sides: &[&'a DatasetEntry]) -> BTreeMap<Date, Vec
                 selected.push(partition);
             }
         }
-        // Sides that each resolved an earlier conflict differently can rule each other out.
+        // If the sides resolved an earlier conflict differently, every partition can appear superseded. Merge all of
+        // them in that case.
         if selected.is_empty() { candidates.into_iter().map(|(_, partition)| partition).collect() } else { selected }
     };
     by_date.into_iter().map(|(date, candidates)| (date, select_partitions(candidates))).collect()
 }
 
-/// Marks every partition as written by the entry's own change, for partitions that come from another history.
+/// Marks every partition as written by the entry's own change. Used after a rename or a conflict resolution, where the
+/// existing stamps belong to another dataset or side.
 fn restamped(mut entry: DatasetEntry) -> DatasetEntry {
     for partition in entry.versions.iter_mut().flat_map(|version| &mut version.partitions) {
         partition.stamp = Some(entry.stamp.clone());

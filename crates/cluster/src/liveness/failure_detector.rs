@@ -124,7 +124,8 @@ impl FailureDetector {
 
     /// Registers an incarnation of a member and starts probing it. Does nothing if the incarnation is already known.
     ///
-    /// `member` may be this node, if it had lost its incarnation counter.
+    /// If `member` is this node and `incarnation` is higher than its own, the detector switches to that incarnation.
+    /// This happens after the node has lost its incarnation counter.
     pub fn register(&mut self, member: &NodeId, incarnation: u64, now: Moment) {
         let member = MemberIdentity::initial(member, incarnation);
         let result = if member.id != self.swim.identity().id {
@@ -137,8 +138,8 @@ impl FailureDetector {
         self.finish_step(result, now);
     }
 
-    /// Contacts a member that is suspect or down although its given incarnation appears to be running. If the member is
-    /// running, both nodes consider each other alive after a few datagrams.
+    /// Contacts a member that is marked suspect or down, but that the caller believes to be running as `incarnation`.
+    /// If it is running, both members consider each other alive after a few datagrams.
     pub fn reconnect(&mut self, member: &NodeId, incarnation: u64, now: Moment) {
         // A new node may reuse the id of one that has left, and its incarnation counter starts over.
         let is_previous_owner =
@@ -230,7 +231,8 @@ impl FailureDetector {
         let header: Header<MemberIdentity> = PostcardCodec.decode_header(&mut datagram).ok()?;
         let identity = Some(self.swim.identity())
             .filter(|identity| identity.id == header.dst.id && identity.win_addr_conflict(&header.dst))?;
-        // The earlier identity is already known to be down; only the sender's identity is new information.
+        // `TurnUndead` tells the recipient that it was declared down, which applies only to the earlier identity. Treat
+        // it as gossip, so that the sender's identity is still learned.
         let message = if header.message == Message::TurnUndead { Message::Gossip } else { header.message };
         let mut readdressed = Vec::new();
         PostcardCodec.encode_header(&Header { dst: identity.clone(), message, ..header }, &mut readdressed).ok()?;

@@ -2,30 +2,32 @@
 //! needed.
 //!
 //! A node *adopts* a link after [`LEADER_TIMEOUT`] without contact to the Leader, or after [`ISOLATION_TIMEOUT`]
-//! without any link. It tries the Leader first and then the other candidates in order. A candidate accepts if, without
-//! passing through the requester, it can reach a node (possibly itself) that precedes the requester in the
-//! [succession](super::succession). That node is the Leader or is about to take over. Any candidate accepts the first
-//! node in the succession, which requests a link when it is isolated.
+//! without any link. It tries the Leader first and then the other candidates in order.
+//!
+//! A candidate accepts the link if it can connect the requester to the Leader or to a node that is about to take over.
+//! Specifically, the candidate must be, or have a route to, a node that precedes the requester in the
+//! [succession](super::succession). That route must not pass through the requester. The first node in the succession
+//! has no predecessor, so every candidate accepts its requests.
 //!
 //! If an adopted link does not restore contact to the Leader, the node closes it and tries the next candidate. After an
-//! unsuccessful round, it backs off exponentially. Once configured links have reached the Leader for [`RELEASE_AFTER`],
-//! it closes the adopted link.
+//! unsuccessful round, it backs off exponentially. It also closes the adopted link once a path of configured links to
+//! the Leader has existed for [`RELEASE_AFTER`].
 //!
 //! This module is a state machine. The caller opens connections, runs timers and handles responses.
 //!
 //! Invariant: each node has at most one adopted link, so the cluster has at most one per configured node.
 //!
-//! The process stabilizes because a link is closed in only two cases: it does not reach the Leader and is useless, or
-//! configured links have reached the Leader for a while. The second test considers only links that both ends announce
-//! and ignores adopted ones. Closing an adopted link therefore cannot change its outcome on any node.
+//! Adoption does not oscillate, because a link is closed in only two cases. Either it does not lead to the Leader, so
+//! no node depends on it, or a path of configured links exists. The check for such a path ignores adopted links, so
+//! closing one cannot change the result of that check on any node.
 
 use std::time::Duration;
 
 use overlay_core::NodeId;
 use overlay_core::moment::Moment;
 
-/// The time without contact after which the Leader counts as unreachable: three exchanges over a link. A shorter
-/// timeout would mistake a busy Leader for a failed one.
+/// The time without contact after which the Leader counts as unreachable: three heartbeat intervals of a link. A
+/// shorter timeout would mistake a busy Leader for a failed one.
 pub const LEADER_TIMEOUT: Duration = Duration::from_secs(3);
 /// The time without any link after which a node adopts one. It is long enough for a neighbor to restart.
 pub const ISOLATION_TIMEOUT: Duration = Duration::from_secs(1);

@@ -42,8 +42,9 @@ const CLOCK_SKEW_SECONDS_MAX: u64 = 86_400;
 
 /// Returns the highest plausible incarnation, assuming that no node has started more than once per second since 1970.
 ///
-/// The bound increases with time. A node that continues from a falsely claimed maximum is therefore accepted again one
-/// second later, however often the claim is repeated. A fixed bound would silence it permanently.
+/// The bound increases with time. Suppose that a faulty announcement claims the maximum for some node. That node
+/// continues from the next number, which becomes acceptable one second later. With a fixed bound, its announcements
+/// would be rejected forever.
 pub fn incarnation_max(unix_time: Duration) -> u64 {
     unix_time.as_secs().max(UNIX_SECONDS_MIN).saturating_add(CLOCK_SKEW_SECONDS_MAX)
 }
@@ -128,7 +129,8 @@ pub struct Announcement {
     pub stored_replicas: Arc<Vec<PartitionId>>,
     /// A digest of the state that all nodes replicate: the dataset catalog and the member table.
     pub shared_digest: u64,
-    /// The node's load when idle. The current load is sent with scan responses; see [`super::live_load`].
+    /// The node's baseline load, as if it were idle. The current load is sent with scan responses; see
+    /// [`super::live_load`].
     pub load: Load,
     /// The free space in the state directory, accurate to 20%, or 0 if unknown. For display only.
     pub disk_bytes_free: u64,
@@ -140,7 +142,8 @@ pub struct Announcement {
 /// The part of an announcement from which a Leader learns whether the members agree with it.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct SyncReport {
-    /// Changes whenever the node starts, resumes after a pause, or begins to lead. Terms are not ordered.
+    /// An identifier that changes whenever the node starts, resumes after a pause, or becomes the Leader. Terms can be
+    /// compared only for equality.
     pub term: u64,
     /// The term of the Leader that the node follows, or 0 if it has no announcement from that Leader.
     pub leader_term: u64,
@@ -155,7 +158,7 @@ pub struct SyncReport {
 impl Announcement {
     /// Replaces the partition lists and the placement with their symmetric differences from those of `base`. The
     /// operation is its own inverse, so it both encodes and decodes a delta.
-    pub fn toggled(mut self, base: &Announcement) -> Announcement {
+    pub fn symmetric_diff(mut self, base: &Announcement) -> Announcement {
         let lists = [
             (&mut self.loaded_partitions, &base.loaded_partitions),
             (&mut self.on_disk, &base.on_disk),
@@ -166,7 +169,7 @@ impl Announcement {
             *list = if list.is_empty() { Arc::clone(base) } else { Arc::new(symmetric_difference(list, base)) };
         }
         if let (Some(placement), Some(base)) = (&mut self.placement, &base.placement) {
-            *placement = Arc::new(placement.toggled(base));
+            *placement = Arc::new(placement.symmetric_diff(base));
         }
         self
     }
@@ -371,8 +374,8 @@ impl Announcements {
         digest.digest()
     }
 
-    /// Returns the highest (incarnation, sequence) ever accepted from `node`, even if it is down. A node that returns
-    /// with a lower number has lost its counter, and receives this number in the link handshake.
+    /// Returns the highest (incarnation, sequence) ever accepted from `node`, even if it is down. The link handshake
+    /// sends this number to `node`, so that it can continue from there if it has lost its counter.
     pub fn highest_number(&self, node: &NodeId) -> Option<(u64, u64)> {
         self.get_including_expired(node).map(Announcement::number)
     }

@@ -10,7 +10,12 @@ fn partition_list(csv_bytes: u64) -> Arc<Vec<KnownPartition>> {
     Arc::new(vec![KnownPartition { id, dataset: DatasetId::default(), csv_bytes, stats: None }])
 }
 
-fn full_announcement(origin: &str, incarnation: u64, sequence: u64, known: Arc<Vec<KnownPartition>>) -> Announcement {
+fn full_announcement(
+    origin: &str,
+    incarnation: u64,
+    sequence: u64,
+    partitions: Arc<Vec<KnownPartition>>,
+) -> Announcement {
     Announcement {
         address: "".into(),
         origin: origin.into(),
@@ -18,8 +23,8 @@ fn full_announcement(origin: &str, incarnation: u64, sequence: u64, known: Arc<V
         sequence,
         state: NodeState::Ready,
         links: Vec::new(),
-        partition_list_digest: partition_list_digest(&known),
-        partition_list: Some(known),
+        partition_list_digest: partition_list_digest(&partitions),
+        partition_list: Some(partitions),
         loaded_partitions: Arc::default(),
         on_disk: Arc::default(),
         stored_replicas: Arc::default(),

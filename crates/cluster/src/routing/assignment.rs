@@ -50,11 +50,11 @@ impl Snapshot {
     pub fn new(reader: NodeId, topology: &Topology, announcements: &Announcements) -> Snapshot {
         let nodes = topology.members.iter().map(|(node, member)| {
             let announcement = announcements.get(node);
-            let holds = announcement.map_or(&[][..], |announcement| &announcement.loaded_partitions);
+            let loaded = announcement.map_or(&[][..], |announcement| &announcement.loaded_partitions);
             let view = NodeView {
                 team: Some(member.team.clone()),
                 role: member.role,
-                loaded_partitions: Arc::new(holds.iter().copied().collect()),
+                loaded_partitions: Arc::new(loaded.iter().copied().collect()),
                 load: announcement.map(|announcement| announcement.load).unwrap_or_default(),
                 is_alive: announcement.is_some_and(|announcement| announcement.state != NodeState::Draining),
             };
@@ -80,7 +80,7 @@ pub struct ScanOrder {
 /// The orders for one attempt of a scan.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Assignment {
-    /// The scan orders, sorted for dispatch: at each node, its own order first and then one branch after another.
+    /// The scan orders in dispatch sequence, which is a depth-first traversal of the tree of paths.
     pub orders: Vec<ScanOrder>,
     /// The maximum number of concurrent requests from each node to its next hops.
     pub in_flight_max: usize,
@@ -88,7 +88,7 @@ pub struct Assignment {
     pub unassigned: Vec<PartitionId>,
 }
 
-/// The failures of a leaf's earlier attempts. At most two paths are stored per partition and replica node.
+/// The failures of earlier attempts of one scan. At most two paths are stored per partition and replica node.
 #[derive(Debug, Clone, Default)]
 pub struct FailedPaths {
     paths: HashMap<(PartitionId, NodeId), Vec<Path>>,
@@ -278,7 +278,7 @@ pub struct Branch {
     pub orders: Vec<ScanOrder>,
 }
 
-/// Splits the orders received by node `me`. Branches appear in the sequence of their first orders.
+/// Splits the orders received by node `me`. Branches are listed in the sequence in which they first occur in `orders`.
 pub fn split(me: &NodeId, orders: Vec<ScanOrder>) -> Split {
     let mut local_partitions = BTreeSet::new();
     let mut branches: Vec<Branch> = Vec::new();

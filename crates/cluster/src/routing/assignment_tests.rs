@@ -76,7 +76,8 @@ fn assigns_duplicate_partition_once() {
     assert_eq!(assignment.in_flight_max, 1);
 }
 
-/// Returns the paths that are tried for one partition if every attempt fails.
+/// Returns the paths that are tried for one partition if every attempt fails. After attempt `n`, the link `broken[n]`
+/// is marked as broken.
 fn attempted_paths(snapshot: &Snapshot, mut failed_paths: FailedPaths, broken: &[&str]) -> Vec<String> {
     let forwarding = by_name("parallel").unwrap();
     let mut paths = Vec::new();
@@ -318,7 +319,7 @@ fn capacity_divides_work_in_proportion_to_speed() {
                 assigned[n] += order.partitions.len() as f64;
                 remaining_ms[n] += order.partitions.len() as f64 * service_ms[n];
             }
-            // Advance time by the mean duration of a query's work, so that both nodes stay busy.
+            // Advance time by the mean duration of a query (6.5 partitions), so that both nodes stay busy.
             let elapsed_ms = 6.5 * service_ms[0] * ideal_share;
             remaining_ms.iter_mut().for_each(|remaining| *remaining = (*remaining - elapsed_ms).max(0.0));
         }

@@ -37,7 +37,7 @@ impl DatasetId {
     }
 }
 
-/// A partition whose files a node has, whether or not it is loaded.
+/// A partition for which a node has the files, whether or not it has loaded them into memory.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct KnownPartition {
     pub id: PartitionId,

@@ -66,12 +66,12 @@ impl LiveLoads {
     }
 }
 
-/// The combined core count and load of the nodes that scan.
+/// The combined core count and load of all nodes that execute scans.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Cores {
     /// The core count of the largest node. A query usually runs on all nodes concurrently, so enough queries to
     /// saturate this node saturate all of them.
-    pub per_node_max: usize,
+    pub max_per_node: usize,
     total: u64,
     jobs: u64,
 }
@@ -80,7 +80,7 @@ impl Cores {
     /// Combines the loads of several nodes. Returns `None` if no node has reported its core count.
     pub fn from_loads(loads: impl IntoIterator<Item = Load>) -> Option<Cores> {
         let cores = |load: Load| Cores {
-            per_node_max: load.capacity as usize,
+            max_per_node: load.capacity as usize,
             total: u64::from(load.capacity),
             jobs: u64::from(load.active) + u64::from(load.queued),
         };
@@ -89,7 +89,7 @@ impl Cores {
 
     fn merge(self, other: Cores) -> Cores {
         Cores {
-            per_node_max: self.per_node_max.max(other.per_node_max),
+            max_per_node: self.max_per_node.max(other.max_per_node),
             total: self.total + other.total,
             jobs: self.jobs + other.jobs,
         }
@@ -155,7 +155,7 @@ mod tests {
         let load = |active, queued, capacity| Load { active, queued, capacity, service_ms: 0.0 };
         let check = |loads: &[Load], expected: Option<(usize, bool)>| {
             let actual = Cores::from_loads(loads.iter().copied());
-            assert_eq!(actual.map(|cores| (cores.per_node_max, cores.has_spare_capacity())), expected, "{loads:?}");
+            assert_eq!(actual.map(|cores| (cores.max_per_node, cores.has_spare_capacity())), expected, "{loads:?}");
         };
         check(&[load(2, 0, 2), load(1, 3, 4)], Some((4, false)));
         check(&[load(2, 0, 2), load(1, 2, 4)], Some((4, true)));

@@ -1,10 +1,11 @@
 //! The member table: the nodes that joined a running cluster, their addresses, and whether they are leaving.
 //!
-//! Every node keeps the whole table and merges its neighbours' tables into it. Of two entries for one id the greater
-//! one wins, in the order of [`JoinedNode`]. Invariants:
+//! Every node keeps the whole table and merges its neighbors' tables into it. If two entries have the same id, the
+//! greater one according to the ordering of [`JoinedNode`] wins.
 //!
-//! - A later admission under an id replaces the earlier one, so an id names one node after a split has healed.
-//! - A removal is final for its admission: no concurrent change of the entry brings the node back.
+//! Invariants:
+//! - If two nodes were admitted with the same id during a network split, the later one replaces the earlier one.
+//! - A removal is final: no concurrent change to the entry restores the node. Only a new admission can reuse its id.
 //! - Links and succession are functions of the table, so nodes with equal tables agree on both.
 
 use std::collections::BTreeMap;
@@ -17,9 +18,9 @@ use super::{MemberRole, Topology};
 
 /// The maximum number of entries. Beyond it, the oldest removal is discarded.
 const ENTRIES_MAX: usize = 1000;
-/// The number of nodes at the head of the succession to which every joined node has a link. With three, the next Leader
-/// is already connected after two failures; further failures require adopted links. Each additional hub costs one link
-/// per joined node.
+/// The number of *hubs*: the first nodes in the succession, to which every joined node has a link. With three hubs, the
+/// next Leader is already connected after two failures; further failures require adopted links. Each additional hub
+/// costs one link per joined node.
 const HUB_COUNT: usize = 3;
 /// A bit set in the version of a removal, which makes it greater than any version derived from a clock.
 const REMOVAL_BIT: u64 = 1 << 62;
@@ -52,7 +53,7 @@ pub struct JoinedNode {
     pub team: Team,
     pub host: String,
     pub port: u16,
-    /// The node's links in addition to those to the head of the succession.
+    /// The node's neighbors other than the hubs (see `HUB_COUNT`).
     pub neighbors: Vec<NodeId>,
 }
 
@@ -130,7 +131,8 @@ impl JoinedNodes {
         is_changed
     }
 
-    /// Writes the next version of an entry. Has no effect if that admission was removed or replaced.
+    /// Writes the next version of an entry. Has no effect if the node was removed, or if a later node was admitted with
+    /// its id.
     pub fn update(&mut self, id: NodeId, unix_ms: u64, node: JoinedNode) {
         let previous = self.0.get(&id).filter(|existing| existing.admitted_ms == node.admitted_ms);
         if previous.is_some_and(|existing| existing.state == JoinState::Left) {
@@ -150,7 +152,8 @@ impl JoinedNodes {
         if self.is_empty() {
             return topology;
         }
-        // The first node of a cluster is the only configured one that can be removed.
+        // Of the configured nodes, only the founding node, which has the Leader role, can be removed through this
+        // table.
         topology.members.retain(|id, member| member.role != Role::Leader || !self.has_state(id, JoinState::Left));
         let mut succession: Vec<NodeId> =
             topology.succession().into_iter().filter(|id| self.member(id).is_none()).cloned().collect();

@@ -1,7 +1,8 @@
 //! Paths through the overlay network, and the shortest-path search that selects them.
 //!
 //! The search ignores load and data, so all nodes with the same snapshot find the same path. It selects the path with
-//! the fewest hops. Ties are broken by the most preferred nodes on the path, and then lexicographically.
+//! the fewest hops. Among those, it selects the path that contains the largest number of nodes that the caller marks as
+//! *preferred*. Remaining ties are broken by node id.
 //!
 //! The algorithm is a breadth-first search that keeps only the best path to each node. This is sufficient because hop
 //! counts and preferred-node counts are additive, and all paths in a layer have the same length. The best path to a

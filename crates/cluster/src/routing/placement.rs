@@ -7,20 +7,21 @@
 //! # Algorithm
 //!
 //! Each member of a team is scored for each date by a hash. The members with the highest scores receive the partition,
-//! except those that already store their fair share of the team's bytes. A member thus ends up with less than its fair
-//! share plus one partition (plus n partitions with n replicas, because the last partitions may find all other members
-//! full).
+//! except those that already store their fair share of the team's bytes. With n replicas, a member exceeds its fair
+//! share by less than n partitions.
 //!
 //! The score depends on the date and not on the digest, so a partition that is ingested again stays on its nodes.
-//! Partitions are also processed in the order of a hash of the date, so adding or removing one shifts the bound only
-//! slightly for later partitions.
+//! Partitions are also processed in the order of a hash of the date, so adding or removing one rarely moves the others.
 //!
 //! # Failure domains
 //!
-//! Two members *share fate* if the loss of a single node disconnects both from the Leader. In the tree of cut nodes
-//! (articulation points), this is the case exactly if both descend from the same child of the Leader. So if any two
-//! members do not share fate, then for every choice of the first replica some member does not share its fate, and
-//! choosing replicas greedily finds that member. Avoiding shared fate and shared hosts takes priority over balance.
+//! Two members *share fate* if the loss of a single node disconnects both from the Leader. Such a node is a *cut node*
+//! (articulation point). For example, with the links Leader-B, B-C and B-D, members C and D share fate because both
+//! depend on B.
+//!
+//! Shared fate divides the members into disjoint groups. Whichever member receives the first replica, a greedy choice
+//! therefore finds a second one in another group if there is one. Avoiding shared fate and shared hosts takes priority
+//! over balance.
 //!
 //! The first replica goes to a member that already has the files, if one is available, so that it can serve queries
 //! while the others fetch theirs. The other replicas are chosen regardless of which members have the files. Members
@@ -66,7 +67,7 @@ pub struct PartitionToPlace {
     /// Whether a live node has the partition, so that other nodes can fetch it.
     pub is_fetchable: bool,
     /// Whether the partition belongs to a dataset that was added at run time. No host has source files for it.
-    pub is_added: bool,
+    pub added_at_runtime: bool,
 }
 
 /// All inputs that determine a placement.
@@ -119,9 +120,10 @@ pub struct Placement {
 }
 
 impl Placement {
-    /// Replaces the placement with its difference from `base`. The operation is its own inverse, so it both encodes and
-    /// decodes a delta. In a delta, a partition that has the same replica nodes as in `base` has been removed.
-    pub fn toggled(&self, base: &Placement) -> Placement {
+    /// Returns the delta between this placement and `base`. The operation is its own inverse, so it both encodes and
+    /// decodes a delta. A delta lists new and changed partitions with their new nodes, and removed partitions with
+    /// their nodes from `base`.
+    pub fn symmetric_diff(&self, base: &Placement) -> Placement {
         let changed = self.replica_nodes.iter().filter(|(id, nodes)| base.replica_nodes.get(id) != Some(nodes));
         let removed = base.replica_nodes.iter().filter(|(id, _)| !self.replica_nodes.contains_key(id));
         Placement {
@@ -209,7 +211,8 @@ pub fn place(input: &PlacementInput) -> Placement {
         replica_nodes.insert(partition.id, chosen_nodes);
     }
     unplaceable_partitions.sort();
-    let added = input.partitions.iter().filter(|partition| partition.is_added).map(|partition| partition.id).collect();
+    let added =
+        input.partitions.iter().filter(|partition| partition.added_at_runtime).map(|partition| partition.id).collect();
     Placement {
         leader: input.leader.clone(),
         incarnation: input.incarnation,
@@ -221,13 +224,17 @@ pub fn place(input: &PlacementInput) -> Placement {
     }
 }
 
-/// Computes the digest of the input, without added datasets. Platforms may compute different digests, which causes one
-/// rebalancing when the Leader changes.
+/// Computes the digest of the input, without datasets added at run time. The digest may differ between platforms, so a
+/// failover to a Leader on another platform can trigger one extra rebalancing.
 fn input_digest(input: &PlacementInput) -> u64 {
     let mut hasher = Xxh3::new();
     (&input.root, &input.members, &input.lost_members, &input.hosts, input.replicas).hash(&mut hasher);
     input.graph.links().for_each(|link| link.hash(&mut hasher));
-    input.partitions.iter().filter(|partition| !partition.is_added).for_each(|partition| partition.hash(&mut hasher));
+    input
+        .partitions
+        .iter()
+        .filter(|partition| !partition.added_at_runtime)
+        .for_each(|partition| partition.hash(&mut hasher));
     hasher.finish()
 }
 

@@ -17,7 +17,7 @@ fn input(links: &str, leader: &str, members: &str, days: u32, replicas: Replicas
         team: "t".into(),
         nodes_with_files: nodes_with_files.clone(),
         is_fetchable: true,
-        is_added: false,
+        added_at_runtime: false,
     });
     PlacementInput {
         leader: leader.into(),
@@ -210,8 +210,9 @@ fn adding_or_removing_a_member_moves_few_replicas() {
 /// Twenty nodes join a cluster of six, then ten of them leave and five crash. Compares the number of moved replicas
 /// with the minimum: one share per new node, plus all replicas of the departed nodes.
 ///
-/// The minimum is not reached because the first replica stays on a node that has the files, and the excess of those
-/// nodes moves as the member count changes. Ten sets of dates are used to average out chance.
+/// The test allows 1.8 times the minimum. Only the original nodes have the source files, so they keep every first
+/// replica and exceed their fair share. Each change in the member count changes that share and moves some additional
+/// replicas. Ten sets of dates are used to average out the randomness of the hash.
 #[test]
 fn membership_churn_moves_close_to_minimum() {
     let (mut moved, mut minimum) = (0, 0);
@@ -260,17 +261,17 @@ fn membership_churn_moves_close_to_minimum() {
 #[test]
 fn a_write_moves_no_other_partition() {
     let mut full_input = input(DENSE_TOPOLOGY, "A", "B C D E", 300, Replicas::Count(2));
-    full_input.partitions.iter_mut().for_each(|partition| partition.is_added = true);
+    full_input.partitions.iter_mut().for_each(|partition| partition.added_at_runtime = true);
     let mut growing_input = PlacementInput { partitions: Vec::new(), ..full_input.clone() };
     let mut placement = place(&growing_input);
     for partition in &full_input.partitions {
         growing_input.partitions.push(partition.clone());
         growing_input.previous_placement = Some(Arc::new(placement.clone()));
         let next = place(&growing_input);
-        let difference = next.toggled(&placement);
+        let difference = next.symmetric_diff(&placement);
         assert_eq!(Vec::from_iter(difference.replica_nodes.keys()), [&partition.id]);
         assert_eq!(
-            (difference.toggled(&placement), placement.toggled(&next).toggled(&next)),
+            (difference.symmetric_diff(&placement), placement.symmetric_diff(&next).symmetric_diff(&next)),
             (next.clone(), placement)
         );
         placement = next;

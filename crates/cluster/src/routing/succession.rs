@@ -32,8 +32,8 @@ pub struct UnlinkedNodes {
 }
 
 impl UnlinkedNodes {
-    /// Updates the set from the link graph. An unreachable node counts only if one of its configured neighbors is
-    /// reachable, because nodes behind a failed node may still be healthy.
+    /// Updates the set from the link graph. An unreachable node is included only if one of its configured neighbors is
+    /// reachable. Otherwise it may be healthy and merely cut off by another node's failure.
     pub fn update(&mut self, topology: &Topology, own_id: &NodeId, announcements: &Announcements, now: Moment) {
         if self.graph_version == announcements.graph_version() {
             return;
@@ -126,7 +126,8 @@ mod tests {
         }
     }
 
-    /// Checks which Leader node A selects after receiving announcements from the nodes in `announced`.
+    /// Checks which Leader node A selects after receiving announcements from the nodes in `announced`. `expected` is
+    /// the Leader's id and incarnation, such as `"C 7"`.
     fn check(announced: &str, draining: &str, is_starting: bool, own_incarnation: Option<u64>, expected: &str) {
         let topology = topology();
         let mut announcements =

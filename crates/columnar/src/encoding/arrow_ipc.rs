@@ -53,6 +53,7 @@ impl Encoding for ArrowIpc {
 
 impl Measure for ArrowIpc {}
 
+/// Writes the chunks as one IPC stream, and returns it with the metadata of each chunk.
 fn write_chunks(chunks: &[Chunk], schema: &SchemaRef) -> Result<(Vec<u8>, Vec<ChunkMeta>), ArrowError> {
     assert!(!chunks.is_empty(), "a message must contain at least one chunk");
     let mut reader = BlockReader::new(chunks.iter().flat_map(|chunk| &chunk.slices));

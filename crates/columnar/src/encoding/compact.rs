@@ -253,7 +253,7 @@ mod tests {
         );
         let (rows, mut values) =
             rows_and_dictionary::<Int32Type>(&join(&[a.clone(), b], &a.schema()).expect("the batches can be joined"));
-        let some_string = |some_string: &str| Some(some_string.to_owned());
+        let some_string = |text: &str| Some(text.to_owned());
         assert_eq!(
             rows,
             [

@@ -115,6 +115,8 @@ impl EncodedBytesWriter {
 mod tests {
     use super::*;
 
+    /// Each letter of a test case appends one buffer: `p` is copied, `s` is a small shared buffer, and `l` is a large
+    /// one.
     #[test]
     fn preserves_bytes_and_shares_large_buffers() {
         let large = Bytes::from((0..3 * SHARED_BYTES_MIN).map(|byte| byte as u8).collect::<Vec<_>>());

@@ -12,7 +12,7 @@
 //! `bytes` of a message's chunks sum to its length.
 //!
 //! - [`arrow_ipc`], [`row_block`] and `json` implement the encodings.
-//! - [`size`] bounds the size of a chunk, and [`with_encoded_rows`] decides how many chunks a message contains.
+//! - [`size`] bounds the size of a chunk, and [`packing`] decides how many chunks a message contains.
 //! - [`schema`] serializes schemas, and [`encoded_bytes`] holds the buffers of a message.
 //! - `compact` and `ipc_stream` contain Arrow helpers that the encodings share.
 
@@ -77,8 +77,8 @@ pub trait Encoding: Measure + Send + Sync {
     fn decode(&self, bytes: &[u8], metas: &[ChunkMeta], schema: &SchemaRef) -> Result<Vec<RecordBatch>, DecodeError>;
 
     /// Encodes one chunk as a self-contained message.
-    fn encode_chunk(&self, encode_chunk: &Chunk, schema: &SchemaRef) -> Result<Bytes, EncodeError> {
-        Ok(self.encode_message(std::slice::from_ref(encode_chunk), schema)?.0.to_contiguous())
+    fn encode_chunk(&self, chunk: &Chunk, schema: &SchemaRef) -> Result<Bytes, EncodeError> {
+        Ok(self.encode_message(std::slice::from_ref(chunk), schema)?.0.to_contiguous())
     }
 
     /// Returns whether these chunks are already encoded, so that building their message only copies bytes.

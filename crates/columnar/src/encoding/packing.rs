@@ -13,7 +13,8 @@ use crate::array_size::{batch_bytes, mean_bytes, sum_over_columns};
 /// The target size of an encoded message, large enough to make the per-message overhead negligible.
 pub const TARGET_MESSAGE_BYTES: u64 = 1 << 20;
 
-/// The longest float has 24 characters. A timestamp with its UTC offset has as many, plus two quotes.
+/// The maximum size of a number or timestamp in JSON. The longest float has 24 characters; a timestamp with its UTC
+/// offset is about as long and needs two quotes.
 const JSON_NUMBER_BYTES: f64 = 26.0;
 
 /// Tracks the estimated size of a message while chunks are added.
@@ -55,6 +56,8 @@ pub(super) fn json_bytes(slices: &[RowSlice]) -> u64 {
     sum_over_slices(slices, json_batch_bytes, |field| field.name().len() as u64 + 4 + JSON_NUMBER_BYTES as u64)
 }
 
+/// Estimates the JSON size of a batch. A string needs 2 bytes for its quotes, and each value needs 4 bytes for the
+/// quotes around its name, the colon and the comma.
 fn json_batch_bytes(batch: &RecordBatch) -> u64 {
     sum_over_columns(batch, |name, column| {
         let value_bytes = match column.as_any_dictionary_opt() {

@@ -6,6 +6,7 @@ use arrow::ipc::writer::StreamWriter;
 use super::ipc_stream::read_stream;
 use super::{DecodeError, EncodeError};
 
+/// Takes the place of the encoding's name in error messages.
 const NAME: &str = "a schema";
 
 /// Encodes a schema as an Arrow IPC stream without batches.

@@ -43,7 +43,7 @@ impl<W: Write> CsvRowWriter<W> {
 
     /// Writes a batch and flushes the output.
     pub fn write(&mut self, batch: &RecordBatch) -> Result<(), ArrowError> {
-        let prepare_column = |prepare_column| Ok((formatter(prepare_column)?, prepare_column.logical_nulls()));
+        let prepare_column = |column| Ok((formatter(column)?, column.logical_nulls()));
         let columns = batch.columns().iter().map(|values| prepare_column(values.as_ref()));
         let columns = columns.collect::<Result<Vec<_>, ArrowError>>()?;
         for row in 0..batch.num_rows() {

@@ -4,7 +4,7 @@
 //!
 //! - [`request`]: queries and their options.
 //! - [`response`]: the state, totals, coverage and footer that accompany the rows of a result.
-//! - [`parse_query_id`]: the id by which a client refers to a query and its result.
+//! - [`query_id`]: the id by which a client refers to a query and its result.
 //! - [`failure`]: the error type.
 //! - [`reason`]: the table of reason codes and their mapping to each protocol.
 //! - [`status`]: a node's view of itself and of the cluster.

@@ -149,9 +149,10 @@ impl QuerySpec {
     }
 }
 
-/// Returns the default table of a cluster that has no configured dataset: the only table, or else `observations`.
+/// Returns the default table of a cluster that has no configured dataset. If there is exactly one table, it is the
+/// default; otherwise the default is `observations`.
 ///
-/// Earlier versions and the sides of a conflict (`NAME@…`) do not count.
+/// Tables named `NAME@…`, which are earlier versions or the sides of a conflict, are not counted.
 pub fn default_table<'a>(tables: &[&'a str]) -> &'a str {
     let mut current_tables = tables.iter().filter(|name| !name.contains('@'));
     match (current_tables.next(), current_tables.next()) {

@@ -84,8 +84,8 @@ pub struct MissingPartition {
     pub message: String,
 }
 
-/// The outcome for the partitions of the manifest, combined over all leaves of the plan. Each partition is counted
-/// under its worst outcome.
+/// Reports which of a query's partitions contributed to its result. If the plan scans a partition more than once, as in
+/// a self-join, the partition is counted once, under its worst outcome.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct CoverageSummary {
     /// The digest of the pinned manifest, 32 hexadecimal digits.

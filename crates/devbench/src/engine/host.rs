@@ -78,10 +78,10 @@ pub fn run(arguments: &BenchHostArgs) -> Result<Exit, CliError> {
         let cache = cache.map_err(|error| CliError::with_cause(Exit::FAILED, "cannot open the host cache", &error))?;
         let bench = HostBench { tcp: tcp.client(), sockets: sockets.client(), cached: cached.client(), cache };
         tokio::time::sleep(SETTLE_DELAY).await;
-        bench.run_round(0, &mut RoundTimes::default()).await?;
+        bench.round(0, &mut RoundTimes::default()).await?;
         let mut times = RoundTimes::default();
         for round in 1..=arguments.rounds {
-            bench.run_round(round, &mut times).await?;
+            bench.round(round, &mut times).await?;
         }
         print!("PM2.5 from 5 to about 35, all columns, {} rounds\n{}", arguments.rounds, times.render());
         bench.run_load_test(Duration::from_secs(arguments.duration)).await
@@ -108,8 +108,8 @@ fn check_totals(batches: &[RecordBatch], expected: (usize, i64)) -> Result<(), C
 }
 
 impl HostBench {
-    async fn run_round(&self, run_round: u32, times: &mut RoundTimes) -> Result<(), CliError> {
-        let max = 35.0 + f64::from(run_round) / 100.0;
+    async fn round(&self, round: u32, times: &mut RoundTimes) -> Result<(), CliError> {
+        let max = 35.0 + f64::from(round) / 100.0;
         let expected = totals(&times.measure("fetched over TCP", fetch(&self.tcp, range_query(max))).await?);
         let variants = [
             ("fetched over Unix sockets", &self.sockets),

@@ -108,6 +108,8 @@ async fn wait_until_idle(nodes: &Nodes) -> bool {
     false
 }
 
+/// Returns whether a node has no queries, result bytes or work. `turns_given` and `turns_waiting` count the CPU time
+/// slices that are running and queued.
 fn is_idle(metrics: &Metrics) -> bool {
     let queries = metrics.active_requests + metrics.queue_size + metrics.results;
     let bytes = metrics.result_bytes + metrics.result_disk_bytes + metrics.result_bytes_reserved;

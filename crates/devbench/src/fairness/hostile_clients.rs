@@ -1,5 +1,5 @@
-//! The `strangers` scenario: measures how idle connections, unread responses and malformed requests affect other
-//! clients.
+//! The `strangers` scenario: measures how hostile clients affect the others. Hostile clients open idle connections,
+//! leave responses unread, or send malformed requests.
 
 use std::io;
 use std::time::Duration;
@@ -22,8 +22,8 @@ const IDLE_CONNECTIONS: usize = 1_000;
 const UNREAD_RESPONSES: usize = 50;
 /// Number of malformed requests per frontend, over all rounds.
 const MALFORMED_REQUESTS: u32 = 10_000;
-/// Number of interleaved repetitions. The p99 of one run is its fifth slowest query, which varies by 50% between runs
-/// even on a quiet machine.
+/// Number of interleaved repetitions. One run is too noisy: its p99 is only its fifth slowest query, and varies by 50%
+/// between runs even on a quiet machine.
 const ROUNDS: u32 = 4;
 /// The sender runs at the lowest priority, because real hostile clients use their own machines.
 const SENDER_NICENESS: i32 = 19;

@@ -25,22 +25,22 @@ pub const MODEST_TEAM: &str = "modest";
 pub const GREEDY_TEAM: &str = "greedy";
 /// The teams of the `weights` scenario, with their weights.
 pub const WEIGHTED_TEAMS: [(&str, f64); 3] = [("light", 1.0), ("middle", 2.0), ("heavy", 4.0)];
-/// The query kind of scans before the overload. [`SCAN_AFTER_OVERLOAD`] and [`SCAN_AT_5X`] are those after it and at
-/// its peak.
+/// The query kinds that label the scans of the `overload` scenario: before the overload, after it, and at five times
+/// the peak load.
 pub const SCAN_BEFORE_OVERLOAD: &str = "scan_before";
 pub const SCAN_AFTER_OVERLOAD: &str = "scan_after";
 pub const SCAN_AT_5X: &str = "scan_5x";
-/// The closed-loop run that measures peak throughput. It is repeated before sensitive scenarios and around the
-/// overload, because the speed of a shared machine varies by 20% or more.
+/// The name of the closed-loop run that measures peak throughput. The measurement is repeated during the benchmark, for
+/// example before and after the overload, because the speed of a shared machine varies by 20% or more.
 pub const PEAK_SCAN: &str = "peak_scan";
 pub const OVERLOAD_PEAKS: [&str; 2] = ["peak_before_overload", "peak_after_overload"];
 /// The scenario in which two teams use different protocols; see [`Protocol`].
 pub const PROTOCOLS: &str = "protocols";
-/// Number of rounds of the [`PROTOCOLS`] scenario. Each protocol is also measured alone before and after every round,
-/// because the error of a single run exceeds the tolerance for shares.
+/// Number of rounds of the [`PROTOCOLS`] scenario. A single run is too noisy to compare shares, so each protocol is
+/// also measured alone before and after every round.
 pub const PROTOCOL_ROUNDS: usize = 3;
-/// The scenario in which one team groups all rows and the other runs point queries. [`PEAK_GROUPING`] measures the peak
-/// rate of groupings, and [`GROUPING_BASELINE`] the point queries alone.
+/// The scenario in which one team runs `GROUP BY` queries over all rows and the other runs point queries. The run
+/// [`PEAK_GROUPING`] measures the peak rate of the former, and [`GROUPING_BASELINE`] measures the point queries alone.
 pub const GROUPING: &str = "grouping";
 pub const PEAK_GROUPING: &str = "peak_grouping";
 pub const GROUPING_BASELINE: &str = "grouping_without";
@@ -88,7 +88,7 @@ pub struct EqualTeamsMetrics {
     /// The minimum of those ratios divided by the maximum: the mean, and the worst window.
     pub min_max_share: f64,
     pub min_max_share_worst: f64,
-    /// Latencies of the modest team, with the greedy team and alone.
+    /// Latencies of the modest team (the "victim"), both while the greedy team is active and alone.
     pub victim_small_p99_ms: f64,
     pub victim_small_alone_p99_ms: f64,
     pub victim_scan_p99_ms: f64,
@@ -141,7 +141,7 @@ pub struct ProtocolShares {
     pub received_ratio: f64,
 }
 
-/// Metrics for a team running point queries while another offers ten times its share in groupings of all rows.
+/// Metrics for a team that runs point queries while another team sends `GROUP BY` queries at ten times its share.
 #[derive(Debug, Clone, PartialEq, Serialize)]
 pub struct GroupingMetrics {
     /// As in [`EqualTeamsMetrics`].
@@ -166,7 +166,7 @@ pub struct WeightMetrics {
 pub struct OverloadMetrics {
     /// Successful requests per second at five times the peak load, divided by the peak throughput.
     pub goodput_ratio_5x: f64,
-    /// The p99 time from due to rejection over all stages, or 0 if nothing was rejected.
+    /// The p99 time from when a request was due until it was rejected, over all stages, or 0 if nothing was rejected.
     #[serde(rename = "refuse_p99_ms")]
     pub reject_p99_ms: f64,
     #[serde(rename = "refused")]
@@ -237,13 +237,14 @@ impl<'a> Runs<'a> {
         (seconds > 0.0).then(|| (ends().count() - 1) as f64 / seconds)
     }
 
-    /// Returns the mean throughput of those closed-loop runs that exist.
+    /// Returns the mean throughput of the named closed-loop runs, ignoring any that did not take place.
     fn mean_peak(&self, scenarios: impl IntoIterator<Item: AsRef<str>>) -> Option<f64> {
         let peaks: Vec<f64> = scenarios.into_iter().filter_map(|name| self.peak_throughput(name.as_ref())).collect();
         (!peaks.is_empty()).then(|| peaks.iter().sum::<f64>() / peaks.len() as f64)
     }
 
-    /// Compares received with fair service in each second of `scenario`, and its latencies with those of `alone`.
+    /// Compares received with fair service in each second of `scenario`. Also compares the modest team's latencies with
+    /// those in the baseline run named `alone`.
     fn equal_teams(&self, scenario: &str, alone: &str, costs: Costs) -> Option<EqualTeamsMetrics> {
         let (run, alone) = (self.run(scenario)?, self.run(alone)?);
         let cost = |record: &Record| costs.cost_of(record);
@@ -326,10 +327,10 @@ impl<'a> Runs<'a> {
         let sum: f64 = WEIGHTED_TEAMS.iter().map(|(team, _)| total_for(team)).sum();
         let weights: f64 = WEIGHTED_TEAMS.iter().map(|(_, weight)| weight).sum();
         let team_shares = WEIGHTED_TEAMS.map(|(team, weight)| (team, total_for(team) / sum, weight / weights));
-        let error = team_shares.iter().map(|(_, part, fair)| (part / fair - 1.0).abs()).fold(0.0, f64::max);
+        let error = team_shares.iter().map(|(_, share, fair)| (share / fair - 1.0).abs()).fold(0.0, f64::max);
         Some(WeightMetrics {
             max_share_error: if sum > 0.0 { error } else { 1.0 },
-            shares: team_shares.iter().map(|(team, part, _)| ((*team).to_owned(), *part)).collect(),
+            shares: team_shares.iter().map(|(team, share, _)| ((*team).to_owned(), *share)).collect(),
         })
     }
 

@@ -1,13 +1,13 @@
-//! `overlay-devbench fairness`: measures the Leader's fairness and overload guarantees from the outside, and compares
-//! them with FIFO.
+//! `overlay-devbench fairness`: measures the Leader's fairness and overload guarantees as clients see them, and
+//! compares the results with those of FIFO scheduling.
 //!
-//! Each strategy gets fresh nodes on the same generated data. Loads are multiples of its measured peak throughput,
-//! which is measured again before sensitive scenarios.
+//! Each strategy gets fresh nodes on the same generated data. Loads are multiples of the peak throughput of those
+//! nodes. The peak is measured again before the scenarios that depend on it most.
 //!
 //! - [`scenarios`] defines the loads. [`cancel`], [`costly_sql`], [`hostile_clients`], [`protocols`] and
 //!   [`slow_reader`] implement those that need special clients.
 //! - [`data`] and [`mod@configuration`] set up the dataset and nodes.
-//! - [`measures`] and [`flow_level`] compute the metrics.
+//! - [`measures`] and [`shares`] compute the metrics.
 //! - [`goals`] and [`goal_table`] compare them with their targets.
 //!
 //! A scenario that could not run has no metrics, and missed goals are always shown. The load generator shares the cores
@@ -351,7 +351,8 @@ async fn measure_strategy(
     Ok(StrategyOutcome { label: label.to_owned(), records, memory, cores_used })
 }
 
-/// Runs point queries alone, and then with a team that offers ten times its share in groupings.
+/// Runs point queries alone, and then next to a team that sends `GROUP BY` queries at ten times its share. A share is
+/// half of the peak rate.
 async fn run_grouping(nodes: &Nodes, scenarios: &Scenarios, costs: Costs) -> Vec<Record> {
     let scenarios = Scenarios { scan: Arc::new(data::grouping()), ..scenarios.clone() };
     let mut records = run_load(nodes, scenarios.point_queries(GROUPING_BASELINE, None)).await;

@@ -21,9 +21,9 @@ use crate::nodes::Nodes;
 
 /// The terminator of a complete chunked HTTP body.
 const BODY_END: &[u8] = b"\r\n0\r\n\r\n";
-/// The date range for HTTP and Flight SQL scans. With plain strings, these days have as many bytes as the full range
-/// has in the native encoding. Full-range results would take a second each and finish together, which is too coarse for
-/// one-second windows.
+/// The date range for HTTP and Flight SQL scans. These protocols send strings without dictionary encoding, so four days
+/// take as many bytes as the whole dataset does in the native protocol. Scans of the whole dataset would take a second
+/// each and finish together, which is too coarse for one-second windows.
 const HTTP_DATE_FILTER: &str = "from=20200810&to=20200813";
 const SQL_DATE_FILTER: &str = "utc >= '2020-08-10' AND utc < '2020-08-14'";
 const READ_BUFFER_BYTES: usize = 256 << 10;

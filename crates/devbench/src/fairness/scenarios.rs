@@ -1,14 +1,15 @@
 //! Defines each scenario as a run of the load generator: its teams, queries, rates and duration.
 //!
-//! Loads are multiples of the measured peak throughput. A team's *share* is half of the peak scan rate. The modest team
-//! sends evenly spaced scans at half of its share, plus small queries with Poisson arrivals.
+//! Loads are multiples of the measured peak throughput. Most scenarios have two teams, and the *share* of each is half
+//! of the peak scan rate. The *greedy* team sends far more than its share. The *modest* team sends evenly spaced scans
+//! at half of its share, plus small queries with Poisson arrivals.
 //!
-//! The scans are evenly spaced because random arrivals would queue behind each other, more so on half a machine than on
-//! a whole one. That could more than double their latency through no fault of the scheduler. Spaced four scan durations
-//! apart, they queue only if the team gets less than its share.
+//! The scans are evenly spaced because random arrivals would sometimes queue behind each other, especially when the
+//! team has only half of the machine. That could more than double their latency through no fault of the scheduler.
+//! Spaced four scan durations apart, they queue only if the team gets less than its share.
 //!
-//! The modest team stays well below its share because sending, receiving and rejecting the greedy team's excess
-//! requests also takes CPU. Half of the remainder is less than the nominal share.
+//! The modest team stays well below its share because the greedy team's excess requests use CPU even when they are
+//! rejected. The capacity that is really available to each team is therefore less than its nominal share.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -31,8 +32,8 @@ const SCAN_CONCURRENCY: usize = 8;
 const SMALL_CONCURRENCY: usize = 4;
 /// The deadline of requests in the overload scenario. A later result is considered worthless.
 const OVERLOAD_DEADLINE: Duration = Duration::from_secs(2);
-/// How long to wait for results after the last request was due. A request that spans the end of the measurement counts
-/// only if it finishes, so it must have time to finish even with the smallest weight.
+/// How long to wait for results after the last request was due. A request that is still running at the end of the
+/// measurement counts only if it finishes, so even the team with the smallest weight needs time to finish its requests.
 const GRACE: Duration = Duration::from_secs(1);
 /// The grace period for the goodput comparison with FIFO, which runs all of its queries concurrently. Cutting off a
 /// random subset of them would distort the measured goodput in either direction.

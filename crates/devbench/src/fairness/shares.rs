@@ -1,13 +1,16 @@
 //! Computes the service that each team received in each second, and the service that would have been fair.
 //!
-//! *Received service.* A successful request is worth the cost of its kind, spread evenly over its execution time on the
-//! Leader (the footer's time without queueing, ending when the request finished). Rejected and aborted requests are
-//! worth nothing, whatever they cost.
+//! *Received service.* A successful request counts as the cost of its query kind. The cost is spread evenly over the
+//! time in which the request executed on the Leader, excluding queueing. Rejected and aborted requests count as zero,
+//! even if they used resources.
 //!
-//! *Fair service.* An ideal fluid server distributes the same total per second as the real one, using weighted max-min
-//! fairness among the backlogged teams in steps of one millisecond. Work joins its backlog when it is due. A team with
-//! low demand is thus measured against its demand, and a greedy team against the remaining capacity. Neither window
-//! boundaries nor request lengths appear as unfairness. The total itself is evaluated separately, as work conservation.
+//! *Fair service.* An ideal fluid server provides the same total service per second as the real one. In steps of one
+//! millisecond, it divides that service among the backlogged teams by weighted max-min fairness. A request joins its
+//! team's backlog when it is due.
+//!
+//! A team with low demand is thus measured against its demand, and a greedy team against the remaining capacity. Window
+//! boundaries and long requests do not show up as unfairness. Whether the total is high enough is checked separately,
+//! by the `conservation` scenario.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

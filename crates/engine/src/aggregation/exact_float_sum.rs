@@ -12,7 +12,7 @@ const UNIT_BITS: u32 = 64;
 /// values.
 const EXACT_UPPER_BOUND: f64 = (1_u64 << 30) as f64;
 
-/// Smaller values are added as floats unless they are multiples of 0.1, because they may have bits finer than one unit.
+/// Values below this magnitude are added as floats, because they may have bits finer than one unit. Zero is exact.
 const EXACT_LOWER_BOUND: f64 = 1.0 / (1_u64 << 11) as f64;
 
 /// A sum with an exact fixed-point part and a floating-point remainder.

@@ -92,9 +92,11 @@ pub struct PartialState {
 pub struct PartialAggregate {
     /// The grouping keys. If there are none, all rows form one group.
     pub keys: Vec<WireExpression>,
-    /// The number of trailing keys for which only the distinct values matter, as for `count(DISTINCT …)`, and not their
-    /// combinations. A node may group by these keys one at a time, with NULL for the others, as long as each row
-    /// contributes to one state.
+    /// The number of trailing `keys` that come from aggregates such as `count(DISTINCT x)` instead of from `GROUP BY`.
+    ///
+    /// Only the distinct values of each such key matter, not their combinations. For two such keys `x` and `y`, a node
+    /// may therefore return the groups `(x, NULL)` and `(NULL, y)` instead of `(x, y)`. Each row must still be counted
+    /// in the states of only one group.
     pub extra_keys: usize,
     pub states: Vec<PartialState>,
 }
@@ -103,6 +105,7 @@ pub struct PartialAggregate {
 #[derive(Debug)]
 pub struct BoundAggregate {
     pub keys: Vec<Arc<dyn PhysicalExpr>>,
+    /// The number of trailing `keys` that come from aggregates such as `count(DISTINCT x)`.
     pub extra_keys: usize,
     pub states: Vec<BoundState>,
     /// The output schema. Each row is one group: its keys, followed by its state columns.
@@ -182,28 +185,28 @@ fn invalid_aggregate(reason: String) -> DataFusionError {
 /// expression.
 pub fn is_supported_key(expr: &Arc<dyn PhysicalExpr>, table: &Schema) -> bool {
     let is_string = expr.data_type(table).is_ok_and(|data_type| matches!(data_type, DataType::Dictionary(..)));
-    is_cheap_row_expression(expr, table) && (is_string && expr.is::<Column>() || is_number(expr, table))
+    is_cheap_row_expression(expr, table) && (is_string && expr.is::<Column>() || is_int_encodable(expr, table))
 }
 
 /// Returns whether scanning nodes can aggregate `expr`.
 pub fn is_supported_argument(expr: &Arc<dyn PhysicalExpr>, table: &Schema) -> bool {
-    is_cheap_row_expression(expr, table) && is_number(expr, table)
+    is_cheap_row_expression(expr, table) && is_int_encodable(expr, table)
 }
 
 fn is_float(expr: &Arc<dyn PhysicalExpr>, table: &Schema) -> bool {
     expr.data_type(table).is_ok_and(|data_type| data_type == DataType::Float64)
 }
 
-/// Returns whether [`encode_as_integers`] supports the type of `expr`.
-fn is_number(expr: &Arc<dyn PhysicalExpr>, table: &Schema) -> bool {
+/// Returns whether `expr` has a numeric, temporal or Boolean type that [`encode_as_integers`] supports.
+fn is_int_encodable(expr: &Arc<dyn PhysicalExpr>, table: &Schema) -> bool {
     use DataType::{Boolean, Date32, Float64, Int8, Int16, Int32, Int64, Timestamp};
     let is_supported =
         |data_type| matches!(data_type, Boolean | Date32 | Float64 | Int8 | Int16 | Int32 | Int64 | Timestamp(..));
     expr.data_type(table).is_ok_and(is_supported)
 }
 
-/// Returns whether `expr` depends on the row and on nothing else, and each of its nodes costs about as much as a
-/// comparison.
+/// Returns whether `expr` reads at least one column, is deterministic, and consists only of operations that cost about
+/// as much as a comparison.
 fn is_cheap_row_expression(expr: &Arc<dyn PhysicalExpr>, table: &Schema) -> bool {
     let (mut is_cheap, mut has_column, mut node_count) = (true, false, 0);
     let traversal = expr.apply(|node| {
@@ -222,7 +225,7 @@ fn is_cheap_row_expression(expr: &Arc<dyn PhysicalExpr>, table: &Schema) -> bool
                         || node.is::<NotExpr>();
                 // Strings may be compared but never computed.
                 let is_conversion = node.is::<CaseExpr>() || node.is::<CastExpr>() || node.is::<NegativeExpr>();
-                is_value || (is_comparison || is_conversion) && is_number(node, table)
+                is_value || (is_comparison || is_conversion) && is_int_encodable(node, table)
             }
         };
         Ok(if is_cheap { TreeNodeRecursion::Continue } else { TreeNodeRecursion::Stop })
@@ -237,7 +240,8 @@ fn is_cheap_operator(operator: Operator) -> bool {
     is_comparison || matches!(operator, And | Or) || operator.is_numerical_operators()
 }
 
-/// Returns the names and types of a state's columns.
+/// Returns the names and types of a state's columns. A 128-bit sum is split into `high` and `low`. `beyond` is the sum
+/// of the floats outside the range that can be summed exactly.
 fn state_fields(state: &BoundState) -> Vec<(&'static str, DataType)> {
     let integer = |name| (name, DataType::Int64);
     match state.kind {

@@ -75,7 +75,7 @@ pub struct LeafReport {
 #[derive(Debug, Default)]
 pub struct CoverageSink {
     leaves: Mutex<BTreeMap<u32, LeafReport>>,
-    /// For each leaf, the unassigned days that it would read if they had partitions.
+    /// For each leaf, the days that match its filter but are assigned to no node.
     unassigned_days: Mutex<BTreeMap<u32, BTreeSet<Date>>>,
 }
 

@@ -43,7 +43,7 @@ pub struct RemoteError {
     pub message: String,
 }
 
-/// Sends a scan request to a neighbor. Implemented by the transport crate. Nothing is sent until the stream is first
+/// Sends a scan request to a neighbor. Implemented by the node's gRPC client. Nothing is sent until the stream is first
 /// polled.
 pub trait RemoteScan: Send + Sync {
     /// Returns the neighbor's messages. An error in the stream concerns only the link to `next`.
@@ -170,7 +170,8 @@ impl ScanRun {
         ZoneStage::new(stage, functions, schema).map(Some)
     }
 
-    /// Returns a merger for the partial aggregates that pass through this node, if merging can reduce them.
+    /// Returns the settings for merging the partial aggregates that pass through this node, or `None` if merging cannot
+    /// reduce them.
     fn state_merge(&self) -> Option<StateMergeConfig> {
         // An invalid stage is rejected by the node that executes it.
         let Ok(Some(ZoneStage::Groups(groups))) = self.stage() else { return None };

@@ -175,20 +175,20 @@ impl MergeBuffer {
     }
 }
 
-/// Merges all states into one block. Returns `None` if merging saves little, or if a state is corrupt, which the reader
-/// must detect.
+/// Merges all states into one block. Returns `None` if that removes less than a quarter of the rows or a state is
+/// corrupt. The results are then forwarded unchanged, so that the reader detects any corruption.
 fn merged_block(groups: &ZoneGroups, buffered: &[ZoneStates]) -> Option<RowBlock> {
-    let mut merge = groups.new_merger();
+    let mut merger = groups.new_merger();
     let mut rows = 0;
     for results in buffered {
         let Some(states) = read_block(results, groups.schema())? else { continue };
         rows += states.rows();
-        merge.add(&states.to_batch().ok()?).ok()?;
+        merger.add(&states.to_batch().ok()?).ok()?;
     }
-    if merge.len() * 4 > rows * 3 {
+    if merger.len() * 4 > rows * 3 {
         return None;
     }
-    let block = RowBlock::from_batch(&merge.states(groups.schema()).ok()?).ok()?;
+    let block = RowBlock::from_batch(&merger.states(groups.schema()).ok()?).ok()?;
     Some(block).filter(|block| block.bytes().len() <= PART_BYTES_MAX)
 }
 

@@ -157,7 +157,8 @@ struct PartialZone {
     row_count: u64,
 }
 
-/// A zone that was truncated by a limit. It is set aside until it completes the limit together with other rows.
+/// A zone whose rows were truncated by a limit. It is held back, and accepted only once enough rows have arrived to
+/// reach the limit.
 #[derive(Debug)]
 struct TruncatedZone {
     result: ZoneResult,
@@ -444,11 +445,11 @@ mod tests {
         PartitionId { date: overlay_core::Date::new(2020, 8, day).unwrap(), digest: day.into() }
     }
 
-    fn zone_result(day: u8, zone_result: u32, rows: u64) -> (ZoneResult, Option<RowSlice>) {
+    fn zone_result(day: u8, zone_index: u32, rows: u64) -> (ZoneResult, Option<RowSlice>) {
         let result = ZoneResult {
             requested: id(day),
             partition: id(day),
-            zone: zone_result,
+            zone: zone_index,
             zone_count: 2,
             part: 0,
             is_last_part: true,

@@ -79,7 +79,7 @@ impl PlanScheduling {
         cancel_token: CancelToken,
         work_clock: Clock,
     ) -> PlanScheduling {
-        let concurrency = Arc::new(Semaphore::new(pool.width()));
+        let concurrency = Arc::new(Semaphore::new(pool.threads()));
         PlanScheduling { pool, share, meter, cancel_token, work_clock, cpu_nanos: Arc::default(), concurrency }
     }
 
@@ -169,11 +169,12 @@ pub fn without_scheduling(displayed: &str) -> String {
 
 /// How long a plan runs before it yields if no other query is waiting.
 ///
-/// This exceeds the total time of most plans, because each yield costs a wait for the next slice. With 10 ms, those
-/// waits took a tenth of the time of a query that groups a million rows by hour. A higher value delays cancellation.
+/// Most plans finish within one slice, which matters because each yield costs a wait for the next. With slices of 10
+/// ms, a query that groups a million rows by hour spent a tenth of its time waiting. A higher value delays
+/// cancellation.
 const TIME_SLICE: Duration = Duration::from_millis(100);
-/// The slice duration while another query is next in line. A small query waits this long several times before it
-/// finishes.
+/// The slice duration while another query is next in line. It is short because even a small query needs several slices,
+/// and may wait this long for each.
 const CONTENDED_TIME_SLICE: Duration = Duration::from_millis(3);
 /// The slice duration once a plan has used more than [`LONG_PLAN_THRESHOLD`], regardless of contention.
 const LONG_PLAN_TIME_SLICE: Duration = CONTENDED_TIME_SLICE;

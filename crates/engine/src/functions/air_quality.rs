@@ -1,7 +1,7 @@
 //! The air-quality SQL functions `aqi`, `aqi_category`, `aqi_category_name`, `aqi_color` and `is_mobile`.
 //!
-//! They apply the rules in [`overlay_ingest::airnow::air_quality`] to columns. Input that those rules do not cover,
-//! such as an unknown AirNow parameter or a date with other breakpoints, is an error and never NULL.
+//! They apply the rules in [`overlay_ingest::airnow::air_quality`] to columns. Input that those rules do not cover is
+//! an error and never NULL. Examples are an unknown AirNow parameter and a date before the supported AQI standards.
 
 use std::sync::{Arc, LazyLock};
 
@@ -77,8 +77,8 @@ fn coerce_string(data_type: &DataType) -> Option<DataType> {
     }
 }
 
-/// Coerces an index argument. Fractional values such as averages are rounded later. Rejects Int8, the type of a
-/// category, because every category read as an index would be "Good".
+/// Coerces an AQI argument. Fractional values such as averages are rounded later. Int8 is rejected because it is the
+/// type of a category number (1 to 6), which would always be classified as "Good" if passed by mistake.
 fn coerce_index(data_type: &DataType) -> Option<DataType> {
     let is_index = data_type.is_null() || (data_type.is_numeric() && *data_type != DataType::Int8);
     is_index.then_some(DataType::Float64)

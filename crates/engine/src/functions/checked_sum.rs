@@ -1,8 +1,8 @@
 //! An integer sum that accumulates in 128 bits and fails if the final result does not fit in 64.
 //!
-//! DataFusion 55 sums integers in 64 bits and wraps on overflow. Its decimal sum has 128 bits, enough for 2^63 times
-//! any possible row count. Integers are therefore summed as decimals with scale 0 and cast back at the end. Similarly,
-//! high-precision decimals are summed in 256 bits and cast back to 128.
+//! DataFusion 55 sums integers in 64 bits and wraps on overflow. Its decimal sum has 128 bits, which no realistic
+//! number of 64-bit values can overflow. Integers are therefore summed as decimals with scale 0 and cast back at the
+//! end. Similarly, high-precision decimals are summed in 256 bits and cast back to 128.
 
 use std::sync::{Arc, LazyLock};
 
@@ -23,8 +23,8 @@ pub const NAME: &str = "exact_sum";
 /// The input type. A signed or unsigned 64-bit integer has at most 20 digits.
 pub const SUMMED_TYPE: DataType = DataType::Decimal128(20, 0);
 
-/// Returns the function. It is not named `sum`, because the optimizer makes assumptions about `sum` that do not hold
-/// for it.
+/// Returns the function. It is not named `sum`, because the optimizer would apply rewrites that are valid only for
+/// DataFusion's own `sum`.
 pub fn exact_sum() -> Arc<AggregateUDF> {
     static FUNCTION: LazyLock<Arc<AggregateUDF>> = LazyLock::new(|| {
         let signature = Signature::any(1, Volatility::Immutable);

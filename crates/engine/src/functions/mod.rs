@@ -2,7 +2,7 @@
 //!
 //! - [`checked_arithmetic`] and [`checked_sum`] detect integer overflow.
 //! - [`datetime`] provides date and time functions, and [`interval_multiply`] multiplies intervals.
-//! - [`mean_difference`] computes great-circle distances.
+//! - [`distance`] computes great-circle distances.
 //! - [`air_quality`] and [`nowcast`] compute the Air Quality Index and the NowCast average.
 //! - [`sliding_window`] aggregates over moving window frames.
 //! - [`moments`] computes variances, correlations and regressions.

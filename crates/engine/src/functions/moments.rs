@@ -78,7 +78,7 @@ impl Variable {
     }
 }
 
-/// The moments of pairs `(y, x)`. A function of one argument uses it as both.
+/// The moments of pairs `(y, x)`. A function with one argument, such as `var`, uses that argument as both `y` and `x`.
 #[derive(Debug, Clone, Copy, Default)]
 struct Moments {
     /// The number of rows, exact up to 2^53.

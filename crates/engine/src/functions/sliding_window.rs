@@ -121,9 +121,9 @@ pub struct SlidingAccumulator<S> {
 
 impl<S: WindowSummary> SlidingAccumulator<S> {
     /// Creates an empty window. `finalize` computes the window's value from its summary.
-    pub fn new(result: impl Fn(S) -> ScalarValue + Send + Sync + 'static) -> SlidingAccumulator<S> {
+    pub fn new(finalize: impl Fn(S) -> ScalarValue + Send + Sync + 'static) -> SlidingAccumulator<S> {
         SlidingAccumulator {
-            finalize: Box::new(result),
+            finalize: Box::new(finalize),
             back: Vec::new(),
             back_summary: S::default(),
             front: Vec::new(),

@@ -24,8 +24,8 @@ use super::strict::{self, Notation};
 use super::string_reservations::reserve_array;
 use super::wrapped_function::{is_wrapped, wrap_function};
 
-/// The maximum output of one call on one batch, about a kilobyte for each of a few thousand rows. A statement can use
-/// this much memory for each of its calls.
+/// The maximum output size of one function call on one batch: about a kilobyte per row. The limit applies to each call
+/// in a statement separately.
 pub const BATCH_STRING_BYTES_MAX: u64 = 8 << 20;
 /// The maximum size of a constant computed from other constants, equal to the size limit of a statement.
 pub const CONSTANT_BYTES_MAX: u64 = 64 << 10;
@@ -36,9 +36,10 @@ pub enum Growth {
     /// The total length of the arguments times this factor. For example, an uppercase letter can be longer than its
     /// lowercase form, and `%A` expands to `Wednesday`.
     Sum(u64),
-    /// The total length of the arguments, with the first inserted between each pair.
+    /// The total length of the arguments, plus a separator (the first argument) between each pair, as in `concat_ws`.
     Separated,
-    /// The argument with this index may be inserted or compared at every position of the first argument.
+    /// The length of the first argument times the length of the argument with this index. For example, `replace` may
+    /// insert its replacement at every position of the input.
     Product(usize),
 }
 

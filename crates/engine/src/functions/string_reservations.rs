@@ -15,7 +15,7 @@ use datafusion::common::config::{ConfigEntry, ConfigExtension, ConfigOptions, Ex
 use datafusion::common::{Result, not_impl_err};
 use datafusion::execution::memory_pool::{MemoryConsumer, MemoryPool, MemoryReservation};
 
-/// Smaller arrays are not tracked. This is 16 bytes per row of a batch, and 500 such arrays take about 64 MiB.
+/// Arrays below this size (16 bytes per row of a full batch) are not tracked. Even 500 of them take only about 64 MiB.
 const RESERVED_BYTES_MIN: usize = 128 << 10;
 
 /// The reservation for the live function results of one query. It lives as long as the query's plan.

@@ -37,19 +37,19 @@ pub struct AggregateMergeExec {
     input: Arc<dyn ExecutionPlan>,
     input_kind: MergeInput,
     key_count: usize,
-    /// The number of extra keys by which the input is also grouped.
+    /// The number of additional input keys that come from aggregates such as `count(DISTINCT x)`.
     extra_key_count: usize,
     /// The aggregate columns of the output.
     totals: Vec<ResultColumn>,
-    /// The output schema: the keys, followed by the totals.
+    /// The output schema: the keys, followed by the aggregates.
     schema: SchemaRef,
     properties: Arc<PlanProperties>,
     metrics: ExecutionPlanMetricsSet,
 }
 
 impl AggregateMergeExec {
-    /// Creates the operator. `input` produces the states of `totals`, grouped by `key_count` keys and `extra_key_count`
-    /// extra keys. `schema` is the aggregate's output schema.
+    /// Creates the operator. `input` produces the partial states for the aggregate columns `totals`, grouped by
+    /// `key_count` keys and `extra_key_count` extra keys. `schema` is the output schema.
     pub fn new(
         input: Arc<dyn ExecutionPlan>,
         input_kind: MergeInput,
@@ -67,8 +67,8 @@ impl AggregateMergeExec {
 impl DisplayAs for AggregateMergeExec {
     fn fmt_as(&self, _: DisplayFormatType, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let names: Vec<&str> = self.schema.fields().iter().map(|field| field.name().as_str()).collect();
-        let (keys, totals) = names.split_at(self.key_count);
-        write!(f, "AggregateMergeExec: gby=[{}], aggr=[{}]", keys.join(", "), totals.join(", "))
+        let (keys, aggregates) = names.split_at(self.key_count);
+        write!(f, "AggregateMergeExec: gby=[{}], aggr=[{}]", keys.join(", "), aggregates.join(", "))
     }
 }
 
@@ -95,8 +95,8 @@ impl ExecutionPlan for AggregateMergeExec {
     }
 
     fn execute(&self, partition: usize, context: Arc<TaskContext>) -> Result<SendableRecordBatchStream> {
-        let states = self.totals.iter().filter_map(|total| match total {
-            ResultColumn::State(total) => Some(*total),
+        let states = self.totals.iter().filter_map(|column| match column {
+            ResultColumn::State(aggregate) => Some(*aggregate),
             ResultColumn::Values(..) => None,
         });
         let (key_count, totals) = (self.key_count, self.totals.clone());
@@ -105,7 +105,7 @@ impl ExecutionPlan for AggregateMergeExec {
             MergeInput::States => self.input.schema(),
             MergeInput::Rows { groups, .. } => Arc::clone(groups.schema()),
         };
-        let mut merge =
+        let mut merger =
             GroupMerger::new(&state_schema, key_count + self.extra_key_count, &states.collect::<Vec<FinalAggregate>>());
         let reservation = MemoryConsumer::new(self.name()).register(context.memory_pool());
         let mut input = self.input.execute(partition, Arc::clone(&context))?;
@@ -115,26 +115,26 @@ impl ExecutionPlan for AggregateMergeExec {
         let merge_future = async move {
             while let Some(batch) = input.try_next().await? {
                 let _timer = metrics.elapsed_compute().timer();
-                reservation.try_resize(merge.memory_bytes(batch.num_rows()))?;
+                reservation.try_resize(merger.memory_bytes(batch.num_rows()))?;
                 match &input_kind {
-                    MergeInput::States => merge.add(&batch)?,
-                    MergeInput::Rows { groups, columns } => merge.add(&groups.aggregate_batch(&batch, columns)?)?,
+                    MergeInput::States => merger.add(&batch)?,
+                    MergeInput::Rows { groups, columns } => merger.add(&groups.aggregate_batch(&batch, columns)?)?,
                 }
             }
-            reservation.try_resize(merge.memory_bytes(0) + merge.roll_up_bytes(key_count, &totals))?;
-            let merge = {
+            reservation.try_resize(merger.memory_bytes(0) + merger.roll_up_bytes(key_count, &totals))?;
+            let merger = {
                 let _timer = metrics.elapsed_compute().timer();
-                merge.roll_up(key_count, &totals)?
+                merger.roll_up(key_count, &totals)?
             };
-            reservation.resize(merge.memory_bytes(0));
+            reservation.resize(merger.memory_bytes(0));
             // Produce batches lazily, so that the plan can yield between them.
-            let starts = (0..merge.len()).step_by(rows_max);
+            let starts = (0..merger.len()).step_by(rows_max);
             let batches = starts.map(move |start| {
                 let _keep_reserved = &reservation;
                 let _timer = metrics.elapsed_compute().timer();
-                let groups = start..merge.len().min(start + rows_max);
+                let groups = start..merger.len().min(start + rows_max);
                 metrics.record_output(groups.len());
-                Ok(merge.rows(groups, &schema)?)
+                Ok(merger.rows(groups, &schema)?)
             });
             Ok::<_, DataFusionError>(stream::iter(batches))
         };

@@ -31,11 +31,11 @@ use crate::functions::checked_sum::{self, SUMMED_TYPE};
 use crate::message::PartialStage;
 use crate::scan::zone_groups::ZoneGroups;
 
-/// The maximum expected size of a leaf's states if there are nearly as many groups as rows. This is the size of one
-/// message.
+/// The maximum expected size of a leaf's states, equal to one message. It applies only if there are nearly as many
+/// groups as rows.
 const STATE_BYTES_MAX: f64 = (1 << 20) as f64;
-/// The number of groups per row at which pushdown stops paying off. A mean takes four columns as a state but only two
-/// bytes as a row.
+/// The ratio of groups to rows at which pushdown stops paying off. It is below 1 because a state is larger than a row:
+/// the state of a mean has four columns, whereas an encoded value takes about two bytes.
 const GROUPS_PER_ROW_MAX: f64 = 0.5;
 
 /// The aggregate functions that can be pushed down.
@@ -65,7 +65,7 @@ fn try_push_down(plan: &Arc<dyn ExecutionPlan>) -> Result<Option<Arc<dyn Executi
     if !leaf.accepts_stage() {
         return Ok(None);
     }
-    let (aggregate, totals) = match partial_aggregate(first_stage, &source)? {
+    let (aggregate, columns) = match partial_aggregate(first_stage, &source)? {
         Ok(pushdown) => pushdown,
         Err(reason) => return Ok(decline_pushdown(leaf, reason)),
     };
@@ -85,7 +85,7 @@ fn try_push_down(plan: &Arc<dyn ExecutionPlan>) -> Result<Option<Arc<dyn Executi
             (Arc::clone(rows), MergeInput::Rows { groups, columns: leaf.projection().to_vec() })
         }
     };
-    Ok(Some(Arc::new(AggregateMergeExec::new(input, input_kind, key_count, extra_keys, totals, plan.schema()))))
+    Ok(Some(Arc::new(AggregateMergeExec::new(input, input_kind, key_count, extra_keys, columns, plan.schema()))))
 }
 
 /// Returns the reason to transfer rows if they would be smaller than the states.
@@ -145,12 +145,12 @@ fn partial_aggregate(aggregate: &AggregateExec, source: &Source<'_>) -> Result<P
         return Ok(Err("grouping sets cannot be pushed down".to_owned()));
     }
     let table = source.leaf.table_schema();
-    let (mut states, mut totals) = (Vec::new(), Vec::new());
+    let (mut states, mut columns) = (Vec::new(), Vec::new());
     // Keys that are needed only by aggregates such as `count(DISTINCT …)`.
     let mut extra_keys: Vec<Arc<dyn PhysicalExpr>> = Vec::new();
     for (function, filter) in aggregate.aggr_expr().iter().zip(aggregate.filter_expr()) {
         let unsupported = || Ok(Err(format!("{} cannot be pushed down", function.name())));
-        if let Some((total, values)) = distinct_values_total(function, source)? {
+        if let Some((kind, values)) = as_key_aggregate(function, source)? {
             if filter.is_some() || !is_supported_key(&values, table) {
                 return unsupported();
             }
@@ -159,10 +159,10 @@ fn partial_aggregate(aggregate: &AggregateExec, source: &Source<'_>) -> Result<P
                 extra_keys.push(values);
                 extra_keys.len() - 1
             });
-            totals.push(ResultColumn::Values(index, total));
+            columns.push(ResultColumn::Values(index, kind));
             continue;
         }
-        let Some((total, argument)) = total_for_function(function, source)? else { return unsupported() };
+        let Some((kind, argument)) = as_state_aggregate(function, source)? else { return unsupported() };
         let argument = match filter {
             Some(filter) => Some(case_when(source.to_table_columns(filter)?, argument)?),
             None => argument,
@@ -171,11 +171,11 @@ fn partial_aggregate(aggregate: &AggregateExec, source: &Source<'_>) -> Result<P
             return unsupported();
         }
         let argument = argument.as_ref().map(WireExpression::new).transpose()?;
-        states.push(PartialState { kind: total.state(), argument });
-        totals.push(ResultColumn::State(total));
+        states.push(PartialState { kind: kind.state(), argument });
+        columns.push(ResultColumn::State(kind));
     }
-    // Check the keys last. An unsupported function causes string keys to be decoded, and it is the more useful reason
-    // to report.
+    // Check the keys last. An unsupported function also makes string keys unsupported, because they are then decoded
+    // from their dictionaries, and EXPLAIN should report the function as the cause.
     let mut group_keys = Vec::new();
     for (key, name) in aggregate.group_expr().expr() {
         let key = source.to_table_columns(key)?;
@@ -185,12 +185,12 @@ fn partial_aggregate(aggregate: &AggregateExec, source: &Source<'_>) -> Result<P
         group_keys.push(key);
     }
     let keys = group_keys.iter().chain(&extra_keys).map(WireExpression::new).collect::<Result<Vec<_>>>()?;
-    Ok(Ok((PartialAggregate { keys, extra_keys: extra_keys.len(), states }, totals)))
+    Ok(Ok((PartialAggregate { keys, extra_keys: extra_keys.len(), states }, columns)))
 }
 
 /// Recognizes an aggregate that depends only on a group's distinct values and needs no state: a distinct count, or the
 /// minimum or maximum of a string.
-fn distinct_values_total(
+fn as_key_aggregate(
     function: &AggregateFunctionExpr,
     source: &Source<'_>,
 ) -> Result<Option<(ExtraKeyAggregate, Arc<dyn PhysicalExpr>)>> {
@@ -211,20 +211,20 @@ fn distinct_values_total(
         None => argument,
     };
     let is_string = is_string(&argument);
-    let total = match function.fun().name() {
+    let kind = match function.fun().name() {
         "count" if function.is_distinct() => ExtraKeyAggregate::Count,
         "min" if is_string => ExtraKeyAggregate::Min,
         "max" if is_string => ExtraKeyAggregate::Max,
         _ => return Ok(None),
     };
-    Ok(Some((total, argument)))
+    Ok(Some((kind, argument)))
 }
 
-/// A total and its argument. The argument is `None` if rows are counted.
-type TotalWithArgument = (FinalAggregate, Option<Arc<dyn PhysicalExpr>>);
+/// A final aggregate and its argument. The argument is `None` if rows are counted.
+type AggregateWithArg = (FinalAggregate, Option<Arc<dyn PhysicalExpr>>);
 
-/// Returns the total that computes `function`, or `None` if it cannot be pushed down.
-fn total_for_function(function: &AggregateFunctionExpr, source: &Source<'_>) -> Result<Option<TotalWithArgument>> {
+/// Returns the final aggregate that computes `function`, or `None` if it cannot be pushed down.
+fn as_state_aggregate(function: &AggregateFunctionExpr, source: &Source<'_>) -> Result<Option<AggregateWithArg>> {
     let arguments = function.expressions();
     let [argument] = arguments.as_slice() else { return Ok(None) };
     if function.is_distinct() || function.ignore_nulls() || !function.order_bys().is_empty() {
@@ -232,7 +232,7 @@ fn total_for_function(function: &AggregateFunctionExpr, source: &Source<'_>) -> 
     }
     let argument = source.to_table_columns(argument)?;
     let is_float = argument.data_type(source.leaf.table_schema())? == DataType::Float64;
-    let total = match function.fun().name() {
+    let kind = match function.fun().name() {
         "count" => return Ok(Some((FinalAggregate::Count, count_argument(argument, source.leaf.table_schema())?))),
         "avg" if is_float => FinalAggregate::Mean,
         "sum" if is_float => FinalAggregate::Sum,
@@ -247,7 +247,7 @@ fn total_for_function(function: &AggregateFunctionExpr, source: &Source<'_>) -> 
         "max" => FinalAggregate::Max,
         _ => return Ok(None),
     };
-    Ok(Some((total, Some(argument))))
+    Ok(Some((kind, Some(argument))))
 }
 
 /// Returns the expression whose non-NULL values `count` counts, or `None` if it counts every row.

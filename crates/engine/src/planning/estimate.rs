@@ -33,7 +33,7 @@ const EQUALITY_SELECTIVITY: f64 = 0.02;
 /// The selectivity of an equality on a site's name or id. A partition has a few hundred sites.
 const SITE_SELECTIVITY: f64 = 0.002;
 
-/// The assumed number of values of a key that classifies measurements. The AQI has six categories.
+/// The assumed number of distinct values of a categorical key, such as a CASE expression. The AQI has six categories.
 const CATEGORY_COUNT: f64 = 6.0;
 /// The assumed number of partitions whose groups one scanning node merges.
 const PARTITIONS_PER_NODE: usize = 8;
@@ -91,8 +91,8 @@ pub fn leaf_statistics(
     }
 }
 
-/// Estimates the number of groups per input row, from 0 to 1. A site has one row per hour, so grouping by site and hour
-/// gives 1, and by site and day 1/24.
+/// Estimates the number of groups per input row, from 0 to 1. A site has one row per hour, so the ratio is 1 when
+/// grouping by site and hour, and 1/24 when grouping by site and day.
 pub fn groups_per_row(aggregate: &BoundAggregate, partitions: &[PinnedPartition], table: &SchemaRef) -> f64 {
     let Some(stats) = partitions.iter().find_map(|partition| partition.stats.as_ref()) else { return 0.0 };
     let hours = 24 * partitions.len().min(PARTITIONS_PER_NODE);
@@ -221,11 +221,11 @@ fn overall_bounds(data_type: &DataType, per_partition: &[&ColumnStats]) -> Optio
         _ => None,
     });
     let bounds = union_of_bounds(integers, i64::min, i64::max)?;
-    let to_scalar = |to_scalar: i64| -> Option<ScalarValue> {
+    let to_scalar = |value: i64| -> Option<ScalarValue> {
         Some(match data_type {
-            DataType::Int8 => ScalarValue::Int8(Some(i8::try_from(to_scalar).ok()?)),
-            DataType::Int16 => ScalarValue::Int16(Some(i16::try_from(to_scalar).ok()?)),
-            DataType::Timestamp(_, zone) => ScalarValue::TimestampSecond(Some(to_scalar), zone.clone()),
+            DataType::Int8 => ScalarValue::Int8(Some(i8::try_from(value).ok()?)),
+            DataType::Int16 => ScalarValue::Int16(Some(i16::try_from(value).ok()?)),
+            DataType::Timestamp(_, zone) => ScalarValue::TimestampSecond(Some(value), zone.clone()),
             _ => return None,
         })
     };
@@ -251,8 +251,8 @@ mod tests {
 
     use super::*;
 
-    fn partition(partition: u8, rows: u64) -> PinnedPartition {
-        let date = Date::new(2020, 8, partition).unwrap();
+    fn partition(day: u8, rows: u64) -> PinnedPartition {
+        let date = Date::new(2020, 8, day).unwrap();
         let stats = PartitionStats::from_keys(
             rows,
             [
@@ -270,7 +270,7 @@ mod tests {
                     })),
                 ),
                 ("latitude", Some(ColumnStats::Floats(Bounds { min: 30.0, max: 50.0 }))),
-                ("concentration", Some(ColumnStats::Floats(Bounds { min: f64::from(partition) - 30.0, max: 7294.0 }))),
+                ("concentration", Some(ColumnStats::Floats(Bounds { min: f64::from(day) - 30.0, max: 7294.0 }))),
                 ("aqi", Some(ColumnStats::Integers(Bounds { min: 0, max: 500 }))),
             ],
         );

@@ -33,8 +33,7 @@ use super::unary_operator::unary_operator;
 /// The supported functions. They ignore the frame and are fast for any number of rows.
 const FUNCTIONS: [&str; 5] = ["lag", "lead", "row_number", "rank", "dense_rank"];
 
-/// The bytes reserved per row in addition to its values: its indices in its run, its window partition and the sort
-/// order.
+/// The bookkeeping bytes reserved per row, for the row indices that are used during partitioning and sorting.
 const ROW_BYTES: usize = 24;
 
 /// Replaces eligible windows. Must run after join selection and before DataFusion inserts sorts below windows.
@@ -77,10 +76,11 @@ impl HashedWindow {
         let keys = first.partition_by().iter().map(|key| Some(key.downcast_ref::<Column>()?.index()));
         let keys: Vec<usize> = keys.collect::<Option<_>>()?;
         let are_string_views = keys.iter().all(|key| schema.field(*key).data_type() == &DataType::Utf8View);
-        // Every output batch would carry the dictionaries of all table partitions.
+        // Dictionary columns are not supported, because every output batch would carry the dictionaries of all table
+        // partitions.
         let has_dictionary = schema.fields().iter().any(|field| matches!(field.data_type(), DataType::Dictionary(..)));
-        // A window partition is computed without yielding. With keys other than the site, one could contain most of the
-        // rows.
+        // Require a key that identifies the site. A window partition is computed without yielding, and with other keys
+        // a single partition could contain most of the rows.
         let is_by_site = keys.iter().any(|key| SITE_COLUMNS.contains(&schema.field(*key).name().as_str()));
         let order = first.order_by().iter().map(|key| Arc::clone(&key.expr));
         let operands = functions.iter().flat_map(|function| function.expressions()).chain(order);
@@ -90,8 +90,8 @@ impl HashedWindow {
         is_eligible.then(|| HashedWindow { functions: functions.to_vec(), keys, computed_bytes, schema })
     }
 
-    /// Returns the row indices of each window partition. The rows of one site and day are adjacent, so each run is
-    /// hashed once.
+    /// Returns the row indices of each window partition. The rows of one site and day are adjacent, so the key is
+    /// hashed only once per run of equal keys.
     fn partition_rows(&self, rows: &RecordBatch, memory: &MemoryReservation) -> Result<Vec<Vec<u32>>> {
         /// The bytes for a partition's index list and hash entry, in tables that may be half empty.
         const PARTITION_BYTES: usize = 160;
@@ -178,8 +178,8 @@ impl HashedWindow {
     }
 }
 
-/// Compacts string views so that they do not keep the strings of other rows alive. Skips columns whose rows share long
-/// strings, because each row would get an unreserved copy.
+/// Compacts string views so that they do not keep the strings of other rows alive. Skips columns in which many rows
+/// share a long string, because compacting would copy it for each row without reserving the memory.
 fn compact_string_views(rows: &RecordBatch) -> Result<RecordBatch> {
     let compact = |column: &ArrayRef| match column.as_string_view_opt() {
         Some(strings) if strings.total_buffer_bytes_used() < strings.get_buffer_memory_size() => Arc::new(strings.gc()),

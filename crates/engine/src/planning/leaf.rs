@@ -138,7 +138,8 @@ impl OverlayScanExec {
         &self.pruned
     }
 
-    /// Returns the name of the method that evaluates zones which their zone maps cannot decide.
+    /// Returns the evaluation method that EXPLAIN shows for `predicate`. It applies to the zones that zone maps alone
+    /// cannot decide.
     fn path_name(&self, predicate: &Arc<dyn PhysicalExpr>) -> &'static str {
         let schema = &self.context.relay.schema;
         let is_reference_path = self.context.scan_path == ScanPath::Reference;
@@ -162,9 +163,9 @@ impl OverlayScanExec {
         if work.is_empty() {
             let partitions: Vec<PartitionId> = self.partitions().collect();
             let orders = self.context.assignment(&partitions, &FailedPaths::default()).orders;
-            let describe_assignment = |describe_assignment: &ScanOrder| {
-                let nodes = describe_assignment.path.nodes();
-                format!("{}: {}", nodes.last().map_or("", NodeId::as_str), describe_assignment.partitions.len())
+            let describe_assignment = |order: &ScanOrder| {
+                let nodes = order.path.nodes();
+                format!("{}: {}", nodes.last().map_or("", NodeId::as_str), order.partitions.len())
             };
             return orders.iter().map(describe_assignment).collect();
         }

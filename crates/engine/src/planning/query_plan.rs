@@ -39,8 +39,8 @@ pub struct QueryPlan {
     pub(super) is_explain_analyze: bool,
     /// Whether the result stays valid while the data is unchanged. This is false for `now()`, `random()` and EXPLAIN.
     pub is_repeatable: bool,
-    /// The row count of the unpruned partitions, capped at the limit, or `None` if that does not estimate the result
-    /// size.
+    /// An upper bound on the result's row count: the rows of the unpruned partitions, capped at the limit. `None` for
+    /// SQL queries, and if statistics are missing.
     pub rows_estimate: Option<u64>,
     /// The partitions that the leaves read, after pruning.
     pub partitions: Vec<PartitionId>,
@@ -116,12 +116,11 @@ fn clean_explain_output(analysis: &RecordBatch) -> Result<RecordBatch> {
     Ok(RecordBatch::try_new(analysis.schema(), columns.collect())?)
 }
 
-/// The reasons for which a subtree may end early or never start.
-///
-/// A limit applies unless an operator in between consumes its whole input first. A branch always applies: one side of a
-/// join can make the other unnecessary, and one input of a union can satisfy a limit by itself.
+/// The reasons why a subtree may be read only partly, or not at all.
 #[derive(Clone, Copy, Default)]
+/// An ancestor has a limit, and no operator in between consumes its whole input first, as a sort does.
 pub(super) struct EarlyStopCauses {
+    /// The subtree is an input of a join, or of a union below a limit. The other input can make it unnecessary.
     limit: bool,
     branch: bool,
 }

@@ -73,7 +73,7 @@ fn parameter_condition(parameter: &str, partitions: &[PinnedPartition]) -> Expr 
     spellings.sort_unstable();
     spellings.dedup();
     let condition = spellings.iter().map(|name| col("parameter").eq(lit(name.as_str()))).reduce(Expr::or);
-    // If no partition has the parameter, compare with it anyway. All partitions are pruned, and the result still has
-    // coverage.
+    // If no partition has the parameter, still compare with it instead of returning `false`. The plan then keeps its
+    // leaf, whose coverage reports all partitions as pruned.
     condition.unwrap_or_else(|| col("parameter").eq(lit(parameter)))
 }

@@ -426,7 +426,8 @@ async fn plan_sql(
 
 /// Returns the dataset that a range query reads.
 ///
-/// The default is the first configured dataset. Without one, it is the only added dataset, or else `observations`.
+/// If the query names no table, this is the first configured dataset. If none is configured, it is the only dataset
+/// added at run time or, if there are several, the one named `observations`.
 fn resolve_dataset(filter: &RangeFilter, tables: &[PinnedTable]) -> Result<DatasetId, PlanError> {
     if filter.table.is_none() && !tables.first().is_some_and(PinnedTable::is_hidden) {
         return Ok(DatasetId::default());
@@ -557,8 +558,8 @@ fn session_state(runtime: Arc<RuntimeEnv>, target_partitions: usize, exchange: &
         .build()
 }
 
-/// Returns the context for decoding expressions from other nodes. Sessions also register the denied functions, so that
-/// they can report them as unavailable.
+/// Returns the context for decoding expressions from other nodes, which contains only the allowed functions. Planning
+/// sessions also register the denied ones, in order to report them as unavailable.
 fn allowed_functions_context(state: &SessionState) -> TaskContext {
     let mut functions = state.scalar_functions().clone();
     functions.retain(|_, function| allow_list::is_function_allowed(function.name()));

@@ -268,14 +268,14 @@ fn exposes_internals(text: &str) -> bool {
 /// network split is listed as `name@NODE`.
 pub fn unknown_table_message(name: &str, tables: &[&str]) -> String {
     let is_version = |table: &&str| table.split_once('@').is_some_and(|(dataset, _)| dataset == name);
-    let sides: Vec<&str> = tables.iter().copied().filter(is_version).collect();
-    if sides.is_empty() {
+    let versions: Vec<&str> = tables.iter().copied().filter(is_version).collect();
+    if versions.is_empty() {
         return format!("table \"{name}\" does not exist; {}", suggestion(name, tables));
     }
     format!(
         "table \"{name}\" was modified on both sides of a network split and has conflicting versions {}; run \
              `overlay dataset resolve` to choose one",
-        sides.join(", ")
+        versions.join(", ")
     )
 }
 

@@ -119,8 +119,8 @@ fn find_parameters(sql: &str) -> Result<Vec<ParameterUse>, SqlRejection> {
     }
 }
 
-/// Returns whether a value may follow `token`. After another value, a literal would be read as an alias, and after BY
-/// as a column position.
+/// Returns whether a parameter may follow `token`. After another value, the substituted literal would be parsed as an
+/// alias. After BY, it would be parsed as a column position.
 fn may_precede_value(token: &Token) -> bool {
     match token {
         Token::Word(word) => {
@@ -243,8 +243,8 @@ mod tests {
         RecordBatch::try_from_iter_with_nullable(named).expect("the values form one row")
     }
 
-    fn string_value(string_value: &str) -> ArrayRef {
-        Arc::new(StringArray::from(vec![string_value]))
+    fn string_value(text: &str) -> ArrayRef {
+        Arc::new(StringArray::from(vec![text]))
     }
 
     #[test]

@@ -206,7 +206,8 @@ pub fn check_plan(plan: &LogicalPlan) -> Result<(), SqlRejection> {
             expr.apply(|expr| {
                 if let Some(name) = function_name(expr).filter(|name| !allow_list::is_function_allowed(name)) {
                     rejection = Some(match name {
-                        // The planner calls these for syntax; calls by name were rejected in the parsed statement.
+                        // The planner generates these calls for row values such as `(a, b)`. Explicit calls were
+                        // already rejected after parsing.
                         "struct" | "named_struct" => {
                             SqlRejection::unsupported("a row value in this position", "use one column at a time")
                         }

@@ -13,8 +13,9 @@ pub const SQL_NESTING_MAX: usize = 32;
 pub const TABLES_MAX: u64 = 64;
 /// The maximum number of grouping sets in one SELECT, which equals a CUBE of six columns.
 pub const GROUPINGS_MAX: u64 = 64;
-/// The maximum number of preceding or following rows in the frame of a collecting window aggregate. A string of a
-/// hundred names takes several kilobytes, and every row gets one.
+/// The maximum number of preceding or following rows in the window frame of an aggregate that collects its inputs, such
+/// as `string_agg`. Concatenating a hundred names takes several kilobytes, and the window produces such a string for
+/// every row.
 pub const COLLECTED_ROWS_MAX: u64 = 100;
 /// The maximum size of the SQL that a statement's PIVOT clauses may expand to: about a thousand columns.
 pub const PIVOT_BYTES_MAX: usize = SQL_BYTES_MAX;

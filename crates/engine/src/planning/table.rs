@@ -62,7 +62,7 @@ impl OverlayTable {
 
     /// Returns whether every node can evaluate the filter: it depends only on the current row and can be serialized.
     fn is_pushable(&self, filter: &Expr) -> bool {
-        let needs_more_than_row = |expr: &Expr| {
+        let needs_context = |expr: &Expr| {
             matches!(
                 expr,
                 Expr::ScalarSubquery(_)
@@ -76,7 +76,7 @@ impl OverlayTable {
                     | Expr::WindowFunction(_)
             )
         };
-        let is_row_wise = !filter.is_volatile() && !filter.exists(|expr| Ok(needs_more_than_row(expr))).unwrap_or(true);
+        let is_row_wise = !filter.is_volatile() && !filter.exists(|expr| Ok(needs_context(expr))).unwrap_or(true);
         is_row_wise && self.is_serializable(filter)
     }
 

@@ -67,7 +67,8 @@ fn comparison_to_range(value: &Expr, op: Operator, constant: &Expr, columns: &DF
     }
 }
 
-/// Returns the column and the constant such that `time >= bound` is `column >= constant`. `bound` is in microseconds.
+/// Solves `time >= bound` for the column inside `time`, and returns the two sides of the equivalent `column >=
+/// constant`. `bound` is in microseconds.
 fn threshold<'a>(time: &'a Expr, bound: i64, columns: &DFSchema) -> Option<(&'a Expr, Expr)> {
     let round_up = |unit: i64| bound + (-bound).rem_euclid(unit);
     let type_of = |expr: &Expr| expr.get_type(columns).ok();
@@ -104,7 +105,7 @@ fn threshold<'a>(time: &'a Expr, bound: i64, columns: &DFSchema) -> Option<(&'a 
     threshold(inner, bound, columns)
 }
 
-/// Returns the first instant that is truncated to `bound` or later.
+/// Returns the earliest instant `t` for which `date_trunc(unit, t) >= bound`.
 fn truncation_threshold(unit: TimeField, bound: i64, zone: ZoneRules) -> Option<i64> {
     // Adding this step to the start of one unit always lands inside the next unit.
     let step = match unit {

@@ -22,8 +22,8 @@ const TIME_SLICE: Duration = Duration::from_millis(2);
 const STEP_ROWS_INITIAL: usize = 256;
 /// The minimum number of rows per step. Below this, the setup cost dominates.
 const STEP_ROWS_MIN: usize = 16;
-/// The maximum number of rows per step: a quarter of a zone. If one condition guards another, the next rows may take
-/// much longer than the previous ones.
+/// The maximum number of rows per step: a quarter of a zone. The cost estimate can be far too low, because a cheap
+/// condition may have spared the previous rows an expensive one.
 const STEP_ROWS_MAX: usize = 2048;
 
 /// The most recently measured cost of one row in nanoseconds, or 0 if unknown. Shared by all jobs of a scan.

@@ -103,7 +103,8 @@ pub(super) fn merge_states(
                 Some(other) => return Some((other, Some(merge))),
                 None => {
                     merge.flush().await;
-                    // Another zone of these partitions failed and will be retried alone, so these must stay unmerged.
+                    // A partition is incomplete here if one of its zones failed. That zone will be retried on its own,
+                    // so the partition's other zones must stay unmerged.
                     merge.flush_incomplete().await;
                     let first = merge.ready_outcomes.pop_front()?;
                     // The zone stream is fused and exhausted, so this terminates.
@@ -222,14 +223,14 @@ impl ScanJobs {
         if states().nth(1).is_none() {
             return Ok(None);
         }
-        let mut merge = groups.new_merger();
+        let mut merger = groups.new_merger();
         for states in states() {
-            merge.add(states)?;
+            merger.add(states)?;
         }
-        if merge.len() * 4 > rows * 3 {
+        if merger.len() * 4 > rows * 3 {
             return Ok(None);
         }
-        let block = RowBlock::from_batch(&merge.states(groups.schema())?)?;
+        let block = RowBlock::from_batch(&merger.states(groups.schema())?)?;
         Ok(Some(block).filter(|block| block.bytes().len() <= self.part_bytes_max))
     }
 }

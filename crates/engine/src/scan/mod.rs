@@ -57,14 +57,16 @@ pub const PART_BYTES_MAX: usize = 1 << 20;
 
 /// The number of jobs per pool thread that a scan keeps queued, running or waiting to be consumed.
 ///
-/// With fewer, a busy node's pool drains them before the query's task gets a core to queue more, and the query loses
-/// its share. With more, additional rows are buffered, at about 2 MB per job.
+/// If this is too small, the pool of a busy node finishes the queued jobs before the query's task is scheduled to queue
+/// more, so the query gets less than its fair share of the CPU. A larger value buffers more rows, at about 2 MB per
+/// job.
 const JOBS_PER_THREAD: usize = 8;
 
 /// The reason a zone could not be scanned, for reporting in a message.
 type Error = Box<dyn std::error::Error + Send + Sync>;
 
-/// The number of rows that a LIMIT still allows, shared by all requests of one hop.
+/// The number of rows that a LIMIT still allows. A node shares one budget among its local scan and the requests that it
+/// forwards.
 #[derive(Debug)]
 pub struct RowBudget(Option<AtomicU64>);
 
@@ -173,7 +175,7 @@ impl ScanJobs {
         self,
         partitions: Vec<(PartitionId, PartitionStorage, Option<Vec<u32>>)>,
     ) -> impl Stream<Item = ZoneOutcome> + Send {
-        let in_flight = self.pool.width() * JOBS_PER_THREAD;
+        let in_flight = self.pool.threads() * JOBS_PER_THREAD;
         let jobs = Arc::new(self);
         let merge_args = (jobs.is_aggregating() && jobs.output == Output::ForPeer).then(|| {
             let zone_count = |(id, storage, zone_ids): &(PartitionId, PartitionStorage, Option<Vec<u32>>)| {

@@ -111,7 +111,7 @@ impl ScanJobs {
         outcomes
     }
 
-    /// Reads the predicate's columns for the zones that their bounds do not decide.
+    /// Opens the file and reads the predicate's columns, skipping zones whose result follows from the file's metadata.
     fn open(&self, file: &FileScan) -> Result<Box<OpenZones>, Error> {
         let start = (self.work_clock)();
         let (requested, on_disk) = (file.requested, &file.on_disk);

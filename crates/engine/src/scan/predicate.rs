@@ -104,7 +104,7 @@ impl ZoneFilter {
         Ok(ZoneFilter { predicate, projected_predicate, conjunction, run_predicate, pruning, schema, projection, path })
     }
 
-    /// Returns whether each container may contain a matching row.
+    /// Returns whether each container (a zone or a partition) in `statistics` may contain a matching row.
     pub fn may_match(&self, statistics: &dyn PruningStatistics) -> Vec<bool> {
         let pruning = self.pruning.get_or_init(|| {
             self.predicate.as_ref().and_then(|predicate| build_pruning_predicate(predicate, &self.schema))

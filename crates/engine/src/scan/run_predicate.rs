@@ -1,8 +1,8 @@
 //! Evaluates conditions on run-end encoded columns, such as `site_name LIKE '%,%'`, once per run.
 //!
-//! The result is unchanged because a pushed-down condition depends only on its row, and a row matches if every conjunct
-//! is true. If a conjunct fails, this module returns no result, because another conjunct may guard it
-//! ([`super::short_circuit`]).
+//! This gives the same result as evaluating each row, because a pushed-down condition depends only on the values in its
+//! row. If a conjunct raises an error, the caller falls back to [`super::short_circuit`], because another conjunct may
+//! exclude the rows that cause the error.
 
 use std::sync::Arc;
 

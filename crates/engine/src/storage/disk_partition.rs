@@ -40,7 +40,7 @@ pub struct OpenPartition {
     pub zone_map: ZoneMap,
 }
 
-/// The memory budget and counters for one node's cached file metadata.
+/// The memory budget and counters for one node's cached file metadata (Parquet footers).
 #[derive(Debug)]
 pub struct FooterBudget {
     bytes_max: u64,

@@ -48,7 +48,7 @@ pub(super) struct Bounds {
 
 /// A term resolved against one partition's dictionaries.
 #[derive(Debug)]
-enum BoundTerm {
+enum ResolvedTerm {
     Number {
         column: usize,
         low: i64,
@@ -74,11 +74,11 @@ pub enum Verdict {
 #[derive(Debug)]
 pub struct ResolvedTerms<'a> {
     index: &'a ZoneIndex,
-    terms: Vec<BoundTerm>,
+    terms: Vec<ResolvedTerm>,
 }
 
 /// The terms that must be compared row by row, each with its column.
-type RowTerms<'a, 'z> = Vec<(&'a BoundTerm, ZoneColumnView<'z>)>;
+type RowTerms<'a, 'z> = Vec<(&'a ResolvedTerm, ZoneColumnView<'z>)>;
 
 impl ZoneIndex {
     /// Builds the index in one pass over the zones.
@@ -109,15 +109,14 @@ impl ZoneIndex {
         let terms = conjunction.terms.iter().map(|term| match term {
             Term::Number { column, low, high } => {
                 self.bounds(*column)?;
-                Some(BoundTerm::Number { column: *column, low: *low, high: *high })
+                Some(ResolvedTerm::Number { column: *column, low: *low, high: *high })
             }
             Term::Text { column, any_of } => {
                 self.bounds(*column)?;
                 let dictionary = self.dictionary(*column)?.as_string::<i32>();
                 let mut keys: Vec<i64> = Vec::with_capacity(any_of.len());
                 for text in any_of {
-                    // Binary search is valid because `shared_dictionary` accepts only sorted dictionaries, as ingest
-                    // produces.
+                    // Binary search is valid because `shared_dictionary` accepts only sorted dictionaries.
                     let (mut low, mut high) = (0, dictionary.len());
                     while low < high {
                         let middle = (low + high) / 2;
@@ -128,7 +127,7 @@ impl ZoneIndex {
                     }
                 }
                 keys.sort_unstable();
-                Some(BoundTerm::Keys { column: *column, keys })
+                Some(ResolvedTerm::Keys { column: *column, keys })
             }
         });
         let terms = terms.collect::<Option<Vec<_>>>()?;
@@ -174,9 +173,9 @@ impl ResolvedTerms<'_> {
                 return Verdict::NoRow;
             }
             let bounds_within_range = match term {
-                BoundTerm::Number { .. } => low <= bounds.low && bounds.high <= high,
+                ResolvedTerm::Number { .. } => low <= bounds.low && bounds.high <= high,
                 // The matching keys need not be contiguous.
-                BoundTerm::Keys { keys, .. } => bounds.low == bounds.high && keys.binary_search(&bounds.low).is_ok(),
+                ResolvedTerm::Keys { keys, .. } => bounds.low == bounds.high && keys.binary_search(&bounds.low).is_ok(),
             };
             if !bounds_within_range || bounds.has_nulls {
                 undecided.push(position);
@@ -193,8 +192,8 @@ impl ResolvedTerms<'_> {
         let (mut keys, mut codes) = (None, None);
         for position in undecided {
             match &self.terms[*position] {
-                BoundTerm::Keys { column, keys: matching } if *column == strings => keys = Some(matching.as_slice()),
-                term @ BoundTerm::Number { column, .. } if *column == numbers => {
+                ResolvedTerm::Keys { column, keys: matching } if *column == strings => keys = Some(matching.as_slice()),
+                term @ ResolvedTerm::Number { column, .. } if *column == numbers => {
                     let ZoneColumnView::Coded(coded, _) = rows.column(numbers) else { return None };
                     codes = Some(term.codes(coded)?);
                 }
@@ -299,33 +298,33 @@ fn mask_from_spans(spans: &[Range<usize>], rows: usize) -> BooleanBuffer {
     bits.finish()
 }
 
-impl BoundTerm {
+impl ResolvedTerm {
     fn column(&self) -> usize {
         match self {
-            BoundTerm::Number { column, .. } | BoundTerm::Keys { column, .. } => *column,
+            ResolvedTerm::Number { column, .. } | ResolvedTerm::Keys { column, .. } => *column,
         }
     }
 
     /// Returns the smallest and largest value that may match, or `None` if none does.
     fn range(&self) -> Option<(i64, i64)> {
         match self {
-            BoundTerm::Number { low, high, .. } => (low <= high).then_some((*low, *high)),
-            BoundTerm::Keys { keys, .. } => Some((*keys.first()?, *keys.last()?)),
+            ResolvedTerm::Number { low, high, .. } => (low <= high).then_some((*low, *high)),
+            ResolvedTerm::Keys { keys, .. } => Some((*keys.first()?, *keys.last()?)),
         }
     }
 
     /// Returns the range of codes that match a numeric term, or `None` for a string term.
     fn codes(&self, coded: &DictionaryColumn) -> Option<Range<usize>> {
         match self {
-            BoundTerm::Number { low, high, .. } => Some(coded.codes_between(*low, *high)),
-            BoundTerm::Keys { .. } => None,
+            ResolvedTerm::Number { low, high, .. } => Some(coded.codes_between(*low, *high)),
+            ResolvedTerm::Keys { .. } => None,
         }
     }
 
     fn mask(&self, column: &ArrayRef) -> Option<BooleanBuffer> {
         let values = match self {
-            BoundTerm::Keys { keys, .. } => key_mask(column, keys)?,
-            BoundTerm::Number { low, high, .. } => {
+            ResolvedTerm::Keys { keys, .. } => key_mask(column, keys)?,
+            ResolvedTerm::Number { low, high, .. } => {
                 let within = |value: i64| (*low <= value) & (value <= *high);
                 match column.data_type() {
                     DataType::Float64 => {

@@ -29,8 +29,8 @@ const BYTES_MAX_INDEX: usize = 7;
 const VERSION_INDEX: usize = 8;
 const SEGMENT_WORDS: usize = HEADER_WORDS + SLOT_COUNT * SLOT_WORDS;
 
-/// Writers that start concurrently take a file lock so that they do not each create a segment. A writer waits at most
-/// one second for the lock, because a second segment only reduces the hit rate.
+/// Writers take a file lock on startup, so that two of them do not create separate segments. After 500 attempts (one
+/// second), a writer continues without the lock, because a duplicate segment only reduces the hit rate.
 const LOCK_ATTEMPTS: usize = 500;
 const LOCK_RETRY_DELAY: Duration = Duration::from_millis(2);
 

@@ -157,7 +157,7 @@ fn concurrent_operations_never_return_wrong_content() {
 fn flipped_slot_bit_causes_miss_and_recovers() {
     let state = tempdir().unwrap();
     let (writer, reader) = (writer(state.path(), LIMITS), reader(state.path()).unwrap());
-    // Skip the second word, which is only a hint.
+    // Skip bits 64 to 127. They hold the reference bit, which is only an eviction hint and is not checksummed.
     for bit in (0..64).chain(128..SLOT_WORDS * 64) {
         assert!(insert(&writer, 1) && is_cached(&reader, 1));
         reader.segment.0.words()[HEADER_WORDS + bit / 64].fetch_xor(1 << (bit % 64), Relaxed);
@@ -165,7 +165,8 @@ fn flipped_slot_bit_causes_miss_and_recovers() {
         writer.sweep();
         assert_eq!(reader.report().bytes, 0, "bit {bit}");
     }
-    // Flipping one of the two phase bits makes the slot appear empty instead of corrupt.
+    // Seven words were tested. Flipping either of the two phase bits makes the slot appear empty, so those two cases do
+    // not count as corrupt.
     assert_eq!(reader.report().corrupt, 7 * 64 - 2);
 }
 
@@ -187,14 +188,15 @@ fn sealed_memory_cannot_be_truncated() {
     let state = tempdir().unwrap();
     let writer = writer(state.path(), LIMITS);
     insert(&writer, 1);
-    let (_, listing) = writer.reader().segment.ready_slots().next().unwrap();
-    let mut entry = File::options().write(true).open(format!("/proc/self/fd/{}", listing.address.descriptor)).unwrap();
+    let (_, metadata) = writer.reader().segment.ready_slots().next().unwrap();
+    let mut entry = File::options().write(true).open(format!("/proc/self/fd/{}", metadata.address.descriptor)).unwrap();
     assert!(entry.set_len(0).is_err() && entry.write(b"x").is_err());
     assert!(writer.reader().segment.0.file.set_len(0).is_err());
     assert!(is_cached(writer.reader(), 1));
 }
 
-/// The test runs its own executable as the child processes that it kills, selecting itself by the prefix of its name.
+/// Repeatedly kills a writer process. The child process is this test executable, which runs this same test and acts as
+/// the writer when `STATE_DIR_VARIABLE` is set.
 #[test]
 fn writers_that_are_killed_leak_no_entries() {
     const STATE_DIR_VARIABLE: &str = "OVERLAY_KILLED_WRITER_IN";

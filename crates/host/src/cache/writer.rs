@@ -19,7 +19,7 @@ use crate::memory::{SealedBytes, random_u64};
 use crate::slots::{Phase, Slot, WRITER_ID_LIMIT};
 use crate::system::{is_byte_locked, lock_byte, uptime};
 
-/// The reciprocal of the fraction of bytes and slots that is kept free. That fraction is also the maximum entry size.
+/// One eighth of the cache's bytes and slots is kept free. An entry may be at most as large as this headroom.
 const HEADROOM_DIVISOR: u64 = 8;
 /// The maximum number of entries per writer. Each uses a file descriptor, and a process may be limited to 1,024.
 const OWN_ENTRIES_MAX: usize = 128;
@@ -38,8 +38,8 @@ pub struct CacheLimits {
 pub struct CacheWriter {
     reader: CacheReader,
     limits: CacheLimits,
-    /// The writer's id. It is held as a lock on the index segment, from which other processes can see that the writer
-    /// is alive.
+    /// The writer's id. The writer locks the byte at this offset of the index segment, so that other processes can test
+    /// whether it is alive.
     id: u32,
     /// This writer's entries by slot index. The value is `None` while the entry is being written.
     own_entries: Mutex<BTreeMap<usize, Option<OwnEntry>>>,
@@ -124,8 +124,8 @@ impl CacheWriter {
         own_entries.remove(&claimed_slot.index);
         let (entry, memory) = write_result?;
         let bytes = Entry::bytes_for(content);
-        let listing = SlotMetadata { tag: key.tag(), kind: key.kind, bytes, created_at, address: memory.address };
-        let Some(slot) = self.reader.segment.slots().publish(claimed_slot, &listing.to_record(claimed_slot)) else {
+        let metadata = SlotMetadata { tag: key.tag(), kind: key.kind, bytes, created_at, address: memory.address };
+        let Some(slot) = self.reader.segment.slots().publish(claimed_slot, &metadata.to_record(claimed_slot)) else {
             return Ok(false);
         };
         own_entries.insert(slot.index, Some(OwnEntry { slot, entry, _memory: memory }));

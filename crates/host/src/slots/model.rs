@@ -12,16 +12,17 @@ type Words = Arc<Vec<AtomicU64>>;
 
 fn check(description: &str, slots: usize, scenario: fn(Words)) {
     let schedules = Arc::new(AtomicUsize::new(0));
-    let (mut model, counted) = (loom::model::Builder::new(), Arc::clone(&schedules));
+    let (mut model, counter) = (loom::model::Builder::new(), Arc::clone(&schedules));
     model.preemption_bound = Some(4);
     model.check(move || {
-        counted.fetch_add(1, Ordering::Relaxed);
+        counter.fetch_add(1, Ordering::Relaxed);
         scenario(Arc::new((0..slots * SLOT_WORDS).map(|_| AtomicU64::new(0)).collect()));
     });
     println!("{description}: {schedules:?} schedules");
 }
 
-/// Inserts a record in which every word equals the writer's ID.
+/// Inserts a record in which all five words and the size in bytes equal the writer's ID, so that a torn read is
+/// detectable.
 fn insert(words: &Words, writer: u32, bytes_max: u64) -> Option<Slot> {
     let (slots, number) = (Slots(words), u64::from(writer));
     slots.publish(slots.claim(writer, number, bytes_max)?, &[number; 5])
@@ -31,17 +32,17 @@ fn insert(words: &Words, writer: u32, bytes_max: u64) -> Option<Slot> {
 fn reader_never_sees_torn_record() {
     check("one reader while the slot is freed and reused", 1, |words| {
         let first = insert(&words, 1, 9).expect("the table is empty");
-        let (one, other) = (Arc::clone(&words), Arc::clone(&words));
-        let reading = spawn(move || {
-            let slot = Slots(&one).at(0);
+        let (reader_words, writer_words) = (Arc::clone(&words), Arc::clone(&words));
+        let reader = spawn(move || {
+            let slot = Slots(&reader_words).at(0);
             let number = u64::from(slot.writer);
-            assert!(Slots(&one).read(slot).is_none_or(|read| read == (number, [number; 5])));
+            assert!(Slots(&reader_words).read(slot).is_none_or(|read| read == (number, [number; 5])));
         });
-        let writing = spawn(move || insert(&other, 2, 9));
+        let writer = spawn(move || insert(&writer_words, 2, 9));
         assert!(Slots(&words).evict(first));
         Slots(&words).free(Slots(&words).at(0));
-        reading.join().unwrap();
-        writing.join().unwrap();
+        reader.join().unwrap();
+        writer.join().unwrap();
     });
 }
 

@@ -38,9 +38,9 @@ impl Admission {
         if self.strategy.may_start(&share.flow, share.client, &self.account, &limits) {
             return Ok(Decision::Start);
         }
-        // Require enough time for a slow query, because a query with less time left would be picked only after all
-        // others. Add 25% to the estimated wait, because a query that barely fits may wait slightly longer and be
-        // evicted after all.
+        // Use the pessimistic service time, because the queue gives the lowest priority to queries with less time left
+        // than that. Add a 25% margin to the estimated wait, so that a query is not admitted only to be evicted when
+        // the wait turns out slightly longer.
         let service_time = self.pessimistic_service_time(share, left);
         let needed = self.expected_wait(share).map(|wait| wait.saturating_add(wait / 4).saturating_add(service_time));
         let excessive_time = needed.filter(|needed| *needed > left);
@@ -99,8 +99,9 @@ impl Admission {
 
     /// Estimates how long a query that arrives now would wait. Returns `None` until a query has finished.
     ///
-    /// With n running queries, one finishes every 1/n of a mean service time, and one must finish for each query ahead.
-    /// If the query could be waiting for either its flow's limit or the global limit, the shorter estimate is used.
+    /// With n running queries, a permit becomes free every 1/n of the mean service time. The new query needs one free
+    /// permit for each query ahead of it, plus its own. The wait is estimated both for the flow's limit and for the
+    /// global limit. If the global limit has been reached, the shorter estimate is used.
     fn expected_wait(&self, share: &Share) -> Option<Duration> {
         let wait = |service: Duration, ahead: usize, active: usize| {
             (active > 0).then(|| service.mul_f64((ahead + 1) as f64 / active as f64))

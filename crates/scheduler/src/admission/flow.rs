@@ -24,8 +24,8 @@ pub(super) struct FlowState {
     pub completion_intervals: RecentDurations,
     /// The time of the last completion, if other queries were queued at that time.
     last_completion: Option<Moment>,
-    /// The 25th and 98th percentiles of recent service times. They are cached because every arrival and every pick uses
-    /// them.
+    /// The 25th and 98th percentiles of recent service times. They are cached because they are needed whenever a query
+    /// arrives or is selected to start.
     pub service_p25: Duration,
     pub service_p98: Duration,
     /// The weight of the most recently queued query.

@@ -229,8 +229,8 @@ impl Admission {
         self.account.begin_result_work(share);
     }
 
-    /// Ends one [`Self::begin_result_work`] with the same share. If `lingers_from` is set to the current time, the work
-    /// continues to count as a backlog for a short grace period.
+    /// Ends the work started by [`Self::begin_result_work`] with the same share. If `lingers_from` is a time, the work
+    /// still counts as a backlog for a short grace period from that time.
     pub fn end_result_work(&mut self, share: &Share, lingers_from: Option<Moment>) {
         self.account.end_result_work(share, lingers_from);
     }
@@ -355,8 +355,9 @@ impl Admission {
         if !self.flows.iter().any(has_eligible_client) {
             return None;
         }
-        // Under overload, every query has waited for most of its timeout, and one that starts too late takes cores from
-        // those that could finish. So prefer queries that are likely to finish in time over those that only might.
+        // Under overload, most queries have used up much of their timeout in the queue. Starting one that then misses
+        // its deadline wastes CPU time. So first consider the queries that would finish even with the pessimistic
+        // estimate, and only then the rest.
         let pick_among = |predicate: &dyn Fn(&QueuedQuery) -> bool| {
             let selected = self.queue.iter().enumerate().filter(|(_, query)| predicate(query));
             let mut waiting = selected.map(|(position, query)| query.waiting_at(position));

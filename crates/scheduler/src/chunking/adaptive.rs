@@ -10,7 +10,7 @@
 
 use super::{Chunking, ChunkingInput};
 
-/// The target time to read one chunk, in seconds. This is the upper end of the acceptable range of 5 to 10 ms.
+/// The target time for a client to read one chunk, in seconds.
 const READING_TIME_S: f64 = 0.010;
 
 /// The initial chunk size of large results and the maximum for medium results, in rows.

@@ -36,9 +36,9 @@ const JOB_COST_MIN: Duration = Duration::from_micros(1);
 
 /// The amount of recently unused service that a flow may reclaim in a burst.
 ///
-/// A light team's queries arrive in bursts. Without credit, each burst would be limited to the team's share (half the
-/// node against one competitor), however little the team used in the last second. A higher value speeds up bursts but
-/// lets them delay other flows for longer. It also bounds how far one second of service can deviate from the fair
+/// A lightly loaded team sends its queries in bursts. Without credit, each burst would get only the team's share of the
+/// CPU (half, if there is one other team), even if the team was idle just before. A higher value speeds up bursts but
+/// lets them delay other flows for longer. The credit also bounds how far a flow's service can deviate from its fair
 /// share.
 const BURST_CREDIT: Duration = Duration::from_millis(40);
 

@@ -15,7 +15,10 @@ fn share(flow: &str, weight: u32, client: u64, query: u128) -> Share {
 }
 
 /// Runs a script on one thread and checks the order of the jobs. A step that starts with `+` pushes a job, and a number
-/// dispatches that many jobs of 100 µs each.
+/// dispatches up to that many jobs of 100 µs each.
+///
+/// A job's name consists of its flow, client and query. Lower-case flows have weight 1, upper-case flows have weight 2,
+/// and the flow `-` has weight 0.
 fn run_script(script: &str, expected: &str) {
     let mut scheduler = CpuScheduler::default();
     let mut served = String::new();
@@ -61,26 +64,26 @@ fn alternates_between_flows_then_clients_then_queries() {
     run_script("+-17 +-28 +-19 +a11 +a11 9", "-17 a11 -28 a11 -19");
 }
 
-/// A server with `width` threads in simulated time.
+/// A multithreaded server in simulated time.
 struct Server {
     scheduler: CpuScheduler<(usize, Duration)>,
     running_jobs: Vec<(Moment, Ticket, usize, Duration)>,
-    width: usize,
+    threads: usize,
     now: Moment,
     service_by_owner: BTreeMap<usize, Duration>,
     dispatch_count: u64,
 }
 
 impl Server {
-    fn new(width: usize) -> Server {
+    fn new(threads: usize) -> Server {
         let (scheduler, running_jobs, service_by_owner) = (CpuScheduler::default(), Vec::new(), BTreeMap::new());
-        Server { scheduler, running_jobs, width, now: Moment::START, service_by_owner, dispatch_count: 0 }
+        Server { scheduler, running_jobs, threads, now: Moment::START, service_by_owner, dispatch_count: 0 }
     }
 
     /// Dispatches jobs to the free threads and returns their owners.
     fn start_jobs(&mut self) -> Vec<usize> {
         let mut started = Vec::new();
-        while self.running_jobs.len() < self.width
+        while self.running_jobs.len() < self.threads
             && let Some((ticket, (owner, cost))) = self.scheduler.dispatch()
         {
             self.running_jobs.push((self.now + cost, ticket, owner, cost));
@@ -107,17 +110,17 @@ impl Server {
 fn backlogged_flows_differ_by_at_most_one_job_each() {
     for seed in 0..2_000 {
         let mut random = fastrand::Rng::with_seed(seed);
-        let (flows, width) = (random.usize(2..=5), random.usize(1..=4));
+        let (flows, threads) = (random.usize(2..=5), random.usize(1..=4));
         let weights: Vec<u32> = (0..flows).map(|_| random.u32(1..=8)).collect();
         let job_micros_max: Vec<u64> = (0..flows).map(|_| random.u64(1..=JOB_MICROS_MAX)).collect();
-        let mut server = Server::new(width);
+        let mut server = Server::new(threads);
         let push = |server: &mut Server, random: &mut fastrand::Rng, flow: usize| {
             let (client, query) = (random.u64(0..3), random.u128(0..6));
             let share = share(&flow.to_string(), weights[flow], client, query);
             server.scheduler.push(&share, (flow, us(random.u64(1..=job_micros_max[flow]))));
         };
         for flow in 0..flows {
-            (0..=width).for_each(|_| push(&mut server, &mut random, flow));
+            (0..=threads).for_each(|_| push(&mut server, &mut random, flow));
         }
         for _ in 0..150 {
             for flow in server.start_jobs() {
@@ -130,7 +133,7 @@ fn backlogged_flows_differ_by_at_most_one_job_each() {
                         / f64::from(weights[flow])
                 };
                 let job_max = |flow: usize| us(job_micros_max[flow].max(500)).as_secs_f64() / f64::from(weights[flow]);
-                let (lag, bound) = ((per_weight(a) - per_weight(b)).abs(), width as f64 * (job_max(a) + job_max(b)));
+                let (lag, bound) = ((per_weight(a) - per_weight(b)).abs(), threads as f64 * (job_max(a) + job_max(b)));
                 assert!(lag <= bound + 1e-9, "{lag} s > {bound} s: {a} and {b} of weights {weights:?}, seed {seed}");
             }
         }
@@ -238,10 +241,10 @@ fn idle_flow_earns_bounded_credit() {
 /// Runs a query of 10 zones against one of 10,000 zones from the same client, another client or another flow.
 #[test]
 fn long_query_at_most_doubles_latency_of_short_query() {
-    for (short_query, width) in [("a12", 1), ("a22", 1), ("b12", 1), ("a12", 4), ("b12", 4)] {
+    for (short_query, threads) in [("a12", 1), ("a22", 1), ("b12", 1), ("a12", 4), ("b12", 4)] {
         let name: Vec<char> = short_query.chars().collect();
         let digit = |index: usize| name[index].to_digit(10).expect("the client and the query are digits");
-        let mut server = Server::new(width);
+        let mut server = Server::new(threads);
         let long_share = share("a", 1, 1, 1);
         let short_share = share(&name[0].to_string(), 1, u64::from(digit(1)), u128::from(digit(2)));
         (0..10_000).for_each(|_| server.scheduler.push(&long_share, (0, us(700))));
@@ -257,8 +260,8 @@ fn long_query_at_most_doubles_latency_of_short_query() {
         }
         let dispatched = server.dispatch_count - dispatched_before;
         assert!(
-            dispatched <= 20 + 2 * width as u64,
-            "{dispatched} jobs were dispatched for the 10 jobs of {short_query} on {width} threads"
+            dispatched <= 20 + 2 * threads as u64,
+            "{dispatched} jobs were dispatched for the 10 jobs of {short_query} on {threads} threads"
         );
     }
 }

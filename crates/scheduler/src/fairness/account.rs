@@ -26,14 +26,17 @@ const SMOOTHING: f64 = 0.125;
 /// ordinary queries would all run concurrently under load and all finish late. With a higher value, short queries would
 /// wait longer behind a flow's first long queries.
 const LONG_QUERY_COST: Duration = Duration::from_millis(250);
-/// The time for which finished work on a result still counts as a backlog: several times the time to send its bytes on
-/// a busy host. With a lower value, a flow that streams results would appear idle between chunks and lose its claim to
-/// service. With a higher value, a stalled client would throttle other flows for longer.
+/// The grace period for which a flow still counts as backlogged after it finishes work on a result, such as encoding a
+/// chunk. It is several times as long as sending a chunk takes on a busy host.
+///
+/// With a lower value, a flow that streams results would appear idle between chunks and lose its share. With a higher
+/// value, a stalled client would throttle other flows for longer.
 const LINGER_TIME: Duration = Duration::from_millis(50);
-/// The maximum lag that a flow can accumulate while it has no queued queries. Such a flow is limited by its clients or
-/// replica nodes, so the service that other flows receive is not at its expense. The value is several times the lead at
-/// which other flows are throttled. Without a bound, a client that read slowly for an hour would monopolize the next
-/// hour.
+/// The maximum amount by which a flow without queued queries can fall behind the others.
+///
+/// Such a flow is limited by its own clients or replica nodes, not by other flows, so it should not be compensated
+/// later. Without this bound, a client that read slowly for an hour would monopolize the next hour. The value is
+/// several times the throttling threshold of the `fair_queue` strategy.
 const LAG_MAX: Duration = Duration::from_millis(500);
 
 /// The running queries and accumulated cost of all flows.
@@ -136,9 +139,10 @@ impl Account {
         )
     }
 
-    /// Returns how far `flow` is ahead of the least served backlogged flow, as service at weight 1.
+    /// Returns how much more service `flow` has received than the least served flow with a backlog, at weight 1.
     ///
-    /// Returns zero if `flow` has no waiting work. Lingering work can throttle other flows, but never its own.
+    /// Returns zero if `flow` itself has no backlog. For this check, work in its grace period (see [`LINGER_TIME`]) is
+    /// ignored, so that such work never throttles its own flow.
     pub fn lead(&self, flow: &Flow) -> Duration {
         let backlogged_flows = || self.flows.iter().filter(|(_, account)| account.waiting > 0).map(|(flow, _)| flow);
         let min_time = backlogged_flows().map(|flow| self.flow_level.time(flow)).min();

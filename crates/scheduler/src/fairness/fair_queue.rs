@@ -73,9 +73,9 @@ const QUERIES_PER_CORE: usize = 2;
 /// query would wait for the scans of its teammates.
 const NEW_CLIENT_FACTOR: usize = 2;
 
-/// The maximum lead over another backlogged flow at which a flow may still start a query: the cost of a few scans. With
-/// a lower value, estimation errors would throttle queries even on a single node, where the CPU scheduler already keeps
-/// flows level. With a higher value, shares would converge more slowly.
+/// The maximum lead, in CPU time, that a flow may have over another backlogged flow and still start a query. It equals
+/// the cost of a few scans. With a lower value, estimation errors would throttle queries even on a single node, where
+/// the CPU scheduler is already fair. With a higher value, shares would converge more slowly.
 const LEAD_MAX: Duration = Duration::from_millis(100);
 
 pub(super) struct FairQueue;
@@ -155,8 +155,9 @@ impl Fairness for FairQueue {
             occupancy.flows.iter().find(|(flow, _, _)| **flow == arriving.flow).map_or(0, |(_, _, count)| *count);
         let other_flows = occupancy.flows.iter().filter(|(flow, _, _)| **flow != arriving.flow);
         let weight = arriving.weight.max(1) as usize;
-        let ahead = other_flows
-            .map(|(_, theirs, count)| (*count).min(((ahead_in_flow + 1) * *theirs as usize).div_ceil(weight)));
+        let ahead = other_flows.map(|(_, their_weight, count)| {
+            (*count).min(((ahead_in_flow + 1) * *their_weight as usize).div_ceil(weight))
+        });
         ahead_in_flow + ahead.sum::<usize>()
     }
 

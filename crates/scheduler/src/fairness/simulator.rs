@@ -334,7 +334,7 @@ fn no_team_lags_its_share_by_more_than_a_few_zones() {
                 .map(|request| request.zones)
                 .sum()
         };
-        // Check only until the first team is down to its last few queries.
+        // Check only the first 70% of the shortest backlog, while every team still has queued queries.
         let backlog_duration =
             |workload: &SimWorkload| f64::from(work(workload)) / (fraction(workload) * cores as f64) * 0.7;
         let checked_windows = teams.iter().map(backlog_duration).fold(f64::INFINITY, f64::min) as usize;

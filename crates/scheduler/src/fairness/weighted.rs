@@ -1,14 +1,14 @@
 //! The `weighted` strategy: a flow may exceed its limit while the other flows are mostly idle.
 //!
-//! The threshold for the other flows' usage is a constant, so a flow that borrows free capacity does not change the
-//! condition under which it may borrow.
+//! The decision depends only on the other flows' running queries. A flow's own extra queries therefore do not affect
+//! whether it may start more.
 
 use super::strict::Strict;
 use super::{Account, Fairness, FairnessLimits, Flow};
 
-/// The threshold for the other flows' combined usage, in tenths of `concurrent_max` − `team_concurrent_max`. A flow may
-/// exceed its limit only below this threshold. The remainder is headroom, so that the other flows can start queries
-/// immediately.
+/// A flow may exceed its limit while the other flows together use less than this many tenths of the permits reserved
+/// for them (`concurrent_max` − `team_concurrent_max`). With limits of 100 and 60, the others must run fewer than 32
+/// queries.
 const BORROW_THRESHOLD_TENTHS: usize = 8;
 
 pub(super) struct WeightedStrategy;

@@ -12,8 +12,8 @@ use overlay_core::partition_id::DAY_BYTES_MAX;
 
 use crate::grpc_status::malformed;
 
-/// The maximum rows or bytes of a scan. It exceeds the total of a maximum-size partition for every date, yet many such
-/// values can be summed without overflow.
+/// The maximum row or byte count of a scan. It is more than a table can hold, even with a partition of the maximum size
+/// for every date, and small enough that many such counts can be summed without overflow.
 const SCAN_SIZE_MAX: u64 = 1 << 53;
 /// The maximum size of a zone's columns in bytes. A row in memory is less than 100 times the size of the shortest CSV
 /// row.

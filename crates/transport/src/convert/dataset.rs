@@ -215,7 +215,7 @@ pub(crate) fn upload_fragment_from_wire(fragment: wire::PartitionPiece) -> Resul
     })
 }
 
-/// Rejects the default value, which all clients that omit the id would share.
+/// Validates a change id. Rejects 0, the protobuf default, because all clients that omit the id would share it.
 fn change_from_wire(change: u64) -> Result<ChangeId, Failure> {
     match change {
         0 => Err(malformed("the write has no change id; set `change` to a random number other than 0")),

@@ -103,6 +103,8 @@ pub fn wire_code<T: PartialEq>(table: &[T], value: &T) -> u32 {
 
 const NODE_STATES: [NodeState; 4] = [NodeState::Waiting, NodeState::Loading, NodeState::Ready, NodeState::Draining];
 
+/// Converts an announcement for sending. In the protobuf message, `known` is the partition list, `holds` lists the
+/// loaded partitions and `copies` the stored replicas.
 fn announcement_to_wire(announcement: Announcement) -> wire::Announcement {
     wire::Announcement {
         origin: announcement.origin.to_string(),
@@ -207,7 +209,7 @@ pub(super) fn sorted_partition_ids(partitions: Vec<wire::PartitionRef>) -> Resul
     Ok(ids)
 }
 
-/// Returns whether the string is plausible as a host and port.
+/// Returns whether the string could be a host and port: printable ASCII, and not much longer than the longest DNS name.
 pub(crate) fn is_plausible_address(text: &str) -> bool {
     text.len() <= 300 && text.bytes().all(|byte| byte.is_ascii_graphic())
 }

@@ -82,6 +82,7 @@ macro_rules! required {
     };
 }
 
+/// Implements [`Wire`] for types that are sent as they are.
 macro_rules! unchanged {
     ($($type:ty),*) => { $(representation!($type as $type, |value| value, |value| Ok(value));)* };
 }

@@ -87,7 +87,8 @@ pub fn random_coordinates(random: &mut Rng) -> (i32, i32) {
     (sample(&LATITUDES), sample(&LONGITUDES))
 }
 
-/// Returns a site's name. Names are not unique: mobile monitors are called `N/A`, and some sites share a name.
+/// Returns a site's name. Names are not unique: mobile monitors are called `N/A`, and every 90th site has the name of
+/// the previous one. One name in 160 contains a comma.
 pub fn site_name(number: u32, mobile: bool) -> String {
     if mobile {
         return "N/A".to_owned();
@@ -102,6 +103,7 @@ pub fn site_name(number: u32, mobile: bool) -> String {
     }
 }
 
+/// Chooses a site's agency. Taking the minimum of three draws favors the earlier entries of [`AGENCIES`].
 pub fn choose_agency(number: u32, mobile: bool, random: &mut Rng) -> &'static str {
     if mobile {
         return "AIRSIS";
@@ -117,6 +119,9 @@ pub fn choose_agency(number: u32, mobile: bool, random: &mut Rng) -> &'static st
 }
 
 /// Returns the short and the full ID. Both contain the site's number, so both are unique.
+///
+/// The full ID starts with a country code: 840 for the United States or, for one site in 70, 124 for Canada. For one
+/// site in 11, the short ID includes the country code too.
 pub fn site_ids(number: u32, mobile: bool, random: &mut Rng) -> (String, String) {
     if mobile {
         let aqs_id = format!("MMAIR{number:04}");

@@ -89,8 +89,9 @@ pub fn generate_with_progress(
         let reason = format!("days must be 1 to {DAYS_MAX}, sites 1 to {SITES_MAX}");
         return Err(Error::Generate { days: options.days, sites: options.sites, reason });
     }
-    let tree = CsvExporter::staged_in(dir, STAGING_DIR)?;
-    let written = write_days(&tree.staging, options, progress).and_then(|generated| tree.commit().map(|()| generated));
+    let exporter = CsvExporter::staged_in(dir, STAGING_DIR)?;
+    let written =
+        write_days(&exporter.staging, options, progress).and_then(|generated| exporter.commit().map(|()| generated));
     progress.finish();
     written
 }

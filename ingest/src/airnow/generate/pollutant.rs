@@ -28,7 +28,8 @@ pub struct Pollutant {
     raw: Option<[i32; RANKS.len()]>,
     /// Whether values are rounded to integers.
     is_integral: bool,
-    /// The number of rows per 10,000 without a concentration (and therefore without an AQI), and without a raw value.
+    /// Two rates per 10,000 rows: that of a missing concentration (and therefore a missing AQI), and that of a missing
+    /// raw value.
     missing_rates: [u32; 2],
     /// The pollutant whose AQI breakpoints apply, if hourly files have an AQI for this parameter.
     aqi_pollutant: Option<air_quality::Pollutant>,

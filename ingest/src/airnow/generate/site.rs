@@ -11,7 +11,8 @@ use super::identity::{choose_agency, format_degrees, random_coordinates, region_
 use super::pollutant::{Pollutant, RANK_MAX, reflect_rank};
 use crate::airnow::air_quality::{Standard, category};
 
-/// The maximum hourly step and the maximum total offset of the per-series and per-region random walks, in ranks.
+/// The limits of the random walks, in ranks: the maximum hourly step and the maximum total offset. `DRIFT_*` applies to
+/// each series, and `REGION_*` to each region.
 const DRIFT_STEP: i32 = 170_000;
 const DRIFT_MAX: i32 = 300_000;
 const REGION_STEP: i32 = 40_000;
@@ -140,7 +141,8 @@ impl Site {
         (self.to_hour - self.from_hour).into()
     }
 
-    /// Appends the site's rows for one hour and returns their number.
+    /// Appends the site's rows for one hour and returns their number. The daily cycle is a triangle wave that peaks at
+    /// 09:00 UTC.
     pub fn write_hour(
         &mut self,
         Hour { index: hour, hour_of_day, utc, standard }: Hour<'_>,

@@ -33,8 +33,8 @@ const RETRY_PAUSE: Duration = Duration::from_secs(5);
 const SKIPPED_FILES_SHOWN: usize = 10;
 /// Niceness added to the parsing threads. Scan threads use the same value.
 const PARSE_NICENESS: i32 = 10;
-/// Name of the Parquet cache inside the added directory. It is separate from the cache of nodes that may serve the same
-/// files: their partition ids depend on the dataset name, whereas these depend only on content, so identical files
+/// Name of the Parquet cache inside the added directory. Nodes that serve the same files keep a separate cache, because
+/// their partition ids depend on the dataset name. The ids in this cache depend only on content, so identical files
 /// produce identical partitions in any location.
 const CACHE_DIR: &str = ".overlay-added";
 

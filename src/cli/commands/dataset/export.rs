@@ -26,14 +26,14 @@ impl Export {
     fn add(&mut self, partition: &PartitionReplica) -> Result<u64, Error> {
         match self {
             Export::Parquet(cache) => cache.add(partition).map(|()| partition.file().len() as u64),
-            Export::Csv(tree) => tree.add(partition),
+            Export::Csv(exporter) => exporter.add(partition),
         }
     }
 
     fn commit(self) -> Result<(), Error> {
         match self {
             Export::Parquet(cache) => cache.commit(),
-            Export::Csv(tree) => tree.commit(),
+            Export::Csv(exporter) => exporter.commit(),
         }
     }
 }

@@ -14,8 +14,9 @@ use overlay_ingest::{Dataset, Error, SourceFile};
 pub const POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// How long the size and modification time of a file must be unchanged before it counts as finished.
 const QUIET_PERIOD: Duration = Duration::from_secs(4);
-/// The quiet period of a file without a final line end. Its writer may have stalled inside the site id of an unquoted
-/// row, and a row with a truncated key would never be updated.
+/// The quiet period of a file that does not end with a newline. The writer may have stalled in the middle of the site
+/// id, which is the last field. Such a row would be added under a truncated key, and the complete row would never
+/// replace it.
 const UNTERMINATED_QUIET_PERIOD: Duration = Duration::from_secs(20);
 
 /// Tracks the files of one directory across polls.

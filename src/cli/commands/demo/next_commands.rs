@@ -1,4 +1,5 @@
-//! Builds the commands suggested at the end of the demo, in the form in which the user started the program.
+//! Builds the commands suggested at the end of the demo. They invoke the program as the user did, for example through
+//! `cargo run`.
 
 use std::env;
 use std::path::Path;
@@ -31,7 +32,8 @@ impl Invocation {
         [&[self.program.as_str()][..], arguments].concat().join(" ")
     }
 
-    /// Returns commands to try on a kept cluster, each with a comment. `route` is one that served `query`.
+    /// Returns commands to try after `demo --keep`, each with a comment. `route` is a path of nodes that served
+    /// `query`.
     pub fn suggestions(&self, directory: &Path, query: &str, route: &[NodeId]) -> Vec<(String, String)> {
         let config = shell_quote(&directory.join(CONFIG_FILE).display().to_string());
         let entry =

@@ -190,7 +190,7 @@ impl Sandbox {
     pub async fn wait_for_repair(&mut self, killed: &[NodeId]) -> Result<(), CliError> {
         let unmet_condition = |status: &NodeStatus| {
             let is_lost =
-                |partition: &&PartitionStatus| partition.replica_nodes.iter().all(|holder| killed.contains(holder));
+                |partition: &&PartitionStatus| partition.replica_nodes.iter().all(|node| killed.contains(node));
             let lost = status.partitions.iter().find(is_lost);
             lost.map(|partition| format!("partition {} has no live replica", partition.date))
         };
@@ -209,7 +209,8 @@ impl Sandbox {
         self.wait_for_status("the Leader", Sandbox::leader_address, unmet_condition).await
     }
 
-    /// Polls a node's status until `unmet_condition` returns `None`. Its last description appears in the timeout error.
+    /// Polls a node's status until `unmet_condition` returns `None`. On timeout, the error includes the last
+    /// description that it returned.
     async fn wait_for_status(
         &mut self,
         node: &str,

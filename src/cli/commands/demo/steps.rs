@@ -138,7 +138,8 @@ impl<'a> Demo<'a> {
         Ok(self.sandbox.check_alive()?)
     }
 
-    /// Chooses a worker that served `baseline` and a second worker, so that the two share the most partitions.
+    /// Chooses the two workers to kill. The first must have served `baseline`. Among such pairs, picks the one whose
+    /// loss leaves the most partitions without a replica.
     pub fn choose_workers(&self, baseline: &QueryResult) -> Result<[NodeId; 2], CliError> {
         let workers = || self.status.members.iter().filter(|member| member.role == Role::Worker);
         let has_served = |member: &&MemberStatus| {

@@ -79,7 +79,7 @@ fn reaches(probes: &[Probe], from: &NodeId, to: &NodeId) -> Option<bool> {
     if let Some(own) = status_of(probes, from) {
         return Some(own.links.contains(to));
     }
-    // The last announcement of a node outlives it by a few seconds.
+    // Other nodes keep a stopped node's last announcement for a few seconds, so it may be stale.
     if is_gone(probes, from) {
         return None;
     }

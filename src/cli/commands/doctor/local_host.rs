@@ -56,7 +56,8 @@ pub fn check_configuration(global_args: &GlobalArgs, target: &Target, local_ids:
     findings
 }
 
-/// Checks the cluster key. On loopback the nodes create it themselves, so only an unusable one is reported.
+/// Checks the cluster key. If all nodes are on loopback, they create the key themselves, so it is reported only if it
+/// is unusable.
 fn check_cluster_key(config: &Config, has_leader: bool) -> Option<Finding> {
     Some(match key_file::read(config) {
         Ok(_) if config.is_on_loopback() => return None,

@@ -1,4 +1,4 @@
-//! Checks for data that the Leader cannot reach: members that have never announced, and partitions without a live
+//! Checks for data that the Leader cannot reach: nodes that have never reported to it, and partitions without a live
 //! replica.
 
 use std::collections::BTreeSet;

@@ -4,7 +4,7 @@
 //!
 //! - [`local_host`], [`host_sharing`] and [`data`] check this host's configuration, ports, disks, sockets and data.
 //! - [`probe`] requests the status of all nodes concurrently, with a timeout of two seconds.
-//! - [`nodes`], [`links`], [`check_clocks`], [`shared_disks`] and [`render_missing_partitions`] evaluate the responses.
+//! - [`nodes`], [`links`], [`clocks`], [`shared_disks`] and [`missing_partitions`] evaluate the responses.
 //! - [`unassigned_days`] uses the local files and the Leader's status to find days that no node serves.
 //! - [`finding`] renders the report.
 

@@ -79,8 +79,8 @@ pub fn status_of<'a>(probes: &'a [Probe], id: &NodeId) -> Option<&'a NodeStatus>
     probes.iter().find(|probe| probe.id == *id).and_then(Probe::status)
 }
 
-/// Returns the status of the node that leads now. Prefers the `configured` Leader if several nodes lead, as in a split,
-/// or if none of the probed nodes does.
+/// Returns the status of the current Leader. Prefers the `configured` Leader if several nodes claim to lead, as in a
+/// network split, or if none does.
 pub fn leader_status<'a>(probes: &'a [Probe], configured: &NodeId) -> Option<&'a NodeStatus> {
     let configured = status_of(probes, configured);
     let mut statuses = configured.into_iter().chain(probes.iter().filter_map(Probe::status));

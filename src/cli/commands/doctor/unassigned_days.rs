@@ -1,4 +1,5 @@
-//! Reports unassigned days, which no query result includes. The sources are this host's files and the Leader's status.
+//! Reports unassigned days: days that have data but that no node serves, so no query result includes them. They are
+//! found in this host's files and in the Leader's status.
 
 use overlay_cluster::routing::DatasetId;
 use overlay_core::api::response::UnassignedDays;
@@ -26,7 +27,7 @@ pub fn find_local(config: &Config) -> Vec<UnassignedDaySet> {
     DatasetId::enumerate(&config.datasets).map(for_dataset).collect()
 }
 
-/// Returns one warning per cause. `local` is the result of [`find_local`].
+/// Returns one warning per cause. `local_days` is the result of [`find_local`].
 pub fn check(config: &Config, local_days: &[UnassignedDaySet], probes: &[Probe]) -> Vec<Finding> {
     let status = leader_status(probes, &config.leader().id);
     let mut unassigned: Vec<UnassignedDays> = status.map(|status| status.unassigned_days.clone()).unwrap_or_default();

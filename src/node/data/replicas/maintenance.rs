@@ -28,8 +28,8 @@ const MAINTENANCE_INTERVAL: Duration = Duration::from_secs(1);
 const REMOVED_PARTITION_TTL: Duration = Duration::from_secs(60);
 /// How long a partition is served if this process never saw it in the catalog. Its write may still be retried.
 const UNREFERENCED_PARTITION_TTL: Duration = Duration::from_secs(3600);
-/// How long a replica's file is retained after the partition is no longer served. A Leader may have seen the partition
-/// served and be adding it to a dataset again.
+/// How long a replica's file is retained after the partition is no longer served. The Leader may have just seen the
+/// partition being served, and may be adding it to a dataset again.
 const DELETION_DELAY: Duration = Duration::from_secs(10);
 
 struct ReplicaMaintainer {
@@ -40,7 +40,7 @@ struct ReplicaMaintainer {
     /// When to retry each partition that could not be copied. At most one entry per served partition.
     retry_at: BTreeMap<PartitionId, Instant>,
     scrubber: Scrubber,
-    /// The time since which each replica has not belonged to any added dataset.
+    /// For each replica that no added dataset refers to, the time at which this was first noticed.
     removed_at: BTreeMap<PartitionId, Instant>,
     /// The partitions that this node has seen in an added dataset.
     ever_referenced: BTreeSet<PartitionId>,
@@ -146,8 +146,8 @@ impl ReplicaMaintainer {
         }
     }
 
-    /// Stops serving partitions that no added dataset refers to, and later deletes them. While any member is
-    /// unreachable the files are retained, because its catalog may refer to them.
+    /// Stops serving partitions that no added dataset refers to, and later deletes them. The files are retained while
+    /// any member is unreachable, because that member's catalog may still refer to them.
     fn drop_removed(&mut self) {
         let Some(placement) = self.membership.placement() else { return };
         let (added, referenced) =

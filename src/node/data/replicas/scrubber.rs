@@ -24,7 +24,7 @@ impl Scrubber {
         Scrubber { last_verified: None, next_due_at: now + ROUND_PAUSE }
     }
 
-    /// Returns the replica to verify now, or `None` if none is due. `replica_ids` must be in ascending order.
+    /// Returns the replica to verify now, or `None` if none is due. `replicas` must be in ascending order.
     pub fn next(&mut self, replicas: &[PartitionId], now: Moment) -> Option<PartitionId> {
         if now < self.next_due_at {
             return None;

@@ -154,8 +154,11 @@ impl ReplicaExchange {
         true
     }
 
-    /// Returns whether this node may delete its replica. It must stop serving the partition before it queries the
-    /// replica nodes, so that two nodes that follow different placements cannot each rely on the other's replica.
+    /// Returns whether this node may delete its replica, because the nodes that the partition is placed on have
+    /// confirmed theirs.
+    ///
+    /// This node must have stopped serving the partition before it requests the confirmations. Otherwise, two nodes
+    /// with different placements could each rely on the other's replica, and both delete their own.
     pub async fn is_redundant(&self, id: PartitionId) -> bool {
         let membership = &self.node.membership;
         let is_released =
@@ -265,7 +268,8 @@ impl ReplicaExchange {
             self.node.fail(Reason::NoCopy, message)
         };
         let fetched = self.fetch(id).await.map_err(last_replica_error)?;
-        // Two nodes that receive this request concurrently have each seen the other's replica.
+        // Check for redundancy as well. If two nodes receive this request concurrently, each can fetch the other's
+        // replica, so a successful fetch does not prove that another replica will remain.
         let is_redundant = self.is_redundant(id).await;
         let apply = move || if is_redundant { data.replicas().remove(&id) } else { data.replicas().store(&fetched) };
         let done = self.threads.run_blocking(apply);
@@ -334,8 +338,8 @@ impl ReplicaExchange {
         let mut fragments = link.fetch(request, FRAGMENT_TIMEOUT).await?;
         while let Some(fragment) = fragments.next().await {
             let ReplicaFragment { manifest, data } = fragment?;
-            if let Some(head) = manifest {
-                let header = self.parse_header(&head, id)?;
+            if let Some(header_bytes) = manifest {
+                let header = self.parse_header(&header_bytes, id)?;
                 let is_same_file = received.as_ref().is_some_and(|partial| partial.header == header);
                 if !is_same_file {
                     *received = Some(PartialReplica { header, file: Vec::new() });

@@ -64,13 +64,9 @@ impl<'a> Block<'a> {
 }
 
 /// Decodes a range of rows from an encoded block.
-pub(super) fn decode_range(
-    bytes: &[u8],
-    schema: &SchemaRef,
-    decode_range: Range<usize>,
-) -> Result<RecordBatch, String> {
+pub(super) fn decode_range(bytes: &[u8], schema: &SchemaRef, rows: Range<usize>) -> Result<RecordBatch, String> {
     let block = Block::parse(bytes, schema)?;
-    decode_parts(&[block.part(decode_range)], schema)
+    decode_parts(&[block.part(rows)], schema)
 }
 
 /// Decodes `parts` in order into one batch, without intermediate batches.

@@ -225,7 +225,7 @@ fn dictionary_codes_round_trip_as_their_values() {
         decimals.slice(7, 1),
         decimals.slice(0, 0),
     ];
-    for (table_index, dictionary) in dictionaries.iter().enumerate() {
+    for (index, dictionary) in dictionaries.iter().enumerate() {
         for seed in 0..40 {
             let mut random = Rng::with_seed(seed);
             let nulls = usize::from(dictionary.is_empty() || random.bool());
@@ -241,15 +241,10 @@ fn dictionary_codes_round_trip_as_their_values() {
             assert_eq!(
                 encode_and_open(&input).to_batch().expect("the block decodes"),
                 decoded,
-                "table {table_index} seed {seed}"
+                "table {index} seed {seed}"
             );
             let as_rows = encode(&RowsByRun::from_batch(&decoded));
-            assert!(
-                bytes.len() <= as_rows.len(),
-                "table {table_index} seed {seed}: {} and {}",
-                bytes.len(),
-                as_rows.len()
-            );
+            assert!(bytes.len() <= as_rows.len(), "table {index} seed {seed}: {} and {}", bytes.len(), as_rows.len());
         }
     }
 }

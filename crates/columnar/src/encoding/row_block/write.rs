@@ -1,9 +1,9 @@
 //! Encodes a block.
 //!
 //! A block starts with [`MAGIC`], the row count (u32), the run count (u32), the schema digest (u64) and the run
-//! lengths, encoded as [`write_integers`](super::write_integers). Each column follows as an encoding byte with flags
-//! (u8), a validity bitmap if it has nulls (one bit per value, least significant first), and the encoded values. All
-//! numbers are little-endian.
+//! lengths, encoded as described in [`super::integers`]. Each column follows as an encoding byte with flags (u8), a
+//! validity bitmap if it has nulls (one bit per value, least significant first), and the encoded values. All numbers
+//! are little-endian.
 
 use std::sync::Arc;
 
@@ -196,6 +196,7 @@ fn write_floats(values: &PrimitiveArray<Float64Type>, flags: u8, out: &mut Vec<u
 /// Rounding adds a constant so large that the sum has no fractional bits, an operation that vectorizes. Values that are
 /// too large for this method fail the comparison.
 fn scale_to_integers(values: &[f64], scale: f64) -> Option<Vec<i32>> {
+    /// 1.5 * 2^52. At this magnitude, consecutive floats are exactly 1 apart.
     const ROUNDING_BIAS: f64 = 6_755_399_441_055_744.0;
     const BATCH_VALUES: usize = 512;
     let mut scaled = Vec::with_capacity(values.len());

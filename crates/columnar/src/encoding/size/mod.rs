@@ -1,13 +1,13 @@
-//! Bounds the encoded size of rows before they are encoded, and splits them so that every part fits in a message.
+//! Bounds the encoded size of rows before they are encoded, and splits them so that every portion fits in a message.
 //!
 //! gRPC libraries reject messages above 4 MiB by default, so a larger message would abort the result for a client in
 //! another language. A row count does not bound the size, because one row can hold megabytes of strings. Rows are
-//! therefore measured on arrival and split into *portions*. A chunk takes as many portions, or rows of a portion, as
-//! fit.
+//! therefore measured on arrival and split into *portions*: ranges of rows with a known upper bound on their size. A
+//! chunk is filled with whole or partial portions up to its size limit.
 //!
-//! A portion has at most [`PORTION_BYTES`] or, if that is more, the size of its first row plus [`EXTRA_PORTION_BYTES`].
-//! A value that many rows share, such as a long agency name, is thus sent once per portion instead of once per row,
-//! however long it is.
+//! The size limit of a portion is the larger of [`PORTION_BYTES`] and the size of its first row plus
+//! [`EXTRA_PORTION_BYTES`]. The second limit lets many rows share one very long value, such as an agency name, so that
+//! it is sent once per portion instead of once per row.
 //!
 //! Invariant: the encoded size of rows never exceeds their [`Size`].
 //!
@@ -42,8 +42,8 @@ pub const CHUNK_BYTES_MAX: u64 = ROW_BYTES_MAX + EXTRA_PORTION_BYTES;
 /// The target size of a portion, about that of one batch of table rows. Smaller portions need more bookkeeping. Larger
 /// ones overestimate the size of a chunk that ends inside a portion.
 pub const PORTION_BYTES: u64 = 640 << 10;
-/// A block's rows are not measured individually if their bound, computed from the block's longest strings, is at most
-/// this size.
+/// The row size up to which an estimate is good enough. The estimate assumes that every row of a block has its longest
+/// strings. If it exceeds this size, the rows are measured individually.
 const ORDINARY_ROW_BYTES: u64 = 2 << 10;
 /// The size of `null`, which may be written in place of a string.
 const NULL_BYTES: u64 = 4;
@@ -53,8 +53,8 @@ const NAME_CHARS_MAX: usize = 80;
 /// An upper bound on the encoded size of any subset of a portion's rows.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Size {
-    /// The rows are sent unchanged as one unit. A subset costs as much as all of them, and another chunk of them in the
-    /// same message costs nothing.
+    /// The rows are sent unchanged as one unit, so any subset has the full size. If several chunks of one message
+    /// contain rows of the same unit, it is sent only once.
     Whole(u64),
     /// The rows are re-encoded.
     Rows {
@@ -197,11 +197,11 @@ pub fn split_into_portions(rows: RowSlice, encoding: &dyn Encoding) -> Result<Ve
         return Ok(vec![Portion { rows, size }]);
     }
     let batch = rows.to_batch()?;
-    let portions = SizedRows::new(&batch, encoding)?.into_parts(PORTION_BYTES).into_iter().map(|part| {
-        let slice = batch.slice(part.rows.start, part.rows.len());
-        let size = match part.size.bytes_for(1) > ROW_BYTES_MAX {
+    let portions = SizedRows::new(&batch, encoding)?.split(PORTION_BYTES).into_iter().map(|portion| {
+        let slice = batch.slice(portion.rows.start, portion.rows.len());
+        let size = match portion.size.bytes_for(1) > ROW_BYTES_MAX {
             true => Size::Whole(exact_row_bytes(&slice, encoding)?),
-            false => part.size,
+            false => portion.size,
         };
         Ok(Portion { rows: slice.into(), size })
     });
@@ -234,8 +234,8 @@ pub fn split_by_size(
     encoding: &dyn Encoding,
     bytes_max: u64,
 ) -> Result<Vec<Range<usize>>, ArrowError> {
-    let parts = SizedRows::new(batch, encoding)?.into_parts(bytes_max);
-    Ok(parts.into_iter().map(|part| part.rows).collect())
+    let portions = SizedRows::new(batch, encoding)?.split(bytes_max);
+    Ok(portions.into_iter().map(|portion| portion.rows).collect())
 }
 
 /// Bounds the size of a block's rows from its longest strings. Returns `None` if the bound is unknown or exceeds

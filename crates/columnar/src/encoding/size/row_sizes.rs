@@ -14,7 +14,7 @@ use crate::encoding::Encoding;
 /// The encoded size of each row of a batch.
 pub(super) struct SizedRows {
     rows: usize,
-    /// The fixed overhead per part, in bytes.
+    /// The fixed overhead per portion, in bytes.
     frame: u64,
     /// The fixed bytes per row.
     per_row: u64,
@@ -24,17 +24,17 @@ pub(super) struct SizedRows {
 /// The sizes of a column whose values vary in size.
 enum VaryingSize {
     ByRow(Vec<u64>),
-    /// Dictionary values, each counted once per part.
+    /// Dictionary values, each counted once per portion.
     Shared {
         keys: Vec<usize>,
         bytes: Vec<u64>,
-        /// For each value, the number of the last part in which it was counted.
+        /// For each value, the number of the last portion in which it was counted.
         last_counted_in: Vec<u32>,
     },
 }
 
 /// A range of rows and its size bound.
-pub(super) struct SizedPart {
+pub(super) struct SizedRange {
     pub rows: Range<usize>,
     pub size: Size,
 }
@@ -69,9 +69,9 @@ impl SizedRows {
         Ok(SizedRows { rows: batch.num_rows(), frame, per_row, variable_columns })
     }
 
-    /// Adds a row to part number `part`. Returns the variable bytes that it adds to the part, and those that it would
-    /// need on its own.
-    fn add(&mut self, row: usize, part: u32) -> (u64, u64) {
+    /// Adds a row to the portion with the given number. Returns two counts of variable-width bytes: those that the row
+    /// adds to the portion, and those that it would need if it shared no values with other rows.
+    fn add(&mut self, row: usize, portion: u32) -> (u64, u64) {
         let (mut added, mut standalone) = (0, 0);
         for column in &mut self.variable_columns {
             match column {
@@ -82,8 +82,8 @@ impl SizedRows {
                 VaryingSize::Shared { keys, bytes, last_counted_in } => {
                     let key = keys[row];
                     standalone += bytes[key];
-                    if last_counted_in[key] != part {
-                        last_counted_in[key] = part;
+                    if last_counted_in[key] != portion {
+                        last_counted_in[key] = portion;
                         added += bytes[key];
                     }
                 }
@@ -92,28 +92,28 @@ impl SizedRows {
         (added, standalone)
     }
 
-    /// Splits the rows into parts. A part has at most `bytes_max` bytes or, if that is more, the size of its first row
-    /// plus [`EXTRA_PORTION_BYTES`].
-    pub fn into_parts(mut self, bytes_max: u64) -> Vec<SizedPart> {
+    /// Splits the rows into portions. The size limit of a portion is the larger of `bytes_max` and the size of its
+    /// first row plus [`EXTRA_PORTION_BYTES`].
+    pub fn split(mut self, bytes_max: u64) -> Vec<SizedRange> {
         let (frame, per_row) = (self.frame, self.per_row);
-        let (mut parts, mut part_number): (Vec<SizedPart>, u32) = (Vec::new(), 1);
-        // The state of the current part.
+        let (mut portions, mut current): (Vec<SizedRange>, u32) = (Vec::new(), 1);
+        // The state of the current portion.
         let (mut start, mut variable_total, mut variable_row_max, mut first_row_bytes) = (0, 0, 0, 0);
-        let make_part = |rows: Range<usize>, variable_total, variable_row_max| SizedPart {
+        let sized_range = |rows: Range<usize>, variable_total, variable_row_max| SizedRange {
             rows,
             size: Size::Rows { frame, per_row, variable_total, variable_row_max },
         };
         for row in 0..self.rows {
-            let (mut added, standalone) = self.add(row, part_number);
+            let (mut added, standalone) = self.add(row, current);
             let bytes = (row + 1 - start) as u64 * per_row + variable_total + added;
             let is_full = bytes > bytes_max && bytes - first_row_bytes > EXTRA_PORTION_BYTES;
-            // A row that may exceed the message limit gets its own part, so that it can be measured exactly.
+            // A row that may exceed the message limit gets its own portion, so that it can be measured exactly.
             let may_be_oversized = frame + first_row_bytes.max(standalone + per_row) > ROW_BYTES_MAX;
             if row > start && (is_full || may_be_oversized) {
-                parts.push(make_part(start..row, variable_total, variable_row_max));
-                part_number += 1;
+                portions.push(sized_range(start..row, variable_total, variable_row_max));
+                current += 1;
                 (start, variable_total, variable_row_max) = (row, 0, 0);
-                added = self.add(row, part_number).0;
+                added = self.add(row, current).0;
             }
             if row == start {
                 first_row_bytes = added + per_row;
@@ -121,7 +121,7 @@ impl SizedRows {
             variable_total += added;
             variable_row_max = variable_row_max.max(standalone);
         }
-        parts.push(make_part(start..self.rows, variable_total, variable_row_max));
-        parts
+        portions.push(sized_range(start..self.rows, variable_total, variable_row_max));
+        portions
     }
 }

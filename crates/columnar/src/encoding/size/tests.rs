@@ -14,7 +14,8 @@ fn rows_with_string(text: String) -> RowSlice {
 
 #[test]
 fn rejects_row_above_3_mib_and_names_its_column() {
-    // Column names, the schema and padding count toward the limit.
+    // Column names, the schema and padding count toward the limit. The error must report the row's size, which is just
+    // above 3 MiB (3,145,728 bytes) and therefore starts with the digits 31457.
     let (fits, too_large) = ("x".repeat((3 << 20) - 4_096), "x".repeat((3 << 20) + 1));
     for entry in ENCODINGS {
         let encoding = (entry.make)();
@@ -36,7 +37,7 @@ fn rejects_row_above_3_mib_and_names_its_column() {
 }
 
 #[test]
-fn counts_shared_values_once_per_part() {
+fn counts_shared_values_once_per_portion() {
     let strings = StringArray::from_iter_values(["x".repeat(2 << 20), "y".repeat(2 << 20)]);
     let keys: Vec<i32> = (0..4_000).map(|row| row / 2_000).collect();
     let column = DictionaryArray::<Int32Type>::try_new(keys.into(), Arc::new(strings)).expect("valid keys");

@@ -1,10 +1,11 @@
 //! Merges the partial aggregates of all zones into one row per group.
 //!
-//! Each key column assigns ids to its values in order of first appearance. Groups are built one key at a time: a group
-//! is a pair of a group over the preceding keys and an id of the next key. Aggregate values are bit-identical for any
-//! input order. Groups are returned in order of first appearance.
+//! Each key column assigns ids to its values in order of first appearance. Group ids are built one key at a time. For
+//! `GROUP BY a, b, c`, the ids of `a` and `b` are mapped to an id for `(a, b)`, which is combined with the id of `c` in
+//! the same way. Aggregate values are bit-identical for any input order. Groups are returned in order of first
+//! appearance.
 //!
-//! - `pairs` assigns group ids to such pairs.
+//! - `pairs` maps a pair of ids to a group id.
 //! - `regroup` rolls groups up to fewer keys.
 
 mod pairs;
@@ -27,8 +28,8 @@ use pairs::{PairInterner, slots_needed};
 
 pub use regroup::{ExtraKeyAggregate, ResultColumn};
 
-/// The bytes per entry in a hash table of keys: the entry, its control byte, and the eighth of the table that stays
-/// free.
+/// The bytes per entry in a hash table of keys: 24 for the entry and 1 for its control byte, divided by the maximum
+/// load factor of 7/8.
 const KEY_ENTRY_BYTES: usize = 29;
 
 /// The final aggregate that is computed from a partial state.
@@ -184,8 +185,8 @@ impl DistinctKeys {
                         EntryRef::Occupied(entry) => *entry.get(),
                         EntryRef::Vacant(entry) => {
                             let text: Arc<str> = Arc::from(entries.value(code));
-                            // The string is stored twice: in an `Arc` with two reference counts, and in the array with
-                            // an offset.
+                            // The string is stored twice: in an `Arc` (16 bytes of reference counts) and in the array
+                            // (a 4-byte offset).
                             *string_bytes += 2 * text.len() + 20;
                             strings.push(Some(Arc::clone(&text)));
                             let id = strings.len() as u32 - 1;
@@ -358,8 +359,8 @@ impl AccumulatorColumn {
     /// Returns the states of all groups in the format that `add` accepts.
     fn states(&self) -> Vec<ArrayRef> {
         let int64_array = |numbers: Vec<i64>| Arc::new(Int64Array::from(numbers)) as ArrayRef;
-        let sum_columns = |sum_columns: &mut dyn Iterator<Item = (i64, i128)>| {
-            let (counts, (high, low)): (_, (_, _)) = sum_columns.map(|(count, sum)| (count, split_halves(sum))).unzip();
+        let sum_columns = |sums: &mut dyn Iterator<Item = (i64, i128)>| {
+            let (counts, (high, low)): (_, (_, _)) = sums.map(|(count, sum)| (count, split_halves(sum))).unzip();
             vec![int64_array(counts), int64_array(high), int64_array(low)]
         };
         match self {
@@ -438,7 +439,7 @@ impl GroupMerger {
             states.fields().iter().take(key_count).map(|field| DistinctKeys::new(field.data_type())).collect();
         let pairs = keys.iter().skip(1).map(|_| PairInterner::default()).collect();
         let mut accumulators: Vec<AccumulatorColumn> =
-            aggregates.iter().map(|total| AccumulatorColumn::new(*total)).collect();
+            aggregates.iter().map(|aggregate| AccumulatorColumn::new(*aggregate)).collect();
         // An aggregate without keys has one group even if there are no rows.
         let group_count = usize::from(keys.is_empty());
         accumulators.iter_mut().for_each(|accumulator| accumulator.grow(group_count));
@@ -521,8 +522,8 @@ impl GroupMerger {
     pub fn memory_bytes(&self, additional: usize) -> usize {
         let pairs = self.pairs.iter().map(|pairs| pairs.memory_bytes(additional));
         let keys = self.keys.iter().map(|keys| keys.memory_bytes(additional));
-        let totals = self.accumulators.iter().map(|accumulator| accumulator.memory_bytes(additional));
-        keys.chain(pairs).chain(totals).sum()
+        let states = self.accumulators.iter().map(|accumulator| accumulator.memory_bytes(additional));
+        keys.chain(pairs).chain(states).sum()
     }
 }
 
@@ -532,7 +533,8 @@ mod tests {
 
     use super::*;
 
-    /// Returns the state of a mean without keys, for `count` values that sum to `tenths / 10`.
+    /// Returns the state of a mean without keys, for `count` values that sum to `tenths / 10`. The column `beyond`
+    /// holds the inexact part of the sum.
     fn state(count: Option<i64>, tenths: i64) -> RecordBatch {
         let integer = |name, number: Option<i64>| (name, Arc::new(Int64Array::from(vec![number])) as ArrayRef);
         let inexact = ("beyond", Arc::new(Float64Array::from(vec![0.0])) as ArrayRef);
@@ -546,9 +548,9 @@ mod tests {
     }
 
     fn merged(states: &[RecordBatch]) -> Result<GroupMerger, ArrowError> {
-        let mut merge = GroupMerger::new(&states[0].schema(), 0, &[FinalAggregate::Mean]);
-        states.iter().try_for_each(|state| merge.add(state))?;
-        Ok(merge)
+        let mut merger = GroupMerger::new(&states[0].schema(), 0, &[FinalAggregate::Mean]);
+        states.iter().try_for_each(|state| merger.add(state))?;
+        Ok(merger)
     }
 
     #[test]
@@ -557,12 +559,12 @@ mod tests {
             let numbers = Arc::new(Int64Array::from_iter_values(from..from + 100)) as ArrayRef;
             RecordBatch::try_from_iter([("key", Arc::clone(&numbers)), ("count", numbers)]).unwrap()
         };
-        let mut merge = GroupMerger::new(&states(0).schema(), 1, &[FinalAggregate::Count]);
-        merge.add(&states(0)).unwrap();
+        let mut merger = GroupMerger::new(&states(0).schema(), 1, &[FinalAggregate::Count]);
+        merger.add(&states(0)).unwrap();
         for from in (100..5_000).step_by(100) {
-            let estimate = merge.memory_bytes(100);
-            merge.add(&states(from)).unwrap();
-            assert!(merge.memory_bytes(0) <= estimate, "after {from} groups");
+            let estimate = merger.memory_bytes(100);
+            merger.add(&states(from)).unwrap();
+            assert!(merger.memory_bytes(0) <= estimate, "after {from} groups");
         }
     }
 

@@ -3,8 +3,8 @@
 
 use datafusion::common::HashMap;
 
-/// Pairs below both bounds, such as the sites of each parameter or day, are indexed directly. The index takes at most
-/// 16 MiB.
+/// A pair whose group and id are below these bounds is looked up in an array instead of a hash table. This covers
+/// common groupings such as by parameter and site. The array takes at most 16 MiB.
 const DIRECT_GROUPS_MAX: usize = 256;
 const DIRECT_IDS_MAX: usize = 8192;
 
@@ -16,8 +16,8 @@ const NO_ID: u32 = u32::MAX;
 pub(super) struct PairInterner {
     /// The pairs, indexed by id.
     pub pairs_by_id: Vec<(u32, u32)>,
-    /// The first pair of each parent group. It is the only pair if the key depends functionally on the preceding keys,
-    /// as a site's name does.
+    /// The id of the first pair of each parent group. There is no second pair if the preceding keys determine this key,
+    /// as a site's id determines its name.
     first_pair_ids: Vec<u32>,
     direct_index: Vec<Vec<u32>>,
     hash_index: HashMap<(u32, u32), u32>,
@@ -47,7 +47,7 @@ impl PairInterner {
         let direct_slots: usize = self.direct_index.iter().map(Vec::capacity).sum();
         (direct_slots + slots_needed(self.first_pair_ids.len(), self.first_pair_ids.capacity(), additional)) * 4
             + slots_needed(self.pairs_by_id.len(), self.pairs_by_id.capacity(), additional) * 8
-            // The entry, its control byte, and the eighth of the table that stays free.
+            // 12 bytes per entry and 1 control byte, divided by the maximum load factor of 7/8.
             + slots_needed(self.hash_index.len(), self.hash_index.capacity(), additional) * 15
     }
 }

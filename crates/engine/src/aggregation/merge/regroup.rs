@@ -1,8 +1,9 @@
 //! Rolls groups up to fewer keys than the scanning nodes grouped by.
 //!
 //! Aggregates such as `count(DISTINCT site)` and `min(site_name)` depend only on the set of values in a group. Scanning
-//! nodes therefore group by those columns as *extra keys*, and the aggregates are derived from the groups that exist.
-//! They need no state of their own, and a value that occurs on two nodes is counted once.
+//! nodes therefore add their arguments to the grouping as *extra keys*. For example, `count(DISTINCT site) … GROUP BY
+//! parameter` is grouped by parameter and site, and this module then counts the groups of each parameter. Such
+//! aggregates need no state of their own, and a value that occurs on two nodes is counted once.
 
 use arrow::error::ArrowError;
 
@@ -76,7 +77,7 @@ impl GroupMerger {
     /// Returns an upper bound on the additional bytes that [`GroupMerger::roll_up`] needs. Reserve this amount before
     /// calling it.
     pub fn roll_up_bytes(&self, key_count: usize, columns: &[ResultColumn]) -> usize {
-        /// The size of a sum, which is the widest state, stored once as a partial state and once in an accumulator.
+        /// The size of the widest state, a sum: 32 bytes as a partial state plus 48 in an accumulator.
         const STATE_BYTES: usize = 32 + 48;
         /// The size of a count or of a pointer to a shared string.
         const VALUES_BYTES: usize = 16;
@@ -109,9 +110,9 @@ impl GroupMerger {
                 values.push(std::mem::replace(&mut groups, root_groups));
                 break;
             };
-            let parts = &self.pairs[previous].pairs_by_id;
-            values.push(groups.iter().map(|group| parts[*group as usize].1).collect());
-            groups.iter_mut().for_each(|group| *group = parts[*group as usize].0);
+            let pairs = &self.pairs[previous].pairs_by_id;
+            values.push(groups.iter().map(|group| pairs[*group as usize].1).collect());
+            groups.iter_mut().for_each(|group| *group = pairs[*group as usize].0);
         }
         values.reverse();
         (groups, values)

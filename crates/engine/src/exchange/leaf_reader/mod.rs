@@ -145,8 +145,8 @@ impl LeafReader {
             Some(ScanMessage::Zones(results)) => {
                 let mut results = results.into_iter();
                 while let Some(result) = results.next() {
-                    let more = result.payload.result_count().saturating_sub(1) as usize;
-                    self.accept(std::iter::once(result).chain(results.by_ref().take(more)).collect())?;
+                    let following_count = result.payload.result_count().saturating_sub(1) as usize;
+                    self.accept(std::iter::once(result).chain(results.by_ref().take(following_count)).collect())?;
                 }
             }
             Some(ScanMessage::Failed(failure)) => {
@@ -409,11 +409,12 @@ impl LeafReader {
         self.active_scan = None;
         self.tracker.end_attempt();
         let missing: Vec<PartitionId> = self.tracker.missing().into_keys().collect();
-        // A partition skipped for a limit that was not reached is not a failure, so the same replica may be used again.
+        // A node may skip a partition because it expects the row limit to be reached. That is not a failure, so the
+        // same replica may be used again.
         let was_only_skipped =
             |id: &PartitionId| self.skipped_partitions.contains(id) && !self.corrupt_partitions.contains(id);
-        // If the attempt made no progress and nothing failed, treat all as failed. Otherwise they could be skipped and
-        // requested forever.
+        // If the attempt accepted no zone and only skipped partitions, treat those partitions as failed. Otherwise they
+        // could be skipped and requested forever.
         let is_stuck =
             self.tracker.accepted_zones() == self.zones_before_attempt && missing.iter().all(was_only_skipped);
         let failed = missing.iter().filter(|id| is_stuck || !was_only_skipped(id));
@@ -498,7 +499,7 @@ fn no_replica_gap(cluster: &dyn ClusterStateSource, id: &PartitionId) -> Gap {
     let Some((node, route)) = cluster.last_replica_node(id) else {
         return gap(None, Vec::new(), "no reachable node stores the partition");
     };
-    // A reachable node failed to load the partition and has logged the reason. A node that is still marked
+    // If the node is reachable, it failed to load the partition and has logged the reason. A node that is still marked
     // alive may already be down, so check the link graph too.
     let snapshot = cluster.snapshot();
     let is_reachable = snapshot.nodes.get(&node).is_some_and(|view| view.is_alive)

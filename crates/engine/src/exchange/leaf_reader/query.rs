@@ -89,8 +89,8 @@ pub trait ClusterStateSource: Send + Sync {
     /// Records that `orders` are being sent.
     fn record_orders(&self, _orders: &[ScanOrder]) {}
 
-    /// Returns whether a node that stores the partition may be healthy but cut off by other nodes, including `failed`.
-    /// Such a node finds another route within seconds.
+    /// Returns whether a node that stores the partition may be healthy and unreachable only because a node on its
+    /// route, such as `failed`, is down. Such a node finds another route within seconds.
     fn may_reconnect(&self, _id: &PartitionId, _failed: Option<&NodeId>) -> bool {
         false
     }
@@ -116,7 +116,7 @@ pub struct QueryContext {
     pub forwarding: Arc<dyn Forwarding>,
     /// Whether a node sends requests to its branches concurrently instead of one at a time.
     pub asynchronous: bool,
-    /// The query's sequence number on the Leader, by which forwarding strategies rotate.
+    /// The query's sequence number on the Leader. Round-robin forwarding strategies use it as their offset.
     pub rotation: u64,
     pub allow_partial: bool,
     /// Signalled when the query is cancelled or its deadline passes.

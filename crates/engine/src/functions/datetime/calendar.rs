@@ -180,7 +180,8 @@ impl CalendarInterval {
         CalendarInterval { months: 0, days: (micros / DAY) as i32, micros: micros % DAY }
     }
 
-    /// Adds months and then days to the wall clock of `zone`, and the rest to the instant.
+    /// Adds the interval to an instant. Months and then days are added to the local time in `zone`, so a day may have
+    /// 23 or 25 hours. Microseconds are added as elapsed time.
     pub fn add_to(self, mut instant: i64, zone: ZoneRules) -> Result<i64> {
         if self.months != 0 {
             let (local, months) = (to_datetime(zone.to_local(instant))?, Months::new(self.months.unsigned_abs()));
@@ -195,8 +196,8 @@ impl CalendarInterval {
         check_range(instant.checked_add(self.micros))
     }
 
-    /// Returns the start of the bucket of this width that contains `time`. Buckets are aligned to `origin` or, if the
-    /// width is in months, to the first day of its month.
+    /// Returns the start of the bucket that contains `time`, using this interval as the bucket width. Buckets are
+    /// aligned to `origin`. If the width is in months, they are aligned to the first day of the month of `origin`.
     pub fn bucket(self, time: i64, origin: i64) -> Result<i64> {
         let width = check_range(i64::from(self.days).checked_mul(DAY))? + check_range(Some(self.micros))?;
         match (self.months, width) {

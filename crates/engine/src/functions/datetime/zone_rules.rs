@@ -55,16 +55,18 @@ impl ZoneRules {
         if self.to_local(before) == local { before } else { self.to_instant(local) }
     }
 
-    /// Returns the instant `t` such that the wall clock shows `local` or later exactly from `t` onwards. Returns `None`
-    /// within a repeated hour, where no such instant exists, and within a skipped hour.
+    /// Returns the instant `t` for which `to_local(x) >= local` is equivalent to `x >= t`. This converts a filter on
+    /// local time into a filter on instants.
+    ///
+    /// Returns `None` if `local` lies within an hour that daylight saving time repeats or skips.
     pub fn threshold(self, local: i64) -> Option<i64> {
         let (first, last) = (self.to_first_instant(local), self.to_instant(local));
         let is_fall_back_target = self.to_local(last - 1) >= local;
         (self.to_local(first - 1) < local && (first == last || is_fall_back_target)).then_some(first)
     }
 
-    /// Interprets a wall-clock time with the offsets of the previous and of the next day. No zone has two transitions
-    /// within two days.
+    /// Returns the two instants that a wall-clock time may denote, using the UTC offsets of the previous and of the
+    /// next day. No zone has two transitions within two days.
     fn candidates(self, local: i64) -> (i64, i64) {
         (local - self.offset_at(local - DAY), local - self.offset_at(local + DAY))
     }
@@ -110,7 +112,8 @@ pub fn parse_offset(text: &str) -> Option<i64> {
 mod tests {
     use super::*;
 
-    /// Scans the quarter hours around transitions at 02:00, at midnight, across midnight, and of half an hour.
+    /// Checks every quarter hour around several daylight saving transitions, given in Unix seconds. They include
+    /// transitions at 02:00, at midnight and across midnight, and one that shifts the clock by half an hour.
     #[test]
     fn threshold_separates_earlier_from_later_wall_clock_times() {
         let transitions = [

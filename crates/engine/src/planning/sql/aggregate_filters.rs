@@ -1,8 +1,8 @@
-//! `FILTER (WHERE …)` guards the arguments of its aggregate.
+//! Ensures that an aggregate with `FILTER (WHERE …)` evaluates its arguments only for the rows that pass the filter.
 //!
 //! DataFusion 55 evaluates the arguments of grouped and window aggregates for all rows and applies the filter
-//! afterwards, so `avg(sqrt(x)) FILTER (WHERE x >= 0)` fails on a negative `x`. Each computed argument becomes
-//! `CASE WHEN filter THEN argument END`, which also keeps common-subexpression elimination from evaluating it early.
+//! afterwards, so `avg(sqrt(x)) FILTER (WHERE x >= 0)` fails on a negative `x`. Each computed argument becomes `CASE
+//! WHEN filter THEN argument END`, which also keeps common-subexpression elimination from evaluating it early.
 
 use arrow::datatypes::DataType;
 use datafusion::common::tree_node::Transformed;
@@ -19,7 +19,7 @@ pub fn rewrite(mut expr: Expr, columns: &DFSchema) -> Result<Transformed<Expr>> 
     let Some(filter) = filter else { return Ok(Transformed::no(expr)) };
     let mut is_changed = false;
     for value in args.iter_mut().chain(keys.iter_mut().map(|key| &mut key.expr)) {
-        // A column cannot fail to evaluate, and delimiters and fractions must remain constants.
+        // A bare column cannot fail to evaluate. Constants must stay constant, such as the delimiter of `string_agg`.
         if matches!(value, Expr::Column(_)) || !value.any_column_refs() {
             continue;
         }

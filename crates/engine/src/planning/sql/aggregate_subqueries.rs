@@ -41,7 +41,8 @@ enum Cardinality {
     Any,
 }
 
-/// Returns the cardinality of a subquery. Fails if it is correlated and may remove the row of an ungrouped aggregate.
+/// Returns the cardinality of a subquery. Fails for a correlated subquery in which a clause such as HAVING or OFFSET
+/// may remove the single row of an ungrouped aggregate.
 fn cardinality(plan: &LogicalPlan) -> Result<Cardinality> {
     let is_correlated = !plan.all_out_ref_exprs().is_empty();
     let data_dependent = || if is_correlated { unsupported() } else { Ok(Cardinality::Any) };

@@ -97,7 +97,8 @@ pub fn filter_left_side(plan: LogicalPlan) -> Result<Transformed<LogicalPlan>> {
     Ok(Transformed::yes(LogicalPlan::Filter(filter)))
 }
 
-/// Returns `None` if the chain of joins has no ASOF JOIN to filter.
+/// Applies the conditions of `predicate` to the left side of each ASOF JOIN in a chain of joins, where possible.
+/// Returns `None` if the chain has no ASOF JOIN.
 fn with_filtered_left_side(plan: &LogicalPlan, predicate: &Expr) -> Result<Option<LogicalPlan>> {
     let LogicalPlan::Join(join @ Join { join_type: JoinType::Inner | JoinType::Left, .. }) = plan else {
         return Ok(None);
@@ -217,7 +218,8 @@ fn merge(join: &Join, AsofCondition { keys, times, inequality, filters }: AsofCo
     let column = |index: usize| Expr::Column(Column::from_name(column_name(index)));
     let (left_columns, right_columns) = (join.left.schema().columns(), join.right.schema().columns());
 
-    // The columns of the union, as pairs of values: the keys, the time, the side, and the columns of both sides.
+    // Build the columns of the union. Each is a pair of its expressions for left rows and for right rows. In order,
+    // they are the keys, the time, a flag that is true for right rows, the left columns and the right columns.
     let (time_index, side_index) = (keys.len(), keys.len() + 1);
     let (first_left, first_right) = (side_index + 1, side_index + 1 + left_columns.len());
     let mut pairs = keys;
@@ -236,7 +238,8 @@ fn merge(join: &Join, AsofCondition { keys, times, inequality, filters }: AsofCo
         let value = if index < first_right { left } else { right };
         fields.push(Field::new(column_name(index), value.get_type(&join.schema)?, true));
     }
-    // Reading a key from the partition column lets the optimizer apply a condition on it to both sides.
+    // If a left output column is also a join key, read it from the key column. The window is partitioned by that
+    // column, so the optimizer can push a condition on it down to both sides.
     let sources: Vec<usize> = (first_left..first_right)
         .map(|index| {
             let is_copy = |(left, right): &(Expr, Expr)| {

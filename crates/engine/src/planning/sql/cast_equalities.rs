@@ -13,8 +13,9 @@ use crate::functions::opaque::opaque;
 
 /// Moves the constant of a comparison to the right side.
 ///
-/// DataFusion 55 does this too, but before it folds constants such as a date cast from a string. It then keeps the
-/// wrong half of `day >= '…' AND '…' < day` (datafusion#24763).
+/// DataFusion 55 does this too, but only for literals, and misses constants that are folded later, such as a date cast
+/// from a string. When it then simplifies `day >= '…' AND '…' < day`, it keeps the wrong one of the two conditions
+/// (datafusion#24763).
 pub fn move_constant_right(expr: Expr, _: &DFSchema) -> Result<Transformed<Expr>> {
     let Expr::BinaryExpr(BinaryExpr { left, op, right }) = expr else { return Ok(Transformed::no(expr)) };
     let should_swap = op.supports_propagation() && !left.any_column_refs() && right.any_column_refs();

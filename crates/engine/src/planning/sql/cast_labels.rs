@@ -39,8 +39,8 @@ pub fn label(statement: &mut ast::Statement) {
     });
 }
 
-/// Returns whether any SELECT groups by both a value and a cast of it. Above the aggregate, DataFusion confuses the
-/// two, and raises no error if their types are comparable.
+/// Returns whether any SELECT groups by both a value and a cast of it, as in `GROUP BY utc, utc::date`. The two keys
+/// have the same name, so DataFusion confuses them, silently if their types are comparable.
 pub fn groups_by_value_and_cast(statement: &ast::Statement) -> bool {
     statement.visit(&mut CastKeyFinder).is_break()
 }

@@ -21,8 +21,8 @@ use crate::functions::wrapped_function::with_prepared_types;
 /// Functions whose arguments must have a common type.
 const COMMON_TYPE_FUNCTIONS: [&str; 5] = ["coalesce", "greatest", "least", "nullif", "nvl"];
 
-/// Returns a `coalesce` that accepts strings together with times. DataFusion's fails before [`rewrite`] can cast a
-/// literal.
+/// Returns a `coalesce` that accepts strings together with times. DataFusion's version rejects that mix before
+/// [`rewrite`] can cast the string literal.
 pub fn coalesce() -> Arc<ScalarUDF> {
     with_prepared_types(datafusion::functions::core::coalesce(), |types| {
         let time = types.iter().find(|data_type| data_type.is_temporal());
@@ -113,7 +113,8 @@ pub fn rewrite_node(mut plan: LogicalPlan) -> Result<Transformed<LogicalPlan>> {
     let is_changed = match &mut plan {
         LogicalPlan::Union(union) => {
             let is_cast = unify_columns(union.inputs.iter_mut().collect())?;
-            // DataFusion keeps the schema that a union was planned with, and a union above this one would read it.
+            // DataFusion does not update a union's schema after planning. Update it here, because an enclosing union
+            // reads it.
             let first = union.inputs.iter().take(1).flat_map(|input| input.schema().fields().iter());
             let fields = union.schema.iter().zip(first).map(|((table, field), input)| {
                 let data_type = common_type([input.data_type()]).unwrap_or_else(|| field.data_type().clone());
@@ -144,7 +145,8 @@ pub fn rewrite_node(mut plan: LogicalPlan) -> Result<Transformed<LogicalPlan>> {
     Ok(Transformed::new_transformed(plan, is_changed))
 }
 
-/// Restores a literal whose type [`super::time_syntax`] hid, and returns whether there was one.
+/// Unwraps `untyped(literal)`, which [`super::time_syntax`] inserts to hide a literal's type from the planner. Returns
+/// whether `expr` was such a call.
 fn unwrap_untyped(expr: &mut Expr) -> bool {
     let Expr::ScalarFunction(call) = expr else { return false };
     let literal = if call.name() == "untyped" { call.args.pop() } else { None };

@@ -25,7 +25,8 @@ pub fn rewrite(plan: LogicalPlan) -> Result<Transformed<LogicalPlan>> {
     })
 }
 
-/// Returns `None` if the filter has no computed key. `count` numbers the new columns.
+/// Projects the computed keys of the filter's correlated equalities as columns. Returns `None` if there is no such key.
+/// `count` numbers the new columns.
 fn with_key_columns(filter: &Filter, count: &mut usize) -> Result<Option<LogicalPlan>> {
     let is_outer = |side: &Expr| side.contains_outer() && !side.any_column_refs();
     let is_computed =

@@ -9,8 +9,8 @@ use datafusion::sql::sqlparser::ast::{BinaryOperator, DataType, ExactNumberInfo,
 /// The maximum number of fractional digits in a folded result. Expressions with more are left to DataFusion.
 const SCALE_MAX: u32 = 12;
 
-/// The precision and scale of a plain `numeric`. It holds every `bigint`, and all 15 digits of a float from 0.01
-/// upwards.
+/// The precision and scale of a `numeric` that is written without them. This type can represent every `bigint`, and all
+/// 15 significant digits of any float that is at least 0.01.
 const DEFAULT_PRECISION_AND_SCALE: ExactNumberInfo = ExactNumberInfo::PrecisionAndScale(38, 16);
 
 /// A decimal number with the value `units * 10^-scale`.
@@ -91,7 +91,7 @@ impl Decimal {
         }
     }
 
-    /// Returns the number of units at a scale that is at least as large as its own.
+    /// Returns the value as a multiple of `10^-scale`. `scale` must be at least `self.scale`.
     fn units_at(self, scale: u32) -> i128 {
         self.units * 10_i128.pow(scale - self.scale)
     }

@@ -17,11 +17,12 @@ use super::session_time::literal_str;
 /// alias can resolve to a number. The invisible U+2063 keeps the prefix distinct from user strings.
 const POSITION_PREFIX: &str = "\u{2063}position ";
 
-/// Bits of the digit that describes a sort key.
+/// Flags that encode the direction of a sort key. Their sum is written as one decimal digit.
 const ASCENDING: u8 = 1;
 const NULLS_FIRST: u8 = 2;
 
-/// Rewrites each ON list of a query to its keys, the ORDER BY keys, and a string with one digit per ORDER BY key.
+/// Appends the query's ORDER BY keys to its ON list, followed by a string that has one direction digit per ORDER BY
+/// key. For example, `DISTINCT ON (a) ... ORDER BY a, b DESC` gets the list `(a, a, b, '12')`.
 pub fn encode(query: &mut ast::Query) {
     encode_in(&mut query.body, &mut query.order_by);
     // DataFusion attaches the ORDER BY of `(SELECT DISTINCT ON ...) ORDER BY ...` to the inner query, unless a node

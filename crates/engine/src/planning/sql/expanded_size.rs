@@ -121,12 +121,12 @@ fn duplication_factor(expr: &Expr) -> u64 {
         Expr::Between { .. } => 2,
         Expr::Function(function) => match function.name.to_string().to_lowercase().as_str() {
             "coalesce" | "ifnull" | "nvl" | "nvl2" => 2,
-            // See `aggregate_filters` and `aggregate_macros`.
+            // The rewrites in `aggregate_filters` and `aggregate_macros` repeat the arguments of these calls.
             _ if function.filter.is_some() => 4,
             "arg_max" | "arg_min" | "max_by" | "min_by" => 2,
             _ => 1,
         },
-        // See `in_subqueries`.
+        // The rewrite in `in_subqueries` uses the subquery up to three times.
         Expr::InSubquery { .. } => 3,
         other => quantified::operand_copy_count(other),
     }

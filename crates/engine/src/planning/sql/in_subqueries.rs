@@ -104,7 +104,7 @@ fn may_be_null(test: &InSubquery, columns: &DFSchema) -> Result<bool> {
 fn as_case_expression(test: InSubquery, may_be_null: bool) -> Result<Expr> {
     let InSubquery { expr, subquery, negated } = test;
     let exists = |plan: LogicalPlan| -> Result<Expr> {
-        // Each outer row is joined with every row of the subquery, and one row is enough.
+        // An uncorrelated EXISTS joins each outer row with every row of the subquery, so limit the subquery to one row.
         let plan = match subquery.outer_ref_columns.is_empty() {
             true => LogicalPlanBuilder::from(plan).limit(0, Some(1))?.build()?,
             false => plan,

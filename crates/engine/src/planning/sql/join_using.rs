@@ -239,7 +239,7 @@ fn merged_columns(from: &mut TableWithJoins, has_wildcard: bool) -> Result<Vec<U
             };
             merged.push(UsingColumn { name, value, differs_from_left: already_differs || is_right || is_full });
         }
-        // The last USING column of an ASOF JOIN is its time column.
+        // `global` marks an ASOF JOIN. Its last USING column is the time, which is compared with `>=`.
         if let (true, Some(Expr::BinaryOp { op, .. })) = (join.global, conditions.last_mut()) {
             *op = BinaryOperator::GtEq;
         }
@@ -258,8 +258,8 @@ fn in_common_type(value: Expr, other_operand: Expr) -> Expr {
     Expr::Nested(Box::new(binary(value, BinaryOperator::Custom(COMMON_TYPE_OPERATOR.to_owned()), other_operand)))
 }
 
-/// Plans a merged column. A date that is joined with a timestamp, or either of them with an instant, is promoted to
-/// that type.
+/// Plans [`COMMON_TYPE_OPERATOR`], which gives a merged column the wider of its two sides' temporal types: DATE widens
+/// to TIMESTAMP, and both widen to TIMESTAMPTZ.
 #[derive(Debug)]
 pub struct MergedColumnPlanner;
 

@@ -7,8 +7,8 @@
 //!
 //! Syntax that DataFusion lacks or plans differently, handled in the parsed statement and then in the plan
 //! ([`lowering`]):
-//! - [`asof_join`], [`pivot`] with [`pivot_tokens`], [`fetch`], [`distinct_on`], and [`quantified_comparison`] for
-//!   `ANY` and `ALL`;
+//! - [`asof_join`], [`pivot`] with [`pivot_tokens`], [`fetch`], [`distinct_on`], and [`quantified`] for `ANY` and
+//!   `ALL`;
 //! - [`output_names`] names the output columns and makes the names unique;
 //! - [`unsupported`] rejects other syntax by name.
 //!
@@ -26,13 +26,13 @@
 //! - [`times`] and [`common_types`] choose PostgreSQL's types, and [`session_time`] applies the session time zone;
 //! - [`range_frames`] parses temporal frame offsets, and [`interval_multiply`] multiplies intervals;
 //! - [`string_arguments`] decodes dictionaries for functions that do not accept them;
-//! - [`in_lists`], [`negative_zero`] and [`read_intervals`] make equal values compare equal, using [`canonical`];
+//! - [`in_lists`], [`negative_zero`] and [`intervals`] make equal values compare equal, using [`canonical`];
 //! - [`in_subqueries`] and [`boolean_tests`] correct the handling of NULL;
 //! - [`aggregate_subqueries`] handles subqueries that always return a row;
 //! - [`cast_equalities`], [`limits`] and [`running_extrema`] block invalid optimizer inferences, using [`opaque`];
 //! - [`correlated_keys`] allows a subquery to be correlated by an expression;
 //! - [`outer_types`] propagates changed column types into correlated subqueries;
-//! - [`window_count`] regroups window functions by sort key;
+//! - [`windows`] regroups window functions by sort key;
 //! - [`nowcasts`] passes a window's keys to `nowcast` as arguments;
 //! - [`multiset_operations`] counts duplicates in `INTERSECT ALL` and `EXCEPT ALL`;
 //! - [`percentile`] interpolates at full precision, and [`rounded_casts`] rounds numeric casts;

@@ -66,8 +66,8 @@ impl WindowDefinitions {
         window.map(|(_, window)| window).ok_or_else(|| SqlRejection::NoSuchWindow(name.value.clone()))
     }
 
-    /// Merges a window with the named window that it extends. It may add a frame, and an ORDER BY if the named window
-    /// has none.
+    /// Merges `window` with the named window that it extends. `window` may add a frame, and also an ORDER BY if the
+    /// named window has none.
     fn resolve(&self, mut window: WindowSpec) -> Result<WindowSpec, SqlRejection> {
         let Some(name) = window.window_name.take() else { return Ok(window) };
         let base_window = self.find(&name)?;

@@ -32,12 +32,13 @@ struct OrderedSet {
     signature: Signature,
 }
 
-/// Returns the index of the first value that at least `fraction` of the values do not exceed.
+/// Returns the index of the discrete percentile: the first position that covers at least `fraction` of the sorted
+/// values.
 fn percentile_index(sorted: &ArrayRef, fraction: f64) -> usize {
     ((fraction * sorted.len() as f64).ceil() as usize).saturating_sub(1)
 }
 
-/// Returns the index of the first of the most frequent values.
+/// Returns the index of the most frequent value. In a tie, the value that sorts first wins.
 fn mode_index(sorted: &ArrayRef) -> Result<usize> {
     let runs = partition(std::slice::from_ref(sorted))?.ranges();
     Ok(runs.into_iter().min_by_key(|run| Reverse(run.len())).map_or(0, |run| run.start))

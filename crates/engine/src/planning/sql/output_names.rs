@@ -123,8 +123,9 @@ fn assign_in_select(select: &mut Select, order_by: Option<&OrderBy>) {
             }
             SelectItem::ExprWithAlias { expr, alias } => {
                 let name = normalize_ident(alias);
-                // A tag would hide the alias from the clauses that refer to it. In an ORDER BY expression a name
-                // means the input column, as in PostgreSQL, if there is known to be one.
+                // Do not tag an alias that other clauses refer to, because they could no longer find it. The exception
+                // is a name in an ORDER BY expression that is also an input column: as in PostgreSQL, it refers to the
+                // input column.
                 let is_input = references.in_order_by.contains(&name) && (is_distinct_on || inputs.contains(&name));
                 let is_used = references.in_order_by.contains(&name) || references.in_other_clauses.contains(&name);
                 let may_collide = is_input || !is_used && (has_wildcard || references.qualified.contains(&name));
@@ -174,8 +175,8 @@ impl NameReferences {
     }
 }
 
-/// Returns names of input columns that ORDER BY can use: those that the select list reads or, in a grouped query, those
-/// that are also keys.
+/// Returns the input columns that are known to be available to ORDER BY. These are the columns that the select list
+/// reads. In a grouped query, only grouping keys qualify.
 fn known_inputs(select: &Select) -> HashSet<String> {
     let (mut names, mut qualified) = (HashSet::new(), HashSet::new());
     collect_names(&select.projection, &mut names, &mut qualified);
@@ -257,7 +258,8 @@ pub fn resolve_names(query: &mut Query) -> Result<(), SqlRejection> {
     {
         for key in keys {
             resolve_key(&mut key.expr, &select.projection)?;
-            // Above DISTINCT, DataFusion does not recognize a selected expression.
+            // With SELECT DISTINCT, DataFusion does not match a sort expression to the same expression in the select
+            // list, so sort by its alias.
             let alias = select.projection.iter().find_map(|item| match item {
                 SelectItem::ExprWithAlias { expr, alias } if *expr == key.expr => Some(alias),
                 _ => None,

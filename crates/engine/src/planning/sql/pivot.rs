@@ -128,7 +128,7 @@ fn entry_condition(columns: &[Expr], entry: &ExprWithAlias) -> Result<(Expr, Str
     for (column, value) in columns.iter().zip(values) {
         let column = Expr::Nested(Box::new(column.clone()));
         let value = match value {
-            // DuckDB reads a name as a string here.
+            // DuckDB treats a bare identifier in the IN list as a string literal.
             Expr::Identifier(name) => Expr::value(Value::SingleQuotedString(name.value.clone())),
             other => other.clone(),
         };

@@ -74,7 +74,8 @@ fn rewrite_group_by(tokens: &mut Vec<TokenWithSpan>, pivot: usize) {
     }
 }
 
-/// Returns the index of the first of these keywords outside parentheses, or else of the end of the enclosing query.
+/// Returns the index of the first of `keywords` that is outside parentheses, starting at `from`. If there is none,
+/// returns the index at which the enclosing query ends.
 fn find_keyword(tokens: &[TokenWithSpan], from: usize, keywords: &[Keyword]) -> usize {
     let mut depth = 0usize;
     for (index, token) in tokens.iter().enumerate().skip(from) {

@@ -226,7 +226,8 @@ fn is_ungrouped_aggregate(plan: &LogicalPlan) -> bool {
     }
 }
 
-/// Extends the outcome of ANY over the values that are not NULL to subqueries that are empty or contain a NULL.
+/// Applies the NULL rules of ANY to `outcome`, the result of comparing with the non-NULL values. False becomes NULL if
+/// the subquery contains a NULL, and an empty subquery always yields false.
 fn with_any_semantics(outcome: Expr, subquery: &Subquery) -> Result<Expr> {
     let has_null = aggregate_subquery(subquery_values(subquery)?, bool_or(value_column().is_null()))?;
     Ok(outcome.or(has_null.clone().and(null_boolean())).and(has_null.is_not_null()))

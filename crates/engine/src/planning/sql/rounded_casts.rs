@@ -28,7 +28,7 @@ pub fn rewrite(mut expr: Expr, columns: &DFSchema) -> Result<Transformed<Expr>> 
     let prepare: fn(Expr) -> Expr = match value.get_type(columns) {
         Ok(from) if from.is_floating() && to.is_integer() && !CanonicalForm::Integer.is_applied_to(value) => {
             match derives_from_extract(value, columns) {
-                // In PostgreSQL `extract` is a `numeric`, whose halves are rounded away from zero.
+                // In PostgreSQL, `extract` returns a `numeric`, which rounds ties away from zero.
                 true => |value| CanonicalForm::Integer.wrap(round(vec![value])),
                 false => |value| CanonicalForm::Integer.wrap(value),
             }

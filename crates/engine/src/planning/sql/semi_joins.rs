@@ -1,7 +1,8 @@
 //! Deduplicates the subquery of `x IN (SELECT y …)`.
 //!
-//! DataFusion 55 compares a row with every matching row of the subquery before it keeps or drops it. Matching a season
-//! of readings against their own concentrations produces billions of pairs and runs for seconds without yielding.
+//! DataFusion 55 compares each outer row with every matching row of the subquery, although one match is enough. If both
+//! sides have many duplicates, as the concentrations of a whole season do, the join produces billions of pairs and runs
+//! for seconds without yielding.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;

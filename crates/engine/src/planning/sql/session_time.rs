@@ -1,7 +1,8 @@
 //! Writes the session time zone into every expression that depends on it.
 //!
-//! Within a plan an instant is labelled UTC. After type coercion every conversion is a cast, and this rule replaces the
-//! casts between instants, wall-clock times and strings by the functions of [`crate::functions::datetime`]. Nothing
+//! An *instant* is a TIMESTAMPTZ value, and a *wall-clock time* is a TIMESTAMP without a zone. Within a plan, the Arrow
+//! type of an instant always has the zone UTC. After type coercion every conversion is a cast, and this rule replaces
+//! the casts between instants, wall-clock times and strings by the functions of [`crate::functions::datetime`]. Nothing
 //! coerces types afterwards, so the expressions written here must be well typed.
 
 use std::sync::{Arc, LazyLock};
@@ -36,7 +37,7 @@ pub fn rewrite(expr: Expr, columns: &DFSchema, zone: TimeZone) -> Result<Transfo
     let rewritten = match &expr {
         Expr::Cast(Cast { expr, field }) => session.rewrite_cast(expr, field.data_type(), true)?,
         Expr::TryCast(TryCast { expr, field }) => session.rewrite_cast(expr, field.data_type(), false)?,
-        Expr::BinaryExpr(sum) if zone != TimeZone::UTC => session.rewrite_addition(sum)?,
+        Expr::BinaryExpr(binary) if zone != TimeZone::UTC => session.rewrite_addition(binary)?,
         Expr::ScalarFunction(function) => session.rewrite_call(function)?,
         Expr::WindowFunction(window) if zone != TimeZone::UTC => {
             range_frames::check_local_days(&window.params, columns).map(|()| None)?
@@ -250,7 +251,8 @@ impl SessionTime<'_> {
         call("date_part", args)
     }
 
-    /// Formats a time. Arrow formats an instant in the zone of its label.
+    /// Formats a time. Arrow formats an instant in the time zone of its type, so it is first cast to the session's
+    /// zone.
     fn format(&self, time: &Expr, format: Expr) -> Result<Expr> {
         let labelled = match time.get_type(self.columns)? {
             Timestamp(unit, Some(_)) => cast(time.clone(), Timestamp(unit, Some(self.zone.name().into()))),

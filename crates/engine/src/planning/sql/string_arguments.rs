@@ -16,7 +16,7 @@ const DICTIONARY_AGGREGATES: [&str; 3] = ["count", "min", "max"];
 
 /// Casts dictionary arguments to plain types where the function requires it.
 pub fn rewrite(mut expr: Expr, columns: &DFSchema) -> Result<Transformed<Expr>> {
-    // For scalar functions, only dictionaries of other types are decoded.
+    // Scalar functions accept string dictionaries, so only their non-string dictionaries are decoded.
     let decodes_strings = !matches!(expr, Expr::ScalarFunction(_));
     let operands: Vec<&mut Expr> = match &mut expr {
         Expr::AggregateFunction(call) if !DICTIONARY_AGGREGATES.contains(&call.func.name()) => {

@@ -1,7 +1,8 @@
-//! `generate_series` and `hours`, which return rows.
+//! The table functions `generate_series` and `hours`.
 //!
-//! DataFusion's table functions take constants only and are evaluated before the session time zone is applied. Ours are
-//! scalar functions that return a bounded list, and a call becomes `unnest` of that list.
+//! DataFusion's table functions accept only constants and are evaluated before the session time zone is applied. These
+//! two are therefore implemented as scalar functions that return a list of bounded length, and each call is rewritten
+//! to `unnest` that list.
 
 use datafusion::sql::sqlparser::ast::{Expr, FunctionArg, FunctionArgExpr, Ident, ObjectName, SelectItem, TableFactor};
 
@@ -26,7 +27,7 @@ pub fn rewrite(table: &mut TableFactor) -> Result<(), SqlRejection> {
     });
     let expr = call("unnest", vec![call(name, values.collect::<Result<_, _>>()?)]);
     let alias = alias.take().unwrap_or_else(|| table_alias(name));
-    // As in PostgreSQL, the column of a series has the name of its table.
+    // As in PostgreSQL, the output column of `generate_series` is named after the table alias.
     let column = if name == HOURS { Ident::new("utc") } else { alias.name.clone() };
     *table = derived_table(select(vec![SelectItem::ExprWithAlias { expr, alias: column }], None), Some(alias));
     Ok(())

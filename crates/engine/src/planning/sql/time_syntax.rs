@@ -1,12 +1,15 @@
 //! Rewrites date and time expressions in the parsed statement.
 //!
-//! - DataFusion 55 plans `AT TIME ZONE` as a change of label (datafusion#12218). It becomes `timezone(zone, time)`.
-//! - Its interval literals accept neither `02:00:00` nor, in a window frame, an unquoted number.
-//! - It applies a minus sign before an interval literal to the first field only.
-//! - It takes the type of a `CASE` from the first branch. A string that may be a time is left untyped until
+//! - DataFusion 55 plans `AT TIME ZONE` as a cast that only changes the zone in the type (datafusion#12218). It is
+//!   rewritten to `timezone(zone, time)`.
+//! - DataFusion's interval literals accept neither `02:00:00` nor, in a window frame, an unquoted number. Both are
+//!   rewritten to strings that it accepts.
+//! - DataFusion applies a minus sign before an interval literal to the first field only, so the literal is
+//!   parenthesized.
+//! - DataFusion takes the type of a `CASE` from the first branch. A string that may be a time is left untyped until
 //!   [`super::common_types`] has seen the other branches.
 //! - DuckDB's `INTERVAL (n) HOUR` becomes a multiplication.
-//! - `make_date(year(t), month(t), 1)` needs integers, but our field functions return floats.
+//! - `make_date(year(t), month(t), 1)` needs integers, but `year` and `month` return floats, so the arguments are cast.
 
 use datafusion::sql::sqlparser::ast::{
     BinaryOperator, CastKind, DataType, Expr, Function, FunctionArg, FunctionArgExpr, FunctionArguments, Interval,

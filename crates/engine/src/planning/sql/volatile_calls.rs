@@ -112,7 +112,7 @@ impl ExtractedCalls {
             call if call.is_volatile_node() => {
                 self.count += 1;
                 let name = format!("__volatile_{}", self.count);
-                // The number prevents the optimizer from merging two calls.
+                // The unique counter value prevents the optimizer from merging two calls.
                 self.columns.push(opaque(call, [lit(self.count)]).alias(&name));
                 // The optimizer would inline the call again if the column were referenced only once.
                 let column = Expr::Column(Column::new_unqualified(name));

@@ -82,7 +82,7 @@ fn count_references(query: &Query, table: &Ident) -> usize {
 
 #[derive(Default)]
 struct VolatileCopies {
-    /// The `WITH` queries so far that call a volatile function, directly or through another one.
+    /// The `WITH` queries visited so far that call a volatile function, directly or through another `WITH` query.
     volatile_ctes: Vec<Ident>,
     label_count: usize,
 }

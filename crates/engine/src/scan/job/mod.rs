@@ -21,7 +21,8 @@ use crate::storage::store::{MemoryPartition, PartitionStorage};
 use crate::storage::zone::Zone;
 use crate::storage::zone_index::Verdict;
 
-/// The number of compared zones per job. A zone whose rows are all returned counts double.
+/// The number of zones per job if they are filtered by direct comparison. Other zones count double; see
+/// [`FilterMethod::weight`].
 ///
 /// Dispatching a job and sending its result costs as much as comparing several zones. A smaller value means more
 /// handoffs, more messages and smaller blocks. A larger value balances threads less evenly and delays other queries.
@@ -30,8 +31,8 @@ const ZONES_PER_JOB: usize = 8;
 /// The number of zones per job for a partition on disk. Reading a zone costs much more than comparing it.
 const ZONES_PER_READ: usize = 4;
 
-/// The maximum number of compared zones that the calling task scans inline. Queueing and switching threads would take
-/// longer: a zone takes 20 µs, or 200 µs if all its rows match.
+/// The maximum number of zones that the calling task filters inline, by direct comparison. Queueing and switching
+/// threads would take longer: a zone takes 20 µs, or 200 µs if all its rows match.
 const INLINE_ZONES_MAX: usize = 2;
 
 /// The maximum number of partitions in one task that are resolved without scanning. Bounds the message size.

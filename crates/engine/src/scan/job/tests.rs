@@ -163,14 +163,14 @@ impl ScanPool for StalledPool {
 
     fn resume(&self, _: &Share, _: Job) {}
 
-    fn width(&self) -> usize {
+    fn threads(&self) -> usize {
         1
     }
 }
 
 /// A pool that queues jobs until the test runs them.
 struct ManualPool {
-    width: usize,
+    threads: usize,
     jobs: Mutex<VecDeque<Job>>,
 }
 
@@ -183,28 +183,28 @@ impl ScanPool for ManualPool {
         self.jobs.lock().unwrap().push_front(rest);
     }
 
-    fn width(&self) -> usize {
-        self.width
+    fn threads(&self) -> usize {
+        self.threads
     }
 }
 
 #[test]
 fn limits_jobs_in_flight_for_unread_scan() {
     let partitions = partitions_with_zone_rows(5);
-    for width in [1, 2] {
-        let pool = Arc::new(ManualPool { width, jobs: Mutex::default() });
+    for threads in [1, 2] {
+        let pool = Arc::new(ManualPool { threads, jobs: Mutex::default() });
         let base = Arc::into_inner(scan_jobs(vec![0, 4], CancelToken::default())).expect("the Arc is not shared");
         let jobs = ScanJobs { pool: Arc::clone(&pool) as Arc<dyn ScanPool>, ..base };
         let mut outcomes = Box::pin(jobs.run(targets(&partitions, |_| None)));
         let queued_jobs = || pool.jobs.lock().unwrap().len();
         assert!(outcomes.next().now_or_never().is_none());
-        assert_eq!(queued_jobs(), width * JOBS_PER_THREAD);
+        assert_eq!(queued_jobs(), threads * JOBS_PER_THREAD);
         // Each consumed job is replaced by a new one.
         let queued = pool.jobs.lock().unwrap().drain(..3).collect::<Vec<_>>();
         queued.into_iter().for_each(|job| job());
         let outcome_count = std::iter::from_fn(|| outcomes.next().now_or_never()).count();
         assert!(outcome_count >= 3, "{outcome_count} outcomes");
-        assert_eq!(queued_jobs(), width * JOBS_PER_THREAD);
+        assert_eq!(queued_jobs(), threads * JOBS_PER_THREAD);
     }
 }
 
@@ -267,7 +267,7 @@ impl ScanPool for YieldCountingPool {
         rest();
     }
 
-    fn width(&self) -> usize {
+    fn threads(&self) -> usize {
         1
     }
 }

@@ -16,8 +16,8 @@ use crate::aggregation::merge::split_halves;
 use crate::aggregation::{BoundState, StateKind, encode_as_integers};
 use crate::scan::predicate::Matches;
 
-/// The number of key codes below which totals are indexed by code instead of by group, so rows are aggregated in place.
-/// A table is allocated for each aggregate of each zone and must stay small relative to the zone.
+/// If there are fewer key codes than this, totals are indexed directly by code, which avoids assigning a group number
+/// to each row. Each aggregate of each zone allocates such a table, so it must stay small relative to the zone.
 const DENSE_CODES_MAX: usize = 1 << 11;
 
 /// Indexing by code visits every row, so it is used only if at least one in this many rows matches.
@@ -144,7 +144,8 @@ impl Groups {
             if let Some(first @ None) = first_rows.get_mut(*code as usize) {
                 *first = Some(row as u32);
                 unseen_codes -= 1;
-                // Usually exits early, because the first sites cover all hours of the day.
+                // Stop once every code has been seen. This usually happens early: if the key is the hour, the first few
+                // sites already cover all its values.
                 if unseen_codes == 0 {
                     break;
                 }
@@ -189,7 +190,7 @@ impl Groups {
         }
     }
 
-    /// Like `aggregate`, with `column_index` mapping each row to its index in `values`.
+    /// Like `aggregate`, with `index_of` mapping each row to its index in `values`.
     fn aggregate_values(
         &self,
         state: &BoundState,

@@ -34,7 +34,8 @@ const LOOKUP_CODES_MAX: usize = 1 << 16;
 #[derive(Debug)]
 pub struct ZoneGroups {
     keys: Vec<Operand>,
-    /// The number of trailing `keys` that may be grouped separately; see [`Self::grouping_sets`].
+    /// The number of trailing `keys` that are arguments of DISTINCT aggregates. They may be grouped separately; see
+    /// [`Self::grouping_sets`].
     extra_keys: usize,
     states: Vec<(BoundState, Option<Operand>)>,
     table_schema: SchemaRef,
@@ -188,16 +189,18 @@ impl ZoneGroups {
         Ok(RecordBatch::try_new(Arc::clone(&self.schema), columns)?)
     }
 
-    /// Returns at least one grouping set. The extra keys are grouped separately if that yields fewer groups: a day's
-    /// sites and hours form a few hundred groups separately, but one group per row in combination.
+    /// Returns at least one grouping set. Each DISTINCT key gets its own set, unless that yields more groups than rows.
+    /// For example, one day's sites and hours form a few hundred groups separately, but one group per row in
+    /// combination.
     fn grouping_sets(&self, zone: &ZoneRows, matches: &Matches, values: &[Values]) -> Result<Vec<GroupingSet>> {
         let group_by = |keys: Vec<usize>| {
             let groups = Groups::build(zone, matches, keys.iter().map(|key| &values[*key]))?;
             Ok(GroupingSet { keys, groups })
         };
-        let extra = values.len() - self.extra_keys..values.len();
-        if extra.len() > 1 && values[extra.clone()].iter().any(|key| !matches!(key.indexing, ValueIndexing::Runs)) {
-            let sets = extra.clone().map(|key| group_by((0..extra.start).chain([key]).collect()));
+        let distinct = values.len() - self.extra_keys..values.len();
+        if distinct.len() > 1 && values[distinct.clone()].iter().any(|key| !matches!(key.indexing, ValueIndexing::Runs))
+        {
+            let sets = distinct.clone().map(|key| group_by((0..distinct.start).chain([key]).collect()));
             let sets = sets.collect::<Result<Vec<_>>>()?;
             // Receivers reject a zone that has more groups than rows.
             if sets.iter().map(|set| set.groups.representative_rows.len()).sum::<usize>() <= matches.rows {
@@ -377,7 +380,7 @@ impl<'a> RunLookup<'a> {
     fn runs_of(&self, rows: &[u32]) -> Vec<u32> {
         let (starts, mut run) = (self.starts(), 0);
         let runs = rows.iter().map(|row| {
-            // If each run is its own group, the row is in the next run.
+            // Try the next run before a binary search. That guess is right when each run is its own group.
             run = match starts.get(run..run + 2) {
                 Some([start, end]) if (start..end).contains(&row) => run + 1,
                 _ => starts.partition_point(|start| start <= row),

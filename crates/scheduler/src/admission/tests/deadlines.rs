@@ -45,7 +45,7 @@ fn evicts_query_that_can_no_longer_meet_its_deadline() {
     assert_eq!(start_all(&mut admission, at(10)), [4]);
 }
 
-/// The run time of a team's long queries does not predict that of its queries with short timeouts.
+/// A team's earlier long queries must not cause its queries with short timeouts to be rejected.
 #[test]
 fn estimate_is_capped_at_half_the_timeout() {
     let mut admission = strict_admission(9, 2, 2);
@@ -60,7 +60,8 @@ fn estimate_is_capped_at_half_the_timeout() {
         assert_eq!(admission.offer(QueryId(id), share("green", 1), NEVER, now), Ok(None));
     }
     assert_eq!(start_all(&mut admission, now), [4, 5]);
-    // A wait of 15 s plus 25%, and half the timeout to run, fit in 40 s. An uncapped estimate of 30 s would not.
+    // Query 6 fits in its 40 s timeout: it needs 18.75 s to wait (15 s plus 25%) and 20 s to run (half the timeout).
+    // With the uncapped estimate of 30 s, it would be rejected.
     assert_eq!(admission.offer(QueryId(6), share("green", 1), now + secs(40), now), Ok(None));
     assert_eq!(admission.offer(QueryId(7), share("green", 1), now + secs(600), now), Ok(None));
     now += secs(15);

@@ -428,7 +428,8 @@ fn expected_wait_stays_accurate_after_strategy_change() {
         running.extend(start_all(&mut admission, now));
     }
     assert_eq!((running.len(), admission.load()), (4, (4, 37)));
-    // 128 queries fit in 5 s, given 25 ms plus 25% per query ahead and the earlier service time of 1 s.
+    // 128 queries can be queued. Each adds 31.25 ms of waiting (25 ms plus 25%), and the 5 s timeout leaves 4 s for
+    // waiting after the estimated service time of 1 s.
     let admitted = (0..150).filter(|_| offer(&mut admission, now)).count();
     assert_eq!(37 + admitted, 128);
 }

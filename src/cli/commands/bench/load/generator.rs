@@ -31,8 +31,9 @@ use crate::node::init_io_thread;
 
 /// The delay before the first request, which gives the threads time to start.
 const STARTUP_DELAY: Duration = Duration::from_millis(20);
-/// The window within which due requests are sent together, and so the maximum delay that batching adds. Latency still
-/// counts from the due time. Waking for each of thousands of requests per second would use most of a core.
+/// Requests that are due within this window are sent together, because waking up for each of thousands of requests per
+/// second would use most of a core. A request may thus be sent this much late; its latency still counts from its due
+/// time.
 const BATCH_WINDOW: Duration = Duration::from_millis(1);
 /// The maximum number of requests per connection. It is below a node's stream limit, with a margin for closing streams.
 const REQUESTS_PER_CONNECTION_MAX: usize = 100;
@@ -246,13 +247,13 @@ impl Sender {
 
     /// Passes due requests to the sending thread as a batch, so that it wakes once and sends them together.
     fn dispatch(self: &Arc<Self>, due: impl Iterator<Item = Duration>) {
-        let is_scheduled = {
+        let has_task = {
             let mut state = self.state.lock();
-            let is_scheduled = !state.pending.is_empty();
+            let has_task = !state.pending.is_empty();
             state.pending.extend(due);
-            is_scheduled
+            has_task
         };
-        if is_scheduled {
+        if has_task {
             return;
         }
         let sender = Arc::clone(self);

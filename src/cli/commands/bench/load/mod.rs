@@ -2,11 +2,11 @@
 //!
 //! - [`arguments`]: the command-line arguments.
 //! - [`request`]: sends one request and checks its result.
-//! - [`generator_cpu_at_start`]: sends requests according to an [`overlay_bench::schedule`] and keeps a
+//! - [`generator`]: sends requests according to an [`overlay_bench::schedule`] and keeps a
 //!   [record](overlay_bench::record) of each.
-//! - [`live_subgraph`]: shows progress during the run.
+//! - [`live`]: shows progress during the run.
 //! - [`machine`]: measures CPU usage.
-//! - [`report`]: presents the metrics from [`overlay_bench::statistics`].
+//! - [`report`]: presents the metrics from [`overlay_bench::summary`].
 //! - [`compare`](mod@compare): compares two reports.
 //!
 //! Invariant: every request that was due has exactly one record, however it ended.

@@ -124,9 +124,14 @@ mod tests {
             failures: vec![("wrong: received # rows".to_owned(), 1)],
         };
         let text = report.render(None);
-        for expected in
-            ["version: 1.2.3", "team green", "query scan", "1 with wrong row counts", "0.25 cores", "1 wrong: #"]
-        {
+        for expected in [
+            "version: 1.2.3",
+            "team green",
+            "query scan",
+            "1 with wrong row counts",
+            "0.25 cores",
+            "1 wrong: received #",
+        ] {
             assert!(text.contains(expected), "{expected:?} is not in\n{text}");
         }
         let json = serde_json::to_value(&report).unwrap();
