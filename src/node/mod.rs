@@ -1,4 +1,4 @@
-//! The node: builds a server process from its configuration, then serves, announces, loads data, runs queries and
+//! The node: builds a server process from its configuration, then joins the cluster, loads data, runs queries and
 //! drains.
 //!
 //! Tasks, timers and connections live here and in the client and transport crates. The policies that they apply are in
@@ -148,7 +148,7 @@ impl Node {
         self.data_warning.as_deref()
     }
 
-    /// Returns the node's directory if it was removed from the cluster, to be disposed of after it has stopped.
+    /// Returns the state directory to dispose of after shutdown, if this node was removed from the cluster.
     pub fn retired_directory(&self) -> Option<RetiredDirectory> {
         let membership = &self.context.membership;
         let retired =
@@ -200,7 +200,7 @@ impl Node {
         let _ = tokio::time::timeout(CLOSE_TIMEOUT, until_closed).await;
         self.tasks.abort_all();
         let runner = Arc::clone(&self.runner);
-        // This fails only if it panics, and the next start then removes the files.
+        // The cleanup fails only by panicking. In that case, the next start of the node removes the files.
         let _ = tokio::task::spawn_blocking(move || runner.results.clear()).await;
         self.context.membership.state_dir().remove_address();
     }

@@ -129,7 +129,7 @@ impl Client {
             };
             let is_uncertain = is_uncertain.load(Ordering::Relaxed);
             let is_transient = match failure.reason {
-                Some(Reason::NotSynchronized | Reason::OutcomeUnknown | Reason::NoCopy) => true,
+                Some(Reason::NotSynchronized | Reason::OutcomeUnknown | Reason::ReplicaUnavailable) => true,
                 None => is_uncertain,
                 Some(_) => is_uncertain && should_try_other_node(&failure),
             };
@@ -148,7 +148,7 @@ impl Client {
     /// Downloads and verifies a partition's file.
     pub async fn download_partition(&self, id: &PartitionId) -> Result<PartitionReplica, Failure> {
         self.call_leader(async |node| {
-            let corruption_error = |error: overlay_ingest::Error| Failure::new(Reason::Damaged, error.to_string());
+            let corruption_error = |error: overlay_ingest::Error| Failure::new(Reason::Corrupt, error.to_string());
             let mut fragments = node.datasets().download(id).await?;
             let (mut manifest, mut file) = (None, Vec::new());
             while let Some(fragment) = fragments.next().await {
@@ -159,7 +159,7 @@ impl Client {
                 file.extend_from_slice(&fragment.data);
             }
             let manifest = manifest.ok_or_else(|| {
-                Failure::new(Reason::Damaged, "the downloaded partition has no header; try the download again")
+                Failure::new(Reason::Corrupt, "the downloaded partition has no header; try the download again")
             })?;
             manifest.with_file(file).map_err(corruption_error)
         })
@@ -177,7 +177,7 @@ async fn upload_partition(
 ) -> Result<(), Failure> {
     let (cache, owned_entry) = (Arc::clone(cache), entry.clone());
     let task_result = tokio::task::spawn_blocking(move || PartitionReplica::from_cache(&cache, &owned_entry)).await;
-    let read_result = task_result.map_err(|error| Failure::new(Reason::Ending, error.to_string()))?;
+    let read_result = task_result.map_err(|error| Failure::new(Reason::ShuttingDown, error.to_string()))?;
     let replica = read_result.map_err(|error| Failure::new(Reason::Storage, error.to_string()))?;
     let manifest = replica.header().to_bytes();
     let file = Bytes::from(replica.into_file());
@@ -200,7 +200,7 @@ async fn upload_partition(
         if restarts > RESTARTS_MAX {
             let message =
                 format!("cannot upload partition {}: the Leader repeatedly discarded the partial file", entry.id);
-            return Err(Failure::new(Reason::Damaged, message));
+            return Err(Failure::new(Reason::Corrupt, message));
         }
         offset = acknowledged;
     }

@@ -60,7 +60,7 @@ pub(super) fn should_try_other_node(failure: &Failure) -> bool {
     match failure.reason {
         None => failure.kind == FailureKind::Unavailable,
         Some(reason) => {
-            matches!(reason, Reason::NotTheLeader | Reason::LeaderSilent | Reason::Draining | Reason::Ending)
+            matches!(reason, Reason::NotTheLeader | Reason::LeaderSilent | Reason::Draining | Reason::ShuttingDown)
         }
     }
 }

@@ -255,7 +255,7 @@ impl Client {
 /// Returns whether the result was lost because its Leader failed or was replaced. The query can be sent to the new
 /// Leader.
 pub fn is_leader_lost(failure: &Failure) -> bool {
-    let indicates_lost_result = |reason| matches!(reason, Reason::LeaderRestarted | Reason::AnswerChanged);
+    let indicates_lost_result = |reason| matches!(reason, Reason::LeaderRestarted | Reason::ChangedDuringFailover);
     leader_search::should_try_other_node(failure) || failure.reason.is_some_and(indicates_lost_result)
 }
 

@@ -185,7 +185,7 @@ impl ResultReader {
 
     fn verify_and_advance(&mut self, message: &ChunkMessage) -> Result<(), Failure> {
         self.reconnects = 0;
-        let corruption_error = |detail: String| Failure::new(Reason::Damaged, detail);
+        let corruption_error = |detail: String| Failure::new(Reason::Corrupt, detail);
         if message.data.checksum() != message.checksum {
             return Err(corruption_error("corrupt result message: checksum mismatch".into()));
         }
@@ -205,7 +205,7 @@ impl ResultReader {
 
     /// Decodes a message and queues the rows that have not been delivered yet.
     fn decode(&mut self, message: &ChunkMessage) -> Result<(), Failure> {
-        let corruption_error = |detail: String| Failure::new(Reason::Damaged, detail);
+        let corruption_error = |detail: String| Failure::new(Reason::Corrupt, detail);
         if !message.chunks.is_empty() {
             let schema =
                 self.schema.as_ref().ok_or_else(|| corruption_error("received result rows without a schema".into()))?;
@@ -220,7 +220,10 @@ impl ResultReader {
             None => Ok(()),
         });
         validation.map_err(|error| {
-            Failure::new(Reason::AnswerChanged, format!("cannot resume the result after losing the Leader: {error}"))
+            Failure::new(
+                Reason::ChangedDuringFailover,
+                format!("cannot resume the result after losing the Leader: {error}"),
+            )
         })?;
         if self.footer.is_none() {
             delivered.record(message);

@@ -26,7 +26,7 @@ pub(super) fn check_host_name(head: &Parts, own_name: &str) -> Result<(), Failur
     }
     let excerpt: String = name.chars().take(64).collect();
     let message = format!("unexpected host name {excerpt:?}; address this node as {own_name} or by its IP address");
-    Err(Failure::new(Reason::AnotherNode, message))
+    Err(Failure::new(Reason::WrongNode, message))
 }
 
 /// Fails if a page of another site may have initiated the request. Links to public routes are allowed. Links to other
@@ -49,7 +49,7 @@ pub(super) fn check_initiator(head: &Parts, permission: Permission) -> Result<()
     };
     if is_cross_site || refers_to_other_site("origin") {
         let message = "requests from pages of other sites are rejected; enter the URL in the address bar instead";
-        return Err(Failure::new(Reason::ForeignPage, message));
+        return Err(Failure::new(Reason::CrossSiteRequest, message));
     }
     // Over plain HTTP, browsers send `Sec-Fetch-*` to loopback addresses only, and a page can suppress `Referer`. A
     // browser request without `Sec-Fetch-Site` may therefore come from any page. `Accept-Language` distinguishes real
@@ -59,7 +59,7 @@ pub(super) fn check_initiator(head: &Parts, permission: Permission) -> Result<()
     if !is_public && is_browser && site.is_none() {
         let message = "the browser sent no Sec-Fetch-Site header, so a page of another site may have made this \
                        request; use a loopback address, an HTTPS proxy, or a client such as curl";
-        return Err(Failure::new(Reason::ForeignPage, message));
+        return Err(Failure::new(Reason::CrossSiteRequest, message));
     }
     Ok(())
 }

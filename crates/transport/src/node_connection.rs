@@ -133,7 +133,7 @@ impl NodeConnection {
         let reply = self.client.clone().get_chunk(request).await.map_err(to_failure)?.into_inner();
         let schema = decode_schema(&reply.schema);
         Ok(ResultHeader {
-            schema: schema.map_err(|error| Failure::new(Reason::Damaged, error.to_string()))?,
+            schema: schema.map_err(|error| Failure::new(Reason::Corrupt, error.to_string()))?,
             total_chunks: reply.total_chunks,
             total_records: reply.total_chunks.map(|_| reply.rows),
         })

@@ -68,7 +68,7 @@ impl http_body::Body for RequestBody {
             true => Poll::Ready(frame),
             false => {
                 let message = "request buffer limit exceeded; finish sending pending requests, then retry";
-                Poll::Ready(Some(Err(to_status(Failure::new(Reason::Requests, message)))))
+                Poll::Ready(Some(Err(to_status(Failure::new(Reason::RequestBufferFull, message)))))
             }
         }
     }

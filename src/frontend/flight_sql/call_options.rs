@@ -119,7 +119,7 @@ fn parse_seconds(name: &str, value: &str) -> Result<Duration, Failure> {
 
 fn invalid(name: &str, value: &str, reason: &dyn Display) -> Failure {
     let truncate = |text: &str| text.chars().take(64).collect::<String>();
-    Failure::new(Reason::Query, format!("header {}: {}: {reason}", truncate(name), truncate(value)))
+    Failure::new(Reason::InvalidQuery, format!("header {}: {}: {reason}", truncate(name), truncate(value)))
 }
 
 #[cfg(test)]
@@ -170,6 +170,6 @@ mod tests {
             assert!(failure.message.contains(expected_text), "{failure}");
         }
         let repeated = read(&[("overlay-team", "blue"), ("overlay-team", "green")]);
-        assert_eq!(repeated.expect_err("two teams").reason, Some(Reason::Query));
+        assert_eq!(repeated.expect_err("two teams").reason, Some(Reason::InvalidQuery));
     }
 }

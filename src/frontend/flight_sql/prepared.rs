@@ -90,7 +90,7 @@ impl PreparedStatement {
                 0 => Ok(self.statement),
                 count => {
                     let message = format!("the statement has {}, but no values were bound", plural(count, "parameter"));
-                    Err(Failure::new(Reason::Query, message))
+                    Err(Failure::new(Reason::InvalidQuery, message))
                 }
             },
         }

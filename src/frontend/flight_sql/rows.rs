@@ -103,7 +103,7 @@ impl QueryTicket {
             return Err(malformed(&"expected a query ticket from GetFlightInfo"));
         };
         let text = String::from_utf8_lossy(&ticket.statement_handle);
-        text.parse().map_err(|error: String| to_status(Failure::new(Reason::BadUid, error)))
+        text.parse().map_err(|error: String| to_status(Failure::new(Reason::InvalidQueryId, error)))
     }
 
     /// Returns the schema in which the client receives the result.

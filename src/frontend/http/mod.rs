@@ -146,7 +146,7 @@ async fn serve_query(frontend: &HttpFrontend, request: Request) -> Result<Respon
     let path_format: Option<HttpFormat> = head.uri.path().rsplit_once('.').and_then(|(_, name)| name.parse().ok());
     if parameters.format.zip(path_format).is_some_and(|(from_parameter, from_path)| from_parameter != from_path) {
         let message = format!("the format parameter contradicts the path {}; remove one of them", head.uri.path());
-        return Err(Failure::new(Reason::Query, message));
+        return Err(Failure::new(Reason::InvalidQuery, message));
     }
     let format = parameters
         .format
@@ -154,7 +154,7 @@ async fn serve_query(frontend: &HttpFrontend, request: Request) -> Result<Respon
         .unwrap_or_else(|| HttpFormat::from_accept_header(header_value(header::ACCEPT)));
     if parameters.spec.allow_partial && format != HttpFormat::JsonLines {
         let message = "allow_partial needs format=jsonl, whose last line names what is missing";
-        return Err(Failure::new(Reason::Query, message));
+        return Err(Failure::new(Reason::InvalidQuery, message));
     }
     let caller = head.extensions.get::<Caller>().and_then(|caller| caller.host);
     let client = parameters.client.or(caller.map(|host| host.to_string())).unwrap_or_default();

@@ -104,7 +104,7 @@ impl Parameters {
                     let truncated_name: String = other.chars().take(64).collect();
                     let message =
                         format!("unknown parameter {truncated_name:?}; expected one of {}", PARAMETER_NAMES.join(", "));
-                    return Err(Failure::new(Reason::Query, message));
+                    return Err(Failure::new(Reason::InvalidQuery, message));
                 }
             }
         }
@@ -114,7 +114,7 @@ impl Parameters {
         }
         if sql.is_some() && is_range {
             let message = "sql cannot be combined with range parameters; remove them or use a WHERE clause";
-            return Err(Failure::new(Reason::Query, message));
+            return Err(Failure::new(Reason::InvalidQuery, message));
         }
         parsed.spec.kind = sql.map_or(QueryKind::Range(filter), QueryKind::Sql);
         parsed.spec.encoding = row_block::NAME;
@@ -132,9 +132,10 @@ fn body_text<'a>(content_type: Option<&str>, body: &'a [u8]) -> Result<&'a str, 
     if is_json || (is_multipart && !body.is_empty()) {
         let message =
             "JSON and multipart bodies are not supported; send the SQL statement itself or a URL-encoded form";
-        return Err(Failure::new(Reason::Query, message));
+        return Err(Failure::new(Reason::InvalidQuery, message));
     }
-    std::str::from_utf8(body).map_err(|error| Failure::new(Reason::Query, format!("the body is not UTF-8: {error}")))
+    std::str::from_utf8(body)
+        .map_err(|error| Failure::new(Reason::InvalidQuery, format!("the body is not UTF-8: {error}")))
 }
 
 /// Decodes one `name=value` pair of `application/x-www-form-urlencoded`. Unlike the WHATWG parser, it rejects malformed
@@ -188,7 +189,7 @@ fn parse_timeout(value: &str) -> Result<Duration, Failure> {
 
 fn invalid(name: &str, value: &str, reason: &dyn Display) -> Failure {
     let truncate = |text: &str| text.chars().take(64).collect::<String>();
-    Failure::new(Reason::Query, format!("{}={}: {reason}", truncate(name), truncate(value)))
+    Failure::new(Reason::InvalidQuery, format!("{}={}: {reason}", truncate(name), truncate(value)))
 }
 
 #[cfg(test)]

@@ -98,7 +98,7 @@ impl Uploads {
         let store_task = async move { threads.run_blocking(store).await };
         match billing.run_write_job(&id, team.as_ref(), store_task).await {
             Ok(result) => result.map(|()| received).map_err(to_failure),
-            Err(error) => Err(Failure::new(Reason::Ending, error.to_string())),
+            Err(error) => Err(Failure::new(Reason::ShuttingDown, error.to_string())),
         }
     }
 
@@ -107,7 +107,7 @@ impl Uploads {
         if self.complete.bytes() + replica.entry().file_bytes > COMPLETE_BYTES_MAX {
             let message =
                 format!("partitions awaiting replication exceed {COMPLETE_BYTES_MAX} bytes; see `overlay status`");
-            return Err(Failure::new(Reason::Datasets, message));
+            return Err(Failure::new(Reason::CatalogLimit, message));
         }
         self.complete.store(replica).map_err(to_failure)?;
         Ok(to_known_partition(replica.entry()))
@@ -146,7 +146,7 @@ impl Uploads {
             if partial_bytes + file_bytes > PARTIAL_BYTES_MAX || self.complete.bytes() + file_bytes > COMPLETE_BYTES_MAX
             {
                 let message = "too much data is being uploaded concurrently; retry in a minute";
-                return Err(Failure::new(Reason::Datasets, message));
+                return Err(Failure::new(Reason::CatalogLimit, message));
             }
             partial.insert(id, PartialUpload { header, file: Vec::new(), last_received_at: Instant::now() });
         }
@@ -170,8 +170,8 @@ fn format_error_chain(error: &dyn std::error::Error) -> String {
 /// Converts an error in reading, merging or storing a partition.
 pub fn to_failure(error: Error) -> Failure {
     match error {
-        Error::DayTooLarge { .. } => Failure::new(Reason::Datasets, error.to_string()),
-        _ if error.is_corruption() => Failure::new(Reason::Damaged, error.to_string()),
+        Error::DayTooLarge { .. } => Failure::new(Reason::CatalogLimit, error.to_string()),
+        _ if error.is_corruption() => Failure::new(Reason::Corrupt, error.to_string()),
         _ => Failure::new(Reason::Storage, format_error_chain(&error)),
     }
 }

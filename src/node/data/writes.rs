@@ -100,6 +100,7 @@ impl DatasetService for DatasetWriter {
         if self.exchange.uploads.entry(&fragment.partition).is_none()
             && self.partition_metadata(&fragment.partition).is_some()
         {
+            // The cluster already has this partition. The maximum offset makes the client skip the rest of the upload.
             return Ok(u64::MAX);
         }
         let received = self.exchange.uploads.receive(fragment, self.exchange.threads, &self.billing).await;
@@ -113,12 +114,12 @@ impl DatasetService for DatasetWriter {
         let teams = membership.config().team_ranges();
         if let Some(team) = addition.team.as_ref().filter(|team| !teams.contains_key(*team)) {
             return Err(self.node.fail(
-                Reason::Query,
+                Reason::InvalidQuery,
                 format!("team {team:?} does not exist or stores no data; see `overlay status` for the teams"),
             ));
         }
         if addition.partitions.is_empty() {
-            return Err(self.node.fail(Reason::Dataset, "a dataset must have at least one partition"));
+            return Err(self.node.fail(Reason::InvalidDatasetRequest, "a dataset must have at least one partition"));
         }
         let _guard = self.write_lock.lock().await;
         if let Some((catalog, author)) = self.begin_write(addition.change).await? {
@@ -231,7 +232,8 @@ impl DatasetWriter {
         for id in &request.partitions {
             let metadata = self.partition_metadata(id);
             let metadata = metadata.ok_or_else(|| {
-                self.node.fail(Reason::NoCopy, format!("partition {id} was not uploaded; add the dataset again"))
+                self.node
+                    .fail(Reason::ReplicaUnavailable, format!("partition {id} was not uploaded; add the dataset again"))
             })?;
             let incoming = DatasetPartition { metadata, team: request.team.clone(), stamp: None };
             let inserted = RowCounts { inserted: incoming.rows(), ..RowCounts::default() };
@@ -307,7 +309,7 @@ impl DatasetWriter {
         let read_failure = |failure: Failure| {
             let message =
                 format!("nothing was changed: cannot read the existing rows of {}: {failure}", existing_id.date);
-            Failure { dates: vec![existing_id.date.to_string()], ..self.node.fail(Reason::NoCopy, message) }
+            Failure { dates: vec![existing_id.date.to_string()], ..self.node.fail(Reason::ReplicaUnavailable, message) }
         };
         let old_replica = self.exchange.read(existing_id).await.map_err(read_failure)?;
         let new_replica = self.exchange.read(incoming_id).await.map_err(read_failure)?;
@@ -322,15 +324,15 @@ impl DatasetWriter {
             })
         });
         let merged = self.billing.run_write_job(&incoming_id, team.as_ref(), work).await;
-        let (metadata, counts) = merged.map_err(|error| self.node.fail(Reason::Ending, error.to_string()))??;
+        let (metadata, counts) = merged.map_err(|error| self.node.fail(Reason::ShuttingDown, error.to_string()))??;
         Ok((DatasetPartition { metadata, team, stamp: None }, counts))
     }
 
     fn rejection_failure(&self, error: &DatasetError) -> Failure {
         let reason = match error {
             DatasetError::Conflict { .. } => Reason::DatasetConflict,
-            DatasetError::LimitExceeded(_) => Reason::Datasets,
-            _ => Reason::Dataset,
+            DatasetError::LimitExceeded(_) => Reason::CatalogLimit,
+            _ => Reason::InvalidDatasetRequest,
         };
         self.node.fail(reason, error.to_string())
     }
@@ -348,11 +350,11 @@ impl DatasetWriter {
                 "invalid dataset name {truncated_name:?}: expected a lower-case letter followed by up to 62 characters \
                      from a-z, 0-9 and _"
             );
-            return Err(self.node.fail(Reason::Dataset, message));
+            return Err(self.node.fail(Reason::InvalidDatasetRequest, message));
         }
         if sql_policy::parse(&format!("SELECT count(*) FROM {name}"), &observations()).is_err() {
             let message = format!("invalid dataset name {truncated_name:?}: it is a reserved SQL keyword");
-            return Err(self.node.fail(Reason::Dataset, message));
+            return Err(self.node.fail(Reason::InvalidDatasetRequest, message));
         }
         let catalog = self.node.membership.catalog();
         let is_empty = catalog.manifests().first().is_none_or(|manifest| manifest.partitions.is_empty());
@@ -362,7 +364,7 @@ impl DatasetWriter {
             let message = format!(
                 "dataset {truncated_name:?} is defined in the configuration file and can only be changed there"
             );
-            return Err(self.node.fail(Reason::Dataset, message));
+            return Err(self.node.fail(Reason::InvalidDatasetRequest, message));
         }
         Ok(())
     }
@@ -419,7 +421,7 @@ impl DatasetWriter {
                     agree(stored_count, "is", "are")
                 );
                 let dates = pending.iter().map(|id| id.date.to_string()).collect();
-                return Err(Failure { dates, ..self.node.fail(Reason::NotHeld, message) });
+                return Err(Failure { dates, ..self.node.fail(Reason::NotReplicated, message) });
             }
             // The membership signals a change at least once per second.
             let _ = tokio::time::timeout(REPLICATION_STALL_TIMEOUT / 30, changes.changed()).await;

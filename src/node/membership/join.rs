@@ -54,7 +54,7 @@ impl MemberManager {
             Some(id) if id != name || membership.is_alive(id) => "is already in use; every node needs a unique id",
             Some(_) | None => return Ok(()),
         };
-        Err(self.node.fail(Reason::Query, format!("{truncated_id} {problem}")))
+        Err(self.node.fail(Reason::InvalidQuery, format!("{truncated_id} {problem}")))
     }
 
     /// Returns the data-storing team with the fewest members.
@@ -158,17 +158,17 @@ impl MemberService for MemberManager {
             Some(team) if !ranges.contains_key(&team) => {
                 let teams = ranges.keys().map(Team::as_str).collect::<Vec<_>>().join(", ");
                 let message = format!("team {team:?} does not exist or stores no data; available teams: {teams}");
-                return Err(self.node.fail(Reason::Query, message));
+                return Err(self.node.fail(Reason::InvalidQuery, message));
             }
             Some(team) => Some(team),
             None => previous_entry.map(|previous_entry| previous_entry.team.clone()).or_else(|| self.smallest_team()),
         };
         let Some(team) = team else {
-            return Err(self.node.fail(Reason::Query, "the cluster has no team that stores data"));
+            return Err(self.node.fail(Reason::InvalidQuery, "the cluster has no team that stores data"));
         };
         if previous_entry.is_none() && joined.members().count() >= MEMBERS_MAX {
             let message = format!("the limit of {MEMBERS_MAX} joined nodes is reached; remove a node first");
-            return Err(self.node.fail(Reason::Datasets, message));
+            return Err(self.node.fail(Reason::CatalogLimit, message));
         }
         // Redeem the token after all validation, so that an invalid request does not consume it.
         if let Some(token) = token {

@@ -64,7 +64,7 @@ impl DepartureManager {
     pub async fn remove(&self, id: &NodeId, force: bool) -> Result<LeaveOutcome, Failure> {
         let membership = &*self.node.membership;
         self.node.ensure_leader("members are added and removed")?;
-        // A client that lost the Leader before the response repeats its request.
+        // A client repeats its request if the Leader failed before it responded.
         if membership.joined_nodes().has_state(id, JoinState::Left) {
             return Ok(LeaveOutcome::default());
         }
@@ -106,8 +106,8 @@ impl DepartureManager {
                 continue;
             }
             if id == self.node.me() {
-                let message = format!("no other member is reachable that could lead in place of {id}");
-                return Err(self.node.fail(Reason::NotHeld, message));
+                let message = format!("cannot remove {id}: no reachable member could take over as Leader");
+                return Err(self.node.fail(Reason::NotReplicated, message));
             }
             let pending_count = self.count_unconfirmed(&required, &replicas_per_team).await;
             // A member may know of a write that has not reached this Leader.
@@ -135,7 +135,7 @@ impl DepartureManager {
         Ok(outcome)
     }
 
-    /// Resumes the handovers that a previous Leader began, until the node ends.
+    /// Resumes the handovers that a previous Leader began. Runs until this node shuts down.
     pub async fn resume_handovers(self: Arc<Self>) -> Infallible {
         let membership = &self.node.membership;
         loop {
@@ -167,7 +167,7 @@ impl DepartureManager {
             return Ok(());
         };
         let truncated_id: String = id.as_str().chars().take(64).collect();
-        Err(self.node.fail(Reason::Query, format!("{truncated_id} {problem}")))
+        Err(self.node.fail(Reason::InvalidQuery, format!("{truncated_id} {problem}")))
     }
 
     /// Requests the list of replicas on a member's disk. Returns `None` if that member does not respond.
@@ -225,8 +225,8 @@ impl DepartureManager {
                 plural(count, "partition")
             ),
             false => format!(
-                "{id} is unreachable, and no live member has {count} of its partitions; start it again, or abandon \
-                 them with `overlay leave {id} --force`"
+                "{id} is unreachable, and {count} of its partitions would lose the last replica; start it again, or \
+                 abandon them with `overlay leave {id} --force`"
             ),
         };
         let dates = lost.iter().take(DATES_MAX).map(|partition| partition.date.to_string()).collect();
@@ -254,14 +254,14 @@ impl DepartureManager {
             }
             if alive.len() < count {
                 let message = format!(
-                    "the partitions of {id} need {} of team {team}, and {} {} reachable; start or \
+                    "the partitions of {id} need {} of team {team}, but only {} {} reachable; start or \
                      remove {} first",
                     plural(count, "other member"),
                     alive.len(),
                     agree(alive.len(), "is", "are"),
                     overlay_core::ids::join_ids(unreachable, ", ")
                 );
-                return Err(self.node.fail(Reason::NotHeld, message));
+                return Err(self.node.fail(Reason::NotReplicated, message));
             }
             replicas_per_team.insert(team.clone(), count);
         }
@@ -308,7 +308,7 @@ impl DepartureManager {
     ) -> Result<(), Failure> {
         if last_progress_at.elapsed() >= PROGRESS_TIMEOUT {
             let message = format!("{} after {} s; the node remains a member", problem(), PROGRESS_TIMEOUT.as_secs());
-            return Err(self.node.fail(Reason::NotHeld, message));
+            return Err(self.node.fail(Reason::NotReplicated, message));
         }
         tokio::time::sleep(POLL_INTERVAL).await;
         Ok(())

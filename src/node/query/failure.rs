@@ -11,8 +11,8 @@ use overlay_engine::planning::sql_error::{planner_message, without_internals};
 /// Converts a planning error.
 pub(crate) fn plan_failure(error: PlanError, me: &NodeId) -> Failure {
     match error {
-        PlanError::Invalid(message) => Failure::new(Reason::Query, message),
-        PlanError::Rejected(rejection) => Failure::new(Reason::SqlRefused, rejection.to_string()),
+        PlanError::Invalid(message) => Failure::new(Reason::InvalidQuery, message),
+        PlanError::Rejected(rejection) => Failure::new(Reason::SqlRejected, rejection.to_string()),
         PlanError::Failed(message) => Failure::new(Reason::Plan, message),
     }
     .with_node(me)

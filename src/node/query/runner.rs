@@ -221,7 +221,7 @@ impl QueryRunner {
             Some(Ok(outcome)) => outcome,
             Some(Err(error)) if error.is_panic() => std::panic::resume_unwind(error.into_panic()),
             // The runtime is shutting down with the node.
-            _ => Err(self.node.fail(Reason::Ending, format!("{} is shutting down", self.node.me()))),
+            _ => Err(self.node.fail(Reason::ShuttingDown, format!("{} is shutting down", self.node.me()))),
         }
     }
 

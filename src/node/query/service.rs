@@ -269,7 +269,7 @@ impl QueryService {
     }
 
     fn rejection(&self, rejection: &SqlRejection) -> Failure {
-        self.runner.node.fail(Reason::SqlRefused, rejection.to_string())
+        self.runner.node.fail(Reason::SqlRejected, rejection.to_string())
     }
 
     /// Switches to the named fairness strategy, if any, and returns the name of the active one.
@@ -308,7 +308,7 @@ impl QueryService {
             let message = format!("{} is not the Leader; send queries to {leader} at {address}", node.me());
             return Err(node.fail(Reason::NotTheLeader, message));
         }
-        let invalid = |message: String| Err(node.fail(Reason::Query, message));
+        let invalid = |message: String| Err(node.fail(Reason::InvalidQuery, message));
         if client.len() > CLIENT_BYTES_MAX {
             return invalid(format!("client_id is too long: {} bytes, the limit is {CLIENT_BYTES_MAX}", client.len()));
         }
@@ -441,7 +441,7 @@ impl QueryService {
         let node = &self.runner.node;
         // The pool does not report panics, and its threads stop only with the node, so any other error is a panic.
         receiver.await.map_err(|_| match node.is_shutting_down() {
-            true => node.fail(Reason::Ending, format!("{} is shutting down", node.me())),
+            true => node.fail(Reason::ShuttingDown, format!("{} is shutting down", node.me())),
             false => node.fail(Reason::Encoding, "cannot encode the rows: the encoder panicked"),
         })
     }

@@ -179,8 +179,8 @@ impl ResultSpiller {
     fn write_failure(&self, error: &io::Error) -> Failure {
         tracing::warn!(%error, folder = %self.files.dir.display(), "cannot write result rows to disk");
         let reason = match error.kind() {
-            io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded => Reason::SpoolFull,
-            _ => Reason::Spool,
+            io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded => Reason::SpillFull,
+            _ => Reason::SpillIo,
         };
         let message = format!(
             "cannot spill rows in excess of limits.result_bytes_max to state_dir: {error}; free disk space \
@@ -203,12 +203,12 @@ impl ResultSpiller {
         match read_task.await {
             Ok(loaded) => loaded.map_err(|error| self.load_failure(&error)),
             // The runtime is shutting down with the node.
-            Err(_) => Err(self.node.fail(Reason::Ending, format!("{} is shutting down", self.node.me()))),
+            Err(_) => Err(self.node.fail(Reason::ShuttingDown, format!("{} is shutting down", self.node.me()))),
         }
     }
 
     fn load_failure(&self, error: &dyn std::error::Error) -> Failure {
         tracing::warn!(%error, folder = %self.files.dir.display(), "cannot read spilled rows from disk");
-        self.node.fail(Reason::SpoolDamaged, error.to_string())
+        self.node.fail(Reason::SpillCorrupt, error.to_string())
     }
 }

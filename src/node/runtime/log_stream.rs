@@ -50,7 +50,7 @@ impl LogStreams {
         if request.node != *me {
             let requested_node: String = request.node.as_str().chars().take(64).collect();
             let message = format!("requested the log of node {requested_node:?}, but this is node {me}");
-            return Err(fail(Reason::AnotherNode, message));
+            return Err(fail(Reason::WrongNode, message));
         }
         let Some(path) = self.path.get() else {
             let message = format!("{me} has no log file because it logs to stderr");
@@ -58,7 +58,7 @@ impl LogStreams {
         };
         let Ok(permit) = Arc::clone(&self.reader_permits).try_acquire_owned() else {
             let message = format!("the limit of {READERS_MAX} concurrent log readers is reached");
-            return Err(fail(Reason::LogReaders, message));
+            return Err(fail(Reason::TooManyLogReaders, message));
         };
         let reader = LogReader::open(path, request.lines)
             .map_err(|error| fail(Reason::NoLog, format!("cannot read {}: {error}", path.display())))?;

@@ -74,7 +74,7 @@ impl MemoryMonitor {
         }
         let message =
             format!("{} is short of memory and is temporarily rejecting SQL statements; retry later", self.node.me());
-        let failure = self.node.fail(Reason::ShortOfMemory, message);
+        let failure = self.node.fail(Reason::MemoryPressure, message);
         Err(Failure { retry_after: Some(RETRY_AFTER), ..failure })
     }
 }

@@ -107,7 +107,7 @@ impl PeerService for PeerApi {
         }
         let Some(scan_guard) = ScanGuard::begin(&self.node) else {
             let message = format!("the limit of {SCANS_MAX} concurrent scans is reached");
-            return Err(Failure::new(Reason::Scans, message).with_node(me));
+            return Err(Failure::new(Reason::TooManyScans, message).with_node(me));
         };
         let cancel = CancelToken::default();
         let (stop, time_left) = (cancel.clone(), request.time_left);

@@ -284,7 +284,7 @@ async fn wait_for_leader(cluster: &Cluster, id: &str, leader: &str) {
 /// Issues a token and checks that it is valid.
 async fn issue_token(cluster: &Cluster, id: &str) -> String {
     let token = cluster.client_of(id).node().members().create_token().await.expect("the Leader issues a token");
-    assert_eq!(try_token(cluster.node(id).address(), &token).await, Some(Reason::Query));
+    assert_eq!(try_token(cluster.node(id).address(), &token).await, Some(Reason::InvalidQuery));
     token
 }
 

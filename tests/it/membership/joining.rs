@@ -145,7 +145,7 @@ async fn leave_does_not_count_replicas_on_an_unreachable_member() {
     cluster.kill(dead.as_str());
     let members = cluster.client().node().members().clone();
     let rejected = members.leave(&leaving).await.expect_err("too few members are reachable");
-    assert_eq!(rejected.reason, Some(Reason::NotHeld), "{rejected:?}");
+    assert_eq!(rejected.reason, Some(Reason::NotReplicated), "{rejected:?}");
     assert_eq!(wait_until_settled(&cluster, 2).await[&leaving], 4);
     members.leave(&dead).await.expect("a dead member without a last replica is removed");
     members.leave(&leaving).await.expect("the dead member no longer counts");

@@ -230,7 +230,7 @@ fn detects_corrupt_stale_and_missing_data() {
             fs::remove_dir_all(day.path()).unwrap();
         }
     }
-    check_doctor(&sandbox, 0, &[("warning", "pink: none of its days is on this host, so D E F will have no data")]);
+    check_doctor(&sandbox, 0, &[("warning", "pink: this host has no data for its dates, so D E F will have no data")]);
     fs::remove_dir_all(sandbox.dataset_dir()).unwrap();
     check_doctor(
         &sandbox,

@@ -208,7 +208,7 @@ fn removing_a_member_never_destroys_a_last_replica() {
     });
 
     kill(second_node);
-    first.run_expecting(&["leave", "N2"], 1, &["no live member has", "--force"]);
+    first.run_expecting(&["leave", "N2"], 1, &["would lose the last replica", "--force"]);
     first.run_expecting(&["leave", "N2", "--force"], 0, &["abandoned"]);
     first.wait_until_listed(&[("N1", &address)]);
 

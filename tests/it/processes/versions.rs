@@ -146,8 +146,8 @@ async fn resumes_a_result_only_if_its_tables_are_unchanged() {
     let mut open_results = Vec::new();
     for (table, order, expected) in [
         ("unchanged", "utc DESC", Ok(SITES)),
-        ("appended", "utc DESC", Err(Some(Reason::AnswerChanged))),
-        ("recreated", "utc DESC", Err(Some(Reason::AnswerChanged))),
+        ("appended", "utc DESC", Err(Some(Reason::ChangedDuringFailover))),
+        ("recreated", "utc DESC", Err(Some(Reason::ChangedDuringFailover))),
         // The client reports the lost connection and does not retry.
         ("unchanged", "random()", Err(None)),
     ] {

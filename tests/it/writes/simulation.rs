@@ -131,9 +131,9 @@ impl Write {
             Write::Rename { name, to } => edit(name, DatasetEdit::Rename(to.into())).await,
             Write::Remove { name } => edit(name, DatasetEdit::Remove).await,
         };
-        outcome.or_else(
-            |failure| if failure.reason == Some(Reason::Dataset) { Ok(Outcome::Rejected) } else { Err(failure) },
-        )
+        outcome.or_else(|failure| {
+            if failure.reason == Some(Reason::InvalidDatasetRequest) { Ok(Outcome::Rejected) } else { Err(failure) }
+        })
     }
 }
 
@@ -396,7 +396,7 @@ impl WriteSimulation {
         let edit = DatasetEdit::Resolve { keep: None, replace: false };
         match self.client(0).edit_dataset("fire", &edit, ChangeId(rng.u64(1..))).await {
             Ok(_) => self.totals.lock().conflicts += 1,
-            Err(failure) if failure.reason == Some(Reason::Dataset) => {}
+            Err(failure) if failure.reason == Some(Reason::InvalidDatasetRequest) => {}
             Err(failure) => return Err(failure),
         }
         Ok(())

@@ -144,9 +144,9 @@ const MISSING_NODES_HINT: &str = "start the missing nodes, or accept an incomple
 reasons! {
     // Invalid requests.
     /// The query is invalid or refers to a name that does not exist.
-    Query = "QUERY", InvalidArgument, 400, "42000", USAGE;
+    InvalidQuery = "QUERY", InvalidArgument, 400, "42000", USAGE;
     /// The SQL statement is not supported.
-    SqlRefused = "SQL_REFUSED", InvalidArgument, 400, "0A000", USAGE, "see `overlay sql --help` for the supported SQL";
+    SqlRejected = "SQL_REFUSED", InvalidArgument, 400, "0A000", USAGE, "see `overlay sql --help` for the supported SQL";
     /// Evaluating an expression failed, for example because of an invalid cast, a division by zero or an overflow.
     Execution = "EXECUTION", InvalidArgument, 400, "22000", USAGE;
     /// A single row exceeds the maximum message size.
@@ -156,13 +156,13 @@ reasons! {
     /// The request exceeds the maximum request size.
     RequestBytes = "REQUEST_BYTES", InvalidArgument, 413, "54000", USAGE;
     /// A browser sent the request on behalf of a page from another site.
-    ForeignPage = "FOREIGN_PAGE", InvalidArgument, 403, "42501", USAGE;
+    CrossSiteRequest = "FOREIGN_PAGE", InvalidArgument, 403, "42501", USAGE;
     /// The query id is malformed.
-    BadUid = "BAD_UID", InvalidArgument, 400, "22023", USAGE;
+    InvalidQueryId = "BAD_UID", InvalidArgument, 400, "22023", USAGE;
     /// The message is malformed, for example because a number is out of range or a field is missing.
     Malformed = "MALFORMED", InvalidArgument, 400, "08P01", USAGE;
     /// The dataset was never added, its name is already in use, or the change to it is invalid.
-    Dataset = "DATASET", InvalidArgument, 400, "42P01", USAGE, "see `overlay dataset list`";
+    InvalidDatasetRequest = "DATASET", InvalidArgument, 400, "42P01", USAGE, "see `overlay dataset list`";
     /// The strategy name is unknown.
     Strategy = "STRATEGY", InvalidArgument, 400, "22023", USAGE;
     /// The encoding name is unknown.
@@ -192,21 +192,21 @@ reasons! {
     /// The query was rejected because it is not expected to finish before its deadline.
     DeadlineCannotBeMet = "DEADLINE_CANNOT_BE_MET", ResourceExhausted, 429, "53300", REFUSED;
     /// The Leader is low on memory and is temporarily rejecting SQL statements.
-    ShortOfMemory = "SHORT_OF_MEMORY", ResourceExhausted, 429, "53200", REFUSED, RETRY_HINT;
+    MemoryPressure = "SHORT_OF_MEMORY", ResourceExhausted, 429, "53200", REFUSED, RETRY_HINT;
     /// The statement exceeded its memory limit.
     Memory = "MEMORY", ResourceExhausted, 507, "53200", FAILED;
     /// The result exceeds the total size limit for results.
     ResultBytes = "RESULT_BYTES", ResourceExhausted, 507, "53400", FAILED;
     /// A limit on the number or size of datasets, or on the number of joined nodes, was reached.
-    Datasets = "DATASETS", ResourceExhausted, 507, "53400", FAILED;
+    CatalogLimit = "DATASETS", ResourceExhausted, 507, "53400", FAILED;
     /// The disk that contains `state_dir` has no space left for spilled rows.
-    SpoolFull = "SPOOL_FULL", ResourceExhausted, 507, "53100", FAILED;
+    SpillFull = "SPOOL_FULL", ResourceExhausted, 507, "53100", FAILED;
     /// A node reached its limit on concurrent scans.
-    Scans = "SCANS", ResourceExhausted, 429, "53300", FAILED;
+    TooManyScans = "SCANS", ResourceExhausted, 429, "53300", FAILED;
     /// The buffer for partially received requests is full.
-    Requests = "REQUESTS", ResourceExhausted, 429, "53300", FAILED;
+    RequestBufferFull = "REQUESTS", ResourceExhausted, 429, "53300", FAILED;
     /// The limit on concurrent log readers was reached.
-    LogReaders = "LOG_READERS", ResourceExhausted, 429, "53300", FAILED;
+    TooManyLogReaders = "LOG_READERS", ResourceExhausted, 429, "53300", FAILED;
 
     // Timeouts.
     /// The query did not finish before its deadline.
@@ -224,11 +224,11 @@ reasons! {
     /// The node is draining before shutdown and accepts no new queries.
     Draining = "DRAINING", Unavailable, 503, "57P01", FAILED;
     /// The node is shutting down.
-    Ending = "ENDING", Unavailable, 503, "57P01", FAILED;
+    ShuttingDown = "ENDING", Unavailable, 503, "57P01", FAILED;
     /// The node cannot provide, accept or drop a replica of the partition.
-    NoCopy = "NO_COPY", Unavailable, 503, "58000", FAILED;
+    ReplicaUnavailable = "NO_COPY", Unavailable, 503, "58000", FAILED;
     /// The nodes that should store the new partitions have not received them yet.
-    NotHeld = "NOT_HELD", Unavailable, 503, "58000", FAILED, "check `overlay status`, then retry";
+    NotReplicated = "NOT_HELD", Unavailable, 503, "58000", FAILED, "check `overlay status`, then retry";
     /// The node has started or resumed, and has not yet caught up with the members that it can reach.
     NotSynchronized = "NOT_SYNCHRONIZED", Unavailable, 503, "57P03", FAILED, "check `overlay status`, then retry";
     /// A write was interrupted and may or may not have taken effect.
@@ -241,7 +241,7 @@ reasons! {
     /// The Leader stopped responding, and another node has taken over.
     LeaderSilent = "LEADER_SILENT", Unavailable, 503, "08006", FAILED;
     /// The Leader failed while sending a result, and the new Leader has a different table version or different rows.
-    AnswerChanged = "ANSWER_CHANGED", Unavailable, 503, "08006", FAILED;
+    ChangedDuringFailover = "ANSWER_CHANGED", Unavailable, 503, "08006", FAILED;
     /// The request was sent to a node that is not the Leader.
     NotTheLeader = "NOT_THE_LEADER", FailedPrecondition, 421, "55000", FAILED;
     /// A byte range cannot be served exactly.
@@ -279,7 +279,7 @@ reasons! {
     /// The request was issued by a Leader that has since restarted.
     OldLeader = "OLD_LEADER", FailedPrecondition, 409, "55000", FAILED;
     /// The request is addressed to another node, or uses a name that does not belong to this node.
-    AnotherNode = "ANOTHER_NODE", FailedPrecondition, 421, "55000", FAILED;
+    WrongNode = "ANOTHER_NODE", FailedPrecondition, 421, "55000", FAILED;
     /// The node has no log file, or the file cannot be opened.
     NoLog = "NO_LOG", FailedPrecondition, 409, "55000", FAILED;
     /// Another process with this node id is running.
@@ -297,11 +297,11 @@ reasons! {
     /// Rows were duplicated or lost without being reported, so the result was discarded.
     CoverageViolation = "COVERAGE_VIOLATION", DataLoss, 500, "XX001", FAILED;
     /// The result data is corrupt or inconsistent.
-    Damaged = "DAMAGED", DataLoss, 500, "XX001", FAILED;
+    Corrupt = "DAMAGED", DataLoss, 500, "XX001", FAILED;
     /// The result stream ended before its footer.
     NoFooter = "NO_FOOTER", DataLoss, 500, "XX001", FAILED;
     /// Rows that were spilled to disk could not be read back.
-    SpoolDamaged = "SPOOL_DAMAGED", DataLoss, 500, "XX001", FAILED;
+    SpillCorrupt = "SPOOL_DAMAGED", DataLoss, 500, "XX001", FAILED;
 
     // Internal and system errors.
     /// The statement could not be planned.
@@ -319,7 +319,7 @@ reasons! {
     /// The operating system failed to provide random bytes.
     Random = "RANDOM", Internal, 500, "58000", FAILED;
     /// Rows could not be spilled to disk.
-    Spool = "SPOOL", Internal, 500, "58030", FAILED;
+    SpillIo = "SPOOL", Internal, 500, "58030", FAILED;
     /// The node could not read or write its persistent state.
     Storage = "STORAGE", Internal, 500, "58030", FAILED;
     /// Reading the log failed.

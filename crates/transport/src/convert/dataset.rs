@@ -204,7 +204,7 @@ pub(crate) fn upload_fragment_to_wire(fragment: UploadFragment) -> wire::Partiti
 /// Converts an uploaded fragment. Fails if its checksum does not match.
 pub(crate) fn upload_fragment_from_wire(fragment: wire::PartitionPiece) -> Result<UploadFragment, Failure> {
     if xxh3_64(&fragment.file) != fragment.checksum {
-        return Err(Failure::new(Reason::Damaged, "checksum mismatch in an uploaded partition fragment"));
+        return Err(Failure::new(Reason::Corrupt, "checksum mismatch in an uploaded partition fragment"));
     }
     Ok(UploadFragment {
         partition: Wire::from_wire(fragment.partition)?,

@@ -20,7 +20,7 @@ use crate::wire;
 pub fn parse_query_id(uid: &str) -> Result<QueryId, Failure> {
     uid.parse().map_err(|_| {
         let excerpt: String = uid.chars().take(40).collect();
-        Failure::new(Reason::BadUid, format!("invalid query id {excerpt:?}"))
+        Failure::new(Reason::InvalidQueryId, format!("invalid query id {excerpt:?}"))
     })
 }
 
@@ -93,7 +93,9 @@ pub fn spec_from_wire(request: wire::QueryRequest) -> Result<QuerySpec, Failure>
     let time_zone = request.time_zone.as_deref().map(str::parse::<TimeZone>).transpose();
     Ok(QuerySpec {
         kind,
-        time_zone: time_zone.map_err(|error| Failure::new(Reason::Query, error.to_string()))?.unwrap_or_default(),
+        time_zone: time_zone
+            .map_err(|error| Failure::new(Reason::InvalidQuery, error.to_string()))?
+            .unwrap_or_default(),
         team: Wire::from_wire(request.team)?,
         encoding: encoding_from_wire(request.encoding)?,
         time_left: (request.time_left_ms > 0).then(|| time_left_from_millis(request.time_left_ms)),

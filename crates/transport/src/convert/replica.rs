@@ -21,7 +21,7 @@ pub fn replica_fragment_to_wire(fragment: ReplicaFragment) -> wire::CopyPiece {
 /// Converts a replica fragment. Fails if its checksum does not match.
 pub fn replica_fragment_from_wire(fragment: wire::CopyPiece) -> Result<ReplicaFragment, Failure> {
     if xxh3_64(&fragment.file) != fragment.checksum {
-        return Err(Failure::new(Reason::Damaged, "checksum mismatch in a replica fragment"));
+        return Err(Failure::new(Reason::Corrupt, "checksum mismatch in a replica fragment"));
     }
     Ok(ReplicaFragment { manifest: (!fragment.manifest.is_empty()).then_some(fragment.manifest), data: fragment.file })
 }

@@ -59,7 +59,7 @@ fn check_team(
         Err(error) => return vec![unusable_data(team, &ids, &error, &ingest)],
     };
     if local_data.dates.is_empty() {
-        let text = format!("{team}: none of its days is on this host, so {ids} will have no data");
+        let text = format!("{team}: this host has no data for its dates, so {ids} will have no data");
         let default_hint =
             || format!("copy the files for {} to {} into {}/data", range.from, range.to, dataset.root.display());
         return vec![Finding::warning(text, date_range_hint(team, unassigned).unwrap_or_else(default_hint))];

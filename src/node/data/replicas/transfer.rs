@@ -192,7 +192,7 @@ impl ReplicaExchange {
     }
 
     fn no_replica(&self, cause: &str) -> Failure {
-        self.node.fail(Reason::NoCopy, format!("{} cannot provide the replica: {cause}", self.node.me()))
+        self.node.fail(Reason::ReplicaUnavailable, format!("{} cannot provide the replica: {cause}", self.node.me()))
     }
 
     /// Stores a replica in this node's directory, created from the dataset on this host or fetched from another node.
@@ -241,12 +241,14 @@ impl ReplicaExchange {
         let _permit = self.acquire_permit(&self.client_transfers)?;
         let team = self.node.membership.own_role().team;
         if self.node.membership.catalog().entry(&id).is_none_or(|entry| entry.team != team) {
-            return Err(self.node.fail(Reason::NoCopy, format!("partition {id} does not belong to team {team}")));
+            return Err(self
+                .node
+                .fail(Reason::ReplicaUnavailable, format!("partition {id} does not belong to team {team}")));
         }
         if self.node.membership.is_held_elsewhere(&id) {
             let message =
                 format!("partition {id} is already fully replicated on other nodes; see the replicas setting");
-            return Err(self.node.fail(Reason::NoCopy, message));
+            return Err(self.node.fail(Reason::ReplicaUnavailable, message));
         }
         if self.verify(id).await > 0 {
             return Ok(false);
@@ -265,7 +267,7 @@ impl ReplicaExchange {
         let _permit = self.acquire_permit(&self.client_transfers)?;
         let last_replica_error = |cause| {
             let message = format!("cannot delete the replica of {id} because it may be the last one: {cause}");
-            self.node.fail(Reason::NoCopy, message)
+            self.node.fail(Reason::ReplicaUnavailable, message)
         };
         let fetched = self.fetch(id).await.map_err(last_replica_error)?;
         // Check for redundancy as well. If two nodes receive this request concurrently, each can fetch the other's
@@ -378,7 +380,7 @@ impl ReplicaExchange {
     }
 
     fn corruption_failure(&self, message: &str) -> Failure {
-        self.node.fail(Reason::Damaged, message)
+        self.node.fail(Reason::Corrupt, message)
     }
 }
 

@@ -145,7 +145,8 @@ fn parse_array(text: &str) -> Option<Vec<Value>> {
     Some(values)
 }
 
-/// Reduces the uncorrelated ANY and ALL subqueries of a plan node, and IN subqueries in a select list.
+/// Rewrites the uncorrelated ANY and ALL subqueries of a plan node, and IN subqueries in a select list, into forms
+/// that DataFusion evaluates correctly.
 pub fn lower(plan: LogicalPlan) -> Result<Transformed<LogicalPlan>> {
     let is_projection = matches!(plan, LogicalPlan::Projection(_));
     let is_reducible = |expr: &Expr| match expr {

@@ -124,7 +124,7 @@ async fn read_result(reader: &mut ResultReader, outcome: &mut RequestOutcome) ->
         outcome.rows += chunk.rows;
         outcome.bytes += chunk.bytes;
     }
-    let corrupt = |message: String| Failure::new(Reason::Damaged, message);
+    let corrupt = |message: String| Failure::new(Reason::Corrupt, message);
     let footer = reader.footer().ok_or_else(|| corrupt("the result ended before it was complete".into()))?;
     if footer.rows != outcome.rows {
         let received = plural(outcome.rows, "row");
