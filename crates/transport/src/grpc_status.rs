@@ -70,6 +70,11 @@ pub fn to_status(failure: Failure) -> Status {
 
 /// Converts a status to a failure. A status that Overlay did not create has no node, route or reason.
 pub fn from_status(status: &Status) -> Failure {
+    // Another listener may have taken the port of a node that stopped. Clients must then try the next node.
+    if status.code() == Code::Unimplemented && status.message().is_empty() {
+        let message = "the address does not serve this gRPC method; it may be an HTTP port or another program";
+        return Failure::without_reason(FailureKind::Unavailable, message);
+    }
     let details = status.get_error_details();
     let mut message = status.message().to_owned();
     if message.is_empty() {

@@ -1,6 +1,7 @@
 //! Tests the HTTP frontend: every format has the same rows, errors have the right status, and a truncated response
 //! never appears complete.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use arrow::array::RecordBatch;
@@ -9,6 +10,7 @@ use bytes::Bytes;
 use overlay_client::Client;
 use overlay_core::api::query_id::QueryId;
 use overlay_core::api::reason::FailureKind;
+use overlay_transport::connector::Tcp;
 use parquet::arrow::arrow_reader::ParquetRecordBatchReaderBuilder;
 use serde_json::Value;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
@@ -485,7 +487,9 @@ async fn http_port_can_be_separate_or_off() {
     assert_eq!(replies[0].body, replies[1].body);
     let rejected =
         Client::new(&http_address).status(Duration::from_secs(5)).await.expect_err("the port serves only HTTP");
-    assert_eq!(rejected.kind, FailureKind::Internal, "{rejected}");
+    assert_eq!(rejected.kind, FailureKind::Unavailable, "{rejected}");
+    let client = Client::with_candidates(Arc::new(Tcp), vec![dedicated.clone(), shared.clone()]);
+    client.status(Duration::from_secs(5)).await.expect("the client skips the HTTP port");
     for path in ["/api/v1/query?sql=SELECT+1", "/metrics", "/healthz"] {
         assert_eq!(send_request(cluster.node("B").address(), &get(path)).await.status, 404, "{path}");
     }
