@@ -22,6 +22,7 @@ mod warm;
 
 use overlay::cli::{CliError, Exit};
 use overlay::config::Config;
+use overlay_engine::message::ScanPath;
 
 use crate::run_directory::RunDirectory;
 use configuration::{EngineTopology, configuration};
@@ -52,16 +53,15 @@ pub fn run(arguments: &BenchEngineArgs) -> Result<Exit, CliError> {
     let ingest_result = ingest::csv_to_parquet(&dataset, &run_dir.cache())?;
     report.add_if(is_selected("csv_to_parquet"), "csv_to_parquet", ingest_result);
     if is_selected("cold_count") {
-        let sql = warm::count_sql("*", &config.default_dataset().table, &range);
+        let sql = warm::count_sql(&config.default_dataset().table, &range);
         report.add("cold_count", cold::count(&config_json, &run_dir, &sql)?);
     }
 
     if ["warm_count", "warm_count_scan", "warm_rows", "warm_sql"].iter().any(|name| is_selected(name)) {
         let warm_data = warm::WarmData::open(&config)?;
-        // The zone index serves only `count(*)`. The range excludes nulls, so both counts are equal.
-        for (name, argument) in [("warm_count", "*"), ("warm_count_scan", "concentration")] {
+        for (name, path) in [("warm_count", ScanPath::Any), ("warm_count_scan", ScanPath::NoIndex)] {
             if is_selected(name) {
-                report.add(name, warm_data.count(&range, argument)?);
+                report.add(name, warm_data.count(&range, path)?);
             }
         }
         if is_selected("warm_rows") {

@@ -15,6 +15,7 @@ use overlay::config::Config;
 use overlay::node::query::local::LocalQueryEngine;
 use overlay_core::api::failure::Failure;
 use overlay_core::api::request::{QueryKind, RangeFilter};
+use overlay_engine::message::ScanPath;
 use tokio::runtime::Runtime;
 
 use super::ingest::{elapsed_ms, sum_tenths};
@@ -46,11 +47,12 @@ impl WarmData {
         Ok(WarmData { engine, table: config.default_dataset().table.clone(), runtime: support::compute_runtime()? })
     }
 
-    /// Computes `count(argument)` over the range.
-    pub fn count(&self, range: &RangeFilter, argument: &str) -> Result<WorkloadResult, CliError> {
-        let query_for = |range: &RangeFilter| QueryKind::Sql(count_sql(argument, &self.table, range));
+    /// Counts the rows in the range. Users cannot select [`ScanPath::NoIndex`], so its time serves only to detect
+    /// regressions of the scan loop and must not be published.
+    pub fn count(&self, range: &RangeFilter, path: ScanPath) -> Result<WorkloadResult, CliError> {
+        let query_for = |range: &RangeFilter| QueryKind::Sql(count_sql(&self.table, range));
         let count = |query: &QueryKind| -> Result<u64, CliError> {
-            let batches = self.query(query)?;
+            let batches = self.query_with(path, query)?;
             let column = batches.first().and_then(|batch| batch.column(0).as_primitive_opt::<Int64Type>());
             let value = column.filter(|value| value.len() == 1).map(|value| value.value(0));
             let value = value.and_then(|value| u64::try_from(value).ok());
@@ -89,8 +91,12 @@ impl WarmData {
     }
 
     fn query(&self, query: &QueryKind) -> Result<Vec<RecordBatch>, CliError> {
+        self.query_with(ScanPath::Any, query)
+    }
+
+    fn query_with(&self, path: ScanPath, query: &QueryKind) -> Result<Vec<RecordBatch>, CliError> {
         let mut batches = Vec::new();
-        let execution = self.engine.query(query, None, DEADLINE, |_, batch| {
+        let execution = self.engine.query_with(path, query, Default::default(), DEADLINE, |_, batch| {
             batches.extend(batch);
             Ok::<(), Failure>(())
         });
@@ -127,11 +133,9 @@ pub fn warm_up_ranges(range: &RangeFilter) -> Vec<RangeFilter> {
     vec![shifted(1.0), shifted(0.5), shifted(0.3)]
 }
 
-/// Returns the statement that computes `count(argument)` over the range.
-pub fn count_sql(argument: &str, table: &str, range: &RangeFilter) -> String {
+/// Returns the statement that counts the rows in the range.
+pub fn count_sql(table: &str, range: &RangeFilter) -> String {
     let parameter = range.parameter.as_deref().unwrap_or_default().replace('\'', "''");
     let (min, max) = (range.min.unwrap_or(f64::MIN), range.max.unwrap_or(f64::MAX));
-    format!(
-        "SELECT count({argument}) FROM {table} WHERE parameter = '{parameter}' AND concentration BETWEEN {min} AND {max}"
-    )
+    format!("SELECT count(*) FROM {table} WHERE parameter = '{parameter}' AND concentration BETWEEN {min} AND {max}")
 }
