@@ -521,7 +521,7 @@ pub fn seeds(default: std::ops::Range<u64>) -> std::ops::Range<u64> {
 #[test]
 fn faults_never_cause_wrong_results() {
     let fixture = prepare_fixture();
-    let (seeds, failed_seeds) = (Mutex::new(seeds(0..24)), Mutex::new(Vec::new()));
+    let (seeds, failed_seeds) = (Mutex::new(seeds(0..50)), Mutex::new(Vec::new()));
     let (results, resumed) = (AtomicUsize::new(0), AtomicUsize::new(0));
     let run_seeds = || {
         while let Some(seed) = { seeds.lock().expect("the lock is not poisoned").next() } {
@@ -551,7 +551,7 @@ fn faults_never_cause_wrong_results() {
 }
 
 /// Determinism is not perfect: headers contain the wall-clock time, whose length varies by a few bytes, and tokio wakes
-/// multiple waiters in random order. One reproducible seed out of twelve is therefore enough.
+/// multiple waiters in random order. One reproducible seed out of three is therefore enough.
 #[test]
 fn same_seed_gives_same_history() {
     let fixture = prepare_fixture();
@@ -562,5 +562,5 @@ fn same_seed_gives_same_history() {
         }
         first == second
     };
-    assert!((0..12).any(is_reproducible));
+    assert!((0..3).any(is_reproducible));
 }

@@ -36,6 +36,18 @@ const REQUIRED_RULES: [&str; 12] = [
 /// Fragments of the errors for unsupported features and exhausted memory. These errors do not count as wrong results.
 const UNSUPPORTED_ERRORS: [&str; 2] = ["not supported", "Resources exhausted"];
 
+/// Fragments of errors that also contain "not supported", but that no generated statement may cause.
+const UNEXPECTED_REJECTIONS: [&str; 8] = [
+    "invalid partial aggregate",
+    "unit not supported",
+    "recursive queries",
+    "regular expression must be a string constant",
+    "fixed-size types",
+    "NATURAL RIGHT JOIN",
+    "parameter values of type",
+    "is not supported; remove it",
+];
+
 pub enum Verdict {
     Correct,
     /// There is no reference result; the string gives the reason.
@@ -56,9 +68,8 @@ fn unexpected_error(statement: &str, error: String) -> Verdict {
     let words =
         unquoted.split([' ', ':', '(']).filter(|word| !word.is_empty() && word.chars().all(char::is_alphabetic));
     let kind = format!("error: {}", words.take(10).collect::<Vec<_>>().join(" "));
-    // A worker that rejects a pushed-down aggregate also says "not supported", but that is a planner bug.
     let is_unsupported = UNSUPPORTED_ERRORS.iter().any(|pattern| error.contains(pattern))
-        && !error.contains("invalid partial aggregate");
+        && !UNEXPECTED_REJECTIONS.iter().any(|pattern| error.contains(pattern));
     let failure = Failure { statement: statement.to_owned(), kind, detail: error };
     if is_unsupported { Verdict::Unsupported(failure) } else { Verdict::Wrong(failure) }
 }
