@@ -21,7 +21,7 @@ mod whole_cluster;
 
 use criterion::{criterion_group, criterion_main};
 
-/// The same allocator as in `overlay`.
+/// Uses the allocator of the `overlay` program, so that timings are representative.
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
