@@ -6,8 +6,8 @@ import sys
 
 # Licences that require only their text to be distributed with an Apache-2.0 program.
 ALLOWED = {
-    "0BSD", "Apache-2.0", "Apache-2.0 WITH LLVM-exception", "BSD-2-Clause", "BSD-3-Clause", "BSL-1.0", "CC0-1.0", "MIT",
-    "Unicode-3.0", "Zlib",
+    "0BSD", "Apache-2.0", "Apache-2.0 WITH LLVM-exception", "BSD-2-Clause", "BSD-3-Clause", "BSL-1.0", "CC0-1.0", "ISC",
+    "MIT", "Unicode-3.0", "Zlib",
 }  # fmt: skip
 # MPL-2.0 requires changes to a package's own files to be published. These packages are used unmodified.
 UNCHANGED = {("foca", "MPL-2.0")}
