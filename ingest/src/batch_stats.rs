@@ -1,82 +1,51 @@
 //! Computes [`PartitionStats`] from Arrow arrays.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use arrow::array::{Array, ArrayRef, AsArray, PrimitiveArray, RecordBatch};
-use arrow::datatypes::{
-    ArrowPrimitiveType, DataType, Float64Type, Int8Type, Int16Type, Int32Type, TimeUnit, TimestampSecondType,
-};
-use overlay_core::stats::{Bounds, ColumnStats, PARAMETERS_MAX, PartitionStats};
+use arrow::array::{Array, ArrayRef, AsArray, RecordBatch};
+use arrow::datatypes::Int32Type;
+use overlay_columnar::float_order::float_from_key;
+use overlay_columnar::ordered;
+use overlay_core::TableSchema;
+use overlay_core::stats::{Bounds, ColumnStats, PartitionStats, STRINGS_MAX};
 
-use crate::schema::LOW_CARDINALITY_COLUMNS;
+/// The number of leading columns that have bounds, in addition to the sort columns. Every node stores the statistics of
+/// every partition, so they must stay small for wide tables.
+const BOUNDED_COLUMNS_MAX: usize = 32;
 
-/// Returns the statistics of a batch. A column without a non-null value has no bounds. Distinct strings are listed only
-/// for the columns in `LOW_CARDINALITY_COLUMNS`.
-pub fn batch_stats(batch: &RecordBatch) -> PartitionStats {
-    let schema = batch.schema();
-    let columns = schema.fields().iter().zip(batch.columns()).map(|(field, column)| match field.data_type() {
-        DataType::Float64 => bounds::<Float64Type, f64>(column).map(ColumnStats::Floats),
-        DataType::Int16 => bounds::<Int16Type, i64>(column).map(ColumnStats::Integers),
-        DataType::Int8 => bounds::<Int8Type, i64>(column).map(ColumnStats::Integers),
-        DataType::Timestamp(TimeUnit::Second, _) => {
-            bounds::<TimestampSecondType, i64>(column).map(ColumnStats::Integers)
-        }
-        DataType::Dictionary(..) if LOW_CARDINALITY_COLUMNS.contains(&field.name().as_str()) => {
-            distinct_strings(column).map(ColumnStats::Texts)
-        }
+/// The maximum total length of the listed strings in bytes.
+const STRING_BYTES_MAX: usize = 4096;
+
+/// Returns the statistics of a table's rows. A column without a non-null value has no bounds. Distinct strings are
+/// listed only for the [leading tag](overlay_core::table::TableDefinition::leading_tag).
+pub fn batch_stats(schema: &TableSchema, batch: &RecordBatch) -> PartitionStats {
+    let sort_columns = schema.sort_columns();
+    let columns = batch.columns().iter().enumerate().map(|(index, column)| match index {
+        _ if Some(index) == schema.leading_tag() => distinct_strings(column).map(ColumnStats::Texts),
+        _ if index < BOUNDED_COLUMNS_MAX || sort_columns.contains(&index) => bounds(column),
         _ => None,
     });
     PartitionStats::new(batch.num_rows() as u64, columns.collect())
 }
 
-fn bounds<A: ArrowPrimitiveType<Native: PartialOrd>, T: From<A::Native>>(array: &ArrayRef) -> Option<Bounds<T>> {
-    let array: &PrimitiveArray<A> = array.as_primitive();
-    let values = array.values();
-    let bounds = match array.nulls() {
-        None => extend_bounds(values, None),
-        Some(nulls) => {
-            nulls.valid_slices().fold(None, |bounds, (start, end)| extend_bounds(&values[start..end], bounds))
-        }
-    }?;
-    Some(Bounds { min: bounds.min.into(), max: bounds.max.into() })
+fn bounds(column: &ArrayRef) -> Option<ColumnStats> {
+    let (min, max) = ordered::key_bounds(column).filter(|(min, max)| min <= max)?;
+    if !column.data_type().is_floating() {
+        return Some(ColumnStats::Integers(Bounds { min, max }));
+    }
+    let (min, max) = (float_from_key(min), float_from_key(max));
+    // JSON has no NaN or infinity.
+    (min.is_finite() && max.is_finite()).then_some(ColumnStats::Floats(Bounds { min, max }))
 }
 
-/// Extends `initial` to cover `values`, which must not contain NaN. Eight independent lanes let the comparisons run in
-/// parallel.
-fn extend_bounds<T: PartialOrd + Copy>(values: &[T], initial: Option<Bounds<T>>) -> Option<Bounds<T>> {
-    let initial = initial.or_else(|| values.first().map(|&first| Bounds { min: first, max: first }))?;
-    let (mut min, mut max) = ([initial.min; 8], [initial.max; 8]);
-    let widen = |value: T, min: &mut T, max: &mut T| {
-        *min = if value < *min { value } else { *min };
-        *max = if value > *max { value } else { *max };
-    };
-    let (groups, rest) = values.as_chunks::<8>();
-    for group in groups {
-        for ((value, min), max) in group.iter().zip(&mut min).zip(&mut max) {
-            widen(*value, min, max);
-        }
-    }
-    for value in rest {
-        widen(*value, &mut min[0], &mut max[0]);
-    }
-    let [mut overall_min, mut overall_max] = [min[0], max[0]];
-    for value in min.into_iter().chain(max) {
-        widen(value, &mut overall_min, &mut overall_max);
-    }
-    Some(Bounds { min: overall_min, max: overall_max })
-}
-
-fn distinct_strings(array: &ArrayRef) -> Option<Arc<[String]>> {
-    let array = array.as_dictionary::<Int32Type>();
-    let values = array.values().as_string::<i32>();
-    // A canonical dictionary has no unused values (see `crate::airnow::dictionary`), but a slice of a batch keeps all
-    // of them.
-    let mut used = vec![false; values.len()];
-    for &key in array.keys().values() {
-        used[key as usize] = true;
-    }
-    let used: Vec<&str> = (0..values.len()).filter(|&key| used[key]).map(|key| values.value(key)).collect();
-    (used.len() <= PARAMETERS_MAX).then(|| used.into_iter().map(str::to_owned).collect())
+fn distinct_strings(column: &ArrayRef) -> Option<Arc<[String]>> {
+    let column = column.as_dictionary_opt::<Int32Type>()?;
+    let values = column.values().as_string_opt::<i32>()?;
+    // A slice of a batch keeps the whole dictionary.
+    let used: BTreeSet<&str> = column.occupancy().set_indices().map(|key| values.value(key)).collect();
+    let is_small = used.len() <= STRINGS_MAX && used.iter().map(|text| text.len()).sum::<usize>() <= STRING_BYTES_MAX;
+    is_small.then(|| used.into_iter().map(str::to_owned).collect())
 }
 
 #[cfg(test)]
@@ -84,21 +53,6 @@ mod tests {
     use arrow::array::Float64Array;
 
     use super::*;
-
-    #[test]
-    fn manifest_keys_match_the_schema() {
-        let schema = crate::observations();
-        let marker = |index: usize| Some(ColumnStats::Integers(Bounds { min: 0, max: index as i64 }));
-        let stats = PartitionStats::new(0, (0..schema.fields().len()).map(marker).collect());
-        for (index, field) in schema.fields().iter().enumerate() {
-            let key = match field.data_type() {
-                _ if field.name() == "parameter" => "parameters",
-                DataType::Dictionary(..) => continue,
-                _ => field.name(),
-            };
-            assert_eq!(stats.get(key), marker(index).as_ref(), "{key}");
-        }
-    }
 
     #[test]
     fn bounds_match_a_simple_loop() {
@@ -113,7 +67,7 @@ mod tests {
                 Some(Bounds { min: value.min(min), max: value.max(max) })
             });
             let array: ArrayRef = Arc::new(Float64Array::from(values.clone()));
-            assert_eq!(bounds::<Float64Type, f64>(&array), expected, "seed {seed}, case {case}: {values:?}");
+            assert_eq!(bounds(&array), expected.map(ColumnStats::Floats), "seed {seed}, case {case}: {values:?}");
         }
     }
 }

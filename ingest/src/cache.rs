@@ -59,20 +59,26 @@ impl Cache {
     pub fn load(&self, entry: &PartitionEntry) -> Result<Partition, Error> {
         let file = self.read(entry)?;
         let corrupt = |reason: String| Error::CorruptPartition { path: self.dir.join(&entry.file), reason };
-        let batch = decode(file).map_err(corrupt)?;
+        let batch = decode(&self.manifest.schema, file).map_err(corrupt)?;
         if batch.num_rows() as u64 != entry.rows {
             let rows = plural(batch.num_rows(), "row");
             return Err(corrupt(format!("it has {rows}, but the manifest lists {}", entry.rows)));
         }
-        let zone_rows = self.manifest.zone_rows;
-        Ok(Partition { id: entry.id, batch, zone_rows, csv_bytes: entry.csv_bytes, stats: entry.stats.clone() })
+        let (schema, zone_rows) = (self.manifest.schema.clone(), self.manifest.zone_rows);
+        Ok(Partition { id: entry.id, schema, batch, zone_rows, csv_bytes: entry.csv_bytes, stats: entry.stats.clone() })
     }
 
     /// Opens a partition for partial reads. Like [`Cache::load`], this reads the whole file once to verify it, but it
     /// decodes only the footer.
     pub fn open_partition(&self, entry: &PartitionEntry) -> Result<PartitionFile, Error> {
         let file = self.read(entry)?;
-        PartitionFile::new(self.dir.join(&entry.file), file, entry.rows, self.manifest.zone_rows)
+        PartitionFile::new(
+            self.dir.join(&entry.file),
+            self.manifest.schema.clone(),
+            file,
+            entry,
+            self.manifest.zone_rows,
+        )
     }
 }
 

@@ -47,6 +47,9 @@ pub enum Error {
     /// A day's files changed after they were listed or first read.
     #[error("the CSV files of {date} changed while they were being read")]
     FilesChanged { date: Date },
+    /// The rows cannot form a partition.
+    #[error("{0}")]
+    InvalidRows(String),
     #[error("cannot encode the partition of {date} as Parquet")]
     Encode { date: Date, source: parquet::errors::ParquetError },
     /// The output directory must be empty or not exist.
@@ -70,7 +73,7 @@ impl Error {
     /// file descriptors does not count.
     pub fn is_corruption(&self) -> bool {
         match self {
-            Error::CorruptPartition { .. } | Error::BadManifest { .. } => true,
+            Error::CorruptPartition { .. } | Error::BadManifest { .. } | Error::InvalidRows(_) => true,
             Error::Io { source, .. } => source.kind() == io::ErrorKind::NotFound,
             _ => false,
         }
@@ -100,7 +103,11 @@ impl Error {
             Error::FilesChanged { .. } => "retry when the files are no longer being written",
             Error::NotEmpty(_) => "choose a directory that does not exist yet, or empty this one",
             Error::CacheInUse(_) => "wait for it to finish, or choose another directory with --cache",
-            Error::DayTooLarge { .. } | Error::Io { .. } | Error::Encode { .. } | Error::Generate { .. } => {
+            Error::DayTooLarge { .. }
+            | Error::InvalidRows(_)
+            | Error::Io { .. }
+            | Error::Encode { .. }
+            | Error::Generate { .. } => {
                 return None;
             }
         })

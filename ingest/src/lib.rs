@@ -1,6 +1,6 @@
 //! Converts a dataset's hourly CSV files into typed, checksummed Parquet partitions, one per UTC day.
 //!
-//! This is the only crate that parses the CSV files. It builds on `overlay-core`, Arrow and Parquet, and deliberately
+//! This is the only crate that parses AirNow's CSV files; `overlay-import` reads all other files. It deliberately
 //! has no knowledge of networks, nodes or queries.
 //!
 //! A row passes through these stages:
@@ -13,8 +13,9 @@
 //!    commit point. [`progress`] and [`report`] describe the run to the user.
 //! 5. [`cache`] loads committed partitions, and [`partition_file`] reads parts of them.
 //!
-//! [`replicas`] stores each replica of a node as a one-day cache. [`merge`] combines two partitions of one day by row
-//! key, for writes to a running cluster. All changes to caches and replicas go through [`disk`]. [`config_file`] and
+//! The files, manifests and replicas serve tables of any schema. [`rows`] sorts a table's rows, [`replicas`] encodes
+//! them as a partition and stores it, and [`merge`] combines partitions for writes to a running cluster.
+//! All changes to caches and replicas go through [`disk`]. [`config_file`] and
 //! [`commented_json`] locate and preprocess the configuration file. [`airnow::air_quality`] computes the Air Quality
 //! Index for generated rows and for SQL functions.
 //!
@@ -57,6 +58,7 @@ pub mod progress;
 pub mod rejects;
 pub mod replicas;
 pub mod report;
+pub mod rows;
 pub mod run;
 pub mod schema;
 
@@ -71,4 +73,4 @@ pub use partition::{ParsedDay, Partition, identify_date, parse_date};
 pub use partition_file::PartitionFile;
 pub use rejects::{Reason, Reject, RowLocation};
 pub use replicas::{CacheBuilder, PartitionReplica, ReplicaManifest, ReplicaStore};
-pub use schema::{LAYOUT_VERSION, Layout, ZONE_ROWS, observations};
+pub use schema::{LAYOUT_VERSION, Layout, PARTITION_BYTES_MAX, PARTITION_ROWS_MAX, ZONE_ROWS, observations};

@@ -15,7 +15,7 @@ use std::path::{Path, PathBuf};
 
 use blake3::Hash;
 use overlay_core::stats::PartitionStats;
-use overlay_core::{Date, DateRange, PartitionId};
+use overlay_core::{Date, DateRange, PartitionId, TableSchema, observations};
 use serde::{Deserialize, Serialize};
 use xxhash_rust::xxh3::Xxh3;
 
@@ -52,7 +52,10 @@ pub struct Manifest {
     pub dataset: String,
     pub layout_version: u32,
     pub zone_rows: usize,
-    /// One entry per day, sorted by date.
+    /// The schema of every partition.
+    #[serde(default = "observations::table", skip_serializing_if = "observations::is_table")]
+    pub schema: TableSchema,
+    /// The partitions, sorted by id. A cache of AirNow files has one per day.
     pub partitions: Vec<PartitionEntry>,
     /// The rejected files that belong to no day.
     #[serde(rename = "refused")]
@@ -213,6 +216,7 @@ impl Manifest {
             dataset: dataset.to_owned(),
             layout_version: LAYOUT_VERSION,
             zone_rows: layout.zone_rows,
+            schema: observations::table(),
             partitions: Vec::new(),
             rejected_files: Vec::new(),
             rejects: None,
@@ -269,8 +273,8 @@ impl Manifest {
         if self.zone_rows == 0 {
             return Err("its zone_rows is 0, but must be at least 1".into());
         }
-        if !self.partitions.is_sorted_by(|a, b| a.id.date < b.id.date) {
-            return Err("its partitions are not sorted by date, or a date is repeated".into());
+        if !self.partitions.is_sorted_by(|a, b| a.id < b.id) {
+            return Err("its partitions are not sorted by date, or one is repeated".into());
         }
         let files = self.partitions.iter().map(|entry| &entry.file).chain(self.rejects.iter().map(|file| &file.file));
         for file in files {
@@ -293,9 +297,15 @@ impl Manifest {
         text
     }
 
-    /// Returns the entry for a day.
+    /// Returns the entry for a day of AirNow files.
     pub fn partition(&self, date: Date) -> Option<&PartitionEntry> {
         let index = self.partitions.binary_search_by_key(&date, |entry| entry.id.date).ok()?;
+        Some(&self.partitions[index])
+    }
+
+    /// Returns the entry of the partition with this id.
+    pub fn entry(&self, id: &PartitionId) -> Option<&PartitionEntry> {
+        let index = self.partitions.binary_search_by_key(id, |entry| entry.id).ok()?;
         Some(&self.partitions[index])
     }
 

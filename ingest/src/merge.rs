@@ -1,110 +1,159 @@
-//! Merges two partitions of the same day by row key: `(parameter, full_aqs_id, utc)`.
+//! Merges an incoming partition with the existing partitions of its time range.
 //!
-//! The result depends only on the two sets of rows, so every node computes the same partition.
+//! Existing partitions are visited one at a time, so memory does not grow with the table. The result depends only on
+//! the rows, so every node computes the same partitions.
+//!
+//! Invariant: if the table has a unique key and all partitions that may share a key with the incoming one are visited,
+//! no key occurs twice in the time range.
 
-use std::collections::BTreeMap;
-
-use arrow::array::{Array, RecordBatch};
-use arrow::compute::interleave;
+use arrow::array::{BooleanArray, RecordBatch, UInt32Array};
+use arrow::compute::{filter_record_batch, take_record_batch};
 use arrow::error::ArrowError;
-use arrow::row::{RowConverter, Rows, SortField};
-use overlay_core::partition_id::DAY_BYTES_MAX;
+use arrow::row::{RowConverter, SortField};
+use overlay_core::TableSchema;
+use overlay_core::lengths::to_u32;
 use overlay_core::row_counts::RowCounts;
 
-use crate::error::Error;
-use crate::parquet_file::canonical_column;
-use crate::replicas::PartitionReplica;
-use crate::schema::{COLUMN_COUNT, ROW_ORDER, observations};
+use crate::rows::{SortOrder, concat_rows, sort_rows};
+use crate::{Error, PartitionReplica};
 
-/// The partition that holds the result of a merge.
+/// A merge in progress.
+pub struct Merge {
+    schema: TableSchema,
+    incoming: PartitionReplica,
+    /// The columns by which an incoming row is matched with an existing one. If empty, no row matches.
+    match_columns: Vec<usize>,
+    /// The incoming rows that have not matched an existing row.
+    unmatched: RecordBatch,
+    /// The rows of the absorbed partitions, with their updates.
+    absorbed: Vec<RecordBatch>,
+    has_updated_absorbed_rows: bool,
+    /// Whether the result has exactly the incoming rows.
+    equals_incoming: bool,
+    counts: RowCounts,
+}
+
+/// The partition that holds the new rows and those of the absorbed partitions.
 #[derive(Debug, Clone, PartialEq)]
 pub enum MergedPartition {
-    /// The existing partition already has exactly these rows.
+    /// There are no new rows, and the absorbed partitions are unchanged and should be kept.
     Existing,
     /// The incoming partition has exactly these rows.
     Incoming,
-    /// A new partition with rows from both.
+    /// A new partition.
     New(Box<PartitionReplica>),
 }
 
-/// Inserts the rows of `incoming` into `existing`, updating rows with the same key. With `replace`, existing rows whose
-/// key is not in `incoming` are removed.
-///
-/// # Errors
-/// [`Error::CorruptPartition`] if a file cannot be decoded; [`Error::DayTooLarge`] if the result exceeds
-/// [`DAY_BYTES_MAX`] of CSV.
-pub fn merge(
-    existing: &PartitionReplica,
-    incoming: &PartitionReplica,
-    replace: bool,
-) -> Result<(MergedPartition, RowCounts), Error> {
-    let date = incoming.id().date;
-    let encode_error = |error: ArrowError| Error::Encode { date, source: error.into() };
-    let batches = [existing.rows()?, incoming.rows()?];
-    let (sources, counts) = select_rows(&batches).map_err(encode_error)?;
-    let keeps_existing_rows = sources.iter().any(|(batch, _)| *batch == EXISTING);
-    if counts.inserted + counts.updated == 0 && !(replace && keeps_existing_rows) {
-        return Ok((MergedPartition::Existing, counts));
+impl Merge {
+    /// Starts merging `incoming` into a table whose schema extends that of every partition involved. Rows are matched
+    /// by `match_columns`, and each row matches at most once.
+    ///
+    /// # Errors
+    /// Like the other methods, fails with [`Error::CorruptPartition`] if a file cannot be decoded.
+    pub fn new(schema: &TableSchema, incoming: PartitionReplica, match_columns: Vec<usize>) -> Result<Merge, Error> {
+        Ok(Merge {
+            schema: schema.clone(),
+            unmatched: incoming.rows()?,
+            incoming,
+            match_columns,
+            absorbed: Vec::new(),
+            has_updated_absorbed_rows: false,
+            equals_incoming: true,
+            counts: RowCounts::default(),
+        })
     }
-    if replace || !keeps_existing_rows {
-        return Ok((MergedPartition::Incoming, counts));
+
+    /// Updates the matching rows of a partition that stays separate. Returns its replacement if a row has changed.
+    pub fn update(&mut self, existing: &PartitionReplica) -> Result<Option<PartitionReplica>, Error> {
+        let (rows, counts) = self.apply_matches(existing.rows()?).map_err(self.encode_error())?;
+        self.equals_incoming &= counts.updated + counts.unchanged == 0;
+        (counts.updated > 0).then(|| self.to_partition(&[rows])).transpose()
     }
-    // The merged partition has no CSV file, but placement needs a CSV size. Estimate it by adding the mean size of an
-    // incoming row for each inserted row.
-    let row_bytes = incoming.entry().csv_bytes.div_ceil(incoming.entry().rows.max(1));
-    let csv_bytes = existing.entry().csv_bytes.saturating_add(row_bytes.saturating_mul(counts.inserted));
-    if csv_bytes > DAY_BYTES_MAX {
-        return Err(Error::DayTooLarge { date, bytes: csv_bytes, limit: DAY_BYTES_MAX });
+
+    /// Updates the matching rows of a partition, and moves all its rows into the result.
+    pub fn absorb(&mut self, existing: &PartitionReplica) -> Result<(), Error> {
+        let (rows, counts) = self.apply_matches(existing.rows()?).map_err(self.encode_error())?;
+        self.equals_incoming &= counts.updated + counts.unchanged == rows.num_rows() as u64;
+        self.has_updated_absorbed_rows |= counts.updated > 0;
+        self.absorbed.push(rows);
+        Ok(())
     }
-    let merged = incoming.with_rows(gather(&batches, &sources).map_err(encode_error)?, csv_bytes)?;
-    Ok((MergedPartition::New(Box::new(merged)), counts))
-}
 
-const EXISTING: usize = 0;
-const INCOMING: usize = 1;
+    /// Returns the effect on the incoming rows, if no further partition matches any.
+    pub fn counts(&self) -> RowCounts {
+        RowCounts { inserted: self.unmatched.num_rows() as u64, ..self.counts }
+    }
 
-/// The batch and the row index that an output row is taken from.
-type RowSource = (usize, usize);
-
-/// Returns one source for each distinct key, in key order. The incoming row wins.
-fn select_rows(batches: &[RecordBatch; 2]) -> Result<(Vec<RowSource>, RowCounts), ArrowError> {
-    let keys = to_comparable_rows(batches, &ROW_ORDER.map(|column| column as usize))?;
-    let values = to_comparable_rows(batches, &Vec::from_iter(0..COLUMN_COUNT))?;
-    let mut sources: BTreeMap<_, RowSource> =
-        keys[EXISTING].iter().enumerate().map(|(row, key)| (key, (EXISTING, row))).collect();
-    let mut counts = RowCounts::default();
-    for (row, key) in keys[INCOMING].iter().enumerate() {
-        match sources.insert(key, (INCOMING, row)) {
-            None => counts.inserted += 1,
-            Some((batch, previous_row)) if values[batch].row(previous_row) == values[INCOMING].row(row) => {
-                counts.unchanged += 1
-            }
-            Some(_) => counts.updated += 1,
+    /// Returns the partition that replaces the absorbed ones.
+    pub fn finish(mut self) -> Result<MergedPartition, Error> {
+        if self.unmatched.num_rows() == 0 && !self.has_updated_absorbed_rows {
+            return Ok(MergedPartition::Existing);
         }
+        if self.equals_incoming {
+            return Ok(MergedPartition::Incoming);
+        }
+        self.absorbed.push(self.unmatched.clone());
+        Ok(MergedPartition::New(Box::new(self.to_partition(&self.absorbed)?)))
     }
-    Ok((sources.into_values().collect(), counts))
+
+    /// Replaces each matching row of `existing` by its incoming row, and removes that from `self.unmatched`.
+    fn apply_matches(&mut self, existing: RecordBatch) -> Result<(RecordBatch, RowCounts), ArrowError> {
+        let (existing_count, incoming_count) = (to_u32(existing.num_rows()), self.unmatched.num_rows());
+        if self.match_columns.is_empty() || incoming_count == 0 {
+            return Ok((existing, RowCounts::default()));
+        }
+        let both = concat_rows(&self.schema, &[existing.clone(), self.unmatched.clone()])?;
+        let (mut old_rows, mut new_rows) = (Vec::new(), Vec::new());
+        for group in SortOrder::new(&both, &self.match_columns)?.groups() {
+            let (old, new) = group.split_at(group.partition_point(|row| *row < existing_count));
+            let pairs = old.len().min(new.len());
+            old_rows.extend(&old[..pairs]);
+            new_rows.extend(&new[..pairs]);
+        }
+        let mut sources: Vec<u32> = (0..existing_count).collect();
+        let mut is_unmatched = vec![true; incoming_count];
+        for (old, new) in old_rows.iter().zip(&new_rows) {
+            sources[*old as usize] = *new;
+            is_unmatched[(*new - existing_count) as usize] = false;
+        }
+        self.unmatched = filter_record_batch(&self.unmatched, &BooleanArray::from(is_unmatched))?;
+
+        let matched = old_rows.len() as u64;
+        let updated = count_differences(&both, old_rows, new_rows)?;
+        let counts = RowCounts { inserted: 0, updated, unchanged: matched - updated };
+        self.counts += counts;
+        Ok((if updated > 0 { take_record_batch(&both, &UInt32Array::from(sources))? } else { existing }, counts))
+    }
+
+    fn to_partition(&self, batches: &[RecordBatch]) -> Result<PartitionReplica, Error> {
+        let rows = sort_rows(&self.schema, batches).map_err(self.encode_error())?;
+        PartitionReplica::from_rows(&self.schema, &rows, self.incoming.id().digest)
+    }
+
+    fn encode_error(&self) -> impl FnOnce(ArrowError) -> Error + use<> {
+        let date = self.incoming.id().date;
+        move |error| Error::Encode { date, source: error.into() }
+    }
 }
 
-/// Encodes `columns` of both batches in Arrow's row format, which compares bytewise.
-fn to_comparable_rows(batches: &[RecordBatch; 2], columns: &[usize]) -> Result<[Rows; 2], ArrowError> {
-    let schema = observations().project(columns)?;
-    let converter =
-        RowConverter::new(schema.fields().iter().map(|field| SortField::new(field.data_type().clone())).collect())?;
-    let convert = |batch: &RecordBatch| converter.convert_columns(batch.project(columns)?.columns());
-    Ok([convert(&batches[EXISTING])?, convert(&batches[INCOMING])?])
-}
-
-fn gather(batches: &[RecordBatch; 2], sources: &[RowSource]) -> Result<RecordBatch, ArrowError> {
-    let column = |index| {
-        let inputs: [&dyn Array; 2] = batches.each_ref().map(|batch| batch.column(index).as_ref());
-        canonical_column(&interleave(&inputs, sources)?)
-            .ok_or_else(|| ArrowError::ComputeError(format!("column {index} has an invalid dictionary")))
+/// Counts the positions at which the rows in `left` and `right` differ in any column.
+fn count_differences(batch: &RecordBatch, left: Vec<u32>, right: Vec<u32>) -> Result<u64, ArrowError> {
+    let fields = batch.columns().iter().map(|column| SortField::new(column.data_type().clone()));
+    let converter = RowConverter::new(fields.collect())?;
+    let convert = |rows: &[u32]| {
+        converter.convert_columns(take_record_batch(batch, &UInt32Array::from(rows.to_vec()))?.columns())
     };
-    RecordBatch::try_new(observations(), (0..COLUMN_COUNT).map(column).collect::<Result<_, _>>()?)
+    // The row format repeats every string, so convert a few rows at a time.
+    let mut differences = 0;
+    for (left, right) in left.chunks(crate::ZONE_ROWS).zip(right.chunks(crate::ZONE_ROWS)) {
+        differences += convert(left)?.iter().zip(&convert(right)?).filter(|(left, right)| left != right).count() as u64;
+    }
+    Ok(differences)
 }
 
 #[cfg(test)]
 mod tests {
+    use std::collections::BTreeMap;
     use std::fs;
 
     use super::*;
@@ -143,15 +192,18 @@ mod tests {
                 };
                 (0..keys).map(reading).collect()
             };
-            let (old, new, replace) = (readings(), readings(), seed % 4 == 0);
-            let mut expected = if replace { Readings::new() } else { old.clone() };
+            let (old, new) = (readings(), readings());
+            let mut expected = old.clone();
             expected.extend(&new);
             let inserted = new.keys().filter(|key| !old.contains_key(key)).count() as u64;
             let unchanged = new.iter().filter(|(key, value)| old.get(key) == Some(value)).count() as u64;
             let updated = new.len() as u64 - inserted - unchanged;
 
             let (existing, incoming) = (parse_readings(&old), parse_readings(&new));
-            let (merged, counts) = merge(&existing, &incoming, replace).unwrap();
+            let schema = existing.schema();
+            let mut merge = Merge::new(schema, incoming.clone(), schema.sort_columns()).unwrap();
+            merge.absorb(&existing).unwrap();
+            let (counts, merged) = (merge.counts(), merge.finish().unwrap());
             assert_eq!(counts, RowCounts { inserted, updated, unchanged }, "seed {seed}");
             assert_eq!(merged == MergedPartition::Existing, expected == old, "seed {seed}");
             let (outcome, result) = match merged {

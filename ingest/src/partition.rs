@@ -6,7 +6,7 @@
 use arrow::array::RecordBatch;
 use overlay_core::partition_id::DAY_BYTES_MAX;
 use overlay_core::stats::PartitionStats;
-use overlay_core::{Date, PartitionId};
+use overlay_core::{Date, PartitionId, TableSchema, observations};
 
 use crate::airnow::day_files::{DayFiles, digest_file};
 use crate::airnow::sorted::sorted_batch;
@@ -17,10 +17,11 @@ use crate::manifest::SourceEntry;
 use crate::rejects::Reject;
 use crate::schema::{LAYOUT_VERSION, Layout, schema_text};
 
-/// One UTC day of a dataset, in memory.
+/// The rows of a partition, in memory.
 #[derive(Debug, Clone)]
 pub struct Partition {
     pub id: PartitionId,
+    pub schema: TableSchema,
     /// All rows, sorted. Empty if the day's files had no valid rows.
     pub batch: RecordBatch,
     /// The number of rows in every zone except the last.
@@ -82,9 +83,10 @@ pub(crate) fn parse_date_with_progress(
     let id = partition_id(&dataset.name, date, layout, &sources);
     let is_read = |source: &&SourceEntry| source.rejection.is_none_or(FileRejection::requires_parsing);
     let csv_bytes = sources.iter().filter(is_read).map(|source| source.bytes).sum();
-    let stats = batch_stats(&batch);
+    let schema = observations::table();
+    let stats = batch_stats(&schema, &batch);
     Ok(ParsedDay {
-        partition: Partition { id, batch, zone_rows: layout.zone_rows, csv_bytes, stats },
+        partition: Partition { id, schema, batch, zone_rows: layout.zone_rows, csv_bytes, stats },
         sources,
         rejects,
     })

@@ -18,7 +18,9 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use arrow::array::{ArrayRef, RecordBatch, UInt64Array};
 use arrow::compute::concat_batches;
-use arrow::datatypes::SchemaRef;
+use overlay_core::TableSchema;
+use overlay_core::table::ColumnDef;
+
 use bytes::Bytes;
 use overlay_core::plural::plural;
 use parking_lot::Mutex;
@@ -33,13 +35,15 @@ use parquet::file::reader::{ChunkReader, Length};
 use xxhash_rust::xxh3::xxh3_64;
 
 use crate::error::Error;
+use crate::manifest::PartitionEntry;
 use crate::parquet_file::cast_time_unit;
-use crate::schema::{is_file_schema, observations};
+use crate::schema::check_file_schema;
 
 /// A verified partition file that supports partial reads.
 #[derive(Debug)]
 pub struct PartitionFile {
     path: PathBuf,
+    schema: TableSchema,
     rows: usize,
     zone_rows: usize,
     footer: ArrowReaderMetadata,
@@ -69,24 +73,30 @@ pub struct PartialRead {
 type Pages = BTreeMap<u64, (usize, u64)>;
 
 impl PartitionFile {
-    /// Indexes the file at `path`. `file` is its complete, verified content, and `rows` is the row count in the
+    /// Indexes the file at `path`. `file` is its complete, verified content, and `entry` is its entry in the
     /// manifest. Fails with [`Error::CorruptPartition`] if the file does not have the layout that this program writes.
-    pub(crate) fn new(path: PathBuf, file: Vec<u8>, rows: u64, zone_rows: usize) -> Result<PartitionFile, Error> {
+    pub(crate) fn new(
+        path: PathBuf,
+        schema: TableSchema,
+        file: Vec<u8>,
+        entry: &PartitionEntry,
+        zone_rows: usize,
+    ) -> Result<PartitionFile, Error> {
         // Report a decoder panic as a corrupt file instead of crashing the process.
         let file = Bytes::from(file);
-        let result = catch_unwind(AssertUnwindSafe(|| read_footer(&file, rows, zone_rows)));
+        let result = catch_unwind(AssertUnwindSafe(|| read_footer(&schema, &file, entry, zone_rows)));
         match result.unwrap_or_else(|_| Err("the Parquet decoder panicked".to_owned())) {
             Ok((footer, bounds, pages)) => {
-                let rows = usize::try_from(rows).unwrap_or(usize::MAX);
-                Ok(PartitionFile { path, rows, zone_rows, footer, bounds, pages: Arc::new(pages) })
+                let rows = usize::try_from(entry.rows).unwrap_or(usize::MAX);
+                Ok(PartitionFile { path, schema, rows, zone_rows, footer, bounds, pages: Arc::new(pages) })
             }
             Err(reason) => Err(Error::CorruptPartition { path, reason }),
         }
     }
 
     /// Returns the schema of the rows.
-    pub fn schema(&self) -> SchemaRef {
-        observations()
+    pub fn schema(&self) -> &TableSchema {
+        &self.schema
     }
 
     /// Returns the number of zones, which is 0 for an empty partition.
@@ -116,7 +126,7 @@ impl PartitionFile {
     /// was opened.
     pub fn read(&self, zones: &[usize], columns: &[usize]) -> Result<PartialRead, Error> {
         let corrupt = |reason: String| Error::CorruptPartition { path: self.path.clone(), reason };
-        let schema = observations().project(columns).map_err(|error| corrupt(error.to_string()))?;
+        let schema = self.schema.arrow().project(columns).map_err(|error| corrupt(error.to_string()))?;
         let rows: usize = zones.iter().map(|zone| self.rows_in_zone(*zone)).sum();
         if rows == 0 || columns.is_empty() {
             let options = arrow::array::RecordBatchOptions::new().with_row_count(Some(rows));
@@ -153,7 +163,7 @@ impl PartitionFile {
         rows: usize,
     ) -> Result<RecordBatch, ParquetError> {
         let builder = ParquetRecordBatchReaderBuilder::new_with_metadata(source, self.footer.clone());
-        let mask = ProjectionMask::leaves(builder.parquet_schema(), columns.iter().copied());
+        let mask = ProjectionMask::roots(builder.parquet_schema(), columns.iter().copied());
         let builder = builder.with_projection(mask).with_row_selection(self.selection(zones)).with_batch_size(rows);
         let mut batches = builder.build()?.collect::<Result<Vec<_>, _>>()?;
         match batches.as_slice() {
@@ -179,12 +189,11 @@ impl PartitionFile {
 
 type Footer = (ArrowReaderMetadata, Vec<Option<ZoneBounds>>, Pages);
 
-fn read_footer(file: &Bytes, rows: u64, zone_rows: usize) -> Result<Footer, String> {
+fn read_footer(schema: &TableSchema, file: &Bytes, entry: &PartitionEntry, zone_rows: usize) -> Result<Footer, String> {
+    let (rows, stats) = (entry.rows, &entry.stats);
     let options = ArrowReaderOptions::new().with_page_index_policy(PageIndexPolicy::Required);
     let footer = ArrowReaderMetadata::load(file, options).map_err(|error| error.to_string())?;
-    if !is_file_schema(footer.schema()) {
-        return Err("its columns do not match the observations schema".to_owned());
-    }
+    check_file_schema(footer.schema(), schema.arrow())?;
     let metadata = footer.metadata();
     let file_rows = metadata.file_metadata().num_rows();
     if u64::try_from(file_rows) != Ok(rows) {
@@ -219,27 +228,36 @@ fn read_footer(file: &Bytes, rows: u64, zone_rows: usize) -> Result<Footer, Stri
             add(start, bytes)?;
         }
     }
-    let bounds = (0..observations().fields().len()).map(|column| zone_bounds(&footer, column, zone_rows)).collect();
+    let column_bounds = |(index, column)| zone_bounds(&footer, column, stats.column(index).is_some(), zone_rows);
+    let bounds = schema.columns.iter().enumerate().map(column_bounds).collect();
     Ok((footer, bounds, pages))
 }
 
-/// Returns a column's page statistics, or `None` if its pages do not align with zones.
-fn zone_bounds(footer: &ArrowReaderMetadata, column: usize, zone_rows: usize) -> Option<ZoneBounds> {
+/// Returns a column's page statistics, or `None` if its pages do not align with zones. Floats have them only if
+/// `has_only_finite_values`, because Parquet's statistics omit NaN, which SQL orders above all numbers.
+fn zone_bounds(
+    footer: &ArrowReaderMetadata,
+    column: &ColumnDef,
+    has_only_finite_values: bool,
+    zone_rows: usize,
+) -> Option<ZoneBounds> {
+    if column.data_type.is_floating() && !has_only_finite_values {
+        return None;
+    }
     let metadata = footer.metadata();
+    let converter = StatisticsConverter::try_new(&column.name, footer.schema(), footer.parquet_schema()).ok()?;
     let offsets = metadata.offset_index()?;
-    let locations = offsets.first()?.get(column)?.page_locations();
+    let locations = offsets.first()?.get(converter.parquet_column_index()?)?.page_locations();
     let rows = usize::try_from(metadata.file_metadata().num_rows()).ok()?;
     let starts_zone = |(zone, page): (usize, i64)| usize::try_from(page) == Ok(zone * zone_rows);
     let first_rows = locations.iter().map(|page| page.first_row_index);
     if locations.len() != rows.div_ceil(zone_rows) || !first_rows.enumerate().all(starts_zone) {
         return None;
     }
-    let schema = footer.schema();
-    let name = schema.field(column).name();
-    let converter = StatisticsConverter::try_new(name, schema, footer.parquet_schema()).ok()?;
+
     let index = metadata.column_index()?;
-    let table_schema = observations();
-    let to_table_type = |bounds: ArrayRef| cast_time_unit(&bounds, table_schema.field(column).data_type()).ok();
+
+    let to_table_type = |bounds: ArrayRef| cast_time_unit(&bounds, &column.data_type).ok();
     Some(ZoneBounds {
         min: to_table_type(converter.data_page_mins(index, offsets, [&0]).ok()?)?,
         max: to_table_type(converter.data_page_maxes(index, offsets, [&0]).ok()?)?,
@@ -296,6 +314,7 @@ mod tests {
 
     use super::*;
     use crate::airnow::generate::{GenerateOptions, generate};
+    use crate::observations;
     use crate::run::{RunOptions, run};
     use crate::schema::Layout;
     use crate::{Cache, Dataset, PartitionEntry, progress};

@@ -1,6 +1,6 @@
 //! Stores the partition replicas of a node.
 //!
-//! Each replica is a one-day cache in its own directory. Replicas therefore fail independently, and are written,
+//! Each replica is a cache of one partition in its own directory. Replicas therefore fail independently, and are written,
 //! committed, verified and read like any other cache.
 //!
 //! ```text
@@ -21,7 +21,10 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use arrow::array::RecordBatch;
-use overlay_core::{Date, PartitionId};
+use arrow::error::ArrowError;
+use overlay_core::partition_id::DAY_BYTES_MAX;
+use overlay_core::stats::{Bounds, PartitionStats};
+use overlay_core::{Date, PartitionId, TableSchema};
 use parking_lot::RwLock;
 
 use crate::batch_stats::batch_stats;
@@ -33,6 +36,7 @@ use crate::error::Error;
 use crate::manifest::{Manifest, PartitionEntry};
 use crate::parquet_file::{decode, encode};
 use crate::partition::parse_date;
+use crate::rows::{concat_rows, text_bytes};
 use crate::schema::{LAYOUT_VERSION, Layout};
 
 /// The directory suffix of a quarantined replica.
@@ -56,7 +60,13 @@ impl PartitionReplica {
     /// Reads and verifies a partition of a cache.
     pub fn from_cache(cache: &Cache, entry: &PartitionEntry) -> Result<PartitionReplica, Error> {
         let (file, source) = (cache.read(entry)?, cache.manifest());
-        Ok(PartitionReplica::new(&source.dataset, Layout { zone_rows: source.zone_rows }, entry.clone(), file))
+        Ok(PartitionReplica::new(
+            &source.dataset,
+            &source.schema,
+            Layout { zone_rows: source.zone_rows },
+            entry.clone(),
+            file,
+        ))
     }
 
     /// Parses and encodes one day of a dataset's CSV files.
@@ -64,11 +74,18 @@ impl PartitionReplica {
         let layout = Layout::default();
         let parsed = parse_date(dataset, date, layout)?;
         let (entry, file) = encode_partition(&parsed.partition, parsed.sources)?;
-        Ok(PartitionReplica::new(&dataset.name, layout, entry, file))
+        Ok(PartitionReplica::new(&dataset.name, &parsed.partition.schema, layout, entry, file))
     }
 
-    fn new(dataset: &str, layout: Layout, entry: PartitionEntry, file: Vec<u8>) -> PartitionReplica {
+    fn new(
+        dataset: &str,
+        schema: &TableSchema,
+        layout: Layout,
+        entry: PartitionEntry,
+        file: Vec<u8>,
+    ) -> PartitionReplica {
         let mut manifest = Manifest::new(dataset, layout);
+        manifest.schema = schema.clone();
         // Rejected rows are not replicated; they remain in the dataset's own cache.
         manifest.partitions = vec![PartitionEntry { rejects: None, ..entry }];
         PartitionReplica { manifest, file }
@@ -84,31 +101,52 @@ impl PartitionReplica {
         &self.manifest.partitions[0]
     }
 
-    /// Creates a replica from `batch`, which must be sorted by row key. The date and layout are taken from `self`. The
-    /// new partition has no source files, so its ID is derived from its Parquet file.
-    pub(crate) fn with_rows(&self, batch: RecordBatch, csv_bytes: u64) -> Result<PartitionReplica, Error> {
-        let (date, zone_rows) = (self.id().date, self.manifest.zone_rows);
-        let file = encode(&batch, zone_rows).map_err(|source| Error::Encode { date, source })?;
+    /// Returns the schema of the partition's rows.
+    pub fn schema(&self) -> &TableSchema {
+        &self.manifest.schema
+    }
+
+    /// Encodes rows that [`crate::rows::sort_rows`] returned. There must be at least one, and all must be in one time
+    /// range of the schema's granularity.
+    ///
+    /// The id is derived from the schema and the file. A table without a unique key may have two partitions with the
+    /// same rows, so its ids also cover `origin`, which must differ between them.
+    ///
+    /// # Errors
+    /// [`Error::InvalidRows`] if the rows are not in one time range; [`Error::DayTooLarge`] if they are too large.
+    pub fn from_rows(schema: &TableSchema, rows: &RecordBatch, origin: u128) -> Result<PartitionReplica, Error> {
+        let (stats, layout) = (batch_stats(schema, rows), Layout::default());
+        let (date, csv_bytes) = (start_date(schema, &stats)?, text_bytes(rows));
+        if csv_bytes > DAY_BYTES_MAX {
+            return Err(Error::DayTooLarge { date, bytes: csv_bytes, limit: DAY_BYTES_MAX });
+        }
+        let file = encode(schema, rows, layout.zone_rows).map_err(|source| Error::Encode { date, source })?;
         let file_hash = blake3::hash(&file);
-        let mut digest = [0; 16];
         let mut hasher = blake3::Hasher::new();
-        hasher.update(file_hash.as_bytes()).update(&(zone_rows as u64).to_le_bytes()).finalize_xof().fill(&mut digest);
+        hasher.update(file_hash.as_bytes()).update(&(layout.zone_rows as u64).to_le_bytes());
+        hasher.update(&(if schema.has_unique_key { 0 } else { origin }).to_le_bytes()).update(schema.json().as_bytes());
+        let mut digest = [0; 16];
+        hasher.finalize_xof().fill(&mut digest);
         let id = PartitionId { date, digest: u128::from_be_bytes(digest) };
-        let entry = PartitionEntry::new(id, file.len(), file_hash, csv_bytes, batch_stats(&batch));
-        Ok(PartitionReplica::new(ADDED_DATASET_NAME, Layout { zone_rows }, entry, file))
+        let entry = PartitionEntry::new(id, file.len(), file_hash, csv_bytes, stats);
+        Ok(PartitionReplica::new(ADDED_DATASET_NAME, schema, layout, entry, file))
     }
 
     /// Decodes the partition's rows.
     pub fn rows(&self) -> Result<RecordBatch, Error> {
         let corrupt = |reason| Error::CorruptPartition { path: PathBuf::from(&self.entry().file), reason };
-        decode(self.file.clone()).map_err(corrupt)
+        decode(self.schema(), self.file.clone()).map_err(corrupt)
     }
 
     /// Recomputes the row count and statistics from the rows. Query results depend on them, so the values in a received
     /// manifest are not trusted.
     pub fn with_recomputed_stats(mut self) -> Result<PartitionReplica, Error> {
-        let (batch, entry) = (self.rows()?, &mut self.manifest.partitions[0]);
-        (entry.rows, entry.stats) = (batch.num_rows() as u64, batch_stats(&batch));
+        let stats = batch_stats(self.schema(), &self.rows()?);
+        if stats.rows > 0 && start_date(self.schema(), &stats)? != self.id().date {
+            return Err(Error::InvalidRows(format!("the rows of partition {} have another date", self.id())));
+        }
+        let entry = &mut self.manifest.partitions[0];
+        (entry.rows, entry.stats) = (stats.rows, stats);
         Ok(self)
     }
 
@@ -132,6 +170,15 @@ impl PartitionReplica {
     pub fn into_file(self) -> Vec<u8> {
         self.file
     }
+}
+
+/// Returns the day on which the time range of a partition's rows starts.
+fn start_date(schema: &TableSchema, stats: &PartitionStats) -> Result<Date, Error> {
+    let Some(granularity) = schema.granularity else { return Ok(Date::NONE) };
+    let start_of = |Bounds { min, max }| granularity.start(min).filter(|start| granularity.start(max) == Some(*start));
+    stats.time_bounds(schema).and_then(start_of).and_then(Date::from_unix_seconds).ok_or_else(|| {
+        Error::InvalidRows(format!("the rows of a partition must be within one {granularity} of the years 1 to 9999"))
+    })
 }
 
 /// The manifest of a replica, which is sent before its file.
@@ -172,7 +219,7 @@ impl ReplicaManifest {
     }
 }
 
-/// Builds a cache from replicas in an empty directory. The cache does not exist until it is committed.
+/// Builds a cache from the partitions of one table in an empty directory. The cache does not exist until it is committed.
 pub struct CacheBuilder {
     writer: CacheWriter,
     manifest: Manifest,
@@ -180,16 +227,25 @@ pub struct CacheBuilder {
 
 impl CacheBuilder {
     /// Starts a cache for the named dataset in `dir`, which must be empty or not exist.
-    pub fn create(dir: &Path, dataset: &str) -> Result<CacheBuilder, Error> {
+    pub fn create(dir: &Path, dataset: &str, schema: &TableSchema) -> Result<CacheBuilder, Error> {
         if fs::read_dir(dir).is_ok_and(|mut files| files.next().is_some()) {
             return Err(Error::NotEmpty(dir.to_owned()));
         }
         let writer = CacheWriter::open(dir, &Disk::default())?;
-        Ok(CacheBuilder { writer, manifest: Manifest::new(dataset, Layout::default()) })
+        let mut manifest = Manifest::new(dataset, Layout::default());
+        manifest.schema = schema.clone();
+        Ok(CacheBuilder { writer, manifest })
     }
 
-    /// Writes a partition. Partitions must be added in date order.
+    /// Writes a partition, in any order. One that lacks the table's last columns is rewritten with nulls in them, so that
+    /// all files of the cache have the same columns.
     pub fn add(&mut self, replica: &PartitionReplica) -> Result<(), Error> {
+        let (schema, id) = (&self.manifest.schema, replica.id());
+        if replica.schema() != schema {
+            let encode_error = |error: ArrowError| Error::Encode { date: id.date, source: error.into() };
+            let rows = concat_rows(schema, &[replica.rows()?]).map_err(encode_error)?;
+            return self.add(&PartitionReplica::from_rows(schema, &rows, id.digest)?);
+        }
         let entry = replica.entry();
         self.writer.write(&entry.file, &replica.file)?.finish()?;
         self.manifest.zone_rows = replica.manifest.zone_rows;
@@ -198,7 +254,8 @@ impl CacheBuilder {
     }
 
     /// Writes the manifest, which makes the cache readable.
-    pub fn commit(self) -> Result<(), Error> {
+    pub fn commit(mut self) -> Result<(), Error> {
+        self.manifest.partitions.sort_by_key(|entry| entry.id);
         self.writer.commit(&self.manifest)
     }
 }
@@ -230,7 +287,7 @@ impl ReplicaStore {
             quarantined.extend(name.strip_suffix(CORRUPT_SUFFIX).and_then(|id| id.parse::<PartitionId>().ok()));
             let Ok(id) = name.parse::<PartitionId>() else { continue };
             match Cache::open(&path) {
-                Ok(cache) if cache.manifest().partition(id.date).is_some_and(|entry| entry.id == id) => {
+                Ok(cache) if cache.manifest().entry(&id).is_some() => {
                     healthy.insert(id, Arc::new(cache));
                 }
                 Err(Error::NoCache(_)) => remove_dir(&path, disk)?,
@@ -266,7 +323,7 @@ impl ReplicaStore {
         healthy.values().flat_map(|cache| &cache.manifest().partitions).map(|entry| entry.file_bytes).sum()
     }
 
-    /// Returns a replica as a one-day cache. Its file is verified when it is read.
+    /// Returns a replica as a cache of one partition. Its file is verified when it is read.
     pub fn get(&self, id: &PartitionId) -> Option<Arc<Cache>> {
         self.healthy.read().get(id).cloned()
     }

@@ -1,13 +1,10 @@
-//! The schema of `observations` and the layout of rows in zones.
+//! The layout of rows in zones and files.
 //!
-//! The schema and the layout are part of every partition ID, so changing them invalidates all caches.
+//! The layout is part of every partition ID, so changing it invalidates all caches.
 
-use std::sync::{Arc, LazyLock};
+use std::sync::Arc;
 
 use arrow::datatypes::{DataType, Field, Schema, SchemaRef, TimeUnit};
-
-/// The string columns that identify a site. Each has thousands of distinct values.
-pub const SITE_COLUMNS: [&str; 3] = ["full_aqs_id", "aqs_id", "site_name"];
 
 /// The version of the parser, sort order and layout. Increment it if the same CSV bytes would produce different rows or
 /// zones.
@@ -17,11 +14,15 @@ pub const LAYOUT_VERSION: u32 = 3;
 /// faster cancellation but need more jobs and messages.
 pub const ZONE_ROWS: usize = 8192;
 
+/// The maximum number of rows in a partition that an import or a merge creates. A time range with more rows has several
+/// partitions. Loading or rewriting this many rows takes about a second.
+pub const PARTITION_ROWS_MAX: usize = 1 << 21;
+
+/// The maximum uncompressed size of such a partition in bytes, which bounds the memory needed to sort it.
+pub const PARTITION_BYTES_MAX: usize = 128 << 20;
+
 /// The number of columns, and of fields in a CSV record.
 pub(crate) const COLUMN_COUNT: usize = 13;
-
-/// The low-cardinality string columns whose distinct values are listed in the statistics.
-pub(crate) const LOW_CARDINALITY_COLUMNS: [&str; 1] = ["parameter"];
 
 /// The layout parameters that tests may override.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -36,81 +37,29 @@ impl Default for Layout {
     }
 }
 
-/// Returns the 13 columns of `observations`, in CSV order.
-///
-/// Only the four measured columns are nullable, and null replaces -999. Strings are dictionary-encoded, because a day
-/// has six parameters and a few thousand sites.
+/// Returns the columns of [`overlay_core::observations`].
 pub fn observations() -> SchemaRef {
-    static SCHEMA: LazyLock<SchemaRef> = LazyLock::new(|| {
-        let string_type = DataType::Dictionary(Box::new(DataType::Int32), Box::new(DataType::Utf8));
-        let float_type = DataType::Float64;
-        Arc::new(Schema::new(vec![
-            Field::new("latitude", float_type.clone(), false),
-            Field::new("longitude", float_type.clone(), false),
-            Field::new("utc", DataType::Timestamp(TimeUnit::Second, Some("UTC".into())), false),
-            Field::new("parameter", string_type.clone(), false),
-            Field::new("concentration", float_type.clone(), true),
-            Field::new("unit", string_type.clone(), false),
-            Field::new("raw_concentration", float_type, true),
-            Field::new("aqi", DataType::Int16, true),
-            Field::new("category", DataType::Int8, true),
-            Field::new("site_name", string_type.clone(), false),
-            Field::new("agency", string_type.clone(), false),
-            Field::new("aqs_id", string_type.clone(), false),
-            Field::new("full_aqs_id", string_type, false),
-        ]))
-    });
-    Arc::clone(&SCHEMA)
+    Arc::clone(overlay_core::observations::table().arrow())
 }
-
-/// Returns a one-line description of a column of `observations`, or an empty string for an unknown column.
-pub fn column_description(column: &str) -> &'static str {
-    match column {
-        "latitude" | "longitude" => "degrees; for a mobile monitor, its last position",
-        "utc" => "start of the hour, in UTC",
-        "parameter" => "OZONE, PM2.5, PM10, NO2, SO2 or CO",
-        "concentration" => {
-            "value on which aqi is based: the NowCast (never negative) for particles and ozone, otherwise the hourly \
-             value"
-        }
-        "unit" => "PPB, UG/M3 or PPM",
-        "raw_concentration" => "value measured in the hour; use it for averages and to compare with other sources",
-        "aqi" => {
-            "Air Quality Index of concentration, by the breakpoints in effect that day; may exceed 500; null for CO"
-        }
-        "category" => {
-            "1 Good, 2 Moderate, 3 Unhealthy for Sensitive Groups, 4 Unhealthy, 5 Very Unhealthy, 6 Hazardous"
-        }
-        "site_name" => "name of the site; not unique, and N/A for some sites",
-        "agency" => "agency that operates the site",
-        "aqs_id" => "site ID, usually without the country code",
-        "full_aqs_id" => "unique site ID; a string that may contain leading zeros and letters",
-        _ => "",
-    }
-}
-
-/// The sort key of a partition as column indices: `parameter`, `full_aqs_id`, `utc`.
-pub(crate) const ROW_ORDER: [i32; 3] = [3, 12, 2];
 
 /// Returns the schema used in Parquet files, with timestamps in milliseconds. Parquet has no unit for seconds, so a
 /// reader that ignores the embedded Arrow schema would treat such timestamps as integers.
-pub(crate) fn parquet_schema() -> SchemaRef {
-    static SCHEMA: LazyLock<SchemaRef> = LazyLock::new(|| {
-        let field = |field: &Arc<Field>| match field.data_type() {
-            DataType::Timestamp(TimeUnit::Second, zone) => {
-                let in_millis = DataType::Timestamp(TimeUnit::Millisecond, zone.clone());
-                Arc::new(field.as_ref().clone().with_data_type(in_millis))
-            }
-            _ => Arc::clone(field),
+pub(crate) fn parquet_schema(table: &Schema) -> SchemaRef {
+    let field = |field: &Arc<Field>| {
+        let data_type = match field.data_type() {
+            DataType::Timestamp(TimeUnit::Second, zone) => DataType::Timestamp(TimeUnit::Millisecond, zone.clone()),
+            DataType::Time32(TimeUnit::Second) => DataType::Time32(TimeUnit::Millisecond),
+            _ => return Arc::clone(field),
         };
-        Arc::new(Schema::new(observations().fields().iter().map(field).collect::<Vec<_>>()))
-    });
-    Arc::clone(&SCHEMA)
+        Arc::new(field.as_ref().clone().with_data_type(data_type))
+    };
+    Arc::new(Schema::new(table.fields().iter().map(field).collect::<Vec<_>>()))
 }
 
-/// Returns whether `schema` is the current file schema or the older one with timestamps in seconds.
-pub(crate) fn is_file_schema(schema: &Schema) -> bool {
-    [parquet_schema(), observations()].iter().any(|supported| supported.fields() == schema.fields())
+/// Checks that a file has the columns of `table`. Older files have timestamps in seconds.
+pub(crate) fn check_file_schema(file: &Schema, table: &Schema) -> Result<(), String> {
+    let matches = file.fields() == parquet_schema(table).fields() || file.fields() == table.fields();
+    matches.then_some(()).ok_or_else(|| "its columns do not match the schema in the manifest".to_owned())
 }
 
 /// Returns the description of the schema that is hashed into partition IDs. It is written by hand, so that an Arrow
@@ -128,8 +77,9 @@ mod tests {
     #[test]
     fn schema_text_matches_schema() {
         let schema = observations();
-        assert!(schema.fields().iter().all(|field| !column_description(field.name()).is_empty()));
-        let by_name = ROW_ORDER.map(|index| schema.field(index as usize).name().as_str());
+        let table = overlay_core::observations::table();
+        assert!(table.columns.iter().all(|column| !column.description.is_empty()));
+        let by_name = Vec::from_iter(table.sort_columns().into_iter().map(|index| schema.field(index).name().as_str()));
         assert_eq!(by_name, ["parameter", "full_aqs_id", "utc"]);
         let descriptions: Vec<String> = schema
             .fields()

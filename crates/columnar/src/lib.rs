@@ -12,7 +12,7 @@
 //! - [`text`] writes rows as CSV and JSON, and [`parquet_writer`] as Parquet. [`plain_strings`] and
 //!   [`growing_dictionaries`] convert rows to types that every Arrow reader supports.
 //! - [`sql_type`] returns the SQL names of types, and [`interval_text`] formats intervals.
-//! - [`float_order`] maps floats to sortable integers.
+//! - [`ordered`] maps the values of all ordered types to sortable integers, using [`float_order`] for floats.
 //!
 //! # Example
 //!
@@ -45,6 +45,7 @@ pub mod float_order;
 pub mod footprint;
 pub mod growing_dictionaries;
 pub mod interval_text;
+pub mod ordered;
 pub mod parquet_writer;
 pub mod plain_strings;
 mod row_slice;

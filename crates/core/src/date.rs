@@ -20,6 +20,9 @@ pub struct Date(i32);
 pub struct BadDate(pub String);
 
 impl Date {
+    /// The date of the partitions of a table without a time column. No row has this date, because times start in year 1.
+    pub const NONE: Date = DateRange::ALL.from;
+
     /// Creates a date from a year (0 to 9999), a month (1 to 12) and a day (1 to 31). Returns `None` if no such date
     /// exists.
     pub fn new(year: u16, month: u8, day: u8) -> Option<Date> {

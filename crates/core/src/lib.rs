@@ -6,6 +6,7 @@
 //! - [`api`]: requests, responses, errors, status and metrics.
 //! - [`ids`], [`partition_id`]: identifiers of nodes, teams, links and partitions.
 //! - [`date`], [`moment`], [`time_zone`]: calendar dates, monotonic time and session time zones.
+//! - [`table`]: the schema of a table. [`observations`] is the schema of the AirNow data.
 //! - [`stats`], [`row_counts`]: partition statistics and the row counts of writes.
 //! - [`date_summary`], [`plural`], [`suggestion`]: helpers for formatting messages.
 //! - [`lengths`]: checked integer narrowing.
@@ -29,13 +30,16 @@ pub mod date_summary;
 pub mod ids;
 pub mod lengths;
 pub mod moment;
+pub mod observations;
 pub mod partition_id;
 pub mod plural;
 pub mod row_counts;
 pub mod stats;
 pub mod suggestion;
+pub mod table;
 pub mod time_zone;
 
 pub use date::{Date, DateRange};
 pub use ids::{Link, NodeId, Role, Team};
 pub use partition_id::PartitionId;
+pub use table::TableSchema;

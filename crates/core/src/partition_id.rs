@@ -7,18 +7,20 @@ use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
 use crate::Date;
 
-/// The maximum size of one partition's CSV files, in bytes. The limit follows from 32-bit offsets and row numbers.
+/// The maximum size of one partition as CSV, in bytes. The limit follows from 32-bit offsets and row numbers.
 pub const DAY_BYTES_MAX: u64 = i32::MAX as u64;
 
-/// Identifies the exact content of one UTC day of a dataset.
+/// Identifies the exact content of a partition: some or all of a table's rows in one time range.
 ///
-/// The digest covers the dataset name, the schema, the parser and layout version, and the sorted names and digests of
-/// the source files. Equal ids therefore imply identical rows in identical zones, regardless of which node built the
-/// partition or where it was loaded from.
+/// For a day of AirNow files, the digest covers the dataset name, the schema, the parser and layout version, and the
+/// sorted names and digests of the source files. For any other partition, it covers the schema and the Parquet file.
+/// Equal ids therefore imply identical rows in identical zones, regardless of which node built the partition or where
+/// it was loaded from.
 ///
 /// An id is formatted as `YYYYMMDD-` followed by 32 hexadecimal digits.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct PartitionId {
+    /// The day on which the time range starts, or [`Date::NONE`].
     pub date: Date,
     pub digest: u128,
 }

@@ -5,26 +5,13 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use serde::ser::SerializeMap;
-use serde::{Deserialize, Deserializer, Serialize, Serializer};
+use arrow_schema::{DataType, TimeUnit};
+use serde::{Deserialize, Serialize};
 
-use crate::Date;
+use crate::{Date, TableSchema, observations};
 
-/// The maximum number of distinct parameters that are listed. Above this limit, the statistic is unknown.
-pub const PARAMETERS_MAX: usize = 64;
-
-/// The columns of `observations` that have statistics, in manifest order. Each entry is the key used in manifests and
-/// messages, and the column's index in the schema.
-const COLUMN_KEYS: [(&str, usize); 8] = [
-    ("parameters", 3),
-    ("latitude", 0),
-    ("longitude", 1),
-    ("utc", 2),
-    ("concentration", 4),
-    ("raw_concentration", 6),
-    ("aqi", 7),
-    ("category", 8),
-];
+/// The maximum number of distinct strings that are listed. Above this limit, the statistic is unknown.
+pub const STRINGS_MAX: usize = 64;
 
 /// The inclusive minimum and maximum of a column's non-null values.
 #[derive(Debug, Clone, Copy, PartialEq, Serialize, Deserialize)]
@@ -35,18 +22,20 @@ pub struct Bounds<T> {
 
 /// The statistics of one column.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
-#[serde(untagged)]
+#[serde(rename_all = "snake_case")]
 pub enum ColumnStats {
-    /// Bounds of integers, or of times as Unix seconds. Must precede `Floats`, which would also deserialize integers.
+    /// The bounds of an ordered type other than a float, as the keys that `overlay_columnar::ordered` defines. The key
+    /// of a signed integer, date or timestamp is its value.
     Integers(Bounds<i64>),
-    /// Bounds of 64-bit floats. JSON stores them with a fraction or an exponent.
+    /// The bounds of floats, which are all finite.
     Floats(Bounds<f64>),
-    /// The distinct strings, sorted. There are at most [`PARAMETERS_MAX`].
+    /// The distinct non-null strings, sorted. There are at most [`STRINGS_MAX`].
     Texts(Arc<[String]>),
 }
 
 /// The row count and column statistics of a partition.
-#[derive(Default, Debug, Clone, PartialEq)]
+#[derive(Default, Debug, Clone, PartialEq, Serialize, Deserialize)]
+#[serde(from = "StoredStats")]
 pub struct PartitionStats {
     pub rows: u64,
     /// Column statistics by schema index; empty if none are known. Shared because every query clones the statistics of
@@ -62,16 +51,12 @@ impl PartitionStats {
         PartitionStats { rows, columns: columns.into() }
     }
 
-    /// Creates statistics of `observations` from their keys in manifests. Unknown keys are ignored.
-    pub fn from_keys<K: AsRef<str>>(
-        rows: u64,
-        entries: impl IntoIterator<Item = (K, Option<ColumnStats>)>,
-    ) -> PartitionStats {
+    /// Creates statistics from the known columns and their indices in the schema.
+    pub fn from_columns(rows: u64, known: impl IntoIterator<Item = (usize, ColumnStats)>) -> PartitionStats {
         let mut columns = Vec::new();
-        for (index, stats) in entries.into_iter().filter_map(|(key, stats)| Some((column_index(key.as_ref())?, stats)))
-        {
+        for (index, stats) in known {
             columns.resize(columns.len().max(index + 1), None);
-            columns[index] = stats;
+            columns[index] = Some(stats);
         }
         PartitionStats::new(rows, columns)
     }
@@ -81,10 +66,10 @@ impl PartitionStats {
         PartitionStats::new(rows, Vec::new())
     }
 
-    /// Creates statistics for one day of `observations`, in which only the time bounds are known.
+    /// Creates statistics for one day of [`observations`], in which only the time bounds are known.
     pub fn for_date(date: Date) -> PartitionStats {
-        let utc = Bounds { min: date.unix_seconds(), max: date.next().unix_seconds() - 1 };
-        PartitionStats::from_keys(1, [("utc", Some(ColumnStats::Integers(utc)))])
+        let bounds = Bounds { min: date.unix_seconds(), max: date.next().unix_seconds() - 1 };
+        PartitionStats::from_columns(1, [(observations::TIME_COLUMN, ColumnStats::Integers(bounds))])
     }
 
     /// Returns the statistics of the column at `index` in the schema.
@@ -92,60 +77,74 @@ impl PartitionStats {
         self.columns.get(index)?.as_ref()
     }
 
-    /// Returns the statistics that manifests store under `key`.
-    pub fn get(&self, key: &str) -> Option<&ColumnStats> {
-        self.column(column_index(key)?)
+    /// Returns the known columns with their indices in the schema.
+    pub fn columns(&self) -> impl Iterator<Item = (usize, &ColumnStats)> {
+        self.columns.iter().enumerate().filter_map(|(index, stats)| Some((index, stats.as_ref()?)))
     }
 
-    /// Returns the distinct values of the `parameter` column, if known.
-    pub fn parameters(&self) -> Option<&Arc<[String]>> {
-        match self.get("parameters") {
-            Some(ColumnStats::Texts(names)) => Some(names),
-            _ => None,
+    /// Returns the distinct strings of a column, if they are listed.
+    pub fn strings(&self, index: usize) -> Option<&Arc<[String]>> {
+        match self.column(index)? {
+            ColumnStats::Texts(strings) => Some(strings),
+            ColumnStats::Integers(_) | ColumnStats::Floats(_) => None,
         }
     }
-}
 
-fn column_index(key: &str) -> Option<usize> {
-    COLUMN_KEYS.iter().find(|(name, _)| *name == key).map(|(_, index)| *index)
-}
+    /// Returns the first and last time in Unix seconds, rounded down, or `None` without rows or a time column.
+    pub fn time_bounds(&self, schema: &TableSchema) -> Option<Bounds<i64>> {
+        let column = schema.time_column()?;
+        let ColumnStats::Integers(bounds) = self.column(column)? else { return None };
+        let seconds = |time| unix_seconds(time, &schema.columns[column].data_type);
+        Some(Bounds { min: seconds(bounds.min), max: seconds(bounds.max) })
+    }
 
-/// Converts stored statistics to the type of their column, because JSON tools may rewrite `5.0` as `5`. Returns `None`
-/// for any other mismatch: bounds of the wrong type would prune partitions that have matching rows.
-fn with_column_type(key: &str, stats: ColumnStats) -> Option<ColumnStats> {
-    match (key, stats) {
-        ("parameters", stats) => matches!(stats, ColumnStats::Texts(_)).then_some(stats),
-        ("utc" | "aqi" | "category", stats) => matches!(stats, ColumnStats::Integers(_)).then_some(stats),
-        (_, ColumnStats::Integers(Bounds { min, max })) => {
-            Some(ColumnStats::Floats(Bounds { min: min as f64, max: max as f64 }))
-        }
-        (_, stats) => matches!(stats, ColumnStats::Floats(_)).then_some(stats),
+    /// Returns `false` if the statistics prove that no two rows of the partitions agree in all of `columns`.
+    pub fn may_overlap(&self, other: &PartitionStats, schema: &TableSchema, columns: &[usize]) -> bool {
+        // Two nulls are equal keys, and the statistics do not cover them.
+        let mut non_nullable = columns.iter().filter(|column| !schema.columns[**column].nullable);
+        non_nullable.all(|column| match (self.column(*column), other.column(*column)) {
+            (Some(ColumnStats::Integers(a)), Some(ColumnStats::Integers(b))) => a.min <= b.max && b.min <= a.max,
+            _ => true,
+        })
     }
 }
 
-impl Serialize for PartitionStats {
-    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
-        let mut map = serializer.serialize_map(Some(1 + COLUMN_KEYS.len()))?;
-        map.serialize_entry("rows", &self.rows)?;
-        COLUMN_KEYS.iter().try_for_each(|(key, index)| map.serialize_entry(key, &self.column(*index)))?;
-        map.end()
+/// Converts the value of a timestamp or date column to Unix seconds, rounding down.
+pub fn unix_seconds(value: i64, data_type: &DataType) -> i64 {
+    match data_type {
+        DataType::Date32 => value.saturating_mul(86_400),
+        DataType::Timestamp(TimeUnit::Millisecond, _) => value.div_euclid(1_000),
+        DataType::Timestamp(TimeUnit::Microsecond, _) => value.div_euclid(1_000_000),
+        DataType::Timestamp(TimeUnit::Nanosecond, _) => value.div_euclid(1_000_000_000),
+        _ => value,
     }
 }
 
-impl<'de> Deserialize<'de> for PartitionStats {
-    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<PartitionStats, D::Error> {
-        #[derive(Deserialize)]
-        struct SerializedStats {
-            rows: u64,
-            #[serde(flatten)]
-            columns: BTreeMap<String, Option<ColumnStats>>,
+/// The stored statistics. Earlier releases stored those of [`observations`] by column name and without their kind.
+#[derive(Deserialize)]
+struct StoredStats {
+    rows: u64,
+    columns: Option<Vec<Option<ColumnStats>>>,
+    #[serde(flatten)]
+    by_name: BTreeMap<String, Option<serde_json::Value>>,
+}
+
+impl From<StoredStats> for PartitionStats {
+    fn from(stored: StoredStats) -> PartitionStats {
+        if let Some(columns) = stored.columns {
+            return PartitionStats::new(stored.rows, columns);
         }
-        let stored = SerializedStats::deserialize(deserializer)?;
-        let columns = stored.columns.into_iter().map(|(key, stats)| {
-            let stats = stats.and_then(|stats| with_column_type(&key, stats));
-            (key, stats)
-        });
-        Ok(PartitionStats::from_keys(stored.rows, columns))
+        // A value of another kind is dropped, because it would prune partitions that have matching rows.
+        let parse = |(key, value): (String, Option<serde_json::Value>)| {
+            let column = observations::column_of_stats_key(&key)?;
+            let stats = match observations::table().columns[column].data_type {
+                DataType::Dictionary(..) => serde_json::from_value(value?).map(ColumnStats::Texts),
+                DataType::Float64 => serde_json::from_value(value?).map(ColumnStats::Floats),
+                _ => serde_json::from_value(value?).map(ColumnStats::Integers),
+            };
+            Some((column, stats.ok()?))
+        };
+        PartitionStats::from_columns(stored.rows, stored.by_name.into_iter().filter_map(parse))
     }
 }
 
@@ -154,33 +153,24 @@ mod tests {
     use super::*;
 
     #[test]
-    fn serializes_statistics_by_column_name() {
-        let stats = PartitionStats::from_keys(
+    fn reads_statistics_that_are_stored_by_column_name() {
+        let json = r#"{"rows": 7, "parameters": ["CO"], "latitude": {"min": 5, "max": 6.5}, "longitude": null,
+                       "aqi": {"min": 0.5, "max": 2}, "category": {"min": 1, "max": 3}, "unknown": 1}"#;
+        let expected = PartitionStats::from_columns(
             7,
             [
-                ("parameters", Some(ColumnStats::Texts(["CO", "PM2.5"].map(str::to_owned).into()))),
-                ("aqi", Some(ColumnStats::Integers(Bounds { min: 0, max: 500 }))),
-                ("latitude", Some(ColumnStats::Floats(Bounds { min: -1.5, max: 50.25 }))),
+                (3, ColumnStats::Texts(["CO".to_owned()].into())),
+                (0, ColumnStats::Floats(Bounds { min: 5.0, max: 6.5 })),
+                (8, ColumnStats::Integers(Bounds { min: 1, max: 3 })),
             ],
         );
-        let json = r#"{"rows":7,"parameters":["CO","PM2.5"],"latitude":{"min":-1.5,"max":50.25},"longitude":null,"utc":null,"concentration":null,"raw_concentration":null,"aqi":{"min":0,"max":500},"category":null}"#;
-        assert_eq!(serde_json::to_string(&stats).unwrap(), json);
-        assert_eq!(serde_json::from_str::<PartitionStats>(json).unwrap(), stats);
-        assert_eq!(PartitionStats::from_keys(3, [("aqi", None)]), PartitionStats::from_row_count(3));
-    }
-
-    #[test]
-    fn stored_bounds_take_the_type_of_their_column() {
-        let json = r#"{"rows":1,"concentration":{"min":0,"max":500},"aqi":{"min":0.5,"max":1.5}}"#;
-        let stats: PartitionStats = serde_json::from_str(json).unwrap();
-        assert_eq!(stats.get("concentration"), Some(&ColumnStats::Floats(Bounds { min: 0.0, max: 500.0 })));
-        assert_eq!(stats.get("aqi"), None);
+        assert_eq!(serde_json::from_str::<PartitionStats>(json).unwrap(), expected);
     }
 
     #[test]
     fn integral_floats_are_read_back_as_floats() {
         for (min, max) in [(0.0, 500.0), (-0.0, 1e15), (-1e16, 1e18), (f64::MIN, f64::MAX)] {
-            let stats = PartitionStats::from_keys(1, [("latitude", Some(ColumnStats::Floats(Bounds { min, max })))]);
+            let stats = PartitionStats::from_columns(1, [(1, ColumnStats::Floats(Bounds { min, max }))]);
             assert_eq!(serde_json::from_str::<PartitionStats>(&serde_json::to_string(&stats).unwrap()).unwrap(), stats);
         }
     }

@@ -52,7 +52,9 @@ impl CsvExporter {
             hourly_files(&replica.rows()?, date).into_iter().enumerate().filter(|(_, text)| !text.is_empty())
         {
             let path = day_dir.join(format!("{date}-{hour:02}.csv"));
-            fs::write(&path, &text).map_err(Error::io("write", &path))?;
+            // A day may have several partitions.
+            let file = fs::File::options().create(true).append(true).open(&path);
+            file.and_then(|mut file| file.write_all(&text)).map_err(Error::io("write", &path))?;
             bytes += text.len() as u64;
         }
         Ok(bytes)

@@ -3,10 +3,8 @@
 //! A canonical dictionary is sorted bytewise and has no duplicate or unused values. A partition's dictionaries
 //! therefore depend only on its rows, not on the order in which files were read or on how Parquet encoded them.
 
-use std::sync::Arc;
+use arrow::array::StringArray;
 
-use arrow::array::{Array, DictionaryArray, Int32Array, StringArray};
-use arrow::datatypes::Int32Type;
 use overlay_core::lengths::to_u32;
 use xxhash_rust::xxh3::xxh3_64;
 
@@ -92,34 +90,10 @@ impl Interner {
     }
 }
 
-/// Returns the array with a canonical dictionary. Returns `None` if it contains nulls, which string columns never do,
-/// or is otherwise invalid.
-pub(crate) fn canonicalize(array: &DictionaryArray<Int32Type>) -> Option<DictionaryArray<Int32Type>> {
-    let values = array.values().as_any().downcast_ref::<StringArray>()?;
-    if array.logical_null_count() > 0 {
-        return None;
-    }
-    let mut used = vec![false; values.len()];
-    for &key in array.keys().values() {
-        *used.get_mut(usize::try_from(key).ok()?)? = true;
-    }
-    let mut order: Vec<usize> = (0..values.len()).filter(|&index| used[index]).collect();
-    order.sort_unstable_by_key(|&index| values.value(index));
-    let mut remap = vec![0; values.len()];
-    let mut distinct: Vec<&str> = Vec::with_capacity(order.len());
-    for index in order {
-        if distinct.last() != Some(&values.value(index)) {
-            distinct.push(values.value(index));
-        }
-        remap[index] = i32::try_from(distinct.len() - 1).ok()?;
-    }
-    let keys = Int32Array::from_iter_values(array.keys().values().iter().map(|&key| remap[key as usize]));
-    let values = StringArray::from_iter_values(distinct);
-    DictionaryArray::try_new(keys, Arc::new(values)).ok()
-}
-
 #[cfg(test)]
 mod tests {
+    use arrow::array::Array;
+
     use super::*;
 
     #[test]
@@ -134,17 +108,5 @@ mod tests {
         }
         assert!((1..values.len()).all(|i| values.value(i - 1) < values.value(i)));
         assert_eq!(Interner::default().sorted_with_ranks().0.len(), 0);
-    }
-
-    #[test]
-    fn canonical_sorts_merges_and_drops_unused() {
-        let values = StringArray::from(vec!["b", "unused", "a", "b"]);
-        let array = DictionaryArray::try_new(Int32Array::from(vec![0, 2, 3]), Arc::new(values)).unwrap();
-        let canonical = canonicalize(&array).unwrap();
-        assert_eq!(canonical.keys().values(), &[1, 0, 1]);
-        assert_eq!(
-            canonical.values().as_any().downcast_ref::<StringArray>().unwrap(),
-            &StringArray::from(vec!["a", "b"])
-        );
     }
 }

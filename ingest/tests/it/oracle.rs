@@ -101,11 +101,11 @@ fn parsed_and_cached_rows_match_csv_text() {
         let rows = rows_from_csv(&tree, &entry.id.date.to_string());
         let values: Vec<f64> = rows.iter().filter(|row| row[4] != "null").map(|row| row[4].parse().unwrap()).collect();
         let stats = loaded.stats;
-        let Some(ColumnStats::Floats(bounds)) = stats.get("concentration") else { panic!("no bounds in {stats:?}") };
+        let Some(ColumnStats::Floats(bounds)) = stats.column(4) else { panic!("no bounds in {stats:?}") };
         assert_eq!(bounds.min, values.iter().copied().fold(f64::INFINITY, f64::min));
         assert_eq!(bounds.max, values.iter().copied().fold(f64::NEG_INFINITY, f64::max));
         let parameters: BTreeMap<&String, ()> = rows.iter().map(|row| (&row[3], ())).collect();
-        assert_eq!(stats.parameters().unwrap().to_vec(), parameters.into_keys().cloned().collect::<Vec<_>>());
+        assert_eq!(stats.strings(3).unwrap().to_vec(), parameters.into_keys().cloned().collect::<Vec<_>>());
     }
     for column in [4, 6, 7, 8] {
         assert!(nulls[column] > 0, "the generator must produce nulls in column {column}");

@@ -1,0 +1,229 @@
+//! Concatenates and sorts the rows of any table.
+//!
+//! Every batch that this module returns has *canonical* dictionaries: sorted bytewise, without duplicate or unused
+//! values. A partition's file therefore depends only on its rows, and comparing two keys compares their strings.
+
+use std::collections::HashMap;
+use std::sync::Arc;
+
+use arrow::array::{
+    Array, ArrayRef, AsArray, DictionaryArray, Int32Array, RecordBatch, StringArray, UInt32Array, new_empty_array,
+    new_null_array,
+};
+use arrow::compute::{SortOptions, concat, take_record_batch};
+use arrow::datatypes::{DataType, Int32Type};
+use arrow::error::ArrowError;
+use arrow::row::{RowConverter, SortField};
+use overlay_columnar::ordered;
+use overlay_core::TableSchema;
+use overlay_core::lengths::to_u32;
+
+/// Concatenates batches and sorts them into a partition's order. Rows that tie keep their order, except that a table
+/// with a unique key keeps only the last of them. The caller can count the others by comparing the numbers of rows.
+///
+/// # Errors
+/// Fails if a batch does not have the leading columns of `schema`.
+pub fn sort_rows(schema: &TableSchema, batches: &[RecordBatch]) -> Result<RecordBatch, ArrowError> {
+    let rows = concat_rows(schema, batches)?;
+    let columns = schema.sort_columns();
+    if columns.is_empty() {
+        return Ok(rows);
+    }
+    let order = SortOrder::new(&rows, &columns)?;
+    if !schema.has_unique_key || order.group_ends.len() == rows.num_rows() {
+        return take_record_batch(&rows, &UInt32Array::from(order.rows));
+    }
+    let last_rows = UInt32Array::from_iter_values(order.groups().filter_map(|group| group.last().copied()));
+    // The dropped rows may have been the only ones with some string.
+    concat_rows(schema, &[take_record_batch(&rows, &last_rows)?])
+}
+
+/// Concatenates batches. Columns that a batch lacks at the end of `schema` are null in its rows.
+pub(crate) fn concat_rows(schema: &TableSchema, batches: &[RecordBatch]) -> Result<RecordBatch, ArrowError> {
+    let columns = schema.columns.iter().enumerate().map(|(index, column)| {
+        let part = |batch: &RecordBatch| {
+            batch.columns().get(index).cloned().unwrap_or_else(|| new_null_array(&column.data_type, batch.num_rows()))
+        };
+        let parts: Vec<ArrayRef> = batches.iter().map(part).collect();
+        match (&column.data_type, parts.as_slice()) {
+            (DataType::Dictionary(..), _) => concat_dictionaries(&parts),
+            (data_type, []) => Ok(new_empty_array(data_type)),
+            (_, [only]) => Ok(Arc::clone(only)),
+            _ => concat(&parts.iter().map(AsRef::as_ref).collect::<Vec<_>>()),
+        }
+    });
+    RecordBatch::try_new(Arc::clone(schema.arrow()), columns.collect::<Result<_, _>>()?)
+}
+
+fn concat_dictionaries(parts: &[ArrayRef]) -> Result<ArrayRef, ArrowError> {
+    let typed = parts.iter().map(|part| {
+        let dictionary = part.as_dictionary_opt::<Int32Type>()?;
+        Some((dictionary, dictionary.values().as_string_opt::<i32>()?))
+    });
+    let wrong_type = || ArrowError::SchemaError("a string column is not dictionary-encoded".to_owned());
+    let typed = typed.collect::<Option<Vec<_>>>().ok_or_else(wrong_type)?;
+
+    // Number the distinct strings in order of first appearance, then replace each number by its rank.
+    let (mut numbers, mut strings) = (HashMap::new(), Vec::new());
+    let mut numbers_by_key = Vec::with_capacity(typed.len());
+    for (dictionary, values) in &typed {
+        let mut part_numbers = vec![0; values.len()];
+        for key in dictionary.occupancy().set_indices().filter(|key| values.is_valid(*key)) {
+            part_numbers[key] = *numbers.entry(values.value(key)).or_insert_with(|| {
+                strings.push((values.value(key), strings.len()));
+                strings.len() - 1
+            });
+        }
+        numbers_by_key.push(part_numbers);
+    }
+    strings.sort_unstable();
+    let mut ranks = vec![0; strings.len().max(1)];
+    (0..).zip(&strings).for_each(|(rank, (_, number))| ranks[*number] = rank);
+
+    let keys = typed.iter().zip(numbers_by_key).map(|((dictionary, _), numbers)| {
+        let new_keys: Vec<i32> = numbers.into_iter().map(|number| ranks[number]).collect();
+        // The key of a null row is arbitrary.
+        let keys = dictionary.keys().values().iter().map(|key| new_keys.get(*key as usize).copied().unwrap_or(0));
+        Int32Array::new(keys.collect(), dictionary.logical_nulls())
+    });
+    let keys = match keys.collect::<Vec<_>>().as_slice() {
+        [] => Int32Array::new_null(0),
+        [only] => only.clone(),
+        keys => concat(&keys.iter().map(|keys| keys as &dyn Array).collect::<Vec<_>>())?.as_primitive().clone(),
+    };
+    let values = StringArray::from_iter_values(strings.into_iter().map(|(text, _)| text));
+    Ok(Arc::new(DictionaryArray::try_new(keys, Arc::new(values))?))
+}
+
+/// Estimates the size of rows as CSV in bytes, which is their weight in the placement.
+pub(crate) fn text_bytes(rows: &RecordBatch) -> u64 {
+    /// The assumed length of a number or time, with its delimiter.
+    const VALUE_BYTES: usize = 8;
+    let column_bytes = |column: &ArrayRef| match column.as_any_dictionary_opt() {
+        Some(strings) => {
+            let values = strings.values();
+            (1 + values.as_string::<i32>().values().len() / values.len().max(1)) * column.len()
+        }
+        None if column.data_type().is_primitive() => VALUE_BYTES * column.len(),
+        None => column.to_data().get_slice_memory_size().unwrap_or(0).max(column.len()),
+    };
+    rows.columns().iter().map(column_bytes).sum::<usize>() as u64
+}
+
+/// The stable order of a batch's rows by some columns, ascending with nulls last.
+pub(crate) struct SortOrder {
+    rows: Vec<u32>,
+    /// The exclusive end in `rows` of each group of rows that tie.
+    group_ends: Vec<u32>,
+}
+
+impl SortOrder {
+    /// Sorts a batch with canonical dictionaries.
+    pub fn new(batch: &RecordBatch, columns: &[usize]) -> Result<SortOrder, ArrowError> {
+        let columns: Vec<ArrayRef> = columns.iter().map(|column| sort_values(batch.column(*column))).collect();
+        if let Some(mut packed) = pack_keys(&columns, batch.num_rows()) {
+            // The stable sort merges sorted runs, such as two partitions, in linear time.
+            packed.sort();
+            return Ok(SortOrder::from_sorted(&packed, |key| *key as u32, |a, b| a >> u32::BITS == b >> u32::BITS));
+        }
+        let options = SortOptions { descending: false, nulls_first: false };
+        let fields = columns.iter().map(|column| SortField::new_with_options(column.data_type().clone(), options));
+        let rows = RowConverter::new(fields.collect())?.convert_columns(&columns)?;
+        let mut keys: Vec<_> = rows.iter().zip(0..).collect();
+        keys.sort();
+        Ok(SortOrder::from_sorted(&keys, |(_, row)| *row, |a, b| a.0 == b.0))
+    }
+
+    fn from_sorted<K>(keys: &[K], row_of: impl Fn(&K) -> u32, is_tie: impl Fn(&K, &K) -> bool) -> SortOrder {
+        let ends = (1..=keys.len()).filter(|end| keys.get(*end).is_none_or(|next| !is_tie(&keys[end - 1], next)));
+        SortOrder { rows: keys.iter().map(row_of).collect(), group_ends: ends.map(to_u32).collect() }
+    }
+
+    /// Returns the groups of rows that tie, in order. The rows of a group are ascending.
+    pub fn groups(&self) -> impl Iterator<Item = &[u32]> {
+        let starts = std::iter::once(&0).chain(&self.group_ends);
+        starts.zip(&self.group_ends).map(|(start, end)| &self.rows[*start as usize..*end as usize])
+    }
+}
+
+/// Returns the keys of a canonical dictionary, or any other column unchanged.
+fn sort_values(column: &ArrayRef) -> ArrayRef {
+    column
+        .as_dictionary_opt::<Int32Type>()
+        .map_or_else(|| Arc::clone(column), |strings| Arc::new(strings.keys().clone()))
+}
+
+/// Packs the columns and the row number of each row into one integer, which sorts several times faster than Arrow's row
+/// format. Returns `None` if a column is not ordered or the columns need more than 96 bits.
+fn pack_keys(columns: &[ArrayRef], rows: usize) -> Option<Vec<u128>> {
+    let mut packed: Vec<u128> = (0..rows as u128).collect();
+    let mut shift = u32::BITS;
+    for column in columns.iter().rev() {
+        let (low, high) = ordered::key_bounds(column)?;
+        let null_offset = u128::from(high.max(low).abs_diff(low)) + 1;
+        let bits = u128::BITS - null_offset.leading_zeros();
+        if shift + bits > u128::BITS {
+            return None;
+        }
+        for (packed, key) in packed.iter_mut().zip(&ordered::keys(column)?) {
+            *packed |= key.map_or(null_offset, |key| u128::from(key.abs_diff(low))) << shift;
+        }
+        shift += bits;
+    }
+    Some(packed)
+}
+
+#[cfg(test)]
+mod tests {
+    use std::collections::BTreeMap;
+
+    use arrow::array::Int64Array;
+    use arrow::compute::cast;
+    use arrow::datatypes::Int64Type;
+    use overlay_core::table::{ColumnDef, ColumnRole, TableDefinition, dictionary_type};
+
+    use super::*;
+
+    #[test]
+    fn canonical_dictionary_is_sorted_and_has_no_unused_values() {
+        let values = StringArray::from(vec!["b", "unused", "a", "b"]);
+        let keys = Int32Array::from(vec![Some(0), Some(2), None, Some(3)]);
+        let canonical = concat_dictionaries(&[Arc::new(DictionaryArray::new(keys, Arc::new(values)))]).unwrap();
+        let canonical = canonical.as_dictionary::<Int32Type>();
+        assert_eq!(canonical.keys(), &Int32Array::from(vec![Some(1), Some(0), None, Some(1)]));
+        assert_eq!(canonical.values().as_string(), &StringArray::from(vec!["a", "b"]));
+    }
+
+    /// A dictionary key is sorted as packed integers, and a plain string key in the row format.
+    #[test]
+    fn sorting_matches_a_map_of_rows() {
+        for seed in 0..200 {
+            let mut random = fastrand::Rng::with_seed(seed);
+            let string_type = if random.bool() { dictionary_type() } else { DataType::Utf8 };
+            let has_unique_key = random.bool();
+            let types = [("s", string_type.clone()), ("n", DataType::Int64), ("row", DataType::Int64)];
+            let columns = types.map(|(name, data_type)| ColumnDef::new(name, data_type, ColumnRole::Tag)).into();
+            let definition = TableDefinition { columns, series_key: vec![0, 1], has_unique_key, ..Default::default() };
+            let schema = TableSchema::new(definition).unwrap();
+
+            let (mut batches, mut expected, mut next_row) = (Vec::new(), BTreeMap::<_, Vec<i64>>::new(), 0..);
+            for _ in 0..random.usize(..4) {
+                let row = |_| {
+                    let text = [None, Some(""), Some("b"), Some("a")][random.usize(..4)];
+                    let number = [None, Some(i64::MIN), Some(-1), Some(i64::MAX)][random.usize(..4)];
+                    let row = next_row.next().unwrap();
+                    expected.entry((text.is_none(), text, number.is_none(), number)).or_default().push(row);
+                    (text, (number, row))
+                };
+                let (texts, (numbers, rows)): (Vec<_>, (Vec<_>, Vec<_>)) = (0..12).map(row).unzip();
+                let texts = cast(&StringArray::from(texts), &string_type).unwrap();
+                let columns = vec![texts, Arc::new(Int64Array::from(numbers)), Arc::new(Int64Array::from(rows))];
+                batches.push(RecordBatch::try_new(Arc::clone(schema.arrow()), columns).unwrap());
+            }
+            let kept = |rows: &Vec<i64>| rows[if has_unique_key { rows.len() - 1 } else { 0 }..].to_vec();
+            let expected: Vec<i64> = expected.values().flat_map(kept).collect();
+            let sorted = sort_rows(&schema, &batches).unwrap();
+            assert_eq!(sorted.column(2).as_primitive::<Int64Type>().values(), &expected[..], "seed {seed}");
+        }
+    }
+}
