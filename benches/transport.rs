@@ -8,7 +8,6 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use arrow::array::RecordBatch;
-use arrow::datatypes::SchemaRef;
 use async_trait::async_trait;
 use axum::Router;
 use bytes::Bytes;
@@ -123,7 +122,7 @@ impl ClientService for FixedMessages {
         unsupported()
     }
 
-    fn tables(&self) -> Vec<(String, SchemaRef)> {
+    fn tables(&self) -> Vec<(String, overlay_core::TableSchema)> {
         unreachable!("the benchmark does not request tables")
     }
 

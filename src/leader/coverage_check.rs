@@ -132,7 +132,8 @@ mod tests {
     fn table(days: &[u8]) -> PinnedTable {
         PinnedTable::new(
             "observations",
-            days.iter().map(|day| PinnedPartition { id: id(*day), stats: None }).collect(),
+            overlay_core::observations::table(),
+days.iter().map(|day| PinnedPartition { id: id(*day), stats: None }).collect(),
             [],
         )
     }

@@ -27,6 +27,10 @@ use xxhash_rust::xxh3::{Xxh3, xxh3_128};
 
 use super::unassigned_days::{UnassignedDay, UnassignedDaySet};
 
+/// The size as CSV, in bytes, up to which a table without a time column is stored on every node. Such a table is
+/// usually joined with larger ones, and the Leader then reads it locally.
+const EVERY_NODE_BYTES_MAX: u64 = 16 << 20;
+
 /// The configuration settings that determine the manifests.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ExpectedData {
@@ -43,12 +47,10 @@ pub struct ExpectedData {
 }
 
 impl ExpectedData {
-    /// Returns the team whose date range contains `date` or is nearest to it; `None` if there are no teams.
-    fn nearest_team(&self, date: Date) -> Option<&Team> {
-        let day = date.days();
-        let distance = |range: &DateRange| (range.from.days() - day).max(day - range.to.days()).max(0);
-        self.ranges.iter().min_by_key(|(_, range)| distance(range)).map(|(team, _)| team)
-    }
+    /// Returns the team whose date range contains `date`.
+fn team_of(&self, date: Date) -> Option<&Team> {
+self.ranges.iter().find(|(_, range)| date != Date::NONE && range.contains(date)).map(|(team, _)| team)
+}
 }
 
 /// All partitions of a dataset at one point in time.
@@ -57,7 +59,8 @@ pub struct Manifest {
     /// A digest of the sorted ids and the teams' date ranges. Equal versions mean the same data, divided between teams
     /// in the same way.
     pub version: u128,
-    pub partitions: BTreeMap<Date, ManifestEntry>,
+    /// A configured dataset has one partition per day.
+pub partitions: BTreeMap<PartitionId, ManifestEntry>,
     /// Configured data nodes whose partition list is unknown, ordered by id.
     pub unreported_nodes: Vec<NodeId>,
     /// Days for which live nodes report more than one id, with each node's id.
@@ -70,16 +73,25 @@ pub struct Manifest {
 #[derive(Debug, Clone, PartialEq)]
 pub struct ManifestEntry {
     pub partition: KnownPartition,
-    pub team: Team,
+/// The team that stores the partition, or `None` if it is placed among all nodes.
+pub team: Option<Team>,
+/// Whether every node of the team, or of the cluster, stores the partition.
+pub is_on_every_node: bool,
     /// The nodes, live or dead, that have the partition's files, ordered by id.
     pub source_nodes: Vec<NodeId>,
 }
 
 impl Manifest {
     /// Returns the partition with this id.
-    pub fn entry(&self, id: &PartitionId) -> Option<&ManifestEntry> {
-        self.partitions.get(&id.date).filter(|entry| entry.partition.id == *id)
-    }
+pub fn entry(&self, id: &PartitionId) -> Option<&ManifestEntry> {
+self.partitions.get(id)
+}
+
+/// Returns the partition of a day in a configured dataset.
+pub fn day(&self, date: Date) -> Option<&ManifestEntry> {
+let ids = PartitionId { date, digest: 0 }..=PartitionId { date, digest: u128::MAX };
+self.partitions.range(ids).next().map(|(_, entry)| entry)
+}
 
     /// Builds the manifest of a configured dataset. `alive` holds the latest announcement of each live node, in any
     /// order.
@@ -127,7 +139,8 @@ impl Manifest {
         foreign_reports.sort_by_key(|(_, alive)| !alive);
         let foreign = foreign_reports.iter().map(|(known, _)| *known);
         let unassigned_days = find_unassigned(expected, dataset, foreign, &partitions, &unreported_nodes);
-        Manifest {
+let partitions = partitions.into_values().map(|entry| (entry.partition.id, entry)).collect();
+Manifest {
             version: manifest_digest(&partitions, expected),
             partitions,
             unreported_nodes,
@@ -147,17 +160,19 @@ impl Manifest {
         version: &DatasetVersion,
         replica_nodes: &BTreeMap<PartitionId, Vec<NodeId>>,
     ) -> Manifest {
-        let entry = |partition: &DatasetPartition| {
-            let date = partition.metadata.id.date;
+        let is_on_every_node = version.schema.time_column().is_none() && version.csv_bytes() <= EVERY_NODE_BYTES_MAX;
+let entry = |partition: &DatasetPartition| {
+let id = partition.metadata.id;
             let team = partition.team.as_ref().filter(|team| expected.ranges.contains_key(*team));
             let entry = ManifestEntry {
                 partition: KnownPartition { dataset, ..partition.metadata.clone() },
-                team: team.or_else(|| expected.nearest_team(date))?.clone(),
+                team: team.or_else(|| expected.team_of(id.date)).cloned(),
+is_on_every_node,
                 source_nodes: replica_nodes.get(&partition.metadata.id).cloned().unwrap_or_default(),
             };
-            Some((date, entry))
-        };
-        let partitions: BTreeMap<Date, ManifestEntry> = version.partitions.iter().filter_map(entry).collect();
+            (id, entry)
+};
+let partitions = version.partitions.iter().map(entry).collect();
         Manifest {
             version: manifest_digest(&partitions, expected),
             partitions,
@@ -181,7 +196,7 @@ fn find_unassigned<'a>(
     let mut unassigned = UnassignedDaySet::new(dataset, &expected.tables);
     for partition in foreign.filter(|partition| !partitions.contains_key(&partition.id.date)) {
         let date = partition.id.date;
-        let team = expected.ranges.iter().find(|(_, range)| range.contains(date)).map(|(team, _)| team);
+        let team = expected.team_of(date);
         if !team.is_some_and(has_unreported_member) {
             let rows = partition.stats.as_ref().map(|stats| stats.rows);
             unassigned.insert(date, UnassignedDay { team: team.cloned(), rows });
@@ -254,12 +269,13 @@ fn merge_reports(reports: &[PartitionReport]) -> ManifestEntry {
     let source_nodes: BTreeSet<&NodeId> = source_reports.map(|report| report.node).collect();
     ManifestEntry {
         partition: KnownPartition { stats: stats.cloned(), ..*chosen.partition },
-        team: chosen.team.clone(),
+        team: Some(chosen.team.clone()),
+is_on_every_node: false,
         source_nodes: source_nodes.into_iter().cloned().collect(),
     }
 }
 
-fn manifest_digest(partitions: &BTreeMap<Date, ManifestEntry>, expected: &ExpectedData) -> u128 {
+fn manifest_digest(partitions: &BTreeMap<PartitionId, ManifestEntry>, expected: &ExpectedData) -> u128 {
     let mut text = String::new();
     for entry in partitions.values() {
         text.push_str(&format!("{}\n", entry.partition.id));

@@ -173,7 +173,7 @@ fn uses_statistics_from_any_node() {
     let manifest = Manifest::build(&expected_data(), FIRST_DATASET, &alive, &StoredManifest::default());
     let entry = manifest.partitions.values().next().unwrap();
     assert_eq!(entry.partition.stats, Some(stats));
-    assert_eq!((manifest.partitions.len(), entry.team.as_str()), (1, "green"));
+    assert_eq!((manifest.partitions.len(), entry.team.clone()), (1, Some("green".into())));
 }
 
 #[test]

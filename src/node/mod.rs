@@ -53,7 +53,7 @@ use membership::adopted_links::AdoptedLinks;
 use membership::retirement::RetiredDirectory;
 
 /// The protocol version. Incremented for every wire change that older nodes cannot handle.
-pub const PROTOCOL_VERSION: u32 = 7;
+pub const PROTOCOL_VERSION: u32 = 8;
 
 /// How long a draining node waits for running queries to finish.
 pub const DRAIN_MAX: Duration = Duration::from_secs(20);

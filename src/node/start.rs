@@ -15,7 +15,6 @@ use overlay_engine::planning::session::Engine;
 use overlay_engine::storage::store::Store;
 use overlay_host::HostDirectory;
 use overlay_ingest::ReplicaStore;
-use overlay_ingest::schema::observations;
 use overlay_scheduler::admission::{Admission, AdmissionLimits};
 use overlay_scheduler::guarded_state::GuardedState;
 use overlay_scheduler::{chunking, fairness};
@@ -402,7 +401,7 @@ fn query_runner(
     let sql = SqlThreads::start(environment.threads, threads, Arc::clone(clock));
     let memory = usize::try_from(config.limits.memory_bytes_max).unwrap_or(usize::MAX);
     // Use at least two DataFusion partitions: with one, parallel plans would have a different shape for no gain.
-    let engine = Engine::new(memory, &config.tables(), &observations(), threads.max(2))
+    let engine = Engine::new(memory,  threads.max(2))
         .map_err(|error| startup_error(&error))?;
     let cache = environment.shares_host_resources.then(|| HostCache::join(config)).flatten();
     let relay = Arc::new(ScanRelay {
@@ -412,7 +411,7 @@ fn query_runner(
         pool: Arc::new(pool.clone()),
         clock: Arc::clone(clock),
         work_clock: environment.threads.work_clock(clock),
-        schema: observations(),
+        
         functions: engine.functions(),
         cache: cache.clone().map(|cache| cache as Arc<_>),
     });

@@ -25,7 +25,11 @@ use crate::leader_search::{LeaderSearch, should_try_other_node};
 /// The size of an upload fragment: a few milliseconds on a fast link.
 const FRAGMENT_BYTES: u64 = 256 << 10;
 /// Partitions uploaded concurrently, so that the link stays busy while one upload awaits a response.
-const CONCURRENT_UPLOADS: usize = 4;
+const CONCURRENT_UPLOADS: u64 = 4;
+
+/// The size of the files being uploaded, above which fewer are uploaded concurrently. The Leader holds them in memory,
+/// and accepts twice as much from all clients together.
+const UPLOADING_BYTES_MAX: u64 = 128 << 20;
 /// The maximum number of times that an upload restarts because the Leader has discarded the partial file.
 const RESTARTS_MAX: u32 = 3;
 /// How long a write is retried after its first failure: enough for a failover and the next Leader's synchronisation.
@@ -78,13 +82,15 @@ impl Client {
         uploaded: &UploadCount,
     ) -> Result<AddOutcome, Failure> {
         let entries = &cache.manifest().partitions;
-        let upload = async |datasets: &DatasetConnection| {
+        let file_bytes_max = entries.iter().map(|entry| entry.file_bytes).max().unwrap_or(0).max(1);
+let concurrency = (UPLOADING_BYTES_MAX / file_bytes_max).clamp(1, CONCURRENT_UPLOADS) as usize;
+let upload = async |datasets: &DatasetConnection| {
             let missing = datasets.offer(&addition.partitions).await?;
             let missing = entries.iter().filter_map(|entry| Some((entry, *missing.get(&entry.id)?)));
             let team = &addition.team;
             let uploads =
                 missing.map(|(entry, received)| upload_partition(datasets, cache, entry, received, team, uploaded));
-            stream::iter(uploads).buffer_unordered(CONCURRENT_UPLOADS).try_collect::<()>().await
+            stream::iter(uploads).buffer_unordered(concurrency).try_collect::<()>().await
         };
         self.write(upload, async |datasets| datasets.add(&addition).await).await
     }

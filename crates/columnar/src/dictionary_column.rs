@@ -1,6 +1,6 @@
-//! Order-preserving dictionary encoding for numeric columns with few distinct values.
+//! Order-preserving dictionary encoding for [`ordered`] columns with few distinct values.
 //!
-//! Measurements have one decimal place and timestamps are hourly, so a partition with tens of thousands of rows has a
+//! Measurements have few decimal places and timestamps are regular, so a partition with tens of thousands of rows has a
 //! few hundred distinct values. A dictionary and a code of one or two bytes per row replace eight bytes per row. The
 //! dictionary is sorted, so a range of values maps to a range of codes, and testing a row takes one subtraction and one
 //! comparison of small integers. Null is encoded as the code after the last value, which no range contains.
@@ -8,15 +8,11 @@
 //! Invariant: decoding is bit-exact and preserves nulls. A column is encoded only if it becomes smaller.
 
 use std::ops::Range;
-use std::sync::Arc;
 
-use arrow::array::{
-    Array, ArrayRef, ArrowNativeTypeOp, ArrowPrimitiveType, AsArray, NullBufferBuilder, PrimitiveArray,
-};
-use arrow::buffer::{BooleanBuffer, NullBuffer};
-use arrow::datatypes::{DataType, Float64Type, Int16Type, Int64Type, TimeUnit, TimestampSecondType};
+use arrow::array::{Array, ArrayRef, ArrowNativeTypeOp, NullBufferBuilder};
+use arrow::buffer::{BooleanBuffer, Buffer, NullBuffer};
 
-use crate::float_order::order_key;
+use crate::ordered::{self, Number, with_number_type};
 
 /// With fewer rows per distinct value, the dictionary would cost as much memory as the codes save.
 const ROWS_PER_VALUE_MIN: usize = 4;
@@ -27,7 +23,9 @@ pub struct DictionaryColumn {
     codes: Codes,
     /// The distinct values in ascending order, followed by a placeholder for null.
     values: ArrayRef,
-    /// The sort key of each distinct value: [`order_key`] for floats, the value itself for integers.
+    /// The [`Number`]s that represent `values`.
+    numbers: Buffer,
+    /// The [`ordered`] key of each distinct value.
     keys: Box<[i64]>,
     has_nulls: bool,
 }
@@ -48,99 +46,32 @@ macro_rules! with_codes {
     };
 }
 
-/// Downcasts the array and evaluates the expression. The last arm handles unsupported types.
-macro_rules! with_type {
-    ($array:expr, $typed:ident => $body:expr, _ => $other:expr) => {
-        match $array.data_type() {
-            DataType::Float64 => {
-                let $typed = $array.as_primitive::<Float64Type>();
-                $body
-            }
-            DataType::Int64 => {
-                let $typed = $array.as_primitive::<Int64Type>();
-                $body
-            }
-            DataType::Timestamp(TimeUnit::Second, _) => {
-                let $typed = $array.as_primitive::<TimestampSecondType>();
-                $body
-            }
-            DataType::Int16 => {
-                let $typed = $array.as_primitive::<Int16Type>();
-                $body
-            }
-            _ => $other,
-        }
-    };
-}
-
-/// A number with a bit pattern that identifies it and a key that orders it.
-trait Number: Copy {
-    fn bit_pattern(self) -> u64;
-    fn from_bit_pattern(bits: u64) -> Self;
-    fn sort_key(self) -> i64;
-}
-
-impl Number for f64 {
-    fn bit_pattern(self) -> u64 {
-        self.to_bits()
-    }
-    fn from_bit_pattern(bits: u64) -> f64 {
-        f64::from_bits(bits)
-    }
-    fn sort_key(self) -> i64 {
-        order_key(self)
-    }
-}
-
-impl Number for i64 {
-    fn bit_pattern(self) -> u64 {
-        self as u64
-    }
-    fn from_bit_pattern(bits: u64) -> i64 {
-        bits as i64
-    }
-    fn sort_key(self) -> i64 {
-        self
-    }
-}
-
-impl Number for i16 {
-    fn bit_pattern(self) -> u64 {
-        i64::from(self) as u64
-    }
-    fn from_bit_pattern(bits: u64) -> i16 {
-        bits as i16
-    }
-    fn sort_key(self) -> i64 {
-        i64::from(self)
-    }
-}
-
 impl DictionaryColumn {
     /// Encodes a column. Returns `None` if the type is unsupported or the column would not become smaller.
     pub fn encode(column: &ArrayRef) -> Option<DictionaryColumn> {
-        with_type!(column, typed => DictionaryColumn::encode_primitive(typed), _ => None)
+        with_number_type!(column.data_type(), N => DictionaryColumn::encode_numbers::<N>(column), _ => None)
     }
 
-    fn encode_primitive<T: ArrowPrimitiveType>(column: &PrimitiveArray<T>) -> Option<DictionaryColumn>
-    where
-        T::Native: Number,
-    {
-        let value_bytes = size_of::<T::Native>();
+    fn encode_numbers<N: Number>(column: &ArrayRef) -> Option<DictionaryColumn> {
         // A code must be smaller than the value it replaces, and one code is reserved for null.
-        let codes_max = if value_bytes > size_of::<u16>() { usize::from(u16::MAX) } else { usize::from(u8::MAX) };
+        let codes_max = match size_of::<N>() {
+            1 => return None,
+            2 => usize::from(u8::MAX),
+            _ => usize::from(u16::MAX),
+        };
+        let (numbers, nulls) = (ordered::numbers::<N>(column)?, column.nulls());
         let mut distinct = CodeAssigner::new(codes_max.min(column.len() / ROWS_PER_VALUE_MIN));
         let mut unsorted_codes: Vec<u16> = Vec::with_capacity(column.len());
-        for (row, value) in column.values().iter().enumerate() {
-            let is_null = column.is_null(row);
-            unsorted_codes.push(if is_null { u16::MAX } else { distinct.code(value.bit_pattern())? });
+        for (row, value) in numbers.iter().enumerate() {
+            let is_null = nulls.is_some_and(|nulls| nulls.is_null(row));
+            unsorted_codes.push(if is_null { u16::MAX } else { distinct.code(value.bits())? });
         }
         let null_code = u16::try_from(distinct.values.len()).ok()?;
         let mut ascending: Vec<u16> = (0..null_code).collect();
         let sort_key = |code: &u16| {
             let bits = distinct.values[usize::from(*code)];
             // +0.0 and -0.0 have the same key, so the bits break the tie.
-            (T::Native::from_bit_pattern(bits).sort_key(), bits)
+            (N::from_bits(bits).key(), bits)
         };
         ascending.sort_unstable_by_key(sort_key);
         let mut rank = vec![null_code; ascending.len()];
@@ -152,15 +83,14 @@ impl DictionaryColumn {
             Ok(_) => Codes::Narrow(codes.map(|code| code as u8).collect()),
             Err(_) => Codes::Wide(codes.collect()),
         };
-        let numbers = ascending.iter().map(|code| T::Native::from_bit_pattern(distinct.values[usize::from(*code)]));
-        let keys = numbers.clone().map(Number::sort_key).collect();
-        let values = PrimitiveArray::<T>::from_iter_values(numbers.chain([T::Native::default()]));
-        let values = Arc::new(values.with_data_type(column.data_type().clone()));
-        Some(DictionaryColumn { codes, values, keys, has_nulls: column.null_count() > 0 })
+        let numbers = ascending.iter().map(|code| N::from_bits(distinct.values[usize::from(*code)]));
+        let keys = numbers.clone().map(Number::key).collect();
+        let numbers = Buffer::from_vec(numbers.chain([N::default()]).collect());
+        let values = ordered::from_buffer(ascending.len() + 1, numbers.clone(), None, column.data_type());
+        Some(DictionaryColumn { codes, values, numbers, keys, has_nulls: column.null_count() > 0 })
     }
 
-    /// Returns the codes of the values whose sort keys are in `low..=high`. Float bounds must be converted with
-    /// [`order_key`].
+    /// Returns the codes of the values whose keys are in `low..=high`.
     pub fn codes_between(&self, low: i64, high: i64) -> Range<usize> {
         let start = self.keys.partition_point(|key| *key < low);
         start..self.keys.partition_point(|key| *key <= high).max(start)
@@ -221,9 +151,7 @@ impl DictionaryColumn {
         let mut nulls = NullBufferBuilder::new(self.values.len());
         nulls.append_n_non_nulls(self.value_count());
         nulls.append_null();
-        with_type!(self.values, typed => array_like(typed, typed.values().to_vec(), nulls.finish()), _ => {
-            unreachable!("`encode` accepts only the types that `with_type!` handles")
-        })
+        ordered::from_buffer(self.values.len(), self.numbers.clone(), nulls.finish(), self.values.data_type())
     }
 
     /// Returns the codes of a range of rows.
@@ -253,20 +181,12 @@ impl DictionaryColumn {
             NullBuffer::new(BooleanBuffer::new(present.into(), 0, codes.len()))
         });
         let nulls = nulls.filter(|nulls| nulls.null_count() > 0);
-        with_type!(self.values, typed => {
-            let table = &typed.values()[..];
-            let values: Vec<_> = codes.iter().map(move |code| table[code.as_usize()]).collect();
-            array_like(typed, values, nulls)
-        }, _ => unreachable!("`encode` accepts only the types that `with_type!` handles"))
+        let data_type = self.values.data_type();
+        with_number_type!(data_type, N => {
+            let table = self.numbers.typed_data::<N>();
+            ordered::from_numbers(codes.iter().map(move |code| table[code.as_usize()]).collect(), nulls, data_type)
+        }, _ => unreachable!("`encode` accepts only ordered types"))
     }
-}
-
-fn array_like<T: ArrowPrimitiveType>(
-    template: &PrimitiveArray<T>,
-    values: Vec<T::Native>,
-    nulls: Option<NullBuffer>,
-) -> ArrayRef {
-    Arc::new(PrimitiveArray::<T>::new(values.into(), nulls).with_data_type(template.data_type().clone()))
 }
 
 fn widen_codes<C: Into<u16>>(codes: impl Iterator<Item = C>) -> Vec<u16> {
@@ -393,10 +313,13 @@ impl CodeAssigner {
 
 #[cfg(test)]
 mod tests {
+    use std::sync::Arc;
+
     use arrow::array::{Float64Array, Int16Array, TimestampSecondArray};
 
     use super::*;
     use crate::encoding::row_block::DictionaryCodes;
+    use crate::float_order::order_key;
 
     fn check_encoding(column: ArrayRef, distinct: usize) {
         let coded = DictionaryColumn::encode(&column).expect("the column has few enough distinct values to be encoded");

@@ -176,7 +176,8 @@ pub(crate) fn from_numbers<N: Number>(numbers: Vec<N>, nulls: Option<NullBuffer>
     from_buffer(numbers.len(), Buffer::from_vec(numbers), nulls, data_type)
 }
 
-fn from_buffer(len: usize, buffer: Buffer, nulls: Option<NullBuffer>, data_type: &DataType) -> ArrayRef {
+/// Like [`from_numbers`], given the buffer of `len` numbers.
+pub(crate) fn from_buffer(len: usize, buffer: Buffer, nulls: Option<NullBuffer>, data_type: &DataType) -> ArrayRef {
     match data_type {
         DataType::Boolean => Arc::new(BooleanArray::new(collect_mask(&buffer, |byte| byte != 0), nulls)),
         DataType::Decimal128(..) => {

@@ -60,6 +60,8 @@ pub fn table() -> TableSchema {
             columns,
             // `parameter`, `full_aqs_id`.
             series_key: vec![3, 12],
+            // `site_name`, `aqs_id`.
+            series_labels: vec![9, 11],
             has_unique_key: true,
             granularity: Some(Granularity::Day),
             // `parameter`, `concentration`.

@@ -41,6 +41,9 @@ pub struct TableDefinition {
     pub columns: Vec<ColumnDef>,
     /// The columns that identify a series. A partition is sorted by them and then by time, ascending with nulls last.
     pub series_key: Vec<usize>,
+    /// Tags that have about as many distinct values as the last key column, such as the name of a site.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub series_labels: Vec<usize>,
     /// Whether the series key and the time identify a row, so that writing them again updates it.
     pub has_unique_key: bool,
     /// The time range of a partition. `None` if and only if the table has no time column.
@@ -228,6 +231,9 @@ impl TableDefinition {
             if column.role == ColumnRole::Time || column.data_type.is_nested() || !key.insert(index) {
                 return Err(format!("key column {:?} is the time column, is nested or is repeated", column.name));
             }
+        }
+        if let Some(label) = self.series_labels.iter().find(|label| !self.is_tag(**label)) {
+            return Err(format!("the series label {label} is not a tag"));
         }
         if self.has_unique_key && self.sort_columns().is_empty() {
             return Err("a unique key needs a key column or a time column".to_owned());

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use overlay_core::TableSchema;
 use arrow::array::RecordBatch;
 use bytes::Bytes;
 use overlay_cluster::routing::Load;
@@ -42,8 +43,10 @@ pub enum ScanPath {
 ///
 /// State that belongs to the reader's session, such as the partitions and the result schema, is in
 /// [`LeafSpec`](crate::exchange::leaf_reader::LeafSpec).
-#[derive(Debug, Clone, Default)]
+#[derive(Debug, Clone)]
 pub struct ZoneScan {
+/// The schema of the table version that is read. Column indices refer to it.
+pub table: TableSchema,
     /// The id of the leaf within the query's plan.
     pub leaf: u32,
     /// The indices of the table columns to return, in ascending order.
@@ -52,6 +55,14 @@ pub struct ZoneScan {
     /// An operation that scanning nodes apply to the matching rows. A scan with a stage has no limit.
     pub stage: Option<Arc<PartialStage>>,
     pub scan_path: ScanPath,
+}
+
+impl ZoneScan {
+/// Creates a scan of all rows, as leaf 0.
+pub fn new(table: TableSchema, projection: Vec<usize>) -> ZoneScan {
+let (leaf, predicate, stage, scan_path) = Default::default();
+ZoneScan { table, leaf, projection, predicate, stage, scan_path }
+}
 }
 
 /// A request to scan zones of some partitions.

@@ -6,26 +6,27 @@
 //! random rows and predicates.
 //!
 //! The results are identical for these reasons:
-//! - DataFusion compares floats by total order, except that the two zeros are equal. [`order_key`] maps that order to
-//!   the integers, so every comparison with a constant is an integer range.
+//! - DataFusion compares floats by total order, except that the two zeros are equal. The keys of
+//!   [`ordered`] follow that order, so every comparison with a constant is an integer range.
 //! - Strings are compared only for equality.
 //! - A comparison with NULL is never true, so a row with NULL in a tested column never matches.
 //! - An unrecognized expression yields `None`, never an approximation.
 
 use std::sync::Arc;
 
-use arrow::datatypes::{DataType, Schema, TimeUnit};
+use overlay_columnar::ordered;
+use arrow::datatypes::{DataType, Schema};
 use datafusion::common::ScalarValue;
 use datafusion::logical_expr::Operator;
 use datafusion::physical_expr::PhysicalExpr;
-use datafusion::physical_expr::expressions::{BinaryExpr, CastExpr, Column, InListExpr, IsNotNullExpr, Literal};
+use datafusion::physical_expr::expressions::{BinaryExpr, CastExpr, Column, InListExpr, IsNotNullExpr, Literal, NotExpr};
 use overlay_columnar::float_order::order_key;
-use overlay_core::stats::{ColumnStats, PartitionStats};
+use overlay_core::stats::{Bounds, ColumnStats, PartitionStats};
 
 /// A condition on one column.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Term {
-    /// The value is in `low..=high`. Floats are represented by their [`order_key`]. The range is empty if `low > high`.
+    /// The value's [`ordered`] key is in `low..=high`. The range is empty if `low > high`.
     Number { column: usize, low: i64, high: i64 },
     /// The string equals one of `any_of`.
     Text { column: usize, any_of: Vec<String> },
@@ -80,10 +81,13 @@ impl RangePredicate {
         if let Some(not_null) = predicate.downcast_ref::<IsNotNullExpr>() {
             let column = not_null.arg().downcast_ref::<Column>()?.index();
             let data_type = schema.fields().get(column)?.data_type();
-            let is_number = matches!(data_type, DataType::Float64 | DataType::Int16 | DataType::Int8);
-            return is_number.then(|| self.insert_number(column, i64::MIN, i64::MAX));
+            return ordered::is_ordered(data_type).then(|| self.insert_number(column, i64::MIN, i64::MAX));
         }
-        let list = predicate.downcast_ref::<InListExpr>().filter(|list| !list.negated())?;
+        let negated = predicate.downcast_ref::<NotExpr>().map(NotExpr::arg);
+if let flag = negated.unwrap_or(predicate) && flag.is::<Column>() {
+return self.add_comparison(flag, Operator::Eq, &ScalarValue::Boolean(Some(negated.is_none())), schema);
+}
+let list = predicate.downcast_ref::<InListExpr>().filter(|list| !list.negated())?;
         let column = string_column_index(list.expr(), schema)?;
         let strings = list.list().iter().map(|value| string_value(value.downcast_ref::<Literal>()?.value()));
         self.insert_text(column, strings.collect::<Option<Vec<String>>>()?);
@@ -104,8 +108,8 @@ impl RangePredicate {
             self.insert_text(column, vec![string_value(constant)?]);
             return Some(());
         }
-        let column = operand.downcast_ref::<Column>()?.index();
-        let value = integer_key(constant, schema.fields().get(column)?.data_type())?;
+        let (column, operand_type) = ordered_column(operand, schema)?;
+let value = constant_key(constant, operand_type)?;
         // `> i64::MAX` and `< i64::MIN` match nothing, which is represented by the empty range `(1, 0)`.
         let (low, high) = match operator {
             Operator::Eq => (value, value),
@@ -153,8 +157,8 @@ impl RangePredicate {
     pub fn may_match(&self, stats: &PartitionStats) -> bool {
         self.terms.iter().all(|term| match (term, stats.column(term.column())) {
             (Term::Number { low, high, .. }, column_stats) => {
-                let bounds = column_stats.and_then(bounds_of);
-                low <= high && bounds.is_none_or(|(min, max)| *low <= max && min <= *high)
+                let bounds = column_stats.and_then(key_bounds);
+                low <= high && bounds.is_none_or(|Bounds { min, max }| *low <= max && min <= *high)
             }
             (Term::Text { any_of, .. }, Some(ColumnStats::Texts(texts))) => {
                 any_of.iter().any(|text| texts.contains(text))
@@ -165,14 +169,14 @@ impl RangePredicate {
 }
 
 /// Returns a partition's bounds for one column, in the representation of [`Term::Number`].
-fn bounds_of(stats: &ColumnStats) -> Option<(i64, i64)> {
-    match stats {
-        ColumnStats::Integers(bounds) => Some((bounds.min, bounds.max)),
-        // Statistics use IEEE comparison, so a NaN bound is meaningless in the total order.
-        ColumnStats::Floats(bounds) if bounds.min.is_nan() || bounds.max.is_nan() => None,
-        ColumnStats::Floats(bounds) => Some((order_key(bounds.min), order_key(bounds.max))),
-        ColumnStats::Texts(_) => None,
-    }
+pub(crate) fn key_bounds(stats: &ColumnStats) -> Option<Bounds<i64>> {
+match stats {
+ColumnStats::Integers(bounds) => Some(*bounds),
+// Statistics have no NaN bounds; one would be meaningless in the total order.
+ColumnStats::Floats(bounds) if bounds.min.is_nan() || bounds.max.is_nan() => None,
+ColumnStats::Floats(bounds) => Some(Bounds { min: order_key(bounds.min), max: order_key(bounds.max) }),
+ColumnStats::Texts(_) => None,
+}
 }
 
 /// Returns the index of the string column that `operand` refers to, looking through a cast from dictionary to string.
@@ -195,16 +199,23 @@ fn string_value(value: &ScalarValue) -> Option<String> {
     }
 }
 
-/// Returns the constant as an integer key, if it has exactly the column's type.
-fn integer_key(value: &ScalarValue, column_type: &DataType) -> Option<i64> {
-    match (value, column_type) {
-        (ScalarValue::Float64(value), DataType::Float64) => value.map(order_key),
-        (ScalarValue::Int64(value), DataType::Int64) => *value,
-        (ScalarValue::Int16(value), DataType::Int16) => value.map(i64::from),
-        (ScalarValue::Int8(value), DataType::Int8) => value.map(i64::from),
-        (ScalarValue::TimestampSecond(value, _), DataType::Timestamp(TimeUnit::Second, _)) => *value,
-        _ => None,
-    }
+/// Returns the column that `operand` refers to and the operand's type, looking through a cast that preserves keys.
+fn ordered_column<'a>(operand: &'a Arc<dyn PhysicalExpr>, schema: &'a Schema) -> Option<(usize, &'a DataType)> {
+let cast = operand.downcast_ref::<CastExpr>();
+let column = cast.map_or(operand, CastExpr::expr).downcast_ref::<Column>()?.index();
+match (schema.fields().get(column)?.data_type(), cast.map(CastExpr::cast_type)) {
+(data_type, None) | (DataType::Float32, Some(data_type @ DataType::Float64)) => Some((column, data_type)),
+_ => None,
+}
+}
+
+/// Returns the key of a constant that is not null, if it is comparable with the keys of `operand_type`.
+fn constant_key(value: &ScalarValue, operand_type: &DataType) -> Option<i64> {
+let is_comparable = match (value.data_type(), operand_type) {
+(DataType::Timestamp(unit, _), DataType::Timestamp(operand_unit, _)) => unit == *operand_unit,
+(data_type, _) => data_type == *operand_type,
+};
+ordered::keys(&is_comparable.then(|| value.to_array())?.ok()?)?.iter().next()?
 }
 
 #[cfg(test)]

@@ -12,9 +12,10 @@ use tonic::service::interceptor::InterceptedService;
 use tonic::transport::Channel;
 use tonic::{Request, Response, Status};
 
+use crate::convert::bounds::check_unique;
 use crate::cluster_key::ClusterKey;
 use crate::convert::dataset::{
-    check_unique_dates, edit_from_wire, edit_to_wire, entry_from_wire, entry_to_wire, upload_fragment_from_wire,
+     edit_from_wire, edit_to_wire, entry_from_wire, entry_to_wire, upload_fragment_from_wire,
     upload_fragment_to_wire,
 };
 use crate::convert::replica::{replica_fragment_from_wire, replica_fragment_to_wire};
@@ -55,7 +56,7 @@ impl Datasets for DatasetAdapter {
         request: Request<wire::DatasetOffer>,
     ) -> Result<Response<wire::DatasetWants>, Status> {
         let partitions: Vec<PartitionId> = Wire::from_wire(request.into_inner().partitions).map_err(to_status)?;
-        check_unique_dates(&partitions).map_err(to_status)?;
+        check_unique(&partitions, "partition").map_err(to_status)?;
         let progress = self.0.offer(partitions).await.map_err(to_status)?;
         Ok(Response::new(wire::DatasetWants { partitions: progress.into_wire() }))
     }
@@ -110,7 +111,7 @@ impl DatasetConnection {
         DatasetConnection { client }
     }
 
-    /// Lists the datasets added at run time, with their names. Several entries with one name are conflicting versions.
+    /// Lists the datasets with their names. Several entries with one name are conflicting versions.
     pub async fn list(&self) -> Result<Vec<(String, DatasetEntry)>, Failure> {
         let entries = self.client.clone().list_datasets(wire::DatasetListRequest {}).await.map_err(to_failure)?;
         entries.into_inner().map(|entry| entry_from_wire(entry.map_err(to_failure)?)).try_collect().await

@@ -6,8 +6,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
+use overlay_core::TableSchema;
 use arrow::array::RecordBatch;
-use arrow::datatypes::SchemaRef;
 use async_trait::async_trait;
 use bytes::Bytes;
 use futures::stream::BoxStream;
@@ -152,7 +152,13 @@ pub struct UploadFragment {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct DatasetAddition {
     pub name: String,
-    pub partitions: Vec<PartitionId>,
+/// The schema of the partitions. Unless `replace` is set, it may differ from the dataset's only by nullable columns
+/// at the end.
+pub schema: TableSchema,
+/// If the schema has a unique key, no key may be in two of these partitions.
+pub partitions: Vec<PartitionId>,
+/// The digests of the imported files; see [`DatasetEntry::sources`].
+pub sources: BTreeSet<u64>,
     pub tags: BTreeSet<String>,
     /// The team whose nodes store the partitions. If `None`, each partition's date determines the team.
     pub team: Option<Team>,
@@ -264,7 +270,7 @@ pub trait MemberService: Send + Sync + 'static {
 /// Lists, uploads, changes and downloads datasets. Only the Leader accepts changes.
 #[async_trait]
 pub trait DatasetService: Send + Sync + 'static {
-    /// Returns the datasets added at run time, with their names, excluding removed ones.
+    /// Returns the configured and added datasets with their names, excluding removed ones.
     async fn list(&self) -> Result<Vec<(String, DatasetEntry)>, Failure>;
 
     /// Returns the partitions that must be uploaded, each with the number of bytes already received.
@@ -348,7 +354,7 @@ pub trait ClientService: Send + Sync + 'static {
     async fn query_status(&self, id: QueryId) -> Result<QueryStatus, Failure>;
 
     /// Returns the name and schema of each table that can be queried.
-    fn tables(&self) -> Vec<(String, SchemaRef)>;
+    fn tables(&self) -> Vec<(String, TableSchema)>;
 
     /// Rewrites the statement's parameters as `$1`, `$2`, …, as [`QuerySpec::parameters_only`] requires. Returns the
     /// new statement and the number of parameters.

@@ -1,6 +1,6 @@
 //! Help text that lists the columns and functions available in SQL.
 
-use overlay_ingest::schema::{column_description, observations};
+use overlay_core::observations;
 
 use crate::cli::output::table::{TextTable, wrap};
 
@@ -21,8 +21,8 @@ const WIDTH: usize = 79;
 
 /// Returns the lists of columns and functions that end the help text.
 pub fn sql_help() -> String {
-    let schema = observations();
-    let columns = schema.fields().iter().map(|field| (field.name().as_str(), column_description(field.name())));
+    let schema = observations::table();
+    let columns = schema.columns.iter().map(|field| (field.name.as_str(), field.description.as_str()));
     let columns = render_list("Columns (run DESCRIBE observations for their types)", columns);
     format!("{columns}\n{}", render_list("Functions in addition to standard SQL", FUNCTIONS.into_iter()))
 }

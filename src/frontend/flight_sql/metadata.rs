@@ -4,6 +4,7 @@
 use std::collections::BTreeMap;
 use std::sync::{Arc, LazyLock};
 
+use overlay_core::TableSchema;
 use arrow::array::RecordBatch;
 use arrow::datatypes::{DataType, Field, Schema, SchemaRef};
 use arrow_flight::error::{FlightError, Result};
@@ -17,7 +18,7 @@ use arrow_flight::sql::{
 use overlay_columnar::plain_strings::with_plain_strings;
 use overlay_columnar::sql_type::sql_type;
 use overlay_core::api::request::{CATALOG, SCHEMA};
-use overlay_ingest::schema::column_description;
+
 
 /// The table type of every table.
 const TABLE_TYPE: &str = "TABLE";
@@ -27,7 +28,7 @@ const TYPE_NAME: &str = "ARROW:FLIGHT:SQL:TYPE_NAME";
 const REMARKS: &str = "ARROW:FLIGHT:SQL:REMARKS";
 
 /// Returns the result of a metadata command, or `None` for any other command.
-pub fn command_result(command: &Command, tables: &[(String, SchemaRef)]) -> Result<Option<RecordBatch>> {
+pub fn command_result(command: &Command, tables: &[(String, TableSchema)]) -> Result<Option<RecordBatch>> {
     Ok(Some(match command.clone() {
         Command::CommandGetCatalogs(request) => {
             let mut builder = request.into_builder();
@@ -70,20 +71,19 @@ pub fn command_result(command: &Command, tables: &[(String, SchemaRef)]) -> Resu
 
 /// Adds to each field the SQL name of its type, if it has one.
 pub fn with_type_names(schema: &Schema) -> Schema {
-    with_field_metadata(schema, TYPE_NAME, |field| sql_type(field.data_type()))
+    with_field_metadata(schema, TYPE_NAME, |_, field| sql_type(field.data_type()))
 }
 
 /// Returns the columns of a table with the type names and descriptions that `DESCRIBE` shows.
-fn table_schema(table: &Schema) -> Schema {
-    with_field_metadata(&with_type_names(&with_plain_strings(table)), REMARKS, |field| {
-        Some(column_description(field.name()))
-    })
+fn table_schema(table: &TableSchema) -> Schema {
+let description = |column: usize, _: &Field| Some(table.columns[column].description.as_str());
+with_field_metadata(&with_type_names(&with_plain_strings(table.arrow())), REMARKS, description)
 }
 
-fn with_field_metadata(schema: &Schema, key: &str, value: impl Fn(&Field) -> Option<&'static str>) -> Schema {
-    let fields = schema.fields().iter().map(|field| {
+fn with_field_metadata<'a>(schema: &Schema, key: &str, value: impl Fn(usize, &Field) -> Option<&'a str>) -> Schema {
+let fields = schema.fields().iter().enumerate().map(|(column, field)| {
         let mut metadata = field.metadata().clone();
-        metadata.extend(value(field).map(|value| (key.to_owned(), value.to_owned())));
+        metadata.extend(value(column, field).map(|value| (key.to_owned(), value.to_owned())));
         Field::clone(field).with_metadata(metadata)
     });
     Schema::new(fields.collect::<Vec<_>>())
@@ -328,7 +328,7 @@ mod tests {
         let types = Command::CommandGetXdbcTypeInfo(CommandGetXdbcTypeInfo { data_type: None });
         let types = command_result(&types, &[]).expect("the command succeeds").expect("a metadata command");
         let listed: Vec<&str> = types.column(0).as_string::<i32>().iter().flatten().collect();
-        for field in table_schema(&overlay_ingest::observations()).fields() {
+        for field in table_schema(&overlay_core::observations::table()).fields() {
             assert!(listed.contains(&field.metadata()[TYPE_NAME].as_str()), "{field}");
             assert!(!field.metadata()[REMARKS].is_empty(), "{field}");
         }

@@ -228,7 +228,7 @@ impl LocalSnapshot {
     pub(crate) fn read_replica(&self, id: &PartitionId) -> Result<Option<PartitionReplica>, Error> {
         match &self.source {
             RowSource::Cache { cache, .. } => {
-                let entry = cache.manifest().partition(id.date).filter(|entry| entry.id == *id);
+                let entry = cache.manifest().entry(id);
                 entry.map(|entry| PartitionReplica::from_cache(cache, entry)).transpose()
             }
             RowSource::Csv { dataset, .. } if self.csv_file_counts.contains_key(id) => {
@@ -251,7 +251,7 @@ impl PartitionFiles for LocalSnapshot {
     fn load(&self, id: &PartitionId) -> Result<Option<Partition>, Error> {
         match &self.source {
             RowSource::Cache { cache, .. } => {
-                let entry = cache.manifest().partition(id.date).filter(|entry| entry.id == *id);
+                let entry = cache.manifest().entry(id);
                 entry.map(|entry| cache.load(entry)).transpose()
             }
             RowSource::Csv { .. } if !self.csv_file_counts.contains_key(id) => Ok(None),

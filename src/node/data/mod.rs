@@ -6,10 +6,11 @@
 //! - `placement_follower` loads and drops partitions as the placement changes.
 //! - `reload` switches to a dataset that was ingested again.
 //! - `replicas` copies partitions between nodes.
-//! - `uploads` and `writes` handle clients' uploads and dataset changes.
+//! - `uploads` and `writes` handle clients' uploads and dataset changes, and `merging` plans the partitions.
 
 pub(crate) mod local_datasets;
 pub(crate) mod local_partitions;
+mod merging;
 pub(crate) mod placement_follower;
 pub(crate) mod read_partitions;
 pub(crate) mod reload;

@@ -8,6 +8,7 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
+use overlay_core::TableSchema;
 use overlay_cluster::routing::KnownPartition;
 use overlay_core::PartitionId;
 use overlay_core::api::failure::Failure;
@@ -62,6 +63,11 @@ impl Uploads {
     pub fn entry(&self, id: &PartitionId) -> Option<PartitionEntry> {
         self.complete.get(id)?.manifest().partition(id.date).cloned()
     }
+
+/// Returns the schema of a complete upload.
+pub fn schema(&self, id: &PartitionId) -> Option<TableSchema> {
+Some(self.complete.get(id)?.manifest().schema.clone())
+}
 
     /// Reads a complete upload for transfer to another node.
     pub fn read(&self, id: &PartitionId) -> Result<Option<PartitionReplica>, Error> {

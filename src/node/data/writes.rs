@@ -3,10 +3,13 @@
 //! A write takes these steps; `docs/design/consistency.md` explains why.
 //!
 //! 1. Wait until the reachable members agree on the catalog. If it has a receipt for the change id, return that.
-//! 2. Merge the uploaded partitions ([`super::uploads`]) with the existing ones by row key.
+//! 2. Merge the uploaded partitions ([`super::uploads`]) with the existing ones ([`super::merging`]).
 //! 3. Place the resulting partitions and wait until their replica nodes have stored them.
 //! 4. Propose the change. It is committed once all reachable members have the proposal.
 //! 5. Acknowledge it once all reachable members have the commit.
+//!
+//! The first write to a configured dataset adopts it: its partitions become version 1 in the catalog, and from then on
+//! it is like any other dataset.
 //!
 //! A failure before step 4 changes nothing. A later one is reported as `OUTCOME_UNKNOWN`, and the client retries.
 
@@ -15,27 +18,29 @@ use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::Duration;
 
+use overlay_cluster::routing::inventory::DatasetId;
+use overlay_cluster::datasets::Origin;
+use overlay_core::Date;
 use async_trait::async_trait;
-use overlay_cluster::datasets::writes::partitions_to_merge;
 use overlay_cluster::datasets::{
-    Addition, Author, ChangeId, ChangeSummary, DatasetCatalog, DatasetEntry, DatasetError, DatasetPartition, Proposal,
+    Author, ChangeId, ChangeSummary, DatasetCatalog, DatasetEntry, DatasetError, Proposal,
 };
 use overlay_cluster::routing::KnownPartition;
 use overlay_core::api::failure::Failure;
 use overlay_core::api::reason::Reason;
 use overlay_core::lengths::to_u32;
 use overlay_core::plural::{agree, plural};
-use overlay_core::row_counts::RowCounts;
 use overlay_core::{NodeId, PartitionId};
 use overlay_engine::planning::sql_policy;
-use overlay_ingest::merge::{MergedPartition, merge};
-use overlay_ingest::observations;
 use overlay_transport::services::{
     AddOutcome, DatasetAddition, DatasetEdit, DatasetService, ReplicaStream, UploadFragment,
 };
 use tokio::sync::Mutex;
 use tokio::time::Instant;
 
+use crate::leader::manifest::Manifest;
+use crate::leader::catalog_snapshot::CatalogSnapshot;
+use crate::config::DatasetConfig;
 use super::replicas::ReplicaExchange;
 use super::uploads;
 use crate::config::is_table_name;
@@ -63,7 +68,7 @@ pub struct DatasetWriter {
 }
 
 /// A proposed catalog change, and the partitions that must be replicated before it is proposed.
-type Plan = (Proposal, BTreeSet<PartitionId>);
+pub(super) type Plan = (Proposal, BTreeSet<PartitionId>);
 
 /// While this guard exists, the placement includes a write's new partitions, although they are not in the catalog yet.
 struct PendingPlacementGuard<'a>(&'a Membership);
@@ -85,8 +90,15 @@ impl Drop for PendingPlacementGuard<'_> {
 impl DatasetService for DatasetWriter {
     async fn list(&self) -> Result<Vec<(String, DatasetEntry)>, Failure> {
         self.node.membership.wait_until_synchronized(AGREEMENT_TIMEOUT).await?;
-        let datasets = self.node.membership.datasets();
-        Ok(datasets.existing_datasets().into_iter().map(|(name, entry)| (name.to_owned(), entry.clone())).collect())
+        let membership = &self.node.membership;
+let (datasets, snapshot) = (membership.datasets(), membership.catalog());
+let author = Author { node: self.node.me().clone(), writer: "configuration".into(), change: ChangeId(0), unix_ms: 0 };
+let configured = membership.config().datasets.iter().filter_map(|DatasetConfig { table, .. }| {
+let version = snapshot.configured_version(self.adoptable_dataset(&datasets, &snapshot, table)?, 0);
+Some((table.clone(), datasets.initial_entry(table, version, Origin::Configured, &author)))
+});
+let added = datasets.existing_datasets().into_iter().map(|(name, entry)| (name.to_owned(), entry.clone()));
+Ok(configured.chain(added).collect())
     }
 
     async fn offer(&self, partitions: Vec<PartitionId>) -> Result<BTreeMap<PartitionId, u64>, Failure> {
@@ -123,7 +135,9 @@ impl DatasetService for DatasetWriter {
         }
         let _guard = self.write_lock.lock().await;
         if let Some((catalog, author)) = self.begin_write(addition.change).await? {
-            self.commit(&catalog, self.plan_addition(&catalog, &addition, &author).await?).await?;
+            self.check_not_hidden(&catalog, &addition.name)?;
+let adopted = self.with_adopted(&catalog, &addition.name, &author)?;
+self.commit(&catalog, self.plan_addition(&adopted, &addition, &author).await?).await?;
         }
         let (summary, nodes_notified) = self.acknowledge(addition.change).await?;
 
@@ -134,7 +148,8 @@ impl DatasetService for DatasetWriter {
             self.exchange.uploads.remove(id);
         }
         let current = catalog.get(&addition.name).ok().flatten().and_then(DatasetEntry::current);
-        let written_partitions = addition.partitions.iter().filter_map(|id| current?.partition(id.date));
+        let dates: BTreeSet<Date> = addition.partitions.iter().map(|id| id.date).collect();
+let written_partitions = current.into_iter().flat_map(|version| dates.iter().flat_map(|date| version.partitions_of(*date)));
         let replicas =
             written_partitions.map(|partition| self.count_placed_replicas(&partition.metadata.id)).min().unwrap_or(0);
         tracing::info!(
@@ -156,10 +171,14 @@ impl DatasetService for DatasetWriter {
             let without_partitions = |proposed: Result<Proposal, DatasetError>| {
                 proposed.map(|proposal| (proposal, BTreeSet::new())).map_err(|error| self.rejection_failure(&error))
             };
-            let plan = match &edit {
-                DatasetEdit::Remove => without_partitions(catalog.remove(name, &author)),
-                DatasetEdit::Rename(to) => without_partitions(catalog.rename(name, to, &author)),
-                DatasetEdit::Tag { added, removed } => without_partitions(catalog.tag(name, added, removed, &author)),
+            let adopted = self.with_adopted(&catalog, name, &author)?;
+let plan = match &edit {
+DatasetEdit::Remove => without_partitions(adopted.remove(name, &author)),
+DatasetEdit::Rename(to) => {
+self.check_not_configured(&catalog, to)?;
+without_partitions(adopted.rename(name, to, &author))
+}
+DatasetEdit::Tag { added, removed } => without_partitions(adopted.tag(name, added, removed, &author)),
                 DatasetEdit::Resolve { keep, replace } => {
                     self.plan_resolution(&catalog, name, keep.as_deref(), *replace, &author).await
                 }
@@ -219,116 +238,54 @@ impl DatasetWriter {
         Ok((receipt.summary.clone(), to_u32(stored)))
     }
 
-    async fn plan_addition(
-        &self,
-        catalog: &DatasetCatalog,
-        request: &DatasetAddition,
-        author: &Author,
-    ) -> Result<Plan, Failure> {
-        let current =
-            catalog.get(&request.name).map_err(|error| self.rejection_failure(&error))?.and_then(DatasetEntry::current);
-        let (tags, versions_kept) = (request.tags.clone(), self.node.membership.config().versions_kept);
-        let mut addition = Addition { tags, replace: request.replace, versions_kept, ..Addition::default() };
-        for id in &request.partitions {
-            let metadata = self.partition_metadata(id);
-            let metadata = metadata.ok_or_else(|| {
-                self.node
-                    .fail(Reason::ReplicaUnavailable, format!("partition {id} was not uploaded; add the dataset again"))
-            })?;
-            let incoming = DatasetPartition { metadata, team: request.team.clone(), stamp: None };
-            let inserted = RowCounts { inserted: incoming.rows(), ..RowCounts::default() };
-            let (partition, counts) = match current.and_then(|version| version.partition(id.date)) {
-                None => (incoming, inserted),
-                // `--replace` is how a user recovers a partition that has lost all its replicas, so do not try to read
-                // the existing partition.
-                Some(existing) if request.replace && self.partition_metadata(&existing.metadata.id).is_none() => {
-                    (incoming, inserted)
-                }
-                Some(existing) => self.merge(existing, incoming, request.replace).await?,
-            };
-            addition.partitions.push(partition);
-            addition.written += counts;
-        }
-        let ids = addition.partitions.iter().map(|partition| partition.metadata.id).collect();
-        Ok((catalog.add(&request.name, addition, author).map_err(|error| self.rejection_failure(&error))?, ids))
-    }
 
-    /// Plans a change that merges all sides of a conflict. With `replace`, keeps only the side named `keep`.
-    async fn plan_resolution(
-        &self,
-        catalog: &DatasetCatalog,
-        name: &str,
-        keep: Option<&str>,
-        replace: bool,
-        author: &Author,
-    ) -> Result<Plan, Failure> {
-        let mut sides = catalog.conflict(name, keep).map_err(|error| self.rejection_failure(&error))?;
-        if replace && keep.is_some() {
-            sides.drain(..sides.len() - 1);
-        }
-        let (mut partitions, mut merged_ids, mut differing_rows) = (Vec::new(), BTreeSet::new(), BTreeMap::new());
-        for (date, candidates) in partitions_to_merge(&sides) {
-            let Some((first, rest)) = candidates.split_first() else { continue };
-            let mut partition = DatasetPartition::clone(first);
-            for candidate in rest {
-                let counts;
-                (partition, counts) = self.merge(&partition, DatasetPartition::clone(candidate), false).await?;
-                if counts.updated > 0 {
-                    *differing_rows.entry(date.to_string()).or_insert(0) += counts.updated;
-                }
-            }
-            merged_ids.extend((!rest.is_empty()).then_some(partition.metadata.id));
-            partitions.push(partition);
-        }
-        if keep.is_none() && !differing_rows.is_empty() {
-            let (rows, dates) = (differing_rows.values().sum::<u64>(), differing_rows.into_keys().collect::<Vec<_>>());
-            let message = format!(
-                "the sides of dataset {name:?} have different values in {}, first on {}; choose one with --keep",
-                plural(rows, "row"),
-                dates[0]
-            );
-            return Err(Failure { dates, ..self.node.fail(Reason::DatasetConflict, message) });
-        }
-        let tags = sides.iter().flat_map(|side| &side.tags).cloned().collect();
-        Ok((catalog.resolve(name, partitions, tags, author), merged_ids))
-    }
 
-    /// Merges two partitions of one day by row key. A new partition is stored with the uploads.
-    async fn merge(
-        &self,
-        existing: &DatasetPartition,
-        incoming: DatasetPartition,
-        replace: bool,
-    ) -> Result<(DatasetPartition, RowCounts), Failure> {
-        let team = incoming.team.clone().or_else(|| existing.team.clone());
-        let (existing_id, incoming_id) = (existing.metadata.id, incoming.metadata.id);
-        if existing_id == incoming_id {
-            let counts = RowCounts { unchanged: incoming.rows(), ..RowCounts::default() };
-            return Ok((DatasetPartition { team, ..incoming }, counts));
-        }
-        let read_failure = |failure: Failure| {
-            let message =
-                format!("nothing was changed: cannot read the existing rows of {}: {failure}", existing_id.date);
-            Failure { dates: vec![existing_id.date.to_string()], ..self.node.fail(Reason::ReplicaUnavailable, message) }
-        };
-        let old_replica = self.exchange.read(existing_id).await.map_err(read_failure)?;
-        let new_replica = self.exchange.read(incoming_id).await.map_err(read_failure)?;
-        let (uploads, inputs) = (Arc::clone(&self.exchange.uploads), [existing.metadata.clone(), incoming.metadata]);
-        let work = self.exchange.threads.run_blocking(move || {
-            let (merged, counts) = merge(&old_replica, &new_replica, replace).map_err(uploads::to_failure)?;
-            let [existing, incoming] = inputs;
-            Ok::<_, Failure>(match merged {
-                MergedPartition::Existing => (existing, counts),
-                MergedPartition::Incoming => (incoming, counts),
-                MergedPartition::New(replica) => (uploads.insert(&replica)?, counts),
-            })
-        });
-        let merged = self.billing.run_write_job(&incoming_id, team.as_ref(), work).await;
-        let (metadata, counts) = merged.map_err(|error| self.node.fail(Reason::ShuttingDown, error.to_string()))??;
-        Ok((DatasetPartition { metadata, team, stamp: None }, counts))
-    }
 
-    fn rejection_failure(&self, error: &DatasetError) -> Failure {
+
+
+
+    /// Returns the configured dataset of this name if queries still read its files.
+fn configured_dataset(&self, catalog: &DatasetCatalog, snapshot: &CatalogSnapshot, name: &str) -> Option<DatasetId> {
+let config = self.node.membership.config();
+let (dataset, _) = DatasetId::enumerate(&config.datasets).find(|(_, dataset)| dataset.table == name)?;
+let is_placeholder = config.has_only_placeholder_dataset() && dataset.get_in(snapshot.manifests())?.partitions.is_empty();
+(!is_placeholder && !catalog.is_adopted(name)).then_some(dataset)
+}
+
+/// Like [`Self::configured_dataset`], but only if it does not hide a dataset that was added under its name earlier.
+fn adoptable_dataset(&self, catalog: &DatasetCatalog, snapshot: &CatalogSnapshot, name: &str) -> Option<DatasetId> {
+self.configured_dataset(catalog, snapshot, name).filter(|_| matches!(catalog.get(name), Ok(None)))
+}
+
+/// Returns the catalog against which a write to `name` is planned, adopting the dataset if it is a configured one.
+fn with_adopted(&self, catalog: &DatasetCatalog, name: &str, author: &Author) -> Result<DatasetCatalog, Failure> {
+let snapshot = self.node.membership.catalog();
+let Some(dataset) = self.adoptable_dataset(catalog, &snapshot, name) else { return Ok(catalog.clone()) };
+let version = snapshot.configured_version(dataset, author.unix_ms);
+// A partition that is unknown now would be missing from the dataset for good.
+let is_known = |manifest: &Manifest| manifest.unreported_nodes.is_empty() && manifest.conflicts.is_empty();
+let is_loaded = version.partitions.iter().all(|partition| partition.metadata.stats.is_some());
+if !is_loaded || !dataset.get_in(snapshot.manifests()).is_some_and(is_known) {
+let message = format!("nothing was changed: not all nodes have loaded the same files of dataset {name:?}; see `overlay status`");
+return Err(self.node.fail(Reason::NotSynchronized, message));
+}
+Ok(catalog.with_adopted(name, version, author))
+}
+
+/// Fails if an added dataset of this name is hidden by a configured one, so that no query would see a write to it.
+fn check_not_hidden(&self, catalog: &DatasetCatalog, name: &str) -> Result<(), Failure> {
+if matches!(catalog.get(name), Ok(None)) { Ok(()) } else { self.check_not_configured(catalog, name) }
+}
+
+fn check_not_configured(&self, catalog: &DatasetCatalog, name: &str) -> Result<(), Failure> {
+if self.configured_dataset(catalog, &self.node.membership.catalog(), name).is_none() {
+return Ok(());
+}
+let message = format!("the name {name:?} belongs to a dataset in the configuration file; give the added dataset another name");
+Err(self.node.fail(Reason::InvalidDatasetRequest, message))
+}
+
+pub(super) fn rejection_failure(&self, error: &DatasetError) -> Failure {
         let reason = match error {
             DatasetError::Conflict { .. } => Reason::DatasetConflict,
             DatasetError::LimitExceeded(_) => Reason::CatalogLimit,
@@ -343,7 +300,6 @@ impl DatasetWriter {
     }
 
     fn check_name(&self, name: &str) -> Result<(), Failure> {
-        let config = self.node.membership.config();
         let truncated_name: String = name.chars().take(64).collect();
         if !is_table_name(name) {
             let message = format!(
@@ -352,25 +308,15 @@ impl DatasetWriter {
             );
             return Err(self.node.fail(Reason::InvalidDatasetRequest, message));
         }
-        if sql_policy::parse(&format!("SELECT count(*) FROM {name}"), &observations()).is_err() {
+        if sql_policy::parse(&format!("SELECT count(*) FROM {name}"), &[]).is_err() {
             let message = format!("invalid dataset name {truncated_name:?}: it is a reserved SQL keyword");
-            return Err(self.node.fail(Reason::InvalidDatasetRequest, message));
-        }
-        let catalog = self.node.membership.catalog();
-        let is_empty = catalog.manifests().first().is_none_or(|manifest| manifest.partitions.is_empty());
-        if config.datasets.iter().any(|dataset| dataset.table == name)
-            && !(config.has_only_placeholder_dataset() && is_empty)
-        {
-            let message = format!(
-                "dataset {truncated_name:?} is defined in the configuration file and can only be changed there"
-            );
             return Err(self.node.fail(Reason::InvalidDatasetRequest, message));
         }
         Ok(())
     }
 
     /// Returns the metadata of a partition that was uploaded to this node or has a replica in the cluster.
-    fn partition_metadata(&self, id: &PartitionId) -> Option<KnownPartition> {
+    pub(super) fn partition_metadata(&self, id: &PartitionId) -> Option<KnownPartition> {
         if let Some(entry) = self.exchange.uploads.entry(id) {
             return Some(uploads::to_known_partition(&entry));
         }

@@ -185,14 +185,14 @@ impl DepartureManager {
         Some(link.list_replicas(LIST_TIMEOUT).await.ok()?.into_iter().collect())
     }
 
-    /// Selects the partitions that belong to a retained version or to a write in progress, each with its team.
-    fn required_partitions(&self, partitions: &PartitionSet) -> BTreeMap<PartitionId, Team> {
+    /// Selects the partitions that belong to a retained version or to a write in progress, each with its team if it has one.
+    fn required_partitions(&self, partitions: &PartitionSet) -> BTreeMap<PartitionId, Option<Team>> {
         let membership = &self.node.membership;
         let (catalog, placement, topology) = (membership.catalog(), membership.placement(), membership.topology());
         let team_of = |id: &PartitionId| {
             let first = placement.as_ref().and_then(|placement| placement.replica_nodes.get(id)?.first());
             let placed_team = first.and_then(|node| topology.members.get(node)).map(|member| member.team.clone());
-            placed_team.or_else(|| catalog.entry(id).map(|entry| entry.team.clone()))
+            catalog.entry(id).map(|entry| entry.team.clone()).or(placed_team.map(Some))
         };
         partitions.iter().filter_map(|id| Some((*id, team_of(id)?))).collect()
     }
@@ -234,12 +234,12 @@ impl DepartureManager {
     }
 
     /// Returns how many replicas each team must confirm. Fails if too few of its members are alive.
-    fn replicas_needed(&self, id: &NodeId, teams: BTreeSet<&Team>) -> Result<BTreeMap<Team, usize>, Failure> {
+    fn replicas_needed(&self, id: &NodeId, teams: BTreeSet<&Option<Team>>) -> Result<BTreeMap<Option<Team>, usize>, Failure> {
         let membership = &self.node.membership;
         let (joined, members) = (membership.joined_nodes(), membership.topology().data_members());
         let mut replicas_per_team = BTreeMap::new();
         for team in teams {
-            let team_members = members.iter().filter(|(_, member_team)| *member_team == team).map(|(member, _)| member);
+            let team_members = members.iter().filter(|(_, member_team)| team.as_ref().is_none_or(|team| team == *member_team)).map(|(member, _)| member);
             let remaining_members =
                 team_members.filter(|member| *member != id && !joined.has_state(member, JoinState::Leaving));
             let (alive, unreachable): (Vec<&NodeId>, Vec<&NodeId>) =
@@ -248,13 +248,14 @@ impl DepartureManager {
                 Replicas::Count(count) => (alive.len() + unreachable.len()).min(count as usize),
                 Replicas::All => alive.len() + unreachable.len(),
             };
-            if count == 0 {
-                let message = format!("{id} is the last member of team {team}; let another node join first");
+            let group = team.as_ref().map_or_else(|| "the cluster".to_owned(), |team| format!("team {team}"));
+if count == 0 {
+                let message = format!("{id} is the last member of {group}; let another node join first");
                 return Err(self.node.fail(Reason::LastReplica, message));
             }
             if alive.len() < count {
                 let message = format!(
-                    "the partitions of {id} need {} of team {team}, but only {} {} reachable; start or \
+                    "the partitions of {id} need {} of {group}, but only {} {} reachable; start or \
                      remove {} first",
                     plural(count, "other member"),
                     alive.len(),
@@ -272,8 +273,7 @@ impl DepartureManager {
     /// not serve and store them yet.
     async fn count_unconfirmed(
         &self,
-        required: &BTreeMap<PartitionId, Team>,
-        replicas_per_team: &BTreeMap<Team, usize>,
+        required: &BTreeMap<PartitionId, Option<Team>>, replicas_per_team: &BTreeMap<Option<Team>, usize>,
     ) -> usize {
         let membership = &self.node.membership;
         let (joined, placement) = (membership.joined_nodes(), membership.placement());

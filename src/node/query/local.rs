@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use overlay_core::observations;
 use arrow::array::RecordBatch;
 use arrow::datatypes::SchemaRef;
 use futures::future::BoxFuture;
@@ -27,7 +28,6 @@ use overlay_engine::message::{NodeInstance, ScanMessage, ScanPath, ScanRequest};
 use overlay_engine::planning::plan_cache::RowSelection;
 use overlay_engine::planning::session::Engine;
 use overlay_engine::storage::store::{MemoryPartition, Store};
-use overlay_ingest::schema::observations;
 use overlay_scheduler::cancellation::CancelToken;
 use overlay_scheduler::cpu_pool::CpuPool;
 use overlay_scheduler::executor::Clock;
@@ -70,7 +70,8 @@ impl LocalQueryEngine {
                 }
                 partitions.extend(load_all_partitions(&data, &store).map_err(data_error)?);
             }
-            tables.push(PinnedTable::new(&dataset.table, partitions, unassigned.dates()));
+            let table = PinnedTable::new(&dataset.table, observations::table(), partitions, unassigned.dates());
+tables.push(PinnedTable { is_default: tables.is_empty(), ..table });
             all_unassigned.push(unassigned);
         }
         let memory_bytes_max = usize::try_from(config.limits.memory_bytes_max).unwrap_or(usize::MAX);
@@ -85,9 +86,9 @@ impl LocalQueryEngine {
         memory_bytes_max: usize,
     ) -> Result<LocalQueryEngine, NodeError> {
         let engine_error = |error: &dyn std::fmt::Display| NodeError::Engine(error.to_string());
-        let table_names: Vec<String> = tables.iter().map(|table| table.name.to_string()).collect();
+        
         let threads = std::thread::available_parallelism().map_or(1, usize::from);
-        let engine = Engine::new(memory_bytes_max, &table_names, &observations(), threads.max(2))
+        let engine = Engine::new(memory_bytes_max,  threads.max(2))
             .map_err(|error| engine_error(&error))?;
         let started = Instant::now();
         let clock: Clock = Arc::new(move || Moment::after(started.elapsed()));
@@ -98,7 +99,7 @@ impl LocalQueryEngine {
             pool: Arc::new(CpuPool::new(threads, Arc::clone(&clock)).map_err(|error| engine_error(&error))?),
             work_clock: crate::node::runtime::threads::work_clock(Arc::clone(&clock)),
             clock,
-            schema: observations(),
+            
             functions: engine.functions(),
             cache: None,
         });

@@ -12,6 +12,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
+use overlay_core::Date;
 use overlay_cluster::routing::forwarding::Forwarding;
 use overlay_core::api::failure::Failure;
 use overlay_core::api::query_id::QueryId;
@@ -228,8 +229,8 @@ impl QueryPlanner {
     fn wait_reason(&self, catalog: &CatalogSnapshot, read_partitions: &[PartitionId]) -> Option<WaitReason> {
         let conflict = catalog.manifests().iter().find_map(|manifest| {
             let is_read =
-                |date| manifest.partitions.get(date).is_some_and(|entry| read_partitions.contains(&entry.partition.id));
-            let (date, reports) = manifest.conflicts.iter().find(|(date, _)| is_read(*date))?;
+                |date: &Date| manifest.day(*date).is_some_and(|entry| read_partitions.contains(&entry.partition.id));
+            let (date, reports) = manifest.conflicts.iter().find(|(date, _)| is_read(date))?;
             Some((manifest.unassigned_days.table(), date, reports))
         });
         if let Some((table, date, reports)) = conflict {

@@ -8,8 +8,8 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use overlay_core::TableSchema;
 use arrow::array::RecordBatch;
-use arrow::datatypes::SchemaRef;
 use futures::stream::{self, BoxStream};
 use futures::{FutureExt, StreamExt};
 use overlay_columnar::encoding::EncodedBytes;
@@ -252,11 +252,11 @@ impl QueryService {
     }
 
     /// Returns the tables that a statement can refer to, with their schemas.
-    pub fn tables(&self) -> Vec<(String, SchemaRef)> {
-        let (catalog, schema) = (self.runner.node.membership.catalog(), self.runner.planner.engine().schema());
-        let tables = catalog.tables().iter().filter(|table| !table.is_hidden());
-        tables.map(|table| (table.name.to_string(), Arc::clone(schema))).collect()
-    }
+pub fn tables(&self) -> Vec<(String, TableSchema)> {
+let catalog = self.runner.node.membership.catalog();
+let tables = catalog.tables().iter().filter(|table| !table.is_hidden());
+tables.map(|table| (table.name.to_string(), table.schema.clone())).collect()
+}
 
     /// Returns the statement with its parameters written as `$n`, for [`QuerySpec::parameters_only`], and their number.
     pub fn number_parameters(&self, sql: &str) -> Result<(String, usize), Failure> {

@@ -3,8 +3,8 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use overlay_core::TableSchema;
 use arrow::array::RecordBatch;
-use arrow::datatypes::SchemaRef;
 use async_trait::async_trait;
 use futures::stream::BoxStream;
 use futures::{StreamExt, TryFutureExt};
@@ -122,7 +122,7 @@ impl ClientService for ClientApi {
         }
     }
 
-    fn tables(&self) -> Vec<(String, SchemaRef)> {
+    fn tables(&self) -> Vec<(String, TableSchema)> {
         self.queries.tables()
     }
 

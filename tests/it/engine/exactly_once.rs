@@ -22,11 +22,12 @@ use overlay_engine::aggregation::merge::{FinalAggregate, GroupMerger};
 use overlay_engine::aggregation::{PartialAggregate, PartialState, StateKind, WireExpression};
 use overlay_engine::exchange::coverage::PartitionOutcome;
 use overlay_engine::exchange::leaf_reader::{LeafReader, ReadError};
-use overlay_engine::message::{NodeInstance, PartialStage, ScanMessage, ScanRequest, ZoneScan};
+use overlay_engine::message::{NodeInstance, PartialStage, ScanMessage, ScanRequest};
 use overlay_engine::planning::session::Engine;
 use overlay_engine::scan::Output;
 use overlay_scheduler::cancellation::CancelToken;
 
+use crate::support::random_cluster::{row_scan, row_table};
 use crate::support::cluster::WAIT_TIMEOUT;
 use crate::support::random_cluster::{FaultMode, HOUR, SimulatedCluster, generate_cluster};
 use crate::support::scan_faults::{Fault, decode_rows};
@@ -131,7 +132,7 @@ fn seeds() -> impl Iterator<Item = u64> {
 }
 
 fn engine() -> Engine {
-    Engine::new(1 << 20, &["rows".to_owned()], &overlay_ingest::observations(), 1).expect("the engine can be created")
+    Engine::new(1 << 20,  1).expect("the engine can be created")
 }
 
 /// A guard that prints the seed if the test panics.
@@ -203,11 +204,10 @@ async fn read_naively(cluster: &SimulatedCluster) -> Vec<i64> {
             orders: assignment.orders,
             zones: BTreeMap::new(),
             branch_concurrency: 9,
-            scan: Arc::new(ZoneScan { projection: vec![0], ..ZoneScan::default() }),
+            scan: Arc::new(row_scan()),
             limit: None,
         };
-        let schema = cluster.relays[&cluster.reader]
-            .schema
+        let schema = row_table().arrow()
             .project(&request.scan.projection)
             .expect("the projection is within the table's columns");
         let schema = Arc::new(schema);
@@ -301,7 +301,7 @@ async fn run_grouping(
     engine: &Engine,
     allow_partial: bool,
 ) -> Result<(Groups, Vec<PartitionId>), ReadError> {
-    let table_schema = &cluster.relays[&cluster.reader].schema;
+    let table_schema = &Arc::clone(row_table().arrow());
     let row: Arc<dyn PhysicalExpr> = Arc::new(Column::new("row", 0));
     let digit =
         binary(Arc::clone(&row), Operator::Modulo, lit(10_i64), table_schema).expect("the key expression is valid");

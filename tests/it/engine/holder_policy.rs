@@ -19,6 +19,7 @@ use overlay_engine::wire_predicate::{WirePredicate, encode};
 use overlay_ingest::observations;
 use overlay_scheduler::cancellation::CancelToken;
 
+use crate::support::random_cluster::row_scan;
 use crate::engine::scan_paths::SingleNodeFixture;
 use crate::support::random_cluster::HOUR;
 
@@ -30,11 +31,11 @@ fn plan_unchecked(sql: &str) -> Arc<dyn PhysicalExpr> {
 
 fn filter_scan(condition: &Arc<dyn PhysicalExpr>) -> ZoneScan {
     let predicate = WirePredicate::from_bytes(encode(condition).expect("the expression is serializable"));
-    ZoneScan { projection: vec![0], predicate, ..ZoneScan::default() }
+    ZoneScan {  predicate, ..row_scan() }
 }
 
 fn scan_with_stage(stage: PartialStage) -> ZoneScan {
-    ZoneScan { projection: vec![0], stage: Some(Arc::new(stage)), ..ZoneScan::default() }
+    ZoneScan {  stage: Some(Arc::new(stage)), ..row_scan() }
 }
 
 /// Builds a scan that counts rows per group. The second parameter is the number of keys that are arguments of DISTINCT

@@ -31,7 +31,7 @@ use overlay_engine::storage::store::{MemoryPartition, Store};
 use overlay_ingest::airnow::generate::{GenerateOptions, generate};
 use overlay_ingest::run::{RunOptions, run};
 use overlay_ingest::schema::Layout;
-use overlay_ingest::{Cache, Dataset, Partition, batch_stats, observations, parse_date, progress};
+use overlay_ingest::{Cache, Dataset, Partition, batch_stats, parse_date, progress};
 use overlay_scheduler::cancellation::CancelToken;
 use overlay_scheduler::executor::InlinePool;
 
@@ -63,7 +63,7 @@ pub(crate) fn relay(
         pool: Arc::new(InlinePool),
         clock: Arc::new(|| Moment::START),
         work_clock: Arc::new(|| Moment::START),
-        schema: observations(),
+        
         functions: engine.functions(),
         cache: None,
     })
@@ -110,11 +110,11 @@ fn with_edge_case_values(partition: Partition, high_cardinality: bool, random: &
     let mut columns = partition.batch.columns().to_vec();
     columns[column] = Arc::new(new_values);
     let batch = RecordBatch::try_new(schema, columns).expect("the column types are unchanged");
-    Partition { stats: batch_stats(&batch), batch, ..partition }
+    Partition { stats: batch_stats(&partition.schema, &batch), batch, ..partition }
 }
 
 pub(crate) fn engine() -> Engine {
-    Engine::new(64 << 20, &["observations".to_owned()], &observations(), 2).expect("the engine can be created")
+    Engine::new(64 << 20,  2).expect("the engine can be created")
 }
 
 pub(crate) fn pin_partition(partition: &Partition) -> PinnedPartition {
@@ -227,7 +227,7 @@ impl SingleNodeFixture {
             leader: NodeInstance { id: self.relay.node_id.clone(), incarnation: 1 },
             relay: Arc::clone(&self.relay),
             cluster: Arc::clone(&self.cluster_view),
-            tables: vec![PinnedTable::new("observations", self.partitions.to_vec(), [])].into(),
+            tables: vec![PinnedTable::new("observations", overlay_core::observations::table(), self.partitions.to_vec(), [])].into(),
             forwarding: Arc::from((forwarding::STRATEGIES[0].make)()),
             asynchronous: false,
             rotation: 0,

@@ -62,7 +62,7 @@ async fn load_in_reply(cluster: &Cluster, id: &str) -> Load {
         orders: vec![ScanOrder { path, partitions: cluster.node(id).store().ids().into_iter().take(1).collect() }],
         zones: Default::default(),
         branch_concurrency: 1,
-        scan: Arc::new(ZoneScan { projection: vec![0], ..ZoneScan::default() }),
+        scan: Arc::new(ZoneScan::new(overlay_core::observations::table(), vec![0])),
         limit: None,
     };
     let mut messages = links.scan(&target, request).await.expect("the scan starts");

@@ -112,7 +112,7 @@ async fn check_stalled_scans() {
         orders: vec![ScanOrder { path, partitions: worker.store().ids() }],
         zones: Default::default(),
         branch_concurrency: 1,
-        scan: Arc::new(ZoneScan { projection, ..ZoneScan::default() }),
+        scan: Arc::new(ZoneScan::new(overlay_core::observations::table(), projection)),
         limit: None,
     };
     let mut stalled_streams = Vec::new();

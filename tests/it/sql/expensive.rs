@@ -6,7 +6,6 @@ use datafusion::sql::sqlparser::keywords::ALL_KEYWORDS;
 use overlay_engine::message::ScanPath;
 use overlay_engine::planning::sql_policy::parse;
 use overlay_engine::planning::sql_rejection::{SQL_BYTES_MAX, SQL_OPERATORS_MAX};
-use overlay_ingest::observations;
 
 use crate::engine::scan_paths::SingleNodeFixture;
 
@@ -141,21 +140,21 @@ fn no_keyword_overflows_parser_stack() {
 #[ignore = "runs in a child process, which it might crash"]
 fn parse_every_keyword_in_every_position() {
     let hits_operator_limit =
-        |sql: &str| parse(sql, &observations()).is_err_and(|error| error.to_string().contains("operators"));
+        |sql: &str| parse(sql, &[]).is_err_and(|error| error.to_string().contains("operators"));
     let (mut limited_count, mut unlimited_count) = (0, 0);
     for keyword in ALL_KEYWORDS {
         for shape_index in 0..6 {
             // Repeat the keyword as often as the policy allows.
             if hits_operator_limit(&nested_statement(shape_index, keyword, SQL_OPERATORS_MAX + 1)) {
                 limited_count += 1;
-                let _ = parse(&nested_statement(shape_index, keyword, SQL_OPERATORS_MAX), &observations());
+                let _ = parse(&nested_statement(shape_index, keyword, SQL_OPERATORS_MAX), &[]);
             } else {
                 unlimited_count += 1;
                 let bytes_per_repeat =
                     nested_statement(shape_index, keyword, 2).len() - nested_statement(shape_index, keyword, 1).len();
                 let _ = parse(
                     &nested_statement(shape_index, keyword, (SQL_BYTES_MAX - 100) / bytes_per_repeat),
-                    &observations(),
+                    &[],
                 );
             }
         }

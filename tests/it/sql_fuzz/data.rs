@@ -61,7 +61,8 @@ fn partitions(dates: &[(u8, u8)], minutes: &[i64], zone_rows: usize, is_kept: Ro
     let partition = |(&(month, day), digest)| {
         let id = PartitionId { date: Date::new(2020, month, day).expect("the date is valid"), digest };
         let batch = batch(&rows(&mut rng, id.date, minutes, is_kept));
-        Partition { id, zone_rows, csv_bytes: 0, stats: batch_stats(&batch), batch }
+        let schema = overlay_core::observations::table();
+Partition { id, zone_rows, csv_bytes: 0, stats: batch_stats(&schema, &batch), schema, batch }
     };
     dates.iter().zip(0..).map(partition).collect()
 }

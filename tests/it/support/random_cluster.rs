@@ -6,8 +6,9 @@ use std::sync::atomic::{AtomicIsize, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, OnceLock, Weak};
 use std::time::Duration;
 
+use overlay_core::table::{ColumnDef, ColumnRole, TableDefinition, TableSchema};
 use arrow::array::{Int64Array, RecordBatch};
-use arrow::datatypes::{DataType, Field, Schema, SchemaRef};
+use arrow::datatypes::{DataType, SchemaRef};
 use fastrand::Rng;
 use futures::future::BoxFuture;
 use futures::stream::BoxStream;
@@ -141,9 +142,7 @@ impl RemoteScan for SimulatedLinks {
                 Fault::RefuseConnection => Err(unavailable("refused")),
                 fault => {
                     let schema = Arc::new(
-                        relay
-                            .schema
-                            .project(&request.scan.projection)
+                        request.scan.table.arrow().project(&request.scan.projection)
                             .expect("the projection refers to columns of the table"),
                     );
                     let mut messages = relay.run(request, CancelToken::default(), Output::ForPeer);
@@ -178,7 +177,7 @@ pub fn generate_cluster(seed: u64, engine: &Engine, fault_mode: FaultMode) -> (S
     let dead: BTreeSet<NodeId> = ids[1..].iter().filter(|_| fault_rate > 0 && rng.u8(0..100) < 8).cloned().collect();
     let shared_relays: SharedRelays = Arc::default();
     let traffic = Arc::new(TrafficLog::default());
-    let schema: SchemaRef = Arc::new(Schema::new(vec![Field::new("row", DataType::Int64, false)]));
+    let schema = Arc::clone(row_table().arrow());
     let relay = |id: &NodeId, rng: &mut Rng| {
         let links = SimulatedLinks {
             node_id: id.clone(),
@@ -198,7 +197,7 @@ pub fn generate_cluster(seed: u64, engine: &Engine, fault_mode: FaultMode) -> (S
             pool: Arc::new(InlinePool),
             clock: Arc::new(|| Moment::START),
             work_clock: Arc::new(|| Moment::START),
-            schema: Arc::clone(&schema),
+            
             functions: engine.functions(),
             cache: None,
         })
@@ -288,16 +287,25 @@ fn build_partition(id: PartitionId, rows: &[i64], zone_rows: usize, schema: &Sch
     }
     let zones = batches.into_iter().enumerate();
     let zones: Vec<Zone> = zones.map(|(index, batch)| Zone::new(id, index as u32, &batch)).collect();
-    let index = ZoneIndex::build(&zones);
-    MemoryPartition {
-        id,
-        zone_map: ZoneMap::from_index(&zones, &index),
+    let index = Arc::new(ZoneIndex::build(&zones, None));
+MemoryPartition { id, schema: row_table(), zone_map: Arc::new(ZoneMap::from_index(&zones, &index)),
         index,
         zones,
         stats: PartitionStats::from_row_count(rows.len() as u64),
         csv_bytes: 0,
         memory_bytes: 0,
     }
+}
+
+/// Returns the schema of the cluster's table, which has one column.
+pub fn row_table() -> TableSchema {
+let column = ColumnDef { nullable: false, ..ColumnDef::new("row", DataType::Int64, ColumnRole::Field) };
+TableSchema::new(TableDefinition { columns: vec![column], ..TableDefinition::default() }).unwrap()
+}
+
+/// Returns a scan of all rows of that table.
+pub fn row_scan() -> ZoneScan {
+ZoneScan::new(row_table(), vec![0])
 }
 
 /// A cluster view that never changes.
@@ -325,7 +333,7 @@ impl SimulatedCluster {
             leader: NodeInstance { id: self.reader.clone(), incarnation: 1 },
             relay: Arc::clone(&self.relays[&self.reader]),
             cluster: Arc::new(FixedClusterView(self.snapshot.clone())),
-            tables: vec![PinnedTable::new("observations", self.pinned_partitions(), [])].into(),
+            tables: vec![PinnedTable::new("observations", row_table(), self.pinned_partitions(), [])].into(),
             forwarding: Arc::clone(&self.forwarding),
             asynchronous: self.asynchronous,
             rotation: 1,
@@ -367,9 +375,9 @@ impl SimulatedCluster {
     }
 
     pub fn leaf(&self, limit: Option<u64>) -> LeafSpec {
-        let schema = Arc::clone(&self.relays[&self.reader].schema);
+        let schema = Arc::clone(row_table().arrow());
         LeafSpec {
-            scan: Arc::new(ZoneScan { projection: vec![0], ..ZoneScan::default() }),
+            scan: Arc::new(row_scan()),
             dataset: DatasetId::default(),
             partitions: self.pinned_partitions(),
             schema,
@@ -379,7 +387,7 @@ impl SimulatedCluster {
 
     /// Returns the leaf with a partial stage whose output has `schema`.
     pub fn staged_leaf(&self, stage: PartialStage, schema: SchemaRef) -> LeafSpec {
-        let scan = ZoneScan { projection: vec![0], stage: Some(Arc::new(stage)), ..ZoneScan::default() };
+        let scan = ZoneScan { stage: Some(Arc::new(stage)), ..row_scan() };
         LeafSpec { scan: Arc::new(scan), schema, ..self.leaf(None) }
     }
 

@@ -14,6 +14,7 @@ use overlay_core::{NodeId, PartitionId};
 use serde::Deserialize;
 use xxhash_rust::xxh3::Xxh3;
 
+use super::entry::Origin;
 use super::entry::{ChangeId, DatasetEntry, DatasetVersion, Receipt};
 use super::patch::EntryPatch;
 use super::version_vector::{Stamp, VersionVector, WriterId};
@@ -72,7 +73,12 @@ impl DatasetCatalog {
         self.entries.get(name).map_or(&[], Vec::as_slice)
     }
 
-    /// Returns the datasets that exist. A dataset in conflict appears once for each side.
+    /// Returns whether the configured dataset of this name was written to or removed; see [`Origin::Adopted`].
+pub fn is_adopted(&self, name: &str) -> bool {
+self.entries(name).iter().any(|entry| entry.origin == Origin::Adopted)
+}
+
+/// Returns the datasets that exist. A dataset in conflict appears once for each side.
     pub fn existing_datasets(&self) -> Vec<(&str, &DatasetEntry)> {
         let mut datasets = Vec::new();
         for (name, entries) in self.iter().filter(|(_, entries)| !is_removed(entries)) {
@@ -195,8 +201,8 @@ impl DatasetCatalog {
         if self.entries.len() <= TOMBSTONES_MAX {
             return;
         }
-        let removed = self.iter().filter(|(_, entries)| is_removed(entries));
-        let mut removed: Vec<(u64, &str)> = removed.map(|(name, entries)| (entries[0].stamp.counter, name)).collect();
+        let removed = self.iter().filter(|(name, entries)| is_removed(entries) && !self.is_adopted(name));
+let mut removed: Vec<(u64, &str)> = removed.map(|(name, entries)| (entries[0].stamp.counter, name)).collect();
         removed.sort_unstable();
         let oldest_names: Vec<String> =
             removed.iter().rev().skip(TOMBSTONES_MAX).map(|(_, name)| name.to_string()).collect();
@@ -315,7 +321,7 @@ impl DatasetCatalog {
                     stamp.writer = WriterId::new(&changed_by, changed_at);
                     clock.extend([stamp.clone()]);
                 }
-                let entry = DatasetEntry { stamp, clock, changed_by, changed_at, tags, versions, receipts: Vec::new() };
+                let entry = DatasetEntry { stamp, clock, changed_by, changed_at, tags, origin: Origin::Added, sources: BTreeSet::new(), versions, receipts: Vec::new() };
                 catalog.merge(&name, Arc::new(entry));
             }
         }

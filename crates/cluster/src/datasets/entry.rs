@@ -2,6 +2,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use overlay_core::{TableSchema, observations};
+use overlay_core::stats::ColumnStats;
 use overlay_core::row_counts::RowCounts;
 use overlay_core::{Date, NodeId, Team};
 use serde::{Deserialize, Serialize};
@@ -25,11 +27,27 @@ pub struct DatasetEntry {
     /// a committed change.
     pub changed_at: u64,
     pub tags: BTreeSet<String>,
-    /// The retained versions in ascending order; the last is current. Empty in a tombstone, which prevents older
+    pub origin: Origin,
+/// The digests of the files that were imported into a table without a key. Importing one again has no effect.
+pub sources: BTreeSet<u64>,
+/// The retained versions in ascending order; the last is current. Empty in a tombstone, which prevents older
     /// entries from restoring a removed dataset.
     pub versions: Vec<DatasetVersion>,
     /// The receipts of recent changes, oldest first.
     pub receipts: Vec<Receipt>,
+}
+
+/// The relation of an entry to the dataset of the same name in the configuration file.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Origin {
+/// The entry is unrelated to it. If such a dataset exists, it hides the entry.
+#[default]
+Added,
+/// The entry describes the dataset as its files define it now. It is listed, but is not in the catalog.
+Configured,
+/// The dataset was written to or removed. The entry hides it, so later changes to its files have no effect.
+Adopted,
 }
 
 /// An immutable snapshot of a dataset's partitions.
@@ -40,7 +58,10 @@ pub struct DatasetVersion {
     /// The creation time, in Unix milliseconds.
     #[serde(rename = "made_at")]
     pub created_at: u64,
-    /// One partition per day, sorted by date.
+    /// The schema, which extends that of every partition.
+#[serde(default = "observations::table")]
+pub schema: TableSchema,
+/// The partitions, sorted by id.
     pub partitions: Vec<DatasetPartition>,
 }
 
@@ -71,7 +92,9 @@ pub struct Receipt {
     pub summary: ChangeSummary,
 }
 
-/// The effect of an addition, that is, of a write that adds rows to a dataset (`overlay dataset add`).
+/// The effect of an addition, that is, of a write that adds rows to a dataset (`overlay import`).
+///
+/// A *day* here is a date on which partitions start, so it stands for a month or a year in a coarser table.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ChangeSummary {
     /// The current version after the addition.
@@ -113,13 +136,16 @@ impl DatasetPartition {
     }
 
     /// Returns an upper bound on the encoded size of the partition's metadata, in bytes.
-    pub(super) fn encoded_bytes(&self) -> usize {
-        // Covers the id, the team, the stamp and the bounds of seven columns.
-        const FIXED_BYTES: usize = 320;
-        let parameters =
-            self.metadata.stats.iter().filter_map(|stats| stats.parameters()).flat_map(|names| names.iter());
-        FIXED_BYTES + parameters.map(|name| name.len() + 4).sum::<usize>()
-    }
+pub(super) fn encoded_bytes(&self) -> usize {
+// Covers the id, the team and the stamp.
+const FIXED_BYTES: usize = 152;
+const BOUNDS_BYTES: usize = 24;
+let column_bytes = |(_, stats): (usize, &ColumnStats)| match stats {
+ColumnStats::Texts(strings) => strings.iter().map(|text| text.len() + 4).sum(),
+ColumnStats::Integers(_) | ColumnStats::Floats(_) => BOUNDS_BYTES,
+};
+FIXED_BYTES + self.metadata.stats.iter().flat_map(|stats| stats.columns()).map(column_bytes).sum::<usize>()
+}
 }
 
 impl DatasetVersion {
@@ -133,21 +159,37 @@ impl DatasetVersion {
         self.partitions.iter().fold(0, |sum, partition| sum.saturating_add(partition.metadata.csv_bytes))
     }
 
-    /// Returns the first and the last day, or `None` without partitions.
-    pub fn dates(&self) -> Option<(Date, Date)> {
-        let date = |partition: &DatasetPartition| partition.metadata.id.date;
-        Some((self.partitions.first().map(date)?, self.partitions.last().map(date)?))
-    }
+/// Returns the first and the last day with rows, or `None` without partitions or a time column.
+pub fn dates(&self) -> Option<(Date, Date)> {
+self.schema.time_column()?;
+let (first, last) = (self.partitions.first()?.metadata.id.date, self.partitions.last()?.metadata.id.date);
+let times = |date| self.partitions_of(date).iter().filter_map(|partition| partition.metadata.stats.as_ref()?.time_bounds(&self.schema));
+let from = times(first).map(|times| times.min).min().and_then(Date::from_unix_seconds);
+let to = times(last).map(|times| times.max).max().and_then(Date::from_unix_seconds);
+Some((from.unwrap_or(first), to.unwrap_or(last)))
+}
 
-    /// Returns the partition of a day.
-    pub fn partition(&self, date: Date) -> Option<&DatasetPartition> {
-        let index = self.partitions.binary_search_by_key(&date, |partition| partition.metadata.id.date).ok()?;
-        self.partitions.get(index)
-    }
+/// Returns the partitions that start on a day.
+pub fn partitions_of(&self, date: Date) -> &[DatasetPartition] {
+let start = self.partitions.partition_point(|partition| partition.metadata.id.date < date);
+let count = self.partitions[start..].partition_point(|partition| partition.metadata.id.date == date);
+&self.partitions[start..start + count]
+}
 
-    pub(super) fn by_date(&self) -> BTreeMap<Date, DatasetPartition> {
-        self.partitions.iter().map(|partition| (partition.metadata.id.date, partition.clone())).collect()
-    }
+
+}
+
+/// Groups partitions by the day on which they start. Each group is sorted by id and has no duplicates.
+pub(super) fn by_date<'a>(partitions: impl IntoIterator<Item = &'a DatasetPartition>) -> BTreeMap<Date, Vec<DatasetPartition>> {
+let by_id: BTreeMap<_, _> = partitions.into_iter().map(|partition| (partition.metadata.id, partition)).collect();
+let mut groups: BTreeMap<Date, Vec<DatasetPartition>> = BTreeMap::new();
+by_id.into_iter().for_each(|(id, partition)| groups.entry(id.date).or_default().push(partition.clone()));
+groups
+}
+
+/// Returns whether two sorted lists have the same rows and teams.
+pub(super) fn have_same_content(left: &[DatasetPartition], right: &[DatasetPartition]) -> bool {
+left.len() == right.len() && left.iter().zip(right).all(|(left, right)| left.has_same_content(right))
 }
 
 impl DatasetEntry {
@@ -167,10 +209,7 @@ impl DatasetEntry {
 
     /// Returns whether both entries have the same tags and current partitions, regardless of their histories.
     pub(super) fn has_same_content(&self, other: &DatasetEntry) -> bool {
-        let (ours, theirs) = (self.current_partitions(), other.current_partitions());
-        self.tags == other.tags
-            && ours.len() == theirs.len()
-            && ours.iter().zip(theirs).all(|(a, b)| a.has_same_content(b))
+        self.tags == other.tags && have_same_content(self.current_partitions(), other.current_partitions())
     }
 
     /// Appends the receipts that are new, and drops the oldest beyond [`RECEIPTS_MAX`].

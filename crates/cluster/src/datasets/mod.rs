@@ -18,7 +18,7 @@ pub mod version_vector;
 pub mod writes;
 
 pub use catalog::{CatalogSummary, DatasetCatalog, Proposal, ProposalId, side_names};
-pub use entry::{ChangeId, ChangeSummary, DatasetEntry, DatasetPartition, DatasetVersion, Receipt};
+pub use entry::{ChangeId, ChangeSummary, DatasetEntry, DatasetPartition, DatasetVersion, Origin, Receipt};
 pub use patch::{EntryPatch, VersionPatch};
 pub use version_vector::{Stamp, VersionVector, WriterId};
 pub use writes::{Addition, Author, DatasetError};

@@ -1,5 +1,6 @@
 use std::collections::{BTreeMap, BTreeSet};
 
+use overlay_core::observations;
 use fastrand::Rng;
 use overlay_core::stats::PartitionStats;
 use overlay_core::{Date, PartitionId};
@@ -117,7 +118,7 @@ fn stamps<'a>((name, entries): (&'a str, &[std::sync::Arc<DatasetEntry>])) -> (&
 }
 
 fn addition(partitions: Vec<DatasetPartition>) -> Addition {
-    Addition { partitions, versions_kept: 2, ..Addition::default() }
+    Addition { partitions, versions_kept: 2, ..Addition::new(observations::table()) }
 }
 
 /// Returns two replicas that share the dataset `fire` with two days.
@@ -171,8 +172,8 @@ fn resolving_merges_only_days_that_both_sides_rewrote() {
     d.add("fire", vec![day(3, 3), day(4, 3)]).unwrap();
     a.sync(&mut d);
     let plan = |keep| {
-        let by_date = partitions_to_merge(&a.catalog.conflict("fire", keep).unwrap());
-        by_date.into_values().map(format_partitions).collect::<Vec<_>>()
+        let by_date = partitions_to_merge(&a.catalog.conflict("fire", keep).unwrap(), true);
+by_date.into_values().map(|sides| format_partitions(sides.concat())).collect::<Vec<_>>()
     };
     assert_eq!(plan(Some("D")), ["1:2", "2:1", "3:2 3:3", "4:3"]);
     assert_eq!(plan(Some("A")), ["1:2", "2:1", "3:3 3:2", "4:3"]);
@@ -247,7 +248,7 @@ fn replicas_converge_on_latest_concurrent_changes() {
                     let partitions = vec![day(random.i64(0..9), step.into())];
                     let result = replica.commit(|catalog, author| match random.u8(..5) {
                         0 => catalog.remove(name, author),
-                        1 => catalog.conflict(name, None).map(|_| catalog.resolve(name, partitions, tags(""), author)),
+                        1 => catalog.conflict(name, None).map(|_| catalog.resolve(name, &[], observations::table(), partitions, author)),
                         _ => catalog.add(name, Addition { replace: random.bool(), ..addition(partitions) }, author),
                     });
                     if result.is_ok() {

@@ -3,9 +3,11 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use overlay_core::TableSchema;
 use overlay_core::row_counts::RowCounts;
 use overlay_core::{Date, NodeId};
 
+use super::entry::{Origin, by_date, have_same_content};
 use super::catalog::{DatasetCatalog, Proposal, effective_entry, is_removed, side_names};
 use super::entry::{ChangeId, ChangeSummary, DatasetEntry, DatasetPartition, DatasetVersion, Receipt};
 use super::patch::RETAINED_PARTITIONS_MAX;
@@ -24,7 +26,7 @@ const TAG_BYTES_MAX: usize = 64;
 /// The reason why a write is rejected.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum DatasetError {
-    #[error("dataset {0:?} is not in the catalog of added datasets; see `overlay dataset list`")]
+    #[error("dataset {0:?} does not exist; see `overlay dataset list`")]
     Unknown(String),
     #[error("dataset {0:?} already exists")]
     AlreadyExists(String),
@@ -49,10 +51,14 @@ pub struct Author {
 }
 
 /// The partitions that an addition writes.
-#[derive(Debug, Clone, Default)]
+#[derive(Debug, Clone)]
 pub struct Addition {
-    /// The new partitions. Each replaces the partition with the same date, so it must already contain any existing rows
-    /// that should remain.
+/// The dataset's schema after the addition.
+pub schema: TableSchema,
+/// The digests of the imported files; see [`DatasetEntry::sources`].
+pub sources: BTreeSet<u64>,
+/// The partitions of each date that is written. They replace all partitions of that date, so they must include any
+/// existing rows that should remain.
     pub partitions: Vec<DatasetPartition>,
     /// The effect of the addition on individual rows, as reported in the receipt.
     pub written: RowCounts,
@@ -63,7 +69,28 @@ pub struct Addition {
     pub versions_kept: usize,
 }
 
+impl Addition {
+/// Creates an addition that writes nothing yet and retains one version.
+pub fn new(schema: TableSchema) -> Addition {
+let (sources, partitions, written, tags) = Default::default();
+Addition { schema, sources, partitions, written, tags, replace: false, versions_kept: 1 }
+}
+}
+
 impl DatasetCatalog {
+/// Returns the entry that makes `version` the only version of a dataset.
+pub fn initial_entry(&self, name: &str, version: DatasetVersion, origin: Origin, author: &Author) -> DatasetEntry {
+restamped(DatasetEntry { origin, versions: vec![version], ..self.tombstone(name, author) })
+}
+
+/// Returns the catalog with the configured dataset `name` in it, against which the first write to that dataset is
+/// planned. The write's entry includes the added one, so the adoption takes effect only together with the write.
+pub fn with_adopted(&self, name: &str, version: DatasetVersion, author: &Author) -> DatasetCatalog {
+let mut next = self.clone();
+next.merge(name, Arc::new(self.initial_entry(name, version, Origin::Adopted, author)));
+next
+}
+
     /// Returns the entry of a dataset, or `None` if it does not exist.
     ///
     /// # Errors
@@ -91,26 +118,32 @@ impl DatasetCatalog {
         let previous_version = self.get(name)?.and_then(DatasetEntry::current);
         let mut entry = self.successor(name, author);
         let mut summary = ChangeSummary { written: addition.written, ..ChangeSummary::default() };
-        let mut partitions =
-            previous_version.filter(|_| !addition.replace).map(DatasetVersion::by_date).unwrap_or_default();
-        for partition in addition.partitions {
-            let date = partition.metadata.id.date;
-            let existing = previous_version.and_then(|version| version.partition(date));
-            let unchanged = existing.filter(|existing| existing.has_same_content(&partition));
-            summary.days_added += u64::from(existing.is_none());
-            summary.days_replaced += u64::from(existing.is_some() && unchanged.is_none());
-            let stamped_partition = DatasetPartition { stamp: Some(entry.stamp.clone()), ..partition };
-            partitions.insert(date, unchanged.cloned().unwrap_or(stamped_partition));
-        }
+        let previous = by_date(previous_version.iter().flat_map(|version| &version.partitions));
+let previous_days = previous.len() as u64;
+let mut partitions = if addition.replace { BTreeMap::new() } else { previous };
+for (date, mut written) in by_date(&addition.partitions) {
+let existing = previous_version.map_or(&[][..], |version| version.partitions_of(date));
+summary.days_added += u64::from(existing.is_empty());
+summary.days_replaced += u64::from(!existing.is_empty() && !have_same_content(existing, &written));
+for partition in &mut written {
+let unchanged = existing.iter().find(|existing| existing.has_same_content(partition));
+partition.stamp = unchanged.map_or_else(|| Some(entry.stamp.clone()), |existing| existing.stamp.clone());
+}
+partitions.insert(date, written);
+}
+if addition.replace {
+entry.sources.clear();
+}
+entry.sources.extend(addition.sources);
         summary.days = partitions.len() as u64;
         if let Some(previous_version) = previous_version {
-            summary.days_removed = previous_version.partitions.len() as u64 + summary.days_added - summary.days;
+            summary.days_removed = previous_days + summary.days_added - summary.days;
             (summary.version, summary.rows_before) = (previous_version.number, previous_version.rows());
         }
         if !summary.is_unchanged() {
             summary.version += 1;
-            let partitions = partitions.into_values().collect();
-            entry.versions.push(DatasetVersion { number: summary.version, created_at: author.unix_ms, partitions });
+            let (schema, partitions) = (addition.schema, partitions.into_values().flatten().collect());
+entry.versions.push(DatasetVersion { number: summary.version, created_at: author.unix_ms, schema, partitions });
             entry.versions.drain(..entry.versions.len().saturating_sub(addition.versions_kept.max(1)));
             self.check_limits(name, &entry)?;
         }
@@ -145,11 +178,11 @@ impl DatasetCatalog {
 
     /// Proposes to rename a dataset to a name that is not in use.
     pub fn rename(&self, name: &str, new_name: &str, author: &Author) -> Result<Proposal, DatasetError> {
-        let DatasetEntry { tags, versions, .. } = self.get_existing(name)?.clone();
+        let DatasetEntry { tags, sources, versions, .. } = self.get_existing(name)?.clone();
         if self.get(new_name)?.is_some() {
             return Err(DatasetError::AlreadyExists(new_name.to_owned()));
         }
-        let renamed = restamped(DatasetEntry { tags, versions, ..self.successor(new_name, author) });
+        let renamed = restamped(DatasetEntry { tags, sources, versions, ..self.successor(new_name, author) });
         Ok(build_proposal(
             [(new_name, renamed), (name, self.tombstone(name, author))],
             author,
@@ -175,22 +208,21 @@ impl DatasetCatalog {
         Ok(sides.into_iter().map(|(_, entry)| &**entry).collect())
     }
 
-    /// Proposes to resolve a conflict with the given partitions (sorted by date) and tags. If there are no partitions,
+    /// Proposes to resolve a conflict with the given partitions, and the tags and sources of `sides`. If there are no partitions,
     /// the dataset is removed. Limits are not checked, because the sides already exist and a conflict must always be
     /// resolvable.
     pub fn resolve(
         &self,
-        name: &str,
-        partitions: Vec<DatasetPartition>,
-        tags: BTreeSet<String>,
-        author: &Author,
+        name: &str, sides: &[&DatasetEntry], schema: TableSchema, mut partitions: Vec<DatasetPartition>, author: &Author,
     ) -> Proposal {
         let mut entry = self.tombstone(name, author);
         if !partitions.is_empty() {
             let numbers = self.entries(name).iter().filter_map(|entry| Some(entry.current()?.number));
             let number = numbers.max().unwrap_or(0).saturating_add(1);
-            entry.versions.push(DatasetVersion { number, created_at: author.unix_ms, partitions });
-            entry.tags = tags;
+            partitions.sort_by_key(|partition| partition.metadata.id);
+entry.versions.push(DatasetVersion { number, created_at: author.unix_ms, schema, partitions });
+entry.tags = sides.iter().flat_map(|side| &side.tags).cloned().collect();
+entry.sources = sides.iter().flat_map(|side| &side.sources).copied().collect();
         }
         build_proposal([(name, restamped(entry))], author, ChangeSummary::default())
     }
@@ -200,6 +232,7 @@ impl DatasetCatalog {
         let mut entry = self.tombstone(name, author);
         if let Some(current) = effective_entry(self.entries(name)) {
             (entry.tags, entry.versions) = (current.tags.clone(), current.versions.clone());
+entry.sources = current.sources.clone();
         }
         entry
     }
@@ -217,7 +250,9 @@ impl DatasetCatalog {
             changed_by: author.node.clone(),
             changed_at: author.unix_ms,
             tags: BTreeSet::new(),
-            versions: Vec::new(),
+origin: parents.iter().map(|parent| parent.origin).max().unwrap_or_default(),
+sources: BTreeSet::new(),
+versions: Vec::new(),
             receipts: Vec::new(),
         };
         entry.add_receipts(parents.iter().flat_map(|parent| &parent.receipts).cloned());
@@ -229,11 +264,14 @@ impl DatasetCatalog {
         let other_datasets = || self.iter().filter(|(other, entries)| *other != name && !is_removed(entries));
         let entries = || other_datasets().flat_map(|(_, entries)| entries).map(Arc::as_ref).chain([entry]);
         let retained_partitions = || entries().flat_map(DatasetEntry::partitions);
-        let limits = [
+        let schema_bytes = entries().flat_map(|entry| &entry.versions).map(|version| version.schema.json().len());
+let source_bytes = entries().map(|entry| entry.sources.len() * size_of::<u64>());
+let metadata_bytes = retained_partitions().map(DatasetPartition::encoded_bytes).chain(schema_bytes).chain(source_bytes);
+let limits = [
             (other_datasets().count() + 1, DATASETS_MAX, "datasets"),
             (entries().map(|entry| entry.current_partitions().len()).sum(), PARTITIONS_MAX, "partitions"),
             (retained_partitions().count(), RETAINED_PARTITIONS_MAX, "partitions in all versions (see versions_kept)"),
-            (retained_partitions().map(DatasetPartition::encoded_bytes).sum(), METADATA_BYTES_MAX, "bytes of metadata"),
+            (metadata_bytes.sum(), METADATA_BYTES_MAX, "bytes of metadata"),
         ];
         match limits.into_iter().find(|(count, max, _)| count > max) {
             Some((count, max, unit)) => Err(DatasetError::LimitExceeded(format!(
@@ -244,36 +282,40 @@ impl DatasetCatalog {
     }
 }
 
-/// Returns, for each date, the distinct partitions to merge when a conflict is resolved, in the order of `sides`.
+/// Returns, for each date, the partitions of each side that must be merged to resolve a conflict, in the order of
+/// `sides`. Every list has at least one partition.
 ///
-/// A partition is omitted if it is superseded, that is, if another side had the same partition and later rewrote that
-/// day. A day that one side removed is retained, because resolving must not delete rows.
-pub fn partitions_to_merge<'a>(sides: &[&'a DatasetEntry]) -> BTreeMap<Date, Vec<&'a DatasetPartition>> {
-    let mut by_date: BTreeMap<Date, Vec<(&DatasetEntry, &DatasetPartition)>> = BTreeMap::new();
-    for side in sides {
-        for partition in side.current_partitions() {
-            by_date.entry(partition.metadata.id.date).or_default().push((side, partition));
-        }
-    }
-    let has_seen = |side: &DatasetEntry, partition: &DatasetPartition| {
-        partition.stamp.as_ref().is_some_and(|stamp| side.clock.includes(stamp))
-    };
-    let select_partitions = |candidates: Vec<(&DatasetEntry, &'a DatasetPartition)>| {
-        let mut selected: Vec<&DatasetPartition> = Vec::new();
-        for (side, partition) in &candidates {
-            if !candidates
-                .iter()
-                .any(|(other, other_partition)| has_seen(other, partition) && !has_seen(side, other_partition))
-            {
-                selected.retain(|earlier| earlier.metadata.id != partition.metadata.id);
-                selected.push(partition);
-            }
-        }
-        // If the sides resolved an earlier conflict differently, every partition can appear superseded. Merge all of
-        // them in that case.
-        if selected.is_empty() { candidates.into_iter().map(|(_, partition)| partition).collect() } else { selected }
-    };
-    by_date.into_iter().map(|(date, candidates)| (date, select_partitions(candidates))).collect()
+/// A partition is omitted if it is superseded, that is, if another side had it and later rewrote that date. A date that
+/// one side removed is retained, because resolving must not delete rows. Without a unique key, a side's partitions are
+/// omitted only together, so that a row that it added is not mistaken for an equal, older row.
+pub fn partitions_to_merge<'a>(sides: &[&'a DatasetEntry], has_unique_key: bool) -> BTreeMap<Date, Vec<Vec<&'a DatasetPartition>>> {
+let has_seen = |side: &DatasetEntry, partition: &DatasetPartition| {
+partition.stamp.as_ref().is_some_and(|stamp| side.clock.includes(stamp))
+};
+let select_partitions = |date: Date| {
+let partitions_of = |side: &'a DatasetEntry| side.current().map_or(&[][..], |version| version.partitions_of(date));
+let is_superseded = |side: &DatasetEntry, partition: &DatasetPartition| {
+let has_rewritten = |other: &'a DatasetEntry| partitions_of(other).iter().any(|newer| !has_seen(side, newer));
+let has_kept = |other: &'a DatasetEntry| partitions_of(other).iter().any(|kept| kept.metadata.id == partition.metadata.id);
+sides.iter().any(|other| has_seen(other, partition) && has_rewritten(other) && !has_kept(other))
+};
+let remaining = |side: &&'a DatasetEntry| {
+let all = partitions_of(side);
+let keeps_all = !has_unique_key && !all.iter().all(|partition| is_superseded(side, partition));
+Vec::from_iter(all.iter().filter(|partition| keeps_all || !is_superseded(side, partition)))
+};
+let mut selected: Vec<Vec<&DatasetPartition>> = sides.iter().map(remaining).collect();
+// If the sides resolved an earlier conflict differently, every partition can appear superseded. Merge all of
+// them in that case.
+if selected.iter().all(Vec::is_empty) {
+selected = sides.iter().map(|side| partitions_of(side).iter().collect()).collect();
+}
+selected.retain(|partitions| !partitions.is_empty());
+(date, selected)
+};
+let partitions = sides.iter().flat_map(|side| side.current_partitions());
+let dates: BTreeSet<Date> = partitions.map(|partition| partition.metadata.id.date).collect();
+dates.into_iter().map(select_partitions).collect()
 }
 
 /// Marks every partition as written by the entry's own change. Used after a rename or a conflict resolution, where the

@@ -13,6 +13,9 @@
 //! The score depends on the date and not on the digest, so a partition that is ingested again stays on its nodes.
 //! Partitions are also processed in the order of a hash of the date, so adding or removing one rarely moves the others.
 //!
+//! A partition that no team owns is placed among all members in the same way, but is scored by its digest: a table
+//! without a time column has the same date in all its partitions.
+//!
 //! # Failure domains
 //!
 //! Two members *share fate* if the loss of a single node disconnects both from the Leader. Such a node is a *cut node*
@@ -30,7 +33,7 @@
 //! # Invariants
 //!
 //! - The same input produces the same placement on every host.
-//! - A partition is placed only on members of its team, and at most once on each.
+//! - A partition is placed only on members of its team, if it has one, and at most once on each.
 //! - A partition is placed on a lost member only if no other member could store it.
 //! - While the members and the configured partitions are unchanged, every partition stays on its nodes. A write
 //!   therefore moves no existing partition.
@@ -41,7 +44,7 @@ use std::sync::Arc;
 
 use overlay_core::{Date, NodeId, PartitionId, Team};
 use serde::{Deserialize, Serialize};
-use xxhash_rust::xxh3::{Xxh3, xxh3_64};
+use xxhash_rust::xxh3::{Xxh3, xxh3_64, xxh3_64_with_seed};
 
 use super::Graph;
 use super::inventory::symmetric_difference;
@@ -61,8 +64,11 @@ pub struct PartitionToPlace {
     pub id: PartitionId,
     /// The weight of the partition. Unlike the row count, it is known before parsing.
     pub csv_bytes: u64,
-    pub team: Team,
-    /// The nodes that have the partition's files, whether or not they are alive.
+    /// The team whose members store the partition, or `None` for all members.
+pub team: Option<Team>,
+/// Whether every eligible member stores the partition, regardless of the replication factor.
+pub is_on_every_member: bool,
+/// The nodes that have the partition's files, whether or not they are alive.
     pub nodes_with_files: Vec<NodeId>,
     /// Whether a live node has the partition, so that other nodes can fetch it.
     pub is_fetchable: bool,
@@ -144,10 +150,8 @@ impl Placement {
 /// Computes the placement.
 pub fn place(input: &PlacementInput) -> Placement {
     let cut_nodes = cut_nodes(input);
-    let mut fair_shares: BTreeMap<&Team, u64> = BTreeMap::new();
-    for team in input.members.values() {
-        fair_shares.entry(team).or_insert_with(|| fair_share(input, team));
-    }
+    let teams: BTreeSet<Option<&Team>> = input.members.values().map(Some).chain([None]).collect();
+let fair_shares: BTreeMap<_, u64> = teams.into_iter().map(|team| (team, fair_share(input, team))).collect();
     let mut partitions: Vec<&PartitionToPlace> = input.partitions.iter().collect();
     // The sort is stable, so partitions with the same date stay in dataset order regardless of their digests.
     partitions.sort_by_cached_key(|partition| hash(partition.id.date, ""));
@@ -167,10 +171,10 @@ pub fn place(input: &PlacementInput) -> Placement {
             continue;
         }
         let replica_count = match input.replicas {
-            Replicas::All => eligible_members.len(),
-            Replicas::Count(count) => eligible_members.len().min(count.max(1) as usize),
+            Replicas::Count(count) if !partition.is_on_every_member => eligible_members.len().min(count.max(1) as usize),
+Replicas::Count(_) | Replicas::All => eligible_members.len(),
         };
-        let fair_share = fair_shares.get(&partition.team).copied().unwrap_or(0);
+        let fair_share = fair_shares.get(&partition.team.as_ref()).copied().unwrap_or(0);
         let mut chosen_nodes: Vec<NodeId> = Vec::with_capacity(replica_count);
         let is_avoided = |member: &NodeId| {
             input.unreachable_members.contains(member) && input.pending_partitions.contains(&partition.id)
@@ -196,7 +200,10 @@ pub fn place(input: &PlacementInput) -> Placement {
                 // Prefer the least loaded member if all exceed their fair share, which can happen when only some
                 // members have the files.
                 let excess = if member_bytes < fair_share { 0 } else { member_bytes };
-                let score = hash(partition.id.date, member.as_str());
+                let score = match partition.team {
+Some(_) => hash(partition.id.date, member.as_str()),
+None => xxh3_64_with_seed(member.as_str().as_bytes(), partition.id.digest as u64),
+};
                 let first_must_fetch = chosen_nodes.is_empty() && must_fetch;
                 (is_avoided(member), shares_fate, shares_host, first_must_fetch, excess, u64::MAX - score, **member)
             });
@@ -241,7 +248,7 @@ fn input_digest(input: &PlacementInput) -> u64 {
 /// Returns the members that may store a partition: the members of its team that are not lost and that have its files or
 /// can fetch them. If there are none, returns the team members that have the files, even if they are lost.
 fn eligible_members<'a>(input: &'a PlacementInput, partition: &PartitionToPlace) -> BTreeSet<&'a NodeId> {
-    let team_members = || input.members.iter().filter(|(_, team)| **team == partition.team).map(|(member, _)| member);
+    let team_members = || input.members.iter().filter(|(_, team)| partition.team.as_ref().is_none_or(|owner| owner == *team)).map(|(member, _)| member);
     let has_files = |member: &&NodeId| partition.nodes_with_files.contains(member);
     let is_available = |member: &&NodeId| !input.lost_members.contains(*member);
     let available_members: BTreeSet<&NodeId> =
@@ -250,12 +257,13 @@ fn eligible_members<'a>(input: &'a PlacementInput, partition: &PartitionToPlace)
 }
 
 /// Returns the team's total bytes times the replication factor, divided by the number of members that are not lost.
-fn fair_share(input: &PlacementInput, team: &Team) -> u64 {
-    let team_members = || input.members.iter().filter(|(_, other)| *other == team);
+/// Without a team, all bytes and all members count.
+fn fair_share(input: &PlacementInput, team: Option<&Team>) -> u64 {
+    let team_members = || input.members.iter().filter(|(_, other)| team.is_none_or(|team| *other == team));
     let available_count = team_members().filter(|(member, _)| !input.lost_members.contains(*member)).count();
     let member_count = if available_count == 0 { team_members().count().max(1) } else { available_count } as u64;
     let bytes =
-        input.partitions.iter().filter(|p| p.team == *team).fold(0u64, |sum, p| sum.saturating_add(p.csv_bytes));
+        input.partitions.iter().filter(|p| team.is_none() || p.team.as_ref() == team).fold(0u64, |sum, p| sum.saturating_add(p.csv_bytes));
     match input.replicas {
         Replicas::All => bytes,
         Replicas::Count(count) => (bytes / member_count).saturating_mul(u64::from(count.max(1)).min(member_count)),

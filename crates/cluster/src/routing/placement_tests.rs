@@ -14,7 +14,8 @@ fn input(links: &str, leader: &str, members: &str, days: u32, replicas: Replicas
     let partitions = dates.take(days as usize).zip(0u64..).map(|(date, i)| PartitionToPlace {
         id: PartitionId { date, digest: u128::from(i) },
         csv_bytes: 900_000 + (i * 7919) % 200_000,
-        team: "t".into(),
+        team: Some("t".into()),
+is_on_every_member: false,
         nodes_with_files: nodes_with_files.clone(),
         is_fetchable: true,
         added_at_runtime: false,
@@ -82,7 +83,7 @@ fn places_only_on_team_members_that_can_obtain_the_files() {
     input.partitions[0].nodes_with_files = vec!["D".into(), "X".into()];
     input.partitions[1].nodes_with_files = vec!["C".into(), "C".into(), "D".into()];
     input.partitions[2].nodes_with_files = vec![];
-    input.partitions[3].team = "nobody".into();
+    input.partitions[3].team = Some("nobody".into());
     let placement = place(&input);
     let ids: Vec<PartitionId> = input.partitions.iter().map(|p| p.id).collect();
     assert_eq!(placement.unplaceable_partitions, [ids[0], ids[2], ids[3]]);
@@ -222,7 +223,7 @@ fn membership_churn_moves_close_to_minimum() {
             partition.id.date = std::iter::successors(Some(partition.id.date), |date| Some(date.next()))
                 .nth(date_set * 50)
                 .expect("the sequence of dates is infinite");
-            partition.team = if day < 11 { "green" } else { "pink" }.into();
+            partition.team = Some(if day < 11 { "green" } else { "pink" }.into());
         }
         for (id, team) in &mut current.members {
             *team = if ["B", "C"].contains(&id.as_str()) { "green" } else { "pink" }.into();
@@ -233,7 +234,7 @@ fn membership_churn_moves_close_to_minimum() {
             let id = NodeId::from(format!("N{number}").as_str());
             let team_size = |team: &str| current.members.values().filter(|other| other.as_str() == team).count();
             let (team, leader) = if team_size("green") <= team_size("pink") { ("green", "B") } else { ("pink", "E") };
-            let replicas = 2 * current.partitions.iter().filter(|partition| partition.team.as_str() == team).count();
+            let replicas = 2 * current.partitions.iter().filter(|partition| partition.team == Some(team.into())).count();
             minimum += replicas / (team_size(team) + 1);
             let mut next = current.clone();
             next.members.insert(id.clone(), team.into());

@@ -1,10 +1,9 @@
 //! The in-memory representation of a zone's rows.
 //!
-//! A site's attributes (location, names, agency) and the measured parameter and unit are constant over its rows of one
-//! day, and those rows are adjacent in a partition. These columns are run-end encoded: each *run* stores one value and
-//! the row at which it ends. Timestamps and measurements are stored as one small code per row (see
-//! [`crate::dictionary_column`]). A row takes about 12 bytes instead of the 67 of the table's types. Selecting rows
-//! decodes them again.
+//! The tags of a series, such as a site's location and name, are constant over its rows, and those rows are adjacent in
+//! a partition. Tags are therefore run-end encoded: each *run* stores one value and the row at which it ends. Times and
+//! fields are stored as one small code per row (see [`crate::dictionary_column`]). A row of air-quality data takes
+//! about 12 bytes instead of the 67 of the table's types. Selecting rows decodes them again.
 //!
 //! Invariant: decoding returns the original rows in the schema's types. Columns that would not benefit, because the
 //! rows are in another order or have many distinct values, are stored unchanged.
@@ -17,24 +16,27 @@ mod selection;
 use std::ops::Range;
 use std::sync::Arc;
 
-use arrow::array::{Array, ArrayRef, RecordBatch, UInt32Array};
+use arrow::array::{Array, ArrayRef, RecordBatch, UInt32Array, new_null_array};
 use arrow::buffer::BooleanBuffer;
 use arrow::compute::take;
 use arrow::datatypes::SchemaRef;
 use arrow::error::ArrowError;
+use overlay_core::TableSchema;
 
 use crate::dictionary_column::DictionaryColumn;
 use crate::encoding::EncodeError;
 use crate::encoding::row_block::{self, RowBlock, RowsByRun};
 use crate::row_slice::new_batch;
 use compact::compact;
-pub use compact::is_run_candidate;
+
 use selection::Selection;
 
 /// A zero-copy view of a range of rows in a partition.
 #[derive(Debug, Clone)]
 pub struct ZoneRows {
     shared: Arc<SharedRows>,
+    /// The table's columns. Those that were added after the partition was written are not stored, and read as null.
+    schema: SchemaRef,
     start: usize,
     rows: usize,
 }
@@ -42,7 +44,6 @@ pub struct ZoneRows {
 /// The rows of a partition, shared by its zones.
 #[derive(Debug)]
 struct SharedRows {
-    schema: SchemaRef,
     columns: Vec<StoredColumn>,
     /// The exclusive end row of each run, in ascending order. Empty if no column is run-end encoded.
     run_ends: Vec<u32>,
@@ -83,27 +84,32 @@ impl ZoneRows {
     /// Wraps a batch without encoding it.
     pub fn plain(batch: &RecordBatch) -> ZoneRows {
         let columns = batch.columns().iter().map(|column| StoredColumn::ByRow(Arc::clone(column))).collect();
-        ZoneRows::new(SharedRows { schema: batch.schema(), columns, run_ends: Vec::new() }, batch.num_rows())
+        ZoneRows::new(batch.schema(), SharedRows { columns, run_ends: Vec::new() }, batch.num_rows())
     }
 
     /// Wraps a subset of the schema's columns, each with `rows` values. Selecting a column that is `None` is an error.
     pub fn from_columns(schema: &SchemaRef, columns: Vec<Option<ArrayRef>>, rows: usize) -> ZoneRows {
         let columns =
             columns.into_iter().map(|column| column.map_or(StoredColumn::NotRead, StoredColumn::ByRow)).collect();
-        ZoneRows::new(SharedRows { schema: Arc::clone(schema), columns, run_ends: Vec::new() }, rows)
+        ZoneRows::new(Arc::clone(schema), SharedRows { columns, run_ends: Vec::new() }, rows)
     }
 
     /// Encodes the rows of a partition, compressing each column that benefits.
-    pub fn compact(batch: &RecordBatch) -> ZoneRows {
-        match compact(batch) {
-            Ok(shared) => ZoneRows::new(shared, batch.num_rows()),
+    pub fn compact(table: &TableSchema, batch: &RecordBatch) -> ZoneRows {
+        match compact(table, batch) {
+            Ok(shared) => ZoneRows::new(batch.schema(), shared, batch.num_rows()),
             // A column has a type whose rows cannot be copied, so store the batch unchanged.
             Err(_) => ZoneRows::plain(batch),
         }
     }
 
-    fn new(shared: SharedRows, rows: usize) -> ZoneRows {
-        ZoneRows { shared: Arc::new(shared), start: 0, rows }
+    fn new(schema: SchemaRef, shared: SharedRows, rows: usize) -> ZoneRows {
+        ZoneRows { shared: Arc::new(shared), schema, start: 0, rows }
+    }
+
+    /// Returns a view in which the further columns of `schema` are null. Its leading columns must be those of the rows.
+    pub fn widened(&self, schema: &SchemaRef) -> ZoneRows {
+        ZoneRows { schema: Arc::clone(schema), ..self.clone() }
     }
 
     /// Returns a view of `rows` rows starting at `start`.
@@ -116,7 +122,7 @@ impl ZoneRows {
             "{rows} rows at offset {start} are out of bounds for a zone of {} rows",
             self.rows
         );
-        ZoneRows { shared: Arc::clone(&self.shared), start: self.start + start, rows }
+        ZoneRows { start: self.start + start, rows, ..self.clone() }
     }
 
     /// Returns the memory used by the whole partition in bytes, including dictionaries. A dictionary shared by several
@@ -148,21 +154,21 @@ impl ZoneRows {
 
     /// Returns the table's schema.
     pub fn schema(&self) -> &SchemaRef {
-        &self.shared.schema
+        &self.schema
     }
 
     /// Decodes all rows and columns to the schema's types.
     pub fn to_batch(&self) -> Result<RecordBatch, ArrowError> {
-        let all_columns: Vec<usize> = (0..self.shared.columns.len()).collect();
+        let all_columns: Vec<usize> = (0..self.schema.fields().len()).collect();
         self.select(&all_columns, None)
     }
 
     /// Decodes the columns in `projection` for the rows set in `mask`, or for all rows if it is `None`.
     pub fn select(&self, projection: &[usize], mask: Option<&BooleanBuffer>) -> Result<RecordBatch, ArrowError> {
         let selection = Selection::new(self, mask);
-        let columns = projection.iter().map(|column| selection.column(&self.shared.columns[*column]));
+        let columns = projection.iter().map(|column| selection.column(*column));
         let columns = columns.collect::<Result<Vec<ArrayRef>, ArrowError>>()?;
-        new_batch(&Arc::new(self.shared.schema.project(projection)?), columns, selection.count)
+        new_batch(&Arc::new(self.schema.project(projection)?), columns, selection.count)
     }
 
     /// Like [`ZoneRows::select`], but encodes the rows as a block for sending to another node.
@@ -176,25 +182,28 @@ impl ZoneRows {
     /// Selects rows and columns while preserving run-end and dictionary encoding.
     fn select_by_run(&self, projection: &[usize], mask: Option<&BooleanBuffer>) -> Result<RowsByRun, ArrowError> {
         let selection = Selection::new(self, mask);
-        let is_by_run = |column: &usize| matches!(self.shared.columns[*column], StoredColumn::ByRun(_));
+        let is_by_run = |column: &usize| matches!(self.shared.columns.get(*column), Some(StoredColumn::ByRun(_)));
         let (run_indices, runs) = match projection.iter().any(is_by_run) {
             true => selection.selected_runs(),
             false => (Vec::new(), Vec::new()),
         };
         let run_indices = UInt32Array::from(run_indices);
-        let columns = projection.iter().map(|column| match &self.shared.columns[*column] {
-            StoredColumn::ByRun(values) => Ok(row_block::BlockColumn::Runs(take(values, &run_indices, None)?)),
-            StoredColumn::Coded(coded) => Ok(row_block::BlockColumn::Codes(selection.dictionary_codes(coded))),
-            by_row => Ok(row_block::BlockColumn::Rows(selection.column(by_row)?)),
+        let columns = projection.iter().map(|column| match self.shared.columns.get(*column) {
+            Some(StoredColumn::ByRun(values)) => Ok(row_block::BlockColumn::Runs(take(values, &run_indices, None)?)),
+            Some(StoredColumn::Coded(coded)) => Ok(row_block::BlockColumn::Codes(selection.dictionary_codes(coded))),
+            _ => Ok(row_block::BlockColumn::Rows(selection.column(*column)?)),
         });
         let columns = columns.collect::<Result<Vec<_>, ArrowError>>()?;
-        let schema = Arc::new(self.shared.schema.project(projection)?);
+        let schema = Arc::new(self.schema.project(projection)?);
         Ok(RowsByRun { schema, rows: selection.count, runs, columns })
     }
 
     /// Returns one column without decoding it, for evaluating a predicate.
     pub fn column(&self, column: usize) -> ZoneColumnView<'_> {
-        match &self.shared.columns[column] {
+        let Some(stored) = self.shared.columns.get(column) else {
+            return ZoneColumnView::Rows(new_null_array(self.schema.field(column).data_type(), self.rows));
+        };
+        match stored {
             StoredColumn::NotRead => ZoneColumnView::NotRead,
             StoredColumn::ByRow(values) => ZoneColumnView::Rows(values.slice(self.start, self.rows)),
             StoredColumn::Coded(coded) => ZoneColumnView::Coded(coded, self.start..self.start + self.rows),
@@ -229,6 +238,8 @@ impl ZoneRows {
 #[cfg(test)]
 mod tests {
     use overlay_core::DateRange;
+    use overlay_core::observations;
+    use overlay_core::table::{ColumnRole, TableDefinition};
     use overlay_ingest::airnow::generate::{GenerateOptions, generate};
     use overlay_ingest::{Dataset, Layout, parse_date};
 
@@ -258,7 +269,7 @@ mod tests {
     #[test]
     fn rows_round_trip() {
         let batch = sorted_partition();
-        let compacted = ZoneRows::compact(&batch);
+        let compacted = ZoneRows::compact(&observations::table(), &batch);
         assert!(!compacted.shared.run_ends.is_empty(), "sorted rows should be run-end encoded");
         assert!(compacted.shared.run_ends.len() * compact::ROWS_PER_RUN_MIN <= batch.num_rows());
         let plain = ZoneRows::plain(&batch);
@@ -284,10 +295,18 @@ mod tests {
     #[test]
     fn skips_run_encoding_when_unsuitable() {
         let batch = sorted_partition();
-        let one_column = batch.project(&[2]).unwrap();
+        let (table, mut without_tags) = (observations::table(), TableDefinition::clone(&observations::table()));
+        without_tags
+            .columns
+            .iter_mut()
+            .filter(|column| column.role == ColumnRole::Tag)
+            .for_each(|tag| tag.role = ColumnRole::Field);
+        (without_tags.count_index, without_tags.series_labels) = Default::default();
+        let without_tags = TableSchema::new(without_tags).unwrap();
         let thinned = UInt32Array::from_iter_values((0..batch.num_rows() as u32).step_by(40));
-        for input in [one_column, arrow::compute::take_record_batch(&batch, &thinned).unwrap(), batch.slice(0, 0)] {
-            let compacted = ZoneRows::compact(&input);
+        let thinned = arrow::compute::take_record_batch(&batch, &thinned).unwrap();
+        for (table, input) in [(&without_tags, batch.clone()), (&table, thinned), (&table, batch.slice(0, 0))] {
+            let compacted = ZoneRows::compact(table, &input);
             assert!(compacted.shared.run_ends.is_empty());
             assert_eq!(compacted.to_batch().unwrap(), input);
         }

@@ -2,7 +2,7 @@
 
 use std::cell::OnceCell;
 
-use arrow::array::{ArrayRef, UInt32Array};
+use arrow::array::{ArrayRef, UInt32Array, new_null_array};
 use arrow::buffer::BooleanBuffer;
 use arrow::compute::take;
 use arrow::error::ArrowError;
@@ -31,9 +31,12 @@ impl<'a> Selection<'a> {
         Selection { zone, count, mask, indices: OnceCell::new(), runs: OnceCell::new() }
     }
 
-    pub fn column(&self, column: &StoredColumn) -> Result<ArrayRef, ArrowError> {
+    pub fn column(&self, column: usize) -> Result<ArrayRef, ArrowError> {
         let zone = self.zone;
-        match column {
+        let Some(stored) = zone.shared.columns.get(column) else {
+            return Ok(new_null_array(zone.schema.field(column).data_type(), self.count));
+        };
+        match stored {
             StoredColumn::NotRead => {
                 Err(ArrowError::ComputeError("cannot select a column that was not loaded".to_owned()))
             }

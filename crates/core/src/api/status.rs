@@ -104,7 +104,8 @@ pub struct PartitionStatus {
     pub table: String,
     pub date: String,
     pub partition: String,
-    pub team: Team,
+    /// The team that stores the partition, or `None` if it is placed among all nodes.
+    pub team: Option<Team>,
     /// The number of rows, or `None` if they have not been counted yet.
     pub rows: Option<u64>,
     pub csv_bytes: u64,

@@ -16,9 +16,9 @@ pub mod merge;
 
 use std::sync::Arc;
 
-use arrow::array::{Array, ArrayRef, AsArray};
-use arrow::compute::{CastOptions, cast, cast_with_options};
-use arrow::datatypes::{DataType, Field, Float64Type, Int64Type, Schema, SchemaRef};
+use arrow::array::{Array, ArrayRef, Int64Array};
+use arrow::compute::{CastOptions, cast_with_options};
+use arrow::datatypes::{DataType, Field, Schema, SchemaRef};
 use arrow::error::ArrowError;
 use datafusion::common::tree_node::{TreeNode, TreeNodeRecursion};
 use datafusion::error::{DataFusionError, Result};
@@ -28,7 +28,8 @@ use datafusion::physical_expr::expressions::{
     BinaryExpr, CaseExpr, CastExpr, Column, InListExpr, IsNotNullExpr, IsNullExpr, Literal, NegativeExpr, NotExpr,
 };
 use datafusion::physical_expr::{PhysicalExpr, ScalarFunctionExpr};
-use overlay_columnar::float_order::{float_from_key, order_key};
+use overlay_columnar::ordered;
+use overlay_core::table::dictionary_type;
 
 use crate::wire_predicate::{decode, encode};
 
@@ -184,8 +185,8 @@ fn invalid_aggregate(reason: String) -> DataFusionError {
 /// Returns whether scanning nodes can group by `expr`: an unmodified string column, or a numeric, temporal or Boolean
 /// expression.
 pub fn is_supported_key(expr: &Arc<dyn PhysicalExpr>, table: &Schema) -> bool {
-    let is_string = expr.data_type(table).is_ok_and(|data_type| matches!(data_type, DataType::Dictionary(..)));
-    is_cheap_row_expression(expr, table) && (is_string && expr.is::<Column>() || is_int_encodable(expr, table))
+    let is_string = expr.data_type(table).is_ok_and(|data_type| matches!(data_type, DataType::Dictionary(..) | DataType::Utf8));
+is_cheap_row_expression(expr, table) && (is_string && expr.is::<Column>() || is_int_encodable(expr, table))
 }
 
 /// Returns whether scanning nodes can aggregate `expr`.
@@ -197,12 +198,9 @@ fn is_float(expr: &Arc<dyn PhysicalExpr>, table: &Schema) -> bool {
     expr.data_type(table).is_ok_and(|data_type| data_type == DataType::Float64)
 }
 
-/// Returns whether `expr` has a numeric, temporal or Boolean type that [`encode_as_integers`] supports.
+/// Returns whether [`encode_as_integers`] supports the type of `expr`.
 fn is_int_encodable(expr: &Arc<dyn PhysicalExpr>, table: &Schema) -> bool {
-    use DataType::{Boolean, Date32, Float64, Int8, Int16, Int32, Int64, Timestamp};
-    let is_supported =
-        |data_type| matches!(data_type, Boolean | Date32 | Float64 | Int8 | Int16 | Int32 | Int64 | Timestamp(..));
-    expr.data_type(table).is_ok_and(is_supported)
+expr.data_type(table).is_ok_and(|data_type| ordered::always_has_keys(&data_type))
 }
 
 /// Returns whether `expr` reads at least one column, is deterministic, and consists only of operations that cost about
@@ -260,6 +258,7 @@ fn state_schema(keys: &[Arc<dyn PhysicalExpr>], states: &[BoundState], table: &S
     for (index, key) in keys.iter().enumerate() {
         let data_type = match key.data_type(table)? {
             dictionary @ DataType::Dictionary(..) => dictionary,
+DataType::Utf8 => dictionary_type(),
             _ => DataType::Int64,
         };
         fields.push(Field::new(format!("key{index}"), data_type, true));
@@ -275,22 +274,12 @@ fn state_schema(keys: &[Arc<dyn PhysicalExpr>], states: &[BoundState], table: &S
 ///
 /// # Errors
 /// Fails if the type has no such encoding.
-pub fn encode_as_integers(values: &ArrayRef) -> Result<ArrayRef, ArrowError> {
-    match values.data_type() {
-        DataType::Float64 => Ok(Arc::new(values.as_primitive::<Float64Type>().unary::<_, Int64Type>(order_key))),
-        DataType::Date32 => cast(&cast(values, &DataType::Int32)?, &DataType::Int64),
-        _ => cast(values, &DataType::Int64),
-    }
+pub fn encode_as_integers(values: &ArrayRef) -> Result<Int64Array, ArrowError> {
+let unsupported = || ArrowError::CastError(format!("cannot aggregate values of type {}", values.data_type()));
+ordered::keys(values).ok_or_else(unsupported)
 }
 
-/// Decodes integers into values of `data_type`. The inverse of [`encode_as_integers`].
-pub fn decode_from_integers(numbers: &ArrayRef, data_type: &DataType) -> Result<ArrayRef, ArrowError> {
-    match data_type {
-        DataType::Float64 => Ok(Arc::new(numbers.as_primitive::<Int64Type>().unary::<_, Float64Type>(float_from_key))),
-        DataType::Date32 => exact_cast(&exact_cast(numbers, &DataType::Int32)?, data_type),
-        _ => exact_cast(numbers, data_type),
-    }
-}
+
 
 /// Casts `values`, failing if one is out of range for `data_type`.
 pub(crate) fn exact_cast(values: &dyn Array, data_type: &DataType) -> Result<ArrayRef, ArrowError> {

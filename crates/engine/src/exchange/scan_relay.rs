@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use arrow::datatypes::SchemaRef;
+
 use datafusion::common::plan_err;
 use datafusion::execution::TaskContext;
 use futures::future::BoxFuture;
@@ -63,8 +63,7 @@ pub struct ScanRelay {
     pub clock: Clock,
     /// Measures CPU time, whereas `clock` measures elapsed time.
     pub work_clock: Clock,
-    /// The table's schema.
-    pub schema: SchemaRef,
+    
     /// The functions that a predicate may call.
     pub functions: Arc<TaskContext>,
     pub cache: Option<Arc<dyn ScanCache>>,
@@ -156,9 +155,9 @@ impl ScanRun {
     }
 
     fn filter(&self) -> datafusion::error::Result<ZoneFilter> {
-        let ZoneScan { predicate, projection, scan_path, .. } = self.request.scan.as_ref();
-        let predicate = predicate.to_expression(&self.relay.functions, &self.relay.schema)?;
-        ZoneFilter::new(predicate, projection.clone(), &self.relay.schema, *scan_path)
+        let ZoneScan { table, predicate, projection, scan_path, .. } = self.request.scan.as_ref();
+        let predicate = predicate.to_expression(&self.relay.functions, table.arrow())?;
+        ZoneFilter::new(predicate, projection.clone(), table, *scan_path)
     }
 
     fn stage(&self) -> datafusion::error::Result<Option<ZoneStage>> {
@@ -166,8 +165,7 @@ impl ScanRun {
         if self.request.scan.projection.is_empty() || self.request.limit.is_some() {
             return plan_err!("a scan with a partial stage must project at least one column and must not have a limit");
         }
-        let ScanRelay { functions, schema, .. } = self.relay.as_ref();
-        ZoneStage::new(stage, functions, schema).map(Some)
+        ZoneStage::new(stage, &self.relay.functions, &self.request.scan.table).map(Some)
     }
 
     /// Returns the settings for merging the partial aggregates that pass through this node, or `None` if merging cannot
@@ -229,7 +227,7 @@ impl ScanRun {
         let mut stored = Vec::with_capacity(partitions.len());
         let mut missing = Vec::new();
         for id in partitions {
-            match self.relay.store.find(&id) {
+            match self.relay.store.find(&id).and_then(|partition| partition.in_table(&self.request.scan.table)) {
                 Some(partition) => stored.push((id, partition, self.request.zones.get(&id).cloned())),
                 None => missing.push(id),
             }

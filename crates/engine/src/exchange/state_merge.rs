@@ -208,7 +208,7 @@ fn read_block(results: &[ZoneResult], schema: &SchemaRef) -> Option<Option<RowBl
 #[cfg(test)]
 mod tests {
     use arrow::array::{AsArray, Int64Array, RecordBatch};
-    use arrow::datatypes::{DataType, Field, Int64Type, Schema};
+    use arrow::datatypes::Int64Type;
     use datafusion::execution::TaskContext;
     use overlay_core::Date;
     use overlay_core::api::query_id::QueryId;
@@ -249,10 +249,10 @@ mod tests {
     /// Incomplete, duplicate and unrequested partitions are forwarded unchanged.
     #[tokio::test]
     async fn merges_only_complete_partitions_once() {
-        let table = Arc::new(Schema::new(vec![Field::new("row", DataType::Int64, false)]));
+        let table = overlay_core::observations::table();
         let states = vec![PartialState { kind: StateKind::Count, argument: None }];
         let aggregate =
-            PartialAggregate { keys: Vec::new(), extra_keys: 0, states }.bind(&TaskContext::default(), &table).unwrap();
+            PartialAggregate { keys: Vec::new(), extra_keys: 0, states }.bind(&TaskContext::default(), table.arrow()).unwrap();
         let schema = Arc::clone(&aggregate.schema);
         let config = StateMergeConfig {
             groups: Arc::new(ZoneGroups::new(aggregate, &table).unwrap()),

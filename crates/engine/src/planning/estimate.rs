@@ -8,9 +8,15 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use arrow::array::{AsArray, Int64Array, RecordBatch};
+use arrow::array::TimestampSecondArray;
+use datafusion::physical_expr::expressions::Column;
+use overlay_core::stats::unix_seconds;
+use overlay_core::table::ColumnRole;
+use overlay_core::TableSchema;
+use overlay_columnar::ordered;
+use arrow::array::{Int64Array, RecordBatch};
 use arrow::compute::cast;
-use arrow::datatypes::{DataType, Int64Type, Schema, SchemaRef};
+use arrow::datatypes::{DataType, Schema};
 use datafusion::common::stats::Precision;
 use datafusion::common::{ColumnStatistics, ScalarValue, Statistics};
 use datafusion::physical_expr::PhysicalExpr;
@@ -18,6 +24,7 @@ use datafusion::physical_expr::expressions::CaseExpr;
 use overlay_columnar::float_order::float_from_key;
 use overlay_core::stats::{Bounds, ColumnStats, PartitionStats};
 
+use crate::range_predicate::key_bounds;
 use crate::aggregation::{BoundAggregate, encode_as_integers};
 use crate::exchange::leaf_reader::PinnedPartition;
 use crate::range_predicate::{RangePredicate, Term};
@@ -25,13 +32,13 @@ use crate::scan::predicate::project_expr;
 
 /// The selectivity of an unrecognized condition. This is DataFusion's default.
 const DEFAULT_SELECTIVITY: f64 = 0.2;
-/// The selectivity of a range on a measurement. Measurements cluster near their minimum, so interpolating between the
+/// The selectivity of a range on a field. Measurements cluster near their minimum, so interpolating between the
 /// bounds would be misleading.
 const RANGE_SELECTIVITY: f64 = 0.33;
-/// The selectivity of an equality on a measurement.
+/// The selectivity of an equality on a field.
 const EQUALITY_SELECTIVITY: f64 = 0.02;
-/// The selectivity of an equality on a site's name or id. A partition has a few hundred sites.
-const SITE_SELECTIVITY: f64 = 0.002;
+/// The selectivity of an equality on a tag whose values are not listed. A partition has a few hundred series.
+const SERIES_SELECTIVITY: f64 = 0.002;
 
 /// The assumed number of distinct values of a categorical key, such as a CASE expression. The AQI has six categories.
 const CATEGORY_COUNT: f64 = 6.0;
@@ -47,7 +54,7 @@ pub enum LeafFilter<'a> {
 }
 
 /// Estimates the number of matching rows. Returns `None` if a partition has no statistics.
-pub fn estimate_matching_rows(partitions: &[PinnedPartition], filter: &LeafFilter<'_>, schema: &Schema) -> Option<f64> {
+pub fn estimate_matching_rows(partitions: &[PinnedPartition], filter: &LeafFilter<'_>, table: &TableSchema) -> Option<f64> {
     let partition_rows = |partition: &PinnedPartition| {
         let stats = partition.stats.as_ref()?;
         let fraction = match filter {
@@ -55,7 +62,7 @@ pub fn estimate_matching_rows(partitions: &[PinnedPartition], filter: &LeafFilte
             LeafFilter::Other => DEFAULT_SELECTIVITY,
             LeafFilter::Range(conjunction) if !conjunction.may_match(stats) => 0.0,
             LeafFilter::Range(conjunction) => {
-                conjunction.terms.iter().map(|term| selectivity(term, stats, schema)).product()
+                conjunction.terms.iter().map(|term| selectivity(term, stats, table)).product()
             }
         };
         Some(stats.rows as f64 * fraction)
@@ -67,12 +74,10 @@ pub fn estimate_matching_rows(partitions: &[PinnedPartition], filter: &LeafFilte
 pub fn leaf_statistics(
     partitions: &[PinnedPartition],
     filter: &LeafFilter<'_>,
-    schema: &Schema,
-    projection: &[usize],
-    limit: Option<u64>,
-) -> Statistics {
+    table: &TableSchema, projection: &[usize], limit: Option<u64>) -> Statistics {
+let schema = table.arrow();
     let stats = partitions.iter().map(|partition| partition.stats.as_ref()).collect::<Option<Vec<_>>>();
-    let (Some(rows), Some(stats)) = (estimate_matching_rows(partitions, filter, schema), stats) else {
+    let (Some(rows), Some(stats)) = (estimate_matching_rows(partitions, filter, table), stats) else {
         let column_statistics = vec![ColumnStatistics::new_unknown(); projection.len()];
         return Statistics { num_rows: Precision::Absent, total_byte_size: Precision::Absent, column_statistics };
     };
@@ -82,7 +87,9 @@ pub fn leaf_statistics(
     let bytes = rows.saturating_mul(width.sum::<usize>().max(1));
     let statistics_for = |column: &usize| {
         let exact = column_statistics(schema, *column, &stats);
-        if is_exact && limit.is_none() { exact } else { exact.to_inexact() }
+        // DataFusion treats a column with equal exact bounds as a constant, even if it has nulls.
+let is_misleading = exact.is_singleton() && schema.field(*column).is_nullable();
+if is_exact && limit.is_none() && !is_misleading { exact } else { exact.to_inexact() }
     };
     Statistics {
         num_rows: if is_exact { Precision::Exact(rows) } else { Precision::Inexact(rows) },
@@ -91,27 +98,40 @@ pub fn leaf_statistics(
     }
 }
 
-/// Estimates the number of groups per input row, from 0 to 1. A site has one row per hour, so the ratio is 1 when
-/// grouping by site and hour, and 1/24 when grouping by site and day.
-pub fn groups_per_row(aggregate: &BoundAggregate, partitions: &[PinnedPartition], table: &SchemaRef) -> f64 {
+/// Estimates the number of groups per input row, from 0 to 1. A series is assumed to have one row per hour, so the
+/// ratio is 1 when grouping by series and hour, and 1/24 when grouping by series and day.
+pub fn groups_per_row(aggregate: &BoundAggregate, partitions: &[PinnedPartition], table: &TableSchema) -> f64 {
     let Some(stats) = partitions.iter().find_map(|partition| partition.stats.as_ref()) else { return 0.0 };
-    let hours = 24 * partitions.len().min(PARTITIONS_PER_NODE);
+    if aggregate.keys.iter().any(|key| is_mostly_distinct(key, stats, table)) {
+return 1.0;
+}
+let hours = 24 * partitions.len().min(PARTITIONS_PER_NODE);
     let cardinalities: Vec<_> =
         aggregate.keys.iter().map(|key| KeyCardinality::estimate(key, stats, hours, table)).collect();
     let (keys, extra_keys) = cardinalities.split_at(cardinalities.len() - aggregate.extra_keys);
     let ratio_with = |extra_key: &Option<KeyCardinality>| {
         let keys = keys.iter().chain([extra_key]).flatten();
-        let site_fraction = if keys.clone().any(|key| key.identifies_site) { 1.0 } else { SITE_SELECTIVITY };
-        site_fraction * keys.map(|key| key.distinct_values).product::<f64>() / hours as f64
+        let series_fraction = if keys.clone().any(|key| key.identifies_series) { 1.0 } else { SERIES_SELECTIVITY };
+        series_fraction * keys.map(|key| key.distinct_values).product::<f64>() / hours as f64
     };
     extra_keys.iter().map(ratio_with).sum::<f64>().max(ratio_with(&None)).min(1.0)
 }
 
+/// Returns whether `key` is a field that is likely to differ in most rows: a plain string, or an integer such as an order
+/// number whose range exceeds the number of rows.
+fn is_mostly_distinct(key: &Arc<dyn PhysicalExpr>, stats: &PartitionStats, table: &TableSchema) -> bool {
+let Some(column) = key.downcast_ref::<Column>().map(Column::index).filter(|column| !table.is_tag(*column)) else { return false };
+match (&table.columns[column].data_type, stats.column(column)) {
+(DataType::Int32 | DataType::Int64, Some(ColumnStats::Integers(bounds))) => bounds.max.abs_diff(bounds.min) > stats.rows,
+(data_type, _) => *data_type == DataType::Utf8,
+}
+}
+
 /// The estimated cardinality of a grouping key.
 struct KeyCardinality {
-    /// Whether the key distinguishes sites.
-    identifies_site: bool,
-    /// The number of distinct values among the rows of one site and parameter.
+    /// Whether the key distinguishes series.
+    identifies_series: bool,
+    /// The number of distinct values among the rows of one series.
     distinct_values: f64,
 }
 
@@ -121,8 +141,8 @@ impl KeyCardinality {
         key: &Arc<dyn PhysicalExpr>,
         stats: &PartitionStats,
         hours: usize,
-        table: &SchemaRef,
-    ) -> Option<KeyCardinality> {
+        schema: &TableSchema) -> Option<KeyCardinality> {
+let table = schema.arrow();
         let is_category =
             key.is::<CaseExpr>() || matches!(key.data_type(table).ok()?, DataType::Boolean | DataType::Int8);
         let (key, columns) = project_expr(key, table).ok()?;
@@ -130,48 +150,50 @@ impl KeyCardinality {
         let distinct_values = match columns.as_slice() {
             _ if is_category => CATEGORY_COUNT,
             [time] if is_time(time) => {
-                let seconds = Int64Array::from_iter_values((0..hours as i64).map(|hour| hour * 3600));
+                let seconds = TimestampSecondArray::from_iter_values((0..hours as i64).map(|hour| hour * 3600));
                 let times = vec![cast(&seconds, table.field(*time).data_type()).ok()?];
                 let times = RecordBatch::try_new(Arc::new(table.project(&columns).ok()?), times).ok()?;
                 let values = encode_as_integers(&key.evaluate(&times).ok()?.into_array(hours).ok()?).ok()?;
-                values.as_primitive::<Int64Type>().iter().collect::<BTreeSet<_>>().len() as f64
+                values.iter().collect::<BTreeSet<_>>().len() as f64
             }
-            _ if columns.iter().any(|column| is_time(column) || table.field(*column).is_nullable()) => {
+            _ if columns.iter().any(|column| !schema.is_tag(*column)) => {
                 1.0 / EQUALITY_SELECTIVITY
             }
             _ => {
                 let has_value_list = |column: &usize| matches!(stats.column(*column), Some(ColumnStats::Texts(_)));
                 return Some(KeyCardinality {
-                    identifies_site: !columns.iter().all(has_value_list),
+                    identifies_series: !columns.iter().all(has_value_list),
                     distinct_values: 1.0,
                 });
             }
         };
-        Some(KeyCardinality { identifies_site: false, distinct_values })
+        Some(KeyCardinality { identifies_series: false, distinct_values })
     }
 }
 
 /// Estimates the fraction of a partition's rows that satisfy `term`.
 ///
-/// Nullable columns are measurements, which cluster near their minimum. Non-nullable columns are locations and times,
-/// which are assumed to be uniform between their bounds.
-fn selectivity(term: &Term, stats: &PartitionStats, schema: &Schema) -> f64 {
-    let (field, column_stats) = (schema.field(term.column()), stats.column(term.column()));
+/// Fields are measurements, which cluster near their minimum. Tags and times are assumed to be uniform between their
+/// bounds.
+fn selectivity(term: &Term, stats: &PartitionStats, table: &TableSchema) -> f64 {
+let (column, column_stats) = (&table.columns[term.column()], stats.column(term.column()));
     match (term, column_stats) {
         (Term::Text { any_of, .. }, Some(ColumnStats::Texts(texts))) => {
             any_of.iter().filter(|text| texts.contains(text)).count() as f64 / texts.len().max(1) as f64
         }
-        (Term::Text { any_of, .. }, _) => (any_of.len() as f64 * SITE_SELECTIVITY).min(1.0),
+        (Term::Text { any_of, .. }, _) => (any_of.len() as f64 * SERIES_SELECTIVITY).min(1.0),
         (Term::Number { low: i64::MIN, high: i64::MAX, .. }, _) => 1.0,
-        (Term::Number { low, high, .. }, _) if field.is_nullable() && low == high => EQUALITY_SELECTIVITY,
-        (Term::Number { .. }, _) if field.is_nullable() => RANGE_SELECTIVITY,
+        (Term::Number { low, high, .. }, _) if column.role == ColumnRole::Field && low == high => EQUALITY_SELECTIVITY,
+        (Term::Number { .. }, _) if column.role == ColumnRole::Field => RANGE_SELECTIVITY,
         (Term::Number { low, high, .. }, Some(ColumnStats::Floats(span))) => span_selectivity(*span, *low, *high),
-        // Each hour of a day has about the same number of rows.
-        (Term::Number { low, high, .. }, Some(ColumnStats::Integers(hours))) => {
-            let hour_count = |seconds: i64| seconds as f64 / 3600.0 + 1.0;
-            let (low, high) = (hours.min.max(*low), hours.max.min(*high));
-            (hour_count(high.saturating_sub(low).max(0)) / hour_count(hours.max - hours.min)).min(1.0)
-        }
+        (Term::Number { low, high, .. }, Some(ColumnStats::Integers(span))) => {
+let count = |width: u64| match column.role {
+ColumnRole::Time => unix_seconds(width as i64, &column.data_type) as f64 / 3600.0 + 1.0,
+_ => width as f64 + 1.0,
+};
+let (low, high) = (span.min.max(*low), span.max.min(*high));
+(count(high.max(low).abs_diff(low)) / count(span.max.abs_diff(span.min))).clamp(0.0, 1.0)
+}
         (Term::Number { .. }, _) => DEFAULT_SELECTIVITY,
     }
 }
@@ -180,7 +202,7 @@ fn selectivity(term: &Term, stats: &PartitionStats, schema: &Schema) -> f64 {
 fn span_selectivity(span: Bounds<f64>, low: i64, high: i64) -> f64 {
     let (low, high) = (span.min.max(float_from_key(low)), span.max.min(float_from_key(high)));
     match span.max - span.min {
-        width if width > 0.0 => ((high - low) / width).clamp(SITE_SELECTIVITY, 1.0),
+        width if width > 0.0 => ((high - low) / width).clamp(SERIES_SELECTIVITY, 1.0),
         _ => 1.0,
     }
 }
@@ -209,82 +231,56 @@ fn column_statistics(schema: &Schema, column: usize, stats: &[&PartitionStats]) 
 
 /// Returns the minimum and maximum over all partitions, in the column's type.
 fn overall_bounds(data_type: &DataType, per_partition: &[&ColumnStats]) -> Option<(ScalarValue, ScalarValue)> {
-    let floats = per_partition.iter().map(|stats| match stats {
-        ColumnStats::Floats(bounds) => Some(*bounds),
-        _ => None,
-    });
-    if let Some(bounds) = union_of_bounds(floats, f64::min, f64::max) {
-        return Some((ScalarValue::Float64(Some(bounds.min)), ScalarValue::Float64(Some(bounds.max))));
-    }
-    let integers = per_partition.iter().map(|stats| match stats {
-        ColumnStats::Integers(bounds) => Some(*bounds),
-        _ => None,
-    });
-    let bounds = union_of_bounds(integers, i64::min, i64::max)?;
-    let to_scalar = |value: i64| -> Option<ScalarValue> {
-        Some(match data_type {
-            DataType::Int8 => ScalarValue::Int8(Some(i8::try_from(value).ok()?)),
-            DataType::Int16 => ScalarValue::Int16(Some(i16::try_from(value).ok()?)),
-            DataType::Timestamp(_, zone) => ScalarValue::TimestampSecond(Some(value), zone.clone()),
-            _ => return None,
-        })
-    };
-    to_scalar(bounds.min).zip(to_scalar(bounds.max))
+let union = |all: Bounds<i64>, next: Bounds<i64>| Bounds { min: all.min.min(next.min), max: all.max.max(next.max) };
+let bounds = per_partition.iter().map(|stats| key_bounds(stats)).reduce(|all, next| Some(union(all?, next?)))??;
+let values = ordered::from_keys(&Int64Array::from(vec![bounds.min, bounds.max]), data_type).ok()?;
+ScalarValue::try_from_array(&values, 0).ok().zip(ScalarValue::try_from_array(&values, 1).ok())
 }
 
-/// Returns the union of `bounds`, or `None` if there are none or one is missing.
-fn union_of_bounds<T: Copy>(
-    bounds: impl Iterator<Item = Option<Bounds<T>>>,
-    min: fn(T, T) -> T,
-    max: fn(T, T) -> T,
-) -> Option<Bounds<T>> {
-    let merge = |all: Bounds<T>, next: Bounds<T>| Bounds { min: min(all.min, next.min), max: max(all.max, next.max) };
-    bounds.reduce(|all, next| Some(merge(all?, next?)))?
-}
+
 
 #[cfg(test)]
 mod tests {
     use overlay_columnar::float_order::order_key;
     use overlay_core::stats::PartitionStats;
     use overlay_core::{Date, PartitionId};
-    use overlay_ingest::observations;
+    use overlay_core::observations;
 
     use super::*;
 
     fn partition(day: u8, rows: u64) -> PinnedPartition {
         let date = Date::new(2020, 8, day).unwrap();
-        let stats = PartitionStats::from_keys(
+        let stats = PartitionStats::from_columns(
             rows,
             [
                 (
-                    "parameters",
-                    Some(ColumnStats::Texts(
+                    3,
+                    (ColumnStats::Texts(
                         ["CO", "OZONE", "PM2.5", "SO2"].map(str::to_owned).into_iter().collect::<Arc<[String]>>(),
                     )),
                 ),
                 (
-                    "utc",
-                    Some(ColumnStats::Integers(Bounds {
+                    2, (ColumnStats::Integers(Bounds {
                         min: date.unix_seconds() + 3600,
                         max: date.unix_seconds() + 82_800,
                     })),
                 ),
-                ("latitude", Some(ColumnStats::Floats(Bounds { min: 30.0, max: 50.0 }))),
-                ("concentration", Some(ColumnStats::Floats(Bounds { min: f64::from(day) - 30.0, max: 7294.0 }))),
-                ("aqi", Some(ColumnStats::Integers(Bounds { min: 0, max: 500 }))),
+                (0, (ColumnStats::Floats(Bounds { min: 30.0, max: 50.0 }))),
+                (4, (ColumnStats::Floats(Bounds { min: f64::from(day) - 30.0, max: 7294.0 }))),
+                (7, (ColumnStats::Integers(Bounds { min: 0, max: 500 }))),
             ],
         );
         PinnedPartition { id: PartitionId { date, digest: 0 }, stats: Some(stats) }
     }
 
     fn column(name: &str) -> usize {
-        observations().index_of(name).unwrap()
+        observations::table().arrow().index_of(name).unwrap()
     }
 
     #[test]
     fn unfiltered_statistics_are_exact() {
         let partitions = [partition(10, 100), partition(14, 20)];
-        let (schema, no_filter) = (observations(), LeafFilter::Unfiltered);
+        let (schema, no_filter) = (observations::table(), LeafFilter::Unfiltered);
         let projection = ["concentration", "aqi", "parameter", "utc", "full_aqs_id"].map(column);
         let statistics = leaf_statistics(&partitions, &no_filter, &schema, &projection, None);
         assert_eq!(statistics.num_rows, Precision::Exact(120));
@@ -295,7 +291,7 @@ mod tests {
         assert_eq!(statistics.column_statistics[2].distinct_count, Precision::Inexact(4));
         assert_eq!(statistics.column_statistics[4], ColumnStatistics::new_unknown());
         for (column, field) in
-            statistics.column_statistics.iter().zip(projection.map(|column| schema.field(column).clone()))
+            statistics.column_statistics.iter().zip(projection.map(|column| schema.arrow().field(column).clone()))
         {
             for bound in [&column.min_value, &column.max_value].into_iter().filter_map(|bound| bound.get_value()) {
                 assert_eq!(&bound.data_type(), field.data_type(), "{}", field.name());
@@ -313,7 +309,7 @@ mod tests {
 
     #[test]
     fn each_condition_lowers_the_estimate() {
-        let (partitions, schema) = ([partition(10, 1000), partition(14, 1000)], observations());
+        let (partitions, schema) = ([partition(10, 1000), partition(14, 1000)], observations::table());
         let estimate = |conjunction: &RangePredicate| {
             let statistics = leaf_statistics(&partitions, &LeafFilter::Range(conjunction), &schema, &[4], None);
             assert!(matches!(statistics.num_rows, Precision::Inexact(_)), "{statistics:?}");

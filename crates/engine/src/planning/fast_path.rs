@@ -8,10 +8,10 @@
 
 use std::sync::Arc;
 
-use arrow::datatypes::SchemaRef;
+use datafusion::common::DFSchemaRef;
+use arrow::datatypes::Schema;
 use datafusion::common::tree_node::TreeNode;
-use datafusion::common::{DFSchema, ToDFSchema};
-use datafusion::error::Result;
+use datafusion::common::ToDFSchema;
 use datafusion::execution::SessionState;
 use datafusion::execution::context::ExecutionProps;
 use datafusion::logical_expr::Expr;
@@ -30,6 +30,8 @@ use overlay_cluster::routing::DatasetId;
 use overlay_core::api::request::RangeFilter;
 use overlay_core::time_zone::TimeZone;
 
+use super::sql::column_scope::normalize_ident;
+use crate::exchange::leaf_reader::PinnedTable;
 use super::leaf::OverlayScanExec;
 use super::range_filter::filter_expr;
 use super::row_count::RowCountExec;
@@ -44,7 +46,8 @@ use crate::wire_predicate::WirePredicate;
 /// A query that the fast path has recognized.
 #[derive(Debug)]
 pub struct FastPathQuery {
-    dataset: DatasetId,
+dataset: DatasetId,
+columns: DFSchemaRef,
     selection: FastPathSelection,
     condition: Option<Expr>,
 }
@@ -57,64 +60,56 @@ enum FastPathSelection {
     Count,
 }
 
-/// The parsed templates `SELECT * FROM table` and `SELECT count(*) FROM table`.
-struct StatementTemplates {
-    select_all: Option<Statement>,
-    select_counts: Vec<Statement>,
-}
+
 
 /// Recognizes and plans simple single-table queries.
 pub struct FastPathPlanner {
-    schema: SchemaRef,
-    df_schema: Arc<DFSchema>,
-    /// The templates, indexed by dataset.
-    templates: Vec<StatementTemplates>,
+/// The parsed statement `SELECT * FROM t`, without the table's name.
+select_all: Option<Statement>,
+/// The same for the spellings of `SELECT count(*) FROM t`.
+select_counts: Vec<Statement>,
+}
+
+impl Default for FastPathPlanner {
+fn default() -> FastPathPlanner {
+let template = |columns: &str| {
+let mut statement = sql_policy::parse(&format!("SELECT {columns} FROM t"), &[]).ok()?;
+take_table_name(as_select_mut(&mut statement)?).map(|_| statement)
+};
+FastPathPlanner { select_all: template("*"), select_counts: ["count(*)", "COUNT(*)"].into_iter().filter_map(template).collect() }
+}
 }
 
 impl FastPathPlanner {
-    /// Creates a planner for the named tables, which are listed in dataset order.
-    pub fn new(tables: &[String], schema: &SchemaRef) -> Result<FastPathPlanner> {
-        let statements = |table: &String| {
-            let parse = |columns: &str| sql_policy::parse(&format!("SELECT {columns} FROM {table}"), schema).ok();
-            let select_counts = ["count(*)", "COUNT(*)"].into_iter().filter_map(parse).collect();
-            StatementTemplates { select_all: parse("*"), select_counts }
-        };
-        Ok(FastPathPlanner {
-            schema: Arc::clone(schema),
-            df_schema: Arc::new(Arc::clone(schema).to_dfschema()?),
-            templates: tables.iter().map(statements).collect(),
-        })
-    }
 
-    /// Returns the table schema.
-    pub fn schema(&self) -> &SchemaRef {
-        &self.schema
-    }
+
+
 
     /// Recognizes a statement of the form `SELECT columns FROM table [WHERE condition]`.
     ///
     /// The recognized parts are removed, and the remainder must equal a template. This ensures that no clause is
     /// overlooked.
-    pub fn recognize_sql(&self, statement: &Statement, state: &SessionState) -> Option<FastPathQuery> {
+    pub fn recognize_sql(&self, statement: &Statement, tables: &[PinnedTable], state: &SessionState) -> Option<FastPathQuery> {
         let mut remainder = statement.clone();
         let select = as_select_mut(&mut remainder)?;
-        let condition = select.selection.take();
-        let (dataset, selection) = DatasetId::enumerate(&self.templates)
-            .find_map(|(dataset, table)| Some((dataset, self.match_template(table, &remainder)?)))?;
+        let (condition, name) = (select.selection.take(), take_table_name(select)?);
+let (dataset, table) = DatasetId::enumerate(tables).find(|(_, table)| *table.name == name)?;
+let selection = self.match_template(table.schema.arrow(), &remainder)?;
+let columns = Arc::clone(table.schema.arrow()).to_dfschema_ref().ok()?;
         let to_logical =
-            |expr| state.create_logical_expr_from_sql_expr(ast::ExprWithAlias { expr, alias: None }, &self.df_schema);
-        let condition = condition.map(to_logical).transpose().ok()?;
-        Some(FastPathQuery { dataset, selection, condition })
+            |expr| state.create_logical_expr_from_sql_expr(ast::ExprWithAlias { expr, alias: None }, &columns);
+let condition = condition.map(to_logical).transpose().ok()?;
+        Some(FastPathQuery { dataset, columns, selection, condition })
     }
 
-    /// Returns the selection if `statement`, whose condition has been removed, matches one of the table's templates.
-    fn match_template(&self, templates: &StatementTemplates, statement: &Statement) -> Option<FastPathSelection> {
-        if templates.select_counts.contains(statement) {
+    /// Returns the selection if `statement`, whose table and condition have been removed, matches a template.
+    fn match_template(&self, schema: &Schema, statement: &Statement) -> Option<FastPathSelection> {
+        if self.select_counts.contains(statement) {
             return Some(FastPathSelection::Count);
         }
-        let select_all = templates.select_all.as_ref()?;
+        let select_all = self.select_all.as_ref()?;
         if select_all == statement {
-            return Some(FastPathSelection::Columns((0..self.schema.fields().len()).collect()));
+            return Some(FastPathSelection::Columns((0..schema.fields().len()).collect()));
         }
         let (mut template, mut remainder) = (select_all.clone(), statement.clone());
         let names = std::mem::take(&mut as_select_mut(&mut remainder)?.projection);
@@ -122,39 +117,31 @@ impl FastPathPlanner {
         if template != remainder {
             return None;
         }
-        Some(FastPathSelection::Columns(names.iter().map(|name| self.column_index(name)).collect::<Option<Vec<_>>>()?))
+        Some(FastPathSelection::Columns(names.iter().map(|name| column_index(name, schema)).collect::<Option<Vec<_>>>()?))
     }
 
-    fn column_index(&self, item: &ast::SelectItem) -> Option<usize> {
-        match item {
-            ast::SelectItem::UnnamedExpr(ast::Expr::Identifier(name)) if name.quote_style.is_none() => {
-                self.schema.index_of(&name.value).ok()
-            }
-            _ => None,
-        }
-    }
+
 
     /// Recognizes a range query on `dataset`. Returns `None` if it lists an unknown or duplicate column.
     pub fn recognize_range(
         &self,
         dataset: DatasetId,
-        filter: &RangeFilter,
-        partitions: &[PinnedPartition],
-        zone: TimeZone,
-    ) -> Option<FastPathQuery> {
+        filter: &RangeFilter, table: &PinnedTable, zone: TimeZone) -> Option<FastPathQuery> {
+let schema = table.schema.arrow();
         let mut columns = Vec::new();
         for name in &filter.columns {
-            let column = self.schema.index_of(name).ok()?;
+            let column = schema.index_of(name).ok()?;
             if columns.contains(&column) {
                 return None;
             }
             columns.push(column);
         }
         if columns.is_empty() {
-            columns.extend(0..self.schema.fields().len());
+            columns.extend(0..schema.fields().len());
         }
-        let condition = filter_expr(filter, partitions, zone).ok()?;
-        Some(FastPathQuery { dataset, selection: FastPathSelection::Columns(columns), condition })
+        let condition = filter_expr(filter, table, zone).ok()?;
+let selection = FastPathSelection::Columns(columns);
+Some(FastPathQuery { dataset, columns: Arc::clone(schema).to_dfschema_ref().ok()?, selection, condition })
     }
 
     /// Builds the physical plan. No request is sent yet.
@@ -166,11 +153,13 @@ impl FastPathPlanner {
         limit: Option<u64>,
         zone: TimeZone,
     ) -> Option<Arc<dyn ExecutionPlan>> {
-        let (predicate, conjunction) = match &query.condition {
+        let table = query.dataset.get_in(&context.tables).filter(|table| !table.is_hidden())?;
+let table_schema = table.schema.arrow();
+let (predicate, conjunction) = match &query.condition {
             None => (None, RangePredicate::default()),
             Some(condition) => {
-                let predicate = self.to_physical(condition, state, zone)?;
-                let conjunction = RangePredicate::from_expr(&predicate, &self.schema)?;
+                let predicate = to_physical(condition, &query.columns, state, zone)?;
+                let conjunction = RangePredicate::from_expr(&predicate, table_schema)?;
                 (Some(predicate), conjunction)
             }
         };
@@ -188,14 +177,15 @@ impl FastPathPlanner {
             return None;
         }
         let may_match = |partition: &&PinnedPartition| partition.may_match(&conjunction);
-        let table = query.dataset.get_in(&context.tables).filter(|table| !table.is_hidden())?;
+        
         let (remaining, pruned): (Vec<&PinnedPartition>, Vec<&PinnedPartition>) =
             table.partitions.iter().partition(may_match);
-        let schema = Arc::new(self.schema.project(&projection).ok()?);
+        let schema = Arc::new(table_schema.project(&projection).ok()?);
         let scan = ZoneScan {
+table: table.schema.clone(),
             leaf: 0,
             projection: projection.clone(),
-            predicate: WirePredicate::from_expression(predicate.as_ref(), &self.schema).ok()?,
+            predicate: WirePredicate::from_expression(predicate.as_ref(), table_schema).ok()?,
             stage: None,
             scan_path: context.scan_path,
         };
@@ -211,7 +201,7 @@ impl FastPathPlanner {
         }
         if projection != columns {
             let output_exprs = columns.iter().map(|column| {
-                let name = self.schema.field(*column).name();
+                let name = table_schema.field(*column).name();
                 let index = projection.iter().position(|other| other == column)?;
                 Some(ProjectionExpr { expr: Arc::new(Column::new(name, index)), alias: name.clone() })
             });
@@ -223,9 +213,11 @@ impl FastPathPlanner {
         Some(plan)
     }
 
-    /// Converts the condition to a physical expression over the table's columns, with constants cast to the column
+    }
+
+/// Converts the condition to a physical expression over the table's columns, with constants cast to the column
     /// types.
-    fn to_physical(&self, condition: &Expr, state: &SessionState, zone: TimeZone) -> Option<Arc<dyn PhysicalExpr>> {
+    fn to_physical(condition: &Expr, columns: &DFSchemaRef, state: &SessionState, zone: TimeZone) -> Option<Arc<dyn PhysicalExpr>> {
         // Simplification folds constants, so accept only expressions that are cheap to evaluate.
         let is_plain = |expr: &Expr| {
             matches!(
@@ -237,16 +229,31 @@ impl FastPathPlanner {
             return None;
         }
         let context = SimplifyContext::builder()
-            .with_schema(Arc::clone(&self.df_schema))
+            .with_schema(Arc::clone(columns))
             .with_config_options(Arc::clone(state.config_options()))
             .build();
         let simplifier = ExprSimplifier::new(context);
-        let coerce = |expr| simplifier.coerce(expr, &self.df_schema);
-        let typed = analysis::rewrite_expression(condition.clone(), &self.df_schema, zone, coerce).ok()?;
-        let simplified = to_time_ranges(simplifier.simplify(typed).ok()?, &self.df_schema).ok()?;
+        let coerce = |expr| simplifier.coerce(expr, columns);
+        let typed = analysis::rewrite_expression(condition.clone(), columns, zone, coerce).ok()?;
+        let simplified = to_time_ranges(simplifier.simplify(typed).ok()?, columns).ok()?;
         let planning = PhysicalPlanningContext::default();
-        create_physical_expr(&simplified, &self.df_schema, &ExecutionProps::new(), &planning).ok()
-    }
+        create_physical_expr(&simplified, columns, &ExecutionProps::new(), &planning).ok()
+}
+
+fn column_index(item: &ast::SelectItem, schema: &Schema) -> Option<usize> {
+match item {
+ast::SelectItem::UnnamedExpr(ast::Expr::Identifier(name)) => schema.index_of(&normalize_ident(name)).ok(),
+_ => None,
+}
+}
+
+/// Removes and returns the name of the first table, if it is unqualified.
+fn take_table_name(select: &mut ast::Select) -> Option<String> {
+let ast::TableFactor::Table { name, .. } = &mut select.from.first_mut()?.relation else { return None };
+match std::mem::take(&mut name.0).as_slice() {
+[name] => name.as_ident().map(normalize_ident),
+_ => None,
+}
 }
 
 /// Returns the statement's `SELECT`, or `None` if the statement is not a single `SELECT`.

@@ -1,4 +1,4 @@
-//! `HashWindowExec`, which computes `lag`, `lead` and ranks per site without sorting all rows.
+//! `HashWindowExec`, which computes `lag`, `lead` and ranks per series without sorting all rows.
 //!
 //! DataFusion sorts by the string partition key and then evaluates these functions one row at a time. This operator
 //! partitions rows by hashing, sorts each window partition separately, and passes it whole to DataFusion's functions,
@@ -26,8 +26,9 @@ use datafusion::physical_plan::{
     DisplayAs, DisplayFormatType, Distribution, ExecutionPlan, InputDistributionRequirements, PlanProperties,
 };
 use futures::{TryStreamExt, stream};
-use overlay_ingest::schema::SITE_COLUMNS;
 
+
+use super::leaf::OverlayScanExec;
 use super::unary_operator::unary_operator;
 
 /// The supported functions. They ignore the frame and are fast for any number of rows.
@@ -45,6 +46,18 @@ pub fn optimize(plan: Arc<dyn ExecutionPlan>) -> Result<Arc<dyn ExecutionPlan>> 
         Ok(replacement.map_or(Transformed::no(plan), |hashed| Transformed::yes(Arc::new(hashed) as _)))
     });
     rewritten.data()
+}
+
+/// Returns whether a table that `plan` reads has a column `name` that divides its rows into many series.
+fn identifies_series(plan: &Arc<dyn ExecutionPlan>, name: &str) -> bool {
+let Some(leaf) = plan.downcast_ref::<OverlayScanExec>() else {
+return plan.children().into_iter().any(|child| identifies_series(child, name));
+};
+let table = leaf.table();
+let mut stats = leaf.pinned_partitions().iter().filter_map(|partition| partition.stats.as_ref());
+let mut columns = table.series_key.last().into_iter().chain(&table.series_labels);
+// The statistics list a column's strings only if there are few.
+columns.find(|column| table.columns[**column].name == name).is_some_and(|column| stats.all(|stats| stats.strings(*column).is_none()))
 }
 
 /// The window functions to compute and their partition keys.
@@ -79,18 +92,18 @@ impl HashedWindow {
         // Dictionary columns are not supported, because every output batch would carry the dictionaries of all table
         // partitions.
         let has_dictionary = schema.fields().iter().any(|field| matches!(field.data_type(), DataType::Dictionary(..)));
-        // Require a key that identifies the site. A window partition is computed without yielding, and with other keys
+        // Require a key that identifies the series. A window partition is computed without yielding, and with other keys
         // a single partition could contain most of the rows.
-        let is_by_site = keys.iter().any(|key| SITE_COLUMNS.contains(&schema.field(*key).name().as_str()));
+        let is_by_series = keys.iter().any(|key| identifies_series(window.input(), schema.field(*key).name()));
         let order = first.order_by().iter().map(|key| Arc::clone(&key.expr));
         let operands = functions.iter().flat_map(|function| function.expressions()).chain(order);
         let widths = operands.map(|operand| operand.data_type(&schema).ok()?.primitive_width());
         let computed_bytes = widths.sum::<Option<usize>>()? + functions.len() * size_of::<u64>();
-        let is_eligible = are_string_views && !has_dictionary && is_by_site && !first.order_by().is_empty();
+        let is_eligible = are_string_views && !has_dictionary && is_by_series && !first.order_by().is_empty();
         is_eligible.then(|| HashedWindow { functions: functions.to_vec(), keys, computed_bytes, schema })
     }
 
-    /// Returns the row indices of each window partition. The rows of one site and day are adjacent, so the key is
+    /// Returns the row indices of each window partition. The rows of a series are adjacent in a partition, so the key is
     /// hashed only once per run of equal keys.
     fn partition_rows(&self, rows: &RecordBatch, memory: &MemoryReservation) -> Result<Vec<Vec<u32>>> {
         /// The bytes for a partition's index list and hash entry, in tables that may be half empty.

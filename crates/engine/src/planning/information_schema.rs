@@ -4,7 +4,7 @@
 use std::sync::Arc;
 
 use arrow::array::{ArrayRef, Int32Array, RecordBatch, StringArray};
-use arrow::datatypes::{DataType, SchemaRef};
+use arrow::datatypes::DataType;
 use datafusion::catalog::{MemorySchemaProvider, SchemaProvider};
 use datafusion::datasource::MemTable;
 use datafusion::error::Result;
@@ -13,7 +13,9 @@ use datafusion::sql::sqlparser::ast::{
 };
 use overlay_columnar::sql_type::sql_type;
 use overlay_core::api::request::{CATALOG, SCHEMA};
-use overlay_ingest::schema::column_description;
+use overlay_core::TableSchema;
+
+use super::query_tables::NamedSchema;
 
 /// The schema name that the SQL standard specifies.
 pub const INFORMATION_SCHEMA: &str = "information_schema";
@@ -21,14 +23,14 @@ pub const INFORMATION_SCHEMA: &str = "information_schema";
 /// table therefore produces the usual error.
 pub const DESCRIPTIONS_SCHEMA: &str = "descriptions";
 
-/// Returns the names and providers of the metadata schemas for `tables`, all of which have `columns`.
-pub fn schemas(tables: &[String], columns: &SchemaRef) -> Result<[(&'static str, Arc<dyn SchemaProvider>); 2]> {
+/// Returns the names and providers of the metadata schemas for `tables`.
+pub fn schemas(tables: &[NamedSchema]) -> Result<[(&'static str, Arc<dyn SchemaProvider>); 2]> {
     let (information, descriptions) = (MemorySchemaProvider::new(), MemorySchemaProvider::new());
-    for (name, rows) in [("tables", tables_batch(tables)?), ("columns", columns_batch(tables, columns)?)] {
+    for (name, rows) in [("tables", tables_batch(tables)?), ("columns", columns_batch(tables)?)] {
         information.register_table(name.to_owned(), mem_table(rows)?)?;
     }
-    for name in tables {
-        descriptions.register_table(name.clone(), mem_table(description_batch(columns)?)?)?;
+    for (name, table) in tables {
+descriptions.register_table(name.to_string(), mem_table(description_batch(table)?)?)?;
     }
     Ok([(INFORMATION_SCHEMA, Arc::new(information)), (DESCRIPTIONS_SCHEMA, Arc::new(descriptions))])
 }
@@ -88,25 +90,25 @@ fn batch(columns: Vec<(&str, ArrayRef)>) -> Result<RecordBatch> {
     Ok(RecordBatch::try_from_iter_with_nullable(columns.into_iter().map(|(name, column)| (name, column, false)))?)
 }
 
-fn tables_batch(tables: &[String]) -> Result<RecordBatch> {
+fn tables_batch(tables: &[NamedSchema]) -> Result<RecordBatch> {
     let repeated = |text: &'static str| strings(tables.iter().map(|_| text));
     batch(vec![
         ("table_catalog", repeated(CATALOG)),
         ("table_schema", repeated(SCHEMA)),
-        ("table_name", strings(tables.iter().map(String::as_str))),
+        ("table_name", strings(tables.iter().map(|(name, _)| &**name))),
         ("table_type", repeated("BASE TABLE")),
     ])
 }
 
-fn columns_batch(tables: &[String], columns: &SchemaRef) -> Result<RecordBatch> {
+fn columns_batch(tables: &[NamedSchema]) -> Result<RecordBatch> {
     let table_columns =
-        || tables.iter().flat_map(|table| columns.fields().iter().enumerate().map(move |field| (table, field)));
+        || tables.iter().flat_map(|(name, table)| table.arrow().fields().iter().enumerate().map(move |field| (name, field)));
     let repeated = |text: &'static str| strings(table_columns().map(|_| text));
     let types: Vec<String> = table_columns().map(|(_, (_, field))| type_name(field.data_type())).collect();
     batch(vec![
         ("table_catalog", repeated(CATALOG)),
         ("table_schema", repeated(SCHEMA)),
-        ("table_name", strings(table_columns().map(|(table, _)| table.as_str()))),
+        ("table_name", strings(table_columns().map(|(table, _)| &**table))),
         ("column_name", strings(table_columns().map(|(_, (_, field))| field.name().as_str()))),
         (
             "ordinal_position",
@@ -117,13 +119,14 @@ fn columns_batch(tables: &[String], columns: &SchemaRef) -> Result<RecordBatch> 
     ])
 }
 
-fn description_batch(columns: &SchemaRef) -> Result<RecordBatch> {
+fn description_batch(table: &TableSchema) -> Result<RecordBatch> {
+let columns = table.arrow();
     let types: Vec<String> = columns.fields().iter().map(|field| type_name(field.data_type())).collect();
     batch(vec![
         ("column_name", strings(columns.fields().iter().map(|field| field.name().as_str()))),
         ("data_type", strings(types.iter().map(String::as_str))),
         ("is_nullable", strings(columns.fields().iter().map(|field| yes_or_no(field.is_nullable())))),
-        ("meaning", strings(columns.fields().iter().map(|field| column_description(field.name())))),
+        ("meaning", strings(table.columns.iter().map(|column| column.description.as_str()))),
     ])
 }
 

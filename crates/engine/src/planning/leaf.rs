@@ -1,4 +1,4 @@
-//! `OverlayScanExec`, the only operator that reads observations.
+//! `OverlayScanExec`, the only operator that reads a table.
 //!
 //! The plan node specifies partitions, columns, a predicate and a limit, and contains no data. It runs on any node that
 //! can reach the replicas. Local partitions are scanned directly, and others through `Scan` requests.
@@ -6,6 +6,7 @@
 use std::fmt;
 use std::sync::{Arc, OnceLock};
 
+use overlay_core::TableSchema;
 use arrow::datatypes::SchemaRef;
 use datafusion::common::Statistics;
 use datafusion::common::tree_node::TreeNodeRecursion;
@@ -32,7 +33,7 @@ use crate::aggregation::{BoundAggregate, PartialAggregate};
 use crate::exchange::leaf_reader::{LeafReader, LeafSpec, PinnedPartition, QueryContext};
 use crate::message::{PartialStage, ScanPath, ZoneScan};
 use crate::range_predicate::RangePredicate;
-use crate::storage::count_index;
+
 
 /// A distributed table scan.
 #[derive(Debug)]
@@ -108,10 +109,15 @@ impl OverlayScanExec {
         &self.spec.scan.projection
     }
 
-    /// Returns the schema of the whole table.
-    pub fn table_schema(&self) -> &SchemaRef {
-        &self.context.relay.schema
-    }
+    /// Returns the schema of the table.
+pub fn table(&self) -> &TableSchema {
+&self.spec.scan.table
+}
+
+/// Returns all columns of the table.
+pub fn table_schema(&self) -> &SchemaRef {
+self.table().arrow()
+}
 
     /// Returns the dataset that the leaf reads.
     pub fn dataset(&self) -> DatasetId {
@@ -141,13 +147,13 @@ impl OverlayScanExec {
     /// Returns the evaluation method that EXPLAIN shows for `predicate`. It applies to the zones that zone maps alone
     /// cannot decide.
     fn path_name(&self, predicate: &Arc<dyn PhysicalExpr>) -> &'static str {
-        let schema = &self.context.relay.schema;
+        let schema = self.table_schema();
         let is_reference_path = self.context.scan_path == ScanPath::Reference;
         match RangePredicate::from_expr(predicate, schema).filter(|_| !is_reference_path) {
             None => "datafusion",
             Some(conjunction) => {
                 let indexed_columns =
-                    count_index::indexed_columns(schema).map_or_else(Vec::new, |(texts, numbers)| vec![texts, numbers]);
+                    self.table().count_index.map_or_else(Vec::new, |(texts, numbers)| vec![texts, numbers]);
                 let is_indexed = conjunction.terms.iter().all(|term| indexed_columns.contains(&term.column()));
                 let may_count = self.context.scan_path == ScanPath::Any && self.spec.scan.projection.is_empty();
                 if is_indexed && may_count { "index" } else { "comparisons" }
@@ -180,7 +186,7 @@ impl OverlayScanExec {
     /// Returns the estimated output statistics.
     pub fn estimated_statistics(&self) -> &Arc<Statistics> {
         self.statistics.get_or_init(|| {
-            let schema = &self.context.relay.schema;
+            let schema = self.table_schema();
             let conjunction = self.predicate.as_ref().map(|predicate| RangePredicate::from_expr(predicate, schema));
             let filter = match &conjunction {
                 None => LeafFilter::Unfiltered,
@@ -188,7 +194,7 @@ impl OverlayScanExec {
                 Some(None) => LeafFilter::Other,
             };
             let LeafSpec { partitions, scan, limit, .. } = &self.spec;
-            let row_statistics = leaf_statistics(partitions, &filter, schema, &scan.projection, *limit);
+            let row_statistics = leaf_statistics(partitions, &filter, self.table(), &scan.projection, *limit);
             Arc::new(match scan.stage {
                 None => row_statistics,
                 // A stage never returns more rows than its input has.

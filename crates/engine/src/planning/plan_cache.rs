@@ -1,7 +1,7 @@
 //! An LRU cache of optimized logical plans, so that repeated SQL is not planned and optimized again.
 //!
-//! The key is the statement's text and its options, such as the limit. A plan depends only on the table schema, which
-//! is the same for all queries of a process. Partitions, statistics and replicas come from the table provider, which
+//! The key is the statement's text and its options, such as the limit. A plan depends only on the schemas of its
+//! tables, which are compared on every hit. Partitions, statistics and replicas come from the table provider, which
 //! each query binds to its own copy of the plan (`bind_tables`). A cached plan therefore stays valid when the manifest
 //! changes. Plans that depend on the current time are not cached, because the optimizer folds calls such as `now()`
 //! into constants.
@@ -12,8 +12,7 @@
 use std::collections::VecDeque;
 use std::sync::Arc;
 
-use arrow::datatypes::SchemaRef;
-use datafusion::common::TableReference;
+use datafusion::logical_expr::TableScan;
 use datafusion::common::tree_node::{Transformed, TreeNode, TreeNodeRecursion};
 use datafusion::error::{DataFusionError, Result};
 use datafusion::logical_expr::builder::LogicalTableSource;
@@ -21,8 +20,9 @@ use datafusion::logical_expr::{Expr, LogicalPlan, TableSource, Volatility};
 use overlay_core::time_zone::TimeZone;
 use parking_lot::Mutex;
 
+use super::query_tables::NamedSchema;
 use super::plan_search::{any_expr, any_node};
-use super::query_tables::{QueryTable, QueryTables, reads_observations};
+use super::query_tables::{QueryTable, QueryTables, reads_stored_table};
 use crate::storage::cache_metrics::{CacheMetrics, LookupCounters};
 
 /// The maximum number of cached plans. A plan typically takes a few tens of kilobytes.
@@ -62,7 +62,9 @@ pub struct PlanKey {
 #[derive(Debug)]
 struct CachedPlan {
     key: PlanKey,
-    plan: LogicalPlan,
+/// The tables that the statement reads, including those that the optimizer has removed from the plan.
+tables: Vec<NamedSchema>,
+plan: LogicalPlan,
     bytes: usize,
 }
 
@@ -76,8 +78,8 @@ pub struct PlanCache {
 impl PlanCache {
     /// Returns the cached plan for `key`, bound to `tables`.
     pub fn get(&self, key: &PlanKey, tables: &QueryTables) -> Option<LogicalPlan> {
-        let source = |name: &TableReference| tables.by_name(name).map(QueryTable::source);
-        let plan = self.find(key).and_then(|cached| bind_tables(cached, source).ok());
+        let source = |scan: &TableScan| tables.by_name(&scan.table_name).map(QueryTable::source);
+let plan = self.find(key, &tables.schemas()).and_then(|cached| bind_tables(cached, source).ok());
         match plan {
             Some(_) => self.lookups.record_hit(),
             None => self.lookups.record_miss(),
@@ -85,25 +87,32 @@ impl PlanCache {
         plan
     }
 
-    fn find(&self, key: &PlanKey) -> Option<LogicalPlan> {
+    fn find(&self, key: &PlanKey, schemas: &[NamedSchema]) -> Option<LogicalPlan> {
         let mut plans = self.plans.lock();
         let index = plans.iter().position(|cached| cached.key == *key)?;
-        let entry = plans.remove(index)?;
+        let entry = plans.remove(index).filter(|entry| entry.tables.iter().all(|table| schemas.contains(table)))?;
         let plan = entry.plan.clone();
         plans.push_back(entry);
         Some(plan)
     }
 
     /// Caches the `optimized` plan if it is eligible. `unoptimized` is the same plan before optimization.
-    pub fn insert(&self, key: PlanKey, unoptimized: &LogicalPlan, optimized: &LogicalPlan, schema: &SchemaRef) {
+    pub fn insert(&self, key: PlanKey, unoptimized: &LogicalPlan, optimized: &LogicalPlan, tables: &QueryTables) {
         if key.sql.len() > CACHED_SQL_BYTES_MAX || !is_repeatable(unoptimized) {
             return;
         }
         // Bind to an empty table, so that the cache retains no state of the current query.
-        let empty: Arc<dyn TableSource> = Arc::new(LogicalTableSource::new(Arc::clone(schema)));
-        let Ok(plan) = bind_tables(optimized.clone(), |_| Some(Arc::clone(&empty))) else { return };
+        let empty = |scan: &TableScan| Some(Arc::new(LogicalTableSource::new(scan.source.schema())) as _);
+let Ok(plan) = bind_tables(optimized.clone(), empty) else { return };
+let mut read_tables = Vec::new();
+let walk = unoptimized.apply_with_subqueries(|node| {
+if let LogicalPlan::TableScan(scan) = node {
+read_tables.extend(tables.by_name(&scan.table_name).map(QueryTable::named_schema));
+}
+Ok(TreeNodeRecursion::Continue)
+});
         let bytes = estimate_bytes(&plan) + key.sql.len();
-        if bytes > PLANS_BYTES_MAX {
+        if walk.is_err() || bytes > PLANS_BYTES_MAX {
             return;
         }
         let mut plans = self.plans.lock();
@@ -111,7 +120,7 @@ impl PlanCache {
         while plans.len() >= PLANS_MAX || total_bytes(&plans) + bytes > PLANS_BYTES_MAX {
             plans.pop_front();
         }
-        plans.push_back(CachedPlan { key, plan, bytes });
+        plans.push_back(CachedPlan { key, tables: read_tables, plan, bytes });
     }
 
     /// Returns the cache's usage metrics and approximate size in bytes.
@@ -144,16 +153,16 @@ fn estimate_bytes(plan: &LogicalPlan) -> usize {
     if walk.is_ok() { bytes } else { usize::MAX }
 }
 
-/// Rebinds every scan in `plan` to the source that `source_for` returns for its table name.
+/// Rebinds every scan in `plan` to the source that `source_for` returns for it.
 fn bind_tables(
     plan: LogicalPlan,
-    source_for: impl Fn(&TableReference) -> Option<Arc<dyn TableSource>>,
+    source_for: impl Fn(&TableScan) -> Option<Arc<dyn TableSource>>,
 ) -> Result<LogicalPlan> {
     let rebound = plan.transform_up_with_subqueries(|node| {
         Ok(match node {
             LogicalPlan::TableScan(mut scan) => {
                 let unknown = || DataFusionError::Plan(format!("table {} does not exist", scan.table_name));
-                scan.source = source_for(&scan.table_name).ok_or_else(unknown)?;
+                scan.source = source_for(&scan).ok_or_else(unknown)?;
                 Transformed::yes(LogicalPlan::TableScan(scan))
             }
             other => Transformed::no(other),
@@ -162,17 +171,17 @@ fn bind_tables(
     Ok(rebound?.data)
 }
 
-/// Returns whether every scan reads an observation table, which can be rebound by name.
-fn reads_only_observations(plan: &LogicalPlan) -> bool {
+/// Returns whether every scan reads a stored table, which can be rebound by name.
+fn reads_only_stored_tables(plan: &LogicalPlan) -> bool {
     let reads_other =
-        |node: &LogicalPlan| Ok(matches!(node, LogicalPlan::TableScan(scan) if !reads_observations(scan)));
+        |node: &LogicalPlan| Ok(matches!(node, LogicalPlan::TableScan(scan) if !reads_stored_table(scan)));
     !any_node(plan, reads_other).unwrap_or(true)
 }
 
 /// Returns whether the result of an unoptimized plan depends only on the data.
 pub fn is_repeatable(plan: &LogicalPlan) -> bool {
     is_immutable(plan)
-        && reads_only_observations(plan)
+        && reads_only_stored_tables(plan)
         && !matches!(plan, LogicalPlan::Explain(_) | LogicalPlan::Analyze(_))
 }
 

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::sync::atomic::AtomicU32;
 
+use overlay_core::TableSchema;
 use datafusion::catalog::TableProvider;
 use datafusion::common::TableReference;
 use datafusion::common::tree_node::TreeNodeRecursion;
@@ -13,6 +14,9 @@ use overlay_cluster::routing::DatasetId;
 
 use super::table::OverlayTable;
 use crate::exchange::leaf_reader::QueryContext;
+
+/// The name and schema of a table.
+pub type NamedSchema = (Arc<str>, TableSchema);
 
 /// The tables of one query, in dataset order.
 pub struct QueryTables(Vec<QueryTable>);
@@ -25,15 +29,20 @@ pub struct QueryTable {
 }
 
 impl QueryTable {
+/// Returns the name and the schema.
+pub fn named_schema(&self) -> NamedSchema {
+(Arc::clone(&self.name), self.table.pinned().schema.clone())
+}
+
     /// Returns the table as a source for logical plans.
     pub fn source(&self) -> Arc<dyn TableSource> {
         provider_as_source(Arc::clone(&self.table) as Arc<dyn TableProvider>)
     }
 }
 
-/// Returns whether `scan` reads an observation table, as opposed to a description or a generated series that has the
+/// Returns whether `scan` reads a stored table, as opposed to a description or a generated series that has the
 /// same name.
-pub fn reads_observations(scan: &TableScan) -> bool {
+pub fn reads_stored_table(scan: &TableScan) -> bool {
     let provider = source_as_provider(&scan.source);
     provider.is_ok_and(|provider| provider.as_ref().downcast_ref::<OverlayTable>().is_some())
 }
@@ -60,6 +69,11 @@ impl QueryTables {
         self.0.iter().map(|table| table.name.to_string()).collect()
     }
 
+/// Returns the name and schema of each table.
+pub fn schemas(&self) -> Vec<NamedSchema> {
+self.0.iter().map(QueryTable::named_schema).collect()
+}
+
     /// Returns the table of `dataset`.
     pub fn by_dataset(&self, dataset: DatasetId) -> Option<&QueryTable> {
         self.0.iter().find(|table| table.dataset == dataset)
@@ -75,7 +89,7 @@ impl QueryTables {
         let mut total_rows = Some(0.0);
         let walk = plan.apply_with_subqueries(|node| {
             if let LogicalPlan::TableScan(scan) = node
-                && reads_observations(scan)
+                && reads_stored_table(scan)
             {
                 let rows =
                     self.by_name(&scan.table_name).map(|entry| entry.table.estimate_scan_rows(scan)).transpose()?;

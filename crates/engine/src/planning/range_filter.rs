@@ -8,16 +8,16 @@ use overlay_core::Date;
 use overlay_core::api::request::RangeFilter;
 use overlay_core::time_zone::TimeZone;
 
-use crate::exchange::leaf_reader::PinnedPartition;
+use crate::exchange::leaf_reader::PinnedTable;
 use crate::functions::datetime::calendar::SECOND;
 use crate::functions::datetime::call;
 use crate::functions::datetime::zone_rules::ZoneRules;
 
 /// Returns the conditions as one expression, or `None` when every row matches. Dates and the hour are in `zone`.
-pub fn filter_expr(filter: &RangeFilter, partitions: &[PinnedPartition], zone: TimeZone) -> Result<Option<Expr>> {
+pub fn filter_expr(filter: &RangeFilter, table: &PinnedTable, zone: TimeZone) -> Result<Option<Expr>> {
     let mut conditions = Vec::new();
     if let Some(parameter) = &filter.parameter {
-        conditions.push(parameter_condition(parameter, partitions));
+        conditions.push(parameter_condition(parameter, table));
     }
     if let Some(min) = filter.min {
         conditions.push(col("concentration").gt_eq(lit(min)));
@@ -61,11 +61,12 @@ pub fn filter_expr(filter: &RangeFilter, partitions: &[PinnedPartition], zone: T
 ///
 /// If every partition lists its parameters, compares with the spellings that occur, so that statistics can prune.
 /// Otherwise, converts each value to lower case, which prevents pruning.
-fn parameter_condition(parameter: &str, partitions: &[PinnedPartition]) -> Expr {
+fn parameter_condition(parameter: &str, table: &PinnedTable) -> Expr {
+let column = table.schema.arrow().index_of("parameter").ok();
     let lowercase = parameter.to_lowercase();
     let mut spellings = Vec::new();
-    for partition in partitions {
-        let Some(names) = partition.stats.as_ref().and_then(|stats| stats.parameters()) else {
+    for partition in table.partitions.iter() {
+        let Some(names) = partition.stats.as_ref().and_then(|stats| stats.strings(column?)) else {
             return lower(col("parameter")).eq(lit(lowercase));
         };
         spellings.extend(names.iter().filter(|name| name.to_lowercase() == lowercase));

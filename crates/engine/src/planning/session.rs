@@ -6,7 +6,6 @@
 use std::panic::AssertUnwindSafe;
 use std::sync::Arc;
 
-use arrow::datatypes::SchemaRef;
 use datafusion::catalog::{
     CatalogProvider, CatalogProviderList, MemoryCatalogProvider, MemoryCatalogProviderList, MemorySchemaProvider,
     SchemaProvider, TableProvider,
@@ -36,6 +35,7 @@ use overlay_core::api::request::{CATALOG, QueryKind, RangeFilter, SCHEMA, defaul
 use overlay_core::time_zone::TimeZone;
 use parking_lot::Mutex;
 
+use super::query_tables::NamedSchema;
 use super::deterministic_order::with_deterministic_order;
 use super::exchange_strategy::{ExchangeStrategy, TreeExchange, physical_rule};
 use super::fast_path::FastPathPlanner;
@@ -118,9 +118,9 @@ struct PhysicalPlan {
     is_repeatable: bool,
 }
 
-/// The metadata schemas for one list of table names.
+/// The metadata schemas for one list of tables.
 struct MetadataSchemas {
-    names: Vec<String>,
+tables: Vec<NamedSchema>,
     schemas: [(&'static str, Arc<dyn SchemaProvider>); 2],
 }
 
@@ -136,16 +136,8 @@ pub struct Engine {
 }
 
 impl Engine {
-    /// Creates an engine for tables that all have `schema`.
-    ///
-    /// `memory_bytes_max` limits the total memory of all plans in the process. `tables` names the configured datasets,
-    /// which come first in every query's table list.
-    pub fn new(
-        memory_bytes_max: usize,
-        tables: &[String],
-        schema: &SchemaRef,
-        target_partitions: usize,
-    ) -> Result<Engine> {
+    /// Creates an engine. `memory_bytes_max` limits the total memory of all plans in the process.
+pub fn new(memory_bytes_max: usize, target_partitions: usize) -> Result<Engine> {
         let runtime = RuntimeEnvBuilder::new()
             .with_memory_pool(Arc::new(FairSpillPool::new(memory_bytes_max)))
             .with_disk_manager_builder(DiskManagerBuilder::default().with_mode(DiskManagerMode::Disabled))
@@ -153,7 +145,7 @@ impl Engine {
             .build_arc()?;
         let state = session_state(runtime, target_partitions, &TreeExchange);
         let task_context = Arc::new(allowed_functions_context(&state));
-        let fast_path = FastPathPlanner::new(tables, schema)?;
+        let fast_path = FastPathPlanner::default();
         Ok(Engine {
             state,
             task_context,
@@ -163,10 +155,7 @@ impl Engine {
         })
     }
 
-    /// Returns the schema that all tables share.
-    pub fn schema(&self) -> &SchemaRef {
-        self.fast_path.schema()
-    }
+
 
     /// Returns the metrics of the plan cache.
     pub fn plan_cache_metrics(&self) -> CacheMetrics {
@@ -209,7 +198,7 @@ impl Engine {
         let selection = RowSelection { limit, ..selection };
         let statement = match query {
             QueryKind::Range(_) => None,
-            QueryKind::Sql(sql) => Some(sql_policy::parse(sql, self.fast_path.schema())?),
+            QueryKind::Sql(sql) => Some(sql_policy::parse(sql, &context.tables)?),
         };
         let allows_fast_path = !selection.fixed_order && !selection.parameters_only;
         let fast_plan = self.plan_fast_path(context, query, statement.as_ref(), selection).filter(|_| allows_fast_path);
@@ -253,18 +242,16 @@ impl Engine {
         statement: Option<&Statement>,
         RowSelection { limit, time_zone, .. }: RowSelection,
     ) -> Option<Arc<dyn ExecutionPlan>> {
-        // The reference scan path always uses the full planner. So does a table with another schema, which occurs only
-        // in tests.
-        if context.scan_path == ScanPath::Reference || &context.relay.schema != self.fast_path.schema() {
+        // The reference scan path always uses the full planner.
+if context.scan_path == ScanPath::Reference {
             return None;
         }
         let recognized = match (query, statement) {
             (QueryKind::Range(filter), _) => {
                 let dataset = resolve_dataset(filter, &context.tables).ok()?;
-                let partitions = &dataset.get_in(&context.tables)?.partitions;
-                self.fast_path.recognize_range(dataset, filter, partitions, time_zone)?
+                self.fast_path.recognize_range(dataset, filter, dataset.get_in(&context.tables)?, time_zone)?
             }
-            (QueryKind::Sql(_), statement) => self.fast_path.recognize_sql(statement?, &self.state)?,
+            (QueryKind::Sql(_), statement) => self.fast_path.recognize_sql(statement?, &context.tables, &self.state)?,
         };
         self.fast_path.plan(&recognized, context, &self.state, limit, time_zone)
     }
@@ -359,7 +346,7 @@ impl Engine {
         // Only repeatable plans are cached, so a cache hit is repeatable.
         let is_repeatable = unoptimized.as_ref().is_none_or(is_repeatable);
         if let (Some(key), Some(logical)) = (key, unoptimized) {
-            self.plan_cache.insert(key, &logical, &optimized, &context.relay.schema);
+            self.plan_cache.insert(key, &logical, &optimized, &tables);
         }
         // The plan already contains its functions, so the task context needs no function registry.
         let (session, config) = (state.session_id().to_owned(), self.state.config().clone());
@@ -367,15 +354,15 @@ impl Engine {
         Ok(PhysicalPlan { plan, task_context: Arc::new(task), is_repeatable })
     }
 
-    /// Returns the metadata schemas for `tables`. They are rebuilt only when the table names change.
+    /// Returns the metadata schemas for `tables`. They are rebuilt only when a name or a schema changes.
     fn metadata_schemas(&self, tables: &QueryTables) -> Result<Arc<MetadataSchemas>> {
-        let names = tables.names();
-        let mut cache = self.metadata_cache.lock();
-        match cache.as_ref().filter(|cached| cached.names == names) {
+        let tables = tables.schemas();
+let mut cache = self.metadata_cache.lock();
+        match cache.as_ref().filter(|cached| cached.tables == tables) {
             Some(cached) => Ok(Arc::clone(cached)),
             None => {
-                let schemas = information_schema::schemas(&names, self.schema())?;
-                Ok(Arc::clone(cache.insert(Arc::new(MetadataSchemas { names, schemas }))))
+                let schemas = information_schema::schemas(&tables)?;
+                Ok(Arc::clone(cache.insert(Arc::new(MetadataSchemas { tables, schemas }))))
             }
         }
     }
@@ -429,9 +416,9 @@ async fn plan_sql(
 /// If the query names no table, this is the first configured dataset. If none is configured, it is the only dataset
 /// added at run time or, if there are several, the one named `observations`.
 fn resolve_dataset(filter: &RangeFilter, tables: &[PinnedTable]) -> Result<DatasetId, PlanError> {
-    if filter.table.is_none() && !tables.first().is_some_and(PinnedTable::is_hidden) {
-        return Ok(DatasetId::default());
-    }
+    if let (None, Some((dataset, _))) = (&filter.table, DatasetId::enumerate(tables).find(|(_, table)| table.is_default)) {
+return Ok(dataset);
+}
     let visible_tables = || DatasetId::enumerate(tables).filter(|(_, table)| !table.is_hidden());
     let table_names = || visible_tables().map(|(_, table)| &*table.name).collect::<Vec<_>>();
     let find = |name: &str| visible_tables().find(|(_, table)| table.matches_name(name)).map(|(dataset, _)| dataset);
@@ -454,7 +441,11 @@ fn plan_range(
     let entry = tables.by_dataset(dataset).ok_or_else(missing)?;
     let schema = entry.table.schema();
     let mut builder = LogicalPlanBuilder::scan(&*entry.name, entry.source(), None)?;
-    if let Some(condition) = filter_expr(filter, entry.table.partitions(), zone)? {
+    if let Some(condition) = filter_expr(filter, entry.table.pinned(), zone)? {
+if let Some(column) = condition.column_refs().into_iter().filter(|column| schema.index_of(&column.name).is_err()).min() {
+let (table, column) = (&entry.name, &column.name);
+return Err(PlanError::Invalid(format!("this filter needs a column {column:?}, which table {table:?} does not have; use SQL instead")));
+}
         builder = builder.filter(condition)?;
     }
     if !filter.columns.is_empty() {

@@ -10,7 +10,7 @@
 
 use std::collections::VecDeque;
 
-use arrow::datatypes::Schema;
+
 use datafusion::common::tree_node::{TreeNode, TreeNodeRecursion};
 use datafusion::logical_expr::{
     BinaryExpr, Cast, Expr, LogicalPlan, TryCast, WindowFrame, WindowFrameBound, WindowFrameUnits,
@@ -21,6 +21,7 @@ use datafusion::sql::sqlparser::dialect::GenericDialect;
 use datafusion::sql::sqlparser::keywords::Keyword;
 use datafusion::sql::sqlparser::tokenizer::Token;
 
+use crate::exchange::leaf_reader::PinnedTable;
 use crate::planning::sql::aggregate_order::COLLECTING_AGGREGATES;
 use crate::planning::sql::session_time::literal_str;
 use crate::planning::sql::{asof_join, expanded_size, pivot, pivot_tokens, statement, unsupported};
@@ -86,17 +87,17 @@ const PLAIN_KEYWORDS: [Keyword; 44] = [
 
 /// Parses the single query in `sql` and rewrites the syntax that the parser or planner would misinterpret.
 ///
-/// `table_schema` is the schema of every table that the statement does not define itself.
-pub fn parse(sql: &str, table_schema: &Schema) -> Result<Statement, SqlRejection> {
+/// `tables` are the stored tables, whose columns some rewrites need.
+pub fn parse(sql: &str, tables: &[PinnedTable]) -> Result<Statement, SqlRejection> {
     if sql.len() > SQL_BYTES_MAX {
         return Err(SqlRejection::TooLong(sql.len()));
     }
     let depth_max = check_tokens(sql)?;
     let stack = BASE_STACK_BYTES + depth_max * STACK_BYTES_PER_OPERATOR;
-    stacker::maybe_grow(stack, stack + BASE_STACK_BYTES, || parse_checked(sql, table_schema))
+    stacker::maybe_grow(stack, stack + BASE_STACK_BYTES, || parse_checked(sql, tables))
 }
 
-fn parse_checked(sql: &str, table_schema: &Schema) -> Result<Statement, SqlRejection> {
+fn parse_checked(sql: &str, tables: &[PinnedTable]) -> Result<Statement, SqlRejection> {
     let dialect = GenericDialect {};
     let parse = |sql: &str| -> Result<VecDeque<Statement>, SqlRejection> {
         let mut tokens = tokenize(sql)?;
@@ -126,7 +127,7 @@ fn parse_checked(sql: &str, table_schema: &Schema) -> Result<Statement, SqlRejec
     if let Some(query) = query_of(&mut statement) {
         pivot::rewrite(query)?;
         expanded_size::check(query)?;
-        statement::rewrite(query, table_schema)?;
+        statement::rewrite(query, tables)?;
     }
     Ok(statement)
 }
@@ -288,12 +289,11 @@ fn is_small_frame(frame: &WindowFrame) -> bool {
 
 #[cfg(test)]
 mod tests {
-    use overlay_ingest::observations;
 
     use super::*;
 
     fn check(sql: &str, expected: &str) {
-        let message = match parse(sql, &observations()) {
+        let message = match parse(sql, &[]) {
             Ok(_) => "ok".to_owned(),
             Err(rejection) => rejection.to_string(),
         };

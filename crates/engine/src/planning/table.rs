@@ -49,16 +49,16 @@ impl OverlayTable {
         pinned: &PinnedTable,
         next_leaf_id: &Arc<AtomicU32>,
     ) -> Result<OverlayTable> {
-        let schema = Arc::clone(&context.relay.schema);
+        let schema = Arc::clone(pinned.schema.arrow());
         let df_schema = Arc::clone(&schema).to_dfschema()?;
         let (context, next_leaf_id) = (Arc::clone(context), Arc::clone(next_leaf_id));
         Ok(OverlayTable { context, dataset, pinned: pinned.clone(), schema, df_schema, next_leaf_id })
     }
 
-    /// Returns the partitions that the query has pinned.
-    pub fn partitions(&self) -> &[PinnedPartition] {
-        &self.pinned.partitions
-    }
+/// Returns the version of the table that the query has pinned.
+pub fn pinned(&self) -> &PinnedTable {
+&self.pinned
+}
 
     /// Returns whether every node can evaluate the filter: it depends only on the current row and can be serialized.
     fn is_pushable(&self, filter: &Expr) -> bool {
@@ -106,7 +106,7 @@ impl OverlayTable {
             Some(ranges) => LeafFilter::Range(ranges),
             None => LeafFilter::Other,
         };
-        let rows = estimate_matching_rows(&self.pinned.partitions, &leaf_filter, &self.schema);
+        let rows = estimate_matching_rows(&self.pinned.partitions, &leaf_filter, &self.pinned.schema);
         Ok(rows.map(|rows| scan.fetch.map_or(rows, |fetch| rows.min(fetch as f64))))
     }
 
@@ -167,6 +167,7 @@ impl TableProvider for OverlayTable {
         let (partitions, pruned) = self.prune(&self.pinned.partitions, predicate.as_ref());
         let schema = Arc::new(self.schema.project(&projection)?);
         let scan = ZoneScan {
+table: self.pinned.schema.clone(),
             leaf: self.next_leaf_id.fetch_add(1, Ordering::Relaxed),
             projection,
             predicate: WirePredicate::from_expression(predicate.as_ref(), &self.schema)?,

@@ -7,12 +7,14 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use arrow::datatypes::SchemaRef;
 use arrow::array::{Array, ArrayRef};
 use arrow::compute::concat;
 use overlay_columnar::zone_rows::ZoneRows;
 use overlay_core::PartitionId;
 use overlay_core::lengths::to_u32;
 
+use super::predicate::ZoneFilter;
 use super::evaluation::Evaluation;
 use super::predicate::Matches;
 use super::{Error, ScanJobs, ZoneOutcome};
@@ -48,7 +50,7 @@ struct OpenZones {
 #[derive(Default)]
 struct ZoneReads {
     zones: Vec<Zone>,
-    /// Indexed by table column.
+    /// Indexed by the file's columns. The table may have more, which are null.
     columns: Vec<Option<ArrayRef>>,
     file_bytes: u64,
 }
@@ -133,7 +135,7 @@ impl ScanJobs {
                     continue;
                 }
             };
-            let no_columns = ZoneRows::from_columns(partition.zone_map.schema(), Vec::new(), rows);
+            let no_columns = ZoneRows::from_columns(self.filter.schema(), Vec::new(), rows);
             let zone = Zone { partition: on_disk.id(), index: zone, rows: no_columns };
             let result = self.empty_result(requested, &zone, zone_count, ZoneAccess::ZoneMap);
             resolved.push(ZoneResult { rows: matching_rows as u64, ..result });
@@ -143,9 +145,9 @@ impl ScanJobs {
         }
         let reads = match zones_to_read.is_empty() {
             true => ZoneReads::default(),
-            false => ZoneReads::new(on_disk.id(), &partition, &zones_to_read, self.filter.predicate_columns())?,
+            false => ZoneReads::new(on_disk.id(), &partition, &zones_to_read, &self.filter)?,
         };
-        let index = ZoneIndex::build(&reads.zones);
+        let index = ZoneIndex::build(&reads.zones, None);
         let is_evaluated = self.filter.resolve(&index).is_none();
         let evaluations = reads.zones.iter().filter(|_| is_evaluated).map(|_| Evaluation::new()).collect();
         let cpu = (self.work_clock)().since(start);
@@ -223,26 +225,25 @@ impl ScanJobs {
 }
 
 impl ZoneReads {
-    /// Reads `columns` of `zones`. Both lists must be ascending.
-    fn new(id: PartitionId, partition: &OpenPartition, zones: &[usize], columns: &[usize]) -> Result<ZoneReads, Error> {
-        let data = partition.file.read(zones, columns)?;
-        let mut by_column = vec![None; partition.zone_map.schema().fields().len()];
-        for (column, values) in columns.iter().zip(data.batch.columns()) {
-            by_column[*column] = Some(Arc::clone(values));
-        }
-        Ok(ZoneReads::from_columns(id, partition, zones, by_column, data.file_bytes))
-    }
+/// Reads the predicate's columns of `zones`, which must be ascending.
+fn new(id: PartitionId, partition: &OpenPartition, zones: &[usize], filter: &ZoneFilter) -> Result<ZoneReads, Error> {
+let mut by_column = vec![None; partition.file.schema().columns.len()];
+let columns: Vec<usize> = filter.predicate_columns().iter().copied().filter(|column| *column < by_column.len()).collect();
+let data = partition.file.read(zones, &columns)?;
+for (column, values) in columns.iter().zip(data.batch.columns()) {
+by_column[*column] = Some(Arc::clone(values));
+}
+Ok(ZoneReads::from_columns(id, partition, filter.schema(), zones, by_column, data.file_bytes))
+}
 
     fn from_columns(
         id: PartitionId,
-        partition: &OpenPartition,
-        zones: &[usize],
-        columns: Vec<Option<ArrayRef>>,
+        partition: &OpenPartition, table: &SchemaRef, zones: &[usize], columns: Vec<Option<ArrayRef>>,
         file_bytes: u64,
     ) -> ZoneReads {
         let rows_of = |zone: &usize| partition.file.rows_in_zone(*zone);
         let rows = zones.iter().map(rows_of).sum();
-        let all_rows = ZoneRows::from_columns(partition.zone_map.schema(), columns.clone(), rows);
+        let all_rows = ZoneRows::from_columns(table, columns.clone(), rows);
         let mut start = 0;
         let zones = zones.iter().map(|zone| {
             let rows = all_rows.slice(start, rows_of(zone));
@@ -259,12 +260,12 @@ impl ZoneReads {
         indices: &[usize],
         projection: &[usize],
     ) -> Result<ZoneReads, Error> {
-        let Some(id) = self.zones.first().map(|zone| zone.partition) else {
+        let Some(Zone { partition: id, rows: first_rows, .. }) = self.zones.first() else {
             return Err("internal error: the Parquet scan has no zone to read".into());
         };
         let zones: Vec<usize> = indices.iter().map(|index| self.zones[*index].index as usize).collect();
         let mut missing_columns: Vec<usize> =
-            projection.iter().copied().filter(|column| self.columns[*column].is_none()).collect();
+            projection.iter().copied().filter(|column| matches!(self.columns.get(*column), Some(None))).collect();
         missing_columns.sort_unstable();
         missing_columns.dedup();
         let data = partition.file.read(&zones, &missing_columns)?;
@@ -273,11 +274,11 @@ impl ZoneReads {
             columns[*column] = Some(Arc::clone(values));
         }
         for column in projection {
-            if let Some(values) = &self.columns[*column] {
+            if let Some(Some(values)) = self.columns.get(*column) {
                 columns[*column] = Some(self.select_zones(values, indices)?);
             }
         }
-        Ok(ZoneReads::from_columns(id, partition, &zones, columns, data.file_bytes))
+        Ok(ZoneReads::from_columns(*id, partition, first_rows.schema(), &zones, columns, data.file_bytes))
     }
 
     /// Selects the values that belong to the zones at `indices`.

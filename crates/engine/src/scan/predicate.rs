@@ -6,6 +6,7 @@
 use std::ops::Range;
 use std::sync::{Arc, OnceLock};
 
+use overlay_core::TableSchema;
 use arrow::array::{Array, BooleanBufferBuilder, RecordBatch};
 use arrow::buffer::BooleanBuffer;
 use arrow::compute::prep_null_mask_filter;
@@ -84,9 +85,8 @@ impl ZoneFilter {
     pub fn new(
         predicate: Option<Arc<dyn PhysicalExpr>>,
         projection: Vec<usize>,
-        schema: &SchemaRef,
-        path: ScanPath,
-    ) -> Result<ZoneFilter> {
+        table: &TableSchema, path: ScanPath) -> Result<ZoneFilter> {
+let schema = table.arrow();
         if let Some(column) = projection.iter().find(|column| **column >= schema.fields().len()) {
             let count = schema.fields().len();
             let message = format!("column index {column} is out of range for a table with {count} columns");
@@ -99,7 +99,7 @@ impl ZoneFilter {
         };
         let projected_predicate = predicate.as_ref().map(|predicate| project_expr(predicate, schema)).transpose()?;
         let general_predicate = predicate.as_ref().filter(|_| conjunction.is_none() && path != ScanPath::Reference);
-        let run_predicate = general_predicate.and_then(|predicate| RunPredicate::split(predicate, schema));
+        let run_predicate = general_predicate.and_then(|predicate| RunPredicate::split(predicate, table));
         let (pruning, schema) = (OnceLock::new(), Arc::clone(schema));
         Ok(ZoneFilter { predicate, projected_predicate, conjunction, run_predicate, pruning, schema, projection, path })
     }
@@ -126,6 +126,11 @@ impl ZoneFilter {
     pub fn projection(&self) -> &[usize] {
         &self.projection
     }
+
+/// Returns the table's columns.
+pub fn schema(&self) -> &SchemaRef {
+&self.schema
+}
 
     /// Returns whether there is no predicate, so that every row matches.
     pub fn matches_all(&self) -> bool {
@@ -289,26 +294,26 @@ mod tests {
     use overlay_ingest::schema::observations;
 
     use super::*;
-    use crate::exchange::leaf_reader::PinnedPartition;
+    use crate::exchange::leaf_reader::{PinnedPartition, PinnedTable};
     use crate::storage::statistics::PartitionBounds;
 
     fn physical_predicate(filter: &RangeFilter, partitions: &[PinnedPartition]) -> Arc<dyn PhysicalExpr> {
         let schema = Arc::clone(&observations()).to_dfschema().unwrap();
-        let expr = crate::planning::range_filter::filter_expr(filter, partitions, Default::default()).unwrap().unwrap();
+        let table = PinnedTable::new("t", overlay_core::observations::table(), partitions.to_vec(), []);
+let expr = crate::planning::range_filter::filter_expr(filter, &table, Default::default()).unwrap().unwrap();
         SessionContext::new().create_physical_expr(expr, &schema).unwrap()
     }
 
     fn partition(day: u8, parameters: &[&str], concentration: (f64, f64)) -> PinnedPartition {
         let date = overlay_core::Date::new(2020, 8, day).unwrap();
-        let stats = PartitionStats::from_keys(
+        let stats = PartitionStats::from_columns(
             10,
             [
-                ("parameters", Some(ColumnStats::Texts(parameters.iter().map(|name| (*name).to_owned()).collect()))),
+                (3, (ColumnStats::Texts(parameters.iter().map(|name| (*name).to_owned()).collect()))),
                 (
-                    "utc",
-                    Some(ColumnStats::Integers(Bounds { min: date.unix_seconds(), max: date.unix_seconds() + 82_800 })),
+                    2, (ColumnStats::Integers(Bounds { min: date.unix_seconds(), max: date.unix_seconds() + 82_800 })),
                 ),
-                ("concentration", Some(ColumnStats::Floats(Bounds { min: concentration.0, max: concentration.1 }))),
+                (4, (ColumnStats::Floats(Bounds { min: concentration.0, max: concentration.1 }))),
             ],
         );
         PinnedPartition { id: overlay_core::PartitionId { date, digest: 0 }, stats: Some(stats) }
@@ -347,9 +352,9 @@ mod tests {
         let partitions = [(165.0, 179.0), (-180.0, -170.0), (-124.5, -67.0), (-124.5, 178.0)].map(|(min, max)| {
             let mut partition = partition(10, &["CO"], (0.0, 20.0));
             let stats = partition.stats.take().unwrap();
-            let existing = ["parameters", "utc", "concentration"].map(|key| (key, stats.get(key).cloned()));
-            let longitude = ("longitude", Some(ColumnStats::Floats(Bounds { min, max })));
-            partition.stats = Some(PartitionStats::from_keys(stats.rows, existing.into_iter().chain([longitude])));
+            let existing = stats.columns().map(|(column, stats)| (column, stats.clone()));
+            let longitude = (1, (ColumnStats::Floats(Bounds { min, max })));
+            partition.stats = Some(PartitionStats::from_columns(stats.rows, existing.chain([longitude])));
             partition
         });
         let bbox = BoundingBox { south: 50.0, west: 170.0, north: 55.0, east: -170.0 };

@@ -6,13 +6,14 @@
 
 use std::sync::Arc;
 
+use overlay_core::TableSchema;
 use arrow::array::{Array, ArrayRef, AsArray, BooleanBufferBuilder, DictionaryArray, Int32Array, RecordBatch};
 use arrow::buffer::BooleanBuffer;
 use arrow::compute::take;
 use arrow::datatypes::{Int32Type, SchemaRef};
 use datafusion::physical_expr::utils::{collect_columns, reassign_expr_columns};
 use datafusion::physical_expr::{PhysicalExpr, conjunction_opt, split_conjunction};
-use overlay_columnar::zone_rows::{ZoneColumnView, ZoneRows, is_run_candidate};
+use overlay_columnar::zone_rows::{ZoneColumnView, ZoneRows};
 
 /// A predicate split into its per-run and per-row conjuncts.
 pub(super) struct RunPredicate {
@@ -28,20 +29,20 @@ struct Conditions {
 }
 
 impl RunPredicate {
-    /// Splits a predicate. Returns `None` if no conjunct references only run-end encoded columns.
-    pub fn split(predicate: &Arc<dyn PhysicalExpr>, table: &SchemaRef) -> Option<RunPredicate> {
+    /// Splits a predicate. Returns `None` if no conjunct references only tags.
+    pub fn split(predicate: &Arc<dyn PhysicalExpr>, table: &TableSchema) -> Option<RunPredicate> {
         let is_per_run = |condition: &Arc<dyn PhysicalExpr>| {
             collect_columns(condition)
                 .iter()
-                .all(|column| table.fields().get(column.index()).is_some_and(|field| is_run_candidate(field)))
+                .all(|column| table.is_tag(column.index()))
         };
         let (per_run, per_row): (Vec<_>, Vec<_>) =
             split_conjunction(predicate).into_iter().cloned().partition(is_per_run);
         let per_row = match conjunction_opt(per_row) {
-            Some(expr) => Some(Conditions::new(expr, table)?),
+            Some(expr) => Some(Conditions::new(expr, table.arrow())?),
             None => None,
         };
-        Some(RunPredicate { per_run: Conditions::new(conjunction_opt(per_run)?, table)?, per_row })
+        Some(RunPredicate { per_run: Conditions::new(conjunction_opt(per_run)?, table.arrow())?, per_row })
     }
 
     /// Returns the row mask, or `None` if the zone is not run-end encoded or a condition fails.

@@ -3,7 +3,7 @@
 use arrow::array::{BooleanBufferBuilder, UInt32Array};
 use arrow::buffer::BooleanBuffer;
 use arrow::compute::{SortColumn, SortOptions, lexsort_to_indices};
-use arrow::datatypes::SchemaRef;
+use overlay_core::TableSchema;
 use datafusion::common::plan_err;
 use datafusion::error::Result;
 use datafusion::execution::TaskContext;
@@ -26,13 +26,13 @@ impl ZoneStage {
     /// # Errors
     /// Fails if the stage is invalid. Our planner never produces such a stage, but requests from other nodes are not
     /// trusted.
-    pub fn new(stage: &PartialStage, functions: &TaskContext, table: &SchemaRef) -> Result<ZoneStage> {
+    pub fn new(stage: &PartialStage, functions: &TaskContext, table: &TableSchema) -> Result<ZoneStage> {
         match stage {
             PartialStage::Aggregate(aggregate) => {
-                Ok(ZoneStage::Groups(ZoneGroups::new(aggregate.bind(functions, table)?, table)?))
+                Ok(ZoneStage::Groups(ZoneGroups::new(aggregate.bind(functions, table.arrow())?, table)?))
             }
             PartialStage::Top(top) => {
-                let columns = table.fields().len();
+                let columns = table.columns.len();
                 let is_in_range = top.order.iter().all(|order| order.column < columns);
                 if !is_in_range || top.order.is_empty() || top.order.len() > columns {
                     let columns = plural(columns, "column");

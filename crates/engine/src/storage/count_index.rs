@@ -1,29 +1,24 @@
-//! An index that counts a zone's rows by parameter and concentration range without scanning them.
+//! An index that counts a zone's rows by a tag and a range of a field, without scanning them. The table's schema
+//! names the two columns; for observations, they are `parameter` and `concentration`.
 //!
-//! For each parameter, the index stores the ascending codes of its distinct concentrations
+//! For each value of the tag, the index stores the ascending codes of the field's distinct values
 //! ([`overlay_columnar::dictionary_column`]) with cumulative row counts, so a count takes two binary searches.
-//! Measurements have one decimal place, so a zone of thousands of rows has only a few hundred distinct values.
+//! Measurements have few decimal places, so a zone of thousands of rows has only a few hundred distinct values.
 //!
-//! If a zone has more than one distinct value per [`ROWS_PER_VALUE_MIN`] rows, the parameters that exceed this ratio
+//! If a zone has more than one distinct value per [`ROWS_PER_VALUE_MIN`] rows, the tag values that exceed this ratio
 //! are not indexed and must be scanned. A column that is not dictionary-encoded is not indexed at all. The index never
 //! takes more than 3 bytes per row.
 
 use std::ops::Range;
 
 use arrow::array::{Array, ArrayRef, downcast_dictionary_array};
-use arrow::datatypes::{ArrowNativeType, DataType, Field, Schema};
+use arrow::datatypes::ArrowNativeType;
 use overlay_columnar::zone_rows::{ZoneColumnView, ZoneRows};
 
 /// The minimum number of rows per distinct value for which an index is worthwhile.
 const ROWS_PER_VALUE_MIN: usize = 2;
 
-/// Returns the indexed columns: the first string column and the first nullable float column. For observations, these
-/// are `parameter` and `concentration`.
-pub fn indexed_columns(schema: &Schema) -> Option<(usize, usize)> {
-    let find = |test: fn(&Field) -> bool| schema.fields().iter().position(|field| test(field));
-    let strings = find(|field| matches!(field.data_type(), DataType::Dictionary(..)))?;
-    Some((strings, find(|field| field.data_type() == &DataType::Float64 && field.is_nullable())?))
-}
+
 
 /// The count index of one zone.
 #[derive(Debug)]

@@ -10,6 +10,7 @@
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 
+use overlay_core::TableSchema;
 use overlay_core::PartitionId;
 use overlay_ingest::{Cache, Error, PartitionFile};
 
@@ -99,10 +100,9 @@ impl OpenPartition {
 }
 
 impl PartitionOnDisk {
-    /// Looks up partition `id` in the Parquet cache. Returns `None` if the cache has a different partition for that
-    /// date, or none.
+    /// Looks up partition `id` in the Parquet cache. Returns `None` if the cache does not have it.
     pub fn new(cache: &Arc<Cache>, id: PartitionId) -> Option<PartitionOnDisk> {
-        let entry = cache.manifest().partition(id.date).filter(|entry| entry.id == id)?;
+        let entry = cache.manifest().entry(&id)?;
         Some(PartitionOnDisk {
             cache: Arc::clone(cache),
             id,
@@ -125,6 +125,11 @@ impl PartitionOnDisk {
     pub fn id(&self) -> PartitionId {
         self.id
     }
+
+/// Returns the schema that the partition was written with.
+pub fn schema(&self) -> &TableSchema {
+&self.cache.manifest().schema
+}
 
     /// Returns the total number of rows.
     pub fn rows(&self) -> u64 {
@@ -155,7 +160,7 @@ impl PartitionOnDisk {
         }
         self.footers.lookups.record_miss();
         let entry =
-            self.cache.manifest().partition(self.id.date).expect("the constructor found the partition in the manifest");
+            self.cache.manifest().entry(&self.id).expect("the constructor found the partition in the manifest");
         let opened = Arc::new(OpenPartition::new(self.cache.open_partition(entry)?));
         let bytes = opened.memory_bytes();
         // Two jobs may open the file concurrently. The second job's copy is dropped after use.

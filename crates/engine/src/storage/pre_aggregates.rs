@@ -1,15 +1,15 @@
-//! Cached per-parameter aggregates of a zone's measurements (small materialized aggregates; Moerkotte, 1998).
+//! Cached aggregates of a zone's columns by the leading tag (small materialized aggregates; Moerkotte, 1998).
 //!
 //! Each aggregate is computed by the first scan that needs it and lives as long as the zone, which is immutable.
 //! Loading is therefore no slower, and columns that are never aggregated cost nothing. The schema bounds the size: at
-//! most about forty columns of [`GROUPS_MAX`] numbers.
+//! most ten states per column, each of [`GROUPS_MAX`] numbers.
 
 use arrow::array::ArrayRef;
 use parking_lot::Mutex;
 
 use crate::aggregation::StateKind;
 
-/// The maximum number of groups that are cached. Rows are sorted by parameter, so most zones have one to three.
+/// The maximum number of groups that are cached. Rows are sorted by the tag, so most zones have one to three.
 const GROUPS_MAX: usize = 16;
 
 /// Identifies a column of partial states, independently of any statement.

@@ -5,17 +5,16 @@
 use std::collections::HashSet;
 use std::sync::Arc;
 
-use arrow::array::{
-    Array, ArrayRef, BooleanArray, Float64Array, Int64Array, StringArray, TimestampSecondArray, UInt64Array,
-};
-use arrow::compute::{cast, take};
-use arrow::datatypes::{DataType, Float64Type, Schema, SchemaRef, TimeUnit};
+use arrow::array::{Array, ArrayRef, AsArray, BooleanArray, Int64Array, StringArray, UInt64Array};
+use arrow::compute::{max_string, min_string, take};
+use arrow::datatypes::{DataType, FieldRef, Schema, SchemaRef};
 use datafusion::common::pruning::PruningStatistics;
 use datafusion::common::{Column, ScalarValue};
-use overlay_columnar::float_order::float_from_key;
+use overlay_columnar::ordered;
 use overlay_core::stats::{Bounds, ColumnStats, PartitionStats};
 use overlay_ingest::PartitionFile;
 
+use crate::range_predicate::key_bounds;
 use super::zone::Zone;
 use super::zone_index::{Bounds as ZoneBounds, ZoneIndex};
 
@@ -35,18 +34,23 @@ struct ColumnBounds {
 }
 
 impl ZoneMap {
-    /// Converts the bounds in the index of `zones`, which must not be empty. No row is read.
+    /// Converts the bounds in the index of `zones`, which must not be empty. Only plain strings, which the index omits,
+/// are read.
     pub fn from_index(zones: &[Zone], index: &ZoneIndex) -> ZoneMap {
         let schema = Arc::clone(zones[0].rows.schema());
         let rows = UInt64Array::from_iter_values(zones.iter().map(|zone| zone.rows.len() as u64));
         let fields = schema.fields().iter().enumerate();
-        let columns = fields.map(|(column, field)| column_bounds(index, column, field.data_type(), &rows)).collect();
+        let bounds = |(column, field): (usize, &FieldRef)| match field.data_type() {
+DataType::Utf8 => string_bounds(zones, column),
+data_type => column_bounds(index, column, data_type, &rows),
+};
+let columns = fields.map(bounds).collect();
         ZoneMap { schema, columns, rows: Arc::new(rows) }
     }
 
     /// Builds the zone map from a file's page statistics, without reading any page.
     pub fn from_file(file: &PartitionFile) -> ZoneMap {
-        let schema = file.schema();
+        let schema = Arc::clone(file.schema().arrow());
         let bounds = |column| {
             let bounds = file.bounds(column)?;
             let null_count = Arc::new(bounds.null_count.clone());
@@ -58,10 +62,7 @@ impl ZoneMap {
         ZoneMap { columns, rows: Arc::new(UInt64Array::from_iter_values(rows)), schema }
     }
 
-    /// Returns the table's schema.
-    pub fn schema(&self) -> &SchemaRef {
-        &self.schema
-    }
+
 
     /// Returns a zero-copy view of up to `zones` zones, starting at `start`.
     pub fn slice(&self, start: usize, zones: usize) -> ZoneMap {
@@ -90,14 +91,9 @@ fn column_bounds(index: &ZoneIndex, column: usize, data_type: &DataType, rows: &
         };
         let keys: Int64Array = bounds.iter().map(key).collect();
         match data_type {
-            // Both zeros have one key, so a lower bound of zero must include -0.0.
-            DataType::Float64 => Some(Arc::new(keys.unary::<_, Float64Type>(|key| match (key, extreme) {
-                (0, Extreme::Min) => -0.0,
-                _ => float_from_key(key),
-            }))),
-            DataType::Dictionary(..) => take(index.dictionary(column)?, &keys, None).ok(),
-            _ => cast(&keys, data_type).ok(),
-        }
+DataType::Dictionary(..) => take(index.dictionary(column)?, &keys, None).ok(),
+_ => extreme.values(&keys, data_type),
+}
     };
     // The index does not count nulls. Pruning only needs to know whether no row or every row is null.
     let null_count = bounds.iter().zip(rows.values()).map(|(zone, rows)| match zone.has_nulls {
@@ -106,6 +102,16 @@ fn column_bounds(index: &ZoneIndex, column: usize, data_type: &DataType, rows: &
     });
     let null_count = Arc::new(null_count.collect::<UInt64Array>());
     Some(ColumnBounds { min: values(Extreme::Min)?, max: values(Extreme::Max)?, null_count })
+}
+
+fn string_bounds(zones: &[Zone], column: usize) -> Option<ColumnBounds> {
+let arrays = zones.iter().map(|zone| zone.rows.column(column).into_values()).collect::<Option<Vec<_>>>()?;
+let extremes = |extreme: fn(&StringArray) -> Option<&str>| -> ArrayRef {
+Arc::new(arrays.iter().map(|array| extreme(array.as_string())).collect::<StringArray>())
+};
+// A run-end encoded column has one value per run, so its null count is not a number of rows.
+let null_count: UInt64Array = arrays.iter().map(|array| (array.null_count() == 0).then_some(0)).collect();
+Some(ColumnBounds { min: extremes(min_string), max: extremes(max_string), null_count: Arc::new(null_count) })
 }
 
 impl PruningStatistics for ZoneMap {
@@ -148,6 +154,13 @@ enum Extreme {
 }
 
 impl Extreme {
+/// Converts the [`ordered`] keys of such bounds to `data_type`.
+fn values(self, keys: &Int64Array, data_type: &DataType) -> Option<ArrayRef> {
+// Both zeros have the key 0, so a lower bound of zero must include -0.0, whose key would be -1.
+let includes_negative_zero = data_type.is_floating() && matches!(self, Extreme::Min);
+ordered::from_keys(&keys.unary(|key| if key == 0 && includes_negative_zero { -1 } else { key }), data_type).ok()
+}
+
     fn select<T: Copy>(self, bounds: &Bounds<T>) -> T {
         match self {
             Extreme::Min => bounds.min,
@@ -162,33 +175,19 @@ impl PartitionBounds<'_> {
         self.partitions.iter().map(move |stats| stats.and_then(|stats| stats.column(column)))
     }
 
-    fn extremes(&self, column: &Column, extreme: Extreme) -> Option<ArrayRef> {
-        let index = self.schema.index_of(&column.name).ok()?;
-        let integers = || {
-            self.column_stats(index).map(|stats| match stats {
-                Some(ColumnStats::Integers(bounds)) => Some(extreme.select(bounds)),
-                _ => None,
-            })
-        };
-        Some(match self.schema.field(index).data_type() {
-            DataType::Float64 => Arc::new(Float64Array::from_iter(self.column_stats(index).map(|stats| match stats {
-                Some(ColumnStats::Floats(bounds)) => Some(extreme.select(bounds)),
-                _ => None,
-            }))),
-            DataType::Timestamp(TimeUnit::Second, zone) => {
-                Arc::new(TimestampSecondArray::from_iter(integers()).with_timezone_opt(zone.clone()))
-            }
-            DataType::Int8 | DataType::Int16 => Arc::new(Int64Array::from_iter(integers())),
-            DataType::Dictionary(..) if self.has_string_stats(index) => {
-                Arc::new(StringArray::from_iter(self.column_stats(index).map(|stats| match (stats, extreme) {
-                    (Some(ColumnStats::Texts(texts)), Extreme::Min) => texts.iter().min(),
-                    (Some(ColumnStats::Texts(texts)), Extreme::Max) => texts.iter().max(),
-                    _ => None,
-                })))
-            }
-            _ => return None,
-        })
-    }
+fn extremes(&self, column: &Column, extreme: Extreme) -> Option<ArrayRef> {
+let index = self.schema.index_of(&column.name).ok()?;
+if self.has_string_stats(index) {
+let strings = self.column_stats(index).map(|stats| match (stats, extreme) {
+(Some(ColumnStats::Texts(texts)), Extreme::Min) => texts.iter().min(),
+(Some(ColumnStats::Texts(texts)), Extreme::Max) => texts.iter().max(),
+_ => None,
+});
+return Some(Arc::new(StringArray::from_iter(strings)));
+}
+let keys = self.column_stats(index).map(|stats| Some(extreme.select(&key_bounds(stats?)?)));
+extreme.values(&keys.collect(), self.schema.field(index).data_type())
+}
 
     fn has_string_stats(&self, column: usize) -> bool {
         self.column_stats(column).any(|stats| matches!(stats, Some(ColumnStats::Texts(_))))
@@ -234,6 +233,7 @@ impl PruningStatistics for PartitionBounds<'_> {
 
 #[cfg(test)]
 mod tests {
+use arrow::array::{Float64Array, TimestampSecondArray};
     use arrow::array::{AsArray, DictionaryArray, Int16Array, RecordBatch};
     use arrow::datatypes::Int32Type;
     use overlay_core::{Date, PartitionId};
@@ -252,7 +252,7 @@ mod tests {
         .unwrap();
         let id = PartitionId { date: Date::new(2020, 8, 10).unwrap(), digest: 0 };
         let zones = [0, 1, 2].map(|zone| Zone::new(id, zone, &batch.slice(2 * zone as usize, 2)));
-        let map = ZoneMap::from_index(&zones, &ZoneIndex::build(&zones));
+        let map = ZoneMap::from_index(&zones, &ZoneIndex::build(&zones, None));
         let min = |name| map.min_values(&Column::from_name(name)).unwrap();
         let max = |name| map.max_values(&Column::from_name(name)).unwrap();
         assert_eq!(min("f").as_primitive(), &Float64Array::from(vec![-0.0, -7.0, 3.0]));

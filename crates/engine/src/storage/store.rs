@@ -7,6 +7,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use overlay_core::TableSchema;
 use overlay_columnar::zone_rows::ZoneRows;
 use overlay_core::PartitionId;
 use overlay_core::lengths::to_u32;
@@ -22,11 +23,12 @@ use super::zone_index::ZoneIndex;
 /// A partition in memory. It always has at least one zone; an empty partition has one empty zone.
 #[derive(Debug)]
 pub struct MemoryPartition {
-    pub id: PartitionId,
+pub id: PartitionId,
+pub schema: TableSchema,
     pub zones: Vec<Zone>,
-    pub zone_map: ZoneMap,
+    pub zone_map: Arc<ZoneMap>,
     /// Bounds and counts for evaluating range predicates.
-    pub index: ZoneIndex,
+    pub index: Arc<ZoneIndex>,
     pub stats: PartitionStats,
     /// The size in bytes of the source CSV files.
     pub csv_bytes: u64,
@@ -37,17 +39,18 @@ pub struct MemoryPartition {
 impl MemoryPartition {
     /// Encodes a partition's rows with [`ZoneRows::compact`] and splits them into zones.
     pub fn new(partition: &Partition) -> MemoryPartition {
-        let all_rows = ZoneRows::compact(&partition.batch);
+        let all_rows = ZoneRows::compact(&partition.schema, &partition.batch);
         let build_zone = |index: usize| {
             let start = index * partition.zone_rows;
             let rows = all_rows.slice(start, partition.zone_rows.min(all_rows.len() - start));
             Zone { partition: partition.id, index: to_u32(index), rows }
         };
         let zones: Vec<Zone> = (0..partition.zone_count().max(1)).map(build_zone).collect();
-        let index = ZoneIndex::build(&zones);
+        let index = Arc::new(ZoneIndex::build(&zones, partition.schema.count_index));
         MemoryPartition {
             id: partition.id,
-            zone_map: ZoneMap::from_index(&zones, &index),
+            schema: partition.schema.clone(),
+zone_map: Arc::new(ZoneMap::from_index(&zones, &index)),
             memory_bytes: (all_rows.memory_bytes() + index.memory_bytes()) as u64,
             index,
             zones,
@@ -56,9 +59,22 @@ impl MemoryPartition {
         }
     }
 
-    /// Returns the total number of rows.
-    pub fn rows(&self) -> u64 {
-        self.zones.iter().map(|zone| zone.rows.len() as u64).sum()
+    /// Returns a view in which the further columns of `table` are null. No row is copied.
+fn widened(&self, table: &TableSchema) -> MemoryPartition {
+let widen = |zone: &Zone| Zone { rows: zone.rows.widened(table.arrow()), ..*zone };
+MemoryPartition {
+schema: table.clone(),
+zones: self.zones.iter().map(widen).collect(),
+zone_map: Arc::clone(&self.zone_map),
+index: Arc::clone(&self.index),
+stats: self.stats.clone(),
+..*self
+}
+}
+
+/// Returns the total number of rows.
+pub fn rows(&self) -> u64 {
+self.zones.iter().map(|zone| zone.rows.len() as u64).sum()
     }
 }
 
@@ -70,6 +86,18 @@ pub enum PartitionStorage {
 }
 
 impl PartitionStorage {
+/// Returns the partition as a part of `table`, which may have gained columns since the partition was written.
+/// Returns `None` if the schemas are incompatible.
+pub fn in_table(self, table: &TableSchema) -> Option<PartitionStorage> {
+match &self {
+PartitionStorage::InMemory(partition) if partition.schema == *table => Some(self),
+PartitionStorage::InMemory(partition) => {
+table.extends(&partition.schema).then(|| PartitionStorage::InMemory(Arc::new(partition.widened(table))))
+}
+PartitionStorage::OnDisk(on_disk) => table.extends(on_disk.schema()).then_some(self),
+}
+}
+
     /// Returns the number of zones.
     pub fn zone_count(&self) -> usize {
         match self {

@@ -8,15 +8,13 @@ use std::ops::Range;
 use std::sync::Arc;
 
 use arrow::array::{Array, ArrayRef, AsArray, BooleanBufferBuilder, downcast_dictionary_array};
-use arrow::buffer::{BooleanBuffer, MutableBuffer, NullBuffer};
-use arrow::datatypes::{
-    ArrowNativeType, DataType, Float64Type, Int8Type, Int16Type, Int64Type, TimeUnit, TimestampSecondType,
-};
+use arrow::buffer::BooleanBuffer;
+use arrow::datatypes::ArrowNativeType;
 use overlay_columnar::dictionary_column::DictionaryColumn;
-use overlay_columnar::float_order::order_key;
+use overlay_columnar::ordered::{self, collect_mask};
 use overlay_columnar::zone_rows::{ZoneColumnView, ZoneRows};
 
-use super::count_index::{self, CountIndex};
+use super::count_index::CountIndex;
 use super::pre_aggregates::PreAggregates;
 use super::zone::Zone;
 use crate::range_predicate::{RangePredicate, Term};
@@ -37,7 +35,7 @@ pub struct ZoneIndex {
     rows_per_zone: Vec<usize>,
 }
 
-/// The minimum and maximum of a column in a zone, as an [`order_key`], an integer or a dictionary key. If all values
+/// The minimum and maximum of a column in a zone, as an [`ordered`] key or a dictionary key. If all values
 /// are null, `low > high`.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Bounds {
@@ -81,15 +79,15 @@ pub struct ResolvedTerms<'a> {
 type RowTerms<'a, 'z> = Vec<(&'a ResolvedTerm, ZoneColumnView<'z>)>;
 
 impl ZoneIndex {
-    /// Builds the index in one pass over the zones.
-    pub fn build(zones: &[Zone]) -> ZoneIndex {
+    /// Builds the index in one pass over the zones. `count_columns` are the tag and the field of the count index.
+pub fn build(zones: &[Zone], count_columns: Option<(usize, usize)>) -> ZoneIndex {
         let Some(first) = zones.first() else {
             return ZoneIndex::default();
         };
         let schema = Arc::clone(first.rows.schema());
         let column = |index: usize| zones.iter().map(move |zone| zone.rows.column(index));
         let columns = 0..schema.fields().len();
-        let count_columns = count_index::indexed_columns(&schema);
+        
         let counts = zones.iter().map(|zone| {
             let (strings, numbers) = count_columns?;
             CountIndex::build(&zone.rows, strings, numbers)
@@ -254,7 +252,7 @@ impl ResolvedTerms<'_> {
     /// Evaluates the terms on run-end encoded columns. Returns the matching row ranges, ascending and non-adjacent, and
     /// the remaining terms.
     ///
-    /// A partition is sorted by parameter, so there are few ranges, and rows outside them are never read.
+    /// A partition is sorted by its series key, so there are few ranges, and rows outside them are never read.
     fn spans<'z>(&self, rows: &'z ZoneRows, undecided: &[usize]) -> Option<(Vec<Range<usize>>, RowTerms<'_, 'z>)> {
         let mut run_mask: Option<BooleanBuffer> = None;
         let mut row_terms = Vec::new();
@@ -324,25 +322,7 @@ impl ResolvedTerm {
     fn mask(&self, column: &ArrayRef) -> Option<BooleanBuffer> {
         let values = match self {
             ResolvedTerm::Keys { keys, .. } => key_mask(column, keys)?,
-            ResolvedTerm::Number { low, high, .. } => {
-                let within = |value: i64| (*low <= value) & (value <= *high);
-                match column.data_type() {
-                    DataType::Float64 => {
-                        collect_mask(column.as_primitive::<Float64Type>().values(), |value| within(order_key(value)))
-                    }
-                    DataType::Int64 => collect_mask(column.as_primitive::<Int64Type>().values(), within),
-                    DataType::Timestamp(TimeUnit::Second, _) => {
-                        collect_mask(column.as_primitive::<TimestampSecondType>().values(), within)
-                    }
-                    DataType::Int16 => {
-                        collect_mask(column.as_primitive::<Int16Type>().values(), |value| within(i64::from(value)))
-                    }
-                    DataType::Int8 => {
-                        collect_mask(column.as_primitive::<Int8Type>().values(), |value| within(i64::from(value)))
-                    }
-                    _ => return None,
-                }
-            }
+            ResolvedTerm::Number { low, high, .. } => ordered::mask_between(column, *low, *high)?,
         };
         Some(match column.nulls().filter(|nulls| nulls.null_count() > 0) {
             Some(nulls) => &values & nulls.inner(),
@@ -370,15 +350,7 @@ fn key_bits<K: ArrowNativeType>(keys: &[K], matching: &[i64]) -> BooleanBuffer {
     }
 }
 
-/// Computes one bit per value, 64 at a time, so that the inner loop has no branches or bounds checks.
-fn collect_mask<T: Copy>(values: &[T], is_match: impl Fn(T) -> bool) -> BooleanBuffer {
-    let mut buffer = MutableBuffer::with_capacity(values.len().div_ceil(64) * 8);
-    for chunk in values.chunks(64) {
-        let word = chunk.iter().enumerate().fold(0u64, |word, (bit, value)| word | u64::from(is_match(*value)) << bit);
-        buffer.push(word);
-    }
-    BooleanBuffer::new(buffer.into(), 0, values.len())
-}
+
 
 fn column_bounds(column: &ZoneColumnView<'_>) -> Option<Bounds> {
     match column {
@@ -392,36 +364,13 @@ fn column_bounds(column: &ZoneColumnView<'_>) -> Option<Bounds> {
 }
 
 fn array_bounds(column: &ArrayRef) -> Option<Bounds> {
-    let nulls = column.nulls().filter(|nulls| nulls.null_count() > 0);
-    let range = match column.data_type() {
-        DataType::Float64 => min_max(column.as_primitive::<Float64Type>().values(), nulls, order_key),
-        DataType::Int64 => min_max(column.as_primitive::<Int64Type>().values(), nulls, |value| value),
-        DataType::Int16 => min_max(column.as_primitive::<Int16Type>().values(), nulls, i64::from),
-        DataType::Int8 => min_max(column.as_primitive::<Int8Type>().values(), nulls, i64::from),
-        DataType::Timestamp(TimeUnit::Second, _) => {
-            min_max(column.as_primitive::<TimestampSecondType>().values(), nulls, |value| value)
-        }
-        DataType::Dictionary(_, values) if **values == DataType::Utf8 => key_range(column)?,
-        _ => return None,
-    };
-    Some(Bounds { low: range.0, high: range.1, has_nulls: nulls.is_some() })
+let (low, high) = ordered::key_bounds(column.as_any_dictionary_opt().map_or(column, |strings| strings.keys()))?;
+Some(Bounds { low, high, has_nulls: column.null_count() > 0 })
 }
 
-fn min_max<T: Copy>(values: &[T], nulls: Option<&NullBuffer>, key: impl Fn(T) -> i64) -> (i64, i64) {
-    let widen = |(low, high): (i64, i64), value: T| (low.min(key(value)), high.max(key(value)));
-    let empty = (i64::MAX, i64::MIN);
-    match nulls {
-        None => values.iter().fold(empty, |range, value| widen(range, *value)),
-        Some(nulls) => nulls.valid_indices().fold(empty, |range, row| widen(range, values[row])),
-    }
-}
 
-fn key_range(column: &ArrayRef) -> Option<(i64, i64)> {
-    downcast_dictionary_array!(
-        column => Some(min_max(column.keys().values(), column.nulls().filter(|nulls| nulls.null_count() > 0), |key| key.as_usize() as i64)),
-        _ => None
-    )
-}
+
+
 
 /// Returns a column's dictionary if all zones share it and it is strictly ascending and free of nulls. Each string then
 /// has at most one key, which a binary search finds.

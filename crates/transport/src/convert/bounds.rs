@@ -7,6 +7,7 @@ use std::collections::BTreeSet;
 use std::fmt::Display;
 use std::time::Duration;
 
+use overlay_core::table::COLUMNS_MAX;
 use overlay_core::api::failure::Failure;
 use overlay_core::partition_id::DAY_BYTES_MAX;
 
@@ -20,8 +21,7 @@ const SCAN_SIZE_MAX: u64 = 1 << 53;
 const ZONE_BYTES_MAX: u64 = DAY_BYTES_MAX * 100;
 /// The maximum CPU time of a scan: a thousand cores for one day.
 const CPU_TIME_MAX: Duration = Duration::from_secs(1_000 * 86_400);
-/// The maximum number of columns in a scan. A table has 13.
-const COLUMNS_MAX: u64 = 256;
+
 /// The maximum number of cores of a node. The query concurrency is derived from this count.
 const CORES_MAX: u32 = 1 << 16;
 
@@ -52,7 +52,7 @@ pub fn check_cpu_time(time: Duration) -> Result<Duration, Failure> {
 
 /// Checks the number of columns that a scan requests. A column is copied each time it is listed.
 pub fn check_column_count(count: usize) -> Result<(), Failure> {
-    check_max(count as u64, COLUMNS_MAX, "a scan", "columns").map(drop)
+    check_max(count as u64, COLUMNS_MAX as u64, "a scan", "columns").map(drop)
 }
 
 /// Fails if any item occurs more than once.

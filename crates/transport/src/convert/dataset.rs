@@ -1,6 +1,8 @@
 //! Wire representation of dataset operations and of the replicated cluster state: the catalog, inventories and joined
 //! nodes.
 
+use overlay_cluster::datasets::Origin;
+use overlay_core::{TableSchema, observations};
 use overlay_cluster::datasets::{
     CatalogSummary, ChangeId, ChangeSummary, DatasetEntry, DatasetPartition, EntryPatch, ProposalId, Receipt, Stamp,
     VersionPatch, WriterId,
@@ -25,15 +27,15 @@ const COUNTER_MAX: u64 = 1 << 62;
 
 message! {
     EntryPatch as wire::DatasetEntry {
-        name, base, stamp, clock, changed_by, changed_at: changed_at_ms, tags, versions, receipts,
+        name, base, stamp, clock, changed_by, changed_at: changed_at_ms, tags, origin, toggled_sources, versions, receipts,
     }
 }
-message! { VersionPatch as wire::DatasetVersion { number, created_at: made_at_ms, from, written: partitions, removed } }
+message! { VersionPatch as wire::DatasetVersion { number, created_at: made_at_ms, from, schema, written: partitions, removed } }
 message! { DatasetPartition as wire::DatasetPartition { metadata: known, team, stamp } }
 message! { Receipt as wire::Receipt { change, summary } }
 message! { Stamp as wire::Stamp { counter, writer } checked by check_counter }
 message! {
-    DatasetAddition as wire::DatasetAddRequest { name, partitions, tags, team, replace, change }
+    DatasetAddition as wire::DatasetAddRequest { name, schema, partitions, sources, tags, team, replace, change }
     checked by check_addition
 }
 message! { AddOutcome as wire::DatasetAddReply { summary, replicas: copies, nodes_notified: nodes_told } }
@@ -41,6 +43,18 @@ message! { AddOutcome as wire::DatasetAddReply { summary, replicas: copies, node
 required!(Stamp as wire::Stamp, "a dataset entry has no stamp");
 required!(KnownPartition as wire::KnownPartition, "a dataset partition has no id");
 representation!(WriterId as String, |writer| writer.as_str().to_owned(), |name| Ok(name.as_str().into()));
+representation!(
+    TableSchema as String,
+    |schema| if observations::is_table(&schema) { String::new() } else { schema.json().to_owned() },
+    |json| match json.is_empty() {
+        true => Ok(observations::table()),
+        false => TableSchema::from_json(&json).map_err(|error| malformed(error.to_string())),
+    }
+);
+const ORIGINS: [Origin; 3] = [Origin::Added, Origin::Configured, Origin::Adopted];
+representation!(Origin as u32, |origin| wire_code(&ORIGINS, &origin), |code| {
+    ORIGINS.get(code as usize).copied().ok_or_else(|| malformed(format!("unknown dataset origin {code}")))
+});
 representation!(ChangeId as u64, |change| change.0, |change| Ok(ChangeId(change)));
 representation!(ChangeSummary as Option<wire::ChangeSummary>, |summary| Some(summary_to_wire(&summary)), |summary| {
     Ok(summary_from_wire(summary.unwrap_or_default()))
@@ -64,7 +78,7 @@ fn check_counter(stamp: &Stamp) -> Result<(), Failure> {
 }
 
 fn check_addition(addition: &DatasetAddition) -> Result<(), Failure> {
-    check_unique_dates(&addition.partitions)?;
+    check_unique(&addition.partitions, "partition")?;
     change_from_wire(addition.change.0).map(drop)
 }
 
@@ -186,9 +200,7 @@ fn joined_from_wire(node: wire::JoinedNode) -> Result<(NodeId, JoinedNode), Fail
     Ok((NodeId::from(node.id.as_str()), joined))
 }
 
-pub(crate) fn check_unique_dates(partitions: &[PartitionId]) -> Result<(), Failure> {
-    check_unique(partitions.iter().map(|id| id.date), "date")
-}
+
 
 pub(crate) fn upload_fragment_to_wire(fragment: UploadFragment) -> wire::PartitionPiece {
     wire::PartitionPiece {

@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::{SystemTime, UNIX_EPOCH};
 
+use overlay_core::table::COLUMNS_MAX;
 use overlay_cluster::routing::ScanOrder;
 use overlay_cluster::routing::announcements::{Announcement, Load, NodeState, SyncReport, incarnation_max};
 use overlay_cluster::routing::inventory::{DatasetId, KnownPartition};
@@ -14,6 +15,7 @@ use overlay_core::lengths::to_u32;
 use overlay_core::stats::{Bounds, ColumnStats, PartitionStats};
 use overlay_core::{Date, NodeId, PartitionId};
 
+use crate::wire::column_stats::Kind;
 use super::bounds::{check_cores, check_partition_size};
 use super::{Wire, list_to_wire, message, representation, required};
 use crate::grpc_status::malformed;
@@ -226,51 +228,30 @@ fn known_partition_from_wire(known: wire::KnownPartition) -> Result<KnownPartiti
 }
 
 fn stats_to_wire(stats: &PartitionStats) -> wire::Stats {
-    let floats = |key| match stats.get(key) {
-        Some(&ColumnStats::Floats(Bounds { min, max })) => Some(wire::FloatBounds { min, max }),
-        _ => None,
-    };
-    let integers = |key| match stats.get(key) {
-        Some(&ColumnStats::Integers(Bounds { min, max })) => Some(wire::IntBounds { min, max }),
-        _ => None,
-    };
-    wire::Stats {
-        rows: stats.rows,
-        parameters: stats.parameters().map(|names| wire::Names { names: names.to_vec() }),
-        utc: integers("utc"),
-        latitude: floats("latitude"),
-        longitude: floats("longitude"),
-        concentration: floats("concentration"),
-        raw_concentration: floats("raw_concentration"),
-        aqi: integers("aqi"),
-        category: integers("category"),
-    }
+let column = |(column, stats): (usize, &ColumnStats)| {
+let kind = match *stats {
+ColumnStats::Integers(Bounds { min, max }) => Kind::Integers(wire::IntBounds { min, max }),
+ColumnStats::Floats(Bounds { min, max }) => Kind::Floats(wire::FloatBounds { min, max }),
+ColumnStats::Texts(ref strings) => Kind::Strings(wire::Names { names: strings.to_vec() }),
+};
+wire::ColumnStats { column: to_u32(column), kind: Some(kind) }
+};
+wire::Stats { rows: stats.rows, columns: stats.columns().map(column).collect() }
 }
 
 /// Rejects invalid bounds, because pruning trusts the statistics.
 fn stats_from_wire(stats: wire::Stats) -> Result<PartitionStats, Failure> {
-    let invalid_bounds = |min: &dyn std::fmt::Display, max: &dyn std::fmt::Display| {
-        malformed(format!("invalid partition statistics: minimum {min}, maximum {max}"))
-    };
-    let floats = |bounds: Option<wire::FloatBounds>| match bounds {
-        Some(wire::FloatBounds { min, max }) if min <= max => Ok(Some(ColumnStats::Floats(Bounds { min, max }))),
-        Some(bounds) => Err(invalid_bounds(&bounds.min, &bounds.max)),
-        None => Ok(None),
-    };
-    let integers = |bounds: Option<wire::IntBounds>| match bounds {
-        Some(wire::IntBounds { min, max }) if min <= max => Ok(Some(ColumnStats::Integers(Bounds { min, max }))),
-        Some(bounds) => Err(invalid_bounds(&bounds.min, &bounds.max)),
-        None => Ok(None),
-    };
-    let columns = [
-        ("parameters", stats.parameters.map(|names| ColumnStats::Texts(names.names.into()))),
-        ("utc", integers(stats.utc)?),
-        ("latitude", floats(stats.latitude)?),
-        ("longitude", floats(stats.longitude)?),
-        ("concentration", floats(stats.concentration)?),
-        ("raw_concentration", floats(stats.raw_concentration)?),
-        ("aqi", integers(stats.aqi)?),
-        ("category", integers(stats.category)?),
-    ];
-    Ok(PartitionStats::from_keys(check_partition_size(stats.rows, "rows")?, columns))
+let column = |wire::ColumnStats { column, kind }| {
+let stats = match kind.filter(|_| (column as usize) < COLUMNS_MAX) {
+Some(Kind::Integers(wire::IntBounds { min, max })) if min <= max => ColumnStats::Integers(Bounds { min, max }),
+Some(Kind::Floats(wire::FloatBounds { min, max })) if min <= max && min.is_finite() && max.is_finite() => {
+ColumnStats::Floats(Bounds { min, max })
+}
+Some(Kind::Strings(strings)) => ColumnStats::Texts(strings.names.into()),
+invalid => return Err(malformed(format!("invalid partition statistics for column {column}: {invalid:?}"))),
+};
+Ok((column as usize, stats))
+};
+let columns = stats.columns.into_iter().map(column).collect::<Result<Vec<_>, _>>()?;
+Ok(PartitionStats::from_columns(check_partition_size(stats.rows, "rows")?, columns))
 }

@@ -47,7 +47,7 @@ pub async fn run(client: &Client, name: &str, output: &Path, csv: bool) -> Resul
     let write_error = |error: Error| CliError::from_error(Exit::FAILED, &error);
     let writer = match csv {
         true => CsvExporter::create(output).map(Export::Csv),
-        false => CacheBuilder::create(output, name).map(Box::new).map(Export::Parquet),
+        false => CacheBuilder::create(output, name, &version.schema).map(Box::new).map(Export::Parquet),
     };
     let mut export = writer.map_err(write_error)?;
     let ids = version.partitions.iter().map(|partition| partition.metadata.id);

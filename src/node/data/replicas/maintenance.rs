@@ -187,7 +187,7 @@ impl ReplicaMaintainer {
             return self.exchange.is_redundant(id).await;
         }
         let manifest = self.data.dataset_of_replica(&id).and_then(|dataset| dataset.get_in(catalog.manifests()));
-        match manifest.and_then(|manifest| manifest.partitions.get(&id.date)) {
+        match manifest.and_then(|manifest| manifest.day(id.date)) {
             Some(successor) => self.exchange.is_confirmed_by_replica_nodes(successor.partition.id).await,
             None => false,
         }

@@ -9,20 +9,20 @@ use std::ops::Range;
 use std::sync::Arc;
 
 use arrow::array::{
-    ArrayRef, ArrowPrimitiveType, BooleanBufferBuilder, DictionaryArray, Float64Array, PrimitiveArray, RecordBatch,
-    StringArray,
+    ArrayRef, BooleanBufferBuilder, DictionaryArray, Float64Array, PrimitiveArray, RecordBatch, StringArray,
 };
 use arrow::buffer::{NullBuffer, OffsetBuffer};
 use arrow::compute::{concat, take};
 use arrow::datatypes::{
-    ArrowDictionaryKeyType, DataType, Int8Type, Int16Type, Int32Type, Int64Type, SchemaRef, TimeUnit,
-    TimestampSecondType, UInt8Type, UInt16Type, UInt32Type, UInt64Type,
+    ArrowDictionaryKeyType, DataType, Int8Type, Int16Type, Int32Type, Int64Type, SchemaRef, UInt8Type, UInt16Type,
+    UInt32Type, UInt64Type,
 };
 use arrow::error::ArrowError;
 use overlay_core::lengths::to_u32;
 
 use super::integers::Integer;
 use super::read::{Block, Body, ColumnView};
+use crate::ordered::{self, Number, with_number_type};
 use crate::row_slice::new_batch;
 
 /// A range of rows in a block.
@@ -101,13 +101,6 @@ impl<'a> JoinedColumn<'a> {
         }
         let to_message = |error: ArrowError| error.to_string();
         Ok(match data_type {
-            DataType::Int8 => Arc::new(self.read_integers::<Int8Type>()?),
-            DataType::Int16 => Arc::new(self.read_integers::<Int16Type>()?),
-            DataType::Int32 => Arc::new(self.read_integers::<Int32Type>()?),
-            DataType::Int64 => Arc::new(self.read_integers::<Int64Type>()?),
-            DataType::Timestamp(TimeUnit::Second, zone) => {
-                Arc::new(self.read_integers::<TimestampSecondType>()?.with_timezone_opt(zone.clone()))
-            }
             DataType::Float64 => {
                 let values = self.values(|view, range, out| match &view.body {
                     Body::Floats(bytes) => {
@@ -132,7 +125,9 @@ impl<'a> JoinedColumn<'a> {
                 DataType::UInt64 => self.read_strings::<UInt64Type>(data_type)?,
                 other => return Err(format!("unsupported dictionary key type {other}")),
             },
-            other => return Err(format!("invalid column encoding for type {other}")),
+            _ => with_number_type!(data_type, N => self.read_integers::<N>(data_type), _ => {
+                return Err(format!("invalid column encoding for type {data_type}"));
+            }),
         })
     }
 
@@ -177,16 +172,13 @@ impl<'a> JoinedColumn<'a> {
         values
     }
 
-    fn read_integers<T: ArrowPrimitiveType>(&self) -> Result<PrimitiveArray<T>, String>
-    where
-        T::Native: Integer,
-    {
+    fn read_integers<N: Number + Integer>(&self, data_type: &DataType) -> ArrayRef {
         let values = self.values(|view, range, out| {
             if let Body::Integers(numbers) = &view.body {
-                numbers.slice(range).decode_into(|number: T::Native| number, out);
+                numbers.slice(range).decode_into(|number: N| number, out);
             }
         });
-        PrimitiveArray::try_new(values.into(), self.nulls()).map_err(|error| error.to_string())
+        ordered::from_numbers(values, self.nulls(), data_type)
     }
 
     /// Decodes a dictionary column by concatenating the dictionaries of all blocks. Strings that occur in several

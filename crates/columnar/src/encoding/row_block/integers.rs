@@ -35,8 +35,23 @@ macro_rules! integer {
 }
 integer!(i8, i16, i32, i64, u8, u16, u32, u64);
 
-/// One hour in seconds, the step between most timestamps.
-const SECONDS_PER_HOUR: u64 = 3600;
+/// Encodes a float as its bit pattern.
+macro_rules! float_bits {
+    ($($type:ty: $bits:ty),*) => {$(
+        impl Integer for $type {
+            fn widened(self) -> i64 {
+                self.to_bits() as i64
+            }
+            fn narrowed(number: i64) -> $type {
+                <$type>::from_bits(number as $bits)
+            }
+            fn stepped(min: $type, step: $type, steps: $type) -> $type {
+                <$type>::from_bits(<$bits>::stepped(min.to_bits(), step.to_bits(), steps.to_bits()))
+            }
+        }
+    )*};
+}
+float_bits!(f32: u32, f64: u64);
 
 /// Encodes `values`. Values at indices for which `is_skipped` returns true are ignored and decode as the minimum.
 pub(super) fn write<T: Integer>(values: &[T], is_skipped: Option<&dyn Fn(usize) -> bool>, out: &mut Vec<u8>) {
@@ -59,17 +74,12 @@ fn write_all<T: Integer>(values: &[T], out: &mut Vec<u8>) {
     // The difference between any two `i64` values fits in a `u64`.
     let offset = |value: &T| value.widened().wrapping_sub(min) as u64;
     let spread = max.wrapping_sub(min) as u64;
-    let is_hourly = spread >= SECONDS_PER_HOUR && values.iter().all(|value| offset(value) % SECONDS_PER_HOUR == 0);
+    let step = common_step(values.iter().map(offset), spread);
     out.extend_from_slice(&min.to_le_bytes());
-    match is_hourly {
-        true => {
-            out.extend_from_slice(&(SECONDS_PER_HOUR as i64).to_le_bytes());
-            write_steps(values.iter().map(|value| offset(value) / SECONDS_PER_HOUR), spread / SECONDS_PER_HOUR, out);
-        }
-        false => {
-            out.extend_from_slice(&1_i64.to_le_bytes());
-            write_steps(values.iter().map(offset), spread, out);
-        }
+    out.extend_from_slice(&step.to_le_bytes());
+    match step {
+        1 => write_steps(values.iter().map(offset), spread, out),
+        _ => write_steps(values.iter().map(|value| offset(value) / step), spread / step, out),
     }
 }
 
@@ -79,14 +89,31 @@ pub(super) fn write_codes(dictionary: &[i64], codes: impl ExactSizeIterator<Item
     let (min, max) = (dictionary.first().copied().unwrap_or(0), dictionary.last().copied().unwrap_or(0));
     let spread = max.wrapping_sub(min) as u64;
     let mut steps: Vec<u64> = dictionary.iter().map(|number| number.wrapping_sub(min) as u64).collect();
-    let is_hourly = spread >= SECONDS_PER_HOUR && steps.iter().all(|offset| offset % SECONDS_PER_HOUR == 0);
-    let step = if is_hourly { SECONDS_PER_HOUR } else { 1 };
-    if is_hourly {
-        steps.iter_mut().for_each(|offset| *offset /= SECONDS_PER_HOUR);
+    let step = common_step(steps.iter().copied(), spread);
+    if step > 1 {
+        steps.iter_mut().for_each(|offset| *offset /= step);
     }
     out.extend_from_slice(&min.to_le_bytes());
-    out.extend_from_slice(&(step as i64).to_le_bytes());
+    out.extend_from_slice(&step.to_le_bytes());
     write_steps(codes.map(|code| steps.get(code).copied().unwrap_or(0)), spread / step, out);
+}
+
+/// Returns the greatest common divisor of `offsets`, the largest of which is `spread`. For regular timestamps, this is
+/// their interval. Returns 1 if the offsets already fit in a byte.
+fn common_step(offsets: impl Iterator<Item = u64>, spread: u64) -> u64 {
+    if spread <= u64::from(u8::MAX) {
+        return 1;
+    }
+    let mut step = spread;
+    for mut offset in offsets {
+        while let remainder @ 1.. = offset % step {
+            (offset, step) = (step, remainder);
+        }
+        if step == 1 {
+            break;
+        }
+    }
+    step
 }
 
 fn write_steps(steps: impl ExactSizeIterator<Item = u64>, steps_max: u64, out: &mut Vec<u8>) {

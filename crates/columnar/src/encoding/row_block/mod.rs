@@ -1,9 +1,9 @@
 //! Row blocks: the compact format in which rows are sent between nodes and to Overlay's own client.
 //!
 //! A *block* is self-contained and holds rows of one schema. It combines four techniques:
-//! - Run-end encoding: values that are constant over a *run* (the rows of one site and parameter on one day) are stored
+//! - Run-end encoding: values that are constant over a *run* (adjacent rows of one series) are stored
 //!   once.
-//! - Frame of reference: integers are stored as small offsets from their minimum.
+//! - Frame of reference: integers and other [ordered](crate::ordered) values are small offsets from their minimum.
 //! - Decimals are stored as scaled integers.
 //! - Dictionary encoding: each string is stored once per block.
 //!
@@ -220,7 +220,7 @@ fn columns_digest(schema: &Schema) -> u64 {
 enum ColumnEncoding {
     /// An Arrow IPC stream with one column.
     Ipc = 0,
-    /// Integers with frame-of-reference encoding.
+    /// Ordered values other than 64-bit floats, with frame-of-reference encoding.
     Integers = 1,
     /// 64-bit floats, stored unchanged.
     Floats = 2,

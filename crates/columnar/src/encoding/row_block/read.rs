@@ -8,13 +8,14 @@ use std::sync::Arc;
 
 use arrow::array::{Array, ArrayRef, StringArray};
 use arrow::buffer::OffsetBuffer;
-use arrow::datatypes::{DataType, Field, SchemaRef, TimeUnit};
+use arrow::datatypes::{DataType, Field, SchemaRef};
 use overlay_core::plural::plural;
 
 use super::cursor::Input;
 use super::integers::EncodedIntegers;
 use super::{BLOCK_ROWS_MAX, BY_RUN, ColumnEncoding, HAS_NULLS, MAGIC, columns_digest};
 use crate::encoding::ipc_stream::read_stream;
+use crate::ordered;
 
 /// The header of a block.
 pub(super) struct BlockHeader {
@@ -166,8 +167,7 @@ impl<'a> ColumnView<'a> {
     fn encoding_matches_type(&self) -> bool {
         match (&self.body, self.data_type) {
             (Body::Ipc(_), _) => true,
-            (Body::Integers(_), DataType::Int8 | DataType::Int16 | DataType::Int32 | DataType::Int64) => true,
-            (Body::Integers(_), DataType::Timestamp(TimeUnit::Second, _)) => true,
+            (Body::Integers(_), data_type) => ordered::is_ordered(data_type) && *data_type != DataType::Float64,
             (Body::Floats(_) | Body::Decimals(..), DataType::Float64) => true,
             (Body::Strings { .. }, DataType::Dictionary(_, values)) => **values == DataType::Utf8,
             _ => false,

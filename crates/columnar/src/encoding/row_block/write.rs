@@ -5,17 +5,14 @@
 //! validity bitmap if it has nulls (one bit per value, least significant first), and the encoded values. All numbers
 //! are little-endian.
 
+use std::ops::RangeInclusive;
 use std::sync::Arc;
 
 use arrow::array::{
-    Array, ArrayRef, ArrowPrimitiveType, AsArray, DictionaryArray, PrimitiveArray, RecordBatch, StringArray,
-    downcast_dictionary_array,
+    Array, ArrayRef, AsArray, DictionaryArray, PrimitiveArray, RecordBatch, StringArray, downcast_dictionary_array,
 };
 use arrow::buffer::BooleanBuffer;
-use arrow::datatypes::{
-    ArrowDictionaryKeyType, ArrowNativeType, DataType, Float64Type, Int8Type, Int16Type, Int32Type, Int64Type, Schema,
-    TimeUnit, TimestampSecondType,
-};
+use arrow::datatypes::{ArrowDictionaryKeyType, ArrowNativeType, DataType, Float64Type, Schema};
 use arrow::error::ArrowError;
 use overlay_core::lengths::to_u32;
 
@@ -24,9 +21,10 @@ use super::{
     BLOCK_ROWS_MAX, BY_RUN, BlockColumn, ColumnEncoding, DictionaryCodes, HAS_NULLS, MAGIC, RowsByRun, columns_digest,
 };
 use crate::encoding::ipc_stream::write_batch;
+use crate::ordered::{self, with_number_type};
 
-/// The decimal places to try, each with its scale factor. Measurements have one place, and coordinates have six.
-const SCALES: [(u8, f64); 2] = [(1, 10.0), (6, 1e6)];
+/// The decimal places to try, in order. The scaled values must fit in 32 bits, which have nine digits.
+const DECIMAL_PLACES: RangeInclusive<u8> = 1..=9;
 
 pub(super) fn encode_block(rows: &RowsByRun) -> Result<Vec<u8>, ArrowError> {
     if rows.rows > BLOCK_ROWS_MAX {
@@ -68,16 +66,15 @@ fn try_write_codes(column: &DictionaryCodes, out: &mut Vec<u8>) -> bool {
     let (encoding, digits, numbers) = match used_values.data_type() {
         DataType::Float64 => {
             let values = used_values.as_primitive::<Float64Type>().values();
-            let try_scale = |(digits, scale): (u8, f64)| Some((digits, scale_to_integers(values, scale)?));
-            let Some((digits, scaled)) = SCALES.into_iter().find_map(try_scale) else { return false };
+            let Some((digits, scaled)) = to_decimals(values) else { return false };
             (ColumnEncoding::Decimals, Some(digits), scaled.into_iter().map(i64::from).collect::<Vec<i64>>())
         }
-        DataType::Int16 => (ColumnEncoding::Integers, None, to_i64_values::<Int16Type>(&used_values)),
-        DataType::Int64 => (ColumnEncoding::Integers, None, to_i64_values::<Int64Type>(&used_values)),
-        DataType::Timestamp(TimeUnit::Second, _) => {
-            (ColumnEncoding::Integers, None, to_i64_values::<TimestampSecondType>(&used_values))
-        }
-        _ => return false,
+        // The keys of these types are not their bit patterns.
+        DataType::Float32 | DataType::UInt64 => return false,
+        _ => match ordered::keys(&used_values) {
+            Some(keys) => (ColumnEncoding::Integers, None, keys.values().to_vec()),
+            None => return false,
+        },
     };
     match column.codes.iter().any(|code| usize::from(*code) >= null_code) {
         false => out.push(encoding as u8),
@@ -94,13 +91,6 @@ fn try_write_codes(column: &DictionaryCodes, out: &mut Vec<u8>) -> bool {
     true
 }
 
-fn to_i64_values<T: ArrowPrimitiveType>(array: &ArrayRef) -> Vec<i64>
-where
-    T::Native: Integer,
-{
-    array.as_primitive::<T>().values().iter().map(|number| number.widened()).collect()
-}
-
 fn write_column(
     values: &ArrayRef,
     flags: u8,
@@ -109,12 +99,8 @@ fn write_column(
     out: &mut Vec<u8>,
 ) -> Result<(), ArrowError> {
     match values.data_type() {
-        DataType::Int8 => write_integers::<Int8Type>(values, flags, out),
-        DataType::Int16 => write_integers::<Int16Type>(values, flags, out),
-        DataType::Int32 => write_integers::<Int32Type>(values, flags, out),
-        DataType::Int64 => write_integers::<Int64Type>(values, flags, out),
-        DataType::Timestamp(TimeUnit::Second, _) => write_integers::<TimestampSecondType>(values, flags, out),
         DataType::Float64 => write_floats(values.as_primitive(), flags, out),
+        _ if try_write_integers(values, flags, out).is_some() => {}
         DataType::Dictionary(_, value_type)
             if **value_type == DataType::Utf8 && !has_null_dictionary_values(values) =>
         {
@@ -150,13 +136,14 @@ fn write_column_header(encoding: ColumnEncoding, flags: u8, values: &dyn Array, 
     }
 }
 
-fn write_integers<T: ArrowPrimitiveType>(values: &ArrayRef, flags: u8, out: &mut Vec<u8>)
-where
-    T::Native: Integer,
-{
-    let values: &PrimitiveArray<T> = values.as_primitive();
-    write_column_header(ColumnEncoding::Integers, flags, values, out);
-    write_non_null(values, values.values(), out);
+/// Writes an [`ordered`] column. Returns `None`, having written nothing, for any other.
+fn try_write_integers(values: &ArrayRef, flags: u8, out: &mut Vec<u8>) -> Option<()> {
+    with_number_type!(values.data_type(), N => {
+        let numbers = ordered::numbers::<N>(values)?;
+        write_column_header(ColumnEncoding::Integers, flags, values, out);
+        write_non_null(values, &numbers, out);
+        Some(())
+    }, _ => None)
 }
 
 /// Writes `numbers`, ignoring the positions at which `values` is null.
@@ -169,25 +156,25 @@ fn write_non_null<T: Integer>(values: &dyn Array, numbers: &[T], out: &mut Vec<u
 
 fn write_floats(values: &PrimitiveArray<Float64Type>, flags: u8, out: &mut Vec<u8>) {
     let nulls = values.nulls().filter(|nulls| nulls.null_count() > 0);
-    for (digits, scale) in SCALES {
-        let scaled = match nulls {
-            None => scale_to_integers(values.values(), scale),
-            Some(nulls) => {
-                let zero_if_null = |(index, value): (usize, &f64)| if nulls.is_null(index) { 0.0 } else { *value };
-                scale_to_integers(&values.values().iter().enumerate().map(zero_if_null).collect::<Vec<_>>(), scale)
-            }
-        };
-        if let Some(scaled) = scaled {
-            write_column_header(ColumnEncoding::Decimals, flags, values, out);
-            out.push(digits);
-            write_non_null(values, &scaled, out);
-            return;
-        }
+    let decimals = match nulls {
+        None => to_decimals(values.values()),
+        Some(_) => to_decimals(&values.iter().map(Option::unwrap_or_default).collect::<Vec<_>>()),
+    };
+    if let Some((digits, scaled)) = decimals {
+        write_column_header(ColumnEncoding::Decimals, flags, values, out);
+        out.push(digits);
+        write_non_null(values, &scaled, out);
+        return;
     }
     write_column_header(ColumnEncoding::Floats, flags, values, out);
     for value in values.values() {
         out.extend_from_slice(&value.to_bits().to_le_bytes());
     }
+}
+
+/// Returns the smallest number of decimal places that represents all values exactly, and the scaled values.
+fn to_decimals(values: &[f64]) -> Option<(u8, Vec<i32>)> {
+    DECIMAL_PLACES.into_iter().find_map(|digits| Some((digits, scale_to_integers(values, 10_f64.powi(digits.into()))?)))
 }
 
 /// Multiplies the values by `scale` and rounds them to integers. Returns `None` unless dividing by `scale` restores
@@ -198,7 +185,8 @@ fn write_floats(values: &PrimitiveArray<Float64Type>, flags: u8, out: &mut Vec<u
 fn scale_to_integers(values: &[f64], scale: f64) -> Option<Vec<i32>> {
     /// 1.5 * 2^52. At this magnitude, consecutive floats are exactly 1 apart.
     const ROUNDING_BIAS: f64 = 6_755_399_441_055_744.0;
-    const BATCH_VALUES: usize = 512;
+    // A wrong scale is detected after one batch.
+    const BATCH_VALUES: usize = 64;
     let mut scaled = Vec::with_capacity(values.len());
     for part in values.chunks(BATCH_VALUES) {
         let start = scaled.len();

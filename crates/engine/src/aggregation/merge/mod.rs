@@ -14,16 +14,17 @@ mod regroup;
 use std::ops::Range;
 use std::sync::{Arc, OnceLock};
 
+use overlay_columnar::ordered;
 use arrow::array::{
-    Array, ArrayRef, AsArray, DictionaryArray, Float64Array, Int32Array, Int64Array, RecordBatch, StringArray,
+    Array, ArrayRef, AsArray, Decimal128Array, DictionaryArray, Float64Array, Int32Array, Int64Array, RecordBatch, StringArray,
 };
-use arrow::datatypes::{DataType, Float64Type, Int64Type, SchemaRef};
+use arrow::datatypes::{DataType, Float64Type, Int64Type, SchemaRef, i256};
 use arrow::error::ArrowError;
 use datafusion::common::HashMap;
 use datafusion::common::hash_map::{Entry, EntryRef};
 
 use super::exact_float_sum::ExactFloatSum;
-use super::{BoundState, StateKind, decode_from_integers, exact_cast};
+use super::{BoundState, StateKind,  exact_cast};
 use pairs::{PairInterner, slots_needed};
 
 pub use regroup::{ExtraKeyAggregate, ResultColumn};
@@ -40,8 +41,10 @@ pub enum FinalAggregate {
     Sum,
     /// The mean of floats.
     Mean,
-    /// The sum of integers. It is an error if the sum does not fit in 64 bits.
-    IntegerSum,
+    /// The sum of integers or decimals. It is an error if the sum does not fit in the result's type.
+IntegerSum,
+/// The mean of decimals that have this scale. Like DataFusion's, it is truncated to the result's scale.
+DecimalMean(i8),
     Min,
     Max,
 }
@@ -63,7 +66,7 @@ impl FinalAggregate {
     pub fn state(self) -> StateKind {
         match self {
             FinalAggregate::Count => StateKind::Count,
-            FinalAggregate::Sum | FinalAggregate::Mean | FinalAggregate::IntegerSum => StateKind::Sum,
+            FinalAggregate::Sum | FinalAggregate::Mean | FinalAggregate::IntegerSum | FinalAggregate::DecimalMean(_) => StateKind::Sum,
             FinalAggregate::Min => StateKind::Min,
             FinalAggregate::Max => StateKind::Max,
         }
@@ -110,7 +113,11 @@ enum AccumulatorColumn {
         is_mean: bool,
         sums: Vec<(i64, ExactFloatSum)>,
     },
-    Integers(Vec<(i64, i128)>),
+    Integers {
+/// The scale of the values, if their mean is wanted instead of their sum.
+mean_scale: Option<i8>,
+sums: Vec<(i64, i128)>,
+},
     Extremes {
         is_min: bool,
         extremes: Vec<Option<i64>>,
@@ -236,7 +243,7 @@ impl DistinctKeys {
             }
             DistinctKeys::Numbers { numbers, .. } => {
                 let numbers: Int64Array = ids.iter().map(|id| numbers[*id as usize]).collect();
-                decode_from_integers(&(Arc::new(numbers) as ArrayRef), data_type)
+                ordered::from_keys(&numbers, data_type)
             }
         }
     }
@@ -267,7 +274,8 @@ impl AccumulatorColumn {
             FinalAggregate::Sum | FinalAggregate::Mean => {
                 AccumulatorColumn::Floats { is_mean: aggregate == FinalAggregate::Mean, sums: Vec::new() }
             }
-            FinalAggregate::IntegerSum => AccumulatorColumn::Integers(Vec::new()),
+            FinalAggregate::IntegerSum => AccumulatorColumn::Integers { mean_scale: None, sums: Vec::new() },
+FinalAggregate::DecimalMean(scale) => AccumulatorColumn::Integers { mean_scale: Some(scale), sums: Vec::new() },
             FinalAggregate::Min | FinalAggregate::Max => {
                 AccumulatorColumn::Extremes { is_min: aggregate == FinalAggregate::Min, extremes: Vec::new() }
             }
@@ -278,7 +286,7 @@ impl AccumulatorColumn {
         match self {
             AccumulatorColumn::Counts(counts) => counts.resize(groups, 0),
             AccumulatorColumn::Floats { sums, .. } => sums.resize(groups, Default::default()),
-            AccumulatorColumn::Integers(sums) => sums.resize(groups, Default::default()),
+            AccumulatorColumn::Integers { sums, .. } => sums.resize(groups, Default::default()),
             AccumulatorColumn::Extremes { extremes, .. } => extremes.resize(groups, None),
             AccumulatorColumn::Strings(strings) => strings.resize(groups, None),
         }
@@ -306,7 +314,7 @@ impl AccumulatorColumn {
                     sums[group].1.add(ExactFloatSum { units, inexact: inexact_sums[row] });
                 }
             }
-            AccumulatorColumn::Integers(sums) => {
+            AccumulatorColumn::Integers { sums, .. } => {
                 let (count, high, low) =
                     (count_values(next_column()?)?, integer_values(next_column()?)?, integer_values(next_column()?)?);
                 for (row, group) in rows {
@@ -338,8 +346,19 @@ impl AccumulatorColumn {
                 };
                 Arc::new(sums[groups].iter().map(total).collect::<Float64Array>())
             }
-            AccumulatorColumn::Integers(sums) => {
-                let total = |(count, sum): &(i64, i128)| match (count, i64::try_from(*sum)) {
+            AccumulatorColumn::Integers { mean_scale, sums } if data_type.is_decimal() => {
+let DataType::Decimal128(precision, scale) = *data_type else { return Err(overflow_error()) };
+let total = |&(count, sum): &(i64, i128)| match mean_scale {
+_ if count == 0 => Ok(None),
+None => Ok(Some(sum)),
+Some(value_scale) => decimal_mean(sum, count, scale - value_scale).map(Some),
+};
+let totals = sums[groups].iter().map(total).collect::<Result<Decimal128Array, _>>()?;
+totals.validate_decimal_precision(precision)?;
+Arc::new(totals.with_precision_and_scale(precision, scale)?)
+}
+AccumulatorColumn::Integers { sums, .. } => {
+let total = |(count, sum): &(i64, i128)| match (count, i64::try_from(*sum)) {
                     (0, _) => Ok(None),
                     (_, Ok(sum)) => Ok(Some(sum)),
                     _ => Err(ArrowError::ArithmeticOverflow(format!("sum {sum} is out of range for type bigint"))),
@@ -347,8 +366,7 @@ impl AccumulatorColumn {
                 Arc::new(sums[groups].iter().map(total).collect::<Result<Int64Array, _>>()?)
             }
             AccumulatorColumn::Extremes { extremes, .. } => {
-                let numbers: ArrayRef = Arc::new(extremes[groups].iter().copied().collect::<Int64Array>());
-                decode_from_integers(&numbers, data_type)?
+                ordered::from_keys(&extremes[groups].iter().collect(), data_type)?
             }
             AccumulatorColumn::Strings(strings) => {
                 exact_cast(&strings[groups].iter().map(Option::as_deref).collect::<StringArray>(), data_type)?
@@ -365,7 +383,7 @@ impl AccumulatorColumn {
         };
         match self {
             AccumulatorColumn::Counts(counts) => vec![int64_array(counts.clone())],
-            AccumulatorColumn::Integers(group_sums) => sum_columns(&mut group_sums.iter().copied()),
+            AccumulatorColumn::Integers { sums: group_sums, .. } => sum_columns(&mut group_sums.iter().copied()),
             AccumulatorColumn::Floats { sums: group_sums, .. } => {
                 let mut columns = sum_columns(&mut group_sums.iter().map(|(count, sum)| (*count, sum.units)));
                 columns.push(Arc::new(Float64Array::from_iter_values(group_sums.iter().map(|(_, sum)| sum.inexact))));
@@ -382,12 +400,19 @@ impl AccumulatorColumn {
         match self {
             AccumulatorColumn::Counts(counts) => bytes_needed(counts, additional),
             AccumulatorColumn::Floats { sums, .. } => bytes_needed(sums, additional),
-            AccumulatorColumn::Integers(sums) => bytes_needed(sums, additional),
+            AccumulatorColumn::Integers { sums, .. } => bytes_needed(sums, additional),
             AccumulatorColumn::Extremes { extremes, .. } => bytes_needed(extremes, additional),
             // The strings themselves are counted with the keys.
             AccumulatorColumn::Strings(strings) => bytes_needed(strings, additional),
         }
     }
+}
+
+/// Returns the mean of `count` unscaled decimals with `digits` more fractional digits, truncated toward zero.
+fn decimal_mean(sum: i128, count: i64, digits: i8) -> Result<i128, ArrowError> {
+let factor = u32::try_from(digits).ok().and_then(|digits| i256::from(10).checked_pow(digits));
+let mean = factor.and_then(|factor| factor.checked_mul(i256::from_i128(sum))?.checked_div(count.into())?.to_i128());
+mean.ok_or_else(|| ArrowError::ArithmeticOverflow("the mean is out of range for its decimal type".to_owned()))
 }
 
 /// Returns the peak size of `table` in bytes while `additional` elements are added.

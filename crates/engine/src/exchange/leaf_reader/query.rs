@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::fmt;
 use std::sync::Arc;
 
+use overlay_core::TableSchema;
 use arrow::datatypes::SchemaRef;
 use overlay_cluster::routing::assignment::{Assignment, FailedPaths, ScanOrder, Snapshot, assign};
 use overlay_cluster::routing::forwarding::Forwarding;
@@ -43,6 +44,9 @@ impl PinnedPartition {
 pub struct PinnedTable {
     /// The name by which queries refer to the table.
     pub name: Arc<str>,
+pub schema: TableSchema,
+/// Whether a range query that names no table reads this one.
+pub is_default: bool,
     /// The version number, if the dataset was added at run time.
     pub version: Option<u32>,
     /// The pinned manifest.
@@ -54,8 +58,7 @@ pub struct PinnedTable {
 impl PinnedTable {
     /// Creates a pinned table. Only the time range of an unassigned day is known, so only a time filter can prune it.
     pub fn new(
-        name: &str,
-        partitions: Vec<PinnedPartition>,
+        name: &str, schema: TableSchema, partitions: Vec<PinnedPartition>,
         unassigned: impl IntoIterator<Item = Date>,
     ) -> PinnedTable {
         let placeholder = |date: Date| PinnedPartition {
@@ -63,7 +66,7 @@ impl PinnedTable {
             stats: Some(PartitionStats::for_date(date)),
         };
         let unassigned_days = Arc::new(unassigned.into_iter().map(placeholder).collect());
-        PinnedTable { name: name.into(), version: None, partitions: Arc::new(partitions), unassigned_days }
+        PinnedTable { name: name.into(), schema, is_default: false, version: None, partitions: Arc::new(partitions), unassigned_days }
     }
 
     /// Returns whether this is a placeholder without a name, which queries can neither list nor read.

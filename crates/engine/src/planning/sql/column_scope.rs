@@ -2,9 +2,11 @@
 
 use std::collections::BTreeSet;
 
-use arrow::datatypes::Schema;
+
 use datafusion::sql::sqlparser::ast::{Expr, Ident, Query, Select, SelectItem, SetExpr, TableFactor, TableWithJoins};
 use overlay_core::api::request::SCHEMA;
+
+use crate::exchange::leaf_reader::PinnedTable;
 
 /// Separates the name of an output column from its position; see [`super::output_names`]. U+2063 is invisible, so it
 /// does not occur in aliases.
@@ -37,16 +39,16 @@ pub fn table_name(table: &TableFactor) -> Option<Ident> {
     alias.as_ref().map(|alias| &alias.name).or(name).cloned()
 }
 
-/// The names of the WITH queries in a statement. Any other table is assumed to have the observation schema.
+/// The names of the WITH queries in a statement.  Any other table is a stored table.
 pub struct NamedQueries<'a> {
     names: BTreeSet<String>,
-    table_schema: &'a Schema,
+    tables: &'a [PinnedTable],
 }
 
 impl<'a> NamedQueries<'a> {
-    /// Creates an empty set of names. `table_schema` is the observation schema.
-    pub fn new(table_schema: &'a Schema) -> NamedQueries<'a> {
-        NamedQueries { names: BTreeSet::new(), table_schema }
+    /// Creates an empty set of names. 
+    pub fn new(tables: &'a [PinnedTable]) -> NamedQueries<'a> {
+        NamedQueries { names: BTreeSet::new(), tables }
     }
 
     /// Records the names in the query's WITH clause. Call this before visiting the query's contents.
@@ -69,7 +71,8 @@ impl<'a> NamedQueries<'a> {
                 if self.names.contains(&name.value.to_lowercase()) || is_description {
                     return None;
                 }
-                (alias, self.table_schema.fields().iter().map(|field| Ident::new(field.name().as_str())).collect())
+                let stored = self.tables.iter().find(|table| *table.name == normalize_ident(name))?;
+(alias, stored.schema.columns.iter().map(|column| Ident::with_quote('"', &column.name)).collect())
             }
             TableFactor::Derived { subquery, alias, .. } => (alias, self.output_columns(&subquery.body)?),
             _ => return None,

@@ -2,11 +2,12 @@
 
 use std::ops::ControlFlow;
 
-use arrow::datatypes::Schema;
+
 use datafusion::sql::sqlparser::ast::{
     Expr, Query, Select, Statement, TableFactor, Value, ValueWithSpan, VisitMut, VisitorMut,
 };
 
+use crate::exchange::leaf_reader::PinnedTable;
 use super::column_scope::NamedQueries;
 use super::{
     asof_join, decimal_literals, distinct_on, fetch, ignored_clauses, join_using, like_escape, named_windows,
@@ -16,10 +17,10 @@ use super::{
 use crate::planning::sql_rejection::SqlRejection;
 
 /// Rejects clauses that DataFusion would ignore, and rewrites syntax that it would misinterpret.
-pub fn rewrite(statement: &mut Statement, table_schema: &Schema) -> Result<(), SqlRejection> {
+pub fn rewrite(statement: &mut Statement, tables: &[PinnedTable]) -> Result<(), SqlRejection> {
     ignored_clauses::check(statement)?;
     statement.visit(&mut DesugarPass).break_value().map_or(Ok(()), Err)?;
-    match statement.visit(&mut SyntaxRewritePass { ctes: NamedQueries::new(table_schema), uses_named_windows: false }) {
+    match statement.visit(&mut SyntaxRewritePass { ctes: NamedQueries::new(tables), uses_named_windows: false }) {
         ControlFlow::Continue(()) => volatile_copies::rewrite(statement),
         ControlFlow::Break(rejection) => Err(rejection),
     }

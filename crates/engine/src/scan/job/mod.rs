@@ -222,7 +222,7 @@ impl ScanJobs {
         }
         let zone_ids = zone_ids.unwrap_or_else(|| (0..to_u32(partition.zones.len())).collect());
         let terms = self.filter.resolve(&partition.index);
-        let may_match = if terms.is_none() { self.filter.may_match(&partition.zone_map) } else { Vec::new() };
+        let may_match = if terms.is_none() { self.filter.may_match(partition.zone_map.as_ref()) } else { Vec::new() };
         let mut resolved = Vec::new();
         for zone in zone_ids {
             let Some(stored_zone) = partition.zones.get(zone as usize) else {

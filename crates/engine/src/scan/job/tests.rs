@@ -19,7 +19,7 @@ use tempfile::TempDir;
 
 use super::super::{JOBS_PER_THREAD, Output, PART_BYTES_MAX, RowBudget};
 use super::*;
-use crate::exchange::leaf_reader::PinnedPartition;
+use crate::exchange::leaf_reader::PinnedTable;
 use crate::message::ScanPath;
 use crate::scan::evaluation::RowCost;
 use crate::scan::predicate::ZoneFilter;
@@ -56,7 +56,7 @@ fn partitions_on_disk(dir: &TempDir, zone_rows: usize) -> ScanTargets {
 
 /// Returns a scan with no predicate and the given projection.
 fn scan_jobs(projection: Vec<usize>, cancel: CancelToken) -> Arc<ScanJobs> {
-    let schema = overlay_ingest::schema::observations();
+    let schema = overlay_core::observations::table();
     Arc::new(ScanJobs {
         node: NodeId::from("a"),
         pool: Arc::new(InlinePool),
@@ -211,12 +211,12 @@ fn limits_jobs_in_flight_for_unread_scan() {
 #[test]
 fn tiny_scan_bypasses_pool() {
     let partitions = small_partitions();
-    let schema = overlay_ingest::schema::observations();
+    let schema = overlay_core::observations::table();
     let filter = RangeFilter { min: Some(5.0), ..RangeFilter::default() };
-    let pinned = [PinnedPartition { id: partitions[0].id, stats: None }];
+    let pinned = PinnedTable::new("t", schema.clone(), Vec::new(), []);
     let expr = crate::planning::range_filter::filter_expr(&filter, &pinned, Default::default()).unwrap().unwrap();
     let predicate =
-        SessionContext::new().create_physical_expr(expr, &Arc::clone(&schema).to_dfschema().unwrap()).unwrap();
+        SessionContext::new().create_physical_expr(expr, &Arc::clone(schema.arrow()).to_dfschema().unwrap()).unwrap();
     let matching_rows = |count: usize| {
         let base = Arc::into_inner(scan_jobs(vec![0, 4], CancelToken::default())).expect("the Arc is not shared");
         let filter = ZoneFilter::new(Some(Arc::clone(&predicate)), vec![0, 4], &schema, ScanPath::Any).unwrap();
@@ -276,10 +276,10 @@ impl ScanPool for YieldCountingPool {
 fn slow_evaluation_yields_between_time_slices() {
     let dir = tempfile::tempdir().unwrap();
     let (in_memory, on_disk) = (targets(&partitions_with_zone_rows(1000), |_| None), partitions_on_disk(&dir, 1000));
-    let schema = overlay_ingest::schema::observations();
+    let schema = overlay_core::observations::table();
     let condition = (col("concentration") * lit(2.0)).gt(lit(20.0));
     let predicate =
-        SessionContext::new().create_physical_expr(condition, &Arc::clone(&schema).to_dfschema().unwrap()).unwrap();
+        SessionContext::new().create_physical_expr(condition, &Arc::clone(schema.arrow()).to_dfschema().unwrap()).unwrap();
     // The clock advances by `step` milliseconds on each read. A step of 0 freezes it.
     let scan = |partitions: &ScanTargets, step: u64| {
         let filter = ZoneFilter::new(Some(Arc::clone(&predicate)), vec![0], &schema, ScanPath::Any).unwrap();

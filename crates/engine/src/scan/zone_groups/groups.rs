@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use arrow::array::{Array, ArrayRef, AsArray, Float64Array, Int64Array};
 use arrow::buffer::{BooleanBuffer, NullBuffer};
-use arrow::datatypes::{Float64Type, Int16Type, Int64Type};
+use arrow::datatypes::{Float64Type, Int16Type, UInt64Type};
 use datafusion::error::Result;
 use overlay_columnar::zone_rows::ZoneRows;
 
@@ -340,7 +340,13 @@ impl Groups {
         if let Some(small) = values.as_primitive_opt::<Int16Type>() {
             return Ok(widened(self.small_sums(small.values().iter().map(|value| i64::from(*value)), nulls, index_of)));
         }
-        let numbers = to_i64_values(values, 0)?;
+        if let Some(unsigned) = values.as_primitive_opt::<UInt64Type>() {
+// The keys of this type are not its values.
+let numbers: Vec<u64> = unsigned.iter().map(Option::unwrap_or_default).collect();
+let sums = self.fold(0_i128, |sum, row| sum + i128::from(numbers[index_of(row)]));
+return Ok((self.counts(nulls, index_of), sums, vec![]));
+}
+let numbers = to_i64_values(values, 0)?;
         if numbers.iter().fold(0, |bits, number| bits | number.unsigned_abs()) < SMALL_VALUE_LIMIT {
             return Ok(widened(self.small_sums(numbers.into_iter(), nulls, index_of)));
         }
@@ -395,14 +401,11 @@ fn count_set_bits(words: &[u64], bits: &Range<usize>) -> usize {
     count
 }
 
-/// Converts values as [`encode_as_integers`] does, replacing nulls with `null_value`.
+/// Returns the keys of the values, with `null_value` in place of nulls.
 fn to_i64_values(values: &ArrayRef, null_value: i64) -> Result<Vec<i64>> {
-    let mut numbers: Vec<i64> = match values.as_primitive_opt::<Int16Type>() {
-        Some(small) => small.values().iter().map(|value| i64::from(*value)).collect(),
-        None => encode_as_integers(values)?.as_primitive::<Int64Type>().values().to_vec(),
-    };
-    fill_nulls(&mut numbers, values.nulls(), null_value);
-    Ok(numbers)
+let mut numbers = Vec::from(encode_as_integers(values)?.into_parts().1);
+fill_nulls(&mut numbers, values.nulls(), null_value);
+Ok(numbers)
 }
 
 fn fill_nulls<T: Copy>(values: &mut [T], nulls: Option<&NullBuffer>, fill_value: T) {

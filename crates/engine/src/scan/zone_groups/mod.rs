@@ -10,9 +10,11 @@ mod groups;
 use std::cell::OnceCell;
 use std::sync::Arc;
 
+use overlay_core::table::dictionary_type;
+use overlay_core::TableSchema;
 use arrow::array::{Array, ArrayRef, AsArray, Int64Array, RecordBatch, UInt32Builder, new_null_array};
 use arrow::compute::{cast, concat, take};
-use arrow::datatypes::{DataType, Int64Type, SchemaRef};
+use arrow::datatypes::{DataType, SchemaRef};
 use datafusion::common::HashMap;
 use datafusion::error::{DataFusionError, Result};
 use datafusion::physical_expr::PhysicalExpr;
@@ -22,7 +24,7 @@ use overlay_columnar::zone_rows::{ZoneColumnView, ZoneRows};
 use super::predicate::{EvaluationError, Matches, project_expr};
 use crate::aggregation::merge::{FinalAggregate, GroupMerger};
 use crate::aggregation::{BoundAggregate, BoundState, StateKind, encode_as_integers};
-use crate::storage::count_index;
+
 use crate::storage::pre_aggregates::{PreAggregates, StateColumn};
 use groups::Groups;
 
@@ -38,7 +40,7 @@ pub struct ZoneGroups {
     /// [`Self::grouping_sets`].
     extra_keys: usize,
     states: Vec<(BoundState, Option<Operand>)>,
-    table_schema: SchemaRef,
+    table: TableSchema,
     /// The schema of the emitted states.
     schema: SchemaRef,
     /// The names of the output columns in [`PreAggregates`], if this aggregate can be cached there.
@@ -79,24 +81,24 @@ struct KeyCodes<'a> {
 
 impl ZoneGroups {
     /// Prepares the aggregate for zones with the schema `table`.
-    pub fn new(aggregate: BoundAggregate, table: &SchemaRef) -> Result<ZoneGroups> {
+    pub fn new(aggregate: BoundAggregate, table: &TableSchema) -> Result<ZoneGroups> {
         let operand = |expr: &Arc<dyn PhysicalExpr>| {
-            let (expr, columns) = project_expr(expr, table)?;
-            Ok(Operand { expr, schema: Arc::new(table.project(&columns)?), columns })
+            let (expr, columns) = project_expr(expr, table.arrow())?;
+            Ok(Operand { expr, schema: Arc::new(table.arrow().project(&columns)?), columns })
         };
         let BoundAggregate { keys, extra_keys, states, schema } = aggregate;
         let keys = keys.iter().map(operand).collect::<Result<Vec<_>>>()?;
         let states = states.into_iter().map(|state| {
             // The planner casts small integers to floats or 64-bit integers; sum them without the cast.
             let argument = state.argument.as_ref().filter(|_| state.kind == StateKind::Sum);
-            let uncast = argument.and_then(|argument| uncast_small_integer(argument, table));
+            let uncast = argument.and_then(|argument| uncast_small_integer(argument, table.arrow()));
             let argument = uncast.or_else(|| state.argument.clone());
             let argument = argument.as_ref().map(operand).transpose()?;
             Ok((state, argument))
         });
         let states = states.collect::<Result<Vec<_>>>()?;
         let pre_aggregate_columns = pre_aggregate_names(&keys, &states, table);
-        Ok(ZoneGroups { keys, extra_keys, states, table_schema: Arc::clone(table), schema, pre_aggregate_columns })
+        Ok(ZoneGroups { keys, extra_keys, states, table: table.clone(), schema, pre_aggregate_columns })
     }
 
     /// Returns the schema of the states.
@@ -106,7 +108,7 @@ impl ZoneGroups {
 
     /// Returns whether a key is the date or a finer time unit, so that partitions are unlikely to share groups.
     pub fn has_per_partition_groups(&self) -> bool {
-        self.keys[..self.keys.len() - self.extra_keys].iter().any(|key| is_day_or_finer(&key.expr, &key.schema))
+        self.keys[..self.keys.len() - self.extra_keys].iter().any(|key| key.columns.first().copied() == self.table.time_column() && is_day_or_finer(&key.expr, &key.schema))
     }
 
     /// Creates a merger for the states of several zones.
@@ -135,11 +137,11 @@ impl ZoneGroups {
 
     /// Aggregates a batch that contains the given table columns. Fails like [`ZoneGroups::aggregate`].
     pub fn aggregate_batch(&self, rows: &RecordBatch, columns: &[usize]) -> Result<RecordBatch> {
-        let mut by_column = vec![None; self.table_schema.fields().len()];
+        let mut by_column = vec![None; self.table.columns.len()];
         for (column, values) in columns.iter().zip(rows.columns()) {
             by_column[*column] = Some(Arc::clone(values));
         }
-        let rows = ZoneRows::from_columns(&self.table_schema, by_column, rows.num_rows());
+        let rows = ZoneRows::from_columns(self.table.arrow(), by_column, rows.num_rows());
         self.group(&rows, &Matches::all(&rows))
     }
 
@@ -161,7 +163,7 @@ impl ZoneGroups {
     }
 
     fn group(&self, zone: &ZoneRows, matches: &Matches) -> Result<RecordBatch> {
-        let keys = self.keys.iter().map(|key| key.values(zone)).collect::<Result<Vec<_>>>()?;
+        let keys = self.keys.iter().map(|key| key.values(zone)?.with_dictionary_strings()).collect::<Result<Vec<_>>>()?;
         let sets = self.grouping_sets(zone, matches, &keys)?;
         let count: usize = sets.iter().map(|set| set.groups.representative_rows.len()).sum();
         let mut columns: Vec<ArrayRef> = Vec::with_capacity(self.schema.fields().len());
@@ -175,7 +177,7 @@ impl ZoneGroups {
                 }
             }
             let values = take(&key.values, &indices.finish(), None)?;
-            columns.push(if values.as_any_dictionary_opt().is_some() { values } else { encode_as_integers(&values)? });
+            columns.push(if values.as_any_dictionary_opt().is_some() { values } else { Arc::new(encode_as_integers(&values)?) });
         }
         // Only the first grouping set carries aggregate values.
         for (state, argument) in &self.states {
@@ -227,21 +229,20 @@ fn pad_states(column: &ArrayRef, kind: StateKind, groups: usize) -> Result<Array
     Ok(concat(&[column, &padding])?)
 }
 
-/// Returns the pre-aggregate names of the state columns. Returns `None` unless the only key is the parameter and every
-/// argument is a plain measurement column.
+/// Returns the pre-aggregate names of the state columns. Returns `None` unless the only key is the leading tag and every
+/// argument is a plain column.
 fn pre_aggregate_names(
     keys: &[Operand],
     states: &[(BoundState, Option<Operand>)],
-    table: &SchemaRef,
-) -> Option<Vec<StateColumn>> {
-    let (parameter, _) = count_index::indexed_columns(table)?;
-    if !matches!(keys, [key] if key.column() == Some(parameter)) {
+    table: &TableSchema) -> Option<Vec<StateColumn>> {
+let leading_tag = table.leading_tag()?;
+if !matches!(keys, [key] if key.column() == Some(leading_tag)) {
         return None;
     }
     let mut names = vec![StateColumn::Key];
     for (state, argument) in states {
         let argument = match argument {
-            Some(argument) => Some(argument.column().filter(|column| table.field(*column).is_nullable())?),
+            Some(argument) => Some(argument.column()?),
             None => None,
         };
         let name = |part| StateColumn::State { kind: state.kind, argument, is_float: state.is_float, part };
@@ -320,7 +321,13 @@ impl Values {
         })
     }
 
-    fn indices_of(&self, rows: &[u32], runs: &RunLookup) -> Vec<u32> {
+    /// Encodes plain strings as a dictionary of this zone, whose keys can serve as codes.
+fn with_dictionary_strings(self) -> Result<Values> {
+let is_plain = self.values.data_type() == &DataType::Utf8;
+Ok(if is_plain { Values { values: cast(&self.values, &dictionary_type())?, ..self } } else { self })
+}
+
+fn indices_of(&self, rows: &[u32], runs: &RunLookup) -> Vec<u32> {
         match &self.indexing {
             ValueIndexing::Rows => rows.to_vec(),
             ValueIndexing::Runs => runs.runs_of(rows),
@@ -342,7 +349,7 @@ impl Values {
                 // Equal values are often adjacent, such as the buckets of ascending values or the categories of one
                 // site.
                 let mut last = None;
-                let codes = numbers.as_primitive::<Int64Type>().values().iter().map(|number| match last {
+                let codes = numbers.values().iter().map(|number| match last {
                     Some((last_number, code)) if last_number == number => code,
                     _ => {
                         let next = code_by_value.len() as u32;

@@ -1,0 +1,306 @@
+//! Plans the partitions that result from adding rows to a dataset or from resolving a conflict.
+//!
+//! A time range may have several partitions, as in a size-tiered log-structured merge tree (O'Neil et al., 1996).
+//! Incoming rows *absorb* the small partitions of their range, and any that are no larger than they have become. Other
+//! partitions are rewritten only if one of their rows is updated. A small append is therefore cheap however large the
+//! table is, and a range has a logarithmic number of partitions that are not full.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use overlay_cluster::datasets::writes::partitions_to_merge;
+use overlay_cluster::datasets::{Addition, Author, DatasetCatalog, DatasetEntry, DatasetPartition};
+use overlay_core::api::failure::Failure;
+use overlay_core::api::reason::Reason;
+use overlay_core::plural::plural;
+use overlay_core::row_counts::RowCounts;
+use overlay_core::{Date, PartitionId, TableSchema};
+use overlay_ingest::merge::{Merge, MergedPartition};
+use overlay_ingest::{PARTITION_BYTES_MAX, PARTITION_ROWS_MAX, PartitionReplica};
+use overlay_transport::services::DatasetAddition;
+
+use super::uploads::to_failure;
+use super::writes::{DatasetWriter, Plan};
+
+/// The number of rows up to which a partition is absorbed by any append. Rewriting it takes about 0.1 s.
+const SMALL_PARTITION_ROWS: u64 = 1 << 17;
+
+/// The table that rows are merged into, and how they are matched with its rows.
+struct MergeRules<'a> {
+    schema: &'a TableSchema,
+    /// See [`Merge::new`].
+    match_columns: Vec<usize>,
+}
+
+impl MergeRules<'_> {
+    /// Matches rows by their unique key, or not at all if there is none.
+    fn by_key(schema: &TableSchema) -> MergeRules<'_> {
+        MergeRules { schema, match_columns: if schema.has_unique_key { schema.sort_columns() } else { Vec::new() } }
+    }
+
+    /// Returns the start of the partition's time range in Unix seconds.
+    fn range_start(&self, partition: &DatasetPartition) -> Option<i64> {
+        self.schema.granularity?.start(partition.metadata.stats.as_ref()?.time_bounds(self.schema)?.min)
+    }
+
+    fn may_match(&self, existing: &DatasetPartition, incoming: &DatasetPartition) -> bool {
+        let stats = existing.metadata.stats.as_ref().zip(incoming.metadata.stats.as_ref());
+        !self.match_columns.is_empty() && stats.is_none_or(|(a, b)| a.may_overlap(b, self.schema, &self.match_columns))
+    }
+}
+
+impl DatasetWriter {
+    /// Plans a change that adds the uploaded partitions of `request` to a dataset.
+    pub(super) async fn plan_addition(
+        &self,
+        catalog: &DatasetCatalog,
+        request: &DatasetAddition,
+        author: &Author,
+    ) -> Result<Plan, Failure> {
+        let entry = catalog.get(&request.name).map_err(|error| self.rejection_failure(&error))?;
+        let current = entry.and_then(DatasetEntry::current);
+        let schema = match current.filter(|_| !request.replace) {
+            None => request.schema.clone(),
+            Some(version) => version.schema.merged_with(&request.schema).map_err(|difference| {
+                self.invalid_request(format!("the rows do not fit table {:?}: {difference}", request.name))
+            })?,
+        };
+        let mut addition = Addition {
+            sources: request.sources.clone(),
+            tags: request.tags.clone(),
+            replace: request.replace,
+            versions_kept: self.node.membership.config().versions_kept,
+            ..Addition::new(schema.clone())
+        };
+        let is_repeated = self.has_sources(entry.filter(|_| !request.replace), request)?;
+        let (rules, incoming_ids) = (MergeRules::by_key(&schema), request.partitions.iter().copied().collect());
+        for (date, incoming) in self.incoming_partitions(request)? {
+            let existing = current.map_or(&[][..], |version| version.partitions_of(date));
+            let mut partitions = existing.to_vec();
+            if is_repeated {
+                addition.written.unchanged += incoming.iter().map(DatasetPartition::rows).sum::<u64>();
+            } else if request.replace {
+                let is_comparable = schema.has_unique_key && current.is_some_and(|version| version.schema == schema);
+                addition.written += self.replace(&rules, is_comparable, &mut partitions, incoming).await?;
+            } else {
+                for partition in incoming {
+                    addition.written += self.append(&rules, &mut partitions, partition, &incoming_ids).await?;
+                }
+            }
+            let team = request.team.as_ref().or_else(|| existing.first()?.team.as_ref());
+            addition.partitions.extend(partitions.into_iter().map(|new| DatasetPartition { team: team.cloned(), ..new }));
+        }
+        let ids = addition.partitions.iter().map(|partition| partition.metadata.id).collect();
+        Ok((catalog.add(&request.name, addition, author).map_err(|error| self.rejection_failure(&error))?, ids))
+    }
+
+    /// Plans a change that merges all sides of a conflict. With `replace`, keeps only the side named `keep`.
+    pub(super) async fn plan_resolution(
+        &self,
+        catalog: &DatasetCatalog,
+        name: &str,
+        keep: Option<&str>,
+        replace: bool,
+        author: &Author,
+    ) -> Result<Plan, Failure> {
+        let mut sides = catalog.conflict(name, keep).map_err(|error| self.rejection_failure(&error))?;
+        if replace && keep.is_some() {
+            sides.drain(..sides.len() - 1);
+        }
+        let mut schemas = sides.iter().filter_map(|side| side.current()).map(|version| &version.schema);
+        let Some(first_schema) = schemas.next() else {
+            let proposal = catalog.resolve(name, &sides, overlay_core::observations::table(), Vec::new(), author);
+            return Ok((proposal, BTreeSet::new()));
+        };
+        let schema = schemas.try_fold(first_schema.clone(), |merged, next| merged.merged_with(next)).map_err(|difference| {
+            let message = format!(
+                "the sides of dataset {name:?} have incompatible schemas: {difference}; choose one with --keep and --replace"
+            );
+            self.node.fail(Reason::DatasetConflict, message)
+        })?;
+        let mut rules = MergeRules::by_key(&schema);
+        if !schema.has_unique_key {
+            // Rows from before the split are on both sides, and only their values identify them.
+            rules.match_columns.extend(0..schema.columns.len());
+        }
+
+        let (mut partitions, mut merged_ids, mut differing_rows) = (Vec::new(), BTreeSet::new(), BTreeMap::new());
+        for (date, candidates) in partitions_to_merge(&sides, schema.has_unique_key) {
+            let Some((first, rest)) = candidates.split_first() else { continue };
+            let mut merged: Vec<DatasetPartition> = first.iter().copied().cloned().collect();
+            for side in rest {
+                let side_ids = side.iter().map(|partition| partition.metadata.id).collect();
+                for partition in side {
+                    let counts = self.append(&rules, &mut merged, DatasetPartition::clone(partition), &side_ids).await?;
+                    if counts.updated > 0 {
+                        *differing_rows.entry(date.to_string()).or_insert(0) += counts.updated;
+                    }
+                }
+            }
+            merged_ids.extend(merged.iter().filter(|_| !rest.is_empty()).map(|partition| partition.metadata.id));
+            partitions.extend(merged);
+        }
+        if keep.is_none() && !differing_rows.is_empty() {
+            let (rows, dates) = (differing_rows.values().sum::<u64>(), differing_rows.into_keys().collect::<Vec<_>>());
+            let message = format!(
+                "the sides of dataset {name:?} have different values in {}, first on {}; choose one with --keep",
+                plural(rows, "row"),
+                dates[0]
+            );
+            return Err(Failure { dates, ..self.node.fail(Reason::DatasetConflict, message) });
+        }
+        Ok((catalog.resolve(name, &sides, schema, partitions, author), merged_ids))
+    }
+
+    /// Returns whether the dataset already has the files of the request, because a concurrent import has added them.
+    fn has_sources(&self, entry: Option<&DatasetEntry>, request: &DatasetAddition) -> Result<bool, Failure> {
+        match entry.map_or(0, |entry| entry.sources.intersection(&request.sources).count()) {
+            0 => Ok(false),
+            count if count == request.sources.len() => Ok(true),
+            _ => Err(self.invalid_request("another import has just added some of these files; import them again".into())),
+        }
+    }
+
+    fn incoming_partitions(&self, request: &DatasetAddition) -> Result<BTreeMap<Date, Vec<DatasetPartition>>, Failure> {
+        let mut by_date: BTreeMap<Date, Vec<DatasetPartition>> = BTreeMap::new();
+        for id in &request.partitions {
+            let metadata = self.partition_metadata(id).ok_or_else(|| {
+                let message = format!("partition {id} was not uploaded; add the dataset again");
+                self.node.fail(Reason::ReplicaUnavailable, message)
+            })?;
+            if self.exchange.uploads.schema(id).is_some_and(|schema| !request.schema.extends(&schema)) {
+                return Err(self.invalid_request(format!("partition {id} does not have the schema of the request")));
+            }
+            let partition = DatasetPartition { metadata, team: request.team.clone(), stamp: None };
+            by_date.entry(id.date).or_default().push(partition);
+        }
+        Ok(by_date)
+    }
+
+    /// Replaces the partitions of one date. If the rows are the same, the existing partition is kept, so that no new
+    /// version is created. `is_comparable` means that both have the same schema, with a unique key.
+    async fn replace(
+        &self,
+        rules: &MergeRules<'_>,
+        is_comparable: bool,
+        partitions: &mut Vec<DatasetPartition>,
+        incoming: Vec<DatasetPartition>,
+    ) -> Result<RowCounts, Failure> {
+        let mut counts = RowCounts::default();
+        for partition in &incoming {
+            let is_existing = partitions.iter().any(|existing| existing.metadata.id == partition.metadata.id);
+            *(if is_existing { &mut counts.unchanged } else { &mut counts.inserted }) += partition.rows();
+        }
+        // `--replace` is how a user recovers a partition that has lost all its replicas, so do not try to read one.
+        if let ([existing], [new]) = (partitions.as_slice(), incoming.as_slice())
+            && is_comparable
+            && counts.unchanged == 0
+            && self.partition_metadata(&existing.metadata.id).is_some()
+        {
+            let (mut merge, replica) = (self.start_merge(rules, new).await?, self.read(existing).await?);
+            counts = self.compute(new, move || merge.absorb(&replica).map(|()| merge.counts())).await?;
+            if counts.unchanged == existing.rows() && counts.unchanged == new.rows() {
+                return Ok(counts);
+            }
+        }
+        *partitions = incoming;
+        Ok(counts)
+    }
+
+    /// Merges `incoming` into the partitions of its date. New partitions are stored with the uploads. `siblings` are
+    /// the partitions that arrive together with it, which have none of its rows.
+    async fn append(
+        &self,
+        rules: &MergeRules<'_>,
+        partitions: &mut Vec<DatasetPartition>,
+        incoming: DatasetPartition,
+        siblings: &BTreeSet<PartitionId>,
+    ) -> Result<RowCounts, Failure> {
+        if partitions.iter().any(|existing| existing.metadata.id == incoming.metadata.id) {
+            return Ok(RowCounts { unchanged: incoming.rows(), ..RowCounts::default() });
+        }
+        partitions.sort_by_key(|partition| (partition.rows(), partition.metadata.id));
+        let is_in_range = |existing: &DatasetPartition| rules.range_start(existing) == rules.range_start(&incoming);
+        let mut candidates: Vec<usize> = (0..partitions.len()).collect();
+        candidates.retain(|index| is_in_range(&partitions[*index]) && !siblings.contains(&partitions[*index].metadata.id));
+        let count = absorbed_count(&incoming, candidates.iter().map(|index| &partitions[*index]));
+        let (absorbed, mut updated) = (candidates[..count].to_vec(), candidates[count..].to_vec());
+        updated.retain(|index| rules.may_match(&partitions[*index], &incoming));
+        if absorbed.is_empty() && updated.is_empty() {
+            let counts = RowCounts { inserted: incoming.rows(), ..RowCounts::default() };
+            partitions.push(incoming);
+            return Ok(counts);
+        }
+
+        let team = incoming.team.clone().or_else(|| partitions[0].team.clone());
+        let mut merge = self.start_merge(rules, &incoming).await?;
+        for index in updated {
+            let (replica, replacement);
+            replica = self.read(&partitions[index]).await?;
+            (replacement, merge) = self.compute(&incoming, move || Ok((merge.update(&replica)?, merge))).await?;
+            if let Some(replacement) = replacement {
+                partitions[index].metadata = self.store(&incoming, replacement).await?.metadata;
+            }
+        }
+        for index in &absorbed {
+            let replica = self.read(&partitions[*index]).await?;
+            merge = self.compute(&incoming, move || merge.absorb(&replica).map(|()| merge)).await?;
+        }
+        let counts = merge.counts();
+        let merged = match self.compute(&incoming, move || merge.finish()).await? {
+            MergedPartition::Existing => return Ok(counts),
+            MergedPartition::Incoming => incoming,
+            MergedPartition::New(replica) => self.store(&incoming, *replica).await?,
+        };
+        absorbed.iter().rev().for_each(|index| drop(partitions.remove(*index)));
+        partitions.push(DatasetPartition { team, ..merged });
+        Ok(counts)
+    }
+
+    async fn start_merge(&self, rules: &MergeRules<'_>, incoming: &DatasetPartition) -> Result<Merge, Failure> {
+        let (schema, columns, replica) = (rules.schema.clone(), rules.match_columns.clone(), self.read(incoming).await?);
+        self.compute(incoming, move || Merge::new(&schema, replica, columns)).await
+    }
+
+    async fn read(&self, partition: &DatasetPartition) -> Result<PartitionReplica, Failure> {
+        let id = partition.metadata.id;
+        self.exchange.read(id).await.map_err(|failure| {
+            let message = format!("nothing was changed: cannot read the existing rows of {}: {failure}", id.date);
+            Failure { dates: vec![id.date.to_string()], ..self.node.fail(Reason::ReplicaUnavailable, message) }
+        })
+    }
+
+    /// Stores a partition that was computed for `incoming` with the uploads.
+    async fn store(&self, incoming: &DatasetPartition, replica: PartitionReplica) -> Result<DatasetPartition, Failure> {
+        let uploads = Arc::clone(&self.exchange.uploads);
+        let metadata = self.compute(incoming, move || Ok(uploads.insert(&replica))).await??;
+        Ok(DatasetPartition { metadata, team: None, stamp: None })
+    }
+
+    /// Runs one step of the work for `incoming` on a blocking thread, and bills it to that partition's team.
+    async fn compute<T: Send + 'static>(
+        &self,
+        incoming: &DatasetPartition,
+        step: impl FnOnce() -> Result<T, overlay_ingest::Error> + Send + 'static,
+    ) -> Result<T, Failure> {
+        let work = self.exchange.threads.run_blocking(step);
+        let outcome = self.billing.run_write_job(&incoming.metadata.id, incoming.team.as_ref(), work).await;
+        outcome.map_err(|error| self.node.fail(Reason::ShuttingDown, error.to_string()))?.map_err(to_failure)
+    }
+
+    fn invalid_request(&self, reason: String) -> Failure {
+        self.node.fail(Reason::InvalidDatasetRequest, format!("nothing was changed: {reason}"))
+    }
+}
+
+/// Returns how many partitions `incoming` absorbs, given those of its time range in ascending size. The result stays
+/// within half of the limits of a partition, so that partitions of about the intended size are left alone.
+fn absorbed_count<'a>(incoming: &DatasetPartition, ascending: impl Iterator<Item = &'a DatasetPartition>) -> usize {
+    let (mut rows, mut bytes) = (incoming.rows(), incoming.metadata.csv_bytes);
+    let is_absorbed = |existing: &&DatasetPartition| {
+        let is_small = existing.rows() <= rows.max(SMALL_PARTITION_ROWS);
+        (rows, bytes) = (rows + existing.rows(), bytes + existing.metadata.csv_bytes);
+        is_small && rows <= PARTITION_ROWS_MAX as u64 / 2 && bytes <= PARTITION_BYTES_MAX as u64
+    };
+    ascending.take_while(is_absorbed).count()
+}
