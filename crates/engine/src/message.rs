@@ -4,7 +4,6 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use overlay_core::TableSchema;
 use arrow::array::RecordBatch;
 use bytes::Bytes;
 use overlay_cluster::routing::Load;
@@ -13,7 +12,7 @@ use overlay_columnar::encoding::row_block::RowBlock;
 use overlay_core::api::query_id::QueryId;
 use overlay_core::api::reason::FailureKind;
 use overlay_core::api::response::NodeWork;
-use overlay_core::{NodeId, PartitionId, Team};
+use overlay_core::{NodeId, PartitionId, TableSchema, Team};
 use overlay_scheduler::share::{Flow, Share};
 
 use crate::aggregation::PartialAggregate;
@@ -45,8 +44,8 @@ pub enum ScanPath {
 /// [`LeafSpec`](crate::exchange::leaf_reader::LeafSpec).
 #[derive(Debug, Clone)]
 pub struct ZoneScan {
-/// The schema of the table version that is read. Column indices refer to it.
-pub table: TableSchema,
+    /// The schema of the table version that is read. Column indices refer to it.
+    pub table: TableSchema,
     /// The id of the leaf within the query's plan.
     pub leaf: u32,
     /// The indices of the table columns to return, in ascending order.
@@ -58,11 +57,11 @@ pub table: TableSchema,
 }
 
 impl ZoneScan {
-/// Creates a scan of all rows, as leaf 0.
-pub fn new(table: TableSchema, projection: Vec<usize>) -> ZoneScan {
-let (leaf, predicate, stage, scan_path) = Default::default();
-ZoneScan { table, leaf, projection, predicate, stage, scan_path }
-}
+    /// Creates a scan of all rows, as leaf 0.
+    pub fn new(table: TableSchema, projection: Vec<usize>) -> ZoneScan {
+        let (leaf, predicate, stage, scan_path) = Default::default();
+        ZoneScan { table, leaf, projection, predicate, stage, scan_path }
+    }
 }
 
 /// A request to scan zones of some partitions.

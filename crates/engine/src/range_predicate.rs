@@ -14,13 +14,15 @@
 
 use std::sync::Arc;
 
-use overlay_columnar::ordered;
 use arrow::datatypes::{DataType, Schema};
 use datafusion::common::ScalarValue;
 use datafusion::logical_expr::Operator;
 use datafusion::physical_expr::PhysicalExpr;
-use datafusion::physical_expr::expressions::{BinaryExpr, CastExpr, Column, InListExpr, IsNotNullExpr, Literal, NotExpr};
+use datafusion::physical_expr::expressions::{
+    BinaryExpr, CastExpr, Column, InListExpr, IsNotNullExpr, Literal, NotExpr,
+};
 use overlay_columnar::float_order::order_key;
+use overlay_columnar::ordered;
 use overlay_core::stats::{Bounds, ColumnStats, PartitionStats};
 
 /// A condition on one column.
@@ -84,10 +86,12 @@ impl RangePredicate {
             return ordered::is_ordered(data_type).then(|| self.insert_number(column, i64::MIN, i64::MAX));
         }
         let negated = predicate.downcast_ref::<NotExpr>().map(NotExpr::arg);
-if let flag = negated.unwrap_or(predicate) && flag.is::<Column>() {
-return self.add_comparison(flag, Operator::Eq, &ScalarValue::Boolean(Some(negated.is_none())), schema);
-}
-let list = predicate.downcast_ref::<InListExpr>().filter(|list| !list.negated())?;
+        if let flag = negated.unwrap_or(predicate)
+            && flag.is::<Column>()
+        {
+            return self.add_comparison(flag, Operator::Eq, &ScalarValue::Boolean(Some(negated.is_none())), schema);
+        }
+        let list = predicate.downcast_ref::<InListExpr>().filter(|list| !list.negated())?;
         let column = string_column_index(list.expr(), schema)?;
         let strings = list.list().iter().map(|value| string_value(value.downcast_ref::<Literal>()?.value()));
         self.insert_text(column, strings.collect::<Option<Vec<String>>>()?);
@@ -109,7 +113,7 @@ let list = predicate.downcast_ref::<InListExpr>().filter(|list| !list.negated())
             return Some(());
         }
         let (column, operand_type) = ordered_column(operand, schema)?;
-let value = constant_key(constant, operand_type)?;
+        let value = constant_key(constant, operand_type)?;
         // `> i64::MAX` and `< i64::MIN` match nothing, which is represented by the empty range `(1, 0)`.
         let (low, high) = match operator {
             Operator::Eq => (value, value),
@@ -170,13 +174,13 @@ let value = constant_key(constant, operand_type)?;
 
 /// Returns a partition's bounds for one column, in the representation of [`Term::Number`].
 pub(crate) fn key_bounds(stats: &ColumnStats) -> Option<Bounds<i64>> {
-match stats {
-ColumnStats::Integers(bounds) => Some(*bounds),
-// Statistics have no NaN bounds; one would be meaningless in the total order.
-ColumnStats::Floats(bounds) if bounds.min.is_nan() || bounds.max.is_nan() => None,
-ColumnStats::Floats(bounds) => Some(Bounds { min: order_key(bounds.min), max: order_key(bounds.max) }),
-ColumnStats::Texts(_) => None,
-}
+    match stats {
+        ColumnStats::Integers(bounds) => Some(*bounds),
+        // Statistics have no NaN bounds; one would be meaningless in the total order.
+        ColumnStats::Floats(bounds) if bounds.min.is_nan() || bounds.max.is_nan() => None,
+        ColumnStats::Floats(bounds) => Some(Bounds { min: order_key(bounds.min), max: order_key(bounds.max) }),
+        ColumnStats::Texts(_) => None,
+    }
 }
 
 /// Returns the index of the string column that `operand` refers to, looking through a cast from dictionary to string.
@@ -201,21 +205,21 @@ fn string_value(value: &ScalarValue) -> Option<String> {
 
 /// Returns the column that `operand` refers to and the operand's type, looking through a cast that preserves keys.
 fn ordered_column<'a>(operand: &'a Arc<dyn PhysicalExpr>, schema: &'a Schema) -> Option<(usize, &'a DataType)> {
-let cast = operand.downcast_ref::<CastExpr>();
-let column = cast.map_or(operand, CastExpr::expr).downcast_ref::<Column>()?.index();
-match (schema.fields().get(column)?.data_type(), cast.map(CastExpr::cast_type)) {
-(data_type, None) | (DataType::Float32, Some(data_type @ DataType::Float64)) => Some((column, data_type)),
-_ => None,
-}
+    let cast = operand.downcast_ref::<CastExpr>();
+    let column = cast.map_or(operand, CastExpr::expr).downcast_ref::<Column>()?.index();
+    match (schema.fields().get(column)?.data_type(), cast.map(CastExpr::cast_type)) {
+        (data_type, None) | (DataType::Float32, Some(data_type @ DataType::Float64)) => Some((column, data_type)),
+        _ => None,
+    }
 }
 
 /// Returns the key of a constant that is not null, if it is comparable with the keys of `operand_type`.
 fn constant_key(value: &ScalarValue, operand_type: &DataType) -> Option<i64> {
-let is_comparable = match (value.data_type(), operand_type) {
-(DataType::Timestamp(unit, _), DataType::Timestamp(operand_unit, _)) => unit == *operand_unit,
-(data_type, _) => data_type == *operand_type,
-};
-ordered::keys(&is_comparable.then(|| value.to_array())?.ok()?)?.iter().next()?
+    let is_comparable = match (value.data_type(), operand_type) {
+        (DataType::Timestamp(unit, _), DataType::Timestamp(operand_unit, _)) => unit == *operand_unit,
+        (data_type, _) => data_type == *operand_type,
+    };
+    ordered::keys(&is_comparable.then(|| value.to_array())?.ok()?)?.iter().next()?
 }
 
 #[cfg(test)]

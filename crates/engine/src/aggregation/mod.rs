@@ -185,8 +185,9 @@ fn invalid_aggregate(reason: String) -> DataFusionError {
 /// Returns whether scanning nodes can group by `expr`: an unmodified string column, or a numeric, temporal or Boolean
 /// expression.
 pub fn is_supported_key(expr: &Arc<dyn PhysicalExpr>, table: &Schema) -> bool {
-    let is_string = expr.data_type(table).is_ok_and(|data_type| matches!(data_type, DataType::Dictionary(..) | DataType::Utf8));
-is_cheap_row_expression(expr, table) && (is_string && expr.is::<Column>() || is_int_encodable(expr, table))
+    let is_string =
+        expr.data_type(table).is_ok_and(|data_type| matches!(data_type, DataType::Dictionary(..) | DataType::Utf8));
+    is_cheap_row_expression(expr, table) && (is_string && expr.is::<Column>() || is_int_encodable(expr, table))
 }
 
 /// Returns whether scanning nodes can aggregate `expr`.
@@ -200,7 +201,7 @@ fn is_float(expr: &Arc<dyn PhysicalExpr>, table: &Schema) -> bool {
 
 /// Returns whether [`encode_as_integers`] supports the type of `expr`.
 fn is_int_encodable(expr: &Arc<dyn PhysicalExpr>, table: &Schema) -> bool {
-expr.data_type(table).is_ok_and(|data_type| ordered::always_has_keys(&data_type))
+    expr.data_type(table).is_ok_and(|data_type| ordered::always_has_keys(&data_type))
 }
 
 /// Returns whether `expr` reads at least one column, is deterministic, and consists only of operations that cost about
@@ -258,7 +259,7 @@ fn state_schema(keys: &[Arc<dyn PhysicalExpr>], states: &[BoundState], table: &S
     for (index, key) in keys.iter().enumerate() {
         let data_type = match key.data_type(table)? {
             dictionary @ DataType::Dictionary(..) => dictionary,
-DataType::Utf8 => dictionary_type(),
+            DataType::Utf8 => dictionary_type(),
             _ => DataType::Int64,
         };
         fields.push(Field::new(format!("key{index}"), data_type, true));
@@ -275,11 +276,9 @@ DataType::Utf8 => dictionary_type(),
 /// # Errors
 /// Fails if the type has no such encoding.
 pub fn encode_as_integers(values: &ArrayRef) -> Result<Int64Array, ArrowError> {
-let unsupported = || ArrowError::CastError(format!("cannot aggregate values of type {}", values.data_type()));
-ordered::keys(values).ok_or_else(unsupported)
+    let unsupported = || ArrowError::CastError(format!("cannot aggregate values of type {}", values.data_type()));
+    ordered::keys(values).ok_or_else(unsupported)
 }
-
-
 
 /// Casts `values`, failing if one is out of range for `data_type`.
 pub(crate) fn exact_cast(values: &dyn Array, data_type: &DataType) -> Result<ArrayRef, ArrowError> {

@@ -7,7 +7,6 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-
 use datafusion::common::plan_err;
 use datafusion::execution::TaskContext;
 use futures::future::BoxFuture;
@@ -63,7 +62,7 @@ pub struct ScanRelay {
     pub clock: Clock,
     /// Measures CPU time, whereas `clock` measures elapsed time.
     pub work_clock: Clock,
-    
+
     /// The functions that a predicate may call.
     pub functions: Arc<TaskContext>,
     pub cache: Option<Arc<dyn ScanCache>>,

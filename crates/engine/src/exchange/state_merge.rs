@@ -251,8 +251,9 @@ mod tests {
     async fn merges_only_complete_partitions_once() {
         let table = overlay_core::observations::table();
         let states = vec![PartialState { kind: StateKind::Count, argument: None }];
-        let aggregate =
-            PartialAggregate { keys: Vec::new(), extra_keys: 0, states }.bind(&TaskContext::default(), table.arrow()).unwrap();
+        let aggregate = PartialAggregate { keys: Vec::new(), extra_keys: 0, states }
+            .bind(&TaskContext::default(), table.arrow())
+            .unwrap();
         let schema = Arc::clone(&aggregate.schema);
         let config = StateMergeConfig {
             groups: Arc::new(ZoneGroups::new(aggregate, &table).unwrap()),

@@ -81,7 +81,7 @@ fn try_push_down(plan: &Arc<dyn ExecutionPlan>) -> Result<Option<Arc<dyn Executi
         Some(reason) => {
             leaf.set_no_pushdown_reason(reason);
             let groups = Arc::new(ZoneGroups::new(bound_aggregate, leaf.table())?);
-let rows = source.projection.map_or(first_stage.input(), ProjectionExec::input);
+            let rows = source.projection.map_or(first_stage.input(), ProjectionExec::input);
             (Arc::clone(rows), MergeInput::Rows { groups, columns: leaf.projection().to_vec() })
         }
     };
@@ -152,7 +152,7 @@ fn partial_aggregate(aggregate: &AggregateExec, source: &Source<'_>) -> Result<P
         let unsupported = || Ok(Err(format!("{} cannot be pushed down", function.name())));
         if let Some((kind, values)) = as_key_aggregate(function, source)? {
             // Plain strings are mostly distinct, so sending their distinct values would save nothing.
-if filter.is_some() || !is_supported_key(&values, table) || values.data_type(table)? == DataType::Utf8 {
+            if filter.is_some() || !is_supported_key(&values, table) || values.data_type(table)? == DataType::Utf8 {
                 return unsupported();
             }
             let existing_index = extra_keys.iter().position(|key| key == &values);
@@ -237,10 +237,12 @@ fn as_state_aggregate(function: &AggregateFunctionExpr, source: &Source<'_>) -> 
         "count" => return Ok(Some((FinalAggregate::Count, count_argument(argument, source.leaf.table_schema())?))),
         "avg" if is_float => FinalAggregate::Mean,
         "sum" if is_float => FinalAggregate::Sum,
-        "sum" if matches!(function.field().data_type(), DataType::Int64 | DataType::Decimal128(..)) => FinalAggregate::IntegerSum,
-"avg" if matches!(function.field().data_type(), DataType::Decimal128(..)) => {
-return decimal_mean(argument, source.leaf.table_schema());
-}
+        "sum" if matches!(function.field().data_type(), DataType::Int64 | DataType::Decimal128(..)) => {
+            FinalAggregate::IntegerSum
+        }
+        "avg" if matches!(function.field().data_type(), DataType::Decimal128(..)) => {
+            return decimal_mean(argument, source.leaf.table_schema());
+        }
         checked_sum::NAME => {
             // The cast to decimal exists only for DataFusion's sum. Partial states already sum integers in 128 bits.
             let decimal_cast = argument.downcast_ref::<CastExpr>().filter(|cast| cast.cast_type() == &SUMMED_TYPE);
@@ -256,15 +258,16 @@ return decimal_mean(argument, source.leaf.table_schema());
 
 /// Returns the mean of decimals, without the exact cast that [`super::sql::decimals`] adds to obtain more digits.
 fn decimal_mean(argument: Arc<dyn PhysicalExpr>, table: &Schema) -> Result<Option<AggregateWithArg>> {
-let Some(cast) = argument.downcast_ref::<CastExpr>() else { return Ok(None) };
-Ok(match (cast.expr().data_type(table)?, cast.cast_type()) {
-(DataType::Decimal128(precision, scale), DataType::Decimal128(wide_precision, wide_scale))
-if scale <= *wide_scale && i16::from(precision) - i16::from(scale) <= i16::from(*wide_precision) - i16::from(*wide_scale) =>
-{
-Some((FinalAggregate::DecimalMean(scale), Some(Arc::clone(cast.expr()))))
-}
-_ => None,
-})
+    let Some(cast) = argument.downcast_ref::<CastExpr>() else { return Ok(None) };
+    Ok(match (cast.expr().data_type(table)?, cast.cast_type()) {
+        (DataType::Decimal128(precision, scale), DataType::Decimal128(wide_precision, wide_scale))
+            if scale <= *wide_scale
+                && i16::from(precision) - i16::from(scale) <= i16::from(*wide_precision) - i16::from(*wide_scale) =>
+        {
+            Some((FinalAggregate::DecimalMean(scale), Some(Arc::clone(cast.expr()))))
+        }
+        _ => None,
+    })
 }
 
 /// Returns the expression whose non-NULL values `count` counts, or `None` if it counts every row.

@@ -8,26 +8,22 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use arrow::array::TimestampSecondArray;
-use datafusion::physical_expr::expressions::Column;
-use overlay_core::stats::unix_seconds;
-use overlay_core::table::ColumnRole;
-use overlay_core::TableSchema;
-use overlay_columnar::ordered;
-use arrow::array::{Int64Array, RecordBatch};
+use arrow::array::{Int64Array, RecordBatch, TimestampSecondArray};
 use arrow::compute::cast;
 use arrow::datatypes::{DataType, Schema};
 use datafusion::common::stats::Precision;
 use datafusion::common::{ColumnStatistics, ScalarValue, Statistics};
 use datafusion::physical_expr::PhysicalExpr;
-use datafusion::physical_expr::expressions::CaseExpr;
+use datafusion::physical_expr::expressions::{CaseExpr, Column};
 use overlay_columnar::float_order::float_from_key;
-use overlay_core::stats::{Bounds, ColumnStats, PartitionStats};
+use overlay_columnar::ordered;
+use overlay_core::TableSchema;
+use overlay_core::stats::{Bounds, ColumnStats, PartitionStats, unix_seconds};
+use overlay_core::table::ColumnRole;
 
-use crate::range_predicate::key_bounds;
 use crate::aggregation::{BoundAggregate, encode_as_integers};
 use crate::exchange::leaf_reader::PinnedPartition;
-use crate::range_predicate::{RangePredicate, Term};
+use crate::range_predicate::{RangePredicate, Term, key_bounds};
 use crate::scan::predicate::project_expr;
 
 /// The selectivity of an unrecognized condition. This is DataFusion's default.
@@ -54,7 +50,11 @@ pub enum LeafFilter<'a> {
 }
 
 /// Estimates the number of matching rows. Returns `None` if a partition has no statistics.
-pub fn estimate_matching_rows(partitions: &[PinnedPartition], filter: &LeafFilter<'_>, table: &TableSchema) -> Option<f64> {
+pub fn estimate_matching_rows(
+    partitions: &[PinnedPartition],
+    filter: &LeafFilter<'_>,
+    table: &TableSchema,
+) -> Option<f64> {
     let partition_rows = |partition: &PinnedPartition| {
         let stats = partition.stats.as_ref()?;
         let fraction = match filter {
@@ -74,8 +74,11 @@ pub fn estimate_matching_rows(partitions: &[PinnedPartition], filter: &LeafFilte
 pub fn leaf_statistics(
     partitions: &[PinnedPartition],
     filter: &LeafFilter<'_>,
-    table: &TableSchema, projection: &[usize], limit: Option<u64>) -> Statistics {
-let schema = table.arrow();
+    table: &TableSchema,
+    projection: &[usize],
+    limit: Option<u64>,
+) -> Statistics {
+    let schema = table.arrow();
     let stats = partitions.iter().map(|partition| partition.stats.as_ref()).collect::<Option<Vec<_>>>();
     let (Some(rows), Some(stats)) = (estimate_matching_rows(partitions, filter, table), stats) else {
         let column_statistics = vec![ColumnStatistics::new_unknown(); projection.len()];
@@ -88,8 +91,8 @@ let schema = table.arrow();
     let statistics_for = |column: &usize| {
         let exact = column_statistics(schema, *column, &stats);
         // DataFusion treats a column with equal exact bounds as a constant, even if it has nulls.
-let is_misleading = exact.is_singleton() && schema.field(*column).is_nullable();
-if is_exact && limit.is_none() && !is_misleading { exact } else { exact.to_inexact() }
+        let is_misleading = exact.is_singleton() && schema.field(*column).is_nullable();
+        if is_exact && limit.is_none() && !is_misleading { exact } else { exact.to_inexact() }
     };
     Statistics {
         num_rows: if is_exact { Precision::Exact(rows) } else { Precision::Inexact(rows) },
@@ -103,9 +106,9 @@ if is_exact && limit.is_none() && !is_misleading { exact } else { exact.to_inexa
 pub fn groups_per_row(aggregate: &BoundAggregate, partitions: &[PinnedPartition], table: &TableSchema) -> f64 {
     let Some(stats) = partitions.iter().find_map(|partition| partition.stats.as_ref()) else { return 0.0 };
     if aggregate.keys.iter().any(|key| is_mostly_distinct(key, stats, table)) {
-return 1.0;
-}
-let hours = 24 * partitions.len().min(PARTITIONS_PER_NODE);
+        return 1.0;
+    }
+    let hours = 24 * partitions.len().min(PARTITIONS_PER_NODE);
     let cardinalities: Vec<_> =
         aggregate.keys.iter().map(|key| KeyCardinality::estimate(key, stats, hours, table)).collect();
     let (keys, extra_keys) = cardinalities.split_at(cardinalities.len() - aggregate.extra_keys);
@@ -120,11 +123,15 @@ let hours = 24 * partitions.len().min(PARTITIONS_PER_NODE);
 /// Returns whether `key` is a field that is likely to differ in most rows: a plain string, or an integer such as an order
 /// number whose range exceeds the number of rows.
 fn is_mostly_distinct(key: &Arc<dyn PhysicalExpr>, stats: &PartitionStats, table: &TableSchema) -> bool {
-let Some(column) = key.downcast_ref::<Column>().map(Column::index).filter(|column| !table.is_tag(*column)) else { return false };
-match (&table.columns[column].data_type, stats.column(column)) {
-(DataType::Int32 | DataType::Int64, Some(ColumnStats::Integers(bounds))) => bounds.max.abs_diff(bounds.min) > stats.rows,
-(data_type, _) => *data_type == DataType::Utf8,
-}
+    let Some(column) = key.downcast_ref::<Column>().map(Column::index).filter(|column| !table.is_tag(*column)) else {
+        return false;
+    };
+    match (&table.columns[column].data_type, stats.column(column)) {
+        (DataType::Int32 | DataType::Int64, Some(ColumnStats::Integers(bounds))) => {
+            bounds.max.abs_diff(bounds.min) > stats.rows
+        }
+        (data_type, _) => *data_type == DataType::Utf8,
+    }
 }
 
 /// The estimated cardinality of a grouping key.
@@ -141,8 +148,9 @@ impl KeyCardinality {
         key: &Arc<dyn PhysicalExpr>,
         stats: &PartitionStats,
         hours: usize,
-        schema: &TableSchema) -> Option<KeyCardinality> {
-let table = schema.arrow();
+        schema: &TableSchema,
+    ) -> Option<KeyCardinality> {
+        let table = schema.arrow();
         let is_category =
             key.is::<CaseExpr>() || matches!(key.data_type(table).ok()?, DataType::Boolean | DataType::Int8);
         let (key, columns) = project_expr(key, table).ok()?;
@@ -156,9 +164,7 @@ let table = schema.arrow();
                 let values = encode_as_integers(&key.evaluate(&times).ok()?.into_array(hours).ok()?).ok()?;
                 values.iter().collect::<BTreeSet<_>>().len() as f64
             }
-            _ if columns.iter().any(|column| !schema.is_tag(*column)) => {
-                1.0 / EQUALITY_SELECTIVITY
-            }
+            _ if columns.iter().any(|column| !schema.is_tag(*column)) => 1.0 / EQUALITY_SELECTIVITY,
             _ => {
                 let has_value_list = |column: &usize| matches!(stats.column(*column), Some(ColumnStats::Texts(_)));
                 return Some(KeyCardinality {
@@ -176,7 +182,7 @@ let table = schema.arrow();
 /// Fields are measurements, which cluster near their minimum. Tags and times are assumed to be uniform between their
 /// bounds.
 fn selectivity(term: &Term, stats: &PartitionStats, table: &TableSchema) -> f64 {
-let (column, column_stats) = (&table.columns[term.column()], stats.column(term.column()));
+    let (column, column_stats) = (&table.columns[term.column()], stats.column(term.column()));
     match (term, column_stats) {
         (Term::Text { any_of, .. }, Some(ColumnStats::Texts(texts))) => {
             any_of.iter().filter(|text| texts.contains(text)).count() as f64 / texts.len().max(1) as f64
@@ -187,13 +193,13 @@ let (column, column_stats) = (&table.columns[term.column()], stats.column(term.c
         (Term::Number { .. }, _) if column.role == ColumnRole::Field => RANGE_SELECTIVITY,
         (Term::Number { low, high, .. }, Some(ColumnStats::Floats(span))) => span_selectivity(*span, *low, *high),
         (Term::Number { low, high, .. }, Some(ColumnStats::Integers(span))) => {
-let count = |width: u64| match column.role {
-ColumnRole::Time => unix_seconds(width as i64, &column.data_type) as f64 / 3600.0 + 1.0,
-_ => width as f64 + 1.0,
-};
-let (low, high) = (span.min.max(*low), span.max.min(*high));
-(count(high.max(low).abs_diff(low)) / count(span.max.abs_diff(span.min))).clamp(0.0, 1.0)
-}
+            let count = |width: u64| match column.role {
+                ColumnRole::Time => unix_seconds(width as i64, &column.data_type) as f64 / 3600.0 + 1.0,
+                _ => width as f64 + 1.0,
+            };
+            let (low, high) = (span.min.max(*low), span.max.min(*high));
+            (count(high.max(low).abs_diff(low)) / count(span.max.abs_diff(span.min))).clamp(0.0, 1.0)
+        }
         (Term::Number { .. }, _) => DEFAULT_SELECTIVITY,
     }
 }
@@ -231,20 +237,18 @@ fn column_statistics(schema: &Schema, column: usize, stats: &[&PartitionStats]) 
 
 /// Returns the minimum and maximum over all partitions, in the column's type.
 fn overall_bounds(data_type: &DataType, per_partition: &[&ColumnStats]) -> Option<(ScalarValue, ScalarValue)> {
-let union = |all: Bounds<i64>, next: Bounds<i64>| Bounds { min: all.min.min(next.min), max: all.max.max(next.max) };
-let bounds = per_partition.iter().map(|stats| key_bounds(stats)).reduce(|all, next| Some(union(all?, next?)))??;
-let values = ordered::from_keys(&Int64Array::from(vec![bounds.min, bounds.max]), data_type).ok()?;
-ScalarValue::try_from_array(&values, 0).ok().zip(ScalarValue::try_from_array(&values, 1).ok())
+    let union = |all: Bounds<i64>, next: Bounds<i64>| Bounds { min: all.min.min(next.min), max: all.max.max(next.max) };
+    let bounds = per_partition.iter().map(|stats| key_bounds(stats)).reduce(|all, next| Some(union(all?, next?)))??;
+    let values = ordered::from_keys(&Int64Array::from(vec![bounds.min, bounds.max]), data_type).ok()?;
+    ScalarValue::try_from_array(&values, 0).ok().zip(ScalarValue::try_from_array(&values, 1).ok())
 }
-
-
 
 #[cfg(test)]
 mod tests {
     use overlay_columnar::float_order::order_key;
+    use overlay_core::observations;
     use overlay_core::stats::PartitionStats;
     use overlay_core::{Date, PartitionId};
-    use overlay_core::observations;
 
     use super::*;
 
@@ -260,7 +264,8 @@ mod tests {
                     )),
                 ),
                 (
-                    2, (ColumnStats::Integers(Bounds {
+                    2,
+                    (ColumnStats::Integers(Bounds {
                         min: date.unix_seconds() + 3600,
                         max: date.unix_seconds() + 82_800,
                     })),

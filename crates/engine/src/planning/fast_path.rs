@@ -8,10 +8,9 @@
 
 use std::sync::Arc;
 
-use datafusion::common::DFSchemaRef;
 use arrow::datatypes::Schema;
 use datafusion::common::tree_node::TreeNode;
-use datafusion::common::ToDFSchema;
+use datafusion::common::{DFSchemaRef, ToDFSchema};
 use datafusion::execution::SessionState;
 use datafusion::execution::context::ExecutionProps;
 use datafusion::logical_expr::Expr;
@@ -30,14 +29,13 @@ use overlay_cluster::routing::DatasetId;
 use overlay_core::api::request::RangeFilter;
 use overlay_core::time_zone::TimeZone;
 
-use super::sql::column_scope::normalize_ident;
-use crate::exchange::leaf_reader::PinnedTable;
 use super::leaf::OverlayScanExec;
 use super::range_filter::filter_expr;
 use super::row_count::RowCountExec;
+use super::sql::column_scope::normalize_ident;
 use super::sql_policy;
 use super::time_ranges::to_time_ranges;
-use crate::exchange::leaf_reader::{LeafSpec, PinnedPartition, QueryContext};
+use crate::exchange::leaf_reader::{LeafSpec, PinnedPartition, PinnedTable, QueryContext};
 use crate::message::ZoneScan;
 use crate::planning::sql::analysis;
 use crate::range_predicate::RangePredicate;
@@ -46,8 +44,8 @@ use crate::wire_predicate::WirePredicate;
 /// A query that the fast path has recognized.
 #[derive(Debug)]
 pub struct FastPathQuery {
-dataset: DatasetId,
-columns: DFSchemaRef,
+    dataset: DatasetId,
+    columns: DFSchemaRef,
     selection: FastPathSelection,
     condition: Option<Expr>,
 }
@@ -60,45 +58,47 @@ enum FastPathSelection {
     Count,
 }
 
-
-
 /// Recognizes and plans simple single-table queries.
 pub struct FastPathPlanner {
-/// The parsed statement `SELECT * FROM t`, without the table's name.
-select_all: Option<Statement>,
-/// The same for the spellings of `SELECT count(*) FROM t`.
-select_counts: Vec<Statement>,
+    /// The parsed statement `SELECT * FROM t`, without the table's name.
+    select_all: Option<Statement>,
+    /// The same for the spellings of `SELECT count(*) FROM t`.
+    select_counts: Vec<Statement>,
 }
 
 impl Default for FastPathPlanner {
-fn default() -> FastPathPlanner {
-let template = |columns: &str| {
-let mut statement = sql_policy::parse(&format!("SELECT {columns} FROM t"), &[]).ok()?;
-take_table_name(as_select_mut(&mut statement)?).map(|_| statement)
-};
-FastPathPlanner { select_all: template("*"), select_counts: ["count(*)", "COUNT(*)"].into_iter().filter_map(template).collect() }
-}
+    fn default() -> FastPathPlanner {
+        let template = |columns: &str| {
+            let mut statement = sql_policy::parse(&format!("SELECT {columns} FROM t"), &[]).ok()?;
+            take_table_name(as_select_mut(&mut statement)?).map(|_| statement)
+        };
+        FastPathPlanner {
+            select_all: template("*"),
+            select_counts: ["count(*)", "COUNT(*)"].into_iter().filter_map(template).collect(),
+        }
+    }
 }
 
 impl FastPathPlanner {
-
-
-
-
     /// Recognizes a statement of the form `SELECT columns FROM table [WHERE condition]`.
     ///
     /// The recognized parts are removed, and the remainder must equal a template. This ensures that no clause is
     /// overlooked.
-    pub fn recognize_sql(&self, statement: &Statement, tables: &[PinnedTable], state: &SessionState) -> Option<FastPathQuery> {
+    pub fn recognize_sql(
+        &self,
+        statement: &Statement,
+        tables: &[PinnedTable],
+        state: &SessionState,
+    ) -> Option<FastPathQuery> {
         let mut remainder = statement.clone();
         let select = as_select_mut(&mut remainder)?;
         let (condition, name) = (select.selection.take(), take_table_name(select)?);
-let (dataset, table) = DatasetId::enumerate(tables).find(|(_, table)| *table.name == name)?;
-let selection = self.match_template(table.schema.arrow(), &remainder)?;
-let columns = Arc::clone(table.schema.arrow()).to_dfschema_ref().ok()?;
+        let (dataset, table) = DatasetId::enumerate(tables).find(|(_, table)| *table.name == name)?;
+        let selection = self.match_template(table.schema.arrow(), &remainder)?;
+        let columns = Arc::clone(table.schema.arrow()).to_dfschema_ref().ok()?;
         let to_logical =
             |expr| state.create_logical_expr_from_sql_expr(ast::ExprWithAlias { expr, alias: None }, &columns);
-let condition = condition.map(to_logical).transpose().ok()?;
+        let condition = condition.map(to_logical).transpose().ok()?;
         Some(FastPathQuery { dataset, columns, selection, condition })
     }
 
@@ -117,17 +117,20 @@ let condition = condition.map(to_logical).transpose().ok()?;
         if template != remainder {
             return None;
         }
-        Some(FastPathSelection::Columns(names.iter().map(|name| column_index(name, schema)).collect::<Option<Vec<_>>>()?))
+        Some(FastPathSelection::Columns(
+            names.iter().map(|name| column_index(name, schema)).collect::<Option<Vec<_>>>()?,
+        ))
     }
-
-
 
     /// Recognizes a range query on `dataset`. Returns `None` if it lists an unknown or duplicate column.
     pub fn recognize_range(
         &self,
         dataset: DatasetId,
-        filter: &RangeFilter, table: &PinnedTable, zone: TimeZone) -> Option<FastPathQuery> {
-let schema = table.schema.arrow();
+        filter: &RangeFilter,
+        table: &PinnedTable,
+        zone: TimeZone,
+    ) -> Option<FastPathQuery> {
+        let schema = table.schema.arrow();
         let mut columns = Vec::new();
         for name in &filter.columns {
             let column = schema.index_of(name).ok()?;
@@ -140,8 +143,8 @@ let schema = table.schema.arrow();
             columns.extend(0..schema.fields().len());
         }
         let condition = filter_expr(filter, table, zone).ok()?;
-let selection = FastPathSelection::Columns(columns);
-Some(FastPathQuery { dataset, columns: Arc::clone(schema).to_dfschema_ref().ok()?, selection, condition })
+        let selection = FastPathSelection::Columns(columns);
+        Some(FastPathQuery { dataset, columns: Arc::clone(schema).to_dfschema_ref().ok()?, selection, condition })
     }
 
     /// Builds the physical plan. No request is sent yet.
@@ -154,8 +157,8 @@ Some(FastPathQuery { dataset, columns: Arc::clone(schema).to_dfschema_ref().ok()
         zone: TimeZone,
     ) -> Option<Arc<dyn ExecutionPlan>> {
         let table = query.dataset.get_in(&context.tables).filter(|table| !table.is_hidden())?;
-let table_schema = table.schema.arrow();
-let (predicate, conjunction) = match &query.condition {
+        let table_schema = table.schema.arrow();
+        let (predicate, conjunction) = match &query.condition {
             None => (None, RangePredicate::default()),
             Some(condition) => {
                 let predicate = to_physical(condition, &query.columns, state, zone)?;
@@ -177,12 +180,12 @@ let (predicate, conjunction) = match &query.condition {
             return None;
         }
         let may_match = |partition: &&PinnedPartition| partition.may_match(&conjunction);
-        
+
         let (remaining, pruned): (Vec<&PinnedPartition>, Vec<&PinnedPartition>) =
             table.partitions.iter().partition(may_match);
         let schema = Arc::new(table_schema.project(&projection).ok()?);
         let scan = ZoneScan {
-table: table.schema.clone(),
+            table: table.schema.clone(),
             leaf: 0,
             projection: projection.clone(),
             predicate: WirePredicate::from_expression(predicate.as_ref(), table_schema).ok()?,
@@ -212,48 +215,49 @@ table: table.schema.clone(),
         }
         Some(plan)
     }
-
-    }
+}
 
 /// Converts the condition to a physical expression over the table's columns, with constants cast to the column
-    /// types.
-    fn to_physical(condition: &Expr, columns: &DFSchemaRef, state: &SessionState, zone: TimeZone) -> Option<Arc<dyn PhysicalExpr>> {
-        // Simplification folds constants, so accept only expressions that are cheap to evaluate.
-        let is_plain = |expr: &Expr| {
-            matches!(
-                expr,
-                Expr::Column(_) | Expr::Literal(..) | Expr::BinaryExpr(_) | Expr::Between(_) | Expr::InList(_)
-            )
-        };
-        if condition.exists(|expr| Ok(!is_plain(expr))).ok()? {
-            return None;
-        }
-        let context = SimplifyContext::builder()
-            .with_schema(Arc::clone(columns))
-            .with_config_options(Arc::clone(state.config_options()))
-            .build();
-        let simplifier = ExprSimplifier::new(context);
-        let coerce = |expr| simplifier.coerce(expr, columns);
-        let typed = analysis::rewrite_expression(condition.clone(), columns, zone, coerce).ok()?;
-        let simplified = to_time_ranges(simplifier.simplify(typed).ok()?, columns).ok()?;
-        let planning = PhysicalPlanningContext::default();
-        create_physical_expr(&simplified, columns, &ExecutionProps::new(), &planning).ok()
+/// types.
+fn to_physical(
+    condition: &Expr,
+    columns: &DFSchemaRef,
+    state: &SessionState,
+    zone: TimeZone,
+) -> Option<Arc<dyn PhysicalExpr>> {
+    // Simplification folds constants, so accept only expressions that are cheap to evaluate.
+    let is_plain = |expr: &Expr| {
+        matches!(expr, Expr::Column(_) | Expr::Literal(..) | Expr::BinaryExpr(_) | Expr::Between(_) | Expr::InList(_))
+    };
+    if condition.exists(|expr| Ok(!is_plain(expr))).ok()? {
+        return None;
+    }
+    let context = SimplifyContext::builder()
+        .with_schema(Arc::clone(columns))
+        .with_config_options(Arc::clone(state.config_options()))
+        .build();
+    let simplifier = ExprSimplifier::new(context);
+    let coerce = |expr| simplifier.coerce(expr, columns);
+    let typed = analysis::rewrite_expression(condition.clone(), columns, zone, coerce).ok()?;
+    let simplified = to_time_ranges(simplifier.simplify(typed).ok()?, columns).ok()?;
+    let planning = PhysicalPlanningContext::default();
+    create_physical_expr(&simplified, columns, &ExecutionProps::new(), &planning).ok()
 }
 
 fn column_index(item: &ast::SelectItem, schema: &Schema) -> Option<usize> {
-match item {
-ast::SelectItem::UnnamedExpr(ast::Expr::Identifier(name)) => schema.index_of(&normalize_ident(name)).ok(),
-_ => None,
-}
+    match item {
+        ast::SelectItem::UnnamedExpr(ast::Expr::Identifier(name)) => schema.index_of(&normalize_ident(name)).ok(),
+        _ => None,
+    }
 }
 
 /// Removes and returns the name of the first table, if it is unqualified.
 fn take_table_name(select: &mut ast::Select) -> Option<String> {
-let ast::TableFactor::Table { name, .. } = &mut select.from.first_mut()?.relation else { return None };
-match std::mem::take(&mut name.0).as_slice() {
-[name] => name.as_ident().map(normalize_ident),
-_ => None,
-}
+    let ast::TableFactor::Table { name, .. } = &mut select.from.first_mut()?.relation else { return None };
+    match std::mem::take(&mut name.0).as_slice() {
+        [name] => name.as_ident().map(normalize_ident),
+        _ => None,
+    }
 }
 
 /// Returns the statement's `SELECT`, or `None` if the statement is not a single `SELECT`.

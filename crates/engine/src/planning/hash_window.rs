@@ -27,7 +27,6 @@ use datafusion::physical_plan::{
 };
 use futures::{TryStreamExt, stream};
 
-
 use super::leaf::OverlayScanExec;
 use super::unary_operator::unary_operator;
 
@@ -50,14 +49,16 @@ pub fn optimize(plan: Arc<dyn ExecutionPlan>) -> Result<Arc<dyn ExecutionPlan>> 
 
 /// Returns whether a table that `plan` reads has a column `name` that divides its rows into many series.
 fn identifies_series(plan: &Arc<dyn ExecutionPlan>, name: &str) -> bool {
-let Some(leaf) = plan.downcast_ref::<OverlayScanExec>() else {
-return plan.children().into_iter().any(|child| identifies_series(child, name));
-};
-let table = leaf.table();
-let mut stats = leaf.pinned_partitions().iter().filter_map(|partition| partition.stats.as_ref());
-let mut columns = table.series_key.last().into_iter().chain(&table.series_labels);
-// The statistics list a column's strings only if there are few.
-columns.find(|column| table.columns[**column].name == name).is_some_and(|column| stats.all(|stats| stats.strings(*column).is_none()))
+    let Some(leaf) = plan.downcast_ref::<OverlayScanExec>() else {
+        return plan.children().into_iter().any(|child| identifies_series(child, name));
+    };
+    let table = leaf.table();
+    let mut stats = leaf.pinned_partitions().iter().filter_map(|partition| partition.stats.as_ref());
+    let mut columns = table.series_key.last().into_iter().chain(&table.series_labels);
+    // The statistics list a column's strings only if there are few.
+    columns
+        .find(|column| table.columns[**column].name == name)
+        .is_some_and(|column| stats.all(|stats| stats.strings(*column).is_none()))
 }
 
 /// The window functions to compute and their partition keys.

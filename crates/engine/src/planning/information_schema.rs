@@ -12,8 +12,8 @@ use datafusion::sql::sqlparser::ast::{
     ObjectName, ShowStatementFilter, ShowStatementFilterPosition as Position, ShowStatementOptions, Statement,
 };
 use overlay_columnar::sql_type::sql_type;
-use overlay_core::api::request::{CATALOG, SCHEMA};
 use overlay_core::TableSchema;
+use overlay_core::api::request::{CATALOG, SCHEMA};
 
 use super::query_tables::NamedSchema;
 
@@ -30,7 +30,7 @@ pub fn schemas(tables: &[NamedSchema]) -> Result<[(&'static str, Arc<dyn SchemaP
         information.register_table(name.to_owned(), mem_table(rows)?)?;
     }
     for (name, table) in tables {
-descriptions.register_table(name.to_string(), mem_table(description_batch(table)?)?)?;
+        descriptions.register_table(name.to_string(), mem_table(description_batch(table)?)?)?;
     }
     Ok([(INFORMATION_SCHEMA, Arc::new(information)), (DESCRIPTIONS_SCHEMA, Arc::new(descriptions))])
 }
@@ -101,8 +101,11 @@ fn tables_batch(tables: &[NamedSchema]) -> Result<RecordBatch> {
 }
 
 fn columns_batch(tables: &[NamedSchema]) -> Result<RecordBatch> {
-    let table_columns =
-        || tables.iter().flat_map(|(name, table)| table.arrow().fields().iter().enumerate().map(move |field| (name, field)));
+    let table_columns = || {
+        tables
+            .iter()
+            .flat_map(|(name, table)| table.arrow().fields().iter().enumerate().map(move |field| (name, field)))
+    };
     let repeated = |text: &'static str| strings(table_columns().map(|_| text));
     let types: Vec<String> = table_columns().map(|(_, (_, field))| type_name(field.data_type())).collect();
     batch(vec![
@@ -120,7 +123,7 @@ fn columns_batch(tables: &[NamedSchema]) -> Result<RecordBatch> {
 }
 
 fn description_batch(table: &TableSchema) -> Result<RecordBatch> {
-let columns = table.arrow();
+    let columns = table.arrow();
     let types: Vec<String> = columns.fields().iter().map(|field| type_name(field.data_type())).collect();
     batch(vec![
         ("column_name", strings(columns.fields().iter().map(|field| field.name().as_str()))),

@@ -6,7 +6,6 @@
 use std::fmt;
 use std::sync::{Arc, OnceLock};
 
-use overlay_core::TableSchema;
 use arrow::datatypes::SchemaRef;
 use datafusion::common::Statistics;
 use datafusion::common::tree_node::TreeNodeRecursion;
@@ -25,7 +24,7 @@ use overlay_cluster::routing::{DatasetId, EXCHANGE};
 use overlay_columnar::RowSlice;
 use overlay_core::api::response::NodeWork;
 use overlay_core::plural::plural;
-use overlay_core::{NodeId, PartitionId};
+use overlay_core::{NodeId, PartitionId, TableSchema};
 
 use super::estimate::{LeafFilter, leaf_statistics};
 use super::unary_operator::single_partition;
@@ -33,7 +32,6 @@ use crate::aggregation::{BoundAggregate, PartialAggregate};
 use crate::exchange::leaf_reader::{LeafReader, LeafSpec, PinnedPartition, QueryContext};
 use crate::message::{PartialStage, ScanPath, ZoneScan};
 use crate::range_predicate::RangePredicate;
-
 
 /// A distributed table scan.
 #[derive(Debug)]
@@ -110,14 +108,14 @@ impl OverlayScanExec {
     }
 
     /// Returns the schema of the table.
-pub fn table(&self) -> &TableSchema {
-&self.spec.scan.table
-}
+    pub fn table(&self) -> &TableSchema {
+        &self.spec.scan.table
+    }
 
-/// Returns all columns of the table.
-pub fn table_schema(&self) -> &SchemaRef {
-self.table().arrow()
-}
+    /// Returns all columns of the table.
+    pub fn table_schema(&self) -> &SchemaRef {
+        self.table().arrow()
+    }
 
     /// Returns the dataset that the leaf reads.
     pub fn dataset(&self) -> DatasetId {

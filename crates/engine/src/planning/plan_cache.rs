@@ -12,17 +12,15 @@
 use std::collections::VecDeque;
 use std::sync::Arc;
 
-use datafusion::logical_expr::TableScan;
 use datafusion::common::tree_node::{Transformed, TreeNode, TreeNodeRecursion};
 use datafusion::error::{DataFusionError, Result};
 use datafusion::logical_expr::builder::LogicalTableSource;
-use datafusion::logical_expr::{Expr, LogicalPlan, TableSource, Volatility};
+use datafusion::logical_expr::{Expr, LogicalPlan, TableScan, TableSource, Volatility};
 use overlay_core::time_zone::TimeZone;
 use parking_lot::Mutex;
 
-use super::query_tables::NamedSchema;
 use super::plan_search::{any_expr, any_node};
-use super::query_tables::{QueryTable, QueryTables, reads_stored_table};
+use super::query_tables::{NamedSchema, QueryTable, QueryTables, reads_stored_table};
 use crate::storage::cache_metrics::{CacheMetrics, LookupCounters};
 
 /// The maximum number of cached plans. A plan typically takes a few tens of kilobytes.
@@ -62,9 +60,9 @@ pub struct PlanKey {
 #[derive(Debug)]
 struct CachedPlan {
     key: PlanKey,
-/// The tables that the statement reads, including those that the optimizer has removed from the plan.
-tables: Vec<NamedSchema>,
-plan: LogicalPlan,
+    /// The tables that the statement reads, including those that the optimizer has removed from the plan.
+    tables: Vec<NamedSchema>,
+    plan: LogicalPlan,
     bytes: usize,
 }
 
@@ -79,7 +77,7 @@ impl PlanCache {
     /// Returns the cached plan for `key`, bound to `tables`.
     pub fn get(&self, key: &PlanKey, tables: &QueryTables) -> Option<LogicalPlan> {
         let source = |scan: &TableScan| tables.by_name(&scan.table_name).map(QueryTable::source);
-let plan = self.find(key, &tables.schemas()).and_then(|cached| bind_tables(cached, source).ok());
+        let plan = self.find(key, &tables.schemas()).and_then(|cached| bind_tables(cached, source).ok());
         match plan {
             Some(_) => self.lookups.record_hit(),
             None => self.lookups.record_miss(),
@@ -103,14 +101,14 @@ let plan = self.find(key, &tables.schemas()).and_then(|cached| bind_tables(cache
         }
         // Bind to an empty table, so that the cache retains no state of the current query.
         let empty = |scan: &TableScan| Some(Arc::new(LogicalTableSource::new(scan.source.schema())) as _);
-let Ok(plan) = bind_tables(optimized.clone(), empty) else { return };
-let mut read_tables = Vec::new();
-let walk = unoptimized.apply_with_subqueries(|node| {
-if let LogicalPlan::TableScan(scan) = node {
-read_tables.extend(tables.by_name(&scan.table_name).map(QueryTable::named_schema));
-}
-Ok(TreeNodeRecursion::Continue)
-});
+        let Ok(plan) = bind_tables(optimized.clone(), empty) else { return };
+        let mut read_tables = Vec::new();
+        let walk = unoptimized.apply_with_subqueries(|node| {
+            if let LogicalPlan::TableScan(scan) = node {
+                read_tables.extend(tables.by_name(&scan.table_name).map(QueryTable::named_schema));
+            }
+            Ok(TreeNodeRecursion::Continue)
+        });
         let bytes = estimate_bytes(&plan) + key.sql.len();
         if walk.is_err() || bytes > PLANS_BYTES_MAX {
             return;

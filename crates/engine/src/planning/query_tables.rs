@@ -3,7 +3,6 @@
 use std::sync::Arc;
 use std::sync::atomic::AtomicU32;
 
-use overlay_core::TableSchema;
 use datafusion::catalog::TableProvider;
 use datafusion::common::TableReference;
 use datafusion::common::tree_node::TreeNodeRecursion;
@@ -11,6 +10,7 @@ use datafusion::datasource::{provider_as_source, source_as_provider};
 use datafusion::error::Result;
 use datafusion::logical_expr::{LogicalPlan, TableScan, TableSource};
 use overlay_cluster::routing::DatasetId;
+use overlay_core::TableSchema;
 
 use super::table::OverlayTable;
 use crate::exchange::leaf_reader::QueryContext;
@@ -29,10 +29,10 @@ pub struct QueryTable {
 }
 
 impl QueryTable {
-/// Returns the name and the schema.
-pub fn named_schema(&self) -> NamedSchema {
-(Arc::clone(&self.name), self.table.pinned().schema.clone())
-}
+    /// Returns the name and the schema.
+    pub fn named_schema(&self) -> NamedSchema {
+        (Arc::clone(&self.name), self.table.pinned().schema.clone())
+    }
 
     /// Returns the table as a source for logical plans.
     pub fn source(&self) -> Arc<dyn TableSource> {
@@ -69,10 +69,10 @@ impl QueryTables {
         self.0.iter().map(|table| table.name.to_string()).collect()
     }
 
-/// Returns the name and schema of each table.
-pub fn schemas(&self) -> Vec<NamedSchema> {
-self.0.iter().map(QueryTable::named_schema).collect()
-}
+    /// Returns the name and schema of each table.
+    pub fn schemas(&self) -> Vec<NamedSchema> {
+        self.0.iter().map(QueryTable::named_schema).collect()
+    }
 
     /// Returns the table of `dataset`.
     pub fn by_dataset(&self, dataset: DatasetId) -> Option<&QueryTable> {

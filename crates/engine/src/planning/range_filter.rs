@@ -62,7 +62,7 @@ pub fn filter_expr(filter: &RangeFilter, table: &PinnedTable, zone: TimeZone) ->
 /// If every partition lists its parameters, compares with the spellings that occur, so that statistics can prune.
 /// Otherwise, converts each value to lower case, which prevents pruning.
 fn parameter_condition(parameter: &str, table: &PinnedTable) -> Expr {
-let column = table.schema.arrow().index_of("parameter").ok();
+    let column = table.schema.arrow().index_of("parameter").ok();
     let lowercase = parameter.to_lowercase();
     let mut spellings = Vec::new();
     for partition in table.partitions.iter() {

@@ -35,7 +35,6 @@ use overlay_core::api::request::{CATALOG, QueryKind, RangeFilter, SCHEMA, defaul
 use overlay_core::time_zone::TimeZone;
 use parking_lot::Mutex;
 
-use super::query_tables::NamedSchema;
 use super::deterministic_order::with_deterministic_order;
 use super::exchange_strategy::{ExchangeStrategy, TreeExchange, physical_rule};
 use super::fast_path::FastPathPlanner;
@@ -44,7 +43,7 @@ use super::parameter_types::{self, ParameterOperands};
 use super::plan_cache::{PlanCache, PlanKey, RowSelection, is_repeatable};
 use super::plan_search::any_node;
 use super::query_plan::{EarlyStopCauses, QueryPlan, register_leaves, unwrap_lone_leaf};
-use super::query_tables::{QueryTable, QueryTables};
+use super::query_tables::{NamedSchema, QueryTable, QueryTables};
 use super::range_filter::filter_expr;
 use super::sql_error::{StatementError, planner_message, unknown_table_message};
 use super::sql_rejection::SqlRejection;
@@ -120,7 +119,7 @@ struct PhysicalPlan {
 
 /// The metadata schemas for one list of tables.
 struct MetadataSchemas {
-tables: Vec<NamedSchema>,
+    tables: Vec<NamedSchema>,
     schemas: [(&'static str, Arc<dyn SchemaProvider>); 2],
 }
 
@@ -137,7 +136,7 @@ pub struct Engine {
 
 impl Engine {
     /// Creates an engine. `memory_bytes_max` limits the total memory of all plans in the process.
-pub fn new(memory_bytes_max: usize, target_partitions: usize) -> Result<Engine> {
+    pub fn new(memory_bytes_max: usize, target_partitions: usize) -> Result<Engine> {
         let runtime = RuntimeEnvBuilder::new()
             .with_memory_pool(Arc::new(FairSpillPool::new(memory_bytes_max)))
             .with_disk_manager_builder(DiskManagerBuilder::default().with_mode(DiskManagerMode::Disabled))
@@ -154,8 +153,6 @@ pub fn new(memory_bytes_max: usize, target_partitions: usize) -> Result<Engine> 
             metadata_cache: Mutex::default(),
         })
     }
-
-
 
     /// Returns the metrics of the plan cache.
     pub fn plan_cache_metrics(&self) -> CacheMetrics {
@@ -243,7 +240,7 @@ pub fn new(memory_bytes_max: usize, target_partitions: usize) -> Result<Engine> 
         RowSelection { limit, time_zone, .. }: RowSelection,
     ) -> Option<Arc<dyn ExecutionPlan>> {
         // The reference scan path always uses the full planner.
-if context.scan_path == ScanPath::Reference {
+        if context.scan_path == ScanPath::Reference {
             return None;
         }
         let recognized = match (query, statement) {
@@ -357,7 +354,7 @@ if context.scan_path == ScanPath::Reference {
     /// Returns the metadata schemas for `tables`. They are rebuilt only when a name or a schema changes.
     fn metadata_schemas(&self, tables: &QueryTables) -> Result<Arc<MetadataSchemas>> {
         let tables = tables.schemas();
-let mut cache = self.metadata_cache.lock();
+        let mut cache = self.metadata_cache.lock();
         match cache.as_ref().filter(|cached| cached.tables == tables) {
             Some(cached) => Ok(Arc::clone(cached)),
             None => {
@@ -416,9 +413,11 @@ async fn plan_sql(
 /// If the query names no table, this is the first configured dataset. If none is configured, it is the only dataset
 /// added at run time or, if there are several, the one named `observations`.
 fn resolve_dataset(filter: &RangeFilter, tables: &[PinnedTable]) -> Result<DatasetId, PlanError> {
-    if let (None, Some((dataset, _))) = (&filter.table, DatasetId::enumerate(tables).find(|(_, table)| table.is_default)) {
-return Ok(dataset);
-}
+    if let (None, Some((dataset, _))) =
+        (&filter.table, DatasetId::enumerate(tables).find(|(_, table)| table.is_default))
+    {
+        return Ok(dataset);
+    }
     let visible_tables = || DatasetId::enumerate(tables).filter(|(_, table)| !table.is_hidden());
     let table_names = || visible_tables().map(|(_, table)| &*table.name).collect::<Vec<_>>();
     let find = |name: &str| visible_tables().find(|(_, table)| table.matches_name(name)).map(|(dataset, _)| dataset);
@@ -442,10 +441,14 @@ fn plan_range(
     let schema = entry.table.schema();
     let mut builder = LogicalPlanBuilder::scan(&*entry.name, entry.source(), None)?;
     if let Some(condition) = filter_expr(filter, entry.table.pinned(), zone)? {
-if let Some(column) = condition.column_refs().into_iter().filter(|column| schema.index_of(&column.name).is_err()).min() {
-let (table, column) = (&entry.name, &column.name);
-return Err(PlanError::Invalid(format!("this filter needs a column {column:?}, which table {table:?} does not have; use SQL instead")));
-}
+        if let Some(column) =
+            condition.column_refs().into_iter().filter(|column| schema.index_of(&column.name).is_err()).min()
+        {
+            let (table, column) = (&entry.name, &column.name);
+            return Err(PlanError::Invalid(format!(
+                "this filter needs a column {column:?}, which table {table:?} does not have; use SQL instead"
+            )));
+        }
         builder = builder.filter(condition)?;
     }
     if !filter.columns.is_empty() {

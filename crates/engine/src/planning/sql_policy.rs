@@ -10,7 +10,6 @@
 
 use std::collections::VecDeque;
 
-
 use datafusion::common::tree_node::{TreeNode, TreeNodeRecursion};
 use datafusion::logical_expr::{
     BinaryExpr, Cast, Expr, LogicalPlan, TryCast, WindowFrame, WindowFrameBound, WindowFrameUnits,

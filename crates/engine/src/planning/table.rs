@@ -55,10 +55,10 @@ impl OverlayTable {
         Ok(OverlayTable { context, dataset, pinned: pinned.clone(), schema, df_schema, next_leaf_id })
     }
 
-/// Returns the version of the table that the query has pinned.
-pub fn pinned(&self) -> &PinnedTable {
-&self.pinned
-}
+    /// Returns the version of the table that the query has pinned.
+    pub fn pinned(&self) -> &PinnedTable {
+        &self.pinned
+    }
 
     /// Returns whether every node can evaluate the filter: it depends only on the current row and can be serialized.
     fn is_pushable(&self, filter: &Expr) -> bool {
@@ -167,7 +167,7 @@ impl TableProvider for OverlayTable {
         let (partitions, pruned) = self.prune(&self.pinned.partitions, predicate.as_ref());
         let schema = Arc::new(self.schema.project(&projection)?);
         let scan = ZoneScan {
-table: self.pinned.schema.clone(),
+            table: self.pinned.schema.clone(),
             leaf: self.next_leaf_id.fetch_add(1, Ordering::Relaxed),
             projection,
             predicate: WirePredicate::from_expression(predicate.as_ref(), &self.schema)?,

@@ -44,7 +44,7 @@ fn comparison_to_range(value: &Expr, op: Operator, constant: &Expr, columns: &DF
         (_, ScalarValue::Date32(Some(days))) => (value, i64::from(*days).checked_mul(DAY)?, None),
         (_, ScalarValue::TimestampSecond(Some(seconds), _)) => (value, seconds.checked_mul(SECOND)?, None),
         (_, ScalarValue::TimestampMillisecond(Some(millis), _)) => (value, millis.checked_mul(1000)?, None),
-(_, ScalarValue::TimestampMicrosecond(Some(micros), _)) => (value, *micros, None),
+        (_, ScalarValue::TimestampMicrosecond(Some(micros), _)) => (value, *micros, None),
         (Expr::ScalarFunction(call), ScalarValue::Float64(Some(year))) if call.name() == "date_part" => {
             let [field, time, zone @ ..] = call.args.as_slice() else { return None };
             let is_year = literal_str(field)?.parse().ok() == Some(TimeField::Year) && year.fract() == 0.0;
@@ -77,15 +77,23 @@ fn threshold<'a>(time: &'a Expr, bound: i64, columns: &DFSchema) -> Option<(&'a 
     let (inner, bound) = match time {
         Expr::Column(_) => {
             let in_units = |unit: i64| round_up(unit) / unit;
-let constant = match type_of(time)? {
-DataType::Date32 => ScalarValue::Date32(Some(in_units(DAY).try_into().ok()?)),
-DataType::Timestamp(TimeUnit::Second, label) => ScalarValue::TimestampSecond(Some(in_units(SECOND)), label),
-DataType::Timestamp(TimeUnit::Millisecond, label) => ScalarValue::TimestampMillisecond(Some(in_units(SECOND / 1000)), label),
-DataType::Timestamp(TimeUnit::Microsecond, label) => ScalarValue::TimestampMicrosecond(Some(bound), label),
-DataType::Timestamp(TimeUnit::Nanosecond, label) => ScalarValue::TimestampNanosecond(Some(bound.checked_mul(1000)?), label),
-_ => return None,
-};
-return Some((time, lit(constant)));
+            let constant = match type_of(time)? {
+                DataType::Date32 => ScalarValue::Date32(Some(in_units(DAY).try_into().ok()?)),
+                DataType::Timestamp(TimeUnit::Second, label) => {
+                    ScalarValue::TimestampSecond(Some(in_units(SECOND)), label)
+                }
+                DataType::Timestamp(TimeUnit::Millisecond, label) => {
+                    ScalarValue::TimestampMillisecond(Some(in_units(SECOND / 1000)), label)
+                }
+                DataType::Timestamp(TimeUnit::Microsecond, label) => {
+                    ScalarValue::TimestampMicrosecond(Some(bound), label)
+                }
+                DataType::Timestamp(TimeUnit::Nanosecond, label) => {
+                    ScalarValue::TimestampNanosecond(Some(bound.checked_mul(1000)?), label)
+                }
+                _ => return None,
+            };
+            return Some((time, lit(constant)));
         }
         Expr::Cast(Cast { expr, field }) => match (type_of(expr)?, field.data_type()) {
             (DataType::Timestamp(_, from), DataType::Date32) if is_utc(&from) => (&**expr, round_up(DAY)),

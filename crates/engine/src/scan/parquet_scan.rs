@@ -7,16 +7,15 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use arrow::datatypes::SchemaRef;
 use arrow::array::{Array, ArrayRef};
 use arrow::compute::concat;
+use arrow::datatypes::SchemaRef;
 use overlay_columnar::zone_rows::ZoneRows;
 use overlay_core::PartitionId;
 use overlay_core::lengths::to_u32;
 
-use super::predicate::ZoneFilter;
 use super::evaluation::Evaluation;
-use super::predicate::Matches;
+use super::predicate::{Matches, ZoneFilter};
 use super::{Error, ScanJobs, ZoneOutcome};
 use crate::message::{ZoneAccess, ZoneResult};
 use crate::storage::disk_partition::{OpenPartition, PartitionOnDisk};
@@ -225,20 +224,29 @@ impl ScanJobs {
 }
 
 impl ZoneReads {
-/// Reads the predicate's columns of `zones`, which must be ascending.
-fn new(id: PartitionId, partition: &OpenPartition, zones: &[usize], filter: &ZoneFilter) -> Result<ZoneReads, Error> {
-let mut by_column = vec![None; partition.file.schema().columns.len()];
-let columns: Vec<usize> = filter.predicate_columns().iter().copied().filter(|column| *column < by_column.len()).collect();
-let data = partition.file.read(zones, &columns)?;
-for (column, values) in columns.iter().zip(data.batch.columns()) {
-by_column[*column] = Some(Arc::clone(values));
-}
-Ok(ZoneReads::from_columns(id, partition, filter.schema(), zones, by_column, data.file_bytes))
-}
+    /// Reads the predicate's columns of `zones`, which must be ascending.
+    fn new(
+        id: PartitionId,
+        partition: &OpenPartition,
+        zones: &[usize],
+        filter: &ZoneFilter,
+    ) -> Result<ZoneReads, Error> {
+        let mut by_column = vec![None; partition.file.schema().columns.len()];
+        let columns: Vec<usize> =
+            filter.predicate_columns().iter().copied().filter(|column| *column < by_column.len()).collect();
+        let data = partition.file.read(zones, &columns)?;
+        for (column, values) in columns.iter().zip(data.batch.columns()) {
+            by_column[*column] = Some(Arc::clone(values));
+        }
+        Ok(ZoneReads::from_columns(id, partition, filter.schema(), zones, by_column, data.file_bytes))
+    }
 
     fn from_columns(
         id: PartitionId,
-        partition: &OpenPartition, table: &SchemaRef, zones: &[usize], columns: Vec<Option<ArrayRef>>,
+        partition: &OpenPartition,
+        table: &SchemaRef,
+        zones: &[usize],
+        columns: Vec<Option<ArrayRef>>,
         file_bytes: u64,
     ) -> ZoneReads {
         let rows_of = |zone: &usize| partition.file.rows_in_zone(*zone);

@@ -6,7 +6,6 @@
 use std::ops::Range;
 use std::sync::{Arc, OnceLock};
 
-use overlay_core::TableSchema;
 use arrow::array::{Array, BooleanBufferBuilder, RecordBatch};
 use arrow::buffer::BooleanBuffer;
 use arrow::compute::prep_null_mask_filter;
@@ -19,6 +18,7 @@ use datafusion::physical_optimizer::pruning::{PruningPredicate, PruningPredicate
 use overlay_columnar::encoding::EncodeError;
 use overlay_columnar::encoding::row_block::RowBlock;
 use overlay_columnar::zone_rows::ZoneRows;
+use overlay_core::TableSchema;
 
 use super::run_predicate::RunPredicate;
 use super::short_circuit;
@@ -85,8 +85,10 @@ impl ZoneFilter {
     pub fn new(
         predicate: Option<Arc<dyn PhysicalExpr>>,
         projection: Vec<usize>,
-        table: &TableSchema, path: ScanPath) -> Result<ZoneFilter> {
-let schema = table.arrow();
+        table: &TableSchema,
+        path: ScanPath,
+    ) -> Result<ZoneFilter> {
+        let schema = table.arrow();
         if let Some(column) = projection.iter().find(|column| **column >= schema.fields().len()) {
             let count = schema.fields().len();
             let message = format!("column index {column} is out of range for a table with {count} columns");
@@ -127,10 +129,10 @@ let schema = table.arrow();
         &self.projection
     }
 
-/// Returns the table's columns.
-pub fn schema(&self) -> &SchemaRef {
-&self.schema
-}
+    /// Returns the table's columns.
+    pub fn schema(&self) -> &SchemaRef {
+        &self.schema
+    }
 
     /// Returns whether there is no predicate, so that every row matches.
     pub fn matches_all(&self) -> bool {
@@ -300,7 +302,7 @@ mod tests {
     fn physical_predicate(filter: &RangeFilter, partitions: &[PinnedPartition]) -> Arc<dyn PhysicalExpr> {
         let schema = Arc::clone(&observations()).to_dfschema().unwrap();
         let table = PinnedTable::new("t", overlay_core::observations::table(), partitions.to_vec(), []);
-let expr = crate::planning::range_filter::filter_expr(filter, &table, Default::default()).unwrap().unwrap();
+        let expr = crate::planning::range_filter::filter_expr(filter, &table, Default::default()).unwrap().unwrap();
         SessionContext::new().create_physical_expr(expr, &schema).unwrap()
     }
 
@@ -310,9 +312,7 @@ let expr = crate::planning::range_filter::filter_expr(filter, &table, Default::d
             10,
             [
                 (3, (ColumnStats::Texts(parameters.iter().map(|name| (*name).to_owned()).collect()))),
-                (
-                    2, (ColumnStats::Integers(Bounds { min: date.unix_seconds(), max: date.unix_seconds() + 82_800 })),
-                ),
+                (2, (ColumnStats::Integers(Bounds { min: date.unix_seconds(), max: date.unix_seconds() + 82_800 }))),
                 (4, (ColumnStats::Floats(Bounds { min: concentration.0, max: concentration.1 }))),
             ],
         );

@@ -6,7 +6,6 @@
 
 use std::sync::Arc;
 
-use overlay_core::TableSchema;
 use arrow::array::{Array, ArrayRef, AsArray, BooleanBufferBuilder, DictionaryArray, Int32Array, RecordBatch};
 use arrow::buffer::BooleanBuffer;
 use arrow::compute::take;
@@ -14,6 +13,7 @@ use arrow::datatypes::{Int32Type, SchemaRef};
 use datafusion::physical_expr::utils::{collect_columns, reassign_expr_columns};
 use datafusion::physical_expr::{PhysicalExpr, conjunction_opt, split_conjunction};
 use overlay_columnar::zone_rows::{ZoneColumnView, ZoneRows};
+use overlay_core::TableSchema;
 
 /// A predicate split into its per-run and per-row conjuncts.
 pub(super) struct RunPredicate {
@@ -32,9 +32,7 @@ impl RunPredicate {
     /// Splits a predicate. Returns `None` if no conjunct references only tags.
     pub fn split(predicate: &Arc<dyn PhysicalExpr>, table: &TableSchema) -> Option<RunPredicate> {
         let is_per_run = |condition: &Arc<dyn PhysicalExpr>| {
-            collect_columns(condition)
-                .iter()
-                .all(|column| table.is_tag(column.index()))
+            collect_columns(condition).iter().all(|column| table.is_tag(column.index()))
         };
         let (per_run, per_row): (Vec<_>, Vec<_>) =
             split_conjunction(predicate).into_iter().cloned().partition(is_per_run);

@@ -3,11 +3,11 @@
 use arrow::array::{BooleanBufferBuilder, UInt32Array};
 use arrow::buffer::BooleanBuffer;
 use arrow::compute::{SortColumn, SortOptions, lexsort_to_indices};
-use overlay_core::TableSchema;
 use datafusion::common::plan_err;
 use datafusion::error::Result;
 use datafusion::execution::TaskContext;
 use overlay_columnar::zone_rows::{ZoneColumnView, ZoneRows};
+use overlay_core::TableSchema;
 use overlay_core::plural::plural;
 
 use super::predicate::Matches;

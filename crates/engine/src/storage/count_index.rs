@@ -18,8 +18,6 @@ use overlay_columnar::zone_rows::{ZoneColumnView, ZoneRows};
 /// The minimum number of rows per distinct value for which an index is worthwhile.
 const ROWS_PER_VALUE_MIN: usize = 2;
 
-
-
 /// The count index of one zone.
 #[derive(Debug)]
 pub struct CountIndex {

@@ -10,8 +10,7 @@
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 
-use overlay_core::TableSchema;
-use overlay_core::PartitionId;
+use overlay_core::{PartitionId, TableSchema};
 use overlay_ingest::{Cache, Error, PartitionFile};
 
 use super::cache_metrics::{CacheMetrics, LookupCounters};
@@ -126,10 +125,10 @@ impl PartitionOnDisk {
         self.id
     }
 
-/// Returns the schema that the partition was written with.
-pub fn schema(&self) -> &TableSchema {
-&self.cache.manifest().schema
-}
+    /// Returns the schema that the partition was written with.
+    pub fn schema(&self) -> &TableSchema {
+        &self.cache.manifest().schema
+    }
 
     /// Returns the total number of rows.
     pub fn rows(&self) -> u64 {
@@ -159,8 +158,7 @@ pub fn schema(&self) -> &TableSchema {
             return Ok(Arc::clone(cached));
         }
         self.footers.lookups.record_miss();
-        let entry =
-            self.cache.manifest().entry(&self.id).expect("the constructor found the partition in the manifest");
+        let entry = self.cache.manifest().entry(&self.id).expect("the constructor found the partition in the manifest");
         let opened = Arc::new(OpenPartition::new(self.cache.open_partition(entry)?));
         let bytes = opened.memory_bytes();
         // Two jobs may open the file concurrently. The second job's copy is dropped after use.

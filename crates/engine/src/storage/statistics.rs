@@ -5,7 +5,9 @@
 use std::collections::HashSet;
 use std::sync::Arc;
 
-use arrow::array::{Array, ArrayRef, AsArray, BooleanArray, Int64Array, StringArray, UInt64Array};
+use arrow::array::{
+    Array, ArrayRef, AsArray, BooleanArray, Float64Array, Int64Array, StringArray, TimestampSecondArray, UInt64Array,
+};
 use arrow::compute::{max_string, min_string, take};
 use arrow::datatypes::{DataType, FieldRef, Schema, SchemaRef};
 use datafusion::common::pruning::PruningStatistics;
@@ -14,9 +16,9 @@ use overlay_columnar::ordered;
 use overlay_core::stats::{Bounds, ColumnStats, PartitionStats};
 use overlay_ingest::PartitionFile;
 
-use crate::range_predicate::key_bounds;
 use super::zone::Zone;
 use super::zone_index::{Bounds as ZoneBounds, ZoneIndex};
+use crate::range_predicate::key_bounds;
 
 /// The bounds of each column in each zone of a partition.
 #[derive(Debug)]
@@ -35,16 +37,16 @@ struct ColumnBounds {
 
 impl ZoneMap {
     /// Converts the bounds in the index of `zones`, which must not be empty. Only plain strings, which the index omits,
-/// are read.
+    /// are read.
     pub fn from_index(zones: &[Zone], index: &ZoneIndex) -> ZoneMap {
         let schema = Arc::clone(zones[0].rows.schema());
         let rows = UInt64Array::from_iter_values(zones.iter().map(|zone| zone.rows.len() as u64));
         let fields = schema.fields().iter().enumerate();
         let bounds = |(column, field): (usize, &FieldRef)| match field.data_type() {
-DataType::Utf8 => string_bounds(zones, column),
-data_type => column_bounds(index, column, data_type, &rows),
-};
-let columns = fields.map(bounds).collect();
+            DataType::Utf8 => string_bounds(zones, column),
+            data_type => column_bounds(index, column, data_type, &rows),
+        };
+        let columns = fields.map(bounds).collect();
         ZoneMap { schema, columns, rows: Arc::new(rows) }
     }
 
@@ -61,8 +63,6 @@ let columns = fields.map(bounds).collect();
         let rows = (0..file.zone_count().max(1)).map(|zone| file.rows_in_zone(zone) as u64);
         ZoneMap { columns, rows: Arc::new(UInt64Array::from_iter_values(rows)), schema }
     }
-
-
 
     /// Returns a zero-copy view of up to `zones` zones, starting at `start`.
     pub fn slice(&self, start: usize, zones: usize) -> ZoneMap {
@@ -91,9 +91,9 @@ fn column_bounds(index: &ZoneIndex, column: usize, data_type: &DataType, rows: &
         };
         let keys: Int64Array = bounds.iter().map(key).collect();
         match data_type {
-DataType::Dictionary(..) => take(index.dictionary(column)?, &keys, None).ok(),
-_ => extreme.values(&keys, data_type),
-}
+            DataType::Dictionary(..) => take(index.dictionary(column)?, &keys, None).ok(),
+            _ => extreme.values(&keys, data_type),
+        }
     };
     // The index does not count nulls. Pruning only needs to know whether no row or every row is null.
     let null_count = bounds.iter().zip(rows.values()).map(|(zone, rows)| match zone.has_nulls {
@@ -105,13 +105,13 @@ _ => extreme.values(&keys, data_type),
 }
 
 fn string_bounds(zones: &[Zone], column: usize) -> Option<ColumnBounds> {
-let arrays = zones.iter().map(|zone| zone.rows.column(column).into_values()).collect::<Option<Vec<_>>>()?;
-let extremes = |extreme: fn(&StringArray) -> Option<&str>| -> ArrayRef {
-Arc::new(arrays.iter().map(|array| extreme(array.as_string())).collect::<StringArray>())
-};
-// A run-end encoded column has one value per run, so its null count is not a number of rows.
-let null_count: UInt64Array = arrays.iter().map(|array| (array.null_count() == 0).then_some(0)).collect();
-Some(ColumnBounds { min: extremes(min_string), max: extremes(max_string), null_count: Arc::new(null_count) })
+    let arrays = zones.iter().map(|zone| zone.rows.column(column).into_values()).collect::<Option<Vec<_>>>()?;
+    let extremes = |extreme: fn(&StringArray) -> Option<&str>| -> ArrayRef {
+        Arc::new(arrays.iter().map(|array| extreme(array.as_string())).collect::<StringArray>())
+    };
+    // A run-end encoded column has one value per run, so its null count is not a number of rows.
+    let null_count: UInt64Array = arrays.iter().map(|array| (array.null_count() == 0).then_some(0)).collect();
+    Some(ColumnBounds { min: extremes(min_string), max: extremes(max_string), null_count: Arc::new(null_count) })
 }
 
 impl PruningStatistics for ZoneMap {
@@ -154,12 +154,12 @@ enum Extreme {
 }
 
 impl Extreme {
-/// Converts the [`ordered`] keys of such bounds to `data_type`.
-fn values(self, keys: &Int64Array, data_type: &DataType) -> Option<ArrayRef> {
-// Both zeros have the key 0, so a lower bound of zero must include -0.0, whose key would be -1.
-let includes_negative_zero = data_type.is_floating() && matches!(self, Extreme::Min);
-ordered::from_keys(&keys.unary(|key| if key == 0 && includes_negative_zero { -1 } else { key }), data_type).ok()
-}
+    /// Converts the [`ordered`] keys of such bounds to `data_type`.
+    fn values(self, keys: &Int64Array, data_type: &DataType) -> Option<ArrayRef> {
+        // Both zeros have the key 0, so a lower bound of zero must include -0.0, whose key would be -1.
+        let includes_negative_zero = data_type.is_floating() && matches!(self, Extreme::Min);
+        ordered::from_keys(&keys.unary(|key| if key == 0 && includes_negative_zero { -1 } else { key }), data_type).ok()
+    }
 
     fn select<T: Copy>(self, bounds: &Bounds<T>) -> T {
         match self {
@@ -175,19 +175,19 @@ impl PartitionBounds<'_> {
         self.partitions.iter().map(move |stats| stats.and_then(|stats| stats.column(column)))
     }
 
-fn extremes(&self, column: &Column, extreme: Extreme) -> Option<ArrayRef> {
-let index = self.schema.index_of(&column.name).ok()?;
-if self.has_string_stats(index) {
-let strings = self.column_stats(index).map(|stats| match (stats, extreme) {
-(Some(ColumnStats::Texts(texts)), Extreme::Min) => texts.iter().min(),
-(Some(ColumnStats::Texts(texts)), Extreme::Max) => texts.iter().max(),
-_ => None,
-});
-return Some(Arc::new(StringArray::from_iter(strings)));
-}
-let keys = self.column_stats(index).map(|stats| Some(extreme.select(&key_bounds(stats?)?)));
-extreme.values(&keys.collect(), self.schema.field(index).data_type())
-}
+    fn extremes(&self, column: &Column, extreme: Extreme) -> Option<ArrayRef> {
+        let index = self.schema.index_of(&column.name).ok()?;
+        if self.has_string_stats(index) {
+            let strings = self.column_stats(index).map(|stats| match (stats, extreme) {
+                (Some(ColumnStats::Texts(texts)), Extreme::Min) => texts.iter().min(),
+                (Some(ColumnStats::Texts(texts)), Extreme::Max) => texts.iter().max(),
+                _ => None,
+            });
+            return Some(Arc::new(StringArray::from_iter(strings)));
+        }
+        let keys = self.column_stats(index).map(|stats| Some(extreme.select(&key_bounds(stats?)?)));
+        extreme.values(&keys.collect(), self.schema.field(index).data_type())
+    }
 
     fn has_string_stats(&self, column: usize) -> bool {
         self.column_stats(column).any(|stats| matches!(stats, Some(ColumnStats::Texts(_))))
@@ -233,7 +233,6 @@ impl PruningStatistics for PartitionBounds<'_> {
 
 #[cfg(test)]
 mod tests {
-use arrow::array::{Float64Array, TimestampSecondArray};
     use arrow::array::{AsArray, DictionaryArray, Int16Array, RecordBatch};
     use arrow::datatypes::Int32Type;
     use overlay_core::{Date, PartitionId};

@@ -7,11 +7,10 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use overlay_core::TableSchema;
 use overlay_columnar::zone_rows::ZoneRows;
-use overlay_core::PartitionId;
 use overlay_core::lengths::to_u32;
 use overlay_core::stats::PartitionStats;
+use overlay_core::{PartitionId, TableSchema};
 use overlay_ingest::Partition;
 use parking_lot::RwLock;
 
@@ -23,8 +22,8 @@ use super::zone_index::ZoneIndex;
 /// A partition in memory. It always has at least one zone; an empty partition has one empty zone.
 #[derive(Debug)]
 pub struct MemoryPartition {
-pub id: PartitionId,
-pub schema: TableSchema,
+    pub id: PartitionId,
+    pub schema: TableSchema,
     pub zones: Vec<Zone>,
     pub zone_map: Arc<ZoneMap>,
     /// Bounds and counts for evaluating range predicates.
@@ -50,7 +49,7 @@ impl MemoryPartition {
         MemoryPartition {
             id: partition.id,
             schema: partition.schema.clone(),
-zone_map: Arc::new(ZoneMap::from_index(&zones, &index)),
+            zone_map: Arc::new(ZoneMap::from_index(&zones, &index)),
             memory_bytes: (all_rows.memory_bytes() + index.memory_bytes()) as u64,
             index,
             zones,
@@ -60,21 +59,21 @@ zone_map: Arc::new(ZoneMap::from_index(&zones, &index)),
     }
 
     /// Returns a view in which the further columns of `table` are null. No row is copied.
-fn widened(&self, table: &TableSchema) -> MemoryPartition {
-let widen = |zone: &Zone| Zone { rows: zone.rows.widened(table.arrow()), ..*zone };
-MemoryPartition {
-schema: table.clone(),
-zones: self.zones.iter().map(widen).collect(),
-zone_map: Arc::clone(&self.zone_map),
-index: Arc::clone(&self.index),
-stats: self.stats.clone(),
-..*self
-}
-}
+    fn widened(&self, table: &TableSchema) -> MemoryPartition {
+        let widen = |zone: &Zone| Zone { rows: zone.rows.widened(table.arrow()), ..*zone };
+        MemoryPartition {
+            schema: table.clone(),
+            zones: self.zones.iter().map(widen).collect(),
+            zone_map: Arc::clone(&self.zone_map),
+            index: Arc::clone(&self.index),
+            stats: self.stats.clone(),
+            ..*self
+        }
+    }
 
-/// Returns the total number of rows.
-pub fn rows(&self) -> u64 {
-self.zones.iter().map(|zone| zone.rows.len() as u64).sum()
+    /// Returns the total number of rows.
+    pub fn rows(&self) -> u64 {
+        self.zones.iter().map(|zone| zone.rows.len() as u64).sum()
     }
 }
 
@@ -86,17 +85,17 @@ pub enum PartitionStorage {
 }
 
 impl PartitionStorage {
-/// Returns the partition as a part of `table`, which may have gained columns since the partition was written.
-/// Returns `None` if the schemas are incompatible.
-pub fn in_table(self, table: &TableSchema) -> Option<PartitionStorage> {
-match &self {
-PartitionStorage::InMemory(partition) if partition.schema == *table => Some(self),
-PartitionStorage::InMemory(partition) => {
-table.extends(&partition.schema).then(|| PartitionStorage::InMemory(Arc::new(partition.widened(table))))
-}
-PartitionStorage::OnDisk(on_disk) => table.extends(on_disk.schema()).then_some(self),
-}
-}
+    /// Returns the partition as a part of `table`, which may have gained columns since the partition was written.
+    /// Returns `None` if the schemas are incompatible.
+    pub fn in_table(self, table: &TableSchema) -> Option<PartitionStorage> {
+        match &self {
+            PartitionStorage::InMemory(partition) if partition.schema == *table => Some(self),
+            PartitionStorage::InMemory(partition) => {
+                table.extends(&partition.schema).then(|| PartitionStorage::InMemory(Arc::new(partition.widened(table))))
+            }
+            PartitionStorage::OnDisk(on_disk) => table.extends(on_disk.schema()).then_some(self),
+        }
+    }
 
     /// Returns the number of zones.
     pub fn zone_count(&self) -> usize {

@@ -80,14 +80,14 @@ type RowTerms<'a, 'z> = Vec<(&'a ResolvedTerm, ZoneColumnView<'z>)>;
 
 impl ZoneIndex {
     /// Builds the index in one pass over the zones. `count_columns` are the tag and the field of the count index.
-pub fn build(zones: &[Zone], count_columns: Option<(usize, usize)>) -> ZoneIndex {
+    pub fn build(zones: &[Zone], count_columns: Option<(usize, usize)>) -> ZoneIndex {
         let Some(first) = zones.first() else {
             return ZoneIndex::default();
         };
         let schema = Arc::clone(first.rows.schema());
         let column = |index: usize| zones.iter().map(move |zone| zone.rows.column(index));
         let columns = 0..schema.fields().len();
-        
+
         let counts = zones.iter().map(|zone| {
             let (strings, numbers) = count_columns?;
             CountIndex::build(&zone.rows, strings, numbers)
@@ -350,8 +350,6 @@ fn key_bits<K: ArrowNativeType>(keys: &[K], matching: &[i64]) -> BooleanBuffer {
     }
 }
 
-
-
 fn column_bounds(column: &ZoneColumnView<'_>) -> Option<Bounds> {
     match column {
         ZoneColumnView::NotRead => None,
@@ -364,13 +362,9 @@ fn column_bounds(column: &ZoneColumnView<'_>) -> Option<Bounds> {
 }
 
 fn array_bounds(column: &ArrayRef) -> Option<Bounds> {
-let (low, high) = ordered::key_bounds(column.as_any_dictionary_opt().map_or(column, |strings| strings.keys()))?;
-Some(Bounds { low, high, has_nulls: column.null_count() > 0 })
+    let (low, high) = ordered::key_bounds(column.as_any_dictionary_opt().map_or(column, |strings| strings.keys()))?;
+    Some(Bounds { low, high, has_nulls: column.null_count() > 0 })
 }
-
-
-
-
 
 /// Returns a column's dictionary if all zones share it and it is strictly ascending and free of nulls. Each string then
 /// has at most one key, which a binary search finds.

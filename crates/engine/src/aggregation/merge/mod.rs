@@ -14,17 +14,18 @@ mod regroup;
 use std::ops::Range;
 use std::sync::{Arc, OnceLock};
 
-use overlay_columnar::ordered;
 use arrow::array::{
-    Array, ArrayRef, AsArray, Decimal128Array, DictionaryArray, Float64Array, Int32Array, Int64Array, RecordBatch, StringArray,
+    Array, ArrayRef, AsArray, Decimal128Array, DictionaryArray, Float64Array, Int32Array, Int64Array, RecordBatch,
+    StringArray,
 };
 use arrow::datatypes::{DataType, Float64Type, Int64Type, SchemaRef, i256};
 use arrow::error::ArrowError;
 use datafusion::common::HashMap;
 use datafusion::common::hash_map::{Entry, EntryRef};
+use overlay_columnar::ordered;
 
 use super::exact_float_sum::ExactFloatSum;
-use super::{BoundState, StateKind,  exact_cast};
+use super::{BoundState, StateKind, exact_cast};
 use pairs::{PairInterner, slots_needed};
 
 pub use regroup::{ExtraKeyAggregate, ResultColumn};
@@ -42,9 +43,9 @@ pub enum FinalAggregate {
     /// The mean of floats.
     Mean,
     /// The sum of integers or decimals. It is an error if the sum does not fit in the result's type.
-IntegerSum,
-/// The mean of decimals that have this scale. Like DataFusion's, it is truncated to the result's scale.
-DecimalMean(i8),
+    IntegerSum,
+    /// The mean of decimals that have this scale. Like DataFusion's, it is truncated to the result's scale.
+    DecimalMean(i8),
     Min,
     Max,
 }
@@ -66,7 +67,10 @@ impl FinalAggregate {
     pub fn state(self) -> StateKind {
         match self {
             FinalAggregate::Count => StateKind::Count,
-            FinalAggregate::Sum | FinalAggregate::Mean | FinalAggregate::IntegerSum | FinalAggregate::DecimalMean(_) => StateKind::Sum,
+            FinalAggregate::Sum
+            | FinalAggregate::Mean
+            | FinalAggregate::IntegerSum
+            | FinalAggregate::DecimalMean(_) => StateKind::Sum,
             FinalAggregate::Min => StateKind::Min,
             FinalAggregate::Max => StateKind::Max,
         }
@@ -114,10 +118,10 @@ enum AccumulatorColumn {
         sums: Vec<(i64, ExactFloatSum)>,
     },
     Integers {
-/// The scale of the values, if their mean is wanted instead of their sum.
-mean_scale: Option<i8>,
-sums: Vec<(i64, i128)>,
-},
+        /// The scale of the values, if their mean is wanted instead of their sum.
+        mean_scale: Option<i8>,
+        sums: Vec<(i64, i128)>,
+    },
     Extremes {
         is_min: bool,
         extremes: Vec<Option<i64>>,
@@ -275,7 +279,9 @@ impl AccumulatorColumn {
                 AccumulatorColumn::Floats { is_mean: aggregate == FinalAggregate::Mean, sums: Vec::new() }
             }
             FinalAggregate::IntegerSum => AccumulatorColumn::Integers { mean_scale: None, sums: Vec::new() },
-FinalAggregate::DecimalMean(scale) => AccumulatorColumn::Integers { mean_scale: Some(scale), sums: Vec::new() },
+            FinalAggregate::DecimalMean(scale) => {
+                AccumulatorColumn::Integers { mean_scale: Some(scale), sums: Vec::new() }
+            }
             FinalAggregate::Min | FinalAggregate::Max => {
                 AccumulatorColumn::Extremes { is_min: aggregate == FinalAggregate::Min, extremes: Vec::new() }
             }
@@ -347,18 +353,18 @@ FinalAggregate::DecimalMean(scale) => AccumulatorColumn::Integers { mean_scale: 
                 Arc::new(sums[groups].iter().map(total).collect::<Float64Array>())
             }
             AccumulatorColumn::Integers { mean_scale, sums } if data_type.is_decimal() => {
-let DataType::Decimal128(precision, scale) = *data_type else { return Err(overflow_error()) };
-let total = |&(count, sum): &(i64, i128)| match mean_scale {
-_ if count == 0 => Ok(None),
-None => Ok(Some(sum)),
-Some(value_scale) => decimal_mean(sum, count, scale - value_scale).map(Some),
-};
-let totals = sums[groups].iter().map(total).collect::<Result<Decimal128Array, _>>()?;
-totals.validate_decimal_precision(precision)?;
-Arc::new(totals.with_precision_and_scale(precision, scale)?)
-}
-AccumulatorColumn::Integers { sums, .. } => {
-let total = |(count, sum): &(i64, i128)| match (count, i64::try_from(*sum)) {
+                let DataType::Decimal128(precision, scale) = *data_type else { return Err(overflow_error()) };
+                let total = |&(count, sum): &(i64, i128)| match mean_scale {
+                    _ if count == 0 => Ok(None),
+                    None => Ok(Some(sum)),
+                    Some(value_scale) => decimal_mean(sum, count, scale - value_scale).map(Some),
+                };
+                let totals = sums[groups].iter().map(total).collect::<Result<Decimal128Array, _>>()?;
+                totals.validate_decimal_precision(precision)?;
+                Arc::new(totals.with_precision_and_scale(precision, scale)?)
+            }
+            AccumulatorColumn::Integers { sums, .. } => {
+                let total = |(count, sum): &(i64, i128)| match (count, i64::try_from(*sum)) {
                     (0, _) => Ok(None),
                     (_, Ok(sum)) => Ok(Some(sum)),
                     _ => Err(ArrowError::ArithmeticOverflow(format!("sum {sum} is out of range for type bigint"))),
@@ -410,9 +416,9 @@ let total = |(count, sum): &(i64, i128)| match (count, i64::try_from(*sum)) {
 
 /// Returns the mean of `count` unscaled decimals with `digits` more fractional digits, truncated toward zero.
 fn decimal_mean(sum: i128, count: i64, digits: i8) -> Result<i128, ArrowError> {
-let factor = u32::try_from(digits).ok().and_then(|digits| i256::from(10).checked_pow(digits));
-let mean = factor.and_then(|factor| factor.checked_mul(i256::from_i128(sum))?.checked_div(count.into())?.to_i128());
-mean.ok_or_else(|| ArrowError::ArithmeticOverflow("the mean is out of range for its decimal type".to_owned()))
+    let factor = u32::try_from(digits).ok().and_then(|digits| i256::from(10).checked_pow(digits));
+    let mean = factor.and_then(|factor| factor.checked_mul(i256::from_i128(sum))?.checked_div(count.into())?.to_i128());
+    mean.ok_or_else(|| ArrowError::ArithmeticOverflow("the mean is out of range for its decimal type".to_owned()))
 }
 
 /// Returns the peak size of `table` in bytes while `additional` elements are added.

@@ -4,7 +4,6 @@ use std::collections::BTreeMap;
 use std::fmt;
 use std::sync::Arc;
 
-use overlay_core::TableSchema;
 use arrow::datatypes::SchemaRef;
 use overlay_cluster::routing::assignment::{Assignment, FailedPaths, ScanOrder, Snapshot, assign};
 use overlay_cluster::routing::forwarding::Forwarding;
@@ -14,7 +13,7 @@ use overlay_core::api::reason::FailureKind;
 use overlay_core::moment::Moment;
 use overlay_core::plural::{agree, plural};
 use overlay_core::stats::PartitionStats;
-use overlay_core::{Date, NodeId, PartitionId, Team};
+use overlay_core::{Date, NodeId, PartitionId, TableSchema, Team};
 use overlay_scheduler::cancellation::CancelToken;
 use overlay_scheduler::meter::Meter;
 
@@ -44,9 +43,9 @@ impl PinnedPartition {
 pub struct PinnedTable {
     /// The name by which queries refer to the table.
     pub name: Arc<str>,
-pub schema: TableSchema,
-/// Whether a range query that names no table reads this one.
-pub is_default: bool,
+    pub schema: TableSchema,
+    /// Whether a range query that names no table reads this one.
+    pub is_default: bool,
     /// The version number, if the dataset was added at run time.
     pub version: Option<u32>,
     /// The pinned manifest.
@@ -58,7 +57,9 @@ pub is_default: bool,
 impl PinnedTable {
     /// Creates a pinned table. Only the time range of an unassigned day is known, so only a time filter can prune it.
     pub fn new(
-        name: &str, schema: TableSchema, partitions: Vec<PinnedPartition>,
+        name: &str,
+        schema: TableSchema,
+        partitions: Vec<PinnedPartition>,
         unassigned: impl IntoIterator<Item = Date>,
     ) -> PinnedTable {
         let placeholder = |date: Date| PinnedPartition {
@@ -66,7 +67,14 @@ impl PinnedTable {
             stats: Some(PartitionStats::for_date(date)),
         };
         let unassigned_days = Arc::new(unassigned.into_iter().map(placeholder).collect());
-        PinnedTable { name: name.into(), schema, is_default: false, version: None, partitions: Arc::new(partitions), unassigned_days }
+        PinnedTable {
+            name: name.into(),
+            schema,
+            is_default: false,
+            version: None,
+            partitions: Arc::new(partitions),
+            unassigned_days,
+        }
     }
 
     /// Returns whether this is a placeholder without a name, which queries can neither list nor read.

@@ -2,7 +2,6 @@
 
 use std::collections::BTreeSet;
 
-
 use datafusion::sql::sqlparser::ast::{Expr, Ident, Query, Select, SelectItem, SetExpr, TableFactor, TableWithJoins};
 use overlay_core::api::request::SCHEMA;
 
@@ -46,7 +45,7 @@ pub struct NamedQueries<'a> {
 }
 
 impl<'a> NamedQueries<'a> {
-    /// Creates an empty set of names. 
+    /// Creates an empty set of names.
     pub fn new(tables: &'a [PinnedTable]) -> NamedQueries<'a> {
         NamedQueries { names: BTreeSet::new(), tables }
     }
@@ -72,7 +71,7 @@ impl<'a> NamedQueries<'a> {
                     return None;
                 }
                 let stored = self.tables.iter().find(|table| *table.name == normalize_ident(name))?;
-(alias, stored.schema.columns.iter().map(|column| Ident::with_quote('"', &column.name)).collect())
+                (alias, stored.schema.columns.iter().map(|column| Ident::with_quote('"', &column.name)).collect())
             }
             TableFactor::Derived { subquery, alias, .. } => (alias, self.output_columns(&subquery.body)?),
             _ => return None,

@@ -2,18 +2,17 @@
 
 use std::ops::ControlFlow;
 
-
 use datafusion::sql::sqlparser::ast::{
     Expr, Query, Select, Statement, TableFactor, Value, ValueWithSpan, VisitMut, VisitorMut,
 };
 
-use crate::exchange::leaf_reader::PinnedTable;
 use super::column_scope::NamedQueries;
 use super::{
     asof_join, decimal_literals, distinct_on, fetch, ignored_clauses, join_using, like_escape, named_windows,
     output_names, precedence, quantified, row_values, similar_to, table_functions, time_syntax, unsupported,
     volatile_copies,
 };
+use crate::exchange::leaf_reader::PinnedTable;
 use crate::planning::sql_rejection::SqlRejection;
 
 /// Rejects clauses that DataFusion would ignore, and rewrites syntax that it would misinterpret.

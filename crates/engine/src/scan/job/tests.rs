@@ -278,8 +278,9 @@ fn slow_evaluation_yields_between_time_slices() {
     let (in_memory, on_disk) = (targets(&partitions_with_zone_rows(1000), |_| None), partitions_on_disk(&dir, 1000));
     let schema = overlay_core::observations::table();
     let condition = (col("concentration") * lit(2.0)).gt(lit(20.0));
-    let predicate =
-        SessionContext::new().create_physical_expr(condition, &Arc::clone(schema.arrow()).to_dfschema().unwrap()).unwrap();
+    let predicate = SessionContext::new()
+        .create_physical_expr(condition, &Arc::clone(schema.arrow()).to_dfschema().unwrap())
+        .unwrap();
     // The clock advances by `step` milliseconds on each read. A step of 0 freezes it.
     let scan = |partitions: &ScanTargets, step: u64| {
         let filter = ZoneFilter::new(Some(Arc::clone(&predicate)), vec![0], &schema, ScanPath::Any).unwrap();

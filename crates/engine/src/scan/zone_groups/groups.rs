@@ -341,12 +341,12 @@ impl Groups {
             return Ok(widened(self.small_sums(small.values().iter().map(|value| i64::from(*value)), nulls, index_of)));
         }
         if let Some(unsigned) = values.as_primitive_opt::<UInt64Type>() {
-// The keys of this type are not its values.
-let numbers: Vec<u64> = unsigned.iter().map(Option::unwrap_or_default).collect();
-let sums = self.fold(0_i128, |sum, row| sum + i128::from(numbers[index_of(row)]));
-return Ok((self.counts(nulls, index_of), sums, vec![]));
-}
-let numbers = to_i64_values(values, 0)?;
+            // The keys of this type are not its values.
+            let numbers: Vec<u64> = unsigned.iter().map(Option::unwrap_or_default).collect();
+            let sums = self.fold(0_i128, |sum, row| sum + i128::from(numbers[index_of(row)]));
+            return Ok((self.counts(nulls, index_of), sums, vec![]));
+        }
+        let numbers = to_i64_values(values, 0)?;
         if numbers.iter().fold(0, |bits, number| bits | number.unsigned_abs()) < SMALL_VALUE_LIMIT {
             return Ok(widened(self.small_sums(numbers.into_iter(), nulls, index_of)));
         }
@@ -403,9 +403,9 @@ fn count_set_bits(words: &[u64], bits: &Range<usize>) -> usize {
 
 /// Returns the keys of the values, with `null_value` in place of nulls.
 fn to_i64_values(values: &ArrayRef, null_value: i64) -> Result<Vec<i64>> {
-let mut numbers = Vec::from(encode_as_integers(values)?.into_parts().1);
-fill_nulls(&mut numbers, values.nulls(), null_value);
-Ok(numbers)
+    let mut numbers = Vec::from(encode_as_integers(values)?.into_parts().1);
+    fill_nulls(&mut numbers, values.nulls(), null_value);
+    Ok(numbers)
 }
 
 fn fill_nulls<T: Copy>(values: &mut [T], nulls: Option<&NullBuffer>, fill_value: T) {

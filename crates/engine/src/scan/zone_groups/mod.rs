@@ -10,8 +10,6 @@ mod groups;
 use std::cell::OnceCell;
 use std::sync::Arc;
 
-use overlay_core::table::dictionary_type;
-use overlay_core::TableSchema;
 use arrow::array::{Array, ArrayRef, AsArray, Int64Array, RecordBatch, UInt32Builder, new_null_array};
 use arrow::compute::{cast, concat, take};
 use arrow::datatypes::{DataType, SchemaRef};
@@ -20,6 +18,8 @@ use datafusion::error::{DataFusionError, Result};
 use datafusion::physical_expr::PhysicalExpr;
 use datafusion::physical_expr::expressions::{CastExpr, Column, Literal};
 use overlay_columnar::zone_rows::{ZoneColumnView, ZoneRows};
+use overlay_core::TableSchema;
+use overlay_core::table::dictionary_type;
 
 use super::predicate::{EvaluationError, Matches, project_expr};
 use crate::aggregation::merge::{FinalAggregate, GroupMerger};
@@ -108,7 +108,9 @@ impl ZoneGroups {
 
     /// Returns whether a key is the date or a finer time unit, so that partitions are unlikely to share groups.
     pub fn has_per_partition_groups(&self) -> bool {
-        self.keys[..self.keys.len() - self.extra_keys].iter().any(|key| key.columns.first().copied() == self.table.time_column() && is_day_or_finer(&key.expr, &key.schema))
+        self.keys[..self.keys.len() - self.extra_keys].iter().any(|key| {
+            key.columns.first().copied() == self.table.time_column() && is_day_or_finer(&key.expr, &key.schema)
+        })
     }
 
     /// Creates a merger for the states of several zones.
@@ -163,7 +165,8 @@ impl ZoneGroups {
     }
 
     fn group(&self, zone: &ZoneRows, matches: &Matches) -> Result<RecordBatch> {
-        let keys = self.keys.iter().map(|key| key.values(zone)?.with_dictionary_strings()).collect::<Result<Vec<_>>>()?;
+        let keys =
+            self.keys.iter().map(|key| key.values(zone)?.with_dictionary_strings()).collect::<Result<Vec<_>>>()?;
         let sets = self.grouping_sets(zone, matches, &keys)?;
         let count: usize = sets.iter().map(|set| set.groups.representative_rows.len()).sum();
         let mut columns: Vec<ArrayRef> = Vec::with_capacity(self.schema.fields().len());
@@ -177,7 +180,11 @@ impl ZoneGroups {
                 }
             }
             let values = take(&key.values, &indices.finish(), None)?;
-            columns.push(if values.as_any_dictionary_opt().is_some() { values } else { Arc::new(encode_as_integers(&values)?) });
+            columns.push(if values.as_any_dictionary_opt().is_some() {
+                values
+            } else {
+                Arc::new(encode_as_integers(&values)?)
+            });
         }
         // Only the first grouping set carries aggregate values.
         for (state, argument) in &self.states {
@@ -234,9 +241,10 @@ fn pad_states(column: &ArrayRef, kind: StateKind, groups: usize) -> Result<Array
 fn pre_aggregate_names(
     keys: &[Operand],
     states: &[(BoundState, Option<Operand>)],
-    table: &TableSchema) -> Option<Vec<StateColumn>> {
-let leading_tag = table.leading_tag()?;
-if !matches!(keys, [key] if key.column() == Some(leading_tag)) {
+    table: &TableSchema,
+) -> Option<Vec<StateColumn>> {
+    let leading_tag = table.leading_tag()?;
+    if !matches!(keys, [key] if key.column() == Some(leading_tag)) {
         return None;
     }
     let mut names = vec![StateColumn::Key];
@@ -322,12 +330,12 @@ impl Values {
     }
 
     /// Encodes plain strings as a dictionary of this zone, whose keys can serve as codes.
-fn with_dictionary_strings(self) -> Result<Values> {
-let is_plain = self.values.data_type() == &DataType::Utf8;
-Ok(if is_plain { Values { values: cast(&self.values, &dictionary_type())?, ..self } } else { self })
-}
+    fn with_dictionary_strings(self) -> Result<Values> {
+        let is_plain = self.values.data_type() == &DataType::Utf8;
+        Ok(if is_plain { Values { values: cast(&self.values, &dictionary_type())?, ..self } } else { self })
+    }
 
-fn indices_of(&self, rows: &[u32], runs: &RunLookup) -> Vec<u32> {
+    fn indices_of(&self, rows: &[u32], runs: &RunLookup) -> Vec<u32> {
         match &self.indexing {
             ValueIndexing::Rows => rows.to_vec(),
             ValueIndexing::Runs => runs.runs_of(rows),
