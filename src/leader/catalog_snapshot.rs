@@ -7,18 +7,16 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
+use overlay_cluster::datasets::{DatasetCatalog, DatasetPartition, DatasetVersion};
 use overlay_cluster::routing::inventory::KnownPartition;
-use overlay_cluster::datasets::{DatasetPartition, DatasetVersion};
-use overlay_core::observations;
-use overlay_cluster::datasets::DatasetCatalog;
 use overlay_cluster::routing::{Announcement, DatasetId};
 use overlay_core::api::response::UnassignedDays;
-use overlay_core::{Date, NodeId, PartitionId};
+use overlay_core::{Date, NodeId, PartitionId, observations};
 use overlay_engine::exchange::leaf_reader::{PinnedPartition, PinnedTable};
 use xxhash_rust::xxh3::Xxh3;
 
-use super::unassigned_days::UnassignedDaySet;
 use super::manifest::{ExpectedData, Manifest, ManifestEntry, StoredManifest};
+use super::unassigned_days::UnassignedDaySet;
 
 /// The partitions of all datasets at one point in time.
 #[derive(Debug, Clone)]
@@ -42,21 +40,21 @@ impl CatalogSnapshot {
         let mut manifests: Vec<Manifest> = configured.map(build).collect();
         let mut names = expected.tables.clone();
         let mut versions = vec![None; names.len()];
-// A configured dataset that was written to or removed is hidden by clearing its name. It cannot be omitted, because
-// the index distinguishes configured datasets from added ones.
-for (name, manifest) in names.iter_mut().zip(&mut manifests).filter(|(name, _)| added.is_adopted(name)) {
-name.clear();
-manifest.unassigned_days = UnassignedDaySet::default();
-}
-let added = added.tables();
-let mut default_name = expected.tables.first();
+        // A configured dataset that was written to or removed is hidden by clearing its name. It cannot be omitted, because
+        // the index distinguishes configured datasets from added ones.
+        for (name, manifest) in names.iter_mut().zip(&mut manifests).filter(|(name, _)| added.is_adopted(name)) {
+            name.clear();
+            manifest.unassigned_days = UnassignedDaySet::default();
+        }
+        let added = added.tables();
+        let mut default_name = expected.tables.first();
         // The empty placeholder dataset is hidden in the same way.
-if expected.has_only_placeholder_dataset
+        if expected.has_only_placeholder_dataset
             && !added.is_empty()
             && manifests.iter().all(|manifest| manifest.partitions.is_empty())
         {
             names.fill(String::new());
-default_name = None;
+            default_name = None;
         }
         let replica_nodes = if added.is_empty() { Default::default() } else { stored.replica_nodes_by_partition() };
         for (name, version) in added {
@@ -73,15 +71,15 @@ default_name = None;
         let pin_partition =
             |entry: &ManifestEntry| PinnedPartition { id: entry.partition.id, stats: entry.partition.stats.clone() };
         let table = |((name, manifest), version): ((&String, &Manifest), Option<&DatasetVersion>)| {
-let schema = version.map_or_else(observations::table, |version| version.schema.clone());
-let partitions = manifest.partitions.values().map(pin_partition).collect();
-PinnedTable {
-version: version.map(|version| version.number),
-is_default: Some(name) == default_name,
-..PinnedTable::new(name, schema, partitions, manifest.unassigned_days.dates())
-}
-};
-let tables = Arc::new(names.iter().zip(&manifests).zip(versions).map(table).collect());
+            let schema = version.map_or_else(observations::table, |version| version.schema.clone());
+            let partitions = manifest.partitions.values().map(pin_partition).collect();
+            PinnedTable {
+                version: version.map(|version| version.number),
+                is_default: Some(name) == default_name,
+                ..PinnedTable::new(name, schema, partitions, manifest.unassigned_days.dates())
+            }
+        };
+        let tables = Arc::new(names.iter().zip(&manifests).zip(versions).map(table).collect());
         CatalogSnapshot { manifests, tables }
     }
 
@@ -95,17 +93,22 @@ let tables = Arc::new(names.iter().zip(&manifests).zip(versions).map(table).coll
         &self.tables
     }
 
-/// Returns the partitions of a configured dataset as its first version.
-pub fn configured_version(&self, dataset: DatasetId, created_at: u64) -> DatasetVersion {
-let entries = dataset.get_in(&self.manifests).into_iter().flat_map(|manifest| manifest.partitions.values());
-let with_rows = entries.filter(|entry| entry.partition.stats.as_ref().is_none_or(|stats| stats.rows > 0));
-let partition = |entry: &ManifestEntry| DatasetPartition {
-metadata: KnownPartition { dataset: DatasetId::default(), ..entry.partition.clone() },
-team: None,
-stamp: None,
-};
-DatasetVersion { number: 1, created_at, schema: observations::table(), partitions: with_rows.map(partition).collect() }
-}
+    /// Returns the partitions of a configured dataset as its first version.
+    pub fn configured_version(&self, dataset: DatasetId, created_at: u64) -> DatasetVersion {
+        let entries = dataset.get_in(&self.manifests).into_iter().flat_map(|manifest| manifest.partitions.values());
+        let with_rows = entries.filter(|entry| entry.partition.stats.as_ref().is_none_or(|stats| stats.rows > 0));
+        let partition = |entry: &ManifestEntry| DatasetPartition {
+            metadata: KnownPartition { dataset: DatasetId::default(), ..entry.partition.clone() },
+            team: None,
+            stamp: None,
+        };
+        DatasetVersion {
+            number: 1,
+            created_at,
+            schema: observations::table(),
+            partitions: with_rows.map(partition).collect(),
+        }
+    }
 
     /// Returns the name under which a dataset is queried.
     pub fn table_name(&self, dataset: DatasetId) -> &str {

@@ -133,7 +133,7 @@ mod tests {
         PinnedTable::new(
             "observations",
             overlay_core::observations::table(),
-days.iter().map(|day| PinnedPartition { id: id(*day), stats: None }).collect(),
+            days.iter().map(|day| PinnedPartition { id: id(*day), stats: None }).collect(),
             [],
         )
     }

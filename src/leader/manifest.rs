@@ -48,9 +48,9 @@ pub struct ExpectedData {
 
 impl ExpectedData {
     /// Returns the team whose date range contains `date`.
-fn team_of(&self, date: Date) -> Option<&Team> {
-self.ranges.iter().find(|(_, range)| date != Date::NONE && range.contains(date)).map(|(team, _)| team)
-}
+    fn team_of(&self, date: Date) -> Option<&Team> {
+        self.ranges.iter().find(|(_, range)| date != Date::NONE && range.contains(date)).map(|(team, _)| team)
+    }
 }
 
 /// All partitions of a dataset at one point in time.
@@ -60,7 +60,7 @@ pub struct Manifest {
     /// in the same way.
     pub version: u128,
     /// A configured dataset has one partition per day.
-pub partitions: BTreeMap<PartitionId, ManifestEntry>,
+    pub partitions: BTreeMap<PartitionId, ManifestEntry>,
     /// Configured data nodes whose partition list is unknown, ordered by id.
     pub unreported_nodes: Vec<NodeId>,
     /// Days for which live nodes report more than one id, with each node's id.
@@ -73,25 +73,25 @@ pub partitions: BTreeMap<PartitionId, ManifestEntry>,
 #[derive(Debug, Clone, PartialEq)]
 pub struct ManifestEntry {
     pub partition: KnownPartition,
-/// The team that stores the partition, or `None` if it is placed among all nodes.
-pub team: Option<Team>,
-/// Whether every node of the team, or of the cluster, stores the partition.
-pub is_on_every_node: bool,
+    /// The team that stores the partition, or `None` if it is placed among all nodes.
+    pub team: Option<Team>,
+    /// Whether every node of the team, or of the cluster, stores the partition.
+    pub is_on_every_node: bool,
     /// The nodes, live or dead, that have the partition's files, ordered by id.
     pub source_nodes: Vec<NodeId>,
 }
 
 impl Manifest {
     /// Returns the partition with this id.
-pub fn entry(&self, id: &PartitionId) -> Option<&ManifestEntry> {
-self.partitions.get(id)
-}
+    pub fn entry(&self, id: &PartitionId) -> Option<&ManifestEntry> {
+        self.partitions.get(id)
+    }
 
-/// Returns the partition of a day in a configured dataset.
-pub fn day(&self, date: Date) -> Option<&ManifestEntry> {
-let ids = PartitionId { date, digest: 0 }..=PartitionId { date, digest: u128::MAX };
-self.partitions.range(ids).next().map(|(_, entry)| entry)
-}
+    /// Returns the partition of a day in a configured dataset.
+    pub fn day(&self, date: Date) -> Option<&ManifestEntry> {
+        let ids = PartitionId { date, digest: 0 }..=PartitionId { date, digest: u128::MAX };
+        self.partitions.range(ids).next().map(|(_, entry)| entry)
+    }
 
     /// Builds the manifest of a configured dataset. `alive` holds the latest announcement of each live node, in any
     /// order.
@@ -139,8 +139,8 @@ self.partitions.range(ids).next().map(|(_, entry)| entry)
         foreign_reports.sort_by_key(|(_, alive)| !alive);
         let foreign = foreign_reports.iter().map(|(known, _)| *known);
         let unassigned_days = find_unassigned(expected, dataset, foreign, &partitions, &unreported_nodes);
-let partitions = partitions.into_values().map(|entry| (entry.partition.id, entry)).collect();
-Manifest {
+        let partitions = partitions.into_values().map(|entry| (entry.partition.id, entry)).collect();
+        Manifest {
             version: manifest_digest(&partitions, expected),
             partitions,
             unreported_nodes,
@@ -161,18 +161,18 @@ Manifest {
         replica_nodes: &BTreeMap<PartitionId, Vec<NodeId>>,
     ) -> Manifest {
         let is_on_every_node = version.schema.time_column().is_none() && version.csv_bytes() <= EVERY_NODE_BYTES_MAX;
-let entry = |partition: &DatasetPartition| {
-let id = partition.metadata.id;
+        let entry = |partition: &DatasetPartition| {
+            let id = partition.metadata.id;
             let team = partition.team.as_ref().filter(|team| expected.ranges.contains_key(*team));
             let entry = ManifestEntry {
                 partition: KnownPartition { dataset, ..partition.metadata.clone() },
                 team: team.or_else(|| expected.team_of(id.date)).cloned(),
-is_on_every_node,
+                is_on_every_node,
                 source_nodes: replica_nodes.get(&partition.metadata.id).cloned().unwrap_or_default(),
             };
             (id, entry)
-};
-let partitions = version.partitions.iter().map(entry).collect();
+        };
+        let partitions = version.partitions.iter().map(entry).collect();
         Manifest {
             version: manifest_digest(&partitions, expected),
             partitions,
@@ -270,7 +270,7 @@ fn merge_reports(reports: &[PartitionReport]) -> ManifestEntry {
     ManifestEntry {
         partition: KnownPartition { stats: stats.cloned(), ..*chosen.partition },
         team: Some(chosen.team.clone()),
-is_on_every_node: false,
+        is_on_every_node: false,
         source_nodes: source_nodes.into_iter().cloned().collect(),
     }
 }

@@ -401,8 +401,7 @@ fn query_runner(
     let sql = SqlThreads::start(environment.threads, threads, Arc::clone(clock));
     let memory = usize::try_from(config.limits.memory_bytes_max).unwrap_or(usize::MAX);
     // Use at least two DataFusion partitions: with one, parallel plans would have a different shape for no gain.
-    let engine = Engine::new(memory,  threads.max(2))
-        .map_err(|error| startup_error(&error))?;
+    let engine = Engine::new(memory, threads.max(2)).map_err(|error| startup_error(&error))?;
     let cache = environment.shares_host_resources.then(|| HostCache::join(config)).flatten();
     let relay = Arc::new(ScanRelay {
         node_id: node.me().clone(),
@@ -411,7 +410,7 @@ fn query_runner(
         pool: Arc::new(pool.clone()),
         clock: Arc::clone(clock),
         work_clock: environment.threads.work_clock(clock),
-        
+
         functions: engine.functions(),
         cache: cache.clone().map(|cache| cache as Arc<_>),
     });

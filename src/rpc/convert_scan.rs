@@ -51,7 +51,7 @@ pub(crate) fn scan_request_to_wire(request: ScanRequest) -> datafusion::error::R
 pub(crate) fn zone_scan_to_wire(scan: &ZoneScan) -> datafusion::error::Result<wire::ScanRequest> {
     Ok(wire::ScanRequest {
         leaf: scan.leaf,
-schema: scan.table.clone().into_wire(),
+        schema: scan.table.clone().into_wire(),
         projection: scan.projection.iter().map(|column| to_u32(*column)).collect(),
         predicate: scan.predicate.encoded()?.to_vec(),
         scan_path: wire_code(&SCAN_PATHS, &scan.scan_path),
@@ -125,7 +125,7 @@ pub(crate) fn scan_request_from_wire(request: wire::ScanRequest) -> Result<ScanR
         check_unique(zones, "zone")?;
     }
     let scan = ZoneScan {
-table: Wire::from_wire(request.schema)?,
+        table: Wire::from_wire(request.schema)?,
         leaf: request.leaf,
         projection: request.projection.iter().map(|column| *column as usize).collect(),
         predicate: WirePredicate::from_bytes(request.predicate),

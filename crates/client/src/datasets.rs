@@ -83,8 +83,8 @@ impl Client {
     ) -> Result<AddOutcome, Failure> {
         let entries = &cache.manifest().partitions;
         let file_bytes_max = entries.iter().map(|entry| entry.file_bytes).max().unwrap_or(0).max(1);
-let concurrency = (UPLOADING_BYTES_MAX / file_bytes_max).clamp(1, CONCURRENT_UPLOADS) as usize;
-let upload = async |datasets: &DatasetConnection| {
+        let concurrency = (UPLOADING_BYTES_MAX / file_bytes_max).clamp(1, CONCURRENT_UPLOADS) as usize;
+        let upload = async |datasets: &DatasetConnection| {
             let missing = datasets.offer(&addition.partitions).await?;
             let missing = entries.iter().filter_map(|entry| Some((entry, *missing.get(&entry.id)?)));
             let team = &addition.team;

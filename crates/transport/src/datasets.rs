@@ -12,11 +12,10 @@ use tonic::service::interceptor::InterceptedService;
 use tonic::transport::Channel;
 use tonic::{Request, Response, Status};
 
-use crate::convert::bounds::check_unique;
 use crate::cluster_key::ClusterKey;
+use crate::convert::bounds::check_unique;
 use crate::convert::dataset::{
-     edit_from_wire, edit_to_wire, entry_from_wire, entry_to_wire, upload_fragment_from_wire,
-    upload_fragment_to_wire,
+    edit_from_wire, edit_to_wire, entry_from_wire, entry_to_wire, upload_fragment_from_wire, upload_fragment_to_wire,
 };
 use crate::convert::replica::{replica_fragment_from_wire, replica_fragment_to_wire};
 use crate::convert::{Wire, list_to_wire};

@@ -6,7 +6,6 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use overlay_core::TableSchema;
 use arrow::array::RecordBatch;
 use async_trait::async_trait;
 use bytes::Bytes;
@@ -23,7 +22,7 @@ use overlay_core::api::query_id::QueryId;
 use overlay_core::api::request::QuerySpec;
 use overlay_core::api::response::{QueryHandle, QueryState, QueryStatus, ResultHeader, UnassignedDays};
 use overlay_core::api::status::NodeStatus;
-use overlay_core::{NodeId, PartitionId, Team};
+use overlay_core::{NodeId, PartitionId, TableSchema, Team};
 
 use crate::chunk_message::ChunkMessage;
 use crate::cluster_key::KeyStep;
@@ -152,13 +151,13 @@ pub struct UploadFragment {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct DatasetAddition {
     pub name: String,
-/// The schema of the partitions. Unless `replace` is set, it may differ from the dataset's only by nullable columns
-/// at the end.
-pub schema: TableSchema,
-/// If the schema has a unique key, no key may be in two of these partitions.
-pub partitions: Vec<PartitionId>,
-/// The digests of the imported files; see [`DatasetEntry::sources`].
-pub sources: BTreeSet<u64>,
+    /// The schema of the partitions. Unless `replace` is set, it may differ from the dataset's only by nullable columns
+    /// at the end.
+    pub schema: TableSchema,
+    /// If the schema has a unique key, no key may be in two of these partitions.
+    pub partitions: Vec<PartitionId>,
+    /// The digests of the imported files; see [`DatasetEntry::sources`].
+    pub sources: BTreeSet<u64>,
     pub tags: BTreeSet<String>,
     /// The team whose nodes store the partitions. If `None`, each partition's date determines the team.
     pub team: Option<Team>,

@@ -3,10 +3,9 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use overlay_core::Team;
-use overlay_core::NodeId;
 use overlay_core::api::status::{NodeStatus, PartitionStatus};
 use overlay_core::plural::{agree, plural};
+use overlay_core::{NodeId, Team};
 
 use super::call_leader;
 use super::status::can_reach;
@@ -33,7 +32,7 @@ pub fn run(global_args: &GlobalArgs, arguments: &ListArgs) -> Result<Exit, CliEr
                 ];
                 let nodes = nodes.map(|nodes| overlay_core::ids::join_ids(nodes, " ")).join(",");
                 let team = team.as_ref().map_or("", Team::as_str);
-println!("{date},{id},{team},{rows},{csv_bytes},{nodes},{table}");
+                println!("{date},{id},{team},{rows},{csv_bytes},{nodes},{table}");
             }
         }
         ListFormat::Table => {
@@ -62,7 +61,11 @@ fn render_matrix(status: &NodeStatus) -> String {
     let (mut assigned_count, mut present_count) = (0, 0);
     for partition in &status.partitions {
         let rows = partition.rows.map(format_count).unwrap_or_default();
-        let mut row = vec![partition.date.clone(), partition.team.as_ref().map_or_else(|| "-".to_owned(), ToString::to_string), rows];
+        let mut row = vec![
+            partition.date.clone(),
+            partition.team.as_ref().map_or_else(|| "-".to_owned(), ToString::to_string),
+            rows,
+        ];
         row.extend(members.iter().map(|member| replica_state(status, partition, member).to_owned()));
         row.extend((!is_single_table).then(|| partition.table.clone()));
         table.add_row(row);

@@ -4,7 +4,6 @@
 use std::collections::BTreeMap;
 use std::sync::{Arc, LazyLock};
 
-use overlay_core::TableSchema;
 use arrow::array::RecordBatch;
 use arrow::datatypes::{DataType, Field, Schema, SchemaRef};
 use arrow_flight::error::{FlightError, Result};
@@ -17,8 +16,8 @@ use arrow_flight::sql::{
 };
 use overlay_columnar::plain_strings::with_plain_strings;
 use overlay_columnar::sql_type::sql_type;
+use overlay_core::TableSchema;
 use overlay_core::api::request::{CATALOG, SCHEMA};
-
 
 /// The table type of every table.
 const TABLE_TYPE: &str = "TABLE";
@@ -76,12 +75,12 @@ pub fn with_type_names(schema: &Schema) -> Schema {
 
 /// Returns the columns of a table with the type names and descriptions that `DESCRIBE` shows.
 fn table_schema(table: &TableSchema) -> Schema {
-let description = |column: usize, _: &Field| Some(table.columns[column].description.as_str());
-with_field_metadata(&with_type_names(&with_plain_strings(table.arrow())), REMARKS, description)
+    let description = |column: usize, _: &Field| Some(table.columns[column].description.as_str());
+    with_field_metadata(&with_type_names(&with_plain_strings(table.arrow())), REMARKS, description)
 }
 
 fn with_field_metadata<'a>(schema: &Schema, key: &str, value: impl Fn(usize, &Field) -> Option<&'a str>) -> Schema {
-let fields = schema.fields().iter().enumerate().map(|(column, field)| {
+    let fields = schema.fields().iter().enumerate().map(|(column, field)| {
         let mut metadata = field.metadata().clone();
         metadata.extend(value(column, field).map(|value| (key.to_owned(), value.to_owned())));
         Field::clone(field).with_metadata(metadata)

@@ -88,7 +88,9 @@ impl DatasetWriter {
                 }
             }
             let team = request.team.as_ref().or_else(|| existing.first()?.team.as_ref());
-            addition.partitions.extend(partitions.into_iter().map(|new| DatasetPartition { team: team.cloned(), ..new }));
+            addition
+                .partitions
+                .extend(partitions.into_iter().map(|new| DatasetPartition { team: team.cloned(), ..new }));
         }
         let ids = addition.partitions.iter().map(|partition| partition.metadata.id).collect();
         Ok((catalog.add(&request.name, addition, author).map_err(|error| self.rejection_failure(&error))?, ids))
@@ -131,7 +133,8 @@ impl DatasetWriter {
             for side in rest {
                 let side_ids = side.iter().map(|partition| partition.metadata.id).collect();
                 for partition in side {
-                    let counts = self.append(&rules, &mut merged, DatasetPartition::clone(partition), &side_ids).await?;
+                    let counts =
+                        self.append(&rules, &mut merged, DatasetPartition::clone(partition), &side_ids).await?;
                     if counts.updated > 0 {
                         *differing_rows.entry(date.to_string()).or_insert(0) += counts.updated;
                     }
@@ -157,7 +160,9 @@ impl DatasetWriter {
         match entry.map_or(0, |entry| entry.sources.intersection(&request.sources).count()) {
             0 => Ok(false),
             count if count == request.sources.len() => Ok(true),
-            _ => Err(self.invalid_request("another import has just added some of these files; import them again".into())),
+            _ => {
+                Err(self.invalid_request("another import has just added some of these files; import them again".into()))
+            }
         }
     }
 
@@ -222,7 +227,8 @@ impl DatasetWriter {
         partitions.sort_by_key(|partition| (partition.rows(), partition.metadata.id));
         let is_in_range = |existing: &DatasetPartition| rules.range_start(existing) == rules.range_start(&incoming);
         let mut candidates: Vec<usize> = (0..partitions.len()).collect();
-        candidates.retain(|index| is_in_range(&partitions[*index]) && !siblings.contains(&partitions[*index].metadata.id));
+        candidates
+            .retain(|index| is_in_range(&partitions[*index]) && !siblings.contains(&partitions[*index].metadata.id));
         let count = absorbed_count(&incoming, candidates.iter().map(|index| &partitions[*index]));
         let (absorbed, mut updated) = (candidates[..count].to_vec(), candidates[count..].to_vec());
         updated.retain(|index| rules.may_match(&partitions[*index], &incoming));
@@ -258,7 +264,8 @@ impl DatasetWriter {
     }
 
     async fn start_merge(&self, rules: &MergeRules<'_>, incoming: &DatasetPartition) -> Result<Merge, Failure> {
-        let (schema, columns, replica) = (rules.schema.clone(), rules.match_columns.clone(), self.read(incoming).await?);
+        let (schema, columns, replica) =
+            (rules.schema.clone(), rules.match_columns.clone(), self.read(incoming).await?);
         self.compute(incoming, move || Merge::new(&schema, replica, columns)).await
     }
 

@@ -8,12 +8,11 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
-use overlay_core::TableSchema;
 use overlay_cluster::routing::KnownPartition;
-use overlay_core::PartitionId;
 use overlay_core::api::failure::Failure;
 use overlay_core::api::reason::Reason;
 use overlay_core::partition_id::DAY_BYTES_MAX;
+use overlay_core::{PartitionId, TableSchema};
 use overlay_ingest::{Disk, Error, PartitionEntry, PartitionReplica, ReplicaManifest, ReplicaStore};
 use overlay_transport::services::UploadFragment;
 use parking_lot::Mutex;
@@ -64,10 +63,10 @@ impl Uploads {
         self.complete.get(id)?.manifest().partition(id.date).cloned()
     }
 
-/// Returns the schema of a complete upload.
-pub fn schema(&self, id: &PartitionId) -> Option<TableSchema> {
-Some(self.complete.get(id)?.manifest().schema.clone())
-}
+    /// Returns the schema of a complete upload.
+    pub fn schema(&self, id: &PartitionId) -> Option<TableSchema> {
+        Some(self.complete.get(id)?.manifest().schema.clone())
+    }
 
     /// Reads a complete upload for transfer to another node.
     pub fn read(&self, id: &PartitionId) -> Result<Option<PartitionReplica>, Error> {

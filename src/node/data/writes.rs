@@ -18,19 +18,17 @@ use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::Duration;
 
-use overlay_cluster::routing::inventory::DatasetId;
-use overlay_cluster::datasets::Origin;
-use overlay_core::Date;
 use async_trait::async_trait;
 use overlay_cluster::datasets::{
-    Author, ChangeId, ChangeSummary, DatasetCatalog, DatasetEntry, DatasetError, Proposal,
+    Author, ChangeId, ChangeSummary, DatasetCatalog, DatasetEntry, DatasetError, Origin, Proposal,
 };
 use overlay_cluster::routing::KnownPartition;
+use overlay_cluster::routing::inventory::DatasetId;
 use overlay_core::api::failure::Failure;
 use overlay_core::api::reason::Reason;
 use overlay_core::lengths::to_u32;
 use overlay_core::plural::{agree, plural};
-use overlay_core::{NodeId, PartitionId};
+use overlay_core::{Date, NodeId, PartitionId};
 use overlay_engine::planning::sql_policy;
 use overlay_transport::services::{
     AddOutcome, DatasetAddition, DatasetEdit, DatasetService, ReplicaStream, UploadFragment,
@@ -38,12 +36,11 @@ use overlay_transport::services::{
 use tokio::sync::Mutex;
 use tokio::time::Instant;
 
-use crate::leader::manifest::Manifest;
-use crate::leader::catalog_snapshot::CatalogSnapshot;
-use crate::config::DatasetConfig;
 use super::replicas::ReplicaExchange;
 use super::uploads;
-use crate::config::is_table_name;
+use crate::config::{DatasetConfig, is_table_name};
+use crate::leader::catalog_snapshot::CatalogSnapshot;
+use crate::leader::manifest::Manifest;
 use crate::node::membership::{AGREEMENT_TIMEOUT, Membership};
 use crate::node::query::billing::Billing;
 use crate::node::runtime::context::NodeContext;
@@ -91,14 +88,15 @@ impl DatasetService for DatasetWriter {
     async fn list(&self) -> Result<Vec<(String, DatasetEntry)>, Failure> {
         self.node.membership.wait_until_synchronized(AGREEMENT_TIMEOUT).await?;
         let membership = &self.node.membership;
-let (datasets, snapshot) = (membership.datasets(), membership.catalog());
-let author = Author { node: self.node.me().clone(), writer: "configuration".into(), change: ChangeId(0), unix_ms: 0 };
-let configured = membership.config().datasets.iter().filter_map(|DatasetConfig { table, .. }| {
-let version = snapshot.configured_version(self.adoptable_dataset(&datasets, &snapshot, table)?, 0);
-Some((table.clone(), datasets.initial_entry(table, version, Origin::Configured, &author)))
-});
-let added = datasets.existing_datasets().into_iter().map(|(name, entry)| (name.to_owned(), entry.clone()));
-Ok(configured.chain(added).collect())
+        let (datasets, snapshot) = (membership.datasets(), membership.catalog());
+        let author =
+            Author { node: self.node.me().clone(), writer: "configuration".into(), change: ChangeId(0), unix_ms: 0 };
+        let configured = membership.config().datasets.iter().filter_map(|DatasetConfig { table, .. }| {
+            let version = snapshot.configured_version(self.adoptable_dataset(&datasets, &snapshot, table)?, 0);
+            Some((table.clone(), datasets.initial_entry(table, version, Origin::Configured, &author)))
+        });
+        let added = datasets.existing_datasets().into_iter().map(|(name, entry)| (name.to_owned(), entry.clone()));
+        Ok(configured.chain(added).collect())
     }
 
     async fn offer(&self, partitions: Vec<PartitionId>) -> Result<BTreeMap<PartitionId, u64>, Failure> {
@@ -136,8 +134,8 @@ Ok(configured.chain(added).collect())
         let _guard = self.write_lock.lock().await;
         if let Some((catalog, author)) = self.begin_write(addition.change).await? {
             self.check_not_hidden(&catalog, &addition.name)?;
-let adopted = self.with_adopted(&catalog, &addition.name, &author)?;
-self.commit(&catalog, self.plan_addition(&adopted, &addition, &author).await?).await?;
+            let adopted = self.with_adopted(&catalog, &addition.name, &author)?;
+            self.commit(&catalog, self.plan_addition(&adopted, &addition, &author).await?).await?;
         }
         let (summary, nodes_notified) = self.acknowledge(addition.change).await?;
 
@@ -149,7 +147,8 @@ self.commit(&catalog, self.plan_addition(&adopted, &addition, &author).await?).a
         }
         let current = catalog.get(&addition.name).ok().flatten().and_then(DatasetEntry::current);
         let dates: BTreeSet<Date> = addition.partitions.iter().map(|id| id.date).collect();
-let written_partitions = current.into_iter().flat_map(|version| dates.iter().flat_map(|date| version.partitions_of(*date)));
+        let written_partitions =
+            current.into_iter().flat_map(|version| dates.iter().flat_map(|date| version.partitions_of(*date)));
         let replicas =
             written_partitions.map(|partition| self.count_placed_replicas(&partition.metadata.id)).min().unwrap_or(0);
         tracing::info!(
@@ -172,13 +171,13 @@ let written_partitions = current.into_iter().flat_map(|version| dates.iter().fla
                 proposed.map(|proposal| (proposal, BTreeSet::new())).map_err(|error| self.rejection_failure(&error))
             };
             let adopted = self.with_adopted(&catalog, name, &author)?;
-let plan = match &edit {
-DatasetEdit::Remove => without_partitions(adopted.remove(name, &author)),
-DatasetEdit::Rename(to) => {
-self.check_not_configured(&catalog, to)?;
-without_partitions(adopted.rename(name, to, &author))
-}
-DatasetEdit::Tag { added, removed } => without_partitions(adopted.tag(name, added, removed, &author)),
+            let plan = match &edit {
+                DatasetEdit::Remove => without_partitions(adopted.remove(name, &author)),
+                DatasetEdit::Rename(to) => {
+                    self.check_not_configured(&catalog, to)?;
+                    without_partitions(adopted.rename(name, to, &author))
+                }
+                DatasetEdit::Tag { added, removed } => without_partitions(adopted.tag(name, added, removed, &author)),
                 DatasetEdit::Resolve { keep, replace } => {
                     self.plan_resolution(&catalog, name, keep.as_deref(), *replace, &author).await
                 }
@@ -238,54 +237,58 @@ impl DatasetWriter {
         Ok((receipt.summary.clone(), to_u32(stored)))
     }
 
-
-
-
-
-
-
     /// Returns the configured dataset of this name if queries still read its files.
-fn configured_dataset(&self, catalog: &DatasetCatalog, snapshot: &CatalogSnapshot, name: &str) -> Option<DatasetId> {
-let config = self.node.membership.config();
-let (dataset, _) = DatasetId::enumerate(&config.datasets).find(|(_, dataset)| dataset.table == name)?;
-let is_placeholder = config.has_only_placeholder_dataset() && dataset.get_in(snapshot.manifests())?.partitions.is_empty();
-(!is_placeholder && !catalog.is_adopted(name)).then_some(dataset)
-}
+    fn configured_dataset(
+        &self,
+        catalog: &DatasetCatalog,
+        snapshot: &CatalogSnapshot,
+        name: &str,
+    ) -> Option<DatasetId> {
+        let config = self.node.membership.config();
+        let (dataset, _) = DatasetId::enumerate(&config.datasets).find(|(_, dataset)| dataset.table == name)?;
+        let is_placeholder =
+            config.has_only_placeholder_dataset() && dataset.get_in(snapshot.manifests())?.partitions.is_empty();
+        (!is_placeholder && !catalog.is_adopted(name)).then_some(dataset)
+    }
 
-/// Like [`Self::configured_dataset`], but only if it does not hide a dataset that was added under its name earlier.
-fn adoptable_dataset(&self, catalog: &DatasetCatalog, snapshot: &CatalogSnapshot, name: &str) -> Option<DatasetId> {
-self.configured_dataset(catalog, snapshot, name).filter(|_| matches!(catalog.get(name), Ok(None)))
-}
+    /// Like [`Self::configured_dataset`], but only if it does not hide a dataset that was added under its name earlier.
+    fn adoptable_dataset(&self, catalog: &DatasetCatalog, snapshot: &CatalogSnapshot, name: &str) -> Option<DatasetId> {
+        self.configured_dataset(catalog, snapshot, name).filter(|_| matches!(catalog.get(name), Ok(None)))
+    }
 
-/// Returns the catalog against which a write to `name` is planned, adopting the dataset if it is a configured one.
-fn with_adopted(&self, catalog: &DatasetCatalog, name: &str, author: &Author) -> Result<DatasetCatalog, Failure> {
-let snapshot = self.node.membership.catalog();
-let Some(dataset) = self.adoptable_dataset(catalog, &snapshot, name) else { return Ok(catalog.clone()) };
-let version = snapshot.configured_version(dataset, author.unix_ms);
-// A partition that is unknown now would be missing from the dataset for good.
-let is_known = |manifest: &Manifest| manifest.unreported_nodes.is_empty() && manifest.conflicts.is_empty();
-let is_loaded = version.partitions.iter().all(|partition| partition.metadata.stats.is_some());
-if !is_loaded || !dataset.get_in(snapshot.manifests()).is_some_and(is_known) {
-let message = format!("nothing was changed: not all nodes have loaded the same files of dataset {name:?}; see `overlay status`");
-return Err(self.node.fail(Reason::NotSynchronized, message));
-}
-Ok(catalog.with_adopted(name, version, author))
-}
+    /// Returns the catalog against which a write to `name` is planned, adopting the dataset if it is a configured one.
+    fn with_adopted(&self, catalog: &DatasetCatalog, name: &str, author: &Author) -> Result<DatasetCatalog, Failure> {
+        let snapshot = self.node.membership.catalog();
+        let Some(dataset) = self.adoptable_dataset(catalog, &snapshot, name) else { return Ok(catalog.clone()) };
+        let version = snapshot.configured_version(dataset, author.unix_ms);
+        // A partition that is unknown now would be missing from the dataset for good.
+        let is_known = |manifest: &Manifest| manifest.unreported_nodes.is_empty() && manifest.conflicts.is_empty();
+        let is_loaded = version.partitions.iter().all(|partition| partition.metadata.stats.is_some());
+        if !is_loaded || !dataset.get_in(snapshot.manifests()).is_some_and(is_known) {
+            let message = format!(
+                "nothing was changed: not all nodes have loaded the same files of dataset {name:?}; see `overlay status`"
+            );
+            return Err(self.node.fail(Reason::NotSynchronized, message));
+        }
+        Ok(catalog.with_adopted(name, version, author))
+    }
 
-/// Fails if an added dataset of this name is hidden by a configured one, so that no query would see a write to it.
-fn check_not_hidden(&self, catalog: &DatasetCatalog, name: &str) -> Result<(), Failure> {
-if matches!(catalog.get(name), Ok(None)) { Ok(()) } else { self.check_not_configured(catalog, name) }
-}
+    /// Fails if an added dataset of this name is hidden by a configured one, so that no query would see a write to it.
+    fn check_not_hidden(&self, catalog: &DatasetCatalog, name: &str) -> Result<(), Failure> {
+        if matches!(catalog.get(name), Ok(None)) { Ok(()) } else { self.check_not_configured(catalog, name) }
+    }
 
-fn check_not_configured(&self, catalog: &DatasetCatalog, name: &str) -> Result<(), Failure> {
-if self.configured_dataset(catalog, &self.node.membership.catalog(), name).is_none() {
-return Ok(());
-}
-let message = format!("the name {name:?} belongs to a dataset in the configuration file; give the added dataset another name");
-Err(self.node.fail(Reason::InvalidDatasetRequest, message))
-}
+    fn check_not_configured(&self, catalog: &DatasetCatalog, name: &str) -> Result<(), Failure> {
+        if self.configured_dataset(catalog, &self.node.membership.catalog(), name).is_none() {
+            return Ok(());
+        }
+        let message = format!(
+            "the name {name:?} belongs to a dataset in the configuration file; give the added dataset another name"
+        );
+        Err(self.node.fail(Reason::InvalidDatasetRequest, message))
+    }
 
-pub(super) fn rejection_failure(&self, error: &DatasetError) -> Failure {
+    pub(super) fn rejection_failure(&self, error: &DatasetError) -> Failure {
         let reason = match error {
             DatasetError::Conflict { .. } => Reason::DatasetConflict,
             DatasetError::LimitExceeded(_) => Reason::CatalogLimit,

@@ -234,12 +234,19 @@ impl DepartureManager {
     }
 
     /// Returns how many replicas each team must confirm. Fails if too few of its members are alive.
-    fn replicas_needed(&self, id: &NodeId, teams: BTreeSet<&Option<Team>>) -> Result<BTreeMap<Option<Team>, usize>, Failure> {
+    fn replicas_needed(
+        &self,
+        id: &NodeId,
+        teams: BTreeSet<&Option<Team>>,
+    ) -> Result<BTreeMap<Option<Team>, usize>, Failure> {
         let membership = &self.node.membership;
         let (joined, members) = (membership.joined_nodes(), membership.topology().data_members());
         let mut replicas_per_team = BTreeMap::new();
         for team in teams {
-            let team_members = members.iter().filter(|(_, member_team)| team.as_ref().is_none_or(|team| team == *member_team)).map(|(member, _)| member);
+            let team_members = members
+                .iter()
+                .filter(|(_, member_team)| team.as_ref().is_none_or(|team| team == *member_team))
+                .map(|(member, _)| member);
             let remaining_members =
                 team_members.filter(|member| *member != id && !joined.has_state(member, JoinState::Leaving));
             let (alive, unreachable): (Vec<&NodeId>, Vec<&NodeId>) =
@@ -249,7 +256,7 @@ impl DepartureManager {
                 Replicas::All => alive.len() + unreachable.len(),
             };
             let group = team.as_ref().map_or_else(|| "the cluster".to_owned(), |team| format!("team {team}"));
-if count == 0 {
+            if count == 0 {
                 let message = format!("{id} is the last member of {group}; let another node join first");
                 return Err(self.node.fail(Reason::LastReplica, message));
             }
@@ -273,7 +280,8 @@ if count == 0 {
     /// not serve and store them yet.
     async fn count_unconfirmed(
         &self,
-        required: &BTreeMap<PartitionId, Option<Team>>, replicas_per_team: &BTreeMap<Option<Team>, usize>,
+        required: &BTreeMap<PartitionId, Option<Team>>,
+        replicas_per_team: &BTreeMap<Option<Team>, usize>,
     ) -> usize {
         let membership = &self.node.membership;
         let (joined, placement) = (membership.joined_nodes(), membership.placement());

@@ -225,7 +225,7 @@ impl Membership {
             id: entry.partition.id,
             csv_bytes: entry.partition.csv_bytes,
             team: entry.team.clone(),
-is_on_every_member: entry.is_on_every_node,
+            is_on_every_member: entry.is_on_every_node,
             nodes_with_files: entry.source_nodes.clone(),
             is_fetchable: is_available(&state.announcements, &entry.partition.id),
             added_at_runtime: entry.partition.dataset.get_in(&self.config.datasets).is_none(),

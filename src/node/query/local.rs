@@ -5,7 +5,6 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use overlay_core::observations;
 use arrow::array::RecordBatch;
 use arrow::datatypes::SchemaRef;
 use futures::future::BoxFuture;
@@ -21,7 +20,7 @@ use overlay_core::api::reason::FailureKind;
 use overlay_core::api::request::QueryKind;
 use overlay_core::api::response::{Footer, QueryState};
 use overlay_core::moment::Moment;
-use overlay_core::{NodeId, Role};
+use overlay_core::{NodeId, Role, observations};
 use overlay_engine::exchange::leaf_reader::{ClusterStateSource, PinnedPartition, PinnedTable, QueryContext};
 use overlay_engine::exchange::scan_relay::{RemoteError, RemoteScan, ScanRelay};
 use overlay_engine::message::{NodeInstance, ScanMessage, ScanPath, ScanRequest};
@@ -71,7 +70,7 @@ impl LocalQueryEngine {
                 partitions.extend(load_all_partitions(&data, &store).map_err(data_error)?);
             }
             let table = PinnedTable::new(&dataset.table, observations::table(), partitions, unassigned.dates());
-tables.push(PinnedTable { is_default: tables.is_empty(), ..table });
+            tables.push(PinnedTable { is_default: tables.is_empty(), ..table });
             all_unassigned.push(unassigned);
         }
         let memory_bytes_max = usize::try_from(config.limits.memory_bytes_max).unwrap_or(usize::MAX);
@@ -86,10 +85,9 @@ tables.push(PinnedTable { is_default: tables.is_empty(), ..table });
         memory_bytes_max: usize,
     ) -> Result<LocalQueryEngine, NodeError> {
         let engine_error = |error: &dyn std::fmt::Display| NodeError::Engine(error.to_string());
-        
+
         let threads = std::thread::available_parallelism().map_or(1, usize::from);
-        let engine = Engine::new(memory_bytes_max,  threads.max(2))
-            .map_err(|error| engine_error(&error))?;
+        let engine = Engine::new(memory_bytes_max, threads.max(2)).map_err(|error| engine_error(&error))?;
         let started = Instant::now();
         let clock: Clock = Arc::new(move || Moment::after(started.elapsed()));
         let relay = Arc::new(ScanRelay {
@@ -99,7 +97,7 @@ tables.push(PinnedTable { is_default: tables.is_empty(), ..table });
             pool: Arc::new(CpuPool::new(threads, Arc::clone(&clock)).map_err(|error| engine_error(&error))?),
             work_clock: crate::node::runtime::threads::work_clock(Arc::clone(&clock)),
             clock,
-            
+
             functions: engine.functions(),
             cache: None,
         });

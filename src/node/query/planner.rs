@@ -12,7 +12,6 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-use overlay_core::Date;
 use overlay_cluster::routing::forwarding::Forwarding;
 use overlay_core::api::failure::Failure;
 use overlay_core::api::query_id::QueryId;
@@ -20,7 +19,7 @@ use overlay_core::api::reason::Reason;
 use overlay_core::api::request::{QueryKind, QuerySpec};
 use overlay_core::moment::Moment;
 use overlay_core::plural::agree;
-use overlay_core::{NodeId, PartitionId};
+use overlay_core::{Date, NodeId, PartitionId};
 use overlay_engine::exchange::leaf_reader::{ClusterStateSource, QueryContext};
 use overlay_engine::exchange::scan_relay::ScanRelay;
 use overlay_engine::message::ScanPath;

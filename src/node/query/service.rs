@@ -8,19 +8,18 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use overlay_core::TableSchema;
 use arrow::array::RecordBatch;
 use futures::stream::{self, BoxStream};
 use futures::{FutureExt, StreamExt};
 use overlay_columnar::encoding::EncodedBytes;
 use overlay_columnar::encoding::schema::encode_schema;
 use overlay_columnar::{Chunk, RowSlice};
-use overlay_core::Team;
 use overlay_core::api::failure::Failure;
 use overlay_core::api::query_id::QueryId;
 use overlay_core::api::reason::Reason;
 use overlay_core::api::request::{QueryKind, QuerySpec, TIME_LEFT_MAX};
 use overlay_core::api::response::{QueryHandle, QueryState, QueryStatus, ResultHeader};
+use overlay_core::{TableSchema, Team};
 use overlay_engine::planning::sql_parameters;
 use overlay_engine::planning::sql_rejection::{SQL_BYTES_MAX, SqlRejection};
 use overlay_scheduler::executor::ScanPool;
@@ -252,11 +251,11 @@ impl QueryService {
     }
 
     /// Returns the tables that a statement can refer to, with their schemas.
-pub fn tables(&self) -> Vec<(String, TableSchema)> {
-let catalog = self.runner.node.membership.catalog();
-let tables = catalog.tables().iter().filter(|table| !table.is_hidden());
-tables.map(|table| (table.name.to_string(), table.schema.clone())).collect()
-}
+    pub fn tables(&self) -> Vec<(String, TableSchema)> {
+        let catalog = self.runner.node.membership.catalog();
+        let tables = catalog.tables().iter().filter(|table| !table.is_hidden());
+        tables.map(|table| (table.name.to_string(), table.schema.clone())).collect()
+    }
 
     /// Returns the statement with its parameters written as `$n`, for [`QuerySpec::parameters_only`], and their number.
     pub fn number_parameters(&self, sql: &str) -> Result<(String, usize), Failure> {

@@ -3,12 +3,12 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use overlay_core::TableSchema;
 use arrow::array::RecordBatch;
 use async_trait::async_trait;
 use futures::stream::BoxStream;
 use futures::{StreamExt, TryFutureExt};
 use overlay_cluster::routing::trace::Trace;
+use overlay_core::TableSchema;
 use overlay_core::api::failure::Failure;
 use overlay_core::api::metrics::Metrics;
 use overlay_core::api::query_id::QueryId;

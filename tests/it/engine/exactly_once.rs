@@ -27,9 +27,8 @@ use overlay_engine::planning::session::Engine;
 use overlay_engine::scan::Output;
 use overlay_scheduler::cancellation::CancelToken;
 
-use crate::support::random_cluster::{row_scan, row_table};
 use crate::support::cluster::WAIT_TIMEOUT;
-use crate::support::random_cluster::{FaultMode, HOUR, SimulatedCluster, generate_cluster};
+use crate::support::random_cluster::{FaultMode, HOUR, SimulatedCluster, generate_cluster, row_scan, row_table};
 use crate::support::scan_faults::{Fault, decode_rows};
 
 const SEEDS: u64 = 600;
@@ -132,7 +131,7 @@ fn seeds() -> impl Iterator<Item = u64> {
 }
 
 fn engine() -> Engine {
-    Engine::new(1 << 20,  1).expect("the engine can be created")
+    Engine::new(1 << 20, 1).expect("the engine can be created")
 }
 
 /// A guard that prints the seed if the test panics.
@@ -207,7 +206,8 @@ async fn read_naively(cluster: &SimulatedCluster) -> Vec<i64> {
             scan: Arc::new(row_scan()),
             limit: None,
         };
-        let schema = row_table().arrow()
+        let schema = row_table()
+            .arrow()
             .project(&request.scan.projection)
             .expect("the projection is within the table's columns");
         let schema = Arc::new(schema);

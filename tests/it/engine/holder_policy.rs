@@ -19,9 +19,8 @@ use overlay_engine::wire_predicate::{WirePredicate, encode};
 use overlay_ingest::observations;
 use overlay_scheduler::cancellation::CancelToken;
 
-use crate::support::random_cluster::row_scan;
 use crate::engine::scan_paths::SingleNodeFixture;
-use crate::support::random_cluster::HOUR;
+use crate::support::random_cluster::{HOUR, row_scan};
 
 /// Plans an expression with a plain DataFusion session, which has no allow-list.
 fn plan_unchecked(sql: &str) -> Arc<dyn PhysicalExpr> {
@@ -31,11 +30,11 @@ fn plan_unchecked(sql: &str) -> Arc<dyn PhysicalExpr> {
 
 fn filter_scan(condition: &Arc<dyn PhysicalExpr>) -> ZoneScan {
     let predicate = WirePredicate::from_bytes(encode(condition).expect("the expression is serializable"));
-    ZoneScan {  predicate, ..row_scan() }
+    ZoneScan { predicate, ..row_scan() }
 }
 
 fn scan_with_stage(stage: PartialStage) -> ZoneScan {
-    ZoneScan {  stage: Some(Arc::new(stage)), ..row_scan() }
+    ZoneScan { stage: Some(Arc::new(stage)), ..row_scan() }
 }
 
 /// Builds a scan that counts rows per group. The second parameter is the number of keys that are arguments of DISTINCT

@@ -63,7 +63,7 @@ pub(crate) fn relay(
         pool: Arc::new(InlinePool),
         clock: Arc::new(|| Moment::START),
         work_clock: Arc::new(|| Moment::START),
-        
+
         functions: engine.functions(),
         cache: None,
     })
@@ -114,7 +114,7 @@ fn with_edge_case_values(partition: Partition, high_cardinality: bool, random: &
 }
 
 pub(crate) fn engine() -> Engine {
-    Engine::new(64 << 20,  2).expect("the engine can be created")
+    Engine::new(64 << 20, 2).expect("the engine can be created")
 }
 
 pub(crate) fn pin_partition(partition: &Partition) -> PinnedPartition {
@@ -227,7 +227,13 @@ impl SingleNodeFixture {
             leader: NodeInstance { id: self.relay.node_id.clone(), incarnation: 1 },
             relay: Arc::clone(&self.relay),
             cluster: Arc::clone(&self.cluster_view),
-            tables: vec![PinnedTable::new("observations", overlay_core::observations::table(), self.partitions.to_vec(), [])].into(),
+            tables: vec![PinnedTable::new(
+                "observations",
+                overlay_core::observations::table(),
+                self.partitions.to_vec(),
+                [],
+            )]
+            .into(),
             forwarding: Arc::from((forwarding::STRATEGIES[0].make)()),
             asynchronous: false,
             rotation: 0,

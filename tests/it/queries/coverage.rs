@@ -39,7 +39,11 @@ fn equalize_days(root: &Path) {
 
 fn with_zones(partition: &MemoryPartition, zones: Vec<Zone>) -> MemoryPartition {
     let index = Arc::new(ZoneIndex::build(&zones, partition.schema.count_index));
-MemoryPartition { id: partition.id, schema: partition.schema.clone(), zone_map: Arc::new(ZoneMap::from_index(&zones, &index)), index,
+    MemoryPartition {
+        id: partition.id,
+        schema: partition.schema.clone(),
+        zone_map: Arc::new(ZoneMap::from_index(&zones, &index)),
+        index,
         zones,
         stats: partition.stats.clone(),
         csv_bytes: partition.csv_bytes,

@@ -139,8 +139,7 @@ fn no_keyword_overflows_parser_stack() {
 #[test]
 #[ignore = "runs in a child process, which it might crash"]
 fn parse_every_keyword_in_every_position() {
-    let hits_operator_limit =
-        |sql: &str| parse(sql, &[]).is_err_and(|error| error.to_string().contains("operators"));
+    let hits_operator_limit = |sql: &str| parse(sql, &[]).is_err_and(|error| error.to_string().contains("operators"));
     let (mut limited_count, mut unlimited_count) = (0, 0);
     for keyword in ALL_KEYWORDS {
         for shape_index in 0..6 {
@@ -152,10 +151,7 @@ fn parse_every_keyword_in_every_position() {
                 unlimited_count += 1;
                 let bytes_per_repeat =
                     nested_statement(shape_index, keyword, 2).len() - nested_statement(shape_index, keyword, 1).len();
-                let _ = parse(
-                    &nested_statement(shape_index, keyword, (SQL_BYTES_MAX - 100) / bytes_per_repeat),
-                    &[],
-                );
+                let _ = parse(&nested_statement(shape_index, keyword, (SQL_BYTES_MAX - 100) / bytes_per_repeat), &[]);
             }
         }
     }

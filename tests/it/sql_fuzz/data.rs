@@ -62,7 +62,7 @@ fn partitions(dates: &[(u8, u8)], minutes: &[i64], zone_rows: usize, is_kept: Ro
         let id = PartitionId { date: Date::new(2020, month, day).expect("the date is valid"), digest };
         let batch = batch(&rows(&mut rng, id.date, minutes, is_kept));
         let schema = overlay_core::observations::table();
-Partition { id, zone_rows, csv_bytes: 0, stats: batch_stats(&schema, &batch), schema, batch }
+        Partition { id, zone_rows, csv_bytes: 0, stats: batch_stats(&schema, &batch), schema, batch }
     };
     dates.iter().zip(0..).map(partition).collect()
 }

@@ -97,7 +97,12 @@ pub struct LocalEngine {
 
 impl LocalEngine {
     pub fn new(partitions: &[Partition]) -> LocalEngine {
-        let table = PinnedTable::new("observations", overlay_core::observations::table(), partitions.iter().map(pin_partition).collect(), []);
+        let table = PinnedTable::new(
+            "observations",
+            overlay_core::observations::table(),
+            partitions.iter().map(pin_partition).collect(),
+            [],
+        );
         LocalEngine {
             local: LocalQueryEngine::from_store(build_store(partitions), vec![table], 64 << 20)
                 .expect("the threads start"),

@@ -6,7 +6,6 @@ use std::sync::atomic::{AtomicIsize, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, OnceLock, Weak};
 use std::time::Duration;
 
-use overlay_core::table::{ColumnDef, ColumnRole, TableDefinition, TableSchema};
 use arrow::array::{Int64Array, RecordBatch};
 use arrow::datatypes::{DataType, SchemaRef};
 use fastrand::Rng;
@@ -19,6 +18,7 @@ use overlay_cluster::routing::{DatasetId, Graph, Load};
 use overlay_core::api::query_id::QueryId;
 use overlay_core::moment::Moment;
 use overlay_core::stats::PartitionStats;
+use overlay_core::table::{ColumnDef, ColumnRole, TableDefinition, TableSchema};
 use overlay_core::{Date, Link, NodeId, PartitionId, Role};
 use overlay_engine::exchange::coverage::CoverageSink;
 use overlay_engine::exchange::leaf_reader::{ClusterStateSource, LeafSpec, PinnedPartition, PinnedTable, QueryContext};
@@ -142,7 +142,11 @@ impl RemoteScan for SimulatedLinks {
                 Fault::RefuseConnection => Err(unavailable("refused")),
                 fault => {
                     let schema = Arc::new(
-                        request.scan.table.arrow().project(&request.scan.projection)
+                        request
+                            .scan
+                            .table
+                            .arrow()
+                            .project(&request.scan.projection)
                             .expect("the projection refers to columns of the table"),
                     );
                     let mut messages = relay.run(request, CancelToken::default(), Output::ForPeer);
@@ -197,7 +201,7 @@ pub fn generate_cluster(seed: u64, engine: &Engine, fault_mode: FaultMode) -> (S
             pool: Arc::new(InlinePool),
             clock: Arc::new(|| Moment::START),
             work_clock: Arc::new(|| Moment::START),
-            
+
             functions: engine.functions(),
             cache: None,
         })
@@ -288,7 +292,10 @@ fn build_partition(id: PartitionId, rows: &[i64], zone_rows: usize, schema: &Sch
     let zones = batches.into_iter().enumerate();
     let zones: Vec<Zone> = zones.map(|(index, batch)| Zone::new(id, index as u32, &batch)).collect();
     let index = Arc::new(ZoneIndex::build(&zones, None));
-MemoryPartition { id, schema: row_table(), zone_map: Arc::new(ZoneMap::from_index(&zones, &index)),
+    MemoryPartition {
+        id,
+        schema: row_table(),
+        zone_map: Arc::new(ZoneMap::from_index(&zones, &index)),
         index,
         zones,
         stats: PartitionStats::from_row_count(rows.len() as u64),
@@ -299,13 +306,13 @@ MemoryPartition { id, schema: row_table(), zone_map: Arc::new(ZoneMap::from_inde
 
 /// Returns the schema of the cluster's table, which has one column.
 pub fn row_table() -> TableSchema {
-let column = ColumnDef { nullable: false, ..ColumnDef::new("row", DataType::Int64, ColumnRole::Field) };
-TableSchema::new(TableDefinition { columns: vec![column], ..TableDefinition::default() }).unwrap()
+    let column = ColumnDef { nullable: false, ..ColumnDef::new("row", DataType::Int64, ColumnRole::Field) };
+    TableSchema::new(TableDefinition { columns: vec![column], ..TableDefinition::default() }).unwrap()
 }
 
 /// Returns a scan of all rows of that table.
 pub fn row_scan() -> ZoneScan {
-ZoneScan::new(row_table(), vec![0])
+    ZoneScan::new(row_table(), vec![0])
 }
 
 /// A cluster view that never changes.

@@ -95,7 +95,16 @@ fn append_to_a_large_dataset_costs_at_most_64_kib_per_node() {
         let cache = Arc::new(Cache::open(root.join(".overlay"))?);
         let partitions = cache.manifest().partitions.iter().map(|entry| entry.id).collect();
         let (tags, change) = (BTreeSet::new(), ChangeId(1));
-        let addition = DatasetAddition { name: "fire".into(), schema: overlay_core::observations::table(), sources: Default::default(), partitions, tags, team: None, replace: false, change };
+        let addition = DatasetAddition {
+            name: "fire".into(),
+            schema: overlay_core::observations::table(),
+            sources: Default::default(),
+            partitions,
+            tags,
+            team: None,
+            replace: false,
+            change,
+        };
         client.client(0).add_dataset(&cache, addition, &UploadCount::default()).await?;
         while fs::read_dir(client.directory("a").join("uploads"))?.next().is_some() {
             sleep(Duration::from_secs(1)).await;

@@ -124,7 +124,16 @@ impl Write {
             Write::Add { name, key, value, replace } => {
                 let cache = single_row_cache(uploads, key, value);
                 let (partitions, tags) = (vec![cache.manifest().partitions[0].id], BTreeSet::new());
-                let addition = DatasetAddition { name: name.into(), schema: overlay_core::observations::table(), sources: Default::default(), partitions, tags, team: None, replace, change };
+                let addition = DatasetAddition {
+                    name: name.into(),
+                    schema: overlay_core::observations::table(),
+                    sources: Default::default(),
+                    partitions,
+                    tags,
+                    team: None,
+                    replace,
+                    change,
+                };
                 let added = client.add_dataset(&cache, addition, &UploadCount::default()).await;
                 added.map(|added| Outcome::Added(added.summary.written))
             }

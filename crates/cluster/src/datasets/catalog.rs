@@ -14,8 +14,7 @@ use overlay_core::{NodeId, PartitionId};
 use serde::Deserialize;
 use xxhash_rust::xxh3::Xxh3;
 
-use super::entry::Origin;
-use super::entry::{ChangeId, DatasetEntry, DatasetVersion, Receipt};
+use super::entry::{ChangeId, DatasetEntry, DatasetVersion, Origin, Receipt};
 use super::patch::EntryPatch;
 use super::version_vector::{Stamp, VersionVector, WriterId};
 
@@ -74,11 +73,11 @@ impl DatasetCatalog {
     }
 
     /// Returns whether the configured dataset of this name was written to or removed; see [`Origin::Adopted`].
-pub fn is_adopted(&self, name: &str) -> bool {
-self.entries(name).iter().any(|entry| entry.origin == Origin::Adopted)
-}
+    pub fn is_adopted(&self, name: &str) -> bool {
+        self.entries(name).iter().any(|entry| entry.origin == Origin::Adopted)
+    }
 
-/// Returns the datasets that exist. A dataset in conflict appears once for each side.
+    /// Returns the datasets that exist. A dataset in conflict appears once for each side.
     pub fn existing_datasets(&self) -> Vec<(&str, &DatasetEntry)> {
         let mut datasets = Vec::new();
         for (name, entries) in self.iter().filter(|(_, entries)| !is_removed(entries)) {
@@ -202,7 +201,7 @@ self.entries(name).iter().any(|entry| entry.origin == Origin::Adopted)
             return;
         }
         let removed = self.iter().filter(|(name, entries)| is_removed(entries) && !self.is_adopted(name));
-let mut removed: Vec<(u64, &str)> = removed.map(|(name, entries)| (entries[0].stamp.counter, name)).collect();
+        let mut removed: Vec<(u64, &str)> = removed.map(|(name, entries)| (entries[0].stamp.counter, name)).collect();
         removed.sort_unstable();
         let oldest_names: Vec<String> =
             removed.iter().rev().skip(TOMBSTONES_MAX).map(|(_, name)| name.to_string()).collect();
@@ -321,7 +320,17 @@ let mut removed: Vec<(u64, &str)> = removed.map(|(name, entries)| (entries[0].st
                     stamp.writer = WriterId::new(&changed_by, changed_at);
                     clock.extend([stamp.clone()]);
                 }
-                let entry = DatasetEntry { stamp, clock, changed_by, changed_at, tags, origin: Origin::Added, sources: BTreeSet::new(), versions, receipts: Vec::new() };
+                let entry = DatasetEntry {
+                    stamp,
+                    clock,
+                    changed_by,
+                    changed_at,
+                    tags,
+                    origin: Origin::Added,
+                    sources: BTreeSet::new(),
+                    versions,
+                    receipts: Vec::new(),
+                };
                 catalog.merge(&name, Arc::new(entry));
             }
         }

@@ -2,10 +2,9 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use overlay_core::{TableSchema, observations};
-use overlay_core::stats::ColumnStats;
 use overlay_core::row_counts::RowCounts;
-use overlay_core::{Date, NodeId, Team};
+use overlay_core::stats::ColumnStats;
+use overlay_core::{Date, NodeId, TableSchema, Team, observations};
 use serde::{Deserialize, Serialize};
 
 use super::version_vector::{Stamp, VersionVector};
@@ -28,9 +27,9 @@ pub struct DatasetEntry {
     pub changed_at: u64,
     pub tags: BTreeSet<String>,
     pub origin: Origin,
-/// The digests of the files that were imported into a table without a key. Importing one again has no effect.
-pub sources: BTreeSet<u64>,
-/// The retained versions in ascending order; the last is current. Empty in a tombstone, which prevents older
+    /// The digests of the files that were imported into a table without a key. Importing one again has no effect.
+    pub sources: BTreeSet<u64>,
+    /// The retained versions in ascending order; the last is current. Empty in a tombstone, which prevents older
     /// entries from restoring a removed dataset.
     pub versions: Vec<DatasetVersion>,
     /// The receipts of recent changes, oldest first.
@@ -41,13 +40,13 @@ pub sources: BTreeSet<u64>,
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Origin {
-/// The entry is unrelated to it. If such a dataset exists, it hides the entry.
-#[default]
-Added,
-/// The entry describes the dataset as its files define it now. It is listed, but is not in the catalog.
-Configured,
-/// The dataset was written to or removed. The entry hides it, so later changes to its files have no effect.
-Adopted,
+    /// The entry is unrelated to it. If such a dataset exists, it hides the entry.
+    #[default]
+    Added,
+    /// The entry describes the dataset as its files define it now. It is listed, but is not in the catalog.
+    Configured,
+    /// The dataset was written to or removed. The entry hides it, so later changes to its files have no effect.
+    Adopted,
 }
 
 /// An immutable snapshot of a dataset's partitions.
@@ -59,9 +58,9 @@ pub struct DatasetVersion {
     #[serde(rename = "made_at")]
     pub created_at: u64,
     /// The schema, which extends that of every partition.
-#[serde(default = "observations::table")]
-pub schema: TableSchema,
-/// The partitions, sorted by id.
+    #[serde(default = "observations::table")]
+    pub schema: TableSchema,
+    /// The partitions, sorted by id.
     pub partitions: Vec<DatasetPartition>,
 }
 
@@ -136,16 +135,16 @@ impl DatasetPartition {
     }
 
     /// Returns an upper bound on the encoded size of the partition's metadata, in bytes.
-pub(super) fn encoded_bytes(&self) -> usize {
-// Covers the id, the team and the stamp.
-const FIXED_BYTES: usize = 152;
-const BOUNDS_BYTES: usize = 24;
-let column_bytes = |(_, stats): (usize, &ColumnStats)| match stats {
-ColumnStats::Texts(strings) => strings.iter().map(|text| text.len() + 4).sum(),
-ColumnStats::Integers(_) | ColumnStats::Floats(_) => BOUNDS_BYTES,
-};
-FIXED_BYTES + self.metadata.stats.iter().flat_map(|stats| stats.columns()).map(column_bytes).sum::<usize>()
-}
+    pub(super) fn encoded_bytes(&self) -> usize {
+        // Covers the id, the team and the stamp.
+        const FIXED_BYTES: usize = 152;
+        const BOUNDS_BYTES: usize = 24;
+        let column_bytes = |(_, stats): (usize, &ColumnStats)| match stats {
+            ColumnStats::Texts(strings) => strings.iter().map(|text| text.len() + 4).sum(),
+            ColumnStats::Integers(_) | ColumnStats::Floats(_) => BOUNDS_BYTES,
+        };
+        FIXED_BYTES + self.metadata.stats.iter().flat_map(|stats| stats.columns()).map(column_bytes).sum::<usize>()
+    }
 }
 
 impl DatasetVersion {
@@ -159,37 +158,41 @@ impl DatasetVersion {
         self.partitions.iter().fold(0, |sum, partition| sum.saturating_add(partition.metadata.csv_bytes))
     }
 
-/// Returns the first and the last day with rows, or `None` without partitions or a time column.
-pub fn dates(&self) -> Option<(Date, Date)> {
-self.schema.time_column()?;
-let (first, last) = (self.partitions.first()?.metadata.id.date, self.partitions.last()?.metadata.id.date);
-let times = |date| self.partitions_of(date).iter().filter_map(|partition| partition.metadata.stats.as_ref()?.time_bounds(&self.schema));
-let from = times(first).map(|times| times.min).min().and_then(Date::from_unix_seconds);
-let to = times(last).map(|times| times.max).max().and_then(Date::from_unix_seconds);
-Some((from.unwrap_or(first), to.unwrap_or(last)))
-}
+    /// Returns the first and the last day with rows, or `None` without partitions or a time column.
+    pub fn dates(&self) -> Option<(Date, Date)> {
+        self.schema.time_column()?;
+        let (first, last) = (self.partitions.first()?.metadata.id.date, self.partitions.last()?.metadata.id.date);
+        let times = |date| {
+            self.partitions_of(date)
+                .iter()
+                .filter_map(|partition| partition.metadata.stats.as_ref()?.time_bounds(&self.schema))
+        };
+        let from = times(first).map(|times| times.min).min().and_then(Date::from_unix_seconds);
+        let to = times(last).map(|times| times.max).max().and_then(Date::from_unix_seconds);
+        Some((from.unwrap_or(first), to.unwrap_or(last)))
+    }
 
-/// Returns the partitions that start on a day.
-pub fn partitions_of(&self, date: Date) -> &[DatasetPartition] {
-let start = self.partitions.partition_point(|partition| partition.metadata.id.date < date);
-let count = self.partitions[start..].partition_point(|partition| partition.metadata.id.date == date);
-&self.partitions[start..start + count]
-}
-
-
+    /// Returns the partitions that start on a day.
+    pub fn partitions_of(&self, date: Date) -> &[DatasetPartition] {
+        let start = self.partitions.partition_point(|partition| partition.metadata.id.date < date);
+        let count = self.partitions[start..].partition_point(|partition| partition.metadata.id.date == date);
+        &self.partitions[start..start + count]
+    }
 }
 
 /// Groups partitions by the day on which they start. Each group is sorted by id and has no duplicates.
-pub(super) fn by_date<'a>(partitions: impl IntoIterator<Item = &'a DatasetPartition>) -> BTreeMap<Date, Vec<DatasetPartition>> {
-let by_id: BTreeMap<_, _> = partitions.into_iter().map(|partition| (partition.metadata.id, partition)).collect();
-let mut groups: BTreeMap<Date, Vec<DatasetPartition>> = BTreeMap::new();
-by_id.into_iter().for_each(|(id, partition)| groups.entry(id.date).or_default().push(partition.clone()));
-groups
+pub(super) fn by_date<'a>(
+    partitions: impl IntoIterator<Item = &'a DatasetPartition>,
+) -> BTreeMap<Date, Vec<DatasetPartition>> {
+    let by_id: BTreeMap<_, _> = partitions.into_iter().map(|partition| (partition.metadata.id, partition)).collect();
+    let mut groups: BTreeMap<Date, Vec<DatasetPartition>> = BTreeMap::new();
+    by_id.into_iter().for_each(|(id, partition)| groups.entry(id.date).or_default().push(partition.clone()));
+    groups
 }
 
 /// Returns whether two sorted lists have the same rows and teams.
 pub(super) fn have_same_content(left: &[DatasetPartition], right: &[DatasetPartition]) -> bool {
-left.len() == right.len() && left.iter().zip(right).all(|(left, right)| left.has_same_content(right))
+    left.len() == right.len() && left.iter().zip(right).all(|(left, right)| left.has_same_content(right))
 }
 
 impl DatasetEntry {

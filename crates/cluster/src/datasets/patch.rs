@@ -3,12 +3,10 @@
 
 use std::collections::BTreeSet;
 
-use overlay_core::{Date, TableSchema, observations};
-use overlay_core::{NodeId, PartitionId};
+use overlay_core::{Date, NodeId, PartitionId, TableSchema, observations};
 use serde::{Deserialize, Serialize};
 
-use super::entry::{Origin, have_same_content};
-use super::entry::{DatasetEntry, DatasetPartition, DatasetVersion, Receipt};
+use super::entry::{DatasetEntry, DatasetPartition, DatasetVersion, Origin, Receipt, have_same_content};
 use super::version_vector::Stamp;
 
 /// The maximum number of partitions in all retained versions of all datasets, counted once per version. It is twice the
@@ -29,11 +27,11 @@ pub struct EntryPatch {
     pub changed_at: u64,
     pub tags: BTreeSet<String>,
     #[serde(default)]
-pub origin: Origin,
-/// The source digests that are either in the entry or in the base, but not in both.
-#[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
-pub toggled_sources: BTreeSet<u64>,
-/// One patch for each retained version.
+    pub origin: Origin,
+    /// The source digests that are either in the entry or in the base, but not in both.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub toggled_sources: BTreeSet<u64>,
+    /// One patch for each retained version.
     pub versions: Vec<VersionPatch>,
     /// The receipts that the base does not have.
     pub receipts: Vec<Receipt>,
@@ -50,9 +48,9 @@ pub struct VersionPatch {
     /// `None` starts from an empty version.
     pub from: Option<u32>,
     /// The schema, if it differs from that of `from` or, without `from`, from [`observations`].
-#[serde(default, skip_serializing_if = "Option::is_none")]
-pub schema: Option<TableSchema>,
-/// All partitions of the dates that have changed.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub schema: Option<TableSchema>,
+    /// All partitions of the dates that have changed.
     pub written: Vec<DatasetPartition>,
     /// The partitions whose dates are no longer in the version.
     pub removed: Vec<PartitionId>,
@@ -75,8 +73,8 @@ impl EntryPatch {
             changed_by: entry.changed_by.clone(),
             changed_at: entry.changed_at,
             tags: entry.tags.clone(),
-origin: entry.origin,
-toggled_sources: toggle(&entry.sources, base),
+            origin: entry.origin,
+            toggled_sources: toggle(&entry.sources, base),
             versions: entry.versions.iter().enumerate().map(version).collect(),
             receipts: entry.receipts.iter().filter(is_new).cloned().collect(),
         }
@@ -93,8 +91,8 @@ toggled_sources: toggle(&entry.sources, base),
             changed_by: self.changed_by.clone(),
             changed_at: self.changed_at,
             tags: self.tags.clone(),
-origin: self.origin,
-sources: toggle(&self.toggled_sources, base),
+            origin: self.origin,
+            sources: toggle(&self.toggled_sources, base),
             versions: Vec::new(),
             receipts: base.map(|base| base.receipts.clone()).unwrap_or_default(),
         };
@@ -127,47 +125,48 @@ sources: toggle(&self.toggled_sources, base),
         let written_partitions = self.versions.iter().flat_map(|version| &version.written);
         ITEM_BYTES * (3 + self.clock.len() + self.receipts.len() + self.tags.len() + version_items)
             + written_partitions.map(DatasetPartition::encoded_bytes).sum::<usize>()
-+ self.versions.iter().flat_map(|version| &version.schema).map(|schema| schema.json().len()).sum::<usize>()
-+ self.toggled_sources.len() * size_of::<u64>()
+            + self.versions.iter().flat_map(|version| &version.schema).map(|schema| schema.json().len()).sum::<usize>()
+            + self.toggled_sources.len() * size_of::<u64>()
     }
 }
 
 /// Returns the symmetric difference with the sources of `base`, which both encodes and decodes them.
 fn toggle(sources: &BTreeSet<u64>, base: Option<&DatasetEntry>) -> BTreeSet<u64> {
-base.map_or_else(|| sources.clone(), |base| sources ^ &base.sources)
+    base.map_or_else(|| sources.clone(), |base| sources ^ &base.sources)
 }
 
 fn schema_of(version: Option<&DatasetVersion>) -> TableSchema {
-version.map_or_else(observations::table, |version| version.schema.clone())
+    version.map_or_else(observations::table, |version| version.schema.clone())
 }
 
 impl VersionPatch {
-fn new(version: &DatasetVersion, from: Option<&DatasetVersion>) -> VersionPatch {
-let has_changed = |after: &&[DatasetPartition]| {
-let before = from.map_or(&[][..], |from| from.partitions_of(after[0].metadata.id.date));
-!have_same_content(before, after) || before.iter().zip(*after).any(|(before, after)| before.stamp != after.stamp)
-};
-let dates = version.partitions.chunk_by(|a, b| a.metadata.id.date == b.metadata.id.date);
-let previous_ids = from.into_iter().flat_map(|from| &from.partitions).map(|partition| partition.metadata.id);
-VersionPatch {
-number: version.number,
-created_at: version.created_at,
-from: from.map(|from| from.number),
-schema: Some(version.schema.clone()).filter(|schema| *schema != schema_of(from)),
-written: dates.filter(has_changed).flatten().cloned().collect(),
-removed: previous_ids.filter(|id| version.partitions_of(id.date).is_empty()).collect(),
-}
-}
+    fn new(version: &DatasetVersion, from: Option<&DatasetVersion>) -> VersionPatch {
+        let has_changed = |after: &&[DatasetPartition]| {
+            let before = from.map_or(&[][..], |from| from.partitions_of(after[0].metadata.id.date));
+            !have_same_content(before, after)
+                || before.iter().zip(*after).any(|(before, after)| before.stamp != after.stamp)
+        };
+        let dates = version.partitions.chunk_by(|a, b| a.metadata.id.date == b.metadata.id.date);
+        let previous_ids = from.into_iter().flat_map(|from| &from.partitions).map(|partition| partition.metadata.id);
+        VersionPatch {
+            number: version.number,
+            created_at: version.created_at,
+            from: from.map(|from| from.number),
+            schema: Some(version.schema.clone()).filter(|schema| *schema != schema_of(from)),
+            written: dates.filter(has_changed).flatten().cloned().collect(),
+            removed: previous_ids.filter(|id| version.partitions_of(id.date).is_empty()).collect(),
+        }
+    }
 
-fn apply(&self, from: Option<&DatasetVersion>) -> DatasetVersion {
-let written_ids = self.written.iter().map(|partition| &partition.metadata.id);
-let changed_dates: BTreeSet<Date> = written_ids.chain(&self.removed).map(|id| id.date).collect();
-let previous = from.into_iter().flat_map(|from| &from.partitions);
-let kept = previous.filter(|partition| !changed_dates.contains(&partition.metadata.id.date));
-let mut partitions: Vec<DatasetPartition> = kept.chain(&self.written).cloned().collect();
-partitions.sort_by_key(|partition| partition.metadata.id);
-partitions.dedup_by_key(|partition| partition.metadata.id);
-let schema = self.schema.clone().unwrap_or_else(|| schema_of(from));
-DatasetVersion { number: self.number, created_at: self.created_at, schema, partitions }
-}
+    fn apply(&self, from: Option<&DatasetVersion>) -> DatasetVersion {
+        let written_ids = self.written.iter().map(|partition| &partition.metadata.id);
+        let changed_dates: BTreeSet<Date> = written_ids.chain(&self.removed).map(|id| id.date).collect();
+        let previous = from.into_iter().flat_map(|from| &from.partitions);
+        let kept = previous.filter(|partition| !changed_dates.contains(&partition.metadata.id.date));
+        let mut partitions: Vec<DatasetPartition> = kept.chain(&self.written).cloned().collect();
+        partitions.sort_by_key(|partition| partition.metadata.id);
+        partitions.dedup_by_key(|partition| partition.metadata.id);
+        let schema = self.schema.clone().unwrap_or_else(|| schema_of(from));
+        DatasetVersion { number: self.number, created_at: self.created_at, schema, partitions }
+    }
 }

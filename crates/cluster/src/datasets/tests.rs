@@ -1,9 +1,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 
-use overlay_core::observations;
 use fastrand::Rng;
 use overlay_core::stats::PartitionStats;
-use overlay_core::{Date, PartitionId};
+use overlay_core::{Date, PartitionId, observations};
 
 use super::catalog::TOMBSTONES_MAX;
 use super::entry::RECEIPTS_MAX;
@@ -173,7 +172,7 @@ fn resolving_merges_only_days_that_both_sides_rewrote() {
     a.sync(&mut d);
     let plan = |keep| {
         let by_date = partitions_to_merge(&a.catalog.conflict("fire", keep).unwrap(), true);
-by_date.into_values().map(|sides| format_partitions(sides.concat())).collect::<Vec<_>>()
+        by_date.into_values().map(|sides| format_partitions(sides.concat())).collect::<Vec<_>>()
     };
     assert_eq!(plan(Some("D")), ["1:2", "2:1", "3:2 3:3", "4:3"]);
     assert_eq!(plan(Some("A")), ["1:2", "2:1", "3:3 3:2", "4:3"]);
@@ -248,7 +247,9 @@ fn replicas_converge_on_latest_concurrent_changes() {
                     let partitions = vec![day(random.i64(0..9), step.into())];
                     let result = replica.commit(|catalog, author| match random.u8(..5) {
                         0 => catalog.remove(name, author),
-                        1 => catalog.conflict(name, None).map(|_| catalog.resolve(name, &[], observations::table(), partitions, author)),
+                        1 => catalog
+                            .conflict(name, None)
+                            .map(|_| catalog.resolve(name, &[], observations::table(), partitions, author)),
                         _ => catalog.add(name, Addition { replace: random.bool(), ..addition(partitions) }, author),
                     });
                     if result.is_ok() {

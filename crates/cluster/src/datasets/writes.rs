@@ -3,13 +3,14 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use overlay_core::TableSchema;
 use overlay_core::row_counts::RowCounts;
-use overlay_core::{Date, NodeId};
+use overlay_core::{Date, NodeId, TableSchema};
 
-use super::entry::{Origin, by_date, have_same_content};
 use super::catalog::{DatasetCatalog, Proposal, effective_entry, is_removed, side_names};
-use super::entry::{ChangeId, ChangeSummary, DatasetEntry, DatasetPartition, DatasetVersion, Receipt};
+use super::entry::{
+    ChangeId, ChangeSummary, DatasetEntry, DatasetPartition, DatasetVersion, Origin, Receipt, by_date,
+    have_same_content,
+};
 use super::patch::RETAINED_PARTITIONS_MAX;
 use super::version_vector::{Stamp, WriterId};
 
@@ -53,12 +54,12 @@ pub struct Author {
 /// The partitions that an addition writes.
 #[derive(Debug, Clone)]
 pub struct Addition {
-/// The dataset's schema after the addition.
-pub schema: TableSchema,
-/// The digests of the imported files; see [`DatasetEntry::sources`].
-pub sources: BTreeSet<u64>,
-/// The partitions of each date that is written. They replace all partitions of that date, so they must include any
-/// existing rows that should remain.
+    /// The dataset's schema after the addition.
+    pub schema: TableSchema,
+    /// The digests of the imported files; see [`DatasetEntry::sources`].
+    pub sources: BTreeSet<u64>,
+    /// The partitions of each date that is written. They replace all partitions of that date, so they must include any
+    /// existing rows that should remain.
     pub partitions: Vec<DatasetPartition>,
     /// The effect of the addition on individual rows, as reported in the receipt.
     pub written: RowCounts,
@@ -70,26 +71,26 @@ pub sources: BTreeSet<u64>,
 }
 
 impl Addition {
-/// Creates an addition that writes nothing yet and retains one version.
-pub fn new(schema: TableSchema) -> Addition {
-let (sources, partitions, written, tags) = Default::default();
-Addition { schema, sources, partitions, written, tags, replace: false, versions_kept: 1 }
-}
+    /// Creates an addition that writes nothing yet and retains one version.
+    pub fn new(schema: TableSchema) -> Addition {
+        let (sources, partitions, written, tags) = Default::default();
+        Addition { schema, sources, partitions, written, tags, replace: false, versions_kept: 1 }
+    }
 }
 
 impl DatasetCatalog {
-/// Returns the entry that makes `version` the only version of a dataset.
-pub fn initial_entry(&self, name: &str, version: DatasetVersion, origin: Origin, author: &Author) -> DatasetEntry {
-restamped(DatasetEntry { origin, versions: vec![version], ..self.tombstone(name, author) })
-}
+    /// Returns the entry that makes `version` the only version of a dataset.
+    pub fn initial_entry(&self, name: &str, version: DatasetVersion, origin: Origin, author: &Author) -> DatasetEntry {
+        restamped(DatasetEntry { origin, versions: vec![version], ..self.tombstone(name, author) })
+    }
 
-/// Returns the catalog with the configured dataset `name` in it, against which the first write to that dataset is
-/// planned. The write's entry includes the added one, so the adoption takes effect only together with the write.
-pub fn with_adopted(&self, name: &str, version: DatasetVersion, author: &Author) -> DatasetCatalog {
-let mut next = self.clone();
-next.merge(name, Arc::new(self.initial_entry(name, version, Origin::Adopted, author)));
-next
-}
+    /// Returns the catalog with the configured dataset `name` in it, against which the first write to that dataset is
+    /// planned. The write's entry includes the added one, so the adoption takes effect only together with the write.
+    pub fn with_adopted(&self, name: &str, version: DatasetVersion, author: &Author) -> DatasetCatalog {
+        let mut next = self.clone();
+        next.merge(name, Arc::new(self.initial_entry(name, version, Origin::Adopted, author)));
+        next
+    }
 
     /// Returns the entry of a dataset, or `None` if it does not exist.
     ///
@@ -119,22 +120,23 @@ next
         let mut entry = self.successor(name, author);
         let mut summary = ChangeSummary { written: addition.written, ..ChangeSummary::default() };
         let previous = by_date(previous_version.iter().flat_map(|version| &version.partitions));
-let previous_days = previous.len() as u64;
-let mut partitions = if addition.replace { BTreeMap::new() } else { previous };
-for (date, mut written) in by_date(&addition.partitions) {
-let existing = previous_version.map_or(&[][..], |version| version.partitions_of(date));
-summary.days_added += u64::from(existing.is_empty());
-summary.days_replaced += u64::from(!existing.is_empty() && !have_same_content(existing, &written));
-for partition in &mut written {
-let unchanged = existing.iter().find(|existing| existing.has_same_content(partition));
-partition.stamp = unchanged.map_or_else(|| Some(entry.stamp.clone()), |existing| existing.stamp.clone());
-}
-partitions.insert(date, written);
-}
-if addition.replace {
-entry.sources.clear();
-}
-entry.sources.extend(addition.sources);
+        let previous_days = previous.len() as u64;
+        let mut partitions = if addition.replace { BTreeMap::new() } else { previous };
+        for (date, mut written) in by_date(&addition.partitions) {
+            let existing = previous_version.map_or(&[][..], |version| version.partitions_of(date));
+            summary.days_added += u64::from(existing.is_empty());
+            summary.days_replaced += u64::from(!existing.is_empty() && !have_same_content(existing, &written));
+            for partition in &mut written {
+                let unchanged = existing.iter().find(|existing| existing.has_same_content(partition));
+                partition.stamp =
+                    unchanged.map_or_else(|| Some(entry.stamp.clone()), |existing| existing.stamp.clone());
+            }
+            partitions.insert(date, written);
+        }
+        if addition.replace {
+            entry.sources.clear();
+        }
+        entry.sources.extend(addition.sources);
         summary.days = partitions.len() as u64;
         if let Some(previous_version) = previous_version {
             summary.days_removed = previous_days + summary.days_added - summary.days;
@@ -143,7 +145,12 @@ entry.sources.extend(addition.sources);
         if !summary.is_unchanged() {
             summary.version += 1;
             let (schema, partitions) = (addition.schema, partitions.into_values().flatten().collect());
-entry.versions.push(DatasetVersion { number: summary.version, created_at: author.unix_ms, schema, partitions });
+            entry.versions.push(DatasetVersion {
+                number: summary.version,
+                created_at: author.unix_ms,
+                schema,
+                partitions,
+            });
             entry.versions.drain(..entry.versions.len().saturating_sub(addition.versions_kept.max(1)));
             self.check_limits(name, &entry)?;
         }
@@ -213,16 +220,20 @@ entry.versions.push(DatasetVersion { number: summary.version, created_at: author
     /// resolvable.
     pub fn resolve(
         &self,
-        name: &str, sides: &[&DatasetEntry], schema: TableSchema, mut partitions: Vec<DatasetPartition>, author: &Author,
+        name: &str,
+        sides: &[&DatasetEntry],
+        schema: TableSchema,
+        mut partitions: Vec<DatasetPartition>,
+        author: &Author,
     ) -> Proposal {
         let mut entry = self.tombstone(name, author);
         if !partitions.is_empty() {
             let numbers = self.entries(name).iter().filter_map(|entry| Some(entry.current()?.number));
             let number = numbers.max().unwrap_or(0).saturating_add(1);
             partitions.sort_by_key(|partition| partition.metadata.id);
-entry.versions.push(DatasetVersion { number, created_at: author.unix_ms, schema, partitions });
-entry.tags = sides.iter().flat_map(|side| &side.tags).cloned().collect();
-entry.sources = sides.iter().flat_map(|side| &side.sources).copied().collect();
+            entry.versions.push(DatasetVersion { number, created_at: author.unix_ms, schema, partitions });
+            entry.tags = sides.iter().flat_map(|side| &side.tags).cloned().collect();
+            entry.sources = sides.iter().flat_map(|side| &side.sources).copied().collect();
         }
         build_proposal([(name, restamped(entry))], author, ChangeSummary::default())
     }
@@ -232,7 +243,7 @@ entry.sources = sides.iter().flat_map(|side| &side.sources).copied().collect();
         let mut entry = self.tombstone(name, author);
         if let Some(current) = effective_entry(self.entries(name)) {
             (entry.tags, entry.versions) = (current.tags.clone(), current.versions.clone());
-entry.sources = current.sources.clone();
+            entry.sources = current.sources.clone();
         }
         entry
     }
@@ -250,9 +261,9 @@ entry.sources = current.sources.clone();
             changed_by: author.node.clone(),
             changed_at: author.unix_ms,
             tags: BTreeSet::new(),
-origin: parents.iter().map(|parent| parent.origin).max().unwrap_or_default(),
-sources: BTreeSet::new(),
-versions: Vec::new(),
+            origin: parents.iter().map(|parent| parent.origin).max().unwrap_or_default(),
+            sources: BTreeSet::new(),
+            versions: Vec::new(),
             receipts: Vec::new(),
         };
         entry.add_receipts(parents.iter().flat_map(|parent| &parent.receipts).cloned());
@@ -265,9 +276,10 @@ versions: Vec::new(),
         let entries = || other_datasets().flat_map(|(_, entries)| entries).map(Arc::as_ref).chain([entry]);
         let retained_partitions = || entries().flat_map(DatasetEntry::partitions);
         let schema_bytes = entries().flat_map(|entry| &entry.versions).map(|version| version.schema.json().len());
-let source_bytes = entries().map(|entry| entry.sources.len() * size_of::<u64>());
-let metadata_bytes = retained_partitions().map(DatasetPartition::encoded_bytes).chain(schema_bytes).chain(source_bytes);
-let limits = [
+        let source_bytes = entries().map(|entry| entry.sources.len() * size_of::<u64>());
+        let metadata_bytes =
+            retained_partitions().map(DatasetPartition::encoded_bytes).chain(schema_bytes).chain(source_bytes);
+        let limits = [
             (other_datasets().count() + 1, DATASETS_MAX, "datasets"),
             (entries().map(|entry| entry.current_partitions().len()).sum(), PARTITIONS_MAX, "partitions"),
             (retained_partitions().count(), RETAINED_PARTITIONS_MAX, "partitions in all versions (see versions_kept)"),
@@ -288,34 +300,41 @@ let limits = [
 /// A partition is omitted if it is superseded, that is, if another side had it and later rewrote that date. A date that
 /// one side removed is retained, because resolving must not delete rows. Without a unique key, a side's partitions are
 /// omitted only together, so that a row that it added is not mistaken for an equal, older row.
-pub fn partitions_to_merge<'a>(sides: &[&'a DatasetEntry], has_unique_key: bool) -> BTreeMap<Date, Vec<Vec<&'a DatasetPartition>>> {
-let has_seen = |side: &DatasetEntry, partition: &DatasetPartition| {
-partition.stamp.as_ref().is_some_and(|stamp| side.clock.includes(stamp))
-};
-let select_partitions = |date: Date| {
-let partitions_of = |side: &'a DatasetEntry| side.current().map_or(&[][..], |version| version.partitions_of(date));
-let is_superseded = |side: &DatasetEntry, partition: &DatasetPartition| {
-let has_rewritten = |other: &'a DatasetEntry| partitions_of(other).iter().any(|newer| !has_seen(side, newer));
-let has_kept = |other: &'a DatasetEntry| partitions_of(other).iter().any(|kept| kept.metadata.id == partition.metadata.id);
-sides.iter().any(|other| has_seen(other, partition) && has_rewritten(other) && !has_kept(other))
-};
-let remaining = |side: &&'a DatasetEntry| {
-let all = partitions_of(side);
-let keeps_all = !has_unique_key && !all.iter().all(|partition| is_superseded(side, partition));
-Vec::from_iter(all.iter().filter(|partition| keeps_all || !is_superseded(side, partition)))
-};
-let mut selected: Vec<Vec<&DatasetPartition>> = sides.iter().map(remaining).collect();
-// If the sides resolved an earlier conflict differently, every partition can appear superseded. Merge all of
-// them in that case.
-if selected.iter().all(Vec::is_empty) {
-selected = sides.iter().map(|side| partitions_of(side).iter().collect()).collect();
-}
-selected.retain(|partitions| !partitions.is_empty());
-(date, selected)
-};
-let partitions = sides.iter().flat_map(|side| side.current_partitions());
-let dates: BTreeSet<Date> = partitions.map(|partition| partition.metadata.id.date).collect();
-dates.into_iter().map(select_partitions).collect()
+pub fn partitions_to_merge<'a>(
+    sides: &[&'a DatasetEntry],
+    has_unique_key: bool,
+) -> BTreeMap<Date, Vec<Vec<&'a DatasetPartition>>> {
+    let has_seen = |side: &DatasetEntry, partition: &DatasetPartition| {
+        partition.stamp.as_ref().is_some_and(|stamp| side.clock.includes(stamp))
+    };
+    let select_partitions = |date: Date| {
+        let partitions_of =
+            |side: &'a DatasetEntry| side.current().map_or(&[][..], |version| version.partitions_of(date));
+        let is_superseded = |side: &DatasetEntry, partition: &DatasetPartition| {
+            let has_rewritten =
+                |other: &'a DatasetEntry| partitions_of(other).iter().any(|newer| !has_seen(side, newer));
+            let has_kept = |other: &'a DatasetEntry| {
+                partitions_of(other).iter().any(|kept| kept.metadata.id == partition.metadata.id)
+            };
+            sides.iter().any(|other| has_seen(other, partition) && has_rewritten(other) && !has_kept(other))
+        };
+        let remaining = |side: &&'a DatasetEntry| {
+            let all = partitions_of(side);
+            let keeps_all = !has_unique_key && !all.iter().all(|partition| is_superseded(side, partition));
+            Vec::from_iter(all.iter().filter(|partition| keeps_all || !is_superseded(side, partition)))
+        };
+        let mut selected: Vec<Vec<&DatasetPartition>> = sides.iter().map(remaining).collect();
+        // If the sides resolved an earlier conflict differently, every partition can appear superseded. Merge all of
+        // them in that case.
+        if selected.iter().all(Vec::is_empty) {
+            selected = sides.iter().map(|side| partitions_of(side).iter().collect()).collect();
+        }
+        selected.retain(|partitions| !partitions.is_empty());
+        (date, selected)
+    };
+    let partitions = sides.iter().flat_map(|side| side.current_partitions());
+    let dates: BTreeSet<Date> = partitions.map(|partition| partition.metadata.id.date).collect();
+    dates.into_iter().map(select_partitions).collect()
 }
 
 /// Marks every partition as written by the entry's own change. Used after a rename or a conflict resolution, where the

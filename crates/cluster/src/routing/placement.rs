@@ -65,10 +65,10 @@ pub struct PartitionToPlace {
     /// The weight of the partition. Unlike the row count, it is known before parsing.
     pub csv_bytes: u64,
     /// The team whose members store the partition, or `None` for all members.
-pub team: Option<Team>,
-/// Whether every eligible member stores the partition, regardless of the replication factor.
-pub is_on_every_member: bool,
-/// The nodes that have the partition's files, whether or not they are alive.
+    pub team: Option<Team>,
+    /// Whether every eligible member stores the partition, regardless of the replication factor.
+    pub is_on_every_member: bool,
+    /// The nodes that have the partition's files, whether or not they are alive.
     pub nodes_with_files: Vec<NodeId>,
     /// Whether a live node has the partition, so that other nodes can fetch it.
     pub is_fetchable: bool,
@@ -151,7 +151,7 @@ impl Placement {
 pub fn place(input: &PlacementInput) -> Placement {
     let cut_nodes = cut_nodes(input);
     let teams: BTreeSet<Option<&Team>> = input.members.values().map(Some).chain([None]).collect();
-let fair_shares: BTreeMap<_, u64> = teams.into_iter().map(|team| (team, fair_share(input, team))).collect();
+    let fair_shares: BTreeMap<_, u64> = teams.into_iter().map(|team| (team, fair_share(input, team))).collect();
     let mut partitions: Vec<&PartitionToPlace> = input.partitions.iter().collect();
     // The sort is stable, so partitions with the same date stay in dataset order regardless of their digests.
     partitions.sort_by_cached_key(|partition| hash(partition.id.date, ""));
@@ -171,8 +171,10 @@ let fair_shares: BTreeMap<_, u64> = teams.into_iter().map(|team| (team, fair_sha
             continue;
         }
         let replica_count = match input.replicas {
-            Replicas::Count(count) if !partition.is_on_every_member => eligible_members.len().min(count.max(1) as usize),
-Replicas::Count(_) | Replicas::All => eligible_members.len(),
+            Replicas::Count(count) if !partition.is_on_every_member => {
+                eligible_members.len().min(count.max(1) as usize)
+            }
+            Replicas::Count(_) | Replicas::All => eligible_members.len(),
         };
         let fair_share = fair_shares.get(&partition.team.as_ref()).copied().unwrap_or(0);
         let mut chosen_nodes: Vec<NodeId> = Vec::with_capacity(replica_count);
@@ -201,9 +203,9 @@ Replicas::Count(_) | Replicas::All => eligible_members.len(),
                 // members have the files.
                 let excess = if member_bytes < fair_share { 0 } else { member_bytes };
                 let score = match partition.team {
-Some(_) => hash(partition.id.date, member.as_str()),
-None => xxh3_64_with_seed(member.as_str().as_bytes(), partition.id.digest as u64),
-};
+                    Some(_) => hash(partition.id.date, member.as_str()),
+                    None => xxh3_64_with_seed(member.as_str().as_bytes(), partition.id.digest as u64),
+                };
                 let first_must_fetch = chosen_nodes.is_empty() && must_fetch;
                 (is_avoided(member), shares_fate, shares_host, first_must_fetch, excess, u64::MAX - score, **member)
             });
@@ -248,7 +250,13 @@ fn input_digest(input: &PlacementInput) -> u64 {
 /// Returns the members that may store a partition: the members of its team that are not lost and that have its files or
 /// can fetch them. If there are none, returns the team members that have the files, even if they are lost.
 fn eligible_members<'a>(input: &'a PlacementInput, partition: &PartitionToPlace) -> BTreeSet<&'a NodeId> {
-    let team_members = || input.members.iter().filter(|(_, team)| partition.team.as_ref().is_none_or(|owner| owner == *team)).map(|(member, _)| member);
+    let team_members = || {
+        input
+            .members
+            .iter()
+            .filter(|(_, team)| partition.team.as_ref().is_none_or(|owner| owner == *team))
+            .map(|(member, _)| member)
+    };
     let has_files = |member: &&NodeId| partition.nodes_with_files.contains(member);
     let is_available = |member: &&NodeId| !input.lost_members.contains(*member);
     let available_members: BTreeSet<&NodeId> =
@@ -262,8 +270,11 @@ fn fair_share(input: &PlacementInput, team: Option<&Team>) -> u64 {
     let team_members = || input.members.iter().filter(|(_, other)| team.is_none_or(|team| *other == team));
     let available_count = team_members().filter(|(member, _)| !input.lost_members.contains(*member)).count();
     let member_count = if available_count == 0 { team_members().count().max(1) } else { available_count } as u64;
-    let bytes =
-        input.partitions.iter().filter(|p| team.is_none() || p.team.as_ref() == team).fold(0u64, |sum, p| sum.saturating_add(p.csv_bytes));
+    let bytes = input
+        .partitions
+        .iter()
+        .filter(|p| team.is_none() || p.team.as_ref() == team)
+        .fold(0u64, |sum, p| sum.saturating_add(p.csv_bytes));
     match input.replicas {
         Replicas::All => bytes,
         Replicas::Count(count) => (bytes / member_count).saturating_mul(u64::from(count.max(1)).min(member_count)),

@@ -15,7 +15,7 @@ fn input(links: &str, leader: &str, members: &str, days: u32, replicas: Replicas
         id: PartitionId { date, digest: u128::from(i) },
         csv_bytes: 900_000 + (i * 7919) % 200_000,
         team: Some("t".into()),
-is_on_every_member: false,
+        is_on_every_member: false,
         nodes_with_files: nodes_with_files.clone(),
         is_fetchable: true,
         added_at_runtime: false,
@@ -234,7 +234,8 @@ fn membership_churn_moves_close_to_minimum() {
             let id = NodeId::from(format!("N{number}").as_str());
             let team_size = |team: &str| current.members.values().filter(|other| other.as_str() == team).count();
             let (team, leader) = if team_size("green") <= team_size("pink") { ("green", "B") } else { ("pink", "E") };
-            let replicas = 2 * current.partitions.iter().filter(|partition| partition.team == Some(team.into())).count();
+            let replicas =
+                2 * current.partitions.iter().filter(|partition| partition.team == Some(team.into())).count();
             minimum += replicas / (team_size(team) + 1);
             let mut next = current.clone();
             next.members.insert(id.clone(), team.into());

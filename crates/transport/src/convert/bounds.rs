@@ -7,9 +7,9 @@ use std::collections::BTreeSet;
 use std::fmt::Display;
 use std::time::Duration;
 
-use overlay_core::table::COLUMNS_MAX;
 use overlay_core::api::failure::Failure;
 use overlay_core::partition_id::DAY_BYTES_MAX;
+use overlay_core::table::COLUMNS_MAX;
 
 use crate::grpc_status::malformed;
 

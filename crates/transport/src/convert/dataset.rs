@@ -1,18 +1,16 @@
 //! Wire representation of dataset operations and of the replicated cluster state: the catalog, inventories and joined
 //! nodes.
 
-use overlay_cluster::datasets::Origin;
-use overlay_core::{TableSchema, observations};
 use overlay_cluster::datasets::{
-    CatalogSummary, ChangeId, ChangeSummary, DatasetEntry, DatasetPartition, EntryPatch, ProposalId, Receipt, Stamp,
-    VersionPatch, WriterId,
+    CatalogSummary, ChangeId, ChangeSummary, DatasetEntry, DatasetPartition, EntryPatch, Origin, ProposalId, Receipt,
+    Stamp, VersionPatch, WriterId,
 };
 use overlay_cluster::routing::inventory::{Inventory, KnownPartition, ListVersion, UNLISTED};
 use overlay_cluster::routing::{JoinState, JoinedNode, JoinedNodes};
 use overlay_core::api::failure::Failure;
 use overlay_core::api::reason::Reason;
 use overlay_core::row_counts::RowCounts;
-use overlay_core::{NodeId, PartitionId, Team};
+use overlay_core::{NodeId, PartitionId, TableSchema, Team, observations};
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::bounds::check_unique;
@@ -199,8 +197,6 @@ fn joined_from_wire(node: wire::JoinedNode) -> Result<(NodeId, JoinedNode), Fail
     };
     Ok((NodeId::from(node.id.as_str()), joined))
 }
-
-
 
 pub(crate) fn upload_fragment_to_wire(fragment: UploadFragment) -> wire::PartitionPiece {
     wire::PartitionPiece {

@@ -5,7 +5,6 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::{SystemTime, UNIX_EPOCH};
 
-use overlay_core::table::COLUMNS_MAX;
 use overlay_cluster::routing::ScanOrder;
 use overlay_cluster::routing::announcements::{Announcement, Load, NodeState, SyncReport, incarnation_max};
 use overlay_cluster::routing::inventory::{DatasetId, KnownPartition};
@@ -13,9 +12,9 @@ use overlay_cluster::routing::placement::Placement;
 use overlay_core::api::failure::Failure;
 use overlay_core::lengths::to_u32;
 use overlay_core::stats::{Bounds, ColumnStats, PartitionStats};
+use overlay_core::table::COLUMNS_MAX;
 use overlay_core::{Date, NodeId, PartitionId};
 
-use crate::wire::column_stats::Kind;
 use super::bounds::{check_cores, check_partition_size};
 use super::{Wire, list_to_wire, message, representation, required};
 use crate::grpc_status::malformed;
@@ -23,6 +22,7 @@ use crate::services::{
     AnnounceResponse, AnnouncementBatch, Hello, HelloResponse, JoinAcceptance, KeyRotation, LeaveOutcome, LinkKind,
 };
 use crate::wire;
+use crate::wire::column_stats::Kind;
 
 message! { Hello as wire::HelloRequest { process_id, incarnation, nonce, fingerprint, kind } }
 message! {
@@ -228,30 +228,32 @@ fn known_partition_from_wire(known: wire::KnownPartition) -> Result<KnownPartiti
 }
 
 fn stats_to_wire(stats: &PartitionStats) -> wire::Stats {
-let column = |(column, stats): (usize, &ColumnStats)| {
-let kind = match *stats {
-ColumnStats::Integers(Bounds { min, max }) => Kind::Integers(wire::IntBounds { min, max }),
-ColumnStats::Floats(Bounds { min, max }) => Kind::Floats(wire::FloatBounds { min, max }),
-ColumnStats::Texts(ref strings) => Kind::Strings(wire::Names { names: strings.to_vec() }),
-};
-wire::ColumnStats { column: to_u32(column), kind: Some(kind) }
-};
-wire::Stats { rows: stats.rows, columns: stats.columns().map(column).collect() }
+    let column = |(column, stats): (usize, &ColumnStats)| {
+        let kind = match *stats {
+            ColumnStats::Integers(Bounds { min, max }) => Kind::Integers(wire::IntBounds { min, max }),
+            ColumnStats::Floats(Bounds { min, max }) => Kind::Floats(wire::FloatBounds { min, max }),
+            ColumnStats::Texts(ref strings) => Kind::Strings(wire::Names { names: strings.to_vec() }),
+        };
+        wire::ColumnStats { column: to_u32(column), kind: Some(kind) }
+    };
+    wire::Stats { rows: stats.rows, columns: stats.columns().map(column).collect() }
 }
 
 /// Rejects invalid bounds, because pruning trusts the statistics.
 fn stats_from_wire(stats: wire::Stats) -> Result<PartitionStats, Failure> {
-let column = |wire::ColumnStats { column, kind }| {
-let stats = match kind.filter(|_| (column as usize) < COLUMNS_MAX) {
-Some(Kind::Integers(wire::IntBounds { min, max })) if min <= max => ColumnStats::Integers(Bounds { min, max }),
-Some(Kind::Floats(wire::FloatBounds { min, max })) if min <= max && min.is_finite() && max.is_finite() => {
-ColumnStats::Floats(Bounds { min, max })
-}
-Some(Kind::Strings(strings)) => ColumnStats::Texts(strings.names.into()),
-invalid => return Err(malformed(format!("invalid partition statistics for column {column}: {invalid:?}"))),
-};
-Ok((column as usize, stats))
-};
-let columns = stats.columns.into_iter().map(column).collect::<Result<Vec<_>, _>>()?;
-Ok(PartitionStats::from_columns(check_partition_size(stats.rows, "rows")?, columns))
+    let column = |wire::ColumnStats { column, kind }| {
+        let stats = match kind.filter(|_| (column as usize) < COLUMNS_MAX) {
+            Some(Kind::Integers(wire::IntBounds { min, max })) if min <= max => {
+                ColumnStats::Integers(Bounds { min, max })
+            }
+            Some(Kind::Floats(wire::FloatBounds { min, max })) if min <= max && min.is_finite() && max.is_finite() => {
+                ColumnStats::Floats(Bounds { min, max })
+            }
+            Some(Kind::Strings(strings)) => ColumnStats::Texts(strings.names.into()),
+            invalid => return Err(malformed(format!("invalid partition statistics for column {column}: {invalid:?}"))),
+        };
+        Ok((column as usize, stats))
+    };
+    let columns = stats.columns.into_iter().map(column).collect::<Result<Vec<_>, _>>()?;
+    Ok(PartitionStats::from_columns(check_partition_size(stats.rows, "rows")?, columns))
 }

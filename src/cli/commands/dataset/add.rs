@@ -149,9 +149,9 @@ async fn write(
     }
     let addition = DatasetAddition {
         name: arguments.name.clone(),
-schema: source.cache.manifest().schema.clone(),
-partitions,
-sources: BTreeSet::new(),
+        schema: source.cache.manifest().schema.clone(),
+        partitions,
+        sources: BTreeSet::new(),
         tags: arguments.tags.iter().cloned().collect(),
         team: arguments.team.as_deref().map(Team::from),
         replace,

@@ -240,7 +240,13 @@ impl ReplicaExchange {
     pub async fn replicate(&self, id: PartitionId) -> Result<bool, Failure> {
         let _permit = self.acquire_permit(&self.client_transfers)?;
         let team = self.node.membership.own_role().team;
-        if self.node.membership.catalog().entry(&id).is_none_or(|entry| entry.team.as_ref().is_some_and(|owner| *owner != team)) {
+        if self
+            .node
+            .membership
+            .catalog()
+            .entry(&id)
+            .is_none_or(|entry| entry.team.as_ref().is_some_and(|owner| *owner != team))
+        {
             return Err(self
                 .node
                 .fail(Reason::ReplicaUnavailable, format!("partition {id} does not belong to team {team}")));
