@@ -3,6 +3,7 @@
 
 use std::fs;
 use std::path::Path;
+use std::sync::Arc;
 
 use overlay_core::PartitionId;
 use overlay_core::api::reason::FailureKind;
