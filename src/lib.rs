@@ -29,6 +29,7 @@
 #![warn(clippy::self_named_module_files)]
 #![cfg_attr(test, allow(clippy::disallowed_methods))]
 
+pub mod air_quality;
 // `cli` and `node` own the clocks, tasks and threads, and pass them to the other modules.
 #[allow(clippy::disallowed_methods)]
 pub mod cli;

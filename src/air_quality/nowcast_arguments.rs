@@ -7,7 +7,7 @@ use datafusion::common::tree_node::Transformed;
 use datafusion::common::{DFSchema, Result, plan_err};
 use datafusion::logical_expr::{Expr, ExprSchemable, WindowFunctionDefinition};
 
-use crate::functions::nowcast::NAME;
+use super::nowcast::NAME;
 
 /// The column that determines whether a NowCast is defined for a row.
 const PARAMETER: &str = "parameter";

@@ -1,20 +1,79 @@
-//! Translates a range query's filters (parameter, concentration, dates, bounding box and others) into an expression.
+//! Translates a range query (parameter, concentration, dates, bounding box and other filters) into a table, a condition
+//! and a list of columns. It works on any table that has the columns of the filters in use.
 
 use datafusion::common::Result;
 use datafusion::functions::string::expr_fn::{btrim, contains, lower};
 use datafusion::logical_expr::{Expr, col, lit};
 use datafusion::scalar::ScalarValue;
+use overlay_cluster::routing::inventory::DatasetId;
 use overlay_core::Date;
-use overlay_core::api::request::RangeFilter;
+use overlay_core::api::request::{RangeFilter, default_table};
 use overlay_core::time_zone::TimeZone;
+use overlay_engine::exchange::leaf_reader::PinnedTable;
+use overlay_engine::functions::datetime::calendar::SECOND;
+use overlay_engine::functions::datetime::call;
+use overlay_engine::functions::datetime::zone_rules::ZoneRules;
+use overlay_engine::planning::session::{PlanError, TableQuery};
+use overlay_engine::planning::sql_error::unknown_table_message;
 
-use crate::exchange::leaf_reader::PinnedTable;
-use crate::functions::datetime::calendar::SECOND;
-use crate::functions::datetime::call;
-use crate::functions::datetime::zone_rules::ZoneRules;
+/// Resolves a range query against the tables. Dates and the hour are in `zone`.
+///
+/// # Errors
+/// [`PlanError::Invalid`] if the table or a column does not exist, or a column is listed twice.
+pub fn table_query(filter: &RangeFilter, tables: &[PinnedTable], zone: TimeZone) -> Result<TableQuery, PlanError> {
+    let (dataset, table) = resolve_table(filter, tables)?;
+    let (schema, condition) = (table.schema.arrow(), filter_expr(filter, table, zone)?);
+    let used_columns = condition.iter().flat_map(Expr::column_refs).map(|column| &column.name);
+    if let Some(column) = used_columns.filter(|column| schema.index_of(column).is_err()).min() {
+        let name = &table.name;
+        return Err(PlanError::Invalid(format!(
+            "this filter needs a column {column:?}, which table {name:?} does not have; use SQL instead"
+        )));
+    }
+    let mut columns = Vec::new();
+    for name in &filter.columns {
+        let column = schema.index_of(name).map_err(|_| {
+            let available = schema.fields().iter().map(|field| field.name().as_str()).collect::<Vec<_>>().join(", ");
+            PlanError::Invalid(format!("column {name:?} does not exist; available columns are {available}"))
+        })?;
+        if columns.contains(&column) {
+            return Err(PlanError::Invalid(format!("column {name:?} specified more than once")));
+        }
+        columns.push(column);
+    }
+    if columns.is_empty() {
+        columns.extend(0..schema.fields().len());
+    }
+    Ok(TableQuery { dataset, condition, columns })
+}
+
+/// Returns the table that a range query reads.
+///
+/// If the query names no table, this is the first configured dataset. If none is configured, it is the only dataset
+/// added at run time or, if there are several, the one named `observations`.
+fn resolve_table<'a>(
+    filter: &RangeFilter,
+    tables: &'a [PinnedTable],
+) -> Result<(DatasetId, &'a PinnedTable), PlanError> {
+    let visible_tables = || DatasetId::enumerate(tables).filter(|(_, table)| !table.is_hidden());
+    let table_names = || visible_tables().map(|(_, table)| &*table.name).collect::<Vec<_>>();
+    let find = |name: &str| visible_tables().find(|(_, table)| table.matches_name(name));
+    match &filter.table {
+        Some(name) => find(name).ok_or_else(|| PlanError::Invalid(unknown_table_message(name, &table_names()))),
+        None => {
+            let configured = visible_tables().find(|(_, table)| table.is_default);
+            configured.or_else(|| find(default_table(&table_names()))).ok_or_else(|| {
+                let table_names = table_names().join(", ");
+                PlanError::Invalid(format!(
+                    "no default table; choose one of {table_names} with --table (HTTP: table=NAME)"
+                ))
+            })
+        }
+    }
+}
 
 /// Returns the conditions as one expression, or `None` when every row matches. Dates and the hour are in `zone`.
-pub fn filter_expr(filter: &RangeFilter, table: &PinnedTable, zone: TimeZone) -> Result<Option<Expr>> {
+fn filter_expr(filter: &RangeFilter, table: &PinnedTable, zone: TimeZone) -> Result<Option<Expr>> {
     let mut conditions = Vec::new();
     if let Some(parameter) = &filter.parameter {
         conditions.push(parameter_condition(parameter, table));
@@ -77,4 +136,89 @@ fn parameter_condition(parameter: &str, table: &PinnedTable) -> Expr {
     // If no partition has the parameter, still compare with it instead of returning `false`. The plan then keeps its
     // leaf, whose coverage reports all partitions as pruned.
     condition.unwrap_or_else(|| col("parameter").eq(lit(parameter)))
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Arc;
+
+    use datafusion::common::ToDFSchema;
+    use datafusion::physical_expr::PhysicalExpr;
+    use datafusion::prelude::SessionContext;
+    use overlay_core::DateRange;
+    use overlay_core::api::request::{BoundingBox, RangeFilter};
+    use overlay_core::stats::{Bounds, ColumnStats, PartitionStats};
+    use overlay_engine::exchange::leaf_reader::PinnedPartition;
+    use overlay_engine::scan::predicate::build_pruning_predicate;
+    use overlay_engine::storage::statistics::PartitionBounds;
+    use overlay_ingest::schema::observations;
+
+    use super::*;
+
+    fn physical_predicate(filter: &RangeFilter, partitions: &[PinnedPartition]) -> Arc<dyn PhysicalExpr> {
+        let schema = Arc::clone(&observations()).to_dfschema().unwrap();
+        let table = PinnedTable::new("t", overlay_core::observations::table(), partitions.to_vec(), []);
+        let expr = filter_expr(filter, &table, Default::default()).unwrap().unwrap();
+        SessionContext::new().create_physical_expr(expr, &schema).unwrap()
+    }
+
+    fn partition(day: u8, parameters: &[&str], concentration: (f64, f64)) -> PinnedPartition {
+        let date = overlay_core::Date::new(2020, 8, day).unwrap();
+        let stats = PartitionStats::from_columns(
+            10,
+            [
+                (3, (ColumnStats::Texts(parameters.iter().map(|name| (*name).to_owned()).collect()))),
+                (2, (ColumnStats::Integers(Bounds { min: date.unix_seconds(), max: date.unix_seconds() + 82_800 }))),
+                (4, (ColumnStats::Floats(Bounds { min: concentration.0, max: concentration.1 }))),
+            ],
+        );
+        PinnedPartition { id: overlay_core::PartitionId { date, digest: 0 }, stats: Some(stats) }
+    }
+
+    #[test]
+    fn statistics_prune_partitions() {
+        let mut partitions = vec![
+            partition(10, &["CO", "PM2.5"], (0.0, 20.0)),
+            partition(14, &["CO", "pm2.5"], (0.0, 90.0)),
+            partition(15, &["CO"], (0.0, 90.0)),
+        ];
+        let check = |filter: &RangeFilter, partitions: &[PinnedPartition], expected: &[bool]| {
+            let predicate = physical_predicate(filter, partitions);
+            let schema = observations();
+            let pruning = build_pruning_predicate(&predicate, &schema).expect("the predicate supports pruning");
+            let partitions = partitions.iter().map(|partition| partition.stats.as_ref()).collect();
+            let bounds = PartitionBounds { schema: &schema, partitions };
+            assert_eq!(pruning.prune(&bounds).unwrap(), expected, "{predicate}");
+        };
+        let range = |min, max| RangeFilter { min: Some(min), max: Some(max), ..RangeFilter::default() };
+        check(&range(30.0, 40.0), &partitions, &[false, true, true]);
+        check(&range(20.0, 20.0), &partitions, &[true, true, true]);
+        check(&range(95.0, 99.0), &partitions, &[false, false, false]);
+        let parameter = RangeFilter { parameter: Some("Pm2.5".into()), ..RangeFilter::default() };
+        check(&parameter, &partitions, &[true, true, false]);
+        let parse_date = |text: &str| text.parse().unwrap();
+        let dates = DateRange { from: parse_date("20200814"), to: parse_date("20200814") };
+        check(&RangeFilter { dates: Some(dates), ..RangeFilter::default() }, &partitions, &[false, true, false]);
+        partitions[0].stats = None;
+        check(&range(95.0, 99.0), &partitions, &[true, false, false]);
+    }
+
+    #[test]
+    fn bounding_box_across_antimeridian_matches_both_sides() {
+        let partitions = [(165.0, 179.0), (-180.0, -170.0), (-124.5, -67.0), (-124.5, 178.0)].map(|(min, max)| {
+            let mut partition = partition(10, &["CO"], (0.0, 20.0));
+            let stats = partition.stats.take().unwrap();
+            let existing = stats.columns().map(|(column, stats)| (column, stats.clone()));
+            let longitude = (1, (ColumnStats::Floats(Bounds { min, max })));
+            partition.stats = Some(PartitionStats::from_columns(stats.rows, existing.chain([longitude])));
+            partition
+        });
+        let bbox = BoundingBox { south: 50.0, west: 170.0, north: 55.0, east: -170.0 };
+        let predicate = physical_predicate(&RangeFilter { bbox: Some(bbox), ..RangeFilter::default() }, &partitions);
+        let schema = observations();
+        let partitions = partitions.iter().map(|partition| partition.stats.as_ref()).collect();
+        let bounds = PartitionBounds { schema: &schema, partitions };
+        let pruning = build_pruning_predicate(&predicate, &schema).expect("the predicate supports pruning");
+        assert_eq!(pruning.prune(&bounds).unwrap(), [true, true, false, true], "{predicate}");
+    }
 }

@@ -66,6 +66,7 @@ use super::services::peer::PeerApi;
 use super::services::status::StatusView;
 use super::services::trace::Tracer;
 use super::{Node, NodeError, fingerprint};
+use crate::air_quality;
 use crate::config::{Config, HttpPort, ProcessConfig, join_host_port};
 use crate::delivery::spill::SpillBudget;
 use crate::delivery::store::{ResultStore, StoreLimits};
@@ -401,7 +402,8 @@ fn query_runner(
     let sql = SqlThreads::start(environment.threads, threads, Arc::clone(clock));
     let memory = usize::try_from(config.limits.memory_bytes_max).unwrap_or(usize::MAX);
     // Use at least two DataFusion partitions: with one, parallel plans would have a different shape for no gain.
-    let engine = Engine::new(memory, threads.max(2)).map_err(|error| startup_error(&error))?;
+    let engine =
+        Engine::new(memory, threads.max(2), air_quality::extension()).map_err(|error| startup_error(&error))?;
     let cache = environment.shares_host_resources.then(|| HostCache::join(config)).flatten();
     let relay = Arc::new(ScanRelay {
         node_id: node.me().clone(),

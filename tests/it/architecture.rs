@@ -6,9 +6,10 @@ use std::path::Path;
 
 /// The modules of the top crate, and the other modules that each may import.
 const LAYERS: &[(&str, &[&str])] = &[
-    ("cli", &["config", "leader", "node"]),
-    ("node", &["config", "delivery", "frontend", "leader", "rpc"]),
+    ("cli", &["air_quality", "config", "leader", "node"]),
+    ("node", &["air_quality", "config", "delivery", "frontend", "leader", "rpc"]),
     ("leader", &["delivery"]),
+    ("air_quality", &[]),
     ("config", &[]),
     ("delivery", &[]),
     ("frontend", &[]),
@@ -140,11 +141,8 @@ fn only_air_quality_code_names_columns() {
         "ingest/",
         "src/cli/",
         "src/frontend/http/parameters.rs",
-        "crates/core/src/stats.rs",
-        "crates/transport/src/convert/membership.rs",
-        "crates/engine/src/functions/air_quality.rs",
-        "crates/engine/src/planning/range_filter.rs",
-        "crates/engine/src/planning/sql/nowcasts.rs",
+        "src/air_quality/",
+        "crates/core/src/observations.rs",
         "crates/engine/src/planning/sql/table_functions.rs",
     ];
     assert_confined(&names.iter().map(String::as_str).collect::<Vec<_>>(), &allowed);

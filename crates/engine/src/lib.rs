@@ -7,7 +7,7 @@
 //! - [`scan`] evaluates scans on local zones as many small jobs on a caller-supplied executor.
 //! - [`aggregation`] defines and merges the partial aggregates that scanning nodes return instead of rows.
 //! - [`exchange`] transfers rows from other nodes: the leaf reader, the relay on each hop, and zone deduplication.
-//! - [`planning`] plans range queries and SQL. All plans read observations through the same leaf operator.
+//! - [`planning`] plans queries. All plans read tables through the same leaf operator.
 //! - [`execution`] runs plans in fair time slices and accounts for their memory.
 //! - [`functions`] defines the SQL functions that supplement or replace DataFusion's.
 //! - [`range_predicate`] evaluates simple predicates without DataFusion, and [`wire_predicate`] serializes arbitrary

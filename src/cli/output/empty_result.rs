@@ -202,7 +202,7 @@ impl QueryExecutor<'_> {
     }
 
     /// Runs a query and returns its first `limit` rows as strings, or `None` if it fails.
-    async fn query_rows(self, query: QueryKind, limit: u64) -> Option<Vec<Vec<String>>> {
+    pub async fn query_rows(self, query: QueryKind, limit: u64) -> Option<Vec<Vec<String>>> {
         let mut rows = Vec::new();
         match self {
             QueryExecutor::Leader(client, time_zone) => {

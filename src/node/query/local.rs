@@ -33,6 +33,7 @@ use overlay_scheduler::executor::Clock;
 use rayon::prelude::*;
 
 use super::failure::{execution_failure, plan_failure};
+use crate::air_quality;
 use crate::config::Config;
 use crate::leader::coverage_check::verify;
 use crate::leader::unassigned_days::{UnassignedDay, UnassignedDaySet};
@@ -87,7 +88,8 @@ impl LocalQueryEngine {
         let engine_error = |error: &dyn std::fmt::Display| NodeError::Engine(error.to_string());
 
         let threads = std::thread::available_parallelism().map_or(1, usize::from);
-        let engine = Engine::new(memory_bytes_max, threads.max(2)).map_err(|error| engine_error(&error))?;
+        let engine = Engine::new(memory_bytes_max, threads.max(2), air_quality::extension())
+            .map_err(|error| engine_error(&error))?;
         let started = Instant::now();
         let clock: Clock = Arc::new(move || Moment::after(started.elapsed()));
         let relay = Arc::new(ScanRelay {
@@ -151,7 +153,9 @@ impl LocalQueryEngine {
             scan_path,
             meter: Arc::default(),
         });
-        let plan = self.engine.plan(&context, kind, selection).await.map_err(|error| plan_failure(error, me))?;
+        let query = air_quality::engine_query(kind, &self.tables, selection.time_zone)
+            .map_err(|error| plan_failure(error, me))?;
+        let plan = self.engine.plan(&context, &query, selection).await.map_err(|error| plan_failure(error, me))?;
         let planning_time = (self.relay.clock)().since(start);
         let schema = plan.schema();
         on_batch(&schema, None)?;

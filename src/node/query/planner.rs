@@ -30,6 +30,7 @@ use overlay_scheduler::cancellation::{CancelReason, CancelToken};
 
 use super::billing::Billing;
 use super::failure::{deadline_failure, plan_failure};
+use crate::air_quality;
 use crate::leader::catalog_snapshot::CatalogSnapshot;
 use crate::node::membership::{AGREEMENT_TIMEOUT, MembershipView, STARTUP_GRACE};
 use crate::node::runtime::context::NodeContext;
@@ -141,7 +142,11 @@ impl QueryPlanner {
                     time_zone: spec.time_zone,
                     parameters_only: spec.parameters_only,
                 };
-                let (plan, cpu) = self.billing.measure_cpu(self.engine.plan(&context, &spec.kind, selection)).await;
+                let planning = async {
+                    let query = air_quality::engine_query(&spec.kind, &context.tables, spec.time_zone)?;
+                    self.engine.plan(&context, &query, selection).await
+                };
+                let (plan, cpu) = self.billing.measure_cpu(planning).await;
                 drop(slice);
                 self.billing.bill_planning(id, cpu);
                 plan.map_err(|error| match cancel.reason() {

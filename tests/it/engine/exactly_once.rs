@@ -131,7 +131,7 @@ fn seeds() -> impl Iterator<Item = u64> {
 }
 
 fn engine() -> Engine {
-    Engine::new(1 << 20, 1).expect("the engine can be created")
+    Engine::new(1 << 20, 1, Default::default()).expect("the engine can be created")
 }
 
 /// A guard that prints the seed if the test panics.

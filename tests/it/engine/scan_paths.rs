@@ -15,7 +15,6 @@ use overlay::rpc::peer_link::PeerLinks;
 use overlay_cluster::routing::assignment::{NodeView, Snapshot};
 use overlay_cluster::routing::{Graph, Load, forwarding};
 use overlay_core::api::query_id::QueryId;
-use overlay_core::api::request::QueryKind;
 use overlay_core::moment::Moment;
 use overlay_core::time_zone::TimeZone;
 use overlay_core::{DateRange, NodeId, Role};
@@ -26,6 +25,7 @@ use overlay_engine::message::{NodeInstance, ScanPath};
 use overlay_engine::planning::plan_cache::{PLANS_BYTES_MAX, PLANS_MAX, RowSelection};
 use overlay_engine::planning::query_plan::QueryPlan;
 use overlay_engine::planning::session::Engine;
+use overlay_engine::planning::session::Query;
 use overlay_engine::storage::disk_partition::PartitionOnDisk;
 use overlay_engine::storage::store::{MemoryPartition, Store};
 use overlay_ingest::airnow::generate::{GenerateOptions, generate};
@@ -114,7 +114,7 @@ fn with_edge_case_values(partition: Partition, high_cardinality: bool, random: &
 }
 
 pub(crate) fn engine() -> Engine {
-    Engine::new(64 << 20, 2).expect("the engine can be created")
+    Engine::new(64 << 20, 2, overlay::air_quality::extension()).expect("the engine can be created")
 }
 
 pub(crate) fn pin_partition(partition: &Partition) -> PinnedPartition {
@@ -245,7 +245,7 @@ impl SingleNodeFixture {
             meter: Arc::default(),
         });
         let selection = RowSelection { time_zone: self.time_zone, ..RowSelection::default() };
-        let plan = self.engine.plan(&context, &QueryKind::Sql(sql.to_owned()), selection).await;
+        let plan = self.engine.plan(&context, &Query::Sql(sql), selection).await;
         Ok((context, plan.map_err(|error| error.to_string())?))
     }
 

@@ -3,7 +3,6 @@
 //! - [`checked_arithmetic`] and [`checked_sum`] detect integer overflow.
 //! - [`datetime`] provides date and time functions, and [`interval_multiply`] multiplies intervals.
 //! - [`distance`] computes great-circle distances.
-//! - [`air_quality`] and [`nowcast`] compute the Air Quality Index and the NowCast average.
 //! - [`sliding_window`] aggregates over moving window frames.
 //! - [`moments`] computes variances, correlations and regressions.
 //! - [`canonical`] converts equal values to one representation.
@@ -12,7 +11,6 @@
 //! - [`opaque`] hides an expression from the optimizer.
 //! - [`wrapped_function`], [`finalized_accumulator`] and `strict` are helpers for defining functions.
 
-pub mod air_quality;
 pub mod canonical;
 pub mod checked_arithmetic;
 pub mod checked_sum;
@@ -21,7 +19,6 @@ pub mod distance;
 pub mod finalized_accumulator;
 pub mod interval_multiply;
 pub mod moments;
-pub mod nowcast;
 pub mod opaque;
 pub mod sliding_window;
 mod strict;

@@ -9,9 +9,10 @@ use std::sync::{Arc, LazyLock};
 use datafusion::execution::SessionStateDefaults as Defaults;
 use datafusion::logical_expr::{AggregateUDF, LogicalPlan, ScalarUDF};
 
+use super::extension::Extension;
 use super::sql;
 use crate::functions::string_limits::GROWTH_BY_FUNCTION;
-use crate::functions::{air_quality, datetime, distance, nowcast};
+use crate::functions::{datetime, distance};
 
 /// DataFusion's scalar functions whose output is no larger than their input, or only a few bytes. Other functions are
 /// allowed only with a size limit ([`GROWTH_BY_FUNCTION`]).
@@ -35,17 +36,21 @@ const WINDOWS: &str = "cume_dist dense_rank lag lead ntile percent_rank rank row
 
 /// Returns the scalar functions that Overlay adds to DataFusion's.
 pub fn overlay_scalar_functions() -> impl Iterator<Item = Arc<ScalarUDF>> {
-    sql::functions().chain([distance::function()]).chain(air_quality::functions()).chain(datetime::functions())
+    sql::functions().chain([distance::function()]).chain(datetime::functions())
 }
 
 /// Returns the names of the allowed functions other than [`overlay_scalar_functions`].
 pub fn listed_function_names<'a>() -> impl Iterator<Item = &'a str> {
-    let names = [SCALARS, AGGREGATES, WINDOWS, nowcast::NAME].into_iter().flat_map(str::split_whitespace);
+    let names = [SCALARS, AGGREGATES, WINDOWS].into_iter().flat_map(str::split_whitespace);
     names.chain(GROWTH_BY_FUNCTION.map(|(name, _)| name))
 }
 
 /// Returns whether a plan may call the function. `name` must be its primary name, not an alias.
-pub fn is_function_allowed(name: &str) -> bool {
+pub fn is_function_allowed(name: &str, extension: &Extension) -> bool {
+    is_listed(name) || extension.function_names().any(|added| added == name)
+}
+
+fn is_listed(name: &str) -> bool {
     static NAMES: LazyLock<HashSet<String>> = LazyLock::new(|| {
         listed_function_names()
             .map(str::to_owned)
@@ -62,7 +67,7 @@ pub fn is_denied(name: &str) -> bool {
             (Defaults::default_scalar_functions(), Defaults::default_higher_order_functions());
         let scalars = scalars.iter().map(|function| (function.name(), function.aliases()));
         let functions = scalars.chain(higher_order.iter().map(|function| (function.name(), function.aliases())));
-        let denied = functions.filter(|(name, _)| !is_function_allowed(name));
+        let denied = functions.filter(|(name, _)| !is_listed(name));
         denied.flat_map(|(name, aliases)| aliases.iter().cloned().chain([name.to_owned()])).collect()
     });
     NAMES.contains(name)
@@ -104,7 +109,7 @@ mod tests {
         for function in datafusion::functions_nested::all_default_nested_functions() {
             names.remove(function.name());
         }
-        let excluded: Vec<&String> = names.iter().filter(|name| !is_function_allowed(name)).collect();
+        let excluded: Vec<&String> = names.iter().filter(|name| !is_listed(name)).collect();
         assert_eq!(excluded, ["lpad", "named_struct", "repeat", "rpad", "struct"]);
     }
 }

@@ -26,12 +26,11 @@ use datafusion::physical_plan::projection::ProjectionExec;
 use datafusion::sql::parser::Statement;
 use datafusion::sql::sqlparser::ast;
 use overlay_cluster::routing::DatasetId;
-use overlay_core::api::request::RangeFilter;
 use overlay_core::time_zone::TimeZone;
 
 use super::leaf::OverlayScanExec;
-use super::range_filter::filter_expr;
 use super::row_count::RowCountExec;
+use super::session::TableQuery;
 use super::sql::column_scope::normalize_ident;
 use super::sql_policy;
 use super::time_ranges::to_time_ranges;
@@ -48,6 +47,16 @@ pub struct FastPathQuery {
     columns: DFSchemaRef,
     selection: FastPathSelection,
     condition: Option<Expr>,
+}
+
+impl FastPathQuery {
+    /// Converts a query on one of `tables`.
+    pub fn from_table_query(query: &TableQuery, tables: &[PinnedTable]) -> Option<FastPathQuery> {
+        let TableQuery { dataset, condition, columns } = query.clone();
+        let selection = FastPathSelection::Columns(columns);
+        let columns = Arc::clone(dataset.get_in(tables)?.schema.arrow()).to_dfschema_ref().ok()?;
+        Some(FastPathQuery { dataset, columns, selection, condition })
+    }
 }
 
 #[derive(Debug)]
@@ -120,31 +129,6 @@ impl FastPathPlanner {
         Some(FastPathSelection::Columns(
             names.iter().map(|name| column_index(name, schema)).collect::<Option<Vec<_>>>()?,
         ))
-    }
-
-    /// Recognizes a range query on `dataset`. Returns `None` if it lists an unknown or duplicate column.
-    pub fn recognize_range(
-        &self,
-        dataset: DatasetId,
-        filter: &RangeFilter,
-        table: &PinnedTable,
-        zone: TimeZone,
-    ) -> Option<FastPathQuery> {
-        let schema = table.schema.arrow();
-        let mut columns = Vec::new();
-        for name in &filter.columns {
-            let column = schema.index_of(name).ok()?;
-            if columns.contains(&column) {
-                return None;
-            }
-            columns.push(column);
-        }
-        if columns.is_empty() {
-            columns.extend(0..schema.fields().len());
-        }
-        let condition = filter_expr(filter, table, zone).ok()?;
-        let selection = FastPathSelection::Columns(columns);
-        Some(FastPathQuery { dataset, columns: Arc::clone(schema).to_dfschema_ref().ok()?, selection, condition })
     }
 
     /// Builds the physical plan. No request is sent yet.

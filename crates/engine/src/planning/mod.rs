@@ -1,7 +1,7 @@
-//! Turns range queries and SQL into physical plans over leaves.
+//! Turns SQL and table queries into physical plans over leaves.
 //!
-//! - [`session`] plans SQL and range queries ([`range_filter`]), and [`query_plan`] executes the result. [`fast_path`]
-//!   plans the most common queries, and [`plan_cache`] caches plans.
+//! - [`session`] plans queries, and [`query_plan`] executes the result. [`fast_path`] plans the most common queries,
+//!   and [`plan_cache`] caches plans. An [`extension`] adds the functions of a subject area.
 //! - [`sql_policy`] decides which SQL is accepted, based on the [`allow_list`]. [`sql_rejection`] and [`sql_error`]
 //!   produce the error messages.
 //! - [`sql`] rewrites statements where DataFusion deviates from SQL semantics. [`sql_parameters`] binds parameter
@@ -26,6 +26,7 @@ pub mod compared_strings;
 pub mod deterministic_order;
 pub mod estimate;
 pub mod exchange_strategy;
+pub mod extension;
 pub mod fast_path;
 pub mod hash_window;
 pub mod information_schema;
@@ -36,7 +37,6 @@ pub mod plan_cache;
 mod plan_search;
 pub mod query_plan;
 pub mod query_tables;
-pub mod range_filter;
 pub mod row_count;
 pub mod session;
 pub mod sql;

@@ -1,4 +1,4 @@
-//! Configures DataFusion and plans range queries and SQL.
+//! Configures DataFusion and plans queries.
 //!
 //! Each query has its own session. All sessions of a process share one runtime environment, which has a memory pool,
 //! does not spill to disk, and has an empty object-store registry so that no file can be read.
@@ -21,7 +21,7 @@ use datafusion::execution::object_store::ObjectStoreRegistry;
 use datafusion::execution::runtime_env::{RuntimeEnv, RuntimeEnvBuilder};
 use datafusion::execution::{SessionState, SessionStateBuilder, TaskContext};
 use datafusion::logical_expr::planner::ExprPlanner;
-use datafusion::logical_expr::{Expr, LogicalPlan, LogicalPlanBuilder, cast, col};
+use datafusion::logical_expr::{Expr, LogicalPlan, LogicalPlanBuilder, cast};
 use datafusion::physical_optimizer::optimizer::PhysicalOptimizer;
 use datafusion::physical_plan::ExecutionPlan;
 use datafusion::physical_plan::analyze::AnalyzeExec;
@@ -31,29 +31,29 @@ use futures::FutureExt;
 use object_store::ObjectStore;
 use overlay_cluster::routing::DatasetId;
 use overlay_columnar::decode_dictionaries::plain_schema;
-use overlay_core::api::request::{CATALOG, QueryKind, RangeFilter, SCHEMA, default_table};
+use overlay_core::api::request::{CATALOG, SCHEMA};
 use overlay_core::time_zone::TimeZone;
 use parking_lot::Mutex;
 
 use super::deterministic_order::with_deterministic_order;
 use super::exchange_strategy::{ExchangeStrategy, TreeExchange, physical_rule};
-use super::fast_path::FastPathPlanner;
+use super::extension::Extension;
+use super::fast_path::{FastPathPlanner, FastPathQuery};
 use super::output_types::{in_time_zone, with_integer_fields};
 use super::parameter_types::{self, ParameterOperands};
 use super::plan_cache::{PlanCache, PlanKey, RowSelection, is_repeatable};
 use super::plan_search::any_node;
 use super::query_plan::{EarlyStopCauses, QueryPlan, register_leaves, unwrap_lone_leaf};
 use super::query_tables::{NamedSchema, QueryTable, QueryTables};
-use super::range_filter::filter_expr;
-use super::sql_error::{StatementError, planner_message, unknown_table_message};
+use super::sql_error::{StatementError, planner_message};
 use super::sql_rejection::SqlRejection;
 use super::string_views::{with_dictionaries, with_views};
 use super::{allow_list, hash_window, information_schema, sql_policy};
-use crate::exchange::leaf_reader::{PinnedTable, QueryContext};
+use crate::exchange::leaf_reader::QueryContext;
 use crate::execution::metered_memory::with_metered_pool;
 use crate::functions::interval_multiply::IntervalMultiplyPlanner;
+use crate::functions::string_limits;
 use crate::functions::string_reservations::FunctionMemory;
-use crate::functions::{nowcast, string_limits};
 use crate::message::ScanPath;
 use crate::planning::sql::bounded_rules::{bounded_rules, with_cancellation};
 use crate::planning::sql::decimals::DecimalOperators;
@@ -74,6 +74,23 @@ const PARALLEL_JOIN_ROWS_MIN: f64 = 300_000.0;
 /// The minimum row count for parallel execution of a plan with a window, whose sort takes several times as long per
 /// row.
 const PARALLEL_WINDOW_ROWS_MIN: f64 = 100_000.0;
+
+/// A query to plan.
+#[derive(Debug, Clone)]
+pub enum Query<'a> {
+    Sql(&'a str),
+    Table(Box<TableQuery>),
+}
+
+/// Selects rows and columns of one table, without SQL.
+#[derive(Debug, Clone)]
+pub struct TableQuery {
+    pub dataset: DatasetId,
+    /// A condition on the table's columns, or `None` for all rows.
+    pub condition: Option<Expr>,
+    /// The indices of distinct columns, in the order of the result.
+    pub columns: Vec<usize>,
+}
 
 /// The reason that a query could not be planned.
 #[derive(Debug, thiserror::Error)]
@@ -128,6 +145,7 @@ pub struct Engine {
     /// The template for per-query sessions. It has the functions and rules but no tables.
     state: SessionState,
     task_context: Arc<TaskContext>,
+    extension: Extension,
     fast_path: FastPathPlanner,
     plan_cache: PlanCache,
     /// The metadata schemas for the most recently used list of tables.
@@ -136,18 +154,19 @@ pub struct Engine {
 
 impl Engine {
     /// Creates an engine. `memory_bytes_max` limits the total memory of all plans in the process.
-    pub fn new(memory_bytes_max: usize, target_partitions: usize) -> Result<Engine> {
+    pub fn new(memory_bytes_max: usize, target_partitions: usize, extension: Extension) -> Result<Engine> {
         let runtime = RuntimeEnvBuilder::new()
             .with_memory_pool(Arc::new(FairSpillPool::new(memory_bytes_max)))
             .with_disk_manager_builder(DiskManagerBuilder::default().with_mode(DiskManagerMode::Disabled))
             .with_object_store_registry(Arc::new(EmptyStoreRegistry))
             .build_arc()?;
-        let state = session_state(runtime, target_partitions, &TreeExchange);
-        let task_context = Arc::new(allowed_functions_context(&state));
+        let state = session_state(runtime, target_partitions, &TreeExchange, &extension);
+        let task_context = Arc::new(allowed_functions_context(&state, &extension));
         let fast_path = FastPathPlanner::default();
         Ok(Engine {
             state,
             task_context,
+            extension,
             fast_path,
             plan_cache: PlanCache::default(),
             metadata_cache: Mutex::default(),
@@ -187,15 +206,15 @@ impl Engine {
     pub async fn plan(
         &self,
         context: &Arc<QueryContext>,
-        query: &QueryKind,
+        query: &Query<'_>,
         selection: RowSelection,
     ) -> Result<QueryPlan, PlanError> {
         // DataFusion counts rows in signed 64-bit integers, so treat a larger limit as none.
         let limit = selection.limit.filter(|limit| i64::try_from(*limit).is_ok());
         let selection = RowSelection { limit, ..selection };
         let statement = match query {
-            QueryKind::Range(_) => None,
-            QueryKind::Sql(sql) => Some(sql_policy::parse(sql, &context.tables)?),
+            Query::Table(_) => None,
+            Query::Sql(sql) => Some(sql_policy::parse(sql, &context.tables)?),
         };
         let allows_fast_path = !selection.fixed_order && !selection.parameters_only;
         let fast_plan = self.plan_fast_path(context, query, statement.as_ref(), selection).filter(|_| allows_fast_path);
@@ -211,7 +230,7 @@ impl Engine {
             rows_estimate = leaf.rows_estimate();
             partitions.extend(leaf.partitions());
         })?;
-        if matches!(query, QueryKind::Sql(_)) {
+        if matches!(query, Query::Sql(_)) {
             rows_estimate = None;
         }
         let rows_estimate = rows_estimate.map(|rows| limit.map_or(rows, |limit| rows.min(limit)));
@@ -235,7 +254,7 @@ impl Engine {
     fn plan_fast_path(
         &self,
         context: &Arc<QueryContext>,
-        query: &QueryKind,
+        query: &Query<'_>,
         statement: Option<&Statement>,
         RowSelection { limit, time_zone, .. }: RowSelection,
     ) -> Option<Arc<dyn ExecutionPlan>> {
@@ -244,11 +263,8 @@ impl Engine {
             return None;
         }
         let recognized = match (query, statement) {
-            (QueryKind::Range(filter), _) => {
-                let dataset = resolve_dataset(filter, &context.tables).ok()?;
-                self.fast_path.recognize_range(dataset, filter, dataset.get_in(&context.tables)?, time_zone)?
-            }
-            (QueryKind::Sql(_), statement) => self.fast_path.recognize_sql(statement?, &context.tables, &self.state)?,
+            (Query::Table(query), _) => FastPathQuery::from_table_query(query, &context.tables)?,
+            (Query::Sql(_), statement) => self.fast_path.recognize_sql(statement?, &context.tables, &self.state)?,
         };
         self.fast_path.plan(&recognized, context, &self.state, limit, time_zone)
     }
@@ -258,7 +274,7 @@ impl Engine {
     async fn plan_full(
         &self,
         context: &Arc<QueryContext>,
-        query: &QueryKind,
+        query: &Query<'_>,
         statement: Option<Statement>,
         selection: RowSelection,
     ) -> Result<PhysicalPlan, PlanError> {
@@ -285,7 +301,7 @@ impl Engine {
     async fn plan_once(
         &self,
         context: &Arc<QueryContext>,
-        query: &QueryKind,
+        query: &Query<'_>,
         statement: Option<Statement>,
         representation: StringRepresentation,
         selection: RowSelection,
@@ -294,19 +310,19 @@ impl Engine {
         let mut state = self.session(&tables, representation)?;
         state.config_mut().options_mut().execution.time_zone = Some(selection.time_zone.name().to_owned());
         let key = match query {
-            QueryKind::Sql(sql) => Some(PlanKey { sql: sql.clone(), selection }),
-            QueryKind::Range(_) => None,
+            Query::Sql(sql) => Some(PlanKey { sql: sql.to_string(), selection }),
+            Query::Table(_) => None,
         };
         let cached = key.as_ref().and_then(|key| self.plan_cache.get(key, &tables));
         let (optimized, unoptimized) = match cached {
             Some(cached) => (cached, None),
             None => {
                 let logical = match (query, statement) {
-                    (QueryKind::Range(filter), _) => {
-                        plan_range(&tables, resolve_dataset(filter, &context.tables)?, filter, selection.time_zone)?
+                    (Query::Table(query), _) => plan_table_query(&tables, query)?,
+                    (Query::Sql(sql), Some(statement)) => {
+                        plan_sql(&state, &self.extension, &tables, sql, statement).await?
                     }
-                    (QueryKind::Sql(sql), Some(statement)) => plan_sql(&state, &tables, sql, statement).await?,
-                    (QueryKind::Sql(_), None) => {
+                    (Query::Sql(_), None) => {
                         return Err(PlanError::Failed("SQL query has no parsed statement".to_owned()));
                     }
                 };
@@ -391,81 +407,32 @@ impl Engine {
 /// Builds and validates the logical plan of a parsed statement. `sql` is used only in error messages.
 async fn plan_sql(
     session: &SessionState,
+    extension: &Extension,
     tables: &QueryTables,
     sql: &str,
     statement: Statement,
 ) -> Result<LogicalPlan, PlanError> {
     let planned = session.statement_to_plan(statement).await;
-    let logical =
-        planned.map_err(|error| match StatementError::from_planner_error(error.find_root(), &tables.names()) {
+    let logical = planned.map_err(|error| {
+        match StatementError::from_planner_error(error.find_root(), &tables.names(), extension) {
             Some(statement_error) => PlanError::Invalid(statement_error.with_excerpt(sql)),
             None => error.into(),
-        })?;
+        }
+    })?;
     let logical = lowering::lower(logical)?;
     let read_only = SQLOptions::new().with_allow_ddl(false).with_allow_dml(false).with_allow_statements(false);
     read_only.verify_plan(&logical)?;
-    sql_policy::check_plan(&logical)?;
+    sql_policy::check_plan(&logical, extension)?;
     Ok(with_integer_fields(logical)?)
 }
 
-/// Returns the dataset that a range query reads.
-///
-/// If the query names no table, this is the first configured dataset. If none is configured, it is the only dataset
-/// added at run time or, if there are several, the one named `observations`.
-fn resolve_dataset(filter: &RangeFilter, tables: &[PinnedTable]) -> Result<DatasetId, PlanError> {
-    if let (None, Some((dataset, _))) =
-        (&filter.table, DatasetId::enumerate(tables).find(|(_, table)| table.is_default))
-    {
-        return Ok(dataset);
-    }
-    let visible_tables = || DatasetId::enumerate(tables).filter(|(_, table)| !table.is_hidden());
-    let table_names = || visible_tables().map(|(_, table)| &*table.name).collect::<Vec<_>>();
-    let find = |name: &str| visible_tables().find(|(_, table)| table.matches_name(name)).map(|(dataset, _)| dataset);
-    match &filter.table {
-        Some(name) => find(name).ok_or_else(|| PlanError::Invalid(unknown_table_message(name, &table_names()))),
-        None => find(default_table(&table_names())).ok_or_else(|| {
-            let table_names = table_names().join(", ");
-            PlanError::Invalid(format!("no default table; choose one of {table_names} with --table (HTTP: table=NAME)"))
-        }),
-    }
-}
-
-fn plan_range(
-    tables: &QueryTables,
-    dataset: DatasetId,
-    filter: &RangeFilter,
-    zone: TimeZone,
-) -> Result<LogicalPlan, PlanError> {
-    let missing = || PlanError::Failed("dataset has no table".to_owned());
-    let entry = tables.by_dataset(dataset).ok_or_else(missing)?;
-    let schema = entry.table.schema();
+fn plan_table_query(tables: &QueryTables, query: &TableQuery) -> Result<LogicalPlan, PlanError> {
+    let entry = tables.by_dataset(query.dataset).ok_or_else(|| PlanError::Failed("dataset has no table".to_owned()))?;
     let mut builder = LogicalPlanBuilder::scan(&*entry.name, entry.source(), None)?;
-    if let Some(condition) = filter_expr(filter, entry.table.pinned(), zone)? {
-        if let Some(column) =
-            condition.column_refs().into_iter().filter(|column| schema.index_of(&column.name).is_err()).min()
-        {
-            let (table, column) = (&entry.name, &column.name);
-            return Err(PlanError::Invalid(format!(
-                "this filter needs a column {column:?}, which table {table:?} does not have; use SQL instead"
-            )));
-        }
-        builder = builder.filter(condition)?;
+    if let Some(condition) = &query.condition {
+        builder = builder.filter(condition.clone())?;
     }
-    if !filter.columns.is_empty() {
-        for (index, name) in filter.columns.iter().enumerate() {
-            if schema.index_of(name).is_err() {
-                let available =
-                    schema.fields().iter().map(|field| field.name().as_str()).collect::<Vec<_>>().join(", ");
-                let message = format!("column {name:?} does not exist; available columns are {available}");
-                return Err(PlanError::Invalid(message));
-            }
-            if filter.columns[..index].contains(name) {
-                return Err(PlanError::Invalid(format!("column {name:?} specified more than once")));
-            }
-        }
-        builder = builder.project(filter.columns.iter().map(|name| col(name.as_str())))?;
-    }
-    Ok(builder.build()?)
+    Ok(builder.select(query.columns.iter().copied())?.build()?)
 }
 
 /// Returns a view of the table with its dictionary columns cast to plain strings.
@@ -493,7 +460,12 @@ fn is_rule_enabled(rule: &str) -> bool {
     !is_from_statistics && !is_filter_pushdown
 }
 
-fn session_state(runtime: Arc<RuntimeEnv>, target_partitions: usize, exchange: &dyn ExchangeStrategy) -> SessionState {
+fn session_state(
+    runtime: Arc<RuntimeEnv>,
+    target_partitions: usize,
+    exchange: &dyn ExchangeStrategy,
+    extension: &Extension,
+) -> SessionState {
     let mut config = SessionConfig::new()
         .with_target_partitions(target_partitions)
         .with_information_schema(false)
@@ -529,7 +501,7 @@ fn session_state(runtime: Arc<RuntimeEnv>, target_partitions: usize, exchange: &
     // DataFusion's table functions can generate unlimited rows. See `sql::table_functions` for the bounded
     // replacements.
     *state.table_functions() = None;
-    state.window_functions().get_or_insert_default().push(nowcast::function());
+    state.window_functions().get_or_insert_default().extend(extension.window_functions.iter().cloned());
     let mut functions = string_limits::with_size_limits(state.scalar_functions().take().unwrap_or_default());
     // The first planner that handles an expression wins.
     let planners: Vec<Arc<dyn ExprPlanner>> = vec![
@@ -542,21 +514,22 @@ fn session_state(runtime: Arc<RuntimeEnv>, target_partitions: usize, exchange: &
     ];
     state.expr_planners().get_or_insert_default().splice(0..0, planners);
     functions.extend(allow_list::overlay_scalar_functions().chain([common_types::coalesce()]));
+    functions.extend(extension.scalar_functions.iter().cloned());
     let aggregates = aggregates::functions(state.aggregate_functions().take().unwrap_or_default());
     state
         .with_type_planner(Arc::new(TimePlanner))
         .with_scalar_functions(functions)
         .with_aggregate_functions(aggregates)
-        .with_analyzer_rules(analysis::rules())
+        .with_analyzer_rules(analysis::rules(extension.rewrites))
         .with_optimizer_rules(bounded_rules([Arc::new(DeduplicateSemiJoins) as _]))
         .build()
 }
 
 /// Returns the context for decoding expressions from other nodes, which contains only the allowed functions. Planning
 /// sessions also register the denied ones, in order to report them as unavailable.
-fn allowed_functions_context(state: &SessionState) -> TaskContext {
+fn allowed_functions_context(state: &SessionState, extension: &Extension) -> TaskContext {
     let mut functions = state.scalar_functions().clone();
-    functions.retain(|_, function| allow_list::is_function_allowed(function.name()));
+    functions.retain(|_, function| allow_list::is_function_allowed(function.name(), extension));
     let (id, config, runtime) =
         (state.session_id().to_owned(), state.config().clone(), Arc::clone(state.runtime_env()));
     TaskContext::new(None, id, config, functions, [].into(), [].into(), [].into(), runtime)

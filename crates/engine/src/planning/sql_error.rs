@@ -13,8 +13,8 @@ use datafusion::sql::sqlparser::tokenizer::{Token, TokenWithSpan, Tokenizer};
 use overlay_core::api::request::{CATALOG, SCHEMA};
 use overlay_core::suggestion::{closest_name, suggestion};
 
-use crate::functions::nowcast;
 use crate::planning::allow_list;
+use crate::planning::extension::Extension;
 use crate::planning::information_schema::DESCRIPTIONS_SCHEMA;
 use crate::planning::sql::column_scope::strip_position_tag;
 use crate::planning::sql::table_functions;
@@ -46,7 +46,11 @@ pub struct StatementError {
 
 impl StatementError {
     /// Translates a planner error about a name. Returns `None` for other errors. `tables` lists the valid table names.
-    pub fn from_planner_error(error: &DataFusionError, tables: &[String]) -> Option<StatementError> {
+    pub fn from_planner_error(
+        error: &DataFusionError,
+        tables: &[String],
+        extension: &Extension,
+    ) -> Option<StatementError> {
         let error_at = |message: String, token: &str| Some(StatementError { message, token: token.to_owned() });
         let text = match error {
             DataFusionError::SchemaError(schema, _) => {
@@ -100,7 +104,7 @@ impl StatementError {
         }
         if let Some(name) = substring_between(text, "Invalid function '", "'") {
             let window_functions = all_default_window_functions();
-            if name == nowcast::NAME || window_functions.iter().any(|function| function.name() == name) {
+            if window_functions.iter().chain(&extension.window_functions).any(|function| function.name() == name) {
                 let message = format!("window function {name} requires an OVER clause; write {name}(…) OVER (…)");
                 return error_at(message, name);
             }
@@ -109,8 +113,10 @@ impl StatementError {
             }
             // The planner always suggests a name, however dissimilar. Use it only as a candidate, because it covers
             // aliases.
-            let candidates: Vec<&str> =
-                allow_list::listed_function_names().chain(substring_between(text, "Did you mean '", "'")).collect();
+            let candidates: Vec<&str> = allow_list::listed_function_names()
+                .chain(extension.function_names())
+                .chain(substring_between(text, "Did you mean '", "'"))
+                .collect();
             let hint = closest_name(name, &candidates).map(|hint| format!("; did you mean {hint}?"));
             return error_at(format!("function {name} does not exist{}", hint.unwrap_or_default()), name);
         }

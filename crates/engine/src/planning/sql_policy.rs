@@ -21,6 +21,7 @@ use datafusion::sql::sqlparser::keywords::Keyword;
 use datafusion::sql::sqlparser::tokenizer::Token;
 
 use crate::exchange::leaf_reader::PinnedTable;
+use crate::planning::extension::Extension;
 use crate::planning::sql::aggregate_order::COLLECTING_AGGREGATES;
 use crate::planning::sql::session_time::literal_str;
 use crate::planning::sql::{asof_join, expanded_size, pivot, pivot_tokens, statement, unsupported};
@@ -192,7 +193,7 @@ fn first_word(text: &str) -> String {
 }
 
 /// Checks the logical plan, including subqueries, against the allow-list and the cost limits.
-pub fn check_plan(plan: &LogicalPlan) -> Result<(), SqlRejection> {
+pub fn check_plan(plan: &LogicalPlan, extension: &Extension) -> Result<(), SqlRejection> {
     let mut rejection = None;
     let walked = plan.apply_with_subqueries(|node| {
         if !allow_list::is_node_allowed(node) {
@@ -204,7 +205,8 @@ pub fn check_plan(plan: &LogicalPlan) -> Result<(), SqlRejection> {
         }
         node.apply_expressions(|expr| {
             expr.apply(|expr| {
-                if let Some(name) = function_name(expr).filter(|name| !allow_list::is_function_allowed(name)) {
+                if let Some(name) = function_name(expr).filter(|name| !allow_list::is_function_allowed(name, extension))
+                {
                     rejection = Some(match name {
                         // The planner generates these calls for row values such as `(a, b)`. Explicit calls were
                         // already rejected after parsing.

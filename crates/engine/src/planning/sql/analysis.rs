@@ -21,8 +21,8 @@ use super::volatile_calls::VolatileCalls;
 use super::{
     aggregate_filters, aggregate_macros, aggregate_order, aggregate_subqueries, boolean_tests, cast_equalities,
     common_types, correlated_keys, decimals, in_lists, in_subqueries, integers, intervals, join_using, limits,
-    multiset_operations, negative_zero, nowcasts, outer_types, range_frames, rounded_casts, running_extrema,
-    session_time, sliding_windows, string_arguments, times, windows,
+    multiset_operations, negative_zero, outer_types, range_frames, rounded_casts, running_extrema, session_time,
+    sliding_windows, string_arguments, times, windows,
 };
 use crate::functions::string_limits;
 
@@ -30,7 +30,7 @@ use crate::functions::string_limits;
 const TYPE_COERCION: &str = "type_coercion";
 
 /// Rewrites one expression whose children have already been rewritten.
-type Rewrite = fn(Expr, &DFSchema) -> Result<Transformed<Expr>>;
+pub type Rewrite = fn(Expr, &DFSchema) -> Result<Transformed<Expr>>;
 
 /// Rewrites one plan node whose inputs have already been rewritten.
 type RewriteNode = fn(LogicalPlan) -> Result<Transformed<LogicalPlan>>;
@@ -57,6 +57,7 @@ const BEFORE_COERCION: RewritePass = RewritePass {
         decimals::rewrite,
     ],
     // This rewrite replaces a node with several others, so the node's expressions must be rewritten first.
+    extension: &[],
     nodes_last: &[running_extrema::rewrite],
     changes_types: false,
     applies_time_zone: false,
@@ -71,10 +72,10 @@ const TYPE_DEPENDENT: RewritePass = RewritePass {
         decimals::rewrite,
         rounded_casts::rewrite,
         sliding_windows::rewrite,
-        nowcasts::rewrite,
         string_arguments::rewrite,
         string_limits::rewrite,
     ],
+    extension: &[],
     nodes_last: &[],
     changes_types: true,
     applies_time_zone: false,
@@ -93,13 +94,14 @@ const AFTER_COERCION: RewritePass = RewritePass {
         in_subqueries::alias_cast_output,
         aggregate_order::match_distinct_key,
     ],
+    extension: &[],
     nodes_last: &[intervals::rewrite_keys, windows::regroup, correlated_keys::rewrite],
     changes_types: false,
     applies_time_zone: true,
 };
 
-/// Returns all analyzer rules: DataFusion's and these passes.
-pub fn rules() -> Vec<Arc<dyn AnalyzerRule + Send + Sync>> {
+/// Returns all analyzer rules: DataFusion's, and these passes with the rewrites of an extension.
+pub fn rules(extension: &'static [Rewrite]) -> Vec<Arc<dyn AnalyzerRule + Send + Sync>> {
     let mut rules: Vec<Arc<dyn AnalyzerRule + Send + Sync>> = vec![Arc::new(VolatileCalls)];
     for rule in Analyzer::new().rules {
         let is_coercion = rule.name() == TYPE_COERCION;
@@ -108,7 +110,7 @@ pub fn rules() -> Vec<Arc<dyn AnalyzerRule + Send + Sync>> {
         }
         rules.push(rule);
         if is_coercion {
-            rules.push(Arc::new(TYPE_DEPENDENT));
+            rules.push(Arc::new(RewritePass { extension, ..TYPE_DEPENDENT }));
             rules.push(Arc::new(AFTER_COERCION));
         }
     }
@@ -137,6 +139,8 @@ struct RewritePass {
     top_down: &'static [Rewrite],
     /// Applied bottom-up.
     bottom_up: &'static [Rewrite],
+    /// Applied after `bottom_up`.
+    extension: &'static [Rewrite],
     /// Applied to each plan node after its expressions are rewritten.
     nodes_last: &'static [RewriteNode],
     /// Whether type coercion must run again after a rewrite.
@@ -157,9 +161,10 @@ impl RewritePass {
                     true => session_time::rewrite(expr, columns, zone)?,
                     false => Transformed::no(expr),
                 };
-                zoned.transform_data(|expr| {
-                    apply_in_sequence(expr, self.bottom_up, |rewrite, expr| rewrite(expr, columns))
-                })
+                let apply = |rewrites| {
+                    move |expr| apply_in_sequence(expr, rewrites, |rewrite: &Rewrite, expr| rewrite(expr, columns))
+                };
+                zoned.transform_data(apply(self.bottom_up))?.transform_data(apply(self.extension))
             },
         )
     }

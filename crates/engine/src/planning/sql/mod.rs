@@ -33,7 +33,6 @@
 //! - [`correlated_keys`] allows a subquery to be correlated by an expression;
 //! - [`outer_types`] propagates changed column types into correlated subqueries;
 //! - [`windows`] regroups window functions by sort key;
-//! - [`nowcasts`] passes a window's keys to `nowcast` as arguments;
 //! - [`multiset_operations`] counts duplicates in `INTERSECT ALL` and `EXCEPT ALL`;
 //! - [`percentile`] interpolates at full precision, and [`rounded_casts`] rounds numeric casts;
 //! - [`sliding_windows`] avoids residual rounding errors in moving sums.
@@ -85,7 +84,6 @@ pub mod lowering;
 pub mod multiset_operations;
 pub mod named_windows;
 pub mod negative_zero;
-pub mod nowcasts;
 pub mod ordered_sets;
 pub mod outer_types;
 pub mod output_names;

@@ -6,7 +6,6 @@ use datafusion::common::ToDFSchema;
 use datafusion::prelude::{SessionContext, col, lit};
 use futures::{FutureExt, StreamExt};
 use overlay_core::api::query_id::QueryId;
-use overlay_core::api::request::RangeFilter;
 use overlay_core::moment::Moment;
 use overlay_core::{DateRange, NodeId};
 use overlay_ingest::airnow::generate::{GenerateOptions, generate};
@@ -19,7 +18,6 @@ use tempfile::TempDir;
 
 use super::super::{JOBS_PER_THREAD, Output, PART_BYTES_MAX, RowBudget};
 use super::*;
-use crate::exchange::leaf_reader::PinnedTable;
 use crate::message::ScanPath;
 use crate::scan::evaluation::RowCost;
 use crate::scan::predicate::ZoneFilter;
@@ -212,9 +210,7 @@ fn limits_jobs_in_flight_for_unread_scan() {
 fn tiny_scan_bypasses_pool() {
     let partitions = small_partitions();
     let schema = overlay_core::observations::table();
-    let filter = RangeFilter { min: Some(5.0), ..RangeFilter::default() };
-    let pinned = PinnedTable::new("t", schema.clone(), Vec::new(), []);
-    let expr = crate::planning::range_filter::filter_expr(&filter, &pinned, Default::default()).unwrap().unwrap();
+    let expr = datafusion::prelude::col("concentration").gt_eq(datafusion::prelude::lit(5.0));
     let predicate =
         SessionContext::new().create_physical_expr(expr, &Arc::clone(schema.arrow()).to_dfschema().unwrap()).unwrap();
     let matching_rows = |count: usize| {
