@@ -8,7 +8,7 @@ use super::output::table::wrap;
 /// Every command belongs to exactly one group. Summaries come from the commands' definitions.
 const COMMAND_GROUPS: [(&str, &[&str]); 6] = [
     ("Start", &["demo", "up", "down", "config", "completions", "man"]),
-    ("Query", &["query", "sql", "get"]),
+    ("Query", &["query", "sql", "shell", "get"]),
     ("Data", &["dataset", "partitions", "host-cache"]),
     ("Inspect", &["status", "doctor", "logs", "metrics", "trace", "peers", "check", "test", "bench"]),
     ("Cluster", &["node", "join-token", "leave", "key", "control"]),

@@ -12,7 +12,7 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 use tokio::signal::ctrl_c;
-use tokio::sync::watch;
+use tokio::sync::{oneshot, watch};
 use tokio::time::sleep;
 
 use super::error::{CliError, Exit};
@@ -23,12 +23,13 @@ const ACKNOWLEDGE_TIMEOUT: Duration = Duration::from_secs(1);
 /// Time allowed for the final message, since stderr may be blocked like stdout.
 const FINAL_MESSAGE_TIMEOUT: Duration = Duration::from_millis(200);
 
-/// Listens for Ctrl-C from its creation until the process exits.
+/// Listens for Ctrl-C from its creation until the process exits or [`Interrupt::stop`] is called.
 pub struct Interrupt {
     pressed: watch::Receiver<bool>,
     /// Whether the command has noticed the interrupt and is shutting down.
     is_acknowledged: Arc<AtomicBool>,
     partial_file: Arc<Mutex<Option<PathBuf>>>,
+    stop: oneshot::Sender<()>,
 }
 
 impl Interrupt {
@@ -36,7 +37,8 @@ impl Interrupt {
     /// exits immediately.
     pub fn listen(cleanup_timeout: Duration) -> Result<Interrupt, CliError> {
         let (sender, pressed) = watch::channel(false);
-        let interrupt = Interrupt { pressed, is_acknowledged: Arc::default(), partial_file: Arc::default() };
+        let (stop, stopped) = oneshot::channel();
+        let interrupt = Interrupt { pressed, is_acknowledged: Arc::default(), partial_file: Arc::default(), stop };
         let (is_acknowledged, partial_file) =
             (Arc::clone(&interrupt.is_acknowledged), Arc::clone(&interrupt.partial_file));
         let setup_error =
@@ -44,7 +46,7 @@ impl Interrupt {
         // Use a separate runtime, because the command's own threads may all be busy.
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().map_err(setup_error)?;
         let listen = move || {
-            runtime.block_on(async {
+            let exit_due = async {
                 // Without a handler, the default signal action terminates the process.
                 if ctrl_c().await.is_err() {
                     return std::future::pending().await;
@@ -60,8 +62,14 @@ impl Interrupt {
                     _ = ctrl_c() => {}
                     () = grace_period => {}
                 }
+            };
+            runtime.block_on(async {
+                tokio::select! {
+                    () = exit_due => force_exit(&partial_file),
+                    // Dropping the `Interrupt` does not match this pattern, so a blocked exit can still be interrupted.
+                    Ok(()) = stopped => {}
+                }
             });
-            force_exit(&partial_file);
         };
         std::thread::Builder::new().name("interrupt".to_owned()).spawn(listen).map_err(setup_error)?;
         Ok(interrupt)
@@ -73,6 +81,11 @@ impl Interrupt {
             return std::future::pending().await;
         }
         self.is_acknowledged.store(true, Ordering::Relaxed);
+    }
+
+    /// Ends the listener, so that the process can continue after an interrupted command.
+    pub fn stop(self) {
+        let _ = self.stop.send(());
     }
 
     /// Registers an incomplete file to delete on a forced exit.

@@ -21,6 +21,7 @@ pub(crate) mod node;
 pub(crate) mod partitions;
 pub(crate) mod peers;
 pub(crate) mod query;
+pub(crate) mod shell;
 pub(crate) mod status;
 pub(crate) mod system_test;
 pub(crate) mod trace;
@@ -130,6 +131,11 @@ pub enum Command {
     /// Run a read-only SQL statement
     #[command(after_help = SQL_EXAMPLES, after_long_help = format!("{SQL_EXAMPLES}\n\n{}", sql_help()))]
     Sql(SqlArgs),
+    /// Open a SQL prompt with history and completion
+    ///
+    /// End a statement with a semicolon. Tab completes names, Ctrl-R searches the history, Ctrl-C cancels a statement,
+    /// and Ctrl-D exits. Statements from a pipe are run in order until one fails.
+    Shell(shell::ShellArgs),
     /// Show a node's metrics
     #[command(after_help = "Examples:
   overlay metrics B

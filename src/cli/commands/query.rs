@@ -32,7 +32,7 @@ use crate::node::query::local::LocalQueryEngine;
 use crate::node::runtime::host_cache;
 
 /// Time allowed after Ctrl-C to cancel the query on the Leader and flush the output.
-const CLEANUP_TIMEOUT: Duration = Duration::from_secs(4);
+pub const CLEANUP_TIMEOUT: Duration = Duration::from_secs(4);
 /// How long the client waits for an unresponsive Leader after the query's own deadline.
 const DEADLINE_GRACE: Duration = Duration::from_secs(3);
 
@@ -102,6 +102,17 @@ pub fn run(
     global_args: &GlobalArgs,
     query: QueryKind,
     keys: Option<KeySearch>,
+    options: ResultArgs,
+) -> Result<Exit, CliError> {
+    run_until(&Interrupt::listen(CLEANUP_TIMEOUT)?, global_args, query, keys, options)
+}
+
+/// Like [`run`], with the caller's Ctrl-C listener.
+pub fn run_until(
+    interrupt: &Interrupt,
+    global_args: &GlobalArgs,
+    query: QueryKind,
+    keys: Option<KeySearch>,
     mut options: ResultArgs,
 ) -> Result<Exit, CliError> {
     // By convention, `-` means stdout.
@@ -115,7 +126,7 @@ pub fn run(
         let message = "cannot write binary output (Arrow or Parquet) to a terminal";
         return Err(CliError::new(Exit::USAGE, message).hint("use -o FILE"));
     }
-    let interrupt = Interrupt::listen(CLEANUP_TIMEOUT)?;
+
     let runtime = if options.local { target::compute_runtime() } else { target::io_runtime() }?;
     let mut timing = ClientTiming::default();
     // Finding the Leader may block on the runtime, so it cannot run inside it.
@@ -133,14 +144,14 @@ pub fn run(
             let client = if options.no_resume { client.without_resuming() } else { client };
             let (spec, started) = (build_spec(query.clone(), options), Instant::now());
             let footer = match look_up_cached(global_args, &client, &spec, options).await {
-                Some(cached) => print_cached(cached, started, options, &interrupt, &mut timing)?,
-                None => query_leader(&client, spec, options, &interrupt, &mut timing).await?,
+                Some(cached) => print_cached(cached, started, options, interrupt, &mut timing)?,
+                None => query_leader(&client, spec, options, interrupt, &mut timing).await?,
             };
             Ok(annotate(QueryExecutor::Leader(&client, options.time_zone), footer).await)
         } else {
             let target = Target::read(global_args, &OverrideArgs::default())?;
-            let local = open_local(&target, &interrupt).await?;
-            let footer = query_local(&local, &target, &query, options, &interrupt).await?;
+            let local = open_local(&target, interrupt).await?;
+            let footer = query_local(&local, &target, &query, options, interrupt).await?;
             Ok(annotate(QueryExecutor::Local(&local, options.time_zone), footer).await)
         }
     });
