@@ -21,6 +21,7 @@ mod one_host;
 mod output;
 mod rejections;
 mod resource_limits;
+mod shell;
 mod unassigned_days;
 mod unconfigured;
 mod unread_results;
