@@ -20,12 +20,16 @@ use overlay_ingest::observations;
 use overlay_scheduler::cancellation::CancelToken;
 
 use crate::engine::scan_paths::SingleNodeFixture;
-use crate::support::random_cluster::{HOUR, row_scan};
+use crate::support::random_cluster::HOUR;
 
 /// Plans an expression with a plain DataFusion session, which has no allow-list.
 fn plan_unchecked(sql: &str) -> Arc<dyn PhysicalExpr> {
     let (session, schema) = (SessionContext::new(), observations().to_dfschema().expect("the table schema is valid"));
     session.create_physical_expr(session.parse_sql_expr(sql, &schema).expect(sql), &schema).expect(sql)
+}
+
+fn row_scan() -> ZoneScan {
+    ZoneScan::new(overlay_core::observations::table(), vec![0])
 }
 
 fn filter_scan(condition: &Arc<dyn PhysicalExpr>) -> ZoneScan {

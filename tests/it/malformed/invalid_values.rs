@@ -253,8 +253,9 @@ fn scans(id: &str) -> Vec<(&'static str, Message)> {
 fn announcement_cases() -> Vec<(&'static str, Message, Option<Code>)> {
     let invalid = Some(Code::InvalidArgument);
     let with_inventory = |entry: Message| Message::new().fixed64(6, 5).message(7, Message::new().message(1, entry));
-    let bounds = |field: u32, min: f64, max: f64| {
-        with_inventory(inventory_entry(1, Some(stats(1).message(field, Message::new().double(1, min).double(2, max)))))
+    let bounds = |column: u64, min: f64, max: f64| {
+        let column = Message::new().number(1, column).message(3, Message::new().double(1, min).double(2, max));
+        with_inventory(inventory_entry(1, Some(stats(1).message(10, column))))
     };
     let placement_entry = Message::new().message(1, partition(DAY, &[1; 16])).bytes(2, "Z").bytes(2, "");
     let large_inventory = Message::new().repeated(0..5_000_u128, |list, n| {
@@ -285,7 +286,10 @@ fn announcement_cases() -> Vec<(&'static str, Message, Option<Code>)> {
         ("more rows than bytes", with_inventory(inventory_entry(9, Some(stats(10)))), invalid),
         ("NaN bounds", bounds(4, f64::NAN, f64::NAN), invalid),
         ("inverted bounds", bounds(6, 1.0, -1.0), invalid),
-        ("infinite bounds", bounds(6, f64::NEG_INFINITY, f64::INFINITY), None),
+        ("infinite bounds", bounds(6, f64::NEG_INFINITY, f64::INFINITY), invalid),
+        ("huge bounds", bounds(6, f64::MIN, f64::MAX), None),
+        ("float bounds of a string column", bounds(3, 1.0, 2.0), None),
+        ("bounds of a column beyond the limit", bounds(1024, 1.0, 2.0), invalid),
         ("a NaN load", Message::new().message(9, Message::new().float(4, f32::NAN)), invalid),
         ("too many cores", Message::new().message(9, Message::new().number(3, u32::MAX.into())), invalid),
         ("a negative load", Message::new().message(9, Message::new().float(4, -1.0)), invalid),
