@@ -1,0 +1,67 @@
+//! The error of an import. A bad row is not an error but a [`crate::Reject`].
+
+use std::fmt::Display;
+
+/// The reason why an import failed as a whole.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[error("{message}")]
+pub struct Error {
+    pub kind: ErrorKind,
+    /// What failed, with the location and the value.
+    pub message: String,
+    /// The remedy, if one is known.
+    pub hint: Option<String>,
+}
+
+/// The class of an [`Error`].
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum ErrorKind {
+    /// The spec is invalid, or does not fit the input or the existing table.
+    Usage,
+    /// An input is missing, unreadable or corrupt, or its columns do not fit the existing table.
+    Input,
+    /// The input exceeds [`crate::Options::input_bytes_max`].
+    TooLarge,
+    /// A temporary file or the rejects file could not be written.
+    Storage,
+    /// [`crate::Options::cancel`] was set.
+    Cancelled,
+}
+
+impl Error {
+    /// Returns whether the request was wrong (exit code 2), as opposed to having failed (exit code 1).
+    pub fn is_usage(&self) -> bool {
+        self.kind == ErrorKind::Usage
+    }
+
+    pub(crate) fn new(kind: ErrorKind, message: impl Into<String>) -> Error {
+        Error { kind, message: message.into(), hint: None }
+    }
+
+    pub(crate) fn usage(message: impl Into<String>) -> Error {
+        Error::new(ErrorKind::Usage, message)
+    }
+
+    pub(crate) fn input(message: impl Into<String>) -> Error {
+        Error::new(ErrorKind::Input, message)
+    }
+
+    pub(crate) fn unreadable(name: &str, cause: impl Display) -> Error {
+        Error::input(format!("cannot read {name}: {cause}"))
+    }
+
+    pub(crate) fn storage(cause: impl Display) -> Error {
+        Error::new(ErrorKind::Storage, format!("cannot use the temporary files of the import: {cause}"))
+            .with_hint("check the free space in the temporary directory, or set TMPDIR")
+    }
+
+    pub(crate) fn with_hint(self, hint: impl Into<String>) -> Error {
+        Error { hint: Some(hint.into()), ..self }
+    }
+}
+
+impl From<arrow::error::ArrowError> for Error {
+    fn from(error: arrow::error::ArrowError) -> Error {
+        Error::input(format!("cannot convert the input: {error}"))
+    }
+}

@@ -1,0 +1,140 @@
+//! The inputs and settings that a caller passes to [`crate::prepare`].
+
+use std::collections::BTreeSet;
+use std::io::Read;
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+
+use arrow::array::{BooleanArray, RecordBatch, RecordBatchReader};
+use arrow::datatypes::SchemaRef;
+use overlay_core::TableSchema;
+
+use crate::{Error, ErrorKind, ImportSpec};
+
+/// A source of rows.
+pub enum Input {
+    /// A file, a directory, a glob pattern, or an `http://`, `https://` or `s3://` URL.
+    Location(String),
+    /// The bytes of one file, such as standard input or a request body. The name appears in messages, and its extension
+    /// is a hint to the format.
+    Reader { name: String, reader: Box<dyn Read + Send> },
+    /// Typed rows. They have no digest, so they are never skipped.
+    Batches(Box<dyn RecordBatchReader + Send>),
+}
+
+/// The settings of [`crate::prepare`].
+#[derive(Clone)]
+pub struct Options {
+    pub spec: ImportSpec,
+    /// The table that the rows are appended to, if it exists and is not being replaced.
+    pub existing: Option<ExistingTable>,
+    pub identity: Identity,
+    /// Required if the spec has a `select`.
+    pub planner: Option<Arc<dyn SelectPlanner>>,
+    /// The file for all rejected rows, which is created only if there is one. It is JSON Lines if its extension is
+    /// `jsonl` or `json`, and CSV otherwise.
+    pub rejects_path: Option<PathBuf>,
+    /// Called often and from any thread.
+    pub progress: Option<Arc<dyn Fn(Progress) + Send + Sync>>,
+    /// Makes the import fail with [`ErrorKind::Cancelled`] soon after it is set.
+    pub cancel: Arc<AtomicBool>,
+    /// The directory in which temporary files are created. The default is the system's.
+    pub temp_dir: Option<PathBuf>,
+    /// Whether to check and count all rows but write neither partitions nor a rejects file.
+    pub dry_run: bool,
+    /// The maximum total size of the inputs after decompression.
+    pub input_bytes_max: Option<u64>,
+    /// The size of the rows that are held in memory between the phases. Further rows go to temporary files.
+    pub buffer_bytes_max: usize,
+}
+
+/// The state of the table that an import appends to.
+#[derive(Debug, Clone)]
+pub struct ExistingTable {
+    pub schema: TableSchema,
+    /// The [`crate::Prepared::sources`] of all earlier imports.
+    pub sources: BTreeSet<u64>,
+}
+
+/// Determines when two imports into a table without a key are the same.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Identity {
+    /// A file is identified by its content, and is skipped if it was imported before.
+    Digest,
+    /// Nothing is skipped. The number must be random, so that equal rows of two imports are both kept.
+    Unique(u128),
+}
+
+/// Plans the `select` of a spec. This crate has no SQL engine of its own.
+pub trait SelectPlanner: Send + Sync {
+    /// Plans `sql` over a table named `input`, or returns a message for the user.
+    fn plan(&self, sql: &str, input: SchemaRef) -> Result<Box<dyn Select>, String>;
+}
+
+/// A planned `select`. Each output row must depend on only one input row.
+pub trait Select: Send + Sync {
+    /// Returns the columns of the output.
+    fn schema(&self) -> SchemaRef;
+
+    /// Returns the output rows in input order. If there is a `WHERE` clause, also returns for each input row whether it
+    /// was kept; null counts as false. After an error, the caller tries again with fewer rows.
+    fn apply(&self, rows: &RecordBatch) -> Result<(RecordBatch, Option<BooleanArray>), String>;
+}
+
+/// The progress within one phase. The counts restart at zero in each phase.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Progress {
+    pub phase: Phase,
+    /// The input bytes, before decompression, whose rows have passed this phase.
+    pub bytes_done: u64,
+    /// `None` while an input of unknown size is being read.
+    pub bytes_total: Option<u64>,
+    pub rows: u64,
+}
+
+/// The phases of an import, in order.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Phase {
+    /// Reading the inputs and inferring types.
+    Reading,
+    /// Converting values and assigning rows to partitions.
+    Converting,
+    /// Sorting and encoding partitions.
+    Writing,
+}
+
+impl Default for Options {
+    fn default() -> Options {
+        Options {
+            spec: ImportSpec::default(),
+            existing: None,
+            identity: Identity::Digest,
+            planner: None,
+            rejects_path: None,
+            progress: None,
+            cancel: Arc::default(),
+            temp_dir: None,
+            dry_run: false,
+            input_bytes_max: None,
+            buffer_bytes_max: 192 << 20,
+        }
+    }
+}
+
+impl Options {
+    pub(crate) fn check_cancelled(&self) -> Result<(), Error> {
+        match self.cancel.load(Ordering::Relaxed) {
+            true => Err(Error::new(ErrorKind::Cancelled, "the import was cancelled")),
+            false => Ok(()),
+        }
+    }
+
+    pub(crate) fn report_progress(&self, progress: Progress) {
+        self.progress.iter().for_each(|report| report(progress));
+    }
+
+    pub(crate) fn temp_dir(&self) -> PathBuf {
+        self.temp_dir.clone().unwrap_or_else(std::env::temp_dir)
+    }
+}

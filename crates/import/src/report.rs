@@ -1,0 +1,124 @@
+//! Describes what an import inferred and what became of every row.
+
+use std::fmt;
+use std::path::PathBuf;
+
+use overlay_core::plural::plural;
+use overlay_core::table::{ColumnRole, Granularity};
+use serde::Serialize;
+
+/// The outcome of an import.
+///
+/// Invariant: `rows_read == rows_accepted + rows_rejected + rows_filtered`.
+#[derive(Debug, Clone, Default, PartialEq, Serialize)]
+pub struct Report {
+    /// A description of each distinct format among the inputs.
+    pub formats: Vec<String>,
+    /// The number of files that were imported, including members of archives.
+    pub files: u64,
+    /// The files that were skipped because their content was already imported.
+    pub skipped_files: Vec<String>,
+    pub columns: Vec<ColumnReport>,
+    /// The name of the time column.
+    pub time: Option<String>,
+    /// The zone that was assumed for times without one. `None` if there were no such times.
+    pub assumed_time_zone: Option<String>,
+    /// The unique key, including the time column. Empty if the table has none.
+    pub key: Vec<String>,
+    /// The columns that partitions are sorted by.
+    pub sort: Vec<String>,
+    pub granularity: Option<Granularity>,
+    /// The number of partitions written.
+    pub partitions: u64,
+    /// The rows of the imported files. With an unpivot step, a record counts once for each row that it becomes.
+    pub rows_read: u64,
+    pub rows_accepted: u64,
+    pub rows_rejected: u64,
+    /// The rows that the `WHERE` clause of the spec removed.
+    pub rows_filtered: u64,
+    /// The accepted rows that were replaced by a later row of this import with the same key. A dry run reports 0.
+    pub rows_duplicate: u64,
+    /// The first few rejected rows.
+    pub rejects: Vec<Reject>,
+    /// The file with all rejected rows, if one was written.
+    pub rejects_path: Option<PathBuf>,
+    /// Assumptions and warnings, one sentence or two each.
+    pub notes: Vec<String>,
+}
+
+/// A column of the table.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize)]
+pub struct ColumnReport {
+    pub name: String,
+    #[serde(rename = "type")]
+    pub sql_type: String,
+    pub role: ColumnRole,
+    /// Whether this import adds the column to an existing table.
+    pub is_added: bool,
+}
+
+/// A row that was not imported.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize)]
+pub struct Reject {
+    pub file: String,
+    /// The line on which the record starts, or the row number in a binary format. Both start at 1.
+    pub line: u64,
+    /// Empty if the record as a whole is at fault.
+    pub column: String,
+    /// The value or record, shortened if it is long.
+    pub value: String,
+    pub reason: String,
+}
+
+impl fmt::Display for Reject {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{}:{}: ", self.file, self.line)?;
+        if !self.column.is_empty() {
+            write!(f, "column {}: ", self.column)?;
+        }
+        write!(f, "{}: {:?}", self.reason, self.value)
+    }
+}
+
+/// Formats the report as lines of text, without a final newline.
+impl fmt::Display for Report {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let mut lines = Vec::new();
+        let mut add = |label: &str, text: String| lines.push(format!("{label:<11} {text}").trim_end().to_owned());
+        self.formats.iter().for_each(|format| add("Format:", format.clone()));
+        let width = |text: fn(&ColumnReport) -> &String| {
+            self.columns.iter().map(|column| text(column).chars().count()).max().unwrap_or(0)
+        };
+        let (name_width, type_width) = (width(|column| &column.name), width(|column| &column.sql_type));
+        for (index, ColumnReport { name, sql_type, role, is_added }) in self.columns.iter().enumerate() {
+            let role = format!("{role:?}{}", if *is_added { " (new)" } else { "" }).to_lowercase();
+            add(
+                if index == 0 { "Columns:" } else { "" },
+                format!("{name:name_width$}  {sql_type:type_width$}  {role}"),
+            );
+        }
+        if !self.columns.is_empty() {
+            let zone = self.assumed_time_zone.as_ref().map(|zone| format!("; times without a zone are read as {zone}"));
+            add("Time:", format!("{}{}", self.time.as_deref().unwrap_or("none"), zone.unwrap_or_default()));
+            match (self.key.is_empty(), self.sort.is_empty()) {
+                (false, _) => add("Key:", self.key.join(", ")),
+                (true, true) => add("Key:", "none".to_owned()),
+                (true, false) => add("Key:", format!("none; sorted by {}", self.sort.join(", "))),
+            }
+            let unit = self.granularity.map_or("size".to_owned(), |granularity| granularity.to_string());
+            let count = if self.partitions > 0 { format!("{}, ", self.partitions) } else { String::new() };
+            add("Partitions:", format!("{count}by {unit}"));
+        }
+        if !self.skipped_files.is_empty() {
+            add("Skipped:", format!("{} already imported", plural(self.skipped_files.len(), "file")));
+        }
+        let filtered =
+            if self.rows_filtered > 0 { format!(" + {} filtered", self.rows_filtered) } else { String::new() };
+        let (read, accepted, rejected) = (self.rows_read, self.rows_accepted, self.rows_rejected);
+        add("Rows:", format!("{read} read = {accepted} accepted + {rejected} rejected{filtered}"));
+        self.rejects.iter().for_each(|reject| add("Rejected:", reject.to_string()));
+        self.rejects_path.iter().for_each(|path| add("", format!("all rejected rows are in {}", path.display())));
+        self.notes.iter().for_each(|note| add("Note:", note.clone()));
+        f.write_str(&lines.join("\n"))
+    }
+}

@@ -1,0 +1,3 @@
+//! Opens inputs.
+
+pub mod files;

@@ -1,0 +1,138 @@
+//! The import spec: how to read the input and lay out the table.
+//!
+//! Whatever a spec omits is inferred. Columns are named as in the input or as in the table, which differ only in case.
+
+use std::collections::BTreeMap;
+use std::fmt;
+use std::str::FromStr;
+
+use overlay_core::table::Granularity;
+use serde::de::IntoDeserializer;
+use serde::{Deserialize, Serialize};
+
+use crate::Error;
+
+/// The value of [`ImportSpec::time`] for a table without a time column.
+pub const NO_TIME: &str = "none";
+
+/// The settings of an import. Rows pass through the reader options, `types`, `unpivot` and `select` in that order.
+/// `time`, `key`, `sort`, `tags` and `count_index` refer to the result.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default, deny_unknown_fields)]
+pub struct ImportSpec {
+    /// The format of every input, after decompression.
+    pub format: Option<Format>,
+    /// The encoding of text, such as `utf-8`, `utf-16le` or `latin1`. A byte order mark takes precedence.
+    pub encoding: Option<String>,
+    /// The ASCII character between CSV fields. A space stands for any run of spaces and tabs.
+    pub delimiter: Option<char>,
+    /// The ASCII character around CSV fields, or an empty string for none. The default is `"`.
+    pub quote: Option<String>,
+    /// The decimal separator, `.` or `,`.
+    pub decimal: Option<char>,
+    /// The number of lines before the header, or before the first row if there is no header.
+    pub skip_lines: Option<usize>,
+    /// Whether the first CSV record names the columns.
+    pub header: Option<bool>,
+    /// The names of the leading CSV columns. They replace those of the header.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub names: Vec<String>,
+    /// Additional values that mean null. A number also matches its other spellings: `-999` matches `-999.0`.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub nulls: Vec<String>,
+    /// The time column, a date column and a time-of-day column separated by a comma, or [`NO_TIME`].
+    pub time: Option<String>,
+    /// A `strftime` format such as `%d/%m/%Y %H:%M`, or `epoch`, `epoch_ms`, `epoch_us` or `epoch_ns`.
+    pub time_format: Option<String>,
+    /// The zone of times that state none: an IANA name, or an ISO 8601 offset such as `+05:30`. The default is UTC.
+    pub time_zone: Option<String>,
+    /// The time range of a partition.
+    pub granularity: Option<Granularity>,
+    /// The columns that, with the time, identify a row. A later row replaces an earlier one with the same key.
+    pub key: Option<Vec<String>>,
+    /// The columns that a table without a key is sorted by, before the time.
+    pub sort: Option<Vec<String>>,
+    /// The columns that rarely change within a series.
+    pub tags: Option<Vec<String>>,
+    /// A tag and a field by which counts are indexed, or an empty list for no index.
+    pub count_index: Option<Vec<String>>,
+    /// A `SELECT` from the table `input`. It may also use the columns `file_name` and `preamble`.
+    pub select: Option<String>,
+    /// The SQL types of input columns, such as `VARCHAR` or `DECIMAL(15,2)`.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub types: BTreeMap<String, String>,
+    /// Turns columns into rows.
+    pub unpivot: Option<Unpivot>,
+}
+
+/// The format of an input.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub enum Format {
+    /// Delimited text.
+    #[serde(alias = "tsv")]
+    Csv,
+    /// JSON Lines, or one JSON array of objects.
+    #[serde(alias = "jsonl", alias = "ndjson")]
+    Json,
+    Parquet,
+    /// An Arrow IPC file or stream.
+    #[serde(alias = "ipc")]
+    Arrow,
+}
+
+/// Turns each row into one row per listed column. Exactly one of `columns` and `keep` must be given.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default, deny_unknown_fields)]
+pub struct Unpivot {
+    /// The columns that become rows.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub columns: Vec<String>,
+    /// The columns that stay. All others become rows.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub keep: Vec<String>,
+    /// The new column that holds the name of the original column. The default is `name`.
+    pub name: String,
+    /// The new columns that hold the values. The default is `["value"]`. With several, such as `["value", "status"]`,
+    /// that many consecutive columns form one row, which is named after the first.
+    pub values: Vec<String>,
+}
+
+impl Default for Unpivot {
+    fn default() -> Unpivot {
+        Unpivot { columns: Vec::new(), keep: Vec::new(), name: "name".to_owned(), values: vec!["value".to_owned()] }
+    }
+}
+
+impl ImportSpec {
+    /// Parses a spec.
+    ///
+    /// # Errors
+    /// Returns a usage error if the text is not TOML, or has an unknown key or a value of the wrong type.
+    pub fn from_toml(text: &str) -> Result<ImportSpec, Error> {
+        toml::from_str(text).map_err(|error| {
+            Error::usage(format!("invalid import spec: {}", error.to_string().trim_end()))
+                .with_hint("--dry-run writes a spec to start from")
+        })
+    }
+
+    /// Formats the spec so that [`ImportSpec::from_toml`] returns an equal one.
+    pub fn to_toml(&self) -> String {
+        toml::to_string(self).expect("a spec has only plain values")
+    }
+}
+
+impl fmt::Display for Format {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        self.serialize(f)
+    }
+}
+
+impl FromStr for Format {
+    type Err = String;
+
+    fn from_str(name: &str) -> Result<Format, String> {
+        Format::deserialize(name.to_lowercase().into_deserializer())
+            .map_err(|_: serde::de::value::Error| format!("{name:?} is not a format; use csv, json, parquet or arrow"))
+    }
+}
