@@ -36,6 +36,7 @@ import pyarrow as pa
 import pyarrow.parquet
 
 import overlay_client
+import overlay_client.upload
 
 DATA = Path(json.loads(Path("configs/one_host.json").read_text())["dataset"]["root"])
 ORACLE = os.environ.get("OVERLAY_SHARED_ORACLE")
@@ -290,6 +291,83 @@ class Queries(unittest.TestCase):
         self.assertEqual((raised.exception.reason, raised.exception.node), ("QUERY", "A"))
         with self.assertRaises(overlay_client.Unavailable):
             overlay_client.connect("127.0.0.1:1").sql("SELECT 1")
+
+
+class Uploads(unittest.TestCase):
+    def setUp(self) -> None:
+        # B is not the Leader. The key is found in the working directory.
+        self.overlay = overlay_client.connect(node("B", "address"))
+        self.addCleanup(self.overlay.close)
+        self.addCleanup(subprocess.run, ["overlay", "dataset", "remove", "uploaded"], capture_output=True)
+        self.key = Path(".overlay/cluster.key").read_text().strip()
+
+    def rows(self, columns: str = "*") -> list[tuple[Any, ...]]:
+        table = self.overlay.sql(f"SELECT {columns} FROM uploaded ORDER BY 1").to_arrow()
+        return [tuple(row.values()) for row in table.to_pylist()]
+
+    def test_every_kind_of_frame_is_appended(self) -> None:
+        frames = [
+            pandas.DataFrame({"n": [9, 0], "s": ["x", "0"]}).query("n == 0"),
+            pandas.DataFrame({"n": [1], "s": ["1"]}).set_index("n"),
+            polars.DataFrame({"n": [2], "s": ["2"]}),
+            pa.table({"n": [3], "s": pa.array(["3"], pa.string_view())}),
+            duckdb.sql("SELECT 4::BIGINT AS n, '4' AS s"),
+            self.overlay.sql("SELECT 5 AS n, '5' AS s"),
+        ]
+        self.assertEqual([self.overlay.upload("uploaded", frame) for frame in frames], [1] * 6)
+        self.assertEqual(self.rows(), [(n, str(n)) for n in range(6)])
+
+    def test_key_and_time_zone_are_applied(self) -> None:
+        frame = pandas.DataFrame({"sensor": ["a", "b"], "level": [1.5, 2.5], "taken": datetime.datetime(2020, 8, 15, 3)})
+        self.overlay.upload("uploaded", frame, key=["sensor"], time="taken", time_zone="Europe/Berlin")
+        self.overlay.upload("uploaded", frame[1:].assign(level=3.5), mode="append", time_zone="Europe/Berlin")
+        instant = datetime.datetime(2020, 8, 15, 1, tzinfo=datetime.timezone.utc)
+        self.assertEqual(self.rows("sensor, level, taken"), [("a", 1.5, instant), ("b", 3.5, instant)])
+
+    def test_frame_larger_than_a_message_is_split(self) -> None:
+        frame = polars.select(n=polars.int_range(24_000)).with_columns(s=polars.col("n").cast(str).str.zfill(1000))
+        self.assertEqual(self.overlay.upload("uploaded", frame), len(frame))
+        self.assertTrue(polars.DataFrame(self.overlay.sql("SELECT * FROM uploaded ORDER BY n")).equals(frame))
+
+    def test_failed_uploads_change_nothing(self) -> None:
+        table = pa.table({"n": [1]})
+
+        def failing() -> Iterator[pa.RecordBatch]:
+            yield from table.to_batches()
+            raise RuntimeError("the source failed")
+
+        with self.assertRaisesRegex(Exception, "the source failed"):
+            self.overlay.upload("uploaded", pa.RecordBatchReader.from_batches(table.schema, failing()))
+        with overlay_client.connect(node("B", "address"), cluster_key="ab" * 32) as stranger:
+            with self.assertRaises(overlay_client.OverlayError) as raised:
+                stranger.upload("uploaded", pa.table({"n": range(2_000_000)}))
+        self.assertEqual(raised.exception.reason, "CLUSTER_KEY")
+        with self.assertRaisesRegex(overlay_client.InvalidRequest, "does not exist"):
+            self.overlay.upload("uploaded", table, mode="append")
+
+    def test_key_on_disk_is_used_for_loopback_only(self) -> None:
+        hosts = ["127.0.0.1", "[::1]", "localhost", "192.0.2.1", "localhost.example.org"]
+        self.assertEqual([overlay_client.upload.find_key(host) for host in hosts], [self.key] * 3 + [None] * 2)
+        with unittest.mock.patch.dict(os.environ, OVERLAY_KEY="ab" * 32):
+            self.assertEqual({overlay_client.upload.find_key(host) for host in hosts}, {"ab" * 32})
+
+    def test_adbc_ingests_in_every_mode(self) -> None:
+        uri, options = f"grpc://{node('B', 'address')}", {"adbc.flight.sql.rpc.call_header.overlay-key": self.key}
+        with adbc_driver_flightsql.dbapi.connect(uri, options, autocommit=True) as db, db.cursor() as cursor:
+            for mode, rows, total in [("create", 1, 1), ("append", 500_000, 500_001), ("replace", 2, 2), ("create_append", 3, 5)]:
+                self.assertEqual(cursor.adbc_ingest("uploaded", pa.table({"n": range(rows)}), mode=mode), rows)
+                self.assertEqual(self.rows("count(*)"), [(total,)])
+            with self.assertRaisesRegex(Exception, "already exists"):
+                cursor.adbc_ingest("uploaded", pa.table({"n": [1]}))
+
+    def test_duckdb_and_polars_read_results_as_arrow_streams(self) -> None:
+        statement = "SELECT parameter, aqi FROM observations"
+        expected = self.overlay.sql("SELECT count(*) AS n, sum(aqi) AS total FROM observations").to_polars().row(0)
+        result = self.overlay.sql(statement)
+        self.assertEqual(duckdb.sql("SELECT count(*), sum(aqi) FROM result").fetchall(), [expected])
+        self.assertTrue(result.coverage.is_complete)
+        frame = polars.DataFrame(self.overlay.sql(statement))
+        self.assertEqual((len(frame), frame["aqi"].sum()), expected)
 
 
 class ClientBehaviour(unittest.TestCase):

@@ -1,7 +1,8 @@
 //! Frontends for protocols other than Overlay's own gRPC API.
 //!
 //! Each frontend translates its protocol into [`ClientService`] calls and never bypasses that service, so admission,
-//! fairness, coverage and deadlines apply as for any other client.
+//! fairness, coverage and deadlines apply as for any other client. Rows are written through
+//! [`upload::UploadService`].
 //!
 //! - [`http`] serves curl, pandas, browsers and Prometheus.
 //! - [`flight_sql`] serves ADBC, JDBC and the Python package.
@@ -22,23 +23,25 @@ pub mod flight_sql;
 pub mod http;
 #[cfg(any(feature = "flight-sql", feature = "http"))]
 mod result_rows;
+pub mod upload;
 
 type Service = Arc<dyn ClientService>;
+pub(crate) type Uploads = Arc<dyn upload::UploadService>;
 
 /// Returns the HTTP routes; empty in a build without HTTP.
 #[cfg_attr(not(feature = "http"), expect(unused_variables, reason = "the HTTP frontend is disabled"))]
-pub(crate) fn http_routes(clients: &Service) -> Router {
+pub(crate) fn http_routes(clients: &Service, uploads: &Uploads) -> Router {
     #[cfg(feature = "http")]
-    return http::routes(Arc::clone(clients));
+    return http::routes(Arc::clone(clients), Arc::clone(uploads));
     #[cfg(not(feature = "http"))]
     Router::new()
 }
 
 /// Returns the Flight SQL routes; empty in a build without Flight SQL.
 #[cfg_attr(not(feature = "flight-sql"), expect(unused_variables, reason = "the Flight SQL frontend is disabled"))]
-pub(crate) fn grpc_routes(clients: &Service) -> Router {
+pub(crate) fn grpc_routes(clients: &Service, uploads: &Uploads) -> Router {
     #[cfg(feature = "flight-sql")]
-    return flight_sql::routes(Arc::clone(clients));
+    return flight_sql::routes(Arc::clone(clients), Arc::clone(uploads));
     #[cfg(not(feature = "flight-sql"))]
     Router::new()
 }
@@ -54,8 +57,8 @@ pub(crate) fn rejection(path: &str, failure: &Failure) -> Option<Response> {
         return Some(response);
     }
     #[cfg(feature = "http")]
-    if http::paths().any(|served| served == path) {
-        return Some(http::error_response(failure));
+    if let Some(response) = http::rejection(path, failure) {
+        return Some(response);
     }
     None
 }

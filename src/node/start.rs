@@ -27,6 +27,7 @@ use parking_lot::Mutex;
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 
+use super::data::ingestion::Ingestion;
 use super::data::local_datasets::HostData;
 use super::data::placement_follower;
 use super::data::replicas::{ReplicaExchange, maintain_replicas, transfer_slots};
@@ -191,13 +192,15 @@ impl Node {
             admission_lock: Default::default(),
         };
         let (datasets, members) = (Arc::new(datasets), Arc::new(members));
+        let ingestion: frontend::Uploads =
+            Arc::new(Ingestion::new(Arc::clone(&datasets), Arc::clone(&environment.connector), key.clone()));
         let departures = Arc::clone(&members.departures).resume_handovers();
         let clients = ClientServices { leader_only, any_node: Arc::new(any_node), datasets, members };
         let http = match process.http_port {
             HttpPort::Off => Router::new(),
-            HttpPort::Default | HttpPort::Fixed(_) => frontend::http_routes(&clients.any_node),
+            HttpPort::Default | HttpPort::Fixed(_) => frontend::http_routes(&clients.any_node, &ingestion),
         };
-        let frontends = frontend::grpc_routes(&clients.any_node).merge(http.clone());
+        let frontends = frontend::grpc_routes(&clients.any_node, &ingestion).merge(http.clone());
         let access = Arc::new(AccessControl {
             key: key.clone(),
             trust: Arc::new(KnownHosts::new(Arc::clone(&context), port.number)),

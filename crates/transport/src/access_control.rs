@@ -2,7 +2,7 @@
 //!
 //! The checks run in this order: the path is listed, the request does not come from a page of another site
 //! (`cross_site`), and the caller has the permission. Handlers make no access decisions, except that `Join` verifies
-//! its token.
+//! its token. A handler that receives rows calls [`authorize_upload`].
 
 use std::net::IpAddr;
 use std::sync::Arc;
@@ -10,10 +10,11 @@ use std::sync::Arc;
 use async_trait::async_trait;
 use axum::extract::{Request, State};
 use axum::http::request::Parts;
-use axum::http::{StatusCode, header};
+use axum::http::{Extensions, StatusCode, header};
 use axum::middleware::Next;
 use axum::response::{IntoResponse, Response};
 use overlay_core::api::failure::Failure;
+use overlay_core::api::reason::Reason;
 use tonic::Status;
 
 use crate::access_policy::{self, ApiKind, Permission};
@@ -21,6 +22,7 @@ use crate::cluster_key::ClusterKey;
 use crate::connector::Caller;
 use crate::cross_site;
 use crate::grpc_status::to_status;
+use crate::request_buffers::UploadSwitch;
 
 /// Identifies callers that do not present the cluster key.
 #[async_trait]
@@ -46,6 +48,26 @@ pub struct AccessControl {
 #[derive(Debug, Clone, Copy)]
 pub(super) struct TokenExemption;
 
+/// Records whether a request has the cluster key.
+#[derive(Clone)]
+struct KeyCheck(Result<(), Failure>);
+
+/// Fails unless the caller has the write permission.
+pub fn check_write_permission(extensions: &Extensions) -> Result<(), Failure> {
+    match extensions.get::<KeyCheck>() {
+        Some(KeyCheck(result)) => result.clone(),
+        None => Err(Failure::new(Reason::ClusterKey, "the cluster key of the call was not checked")),
+    }
+}
+
+/// Checks the write permission, and exempts the rest of the request body from the limits on its size and total time.
+/// The handler must consume the body as it arrives, and limit its size.
+pub fn authorize_upload(extensions: &Extensions) -> Result<(), Failure> {
+    check_write_permission(extensions)?;
+    extensions.get::<UploadSwitch>().into_iter().for_each(UploadSwitch::turn_on);
+    Ok(())
+}
+
 /// Passes the request on if the policy allows it, and responds with the rejection otherwise.
 pub async fn enforce(State(access): State<Arc<AccessControl>>, request: Request, next: Next) -> Response {
     let (mut head, body) = request.into_parts();
@@ -69,8 +91,8 @@ pub async fn not_found(request: Request) -> Response {
     if content_type.is_some_and(|value| value.as_bytes().starts_with(b"application/grpc")) {
         return Status::unimplemented("").into_http();
     }
-    let message = "not found; available paths: /api/v1/query, /api/v1/openapi.json, /api/v1/status, /metrics, /healthz and \
-         /readyz\n";
+    let message = "not found; available paths: /api/v1/query, /api/v1/tables/NAME, /api/v1/openapi.json, \
+         /api/v1/status, /metrics, /healthz and /readyz\n";
     (StatusCode::NOT_FOUND, message).into_response()
 }
 
@@ -81,7 +103,9 @@ impl AccessControl {
             cross_site::check_host_name(head, &self.host_name)?;
         }
         cross_site::check_initiator(head, permission)?;
-        let Err(key_error) = self.key.check(&head.headers) else {
+        let key_check = self.key.check(&head.headers);
+        head.extensions.insert(KeyCheck(key_check.clone()));
+        let Err(key_error) = key_check else {
             head.extensions.insert(TokenExemption);
             return Ok(());
         };

@@ -12,7 +12,7 @@ pub enum Permission {
     Public,
     /// Queries, rows and table metadata. Granted to hosts of the cluster and to callers with the cluster key.
     Read,
-    /// Changes to datasets. Requires the cluster key.
+    /// Uploads and other changes to datasets. Requires the cluster key.
     Write,
     /// Logs, settings, membership, keys and shutdown. Requires the cluster key.
     Admin,
@@ -58,7 +58,8 @@ pub const GRPC_METHODS: &[(&str, Permission)] = &[
     ("/overlay.v1.Peer/ReplicatePartition", Peer),
     ("/overlay.v1.Peer/DeletePartition", Peer),
     ("/overlay.v1.Peer/ExchangeShared", Peer),
-    // Flight SQL is read-only here: DoPut binds parameters, and DoAction prepares and cancels queries.
+    // DoAction prepares and cancels queries. DoPut binds parameters or ingests rows, which only its first message
+    // reveals. For the latter, the handler calls `access_control::authorize_upload`.
     ("/arrow.flight.protocol.FlightService/Handshake", Read),
     ("/arrow.flight.protocol.FlightService/ListFlights", Read),
     ("/arrow.flight.protocol.FlightService/GetFlightInfo", Read),
@@ -75,7 +76,7 @@ pub const GRPC_METHODS: &[(&str, Permission)] = &[
     ("/grpc.reflection.v1alpha.ServerReflection/ServerReflectionInfo", Public),
 ];
 
-/// HTTP routes, by request path. A row applies to every request method.
+/// HTTP routes, by request path. A row applies to every request method. A final `{name}` matches one path segment.
 pub const HTTP_ROUTES: &[(&str, Permission)] = &[
     ("/api/v1/query", Read),
     ("/api/v1/query.csv", Read),
@@ -83,6 +84,7 @@ pub const HTTP_ROUTES: &[(&str, Permission)] = &[
     ("/api/v1/query.jsonl", Read),
     ("/api/v1/query.arrow", Read),
     ("/api/v1/query.parquet", Read),
+    ("/api/v1/tables/{name}", Write),
     ("/api/v1/openapi.json", Public),
     ("/api/v1/status", Public),
     ("/metrics", Public),
@@ -97,9 +99,13 @@ pub enum ApiKind {
     Http,
 }
 
-/// Looks up a request path, which must match exactly. Returns `None` if the path is not listed and must be rejected.
+/// Looks up a request path. Returns `None` if the path is not listed and must be rejected.
 pub fn lookup(path: &str) -> Option<(ApiKind, Permission)> {
-    let find = |table: &[(&str, Permission)]| table.iter().find(|row| row.0 == path).map(|row| row.1);
+    let matches = |pattern: &str| match pattern.strip_suffix("{name}") {
+        Some(prefix) => path.strip_prefix(prefix).is_some_and(|name| !name.is_empty() && !name.contains('/')),
+        None => pattern == path,
+    };
+    let find = |table: &[(&str, Permission)]| table.iter().find(|row| matches(row.0)).map(|row| row.1);
     let method = find(GRPC_METHODS).map(|permission| (ApiKind::Grpc, permission));
     method.or_else(|| find(HTTP_ROUTES).map(|permission| (ApiKind::Http, permission)))
 }

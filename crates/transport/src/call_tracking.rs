@@ -17,7 +17,7 @@ use tonic::codegen::{Service, http};
 
 use crate::connection_limiter::{CallGuard, ConnectionLease, ConnectionState};
 use crate::connector::Caller;
-use crate::request_buffers::RequestBody;
+use crate::request_buffers::{RequestBody, UploadSwitch};
 use crate::response_buffers::SplitMessage;
 
 /// A service wrapper that marks a connection as busy until the last byte of each response has been sent.
@@ -37,7 +37,7 @@ where
         self.0.poll_ready(context)
     }
 
-    fn call(&mut self, request: http::Request<Body>) -> Self::Future {
+    fn call(&mut self, mut request: http::Request<Body>) -> Self::Future {
         let is_http1 = request.version() < http::Version::HTTP_2;
         if is_http1 && is_grpc_path(request.uri().path()) {
             let mut rejection = http::Response::new(TrackedBody::default());
@@ -47,7 +47,10 @@ where
         }
         let lease = request.extensions().get::<Caller>().and_then(|caller| caller.lease.clone());
         let call = lease.as_ref().map(ConnectionLease::begin_call);
-        let pending_response = self.0.call(request.map(|body| Body::new(RequestBody::new(body, lease.clone()))));
+        let upload = UploadSwitch::default();
+        request.extensions_mut().insert(upload.clone());
+        let pending_response =
+            self.0.call(request.map(|body| Body::new(RequestBody::new(body, lease.clone(), upload))));
         async move {
             let mut response =
                 pending_response.await?.map(|body| TrackedBody { body, lease, message: None, _call: call });

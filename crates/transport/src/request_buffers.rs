@@ -3,8 +3,13 @@
 //! A message is buffered until it is complete, so a client that never finishes one ties up memory. Buffered bytes are
 //! counted per connection and in total, and requests beyond the limits are rejected. Connections with little buffered
 //! data are exempt from the total limit, so one client cannot lock others out.
+//!
+//! An authorized upload is not buffered, and may be large and slow. Its bytes are not counted, and the time limit
+//! applies to each pause.
 
 use std::pin::Pin;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
@@ -22,11 +27,22 @@ use crate::grpc_status::to_status;
 /// The time allowed for a request to arrive completely. A shorter timeout would fail large scan requests on slow links.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(30);
 
+/// A request extension that marks the body as an authorized upload.
+#[derive(Clone, Default)]
+pub struct UploadSwitch(Arc<AtomicBool>);
+
+impl UploadSwitch {
+    pub fn turn_on(&self) {
+        self.0.store(true, Ordering::Relaxed);
+    }
+}
+
 /// An incoming request body, subject to the size and time limits.
 pub struct RequestBody {
     body: Body,
     lease: Option<ConnectionLease>,
-    /// The number of bytes received so far.
+    upload: UploadSwitch,
+    /// The number of bytes that are charged to the lease.
     bytes: u64,
     /// Started when the body first has to wait for data.
     deadline: Option<Pin<Box<Sleep>>>,
@@ -34,8 +50,8 @@ pub struct RequestBody {
 
 impl RequestBody {
     /// Wraps `body`, charging its bytes to the connection's lease if there is one.
-    pub fn new(body: Body, lease: Option<ConnectionLease>) -> RequestBody {
-        RequestBody { body, lease, bytes: 0, deadline: None }
+    pub fn new(body: Body, lease: Option<ConnectionLease>, upload: UploadSwitch) -> RequestBody {
+        RequestBody { body, lease, upload, bytes: 0, deadline: None }
     }
 }
 
@@ -61,6 +77,10 @@ impl http_body::Body for RequestBody {
                 return Poll::Ready(Some(Err(to_status(Failure::new(Reason::RequestTime, message)))));
             }
         };
+        if self.upload.0.load(Ordering::Relaxed) {
+            self.deadline = None;
+            return Poll::Ready(frame);
+        }
         let received =
             frame.as_ref().and_then(|frame| Some(frame.as_ref().ok()?.data_ref()?.len() as u64)).unwrap_or(0);
         self.bytes += received;
@@ -79,5 +99,36 @@ impl http_body::Body for RequestBody {
 
     fn size_hint(&self) -> SizeHint {
         self.body.size_hint()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use futures::{StreamExt, TryStreamExt, stream};
+
+    use super::*;
+    use crate::connection_limiter::ConnectionLimiter;
+    use crate::grpc_status::find_failure;
+
+    /// Reads a body of 64 MiB that pauses before each MiB. Returns the reason if that fails.
+    async fn read(is_upload: bool, pause: Duration) -> Option<Reason> {
+        let fragments = stream::repeat(Bytes::from(vec![0; 1 << 20])).take(64).then(move |fragment| async move {
+            sleep(pause).await;
+            Ok::<_, Status>(fragment)
+        });
+        let lease = ConnectionLimiter::new(1).try_acquire([10, 0, 0, 1].into());
+        let upload = UploadSwitch(Arc::new(AtomicBool::new(is_upload)));
+        let body = RequestBody::new(Body::new(axum::body::Body::from_stream(fragments)), lease, upload);
+        let result = axum::body::Body::new(body).into_data_stream().map_ok(drop).try_collect::<()>().await;
+        result.err().map(|error| find_failure(&error).and_then(|failure| failure.reason).expect("a reason"))
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn only_uploads_may_be_large_and_slow() {
+        let step = Duration::from_millis(10);
+        assert_eq!(read(false, step).await, Some(Reason::RequestBufferFull));
+        assert_eq!(read(false, REQUEST_TIMEOUT - step).await, Some(Reason::RequestTime));
+        assert_eq!(read(true, REQUEST_TIMEOUT - step).await, None);
+        assert_eq!(read(true, REQUEST_TIMEOUT + step).await, Some(Reason::RequestTime));
     }
 }

@@ -113,6 +113,11 @@ class Answer:
             for part in self._info.endpoints:
                 yield from reading.rows(part.ticket)
 
+    def __arrow_c_stream__(self, requested_schema: object = None) -> object:
+        """Exports the rows through the Arrow PyCapsule interface, which DuckDB, Polars and pyarrow accept."""
+        # The result counts as read only at the first batch, because DuckDB exports one stream just for its schema.
+        return pa.RecordBatchReader.from_batches(self.schema, iter(self)).__arrow_c_stream__(requested_schema)
+
     @contextlib.contextmanager
     def _reading(self) -> Iterator[_StreamGroup]:
         """Yields the reader for all endpoints. On exit, verifies that the footer was received."""

@@ -1,4 +1,4 @@
-"""The connection to the Leader, and the query methods."""
+"""The connection to the Leader, and the methods that query and upload."""
 
 from __future__ import annotations
 
@@ -16,6 +16,7 @@ from .answer import Answer
 from .calls import call
 from .errors import StatusMiddlewareFactory
 from .protobuf import command, content, field, first, flag
+from .upload import Mode, checked_key, find_key, ingest
 
 #: The Leader's address in the shipped configuration.
 LEADER = "127.0.0.1:60051"
@@ -35,6 +36,8 @@ _CANCEL_TIMEOUT = 3.0
 #: Keepalive settings that detect an unresponsive Leader.
 _KEEPALIVE = [("grpc.keepalive_time_ms", 10_000), ("grpc.keepalive_timeout_ms", 15_000)]
 
+_KEY_HEADER = b"overlay-key"
+
 Date = str | datetime.date
 
 
@@ -46,6 +49,7 @@ def connect(
     timeout: float | None = None,
     allow_partial: bool = False,
     tz: str | None = None,
+    cluster_key: str | None = None,
 ) -> Connection:
     """Connects to the Leader at `host:port`.
 
@@ -56,9 +60,15 @@ def connect(
     `tz` is the session time zone, an IANA name such as "America/Los_Angeles"; the default is UTC. It determines where
     days begin, both in SQL and in `query(dates=...)`, and it is the zone of the timestamps in a result.
 
+    `cluster_key` is the content of the cluster's `cluster.key` file, which `upload` requires. The default is the variable
+    `OVERLAY_KEY`. Without it, and only for a loopback address, the key is read from `.overlay` in the working directory
+    or one of its parents.
+
     The connection is opened by the first query.
     """
-    return Connection(address, team=team, client=client, timeout=timeout, allow_partial=allow_partial, tz=tz)
+    return Connection(
+        address, team=team, client=client, timeout=timeout, allow_partial=allow_partial, tz=tz, cluster_key=cluster_key
+    )
 
 
 class Connection:
@@ -73,6 +83,7 @@ class Connection:
         timeout: float | None,
         allow_partial: bool,
         tz: str | None = None,
+        cluster_key: str | None = None,
     ) -> None:
         address = address.removeprefix("grpc://")
         if not re.fullmatch(r"(\[[^]]+]|[^:/]+):\d+", address):
@@ -87,6 +98,10 @@ class Connection:
                 raise ValueError(f"{name} must contain only ASCII characters, got {value!r}")
             if value is not None:
                 headers.append((f"overlay-{name}".encode(), str(value).encode()))
+        self._host = address.rpartition(":")[0]
+        self._key = None if cluster_key is None else checked_key(cluster_key, "cluster_key")
+        if self._key is not None:
+            headers.append((_KEY_HEADER, self._key.encode()))
         self._options = pyarrow.flight.FlightCallOptions(headers=headers)
         self._cancel_options = pyarrow.flight.FlightCallOptions(headers=headers, timeout=_CANCEL_TIMEOUT)
 
@@ -187,6 +202,43 @@ class Connection:
     def get_by_prefix(self, prefix: str) -> Answer:
         """Returns the observations of all sites whose `full_aqs_id` starts with `prefix`."""
         return self.sql(f"SELECT * FROM {_quoted(self._default_table())} WHERE starts_with({KEY}, ?)", prefix)
+
+    def upload(
+        self,
+        table: str,
+        data: Any,
+        *,
+        mode: Mode = "create_append",
+        time: str | None = None,
+        key: str | Sequence[str] | None = None,
+        time_format: str | None = None,
+        time_zone: str | None = None,
+        granularity: str | None = None,
+    ) -> int:
+        """Writes all rows of `data` to a table, or none of them, and returns their number. Requires the cluster key.
+
+        `data` is a pandas or Polars DataFrame, or any object with `__arrow_c_stream__`, such as a pyarrow Table or a
+        DuckDB relation. A pandas index becomes a column if it has a name or holds times.
+
+        - `mode`: "create_append" creates the table if necessary. "create" fails if it exists, and "append" if it does
+          not. "replace" discards its rows and columns.
+        - `time`: the time column of a new table, or "none". It is inferred by default.
+        - `key`: the columns that, with the time, identify a row of a new table. Writing such a row again updates it.
+        - `time_format`: the `strftime` format of times that are strings.
+        - `time_zone`: the zone of times that have none; the default is UTC.
+        - `granularity`: the time range of a partition: "hour", "day", "month" or "year".
+        """
+        named = {
+            "time": time,
+            "key": key if key is None or isinstance(key, str) else ",".join(key),
+            "time_format": time_format,
+            "time_zone": time_zone,
+            "granularity": granularity,
+        }
+        options = {name: value for name, value in named.items() if value is not None}
+        cluster_key = self._key or find_key(self._host)
+        headers = [(_KEY_HEADER, cluster_key.encode())] if cluster_key else []
+        return ingest(self._flight, pyarrow.flight.FlightCallOptions(headers=headers), table, data, mode, options)
 
     def tables(self) -> dict[str, pa.Schema]:
         """Returns the schema of each table, by name."""

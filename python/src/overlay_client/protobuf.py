@@ -28,9 +28,14 @@ def field(number: int, value: bytes) -> bytes:
     return _varint(number << 3 | 2) + _varint(len(value)) + value
 
 
+def integer(number: int, value: int) -> bytes:
+    """Encodes a field with a non-negative integer or an enum."""
+    return _varint(number << 3) + _varint(value)
+
+
 def flag(number: int) -> bytes:
     """Encodes a Boolean field with the value true."""
-    return _varint(number << 3) + b"\x01"
+    return integer(number, 1)
 
 
 def command(name: str, fields: bytes = b"") -> bytes:

@@ -124,7 +124,7 @@ fn foreign_keys_schema() -> SchemaRef {
 
 /// Boolean properties that are true for this server.
 const TRUE_PROPERTIES: [SqlInfo; 13] = [
-    SqlInfo::FlightSqlServerReadOnly,
+    SqlInfo::FlightSqlServerBulkIngestion,
     SqlInfo::FlightSqlServerSql,
     SqlInfo::FlightSqlServerCancel,
     SqlInfo::SqlAllTablesAreSelectable,
@@ -142,7 +142,7 @@ const TRUE_PROPERTIES: [SqlInfo; 13] = [
 /// Boolean properties that are false for this server.
 const FALSE_PROPERTIES: [SqlInfo; 19] = [
     SqlInfo::FlightSqlServerSubstrait,
-    SqlInfo::FlightSqlServerBulkIngestion,
+    SqlInfo::FlightSqlServerReadOnly,
     SqlInfo::FlightSqlServerIngestTransactionsSupported,
     SqlInfo::SqlDdlCatalog,
     SqlInfo::SqlDdlSchema,

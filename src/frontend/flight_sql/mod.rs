@@ -9,6 +9,7 @@
 //! - `call_options` reads query options from headers.
 //! - `metadata` serves the catalog and capability commands.
 //! - `prepared` implements prepared statements.
+//! - `ingest` implements bulk ingestion, and `ipc_check` validates the Arrow messages of clients.
 //! - `do_get`, `rows` and `row_message` stream result rows.
 //! - `status` converts failures to gRPC statuses.
 //!
@@ -16,6 +17,8 @@
 
 mod call_options;
 mod do_get;
+mod ingest;
+mod ipc_check;
 mod metadata;
 mod prepared;
 mod row_message;
@@ -52,14 +55,16 @@ use overlay_core::api::query_id::QueryId;
 use overlay_core::api::reason::Reason;
 use overlay_core::api::request::QuerySpec;
 use overlay_core::api::response::ResultHeader;
+use overlay_transport::access_control::{authorize_upload, check_write_permission};
 use overlay_transport::{MESSAGE_BYTES_MAX, REQUEST_BYTES_MAX};
 use prost::Message;
 use tonic::metadata::MetadataValue;
 use tonic::server::NamedService;
 use tonic::{Request, Response, Status, Streaming};
+use tower::ServiceExt;
 
-use super::Service;
 use super::result_rows::conversion_failure;
+use super::{Service, Uploads};
 use call_options::CallOptions;
 use prepared::PreparedStatement;
 use rows::QueryTicket;
@@ -87,15 +92,23 @@ const PART_ROWS_MIN: u64 = 50_000;
 const PARTS_MAX: u64 = 8;
 
 /// Returns the routes of the Flight SQL service.
-pub fn routes(service: Service) -> Router {
-    let flight = FlightSql(service);
+pub fn routes(service: Service, uploads: Uploads) -> Router {
+    let flight = FlightSql { queries: service, uploads };
     let do_get_route = post(do_get::do_get).with_state(flight.clone());
     let other_methods = FlightServiceServer::new(flight)
         .max_decoding_message_size(REQUEST_BYTES_MAX)
         .max_encoding_message_size(MESSAGE_BYTES_MAX);
+    // Drivers send a record batch as one message. Only callers who may ingest can make the node buffer that much.
+    let server = other_methods.clone();
+    let do_put_route = tower::service_fn(move |request: axum::extract::Request| {
+        let may_write = check_write_permission(request.extensions()).is_ok();
+        let limit = if may_write { MESSAGE_BYTES_MAX } else { REQUEST_BYTES_MAX };
+        server.clone().max_decoding_message_size(limit).oneshot(request)
+    });
     let name = FlightServiceServer::<FlightSql>::NAME;
     Router::new()
         .route(&format!("/{name}/DoGet"), do_get_route)
+        .route_service(&format!("/{name}/DoPut"), do_put_route)
         .route_service(&format!("/{name}/{{*method}}"), other_methods)
 }
 
@@ -106,7 +119,10 @@ pub(super) fn rejection(path: &str, failure: &Failure) -> Option<axum::response:
 }
 
 #[derive(Clone)]
-struct FlightSql(Service);
+struct FlightSql {
+    queries: Service,
+    uploads: Uploads,
+}
 
 type FlightStream<T> = BoxStream<'static, Result<T, Status>>;
 
@@ -128,11 +144,11 @@ impl FlightSql {
                 let prepared = PreparedStatement::from_handle(&request.prepared_statement_handle).map_err(to_status)?;
                 let time_zone =
                     options.time_zone.or(prepared.default_time_zone().map_err(to_status)?).unwrap_or_default();
-                let statement = prepared.into_statement(&*self.0).map_err(to_status)?;
+                let statement = prepared.into_statement(&*self.queries).map_err(to_status)?;
                 Ok(FlightRequest::Statement(Box::new(QuerySpec { time_zone, ..options.query_spec(statement) })))
             }
             other => {
-                let rows = metadata::command_result(&other, &self.0.tables())
+                let rows = metadata::command_result(&other, &self.queries.tables())
                     .map_err(|error| to_status(conversion_failure(&error)))?;
                 rows.map(FlightRequest::Metadata).ok_or_else(|| unsupported(other.type_url()))
             }
@@ -141,14 +157,14 @@ impl FlightSql {
 
     /// Waits for the first rows and returns the result's header, with the schema that the client will receive.
     async fn result_header(&self, ticket: &QueryTicket) -> Result<ResultHeader, Failure> {
-        let header = self.0.result_header(ticket.id).await?;
+        let header = self.queries.result_header(ticket.id).await?;
         Ok(ResultHeader { schema: ticket.schema(&header.schema), ..header })
     }
 
     /// Starts a query and waits for its first rows. Dropping the future cancels the query.
     async fn start(&self, query: QuerySpec, options: &CallOptions) -> Result<(QueryTicket, ResultHeader), Failure> {
-        let id = self.0.submit(query, &options.client).await?.id;
-        let mut guard = StartGuard { service: Arc::clone(&self.0), id, is_armed: true };
+        let id = self.queries.submit(query, &options.client).await?.id;
+        let mut guard = StartGuard { service: Arc::clone(&self.queries), id, is_armed: true };
         let ticket = QueryTicket { id, chunks: None, dictionaries: options.dictionaries };
         let header = self.result_header(&ticket).await?;
         guard.is_armed = false;
@@ -160,7 +176,7 @@ impl FlightSql {
         let (ticket, header) =
             self.start(QuerySpec { limit: Some(0), is_read_in_parts: false, ..query }, options).await?;
         // The query may have finished already.
-        let _ = self.0.cancel(ticket.id).await;
+        let _ = self.queries.cancel(ticket.id).await;
         Ok(header.schema)
     }
 
@@ -186,7 +202,7 @@ impl FlightSql {
     ///
     /// Inference plans the statement, so it runs as a query: with admission, a deadline and billing.
     async fn parameter_schema(&self, statement: &str, options: &CallOptions) -> Result<Schema, Failure> {
-        let (numbered, count) = self.0.number_parameters(statement)?;
+        let (numbered, count) = self.queries.number_parameters(statement)?;
         if count == 0 {
             return Ok(Schema::empty());
         }
@@ -213,7 +229,7 @@ impl FlightSql {
         reject_transaction(request.transaction_id.as_deref())?;
         let parameters = self.parameter_schema(&request.query, options).await.map_err(to_status)?;
         let prepared = PreparedStatement::new(request.query, options.time_zone);
-        let statement = prepared.example_statement(&*self.0, &parameters).map_err(to_status)?;
+        let statement = prepared.example_statement(&*self.queries, &parameters).map_err(to_status)?;
         let columns = match self.describe(options.query_spec(statement), options).await {
             Ok(columns) => columns,
             // The statement may succeed with other values; if not, execution reports the error. Return a placeholder
@@ -237,7 +253,8 @@ impl FlightSql {
         let ticket = &request.into_inner().ticket;
         match read_command(ticket)? {
             Command::TicketStatementQuery(_) => {
-                rows::stream_query(&self.0, QueryTicket::from_bytes(ticket)?, options.from_chunk).map_err(to_status)
+                rows::stream_query(&self.queries, QueryTicket::from_bytes(ticket)?, options.from_chunk)
+                    .map_err(to_status)
             }
             _ => match self.parse_command(ticket, &options)? {
                 FlightRequest::Metadata(rows) => rows::stream_batch(&rows).map_err(to_status),
@@ -253,7 +270,8 @@ impl FlightSql {
     async fn cancel(&self, info: &FlightInfo) -> Result<CancelStatus, Status> {
         let ticket = info.endpoint.first().and_then(|endpoint| endpoint.ticket.as_ref());
         let ticket = ticket.ok_or_else(|| Status::invalid_argument("the FlightInfo has no ticket"))?;
-        let previous_state = self.0.cancel(QueryTicket::from_bytes(&ticket.ticket)?.id).await.map_err(to_status)?;
+        let previous_state =
+            self.queries.cancel(QueryTicket::from_bytes(&ticket.ticket)?.id).await.map_err(to_status)?;
         Ok(if previous_state.has_ended() { CancelStatus::NotCancellable } else { CancelStatus::Cancelled })
     }
 }
@@ -279,7 +297,7 @@ fn malformed(error: &dyn Display) -> Status {
 
 fn unsupported(operation: &str) -> Status {
     Status::unimplemented(format!(
-        "{} is not supported; this server only runs queries",
+        "{} is not supported; this server runs queries and ingests rows",
         operation.rsplit('.').next().unwrap_or(operation)
     ))
 }
@@ -376,7 +394,7 @@ impl FlightService for FlightSql {
             Ok(ticket) => ticket,
             Err(_) => match self.parse_command(&descriptor.cmd, &options)? {
                 FlightRequest::Statement(query) => {
-                    let id = self.0.submit(*query, &options.client).await.map_err(to_status)?.id;
+                    let id = self.queries.submit(*query, &options.client).await.map_err(to_status)?.id;
                     QueryTicket { id, chunks: None, dictionaries: options.dictionaries }
                 }
                 FlightRequest::Metadata(_) => {
@@ -414,17 +432,23 @@ impl FlightService for FlightSql {
 
     type DoPutStream = FlightStream<PutResult>;
 
-    /// Binds values to the parameters of a prepared statement.
+    /// Binds values to the parameters of a prepared statement, or ingests rows.
     async fn do_put(&self, request: Request<Streaming<FlightData>>) -> Result<Response<Self::DoPutStream>, Status> {
-        let mut messages = request.into_inner();
-        let first = messages.message().await?.ok_or_else(|| malformed(&"the DoPut stream is empty"))?;
+        let (_, extensions, mut messages) = request.into_parts();
+        let first =
+            messages.message().await?.ok_or_else(|| malformed(&"the DoPut stream is empty; send at least one row"))?;
         let command = first.flight_descriptor.as_ref().map(|descriptor| read_command(&descriptor.cmd)).transpose()?;
         match command {
             Some(Command::CommandPreparedStatementQuery(request)) => {
                 let prepared = PreparedStatement::from_handle(&request.prepared_statement_handle).map_err(to_status)?;
                 let values = prepared::read_values(first, messages).await?;
-                let bound = prepared.bind(&*self.0, &values).map_err(to_status)?;
+                let bound = prepared.bind(&*self.queries, &values).map_err(to_status)?;
                 let result = DoPutPreparedStatementResult { prepared_statement_handle: Some(bound.handle()) };
+                Ok(Response::new(once(PutResult { app_metadata: result.encode_to_vec().into() })))
+            }
+            Some(Command::CommandStatementIngest(command)) => {
+                authorize_upload(&extensions).map_err(to_status)?;
+                let result = ingest::ingest(&*self.uploads, command, once(first).chain(messages)).await?;
                 Ok(Response::new(once(PutResult { app_metadata: result.encode_to_vec().into() })))
             }
             Some(other) => Err(unsupported(other.type_url())),

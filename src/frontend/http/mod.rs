@@ -1,4 +1,4 @@
-//! The HTTP frontend. It serves `GET` and `POST /api/v1/query`, `/api/v1/status`, `/metrics`, `/healthz` and `/readyz`.
+//! The HTTP frontend. It serves queries, uploads, the status, metrics and health checks.
 //!
 //! A response starts only once the first rows are available, so that early errors get a proper status code. A later
 //! error aborts the body without its final HTTP chunk, which every client reports as an error. A truncated result
@@ -7,12 +7,14 @@
 //! - `parameters` parses query requests.
 //! - `formats` and `compression` encode response bodies.
 //! - `byte_ranges` and `retained_results` serve HEAD and Range requests.
+//! - `tables` serves uploads.
 
 mod byte_ranges;
 mod compression;
 mod formats;
 mod parameters;
 mod retained_results;
+mod tables;
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -27,7 +29,7 @@ use axum::extract::{Request, State};
 use axum::http::{HeaderMap, HeaderValue, StatusCode, Uri, Version, header};
 use axum::middleware::{self, Next};
 use axum::response::{IntoResponse, Response};
-use axum::routing::{MethodRouter, get};
+use axum::routing::{MethodRouter, get, post};
 use bytes::Bytes;
 use futures::{StreamExt, stream};
 use overlay_core::api::failure::Failure;
@@ -37,13 +39,14 @@ use overlay_core::api::reason::{FailureKind, Reason};
 use overlay_core::api::request::{QueryKind, QuerySpec};
 use overlay_core::api::response::{Footer, UnassignedDays};
 use overlay_transport::REQUEST_BYTES_MAX;
+use overlay_transport::access_policy::{self, ApiKind};
 use overlay_transport::connector::Caller;
 use overlay_transport::grpc_status::find_failure;
 use serde_json::json;
 use tokio::sync::Semaphore;
 
-use super::Service;
 use super::result_rows::{FrontendBatch, ResultRowReader, conversion_failure, prefetch_one};
+use super::{Service, Uploads};
 use byte_ranges::{ByteSelection, RangeReaders, ReaderKey, has_if_match, range_failure};
 use compression::BodyCoding;
 use formats::{HttpFormat, RowEncoder};
@@ -64,15 +67,17 @@ const CONCURRENT_RANGE_QUERIES_MAX: usize = 2;
 /// The state shared by all requests.
 struct HttpFrontend {
     service: Service,
+    uploads: Uploads,
     retained: RetainedResults,
     readers: RangeReaders,
     range_query_permits: Semaphore,
 }
 
 /// Builds the router.
-pub fn routes(service: Service) -> Router {
+pub fn routes(service: Service, uploads: Uploads) -> Router {
     let frontend = Arc::new(HttpFrontend {
         service,
+        uploads,
         retained: RetainedResults::default(),
         readers: RangeReaders::default(),
         range_query_permits: Semaphore::new(CONCURRENT_RANGE_QUERIES_MAX),
@@ -86,9 +91,15 @@ pub fn paths() -> impl Iterator<Item = String> {
     handlers().map(|(path, _)| path)
 }
 
+/// Formats an access failure, if `path` is an HTTP route.
+pub(super) fn rejection(path: &str, failure: &Failure) -> Option<Response> {
+    matches!(access_policy::lookup(path), Some((ApiKind::Http, _))).then(|| error_response(failure))
+}
+
 fn handlers() -> impl Iterator<Item = (String, MethodRouter<Arc<HttpFrontend>>)> {
     let fixed_routes = [
         (QUERY_PATH, get(query).post(query)),
+        (tables::PATH, post(tables::upload)),
         ("/api/v1/openapi.json", get(|| async { ([(header::CONTENT_TYPE, "application/json")], OPENAPI) })),
         ("/api/v1/status", get(status)),
         ("/metrics", get(metrics)),
@@ -309,10 +320,7 @@ async fn read_body(body: Body) -> Result<Vec<u8>, Failure> {
     let mut fragments = body.into_data_stream();
     let mut bytes = Vec::new();
     while let Some(fragment) = fragments.next().await {
-        let fragment = fragment.map_err(|error| {
-            find_failure(&error)
-                .unwrap_or_else(|| Failure::new(Reason::Malformed, format!("cannot read the request body: {error}")))
-        })?;
+        let fragment = fragment.map_err(|error| body_failure(&error))?;
         if bytes.len() + fragment.len() > REQUEST_BYTES_MAX {
             let message = format!("request body exceeds the limit of {REQUEST_BYTES_MAX} bytes");
             return Err(Failure::new(Reason::RequestBytes, message));
@@ -320,6 +328,11 @@ async fn read_body(body: Body) -> Result<Vec<u8>, Failure> {
         bytes.extend_from_slice(&fragment);
     }
     Ok(bytes)
+}
+
+fn body_failure(error: &axum::Error) -> Failure {
+    find_failure(error)
+        .unwrap_or_else(|| Failure::new(Reason::Malformed, format!("cannot read the request body: {error}")))
 }
 
 const QUERY_ID_HEADER: header::HeaderName = header::HeaderName::from_static("overlay-query-id");
@@ -447,7 +460,7 @@ impl EncodedResult {
 }
 
 /// Builds the JSON error response for a failure, with the matching status code.
-pub(super) fn error_response(failure: &Failure) -> Response {
+fn error_response(failure: &Failure) -> Response {
     // A failure without a reason code comes from the connection to the Leader.
     let code = match (failure.reason, failure.kind) {
         (Some(reason), _) => reason.row().http,

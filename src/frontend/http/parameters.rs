@@ -14,6 +14,7 @@ use overlay_core::time_zone::TimeZone;
 use overlay_core::{Date, DateRange, Team};
 
 use super::formats::HttpFormat;
+use crate::frontend::upload::invalid_option as invalid;
 
 /// All supported parameters.
 const PARAMETER_NAMES: [&str; 20] = [
@@ -140,7 +141,7 @@ fn body_text<'a>(content_type: Option<&str>, body: &'a [u8]) -> Result<&'a str, 
 
 /// Decodes one `name=value` pair of `application/x-www-form-urlencoded`. Unlike the WHATWG parser, it rejects malformed
 /// input.
-fn decode_pair(pair: &str) -> Result<(String, String), Failure> {
+pub fn decode_pair(pair: &str) -> Result<(String, String), Failure> {
     let (name, value) = pair.split_once('=').unwrap_or((pair, ""));
     // A literal space shows that the value was never encoded, as with `curl -d`. Decoding it would silently drop the
     // plus sign from `a + b`.
@@ -165,7 +166,7 @@ fn percent_decode(text: &str) -> Option<String> {
     String::from_utf8(decoded).ok()
 }
 
-fn parse_value<T: FromStr<Err: Display>>(name: &str, value: &str) -> Result<T, Failure> {
+pub fn parse_value<T: FromStr<Err: Display>>(name: &str, value: &str) -> Result<T, Failure> {
     value.trim().parse().map_err(|error| invalid(name, value, &error))
 }
 
@@ -185,11 +186,6 @@ fn parse_timeout(value: &str) -> Result<Duration, Failure> {
     let seconds: f64 = parse_value("timeout", value)?;
     let time = Duration::try_from_secs_f64(seconds).ok().filter(|time| !time.is_zero());
     time.ok_or_else(|| invalid("timeout", value, &"expected a number of seconds above 0"))
-}
-
-fn invalid(name: &str, value: &str, reason: &dyn Display) -> Failure {
-    let truncate = |text: &str| text.chars().take(64).collect::<String>();
-    Failure::new(Reason::InvalidQuery, format!("{}={}: {reason}", truncate(name), truncate(value)))
 }
 
 #[cfg(test)]

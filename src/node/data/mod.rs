@@ -7,7 +7,9 @@
 //! - `reload` switches to a dataset that was ingested again.
 //! - `replicas` copies partitions between nodes.
 //! - `uploads` and `writes` handle clients' uploads and dataset changes, and `merging` plans the partitions.
+//! - `ingestion` imports the files that arrive over HTTP and Flight SQL.
 
+pub mod ingestion;
 pub(crate) mod local_datasets;
 pub(crate) mod local_partitions;
 mod merging;

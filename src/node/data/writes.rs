@@ -302,7 +302,7 @@ impl DatasetWriter {
             .fail(Reason::OutcomeUnknown, format!("the change is not confirmed and may still take effect: {cause}"))
     }
 
-    fn check_name(&self, name: &str) -> Result<(), Failure> {
+    pub(super) fn check_name(&self, name: &str) -> Result<(), Failure> {
         let truncated_name: String = name.chars().take(64).collect();
         if !is_table_name(name) {
             let message = format!(

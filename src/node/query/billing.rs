@@ -151,8 +151,13 @@ impl Billing {
         team: Option<&Team>,
         work: impl Future<Output = T>,
     ) -> T {
+        self.run_as_write(QueryId(partition.digest), team, work).await
+    }
+
+    /// Like [`Billing::run_write_job`], for work that is identified by `job`.
+    pub(crate) async fn run_as_write<T>(&self, job: QueryId, team: Option<&Team>, work: impl Future<Output = T>) -> T {
         let configured_team = team.filter(|team| self.node.membership.config().teams.contains_key(*team));
-        let share = self.build_share(QueryId(partition.digest), configured_team, WRITES_CLIENT_ID);
+        let share = self.build_share(job, configured_team, WRITES_CLIENT_ID);
         let slice = self.pool.long_time_slice(&share).await;
         let output = work.await;
         let cost = Cost::cpu(slice.elapsed());

@@ -5,6 +5,7 @@
 //!                         DIGEST/  manifest and placement for the datasets, members and dates with that digest
 //!                         copies/  replicas of the node's partitions
 //!                         uploads/ uploaded partitions, until their replica nodes have stored them
+//!                         imports/ temporary files of uploads over HTTP and Flight SQL; emptied at every start
 //!                         datasets.json  the catalog of added datasets
 //! ```
 //!
@@ -42,6 +43,7 @@ const LOCK_FILE: &str = "lock";
 pub(crate) const JOINED_FILE: &str = "joined.json";
 const REPLICAS_DIR: &str = "copies";
 const UPLOADS_DIR: &str = "uploads";
+const IMPORTS_DIR: &str = "imports";
 /// The parent of the nodes' directories.
 const NODES_DIR: &str = "nodes";
 
@@ -176,6 +178,11 @@ impl StateDir {
     /// Returns the directory for uploaded partitions.
     pub fn uploads_dir(&self) -> PathBuf {
         self.dir.join(UPLOADS_DIR)
+    }
+
+    /// Returns the directory for the temporary files of imports.
+    pub fn imports_dir(&self) -> PathBuf {
+        self.dir.join(IMPORTS_DIR)
     }
 
     /// Increments, stores and returns the incarnation number.

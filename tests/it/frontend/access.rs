@@ -198,6 +198,7 @@ async fn foreign_hosts_without_the_key_reach_only_public_paths() {
             let reply = send_request(address, &get(&format!("{path}?sql=SELECT+1"))).await;
             let is_rejected = reply.status == 403 && reply.text().contains("FOREIGN_HOST");
             assert_eq!(is_rejected, path.starts_with("/api/v1/query"), "{path}: {}", reply.status);
+            assert_eq!(reply.status == 401, path.starts_with("/api/v1/tables"), "{path}: {}", reply.status);
         }
     }
 }

@@ -48,7 +48,7 @@ impl HttpResponse {
         assert_eq!(self.json()["error"]["reason"], reason, "{}", self.text());
     }
 
-    fn json(&self) -> Value {
+    pub fn json(&self) -> Value {
         serde_json::from_slice(&self.body).unwrap_or_else(|error| panic!("{error}: {}", self.text()))
     }
 }

@@ -1,4 +1,4 @@
-//! Tests of the frontends for third-party clients (`http`, `flight_sql`) and of the access policy (`access`).
+//! Tests of the frontends for third-party clients (`http`, `flight_sql`, `uploads`) and of the access policy (`access`).
 
 #[cfg(all(target_os = "linux", feature = "flight-sql", feature = "http"))]
 pub mod access;
@@ -6,3 +6,5 @@ pub mod access;
 pub mod flight_sql;
 #[cfg(feature = "http")]
 pub mod http;
+#[cfg(all(feature = "flight-sql", feature = "http"))]
+mod uploads;

@@ -163,6 +163,8 @@ reasons! {
     Malformed = "MALFORMED", InvalidArgument, 400, "08P01", USAGE;
     /// The dataset was never added, its name is already in use, or the change to it is invalid.
     InvalidDatasetRequest = "DATASET", InvalidArgument, 400, "42P01", USAGE, "see `overlay dataset list`";
+    /// The uploaded data is unreadable, has invalid rows, or does not fit the table.
+    InvalidRows = "INVALID_ROWS", InvalidArgument, 400, "22000", USAGE;
     /// The strategy name is unknown.
     Strategy = "STRATEGY", InvalidArgument, 400, "22023", USAGE;
     /// The encoding name is unknown.
@@ -205,6 +207,8 @@ reasons! {
     TooManyScans = "SCANS", ResourceExhausted, 429, "53300", FAILED;
     /// The buffer for partially received requests is full.
     RequestBufferFull = "REQUESTS", ResourceExhausted, 429, "53300", FAILED;
+    /// Too many uploads are in progress.
+    TooManyUploads = "UPLOADS", ResourceExhausted, 429, "53300", REFUSED, RETRY_HINT;
     /// The limit on concurrent log readers was reached.
     TooManyLogReaders = "LOG_READERS", ResourceExhausted, 429, "53300", FAILED;
 

@@ -1,0 +1,122 @@
+//! The interface through which frontends write rows to a table.
+//!
+//! An upload is the bytes of one file and a few options. It cannot name a path, a URL or a SQL statement, so a request
+//! cannot make a node read anything but that request.
+
+use std::fmt::Display;
+
+use async_trait::async_trait;
+use bytes::Bytes;
+use futures::stream::BoxStream;
+use overlay_core::api::failure::Failure;
+use overlay_core::api::reason::Reason;
+use overlay_core::row_counts::RowCounts;
+use overlay_import::{Format, ImportSpec, Report};
+
+/// The maximum size of an upload, both as sent and after decompression. `overlay import` has no such limit.
+pub const UPLOAD_BYTES_MAX: u64 = 1 << 30;
+
+/// The options that [`Upload::set_option`] accepts.
+pub const OPTION_NAMES: [&str; 10] =
+    ["time", "time_format", "time_zone", "key", "granularity", "type", "null", "delimiter", "header", "names"];
+
+/// The content of an uploaded file. It must end with an error if it is incomplete.
+pub type UploadBody = BoxStream<'static, Result<Bytes, Failure>>;
+
+/// Writes uploads to tables.
+#[async_trait]
+pub trait UploadService: Send + Sync + 'static {
+    /// Writes the rows of `body` as one change. Dropping the future cancels the write, unless it is being committed.
+    ///
+    /// # Errors
+    /// After any error except `OUTCOME_UNKNOWN`, nothing was changed.
+    async fn upload(&self, upload: Upload, body: UploadBody) -> Result<UploadOutcome, Failure>;
+}
+
+/// The destination and the options of an upload.
+#[derive(Debug)]
+pub struct Upload {
+    pub table: String,
+    /// Whether the table is created if it does not exist.
+    pub may_create: bool,
+    pub if_exists: IfExists,
+    /// Detected from the content if `None`.
+    pub format: Option<Format>,
+    /// Whether the valid rows are written even if others are rejected.
+    pub skips_invalid_rows: bool,
+    /// Uploads to one table with the same value are applied once.
+    pub idempotency_key: Option<Vec<u8>>,
+    spec: ImportSpec,
+}
+
+/// The effect of an upload on an existing table.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum IfExists {
+    Fail,
+    Append,
+    Replace,
+}
+
+/// The result of a successful upload.
+#[derive(Debug)]
+pub struct UploadOutcome {
+    /// The version of the table after the write.
+    pub version: u32,
+    pub written: RowCounts,
+    pub report: Report,
+}
+
+impl Upload {
+    /// Describes an upload that creates the table or appends to it.
+    pub fn new(table: String) -> Upload {
+        Upload {
+            table,
+            may_create: true,
+            if_exists: IfExists::Append,
+            format: None,
+            skips_invalid_rows: false,
+            idempotency_key: None,
+            spec: ImportSpec::default(),
+        }
+    }
+
+    /// Sets one of [`OPTION_NAMES`]. `type` and `null` add to their earlier values.
+    pub fn set_option(&mut self, name: &str, value: &str) -> Result<(), Failure> {
+        let invalid = |reason: &dyn Display| invalid_option(name, value, reason);
+        let (spec, list) = (&mut self.spec, || value.split(',').map(str::to_owned).collect());
+        match name {
+            "time" => spec.time = Some(value.to_owned()),
+            "time_format" => spec.time_format = Some(value.to_owned()),
+            "time_zone" => spec.time_zone = Some(value.to_owned()),
+            "key" => spec.key = Some(list()),
+            "granularity" => spec.granularity = Some(value.parse().map_err(|error: String| invalid(&error))?),
+            "type" => {
+                let (column, sql_type) = value.rsplit_once('=').ok_or_else(|| invalid(&"expected COLUMN=TYPE"))?;
+                spec.types.insert(column.to_owned(), sql_type.to_owned());
+            }
+            "null" => spec.nulls.push(value.to_owned()),
+            "delimiter" => spec.delimiter = Some(value.parse().map_err(|_| invalid(&"expected one character"))?),
+            "header" => spec.header = Some(value.parse().map_err(|_| invalid(&"expected true or false"))?),
+            "names" => spec.names = list(),
+            _ => return Err(invalid(&format!("unknown option; the import options are {}", OPTION_NAMES.join(", ")))),
+        }
+        Ok(())
+    }
+
+    /// Returns the spec with which the file is read.
+    pub fn spec(&self) -> ImportSpec {
+        ImportSpec { format: self.format, ..self.spec.clone() }
+    }
+}
+
+/// Returns the failure for an upload that exceeds [`UPLOAD_BYTES_MAX`].
+pub fn too_large() -> Failure {
+    let message = format!("the upload exceeds {UPLOAD_BYTES_MAX} bytes; send it in parts, or use `overlay import`");
+    Failure::new(Reason::RequestBytes, message)
+}
+
+/// Returns the failure for an option or a query parameter with an unusable name or value.
+pub(super) fn invalid_option(name: &str, value: &str, reason: &dyn Display) -> Failure {
+    let truncate = |text: &str| text.chars().take(64).collect::<String>();
+    Failure::new(Reason::InvalidQuery, format!("{}={}: {reason}", truncate(name), truncate(value)))
+}

@@ -1,0 +1,274 @@
+//! Imports the files that clients send over HTTP and Flight SQL. Every node does this itself.
+//!
+//! 1. Receive the file completely, into a temporary file. A slow client therefore occupies no thread, an incomplete
+//!    upload is never parsed, and the file can be read twice.
+//! 2. Convert it to partitions that fit the table ([`overlay_import::prepare`]).
+//! 3. Write them through the Leader as `overlay import` does (`super::writes`), with the same retries.
+//!
+//! If another write changes the table's schema between steps 2 and 3, both steps are repeated.
+
+use std::collections::BTreeSet;
+use std::fs::{self, File};
+use std::io::{self, Seek};
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
+
+use async_trait::async_trait;
+use futures::TryStreamExt;
+use overlay_client::Client;
+use overlay_client::datasets::UploadCount;
+use overlay_cluster::datasets::{ChangeId, DatasetVersion};
+use overlay_core::api::failure::Failure;
+use overlay_core::api::reason::Reason;
+use overlay_core::plural::{agree, plural};
+use overlay_import::{ErrorKind, ExistingTable, Identity, Input, Options, Prepared, Report};
+use overlay_transport::cluster_key::ClusterKey;
+use overlay_transport::connector::SharedConnector;
+use overlay_transport::services::DatasetAddition;
+use tokio::io::{AsyncWriteExt, BufWriter};
+use tokio::sync::Semaphore;
+use xxhash_rust::xxh3::xxh3_64;
+
+use super::writes::DatasetWriter;
+use crate::frontend::upload::{
+    IfExists, UPLOAD_BYTES_MAX, Upload, UploadBody, UploadOutcome, UploadService, too_large,
+};
+
+/// The maximum number of uploads in progress. Each holds a temporary file of up to [`UPLOAD_BYTES_MAX`].
+pub const UPLOADS_MAX: usize = 32;
+/// The maximum number of uploads that are converted concurrently. With two, a large one does not block small ones.
+const CONVERSIONS_MAX: usize = 2;
+/// The size of the rows that a conversion holds in memory, which the node's memory limits do not account for.
+const BUFFER_BYTES_MAX: usize = 32 << 20;
+/// The maximum number of conversions of one upload.
+const ATTEMPTS_MAX: usize = 3;
+/// The maximum number of rejected rows that an error lists.
+const REJECTS_SHOWN: usize = 5;
+const RETRY_AFTER: Duration = Duration::from_secs(1);
+
+/// Serves the uploads of the frontends.
+pub(crate) struct Ingestion {
+    writer: Arc<DatasetWriter>,
+    connector: SharedConnector,
+    key: ClusterKey,
+    temp_dir: PathBuf,
+    upload_slots: Semaphore,
+    conversion_slots: Arc<Semaphore>,
+}
+
+/// Cancels a conversion when its request is dropped.
+#[derive(Default)]
+struct CancelGuard(Arc<AtomicBool>);
+
+impl Drop for CancelGuard {
+    fn drop(&mut self) {
+        self.0.store(true, Ordering::Relaxed);
+    }
+}
+
+#[async_trait]
+impl UploadService for Ingestion {
+    async fn upload(&self, upload: Upload, body: UploadBody) -> Result<UploadOutcome, Failure> {
+        let node = &self.writer.node;
+        self.writer.check_name(&upload.table)?;
+        if node.is_shutting_down() {
+            return Err(node.fail(Reason::Draining, "this node is shutting down; send the upload to another node"));
+        }
+        let _slot = self.upload_slots.try_acquire().map_err(|_| Failure {
+            retry_after: Some(RETRY_AFTER),
+            ..node.fail(Reason::TooManyUploads, format!("this node is already receiving {UPLOADS_MAX} uploads"))
+        })?;
+        let file = receive(body, &self.temp_dir, UPLOAD_BYTES_MAX).await?;
+        // A body can appear to end normally when its HTTP/2 stream is reset. The server then drops this future as soon
+        // as it yields.
+        tokio::task::yield_now().await;
+        self.write(&upload, &file).await
+    }
+}
+
+impl Ingestion {
+    /// Creates the service, and deletes the temporary files of earlier runs.
+    pub fn new(writer: Arc<DatasetWriter>, connector: SharedConnector, key: ClusterKey) -> Ingestion {
+        let temp_dir = writer.node.membership.state_dir().imports_dir();
+        if let Err(error) = fs::remove_dir_all(&temp_dir)
+            && error.kind() != io::ErrorKind::NotFound
+        {
+            tracing::warn!(path = %temp_dir.display(), %error, "cannot delete the files of interrupted uploads");
+        }
+        let (upload_slots, conversion_slots) = (Semaphore::new(UPLOADS_MAX), Arc::new(Semaphore::new(CONVERSIONS_MAX)));
+        Ingestion { writer, connector, key, temp_dir, upload_slots, conversion_slots }
+    }
+
+    async fn write(&self, upload: &Upload, file: &File) -> Result<UploadOutcome, Failure> {
+        let (client, change) = (self.client(), self.change_id(upload)?);
+        let (mut base, mut attempts) = (base_version(&client, upload).await?, 1);
+        loop {
+            let prepared = self.convert(upload, file, base.as_ref()).await?;
+            let report = prepared.report.clone();
+            check_rejects(&report, upload)?;
+            if report.rows_accepted == 0 {
+                // The catalog has no empty tables.
+                let no_rows = || Failure::new(Reason::InvalidRows, "nothing was changed: the upload has no rows");
+                let version = base.ok_or_else(no_rows)?.number;
+                return Ok(UploadOutcome { version, written: Default::default(), report });
+            }
+            let addition = DatasetAddition {
+                name: upload.table.clone(),
+                schema: prepared.schema.clone(),
+                partitions: prepared.cache.manifest().partitions.iter().map(|entry| entry.id).collect(),
+                sources: BTreeSet::new(),
+                tags: BTreeSet::new(),
+                team: None,
+                replace: upload.if_exists == IfExists::Replace,
+                change,
+            };
+            let failure = match client.add_dataset(&prepared.cache, addition, &UploadCount::default()).await {
+                Ok(added) => {
+                    return Ok(UploadOutcome {
+                        version: added.summary.version,
+                        written: added.summary.written,
+                        report,
+                    });
+                }
+                Err(failure) if failure.reason == Some(Reason::InvalidDatasetRequest) => failure,
+                Err(failure) => return Err(failure),
+            };
+            let current = base_version(&client, upload).await?;
+            if current.as_ref().map(|version| &version.schema) == base.as_ref().map(|version| &version.schema) {
+                return Err(failure);
+            }
+            if attempts == ATTEMPTS_MAX {
+                let message = "nothing was changed: other writes keep changing the columns of the table";
+                return Err(Failure {
+                    retry_after: Some(RETRY_AFTER),
+                    ..Failure::new(Reason::TooManyUploads, message)
+                });
+            }
+            (base, attempts) = (current, attempts + 1);
+        }
+    }
+
+    /// Returns a client that tries the Leader, and then its successors.
+    fn client(&self) -> Client {
+        let membership = &self.writer.node.membership;
+        let (leader, topology) = (membership.leader().id, membership.topology());
+        let candidates = [&leader].into_iter().chain(topology.succession().into_iter().filter(|id| **id != leader));
+        let mut addresses: Vec<String> = candidates.filter_map(|id| membership.dial_address(id)).collect();
+        if addresses.is_empty() {
+            addresses.push(self.writer.node.address.clone());
+        }
+        Client::with_candidates(Arc::clone(&self.connector), addresses).with_key(self.key.clone())
+    }
+
+    /// Derives the id from the idempotency key, so that the Leader recognises a repeated upload as a retry.
+    fn change_id(&self, upload: &Upload) -> Result<ChangeId, Failure> {
+        let seed = match &upload.idempotency_key {
+            Some(key) => [upload.table.as_bytes(), b"/", key].concat(),
+            None => self.writer.node.new_query_id()?.0.to_le_bytes().to_vec(),
+        };
+        Ok(ChangeId(xxh3_64(&seed).max(1)))
+    }
+
+    /// Converts the file to partitions that can be appended to `base`.
+    async fn convert(&self, upload: &Upload, file: &File, base: Option<&DatasetVersion>) -> Result<Prepared, Failure> {
+        let (job, cancel) = (self.writer.node.new_query_id()?, CancelGuard::default());
+        let options = Options {
+            spec: upload.spec(),
+            existing: base.map(|version| ExistingTable { schema: version.schema.clone(), sources: BTreeSet::new() }),
+            identity: Identity::Unique(job.0),
+            cancel: Arc::clone(&cancel.0),
+            temp_dir: Some(self.temp_dir.clone()),
+            input_bytes_max: Some(UPLOAD_BYTES_MAX),
+            buffer_bytes_max: BUFFER_BYTES_MAX,
+            ..Options::default()
+        };
+        let mut file = file.try_clone().map_err(storage_failure)?;
+        file.rewind().map_err(storage_failure)?;
+        let input = Input::Reader { name: "upload".to_owned(), reader: Box::new(file) };
+        let slot = Arc::clone(&self.conversion_slots).acquire_owned().await;
+        // The thread owns the slot, because it outlives a cancelled request.
+        let work = self.writer.exchange.threads.run_blocking(move || {
+            let _slot = slot;
+            overlay_import::prepare(vec![input], &options)
+        });
+        match self.writer.billing.run_as_write(job, None, work).await {
+            Ok(prepared) => prepared.map_err(import_failure),
+            Err(error) => Err(self.writer.node.fail(Reason::Panic, format!("cannot import the upload: {error}"))),
+        }
+    }
+}
+
+/// Copies `body` to an unnamed file in `dir`.
+async fn receive(mut body: UploadBody, dir: &Path, bytes_max: u64) -> Result<File, Failure> {
+    let file = fs::create_dir_all(dir).and_then(|()| tempfile::tempfile_in(dir)).map_err(storage_failure)?;
+    let (mut writer, mut bytes) = (BufWriter::with_capacity(256 << 10, tokio::fs::File::from_std(file)), 0);
+    while let Some(fragment) = body.try_next().await? {
+        bytes += fragment.len() as u64;
+        if bytes > bytes_max {
+            return Err(too_large());
+        }
+        writer.write_all(&fragment).await.map_err(storage_failure)?;
+    }
+    writer.flush().await.map_err(storage_failure)?;
+    Ok(writer.into_inner().into_std().await)
+}
+
+/// Returns the version that the upload appends to, or `None` if it creates or replaces the table.
+async fn base_version(client: &Client, upload: &Upload) -> Result<Option<DatasetVersion>, Failure> {
+    let tables = client.call_leader(async |node| node.datasets().list().await).await?;
+    let current = tables.iter().find(|(name, _)| *name == upload.table).and_then(|(_, entry)| entry.current());
+    let refuse = |state| Failure::new(Reason::InvalidDatasetRequest, format!("table {:?} {state}", upload.table));
+    match (current, upload.if_exists) {
+        (None, _) if !upload.may_create => Err(refuse("does not exist")),
+        (Some(_), IfExists::Fail) => Err(refuse("already exists")),
+        (Some(version), IfExists::Append) => Ok(Some(version.clone())),
+        (None, _) | (Some(_), IfExists::Replace) => Ok(None),
+    }
+}
+
+/// Fails if rows were rejected, unless the client accepts that and some rows remain. A client has no rejects file from
+/// which it could recover them.
+fn check_rejects(report: &Report, upload: &Upload) -> Result<(), Failure> {
+    if report.rows_rejected == 0 || (upload.skips_invalid_rows && report.rows_accepted > 0) {
+        return Ok(());
+    }
+    let (rejected, read) = (report.rows_rejected, plural(report.rows_read, "row"));
+    let mut lines = vec![format!("nothing was changed: {rejected} of {read} {} invalid", agree(rejected, "is", "are"))];
+    lines.extend(report.rejects.iter().take(REJECTS_SHOWN).map(ToString::to_string));
+    Err(Failure::new(Reason::InvalidRows, lines.join("\n")))
+}
+
+fn import_failure(error: overlay_import::Error) -> Failure {
+    let reason = match error.kind {
+        ErrorKind::Usage => Reason::InvalidQuery,
+        ErrorKind::Input => Reason::InvalidRows,
+        ErrorKind::TooLarge => Reason::RequestBytes,
+        // The importer's hint is about the system's temporary directory, which a node does not use.
+        ErrorKind::Storage => return Failure::new(Reason::Storage, error.message),
+        ErrorKind::Cancelled => Reason::Cancelled,
+    };
+    let hint = error.hint.map(|hint| format!("; {hint}")).unwrap_or_default();
+    Failure::new(reason, format!("nothing was changed: {}{hint}", error.message))
+}
+
+fn storage_failure(error: io::Error) -> Failure {
+    Failure::new(Reason::Storage, format!("cannot store the upload in the state directory: {error}"))
+}
+
+#[cfg(test)]
+mod tests {
+    use bytes::Bytes;
+    use futures::{StreamExt, stream};
+
+    use super::*;
+
+    #[tokio::test]
+    async fn receives_up_to_the_limit() {
+        let dir = tempfile::tempdir().unwrap();
+        let body = || stream::iter(["abc", "de"].map(|text| Ok(Bytes::from(text)))).boxed();
+        assert_eq!(receive(body(), dir.path(), 5).await.unwrap().metadata().unwrap().len(), 5);
+        assert_eq!(receive(body(), dir.path(), 4).await.unwrap_err().reason, Some(Reason::RequestBytes));
+    }
+}
