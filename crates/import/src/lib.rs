@@ -1,17 +1,81 @@
 //! Turns CSV, JSON, Parquet and Arrow data of any schema into a temporary cache of sorted partitions.
-#![allow(dead_code)]
+//!
+//! This crate deliberately knows nothing of clusters, and has no SQL engine. [`prepare`] runs these steps:
+//!
+//! 1. `source` opens and decompresses the inputs. `read` parses them into blocks in which every text column is a
+//!    dictionary, `shape` applies null values and unpivoting, and `profile` classifies each distinct value. The blocks
+//!    are `staged` in a `spool`, which overflows to a temporary file.
+//! 2. If the spec has a select, `select` runs it and stages its output in the same way.
+//! 3. `plan` decides the types, the time column and the key from the profiles of the whole input.
+//! 4. `ranges` counts the rows in each time range and chooses the granularity.
+//! 5. `convert` parses the values, and `buckets` distributes the rows by time. `plan::layout` chooses the sort order and
+//!    the tags from one bucket. Each bucket is then sorted and encoded by itself.
+//!
+//! Invariants:
+//!
+//! - Each input is read once, and memory does not grow with its rows.
+//! - Every row that is read is accepted, rejected with a reason, or removed by the select's `WHERE` clause.
+//! - A value is never rounded to fit an integer, decimal or time column.
+//! - The same inputs and options give the same partitions.
+//!
+//! # Example
+//!
+//! ```
+//! use overlay_import::{Input, Options, prepare};
+//!
+//! let csv = "Time,Sensor,PM25\n2024-01-01 00:00,007,3.5\n2024-01-01 01:00,007,NA\nincomplete\n";
+//! let input = Input::Reader { name: "sensors.csv".to_owned(), reader: Box::new(csv.as_bytes()) };
+//! let prepared = prepare(vec![input], &Options::default())?;
+//!
+//! let types: Vec<_> = prepared.report.columns.iter().map(|column| column.sql_type.as_str()).collect();
+//! assert_eq!(types, ["TIMESTAMP", "VARCHAR", "DOUBLE"]);
+//! assert_eq!((prepared.report.rows_accepted, prepared.report.rows_rejected), (2, 1));
+//! assert_eq!(prepared.cache.manifest().partitions.len(), 1);
+//! # Ok::<(), overlay_import::Error>(())
+//! ```
 
+mod buckets;
+mod convert;
 mod error;
+mod names;
 mod options;
+mod pipeline;
+mod plan;
+mod profile;
+mod ranges;
+mod read;
+mod rejects;
 mod report;
+mod select;
+mod settings;
+mod shape;
 mod source;
 mod spec;
+mod spool;
+mod staged;
+mod strings;
+mod summary;
+mod types;
+mod values;
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 
 use overlay_core::TableSchema;
-use overlay_ingest::Cache;
+use overlay_ingest::replicas::ADDED_DATASET_NAME;
+use overlay_ingest::{Cache, CacheBuilder};
+use xxhash_rust::xxh3::Xxh3;
+
+use crate::buckets::Buckets;
+use crate::plan::{Plan, layout};
+use crate::ranges::Ranges;
+use crate::read::Inputs;
+use crate::rejects::RejectLog;
+use crate::settings::Settings;
+use crate::spool::Spool;
+use crate::staged::Staged;
+use crate::summary::Summary;
 
 pub use error::{Error, ErrorKind};
 pub use options::{ExistingTable, Identity, Input, Options, Phase, Progress, Select, SelectPlanner};
@@ -35,11 +99,120 @@ pub struct Prepared {
 }
 
 /// Reads the inputs and writes their rows as partitions. Blocks, and uses rayon's global pool. It must not be called
-/// from an asynchronous task.
+/// from an asynchronous task or from a thread of that pool.
 ///
 /// # Errors
 /// See [`ErrorKind`]. Bad rows are not errors; they are counted in the report.
 pub fn prepare(inputs: Vec<Input>, options: &Options) -> Result<Prepared, Error> {
-    let _ = (inputs, options);
-    Err(Error::input("importing is not implemented yet"))
+    let (settings, spool) = (Arc::new(Settings::new(options)?), Spool::new(options));
+    let dir = tempfile::Builder::new().prefix("overlay-import-").tempdir_in(options.temp_dir());
+    let dir = dir.map_err(Error::storage)?;
+    let (staged, inputs) = read::read(inputs, options, &settings, &spool)?;
+    let existing = options.existing.as_ref().map(|table| &table.schema);
+    let mut import =
+        Import { options, settings: &settings, inputs: &inputs, existing, summary: Summary::new(&inputs, &settings) };
+    let mut log = RejectLog::new(options);
+    let (schema, buckets) = match existing {
+        Some(schema) if staged.rows + staged.rejected_rows() == 0 => (schema.clone(), None),
+        _ => import.distribute(staged, spool, &mut log).map(|(schema, buckets)| (schema, Some(buckets)))?,
+    };
+
+    let mut summary = import.summary;
+    let mut builder = CacheBuilder::create(dir.path(), ADDED_DATASET_NAME, &schema).map_err(Error::storage)?;
+    if let Some(buckets) = buckets.filter(|_| !options.dry_run) {
+        let written = buckets.write(&schema, origin(&inputs, options.identity), &mut builder, options)?;
+        summary.report.partitions = written.partitions;
+        summary.report.rows_duplicate = summary.report.rows_accepted - written.rows;
+    }
+    builder.commit().map_err(Error::storage)?;
+    let cache = Arc::new(Cache::open(dir.path()).map_err(Error::storage)?);
+    log.finish(&mut summary.report)?;
+    summary.add_table(&schema, existing);
+    summary.add_warnings();
+    let Summary { report, spec, .. } = summary;
+    debug_assert_eq!(report.rows_read, report.rows_accepted + report.rows_rejected + report.rows_filtered);
+    Ok(Prepared { schema, cache, sources: inputs.digests, spec, report, _dir: dir })
+}
+
+/// The state that the steps after reading share.
+struct Import<'a> {
+    options: &'a Options,
+    settings: &'a Arc<Settings>,
+    inputs: &'a Inputs,
+    existing: Option<&'a TableSchema>,
+    summary: Summary<'a>,
+}
+
+impl Import<'_> {
+    /// Decides the schema, and converts the rows into buckets.
+    fn distribute(
+        &mut self,
+        staged: Staged,
+        spool: Spool,
+        log: &mut RejectLog,
+    ) -> Result<(TableSchema, Buckets), Error> {
+        let Import { options, settings, inputs, existing, .. } = *self;
+        self.summary.report.rows_read = staged.rows + staged.rejected_rows();
+        let (next_spool, spec) = (spool.for_next_phase(), &settings.spec);
+        drop(spool);
+        let (staged, plan) = self.plan(staged, &next_spool.for_next_phase())?;
+        let plan = Arc::new(plan);
+        let stated = existing.map_or(spec.granularity, |table| table.granularity);
+        let ranges = Ranges::survey(&staged, &plan, stated, settings, options)?;
+        let granularity = ranges.granularity;
+        let buckets = Buckets::fill(staged, &plan, ranges, inputs, (settings, options), next_spool, log)?;
+        self.summary.report.rows_accepted = buckets.rows;
+        let schema = match existing {
+            Some(table) => layout::extended_table(&plan, table)?,
+            None => layout::new_table(&plan, spec, granularity, buckets.sample(&plan)?.as_deref())?,
+        };
+        Ok((schema, buckets))
+    }
+
+    /// Runs the select if there is one, and returns the rows of the table and its columns.
+    fn plan(&mut self, mut staged: Staged, spool: &Spool) -> Result<(Staged, Plan), Error> {
+        let Import { options, settings, inputs, existing, .. } = *self;
+        check_columns(&staged, settings)?;
+        let mut targets = plan::input_columns(&staged, inputs, settings)?;
+        if settings.spec.select.is_some() {
+            self.summary.add_input_columns(&targets, &staged.profiles, |_| false);
+            self.summary.add_times(&targets, &staged.profiles);
+            (staged, self.summary.report.rows_filtered) =
+                select::run(staged, &targets, inputs, settings, options, spool)?;
+            targets = plan::output_columns(&staged, settings);
+        }
+        let plan = Plan::new(targets, &staged, settings, existing)?;
+        if settings.spec.select.is_none() {
+            let is_new = |column| existing.is_none_or(|table| column >= table.columns.len());
+            self.summary.add_input_columns(&plan.targets, &staged.profiles, is_new);
+        }
+        self.summary.add_times(&plan.targets, &staged.profiles);
+        if existing.is_none() {
+            self.summary.add_time_advice(&plan, &staged.profiles);
+        }
+        Ok((staged, plan))
+    }
+}
+
+/// Fails if the input has no columns, or lacks one that the unpivot step lists.
+fn check_columns(staged: &Staged, settings: &Settings) -> Result<(), Error> {
+    let listed = settings.spec.unpivot.iter().flat_map(|unpivot| unpivot.columns.iter().chain(&unpivot.keep));
+    if let Some((name, _)) = listed.zip(&settings.unpivot_found).find(|(_, found)| !found.load(Ordering::Relaxed)) {
+        return Err(Error::usage(format!("unpivot names the column {name:?}, which the input does not have")));
+    }
+    match staged.first_reject()? {
+        _ if !staged.profiles.is_empty() => Ok(()),
+        Some(Reject { line, reason, .. }) => Err(Error::input(format!("no record can be read; line {line}: {reason}"))),
+        None => Err(Error::input("the input is empty")),
+    }
+}
+
+/// Returns a number that differs between any two imports into one table.
+fn origin(inputs: &Inputs, identity: Identity) -> u128 {
+    let mut hasher = Xxh3::new();
+    inputs.digests.iter().for_each(|digest| hasher.update(&digest.to_le_bytes()));
+    match identity {
+        Identity::Digest => hasher.digest128(),
+        Identity::Unique(number) => number,
+    }
 }

@@ -30,7 +30,7 @@ pub struct Report {
     pub granularity: Option<Granularity>,
     /// The number of partitions written.
     pub partitions: u64,
-    /// The rows of the imported files. With an unpivot step, a record counts once for each row that it becomes.
+    /// The rows of the imported files. With an unpivot step, a well-formed record counts once for each row it becomes.
     pub rows_read: u64,
     pub rows_accepted: u64,
     pub rows_rejected: u64,

@@ -15,7 +15,7 @@ use crate::Error;
 /// The value of [`ImportSpec::time`] for a table without a time column.
 pub const NO_TIME: &str = "none";
 
-/// The settings of an import. Rows pass through the reader options, `types`, `unpivot` and `select` in that order.
+/// The settings of an import. Rows pass through the reader options, `unpivot`, `types` and `select` in that order.
 /// `time`, `key`, `sort`, `tags` and `count_index` refer to the result.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
@@ -40,7 +40,8 @@ pub struct ImportSpec {
     /// Additional values that mean null. A number also matches its other spellings: `-999` matches `-999.0`.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub nulls: Vec<String>,
-    /// The time column, a date column and a time-of-day column separated by a comma, or [`NO_TIME`].
+    /// The time column, or [`NO_TIME`]. Several columns separated by commas, such as a date and a time of day, are joined
+    /// with spaces into a new column named `datetime`.
     pub time: Option<String>,
     /// A `strftime` format such as `%d/%m/%Y %H:%M`, or `epoch`, `epoch_ms`, `epoch_us` or `epoch_ns`.
     pub time_format: Option<String>,
@@ -58,7 +59,7 @@ pub struct ImportSpec {
     pub count_index: Option<Vec<String>>,
     /// A `SELECT` from the table `input`. It may also use the columns `file_name` and `preamble`.
     pub select: Option<String>,
-    /// The SQL types of input columns, such as `VARCHAR` or `DECIMAL(15,2)`.
+    /// The SQL types of the columns before the select, such as `VARCHAR` or `DECIMAL(15,2)`.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub types: BTreeMap<String, String>,
     /// Turns columns into rows.

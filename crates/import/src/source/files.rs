@@ -16,7 +16,7 @@ pub fn is_url(location: &str) -> bool {
 /// Returns the files of a local file, directory or glob pattern, sorted by path. The result may be empty.
 ///
 /// Directories are searched recursively. Unless it is named explicitly, an entry is skipped if its name starts with `.`
-/// or `_`, or if it is a rejects file: one whose name contains `.rejects.`.
+/// or `_`, if it is a README or LICENSE, or if it is a rejects file: one whose name contains `.rejects.`.
 ///
 /// # Errors
 /// Fails if the location does not exist and is not a pattern, or if a directory cannot be read.
@@ -61,8 +61,14 @@ fn visit(path: &Path, depth: usize, files: &mut Vec<PathBuf>) -> Result<(), Erro
     Ok(())
 }
 
-/// Returns whether a file in a directory, an archive or a bucket is not data.
-pub(super) fn is_ignored(path: &Path) -> bool {
-    let name = path.file_name().unwrap_or_default().to_string_lossy();
-    name.starts_with(['.', '_']) || name.contains(".rejects.")
+/// Returns whether an entry of a directory is not data.
+fn is_ignored(path: &Path) -> bool {
+    let name = path.file_name().unwrap_or_default().to_string_lossy().to_ascii_lowercase();
+    let stem = name.split('.').next().unwrap_or_default();
+    name.starts_with(['.', '_']) || name.contains(".rejects.") || ["readme", "license"].contains(&stem)
+}
+
+/// Returns whether a member of an archive or a bucket would be skipped if it were in a directory.
+pub(super) fn has_ignored_part(path: &str) -> bool {
+    path.split('/').any(|part| is_ignored(Path::new(part)))
 }

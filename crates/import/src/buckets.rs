@@ -1,0 +1,236 @@
+//! Sorts rows that may exceed memory: distributes them to buckets, then sorts and encodes each bucket by itself.
+//!
+//! Invariant: the rows of a bucket stay in input order until they are sorted, so the last of equal keys wins.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use arrow::array::{ArrayRef, RecordBatch, UInt32Array};
+use arrow::compute::take;
+use overlay_core::TableSchema;
+use overlay_core::table::{ColumnDef, ColumnRole, TableDefinition};
+use overlay_ingest::rows::{concat_rows, sort_rows};
+use overlay_ingest::{CacheBuilder, PARTITION_BYTES_MAX, PARTITION_ROWS_MAX, PartitionReplica};
+use xxhash_rust::xxh3::xxh3_128_with_seed;
+
+use crate::convert::{Tally, convert};
+use crate::pipeline::map_in_order;
+use crate::plan::Plan;
+use crate::ranges::{Ranges, Size};
+use crate::read::Inputs;
+use crate::rejects::RejectLog;
+use crate::settings::Settings;
+use crate::spool::{Spool, Stored, data_bytes};
+use crate::staged::{Slice, Staged};
+use crate::strings::without_unused_values;
+use crate::{Error, Options, Phase, Progress};
+
+/// The number of pieces that are concatenated at a time. An array has an overhead that a small piece does not pay for.
+const CONCAT_PIECES: usize = 64;
+
+/// The memory that sorting needs for each row, besides its columns.
+const SORT_ROW_BYTES: u64 = 32;
+
+/// The accepted rows.
+pub struct Buckets {
+    pub rows: u64,
+    ranges: Arc<Ranges>,
+    /// The pieces of each bucket, in input order.
+    pieces: Vec<Vec<Stored>>,
+    /// The size of the input, for progress.
+    input_bytes: u64,
+}
+
+/// The counts of [`Buckets::write`].
+#[derive(Default)]
+pub struct Written {
+    pub partitions: u64,
+    /// The rows that remain after removing duplicate keys.
+    pub rows: u64,
+}
+
+impl Buckets {
+    /// Converts all blocks, and logs the rows that are rejected.
+    pub fn fill(
+        staged: Staged,
+        plan: &Arc<Plan>,
+        ranges: Ranges,
+        inputs: &Inputs,
+        (settings, options): (&Arc<Settings>, &Options),
+        spool: Spool,
+        log: &mut RejectLog,
+    ) -> Result<Buckets, Error> {
+        let (slices, total_rows) = (staged.slices(plan.targets.len()), staged.rows);
+        drop(staged);
+        let pieces = std::iter::repeat_with(Vec::new).take(ranges.bucket_count).collect();
+        let mut buckets = Buckets { rows: 0, ranges: Arc::new(ranges), pieces, input_bytes: inputs.bytes };
+        let (job_plan, ranges, settings) = (Arc::clone(plan), Arc::clone(&buckets.ranges), Arc::clone(settings));
+        let job = move |slice: Slice| {
+            let converted = convert(&slice.load()?, &job_plan.targets, &settings)?;
+            let mut rejects = [slice.rejects()?, converted.rejects].concat();
+            rejects.sort_by_key(|reject| reject.line);
+            let file = slice.file;
+            drop(slice);
+            let pieces = split(&converted.columns, &ranges.buckets_of(&converted.columns)?)
+                .map(|(bucket, columns)| Ok((bucket, spool.store(columns?)?)));
+            Ok((file, pieces.collect::<Result<Vec<_>, Error>>()?, rejects, converted.tally))
+        };
+        let mut tally = Tally::default();
+        map_in_order(options, slices, job, |(file, pieces, rejects, block_tally)| {
+            for (bucket, piece) in pieces {
+                buckets.rows += piece.rows as u64;
+                buckets.pieces[bucket as usize].push(piece);
+            }
+            tally.merge(block_tally);
+            options.report_progress(progress(Phase::Converting, buckets.rows, total_rows, inputs.bytes));
+            rejects.into_iter().try_for_each(|reject| log.add(&inputs.files[file].name, reject))
+        })?;
+        tally.check(&plan.targets)?;
+        Ok(buckets)
+    }
+
+    /// Returns the rows of the largest time range, or as many of them as fill a partition.
+    pub fn sample(&self, plan: &Plan) -> Result<Option<Vec<ArrayRef>>, Error> {
+        let Some((range, bucket)) = self.ranges.largest().filter(|_| plan.time.is_some()) else { return Ok(None) };
+        let columns = plan.targets.iter().map(|t| ColumnDef::new(&t.name, t.data_type.clone(), ColumnRole::Field));
+        let unsorted = TableSchema::new(TableDefinition { columns: columns.collect(), ..TableDefinition::default() });
+        let unsorted = unsorted.map_err(|error| Error::input(format!("cannot create the table: {error}")))?;
+        let pieces = &self.pieces[bucket];
+        let Some(count) = cuts(pieces, true).first().copied() else { return Ok(None) };
+        let rows = gather(&unsorted, pieces[..count].iter().map(Stored::load))?;
+        let mut parts: Vec<_> = split(rows.columns(), &self.ranges.ranges_of(rows.columns())).collect();
+        let position = parts.iter().position(|(other, _)| *other == range).unwrap_or(0);
+        parts.swap_remove(position).1.map(Some)
+    }
+
+    /// Adds the partitions to a cache. `origin` distinguishes the import from all others into the table.
+    pub fn write(
+        self,
+        schema: &TableSchema,
+        origin: u128,
+        builder: &mut CacheBuilder,
+        options: &Options,
+    ) -> Result<Written, Error> {
+        let mut groups: Vec<Vec<Stored>> = Vec::new();
+        for pieces in self.pieces.into_iter().filter(|pieces| !pieces.is_empty()) {
+            let counts =
+                if schema.has_unique_key { vec![pieces.len()] } else { cuts(&pieces, schema.granularity.is_some()) };
+            let mut pieces = pieces.into_iter();
+            groups.extend(counts.into_iter().map(|count| pieces.by_ref().take(count).collect()));
+        }
+        let jobs = groups.into_iter().enumerate().map(|(ordinal, pieces)| {
+            let size = size_of_pieces(&pieces);
+            ((2 * size.bytes + SORT_ROW_BYTES * size.rows) as usize, (ordinal as u64, pieces))
+        });
+        let (ranges, job_schema) = (self.ranges, schema.clone());
+        let job = move |(ordinal, pieces): (u64, Vec<Stored>)| {
+            let (rows, origin) = (size_of_pieces(&pieces).rows, xxh3_128_with_seed(&origin.to_le_bytes(), ordinal));
+            Ok((rows, encode(&job_schema, &ranges, pieces, origin)?))
+        };
+        let (mut written, mut done) = (Written::default(), 0);
+        map_in_order(options, jobs, job, |(rows, replicas)| {
+            for replica in replicas {
+                builder.add(&replica).map_err(Error::storage)?;
+                (written.partitions, written.rows) = (written.partitions + 1, written.rows + replica.entry().rows);
+            }
+            done += rows;
+            options.report_progress(progress(Phase::Writing, done, self.rows, self.input_bytes));
+            Ok(())
+        })?;
+        Ok(written)
+    }
+}
+
+fn progress(phase: Phase, rows: u64, total_rows: u64, bytes: u64) -> Progress {
+    let bytes_done = (u128::from(bytes) * u128::from(rows) / u128::from(total_rows.max(1))) as u64;
+    Progress { phase, bytes_done, bytes_total: Some(bytes), rows }
+}
+
+fn size_of_pieces(pieces: &[Stored]) -> Size {
+    let mut size = Size::default();
+    pieces.iter().for_each(|piece| size += Size { rows: piece.rows as u64, bytes: piece.bytes as u64 });
+    size
+}
+
+fn size_of_rows(rows: &RecordBatch) -> Size {
+    Size { rows: rows.num_rows() as u64, bytes: data_bytes(rows.columns()) as u64 }
+}
+
+/// Divides a bucket into groups of similar size that each fill a partition. Returns the number of pieces in each.
+fn cuts(pieces: &[Stored], is_time_range: bool) -> Vec<usize> {
+    let total = size_of_pieces(pieces);
+    let (count, mut before) = (total.partitions(is_time_range) as u64, Size::default());
+    let groups = pieces.iter().map(|piece| {
+        let group = (before.rows * count / total.rows, before.bytes * count / total.bytes.max(1));
+        before += size_of_pieces(std::slice::from_ref(piece));
+        // If rows differ much in size, cutting by their number alone would exceed the limit on bytes.
+        if total.bytes / count > PARTITION_BYTES_MAX as u64 / 2 { group.1 } else { group.0 }
+    });
+    groups.collect::<Vec<_>>().chunk_by(|a, b| a == b).map(<[_]>::len).collect()
+}
+
+/// Returns the rows of each group in order, given the group of each row.
+fn split<'a>(
+    columns: &'a [ArrayRef],
+    groups: &[u32],
+) -> impl Iterator<Item = (u32, Result<Vec<ArrayRef>, Error>)> + use<'a> {
+    let (mut rows_by_group, mut start) = (BTreeMap::<u32, Vec<u32>>::new(), 0);
+    for run in groups.chunk_by(|a, b| a == b) {
+        rows_by_group.entry(run[0]).or_default().extend(start..start + run.len() as u32);
+        start += run.len() as u32;
+    }
+    let is_whole = rows_by_group.len() == 1;
+    rows_by_group.into_iter().map(move |(group, rows)| {
+        let rows = UInt32Array::from(rows);
+        let part = |column: &ArrayRef| Ok(without_unused_values(take(column, &rows, None)?)?);
+        (group, if is_whole { Ok(columns.to_vec()) } else { columns.iter().map(part).collect() })
+    })
+}
+
+/// Concatenates pieces. Only duplicate keys can make them much larger than a partition, so those are then removed.
+fn gather(
+    schema: &TableSchema,
+    pieces: impl Iterator<Item = Result<Vec<ArrayRef>, Error>>,
+) -> Result<RecordBatch, Error> {
+    let (mut batches, mut pending, mut added) = (Vec::new(), 0, Size::default());
+    for columns in pieces {
+        let batch = RecordBatch::try_new(Arc::clone(schema.arrow()), columns?)?;
+        added += size_of_rows(&batch);
+        batches.push(batch);
+        pending += 1;
+        if schema.has_unique_key && !added.fits_partition() {
+            (batches, pending, added) = (vec![sort_rows(schema, &batches)?], 0, Size::default());
+        } else if pending == CONCAT_PIECES {
+            let joined = concat_rows(schema, &batches.split_off(batches.len() - pending))?;
+            batches.push(joined);
+            pending = 0;
+        }
+    }
+    Ok(concat_rows(schema, &batches)?)
+}
+
+/// Sorts and encodes the partitions of a bucket, or of a part of one.
+fn encode(
+    schema: &TableSchema,
+    ranges: &Ranges,
+    pieces: Vec<Stored>,
+    origin: u128,
+) -> Result<Vec<PartitionReplica>, Error> {
+    let rows = gather(schema, pieces.into_iter().map(|piece| piece.load()))?;
+    let parts: Vec<_> = split(rows.columns(), &ranges.ranges_of(rows.columns())).collect();
+    drop(rows);
+    let mut replicas = Vec::new();
+    for (_, columns) in parts {
+        let sorted = sort_rows(schema, &[RecordBatch::try_new(Arc::clone(schema.arrow()), columns?)?])?;
+        // The size of a bucket was an estimate, so the limits are enforced here.
+        let (size, total) = (size_of_rows(&sorted), sorted.num_rows());
+        let step = total.div_ceil(size.partitions(true)).min(PARTITION_ROWS_MAX);
+        for start in (0..total).step_by(step) {
+            let rows = sorted.slice(start, step.min(total - start));
+            let rows = if step < total { concat_rows(schema, &[rows])? } else { rows };
+            let replica = PartitionReplica::from_rows(schema, &rows, origin.wrapping_add(replicas.len() as u128));
+            replicas.push(replica.map_err(|error| Error::input(format!("cannot write a partition: {error}")))?);
+        }
+    }
+    Ok(replicas)
+}

@@ -1,0 +1,246 @@
+//! Chooses the sort order, tags and count index of a table from the rows of one of its partitions.
+//!
+//! The layout affects size and speed, but never the results of queries.
+
+use std::collections::{BTreeSet, HashMap};
+
+use arrow::array::{Array, ArrayRef, UInt32Array};
+use arrow::compute::take;
+use arrow::datatypes::DataType;
+use arrow::row::{RowConverter, SortField};
+use overlay_core::TableSchema;
+use overlay_core::table::{ColumnDef, ColumnRole, Granularity, TableDefinition, dictionary_type};
+use xxhash_rust::xxh3::xxh3_64;
+
+use super::Plan;
+use crate::convert::Target;
+use crate::strings::{TextBuilder, as_text};
+use crate::{Error, ImportSpec, names};
+
+/// The number of values in the sample, unless that covers fewer than [`SAMPLE_TIMES_MIN`] times.
+const SAMPLE_VALUES: usize = 1 << 20;
+const SAMPLE_TIMES_MIN: usize = 8;
+
+/// The number of columns in an inferred series key.
+const KEY_COLUMNS_MAX: usize = 4;
+
+/// The average length of a run from which storing tags once per run pays.
+const RUN_ROWS_MIN: usize = 8;
+
+/// The size of a partition below which run lengths say nothing about the table that it may grow into.
+const SMALL_PARTITION_ROWS: usize = 10_000;
+
+/// Returns the schema of a new table. `rows` are the columns of a large partition in any order, if there is one.
+pub fn new_table(
+    plan: &Plan,
+    spec: &ImportSpec,
+    granularity: Option<Granularity>,
+    rows: Option<&[ArrayRef]>,
+) -> Result<TableSchema, Error> {
+    let list = |names: &Option<Vec<String>>, setting| names.as_ref().map(|names| plan.resolve_list(names, setting));
+    let stated_key = plan.key.clone().or(list(&spec.sort, "sort").transpose()?);
+    let stated_tags = list(&spec.tags, "tags").transpose()?;
+    let is_stated = stated_key.is_some() && stated_tags.is_some();
+    let sample = rows.zip(plan.time).filter(|_| !is_stated).map(|(rows, time)| Sample::new(rows, time)).transpose()?;
+    let series_key = stated_key.or_else(|| Some(sample.as_ref()?.series_key(&plan.targets))).unwrap_or_default();
+    let tags = stated_tags.or_else(|| Some(sample.as_ref()?.tags(&plan.targets, &series_key))).unwrap_or_default();
+
+    let columns = plan.targets.iter().enumerate().map(|(index, target)| {
+        let role = if tags.contains(&index) { ColumnRole::Tag } else { ColumnRole::Field };
+        ColumnDef::new(&target.name, target.data_type.clone(), if target.is_time { ColumnRole::Time } else { role })
+    });
+    let has_unique_key = plan.key.is_some();
+    let mut table =
+        TableDefinition { columns: columns.collect(), series_key, has_unique_key, granularity, count_index: None };
+    let is_string_tag = |column: &usize| table.is_tag(*column) && table.columns[*column].data_type == dictionary_type();
+    let is_measurement = |column: &ColumnDef| column.role == ColumnRole::Field && column.data_type == DataType::Float64;
+    table.count_index = match list(&spec.count_index, "count_index").transpose()?.as_deref() {
+        None => table.leading_tag().filter(is_string_tag).zip(table.columns.iter().position(is_measurement)),
+        Some([]) => None,
+        Some([tag, field]) if is_string_tag(tag) && !table.is_tag(*field) => Some((*tag, *field)),
+        Some(_) => return Err(Error::usage("count_index must name a string tag and then a field, or be empty")),
+    };
+    TableSchema::new(table).map_err(|error| Error::usage(format!("cannot create the table: {error}")))
+}
+
+/// Returns the schema of an existing table with the new columns of the plan.
+pub fn extended_table(plan: &Plan, table: &TableSchema) -> Result<TableSchema, Error> {
+    let mut definition = TableDefinition::clone(table);
+    let added = plan.targets[table.columns.len()..].iter();
+    definition.columns.extend(added.map(|new| ColumnDef::new(&new.name, new.data_type.clone(), ColumnRole::Field)));
+    TableSchema::new(definition).map_err(|error| Error::input(format!("cannot add the new columns: {error}")))
+}
+
+/// A division of rows into groups that are numbered from 0.
+#[derive(Clone)]
+struct Groups {
+    of_row: Vec<u32>,
+    count: usize,
+}
+
+impl Groups {
+    fn new(keys: impl Iterator<Item = u64>) -> Groups {
+        let mut numbers = TextBuilder::with_capacity(keys.size_hint().0);
+        keys.for_each(|key| numbers.push(&key.to_le_bytes()));
+        let of_row: Vec<u32> = numbers.keys().iter().map(|key| *key as u32).collect();
+        Groups { count: of_row.iter().max().map_or(0, |last| *last as usize + 1), of_row }
+    }
+
+    /// Groups the rows that have equal values. Null is a value.
+    fn of_column(column: &ArrayRef) -> Result<Groups, Error> {
+        if let Some((keys, values)) = as_text(column) {
+            let hashes: Vec<_> = values.iter().map(|value| xxh3_64(value.unwrap_or_default().as_bytes())).collect();
+            return Ok(Groups::new(keys.iter().map(|key| key.map_or(0, |key| hashes[key as usize]))));
+        }
+        if let Some(keys) = overlay_columnar::ordered::keys(column) {
+            return Ok(Groups::new(keys.iter().map(|key| key.unwrap_or(i64::MIN) as u64)));
+        }
+        let converter = RowConverter::new(vec![SortField::new(column.data_type().clone())])?;
+        Ok(Groups::new(converter.convert_columns(std::slice::from_ref(column))?.iter().map(|row| xxh3_64(row.data()))))
+    }
+
+    fn split_by(&self, other: &Groups) -> Groups {
+        Groups::new(self.of_row.iter().zip(&other.of_row).map(|(a, b)| u64::from(*a) << 32 | u64::from(*b)))
+    }
+}
+
+/// All rows of a partition at some of its times. Unlike a random sample, this shows which rows share a time.
+struct Sample {
+    /// The groups of each column that has values and is not nested.
+    columns: Vec<Option<Groups>>,
+    times: Groups,
+    partition_rows: usize,
+}
+
+impl Sample {
+    fn new(rows: &[ArrayRef], time: usize) -> Result<Sample, Error> {
+        let times = overlay_columnar::ordered::keys(&rows[time]).expect("times are ordered");
+        let mut counts = HashMap::new();
+        times.values().chunk_by(|a, b| a == b).for_each(|run| *counts.entry(run[0]).or_insert(0) += run.len());
+        let mut counts = Vec::from_iter(counts);
+        counts.sort_unstable();
+        // Consecutive times from the middle show how often values change between neighbouring rows of a series.
+        let wanted = SAMPLE_VALUES / rows.len();
+        let (mut start, mut end, mut sampled) = (counts.len() / 2, counts.len() / 2, 0);
+        while (sampled < wanted || end - start < SAMPLE_TIMES_MIN) && end - start < counts.len() {
+            let added = if end < counts.len() { end } else { start - 1 };
+            (start, end, sampled) = (start.min(added), end.max(added + 1), sampled + counts[added].1);
+        }
+        let range = counts[start].0..=counts[end - 1].0;
+        let mut picked: Vec<u32> =
+            (0..times.len() as u32).filter(|row| range.contains(&times.value(*row as usize))).collect();
+        picked.sort_by_key(|row| times.value(*row as usize));
+        // Only a partition with very few times gets here with too many rows.
+        picked.truncate(4 * wanted);
+        let picked = UInt32Array::from(picked);
+
+        let groups = |column: &ArrayRef| Groups::of_column(&take(column, &picked, None)?);
+        let is_usable = |column: &ArrayRef| !column.data_type().is_nested() && column.null_count() < column.len();
+        let columns = rows.iter().enumerate().map(|(index, column)| {
+            if index != time && is_usable(column) { groups(column).map(Some) } else { Ok(None) }
+        });
+        let columns = columns.collect::<Result<_, Error>>()?;
+        Ok(Sample { columns, times: groups(&rows[time])?, partition_rows: times.len() })
+    }
+
+    fn series(&self, key: &[usize]) -> Groups {
+        let all = Groups { of_row: vec![0; self.times.of_row.len()], count: 1 };
+        key.iter().filter_map(|column| self.columns[*column].as_ref()).fold(all, |series, by| series.split_by(by))
+    }
+
+    /// Returns few columns that, with the time, nearly identify a row.
+    fn series_key(&self, targets: &[Target]) -> Vec<usize> {
+        let rows = self.times.of_row.len();
+        let cardinality = |column: &usize| self.columns[*column].as_ref().map_or(0, |groups| groups.count);
+        let is_discrete = |data_type: &DataType| data_type.is_integer() || *data_type == dictionary_type();
+        let candidates = (0..targets.len()).filter(|column| is_discrete(&targets[*column].data_type));
+        let candidates: Vec<usize> =
+            candidates.filter(|column| (1..=rows / 2).contains(&cardinality(column))).collect();
+
+        // A true key divides the rows of each time with as few series as possible. A measurement divides them too, but
+        // only by chance, so it needs many more series. Hence, series cost half as much as rows that are not told apart.
+        let cost = |series: &Groups| {
+            let identified = series.split_by(&self.times).count;
+            (series.count as f64).ln() + 2.0 * (rows as f64 / identified as f64).ln()
+        };
+        let (mut key, mut series) = (Vec::new(), self.series(&[]));
+        let mut best = cost(&series);
+        while key.len() < KEY_COLUMNS_MAX && best > (series.count as f64).ln() {
+            let varying = candidates.iter().filter(|column| cardinality(column) > 1 && !key.contains(*column));
+            let costs =
+                varying.filter_map(|column| Some((cost(&series.split_by(self.columns[*column].as_ref()?)), *column)));
+            let Some((next, column)) = costs.min_by(|a, b| a.0.total_cmp(&b.0)).filter(|(next, _)| *next < best) else {
+                break;
+            };
+            key.push(column);
+            (best, series) = (next, self.series(&key));
+        }
+        // A later column may have made an earlier one unnecessary.
+        for column in key.clone() {
+            let others: Vec<usize> = key.iter().copied().filter(|other| *other != column).collect();
+            let fewer = self.series(&others);
+            if cost(&fewer) <= best {
+                (best, series, key) = (cost(&fewer), fewer, others);
+            }
+        }
+        let is_identifying = series.split_by(&self.times).count * 10 >= rows * 9;
+        let is_dense = series.count * self.times.count <= rows * 4 && series.count * 2 <= rows;
+        if !is_identifying || !is_dense {
+            key.clear();
+        }
+        key.sort_by_key(cardinality);
+
+        // The rows cannot show the key if sources report at different times, or if there is only one source so far.
+        let is_source = |column: &usize| {
+            let name = &targets[*column].name;
+            names::mentions(name, &["SENSOR", "STATION", "SITE", "DEVICE", "HOST", "LOCATION"]) || name == "id"
+        };
+        let limit = if key.is_empty() { (self.partition_rows / RUN_ROWS_MIN).max(1) } else { 1 };
+        if !key.iter().any(is_source) {
+            let sources = candidates.iter().copied().filter(|column| is_source(column) && cardinality(column) <= limit);
+            key.extend(sources.rev().max_by_key(cardinality));
+        }
+        key
+    }
+
+    /// Returns the series key and the columns that are nearly constant within a series, if their runs are long.
+    fn tags(&self, targets: &[Target], key: &[usize]) -> Vec<usize> {
+        let series = self.series(key);
+        let rows = series.of_row.len();
+        // The sample has most of a partition's series, but only a share of its changes.
+        let pays = |changes: usize| {
+            (series.count + changes * self.partition_rows / rows) * RUN_ROWS_MIN <= self.partition_rows
+                && series.count * 2 <= rows
+        };
+        if !pays(0) {
+            return if self.partition_rows < SMALL_PARTITION_ROWS { key.to_vec() } else { Vec::new() };
+        }
+        let mut last_rows = vec![None; series.count];
+        let neighbours = series
+            .of_row
+            .iter()
+            .enumerate()
+            .filter_map(|(row, series)| last_rows[*series as usize].replace(row).map(|previous| (previous, row)));
+        let neighbours: Vec<(usize, usize)> = neighbours.collect();
+
+        let mut steady = Vec::new();
+        for (column, groups) in self.columns.iter().enumerate() {
+            let Some(groups) = groups.as_ref().filter(|_| targets[column].data_type != DataType::Utf8) else {
+                continue;
+            };
+            let changes = neighbours.iter().filter(|(a, b)| groups.of_row[*a] != groups.of_row[*b]);
+            let changes: Vec<usize> = changes.map(|(_, row)| *row).collect();
+            if changes.len() * 100 <= neighbours.len() && !key.contains(&column) {
+                steady.push((column, changes));
+            }
+        }
+        // All tags share their runs, so a change in one ends the run of all.
+        steady.sort_by_key(|(_, changes)| changes.len());
+        let mut run_starts = BTreeSet::new();
+        let affordable = steady.into_iter().take_while(|(_, changes)| {
+            run_starts.extend(changes.iter().copied());
+            pays(run_starts.len()) && run_starts.len() * 50 <= neighbours.len()
+        });
+        key.iter().copied().chain(affordable.map(|(column, _)| column)).collect()
+    }
+}

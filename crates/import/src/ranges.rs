@@ -1,0 +1,235 @@
+//! Measures the rows of each time range, chooses the granularity, and assigns ranges to buckets.
+//!
+//! A *bucket* is the unit of the external sort. Neighbouring small ranges share one, so the number of buckets depends on
+//! the size of the input and not on the number of partitions. A range that exceeds the limits of a partition has
+//! several buckets if the table has a key; otherwise its one bucket is cut when it is written.
+
+use std::collections::BTreeMap;
+use std::ops::{AddAssign, Range};
+use std::sync::Arc;
+
+use arrow::array::{Array, ArrayRef};
+use arrow::datatypes::DataType;
+use arrow::row::{RowConverter, SortField};
+use overlay_core::table::Granularity;
+use overlay_ingest::{PARTITION_BYTES_MAX, PARTITION_ROWS_MAX};
+use xxhash_rust::xxh3::xxh3_64;
+
+use crate::convert::{TIME_RANGE, seconds};
+use crate::pipeline::map_in_order;
+use crate::plan::Plan;
+use crate::settings::Settings;
+use crate::spool::data_bytes;
+use crate::staged::{Loaded, Slice, Staged};
+use crate::strings::as_text;
+use crate::{Error, Options};
+
+/// The size that partitions should have.
+const TARGET: Size = Size { rows: 1_000_000, bytes: PARTITION_BYTES_MAX as u64 * 3 / 4 };
+
+/// The number of time ranges in one import.
+const RANGES_MAX: usize = 100_000;
+
+/// The number of buckets that small ranges are spread over, unless they would become too small or too large.
+const SHARED_BUCKETS: f64 = 64.0;
+
+/// An amount of rows.
+#[derive(Debug, Clone, Copy, Default)]
+pub struct Size {
+    pub rows: u64,
+    pub bytes: u64,
+}
+
+impl Size {
+    /// Returns the size in multiples of [`TARGET`].
+    fn load(self) -> f64 {
+        (self.rows as f64 / TARGET.rows as f64).max(self.bytes as f64 / TARGET.bytes as f64)
+    }
+
+    pub fn fits_partition(self) -> bool {
+        self.rows <= PARTITION_ROWS_MAX as u64 && self.bytes <= PARTITION_BYTES_MAX as u64
+    }
+
+    /// Returns the number of partitions for these rows. A time range stays in one piece if it can.
+    pub fn partitions(self, is_time_range: bool) -> usize {
+        if is_time_range && self.fits_partition() { 1 } else { (self.load().ceil() as usize).max(1) }
+    }
+}
+
+impl AddAssign for Size {
+    fn add_assign(&mut self, other: Size) {
+        (self.rows, self.bytes) = (self.rows + other.rows, self.bytes + other.bytes);
+    }
+}
+
+/// The time ranges that have rows, and their buckets. A table without time has one range.
+pub struct Ranges {
+    pub granularity: Option<Granularity>,
+    pub bucket_count: usize,
+    time: Option<usize>,
+    /// The columns that choose among the buckets of a range.
+    hashed: Vec<usize>,
+    /// The start of each range in Unix seconds, ascending.
+    starts: Vec<i64>,
+    buckets: Vec<Range<u32>>,
+    /// The range with the most rows.
+    largest: usize,
+}
+
+/// The sizes of time ranges by their start.
+type Histogram = BTreeMap<i64, Size>;
+
+impl Ranges {
+    /// Reads the time column of all blocks. `stated` is the granularity of the spec or the existing table.
+    pub fn survey(
+        staged: &Staged,
+        plan: &Arc<Plan>,
+        stated: Option<Granularity>,
+        settings: &Arc<Settings>,
+        options: &Options,
+    ) -> Result<Ranges, Error> {
+        let finest = match (plan.time.map(|time| &plan.targets[time].data_type), stated) {
+            (None, Some(_)) => {
+                return Err(Error::usage("a granularity needs a time column").with_hint("name one with --time"));
+            }
+            (_, Some(stated)) => stated,
+            (Some(DataType::Date32), None) => Granularity::Day,
+            (_, None) => Granularity::Hour,
+        };
+        let mut choices: Vec<_> = Granularity::ALL.into_iter().filter(|choice| *choice >= finest).collect();
+        choices.truncate(if stated.is_some() { 1 } else { choices.len() });
+        let mut histogram = Histogram::new();
+        let (job_plan, settings) = (Arc::clone(plan), Arc::clone(settings));
+        let job = move |slice: Slice| hours(&slice.load()?, &job_plan, &settings);
+        map_in_order(options, staged.slices(1), job, |hours| {
+            add_to(&mut histogram, hours, choices[0]);
+            while histogram.len() > RANGES_MAX {
+                let too_fine = choices.remove(0);
+                let coarser = choices.first().ok_or_else(|| {
+                    Error::usage(format!("the input has rows in more than {RANGES_MAX} {too_fine}s"))
+                        .with_hint("use a coarser --granularity, or import it in parts")
+                })?;
+                histogram = coarsened(&histogram, *coarser);
+            }
+            Ok(())
+        })?;
+        let granularity = best_granularity(&histogram, &choices);
+        Ok(Ranges::new(&coarsened(&histogram, granularity), plan.time.map(|_| granularity), plan))
+    }
+
+    fn new(histogram: &Histogram, granularity: Option<Granularity>, plan: &Plan) -> Ranges {
+        let capacity = (histogram.values().map(|size| size.load()).sum::<f64>() / SHARED_BUCKETS).clamp(0.1, 0.6);
+        let (mut buckets, mut count, mut last_load) = (Vec::new(), 0, f64::INFINITY);
+        for size in histogram.values() {
+            last_load += size.load();
+            if last_load <= capacity {
+                buckets.push(count - 1..count);
+            } else {
+                let added = if plan.key.is_some() { size.partitions(plan.time.is_some()) as u32 } else { 1 };
+                buckets.push(count..count + added);
+                (count, last_load) = (count + added, size.load());
+            }
+        }
+        Ranges {
+            granularity,
+            bucket_count: count as usize,
+            time: plan.time,
+            hashed: plan.key.iter().flatten().copied().chain(plan.time).collect(),
+            starts: histogram.keys().copied().collect(),
+            buckets,
+            largest: histogram.values().enumerate().max_by_key(|(_, size)| size.rows).map_or(0, |(range, _)| range),
+        }
+    }
+
+    /// Returns the range with the most rows and its first bucket, if there is one.
+    pub fn largest(&self) -> Option<(u32, usize)> {
+        Some((self.largest as u32, self.buckets.get(self.largest)?.start as usize))
+    }
+
+    /// Returns the range of each converted row.
+    pub fn ranges_of(&self, columns: &[ArrayRef]) -> Vec<u32> {
+        let Some(time) = self.time else { return vec![0; columns[0].len()] };
+        let (mut range, mut bounds) = (0, 0..0);
+        let range_of = |time: i64| {
+            if !bounds.contains(&time) {
+                range = self.starts.partition_point(|start| *start <= time) - 1;
+                bounds = self.starts[range]..self.starts.get(range + 1).copied().unwrap_or(i64::MAX);
+            }
+            range as u32
+        };
+        seconds(&columns[time]).into_iter().map(range_of).collect()
+    }
+
+    /// Returns the bucket of each converted row. Rows with equal keys and times have the same.
+    pub fn buckets_of(&self, columns: &[ArrayRef]) -> Result<Vec<u32>, Error> {
+        let ranges = self.ranges_of(columns);
+        let choices = || ranges.iter().map(|range| &self.buckets[*range as usize]);
+        if choices().all(|buckets| buckets.len() == 1) {
+            return Ok(choices().map(|buckets| buckets.start).collect());
+        }
+        let keys: Vec<ArrayRef> = self.hashed.iter().map(|column| Arc::clone(&columns[*column])).collect();
+        let converter = RowConverter::new(keys.iter().map(|key| SortField::new(key.data_type().clone())).collect())?;
+        let keys = converter.convert_columns(&keys)?;
+        let buckets = choices()
+            .zip(&keys)
+            .map(|(buckets, key)| buckets.start + (xxh3_64(key.data()) % buckets.len() as u64) as u32);
+        Ok(buckets.collect())
+    }
+}
+
+/// Returns the sizes of a block's rows by the start of their hour.
+fn hours(block: &Loaded, plan: &Plan, settings: &Settings) -> Result<Vec<(i64, Size)>, Error> {
+    let mut hours = match plan.time {
+        Some(time) => {
+            let (column, _) = plan.targets[time].convert(block, settings)?;
+            let times = seconds(&column).into_iter().enumerate();
+            let valid = times.filter(|(row, time)| column.is_valid(*row) && TIME_RANGE.contains(time));
+            valid.map(|(_, time)| time - time.rem_euclid(3600)).collect()
+        }
+        None => vec![0; block.lines.len()],
+    };
+    hours.sort_unstable();
+    let row_bytes = row_bytes(block, plan);
+    let size = |rows: usize| Size { rows: rows as u64, bytes: (rows * row_bytes) as u64 };
+    Ok(hours.chunk_by(|a, b| a == b).map(|run| (run[0], size(run.len()))).collect())
+}
+
+/// Estimates the size of a block's rows after conversion.
+fn row_bytes(block: &Loaded, plan: &Plan) -> usize {
+    let widths = plan.targets.iter().map(|target| {
+        let source = target.source.and_then(|source| block.columns.get(&source));
+        let variable = |source: &ArrayRef| match as_text(source) {
+            Some((_, values)) if target.data_type == DataType::Utf8 => values.values().len() / values.len().max(1),
+            Some((_, values)) => values.values().len() / values.len().max(source.len()).max(1),
+            None => data_bytes(std::slice::from_ref(source)) / source.len().max(1),
+        };
+        target.data_type.primitive_width().unwrap_or_else(|| size_of::<i32>() + source.map_or(0, variable))
+    });
+    widths.sum()
+}
+
+fn add_to(histogram: &mut Histogram, sizes: impl IntoIterator<Item = (i64, Size)>, granularity: Granularity) {
+    for (time, size) in sizes {
+        *histogram.entry(granularity.start(time).expect("the time is in range")).or_default() += size;
+    }
+}
+
+fn coarsened(histogram: &Histogram, granularity: Granularity) -> Histogram {
+    let mut coarse = Histogram::new();
+    add_to(&mut coarse, histogram.iter().map(|(start, size)| (*start, *size)), granularity);
+    coarse
+}
+
+/// Returns the choice with which the partition of a typical row is closest to the target.
+fn best_granularity(histogram: &Histogram, choices: &[Granularity]) -> Granularity {
+    let total = histogram.values().map(|size| size.rows as f64).sum::<f64>();
+    if total < TARGET.rows as f64 / 4.0 {
+        return choices[choices.len() - 1];
+    }
+    let distance = |granularity: &Granularity| {
+        let squares = coarsened(histogram, *granularity).values().map(|size| (size.rows as f64).powi(2)).sum::<f64>();
+        (squares / total / TARGET.rows as f64).ln().abs()
+    };
+    // Of equal choices the finest wins: if one day fills a partition, so will the next.
+    choices.iter().copied().min_by(|a, b| distance(a).total_cmp(&distance(b))).unwrap_or(choices[0])
+}

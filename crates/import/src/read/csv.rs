@@ -1,0 +1,197 @@
+//! Splits delimited text into records and fields, as in RFC 4180.
+//!
+//! The tokenizer is our own for three reasons: a quoted empty field differs from an unquoted one, a stray quote must cost
+//! one line and not the rest of the file, and fields are not copied.
+
+use memchr::memchr;
+
+use super::text::{Chunk, RECORD_BYTES_MAX};
+use crate::profile::{Column, Origin};
+use crate::shape::Rows;
+use crate::strings::TextBuilder;
+use crate::{Error, Reject};
+
+/// The characters that structure a file.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Syntax {
+    /// A space stands for any run of spaces and tabs.
+    pub delimiter: u8,
+    pub quote: Option<u8>,
+}
+
+/// The structure of one file.
+#[derive(Debug, Clone)]
+pub struct Dialect {
+    pub syntax: Syntax,
+    /// The label and origin of each column.
+    pub columns: Vec<(String, Origin)>,
+    /// The text of the header record. Empty if there is none.
+    pub header: Vec<u8>,
+}
+
+/// The position of a field's content.
+#[derive(Clone, Copy)]
+pub struct Field {
+    start: usize,
+    end: usize,
+    is_quoted: bool,
+    has_escapes: bool,
+}
+
+/// The outcome of reading one record.
+pub enum Record {
+    /// The record ends before `end` and has this many lines.
+    Complete { end: usize, lines: u64 },
+    /// A closing quote is followed by neither a delimiter nor a line end.
+    StrayQuote,
+    /// The text ends inside quotes.
+    Open,
+}
+
+impl Syntax {
+    /// Reads the record at `start` into `fields`. The text must end with `\n`.
+    #[inline]
+    pub fn read_record(self, text: &[u8], start: usize, fields: &mut Vec<Field>) -> Record {
+        let is_spaced = self.delimiter == b' ';
+        let skip = |mut position: usize| {
+            while text[position] == b' ' || (is_spaced && text[position] == b'\t') {
+                position += 1;
+            }
+            position
+        };
+        let is_line_end = |position: usize| text[position] == b'\n' || text[position..].starts_with(b"\r\n");
+        let (mut position, mut lines) = (if is_spaced { skip(start) } else { start }, 1);
+        fields.clear();
+        loop {
+            let first = skip(position);
+            if let Some(quote) = self.quote.filter(|quote| text[first] == *quote) {
+                let (mut end, mut has_escapes) = (first + 1, false);
+                loop {
+                    end = find_either(text, end, quote, b'\n');
+                    match text.get(end) {
+                        None => return Record::Open,
+                        Some(b'\n') => (end, lines) = (end + 1, lines + 1),
+                        Some(_) if text[end + 1] == quote => (end, has_escapes) = (end + 2, true),
+                        Some(_) => break,
+                    }
+                }
+                fields.push(Field { start: first + 1, end, is_quoted: true, has_escapes });
+                position = skip(end + 1);
+                let is_delimited = if is_spaced { position > end + 1 } else { text[position] == self.delimiter };
+                if !is_delimited && !is_line_end(position) {
+                    return Record::StrayQuote;
+                }
+            } else {
+                let mut end = find_either(text, position, self.delimiter, b'\n');
+                if is_spaced {
+                    end = memchr(b'\t', &text[position..end]).map_or(end, |offset| position + offset);
+                }
+                let next = end;
+                while text[next] == b'\n' && end > position && text[end - 1] == b'\r' {
+                    end -= 1;
+                }
+                fields.push(Field { start: position, end, is_quoted: false, has_escapes: false });
+                position = if is_spaced { skip(next) } else { next };
+            }
+            if text[position] != self.delimiter && is_line_end(position) {
+                return Record::Complete { end: position + 1 + usize::from(text[position] == b'\r'), lines };
+            }
+            position += usize::from(!is_spaced);
+        }
+    }
+
+    /// Returns the content of a field, using `buffer` if it has doubled quotes.
+    #[inline]
+    pub fn content<'a>(self, text: &'a [u8], field: Field, buffer: &'a mut Vec<u8>) -> &'a [u8] {
+        let content = &text[field.start..field.end];
+        if !field.has_escapes {
+            return content;
+        }
+        let mut is_second = true;
+        buffer.clear();
+        buffer.extend(content.iter().filter(|byte| {
+            is_second ^= Some(**byte) == self.quote;
+            Some(**byte) != self.quote || is_second
+        }));
+        buffer
+    }
+}
+
+/// Returns the position of the next `a` or `b`, or the length of the text. Fields are short, so this compares eight
+/// bytes at a time inline instead of calling a vectorized search.
+#[inline(always)]
+fn find_either(text: &[u8], mut position: usize, a: u8, b: u8) -> usize {
+    const ONES: u64 = u64::from_le_bytes([1; 8]);
+    while let Some(word) = text[position..].first_chunk::<8>() {
+        let word = u64::from_le_bytes(*word);
+        let (x, y) = (word ^ (ONES * u64::from(a)), word ^ (ONES * u64::from(b)));
+        // The lowest set bit marks the first byte of `x` or `y` that is zero.
+        let zeros = ((x.wrapping_sub(ONES) & !x) | (y.wrapping_sub(ONES) & !y)) & (ONES << 7);
+        if zeros != 0 {
+            return position + zeros.trailing_zeros() as usize / 8;
+        }
+        position += 8;
+    }
+    text[position..].iter().position(|byte| *byte == a || *byte == b).map_or(text.len(), |offset| position + offset)
+}
+
+/// Returns the position after the line that contains `position`.
+pub fn line_end(text: &[u8], position: usize) -> usize {
+    memchr(b'\n', &text[position..]).map_or(text.len(), |offset| position + offset + 1)
+}
+
+/// Parses a chunk that starts at a record. If it ends inside quotes, also returns the unfinished record, which must be
+/// parsed again with the next chunk. Blank lines are not records.
+pub fn parse(chunk: &Chunk, dialect: &Dialect) -> Result<(Rows, Option<Chunk>), Error> {
+    let (text, syntax, width) = (&chunk.bytes[..], dialect.syntax, dialect.columns.len());
+    let rows_max = memchr::memchr_iter(b'\n', text).count().min(text.len() / width.max(1) + 1);
+    let mut builders: Vec<_> = (0..width).map(|_| TextBuilder::with_capacity(rows_max)).collect();
+    let (mut lines, mut rejects, mut unfinished) = (Vec::with_capacity(rows_max), Vec::new(), None);
+    let (mut fields, mut buffer) = (Vec::new(), Vec::new());
+    let is_utf8 = str::from_utf8(text).is_ok();
+    let (mut start, mut line) = (0, chunk.first_line);
+    while start < text.len() {
+        let (end, line_count, fault) = match syntax.read_record(text, start, &mut fields) {
+            Record::Complete { end, lines } if end - start <= RECORD_BYTES_MAX => (end, lines, None),
+            Record::Complete { end, lines } => (end, lines, Some(too_long())),
+            Record::Open if !chunk.is_last && text.len() - start <= RECORD_BYTES_MAX => {
+                unfinished = Some(Chunk { bytes: chunk.bytes.slice(start..), first_line: line, is_last: false });
+                break;
+            }
+            Record::Open => (line_end(text, start), 1, Some("a quote is not closed".to_owned())),
+            Record::StrayQuote => (line_end(text, start), 1, Some("a quoted field has a stray quote".to_owned())),
+        };
+        let record = &text[start..end];
+        let fault = fault.or_else(|| match fields.len() {
+            count if count != width => Some(format!("expected {width} fields, found {count}")),
+            _ if !is_utf8 && str::from_utf8(record).is_err() => Some(INVALID_ENCODING.to_owned()),
+            _ if width > 1 && record == dialect.header => Some("the record repeats the header".to_owned()),
+            _ => None,
+        });
+        match fault {
+            _ if fields.len() == 1 && record.trim_ascii().is_empty() => {}
+            Some(reason) => rejects.push(Reject::of_record(line, record, &reason)),
+            None => {
+                for (builder, field) in builders.iter_mut().zip(&fields) {
+                    if field.start == field.end && !field.is_quoted {
+                        builder.push_null();
+                    } else {
+                        builder.push(syntax.content(text, *field, &mut buffer));
+                    }
+                }
+                lines.push(line);
+            }
+        }
+        (start, line) = (end, line + line_count);
+    }
+    let columns = builders.into_iter().zip(&dialect.columns).map(|(builder, (label, origin))| {
+        Ok(Column { label: label.clone(), origin: *origin, values: builder.finish()? })
+    });
+    Ok((Rows { columns: columns.collect::<Result<_, Error>>()?, lines, rejects }, unfinished))
+}
+
+pub const INVALID_ENCODING: &str = "the record has bytes that are invalid in the file's encoding";
+
+pub fn too_long() -> String {
+    format!("the record is longer than {RECORD_BYTES_MAX} bytes")
+}

@@ -1,0 +1,312 @@
+//! The first phase of an import: parses every input into staged blocks, and profiles their columns.
+//!
+//! The calling thread reads and cuts the input, and jobs parse the pieces. A piece of CSV is cut at a line end, which
+//! may turn out to be inside quotes. The next piece is then parsed again, together with the unfinished record.
+//!
+//! The digest of a file is known only at its end, so its blocks are kept apart until then.
+
+mod csv;
+mod json;
+mod sniff;
+mod text;
+pub mod typed;
+
+use std::collections::BTreeSet;
+use std::path::Path;
+use std::sync::Arc;
+
+use arrow::array::{RecordBatch, RecordBatchReader};
+use encoding_rs::{Encoding, WINDOWS_1252};
+use xxhash_rust::xxh3::xxh3_64_with_seed;
+
+use self::csv::Dialect;
+use self::text::{Chunk, Chunks};
+use crate::pipeline::{BLOCK_JOB_BYTES, Pipeline};
+use crate::select::FILE_NAME_COLUMN;
+use crate::settings::Settings;
+use crate::shape::{Rows, Shaped, shape_input};
+use crate::source::{self, Content, Meter, Visitor, charge, read_error};
+use crate::spool::{Spool, data_bytes};
+use crate::staged::Staged;
+use crate::{Error, Format, Identity, Input, Options, Phase, Progress};
+
+/// The name of [`Input::Batches`] in messages.
+const BATCHES_NAME: &str = "upload";
+
+/// What was read, apart from the rows.
+#[derive(Default)]
+pub struct Inputs {
+    /// The files that are imported, in order.
+    pub files: Vec<SourceFile>,
+    /// The names of the files that were imported before.
+    pub skipped: Vec<String>,
+    /// The digests of `files`, if they are identified by them.
+    pub digests: BTreeSet<u64>,
+    /// The size of all inputs before decompression.
+    pub bytes: u64,
+}
+
+/// What was found out about one file.
+#[derive(Default)]
+pub struct SourceFile {
+    pub name: String,
+    /// `None` for [`Input::Batches`] and for an empty file.
+    pub format: Option<Format>,
+    /// `None` unless the file is text that is not ASCII.
+    pub encoding: Option<&'static Encoding>,
+    pub csv: Option<CsvLayout>,
+    pub preamble: String,
+    /// The ignored lines at the end.
+    pub footer: Vec<String>,
+    digest: Option<u64>,
+}
+
+/// The reader options that a CSV file was read with.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct CsvLayout {
+    pub delimiter: char,
+    pub skip_lines: usize,
+    pub has_header: bool,
+}
+
+impl SourceFile {
+    /// Returns the name of the encoding as a spec states it.
+    pub fn encoding_name(&self) -> Option<String> {
+        let name = |encoding: &'static Encoding| if encoding == WINDOWS_1252 { "latin1" } else { encoding.name() };
+        self.encoding.map(|encoding| name(encoding).to_lowercase())
+    }
+
+    /// Returns the name without its directories.
+    pub fn base_name(&self) -> &str {
+        Path::new(&self.name).file_name().and_then(|name| name.to_str()).unwrap_or(&self.name)
+    }
+}
+
+/// Reads all inputs.
+pub fn read(
+    inputs: Vec<Input>,
+    options: &Options,
+    settings: &Arc<Settings>,
+    spool: &Spool,
+) -> Result<(Staged, Inputs), Error> {
+    let meter = Meter::default();
+    let mut reader = Reader {
+        options,
+        settings,
+        spool,
+        meter: &meter,
+        pipeline: Pipeline::new(),
+        unfinished: None,
+        current: Staged::default(),
+        staged: Staged::default(),
+        inputs: Inputs::default(),
+    };
+    source::visit(inputs, options, &meter, &mut reader)?;
+    while let Some(step) = reader.pipeline.pop() {
+        reader.consume(step?)?;
+    }
+    Ok((reader.staged, Inputs { bytes: meter.read.get(), ..reader.inputs }))
+}
+
+struct Reader<'a> {
+    options: &'a Options,
+    settings: &'a Arc<Settings>,
+    spool: &'a Spool,
+    meter: &'a Meter,
+    pipeline: Pipeline<Result<Step, Error>>,
+    /// The record that the last chunk ended in.
+    unfinished: Option<Chunk>,
+    /// The blocks of the file whose results are being consumed.
+    current: Staged,
+    staged: Staged,
+    inputs: Inputs,
+}
+
+/// The result of a job.
+enum Step {
+    /// A chunk of CSV, parsed on the assumption that it starts at a record.
+    Csv {
+        chunk: Chunk,
+        dialect: Arc<Dialect>,
+        parsed: Result<(Shaped, Option<Chunk>), Error>,
+    },
+    Block {
+        shaped: Shaped,
+        folds_names: bool,
+    },
+    EndOfFile(SourceFile),
+}
+
+impl Visitor for Reader<'_> {
+    fn file(&mut self, mut content: Content<'_>) -> Result<(), Error> {
+        let (name, head) = (content.name.clone(), content.head.clone());
+        let mut file = SourceFile { name: name.clone(), ..SourceFile::default() };
+        match self.settings.spec.format.or_else(|| evident_format(&name, &head)) {
+            Some(format @ (Format::Parquet | Format::Arrow)) => {
+                let seekable = content.read_to_file()?;
+                self.read_batches(&name, typed::decode(&name, || typed::open(seekable, format, &head))?, true)?;
+                file.format = Some(format);
+            }
+            _ if head.contains(&0) && text::evident_encoding(&head).is_none() && self.settings.encoding.is_none() => {
+                return Err(Error::unreadable(&name, "it is not CSV, JSON, Parquet or Arrow data"));
+            }
+            format => {
+                let unreadable = |error| read_error(&name, error);
+                let mut chunks = Chunks::new(&mut content, &head, self.settings.encoding).map_err(unreadable)?;
+                let start = chunks.peek().map_err(unreadable)?;
+                if format.map_or_else(|| json::is_json(start), |format| format == Format::Json) {
+                    self.read_json(json::Splitter::new(start), &mut chunks, &mut file)?;
+                } else {
+                    self.read_csv(&mut chunks, &mut file)?;
+                }
+                file.encoding = chunks.encoding;
+            }
+        }
+        file.digest = Some(match self.settings.select_mentions(FILE_NAME_COLUMN) {
+            true => xxh3_64_with_seed(file.base_name().as_bytes(), content.digest()),
+            false => content.digest(),
+        });
+        self.submit(move |_| Ok(Step::EndOfFile(file)))
+    }
+
+    fn batches(&mut self, batches: Box<dyn RecordBatchReader + Send>) -> Result<(), Error> {
+        // A program that uploads a frame expects the same names back.
+        self.read_batches(BATCHES_NAME, batches, false)?;
+        self.submit(|_| Ok(Step::EndOfFile(SourceFile { name: BATCHES_NAME.to_owned(), ..SourceFile::default() })))
+    }
+}
+
+impl Reader<'_> {
+    fn read_csv(&mut self, chunks: &mut Chunks<'_>, file: &mut SourceFile) -> Result<(), Error> {
+        let mut next = || chunks.next_lines().map_err(|error| read_error(&file.name, error));
+        let sniffed = loop {
+            let Some(chunk) = next()? else { return Ok(()) };
+            if let Some(sniffed) = sniff::sniff(&chunk, self.settings)? {
+                break sniffed;
+            }
+        };
+        let (delimiter, has_header) = (sniffed.dialect.syntax.delimiter.into(), !sniffed.dialect.header.is_empty());
+        file.csv = Some(CsvLayout { delimiter, skip_lines: sniffed.skip_lines, has_header });
+        (file.format, file.preamble) = (Some(Format::Csv), sniffed.preamble);
+        let (dialect, mut pending) = (Arc::new(sniffed.dialect), Some(sniffed.body));
+        while let Some(mut chunk) = pending {
+            if chunk.is_last {
+                file.footer = sniff::take_footer(&mut chunk, &dialect);
+            }
+            let dialect = Arc::clone(&dialect);
+            self.submit(move |settings| {
+                Ok(Step::Csv { parsed: parse_csv(&chunk, &dialect, settings), chunk, dialect })
+            })?;
+            pending = next()?;
+        }
+        Ok(())
+    }
+
+    fn read_json(
+        &mut self,
+        mut splitter: json::Splitter,
+        chunks: &mut Chunks<'_>,
+        file: &mut SourceFile,
+    ) -> Result<(), Error> {
+        file.format = Some(Format::Json);
+        let mut submit = |records| self.submit_rows(true, move || json::parse(&records));
+        while let Some(text) = chunks.next_bytes().map_err(|error| read_error(&file.name, error))? {
+            splitter.split(&text).into_iter().try_for_each(&mut submit)?;
+        }
+        submit(splitter.finish(&file.name)?)
+    }
+
+    fn read_batches(
+        &mut self,
+        name: &str,
+        mut batches: Box<dyn RecordBatchReader + '_>,
+        folds_names: bool,
+    ) -> Result<(), Error> {
+        // The empty batch declares the columns even if there are no rows.
+        let (mut pending, mut next_row) = (Some(RecordBatch::new_empty(batches.schema())), 1);
+        while let Some(batch) = pending {
+            let (bytes, rows) = (data_bytes(batch.columns()), batch.num_rows());
+            charge(&self.meter.decoded, bytes, self.options)?;
+            let step = typed::block_rows(bytes / rows.max(1));
+            for start in (0..rows.max(1)).step_by(step) {
+                let block = batch.slice(start, step.min(rows - start));
+                let lines = next_row..next_row + block.num_rows() as u64;
+                next_row = lines.end;
+                self.submit_rows(folds_names, move || {
+                    Ok(Rows { columns: typed::columns(&block)?, lines: lines.collect(), rejects: Vec::new() })
+                })?;
+            }
+            pending = typed::decode(name, || batches.next().transpose())?;
+        }
+        Ok(())
+    }
+
+    fn submit_rows(
+        &mut self,
+        folds_names: bool,
+        parse: impl FnOnce() -> Result<Rows, Error> + Send + 'static,
+    ) -> Result<(), Error> {
+        self.submit(move |settings| Ok(Step::Block { shaped: shape_input(parse()?, settings)?, folds_names }))
+    }
+
+    fn submit(&mut self, job: impl FnOnce(&Settings) -> Result<Step, Error> + Send + 'static) -> Result<(), Error> {
+        while let Some(step) = self.pipeline.make_room(BLOCK_JOB_BYTES) {
+            self.consume(step?)?;
+        }
+        let settings = Arc::clone(self.settings);
+        self.pipeline.push(BLOCK_JOB_BYTES, move || job(&settings));
+        Ok(())
+    }
+
+    fn consume(&mut self, step: Step) -> Result<(), Error> {
+        let file_index = self.inputs.files.len();
+        match step {
+            Step::Csv { chunk, dialect, mut parsed } => {
+                if let Some(Chunk { bytes, first_line, .. }) = self.unfinished.take() {
+                    let bytes = [bytes, chunk.bytes].concat().into();
+                    parsed = parse_csv(&Chunk { bytes, first_line, is_last: chunk.is_last }, &dialect, self.settings);
+                }
+                let (shaped, unfinished) = parsed?;
+                self.unfinished = unfinished;
+                self.current.add(shaped, file_index, true, self.spool)?;
+            }
+            Step::Block { shaped, folds_names } => self.current.add(shaped, file_index, folds_names, self.spool)?,
+            Step::EndOfFile(file) => {
+                let blocks = std::mem::take(&mut self.current);
+                let is_identified = self.options.identity == Identity::Digest && !self.settings.has_unique_key;
+                let is_known = |digest| self.options.existing.as_ref().is_some_and(|old| old.sources.contains(&digest));
+                match file.digest.filter(|_| is_identified) {
+                    Some(digest) if is_known(digest) || !self.inputs.digests.insert(digest) => {
+                        self.inputs.skipped.push(file.name);
+                    }
+                    _ => {
+                        self.staged.append(blocks)?;
+                        self.inputs.files.push(file);
+                    }
+                }
+            }
+        }
+        let (bytes_done, bytes_total) = (self.meter.read.get(), self.meter.total.get());
+        let rows = self.staged.rows + self.current.rows;
+        self.options.report_progress(Progress { phase: Phase::Reading, bytes_done, bytes_total, rows });
+        self.options.check_cancelled()
+    }
+}
+
+fn parse_csv(chunk: &Chunk, dialect: &Dialect, settings: &Settings) -> Result<(Shaped, Option<Chunk>), Error> {
+    let (rows, unfinished) = csv::parse(chunk, dialect)?;
+    Ok((shape_input(rows, settings)?, unfinished))
+}
+
+/// Returns the format that a file's first bytes show, or else its extension.
+fn evident_format(name: &str, head: &[u8]) -> Option<Format> {
+    // A header may start with PAR1 too, but no text has the control character that starts the first page.
+    if head.starts_with(b"PAR1") && head.iter().any(|byte| matches!(byte, 0 | 0x15)) {
+        return Some(Format::Parquet);
+    }
+    if head.starts_with(&[typed::ARROW_FILE_MAGIC, &[0]].concat()) || head.starts_with(&[0xff; 4]) {
+        return Some(Format::Arrow);
+    }
+    let name = name.trim_end_matches(".gz").trim_end_matches(".zst");
+    Path::new(name).extension()?.to_str()?.parse().ok()
+}

@@ -1,0 +1,228 @@
+//! Finds the delimiter, preamble, header and footer of delimited text.
+//!
+//! Only the structure is taken from the first lines. Types are inferred from all rows.
+
+use std::collections::BTreeMap;
+
+use overlay_core::table::COLUMNS_MAX;
+
+use super::csv::{Dialect, Record, Syntax, line_end};
+use super::text::{Chunk, FOOTER_BYTES_MAX};
+use crate::profile::Origin;
+use crate::settings::Settings;
+use crate::staged::too_many_columns;
+use crate::values::Classes;
+use crate::{Error, names};
+
+/// The number of records that are examined, which also bounds the preamble that is found without `skip_lines`.
+const RECORDS_MAX: usize = 256;
+
+/// The delimiters in order of preference. A comma is last because it also occurs in numbers and prose.
+const DELIMITERS: [u8; 4] = [b'\t', b';', b'|', b','];
+
+/// The start of a file.
+pub struct Sniffed {
+    pub dialect: Dialect,
+    pub skip_lines: usize,
+    /// The skipped lines.
+    pub preamble: String,
+    /// The first chunk without the preamble and the header.
+    pub body: Chunk,
+}
+
+/// A record that is not blank.
+struct Line {
+    start: usize,
+    end: usize,
+    fields: Vec<String>,
+}
+
+/// The first records as one syntax splits them.
+struct Sample<'a> {
+    syntax: Syntax,
+    lines: Vec<Line>,
+    /// The most common number of fields above 1, or else 1.
+    width: usize,
+    nulls: &'a [String],
+}
+
+/// Examines the first chunk of a file. Returns `None` if it has no records.
+pub fn sniff(chunk: &Chunk, settings: &Settings) -> Result<Option<Sniffed>, Error> {
+    let (text, spec) = (&chunk.bytes[..], &settings.spec);
+    let skipped = (0..spec.skip_lines.unwrap_or(0).min(text.len())).fold(0, |position, _| line_end(text, position));
+    if skipped == text.len() && !chunk.is_last {
+        return Err(Error::usage("skip_lines is too large: the skipped lines must be among the first 30,000 and 4 MB"));
+    }
+    let sample = |delimiter| Sample::new(text, skipped, Syntax { delimiter, quote: settings.quote }, &spec.nulls);
+    let sample = match spec.delimiter {
+        Some(delimiter) => sample(delimiter as u8),
+        None => {
+            let present = DELIMITERS.into_iter().filter(|delimiter| memchr::memchr(*delimiter, text).is_some());
+            let best = present.map(sample).filter(Sample::is_table).rev().max_by_key(|sample| sample.regular().count());
+            best.or_else(|| Some(sample(b' ')).filter(Sample::is_spaced_table)).unwrap_or_else(|| sample(b','))
+        }
+    };
+    let first = if spec.skip_lines.is_none() && sample.is_table() { sample.first_record() } else { 0 };
+    let Some(line) = sample.lines.get(first) else { return Ok(None) };
+
+    let has_header = spec.header.unwrap_or_else(|| sample.is_header(first));
+    let rows = || sample.regular().filter(|(index, _)| *index > first);
+    let ends_with_delimiter = || rows().all(|(_, row)| row.fields.last().is_some_and(String::is_empty));
+    let width = match line.fields.len() {
+        named if has_header && named > 1 && sample.width == named + 1 && ends_with_delimiter() => sample.width,
+        _ if !has_header && sample.is_table() => sample.width,
+        width => width,
+    };
+    if width > COLUMNS_MAX {
+        return Err(too_many_columns());
+    }
+    if spec.names.len() > width {
+        return Err(Error::usage(format!(
+            "the spec has {} names, but the input has {width} columns",
+            spec.names.len()
+        )));
+    }
+    let header = if has_header { line.fields.as_slice() } else { &[] };
+    let given = |index: usize| spec.names.get(index).or(header.get(index)).map_or("", String::as_str);
+    let columns = names::distinct_labels((0..width).map(given)).into_iter().enumerate().map(|(index, label)| {
+        let is_unnamed = given(index).is_empty() && index > 0 && (has_header || index == width - 1);
+        (label, if is_unnamed { Origin::Unnamed } else { Origin::Text })
+    });
+
+    let count_lines = |end: usize| memchr::memchr_iter(b'\n', &text[..end]).count();
+    let body_start = if has_header { line.end } else { line.start };
+    let preamble = String::from_utf8_lossy(&text[..line.start]).lines().collect::<Vec<_>>().join("\n");
+    let dialect =
+        Dialect { syntax: sample.syntax, columns: columns.collect(), header: text[line.start..body_start].to_vec() };
+    let first_line = chunk.first_line + count_lines(body_start) as u64;
+    let body = Chunk { bytes: chunk.bytes.slice(body_start..), first_line, is_last: chunk.is_last };
+    Ok(Some(Sniffed { dialect, skip_lines: count_lines(line.start), preamble, body }))
+}
+
+impl<'a> Sample<'a> {
+    fn new(text: &[u8], mut start: usize, syntax: Syntax, nulls: &'a [String]) -> Sample<'a> {
+        let (mut lines, mut fields, mut buffer) = (Vec::new(), Vec::new(), Vec::new());
+        while start < text.len() && lines.len() < RECORDS_MAX {
+            let (end, fields) = match syntax.read_record(text, start, &mut fields) {
+                Record::Complete { end, .. } => {
+                    let content = |field: &_| {
+                        String::from_utf8_lossy(syntax.content(text, *field, &mut buffer).trim_ascii()).into_owned()
+                    };
+                    (end, fields.iter().take(COLUMNS_MAX + 1).map(content).collect())
+                }
+                _ => {
+                    let end = line_end(text, start);
+                    (end, vec![String::from_utf8_lossy(&text[start..end]).trim().to_owned()])
+                }
+            };
+            if fields.len() > 1 || !text[start..end].trim_ascii().is_empty() {
+                lines.push(Line { start, end, fields });
+            }
+            start = end;
+        }
+        let mut counts = BTreeMap::new();
+        lines.iter().for_each(|line| *counts.entry(line.fields.len()).or_insert(0) += 1);
+        // Of equally common widths, the one that occurs first wins.
+        let widths = lines.iter().map(|line| line.fields.len()).filter(|width| *width > 1);
+        let width = widths.rev().max_by_key(|width| counts[width]).unwrap_or(1);
+        Sample { syntax, lines, width, nulls }
+    }
+
+    /// Returns the records that have the common width, with their positions.
+    fn regular(&self) -> impl Iterator<Item = (usize, &Line)> {
+        self.lines.iter().enumerate().filter(|(_, line)| line.fields.len() == self.width)
+    }
+
+    /// Returns whether the syntax yields several columns, and not just a few lines that happen to have the delimiter.
+    fn is_table(&self) -> bool {
+        let Some((first, _)) = self.regular().next().filter(|_| self.width > 1) else { return false };
+        let count = self.regular().count();
+        let is_named = self.header_votes(first).0 > 0;
+        (first == 0 && is_named) || (count * 3 >= self.lines.len() - first && (count > first || is_named))
+    }
+
+    /// Like [`Sample::is_table`], but stricter, because one column of names or timestamps also has spaces.
+    fn is_spaced_table(&self) -> bool {
+        let Some((first, line)) = self.regular().last() else { return false };
+        let numbers = line.fields.iter().filter(|field| self.classes(field).any(Classes::NUMERIC)).count();
+        let is_uniform = self.regular().count() == self.lines.len() && first > 0;
+        self.is_table() && (numbers * 2 > self.width || (numbers > 0 && is_uniform))
+    }
+
+    /// Returns the position of the header, or of the first row if there is none.
+    fn first_record(&self) -> usize {
+        let is_dense = |line: &Line| line.fields.iter().filter(|field| !field.is_empty()).count() * 2 > self.width;
+        let first = self.regular().next().map_or(0, |(index, _)| index);
+        // A spreadsheet pads the lines of a preamble with empty fields.
+        let dense = self.regular().find(|(_, line)| is_dense(line)).map(|(index, _)| index);
+        if let Some(dense) = dense.filter(|index| matches!(self.header_votes(*index), (1.., 0))) {
+            return dense;
+        }
+        // Rows that do not fit their header are rejects. The header must not be skipped as a preamble instead.
+        let is_other_header = |index: usize| {
+            let line = &self.lines[index];
+            line.fields.len() > 1 && is_dense(line) && self.header_votes(index).1 == 0
+        };
+        match first {
+            1.. if !self.is_header(first) => (0..first).rev().find(|index| is_other_header(*index)).unwrap_or(first),
+            _ => first,
+        }
+    }
+
+    fn is_header(&self, index: usize) -> bool {
+        let (names, values) = self.header_votes(index);
+        let year = |field: &String| field.parse::<u16>().ok().filter(|year| (1800..2200).contains(year));
+        let years: Vec<u16> = self.lines[index].fields.iter().filter_map(year).collect();
+        let has_years_below =
+            self.lines.get(index + 1).is_none_or(|next| next.fields.iter().any(|f| year(f).is_some()));
+        let names_years = years.len() == values && values > 1 && years.is_sorted_by(|a, b| a < b) && !has_years_below;
+        names >= values || names_years
+    }
+
+    /// Counts the fields of a record that are words above a column of numbers or times, and those that are not words.
+    fn header_votes(&self, index: usize) -> (usize, usize) {
+        let typed = Classes::NUMERIC | Classes::DATES | Classes::TIME_OF_DAY | Classes::BOOLEAN;
+        let (mut names, mut values) = (0, 0);
+        for (column, field) in self.lines[index].fields.iter().enumerate() {
+            let below =
+                self.regular().filter(|(other, _)| *other > index).filter_map(|(_, row)| row.fields.get(column));
+            let balance = below.take(16).map(|field| self.classes(field)).fold(0, |balance, classes| {
+                balance + i32::from(classes.any(typed)) - i32::from(classes.any(Classes::TEXT))
+            });
+            names += usize::from(self.classes(field).any(Classes::TEXT) && balance > 0);
+            values += usize::from(self.classes(field).any(typed));
+        }
+        (names, values)
+    }
+
+    fn classes(&self, field: &str) -> Classes {
+        if self.nulls.iter().any(|null| null == field) { Classes::MARKER } else { Classes::of(field, None) }
+    }
+}
+
+/// Removes the footer from the last chunk, and returns its lines that are not empty.
+///
+/// A footer starts with a line that has no values, and has only notes after it. Without that line, a note cannot be
+/// told from a truncated record, so it is rejected like one.
+pub fn take_footer(chunk: &mut Chunk, dialect: &Dialect) -> Vec<String> {
+    let (text, width, mut fields) = (&chunk.bytes[..], dialect.columns.len(), Vec::new());
+    let (mut end, mut footer_start) = (text.len(), text.len());
+    while end > 0 && text.len() - end < FOOTER_BYTES_MAX {
+        let start = memchr::memrchr(b'\n', &text[..end - 1]).map_or(0, |position| position + 1);
+        let line = &text[start..end];
+        if dialect.syntax.quote.is_some_and(|quote| line.contains(&quote)) {
+            break;
+        }
+        dialect.syntax.read_record(line, 0, &mut fields);
+        let has_value = |field: &&_| !dialect.syntax.content(line, **field, &mut Vec::new()).trim_ascii().is_empty();
+        match fields.iter().filter(has_value).count() {
+            0 => footer_start = start,
+            values if values > (width / 3).max(1) || line[0].is_ascii_digit() => break,
+            _ if fields.len() == width && width < 3 => break,
+            _ => {}
+        }
+        end = start;
+    }
+    let footer = chunk.bytes.split_off(footer_start);
+    String::from_utf8_lossy(&footer).lines().filter(|line| !line.trim().is_empty()).map(str::to_owned).collect()
+}

@@ -1,0 +1,116 @@
+//! Reads Parquet and Arrow data, and maps its types to those that a table can store.
+
+use std::fs::File;
+use std::io::BufReader;
+use std::panic::{AssertUnwindSafe, catch_unwind};
+use std::sync::Arc;
+
+use arrow::array::{Array, ArrayRef, AsArray, RecordBatch, RecordBatchReader, make_array, new_null_array};
+use arrow::compute::{CastOptions, cast_with_options};
+use arrow::datatypes::{DataType, Field, FieldRef};
+use arrow::error::ArrowError;
+use arrow::ipc::reader::{FileReader, StreamReader};
+use overlay_core::table::dictionary_type;
+use parquet::arrow::arrow_reader::ParquetRecordBatchReaderBuilder;
+
+use super::text::CHUNK_BYTES;
+use crate::profile::{Column, Origin};
+use crate::strings::text_from;
+use crate::types::utc_timestamp;
+use crate::{Error, Format, names};
+
+/// The bytes at the start of an Arrow file, as opposed to a stream.
+pub const ARROW_FILE_MAGIC: &[u8] = b"ARROW1";
+
+/// Returns the number of rows in a block, given the size of a row.
+pub fn block_rows(row_bytes: usize) -> usize {
+    (CHUNK_BYTES / row_bytes.max(1)).clamp(1, 1 << 16)
+}
+
+/// Opens a Parquet file, an Arrow file or an Arrow stream.
+pub fn open(file: File, format: Format, head: &[u8]) -> Result<Box<dyn RecordBatchReader>, ArrowError> {
+    Ok(match format {
+        Format::Parquet => {
+            let builder = ParquetRecordBatchReaderBuilder::try_new(file)?;
+            let row_bytes = builder
+                .metadata()
+                .row_groups()
+                .iter()
+                .map(|group| usize::try_from(group.total_byte_size() / group.num_rows().max(1)).unwrap_or(0));
+            // Encoded values can be much smaller than decoded ones.
+            let row_bytes = row_bytes.max().unwrap_or(0).max(8 * builder.parquet_schema().num_columns());
+            Box::new(builder.with_batch_size(block_rows(row_bytes)).build()?)
+        }
+        _ if head.starts_with(ARROW_FILE_MAGIC) => Box::new(FileReader::try_new(BufReader::new(file), None)?),
+        _ => Box::new(StreamReader::try_new(BufReader::new(file), None)?),
+    })
+}
+
+/// Runs a step of a decoder. Decoders trust their input, so a panic means that the input is corrupt.
+pub fn decode<T>(name: &str, step: impl FnOnce() -> Result<T, ArrowError>) -> Result<T, Error> {
+    match catch_unwind(AssertUnwindSafe(step)) {
+        Ok(result) => result.map_err(|error| Error::unreadable(name, error)),
+        Err(_) => Err(Error::unreadable(name, "the data is corrupt")),
+    }
+}
+
+/// Converts the columns of a batch to storable types. Strings become text columns.
+pub fn columns(batch: &RecordBatch) -> Result<Vec<Column>, Error> {
+    let labels = names::distinct_labels(batch.schema_ref().fields().iter().map(|field| field.name().as_str()));
+    let columns = labels.into_iter().zip(batch.columns()).map(|(label, array)| match normalize(array) {
+        Ok(values) => Ok(Column { label, origin: Origin::Typed, values }),
+        Err(error) => {
+            Err(Error::input(format!("cannot import column {label:?} of type {}: {error}", array.data_type())))
+        }
+    });
+    columns.collect()
+}
+
+fn normalize(array: &ArrayRef) -> Result<ArrayRef, ArrowError> {
+    let cast = |to: &DataType| cast_with_options(array, to, &CastOptions { safe: false, ..CastOptions::default() });
+    match array.data_type() {
+        DataType::Null => Ok(new_null_array(&dictionary_type(), array.len())),
+        DataType::Utf8 => text_from(array.as_string::<i32>().iter()),
+        DataType::LargeUtf8 => text_from(array.as_string::<i64>().iter()),
+        DataType::Utf8View => text_from(array.as_string_view().iter()),
+        DataType::Dictionary(_, values) => normalize(&cast(values)?),
+        DataType::RunEndEncoded(_, values) => normalize(&cast(values.data_type())?),
+        // The values are instants, so only the label changes.
+        DataType::Timestamp(unit, Some(_)) => {
+            array.to_data().into_builder().data_type(utc_timestamp(*unit)).build().map(make_array)
+        }
+        other if storable(other) == *other => Ok(Arc::clone(array)),
+        other => cast(&storable(other)),
+    }
+}
+
+/// Returns the type in which values are stored. Equal data from different writers gets equal types.
+fn storable(data_type: &DataType) -> DataType {
+    let named = |name: &str, field: &FieldRef| Arc::new(Field::new(name, storable(field.data_type()), true));
+    match data_type {
+        DataType::Null | DataType::LargeUtf8 | DataType::Utf8View => DataType::Utf8,
+        DataType::LargeBinary | DataType::BinaryView => DataType::Binary,
+        DataType::Float16 => DataType::Float32,
+        DataType::Date64 => DataType::Date32,
+        DataType::Decimal32(precision, scale)
+        | DataType::Decimal64(precision, scale)
+        | DataType::Decimal256(precision @ ..=38, scale) => DataType::Decimal128(*precision, *scale),
+        DataType::Dictionary(_, values) => storable(values),
+        DataType::List(item) | DataType::LargeList(item) | DataType::ListView(item) | DataType::LargeListView(item) => {
+            DataType::List(named(Field::LIST_FIELD_DEFAULT_NAME, item))
+        }
+        DataType::FixedSizeList(item, size) => {
+            DataType::FixedSizeList(named(Field::LIST_FIELD_DEFAULT_NAME, item), *size)
+        }
+        DataType::Struct(fields) => DataType::Struct(fields.iter().map(|field| named(field.name(), field)).collect()),
+        DataType::Map(entries, is_sorted) => match entries.data_type() {
+            DataType::Struct(pair) if pair.len() == 2 => {
+                let key = Arc::new(Field::new("key", storable(pair[0].data_type()), false));
+                let entries = Field::new_struct("entries", vec![key, named("value", &pair[1])], false);
+                DataType::Map(Arc::new(entries), *is_sorted)
+            }
+            _ => data_type.clone(),
+        },
+        other => other.clone(),
+    }
+}

@@ -1,0 +1,144 @@
+//! Runs the select of a spec over staged blocks, and stages its output as a new typed input.
+
+use std::sync::Arc;
+
+use arrow::array::{ArrayRef, RecordBatch, StringArray};
+use arrow::compute::concat_batches;
+use arrow::datatypes::{DataType, Field, Schema, SchemaRef};
+
+use crate::convert::{Converted, Tally, Target, convert};
+use crate::pipeline::map_in_order;
+use crate::read::{Inputs, typed};
+use crate::settings::Settings;
+use crate::shape::{Rows, Shaped, shape_output};
+use crate::spool::Spool;
+use crate::staged::{Slice, Staged};
+use crate::strings::display_value;
+use crate::{Error, Options, Reject, Select};
+
+pub const FILE_NAME_COLUMN: &str = "file_name";
+const PREAMBLE_COLUMN: &str = "preamble";
+
+/// Returns the output of the select, and the number of rows that its `WHERE` clause removed.
+pub fn run(
+    staged: Staged,
+    targets: &[Target],
+    inputs: &Inputs,
+    settings: &Arc<Settings>,
+    options: &Options,
+    spool: &Spool,
+) -> Result<(Staged, u64), Error> {
+    let (sql, planner) = settings.spec.select.as_ref().zip(options.planner.as_ref()).expect("the settings are valid");
+    // These columns exist only on request, so that `SELECT *` does not return them.
+    let is_wanted = |name: &&str| settings.select_mentions(name) && targets.iter().all(|target| target.name != *name);
+    let extras: Vec<&str> = [FILE_NAME_COLUMN, PREAMBLE_COLUMN].into_iter().filter(is_wanted).collect();
+    let fields = targets.iter().map(|target| Field::new(&target.name, target.data_type.clone(), true));
+    let fields = fields.chain(extras.iter().map(|name| Field::new(*name, DataType::Utf8, true)));
+    let schema = Arc::new(Schema::new(fields.collect::<Vec<_>>()));
+    let select = planner.plan(sql, Arc::clone(&schema)).map_err(|error| {
+        let names: Vec<_> = targets.iter().map(|target| target.name.as_str()).collect();
+        Error::usage(format!("invalid select: {error}"))
+            .with_hint(format!("input has the columns {}", names.join(", ")))
+    })?;
+    let constants = inputs.files.iter().map(|file| {
+        let value = |name: &&str| if *name == FILE_NAME_COLUMN { file.base_name() } else { &file.preamble }.to_owned();
+        extras.iter().map(value).collect()
+    });
+
+    let slices = staged.slices(schema.fields().len().max(select.schema().fields().len()));
+    drop(staged);
+    let job = Job {
+        select,
+        schema,
+        targets: targets.to_vec(),
+        constants: constants.collect(),
+        settings: Arc::clone(settings),
+    };
+    let (mut output, mut filtered, mut tally) = (Staged::default(), 0, Tally::default());
+    map_in_order(
+        options,
+        slices,
+        move |slice| job.run(&slice),
+        |done| {
+            filtered += done.filtered;
+            tally.merge(done.tally);
+            output.add(done.shaped, done.file, false, spool)
+        },
+    )?;
+    tally.check(targets)?;
+    Ok((output, filtered))
+}
+
+struct Job {
+    select: Box<dyn Select>,
+    schema: SchemaRef,
+    targets: Vec<Target>,
+    /// For each file, the values of the columns that follow `targets`.
+    constants: Vec<Vec<String>>,
+    settings: Arc<Settings>,
+}
+
+struct Done {
+    file: usize,
+    shaped: Shaped,
+    filtered: u64,
+    tally: Tally,
+}
+
+#[derive(Default)]
+struct Output {
+    batches: Vec<RecordBatch>,
+    lines: Vec<u64>,
+    rejects: Vec<Reject>,
+    filtered: u64,
+}
+
+impl Job {
+    fn run(&self, slice: &Slice) -> Result<Done, Error> {
+        let Converted { columns, lines, rejects, tally } = convert(&slice.load()?, &self.targets, &self.settings)?;
+        let mut output = Output { rejects: [slice.rejects()?, rejects].concat(), ..Output::default() };
+        let constants = &self.constants[slice.file];
+        let step = typed::block_rows(constants.iter().map(String::len).sum());
+        for (start, lines) in (0..).step_by(step).zip(lines.values().chunks(step)) {
+            let repeat = |value: &String| Arc::new(StringArray::new_repeated(value, lines.len())) as ArrayRef;
+            let columns = columns.iter().map(|column| column.slice(start, lines.len()));
+            let batch =
+                RecordBatch::try_new(Arc::clone(&self.schema), columns.chain(constants.iter().map(repeat)).collect())?;
+            self.apply(&batch, lines, &mut output)?;
+        }
+        let schema = output.batches.first().map_or_else(|| self.select.schema(), RecordBatch::schema);
+        let columns = typed::columns(&concat_batches(&schema, &output.batches)?)?;
+        let shaped = shape_output(Rows { columns, lines: output.lines, rejects: output.rejects }, &self.settings)?;
+        Ok(Done { file: slice.file, shaped, filtered: output.filtered, tally })
+    }
+
+    /// Applies the select. If it fails, halves the rows until the ones at fault are found.
+    fn apply(&self, rows: &RecordBatch, lines: &[u64], output: &mut Output) -> Result<(), Error> {
+        match (self.select.apply(rows), lines) {
+            (Ok((batch, is_kept)), _) => {
+                let kept: Vec<u64> = match is_kept {
+                    Some(is_kept) => {
+                        lines.iter().zip(&is_kept).filter_map(|(line, keep)| keep?.then_some(*line)).collect()
+                    }
+                    None => lines.to_vec(),
+                };
+                if kept.len() != batch.num_rows() {
+                    return Err(Error::usage("the select must return one row for each row that it keeps"));
+                }
+                output.filtered += (lines.len() - kept.len()) as u64;
+                output.lines.extend(kept);
+                output.batches.push(batch);
+            }
+            (Err(reason), [line]) => {
+                let values: Vec<_> = rows.columns()[..self.targets.len()].iter().map(|c| display_value(c, 0)).collect();
+                output.rejects.push(Reject::new(*line, "", &values.join(","), &reason));
+            }
+            (Err(_), _) => {
+                let (first, second) = lines.split_at(lines.len() / 2);
+                self.apply(&rows.slice(0, first.len()), first, output)?;
+                self.apply(&rows.slice(first.len(), second.len()), second, output)?;
+            }
+        }
+        Ok(())
+    }
+}

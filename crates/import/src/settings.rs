@@ -1,0 +1,88 @@
+//! The parts of a spec that can be checked before any input is read, in parsed form.
+
+use std::sync::atomic::AtomicBool;
+
+use encoding_rs::Encoding;
+
+use crate::types::parse_type;
+use crate::values::time::{TimeFormat, Zone};
+use crate::{Error, ImportSpec, NO_TIME, Options};
+
+/// The name of a time column that is joined from several columns.
+const JOINED_TIME_NAME: &str = "datetime";
+
+/// A valid spec, shared by all jobs.
+pub struct Settings {
+    pub spec: ImportSpec,
+    pub encoding: Option<&'static Encoding>,
+    pub quote: Option<u8>,
+    pub time_format: Option<TimeFormat>,
+    pub zone: Zone,
+    /// The columns that the time is joined from. Empty unless there are several.
+    pub time_parts: Vec<String>,
+    /// The name of the column that joins `time_parts`. It replaces an input column of that name.
+    pub joined_time_name: String,
+    pub has_unique_key: bool,
+    /// Whether some block had the column, for each one that the unpivot step lists.
+    pub unpivot_found: Vec<AtomicBool>,
+    /// Whether a local time occurred twice on the clock of `zone`.
+    pub met_repeated_time: AtomicBool,
+}
+
+impl Settings {
+    pub fn new(options: &Options) -> Result<Settings, Error> {
+        let spec = options.spec.clone();
+        let require = |condition: bool, message: &str| if condition { Ok(()) } else { Err(Error::usage(message)) };
+        let is_usable = |c: char| c.is_ascii() && !matches!(c, '\r' | '\n');
+        let quote = spec.quote.as_deref().unwrap_or("\"");
+        require(quote.len() <= 1 && quote.chars().all(is_usable), "the quote must be one ASCII character, or empty")?;
+        require(
+            spec.delimiter.is_none_or(|delimiter| is_usable(delimiter) && !quote.contains(delimiter)),
+            "the delimiter must be an ASCII character other than the quote or a line end",
+        )?;
+        require(matches!(spec.decimal, None | Some('.' | ',')), "the decimal separator must be a point or a comma")?;
+        require(spec.key.is_none() || spec.sort.is_none(), "a table is sorted by its key, so omit either key or sort")?;
+        require(spec.select.is_none() || options.planner.is_some(), "a select is not available for this import")?;
+        if let Some(unpivot) = &spec.unpivot {
+            require(unpivot.columns.is_empty() != unpivot.keep.is_empty(), "unpivot needs either columns or keep")?;
+            require(
+                !unpivot.values.is_empty() && unpivot.columns.len().is_multiple_of(unpivot.values.len()),
+                "the number of unpivot.columns must be a multiple of the number of unpivot.values",
+            )?;
+        }
+        spec.types.values().try_for_each(|name| parse_type(name).map(drop))?;
+
+        let encoding = spec.encoding.as_ref().map(|name| {
+            let by_label = |label: &str| Encoding::for_label_no_replacement(label.as_bytes());
+            by_label(name).or_else(|| by_label(&name.replace('-', ""))).ok_or_else(|| {
+                Error::usage(format!("unknown encoding {name:?}")).with_hint("use utf-8, utf-16le, utf-16be or latin1")
+            })
+        });
+        let existing = options.existing.as_ref().map(|table| &table.schema);
+        let existing_time = existing.and_then(|schema| Some(schema.columns[schema.time_column()?].name.as_str()));
+        let time_parts = spec.time.iter().filter(|time| time.contains(',')).flat_map(|time| time.split(','));
+        let listed = spec.unpivot.iter().flat_map(|unpivot| unpivot.columns.iter().chain(&unpivot.keep));
+        Ok(Settings {
+            encoding: encoding.transpose()?,
+            quote: quote.bytes().next(),
+            time_format: spec.time_format.as_deref().map(TimeFormat::new).transpose()?,
+            zone: spec.time_zone.as_deref().map_or(Ok(Zone::Offset(0)), Zone::new)?,
+            time_parts: time_parts.map(|part| part.trim().to_owned()).collect(),
+            joined_time_name: existing_time.unwrap_or(JOINED_TIME_NAME).to_owned(),
+            has_unique_key: existing.map_or(spec.key.is_some(), |schema| schema.has_unique_key),
+            unpivot_found: listed.map(|_| AtomicBool::new(false)).collect(),
+            met_repeated_time: AtomicBool::new(false),
+            spec,
+        })
+    }
+
+    /// Returns whether the spec asks for a table without a time column.
+    pub fn declines_time(&self) -> bool {
+        self.spec.time.as_deref().is_some_and(|time| time.eq_ignore_ascii_case(NO_TIME))
+    }
+
+    /// Returns whether the text of the select contains a lower-case name.
+    pub fn select_mentions(&self, name: &str) -> bool {
+        self.spec.select.as_ref().is_some_and(|sql| sql.to_ascii_lowercase().contains(name))
+    }
+}

@@ -1,0 +1,152 @@
+//! The rows of the input, held until their types are known.
+
+use std::collections::HashMap;
+use std::ops::Range;
+use std::sync::Arc;
+
+use arrow::array::{ArrayRef, AsArray, UInt64Array};
+use arrow::datatypes::UInt64Type;
+use overlay_core::table::COLUMNS_MAX;
+
+use crate::pipeline::BLOCK_JOB_BYTES;
+use crate::profile::Profile;
+use crate::shape::Shaped;
+use crate::spool::{Spool, Stored};
+use crate::{Error, Reject, names, rejects};
+
+/// The number of values that one job converts. A block of few columns grows when it gets all those of the table.
+const JOB_VALUES_MAX: usize = 1 << 21;
+
+/// Blocks of rows, and the profiles of all their columns.
+#[derive(Default)]
+pub struct Staged {
+    pub profiles: Vec<Profile>,
+    pub rows: u64,
+    blocks: Vec<Block>,
+    by_label: HashMap<String, usize>,
+}
+
+/// Consecutive rows of one file.
+struct Block {
+    file: usize,
+    /// The index in [`Staged::profiles`] of each stored column but the last, which has the line numbers.
+    columns: Vec<usize>,
+    stored: Arc<Stored>,
+    rejects: Option<Arc<Stored>>,
+}
+
+/// The rows of a block that one job processes.
+pub struct Slice {
+    /// The position of the file among those that were imported.
+    pub file: usize,
+    columns: Vec<usize>,
+    stored: Arc<Stored>,
+    rejects: Option<Arc<Stored>>,
+    range: Range<usize>,
+}
+
+/// A [`Slice`] in memory.
+pub struct Loaded {
+    /// The columns by the index of their profile. A file need not have all of them.
+    pub columns: HashMap<usize, ArrayRef>,
+    pub lines: UInt64Array,
+}
+
+impl Staged {
+    /// Adds a block. A column with a new label gets a name of its own, in lower case if `folds_names`.
+    pub fn add(&mut self, shaped: Shaped, file: usize, folds_names: bool, spool: &Spool) -> Result<(), Error> {
+        let mut rejects = rejects::store(spool, &shaped.rejects)?.map(Arc::new);
+        let mut parts = shaped.parts;
+        let mut lines = shaped.lines;
+        if parts.is_empty() {
+            // No column of this block was unpivoted, but its rejects still count.
+            (parts, lines) = (vec![Vec::new()], lines.slice(0, 0));
+        }
+        for part in parts {
+            let (mut columns, mut arrays) = (Vec::new(), Vec::new());
+            for (mut profile, array) in part {
+                let known = self.by_label.get(&profile.label).copied();
+                if known.is_none() {
+                    let name = if folds_names { profile.label.to_ascii_lowercase() } else { profile.label.clone() };
+                    profile.name = names::unused(&name, |name| self.profiles.iter().any(|other| other.name == name));
+                    self.by_label.insert(profile.label.clone(), self.profiles.len());
+                }
+                columns.push(self.merge_profile(known, profile)?);
+                arrays.push(array);
+            }
+            arrays.push(Arc::clone(&lines));
+            self.rows += lines.len() as u64;
+            self.blocks.push(Block { file, columns, stored: Arc::new(spool.store(arrays)?), rejects: rejects.take() });
+        }
+        Ok(())
+    }
+
+    /// Adds the blocks of another file. Columns are united by name.
+    pub fn append(&mut self, other: Staged) -> Result<(), Error> {
+        let mut indices = Vec::new();
+        for profile in other.profiles {
+            let known = self.profiles.iter().position(|known| known.name == profile.name);
+            indices.push(self.merge_profile(known, profile)?);
+        }
+        for mut block in other.blocks {
+            block.columns.iter_mut().for_each(|column| *column = indices[*column]);
+            self.blocks.push(block);
+        }
+        self.rows += other.rows;
+        Ok(())
+    }
+
+    fn merge_profile(&mut self, known: Option<usize>, profile: Profile) -> Result<usize, Error> {
+        match known {
+            Some(index) => self.profiles[index].merge(profile),
+            None if self.profiles.len() == COLUMNS_MAX => return Err(too_many_columns()),
+            None => self.profiles.push(profile),
+        }
+        Ok(known.unwrap_or(self.profiles.len() - 1))
+    }
+
+    /// Returns the number of records that the readers rejected.
+    pub fn rejected_rows(&self) -> u64 {
+        self.blocks.iter().flat_map(|block| &block.rejects).map(|stored| stored.rows as u64).sum()
+    }
+
+    /// Returns the first record that the readers rejected.
+    pub fn first_reject(&self) -> Result<Option<Reject>, Error> {
+        let stored = self.blocks.iter().find_map(|block| block.rejects.as_deref());
+        Ok(stored.map(rejects::load).transpose()?.and_then(|rejects| rejects.into_iter().next()))
+    }
+
+    /// Returns the jobs that convert all rows to `width` columns, in order, each with the memory that it needs. A block
+    /// is freed when `self` and its slices have been dropped.
+    pub fn slices(&self, width: usize) -> Vec<(usize, Slice)> {
+        let rows_max = JOB_VALUES_MAX / width.max(1);
+        let slices = self.blocks.iter().flat_map(|block| {
+            (0..block.stored.rows.max(1)).step_by(rows_max).map(move |start| Slice {
+                file: block.file,
+                columns: block.columns.clone(),
+                stored: Arc::clone(&block.stored),
+                rejects: block.rejects.clone().filter(|_| start == 0),
+                range: start..block.stored.rows.min(start + rows_max),
+            })
+        });
+        slices.map(|slice| (BLOCK_JOB_BYTES.max(3 * slice.stored.bytes), slice)).collect()
+    }
+}
+
+impl Slice {
+    pub fn load(&self) -> Result<Loaded, Error> {
+        let mut arrays = self.stored.load()?;
+        arrays.iter_mut().for_each(|array| *array = array.slice(self.range.start, self.range.len()));
+        let lines = arrays[self.columns.len()].as_primitive::<UInt64Type>().clone();
+        Ok(Loaded { columns: self.columns.iter().copied().zip(arrays).collect(), lines })
+    }
+
+    /// Returns the rejects of earlier steps.
+    pub fn rejects(&self) -> Result<Vec<Reject>, Error> {
+        self.rejects.as_deref().map_or(Ok(Vec::new()), rejects::load)
+    }
+}
+
+pub fn too_many_columns() -> Error {
+    Error::input(format!("the input has more than {COLUMNS_MAX} columns"))
+}
