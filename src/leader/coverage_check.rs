@@ -132,6 +132,7 @@ mod tests {
     fn table(days: &[u8]) -> PinnedTable {
         PinnedTable::new(
             "observations",
+            overlay_core::observations::table(),
             days.iter().map(|day| PinnedPartition { id: id(*day), stats: None }).collect(),
             [],
         )

@@ -9,10 +9,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use overlay_cluster::routing::KnownPartition;
-use overlay_core::PartitionId;
 use overlay_core::api::failure::Failure;
 use overlay_core::api::reason::Reason;
 use overlay_core::partition_id::DAY_BYTES_MAX;
+use overlay_core::{PartitionId, TableSchema};
 use overlay_ingest::{Disk, Error, PartitionEntry, PartitionReplica, ReplicaManifest, ReplicaStore};
 use overlay_transport::services::UploadFragment;
 use parking_lot::Mutex;
@@ -61,6 +61,11 @@ impl Uploads {
     /// Returns the metadata of a complete upload.
     pub fn entry(&self, id: &PartitionId) -> Option<PartitionEntry> {
         self.complete.get(id)?.manifest().partition(id.date).cloned()
+    }
+
+    /// Returns the schema of a complete upload.
+    pub fn schema(&self, id: &PartitionId) -> Option<TableSchema> {
+        Some(self.complete.get(id)?.manifest().schema.clone())
     }
 
     /// Reads a complete upload for transfer to another node.

@@ -19,7 +19,7 @@ use overlay_core::api::reason::Reason;
 use overlay_core::api::request::{QueryKind, QuerySpec};
 use overlay_core::moment::Moment;
 use overlay_core::plural::agree;
-use overlay_core::{NodeId, PartitionId};
+use overlay_core::{Date, NodeId, PartitionId};
 use overlay_engine::exchange::leaf_reader::{ClusterStateSource, QueryContext};
 use overlay_engine::exchange::scan_relay::ScanRelay;
 use overlay_engine::message::ScanPath;
@@ -228,8 +228,8 @@ impl QueryPlanner {
     fn wait_reason(&self, catalog: &CatalogSnapshot, read_partitions: &[PartitionId]) -> Option<WaitReason> {
         let conflict = catalog.manifests().iter().find_map(|manifest| {
             let is_read =
-                |date| manifest.partitions.get(date).is_some_and(|entry| read_partitions.contains(&entry.partition.id));
-            let (date, reports) = manifest.conflicts.iter().find(|(date, _)| is_read(*date))?;
+                |date: &Date| manifest.day(*date).is_some_and(|entry| read_partitions.contains(&entry.partition.id));
+            let (date, reports) = manifest.conflicts.iter().find(|(date, _)| is_read(date))?;
             Some((manifest.unassigned_days.table(), date, reports))
         });
         if let Some((table, date, reports)) = conflict {

@@ -4,11 +4,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use arrow::array::RecordBatch;
-use arrow::datatypes::SchemaRef;
 use async_trait::async_trait;
 use futures::stream::BoxStream;
 use futures::{StreamExt, TryFutureExt};
 use overlay_cluster::routing::trace::Trace;
+use overlay_core::TableSchema;
 use overlay_core::api::failure::Failure;
 use overlay_core::api::metrics::Metrics;
 use overlay_core::api::query_id::QueryId;
@@ -122,7 +122,7 @@ impl ClientService for ClientApi {
         }
     }
 
-    fn tables(&self) -> Vec<(String, SchemaRef)> {
+    fn tables(&self) -> Vec<(String, TableSchema)> {
         self.queries.tables()
     }
 

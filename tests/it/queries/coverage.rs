@@ -3,6 +3,7 @@
 
 use std::fs;
 use std::path::Path;
+use std::sync::Arc;
 
 use overlay_core::PartitionId;
 use overlay_core::api::reason::FailureKind;
@@ -38,10 +39,12 @@ fn equalize_days(root: &Path) {
 }
 
 fn with_zones(partition: &MemoryPartition, zones: Vec<Zone>) -> MemoryPartition {
+    let index = Arc::new(ZoneIndex::build(&zones, partition.schema.count_index));
     MemoryPartition {
         id: partition.id,
-        zone_map: ZoneMap::from_index(&zones, &ZoneIndex::build(&zones)),
-        index: ZoneIndex::build(&zones),
+        schema: partition.schema.clone(),
+        zone_map: Arc::new(ZoneMap::from_index(&zones, &index)),
+        index,
         zones,
         stats: partition.stats.clone(),
         csv_bytes: partition.csv_bytes,

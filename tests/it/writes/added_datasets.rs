@@ -45,7 +45,9 @@ fn addition(name: &str, tags: &[&str]) -> DatasetAddition {
     let tags = tags.iter().map(|tag| (*tag).to_owned()).collect();
     DatasetAddition {
         name: name.to_owned(),
+        schema: overlay_core::observations::table(),
         partitions: Vec::new(),
+        sources: Default::default(),
         tags,
         team: None,
         replace: false,

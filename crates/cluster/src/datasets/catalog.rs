@@ -14,7 +14,7 @@ use overlay_core::{NodeId, PartitionId};
 use serde::Deserialize;
 use xxhash_rust::xxh3::Xxh3;
 
-use super::entry::{ChangeId, DatasetEntry, DatasetVersion, Receipt};
+use super::entry::{ChangeId, DatasetEntry, DatasetVersion, Origin, Receipt};
 use super::patch::EntryPatch;
 use super::version_vector::{Stamp, VersionVector, WriterId};
 
@@ -70,6 +70,11 @@ impl DatasetCatalog {
 
     pub(super) fn entries(&self, name: &str) -> &[Arc<DatasetEntry>] {
         self.entries.get(name).map_or(&[], Vec::as_slice)
+    }
+
+    /// Returns whether the configured dataset of this name was written to or removed; see [`Origin::Adopted`].
+    pub fn is_adopted(&self, name: &str) -> bool {
+        self.entries(name).iter().any(|entry| entry.origin == Origin::Adopted)
     }
 
     /// Returns the datasets that exist. A dataset in conflict appears once for each side.
@@ -195,7 +200,7 @@ impl DatasetCatalog {
         if self.entries.len() <= TOMBSTONES_MAX {
             return;
         }
-        let removed = self.iter().filter(|(_, entries)| is_removed(entries));
+        let removed = self.iter().filter(|(name, entries)| is_removed(entries) && !self.is_adopted(name));
         let mut removed: Vec<(u64, &str)> = removed.map(|(name, entries)| (entries[0].stamp.counter, name)).collect();
         removed.sort_unstable();
         let oldest_names: Vec<String> =
@@ -315,7 +320,17 @@ impl DatasetCatalog {
                     stamp.writer = WriterId::new(&changed_by, changed_at);
                     clock.extend([stamp.clone()]);
                 }
-                let entry = DatasetEntry { stamp, clock, changed_by, changed_at, tags, versions, receipts: Vec::new() };
+                let entry = DatasetEntry {
+                    stamp,
+                    clock,
+                    changed_by,
+                    changed_at,
+                    tags,
+                    origin: Origin::Added,
+                    sources: BTreeSet::new(),
+                    versions,
+                    receipts: Vec::new(),
+                };
                 catalog.merge(&name, Arc::new(entry));
             }
         }

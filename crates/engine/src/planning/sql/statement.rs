@@ -2,7 +2,6 @@
 
 use std::ops::ControlFlow;
 
-use arrow::datatypes::Schema;
 use datafusion::sql::sqlparser::ast::{
     Expr, Query, Select, Statement, TableFactor, Value, ValueWithSpan, VisitMut, VisitorMut,
 };
@@ -13,13 +12,14 @@ use super::{
     output_names, precedence, quantified, row_values, similar_to, table_functions, time_syntax, unsupported,
     volatile_copies,
 };
+use crate::exchange::leaf_reader::PinnedTable;
 use crate::planning::sql_rejection::SqlRejection;
 
 /// Rejects clauses that DataFusion would ignore, and rewrites syntax that it would misinterpret.
-pub fn rewrite(statement: &mut Statement, table_schema: &Schema) -> Result<(), SqlRejection> {
+pub fn rewrite(statement: &mut Statement, tables: &[PinnedTable]) -> Result<(), SqlRejection> {
     ignored_clauses::check(statement)?;
     statement.visit(&mut DesugarPass).break_value().map_or(Ok(()), Err)?;
-    match statement.visit(&mut SyntaxRewritePass { ctes: NamedQueries::new(table_schema), uses_named_windows: false }) {
+    match statement.visit(&mut SyntaxRewritePass { ctes: NamedQueries::new(tables), uses_named_windows: false }) {
         ControlFlow::Continue(()) => volatile_copies::rewrite(statement),
         ControlFlow::Break(rejection) => Err(rejection),
     }
