@@ -1,8 +1,9 @@
 //! Serves bulk ingestion (`CommandStatementIngest`), which ADBC's `adbc_ingest` and the Python package use.
 //!
-//! Flight messages are Arrow IPC messages without their framing. This module checks each one and restores the framing,
-//! so that the upload is an ordinary Arrow stream. No rows are decoded on the threads that serve connections.
+//! Flight messages are Arrow IPC messages without their framing. This module restores it, so that the upload is an
+//! ordinary Arrow stream, which the importer validates. No rows are decoded on the threads that serve connections.
 
+use arrow::ipc::root_as_message;
 use arrow_flight::FlightData;
 use arrow_flight::sql::{CommandStatementIngest, DoPutUpdateResult, TableExistsOption, TableNotExistOption};
 use bytes::{BufMut, Bytes};
@@ -16,7 +17,6 @@ use overlay_transport::MESSAGE_BYTES_MAX;
 use overlay_transport::grpc_status::find_failure;
 use tonic::{Code, Status};
 
-use super::ipc_check::check_lengths;
 use super::{malformed, reject_transaction, to_status, unsupported};
 use crate::frontend::upload::{IfExists, Upload, UploadService};
 
@@ -72,7 +72,9 @@ fn frame(message: FlightData) -> Result<[Bytes; 2], Failure> {
         };
     }
     let invalid = |reason: String| Failure::new(Reason::Malformed, format!("invalid Arrow message: {reason}"));
-    let body_bytes = check_lengths(&message, usize::MAX).map_err(invalid)?;
+    let declared = root_as_message(&message.data_header).map_err(|error| invalid(error.to_string()))?.bodyLength();
+    let body_bytes = usize::try_from(declared).ok().filter(|bytes| *bytes <= message.data_body.len());
+    let body_bytes = body_bytes.ok_or_else(|| invalid("the body is shorter than its header specifies".to_owned()))?;
     let header_bytes = message.data_header.len().next_multiple_of(8);
     let mut header = Vec::with_capacity(8 + header_bytes);
     header.put_u32_le(u32::MAX);

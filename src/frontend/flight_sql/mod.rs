@@ -9,7 +9,7 @@
 //! - `call_options` reads query options from headers.
 //! - `metadata` serves the catalog and capability commands.
 //! - `prepared` implements prepared statements.
-//! - `ingest` implements bulk ingestion, and `ipc_check` validates the Arrow messages of clients.
+//! - `ingest` implements bulk ingestion.
 //! - `do_get`, `rows` and `row_message` stream result rows.
 //! - `status` converts failures to gRPC statuses.
 //!
@@ -18,7 +18,6 @@
 mod call_options;
 mod do_get;
 mod ingest;
-mod ipc_check;
 mod metadata;
 mod prepared;
 mod row_message;

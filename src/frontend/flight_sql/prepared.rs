@@ -9,6 +9,7 @@ use arrow::array::{ArrayRef, Int64Array, RecordBatch, StringArray};
 use arrow::compute::cast;
 use arrow::datatypes::{DataType, Schema};
 use arrow::error::ArrowError;
+use arrow::ipc::root_as_message;
 use arrow_flight::FlightData;
 use arrow_flight::decode::FlightRecordBatchStream;
 use arrow_flight::error::FlightError;
@@ -23,7 +24,6 @@ use overlay_transport::services::ClientService;
 use prost::Message;
 use tonic::{Status, Streaming};
 
-use super::ipc_check::check_lengths;
 use super::malformed;
 use crate::frontend::result_rows::conversion_failure;
 
@@ -114,7 +114,7 @@ pub async fn read_values(first: FlightData, rest: Streaming<FlightData>) -> Resu
         if bytes > REQUEST_BYTES_MAX {
             return Err(malformed(&format!("the parameter values exceed the limit of {REQUEST_BYTES_MAX} bytes")));
         }
-        check_lengths(&message, message.data_body.len().max(1)).map_err(|reason| malformed(&reason))?;
+        check_lengths(&message)?;
         Ok(message)
     });
     let messages = messages.map_err(|status: Status| FlightError::Tonic(Box::new(status)));
@@ -131,5 +131,28 @@ pub async fn read_values(first: FlightData, rest: Streaming<FlightData>) -> Resu
         (Some(row), None) if row.num_rows() == 1 => Ok(row),
         (None, _) => Err(malformed(&"no parameter values were sent")),
         _ => Err(malformed(&"expected one row of parameter values; execute the statement once per row")),
+    }
+}
+
+/// Checks that the lengths in a message's header fit its body. Rejects compressed messages, whose decompressed size is
+/// unbounded.
+fn check_lengths(message: &FlightData) -> Result<(), Status> {
+    let header = root_as_message(&message.data_header).map_err(|error| malformed(&error))?;
+    let dictionary = header.header_as_dictionary_batch().and_then(|dictionary| dictionary.data());
+    let Some(batch) = header.header_as_record_batch().or(dictionary) else { return Ok(()) };
+    if batch.compression().is_some() {
+        return Err(malformed(&"compressed parameter values are not supported"));
+    }
+    let length = message.data_body.len() as i64;
+    let is_within = |offset: i64, bytes: i64| offset >= 0 && bytes >= 0 && offset.saturating_add(bytes) <= length;
+    let buffers_fit =
+        batch.buffers().is_none_or(|buffers| buffers.iter().all(|buffer| is_within(buffer.offset(), buffer.length())));
+    let is_valid_count = |rows: i64| (0..=length.max(1)).contains(&rows);
+    let rows_fit = batch.nodes().is_none_or(|nodes| {
+        nodes.iter().all(|node| is_valid_count(node.length()) && is_valid_count(node.null_count()))
+    });
+    match buffers_fit && rows_fit && is_valid_count(batch.length()) {
+        true => Ok(()),
+        false => Err(malformed(&"the parameter values are shorter than their header specifies")),
     }
 }

@@ -28,7 +28,8 @@ use overlay_transport::cluster_key::ClusterKey;
 use overlay_transport::connector::SharedConnector;
 use overlay_transport::services::DatasetAddition;
 use tokio::io::{AsyncWriteExt, BufWriter};
-use tokio::sync::Semaphore;
+use tokio::runtime::Handle;
+use tokio::sync::{Semaphore, oneshot};
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::writes::DatasetWriter;
@@ -124,7 +125,11 @@ impl Ingestion {
                 replace: upload.if_exists == IfExists::Replace,
                 change,
             };
-            let failure = match client.add_dataset(&prepared.cache, addition, &UploadCount::default()).await {
+            let cache = Arc::clone(&prepared.cache);
+            let commit = move |client: Client| async move {
+                client.add_dataset(&cache, addition, &UploadCount::default()).await
+            };
+            let failure = match call_on_thread(&client, commit).await {
                 Ok(added) => {
                     return Ok(UploadOutcome {
                         version: added.summary.version,
@@ -217,7 +222,8 @@ async fn receive(mut body: UploadBody, dir: &Path, bytes_max: u64) -> Result<Fil
 
 /// Returns the version that the upload appends to, or `None` if it creates or replaces the table.
 async fn base_version(client: &Client, upload: &Upload) -> Result<Option<DatasetVersion>, Failure> {
-    let tables = client.call_leader(async |node| node.datasets().list().await).await?;
+    let list = |client: Client| async move { client.call_leader(async |node| node.datasets().list().await).await };
+    let tables = call_on_thread(client, list).await?;
     let current = tables.iter().find(|(name, _)| *name == upload.table).and_then(|(_, entry)| entry.current());
     let refuse = |state| Failure::new(Reason::InvalidDatasetRequest, format!("table {:?} {state}", upload.table));
     match (current, upload.if_exists) {
@@ -226,6 +232,24 @@ async fn base_version(client: &Client, upload: &Upload) -> Result<Option<Dataset
         (Some(version), IfExists::Append) => Ok(Some(version.clone())),
         (None, _) | (Some(_), IfExists::Replace) => Ok(None),
     }
+}
+
+/// Makes a call on a thread of its own, because the client's futures are not `Send`. Dropping this future ends it.
+async fn call_on_thread<T: Send + 'static, F: Future<Output = Result<T, Failure>>>(
+    client: &Client,
+    call: impl FnOnce(Client) -> F + Send + 'static,
+) -> Result<T, Failure> {
+    let (client, runtime, (_waiting, abandoned)) = (client.clone(), Handle::current(), oneshot::channel::<()>());
+    let thread = tokio::task::spawn_blocking(move || {
+        runtime.block_on(async {
+            tokio::select! {
+                biased;
+                _ = abandoned => Err(Failure::new(Reason::Cancelled, "the client disconnected")),
+                result = call(client) => result,
+            }
+        })
+    });
+    thread.await.map_err(|error| Failure::new(Reason::OutcomeUnknown, format!("the write was interrupted: {error}")))?
 }
 
 /// Fails if rows were rejected, unless the client accepts that and some rows remain. A client has no rejects file from

@@ -4,6 +4,7 @@ use std::io::Write;
 use std::sync::Arc;
 
 use arrow::array::{ArrayRef, Int64Array, NullArray, RecordBatch};
+use arrow::ipc::writer::StreamWriter;
 use arrow_flight::sql::TableExistsOption::{self, Append, Replace};
 use arrow_flight::sql::TableNotExistOption::{self, Create};
 use arrow_flight::sql::{CommandStatementIngest, DoPutUpdateResult, ProstMessageExt, TableDefinitionOptions};
@@ -165,6 +166,16 @@ async fn rejected_http_uploads_change_nothing() {
     fixture.post("levels?select=SELECT+1", "", CSV).await.assert_rejected(400, "QUERY");
     fixture.post("Levels", "", CSV).await.assert_rejected(400, "DATASET");
     assert_eq!(fixture.post("levels/more", "", CSV).await.status, 404);
+    let mut arrow = StreamWriter::try_new(Vec::new(), &numbers([]).schema()).unwrap();
+    arrow.write(&numbers(0..4)).unwrap();
+    let arrow = arrow.into_inner().unwrap();
+    // Add 2^56 to each field in turn. If that is a length, allocating it would end the process.
+    for offset in (7..arrow.len()).step_by(8) {
+        let mut inflated = arrow.clone();
+        inflated[offset] ^= 1;
+        let response = fixture.post("inflated?time=absent", "", inflated).await;
+        assert_eq!(response.status, 400, "{offset}: {}", response.text());
+    }
     let too_large = fixture.head("levels", "", UPLOAD_BYTES_MAX as usize + 1);
     send_request(&fixture.address, &too_large).await.assert_rejected(413, "REQUEST_BYTES");
     // The body ends after a complete row, but before its announced length.
@@ -259,7 +270,7 @@ async fn flight_ingest_needs_the_key_and_a_complete_valid_stream() {
         );
     }
     let nulls = RecordBatch::try_from_iter([("n", Arc::new(NullArray::new(1 << 40)) as ArrayRef)]).expect("a batch");
-    assert_eq!(reason(fixture.ingest(create.clone(), &[nulls]).await), "MALFORMED");
+    assert_eq!(reason(fixture.ingest(create.clone(), &[nulls]).await), "INVALID_ROWS");
 
     // More than the flow-control window has been sent when the client disappears, so the node has read some rows.
     let batches = vec![numbers(std::iter::repeat_n(1, 1 << 20)); 3];

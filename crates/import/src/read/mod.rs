@@ -6,6 +6,7 @@
 //! The digest of a file is known only at its end, so its blocks are kept apart until then.
 
 mod csv;
+mod ipc_check;
 mod json;
 mod sniff;
 mod text;
@@ -143,7 +144,10 @@ impl Visitor for Reader<'_> {
         let mut file = SourceFile { name: name.clone(), ..SourceFile::default() };
         match self.settings.spec.format.or_else(|| evident_format(&name, &head)) {
             Some(format @ (Format::Parquet | Format::Arrow)) => {
-                let seekable = content.read_to_file()?;
+                let mut seekable = content.read_to_file()?;
+                if format == Format::Arrow {
+                    typed::decode(&name, || ipc_check::check(&mut seekable, &head, self.options.input_bytes_max))?;
+                }
                 self.read_batches(&name, typed::decode(&name, || typed::open(seekable, format, &head))?, true)?;
                 file.format = Some(format);
             }
