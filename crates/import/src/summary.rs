@@ -176,7 +176,9 @@ impl<'a> Summary<'a> {
         (report.time, report.sort) = (schema.time_column().map(name), names(&schema.sort_columns()));
         report.key = if schema.has_unique_key { report.sort.clone() } else { Vec::new() };
 
-        if self.settings.time_parts.is_empty() {
+        // A name that `time` cannot express was inferred, and will be inferred again.
+        let is_special = |name: &String| name.contains(',') || name.eq_ignore_ascii_case(NO_TIME);
+        if self.settings.time_parts.is_empty() && !report.time.as_ref().is_some_and(is_special) {
             spec.time = Some(report.time.clone().unwrap_or_else(|| NO_TIME.to_owned()));
         }
         spec.granularity = schema.granularity;

@@ -40,8 +40,7 @@ pub fn new_table(
     let list = |names: &Option<Vec<String>>, setting| names.as_ref().map(|names| plan.resolve_list(names, setting));
     let stated_key = plan.key.clone().or(list(&spec.sort, "sort").transpose()?);
     let stated_tags = list(&spec.tags, "tags").transpose()?;
-    let is_stated = stated_key.is_some() && stated_tags.is_some();
-    let sample = rows.zip(plan.time).filter(|_| !is_stated).map(|(rows, time)| Sample::new(rows, time)).transpose()?;
+    let sample = rows.zip(plan.time).map(|(rows, time)| Sample::new(rows, time)).transpose()?;
     let series_key = stated_key.or_else(|| Some(sample.as_ref()?.series_key(&plan.targets))).unwrap_or_default();
     let tags = stated_tags.or_else(|| Some(sample.as_ref()?.tags(&plan.targets, &series_key))).unwrap_or_default();
 
@@ -50,8 +49,15 @@ pub fn new_table(
         ColumnDef::new(&target.name, target.data_type.clone(), if target.is_time { ColumnRole::Time } else { role })
     });
     let has_unique_key = plan.key.is_some();
-    let mut table =
-        TableDefinition { columns: columns.collect(), series_key, has_unique_key, granularity, count_index: None };
+    let series_labels = sample.map(|sample| sample.labels(&plan.targets, &series_key, &tags)).unwrap_or_default();
+    let mut table = TableDefinition {
+        columns: columns.collect(),
+        series_key,
+        series_labels,
+        has_unique_key,
+        granularity,
+        count_index: None,
+    };
     let is_string_tag = |column: &usize| table.is_tag(*column) && table.columns[*column].data_type == dictionary_type();
     let is_measurement = |column: &ColumnDef| column.role == ColumnRole::Field && column.data_type == DataType::Float64;
     table.count_index = match list(&spec.count_index, "count_index").transpose()?.as_deref() {
@@ -143,6 +149,21 @@ impl Sample {
         Ok(Sample { columns, times: groups(&rows[time])?, partition_rows: times.len() })
     }
 
+    fn cardinality(&self, column: usize) -> usize {
+        self.columns[column].as_ref().map_or(0, |groups| groups.count)
+    }
+
+    /// Returns the string tags that have at least half as many values as the last column of the key.
+    fn labels(&self, targets: &[Target], key: &[usize], tags: &[usize]) -> Vec<usize> {
+        let Some(series) = key.last().map(|last| self.cardinality(*last)).filter(|count| *count > 2) else {
+            return Vec::new();
+        };
+        let others = (0..targets.len()).filter(|column| tags.contains(column) && !key.contains(column));
+        others
+            .filter(|tag| targets[*tag].data_type == dictionary_type() && self.cardinality(*tag) * 2 >= series)
+            .collect()
+    }
+
     fn series(&self, key: &[usize]) -> Groups {
         let all = Groups { of_row: vec![0; self.times.of_row.len()], count: 1 };
         key.iter().filter_map(|column| self.columns[*column].as_ref()).fold(all, |series, by| series.split_by(by))
@@ -151,7 +172,7 @@ impl Sample {
     /// Returns few columns that, with the time, nearly identify a row.
     fn series_key(&self, targets: &[Target]) -> Vec<usize> {
         let rows = self.times.of_row.len();
-        let cardinality = |column: &usize| self.columns[*column].as_ref().map_or(0, |groups| groups.count);
+        let cardinality = |column: &usize| self.cardinality(*column);
         let is_discrete = |data_type: &DataType| data_type.is_integer() || *data_type == dictionary_type();
         let candidates = (0..targets.len()).filter(|column| is_discrete(&targets[*column].data_type));
         let candidates: Vec<usize> =
