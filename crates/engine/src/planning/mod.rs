@@ -15,7 +15,8 @@
 //! - [`string_in_list`] expands case-insensitive comparisons to the spellings that occur in the data.
 //! - [`deterministic_order`] gives a total order to results that are read in parts.
 //! - [`compared_strings`] helps explain why a result is empty.
-//! - [`information_schema`] describes the tables.
+//! - [`information_schema`] describes the tables, and [`table_references`] lists those of a statement.
+//! - [`row_select`] applies the `SELECT` of an import spec to batches.
 //! - [`time_ranges`] lets filters on local dates prune partitions, and [`output_types`] labels results with the time
 //!   zone.
 
@@ -38,6 +39,7 @@ pub mod query_plan;
 pub mod query_tables;
 pub mod range_filter;
 pub mod row_count;
+pub mod row_select;
 pub mod session;
 pub mod sql;
 pub mod sql_error;
@@ -47,6 +49,7 @@ pub mod sql_rejection;
 pub mod string_in_list;
 pub mod string_views;
 pub mod table;
+pub mod table_references;
 pub mod time_ranges;
 pub mod top_k_pushdown;
 mod unary_operator;

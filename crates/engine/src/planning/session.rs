@@ -10,8 +10,8 @@ use datafusion::catalog::{
     CatalogProvider, CatalogProviderList, MemoryCatalogProvider, MemoryCatalogProviderList, MemorySchemaProvider,
     SchemaProvider, TableProvider,
 };
-use datafusion::common::Column;
 use datafusion::common::tree_node::TreeNode;
+use datafusion::common::{Column, TableReference};
 use datafusion::datasource::ViewTable;
 use datafusion::error::{DataFusionError, Result};
 use datafusion::execution::context::SQLOptions;
@@ -126,7 +126,7 @@ struct MetadataSchemas {
 /// The planner state that all sessions of a process share.
 pub struct Engine {
     /// The template for per-query sessions. It has the functions and rules but no tables.
-    state: SessionState,
+    pub(super) state: SessionState,
     task_context: Arc<TaskContext>,
     fast_path: FastPathPlanner,
     plan_cache: PlanCache,
@@ -305,7 +305,7 @@ impl Engine {
                     (QueryKind::Range(filter), _) => {
                         plan_range(&tables, resolve_dataset(filter, &context.tables)?, filter, selection.time_zone)?
                     }
-                    (QueryKind::Sql(sql), Some(statement)) => plan_sql(&state, &tables, sql, statement).await?,
+                    (QueryKind::Sql(sql), Some(statement)) => plan_sql(&state, &tables.names(), sql, statement).await?,
                     (QueryKind::Sql(_), None) => {
                         return Err(PlanError::Failed("SQL query has no parsed statement".to_owned()));
                     }
@@ -389,15 +389,15 @@ impl Engine {
 }
 
 /// Builds and validates the logical plan of a parsed statement. `sql` is used only in error messages.
-async fn plan_sql(
+pub(super) async fn plan_sql(
     session: &SessionState,
-    tables: &QueryTables,
+    table_names: &[String],
     sql: &str,
     statement: Statement,
 ) -> Result<LogicalPlan, PlanError> {
     let planned = session.statement_to_plan(statement).await;
     let logical =
-        planned.map_err(|error| match StatementError::from_planner_error(error.find_root(), &tables.names()) {
+        planned.map_err(|error| match StatementError::from_planner_error(error.find_root(), table_names) {
             Some(statement_error) => PlanError::Invalid(statement_error.with_excerpt(sql)),
             None => error.into(),
         })?;
@@ -479,7 +479,7 @@ fn with_plain_strings(entry: &QueryTable) -> Result<LogicalPlan> {
             false => cast(column, plain.data_type().clone()).alias(plain.name()),
         }
     });
-    LogicalPlanBuilder::scan(&*entry.name, entry.source(), None)?.project(columns)?.build()
+    LogicalPlanBuilder::scan(TableReference::bare(&*entry.name), entry.source(), None)?.project(columns)?.build()
 }
 
 /// Returns whether to use this physical optimizer rule of DataFusion.

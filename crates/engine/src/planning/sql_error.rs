@@ -94,6 +94,10 @@ impl StatementError {
         if let Some(name) = substring_between(text, &format!("table '{CATALOG}."), "' not found") {
             let schemas = [SCHEMA, DESCRIPTIONS_SCHEMA].into_iter();
             let unqualified = schemas.filter_map(|schema| name.strip_prefix(schema)?.strip_prefix('.')).next();
+            if let Some(file) = unqualified.filter(|name| name.contains(['.', '/'])) {
+                let hint = "nodes do not read files, so use `overlay sql --local` or load it with `overlay import`";
+                return error_at(format!("table \"{file}\" does not exist; {hint}"), file);
+            }
             let name = unqualified.unwrap_or(name);
             let candidates: Vec<&str> = tables.iter().map(String::as_str).collect();
             return error_at(unknown_table_message(name, &candidates), name);
