@@ -39,7 +39,7 @@ pub fn sort_rows(schema: &TableSchema, batches: &[RecordBatch]) -> Result<Record
 }
 
 /// Concatenates batches. Columns that a batch lacks at the end of `schema` are null in its rows.
-pub(crate) fn concat_rows(schema: &TableSchema, batches: &[RecordBatch]) -> Result<RecordBatch, ArrowError> {
+pub fn concat_rows(schema: &TableSchema, batches: &[RecordBatch]) -> Result<RecordBatch, ArrowError> {
     let columns = schema.columns.iter().enumerate().map(|(index, column)| {
         let part = |batch: &RecordBatch| {
             batch.columns().get(index).cloned().unwrap_or_else(|| new_null_array(&column.data_type, batch.num_rows()))

@@ -40,7 +40,7 @@ impl CliError {
         // Connection failures have no Overlay reason code.
         if failure.kind == FailureKind::Unavailable && failure.reason.is_none() {
             let error = CliError::new(Exit::UNREACHABLE, format!("cannot reach a node at {address}"))
-                .hint("start the cluster with `overlay up`, or diagnose it with `overlay doctor`");
+                .hint("start the cluster with `overlay up --detach`, or diagnose it with `overlay doctor`");
             return CliError { causes: vec![failure.message.clone()], ..error };
         }
         let exit = reason_of(failure).map_or(Exit::FAILED, |reason| reason.row().exit);
@@ -92,6 +92,13 @@ impl CliError {
         if let Some(trailer) = &self.trailer {
             eprintln!("{trailer}");
         }
+    }
+}
+
+impl From<overlay_import::Error> for CliError {
+    fn from(error: overlay_import::Error) -> CliError {
+        let exit = if error.is_usage() { Exit::USAGE } else { Exit::FAILED };
+        CliError { hint: error.hint, ..CliError::new(exit, error.message) }
     }
 }
 

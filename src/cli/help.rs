@@ -9,7 +9,7 @@ use super::output::table::wrap;
 const COMMAND_GROUPS: [(&str, &[&str]); 6] = [
     ("Start", &["demo", "up", "down", "config", "completions", "man"]),
     ("Query", &["query", "sql", "get"]),
-    ("Data", &["dataset", "partitions", "host-cache"]),
+    ("Data", &["import", "dataset", "partitions", "host-cache"]),
     ("Inspect", &["status", "doctor", "logs", "metrics", "trace", "peers", "check", "test", "bench"]),
     ("Cluster", &["node", "join-token", "leave", "key", "control"]),
     ("Lessons", &["kill", "restart", "pause", "resume", "slow", "cut", "heal"]),

@@ -75,6 +75,15 @@ impl Interrupt {
         self.is_acknowledged.store(true, Ordering::Relaxed);
     }
 
+    /// Awaits `future`, or drops it and fails if Ctrl-C is pressed first.
+    pub async fn guard<T>(&self, future: impl Future<Output = T>) -> Result<T, CliError> {
+        tokio::select! {
+            biased;
+            () = self.wait() => Err(interrupted_error()),
+            output = future => Ok(output),
+        }
+    }
+
     /// Registers an incomplete file to delete on a forced exit.
     pub fn remove_on_exit(&self, file: Option<&Path>) {
         *self.partial_file.lock() = file.map(Path::to_path_buf);

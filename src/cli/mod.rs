@@ -74,6 +74,7 @@ pub fn run() -> ExitCode {
         Command::Query(query) => commands::query::run_range(common, query),
         Command::Get(get) => commands::get::run(common, get),
         Command::Sql(sql) => commands::query::run_sql(common, sql),
+        Command::Import(import) => commands::import::run(common, *import),
         Command::Metrics(metrics) => commands::metrics::run(common, &metrics),
         Command::Trace(trace) => commands::trace::run(common, &trace),
         Command::Check(check) => commands::check::run(common, &check),

@@ -22,7 +22,8 @@ use crate::node::{NodeError, dial_address, fingerprint};
 /// Timeout for status requests that only look up addresses.
 const LOOKUP_TIMEOUT: Duration = Duration::from_secs(2);
 
-pub const NO_CONFIGURATION_HINT: &str = "run `overlay up` to start a single node here, or specify a file with --config";
+pub const NO_CONFIGURATION_HINT: &str =
+    "run `overlay up --detach` to start a single node here, or specify a file with --config";
 
 /// The loaded configuration of the cluster that a command addresses.
 pub struct Target {

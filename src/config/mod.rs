@@ -48,6 +48,11 @@ use serde::Serialize;
 
 use error::Problems;
 
+/// The default of [`Limits::memory_bytes_max`].
+pub const MEMORY_BYTES_DEFAULT: u64 = 2 << 30;
+/// The default of [`Limits::deadline_s`].
+pub const DEADLINE_S_DEFAULT: u64 = 60;
+
 /// The table name of a configured dataset that specifies none.
 pub const DEFAULT_TABLE: &str = "observations";
 /// The size limit for a configuration file. It is ample for a thousand processes.

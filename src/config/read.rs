@@ -244,9 +244,9 @@ fn read_limits(section: ConfigSection) -> Option<Limits> {
     let result_bytes_max = section.optional("result_bytes_max", 512 << 20, bytes);
     let result_disk_bytes_max = section.optional("result_disk_bytes_max", 4 << 30, bytes_or_zero);
     let data_bytes_max = section.optional("data_bytes_max", 8 << 30, bytes);
-    let memory_bytes_max = section.optional("memory_bytes_max", 2 << 30, bytes);
+    let memory_bytes_max = section.optional("memory_bytes_max", super::MEMORY_BYTES_DEFAULT, bytes);
     let chunk_rows_max = section.optional("chunk_rows_max", DEFAULT_CHUNK_ROWS_MAX, integer(1, 1 << 20));
-    let deadline_s = section.optional("deadline_s", 60, integer(1, SECONDS_PER_DAY));
+    let deadline_s = section.optional("deadline_s", super::DEADLINE_S_DEFAULT, integer(1, SECONDS_PER_DAY));
     let idle_s = section.optional("idle_s", 30, integer(1, SECONDS_PER_DAY));
     let threads = section.optional("threads", 0, integer(0, 1024));
     section.report_unknown_keys();

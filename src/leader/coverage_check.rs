@@ -78,7 +78,7 @@ fn partition_ids(dataset: DatasetId, tables: &[PinnedTable]) -> impl Iterator<It
 /// Converts a gap to the form reported to clients.
 pub fn missing_partition(id: &PartitionId, gap: &Gap) -> MissingPartition {
     MissingPartition {
-        date: id.date.to_string(),
+        date: id.date_label(),
         partition: id.to_string(),
         node: gap.node.clone(),
         route: gap.route.clone(),

@@ -3,13 +3,13 @@
 //! Only partitions that the cluster lacks are uploaded. An interrupted write is repeated with the same change id, so
 //! the next Leader either applies it or returns the outcome of the earlier attempt.
 
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use bytes::Bytes;
 use futures::{StreamExt, TryStreamExt, stream};
-use overlay_cluster::datasets::ChangeId;
+use overlay_cluster::datasets::{ChangeId, DatasetEntry};
 use overlay_core::api::failure::Failure;
 use overlay_core::api::reason::Reason;
 use overlay_core::{PartitionId, Team};
@@ -52,6 +52,10 @@ pub struct UploadCount {
     /// Partitions that the cluster did not have yet.
     pub partitions: AtomicU64,
     pub bytes: AtomicU64,
+    /// The value of `bytes` at which the upload is expected to end.
+    pub bytes_total: AtomicU64,
+    /// Whether the Leader has had all partitions. Until then, abandoning the write changes nothing.
+    pub is_complete: AtomicBool,
 }
 
 impl Client {
@@ -74,6 +78,19 @@ impl Client {
         }
     }
 
+    /// Lists the datasets before a write. Waits for a Leader and fails as the write would, but changes nothing.
+    pub async fn list_for_write(&self) -> Result<Vec<(String, DatasetEntry)>, Failure> {
+        let entries = OnceLock::new();
+        let list = async |datasets: &DatasetConnection| {
+            datasets.offer(&[]).await?;
+            let listed = datasets.list().await?;
+            entries.get_or_init(|| listed);
+            Ok(())
+        };
+        self.write(list, async |_| Ok(())).await?;
+        Ok(entries.into_inner().unwrap_or_default())
+    }
+
     /// Uploads the partitions of `cache` that `addition` names, and creates the dataset or merges them into it.
     pub async fn add_dataset(
         &self,
@@ -87,10 +104,15 @@ impl Client {
         let upload = async |datasets: &DatasetConnection| {
             let missing = datasets.offer(&addition.partitions).await?;
             let missing = entries.iter().filter_map(|entry| Some((entry, *missing.get(&entry.id)?)));
+            let remaining = missing.clone().map(|(entry, received)| entry.file_bytes.saturating_sub(received));
+            let total = uploaded.bytes.load(Ordering::Relaxed) + remaining.sum::<u64>();
+            uploaded.bytes_total.store(total, Ordering::Relaxed);
             let team = &addition.team;
             let uploads =
                 missing.map(|(entry, received)| upload_partition(datasets, cache, entry, received, team, uploaded));
-            stream::iter(uploads).buffer_unordered(concurrency).try_collect::<()>().await
+            stream::iter(uploads).buffer_unordered(concurrency).try_collect::<()>().await?;
+            uploaded.is_complete.store(true, Ordering::Relaxed);
+            Ok(())
         };
         self.write(upload, async |datasets| datasets.add(&addition).await).await
     }

@@ -30,6 +30,13 @@ pub struct PartitionId {
 #[error("{0:?} is not a partition id; expected YYYYMMDD- followed by 32 hexadecimal digits")]
 pub struct BadPartitionId(pub String);
 
+impl PartitionId {
+    /// Returns the date for a message: `YYYYMMDD`, or `undated` in a table without a time column.
+    pub fn date_label(&self) -> String {
+        if self.date == Date::NONE { "undated".to_owned() } else { self.date.to_string() }
+    }
+}
+
 impl fmt::Display for PartitionId {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{}-{:032x}", self.date, self.digest)

@@ -1,9 +1,11 @@
 //! Command-line arguments.
 //!
+//! - [`import`]: arguments of `overlay import`.
 //! - [`query`]: arguments of the query commands, and output options.
 //! - [`sql_help`](mod@sql_help): the list of columns and functions in the SQL help.
 //! - [`strategies`]: flags that override the configuration file.
 
+mod import;
 mod query;
 mod sql_help;
 mod strategies;
@@ -19,6 +21,7 @@ use super::local_state;
 use crate::config::join_host_port;
 use crate::node::runtime::log::LINES_MAX;
 
+pub use import::{DatasetAddArgs, ImportArgs, ImportOptions, SpecArgs};
 pub use query::{GetArgs, RangeArgs, ResultArgs, RowFormat, SqlArgs, encoding_help, parse_encoding, parse_seconds};
 pub use sql_help::sql_help;
 pub use strategies::{OverrideArgs, fairness_help};
@@ -190,27 +193,6 @@ pub struct DoctorArgs {
     /// Print JSON
     #[arg(long)]
     pub json: bool,
-}
-
-#[derive(Debug, Args)]
-pub struct DatasetAddArgs {
-    /// Table name: a lower-case letter, then a-z 0-9 _
-    pub name: String,
-    /// Directory with hourly CSV files (DIR/data/YYYYMMDD/YYYYMMDD-HH.csv) or the output of `export`
-    #[arg(value_name = "DIR")]
-    pub folder: PathBuf,
-    /// Tag the dataset; may be repeated
-    #[arg(long = "tag", value_name = "TAG")]
-    pub tags: Vec<String>,
-    /// Team that stores the dataset [default: the team that owns each date]
-    #[arg(long)]
-    pub team: Option<String>,
-    /// Remove all rows that DIR does not have
-    #[arg(long)]
-    pub replace: bool,
-    /// Keep running, and add each new or changed file once it has been unmodified for 4 seconds
-    #[arg(long)]
-    pub watch: bool,
 }
 
 #[derive(Debug, Args)]

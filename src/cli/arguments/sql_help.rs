@@ -23,7 +23,7 @@ const WIDTH: usize = 79;
 pub fn sql_help() -> String {
     let schema = observations::table();
     let columns = schema.columns.iter().map(|field| (field.name.as_str(), field.description.as_str()));
-    let columns = render_list("Columns (run DESCRIBE observations for their types)", columns);
+    let columns = render_list("Columns of AirNow tables (run DESCRIBE TABLE_NAME for any table)", columns);
     format!("{columns}\n{}", render_list("Functions in addition to standard SQL", FUNCTIONS.into_iter()))
 }
 

@@ -11,7 +11,9 @@ pub(crate) mod demo;
 pub(crate) mod doctor;
 pub(crate) mod get;
 pub(crate) mod host_cache;
+pub(crate) mod import;
 pub(crate) mod lessons;
+pub(crate) mod local;
 pub(crate) mod logs;
 pub(crate) mod manual;
 pub(crate) mod members;
@@ -35,8 +37,8 @@ use overlay_client::Client;
 use overlay_core::api::failure::Failure;
 
 use super::arguments::{
-    DatasetAddArgs, DemoArgs, DoctorArgs, DownArgs, GetArgs, GlobalArgs, ListArgs, ListFormat, LogsArgs, MetricsArgs,
-    NodeArgs, RangeArgs, SqlArgs, StatusArgs, TraceArgs, UpArgs, fairness_help, parse_delay, sql_help,
+    DatasetAddArgs, DemoArgs, DoctorArgs, DownArgs, GetArgs, GlobalArgs, ImportArgs, ListArgs, ListFormat, LogsArgs,
+    MetricsArgs, NodeArgs, RangeArgs, SqlArgs, StatusArgs, TraceArgs, UpArgs, fairness_help, parse_delay, sql_help,
 };
 use super::commands::bench::BenchArgs;
 use super::commands::system_test::TestArgs;
@@ -45,6 +47,7 @@ use super::target;
 
 const SQL_EXAMPLES: &str = r#"Examples:
   overlay sql "SELECT parameter, count(*) FROM observations GROUP BY parameter"
+  overlay sql "SELECT * FROM 'sensors.csv' LIMIT 5" --local
   overlay sql -f report.sql -o report.csv
   echo "SELECT 1" | overlay sql -"#;
 
@@ -56,10 +59,9 @@ const SQL_EXAMPLES: &str = r#"Examples:
 #[command(after_help = r#"Examples:
   overlay demo                    # a tour with generated data
   overlay up --detach             # start a node in this directory
-  overlay dataset add fire DIR    # load hourly CSV files
-  overlay query PM2.5 5 35
-  overlay sql "SELECT count(*) FROM fire"
-  overlay query --help            # all options of a command"#)]
+  overlay import sensors.csv      # load CSV, JSON, Parquet or Arrow files
+  overlay sql "SELECT * FROM sensors LIMIT 5"
+  overlay import --help           # all options of a command"#)]
 #[command(version, max_term_width = 110)]
 pub struct Arguments {
     #[command(flatten)]
@@ -127,6 +129,19 @@ pub enum Command {
   overlay get --key 840060670010 840410390060
   overlay get --prefix 84006 -o california.parquet")]
     Get(GetArgs),
+    /// Load CSV, JSON, Parquet or Arrow files into a table
+    ///
+    /// Creates the table or appends to it. The columns, their types and the time column are inferred from the whole
+    /// input. An import is atomic, and it is safe to repeat. Temporary files go to $TMPDIR, or else to /var/tmp.
+    ///
+    /// Exit codes: 0 success, 1 nothing was imported, 2 usage error, 3 some rows were rejected, 130 interrupted.
+    #[command(after_help = "Examples:
+  overlay import sensors.csv
+  overlay import 'logs/*.csv.gz' --table readings --key sensor_id
+  overlay import export.csv --dry-run > spec.toml
+  overlay import export.csv --spec spec.toml
+  overlay import incoming --table live --watch")]
+    Import(Box<ImportArgs>),
     /// Run a read-only SQL statement
     #[command(after_help = SQL_EXAMPLES, after_long_help = format!("{SQL_EXAMPLES}\n\n{}", sql_help()))]
     Sql(SqlArgs),
@@ -142,11 +157,11 @@ pub enum Command {
     /// Change a setting of the running cluster
     #[command(subcommand)]
     Control(ControlCommand),
-    /// Add, list, tag, export and remove datasets
+    /// List, tag, export and remove tables
     #[command(after_help = r#"Examples:
-  overlay dataset add fire_2021 datasets/2021-fire --tag smoke
-  overlay dataset list --tag smoke
-  overlay sql "SELECT count(*) FROM fire_2021""#)]
+  overlay dataset list
+  overlay dataset show sensors
+  overlay dataset export sensors -o backup"#)]
     #[command(subcommand)]
     Dataset(DatasetCommand),
     /// Show the liveness of every node and the state of every link
@@ -271,15 +286,9 @@ pub enum ControlCommand {
 
 #[derive(Debug, Subcommand)]
 pub enum DatasetCommand {
-    /// Create a dataset from a directory, or merge the directory's rows into one
-    ///
-    /// Rows are matched by parameter, site and time: new rows are inserted, and existing rows are updated. No row is
-    /// removed without --replace. The write is atomic, and it is safe to repeat after a failure.
-    #[command(after_help = "Examples:
-  overlay dataset add fire datasets/2020-fire
-  overlay dataset add live incoming --watch")]
-    Add(DatasetAddArgs),
-    /// List the added datasets
+    /// The same as `overlay import PATH... --table NAME`
+    Add(Box<DatasetAddArgs>),
+    /// List the configured and imported datasets
     List {
         /// List only datasets with this tag; repeat to require several
         #[arg(long = "tag", value_name = "TAG")]
@@ -288,10 +297,10 @@ pub enum DatasetCommand {
         #[arg(long, value_enum)]
         format: Option<ListFormat>,
     },
-    /// Show a dataset and its retained versions
+    /// Show a dataset's columns, key and retained versions
     Show {
         name: String,
-        /// Output format: table or json
+        /// Output format; csv lists only the columns
         #[arg(long, value_enum)]
         format: Option<ListFormat>,
     },
@@ -301,7 +310,7 @@ pub enum DatasetCommand {
         /// A new or empty directory
         #[arg(short, long, value_name = "DIR")]
         output: PathBuf,
-        /// Write hourly CSV files instead, as DIR/data/YYYYMMDD/YYYYMMDD-HH.csv
+        /// Write CSV instead: DIR/NAME.csv, or for AirNow data DIR/data/YYYYMMDD/YYYYMMDD-HH.csv
         #[arg(long)]
         csv: bool,
     },

@@ -21,6 +21,7 @@ use overlay_engine::planning::plan_cache::RowSelection;
 use overlay_engine::planning::sql_rejection::SQL_BYTES_MAX;
 
 use super::get::KeySearch;
+use super::local::{self, LocalTables};
 use crate::cli::arguments::{GlobalArgs, OverrideArgs, RangeArgs, ResultArgs, RowFormat, SqlArgs};
 use crate::cli::error::{CliError, Exit};
 use crate::cli::interrupt::{Interrupt, interrupted_error};
@@ -28,7 +29,6 @@ use crate::cli::output::empty_result::{self, QueryExecutor};
 use crate::cli::output::footer::{self, ClientTiming};
 use crate::cli::output::{OutputFileFormat, RowWriter, WriteError, destination};
 use crate::cli::target::{self, Target};
-use crate::node::query::local::LocalQueryEngine;
 use crate::node::runtime::host_cache;
 
 /// Time allowed after Ctrl-C to cancel the query on the Leader and flush the output.
@@ -128,6 +128,7 @@ pub fn run(
         };
         (note, footer)
     };
+    let mut has_rejects = false;
     let outcome = runtime.block_on(async {
         if let Some(client) = client.transpose()? {
             let client = if options.no_resume { client.without_resuming() } else { client };
@@ -138,10 +139,10 @@ pub fn run(
             };
             Ok(annotate(QueryExecutor::Leader(&client, options.time_zone), footer).await)
         } else {
-            let target = Target::read(global_args, &OverrideArgs::default())?;
-            let local = open_local(&target, &interrupt).await?;
-            let footer = query_local(&local, &target, &query, options, &interrupt).await?;
-            Ok(annotate(QueryExecutor::Local(&local, options.time_zone), footer).await)
+            let local = local::open(global_args, &query, &interrupt).await?;
+            has_rejects = local.has_rejects;
+            let footer = query_local(&local, &query, options, &interrupt).await?;
+            Ok(annotate(QueryExecutor::Local(&local.engine, options.time_zone), footer).await)
         }
     });
     // The tasks that remain on the runtime are no longer needed.
@@ -160,7 +161,7 @@ pub fn run(
             let _ = writeln!(stderr, "note: {note}");
         }
     }
-    Ok(if footer.state == QueryState::Partial { Exit::PARTIAL } else { Exit::OK })
+    Ok(if footer.state == QueryState::Partial || has_rejects { Exit::PARTIAL } else { Exit::OK })
 }
 
 /// Returns a note that explains an empty result, lists missing keys, or warns that west and east may be swapped in the
@@ -409,29 +410,8 @@ fn finish_output(mut printer: Printer<'_>, footer: Option<Footer>) -> Result<Opt
     }
 }
 
-/// Loads this host's data for `--local`.
-async fn open_local(target: &Target, interrupt: &Interrupt) -> Result<LocalQueryEngine, CliError> {
-    if target.config.has_only_placeholder_dataset() {
-        let error = CliError::new(
-            Exit::USAGE,
-            "--local reads the datasets of a configuration file, but no such file was found",
-        );
-        return Err(error.hint("omit --local to query the datasets that were added to the node"));
-    }
-    let config = Arc::clone(&target.config);
-    let join_result = tokio::select! {
-        opened = tokio::task::spawn_blocking(move || LocalQueryEngine::open(&config)) => opened,
-        () = interrupt.wait() => return Err(interrupted_error()),
-    };
-    let load_result = join_result.map_err(|error| {
-        CliError::with_cause(Exit::FAILED, "the task that loads the data for --local stopped unexpectedly", &error)
-    })?;
-    load_result.map_err(|error| target.node_error(&error))
-}
-
 async fn query_local(
-    local: &LocalQueryEngine,
-    target: &Target,
+    LocalTables { engine: local, deadline, .. }: &LocalTables,
     query: &QueryKind,
     options: &ResultArgs,
     interrupt: &Interrupt,
@@ -439,8 +419,7 @@ async fn query_local(
     if let Some(warning) = local.data_warning() {
         eprintln!("{warning}");
     }
-    let deadline =
-        options.timeout.map_or(Duration::from_secs(target.config.limits.deadline_s), Duration::from_secs_f64);
+    let deadline = options.timeout.map_or(*deadline, Duration::from_secs_f64);
     let mut printer = Printer { options, interrupt, writer: None };
     let mut is_output_closed = false;
     let selection = RowSelection { limit: options.limit, time_zone: options.time_zone, ..RowSelection::default() };

@@ -148,10 +148,9 @@ pub fn render(status: &NodeStatus, target: Option<&Target>) -> String {
 
 /// Summarizes the partitions without a replica as date ranges, one line per table and set of last replica nodes.
 fn render_missing_partitions(status: &NodeStatus) -> String {
-    let mut groups: BTreeMap<(&str, &[NodeId]), BTreeSet<Date>> = BTreeMap::new();
+    let mut groups: BTreeMap<(&str, &[NodeId]), Vec<&str>> = BTreeMap::new();
     for partition in status.partitions.iter().filter(|partition| partition.replica_nodes.is_empty()) {
-        let dates = groups.entry((&partition.table, &partition.last_replica_nodes)).or_default();
-        dates.extend(partition.date.parse::<Date>().ok());
+        groups.entry((&partition.table, &partition.last_replica_nodes)).or_default().push(&partition.date);
     }
     let mut text = String::new();
     for ((table, last_replica_nodes), dates) in groups.iter().take(MISSING_LINES_MAX) {
@@ -161,10 +160,14 @@ fn render_missing_partitions(status: &NodeStatus) -> String {
             format!("last stored on {}", overlay_core::ids::join_ids(*last_replica_nodes, " "))
         };
         let count = plural(format_count(dates.len() as u64), "partition");
-        let ranges = date_summary::format_ranges(&date_summary::ranges(dates.iter().copied()));
+        let days: BTreeSet<Date> = dates.iter().filter_map(|date| date.parse().ok()).collect();
+        let ranges = match days.is_empty() {
+            true => dates[0].to_owned(),
+            false => date_summary::format_ranges(&date_summary::ranges(days)),
+        };
         text.push_str(&format!("missing: {ranges} ({count} of {table}, {history})\n"));
     }
-    let omitted: usize = groups.values().skip(MISSING_LINES_MAX).map(BTreeSet::len).sum();
+    let omitted: usize = groups.values().skip(MISSING_LINES_MAX).map(Vec::len).sum();
     if omitted > 0 {
         text.push_str(&format!("missing: {} more; `overlay partitions` lists them\n", format_count(omitted as u64)));
     }

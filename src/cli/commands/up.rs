@@ -281,23 +281,21 @@ fn next_steps(global_args: &GlobalArgs, target: &Target, leader: Option<&NodeSta
             for (_, line) in unassigned_days::summary_lines(&leader.unassigned_days) {
                 text.push_str(&format!("\n{line}; queries do not include them (see `overlay{config_flag} doctor`)\n"));
             }
-            let mut table = target.config.default_dataset().table.as_str();
-            let mut table_flag = String::new();
-            if target.config.has_only_placeholder_dataset() {
-                match leader.partitions.iter().find(|partition| !partition.table.contains('@')) {
-                    Some(partition) => {
-                        (table, table_flag) = (&partition.table, format!(" --table {}", partition.table))
-                    }
-                    None => text.push_str(&format!(
-                        "\nload:  overlay-ingest generate sample   # or use your own hourly CSV files\
-                         \n       overlay{config_flag} dataset add {table} sample"
-                    )),
+            let table = match target.config.has_only_placeholder_dataset() {
+                true => leader.partitions.iter().map(|partition| &partition.table).find(|table| !table.contains('@')),
+                false => Some(&target.config.default_dataset().table),
+            };
+            text.push_str(&match table {
+                None => format!("\nload:  overlay{config_flag} import FILE   # CSV, JSON, Parquet or Arrow\n"),
+                // The columns of an imported table are not known here.
+                Some(table) if target.config.has_only_placeholder_dataset() => {
+                    format!("\nquery: overlay{config_flag} sql \"SELECT * FROM {table} LIMIT 5\"\n")
                 }
-            }
-            text.push_str(&format!("\nquery: overlay{config_flag} query PM2.5 5 35 --limit 10{table_flag}\n"));
-            text.push_str(&format!(
-                "       overlay{config_flag} sql \"SELECT parameter, count(*) FROM {table} GROUP BY parameter\"\n"
-            ));
+                Some(table) => format!(
+                    "\nquery: overlay{config_flag} query PM2.5 5 35 --limit 10\n       \
+                     overlay{config_flag} sql \"SELECT parameter, count(*) FROM {table} GROUP BY parameter\"\n"
+                ),
+            });
         }
         None => {
             let leader = target.config.leader();

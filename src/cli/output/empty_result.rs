@@ -79,7 +79,7 @@ async fn diagnose(executor: QueryExecutor<'_>, table: &str, filter: &RangeFilter
             Some(name) if executor.has_match(unfiltered).await? => {
                 unknown_parameter_note(name, &executor.parameters(table).await?)
             }
-            _ => format!("table {table} is empty; load data with `overlay dataset add NAME DIR`"),
+            _ => format!("table {table} is empty; load data with `overlay import FILE`"),
         });
     }
     let bounds = ValueBounds::fetch(executor, table, filter.parameter.as_deref()).await?;

@@ -150,7 +150,7 @@ impl DatasetReloader {
         let current_ids: BTreeSet<PartitionId> = self.data.partitions().iter().map(|partition| partition.id).collect();
         let mut replaced = self.stored_partitions();
         self.old_partitions.retain(|id| replaced.contains(id));
-        // A partition that also belongs to a dataset from `overlay dataset add` must not be evicted here.
+        // A partition that also belongs to a dataset from `overlay import` must not be evicted here.
         let in_added_dataset = |id: &PartitionId| placement.added.contains(id);
         replaced.retain(|id| !current_ids.contains(id) && !in_added_dataset(id) && self.is_replaced(id, placement));
         self.replaced_at.retain(|id, _| replaced.contains(id));

@@ -303,19 +303,7 @@ impl DatasetWriter {
     }
 
     fn check_name(&self, name: &str) -> Result<(), Failure> {
-        let truncated_name: String = name.chars().take(64).collect();
-        if !is_table_name(name) {
-            let message = format!(
-                "invalid dataset name {truncated_name:?}: expected a lower-case letter followed by up to 62 characters \
-                     from a-z, 0-9 and _"
-            );
-            return Err(self.node.fail(Reason::InvalidDatasetRequest, message));
-        }
-        if sql_policy::parse(&format!("SELECT count(*) FROM {name}"), &[]).is_err() {
-            let message = format!("invalid dataset name {truncated_name:?}: it is a reserved SQL keyword");
-            return Err(self.node.fail(Reason::InvalidDatasetRequest, message));
-        }
-        Ok(())
+        check_table_name(name).map_err(|message| self.node.fail(Reason::InvalidDatasetRequest, message))
     }
 
     /// Returns the metadata of a partition that was uploaded to this node or has a replica in the cluster.
@@ -369,13 +357,25 @@ impl DatasetWriter {
                     plural(ids.len(), "partition"),
                     agree(stored_count, "is", "are")
                 );
-                let dates = pending.iter().map(|id| id.date.to_string()).collect();
+                let dates = pending.iter().map(|id| id.date_label()).collect();
                 return Err(Failure { dates, ..self.node.fail(Reason::NotReplicated, message) });
             }
             // The membership signals a change at least once per second.
             let _ = tokio::time::timeout(REPLICATION_STALL_TIMEOUT / 30, changes.changed()).await;
         }
     }
+}
+
+/// Checks that a dataset may have this name, which SQL can then use without quotes.
+pub fn check_table_name(name: &str) -> Result<(), String> {
+    let reason = if !is_table_name(name) {
+        "expected a lower-case letter followed by up to 62 characters from a-z, 0-9 and _"
+    } else if sql_policy::parse(&format!("SELECT count(*) FROM {name}"), &[]).is_err() {
+        "it is a reserved SQL keyword"
+    } else {
+        return Ok(());
+    };
+    Err(format!("invalid dataset name {:?}: {reason}", name.chars().take(64).collect::<String>()))
 }
 
 /// Waits until the other live nodes have this node's catalog and member table, ignoring `except`, a node that is

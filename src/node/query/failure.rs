@@ -38,7 +38,7 @@ pub(crate) fn execution_failure(error: &DataFusionError, me: &NodeId) -> Failure
                 Failure {
                     node: first_gap.and_then(|gap| gap.node.clone()),
                     route: first_gap.map(|gap| gap.route.clone()).unwrap_or_default(),
-                    dates: gaps.iter().map(|(id, _)| id.date.to_string()).collect(),
+                    dates: gaps.iter().map(|(id, _)| id.date_label()).collect(),
                     ..fail(reason, read_error.to_string())
                 }
             }

@@ -27,6 +27,7 @@ use overlay_engine::message::{NodeInstance, ScanMessage, ScanPath, ScanRequest};
 use overlay_engine::planning::plan_cache::RowSelection;
 use overlay_engine::planning::session::Engine;
 use overlay_engine::storage::store::{MemoryPartition, Store};
+use overlay_ingest::Cache;
 use overlay_scheduler::cancellation::CancelToken;
 use overlay_scheduler::cpu_pool::CpuPool;
 use overlay_scheduler::executor::Clock;
@@ -102,6 +103,20 @@ impl LocalQueryEngine {
             cache: None,
         });
         Ok(LocalQueryEngine { relay, engine, tables: Arc::new(tables), unassigned: Vec::new(), data_warning: None })
+    }
+
+    /// Loads the partitions of a cache as another table.
+    pub fn add_table(&mut self, name: &str, cache: &Cache) -> Result<(), overlay_ingest::Error> {
+        let load_partition = |entry| {
+            let partition = cache.load(entry)?;
+            self.relay.store.insert(MemoryPartition::new(&partition));
+            Ok(PinnedPartition { id: partition.id, stats: Some(partition.stats) })
+        };
+        let manifest = cache.manifest();
+        let partitions =
+            manifest.partitions.par_iter().map(load_partition).collect::<Result<_, overlay_ingest::Error>>()?;
+        Arc::make_mut(&mut self.tables).push(PinnedTable::new(name, manifest.schema.clone(), partitions, []));
+        Ok(())
     }
 
     /// Returns a note for the operator about the data source, or `None` if there is nothing unusual.

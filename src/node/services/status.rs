@@ -53,7 +53,7 @@ impl StatusView {
                 let placed = placement.as_ref().and_then(|placement| placement.replica_nodes.get(&id));
                 PartitionStatus {
                     table: catalog.table_name(entry.partition.dataset).to_owned(),
-                    date: id.date.to_string(),
+                    date: id.date_label(),
                     partition: id.to_string(),
                     team: entry.team.clone(),
                     rows: entry.partition.stats.as_ref().map(|stats| stats.rows),

@@ -39,7 +39,7 @@ fn up_without_configuration_starts_a_node_that_keeps_its_data() {
     run_in_subdir(&["status"], 2, &["overlay up"]);
     run_in_subdir(&["doctor"], 2, &["overlay up"]);
     let stdout = run_in_dir(&sandbox, "", &["up", "--detach"], 0, &[]);
-    assert!(stdout.contains("127.0.0.1:") && stdout.contains("overlay dataset add"), "{stdout}");
+    assert!(stdout.contains("127.0.0.1:") && stdout.contains("overlay import"), "{stdout}");
     run_in_subdir(&["up"], 1, &["overlay down"]);
 
     let mut add = sandbox.command(&["dataset", "add", "fire", "data-set"]);

@@ -233,7 +233,7 @@ reasons! {
     NotSynchronized = "NOT_SYNCHRONIZED", Unavailable, 503, "57P03", FAILED, "check `overlay status`, then retry";
     /// A write was interrupted and may or may not have taken effect.
     OutcomeUnknown = "OUTCOME_UNKNOWN", Unavailable, 503, "40003", FAILED,
-        "check `overlay dataset list`; repeating `dataset add` is safe";
+        "check `overlay dataset list`; repeating `overlay import` is safe";
     /// A link failed while it was in use.
     NoLink = "NO_LINK", Unavailable, 503, "08006", FAILED;
     /// The Leader restarted and lost the query.

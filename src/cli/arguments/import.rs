@@ -1,0 +1,158 @@
+//! Arguments of `overlay import` and of its alias, `overlay dataset add`.
+
+use std::path::PathBuf;
+
+use clap::Args;
+use overlay_core::table::Granularity;
+use overlay_import::{Format, ImportSpec};
+
+use crate::cli::error::{CliError, Exit};
+
+#[derive(Debug, Args)]
+pub struct ImportArgs {
+    /// Files, directories, glob patterns, http(s):// or s3:// URLs, or - for stdin
+    #[arg(required = true, value_name = "PATH")]
+    pub paths: Vec<String>,
+    /// Table name: a lower-case letter, then a-z 0-9 _ [default: the name of the first PATH]
+    #[arg(long, value_name = "NAME")]
+    pub table: Option<String>,
+    #[command(flatten)]
+    pub options: ImportOptions,
+}
+
+#[derive(Debug, Args)]
+pub struct DatasetAddArgs {
+    /// Table name: a lower-case letter, then a-z 0-9 _
+    pub name: String,
+    /// Files, directories, glob patterns, URLs, or - for stdin
+    #[arg(required = true, value_name = "PATH")]
+    pub paths: Vec<String>,
+    #[command(flatten)]
+    pub options: ImportOptions,
+}
+
+impl From<DatasetAddArgs> for ImportArgs {
+    fn from(DatasetAddArgs { name, paths, options }: DatasetAddArgs) -> ImportArgs {
+        ImportArgs { paths, table: Some(name), options }
+    }
+}
+
+#[derive(Debug, Args)]
+pub struct ImportOptions {
+    /// Check all rows and print the inferred import spec, but change nothing
+    #[arg(long, conflicts_with = "watch")]
+    pub dry_run: bool,
+    /// Replace all rows and columns of the table; its key is kept unless --key is given
+    #[arg(long)]
+    pub replace: bool,
+    /// Keep running, and import each new or changed file once it has been unmodified for 4 seconds
+    #[arg(long)]
+    pub watch: bool,
+    /// File for rejected rows, as CSV or .jsonl [default: TABLE.rejects.csv]
+    #[arg(long, value_name = "FILE")]
+    pub rejects: Option<PathBuf>,
+    /// Tag the table; may be repeated
+    #[arg(long = "tag", value_name = "TAG")]
+    pub tags: Vec<String>,
+    /// Team that stores the rows [default: the team that owns each date, or else all nodes]
+    #[arg(long)]
+    pub team: Option<String>,
+    #[command(flatten)]
+    pub spec: SpecArgs,
+}
+
+/// The settings of an import spec that have flags.
+#[derive(Debug, Default, PartialEq, Args)]
+#[command(next_help_heading = "Overriding what is inferred")]
+pub struct SpecArgs {
+    /// Import spec, as --dry-run writes it; the flags below override it
+    #[arg(long = "spec", value_name = "FILE")]
+    file: Option<PathBuf>,
+    /// Time column; several that are joined, such as date,time; or none
+    #[arg(long, value_name = "COLUMN")]
+    time: Option<String>,
+    /// Format of times, such as '%d/%m/%Y %H:%M', or epoch, epoch_ms, epoch_us or epoch_ns
+    #[arg(long, value_name = "FORMAT")]
+    time_format: Option<String>,
+    /// Zone of times that state none, such as Europe/London or +05:30 [default: UTC]
+    #[arg(long, value_name = "ZONE", allow_hyphen_values = true)]
+    time_zone: Option<String>,
+    /// Columns that, with the time, identify a row; importing the same key again updates the row
+    #[arg(long, value_name = "COLUMN,…", value_delimiter = ',')]
+    key: Option<Vec<String>>,
+    /// A value that means null, such as -999; may be repeated
+    #[arg(long = "null", value_name = "VALUE", allow_hyphen_values = true)]
+    nulls: Vec<String>,
+    /// Type of a column, such as zip=VARCHAR or 'price=DECIMAL(15,2)'; may be repeated
+    #[arg(long = "type", value_name = "COLUMN=TYPE", value_parser = parse_column_type)]
+    types: Vec<(String, String)>,
+    /// Time range of a partition: hour, day, month or year
+    #[arg(long, value_name = "UNIT")]
+    granularity: Option<Granularity>,
+    /// Format of the input: csv, json, parquet or arrow
+    #[arg(long)]
+    format: Option<Format>,
+    /// Character between CSV fields, or tab; a space stands for any run of blanks
+    #[arg(long, value_name = "CHARACTER", value_parser = parse_delimiter)]
+    delimiter: Option<char>,
+    /// Read 1,5 as one and a half
+    #[arg(long)]
+    decimal_comma: bool,
+    /// Number of lines before the header
+    #[arg(long, value_name = "N")]
+    skip_lines: Option<usize>,
+    /// Encoding of text, such as utf-8, utf-16le or latin1
+    #[arg(long, value_name = "NAME")]
+    encoding: Option<String>,
+    /// The first CSV record names the columns
+    #[arg(long, conflicts_with = "no_header")]
+    header: bool,
+    /// The first CSV record is a row
+    #[arg(long)]
+    no_header: bool,
+}
+
+impl SpecArgs {
+    /// Reads the spec file, if there is one, and applies the flags to it.
+    pub fn to_spec(&self) -> Result<ImportSpec, CliError> {
+        let mut spec = match &self.file {
+            None => ImportSpec::default(),
+            Some(path) => ImportSpec::from_toml(&std::fs::read_to_string(path).map_err(|error| {
+                CliError::with_cause(Exit::USAGE, format!("cannot read {}", path.display()), &error)
+            })?)?,
+        };
+        spec.nulls.extend(self.nulls.iter().cloned());
+        for (column, data_type) in &self.types {
+            spec.types.retain(|other, _| other == column || !other.eq_ignore_ascii_case(column));
+            spec.types.insert(column.clone(), data_type.clone());
+        }
+        Ok(ImportSpec {
+            time: self.time.clone().or(spec.time),
+            time_format: self.time_format.clone().or(spec.time_format),
+            time_zone: self.time_zone.clone().or(spec.time_zone),
+            // A table with a key is sorted by it.
+            sort: spec.sort.filter(|_| self.key.is_none()),
+            key: self.key.clone().or(spec.key),
+            granularity: self.granularity.or(spec.granularity),
+            format: self.format.or(spec.format),
+            delimiter: self.delimiter.or(spec.delimiter),
+            decimal: self.decimal_comma.then_some(',').or(spec.decimal),
+            skip_lines: self.skip_lines.or(spec.skip_lines),
+            encoding: self.encoding.clone().or(spec.encoding),
+            header: (self.header || self.no_header).then_some(self.header).or(spec.header),
+            ..spec
+        })
+    }
+}
+
+fn parse_column_type(text: &str) -> Result<(String, String), String> {
+    let (column, data_type) = text.rsplit_once('=').ok_or("expected COLUMN=TYPE, such as zip=VARCHAR")?;
+    Ok((column.to_owned(), data_type.to_owned()))
+}
+
+fn parse_delimiter(text: &str) -> Result<char, String> {
+    match text {
+        "tab" | "\\t" => Ok('\t'),
+        _ => text.parse().map_err(|_| "expected one character, or tab".to_owned()),
+    }
+}

@@ -1,0 +1,167 @@
+//! `overlay dataset list`, `show` and `conflicts`: print catalog entries.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use arrow::array::{ArrayRef, RecordBatch, StringArray};
+use overlay_cluster::datasets::{DatasetEntry, DatasetVersion, Origin, side_names};
+use overlay_columnar::sql_type::sql_type;
+use overlay_columnar::text::csv::CsvRowWriter;
+use overlay_core::TableSchema;
+use serde_json::{Value, json};
+
+use super::NamedEntries;
+use crate::cli::arguments::ListFormat;
+use crate::cli::error::{CliError, Exit};
+use crate::cli::output::table::{TextTable, format_bytes, format_count};
+use crate::cli::output::to_json;
+
+/// The properties of a column that [`describe_columns`] returns.
+const COLUMN_HEADINGS: [&str; 3] = ["column", "type", "role"];
+
+/// Formats the version's date range, such as `20200810 to 20200924`, or its only date.
+fn format_dates(version: &DatasetVersion) -> String {
+    match version.dates() {
+        Some((from, to)) if from != to => format!("{from} to {to}"),
+        Some((date, _)) => date.to_string(),
+        None => String::new(),
+    }
+}
+
+fn format_tags(tags: &BTreeSet<String>) -> String {
+    tags.iter().map(String::as_str).collect::<Vec<_>>().join(" ")
+}
+
+/// Converts a catalog entry for `--format json`.
+fn dataset_json((name, entry): &(String, DatasetEntry)) -> Value {
+    let version = |version: &DatasetVersion| {
+        let partition = |partition: &overlay_cluster::datasets::DatasetPartition| {
+            let info = &partition.metadata;
+            let rows = info.stats.as_ref().map(|stats| stats.rows);
+            json!({ "date": version.schema.granularity.map(|_| info.id.date.to_string()), "partition": info.id.to_string(), "rows": rows,
+                "csv_bytes": info.csv_bytes })
+        };
+        let column = |[name, sql_type, role]: [String; 3]| json!({ "name": name, "type": sql_type, "role": role });
+        json!({ "version": version.number, "made_at_ms": version.created_at, "rows": version.rows(),
+            "columns": describe_columns(&version.schema).into_iter().map(column).collect::<Vec<_>>(),
+            "key": key_names(&version.schema), "granularity": version.schema.granularity,
+            "partitions": version.partitions.iter().map(partition).collect::<Vec<_>>() })
+    };
+    json!({ "name": name, "origin": entry.origin, "tags": entry.tags, "changed_by": entry.changed_by.to_string(),
+        "changed_at_ms": entry.changed_at, "versions": entry.versions.iter().map(version).collect::<Vec<_>>() })
+}
+
+fn print_json(value: &Value) -> Result<Exit, CliError> {
+    println!("{}", to_json(value)?);
+    Ok(Exit::OK)
+}
+
+/// Prints the entries. In table format, prints `empty_message` instead if there are none.
+pub fn list(entries: &NamedEntries, format: ListFormat, empty_message: &str) -> Result<Exit, CliError> {
+    if format == ListFormat::Json {
+        return print_json(&Value::Array(entries.iter().map(dataset_json).collect()));
+    }
+    let has_conflict = |name: &String| entries.iter().filter(|(other, _)| other == name).count() > 1;
+    let mut table = TextTable::new(&["name", ">partitions", "dates", ">rows", ">csv", ">version", "origin", "tags"]);
+    if format == ListFormat::Csv {
+        println!("name,days,from,to,rows,csv_bytes,version,tags,changed_by,partitions,origin");
+    }
+    let datasets = entries.chunk_by(|previous, next| previous.0 == next.0);
+    let sides = datasets.flat_map(|entries| side_names(entries.iter().map(|(_, entry)| entry)));
+    for ((name, entry), side) in entries.iter().zip(sides) {
+        let changed_by = &entry.changed_by;
+        let Some(version) = entry.current() else {
+            let mut cells = vec![format!("{name}@{side}"), "removed".into()];
+            cells.resize(8, String::new());
+            table.add_row(cells);
+            continue;
+        };
+        let label = if has_conflict(name) { format!("{name}@{side}") } else { name.clone() };
+        let count = version.partitions.len();
+        let origin = if entry.origin == Origin::Configured { "configured" } else { "imported" };
+        if format == ListFormat::Csv {
+            let (from, to) =
+                version.dates().map_or_else(Default::default, |(from, to)| (from.to_string(), to.to_string()));
+            let (rows, csv, tags) = (version.rows(), version.csv_bytes(), format_tags(&entry.tags));
+            let starts = version.partitions.chunk_by(|a, b| a.metadata.id.date == b.metadata.id.date);
+            let (days, number) = (version.dates().map_or(0, |_| starts.count()), version.number);
+            println!("{label},{days},{from},{to},{rows},{csv},{number},{tags},{changed_by},{count},{origin}");
+            continue;
+        }
+        table.add_row(vec![
+            label,
+            count.to_string(),
+            format_dates(version),
+            format_count(version.rows()),
+            format_bytes(version.csv_bytes()),
+            version.number.to_string(),
+            origin.to_owned(),
+            format_tags(&entry.tags),
+        ]);
+    }
+    match (format, entries.is_empty()) {
+        (ListFormat::Table, true) => eprintln!("{empty_message}"),
+        (ListFormat::Table, false) => print!("{}", table.render()),
+        _ => {}
+    }
+    Ok(Exit::OK)
+}
+
+/// Prints a dataset's versions, columns and layout. CSV has only the columns.
+pub fn show(name: String, entry: DatasetEntry, format: ListFormat) -> Result<Exit, CliError> {
+    if format == ListFormat::Json {
+        return print_json(&dataset_json(&(name, entry)));
+    }
+    let columns = entry.current().map(|version| describe_columns(&version.schema)).unwrap_or_default();
+    if format == ListFormat::Csv {
+        print!("{}", columns_csv(&columns).map_err(|error| CliError::from_error(Exit::FAILED, &error))?);
+        return Ok(Exit::OK);
+    }
+    let mut table = TextTable::new(&["table", ">version", ">partitions", "dates", ">rows", ">csv"]);
+    for (age, version) in entry.versions.iter().rev().enumerate() {
+        // The table name to use in SQL.
+        let table_name = if age == 0 { name.clone() } else { format!("\"{name}@{}\"", version.number) };
+        let (rows, csv) = (format_count(version.rows()), format_bytes(version.csv_bytes()));
+        let number = version.number.to_string();
+        table.add_row(vec![table_name, number, version.partitions.len().to_string(), format_dates(version), rows, csv]);
+    }
+    print!("{}", table.render());
+    if !entry.tags.is_empty() {
+        println!("tags: {}", format_tags(&entry.tags));
+    }
+    if entry.origin == Origin::Configured {
+        println!("configured: it follows its directory until it is first changed");
+    }
+    let Some(DatasetVersion { schema, .. }) = entry.current() else { return Ok(Exit::OK) };
+    let mut table = TextTable::new(&COLUMN_HEADINGS);
+    columns.into_iter().for_each(|column| table.add_row(column.into()));
+    print!("\n{}", table.render());
+    println!("key: {}", if schema.has_unique_key { key_names(schema).join(", ") } else { "none".to_owned() });
+    println!("partitioned by: {}", schema.granularity.map_or("size".to_owned(), |unit| unit.to_string()));
+    Ok(Exit::OK)
+}
+
+/// Returns the name, SQL type and role of each column.
+fn describe_columns(schema: &TableSchema) -> Vec<[String; 3]> {
+    let described = schema.columns.iter().map(|column| {
+        let type_name = sql_type(&column.data_type).map_or_else(|| column.data_type.to_string(), str::to_owned);
+        [column.name.clone(), type_name, format!("{:?}", column.role).to_lowercase()]
+    });
+    described.collect()
+}
+
+/// Returns the columns of the unique key, including the time. Empty if there is no key.
+fn key_names(schema: &TableSchema) -> Vec<&str> {
+    let key = schema.sort_columns().into_iter().filter(|_| schema.has_unique_key);
+    key.map(|column| schema.columns[column].name.as_str()).collect()
+}
+
+/// Formats columns as CSV. Their names may contain any character.
+fn columns_csv(columns: &[[String; 3]]) -> Result<String, arrow::error::ArrowError> {
+    let cells =
+        |index: usize| Arc::new(StringArray::from_iter_values(columns.iter().map(|row| &row[index]))) as ArrayRef;
+    let batch = RecordBatch::try_from_iter(COLUMN_HEADINGS.into_iter().zip((0..).map(cells)))?;
+    let mut writer = CsvRowWriter::new(Vec::new(), &batch.schema())?;
+    writer.write(&batch)?;
+    Ok(String::from_utf8_lossy(&writer.into_inner()).into_owned())
+}

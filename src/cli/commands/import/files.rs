@@ -1,0 +1,196 @@
+//! Imports files of any schema through `overlay_import`, which does all reading and inference.
+
+use std::collections::BTreeSet;
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use arrow::array::{BooleanArray, RecordBatch};
+use arrow::datatypes::SchemaRef;
+use overlay_client::datasets::new_change_id;
+use overlay_cluster::datasets::DatasetEntry;
+use overlay_engine::planning::row_select::RowSelect;
+use overlay_engine::planning::session::Engine;
+use overlay_engine::planning::sql_error::planner_message;
+use overlay_import::{ExistingTable, ImportSpec, Input, NO_TIME, Options, Prepared, Report, Select, SelectPlanner};
+use overlay_transport::services::DatasetEdit;
+use tempfile::TempDir;
+
+use super::progress::ImportProgress;
+use super::write::Rows;
+use super::{Import, STDIN, parser_stopped, spawn_parser};
+use crate::cli::commands::dataset::to_cli_error;
+use crate::cli::error::{CliError, Exit};
+use crate::cli::interrupt::Interrupt;
+
+/// The directory for temporary files unless `TMPDIR` is set. They can be as large as the input, and `/tmp` is often in
+/// memory.
+const DISK_TEMP_DIR: &str = "/var/tmp";
+/// How long to wait for a cancelled import to stop. It cannot while it is blocked on a pipe.
+const CANCEL_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// The partitions of some files. Dropping it deletes all temporary files.
+pub struct Staged {
+    pub prepared: Prepared,
+    _temp_dir: TempDir,
+}
+
+/// Reads the locations and builds their partitions, showing a progress bar.
+///
+/// The inner error is the library's, which depends on the input. The outer one is Ctrl-C or a fault of this process.
+pub async fn stage(
+    locations: &[String],
+    options: Options,
+    interrupt: &Interrupt,
+) -> Result<Result<Staged, overlay_import::Error>, CliError> {
+    let input = |location: &String| match location.as_str() {
+        STDIN => Input::Reader { name: "stdin".to_owned(), reader: Box::new(std::io::stdin()) },
+        _ => Input::Location(location.clone()),
+    };
+    let (inputs, temp_dir, progress) =
+        (locations.iter().map(input).collect(), temp_dir()?, Arc::new(ImportProgress::new()));
+    let (cancel, shown) = (Arc::clone(&options.cancel), Arc::clone(&progress));
+    let options = Options {
+        planner: Some(Arc::new(EnginePlanner)),
+        progress: Some(Arc::new(move |update| shown.show(update))),
+        temp_dir: Some(temp_dir.path().to_owned()),
+        ..options
+    };
+    let mut task = spawn_parser(move || overlay_import::prepare(inputs, &options));
+    let outcome = interrupt.guard(&mut task).await;
+    if outcome.is_err() {
+        cancel.store(true, Ordering::Relaxed);
+        let _ = tokio::time::timeout(CANCEL_TIMEOUT, task).await;
+    }
+    progress.clear();
+    let prepared = outcome?.map_err(|error| parser_stopped(&error))?;
+    Ok(prepared.map(|prepared| Staged { prepared, _temp_dir: temp_dir }))
+}
+
+fn temp_dir() -> Result<TempDir, CliError> {
+    let create = |parent: PathBuf| TempDir::with_prefix_in("overlay-import-", parent);
+    let on_disk = std::env::var_os("TMPDIR").is_none().then(|| create(DISK_TEMP_DIR.into()).ok()).flatten();
+    on_disk.map_or_else(|| create(std::env::temp_dir()), Ok).map_err(|error| {
+        CliError::with_cause(Exit::FAILED, "cannot create a temporary directory", &error)
+            .hint("set TMPDIR to a writable directory")
+    })
+}
+
+/// Returns the options for importing into the table of `entry`, which is `None` for a new table.
+pub(super) fn options_for(spec: &ImportSpec, entry: Option<&DatasetEntry>, replace: bool) -> Options {
+    let mut options = Options { spec: spec.clone(), ..Options::default() };
+    let Some((entry, version)) = entry.and_then(|entry| Some((entry, entry.current()?))) else { return options };
+    let (schema, spec) = (&version.schema, &mut options.spec);
+    if !replace {
+        options.existing = Some(ExistingTable { schema: schema.clone(), sources: entry.sources.clone() });
+    } else if schema.has_unique_key && spec.key.is_none() && spec.sort.is_none() {
+        // The time column is part of the key.
+        let name = |column: usize| schema.columns[column].name.clone();
+        spec.key = Some(schema.series_key.iter().copied().map(name).collect());
+        spec.time.get_or_insert_with(|| schema.time_column().map_or(NO_TIME.to_owned(), name));
+    }
+    options
+}
+
+/// Prints the spec on stdout and the report on stderr.
+pub(super) async fn dry_run(
+    locations: &[String],
+    spec: &ImportSpec,
+    entry: Option<&DatasetEntry>,
+    replace: bool,
+    interrupt: &Interrupt,
+) -> Result<Exit, CliError> {
+    let mut options = Options { dry_run: true, ..options_for(spec, entry, replace) };
+    // A file that was imported before must still be read to describe it.
+    options.existing.iter_mut().for_each(|table| table.sources.clear());
+    let Prepared { spec, report, .. } = stage(locations, options, interrupt).await??.prepared;
+    eprintln!("{report}");
+    print!("{}", spec.to_toml());
+    exit_for(&report)
+}
+
+/// Returns the exit code for the rows of a report, or an error if there is nothing to import.
+fn exit_for(report: &Report) -> Result<Exit, CliError> {
+    let is_repeated = report.files == 0 && !report.skipped_files.is_empty();
+    let reason = match (report.rows_accepted, report.rows_rejected) {
+        (1.., 1..) => return Ok(Exit::PARTIAL),
+        (1.., 0) => return Ok(Exit::OK),
+        (0, 1..) => "no row is valid",
+        (0, 0) if is_repeated => return Ok(Exit::OK),
+        (0, 0) if report.rows_filtered > 0 => "the WHERE clause of the spec keeps no row",
+        (0, 0) => "the input has no rows",
+    };
+    Err(CliError::new(Exit::FAILED, format!("nothing was added: {reason}")))
+}
+
+impl Import<'_> {
+    /// Imports the locations once.
+    pub(super) async fn add_files(&mut self, locations: &[String]) -> Result<Exit, CliError> {
+        let replace = self.options.replace;
+        let options = Options {
+            rejects_path: Some(self.rejects_path()),
+            ..options_for(&self.spec, self.entry.as_ref(), replace)
+        };
+        let staged = stage(locations, options, self.interrupt).await??;
+        eprintln!("{}", staged.prepared.report);
+        let exit = exit_for(&staged.prepared.report)?;
+        if staged.prepared.report.rows_accepted > 0 {
+            self.write_staged(&staged, BTreeSet::new(), replace).await?;
+        } else {
+            println!("{} is already up to date: every file was imported before", self.table);
+            self.add_tags().await?;
+        }
+        Ok(exit)
+    }
+
+    /// Writes the staged rows, and registers `more_sources` together with the digests of their files.
+    pub(super) async fn write_staged(
+        &mut self,
+        Staged { prepared, .. }: &Staged,
+        more_sources: BTreeSet<u64>,
+        replace: bool,
+    ) -> Result<(), CliError> {
+        let partitions = prepared.cache.manifest().partitions.iter().map(|entry| entry.id).collect();
+        self.write(Rows { cache: &prepared.cache, partitions, sources: &prepared.sources | &more_sources, replace })
+            .await
+    }
+
+    pub(super) fn rejects_path(&self) -> PathBuf {
+        self.options.rejects.clone().unwrap_or_else(|| format!("{}.rejects.csv", self.table).into())
+    }
+
+    /// Applies `--tag` when there are no rows to write.
+    async fn add_tags(&self) -> Result<(), CliError> {
+        let added: BTreeSet<String> = self.options.tags.iter().cloned().collect();
+        if self.entry.as_ref().is_some_and(|entry| !added.is_subset(&entry.tags)) {
+            let (edit, failed) = (DatasetEdit::Tag { added, removed: BTreeSet::new() }, to_cli_error(self.client));
+            let change = new_change_id().map_err(&failed)?;
+            self.interrupt.guard(self.client.edit_dataset(&self.table, &edit, change)).await?.map_err(failed)?;
+        }
+        Ok(())
+    }
+}
+
+/// Plans the `select` of a spec with the SQL engine.
+struct EnginePlanner;
+
+struct EngineSelect(RowSelect);
+
+impl SelectPlanner for EnginePlanner {
+    fn plan(&self, sql: &str, input: SchemaRef) -> Result<Box<dyn Select>, String> {
+        // Expressions are evaluated outside a plan, so they use neither the engine's memory pool nor its threads.
+        let engine = Engine::new(0, 1).map_err(|error| error.to_string())?;
+        Ok(Box::new(EngineSelect(RowSelect::plan(&engine, sql, &input).map_err(|error| error.to_string())?)))
+    }
+}
+
+impl Select for EngineSelect {
+    fn schema(&self) -> SchemaRef {
+        self.0.schema()
+    }
+
+    fn apply(&self, rows: &RecordBatch) -> Result<(RecordBatch, Option<BooleanArray>), String> {
+        self.0.apply(rows).map_err(|error| planner_message(error.find_root()))
+    }
+}

@@ -1,0 +1,127 @@
+//! `overlay import`: turns files into partitions on this host, and writes them to a table in one atomic change.
+//!
+//! - [`files`] imports files of any schema, and [`directory`] a directory of AirNow files or an export.
+//! - [`write`](mod@write) uploads the partitions of either, and prints the outcome.
+//! - [`watch`] repeats the import whenever [`finished_files`] reports new files.
+//! - [`table_name`] derives a name from a path, and [`progress`] draws the progress bar.
+//!
+//! Invariant: the arguments, the table name and the connection to the Leader are checked before any input is read.
+
+mod directory;
+pub(super) mod files;
+mod finished_files;
+mod progress;
+mod table_name;
+mod watch;
+mod write;
+
+use std::time::Duration;
+
+use overlay_client::Client;
+use overlay_cluster::datasets::DatasetEntry;
+use overlay_core::TableSchema;
+use overlay_import::{ImportSpec, is_url};
+use tokio::task::JoinHandle;
+
+use super::dataset::{find_entry, to_cli_error};
+use crate::cli::arguments::{GlobalArgs, ImportArgs, ImportOptions, SpecArgs};
+use crate::cli::error::{CliError, Exit};
+use crate::cli::interrupt::Interrupt;
+use crate::cli::target;
+use crate::node::data::writes::check_table_name;
+use crate::node::runtime::os;
+
+/// The path that stands for standard input.
+const STDIN: &str = "-";
+/// Time allowed after Ctrl-C to learn the outcome of a commit and to delete temporary files.
+const CLEANUP_TIMEOUT: Duration = Duration::from_secs(30);
+/// How long a dry run waits for the Leader before it assumes that the table is new.
+const LOOKUP_TIMEOUT: Duration = Duration::from_secs(2);
+/// Niceness added to the parsing threads. Scan threads use the same value.
+const PARSE_NICENESS: i32 = 10;
+
+/// One run of the command.
+struct Import<'a> {
+    client: &'a Client,
+    interrupt: &'a Interrupt,
+    options: &'a ImportOptions,
+    table: String,
+    spec: ImportSpec,
+    /// See [`target::config_flag`].
+    config_flag: String,
+    /// The table's catalog entry when it was last fetched, or `None` if the table is new.
+    entry: Option<DatasetEntry>,
+}
+
+/// Runs `overlay import`.
+pub fn run(global: &GlobalArgs, ImportArgs { paths, table, options }: ImportArgs) -> Result<Exit, CliError> {
+    let table = table.or_else(|| table_name::from_location(paths.first()?)).ok_or_else(|| {
+        CliError::new(Exit::USAGE, "cannot derive a table name from the first path").hint("add --table NAME")
+    })?;
+    check_table_name(&table).map_err(|message| CliError::new(Exit::USAGE, message))?;
+    if options.watch && paths.iter().any(|path| path == STDIN || is_url(path)) {
+        return Err(CliError::new(Exit::USAGE, "--watch needs local paths, not stdin or a URL"));
+    }
+    let (spec, directory) = (options.spec.to_spec()?, directory::recognize(&paths, &options)?);
+    let (interrupt, runtime) = (Interrupt::listen(CLEANUP_TIMEOUT)?, target::io_runtime()?);
+    let client = target::leader_client(global, &runtime);
+    let outcome = runtime.block_on(async {
+        if options.dry_run {
+            let entry = async {
+                let client = client.ok()?;
+                let entries = client.call_leader(async |node| node.datasets().list().await).await.ok()?;
+                find_entry(&entries, &table).ok()?.cloned()
+            };
+            let entry = interrupt.guard(tokio::time::timeout(LOOKUP_TIMEOUT, entry)).await?.ok().flatten();
+            return files::dry_run(&paths, &spec, entry.as_ref(), options.replace, &interrupt).await;
+        }
+        let (client, config_flag) = (&client?, target::config_flag(global));
+        let mut import =
+            Import { client, interrupt: &interrupt, options: &options, table, spec, config_flag, entry: None };
+        import.fetch_entry().await?;
+        match directory {
+            // An export is complete and does not change, so there is nothing to watch.
+            Some(directory::Directory::Export(cache)) => import.add_export(&paths[0], *cache).await,
+            _ if options.watch => watch::run(&mut import, &paths).await,
+            Some(directory::Directory::AirNow(dataset)) => import.add_airnow(dataset).await,
+            None => import.add_files(&paths).await,
+        }
+    });
+    // After Ctrl-C, a thread may still be parsing or waiting for input.
+    runtime.shutdown_background();
+    outcome
+}
+
+impl Import<'_> {
+    /// Fetches the table's entry, which also proves that the Leader is reachable and accepts writes.
+    async fn fetch_entry(&mut self) -> Result<(), CliError> {
+        let entries = self.interrupt.guard(self.client.list_for_write()).await?.map_err(to_cli_error(self.client))?;
+        self.entry = find_entry(&entries, &self.table)?.cloned();
+        Ok(())
+    }
+
+    /// Returns the schema that imported rows must fit, or `None` if the table is new or is being replaced.
+    fn appended_schema(&self, replace: bool) -> Option<&TableSchema> {
+        Some(&self.entry.as_ref().filter(|_| !replace)?.current()?.schema)
+    }
+}
+
+impl ImportOptions {
+    /// Returns whether an option is given that only the import of ordinary files has.
+    fn has_file_options(&self) -> bool {
+        self.dry_run || self.rejects.is_some() || self.spec != SpecArgs::default()
+    }
+}
+
+/// Runs `parse` on a blocking thread at reduced priority.
+fn spawn_parser<T: Send + 'static>(parse: impl FnOnce() -> T + Send + 'static) -> JoinHandle<T> {
+    tokio::task::spawn_blocking(move || {
+        // Local nodes and their clients take priority. Threads spawned from here inherit the niceness.
+        os::lower_thread_priority(PARSE_NICENESS);
+        parse()
+    })
+}
+
+fn parser_stopped(error: &tokio::task::JoinError) -> CliError {
+    CliError::with_cause(Exit::FAILED, "nothing was added: the task that parses the files stopped unexpectedly", error)
+}

@@ -1,0 +1,143 @@
+//! Uploads partitions, writes them to the table, and prints the outcome.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::{Duration, Instant};
+
+use overlay_client::datasets::{UploadCount, new_change_id};
+use overlay_cluster::datasets::Origin;
+use overlay_core::plural::{agree, plural};
+use overlay_core::table::Granularity;
+use overlay_core::{PartitionId, TableSchema, Team, observations};
+use overlay_ingest::Cache;
+use overlay_transport::services::{AddOutcome, DatasetAddition};
+
+use super::Import;
+use super::progress::ImportProgress;
+use crate::cli::commands::dataset::{adoption_note, to_cli_error};
+use crate::cli::error::{CliError, Exit};
+use crate::cli::output::table::{format_bytes, format_count};
+
+const PROGRESS_INTERVAL: Duration = Duration::from_millis(100);
+/// How long Ctrl-C waits for the outcome of a write that the Leader may already be committing.
+const COMMIT_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// The content of one write.
+pub struct Rows<'a> {
+    pub cache: &'a Arc<Cache>,
+    /// The partitions of `cache` to write.
+    pub partitions: Vec<PartitionId>,
+    /// See [`DatasetAddition::sources`].
+    pub sources: BTreeSet<u64>,
+    pub replace: bool,
+}
+
+impl Import<'_> {
+    /// Writes the rows in one atomic change.
+    pub(super) async fn write(
+        &mut self,
+        Rows { cache, partitions, sources, replace }: Rows<'_>,
+    ) -> Result<(), CliError> {
+        let (schema, flag) = (&cache.manifest().schema, &self.config_flag);
+        let addition = DatasetAddition {
+            name: self.table.clone(),
+            schema: schema.clone(),
+            partitions,
+            sources,
+            tags: self.options.tags.iter().cloned().collect(),
+            team: self.options.team.as_deref().map(Team::from),
+            replace,
+            change: new_change_id().map_err(to_cli_error(self.client))?,
+        };
+        let (uploaded, started) = (UploadCount::default(), Instant::now());
+        let outcome = self.upload(cache, addition, &uploaded).await?;
+        self.print_outcome(schema, &outcome, &uploaded, started.elapsed());
+        if outcome.nodes_notified == 1 && outcome.replicas > 0 && !outcome.summary.is_unchanged() {
+            let status = self.interrupt.guard(self.client.status(Duration::from_secs(2))).await;
+            if status.is_ok_and(|status| !status.is_ok_and(|status| status.members.len() == 1)) {
+                eprintln!("no other node has received this change yet; check `overlay{flag} status`");
+            }
+        }
+        if let Some(entry) = self.entry.as_mut().filter(|entry| entry.origin == Origin::Configured) {
+            entry.origin = Origin::Adopted;
+            eprintln!("{}", adoption_note(&self.table));
+        }
+        Ok(())
+    }
+
+    /// Sends the addition and shows its progress. An error after Ctrl-C states whether the table may have changed.
+    async fn upload(
+        &self,
+        cache: &Arc<Cache>,
+        addition: DatasetAddition,
+        uploaded: &UploadCount,
+    ) -> Result<AddOutcome, CliError> {
+        let entries = &cache.manifest().partitions;
+        let (rows, bytes) = entries.iter().fold((0, 0), |sum, entry| (sum.0 + entry.rows, sum.1 + entry.file_bytes));
+        let (progress, rows_per_byte) = (ImportProgress::new(), rows as f64 / bytes.max(1) as f64);
+        let show_progress = async {
+            loop {
+                tokio::time::sleep(PROGRESS_INTERVAL).await;
+                let [sent, total] = [&uploaded.bytes, &uploaded.bytes_total].map(|count| count.load(Ordering::Relaxed));
+                progress.show_step("uploading", sent, Some(total), (sent as f64 * rows_per_byte) as u64);
+            }
+        };
+        let mut write = std::pin::pin!(self.client.add_dataset(cache, addition, uploaded));
+        let outcome = tokio::select! {
+            outcome = self.interrupt.guard(&mut write) => outcome.ok(),
+            () = show_progress => None,
+        };
+        progress.clear();
+        let outcome = match outcome {
+            Some(outcome) => outcome,
+            None if !uploaded.is_complete.load(Ordering::Relaxed) => {
+                return Err(CliError::new(Exit::INTERRUPTED, "interrupted; nothing was changed"));
+            }
+            None => {
+                eprintln!(
+                    "interrupted: the Leader has all rows, so waiting for its outcome (press Ctrl-C again to exit)"
+                );
+                tokio::time::timeout(COMMIT_TIMEOUT, write).await.map_err(|_| {
+                    CliError::new(Exit::INTERRUPTED, "interrupted; the import may still take effect as a whole")
+                        .hint("check `overlay dataset list`; repeating the import is safe")
+                })?
+            }
+        };
+        outcome.map_err(to_cli_error(self.client))
+    }
+
+    fn print_outcome(&self, schema: &TableSchema, outcome: &AddOutcome, uploaded: &UploadCount, elapsed: Duration) {
+        let (name, summary, is_air_quality) = (&self.table, &outcome.summary, observations::is_table(schema));
+        // The summary counts the dates on which partitions start.
+        let span = schema.granularity.map(|unit| plural(summary.days, &unit.max(Granularity::Day).to_string()));
+        let size = span.into_iter().chain([plural(format_count(summary.rows), "row")]).collect::<Vec<_>>().join(", ");
+        let [inserted, updated, unchanged, removed] =
+            [summary.written.inserted, summary.written.updated, summary.written.unchanged, summary.rows_removed()]
+                .map(format_count);
+        let removed = if summary.rows_removed() > 0 { format!(", {removed} removed") } else { String::new() };
+        println!("rows: {inserted} inserted, {updated} updated, {unchanged} unchanged{removed}");
+        if summary.is_unchanged() {
+            println!("{name} is already up to date: {size}, version {}", summary.version);
+            return;
+        }
+        println!("{name} is at version {}: {size}", summary.version);
+        let unit = if is_air_quality { "day" } else { "partition" };
+        println!(
+            "sent {}, {}, in {:.1} s; each {unit} is on {}, {} {} of it",
+            plural(uploaded.partitions.load(Ordering::Relaxed), unit),
+            format_bytes(uploaded.bytes.load(Ordering::Relaxed)),
+            elapsed.as_secs_f64(),
+            plural(outcome.replicas, "node"),
+            plural(outcome.nodes_notified, "node"),
+            agree(outcome.nodes_notified, "knows", "know")
+        );
+        if summary.rows_before == 0 {
+            let sql = match is_air_quality {
+                true => format!("SELECT parameter, count(*) FROM {name} GROUP BY parameter"),
+                false => format!("SELECT * FROM {name} LIMIT 5"),
+            };
+            eprintln!("query it with: overlay{} sql \"{sql}\"", self.config_flag);
+        }
+    }
+}

@@ -1,0 +1,85 @@
+//! Loads the tables for `--local`: the configured datasets, and the files that a statement names in single quotes.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use overlay_core::api::request::QueryKind;
+use overlay_core::plural::plural;
+use overlay_engine::planning::table_references::TableReferences;
+use overlay_import::Options;
+
+use super::import::files::stage;
+use crate::cli::arguments::{GlobalArgs, OverrideArgs};
+use crate::cli::error::{CliError, Exit};
+use crate::cli::interrupt::Interrupt;
+use crate::cli::target::Target;
+use crate::config::{DEADLINE_S_DEFAULT, MEMORY_BYTES_DEFAULT};
+use crate::node::query::local::LocalQueryEngine;
+
+/// The tables of one local query.
+pub struct LocalTables {
+    pub engine: LocalQueryEngine,
+    /// The timeout of a query that specifies none.
+    pub deadline: Duration,
+    /// Whether rows of a file were rejected, so that the result may be incomplete.
+    pub has_rejects: bool,
+}
+
+/// Loads what `query` reads. A statement that reads only files needs no configuration.
+pub async fn open(global: &GlobalArgs, query: &QueryKind, interrupt: &Interrupt) -> Result<LocalTables, CliError> {
+    let TableReferences { files, names } = match query {
+        QueryKind::Sql(sql) => {
+            TableReferences::of(sql).map_err(|error| CliError::new(Exit::USAGE, error.to_string()))?
+        }
+        QueryKind::Range(_) => TableReferences::default(),
+    };
+    let target = Target::read(global, &OverrideArgs::default());
+    let is_read = |target: &Target| target.config.datasets.iter().any(|dataset| names.contains(&dataset.table));
+    let mut tables = match target {
+        Ok(target) if files.is_empty() || is_read(&target) => open_configured(&target, interrupt).await?,
+        Err(error) if files.is_empty() => return Err(error),
+        _ => {
+            let memory_bytes_max = usize::try_from(MEMORY_BYTES_DEFAULT).unwrap_or(usize::MAX);
+            let engine = LocalQueryEngine::from_store(Arc::default(), Vec::new(), memory_bytes_max);
+            let engine = engine.map_err(|error| CliError::from_error(Exit::FAILED, &error))?;
+            LocalTables { engine, deadline: Duration::from_secs(DEADLINE_S_DEFAULT), has_rejects: false }
+        }
+    };
+    for file in &files {
+        let staged = stage(std::slice::from_ref(file), Options::default(), interrupt).await?.map_err(|error| {
+            let is_usage = error.is_usage();
+            let error = CliError::from(error);
+            // The library's hints name flags that only `overlay import` has.
+            if is_usage {
+                error.hint("load this file with `overlay import`, which has options to read it")
+            } else {
+                error
+            }
+        })?;
+        let (report, cache) = (&staged.prepared.report, &staged.prepared.cache);
+        if let Some(first) = report.rejects.first() {
+            eprintln!(
+                "warning: the query omits {} of {file}; the first is {first}",
+                plural(report.rows_rejected, "row")
+            );
+            tables.has_rejects = true;
+        }
+        tables.engine.add_table(file, cache).map_err(|error| CliError::from_error(Exit::FAILED, &error))?;
+    }
+    Ok(tables)
+}
+
+async fn open_configured(target: &Target, interrupt: &Interrupt) -> Result<LocalTables, CliError> {
+    if target.config.has_only_placeholder_dataset() {
+        let message = "--local reads files, as in FROM 'file.csv', and the datasets of a configuration file, but no \
+                       configuration file was found";
+        return Err(CliError::new(Exit::USAGE, message).hint("omit --local to query the tables of the node"));
+    }
+    let config = Arc::clone(&target.config);
+    let opened = interrupt.guard(tokio::task::spawn_blocking(move || LocalQueryEngine::open(&config))).await?;
+    let opened = opened.map_err(|error| {
+        CliError::with_cause(Exit::FAILED, "the task that loads the data for --local stopped unexpectedly", &error)
+    })?;
+    let engine = opened.map_err(|error| target.node_error(&error))?;
+    Ok(LocalTables { engine, deadline: Duration::from_secs(target.config.limits.deadline_s), has_rejects: false })
+}
