@@ -9,6 +9,7 @@ mod doctor;
 mod faults;
 mod first_run;
 mod frontends;
+mod import;
 mod kills;
 mod leader_killed;
 mod lessons;
