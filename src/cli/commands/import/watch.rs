@@ -117,7 +117,7 @@ impl Watcher<'_, '_> {
             return Ok(());
         }
         for file in files {
-            if !self.try_add(std::slice::from_ref(&file), false).await? {
+            if self.handled.get(&file.path) != Some(&file) && !self.try_add(std::slice::from_ref(&file), false).await? {
                 self.handled.insert(file.path.clone(), file);
             }
         }
@@ -131,6 +131,8 @@ impl Watcher<'_, '_> {
         for file in files {
             if replace || !self.would_duplicate(&file.path).await? {
                 new_files.push(file);
+            } else {
+                self.handled.insert(file.path.clone(), file.clone());
             }
         }
         if !new_files.is_empty() {
