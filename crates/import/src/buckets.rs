@@ -128,6 +128,7 @@ impl Buckets {
             Ok((rows, encode(&job_schema, &ranges, pieces, origin)?))
         };
         let (mut written, mut done) = (Written::default(), 0);
+        options.report_progress(progress(Phase::Writing, done, self.rows, self.input_bytes));
         map_in_order(options, jobs, job, |(rows, replicas)| {
             for replica in replicas {
                 builder.add(&replica).map_err(Error::storage)?;

@@ -18,11 +18,17 @@ use crate::strings::{TextBuilder, as_text};
 use crate::{Error, ImportSpec, names};
 
 /// The number of values in the sample, unless that covers fewer than [`SAMPLE_TIMES_MIN`] times.
-const SAMPLE_VALUES: usize = 1 << 20;
+const SAMPLE_VALUES: usize = 1 << 19;
 const SAMPLE_TIMES_MIN: usize = 8;
 
 /// The number of columns in an inferred series key.
 const KEY_COLUMNS_MAX: usize = 4;
+
+/// The number of columns from which the search for a series key starts.
+const SEARCH_STARTS: usize = 4;
+
+/// The number of pairs of groups up to which an array is faster than a hash table.
+const DENSE_PAIRS_MAX: usize = 1 << 20;
 
 /// The average length of a run from which storing tags once per run pays.
 const RUN_ROWS_MIN: usize = 8;
@@ -78,7 +84,6 @@ pub fn extended_table(plan: &Plan, table: &TableSchema) -> Result<TableSchema, E
 }
 
 /// A division of rows into groups that are numbered from 0.
-#[derive(Clone)]
 struct Groups {
     of_row: Vec<u32>,
     count: usize,
@@ -106,7 +111,19 @@ impl Groups {
     }
 
     fn split_by(&self, other: &Groups) -> Groups {
-        Groups::new(self.of_row.iter().zip(&other.of_row).map(|(a, b)| u64::from(*a) << 32 | u64::from(*b)))
+        let pairs = self.of_row.iter().zip(&other.of_row).map(|(a, b)| *a as usize * other.count + *b as usize);
+        if self.count * other.count > DENSE_PAIRS_MAX.min(16 * self.of_row.len()) {
+            return Groups::new(pairs.map(|pair| pair as u64));
+        }
+        let (mut numbers, mut count) = (vec![u32::MAX; self.count * other.count], 0);
+        let number = |pair: usize| {
+            if numbers[pair] == u32::MAX {
+                (numbers[pair], count) = (count, count + 1);
+            }
+            numbers[pair]
+        };
+        let of_row = pairs.map(number).collect();
+        Groups { of_row, count: count as usize }
     }
 }
 
@@ -169,6 +186,46 @@ impl Sample {
         key.iter().filter_map(|column| self.columns[*column].as_ref()).fold(all, |series, by| series.split_by(by))
     }
 
+    /// Rates a division into series; lower is better.
+    ///
+    /// A true key tells the rows of each time apart with as few series as possible. A measurement does so only by
+    /// chance, and needs many more series. Hence, series cost half as much as rows that are not told apart.
+    fn cost(&self, series: &Groups) -> f64 {
+        let identified = series.split_by(&self.times).count;
+        (series.count as f64).ln() + 2.0 * (series.of_row.len() as f64 / identified as f64).ln()
+    }
+
+    /// Returns the candidates that lower the cost of a key, each with the new cost, best first.
+    fn extensions(&self, key: &[usize], candidates: &[usize]) -> Vec<(f64, usize)> {
+        let series = self.series(key);
+        let current = self.cost(&series);
+        let is_open = key.len() < KEY_COLUMNS_MAX && current > (series.count as f64).ln();
+        let costs = candidates
+            .iter()
+            .filter(|column| is_open && !key.contains(column))
+            .filter_map(|column| Some((self.cost(&series.split_by(self.columns[*column].as_ref()?)), *column)));
+        let mut costs: Vec<_> = costs.filter(|(cost, _)| *cost < current).collect();
+        costs.sort_by(|a, b| a.0.total_cmp(&b.0));
+        costs
+    }
+
+    /// Extends a key greedily, then drops the columns that later ones made unnecessary. Returns its cost too.
+    fn search_from(&self, first: usize, candidates: &[usize]) -> (f64, Vec<usize>) {
+        let mut key = vec![first];
+        while let Some((_, column)) = self.extensions(&key, candidates).first() {
+            key.push(*column);
+        }
+        let mut best = self.cost(&self.series(&key));
+        for column in key.clone() {
+            let others: Vec<usize> = key.iter().copied().filter(|other| *other != column).collect();
+            let cost = self.cost(&self.series(&others));
+            if cost <= best {
+                (best, key) = (cost, others);
+            }
+        }
+        (best, key)
+    }
+
     /// Returns few columns that, with the time, nearly identify a row.
     fn series_key(&self, targets: &[Target]) -> Vec<usize> {
         let rows = self.times.of_row.len();
@@ -178,32 +235,12 @@ impl Sample {
         let candidates: Vec<usize> =
             candidates.filter(|column| (1..=rows / 2).contains(&cardinality(column))).collect();
 
-        // A true key divides the rows of each time with as few series as possible. A measurement divides them too, but
-        // only by chance, so it needs many more series. Hence, series cost half as much as rows that are not told apart.
-        let cost = |series: &Groups| {
-            let identified = series.split_by(&self.times).count;
-            (series.count as f64).ln() + 2.0 * (rows as f64 / identified as f64).ln()
-        };
-        let (mut key, mut series) = (Vec::new(), self.series(&[]));
-        let mut best = cost(&series);
-        while key.len() < KEY_COLUMNS_MAX && best > (series.count as f64).ln() {
-            let varying = candidates.iter().filter(|column| cardinality(column) > 1 && !key.contains(*column));
-            let costs =
-                varying.filter_map(|column| Some((cost(&series.split_by(self.columns[*column].as_ref()?)), *column)));
-            let Some((next, column)) = costs.min_by(|a, b| a.0.total_cmp(&b.0)).filter(|(next, _)| *next < best) else {
-                break;
-            };
-            key.push(column);
-            (best, series) = (next, self.series(&key));
-        }
-        // A later column may have made an earlier one unnecessary.
-        for column in key.clone() {
-            let others: Vec<usize> = key.iter().copied().filter(|other| *other != column).collect();
-            let fewer = self.series(&others);
-            if cost(&fewer) <= best {
-                (best, series, key) = (cost(&fewer), fewer, others);
-            }
-        }
+        let varying: Vec<usize> = candidates.iter().copied().filter(|column| cardinality(column) > 1).collect();
+        // The best single column can be a measurement with many values, so the search has several starts.
+        let starts = self.extensions(&[], &varying).into_iter().take(SEARCH_STARTS);
+        let found = starts.map(|(_, first)| self.search_from(first, &varying)).min_by(|a, b| a.0.total_cmp(&b.0));
+        let mut key = found.map(|(_, key)| key).unwrap_or_default();
+        let series = self.series(&key);
         let is_identifying = series.split_by(&self.times).count * 10 >= rows * 9;
         let is_dense = series.count * self.times.count <= rows * 4 && series.count * 2 <= rows;
         if !is_identifying || !is_dense {

@@ -22,17 +22,16 @@ pub fn choose(targets: &mut [Target], staged: &Staged, settings: &Settings) -> R
             let ranks = targets.iter().enumerate().filter_map(|(index, target)| {
                 Some((rank(target, profile(target), staged.rows, settings)?, std::cmp::Reverse(index)))
             });
-            let is_format_used = staged.profiles.iter().any(|profile| profile.classes.any(Classes::MATCHES_FORMAT));
-            match (ranks.max(), &settings.spec.time_format) {
-                (None, Some(format)) if settings.spec.select.is_none() && staged.rows > 0 => {
-                    let problem = if is_format_used { "is complete and has only values in" } else { "has values in" };
-                    return Err(Error::usage(format!(
-                        "no column with the name of a time {problem} the format {format:?}"
-                    ))
-                    .with_hint("name the column with --time"));
-                }
-                (best, _) => best.map(|(_, index)| index.0),
+            let best = ranks.max();
+            // A format that has no effect is a mistake, unless it is for the input of a select.
+            let is_format_used = best.is_some_and(|([is_formatted, ..], _)| is_formatted)
+                || targets.iter().any(|target| is_time(&target.data_type) && profile(target).matches_format());
+            let is_format_needed = settings.spec.select.is_none() && staged.rows > 0;
+            if let Some(format) = settings.spec.time_format.as_ref().filter(|_| is_format_needed && !is_format_used) {
+                return Err(Error::usage(format!("found no time column whose values all have the format {format:?}"))
+                    .with_hint("check the format, or name the column with --time"));
             }
+            best.map(|(_, index)| index.0)
         }
     };
     let Some(target) = column.map(|column| &mut targets[column]).filter(|target| !is_time(&target.data_type)) else {

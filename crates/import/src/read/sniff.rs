@@ -59,7 +59,9 @@ pub fn sniff(chunk: &Chunk, settings: &Settings) -> Result<Option<Sniffed>, Erro
         None => {
             let present = DELIMITERS.into_iter().filter(|delimiter| memchr::memchr(*delimiter, text).is_some());
             let best = present.map(sample).filter(Sample::is_table).rev().max_by_key(|sample| sample.regular().count());
-            best.or_else(|| Some(sample(b' ')).filter(Sample::is_spaced_table)).unwrap_or_else(|| sample(b','))
+            let is_convincing = best.as_ref().is_some_and(|best| best.regular().count() * 2 > best.lines.len());
+            let spaced = (!is_convincing).then(|| sample(b' ')).filter(Sample::is_spaced_table);
+            spaced.into_iter().chain(best).max_by_key(|sample| sample.regular().count()).unwrap_or_else(|| sample(b','))
         }
     };
     let first = if spec.skip_lines.is_none() && sample.is_table() { sample.first_record() } else { 0 };

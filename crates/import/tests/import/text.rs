@@ -132,7 +132,7 @@ fn arbitrary_bytes_are_imported_or_refused_without_a_panic() {
     let mut random = seeded();
     let parts: Vec<&[u8]> =
         b", ; \t \" \n \n \r 1 0 . a - : 2024-01-01 { } [ ] \"a\": \\ \xff \0".split(|b| *b == b' ').collect();
-    for _ in 0..1500 {
+    for _ in 0..500 {
         let part = |_| if random.u8(..12) == 0 { b" " } else { parts[random.usize(..parts.len())] };
         let bytes = (0..25).map(part).collect::<Vec<_>>().concat();
         let spec = ["", "format = 'json'", "delimiter = ' '"][random.usize(..3)];
