@@ -18,11 +18,17 @@ use crate::strings::{TextBuilder, as_text};
 use crate::{Error, ImportSpec, names};
 
 /// The number of values in the sample, unless that covers fewer than [`SAMPLE_TIMES_MIN`] times.
-const SAMPLE_VALUES: usize = 1 << 20;
+const SAMPLE_VALUES: usize = 1 << 19;
 const SAMPLE_TIMES_MIN: usize = 8;
 
 /// The number of columns in an inferred series key.
 const KEY_COLUMNS_MAX: usize = 4;
+
+/// The number of columns from which the search for a series key starts.
+const SEARCH_STARTS: usize = 4;
+
+/// The number of pairs of groups up to which an array is faster than a hash table.
+const DENSE_PAIRS_MAX: usize = 1 << 20;
 
 /// The average length of a run from which storing tags once per run pays.
 const RUN_ROWS_MIN: usize = 8;
@@ -40,8 +46,7 @@ pub fn new_table(
     let list = |names: &Option<Vec<String>>, setting| names.as_ref().map(|names| plan.resolve_list(names, setting));
     let stated_key = plan.key.clone().or(list(&spec.sort, "sort").transpose()?);
     let stated_tags = list(&spec.tags, "tags").transpose()?;
-    let is_stated = stated_key.is_some() && stated_tags.is_some();
-    let sample = rows.zip(plan.time).filter(|_| !is_stated).map(|(rows, time)| Sample::new(rows, time)).transpose()?;
+    let sample = rows.zip(plan.time).map(|(rows, time)| Sample::new(rows, time)).transpose()?;
     let series_key = stated_key.or_else(|| Some(sample.as_ref()?.series_key(&plan.targets))).unwrap_or_default();
     let tags = stated_tags.or_else(|| Some(sample.as_ref()?.tags(&plan.targets, &series_key))).unwrap_or_default();
 
@@ -50,8 +55,15 @@ pub fn new_table(
         ColumnDef::new(&target.name, target.data_type.clone(), if target.is_time { ColumnRole::Time } else { role })
     });
     let has_unique_key = plan.key.is_some();
-    let mut table =
-        TableDefinition { columns: columns.collect(), series_key, has_unique_key, granularity, count_index: None };
+    let series_labels = sample.map(|sample| sample.labels(&plan.targets, &series_key, &tags)).unwrap_or_default();
+    let mut table = TableDefinition {
+        columns: columns.collect(),
+        series_key,
+        series_labels,
+        has_unique_key,
+        granularity,
+        count_index: None,
+    };
     let is_string_tag = |column: &usize| table.is_tag(*column) && table.columns[*column].data_type == dictionary_type();
     let is_measurement = |column: &ColumnDef| column.role == ColumnRole::Field && column.data_type == DataType::Float64;
     table.count_index = match list(&spec.count_index, "count_index").transpose()?.as_deref() {
@@ -72,7 +84,6 @@ pub fn extended_table(plan: &Plan, table: &TableSchema) -> Result<TableSchema, E
 }
 
 /// A division of rows into groups that are numbered from 0.
-#[derive(Clone)]
 struct Groups {
     of_row: Vec<u32>,
     count: usize,
@@ -100,7 +111,19 @@ impl Groups {
     }
 
     fn split_by(&self, other: &Groups) -> Groups {
-        Groups::new(self.of_row.iter().zip(&other.of_row).map(|(a, b)| u64::from(*a) << 32 | u64::from(*b)))
+        let pairs = self.of_row.iter().zip(&other.of_row).map(|(a, b)| *a as usize * other.count + *b as usize);
+        if self.count * other.count > DENSE_PAIRS_MAX.min(16 * self.of_row.len()) {
+            return Groups::new(pairs.map(|pair| pair as u64));
+        }
+        let (mut numbers, mut count) = (vec![u32::MAX; self.count * other.count], 0);
+        let number = |pair: usize| {
+            if numbers[pair] == u32::MAX {
+                (numbers[pair], count) = (count, count + 1);
+            }
+            numbers[pair]
+        };
+        let of_row = pairs.map(number).collect();
+        Groups { of_row, count: count as usize }
     }
 }
 
@@ -143,46 +166,81 @@ impl Sample {
         Ok(Sample { columns, times: groups(&rows[time])?, partition_rows: times.len() })
     }
 
+    fn cardinality(&self, column: usize) -> usize {
+        self.columns[column].as_ref().map_or(0, |groups| groups.count)
+    }
+
+    /// Returns the string tags that have at least half as many values as the last column of the key.
+    fn labels(&self, targets: &[Target], key: &[usize], tags: &[usize]) -> Vec<usize> {
+        let Some(series) = key.last().map(|last| self.cardinality(*last)).filter(|count| *count > 2) else {
+            return Vec::new();
+        };
+        let others = (0..targets.len()).filter(|column| tags.contains(column) && !key.contains(column));
+        others
+            .filter(|tag| targets[*tag].data_type == dictionary_type() && self.cardinality(*tag) * 2 >= series)
+            .collect()
+    }
+
     fn series(&self, key: &[usize]) -> Groups {
         let all = Groups { of_row: vec![0; self.times.of_row.len()], count: 1 };
         key.iter().filter_map(|column| self.columns[*column].as_ref()).fold(all, |series, by| series.split_by(by))
     }
 
+    /// Rates a division into series; lower is better.
+    ///
+    /// A true key tells the rows of each time apart with as few series as possible. A measurement does so only by
+    /// chance, and needs many more series. Hence, series cost half as much as rows that are not told apart.
+    fn cost(&self, series: &Groups) -> f64 {
+        let identified = series.split_by(&self.times).count;
+        (series.count as f64).ln() + 2.0 * (series.of_row.len() as f64 / identified as f64).ln()
+    }
+
+    /// Returns the candidates that lower the cost of a key, each with the new cost, best first.
+    fn extensions(&self, key: &[usize], candidates: &[usize]) -> Vec<(f64, usize)> {
+        let series = self.series(key);
+        let current = self.cost(&series);
+        let is_open = key.len() < KEY_COLUMNS_MAX && current > (series.count as f64).ln();
+        let costs = candidates
+            .iter()
+            .filter(|column| is_open && !key.contains(column))
+            .filter_map(|column| Some((self.cost(&series.split_by(self.columns[*column].as_ref()?)), *column)));
+        let mut costs: Vec<_> = costs.filter(|(cost, _)| *cost < current).collect();
+        costs.sort_by(|a, b| a.0.total_cmp(&b.0));
+        costs
+    }
+
+    /// Extends a key greedily, then drops the columns that later ones made unnecessary. Returns its cost too.
+    fn search_from(&self, first: usize, candidates: &[usize]) -> (f64, Vec<usize>) {
+        let mut key = vec![first];
+        while let Some((_, column)) = self.extensions(&key, candidates).first() {
+            key.push(*column);
+        }
+        let mut best = self.cost(&self.series(&key));
+        for column in key.clone() {
+            let others: Vec<usize> = key.iter().copied().filter(|other| *other != column).collect();
+            let cost = self.cost(&self.series(&others));
+            if cost <= best {
+                (best, key) = (cost, others);
+            }
+        }
+        (best, key)
+    }
+
     /// Returns few columns that, with the time, nearly identify a row.
     fn series_key(&self, targets: &[Target]) -> Vec<usize> {
         let rows = self.times.of_row.len();
-        let cardinality = |column: &usize| self.columns[*column].as_ref().map_or(0, |groups| groups.count);
+        let cardinality = |column: &usize| self.cardinality(*column);
         let is_discrete = |data_type: &DataType| data_type.is_integer() || *data_type == dictionary_type();
         let candidates = (0..targets.len()).filter(|column| is_discrete(&targets[*column].data_type));
         let candidates: Vec<usize> =
             candidates.filter(|column| (1..=rows / 2).contains(&cardinality(column))).collect();
 
-        // A true key divides the rows of each time with as few series as possible. A measurement divides them too, but
-        // only by chance, so it needs many more series. Hence, series cost half as much as rows that are not told apart.
-        let cost = |series: &Groups| {
-            let identified = series.split_by(&self.times).count;
-            (series.count as f64).ln() + 2.0 * (rows as f64 / identified as f64).ln()
-        };
-        let (mut key, mut series) = (Vec::new(), self.series(&[]));
-        let mut best = cost(&series);
-        while key.len() < KEY_COLUMNS_MAX && best > (series.count as f64).ln() {
-            let varying = candidates.iter().filter(|column| cardinality(column) > 1 && !key.contains(*column));
-            let costs =
-                varying.filter_map(|column| Some((cost(&series.split_by(self.columns[*column].as_ref()?)), *column)));
-            let Some((next, column)) = costs.min_by(|a, b| a.0.total_cmp(&b.0)).filter(|(next, _)| *next < best) else {
-                break;
-            };
-            key.push(column);
-            (best, series) = (next, self.series(&key));
-        }
-        // A later column may have made an earlier one unnecessary.
-        for column in key.clone() {
-            let others: Vec<usize> = key.iter().copied().filter(|other| *other != column).collect();
-            let fewer = self.series(&others);
-            if cost(&fewer) <= best {
-                (best, series, key) = (cost(&fewer), fewer, others);
-            }
-        }
+        let varying: Vec<usize> = candidates.iter().copied().filter(|column| cardinality(column) > 1).collect();
+        // The best single column can be a measurement with many values, so the search has several starts.
+        let starts = self.extensions(&[], &varying).into_iter().take(SEARCH_STARTS);
+        let found = starts.map(|(_, first)| self.search_from(first, &varying)).min_by(|a, b| a.0.total_cmp(&b.0));
+        let mut key = found.map(|(_, key)| key).unwrap_or_default();
+        let series = self.series(&key);
         let is_identifying = series.split_by(&self.times).count * 10 >= rows * 9;
         let is_dense = series.count * self.times.count <= rows * 4 && series.count * 2 <= rows;
         if !is_identifying || !is_dense {
