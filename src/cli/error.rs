@@ -59,6 +59,12 @@ impl CliError {
         CliError { causes, hint: hint_for(failure), ..CliError::new(exit, failure.message.clone()) }
     }
 
+    /// Converts the error of an import.
+    pub fn from_import(error: overlay_import::Error) -> CliError {
+        let exit = if error.is_usage() { Exit::USAGE } else { Exit::FAILED };
+        CliError { hint: error.hint, ..CliError::new(exit, error.message) }
+    }
+
     /// Adds a hint, usually a command to run.
     pub fn hint(mut self, hint: impl Into<String>) -> CliError {
         self.hint = Some(hint.into());
@@ -92,13 +98,6 @@ impl CliError {
         if let Some(trailer) = &self.trailer {
             eprintln!("{trailer}");
         }
-    }
-}
-
-impl From<overlay_import::Error> for CliError {
-    fn from(error: overlay_import::Error) -> CliError {
-        let exit = if error.is_usage() { Exit::USAGE } else { Exit::FAILED };
-        CliError { hint: error.hint, ..CliError::new(exit, error.message) }
     }
 }
 

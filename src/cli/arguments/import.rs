@@ -119,7 +119,8 @@ impl SpecArgs {
             None => ImportSpec::default(),
             Some(path) => ImportSpec::from_toml(&std::fs::read_to_string(path).map_err(|error| {
                 CliError::with_cause(Exit::USAGE, format!("cannot read {}", path.display()), &error)
-            })?)?,
+            })?)
+            .map_err(CliError::from_import)?,
         };
         spec.nulls.extend(self.nulls.iter().cloned());
         for (column, data_type) in &self.types {

@@ -48,7 +48,7 @@ pub async fn open(global: &GlobalArgs, query: &QueryKind, interrupt: &Interrupt)
     for file in &files {
         let staged = stage(std::slice::from_ref(file), Options::default(), interrupt).await?.map_err(|error| {
             let is_usage = error.is_usage();
-            let error = CliError::from(error);
+            let error = CliError::from_import(error);
             // The library's hints name flags that only `overlay import` has.
             if is_usage {
                 error.hint("load this file with `overlay import`, which has options to read it")

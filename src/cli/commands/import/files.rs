@@ -104,7 +104,8 @@ pub(super) async fn dry_run(
     let mut options = Options { dry_run: true, ..options_for(spec, entry, replace) };
     // A file that was imported before must still be read to describe it.
     options.existing.iter_mut().for_each(|table| table.sources.clear());
-    let Prepared { spec, report, .. } = stage(locations, options, interrupt).await??.prepared;
+    let Prepared { spec, report, .. } =
+        stage(locations, options, interrupt).await?.map_err(CliError::from_import)?.prepared;
     eprintln!("{report}");
     print!("{}", spec.to_toml());
     exit_for(&report)
@@ -132,7 +133,7 @@ impl Import<'_> {
             rejects_path: Some(self.rejects_path()),
             ..options_for(&self.spec, self.entry.as_ref(), replace)
         };
-        let staged = stage(locations, options, self.interrupt).await??;
+        let staged = stage(locations, options, self.interrupt).await?.map_err(CliError::from_import)?;
         eprintln!("{}", staged.prepared.report);
         let exit = exit_for(&staged.prepared.report)?;
         if staged.prepared.report.rows_accepted > 0 {

@@ -72,7 +72,7 @@ impl Watcher<'_, '_> {
             _ if self.is_airnow => Dataset::open(&self.locations[0]).map_err(|error| ingest_error(&error))?,
             _ => {
                 let lists = self.locations.iter().map(|location| list_files(location));
-                return Ok((lists.collect::<Result<Vec<_>, _>>()?.concat(), None));
+                return Ok((lists.collect::<Result<Vec<_>, _>>().map_err(CliError::from_import)?.concat(), None));
             }
         };
         self.is_airnow = true;
@@ -142,11 +142,11 @@ impl Watcher<'_, '_> {
             let options = Options { rejects_path, ..options_for(&import.spec, import.entry.as_ref(), replace) };
             let staged = match stage(&locations, options, import.interrupt).await? {
                 Ok(staged) => staged,
-                Err(error) if error.kind == ErrorKind::Storage => return Err(error.into()),
+                Err(error) if error.kind == ErrorKind::Storage => return Err(CliError::from_import(error)),
                 Err(error) => {
                     // The error of several files is printed when they are tried one by one.
                     if replace || files.len() == 1 {
-                        CliError::from(error).print();
+                        CliError::from_import(error).print();
                     }
                     return Ok(false);
                 }
