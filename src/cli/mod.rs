@@ -75,6 +75,7 @@ pub fn run() -> ExitCode {
         Command::Get(get) => commands::get::run(common, get),
         Command::Sql(sql) => commands::query::run_sql(common, sql),
         Command::Shell(shell) => commands::shell::run(common, &shell),
+        Command::Import(import) => commands::import::run(common, *import),
         Command::Metrics(metrics) => commands::metrics::run(common, &metrics),
         Command::Trace(trace) => commands::trace::run(common, &trace),
         Command::Check(check) => commands::check::run(common, &check),

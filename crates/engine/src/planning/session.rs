@@ -10,8 +10,8 @@ use datafusion::catalog::{
     CatalogProvider, CatalogProviderList, MemoryCatalogProvider, MemoryCatalogProviderList, MemorySchemaProvider,
     SchemaProvider, TableProvider,
 };
-use datafusion::common::Column;
 use datafusion::common::tree_node::TreeNode;
+use datafusion::common::{Column, TableReference};
 use datafusion::datasource::ViewTable;
 use datafusion::error::{DataFusionError, Result};
 use datafusion::execution::context::SQLOptions;
@@ -143,9 +143,9 @@ struct MetadataSchemas {
 /// The planner state that all sessions of a process share.
 pub struct Engine {
     /// The template for per-query sessions. It has the functions and rules but no tables.
-    state: SessionState,
+    pub(super) state: SessionState,
     task_context: Arc<TaskContext>,
-    extension: Extension,
+    pub(super) extension: Extension,
     fast_path: FastPathPlanner,
     plan_cache: PlanCache,
     /// The metadata schemas for the most recently used list of tables.
@@ -320,7 +320,7 @@ impl Engine {
                 let logical = match (query, statement) {
                     (Query::Table(query), _) => plan_table_query(&tables, query)?,
                     (Query::Sql(sql), Some(statement)) => {
-                        plan_sql(&state, &self.extension, &tables, sql, statement).await?
+                        plan_sql(&state, &self.extension, &tables.names(), sql, statement).await?
                     }
                     (Query::Sql(_), None) => {
                         return Err(PlanError::Failed("SQL query has no parsed statement".to_owned()));
@@ -405,16 +405,16 @@ impl Engine {
 }
 
 /// Builds and validates the logical plan of a parsed statement. `sql` is used only in error messages.
-async fn plan_sql(
+pub(super) async fn plan_sql(
     session: &SessionState,
     extension: &Extension,
-    tables: &QueryTables,
+    table_names: &[String],
     sql: &str,
     statement: Statement,
 ) -> Result<LogicalPlan, PlanError> {
     let planned = session.statement_to_plan(statement).await;
     let logical = planned.map_err(|error| {
-        match StatementError::from_planner_error(error.find_root(), &tables.names(), extension) {
+        match StatementError::from_planner_error(error.find_root(), table_names, extension) {
             Some(statement_error) => PlanError::Invalid(statement_error.with_excerpt(sql)),
             None => error.into(),
         }
@@ -446,7 +446,7 @@ fn with_plain_strings(entry: &QueryTable) -> Result<LogicalPlan> {
             false => cast(column, plain.data_type().clone()).alias(plain.name()),
         }
     });
-    LogicalPlanBuilder::scan(&*entry.name, entry.source(), None)?.project(columns)?.build()
+    LogicalPlanBuilder::scan(TableReference::bare(&*entry.name), entry.source(), None)?.project(columns)?.build()
 }
 
 /// Returns whether to use this physical optimizer rule of DataFusion.
