@@ -119,7 +119,7 @@ fn cancelled_or_dry_import_leaves_no_files() {
     let cancel = Arc::clone(&cancelled.cancel);
     cancelled.progress = Some(Arc::new(move |progress: Progress| {
         phases.lock().push(progress.phase);
-        cancel.store(progress.phase == Phase::Converting, Ordering::Relaxed);
+        cancel.fetch_or(progress.phase == Phase::Converting, Ordering::Relaxed);
     }));
     assert_eq!(failure(text, &cancelled).kind, ErrorKind::Cancelled);
     assert_eq!(seen.lock().first(), Some(&Phase::Reading));
