@@ -2,6 +2,9 @@
 //!
 //! Every batch that this module returns has *canonical* dictionaries: sorted bytewise, without duplicate or unused
 //! values. A partition's file therefore depends only on its rows, and comparing two keys compares their strings.
+//!
+//! Sorted rows also have canonical floats: zero and NaN have no sign. Arrow compares floats by their bits, so it would
+//! otherwise distinguish the two zeros, and order a negative NaN below all numbers.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -11,7 +14,7 @@ use arrow::array::{
     new_null_array,
 };
 use arrow::compute::{SortOptions, concat, take_record_batch};
-use arrow::datatypes::{DataType, Int32Type};
+use arrow::datatypes::{ArrowNativeTypeOp, ArrowPrimitiveType, DataType, Float32Type, Float64Type, Int32Type};
 use arrow::error::ArrowError;
 use arrow::row::{RowConverter, SortField};
 use overlay_columnar::ordered;
@@ -24,7 +27,8 @@ use overlay_core::lengths::to_u32;
 /// # Errors
 /// Fails if a batch does not have the leading columns of `schema`.
 pub fn sort_rows(schema: &TableSchema, batches: &[RecordBatch]) -> Result<RecordBatch, ArrowError> {
-    let rows = concat_rows(schema, batches)?;
+    let columns = concat_rows(schema, batches)?.columns().iter().map(canonical_floats).collect();
+    let rows = RecordBatch::try_new(Arc::clone(schema.arrow()), columns)?;
     let columns = schema.sort_columns();
     if columns.is_empty() {
         return Ok(rows);
@@ -36,6 +40,21 @@ pub fn sort_rows(schema: &TableSchema, batches: &[RecordBatch]) -> Result<Record
     let last_rows = UInt32Array::from_iter_values(order.groups().filter_map(|group| group.last().copied()));
     // The dropped rows may have been the only ones with some string.
     concat_rows(schema, &[take_record_batch(&rows, &last_rows)?])
+}
+
+/// Removes the sign of zeros, and the sign and payload of NaNs. Returns a column of another type unchanged.
+fn canonical_floats(column: &ArrayRef) -> ArrayRef {
+    fn canonical<T: ArrowPrimitiveType>(column: &ArrayRef, nan: T::Native) -> ArrayRef {
+        let floats = column.as_primitive::<T>();
+        // Only NaN is unordered, and adding 0.0 changes nothing but -0.0.
+        let is_nan = |value: T::Native| value.partial_cmp(&value).is_none();
+        Arc::new(floats.unary::<_, T>(|value| if is_nan(value) { nan } else { value.add_wrapping(T::Native::ZERO) }))
+    }
+    match column.data_type() {
+        DataType::Float32 => canonical::<Float32Type>(column, f32::NAN),
+        DataType::Float64 => canonical::<Float64Type>(column, f64::NAN),
+        _ => Arc::clone(column),
+    }
 }
 
 /// Concatenates batches. Columns that a batch lacks at the end of `schema` are null in its rows.
@@ -177,7 +196,7 @@ fn pack_keys(columns: &[ArrayRef], rows: usize) -> Option<Vec<u128>> {
 mod tests {
     use std::collections::BTreeMap;
 
-    use arrow::array::Int64Array;
+    use arrow::array::{Float64Array, Int64Array};
     use arrow::compute::cast;
     use arrow::datatypes::Int64Type;
     use overlay_core::table::{ColumnDef, ColumnRole, TableDefinition, dictionary_type};
@@ -192,6 +211,19 @@ mod tests {
         let canonical = canonical.as_dictionary::<Int32Type>();
         assert_eq!(canonical.keys(), &Int32Array::from(vec![Some(1), Some(0), None, Some(1)]));
         assert_eq!(canonical.values().as_string(), &StringArray::from(vec!["a", "b"]));
+    }
+
+    #[test]
+    fn zero_and_nan_lose_their_sign() {
+        for data_type in [DataType::Float32, DataType::Float64] {
+            let columns = vec![ColumnDef::new("x", data_type.clone(), ColumnRole::Field)];
+            let schema = TableSchema::new(TableDefinition { columns, ..Default::default() }).unwrap();
+            let rows = |values: [f64; 3]| {
+                let values = cast(&Float64Array::from(values.to_vec()), &data_type).unwrap();
+                RecordBatch::try_new(Arc::clone(schema.arrow()), vec![values]).unwrap()
+            };
+            assert_eq!(sort_rows(&schema, &[rows([-0.0, -f64::NAN, -1.5])]).unwrap(), rows([0.0, f64::NAN, -1.5]));
+        }
     }
 
     /// A dictionary key is sorted as packed integers, and a plain string key in the row format.

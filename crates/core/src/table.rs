@@ -56,7 +56,7 @@ pub struct TableDefinition {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ColumnDef {
     pub name: String,
-    /// Strings are [`dictionary_type`] if they repeat, and `Utf8` otherwise.
+    /// Strings are [`dictionary_type`] if they repeat, and `Utf8` otherwise. A timestamp has the zone `UTC` or none.
     #[serde(rename = "type", serialize_with = "serialize_type", deserialize_with = "deserialize_type")]
     pub data_type: DataType,
     pub nullable: bool,
@@ -262,6 +262,8 @@ impl ColumnDef {
         let data_type = &self.data_type;
         let is_storable = match data_type {
             DataType::Dictionary(..) => *data_type == dictionary_type(),
+            // Arrow's kernels would use another zone in place of the session's.
+            DataType::Timestamp(_, Some(zone)) => &**zone == "UTC",
             DataType::Null | DataType::LargeUtf8 | DataType::Utf8View | DataType::RunEndEncoded(..) => false,
             // A type that does not survive serialization, such as one with field metadata, would differ between nodes.
             _ => parse_type(&data_type.to_string()).as_ref() == Ok(data_type),
@@ -408,6 +410,7 @@ mod tests {
             changed(|table| table.columns.push(field("aqi"))),
             changed(|table| table.granularity = None),
             changed(|table| table.columns[2].nullable = true),
+            changed(|table| table.columns[2].data_type = parse_type(r#"Timestamp(s, "+02:00")"#).unwrap()),
             changed(|table| table.series_key.push(13)),
             changed(|table| table.count_index = Some((4, 4))),
             changed(|table| table.columns[0].description = "x".repeat(JSON_BYTES_MAX)),
