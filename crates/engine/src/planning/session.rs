@@ -58,6 +58,7 @@ use crate::message::ScanPath;
 use crate::planning::sql::bounded_rules::{bounded_rules, with_cancellation};
 use crate::planning::sql::decimals::DecimalOperators;
 use crate::planning::sql::join_using::MergedColumnPlanner;
+use crate::planning::sql::number_types::WideOperands;
 use crate::planning::sql::semi_joins::DeduplicateSemiJoins;
 use crate::planning::sql::signed_results::SignedResults;
 use crate::planning::sql::times::TimePlanner;
@@ -538,6 +539,7 @@ fn session_state(runtime: Arc<RuntimeEnv>, target_partitions: usize, exchange: &
         Arc::new(IntervalMultiplyPlanner),
         Arc::new(TimePlanner),
         Arc::new(SignedResults),
+        Arc::new(WideOperands),
         Arc::new(DecimalOperators),
     ];
     state.expr_planners().get_or_insert_default().splice(0..0, planners);

@@ -10,7 +10,9 @@ use arrow::array::{
 };
 use arrow::buffer::{NullBuffer, OffsetBuffer};
 use arrow::compute::{CastOptions, cast_with_options};
-use arrow::datatypes::{DataType, Float64Type, Int64Type, IntervalMonthDayNanoType};
+use arrow::datatypes::{
+    DataType, Float64Type, Int64Type, IntervalMonthDayNanoType, TimestampMicrosecondType, TimestampNanosecondType,
+};
 use datafusion::common::{DataFusionError, Result, exec_err, internal_err, plan_datafusion_err};
 use overlay_columnar::interval_text::interval_text;
 
@@ -138,7 +140,14 @@ pub fn to_timestamp(args: &[ArrayRef], result: &DataType) -> Result<ArrayRef> {
 
 /// `in_microseconds(time)`.
 pub fn in_microseconds(args: &[ArrayRef], result: &DataType) -> Result<ArrayRef> {
-    checked_cast(&args[0], result)
+    match args[0].as_primitive_opt::<TimestampNanosecondType>() {
+        // Arrow's cast would round a time before 1970 up, possibly into the next day.
+        Some(nanos) => {
+            let micros = nanos.unary::<_, TimestampMicrosecondType>(|nanos| nanos.div_euclid(1000));
+            Ok(Arc::new(micros.with_data_type(result.clone())))
+        }
+        None => checked_cast(&args[0], result),
+    }
 }
 
 /// `parse_timestamp(string, is_strict [, zone])`. Unless `is_strict` is set, an invalid string yields NULL.
@@ -280,7 +289,8 @@ fn micros_or_integers(values: &ArrayRef) -> Result<ArgumentValues<i64>> {
 }
 
 fn read_micros(times: &ArrayRef) -> Result<ArgumentValues<i64>> {
-    let micros = checked_cast(&checked_cast(times, &in_micros(times.data_type()))?, &DataType::Int64)?;
+    let micros = in_microseconds(std::slice::from_ref(times), &in_micros(times.data_type()))?;
+    let micros = checked_cast(&micros, &DataType::Int64)?;
     micros.as_primitive::<Int64Type>().iter().map(|time| time.map(|time| check_range(Some(time))).transpose()).collect()
 }
 

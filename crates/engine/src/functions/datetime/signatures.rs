@@ -135,7 +135,7 @@ pub fn date_trunc(types: &[DataType]) -> CallTypes {
 pub fn date_bin(types: &[DataType]) -> CallTypes {
     let ([width, value] | [width, value, _]) = types else { return None };
     let result = common_time(value, types.last()?)?;
-    // Preserve the input type if possible, because timestamps in seconds are evaluated once per distinct value.
+    // Preserve the input type if possible, because a column of timestamps is evaluated once per distinct value.
     let keeps_type = matches!(value, Timestamp(..)) && is_instant(value) == is_instant(&result);
     let args = [coerce_interval(width)?, if keeps_type { value.clone() } else { result.clone() }, result.clone()];
     Some((args[..types.len()].to_vec(), result))

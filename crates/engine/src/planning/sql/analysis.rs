@@ -21,8 +21,8 @@ use super::volatile_calls::VolatileCalls;
 use super::{
     aggregate_filters, aggregate_macros, aggregate_order, aggregate_subqueries, boolean_tests, cast_equalities,
     common_types, correlated_keys, decimals, in_lists, in_subqueries, integers, intervals, join_using, limits,
-    multiset_operations, negative_zero, nowcasts, outer_types, range_frames, rounded_casts, running_extrema,
-    session_time, sliding_windows, string_arguments, times, windows,
+    multiset_operations, negative_zero, nowcasts, number_types, outer_types, range_frames, rounded_casts,
+    running_extrema, session_time, sliding_windows, string_arguments, times, windows,
 };
 use crate::functions::string_limits;
 
@@ -48,6 +48,7 @@ const BEFORE_COERCION: RewritePass = RewritePass {
     ],
     top_down: &[common_types::rewrite_list, in_lists::rewrite, boolean_tests::rewrite],
     bottom_up: &[
+        number_types::rewrite,
         common_types::rewrite,
         range_frames::rewrite,
         intervals::rewrite_windows,

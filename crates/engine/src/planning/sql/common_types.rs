@@ -185,6 +185,13 @@ fn unify<'a>(operands: impl IntoIterator<Item = &'a mut Expr>, columns: &DFSchem
         typed.partition(|(data_type, operand)| data_type.is_string() && matches!(operand, Expr::Literal(..)));
     let types = || typed_operands.iter().map(|(data_type, _)| data_type);
     check_no_mixed_strings(types())?;
+    if needs_doubles(&typed_operands) {
+        let others = typed_operands.into_iter().filter(|(data_type, _)| *data_type != DataType::Float64);
+        return Ok(literals
+            .into_iter()
+            .chain(others)
+            .fold(false, |_, (_, operand)| cast_operand(operand, DataType::Float64)));
+    }
     let target = match common_type(types()) {
         Some(time @ DataType::Timestamp(..)) if !literals.is_empty() => in_micros(&time),
         Some(time) => time,
@@ -198,6 +205,16 @@ fn unify<'a>(operands: impl IntoIterator<Item = &'a mut Expr>, columns: &DFSchem
     let times =
         typed_operands.into_iter().filter(|(data_type, _)| *data_type != target && common_type([data_type]).is_some());
     Ok(literals.into_iter().chain(times).fold(false, |_, (_, operand)| cast_operand(operand, target.clone())))
+}
+
+/// Returns whether the operands are different kinds of numbers, of which one is a float other than a literal. DataFusion
+/// would convert that to a decimal, which fails for large values and NaN, or the integers to 32-bit floats.
+fn needs_doubles(operands: &[(DataType, &mut Expr)]) -> bool {
+    let has = |test: fn(&DataType) -> bool| operands.iter().any(|(data_type, _)| test(data_type));
+    let has_float =
+        operands.iter().any(|(data_type, operand)| data_type.is_floating() && operand.as_literal().is_none());
+    let is_lossy = has(DataType::is_decimal) || has(DataType::is_integer) && has(|other| *other == DataType::Float32);
+    has_float && is_lossy && !has(|other| !other.is_numeric() && !other.is_null())
 }
 
 /// Unifies the value and default of `lag` or `lead`. DataFusion would cast the default to the value's type even if that

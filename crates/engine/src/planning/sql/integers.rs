@@ -1,6 +1,6 @@
 //! Makes integer arithmetic either exact or an error.
 //!
-//! Columns have 8 and 16 bits, and DataFusion 55 computes in the operand type and wraps on overflow (datafusion#17539,
+//! Columns may have as few as 8 bits, and DataFusion 55 computes in the operand type and wraps on overflow (datafusion#17539,
 //! #21318), so `aqi * aqi` is negative for 200. Operands are therefore widened to 64 bits. If the column types and
 //! constants prove that the result fits, DataFusion's operator is used. Otherwise, a [`CheckedOperator`] fails on
 //! overflow. Likewise, sums use DataFusion's function for small values and [`exact_sum`] for large ones.
@@ -94,6 +94,11 @@ fn rewrite_sum(function: &mut Arc<AggregateUDF>, args: &mut [Expr], columns: &DF
     let sum_type = match value.get_type(columns)? {
         DataType::Decimal128(digits, scale) if digits > SUMMAND_DIGITS_MAX => DataType::Decimal256(digits, scale),
         integer if integer.is_integer() && magnitude_bound(value, columns)? > SUMMAND_MAX => SUMMED_TYPE,
+        // The sum of any unsigned integers would be a `UInt64`.
+        DataType::UInt64 => {
+            *value = cast(std::mem::take(value), DataType::Int64);
+            return Ok(true);
+        }
         _ => return Ok(false),
     };
     *function = exact_sum();

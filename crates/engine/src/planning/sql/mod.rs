@@ -23,6 +23,7 @@
 //!
 //! Rewrites of the logical plan:
 //! - [`integers`] makes integer arithmetic exact, using [`checked_arithmetic`] and `exact_sum`;
+//! - [`number_types`] widens 32-bit floats and unsigned integers;
 //! - [`times`] and [`common_types`] choose PostgreSQL's types, and [`session_time`] applies the session time zone;
 //! - [`range_frames`] parses temporal frame offsets, and [`interval_multiply`] multiplies intervals;
 //! - [`string_arguments`] decodes dictionaries for functions that do not accept them;
@@ -86,6 +87,7 @@ pub mod multiset_operations;
 pub mod named_windows;
 pub mod negative_zero;
 pub mod nowcasts;
+pub mod number_types;
 pub mod ordered_sets;
 pub mod outer_types;
 pub mod output_names;

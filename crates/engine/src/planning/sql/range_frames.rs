@@ -40,6 +40,7 @@ pub fn rewrite(mut expr: Expr, columns: &DFSchema) -> Result<Transformed<Expr>> 
         needs_finer_key |= match key_type {
             Date32 | Date64 => interval.nanoseconds != 0,
             Timestamp(TimeUnit::Second, _) => interval.nanoseconds % 1_000_000_000 != 0,
+            Timestamp(TimeUnit::Millisecond, _) => interval.nanoseconds % 1_000_000 != 0,
             _ => false,
         };
         *offset = match key_type {

@@ -91,6 +91,10 @@ impl SessionTime<'_> {
             {
                 call("to_text", vec![value.clone()])?
             }
+            // The first cast finds the shortest digits that identify the 32-bit float.
+            (DataType::Float32, string) if is_string(string) => {
+                call("to_text", vec![cast(cast(value.clone(), DataType::Utf8), DataType::Float64)])?
+            }
             (Timestamp(_, Some(_)), Date32 | Date64 | Time32(_) | Time64(_)) => self.to_wall_clock(value.clone())?,
             (Date32 | Date64, Timestamp(_, Some(_))) => self.to_instant(cast(value.clone(), TIMESTAMP))?,
             (Timestamp(..), Timestamp(unit, _)) => {
@@ -130,6 +134,8 @@ impl SessionTime<'_> {
         let step = match unit {
             // A widening cast is unsafe: DataFusion 55 removes it from a comparison by truncating the other operand.
             _ if source_unit < unit => return call("in_microseconds", vec![time]),
+            // Arrow's cast rounds toward 1970, and time ranges cannot be derived from it.
+            TimeUnit::Microsecond if source_unit > unit => return call("in_microseconds", vec![time]),
             TimeUnit::Second if source_unit > unit => SECOND,
             TimeUnit::Millisecond if source_unit > unit => 1000,
             _ => return Ok(time),

@@ -3,7 +3,7 @@
 //! - `TIMESTAMP` and `TIMESTAMPTZ` have microsecond precision, as in PostgreSQL. DataFusion's nanosecond timestamps
 //!   overflow in 2262.
 //! - A date is promoted to a timestamp before an interval is added. DataFusion 55 keeps the date and drops the hours
-//!   (datafusion#19527). Likewise, a timestamp in seconds is promoted if the interval may have a fraction of a second.
+//!   (datafusion#19527). Likewise, a coarser timestamp is promoted if the interval may have a fraction of a second.
 //! - The difference of two dates is a number of days, but DataFusion 55 computes its bounds as a duration and then
 //!   fails to compare them. The difference is therefore hidden from the optimizer.
 
@@ -98,8 +98,8 @@ fn promote_for_interval(expr: Expr, addend: &Expr, columns: &DFSchema) -> Result
     let is_whole_seconds = matches!(addend, Expr::Literal(ScalarValue::IntervalMonthDayNano(Some(interval)), _)
         if interval.nanoseconds % NANOS_PER_SECOND == 0);
     match expr_type {
-        DataType::Timestamp(TimeUnit::Second, _) if is_whole_seconds => Ok(expr),
-        DataType::Date32 | DataType::Date64 | DataType::Timestamp(TimeUnit::Second, _) => {
+        DataType::Timestamp(TimeUnit::Second | TimeUnit::Millisecond, _) if is_whole_seconds => Ok(expr),
+        DataType::Date32 | DataType::Date64 | DataType::Timestamp(TimeUnit::Second | TimeUnit::Millisecond, _) => {
             call("in_microseconds", vec![expr])
         }
         _ => Ok(expr),
