@@ -1,9 +1,10 @@
 """Runs SQL in a reference database over a table `observations` loaded from a CSV file.
 
-    ask_oracle.py postgresql|duckdb|duckdb-without-zones ROWS.csv
+    ask_oracle.py postgresql|duckdb|duckdb-without-zones
 
-Each input line is a JSON array of a session time zone and a statement. Each output line is a JSON array of rows, or a
-string with the error. The column `utc` is a TIMESTAMPTZ, except in `duckdb-without-zones`, where it is a TIMESTAMP.
+Each input line is a JSON array of a session time zone and a statement, or an object that replaces the table: `columns`
+is its column list in SQL, and `rows` is the path of the file. Each output line is a JSON array of rows, or a string with
+the error. In `duckdb-without-zones`, every TIMESTAMPTZ column is a TIMESTAMP.
 PostgreSQL needs Debian's package `postgresql` and the Python package `psycopg`. DuckDB needs `duckdb` and `pytz`.
 """
 import contextlib
@@ -20,10 +21,6 @@ import sys
 import tempfile
 from pathlib import Path
 
-# Use wide integers, as Overlay's expressions do; a narrow type would overflow.
-COLUMNS = """latitude DOUBLE PRECISION, longitude DOUBLE PRECISION, utc TIMESTAMPTZ, parameter TEXT,
-    concentration DOUBLE PRECISION, unit TEXT, raw_concentration DOUBLE PRECISION, aqi BIGINT, category BIGINT,
-    site_name TEXT, agency TEXT, aqs_id TEXT, full_aqs_id TEXT"""
 # DuckDB treats a SIMILAR TO pattern as a regular expression over the whole string. Standard SQL uses the wildcards of
 # LIKE, and a dot is a literal character.
 WILDCARDS = {"%": ".*", "_": ".", ".": r"\."}
@@ -100,10 +97,17 @@ def to_json(value):
     return value
 
 
-def serve(connection, error_type, translate):
+def serve(connection, error_type, translate, load):
     session_zone = "UTC"
     for line in sys.stdin:
-        zone, sql = json.loads(line)
+        request = json.loads(line)
+        if isinstance(request, dict):
+            session_zone = "UTC"
+            connection.execute("SET TimeZone = 'UTC'; DROP TABLE IF EXISTS observations")
+            load(**request)
+            print("[]", flush=True)
+            continue
+        zone, sql = request
         if zone != session_zone:
             connection.execute(f"SET TimeZone = '{zone}'")
             session_zone = zone
@@ -114,36 +118,40 @@ def serve(connection, error_type, translate):
         print(json.dumps(response), flush=True)
 
 
-def serve_postgresql(rows):
+def serve_postgresql():
     import psycopg
 
-    with temporary_postgresql() as connection:
-        connection.execute(f"CREATE TABLE observations ({COLUMNS})")
+    def load(columns, rows):
+        connection.execute(f"CREATE TABLE observations ({columns})")
         with connection.cursor().copy(r"COPY observations FROM STDIN (FORMAT csv, HEADER, NULL '\N')") as copy:
             copy.write(Path(rows).read_bytes())
         connection.execute("ANALYZE observations")
-        serve(connection, psycopg.Error, lambda sql: sql)
+
+    with temporary_postgresql() as connection:
+        serve(connection, psycopg.Error, lambda sql: sql, load)
 
 
-def serve_duckdb(rows, columns):
+def serve_duckdb(instant_type):
     import duckdb
 
+    def load(columns, rows):
+        connection.execute(f"CREATE TABLE observations ({columns.replace('TIMESTAMPTZ', instant_type)})")
+        form = "HEADER, DELIMITER ',', QUOTE '\"', ESCAPE '\"', NULLSTR '\\N'"
+        connection.execute(f"COPY observations FROM '{rows}' ({form})")
+
     connection = duckdb.connect()
-    connection.execute("SET threads = 1; SET TimeZone = 'UTC'")
-    connection.execute(f"CREATE TABLE observations ({columns})")
-    form = "HEADER, DELIMITER ',', QUOTE '\"', ESCAPE '\"', NULLSTR '\\N'"
-    connection.execute(f"COPY observations FROM '{rows}' ({form})")
-    serve(connection, duckdb.Error, for_duckdb)
+    connection.execute("SET threads = 1")
+    serve(connection, duckdb.Error, for_duckdb, load)
 
 
 def main():
     # Exiting through an exception stops the server.
     signal.signal(signal.SIGTERM, lambda *_: sys.exit(1))
-    system, rows = sys.argv[1:]
+    [system] = sys.argv[1:]
     if system == "postgresql":
-        serve_postgresql(rows)
+        serve_postgresql()
     else:
-        serve_duckdb(rows, COLUMNS if system == "duckdb" else COLUMNS.replace("TIMESTAMPTZ", "TIMESTAMP"))
+        serve_duckdb("TIMESTAMPTZ" if system == "duckdb" else "TIMESTAMP")
 
 
 if __name__ == "__main__":

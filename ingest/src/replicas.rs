@@ -115,7 +115,17 @@ impl PartitionReplica {
     /// # Errors
     /// [`Error::InvalidRows`] if the rows are not in one time range; [`Error::DayTooLarge`] if they are too large.
     pub fn from_rows(schema: &TableSchema, rows: &RecordBatch, origin: u128) -> Result<PartitionReplica, Error> {
-        let (stats, layout) = (batch_stats(schema, rows), Layout::default());
+        PartitionReplica::from_rows_with_layout(schema, rows, origin, Layout::default())
+    }
+
+    /// Like [`PartitionReplica::from_rows`], with zones of another size.
+    pub fn from_rows_with_layout(
+        schema: &TableSchema,
+        rows: &RecordBatch,
+        origin: u128,
+        layout: Layout,
+    ) -> Result<PartitionReplica, Error> {
+        let stats = batch_stats(schema, rows);
         let (date, csv_bytes) = (start_date(schema, &stats)?, text_bytes(rows));
         if csv_bytes > DAY_BYTES_MAX {
             return Err(Error::DayTooLarge { date, bytes: csv_bytes, limit: DAY_BYTES_MAX });

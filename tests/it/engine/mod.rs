@@ -2,10 +2,12 @@
 //!
 //! - `exactly_once`: every row is delivered once despite faults.
 //! - `holder_policy`: scanning nodes enforce the allow-list.
+//! - `random_schemas`: the fast paths cover every type, and are correct for any schema.
 //! - `scan_paths`: all scan paths return the same rows.
 //! - `stages`: pushed-down aggregates and top-k match DataFusion.
 
 pub mod exactly_once;
 pub mod holder_policy;
+pub mod random_schemas;
 pub mod scan_paths;
 pub mod stages;

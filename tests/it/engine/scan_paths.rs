@@ -7,7 +7,6 @@ use std::time::Duration;
 
 use arrow::array::{Array, AsArray, Float64Array, RecordBatch};
 use arrow::datatypes::Float64Type;
-use arrow::util::display::{ArrayFormatter, FormatOptions};
 use fastrand::Rng;
 use futures::StreamExt;
 use overlay::leader::coverage_check::verify;
@@ -36,6 +35,7 @@ use overlay_scheduler::cancellation::CancelToken;
 use overlay_scheduler::executor::InlinePool;
 
 use crate::support::random_cluster::FixedClusterView;
+use crate::support::stored_table::format_rows;
 
 const LAYOUT: Layout = Layout { zone_rows: 64 };
 const HOUR: Duration = Duration::from_secs(3600);
@@ -46,7 +46,7 @@ pub(crate) struct SingleNodeFixture {
     pub cluster_view: Arc<dyn ClusterStateSource>,
     pub engine: Engine,
     pub time_zone: TimeZone,
-    partitions: Arc<Vec<PinnedPartition>>,
+    table: PinnedTable,
 }
 
 /// Returns a scan relay that computes on the caller's thread, with a stopped clock.
@@ -169,6 +169,11 @@ impl SingleNodeFixture {
     }
 
     pub(crate) fn from_store(store: Arc<Store>, partitions: Vec<PinnedPartition>) -> SingleNodeFixture {
+        let table = PinnedTable::new("observations", overlay_core::observations::table(), partitions, []);
+        SingleNodeFixture::from_table(store, table)
+    }
+
+    pub(crate) fn from_table(store: Arc<Store>, table: PinnedTable) -> SingleNodeFixture {
         let engine = engine();
         let relay = relay("alone".into(), store, Arc::new(PeerLinks::default()), &engine);
         SingleNodeFixture {
@@ -176,7 +181,7 @@ impl SingleNodeFixture {
             relay,
             engine,
             time_zone: TimeZone::UTC,
-            partitions: Arc::new(partitions),
+            table,
         }
     }
 
@@ -187,7 +192,7 @@ impl SingleNodeFixture {
             cluster_view: Arc::clone(&self.cluster_view),
             engine,
             time_zone: self.time_zone,
-            partitions: Arc::clone(&self.partitions),
+            table: self.table.clone(),
         }
     }
 
@@ -203,17 +208,7 @@ impl SingleNodeFixture {
         scan_path: ScanPath,
     ) -> Result<(Vec<String>, Vec<LeafReport>), String> {
         let (batches, reports) = self.batches(sql, scan_path).await?;
-        let mut rows = Vec::new();
-        for batch in batches {
-            let options = FormatOptions::default().with_null("null");
-            let columns: Vec<ArrayFormatter> = batch
-                .columns()
-                .iter()
-                .map(|column| ArrayFormatter::try_new(column.as_ref(), &options).expect("the column type is printable"))
-                .collect();
-            let row = |row| columns.iter().map(|column| column.value(row).to_string()).collect::<Vec<_>>().join("|");
-            rows.extend((0..batch.num_rows()).map(row));
-        }
+        let mut rows: Vec<String> = batches.iter().flat_map(format_rows).collect();
         rows.sort();
         Ok((rows, reports))
     }
@@ -227,13 +222,7 @@ impl SingleNodeFixture {
             leader: NodeInstance { id: self.relay.node_id.clone(), incarnation: 1 },
             relay: Arc::clone(&self.relay),
             cluster: Arc::clone(&self.cluster_view),
-            tables: vec![PinnedTable::new(
-                "observations",
-                overlay_core::observations::table(),
-                self.partitions.to_vec(),
-                [],
-            )]
-            .into(),
+            tables: vec![self.table.clone()].into(),
             forwarding: Arc::from((forwarding::STRATEGIES[0].make)()),
             asynchronous: false,
             rotation: 0,

@@ -174,6 +174,7 @@ pub fn check_identity(choices: &mut Choices, engine: &EngineUnderTest) -> Verdic
     let identity = sum_identity(choices);
     let mut counts = Vec::new();
     for sql in [&identity.total].into_iter().chain(&identity.parts) {
+        let sql = &choices.names.translate(sql);
         match engine.query(sql) {
             Ok(result) => counts.push(result.number()),
             Err(error) => return unexpected_error(sql, error),

@@ -4,6 +4,8 @@
 
 use fastrand::Rng;
 
+use super::scope::ColumnNames;
+
 /// A source of random or replayed choices that records each one.
 pub struct Choices {
     replayed: Vec<u32>,
@@ -16,6 +18,8 @@ pub struct Choices {
     /// Whether to generate PostgreSQL's grammar, including time zones. Otherwise only syntax that both DuckDB and
     /// Overlay accept is generated.
     pub is_postgresql: bool,
+    /// The names of the columns in the table that is queried.
+    pub names: ColumnNames,
 }
 
 impl Choices {
@@ -31,6 +35,7 @@ impl Choices {
             parts: Vec::new(),
             alias_count: 0,
             is_postgresql: false,
+            names: ColumnNames::default(),
         }
     }
 

@@ -1,19 +1,27 @@
 //! The test data. It is small, so that a query takes milliseconds, and rich in edge cases: NULL, zero, the limits of
-//! narrow types, and nearly identical strings.
+//! narrow types, and nearly identical strings. [`random_table`] derives tables of other schemas from it.
 
 use std::collections::BTreeSet;
 use std::fmt::Write;
+use std::rc::Rc;
 use std::sync::Arc;
 
 use arrow::array::{
-    Array, ArrayRef, DictionaryArray, Float64Array, Int8Array, Int16Array, Int32Array, RecordBatch, StringArray,
-    TimestampSecondArray,
+    Array, ArrayRef, DictionaryArray, Float64Array, Int8Array, Int16Array, Int32Array, IntervalMonthDayNanoArray,
+    RecordBatch, StringArray, TimestampSecondArray,
 };
-use arrow::datatypes::Int32Type;
+use arrow::compute::kernels::numeric::add;
+use arrow::compute::{cast, concat_batches};
+use arrow::datatypes::{DataType, Int32Type, IntervalMonthDayNano, TimeUnit};
 use arrow::util::display::{ArrayFormatter, FormatOptions};
 use fastrand::Rng;
 use overlay_core::{Date, PartitionId};
 use overlay_ingest::{Partition, batch_stats, observations};
+
+use super::scope::{ColumnNames, EXTRA_COLUMNS, Kind, OBSERVATION_COLUMNS};
+use crate::support::random_table::TableDraft;
+use crate::support::random_values::{ValueRange, covered_type, is_string};
+use crate::support::stored_table::{StoredTable, format_rows};
 
 const SEED: u64 = 2020;
 const ZONE_ROWS: usize = 64;
@@ -39,7 +47,7 @@ struct Row {
 }
 
 /// Returns four days of about 100 rows around the end of a month, in ingestion order.
-pub fn days() -> Vec<Partition> {
+pub fn days() -> StoredTable {
     let dates = [(8, 30), (8, 31), (9, 1), (9, 2)];
     partitions(&dates, &HOURS.map(|hour| hour * 60), ZONE_ROWS, |rng, _| rng.u8(..3) > 0)
 }
@@ -47,7 +55,7 @@ pub fn days() -> Vec<Partition> {
 /// Returns eight days of about 50 rows each around the daylight-saving transitions of 2020: two in the United States,
 /// one on Lord Howe Island and one in Europe. The PM2.5 series of the first site has a row at every hour and at the
 /// [`HALF_HOURS`]; the other series are sparse.
-pub fn transition_days() -> Vec<Partition> {
+pub fn transition_days() -> StoredTable {
     let dates = [(3, 7), (3, 8), (3, 9), (10, 3), (10, 25), (10, 31), (11, 1), (11, 2)];
     let minutes: Vec<i64> =
         (0..24 * 60).step_by(30).filter(|minute| minute % 60 == 0 || HALF_HOURS.contains(&(minute / 60))).collect();
@@ -55,8 +63,73 @@ pub fn transition_days() -> Vec<Partition> {
     partitions(&dates, &minutes, ZONE_ROWS / 2, is_kept)
 }
 
+/// Generates a table with a random schema. It has a column of a random type for each one that generators name.
+///
+/// Statements rely on the time and the series to identify a row, so these come from `observations`. All other values
+/// are random.
+pub fn random_table(observations: &StoredTable, seed: u64) -> (StoredTable, ColumnNames) {
+    const KEYS: [&str; 3] = ["parameter", "full_aqs_id", "aqs_id"];
+    let mut rng = Rng::with_seed(seed);
+    let rows = concat_batches(observations.schema.arrow(), &observations.original_rows).unwrap();
+    let retyped = |rng: &mut Rng, name, kind| cast(&rows[name], &random_type(rng, kind)).unwrap();
+    let mut time = retyped(&mut rng, "utc", Kind::Time);
+    if !matches!(time.data_type(), DataType::Timestamp(TimeUnit::Second, _)) {
+        let fraction = |_| IntervalMonthDayNano::new(0, 0, if rng.u8(..4) == 0 { 500_000_000 } else { 0 });
+        time = add(&time, &IntervalMonthDayNanoArray::from_iter_values((0..time.len()).map(fraction))).unwrap();
+    }
+    let keys = KEYS.map(|name| retyped(&mut rng, name, Kind::Text));
+    let labels = format_rows(&rows.project(&KEYS.map(|name| rows.schema().index_of(name).unwrap())).unwrap());
+    let distinct_labels = Vec::from_iter(BTreeSet::from_iter(&labels));
+    let series = labels.iter().map(|label| distinct_labels.binary_search(&label).unwrap()).collect();
+
+    let (mut draft, mut names) = (TableDraft::new(rng, series, time, keys.into()), [&["utc"][..], &KEYS].concat());
+    for (name, kind) in OBSERVATION_COLUMNS.into_iter().chain(EXTRA_COLUMNS) {
+        if !names.contains(&name) {
+            let data_type = random_type(&mut draft.rng, kind);
+            draft.push_random(&data_type, ValueRange::Moderate);
+            names.push(name);
+        }
+    }
+    let (has_time, has_unique_key) = (draft.rng.u8(..4) > 0, draft.rng.bool());
+    let table = draft.finish(has_time, has_unique_key);
+    let actual_names = table.positions.iter().map(|position| table.schema.columns[*position].name.clone());
+    (StoredTable::new(&table, seed), ColumnNames(Rc::new(names.into_iter().zip(actual_names).collect())))
+}
+
+fn random_type(rng: &mut Rng, kind: Kind) -> DataType {
+    covered_type(rng, |data_type| kind_of(data_type) == kind)
+}
+
+fn kind_of(data_type: &DataType) -> Kind {
+    match data_type {
+        DataType::Boolean => Kind::Boolean,
+        DataType::Date32 => Kind::Date,
+        DataType::Timestamp(..) => Kind::Time,
+        text if is_string(text) => Kind::Text,
+        integer if integer.is_integer() => Kind::Integer,
+        _ => Kind::ExactFloat,
+    }
+}
+
+/// Returns the column list of an oracle's `CREATE TABLE`. Numbers are wide, as they are in Overlay's expressions.
+pub fn sql_columns(table: &StoredTable) -> String {
+    let columns = table.schema.columns.iter().map(|column| {
+        let sql_type = match kind_of(&column.data_type) {
+            _ if matches!(column.data_type, DataType::Timestamp(_, Some(_))) => "TIMESTAMPTZ",
+            Kind::Time => "TIMESTAMP",
+            Kind::Date => "DATE",
+            Kind::Boolean => "BOOLEAN",
+            Kind::Text => "TEXT",
+            Kind::Integer => "BIGINT",
+            _ => "DOUBLE PRECISION",
+        };
+        format!("{} {sql_type}", column.name)
+    });
+    columns.collect::<Vec<_>>().join(", ")
+}
+
 /// Generates a partition for each `(month, day)` in `dates`, all in 2020. Rows are at the given minutes of the day.
-fn partitions(dates: &[(u8, u8)], minutes: &[i64], zone_rows: usize, is_kept: RowFilter) -> Vec<Partition> {
+fn partitions(dates: &[(u8, u8)], minutes: &[i64], zone_rows: usize, is_kept: RowFilter) -> StoredTable {
     let mut rng = Rng::with_seed(SEED);
     let partition = |(&(month, day), digest)| {
         let id = PartitionId { date: Date::new(2020, month, day).expect("the date is valid"), digest };
@@ -64,7 +137,7 @@ fn partitions(dates: &[(u8, u8)], minutes: &[i64], zone_rows: usize, is_kept: Ro
         let schema = overlay_core::observations::table();
         Partition { id, zone_rows, csv_bytes: 0, stats: batch_stats(&schema, &batch), schema, batch }
     };
-    dates.iter().zip(0..).map(partition).collect()
+    StoredTable::in_memory(dates.iter().zip(0..).map(partition).collect())
 }
 
 fn rows(rng: &mut Rng, date: Date, minutes: &[i64], is_kept: RowFilter) -> Vec<Row> {
@@ -138,17 +211,17 @@ fn dictionary(rows: &[String]) -> ArrayRef {
 }
 
 /// Returns all rows as CSV with a header. NULL is `\N`, and every other value is quoted.
-pub fn to_csv(days: &[Partition]) -> String {
-    let options = FormatOptions::default().with_timestamp_tz_format(Some("%Y-%m-%d %H:%M:%S"));
-    let names: Vec<String> = observations().fields().iter().map(|field| field.name().clone()).collect();
+pub fn to_csv(table: &StoredTable) -> String {
+    let options = FormatOptions::default().with_timestamp_tz_format(Some("%Y-%m-%d %H:%M:%S%.f"));
+    let names: Vec<String> = table.schema.arrow().fields().iter().map(|field| field.name().clone()).collect();
     let mut csv = names.join(",") + "\n";
-    for day in days {
-        let columns: Vec<&ArrayRef> = day.batch.columns().iter().collect();
+    for batch in &table.original_rows {
+        let columns: Vec<&ArrayRef> = batch.columns().iter().collect();
         let formatters: Vec<ArrayFormatter> = columns
             .iter()
             .map(|column| ArrayFormatter::try_new(column, &options).expect("the column type is printable"))
             .collect();
-        for row in 0..day.batch.num_rows() {
+        for row in 0..batch.num_rows() {
             for (index, (column, formatter)) in columns.iter().zip(&formatters).enumerate() {
                 let text = formatter.value(row).to_string().replace('"', "\"\"");
                 let separator = if index + 1 == columns.len() { '\n' } else { ',' };

@@ -1,5 +1,5 @@
 //! Distributes the test data over one to six nodes, in a tree below a reading node that stores nothing. One node may
-//! die during the scan.
+//! die during the scan. Partitions that have files are on disk on some nodes.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -14,13 +14,13 @@ use overlay_core::{Link, NodeId};
 use overlay_engine::exchange::scan_relay::{RemoteError, RemoteScan, ScanRelay};
 use overlay_engine::message::{ScanMessage, ScanRequest};
 use overlay_engine::scan::Output;
-use overlay_engine::storage::store::{MemoryPartition, Store};
+use overlay_engine::storage::store::Store;
 use overlay_engine::wire_predicate::WirePredicate;
-use overlay_ingest::Partition;
 use overlay_scheduler::cancellation::CancelToken;
 
 use crate::engine::scan_paths::{SingleNodeFixture, fixed_cluster_view, relay};
 use crate::support::scan_faults::{LinkCut, fail_when_cut};
+use crate::support::stored_table::StoredTable;
 
 /// A node's children, each with the countdown to its failure.
 #[derive(Default)]
@@ -42,7 +42,7 @@ impl RemoteScan for Children {
 
 /// Places the partitions on a random tree of nodes below `reader`. Returns whether every partition stays reachable
 /// after the failure, if any.
-pub fn distribute(reader: &mut SingleNodeFixture, partitions: &[Partition], seed: u64, kill_one: bool) -> bool {
+pub fn distribute(reader: &mut SingleNodeFixture, table: &StoredTable, seed: u64, kill_one: bool) -> bool {
     let mut rng = Rng::with_seed(seed);
     let (node_count, replicas) = (rng.usize(1..=6), rng.usize(1..=3));
     let parents: Vec<usize> = (0..=node_count).map(|node| rng.usize(..node.max(1))).collect();
@@ -53,9 +53,9 @@ pub fn distribute(reader: &mut SingleNodeFixture, partitions: &[Partition], seed
     };
     let stores: Vec<Arc<Store>> = parents.iter().map(|_| Arc::default()).collect();
     let mut all_reachable = true;
-    for partition in partitions {
+    for index in 0..table.partitions.len() {
         let replica_nodes = rng.choose_multiple(1..=node_count, replicas);
-        replica_nodes.iter().for_each(|node| stores[*node].insert(MemoryPartition::new(partition)));
+        replica_nodes.iter().for_each(|node| table.insert(index, &stores[*node], (index + node) % 3 == 0));
         all_reachable &= replica_nodes.iter().any(stays_reachable);
     }
     let failure = failed_node.map(|node| (node, rng.isize(0..4)));
@@ -65,14 +65,11 @@ pub fn distribute(reader: &mut SingleNodeFixture, partitions: &[Partition], seed
 
 /// Distributes the partitions over six nodes with one replica each. Four of the nodes are reached through one or two
 /// relays.
-pub fn distribute_over_six(reader: &mut SingleNodeFixture, partitions: &[Partition]) {
+pub fn distribute_over_six(reader: &mut SingleNodeFixture, table: &StoredTable) {
     let parents = [0, 0, 0, 1, 1, 2, 5];
     let stores: Vec<Arc<Store>> = parents.iter().map(|_| Arc::default()).collect();
-    assert!(partitions.len() >= 6, "every node needs a partition");
-    partitions
-        .iter()
-        .zip(stores[1..].iter().cycle())
-        .for_each(|(partition, store)| store.insert(MemoryPartition::new(partition)));
+    assert!(table.partitions.len() >= 6, "every node needs a partition");
+    (0..table.partitions.len()).for_each(|index| table.insert(index, &stores[1 + index % 6], index % 3 == 1));
     connect(reader, &stores, &parents, None);
 }
 

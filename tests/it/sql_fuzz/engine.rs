@@ -3,20 +3,19 @@
 use std::cell::RefCell;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::rc::Rc;
-use std::sync::Arc;
 use std::time::Duration;
 
 use overlay::node::query::local::LocalQueryEngine;
 use overlay_core::api::request::QueryKind;
-use overlay_engine::exchange::leaf_reader::PinnedTable;
+use overlay_core::table::ColumnDef;
 use overlay_engine::message::ScanPath;
-use overlay_engine::storage::store::{MemoryPartition, Store};
-use overlay_ingest::Partition;
 use tokio::runtime::Runtime;
 
 use super::distributed::{distribute, distribute_over_six};
 use super::results::ComparableResult;
-use crate::engine::scan_paths::{SingleNodeFixture, engine, pin_partition};
+use crate::engine::random_schemas::assert_plans_use_fast_paths;
+use crate::engine::scan_paths::{SingleNodeFixture, engine};
+use crate::support::stored_table::StoredTable;
 
 /// A query takes milliseconds, so one that takes this long has hung.
 const QUERY_TIMEOUT: Duration = Duration::from_secs(60);
@@ -33,17 +32,14 @@ pub struct EngineUnderTest {
 pub type QueryOutcome = Result<Rc<ComparableResult>, String>;
 
 impl EngineUnderTest {
-    pub fn new(partitions: &[Partition]) -> EngineUnderTest {
-        EngineUnderTest::from_node(SingleNodeFixture::from_store(
-            build_store(partitions),
-            partitions.iter().map(pin_partition).collect(),
-        ))
+    pub fn new(table: &StoredTable) -> EngineUnderTest {
+        EngineUnderTest::from_node(SingleNodeFixture::from_table(table.store(|index| index % 3 == 2), table.pinned()))
     }
 
     /// Returns an engine whose rows are stored on six other nodes.
-    pub fn on_six_nodes(partitions: &[Partition]) -> EngineUnderTest {
-        let mut engine = EngineUnderTest::new(partitions);
-        distribute_over_six(&mut engine.node, partitions);
+    pub fn on_six_nodes(table: &StoredTable) -> EngineUnderTest {
+        let mut engine = EngineUnderTest::new(table);
+        distribute_over_six(&mut engine.node, table);
         engine
     }
 
@@ -57,9 +53,14 @@ impl EngineUnderTest {
     }
 
     /// Moves the rows to a random tree of other nodes; see [`distribute`].
-    pub fn distribute_randomly(&mut self, partitions: &[Partition], seed: u64, kill_one: bool) -> bool {
+    pub fn distribute_randomly(&mut self, table: &StoredTable, seed: u64, kill_one: bool) -> bool {
         self.last_query.take();
-        distribute(&mut self.node, partitions, seed, kill_one)
+        distribute(&mut self.node, table, seed, kill_one)
+    }
+
+    /// Asserts that the plans of simple statements on a column use the fast paths.
+    pub fn assert_fast_paths(&self, column: &ColumnDef) {
+        self.runtime.block_on(assert_plans_use_fast_paths(&self.node, column));
     }
 
     pub fn query(&self, sql: &str) -> QueryOutcome {
@@ -96,15 +97,9 @@ pub struct LocalEngine {
 }
 
 impl LocalEngine {
-    pub fn new(partitions: &[Partition]) -> LocalEngine {
-        let table = PinnedTable::new(
-            "observations",
-            overlay_core::observations::table(),
-            partitions.iter().map(pin_partition).collect(),
-            [],
-        );
+    pub fn new(table: &StoredTable) -> LocalEngine {
         LocalEngine {
-            local: LocalQueryEngine::from_store(build_store(partitions), vec![table], 64 << 20)
+            local: LocalQueryEngine::from_store(table.store(|_| false), vec![table.pinned()], 64 << 20)
                 .expect("the threads start"),
             runtime: runtime(),
         }
@@ -120,12 +115,6 @@ impl LocalEngine {
         assert!(footer.coverage.is_complete(), "{sql}: {:?}", footer.coverage);
         Ok(Rc::new(ComparableResult::from_batches(&batches).without_time_types()))
     }
-}
-
-fn build_store(partitions: &[Partition]) -> Arc<Store> {
-    let store = Arc::new(Store::default());
-    partitions.iter().for_each(|partition| store.insert(MemoryPartition::new(partition)));
-    store
 }
 
 fn runtime() -> Runtime {

@@ -31,7 +31,8 @@ fn ternary_partition(choices: &mut Choices) -> SumIdentity {
 
 /// Splits by day. Days are partitions, so this tests pruning by time.
 fn split_by_day(choices: &mut Choices) -> SumIdentity {
-    let condition = condition(choices, &columns_of("t"), 2);
+    let scope = columns_of(choices, "t");
+    let condition = condition(choices, &scope, 2);
     let value = choices.pick(&["count(*)", "count(t.aqi)", "coalesce(sum(t.concentration), 0)"]);
     let select = format!("SELECT {value} AS n FROM observations AS t WHERE ({condition})");
     let day_boundaries = ["2020-08-31", "2020-09-01 00:00:00", "2020-09-02"].map(|day| format!("TIMESTAMP '{day}'"));

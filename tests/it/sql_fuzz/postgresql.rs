@@ -17,7 +17,7 @@ const ROW_ORDER: &str = "t.utc, t.full_aqs_id, t.parameter";
 
 pub fn statement(choices: &mut Choices) -> Statement {
     choices.is_postgresql = true;
-    let (zone, scope) = (times::zone_name(choices), columns_of("t"));
+    let (zone, scope) = (times::zone_name(choices), columns_of(choices, "t"));
     let (topic, sql) = match choices.below(20) {
         0..5 => ("time expression", time_expression(choices, &scope)),
         5..8 => ("local-day filter", local_time_filter(choices)),

@@ -30,7 +30,10 @@ pub fn statement(choices: &mut Choices) -> Statement {
     let kinds = choices.list(1, 4, any_kind);
     let body = if choices.one_in(10) { with_cte(choices, &kinds) } else { body(choices, &kinds, 2) };
     let tail = order_and_limit(choices, &kinds);
-    Statement { is_ordered: !tail.is_empty(), ..Statement::new("query", "UTC", body + &tail) }
+    Statement {
+        is_ordered: !tail.is_empty(),
+        ..Statement::new("query", "UTC", choices.names.translate(&(body + &tail)))
+    }
 }
 
 /// Generates a SELECT from a common table expression that is referenced twice.

@@ -24,7 +24,9 @@ pub struct Report {
     /// For each reason why there was no reference result: its count, and the first seed with that reason.
     inconclusive: BTreeMap<String, (usize, u64)>,
     pub unsupported: Vec<Finding>,
-    wrong: Vec<Finding>,
+    pub wrong: Vec<Finding>,
+    /// The time that was spent on shrinking.
+    pub shrink_time: Duration,
 }
 
 /// A failure, with the seed and the number of the check that reproduce it.
@@ -53,7 +55,9 @@ impl Report {
                 Verdict::Wrong(failure) => report.wrong.push(Finding { seed, check, failure }),
             }
         }
+        let start = Instant::now();
         report.shrink(shrink_time, run_check);
+        report.shrink_time = start.elapsed();
         report
     }
 
@@ -85,6 +89,7 @@ impl Report {
 
     pub fn merge(&mut self, other: Report) {
         self.correct += other.correct;
+        self.shrink_time += other.shrink_time;
         for (reason, (count, first_seed)) in other.inconclusive {
             self.inconclusive.entry(reason).or_insert((0, first_seed)).0 += count;
         }

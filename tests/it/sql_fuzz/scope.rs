@@ -1,5 +1,8 @@
 //! The kinds of generated values, and the columns in scope at a point in a statement.
 
+use std::collections::BTreeMap;
+use std::rc::Rc;
+
 use super::choices::Choices;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -45,8 +48,30 @@ pub const OBSERVATION_COLUMNS: [(&str, Kind); 13] = [
     ("aqs_id", Kind::Text),
 ];
 
-pub fn columns_of(alias: &str) -> Vec<Column> {
-    OBSERVATION_COLUMNS.iter().map(|(name, kind)| Column { text: format!("{alias}.{name}"), kind: *kind }).collect()
+/// The columns that only random tables have.
+pub const EXTRA_COLUMNS: [(&str, Kind); 3] = [("flag", Kind::Boolean), ("opened", Kind::Date), ("checked", Kind::Time)];
+
+/// Maps the names that generators use to those of a random table, whose columns have the same kinds. It is empty for
+/// observations.
+#[derive(Debug, Clone, Default)]
+pub struct ColumnNames(pub Rc<BTreeMap<&'static str, String>>);
+
+impl ColumnNames {
+    /// Replaces the names in a generated statement. No keyword or literal contains one.
+    pub fn translate(&self, sql: &str) -> String {
+        let is_separator = |c: char| !c.is_alphanumeric() && c != '_';
+        let translate = |part: &str| {
+            let word = part.trim_end_matches(is_separator);
+            self.0.get(word).map_or(word, String::as_str).to_owned() + &part[word.len()..]
+        };
+        sql.split_inclusive(is_separator).map(translate).collect()
+    }
+}
+
+pub fn columns_of(choices: &Choices, alias: &str) -> Vec<Column> {
+    let extra_columns = EXTRA_COLUMNS.iter().filter(|(name, _)| choices.names.0.contains_key(name));
+    let column = |(name, kind): &(&str, Kind)| Column { text: format!("{alias}.{name}"), kind: *kind };
+    OBSERVATION_COLUMNS.iter().chain(extra_columns).map(column).collect()
 }
 
 pub fn any_kind(choices: &mut Choices) -> Kind {

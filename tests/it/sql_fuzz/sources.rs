@@ -40,7 +40,7 @@ pub fn source(choices: &mut Choices, depth: usize) -> Source {
 fn table(choices: &mut Choices) -> Source {
     let alias = choices.unique_alias('t');
     let unique_key = PRIMARY_KEY.map(|name| format!("{alias}.{name}")).to_vec();
-    Source { text: format!("observations AS {alias}"), columns: columns_of(&alias), unique_key }
+    Source { text: format!("observations AS {alias}"), columns: columns_of(choices, &alias), unique_key }
 }
 
 /// Generates a self-join of the common table expression `c`.

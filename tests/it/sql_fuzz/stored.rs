@@ -62,8 +62,8 @@ fn results_match_stored_duckdb_results() {
 #[test]
 #[ignore = "rewrites expected.txt with DuckDB's results; needs a Python with duckdb"]
 fn regenerate() {
-    let days = days();
-    let mut duckdb = SqlOracle::duckdb_without_zones(&days);
+    let mut duckdb = SqlOracle::duckdb_without_zones();
+    duckdb.load(&days());
     let mut text = test_data_digest() + "\n";
     let lines = (0..).filter_map(|seed| {
         let generated = statement(&mut Choices::seeded(seed));

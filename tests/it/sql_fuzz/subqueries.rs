@@ -7,7 +7,7 @@ use super::values::{simple_value, value};
 
 pub fn condition(choices: &mut Choices, scope: &[Column]) -> String {
     let alias = choices.unique_alias('s');
-    let inner_scope = columns_of(&alias);
+    let inner_scope = columns_of(choices, &alias);
     let negation = choices.pick(&["", "NOT "]);
     let kind = key_kind(choices);
     match choices.below(5) {

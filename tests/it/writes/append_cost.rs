@@ -1,6 +1,6 @@
 //! Measures the bytes that an append to a large dataset writes and sends on the simulated cluster.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll};
@@ -13,14 +13,14 @@ use overlay_cluster::datasets::ChangeId;
 use overlay_ingest::airnow::generate::{GenerateOptions, generate};
 use overlay_ingest::{Cache, Layout};
 use overlay_transport::connector::{Connection, Connector};
-use overlay_transport::services::DatasetAddition;
 use parking_lot::Mutex;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::time::sleep;
 use turmoil::net::TcpStream;
 
 use crate::support::cluster::ingest;
-use crate::writes::simulation::{DAYS, Write, WriteSimulation, run_for, single_row_cache, template_cluster};
+use crate::writes::simulated_table::{DAYS, addition};
+use crate::writes::simulation::{Write, WriteSimulation, run_for, template_cluster};
 
 /// Bytes that each node has sent to other nodes, by host.
 type Traffic = Arc<Mutex<BTreeMap<String, usize>>>;
@@ -93,18 +93,7 @@ fn append_to_a_large_dataset_costs_at_most_64_kib_per_node() {
     run_for(&mut sim, 2_000);
     sim.client("loader", async move {
         let cache = Arc::new(Cache::open(root.join(".overlay"))?);
-        let partitions = cache.manifest().partitions.iter().map(|entry| entry.id).collect();
-        let (tags, change) = (BTreeSet::new(), ChangeId(1));
-        let addition = DatasetAddition {
-            name: "fire".into(),
-            schema: overlay_core::observations::table(),
-            sources: Default::default(),
-            partitions,
-            tags,
-            team: None,
-            replace: false,
-            change,
-        };
+        let addition = addition("fire", &cache, ChangeId(1));
         client.client(0).add_dataset(&cache, addition, &UploadCount::default()).await?;
         while fs::read_dir(client.directory("a").join("uploads"))?.next().is_some() {
             sleep(Duration::from_secs(1)).await;
@@ -121,12 +110,13 @@ fn append_to_a_large_dataset_costs_at_most_64_kib_per_node() {
     for (step, day) in (2..).zip(DAYS) {
         let (write, client) = (Write::Add { name: "fire", key: (day, 0), value: 0, replace: false }, world.clone());
         // The file is written four times: as the upload, as the merged partition, and as its two replicas.
-        let parquet_bytes =
-            4 * single_row_cache(&world.uploads, (day, 0), 0).manifest().partitions[0].file_bytes as usize;
+        let parquet_bytes = 4 * world.table.cache(&world.uploads, ((day, 0), 0), ChangeId(step)).manifest().partitions
+            [0]
+        .file_bytes as usize;
         traffic.lock().clear();
         let before = bytes_written();
         sim.client(format!("client{step}"), async move {
-            Ok(write.send(&client.client(0), &client.uploads, ChangeId(step)).await.map(drop)?)
+            Ok(write.send(&client.client(0), &client, ChangeId(step)).await.map(drop)?)
         });
         sim.run().unwrap();
         run_for(&mut sim, 3_000);

@@ -1,13 +1,16 @@
 //! Tests of changes to stored data.
 //!
 //! - `added_datasets`, `append_cost`: datasets written through the cluster.
+//! - `large_partitions`: which partitions a write rewrites.
 //! - `reload`: configured datasets that are ingested again.
 //! - `replicas`: replication and repair.
-//! - `simulation`: writes under random faults, checked against a model.
+//! - `simulation`: writes under random faults, checked against a model. `simulated_table` provides its rows.
 
 pub mod added_datasets;
 #[cfg(target_os = "linux")]
 pub mod append_cost;
+pub mod large_partitions;
 pub mod reload;
 pub mod replicas;
+pub mod simulated_table;
 pub mod simulation;

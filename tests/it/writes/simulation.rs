@@ -9,14 +9,16 @@
 //! client appends rows with new keys through any node. After the conflicts are resolved, every acknowledged row must be
 //! present.
 //!
-//! In both scenarios, a seventh node joins and leaves.
+//! In both scenarios, a seventh node joins and leaves. The datasets hold observations, or rows of a random schema that
+//! gains columns.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
+use std::ops::Range;
 use std::panic::AssertUnwindSafe;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, LazyLock};
 use std::time::Duration;
 
 use fastrand::Rng;
@@ -32,7 +34,6 @@ use overlay_core::api::failure::Failure;
 use overlay_core::api::reason::{FailureKind, Reason};
 use overlay_core::api::request::QuerySpec;
 use overlay_core::row_counts::RowCounts;
-use overlay_ingest::{Cache, Layout};
 use overlay_transport::connector::Connector;
 use overlay_transport::services::{DatasetAddition, DatasetEdit, JoinApplication};
 use parking_lot::Mutex;
@@ -41,33 +42,17 @@ use turmoil::Sim;
 
 use crate::membership::simulation::{PORT, SimulatedNetwork, environment, seeds, simulated_config, simulator};
 use crate::support::client::{collect_result, sql};
-use crate::support::cluster::{Cluster, Setup, ingest};
+use crate::support::cluster::{Cluster, Setup};
+use crate::writes::simulated_table::{DAYS, Key, Row, SimulatedTable, addition};
 
 /// The configured nodes, in the order of succession.
 const HOSTS: [&str; 6] = ["a", "b", "e", "c", "d", "f"];
 const DATASET_NAMES: [&str; 2] = ["fire", "smoke"];
-/// The days of August 2020 that writes use: two from each team's date range.
-pub const DAYS: [u8; 4] = [18, 19, 22, 23];
 const FAULT_PERIOD: Duration = Duration::from_secs(40);
 
-/// The day of August 2020 and the hour of a row.
-type Key = (u8, u8);
-type Rows = BTreeMap<Key, u8>;
+/// The rows of a dataset, sorted.
+type Rows = Vec<Row>;
 type Datasets = BTreeMap<&'static str, Rows>;
-
-/// Returns the Parquet cache of a dataset with one row. All seeds share these caches, since building them is most of a
-/// seed's run time.
-pub fn single_row_cache(directory: &Path, (day, hour): Key, value: u8) -> Arc<Cache> {
-    static PARSE_LOCK: LazyLock<Mutex<()>> = LazyLock::new(Mutex::default);
-    let (root, _guard) = (directory.join(format!("{day}-{hour}-{value}")), PARSE_LOCK.lock());
-    if !root.exists() {
-        fs::create_dir_all(root.join(format!("data/202008{day}"))).unwrap();
-        let row = format!("41.5,-124.2,2020-08-{day}T{hour:02}:00,PM2.5,17.3,UG/M3,18,{value},2,Site,Agency,6,8406\n");
-        fs::write(root.join(format!("data/202008{day}/202008{day}-{hour:02}.csv")), row).unwrap();
-        ingest(&root, Layout::default());
-    }
-    Arc::new(Cache::open(root.join(".overlay")).unwrap())
-}
 
 #[derive(Debug, Clone, Copy)]
 pub enum Write {
@@ -82,6 +67,15 @@ pub enum Outcome {
     Edited,
     /// The dataset does not exist, or the new name is already in use.
     Rejected,
+}
+
+impl Outcome {
+    /// Whether a replacement compares its rows with the old ones depends on their schemas and partitions, which the model
+    /// lacks. For random schemas, only its total is therefore checked.
+    fn added(table: &SimulatedTable, replace: bool, counts: RowCounts) -> Outcome {
+        let total = RowCounts { inserted: counts.inserted + counts.updated + counts.unchanged, ..RowCounts::default() };
+        Outcome::Added(if replace && matches!(table, SimulatedTable::Random { .. }) { total } else { counts })
+    }
 }
 
 impl Write {
@@ -99,14 +93,17 @@ impl Write {
     }
 
     /// Applies the write to the model.
-    fn apply(self, mut datasets: Datasets) -> (Datasets, Outcome) {
+    fn apply(self, table: &SimulatedTable, mut datasets: Datasets) -> (Datasets, Outcome) {
         let outcome = match self {
             Write::Add { name, key, value, replace } => {
                 let rows = datasets.entry(name).or_default();
-                let before = rows.insert(key, value);
-                rows.retain(|other, _| !replace || *other == key);
+                let is_match = |other: &Key| table.has_unique_key() && *other == key;
+                let before = rows.iter().find(|(other, _)| is_match(other)).map(|(_, value)| *value);
+                rows.retain(|(other, _)| !replace && !is_match(other));
+                rows.push((key, value));
+                rows.sort_unstable();
                 let (inserted, unchanged) = (before.is_none().into(), (before == Some(value)).into());
-                Outcome::Added(RowCounts { inserted, unchanged, updated: 1 - inserted - unchanged })
+                Outcome::added(table, replace, RowCounts { inserted, unchanged, updated: 1 - inserted - unchanged })
             }
             Write::Rename { to, .. } if datasets.contains_key(to) => Outcome::Rejected,
             Write::Rename { name, to } => datasets.remove(name).map_or(Outcome::Rejected, |rows| {
@@ -118,24 +115,14 @@ impl Write {
         (datasets, outcome)
     }
 
-    pub async fn send(self, client: &Client, uploads: &Path, change: ChangeId) -> Result<Outcome, Failure> {
+    pub async fn send(self, client: &Client, world: &WriteSimulation, change: ChangeId) -> Result<Outcome, Failure> {
         let edit = async |name, edit| client.edit_dataset(name, &edit, change).await.map(|_| Outcome::Edited);
         let outcome = match self {
             Write::Add { name, key, value, replace } => {
-                let cache = single_row_cache(uploads, key, value);
-                let (partitions, tags) = (vec![cache.manifest().partitions[0].id], BTreeSet::new());
-                let addition = DatasetAddition {
-                    name: name.into(),
-                    schema: overlay_core::observations::table(),
-                    sources: Default::default(),
-                    partitions,
-                    tags,
-                    team: None,
-                    replace,
-                    change,
-                };
+                let cache = world.table.cache(&world.uploads, (key, value), change);
+                let addition = DatasetAddition { replace, ..addition(name, &cache, change) };
                 let added = client.add_dataset(&cache, addition, &UploadCount::default()).await;
-                added.map(|added| Outcome::Added(added.summary.written))
+                added.map(|added| Outcome::added(&world.table, replace, added.summary.written))
             }
             Write::Rename { name, to } => edit(name, DatasetEdit::Rename(to.into())).await,
             Write::Remove { name } => edit(name, DatasetEdit::Remove).await,
@@ -167,6 +154,7 @@ pub struct WriteSimulation {
     seed: u64,
     config: Arc<Config>,
     pub uploads: PathBuf,
+    pub table: Arc<SimulatedTable>,
     totals: Arc<Mutex<SimulationCounters>>,
     /// Per host, a flag that makes the node drain and restart.
     restarts: Arc<BTreeMap<&'static str, AtomicBool>>,
@@ -187,6 +175,7 @@ impl WriteSimulation {
             seed,
             config: simulated_config(json, state_dir),
             uploads,
+            table: Arc::new(SimulatedTable::Observations),
             totals: Arc::clone(totals),
             restarts,
         }
@@ -318,12 +307,13 @@ impl WriteSimulation {
         let mut is_settled = false;
         while turmoil::elapsed() < FAULT_PERIOD || !is_settled {
             let (write, client) = (Write::random(&mut rng), self.client(0));
-            let candidates: Vec<_> = possible_states.iter().map(|datasets| write.apply(datasets.clone())).collect();
+            let candidates: Vec<_> =
+                possible_states.iter().map(|datasets| write.apply(&self.table, datasets.clone())).collect();
             let before_or_after: BTreeSet<_> =
                 candidates.iter().map(|(after, _)| after).chain(&possible_states).cloned().collect();
             timeline.lock().push(before_or_after.clone());
             let write_timeout = Duration::from_millis(if rng.u8(..6) == 0 { rng.u64(..1_500) } else { 120_000 });
-            let outcome = timeout(write_timeout, write.send(&client, &self.uploads, ChangeId(rng.u64(1..)))).await;
+            let outcome = timeout(write_timeout, write.send(&client, &self, ChangeId(rng.u64(1..)))).await;
             let now = turmoil::elapsed();
             is_settled = matches!(outcome, Ok(Ok(_)));
             match outcome {
@@ -363,7 +353,7 @@ impl WriteSimulation {
         let mut rng = Rng::with_seed(self.seed + 2);
         while turmoil::elapsed() < FAULT_PERIOD {
             let (name, first_state) = (DATASET_NAMES[rng.usize(..4) / 3], timeline.lock().len() - 1);
-            if let Ok(rows) = rows_of(&self.client(0), name).await {
+            if let Ok(rows) = self.rows_of(name).await {
                 let (allowed, now) = (&timeline.lock()[first_state..], turmoil::elapsed());
                 let was_current = allowed.iter().flatten().any(|state| state.get(name) == rows.as_ref());
                 assert!(was_current, "{now:?}: stale read of {name}: {rows:?}, expected one of {allowed:?}");
@@ -380,10 +370,12 @@ impl WriteSimulation {
         rng.shuffle(&mut keys);
         let (mut acknowledged, mut attempted) = (BTreeSet::new(), BTreeSet::new());
         for key in keys.into_iter().take_while(|_| turmoil::elapsed() < FAULT_PERIOD) {
+            // With a random schema, some writes add columns, possibly on only one side.
+            let value = u8::from(key.1 >= 20);
             let (write, client) =
-                (Write::Add { name: "fire", key, value: 0, replace: false }, self.client(rng.usize(..3)));
+                (Write::Add { name: "fire", key, value, replace: false }, self.client(rng.usize(..3)));
             attempted.insert(key);
-            match timeout(Duration::from_secs(8), write.send(&client, &self.uploads, ChangeId(rng.u64(1..)))).await {
+            match timeout(Duration::from_secs(8), write.send(&client, &self, ChangeId(rng.u64(1..)))).await {
                 Ok(Ok(_)) => drop(acknowledged.insert(key)),
                 Ok(Err(failure)) if failure.reason == Some(Reason::DatasetConflict) => {
                     drop(self.resolve(&mut rng).await)
@@ -395,7 +387,9 @@ impl WriteSimulation {
         self.totals.lock().acknowledged += acknowledged.len() as u64;
         sleep(Duration::from_secs(15)).await;
         self.resolve(&mut rng).await?;
-        let stored_keys: BTreeSet<Key> = self.rows_eventually("fire").await.unwrap_or_default().into_keys().collect();
+        let rows = self.rows_eventually("fire").await.unwrap_or_default();
+        let stored_keys: BTreeSet<Key> = rows.iter().map(|(key, _)| *key).collect();
+        assert_eq!(stored_keys.len(), rows.len(), "a row occurs twice: {rows:?}");
         assert!(acknowledged.is_subset(&stored_keys), "lost: {:?}", acknowledged.difference(&stored_keys));
         assert!(stored_keys.is_subset(&attempted), "{stored_keys:?}");
         Ok(())
@@ -413,37 +407,60 @@ impl WriteSimulation {
 
     /// Reads a dataset once the cluster has recovered.
     async fn rows_eventually(&self, name: &str) -> Option<Rows> {
+        let rows = self.eventually(name, || self.rows_of(name)).await?;
+        self.check_fast_paths(name, &rows).await;
+        Some(rows)
+    }
+
+    async fn eventually<T, F: Future<Output = Result<T, Failure>>>(&self, name: &str, read: impl Fn() -> F) -> T {
         let deadline = turmoil::elapsed() + Duration::from_secs(45);
         loop {
-            match rows_of(&self.client(0), name).await {
-                Ok(rows) => return rows,
+            match read().await {
+                Ok(result) => return result,
                 Err(failure) => assert!(turmoil::elapsed() < deadline, "{name} is lost: {failure:?}"),
             }
             sleep(Duration::from_secs(1)).await;
         }
     }
-}
 
-/// Returns the rows of a dataset, or `None` if it does not exist.
-async fn rows_of(client: &Client, name: &str) -> Result<Option<Rows>, Failure> {
-    let text =
-        format!("SELECT CAST(date_part('day', utc) AS INT), CAST(date_part('hour', utc) AS INT), aqi FROM {name}");
-    let result = match collect_result(client, QuerySpec { time_left: Some(Duration::from_secs(8)), ..sql(&text) }).await
-    {
-        Ok(result) => result,
-        Err(failure) if failure.kind == FailureKind::InvalidArgument => {
-            assert!(!failure.message.contains(&format!("{name}@A")), "{name} is in conflict: {failure:?}");
-            return Ok(None);
+    /// Returns the rows of a dataset, or `None` if it does not exist.
+    async fn rows_of(&self, name: &str) -> Result<Option<Rows>, Failure> {
+        let text = format!("SELECT {} FROM {name}", self.table.select_list());
+        let (client, mut rows) = (self.client(0), Rows::new());
+        let read = async {
+            let mut reader = client.open(QuerySpec { time_left: Some(Duration::from_secs(8)), ..sql(&text) }).await?;
+            while let Some(batch) = reader.next().await {
+                rows.extend(self.table.parse(&batch?));
+            }
+            Ok::<(), Failure>(())
+        };
+        match read.await {
+            Err(failure) if failure.kind == FailureKind::InvalidArgument => {
+                assert!(!failure.message.contains(&format!("{name}@A")), "{name} is in conflict: {failure:?}");
+                return Ok(None);
+            }
+            outcome => outcome?,
         }
-        Err(failure) => return Err(failure),
-    };
-    let parse = |row: &String| {
-        let fields: Vec<u8> = row.split('|').map(|field| field.parse().unwrap()).collect();
-        ((fields[0], fields[1]), fields[2])
-    };
-    let rows: Rows = result.rows.iter().map(parse).collect();
-    assert_eq!(rows.len(), result.rows.len(), "a key occurs twice: {:?}", result.rows);
-    Ok(Some(rows))
+        rows.sort_unstable();
+        let has_distinct_keys = rows.is_sorted_by(|a, b| a.0 < b.0);
+        assert!(has_distinct_keys || !self.table.has_unique_key(), "a key occurs twice: {rows:?}");
+        Ok(Some(rows))
+    }
+
+    /// Asserts that scanning nodes filter and aggregate a dataset, and that their totals match its rows.
+    async fn check_fast_paths(&self, name: &str, rows: &Rows) {
+        let text = format!("SELECT count(*), sum({0}) FROM {name} WHERE {0} >= 0", self.table.value_column());
+        let mut results = Vec::new();
+        for text in [format!("EXPLAIN {text}"), text] {
+            let query = async |client: Client| collect_result(&client, sql(&text)).await;
+            results.push(self.eventually(name, || query(self.client(0))).await.rows.join("\n"));
+        }
+        assert!(
+            results[0].contains("stage=partial aggregate") && results[0].contains("path=comparisons"),
+            "{results:?}"
+        );
+        assert_eq!(results[1], format!("{}|{}", rows.len(), rows.iter().filter(|(_, value)| *value == 1).count()));
+    }
 }
 
 fn copy_tree(from: &Path, to: &Path) {
@@ -477,10 +494,12 @@ fn set_split(sim: &Sim<'_>, side: &[&str], is_cut: bool) {
 
 /// Runs one simulation, injecting random faults: 0 restarts a node gracefully, 1 crashes it, 2 also wipes its disk, and
 /// 3 restores its backup instead. Faults 4 to 7 split the network, 6 and 7 after an outage of all nodes.
-fn run_seed(template: &Cluster, seed: u64, totals: &Arc<Mutex<SimulationCounters>>) {
+fn run_seed(template: &Cluster, table: SimulatedTable, seed: u64, totals: &Arc<Mutex<SimulationCounters>>) {
     fastrand::seed(seed);
     let state = tempfile::tempdir().unwrap();
-    let (world, has_splits) = (WriteSimulation::new(template, state.path(), seed, totals), seed % 3 == 2);
+    let world =
+        WriteSimulation { table: Arc::new(table), ..WriteSimulation::new(template, state.path(), seed, totals) };
+    let has_splits = seed % 3 == 2;
     let (mut sim, mut rng) = (world.start(), Rng::with_seed(seed + 3));
     let joiner = (world.clone(), environment(!seed));
     sim.host("n", move || joiner.0.clone().join_and_leave(joiner.1.clone()));
@@ -546,17 +565,26 @@ pub fn template_cluster() -> Cluster {
 
 #[test]
 fn no_fault_loses_an_acknowledged_write() {
+    run_seeds(0..6, |_| SimulatedTable::Observations);
+}
+
+#[test]
+fn no_fault_loses_a_write_to_a_random_schema() {
+    run_seeds(2..6, SimulatedTable::random);
+}
+
+fn run_seeds(default_seeds: Range<u64>, table: fn(u64) -> SimulatedTable) {
     let (template, totals) = (template_cluster(), Arc::<Mutex<SimulationCounters>>::default());
-    let (seeds, failed) = (Mutex::new(seeds(0..6)), Mutex::new(Vec::new()));
-    let run_seeds = || {
+    let (seeds, failed) = (Mutex::new(seeds(default_seeds)), Mutex::new(Vec::new()));
+    let run = || {
         while let Some(seed) = { seeds.lock().next() } {
-            if std::panic::catch_unwind(AssertUnwindSafe(|| run_seed(&template, seed, &totals))).is_err() {
+            if std::panic::catch_unwind(AssertUnwindSafe(|| run_seed(&template, table(seed), seed, &totals))).is_err() {
                 eprintln!("seed {seed} failed");
                 failed.lock().push(seed);
             }
         }
     };
-    std::thread::scope(|scope| [scope.spawn(run_seeds), scope.spawn(run_seeds)].map(|thread| thread.join().unwrap()));
+    std::thread::scope(|scope| [scope.spawn(run), scope.spawn(run)].map(|thread| thread.join().unwrap()));
     println!("{:?}", totals.lock());
     assert!(failed.lock().is_empty(), "replay one with OVERLAY_SEEDS=SEED: {:?}", failed.lock());
     assert!(totals.lock().acknowledged > 0);
@@ -575,7 +603,7 @@ fn replicas_are_deleted_only_after_every_member_acknowledged_the_removal() {
         let world = world.clone();
         step += 1;
         sim.client(format!("client{step}"), async move {
-            Ok(write.send(&world.client(first), &world.uploads, ChangeId(step)).await.map(drop)?)
+            Ok(write.send(&world.client(first), &world, ChangeId(step)).await.map(drop)?)
         });
         sim.run().unwrap();
     };

@@ -284,3 +284,41 @@ fn a_write_moves_no_other_partition() {
     growing_input.members.insert("F".into(), "t".into());
     assert!(place(&growing_input).partitions_on(&"F".into()).len() > 100, "a new member gets its share");
 }
+
+/// Builds an input with two teams and partitions that neither owns. They have one date, as in a table without time.
+fn input_without_owner(count: u32, replicas: Replicas) -> PlacementInput {
+    let mut input = input(DENSE_TOPOLOGY, "A", "B C D E F", count, replicas);
+    input.members.insert("F".into(), "other".into());
+    for partition in &mut input.partitions {
+        (partition.team, partition.id.date, partition.added_at_runtime) = (None, Date::NONE, true);
+    }
+    input
+}
+
+#[test]
+fn partitions_without_a_team_are_balanced_across_all_members() {
+    for replicas in [1, 2] {
+        let input = input_without_owner(100, Replicas::Count(replicas));
+        let placement = place(&input);
+        assert!(placement.replica_nodes.values().all(|nodes| nodes.len() == replicas as usize));
+        let fair_share = input.partitions.iter().map(|p| p.csv_bytes).sum::<u64>() * u64::from(replicas) / 5;
+        for member in input.members.keys() {
+            let bytes = bytes_placed_on(&input, &placement, member);
+            assert!(bytes <= fair_share + u64::from(replicas) * 1_100_000, "{member}: {bytes} of {fair_share}");
+        }
+    }
+}
+
+#[test]
+fn small_table_is_placed_on_every_member_that_is_not_lost() {
+    let mut input = input_without_owner(2, Replicas::Count(1));
+    input.partitions[0].is_on_every_member = true;
+    let replica_counts = |input: &PlacementInput| Vec::from_iter(place(input).replica_nodes.values().map(Vec::len));
+    assert_eq!(replica_counts(&input), [5, 1]);
+    input.previous_placement = Some(Arc::new(place(&input)));
+    input.members.insert("G".into(), "other".into());
+    assert_eq!(replica_counts(&input), [6, 1]);
+    input.lost_members.insert("C".into());
+    assert_eq!(replica_counts(&input), [5, 1]);
+    assert!(place(&input).partitions_on(&"C".into()).is_empty());
+}
