@@ -52,7 +52,8 @@ macro_rules! number {
     )*};
 }
 
-number!(i8, i16, i32, i64, u8, u16, u32: i64::from, |key| Self::try_from(key).ok(), |value| value as u64, |bits| bits as Self);
+number!(i64: |value| value, Some, |value| value as u64, |bits| bits as i64);
+number!(i8, i16, i32, u8, u16, u32: i64::from, |key| Self::try_from(key).ok(), |value| value as u64, |bits| bits as Self);
 number!(u64: |value| value as i64 ^ i64::MIN, |key| Some((key ^ i64::MIN) as u64), |value| value, |bits| bits);
 number!(f64: order_key, |key| Some(float_from_key(key)), f64::to_bits, f64::from_bits);
 number!(f32: |value| order_key(f64::from(value)), |key| Some(float_from_key(key) as f32),

@@ -5,9 +5,7 @@
 use std::collections::HashSet;
 use std::sync::Arc;
 
-use arrow::array::{
-    Array, ArrayRef, AsArray, BooleanArray, Float64Array, Int64Array, StringArray, TimestampSecondArray, UInt64Array,
-};
+use arrow::array::{Array, ArrayRef, AsArray, BooleanArray, Int64Array, StringArray, UInt64Array};
 use arrow::compute::{max_string, min_string, take};
 use arrow::datatypes::{DataType, FieldRef, Schema, SchemaRef};
 use datafusion::common::pruning::PruningStatistics;
@@ -233,7 +231,7 @@ impl PruningStatistics for PartitionBounds<'_> {
 
 #[cfg(test)]
 mod tests {
-    use arrow::array::{AsArray, DictionaryArray, Int16Array, RecordBatch};
+    use arrow::array::{AsArray, DictionaryArray, Float64Array, Int16Array, RecordBatch, TimestampSecondArray};
     use arrow::datatypes::Int32Type;
     use overlay_core::{Date, PartitionId};
 
