@@ -43,7 +43,7 @@ pub fn sort_rows(schema: &TableSchema, batches: &[RecordBatch]) -> Result<Record
 }
 
 /// Removes the sign of zeros, and the sign and payload of NaNs. Returns a column of another type unchanged.
-fn canonical_floats(column: &ArrayRef) -> ArrayRef {
+pub fn canonical_floats(column: &ArrayRef) -> ArrayRef {
     fn canonical<T: ArrowPrimitiveType>(column: &ArrayRef, nan: T::Native) -> ArrayRef {
         let floats = column.as_primitive::<T>();
         // Only NaN is unordered, and adding 0.0 changes nothing but -0.0.

@@ -1,8 +1,8 @@
 //! Order-independent summation of floating-point measurements, using a fixed-point accumulator.
 //!
 //! Floating-point addition rounds at each step, so a plain sum would depend on which node responds first. This module
-//! converts each value to an integer number of very small units, and integer addition is associative. Measurements have
-//! one decimal place, so the float nearest to a multiple of 0.1 is treated as exactly that multiple. The mean of 17.4
+//! converts each value to an integer number of very small units, and integer addition is associative. Many measurements
+//! have one decimal place, so the float nearest to a multiple of 0.1 is treated as exactly that multiple. The mean of 17.4
 //! and 17.6 is therefore 17.5.
 
 /// The number of fractional bits. One unit is `0.1 / 2^UNIT_BITS`, so the upper half of a sum counts tenths.
@@ -74,12 +74,20 @@ impl ExactFloatSum {
 
     /// Returns the float nearest to the sum.
     pub fn sum(&self) -> f64 {
-        self.in_tenths() / 10.0 + self.inexact
+        self.mean(1)
     }
 
     /// Returns the float nearest to the mean of `count` values.
     pub fn mean(&self, count: i64) -> f64 {
-        self.in_tenths() / (10.0 * count as f64) + self.inexact / count as f64
+        let divisor = 10 * i128::from(count);
+        let exact = if self.units as u64 == 0 || divisor == 0 {
+            self.in_tenths() / divisor as f64
+        } else {
+            // The units need more digits than a float has, so converting them before dividing would round twice.
+            ((self.units / divisor) as f64 + (self.units % divisor) as f64 / divisor as f64)
+                / (1_u128 << UNIT_BITS) as f64
+        };
+        exact + self.inexact / count as f64
     }
 
     fn in_tenths(&self) -> f64 {
@@ -96,6 +104,13 @@ mod tests {
             sum.add(ExactFloatSum::new(*value));
             sum
         })
+    }
+
+    #[test]
+    fn mean_of_equal_values_is_that_value() {
+        for value in (1..10_000).map(|hundredths| f64::from(hundredths) / 100.0) {
+            assert_eq!((sum(&[value]).sum(), sum(&[value; 7]).mean(7)), (value, value));
+        }
     }
 
     #[test]

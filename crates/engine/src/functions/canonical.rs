@@ -6,9 +6,9 @@
 
 use std::sync::{Arc, LazyLock};
 
-use arrow::array::{Array, ArrayRef, AsArray, Float64Array, Scalar, StringArray};
+use arrow::array::{Array, ArrayRef, AsArray, StringArray, make_array};
 use arrow::compute::cast;
-use arrow::compute::kernels::numeric::add;
+
 use arrow::datatypes::{
     DataType, Float64Type, Int64Type, IntervalMonthDayNano, IntervalMonthDayNanoType, IntervalUnit,
 };
@@ -17,6 +17,7 @@ use datafusion::common::Result;
 use datafusion::logical_expr::expr::ScalarFunction;
 use datafusion::logical_expr::{Expr, ScalarUDF};
 use overlay_columnar::text::values::as_intervals;
+use overlay_ingest::rows::canonical_floats;
 
 use super::strict::{self, Notation};
 
@@ -27,7 +28,7 @@ const MONTH_DAYS: i128 = 30;
 /// A canonical representation.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub enum CanonicalForm {
-    /// For floats: replaces -0.0 with 0.0.
+    /// For floats: removes the sign of zero and of NaN.
     PositiveZero,
     /// For intervals and durations: whole days plus the remaining time.
     Days,
@@ -102,11 +103,7 @@ impl CanonicalForm {
 
     fn apply(self, values: &dyn Array) -> Result<ArrayRef> {
         Ok(match self {
-            CanonicalForm::PositiveZero => {
-                // Adding 0.0 changes nothing but -0.0.
-                let zero = cast(&Float64Array::from(vec![0.0]), values.data_type())?;
-                add(&values, &Scalar::new(zero))?
-            }
+            CanonicalForm::PositiveZero => canonical_floats(&make_array(values.to_data())),
             CanonicalForm::Days => {
                 Arc::new(as_intervals(values)?.try_unary::<_, IntervalMonthDayNanoType, _>(normalize_to_days)?)
             }
@@ -160,6 +157,8 @@ fn normalize_to_days(interval: IntervalMonthDayNano) -> std::result::Result<Inte
 
 #[cfg(test)]
 mod tests {
+    use arrow::array::Float64Array;
+
     use super::*;
 
     #[test]

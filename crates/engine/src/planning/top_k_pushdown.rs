@@ -60,5 +60,8 @@ fn push_into_leaf(
         descending: order.options.descending,
         nulls_first: order.options.nulls_first,
     });
-    Ok(Some(Arc::new(leaf.with_stage(PartialStage::Top(TopRows { count, order: order.collect() }))?)))
+    // A repeated column cannot change the order.
+    let mut seen = std::collections::BTreeSet::new();
+    let order = order.filter(|key| seen.insert(key.column)).collect();
+    Ok(Some(Arc::new(leaf.with_stage(PartialStage::Top(TopRows { count, order }))?)))
 }

@@ -192,6 +192,12 @@ fn unify<'a>(operands: impl IntoIterator<Item = &'a mut Expr>, columns: &DFSchem
             .chain(others)
             .fold(false, |_, (_, operand)| cast_operand(operand, DataType::Float64)));
     }
+    if types().all(|data_type| data_type.is_decimal() || data_type.is_integer())
+        && types().any(|data_type| data_type.is_decimal() || *data_type == DataType::UInt64)
+        && let Some(exact) = literals.iter().find_map(|(_, literal)| long_decimal_type(literal))
+    {
+        return Ok(literals.into_iter().fold(false, |_, (_, operand)| cast_operand(operand, exact.clone())));
+    }
     let target = match common_type(types()) {
         Some(time @ DataType::Timestamp(..)) if !literals.is_empty() => in_micros(&time),
         Some(time) => time,
@@ -207,12 +213,25 @@ fn unify<'a>(operands: impl IntoIterator<Item = &'a mut Expr>, columns: &DFSchem
     Ok(literals.into_iter().chain(times).fold(false, |_, (_, operand)| cast_operand(operand, target.clone())))
 }
 
-/// Returns whether the operands are different kinds of numbers, of which one is a float other than a literal. DataFusion
+/// Returns the decimal type of a quoted number that has more digits than a float preserves.
+fn long_decimal_type(literal: &Expr) -> Option<DataType> {
+    let text = literal.as_literal()?.try_as_str()??.trim().trim_start_matches(['-', '+']);
+    let (whole, fraction) = text.split_once('.').unwrap_or((text, ""));
+    let is_number = whole.bytes().chain(fraction.bytes()).all(|byte| byte.is_ascii_digit());
+    let is_long = (f64::DIGITS as usize + 1..=38).contains(&(whole.len() + fraction.len()));
+    (is_number && is_long).then_some(DataType::Decimal128(38, fraction.len() as i8))
+}
+
+/// Returns whether the operands are different kinds of numbers, of which one is a float other than a small literal. DataFusion
 /// would convert that to a decimal, which fails for large values and NaN, or the integers to 32-bit floats.
 fn needs_doubles(operands: &[(DataType, &mut Expr)]) -> bool {
+    // DataFusion converts a float to a decimal with 15 digits before the point.
+    let is_small_float = |operand: &Expr| match operand.as_literal() {
+        Some(ScalarValue::Float64(Some(value))) => value.abs() < 1e15,
+        literal => literal.is_some(),
+    };
     let has = |test: fn(&DataType) -> bool| operands.iter().any(|(data_type, _)| test(data_type));
-    let has_float =
-        operands.iter().any(|(data_type, operand)| data_type.is_floating() && operand.as_literal().is_none());
+    let has_float = operands.iter().any(|(data_type, operand)| data_type.is_floating() && !is_small_float(operand));
     let is_lossy = has(DataType::is_decimal) || has(DataType::is_integer) && has(|other| *other == DataType::Float32);
     has_float && is_lossy && !has(|other| !other.is_numeric() && !other.is_null())
 }

@@ -5,7 +5,7 @@
 //! `ceil(-0.4)` or `-1 * 0.0`. This rewrite normalizes the result of each outermost arithmetic expression.
 
 use arrow::datatypes::DataType;
-use datafusion::common::tree_node::Transformed;
+use datafusion::common::tree_node::{Transformed, TreeNode};
 use datafusion::common::{DFSchema, Result, ScalarValue};
 use datafusion::logical_expr::{BinaryExpr, Expr, ExprSchemable, Operator, lit};
 
@@ -49,7 +49,10 @@ pub fn rewrite(expr: Expr, columns: &DFSchema) -> Result<Transformed<Expr>> {
         // DataFusion compares with a constant correctly, and removing the wrapper lets statistics decide the
         // comparison.
         Expr::BinaryExpr(BinaryExpr { left, op, right })
-            if op.supports_propagation() && (is_constant(&left) || is_constant(&right)) =>
+            if op.supports_propagation()
+                && (is_constant(&left) || is_constant(&right))
+                && !may_be_negative_nan(&left)?
+                && !may_be_negative_nan(&right)? =>
         {
             Transformed::yes(Expr::BinaryExpr(BinaryExpr::new(strip(left), op, strip(right))))
         }
@@ -81,6 +84,18 @@ pub fn rewrite(expr: Expr, columns: &DFSchema) -> Result<Transformed<Expr>> {
 
 fn is_arithmetic(op: Operator) -> bool {
     matches!(op, Operator::Plus | Operator::Minus | Operator::Multiply | Operator::Divide | Operator::Modulo)
+}
+
+/// Returns whether the expression divides by a variable or negates. On x86, 0.0 / 0.0 is a NaN with its sign bit set,
+/// which Arrow orders below all numbers.
+fn may_be_negative_nan(expr: &Expr) -> Result<bool> {
+    expr.exists(|node| {
+        Ok(match node {
+            Expr::BinaryExpr(BinaryExpr { op: Operator::Divide | Operator::Modulo, right, .. }) => !is_constant(right),
+            Expr::Negative(inner) => !is_constant(inner),
+            _ => false,
+        })
+    })
 }
 
 fn is_constant(expr: &Expr) -> bool {
