@@ -44,6 +44,13 @@ pub enum MergedPartition {
     New(Box<PartitionReplica>),
 }
 
+/// Pairs of matching rows, as positions in `both`: the existing rows followed by the incoming ones.
+struct Matches {
+    both: RecordBatch,
+    old_rows: Vec<u32>,
+    new_rows: Vec<u32>,
+}
+
 impl Merge {
     /// Starts merging `incoming` into a table whose schema extends that of every partition involved. Rows are matched
     /// by `match_columns`, and each row matches at most once.
@@ -79,6 +86,19 @@ impl Merge {
         Ok(())
     }
 
+    /// Removes the matching rows from a partition. Returns the remaining rows, or `None` if there are none.
+    pub fn subtract(&mut self, existing: PartitionReplica) -> Result<Option<PartitionReplica>, Error> {
+        let rows = existing.rows()?;
+        let Some(matches) = self.take_matches(&rows).map_err(self.encode_error())? else { return Ok(Some(existing)) };
+        let mut is_kept = vec![true; rows.num_rows()];
+        matches.old_rows.iter().for_each(|row| is_kept[*row as usize] = false);
+        let rows = filter_record_batch(&rows, &BooleanArray::from(is_kept)).map_err(self.encode_error())?;
+        let rows = concat_rows(&self.schema, &[rows]).map_err(self.encode_error())?;
+        (rows.num_rows() > 0)
+            .then(|| PartitionReplica::from_rows(&self.schema, &rows, existing.id().digest))
+            .transpose()
+    }
+
     /// Returns the effect on the incoming rows, if no further partition matches any.
     pub fn counts(&self) -> RowCounts {
         RowCounts { inserted: self.unmatched.num_rows() as u64, ..self.counts }
@@ -96,11 +116,12 @@ impl Merge {
         Ok(MergedPartition::New(Box::new(self.to_partition(&self.absorbed)?)))
     }
 
-    /// Replaces each matching row of `existing` by its incoming row, and removes that from `self.unmatched`.
-    fn apply_matches(&mut self, existing: RecordBatch) -> Result<(RecordBatch, RowCounts), ArrowError> {
+    /// Pairs rows of `existing` with incoming rows, and removes those from `self.unmatched`. Returns `None` if no row
+    /// matches.
+    fn take_matches(&mut self, existing: &RecordBatch) -> Result<Option<Matches>, ArrowError> {
         let (existing_count, incoming_count) = (to_u32(existing.num_rows()), self.unmatched.num_rows());
         if self.match_columns.is_empty() || incoming_count == 0 {
-            return Ok((existing, RowCounts::default()));
+            return Ok(None);
         }
         let both = concat_rows(&self.schema, &[existing.clone(), self.unmatched.clone()])?;
         let (mut old_rows, mut new_rows) = (Vec::new(), Vec::new());
@@ -110,14 +131,19 @@ impl Merge {
             old_rows.extend(&old[..pairs]);
             new_rows.extend(&new[..pairs]);
         }
-        let mut sources: Vec<u32> = (0..existing_count).collect();
         let mut is_unmatched = vec![true; incoming_count];
-        for (old, new) in old_rows.iter().zip(&new_rows) {
-            sources[*old as usize] = *new;
-            is_unmatched[(*new - existing_count) as usize] = false;
-        }
+        new_rows.iter().for_each(|row| is_unmatched[(*row - existing_count) as usize] = false);
         self.unmatched = filter_record_batch(&self.unmatched, &BooleanArray::from(is_unmatched))?;
+        Ok((!old_rows.is_empty()).then_some(Matches { both, old_rows, new_rows }))
+    }
 
+    /// Replaces each matching row of `existing` by its incoming row.
+    fn apply_matches(&mut self, existing: RecordBatch) -> Result<(RecordBatch, RowCounts), ArrowError> {
+        let Some(Matches { both, old_rows, new_rows }) = self.take_matches(&existing)? else {
+            return Ok((existing, RowCounts::default()));
+        };
+        let mut sources: Vec<u32> = (0..to_u32(existing.num_rows())).collect();
+        old_rows.iter().zip(&new_rows).for_each(|(old, new)| sources[*old as usize] = *new);
         let matched = old_rows.len() as u64;
         let updated = count_differences(&both, old_rows, new_rows)?;
         let counts = RowCounts { inserted: 0, updated, unchanged: matched - updated };
@@ -155,6 +181,11 @@ fn count_differences(batch: &RecordBatch, left: Vec<u32>, right: Vec<u32>) -> Re
 mod tests {
     use std::collections::BTreeMap;
     use std::fs;
+    use std::sync::Arc;
+
+    use arrow::array::Int64Array;
+    use arrow::datatypes::DataType;
+    use overlay_core::table::{ColumnDef, ColumnRole, TableDefinition};
 
     use super::*;
     use crate::Dataset;
@@ -177,6 +208,22 @@ mod tests {
             PartitionReplica::from_csv(&Dataset::open(root.path()).unwrap(), "20200810".parse().unwrap()).unwrap();
         assert_eq!(replica.entry().rows, readings.len() as u64);
         replica
+    }
+
+    #[test]
+    fn each_row_is_subtracted_once() {
+        let columns = vec![ColumnDef::new("n", DataType::Int64, ColumnRole::Field)];
+        let schema = TableSchema::new(TableDefinition { columns, ..Default::default() }).unwrap();
+        let partition = |values: &[i64]| {
+            let rows =
+                RecordBatch::try_new(Arc::clone(schema.arrow()), vec![Arc::new(Int64Array::from(values.to_vec()))]);
+            PartitionReplica::from_rows(&schema, &rows.unwrap(), 0).unwrap()
+        };
+        let mut merge = Merge::new(&schema, partition(&[1, 1, 2, 3]), vec![0]).unwrap();
+        for (existing, remaining) in [(&[1, 2, 2][..], &[2][..]), (&[3], &[]), (&[1, 1, 2], &[1, 2]), (&[1], &[1])] {
+            let rows = merge.subtract(partition(existing)).unwrap().map(|replica| replica.rows().unwrap());
+            assert_eq!(rows, (!remaining.is_empty()).then(|| partition(remaining).rows().unwrap()), "{existing:?}");
+        }
     }
 
     #[test]

@@ -18,24 +18,47 @@ use overlay_core::{Date, PartitionId, TableSchema};
 use overlay_ingest::merge::{Merge, MergedPartition};
 use overlay_ingest::{PARTITION_BYTES_MAX, PARTITION_ROWS_MAX, PartitionReplica};
 use overlay_transport::services::DatasetAddition;
+use parking_lot::Mutex;
 
-use super::uploads::to_failure;
+use super::uploads::{Uploads, to_failure};
 use super::writes::{DatasetWriter, Plan};
 
 /// The number of rows up to which a partition is absorbed by any append. Rewriting it takes about 0.1 s.
 const SMALL_PARTITION_ROWS: u64 = 1 << 17;
 
-/// The table that rows are merged into, and how they are matched with its rows.
-struct MergeRules<'a> {
+/// The state of planning one write.
+struct Merging<'a> {
     schema: &'a TableSchema,
     /// See [`Merge::new`].
     match_columns: Vec<usize>,
+    uploads: &'a Uploads,
+    /// The partitions that planning has added to the uploads. They are deleted if it fails or is abandoned.
+    computed: Mutex<BTreeSet<PartitionId>>,
 }
 
-impl MergeRules<'_> {
+impl Drop for Merging<'_> {
+    fn drop(&mut self) {
+        self.computed.get_mut().iter().for_each(|id| self.uploads.remove(id));
+    }
+}
+
+impl<'a> Merging<'a> {
     /// Matches rows by their unique key, or not at all if there is none.
-    fn by_key(schema: &TableSchema) -> MergeRules<'_> {
-        MergeRules { schema, match_columns: if schema.has_unique_key { schema.sort_columns() } else { Vec::new() } }
+    fn by_key(schema: &'a TableSchema, uploads: &'a Uploads) -> Merging<'a> {
+        let match_columns = if schema.has_unique_key { schema.sort_columns() } else { Vec::new() };
+        Merging { schema, match_columns, uploads, computed: Mutex::default() }
+    }
+
+    /// Deletes a superseded partition if it was only an intermediate result.
+    fn discard(&self, partition: &DatasetPartition) {
+        if self.computed.lock().remove(&partition.metadata.id) {
+            self.uploads.remove(&partition.metadata.id);
+        }
+    }
+
+    /// Retains the computed partitions.
+    fn finish(mut self) {
+        self.computed.get_mut().clear();
     }
 
     /// Returns the start of the partition's time range in Unix seconds.
@@ -73,7 +96,8 @@ impl DatasetWriter {
             ..Addition::new(schema.clone())
         };
         let is_repeated = self.has_sources(entry.filter(|_| !request.replace), request)?;
-        let (rules, incoming_ids) = (MergeRules::by_key(&schema), request.partitions.iter().copied().collect());
+        let (merging, incoming_ids) =
+            (Merging::by_key(&schema, &self.exchange.uploads), request.partitions.iter().copied().collect());
         for (date, incoming) in self.incoming_partitions(request)? {
             let existing = current.map_or(&[][..], |version| version.partitions_of(date));
             let mut partitions = existing.to_vec();
@@ -81,10 +105,10 @@ impl DatasetWriter {
                 addition.written.unchanged += incoming.iter().map(DatasetPartition::rows).sum::<u64>();
             } else if request.replace {
                 let is_comparable = schema.has_unique_key && current.is_some_and(|version| version.schema == schema);
-                addition.written += self.replace(&rules, is_comparable, &mut partitions, incoming).await?;
+                addition.written += self.replace(&merging, is_comparable, &mut partitions, incoming).await?;
             } else {
                 for partition in incoming {
-                    addition.written += self.append(&rules, &mut partitions, partition, &incoming_ids).await?;
+                    addition.written += self.append(&merging, &mut partitions, partition, &incoming_ids).await?;
                 }
             }
             let team = request.team.as_ref().or_else(|| existing.first()?.team.as_ref());
@@ -93,7 +117,9 @@ impl DatasetWriter {
                 .extend(partitions.into_iter().map(|new| DatasetPartition { team: team.cloned(), ..new }));
         }
         let ids = addition.partitions.iter().map(|partition| partition.metadata.id).collect();
-        Ok((catalog.add(&request.name, addition, author).map_err(|error| self.rejection_failure(&error))?, ids))
+        let proposal = catalog.add(&request.name, addition, author).map_err(|error| self.rejection_failure(&error))?;
+        merging.finish();
+        Ok((proposal, ids))
     }
 
     /// Plans a change that merges all sides of a conflict. With `replace`, keeps only the side named `keep`.
@@ -120,23 +146,28 @@ impl DatasetWriter {
             );
             self.node.fail(Reason::DatasetConflict, message)
         })?;
-        let mut rules = MergeRules::by_key(&schema);
+        let mut merging = Merging::by_key(&schema, &self.exchange.uploads);
         if !schema.has_unique_key {
             // Rows from before the split are on both sides, and only their values identify them.
-            rules.match_columns.extend(0..schema.columns.len());
+            merging.match_columns.extend(0..schema.columns.len());
         }
 
         let (mut partitions, mut merged_ids, mut differing_rows) = (Vec::new(), BTreeSet::new(), BTreeMap::new());
-        for (date, candidates) in partitions_to_merge(&sides, schema.has_unique_key) {
+        for candidates in partitions_to_merge(&sides, schema.has_unique_key).into_values() {
             let Some((first, rest)) = candidates.split_first() else { continue };
             let mut merged: Vec<DatasetPartition> = first.iter().copied().cloned().collect();
             for side in rest {
+                if !schema.has_unique_key {
+                    let added = self.subtract(&merging, side.iter().copied().cloned().collect(), &merged).await?;
+                    merged.extend(added);
+                    continue;
+                }
                 let side_ids = side.iter().map(|partition| partition.metadata.id).collect();
                 for partition in side {
                     let counts =
-                        self.append(&rules, &mut merged, DatasetPartition::clone(partition), &side_ids).await?;
+                        self.append(&merging, &mut merged, DatasetPartition::clone(partition), &side_ids).await?;
                     if counts.updated > 0 {
-                        *differing_rows.entry(date.to_string()).or_insert(0) += counts.updated;
+                        *differing_rows.entry(partition.metadata.id.date_label()).or_insert(0) += counts.updated;
                     }
                 }
             }
@@ -152,7 +183,40 @@ impl DatasetWriter {
             );
             return Err(Failure { dates, ..self.node.fail(Reason::DatasetConflict, message) });
         }
+        merging.finish();
         Ok((catalog.resolve(name, &sides, schema, partitions, author), merged_ids))
+    }
+
+    /// Removes one equal row from `partitions` for each row of `known`, and returns what remains.
+    async fn subtract(
+        &self,
+        merging: &Merging<'_>,
+        mut partitions: Vec<DatasetPartition>,
+        known: &[DatasetPartition],
+    ) -> Result<Vec<DatasetPartition>, Failure> {
+        let is_in = |list: &[DatasetPartition], id| list.iter().any(|other| other.metadata.id == id);
+        let unshared = Vec::from_iter(known.iter().filter(|known| !is_in(&partitions, known.metadata.id)));
+        partitions.retain(|partition| !is_in(known, partition.metadata.id));
+        for known in unshared {
+            let (candidates, others): (Vec<_>, Vec<_>) =
+                partitions.into_iter().partition(|partition| merging.may_match(partition, known));
+            partitions = others;
+            if candidates.is_empty() {
+                continue;
+            }
+            let mut merge = self.start_merge(merging, known).await?;
+            for candidate in candidates {
+                let (replica, remainder);
+                replica = self.read(&candidate).await?;
+                (remainder, merge) = self.compute(known, move || Ok((merge.subtract(replica)?, merge))).await?;
+                match remainder {
+                    Some(rows) if rows.id() == candidate.metadata.id => partitions.push(candidate),
+                    Some(rows) => partitions.push(self.supersede(merging, &candidate, known, rows).await?),
+                    None => merging.discard(&candidate),
+                }
+            }
+        }
+        Ok(partitions)
     }
 
     /// Returns whether the dataset already has the files of the request, because a concurrent import has added them.
@@ -186,7 +250,7 @@ impl DatasetWriter {
     /// version is created. `is_comparable` means that both have the same schema, with a unique key.
     async fn replace(
         &self,
-        rules: &MergeRules<'_>,
+        merging: &Merging<'_>,
         is_comparable: bool,
         partitions: &mut Vec<DatasetPartition>,
         incoming: Vec<DatasetPartition>,
@@ -202,7 +266,7 @@ impl DatasetWriter {
             && counts.unchanged == 0
             && self.partition_metadata(&existing.metadata.id).is_some()
         {
-            let (mut merge, replica) = (self.start_merge(rules, new).await?, self.read(existing).await?);
+            let (mut merge, replica) = (self.start_merge(merging, new).await?, self.read(existing).await?);
             counts = self.compute(new, move || merge.absorb(&replica).map(|()| merge.counts())).await?;
             if counts.unchanged == existing.rows() && counts.unchanged == new.rows() {
                 return Ok(counts);
@@ -216,7 +280,7 @@ impl DatasetWriter {
     /// the partitions that arrive together with it, which have none of its rows.
     async fn append(
         &self,
-        rules: &MergeRules<'_>,
+        merging: &Merging<'_>,
         partitions: &mut Vec<DatasetPartition>,
         incoming: DatasetPartition,
         siblings: &BTreeSet<PartitionId>,
@@ -225,13 +289,13 @@ impl DatasetWriter {
             return Ok(RowCounts { unchanged: incoming.rows(), ..RowCounts::default() });
         }
         partitions.sort_by_key(|partition| (partition.rows(), partition.metadata.id));
-        let is_in_range = |existing: &DatasetPartition| rules.range_start(existing) == rules.range_start(&incoming);
+        let is_in_range = |existing: &DatasetPartition| merging.range_start(existing) == merging.range_start(&incoming);
         let mut candidates: Vec<usize> = (0..partitions.len()).collect();
         candidates
             .retain(|index| is_in_range(&partitions[*index]) && !siblings.contains(&partitions[*index].metadata.id));
         let count = absorbed_count(&incoming, candidates.iter().map(|index| &partitions[*index]));
         let (absorbed, mut updated) = (candidates[..count].to_vec(), candidates[count..].to_vec());
-        updated.retain(|index| rules.may_match(&partitions[*index], &incoming));
+        updated.retain(|index| merging.may_match(&partitions[*index], &incoming));
         if absorbed.is_empty() && updated.is_empty() {
             let counts = RowCounts { inserted: incoming.rows(), ..RowCounts::default() };
             partitions.push(incoming);
@@ -239,13 +303,13 @@ impl DatasetWriter {
         }
 
         let team = incoming.team.clone().or_else(|| partitions[0].team.clone());
-        let mut merge = self.start_merge(rules, &incoming).await?;
+        let mut merge = self.start_merge(merging, &incoming).await?;
         for index in updated {
             let (replica, replacement);
             replica = self.read(&partitions[index]).await?;
             (replacement, merge) = self.compute(&incoming, move || Ok((merge.update(&replica)?, merge))).await?;
             if let Some(replacement) = replacement {
-                partitions[index].metadata = self.store(&incoming, replacement).await?.metadata;
+                partitions[index] = self.supersede(merging, &partitions[index], &incoming, replacement).await?;
             }
         }
         for index in &absorbed {
@@ -256,32 +320,54 @@ impl DatasetWriter {
         let merged = match self.compute(&incoming, move || merge.finish()).await? {
             MergedPartition::Existing => return Ok(counts),
             MergedPartition::Incoming => incoming,
-            MergedPartition::New(replica) => self.store(&incoming, *replica).await?,
+            MergedPartition::New(replica) => self.store(merging, &incoming, *replica).await?,
         };
-        absorbed.iter().rev().for_each(|index| drop(partitions.remove(*index)));
+        absorbed.iter().rev().for_each(|index| merging.discard(&partitions.remove(*index)));
         partitions.push(DatasetPartition { team, ..merged });
         Ok(counts)
     }
 
-    async fn start_merge(&self, rules: &MergeRules<'_>, incoming: &DatasetPartition) -> Result<Merge, Failure> {
+    async fn start_merge(&self, merging: &Merging<'_>, incoming: &DatasetPartition) -> Result<Merge, Failure> {
         let (schema, columns, replica) =
-            (rules.schema.clone(), rules.match_columns.clone(), self.read(incoming).await?);
+            (merging.schema.clone(), merging.match_columns.clone(), self.read(incoming).await?);
         self.compute(incoming, move || Merge::new(&schema, replica, columns)).await
     }
 
     async fn read(&self, partition: &DatasetPartition) -> Result<PartitionReplica, Failure> {
         let id = partition.metadata.id;
         self.exchange.read(id).await.map_err(|failure| {
-            let message = format!("nothing was changed: cannot read the existing rows of {}: {failure}", id.date);
-            Failure { dates: vec![id.date.to_string()], ..self.node.fail(Reason::ReplicaUnavailable, message) }
+            let message =
+                format!("nothing was changed: cannot read the existing rows of {}: {failure}", id.date_label());
+            Failure { dates: vec![id.date_label()], ..self.node.fail(Reason::ReplicaUnavailable, message) }
         })
     }
 
     /// Stores a partition that was computed for `incoming` with the uploads.
-    async fn store(&self, incoming: &DatasetPartition, replica: PartitionReplica) -> Result<DatasetPartition, Failure> {
+    async fn store(
+        &self,
+        merging: &Merging<'_>,
+        incoming: &DatasetPartition,
+        replica: PartitionReplica,
+    ) -> Result<DatasetPartition, Failure> {
         let uploads = Arc::clone(&self.exchange.uploads);
+        if uploads.entry(&replica.id()).is_none() {
+            merging.computed.lock().insert(replica.id());
+        }
         let metadata = self.compute(incoming, move || Ok(uploads.insert(&replica))).await??;
         Ok(DatasetPartition { metadata, team: None, stamp: None })
+    }
+
+    /// Stores the rows that replace those of `old`.
+    async fn supersede(
+        &self,
+        merging: &Merging<'_>,
+        old: &DatasetPartition,
+        incoming: &DatasetPartition,
+        replica: PartitionReplica,
+    ) -> Result<DatasetPartition, Failure> {
+        let new = self.store(merging, incoming, replica).await?;
+        merging.discard(old);
+        Ok(DatasetPartition { team: old.team.clone(), ..new })
     }
 
     /// Runs one step of the work for `incoming` on a blocking thread, and bills it to that partition's team.
