@@ -9,6 +9,7 @@ use overlay_cluster::routing::DatasetId;
 use overlay_core::api::failure::Failure;
 use overlay_core::api::reason::Reason;
 use overlay_core::api::response::{CoverageSummary, MissingPartition, NodeWork};
+use overlay_core::table::Granularity;
 use overlay_core::{NodeId, PartitionId};
 use overlay_engine::exchange::coverage::{CoverageSink, Gap, LeafEnd, LeafReport, PartitionOutcome};
 use overlay_engine::exchange::leaf_reader::PinnedTable;
@@ -58,12 +59,16 @@ pub fn verify(
         unannounced_nodes: unreported_nodes,
         ..CoverageSummary::default()
     };
-    for id in datasets_read.into_iter().flat_map(|dataset| partition_ids(dataset, tables)) {
+    let tables_read = datasets_read.into_iter().filter_map(|dataset| dataset.get_in(tables));
+    for (table, id) in tables_read.flat_map(|table| table.partitions.iter().map(move |partition| (table, partition.id)))
+    {
         summary.partitions += 1;
         match worst_outcomes.get(&id) {
             Some(PartitionOutcome::Answered { .. } | PartitionOutcome::PartlyRead) => summary.answered += 1,
             Some(PartitionOutcome::Pruned) => summary.pruned += 1,
-            Some(PartitionOutcome::Missing(gap)) => summary.gaps.push(missing_partition(&id, gap)),
+            Some(PartitionOutcome::Missing(gap)) => {
+                summary.gaps.push(missing_partition(&id, table.schema.granularity, gap))
+            }
             Some(PartitionOutcome::NotNeeded) | None => summary.not_needed += 1,
         }
     }
@@ -75,10 +80,16 @@ fn partition_ids(dataset: DatasetId, tables: &[PinnedTable]) -> impl Iterator<It
     dataset.get_in(tables).into_iter().flat_map(|table| table.partitions.iter().map(|partition| partition.id))
 }
 
-/// Converts a gap to the form reported to clients.
-pub fn missing_partition(id: &PartitionId, gap: &Gap) -> MissingPartition {
+/// Converts a gap to the form reported to clients. A month is written `YYYYMM` and a year `YYYY`.
+fn missing_partition(id: &PartitionId, granularity: Option<Granularity>, gap: &Gap) -> MissingPartition {
+    let mut date = id.date_label();
+    date.truncate(match granularity {
+        Some(Granularity::Year) => "YYYY".len(),
+        Some(Granularity::Month) => "YYYYMM".len(),
+        _ => date.len(),
+    });
     MissingPartition {
-        date: id.date_label(),
+        date,
         partition: id.to_string(),
         node: gap.node.clone(),
         route: gap.route.clone(),

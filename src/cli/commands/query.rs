@@ -218,7 +218,7 @@ async fn build_note(
             };
             Some(empty_result::explain(executor, &table, filter).await)
         }
-        QueryKind::Sql(sql) => empty_result::check_parameter_names(executor, &default_table().await, sql).await,
+        QueryKind::Sql(sql) => empty_result::check_parameter_names(executor, sql).await,
     }
 }
 

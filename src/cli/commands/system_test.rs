@@ -44,6 +44,9 @@ pub struct TestArgs {
     /// Maximum number of rows in each compared result
     #[arg(long, value_name = "N", default_value_t = DEFAULT_ROWS, value_parser = clap::value_parser!(u64).range(1..=1_000_000))]
     pub rows: u64,
+    /// Table to read [default: the default table of the cluster]
+    #[arg(long, value_name = "NAME")]
+    pub table: Option<String>,
     /// Team to charge the queries to
     #[arg(long = "as", value_name = "TEAM")]
     pub team: Option<String>,
@@ -112,12 +115,16 @@ impl Tester<'_> {
         }
     }
 
+    fn filter(&self) -> RangeFilter {
+        RangeFilter { table: self.arguments.table.clone(), ..RangeFilter::default() }
+    }
+
     fn spec(&self) -> QuerySpec {
         QuerySpec {
             team: self.arguments.team.as_deref().map(Into::into),
             time_left: Some(Duration::from_secs_f64(self.arguments.timeout)),
             limit: Some(self.arguments.rows),
-            ..QuerySpec::new(QueryKind::Range(RangeFilter::default()))
+            ..QuerySpec::new(QueryKind::Range(self.filter()))
         }
     }
 
@@ -291,7 +298,7 @@ impl Tester<'_> {
 
     /// Checks that an invalid query is rejected as an invalid argument.
     async fn check_rejection(&self) -> Result<String, String> {
-        let filter = RangeFilter { columns: vec!["no_such_column".to_owned()], ..RangeFilter::default() };
+        let filter = RangeFilter { columns: vec!["no_such_column".to_owned()], ..self.filter() };
         let opened = self.client.open(QuerySpec { kind: QueryKind::Range(filter), ..self.spec() }).await;
         let failure = match opened {
             Err(failure) => Some(failure),

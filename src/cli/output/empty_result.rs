@@ -16,6 +16,7 @@ use overlay_core::time_zone::TimeZone;
 use overlay_engine::message::ScanPath;
 use overlay_engine::planning::compared_strings::strings_compared_with;
 use overlay_engine::planning::plan_cache::RowSelection;
+use overlay_engine::planning::table_references::TableReferences;
 
 use super::format_cells;
 use crate::cli::commands::get::KeySearch;
@@ -44,13 +45,17 @@ pub async fn explain(executor: QueryExecutor<'_>, table: &str, filter: &RangeFil
     explanation.unwrap_or_else(|| "no row meets all conditions".to_owned())
 }
 
-/// Returns a note if the statement compares `parameter` with a name that no row has.
-pub async fn check_parameter_names(executor: QueryExecutor<'_>, table: &str, sql: &str) -> Option<String> {
+/// Returns a note if a statement on one table compares `parameter` with a name that no row has.
+pub async fn check_parameter_names(executor: QueryExecutor<'_>, sql: &str) -> Option<String> {
     let requested_names = strings_compared_with("parameter", sql);
     if requested_names.is_empty() {
         return None;
     }
-    let existing_names = tokio::time::timeout(DIAGNOSIS_TIMEOUT, executor.parameters(table)).await.ok().flatten()?;
+    let TableReferences { files, names } = TableReferences::of(sql).ok()?;
+    let table = format!("\"{}\"", names.first().filter(|_| names.len() + files.len() == 1)?);
+    let existing_names = tokio::time::timeout(DIAGNOSIS_TIMEOUT, executor.parameters(&table)).await.ok().flatten();
+    // A full list may be incomplete.
+    let existing_names = existing_names.filter(|names| (names.len() as u64) < PARAMETERS_MAX)?;
     let unknown = requested_names.iter().find(|name| !existing_names.contains(name))?;
     Some(unknown_parameter_note(unknown, &existing_names))
 }

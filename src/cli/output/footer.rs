@@ -158,6 +158,8 @@ fn describe_gaps(footer: &Footer) -> Vec<String> {
         let node = gap.node.as_ref().map_or("no node", NodeId::as_str);
         let cause = format!("missing: {node} ({}): {} {}", format_route(footer, &gap.route), gap.code, gap.message);
         match causes.iter_mut().find(|(existing, _)| *existing == cause) {
+            // A date can have several partitions.
+            Some((_, dates)) if dates.last() == Some(&gap.date.as_str()) => {}
             Some((_, dates)) => dates.push(&gap.date),
             None => causes.push((cause, vec![&gap.date])),
         }

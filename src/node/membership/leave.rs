@@ -229,7 +229,7 @@ impl DepartureManager {
                  abandon them with `overlay leave {id} --force`"
             ),
         };
-        let dates = lost.iter().take(DATES_MAX).map(|partition| partition.date.to_string()).collect();
+        let dates = lost.iter().take(DATES_MAX).map(|partition| partition.date_label()).collect();
         Err(Failure { dates, ..self.node.fail(Reason::LastReplica, message) })
     }
 
