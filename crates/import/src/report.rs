@@ -18,6 +18,8 @@ pub struct Report {
     pub files: u64,
     /// The files that were skipped because their content was already imported.
     pub skipped_files: Vec<String>,
+    /// The files that were read and have no well-formed record.
+    pub empty_files: Vec<String>,
     pub columns: Vec<ColumnReport>,
     /// The name of the time column.
     pub time: Option<String>,

@@ -106,6 +106,16 @@ impl Default for Unpivot {
 }
 
 impl ImportSpec {
+    /// Adopts the key of the table that the import replaces, unless this spec states a key or a sort order.
+    pub fn keep_key_of(&mut self, table: &overlay_core::TableSchema) {
+        if table.has_unique_key && self.key.is_none() && self.sort.is_none() {
+            let name = |column: usize| table.columns[column].name.clone();
+            self.key = Some(table.series_key.iter().copied().map(name).collect());
+            // The time column is part of the key.
+            self.time.get_or_insert_with(|| table.time_column().map_or(NO_TIME.to_owned(), name));
+        }
+    }
+
     /// Parses a spec.
     ///
     /// # Errors

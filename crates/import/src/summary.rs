@@ -52,6 +52,7 @@ impl<'a> Summary<'a> {
             formats: files().filter_map(describe_format).collect::<BTreeSet<_>>().into_iter().collect(),
             files: inputs.files.len() as u64,
             skipped_files: inputs.skipped.clone(),
+            empty_files: inputs.empty.clone(),
             ..Report::default()
         };
         if let Some(file) = files().find(|file| !file.footer.is_empty()) {

@@ -112,7 +112,7 @@ impl Ingestion {
             if report.rows_accepted == 0 {
                 // The catalog has no empty tables.
                 let no_rows = || Failure::new(Reason::InvalidRows, "nothing was changed: the upload has no rows");
-                let version = base.ok_or_else(no_rows)?.number;
+                let version = base.filter(|_| upload.if_exists == IfExists::Append).ok_or_else(no_rows)?.number;
                 return Ok(UploadOutcome { version, written: Default::default(), report });
             }
             let addition = DatasetAddition {
@@ -176,12 +176,16 @@ impl Ingestion {
         Ok(ChangeId(xxh3_64(&seed).max(1)))
     }
 
-    /// Converts the file to partitions that can be appended to `base`.
+    /// Converts the file to partitions that can be appended to `base`, or replace it.
     async fn convert(&self, upload: &Upload, file: &File, base: Option<&DatasetVersion>) -> Result<Prepared, Failure> {
         let (job, cancel) = (self.writer.node.new_query_id()?, CancelGuard::default());
+        let (mut spec, replaces) = (upload.spec(), upload.if_exists == IfExists::Replace);
+        base.iter().filter(|_| replaces).for_each(|version| spec.keep_key_of(&version.schema));
         let options = Options {
-            spec: upload.spec(),
-            existing: base.map(|version| ExistingTable { schema: version.schema.clone(), sources: BTreeSet::new() }),
+            spec,
+            existing: base
+                .filter(|_| !replaces)
+                .map(|version| ExistingTable { schema: version.schema.clone(), sources: BTreeSet::new() }),
             identity: Identity::Unique(job.0),
             cancel: Arc::clone(&cancel.0),
             temp_dir: Some(self.temp_dir.clone()),
@@ -220,7 +224,7 @@ async fn receive(mut body: UploadBody, dir: &Path, bytes_max: u64) -> Result<Fil
     Ok(writer.into_inner().into_std().await)
 }
 
-/// Returns the version that the upload appends to, or `None` if it creates or replaces the table.
+/// Returns the version that the upload appends to or replaces, or `None` if it creates the table.
 async fn base_version(client: &Client, upload: &Upload) -> Result<Option<DatasetVersion>, Failure> {
     let list = |client: Client| async move { client.call_leader(async |node| node.datasets().list().await).await };
     let tables = call_on_thread(client, list).await?;
@@ -229,8 +233,7 @@ async fn base_version(client: &Client, upload: &Upload) -> Result<Option<Dataset
     match (current, upload.if_exists) {
         (None, _) if !upload.may_create => Err(refuse("does not exist")),
         (Some(_), IfExists::Fail) => Err(refuse("already exists")),
-        (Some(version), IfExists::Append) => Ok(Some(version.clone())),
-        (None, _) | (Some(_), IfExists::Replace) => Ok(None),
+        _ => Ok(current.cloned()),
     }
 }
 

@@ -132,17 +132,20 @@ impl DatasetService for DatasetWriter {
             return Err(self.node.fail(Reason::InvalidDatasetRequest, "a dataset must have at least one partition"));
         }
         let _guard = self.write_lock.lock().await;
+        let before = membership.datasets();
         if let Some((catalog, author)) = self.begin_write(addition.change).await? {
             self.check_not_hidden(&catalog, &addition.name)?;
-            let adopted = self.with_adopted(&catalog, &addition.name, &author)?;
+            let adopted = self.with_adopted(&catalog, &addition.name, !addition.replace, &author)?;
             self.commit(&catalog, self.plan_addition(&adopted, &addition, &author).await?).await?;
         }
         let (summary, nodes_notified) = self.acknowledge(addition.change).await?;
 
         let catalog = membership.datasets();
         let referenced = catalog.referenced_partitions();
-        // Uploads that the catalog does not refer to were merged into other partitions.
-        for id in addition.partitions.iter().filter(|id| !referenced.contains(id)) {
+        // Uploads that the catalog does not refer to were merged into other partitions, by this write or an earlier one.
+        for id in
+            addition.partitions.iter().chain(&before.referenced_partitions()).filter(|id| !referenced.contains(id))
+        {
             self.exchange.uploads.remove(id);
         }
         let current = catalog.get(&addition.name).ok().flatten().and_then(DatasetEntry::current);
@@ -170,7 +173,7 @@ impl DatasetService for DatasetWriter {
             let without_partitions = |proposed: Result<Proposal, DatasetError>| {
                 proposed.map(|proposal| (proposal, BTreeSet::new())).map_err(|error| self.rejection_failure(&error))
             };
-            let adopted = self.with_adopted(&catalog, name, &author)?;
+            let adopted = self.with_adopted(&catalog, name, !matches!(edit, DatasetEdit::Remove), &author)?;
             let plan = match &edit {
                 DatasetEdit::Remove => without_partitions(adopted.remove(name, &author)),
                 DatasetEdit::Rename(to) => {
@@ -257,7 +260,14 @@ impl DatasetWriter {
     }
 
     /// Returns the catalog against which a write to `name` is planned, adopting the dataset if it is a configured one.
-    fn with_adopted(&self, catalog: &DatasetCatalog, name: &str, author: &Author) -> Result<DatasetCatalog, Failure> {
+    /// `keeps_rows` is false if the write discards the existing rows.
+    fn with_adopted(
+        &self,
+        catalog: &DatasetCatalog,
+        name: &str,
+        keeps_rows: bool,
+        author: &Author,
+    ) -> Result<DatasetCatalog, Failure> {
         let snapshot = self.node.membership.catalog();
         let Some(dataset) = self.adoptable_dataset(catalog, &snapshot, name) else { return Ok(catalog.clone()) };
         let version = snapshot.configured_version(dataset, author.unix_ms);
@@ -269,6 +279,14 @@ impl DatasetWriter {
                 "nothing was changed: not all nodes have loaded the same files of dataset {name:?}; see `overlay status`"
             );
             return Err(self.node.fail(Reason::NotSynchronized, message));
+        }
+        let unassigned = dataset.get_in(snapshot.manifests()).map(|manifest| manifest.unassigned_days.dates());
+        if keeps_rows && unassigned.is_some_and(|mut dates| dates.next().is_some()) {
+            let message = format!(
+                "nothing was changed: some days of dataset {name:?} are stored by no team, and would be left out of it \
+                 permanently; `overlay doctor` lists them and the remedy"
+            );
+            return Err(self.node.fail(Reason::InvalidDatasetRequest, message));
         }
         Ok(catalog.with_adopted(name, version, author))
     }

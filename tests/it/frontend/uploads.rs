@@ -138,6 +138,11 @@ async fn http_creates_upserts_and_replaces() {
     let local = "at,sensor,level\n15.08.2020 03:00,d,-1\n15.08.2020 03:00,e,-2\n15.08.2020 03:00,f,0.5\n";
     assert_eq!(counts(&fixture.post(target, "", local).await), [3, 0, 0, 0]);
     assert_eq!(fixture.rows(select).await, ["d|null", "e|null", "f|0.5"]);
+    assert_eq!(
+        counts(&fixture.post("levels", "", "at,sensor,level\n2020-08-15T01:00Z,f,1\n").await),
+        [0, 1, 0, 0],
+        "the key stays"
+    );
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -118,6 +118,10 @@ fn imports_append_update_and_replace_rows() {
     assert!(text.starts_with("time,sensor,pm25,rh\n2024-01-01T00:00:00Z,007,3.5,\n"), "{text}");
     import(&sandbox, "text --table keyed", 0, [0, 0, 5]);
 
+    write(&sandbox, "empty.csv", "Sensor,Time,PM25,Note\n012,2024-01-01 00:00,8,\n");
+    run(&sandbox, "import empty.csv --table keyed", 0, &[]);
+    assert_eq!(rows(&sandbox, "SELECT count(note) FROM keyed"), "0");
+
     // A table without a time column has no dates.
     write(&sandbox, "sites.jsonl", "{\"sensor\":\"007\",\"site\":\"Roof\"}\n");
     assert!(import(&sandbox, "sites.jsonl", 0, [1, 0, 0]).contains("version 1: 1 row\n"));
@@ -134,6 +138,10 @@ fn imports_append_update_and_replace_rows() {
     let _up = sandbox.up(&[]);
     assert_eq!(rows(&sandbox, all_rows), expected);
     assert_eq!(rows(&sandbox, "SELECT site, count(*) FROM keyed JOIN sites USING (sensor) GROUP BY site"), "Roof,3");
+    assert_eq!(
+        rows(&sandbox, "SELECT site, sensor, site AS again FROM sites ORDER BY 1, 2, 3 LIMIT 5"),
+        "Roof,007,Roof"
+    );
     assert!(run(&sandbox, "import more.csv --table sensors", 0, &[]).contains("already up to date"));
     run(&sandbox, "import sensors.csv --table keyed --replace --type pm25=VARCHAR", 0, &[]);
     assert_eq!(rows(&sandbox, "SELECT pm25 FROM keyed ORDER BY time, sensor"), "3.5 8 NA");
@@ -195,6 +203,7 @@ fn watch_skips_unusable_and_changed_files_and_ctrl_c_leaves_nothing() {
     let sandbox = TestSandbox::with_data("embedded.json");
     let _up = sandbox.up(&[]);
     write(&sandbox, "in/a.csv", SENSORS);
+    write(&sandbox, "in/b.csv", "Time,Sensor,PM25\n");
     write(&sandbox, "in/broken.parquet", "PAR1\0");
     let watcher = sandbox.start(&["import", "in", "--table", "live", "--watch"]);
     eventually("the usable file is imported", || watcher.stdout_text().contains("3 inserted").then_some(()));

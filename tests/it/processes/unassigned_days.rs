@@ -51,6 +51,13 @@ fn reports_unassigned_days_only_when_queried() {
     check_unassigned_days(&sandbox, &["query", "PM2.5", "--from", "20200824"], "20200824 20200825");
     check_unassigned_days(&sandbox, &["query", "PM2.5", "--to", "20200823"], "");
 
+    sandbox.run_expecting(
+        &["dataset", "export", "observations", "-o", "out"],
+        3,
+        &["not exported: ", "20200824 20200825"],
+    );
+    sandbox.run_expecting(&["dataset", "tag", "observations", "raw"], 2, &["stored by no team"]);
+
     add_day(&sandbox, "20200825", "20201001");
     sandbox.ingest();
     let status = eventually("the Leader lists the new day", || {

@@ -114,7 +114,7 @@ impl DatasetCatalog {
         side_names(self.entries(name).iter().map(Arc::as_ref))
     }
 
-    /// Proposes to create a dataset or to write partitions to it. No version is created if no partition changes.
+    /// Proposes to create a dataset or to write partitions to it. No version is created if nothing changes.
     pub fn add(&self, name: &str, addition: Addition, author: &Author) -> Result<Proposal, DatasetError> {
         let previous_version = self.get(name)?.and_then(DatasetEntry::current);
         let mut entry = self.successor(name, author);
@@ -142,7 +142,7 @@ impl DatasetCatalog {
             summary.days_removed = previous_days + summary.days_added - summary.days;
             (summary.version, summary.rows_before) = (previous_version.number, previous_version.rows());
         }
-        if !summary.is_unchanged() {
+        if !summary.is_unchanged() || previous_version.is_some_and(|version| version.schema != addition.schema) {
             summary.version += 1;
             let (schema, partitions) = (addition.schema, partitions.into_values().flatten().collect());
             entry.versions.push(DatasetVersion {

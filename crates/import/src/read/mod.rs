@@ -41,6 +41,8 @@ pub struct Inputs {
     pub files: Vec<SourceFile>,
     /// The names of the files that were imported before.
     pub skipped: Vec<String>,
+    /// The names of the files that have no records.
+    pub empty: Vec<String>,
     /// The digests of `files`, if they are identified by them.
     pub digests: BTreeSet<u64>,
     /// The size of all inputs before decompression.
@@ -284,6 +286,7 @@ impl Reader<'_> {
                         self.inputs.skipped.push(file.name);
                     }
                     _ => {
+                        self.inputs.empty.extend((blocks.rows == 0).then(|| file.name.clone()));
                         self.staged.append(blocks)?;
                         self.inputs.files.push(file);
                     }

@@ -6,7 +6,10 @@ use std::path::{Path, PathBuf};
 
 use futures::{StreamExt, stream};
 use overlay_client::Client;
+use overlay_cluster::datasets::Origin;
 use overlay_columnar::text::csv::CsvRowWriter;
+use overlay_core::api::request::{QueryKind, QuerySpec};
+use overlay_core::api::response::UnassignedDays;
 use overlay_core::plural::plural;
 use overlay_core::{TableSchema, observations};
 use overlay_ingest::rows::concat_rows;
@@ -16,6 +19,7 @@ use super::{fetch_entry, to_cli_error};
 use crate::cli::error::{CliError, Exit};
 use crate::cli::output::destination::{self, PartFile};
 use crate::cli::output::table::{format_bytes, format_count};
+use crate::cli::output::unassigned_days;
 
 /// Maximum number of partitions downloaded concurrently.
 const CONCURRENT_FETCHES_MAX: usize = 2;
@@ -87,6 +91,10 @@ pub async fn run(client: &Client, name: &str, output: &Path, csv: bool) -> Resul
     let Some(version) = entry.current() else {
         return Err(CliError::new(Exit::USAGE, format!("dataset {name:?} was removed, so it cannot be exported")));
     };
+    let unassigned = match entry.origin {
+        Origin::Configured => check_complete(client, name, version.rows()).await?,
+        _ => Vec::new(),
+    };
     let write_error = |error: Error| CliError::from_error(Exit::FAILED, &error);
     let is_air_quality = observations::is_table(&version.schema);
     let writer = match csv {
@@ -107,5 +115,24 @@ pub async fn run(client: &Client, name: &str, output: &Path, csv: bool) -> Resul
         (plural(version.partitions.len(), "partition"), plural(format_count(version.rows()), "row"));
     let format_name = if csv { "CSV" } else { "Parquet" };
     println!("{partitions}, {rows}, {} of {format_name} in {}", format_bytes(total_bytes), output.display());
-    Ok(Exit::OK)
+    if unassigned.is_empty() {
+        return Ok(Exit::OK);
+    }
+    for (_, line) in unassigned_days::summary_lines(&unassigned) {
+        eprintln!("not exported: {line}");
+    }
+    Ok(Exit::PARTIAL)
+}
+
+/// Checks that the listed partitions of a configured dataset are all that it has, and returns its unassigned days. The
+/// list shows only what nodes have reported so far, whereas a query verifies its coverage.
+async fn check_complete(client: &Client, name: &str, listed_rows: u64) -> Result<Vec<UnassignedDays>, CliError> {
+    let count =
+        QuerySpec::new(QueryKind::Sql(format!("SELECT count(*) FROM \"{name}\" HAVING count(*) = {listed_rows}")));
+    let mut reader = client.open(count).await.map_err(to_cli_error(client))?;
+    while reader.next().await.transpose().map_err(to_cli_error(client))?.is_some() {}
+    match reader.footer().filter(|footer| footer.rows == 1) {
+        Some(footer) => Ok(footer.coverage.unassigned_days.clone()),
+        None => Err(CliError::new(Exit::FAILED, format!("nodes are still loading dataset {name:?}; try again later"))),
+    }
 }

@@ -13,7 +13,7 @@ use overlay_cluster::datasets::DatasetEntry;
 use overlay_engine::planning::row_select::RowSelect;
 use overlay_engine::planning::session::Engine;
 use overlay_engine::planning::sql_error::planner_message;
-use overlay_import::{ExistingTable, ImportSpec, Input, NO_TIME, Options, Prepared, Report, Select, SelectPlanner};
+use overlay_import::{ExistingTable, ImportSpec, Input, Options, Prepared, Report, Select, SelectPlanner};
 use overlay_transport::services::DatasetEdit;
 use tempfile::TempDir;
 
@@ -84,11 +84,8 @@ pub(super) fn options_for(spec: &ImportSpec, entry: Option<&DatasetEntry>, repla
     let (schema, spec) = (&version.schema, &mut options.spec);
     if !replace {
         options.existing = Some(ExistingTable { schema: schema.clone(), sources: entry.sources.clone() });
-    } else if schema.has_unique_key && spec.key.is_none() && spec.sort.is_none() {
-        // The time column is part of the key.
-        let name = |column: usize| schema.columns[column].name.clone();
-        spec.key = Some(schema.series_key.iter().copied().map(name).collect());
-        spec.time.get_or_insert_with(|| schema.time_column().map_or(NO_TIME.to_owned(), name));
+    } else {
+        spec.keep_key_of(schema);
     }
     options
 }

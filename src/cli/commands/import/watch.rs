@@ -160,6 +160,8 @@ impl Watcher<'_, '_> {
             let is_layout_new = import.appended_schema(false) != Some(&staged.prepared.schema);
             let columns = if is_layout_new { report.columns.clone() } else { Vec::new() };
             eprintln!("{}", Report { columns, ..report.clone() });
+            // A logger may write the header long before the first row.
+            new_files.retain(|file| !report.empty_files.contains(&file.path.display().to_string()));
             if report.rows_accepted > 0 {
                 let keyless_files = new_files.iter().filter(|_| !staged.prepared.schema.has_unique_key);
                 let paths = keyless_files.map(|file| path_digest(&file.path)).collect();

@@ -60,9 +60,21 @@ pub async fn maintain_replicas(exchange: Arc<ReplicaExchange>, store: Arc<Store>
         removed_at: BTreeMap::new(),
         ever_referenced: BTreeSet::new(),
     };
-    let mut ticks = periodic(MAINTENANCE_INTERVAL);
+    let (mut ticks, mut changes) = (periodic(MAINTENANCE_INTERVAL), maintainer.membership.changes());
+    let mut catalog = maintainer.membership.datasets();
     loop {
-        ticks.tick().await;
+        tokio::select! {
+            biased;
+            _ = ticks.tick() => {}
+            // Frequent appends supersede a partition in less than one interval.
+            Ok(()) = changes.changed() => {
+                let previous = std::mem::replace(&mut catalog, maintainer.membership.datasets());
+                if !Arc::ptr_eq(&previous, &catalog) {
+                    maintainer.record_referenced(&catalog.referenced_partitions());
+                }
+                continue;
+            }
+        }
         maintainer.evict_corrupt().await;
         maintainer.membership.set_quarantined(maintainer.quarantined_partitions());
         // Loading takes priority.
@@ -146,6 +158,12 @@ impl ReplicaMaintainer {
         }
     }
 
+    fn record_referenced(&mut self, referenced: &BTreeSet<PartitionId>) {
+        let added = self.data.replicas().added_dataset_ids().into_iter();
+        self.ever_referenced =
+            added.filter(|id| self.ever_referenced.contains(id) || referenced.contains(id)).collect();
+    }
+
     /// Stops serving partitions that no added dataset refers to, and later deletes them. The files are retained while
     /// any member is unreachable, because that member's catalog may still refer to them.
     fn drop_removed(&mut self) {
@@ -156,8 +174,7 @@ impl ReplicaMaintainer {
         let removed: Vec<PartitionId> =
             added.iter().filter(|id| !referenced.contains(id) && !is_placed(id)).copied().collect();
         self.removed_at.retain(|id, _| removed.binary_search(id).is_ok());
-        self.ever_referenced =
-            added.into_iter().filter(|id| self.ever_referenced.contains(id) || referenced.contains(id)).collect();
+        self.record_referenced(&referenced);
         let is_acknowledged = self.membership.is_catalog_stored_by_all();
         let mut has_evicted = false;
         for id in removed {
