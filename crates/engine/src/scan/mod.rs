@@ -452,12 +452,12 @@ impl ScanJobs {
     }
 }
 
-/// Returns the size in bytes of the columns' values in the table's types. Excludes dictionaries, which many zones
-/// share.
+/// Returns the size in bytes of the columns' values in the table's types. A value of variable size counts as its
+/// dictionary key or offset.
 fn column_bytes(rows: &ZoneRows, columns: impl Iterator<Item = usize>) -> u64 {
     let width = |column: usize| match rows.schema().field(column).data_type() {
-        arrow::datatypes::DataType::Dictionary(key, _) => key.primitive_width().unwrap_or(0),
-        other => other.primitive_width().unwrap_or(0),
+        arrow::datatypes::DataType::Boolean => 1,
+        other => other.primitive_width().unwrap_or(size_of::<i32>()),
     };
     columns.map(|column| (width(column) * rows.len()) as u64).sum()
 }
