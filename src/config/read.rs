@@ -3,6 +3,7 @@
 //! `validate` checks the settings against each other. An invalid setting is recorded as a problem and becomes `None`.
 
 use std::collections::BTreeMap;
+use std::path::Path;
 
 use overlay_cluster::routing::EXCHANGE;
 use overlay_core::DateRange;
@@ -101,8 +102,9 @@ pub(super) fn read(document: &ConfigValue, problems: &Problems) -> Option<Draft>
     let root = ConfigSection::root(document, problems)?;
     let limits = root.section_or_empty("limits").and_then(read_limits);
     let chunk_rows_max = limits.as_ref().map_or(DEFAULT_CHUNK_ROWS_MAX, |limits| limits.chunk_rows_max);
+    let state_dir = root.optional("state_dir", PathBuf::from(".overlay"), path);
     let draft = Draft {
-        datasets: read_datasets(&root, problems),
+        datasets: read_datasets(&root, state_dir.as_deref(), problems),
         teams: root.section("teams").map(|section| read_teams(section, problems)),
         strategies: root.section_or_empty("strategies").and_then(|section| read_strategies(section, chunk_rows_max)),
         limits,
@@ -119,7 +121,7 @@ pub(super) fn read(document: &ConfigValue, problems: &Problems) -> Option<Draft>
         succession: if root.has("succession") { read_ids(&root, "succession", problems) } else { Some(Vec::new()) },
         clients_insecure: root.optional("clients_insecure", false, boolean),
         lessons: root.optional("lessons", false, boolean),
-        state_dir: root.optional("state_dir", PathBuf::from(".overlay"), path),
+        state_dir,
         processes: root.section("processes").map(|section| read_processes(section, problems)),
     };
     root.report_unknown_keys();
@@ -149,8 +151,12 @@ fn read_membership(section: ConfigSection) -> Option<MembershipConfig> {
     })
 }
 
-/// Reads either a single `dataset` or a list of `datasets`.
-fn read_datasets(root: &ConfigSection, problems: &Problems) -> Option<Vec<DatasetConfig>> {
+/// Reads either a single `dataset` or a list of `datasets`. Without either, the cluster has only imported tables.
+fn read_datasets(root: &ConfigSection, state_dir: Option<&Path>, problems: &Problems) -> Option<Vec<DatasetConfig>> {
+    if !root.has("dataset") && !root.has("datasets") {
+        let (name, root) = (DEFAULT_TABLE.to_owned(), Config::placeholder_root(state_dir?, DEFAULT_TABLE));
+        return Some(vec![DatasetConfig { table: name.clone(), name, cache: root.join(CACHE_DIR), root }]);
+    }
     if !root.has("datasets") {
         return Some(vec![root.section("dataset").and_then(read_dataset)?]);
     }

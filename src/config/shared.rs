@@ -118,7 +118,7 @@ impl Config {
         dataset.root != Config::placeholder_root(&self.state_dir, &dataset.name)
     }
 
-    /// Returns whether the only dataset is the empty one that a cluster without a configuration file starts with.
+    /// Returns whether the only dataset is the empty one that stands in for a configuration without datasets.
     pub fn has_only_placeholder_dataset(&self) -> bool {
         matches!(self.datasets.as_slice(), [only] if only.name == DEFAULT_TABLE && !self.has_files(only))
     }

@@ -153,6 +153,7 @@ fn imports_append_update_and_replace_rows() {
 #[test]
 fn spec_unpivots_and_selects() {
     let sandbox = TestSandbox::with_data("embedded.json");
+    sandbox.edit_config(|config| drop(config.as_object_mut().unwrap().remove("dataset")));
     let _up = sandbox.up(&[]);
     let page = include_str!("../../../docs/analyse/import.md");
     let block = |start: &str| page[page.find(start).unwrap()..].split("```").next().unwrap();
