@@ -2,7 +2,7 @@
 //!
 //! A result should not depend on how compactly a column is stored. DataFusion 55 computes in the operand's type, so the
 //! product of a `Float32` and an integer has seven digits. It combines a `UInt64` with a signed integer as a decimal, so
-//! their quotient keeps its fraction, and it cannot negate an unsigned integer.
+//! their quotient keeps its fraction.
 
 use arrow::datatypes::DataType::{Float32, Float64, Int64, UInt64};
 use datafusion::common::tree_node::Transformed;
@@ -58,7 +58,7 @@ impl ExprPlanner for WideOperands {
     }
 }
 
-/// Widens the operand of a negation, and the arguments of a call that would round its result to 32 bits.
+/// Widens the arguments of a call that would round its result to 32 bits.
 pub fn rewrite(mut expr: Expr, columns: &DFSchema) -> Result<Transformed<Expr>> {
     let is_narrow = |expr: &Expr| expr.get_type(columns).is_ok_and(|data_type| data_type == Float32);
     let is_rounded = |name: &str| !EXACT_FUNCTIONS.contains(&name) && is_narrow(&expr);
@@ -67,21 +67,16 @@ pub fn rewrite(mut expr: Expr, columns: &DFSchema) -> Result<Transformed<Expr>> 
         Expr::AggregateFunction(call) => call.params.args.iter().any(is_narrow) && is_rounded(call.func.name()),
         _ => false,
     };
-    let (operands, wide_type): (Vec<&mut Expr>, _) = match &mut expr {
-        Expr::Negative(value) if value.get_type(columns).is_ok_and(|data_type| data_type.is_unsigned_integer()) => {
-            (vec![value], Int64)
-        }
-        Expr::ScalarFunction(call) if is_rounded => {
-            (call.args.iter_mut().filter(|arg| is_narrow(arg)).collect(), Float64)
-        }
+    let operands: Vec<&mut Expr> = match &mut expr {
+        Expr::ScalarFunction(call) if is_rounded => call.args.iter_mut().filter(|arg| is_narrow(arg)).collect(),
         Expr::AggregateFunction(call) if is_rounded => {
             let keys = call.params.order_by.iter_mut().map(|key| &mut key.expr);
-            (call.params.args.iter_mut().chain(keys).filter(|arg| is_narrow(arg)).collect(), Float64)
+            call.params.args.iter_mut().chain(keys).filter(|arg| is_narrow(arg)).collect()
         }
         _ => return Ok(Transformed::no(expr)),
     };
     for operand in operands {
-        *operand = cast(std::mem::take(operand), wide_type.clone());
+        *operand = cast(std::mem::take(operand), Float64);
     }
     Ok(Transformed::yes(expr))
 }
