@@ -127,6 +127,10 @@ impl Tally {
             let error = if target.is_declared { Error::usage(message) } else { Error::input(message) };
             return Err(error.with_hint(match is_time(&target.data_type) {
                 true => "pass a --time-format that describes the values",
+                false if target.is_declared => "choose another --type, or pass --null if it means a missing value",
+                false if value.starts_with('0') => {
+                    "to drop leading zeros, state the column's type with --type; to keep them, use --replace"
+                }
                 false => {
                     "pass --null if it means a missing value; changing the type of a table's column needs --replace"
                 }
@@ -227,7 +231,13 @@ impl Parser<'_> {
 
     fn numbers<T: ArrowPrimitiveType>(&mut self, parse: impl Fn(&str) -> Option<T::Native>) -> PrimitiveArray<T> {
         let has_decimal_comma = self.target.has_decimal_comma && is_string(self.from);
-        let numbers: Vec<_> = self.each(|text| parse(&with_decimal_point(text, has_decimal_comma)).ok_or(INVALID));
+        // The first import of a table may have had no code such as `007`. As a number, it would equal the key `7`.
+        let keeps_codes = !self.target.is_declared && is_string(self.from);
+        let is_code = |text: &str| text.len() > 1 && text.starts_with('0') && text.bytes().all(|b| b.is_ascii_digit());
+        let numbers: Vec<_> = self.each(|text| match keeps_codes && is_code(text) {
+            true => Err("its leading zeros would be lost; state the column's type with --type to allow that"),
+            false => parse(&with_decimal_point(text, has_decimal_comma)).ok_or(INVALID),
+        });
         numbers.into_iter().collect()
     }
 

@@ -108,6 +108,7 @@ pub fn prepare(inputs: Vec<Input>, options: &Options) -> Result<Prepared, Error>
     let dir = tempfile::Builder::new().prefix("overlay-import-").tempdir_in(options.temp_dir());
     let dir = dir.map_err(Error::storage)?;
     let (staged, inputs) = read::read(inputs, options, &settings, &spool)?;
+    check_rejects_path(&inputs, options)?;
     let existing = options.existing.as_ref().map(|table| &table.schema);
     let mut import =
         Import { options, settings: &settings, inputs: &inputs, existing, summary: Summary::new(&inputs, &settings) };
@@ -191,6 +192,17 @@ impl Import<'_> {
             self.summary.add_time_advice(&plan, &staged.profiles);
         }
         Ok((staged, plan))
+    }
+}
+
+/// Fails if writing the rejects would overwrite an input.
+fn check_rejects_path(inputs: &Inputs, options: &Options) -> Result<(), Error> {
+    let Some(rejects) = options.rejects_path.as_ref().and_then(|path| path.canonicalize().ok()) else { return Ok(()) };
+    let mut names = inputs.files.iter().map(|file| &file.name).chain(&inputs.skipped);
+    match names.find(|name| std::fs::canonicalize(name).is_ok_and(|path| path == rejects)) {
+        Some(name) => Err(Error::usage(format!("the rejects file would overwrite the input {name}"))
+            .with_hint("choose another file with --rejects")),
+        None => Ok(()),
     }
 }
 

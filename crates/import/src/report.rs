@@ -112,7 +112,14 @@ impl fmt::Display for Report {
             add("Partitions:", format!("{count}by {unit}"));
         }
         if !self.skipped_files.is_empty() {
-            add("Skipped:", format!("{} already imported", plural(self.skipped_files.len(), "file")));
+            add(
+                "Skipped:",
+                format!(
+                    "{} already imported, such as {}",
+                    plural(self.skipped_files.len(), "file"),
+                    self.skipped_files[0]
+                ),
+            );
         }
         let filtered =
             if self.rows_filtered > 0 { format!(" + {} filtered", self.rows_filtered) } else { String::new() };

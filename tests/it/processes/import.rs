@@ -108,6 +108,7 @@ fn imports_append_update_and_replace_rows() {
     run(&sandbox, "import more.csv --table keyed --type pm25=VARCHAR", 2, &["the table has DOUBLE"]);
     run(&sandbox, "import backup --table keyed", 2, &["do not fit"]);
     write(&sandbox, "bad.csv", "Time,Sensor,PM25\n2024-01-03 00:00,007,low\nnever,007,1\n");
+    run(&sandbox, "import bad.csv --table keyed --rejects ./bad.csv", 2, &["would overwrite"]);
     run(&sandbox, "import bad.csv --table keyed --header", 1, &["no row is valid"]);
     let (all_rows, expected) =
         ("SELECT sensor, pm25, rh FROM keyed ORDER BY time, sensor", "007,3.5, 012,8.0, 007,4.5, 012,9.0, 007,1.5,40");

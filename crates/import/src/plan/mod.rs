@@ -144,7 +144,9 @@ fn has_decimal_comma(profiles: &[Profile], inputs: &Inputs, settings: &Settings)
         false => Classes::DECIMAL_COMMA,
     };
     let count = |classes| profiles.iter().filter(|profile| profile.has_text && profile.classes.any(classes)).count();
-    count(proof) > count(Classes::DECIMAL_POINT)
+    let points = count(Classes::DECIMAL_POINT);
+    // A point may also separate thousands, as in `1.234`, so a certain decimal comma wins a tie.
+    count(proof) > points || count(Classes::DECIMAL_COMMA) >= points.max(1)
 }
 
 /// Returns the flags that would make a column of ambiguous dates readable.

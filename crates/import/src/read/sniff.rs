@@ -166,6 +166,8 @@ impl<'a> Sample<'a> {
             line.fields.len() > 1 && is_dense(line) && self.header_votes(index).1 == 0
         };
         match first {
+            // Among words only, nothing shows that the second line is a better header than the first.
+            1 if self.header_votes(1).0 == 0 && is_other_header(0) => 0,
             1.. if !self.is_header(first) => (0..first).rev().find(|index| is_other_header(*index)).unwrap_or(first),
             _ => first,
         }

@@ -52,11 +52,19 @@ fn finds_the_structure_of_a_file() {
         ("a,b,c\nx,2,3\ny,,\n", "a VARCHAR, b BIGINT, c BIGINT", &["x|2|3", "y|~|~"]),
         ("a, b\n5\" pipe, \"x,\"\"\n\ny\"\n", "a VARCHAR, b VARCHAR", &["5\" pipe|x,\"\n\ny"]),
         ("a,b\n", "a VARCHAR, b VARCHAR", &[]),
+        ("a;b\n1,5;1.234\n", "a DOUBLE, b VARCHAR", &["1.5|1.234"]),
     ] {
         let prepared = import(text, "");
         assert_eq!((columns(&prepared).as_str(), rejects(&prepared)), (names, vec![]), "{text:?}");
         assert_eq!(rows(&prepared), expected, "{text:?}");
     }
+}
+
+#[test]
+fn header_above_ragged_words_is_not_a_preamble() {
+    let prepared = import("name,city,country\nAl,Paris\nBo,Rome\nCy,Oslo,NO\nDi,Bern\n", "");
+    assert_eq!(columns(&prepared), "name VARCHAR, city VARCHAR, country VARCHAR");
+    assert_eq!((prepared.report.rows_accepted, prepared.report.rows_rejected), (1, 3));
 }
 
 #[test]
