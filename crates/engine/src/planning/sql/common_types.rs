@@ -34,6 +34,16 @@ pub fn coalesce() -> Arc<ScalarUDF> {
 pub fn rewrite(mut expr: Expr, columns: &DFSchema) -> Result<Transformed<Expr>> {
     let type_of = |expr: &Expr| expr.get_type(columns).unwrap_or(DataType::Null);
     let is_time = |expr: &Expr| common_type([&type_of(expr)]).is_some();
+    let has_decimal_literals = match &mut expr {
+        Expr::BinaryExpr(BinaryExpr { left, op, right }) if is_comparison(*op) => {
+            to_decimal_literal(left, &type_of(right)) | to_decimal_literal(right, &type_of(left))
+        }
+        Expr::Between(between) => {
+            let value_type = type_of(&between.expr);
+            to_decimal_literal(&mut between.low, &value_type) | to_decimal_literal(&mut between.high, &value_type)
+        }
+        _ => false,
+    };
     let is_changed = match &mut expr {
         Expr::BinaryExpr(BinaryExpr { left, op, right })
             if is_comparison(*op) || *op == Operator::Minus && is_time(left) && is_time(right) =>
@@ -91,7 +101,25 @@ pub fn rewrite(mut expr: Expr, columns: &DFSchema) -> Result<Transformed<Expr>> 
         },
         _ => false,
     };
-    Ok(Transformed::new_transformed(expr, is_changed))
+    Ok(Transformed::new_transformed(expr, is_changed || has_decimal_literals))
+}
+
+/// Gives a number the decimal type that it is compared with, if that is exact. DataFusion would cast the column
+/// instead, which rules out zone maps. Returns whether `operand` was changed.
+fn to_decimal_literal(operand: &mut Expr, other: &DataType) -> bool {
+    let (&DataType::Decimal128(precision, scale @ 0..), Expr::Literal(number, _)) = (other, &mut *operand) else {
+        return false;
+    };
+    let text = match number {
+        ScalarValue::Float64(Some(value)) => value.to_string(),
+        ScalarValue::Int64(Some(value)) => value.to_string(),
+        _ => return false,
+    };
+    let ((whole, fraction), digits) = (text.split_once('.').unwrap_or((&text, "")), scale as usize);
+    let unscaled = format!("{whole}{fraction:0<digits$}").parse::<i128>().ok();
+    let exact =
+        unscaled.filter(|value| fraction.len() <= digits && value.unsigned_abs() < 10_u128.pow(precision.into()));
+    exact.map(|value| *number = ScalarValue::Decimal128(Some(value), precision, scale)).is_some()
 }
 
 /// Casts the constants of an `IN` list to their common type with the value. Runs before [`super::in_lists`] splits the
