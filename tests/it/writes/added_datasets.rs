@@ -70,8 +70,10 @@ async fn edit(client: &Client, name: &str, edit: DatasetEdit) -> Result<u32, Fai
     client.edit_dataset(name, &edit, new_change_id()?).await
 }
 
+/// Returns the entries other than that of the configured dataset.
 async fn list(client: &Client) -> Vec<(String, DatasetEntry)> {
-    client.node().datasets().list().await.expect("the node lists its datasets")
+    let entries = client.node().datasets().list().await.expect("the node lists its datasets");
+    entries.into_iter().filter(|(_, entry)| entry.origin != overlay_cluster::datasets::Origin::Configured).collect()
 }
 
 /// Asserts that the table has exactly the oracles' rows, by range query and by SQL.
@@ -138,14 +140,13 @@ async fn adds_changes_and_removes_dataset_in_running_cluster() {
         let entries = list(&cluster.client_of(id)).await;
         assert_eq!((entries.len(), entries[0].0.as_str(), &entries[0].1.tags), (1, "smoke", &tags("west")));
     }
-    for (name, pattern) in [
-        ("observations", "defined in the configuration"),
-        ("Fire!", "expected a lower-case letter"),
-        ("select@2", "expected a lower-case letter"),
-    ] {
+    for (name, pattern) in [("Fire!", "expected a lower-case letter"), ("select@2", "expected a lower-case letter")] {
         let rejected = add(&cluster_client, &first, addition(name, &[])).await.expect_err("the request is rejected");
         assert!(rejected.reason_code() == "DATASET" && rejected.message.contains(pattern), "{rejected:?}");
     }
+    let rename = DatasetEdit::Rename("observations".into());
+    let rejected = edit(&cluster_client, "smoke", rename).await.expect_err("the name is taken");
+    assert!(rejected.message.contains("in the configuration"), "{rejected:?}");
     let rejected = edit(&cluster_client, "fire", DatasetEdit::Remove).await.expect_err("the dataset was renamed");
     assert_eq!(rejected.reason_code(), "DATASET");
 
