@@ -85,17 +85,25 @@ fn write_all<T: Integer>(values: &[T], out: &mut Vec<u8>) {
 
 /// Encodes values given as `codes` into an ascending `dictionary`. An out-of-bounds code means null and decodes as the
 /// minimum. The minimum, maximum and step are computed from the dictionary, which is shorter than `codes`.
-pub(super) fn write_codes(dictionary: &[i64], codes: impl ExactSizeIterator<Item = usize>, out: &mut Vec<u8>) {
+pub(super) fn write_codes(dictionary: &[i64], codes: impl ExactSizeIterator<Item = usize> + Clone, out: &mut Vec<u8>) {
     let (min, max) = (dictionary.first().copied().unwrap_or(0), dictionary.last().copied().unwrap_or(0));
     let spread = max.wrapping_sub(min) as u64;
     let mut steps: Vec<u64> = dictionary.iter().map(|number| number.wrapping_sub(min) as u64).collect();
-    let step = common_step(steps.iter().copied(), spread);
-    if step > 1 {
-        steps.iter_mut().for_each(|offset| *offset /= step);
-    }
+    let mut step = divide(common_step(steps.iter().copied(), spread), &mut steps);
+    // The values that are used may have a larger step. Usually the first few codes rule that out.
+    let used = codes.clone().map(|code| steps.get(code).copied().unwrap_or(0));
+    step *= divide(common_step(used, spread / step), &mut steps);
     out.extend_from_slice(&min.to_le_bytes());
     out.extend_from_slice(&step.to_le_bytes());
     write_steps(codes.map(|code| steps.get(code).copied().unwrap_or(0)), spread / step, out);
+}
+
+/// Divides `offsets` by `step`, and returns `step`.
+fn divide(step: u64, offsets: &mut [u64]) -> u64 {
+    if step > 1 {
+        offsets.iter_mut().for_each(|offset| *offset /= step);
+    }
+    step
 }
 
 /// Returns the greatest common divisor of `offsets`, the largest of which is `spread`. For regular timestamps, this is
