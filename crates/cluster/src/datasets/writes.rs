@@ -330,6 +330,7 @@ pub fn partitions_to_merge<'a>(
             selected = sides.iter().map(|side| partitions_of(side).iter().collect()).collect();
         }
         selected.retain(|partitions| !partitions.is_empty());
+        selected.dedup_by(|a, b| a.iter().map(|a| a.metadata.id).eq(b.iter().map(|b| b.metadata.id)));
         (date, selected)
     };
     let partitions = sides.iter().flat_map(|side| side.current_partitions());
