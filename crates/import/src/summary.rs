@@ -66,7 +66,7 @@ impl<'a> Summary<'a> {
     /// Describes how columns of the input are read. `is_new` tells whether this import decides a column's type.
     pub fn add_input_columns(&mut self, targets: &[Target], profiles: &[Profile], is_new: impl Fn(usize) -> bool) {
         let columns: Vec<_> = with_profiles(targets, profiles).collect();
-        for (_, target, profile) in &columns {
+        for (_, target, profile) in columns.iter().filter(|(index, ..)| is_new(*index)) {
             let is_listed = self.spec.types.keys().any(|name| name.eq_ignore_ascii_case(&profile.name));
             let is_nameable = crate::types::parse_type(&type_name(&target.data_type)).is_ok();
             if profile.has_text && profile.types.is_empty() && !is_listed && is_nameable {
