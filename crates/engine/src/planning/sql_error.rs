@@ -85,6 +85,10 @@ impl StatementError {
             DataFusionError::Plan(text) => text,
             _ => return None,
         };
+        if text.starts_with("Unary operator '-' only supports") {
+            let message = "negating this type is not supported; for an unsigned integer x, write 0 - x";
+            return error_at(message.to_owned(), "");
+        }
         // Extract an argument error raised by one of our functions from DataFusion's wrapper.
         if let Some(message) =
             substring_between(text, "coercion failed with: Error during planning: ", " No function matches")
