@@ -76,15 +76,23 @@ def ingest(
     batches = _to_reader(data)
     schema = pa.schema([column.with_type(_without_views(column.type)) for column in batches.schema])
     interrupted = threading.Event()
+    source_errors: list[Exception] = []
+
+    def parts() -> Iterator[pa.RecordBatch]:
+        try:
+            for batch in batches:
+                yield from _split(batch if batch.schema == schema else batch.cast(schema))
+        except Exception as error:
+            source_errors.append(error)
+            raise
 
     def send() -> int:
         writer, reader = flight.do_put(descriptor, schema, call_options)
         try:
-            for batch in batches:
-                for part in _split(batch if batch.schema == schema else batch.cast(schema)):
-                    writer.write_batch(part)
-                    if interrupted.is_set():
-                        raise InterruptedError
+            for part in parts():
+                writer.write_batch(part)
+                if interrupted.is_set():
+                    raise InterruptedError
         except BaseException:
             # pyarrow cannot cancel the call, and closing it would commit the rows that were sent. A message without
             # Arrow data makes the node discard them.
@@ -98,6 +106,11 @@ def ingest(
 
     try:
         return call(send)
+    except Exception:
+        # The status of the abandoned call would hide the cause.
+        if source_errors:
+            raise source_errors[0] from None
+        raise
     finally:
         interrupted.set()
 
