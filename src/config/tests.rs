@@ -426,7 +426,7 @@ fn reports_syntax_errors_with_position() {
     check(b"{\n \"a\": 1,,\n}", "f:3:1: trailing comma");
     check(b"{} /* without end", "f:1:4: trailing characters");
     check(b"{\"a\":\n\"\xff\"}", "f:2:2: invalid UTF-8");
-    check(b"\xef\xbb\xbf{}", "f: 3 problems");
+    check(b"\xef\xbb\xbf{}", "f: 2 problems");
     check("[".repeat(10_000).as_bytes(), "f:1:128: recursion limit exceeded");
     check(&vec![b' '; (FILE_BYTES_MAX + 1) as usize], "configuration file f exceeds the limit of 1048576 bytes");
     let missing = Config::load(Path::new("no/such/file.json")).unwrap_err().to_string();

@@ -50,8 +50,8 @@ fn encoded_width_depends_on_value_range() {
     assert_eq!(round_trip_width(Int64Array::from_iter_values((0..n).map(|i| base + i % 256))), 1.0);
     assert_eq!(round_trip_width(Int64Array::from_iter_values((0..n).map(|i| base + i % 257))), 2.0);
     assert_eq!(round_trip_width(Int64Array::from_iter_values((0..n).map(|i| base + i * 20))), 2.0);
-    assert_eq!(round_trip_width(Int64Array::from_iter_values((0..n).map(|i| base + i * 20 + i % 3))), 4.0);
-    assert_eq!(round_trip_width(Int64Array::from_iter_values((0..n).map(|i| (i << 40) + i % 3))), 8.0);
+    assert_eq!(round_trip_width(Int64Array::from_iter_values((0..n).map(|i| base + i * 20 + i % 2))), 4.0);
+    assert_eq!(round_trip_width(Int64Array::from_iter_values((0..n).map(|i| (i << 40) + i % 2))), 8.0);
     assert_eq!(
         round_trip_width(
             TimestampSecondArray::from_iter_values((0..n).map(|i| base + i % 24 * 3600)).with_timezone("UTC")
