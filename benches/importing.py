@@ -66,7 +66,7 @@ class Node:
             return output.read().decode(), usage.ru_maxrss << 10
 
     def query(self, sql, format="csv"):
-        [address] = pathlib.Path(self.directory).glob(".overlay/**/address")
+        [address] = pathlib.Path(self.directory).glob(".overlay/nodes/*/address")
         url = f"http://{address.read_text().strip()}/api/v1/query?format={format}&sql={urllib.parse.quote(sql)}"
         with urllib.request.urlopen(url) as response:
             return response.read()
