@@ -25,7 +25,7 @@ pub struct Bounds<T> {
 #[serde(rename_all = "snake_case")]
 pub enum ColumnStats {
     /// The bounds of an ordered type other than a float, as the keys that `overlay_columnar::ordered` defines. The key
-    /// of a signed integer, date or timestamp is its value.
+    /// equals the stored number for signed integers, dates and timestamps.
     Integers(Bounds<i64>),
     /// The bounds of floats, which are all finite.
     Floats(Bounds<f64>),

@@ -2,7 +2,7 @@
 //!
 //! The roles are those of InfluxDB and GreptimeDB. A *series* is the rows of one source, such as a sensor. Tags
 //! describe the series, fields are its measurements, and the time column orders them. Storage and planning rely only on
-//! what is declared here, never on a column's name, position or nullability.
+//! this declaration, never on a column's name, position or nullability.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;

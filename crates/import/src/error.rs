@@ -7,7 +7,7 @@ use std::fmt::Display;
 #[error("{message}")]
 pub struct Error {
     pub kind: ErrorKind,
-    /// What failed, with the location and the value.
+    /// A description of the failure, including the location and the offending value.
     pub message: String,
     /// The remedy, if one is known.
     pub hint: Option<String>,

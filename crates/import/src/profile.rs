@@ -40,7 +40,7 @@ pub enum Origin {
     Typed,
 }
 
-/// What is known about a column.
+/// The statistics of a column, from which its type is inferred.
 #[derive(Debug, Clone, Default)]
 pub struct Profile {
     /// The name in the table. It is assigned when the column is staged.

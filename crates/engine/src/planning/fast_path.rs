@@ -71,7 +71,7 @@ enum FastPathSelection {
 pub struct FastPathPlanner {
     /// The parsed statement `SELECT * FROM t`, without the table's name.
     select_all: Option<Statement>,
-    /// The same for the spellings of `SELECT count(*) FROM t`.
+    /// The parsed statements for each spelling of `SELECT count(*) FROM t`.
     select_counts: Vec<Statement>,
 }
 

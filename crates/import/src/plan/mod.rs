@@ -24,7 +24,7 @@ use crate::{Error, names};
 /// a table may be a single row.
 const FEW_STRINGS: u64 = 64;
 
-/// The same for a key column of a time series, whose values repeat at other times.
+/// The corresponding limit for a key column of a time series, whose values repeat at other times.
 const FEW_KEY_STRINGS: u64 = 1 << 14;
 
 /// The number of distinct strings above which a column is never a dictionary, because they would hardly repeat within a

@@ -34,7 +34,7 @@ use crate::{Error, Format, Identity, Input, Options, Phase, Progress};
 /// The name of [`Input::Batches`] in messages.
 const BATCHES_NAME: &str = "upload";
 
-/// What was read, apart from the rows.
+/// The metadata of all input files.
 #[derive(Default)]
 pub struct Inputs {
     /// The files that are imported, in order.
@@ -49,7 +49,7 @@ pub struct Inputs {
     pub bytes: u64,
 }
 
-/// What was found out about one file.
+/// The detected format and layout of one file.
 #[derive(Default)]
 pub struct SourceFile {
     pub name: String,

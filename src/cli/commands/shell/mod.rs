@@ -44,7 +44,7 @@ pub struct ShellArgs {
     history: Option<PathBuf>,
 }
 
-/// What a complete piece of input asks for.
+/// A parsed shell command, or complete SQL statements.
 #[derive(Debug, PartialEq)]
 enum Request {
     Statements(Vec<String>),
