@@ -25,3 +25,8 @@ pub fn sql_type(data_type: &DataType) -> Option<&'static str> {
         _ => return None,
     })
 }
+
+/// Returns the SQL name of a type, or its Arrow name if it has none.
+pub fn type_name(data_type: &DataType) -> String {
+    sql_type(data_type).map_or_else(|| data_type.to_string(), str::to_owned)
+}

@@ -8,6 +8,7 @@
 //! - [`failure`]: the error type.
 //! - [`reason`]: the table of reason codes and their mapping to each protocol.
 //! - [`status`]: a node's view of itself and of the cluster.
+//! - [`snapshot`]: the live view of the cluster and its queries.
 //! - [`metrics`]: metric definitions.
 //! - [`prometheus`]: formats metrics for Prometheus.
 
@@ -18,4 +19,5 @@ pub mod query_id;
 pub mod reason;
 pub mod request;
 pub mod response;
+pub mod snapshot;
 pub mod status;

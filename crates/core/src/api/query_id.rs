@@ -10,6 +10,13 @@ use std::str::FromStr;
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct QueryId(pub u128);
 
+impl QueryId {
+    /// Returns the first 12 digits. They identify a recent query, and can be published: the other 80 bits stay secret.
+    pub fn prefix(self) -> String {
+        format!("{:012x}", self.0 >> 80)
+    }
+}
+
 impl fmt::Display for QueryId {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{:032x}", self.0)

@@ -211,6 +211,8 @@ reasons! {
     TooManyUploads = "UPLOADS", ResourceExhausted, 429, "53300", REFUSED, RETRY_HINT;
     /// The limit on concurrent log readers was reached.
     TooManyLogReaders = "LOG_READERS", ResourceExhausted, 429, "53300", FAILED;
+    /// The limit on concurrent event streams was reached.
+    TooManyEventStreams = "EVENT_STREAMS", ResourceExhausted, 429, "53300", FAILED;
 
     // Timeouts.
     /// The query did not finish before its deadline.
@@ -286,6 +288,8 @@ reasons! {
     WrongNode = "ANOTHER_NODE", FailedPrecondition, 421, "55000", FAILED;
     /// The node has no log file, or the file cannot be opened.
     NoLog = "NO_LOG", FailedPrecondition, 409, "55000", FAILED;
+    /// The node cannot inject the requested fault or generate the requested load.
+    Command = "COMMAND", FailedPrecondition, 409, "55000", FAILED;
     /// Another process with this node id is running.
     IdInUse = "ID_IN_USE", AlreadyExists, 409, "55006", FAILED;
 

@@ -1,5 +1,6 @@
 //! Queries and their options.
 
+use std::fmt;
 use std::str::FromStr;
 use std::time::Duration;
 
@@ -90,6 +91,28 @@ pub struct RangeFilter {
     pub aqi_min: Option<i16>,
     /// The columns to return, in order. Empty selects all columns.
     pub columns: Vec<String>,
+}
+
+/// Lists the filters under the names of the HTTP parameters, as in `range parameter=PM2.5 min=5`.
+impl fmt::Display for RangeFilter {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        fn item(f: &mut fmt::Formatter<'_>, name: &str, value: Option<impl fmt::Display>) -> fmt::Result {
+            value.map_or(Ok(()), |value| write!(f, " {name}={value}"))
+        }
+        f.write_str("range")?;
+        item(f, "table", self.table.as_ref())?;
+        item(f, "parameter", self.parameter.as_ref())?;
+        item(f, "min", self.min)?;
+        item(f, "max", self.max)?;
+        item(f, "from", self.dates.map(|dates| dates.from))?;
+        item(f, "to", self.dates.map(|dates| dates.to))?;
+        item(f, "bbox", self.bbox.map(|area| format!("{},{},{},{}", area.south, area.west, area.north, area.east)))?;
+        self.agency.iter().try_for_each(|name| write!(f, " agency={name}"))?;
+        item(f, "site_contains", self.site_contains.as_ref())?;
+        item(f, "hour", self.hour)?;
+        item(f, "aqi_min", self.aqi_min)?;
+        item(f, "columns", (!self.columns.is_empty()).then(|| self.columns.join(",")))
+    }
 }
 
 /// A query and its options, as submitted by a client.

@@ -10,7 +10,7 @@ use super::query_id::QueryId;
 use crate::{Date, DateRange, Link, NodeId, Team};
 
 /// The lifecycle state of a query.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum QueryState {
     /// Waiting in the admission queue.
@@ -200,6 +200,13 @@ pub struct NodeWork {
     pub bytes_scanned: u64,
     /// Bytes of row data sent to the next node on the route. Zero if this node requested the scan itself.
     pub bytes_sent: u64,
+}
+
+impl NodeWork {
+    /// Creates the record of a scan that has used nothing yet.
+    pub fn new(node: NodeId, route: Vec<NodeId>) -> NodeWork {
+        NodeWork { node, route, cpu: Duration::ZERO, rows_scanned: 0, bytes_scanned: 0, bytes_sent: 0 }
+    }
 }
 
 /// Consecutive days that exist in a dataset but are assigned to no node, all for the same reason. They appear in no
