@@ -4,6 +4,7 @@
 //! is complete. The sink has no effect on forwarding or retries.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 
 use overlay_cluster::routing::DatasetId;
 use overlay_core::api::reason::FailureKind;
@@ -11,6 +12,7 @@ use overlay_core::api::response::NodeWork;
 use overlay_core::{Date, NodeId, PartitionId};
 use parking_lot::Mutex;
 
+use super::timeline::Timeline;
 use crate::message::{BranchFailure, ZoneAccess};
 
 /// The outcome of one partition in one leaf.
@@ -74,6 +76,8 @@ pub struct LeafReport {
 /// Collects the reports of a query's leaves.
 #[derive(Debug, Default)]
 pub struct CoverageSink {
+    /// The progress of the scans, which can be read while they run.
+    pub timeline: Arc<Timeline>,
     leaves: Mutex<BTreeMap<u32, LeafReport>>,
     /// For each leaf, the days that match its filter but are assigned to no node.
     unassigned_days: Mutex<BTreeMap<u32, BTreeSet<Date>>>,

@@ -6,11 +6,12 @@
 //! - `state_merge` merges the partial aggregates that pass through a node.
 //! - [`scan_cache`] records and replays complete scans.
 //! - [`zone_deduplication`] accepts each zone exactly once and in full, and rejects inconsistent responses.
-//! - [`coverage`] records the outcome of each partition.
+//! - [`coverage`] records the outcome of each partition, and [`timeline`] the progress of each scan.
 
 pub mod coverage;
 pub mod leaf_reader;
 pub mod scan_cache;
 pub mod scan_relay;
 mod state_merge;
+pub mod timeline;
 pub mod zone_deduplication;

@@ -188,14 +188,7 @@ impl ScanRun {
 
     /// Returns an empty work record for this node.
     fn empty_work(&self) -> NodeWork {
-        NodeWork {
-            node: self.relay.node_id.clone(),
-            route: self.request.hops.clone(),
-            cpu: Duration::ZERO,
-            rows_scanned: 0,
-            bytes_scanned: 0,
-            bytes_sent: 0,
-        }
+        NodeWork::new(self.relay.node_id.clone(), self.request.hops.clone())
     }
 
     /// Returns whether the reader is on another node.

@@ -4,14 +4,14 @@
 use std::sync::Arc;
 
 use arrow::array::{ArrayRef, Int32Array, RecordBatch, StringArray};
-use arrow::datatypes::DataType;
+
 use datafusion::catalog::{MemorySchemaProvider, SchemaProvider};
 use datafusion::datasource::MemTable;
 use datafusion::error::Result;
 use datafusion::sql::sqlparser::ast::{
     ObjectName, ShowStatementFilter, ShowStatementFilterPosition as Position, ShowStatementOptions, Statement,
 };
-use overlay_columnar::sql_type::sql_type;
+use overlay_columnar::sql_type::type_name;
 use overlay_core::TableSchema;
 use overlay_core::api::request::{CATALOG, SCHEMA};
 
@@ -71,11 +71,6 @@ fn describe_query(table: &ObjectName) -> Option<String> {
     // Tables in other schemas have no description. Quote the full name so that the error shows it as written.
     let name = if is_default_schema { name.to_string() } else { format!("\"{}\"", table.to_string().replace('"', "")) };
     Some(format!("SELECT * FROM {DESCRIPTIONS_SCHEMA}.{name}"))
-}
-
-/// Returns the SQL name of a type, or its Arrow name if it has none.
-fn type_name(data_type: &DataType) -> String {
-    sql_type(data_type).map_or_else(|| data_type.to_string(), str::to_owned)
 }
 
 fn mem_table(rows: RecordBatch) -> Result<Arc<MemTable>> {

@@ -142,6 +142,31 @@ impl OverlayScanExec {
         &self.pruned
     }
 
+    /// Describes what is scanned, but not where.
+    pub(super) fn fmt_scan(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let table = self.table_schema().fields();
+        let columns = self.spec.scan.projection.iter().map(|column| table[*column].name().as_str()).collect::<Vec<_>>();
+        let partitions = self.spec.partitions.len();
+        write!(
+            f,
+            "OverlayScanExec: leaf={}, partitions={partitions} of {}, columns=[{}]",
+            self.spec.scan.leaf,
+            partitions + self.pruned.len(),
+            columns.join(", ")
+        )?;
+        match self.spec.scan.stage.as_deref() {
+            None => {
+                self.no_pushdown_reason.get().map_or(Ok(()), |reason| write!(f, ", sends rows because {reason}"))?
+            }
+            Some(PartialStage::Aggregate(_)) => f.write_str(", stage=partial aggregate")?,
+            Some(PartialStage::Top(top)) => write!(f, ", stage=top {}", top.count)?,
+        }
+        if self.spec.dataset != DatasetId::default() {
+            write!(f, ", dataset={}", self.spec.dataset.0)?;
+        }
+        self.predicate.iter().try_for_each(|predicate| write!(f, ", predicate={predicate}"))
+    }
+
     /// Returns the evaluation method that EXPLAIN shows for `predicate`. It applies to the zones that zone maps alone
     /// cannot decide.
     fn path_name(&self, predicate: &Arc<dyn PhysicalExpr>) -> &'static str {
@@ -219,28 +244,9 @@ fn read_stream(reader: LeafReader) -> impl Stream<Item = Result<RowSlice>> + Sen
 
 impl DisplayAs for OverlayScanExec {
     fn fmt_as(&self, _: DisplayFormatType, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let table = self.table_schema().fields();
-        let columns = self.spec.scan.projection.iter().map(|column| table[*column].name().as_str()).collect::<Vec<_>>();
-        let partitions = self.spec.partitions.len();
-        write!(
-            f,
-            "OverlayScanExec: leaf={}, partitions={partitions} of {}, columns=[{}]",
-            self.spec.scan.leaf,
-            partitions + self.pruned.len(),
-            columns.join(", ")
-        )?;
-        match self.spec.scan.stage.as_deref() {
-            None => {
-                self.no_pushdown_reason.get().map_or(Ok(()), |reason| write!(f, ", sends rows because {reason}"))?
-            }
-            Some(PartialStage::Aggregate(_)) => f.write_str(", stage=partial aggregate")?,
-            Some(PartialStage::Top(top)) => write!(f, ", stage=top {}", top.count)?,
-        }
-        if self.spec.dataset != DatasetId::default() {
-            write!(f, ", dataset={}", self.spec.dataset.0)?;
-        }
+        self.fmt_scan(f)?;
         if let Some(predicate) = &self.predicate {
-            write!(f, ", predicate={predicate}, path={}", self.path_name(predicate))?;
+            write!(f, ", path={}", self.path_name(predicate))?;
         }
         if let Some(limit) = self.spec.limit {
             write!(f, ", limit={limit}")?;

@@ -16,6 +16,7 @@
 //! - [`deterministic_order`] gives a total order to results that are read in parts.
 //! - [`compared_strings`] helps explain why a result is empty.
 //! - [`information_schema`] describes the tables, and [`table_references`] lists those of a statement.
+//! - `outline` describes a plan for the log of queries.
 //! - [`row_select`] applies the `SELECT` of an import spec to batches.
 //! - [`time_ranges`] lets filters on local dates prune partitions, and [`output_types`] labels results with the time
 //!   zone.
@@ -32,6 +33,7 @@ pub mod fast_path;
 pub mod hash_window;
 pub mod information_schema;
 pub mod leaf;
+mod outline;
 pub mod output_types;
 pub mod parameter_types;
 pub mod plan_cache;

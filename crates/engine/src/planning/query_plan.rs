@@ -17,10 +17,12 @@ use futures::stream::BoxStream;
 use futures::{StreamExt, TryStreamExt};
 use overlay_columnar::RowSlice;
 use overlay_core::PartitionId;
+use overlay_core::api::snapshot::PlanOperator;
 use overlay_scheduler::meter::Meter;
 
 use super::hash_window::HashWindowExec;
 use super::leaf::OverlayScanExec;
+use super::outline::outline;
 use super::sql::limits::UNREACHABLE_LIMIT;
 use crate::exchange::leaf_reader::QueryContext;
 use crate::execution::scheduled_plan::{PlanScheduling, with_scheduling, without_scheduling};
@@ -50,6 +52,11 @@ impl QueryPlan {
     /// Returns the result schema.
     pub fn schema(&self) -> SchemaRef {
         Arc::clone(&self.schema)
+    }
+
+    /// Describes the first operators of the plan. Call this before [`QueryPlan::enable_scheduling`] adds its own.
+    pub fn outline(&self) -> Vec<PlanOperator> {
+        outline(&*self.plan)
     }
 
     /// Returns whether the plan is a single leaf, which forwards rows without any computation.

@@ -4,7 +4,7 @@
 //! does not spill to disk, and has an empty object-store registry so that no file can be read.
 
 use std::panic::AssertUnwindSafe;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 
 use datafusion::catalog::{
     CatalogProvider, CatalogProviderList, MemoryCatalogProvider, MemoryCatalogProviderList, MemorySchemaProvider,
@@ -151,6 +151,7 @@ pub struct Engine {
     plan_cache: PlanCache,
     /// The metadata schemas for the most recently used list of tables.
     metadata_cache: Mutex<Option<Arc<MetadataSchemas>>>,
+    system_schema: OnceLock<Arc<dyn SchemaProvider>>,
 }
 
 impl Engine {
@@ -171,7 +172,13 @@ impl Engine {
             fast_path,
             plan_cache: PlanCache::default(),
             metadata_cache: Mutex::default(),
+            system_schema: OnceLock::new(),
         })
+    }
+
+    /// Provides the tables of the schema `system`. Only the first call has an effect.
+    pub fn set_system_schema(&self, schema: Arc<dyn SchemaProvider>) {
+        let _ = self.system_schema.set(schema);
     }
 
     /// Returns the metrics of the plan cache.
@@ -395,6 +402,9 @@ impl Engine {
         catalog.register_schema(&catalog_options.default_schema, schema)?;
         for (name, schema) in &self.metadata_schemas(tables)?.schemas {
             catalog.register_schema(name, Arc::clone(schema))?;
+        }
+        if let Some(schema) = self.system_schema.get() {
+            catalog.register_schema("system", Arc::clone(schema))?;
         }
         let catalogs = Arc::new(MemoryCatalogProviderList::new());
         catalogs.register_catalog(catalog_options.default_catalog.clone(), catalog);

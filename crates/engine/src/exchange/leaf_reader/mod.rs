@@ -59,6 +59,8 @@ pub struct LeafReader {
     work: Vec<NodeWork>,
     /// The work reported so far in zone results, for nodes that have not yet sent their final totals.
     provisional_work: BTreeMap<NodeId, NodeWork>,
+    /// The index in the timeline of each node's scan in the current attempt.
+    timeline_indices: BTreeMap<NodeId, usize>,
     ready_rows: VecDeque<RowSlice>,
     /// The time spent waiting for nodes to reconnect.
     reconnect_wait: Duration,
@@ -93,6 +95,7 @@ impl LeafReader {
             gaps: BTreeMap::new(),
             work: Vec::new(),
             provisional_work: BTreeMap::new(),
+            timeline_indices: BTreeMap::new(),
             ready_rows: VecDeque::new(),
             reconnect_wait: Duration::ZERO,
             is_finished: false,
@@ -153,6 +156,7 @@ impl LeafReader {
                 if let Some(load) = failure.load {
                     context.cluster.record_load(&failure.node, load);
                 }
+                self.record_progress(&failure.node, None);
                 if failure.code.is_caused_by_query() {
                     let BranchFailure { code, message, node, route, .. } = failure;
                     return Err(ReadError::Query { code, message, node, route });
@@ -164,6 +168,7 @@ impl LeafReader {
                     context.cluster.record_load(&work.node, load);
                 }
                 self.record_final_work(&work);
+                self.record_progress(&work.node, Some(&work));
                 if work.rows_scanned > 0 || work.bytes_scanned > 0 || skipped.is_empty() {
                     self.work.push(work);
                 }
@@ -183,7 +188,8 @@ impl LeafReader {
         if missing.is_empty() {
             return self.finish(None).map(to_done);
         }
-        let time_left = self.context.deadline.since((self.context.relay.clock)());
+        let now = (self.context.relay.clock)();
+        let time_left = self.context.deadline.since(now);
         let partitions: Vec<PartitionId> = missing.keys().copied().collect();
         let assignment = self.context.assignment(&partitions, &self.failed_paths);
         for id in &assignment.unassigned {
@@ -198,7 +204,10 @@ impl LeafReader {
         }
         self.context.cluster.record_orders(&assignment.orders);
         self.orders_by_partition.clear();
+        self.timeline_indices.clear();
         for order in &assignment.orders {
+            let index = self.context.coverage.timeline.begin(&order.path, now);
+            self.timeline_indices.extend(index.map(|index| (order.path.destination().clone(), index)));
             for id in &order.partitions {
                 let partition_order = ScanOrder { path: order.path.clone(), partitions: vec![*id] };
                 self.orders_by_partition.insert(*id, partition_order);
@@ -245,19 +254,21 @@ impl LeafReader {
             rows_scanned: if counts_rows { result.rows_scanned } else { 0 },
         };
         self.context.meter.add(usage);
-        let work = self.provisional_work.entry(result.node.clone()).or_insert_with(|| NodeWork {
-            node: result.node.clone(),
-            route: requested.map(|order| order.path.nodes().to_vec()).unwrap_or_default(),
-            cpu: Duration::ZERO,
-            rows_scanned: 0,
-            bytes_scanned: 0,
-            bytes_sent: 0,
+        let work = self.provisional_work.entry(result.node.clone()).or_insert_with(|| {
+            NodeWork::new(result.node.clone(), requested.map(|order| order.path.nodes().to_vec()).unwrap_or_default())
         });
         work.cpu += result.cpu;
         work.rows_scanned += usage.rows_scanned;
         work.bytes_scanned += result.bytes_scanned;
         // Local rows do not cross the network.
         work.bytes_sent += if links > 0 { result.payload.bytes_sent() } else { 0 };
+        self.record_progress(&result.node, self.provisional_work.get(&result.node));
+    }
+
+    fn record_progress(&self, node: &NodeId, total: Option<&NodeWork>) {
+        if let Some(index) = self.timeline_indices.get(node) {
+            self.context.coverage.timeline.record(*index, total, (self.context.relay.clock)());
+        }
     }
 
     /// Meters the difference between a node's final totals and the work already reported in its zone results.

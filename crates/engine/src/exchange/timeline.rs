@@ -1,0 +1,50 @@
+//! Records when each scan of a query was requested and when its messages arrived, so that a client can watch it run.
+
+use overlay_cluster::routing::path::Path;
+use overlay_core::api::response::NodeWork;
+use overlay_core::moment::Moment;
+use parking_lot::Mutex;
+
+/// The maximum number of scans recorded per query.
+pub const SCANS_MAX: usize = 128;
+
+/// The scans of one query, in the order of their requests. A retry is a new scan.
+#[derive(Debug, Default)]
+pub struct Timeline(Mutex<Vec<ScanSpan>>);
+
+/// One scan on one node, timed by the reader's clock.
+#[derive(Debug, Clone)]
+pub struct ScanSpan {
+    pub requested_at: Moment,
+    pub last_message_at: Moment,
+    /// The work reported so far.
+    pub work: NodeWork,
+}
+
+impl Timeline {
+    /// Adds a scan at the end of `path` and returns its index, or `None` if the timeline is full.
+    pub(super) fn begin(&self, path: &Path, now: Moment) -> Option<usize> {
+        let mut spans = self.0.lock();
+        (spans.len() < SCANS_MAX).then(|| {
+            let work = NodeWork::new(path.destination().clone(), path.nodes().to_vec());
+            spans.push(ScanSpan { requested_at: now, last_message_at: now, work });
+            spans.len() - 1
+        })
+    }
+
+    /// Records a message of a scan, with the node's total work if the message changed it.
+    pub(super) fn record(&self, index: usize, total: Option<&NodeWork>, now: Moment) {
+        let span = &mut self.0.lock()[index];
+        span.last_message_at = now;
+        if let Some(total) = total {
+            let work = &mut span.work;
+            (work.cpu, work.rows_scanned) = (total.cpu, total.rows_scanned);
+            (work.bytes_scanned, work.bytes_sent) = (total.bytes_scanned, total.bytes_sent);
+        }
+    }
+
+    /// Returns the scans so far.
+    pub fn spans(&self) -> Vec<ScanSpan> {
+        self.0.lock().clone()
+    }
+}
