@@ -122,6 +122,10 @@ pub struct Config {
     /// Whether nodes accept unauthenticated queries from any host. The default, false, accepts them only from the
     /// cluster's own hosts.
     pub clients_insecure: bool,
+    /// Further host names that HTTP requests may use, such as that of a proxy; empty by default.
+    pub http_hosts: Vec<String>,
+    /// The origins of other sites whose pages may run queries; empty by default.
+    pub http_origins: Vec<String>,
     /// Whether commands may inject faults, such as cutting a link; default false. Allowed only if all processes are on
     /// this machine.
     pub lessons: bool,

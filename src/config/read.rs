@@ -32,6 +32,8 @@ pub(super) struct Draft {
     pub adopt_links: Option<bool>,
     pub succession: Option<Vec<NodeId>>,
     pub clients_insecure: Option<bool>,
+    pub http_hosts: Option<Vec<String>>,
+    pub http_origins: Option<Vec<String>>,
     pub lessons: Option<bool>,
     pub state_dir: Option<PathBuf>,
     pub processes: Option<BTreeMap<NodeId, DraftProcess>>,
@@ -88,6 +90,8 @@ impl Draft {
             adopt_links: self.adopt_links?,
             succession: self.succession?,
             clients_insecure: self.clients_insecure?,
+            http_hosts: self.http_hosts?,
+            http_origins: self.http_origins?,
             lessons: self.lessons?,
             state_dir: self.state_dir?,
             processes: self.processes?.into_iter().map(process).collect::<Option<_>>()?,
@@ -103,6 +107,10 @@ pub(super) fn read(document: &ConfigValue, problems: &Problems) -> Option<Draft>
     let limits = root.section_or_empty("limits").and_then(read_limits);
     let chunk_rows_max = limits.as_ref().map_or(DEFAULT_CHUNK_ROWS_MAX, |limits| limits.chunk_rows_max);
     let state_dir = root.optional("state_dir", PathBuf::from(".overlay"), path);
+    let optional_list = |key, parse: StringParser| match root.has(key) {
+        true => read_strings(&root, key, problems, parse),
+        false => Some(Vec::new()),
+    };
     let draft = Draft {
         datasets: read_datasets(&root, state_dir.as_deref(), problems),
         teams: root.section("teams").map(|section| read_teams(section, problems)),
@@ -120,6 +128,8 @@ pub(super) fn read(document: &ConfigValue, problems: &Problems) -> Option<Draft>
         adopt_links: root.optional("adopt_links", true, boolean),
         succession: if root.has("succession") { read_ids(&root, "succession", problems) } else { Some(Vec::new()) },
         clients_insecure: root.optional("clients_insecure", false, boolean),
+        http_hosts: optional_list("http_hosts", host_name),
+        http_origins: optional_list("http_origins", origin),
         lessons: root.optional("lessons", false, boolean),
         state_dir,
         processes: root.section("processes").map(|section| read_processes(section, problems)),
@@ -283,10 +293,22 @@ fn read_processes(section: ConfigSection, problems: &Problems) -> BTreeMap<NodeI
 }
 
 fn read_ids(section: &ConfigSection, key: &'static str, problems: &Problems) -> Option<Vec<NodeId>> {
+    Some(read_strings(section, key, problems, name)?.iter().map(|id| NodeId::from(id.as_str())).collect())
+}
+
+type StringParser = fn(&ConfigValue) -> Result<String, ConfigFault>;
+
+fn read_strings(
+    section: &ConfigSection,
+    key: &'static str,
+    problems: &Problems,
+    parse: StringParser,
+) -> Option<Vec<String>> {
     // Read all elements before failing, so that every problem is reported.
     let elements = section.elements(key)?;
-    let names: Vec<Option<String>> = elements.iter().map(|(path, value)| problems.record(path, name(value))).collect();
-    names.into_iter().map(|id| id.map(|id| NodeId::from(id.as_str()))).collect()
+    let strings: Vec<Option<String>> =
+        elements.iter().map(|(path, value)| problems.record(path, parse(value))).collect();
+    strings.into_iter().collect()
 }
 
 fn read_process(key: &str, section: ConfigSection, problems: &Problems) -> DraftProcess {

@@ -65,6 +65,8 @@ impl Config {
             "adopt_links": self.adopt_links,
             "succession": succession,
             "clients_insecure": self.clients_insecure,
+            "http_hosts": self.http_hosts,
+            "http_origins": self.http_origins,
             "processes": self.processes.iter().filter(|(id, _)| self.is_shared(id)).map(process).collect::<Map<String, Value>>(),
         });
         object[MEMBERS_KEY] = json!(members);

@@ -149,6 +149,27 @@ pub(super) fn listening_host(value: &ConfigValue) -> Result<String, ConfigFault>
     Ok(text)
 }
 
+/// Parses a DNS name without a port.
+pub(super) fn host_name(value: &ConfigValue) -> Result<String, ConfigFault> {
+    let name = listening_host(value).ok().filter(|name| !name.contains(':'));
+    name.map_or_else(|| invalid("a host name without a port, such as \"air.example.org\"", value), Ok)
+}
+
+/// Parses an origin as browsers send it: a scheme, a host, and a port unless it is the default.
+pub(super) fn origin(value: &ConfigValue) -> Result<String, ConfigFault> {
+    let text = non_empty_string(value)?;
+    let is_valid = |(scheme, default_port): (&str, &str)| {
+        let authority = text.strip_prefix(scheme).filter(|rest| !rest.is_empty() && !rest.ends_with(default_port));
+        authority.is_some_and(|rest| rest.chars().all(|c| c.is_ascii_alphanumeric() || ".-_:[]".contains(c)))
+    };
+    match [("http://", ":80"), ("https://", ":443")].into_iter().any(is_valid) {
+        true => Ok(text),
+        false => {
+            invalid("an origin without a path, wildcard or default port, such as \"http://localhost:3000\"", value)
+        }
+    }
+}
+
 /// Parses a `HOST:PORT` that peers can connect to.
 pub(super) fn address(value: &ConfigValue) -> Result<(String, u16), ConfigFault> {
     const EXPECTED: &str = "HOST:PORT, such as 10.0.0.7:60051";

@@ -50,6 +50,7 @@ use overlay_core::api::failure::Failure;
 use overlay_core::api::metrics::Metrics;
 use overlay_core::api::reason::Reason;
 use overlay_core::api::request::QuerySpec;
+use overlay_core::api::snapshot::{ClusterSnapshot, Strategies, StrategyChange};
 use overlay_core::api::status::NodeStatus;
 use overlay_transport::cluster_key::ClusterKey;
 use overlay_transport::connector::{SharedConnector, Tcp};
@@ -244,6 +245,16 @@ impl Client {
     /// Returns the metrics of the first reachable node.
     pub async fn metrics(&self, timeout: Duration) -> Result<Metrics, Failure> {
         self.candidates.call_any(async |node| node.metrics(timeout).await).await
+    }
+
+    /// Returns the Leader's snapshot of the cluster, through the first reachable node.
+    pub async fn snapshot(&self, timeout: Duration) -> Result<ClusterSnapshot, Failure> {
+        self.candidates.call_any(async |node| node.snapshot(false, timeout).await).await
+    }
+
+    /// Switches the Leader's strategies, and returns those in effect. Requires the cluster key.
+    pub async fn control(&self, change: StrategyChange, timeout: Duration) -> Result<Strategies, Failure> {
+        self.candidates.call_any(async |node| node.control(change.clone(), timeout).await).await
     }
 
     /// Traces the routes from the first reachable node to all others.

@@ -6,11 +6,12 @@
 
 use std::net::IpAddr;
 use std::sync::Arc;
+use std::time::Duration;
 
 use async_trait::async_trait;
 use axum::extract::{Request, State};
 use axum::http::request::Parts;
-use axum::http::{Extensions, StatusCode, header};
+use axum::http::{Extensions, Method, StatusCode, header};
 use axum::middleware::Next;
 use axum::response::{IntoResponse, Response};
 use overlay_core::api::failure::Failure;
@@ -18,11 +19,13 @@ use overlay_core::api::reason::Reason;
 use tonic::Status;
 
 use crate::access_policy::{self, ApiKind, Permission};
-use crate::cluster_key::ClusterKey;
+use crate::cluster_key::{ClusterKey, SESSION_HEADER};
 use crate::connector::Caller;
 use crate::cross_site;
 use crate::grpc_status::to_status;
 use crate::request_buffers::UploadSwitch;
+
+pub use crate::cross_site::AllowedSites;
 
 /// Identifies callers that do not present the cluster key.
 #[async_trait]
@@ -38,8 +41,9 @@ pub trait CallerTrust: Send + Sync + 'static {
 pub struct AccessControl {
     pub key: ClusterKey,
     pub trust: Arc<dyn CallerTrust>,
-    /// The node's host name in the configuration, which HTTP requests may use in `Host`.
-    pub host_name: String,
+    pub sites: AllowedSites,
+    /// Returns the current time, against which sessions expire.
+    pub unix_time: fn() -> Duration,
     /// Formats the rejection for a path that a frontend serves. Returns `None` for all other paths.
     pub frontend_rejection: fn(&str, &Failure) -> Option<Response>,
 }
@@ -48,7 +52,7 @@ pub struct AccessControl {
 #[derive(Debug, Clone, Copy)]
 pub(super) struct TokenExemption;
 
-/// Records whether a request has the cluster key.
+/// Records whether a request has the cluster key or an operator session.
 #[derive(Clone)]
 struct KeyCheck(Result<(), Failure>);
 
@@ -74,7 +78,9 @@ pub async fn enforce(State(access): State<Arc<AccessControl>>, request: Request,
     let Some((kind, permission)) = access_policy::lookup(head.uri.path()) else {
         return not_found(Request::from_parts(head, body)).await;
     };
-    match access.authorize(&mut head, kind, permission).await {
+    let origin = access.sites.allowed_origin(&head, permission).filter(|_| kind == ApiKind::Http);
+    let mut response = match access.authorize(&mut head, kind, permission, origin.is_some()).await {
+        Ok(()) if origin.is_some() && head.method == Method::OPTIONS => StatusCode::NO_CONTENT.into_response(),
         Ok(()) => next.run(Request::from_parts(head, body)).await,
         Err(failure) => match ((access.frontend_rejection)(head.uri.path(), &failure), kind) {
             (Some(response), _) => response,
@@ -82,7 +88,11 @@ pub async fn enforce(State(access): State<Arc<AccessControl>>, request: Request,
             // This build has no HTTP frontend.
             (None, ApiKind::Http) => StatusCode::NOT_FOUND.into_response(),
         },
+    };
+    if let Some(origin) = origin {
+        cross_site::allow_origin(response.headers_mut(), origin);
     }
+    response
 }
 
 /// Responds, in the caller's protocol, that the path does not exist.
@@ -91,19 +101,30 @@ pub async fn not_found(request: Request) -> Response {
     if content_type.is_some_and(|value| value.as_bytes().starts_with(b"application/grpc")) {
         return Status::unimplemented("").into_http();
     }
-    let message = "not found; available paths: /api/v1/query, /api/v1/tables/NAME, /api/v1/openapi.json, \
-         /api/v1/status, /metrics, /healthz and /readyz\n";
+    let message =
+        "not found; the console is at /, queries go to /api/v1/query, and /api/v1/openapi.json lists all paths\n";
     (StatusCode::NOT_FOUND, message).into_response()
 }
 
 impl AccessControl {
-    async fn authorize(&self, head: &mut Parts, kind: ApiKind, permission: Permission) -> Result<(), Failure> {
+    async fn authorize(
+        &self,
+        head: &mut Parts,
+        kind: ApiKind,
+        permission: Permission,
+        has_allowed_origin: bool,
+    ) -> Result<(), Failure> {
         // gRPC clients choose their authority freely, and browsers cannot speak HTTP/2 without TLS.
         if kind == ApiKind::Http {
-            cross_site::check_host_name(head, &self.host_name)?;
+            self.sites.check_host_name(head)?;
         }
-        cross_site::check_initiator(head, permission)?;
-        let key_check = self.key.check(&head.headers);
+        if !has_allowed_origin {
+            cross_site::check_initiator(head, permission)?;
+        }
+        let key_check = match head.headers.get(SESSION_HEADER).filter(|_| kind == ApiKind::Http) {
+            Some(token) => self.key.check_session(token.as_bytes(), (self.unix_time)()),
+            None => self.key.check(&head.headers),
+        };
         head.extensions.insert(KeyCheck(key_check.clone()));
         let Err(key_error) = key_check else {
             head.extensions.insert(TokenExemption);

@@ -1,7 +1,8 @@
 //! The access policy: the permission that each gRPC method and HTTP route requires.
 //!
 //! The policy denies by default. A path that is not listed here never reaches its handler, so a new method or route
-//! needs a row before it works. [`crate::access_control`] enforces the table.
+//! needs a row before it works. [`crate::access_control`] enforces the table. On HTTP routes, an operator session
+//! can take the place of the cluster key.
 
 use Permission::{Admin, Join, Peer, Public, Read, Write};
 
@@ -34,6 +35,9 @@ pub const GRPC_METHODS: &[(&str, Permission)] = &[
     ("/overlay.v1.Overlay/GetMetrics", Public),
     ("/overlay.v1.Overlay/GetDataVersion", Read),
     ("/overlay.v1.Overlay/Forward", Read),
+    ("/overlay.v1.Overlay/GetSnapshot", Read),
+    ("/overlay.v1.Overlay/DescribeQuery", Read),
+    ("/overlay.v1.Overlay/KillQuery", Admin),
     ("/overlay.v1.Overlay/GetLogs", Admin),
     ("/overlay.v1.Overlay/Control", Admin),
     ("/overlay.v1.Overlay/Shutdown", Admin),
@@ -84,7 +88,20 @@ pub const HTTP_ROUTES: &[(&str, Permission)] = &[
     ("/api/v1/query.jsonl", Read),
     ("/api/v1/query.arrow", Read),
     ("/api/v1/query.parquet", Read),
+    ("/api/v1/snapshot", Read),
+    ("/api/v1/events", Read),
+    ("/api/v1/queries/{name}", Read),
+    ("/api/v1/tables", Read),
     ("/api/v1/tables/{name}", Write),
+    ("/api/v1/session", Admin),
+    ("/api/v1/logs/{name}", Admin),
+    ("/api/v1/cancel/{name}", Admin),
+    ("/api/v1/control", Admin),
+    ("/api/v1/faults", Admin),
+    ("/api/v1/load", Admin),
+    ("/", Public),
+    ("/assets/{name}", Public),
+    ("/api/v1/strategies", Public),
     ("/api/v1/openapi.json", Public),
     ("/api/v1/status", Public),
     ("/metrics", Public),

@@ -6,6 +6,7 @@
 
 use std::hint::black_box;
 use std::sync::Arc;
+use std::time::Duration;
 
 use overlay_core::api::failure::Failure;
 use overlay_core::api::reason::Reason;
@@ -17,6 +18,8 @@ use tonic::{Request, Status};
 
 /// The request header that carries the key.
 pub const HEADER: &str = "overlay-key";
+/// The request header that carries the token of an operator session.
+pub const SESSION_HEADER: &str = "overlay-session";
 /// The length of a key in hexadecimal digits.
 const KEY_HEX_DIGITS: usize = 64;
 /// The number of bytes that [`ClusterKey::sign`] prepends.
@@ -104,6 +107,26 @@ impl ClusterKey {
         Err(Failure::new(Reason::ClusterKey, message))
     }
 
+    /// Creates the token of an operator session that ends at the Unix time `expiry`. Every node that has the key can
+    /// verify the token, but the key cannot be recovered from it.
+    pub fn session_token(&self, expiry: Duration) -> String {
+        session_token(self.0.read().current.as_ref(), expiry.as_secs())
+    }
+
+    /// Fails unless `token` was created with this key and is still valid at the Unix time `now`.
+    pub(super) fn check_session(&self, token: &[u8], now: Duration) -> Result<(), Failure> {
+        let expiry_s = str::from_utf8(token).ok().and_then(|token| token.split_once('.')?.0.parse().ok()).unwrap_or(0);
+        let ring = self.0.read();
+        let mut accepted = ring.current.iter().chain(&ring.alternate).map(|key| session_token(Some(key), expiry_s));
+        let problem = match accepted.any(|expected| constant_time_eq(token, expected.as_bytes())) {
+            true if now.as_secs() < expiry_s => return Ok(()),
+            true => "has expired",
+            false => "is not valid for this cluster",
+        };
+        let message = format!("the operator session {problem}; open the link that `overlay console` prints");
+        Err(Failure::new(Reason::ClusterKey, message))
+    }
+
     /// Adds the key to a call's metadata.
     pub(super) fn attach(&self, metadata: &mut MetadataMap) {
         if let Some(key) = &self.0.read().current {
@@ -116,6 +139,11 @@ impl ClusterKey {
 fn signature(key: Option<&AsciiMetadataValue>, cluster: &str, datagram: &[u8]) -> blake3::Hash {
     let secret = [key.map_or(&[0; KEY_HEX_DIGITS][..], AsciiMetadataValue::as_bytes), cluster.as_bytes()].concat();
     blake3::keyed_hash(&blake3::derive_key("overlay membership datagrams 1", &secret), datagram)
+}
+
+fn session_token(key: Option<&AsciiMetadataValue>, expiry_s: u64) -> String {
+    let secret = blake3::derive_key("overlay operator sessions 1", key.map_or(&[], AsciiMetadataValue::as_bytes));
+    format!("{expiry_s}.{}", blake3::keyed_hash(&secret, &expiry_s.to_le_bytes()).to_hex())
 }
 
 impl Interceptor for ClusterKey {
@@ -194,6 +222,19 @@ mod tests {
             corrupt[bit / 8] ^= 1 << (bit % 8);
             assert_eq!((receiver.verify("ours", &corrupt), receiver.verify("ours", &signed[..bit / 8])), (None, None));
         }
+    }
+
+    #[test]
+    fn sessions_need_the_key_and_expire() {
+        let (seconds, no_key) = (Duration::from_secs, ClusterKey::default());
+        let is_valid =
+            |server: &ClusterKey, token: &str, now| server.check_session(token.as_bytes(), seconds(now)).is_ok();
+        let token = key("a").session_token(seconds(100));
+        assert!(is_valid(&key("a"), &token, 99));
+        assert!(!is_valid(&key("a"), &token, 100));
+        assert!(!is_valid(&key("b"), &token, 99));
+        assert!(!is_valid(&key("a"), &token.replacen("100", "900", 1), 99));
+        assert!(!is_valid(&no_key, &no_key.session_token(seconds(100)), 99));
     }
 
     #[test]

@@ -13,6 +13,7 @@ use overlay_core::api::query_id::QueryId;
 use overlay_core::api::reason::Reason;
 use overlay_core::api::request::QuerySpec;
 use overlay_core::api::response::{QueryHandle, QueryState, QueryStatus, ResultHeader};
+use overlay_core::api::snapshot::{ClusterSnapshot, QueryDetail, Strategies, StrategyChange};
 use overlay_core::api::status::NodeStatus;
 use tonic::metadata::AsciiMetadataValue;
 use tonic::service::Interceptor;
@@ -26,6 +27,7 @@ use crate::cluster_key::ClusterKey;
 use crate::connector::SharedConnector;
 use crate::convert::Wire;
 use crate::convert::query::{batch_from_wire, chunk_from_wire, parse_query_id, parse_query_state, spec_to_wire};
+use crate::convert::snapshot::json_from_wire;
 use crate::datasets::DatasetConnection;
 use crate::grpc_status::{call_with_timeout, malformed, millis, to_failure};
 use crate::members::MemberConnection;
@@ -212,11 +214,28 @@ impl NodeConnection {
         Ok(stream.map(|reply| reply.map(|reply| reply.lines).map_err(to_failure)).boxed())
     }
 
-    /// Sets the fairness strategy, if one is given, and returns the active strategy.
-    pub async fn control(&self, fairness_strategy: Option<&str>, timeout: Duration) -> Result<String, Failure> {
-        let request = wire::ControlRequest { fairness_strategy: fairness_strategy.unwrap_or_default().to_owned() };
-        let request = self.with_key(with_timeout(request, Some(timeout)));
-        Ok(self.client.clone().control(request).await.map_err(to_failure)?.into_inner().fairness_strategy)
+    /// Returns the Leader's snapshot of the cluster or, with `own_view`, the node's.
+    pub async fn snapshot(&self, own_view: bool, timeout: Duration) -> Result<ClusterSnapshot, Failure> {
+        let request = wire::SnapshotRequest { own_view };
+        json_from_wire(&call_with_timeout(timeout, self.client.clone().get_snapshot(request)).await?)
+    }
+
+    /// Describes the query that a snapshot lists under `id`.
+    pub async fn describe_query(&self, id: &str, timeout: Duration) -> Result<QueryDetail, Failure> {
+        let request = wire::LoggedQuery { id: id.to_owned() };
+        json_from_wire(&call_with_timeout(timeout, self.client.clone().describe_query(request)).await?)
+    }
+
+    /// Cancels the query that a snapshot lists under `id`, and returns its previous state.
+    pub async fn kill_query(&self, id: &str, timeout: Duration) -> Result<QueryState, Failure> {
+        let request = self.with_key(Request::new(wire::LoggedQuery { id: id.to_owned() }));
+        parse_query_state(&call_with_timeout(timeout, self.client.clone().kill_query(request)).await?.status)
+    }
+
+    /// Switches strategies, and returns those in effect.
+    pub async fn control(&self, change: StrategyChange, timeout: Duration) -> Result<Strategies, Failure> {
+        let request = self.with_key(Request::new(change.into_wire()));
+        Wire::from_wire(call_with_timeout(timeout, self.client.clone().control(request)).await?)
     }
 
     /// Attaches the cluster key to a request.

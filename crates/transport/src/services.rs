@@ -21,6 +21,7 @@ use overlay_core::api::metrics::Metrics;
 use overlay_core::api::query_id::QueryId;
 use overlay_core::api::request::QuerySpec;
 use overlay_core::api::response::{QueryHandle, QueryState, QueryStatus, ResultHeader, UnassignedDays};
+use overlay_core::api::snapshot::{ClusterSnapshot, QueryDetail, Strategies, StrategyChange};
 use overlay_core::api::status::NodeStatus;
 use overlay_core::{NodeId, PartitionId, TableSchema, Team};
 
@@ -381,8 +382,17 @@ pub trait ClientService: Send + Sync + 'static {
     /// Streams lines of this node's log in batches.
     fn logs(&self, request: LogRequest) -> Result<BoxStream<'static, Result<Vec<String>, Failure>>, Failure>;
 
-    /// Switches to the named fairness strategy, if any, and returns the active one.
-    fn control(&self, fairness_strategy: Option<&str>) -> Result<String, Failure>;
+    /// Returns a recent snapshot of the cluster. Fails once the node is shutting down.
+    async fn snapshot(&self) -> Result<Arc<ClusterSnapshot>, Failure>;
+
+    /// Describes the query that a snapshot lists under `id`.
+    async fn describe_query(&self, id: &str) -> Result<QueryDetail, Failure>;
+
+    /// Cancels the query that a snapshot lists under `id`, and returns its previous state.
+    async fn kill_query(&self, id: &str) -> Result<QueryState, Failure>;
+
+    /// Switches strategies, and returns those in effect. If a name is unknown, nothing is changed.
+    async fn control(&self, change: StrategyChange) -> Result<Strategies, Failure>;
 
     /// Starts shutting down the process.
     fn shutdown(&self, graceful: bool);
