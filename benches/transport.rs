@@ -26,6 +26,7 @@ use overlay_core::api::query_id::QueryId;
 use overlay_core::api::reason::Reason;
 use overlay_core::api::request::QuerySpec;
 use overlay_core::api::response::{QueryHandle, QueryState, QueryStatus, ResultHeader, UnassignedDays};
+use overlay_core::api::snapshot::{ClusterSnapshot, QueryDetail, Strategies, StrategyChange};
 use overlay_core::api::status::NodeStatus;
 use overlay_core::{NodeId, PartitionId};
 use overlay_engine::exchange::scan_relay::ScanStream;
@@ -158,7 +159,19 @@ impl ClientService for FixedMessages {
         unsupported()
     }
 
-    fn control(&self, _: Option<&str>) -> Result<String, Failure> {
+    async fn snapshot(&self) -> Result<Arc<ClusterSnapshot>, Failure> {
+        unsupported()
+    }
+
+    async fn describe_query(&self, _: &str) -> Result<QueryDetail, Failure> {
+        unsupported()
+    }
+
+    async fn kill_query(&self, _: &str) -> Result<QueryState, Failure> {
+        unsupported()
+    }
+
+    async fn control(&self, _: StrategyChange) -> Result<Strategies, Failure> {
         unsupported()
     }
 
@@ -294,7 +307,8 @@ pub fn bench(criterion: &mut Criterion) {
         let access = AccessControl {
             key: ClusterKey::default(),
             trust: Arc::clone(&service) as _,
-            host_name: String::new(),
+            sites: Default::default(),
+            unix_time: Duration::default,
             frontend_rejection: |_, _| None,
         };
         let (_health, serving) = serve(

@@ -2,7 +2,7 @@
 //!
 //! Each frontend translates its protocol into [`ClientService`] calls and never bypasses that service, so admission,
 //! fairness, coverage and deadlines apply as for any other client. Rows are written through
-//! [`upload::UploadService`].
+//! [`upload::UploadService`], and an operator's commands go to [`operator::OperatorService`].
 //!
 //! - [`http`] serves curl, pandas, browsers and Prometheus.
 //! - [`flight_sql`] serves ADBC, JDBC and the Python package.
@@ -21,18 +21,20 @@ use overlay_transport::services::ClientService;
 pub mod flight_sql;
 #[cfg(feature = "http")]
 pub mod http;
+pub mod operator;
 #[cfg(any(feature = "flight-sql", feature = "http"))]
 mod result_rows;
 pub mod upload;
 
 type Service = Arc<dyn ClientService>;
+type Operator = Arc<dyn operator::OperatorService>;
 pub(crate) type Uploads = Arc<dyn upload::UploadService>;
 
 /// Returns the HTTP routes; empty in a build without HTTP.
 #[cfg_attr(not(feature = "http"), expect(unused_variables, reason = "the HTTP frontend is disabled"))]
-pub(crate) fn http_routes(clients: &Service, uploads: &Uploads) -> Router {
+pub(crate) fn http_routes(clients: &Service, uploads: &Uploads, operator: Operator) -> Router {
     #[cfg(feature = "http")]
-    return http::routes(Arc::clone(clients), Arc::clone(uploads));
+    return http::routes(Arc::clone(clients), Arc::clone(uploads), operator);
     #[cfg(not(feature = "http"))]
     Router::new()
 }

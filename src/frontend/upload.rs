@@ -44,6 +44,8 @@ pub struct Upload {
     pub format: Option<Format>,
     /// Whether the valid rows are written even if others are rejected.
     pub skips_invalid_rows: bool,
+    /// Whether the file is only read and reported on.
+    pub is_dry_run: bool,
     /// Uploads to one table with the same value are applied once.
     pub idempotency_key: Option<Vec<u8>>,
     spec: ImportSpec,
@@ -60,8 +62,8 @@ pub enum IfExists {
 /// The result of a successful upload.
 #[derive(Debug)]
 pub struct UploadOutcome {
-    /// The version of the table after the write.
-    pub version: u32,
+    /// The version of the table after the write; `None` for a dry run.
+    pub version: Option<u32>,
     pub written: RowCounts,
     pub report: Report,
 }
@@ -75,6 +77,7 @@ impl Upload {
             if_exists: IfExists::Append,
             format: None,
             skips_invalid_rows: false,
+            is_dry_run: false,
             idempotency_key: None,
             spec: ImportSpec::default(),
         }

@@ -6,6 +6,7 @@
 //!
 //! - [`data`]: local partitions, replicas, uploads and dataset writes.
 //! - [`membership`]: the node's view of the cluster, and the tasks that maintain it.
+//! - `monitor`: snapshots of the cluster, and the other requests of the console.
 //! - [`query`]: planning, execution and result delivery on the Leader.
 //! - [`runtime`]: threads, memory, the state directory, logs and operating system calls.
 //! - [`services`]: the handlers for calls from clients and peers.
@@ -15,6 +16,7 @@
 pub mod data;
 mod error;
 pub mod membership;
+pub(crate) mod monitor;
 pub mod query;
 pub mod runtime;
 pub mod services;
@@ -53,7 +55,7 @@ use membership::adopted_links::AdoptedLinks;
 use membership::retirement::RetiredDirectory;
 
 /// The protocol version. Incremented for every wire change that older nodes cannot handle.
-pub const PROTOCOL_VERSION: u32 = 8;
+pub const PROTOCOL_VERSION: u32 = 9;
 
 /// How long a draining node waits for running queries to finish.
 pub const DRAIN_MAX: Duration = Duration::from_secs(20);
@@ -102,6 +104,7 @@ pub struct Node {
     /// Becomes `Some(is_graceful)` when a shutdown is requested.
     shutdown: watch::Receiver<Option<bool>>,
     log: Arc<LogStreams>,
+    operator: Arc<monitor::operator::Operator>,
     _threads: [BackgroundRuntime; 2],
     http_address: Option<String>,
     data_warning: Option<String>,
@@ -121,6 +124,11 @@ impl Node {
     /// Records the path of this process's log file, so that clients can read it.
     pub fn set_log_path(&self, path: PathBuf) {
         self.log.set_path(path);
+    }
+
+    /// Sets how this node runs the commands that the console requests. Only the first call has an effect.
+    pub(crate) fn set_command_line(&self, command_line: monitor::operator::CommandLine) {
+        let _ = self.operator.command_line.set(command_line);
     }
 
     /// Counts all of the process's memory against this node's limits. Call this only if the process runs no other node.

@@ -18,7 +18,7 @@ use overlay_ingest::ReplicaStore;
 use overlay_scheduler::admission::{Admission, AdmissionLimits};
 use overlay_scheduler::guarded_state::GuardedState;
 use overlay_scheduler::{chunking, fairness};
-use overlay_transport::access_control::AccessControl;
+use overlay_transport::access_control::{AccessControl, AllowedSites};
 use overlay_transport::connection_limiter::ConnectionLimiter;
 use overlay_transport::connector::Incoming;
 use overlay_transport::services::{ClientServices, LinkKind};
@@ -43,6 +43,9 @@ use super::membership::leave::DepartureManager;
 use super::membership::link_tasks::{Dialer, maintain_link, run_membership_ticks};
 use super::membership::probing::{GossipPort, Prober};
 use super::membership::{self, Membership, ProcessProperties, key_file};
+use super::monitor::Monitor;
+use super::monitor::operator::Operator;
+use super::monitor::system_tables::SystemTables;
 use super::query::billing::Billing;
 use super::query::core_monitor::CoreMonitor;
 use super::query::forwarding::QueryForwarder;
@@ -162,10 +165,15 @@ impl Node {
         };
         let (close_connections, closing) = watch::channel(false);
         let log = Arc::new(LogStreams::new(closing.clone()));
+        let status_view = StatusView { runner: Arc::clone(&runner), data: data.clone() };
+        let monitor = Arc::new(Monitor::new(status_view.clone(), Arc::clone(&environment.connector), key.clone()));
+        runner.planner.engine().set_system_schema(Arc::new(SystemTables(Arc::downgrade(&monitor))));
+        let operator = Arc::new(Operator::new(Arc::clone(&monitor), Arc::clone(&log)));
         let client_api = |forwarder| ClientApi {
             queries: QueryService::new(Arc::clone(&runner)),
             node: Arc::clone(&context),
-            status_view: StatusView { runner: Arc::clone(&runner), data: data.clone() },
+            status_view: status_view.clone(),
+            monitor: Arc::clone(&monitor),
             tracer: tracer.clone(),
             log: Arc::clone(&log),
             forwarder,
@@ -199,13 +207,19 @@ impl Node {
         let clients = ClientServices { leader_only, any_node: Arc::new(any_node), datasets, members };
         let http = match process.http_port {
             HttpPort::Off => Router::new(),
-            HttpPort::Default | HttpPort::Fixed(_) => frontend::http_routes(&clients.any_node, &ingestion),
+            HttpPort::Default | HttpPort::Fixed(_) => {
+                frontend::http_routes(&clients.any_node, &ingestion, Arc::clone(&operator) as _)
+            }
         };
         let frontends = frontend::grpc_routes(&clients.any_node, &ingestion).merge(http.clone());
         let access = Arc::new(AccessControl {
             key: key.clone(),
             trust: Arc::new(KnownHosts::new(Arc::clone(&context), port.number)),
-            host_name: process.host.clone(),
+            sites: AllowedSites {
+                host_names: config.http_hosts.iter().chain([&process.host]).cloned().collect(),
+                origins: config.http_origins.clone(),
+            },
+            unix_time: os::unix_time,
             frontend_rejection: frontend::rejection,
         });
         let on_close = wait_until_closed(closing.clone());
@@ -253,6 +267,7 @@ impl Node {
             close_connections,
             shutdown: shutdown_receiver,
             log,
+            operator,
             _threads: [plan_runtime, probe_runtime],
             http_address,
             data_warning,

@@ -24,6 +24,7 @@ use overlay_transport::connector::{Caller, Incoming};
 use overlay_transport::convert::Wire;
 use overlay_transport::convert::query::{batch_to_wire, chunk_to_wire, parse_query_id, spec_from_wire};
 use overlay_transport::convert::replica::replica_fragment_to_wire;
+use overlay_transport::convert::snapshot::json_to_wire;
 use overlay_transport::grpc_status::to_status;
 use overlay_transport::node_connection::LEADER_ONLY_HEADER;
 use overlay_transport::services::{ClientService, ClientServices, HelloResponse};
@@ -403,10 +404,24 @@ impl Overlay for ClientServiceAdapter {
         Ok(Response::new(replies.boxed()))
     }
 
+    async fn get_snapshot(&self, request: Request<wire::SnapshotRequest>) -> Result<Response<wire::JsonReply>, Status> {
+        let service = if request.get_ref().own_view { &self.clients.leader_only } else { &self.clients.any_node };
+        let snapshot = service.snapshot().await;
+        snapshot.and_then(|snapshot| json_to_wire(&*snapshot)).map(Response::new).map_err(to_status)
+    }
+
+    async fn describe_query(&self, request: Request<wire::LoggedQuery>) -> Result<Response<wire::JsonReply>, Status> {
+        let detail = self.service_for(request.metadata()).describe_query(&request.get_ref().id).await;
+        detail.and_then(|detail| json_to_wire(&detail)).map(Response::new).map_err(to_status)
+    }
+
+    async fn kill_query(&self, request: Request<wire::LoggedQuery>) -> Result<Response<wire::CancelReply>, Status> {
+        let previous_state = self.service_for(request.metadata()).kill_query(&request.get_ref().id).await;
+        Ok(Response::new(wire::CancelReply { status: previous_state.map_err(to_status)?.name().to_owned() }))
+    }
+
     async fn control(&self, request: Request<wire::ControlRequest>) -> Result<Response<wire::ControlReply>, Status> {
-        let name = Some(request.into_inner().fairness_strategy).filter(|name| !name.is_empty());
-        let fairness_strategy = self.clients.leader_only.control(name.as_deref()).map_err(to_status)?;
-        Ok(Response::new(wire::ControlReply { fairness_strategy }))
+        respond(self.clients.leader_only.control(parse(request)?).await)
     }
 
     async fn shutdown(&self, request: Request<wire::ShutdownRequest>) -> Result<Response<wire::ShutdownReply>, Status> {

@@ -22,14 +22,8 @@ pub enum BodyCoding {
 impl BodyCoding {
     /// Selects the coding that `Accept-Encoding` prefers, or the faster one in case of a tie.
     pub fn from_accept_encoding(accept: &str, format: HttpFormat) -> BodyCoding {
-        let quality = |name: &str| {
-            let mut entries =
-                accept.split(',').filter(|entry| entry.split(';').next().is_some_and(|token| token.trim() == name));
-            let parameters = entries.next()?.split(';').nth(1);
-            parameters.map_or(Some(1.0), |q| q.trim().strip_prefix("q=")?.parse::<f32>().ok()).filter(|q| *q > 0.0)
-        };
         let supported = [(BodyCoding::Zstd, "zstd"), (BodyCoding::Gzip, "gzip")];
-        let acceptable = supported.into_iter().filter_map(|(coding, name)| Some((coding, quality(name)?)));
+        let acceptable = supported.into_iter().filter_map(|(coding, name)| Some((coding, quality(accept, name)?)));
         let best = acceptable.reduce(|best, next| if next.1 > best.1 { next } else { best });
         match (format, best) {
             (HttpFormat::Parquet, _) | (_, None) => BodyCoding::Identity,
@@ -45,6 +39,19 @@ impl BodyCoding {
             BodyCoding::Zstd => Some("zstd"),
         }
     }
+}
+
+/// Returns whether `Accept-Encoding` allows gzip.
+pub fn accepts_gzip(accept: &str) -> bool {
+    quality(accept, "gzip").is_some()
+}
+
+/// Returns the preference that `Accept-Encoding` states for a coding, or `None` if it does not allow the coding.
+fn quality(accept: &str, name: &str) -> Option<f32> {
+    let mut entries =
+        accept.split(',').filter(|entry| entry.split(';').next().is_some_and(|token| token.trim() == name));
+    let parameters = entries.next()?.split(';').nth(1);
+    parameters.map_or(Some(1.0), |q| q.trim().strip_prefix("q=")?.parse::<f32>().ok()).filter(|q| *q > 0.0)
 }
 
 /// Compresses one body incrementally.

@@ -1,4 +1,4 @@
-//! The HTTP frontend. It serves queries, uploads, the status, metrics and health checks.
+//! The HTTP frontend. It serves queries, uploads, the console, the status, metrics and health checks.
 //!
 //! A response starts only once the first rows are available, so that early errors get a proper status code. A later
 //! error aborts the body without its final HTTP chunk, which every client reports as an error. A truncated result
@@ -7,10 +7,13 @@
 //! - `parameters` parses query requests.
 //! - `formats` and `compression` encode response bodies.
 //! - `byte_ranges` and `retained_results` serve HEAD and Range requests.
-//! - `tables` serves uploads.
+//! - `tables` lists tables and serves uploads.
+//! - `console` serves the files of the web console, and `cluster` the routes that observe and operate the cluster.
 
 mod byte_ranges;
+mod cluster;
 mod compression;
+mod console;
 mod formats;
 mod parameters;
 mod retained_results;
@@ -46,17 +49,22 @@ use serde_json::json;
 use tokio::sync::Semaphore;
 
 use super::result_rows::{FrontendBatch, ResultRowReader, conversion_failure, prefetch_one};
-use super::{Service, Uploads};
+use super::{Operator, Service, Uploads};
 use byte_ranges::{ByteSelection, RangeReaders, ReaderKey, has_if_match, range_failure};
 use compression::BodyCoding;
 use formats::{HttpFormat, RowEncoder};
 use parameters::Parameters;
 use retained_results::{RETAINED_BYTES_MAX, RetainedResult, RetainedResults};
 
+pub use cluster::EVENT_STREAMS_MAX;
+
 const QUERY_PATH: &str = "/api/v1/query";
 
 /// The OpenAPI description of these routes.
 const OPENAPI: &str = include_str!("openapi.json");
+
+/// Confines the console to its own files. Charts and the editor set styles inline.
+const CONTENT_SECURITY_POLICY: &str = "default-src 'self'; style-src 'self' 'unsafe-inline'; frame-ancestors 'none'";
 
 /// Rows per batch in a result that is served in byte ranges.
 const SLICE_ROWS: usize = 16_384;
@@ -68,22 +76,29 @@ const CONCURRENT_RANGE_QUERIES_MAX: usize = 2;
 struct HttpFrontend {
     service: Service,
     uploads: Uploads,
+    operator: Operator,
+    event_streams: Arc<Semaphore>,
     retained: RetainedResults,
     readers: RangeReaders,
     range_query_permits: Semaphore,
 }
 
 /// Builds the router.
-pub fn routes(service: Service, uploads: Uploads) -> Router {
+pub fn routes(service: Service, uploads: Uploads, operator: Operator) -> Router {
     let frontend = Arc::new(HttpFrontend {
         service,
         uploads,
+        operator,
+        event_streams: Arc::new(Semaphore::new(EVENT_STREAMS_MAX)),
         retained: RetainedResults::default(),
         readers: RangeReaders::default(),
         range_query_permits: Semaphore::new(CONCURRENT_RANGE_QUERIES_MAX),
     });
     let router = handlers().fold(Router::new(), |router, (path, handler)| router.route(&path, handler));
-    router.layer(middleware::from_fn_with_state(Arc::clone(&frontend), expire_results)).with_state(frontend)
+    router
+        .layer(middleware::from_fn_with_state(Arc::clone(&frontend), expire_results))
+        .layer(middleware::map_response(with_security_headers))
+        .with_state(frontend)
 }
 
 /// Lists the paths of all routes. Each needs a row in [`overlay_transport::access_policy`].
@@ -99,6 +114,9 @@ pub(super) fn rejection(path: &str, failure: &Failure) -> Option<Response> {
 fn handlers() -> impl Iterator<Item = (String, MethodRouter<Arc<HttpFrontend>>)> {
     let fixed_routes = [
         (QUERY_PATH, get(query).post(query)),
+        ("/", get(console::file)),
+        ("/assets/{name}", get(console::file)),
+        ("/api/v1/tables", get(tables::list)),
         (tables::PATH, post(tables::upload)),
         ("/api/v1/openapi.json", get(|| async { ([(header::CONTENT_TYPE, "application/json")], OPENAPI) })),
         ("/api/v1/status", get(status)),
@@ -108,7 +126,24 @@ fn handlers() -> impl Iterator<Item = (String, MethodRouter<Arc<HttpFrontend>>)>
     ];
     // Some programs infer the format from the file extension.
     let extension_routes = HttpFormat::names().map(|name| (format!("{QUERY_PATH}.{name}"), get(query).post(query)));
-    fixed_routes.into_iter().map(|(path, handler)| (path.to_owned(), handler)).chain(extension_routes)
+    fixed_routes
+        .into_iter()
+        .chain(cluster::routes())
+        .map(|(path, handler)| (path.to_owned(), handler))
+        .chain(extension_routes)
+}
+
+async fn with_security_headers(mut response: Response) -> Response {
+    let headers = response.headers_mut();
+    headers.insert(header::CONTENT_SECURITY_POLICY, HeaderValue::from_static(CONTENT_SECURITY_POLICY));
+    // Results contain arbitrary text, which a browser must not take for a page or a script.
+    headers.insert(header::X_CONTENT_TYPE_OPTIONS, HeaderValue::from_static("nosniff"));
+    response
+}
+
+/// Returns the `{name}` of a route.
+fn last_segment(uri: &Uri) -> &str {
+    uri.path().rsplit('/').next().unwrap_or_default()
 }
 
 /// Returns 200 only in the `ready` state, in which a load balancer may send queries to the node.

@@ -1,4 +1,4 @@
-//! Serves `POST /api/v1/tables/NAME`, which writes the file in the request body to a table.
+//! Lists the tables, and serves `POST /api/v1/tables/NAME`, which writes the file in the request body to a table.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -9,6 +9,8 @@ use axum::http::{HeaderMap, header};
 use axum::response::Response;
 use futures::{StreamExt, TryStreamExt};
 use http_body::Body as _;
+use overlay_columnar::sql_type::type_name;
+use overlay_core::TableSchema;
 use overlay_core::api::failure::Failure;
 use overlay_core::api::reason::Reason;
 use overlay_import::Format;
@@ -16,13 +18,33 @@ use overlay_transport::access_control::authorize_upload;
 use serde_json::json;
 
 use super::parameters::{decode_pair, parse_value};
-use super::{HttpFrontend, body_failure, error_response, json_response};
+use super::{HttpFrontend, body_failure, error_response, json_response, last_segment};
 use crate::frontend::upload::{IfExists, UPLOAD_BYTES_MAX, Upload, UploadOutcome, invalid_option, too_large};
 
 pub const PATH: &str = "/api/v1/tables/{name}";
 
 /// See <https://datatracker.ietf.org/doc/draft-ietf-httpapi-idempotency-key-header/>.
 const IDEMPOTENCY_KEY_HEADER: &str = "idempotency-key";
+
+/// Describes the current version of every table.
+pub(super) async fn list(State(frontend): State<Arc<HttpFrontend>>) -> Response {
+    let describe = |(name, schema): (String, TableSchema)| {
+        let column_name = |index: usize| &schema.columns[index].name;
+        let columns = schema.columns.iter();
+        let columns = columns
+            .map(|column| json!({ "name": column.name, "type": type_name(&column.data_type), "role": column.role }));
+        let key = schema.sort_columns().into_iter().filter(|_| schema.has_unique_key).map(column_name);
+        json!({
+            "name": name,
+            "time": schema.time_column().map(column_name),
+            "key": key.collect::<Vec<_>>(),
+            "granularity": schema.granularity,
+            "columns": columns.collect::<Vec<_>>(),
+        })
+    };
+    let tables = frontend.service.tables().into_iter().filter(|(name, _)| !name.contains('@'));
+    json_response(&tables.map(describe).collect::<Vec<_>>())
+}
 
 pub(super) async fn upload(State(frontend): State<Arc<HttpFrontend>>, request: Request) -> Response {
     serve_upload(&frontend, request).await.unwrap_or_else(|failure| error_response(&failure))
@@ -41,6 +63,11 @@ async fn serve_upload(frontend: &HttpFrontend, request: Request) -> Result<Respo
     Ok(json_response(&json!({
         "table": table,
         "version": version,
+        "formats": report.formats,
+        "columns": report.columns,
+        "time": report.time,
+        "key": report.key,
+        "granularity": report.granularity,
         "rows_read": report.rows_read,
         "rows_accepted": report.rows_accepted,
         "rows_rejected": report.rows_rejected,
@@ -53,7 +80,7 @@ async fn serve_upload(frontend: &HttpFrontend, request: Request) -> Result<Respo
 }
 
 fn parse_request(head: &Parts) -> Result<Upload, Failure> {
-    let mut upload = Upload::new(head.uri.path().rsplit('/').next().unwrap_or_default().to_owned());
+    let mut upload = Upload::new(last_segment(&head.uri).to_owned());
     upload.format = declared_format(&head.headers)?;
     // An empty key is typically an unset shell variable. Using it would discard every upload but the first.
     upload.idempotency_key = match head.headers.get(IDEMPOTENCY_KEY_HEADER) {
@@ -74,6 +101,7 @@ fn parse_request(head: &Parts) -> Result<Upload, Failure> {
                 upload.if_exists = if parse_value(&name, &value)? { IfExists::Replace } else { IfExists::Append };
             }
             "skip_invalid" => upload.skips_invalid_rows = parse_value(&name, &value)?,
+            "dry_run" => upload.is_dry_run = parse_value(&name, &value)?,
             _ => upload.set_option(&name, &value)?,
         }
     }
@@ -111,6 +139,6 @@ mod tests {
         let parameters = openapi["paths"][super::PATH]["post"]["parameters"].as_array().expect("parameters");
         let in_query = parameters.iter().filter(|parameter| parameter["in"] == "query");
         let names: Vec<&str> = in_query.filter_map(|parameter| parameter["name"].as_str()).collect();
-        assert_eq!(names, [&OPTION_NAMES[..], &["replace", "skip_invalid"]].concat());
+        assert_eq!(names, [&OPTION_NAMES[..], &["replace", "skip_invalid", "dry_run"]].concat());
     }
 }

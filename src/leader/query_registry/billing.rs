@@ -19,6 +19,11 @@ impl QueryRegistry {
         self.admission.set_strategy(strategy);
     }
 
+    /// Returns the name of the fairness strategy.
+    pub fn fairness_name(&self) -> &'static str {
+        self.admission.strategy().0
+    }
+
     /// Updates the number of cores and whether one is idle. Call before offering or starting queries.
     pub fn set_cores(&mut self, cores: usize, has_idle_core: bool) {
         self.admission.update_cores(cores, has_idle_core);

@@ -25,6 +25,7 @@ use overlay_scheduler::meter::Meter;
 use overlay_scheduler::share::Flow;
 use tokio::sync::watch;
 
+use super::query_log::QueryLog;
 use crate::delivery::result::ChunkingParams;
 use crate::delivery::spill::SpilledBatch;
 use crate::delivery::store::{ExpiryReason, ResultStore, RowPlacement, SpillCandidate, StoreCounters, StoreError};
@@ -65,6 +66,7 @@ pub struct Query {
 
 /// All queries of a Leader.
 pub struct QueryRegistry {
+    pub log: QueryLog,
     admission: Admission,
     results: ResultStore,
     queries: HashMap<QueryId, Query>,
@@ -107,6 +109,7 @@ impl QueryRegistry {
     /// Creates an empty registry.
     pub fn new(admission: Admission, results: ResultStore) -> QueryRegistry {
         QueryRegistry {
+            log: QueryLog::default(),
             admission,
             results,
             queries: HashMap::new(),
@@ -139,6 +142,7 @@ impl QueryRegistry {
             }
         }
         self.admitted_count += 1;
+        self.log.submit(id, &spec.kind, share.flow.clone(), now);
         let query = Query {
             spec: Arc::new(spec),
             share,
@@ -162,6 +166,7 @@ impl QueryRegistry {
     /// Starts the next eligible query in queue order. It holds a permit until it ends.
     pub fn start_next(&mut self, now: Moment) -> Option<QueryId> {
         let id = self.admission.start_next(now)?;
+        self.log.start(id, now);
         if let Some(query) = self.queries.get_mut(&id) {
             query.state = QueryState::Running;
             query.started_at = Some(now);
@@ -283,6 +288,7 @@ impl QueryRegistry {
                 query.failure = Some(failure);
             }
         }
+        self.log.end(id, query.state, query.footer.as_ref(), query.failure.as_ref(), now);
         // Drop the statement: it may be long, and thousands of ended queries are retained.
         query.spec = Arc::new(query.spec.options_only());
         query.changed.send_replace(());

@@ -108,12 +108,15 @@ impl Ingestion {
         loop {
             let prepared = self.convert(upload, file, base.as_ref()).await?;
             let report = prepared.report.clone();
+            if upload.is_dry_run {
+                return Ok(UploadOutcome { version: None, written: Default::default(), report });
+            }
             check_rejects(&report, upload)?;
             if report.rows_accepted == 0 {
                 // The catalog has no empty tables.
                 let no_rows = || Failure::new(Reason::InvalidRows, "nothing was changed: the upload has no rows");
                 let version = base.filter(|_| upload.if_exists == IfExists::Append).ok_or_else(no_rows)?.number;
-                return Ok(UploadOutcome { version, written: Default::default(), report });
+                return Ok(UploadOutcome { version: Some(version), written: Default::default(), report });
             }
             let addition = DatasetAddition {
                 name: upload.table.clone(),
@@ -132,7 +135,7 @@ impl Ingestion {
             let failure = match call_on_thread(&client, commit).await {
                 Ok(added) => {
                     return Ok(UploadOutcome {
-                        version: added.summary.version,
+                        version: Some(added.summary.version),
                         written: added.summary.written,
                         report,
                     });
@@ -189,6 +192,7 @@ impl Ingestion {
             identity: Identity::Unique(job.0),
             cancel: Arc::clone(&cancel.0),
             temp_dir: Some(self.temp_dir.clone()),
+            dry_run: upload.is_dry_run,
             input_bytes_max: Some(UPLOAD_BYTES_MAX),
             buffer_bytes_max: BUFFER_BYTES_MAX,
             ..Options::default()

@@ -27,6 +27,7 @@ use overlay_engine::planning::plan_cache::RowSelection;
 use overlay_engine::planning::query_plan::QueryPlan;
 use overlay_engine::planning::session::Engine;
 use overlay_scheduler::cancellation::{CancelReason, CancelToken};
+use parking_lot::Mutex;
 
 use super::billing::Billing;
 use super::failure::{deadline_failure, plan_failure};
@@ -62,7 +63,8 @@ pub struct QueryPlanner {
     relay: Arc<ScanRelay>,
     billing: Arc<Billing>,
     engine: Engine,
-    forwarding: Arc<dyn Forwarding>,
+    /// The strategy for new queries.
+    pub(super) forwarding: Mutex<Arc<dyn Forwarding>>,
     /// Numbers the query contexts; see [`QueryContext::rotation`].
     query_counter: AtomicU64,
 }
@@ -85,7 +87,14 @@ impl QueryPlanner {
         engine: Engine,
         forwarding: Arc<dyn Forwarding>,
     ) -> QueryPlanner {
-        QueryPlanner { node, relay, billing, engine, forwarding, query_counter: AtomicU64::new(0) }
+        QueryPlanner {
+            node,
+            relay,
+            billing,
+            engine,
+            forwarding: Mutex::new(forwarding),
+            query_counter: AtomicU64::new(0),
+        }
     }
 
     pub(crate) fn engine(&self) -> &Engine {
@@ -185,7 +194,7 @@ impl QueryPlanner {
             relay: Arc::clone(&self.relay),
             cluster: Arc::new(self.cluster_view()),
             tables: Arc::clone(catalog.tables()),
-            forwarding: Arc::clone(&self.forwarding),
+            forwarding: Arc::clone(&self.forwarding.lock()),
             asynchronous: config.strategies.async_forwarding,
             rotation: self.query_counter.fetch_add(1, Ordering::Relaxed),
             allow_partial: spec.allow_partial,

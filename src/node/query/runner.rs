@@ -28,6 +28,7 @@ use overlay_core::api::query_id::QueryId;
 use overlay_core::api::reason::Reason;
 use overlay_core::api::request::{QueryKind, QuerySpec};
 use overlay_core::api::response::{Footer, QueryState};
+use overlay_core::api::snapshot::Strategies;
 use overlay_core::lengths::to_u32;
 use overlay_core::moment::Moment;
 use overlay_engine::exchange::scan_relay::ScanRelay;
@@ -240,7 +241,12 @@ impl QueryRunner {
             recorder.filter(|recorder| plan.is_repeatable && Some(recorder.data_version) == catalog.data_version());
         let estimated_rows = plan.rows_estimate.unwrap_or_else(|| catalog.total_rows(&plan.partitions));
         let tables_version = plan.is_repeatable.then(|| catalog.version_of(&context.coverage.datasets()));
-        self.registry().record_plan(id, estimated_rows, Arc::clone(&context.meter), tables_version);
+        let outline = plan.outline();
+        {
+            let mut registry = self.registry();
+            registry.record_plan(id, estimated_rows, Arc::clone(&context.meter), tables_version);
+            registry.log.plan(id, outline, planning_time, Arc::clone(&context.coverage.timeline));
+        }
         // Held until the last row is stored or the query ends otherwise.
         let _reservation = self.results.reserve(spec, plan.rows_estimate, &plan.schema(), deadline).await;
         let encoding = self.results.open(id, spec, plan.schema(), plan.rows_estimate, &context.meter).await?;
@@ -346,6 +352,13 @@ impl QueryRunner {
         let now = self.node.now();
         self.registry().expire(now);
         self.start_queued();
+    }
+
+    /// Returns the names of the strategies in effect.
+    pub fn strategies(&self) -> Strategies {
+        let fairness = self.registry().fairness_name().to_owned();
+        let forwarding = self.planner.forwarding.lock().name().to_owned();
+        Strategies { forwarding, chunking: self.results.chunking.lock().name().to_owned(), fairness }
     }
 
     /// Returns whether no query is queued or running.

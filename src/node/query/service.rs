@@ -11,6 +11,7 @@ use std::time::Duration;
 use arrow::array::RecordBatch;
 use futures::stream::{self, BoxStream};
 use futures::{FutureExt, StreamExt};
+use overlay_cluster::routing::forwarding;
 use overlay_columnar::encoding::EncodedBytes;
 use overlay_columnar::encoding::schema::encode_schema;
 use overlay_columnar::{Chunk, RowSlice};
@@ -19,9 +20,11 @@ use overlay_core::api::query_id::QueryId;
 use overlay_core::api::reason::Reason;
 use overlay_core::api::request::{QueryKind, QuerySpec, TIME_LEFT_MAX};
 use overlay_core::api::response::{QueryHandle, QueryState, QueryStatus, ResultHeader};
+use overlay_core::api::snapshot::{Strategies, StrategyChange};
 use overlay_core::{TableSchema, Team};
 use overlay_engine::planning::sql_parameters;
 use overlay_engine::planning::sql_rejection::{SQL_BYTES_MAX, SqlRejection};
+use overlay_scheduler::chunking;
 use overlay_scheduler::executor::ScanPool;
 use overlay_scheduler::fairness::{self, Cost, Share};
 use overlay_transport::chunk_message::ChunkMessage;
@@ -240,7 +243,12 @@ impl QueryService {
 
     /// Cancels the query or frees its result. Returns its previous state.
     pub fn cancel(&self, id: QueryId) -> Result<QueryState, Failure> {
-        let previous_state = self.runner.registry().cancel(id, "cancelled by the client", self.runner.node.now())?;
+        self.cancel_with_message(id, "cancelled by the client")
+    }
+
+    /// Like [`QueryService::cancel`], with the message that the query's readers receive.
+    pub fn cancel_with_message(&self, id: QueryId, message: &str) -> Result<QueryState, Failure> {
+        let previous_state = self.runner.registry().cancel(id, message, self.runner.node.now())?;
         self.runner.start_queued();
         Ok(previous_state)
     }
@@ -271,27 +279,49 @@ impl QueryService {
         self.runner.node.fail(Reason::SqlRejected, rejection.to_string())
     }
 
-    /// Switches to the named fairness strategy, if any, and returns the name of the active one.
-    pub fn control(&self, fairness_strategy: Option<&str>) -> Result<String, Failure> {
-        let (runner, node) = (&self.runner, &self.runner.node);
-        if !node.membership.is_leader() {
-            let leader = node.membership.leader().id;
-            let message = format!("{} is not the Leader; send the request to {leader}", node.me());
-            return Err(node.fail(Reason::NotTheLeader, message));
+    /// Switches strategies, and returns those in effect. Running queries keep their forwarding and chunking strategies.
+    pub fn control(&self, change: &StrategyChange) -> Result<Strategies, Failure> {
+        let runner = &self.runner;
+        runner.node.ensure_leader("strategies are switched")?;
+        let names = forwarding::STRATEGIES.iter().map(|strategy| strategy.name);
+        let forwarding = self.find_strategy("forwarding", change.forwarding.as_deref(), forwarding::by_name, names)?;
+        let names = chunking::STRATEGIES.iter().map(|strategy| strategy.name);
+        let chunking = self.find_strategy("chunking", change.chunking.as_deref(), chunking::by_name, names)?;
+        let names = fairness::STRATEGIES.iter().map(|strategy| strategy.name);
+        let fairness = self.find_strategy("fairness", change.fairness.as_deref(), fairness::by_name, names)?;
+        if let Some(strategy) = forwarding {
+            *runner.planner.forwarding.lock() = strategy.into();
         }
-        if let Some(name) = fairness_strategy {
-            let Some(strategy) = fairness::by_name(name) else {
-                let names = fairness::STRATEGIES.iter().map(|strategy| strategy.name).collect::<Vec<_>>().join(", ");
-                let truncated_name: String = name.chars().take(64).collect();
-                let message = format!("unknown fairness strategy {truncated_name:?}; available strategies: {names}");
-                return Err(node.fail(Reason::Strategy, message));
-            };
+        if let Some(strategy) = chunking {
+            *runner.results.chunking.lock() = strategy.into();
+        }
+        if let Some(strategy) = fairness {
             runner.registry().set_fairness(strategy);
-            tracing::info!(strategy = name, "changed the fairness strategy");
             // The new strategy may allow waiting queries to start.
             runner.start_queued();
         }
-        Ok(runner.registry().admission_counters().strategy.to_owned())
+        let strategies = runner.strategies();
+        if *change != StrategyChange::default() {
+            let Strategies { forwarding, chunking, fairness } = &strategies;
+            tracing::info!(forwarding, chunking, fairness, "switched strategies");
+        }
+        Ok(strategies)
+    }
+
+    fn find_strategy<T>(
+        &self,
+        kind: &str,
+        name: Option<&str>,
+        by_name: fn(&str) -> Option<T>,
+        names: impl Iterator<Item = &'static str>,
+    ) -> Result<Option<T>, Failure> {
+        let Some(name) = name else { return Ok(None) };
+        by_name(name).map(Some).ok_or_else(|| {
+            let (name, names) = (format!("{name:.64}"), names.collect::<Vec<_>>().join(", "));
+            self.runner
+                .node
+                .fail(Reason::Strategy, format!("unknown {kind} strategy {name:?}; available strategies: {names}"))
+        })
     }
 
     /// Performs the validation that is possible before the query is parsed or queued.
@@ -401,7 +431,11 @@ impl QueryService {
         let node = &self.runner.node;
         let (data, metas) = encoded.map_err(|error| self.encode_failure(&error))?;
         let (now, bytes) = (node.now(), data.len() as u64);
-        self.runner.registry().record_encoding(id, Cost { bytes_sent: bytes, ..Cost::cpu(cpu) }, now);
+        {
+            let mut registry = self.runner.registry();
+            registry.record_encoding(id, Cost { bytes_sent: bytes, ..Cost::cpu(cpu) }, now);
+            registry.log.send(id, &metas, now);
+        }
         self.runner.pool().charge(&share, Cost::network(bytes).core_time());
         node.traffic.lock().add(metas.iter().map(|meta| meta.rows).sum(), bytes, now);
         let checksum = data.checksum();

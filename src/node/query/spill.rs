@@ -18,6 +18,7 @@ use overlay_scheduler::chunking::Chunking;
 use overlay_scheduler::guarded_state::GuardedState;
 use overlay_scheduler::meter::{Meter, Usage};
 use overlay_scheduler::share::Flow;
+use parking_lot::Mutex;
 
 use super::spill_files::{SpillDirectory, SpillFileWriter};
 use crate::delivery::result::ChunkingParams;
@@ -34,7 +35,8 @@ pub struct ResultSpiller {
     node: Arc<NodeContext>,
     registry: Arc<GuardedState<QueryRegistry>>,
     files: SpillDirectory,
-    chunking: Arc<dyn Chunking>,
+    /// The strategy for new results.
+    pub(super) chunking: Mutex<Arc<dyn Chunking>>,
     reservations: ResultReservations,
 }
 
@@ -48,7 +50,7 @@ impl ResultSpiller {
         let limits = &node.membership.config().limits;
         let reservations =
             ResultReservations::new(limits.result_bytes_max.saturating_add(limits.result_disk_bytes_max));
-        ResultSpiller { node, registry, files, chunking, reservations }
+        ResultSpiller { node, registry, files, chunking: Mutex::new(chunking), reservations }
     }
 
     /// Waits for space for an estimated number of rows, and reserves it until the returned value is dropped.
@@ -84,7 +86,7 @@ impl ResultSpiller {
         let encoding: Arc<dyn Encoding> =
             encoding::by_name(spec.encoding).map(Arc::from).ok_or_else(unknown_encoding)?;
         let chunking = ChunkingParams {
-            strategy: Arc::clone(&self.chunking),
+            strategy: Arc::clone(&self.chunking.lock()),
             rows_estimate: rows_estimate.unwrap_or(0),
             limit: spec.limit,
             chunk_size: self.node.membership.config().strategies.chunk_size as usize,

@@ -91,13 +91,24 @@ impl InjectedFaults {
         (!faults.is_empty()).then(|| faults.join(", "))
     }
 
-    fn fault_between(&self, a: &NodeId, b: &NodeId) -> LinkFault {
+    /// Returns whether a node is marked as paused.
+    pub fn is_paused(&self, node: &NodeId) -> bool {
+        self.paused.contains(node)
+    }
+
+    /// Returns the delay added to a node's messages, in milliseconds.
+    pub fn delay_ms(&self, node: &NodeId) -> u64 {
+        self.slow.get(node).copied().unwrap_or(0)
+    }
+
+    /// Returns the combined effect on the messages between two nodes.
+    pub fn fault_between(&self, a: &NodeId, b: &NodeId) -> LinkFault {
         let link = Link::between(a, b);
         let (low, high) = link.ends();
-        let delay = |node| self.slow.get(node).copied().unwrap_or(0);
+
         LinkFault {
             is_cut: self.cut.contains(&(low.clone(), high.clone())),
-            delay: Duration::from_millis(delay(low).saturating_add(delay(high))),
+            delay: Duration::from_millis(self.delay_ms(low).saturating_add(self.delay_ms(high))),
         }
     }
 }

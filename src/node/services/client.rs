@@ -12,8 +12,10 @@ use overlay_core::TableSchema;
 use overlay_core::api::failure::Failure;
 use overlay_core::api::metrics::Metrics;
 use overlay_core::api::query_id::QueryId;
+use overlay_core::api::reason::Reason;
 use overlay_core::api::request::QuerySpec;
 use overlay_core::api::response::{QueryHandle, QueryState, QueryStatus, ResultHeader, UnassignedDays};
+use overlay_core::api::snapshot::{ClusterSnapshot, QueryDetail, Strategies, StrategyChange};
 use overlay_core::api::status::NodeStatus;
 use overlay_transport::chunk_message::ChunkMessage;
 use overlay_transport::node_connection::NodeConnection;
@@ -22,16 +24,21 @@ use tokio::runtime::Handle;
 
 use super::status::StatusView;
 use super::trace::Tracer;
+use crate::node::monitor::Monitor;
 use crate::node::query::forwarding::QueryForwarder;
 use crate::node::query::service::QueryService;
 use crate::node::runtime::context::NodeContext;
 use crate::node::runtime::log_stream::LogStreams;
+
+/// How long the Leader may take to respond to a forwarded call, other than a query.
+const FORWARD_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The implementation of [`ClientService`].
 pub struct ClientApi {
     pub queries: QueryService,
     pub node: Arc<NodeContext>,
     pub status_view: StatusView,
+    pub monitor: Arc<Monitor>,
     pub tracer: Tracer,
     pub log: Arc<LogStreams>,
     /// Forwards queries to the Leader. `None` in the instance that serves clients that locate the Leader themselves.
@@ -39,6 +46,11 @@ pub struct ClientApi {
 }
 
 impl ClientApi {
+    /// Returns a connection to the Leader, or `None` if this node must handle the request.
+    fn remote_leader(&self) -> Option<NodeConnection> {
+        self.forwarder.as_ref().and_then(|_| self.monitor.connection(&self.node.membership.leader().id))
+    }
+
     /// Returns a connection to the node that runs the query, or `None` if this node must handle the request.
     fn remote_owner(&self, id: QueryId) -> Option<NodeConnection> {
         self.forwarder.as_ref().filter(|_| self.queries.status(id).is_err())?.connection_for(id)
@@ -160,8 +172,39 @@ impl ClientService for ClientApi {
         self.log.open(self.node.me(), &request)
     }
 
-    fn control(&self, fairness_strategy: Option<&str>) -> Result<String, Failure> {
-        self.queries.control(fairness_strategy)
+    async fn snapshot(&self) -> Result<Arc<ClusterSnapshot>, Failure> {
+        if self.node.is_shutting_down() {
+            return Err(self.node.fail(Reason::ShuttingDown, format!("{} is shutting down", self.node.me())));
+        }
+        Ok(match self.forwarder {
+            Some(_) => self.monitor.leader_snapshot().await,
+            None => self.monitor.own_snapshot().await,
+        })
+    }
+
+    async fn describe_query(&self, id: &str) -> Result<QueryDetail, Failure> {
+        match self.remote_leader() {
+            Some(leader) => leader.describe_query(id, FORWARD_TIMEOUT).await,
+            None => self.monitor.describe_query(id),
+        }
+    }
+
+    async fn kill_query(&self, id: &str) -> Result<QueryState, Failure> {
+        if let Some(leader) = self.remote_leader() {
+            return leader.kill_query(id, FORWARD_TIMEOUT).await;
+        }
+        // Cancelling a query that has ended would free a result that its client may still be reading.
+        match self.monitor.describe_query(id)?.summary.state {
+            state if state.has_ended() => Ok(state),
+            _ => self.queries.cancel_with_message(self.monitor.find_query(id)?, "cancelled by an operator"),
+        }
+    }
+
+    async fn control(&self, change: StrategyChange) -> Result<Strategies, Failure> {
+        match self.remote_leader() {
+            Some(leader) => leader.control(change, FORWARD_TIMEOUT).await,
+            None => self.queries.control(&change),
+        }
     }
 
     fn shutdown(&self, graceful: bool) {

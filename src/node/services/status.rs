@@ -35,16 +35,50 @@ impl StatusView {
         let membership = &node.membership;
         let me = membership.me().clone();
         let catalog = membership.catalog();
-        let placement = membership.placement();
         let (state, waiting_for) = membership.node_state();
-        let (topology, own_member) = (membership.topology(), membership.own_role());
+        let own_member = membership.own_role();
 
-        let members =
-            topology.members.iter().map(|(id, member)| self.member_status(id, member, &topology, &catalog)).collect();
+        let links: Vec<NodeId> = membership.with_announcements(|announcements| {
+            announcements.get(&me).map(|own| own.links.clone()).unwrap_or_default()
+        });
+        NodeStatus {
+            role: own_member.role,
+            team: own_member.team,
+            state: state.name().to_owned(),
+            waiting_for,
+            rows: self.runner.relay.store.rows(),
+            pid: std::process::id(),
+            incarnation: membership.instance().incarnation,
+            fingerprint: node.fingerprint.to_string(),
+            version: env!("CARGO_PKG_VERSION").to_owned(),
+            fingerprint_keys: node.fingerprint.keys().clone(),
+            unix_us: micros(os::unix_time()),
+            data_source: self.data_source(),
+            disk: os::disk_identity(membership.state_dir().path()).unwrap_or_default(),
+            links,
+            leader: membership.leader().id,
+            unannounced_nodes: catalog.unreported_nodes().to_vec(),
+            unassigned_days: catalog.unassigned_days(|_, _| true),
+            members: self.members(),
+            partitions: self.partitions(),
+            process_id: me,
+        }
+    }
 
+    /// Returns the status of every member.
+    pub fn members(&self) -> Vec<MemberStatus> {
+        let membership = &self.runner.node.membership;
+        let (topology, catalog) = (membership.topology(), membership.catalog());
+        topology.members.iter().map(|(id, member)| self.member_status(id, member, &topology, &catalog)).collect()
+    }
+
+    /// Returns the status of every partition.
+    pub fn partitions(&self) -> Vec<PartitionStatus> {
+        let membership = &self.runner.node.membership;
+        let (catalog, placement) = (membership.catalog(), membership.placement());
         // A partition that several versions or datasets share is stored, and listed, once.
         let mut listed_ids = BTreeSet::new();
-        let partitions = catalog
+        catalog
             .entries()
             .filter(|entry| listed_ids.insert(entry.partition.id))
             .map(|entry| {
@@ -77,33 +111,7 @@ impl StatusView {
                     target_nodes: placed.cloned().unwrap_or_default(),
                 }
             })
-            .collect();
-
-        let links: Vec<NodeId> = membership.with_announcements(|announcements| {
-            announcements.get(&me).map(|own| own.links.clone()).unwrap_or_default()
-        });
-        NodeStatus {
-            role: own_member.role,
-            team: own_member.team,
-            state: state.name().to_owned(),
-            waiting_for,
-            rows: self.runner.relay.store.rows(),
-            pid: std::process::id(),
-            incarnation: membership.instance().incarnation,
-            fingerprint: node.fingerprint.to_string(),
-            version: env!("CARGO_PKG_VERSION").to_owned(),
-            fingerprint_keys: node.fingerprint.keys().clone(),
-            unix_us: micros(os::unix_time()),
-            data_source: self.data_source(),
-            disk: os::disk_identity(membership.state_dir().path()).unwrap_or_default(),
-            links,
-            leader: membership.leader().id,
-            unannounced_nodes: catalog.unreported_nodes().to_vec(),
-            unassigned_days: catalog.unassigned_days(|_, _| true),
-            members,
-            partitions,
-            process_id: me,
-        }
+            .collect()
     }
 
     fn member_status(
@@ -156,7 +164,7 @@ impl StatusView {
             (registry.admission_counters(), registry.result_counters(), registry.admission_totals())
         };
         let membership = &node.membership;
-        let config = membership.config();
+        let (config, strategies) = (membership.config(), runner.strategies());
         let own_member = membership.own_role();
         let (state, _) = membership.node_state();
         let partitions = self.runner.relay.store.ids();
@@ -183,10 +191,10 @@ impl StatusView {
             avg_processing_time_ms: admission.mean_service_time.map_or(0.0, |average| average.as_secs_f64() * 1e3),
             data_files_loaded: self.data.as_ref().map_or(0, |data| data.csv_file_count(&partitions)),
             data_source: self.data_source(),
-            forwarding_strategy: config.strategies.forwarding_strategy.clone(),
+            forwarding_strategy: strategies.forwarding,
             async_forwarding: config.strategies.async_forwarding,
-            chunking_strategy: config.strategies.chunking_strategy.clone(),
-            fairness_strategy: admission.strategy.to_owned(),
+            chunking_strategy: strategies.chunking,
+            fairness_strategy: strategies.fairness,
             rows_held,
             partitions_held: partitions.len() as u64,
             results: to_u32(results.results),

@@ -149,7 +149,8 @@ async fn state_changing_calls_need_the_key_on_loopback_and_unix_sockets() {
         assert_eq!(rejection_reason(&authorised, path).await, None, "{path}");
     }
     // This list repeats part of `GRPC_METHODS`, so that the test fails if one of these permissions is weakened there.
-    let mutating_methods = "Overlay/Shutdown Overlay/Control Datasets/UploadPiece Datasets/AddPartitions Datasets/EditDataset \
+    let mutating_methods = "Overlay/Shutdown Overlay/Control Overlay/KillQuery Datasets/UploadPiece Datasets/AddPartitions \
+                    Datasets/EditDataset \
                     Members/CreateJoinToken Members/Leave Members/RotateKey Members/ChangeKey Peer/DeletePartition";
     for method in mutating_methods.split(' ') {
         let rejected = rejection_reason(&channel(&address), &format!("/overlay.v1.{method}")).await;
@@ -197,8 +198,12 @@ async fn foreign_hosts_without_the_key_reach_only_public_paths() {
         for (path, _) in HTTP_ROUTES {
             let reply = send_request(address, &get(&format!("{path}?sql=SELECT+1"))).await;
             let is_rejected = reply.status == 403 && reply.text().contains("FOREIGN_HOST");
-            assert_eq!(is_rejected, path.starts_with("/api/v1/query"), "{path}: {}", reply.status);
-            assert_eq!(reply.status == 401, path.starts_with("/api/v1/tables"), "{path}: {}", reply.status);
+            let name = path.strip_prefix("/api/v1/").unwrap_or_default();
+            let reads = name.starts_with("quer") || ["snapshot", "events", "tables"].contains(&name);
+            let needs_key = "tables/{name} session logs/{name} cancel/{name} control faults load"
+                .split(' ')
+                .any(|route| route == name);
+            assert_eq!((is_rejected, reply.status == 401), (reads, needs_key), "{path}: {}", reply.status);
         }
     }
 }

@@ -1,7 +1,10 @@
-//! Tests of the frontends for third-party clients (`http`, `flight_sql`, `uploads`) and of the access policy (`access`).
+//! Tests of the frontends for third-party clients (`http`, `flight_sql`, `uploads`), of the console's API
+//! (`console`) and of the access policy (`access`).
 
 #[cfg(all(target_os = "linux", feature = "flight-sql", feature = "http"))]
 pub mod access;
+#[cfg(feature = "http")]
+mod console;
 #[cfg(feature = "flight-sql")]
 pub mod flight_sql;
 #[cfg(feature = "http")]

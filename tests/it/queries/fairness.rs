@@ -12,6 +12,7 @@ use overlay_core::api::query_id::QueryId;
 use overlay_core::api::reason::FailureKind;
 use overlay_core::api::request::QuerySpec;
 use overlay_core::api::response::QueryState;
+use overlay_core::api::snapshot::StrategyChange;
 use overlay_core::moment::Moment;
 use overlay_scheduler::cpu_pool::{CpuPool, TimeSlice};
 use overlay_scheduler::executor::{Job, ScanPool};
@@ -146,7 +147,8 @@ async fn read_failure(client: &Client, id: QueryId) -> Failure {
 }
 
 async fn set_strategy(cluster: &Cluster, strategy: &str) -> Result<String, Failure> {
-    cluster.client().node().control(Some(strategy), WAIT_TIMEOUT).await
+    let change = StrategyChange { fairness: Some(strategy.to_owned()), ..StrategyChange::default() };
+    Ok(cluster.client().node().control(change, WAIT_TIMEOUT).await?.fairness)
 }
 
 /// Every query succeeds although the strategy changes while queries are queued and running.

@@ -47,6 +47,7 @@ use overlay_bench::live_stats::LiveStats;
 use overlay_bench::record::{self, Record};
 use overlay_client::Client;
 use overlay_core::api::request::QueryKind;
+use overlay_core::api::snapshot::StrategyChange;
 use serde_json::{Map, Value, json};
 
 use super::nodes::Nodes;
@@ -377,7 +378,8 @@ async fn run_conservation(
         .chain([(None, ComparedStrategy::UnderTest)]);
     for (name, compared) in order {
         let active = if compared == ComparedStrategy::Fifo { FIFO } else { strategy };
-        let switched = leader.node().control(Some(active), CONTROL_TIMEOUT).await;
+        let change = StrategyChange { fairness: Some(active.to_owned()), ..StrategyChange::default() };
+        let switched = leader.node().control(change, CONTROL_TIMEOUT).await;
         switched.map_err(|failure| CliError::from_failure(&failure, leader.address()))?;
         if let Some(name) = name {
             records.extend(run_load(nodes, scenarios.saturated(name, costs)).await);
