@@ -10,7 +10,7 @@ const COMMAND_GROUPS: [(&str, &[&str]); 6] = [
     ("Start", &["demo", "up", "down", "config", "completions", "man"]),
     ("Query", &["query", "sql", "shell", "get"]),
     ("Data", &["import", "dataset", "partitions", "host-cache"]),
-    ("Inspect", &["status", "doctor", "logs", "metrics", "trace", "peers", "check", "test", "bench"]),
+    ("Inspect", &["status", "console", "doctor", "logs", "metrics", "trace", "peers", "check", "test", "bench"]),
     ("Cluster", &["node", "join-token", "leave", "key", "control"]),
     ("Lessons", &["kill", "restart", "pause", "resume", "slow", "cut", "heal"]),
 ];

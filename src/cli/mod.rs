@@ -33,7 +33,7 @@ pub use error::{CliError, Exit};
 
 use crate::node::runtime::os;
 use arguments::NodeArgs;
-use commands::{Arguments, Command, ConfigCommand, ControlCommand, KeyCommand};
+use commands::{Arguments, Command, ConfigCommand, KeyCommand};
 
 /// Parses the command line, runs the command and returns its exit code.
 pub fn run() -> ExitCode {
@@ -79,7 +79,8 @@ pub fn run() -> ExitCode {
         Command::Metrics(metrics) => commands::metrics::run(common, &metrics),
         Command::Trace(trace) => commands::trace::run(common, &trace),
         Command::Check(check) => commands::check::run(common, &check),
-        Command::Control(ControlCommand::Fairness { name }) => commands::control::fairness(common, &name),
+        Command::Console => commands::console::run(common),
+        Command::Control(command) => commands::control::run(common, &command),
         Command::Dataset(dataset) => commands::dataset::run(common, dataset),
         Command::HostCache { command, json } => commands::host_cache::run(common, command, json),
         Command::Peers(peers) => commands::peers::run(common, &peers),

@@ -24,7 +24,7 @@ use crate::node::runtime::log::LINES_MAX;
 pub use import::{DatasetAddArgs, ImportArgs, ImportOptions, SpecArgs};
 pub use query::{GetArgs, RangeArgs, ResultArgs, RowFormat, SqlArgs, encoding_help, parse_encoding, parse_seconds};
 pub use sql_help::sql_help;
-pub use strategies::{OverrideArgs, fairness_help};
+pub use strategies::{OverrideArgs, chunking_help, fairness_help, forwarding_help};
 
 /// Environment variables that set a node's id and advertised address, for use in containers.
 pub const ID_VARIABLE: &str = "NODE_ID";
@@ -144,6 +144,9 @@ pub struct StatusArgs {
     /// Wait up to this long until all nodes are ready and all partitions are available
     #[arg(long, value_name = "SECONDS", value_parser = seconds_or_zero)]
     pub wait: Option<f64>,
+    /// Show the nodes, teams, tables and queries every second until Ctrl-C; with json, one snapshot per line
+    #[arg(long, conflicts_with = "wait")]
+    pub watch: bool,
     /// Output format: table or json
     #[arg(long, value_enum)]
     pub format: Option<ListFormat>,

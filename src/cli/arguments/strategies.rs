@@ -38,12 +38,12 @@ pub(super) fn strategy_help<'a>(purpose: &str, strategies: impl Iterator<Item = 
     format!("{purpose} [{}]", lines.join("; "))
 }
 
-fn forwarding_help() -> String {
+pub fn forwarding_help() -> String {
     let strategies = forwarding::STRATEGIES.iter().map(|strategy| (strategy.name, strategy.help));
     strategy_help("Order in which next hops are contacted", strategies)
 }
 
-fn chunking_help() -> String {
+pub fn chunking_help() -> String {
     let strategies = chunking::STRATEGIES.iter().map(|strategy| (strategy.name, strategy.help));
     strategy_help("How results are divided into chunks", strategies)
 }

@@ -5,6 +5,7 @@
 pub(crate) mod bench;
 pub(crate) mod check;
 pub(crate) mod config_check;
+pub(crate) mod console;
 pub(crate) mod control;
 pub(crate) mod dataset;
 pub(crate) mod demo;
@@ -39,7 +40,8 @@ use overlay_core::api::failure::Failure;
 
 use super::arguments::{
     DatasetAddArgs, DemoArgs, DoctorArgs, DownArgs, GetArgs, GlobalArgs, ImportArgs, ListArgs, ListFormat, LogsArgs,
-    MetricsArgs, NodeArgs, RangeArgs, SqlArgs, StatusArgs, TraceArgs, UpArgs, fairness_help, parse_delay, sql_help,
+    MetricsArgs, NodeArgs, RangeArgs, SqlArgs, StatusArgs, TraceArgs, UpArgs, chunking_help, fairness_help,
+    forwarding_help, parse_delay, sql_help,
 };
 use super::commands::bench::BenchArgs;
 use super::commands::system_test::TestArgs;
@@ -118,8 +120,13 @@ pub enum Command {
     /// Show the state, rows and links of every node
     #[command(after_help = "Examples:
   overlay status
+  overlay status --watch
   overlay status --wait 30 --format json")]
     Status(StatusArgs),
+    /// Print a link that opens the web console as an operator
+    ///
+    /// Every node serves the console at its address. Without this link it is read-only.
+    Console,
     /// Find observations by parameter, value, date and area
     #[command(after_help = "Examples:
   overlay query PM2.5 5 35
@@ -160,7 +167,7 @@ pub enum Command {
     Trace(TraceArgs),
     /// Show the Leader's admission queue, with statistics per team
     Check(ListArgs),
-    /// Change a setting of the running cluster
+    /// Switch a strategy of the running cluster
     #[command(subcommand)]
     Control(ControlCommand),
     /// List, tag, export and remove tables
@@ -283,6 +290,16 @@ pub enum Lesson {
 
 #[derive(Debug, Subcommand)]
 pub enum ControlCommand {
+    /// Switch the forwarding strategy until the Leader restarts
+    Forwarding {
+        #[arg(help = forwarding_help())]
+        name: String,
+    },
+    /// Switch the chunking strategy until the Leader restarts
+    Chunking {
+        #[arg(help = chunking_help())]
+        name: String,
+    },
     /// Switch the fairness strategy until the Leader restarts; no query is dropped
     Fairness {
         #[arg(help = fairness_help())]

@@ -14,6 +14,7 @@ use crate::cli::arguments::{ADVERTISE_VARIABLE, GlobalArgs, ID_VARIABLE, NodeArg
 use crate::cli::error::{CliError, Exit};
 use crate::cli::target::Target;
 use crate::cli::{local_state, unconfigured};
+use crate::node::monitor::operator::CommandLine;
 use crate::node::runtime::environment::Environment;
 use crate::node::runtime::log::{self, LOG_BYTES_MAX, ROTATED_FILES_MAX};
 use crate::node::runtime::os;
@@ -55,7 +56,7 @@ pub fn run(global_args: &GlobalArgs, arguments: &NodeArgs) -> Result<Exit, CliEr
         .enable_all()
         .build()
         .map_err(|error| CliError::with_cause(Exit::FAILED, "cannot start the node's threads", &error))?;
-    let outcome = runtime.block_on(serve(&target, &id, log_path, arguments.while_stdin_open));
+    let outcome = runtime.block_on(serve(global_args, &target, &id, log_path, arguments.while_stdin_open));
     runtime.shutdown_background();
     if let Err(error) = &outcome {
         tracing::error!("{error:?}");
@@ -106,6 +107,7 @@ fn resolve_configured_node(global_args: &GlobalArgs, arguments: &NodeArgs) -> Re
 }
 
 async fn serve(
+    global_args: &GlobalArgs,
     target: &Target,
     id: &NodeId,
     log_path: Option<PathBuf>,
@@ -115,6 +117,10 @@ async fn serve(
     let config = std::sync::Arc::clone(&target.config);
     let mut node = Node::start(config, id, Environment::system()).await.map_err(to_cli_error)?;
     node.enable_memory_monitor();
+    if let Ok(program) = std::env::current_exe() {
+        let options = global_args.has_config_file().then(|| vec!["--config".into(), global_args.config.clone().into()]);
+        node.set_command_line(CommandLine { program, options: options.unwrap_or_default() });
+    }
     if let Some(path) = log_path {
         // Use an absolute path in case the working directory changes.
         node.set_log_path(std::path::absolute(&path).unwrap_or(path));

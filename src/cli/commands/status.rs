@@ -1,6 +1,7 @@
 //! `overlay status`: shows every node as the Leader sees it.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::io::IsTerminal;
 use std::time::{Duration, Instant};
 
 use overlay_client::Client;
@@ -11,6 +12,8 @@ use overlay_core::{Date, NodeId, Role, date_summary};
 
 use crate::cli::arguments::{GlobalArgs, ListFormat, OverrideArgs, StatusArgs};
 use crate::cli::error::{CliError, Exit};
+use crate::cli::interrupt::Interrupt;
+use crate::cli::output::snapshot::{CLEAR_SCREEN, render_nodes, render_tables_and_queries, render_teams};
 use crate::cli::output::table::{TextTable, format_count};
 use crate::cli::output::{to_json, unassigned_days};
 use crate::cli::target::{self, Target};
@@ -21,6 +24,7 @@ const CALL_TIMEOUT: Duration = Duration::from_secs(5);
 /// Maximum number of lines about partitions without a replica. `overlay partitions` lists all of them.
 const MISSING_LINES_MAX: usize = 20;
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
+const WATCH_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Prints the cluster's status. With `--wait`, first waits until the cluster is ready.
 pub fn run(global_args: &GlobalArgs, arguments: &StatusArgs) -> Result<Exit, CliError> {
@@ -30,6 +34,10 @@ pub fn run(global_args: &GlobalArgs, arguments: &StatusArgs) -> Result<Exit, Cli
     }
     let runtime = target::io_runtime()?;
     let client = target::leader_client(global_args, &runtime)?;
+    if arguments.watch {
+        let interrupt = Interrupt::listen(CALL_TIMEOUT)?;
+        return runtime.block_on(interrupt.guard(watch(&client, arguments.format == Some(ListFormat::Json))))?;
+    }
     // The configuration is only needed for the pid column.
     let target = Target::read(global_args, &OverrideArgs::default()).ok();
     let status = runtime.block_on(async {
@@ -44,6 +52,25 @@ pub fn run(global_args: &GlobalArgs, arguments: &StatusArgs) -> Result<Exit, Cli
     }
     let is_ready = not_ready_reason(&status).is_none();
     Ok(if is_ready { Exit::OK } else { Exit::FAILED })
+}
+
+/// Prints snapshots indefinitely. Once the cluster has responded, a failure is reported and the command continues,
+/// because watching a failover is one of its uses.
+async fn watch(client: &Client, as_json: bool) -> Result<Exit, CliError> {
+    let separator = if std::io::stdout().is_terminal() { CLEAR_SCREEN } else { "" };
+    let mut snapshot = Ok(client.snapshot(CALL_TIMEOUT).await.map_err(|failure| to_cli_error(client, &failure))?);
+    loop {
+        match snapshot {
+            Ok(snapshot) if as_json => println!("{}", serde_json::json!(snapshot)),
+            Ok(snapshot) => {
+                let parts = [render_nodes, render_teams, render_tables_and_queries].map(|render| render(&snapshot));
+                println!("{separator}{}", parts.join("\n"));
+            }
+            Err(failure) => eprintln!("the Leader is not responding: {failure}"),
+        }
+        tokio::time::sleep(WATCH_INTERVAL).await;
+        snapshot = client.snapshot(CALL_TIMEOUT).await;
+    }
 }
 
 fn to_cli_error(client: &Client, failure: &Failure) -> CliError {

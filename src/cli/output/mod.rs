@@ -4,7 +4,7 @@
 //! its end-of-stream marker, so that readers do not mistake it for a complete result.
 //!
 //! - `format` and [`destination`] select the encoding and open the output.
-//! - [`table`] renders aligned tables.
+//! - [`table`] renders aligned tables, and [`snapshot`] the live view of a cluster.
 //! - [`footer`], [`empty_result`] and [`unassigned_days`] produce the summary and notes for stderr.
 
 use std::io::{self, BufWriter, IsTerminal, Write};
@@ -37,6 +37,7 @@ pub(crate) mod destination;
 pub(crate) mod empty_result;
 pub(crate) mod footer;
 mod format;
+pub(crate) mod snapshot;
 pub(crate) mod table;
 pub(crate) mod unassigned_days;
 

@@ -163,7 +163,7 @@ async fn request_join(
             return Ok(());
         }
         // This call requires the key and changes nothing.
-        let rejection = client.node().control(None, CALL_TIMEOUT).await.err();
+        let rejection = client.node().control(Default::default(), CALL_TIMEOUT).await.err();
         rejection.filter(|failure| failure.reason == Some(Reason::ClusterKey)).map_or(Ok(()), Err)
     };
     let probe = async |peer: &String| {

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use rustix::process::Signal;
 use serde_json::{Value, json};
 
 use crate::support::csv_text::{self, assert_same};
@@ -36,6 +37,13 @@ fn injected_faults_are_reported_and_healed() {
     check_complete("A and B are cut off from each other");
     assert!(sandbox.run_expecting(&["peers"], 0, &[]).contains("injected faults: A-B cut; remove them with `overlay"));
     assert!(sandbox.run(&["doctor"]).stdout_text().contains("injected faults: A-B cut"));
+    let watch = sandbox.start(&["status", "--watch"]);
+    eventually("the live view is refreshed", || {
+        (watch.stdout_text().matches("link A-B is cut").count() > 1).then_some(())
+    });
+    assert!(watch.stdout_text().contains("ready  none"), "the query is listed: {}", watch.stdout_text());
+    watch.signal(Signal::INT);
+    watch.wait().assert_exit(130, &[]);
 
     let delay = Duration::from_millis(400);
     let baseline_latency = sandbox.run(&["query", "--limit", "1", "--from", "20200821"]).elapsed;
@@ -78,6 +86,10 @@ fn injected_faults_are_reported_and_healed() {
     let pid = sandbox.pid("F");
     sandbox.run_expecting(&["kill", "F"], 0, &[]);
     check_complete("F is dead");
+    let switched = sandbox.run_expecting(&["control", "chunking", "fixed"], 0, &[]);
+    assert!(switched.starts_with("chunking_strategy fixed (was adaptive)"), "{switched}");
+    let link = sandbox.run_expecting(&["console"], 0, &["12 hours"]);
+    assert!(link.starts_with(&format!("http://{}/#session=", sandbox.address("A"))), "{link}");
     sandbox.run_expecting(&["kill", "F"], 1, &["F is not running"]);
     assert!(sandbox.run_expecting(&["heal"], 0, &[]).contains("F is not running"));
     sandbox.run_expecting(&["restart", "F"], 0, &[]);

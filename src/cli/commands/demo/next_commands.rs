@@ -42,6 +42,7 @@ impl Invocation {
             entry("Run a range query:", query),
             entry("Run a SQL query:", "sql \"SELECT count(*) AS readings FROM observations\""),
             entry("Show the nodes:", "status"),
+            entry("Print a link to the console that can also inject faults:", "console"),
         ];
         if let [.., previous, node] = route {
             let note = format!(
@@ -110,6 +111,6 @@ mod tests {
         assert_eq!(commands[0].1, "overlay --config /tmp/overlay-demo-x/overlay.json query CO\n");
         let wrapped = "overlay --config /tmp/overlay-demo-x/overlay.json \\\n  sql \"SELECT count(*) AS readings FROM observations\"\n";
         assert_eq!(commands[1].1, wrapped);
-        assert_eq!(commands[5].1, "rm -r /tmp/overlay-demo-x\n");
+        assert_eq!(commands[6].1, "rm -r /tmp/overlay-demo-x\n");
     }
 }

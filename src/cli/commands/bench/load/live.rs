@@ -14,15 +14,15 @@ use futures::future::join_all;
 use overlay_bench::latency::Latencies;
 use overlay_bench::live_stats::{LiveStats, LiveStatsSnapshot};
 use overlay_client::Client;
-use overlay_core::api::metrics::Metrics;
-use overlay_core::api::status::{MemberStatus, NodeStatus};
+use overlay_core::api::snapshot::{ClusterSnapshot, NodeSnapshot};
 use overlay_core::plural::plural;
 use overlay_transport::cluster_key::ClusterKey;
 use overlay_transport::services::LogRequest;
 
-use crate::cli::output::table::{TextTable, format_count};
+use crate::cli::output::snapshot::{CLEAR_SCREEN, render_nodes, render_teams};
+use crate::cli::output::table::format_count;
 
-const POLL_TIMEOUT: Duration = Duration::from_millis(500);
+const POLL_TIMEOUT: Duration = Duration::from_secs(1);
 /// The number of log lines shown per node.
 const LOG_LINES: u32 = 2;
 /// The maximum width of a displayed log line.
@@ -33,8 +33,7 @@ pub struct LiveSnapshot {
     pub elapsed: Duration,
     pub progress: LiveStatsSnapshot,
     /// The Leader's view, or `None` if it did not respond.
-    pub status: Option<NodeStatus>,
-    pub metrics: BTreeMap<String, Metrics>,
+    pub cluster: Option<ClusterSnapshot>,
     /// The last lines of each node's log.
     pub logs: BTreeMap<String, Vec<String>>,
 }
@@ -57,8 +56,7 @@ impl LiveDisplay {
             while let Err(RecvTimeoutError::Timeout) = shutdown_receiver.recv_timeout(interval) {
                 let text = if is_terminal {
                     let snapshot = runtime.block_on(take_snapshot(&leader, &key, &stats, started.elapsed()));
-                    // Move the cursor home and clear the screen.
-                    format!("\x1b[H\x1b[J{}", render(&snapshot))
+                    format!("{CLEAR_SCREEN}{}", render(&snapshot))
                 } else {
                     progress_line(started.elapsed(), &stats.snapshot())
                 };
@@ -79,25 +77,19 @@ impl Drop for LiveDisplay {
 }
 
 async fn take_snapshot(leader: &str, key: &ClusterKey, stats: &LiveStats, elapsed: Duration) -> LiveSnapshot {
-    let status = Client::new(leader).status(POLL_TIMEOUT).await.ok();
-    let members = status.iter().flat_map(|status| &status.members);
-    let requests = members.map(|member| async {
-        let metrics = Client::new(&member.address).metrics(POLL_TIMEOUT).await.ok()?;
-        Some((member.process_id.to_string(), metrics))
-    });
-    let metrics = join_all(requests).await.into_iter().flatten().collect();
-    let requests = status.iter().flat_map(|status| &status.members).map(|member| async {
-        let lines = last_lines(member, key).await;
-        (!lines.is_empty()).then(|| (member.process_id.to_string(), lines))
+    let cluster = Client::new(leader).with_key(key.clone()).snapshot(POLL_TIMEOUT).await.ok();
+    let requests = cluster.iter().flat_map(|cluster| &cluster.nodes).map(|node| async {
+        let lines = last_lines(node, key).await;
+        (!lines.is_empty()).then(|| (node.id.to_string(), lines))
     });
     let logs = join_all(requests).await.into_iter().flatten().collect();
-    LiveSnapshot { elapsed, progress: stats.snapshot(), status, metrics, logs }
+    LiveSnapshot { elapsed, progress: stats.snapshot(), cluster, logs }
 }
 
 /// Fetches the last lines of a node's log. Returns no lines if the request fails.
-async fn last_lines(member: &MemberStatus, key: &ClusterKey) -> Vec<String> {
-    let client = Client::new(&member.address).with_key(key.clone());
-    let request = LogRequest { node: member.process_id.clone(), lines: LOG_LINES, follow: false };
+async fn last_lines(node: &NodeSnapshot, key: &ClusterKey) -> Vec<String> {
+    let client = Client::new(&node.address).with_key(key.clone());
+    let request = LogRequest { node: node.id.clone(), lines: LOG_LINES, follow: false };
     let Ok(mut stream) = client.node().logs(request, POLL_TIMEOUT).await else { return Vec::new() };
     let mut lines = Vec::new();
     while let Ok(Some(Ok(batch))) = tokio::time::timeout(POLL_TIMEOUT, stream.next()).await {
@@ -128,37 +120,10 @@ fn progress_line(elapsed: Duration, progress: &LiveStatsSnapshot) -> String {
 
 /// Renders the terminal view.
 pub fn render(snapshot: &LiveSnapshot) -> String {
-    let mut text = String::new();
-    let members: &[MemberStatus] = snapshot.status.as_ref().map_or(&[], |status| &status.members);
-    let header = ["id", "role", "team", "host", "online", ">active", ">queue", ">average ms", ">partitions", ""];
-    let mut table = TextTable::new(&header);
-    for member in members {
-        let metrics = snapshot.metrics.get(member.process_id.as_str());
-        let metric_cell = |format_metric: fn(&Metrics) -> String| metrics.map_or_else(|| "-".to_owned(), format_metric);
-        let is_busy = metrics.is_some_and(|metrics| metrics.active_requests > 0 || metrics.scans_running > 0);
-        let state = match (metrics, is_busy) {
-            (None, _) => "✗ not responding".to_owned(),
-            (Some(_), true) => "→ processing".to_owned(),
-            (Some(_), false) if member.state == "ready" => "✓ ready".to_owned(),
-            (Some(_), false) => member.state.clone(),
-        };
-        table.add_row(vec![
-            member.process_id.to_string(),
-            member.role.to_string(),
-            member.team.to_string(),
-            host(member).to_owned(),
-            if metrics.is_some() { "yes" } else { "no" }.to_owned(),
-            metric_cell(|metrics| metrics.active_requests.max(metrics.scans_running as u32).to_string()),
-            metric_cell(|metrics| metrics.queue_size.to_string()),
-            metric_cell(|metrics| format!("{:.1}", metrics.avg_processing_time_ms)),
-            member.partitions.to_string(),
-            state,
-        ]);
-    }
-    text += &table.render();
-    if members.is_empty() {
-        text += "the Leader is not responding\n";
-    }
+    let mut text = match &snapshot.cluster {
+        Some(cluster) => format!("{}\n{}", render_nodes(cluster), render_teams(cluster)),
+        None => "the Leader is not responding\n".to_owned(),
+    };
 
     let progress = &snapshot.progress;
     let latencies: Latencies = progress.latencies_ms.iter().copied().collect();
@@ -185,18 +150,6 @@ pub fn render(snapshot: &LiveSnapshot) -> String {
         format_count(progress.rows),
     );
 
-    let mut hosts: BTreeMap<&str, (u64, u64)> = BTreeMap::new();
-    for member in members {
-        let (partitions, rows) = hosts.entry(host(member)).or_default();
-        *partitions += member.partitions;
-        *rows += member.rows;
-    }
-    let total_rows: u64 = hosts.values().map(|(_, rows)| rows).sum();
-    for (host, (partitions, rows)) in hosts {
-        let percent = 100.0 * rows as f64 / total_rows.max(1) as f64;
-        let (partitions, rows) = (plural(partitions, "partition"), plural(format_count(rows), "row"));
-        let _ = writeln!(text, "data on {host}: {partitions}, {rows}, {percent:.0} %");
-    }
     for (id, lines) in &snapshot.logs {
         for line in lines {
             let _ = writeln!(text, "{id}: {line}");
@@ -205,69 +158,12 @@ pub fn render(snapshot: &LiveSnapshot) -> String {
     text
 }
 
-/// Returns a member's address without the port.
-fn host(member: &MemberStatus) -> &str {
-    member.address.rsplit_once(':').map_or(member.address.as_str(), |(host, _)| host)
-}
-
 #[cfg(test)]
 mod tests {
-    use overlay_core::{NodeId, Role};
-
     use super::*;
 
-    fn member(id: &str, address: &str, rows: u64) -> MemberStatus {
-        MemberStatus {
-            process_id: NodeId::from(id),
-            role: Role::Worker,
-            team: "pink".into(),
-            address: address.to_owned(),
-            announced_address: String::new(),
-            state: "ready".to_owned(),
-            rows,
-            partitions: 3,
-            links: Vec::new(),
-            neighbors: Vec::new(),
-            liveness: String::new(),
-            liveness_reason: String::new(),
-            liveness_ms: 0,
-            socket_links: Vec::new(),
-            incarnation: 1,
-            announcements: 1,
-            cores: 1,
-            disk_bytes_free: 0,
-        }
-    }
-
     #[test]
-    fn view_shows_nodes_metrics_and_data() {
-        let status = NodeStatus {
-            process_id: NodeId::from("A"),
-            role: Role::Leader,
-            team: "pink".into(),
-            state: "ready".to_owned(),
-            waiting_for: String::new(),
-            rows: 0,
-            pid: 1,
-            incarnation: 1,
-            fingerprint: String::new(),
-            version: String::new(),
-            fingerprint_keys: BTreeMap::new(),
-            unix_us: 0,
-            data_source: String::new(),
-            disk: String::new(),
-            links: Vec::new(),
-            leader: "A".into(),
-            unannounced_nodes: Vec::new(),
-            members: vec![
-                member("C", "10.0.0.1:1", 100),
-                member("D", "10.0.0.1:2", 200),
-                member("E", "10.0.0.2:1", 700),
-            ],
-            partitions: Vec::new(),
-            unassigned_days: Vec::new(),
-        };
-        let busy = Metrics { active_requests: 2, queue_size: 5, avg_processing_time_ms: 1.25, ..Metrics::default() };
+    fn view_shows_progress_and_logs() {
         let snapshot = LiveSnapshot {
             elapsed: Duration::from_secs(10),
             progress: LiveStatsSnapshot {
@@ -278,23 +174,15 @@ mod tests {
                 latencies_ms: [5.0, 7.0].into(),
                 ..LiveStatsSnapshot::default()
             },
-            status: Some(status),
-            metrics: [("C".to_owned(), busy), ("D".to_owned(), Metrics::default())].into(),
+            cluster: None,
             logs: [("C".to_owned(), vec!["serving".to_owned()])].into(),
         };
         let text = render(&snapshot);
         let assert_contains = |expected: &str| assert!(text.contains(expected), "{expected:?} is not in\n{text}");
-        let line = |id: &str| text.lines().find(|line| line.starts_with(&format!("{id}   "))).unwrap_or_default();
-        assert!(line("C").ends_with("→ processing") && line("C").contains("1.2"), "{text}");
-        assert!(line("D").ends_with("✓ ready"), "{text}");
-        assert!(line("E").ends_with("✗ not responding"), "{text}");
         assert_contains("40 requests, 30 ok, 0 failed, 10 rejected, 75.0 % success");
         assert_contains("average 6.0 ms, p50 5.0, p95 7.0, p99 7.0, max 7.0; 3.0 requests/s, 3,000 records");
-        assert_contains("data on 10.0.0.1: 6 partitions, 300 rows, 30 %");
-        assert_contains("data on 10.0.0.2: 3 partitions, 700 rows, 70 %");
         assert_contains("C: serving");
-        let unresponsive = LiveSnapshot { status: None, metrics: BTreeMap::new(), logs: BTreeMap::new(), ..snapshot };
-        assert!(render(&unresponsive).contains("the Leader is not responding"));
+        assert_contains("the Leader is not responding");
     }
 
     #[test]
