@@ -154,6 +154,11 @@ impl DictionaryColumn {
         ordered::from_buffer(self.values.len(), self.numbers.clone(), nulls.finish(), self.values.data_type())
     }
 
+    /// Returns the memory of the distinct values. Its address identifies the dictionary while a clone exists.
+    pub fn dictionary_buffer(&self) -> &Buffer {
+        &self.numbers
+    }
+
     /// Returns the codes of a range of rows.
     pub fn codes(&self, rows: Range<usize>) -> Vec<u16> {
         with_codes!(&self.codes, codes => widen_codes(codes[rows].iter().copied()))

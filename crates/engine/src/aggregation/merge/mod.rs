@@ -162,11 +162,13 @@ impl DistinctKeys {
         match self {
             DistinctKeys::Numbers { ids, numbers } => {
                 let column = column.as_primitive::<Int64Type>();
-                // Remember the last value, because all groups of a zone have the same date.
-                let mut last = None;
-                let ids = column.iter().map(|number| match last {
-                    Some((previous, id)) if previous == number => id,
-                    _ => last.insert((number, intern(ids, numbers, number))).1,
+                // Try the previous id and its successor before hashing: the groups of a zone often have the same date,
+                // or the same times in the same order as an earlier zone.
+                let mut id = 0;
+                let ids = column.iter().map(|number| {
+                    let guess = [id, id + 1].into_iter().find(|id| numbers.get(*id as usize) == Some(&number));
+                    id = guess.unwrap_or_else(|| intern(ids, numbers, number));
+                    id
                 });
                 Ok(ids.collect())
             }

@@ -8,9 +8,10 @@
 mod groups;
 
 use std::cell::OnceCell;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 
 use arrow::array::{Array, ArrayRef, AsArray, Int64Array, RecordBatch, UInt32Builder, new_null_array};
+use arrow::buffer::Buffer;
 use arrow::compute::{cast, concat, take};
 use arrow::datatypes::{DataType, SchemaRef};
 use datafusion::common::HashMap;
@@ -20,6 +21,7 @@ use datafusion::physical_expr::expressions::{CastExpr, Column, Literal};
 use overlay_columnar::zone_rows::{ZoneColumnView, ZoneRows};
 use overlay_core::TableSchema;
 use overlay_core::table::dictionary_type;
+use parking_lot::Mutex;
 
 use super::predicate::{EvaluationError, Matches, project_expr};
 use crate::aggregation::merge::{FinalAggregate, GroupMerger};
@@ -53,7 +55,13 @@ struct Operand {
     expr: Arc<dyn PhysicalExpr>,
     columns: Vec<usize>,
     schema: SchemaRef,
+    /// The most recent dictionary and the expression's values on it. The zones of a partition share a dictionary, which
+    /// may have thousands of entries.
+    last_dictionary: Mutex<Option<(Buffer, ArrayRef, SharedCodes)>>,
 }
+
+/// The code of each value and the exclusive upper bound of the codes, computed on first use.
+type SharedCodes = Arc<OnceLock<(Vec<u32>, usize)>>;
 
 /// How a row maps to an index into its column's values.
 enum ValueIndexing {
@@ -69,12 +77,13 @@ enum ValueIndexing {
 struct Values {
     indexing: ValueIndexing,
     values: ArrayRef,
+    codes: SharedCodes,
 }
 
 /// Integer codes for the values of a key. Equal values have equal codes.
 struct KeyCodes<'a> {
     indexing: &'a ValueIndexing,
-    codes: Vec<u32>,
+    codes: &'a [u32],
     /// The exclusive upper bound of the codes.
     count: usize,
 }
@@ -84,7 +93,8 @@ impl ZoneGroups {
     pub fn new(aggregate: BoundAggregate, table: &TableSchema) -> Result<ZoneGroups> {
         let operand = |expr: &Arc<dyn PhysicalExpr>| {
             let (expr, columns) = project_expr(expr, table.arrow())?;
-            Ok(Operand { expr, schema: Arc::new(table.arrow().project(&columns)?), columns })
+            let schema = Arc::new(table.arrow().project(&columns)?);
+            Ok(Operand { expr, schema, columns, last_dictionary: Mutex::default() })
         };
         let BoundAggregate { keys, extra_keys, states, schema } = aggregate;
         let keys = keys.iter().map(operand).collect::<Result<Vec<_>>>()?;
@@ -290,25 +300,47 @@ impl Operand {
     }
 
     fn values(&self, zone: &ZoneRows) -> Result<Values> {
-        let input = match self.columns.as_slice() {
-            [column] => Values::from_column(zone, *column)?,
-            columns => {
-                let run_values = |column: &usize| match zone.column(*column) {
-                    ZoneColumnView::Runs(values) => Some(values),
-                    _ => None,
+        let [column] = self.columns[..] else { return self.values_of_several_columns(zone) };
+        match zone.column(column) {
+            ZoneColumnView::Rows(values) => Ok(Values::new(ValueIndexing::Rows, self.apply(values)?)),
+            ZoneColumnView::Runs(values) => Ok(Values::new(ValueIndexing::Runs, self.apply(values)?)),
+            ZoneColumnView::Coded(coded, rows) => {
+                let last = self.last_dictionary.lock().clone();
+                let (values, codes) = match last {
+                    Some((dictionary, values, codes)) if dictionary.ptr_eq(coded.dictionary_buffer()) => {
+                        (values, codes)
+                    }
+                    _ => {
+                        let (values, codes) = (self.apply(coded.dictionary_with_null())?, SharedCodes::default());
+                        *self.last_dictionary.lock() =
+                            Some((coded.dictionary_buffer().clone(), Arc::clone(&values), Arc::clone(&codes)));
+                        (values, codes)
+                    }
                 };
-                let (indexing, batch) = match columns.iter().map(run_values).collect::<Option<Vec<_>>>() {
-                    Some(runs) => (ValueIndexing::Runs, RecordBatch::try_new(Arc::clone(&self.schema), runs)?),
-                    None => (ValueIndexing::Rows, zone.select(columns, None)?),
-                };
-                return Ok(Values { indexing, values: self.evaluate(&batch)? });
+                Ok(Values { indexing: ValueIndexing::Codes(coded.codes(rows)), values, codes })
             }
-        };
-        if self.expr.is::<Column>() {
-            return Ok(input);
+            ZoneColumnView::NotRead => Err(DataFusionError::Internal(format!("column {column} was not read"))),
         }
-        let batch = RecordBatch::try_new(Arc::clone(&self.schema), vec![input.values])?;
-        Ok(Values { indexing: input.indexing, values: self.evaluate(&batch)? })
+    }
+
+    fn values_of_several_columns(&self, zone: &ZoneRows) -> Result<Values> {
+        let run_values = |column: &usize| match zone.column(*column) {
+            ZoneColumnView::Runs(values) => Some(values),
+            _ => None,
+        };
+        let (indexing, batch) = match self.columns.iter().map(run_values).collect::<Option<Vec<_>>>() {
+            Some(runs) => (ValueIndexing::Runs, RecordBatch::try_new(Arc::clone(&self.schema), runs)?),
+            None => (ValueIndexing::Rows, zone.select(&self.columns, None)?),
+        };
+        Ok(Values::new(indexing, self.evaluate(&batch)?))
+    }
+
+    /// Evaluates the expression on values of its only column.
+    fn apply(&self, values: ArrayRef) -> Result<ArrayRef> {
+        match self.expr.is::<Column>() {
+            true => Ok(values),
+            false => self.evaluate(&RecordBatch::try_new(Arc::clone(&self.schema), vec![values])?),
+        }
     }
 
     fn evaluate(&self, batch: &RecordBatch) -> Result<ArrayRef> {
@@ -318,21 +350,14 @@ impl Operand {
 }
 
 impl Values {
-    fn from_column(zone: &ZoneRows, column: usize) -> Result<Values> {
-        Ok(match zone.column(column) {
-            ZoneColumnView::Rows(values) => Values { indexing: ValueIndexing::Rows, values },
-            ZoneColumnView::Runs(values) => Values { indexing: ValueIndexing::Runs, values },
-            ZoneColumnView::Coded(coded, rows) => {
-                Values { indexing: ValueIndexing::Codes(coded.codes(rows)), values: coded.dictionary_with_null() }
-            }
-            ZoneColumnView::NotRead => return Err(DataFusionError::Internal(format!("column {column} was not read"))),
-        })
+    fn new(indexing: ValueIndexing, values: ArrayRef) -> Values {
+        Values { indexing, values, codes: SharedCodes::default() }
     }
 
     /// Encodes plain strings as a dictionary of this zone, whose keys can serve as codes.
     fn with_dictionary_strings(self) -> Result<Values> {
         let is_plain = self.values.data_type() == &DataType::Utf8;
-        Ok(if is_plain { Values { values: cast(&self.values, &dictionary_type())?, ..self } } else { self })
+        Ok(if is_plain { Values::new(self.indexing, cast(&self.values, &dictionary_type())?) } else { self })
     }
 
     fn indices_of(&self, rows: &[u32], runs: &RunLookup) -> Vec<u32> {
@@ -344,8 +369,19 @@ impl Values {
     }
 
     fn codes(&self) -> Result<KeyCodes<'_>> {
+        let (codes, count) = match self.codes.get() {
+            Some(codes) => codes,
+            None => {
+                let assigned = self.assign_codes()?;
+                self.codes.get_or_init(|| assigned)
+            }
+        };
+        Ok(KeyCodes { indexing: &self.indexing, codes, count: *count })
+    }
+
+    fn assign_codes(&self) -> Result<(Vec<u32>, usize)> {
         let has_nulls = self.values.null_count() > 0;
-        let (codes, count) = match self.values.as_any_dictionary_opt() {
+        let (mut codes, count) = match self.values.as_any_dictionary_opt() {
             Some(strings) if strings.values().is_empty() => (vec![0; strings.len()], 0),
             Some(strings) => {
                 let codes = strings.normalized_keys().into_iter().map(|code| code as u32);
@@ -367,12 +403,12 @@ impl Values {
                 (codes.collect::<Vec<u32>>(), code_by_value.len())
             }
         };
-        let mut coded = KeyCodes { indexing: &self.indexing, codes, count: count + usize::from(has_nulls) };
+
         if has_nulls && let Some(nulls) = self.values.nulls() {
-            let missing = coded.codes.iter_mut().zip(nulls).filter(|(_, is_valid)| !is_valid);
+            let missing = codes.iter_mut().zip(nulls).filter(|(_, is_valid)| !is_valid);
             missing.for_each(|(code, _)| *code = count as u32);
         }
-        Ok(coded)
+        Ok((codes, count + usize::from(has_nulls)))
     }
 }
 
@@ -430,7 +466,7 @@ fn joint_codes(zone: &ZoneRows, keys: &[KeyCodes<'_>]) -> (Vec<u32>, usize) {
                 let runs = runs.get_or_insert_with(|| RunLookup::new(zone).runs_of_all_rows());
                 runs.iter().map(|run| codes[*run as usize]).collect()
             }
-            ValueIndexing::Rows => codes.clone(),
+            ValueIndexing::Rows => codes.to_vec(),
         };
         joint = Some(match joint {
             None => (row_codes, *count),
