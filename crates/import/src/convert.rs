@@ -20,9 +20,9 @@ use overlay_core::stats::unix_seconds;
 
 use crate::rejects::shorten;
 use crate::settings::Settings;
+use crate::sql_types::{is_string, is_time, type_name};
 use crate::staged::Loaded;
 use crate::strings::{as_text, display_value, to_text, without_unused_values};
-use crate::types::{is_string, is_time, type_name};
 use crate::values::number::{parse_double, parse_real, parse_scaled, with_decimal_point};
 use crate::values::time::{self, DAY_SECONDS, DateOrder, Moment};
 use crate::values::{is_null_marker, parse_boolean};

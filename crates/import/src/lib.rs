@@ -52,10 +52,10 @@ mod shape;
 mod source;
 mod spec;
 mod spool;
+mod sql_types;
 mod staged;
 mod strings;
 mod summary;
-mod types;
 mod values;
 
 use std::collections::BTreeSet;

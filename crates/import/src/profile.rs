@@ -6,8 +6,8 @@ use xxhash_rust::xxh3::xxh3_64;
 
 use crate::Error;
 use crate::rejects::shorten;
+use crate::sql_types::{common_type, utc_timestamp};
 use crate::strings::{as_text, to_text};
-use crate::types::{common_type, utc_timestamp};
 use crate::values::time::{DateOrder, TimeFormat};
 use crate::values::{Classes, number};
 

@@ -4,7 +4,7 @@ use std::sync::atomic::AtomicBool;
 
 use encoding_rs::Encoding;
 
-use crate::types::parse_type;
+use crate::sql_types::parse_type;
 use crate::values::time::{TimeFormat, Zone};
 use crate::{Error, ImportSpec, NO_TIME, Options};
 

@@ -13,7 +13,7 @@ use crate::profile::{Profile, WORDS_MAX, is_wide_decimal};
 use crate::read::{Inputs, SourceFile};
 use crate::rejects::shorten;
 use crate::settings::Settings;
-use crate::types::{is_string, is_time, type_name};
+use crate::sql_types::{is_string, is_time, type_name};
 use crate::values::Classes;
 use crate::values::time::DateOrder;
 use crate::{ColumnReport, Format, ImportSpec, NO_TIME, Report};
@@ -68,7 +68,7 @@ impl<'a> Summary<'a> {
         let columns: Vec<_> = with_profiles(targets, profiles).collect();
         for (_, target, profile) in columns.iter().filter(|(index, ..)| is_new(*index)) {
             let is_listed = self.spec.types.keys().any(|name| name.eq_ignore_ascii_case(&profile.name));
-            let is_nameable = crate::types::parse_type(&type_name(&target.data_type)).is_ok();
+            let is_nameable = crate::sql_types::parse_type(&type_name(&target.data_type)).is_ok();
             if profile.has_text && profile.types.is_empty() && !is_listed && is_nameable {
                 self.spec.types.insert(profile.name.clone(), type_name(&target.data_type));
             }

@@ -8,8 +8,8 @@ use overlay_core::TableSchema;
 use super::{Plan, time};
 use crate::convert::Target;
 use crate::settings::Settings;
+use crate::sql_types::{is_convertible, is_time, type_name};
 use crate::staged::Staged;
-use crate::types::{is_convertible, is_time, type_name};
 use crate::{Error, NO_TIME, names};
 
 const REPLACE_HINT: &str = "use --replace to start the table again, or import into another table";

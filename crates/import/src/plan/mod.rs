@@ -15,8 +15,8 @@ use crate::convert::Target;
 use crate::profile::Profile;
 use crate::read::Inputs;
 use crate::settings::Settings;
+use crate::sql_types::{parse_type, utc_timestamp};
 use crate::staged::Staged;
-use crate::types::{parse_type, utc_timestamp};
 use crate::values::Classes;
 use crate::{Error, names};
 

@@ -15,8 +15,8 @@ use parquet::arrow::arrow_reader::ParquetRecordBatchReaderBuilder;
 
 use super::text::CHUNK_BYTES;
 use crate::profile::{Column, Origin};
+use crate::sql_types::utc_timestamp;
 use crate::strings::text_from;
-use crate::types::utc_timestamp;
 use crate::{Error, Format, names};
 
 /// The bytes at the start of an Arrow file, as opposed to a stream.
