@@ -17,6 +17,7 @@ mod cost;
 mod fair_queue;
 mod fifo;
 mod hybrid;
+pub mod simulator;
 mod strict;
 mod weighted;
 
@@ -178,7 +179,5 @@ pub fn by_name(name: &str) -> Option<Box<dyn Fairness>> {
     STRATEGIES.iter().find(|strategy| strategy.name == name).map(|strategy| (strategy.make)())
 }
 
-#[cfg(test)]
-mod simulator;
 #[cfg(test)]
 pub(crate) mod tests;

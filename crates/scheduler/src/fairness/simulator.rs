@@ -1,43 +1,60 @@
 //! A discrete-event simulation of one node, using the real admission controller and CPU scheduler with simulated cores
-//! and teams. It checks fairness, latency and throughput over many random seeds.
+//! and teams. The tests and the programs in `examples/` share it.
+//!
+//! Scanning a zone takes [`ZONE_SCAN_TIME`] on one core, and nothing else costs time. Queries have no deadline, and
+//! rejected queries are not retried. The node has the default limits.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
 
 use fastrand::Rng;
 use overlay_core::api::query_id::QueryId;
+use overlay_core::moment::Moment;
 
-use super::tests::team;
-use super::*;
+use super::{Cost, CpuOrder, Fairness, Flow, Share};
 use crate::admission::{Admission, AdmissionLimits};
 use crate::cpu_scheduler::{CpuScheduler, Ticket};
 
-const ZONE_SCAN_TIME: Duration = Duration::from_millis(1);
+/// The CPU time that one zone costs.
+pub const ZONE_SCAN_TIME: Duration = Duration::from_millis(1);
 const NEVER: Moment = Moment::after(Duration::MAX);
 
 /// The workload of one team.
 #[derive(Debug, Clone)]
-struct SimWorkload {
-    name: &'static str,
-    weight: u32,
-    clients: u64,
+pub struct SimWorkload {
+    pub name: &'static str,
+    pub weight: u32,
+    pub clients: u64,
     /// The requested CPU time, as a fraction of the node's capacity.
-    load: f64,
+    pub load: f64,
     /// The range of the number of zones per query.
-    zones: std::ops::RangeInclusive<u32>,
+    pub zones: std::ops::RangeInclusive<u32>,
     /// The number of queries that arrive together.
-    burst: u32,
+    pub burst: u32,
 }
 
+impl SimWorkload {
+    /// Returns the flow to which the team's queries are charged.
+    pub fn flow(&self) -> Flow {
+        Flow(Some(self.name.into()))
+    }
+}
+
+/// One query.
 #[derive(Debug, Clone)]
-struct SimRequest {
-    arrived_at: Moment,
-    share: Share,
-    zones: u32,
+pub struct SimRequest {
+    pub arrived_at: Moment,
+    pub share: Share,
+    pub zones: u32,
 }
 
 /// Generates the queries of all teams in arrival order. Bursts arrive as a Poisson process.
-fn generate_arrivals(workloads: &[SimWorkload], cores: usize, duration: Duration, random: &mut Rng) -> Vec<SimRequest> {
+pub fn generate_arrivals(
+    workloads: &[SimWorkload],
+    cores: usize,
+    duration: Duration,
+    random: &mut Rng,
+) -> Vec<SimRequest> {
     let mut arrivals = Vec::new();
     for workload in workloads {
         let mean_zones = f64::from(workload.zones.start() + workload.zones.end()) / 2.0;
@@ -51,7 +68,7 @@ fn generate_arrivals(workloads: &[SimWorkload], cores: usize, duration: Duration
             }
             for _ in 0..workload.burst {
                 let share = Share {
-                    flow: team(workload.name),
+                    flow: workload.flow(),
                     client: random.u64(0..workload.clients),
                     query: QueryId(0),
                     weight: workload.weight,
@@ -72,14 +89,16 @@ fn generate_arrivals(workloads: &[SimWorkload], cores: usize, duration: Duration
 }
 
 /// The results of a simulation.
-struct SimOutcome {
+pub struct SimOutcome {
     /// The CPU time received by each flow, per time window.
-    service_by_window: Vec<BTreeMap<Flow, Duration>>,
+    pub service_by_window: Vec<BTreeMap<Flow, Duration>>,
     /// The latency of each query, or `None` if it was rejected.
-    latencies: Vec<Option<Duration>>,
-    rejected_count: usize,
+    pub latencies: Vec<Option<Duration>>,
+    pub rejected_count: usize,
     /// The time at which the last query finished.
-    end: Moment,
+    pub end: Moment,
+    /// Whether a core was ever idle while a query was queued.
+    pub has_idled_with_queue: bool,
 }
 
 struct SimZone {
@@ -89,10 +108,18 @@ struct SimZone {
 }
 
 /// Simulates the node until all queries have finished or were rejected.
-fn simulate(strategy: &str, cores: usize, arrivals: &[SimRequest], window: Duration) -> SimOutcome {
+///
+/// # Errors
+/// Returns a description if the strategy leaves queries in the queue of an idle node.
+pub fn simulate(
+    strategy: Box<dyn Fairness>,
+    cores: usize,
+    arrivals: &[SimRequest],
+    window: Duration,
+) -> Result<SimOutcome, String> {
     let limits = AdmissionLimits { queue_capacity: 200, concurrent_max: 100, team_concurrent_max: 60, cores };
-    let mut admission = Admission::new(limits, by_name(strategy).expect("the strategy is registered"));
-    let order = admission.strategy().1;
+    let mut admission = Admission::new(limits, strategy);
+    let (strategy, order) = admission.strategy();
     let mut scheduler: CpuScheduler<usize> = CpuScheduler::default();
     let mut running_zones: Vec<SimZone> = Vec::new();
     // Per query: the number of zones not yet queued, and the number not yet scanned.
@@ -102,6 +129,7 @@ fn simulate(strategy: &str, cores: usize, arrivals: &[SimRequest], window: Durat
         latencies: vec![None; arrivals.len()],
         rejected_count: 0,
         end: Moment::START,
+        has_idled_with_queue: false,
     };
     let (mut now, mut next_request) = (Moment::START, 0);
     let cpu_share = |query: usize| match order {
@@ -131,10 +159,7 @@ fn simulate(strategy: &str, cores: usize, arrivals: &[SimRequest], window: Durat
             (0..zones_to_queue).for_each(|_| scheduler.push(&cpu_share(query), query));
         }
         let (_, waiting) = admission.load();
-        assert!(
-            running_zones.len() == cores || waiting == 0,
-            "{strategy}: a core is idle while {waiting} queries are queued"
-        );
+        outcome.has_idled_with_queue |= running_zones.len() < cores && waiting > 0;
         let next_completion = running_zones.iter().map(|zone| zone.end).min();
         let next_arrival = arrivals.get(next_request).map(|request| request.arrived_at);
         let Some(next_event) = next_completion.into_iter().chain(next_arrival).min() else { break };
@@ -160,19 +185,22 @@ fn simulate(strategy: &str, cores: usize, arrivals: &[SimRequest], window: Durat
         }
     }
     let counters = admission.counters();
-    assert_eq!((counters.active, counters.queued, scheduler.lane_count()), (0, 0, 0), "{strategy}: no work may remain");
+    if counters.queued > 0 {
+        return Err(format!("an idle node must start a query, but {} stay in the queue", counters.queued));
+    }
+    assert_eq!((counters.active, scheduler.lane_count()), (0, 0), "{strategy}: no work may remain");
     assert_eq!(
         outcome.latencies.iter().flatten().count() + outcome.rejected_count,
         arrivals.len(),
         "{strategy}: every query must finish or be rejected"
     );
     outcome.end = now;
-    outcome
+    Ok(outcome)
 }
 
 /// Computes each team's ideal CPU time per window by weighted max-min fairness. Unused capacity goes to the other
 /// teams, and unmet demand carries over to the next window.
-fn ideal_service(
+pub fn ideal_service(
     workloads: &[SimWorkload],
     cores: usize,
     arrivals: &[SimRequest],
@@ -189,7 +217,7 @@ fn ideal_service(
             {
                 let team = workloads
                     .iter()
-                    .position(|workload| team(workload.name) == request.share.flow)
+                    .position(|workload| workload.flow() == request.share.flow)
                     .expect("the team has a workload");
                 demand[team] += f64::from(request.zones) * ZONE_SCAN_TIME.as_secs_f64();
             }
@@ -216,25 +244,28 @@ fn ideal_service(
 }
 
 /// Returns Jain's index of received / ideal service over the teams with nonzero demand.
-fn jain_index(received: &BTreeMap<Flow, Duration>, ideal: &[f64], workloads: &[SimWorkload]) -> f64 {
+pub fn jain_index(received: &BTreeMap<Flow, Duration>, ideal: &[f64], workloads: &[SimWorkload]) -> f64 {
     let ratios: Vec<f64> = workloads
         .iter()
         .zip(ideal)
         .filter(|(_, ideal)| **ideal > 0.0)
-        .map(|(workload, ideal)| received.get(&team(workload.name)).map_or(0.0, Duration::as_secs_f64) / ideal)
+        .map(|(workload, ideal)| received.get(&workload.flow()).map_or(0.0, Duration::as_secs_f64) / ideal)
         .collect();
     let (sum, sum_of_squares) =
         ratios.iter().fold((0.0, 0.0), |(sum, sum_of_squares), x| (sum + x, sum_of_squares + x * x));
     if sum_of_squares == 0.0 { 1.0 } else { sum * sum / (ratios.len() as f64 * sum_of_squares) }
 }
 
-fn percentile(mut times: Vec<Duration>, percent: usize) -> Duration {
+/// Returns the nearest-rank percentile, or zero if there are no times.
+pub fn percentile(mut times: Vec<Duration>, percent: usize) -> Duration {
     times.sort_unstable();
     times.get((times.len() * percent).div_ceil(100).saturating_sub(1)).copied().unwrap_or_default()
 }
 
-fn team_latencies(outcome: &SimOutcome, arrivals: &[SimRequest], name: &str) -> Vec<Duration> {
-    let pairs = outcome.latencies.iter().zip(arrivals).filter(|(_, request)| request.share.flow == team(name));
+/// Returns the latencies of the named team's queries that were not rejected.
+pub fn team_latencies(outcome: &SimOutcome, arrivals: &[SimRequest], name: &str) -> Vec<Duration> {
+    let flow = Flow(Some(name.into()));
+    let pairs = outcome.latencies.iter().zip(arrivals).filter(|(_, request)| request.share.flow == flow);
     pairs.filter_map(|(latency, _)| *latency).collect()
 }
 

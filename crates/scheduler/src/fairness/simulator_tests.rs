@@ -1,4 +1,16 @@
+//! Checks the fairness, latency and throughput of the built-in strategies over many random seeds.
+
 use super::*;
+use crate::fairness::tests::team;
+use crate::fairness::{STRATEGIES, by_name};
+
+/// Simulates a built-in strategy, and checks that it keeps the cores busy.
+fn simulate(strategy: &str, cores: usize, arrivals: &[SimRequest], window: Duration) -> SimOutcome {
+    let outcome = super::simulate(by_name(strategy).expect("the strategy is registered"), cores, arrivals, window);
+    let outcome = outcome.unwrap_or_else(|error| panic!("{strategy}: {error}"));
+    assert!(!outcome.has_idled_with_queue, "{strategy}: a core is idle while queries are queued");
+    outcome
+}
 
 fn team_workload(name: &'static str, weight: u32, load: f64, zones: std::ops::RangeInclusive<u32>) -> SimWorkload {
     SimWorkload { name, weight, clients: 4, load, zones, burst: 1 }
