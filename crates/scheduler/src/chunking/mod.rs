@@ -8,6 +8,7 @@
 //! contract tests and the benchmarks all use that table.
 
 mod adaptive;
+pub mod contract;
 mod fixed;
 mod query_based;
 
@@ -31,7 +32,7 @@ pub struct ChunkingInput {
 
 impl ChunkingInput {
     /// Clamps `rows` to `1..=chunk_rows_max`.
-    fn clamp_rows(&self, rows: usize) -> usize {
+    pub fn clamp_rows(&self, rows: usize) -> usize {
         rows.clamp(1, self.chunk_rows_max.max(1))
     }
 }
@@ -103,43 +104,13 @@ pub(crate) mod tests {
         }
     }
 
-    fn inputs() -> Vec<ChunkingInput> {
-        let mut inputs = Vec::new();
-        for estimate in [0, 1, 100, 101, 500, 501, 2_000, 2_001, 225_521, u64::MAX] {
-            for limit in [None, Some(0), Some(1), Some(3_000), Some(u64::MAX)] {
-                for (chunk_size, chunk_rows_max) in
-                    [(200, 65_536), (1, 1), (700, 50), (1, 65_536), (usize::MAX, usize::MAX)]
-                {
-                    for previous_rows in [None, Some(1), Some(1_000), Some(usize::MAX)] {
-                        for reader_rows_per_s in [None, Some(0.0), Some(1e6), Some(f64::INFINITY), Some(f64::NAN)] {
-                            let defaults = input_with_estimate(estimate);
-                            inputs.push(ChunkingInput {
-                                limit,
-                                chunk_size,
-                                chunk_rows_max,
-                                previous_rows,
-                                reader_rows_per_s,
-                                ..defaults
-                            });
-                        }
-                    }
-                }
-            }
-        }
-        inputs
-    }
-
     #[test]
     fn every_strategy_is_bounded_and_deterministic() {
         for entry in STRATEGIES {
             let strategy = (entry.make)();
             assert_eq!(strategy.name(), entry.name);
             assert!(!entry.help.is_empty());
-            for input in inputs() {
-                let rows = strategy.next_rows(&input);
-                assert!((1..=input.chunk_rows_max).contains(&rows), "{}: {rows} for {input:?}", entry.name);
-                assert_eq!(rows, (entry.make)().next_rows(&input), "{} is not deterministic", entry.name);
-            }
+            assert_eq!(contract::check(entry.make), Ok(()), "{}", entry.name);
         }
     }
 
@@ -148,7 +119,7 @@ pub(crate) mod tests {
         for (i, first) in STRATEGIES.iter().enumerate() {
             for second in &STRATEGIES[i + 1..] {
                 let (a, b) = ((first.make)(), (second.make)());
-                let differ = inputs().iter().any(|input| a.next_rows(input) != b.next_rows(input));
+                let differ = contract::inputs().iter().any(|input| a.next_rows(input) != b.next_rows(input));
                 assert!(differ, "{} and {} never differ", first.name, second.name);
             }
         }

@@ -13,6 +13,7 @@
 //! contract tests and the benchmarks all use that table.
 
 mod account;
+pub mod contract;
 mod cost;
 mod fair_queue;
 mod fifo;

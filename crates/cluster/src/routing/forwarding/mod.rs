@@ -12,6 +12,7 @@
 //! - Any two strategies differ in some case that a user can observe.
 
 mod capacity;
+pub mod contract;
 mod parallel;
 mod round_robin;
 
@@ -82,11 +83,8 @@ pub fn by_name(name: &str) -> Option<Box<dyn Forwarding>> {
 
 #[cfg(test)]
 mod tests {
+    use super::contract::candidate;
     use super::*;
-
-    fn candidate(id: &str, active: u32, hops: usize) -> HopCandidate {
-        HopCandidate { node: id.into(), load: Load { active, queued: 0, capacity: 4, service_ms: 1.0 }, hops }
-    }
 
     /// The externally observable behavior of a strategy.
     #[derive(Debug, PartialEq)]
@@ -102,16 +100,9 @@ mod tests {
         let order = |query_number| {
             let mut ordered = hops.to_vec();
             strategy.order(query_number, &mut ordered);
-            let mut sorted = ordered.clone();
-            sorted.sort_by(|a, b| a.node.cmp(&b.node));
-            assert_eq!(sorted, hops, "{}: the order must be a permutation of the hops", strategy.name());
             ordered.iter().map(|hop| hop.node.as_str()).collect::<String>()
         };
-        let replica = |query_number| {
-            let chosen = strategy.choose_replica(query_number, &replicas);
-            assert!(replicas.contains(chosen), "{}", strategy.name());
-            chosen.node.to_string()
-        };
+        let replica = |query_number| strategy.choose_replica(query_number, &replicas).node.to_string();
         ObservedForwarding {
             order_of_four_queries: (0..4).map(order).collect(),
             in_flight_max: [strategy.in_flight(false), strategy.in_flight(true)],
@@ -126,16 +117,7 @@ mod tests {
             assert_eq!(strategy.name(), entry.name);
             assert!(!entry.help.is_empty());
             assert_eq!(by_name(entry.name).expect("the strategy is registered").name(), entry.name);
-            let observed = observe(&*strategy);
-            assert_eq!(observed, observe(&*(entry.make)()), "{}: must be stateless", entry.name);
-            assert!(observed.in_flight_max.iter().all(|limit| *limit >= 1));
-            let single_candidate = [candidate("B", 9, 3)];
-            for query_number in [0, 1, u64::MAX] {
-                assert_eq!(strategy.choose_replica(query_number, &single_candidate), &single_candidate[0]);
-                let mut empty = Vec::new();
-                strategy.order(query_number, &mut empty);
-                assert!(empty.is_empty());
-            }
+            assert_eq!(contract::check(entry.make), Ok(()), "{}", entry.name);
         }
         assert!(by_name("round-robin").is_none());
     }
