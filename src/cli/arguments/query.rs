@@ -156,7 +156,7 @@ pub struct ResultArgs {
     /// Omit the footer
     #[arg(short, long)]
     pub quiet: bool,
-    /// Add time per stage, and rows, bytes and time per node, to the footer
+    /// Add chunk sizes, time per stage, and rows, bytes and time per node, to the footer
     #[arg(short, long, conflicts_with = "quiet")]
     pub verbose: bool,
 }

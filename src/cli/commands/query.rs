@@ -25,6 +25,7 @@ use super::local::{self, LocalTables};
 use crate::cli::arguments::{GlobalArgs, OverrideArgs, RangeArgs, ResultArgs, RowFormat, SqlArgs};
 use crate::cli::error::{CliError, Exit};
 use crate::cli::interrupt::{Interrupt, interrupted_error};
+use crate::cli::output::chunk_sizes::ChunkSizes;
 use crate::cli::output::empty_result::{self, QueryExecutor};
 use crate::cli::output::footer::{self, ClientTiming};
 use crate::cli::output::{OutputFileFormat, RowWriter, WriteError, destination};
@@ -129,6 +130,7 @@ pub fn run_until(
 
     let runtime = if options.local { target::compute_runtime() } else { target::io_runtime() }?;
     let mut timing = ClientTiming::default();
+    let mut chunks = ChunkSizes::default();
     // Finding the Leader may block on the runtime, so it cannot run inside it.
     let client = (!options.local).then(|| target::leader_client(global_args, &runtime));
     // Ctrl-C skips the explanatory note, because the result is complete without it.
@@ -146,7 +148,7 @@ pub fn run_until(
             let (spec, started) = (build_spec(query.clone(), options), Instant::now());
             let footer = match look_up_cached(global_args, &client, &spec, options).await {
                 Some(cached) => print_cached(cached, started, options, interrupt, &mut timing)?,
-                None => query_leader(&client, spec, options, interrupt, &mut timing).await?,
+                None => query_leader(&client, spec, options, interrupt, &mut timing, &mut chunks).await?,
             };
             Ok(annotate(QueryExecutor::Leader(&client, options.time_zone), footer).await)
         } else {
@@ -165,6 +167,7 @@ pub fn run_until(
         let mut stderr = std::io::stderr();
         let _ = stderr.write_all(footer::render(&footer, options.local).as_bytes());
         if options.verbose {
+            let _ = stderr.write_all(chunks.render().as_bytes());
             let client_timing = (!options.local).then_some(timing);
             let _ = stderr.write_all(footer::render_work(&footer, client_timing.as_ref()).as_bytes());
         }
@@ -314,6 +317,7 @@ async fn query_leader(
     options: &ResultArgs,
     interrupt: &Interrupt,
     timing: &mut ClientTiming,
+    chunks: &mut ChunkSizes,
 ) -> Result<Option<Footer>, CliError> {
     let started = Instant::now();
     let timeout = spec.time_left;
@@ -349,12 +353,14 @@ async fn query_leader(
         let write_result = match batch {
             Some(Ok(batch)) => {
                 timing.first_rows.get_or_insert(started.elapsed());
+                chunks.record(batch.num_rows() as u64);
                 let schema = stream.schema().map(Arc::clone).unwrap_or_else(|| batch.schema());
                 printer.open(&schema).and_then(|writer| writer.write(&batch))
             }
             Some(Err(failure)) if may_restart && is_leader_lost(&failure) => {
                 eprintln!("{failure}; restarting the query on the current Leader");
                 printer.writer.take().map(RowWriter::abandon);
+                *chunks = ChunkSizes::default();
                 may_restart = false;
                 let time_left = timeout.map(|timeout| timeout.saturating_sub(started.elapsed()));
                 stream = tokio::select! {

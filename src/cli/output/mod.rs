@@ -33,6 +33,7 @@ use super::error::{CliError, Exit};
 use destination::PartFile;
 use table::{TextTable, format_count, terminal_width};
 
+pub(crate) mod chunk_sizes;
 pub(crate) mod destination;
 pub(crate) mod empty_result;
 pub(crate) mod footer;

@@ -286,6 +286,16 @@ fn sql_is_taken_from_an_argument_a_file_or_a_pipe() {
 }
 
 #[test]
+fn verbose_footer_lists_chunk_sizes() {
+    let sandbox = TestSandbox::with_data("embedded.json");
+    let _up = sandbox.up(&["--chunking-strategy", "fixed", "--chunk-size", "30"]);
+    let line = "\nchunks: 4 (3 × 30 rows, 1 × 10 rows)\n";
+    sandbox.run_expecting(&["query", "--limit", "100", "-v"], 0, &[line]);
+    sandbox.run_expecting(&["sql", "SELECT utc FROM observations LIMIT 100", "-v"], 0, &[line]);
+    assert!(!sandbox.run(&["query", "--limit", "100"]).stderr.contains("chunks:"));
+}
+
+#[test]
 fn empty_result_explains_unmatched_condition() {
     let sandbox = TestSandbox::with_data("embedded.json");
     let _up = sandbox.up(&[]);
