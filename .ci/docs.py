@@ -1,8 +1,8 @@
 #!/usr/bin/env python3
 """Checks the documentation.
 
-    docs.py links               check links, anchors, the book's contents and references from source files
-    docs.py run PAGE BIN_DIR    run the `sh` blocks of PAGE in a temporary directory, with BIN_DIR first on PATH
+    docs.py links                  check links, anchors, the book's contents and references from source files
+    docs.py run PAGE... BIN_DIR    run the pages' `sh` blocks in one temporary directory, with BIN_DIR first on PATH
 """
 
 import os
@@ -92,23 +92,28 @@ def stop_nodes(directory, environment):
                 os.kill(pid, signal.SIGKILL)
 
 
-def run_page(page, bin_dir):
+def shell_script(page):
     blocks = [code for language, code in CODE_BLOCK.findall(page.read_text(encoding="utf-8")) if language == "sh"]
     if not blocks:
         sys.exit(f"{page} has no `sh` blocks")
+    return "".join(blocks)
+
+
+def run_pages(pages, bin_dir):
+    script = "".join(map(shell_script, pages))
     if not (bin_dir / "overlay").is_file():
         sys.exit(f"{bin_dir} does not contain `overlay`; build it first")
     # Variables such as OVERLAY_CONFIG would direct the commands to another cluster.
     environment = {name: value for name, value in os.environ.items() if not name.startswith("OVERLAY_")}
     environment["PATH"] = f"{bin_dir.resolve()}{os.pathsep}{os.environ['PATH']}"
-    command = ["bash", "-e", "-x", "-o", "pipefail", "-c", "".join(blocks)]
+    command = ["bash", "-e", "-x", "-o", "pipefail", "-c", script]
     with tempfile.TemporaryDirectory() as name:
         directory = Path(name).resolve()
         shell = subprocess.Popen(command, cwd=directory, env=environment, stdin=subprocess.DEVNULL, start_new_session=True)
         try:
             return shell.wait(RUN_TIMEOUT_S)
         except subprocess.TimeoutExpired:
-            sys.exit(f"{page} did not finish within {RUN_TIMEOUT_S} s")
+            sys.exit(f"{', '.join(map(str, pages))} did not finish within {RUN_TIMEOUT_S} s")
         finally:
             with suppress(ProcessLookupError):
                 os.killpg(shell.pid, signal.SIGKILL)
@@ -122,6 +127,6 @@ if __name__ == "__main__":
     arguments = sys.argv[1:]
     if arguments == ["links"]:
         sys.exit(check_links())
-    if len(arguments) == 3 and arguments[0] == "run":
-        sys.exit(run_page(Path(arguments[1]), Path(arguments[2])))
+    if len(arguments) >= 3 and arguments[0] == "run":
+        sys.exit(run_pages([Path(page) for page in arguments[1:-1]], Path(arguments[-1])))
     sys.exit(__doc__)
