@@ -78,6 +78,7 @@ fn heavy_dependencies_stay_in_their_layers() {
         ("overlay-client", &["datafusion-common"][..]),
         ("overlay-cluster", &["datafusion-common", "arrow-array", "tokio"]),
         ("overlay-scheduler", &["datafusion-common", "arrow-array", "tonic"]),
+        ("overlay-examples", &["datafusion-common", "arrow-array", "tonic"]),
         ("overlay-ingest", &["datafusion-common", "tokio"]),
         ("overlay-engine", &["tonic"]),
     ] {
