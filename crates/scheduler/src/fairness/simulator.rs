@@ -1,43 +1,60 @@
 //! A discrete-event simulation of one node, using the real admission controller and CPU scheduler with simulated cores
-//! and teams. It checks fairness, latency and throughput over many random seeds.
+//! and teams. The tests and the programs in `examples/` share it.
+//!
+//! Scanning a zone takes [`ZONE_SCAN_TIME`] on one core, and nothing else costs time. Queries have no deadline, and
+//! rejected queries are not retried. The node has the default limits.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
 
 use fastrand::Rng;
 use overlay_core::api::query_id::QueryId;
+use overlay_core::moment::Moment;
 
-use super::tests::team;
-use super::*;
+use super::{Cost, CpuOrder, Fairness, Flow, Share};
 use crate::admission::{Admission, AdmissionLimits};
 use crate::cpu_scheduler::{CpuScheduler, Ticket};
 
-const ZONE_SCAN_TIME: Duration = Duration::from_millis(1);
+/// The CPU time that one zone costs.
+pub const ZONE_SCAN_TIME: Duration = Duration::from_millis(1);
 const NEVER: Moment = Moment::after(Duration::MAX);
 
 /// The workload of one team.
 #[derive(Debug, Clone)]
-struct SimWorkload {
-    name: &'static str,
-    weight: u32,
-    clients: u64,
+pub struct SimWorkload {
+    pub name: &'static str,
+    pub weight: u32,
+    pub clients: u64,
     /// The requested CPU time, as a fraction of the node's capacity.
-    load: f64,
+    pub load: f64,
     /// The range of the number of zones per query.
-    zones: std::ops::RangeInclusive<u32>,
+    pub zones: std::ops::RangeInclusive<u32>,
     /// The number of queries that arrive together.
-    burst: u32,
+    pub burst: u32,
 }
 
+impl SimWorkload {
+    /// Returns the flow to which the team's queries are charged.
+    pub fn flow(&self) -> Flow {
+        Flow(Some(self.name.into()))
+    }
+}
+
+/// One query.
 #[derive(Debug, Clone)]
-struct SimRequest {
-    arrived_at: Moment,
-    share: Share,
-    zones: u32,
+pub struct SimRequest {
+    pub arrived_at: Moment,
+    pub share: Share,
+    pub zones: u32,
 }
 
 /// Generates the queries of all teams in arrival order. Bursts arrive as a Poisson process.
-fn generate_arrivals(workloads: &[SimWorkload], cores: usize, duration: Duration, random: &mut Rng) -> Vec<SimRequest> {
+pub fn generate_arrivals(
+    workloads: &[SimWorkload],
+    cores: usize,
+    duration: Duration,
+    random: &mut Rng,
+) -> Vec<SimRequest> {
     let mut arrivals = Vec::new();
     for workload in workloads {
         let mean_zones = f64::from(workload.zones.start() + workload.zones.end()) / 2.0;
@@ -51,7 +68,7 @@ fn generate_arrivals(workloads: &[SimWorkload], cores: usize, duration: Duration
             }
             for _ in 0..workload.burst {
                 let share = Share {
-                    flow: team(workload.name),
+                    flow: workload.flow(),
                     client: random.u64(0..workload.clients),
                     query: QueryId(0),
                     weight: workload.weight,
@@ -72,14 +89,16 @@ fn generate_arrivals(workloads: &[SimWorkload], cores: usize, duration: Duration
 }
 
 /// The results of a simulation.
-struct SimOutcome {
+pub struct SimOutcome {
     /// The CPU time received by each flow, per time window.
-    service_by_window: Vec<BTreeMap<Flow, Duration>>,
+    pub service_by_window: Vec<BTreeMap<Flow, Duration>>,
     /// The latency of each query, or `None` if it was rejected.
-    latencies: Vec<Option<Duration>>,
-    rejected_count: usize,
+    pub latencies: Vec<Option<Duration>>,
+    pub rejected_count: usize,
     /// The time at which the last query finished.
-    end: Moment,
+    pub end: Moment,
+    /// Whether a core was ever idle while a query was queued.
+    pub has_idled_with_queue: bool,
 }
 
 struct SimZone {
@@ -89,10 +108,18 @@ struct SimZone {
 }
 
 /// Simulates the node until all queries have finished or were rejected.
-fn simulate(strategy: &str, cores: usize, arrivals: &[SimRequest], window: Duration) -> SimOutcome {
+///
+/// # Errors
+/// Returns a description if the strategy leaves queries in the queue of an idle node.
+pub fn simulate(
+    strategy: Box<dyn Fairness>,
+    cores: usize,
+    arrivals: &[SimRequest],
+    window: Duration,
+) -> Result<SimOutcome, String> {
     let limits = AdmissionLimits { queue_capacity: 200, concurrent_max: 100, team_concurrent_max: 60, cores };
-    let mut admission = Admission::new(limits, by_name(strategy).expect("the strategy is registered"));
-    let order = admission.strategy().1;
+    let mut admission = Admission::new(limits, strategy);
+    let (strategy, order) = admission.strategy();
     let mut scheduler: CpuScheduler<usize> = CpuScheduler::default();
     let mut running_zones: Vec<SimZone> = Vec::new();
     // Per query: the number of zones not yet queued, and the number not yet scanned.
@@ -102,6 +129,7 @@ fn simulate(strategy: &str, cores: usize, arrivals: &[SimRequest], window: Durat
         latencies: vec![None; arrivals.len()],
         rejected_count: 0,
         end: Moment::START,
+        has_idled_with_queue: false,
     };
     let (mut now, mut next_request) = (Moment::START, 0);
     let cpu_share = |query: usize| match order {
@@ -131,10 +159,7 @@ fn simulate(strategy: &str, cores: usize, arrivals: &[SimRequest], window: Durat
             (0..zones_to_queue).for_each(|_| scheduler.push(&cpu_share(query), query));
         }
         let (_, waiting) = admission.load();
-        assert!(
-            running_zones.len() == cores || waiting == 0,
-            "{strategy}: a core is idle while {waiting} queries are queued"
-        );
+        outcome.has_idled_with_queue |= running_zones.len() < cores && waiting > 0;
         let next_completion = running_zones.iter().map(|zone| zone.end).min();
         let next_arrival = arrivals.get(next_request).map(|request| request.arrived_at);
         let Some(next_event) = next_completion.into_iter().chain(next_arrival).min() else { break };
@@ -160,19 +185,22 @@ fn simulate(strategy: &str, cores: usize, arrivals: &[SimRequest], window: Durat
         }
     }
     let counters = admission.counters();
-    assert_eq!((counters.active, counters.queued, scheduler.lane_count()), (0, 0, 0), "{strategy}: no work may remain");
+    if counters.queued > 0 {
+        return Err(format!("an idle node must start a query, but {} stay in the queue", counters.queued));
+    }
+    assert_eq!((counters.active, scheduler.lane_count()), (0, 0), "{strategy}: no work may remain");
     assert_eq!(
         outcome.latencies.iter().flatten().count() + outcome.rejected_count,
         arrivals.len(),
         "{strategy}: every query must finish or be rejected"
     );
     outcome.end = now;
-    outcome
+    Ok(outcome)
 }
 
 /// Computes each team's ideal CPU time per window by weighted max-min fairness. Unused capacity goes to the other
 /// teams, and unmet demand carries over to the next window.
-fn ideal_service(
+pub fn ideal_service(
     workloads: &[SimWorkload],
     cores: usize,
     arrivals: &[SimRequest],
@@ -189,7 +217,7 @@ fn ideal_service(
             {
                 let team = workloads
                     .iter()
-                    .position(|workload| team(workload.name) == request.share.flow)
+                    .position(|workload| workload.flow() == request.share.flow)
                     .expect("the team has a workload");
                 demand[team] += f64::from(request.zones) * ZONE_SCAN_TIME.as_secs_f64();
             }
@@ -216,199 +244,31 @@ fn ideal_service(
 }
 
 /// Returns Jain's index of received / ideal service over the teams with nonzero demand.
-fn jain_index(received: &BTreeMap<Flow, Duration>, ideal: &[f64], workloads: &[SimWorkload]) -> f64 {
+pub fn jain_index(received: &BTreeMap<Flow, Duration>, ideal: &[f64], workloads: &[SimWorkload]) -> f64 {
     let ratios: Vec<f64> = workloads
         .iter()
         .zip(ideal)
         .filter(|(_, ideal)| **ideal > 0.0)
-        .map(|(workload, ideal)| received.get(&team(workload.name)).map_or(0.0, Duration::as_secs_f64) / ideal)
+        .map(|(workload, ideal)| received.get(&workload.flow()).map_or(0.0, Duration::as_secs_f64) / ideal)
         .collect();
     let (sum, sum_of_squares) =
         ratios.iter().fold((0.0, 0.0), |(sum, sum_of_squares), x| (sum + x, sum_of_squares + x * x));
     if sum_of_squares == 0.0 { 1.0 } else { sum * sum / (ratios.len() as f64 * sum_of_squares) }
 }
 
-fn percentile(mut times: Vec<Duration>, percent: usize) -> Duration {
+/// Returns the nearest-rank percentile, or zero if there are no times.
+pub fn percentile(mut times: Vec<Duration>, percent: usize) -> Duration {
     times.sort_unstable();
     times.get((times.len() * percent).div_ceil(100).saturating_sub(1)).copied().unwrap_or_default()
 }
 
-fn team_latencies(outcome: &SimOutcome, arrivals: &[SimRequest], name: &str) -> Vec<Duration> {
-    let pairs = outcome.latencies.iter().zip(arrivals).filter(|(_, request)| request.share.flow == team(name));
+/// Returns the latencies of the named team's queries that were not rejected.
+pub fn team_latencies(outcome: &SimOutcome, arrivals: &[SimRequest], name: &str) -> Vec<Duration> {
+    let flow = Flow(Some(name.into()));
+    let pairs = outcome.latencies.iter().zip(arrivals).filter(|(_, request)| request.share.flow == flow);
     pairs.filter_map(|(latency, _)| *latency).collect()
 }
 
-fn team_workload(name: &'static str, weight: u32, load: f64, zones: std::ops::RangeInclusive<u32>) -> SimWorkload {
-    SimWorkload { name, weight, clients: 4, load, zones, burst: 1 }
-}
-
-/// Under every strategy and workload, each query terminates and no core is idle while a query is queued.
-#[test]
-fn no_query_starves_and_no_core_idles() {
-    for seed in 0..800 {
-        let mut random = Rng::with_seed(seed);
-        let cores = random.usize(1..=4);
-        let teams: Vec<SimWorkload> = ["a", "b", "c", "d", "e"][..random.usize(2..=5)]
-            .iter()
-            .map(|name| {
-                let zones_max = random.u32(1..30);
-                let workload = team_workload(name, random.u32(1..=4), random.f64() * 2.0, 1..=zones_max);
-                SimWorkload { clients: random.u64(1..6), burst: random.u32(1..20), ..workload }
-            })
-            .collect();
-        let arrivals = generate_arrivals(&teams, cores, Duration::from_millis(20), &mut random);
-        let entry = &STRATEGIES[seed as usize % STRATEGIES.len()];
-        simulate(entry.name, cores, &arrivals, Duration::from_secs(1));
-    }
-}
-
-/// Teams that saturate the node receive CPU time in proportion to their weights, regardless of query size.
-#[test]
-fn saturating_teams_share_by_weight() {
-    let duration = Duration::from_millis(1500);
-    for seed in 0..5 {
-        let mut random = Rng::with_seed(seed);
-        let teams = [
-            team_workload("a", 1, 2.0, 1..=4),
-            team_workload("b", 2, 2.0, 1..=60),
-            team_workload("c", 4, 2.0, 10..=20),
-        ];
-        let arrivals = generate_arrivals(&teams, 2, duration, &mut random);
-        let max_deviation = |strategy: &str| {
-            // Measure after the ramp-up, while every team still has a backlog.
-            let outcome = simulate(strategy, 2, &arrivals, Duration::from_millis(100));
-            let service = |workload: &SimWorkload| {
-                let windows = &outcome.service_by_window[3..15];
-                windows.iter().filter_map(|window| window.get(&team(workload.name))).sum::<Duration>().as_secs_f64()
-            };
-            let sum: f64 = teams.iter().map(service).sum();
-            teams
-                .iter()
-                .map(|workload| (service(workload) / sum * 7.0 / f64::from(workload.weight) - 1.0).abs())
-                .fold(0.0, f64::max)
-        };
-        let (fair_deviation, fifo_deviation) = (max_deviation("fair_queue"), max_deviation("fifo"));
-        assert!(fair_deviation <= 0.05, "fair_queue deviates from the weights by {fair_deviation}, seed {seed}");
-        assert!(fifo_deviation > 0.2, "fifo deviates by only {fifo_deviation}, seed {seed}");
-    }
-}
-
-/// While all teams are backlogged, no team lags its weighted share by more than a few zones at any time, for any
-/// weights and query sizes. This also bounds each team's lead, since another team would lag.
-#[test]
-fn no_team_lags_its_share_by_more_than_a_few_zones() {
-    // The queries of four teams must fit in the queue together.
-    const QUERIES: u32 = 45;
-    for seed in 0..800 {
-        let mut random = Rng::with_seed(seed);
-        let cores = random.usize(1..=4);
-        let teams: Vec<SimWorkload> = ["a", "b", "c", "d"][..random.usize(2..=4)]
-            .iter()
-            .map(|name| {
-                let zones_min = random.u32(1..8);
-                SimWorkload {
-                    clients: random.u64(1..6),
-                    ..team_workload(name, random.u32(1..=4), 0.0, zones_min..=zones_min * 2)
-                }
-            })
-            .collect();
-        // All queries arrive at the start.
-        let mut arrivals = Vec::new();
-        for workload in &teams {
-            arrivals.extend((0..QUERIES).map(|_| {
-                let (flow, client) = (team(workload.name), random.u64(0..workload.clients));
-                let share = Share { flow, client, query: QueryId(0), weight: workload.weight };
-                SimRequest { arrived_at: Moment::START, share, zones: random.u32(workload.zones.clone()) }
-            }));
-        }
-        random.shuffle(&mut arrivals);
-        (0..).zip(&mut arrivals).for_each(|(id, request)| request.share.query = QueryId(id));
-        let outcome = simulate("fair_queue", cores, &arrivals, ZONE_SCAN_TIME);
-
-        let total_weight: f64 = teams.iter().map(|workload| f64::from(workload.weight)).sum();
-        let fraction = |workload: &SimWorkload| f64::from(workload.weight) / total_weight;
-        let work = |workload: &SimWorkload| -> u32 {
-            arrivals
-                .iter()
-                .filter(|request| request.share.flow == team(workload.name))
-                .map(|request| request.zones)
-                .sum()
-        };
-        // Check only the first 70% of the shortest backlog, while every team still has queued queries.
-        let backlog_duration =
-            |workload: &SimWorkload| f64::from(work(workload)) / (fraction(workload) * cores as f64) * 0.7;
-        let checked_windows = teams.iter().map(backlog_duration).fold(f64::INFINITY, f64::min) as usize;
-        let mut served = vec![0.0; teams.len()];
-        for (window_index, received) in outcome.service_by_window.iter().enumerate().take(checked_windows) {
-            for (workload, served) in teams.iter().zip(&mut served) {
-                *served += received
-                    .get(&team(workload.name))
-                    .map_or(0.0, |time| time.as_secs_f64() / ZONE_SCAN_TIME.as_secs_f64());
-                let lag = fraction(workload) * (window_index * cores) as f64 - *served;
-                let zones_max = (teams.len() + 2 * cores) as f64;
-                assert!(
-                    lag <= zones_max,
-                    "{} of {teams:?} lags {lag} zones at {window_index}, {cores} cores, seed {seed}",
-                    workload.name
-                );
-            }
-        }
-        assert!(checked_windows > 10, "{checked_windows} ms is too short for a meaningful check, seed {seed}");
-    }
-}
-
-/// A light team competes with one that requests ten times the node's capacity. Under `fair_queue`, the light team's
-/// latency is nearly the same as when it runs alone, and both teams receive their fair share in every window. Under
-/// `fifo`, the light team is slowed down and the shares are unfair.
-#[test]
-fn greedy_team_does_not_slow_down_light_team() {
-    let (duration, window) = (Duration::from_secs(3), Duration::from_secs(1));
-    for seed in 0..8 {
-        let mut random = Rng::with_seed(seed);
-        let teams = [team_workload("modest", 1, 0.3, 1..=4), team_workload("greedy", 1, 10.0, 1..=40)];
-        let all_arrivals = generate_arrivals(&teams, 2, duration, &mut random);
-        let light_arrivals: Vec<SimRequest> =
-            all_arrivals.iter().filter(|request| request.share.flow == team("modest")).cloned().collect();
-        let ideal = ideal_service(&teams, 2, &all_arrivals, window, 3);
-        let measure = |strategy: &str| {
-            let outcome = simulate(strategy, 2, &all_arrivals, window);
-            let jain_min = (0..3)
-                .map(|index| jain_index(&outcome.service_by_window[index], &ideal[index], &teams))
-                .fold(1.0, f64::min);
-            (jain_min, percentile(team_latencies(&outcome, &all_arrivals, "modest"), 99), outcome)
-        };
-        let p99_alone = percentile(
-            simulate("fair_queue", 2, &light_arrivals, window).latencies.into_iter().flatten().collect(),
-            99,
-        );
-        let bound = p99_alone.mul_f64(1.5).max(p99_alone + Duration::from_millis(5));
-        let (fair_index, p99, outcome) = measure("fair_queue");
-        assert!(fair_index >= 0.98, "Jain's index {fair_index}, seed {seed}");
-        assert!(p99 <= bound, "p99 {p99:?}, alone {p99_alone:?}, seed {seed}");
-        assert_eq!(
-            team_latencies(&outcome, &all_arrivals, "modest").len(),
-            light_arrivals.len(),
-            "no query of the light team may be rejected, seed {seed}"
-        );
-        let (fifo_index, p99, outcome) = measure("fifo");
-        assert!(fifo_index < 0.9 && p99 > bound, "fifo: {fifo_index}, {p99:?}, seed {seed}");
-        assert!(
-            team_latencies(&outcome, &all_arrivals, "modest").len() < light_arrivals.len(),
-            "fifo must reject queries of the light team, seed {seed}"
-        );
-    }
-}
-
-/// Fairness does not reduce throughput: the workload finishes at the same time as under `fifo`.
-#[test]
-fn total_goodput_matches_fifo() {
-    for seed in 0..100 {
-        let mut random = Rng::with_seed(seed);
-        let teams = [team_workload("a", 1, 0.9, 1..=10), team_workload("b", 3, 0.9, 1..=30)];
-        let arrivals = generate_arrivals(&teams, 2, Duration::from_millis(60), &mut random);
-        let [fair, fifo] = ["fair_queue", "fifo"].map(|name| simulate(name, 2, &arrivals, Duration::from_secs(1)));
-        assert_eq!((fair.rejected_count, fifo.rejected_count), (0, 0), "seed {seed}");
-        // A long query that finishes last may run alone on one core.
-        assert!(fair.end <= fifo.end + ZONE_SCAN_TIME * 4, "{:?} and {:?}, seed {seed}", fair.end, fifo.end);
-    }
-}
+#[cfg(test)]
+#[path = "simulator_tests.rs"]
+mod tests;
