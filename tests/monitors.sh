@@ -46,8 +46,9 @@ overlay up --detach >/dev/null
 address=$(cat .overlay/nodes/A/address)
 
 # Requests that match the schema may still be rejected: OpenAPI cannot describe valid SQL, and header size is limited.
+# The event stream never ends.
 "$work_dir/venv/bin/st" run "http://$address/api/v1/openapi.json" --url "http://$address" --max-examples "${2:-200}" \
-    --exclude-checks positive_data_acceptance --seed 1 --no-color
+    --exclude-path /api/v1/events --exclude-checks positive_data_acceptance --seed 1 --no-color
 
 if command -v promtool >/dev/null; then
     "$work_dir/venv/bin/python" -c "import urllib.request as r; print(r.urlopen('http://$address/metrics').read().decode(), end='')" |
