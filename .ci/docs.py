@@ -111,9 +111,9 @@ def run_pages(pages, bin_dir):
         directory = Path(name).resolve()
         shell = subprocess.Popen(command, cwd=directory, env=environment, stdin=subprocess.DEVNULL, start_new_session=True)
         try:
-            return shell.wait(RUN_TIMEOUT_S)
+            return shell.wait(RUN_TIMEOUT_S * len(pages))
         except subprocess.TimeoutExpired:
-            sys.exit(f"{', '.join(map(str, pages))} did not finish within {RUN_TIMEOUT_S} s")
+            sys.exit(f"{', '.join(map(str, pages))} did not finish within {RUN_TIMEOUT_S} s per page")
         finally:
             with suppress(ProcessLookupError):
                 os.killpg(shell.pid, signal.SIGKILL)

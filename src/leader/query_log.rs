@@ -28,7 +28,8 @@ const GAPS_MAX: usize = 20;
 /// The records of all active queries and of the most recently ended ones.
 #[derive(Default)]
 pub struct QueryLog {
-    records: BTreeMap<QueryId, Record>,
+    /// Copied on write, so that readers can format records without holding the registry's lock.
+    records: BTreeMap<QueryId, Arc<Record>>,
     /// The ended queries, oldest first.
     ended: VecDeque<QueryId>,
 }
@@ -40,10 +41,13 @@ pub struct Now {
     pub unix_time: Duration,
 }
 
-struct Record {
+/// The history of one query.
+#[derive(Clone)]
+pub struct Record {
+    pub id: QueryId,
+    pub state: QueryState,
     statement: String,
     flow: Flow,
-    state: QueryState,
     submitted_at: Moment,
     started_at: Option<Moment>,
     ended_at: Option<Moment>,
@@ -51,7 +55,7 @@ struct Record {
 }
 
 /// The parts of a record that are filled in as the query runs.
-#[derive(Default)]
+#[derive(Clone, Default)]
 struct Execution {
     planning_time: Option<Duration>,
     plan: Vec<PlanOperator>,
@@ -72,27 +76,28 @@ impl QueryLog {
             QueryKind::Range(filter) => truncate(&filter.to_string(), TEXT_BYTES_MAX),
         };
         let (state, execution) = (QueryState::Accepted, Execution::default());
-        let record = Record { statement, flow, state, submitted_at: now, started_at: None, ended_at: None, execution };
-        self.records.insert(id, record);
+        let record =
+            Record { id, state, statement, flow, submitted_at: now, started_at: None, ended_at: None, execution };
+        self.records.insert(id, Arc::new(record));
     }
 
     /// Records that a query left the queue.
     pub(super) fn start(&mut self, id: QueryId, now: Moment) {
-        if let Some(record) = self.records.get_mut(&id) {
+        if let Some(record) = self.records.get_mut(&id).map(Arc::make_mut) {
             (record.state, record.started_at) = (QueryState::Running, Some(now));
         }
     }
 
     /// Records a query's plan, and the timeline to which its scans will report.
     pub fn plan(&mut self, id: QueryId, plan: Vec<PlanOperator>, planning_time: Duration, timeline: Arc<Timeline>) {
-        if let Some(Record { execution, .. }) = self.records.get_mut(&id) {
+        if let Some(Record { execution, .. }) = self.records.get_mut(&id).map(Arc::make_mut) {
             (execution.plan, execution.planning_time, execution.timeline) = (plan, Some(planning_time), Some(timeline));
         }
     }
 
     /// Records the chunks of one message. A chunk that is sent again is ignored.
     pub fn send(&mut self, id: QueryId, chunks: &[ChunkMeta], now: Moment) {
-        let Some(Record { execution, submitted_at, .. }) = self.records.get_mut(&id) else { return };
+        let Some(Record { execution, submitted_at, .. }) = self.records.get_mut(&id).map(Arc::make_mut) else { return };
         for &ChunkMeta { index, rows, bytes, .. } in chunks {
             execution.chunk_count = execution.chunk_count.max(index + 1);
             if index < CHUNKS_MAX as u64
@@ -113,7 +118,7 @@ impl QueryLog {
         failure: Option<&Failure>,
         now: Moment,
     ) {
-        let Some(record) = self.records.get_mut(&id) else { return };
+        let Some(record) = self.records.get_mut(&id).map(Arc::make_mut) else { return };
         (record.state, record.ended_at) = (state, Some(now));
         let execution = &mut record.execution;
         execution.error = failure.map(|failure| truncate(&failure.message, TEXT_BYTES_MAX));
@@ -137,46 +142,20 @@ impl QueryLog {
     }
 
     /// Returns the retained query whose id has this [`QueryId::prefix`].
-    pub fn find(&self, prefix: &str) -> Option<QueryId> {
+    pub fn find(&self, prefix: &str) -> Option<Arc<Record>> {
         let first: QueryId = format!("{prefix:0<32}").get(..32)?.parse().ok()?;
-        self.records.range(first..).next().map(|(id, _)| *id).filter(|id| id.prefix() == prefix)
+        self.records.range(first..).next().filter(|(id, _)| id.prefix() == prefix).map(|(_, record)| Arc::clone(record))
     }
 
     /// Returns up to `count` active and `count` ended queries, newest first. Running queries take precedence over
-    /// queued ones. Statements and errors are truncated to `text_bytes`.
-    pub fn summaries(&self, count: usize, text_bytes: usize, now: Now) -> Vec<QuerySummary> {
-        let mut records: Vec<_> = self.records.iter().filter(|(_, record)| record.ended_at.is_none()).collect();
-        records.sort_by_key(|(_, record)| (record.started_at.is_none(), record.submitted_at));
+    /// queued ones.
+    pub fn recent(&self, count: usize) -> Vec<Arc<Record>> {
+        let mut records: Vec<_> = self.records.values().filter(|record| record.ended_at.is_none()).cloned().collect();
+        records.sort_by_key(|record| (record.started_at.is_none(), record.submitted_at));
         records.truncate(count);
-        records.extend(self.ended.iter().rev().take(count).filter_map(|id| self.records.get_key_value(id)));
-        records.sort_by_key(|(_, record)| std::cmp::Reverse(record.submitted_at));
-        records.into_iter().map(|(id, record)| record.summary(*id, &record.spans(), text_bytes, now)).collect()
-    }
-
-    /// Returns everything that is recorded about a query.
-    pub fn detail(&self, id: QueryId, now: Now) -> Option<QueryDetail> {
-        let record = self.records.get(&id)?;
-        let (execution, spans) = (&record.execution, record.spans());
-        let summary = record.summary(id, &spans, TEXT_BYTES_MAX, now);
-        let scans = spans.into_iter().map(|ScanSpan { requested_at, last_message_at, work }| ScanDetail {
-            node: work.node,
-            route: work.route,
-            start_ms: millis(requested_at.since(record.submitted_at)),
-            end_ms: millis(last_message_at.since(record.submitted_at)),
-            cpu_ms: millis(work.cpu),
-            rows_scanned: work.rows_scanned,
-            bytes_scanned: work.bytes_scanned,
-            bytes_sent: work.bytes_sent,
-        });
-        Some(QueryDetail {
-            summary,
-            planning_ms: execution.planning_time.map(millis),
-            scans: scans.collect(),
-            chunk_count: execution.chunk_count,
-            chunks: execution.chunks.clone(),
-            coverage: execution.coverage.clone(),
-            plan: execution.plan.clone(),
-        })
+        records.extend(self.ended.iter().rev().take(count).filter_map(|id| self.records.get(id)).cloned());
+        records.sort_by_key(|record| std::cmp::Reverse(record.submitted_at));
+        records
     }
 
     /// Returns the flow and the latency of each retained query that has succeeded since `since`.
@@ -189,15 +168,41 @@ impl QueryLog {
 }
 
 impl Record {
+    /// Returns everything that is recorded about the query.
+    pub fn detail(&self, now: Now) -> QueryDetail {
+        let (execution, spans) = (&self.execution, self.spans());
+        let summary = self.summary(TEXT_BYTES_MAX, now);
+        let scans = spans.into_iter().map(|ScanSpan { requested_at, last_message_at, work }| ScanDetail {
+            node: work.node,
+            route: work.route,
+            start_ms: millis(requested_at.since(self.submitted_at)),
+            end_ms: millis(last_message_at.since(self.submitted_at)),
+            cpu_ms: millis(work.cpu),
+            rows_scanned: work.rows_scanned,
+            bytes_scanned: work.bytes_scanned,
+            bytes_sent: work.bytes_sent,
+        });
+        QueryDetail {
+            summary,
+            planning_ms: execution.planning_time.map(millis),
+            scans: scans.collect(),
+            chunk_count: execution.chunk_count,
+            chunks: execution.chunks.clone(),
+            coverage: execution.coverage.clone(),
+            plan: execution.plan.clone(),
+        }
+    }
+
     fn spans(&self) -> Vec<ScanSpan> {
         self.execution.timeline.as_ref().map_or_else(Vec::new, |timeline| timeline.spans())
     }
 
-    fn summary(&self, id: QueryId, spans: &[ScanSpan], text_bytes: usize, now: Now) -> QuerySummary {
-        let end = self.ended_at.unwrap_or(now.moment);
+    /// Summarizes the query, with its statement and error truncated to `text_bytes`.
+    pub fn summary(&self, text_bytes: usize, now: Now) -> QuerySummary {
+        let (spans, end) = (self.spans(), self.ended_at.unwrap_or(now.moment));
         let routes: BTreeSet<_> = spans.iter().map(|span| &span.work.route).collect();
         QuerySummary {
-            id: id.prefix(),
+            id: self.id.prefix(),
             state: self.state,
             team: self.flow.to_string(),
             statement: truncate(&self.statement, text_bytes),
@@ -243,12 +248,12 @@ mod tests {
         let mut log = QueryLog::default();
         let ids: Vec<QueryId> = (0..ENDED_MAX as u128 + 2).map(|number| submit(&mut log, number, "SELECT 1")).collect();
         ids[1..].iter().for_each(|id| log.end(*id, QueryState::Ready, None, None, Moment::START));
-        let found: Vec<_> = ids[..3].iter().map(|id| log.find(&id.prefix())).collect();
+        let found: Vec<_> = ids[..3].iter().map(|id| log.find(&id.prefix()).map(|record| record.id)).collect();
         assert_eq!(found, [Some(ids[0]), None, Some(ids[2])]);
-        assert_eq!(log.summaries(usize::MAX, 100, NOW).len(), ENDED_MAX + 1);
-        assert_eq!(log.summaries(5, 100, NOW).len(), 6);
+        assert_eq!(log.recent(usize::MAX).len(), ENDED_MAX + 1);
+        assert_eq!(log.recent(5).len(), 6);
         for invalid in ["", "0", "é", &"é".repeat(31), &ids[0].to_string()] {
-            assert_eq!(log.find(invalid), None, "{invalid}");
+            assert!(log.find(invalid).is_none(), "{invalid}");
         }
     }
 
@@ -259,7 +264,7 @@ mod tests {
         let chunks: Vec<_> =
             (0..300).rev().map(|index| ChunkMeta { index, rows: 1, is_last: false, bytes: 8 }).collect();
         (0..2).for_each(|_| log.send(id, &chunks, Moment::START));
-        let detail = log.detail(id, NOW).unwrap();
+        let detail = log.find(&id.prefix()).unwrap().detail(NOW);
         assert!(detail.summary.statement.len() <= TEXT_BYTES_MAX && detail.summary.statement.ends_with("é…"));
         assert_eq!(detail.chunk_count, 300);
         assert!(detail.chunks.iter().map(|chunk| chunk.index).eq(0..CHUNKS_MAX as u64));

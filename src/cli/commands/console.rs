@@ -3,27 +3,45 @@
 use std::time::Duration;
 
 use overlay_core::api::snapshot::StrategyChange;
+use overlay_core::api::status::NodeStatus;
 
 use super::call_leader;
-use crate::cli::arguments::GlobalArgs;
+use super::status::can_reach;
+use crate::cli::arguments::{GlobalArgs, OverrideArgs};
 use crate::cli::error::{CliError, Exit};
+use crate::cli::target::Target;
+use crate::config::HttpPort;
 use crate::node::runtime::os;
 
 /// How long a session is valid: a working day.
 const SESSION_HOURS: u64 = 12;
 const CALL_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Prints the link to the Leader's console.
+/// Prints the link.
 pub fn run(global: &GlobalArgs) -> Result<Exit, CliError> {
-    let link = call_leader(global, async |client| {
-        // Find the Leader, and check that it accepts the key from which the token is derived.
+    let (status, key) = call_leader(global, async |client| {
+        // Check that the cluster accepts the key from which the token is derived.
         client.control(StrategyChange::default(), CALL_TIMEOUT).await?;
-        let token = client.key().session_token(os::unix_time() + Duration::from_secs(SESSION_HOURS * 3600));
-        Ok(format!("http://{}/#session={token}", client.address()))
+        Ok((client.status(CALL_TIMEOUT).await?, client.key().clone()))
     })?;
-    println!("{link}");
+    let target = Target::read(global, &OverrideArgs::default()).ok().filter(|_| global.leader.is_empty());
+    let address = address(target.as_ref(), &status).ok_or_else(|| {
+        let hint = "remove \"http_port\": \"off\" from the configuration, and use a build with the feature `http`";
+        CliError::new(Exit::FAILED, "no reachable node serves HTTP").hint(hint)
+    })?;
+    let token = key.session_token(os::unix_time() + Duration::from_secs(SESSION_HOURS * 3600));
+    println!("http://{address}/#session={token}");
     eprintln!(
         "anyone with this link can operate the cluster for {SESSION_HOURS} hours; `overlay key rotate` revokes it"
     );
     Ok(Exit::OK)
+}
+
+/// Returns the address of a reachable node that serves the console, preferably the Leader.
+pub(super) fn address<'a>(target: Option<&Target>, status: &'a NodeStatus) -> Option<&'a str> {
+    let is_off =
+        |id| target.and_then(|target| target.config.process(id)).is_some_and(|node| node.http_port == HttpPort::Off);
+    let members = status.members.iter().filter(|member| can_reach(status, &member.process_id));
+    let serving = members.filter(|member| cfg!(feature = "http") && !is_off(&member.process_id));
+    serving.min_by_key(|member| member.process_id != status.leader).map(|member| member.address.as_str())
 }

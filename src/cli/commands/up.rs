@@ -16,7 +16,7 @@ use crate::cli::output::unassigned_days;
 use crate::cli::spawn::{self, Lifetime, NodeProcess};
 use crate::cli::target::{self, Target};
 use crate::cli::unconfigured;
-use crate::config::HttpPort;
+
 use crate::node::membership::key_file::{self, KeyError};
 use crate::node::runtime::{os, state_dir};
 
@@ -268,13 +268,6 @@ fn render(target: &Target, statuses: &[NodeStatus]) -> String {
     table.render()
 }
 
-/// Returns the Leader's address, if it serves HTTP.
-fn console_address<'a>(target: &Target, status: &'a NodeStatus) -> Option<&'a str> {
-    let is_off = target.config.process(&status.leader).is_some_and(|process| process.http_port == HttpPort::Off);
-    let leader = status.members.iter().find(|member| member.process_id == status.leader)?;
-    (cfg!(feature = "http") && !is_off).then_some(&leader.address)
-}
-
 fn next_steps(global_args: &GlobalArgs, target: &Target, leader: Option<&NodeStatus>, detached: bool) -> String {
     let config_flag = target::config_flag(global_args);
     let mut text = String::new();
@@ -304,7 +297,7 @@ fn next_steps(global_args: &GlobalArgs, target: &Target, leader: Option<&NodeSta
                      overlay{config_flag} sql \"SELECT parameter, count(*) FROM {table} GROUP BY parameter\"\n"
                 ),
             });
-            if let Some(address) = console_address(target, leader) {
+            if let Some(address) = super::console::address(Some(target), leader) {
                 text.push_str(&format!(
                     "watch: http://{address}/   # the console; to operate it: overlay{config_flag} console\n"
                 ));

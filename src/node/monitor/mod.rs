@@ -18,10 +18,10 @@ use std::time::Duration;
 use futures::future::join_all;
 use overlay_core::api::failure::Failure;
 use overlay_core::api::metrics::Metrics;
-use overlay_core::api::query_id::QueryId;
+
 use overlay_core::api::reason::Reason;
 use overlay_core::api::snapshot::{
-    ClusterSnapshot, LinkSnapshot, LinkState, NodeMetrics, NodeSnapshot, QueryDetail, TableSnapshot,
+    ClusterSnapshot, LinkSnapshot, LinkState, NodeMetrics, NodeSnapshot, QueryDetail, QuerySummary, TableSnapshot,
 };
 use overlay_core::api::status::MemberStatus;
 use overlay_core::moment::Moment;
@@ -30,12 +30,13 @@ use overlay_transport::cluster_key::ClusterKey;
 use overlay_transport::connector::SharedConnector;
 use overlay_transport::node_connection::NodeConnection;
 use parking_lot::Mutex;
+use tokio::runtime::Handle;
 
 use super::runtime::context::NodeContext;
 use super::runtime::injected_faults::InjectedFaults;
 use super::runtime::os;
 use super::services::status::StatusView;
-use crate::leader::query_log::Now;
+use crate::leader::query_log::{Now, Record};
 use team_shares::TeamShares;
 
 /// How long a snapshot is reused.
@@ -57,6 +58,7 @@ type MemberMetrics = BTreeMap<NodeId, Metrics>;
 /// Observes the cluster from one node.
 pub(crate) struct Monitor {
     view: StatusView,
+    io_runtime: Handle,
     connector: SharedConnector,
     key: ClusterKey,
     /// A connection to each member that has been called, with its address. The links of the overlay are not used, so
@@ -90,9 +92,20 @@ impl<T> Recent<T> {
 }
 
 impl Monitor {
+    /// Creates the monitor. Call this, and all async methods, on the runtime that drives the node's connections.
     pub fn new(view: StatusView, connector: SharedConnector, key: ClusterKey) -> Monitor {
         let (connections, shares, metrics, own_snapshot, leader_snapshot) = Default::default();
-        Monitor { view, connector, key, connections, shares, metrics, own_snapshot, leader_snapshot }
+        Monitor {
+            view,
+            io_runtime: Handle::current(),
+            connector,
+            key,
+            connections,
+            shares,
+            metrics,
+            own_snapshot,
+            leader_snapshot,
+        }
     }
 
     /// Returns the Leader's snapshot, or this node's if the Leader does not respond.
@@ -101,7 +114,10 @@ impl Monitor {
         let Some(leader) = self.connection(&node.membership.leader().id) else { return self.own_snapshot().await };
         let fetch = async {
             match leader.snapshot(true, LEADER_TIMEOUT).await {
-                Ok(snapshot) => ClusterSnapshot { served_by: node.me().clone(), ..snapshot },
+                Ok(snapshot) => {
+                    let lessons = node.membership.config().lessons;
+                    ClusterSnapshot { served_by: node.me().clone(), lessons, ..snapshot }
+                }
                 Err(_) => ClusterSnapshot::clone(&*self.own_snapshot().await),
             }
         };
@@ -116,15 +132,16 @@ impl Monitor {
 
     /// Describes the query that this node runs or ran under the id `prefix`.
     pub fn describe_query(&self, prefix: &str) -> Result<QueryDetail, Failure> {
-        let id = self.find_query(prefix)?;
-        let detail = self.view.runner.registry().log.detail(id, self.now());
-        detail.ok_or_else(|| self.unknown_query(prefix))
+        Ok(self.find_query(prefix)?.detail(self.now()))
     }
 
-    /// Returns the full id of a query.
-    pub fn find_query(&self, prefix: &str) -> Result<QueryId, Failure> {
-        let id = self.view.runner.registry().log.find(prefix);
-        id.ok_or_else(|| self.unknown_query(prefix))
+    /// Returns the record of a query.
+    pub fn find_query(&self, prefix: &str) -> Result<Arc<Record>, Failure> {
+        let record = self.view.runner.registry().log.find(prefix);
+        record.ok_or_else(|| {
+            let message = format!("no recent query has the id {prefix:.32}; system.queries lists the recent ones");
+            self.node().fail(Reason::UnknownQuery, message)
+        })
     }
 
     /// Returns a connection to another member, or `None` for this node and for an unknown id or address.
@@ -149,9 +166,10 @@ impl Monitor {
         Now { moment: self.node().now(), unix_time: os::unix_time() }
     }
 
-    fn unknown_query(&self, prefix: &str) -> Failure {
-        let message = format!("no recent query has the id {prefix:.32}; system.queries lists the recent ones");
-        self.node().fail(Reason::UnknownQuery, message)
+    fn recent_queries(&self, count: usize, text_bytes: usize) -> Vec<QuerySummary> {
+        let now = self.now();
+        let records = self.view.runner.registry().log.recent(count);
+        records.iter().map(|record| record.summary(text_bytes, now)).collect()
     }
 
     async fn member_metrics(&self) -> Arc<MemberMetrics> {
@@ -178,8 +196,8 @@ impl Monitor {
             let registry = self.view.runner.registry();
             let counters = registry.admission_counters();
             let latencies = registry.log.latencies(now.moment.before(team_shares::WINDOW));
-            queries = registry.log.summaries(QUERIES_MAX, TEXT_BYTES_MAX, now);
             drop(registry);
+            queries = self.recent_queries(QUERIES_MAX, TEXT_BYTES_MAX);
             let weights = config.teams.iter().map(|(name, team)| (name.clone(), team.weight));
             teams = self.shares.lock().update(weights, &counters.flows, &latencies, now.moment);
         }

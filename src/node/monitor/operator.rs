@@ -55,13 +55,14 @@ impl Operator {
         Operator { monitor, log, command_line: OnceLock::new(), fault_slots, load_slot }
     }
 
-    /// Runs a command and returns its output. A command without output has failed. Dropping the future kills it.
-    async fn run(&self, arguments: &[String], timeout: Duration) -> Result<String, Failure> {
+    /// Runs a command and returns its output. A command without output has failed. If `is_cancellable`, dropping the
+    /// future kills it.
+    async fn run(&self, arguments: &[String], timeout: Duration, is_cancellable: bool) -> Result<String, Failure> {
         let CommandLine { program, options } =
             self.command_line.get().ok_or_else(|| self.fail("this node was not started by `overlay node`"))?;
         tracing::info!(?arguments, "running a command for an operator");
         let mut command = Command::new(program);
-        command.args(options).args(arguments).stdin(Stdio::null()).kill_on_drop(true);
+        command.args(options).args(arguments).stdin(Stdio::null()).kill_on_drop(is_cancellable);
         let output = match tokio::time::timeout(timeout, command.output()).await {
             Ok(output) => output.map_err(|error| self.fail(format!("cannot run {}: {error}", program.display())))?,
             Err(_) => return Err(self.fail(format!("the command did not finish in {} s", timeout.as_secs()))),
@@ -110,7 +111,8 @@ impl OperatorService for Operator {
         };
         // After `--`, an operand cannot be taken for an option.
         let arguments = [vec![command.to_owned(), "--".to_owned()], operands].concat();
-        let output = self.run(&arguments, COMMAND_TIMEOUT).await?;
+        // An interrupted restart would leave the node stopped.
+        let output = self.run(&arguments, COMMAND_TIMEOUT, false).await?;
         // The other lines suggest commands.
         Ok(output.lines().next().unwrap_or_default().split("; see `").next().unwrap_or_default().to_owned())
     }
@@ -128,6 +130,6 @@ impl OperatorService for Operator {
         ];
         arguments.extend(rates.iter().map(|(team, rate)| format!("--as={team}={rate}")));
         arguments.extend(LOAD_OPTIONS.map(str::to_owned));
-        self.run(&arguments, COMMAND_TIMEOUT + Duration::from_secs(duration_s)).await
+        self.run(&arguments, COMMAND_TIMEOUT + Duration::from_secs(duration_s), true).await
     }
 }

@@ -1,17 +1,21 @@
-//! The tables `system.nodes`, `system.partitions` and `system.queries`. Their rows are collected when a statement that
-//! reads them is planned.
+//! The tables `system.nodes`, `system.partitions` and `system.queries`. Their rows are collected when a statement
+//! scans them.
 
-use std::fmt;
 use std::sync::{Arc, Weak};
 
 use arrow::array::RecordBatch;
 use arrow::datatypes::DataType::{self, Boolean, Float64, Int64, Utf8};
-use arrow::datatypes::{Field, Schema, TimeUnit};
+use arrow::datatypes::{Field, Schema, SchemaRef, TimeUnit};
 use arrow::json::ReaderBuilder;
 use async_trait::async_trait;
+use datafusion::catalog::streaming::StreamingTable;
 use datafusion::catalog::{SchemaProvider, TableProvider};
-use datafusion::datasource::MemTable;
+use datafusion::common::exec_datafusion_err;
 use datafusion::error::Result;
+use datafusion::execution::{SendableRecordBatchStream, TaskContext};
+use datafusion::physical_plan::stream::RecordBatchStreamAdapter;
+use datafusion::physical_plan::streaming::PartitionStream;
+use futures::stream;
 use overlay_core::NodeId;
 use overlay_core::api::snapshot::{NodeSnapshot, QuerySummary};
 use overlay_core::api::status::PartitionStatus;
@@ -24,13 +28,8 @@ use crate::leader::query_log::TEXT_BYTES_MAX;
 const NAMES: [&str; 3] = ["nodes", "partitions", "queries"];
 
 /// The `system` schema. The reference is weak because the monitor owns the engine.
+#[derive(Debug)]
 pub(crate) struct SystemTables(pub Weak<Monitor>);
-
-impl fmt::Debug for SystemTables {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("SystemTables")
-    }
-}
 
 #[async_trait]
 impl SchemaProvider for SystemTables {
@@ -43,31 +42,66 @@ impl SchemaProvider for SystemTables {
     }
 
     async fn table(&self, name: &str) -> Result<Option<Arc<dyn TableProvider>>> {
-        let Some(monitor) = self.0.upgrade() else { return Ok(None) };
-        let rows = match name {
-            "nodes" => {
-                let snapshot = monitor.own_snapshot().await;
-                nodes(&snapshot.nodes, &snapshot.leader)?
-            }
-            "partitions" => partitions(&monitor.view.partitions())?,
-            "queries" => {
-                let summaries = monitor.view.runner.registry().log.summaries(usize::MAX, TEXT_BYTES_MAX, monitor.now());
-                queries(&summaries)?
-            }
+        let (kind, empty) = match name {
+            "nodes" => (Kind::Nodes, nodes(&[], None)?),
+            "partitions" => (Kind::Partitions, partitions(&[])?),
+            "queries" => (Kind::Queries, queries(&[])?),
             _ => return Ok(None),
         };
-        Ok(Some(Arc::new(MemTable::try_new(rows.schema(), vec![vec![rows]])?)))
+        let rows = SystemRows { monitor: Weak::clone(&self.0), kind, schema: empty.schema() };
+        Ok(Some(Arc::new(StreamingTable::try_new(empty.schema(), vec![Arc::new(rows)])?)))
+    }
+}
+
+#[derive(Debug, Clone, Copy)]
+enum Kind {
+    Nodes,
+    Partitions,
+    Queries,
+}
+
+/// The rows of one table.
+#[derive(Debug)]
+struct SystemRows {
+    monitor: Weak<Monitor>,
+    kind: Kind,
+    schema: SchemaRef,
+}
+
+impl PartitionStream for SystemRows {
+    fn schema(&self) -> &SchemaRef {
+        &self.schema
+    }
+
+    fn execute(&self, _: Arc<TaskContext>) -> SendableRecordBatchStream {
+        let rows = stream::once(collect(Weak::clone(&self.monitor), self.kind));
+        Box::pin(RecordBatchStreamAdapter::new(Arc::clone(&self.schema), rows))
+    }
+}
+
+async fn collect(monitor: Weak<Monitor>, kind: Kind) -> Result<RecordBatch> {
+    let stopped = || exec_datafusion_err!("the node is shutting down");
+    let monitor = monitor.upgrade().ok_or_else(stopped)?;
+    match kind {
+        Kind::Nodes => {
+            // A snapshot calls other nodes, and the SQL threads cannot do I/O.
+            let task = monitor.io_runtime.clone().spawn(async move { monitor.own_snapshot().await });
+            let snapshot = task.await.map_err(|_| stopped())?;
+            nodes(&snapshot.nodes, Some(&snapshot.leader))
+        }
+        Kind::Partitions => partitions(&monitor.view.partitions()),
+        Kind::Queries => queries(&monitor.recent_queries(usize::MAX, TEXT_BYTES_MAX)),
     }
 }
 
 /// A column's name and type, and its value for a row.
 type Column<'a, T> = (&'a str, DataType, &'a dyn Fn(&T) -> Value);
 
-fn nodes(rows: &[NodeSnapshot], leader: &NodeId) -> Result<RecordBatch> {
+fn nodes(rows: &[NodeSnapshot], leader: Option<&NodeId>) -> Result<RecordBatch> {
     let columns: &[Column<NodeSnapshot>] = &[
         ("id", Utf8, &|node| json!(node.id)),
         ("role", Utf8, &|node| json!(node.role)),
-        ("is_leader", Boolean, &|node| json!(node.id == *leader)),
+        ("is_leader", Boolean, &|node| json!(Some(&node.id) == leader)),
         ("team", Utf8, &|node| json!(node.team)),
         ("address", Utf8, &|node| json!(node.address)),
         ("state", Utf8, &|node| json!(node.state)),

@@ -86,7 +86,7 @@ fn rejections(counters: &FlowCounters) -> u64 {
     counters.rejected + counters.displaced
 }
 
-/// Divides a capacity of 1 by progressive filling: the most modest claims are met first, and the others share the rest.
+/// Divides a capacity of 1 by progressive filling: the smallest demands per weight are met first.
 fn max_min_shares(claims: &[Claim]) -> Vec<f64> {
     let mut order: Vec<usize> = (0..claims.len()).collect();
     order.sort_by(|a, b| (claims[*a].demand / claims[*a].weight).total_cmp(&(claims[*b].demand / claims[*b].weight)));

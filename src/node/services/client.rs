@@ -194,9 +194,9 @@ impl ClientService for ClientApi {
             return leader.kill_query(id, FORWARD_TIMEOUT).await;
         }
         // Cancelling a query that has ended would free a result that its client may still be reading.
-        match self.monitor.describe_query(id)?.summary.state {
-            state if state.has_ended() => Ok(state),
-            _ => self.queries.cancel_with_message(self.monitor.find_query(id)?, "cancelled by an operator"),
+        match self.monitor.find_query(id)? {
+            record if record.state.has_ended() => Ok(record.state),
+            record => self.queries.cancel_with_message(record.id, "cancelled by an operator"),
         }
     }
 

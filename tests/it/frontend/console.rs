@@ -55,6 +55,8 @@ async fn run_and_describe(cluster: &Cluster, parameters: &str) -> (usize, QueryD
 async fn every_node_reports_queries_and_failures_as_the_leader_sees_them() {
     let mut cluster = Cluster::start(Setup::default()).await;
     let address = cluster.node("F").address().to_owned();
+    // This statement is the first request that makes the Leader connect to the members.
+    assert_eq!(csv(&address, "SELECT count(uptime_ms) FROM system.nodes").await, ["6"]);
     let (rows, detail) = run_and_describe(&cluster, "parameter=OZONE&as=pink").await;
     assert_eq!((detail.summary.statement.as_str(), detail.summary.rows), ("range parameter=OZONE", rows as u64));
     assert_eq!(detail.chunks.iter().map(|chunk| chunk.rows).sum::<u64>(), rows as u64);
@@ -79,6 +81,11 @@ async fn every_node_reports_queries_and_failures_as_the_leader_sees_them() {
     assert!(plan.iter().any(|operator| operator.operator == "SortExec") && leaf.depth > 0, "{plan:?}");
     assert!(leaf.operator == "OverlayScanExec" && leaf.details.len() < 300 && leaf.details.ends_with('…'), "{leaf:?}");
 
+    wait_until("the cached snapshot has expired", async || {
+        let snapshot: ClusterSnapshot = get_json(&address, "/api/v1/snapshot").await;
+        (snapshot.queries.len() == 3).then_some(()).ok_or(format!("{snapshot:?}"))
+    })
+    .await;
     let snapshot: ClusterSnapshot = get_json(&address, "/api/v1/snapshot").await;
     assert_eq!((snapshot.served_by.as_str(), snapshot.reported_by.as_str()), ("F", "A"));
     assert_eq!((&snapshot.queries[1].id, snapshot.queries[1].team.as_str()), (&detail.summary.id, "pink"));
