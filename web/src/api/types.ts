@@ -1,0 +1,175 @@
+// The JSON types of the HTTP API, as far as the console uses them. docs/analyse/http.md is the reference.
+
+export interface ClusterSnapshot {
+  time_ms: number;
+  served_by: string;
+  /** The Leader, unless it is unreachable. In that case `queries` and `teams` are empty. */
+  reported_by: string;
+  leader: string;
+  lessons: boolean;
+  strategies: Strategies;
+  nodes: NodeSnapshot[];
+  links: LinkSnapshot[];
+  teams: TeamSnapshot[];
+  tables: TableSnapshot[];
+  /** The newest active queries and the last ones that ended. */
+  queries: QuerySummary[];
+}
+
+export type StrategyKind = "forwarding" | "chunking" | "fairness";
+export type Strategies = Record<StrategyKind, string>;
+export type StrategyChoices = Record<StrategyKind, { name: string; help: string }[]>;
+
+export interface NodeSnapshot {
+  id: string;
+  /** The configured role. `ClusterSnapshot.leader` names the acting Leader. */
+  role: "leader" | "team_leader" | "worker";
+  team: string;
+  address: string;
+  state: "waiting" | "loading" | "ready" | "draining" | "unreachable" | "dead";
+  liveness: "joining" | "alive" | "suspect" | "down" | "left";
+  liveness_reason: string;
+  partitions: number;
+  rows: number;
+  cores: number;
+  paused: boolean;
+  delay_ms: number;
+  metrics: NodeMetrics | null;
+}
+
+export interface NodeMetrics {
+  active: number;
+  queued: number;
+  average_ms: number;
+  cpu_ms: number | null;
+  memory_bytes: number | null;
+  data_bytes: number;
+  rows_per_s: number;
+  bytes_per_s: number;
+  uptime_ms: number;
+}
+
+export interface LinkSnapshot {
+  a: string;
+  b: string;
+  state: "up" | "down" | "cut";
+  adopted: boolean;
+  round_trip_ms: number | null;
+}
+
+export interface TeamSnapshot {
+  team: string;
+  weight: number;
+  running: number;
+  queued: number;
+  admitted: number;
+  rejected: number;
+  /** Fractions of the CPU time of the last 3 s, or null while nothing runs. */
+  share_received: number | null;
+  share_due: number | null;
+  latency_p50_ms: number | null;
+  latency_p99_ms: number | null;
+}
+
+export interface TableSnapshot {
+  name: string;
+  rows: number;
+  partitions: number;
+  replicas: number;
+  /** Numbers of partitions. */
+  missing: number;
+  repairing: number;
+}
+
+export interface QuerySummary {
+  id: string;
+  state: "accepted" | "running" | "ready" | "partial" | "cancelled" | "expired" | "failed";
+  team: string;
+  statement: string;
+  submitted_ms: number;
+  queued_ms: number;
+  elapsed_ms: number;
+  rows: number;
+  rows_scanned: number;
+  cached: boolean;
+  /** One path from the Leader for each node that scans. */
+  routes: string[][];
+  error: string | null;
+}
+
+export interface QueryDetail extends QuerySummary {
+  planning_ms: number | null;
+  scans: Scan[];
+  chunk_count: number;
+  chunks: { index: number; rows: number; bytes: number; sent_ms: number }[];
+  coverage: Coverage | null;
+  /** The operators in pre-order. */
+  plan: { depth: number; operator: string; details: string }[];
+}
+
+/** Times are measured on the Leader, from the submission of the query. */
+export interface Scan {
+  node: string;
+  route: string[];
+  start_ms: number;
+  end_ms: number;
+  cpu_ms: number;
+  rows_scanned: number;
+  bytes_sent: number;
+}
+
+export interface Coverage {
+  partitions: number;
+  answered: number;
+  pruned: number;
+  not_needed: number;
+  missing: number;
+  gaps: { date: string; node: string | null; message: string }[];
+}
+
+export interface Column {
+  name: string;
+  type: string;
+  role: "time" | "tag" | "field";
+}
+
+export interface TableDescription {
+  name: string;
+  time: string | null;
+  key: string[];
+  granularity: string | null;
+  columns: Column[];
+}
+
+export interface PartitionStatus {
+  table: string;
+  date: string;
+  partition: string;
+  rows: number;
+  holders: string[];
+  placed: string[];
+  on_disk: string[];
+  quarantined: string[];
+  last_holders: string[];
+}
+
+export interface UploadReport extends Omit<TableDescription, "name"> {
+  table: string;
+  formats: string[];
+  columns: (Column & { is_added: boolean })[];
+  rows_accepted: number;
+  rows_rejected: number;
+  notes: string[];
+}
+
+export interface LoadReport {
+  figures: { teams: Record<string, LoadFigures> };
+  failures: [message: string, count: number][];
+}
+
+export interface LoadFigures {
+  total: number;
+  ok: number;
+  p50_ms: number;
+  p99_ms: number;
+}

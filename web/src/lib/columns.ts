@@ -1,0 +1,133 @@
+// Presents the columns of an Arrow result as exact text for the grid and as numbers for charts.
+
+import { Type, type Column, type DataType, type Field } from "@uwdata/flechette";
+import { DAY_MS, offsetLabel, wallClock } from "./time";
+
+export interface ResultColumn {
+  name: string;
+  kind: "number" | "time" | "text";
+  /** Returns null for NULL. */
+  text(row: number): string | null;
+  /** Returns NaN for NULL. A time is in milliseconds, on the wall clock of the session time zone. */
+  number(row: number): number;
+}
+
+export function resultColumn({ name, type }: Field, values: Column<unknown>): ResultColumn {
+  const { kind, text, number = () => NaN } = converter(type);
+  const reader =
+    <T>(convert: (value: unknown) => T, absent: T) =>
+    (row: number) => {
+      const value = values.at(row);
+      return value == null ? absent : convert(value);
+    };
+  return { name, kind, text: reader<string | null>(text, null), number: reader(number, NaN) };
+}
+
+/** The type of a value depends on its Arrow type, which TypeScript cannot follow. */
+interface Converter {
+  kind: ResultColumn["kind"];
+  text: (value: any) => string;
+  number?: (value: any) => number;
+}
+
+function converter(type: DataType): Converter {
+  switch (type.typeId) {
+    case Type.Dictionary:
+      return converter(type.dictionary);
+    case Type.Int:
+      return { kind: "number", text: String, number: Number };
+    case Type.Float:
+      return { kind: "number", text: type.precision === 2 ? String : singlePrecision, number: Number };
+    case Type.Decimal:
+      return {
+        kind: "number",
+        text: (value) => decimal(BigInt(value), type.scale),
+        number: (value) => Number(value) / 10 ** type.scale,
+      };
+    case Type.Date:
+      return { kind: "time", text: (ms) => isoText(ms).split(" ")[0]!, number: Number };
+    case Type.Timestamp:
+      return timestamp(type.unit, type.timezone);
+    case Type.Time:
+    case Type.Duration:
+      return { kind: "text", text: (value) => clock(nanoseconds(value, type.unit)) };
+    case Type.Interval:
+      return { kind: "text", text: interval };
+    case Type.List:
+    case Type.LargeList: {
+      const { text } = converter(type.children[0].type);
+      return {
+        kind: "text",
+        text: (list) => `[${Array.from(list, (x) => (x == null ? "NULL" : text(x))).join(", ")}]`,
+      };
+    }
+    default:
+      return { kind: "text", text: other };
+  }
+}
+
+const SECOND_NS = 1_000_000_000n;
+
+function timestamp(unit: number, zone: string | null): Converter {
+  const split = (value: bigint) => {
+    const ns = nanoseconds(value, unit);
+    const rest = ((ns % SECOND_NS) + SECOND_NS) % SECOND_NS;
+    const ms = Number((ns - rest) / 1_000_000n);
+    return { ms, rest, local: zone ? wallClock(ms, zone) : ms };
+  };
+  return {
+    kind: "time",
+    text(value) {
+      const { ms, rest, local } = split(value);
+      return isoText(local) + fraction(rest) + (zone ? offsetLabel(local - ms) : "");
+    },
+    number(value) {
+      const { rest, local } = split(value);
+      return local + Number(rest) / 1e6;
+    },
+  };
+}
+
+/** Arrow numbers its time units from seconds (0) to nanoseconds (3). */
+function nanoseconds(value: bigint | number, unit: number): bigint {
+  return BigInt(value) * 1000n ** BigInt(3 - unit);
+}
+
+function isoText(ms: number): string {
+  return new Date(ms).toJSON()?.slice(0, -5).replace("T", " ") ?? `${ms / DAY_MS} days from 1970`;
+}
+
+function fraction(ns: bigint): string {
+  return ns === 0n ? "" : `.${String(ns).padStart(9, "0").replace(/0+$/, "")}`;
+}
+
+function clock(ns: bigint): string {
+  if (ns < 0n) return `-${clock(-ns)}`;
+  const seconds = ns / SECOND_NS;
+  const parts = [seconds / 3600n, (seconds / 60n) % 60n, seconds % 60n];
+  return parts.map((part) => String(part).padStart(2, "0")).join(":") + fraction(ns % SECOND_NS);
+}
+
+function interval([months = 0, days = 0, ns = 0]: Float64Array): string {
+  const parts = [months && `${months} mons`, days && `${days} days`, ns && clock(BigInt(ns))];
+  return parts.filter(Boolean).join(" ") || clock(0n);
+}
+
+function decimal(unscaled: bigint, scale: number): string {
+  if (unscaled < 0n) return `-${decimal(-unscaled, scale)}`;
+  if (scale <= 0) return String(unscaled * 10n ** BigInt(-scale));
+  const digits = String(unscaled).padStart(scale + 1, "0");
+  return `${digits.slice(0, -scale)}.${digits.slice(-scale)}`;
+}
+
+/** Returns the shortest text that identifies a 32-bit float. */
+function singlePrecision(value: number): string {
+  const candidates = [6, 7, 8, 9].map((digits) => Number(value.toPrecision(digits)));
+  return String(candidates.find((candidate) => Math.fround(candidate) === value) ?? value);
+}
+
+function other(value: unknown): string {
+  if (value instanceof Uint8Array) return Array.from(value, (byte) => byte.toString(16).padStart(2, "0")).join("");
+  if (typeof value !== "object") return String(value);
+  return JSON.stringify(value, (_, part) => (typeof part === "bigint" ? String(part) : part));
+}

@@ -1,0 +1,29 @@
+// Keeps the current page and its parameters in the URL fragment, as in `#/sql?q=SELECT+1`.
+
+import { signal } from "@preact/signals";
+
+type Params = Record<string, string | undefined>;
+
+export const route = signal(parse());
+addEventListener("hashchange", () => (route.value = parse()));
+
+export function href(page: string, params: Params = {}): string {
+  const entries = Object.entries(params).filter((entry): entry is [string, string] => entry[1] !== undefined);
+  return `#/${page}${entries.length > 0 ? `?${new URLSearchParams(entries)}` : ""}`;
+}
+
+/** Changes parameters of the current page. An undefined value removes the parameter. */
+export function setParams(params: Params) {
+  replaceHash(href(route.value.page, { ...route.value.params, ...params }));
+}
+
+/** Navigates without adding to the browser's history. */
+export function replaceHash(hash: string) {
+  history.replaceState(null, "", hash);
+  route.value = parse();
+}
+
+function parse(): { page: string; params: Params } {
+  const [, page, query] = /^#\/([^?]*)\??(.*)$/.exec(location.hash) ?? [];
+  return { page: page || "cluster", params: Object.fromEntries(new URLSearchParams(query)) };
+}

@@ -1,0 +1,57 @@
+// Names the states of nodes, links, tables and queries, so that every page describes them in the same words.
+
+import type { ClusterSnapshot, LinkSnapshot, NodeSnapshot, QuerySummary, TableSnapshot } from "../api/types";
+import { capitalize } from "./format";
+
+export type Tone = "good" | "warn" | "bad" | "info" | "idle";
+
+export interface Status {
+  tone: Tone;
+  label: string;
+}
+
+/** Returns what the cluster believes about a node, which lags behind an injected fault. */
+export function nodeStatus(node: NodeSnapshot): Status {
+  if (node.liveness === "left") return { tone: "idle", label: "Gone" };
+  if (node.liveness === "down" || node.state === "dead") return { tone: "bad", label: "Down" };
+  if (node.liveness === "suspect") return { tone: "warn", label: "Suspect" };
+  if (node.state === "ready") return { tone: "good", label: "Ready" };
+  return { tone: node.state === "unreachable" ? "warn" : "info", label: capitalize(node.state) };
+}
+
+export function nodeRole(node: NodeSnapshot, cluster: ClusterSnapshot): string {
+  if (node.id === cluster.leader) return node.role === "leader" ? "Leader" : "Acting Leader";
+  return { leader: "Former Leader", team_leader: "Team leader", worker: "Worker" }[node.role];
+}
+
+export function linkName(link: LinkSnapshot): string {
+  return `${link.a}–${link.b}`;
+}
+
+export function linkStatus(link: LinkSnapshot): Status {
+  return { tone: link.state === "up" ? "good" : "bad", label: capitalize(link.state) };
+}
+
+export function replicationStatus({ missing, repairing }: Pick<TableSnapshot, "missing" | "repairing">): Status {
+  if (missing > 0) return { tone: "bad", label: `${missing} missing` };
+  if (repairing > 0) return { tone: "warn", label: `${repairing} in repair` };
+  return { tone: "good", label: "Available" };
+}
+
+export function isActive(query: QuerySummary): boolean {
+  return query.state === "accepted" || query.state === "running";
+}
+
+const QUERY_STATUSES: Record<QuerySummary["state"], Status> = {
+  accepted: { tone: "idle", label: "Queued" },
+  running: { tone: "info", label: "Running" },
+  ready: { tone: "good", label: "Finished" },
+  partial: { tone: "warn", label: "Partial" },
+  cancelled: { tone: "warn", label: "Cancelled" },
+  expired: { tone: "bad", label: "Expired" },
+  failed: { tone: "bad", label: "Failed" },
+};
+
+export function queryStatus(query: QuerySummary): Status {
+  return QUERY_STATUSES[query.state];
+}

@@ -1,0 +1,51 @@
+// Converts instants to the wall clock of a time zone. A wall-clock time is a number that is formatted as if it were UTC.
+
+export const DAY_MS = 86_400_000;
+/** Offsets change only at multiples of a quarter of an hour. */
+const OFFSET_PERIOD_MS = 900_000;
+const OFFSETS_MAX = 100_000;
+
+/** Looking up an offset takes microseconds, which adds up in a chart. */
+let cache: { zone: string; format: Intl.DateTimeFormat; offsets: Map<number, number> } | undefined;
+
+export function wallClock(ms: number, zone: string): number {
+  if (zone === "UTC") return ms;
+  if (cache?.zone !== zone || cache.offsets.size > OFFSETS_MAX) {
+    const format = new Intl.DateTimeFormat("en-US", { timeZone: zone, timeZoneName: "longOffset" });
+    cache = { zone, format, offsets: new Map() };
+  }
+  const period = Math.floor(ms / OFFSET_PERIOD_MS);
+  let offset = cache.offsets.get(period);
+  if (offset === undefined) {
+    const [, sign, hours = 0, minutes = 0, seconds = 0] =
+      /GMT([+-])(\d+):(\d+)(?::(\d+))?/.exec(cache.format.format(ms)) ?? [];
+    offset = (sign === "-" ? -1000 : 1000) * (Number(hours) * 3600 + Number(minutes) * 60 + Number(seconds));
+    cache.offsets.set(period, offset);
+  }
+  return ms + offset;
+}
+
+/** Formats an offset from UTC as in RFC 3339. */
+export function offsetLabel(offsetMs: number): string {
+  if (offsetMs === 0) return "Z";
+  return (offsetMs < 0 ? "-" : "+") + new Date(Math.abs(offsetMs)).toISOString().slice(11, 16);
+}
+
+/** Formats a wall-clock time as `2020-09-10 07:00`. */
+export function dateTime(wallMs: number): string {
+  return new Date(wallMs).toISOString().slice(0, 16).replace("T", " ");
+}
+
+/** Formats an instant as `07:00:00` in the browser's time zone. */
+export function timeOfDay(ms: number): string {
+  return new Date(ms).toTimeString().slice(0, 8);
+}
+
+export function isTimeZone(name: string): boolean {
+  try {
+    new Intl.DateTimeFormat("en-US", { timeZone: name });
+    return true;
+  } catch {
+    return false;
+  }
+}

@@ -1,0 +1,69 @@
+// The time slider and its playback. The curve behind the slider is the mean over all sites.
+
+import { Pause, Play } from "lucide-preact";
+import { useEffect, useMemo, useState } from "preact/hooks";
+import { Button, Select } from "../../ui/controls";
+import type { Point } from "./data";
+
+const SPEEDS = ["2", "6", "20"].map((speed) => [speed, `${speed} steps/s`] as const);
+const CURVE_POINTS_MAX = 600;
+
+interface PlayerProps {
+  steps: Point[];
+  step: number;
+  label: string;
+  /** Playback waits until the current step is on the screen. */
+  isReady: boolean;
+  onStep: (step: number) => void;
+}
+
+export function Player({ steps, step, label, isReady, onStep }: PlayerProps) {
+  const [isPlaying, setPlaying] = useState(false);
+  const [speed, setSpeed] = useState("6");
+  const curve = useMemo(() => curvePath(steps), [steps]);
+  useEffect(() => {
+    if (!isPlaying || !isReady) return;
+    const period_ms = 1000 / Number(speed);
+    // Aiming at the next multiple of the period keeps the pace regardless of the time that drawing takes.
+    const timer = setTimeout(() => onStep((step + 1) % steps.length), period_ms - (performance.now() % period_ms));
+    return () => clearTimeout(timer);
+  }, [isPlaying, isReady, speed, step]);
+
+  return (
+    <div class="player">
+      <Button
+        icon={isPlaying ? Pause : Play}
+        label={isPlaying ? "Pause" : "Play"}
+        kind="primary"
+        disabled={steps.length < 2}
+        onClick={() => setPlaying(!isPlaying)}
+      />
+      <time>{label}</time>
+      <div class="slider">
+        <svg viewBox="0 0 1 1" preserveAspectRatio="none" aria-hidden="true">
+          <path d={curve} />
+        </svg>
+        <input
+          type="range"
+          aria-label="Time"
+          aria-valuetext={label}
+          min={0}
+          max={steps.length - 1}
+          value={step}
+          onInput={(event) => onStep(event.currentTarget.valueAsNumber)}
+        />
+      </div>
+      <Select label="Speed" isLabelHidden value={speed} options={SPEEDS} onChange={setSpeed} />
+    </div>
+  );
+}
+
+function curvePath(steps: Point[]): string {
+  const stride = Math.ceil(steps.length / CURVE_POINTS_MAX);
+  const values = steps.filter(({ value }, index) => index % stride === 0 && isFinite(value)).map(({ value }) => value);
+  const [least, most] = [Math.min(0, ...values), Math.max(...values)];
+  const points = values.map(
+    (value, index) => `${index / Math.max(values.length - 1, 1)},${1 - (value - least) / (most - least || 1)}`,
+  );
+  return `M0,1 ${points.join(" ")} 1,1Z`;
+}

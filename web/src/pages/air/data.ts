@@ -1,0 +1,172 @@
+// The queries of the Air page. A site is a pair of coordinates, and a reading is the mean of its rows in one step.
+
+import { runQuery } from "../../api/query";
+import { identifier, literal } from "../../lib/sql";
+import { aqiPollutant, type Source } from "./source";
+
+export const SITES_MAX = 10_000;
+export const STEPS_MAX = 20_000;
+const PARAMETERS_MAX = 200;
+
+export interface Parameter {
+  name: string;
+  unit: string;
+}
+
+/** Everything that determines which readings are shown. */
+export interface Selection {
+  source: Source;
+  /** The value of the parameter column, or the name of the value column if there is none. */
+  parameter: Parameter;
+  zone: string;
+}
+
+export interface Site {
+  latitude: number;
+  longitude: number;
+  name: string;
+  least: number;
+  most: number;
+}
+
+/** Either number is NaN if it is unknown. */
+export interface Reading {
+  value: number;
+  aqi: number;
+}
+
+/** `key` is a time in milliseconds or an hour of the day. */
+export interface Point extends Reading {
+  key: number;
+}
+
+export interface Overview {
+  sites: Site[];
+  /** The steps that have data, in order, with their means over all sites. */
+  steps: (Point & { rows: number })[];
+}
+
+/** The readings of all sites in one step. */
+export interface Frame {
+  value: Float64Array;
+  aqi: Float64Array;
+}
+
+export async function loadParameters(source: Source, signal: AbortSignal): Promise<Parameter[]> {
+  if (!source.parameter && !source.unit) return [{ name: source.value, unit: "" }];
+  const name = source.parameter ? `${identifier(source.parameter)}::text` : literal(source.value);
+  const unit = source.unit ? `min(${identifier(source.unit)}::text)` : "''";
+  const sql = `SELECT ${name}, ${unit} FROM ${identifier(source.table)} WHERE ${name} IS NOT NULL
+    ${source.parameter && "GROUP BY 1 ORDER BY 1"} LIMIT ${PARAMETERS_MAX}`;
+  return select(sql, "UTC", signal, (row) => ({ name: row.text(0), unit: row.text(1) }));
+}
+
+export async function loadOverview(selection: Selection, signal: AbortSignal): Promise<Overview> {
+  const { source, zone } = selection;
+  const { position, value, step, reading, from } = clauses(selection);
+  const name = source.name ? `min(${identifier(source.name)})::text` : "''";
+  const [sites, steps] = await Promise.all([
+    select(
+      `SELECT ${position}, ${name}, min(${value}), max(${value}) ${from} GROUP BY 1, 2 ORDER BY 1, 2 LIMIT ${SITES_MAX}`,
+      zone,
+      signal,
+      (row) => {
+        const [latitude, longitude] = [row.number(0), row.number(1)];
+        const name = row.text(2).trim() || `${latitude}, ${longitude}`;
+        return { latitude, longitude, name, least: row.number(3), most: row.number(4) };
+      },
+    ),
+    select(
+      `SELECT ${step}, ${reading}, count(*) ${from} GROUP BY 1 ORDER BY 1 DESC LIMIT ${STEPS_MAX}`,
+      zone,
+      signal,
+      (row) => ({ ...point(row, 1000), rows: row.number(3) }),
+    ),
+  ]);
+  return { sites, steps: steps.reverse() };
+}
+
+/** Loads the frames of the steps from `start` up to, but excluding, `end`. */
+export async function loadFrames(
+  selection: Selection,
+  { sites, steps }: Overview,
+  [start, end]: [number, number],
+  signal: AbortSignal,
+): Promise<Frame[]> {
+  const { time, position, step, reading, from } = clauses(selection);
+  const bound = (operator: string, index: number) =>
+    steps[index] ? `AND ${time} ${operator} to_timestamp(${steps[index].key / 1000})` : "";
+  const unknown = () => new Float64Array(sites.length).fill(NaN);
+  const frames = new Map(steps.slice(start, end).map(({ key }) => [key, { value: unknown(), aqi: unknown() }]));
+  const siteIndexes = new Map<number, Map<number, number>>(sites.map((site) => [site.latitude, new Map()]));
+  sites.forEach((site, index) => siteIndexes.get(site.latitude)!.set(site.longitude, index));
+
+  const sql = `SELECT ${step}, ${position}, ${reading} ${from} ${bound(">=", start)} ${bound("<", end)} GROUP BY 1, 2, 3`;
+  await select(sql, selection.zone, signal, (row) => {
+    const frame = frames.get(row.number(0) * 1000);
+    const site = siteIndexes.get(row.number(1))?.get(row.number(2));
+    if (!frame || site === undefined) return;
+    frame.value[site] = row.number(3);
+    frame.aqi[site] = row.number(4);
+  });
+  return [...frames.values()];
+}
+
+/** Loads the means of one site by step, by local day (keyed by its wall-clock time), and by local hour of the day. */
+export async function loadSite(selection: Selection, site: Site, signal: AbortSignal) {
+  const { time, position, step, reading, from } = clauses(selection);
+  const [latitude, longitude] = position;
+  const where = `AND ${latitude} = ${site.latitude} AND ${longitude} = ${site.longitude}`;
+  const meansBy = async (key: string, factor: number) => {
+    const sql = `SELECT ${key}, ${reading} ${from} ${where} GROUP BY 1 ORDER BY 1 DESC LIMIT ${STEPS_MAX}`;
+    return (await select(sql, selection.zone, signal, (row) => point(row, factor))).reverse();
+  };
+  const [series, days, hours] = await Promise.all([
+    meansBy(step, 1000),
+    meansBy(`${time}::date`, 1),
+    meansBy(`extract(hour FROM ${time}::timestamptz)`, 1),
+  ]);
+  return { series, days, hours };
+}
+
+function clauses({ source, parameter }: Selection) {
+  const float = (name: string) => `${identifier(name)}::float8`;
+  const [time, value] = [identifier(source.time), float(source.value)];
+  const position = [float(source.latitude), float(source.longitude)] as const;
+  const pollutant = aqiPollutant(parameter.name, parameter.unit);
+  const computed = pollutant ? `aqi(${literal(pollutant)}, avg(${value}), '2024')` : "NULL::float8";
+  const conditions = [
+    `${position[0]} BETWEEN -90 AND 90`,
+    `${position[1]} BETWEEN -180 AND 180`,
+    `${time} IS NOT NULL`,
+    `${value} IS NOT NULL`,
+    ...(source.parameter ? [`${identifier(source.parameter)}::text = ${literal(parameter.name)}`] : []),
+  ];
+  return {
+    time,
+    value,
+    position,
+    step: `extract(epoch FROM date_trunc('${source.step}', ${time}::timestamptz))`,
+    reading: `avg(${value}), ${source.aqi ? `avg(${float(source.aqi)})` : computed}`,
+    from: `FROM ${identifier(source.table)} WHERE ${conditions.join(" AND ")}`,
+  };
+}
+
+/** The current row of a result. */
+interface Row {
+  text(column: number): string;
+  number(column: number): number;
+}
+
+function point(row: Row, keyFactor: number): Point {
+  return { key: row.number(0) * keyFactor, value: row.number(1), aqi: row.number(2) };
+}
+
+async function select<T>(sql: string, zone: string, signal: AbortSignal, convert: (row: Row) => T): Promise<T[]> {
+  const { rows, columns } = await runQuery(sql, { zone, signal });
+  let index = 0;
+  const row: Row = { text: (at) => columns[at]!.text(index) ?? "", number: (at) => columns[at]!.number(index) };
+  const converted: T[] = [];
+  for (; index < rows; index++) converted.push(convert(row));
+  return converted;
+}

@@ -1,0 +1,168 @@
+// The Cluster page: the overlay graph, with recent queries and events or the details of a selection.
+
+import { Activity, Send } from "lucide-preact";
+import { useEffect, useRef, useState } from "preact/hooks";
+import { snapshot } from "../../api/cluster";
+import { events, queries } from "../../api/history";
+import { request } from "../../api/http";
+import type { ClusterSnapshot } from "../../api/types";
+import { count, duration, sum } from "../../lib/format";
+import { href, route, setParams } from "../../lib/router";
+import { fullScan } from "../../lib/sql";
+import { linkName, nodeStatus, queryStatus, replicationStatus } from "../../lib/status";
+import { timeOfDay } from "../../lib/time";
+import { Badge, Card, Empty, Figures, Routes, Scroll, ToneIcon } from "../../ui/content";
+import { Button } from "../../ui/controls";
+import { report } from "../../ui/toast";
+import "./cluster.css";
+import { HealButton } from "./faults";
+import { Graph } from "./Graph";
+import { LinkPanel, NodePanel } from "./panels";
+
+const RECENT_QUERIES_MAX = 8;
+
+export function ClusterPage() {
+  const cluster = snapshot.value!;
+  const selected = route.value.params.select;
+  const node = cluster.nodes.find((node) => node.id === selected);
+  const link = cluster.links.find((link) => linkName(link) === selected);
+  const [pointedId, setPointedId] = useState<string>();
+  const traced =
+    queries.value.find((query) => query.id === pointedId) ?? queries.value.find((query) => query.routes.length > 0);
+
+  // On a phone, the details are below the graph.
+  const side = useRef<HTMLDivElement>(null);
+  useEffect(() => {
+    if (selected) side.current!.querySelector(".card > header")?.scrollIntoView({ block: "center" });
+  }, [selected]);
+
+  const actions = (
+    <>
+      <SendButton cluster={cluster} />
+      {cluster.lessons && <HealButton />}
+    </>
+  );
+  return (
+    <div class="page cluster-page">
+      <div class="stack">
+        <Summary cluster={cluster} />
+        <Card title="Overlay graph" note="Select a node or a link" actions={actions} class="grow">
+          <Graph
+            cluster={cluster}
+            selected={selected}
+            traced={traced}
+            onSelect={(name) => setParams({ select: name === selected ? undefined : name })}
+          />
+          <footer class="graph-legend note">
+            <span class="up">Link and round trip</span>
+            <span class="down">Down or cut</span>
+            <span class="adopted">Adopted</span>
+            <span class="traced">Route of the {traced && traced.id === pointedId ? "selected" : "latest"} query</span>
+          </footer>
+        </Card>
+      </div>
+      <div ref={side} class="stack">
+        {node ? (
+          <NodePanel key={node.id} node={node} cluster={cluster} />
+        ) : (
+          <>
+            {link ? <LinkPanel link={link} /> : <RecentQueries onPoint={setPointedId} />}
+            <Events />
+          </>
+        )}
+      </div>
+    </div>
+  );
+}
+
+function Summary({ cluster }: { cluster: ClusterSnapshot }) {
+  const { nodes, tables, teams } = cluster;
+  const ready = nodes.filter((node) => nodeStatus(node).tone === "good");
+  const replication = replicationStatus({
+    missing: sum(tables, (table) => table.missing),
+    repairing: sum(tables, (table) => table.repairing),
+  });
+  const total = <K extends string>(items: Record<K, number>[], field: K) => sum(items, (item) => item[field]);
+  return (
+    <section class="card summary" aria-label="Summary">
+      <Figures
+        items={{
+          Nodes: `${ready.length} of ${nodes.length} ready`,
+          Data: count(total(tables, "rows"), "row"),
+          Partitions: (
+            <>
+              {count(total(tables, "partitions"), "partition")} {tables.length > 0 && <Badge {...replication} />}
+            </>
+          ),
+          Queries: `${total(teams, "running")} running, ${total(teams, "queued")} queued`,
+        }}
+      />
+    </section>
+  );
+}
+
+function SendButton({ cluster }: { cluster: ClusterSnapshot }) {
+  const table = cluster.tables.toSorted((a, b) => b.partitions - a.partitions)[0]?.name;
+  async function send() {
+    const params = { format: "json", client: "console" };
+    const response = await request("POST", "query", { params, body: fullScan(table!) });
+    const [row]: Record<string, number>[] = await response.json();
+    return `Counted ${count(Object.values(row!)[0]!, "row")} in ${table}.`;
+  }
+  return (
+    <Button icon={Send} disabled={!table} onClick={() => report(send)}>
+      Send a query
+    </Button>
+  );
+}
+
+function RecentQueries({ onPoint }: { onPoint: (id: string | undefined) => void }) {
+  const recent = queries.value.slice(0, RECENT_QUERIES_MAX);
+  return (
+    <Card title="Recent queries" class="grow recent">
+      {recent.length === 0 ? (
+        <Empty icon={Activity} title="No queries yet">
+          Queries from every client appear here, and travel along their routes in the graph.
+        </Empty>
+      ) : (
+        <ul class="list scroll" onMouseLeave={() => onPoint(undefined)} onFocusOut={() => onPoint(undefined)}>
+          {recent.map((query) => (
+            <li key={query.id} onMouseEnter={() => onPoint(query.id)} onFocusIn={() => onPoint(query.id)}>
+              <a href={href("queries", { id: query.id })}>
+                <span class="recent-query">
+                  <ToneIcon tone={queryStatus(query).tone} />
+                  <span class="visually-hidden">{queryStatus(query).label}</span>
+                  <code class="truncate">{query.statement}</code>
+                  <span class="note">{duration(query.elapsed_ms)}</span>
+                </span>
+                {query.routes.length > 0 && <Routes routes={query.routes} />}
+              </a>
+            </li>
+          ))}
+        </ul>
+      )}
+    </Card>
+  );
+}
+
+function Events() {
+  return (
+    <Card title="Events" note="since the console opened" class="grow">
+      {events.value.length === 0 ? (
+        <p class="empty">Nothing has changed. Failures, repairs and new Leaders appear here.</p>
+      ) : (
+        <Scroll label="List of events">
+          <ol class="events">
+            {events.value.map(({ time_ms, tone, text }) => (
+              <li key={`${time_ms} ${text}`}>
+                <time class="note">{timeOfDay(time_ms)}</time>
+                <ToneIcon tone={tone} />
+                {text}
+              </li>
+            ))}
+          </ol>
+        </Scroll>
+      )}
+    </Card>
+  );
+}

@@ -1,0 +1,175 @@
+// Draws the nodes and links of the cluster, and animates queries along their routes.
+
+import { Crown, Pause, Scissors, Snail, X } from "lucide-preact";
+import { useEffect, useRef, useState } from "preact/hooks";
+import type { ClusterSnapshot, LinkSnapshot, NodeSnapshot, QuerySummary } from "../../api/types";
+import { duration } from "../../lib/format";
+import { useSize } from "../../lib/hooks";
+import { isActive, linkName, nodeRole, nodeStatus } from "../../lib/status";
+import { Badge, colorOf, Team } from "../../ui/content";
+import { layOut, type Layout, type Point } from "./layout";
+
+/** Longer than the animation in cluster.css and its delay. */
+const PACKET_LIFETIME_MS = 2400;
+const PACKETS_PER_SNAPSHOT_MAX = 9;
+
+interface GraphProps {
+  cluster: ClusterSnapshot;
+  /** The id of a node or the name of a link. */
+  selected: string | undefined;
+  /** The query whose routes are highlighted. */
+  traced: QuerySummary | undefined;
+  onSelect: (name: string) => void;
+}
+
+export function Graph({ cluster, selected, traced, onSelect }: GraphProps) {
+  const [frame, size] = useSize<HTMLDivElement>();
+  const packets = usePackets(cluster);
+  const layout = layOut(cluster.nodes, cluster.links, size);
+  const isDrawn = (route: string[]) => route.length > 1 && route.every((id) => layout.centers.has(id));
+  const links = cluster.links.filter((link) => isDrawn([link.a, link.b]));
+  const isSelected = (link: LinkSnapshot) => [linkName(link), link.a, link.b].includes(selected ?? "");
+  const hasLabel = (link: LinkSnapshot) =>
+    layout.box.name !== "compact" || link.state !== "up" || linkName(link) === selected;
+
+  return (
+    <div ref={frame} class={`graph ${layout.box.name}`}>
+      {size.width > 0 && (
+        <>
+          <svg aria-hidden="true">
+            <path
+              class="trace"
+              d={(traced?.routes ?? [])
+                .filter(isDrawn)
+                .map((route) => path(layout, route))
+                .join("")}
+            />
+            {links.map((link) => (
+              <path
+                key={linkName(link)}
+                class={`link ${link.state} ${link.adopted ? "adopted" : ""} ${isSelected(link) ? "selected" : ""}`}
+                d={path(layout, [link.a, link.b])}
+              />
+            ))}
+          </svg>
+          {packets
+            .filter((packet) => isDrawn(packet.route))
+            .map(({ key, route, team, delay_ms }) => (
+              <span
+                key={key}
+                class="packet"
+                style={{
+                  offsetPath: `path("${path(layout, route)}")`,
+                  animationDelay: `${delay_ms}ms`,
+                  "--team": `var(--${team === "none" ? "accent" : colorOf(team)})`,
+                }}
+              />
+            ))}
+          {cluster.nodes.map((node) => (
+            <NodeBox key={node.id} {...{ node, cluster, layout, onSelect }} isSelected={node.id === selected} />
+          ))}
+          {links.filter(hasLabel).map((link) => (
+            <LinkLabel key={linkName(link)} {...{ link, layout, onSelect }} isSelected={linkName(link) === selected} />
+          ))}
+        </>
+      )}
+    </div>
+  );
+}
+
+interface PartProps {
+  layout: Layout;
+  isSelected: boolean;
+  onSelect: (name: string) => void;
+}
+
+function NodeBox(props: PartProps & { node: NodeSnapshot; cluster: ClusterSnapshot }) {
+  const { node, cluster, layout, isSelected, onSelect } = props;
+  const status = nodeStatus(node);
+  const role = nodeRole(node, cluster);
+  const faults = [node.paused && "paused", node.delay_ms > 0 && `delayed by ${duration(node.delay_ms)}`];
+  const details = [role, `team ${node.team}`, node.address, status.label, ...faults].filter(Boolean).join(", ");
+  const { width, height } = layout.box;
+  return (
+    <button
+      class={`node ${status.tone}`}
+      style={{
+        ...position(layout.centers.get(node.id)!),
+        width: `${width}px`,
+        height: `${height}px`,
+        "--team": `var(--${colorOf(node.team)})`,
+      }}
+      title={`Node ${node.id}: ${details}`}
+      aria-label={`Node ${node.id}: ${details}`}
+      aria-pressed={isSelected}
+      onClick={() => onSelect(node.id)}
+    >
+      <span class="name">
+        <strong class="truncate">{node.id}</strong>
+        {node.id === cluster.leader && <Crown />}
+        {node.paused && <Pause class="tone warn" />}
+        {node.delay_ms > 0 && <Snail class="tone warn" />}
+      </span>
+      <Badge {...status} />
+      <span class="role truncate">
+        <Team name={node.team} />
+        <span>{role}</span>
+      </span>
+      <span class="address truncate">{node.address}</span>
+    </button>
+  );
+}
+
+function LinkLabel({ link, layout, isSelected, onSelect }: PartProps & { link: LinkSnapshot }) {
+  const state = link.state === "up" && link.round_trip_ms !== null ? duration(link.round_trip_ms) : link.state;
+  const text = link.adopted ? `adopted, ${state}` : state;
+  return (
+    <button
+      class={`link-label ${link.state}`}
+      style={position(layout.curve(link.a, link.b).middle)}
+      aria-label={`Link ${linkName(link)}: ${text}`}
+      aria-pressed={isSelected}
+      onClick={() => onSelect(linkName(link))}
+    >
+      {link.state === "cut" && <Scissors />}
+      {link.state === "down" && <X />}
+      {text}
+    </button>
+  );
+}
+
+function position({ x, y }: Point) {
+  return { left: `${x}px`, top: `${y}px` };
+}
+
+function path(layout: Layout, route: string[]): string {
+  const start = layout.centers.get(route[0]!)!;
+  const hops = route.slice(1).map((id, index) => layout.curve(route[index]!, id).commands);
+  return `M${start.x},${start.y}${hops.join("")}`;
+}
+
+interface Packet {
+  key: string;
+  route: string[];
+  team: string;
+  delay_ms: number;
+  created_ms: number;
+}
+
+/** Returns a packet for each route of the new and running queries. Under load, this is a sample. */
+function usePackets(cluster: ClusterSnapshot): Packet[] {
+  const [packets, setPackets] = useState<Packet[]>([]);
+  const previous = useRef(cluster);
+  useEffect(() => {
+    const ended = new Set(previous.current.queries.filter((query) => !isActive(query)).map((query) => query.id));
+    previous.current = cluster;
+    const created_ms = performance.now();
+    const added = cluster.queries
+      .filter((query) => !ended.has(query.id))
+      .flatMap(({ routes, team }, index) => routes.map((route) => ({ route, team, delay_ms: (index * 170) % 500 })))
+      .slice(0, PACKETS_PER_SNAPSHOT_MAX)
+      .map((packet, index) => ({ ...packet, key: `${created_ms} ${index}`, created_ms }));
+    setPackets((all) => [...all.filter((packet) => created_ms - packet.created_ms < PACKET_LIFETIME_MS), ...added]);
+  }, [cluster]);
+  return packets;
+}

@@ -1,0 +1,113 @@
+// Charts each team's share, queue length and latency over the last minute.
+
+import type { EChartsOption, LineSeriesOption } from "echarts";
+import { teamSamples, type TeamSample } from "../../api/history";
+import type { TeamSnapshot } from "../../api/types";
+import { count, duration, percent } from "../../lib/format";
+import { themeValue } from "../../lib/theme";
+import { timeOfDay } from "../../lib/time";
+import { Chart } from "../../ui/Chart";
+import { Card, colorOf } from "../../ui/content";
+
+const WINDOW_MS = 60_000;
+/** A longer interval between samples, as while the page was hidden, is drawn as a gap. */
+const SAMPLE_INTERVAL_MAX_MS = 3000;
+
+interface Measure {
+  title: string;
+  /** The first line is solid and the second is dashed. */
+  lines: { name: string; value: (team: TeamSnapshot) => number | null }[];
+  format: (value: number) => string;
+  axis: { max?: number; interval?: number; minInterval?: number };
+}
+
+const MEASURES: Measure[] = [
+  {
+    title: "Share of CPU time",
+    lines: [
+      { name: "received", value: (team) => team.share_received },
+      { name: "due", value: (team) => team.share_due },
+    ],
+    format: percent,
+    axis: { max: 1, interval: 0.25 },
+  },
+  {
+    title: "Queue length",
+    lines: [{ name: "queued", value: (team) => team.queued }],
+    format: (value) => count(value, "query", "queries"),
+    axis: { minInterval: 1 },
+  },
+  {
+    title: "Latency",
+    lines: [
+      { name: "p50", value: (team) => team.latency_p50_ms },
+      { name: "p99", value: (team) => team.latency_p99_ms },
+    ],
+    format: duration,
+    axis: {},
+  },
+];
+
+export function TeamCharts({ teams }: { teams: string[] }) {
+  const now_ms = teamSamples.value.at(-1)!.time_ms;
+  const samples = teamSamples.value.filter((sample) => sample.time_ms >= now_ms - WINDOW_MS);
+  return (
+    <div class="team-charts">
+      {MEASURES.map((measure) => {
+        const hasData = samples.some((sample) => sample.teams.some(measure.lines[0]!.value));
+        const legend = measure.lines.map(({ name }) => <span key={name}>{name}</span>);
+        return (
+          <Card key={measure.title} title={measure.title} actions={<span class="line-legend note">{legend}</span>}>
+            {hasData ? (
+              <Chart label={`${measure.title} per team`} option={chartOption(measure, teams, samples, now_ms)} />
+            ) : (
+              <p class="empty">
+                No queries {measure.lines.length > 1 ? "ran" : "waited"} in the last minute. Start a load to see how the
+                teams compete.
+              </p>
+            )}
+          </Card>
+        );
+      })}
+    </div>
+  );
+}
+
+function chartOption(measure: Measure, teams: string[], samples: TeamSample[], now_ms: number): EChartsOption {
+  const series = teams.flatMap((name) =>
+    measure.lines.map((line, index): LineSeriesOption => {
+      const label = name === "none" ? "no team" : name;
+      const data = samples.map((sample, row) => {
+        const team = sample.teams.find(({ team }) => team === name);
+        const isAfterGap = row > 0 && sample.time_ms - samples[row - 1]!.time_ms > SAMPLE_INTERVAL_MAX_MS;
+        return [sample.time_ms, team && !isAfterGap ? line.value(team) : null];
+      });
+      return {
+        type: "line",
+        id: `${name} ${line.name}`,
+        name: `${label}, ${line.name}`,
+        data,
+        color: themeValue(colorOf(name)),
+        showSymbol: false,
+        lineStyle: index === 0 ? { width: 2.25 } : { width: 1.5, type: "dashed" },
+        // A label at the end of the line identifies the team without relying on colour.
+        endLabel: { show: index === 0, formatter: () => label, color: "inherit", fontWeight: 600 },
+        labelLayout: { moveOverlap: "shiftY" },
+      };
+    }),
+  );
+  return {
+    grid: { right: 62 },
+    useUTC: false,
+    xAxis: {
+      type: "time",
+      min: now_ms - WINDOW_MS,
+      max: now_ms,
+      splitNumber: 3,
+      axisLabel: { formatter: timeOfDay },
+    },
+    yAxis: { type: "value", min: 0, splitNumber: 3, ...measure.axis, axisLabel: { formatter: measure.format } },
+    tooltip: { trigger: "axis", valueFormatter: (value) => (typeof value === "number" ? measure.format(value) : "–") },
+    series,
+  };
+}

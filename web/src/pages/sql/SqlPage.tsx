@@ -1,0 +1,158 @@
+// The SQL page: an editor, its result, and lists of tables and earlier statements.
+
+import { Database, History, Link, Play, Square } from "lucide-preact";
+import { useEffect, useState } from "preact/hooks";
+import { useTables } from "../../api/tables";
+import type { TableDescription } from "../../api/types";
+import type { Loaded } from "../../lib/hooks";
+import { href, route, setParams } from "../../lib/router";
+import { firstRows } from "../../lib/sql";
+import { isTimeZone } from "../../lib/time";
+import { Card, Empty, Pending, Scroll } from "../../ui/content";
+import { Button, Segmented } from "../../ui/controls";
+import { timeZone, TimeZoneSelect } from "../../ui/TimeZoneSelect";
+import { report } from "../../ui/toast";
+import { Editor } from "./Editor";
+import { Results } from "./Results";
+import "./sql.css";
+import { execute, history, run, statement } from "./state";
+
+export function SqlPage() {
+  const tables = useTables();
+  // A link fills the editor but does not run, so that it cannot make its reader start an expensive query.
+  const { q, tz } = route.value.params;
+  useEffect(() => {
+    if (q !== undefined) statement.value = q;
+    if (tz !== undefined && isTimeZone(tz)) timeZone.value = tz;
+  }, [q, tz]);
+  useEffect(() => {
+    if (q !== undefined && q !== statement.value) setParams({ q: undefined, tz: undefined });
+  }, [statement.value]);
+
+  const actions = (
+    <>
+      <TimeZoneSelect />
+      <Button icon={Link} disabled={!statement.value} onClick={() => report(share)}>
+        Share
+      </Button>
+      <RunButton />
+    </>
+  );
+  return (
+    <div class="page sql-page">
+      <div class="stack">
+        <Card title="Statement" actions={actions} class="statement-card">
+          <Editor
+            text={statement.value}
+            tables={tables.data ?? []}
+            onChange={(text) => (statement.value = text)}
+            onRun={execute}
+          />
+        </Card>
+        <Results />
+      </div>
+      <Library tables={tables} />
+    </div>
+  );
+}
+
+function RunButton() {
+  const current = run.value;
+  return current.state === "running" ? (
+    <Button icon={Square} kind="danger" onClick={() => current.controller.abort()}>
+      Cancel
+    </Button>
+  ) : (
+    <Button icon={Play} kind="primary" disabled={!statement.value.trim()} onClick={execute}>
+      Run
+    </Button>
+  );
+}
+
+async function share(): Promise<string> {
+  setParams({ q: statement.value, tz: timeZone.value });
+  try {
+    await navigator.clipboard.writeText(location.href);
+    return "Copied a link to this statement.";
+  } catch {
+    // Over plain HTTP, browsers provide the clipboard only on loopback addresses.
+    return "The address bar now has a link to this statement.";
+  }
+}
+
+function Library({ tables }: { tables: Loaded<TableDescription[]> }) {
+  const [tab, setTab] = useState("Tables");
+  return (
+    <section class="card library" aria-label="Tables and history">
+      <header>
+        <Segmented label="List" value={tab} options={["Tables", "History"]} onChange={setTab} />
+      </header>
+      {tab === "History" ? (
+        <HistoryList />
+      ) : tables.data ? (
+        <TableList tables={tables.data} />
+      ) : (
+        <Pending request={tables} what="the tables" />
+      )}
+    </section>
+  );
+}
+
+function TableList({ tables }: { tables: TableDescription[] }) {
+  return (
+    <Scroll label="Tables and their columns" class="body">
+      {tables.length === 0 && (
+        <Empty icon={Database} title="No tables yet">
+          <a href={href("tables")}>Import a file</a>
+        </Empty>
+      )}
+      {tables.map(({ name, columns }) => (
+        <div key={name}>
+          <TableButton name={name} sql={firstRows(name)} />
+          {columns.map((column) => (
+            <div key={column.name} class="column">
+              <code class="truncate">{column.name}</code>
+              <span class="truncate">{column.type.toLowerCase().replace(" with time zone", "tz")}</span>
+            </div>
+          ))}
+        </div>
+      ))}
+      <div>
+        {["system.nodes", "system.partitions", "system.queries"].map((name) => (
+          <TableButton key={name} name={name} sql={`SELECT * FROM ${name}`} />
+        ))}
+      </div>
+    </Scroll>
+  );
+}
+
+function TableButton({ name, sql }: { name: string; sql: string }) {
+  return (
+    <button class="table-name" title={sql} onClick={() => (statement.value = sql)}>
+      <Database />
+      <span class="truncate">{name}</span>
+    </button>
+  );
+}
+
+function HistoryList() {
+  if (history.value.length === 0) {
+    return (
+      <Empty icon={History} title="No history yet">
+        This browser remembers the statements that you run.
+      </Empty>
+    );
+  }
+  return (
+    <ul class="list scroll history">
+      {history.value.map((entry) => (
+        <li key={entry.statement}>
+          <button onClick={() => (statement.value = entry.statement)}>
+            <code>{entry.statement}</code>
+            <time class="note">{new Date(entry.time_ms).toLocaleString("sv").slice(0, 16)}</time>
+          </button>
+        </li>
+      ))}
+    </ul>
+  );
+}

@@ -1,0 +1,54 @@
+// The statement, its history and its latest run. They outlive the page, so a query keeps running in the background.
+
+import { signal } from "@preact/signals";
+import { fetchResult, runQuery, type Result } from "../../api/query";
+import { bytes } from "../../lib/format";
+import { stored } from "../../lib/stored";
+import { timeZone } from "../../ui/TimeZoneSelect";
+
+export const ROWS_MAX = 2_000_000;
+const HISTORY_MAX = 50;
+
+export type Run =
+  | { state: "none" | "cancelled" }
+  | { state: "running"; controller: AbortController; bytes: number }
+  | { state: "failed"; error: Error }
+  | { state: "done"; result: Result; isCut: boolean; statement: string; zone: string; elapsed_ms: number };
+
+export const statement = stored("statement", "");
+/** Newest first. */
+export const history = stored<{ statement: string; time_ms: number }[]>("history", []);
+export const run = signal<Run>({ state: "none" });
+
+export async function execute() {
+  const text = statement.value.trim();
+  if (!text || run.value.state === "running") return;
+  const earlier = history.value.filter((entry) => entry.statement !== text);
+  history.value = [{ statement: text, time_ms: Date.now() }, ...earlier].slice(0, HISTORY_MAX);
+
+  const controller = new AbortController();
+  const onProgress = (bytes: number) => (run.value = { state: "running", controller, bytes });
+  const [zone, start_ms] = [timeZone.value, performance.now()];
+  onProgress(0);
+  try {
+    // One more row reveals whether the limit has cut the result.
+    const all = await runQuery(text, { zone, limit: ROWS_MAX + 1, signal: controller.signal, onProgress });
+    const result = { ...all, rows: Math.min(all.rows, ROWS_MAX) };
+    const elapsed_ms = performance.now() - start_ms;
+    run.value = { state: "done", result, isCut: all.rows > ROWS_MAX, statement: text, zone, elapsed_ms };
+  } catch (error) {
+    run.value = controller.signal.aborted ? { state: "cancelled" } : { state: "failed", error: error as Error };
+  }
+}
+
+/** Runs a statement again, without a row limit, and saves the result once it is complete. Returns a message. */
+export async function download(text: string, zone: string, format: string): Promise<string> {
+  const { parts, size } = await fetchResult(text, format, { zone });
+  const link = document.createElement("a");
+  // `.arrow` denotes the file format, and the node sends the stream format.
+  link.download = `result.${format === "arrow" ? "arrows" : format}`;
+  link.href = URL.createObjectURL(new Blob(parts));
+  link.click();
+  URL.revokeObjectURL(link.href);
+  return `Downloaded ${link.download} (${bytes(size)}).`;
+}

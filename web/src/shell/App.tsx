@@ -1,0 +1,129 @@
+// The frame around every page: navigation, the state of the connection, and loading pages on demand.
+
+import { Activity, Database, Lock, Moon, Network, Scale, ShieldCheck, SquareTerminal, Sun, Wind } from "lucide-preact";
+import { Copyright, SearchX } from "lucide-preact";
+import { useEffect, useErrorBoundary } from "preact/hooks";
+import { hasSnapshot, snapshot, streamError } from "../api/cluster";
+import { isOperator } from "../api/http";
+import { consoleUrl } from "../api/session";
+import { useRequest } from "../lib/hooks";
+import { href, route } from "../lib/router";
+import { theme, toggleTheme } from "../lib/theme";
+import logo from "../logo.svg";
+import { ClusterPage } from "../pages/cluster/ClusterPage";
+import { Badge, Empty, Failure, Loading, Notice } from "../ui/content";
+import { Button } from "../ui/controls";
+import { Toast } from "../ui/toast";
+import "./shell.css";
+
+const PAGES = [
+  { title: "Cluster", icon: Network, load: async () => ClusterPage },
+  { title: "Queries", icon: Activity, load: async () => (await import("../pages/queries/QueriesPage")).QueriesPage },
+  { title: "Fairness", icon: Scale, load: async () => (await import("../pages/fairness/FairnessPage")).FairnessPage },
+  { title: "SQL", icon: SquareTerminal, load: async () => (await import("../pages/sql/SqlPage")).SqlPage },
+  { title: "Tables", icon: Database, load: async () => (await import("../pages/tables/TablesPage")).TablesPage },
+  { title: "Air", icon: Wind, load: async () => (await import("../pages/air/AirPage")).AirPage },
+].map((page) => ({ ...page, name: page.title.toLowerCase() }));
+
+const OTHER_NODES_MAX = 6;
+
+export function App() {
+  const current = PAGES.find((page) => page.name === route.value.page);
+  const title = current?.title ?? "Page not found";
+  useEffect(() => void (document.title = `${title} · Overlay`), [title]);
+  return (
+    <>
+      <header class="top-bar">
+        <a class="brand" href="#/">
+          <img src={logo} alt="" width={26} height={26} />
+          Overlay
+        </a>
+        <nav aria-label="Pages">
+          {PAGES.map(({ name, title, icon: Icon }) => (
+            <a key={name} href={href(name)} aria-current={name === current?.name ? "page" : undefined}>
+              <Icon />
+              {title}
+            </a>
+          ))}
+        </nav>
+        <SessionState />
+      </header>
+      <main>
+        <h1 class="visually-hidden">{title}</h1>
+        <ConnectionNotice />
+        {current ? (
+          <Page key={current.name} page={current} />
+        ) : (
+          <Empty icon={SearchX} title="This page does not exist">
+            <a href="#/">Show the cluster</a>
+          </Empty>
+        )}
+      </main>
+      <Toast />
+    </>
+  );
+}
+
+function Page({ page }: { page: (typeof PAGES)[number] }) {
+  const { data: Content, error: loadError } = useRequest(page.name, page.load);
+  const [renderError] = useErrorBoundary((error) => console.error(error));
+  const error = loadError ?? renderError;
+  if (error) return <Failure title="Cannot show this page. Reload it to try again." error={error} />;
+  // Pages can therefore rely on a snapshot.
+  return Content && hasSnapshot.value ? <Content /> : <Loading />;
+}
+
+function SessionState() {
+  const node = snapshot.value?.served_by;
+  const isDark = theme.value === "dark";
+  return (
+    <div class="session">
+      {streamError.value ? (
+        <Badge tone="bad" label="Disconnected" />
+      ) : (
+        <Badge tone={node ? "good" : "idle"} label={node ? `Live from ${node}` : "Connecting"} />
+      )}
+      <span class="access" title={isOperator.value ? undefined : "Run `overlay console` for an operator link"}>
+        {isOperator.value ? <ShieldCheck /> : <Lock />}
+        <span>{isOperator.value ? "Operator" : "Read-only"}</span>
+      </span>
+      <Button
+        icon={isDark ? Sun : Moon}
+        label={`Use the ${isDark ? "light" : "dark"} theme`}
+        kind="quiet"
+        onClick={toggleTheme}
+      />
+      <a class="button quiet icon" href="/assets/licenses.txt" target="_blank" title="Third-party licences">
+        <Copyright />
+      </a>
+    </div>
+  );
+}
+
+function ConnectionNotice() {
+  const cluster = snapshot.value;
+  const error = streamError.value;
+  if (!cluster) return error && <Failure title="Cannot connect to the node. Retrying…" error={error} />;
+  if (error) {
+    const others = cluster.nodes.filter((node) => node.id !== cluster.served_by && node.liveness === "alive");
+    return (
+      <Notice tone="bad">
+        <strong>Lost the connection to node {cluster.served_by}.</strong> This is its last known state. Retrying…
+        {others.length > 0 && " Or open the console of "}
+        {others.slice(0, OTHER_NODES_MAX).map((node, index) => (
+          <span key={node.id}>
+            {index > 0 && ", "}
+            <a href={consoleUrl(node.address)}>node {node.id}</a>
+          </span>
+        ))}
+      </Notice>
+    );
+  }
+  if (cluster.reported_by === cluster.leader) return null;
+  return (
+    <Notice tone="warn">
+      <strong>The Leader, node {cluster.leader}, is unreachable.</strong> This is the view of node {cluster.reported_by}
+      , which has no queries or team statistics.
+    </Notice>
+  );
+}
