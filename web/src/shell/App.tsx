@@ -1,7 +1,19 @@
 // The frame around every page: navigation, the state of the connection, and loading pages on demand.
 
-import { Activity, Database, Lock, Moon, Network, Scale, ShieldCheck, SquareTerminal, Sun, Wind } from "lucide-preact";
-import { Copyright, SearchX } from "lucide-preact";
+import {
+  Activity,
+  Copyright,
+  Database,
+  Lock,
+  Moon,
+  Network,
+  Scale,
+  SearchX,
+  ShieldCheck,
+  SquareTerminal,
+  Sun,
+  Wind,
+} from "lucide-preact";
 import { useEffect, useErrorBoundary } from "preact/hooks";
 import { hasSnapshot, snapshot, streamError } from "../api/cluster";
 import { isOperator } from "../api/http";

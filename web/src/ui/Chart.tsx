@@ -44,10 +44,11 @@ export function Chart({ label, option }: { label: string; option: EChartsOption 
 
 function chartTheme() {
   const [text, muted, border] = ["text", "muted", "border"].map(themeValue);
+  const day = "{MMM} {d}";
   const axis = (hasGrid: boolean) => ({
     axisLine: { show: !hasGrid, lineStyle: { color: themeValue("border-strong") } },
     axisTick: { show: false },
-    axisLabel: { color: muted, hideOverlap: true },
+    axisLabel: { color: muted, hideOverlap: true, textMargin: [0, 6] },
     nameTextStyle: { color: muted },
     splitLine: { show: hasGrid, lineStyle: { color: border } },
   });
@@ -57,7 +58,7 @@ function chartTheme() {
     grid: { left: 16, right: 20, top: 12, bottom: 10, outerBoundsMode: "same", outerBoundsContain: "all" },
     valueAxis: axis(true),
     categoryAxis: axis(false),
-    timeAxis: axis(false),
+    timeAxis: { ...axis(false), axisLabel: { ...axis(false).axisLabel, formatter: { month: day, day } } },
     legend: { textStyle: { color: text }, pageTextStyle: { color: muted }, pageIconColor: text },
     tooltip: {
       confine: true,

@@ -133,7 +133,7 @@ function Calendar(props: { days: Point[]; today: number; scale: Scale; selection
 
 function common({ parameter }: Selection): EChartsOption {
   return {
-    grid: { left: 0, right: 6, top: 6, bottom: 0 },
+    grid: { left: 0, right: 6, top: 6, bottom: 4 },
     yAxis: { type: "value", splitNumber: 2 },
     tooltip: { trigger: "axis", valueFormatter: (value) => describe({ value: Number(value), aqi: NaN }, parameter) },
   };
@@ -150,7 +150,7 @@ function seriesOption(series: Point[], selection: Selection): EChartsOption {
   const style = { lineStyle: { width: 1.4 }, areaStyle: { opacity: 0.15 }, showSymbol: series.length < 50 };
   return {
     ...common(selection),
-    xAxis: { type: "time", splitNumber: 3, axisLabel: { formatter: { month: "{MMM} {d}", day: "{MMM} {d}" } } },
+    xAxis: { type: "time", splitNumber: 3 },
     series: [{ type: "line", data, sampling: "minmax", ...style }],
   };
 }

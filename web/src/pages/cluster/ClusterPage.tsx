@@ -89,7 +89,7 @@ function Summary({ cluster }: { cluster: ClusterSnapshot }) {
         items={{
           Nodes: `${ready.length} of ${nodes.length} ready`,
           Data: count(total(tables, "rows"), "row"),
-          Partitions: (
+          Storage: (
             <>
               {count(total(tables, "partitions"), "partition")} {tables.length > 0 && <Badge {...replication} />}
             </>

@@ -15,6 +15,7 @@ export interface Point {
 const BOXES = [
   { name: "full", width: 172, height: 88 },
   { name: "narrow", width: 104, height: 88 },
+  { name: "short", width: 172, height: 42 },
   { name: "compact", width: 58, height: 26 },
 ] as const;
 /** The least space between nodes, within a layer and between layers. */

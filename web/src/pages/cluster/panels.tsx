@@ -29,7 +29,7 @@ export function NodePanel({ node, cluster }: { node: NodeSnapshot; cluster: Clus
           <Figures
             items={{
               Stores: count(node.partitions, "partition"),
-              Rows: `${compact(node.rows)} rows`,
+              Size: `${compact(node.rows)} rows`,
               ...(metrics && {
                 Data: bytes(metrics.data_bytes),
                 Running: count(metrics.active, "query", "queries"),

@@ -81,7 +81,7 @@ function Share({ team: { team, share_received, share_due } }: { team: TeamSnapsh
         <span style={{ width: percent(share_received ?? 0), background: `var(--${colorOf(team)})` }} />
         {share_due !== null && <i style={{ left: percent(share_due) }} />}
       </span>
-      {share_received === null ? "idle" : `${percent(share_received)} of ${percent(share_due)} due`}
+      {share_received === null ? "idle" : `${percent(share_received)} received, ${percent(share_due)} due`}
     </span>
   );
 }

@@ -94,7 +94,7 @@ function buildChart(result: Result, settings: Settings): { option: EChartsOption
     if (type === "scatter") return { type, name, data, symbol, symbolSize: 7, large: true };
     return { type, name, data, symbol, symbolSize: 6, showSymbol: data.length <= 100, sampling: "minmax" };
   });
-  const label = { nameLocation: "middle", scale: type !== "bar" } as const;
+  const label = { nameLocation: "middle", nameGap: 28, scale: type !== "bar" } as const;
   const option: EChartsOption = {
     grid: { top: split ? 36 : 16 },
     legend: { show: split !== undefined, type: "scroll", top: 4 },

@@ -1,0 +1,28 @@
+// Runs the browser tests, the benchmarks and the screenshot in an installed Chromium.
+
+import { defineConfig } from "@playwright/test";
+
+export default defineConfig({
+  testDir: "tests",
+  // The tests share one cluster, and some of them break it.
+  workers: 1,
+  forbidOnly: true,
+  reporter: "list",
+  timeout: 90_000,
+  expect: { timeout: 20_000 },
+  use: {
+    viewport: { width: 1280, height: 720 },
+    actionTimeout: 20_000,
+    screenshot: "only-on-failure",
+    launchOptions: {
+      executablePath: process.env.OVERLAY_CHROMIUM ?? "/usr/bin/chromium",
+      // Only the loopback address resolves, so nothing outside can be reached.
+      args: ["--no-proxy-server", "--host-resolver-rules=MAP * ~NOTFOUND, EXCLUDE 127.0.0.1"],
+    },
+  },
+  projects: [
+    { name: "test", testMatch: "*.test.ts" },
+    { name: "bench", testMatch: "bench.ts" },
+    { name: "screenshot", testMatch: "screenshot.ts" },
+  ],
+});

@@ -1,0 +1,97 @@
+// Tests the Air page on small tables whose readings have a known AQI.
+
+import type { Page } from "@playwright/test";
+import { button, expect, pixels, region, runSql, select, test } from "./fixtures";
+
+const MARKUP = "<img src=x onerror=alert(1)><b>O'Hare</b>";
+/** The colours of EPA-454/B-24-002. */
+const [GREEN, ORANGE, RED, MAROON] = ["#00e400", "#ff7e00", "#ff0000", "#7e0023"];
+
+// Under the breakpoints of 2024, 9.0 µg/m³ of PM2.5 is an AQI of 50, 55.4 is 150, and 55.5 is 151.
+test.beforeAll(({ cluster }) =>
+  cluster.importCsv("smoke", [
+    "time,station,lat,lon,pm25",
+    "2024-09-10T05:00:00Z,Clean,44,-120,9.0",
+    "2024-09-10T05:00:00Z,Border,46,-118,55.4",
+    `2024-09-10T05:00:00Z,${MARKUP},45,-123,55.5`,
+    "2024-09-10T08:00:00Z,Clean,44,-120,1",
+    `2024-09-10T08:00:00Z,${MARKUP},45,-123,9.0`,
+  ]),
+);
+
+const map = (page: Page) => page.getByRole("img", { name: /^Map of the sites/ });
+
+/** Moves the mouse to the marker that has the given colour. */
+async function pointAt(page: Page, color: string) {
+  await expect.poll(async () => (await pixels(map(page), color)).length).toBeGreaterThan(20);
+  const [pixel] = await pixels(map(page), color);
+  await page.mouse.move(pixel!.x, pixel!.y);
+}
+
+test("colours sites by their AQI, and plays", async ({ page, open }) => {
+  await open("air?table=smoke");
+  for (const [color, text] of [
+    [GREEN, "Cleanpm25 9 · AQI 50"],
+    [ORANGE, "Borderpm25 55.4 · AQI 150"],
+    [RED, `${MARKUP}pm25 55.5 · AQI 151`],
+  ] as const) {
+    await pointAt(page, color);
+    await expect(page.getByRole("tooltip")).toHaveText(text);
+  }
+
+  const slider = page.getByRole("slider", { name: "Time" });
+  await slider.press("ArrowRight");
+  await expect(slider).toHaveAttribute("aria-valuetext", "2024-09-10 08:00");
+  await expect.poll(() => pixels(map(page), RED)).toEqual([]);
+  await expect(region(page, "Sites")).toContainText("BorderNo reading");
+  await button(page, "Play").click();
+  await expect.poll(() => pixels(map(page), RED), { intervals: [70] }).not.toEqual([]);
+});
+
+test("shows a site in the session time zone", async ({ page, open }) => {
+  await open("air?table=smoke");
+  await pointAt(page, RED);
+  await page.mouse.down();
+  await page.mouse.up();
+  const site = region(page, MARKUP);
+  const days = site.getByRole("table", { name: "Daily means" }).locator("td:not(:empty)");
+  // The mean of 55.5 and 9.0 is 32.25, which is an AQI of 94.
+  await expect(days).toHaveText(["94"]);
+
+  // In Los Angeles, the readings are at 22:00 and at 01:00 on the next day.
+  await select(page, "Time zone").selectOption("America/Los_Angeles");
+  await expect(page.getByRole("slider")).toHaveAttribute("aria-valuetext", "2024-09-09 22:00");
+  await expect(days).toHaveText(["151", "50"]);
+  const profile = site.getByRole("img", { name: /by hour of the day/ });
+  await expect(profile.locator("canvas")).toBeVisible();
+  const tallest = (await pixels(profile.locator("canvas"), "#3560dd"))[0]!;
+  await page.mouse.move(tallest.x + 2, tallest.y + 10);
+  await expect(profile).toContainText(/22:00.*55\.5/);
+});
+
+test("reads the columns that the user chooses, whatever their names", async ({ page, open, cluster }) => {
+  await cluster.importCsv("odd", [
+    'day,"y ""n""",select,kind,reading,aqi',
+    "2024-01-01,51.5,-0.1,it's,7,301",
+    "2024-01-01,48.9,2.4,other,7,20",
+  ]);
+  await open("air?table=odd");
+  await expect(page.getByText("This table cannot be mapped yet")).toBeVisible();
+  await select(page, "Latitude").selectOption('y "n"');
+  await select(page, "Longitude").selectOption("select");
+  await select(page, "Value column").selectOption("reading");
+  await select(page, "AQI column").selectOption("aqi");
+  await select(page, "Parameter column").selectOption("kind");
+  await expect(region(page, "Sites").getByRole("listitem")).toHaveText(["51.5, -0.1it's 7 · AQI 301"]);
+  await pointAt(page, MAROON);
+});
+
+test("a chart's tooltip shows a site name with markup as text", async ({ page, open }) => {
+  await open("sql");
+  await runSql(page, "SELECT station, max(pm25), station AS series FROM smoke WHERE lat = 45 GROUP BY station");
+  await button(page, "Chart").click();
+  const chart = page.getByRole("img", { name: /^A bar chart/ });
+  await chart.locator("canvas").hover();
+  await expect(chart).toContainText(MARKUP + MARKUP);
+  await expect(chart.locator("img, b")).toHaveCount(0);
+});

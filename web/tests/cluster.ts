@@ -1,0 +1,97 @@
+// Runs six nodes with generated data, on free ports and in a temporary directory.
+
+import { expect } from "@playwright/test";
+import { execFile } from "node:child_process";
+import { mkdtemp, readFile, rm, writeFile } from "node:fs/promises";
+import { tmpdir } from "node:os";
+import { join, resolve } from "node:path";
+import { promisify } from "node:util";
+import type { ClusterSnapshot, PartitionStatus } from "../src/api/types";
+
+export const REPOSITORY = resolve(import.meta.dirname, "../..");
+const BIN_DIR = resolve(process.env.OVERLAY_BIN_DIR ?? join(REPOSITORY, "target/debug"));
+
+export interface Status {
+  members: { process_id: string; liveness: string }[];
+  partitions: PartitionStatus[];
+}
+
+export class Cluster {
+  /** The origin of the Leader's console. */
+  url = "";
+  /** The token of an operator session. */
+  token = "";
+
+  private constructor(readonly directory: string) {}
+
+  /** Starts a cluster, passes it to `use`, and stops it. */
+  static async run(use: (cluster: Cluster) => Promise<void>) {
+    const cluster = new Cluster(await mkdtemp(join(tmpdir(), "overlay-console-")));
+    try {
+      await cluster.start();
+      await use(cluster);
+    } finally {
+      await cluster.overlay("down").catch((error) => console.error(error));
+      await rm(cluster.directory, { recursive: true });
+    }
+  }
+
+  private async start() {
+    const config = JSON.parse(await readFile(join(REPOSITORY, "configs/one_host.json"), "utf8"));
+    Object.assign(config, { state_dir: "state", lessons: true, repair_after_s: 2 });
+    Object.assign(config.dataset, { name: "generated", root: "generated", cache: "cache" });
+    for (const node of Object.values<{ port: number }>(config.processes)) node.port = 0;
+    await this.write("overlay.json", JSON.stringify(config));
+    await this.execute("overlay-ingest", ["generate", "generated", "--days", "24", "--sites", "60"]);
+    await this.execute("overlay-ingest", ["generated"]);
+    await this.overlay("up", "--detach");
+    const link = /(http:\S+)\/#session=(\S+)/.exec(await this.overlay("console"))!;
+    [this.url, this.token] = [link[1]!, link[2]!];
+    await this.settle();
+  }
+
+  /** Runs the command line, and returns its standard output followed by its standard error. */
+  overlay(...args: string[]): Promise<string> {
+    return this.execute("overlay", args);
+  }
+
+  private async execute(program: string, args: string[]): Promise<string> {
+    const env = { ...process.env, OVERLAY_CONFIG: join(this.directory, "overlay.json") };
+    const { stdout, stderr } = await promisify(execFile)(join(BIN_DIR, program), args, { cwd: this.directory, env });
+    return stdout + stderr;
+  }
+
+  write(name: string, content: string): Promise<void> {
+    return writeFile(join(this.directory, name), content);
+  }
+
+  async importCsv(table: string, lines: string[]) {
+    await this.write(`${table}.csv`, `${lines.join("\n")}\n`);
+    await this.overlay("import", `${table}.csv`, "--replace");
+  }
+
+  snapshot(): Promise<ClusterSnapshot> {
+    return this.get("snapshot");
+  }
+
+  status(): Promise<Status> {
+    return this.get("status");
+  }
+
+  private async get<T>(path: string): Promise<T> {
+    const response = await fetch(`${this.url}/api/v1/${path}`, { headers: { "x-requested-with": "overlay" } });
+    return response.json();
+  }
+
+  /** Waits until every node is ready, every link is up, and every replica is in place. */
+  async settle() {
+    await expect(async () => {
+      const [{ nodes, links }, { partitions }] = await Promise.all([this.snapshot(), this.status()]);
+      expect(nodes.filter((node) => node.state === "ready" && node.liveness === "alive")).toHaveLength(6);
+      expect(links.filter((link) => link.state !== "up")).toEqual([]);
+      expect(partitions.filter(({ placed, holders }) => `${placed.toSorted()}` !== `${holders.toSorted()}`)).toEqual(
+        [],
+      );
+    }).toPass({ intervals: [200], timeout: 60_000 });
+  }
+}

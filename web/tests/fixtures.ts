@@ -1,0 +1,84 @@
+// Gives every test the cluster and a page, and fails it on a console error or a request to another host.
+
+import { test as base, expect, type BrowserContext, type Locator, type Page } from "@playwright/test";
+import { join } from "node:path";
+import { Cluster } from "./cluster";
+
+export { expect };
+
+/** Opens a route such as `sql?q=…`, as an operator unless `session` is false. */
+type Open = (route: string, options?: { session?: boolean }) => Promise<void>;
+
+export const test = base.extend<{ open: Open; allowedErrors: RegExp[] }, { cluster: Cluster }>({
+  cluster: [({}, use) => Cluster.run(use), { scope: "worker", timeout: 120_000 }],
+
+  /** A test that provokes a failed request adds the browser's message about it to this list. */
+  allowedErrors: ({}, use) => use([]),
+
+  context: async ({ context, cluster, allowedErrors }, use) => {
+    const errors: string[] = [];
+    // Violations of the content security policy are console errors too.
+    context.on("console", (message) => message.type() === "error" && errors.push(message.text()));
+    context.on("weberror", (error) => errors.push(String(error.error().stack)));
+    context.on("request", (request) => {
+      if (!/^(blob:)?http:\/\/127\.0\.0\.1:/.test(request.url())) errors.push(`request to ${request.url()}`);
+    });
+    if (process.env.OVERLAY_WEB_DIST) await serveFromDisk(context, cluster, process.env.OVERLAY_WEB_DIST);
+    await use(context);
+    expect(errors.filter((error) => !allowedErrors.some((allowed) => allowed.test(error)))).toEqual([]);
+  },
+
+  open: ({ page, cluster }, use) =>
+    use(async (route, { session = true } = {}) => {
+      await page.goto(`${cluster.url}/${session ? `#session=${cluster.token}` : ""}`);
+      await expect(page.getByRole("banner")).toContainText(
+        session ? /Live from A.*Operator/ : /Live from A.*Read-only/,
+      );
+      await page.goto(`${cluster.url}/#/${route}`);
+    }),
+});
+
+/** Replaces the console that is embedded in the program, so that a change can be tested without compiling Rust. */
+async function serveFromDisk(context: BrowserContext, cluster: Cluster, directory: string) {
+  const policy = (await fetch(cluster.url)).headers.get("content-security-policy")!;
+  await context.route(/:\d+\/(assets\/.*)?$/, (route) => {
+    const file = new URL(route.request().url()).pathname.slice(1) || "index.html";
+    return route.fulfill({ path: join(directory, file), headers: { "content-security-policy": policy } });
+  });
+}
+
+export function button(scope: Page | Locator, name: string | RegExp): Locator {
+  return scope.getByRole("button", { name, exact: true });
+}
+
+export function region(page: Page, name: string | RegExp): Locator {
+  return page.getByRole("region", { name, exact: true });
+}
+
+export function select(page: Page, name: string): Locator {
+  return page.getByRole("combobox", { name, exact: true });
+}
+
+export function node(page: Page, id: string): Locator {
+  return button(page, new RegExp(`^Node ${id}:`));
+}
+
+export async function runSql(page: Page, statement: string) {
+  await page.getByRole("textbox", { name: "SQL statement" }).fill(statement);
+  await button(page, "Run").click();
+}
+
+/** Returns the page coordinates of the pixels of a canvas that have exactly the given `#rrggbb` colour. */
+export function pixels(canvas: Locator, color: string): Promise<{ x: number; y: number }[]> {
+  return canvas.evaluate((canvas: HTMLCanvasElement, color) => {
+    const { left, top } = canvas.getBoundingClientRect();
+    const view = new DataView(canvas.getContext("2d")!.getImageData(0, 0, canvas.width, canvas.height).data.buffer);
+    const wanted = parseInt(`${color.slice(1)}ff`, 16);
+    const found = [];
+    for (let index = 0; index < view.byteLength / 4; index++) {
+      if (view.getUint32(4 * index) !== wanted) continue;
+      found.push({ x: left + (index % canvas.width), y: top + Math.floor(index / canvas.width) });
+    }
+    return found;
+  }, color);
+}

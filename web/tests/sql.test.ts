@@ -1,0 +1,114 @@
+// Tests the SQL page, and importing on the Tables page.
+
+import { readFile } from "node:fs/promises";
+import { button, expect, pixels, region, runSql, select, test } from "./fixtures";
+
+test("imports a dropped file, queries it, charts it and downloads it", async ({ page, open, cluster }) => {
+  const csv = "time,gauge,level\n2024-03-01 00:00,north,1.5\n2024-03-01 01:00,north,2.5\n2024-03-01 00:00,south,9\n";
+  await open("tables");
+  const dataTransfer = await page.evaluateHandle((csv) => {
+    const transfer = new DataTransfer();
+    transfer.items.add(new File([csv], "River Levels.csv"));
+    return transfer;
+  }, csv);
+  await region(page, "Import").dispatchEvent("drop", { dataTransfer });
+  await expect(select(page, "Type of level")).toHaveValue("DOUBLE");
+  await expect(page.getByRole("dialog")).toContainText("3 rows");
+  expect(await cluster.overlay("sql", "SHOW TABLES")).not.toContain("river_levels");
+  await button(page, "Import").click();
+  await region(page, "river_levels").getByRole("link", { name: "Query" }).click();
+  await expect(page.getByRole("textbox")).toContainText("river_levels");
+
+  await runSql(page, "SELECT gauge, sum(level) AS total FROM river_levels GROUP BY gauge ORDER BY gauge");
+  await expect(page.getByRole("cell")).toHaveText(["north", "4", "south", "9"]);
+  await button(page, "Chart").click();
+  const canvas = page.getByRole("img", { name: "A bar chart of total by gauge" }).locator("canvas");
+  const box = (await canvas.boundingBox())!;
+  await expect(async () => {
+    const bars = await pixels(canvas, "#3560dd");
+    const left = bars.filter(({ x }) => x < box.x + box.width / 2).length;
+    expect(left / (bars.length - left)).toBeCloseTo(4 / 9, 1);
+  }).toPass({ timeout: 10_000 });
+
+  const download = page.waitForEvent("download");
+  await button(page, "Download").click();
+  expect(await readFile(await (await download).path(), "utf8")).toBe("gauge,total\nnorth,4.0\nsouth,9.0\n");
+});
+
+test("scrolls through a million rows while rendering few of them", async ({ page, open }) => {
+  await open("sql");
+  await runSql(page, "SELECT a * 1000 + b AS n FROM generate_series(0, 999) a, generate_series(1, 1000) b ORDER BY n");
+  await expect(region(page, "Result")).toContainText("1,000,000 rows");
+  const grid = page.getByRole("group", { name: "Rows of the result" });
+  const cells = grid.getByRole("cell");
+  await grid.press("ArrowDown");
+  await expect(cells.first()).toHaveText("2");
+  await grid.press("End");
+  await expect(cells.last()).toHaveText("1000000");
+  await expect(cells.last()).toBeInViewport({ ratio: 1 });
+  await grid.evaluate((grid) => (grid.scrollTop = (grid.scrollHeight - grid.clientHeight) / 2));
+  await expect(cells.first()).toHaveText(/^(49999|50000)\d$/);
+  expect(await cells.count()).toBeLessThan(30);
+});
+
+test("shows values exactly, and instants in the session time zone", async ({ page, open }) => {
+  const values = {
+    "9007199254740993": "9007199254740993",
+    "'-0.05'::numeric(20, 3)": "-0.050",
+    "TIMESTAMPTZ '2020-11-01 08:30:00.000001Z'": "2020-11-01 01:30:00.000001-07:00",
+    "TIMESTAMPTZ '2020-11-01 09:30Z'": "2020-11-01 01:30:00-08:00",
+    "TIMESTAMP '1969-12-31 23:59:59.5'": "1969-12-31 23:59:59.5",
+    "DATE '2020-02-29'": "2020-02-29",
+    "INTERVAL '3 days 2 hours'": "3 days 02:00:00",
+    "'<b>bold</b>'": "<b>bold</b>",
+  };
+  await open("sql");
+  await select(page, "Time zone").selectOption("America/Los_Angeles");
+  await runSql(page, `SELECT ${Object.keys(values)}`);
+  await expect(page.getByRole("cell")).toHaveText(Object.values(values));
+});
+
+test("completes names, keeps a history, and shares a link that does not run", async ({ page, open, cluster }) => {
+  await open("sql");
+  await expect(button(page, "observations")).toBeVisible();
+  const editor = page.getByRole("textbox", { name: "SQL statement" });
+  await editor.pressSequentially("SELECT 'a+b&c' AS shared, raw_c");
+  await page.getByRole("option", { name: /^raw_concentration/ }).click();
+  await editor.pressSequentially(" FROM obse");
+  await page.getByRole("option", { name: "observations" }).click();
+  const statement = "SELECT 'a+b&c' AS shared, raw_concentration FROM observations";
+  await button(page, "Share").click();
+  await expect(page).toHaveURL(/q=SELECT/);
+
+  const link = page.url();
+  await editor.fill("SELECT 2");
+  await page.goto("about:blank");
+  await page.goto(link);
+  await expect(editor).toHaveText(statement);
+  await expect(region(page, "Result")).toContainText("No result yet");
+  expect((await cluster.snapshot()).queries.map((query) => query.statement)).not.toContain(statement);
+
+  await editor.press("Control+Enter");
+  await expect(page.getByRole("cell").first()).toHaveText("a+b&c");
+  await page.reload();
+  await editor.fill("");
+  await button(page, "History").click();
+  await button(page, /^SELECT 'a\+b&c'/).click();
+  await expect(editor).toHaveText(statement);
+});
+
+test("reports an invalid statement and a result that breaks off", async ({ page, open, cluster, allowedErrors }) => {
+  allowedErrors.push(/status of 400/, /ERR_INCOMPLETE_CHUNKED_ENCODING/);
+  await open("sql");
+  await runSql(page, "SELECT nothing_here FROM observations");
+  await expect(page.getByRole("alert")).toContainText('column "nothing_here" does not exist');
+
+  const response = page.waitForResponse(/\/query\?/);
+  await runSql(page, "SELECT a FROM generate_series(1, 99999) a, generate_series(1, 99999) b WHERE (a + b) % 100 = 0");
+  const id = (await response).headers()["overlay-query-id"]!.slice(0, 12);
+  await expect(region(page, "Result")).toContainText("Received");
+  const headers = { "overlay-session": cluster.token, "x-requested-with": "overlay" };
+  await fetch(`${cluster.url}/api/v1/cancel/${id}`, { method: "POST", headers });
+  await expect(page.getByRole("alert")).toContainText("incomplete");
+  await expect(page.getByRole("cell")).toHaveCount(0);
+});
