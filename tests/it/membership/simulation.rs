@@ -551,7 +551,8 @@ fn faults_never_cause_wrong_results() {
 }
 
 /// Determinism is not perfect: headers contain the wall-clock time, whose length varies by a few bytes, and tokio wakes
-/// multiple waiters in random order. One reproducible seed out of three is therefore enough.
+/// multiple waiters in random order. One reproducible seed out of three is therefore enough. A sample of only three
+/// seeds would miss that rate by chance too often.
 #[test]
 fn same_seed_gives_same_history() {
     let fixture = prepare_fixture();
@@ -562,5 +563,5 @@ fn same_seed_gives_same_history() {
         }
         first == second
     };
-    assert!((0..3).any(is_reproducible));
+    assert_eq!((0..9).filter(|seed| is_reproducible(*seed)).take(3).count(), 3);
 }
