@@ -184,7 +184,7 @@ fn demo_output_matches_data_and_suggested_commands_work() {
         .map(str::trim)
         .filter(|line| line.starts_with(overlay) || line.starts_with("rm "))
         .collect();
-    assert_eq!(commands.len(), 6, "{suggestions}");
+    assert_eq!(commands.len(), 7, "{suggestions}");
     let run_shell = |line: &str| {
         let mut shell = Command::new("sh");
         shell.args(["-c", line]).current_dir(dirs.working_dir.path()).stdin(Stdio::null());
@@ -196,14 +196,16 @@ fn demo_output_matches_data_and_suggested_commands_work() {
     let total = csv_text::select(&dataset_dir, |_| true).len();
     assert_eq!(run_shell(commands[1]).trim(), format!("readings\n{total}"));
     assert!(run_shell(commands[2]).contains("; complete"));
+    let console = labeled_value(&stdout, "Try it yourself", "console");
+    assert!(run_shell(commands[3]).starts_with(&format!("{console}#session=")), "{console}");
     assert_eq!(kept_demo.running(), ["A", "B", "C", "D", "E", "F"]);
-    assert!(is_on_route(commands[3].rsplit('-').next().unwrap(), "Restart the", "routes"), "{stdout}");
-    assert!(run_shell(commands[3]).contains("cut the link between"));
-    let down = run_shell(commands[4]);
+    assert!(is_on_route(commands[4].rsplit('-').next().unwrap(), "Restart the", "routes"), "{stdout}");
+    assert!(run_shell(commands[4]).contains("cut the link between"));
+    let down = run_shell(commands[5]);
     assert_eq!(down.lines().filter(|line| line.ends_with(" stopped")).count(), 6, "{down}");
     assert_eq!(kept_demo.running(), [""; 0]);
     drop(kept_demo);
-    run_shell(commands[5]);
+    run_shell(commands[6]);
     assert_eq!(dirs.leftovers(), [""; 0].map(PathBuf::from));
 
     // The same seed without `--keep`. With stdin closed, `--step` stops waiting after the first prompt.
