@@ -1,7 +1,9 @@
 //! Compares the CPU time that each team has recently received with its weighted max-min fair share.
 //!
-//! A team is *backlogged* if it had a query queued or rejected. Any other team got what it requested, and is due no
-//! more than that. See Bertsekas and Gallager, *Data Networks*, section 6.5.2.
+//! A team is *backlogged* if its queue was never empty during the window, or if one of its queries was rejected. Any
+//! other team got what it requested, and is due no more than that.
+//!
+//! See Bertsekas and Gallager, *Data Networks*, section 6.5.2.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
@@ -50,7 +52,7 @@ impl TeamShares {
         let cpu = |flow| of(counters, flow).cpu_charged.saturating_sub(of(oldest, flow).cpu_charged).as_secs_f64();
         let total_cpu: f64 = flows.keys().map(cpu).sum();
         let claims = flows.iter().map(|(flow, weight)| {
-            let is_backlogged = self.0.iter().any(|(_, sample)| of(sample, flow).queued > 0)
+            let is_backlogged = self.0.iter().all(|(_, sample)| of(sample, flow).queued > 0)
                 || rejections(&of(counters, flow)) > rejections(&of(oldest, flow));
             Claim {
                 weight: f64::from(*weight),
@@ -108,13 +110,16 @@ mod tests {
     fn shares(teams: &[(u32, u64, usize)], elapsed: Duration) -> Vec<Option<(f64, f64)>> {
         let name = |index: usize| Team::from(index.to_string().as_str());
         let weights = || teams.iter().enumerate().map(|(index, team)| (name(index), team.0));
-        let counters = teams.iter().enumerate().map(|(index, &(_, seconds, queued))| {
-            let cpu_charged = Duration::from_secs(seconds);
-            (Flow(Some(name(index))), FlowCounters { cpu_charged, queued, ..FlowCounters::default() })
-        });
+        let counters = |progress: u64| {
+            let flows = teams.iter().enumerate().map(|(index, &(_, seconds, queued))| {
+                let cpu_charged = Duration::from_secs(seconds * progress);
+                (Flow(Some(name(index))), FlowCounters { cpu_charged, queued, ..FlowCounters::default() })
+            });
+            flows.collect()
+        };
         let mut shares = TeamShares::default();
-        shares.update(weights(), &Counters::new(), &[], Moment::START);
-        let snapshots = shares.update(weights(), &counters.collect(), &[], Moment::after(elapsed));
+        shares.update(weights(), &counters(0), &[], Moment::START);
+        let snapshots = shares.update(weights(), &counters(1), &[], Moment::after(elapsed));
         snapshots.iter().map(|team| team.share_received.zip(team.share_due)).collect()
     }
 
