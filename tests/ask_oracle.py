@@ -128,6 +128,8 @@ def serve_postgresql():
         connection.execute("ANALYZE observations")
 
     with temporary_postgresql() as connection:
+        # The table's integers are all bigint, whose built-in sum is numeric. Overlay's sum is an integer, like that of smaller types.
+        connection.execute("CREATE AGGREGATE public.sum(bigint) (SFUNC = int8pl, STYPE = bigint); SET search_path = public, pg_catalog")
         serve(connection, psycopg.Error, lambda sql: sql, load)
 
 
