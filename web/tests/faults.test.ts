@@ -15,7 +15,7 @@ test("a killed node is shown as down, and its partitions are repaired", async ({
   expect(lost.length).toBeGreaterThan(0);
   await open("cluster");
   await node(page, "F").click();
-  await expect(page.getByRole("group", { name: "Log of node F" })).toContainText(/\d{4}-\d\d-\d\d/);
+  await expect(page.getByRole("group", { name: "Log of node F" })).toContainText("INFO");
   const position = await node(page, "F").boundingBox();
 
   await button(page, "Kill").click();
@@ -34,7 +34,7 @@ test("a killed node is shown as down, and its partitions are repaired", async ({
   await expect(stored("F")).toHaveCount(0);
 
   await page.getByRole("link", { name: "Cluster" }).click();
-  await expect(region(page, "Events")).toContainText(/observations: all replicas in place.*Node F is down/);
+  await expect(region(page, "Events")).toContainText(/observations: 48 replicas of 24 partitions.*Node F is down/);
   await node(page, "F").click();
   await button(page, "Restart").click();
   await expect(node(page, "F")).toContainText("Ready");
@@ -49,11 +49,11 @@ test("cuts a link and slows a node, and heals both", async ({ page, open, cluste
   await expect(link).toHaveText("cut");
   await node(page, "C").click();
   await button(page, "Slow by 200 ms").click();
-  await expect(node(page, "C")).toHaveAccessibleName(/delayed by 200 ms/);
+  await expect(node(page, "C")).toHaveAccessibleDescription(/delayed by 200 ms/);
 
   await button(page, "Heal").click();
   await expect(link).toHaveText(/ms$/);
-  await expect(node(page, "C")).not.toHaveAccessibleName(/delayed/);
+  await expect(node(page, "C")).not.toHaveAccessibleDescription(/delayed/);
   await cluster.settle();
 });
 

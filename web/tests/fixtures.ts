@@ -60,7 +60,7 @@ export function select(page: Page, name: string): Locator {
 }
 
 export function node(page: Page, id: string): Locator {
-  return button(page, new RegExp(`^Node ${id}:`));
+  return button(page, new RegExp(`^Node ${id} `));
 }
 
 export async function runSql(page: Page, statement: string) {

@@ -10,6 +10,8 @@ const PAGES: Record<string, (page: Page) => Promise<unknown>> = {
   async Cluster(page) {
     await button(page, "Send a query").click();
     await expect(region(page, "Recent queries")).toContainText("A → B");
+    await node(page, "B").press("Enter");
+    await expect(page.getByRole("group", { name: "Log of node B" })).toBeVisible();
   },
   Queries: (page) => expect(page.getByText("Node B")).toBeVisible(),
   Fairness: (page) => expect(select(page, "Fairness")).toBeVisible(),
@@ -38,7 +40,7 @@ test("every page is accessible in both themes and fits a phone", async ({ page, 
   await open("");
   for (const [name, prepare] of Object.entries(PAGES)) {
     await page.setViewportSize({ width: 1280, height: 720 });
-    await page.getByRole("navigation").getByRole("link", { name }).press("Enter");
+    await page.getByRole("navigation").getByRole("link", { name, exact: true }).press("Enter");
     await expect(page).toHaveTitle(`${name} · Overlay`);
     await prepare(page);
     for (const colorScheme of ["light", "dark"] as const) {

@@ -19,7 +19,7 @@ test("README picture", async ({ page, open, cluster }) => {
   for (const statement of STATEMENTS.slice(0, 2)) await cluster.overlay("sql", statement);
   await cluster.overlay("kill", "D");
   await expect(node(page, "D")).toContainText("Down");
-  await expect(region(page, "Events")).toContainText("all replicas in place");
+  await expect(region(page, "Events")).toContainText("48 replicas");
   for (const statement of STATEMENTS.slice(2)) await cluster.overlay("sql", statement);
   await expect(region(page, "Recent queries").getByRole("link").first()).toContainText(/^Finished.*GROUP BY parameter/);
 

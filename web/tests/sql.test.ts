@@ -35,6 +35,25 @@ test("imports a dropped file, queries it, charts it and downloads it", async ({ 
   expect(await readFile(await (await download).path(), "utf8")).toBe("gauge,total\nnorth,4.0\nsouth,9.0\n");
 });
 
+test("imports a file with an invalid row only if the user agrees to skip it", async ({
+  page,
+  open,
+  cluster,
+  allowedErrors,
+}) => {
+  allowedErrors.push(/status of 400/);
+  await open("tables");
+  const buffer = Buffer.from("time,code\n2024-03-01 00:00,1\n2024-03-01 01:00,2,3\n");
+  await page.locator("input[type=file]").setInputFiles({ name: "codes.csv", mimeType: "text/csv", buffer });
+  await expect(page.getByRole("alert")).toContainText("expected 2 fields, found 3");
+  await expect(button(page, "Import")).toBeDisabled();
+  await page.getByLabel("Skip invalid rows").check();
+  await select(page, "Type of code").selectOption("VARCHAR");
+  await button(page, "Import").click();
+  await expect(region(page, "codes")).toContainText("1 row");
+  expect(await cluster.overlay("sql", "DESCRIBE codes")).toMatch(/code\W+VARCHAR/);
+});
+
 test("scrolls through a million rows while rendering few of them", async ({ page, open }) => {
   await open("sql");
   await runSql(page, "SELECT a * 1000 + b AS n FROM generate_series(0, 999) a, generate_series(1, 1000) b ORDER BY n");
@@ -72,7 +91,8 @@ test("completes names, keeps a history, and shares a link that does not run", as
   await open("sql");
   await expect(button(page, "observations")).toBeVisible();
   const editor = page.getByRole("textbox", { name: "SQL statement" });
-  await editor.pressSequentially("SELECT 'a+b&c' AS shared, raw_c");
+  await editor.fill("SELECT 'a+b&c' AS shared, ");
+  await editor.pressSequentially("raw_c");
   await page.getByRole("option", { name: /^raw_concentration/ }).click();
   await editor.pressSequentially(" FROM obse");
   await page.getByRole("option", { name: "observations" }).click();

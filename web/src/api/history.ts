@@ -48,12 +48,12 @@ export function record(previous: ClusterSnapshot | null, next: ClusterSnapshot) 
 function facts(cluster: ClusterSnapshot) {
   const facts = new Map<string, { tone: Tone; text: string }>();
   facts.set("leader", { tone: "info", text: `Node ${cluster.leader} is the Leader` });
-  for (const { name, missing, repairing } of cluster.tables) {
+  for (const { name, partitions, replicas, missing, repairing } of cluster.tables) {
     const [tone, state]: [Tone, string] = missing
       ? ["bad", `${count(missing, "partition")} missing`]
       : repairing
         ? ["warn", `repairing ${count(repairing, "partition")}`]
-        : ["good", "all replicas in place"];
+        : ["good", `${count(replicas, "replica")} of ${count(partitions, "partition")}`];
     facts.set(`table ${name}`, { tone, text: `Table ${name}: ${state}` });
   }
   for (const node of cluster.nodes) {

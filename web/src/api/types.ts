@@ -1,4 +1,4 @@
-// The JSON types of the HTTP API, as far as the console uses them. docs/analyse/http.md is the reference.
+// The JSON types of the HTTP API, as far as the console uses them. docs/analyse/http.md has the details.
 
 export interface ClusterSnapshot {
   time_ms: number;
@@ -159,17 +159,19 @@ export interface UploadReport extends Omit<TableDescription, "name"> {
   columns: (Column & { is_added: boolean })[];
   rows_accepted: number;
   rows_rejected: number;
+  rejects: { line: number; column: string; reason: string }[];
   notes: string[];
 }
 
 export interface LoadReport {
-  figures: { teams: Record<string, LoadFigures> };
+  figures: { all: LoadFigures; teams: Record<string, LoadFigures> };
   failures: [message: string, count: number][];
 }
 
 export interface LoadFigures {
   total: number;
   ok: number;
+  refused: number;
   p50_ms: number;
   p99_ms: number;
 }

@@ -21,12 +21,12 @@ export function AirPage() {
   const tables = useTables();
   if (!tables.data) return <Pending request={tables} what="the tables" />;
   const rows = (name: string) => snapshot.peek()!.tables.find((table) => table.name === name)?.rows ?? 0;
-  const bySize = tables.data.toSorted((a, b) => rows(b.name) - rows(a.name));
+  const bySize = tables.data.filter(({ name }) => rows(name) > 0).sort((a, b) => rows(b.name) - rows(a.name));
   const table =
     bySize.find(({ name }) => name === route.value.params.table) ??
     bySize.find((table) => isMappable(findSource(table))) ??
     bySize[0];
-  if (table) return <TableView key={table.name} table={table} names={tables.data.map(({ name }) => name)} />;
+  if (table) return <TableView key={table.name} table={table} names={bySize.map(({ name }) => name)} />;
   return (
     <Placeholder title="No table to map">
       <p>

@@ -52,9 +52,14 @@ export function Explorer({ selection, overview, scale, focus, onFocus }: Explore
 
   const found = sites.findIndex((at) => at.latitude === focus.site?.latitude && at.longitude === focus.site.longitude);
   const selected = found < 0 ? undefined : found;
-  const onSelect = (site: number | undefined) => onFocus({ site: sites[site ?? -1] });
+  const page = useRef<HTMLDivElement>(null);
+  function onSelect(site: number | undefined) {
+    onFocus({ site: sites[site ?? -1] });
+    // The list that had the keyboard focus is replaced. On a phone, this also scrolls to the details.
+    requestAnimationFrame(() => page.current?.querySelector<HTMLElement>(".current")?.focus());
+  }
   return (
-    <div class="page air-page">
+    <div ref={page} class="page air-page">
       <section class="card" aria-label="Map" aria-busy={!loaded.data && !loaded.error}>
         <SiteMap {...{ sites, classes, selected, onSelect }} styles={scale.classes} describe={describeSite}>
           {loaded.error && <Failure title="Cannot load the readings" error={loaded.error} />}
@@ -110,7 +115,7 @@ function Legend({ scale, classes }: { scale: Scale; classes: Int8Array }) {
             {label.replace("Unhealthy for Sensitive Groups", "Sensitive groups")}
           </span>
           <span class="note truncate">
-            {range ? `AQI ${range}` : scale.title} · {count(classes.filter((other) => other === index).length, "site")}
+            {range} · {count(classes.filter((other) => other === index).length, "site")}
           </span>
         </li>
       ))}
@@ -152,7 +157,7 @@ function SiteList({ sites, measures, scale, describe, onSelect }: SiteListProps)
             <button onClick={() => onSelect(site)}>
               <Swatch style={scale.classes[scale.classify(measures[site]!)]} />
               <span class="truncate">{sites[site]!.name}</span>
-              <span class="note">{describe(site)}</span>
+              <span class="note truncate">{describe(site)}</span>
             </button>
           </li>
         ))}

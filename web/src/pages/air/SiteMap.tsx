@@ -5,12 +5,13 @@ import { zoom, zoomIdentity, type D3ZoomEvent } from "d3-zoom";
 import { Maximize, Minus, Plus } from "lucide-preact";
 import type { ComponentChildren } from "preact";
 import { useEffect, useLayoutEffect, useMemo, useRef, useState } from "preact/hooks";
+import { number } from "../../lib/format";
 import { useRequest, useSize } from "../../lib/hooks";
 import { theme } from "../../lib/theme";
 import { Failure } from "../../ui/content";
 import { Button } from "../../ui/controls";
 import type { Site } from "./data";
-import { drawOutlines, drawSites, fit, loadOutlines, project, type Markers } from "./drawing";
+import { drawOutlines, drawSites, fit, loadOutlines, project, scaleBar, type Markers } from "./drawing";
 
 const POINTER_RADIUS_PX = 14;
 const PAN_PX = 60;
@@ -47,7 +48,7 @@ export function SiteMap({ sites, classes, styles, selected, describe, onSelect, 
   }, []);
   useLayoutEffect(() => {
     if (size.width > 0) reset();
-  }, [projected, size.width]);
+  }, [projected, size]);
   useEffect(() => {
     const [x, y] = positions[selected ?? -1] ?? [0, 0];
     const isOutside = x < 0 || y < 0 || x > size.width || y > size.height;
@@ -75,6 +76,7 @@ export function SiteMap({ sites, classes, styles, selected, describe, onSelect, 
   }
 
   const [x, y] = positions[pointed ?? -1] ?? [];
+  const bar = scaleBar(view, size);
   return (
     <div ref={frame} class="map">
       <canvas ref={background} />
@@ -94,6 +96,9 @@ export function SiteMap({ sites, classes, styles, selected, describe, onSelect, 
         <Button icon={Minus} label="Zoom out" onClick={() => behavior.scaleBy(canvas(), 0.5)} />
         <Button icon={Maximize} label="Reset the view" onClick={reset} />
       </div>
+      <span class="scale-bar" style={{ width: `${bar.pixels}px` }}>
+        {number(bar.km)} km
+      </span>
       <div class="map-messages">
         {outlines.error && <Failure title="Cannot load the outlines" error={outlines.error} />}
         {children}

@@ -3,7 +3,7 @@
 import type { EChartsOption } from "echarts";
 import { X } from "lucide-preact";
 import type { ComponentChildren } from "preact";
-import { useEffect, useMemo, useRef } from "preact/hooks";
+import { useMemo } from "preact/hooks";
 import { number } from "../../lib/format";
 import { useRequest } from "../../lib/hooks";
 import { theme, themeValue } from "../../lib/theme";
@@ -11,7 +11,7 @@ import { DAY_MS, dateTime, wallClock } from "../../lib/time";
 import { Card, Pending, Scroll } from "../../ui/content";
 import { Button } from "../../ui/controls";
 import { loadSite, type Point, type Selection, type Site } from "./data";
-import { describe, quantity, unitOf, type Scale } from "./scale";
+import { describe, quantity, type Scale } from "./scale";
 
 const WEEK_MS = 7 * DAY_MS;
 const WEEKS_MAX = 53;
@@ -45,13 +45,10 @@ export function SitePanel({ selection, scale, site, time_ms, onClose, children }
     [data, today, scale],
   );
 
-  // The list that had the focus is gone. On a phone, this also scrolls to the panel.
-  const heading = useRef<HTMLParagraphElement>(null);
-  useEffect(() => heading.current!.focus(), []);
   return (
     <Card title={site.name} actions={<Button icon={X} label="Close" kind="quiet" onClick={onClose} />} class="site">
       <Scroll label="Details of the site" class="body grow">
-        <p ref={heading} class="current" tabIndex={-1}>
+        <p class="current" tabIndex={-1}>
           {children}
         </p>
         {data && charts ? (
@@ -64,15 +61,19 @@ export function SitePanel({ selection, scale, site, time_ms, onClose, children }
             </div>
             <div class="section">
               <h3>
-                Calendar <span class="note">{scale.title}, daily mean</span>
+                Diurnal profile <span class="note">mean {parameter.unit || parameter.name} by local hour</span>
               </h3>
-              {calendar}
+              {data.hours.length > 1 ? (
+                <data.Chart label={`Mean ${parameter.name} by hour of the day`} option={charts.hours} />
+              ) : (
+                <p class="hint">All readings have the same time of day.</p>
+              )}
             </div>
             <div class="section">
               <h3>
-                Diurnal profile <span class="note">mean {unitOf(parameter) || parameter.name} by local hour</span>
+                Calendar <span class="note">{scale.title}, daily mean</span>
               </h3>
-              <data.Chart label={`Mean ${parameter.name} by hour of the day`} option={charts.hours} />
+              {calendar}
             </div>
           </>
         ) : (
@@ -83,15 +84,14 @@ export function SitePanel({ selection, scale, site, time_ms, onClose, children }
   );
 }
 
-/** Shows the year around `today`, one week per row. */
+/** Shows the year around `today`, with a row for each week that has readings. */
 function Calendar(props: { days: Point[]; today: number; scale: Scale; selection: Selection }) {
   const { days, today, scale, selection } = props;
   if (days.length === 0) return null;
   const monday = (ms: number) => ms - ((new Date(ms).getUTCDay() + 6) % 7) * DAY_MS;
   const last = monday(days.at(-1)!.key);
-  const centered = Math.min(monday(today) - Math.floor(WEEKS_MAX / 2) * WEEK_MS, last - (WEEKS_MAX - 1) * WEEK_MS);
-  const first = Math.max(monday(days[0]!.key), centered);
-  const length = Math.min(WEEKS_MAX, (last - first) / WEEK_MS + 1);
+  const first = Math.min(monday(today) - Math.floor(WEEKS_MAX / 2) * WEEK_MS, last - (WEEKS_MAX - 1) * WEEK_MS);
+  const weeks = [...new Set(days.map((day) => monday(day.key)))].filter((start) => start >= first).slice(0, WEEKS_MAX);
   const byDay = new Map(days.map((day) => [day.key, day]));
 
   function cell(ms: number) {
@@ -120,7 +120,7 @@ function Calendar(props: { days: Point[]; today: number; scale: Scale; selection
         </tr>
       </thead>
       <tbody>
-        {Array.from({ length }, (_, week) => first + week * WEEK_MS).map((start) => (
+        {weeks.map((start) => (
           <tr key={start}>
             <th scope="row">{weekFormat.format(start)}</th>
             {WEEKDAYS.map((_, day) => cell(start + day * DAY_MS))}

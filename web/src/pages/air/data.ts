@@ -2,7 +2,7 @@
 
 import { runQuery } from "../../api/query";
 import { identifier, literal } from "../../lib/sql";
-import { aqiPollutant, type Source } from "./source";
+import { aqiPollutant, unitSymbol, type Source } from "./source";
 
 export const SITES_MAX = 10_000;
 export const STEPS_MAX = 20_000;
@@ -58,7 +58,7 @@ export async function loadParameters(source: Source, signal: AbortSignal): Promi
   const unit = source.unit ? `min(${identifier(source.unit)}::text)` : "''";
   const sql = `SELECT ${name}, ${unit} FROM ${identifier(source.table)} WHERE ${name} IS NOT NULL
     ${source.parameter && "GROUP BY 1 ORDER BY 1"} LIMIT ${PARAMETERS_MAX}`;
-  return select(sql, "UTC", signal, (row) => ({ name: row.text(0), unit: row.text(1) }));
+  return select(sql, "UTC", signal, (row) => ({ name: row.text(0), unit: unitSymbol(row.text(1)) }));
 }
 
 export async function loadOverview(selection: Selection, signal: AbortSignal): Promise<Overview> {

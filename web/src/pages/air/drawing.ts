@@ -5,17 +5,17 @@ import { zoomIdentity, type ZoomTransform } from "d3-zoom";
 import { feature, mesh } from "topojson-client";
 import statesUrl from "us-atlas/states-10m.json?url";
 import countriesUrl from "world-atlas/countries-50m.json?url";
+import { roundStep } from "../../lib/format";
 import type { Size } from "../../lib/hooks";
 import { themeValue } from "../../lib/theme";
 import type { Site } from "./data";
 import type { Class } from "./scale";
 
 /** The width of the projected world, before zooming. */
-export const WORLD = 4096;
+const WORLD = 4096;
+const EQUATOR_KM = 40_075;
 /** The radius of a site by class, so that colour is not the only signal. */
 const RADII = [3, 3.8, 4.7, 5.6, 6.6, 7.6];
-/** Sites from this class on have a halo, which makes an affected region stand out. */
-const HALO_CLASS_MIN = 2;
 const HALO_RADIUS = 26;
 
 const projection = geoMercator()
@@ -37,11 +37,19 @@ export function fit(positions: Position[], { width, height }: Size): ZoomTransfo
     // A single site is shown with its region.
     return { middle: (low + high) / 2, extent: high - low || (positions.length > 1 ? 0.1 : WORLD / 40) };
   });
-  const scale = 0.86 * Math.min(width / x!.extent, height / y!.extent);
+  const scale = (positions.length < 20 ? 0.6 : 0.86) * Math.min(width / x!.extent, height / y!.extent);
   return zoomIdentity
     .translate(width / 2, height / 2)
     .scale(scale)
     .translate(-x!.middle, -y!.middle);
+}
+
+/** Returns a round distance and its length in pixels at the middle of the map. */
+export function scaleBar(view: ZoomTransform, { width, height }: Size): { km: number; pixels: number } {
+  const [, latitude] = projection.invert!(view.invert([width / 2, height / 2]))!;
+  const pixel_km = (EQUATOR_KM * Math.cos((latitude * Math.PI) / 180)) / (WORLD * view.k);
+  const km = roundStep(50 * pixel_km);
+  return { km, pixels: km / pixel_km };
 }
 
 export interface Outlines {
@@ -97,8 +105,8 @@ export function drawSites(canvas: HTMLCanvasElement, size: Size, { positions, cl
       if (classes[site] === index) context.drawImage(image, snap(x), snap(y), side, side);
     });
   };
-  styles.forEach(({ color }, index) => {
-    if (index >= HALO_CLASS_MIN) stamp(index, halo(color, HALO_RADIUS * magnification));
+  styles.forEach(({ color, hasHalo }, index) => {
+    if (hasHalo) stamp(index, halo(color, HALO_RADIUS * magnification));
   });
   stamp(-1, dot("transparent", `${muted}99`, 1.8 * magnification));
   styles.forEach(({ color, ink }, index) =>

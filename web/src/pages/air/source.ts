@@ -47,7 +47,8 @@ export function findSource(table: TableDescription, overrides: Record<string, st
   const time = override("time", times) ?? table.time ?? times[0] ?? "";
   const measures = numbers.filter((name) => name !== latitude && name !== longitude);
   const usual = PATTERNS.value.flatMap((pattern) => measures.filter((name) => pattern.test(name)))[0];
-  const value = override("value", numbers) ?? usual ?? measures.find((name) => !/id$/i.test(name)) ?? "";
+  const floats = table.columns.filter(({ name, type }) => measures.includes(name) && !/INT/.test(type));
+  const value = override("value", numbers) ?? usual ?? floats[0]?.name ?? measures[0] ?? "";
   const isDaily = table.columns.some(({ name, type }) => name === time && type === "DATE");
   return {
     table: table.name,
@@ -68,16 +69,24 @@ export function isMappable(source: Source): boolean {
   return [source.time, source.latitude, source.longitude, source.value].every(Boolean);
 }
 
-/**
- * Returns the name under which `aqi()` knows a pollutant, if that function applies. It expects particles in µg/m³,
- * which is assumed if no unit is given, and gases in the units of AirNow.
- */
+/** Returns the usual spelling of a unit of concentration, or else the unit as it is. */
+export function unitSymbol(unit: string): string {
+  if (/^([uµμ]g.?m[3³]|micrograms.cubic meter)/i.test(unit)) return "µg/m³";
+  if (/^(ppb|parts per billion)$/i.test(unit)) return "ppb";
+  return /^(ppm|parts per million)$/i.test(unit) ? "ppm" : unit;
+}
+
+/** The pollutants that `aqi()` knows, and the units in which it expects them. */
+const POLLUTANTS = [
+  { pollutant: "PM2.5", pattern: /^pm.?2.?5$/i, unit: "µg/m³" },
+  { pollutant: "PM10", pattern: /^pm.?10$/i, unit: "µg/m³" },
+  { pollutant: "OZONE", pattern: /^(o3|ozone)$/i, unit: "ppb" },
+  { pollutant: "NO2", pattern: /^no2$/i, unit: "ppb" },
+  { pollutant: "SO2", pattern: /^so2$/i, unit: "ppb" },
+  { pollutant: "CO", pattern: /^co$/i, unit: "ppm" },
+];
+
+/** Returns the name under which `aqi()` knows a pollutant, if it applies. Only particles have an implied unit. */
 export function aqiPollutant(name: string, unit: string): string | undefined {
-  const simplify = (text: string) => text.toLowerCase().replace(/[µμ]/g, "u").replace("³", "3").replace(/[\W_]/g, "");
-  const pollutants: Record<string, Record<string, string>> = {
-    ugm3: { pm25: "PM2.5", pm10: "PM10" },
-    ppb: { o3: "OZONE", ozone: "OZONE", no2: "NO2", so2: "SO2" },
-    ppm: { co: "CO" },
-  };
-  return pollutants[simplify(unit) || "ugm3"]?.[simplify(name)];
+  return POLLUTANTS.find((known) => known.pattern.test(name) && known.unit === (unit || "µg/m³"))?.pollutant;
 }

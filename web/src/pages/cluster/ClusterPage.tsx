@@ -91,7 +91,8 @@ function Summary({ cluster }: { cluster: ClusterSnapshot }) {
           Data: count(total(tables, "rows"), "row"),
           Storage: (
             <>
-              {count(total(tables, "partitions"), "partition")} {tables.length > 0 && <Badge {...replication} />}
+              {count(total(tables, "partitions"), "partition")}{" "}
+              {total(tables, "partitions") > 0 && <Badge {...replication} />}
             </>
           ),
           Queries: `${total(teams, "running")} running, ${total(teams, "queued")} queued`,

@@ -100,11 +100,11 @@ function NodeBox(props: PartProps & { node: NodeSnapshot; cluster: ClusterSnapsh
         "--team": `var(--${colorOf(node.team)})`,
       }}
       title={`Node ${node.id}: ${details}`}
-      aria-label={`Node ${node.id}: ${details}`}
       aria-pressed={isSelected}
       onClick={() => onSelect(node.id)}
     >
       <span class="name">
+        <span class="visually-hidden">Node</span>
         <strong class="truncate">{node.id}</strong>
         {node.id === cluster.leader && <Crown />}
         {node.paused && <Pause class="tone warn" />}

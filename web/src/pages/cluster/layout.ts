@@ -21,6 +21,9 @@ const BOXES = [
 /** The least space between nodes, within a layer and between layers. */
 const GAP = { within: 8, between: 28 };
 const GAP_MAX = 220;
+/** The distances of a link's control point from the straight line, in order of preference. */
+const BENDS = [0, 60, -60, 120, -120, 180, -180, 240, -240, 320, -320];
+const CLEARANCE = 12;
 
 export interface Layout {
   box: (typeof BOXES)[number];
@@ -47,24 +50,50 @@ export function layOut(nodes: NodeSnapshot[], links: LinkSnapshot[], size: Size)
 
   const stepX = Math.min((frame.x - extent.x - GAP.between * 2) / Math.max(columns.length - 1, 1), extent.x + GAP_MAX);
   const centers = new Map<string, Point>();
-  const columnOf = new Map<string, number>();
   columns.forEach((column, index) => {
     const stepY = Math.min(frame.y / column.length, extent.y + GAP_MAX / 2);
     const x = frame.x / 2 + (index - (columns.length - 1) / 2) * stepX;
     column.forEach((id, row) => {
       centers.set(id, orient(Math.round(x), Math.round(frame.y / 2 + (row - (column.length - 1) / 2) * stepY)));
-      columnOf.set(id, index);
     });
   });
 
+  const layerOf = (id: string) => layers.findIndex((layer) => layer.includes(id));
   function curve(from: string, to: string) {
-    const [a, b] = [centers.get(from)!, centers.get(to)!];
-    // A straight link within a column would pass behind the nodes between its ends.
-    const bend = columnOf.get(from) === columnOf.get(to) ? orient(-extent.x * 0.7, 0) : { x: 0, y: 0 };
-    const middle = { x: (a.x + b.x) / 2 + bend.x, y: (a.y + b.y) / 2 + bend.y };
-    return { commands: `Q${middle.x + bend.x},${middle.y + bend.y} ${b.x},${b.y}`, middle };
+    // Both directions of a link take the same way.
+    const [a, b] = [from, to].sort().map((id) => centers.get(id)!) as [Point, Point];
+    const isDirect = Math.abs(layerOf(from) - layerOf(to)) === 1;
+    const obstacles = isDirect ? [] : [...centers.values()].filter((center) => center !== a && center !== b);
+    const control = avoid(a, b, obstacles, box, size);
+    const end = centers.get(to)!;
+    return { commands: `Q${control.x},${control.y} ${end.x},${end.y}`, middle: along(a, control, b, 0.5) };
   }
   return { box, centers, curve };
+}
+
+/**
+ * Returns the control point of the flattest curve that stays in the frame and clear of other nodes. A link that passed
+ * behind a node would seem to lead through it.
+ */
+function avoid(a: Point, b: Point, obstacles: Point[], box: Size, frame: Size): Point {
+  const length = Math.hypot(b.x - a.x, b.y - a.y) || 1;
+  const controls = BENDS.map((bend) => ({
+    x: (a.x + b.x) / 2 + (bend * (b.y - a.y)) / length,
+    y: (a.y + b.y) / 2 - (bend * (b.x - a.x)) / length,
+  }));
+  const isFree = ({ x, y }: Point) =>
+    Math.min(x, y, frame.width - x, frame.height - y) > CLEARANCE &&
+    obstacles.every(
+      (node) => Math.abs(node.x - x) > box.width / 2 + CLEARANCE || Math.abs(node.y - y) > box.height / 2 + CLEARANCE,
+    );
+  const samples = Array.from({ length: 19 }, (_, index) => (index + 1) / 20);
+  return controls.find((control) => samples.every((t) => isFree(along(a, control, b, t)))) ?? controls[0]!;
+}
+
+/** Returns a point of a quadratic Bézier curve. */
+function along(a: Point, control: Point, b: Point, t: number): Point {
+  const at = (axis: keyof Point) => (1 - t) ** 2 * a[axis] + 2 * t * (1 - t) * control[axis] + t ** 2 * b[axis];
+  return { x: at("x"), y: at("y") };
 }
 
 /** Searches breadth first. Siblings are ordered by their links to later parents, which avoids most crossings. */

@@ -4,7 +4,7 @@ import { X } from "lucide-preact";
 import { useLayoutEffect, useRef } from "preact/hooks";
 import { getJson, isOperator } from "../../api/http";
 import type { ClusterSnapshot, LinkSnapshot, NodeSnapshot } from "../../api/types";
-import { bytes, compact, count, duration } from "../../lib/format";
+import { bytes, capitalize, compact, count, duration } from "../../lib/format";
 import { useRequest } from "../../lib/hooks";
 import { href, setParams } from "../../lib/router";
 import { linkName, linkStatus, nodeRole, nodeStatus } from "../../lib/status";
@@ -21,8 +21,9 @@ export function NodePanel({ node, cluster }: { node: NodeSnapshot; cluster: Clus
     <Card title={`Node ${node.id}`} note={<Badge {...nodeStatus(node)} />} actions={<CloseButton />} class="grow">
       <Scroll label="Details of the node" class="body grow">
         <div class="hint">
-          {nodeRole(node, cluster)} · <Team name={node.team} /> · {node.address} · {count(node.cores, "core")}
-          {node.liveness !== "alive" && <p>{node.liveness_reason}</p>}
+          {nodeRole(node, cluster)} · <Team name={node.team} /> · {node.address}
+          {node.cores > 0 && ` · ${count(node.cores, "core")}`}
+          {node.liveness !== "alive" && <p>{capitalize(node.liveness_reason)}</p>}
         </div>
         <NodeFaults node={node} cluster={cluster} />
         <div class="section">
@@ -91,7 +92,12 @@ function Log({ node, time_ms }: { node: string; time_ms: number }) {
         (isFollowing.current = log.scrollHeight - log.scrollTop - log.clientHeight < 8)
       }
     >
-      {data.lines.join("\n") || "The log is empty."}
+      {data.lines.map((line, index) => (
+        <span key={index} title={line}>
+          {line.replace(/^[\d-]+T([\d:]+)\.\d+Z +/, "$1Z ")}
+        </span>
+      ))}
+      {data.lines.length === 0 && "The log is empty."}
     </pre>
   );
 }

@@ -15,6 +15,8 @@ import { Button } from "../../ui/controls";
 const RATE_MAX = 500;
 const DURATION_MAX_S = 300;
 
+const FAILURES_SHOWN_MAX = 3;
+
 /** The values that the user has typed, by field. */
 const edits = signal<Record<string, string>>({});
 const running = signal<{ controller: AbortController; end_ms: number } | null>(null);
@@ -93,6 +95,8 @@ export function Load() {
 }
 
 function Report({ report }: { report: LoadReport }) {
+  const rejected = report.figures.all.refused;
+  const failures = report.failures.filter(([message]) => !message.startsWith("refused"));
   return (
     <div class="load-report" ref={reveal}>
       <table class="table" aria-label="Report of the last load">
@@ -119,9 +123,10 @@ function Report({ report }: { report: LoadReport }) {
           ))}
         </tbody>
       </table>
-      {report.failures.slice(0, 3).map(([message, times]) => (
+      {rejected > 0 && <p class="hint">Admission rejected {count(rejected, "query", "queries")}.</p>}
+      {failures.slice(0, FAILURES_SHOWN_MAX).map(([message, times]) => (
         <p key={message} class="hint">
-          {count(times, "query", "queries")}: {message}
+          {count(times, "query", "queries")} {message}
         </p>
       ))}
     </div>

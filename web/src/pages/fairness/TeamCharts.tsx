@@ -1,15 +1,17 @@
 // Charts each team's share, queue length and latency over the last minute.
 
 import type { EChartsOption, LineSeriesOption } from "echarts";
+import { ChartLine } from "lucide-preact";
 import { teamSamples, type TeamSample } from "../../api/history";
 import type { TeamSnapshot } from "../../api/types";
 import { count, duration, percent } from "../../lib/format";
 import { themeValue } from "../../lib/theme";
 import { timeOfDay } from "../../lib/time";
 import { Chart } from "../../ui/Chart";
-import { Card, colorOf } from "../../ui/content";
+import { Card, colorOf, Empty } from "../../ui/content";
 
 const WINDOW_MS = 60_000;
+const LABEL_PX = 12;
 /** A longer interval between samples, as while the page was hidden, is drawn as a gap. */
 const SAMPLE_INTERVAL_MAX_MS = 3000;
 
@@ -19,6 +21,7 @@ interface Measure {
   lines: { name: string; value: (team: TeamSnapshot) => number | null }[];
   format: (value: number) => string;
   axis: { max?: number; interval?: number; minInterval?: number };
+  empty: { title: string; hint?: string };
 }
 
 const MEASURES: Measure[] = [
@@ -30,12 +33,14 @@ const MEASURES: Measure[] = [
     ],
     format: percent,
     axis: { max: 1, interval: 0.25 },
+    empty: { title: "No queries ran in the last minute", hint: "Start a load to see how the teams compete." },
   },
   {
     title: "Queue length",
     lines: [{ name: "queued", value: (team) => team.queued }],
     format: (value) => count(value, "query", "queries"),
     axis: { minInterval: 1 },
+    empty: { title: "No queries waited" },
   },
   {
     title: "Latency",
@@ -45,6 +50,7 @@ const MEASURES: Measure[] = [
     ],
     format: duration,
     axis: {},
+    empty: { title: "No queries finished" },
   },
 ];
 
@@ -61,10 +67,9 @@ export function TeamCharts({ teams }: { teams: string[] }) {
             {hasData ? (
               <Chart label={`${measure.title} per team`} option={chartOption(measure, teams, samples, now_ms)} />
             ) : (
-              <p class="empty">
-                No queries {measure.lines.length > 1 ? "ran" : "waited"} in the last minute. Start a load to see how the
-                teams compete.
-              </p>
+              <Empty icon={ChartLine} title={measure.empty.title}>
+                {measure.empty.hint}
+              </Empty>
             )}
           </Card>
         );
@@ -74,7 +79,17 @@ export function TeamCharts({ teams }: { teams: string[] }) {
 }
 
 function chartOption(measure: Measure, teams: string[], samples: TeamSample[], now_ms: number): EChartsOption {
-  const series = teams.flatMap((name) =>
+  const values = (name: string) =>
+    samples.flatMap(({ teams }) => teams.filter(({ team }) => team === name).map(measure.lines[0]!.value));
+  const shown = teams.filter((name) => values(name).some(Boolean));
+  // ECharts does not separate the labels of lines that end close to each other.
+  const highest = Math.max(...shown.flatMap((name) => values(name).map(Number)));
+  const end = (name: string) => (values(name).findLast((value) => value !== null) ?? 0) / highest;
+  const order = shown.toSorted((a, b) => end(a) - end(b));
+  const lift = (name: string) =>
+    LABEL_PX * order.slice(0, order.indexOf(name)).filter((lower) => end(name) - end(lower) < 0.12).length;
+
+  const series = shown.flatMap((name) =>
     measure.lines.map((line, index): LineSeriesOption => {
       const label = name === "none" ? "no team" : name;
       const data = samples.map((sample, row) => {
@@ -91,8 +106,13 @@ function chartOption(measure: Measure, teams: string[], samples: TeamSample[], n
         showSymbol: false,
         lineStyle: index === 0 ? { width: 2.25 } : { width: 1.5, type: "dashed" },
         // A label at the end of the line identifies the team without relying on colour.
-        endLabel: { show: index === 0, formatter: () => label, color: "inherit", fontWeight: 600 },
-        labelLayout: { moveOverlap: "shiftY" },
+        endLabel: {
+          show: index === 0,
+          formatter: () => label,
+          color: "inherit",
+          fontWeight: 600,
+          offset: [0, -lift(name)],
+        },
       };
     }),
   );
@@ -104,7 +124,7 @@ function chartOption(measure: Measure, teams: string[], samples: TeamSample[], n
       min: now_ms - WINDOW_MS,
       max: now_ms,
       splitNumber: 3,
-      axisLabel: { formatter: timeOfDay },
+      axisLabel: { formatter: timeOfDay, margin: 12 },
     },
     yAxis: { type: "value", min: 0, splitNumber: 3, ...measure.axis, axisLabel: { formatter: measure.format } },
     tooltip: { trigger: "axis", valueFormatter: (value) => (typeof value === "number" ? measure.format(value) : "–") },

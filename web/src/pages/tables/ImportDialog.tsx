@@ -14,6 +14,7 @@ import { report } from "../../ui/toast";
 
 /** The node's limit. */
 const FILE_BYTES_MAX = 2 ** 30;
+const REJECTS_SHOWN_MAX = 5;
 const TYPES = ["BOOLEAN", "BIGINT", "DOUBLE", "VARCHAR", "DATE", "TIMESTAMP"];
 
 /** The parameters of an upload. Empty values are inferred. */
@@ -71,6 +72,7 @@ export function ImportDialog({ file, onClose }: { file: File; onClose: () => voi
     </label>
   );
   const error = write.error ?? preview.error;
+  const isValid = preview.data && (preview.data.rows_rejected === 0 || options.skip_invalid);
   return (
     <dialog
       ref={dialog}
@@ -105,6 +107,7 @@ export function ImportDialog({ file, onClose }: { file: File; onClose: () => voi
             {preview.error && Object.keys(options.types).length > 0 && (
               <Button onClick={() => change({ types: {} })}>Use the inferred types</Button>
             )}
+            {preview.data && <InvalidRows report={preview.data} areSkipped={options.skip_invalid} />}
             {preview.data && (
               <Preview
                 report={preview.data}
@@ -121,7 +124,7 @@ export function ImportDialog({ file, onClose }: { file: File; onClose: () => voi
             <Button disabled={write.isBusy} onClick={() => dialog.current!.close()}>
               Cancel
             </Button>
-            <Button icon={Upload} kind="primary" disabled={!preview.data || write.isBusy} onClick={commit}>
+            <Button icon={Upload} kind="primary" disabled={!isValid || write.isBusy} onClick={commit}>
               {!exists ? "Import" : options.replace ? "Replace" : "Append"}
             </Button>
           </div>
@@ -131,8 +134,22 @@ export function ImportDialog({ file, onClose }: { file: File; onClose: () => voi
   );
 }
 
+function InvalidRows({ report, areSkipped }: { report: UploadReport; areSkipped: boolean }) {
+  if (report.rows_rejected === 0) return null;
+  const rows = count(report.rows_rejected, "invalid row");
+  const examples = report.rejects
+    .slice(0, REJECTS_SHOWN_MAX)
+    .map(({ line, column, reason }) => `line ${line}${column ? `, ${column}` : ""}: ${reason}`);
+  return (
+    <Notice tone={areSkipped ? "warn" : "bad"}>
+      {areSkipped ? `${rows} will be skipped.` : `The file has ${rows}. Correct the file, or skip invalid rows.`}
+      <pre>{examples.join("\n")}</pre>
+    </Notice>
+  );
+}
+
 function Preview(props: { report: UploadReport; exists: boolean; onType: (column: string, type: string) => void }) {
-  const { formats, rows_accepted, rows_rejected, granularity, columns, notes } = props.report;
+  const { formats, rows_accepted, granularity, columns, notes } = props.report;
   return (
     <div class="section">
       <h3>
@@ -143,7 +160,6 @@ function Preview(props: { report: UploadReport; exists: boolean; onType: (column
             .join(" · ")}
         </span>
       </h3>
-      {rows_rejected > 0 && <Notice tone="warn">{count(rows_rejected, "invalid row")} will be skipped.</Notice>}
       {notes.map((note) => (
         <Notice key={note} tone="info">
           {capitalize(note)}

@@ -54,7 +54,7 @@ export function ReplicaMatrix({ table }: { table: TableSnapshot }) {
           Replicas <span class="note">by node and partition</span>
         </h3>
         <div class="actions">
-          <Checkbox label="Only incomplete partitions" checked={isFiltered} onChange={setFiltered} />
+          <Checkbox label="Only partitions in repair" checked={isFiltered} onChange={setFiltered} />
           {lastPage > 0 && (
             <>
               <Button
@@ -77,7 +77,7 @@ export function ReplicaMatrix({ table }: { table: TableSnapshot }) {
         </div>
       </div>
       {shown.length === 0 ? (
-        <p class="hint">{isFiltered ? "Every partition has its replicas." : "The table has no partitions."}</p>
+        <p class="hint">{isFiltered ? "No partition is in repair." : "The table has no partitions."}</p>
       ) : (
         <Scroll label="Replica matrix">
           <Matrix partitions={shown} />

@@ -73,6 +73,7 @@ function TablePanel({ table }: { table: TableSnapshot }) {
           items={{
             Size: count(table.rows, "row"),
             Partitions: count(table.partitions, "partition"),
+            Replicas: count(table.replicas, "replica"),
             "Partitioned by": schema?.granularity ?? "–",
             "Time column": schema?.time ?? "–",
           }}
