@@ -12,7 +12,7 @@ const STATEMENTS = [
   "SELECT parameter, avg(aqi) FROM observations GROUP BY parameter",
 ];
 
-test.use({ deviceScaleFactor: 1.5, timezoneId: "UTC" });
+test.use({ deviceScaleFactor: 1.25, timezoneId: "UTC" });
 
 test("README picture", async ({ page, open, cluster }) => {
   await open("cluster");
@@ -28,7 +28,7 @@ test("README picture", async ({ page, open, cluster }) => {
     document.getAnimations().forEach((animation, index) => {
       animation.pause();
       animation.effect!.updateTiming({ delay: 0 });
-      animation.currentTime = [330, 1140, 270, 1420][index % 4]!;
+      animation.currentTime = index % 4 < 2 ? 280 : 1215;
     }),
   );
   const picture = await page.screenshot({ path: join(REPOSITORY, "docs/images/console.png") });

@@ -17,6 +17,7 @@ const EQUATOR_KM = 40_075;
 /** The radius of a site by class, so that colour is not the only signal. */
 const RADII = [3, 3.8, 4.7, 5.6, 6.6, 7.6];
 const HALO_RADIUS = 26;
+const HALO_RESOLUTION = 0.25;
 
 const projection = geoMercator()
   .scale(WORLD / 2 / Math.PI)
@@ -94,7 +95,8 @@ export interface Markers {
 }
 
 /** Draws the sites, the worst ones last. */
-export function drawSites(canvas: HTMLCanvasElement, size: Size, { positions, classes, styles, selected }: Markers) {
+export function drawSites(canvas: HTMLCanvasElement, size: Size, markers: Markers) {
+  const { positions, classes, styles, selected } = markers;
   const context = clear(canvas, size);
   const magnification = positions.length < 100 ? 1.6 : size.width < 500 ? 0.7 : 1;
   const [text, muted] = [themeValue("text"), themeValue("muted")];
@@ -105,9 +107,7 @@ export function drawSites(canvas: HTMLCanvasElement, size: Size, { positions, cl
       if (classes[site] === index) context.drawImage(image, snap(x), snap(y), side, side);
     });
   };
-  styles.forEach(({ color, hasHalo }, index) => {
-    if (hasHalo) stamp(index, halo(color, HALO_RADIUS * magnification));
-  });
+  drawHalos(context, size, markers, HALO_RADIUS * magnification);
   stamp(-1, dot("transparent", `${muted}99`, 1.8 * magnification));
   styles.forEach(({ color, ink }, index) =>
     stamp(index, dot(color, ink === "#fff" ? "#ffffffd0" : "#00000080", RADII[index]! * magnification)),
@@ -118,6 +118,20 @@ export function drawSites(canvas: HTMLCanvasElement, size: Size, { positions, cl
   context.beginPath();
   context.arc(...positions[selected]!, 8 * magnification + 4, 0, 2 * Math.PI);
   context.stroke();
+}
+
+/** Halos are large and blurred, so they are drawn at a low resolution and then enlarged. */
+function drawHalos(target: CanvasRenderingContext2D, size: Size, markers: Markers, radius: number) {
+  const layer = document.createElement("canvas");
+  const context = clear(layer, size, HALO_RESOLUTION);
+  markers.styles.forEach(({ color, hasHalo }, index) => {
+    if (!hasHalo) return;
+    const image = halo(color, radius);
+    markers.positions.forEach(([x, y], site) => {
+      if (markers.classes[site] === index) context.drawImage(image, x - radius, y - radius, 2 * radius, 2 * radius);
+    });
+  });
+  target.drawImage(layer, 0, 0, size.width, size.height);
 }
 
 function dot(fill: string, stroke: string, radius: number): HTMLCanvasElement {
@@ -151,11 +165,12 @@ function sprite(radius: number, paint: (context: CanvasRenderingContext2D) => vo
   return canvas;
 }
 
-/** Returns an empty context whose unit is the CSS pixel. */
-function clear(canvas: HTMLCanvasElement, { width, height }: Size): CanvasRenderingContext2D {
-  canvas.width = Math.round(width * devicePixelRatio);
-  canvas.height = Math.round(height * devicePixelRatio);
+/** Returns an empty context whose unit is the CSS pixel. `resolution` is in canvas pixels per CSS pixel. */
+function clear(canvas: HTMLCanvasElement, size: Size, resolution = devicePixelRatio): CanvasRenderingContext2D {
+  // A canvas without pixels cannot be copied.
+  canvas.width = Math.max(1, Math.round(size.width * resolution));
+  canvas.height = Math.max(1, Math.round(size.height * resolution));
   const context = canvas.getContext("2d")!;
-  context.scale(devicePixelRatio, devicePixelRatio);
+  context.scale(resolution, resolution);
   return context;
 }
