@@ -68,7 +68,8 @@ test("map playback", async ({ page, open, cluster }) => {
   const rows = Array.from({ length: SITES * STEPS }, (_, row) => {
     const [site, step] = [row % SITES, Math.floor(row / SITES)];
     const time = new Date(Date.UTC(2024, 8, 1, step)).toISOString();
-    return `${time},Site ${site},${30 + (site % 30) * 0.6},${-122 + Math.floor(site / 30) * 1.2},${(site + 7 * step) % 300}`;
+    const position = [30 + (site % 30) * 0.6, -122 + Math.floor(site / 30) * 1.2];
+    return `${time},Site ${site},${position},${(site + 7 * step) % 300}`;
   });
   await cluster.importCsv("playback", ["time,site,lat,lon,pm25", ...rows]);
   await open("air?table=playback");

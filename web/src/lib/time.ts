@@ -1,4 +1,4 @@
-// Converts instants to the wall clock of a time zone. A wall-clock time is a number that is formatted as if it were UTC.
+// Converts instants to the wall clock of a time zone. A wall-clock time is a number, formatted as if it were UTC.
 
 export const DAY_MS = 86_400_000;
 /** Offsets change only at multiples of a quarter of an hour. */

@@ -67,7 +67,8 @@ export async function loadOverview(selection: Selection, signal: AbortSignal): P
   const name = source.name ? `min(${identifier(source.name)})::text` : "''";
   const [sites, steps] = await Promise.all([
     select(
-      `SELECT ${position}, ${name}, min(${value}), max(${value}) ${from} GROUP BY 1, 2 ORDER BY 1, 2 LIMIT ${SITES_MAX}`,
+      `SELECT ${position}, ${name}, min(${value}), max(${value}) ${from}
+      GROUP BY 1, 2 ORDER BY 1, 2 LIMIT ${SITES_MAX}`,
       zone,
       signal,
       (row) => {
@@ -101,7 +102,8 @@ export async function loadFrames(
   const siteIndexes = new Map<number, Map<number, number>>(sites.map((site) => [site.latitude, new Map()]));
   sites.forEach((site, index) => siteIndexes.get(site.latitude)!.set(site.longitude, index));
 
-  const sql = `SELECT ${step}, ${position}, ${reading} ${from} ${bound(">=", start)} ${bound("<", end)} GROUP BY 1, 2, 3`;
+  const sql = `SELECT ${step}, ${position}, ${reading} ${from}
+    ${bound(">=", start)} ${bound("<", end)} GROUP BY 1, 2, 3`;
   await select(sql, selection.zone, signal, (row) => {
     const frame = frames.get(row.number(0) * 1000);
     const site = siteIndexes.get(row.number(1))?.get(row.number(2));

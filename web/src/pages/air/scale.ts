@@ -41,7 +41,7 @@ export const AQI_SCALE: Scale = {
 /** Six steps of viridis, which is ordered by lightness. */
 const VALUE_COLORS = ["#fde725", "#7ad151", "#22a884", "#2a6f8e", "#414487", "#440154"];
 
-/** Returns classes of equal width. Their range ignores the most extreme sites, which would hide all other differences. */
+/** Returns classes of equal width. They ignore the most extreme sites, which would hide all other differences. */
 export function valueScale(sites: Site[], parameter: Parameter): Scale {
   const quantile = (values: number[], fraction: number) =>
     Float64Array.from(values.filter(Number.isFinite)).sort()[Math.floor(values.length * fraction)] ?? 0;
