@@ -5,18 +5,19 @@ import { zoomIdentity, type ZoomTransform } from "d3-zoom";
 import { feature, mesh } from "topojson-client";
 import statesUrl from "us-atlas/states-10m.json?url";
 import countriesUrl from "world-atlas/countries-50m.json?url";
+import { roundStep } from "../../lib/format";
 import type { Size } from "../../lib/hooks";
 import { themeValue } from "../../lib/theme";
 import type { Site } from "./data";
 import type { Class } from "./scale";
 
 /** The width of the projected world, before zooming. */
-export const WORLD = 4096;
+const WORLD = 4096;
+const EQUATOR_KM = 40_075;
 /** The radius of a site by class, so that colour is not the only signal. */
 const RADII = [3, 3.8, 4.7, 5.6, 6.6, 7.6];
-/** Sites from this class on have a halo, which makes an affected region stand out. */
-const HALO_CLASS_MIN = 2;
 const HALO_RADIUS = 26;
+const HALO_RESOLUTION = 0.25;
 
 const projection = geoMercator()
   .scale(WORLD / 2 / Math.PI)
@@ -37,11 +38,19 @@ export function fit(positions: Position[], { width, height }: Size): ZoomTransfo
     // A single site is shown with its region.
     return { middle: (low + high) / 2, extent: high - low || (positions.length > 1 ? 0.1 : WORLD / 40) };
   });
-  const scale = 0.86 * Math.min(width / x!.extent, height / y!.extent);
+  const scale = (positions.length < 20 ? 0.6 : 0.86) * Math.min(width / x!.extent, height / y!.extent);
   return zoomIdentity
     .translate(width / 2, height / 2)
     .scale(scale)
     .translate(-x!.middle, -y!.middle);
+}
+
+/** Returns a round distance and its length in pixels at the middle of the map. */
+export function scaleBar(view: ZoomTransform, { width, height }: Size): { km: number; pixels: number } {
+  const [, latitude] = projection.invert!(view.invert([width / 2, height / 2]))!;
+  const pixel_km = (EQUATOR_KM * Math.cos((latitude * Math.PI) / 180)) / (WORLD * view.k);
+  const km = roundStep(50 * pixel_km);
+  return { km, pixels: km / pixel_km };
 }
 
 export interface Outlines {
@@ -86,7 +95,8 @@ export interface Markers {
 }
 
 /** Draws the sites, the worst ones last. */
-export function drawSites(canvas: HTMLCanvasElement, size: Size, { positions, classes, styles, selected }: Markers) {
+export function drawSites(canvas: HTMLCanvasElement, size: Size, markers: Markers) {
+  const { positions, classes, styles, selected } = markers;
   const context = clear(canvas, size);
   const magnification = positions.length < 100 ? 1.6 : size.width < 500 ? 0.7 : 1;
   const [text, muted] = [themeValue("text"), themeValue("muted")];
@@ -97,9 +107,7 @@ export function drawSites(canvas: HTMLCanvasElement, size: Size, { positions, cl
       if (classes[site] === index) context.drawImage(image, snap(x), snap(y), side, side);
     });
   };
-  styles.forEach(({ color }, index) => {
-    if (index >= HALO_CLASS_MIN) stamp(index, halo(color, HALO_RADIUS * magnification));
-  });
+  drawHalos(context, size, markers, HALO_RADIUS * magnification);
   stamp(-1, dot("transparent", `${muted}99`, 1.8 * magnification));
   styles.forEach(({ color, ink }, index) =>
     stamp(index, dot(color, ink === "#fff" ? "#ffffffd0" : "#00000080", RADII[index]! * magnification)),
@@ -110,6 +118,20 @@ export function drawSites(canvas: HTMLCanvasElement, size: Size, { positions, cl
   context.beginPath();
   context.arc(...positions[selected]!, 8 * magnification + 4, 0, 2 * Math.PI);
   context.stroke();
+}
+
+/** Halos are large and blurred, so they are drawn at a low resolution and then enlarged. */
+function drawHalos(target: CanvasRenderingContext2D, size: Size, markers: Markers, radius: number) {
+  const layer = document.createElement("canvas");
+  const context = clear(layer, size, HALO_RESOLUTION);
+  markers.styles.forEach(({ color, hasHalo }, index) => {
+    if (!hasHalo) return;
+    const image = halo(color, radius);
+    markers.positions.forEach(([x, y], site) => {
+      if (markers.classes[site] === index) context.drawImage(image, x - radius, y - radius, 2 * radius, 2 * radius);
+    });
+  });
+  target.drawImage(layer, 0, 0, size.width, size.height);
 }
 
 function dot(fill: string, stroke: string, radius: number): HTMLCanvasElement {
@@ -143,11 +165,12 @@ function sprite(radius: number, paint: (context: CanvasRenderingContext2D) => vo
   return canvas;
 }
 
-/** Returns an empty context whose unit is the CSS pixel. */
-function clear(canvas: HTMLCanvasElement, { width, height }: Size): CanvasRenderingContext2D {
-  canvas.width = Math.round(width * devicePixelRatio);
-  canvas.height = Math.round(height * devicePixelRatio);
+/** Returns an empty context whose unit is the CSS pixel. `resolution` is in canvas pixels per CSS pixel. */
+function clear(canvas: HTMLCanvasElement, size: Size, resolution = devicePixelRatio): CanvasRenderingContext2D {
+  // A canvas without pixels cannot be copied.
+  canvas.width = Math.max(1, Math.round(size.width * resolution));
+  canvas.height = Math.max(1, Math.round(size.height * resolution));
   const context = canvas.getContext("2d")!;
-  context.scale(devicePixelRatio, devicePixelRatio);
+  context.scale(resolution, resolution);
   return context;
 }
