@@ -16,9 +16,10 @@ const WORLD = 4096;
 const EQUATOR_KM = 40_075;
 /** The radius of a site by class, so that colour is not the only signal. */
 const RADII = [3, 3.8, 4.7, 5.6, 6.6, 7.6];
-const HALO_RADIUS = 26;
-const HALO_RESOLUTION = 0.25;
+const HALO_RADIUS = 17;
+const HALO_RESOLUTION = 0.1;
 
+const haloLayer = document.createElement("canvas");
 const projection = geoMercator()
   .scale(WORLD / 2 / Math.PI)
   .translate([WORLD / 2, WORLD / 2]);
@@ -95,74 +96,42 @@ export interface Markers {
 }
 
 /** Draws the sites, the worst ones last. */
-export function drawSites(canvas: HTMLCanvasElement, size: Size, markers: Markers) {
-  const { positions, classes, styles, selected } = markers;
-  const context = clear(canvas, size);
+export function drawSites(canvas: HTMLCanvasElement, size: Size, { positions, classes, styles, selected }: Markers) {
   const magnification = positions.length < 100 ? 1.6 : size.width < 500 ? 0.7 : 1;
-  const [text, muted] = [themeValue("text"), themeValue("muted")];
-  const stamp = (index: number, image: HTMLCanvasElement) => {
-    const side = image.width / devicePixelRatio;
-    const snap = (center: number) => Math.round((center - side / 2) * devicePixelRatio) / devicePixelRatio;
-    positions.forEach(([x, y], site) => {
-      if (classes[site] === index) context.drawImage(image, snap(x), snap(y), side, side);
-    });
-  };
-  drawHalos(context, size, markers, HALO_RADIUS * magnification);
-  stamp(-1, dot("transparent", `${muted}99`, 1.8 * magnification));
-  styles.forEach(({ color, ink }, index) =>
-    stamp(index, dot(color, ink === "#fff" ? "#ffffffd0" : "#00000080", RADII[index]! * magnification)),
-  );
+  const members = (index: number) => positions.filter((_, site) => classes[site] === index);
+
+  // Halos are drawn at a low resolution. Enlarging them then blurs them, which is much cheaper than gradients.
+  const halos = clear(haloLayer, size, HALO_RESOLUTION);
+  styles.forEach(({ color, hasHalo }, index) => {
+    if (hasHalo) circles(halos, members(index), HALO_RADIUS * magnification, { fill: `${color}24` });
+  });
+  const context = clear(canvas, size);
+  context.drawImage(haloLayer, 0, 0, size.width, size.height);
+
+  circles(context, members(-1), 1.8 * magnification, { stroke: `${themeValue("muted")}99` });
+  styles.forEach(({ color, ink }, index) => {
+    const stroke = ink === "#fff" ? "#ffffffd0" : "#00000080";
+    circles(context, members(index), RADII[index]! * magnification, { fill: color, stroke });
+  });
   if (selected === undefined) return;
-  context.strokeStyle = text;
   context.lineWidth = 2.5;
-  context.beginPath();
-  context.arc(...positions[selected]!, 8 * magnification + 4, 0, 2 * Math.PI);
-  context.stroke();
+  circles(context, [positions[selected]!], 8 * magnification + 4, { stroke: themeValue("text") });
 }
 
-/** Halos are large and blurred, so they are drawn at a low resolution and then enlarged. */
-function drawHalos(target: CanvasRenderingContext2D, size: Size, markers: Markers, radius: number) {
-  const layer = document.createElement("canvas");
-  const context = clear(layer, size, HALO_RESOLUTION);
-  markers.styles.forEach(({ color, hasHalo }, index) => {
-    if (!hasHalo) return;
-    const image = halo(color, radius);
-    markers.positions.forEach(([x, y], site) => {
-      if (markers.classes[site] === index) context.drawImage(image, x - radius, y - radius, 2 * radius, 2 * radius);
-    });
-  });
-  target.drawImage(layer, 0, 0, size.width, size.height);
-}
-
-function dot(fill: string, stroke: string, radius: number): HTMLCanvasElement {
-  return sprite(radius + 1, (context) => {
-    context.fillStyle = fill;
-    context.strokeStyle = stroke;
-    context.lineWidth = 0.9;
-    context.arc(0, 0, radius, 0, 2 * Math.PI);
-    context.fill();
-    context.stroke();
-  });
-}
-
-function halo(color: string, radius: number): HTMLCanvasElement {
-  return sprite(radius, (context) => {
-    const gradient = context.createRadialGradient(0, 0, 0, 0, 0, radius);
-    gradient.addColorStop(0, `${color}50`);
-    gradient.addColorStop(1, `${color}00`);
-    context.fillStyle = gradient;
-    context.fillRect(-radius, -radius, 2 * radius, 2 * radius);
-  });
-}
-
-/** Paints a marker once, around the origin. Copying it is faster than painting it for every site. */
-function sprite(radius: number, paint: (context: CanvasRenderingContext2D) => void): HTMLCanvasElement {
-  const canvas = document.createElement("canvas");
-  const half = Math.ceil(radius);
-  const context = clear(canvas, { width: 2 * half, height: 2 * half });
-  context.translate(half, half);
-  paint(context);
-  return canvas;
+function circles(
+  context: CanvasRenderingContext2D,
+  centers: Position[],
+  radius: number,
+  { fill, stroke }: { fill?: string; stroke?: string },
+) {
+  if (fill) context.fillStyle = fill;
+  if (stroke) context.strokeStyle = stroke;
+  for (const [x, y] of centers) {
+    context.beginPath();
+    context.arc(x, y, radius, 0, 2 * Math.PI);
+    if (fill) context.fill();
+    if (stroke) context.stroke();
+  }
 }
 
 /** Returns an empty context whose unit is the CSS pixel. `resolution` is in canvas pixels per CSS pixel. */
