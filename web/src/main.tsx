@@ -9,7 +9,8 @@ import { render } from "preact";
 import { followCluster } from "./api/cluster";
 import { startSession } from "./api/session";
 import { App } from "./shell/App";
+import { report } from "./ui/toast";
 
-startSession();
+startSession((error) => void report(() => Promise.reject(error)));
 followCluster();
 render(<App />, document.getElementById("app")!);

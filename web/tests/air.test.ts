@@ -86,6 +86,19 @@ test("reads the columns that the user chooses, whatever their names", async ({ p
   await pointAt(page, MAROON);
 });
 
+test("does not combine readings in different units", async ({ page, open, cluster }) => {
+  await cluster.importCsv("units", [
+    "time,lat,lon,name,parameter,unit,value",
+    "2024-01-01T00:00:00Z,10,20,Billion,o3,ppb,90",
+    "2024-01-01T00:00:00Z,11,21,Million,o3,ppm,0.09",
+  ]);
+  await open("air?table=units");
+  const sites = region(page, "Sites").getByRole("listitem");
+  await expect(sites).toHaveText(["Billion90 ppb · AQI 161"]);
+  await select(page, "Parameter").selectOption("o3 (ppm)");
+  await expect(sites).toHaveText(["Million0.09 ppm"]);
+});
+
 test("a chart's tooltip shows a site name with markup as text", async ({ page, open }) => {
   await open("sql");
   await runSql(page, "SELECT station, max(pm25), station AS series FROM smoke WHERE lat = 45 GROUP BY station");

@@ -87,7 +87,7 @@ test("the console is read-only without a session", async ({ page, open }) => {
   await expect(button(page, "Choose a file")).toBeDisabled();
 });
 
-test("a session leaves the address bar and survives a reload, unless it is invalid", async ({
+test("a session leaves the address bar and survives a reload and an invalid link", async ({
   page,
   cluster,
   allowedErrors,
@@ -99,5 +99,12 @@ test("a session leaves the address bar and survives a reload, unless it is inval
 
   allowedErrors.push(/status of 40[13]/);
   await page.goto(`${cluster.url}/#session=invalid`);
+  await expect(page.getByText("This link is invalid or has expired")).toBeVisible();
+  await expect(page.getByRole("banner")).toContainText("Operator");
+
+  await page.evaluate(() => localStorage.clear());
+  await page.goto("about:blank");
+  await page.goto(`${cluster.url}/#session=invalid`);
+  await expect(page.getByText("This link is invalid or has expired")).toBeVisible();
   await expect(page.getByRole("banner")).toContainText("Read-only");
 });

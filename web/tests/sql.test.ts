@@ -15,6 +15,8 @@ test("imports a dropped file, queries it, charts it and downloads it", async ({ 
   await expect(select(page, "Type of level")).toHaveValue("DOUBLE");
   await expect(page.getByRole("dialog")).toContainText("3 rows");
   expect(await cluster.overlay("sql", "SHOW TABLES")).not.toContain("river_levels");
+  // The click on Import also leaves this field.
+  await page.getByLabel("Time format").fill("%Y-%m-%d %H:%M");
   await button(page, "Import").click();
   await region(page, "river_levels").getByRole("link", { name: "Query" }).click();
   await expect(page.getByRole("textbox")).toContainText("river_levels");
@@ -79,6 +81,7 @@ test("shows values exactly, and instants in the session time zone", async ({ pag
     "TIMESTAMP '1969-12-31 23:59:59.5'": "1969-12-31 23:59:59.5",
     "DATE '2020-02-29'": "2020-02-29",
     "INTERVAL '3 days 2 hours'": "3 days 02:00:00",
+    "INTERVAL '2600 hours'": "2600:00:00",
     "'<b>bold</b>'": "<b>bold</b>",
   };
   await open("sql");

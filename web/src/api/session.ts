@@ -3,21 +3,24 @@
 import { replaceHash } from "../lib/router";
 import { ApiError, isOperator, request, sessionToken } from "./http";
 
-export function startSession() {
-  takeToken();
+/** Accepts the token in the address bar, now and later. `onInvalid` is called if the node rejects one. */
+export function startSession(onInvalid: (error: Error) => void) {
+  void takeToken(onInvalid);
   // Pasting the link into an open console changes only the fragment.
-  addEventListener("hashchange", () => takeToken() && void verifySession());
+  addEventListener("hashchange", () => void takeToken(onInvalid));
 }
 
 /** Asks the node whether the stored token is valid, and forgets it if not. */
 export async function verifySession() {
-  if (!sessionToken.value) return;
+  const token = sessionToken.value;
+  if (!token) return;
   try {
     await request("GET", "session");
     isOperator.value = true;
   } catch (error) {
     // After any other failure, the token is verified again when the event stream reconnects.
-    if (error instanceof ApiError && error.reason === "CLUSTER_KEY") sessionToken.value = "";
+    if (error instanceof ApiError && error.reason === "CLUSTER_KEY" && sessionToken.value === token)
+      sessionToken.value = "";
   }
 }
 
@@ -27,10 +30,15 @@ export function consoleUrl(address: string): string {
 }
 
 /** Moves a token from the address bar to storage, so that it is not projected or shared by accident. */
-function takeToken(): boolean {
+async function takeToken(onInvalid: (error: Error) => void) {
   const token = /^#session=([\x21-\x7e]+)$/.exec(location.hash)?.[1];
-  if (!token) return false;
+  if (!token) return;
+  const previous = sessionToken.value;
   sessionToken.value = token;
   replaceHash("#/");
-  return true;
+  await verifySession();
+  if (sessionToken.value) return;
+  onInvalid(new Error("This link is invalid or has expired. Run overlay console for a new one."));
+  sessionToken.value = previous;
+  await verifySession();
 }

@@ -1,6 +1,6 @@
 // Presents the columns of an Arrow result as exact text for the grid and as numbers for charts.
 
-import { Type, type Column, type DataType, type Field } from "@uwdata/flechette";
+import { IntervalUnit, Type, type Column, type DataType, type Field } from "@uwdata/flechette";
 import { DAY_MS, offsetLabel, wallClock } from "./time";
 
 export interface ResultColumn {
@@ -14,10 +14,11 @@ export interface ResultColumn {
 
 export function resultColumn({ name, type }: Field, values: Column<unknown>): ResultColumn {
   const { kind, text, number = () => NaN } = converter(type);
+  const at = (row: number) => (isMonthDayNano(type) ? intervalAt(values, row) : values.at(row));
   const reader =
     <T>(convert: (value: unknown) => T, absent: T) =>
     (row: number) => {
-      const value = values.at(row);
+      const value = at(row);
       return value == null ? absent : convert(value);
     };
   return { name, kind, text: reader<string | null>(text, null), number: reader(number, NaN) };
@@ -52,7 +53,7 @@ function converter(type: DataType): Converter {
     case Type.Duration:
       return { kind: "text", text: (value) => clock(nanoseconds(value, type.unit)) };
     case Type.Interval:
-      return { kind: "text", text: interval };
+      return { kind: "text", text: isMonthDayNano(type) ? interval : other };
     case Type.List:
     case Type.LargeList: {
       const { text } = converter(type.children[0].type);
@@ -108,7 +109,28 @@ function clock(ns: bigint): string {
   return parts.map((part) => String(part).padStart(2, "0")).join(":") + fraction(ns % SECOND_NS);
 }
 
-function interval([months = 0, days = 0, ns = 0]: Float64Array): string {
+function isMonthDayNano(type: DataType): boolean {
+  return type.typeId === Type.Interval && type.unit === IntervalUnit.MONTH_DAY_NANO;
+}
+
+/** Reads an interval from its 16 bytes, because the decoder rejects more than 2^53 nanoseconds, or 104 days. */
+function intervalAt(column: Column<unknown>, row: number): Interval | null {
+  for (const batch of column.data) {
+    if (row >= batch.length) {
+      row -= batch.length;
+      continue;
+    }
+    if (batch.nullCount > 0 && !batch.isValid(row)) return null;
+    const { buffer, byteOffset } = batch.values as Uint8Array;
+    const view = new DataView(buffer, byteOffset + 16 * row, 16);
+    return [view.getInt32(0, true), view.getInt32(4, true), view.getBigInt64(8, true)];
+  }
+  return null;
+}
+
+type Interval = [months: number, days: number, nanoseconds: number | bigint];
+
+function interval([months, days, ns]: Interval): string {
   const parts = [months && `${months} mons`, days && `${days} days`, ns && clock(BigInt(ns))];
   return parts.filter(Boolean).join(" ") || clock(0n);
 }

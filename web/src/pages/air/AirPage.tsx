@@ -46,7 +46,9 @@ function TableView({ table, names }: { table: TableDescription; names: string[] 
   const parameters = useRequest(isMappable(source) ? parametersKey : null, (signal) => loadParameters(source, signal));
   const choices = parameters.data ?? [];
   const parameter =
-    choices.find(({ name }) => name === params.show) ?? choices.find(({ name }) => /^pm.?2/i.test(name)) ?? choices[0];
+    choices.find(({ label }) => label === params.show) ??
+    choices.find(({ name }) => /^pm.?2/i.test(name)) ??
+    choices[0];
 
   const selection = parameter && { source, parameter, zone: timeZone.value };
   const key = selection ? JSON.stringify(selection) : null;
@@ -85,11 +87,11 @@ function TableView({ table, names }: { table: TableDescription; names: string[] 
             options={names}
             onChange={(table) => replaceHash(href("air", { table }))}
           />
-          {source.parameter && parameter && (
+          {(source.parameter || choices.length > 1) && parameter && (
             <Select
               label="Parameter"
-              value={parameter.name}
-              options={choices.map(({ name }) => name)}
+              value={parameter.label}
+              options={choices.map(({ label }) => label)}
               onChange={(show) => setParams({ show })}
             />
           )}

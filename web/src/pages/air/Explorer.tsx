@@ -48,7 +48,7 @@ export function Explorer({ selection, overview, scale, focus, onFocus }: Explore
   const reading = (site: number): Reading => ({ value: frame?.value[site] ?? NaN, aqi: frame?.aqi[site] ?? NaN });
   const measures = useMemo(() => sites.map((_, site) => scale.measure(reading(site))), [frame, scale]);
   const classes = useMemo(() => Int8Array.from(measures, scale.classify), [measures]);
-  const describeSite = (site: number) => describe(reading(site), parameter);
+  const describeSite = (site: number) => (frame ? describe(reading(site), parameter) : "Loading…");
 
   const found = sites.findIndex((at) => at.latitude === focus.site?.latitude && at.longitude === focus.site.longitude);
   const selected = found < 0 ? undefined : found;

@@ -8,9 +8,14 @@ export const SITES_MAX = 10_000;
 export const STEPS_MAX = 20_000;
 const PARAMETERS_MAX = 200;
 
+/** A quantity in one unit. Readings in different units are never combined. */
 export interface Parameter {
   name: string;
   unit: string;
+  /** Distinguishes this parameter from the table's others. */
+  label: string;
+  /** The text in the unit column, if the table has this name in several units. */
+  storedUnit?: string;
 }
 
 /** Everything that determines which readings are shown. */
@@ -53,12 +58,21 @@ export interface Frame {
 }
 
 export async function loadParameters(source: Source, signal: AbortSignal): Promise<Parameter[]> {
-  if (!source.parameter && !source.unit) return [{ name: source.value, unit: "" }];
+  if (!source.parameter && !source.unit) return [{ name: source.value, unit: "", label: source.value }];
   const name = source.parameter ? `${identifier(source.parameter)}::text` : literal(source.value);
-  const unit = source.unit ? `min(${identifier(source.unit)}::text)` : "''";
-  const sql = `SELECT ${name}, ${unit} FROM ${identifier(source.table)} WHERE ${name} IS NOT NULL
-    ${source.parameter && "GROUP BY 1 ORDER BY 1"} LIMIT ${PARAMETERS_MAX}`;
-  return select(sql, "UTC", signal, (row) => ({ name: row.text(0), unit: unitSymbol(row.text(1)) }));
+  const unit = source.unit ? unitText(source) : "''";
+  const sql = `SELECT DISTINCT ${name} AS name, ${unit} AS unit FROM ${identifier(source.table)}
+    WHERE ${name} IS NOT NULL ORDER BY 1, 2 LIMIT ${PARAMETERS_MAX}`;
+  const rows = await select(sql, "UTC", signal, (row) => ({ name: row.text(0), storedUnit: row.text(1) }));
+  return rows.map(({ name, storedUnit }) => {
+    const parameter = { name, unit: unitSymbol(storedUnit), label: name };
+    const isUnique = rows.filter((other) => other.name === name).length === 1;
+    return isUnique ? parameter : { ...parameter, storedUnit, label: `${name} (${storedUnit || "no unit"})` };
+  });
+}
+
+function unitText(source: Source): string {
+  return `coalesce(${identifier(source.unit)}::text, '')`;
 }
 
 export async function loadOverview(selection: Selection, signal: AbortSignal): Promise<Overview> {
@@ -143,6 +157,7 @@ function clauses({ source, parameter }: Selection) {
     `${time} IS NOT NULL`,
     `${value} IS NOT NULL`,
     ...(source.parameter ? [`${identifier(source.parameter)}::text = ${literal(parameter.name)}`] : []),
+    ...(parameter.storedUnit === undefined ? [] : [`${unitText(source)} = ${literal(parameter.storedUnit)}`]),
   ];
   return {
     time,

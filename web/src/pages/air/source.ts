@@ -78,7 +78,7 @@ export function unitSymbol(unit: string): string {
 
 /** The pollutants that `aqi()` knows, and the units in which it expects them. */
 const POLLUTANTS = [
-  { pollutant: "PM2.5", pattern: /^pm.?2.?5$/i, unit: "µg/m³" },
+  { pollutant: "PM2.5", pattern: /^pm.?2.?5( - local conditions)?$/i, unit: "µg/m³" },
   { pollutant: "PM10", pattern: /^pm.?10$/i, unit: "µg/m³" },
   { pollutant: "OZONE", pattern: /^(o3|ozone)$/i, unit: "ppb" },
   { pollutant: "NO2", pattern: /^no2$/i, unit: "ppb" },

@@ -46,7 +46,12 @@ export function ClusterPage() {
     <div class="page cluster-page">
       <div class="stack">
         <Summary cluster={cluster} />
-        <Card title="Overlay graph" note="Select a node or a link" actions={actions} class="grow">
+        <Card
+          title="Overlay graph"
+          note={(node && events.value[0]?.text) || "Select a node or a link"}
+          actions={actions}
+          class="grow"
+        >
           <Graph
             cluster={cluster}
             selected={selected}

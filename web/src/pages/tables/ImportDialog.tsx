@@ -21,6 +21,7 @@ const TYPES = ["BOOLEAN", "BIGINT", "DOUBLE", "VARCHAR", "DATE", "TIMESTAMP"];
 interface Options {
   table: string;
   time: string;
+  time_format: string;
   time_zone: string;
   key: string;
   replace: boolean;
@@ -34,6 +35,7 @@ export function ImportDialog({ file, onClose }: { file: File; onClose: () => voi
   const [options, setOptions] = useState<Options>({
     table: tableName(file.name),
     time: "",
+    time_format: "",
     time_zone: "",
     key: "",
     replace: false,
@@ -59,7 +61,11 @@ export function ImportDialog({ file, onClose }: { file: File; onClose: () => voi
       setWrite({ error: error as Error });
     }
   }
-  const textField = (name: "table" | "time" | "time_zone" | "key", label: string, placeholder?: string) => (
+  const textField = (
+    name: "table" | "time" | "time_format" | "time_zone" | "key",
+    label: string,
+    placeholder?: string,
+  ) => (
     <label class="field">
       <span>{label}</span>
       {/* Each change uploads the file for a new preview, so it takes effect when the field is left. */}
@@ -72,7 +78,8 @@ export function ImportDialog({ file, onClose }: { file: File; onClose: () => voi
     </label>
   );
   const error = write.error ?? preview.error;
-  const isValid = preview.data && (preview.data.rows_rejected === 0 || options.skip_invalid);
+  // A click that leaves a field starts a new preview, and must not be lost. The node validates the file again.
+  const isInvalid = preview.error !== undefined || (!!preview.data?.rows_rejected && !options.skip_invalid);
   return (
     <dialog
       ref={dialog}
@@ -86,6 +93,7 @@ export function ImportDialog({ file, onClose }: { file: File; onClose: () => voi
             <div class="fields">
               {textField("table", "Table")}
               {textField("time", "Time column", preview.data?.time ?? "Inferred")}
+              {textField("time_format", "Time format", "Such as %m/%d/%Y %H:%M")}
               {textField("time_zone", "Zone of local times", "UTC")}
               {textField("key", "Key columns", preview.data?.key.join() || "None")}
             </div>
@@ -124,7 +132,7 @@ export function ImportDialog({ file, onClose }: { file: File; onClose: () => voi
             <Button disabled={write.isBusy} onClick={() => dialog.current!.close()}>
               Cancel
             </Button>
-            <Button icon={Upload} kind="primary" disabled={!isValid || write.isBusy} onClick={commit}>
+            <Button icon={Upload} kind="primary" disabled={isInvalid || write.isBusy} onClick={commit}>
               {!exists ? "Import" : options.replace ? "Replace" : "Append"}
             </Button>
           </div>

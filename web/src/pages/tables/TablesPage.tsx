@@ -1,7 +1,7 @@
 // The Tables page: schemas, replicas, and importing a file.
 
 import { Database, SquareTerminal, Upload } from "lucide-preact";
-import { useEffect, useRef, useState } from "preact/hooks";
+import { useLayoutEffect, useRef, useState } from "preact/hooks";
 import { snapshot } from "../../api/cluster";
 import { isOperator } from "../../api/http";
 import { useTables } from "../../api/tables";
@@ -109,7 +109,8 @@ function DropZone() {
   const input = useRef<HTMLInputElement>(null);
   const open = (file?: File) => file && isOperator.value && setUpload({ file, id: performance.now() });
 
-  useEffect(() => {
+  // Listen before the first paint, so that no drop is missed.
+  useLayoutEffect(() => {
     const controller = new AbortController();
     const handle = (event: DragEvent) => {
       if (!event.dataTransfer?.types.includes("Files")) return;
