@@ -1,7 +1,7 @@
 // The time slider and its playback. The curve behind the slider is the mean over all sites.
 
 import { Pause, Play } from "lucide-preact";
-import { useEffect, useMemo, useState } from "preact/hooks";
+import { useLayoutEffect, useMemo, useRef, useState } from "preact/hooks";
 import { Button, Select } from "../../ui/controls";
 import type { Point } from "./data";
 
@@ -21,11 +21,15 @@ export function Player({ steps, step, label, isReady, onStep }: PlayerProps) {
   const [isPlaying, setPlaying] = useState(false);
   const [speed, setSpeed] = useState("6");
   const curve = useMemo(() => curvePath(steps), [steps]);
-  useEffect(() => {
+  const advanced_ms = useRef(0);
+  useLayoutEffect(() => {
     if (!isPlaying || !isReady) return;
-    const period_ms = 1000 / Number(speed);
-    // Aiming at the next multiple of the period keeps the pace regardless of the time that drawing takes.
-    const timer = setTimeout(() => onStep((step + 1) % steps.length), period_ms - (performance.now() % period_ms));
+    const advance = () => {
+      advanced_ms.current = performance.now();
+      onStep((step + 1) % steps.length);
+    };
+    // The time that drawing took counts towards the interval.
+    const timer = setTimeout(advance, advanced_ms.current + 1000 / Number(speed) - performance.now());
     return () => clearTimeout(timer);
   }, [isPlaying, isReady, speed, step]);
 

@@ -87,6 +87,7 @@ function Share({ team: { team, share_received, share_due } }: { team: TeamSnapsh
 }
 
 const KINDS: StrategyKind[] = ["fairness", "forwarding", "chunking"];
+const CONFIRMATION_MS = 2000;
 
 function Strategies() {
   const choices = useRequest("strategies", (signal) => getJson<StrategyChoices>("strategies", signal));
@@ -102,9 +103,12 @@ function Strategies() {
 
 function Strategy({ kind, choices }: { kind: StrategyKind; choices: StrategyChoices[StrategyKind] }) {
   const inEffect = snapshot.value!.strategies[kind];
-  // Shown until a snapshot confirms the switch.
+  // Shown until snapshots have caught up. They may never confirm it, because someone else can switch again.
   const [requested, setRequested] = useState<string>();
-  useEffect(() => setRequested(undefined), [inEffect]);
+  useEffect(() => {
+    const timer = setTimeout(() => setRequested(undefined), CONFIRMATION_MS);
+    return () => clearTimeout(timer);
+  }, [requested]);
   const name = requested ?? inEffect;
 
   async function switchTo(name: string) {
