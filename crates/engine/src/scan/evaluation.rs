@@ -63,10 +63,17 @@ impl RowCost {
                 if spent >= TIME_SLICE {
                     return false;
                 }
-                let evaluated_rows = evaluation.advance(filter, rows, self.rows_in(TIME_SLICE - spent));
+                let known = evaluation.mask.is_empty().then(|| filter.known_matches(rows)).flatten();
+                let evaluated_rows = match known {
+                    Some(matches) => {
+                        matches.append_to(rows.len(), &mut evaluation.mask);
+                        None
+                    }
+                    None => Some(evaluation.advance(filter, rows, self.rows_in(TIME_SLICE - spent))),
+                };
                 let previously_spent = std::mem::replace(&mut spent, work_clock().since(start));
                 evaluation.cpu += spent - previously_spent;
-                self.record(evaluated_rows, spent - previously_spent);
+                evaluated_rows.inspect(|rows| self.record(*rows, spent - previously_spent));
             }
         }
         true

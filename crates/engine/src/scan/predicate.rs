@@ -162,6 +162,11 @@ impl ZoneFilter {
         Ok(Matches::from_mask(mask.values().clone()))
     }
 
+    /// Returns the matching rows of a zone if they follow from earlier results, without evaluating the predicate.
+    pub fn known_matches(&self, zone: &ZoneRows) -> Option<Matches> {
+        self.run_predicate.as_ref()?.known_mask(zone).map(Matches::from_mask)
+    }
+
     /// Returns the matching rows by directly comparing `undecided_terms`, the terms that the zone's bounds did not
     /// decide. If only a count is needed, the result may have no mask.
     pub fn apply_comparisons(

@@ -1,4 +1,5 @@
-//! Evaluates conditions on run-end encoded columns, such as `site_name LIKE '%,%'`, once per run.
+//! Evaluates conditions on run-end encoded columns, such as `site_name LIKE '%,%'`, once per run. The result
+//! for a string is remembered for the rest of the scan, because the same series occur in every partition.
 //!
 //! This gives the same result as evaluating each row, because a pushed-down condition depends only on the values in its
 //! row. If a conjunct raises an error, the caller falls back to [`super::short_circuit`], because another conjunct may
@@ -6,18 +7,29 @@
 
 use std::sync::Arc;
 
-use arrow::array::{Array, ArrayRef, AsArray, BooleanBufferBuilder, DictionaryArray, Int32Array, RecordBatch};
+use arrow::array::{
+    Array, ArrayRef, AsArray, BooleanBufferBuilder, DictionaryArray, Int32Array, RecordBatch, StringArray,
+    TypedDictionaryArray,
+};
 use arrow::buffer::BooleanBuffer;
 use arrow::compute::take;
 use arrow::datatypes::{Int32Type, SchemaRef};
+use datafusion::common::HashMap;
 use datafusion::physical_expr::utils::{collect_columns, reassign_expr_columns};
 use datafusion::physical_expr::{PhysicalExpr, conjunction_opt, split_conjunction};
 use overlay_columnar::zone_rows::{ZoneColumnView, ZoneRows};
 use overlay_core::TableSchema;
+use parking_lot::RwLock;
+
+/// The size at which a condition stops remembering results: about 15,000 site names.
+const RESULT_BYTES_MAX: usize = 1 << 20;
+/// The size of a remembered result, apart from its string, in a hash table that may be half empty.
+const ENTRY_BYTES: usize = 48;
 
 /// A predicate split into its per-run and per-row conjuncts.
 pub(super) struct RunPredicate {
-    per_run: Conditions,
+    /// At least one.
+    per_run: Vec<TagCondition>,
     per_row: Option<Conditions>,
 }
 
@@ -40,27 +52,83 @@ impl RunPredicate {
             Some(expr) => Some(Conditions::new(expr, table.arrow())?),
             None => None,
         };
-        Some(RunPredicate { per_run: Conditions::new(conjunction_opt(per_run)?, table.arrow())?, per_row })
+        let tag =
+            |expr| Some(TagCondition { condition: Conditions::new(expr, table.arrow())?, results: RwLock::default() });
+        let per_run: Vec<_> = per_run.into_iter().map(tag).collect::<Option<_>>()?;
+        (!per_run.is_empty()).then_some(RunPredicate { per_run, per_row })
     }
 
     /// Returns the row mask, or `None` if the zone is not run-end encoded or a condition fails.
     pub fn mask(&self, zone: &ZoneRows) -> Option<BooleanBuffer> {
-        let columns = self.per_run.columns.iter().map(|column| match zone.column(*column) {
-            ZoneColumnView::Runs(values) => compact_dictionary(values),
-            _ => None,
-        });
-        let runs = RecordBatch::try_new(Arc::clone(&self.per_run.schema), columns.collect::<Option<_>>()?).ok()?;
-        let run_mask = self.per_run.evaluate(&runs)?;
-        let mut mask = BooleanBufferBuilder::new(zone.len());
-        for (is_match, rows) in run_mask.iter().zip(zone.run_ranges()) {
-            mask.append_n(rows.len(), is_match);
-        }
-        let mask = mask.finish();
-        match self.per_row.as_ref().filter(|_| run_mask.count_set_bits() > 0) {
+        let mask = self.tag_mask(zone, |tag, runs| tag.recall(&runs).or_else(|| tag.evaluate(runs)))?;
+        match self.per_row.as_ref().filter(|_| mask.count_set_bits() > 0) {
             Some(per_row) => Some(&mask & &per_row.evaluate(&zone.select(&per_row.columns, None).ok()?)?),
             None => Some(mask),
         }
     }
+
+    /// Like [`RunPredicate::mask`], but returns `None` instead of evaluating any expression.
+    pub fn known_mask(&self, zone: &ZoneRows) -> Option<BooleanBuffer> {
+        self.per_row.is_none().then(|| self.tag_mask(zone, |tag, runs| tag.recall(&runs)))?
+    }
+
+    /// Combines the conditions on tags. `run_mask` returns one bit per run, given the values of a condition's columns.
+    fn tag_mask(
+        &self,
+        zone: &ZoneRows,
+        run_mask: impl Fn(&TagCondition, Vec<ArrayRef>) -> Option<BooleanBuffer>,
+    ) -> Option<BooleanBuffer> {
+        let run_values = |column: &usize| match zone.column(*column) {
+            ZoneColumnView::Runs(values) => Some(values),
+            _ => None,
+        };
+        let mask_of =
+            |tag: &TagCondition| run_mask(tag, tag.condition.columns.iter().map(run_values).collect::<Option<_>>()?);
+        let runs = self.per_run.iter().map(mask_of).reduce(|all, next| Some(&all? & &next?))??;
+        let mut mask = BooleanBufferBuilder::new(zone.len());
+        for (is_match, rows) in runs.iter().zip(zone.run_ranges()) {
+            mask.append_n(rows.len(), is_match);
+        }
+        Some(mask.finish())
+    }
+}
+
+/// A conjunct that references only tags.
+struct TagCondition {
+    condition: Conditions,
+    /// The result for each string seen so far, and the bytes of those entries. Used if there is one string column.
+    results: RwLock<(HashMap<Box<str>, bool>, usize)>,
+}
+
+impl TagCondition {
+    /// Returns the result for each run, if all of them are known.
+    fn recall(&self, runs: &[ArrayRef]) -> Option<BooleanBuffer> {
+        let (strings, results) = (only_strings(runs)?, self.results.read());
+        strings.into_iter().map(|string| results.0.get(string?).copied()).collect()
+    }
+
+    fn evaluate(&self, runs: Vec<ArrayRef>) -> Option<BooleanBuffer> {
+        let columns = runs.into_iter().map(compact_dictionary).collect::<Option<_>>()?;
+        let runs = RecordBatch::try_new(Arc::clone(&self.condition.schema), columns).ok()?;
+        let mask = self.condition.evaluate(&runs)?;
+        if let Some(strings) = only_strings(runs.columns()) {
+            let (results, bytes) = &mut *self.results.write();
+            for (string, is_match) in strings.into_iter().zip(&mask) {
+                if let Some(string) =
+                    string.filter(|string| *bytes < RESULT_BYTES_MAX && !results.contains_key(*string))
+                {
+                    *bytes += string.len() + ENTRY_BYTES;
+                    results.insert(string.into(), is_match);
+                }
+            }
+        }
+        Some(mask)
+    }
+}
+
+fn only_strings(columns: &[ArrayRef]) -> Option<TypedDictionaryArray<'_, Int32Type, StringArray>> {
+    let [column] = columns else { return None };
+    column.as_dictionary_opt::<Int32Type>()?.downcast_dict()
 }
 
 impl Conditions {
