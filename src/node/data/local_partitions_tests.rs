@@ -6,7 +6,7 @@ use overlay_ingest::airnow::generate::{GenerateOptions, generate};
 use overlay_ingest::progress::NoProgress;
 use overlay_ingest::run::{RunOptions, run};
 
-use super::super::read_partitions::load_partitions;
+use super::super::read_partitions::{load_partitions, serve_from_disk};
 use super::super::source::estimate_memory_bytes;
 use super::*;
 
@@ -174,4 +174,26 @@ fn partitions_beyond_memory_limit_stay_on_disk() {
     check(&cached, 0, 4..=4);
     // CSV partitions cannot stay on disk, so all are loaded. The node checks the limit beforehand.
     check(&csv, 0, 0..=0);
+}
+
+#[test]
+fn only_large_sets_of_files_are_served_before_they_are_loaded() {
+    let dir = tempfile::tempdir().unwrap();
+    let root = generate_dataset(dir.path(), "set");
+    let cache = dir.path().join("cache");
+    ingest(&root, &cache, DateRange::ALL);
+    let cached = LocalDataset::open(&config(&root, &cache), DateRange::ALL).unwrap();
+    let csv = LocalDataset::open(&config(&root, &dir.path().join("none")), DateRange::ALL).unwrap();
+    let ids: Vec<PartitionId> = cached.partitions().iter().map(|entry| entry.id).collect();
+    let rows: u64 = cached.partitions().iter().map(|entry| entry.stats.as_ref().unwrap().rows).sum();
+    let store = Store::default();
+    assert!(serve_from_disk(&store, &*cached.snapshot(), &ids, rows).is_empty());
+    assert!(serve_from_disk(&store, &*csv.snapshot(), &ids, 1).is_empty());
+    assert_eq!(store.rows(), 0);
+
+    assert_eq!(serve_from_disk(&store, &*cached.snapshot(), &ids, rows - 1), [ids.as_slice()]);
+    assert_eq!(serve_from_disk(&store, &*cached.snapshot(), &ids, 1), ids.chunks(1).collect::<Vec<_>>());
+    assert_eq!((store.ids_on_disk(), store.rows()), (ids.clone(), rows));
+    load_partitions(&store, &*cached.snapshot(), &ids, u64::MAX).unwrap();
+    assert_eq!((store.ids_on_disk(), store.rows()), (Vec::new(), rows));
 }

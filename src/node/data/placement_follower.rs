@@ -7,6 +7,8 @@
 //!
 //! Memory is filled up to `data_bytes_max`. Further partitions stay in their Parquet files, which each scan reads. If
 //! they have no such file, neither a replica nor a cache, the node exits and reports how much memory it needs.
+//!
+//! A large set of partitions is served from its files at once, and loaded into memory in the background.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::convert::Infallible;
@@ -17,12 +19,13 @@ use futures::{StreamExt, stream};
 use overlay_cluster::routing::announcements::NodeState;
 use overlay_cluster::routing::placement::Placement;
 use overlay_core::PartitionId;
-use overlay_engine::storage::store::Store;
+use overlay_engine::storage::store::{PartitionStorage, Store};
+use parking_lot::Mutex;
 use tokio::time::Instant;
 
 use super::local_datasets::HostData;
 use super::local_partitions::LocalDataset;
-use super::read_partitions::{LoadError, PartitionFiles, load_partitions};
+use super::read_partitions::{LoadError, PartitionFiles, load_partitions, serve_from_disk};
 use super::reload::DatasetReloader;
 use super::replicas::{ObtainError, ReplicaExchange, quarantine};
 use super::source::estimate_memory_bytes;
@@ -43,6 +46,13 @@ const CONCURRENT_FETCHES: usize = 2;
 /// number of partitions, so rounds of a fixed size would make a repair quadratic.
 const FETCH_ROUND_DURATION: Duration = Duration::from_secs(3);
 
+/// The maximum number of rows that are loaded before they are served, and the approximate number that are loaded in the
+/// background between two checks of the placement. Loading them takes a second or two.
+const LOAD_ROWS: u64 = 8 << 20;
+
+/// The source of some partitions' rows.
+type SharedFiles = Arc<dyn PartitionFiles + Send>;
+
 /// The partitions that failed to load. Bounded by the total number of partitions.
 type Retries = BTreeMap<PartitionId, Retry>;
 
@@ -62,7 +72,7 @@ pub async fn follow_placement(
     let mut placements = membership.placement_changes();
     let mut changes = membership.changes();
     let mut reloaders = DatasetReloader::for_each_dataset(&membership, &store, &data, exchange.threads);
-    let loader = Loader { exchange, membership, store, data };
+    let loader = Loader { exchange, membership, store, data, deferred: Mutex::default() };
     let mut retries = Retries::new();
     let mut polls = periodic(POLL_INTERVAL);
     loop {
@@ -85,6 +95,7 @@ pub async fn follow_placement(
             loader.drop_unneeded(&placement, &required);
             reloaders.iter_mut().for_each(|reloader| reloader.drop_replaced(&placement));
         }
+        let has_deferred = loader.load_deferred().await?;
         // Neither channel can close: that would require the membership to be dropped, which also ends this task.
         tokio::select! {
             biased;
@@ -95,6 +106,7 @@ pub async fn follow_placement(
             }
             _ = placements.changed() => {}
             _ = changes.changed() => {}
+            () = std::future::ready(()), if has_deferred => {}
         }
     }
 }
@@ -131,6 +143,9 @@ struct Loader {
     membership: Arc<Membership>,
     store: Arc<Store>,
     data: Arc<HostData>,
+    /// The partitions that are served from disk and have yet to be loaded. The last is loaded first, because queries
+    /// favour recent data.
+    deferred: Mutex<Vec<(Vec<PartitionId>, SharedFiles)>>,
 }
 
 impl Loader {
@@ -265,11 +280,49 @@ impl Loader {
         Ok(())
     }
 
-    /// Loads partitions into the store and returns those that could not be read.
+    /// Makes partitions available in the store and returns those that could not be read.
     async fn load_into_store(
         &self,
         partitions: Vec<PartitionId>,
         files: Arc<impl PartitionFiles + Send + 'static>,
+        bytes_max: u64,
+    ) -> Result<BTreeMap<PartitionId, overlay_ingest::Error>, LoadError> {
+        let groups = serve_from_disk(&self.store, &*files, &partitions, LOAD_ROWS);
+        if groups.is_empty() {
+            return self.load_now(partitions, files, bytes_max).await;
+        }
+        self.deferred.lock().extend(groups.into_iter().map(|group| (group, Arc::clone(&files) as SharedFiles)));
+        Ok(BTreeMap::new())
+    }
+
+    /// Loads one group of deferred partitions. Returns `false` if there was none.
+    async fn load_deferred(&self) -> Result<bool, LoadError> {
+        let Some((mut partitions, files)) = self.deferred.lock().pop() else { return Ok(false) };
+        let store = &self.store;
+        let is_on_disk = |id: &PartitionId| matches!(store.find(id), Some(PartitionStorage::OnDisk(_)));
+        partitions.retain(is_on_disk);
+        let bytes_max = self.membership.config().limits.data_bytes_max;
+        // The next round finds an unreadable partition missing, and then reports or repairs it.
+        for id in self.load_now(partitions.clone(), files, bytes_max).await?.keys() {
+            self.store.remove(id);
+        }
+
+        let mut deferred = self.deferred.lock();
+        // A partition stays on disk only if memory is full.
+        if partitions.iter().any(is_on_disk) {
+            deferred.clear();
+        }
+        if deferred.is_empty() {
+            tracing::info!(on_disk = store.ids_on_disk().len(), bytes = store.memory_bytes(), "loaded into memory");
+        }
+        Ok(true)
+    }
+
+    /// Loads partitions into memory as far as they fit, and returns those that could not be read.
+    async fn load_now(
+        &self,
+        partitions: Vec<PartitionId>,
+        files: SharedFiles,
         bytes_max: u64,
     ) -> Result<BTreeMap<PartitionId, overlay_ingest::Error>, LoadError> {
         if partitions.is_empty() {

@@ -54,6 +54,35 @@ pub(crate) struct LoadOutcome {
     pub failed: BTreeMap<PartitionId, overlay_ingest::Error>,
 }
 
+/// Registers the partitions to be scanned from their files, so that they can be served before they are loaded. Returns
+/// them in groups of about `group_rows` rows.
+///
+/// Does nothing and returns no group if they have at most `group_rows` rows together, or if one has no file.
+pub(crate) fn serve_from_disk(
+    store: &Store,
+    files: &dyn PartitionFiles,
+    ids: &[PartitionId],
+    group_rows: u64,
+) -> Vec<Vec<PartitionId>> {
+    let partitions: Vec<PartitionOnDisk> = ids.iter().filter_map(|id| files.on_disk(id)).collect();
+    if partitions.len() < ids.len() || partitions.iter().map(PartitionOnDisk::rows).sum::<u64>() <= group_rows {
+        return Vec::new();
+    }
+    let (mut groups, mut rows) = (Vec::<Vec<PartitionId>>::new(), 0);
+    for partition in partitions {
+        match groups.last_mut() {
+            Some(group) if rows < group_rows => group.push(partition.id()),
+            _ => {
+                groups.push(vec![partition.id()]);
+                rows = 0;
+            }
+        }
+        rows += partition.rows();
+        store.insert_on_disk(partition);
+    }
+    groups
+}
+
 /// Loads partitions until the store uses `bytes_max` of memory, and registers the rest to be scanned from their files.
 /// Partitions without such a file are always loaded.
 ///
