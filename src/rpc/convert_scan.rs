@@ -231,7 +231,9 @@ fn zone_to_wire(result: ZoneResult) -> wire::ZoneAnswer {
     let (checksum, block, result_count) = match result.payload {
         ZonePayload::Packed { bytes, xxh3, result_count } => (xxh3, bytes, result_count),
         // Unpacked payloads go only to consumers in this process, so they never reach the wire.
-        ZonePayload::None | ZonePayload::Batch(_) | ZonePayload::Block { .. } => (0, Bytes::new(), 1),
+        ZonePayload::None | ZonePayload::Stored(_) | ZonePayload::Batch(_) | ZonePayload::Block { .. } => {
+            (0, Bytes::new(), 1)
+        }
     };
     wire::ZoneAnswer {
         asked: result.requested.into_wire(),

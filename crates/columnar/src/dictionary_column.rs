@@ -179,6 +179,27 @@ impl DictionaryColumn {
         self.decode(&self.codes_at(rows))
     }
 
+    /// Returns whether any row is null.
+    pub(crate) fn has_nulls(&self) -> bool {
+        self.has_nulls
+    }
+
+    /// Writes the numbers of a range of rows to `output`. `N` must represent the column's type.
+    pub(crate) fn decode_into<N: Number>(&self, rows: Range<usize>, output: &mut [N]) {
+        let table = self.numbers.typed_data::<N>();
+        with_codes!(&self.codes, codes => {
+            output.iter_mut().zip(&codes[rows]).for_each(|(number, code)| *number = table[usize::from(*code)]);
+        });
+    }
+
+    /// Writes to `output` whether each row of a range has a value.
+    pub(crate) fn validity_into(&self, rows: Range<usize>, output: &mut [bool]) {
+        let null_code = self.value_count();
+        with_codes!(&self.codes, codes => {
+            output.iter_mut().zip(&codes[rows]).for_each(|(is_valid, code)| *is_valid = usize::from(*code) != null_code);
+        });
+    }
+
     fn decode<C: ArrowNativeTypeOp>(&self, codes: &[C]) -> ArrayRef {
         let nulls = self.has_nulls.then(|| {
             let mut present = vec![0_u64; codes.len().div_ceil(64)];

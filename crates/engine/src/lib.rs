@@ -8,6 +8,7 @@
 //! - [`aggregation`] defines and merges the partial aggregates that scanning nodes return instead of rows.
 //! - [`exchange`] transfers rows from other nodes: the leaf reader, the relay on each hop, and zone deduplication.
 //! - [`planning`] plans queries. All plans read tables through the same leaf operator.
+//! - [`series`] computes windows, groupings and joins one series at a time.
 //! - [`execution`] runs plans in fair time slices and accounts for their memory.
 //! - [`functions`] defines the SQL functions that supplement or replace DataFusion's.
 //! - [`range_predicate`] evaluates simple predicates without DataFusion, and [`wire_predicate`] serializes arbitrary
@@ -47,5 +48,6 @@ pub mod message;
 pub mod planning;
 pub mod range_predicate;
 pub mod scan;
+pub mod series;
 pub mod storage;
 pub mod wire_predicate;

@@ -9,6 +9,7 @@ use bytes::Bytes;
 use overlay_cluster::routing::Load;
 use overlay_cluster::routing::assignment::ScanOrder;
 use overlay_columnar::encoding::row_block::RowBlock;
+use overlay_columnar::zone_rows::gather::SelectedRows;
 use overlay_core::api::query_id::QueryId;
 use overlay_core::api::reason::FailureKind;
 use overlay_core::api::response::NodeWork;
@@ -148,6 +149,8 @@ pub enum ZonePayload {
     None,
     /// An Arrow batch scanned in this process.
     Batch(RecordBatch),
+    /// A view of a zone that this process stores.
+    Stored(SelectedRows),
     /// A block encoded in this process. It contains the rows of `result_count` results (at least 1): this result and
     /// the following ones in the message, which have no payload of their own.
     Block { block: RowBlock, result_count: u32 },
@@ -206,7 +209,7 @@ impl ZonePayload {
     pub fn result_count(&self) -> u32 {
         match self {
             ZonePayload::Packed { result_count, .. } | ZonePayload::Block { result_count, .. } => *result_count,
-            ZonePayload::None | ZonePayload::Batch(_) => 0,
+            ZonePayload::None | ZonePayload::Batch(_) | ZonePayload::Stored(_) => 0,
         }
     }
 
@@ -214,7 +217,7 @@ impl ZonePayload {
     pub fn bytes_sent(&self) -> u64 {
         match self {
             ZonePayload::Packed { bytes, .. } => bytes.len() as u64,
-            ZonePayload::None | ZonePayload::Batch(_) | ZonePayload::Block { .. } => 0,
+            ZonePayload::None | ZonePayload::Stored(_) | ZonePayload::Batch(_) | ZonePayload::Block { .. } => 0,
         }
     }
 }

@@ -21,7 +21,7 @@ use overlay_core::api::query_id::QueryId;
 use overlay_engine::aggregation::merge::{FinalAggregate, GroupMerger};
 use overlay_engine::aggregation::{PartialAggregate, PartialState, StateKind, WireExpression};
 use overlay_engine::exchange::coverage::PartitionOutcome;
-use overlay_engine::exchange::leaf_reader::{LeafReader, ReadError};
+use overlay_engine::exchange::leaf_reader::{LeafReader, LeafRows, ReadError};
 use overlay_engine::message::{NodeInstance, PartialStage, ScanMessage, ScanRequest};
 use overlay_engine::planning::session::Engine;
 use overlay_engine::scan::Output;
@@ -68,7 +68,7 @@ async fn check_seed(seed: u64, engine: &Engine) -> SeedOutcome {
     let (mut rows, mut error) = (Vec::new(), None);
     while let Some(batch) = reader.next().await {
         match batch {
-            Ok(block) => rows.extend(values(&block.to_batch().expect("the batch decodes"))),
+            Ok(block) => rows.extend(values(&block.into_batch().expect("the batch decodes"))),
             Err(read_error) => error = Some(read_error),
         }
     }
@@ -171,7 +171,7 @@ async fn result_is_complete_without_faults() {
         let (mut rows, mut failed) = (Vec::new(), false);
         while let Some(batch) = reader.next().await {
             match batch {
-                Ok(block) => rows.extend(values(&block.to_batch().expect("the batch decodes"))),
+                Ok(block) => rows.extend(values(&block.into_batch().expect("the batch decodes"))),
                 Err(_) => failed = true,
             }
         }
@@ -258,7 +258,7 @@ async fn one_cut_link_loses_no_rows_with_two_replicas() {
         let mut reader = LeafReader::new(cluster.context(false), cluster.leaf(None));
         let mut rows = Vec::new();
         while let Some(batch) = reader.next().await {
-            rows.extend(values(&batch.expect("no partition is lost").to_batch().expect("the batch decodes")));
+            rows.extend(values(&batch.expect("no partition is lost").into_batch().expect("the batch decodes")));
         }
         assert_eq!(sorted(rows), all_rows);
         cut_runs += u64::from(cluster.was_cut());
@@ -317,7 +317,7 @@ async fn run_grouping(
     let context = cluster.context(allow_partial);
     let mut reader = LeafReader::new(Arc::clone(&context), leaf);
     while let Some(states) = reader.next().await {
-        merger.add(&states?.to_batch().expect("the batch decodes")).expect("the batch contains valid states");
+        merger.add(&states?.into_batch().expect("the batch decodes")).expect("the batch contains valid states");
     }
     let outcomes = context.coverage.leaves().remove(&0).expect("leaf 0 has a report").outcomes;
     let missing = outcomes.into_iter().filter(|(_, outcome)| matches!(outcome, PartitionOutcome::Missing(_)));
@@ -379,4 +379,16 @@ async fn groups_count_every_row_once_wherever_they_are_merged() {
         is_replay || blocks * 5 < calls * 6,
         "a neighbor should send one merged block for all nodes behind it: {blocks} blocks in {calls} calls"
     );
+}
+
+/// Decodes the rows of a reader that has not requested views.
+trait IntoBatch {
+    fn into_batch(self) -> Result<arrow::array::RecordBatch, arrow::error::ArrowError>;
+}
+
+impl IntoBatch for LeafRows {
+    fn into_batch(self) -> Result<arrow::array::RecordBatch, arrow::error::ArrowError> {
+        let LeafRows::Slice(rows) = self else { panic!("the reader returned a view") };
+        rows.to_batch()
+    }
 }

@@ -10,4 +10,5 @@ pub mod exactly_once;
 pub mod holder_policy;
 pub mod random_schemas;
 pub mod scan_paths;
+pub mod series;
 pub mod stages;

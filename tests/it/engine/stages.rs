@@ -100,7 +100,7 @@ fn needs_distinct_values(sql: &str) -> bool {
 }
 
 /// Returns whether two rows are equal, allowing for rounding errors in the aggregates.
-fn rows_match(row: &str, other: &str, key_count: usize) -> bool {
+pub(super) fn rows_match(row: &str, other: &str, key_count: usize) -> bool {
     let (row, other): (Vec<&str>, Vec<&str>) = (row.split('|').collect(), other.split('|').collect());
     let is_close = |(index, (cell, expected)): (usize, (&&str, &&str))| {
         let numbers = cell.parse::<f64>().ok().zip(expected.parse::<f64>().ok()).filter(|_| index >= key_count);
@@ -109,7 +109,7 @@ fn rows_match(row: &str, other: &str, key_count: usize) -> bool {
     row.len() == other.len() && row.iter().zip(&other).enumerate().all(is_close)
 }
 
-async fn explain(node: &SingleNodeFixture, sql: &str) -> String {
+pub(super) async fn explain(node: &SingleNodeFixture, sql: &str) -> String {
     node.query(&format!("EXPLAIN {sql}"), ScanPath::Any).await.expect("EXPLAIN succeeds").join("\n")
 }
 
@@ -434,14 +434,14 @@ async fn window_preserves_sharing_of_long_strings() {
     let sql = "SELECT long, lag(aqi) OVER (PARTITION BY site_name ORDER BY utc) FROM observations \
                CROSS JOIN (SELECT string_agg(site_name, ',')::varchar AS long FROM observations)";
     let node = SingleNodeFixture::new(34);
-    assert!(explain(&node, sql).await.contains("HashWindowExec"));
+    assert!(explain(&node, sql).await.contains("SeriesExec"));
     let (batches, _) = node.batches(sql, ScanPath::Any).await.expect("the query succeeds");
     let strings = batches[0].column(0).as_string_view();
     assert!(strings.len() > 100 && strings.get_buffer_memory_size() < strings.len() / 8 * strings.value(0).len());
 }
 
 #[tokio::test]
-async fn hash_windows_match_sorted_windows() {
+async fn series_windows_match_sorted_windows() {
     let node = SingleNodeFixture::new(31);
     let rows = "(SELECT o.* EXCLUDE (site_name), c.site_name FROM observations o LEFT JOIN observations c \
                 ON c.full_aqs_id = o.full_aqs_id AND c.utc = o.utc AND c.parameter = 'CO')";
@@ -460,7 +460,7 @@ async fn hash_windows_match_sorted_windows() {
             let sql = format!(
                 "SELECT {keys}, utc, aqi, {function} OVER (PARTITION BY {keys} ORDER BY {order}) FROM {rows} WHERE {condition}"
             );
-            assert!(explain(&node, &sql).await.contains("HashWindowExec"), "{sql}");
+            assert!(explain(&node, &sql).await.contains("SeriesExec"), "{sql}");
             let expected = node.query(&sql, ScanPath::Reference).await.expect("the query succeeds");
             assert!(node.query(&sql, ScanPath::Any).await.expect("the query succeeds") == expected, "{sql}");
         }

@@ -114,10 +114,7 @@ async fn rejected_statements_report_reason_and_free_memory() {
             format!("SELECT max(n) FROM (SELECT rank() OVER (ORDER BY aqi, other) AS n FROM {self_join})"),
             "ExternalSorter",
         ),
-        (
-            format!("SELECT lag(aqi) OVER (PARTITION BY site_name ORDER BY utc) FROM {self_join}"),
-            "HashWindowExec needs ",
-        ),
+        (format!("SELECT lag(aqi) OVER (PARTITION BY site_name ORDER BY utc) FROM {self_join}"), "SeriesExec needs "),
         // Any of several operators may fail here, and its error reports only that spilling is unavailable.
         (format!("SELECT count(*) FROM (SELECT DISTINCT * FROM {self_join})"), ""),
     ];

@@ -97,7 +97,8 @@ async fn nowcast_matches_reference_values() {
     }
     check_statements(&[
         (
-            "SELECT nowcast(raw_concentration) OVER (PARTITION BY full_aqs_id, parameter ORDER BY utc) FROM observations",
+            "SELECT nowcast(raw_concentration) OVER (PARTITION BY full_aqs_id, parameter ORDER BY utc) FROM observations
+             WHERE parameter IN ('PM2.5', 'OZONE')",
             "rejected: read the ozone NowCast from column",
         ),
         (

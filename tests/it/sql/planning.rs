@@ -54,8 +54,8 @@ async fn smaller_join_input_is_build_side() {
         ("observations f JOIN observations m", "f.site_name = 'nobody'".to_owned()),
         ("observations m JOIN observations f", "f.site_name = 'nobody'".to_owned()),
     ] {
-        let sql =
-            format!("SELECT count(*) FROM {from} ON f.full_aqs_id = m.full_aqs_id AND f.utc = m.utc WHERE {condition}");
+        // A join on the site would be merged by series instead.
+        let sql = format!("SELECT count(*) FROM {from} ON f.agency = m.agency AND f.utc = m.utc WHERE {condition}");
         let plan = plan_of(&node, &sql).await;
         let join = plan.split_once("HashJoinExec").unwrap_or_else(|| panic!("{sql}: {plan}")).1;
         // A hash join's first input is its build side.

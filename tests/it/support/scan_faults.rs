@@ -184,7 +184,7 @@ fn corrupt(message: &mut ScanMessage) {
 /// Decodes the rows of a zone result without verifying the checksum.
 pub fn decode_rows(zone_result: &ZoneResult, schema: &SchemaRef) -> Option<RecordBatch> {
     match &zone_result.payload {
-        ZonePayload::None => None,
+        ZonePayload::None | ZonePayload::Stored(_) => None,
         ZonePayload::Batch(batch) => Some(batch.clone()),
         ZonePayload::Block { block, .. } => block.to_batch().ok(),
         ZonePayload::Packed { bytes, .. } => RowBlock::open(bytes.clone(), schema).ok()?.to_batch().ok(),

@@ -8,9 +8,11 @@
 //! Invariant: decoding returns the original rows in the schema's types. Columns that would not benefit, because the
 //! rows are in another order or have many distinct values, are stored unchanged.
 //!
-//! [`mod@compact`] chooses the encodings, and [`selection`] decodes selected rows.
+//! [`mod@compact`] chooses the encodings, [`selection`] decodes selected rows, and [`gather`] reorders the rows of
+//! many zones.
 
 mod compact;
+pub mod gather;
 mod selection;
 
 use std::ops::Range;

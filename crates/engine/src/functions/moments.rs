@@ -10,6 +10,7 @@
 use std::sync::Arc;
 
 use arrow::array::{Array, ArrayRef, AsArray, BooleanArray, Float64Array, Int64Array};
+use arrow::compute::filter;
 use arrow::datatypes::{DataType, Field, FieldRef, Float64Type};
 use datafusion::common::{Result, ScalarValue, plan_err};
 use datafusion::logical_expr::function::{AccumulatorArgs, StateFieldsArgs};
@@ -116,6 +117,20 @@ impl Moments {
         })
     }
 
+    /// Returns the moments of a single argument by the two-pass algorithm, which needs no division per row. Returns
+    /// `None` if there are two arguments, no values, or values whose moments are not finite.
+    fn of_column(values: &[ArrayRef]) -> Option<Moments> {
+        let [values] = values else { return None };
+        let present = values.nulls().map(|nulls| filter(values, &BooleanArray::new(nulls.inner().clone(), None)));
+        let present = present.transpose().ok()?;
+        let values = present.as_ref().unwrap_or(values).as_primitive::<Float64Type>().values();
+        let (origin, count) = (*values.first()?, values.len() as f64);
+        let offset = sum_of(values, |value| value - origin) / count;
+        let sum_of_squares = sum_of(values, |value| (value - origin - offset).powi(2));
+        let x = Variable { origin, offset, sum_of_squares };
+        sum_of_squares.is_finite().then_some(Moments { count, y: x, x, sum_of_products: sum_of_squares })
+    }
+
     fn to_state(self) -> [f64; STATE_COLUMNS] {
         let Moments { count, y, x, sum_of_products } = self;
         [count, y.origin, y.offset, y.sum_of_squares, x.origin, x.offset, x.sum_of_squares, sum_of_products]
@@ -135,6 +150,13 @@ impl Moments {
             Moments { count: value(0), y: variable(1), x: variable(4), sum_of_products: value(7) }
         })
     }
+}
+
+/// Sums a term for each value. The independent partial sums vectorize.
+fn sum_of(values: &[f64], term: impl Fn(f64) -> f64) -> f64 {
+    let (chunks, rest) = values.as_chunks::<8>();
+    let sums = chunks.iter().fold([0.0; 8], |sums, chunk| std::array::from_fn(|lane| sums[lane] + term(chunk[lane])));
+    sums.into_iter().chain(rest.iter().map(|value| term(*value))).sum()
 }
 
 impl WindowSummary for Moments {
@@ -254,7 +276,10 @@ struct MomentsAccumulator {
 
 impl Accumulator for MomentsAccumulator {
     fn update_batch(&mut self, values: &[ArrayRef]) -> Result<()> {
-        self.moments = Moments::from_rows(values).fold(self.moments, Moments::combine);
+        self.moments = match Moments::of_column(values) {
+            Some(moments) => self.moments.combine(moments),
+            None => Moments::from_rows(values).fold(self.moments, Moments::combine),
+        };
         Ok(())
     }
 

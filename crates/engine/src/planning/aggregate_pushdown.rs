@@ -30,6 +30,7 @@ use crate::aggregation::{
 use crate::functions::checked_sum::{self, SUMMED_TYPE};
 use crate::message::PartialStage;
 use crate::scan::zone_groups::ZoneGroups;
+use crate::series;
 
 /// The maximum expected size of a leaf's states, equal to one message. It applies only if there are nearly as many
 /// groups as rows.
@@ -47,19 +48,21 @@ pub fn optimize(plan: Arc<dyn ExecutionPlan>) -> Result<Arc<dyn ExecutionPlan>> 
     plan.transform_down(|plan| Ok(try_push_down(&plan)?.map_or(Transformed::no(plan), Transformed::yes))).data()
 }
 
+/// Returns the stage that reads the input rows, if `plan` is the last stage of an aggregate.
+pub(crate) fn first_stage(plan: &Arc<dyn ExecutionPlan>) -> Option<&AggregateExec> {
+    let last = plan.downcast_ref::<AggregateExec>()?;
+    match last.mode() {
+        AggregateMode::Single | AggregateMode::SinglePartitioned => Some(last),
+        AggregateMode::Final | AggregateMode::FinalPartitioned => {
+            last.input().downcast_ref::<AggregateExec>().filter(|first| first.mode() == &AggregateMode::Partial)
+        }
+        _ => None,
+    }
+}
+
 /// Returns the replacement for `plan` if it is an aggregate that can be pushed down.
 fn try_push_down(plan: &Arc<dyn ExecutionPlan>) -> Result<Option<Arc<dyn ExecutionPlan>>> {
-    let Some(final_stage) = plan.downcast_ref::<AggregateExec>() else { return Ok(None) };
-    let first_stage = match final_stage.mode() {
-        AggregateMode::Single | AggregateMode::SinglePartitioned => final_stage,
-        AggregateMode::Final | AggregateMode::FinalPartitioned => {
-            match final_stage.input().downcast_ref::<AggregateExec>() {
-                Some(partial) if partial.mode() == &AggregateMode::Partial => partial,
-                _ => return Ok(None),
-            }
-        }
-        _ => return Ok(None),
-    };
+    let Some(first_stage) = first_stage(plan) else { return Ok(None) };
     let Some(source) = Source::from_plan(first_stage.input()) else { return Ok(None) };
     let leaf = source.leaf;
     if !leaf.accepts_stage() {
@@ -78,6 +81,7 @@ fn try_push_down(plan: &Arc<dyn ExecutionPlan>) -> Result<Option<Arc<dyn Executi
     };
     let (input, input_kind): (Arc<dyn ExecutionPlan>, _) = match too_many_groups_reason(&bound_aggregate, leaf) {
         None => (Arc::new(leaf.with_stage(PartialStage::Aggregate(aggregate))?), MergeInput::States),
+        Some(reason) if series::planner::replaces_aggregate(plan) => return Ok(decline_pushdown(leaf, reason)),
         Some(reason) => {
             leaf.set_no_pushdown_reason(reason);
             let groups = Arc::new(ZoneGroups::new(bound_aggregate, leaf.table())?);

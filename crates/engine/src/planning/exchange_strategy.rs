@@ -17,7 +17,7 @@ use super::{aggregate_pushdown, top_k_pushdown};
 /// A physical optimizer rule.
 pub type PhysicalRule = Arc<dyn PhysicalOptimizerRule + Send + Sync>;
 
-type Optimize = fn(Arc<dyn ExecutionPlan>) -> Result<Arc<dyn ExecutionPlan>>;
+type Optimize = fn(Arc<dyn ExecutionPlan>, &ConfigOptions) -> Result<Arc<dyn ExecutionPlan>>;
 
 /// Creates a rule from a function that preserves the schema of the plan.
 pub(super) fn physical_rule(name: &'static str, optimize: Optimize) -> PhysicalRule {
@@ -39,8 +39,8 @@ impl PhysicalOptimizerRule for FunctionRule {
         true
     }
 
-    fn optimize(&self, plan: Arc<dyn ExecutionPlan>, _: &ConfigOptions) -> Result<Arc<dyn ExecutionPlan>> {
-        (self.optimize)(plan)
+    fn optimize(&self, plan: Arc<dyn ExecutionPlan>, options: &ConfigOptions) -> Result<Arc<dyn ExecutionPlan>> {
+        (self.optimize)(plan, options)
     }
 }
 
@@ -58,9 +58,9 @@ impl ExchangeStrategy for TreeExchange {
     /// Runs the pushdown rules first, before other rules insert operators above the leaves.
     fn rules(&self, single_node_rules: Vec<PhysicalRule>) -> Vec<PhysicalRule> {
         let pushdown_rules = [
-            physical_rule("aggregate_pushdown", aggregate_pushdown::optimize),
-            physical_rule("top_pushdown", top_k_pushdown::optimize),
-            physical_rule("annotate_leaves", annotate_leaves),
+            physical_rule("aggregate_pushdown", |plan, _| aggregate_pushdown::optimize(plan)),
+            physical_rule("top_pushdown", |plan, _| top_k_pushdown::optimize(plan)),
+            physical_rule("annotate_leaves", |plan, _| annotate_leaves(plan)),
         ];
         pushdown_rules.into_iter().chain(single_node_rules).collect()
     }

@@ -29,7 +29,7 @@ use overlay_core::{NodeId, PartitionId, TableSchema};
 use super::estimate::{LeafFilter, leaf_statistics};
 use super::unary_operator::single_partition;
 use crate::aggregation::{BoundAggregate, PartialAggregate};
-use crate::exchange::leaf_reader::{LeafReader, LeafSpec, PinnedPartition, QueryContext};
+use crate::exchange::leaf_reader::{LeafReader, LeafRows, LeafSpec, PinnedPartition, QueryContext};
 use crate::message::{PartialStage, ScanPath, ZoneScan};
 use crate::range_predicate::RangePredicate;
 
@@ -70,6 +70,23 @@ impl OverlayScanExec {
         read_stream(if packed { reader.with_encoded_rows() } else { reader }).boxed()
     }
 
+    /// Returns the rows, leaving those that this node stores in place if the leaf has no stage or limit.
+    pub fn stored_rows(&self) -> BoxStream<'static, Result<LeafRows>> {
+        let reader = LeafReader::new(Arc::clone(&self.context), self.spec.clone());
+        let reader = if self.accepts_stage() { reader.with_stored_rows() } else { reader };
+        let metrics = BaselineMetrics::new(&self.metrics, 0);
+        let record = move |rows: &LeafRows| match rows {
+            LeafRows::Slice(rows) => metrics.record_output(rows.rows()),
+            LeafRows::Stored(_, count) => metrics.record_output(*count),
+        };
+        read_rows(reader).inspect_ok(record).boxed()
+    }
+
+    /// Returns whether the query must use only DataFusion's operators; see [`ScanPath::Reference`].
+    pub fn is_reference(&self) -> bool {
+        self.context.scan_path == ScanPath::Reference
+    }
+
     /// Returns a copy of the leaf whose scanning nodes also execute `stage`.
     ///
     /// # Errors
@@ -94,7 +111,7 @@ impl OverlayScanExec {
     pub fn accepts_stage(&self) -> bool {
         let is_plain_scan =
             self.spec.limit.is_none() && self.spec.scan.stage.is_none() && !self.spec.scan.projection.is_empty();
-        is_plain_scan && self.context.scan_path != ScanPath::Reference
+        is_plain_scan && !self.is_reference()
     }
 
     /// Records why the operator above was not pushed down. Only the first reason is retained.
@@ -171,8 +188,8 @@ impl OverlayScanExec {
     /// cannot decide.
     fn path_name(&self, predicate: &Arc<dyn PhysicalExpr>) -> &'static str {
         let schema = self.table_schema();
-        let is_reference_path = self.context.scan_path == ScanPath::Reference;
-        match RangePredicate::from_expr(predicate, schema).filter(|_| !is_reference_path) {
+
+        match RangePredicate::from_expr(predicate, schema).filter(|_| !self.is_reference()) {
             None => "datafusion",
             Some(conjunction) => {
                 let indexed_columns =
@@ -236,6 +253,13 @@ impl OverlayScanExec {
 }
 
 fn read_stream(reader: LeafReader) -> impl Stream<Item = Result<RowSlice>> + Send + 'static {
+    read_rows(reader).map(|rows| match rows? {
+        LeafRows::Slice(rows) => Ok(rows),
+        LeafRows::Stored(..) => Err(DataFusionError::Internal("a scan returned a view that was not requested".into())),
+    })
+}
+
+fn read_rows(reader: LeafReader) -> impl Stream<Item = Result<LeafRows>> + Send + 'static {
     stream::unfold(reader, |mut reader| async move {
         let rows = reader.next().await?;
         Some((rows.map_err(|error| DataFusionError::External(Box::new(error))), reader))

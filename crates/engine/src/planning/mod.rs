@@ -10,8 +10,7 @@
 //!   lists a query's tables. [`estimate`] provides statistics, and [`row_count`] implements `count(*)`.
 //! - An [`exchange_strategy`] distributes a plan across the nodes. [`aggregate_pushdown`] and [`top_k_pushdown`] move
 //!   work to the scanning nodes, and [`aggregate_merge`] merges partial aggregates.
-//! - [`string_views`] decodes dictionaries for windows and aggregates on the Leader, and [`hash_window`] speeds up some
-//!   windows.
+//! - [`string_views`] decodes dictionaries for windows and aggregates on the Leader.
 //! - [`string_in_list`] expands case-insensitive comparisons to the spellings that occur in the data.
 //! - [`deterministic_order`] gives a total order to results that are read in parts.
 //! - [`compared_strings`] helps explain why a result is empty.
@@ -30,7 +29,7 @@ pub mod estimate;
 pub mod exchange_strategy;
 pub mod extension;
 pub mod fast_path;
-pub mod hash_window;
+
 pub mod information_schema;
 pub mod leaf;
 mod outline;

@@ -20,12 +20,12 @@ use overlay_core::PartitionId;
 use overlay_core::api::snapshot::PlanOperator;
 use overlay_scheduler::meter::Meter;
 
-use super::hash_window::HashWindowExec;
 use super::leaf::OverlayScanExec;
 use super::outline::outline;
 use super::sql::limits::UNREACHABLE_LIMIT;
 use crate::exchange::leaf_reader::QueryContext;
 use crate::execution::scheduled_plan::{PlanScheduling, with_scheduling, without_scheduling};
+use crate::series::SeriesExec;
 
 /// A physical plan that is ready to execute.
 pub struct QueryPlan {
@@ -144,7 +144,7 @@ pub(super) fn register_leaves(
         context.coverage.register_leaf(leaf.leaf_id(), leaf.dataset(), leaf_may_stop, leaf.pruned_partitions());
         on_leaf(leaf);
     }
-    if plan.is::<SortExec>() || plan.is::<HashWindowExec>() {
+    if plan.is::<SortExec>() || plan.is::<SeriesExec>() {
         may_stop.limit = false;
     } else {
         may_stop.limit |= plan.fetch().is_some_and(|fetch| fetch < UNREACHABLE_LIMIT as usize);

@@ -48,7 +48,7 @@ use super::query_tables::{NamedSchema, QueryTable, QueryTables};
 use super::sql_error::{StatementError, planner_message};
 use super::sql_rejection::SqlRejection;
 use super::string_views::{with_dictionaries, with_views};
-use super::{allow_list, hash_window, information_schema, sql_policy};
+use super::{allow_list, information_schema, sql_policy};
 use crate::exchange::leaf_reader::QueryContext;
 use crate::execution::metered_memory::with_metered_pool;
 use crate::functions::interval_multiply::IntervalMultiplyPlanner;
@@ -63,6 +63,7 @@ use crate::planning::sql::semi_joins::DeduplicateSemiJoins;
 use crate::planning::sql::signed_results::SignedResults;
 use crate::planning::sql::times::TimePlanner;
 use crate::planning::sql::{aggregates, analysis, cast_labels, common_types, lowering, output_names, plan_properties};
+use crate::series;
 use crate::storage::cache_metrics::CacheMetrics;
 
 /// The minimum total row count of the leaves for parallel execution. Below it, repartitioning and merging cost as much
@@ -496,19 +497,18 @@ fn session_state(
     options.optimizer.enable_topk_aggregation = false;
     let rules = PhysicalOptimizer::new().rules.into_iter().filter(|rule| is_rule_enabled(rule.name()));
     let rules = rules.flat_map(|rule| match rule.name() {
-        "join_selection" => vec![
-            rule,
-            physical_rule("fewer_claims", plan_properties::optimize),
-            physical_rule("hash_windows", hash_window::optimize),
-        ],
+        "join_selection" => vec![rule, physical_rule("fewer_claims", |plan, _| plan_properties::optimize(plan))],
         _ => vec![rule],
+    });
+    let by_series = physical_rule("by_series", |plan, options| {
+        series::planner::optimize(plan, options.execution.target_partitions)
     });
     let mut state = SessionStateBuilder::new()
         .with_config(config)
         .with_runtime_env(runtime)
         .with_default_features()
         .with_relation_planners(vec![Arc::new(output_names::UniqueSubqueryColumns)])
-        .with_physical_optimizer_rules(exchange.rules(rules.collect()));
+        .with_physical_optimizer_rules(exchange.rules(std::iter::once(by_series).chain(rules).collect()));
     // DataFusion's table functions can generate unlimited rows. See `sql::table_functions` for the bounded
     // replacements.
     *state.table_functions() = None;

@@ -34,6 +34,7 @@ use overlay_columnar::encoding::row_block::RowBlock;
 use overlay_columnar::encoding::row_block::message::PackedEncoding;
 use overlay_columnar::encoding::{checksum, size};
 use overlay_columnar::zone_rows::ZoneRows;
+use overlay_columnar::zone_rows::gather::SelectedRows;
 use overlay_core::api::reason::FailureKind;
 use overlay_core::lengths::to_u32;
 use overlay_core::{NodeId, PartitionId};
@@ -61,6 +62,10 @@ pub const PART_BYTES_MAX: usize = 1 << 20;
 /// more, so the query gets less than its fair share of the CPU. A larger value buffers more rows, at about 2 MB per
 /// job.
 const JOBS_PER_THREAD: usize = 8;
+
+/// The consumer of a view also decodes rows that do not match, so matches are copied if fewer than one in this many
+/// rows match.
+const VIEW_ROWS_PER_MATCH_MAX: usize = 16;
 
 /// The reason a zone could not be scanned, for reporting in a message.
 type Error = Box<dyn std::error::Error + Send + Sync>;
@@ -99,6 +104,8 @@ impl RowBudget {
 pub enum Output {
     /// Arrow batches, for a consumer in this process.
     Batches,
+    /// Like `Batches`, but a view of the stored rows where that is cheaper. The scan must have no stage or limit.
+    Stored,
     /// Packed blocks, which are forwarded to a client without being decoded.
     Packed,
     /// Packed blocks with checksums, for another node.
@@ -272,7 +279,7 @@ impl ScanJobs {
     /// Reduces the matches to the zone's top-k rows, if the scan has a top-k stage.
     fn apply_top_k(&self, rows: &ZoneRows, matches: Matches) -> datafusion::error::Result<Matches> {
         match &self.stage {
-            Some(ZoneStage::Top(top)) => zone_stage::top_matches(top, rows, matches),
+            Some(ZoneStage::Top(top)) => top.select(rows, matches),
             Some(ZoneStage::Groups(_)) | None => Ok(matches),
         }
     }
@@ -362,7 +369,16 @@ impl ScanJobs {
                 .aggregate_all(&stored_zone.rows, pending.partition.index.pre_aggregates(pending.zone as usize))?;
             return Ok(Some(vec![Self::emit_states(result, states)]));
         }
-        self.emit_rows(result, &stored_zone.rows, &self.apply_top_k(&stored_zone.rows, self.matches(pending)?)?)
+        let matches = self.apply_top_k(&stored_zone.rows, self.matches(pending)?)?;
+        if self.output == Output::Stored && matches.rows * VIEW_ROWS_PER_MATCH_MAX > stored_zone.rows.len() {
+            let rows = SelectedRows::new(&stored_zone.rows, self.filter.projection(), matches.mask());
+            return Ok(Some(vec![ZoneResult {
+                rows: matches.rows as u64,
+                payload: ZonePayload::Stored(rows),
+                ..result
+            }]));
+        }
+        self.emit_rows(result, &stored_zone.rows, &matches)
     }
 
     /// Attaches as many matching rows to `result` as the limit allows. Returns `None` if rows match but the limit

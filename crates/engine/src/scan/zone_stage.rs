@@ -1,14 +1,18 @@
 //! The operation that a scanning node applies to a zone's matching rows before sending them ([`PartialStage`]).
 
-use arrow::array::{BooleanBufferBuilder, UInt32Array};
+use std::collections::BinaryHeap;
+
+use arrow::array::{Array, BooleanBufferBuilder, UInt32Array};
 use arrow::buffer::BooleanBuffer;
 use arrow::compute::{SortColumn, SortOptions, lexsort_to_indices};
 use datafusion::common::plan_err;
 use datafusion::error::Result;
 use datafusion::execution::TaskContext;
+use overlay_columnar::ordered;
 use overlay_columnar::zone_rows::{ZoneColumnView, ZoneRows};
 use overlay_core::TableSchema;
 use overlay_core::plural::plural;
+use parking_lot::Mutex;
 
 use super::predicate::Matches;
 use super::zone_groups::ZoneGroups;
@@ -17,7 +21,7 @@ use crate::message::{PartialStage, TopRows};
 /// A stage, ready to be applied to zones.
 pub enum ZoneStage {
     Groups(ZoneGroups),
-    Top(TopRows),
+    Top(TopK),
 }
 
 impl ZoneStage {
@@ -38,9 +42,79 @@ impl ZoneStage {
                     let columns = plural(columns, "column");
                     return plan_err!("invalid top-k sort keys {:?} for a table with {columns}", top.order);
                 }
-                Ok(ZoneStage::Top(top.clone()))
+                Ok(ZoneStage::Top(TopK { top: top.clone(), best: Mutex::default() }))
             }
         }
+    }
+}
+
+/// A top-k stage that skips rows that cannot improve on those of the zones scanned so far.
+///
+/// A skipped row sorts after `count` other rows, so it is not in the result whether or not those rows reach the reader.
+pub struct TopK {
+    top: TopRows,
+    /// The best ranks of the first sort key so far, at most `top.count`.
+    best: Mutex<BinaryHeap<i128>>,
+}
+
+impl TopK {
+    /// Returns the matching rows of a zone that may be among the first.
+    pub(super) fn select(&self, zone: &ZoneRows, matches: Matches) -> Result<Matches> {
+        let matches = top_matches(&self.top, zone, self.within_threshold(zone, matches))?;
+        if matches.rows == 0 {
+            return Ok(matches);
+        }
+        if let Some(keys) = ordered::keys(zone.select(&[self.top.order[0].column], matches.mask())?.column(0)) {
+            let mut best = self.best.lock();
+            for key in &keys {
+                best.push(self.rank(key));
+                if best.len() > self.top.count {
+                    best.pop();
+                }
+            }
+        }
+        Ok(matches)
+    }
+
+    /// Maps a value of the first sort key to a number that ascends in sort order.
+    fn rank(&self, key: Option<i64>) -> i128 {
+        let order = self.top.order[0];
+        match key {
+            Some(key) => i128::from(if order.descending { !key } else { key }),
+            None if order.nulls_first => i128::MIN,
+            None => i128::MAX,
+        }
+    }
+
+    /// Removes the matches whose first sort key is a value that ranks after the best rows so far.
+    fn within_threshold(&self, zone: &ZoneRows, matches: Matches) -> Matches {
+        let threshold =
+            Some(self.best.lock()).filter(|best| best.len() == self.top.count).and_then(|best| best.peek().copied());
+        let Some(rank) = threshold.filter(|rank| *rank != i128::MAX) else { return matches };
+        let order = self.top.order[0];
+        let (low, high) = match i64::try_from(rank) {
+            Ok(rank) if order.descending => (!rank, i64::MAX),
+            Ok(rank) => (i64::MIN, rank),
+            // The best rows are all null.
+            Err(_) => (1, 0),
+        };
+        let mask = match zone.column(order.column) {
+            ZoneColumnView::Coded(coded, rows) => {
+                let (mut words, mut codes) = (vec![0; zone.len().div_ceil(64)], vec![coded.codes_between(low, high)]);
+                codes.extend(order.nulls_first.then(|| coded.value_count()..coded.value_count() + 1));
+                for codes in codes.iter().filter(|codes| !codes.is_empty()) {
+                    coded.set_matching_bits(rows.clone(), codes, rows.start, &mut words);
+                }
+                BooleanBuffer::new(words.into(), 0, zone.len())
+            }
+            ZoneColumnView::Rows(values) => match (ordered::mask_between(&values, low, high), values.nulls()) {
+                (Some(mask), Some(nulls)) => &mask | &!nulls.inner(),
+                (Some(mask), None) => mask,
+                (None, _) => return matches,
+            },
+            ZoneColumnView::Runs(_) | ZoneColumnView::NotRead => return matches,
+        };
+        Matches::from_mask(matches.mask().map_or_else(|| mask.clone(), |matching| matching & &mask))
     }
 }
 
@@ -74,7 +148,7 @@ fn top_candidates(top: &TopRows, zone: &ZoneRows, matches: Matches) -> Matches {
 }
 
 /// Returns the first `top.count` matching rows in sort order.
-pub(super) fn top_matches(top: &TopRows, zone: &ZoneRows, matches: Matches) -> Result<Matches> {
+fn top_matches(top: &TopRows, zone: &ZoneRows, matches: Matches) -> Result<Matches> {
     if matches.rows <= top.count {
         return Ok(matches);
     }

@@ -484,9 +484,19 @@ impl GroupMerger {
     /// # Errors
     /// Fails if the batch does not match the schema.
     pub fn add(&mut self, states: &RecordBatch) -> Result<(), ArrowError> {
-        let mut columns = states.columns().iter();
-        let mut groups = vec![0; states.num_rows()];
-        for (index, (keys, column)) in self.keys.iter_mut().zip(&mut columns).enumerate() {
+        let groups = self.group_ids(states.columns(), states.num_rows())?;
+        let mut columns = states.columns().iter().skip(self.keys.len());
+        for accumulator in &mut self.accumulators {
+            accumulator.grow(self.group_count);
+            accumulator.add(&groups, &mut columns)?;
+        }
+        Ok(())
+    }
+
+    /// Returns the group of each of `rows` rows, whose keys are the leading `columns`. New groups get the next ids.
+    pub fn group_ids(&mut self, columns: &[ArrayRef], rows: usize) -> Result<Vec<u32>, ArrowError> {
+        let mut groups = vec![0; rows];
+        for (index, (keys, column)) in self.keys.iter_mut().zip(columns).enumerate() {
             let ids = keys.ids(column)?;
             if index == 0 {
                 groups = ids;
@@ -499,11 +509,7 @@ impl GroupMerger {
             }
             self.group_count = pairs.pairs_by_id.len();
         }
-        for accumulator in &mut self.accumulators {
-            accumulator.grow(self.group_count);
-            accumulator.add(&groups, &mut columns)?;
-        }
-        Ok(())
+        Ok(groups)
     }
 
     /// Returns the number of groups.

@@ -13,11 +13,14 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use arrow::array::{RecordBatch, RecordBatchOptions};
+use datafusion::common::HashMap;
 use futures::StreamExt;
 use overlay_cluster::routing::assignment::{FailedPaths, ScanOrder};
+use overlay_cluster::routing::path::Path;
 use overlay_columnar::RowSlice;
 use overlay_columnar::encoding::checksum;
 use overlay_columnar::encoding::row_block::RowBlock;
+use overlay_columnar::zone_rows::gather::SelectedRows;
 use overlay_core::api::reason::FailureKind;
 use overlay_core::api::response::NodeWork;
 use overlay_core::plural::plural;
@@ -42,16 +45,16 @@ const RECONNECT_POLL_INTERVAL: Duration = Duration::from_millis(100);
 pub struct LeafReader {
     context: Arc<QueryContext>,
     spec: LeafSpec,
-    /// Whether local rows are also returned as encoded blocks.
-    encodes_local_rows: bool,
+    /// The format of local rows.
+    output: Output,
     tracker: ZoneTracker,
     failed_paths: FailedPaths,
     attempt: u32,
     /// The number of zones accepted before the current attempt.
     zones_before_attempt: u64,
     active_scan: Option<ScanStream>,
-    /// The scan order (target node and path) that requested each partition in the current attempt.
-    orders_by_partition: BTreeMap<PartitionId, ScanOrder>,
+    /// The path over which each partition was requested in the current attempt.
+    paths_by_partition: HashMap<PartitionId, Arc<Path>>,
     skipped_partitions: BTreeSet<PartitionId>,
     /// The partitions for which corrupt rows arrived in the current attempt.
     corrupt_partitions: BTreeSet<PartitionId>,
@@ -61,10 +64,17 @@ pub struct LeafReader {
     provisional_work: BTreeMap<NodeId, NodeWork>,
     /// The index in the timeline of each node's scan in the current attempt.
     timeline_indices: BTreeMap<NodeId, usize>,
-    ready_rows: VecDeque<RowSlice>,
+    ready_rows: VecDeque<LeafRows>,
     /// The time spent waiting for nodes to reconnect.
     reconnect_wait: Duration,
     is_finished: bool,
+}
+
+/// Rows that a leaf has accepted.
+pub enum LeafRows {
+    Slice(RowSlice),
+    /// A view and its number of rows. Only after [`LeafReader::with_stored_rows`].
+    Stored(SelectedRows, usize),
 }
 
 /// The outcome of starting an attempt.
@@ -84,12 +94,12 @@ impl LeafReader {
             tracker: ZoneTracker::new(expected.collect::<Vec<_>>(), spec.limit, context.allow_partial),
             context,
             spec,
-            encodes_local_rows: false,
+            output: Output::Batches,
             failed_paths: FailedPaths::default(),
             attempt: 0,
             zones_before_attempt: 0,
             active_scan: None,
-            orders_by_partition: BTreeMap::new(),
+            paths_by_partition: HashMap::default(),
             skipped_partitions: BTreeSet::new(),
             corrupt_partitions: BTreeSet::new(),
             gaps: BTreeMap::new(),
@@ -104,12 +114,21 @@ impl LeafReader {
 
     /// Returns local rows as encoded blocks, like remote rows. Useful if the caller forwards them.
     pub fn with_encoded_rows(mut self) -> LeafReader {
-        self.encodes_local_rows = true;
+        self.output = Output::Packed;
+        self
+    }
+
+    /// Returns local rows as views where possible. The leaf must have no stage or limit.
+    pub fn with_stored_rows(mut self) -> LeafReader {
+        // Views are released at once, whereas a partial result needs rows to be held until their partition is complete.
+        if !self.context.allow_partial {
+            self.output = Output::Stored;
+        }
         self
     }
 
     /// Returns the next batch, or `None` once every partition has an outcome.
-    pub async fn next(&mut self) -> Option<Result<RowSlice, ReadError>> {
+    pub async fn next(&mut self) -> Option<Result<LeafRows, ReadError>> {
         loop {
             if let Some(rows) = self.ready_rows.pop_front() {
                 return Some(Ok(rows));
@@ -146,11 +165,14 @@ impl LeafReader {
         };
         match message {
             Some(ScanMessage::Zones(results)) => {
+                let senders = results.chunk_by(|a, b| a.node == b.node);
+                let senders: Vec<NodeId> = senders.map(|results| results[0].node.clone()).collect();
                 let mut results = results.into_iter();
                 while let Some(result) = results.next() {
                     let following_count = result.payload.result_count().saturating_sub(1) as usize;
                     self.accept(std::iter::once(result).chain(results.by_ref().take(following_count)).collect())?;
                 }
+                senders.iter().for_each(|node| self.record_progress(node, self.provisional_work.get(node)));
             }
             Some(ScanMessage::Failed(failure)) => {
                 if let Some(load) = failure.load {
@@ -203,15 +225,13 @@ impl LeafReader {
             return self.finish(None).map(to_done);
         }
         self.context.cluster.record_orders(&assignment.orders);
-        self.orders_by_partition.clear();
+        self.paths_by_partition.clear();
         self.timeline_indices.clear();
         for order in &assignment.orders {
             let index = self.context.coverage.timeline.begin(&order.path, now);
             self.timeline_indices.extend(index.map(|index| (order.path.destination().clone(), index)));
-            for id in &order.partitions {
-                let partition_order = ScanOrder { path: order.path.clone(), partitions: vec![*id] };
-                self.orders_by_partition.insert(*id, partition_order);
-            }
+            let path = Arc::new(order.path.clone());
+            self.paths_by_partition.extend(order.partitions.iter().map(|id| (*id, Arc::clone(&path))));
         }
         let request = ScanRequest {
             query: self.context.query,
@@ -229,8 +249,8 @@ impl LeafReader {
             limit: self.tracker.rows_left(),
         };
         // Use a separate token, so that dropping the stream cancels this attempt's jobs but not the query.
-        let output = if self.encodes_local_rows { Output::Packed } else { Output::Batches };
-        self.active_scan = Some(self.context.relay.run(request, CancelToken::default(), output));
+
+        self.active_scan = Some(self.context.relay.run(request, CancelToken::default(), self.output));
         Ok(AttemptStart::Done)
     }
 
@@ -244,8 +264,8 @@ impl LeafReader {
     /// Meters the work of one zone result. A node sends its totals last, so a reader that finishes early never receives
     /// them.
     fn record_work(&mut self, result: &ZoneResult) {
-        let requested = self.orders_by_partition.get(&result.partition);
-        let links = requested.map_or(0, |order| order.path.nodes().len().saturating_sub(1) as u64);
+        let requested = self.paths_by_partition.get(&result.partition);
+        let links = requested.map_or(0, |path| path.nodes().len().saturating_sub(1) as u64);
         // Every part of a zone repeats the number of scanned rows, so count only the last.
         let counts_rows = result.is_last_part && result.access == ZoneAccess::Scanned;
         let usage = Usage {
@@ -255,14 +275,13 @@ impl LeafReader {
         };
         self.context.meter.add(usage);
         let work = self.provisional_work.entry(result.node.clone()).or_insert_with(|| {
-            NodeWork::new(result.node.clone(), requested.map(|order| order.path.nodes().to_vec()).unwrap_or_default())
+            NodeWork::new(result.node.clone(), requested.map(|path| path.nodes().to_vec()).unwrap_or_default())
         });
         work.cpu += result.cpu;
         work.rows_scanned += usage.rows_scanned;
         work.bytes_scanned += result.bytes_scanned;
         // Local rows do not cross the network.
         work.bytes_sent += if links > 0 { result.payload.bytes_sent() } else { 0 };
-        self.record_progress(&result.node, self.provisional_work.get(&result.node));
     }
 
     fn record_progress(&self, node: &NodeId, total: Option<&NodeWork>) {
@@ -286,7 +305,7 @@ impl LeafReader {
     }
 
     /// Accepts zone results that share one payload. Usually there is only one.
-    fn accept(&mut self, results: Vec<ZoneResult>) -> Result<(), ReadError> {
+    fn accept(&mut self, mut results: Vec<ZoneResult>) -> Result<(), ReadError> {
         let mut is_needed = false;
         for result in &results {
             // Validate first, so that invalid results are not charged.
@@ -294,6 +313,13 @@ impl LeafReader {
             self.record_work(result);
         }
         if !is_needed {
+            return Ok(());
+        }
+        if let [result] = results.as_mut_slice()
+            && let ZonePayload::Stored(rows) = &result.payload
+        {
+            self.ready_rows.push_back(LeafRows::Stored(rows.clone(), result.rows as usize));
+            self.tracker.offer(results.remove(0), None, self.attempt)?;
             return Ok(());
         }
         // Partial aggregates of several zones in one block have already been merged.
@@ -321,8 +347,8 @@ impl LeafReader {
             // The zones remain outstanding, so the next attempt requests them again.
             Err(message) => {
                 for result in results {
-                    let order = self.orders_by_partition.get(&result.partition);
-                    let route = order.map_or_else(Vec::new, |order| order.path.nodes().to_vec());
+                    let path = self.paths_by_partition.get(&result.partition);
+                    let route = path.map_or_else(Vec::new, |path| path.nodes().to_vec());
                     let (node, code, message) = (Some(result.node), FailureKind::DataLoss, message.clone());
                     self.corrupt_partitions.insert(result.partition);
                     self.gaps.insert(result.partition, Gap { node, route, code, message });
@@ -335,8 +361,8 @@ impl LeafReader {
     /// Queues rows for the consumer, rejoining zones that arrived in the same block.
     fn release(&mut self, rows: RowSlice) {
         match self.ready_rows.back_mut() {
-            Some(previous) if let Some(joined) = previous.try_merge(&rows) => *previous = joined,
-            _ => self.ready_rows.push_back(rows),
+            Some(LeafRows::Slice(previous)) if let Some(joined) = previous.try_merge(&rows) => *previous = joined,
+            _ => self.ready_rows.push_back(LeafRows::Slice(rows)),
         }
     }
 
@@ -361,6 +387,7 @@ impl LeafReader {
                 }
                 return Ok(Some(block.into()));
             }
+            ZonePayload::Stored(_) => return Err(mismatch()),
             ZonePayload::None if first.rows == 0 => return Ok(None),
             ZonePayload::None if self.spec.schema.fields().is_empty() => {
                 let options = RecordBatchOptions::new().with_row_count(usize::try_from(first.rows).ok());
@@ -391,14 +418,14 @@ impl LeafReader {
                 Some(RowBlock::open(bytes.clone(), &self.spec.schema).map_err(|error| error.to_string())?)
             }
             ZonePayload::Block { block, .. } => block.clone().with_schema(&self.spec.schema),
-            ZonePayload::None | ZonePayload::Batch(_) => None,
+            ZonePayload::None | ZonePayload::Batch(_) | ZonePayload::Stored(_) => None,
         };
         block.ok_or_else(|| "columns do not match the expected schema".into())
     }
 
     fn record_failure(&mut self, failure: &BranchFailure) {
         for id in &failure.partitions {
-            if self.orders_by_partition.contains_key(id) {
+            if self.paths_by_partition.contains_key(id) {
                 // Report the node that used up the deadline, not a later one that had no time left.
                 if self.gaps.get(id).is_none_or(|gap| gap.code != FailureKind::DeadlineExceeded) {
                     self.gaps.insert(*id, Gap::from_failure(failure));
@@ -429,7 +456,10 @@ impl LeafReader {
         let is_stuck =
             self.tracker.accepted_zones() == self.zones_before_attempt && missing.iter().all(was_only_skipped);
         let failed = missing.iter().filter(|id| is_stuck || !was_only_skipped(id));
-        let failed_orders: Vec<ScanOrder> = failed.filter_map(|id| self.orders_by_partition.get(id).cloned()).collect();
+        let order_of = |id: &PartitionId| {
+            Some(ScanOrder { path: Path::clone(self.paths_by_partition.get(id)?), partitions: vec![*id] })
+        };
+        let failed_orders: Vec<ScanOrder> = failed.filter_map(order_of).collect();
         self.failed_paths.record(&failed_orders);
         self.zones_before_attempt = self.tracker.accepted_zones();
         self.skipped_partitions.clear();
@@ -486,7 +516,7 @@ impl LeafReader {
         if let Some(gap) = self.gaps.get(id) {
             return gap.clone();
         }
-        let path = self.orders_by_partition.get(id).map(|order| order.path.nodes().to_vec()).unwrap_or_default();
+        let path = self.paths_by_partition.get(id).map(|path| path.nodes().to_vec()).unwrap_or_default();
         let (code, message) = match cancel_reason {
             Some(_) => (FailureKind::DeadlineExceeded, "did not respond before the deadline"),
             None => (FailureKind::Unavailable, "did not return all zones"),

@@ -9,8 +9,20 @@ use datafusion::common::tree_node::Transformed;
 use datafusion::common::{DFSchema, Result};
 use datafusion::logical_expr::{Case, Expr, ExprSchemable, lit};
 
+/// The window aggregates for which the guard replaces the filter. [`crate::series`] computes them itself, and cannot
+/// read a filter from DataFusion's window expression.
+const NULL_IGNORING_FUNCTIONS: [&str; 5] = ["count", "sum", "avg", "min", "max"];
+
 /// Guards the arguments and sort keys of an aggregate that has a filter.
 pub fn rewrite(mut expr: Expr, columns: &DFSchema) -> Result<Transformed<Expr>> {
+    if let Expr::WindowFunction(call) = &mut expr
+        && NULL_IGNORING_FUNCTIONS.contains(&call.fun.name())
+        && let [value] = call.params.args.as_mut_slice()
+        && let Some(filter) = call.params.filter.take()
+    {
+        guard(value, &filter, columns);
+        return Ok(Transformed::yes(expr));
+    }
     let (filter, args, keys) = match &mut expr {
         Expr::AggregateFunction(call) => (&call.params.filter, &mut call.params.args, &mut call.params.order_by[..]),
         Expr::WindowFunction(call) => (&call.params.filter, &mut call.params.args, &mut [][..]),
@@ -23,14 +35,19 @@ pub fn rewrite(mut expr: Expr, columns: &DFSchema) -> Result<Transformed<Expr>> 
         if matches!(value, Expr::Column(_)) || !value.any_column_refs() {
             continue;
         }
-        let is_boolean = value.get_type(columns).is_ok_and(|data_type| data_type == DataType::Boolean);
-        let then = Box::new(std::mem::take(value));
-        *value = Expr::Case(match is_boolean {
-            // The optimizer rewrites a searched Boolean CASE to AND and OR, which do not guard evaluation.
-            true => Case::new(Some(filter.clone()), vec![(Box::new(lit(true)), then)], None),
-            false => Case::new(None, vec![(filter.clone(), then)], None),
-        });
+        guard(value, filter, columns);
         is_changed = true;
     }
     Ok(Transformed::new_transformed(expr, is_changed))
+}
+
+/// Makes `value` NULL unless `filter` holds.
+fn guard(value: &mut Expr, filter: &Expr, columns: &DFSchema) {
+    let is_boolean = value.get_type(columns).is_ok_and(|data_type| data_type == DataType::Boolean);
+    let (filter, then) = (Box::new(filter.clone()), Box::new(std::mem::take(value)));
+    *value = Expr::Case(match is_boolean {
+        // The optimizer rewrites a searched Boolean CASE to AND and OR, which do not guard evaluation.
+        true => Case::new(Some(filter), vec![(Box::new(lit(true)), then)], None),
+        false => Case::new(None, vec![(filter, then)], None),
+    });
 }

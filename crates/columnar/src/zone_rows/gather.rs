@@ -1,0 +1,250 @@
+//! Decodes row ranges of many zones into one column, in a new order.
+//!
+//! A series has a short range of rows in every partition. Gathering those ranges turns storage that is ordered by time
+//! into columns that are ordered by series, without sorting or decoding any other row.
+
+use std::ops::Range;
+use std::sync::Arc;
+
+use arrow::array::{Array, ArrayRef, AsArray, DictionaryArray, Int32Array, RecordBatch, StringDictionaryBuilder};
+use arrow::buffer::{BooleanBuffer, NullBuffer};
+use arrow::compute::interleave;
+use arrow::datatypes::{DataType, Int32Type};
+use arrow::error::ArrowError;
+use overlay_core::lengths::to_u32;
+use overlay_core::table::dictionary_type;
+
+use super::{SharedRows, StoredColumn, ZoneColumnView, ZoneRows};
+use crate::dictionary_column::DictionaryColumn;
+use crate::ordered::{self, Number, with_number_type};
+
+/// Some rows and columns of a zone, still in their stored encoding.
+#[derive(Debug, Clone)]
+pub struct SelectedRows {
+    zone: ZoneRows,
+    projection: Vec<usize>,
+    mask: Option<BooleanBuffer>,
+}
+
+/// Consecutive rows of one [`SelectedRows`], including those that are not selected.
+#[derive(Debug, Clone, Copy)]
+pub struct Span {
+    /// The index of the rows in the list that is passed to [`gather`].
+    pub source: u32,
+    /// The first row, counted from the start of the zone.
+    pub start: u32,
+    pub len: u32,
+    /// The partition's run that contains the first row. Meaningless if no column is run-end encoded.
+    run: u32,
+}
+
+/// A span and the position of its first row in the output.
+pub type PlacedSpan = (Span, usize);
+
+impl SelectedRows {
+    /// Selects the columns in `projection` and the rows set in `mask`, or all rows if it is `None`.
+    pub fn new(zone: &ZoneRows, projection: &[usize], mask: Option<&BooleanBuffer>) -> SelectedRows {
+        SelectedRows { zone: zone.clone(), projection: projection.to_vec(), mask: mask.cloned() }
+    }
+
+    /// Selects a whole batch. With `compress`, numeric columns with few distinct values are dictionary-encoded.
+    pub fn from_batch(batch: &RecordBatch, compress: bool) -> SelectedRows {
+        let store = |column: &ArrayRef| match compress.then(|| DictionaryColumn::encode(column)).flatten() {
+            Some(coded) => StoredColumn::Coded(coded),
+            None => StoredColumn::ByRow(Arc::clone(column)),
+        };
+        let shared = SharedRows { columns: batch.columns().iter().map(store).collect(), run_ends: Vec::new() };
+        let zone = ZoneRows::new(batch.schema(), shared, batch.num_rows());
+        SelectedRows { zone, projection: (0..batch.num_columns()).collect(), mask: None }
+    }
+
+    /// Returns the selected rows of the zone, or `None` if all are selected.
+    pub fn mask(&self) -> Option<&BooleanBuffer> {
+        self.mask.as_ref()
+    }
+
+    /// Returns the bytes of the columns, including the rows of other zones that share them.
+    pub fn memory_bytes(&self) -> usize {
+        self.zone.memory_bytes()
+    }
+
+    /// Returns the values of `columns` once per run if they are all run-end encoded, and otherwise once per row. Also
+    /// returns the rows that each value covers, as spans of `source`.
+    pub fn runs_of(&self, columns: &[usize], source: u32) -> Result<(Vec<ArrayRef>, Vec<Span>), ArrowError> {
+        let columns: Vec<usize> = columns.iter().map(|column| self.projection[*column]).collect();
+        let run_values = |column: &usize| match self.zone.column(*column) {
+            ZoneColumnView::Runs(values) => Some(values),
+            _ => None,
+        };
+        let span = |(run, rows): (usize, Range<usize>)| Span {
+            source,
+            start: to_u32(rows.start),
+            len: to_u32(rows.len()),
+            run: to_u32(run),
+        };
+        let runs = self.zone.runs().zip(self.zone.run_ranges());
+        if let Some(values) = columns.iter().map(run_values).collect() {
+            return Ok((values, runs.map(span).collect()));
+        }
+        let spans = match self.zone.shared.run_ends.is_empty() {
+            true => (0..self.zone.len()).map(|row| span((0, row..row + 1))).collect(),
+            false => runs.flat_map(|(run, rows)| rows.map(move |row| span((run, row..row + 1)))).collect(),
+        };
+        Ok((self.zone.select(&columns, None)?.columns().to_vec(), spans))
+    }
+
+    /// Returns `None` for a column that was added after the partition was written.
+    fn stored(&self, column: usize) -> Option<&StoredColumn> {
+        self.zone.shared.columns.get(self.projection[column])
+    }
+
+    fn partition_rows(&self, span: Span) -> Range<usize> {
+        let start = self.zone.start + span.start as usize;
+        start..start + span.len as usize
+    }
+
+    /// Calls `f` with the index of each value of an array that `span` covers, and the output rows that get the value.
+    fn for_each_value(&self, stored: &StoredColumn, (span, at): PlacedSpan, mut f: impl FnMut(usize, Range<usize>)) {
+        let rows = self.partition_rows(span);
+        if !matches!(stored, StoredColumn::ByRun(_)) {
+            return rows.zip(at..).for_each(|(row, at)| f(row, at..at + 1));
+        }
+        let (mut run, mut row) = (span.run as usize, rows.start);
+        while row < rows.end {
+            let end = rows.end.min(self.zone.shared.run_ends[run] as usize);
+            f(run, at + (row - rows.start)..at + (end - rows.start));
+            (run, row) = (run + 1, end);
+        }
+    }
+}
+
+/// Decodes `column` of `spans` into an array of `rows` values of `data_type`. The spans must cover each output row
+/// once. They are read in the given order, so those of one source should be adjacent.
+pub fn gather(
+    sources: &[SelectedRows],
+    spans: &[PlacedSpan],
+    rows: usize,
+    column: usize,
+    data_type: &DataType,
+) -> Result<ArrayRef, ArrowError> {
+    let gather = Gather { sources, spans, rows, column };
+    match data_type {
+        _ if rows == 0 => Ok(arrow::array::new_empty_array(data_type)),
+        _ if *data_type == dictionary_type() => gather.strings(),
+        // Arrays of these types do not store the numbers that represent them.
+        DataType::Boolean | DataType::Decimal128(..) => gather.any_type(),
+        _ => with_number_type!(data_type, N => gather.numbers::<N>(data_type), _ => gather.any_type()),
+    }
+}
+
+struct Gather<'a> {
+    sources: &'a [SelectedRows],
+    spans: &'a [PlacedSpan],
+    rows: usize,
+    column: usize,
+}
+
+/// One flag per output row, allocated at the first null.
+#[derive(Default)]
+struct Validity(Vec<bool>);
+
+impl Validity {
+    fn flags(&mut self, rows: usize) -> &mut [bool] {
+        self.0.resize(rows, true);
+        &mut self.0
+    }
+
+    fn finish(self) -> Option<NullBuffer> {
+        Some(NullBuffer::new(ordered::collect_mask(&self.0, |flag| flag))).filter(|nulls| nulls.null_count() > 0)
+    }
+}
+
+fn not_decodable() -> ArrowError {
+    ArrowError::ComputeError("cannot gather a column that was not loaded or has another type".to_owned())
+}
+
+impl Gather<'_> {
+    fn numbers<N: Number>(&self, data_type: &DataType) -> Result<ArrayRef, ArrowError> {
+        let (mut output, mut validity) = (vec![N::default(); self.rows], Validity::default());
+        for &(span, at) in self.spans {
+            let source = &self.sources[span.source as usize];
+            let (from, to) = (source.partition_rows(span), at..at + span.len as usize);
+            match source.stored(self.column) {
+                None => validity.flags(self.rows)[to].fill(false),
+                Some(StoredColumn::NotRead) => return Err(not_decodable()),
+                Some(StoredColumn::Coded(coded)) => {
+                    coded.decode_into(from.clone(), &mut output[to.clone()]);
+                    if coded.has_nulls() {
+                        coded.validity_into(from, &mut validity.flags(self.rows)[to]);
+                    }
+                }
+                Some(stored @ (StoredColumn::ByRow(values) | StoredColumn::ByRun(values))) => {
+                    let numbers = ordered::numbers::<N>(values).ok_or_else(not_decodable)?;
+                    match stored {
+                        StoredColumn::ByRow(_) => output[to].copy_from_slice(&numbers[from]),
+                        _ => source.for_each_value(stored, (span, at), |run, to| output[to].fill(numbers[run])),
+                    }
+                    if let Some(nulls) = values.nulls() {
+                        let flags = validity.flags(self.rows);
+                        source.for_each_value(stored, (span, at), |index, to| flags[to].fill(nulls.is_valid(index)));
+                    }
+                }
+            }
+        }
+        Ok(ordered::from_numbers(output, validity.finish(), data_type))
+    }
+
+    /// Builds a new dictionary, because each partition has its own.
+    fn strings(&self) -> Result<ArrayRef, ArrowError> {
+        let mut dictionary = StringDictionaryBuilder::<Int32Type>::new();
+        let (mut output, mut validity, mut appended) = (vec![0; self.rows], Validity::default(), Ok(()));
+        for &(span, at) in self.spans {
+            let source = &self.sources[span.source as usize];
+            let (stored, column) = match source.stored(self.column) {
+                Some(stored @ (StoredColumn::ByRow(values) | StoredColumn::ByRun(values))) => {
+                    (stored, values.as_dictionary::<Int32Type>())
+                }
+                Some(_) => return Err(not_decodable()),
+                None => {
+                    validity.flags(self.rows)[at..at + span.len as usize].fill(false);
+                    continue;
+                }
+            };
+            let (strings, mut last) = (column.values().as_string::<i32>(), None);
+            source.for_each_value(stored, (span, at), |index, to| match (column.key(index), last) {
+                (Some(key), Some((last_key, new_key))) if key == last_key => output[to].fill(new_key),
+                (Some(key), _) if strings.is_valid(key) => match dictionary.append(strings.value(key)) {
+                    Ok(new_key) => output[to].fill(last.insert((key, new_key)).1),
+                    Err(error) => appended = Err(error),
+                },
+                _ => validity.flags(self.rows)[to].fill(false),
+            });
+        }
+        appended?;
+        let keys = Int32Array::new(output.into(), validity.finish());
+        Ok(Arc::new(DictionaryArray::try_new(keys, Arc::clone(dictionary.finish().values()))?))
+    }
+
+    fn any_type(&self) -> Result<ArrayRef, ArrowError> {
+        let (mut arrays, mut indices) = (Vec::<ArrayRef>::new(), vec![(0, 0); self.rows]);
+        let mut last_source = None;
+        for &(span, at) in self.spans {
+            let source = &self.sources[span.source as usize];
+            match source.stored(self.column) {
+                Some(stored @ (StoredColumn::ByRow(values) | StoredColumn::ByRun(values))) => {
+                    if last_source.replace(span.source) != Some(span.source) {
+                        arrays.push(Arc::clone(values));
+                    }
+                    source.for_each_value(stored, (span, at), |index, to| indices[to].fill((arrays.len() - 1, index)));
+                }
+                _ => {
+                    let rows = source.zone.slice(span.start as usize, span.len as usize);
+                    (0..rows.len()).for_each(|row| indices[at + row] = (arrays.len(), row));
+                    arrays.push(Arc::clone(rows.select(&[source.projection[self.column]], None)?.column(0)));
+                    last_source = None;
+                }
+            }
+        }
+        interleave(&arrays.iter().map(AsRef::as_ref).collect::<Vec<_>>(), &indices)
+    }
+}

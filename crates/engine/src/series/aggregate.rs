@@ -1,0 +1,254 @@
+//! Computes groupings whose keys include those of a series, with any aggregate function.
+//!
+//! No group spans two series, so its state is freed as soon as its series is done.
+
+use std::fmt;
+use std::sync::Arc;
+
+use arrow::array::{Array, ArrayRef, AsArray, BooleanArray, Float64Array, RecordBatch, UInt32Array};
+use arrow::buffer::NullBuffer;
+use arrow::compute::{filter, take};
+use arrow::datatypes::{DataType, Float64Type, SchemaRef};
+use datafusion::common::{Result, ScalarValue};
+use datafusion::execution::memory_pool::MemoryReservation;
+use datafusion::logical_expr::{EmitTo, GroupsAccumulator};
+use datafusion::physical_expr::aggregate::AggregateFunctionExpr;
+use datafusion::physical_expr::{GroupsAccumulatorAdapter, PhysicalExpr};
+use datafusion::physical_plan::aggregates::group_values::new_group_values;
+use datafusion::physical_plan::aggregates::order::GroupOrdering;
+use overlay_columnar::ordered;
+use overlay_core::lengths::to_u32;
+
+use super::buffer::{Pass, SeriesRows, schema_of};
+use super::reduce::Reducer;
+use super::{Batches, SeriesOperation, flatten, split_into_batches};
+use crate::aggregation::exact_float_sum::{ExactFloatSum, all_tenths};
+
+/// A grouping by the keys of a series and any further expressions.
+#[derive(Debug)]
+pub struct SeriesAggregate {
+    pub keys: Vec<GroupKey>,
+    pub calls: Vec<AggregateCall>,
+    /// The keys, followed by the aggregates.
+    pub schema: SchemaRef,
+}
+
+/// One expression of `GROUP BY`.
+#[derive(Debug)]
+pub enum GroupKey {
+    /// The key of the series with this index.
+    Series(usize),
+    Other(Arc<dyn PhysicalExpr>),
+}
+
+/// An aggregate function and the expressions that it reads.
+#[derive(Debug)]
+pub struct AggregateCall {
+    pub function: Arc<AggregateFunctionExpr>,
+    /// The arguments, followed by the sort keys.
+    pub operands: Vec<Arc<dyn PhysicalExpr>>,
+    pub filter: Option<Arc<dyn PhysicalExpr>>,
+}
+
+impl fmt::Display for SeriesAggregate {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let names: Vec<&str> = self.schema.fields().iter().map(|field| field.name().as_str()).collect();
+        let (keys, aggregates) = names.split_at(self.keys.len());
+        write!(f, "gby=[{}], aggr=[{}]", keys.join(", "), aggregates.join(", "))
+    }
+}
+
+impl SeriesOperation for SeriesAggregate {
+    fn compute(self: Arc<Self>, pass: Pass, memory: MemoryReservation) -> Result<Batches> {
+        if self.keys.iter().all(|key| matches!(key, GroupKey::Series(_))) {
+            return Ok(self.reduce(pass, memory));
+        }
+        let units = pass.decode(0, &memory)?.into_units();
+        Ok(flatten(units.map(move |unit| self.group(&unit, pass.keys(), &memory.new_empty()).map(split_into_batches))))
+    }
+}
+
+impl SeriesAggregate {
+    /// Computes one row per series. A long series is read in parts, so it need not fit in memory.
+    fn reduce(self: Arc<Self>, pass: Pass, memory: MemoryReservation) -> Batches {
+        let parts = pass.decode_in_parts(memory.new_empty());
+        let (mut parts_left, mut reducers) = (parts.len(), Vec::<Reducer>::new());
+        Box::new(parts.map(move |part| {
+            let part = part?;
+            parts_left -= 1;
+            let operands = self.calls.iter().map(|call| call.evaluate(&part.batch)).collect::<Result<Vec<_>>>()?;
+            let (mut numbers, mut results) = (Vec::new(), vec![Vec::new(); self.calls.len()]);
+            for (number, rows) in (part.first..).zip(part.ranges()).filter(|(_, rows)| !rows.is_empty()) {
+                if reducers.is_empty() {
+                    reducers = self.calls.iter().map(|call| Reducer::new(&call.function)).collect::<Result<_>>()?;
+                }
+                for (reducer, (operands, mask)) in reducers.iter_mut().zip(&operands) {
+                    let mask = mask.as_ref().map(|mask| mask.slice(rows.start, rows.len()));
+                    let mask = mask.filter(|mask| mask.true_count() < mask.len());
+                    let select = |operand: &ArrayRef| {
+                        let operand = operand.slice(rows.start, rows.len());
+                        mask.as_ref().map_or_else(|| Ok(Arc::clone(&operand)), |mask| filter(&operand, mask))
+                    };
+                    reducer.add(&operands.iter().map(select).collect::<Result<Vec<_>, _>>()?)?;
+                }
+                memory.try_resize(reducers.iter().map(Reducer::memory_bytes).sum())?;
+                if parts_left == 0 {
+                    numbers.push(to_u32(number));
+                    for (reducer, results) in reducers.drain(..).zip(&mut results) {
+                        results.push(reducer.finish()?);
+                    }
+                }
+            }
+            if numbers.is_empty() {
+                return Ok(RecordBatch::new_empty(Arc::clone(&self.schema)));
+            }
+            let results = results.into_iter().map(ScalarValue::iter_to_array).collect::<Result<_>>()?;
+            self.output(pass.keys(), &numbers.into(), Vec::new(), results)
+        }))
+    }
+
+    /// Groups the rows of each series by the further keys.
+    fn group(&self, unit: &SeriesRows, series_keys: &[ArrayRef], memory: &MemoryReservation) -> Result<RecordBatch> {
+        let evaluate = |key: &GroupKey| match key {
+            GroupKey::Series(_) => None,
+            GroupKey::Other(expr) => {
+                Some(expr.evaluate(&unit.batch).and_then(|key| key.into_array(unit.batch.num_rows())))
+            }
+        };
+        let keys = self.keys.iter().filter_map(evaluate).collect::<Result<Vec<_>>>()?;
+        let Groups { of_rows, first_rows, series } = Groups::find(unit, &keys)?;
+        let (first_rows, count) = (UInt32Array::from(first_rows), series.len());
+        let keys = keys.iter().map(|key| take(key, &first_rows, None)).collect::<Result<_, _>>()?;
+        let aggregate = |call: &AggregateCall| {
+            let (operands, mask) = call.evaluate(&unit.batch)?;
+            if let Some(sums) = exact_sums(&call.function, &operands, mask.as_ref(), &of_rows, count) {
+                return Ok(sums);
+            }
+            let function = Arc::clone(&call.function);
+            let mut accumulator: Box<dyn GroupsAccumulator> = match function.groups_accumulator_supported() {
+                true => function.create_groups_accumulator()?,
+                false => Box::new(GroupsAccumulatorAdapter::new(move || function.create_accumulator())),
+            };
+            accumulator.update_batch(&operands, &of_rows, mask.as_ref(), count)?;
+            memory.try_grow(accumulator.size())?;
+            accumulator.evaluate(EmitTo::All)
+        };
+        self.output(series_keys, &series.into(), keys, self.calls.iter().map(aggregate).collect::<Result<_>>()?)
+    }
+
+    /// Builds the result from the number of each group's series, its further keys and its aggregates.
+    fn output(
+        &self,
+        series_keys: &[ArrayRef],
+        series: &UInt32Array,
+        other_keys: Vec<ArrayRef>,
+        aggregates: Vec<ArrayRef>,
+    ) -> Result<RecordBatch> {
+        let mut other_keys = other_keys.into_iter();
+        let keys = self.keys.iter().filter_map(|key| match key {
+            GroupKey::Series(index) => Some(take(&series_keys[*index], series, None)),
+            GroupKey::Other(_) => other_keys.next().map(Ok),
+        });
+        let columns = keys.chain(aggregates.into_iter().map(Ok)).collect::<Result<_, _>>()?;
+        Ok(RecordBatch::try_new(Arc::clone(&self.schema), columns)?)
+    }
+}
+
+impl AggregateCall {
+    /// Returns the operands and the filter's result for each row.
+    fn evaluate(&self, rows: &RecordBatch) -> Result<(Vec<ArrayRef>, Option<BooleanArray>)> {
+        let evaluate = |expr: &Arc<dyn PhysicalExpr>| expr.evaluate(rows)?.into_array(rows.num_rows());
+        let mask = self.filter.as_ref().map(evaluate).transpose()?;
+        let mask = mask.map(|mask| datafusion::common::cast::as_boolean_array(&mask).cloned()).transpose()?;
+        Ok((self.operands.iter().map(evaluate).collect::<Result<_>>()?, mask))
+    }
+}
+
+/// The groups of a unit, numbered in order of first appearance.
+#[derive(Default)]
+struct Groups {
+    /// The group of each row.
+    of_rows: Vec<usize>,
+    /// The first row of each group.
+    first_rows: Vec<u32>,
+    /// The number of each group's series.
+    series: Vec<u32>,
+}
+
+impl Groups {
+    fn find(unit: &SeriesRows, keys: &[ArrayRef]) -> Result<Groups> {
+        let mut groups = Groups { of_rows: Vec::with_capacity(unit.batch.num_rows()), ..Groups::default() };
+        let numbers = match keys {
+            [key] if key.null_count() == 0 => ordered::keys(key),
+            _ => None,
+        };
+        let (mut in_series, schema) = (Vec::new(), schema_of(keys.iter().map(|key| key.data_type().clone())));
+        for (series, rows) in (unit.first..).zip(unit.ranges()).filter(|(_, rows)| !rows.is_empty()) {
+            match numbers.as_ref().map(|numbers| &numbers.values()[rows.clone()]) {
+                // Times, and the buckets that they fall in, usually ascend and then need no hashing.
+                Some(numbers) if numbers.is_sorted() => {
+                    let mut group = 0;
+                    in_series = vec![0];
+                    in_series.extend(numbers.windows(2).map(|pair| {
+                        group += usize::from(pair[0] != pair[1]);
+                        group
+                    }));
+                }
+                _ => {
+                    let keys: Vec<ArrayRef> = keys.iter().map(|key| key.slice(rows.start, rows.len())).collect();
+                    new_group_values(Arc::clone(&schema), &GroupOrdering::None)?.intern(&keys, &mut in_series)?;
+                }
+            }
+            let before = groups.series.len();
+            let count = in_series.iter().max().map_or(0, |last| last + 1);
+            groups.first_rows.resize(before + count, 0);
+            groups.series.resize(before + count, to_u32(series));
+            for (row, group) in rows.zip(&in_series).rev() {
+                groups.first_rows[before + group] = row as u32;
+            }
+            groups.of_rows.extend(in_series.iter().map(|group| before + group));
+        }
+        Ok(groups)
+    }
+}
+
+/// Computes a sum or mean of floats exactly as the scanning nodes do, so that a result does not depend on whether it
+/// was pushed down. Returns `None` for other functions.
+fn exact_sums(
+    function: &AggregateFunctionExpr,
+    operands: &[ArrayRef],
+    mask: Option<&BooleanArray>,
+    groups: &[usize],
+    count: usize,
+) -> Option<ArrayRef> {
+    let (name, is_float) = (function.fun().name(), *function.field().data_type() == DataType::Float64);
+    let [operand] = operands else { return None };
+    let values = operand.as_primitive_opt::<Float64Type>()?;
+    if !matches!(name, "sum" | "avg") || !is_float || function.is_distinct() {
+        return None;
+    }
+    let passed = mask.and_then(|mask| NullBuffer::union(mask.nulls(), Some(&NullBuffer::new(mask.values().clone()))));
+    let (mut counts, mut floats) = (vec![0_i64; count], values.values().to_vec());
+    groups.iter().for_each(|group| counts[*group] += 1);
+    if let Some(included) = NullBuffer::union(values.nulls(), passed.as_ref()) {
+        for row in (!included.inner()).set_indices() {
+            floats[row] = 0.0;
+            counts[groups[row]] -= 1;
+        }
+    }
+    let divisors = counts.iter().map(|count| if name == "avg" { *count.max(&1) } else { 1 });
+    let results: Vec<f64> = match all_tenths(&floats) {
+        Some(tenths) if floats.len() < 1 << 29 => {
+            let mut sums = vec![0_i64; count];
+            tenths.zip(groups).for_each(|(tenths, group)| sums[*group] += tenths);
+            sums.into_iter().zip(divisors).map(|(sum, divisor)| sum as f64 / (10 * divisor) as f64).collect()
+        }
+        _ => {
+            let mut sums = vec![ExactFloatSum::default(); count];
+            floats.iter().zip(groups).for_each(|(value, group)| sums[*group].add(ExactFloatSum::new(*value)));
+            sums.into_iter().zip(divisors).map(|(sum, divisor)| sum.mean(divisor)).collect()
+        }
+    };
+    let has_values = NullBuffer::new(ordered::collect_mask(&counts, |count| count > 0));
+    Some(Arc::new(Float64Array::new(results.into(), Some(has_values).filter(|nulls| nulls.null_count() > 0))))
+}

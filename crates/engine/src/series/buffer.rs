@@ -1,0 +1,411 @@
+//! Lists the row ranges of every series, and decodes a few series at a time.
+
+use std::fmt;
+use std::ops::Range;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
+
+use arrow::array::{ArrayRef, BooleanArray, NullArray, RecordBatch, RecordBatchOptions, UInt32Array};
+use arrow::buffer::BooleanBuffer;
+use arrow::compute::{cast, filter_record_batch, take};
+use arrow::datatypes::{DataType, Field, Schema, SchemaRef};
+use datafusion::common::Result;
+use datafusion::execution::TaskContext;
+use datafusion::execution::memory_pool::{MemoryConsumer, MemoryLimit, MemoryReservation};
+use datafusion::physical_expr::PhysicalExpr;
+use datafusion::physical_expr::utils::collect_columns;
+use datafusion::physical_plan::ExecutionPlan;
+use datafusion::physical_plan::coop::CooperativeExec;
+use futures::{StreamExt, TryStreamExt};
+use overlay_columnar::ordered;
+use overlay_columnar::zone_rows::gather::{PlacedSpan, SelectedRows, Span, gather};
+use overlay_core::lengths::to_u32;
+use overlay_core::table::dictionary_type;
+
+use super::{BATCH_ROWS, NAME};
+use crate::aggregation::encode_as_integers;
+use crate::aggregation::merge::GroupMerger;
+use crate::exchange::leaf_reader::LeafRows;
+use crate::planning::leaf::OverlayScanExec;
+
+/// The most rows that are decoded together. Adjacent series share cache lines and dictionaries, so more rows are
+/// faster, but decoding does not yield and takes a few milliseconds per column at this size.
+const PASS_ROWS: usize = 1 << 19;
+
+/// Batches are compressed once the buffer has this size. Below it, memory matters less than the time to compress.
+const UNCOMPRESSED_BYTES_MAX: usize = 64 << 20;
+
+/// The number of zones that are listed between two yields: about a millisecond.
+const SOURCES_PER_YIELD: usize = 64;
+
+/// The working memory that is reserved per decoded row, besides its columns: positions, sort keys and group numbers.
+const ROW_BYTES: usize = 48;
+
+/// The bytes of the memory limit that each decoded row requires. A row takes about 128, so the passes of one statement
+/// leave most of the limit to other statements.
+const LIMIT_BYTES_PER_ROW: usize = 1024;
+
+/// Describes how the rows of a child plan become the input of an operation.
+#[derive(Debug, Clone)]
+pub struct SeriesInput {
+    /// The input's columns, as expressions over the child's.
+    pub columns: Vec<Arc<dyn PhysicalExpr>>,
+    pub schema: SchemaRef,
+    /// The columns that identify a series: the index of each in the input, and in the child.
+    pub keys: Vec<(usize, usize)>,
+    /// Whether the operation reads each input column. The others are decoded as arrays of type `Null`.
+    pub is_read: Vec<bool>,
+}
+
+impl fmt::Display for SeriesInput {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let describe = |(column, _): &(usize, usize)| {
+            format!("{} as {}", self.columns[*column], self.schema.field(*column).name())
+        };
+        write!(f, "series=[{}]", self.keys.iter().map(describe).collect::<Vec<_>>().join(", "))
+    }
+}
+
+/// The rows of all inputs. A series has the same number in each.
+pub struct SeriesBuffer {
+    inputs: Vec<BufferedInput>,
+    /// The series of each pass.
+    passes: Vec<Range<usize>>,
+    /// The number of rows that are decoded together.
+    pass_rows: usize,
+    next_pass: AtomicUsize,
+    _memory: MemoryReservation,
+}
+
+struct BufferedInput {
+    input: SeriesInput,
+    child_schema: SchemaRef,
+    sources: Vec<SelectedRows>,
+    /// The spans of each series, in order of arrival.
+    series: Vec<Vec<Span>>,
+    /// The number of rows in the spans of each series.
+    series_rows: Vec<usize>,
+    /// One value per series for each key, in the type of the input's column.
+    keys: Vec<ArrayRef>,
+    /// The average size of the variable-length values in a row.
+    variable_bytes: usize,
+}
+
+impl SeriesBuffer {
+    /// Reads the children to their end, and divides the series into enough passes for `threads`.
+    pub async fn read(
+        children: Vec<Arc<dyn ExecutionPlan>>,
+        inputs: Arc<[SeriesInput]>,
+        context: Arc<TaskContext>,
+        threads: usize,
+    ) -> Result<SeriesBuffer> {
+        let memory = MemoryConsumer::new(NAME).register(context.memory_pool());
+        let key_types = inputs[0].keys.iter().map(|(column, _)| inputs[0].schema.field(*column).data_type());
+        let encoded_type = |key| if ordered::is_ordered(key) { DataType::Int64 } else { dictionary_type() };
+        let mut numbering = GroupMerger::new(&schema_of(key_types.clone().map(encoded_type)), key_types.len(), &[]);
+        let mut buffered = Vec::new();
+        for (child, input) in children.iter().zip(inputs.iter()) {
+            buffered.push(BufferedInput::read(child, input, &mut numbering, &context, &memory).await?);
+        }
+        let count = numbering.len();
+        let keys = numbering.rows(0..count, &schema_of(key_types.cloned()))?;
+        for input in &mut buffered {
+            input.series.resize(count, Vec::new());
+            input.series_rows.resize(count, 0);
+            input.keys = keys.columns().to_vec();
+        }
+        let rows = |series: usize| buffered.iter().map(|input| input.series_rows[series]).sum::<usize>();
+        let affordable_rows = match context.memory_pool().memory_limit() {
+            MemoryLimit::Finite(bytes) => bytes / threads / LIMIT_BYTES_PER_ROW,
+            MemoryLimit::Infinite | MemoryLimit::Unknown => PASS_ROWS,
+        };
+        // Several passes per thread even out their different speeds.
+        let pass_rows =
+            ((0..count).map(rows).sum::<usize>() / (4 * threads)).min(affordable_rows).clamp(BATCH_ROWS, PASS_ROWS);
+        let passes = pack((0..count).map(rows), pass_rows);
+        Ok(SeriesBuffer { inputs: buffered, passes, pass_rows, next_pass: AtomicUsize::new(0), _memory: memory })
+    }
+
+    /// Claims a pass that no thread has taken.
+    pub fn next_pass(self: &Arc<Self>) -> Option<Pass> {
+        let series = self.passes.get(self.next_pass.fetch_add(1, Ordering::Relaxed))?.clone();
+        Some(Pass { buffer: Arc::clone(self), series })
+    }
+}
+
+/// Divides items into consecutive ranges whose sizes add up to at most `size_max`, or that have only one item.
+pub fn pack(sizes: impl Iterator<Item = usize>, size_max: usize) -> Vec<Range<usize>> {
+    let (mut ranges, mut total) = (Vec::<Range<usize>>::new(), 0);
+    for (index, size) in sizes.enumerate() {
+        match ranges.last_mut() {
+            Some(last) if total + size <= size_max => (last.end, total) = (index + 1, total + size),
+            _ => {
+                ranges.push(index..index + 1);
+                total = size;
+            }
+        }
+    }
+    ranges
+}
+
+/// Returns a schema of nullable columns that are used only by position.
+pub fn schema_of(types: impl Iterator<Item = DataType>) -> SchemaRef {
+    Arc::new(Schema::new(types.map(|data_type| Field::new("", data_type, true)).collect::<Vec<_>>()))
+}
+
+/// Builds a batch whose columns are used only by position.
+pub fn batch_of(columns: Vec<ArrayRef>, rows: usize) -> Result<RecordBatch> {
+    let schema = schema_of(columns.iter().map(|column| column.data_type().clone()));
+    Ok(RecordBatch::try_new_with_options(schema, columns, &RecordBatchOptions::new().with_row_count(Some(rows)))?)
+}
+
+/// Returns the leaf that `plan` is, apart from a wrapper that only yields.
+fn as_leaf(plan: &Arc<dyn ExecutionPlan>) -> Option<&OverlayScanExec> {
+    plan.downcast_ref::<CooperativeExec>().map_or(plan, CooperativeExec::input).downcast_ref()
+}
+
+impl BufferedInput {
+    async fn read(
+        child: &Arc<dyn ExecutionPlan>,
+        input: &SeriesInput,
+        numbering: &mut GroupMerger,
+        context: &Arc<TaskContext>,
+        memory: &MemoryReservation,
+    ) -> Result<BufferedInput> {
+        let mut stream = match as_leaf(child) {
+            Some(leaf) => leaf.stored_rows(),
+            None => child.execute(0, Arc::clone(context))?.map_ok(|batch| LeafRows::Slice(batch.into())).boxed(),
+        };
+        let (sources, series, series_rows, keys) = Default::default();
+        let (input, child_schema) = (input.clone(), child.schema());
+        let mut this = BufferedInput { input, child_schema, sources, series, series_rows, keys, variable_bytes: 0 };
+        let (mut numbering_bytes, mut variable_bytes, mut batch_rows) = (0, 0, 0);
+        while let Some(rows) = stream.try_next().await? {
+            let rows = match rows {
+                LeafRows::Stored(rows, _) => rows,
+                LeafRows::Slice(rows) => {
+                    let batch = rows.to_batch()?;
+                    variable_bytes += batch.columns().iter().map(copied_bytes).sum::<usize>();
+                    batch_rows += batch.num_rows();
+                    let rows = SelectedRows::from_batch(&batch, memory.size() > UNCOMPRESSED_BYTES_MAX);
+                    memory.try_grow(rows.memory_bytes())?;
+                    rows
+                }
+            };
+            let added_bytes = this.add(rows, numbering)?;
+            let grown = numbering.memory_bytes(0).saturating_sub(numbering_bytes);
+            numbering_bytes += grown;
+            memory.try_grow(added_bytes + grown)?;
+            if this.sources.len().is_multiple_of(SOURCES_PER_YIELD) {
+                tokio::task::yield_now().await;
+            }
+        }
+        this.variable_bytes = variable_bytes.div_ceil(batch_rows.max(1));
+        Ok(this)
+    }
+
+    /// Adds the spans of `rows` to their series, and returns the bytes that this takes.
+    fn add(&mut self, rows: SelectedRows, numbering: &mut GroupMerger) -> Result<usize> {
+        let columns: Vec<usize> = self.input.keys.iter().map(|(_, column)| *column).collect();
+        let (keys, spans) = rows.runs_of(&columns, to_u32(self.sources.len()))?;
+        let encode = |key: &ArrayRef| match ordered::is_ordered(key.data_type()) {
+            true => Ok(Arc::new(encode_as_integers(key)?) as ArrayRef),
+            false => cast(key, &dictionary_type()),
+        };
+        let numbers = numbering.group_ids(&keys.iter().map(encode).collect::<Result<Vec<_>, _>>()?, spans.len())?;
+        let new_series = numbering.len() - self.series.len();
+        self.series.resize(numbering.len(), Vec::new());
+        self.series_rows.resize(numbering.len(), 0);
+        let mut bytes = 2 * (size_of::<SelectedRows>() + new_series * (size_of::<Vec<Span>>() + size_of::<usize>()));
+        bytes += rows.mask().map_or(0, |mask| mask.len().div_ceil(8));
+        for (span, number) in spans.into_iter().zip(numbers) {
+            if rows.mask().is_some_and(|mask| selected_count(mask, span) == 0) {
+                continue;
+            }
+            self.series_rows[number as usize] += span.len as usize;
+            let series = &mut self.series[number as usize];
+            match series.last_mut() {
+                Some(last) if last.source == span.source && last.start + last.len == span.start => last.len += span.len,
+                _ => {
+                    let capacity = series.capacity();
+                    series.push(span);
+                    bytes += (series.capacity() - capacity) * size_of::<Span>();
+                }
+            }
+        }
+        self.sources.push(rows);
+        Ok(bytes)
+    }
+
+    /// Decodes the selected rows of `series`, which are consecutive and start with the one numbered `first`.
+    fn decode(&self, first: usize, series: &[&[Span]], memory: &MemoryReservation) -> Result<SeriesRows> {
+        let (spans, rows) = place(series, self.sources.len());
+        let SeriesInput { columns, schema, keys, is_read } = &self.input;
+        let read_fields = schema.fields().iter().zip(is_read).filter(|(_, is_read)| **is_read);
+        let width: usize = read_fields.map(|(field, _)| field.data_type().primitive_width().unwrap_or(16)).sum();
+        // Filtering or sorting makes one copy of the columns.
+        memory.try_grow(rows * (ROW_BYTES + 2 * (width + self.variable_bytes)))?;
+
+        let mut is_selected = Vec::new();
+        let mut counts = Vec::with_capacity(series.len());
+        let mut at = 0;
+        for spans in series {
+            let mut count = 0;
+            for span in *spans {
+                let (start, len) = (span.start as usize, span.len as usize);
+                let mask = self.sources[span.source as usize].mask();
+                let selected = mask.map_or(len, |mask| selected_count(mask, *span));
+                if let Some(mask) = mask.filter(|_| selected < len) {
+                    is_selected.resize(rows, true);
+                    (0..len).for_each(|row| is_selected[at + row] = mask.value(start + row));
+                }
+                (count, at) = (count + selected, at + len);
+            }
+            counts.push(count);
+        }
+
+        // A string key has one value per series, which is repeated instead of decoded.
+        let string_key = |column: usize| {
+            let key = keys.iter().position(|(key, _)| *key == column)?;
+            (!ordered::is_ordered(schema.field(column).data_type())).then(|| &self.keys[key])
+        };
+        let mut child_columns = vec![Arc::new(NullArray::new(rows)) as ArrayRef; self.child_schema.fields().len()];
+        let computed = (0..columns.len()).filter(|column| is_read[*column] && string_key(*column).is_none());
+        for column in computed.flat_map(|column| collect_columns(&columns[column])).map(|column| column.index()) {
+            if child_columns[column].data_type().is_null() {
+                let data_type = self.child_schema.field(column).data_type();
+                child_columns[column] = gather(&self.sources, &spans, rows, column, data_type)?;
+            }
+        }
+        let mut child = batch_of(child_columns, rows)?;
+        if !is_selected.is_empty() {
+            child =
+                filter_record_batch(&child, &BooleanArray::new(ordered::collect_mask(&is_selected, |is| is), None))?;
+        }
+        let rows = child.num_rows();
+        let column = |(column, expr): (usize, &Arc<dyn PhysicalExpr>)| match string_key(column) {
+            _ if !is_read[column] => Ok(Arc::new(NullArray::new(rows)) as ArrayRef),
+            Some(values) => Ok(take(values, &repeat_numbers(first, &counts), None)?),
+            None => expr.evaluate(&child)?.into_array(rows),
+        };
+        let batch = batch_of(columns.iter().enumerate().map(column).collect::<Result<_>>()?, rows)?;
+        let mut offsets = vec![0];
+        counts.iter().for_each(|count| offsets.push(offsets[offsets.len() - 1] + count));
+        Ok(SeriesRows { batch, first, offsets })
+    }
+}
+
+/// Returns the bytes that copying a column takes beyond its fixed-width part. Views and dictionaries share strings.
+fn copied_bytes(column: &ArrayRef) -> usize {
+    match column.data_type() {
+        DataType::Utf8View | DataType::Dictionary(..) | DataType::Boolean => 0,
+        data_type if data_type.is_primitive() => 0,
+        _ => column.to_data().get_slice_memory_size().unwrap_or_else(|_| column.get_buffer_memory_size()),
+    }
+}
+
+fn selected_count(mask: &BooleanBuffer, span: Span) -> usize {
+    mask.inner().count_set_bits_offset(mask.offset() + span.start as usize, span.len as usize)
+}
+
+/// Returns the number `first + i`, repeated `counts[i]` times, for each `i`.
+fn repeat_numbers(first: usize, counts: &[usize]) -> UInt32Array {
+    let mut numbers = Vec::with_capacity(counts.iter().sum());
+    (first..).zip(counts).for_each(|(number, count)| numbers.extend(std::iter::repeat_n(to_u32(number), *count)));
+    numbers.into()
+}
+
+/// Places the series one after another, and returns their spans and the total number of rows. The spans are ordered
+/// roughly by source, so that decoding visits each partition once.
+fn place(series: &[&[Span]], source_count: usize) -> (Vec<PlacedSpan>, usize) {
+    let span_count: usize = series.iter().map(|spans| spans.len()).sum();
+    let mut rows = 0;
+    let mut cursors: Vec<(&[Span], usize)> = Vec::with_capacity(series.len());
+    for spans in series {
+        cursors.push((spans, rows));
+        rows += spans.iter().map(|span| span.len as usize).sum::<usize>();
+    }
+    let steps = (span_count / series.len().max(1) / 4).max(1);
+    let mut placed = Vec::with_capacity(span_count);
+    for step in 1..=steps {
+        let source_end = source_count * step / steps;
+        for (spans, at) in &mut cursors {
+            while let Some((span, rest)) = spans.split_first().filter(|(span, _)| (span.source as usize) < source_end) {
+                placed.push((*span, *at));
+                (*spans, *at) = (rest, *at + span.len as usize);
+            }
+        }
+    }
+    (placed, rows)
+}
+
+/// Consecutive series that one thread computes: at most `PASS_ROWS` rows, or a single series.
+pub struct Pass {
+    buffer: Arc<SeriesBuffer>,
+    pub series: Range<usize>,
+}
+
+impl Pass {
+    /// Decodes the rows of one input, and adds their working memory to `memory`.
+    pub fn decode(&self, input: usize, memory: &MemoryReservation) -> Result<SeriesRows> {
+        let input = &self.buffer.inputs[input];
+        let series: Vec<&[Span]> = input.series[self.series.clone()].iter().map(Vec::as_slice).collect();
+        input.decode(self.series.start, &series, memory)
+    }
+
+    /// Like [`Pass::decode`] for the first input, but splits a long series into parts. There is at least one part.
+    pub fn decode_in_parts(
+        &self,
+        memory: MemoryReservation,
+    ) -> impl ExactSizeIterator<Item = Result<SeriesRows>> + Send + use<> {
+        let pass = Pass { buffer: Arc::clone(&self.buffer), series: self.series.clone() };
+        let parts = match &self.buffer.inputs[0].series[self.series.clone()] {
+            [spans] if !spans.is_empty() => {
+                pack(spans.iter().map(|span| span.len as usize), self.buffer.pass_rows).into_iter().map(Some).collect()
+            }
+            _ => vec![None],
+        };
+        parts.into_iter().map(move |part| {
+            memory.free();
+            let (input, series) = (&pass.buffer.inputs[0], pass.series.start);
+            match part {
+                Some(spans) => input.decode(series, &[&input.series[series][spans]], &memory),
+                None => pass.decode(0, &memory),
+            }
+        })
+    }
+
+    /// Returns the key columns, with one value for each series of the whole buffer.
+    pub fn keys(&self) -> &[ArrayRef] {
+        &self.buffer.inputs[0].keys
+    }
+}
+
+/// The decoded rows of consecutive series. A series may have no rows.
+pub struct SeriesRows {
+    pub batch: RecordBatch,
+    /// The number of the first series.
+    pub first: usize,
+    /// The first row of each series, followed by the number of rows.
+    pub offsets: Vec<usize>,
+}
+
+impl SeriesRows {
+    /// Returns the rows of each series.
+    pub fn ranges(&self) -> impl ExactSizeIterator<Item = Range<usize>> + Clone + '_ {
+        self.offsets.windows(2).map(|ends| ends[0]..ends[1])
+    }
+
+    /// Returns some of the series, by their position here.
+    pub fn slice(&self, series: Range<usize>) -> SeriesRows {
+        let (start, end) = (self.offsets[series.start], self.offsets[series.end]);
+        let offsets = self.offsets[series.start..=series.end].iter().map(|offset| offset - start).collect();
+        SeriesRows { batch: self.batch.slice(start, end - start), first: self.first + series.start, offsets }
+    }
+
+    /// Splits the rows into units of whole series that are computed without yielding. Omits units without rows.
+    pub fn into_units(self) -> impl Iterator<Item = SeriesRows> + Send {
+        let units = pack(self.ranges().map(|rows| rows.len()), BATCH_ROWS);
+        units.into_iter().map(move |series| self.slice(series)).filter(|unit| unit.batch.num_rows() > 0)
+    }
+}

@@ -1,0 +1,205 @@
+//! Computes windows, groupings and joins one series at a time.
+//!
+//! A partition is sorted by series and time, so the rows of a series form one range in each partition. `SeriesExec`
+//! first lists these ranges for every series. It hashes one key per range instead of one per row, and leaves rows that
+//! this node stores where they are. Its threads then take a few series each, decode them and compute their result.
+//! The rows of a series usually arrive in time order, in which case nothing is sorted.
+//!
+//! Invariant: a result does not depend on the order or encoding of the input. Both affect only the speed.
+//!
+//! - `planner` replaces DataFusion's operators.
+//! - `buffer` lists and decodes the series.
+//! - `window` (with `frames`), `aggregate` (with `reduce`) and `join` compute the results.
+
+mod aggregate;
+mod buffer;
+mod frames;
+mod join;
+pub mod planner;
+mod reduce;
+mod window;
+
+use std::fmt;
+use std::sync::Arc;
+
+use arrow::array::{Array, ArrayRef, AsArray, MutableArrayData, RecordBatch, RecordBatchOptions, make_array};
+use arrow::datatypes::SchemaRef;
+use datafusion::common::stats::Precision;
+use datafusion::common::tree_node::TreeNodeRecursion;
+use datafusion::common::{DataFusionError, Result, Statistics};
+use datafusion::execution::memory_pool::{MemoryConsumer, MemoryReservation};
+use datafusion::execution::{SendableRecordBatchStream, TaskContext};
+use datafusion::physical_expr::{EquivalenceProperties, PhysicalExpr};
+use datafusion::physical_plan::execution_plan::{Boundedness, EmissionType};
+use datafusion::physical_plan::metrics::{BaselineMetrics, ExecutionPlanMetricsSet, MetricsSet};
+use datafusion::physical_plan::statistics::{ChildStats, StatisticsArgs};
+use datafusion::physical_plan::stream::RecordBatchStreamAdapter;
+use datafusion::physical_plan::{
+    DisplayAs, DisplayFormatType, Distribution, ExecutionPlan, Partitioning, PlanProperties,
+};
+use futures::future::{BoxFuture, Shared};
+use futures::{FutureExt, TryFutureExt, TryStreamExt, stream};
+use parking_lot::Mutex;
+
+use buffer::{Pass, SeriesBuffer, SeriesInput};
+
+const NAME: &str = "SeriesExec";
+
+/// The number of rows in an output batch. It is DataFusion's default.
+const BATCH_ROWS: usize = 8192;
+
+/// Lazily computed batches. The plan can yield after each, so a long computation inserts empty ones.
+type Batches = Box<dyn Iterator<Item = Result<RecordBatch>> + Send>;
+
+/// A computation whose result for a series depends only on the rows of that series.
+trait SeriesOperation: fmt::Debug + fmt::Display + Send + Sync {
+    /// Returns the result for the series of one pass. `memory` is empty, and must cover the pass's working memory.
+    fn compute(self: Arc<Self>, pass: Pass, memory: MemoryReservation) -> Result<Batches>;
+}
+
+type SharedBuffer = Shared<BoxFuture<'static, Result<Arc<SeriesBuffer>, Arc<DataFusionError>>>>;
+
+/// Applies a computation to each series of its inputs. It reads all input first, and declares no output order.
+#[derive(Debug)]
+pub struct SeriesExec {
+    children: Vec<Arc<dyn ExecutionPlan>>,
+    /// One per child.
+    inputs: Arc<[SeriesInput]>,
+    operation: Arc<dyn SeriesOperation>,
+    properties: Arc<PlanProperties>,
+    /// The buffer and the number of partitions that have not yet started, while there are any.
+    pending: Mutex<Option<(SharedBuffer, usize)>>,
+    metrics: ExecutionPlanMetricsSet,
+}
+
+impl SeriesExec {
+    fn new(
+        sources: Vec<(Arc<dyn ExecutionPlan>, SeriesInput)>,
+        operation: Arc<dyn SeriesOperation>,
+        schema: SchemaRef,
+        threads: usize,
+    ) -> SeriesExec {
+        let (children, inputs): (Vec<_>, Vec<_>) = sources.into_iter().unzip();
+        let (equivalences, partitioning) =
+            (EquivalenceProperties::new(schema), Partitioning::UnknownPartitioning(threads));
+        let properties = PlanProperties::new(equivalences, partitioning, EmissionType::Final, Boundedness::Bounded);
+        let (pending, metrics) = Default::default();
+        SeriesExec { children, inputs: inputs.into(), operation, properties: Arc::new(properties), pending, metrics }
+    }
+
+    /// Returns the buffer that all partitions of one execution share. It is freed when the last of them ends.
+    fn buffer(&self, context: &Arc<TaskContext>) -> SharedBuffer {
+        let mut pending = self.pending.lock();
+        let (buffer, partitions) = pending.take().unwrap_or_else(|| {
+            let threads = self.properties.partitioning.partition_count();
+            let read =
+                SeriesBuffer::read(self.children.clone(), Arc::clone(&self.inputs), Arc::clone(context), threads);
+            (read.map_ok(Arc::new).map_err(Arc::new).boxed().shared(), threads)
+        });
+        *pending = (partitions > 1).then(|| (buffer.clone(), partitions - 1));
+        buffer
+    }
+}
+
+impl DisplayAs for SeriesExec {
+    fn fmt_as(&self, _: DisplayFormatType, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{NAME}: {}", self.operation)?;
+        self.inputs.iter().try_for_each(|input| write!(f, ", {input}"))
+    }
+}
+
+impl ExecutionPlan for SeriesExec {
+    fn name(&self) -> &str {
+        NAME
+    }
+
+    fn properties(&self) -> &Arc<PlanProperties> {
+        &self.properties
+    }
+
+    fn children(&self) -> Vec<&Arc<dyn ExecutionPlan>> {
+        self.children.iter().collect()
+    }
+
+    fn apply_expressions(
+        &self,
+        _: &mut dyn FnMut(&Arc<dyn PhysicalExpr>) -> Result<TreeNodeRecursion>,
+    ) -> Result<TreeNodeRecursion> {
+        Ok(TreeNodeRecursion::Continue)
+    }
+
+    fn with_new_children(self: Arc<Self>, children: Vec<Arc<dyn ExecutionPlan>>) -> Result<Arc<dyn ExecutionPlan>> {
+        let sources = children.into_iter().zip(self.inputs.iter().cloned()).collect();
+        let threads = self.properties.partitioning.partition_count();
+        Ok(Arc::new(SeriesExec::new(sources, Arc::clone(&self.operation), self.schema(), threads)))
+    }
+
+    fn required_input_distribution(&self) -> Vec<Distribution> {
+        vec![Distribution::SinglePartition; self.children.len()]
+    }
+
+    fn benefits_from_input_partitioning(&self) -> Vec<bool> {
+        vec![false; self.children.len()]
+    }
+
+    fn execute(&self, partition: usize, context: Arc<TaskContext>) -> Result<SendableRecordBatchStream> {
+        let memory = MemoryConsumer::new(NAME).register(context.memory_pool());
+        let (operation, metrics) = (Arc::clone(&self.operation), BaselineMetrics::new(&self.metrics, partition));
+        let output = self.buffer(&context).map_err(DataFusionError::Shared).map_ok(move |buffer| {
+            let mut batches = std::iter::from_fn(move || buffer.next_pass()).flat_map(move |pass| {
+                let batches = Arc::clone(&operation).compute(pass, memory.new_empty());
+                batches.unwrap_or_else(|error| Box::new(std::iter::once(Err(error))))
+            });
+            stream::iter(std::iter::from_fn(move || {
+                let _timer = metrics.elapsed_compute().timer();
+                Some(batches.next()?.inspect(|batch| metrics.record_output(batch.num_rows())))
+            }))
+        });
+        Ok(Box::pin(RecordBatchStreamAdapter::new(self.schema(), stream::once(output).try_flatten())))
+    }
+
+    fn metrics(&self) -> Option<MetricsSet> {
+        Some(self.metrics.clone_inner())
+    }
+
+    fn child_stats_requests(&self, _: Option<usize>) -> Vec<ChildStats> {
+        self.children.iter().map(|_| ChildStats::At(None)).collect()
+    }
+
+    fn statistics_from_inputs(&self, inputs: &[Arc<Statistics>], _: &StatisticsArgs) -> Result<Arc<Statistics>> {
+        let num_rows = inputs.first().map_or(Precision::Absent, |input| input.num_rows.to_inexact());
+        Ok(Arc::new(Statistics { num_rows, ..Statistics::new_unknown(&self.schema()) }))
+    }
+}
+
+/// Returns the batches of each result in turn, or its error.
+fn flatten<I: Iterator<Item = Result<RecordBatch>> + Send + 'static>(
+    results: impl Iterator<Item = Result<I>> + Send + 'static,
+) -> Batches {
+    Box::new(results.flat_map(|result| {
+        let (batches, error) = result.map_or_else(|error| (None, Some(Err(error))), |batches| (Some(batches), None));
+        batches.into_iter().flatten().chain(error)
+    }))
+}
+
+/// Splits rows into batches of their own memory. A consumer that retains a slice is charged for its whole buffer.
+fn split_into_batches(rows: RecordBatch) -> impl Iterator<Item = Result<RecordBatch>> + Send {
+    (0..rows.num_rows()).step_by(BATCH_ROWS).map(move |start| {
+        let len = BATCH_ROWS.min(rows.num_rows() - start);
+        let copy = |column: &ArrayRef| -> Result<ArrayRef> {
+            let data = column.to_data();
+            let mut copy = MutableArrayData::new(vec![&data], false, len);
+            copy.try_extend(0, start, start + len)?;
+            let copy = make_array(copy.freeze());
+            // Views must not keep the strings of other rows alive. If many rows share a long string, however,
+            // compacting would copy it for each row without reserving the memory.
+            Ok(match copy.as_string_view_opt() {
+                Some(views) if views.total_buffer_bytes_used() < views.get_buffer_memory_size() => Arc::new(views.gc()),
+                _ => copy,
+            })
+        };
+        let columns = rows.columns().iter().map(copy).collect::<Result<_>>()?;
+        let options = RecordBatchOptions::new().with_row_count(Some(len));
+        Ok(RecordBatch::try_new_with_options(rows.schema(), columns, &options)?)
+    })
+}

@@ -1,0 +1,223 @@
+//! Replaces the windows, groupings and joins that can be computed one series at a time.
+
+use std::sync::Arc;
+
+use arrow::datatypes::{DataType, SchemaRef};
+use datafusion::common::tree_node::{Transformed, TransformedResult, TreeNode};
+use datafusion::common::{JoinSide, JoinType, NullEquality, Result};
+use datafusion::physical_expr::PhysicalExpr;
+use datafusion::physical_expr::expressions::{CastExpr, Column};
+use datafusion::physical_expr::utils::collect_columns;
+use datafusion::physical_expr_common::physical_expr::is_volatile;
+use datafusion::physical_plan::ExecutionPlan;
+use datafusion::physical_plan::aggregates::{AggregateMode, aggregate_expressions};
+use datafusion::physical_plan::joins::HashJoinExec;
+use datafusion::physical_plan::joins::utils::ColumnIndex;
+use datafusion::physical_plan::projection::ProjectionExec;
+use datafusion::physical_plan::windows::{BoundedWindowAggExec, WindowAggExec};
+use overlay_columnar::ordered;
+use overlay_core::table::dictionary_type;
+
+use super::aggregate::{AggregateCall, GroupKey, SeriesAggregate};
+use super::buffer::SeriesInput;
+use super::join::SeriesJoin;
+use super::window::SeriesWindow;
+use super::{SeriesExec, SeriesOperation};
+use crate::planning::aggregate_pushdown::first_stage;
+use crate::planning::leaf::OverlayScanExec;
+
+/// Replaces all eligible operators. Must run before DataFusion's rules insert sorts and exchanges.
+pub fn optimize(plan: Arc<dyn ExecutionPlan>, threads: usize) -> Result<Arc<dyn ExecutionPlan>> {
+    let rewritten = plan.transform_down(|plan| {
+        let replacement = window(&plan).or_else(|| aggregate(&plan)).or_else(|| join(&plan));
+        Ok(match replacement {
+            Some((sources, operation)) => {
+                let sources = sources.into_iter().map(|source| (source.child, source.input)).collect();
+                Transformed::yes(Arc::new(SeriesExec::new(sources, operation, plan.schema(), threads)) as _)
+            }
+            None => Transformed::no(plan),
+        })
+    });
+    rewritten.data()
+}
+
+/// Returns whether [`optimize`] would replace the aggregate `plan`.
+pub fn replaces_aggregate(plan: &Arc<dyn ExecutionPlan>) -> bool {
+    aggregate(plan).is_some()
+}
+
+type Replacement = (Vec<Source>, Arc<dyn SeriesOperation>);
+
+fn window(plan: &Arc<dyn ExecutionPlan>) -> Option<Replacement> {
+    let bounded = plan.downcast_ref().map(BoundedWindowAggExec::window_expr);
+    let functions = bounded.or_else(|| plan.downcast_ref().map(WindowAggExec::window_expr))?;
+    let first = functions.first()?;
+    let has_one_window = functions
+        .iter()
+        .all(|function| function.partition_by() == first.partition_by() && function.order_by() == first.order_by());
+    let input = plan.children()[0];
+    let mut source = Source::of_leaf(input).unwrap_or_else(|| Source::new(input));
+    for key in first.partition_by() {
+        source.add_key(source.key(key)?);
+    }
+    source.input.is_read.fill(true);
+    let operation = SeriesWindow { functions: functions.to_vec(), schema: plan.schema() };
+    (has_one_window && source.has_many_series()).then(|| (vec![source], Arc::new(operation) as _))
+}
+
+fn aggregate(plan: &Arc<dyn ExecutionPlan>) -> Option<Replacement> {
+    let aggregate = first_stage(plan).filter(|aggregate| aggregate.group_expr().is_single())?;
+    let mut source = Source::of_leaf(aggregate.input())?;
+    let mut keys = Vec::new();
+    for (expr, _) in aggregate.group_expr().expr() {
+        keys.push(match source.tag_key(expr) {
+            Some(key) => GroupKey::Series(source.add_key(key)),
+            None => {
+                source.mark_read(expr);
+                GroupKey::Other(Arc::clone(expr))
+            }
+        });
+    }
+    let operands = aggregate_expressions(aggregate.aggr_expr(), &AggregateMode::Single, 0).ok()?;
+    let mut calls = Vec::new();
+    for ((function, filter), operands) in aggregate.aggr_expr().iter().zip(aggregate.filter_expr()).zip(operands) {
+        if function.order_sensitivity().hard_requires() {
+            return None;
+        }
+        operands.iter().chain(filter).for_each(|expr| source.mark_read(expr));
+        calls.push(AggregateCall { function: Arc::clone(function), operands, filter: filter.clone() });
+    }
+    // Without further keys, a series is read in parts and may have any length.
+    let is_eligible = source.input.keys.len() == keys.len() && !keys.is_empty() || source.has_many_series();
+    is_eligible.then(|| (vec![source], Arc::new(SeriesAggregate { keys, calls, schema: plan.schema() }) as _))
+}
+
+fn join(plan: &Arc<dyn ExecutionPlan>) -> Option<Replacement> {
+    let join = plan.downcast_ref::<HashJoinExec>()?;
+    let is_left = match join.join_type() {
+        JoinType::Inner => false,
+        JoinType::Left if join.filter().is_none() => true,
+        _ => return None,
+    };
+    let (mut left, mut right) = (Source::of_leaf(join.left())?, Source::of_leaf(join.right())?);
+    let mut others = Vec::new();
+    for (left_expr, right_expr) in join.on() {
+        match left.tag_key(left_expr).zip(right.tag_key(right_expr)) {
+            Some((left_key, right_key)) if left.type_of(left_expr)? == right.type_of(right_expr)? => {
+                left.add_key(left_key);
+                right.add_key(right_key);
+            }
+            _ => others.push([Arc::clone(left_expr), Arc::clone(right_expr)]),
+        }
+    }
+    let [on] = <[_; 1]>::try_from(others).ok()?;
+    let value_type = left.type_of(&on[0]).filter(ordered::always_has_keys)?;
+    let is_plain = join.null_equality() == NullEquality::NullEqualsNothing && plan.fetch().is_none();
+    if !is_plain || right.type_of(&on[1])? != value_type || !left.has_many_series() || !right.has_many_series() {
+        return None;
+    }
+    let side_columns =
+        |source: &Source, side| (0..source.input.columns.len()).map(move |index| ColumnIndex { index, side });
+    let all: Vec<_> = side_columns(&left, JoinSide::Left).chain(side_columns(&right, JoinSide::Right)).collect();
+    let columns: Vec<ColumnIndex> = match &join.projection {
+        Some(projection) => projection.iter().map(|column| all[*column].clone()).collect(),
+        None => all,
+    };
+    left.mark_read(&on[0]);
+    right.mark_read(&on[1]);
+    for column in columns.iter().chain(join.filter().into_iter().flat_map(|filter| filter.column_indices())) {
+        let source = if column.side == JoinSide::Left { &mut left } else { &mut right };
+        source.input.is_read[column.index] = true;
+    }
+    let operation = SeriesJoin { on, is_left, filter: join.filter().cloned(), columns, schema: plan.schema() };
+    Some((vec![left, right], Arc::new(operation)))
+}
+
+/// The input of an operator, as expressions over a child plan.
+struct Source {
+    child: Arc<dyn ExecutionPlan>,
+    input: SeriesInput,
+}
+
+impl Source {
+    /// Describes the unchanged output of `plan`.
+    fn new(plan: &Arc<dyn ExecutionPlan>) -> Source {
+        let schema: SchemaRef = plan.schema();
+        let fields = schema.fields().iter().enumerate();
+        let columns: Vec<_> = fields.map(|(index, field)| Arc::new(Column::new(field.name(), index)) as _).collect();
+        let is_read = vec![false; columns.len()];
+        Source { child: Arc::clone(plan), input: SeriesInput { columns, schema, keys: Vec::new(), is_read } }
+    }
+
+    /// Describes `plan` in terms of a leaf that returns plain rows, if only projections are in between.
+    fn of_leaf(plan: &Arc<dyn ExecutionPlan>) -> Option<Source> {
+        let Some(projection) = plan.downcast_ref::<ProjectionExec>() else {
+            return plan.downcast_ref::<OverlayScanExec>()?.accepts_stage().then(|| Source::new(plan));
+        };
+        let below = Source::of_leaf(projection.input())?;
+        let substitute = |expr: Arc<dyn PhysicalExpr>| {
+            let rewritten = expr.transform(|part| {
+                let column = part.downcast_ref::<Column>().map(|column| &below.input.columns[column.index()]);
+                Ok(column.cloned().map_or(Transformed::no(part), Transformed::yes))
+            });
+            // Substitution can repeat an expression.
+            rewritten.data().ok().filter(|expr| !is_volatile(expr))
+        };
+        let columns = projection.expr().iter().map(|column| substitute(Arc::clone(&column.expr)));
+        let input = SeriesInput { columns: columns.collect::<Option<_>>()?, ..Source::new(plan).input };
+        Some(Source { child: below.child, input })
+    }
+
+    fn type_of(&self, expr: &Arc<dyn PhysicalExpr>) -> Option<DataType> {
+        expr.data_type(&self.input.schema).ok()
+    }
+
+    /// Returns the index of `expr` in the input and in the child, if it is a column of both that can identify a series.
+    fn key(&self, expr: &Arc<dyn PhysicalExpr>) -> Option<(usize, usize)> {
+        let is_string = |data_type: &DataType| data_type.is_string() || *data_type == dictionary_type();
+        let index = expr.downcast_ref::<Column>()?.index();
+        let definition = &self.input.columns[index];
+        let string_cast = definition.downcast_ref::<CastExpr>().filter(|cast| is_string(cast.cast_type()));
+        let column = string_cast.map_or(definition, CastExpr::expr).downcast_ref::<Column>()?.index();
+        let data_type = self.child.schema().field(column).data_type().clone();
+        (is_string(&data_type) || string_cast.is_none() && ordered::always_has_keys(&data_type))
+            .then_some((index, column))
+    }
+
+    /// Like `key`, but only for a tag of the leaf.
+    fn tag_key(&self, expr: &Arc<dyn PhysicalExpr>) -> Option<(usize, usize)> {
+        let leaf = self.child.downcast_ref::<OverlayScanExec>()?;
+        self.key(expr).filter(|(_, column)| leaf.table().is_tag(leaf.projection()[*column]))
+    }
+
+    /// Adds a key of the series and returns its index among them.
+    fn add_key(&mut self, key: (usize, usize)) -> usize {
+        self.input.keys.push(key);
+        self.input.keys.len() - 1
+    }
+
+    fn mark_read(&mut self, expr: &Arc<dyn PhysicalExpr>) {
+        collect_columns(expr).iter().for_each(|column| self.input.is_read[column.index()] = true);
+    }
+
+    /// Returns whether the keys are likely to divide the rows into many series. A series is held in memory and computed
+    /// without yielding, so it should not contain most of the rows.
+    fn has_many_series(&self) -> bool {
+        let schema = self.child.schema();
+        self.input.keys.iter().any(|(_, column)| identifies_series(&self.child, schema.field(*column).name()))
+    }
+}
+
+/// Returns whether a table that `plan` reads has a column `name` that divides its rows into many series.
+fn identifies_series(plan: &Arc<dyn ExecutionPlan>, name: &str) -> bool {
+    let Some(leaf) = plan.downcast_ref::<OverlayScanExec>() else {
+        return plan.children().into_iter().any(|child| identifies_series(child, name));
+    };
+    let table = leaf.table();
+    let mut stats = leaf.pinned_partitions().iter().filter_map(|partition| partition.stats.as_ref()).peekable();
+    // The statistics list the strings of the leading tag if there are few.
+    let leading_tag = table.leading_tag().filter(|_| stats.peek().is_some());
+    let mut columns = table.series_key.last().into_iter().chain(&table.series_labels).chain(&leading_tag);
+    let column = columns.find(|column| table.columns[**column].name == name);
+    !leaf.is_reference() && column.is_some_and(|column| stats.all(|stats| stats.strings(*column).is_none()))
+}

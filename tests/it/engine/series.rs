@@ -1,0 +1,160 @@
+//! Tests windows, groupings and joins that are computed one series at a time against DataFusion's own operators.
+
+use fastrand::Rng;
+use overlay_engine::message::ScanPath;
+use overlay_engine::planning::session::Engine;
+use overlay_ingest::airnow::generate::{GenerateOptions, generate};
+
+use super::scan_paths::{IngestedDataset, SingleNodeFixture};
+use super::stages::{explain, rows_match};
+use crate::support::client::sql;
+use crate::support::cluster::{Cluster, Setup};
+
+/// Conditions that select all rows, whole runs, most rows of a run, very few rows and none.
+const CONDITIONS: [&str; 6] =
+    ["true", "parameter = 'OZONE'", "aqi % 5 <> 0", "aqi % 37 = 0", "site_name > 'H'", "aqi % 2 = 2"];
+
+/// Returns nodes with edge-case values in memory, and with partitions on disk.
+fn nodes(ingested: &IngestedDataset) -> [SingleNodeFixture; 2] {
+    [SingleNodeFixture::new(41), ingested.node(1)]
+}
+
+/// Checks that the statement uses the operator and returns the reference result, and returns the number of rows. The
+/// first `key_count` columns must identify a row. The others may have rounding errors.
+async fn check(node: &SingleNodeFixture, sql: &str, key_count: usize) -> usize {
+    assert!(explain(node, sql).await.contains("SeriesExec"), "{sql}");
+    let query = async |path| node.query(sql, path).await.unwrap_or_else(|error| panic!("{sql}: {error}"));
+    let (actual, expected) = (query(ScanPath::Any).await, query(ScanPath::Reference).await);
+    assert_eq!(actual.len(), expected.len(), "{sql}");
+    for (actual, expected) in actual.iter().zip(&expected) {
+        assert!(rows_match(actual, expected, key_count), "{sql}\n{actual}\n{expected}");
+    }
+    actual.len()
+}
+
+#[tokio::test]
+async fn window_frames_match_the_reference() {
+    let functions = [
+        "avg(abs(concentration))",
+        "sum(abs(concentration))",
+        "min(concentration)",
+        "max(raw_concentration) FILTER (WHERE aqi > 20)",
+        "count(concentration)",
+        "count(*) FILTER (WHERE aqi > 20)",
+        "sum(aqi)",
+        "first_value(agency)",
+    ];
+    let windows = [
+        ", parameter ORDER BY utc ROWS 7 PRECEDING",
+        ", parameter ORDER BY utc DESC ROWS BETWEEN 2 PRECEDING AND 3 FOLLOWING",
+        ", parameter ORDER BY utc ROWS BETWEEN 5 PRECEDING AND 2 PRECEDING",
+        ", parameter ORDER BY utc ROWS BETWEEN 2 FOLLOWING AND UNBOUNDED FOLLOWING",
+        "ORDER BY utc, parameter ROWS CURRENT ROW",
+        "ORDER BY utc",
+        "ORDER BY utc RANGE INTERVAL '7 hours' PRECEDING",
+        "ORDER BY utc RANGE BETWEEN INTERVAL '1 day' PRECEDING AND INTERVAL '90 minutes' PRECEDING",
+        "ORDER BY utc DESC RANGE BETWEEN CURRENT ROW AND INTERVAL '2 hours' FOLLOWING",
+        "ORDER BY coalesce(aqi, 0)::bigint RANGE BETWEEN 3 PRECEDING AND 1 FOLLOWING",
+        "ORDER BY aqi GROUPS 1 PRECEDING",
+        "",
+    ];
+    let (ingested, mut random, mut rows) = (IngestedDataset::new(41), Rng::with_seed(41), 0);
+    let nodes = nodes(&ingested);
+    for window in windows {
+        let calls = functions.map(|function| format!("{function} OVER (PARTITION BY full_aqs_id {window})")).join(", ");
+        for condition in ["true", CONDITIONS[random.usize(1..CONDITIONS.len())]] {
+            let sql = format!(
+                "SELECT full_aqs_id, parameter, utc, site_name, latitude, {calls} FROM observations WHERE {condition}"
+            );
+            rows += check(&nodes[random.usize(..2)], &sql, 5).await;
+        }
+    }
+    assert!(rows > 10_000, "{rows}");
+}
+
+#[tokio::test]
+async fn aggregates_match_the_reference() {
+    let aggregates = "stddev(aqi), var_pop(raw_concentration), median(concentration), median(aqi), count(*), \
+        percentile_cont(0.98) WITHIN GROUP (ORDER BY concentration), mode(category), bool_or(aqi > 50), \
+        percentile_cont(0.3) WITHIN GROUP (ORDER BY raw_concentration DESC) FILTER (WHERE aqi > 20), \
+        arg_max(utc, utc), arg_min(utc, utc) FILTER (WHERE aqi > 30), first_value(aqi ORDER BY utc DESC, parameter), \
+        first_value(aqi ORDER BY aqi DESC), avg(abs(concentration)) FILTER (WHERE aqi > 30), max(site_name)";
+    let ingested = IngestedDataset::new(42);
+    for node in nodes(&ingested) {
+        for keys in [
+            "parameter",
+            "latitude, full_aqs_id",
+            "full_aqs_id, utc::date",
+            "date_trunc('hour', utc), parameter, aqs_id",
+            "site_name, category",
+        ] {
+            let key_count = keys.replace("',", "").split(',').count();
+            for condition in CONDITIONS {
+                let sql = format!("SELECT {keys}, {aggregates} FROM observations WHERE {condition} GROUP BY {keys}");
+                check(&node, &sql, key_count).await;
+            }
+        }
+    }
+}
+
+#[tokio::test]
+async fn joins_match_the_reference() {
+    let (ingested, mut random, mut rows) = (IngestedDataset::new(43), Rng::with_seed(43), 0);
+    for node in nodes(&ingested) {
+        for (join, on) in [
+            ("JOIN", "a.utc = b.utc"),
+            ("JOIN", "a.utc = b.utc AND a.aqi < b.aqi"),
+            ("JOIN", "a.parameter = b.parameter AND a.utc = b.utc - INTERVAL '1 hour'"),
+            // The values repeat, are unordered and include nulls.
+            ("JOIN", "a.aqi = b.aqi"),
+            ("LEFT JOIN", "a.aqi = b.aqi"),
+            ("LEFT JOIN", "a.utc = b.utc AND b.parameter = 'CO'"),
+        ] {
+            for condition in ["true", CONDITIONS[random.usize(1..CONDITIONS.len())]] {
+                let sql = format!(
+                    "SELECT a.full_aqs_id, a.utc, a.concentration, b.full_aqs_id, b.parameter, b.utc, b.aqi \
+                     FROM (SELECT * FROM observations WHERE {condition}) a {join} observations b \
+                     ON a.full_aqs_id = b.full_aqs_id AND {on}"
+                );
+                rows += check(&node, &sql, 7).await;
+            }
+        }
+    }
+    assert!(rows > 50_000, "{rows}");
+}
+
+#[tokio::test]
+async fn long_series_are_reduced_in_parts_and_windows_need_little_memory() {
+    let directory = tempfile::tempdir().expect("the temporary directory is writable");
+    let root = directory.path().join("generated");
+    generate(&root, &GenerateOptions { days: 12, sites: 1500, seed: 44, ..GenerateOptions::default() })
+        .expect("the dataset can be generated");
+    let node = SingleNodeFixture::from_directory(&root);
+    // The second median has more distinct values than a histogram holds.
+    let sql = "SELECT unit, median(concentration), median(concentration + latitude), stddev(aqi), arg_max(utc, utc) \
+               FROM observations GROUP BY unit";
+    assert_eq!(check(&node, sql, 1).await, 3);
+
+    let engine = Engine::new(12 << 20, 1, overlay::air_quality::extension()).expect("the engine can be created");
+    let small = node.with_engine(engine);
+    let sql = "SELECT count(*), max(previous) FROM (SELECT lag(concentration) OVER (PARTITION BY full_aqs_id, parameter \
+               ORDER BY utc) AS previous FROM observations)";
+    assert_eq!(small.query(sql, ScanPath::Any).await, Ok(node.query(sql, ScanPath::Reference).await.expect(sql)));
+}
+
+#[tokio::test]
+async fn rows_of_other_nodes_are_put_in_time_order() {
+    let cluster = Cluster::start(Setup::default()).await;
+    let statement = |key: &str| {
+        format!(
+            "SELECT full_aqs_id, parameter, utc, lag(utc) OVER (PARTITION BY {key}, parameter ORDER BY utc) \
+             FROM observations ORDER BY 1, 2, 3"
+        )
+    };
+    let rows = async |statement: String| cluster.query(sql(&statement)).await.expect("the query succeeds").rows;
+    // A computed key is left to DataFusion.
+    let (by_series, sorted) = (statement("full_aqs_id"), statement("full_aqs_id || '.'"));
+    assert!(rows(format!("EXPLAIN {by_series}")).await.join("\n").contains("SeriesExec"));
+    assert!(!rows(format!("EXPLAIN {sorted}")).await.join("\n").contains("SeriesExec"));
+    assert!(rows(by_series).await == rows(sorted).await);
+}
