@@ -31,7 +31,8 @@ import protocols
 
 FIRST_DAY = datetime.date(2020, 8, 10)
 MEMORY = "256MiB"
-MANY_KEYS = "SELECT max(mean) FROM (SELECT avg(concentration) AS mean FROM observations GROUP BY full_aqs_id, utc)"
+# Grouping by the site's ID would be computed one series at a time, in little memory.
+MANY_KEYS = "SELECT max(mean) FROM (SELECT avg(concentration) AS mean FROM observations GROUP BY latitude, utc)"
 
 
 def query(address, sql):
@@ -52,7 +53,7 @@ def resident(directory):
 
 
 def too_many_keys(address, directory):
-    print(f"\nby site and hour, limited to {MEMORY}; the node uses {resident(directory)[0] >> 20} MiB")
+    print(f"\nby latitude and hour, limited to {MEMORY}; the node uses {resident(directory)[0] >> 20} MiB")
     for _ in range(3):
         try:
             query(address, MANY_KEYS)
