@@ -107,7 +107,8 @@ def overlay_query(address, sql):
 def are_equal(table, expected):
     """Compares rows in any order, allowing for rounding errors."""
     def rows(table):
-        plain = lambda value: value.timestamp() if hasattr(value, "timestamp") else value
+        # ClickHouse returns NaN instead of NULL for the deviation of one value.
+        plain = lambda value: value.timestamp() if hasattr(value, "timestamp") else value if value == value else None
         columns = [[plain(value) for value in column.to_pylist()] for column in table.columns]
         key = lambda value: (0, "") if value is None else (1, value) if isinstance(value, str) else (2, round(value, 3))
         return sorted(zip(*columns), key=lambda row: [key(value) for value in row])
