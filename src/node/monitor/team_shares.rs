@@ -26,7 +26,7 @@ type Counters = BTreeMap<Flow, FlowCounters>;
 #[derive(Default)]
 pub struct TeamShares(VecDeque<(Moment, Counters)>);
 
-/// What one team is entitled to and what it requested.
+/// One team's entitlement and demand.
 struct Claim {
     weight: f64,
     /// The fraction of the CPU time; infinite for a backlogged team.
