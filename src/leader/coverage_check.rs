@@ -3,7 +3,7 @@
 //! In every leaf, every partition of the pinned manifest must have an outcome that the plan allows. A partition that is
 //! not accounted for fails the query.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
 use overlay_cluster::routing::DatasetId;
 use overlay_core::api::failure::Failure;
@@ -12,7 +12,7 @@ use overlay_core::api::response::{CoverageSummary, MissingPartition, NodeWork};
 use overlay_core::table::Granularity;
 use overlay_core::{NodeId, PartitionId};
 use overlay_engine::exchange::coverage::{CoverageSink, Gap, LeafEnd, LeafReport, PartitionOutcome};
-use overlay_engine::exchange::leaf_reader::PinnedTable;
+use overlay_engine::exchange::leaf_reader::{PinnedPartition, PinnedTable};
 
 /// Verifies and summarizes the coverage of a query that finished without error.
 ///
@@ -26,16 +26,19 @@ pub fn verify(
 ) -> Result<(CoverageSummary, Vec<NodeWork>), Failure> {
     let leaves = sink.leaves();
     // A partition counts with its worst outcome in any leaf. From worst to best: missing, answered, not needed, pruned.
-    let mut worst_outcomes: BTreeMap<PartitionId, PartitionOutcome> = BTreeMap::new();
+    // The outcomes of a dataset are in the order of its partitions.
+    let mut worst_outcomes: BTreeMap<DatasetId, Vec<&PartitionOutcome>> = BTreeMap::new();
     let mut work: Vec<NodeWork> = Vec::new();
-    let mut datasets_read = BTreeSet::new();
     for (leaf, report) in &leaves {
-        datasets_read.insert(report.dataset);
-        for id in partition_ids(report.dataset, tables) {
-            let outcome = checked_outcome(*leaf, report, &id)?;
-            let current = worst_outcomes.entry(id).or_insert_with(|| outcome.clone());
-            if severity(&outcome) > severity(current) {
-                *current = outcome;
+        let (worst, mut in_order) = (worst_outcomes.entry(report.dataset).or_default(), report.outcomes.iter());
+        for (index, id) in partition_ids(report.dataset, tables).enumerate() {
+            // A complete report needs no search.
+            let next = in_order.next().filter(|(next_id, _)| **next_id == id).map(|(_, outcome)| outcome);
+            let outcome = checked_outcome(*leaf, report, &id, next.or_else(|| report.outcomes.get(&id)))?;
+            match worst.get_mut(index) {
+                Some(current) if severity(outcome) > severity(current) => *current = outcome,
+                Some(_) => {}
+                None => worst.push(outcome),
             }
         }
         for node_work in &report.work {
@@ -51,25 +54,26 @@ pub fn verify(
         }
     }
     // A plan without leaves reads nothing. Report the partitions of the first dataset as not needed.
-    if datasets_read.is_empty() {
-        datasets_read.insert(DatasetId::default());
+    if worst_outcomes.is_empty() {
+        worst_outcomes.insert(DatasetId::default(), Vec::new());
     }
     let mut summary = CoverageSummary {
         manifest_version: format!("{manifest_version:032x}"),
         unannounced_nodes: unreported_nodes,
         ..CoverageSummary::default()
     };
-    let tables_read = datasets_read.into_iter().filter_map(|dataset| dataset.get_in(tables));
-    for (table, id) in tables_read.flat_map(|table| table.partitions.iter().map(move |partition| (table, partition.id)))
-    {
-        summary.partitions += 1;
-        match worst_outcomes.get(&id) {
-            Some(PartitionOutcome::Answered { .. } | PartitionOutcome::PartlyRead) => summary.answered += 1,
-            Some(PartitionOutcome::Pruned) => summary.pruned += 1,
-            Some(PartitionOutcome::Missing(gap)) => {
-                summary.gaps.push(missing_partition(&id, table.schema.granularity, gap))
+    let tables_read = worst_outcomes.iter().filter_map(|(dataset, outcomes)| Some((dataset.get_in(tables)?, outcomes)));
+    for (table, outcomes) in tables_read {
+        for (index, PinnedPartition { id, .. }) in table.partitions.iter().enumerate() {
+            summary.partitions += 1;
+            match outcomes.get(index) {
+                Some(PartitionOutcome::Answered { .. } | PartitionOutcome::PartlyRead) => summary.answered += 1,
+                Some(PartitionOutcome::Pruned) => summary.pruned += 1,
+                Some(PartitionOutcome::Missing(gap)) => {
+                    summary.gaps.push(missing_partition(id, table.schema.granularity, gap))
+                }
+                Some(PartitionOutcome::NotNeeded) | None => summary.not_needed += 1,
             }
-            Some(PartitionOutcome::NotNeeded) | None => summary.not_needed += 1,
         }
     }
     Ok((summary, work))
@@ -98,14 +102,19 @@ fn missing_partition(id: &PartitionId, granularity: Option<Granularity>, gap: &G
     }
 }
 
-fn checked_outcome(leaf: u32, report: &LeafReport, id: &PartitionId) -> Result<PartitionOutcome, Failure> {
-    if let Some(outcome) = report.outcomes.get(id)
+fn checked_outcome<'a>(
+    leaf: u32,
+    report: &LeafReport,
+    id: &PartitionId,
+    outcome: Option<&'a PartitionOutcome>,
+) -> Result<&'a PartitionOutcome, Failure> {
+    if let Some(outcome) = outcome
         && (report.may_stop_early || !matches!(outcome, PartitionOutcome::NotNeeded | PartitionOutcome::PartlyRead))
     {
-        return Ok(outcome.clone());
+        return Ok(outcome);
     }
     if report.may_stop_early {
-        return Ok(PartitionOutcome::NotNeeded);
+        return Ok(&PartitionOutcome::NotNeeded);
     }
     let leaf_state = match report.end {
         LeafEnd::NotExecuted => "was never executed",
@@ -129,7 +138,6 @@ fn severity(outcome: &PartitionOutcome) -> u8 {
 mod tests {
     use overlay_core::Date;
     use overlay_core::api::reason::FailureKind;
-    use overlay_engine::exchange::leaf_reader::PinnedPartition;
     use overlay_engine::message::ZoneAccess;
 
     use super::*;

@@ -13,6 +13,7 @@
 //! - Each partition is either in exactly one order or in `unassigned`.
 //! - Paths use only links of the snapshot that connect live nodes and have not been found broken.
 
+use std::cell::OnceCell;
 use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
 use std::sync::Arc;
 
@@ -130,49 +131,69 @@ pub fn assign(
     failed_paths: &FailedPaths,
 ) -> Assignment {
     let mut routes = Routes::new(snapshot, &failed_paths.broken_links);
-    let mut by_path: BTreeMap<Path, Vec<PartitionId>> = BTreeMap::new();
+    let mut by_path: BTreeMap<Arc<Path>, Vec<PartitionId>> = BTreeMap::new();
     let mut unassigned = Vec::new();
-    // Partitions assigned so far count toward a node's load when the next partition is assigned.
-    let mut assigned_counts: HashMap<NodeId, u32> = HashMap::new();
-    for partition in partitions.iter().copied().collect::<BTreeSet<_>>() {
-        let mut untried: Vec<(HopCandidate, Path)> = Vec::new();
-        let mut retries: Vec<(HopCandidate, Path)> = Vec::new();
-        for (node, view) in &snapshot.nodes {
-            let key = (partition, node.clone());
-            if !snapshot.is_up(node)
-                || !view.loaded_partitions.contains(&partition)
-                || failed_paths.rejected_replicas.contains(&key)
-            {
+
+    let live_nodes = snapshot.nodes.iter().filter(|(node, _)| snapshot.is_up(node));
+    let mut nodes: Vec<_> =
+        live_nodes.map(|(id, view)| LiveNode { id, view, best_path: OnceCell::new(), load: view.load }).collect();
+    let mut partitions = partitions.to_vec();
+    partitions.sort_unstable();
+    partitions.dedup();
+    // The loop runs for thousands of partitions in every query, so it reuses its lists.
+    let (mut options, mut candidates) = (Vec::new(), Vec::new());
+    for partition in partitions {
+        options.clear();
+        for (index, LiveNode { id: node, view, best_path, .. }) in nodes.iter().enumerate() {
+            if !view.loaded_partitions.contains(&partition) {
                 continue;
             }
-            let (options, path) = match failed_paths.paths.get(&key).map(Vec::as_slice).unwrap_or_default() {
-                [] => (&mut untried, routes.best_path(node)),
-                [first] => (&mut retries, routes.alternative_path(first)),
+            let key = (partition, (*node).clone());
+            let (is_retry, path) = match failed_paths.paths.get(&key).map(Vec::as_slice).unwrap_or_default() {
+                _ if failed_paths.rejected_replicas.contains(&key) => continue,
+                [] => (false, best_path.get_or_init(|| routes.best_path(node).map(Arc::new)).clone()),
+                [first] => (true, routes.alternative_path(first).map(Arc::new)),
                 _ => continue,
             };
-            if let Some(path) = path {
-                let queued = view.load.queued.saturating_add(assigned_counts.get(node).copied().unwrap_or(0));
-                let load = Load { queued, ..view.load };
-                options.push((HopCandidate { node: node.clone(), load, hops: path.hops() }, path));
-            }
+            options.extend(path.map(|path| (is_retry, index, path)));
         }
-        let (candidates, paths): (Vec<HopCandidate>, Vec<Path>) =
-            if untried.is_empty() { retries } else { untried }.into_iter().unzip();
-        if candidates.is_empty() {
+        if options.iter().any(|(is_retry, ..)| !is_retry) {
+            options.retain(|(is_retry, ..)| !is_retry);
+        }
+        if options.is_empty() {
             unassigned.push(partition);
             continue;
         }
+        candidates.clear();
+        candidates.extend(options.iter().map(|(_, index, path)| HopCandidate {
+            node: nodes[*index].id.clone(),
+            load: nodes[*index].load,
+            hops: path.hops(),
+        }));
         let chosen = forwarding.choose_replica(query_number, &candidates);
-        *assigned_counts.entry(chosen.node.clone()).or_default() += 1;
-        let path = paths.into_iter().find(|path| *path.destination() == chosen.node);
-        by_path.entry(path.expect("the strategy chooses one of the candidates")).or_default().push(partition);
+        let position = candidates.iter().position(|candidate| candidate.node == chosen.node);
+        let (_, index, path) = options.swap_remove(position.expect("the strategy chooses one of the candidates"));
+        nodes[index].load.queued = nodes[index].load.queued.saturating_add(1);
+        by_path.entry(path).or_default().push(partition);
     }
-    let orders = by_path.into_iter().map(|(path, partitions)| ScanOrder { path, partitions }).collect();
+    let orders = by_path
+        .into_iter()
+        .map(|(path, partitions)| ScanOrder { path: Arc::unwrap_or_clone(path), partitions })
+        .collect();
     Assignment {
         orders: in_dispatch_order(snapshot, forwarding, query_number, 0, &snapshot.reader, orders),
         in_flight_max: forwarding.in_flight(asynchronous),
         unassigned,
     }
+}
+
+/// A node to which partitions can be assigned.
+struct LiveNode<'a> {
+    id: &'a NodeId,
+    view: &'a NodeView,
+    best_path: OnceCell<Option<Arc<Path>>>,
+    /// Includes the partitions assigned so far.
+    load: Load,
 }
 
 /// Sorts the orders of the subtree rooted at `node`, which is `depth` hops from the reader. The node's own order comes

@@ -117,12 +117,16 @@ impl CoverageSink {
         &self,
         leaf: u32,
         end: LeafEnd,
-        outcomes: BTreeMap<PartitionId, PartitionOutcome>,
+        mut outcomes: BTreeMap<PartitionId, PartitionOutcome>,
         work: Vec<NodeWork>,
     ) {
         let mut leaves = self.leaves.lock();
         let Some(report) = leaves.get_mut(&leaf) else { return };
         report.end = if report.end == LeafEnd::Dropped { LeafEnd::Dropped } else { end };
+        // The common case, in which merging need not search for each partition.
+        if report.outcomes.values().all(|outcome| *outcome == PartitionOutcome::Pruned) && !report.may_stop_early {
+            report.outcomes.append(&mut outcomes);
+        }
         for (id, outcome) in outcomes {
             let keep_existing = match report.outcomes.get(&id) {
                 Some(PartitionOutcome::Missing(_)) => true,

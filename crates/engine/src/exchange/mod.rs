@@ -10,6 +10,7 @@
 
 pub mod coverage;
 pub mod leaf_reader;
+mod partition_map;
 pub mod scan_cache;
 pub mod scan_relay;
 mod state_merge;

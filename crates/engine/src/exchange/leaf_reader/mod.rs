@@ -13,7 +13,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use arrow::array::{RecordBatch, RecordBatchOptions};
-use datafusion::common::HashMap;
+
 use futures::StreamExt;
 use overlay_cluster::routing::assignment::{FailedPaths, ScanOrder};
 use overlay_cluster::routing::path::Path;
@@ -29,6 +29,7 @@ use overlay_scheduler::cancellation::{CancelReason, CancelToken};
 use overlay_scheduler::meter::Usage;
 
 use super::coverage::{Gap, LeafEnd, PartitionOutcome};
+use super::partition_map::PartitionMap;
 use super::scan_relay::ScanStream;
 use super::zone_deduplication::{ZoneDisposition, ZoneTracker};
 use crate::message::{BranchFailure, PartialStage, ScanMessage, ScanRequest, ZoneAccess, ZonePayload, ZoneResult};
@@ -54,7 +55,7 @@ pub struct LeafReader {
     zones_before_attempt: u64,
     active_scan: Option<ScanStream>,
     /// The path over which each partition was requested in the current attempt.
-    paths_by_partition: HashMap<PartitionId, Arc<Path>>,
+    paths_by_partition: PartitionMap<Arc<Path>>,
     skipped_partitions: BTreeSet<PartitionId>,
     /// The partitions for which corrupt rows arrived in the current attempt.
     corrupt_partitions: BTreeSet<PartitionId>,
@@ -73,8 +74,8 @@ pub struct LeafReader {
 /// Rows that a leaf has accepted.
 pub enum LeafRows {
     Slice(RowSlice),
-    /// A view and its number of rows. Only after [`LeafReader::with_stored_rows`].
-    Stored(SelectedRows, usize),
+    /// Only after [`LeafReader::with_stored_rows`].
+    Stored(SelectedRows),
 }
 
 /// The outcome of starting an attempt.
@@ -99,7 +100,7 @@ impl LeafReader {
             attempt: 0,
             zones_before_attempt: 0,
             active_scan: None,
-            paths_by_partition: HashMap::default(),
+            paths_by_partition: PartitionMap::from_iter([]),
             skipped_partitions: BTreeSet::new(),
             corrupt_partitions: BTreeSet::new(),
             gaps: BTreeMap::new(),
@@ -118,7 +119,7 @@ impl LeafReader {
         self
     }
 
-    /// Returns local rows as views where possible. The leaf must have no stage or limit.
+    /// Scans local partitions for [`Output::Stored`] where possible. The leaf must have no limit.
     pub fn with_stored_rows(mut self) -> LeafReader {
         // Views are released at once, whereas a partial result needs rows to be held until their partition is complete.
         if !self.context.allow_partial {
@@ -165,14 +166,19 @@ impl LeafReader {
         };
         match message {
             Some(ScanMessage::Zones(results)) => {
-                let senders = results.chunk_by(|a, b| a.node == b.node);
-                let senders: Vec<NodeId> = senders.map(|results| results[0].node.clone()).collect();
+                // Validate first, so that invalid results are not charged.
+                results.iter().try_for_each(|result| self.tracker.classify(result, self.attempt).map(drop))?;
+                results.chunk_by(|a, b| a.node == b.node).for_each(|results| self.record_work(results));
                 let mut results = results.into_iter();
                 while let Some(result) = results.next() {
+                    // Most zones of a selective scan have no rows.
+                    if result.rows == 0 && matches!(result.payload, ZonePayload::None) {
+                        self.tracker.offer(result, None, self.attempt)?.into_iter().for_each(|rows| self.release(rows));
+                        continue;
+                    }
                     let following_count = result.payload.result_count().saturating_sub(1) as usize;
                     self.accept(std::iter::once(result).chain(results.by_ref().take(following_count)).collect())?;
                 }
-                senders.iter().for_each(|node| self.record_progress(node, self.provisional_work.get(node)));
             }
             Some(ScanMessage::Failed(failure)) => {
                 if let Some(load) = failure.load {
@@ -225,14 +231,15 @@ impl LeafReader {
             return self.finish(None).map(to_done);
         }
         self.context.cluster.record_orders(&assignment.orders);
-        self.paths_by_partition.clear();
+        let mut paths = Vec::with_capacity(partitions.len());
         self.timeline_indices.clear();
         for order in &assignment.orders {
             let index = self.context.coverage.timeline.begin(&order.path, now);
             self.timeline_indices.extend(index.map(|index| (order.path.destination().clone(), index)));
             let path = Arc::new(order.path.clone());
-            self.paths_by_partition.extend(order.partitions.iter().map(|id| (*id, Arc::clone(&path))));
+            paths.extend(order.partitions.iter().map(|id| (*id, Arc::clone(&path))));
         }
+        self.paths_by_partition = paths.into_iter().collect();
         let request = ScanRequest {
             query: self.context.query,
             attempt: self.attempt,
@@ -261,27 +268,31 @@ impl LeafReader {
         !self.context.allow_partial && missing.iter().any(|id| self.context.cluster.may_reconnect(id, failed_node(id)))
     }
 
-    /// Meters the work of one zone result. A node sends its totals last, so a reader that finishes early never receives
-    /// them.
-    fn record_work(&mut self, result: &ZoneResult) {
-        let requested = self.paths_by_partition.get(&result.partition);
-        let links = requested.map_or(0, |path| path.nodes().len().saturating_sub(1) as u64);
-        // Every part of a zone repeats the number of scanned rows, so count only the last.
-        let counts_rows = result.is_last_part && result.access == ZoneAccess::Scanned;
-        let usage = Usage {
-            cpu: result.cpu,
-            bytes_sent: result.payload.bytes_sent() * links,
-            rows_scanned: if counts_rows { result.rows_scanned } else { 0 },
-        };
-        self.context.meter.add(usage);
-        let work = self.provisional_work.entry(result.node.clone()).or_insert_with(|| {
-            NodeWork::new(result.node.clone(), requested.map(|path| path.nodes().to_vec()).unwrap_or_default())
-        });
-        work.cpu += result.cpu;
+    /// Meters the work of zone results from one node. A node sends its totals last, so a reader that finishes early never
+    /// receives them.
+    fn record_work(&mut self, results: &[ZoneResult]) {
+        let Some(ZoneResult { node, partition, .. }) = results.first() else { return };
+        let route = |id| self.paths_by_partition.get(id).map_or(&[][..], |path| path.nodes());
+        let work = self
+            .provisional_work
+            .entry(node.clone())
+            .or_insert_with(|| NodeWork::new(node.clone(), route(partition).to_vec()));
+        let mut usage = Usage::default();
+        for result in results {
+            let links = route(&result.partition).len().saturating_sub(1) as u64;
+            // Every part of a zone repeats the number of scanned rows, so count only the last.
+            let counts_rows = result.is_last_part && result.access == ZoneAccess::Scanned;
+            usage.cpu = usage.cpu.saturating_add(result.cpu);
+            usage.bytes_sent += result.payload.bytes_sent() * links;
+            usage.rows_scanned += if counts_rows { result.rows_scanned } else { 0 };
+            work.bytes_scanned += result.bytes_scanned;
+            // Local rows do not cross the network.
+            work.bytes_sent += if links > 0 { result.payload.bytes_sent() } else { 0 };
+        }
+        work.cpu = work.cpu.saturating_add(usage.cpu);
         work.rows_scanned += usage.rows_scanned;
-        work.bytes_scanned += result.bytes_scanned;
-        // Local rows do not cross the network.
-        work.bytes_sent += if links > 0 { result.payload.bytes_sent() } else { 0 };
+        self.context.meter.add(usage);
+        self.record_progress(node, self.provisional_work.get(node));
     }
 
     fn record_progress(&self, node: &NodeId, total: Option<&NodeWork>) {
@@ -308,9 +319,7 @@ impl LeafReader {
     fn accept(&mut self, mut results: Vec<ZoneResult>) -> Result<(), ReadError> {
         let mut is_needed = false;
         for result in &results {
-            // Validate first, so that invalid results are not charged.
             is_needed |= self.tracker.classify(result, self.attempt)? == ZoneDisposition::Needed;
-            self.record_work(result);
         }
         if !is_needed {
             return Ok(());
@@ -318,7 +327,7 @@ impl LeafReader {
         if let [result] = results.as_mut_slice()
             && let ZonePayload::Stored(rows) = &result.payload
         {
-            self.ready_rows.push_back(LeafRows::Stored(rows.clone(), result.rows as usize));
+            self.ready_rows.push_back(LeafRows::Stored(rows.clone()));
             self.tracker.offer(results.remove(0), None, self.attempt)?;
             return Ok(());
         }
@@ -425,7 +434,7 @@ impl LeafReader {
 
     fn record_failure(&mut self, failure: &BranchFailure) {
         for id in &failure.partitions {
-            if self.paths_by_partition.contains_key(id) {
+            if self.paths_by_partition.get(id).is_some() {
                 // Report the node that used up the deadline, not a later one that had no time left.
                 if self.gaps.get(id).is_none_or(|gap| gap.code != FailureKind::DeadlineExceeded) {
                     self.gaps.insert(*id, Gap::from_failure(failure));
@@ -488,8 +497,10 @@ impl LeafReader {
             });
         }
         let mut outcomes = self.read_outcomes();
-        for partition in &self.spec.partitions {
-            outcomes.entry(partition.id).or_insert(PartitionOutcome::NotNeeded);
+        if outcomes.len() < self.spec.partitions.len() {
+            for partition in &self.spec.partitions {
+                outcomes.entry(partition.id).or_insert(PartitionOutcome::NotNeeded);
+            }
         }
         outcomes.extend(missing.into_iter().map(|(id, gap)| (id, PartitionOutcome::Missing(gap))));
         let work = self.take_work();

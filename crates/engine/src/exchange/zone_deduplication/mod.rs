@@ -25,6 +25,7 @@ use overlay_core::plural::{agree, plural};
 use overlay_core::{NodeId, PartitionId};
 use overlay_ingest::ZONE_ROWS;
 
+use super::partition_map::PartitionMap;
 use crate::message::{ZoneAccess, ZoneResult};
 
 /// The maximum number of zones in a partition, which bounds the tracking state. A partition cannot have more rows than
@@ -175,7 +176,7 @@ pub struct ZoneTracker {
     whole_partitions: bool,
     accepted_rows: u64,
     accepted_zones: u64,
-    partitions: BTreeMap<PartitionId, PartitionProgress>,
+    partitions: PartitionMap<PartitionProgress>,
     /// Partially received zones, keyed by partition, zone and sender.
     partial_zones: BTreeMap<(PartitionId, u32, overlay_core::NodeId), PartialZone>,
     truncated: Vec<TruncatedZone>,
