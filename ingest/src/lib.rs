@@ -47,6 +47,7 @@ mod cache_writer;
 pub mod commented_json;
 pub mod config_file;
 pub mod dataset;
+mod dictionary_pages;
 pub mod disk;
 pub mod error;
 pub mod manifest;

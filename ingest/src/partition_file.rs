@@ -13,11 +13,13 @@ use std::fs::File;
 use std::io::{self, Read, Seek, SeekFrom};
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::path::PathBuf;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, OnceLock};
 
-use arrow::array::{ArrayRef, RecordBatch, UInt64Array};
+use arrow::array::{ArrayRef, RecordBatch, UInt64Array, new_empty_array};
 use arrow::compute::concat_batches;
+use arrow::datatypes::FieldRef;
+use overlay_columnar::zone_rows::file_column::FileColumn;
 use overlay_core::TableSchema;
 use overlay_core::table::ColumnDef;
 
@@ -29,11 +31,15 @@ use parquet::arrow::arrow_reader::statistics::StatisticsConverter;
 use parquet::arrow::arrow_reader::{
     ArrowReaderMetadata, ArrowReaderOptions, ParquetRecordBatchReaderBuilder, RowSelection, RowSelector,
 };
+use parquet::basic::Encoding;
 use parquet::errors::ParquetError;
 use parquet::file::metadata::PageIndexPolicy;
+use parquet::file::page_index::offset_index::{OffsetIndexMetaData, PageLocation};
 use parquet::file::reader::{ChunkReader, Length};
+use parquet::file::serialized_reader::SerializedPageReader;
 use xxhash_rust::xxh3::xxh3_64;
 
+use crate::dictionary_pages::{self, ColumnType};
 use crate::error::Error;
 use crate::manifest::PartitionEntry;
 use crate::parquet_file::cast_time_unit;
@@ -47,8 +53,9 @@ pub struct PartitionFile {
     rows: usize,
     zone_rows: usize,
     footer: ArrowReaderMetadata,
-    /// The zone map of each column, or `None` if its pages do not align with zones.
-    bounds: Vec<Option<ZoneBounds>>,
+    /// The zone map of each column, or `None` if it has none. It is converted on first use, because most queries need
+    /// those of few columns.
+    bounds: Vec<OnceLock<Option<Box<ZoneBounds>>>>,
     pages: Arc<Pages>,
 }
 
@@ -64,7 +71,7 @@ pub struct ZoneBounds {
 /// The selected columns of the selected zones.
 #[derive(Debug)]
 pub struct PartialRead {
-    pub batch: RecordBatch,
+    pub columns: Vec<FileColumn>,
     /// The number of bytes read from the file.
     pub file_bytes: u64,
 }
@@ -84,7 +91,7 @@ impl PartitionFile {
     ) -> Result<PartitionFile, Error> {
         // Report a decoder panic as a corrupt file instead of crashing the process.
         let file = Bytes::from(file);
-        let result = catch_unwind(AssertUnwindSafe(|| read_footer(&schema, &file, entry, zone_rows)));
+        let result = catch_unwind(AssertUnwindSafe(|| read_footer(&schema, &file, entry)));
         match result.unwrap_or_else(|_| Err("the Parquet decoder panicked".to_owned())) {
             Ok((footer, bounds, pages)) => {
                 let rows = usize::try_from(entry.rows).unwrap_or(usize::MAX);
@@ -111,7 +118,14 @@ impl PartitionFile {
 
     /// Returns the zone map of a column, if it has one.
     pub fn bounds(&self, column: usize) -> Option<&ZoneBounds> {
-        self.bounds.get(column)?.as_ref()
+        let convert = || {
+            // Bounds only save work, so they are dropped if the decoder panics.
+            let bounds = catch_unwind(AssertUnwindSafe(|| {
+                zone_bounds(&self.footer, &self.schema.columns[column], self.zone_rows)
+            }));
+            bounds.ok()?.map(Box::new)
+        };
+        self.bounds.get(column)?.get_or_init(convert).as_deref()
     }
 
     /// Estimates the memory used by this value, in bytes.
@@ -121,38 +135,66 @@ impl PartitionFile {
         self.footer.metadata().memory_size() + self.pages.len() * PAGE_BYTES
     }
 
-    /// Reads the given columns of the given zones into one batch, touching only those zones' pages. Both lists must be
-    /// ascending and free of duplicates. Fails with [`Error::CorruptPartition`] if a page has changed since the file
-    /// was opened.
+    /// Reads the given columns of the given zones, touching only those zones' pages. Both lists must be ascending and
+    /// free of duplicates. Fails with [`Error::CorruptPartition`] if a page has changed since the file was opened.
     pub fn read(&self, zones: &[usize], columns: &[usize]) -> Result<PartialRead, Error> {
         let corrupt = |reason: String| Error::CorruptPartition { path: self.path.clone(), reason };
         let schema = self.schema.arrow().project(columns).map_err(|error| corrupt(error.to_string()))?;
         let rows: usize = zones.iter().map(|zone| self.rows_in_zone(*zone)).sum();
         if rows == 0 || columns.is_empty() {
-            let options = arrow::array::RecordBatchOptions::new().with_row_count(Some(rows));
-            let empty_columns =
-                schema.fields().iter().map(|field| arrow::array::new_empty_array(field.data_type())).collect();
-            let batch = RecordBatch::try_new_with_options(Arc::new(schema), empty_columns, &options);
-            return Ok(PartialRead { batch: batch.map_err(|error| corrupt(error.to_string()))?, file_bytes: 0 });
+            let columns = schema.fields().iter().map(|field| FileColumn::Plain(new_empty_array(field.data_type())));
+            return Ok(PartialRead { columns: columns.collect(), file_bytes: 0 });
         }
-        let file = File::open(&self.path).map_err(Error::io("open", &self.path))?;
-        let pages = Arc::clone(&self.pages);
-        let bytes_read = Arc::new(AtomicU64::new(0));
-        let source = CheckedPages { file: Mutex::new(file), pages, bytes_read: Arc::clone(&bytes_read) };
-        let decoded = catch_unwind(AssertUnwindSafe(|| self.decode(source, zones, columns, rows)));
-        let batch = decoded
+        let file = Arc::new(Mutex::new(File::open(&self.path).map_err(Error::io("open", &self.path))?));
+        let source = CheckedPages { file, pages: Arc::clone(&self.pages), bytes_read: Arc::default() };
+        let read_column = |(column, field): (&usize, &FieldRef)| {
+            let values = match self.read_indexed(&source, zones, *column)? {
+                Some(indexed) => indexed,
+                None => {
+                    let batch = self.decode(source.clone(), zones, &[*column], rows)?;
+                    FileColumn::Plain(cast_time_unit(batch.column(0), field.data_type())?)
+                }
+            };
+            let rows_read = match &values {
+                FileColumn::Plain(values) => values.len(),
+                FileColumn::Indexed { indices, .. } => indices.len(),
+            };
+            match rows_read == rows {
+                true => Ok(values),
+                false => Err(ParquetError::General(format!("read {rows_read} instead of {}", plural(rows, "row")))),
+            }
+        };
+        let read = || columns.iter().zip(schema.fields()).map(read_column).collect::<Result<_, ParquetError>>();
+        let columns = catch_unwind(AssertUnwindSafe(read))
             .map_err(|_| corrupt("the Parquet decoder panicked".to_owned()))?
             .map_err(|error| corrupt(error.to_string()))?;
-        if batch.num_rows() != rows {
-            return Err(corrupt(format!("read {} instead of {}", batch.num_rows(), plural(rows, "row"))));
+        Ok(PartialRead { columns, file_bytes: source.bytes_read.load(Ordering::Relaxed) })
+    }
+
+    /// Reads a column's dictionary and indices. Returns `None` if it must be decoded instead.
+    fn read_indexed(
+        &self,
+        source: &CheckedPages,
+        zones: &[usize],
+        column: usize,
+    ) -> Result<Option<FileColumn>, ParquetError> {
+        let metadata = self.footer.metadata();
+        // Parquet numbers the leaf columns, which are the table's columns only up to the first nested one.
+        let is_flat = self.schema.columns[..=column].iter().all(|column| !column.data_type.is_nested());
+        let offsets = metadata.offset_index().and_then(|offsets| offsets.first()?.get(column)).filter(|_| is_flat);
+        let Some(pages) = offsets.map(OffsetIndexMetaData::page_locations) else { return Ok(None) };
+        let chunk = metadata.row_group(0).column(column);
+        let column_type = ColumnType {
+            in_file: self.footer.schema().field(column).data_type(),
+            in_table: &self.schema.columns[column].data_type,
+            is_optional: chunk.column_descr().max_def_level() > 0,
+        };
+        let is_indexed = chunk.page_encoding_stats_mask().is_none_or(|mask| mask.is_only(Encoding::RLE_DICTIONARY));
+        if !(is_indexed && column_type.is_supported() && are_zones(pages, self.rows, self.zone_rows)) {
+            return Ok(None);
         }
-        let columns = batch.columns().iter().zip(schema.fields());
-        let converted = columns.map(|(column, field)| cast_time_unit(column, field.data_type()));
-        let converted = converted.collect::<Result<Vec<_>, _>>().map_err(|error| corrupt(error.to_string()))?;
-        // This also rejects nulls in non-nullable columns.
-        let batch = RecordBatch::try_new(Arc::new(schema), converted);
-        let batch = batch.map_err(|error| corrupt(error.to_string()))?;
-        Ok(PartialRead { batch, file_bytes: bytes_read.load(Ordering::Relaxed) })
+        let mut reader = SerializedPageReader::new(Arc::new(source.clone()), chunk, self.rows, Some(pages.clone()))?;
+        dictionary_pages::read(&mut reader, zones, &column_type)
     }
 
     fn decode(
@@ -187,9 +229,9 @@ impl PartitionFile {
     }
 }
 
-type Footer = (ArrowReaderMetadata, Vec<Option<ZoneBounds>>, Pages);
+type Footer = (ArrowReaderMetadata, Vec<OnceLock<Option<Box<ZoneBounds>>>>, Pages);
 
-fn read_footer(schema: &TableSchema, file: &Bytes, entry: &PartitionEntry, zone_rows: usize) -> Result<Footer, String> {
+fn read_footer(schema: &TableSchema, file: &Bytes, entry: &PartitionEntry) -> Result<Footer, String> {
     let (rows, stats) = (entry.rows, &entry.stats);
     let options = ArrowReaderOptions::new().with_page_index_policy(PageIndexPolicy::Required);
     let footer = ArrowReaderMetadata::load(file, options).map_err(|error| error.to_string())?;
@@ -228,30 +270,24 @@ fn read_footer(schema: &TableSchema, file: &Bytes, entry: &PartitionEntry, zone_
             add(start, bytes)?;
         }
     }
-    let column_bounds = |(index, column)| zone_bounds(&footer, column, stats.column(index).is_some(), zone_rows);
+    // Parquet's statistics omit NaN, which SQL orders above all numbers. The manifest has bounds only for finite floats.
+    let column_bounds =
+        |(index, column): (usize, &ColumnDef)| match column.data_type.is_floating() && stats.column(index).is_none() {
+            true => OnceLock::from(None),
+            false => OnceLock::new(),
+        };
     let bounds = schema.columns.iter().enumerate().map(column_bounds).collect();
     Ok((footer, bounds, pages))
 }
 
-/// Returns a column's page statistics, or `None` if its pages do not align with zones. Floats have them only if
-/// `has_only_finite_values`, because Parquet's statistics omit NaN, which SQL orders above all numbers.
-fn zone_bounds(
-    footer: &ArrowReaderMetadata,
-    column: &ColumnDef,
-    has_only_finite_values: bool,
-    zone_rows: usize,
-) -> Option<ZoneBounds> {
-    if column.data_type.is_floating() && !has_only_finite_values {
-        return None;
-    }
+/// Returns a column's page statistics, or `None` if its pages do not align with zones.
+fn zone_bounds(footer: &ArrowReaderMetadata, column: &ColumnDef, zone_rows: usize) -> Option<ZoneBounds> {
     let metadata = footer.metadata();
     let converter = StatisticsConverter::try_new(&column.name, footer.schema(), footer.parquet_schema()).ok()?;
     let offsets = metadata.offset_index()?;
     let locations = offsets.first()?.get(converter.parquet_column_index()?)?.page_locations();
     let rows = usize::try_from(metadata.file_metadata().num_rows()).ok()?;
-    let starts_zone = |(zone, page): (usize, i64)| usize::try_from(page) == Ok(zone * zone_rows);
-    let first_rows = locations.iter().map(|page| page.first_row_index);
-    if locations.len() != rows.div_ceil(zone_rows) || !first_rows.enumerate().all(starts_zone) {
+    if !are_zones(locations, rows, zone_rows) {
         return None;
     }
 
@@ -265,9 +301,17 @@ fn zone_bounds(
     })
 }
 
+/// Returns whether each page of a column with `rows` rows is one zone.
+fn are_zones(pages: &[PageLocation], rows: usize, zone_rows: usize) -> bool {
+    let starts_zone =
+        |(zone, page): (usize, &PageLocation)| usize::try_from(page.first_row_index) == Ok(zone * zone_rows);
+    pages.len() == rows.div_ceil(zone_rows) && pages.iter().enumerate().all(starts_zone)
+}
+
 /// A file reader that reads only whole pages and verifies each against its checksum.
+#[derive(Clone)]
 struct CheckedPages {
-    file: Mutex<File>,
+    file: Arc<Mutex<File>>,
     pages: Arc<Pages>,
     bytes_read: Arc<AtomicU64>,
 }
@@ -310,6 +354,7 @@ mod tests {
     use arrow::array::AsArray;
     use arrow::compute::{cast, max, min};
     use arrow::datatypes::{DataType, Int64Type};
+    use overlay_columnar::zone_rows::ZoneRows;
     use overlay_core::DateRange;
 
     use super::*;
@@ -344,6 +389,15 @@ mod tests {
         }
     }
 
+    /// Reads and decodes columns, and also returns the bytes read.
+    fn read_batch(file: &PartitionFile, zones: &[usize], columns: &[usize]) -> Result<(RecordBatch, u64), Error> {
+        let (read, mut by_column) = (file.read(zones, columns)?, vec![None; file.schema().columns.len()]);
+        columns.iter().zip(read.columns).for_each(|(column, values)| by_column[*column] = Some(values));
+        let rows = zones.iter().map(|zone| file.rows_in_zone(*zone)).sum();
+        let rows = ZoneRows::from_file(file.schema(), &by_column, rows).unwrap();
+        Ok((rows.select(columns, None).unwrap(), read.file_bytes))
+    }
+
     /// Decodes dictionary columns, because equal columns may order their dictionaries differently.
     fn decode_dictionary(column: &ArrayRef) -> ArrayRef {
         match column.data_type() {
@@ -363,20 +417,20 @@ mod tests {
             for _ in 0..20 {
                 let zones: Vec<usize> = (0..file.zone_count()).filter(|_| random.u8(0..3) == 0).collect();
                 let columns: Vec<usize> = (0..13).filter(|_| random.u8(0..3) == 0).collect();
-                let partial = file.read(&zones, &columns).unwrap();
+                let (batch, file_bytes) = read_batch(&file, &zones, &columns).unwrap();
                 let expected: Vec<RecordBatch> =
                     zones.iter().map(|zone| partition.zone(*zone).project(&columns).unwrap()).collect();
                 let schema = Arc::new(observations().project(&columns).unwrap());
                 let expected = concat_batches(&schema, &expected).unwrap();
-                assert_eq!(partial.batch.num_rows(), expected.num_rows());
-                for (actual, expected) in partial.batch.columns().iter().zip(expected.columns()) {
+                assert_eq!(batch.num_rows(), expected.num_rows());
+                for (actual, expected) in batch.columns().iter().zip(expected.columns()) {
                     assert_eq!(
                         &decode_dictionary(actual),
                         &decode_dictionary(expected),
                         "zones {zones:?} of {zone_rows}, columns {columns:?}"
                     );
                 }
-                assert_eq!(partial.file_bytes == 0, zones.is_empty() || columns.is_empty());
+                assert_eq!(file_bytes == 0, zones.is_empty() || columns.is_empty());
             }
         }
     }
@@ -428,7 +482,7 @@ mod tests {
         let file = fixture.cache.open_partition(fixture.entry()).unwrap();
         let columns = [0, 4, 12];
         let before: Vec<RecordBatch> =
-            (0..file.zone_count()).map(|zone| file.read(&[zone], &columns).unwrap().batch).collect();
+            (0..file.zone_count()).map(|zone| read_batch(&file, &[zone], &columns).unwrap().0).collect();
         let original = std::fs::read(fixture.path()).unwrap();
         let mut random = fastrand::Rng::with_seed(5);
         let mut detected = 0;
@@ -437,8 +491,8 @@ mod tests {
             corrupt[random.usize(..original.len())] ^= 1 << random.u8(..8);
             std::fs::write(fixture.path(), &corrupt).unwrap();
             for (zone, before) in before.iter().enumerate() {
-                match file.read(&[zone], &columns) {
-                    Ok(partial) => assert_eq!(&partial.batch, before),
+                match read_batch(&file, &[zone], &columns) {
+                    Ok((batch, _)) => assert_eq!(&batch, before),
                     Err(Error::CorruptPartition { reason, .. }) => {
                         assert!(reason.contains("changed since"), "{reason}");
                         detected += 1;

@@ -1,49 +1,154 @@
 //! Order-preserving dictionary encoding for [`ordered`] columns with few distinct values.
 //!
 //! Measurements have few decimal places and timestamps are regular, so a partition with tens of thousands of rows has a
-//! few hundred distinct values. A dictionary and a code of one or two bytes per row replace eight bytes per row. The
+//! few hundred distinct values. A dictionary and a code of 4, 8 or 16 bits per row replace eight bytes per row. The
 //! dictionary is sorted, so a range of values maps to a range of codes, and testing a row takes one subtraction and one
 //! comparison of small integers. Null is encoded as the code after the last value, which no range contains.
+//!
+//! Neighbouring partitions have mostly the same values, so they can share a dictionary. It then includes values that a
+//! column does not use.
 //!
 //! Invariant: decoding is bit-exact and preserves nulls. A column is encoded only if it becomes smaller.
 
 use std::ops::Range;
+use std::sync::Arc;
 
 use arrow::array::{Array, ArrayRef, ArrowNativeTypeOp, NullBufferBuilder};
 use arrow::buffer::{BooleanBuffer, Buffer, NullBuffer};
+use arrow::datatypes::DataType;
 
-use crate::ordered::{self, Number, with_number_type};
+use crate::ordered::{self, Number, pack_bits, with_number_type};
+use crate::zone_rows::gather::PlacedSpan;
 
 /// With fewer rows per distinct value, the dictionary would cost as much memory as the codes save.
 const ROWS_PER_VALUE_MIN: usize = 4;
+
+/// The number of unneeded codes that take about as long to convert as starting again after them.
+const GAP_ROWS_MAX: u32 = 128;
+
+/// The largest code that fits in four bits.
+const NIBBLE_MAX: usize = 15;
+
+/// The most values in a shared dictionary. Decoding looks them up at random, so they should fit in the CPU's cache.
+const SHARED_VALUES_MAX: usize = 1 << 14;
 
 /// A dictionary-encoded numeric column of one partition.
 #[derive(Debug)]
 pub struct DictionaryColumn {
     codes: Codes,
+    dictionary: Arc<Dictionary>,
+}
+
+#[derive(Debug)]
+struct Dictionary {
     /// The distinct values in ascending order, followed by a placeholder for null.
     values: ArrayRef,
     /// The [`Number`]s that represent `values`.
     numbers: Buffer,
     /// The [`ordered`] key of each distinct value.
     keys: Box<[i64]>,
+    /// Whether a column that uses the dictionary has nulls.
     has_nulls: bool,
+}
+
+impl Dictionary {
+    fn new<N: Number>(mut ascending: Vec<N>, has_nulls: bool, data_type: &DataType) -> Arc<Dictionary> {
+        let keys = ascending.iter().map(|number| number.key()).collect();
+        ascending.push(N::default());
+        let numbers = Buffer::from_slice_ref(&ascending);
+        let values = ordered::from_buffer(ascending.len(), numbers.clone(), None, data_type);
+        Arc::new(Dictionary { values, numbers, keys, has_nulls })
+    }
+
+    /// Merges dictionaries of one type, and returns the new code for each code of each. Returns `None` if there is no
+    /// dictionary, or more than `values_max` values.
+    fn union(parts: &[&Arc<Dictionary>], values_max: usize) -> Option<(Arc<Dictionary>, Vec<Vec<u16>>)> {
+        let data_type = parts.first()?.values.data_type();
+        with_number_type!(data_type, N => {
+            let mut distinct = CodeAssigner::new(values_max);
+            let unsorted_codes = parts.iter().map(|part| {
+                part.distinct::<N>().iter().map(|number| distinct.code(number.bits())).chain([Some(u16::MAX)]).collect()
+            });
+            let mut codes: Vec<Vec<u16>> = unsorted_codes.collect::<Option<_>>()?;
+            let values: Vec<N> = distinct.values.into_iter().map(Number::from_bits).collect();
+            let (ascending, rank) = sort(&values);
+            codes.iter_mut().flatten().for_each(|code| *code = rank[values.len().min(usize::from(*code))]);
+            Some((Self::new(ascending, parts.iter().any(|part| part.has_nulls), data_type), codes))
+        }, _ => None)
+    }
+
+    /// Returns the distinct numbers. `N` must represent their type.
+    fn distinct<N: Number>(&self) -> &[N] {
+        &self.numbers.typed_data()[..self.keys.len()]
+    }
+}
+
+/// Sorts fewer than 2^16 distinct values. Also returns the new position of each, followed by the code for null.
+fn sort<N: Number>(values: &[N]) -> (Vec<N>, Vec<u16>) {
+    let mut ascending: Vec<_> = (0..u16::MAX).zip(values).map(|(index, value)| (value.key(), index)).collect();
+    ascending.sort_unstable_by_key(|(key, _)| *key);
+    let mut rank = vec![values.len() as u16; values.len() + 1];
+    (0..u16::MAX).zip(&ascending).for_each(|(code, (_, index))| rank[usize::from(*index)] = code);
+    (ascending.iter().map(|(_, index)| values[usize::from(*index)]).collect(), rank)
 }
 
 #[derive(Debug)]
 enum Codes {
+    /// Two codes per byte, the first in the low bits, and the number of codes.
+    Nibbles(Box<[u8]>, usize),
     Narrow(Box<[u8]>),
     Wide(Box<[u16]>),
 }
 
-/// Evaluates the expression with the codes of either width.
+/// Evaluates the expression with a slice of the codes in a range of rows, whatever their width.
 macro_rules! with_codes {
-    ($codes:expr, $name:ident => $body:expr) => {
+    ($codes:expr, $rows:expr, $name:ident => $body:expr) => {{
+        let (rows, unpacked): (Range<usize>, Vec<u8>);
+        rows = $rows;
         match $codes {
-            Codes::Narrow($name) => $body,
-            Codes::Wide($name) => $body,
+            Codes::Nibbles(bytes, _) => {
+                unpacked = unpack_nibbles(&bytes[rows.start / 2..rows.end.div_ceil(2)]);
+                let $name = &unpacked[rows.start % 2..][..rows.len()];
+                $body
+            }
+            Codes::Narrow(codes) => {
+                let $name = &codes[rows];
+                $body
+            }
+            Codes::Wide(codes) => {
+                let $name = &codes[rows];
+                $body
+            }
         }
-    };
+    }};
+}
+
+impl Codes {
+    /// Stores the codes in the fewest bits that can represent `code_max`.
+    fn new(codes: impl ExactSizeIterator<Item = u16>, code_max: usize) -> Codes {
+        if code_max > usize::from(u8::MAX) {
+            return Codes::Wide(codes.collect());
+        }
+        let codes: Box<[u8]> = codes.map(|code| code as u8).collect();
+        let pack = |pair: &[u8]| pair[0] | pair.get(1).map_or(0, |code| code << 4);
+        match code_max <= NIBBLE_MAX {
+            true => Codes::Nibbles(codes.chunks(2).map(pack).collect(), codes.len()),
+            false => Codes::Narrow(codes),
+        }
+    }
+
+    /// Returns the number of codes and the bits of each.
+    fn shape(&self) -> (usize, usize) {
+        match self {
+            Codes::Nibbles(_, len) => (*len, 4),
+            Codes::Narrow(codes) => (codes.len(), 8),
+            Codes::Wide(codes) => (codes.len(), 16),
+        }
+    }
+}
+
+fn unpack_nibbles(bytes: &[u8]) -> Vec<u8> {
+    bytes.iter().map(|byte| [byte & 0xf, byte >> 4]).collect::<Vec<_>>().into_flattened()
 }
 
 impl DictionaryColumn {
@@ -55,7 +160,8 @@ impl DictionaryColumn {
     fn encode_numbers<N: Number>(column: &ArrayRef) -> Option<DictionaryColumn> {
         // A code must be smaller than the value it replaces, and one code is reserved for null.
         let codes_max = match size_of::<N>() {
-            1 => return None,
+            1 if column.data_type() == &DataType::Boolean => return None,
+            1 => NIBBLE_MAX,
             2 => usize::from(u8::MAX),
             _ => usize::from(u16::MAX),
         };
@@ -66,112 +172,173 @@ impl DictionaryColumn {
             let is_null = nulls.is_some_and(|nulls| nulls.is_null(row));
             unsorted_codes.push(if is_null { u16::MAX } else { distinct.code(value.bits())? });
         }
-        let null_code = u16::try_from(distinct.values.len()).ok()?;
-        let mut ascending: Vec<u16> = (0..null_code).collect();
-        let sort_key = |code: &u16| {
-            let bits = distinct.values[usize::from(*code)];
-            // +0.0 and -0.0 have the same key, so the bits break the tie.
-            (N::from_bits(bits).key(), bits)
-        };
-        ascending.sort_unstable_by_key(sort_key);
-        let mut rank = vec![null_code; ascending.len()];
-        for (code, unsorted_code) in (0..).zip(&ascending) {
-            rank[usize::from(*unsorted_code)] = code;
+        let values: Vec<N> = distinct.values.into_iter().map(N::from_bits).collect();
+        DictionaryColumn::from_unsorted(&values, &unsorted_codes, column.data_type())
+    }
+
+    /// Encodes a column, given its distinct `values` and each row's index into them. A larger index is a null. Returns
+    /// `None` if the type is unsupported.
+    pub(crate) fn from_indices(values: &ArrayRef, indices: &[u16]) -> Option<DictionaryColumn> {
+        let data_type = values.data_type();
+        with_number_type!(data_type, N => DictionaryColumn::from_unsorted::<N>(&ordered::numbers(values)?, indices, data_type), _ => None)
+    }
+
+    fn from_unsorted<N: Number>(values: &[N], indices: &[u16], data_type: &DataType) -> Option<DictionaryColumn> {
+        let null_code = u16::try_from(values.len()).ok()?;
+        let (ascending, rank) = sort(values);
+        let codes = indices.iter().map(|index| rank[usize::from(null_code.min(*index))]);
+        let codes = Codes::new(codes, values.len());
+        let has_nulls = indices.iter().fold(false, |has_nulls, index| has_nulls | (*index >= null_code));
+        Some(DictionaryColumn { codes, dictionary: Dictionary::new(ascending, has_nulls, data_type) })
+    }
+
+    /// Replaces the dictionaries of columns of one type with their union, where that saves memory and needs no wider
+    /// codes.
+    pub(crate) fn share(mut columns: Vec<&mut DictionaryColumn>) {
+        columns.sort_by_key(|column| column.codes.shape().1);
+        for columns in columns.chunk_by_mut(|a, b| a.codes.shape().1 == b.codes.shape().1) {
+            let values_max = SHARED_VALUES_MAX.min((1 << columns[0].codes.shape().1) - 1);
+            let dictionaries: Vec<_> = columns.iter().map(|column| &column.dictionary).collect();
+            let Some((shared, new_codes)) = Dictionary::union(&dictionaries, values_max) else { continue };
+            // The times of different partitions have nothing in common.
+            if shared.keys.len() >= columns.iter().map(|column| column.value_count()).sum() {
+                continue;
+            }
+            for (column, new_codes) in columns.iter_mut().zip(new_codes) {
+                let codes = column.codes(0..column.codes.shape().0).into_iter();
+                column.codes = Codes::new(codes.map(|code| new_codes[usize::from(code)]), values_max);
+                column.dictionary = Arc::clone(&shared);
+            }
         }
-        let codes = unsorted_codes.iter().map(|code| rank.get(usize::from(*code)).copied().unwrap_or(null_code));
-        let codes = match u8::try_from(null_code) {
-            Ok(_) => Codes::Narrow(codes.map(|code| code as u8).collect()),
-            Err(_) => Codes::Wide(codes.collect()),
+    }
+
+    /// Builds a column of `rows` rows from `spans` of `sources`, whose zones start at `offsets`. Returns `None` if the
+    /// sources have too many distinct values.
+    pub(crate) fn combine(
+        sources: &[&DictionaryColumn],
+        offsets: &[usize],
+        spans: &[PlacedSpan],
+        rows: usize,
+    ) -> Option<DictionaryColumn> {
+        let dictionaries: Vec<_> = sources.iter().map(|column| &column.dictionary).collect();
+        let (dictionary, new_codes) = match dictionaries.iter().all(|other| Arc::ptr_eq(other, dictionaries[0])) {
+            true => (Arc::clone(dictionaries.first()?), Vec::new()),
+            false => Dictionary::union(&dictionaries, SHARED_VALUES_MAX)?,
         };
-        let numbers = ascending.iter().map(|code| N::from_bits(distinct.values[usize::from(*code)]));
-        let keys = numbers.clone().map(Number::key).collect();
-        let numbers = Buffer::from_vec(numbers.chain([N::default()]).collect());
-        let values = ordered::from_buffer(ascending.len() + 1, numbers.clone(), None, column.data_type());
-        Some(DictionaryColumn { codes, values, numbers, keys, has_nulls: column.null_count() > 0 })
+        // The times of a partition remain consecutive, so their codes need no lookup.
+        let is_shifted = |(codes, source): (&Vec<u16>, &&DictionaryColumn)| {
+            codes[..source.value_count() + usize::from(source.has_nulls())].is_sorted_by(|a, b| a + 1 == *b)
+        };
+        let are_shifted: Vec<bool> = new_codes.iter().zip(sources).map(is_shifted).collect();
+        let mut output = vec![0; rows];
+        // Converting many codes at once vectorizes, and reads them from memory in order.
+        for nearby in spans.chunk_by(|(a, _), (b, _)| a.source == b.source && b.start <= a.start + a.len + GAP_ROWS_MAX)
+        {
+            let (first, last) = (nearby[0].0, nearby[nearby.len() - 1].0);
+            let (source, offset) = (first.source as usize, offsets[first.source as usize]);
+            let mut codes =
+                sources[source].codes(offset + first.start as usize..offset + (last.start + last.len) as usize);
+            match new_codes.get(source).zip(are_shifted.get(source)) {
+                Some((new_codes, true)) => codes.iter_mut().for_each(|code| *code += new_codes[0]),
+                Some((new_codes, false)) => codes.iter_mut().for_each(|code| *code = new_codes[usize::from(*code)]),
+                None => {}
+            }
+            for (span, at) in nearby {
+                let (from, len) = ((span.start - first.start) as usize, span.len as usize);
+                output[*at..][..len].copy_from_slice(&codes[from..][..len]);
+            }
+        }
+        Some(DictionaryColumn { codes: Codes::Wide(output.into()), dictionary })
     }
 
     /// Returns the codes of the values whose keys are in `low..=high`.
     pub fn codes_between(&self, low: i64, high: i64) -> Range<usize> {
-        let start = self.keys.partition_point(|key| *key < low);
-        start..self.keys.partition_point(|key| *key <= high).max(start)
+        let keys = &self.dictionary.keys;
+        let start = keys.partition_point(|key| *key < low);
+        start..keys.partition_point(|key| *key <= high).max(start)
     }
 
     /// Counts the rows in `rows` whose code is in `code_range`.
     pub fn count(&self, rows: Range<usize>, code_range: &Range<usize>) -> u64 {
-        with_codes!(&self.codes, codes => count(&codes[rows], code_range))
+        with_codes!(&self.codes, rows, codes => count(codes, code_range))
     }
 
     /// Sets bit `row - from` of `words` for each row in `rows` whose code is in `code_range`. Other bits are unchanged.
     pub fn set_matching_bits(&self, rows: Range<usize>, code_range: &Range<usize>, from: usize, words: &mut [u64]) {
-        with_codes!(&self.codes, codes => set_matching_bits(&codes[rows.clone()], code_range, rows.start - from, words));
+        with_codes!(&self.codes, rows.clone(), codes => set_matching_bits(codes, code_range, rows.start - from, words));
     }
 
     /// Returns the minimum and maximum sort key in `rows`, and whether any row is null. If all rows are null, the
     /// minimum is greater than the maximum.
     pub fn bounds(&self, rows: Range<usize>) -> (i64, i64, bool) {
-        let null_code = self.value_count();
-        let (low, high, nulls) = with_codes!(&self.codes, codes => {
-            codes[rows].iter().fold((null_code, None, false), |(low, high, nulls), code| match usize::from(*code) {
-                code if code == null_code => (low, high, true),
-                code => (code.min(low), Some(code).max(high), nulls),
-            })
-        });
-        match high {
-            Some(high) => (self.keys[low], self.keys[high], nulls),
+        let null_code = self.value_count() as u16;
+        // Separate loops without branches vectorize. `end` is one more than the largest code of a value.
+        let codes = self.codes(rows);
+        let low = codes.iter().fold(null_code, |low, code| low.min(*code));
+        let end = codes.iter().fold(0, |end: u16, code| end.max(code.wrapping_add(1) * u16::from(*code != null_code)));
+        let nulls = codes.contains(&null_code);
+        match end.checked_sub(1) {
+            Some(high) => (self.dictionary.keys[usize::from(low)], self.dictionary.keys[usize::from(high)], nulls),
             None => (i64::MAX, i64::MIN, nulls),
         }
     }
 
-    /// Returns the memory used by the codes and the dictionary, in bytes.
+    /// Returns the bytes of the codes and of this column's share of the dictionary.
     pub fn memory_bytes(&self) -> usize {
-        let codes = with_codes!(&self.codes, codes => size_of_val(&**codes));
-        codes + self.values.get_buffer_memory_size() + size_of_val(&*self.keys)
+        let (len, bits) = self.codes.shape();
+        let dictionary = self.dictionary.values.get_buffer_memory_size() + size_of_val(&*self.dictionary.keys);
+        (len * bits).div_ceil(8) + dictionary.div_ceil(Arc::strong_count(&self.dictionary))
     }
 
     /// Returns the number of distinct non-null values.
     pub fn value_count(&self) -> usize {
-        self.keys.len()
+        self.dictionary.keys.len()
     }
 
     /// Returns the code of a row. The code for null is [`DictionaryColumn::value_count`].
     pub fn code(&self, row: usize) -> usize {
-        with_codes!(&self.codes, codes => usize::from(codes[row]))
+        match &self.codes {
+            Codes::Nibbles(bytes, _) => usize::from(bytes[row / 2] >> (row % 2 * 4) & 0xf),
+            Codes::Narrow(codes) => usize::from(codes[row]),
+            Codes::Wide(codes) => usize::from(codes[row]),
+        }
     }
 
     /// Returns the distinct values in ascending order.
     pub fn dictionary(&self) -> ArrayRef {
-        self.values.slice(0, self.value_count())
+        self.dictionary.values.slice(0, self.value_count())
     }
 
-    /// Returns the distinct values, followed by a null if the column has nulls, so that every code is a valid index.
+    /// Returns the distinct values, followed by a null if the column may have nulls, so that every code is a valid index.
     pub fn dictionary_with_null(&self) -> ArrayRef {
-        if !self.has_nulls {
+        let Dictionary { values, numbers, has_nulls, .. } = self.dictionary.as_ref();
+        if !has_nulls {
             return self.dictionary();
         }
-        let mut nulls = NullBufferBuilder::new(self.values.len());
+        let mut nulls = NullBufferBuilder::new(values.len());
         nulls.append_n_non_nulls(self.value_count());
         nulls.append_null();
-        ordered::from_buffer(self.values.len(), self.numbers.clone(), nulls.finish(), self.values.data_type())
+        ordered::from_buffer(values.len(), numbers.clone(), nulls.finish(), values.data_type())
     }
 
     /// Returns the memory of the distinct values. Its address identifies the dictionary while a clone exists.
     pub fn dictionary_buffer(&self) -> &Buffer {
-        &self.numbers
+        &self.dictionary.numbers
     }
 
     /// Returns the codes of a range of rows.
     pub fn codes(&self, rows: Range<usize>) -> Vec<u16> {
-        with_codes!(&self.codes, codes => widen_codes(codes[rows].iter().copied()))
+        with_codes!(&self.codes, rows, codes => codes.iter().copied().map(widen).collect())
     }
 
     /// Returns the codes of the rows at the given indices.
     pub fn codes_at(&self, rows: &[u32]) -> Vec<u16> {
-        with_codes!(&self.codes, codes => widen_codes(rows.iter().map(|row| codes[*row as usize])))
+        rows.iter().map(|row| self.code(*row as usize) as u16).collect()
     }
 
     /// Decodes a range of rows to the column's original type.
     pub fn slice(&self, rows: Range<usize>) -> ArrayRef {
-        with_codes!(&self.codes, codes => self.decode(&codes[rows]))
+        with_codes!(&self.codes, rows, codes => self.decode(codes))
     }
 
     /// Decodes the rows at the given indices to the column's original type.
@@ -179,44 +346,44 @@ impl DictionaryColumn {
         self.decode(&self.codes_at(rows))
     }
 
-    /// Returns whether any row is null.
+    /// Returns whether a row may be null.
     pub(crate) fn has_nulls(&self) -> bool {
-        self.has_nulls
+        self.dictionary.has_nulls
     }
 
     /// Writes the numbers of a range of rows to `output`. `N` must represent the column's type.
     pub(crate) fn decode_into<N: Number>(&self, rows: Range<usize>, output: &mut [N]) {
-        let table = self.numbers.typed_data::<N>();
-        with_codes!(&self.codes, codes => {
-            output.iter_mut().zip(&codes[rows]).for_each(|(number, code)| *number = table[usize::from(*code)]);
+        let table = self.dictionary.numbers.typed_data::<N>();
+        with_codes!(&self.codes, rows, codes => {
+            output.iter_mut().zip(codes).for_each(|(number, code)| *number = table[usize::from(*code)]);
         });
     }
 
     /// Writes to `output` whether each row of a range has a value.
     pub(crate) fn validity_into(&self, rows: Range<usize>, output: &mut [bool]) {
-        let null_code = self.value_count();
-        with_codes!(&self.codes, codes => {
-            output.iter_mut().zip(&codes[rows]).for_each(|(is_valid, code)| *is_valid = usize::from(*code) != null_code);
+        let null_code = self.value_count() as u16;
+        with_codes!(&self.codes, rows, codes => {
+            output.iter_mut().zip(codes).for_each(|(is_valid, code)| *is_valid = widen(*code) != null_code);
         });
     }
 
     fn decode<C: ArrowNativeTypeOp>(&self, codes: &[C]) -> ArrayRef {
-        let nulls = self.has_nulls.then(|| {
+        let nulls = self.has_nulls().then(|| {
             let mut present = vec![0_u64; codes.len().div_ceil(64)];
             set_matching_bits(codes, &(0..self.value_count()), 0, &mut present);
             NullBuffer::new(BooleanBuffer::new(present.into(), 0, codes.len()))
         });
         let nulls = nulls.filter(|nulls| nulls.null_count() > 0);
-        let data_type = self.values.data_type();
+        let data_type = self.dictionary.values.data_type();
         with_number_type!(data_type, N => {
-            let table = self.numbers.typed_data::<N>();
+            let table = self.dictionary.numbers.typed_data::<N>();
             ordered::from_numbers(codes.iter().map(move |code| table[code.as_usize()]).collect(), nulls, data_type)
         }, _ => unreachable!("`encode` accepts only ordered types"))
     }
 }
 
-fn widen_codes<C: Into<u16>>(codes: impl Iterator<Item = C>) -> Vec<u16> {
-    codes.map(Into::into).collect()
+fn widen<C: Into<u16>>(code: C) -> u16 {
+    code.into()
 }
 
 /// Returns a predicate that tests whether a code is in the range. For codes below the start, the subtraction wraps to a
@@ -255,14 +422,6 @@ fn set_matching_bits<C: ArrowNativeTypeOp>(
         matches.iter_mut().zip(codes).for_each(|(is_match, code)| *is_match = u8::from(within(*code)));
         *word |= pack_bits(&matches);
     }
-}
-
-/// Packs 64 bytes, each 0 or 1, into 64 bits. The multiplication moves byte n of each group of eight to bit 56 + n, and
-/// its partial products do not overlap.
-fn pack_bits(flags: &[u8; 64]) -> u64 {
-    let (groups, _) = flags.as_chunks::<8>();
-    let byte = |index: usize| (u64::from_le_bytes(groups[index]).wrapping_mul(0x0102_0408_1020_4080) >> 56) as u8;
-    u64::from_le_bytes(std::array::from_fn(byte))
 }
 
 /// A hash set that assigns codes to distinct values in order of first appearance.
@@ -384,8 +543,8 @@ mod tests {
         let with_nulls = values.iter().map(|value| Some(*value).filter(|_| random.u8(..) > 9));
         check_encoding(Arc::new(Float64Array::from_iter(with_nulls)), 9);
         check_encoding(Arc::new(Float64Array::from(vec![None; 12])), 0);
-        // The most distinct values that fit in one byte along with the null code, and one more.
-        for distinct in [255i64, 256] {
+        // The most distinct values that fit in four and in eight bits along with the null code, and one more.
+        for distinct in [15i64, 16, 255, 256] {
             let hours = (0..4000).map(|row| 1_597_017_600 + 3600 * (row % distinct));
             let hours = TimestampSecondArray::from_iter_values(hours).with_timezone("UTC");
             check_encoding(Arc::new(hours), distinct as usize);

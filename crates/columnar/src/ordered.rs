@@ -14,7 +14,7 @@
 use std::sync::Arc;
 
 use arrow::array::{Array, ArrayData, ArrayRef, AsArray, BooleanArray, Decimal128Array, Int64Array, make_array};
-use arrow::buffer::{BooleanBuffer, Buffer, MutableBuffer, NullBuffer, ScalarBuffer};
+use arrow::buffer::{BooleanBuffer, Buffer, NullBuffer, ScalarBuffer};
 use arrow::datatypes::{ArrowNativeType, DataType, Decimal128Type};
 use arrow::downcast_primitive_array;
 use arrow::error::ArrowError;
@@ -100,6 +100,9 @@ pub fn always_has_keys(data_type: &DataType) -> bool {
 
 /// Returns the key of each value, preserving nulls.
 pub fn keys(array: &dyn Array) -> Option<Int64Array> {
+    if matches!(array.data_type(), DataType::Int64 | DataType::Timestamp(..)) {
+        return Some(Int64Array::new(numbers(array)?, array.nulls().cloned()));
+    }
     let keys: Vec<i64> = with_number_type!(array.data_type(), N => numbers::<N>(array)?.iter().map(|number| number.key()).collect(), _ => None?);
     Some(Int64Array::new(keys.into(), array.nulls().cloned()))
 }
@@ -142,12 +145,22 @@ pub fn mask_between(array: &dyn Array, low: i64, high: i64) -> Option<BooleanBuf
 
 /// Computes one bit per value, 64 at a time, so that the inner loop has no branches or bounds checks.
 pub fn collect_mask<T: Copy>(values: &[T], is_match: impl Fn(T) -> bool) -> BooleanBuffer {
-    let mut buffer = MutableBuffer::with_capacity(values.len().div_ceil(64) * 8);
-    for chunk in values.chunks(64) {
-        let word = chunk.iter().enumerate().fold(0u64, |word, (bit, value)| word | u64::from(is_match(*value)) << bit);
-        buffer.push(word);
-    }
-    BooleanBuffer::new(buffer.into(), 0, values.len())
+    let word = |chunk: &[T]| {
+        // Write the results as bytes first, because that loop vectorizes and a loop over bits does not.
+        let mut flags = [0_u8; 64];
+        flags.iter_mut().zip(chunk).for_each(|(flag, value)| *flag = u8::from(is_match(*value)));
+        pack_bits(&flags)
+    };
+    BooleanBuffer::new(Buffer::from_vec(values.chunks(64).map(word).collect()), 0, values.len())
+}
+
+/// Packs 64 bytes, each 0 or 1, into 64 bits. The multiplication moves byte n of each group of eight to bit 56 + n, and
+/// its partial products do not overlap.
+#[inline]
+pub(crate) fn pack_bits(flags: &[u8; 64]) -> u64 {
+    let (groups, _) = flags.as_chunks::<8>();
+    let byte = |index: usize| (u64::from_le_bytes(groups[index]).wrapping_mul(0x0102_0408_1020_4080) >> 56) as u8;
+    u64::from_le_bytes(std::array::from_fn(byte))
 }
 
 /// Returns an array's values as the numbers that [`with_number_type`] selects for it. Only booleans and decimals are

@@ -177,6 +177,26 @@ fn partitions_beyond_memory_limit_stay_on_disk() {
 }
 
 #[test]
+fn corrupt_file_does_not_affect_the_partitions_loaded_with_it() {
+    let dir = tempfile::tempdir().unwrap();
+    let (root, cache) = (generate_dataset(dir.path(), "set"), dir.path().join("cache"));
+    ingest(&root, &cache, DateRange::ALL);
+    let cached = LocalDataset::open(&config(&root, &cache), DateRange::ALL).unwrap();
+    let ids: Vec<PartitionId> = cached.partitions().iter().map(|entry| entry.id).collect();
+    let store = Store::default();
+    serve_from_disk(&store, &*cached.snapshot(), &ids, 1);
+    let file = cache.join(&Cache::open(&cache).unwrap().manifest().partitions[0].file);
+    let mut bytes = fs::read(&file).unwrap();
+    bytes[100] ^= 1;
+    fs::write(&file, bytes).unwrap();
+
+    let outcome = load_partitions(&store, &*cached.snapshot(), &ids, u64::MAX).unwrap();
+    assert!(outcome.failed.iter().map(|(id, error)| (*id, error.is_corruption())).eq([(ids[0], true)]));
+    assert!(outcome.stats.keys().eq(&ids[1..]));
+    assert_eq!(store.ids_on_disk(), [ids[0]]);
+}
+
+#[test]
 fn only_large_sets_of_files_are_served_before_they_are_loaded() {
     let dir = tempfile::tempdir().unwrap();
     let root = generate_dataset(dir.path(), "set");

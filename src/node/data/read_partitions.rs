@@ -13,6 +13,11 @@ use overlay_ingest::{Partition, ReplicaStore};
 
 use crate::node::runtime::threads::init_scan_thread;
 
+/// The most values (rows times columns) and partitions that are encoded together. A larger group shares more, but is
+/// held in full before it is charged to the memory limit: about 60 MB per thread for air-quality data.
+const GROUP_VALUES_MAX: u64 = 1 << 26;
+const GROUP_PARTITIONS_MAX: usize = 256;
+
 /// A source of partition rows.
 pub(crate) trait PartitionFiles: Sync {
     /// Returns the partition as a file that scans can read on demand, if there is one.
@@ -95,56 +100,39 @@ pub(crate) fn load_partitions(
     bytes_max: u64,
 ) -> Result<LoadOutcome, LoadError> {
     let free_bytes = AtomicU64::new(bytes_max.saturating_sub(store.memory_bytes()));
-    let load = |id: &PartitionId, compact: &dyn Fn(Partition) -> Option<(Partition, MemoryPartition)>| {
-        let on_disk = files.on_disk(id);
+    let load = |group: &[PartitionId]| -> Result<Vec<_>, LoadError> {
         // The first partition that does not fit sets the free bytes to 0, so that the rest are not read needlessly.
-        if free_bytes.load(Ordering::Relaxed) == 0
-            && let Some(on_disk) = on_disk
-        {
-            store.insert_on_disk(on_disk);
-            return None;
-        }
-        let partition = match files.load(id).transpose()? {
-            Ok(partition) => partition,
-            Err(error) => return Some((*id, Err(error))),
-        };
-        let (partition, compacted) = compact(partition)?;
-        let reservation = free_bytes
-            .fetch_update(Ordering::Relaxed, Ordering::Relaxed, |free| free.checked_sub(compacted.memory_bytes));
-        match on_disk {
-            Some(on_disk) if reservation.is_err() => {
-                free_bytes.store(0, Ordering::Relaxed);
-                store.insert_on_disk(on_disk);
+        let is_full = free_bytes.load(Ordering::Relaxed) == 0;
+        let mut ids = Vec::new();
+        for id in group {
+            match files.on_disk(id).filter(|_| is_full) {
+                Some(on_disk) => store.insert_on_disk(on_disk),
+                None => ids.push(*id),
             }
-            _ => store.insert(compacted),
         }
-        Some((*id, Ok(partition.stats)))
+        let (partitions, mut results) = encode(files, &ids)?;
+        for partition in partitions {
+            results.push((partition.id, Ok(partition.stats.clone())));
+            let reservation = free_bytes
+                .fetch_update(Ordering::Relaxed, Ordering::Relaxed, |free| free.checked_sub(partition.memory_bytes));
+            match files.on_disk(&partition.id) {
+                Some(on_disk) if reservation.is_err() => {
+                    free_bytes.store(0, Ordering::Relaxed);
+                    store.insert_on_disk(on_disk);
+                }
+                _ => store.insert(partition),
+            }
+        }
+        Ok(results)
     };
-    // Each decoding thread has a partner thread that makes the long-lived allocations. If one thread did both, the
-    // decoder's temporary memory would be interleaved with them and could not be returned to the system.
-    //
     // These are plain threads instead of rayon pools. A rayon worker that waits for another pool steals the next
     // partition onto its own stack, so thousands of partitions would overflow the stack.
-    let next_index = AtomicUsize::new(0);
-    let decode = || -> Result<Vec<_>, LoadError> {
-        thread::scope(|scope| {
-            let ((send_decoded, decoded), (send_compacted, compacted)) =
-                (sync_channel::<Partition>(1), sync_channel(1));
-            let compactor = spawn(scope, "keep", move || {
-                for partition in decoded {
-                    let compacted = MemoryPartition::new(&partition);
-                    // Fails only if the decoding thread has panicked, which also ends this loop.
-                    let _ = send_compacted.send((partition, compacted));
-                }
-            })?;
-            let compact = |partition| send_decoded.send(partition).ok().and_then(|()| compacted.recv().ok());
-            let claimed_ids = std::iter::from_fn(|| ids.get(next_index.fetch_add(1, Ordering::Relaxed)));
-            let loaded = claimed_ids.filter_map(|id| load(id, &compact)).collect();
-            drop(send_decoded);
-            join(compactor).map(|()| loaded)
-        })
-    };
     let thread_count = thread::available_parallelism().map_or(1, usize::from).min(ids.len());
+    let (groups, next_index) = (group(files, ids, thread_count), AtomicUsize::new(0));
+    let decode = || -> Result<Vec<_>, LoadError> {
+        let claimed_groups = std::iter::from_fn(|| groups.get(next_index.fetch_add(1, Ordering::Relaxed)));
+        Ok(claimed_groups.map(|group| load(group)).collect::<Result<Vec<_>, _>>()?.into_iter().flatten().collect())
+    };
     let results: Vec<Result<Vec<_>, LoadError>> = thread::scope(|scope| {
         let decoders: Vec<_> = (0..thread_count).map(|_| spawn(scope, "load", decode)).collect();
         decoders.into_iter().map(|decoder| join(decoder?)?).collect()
@@ -158,6 +146,49 @@ pub(crate) fn load_partitions(
         }
     }
     Ok(outcome)
+}
+
+/// Divides partitions into the groups that are encoded together, at least one for each thread.
+fn group<'a>(files: &dyn PartitionFiles, ids: &'a [PartitionId], thread_count: usize) -> Vec<&'a [PartitionId]> {
+    let values = |id| files.on_disk(id).map_or(0, |file| file.rows() * file.schema().columns.len() as u64);
+    let length_max = ids.len().div_ceil(thread_count.max(1)).min(GROUP_PARTITIONS_MAX);
+    let (mut groups, mut rest) = (Vec::new(), ids);
+    while !rest.is_empty() {
+        let mut total = 0;
+        let fitting = rest.iter().take(length_max).take_while(|id| {
+            total += values(id);
+            total <= GROUP_VALUES_MAX
+        });
+        let (group, later) = rest.split_at(fitting.count().max(1));
+        groups.push(group);
+        rest = later;
+    }
+    groups
+}
+
+/// The statistics of partitions, or the reasons why they could not be read.
+type ReadResults = Vec<(PartitionId, Result<PartitionStats, overlay_ingest::Error>)>;
+
+/// Reads and encodes a group of partitions. Also returns the errors of those that are unreadable.
+///
+/// A partner thread makes the long-lived allocations. If one thread did both, the decoder's temporary memory would be
+/// interleaved with them and could not be returned to the system.
+fn encode(files: &dyn PartitionFiles, ids: &[PartitionId]) -> Result<(Vec<MemoryPartition>, ReadResults), LoadError> {
+    thread::scope(|scope| {
+        let (sender, decoded) = sync_channel::<Partition>(0);
+        let encoder = spawn(scope, "keep", move || MemoryPartition::new_all(decoded))?;
+        let mut errors = Vec::new();
+        for id in ids {
+            match files.load(id) {
+                // Sending fails only if the partner has panicked, which `join` reports.
+                Ok(Some(partition)) => drop(sender.send(partition)),
+                Ok(None) => {}
+                Err(error) => errors.push((*id, Err(error))),
+            }
+        }
+        drop(sender);
+        Ok((join(encoder)?, errors))
+    })
 }
 
 /// Starts a thread at reduced priority, so that loading does not delay queries.

@@ -15,7 +15,7 @@ use overlay_ingest::{Cache, Dataset, Error};
 use crate::config::DatasetConfig;
 
 /// The maximum size of a row in memory: 5 columns of 8 bytes, 6 dictionary keys of 4 bytes, and 3 bytes of small
-/// integers. If a site's rows are contiguous and have few distinct values, a row takes about a quarter of this; see
+/// integers. If a site's rows are contiguous and have few distinct values, a row takes about an eighth of this; see
 /// `overlay_columnar::zone_rows`.
 pub(crate) const ROW_BYTES_MAX: u64 = 67;
 /// The minimum ratio of CSV size to memory size; a CSV row has about 160 bytes. Used when the row count is unknown.

@@ -236,8 +236,8 @@ fn every_covered_type_is_stored_and_sent_in_compact_encodings() {
         let partition = MemoryPartition::new(&table_of(&data_type).partitions[0]);
         let rows = &partition.zones[7].rows;
         assert!(matches!(rows.column(0), ZoneColumnView::Runs(_)), "{data_type}");
-        // Codes would not be smaller than values of one byte, and a string has the encoding that its type declares.
-        let has_codes = data_type.primitive_width().is_some_and(|bytes| bytes > 1);
+        // Codes would not be smaller than Booleans, and a string has the encoding that its type declares.
+        let has_codes = data_type.primitive_width().is_some();
         assert_eq!(matches!(rows.column(2), ZoneColumnView::Coded(..)), has_codes, "{data_type}");
         // Only Arrow IPC repeats the names of the columns.
         let block = rows.pack(&[0, 1, 2], None).unwrap();

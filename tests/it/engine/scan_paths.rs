@@ -130,13 +130,13 @@ impl SingleNodeFixture {
         let dataset = Dataset::open(&root).expect("the dataset was just generated");
         let mut random = Rng::with_seed(seed);
         let store = Arc::new(Store::default());
-        let mut partitions = Vec::new();
-        for (day, date) in dataset.dates(DateRange::ALL).enumerate() {
+        let partitions = dataset.dates(DateRange::ALL).enumerate().map(|(day, date)| {
             let parsed = parse_date(&dataset, date, LAYOUT).expect("the CSV files are valid");
-            let partition = with_edge_case_values(parsed.partition, day == 1, &mut random);
-            partitions.push(pin_partition(&partition));
-            store.insert(MemoryPartition::new(&partition));
-        }
+            with_edge_case_values(parsed.partition, day == 1, &mut random)
+        });
+        let parsed: Vec<Partition> = partitions.collect();
+        let partitions = parsed.iter().map(pin_partition).collect();
+        MemoryPartition::new_all(parsed).into_iter().for_each(|partition| store.insert(partition));
         SingleNodeFixture::from_store(store, partitions)
     }
 
@@ -148,7 +148,7 @@ impl SingleNodeFixture {
             .map(|date| parse_date(&dataset, date, LAYOUT).expect("the CSV files are valid"));
         let parsed: Vec<Partition> = parsed.map(|parsed| parsed.partition).collect();
         let store = Arc::new(Store::default());
-        parsed.iter().for_each(|partition| store.insert(MemoryPartition::new(partition)));
+        MemoryPartition::new_all(parsed.clone()).into_iter().for_each(|partition| store.insert(partition));
         SingleNodeFixture::from_store(store, parsed.iter().map(pin_partition).collect())
     }
 

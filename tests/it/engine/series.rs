@@ -6,7 +6,7 @@ use overlay_engine::planning::session::Engine;
 use overlay_ingest::airnow::generate::{GenerateOptions, generate};
 
 use super::scan_paths::{IngestedDataset, SingleNodeFixture};
-use super::stages::{explain, rows_match};
+use super::stages::{check_against_reference, explain};
 use crate::support::client::sql;
 use crate::support::cluster::{Cluster, Setup};
 
@@ -23,13 +23,7 @@ fn nodes(ingested: &IngestedDataset) -> [SingleNodeFixture; 2] {
 /// first `key_count` columns must identify a row. The others may have rounding errors.
 async fn check(node: &SingleNodeFixture, sql: &str, key_count: usize) -> usize {
     assert!(explain(node, sql).await.contains("SeriesExec"), "{sql}");
-    let query = async |path| node.query(sql, path).await.unwrap_or_else(|error| panic!("{sql}: {error}"));
-    let (actual, expected) = (query(ScanPath::Any).await, query(ScanPath::Reference).await);
-    assert_eq!(actual.len(), expected.len(), "{sql}");
-    for (actual, expected) in actual.iter().zip(&expected) {
-        assert!(rows_match(actual, expected, key_count), "{sql}\n{actual}\n{expected}");
-    }
-    actual.len()
+    check_against_reference(node, sql, key_count).await
 }
 
 #[tokio::test]

@@ -1,15 +1,22 @@
 //! Tests the plan stages that scanning nodes execute. Partial aggregates and top-k must match DataFusion's result over
 //! all rows, and must be bit-identical for any number of nodes.
 
-use arrow::array::{Array, AsArray};
+use std::sync::Arc;
+
+use arrow::array::{Array, ArrayRef, AsArray, Float64Array, Int32Array, Int64Array, RecordBatch};
+use arrow::datatypes::DataType;
 use fastrand::Rng;
+use overlay_core::TableSchema;
+use overlay_core::table::{ColumnDef, ColumnRole, TableDefinition};
 use overlay_engine::message::ScanPath;
 use overlay_ingest::airnow::generate::{GenerateOptions, generate};
+use overlay_ingest::schema::Layout;
 use serde_json::json;
 
 use crate::engine::scan_paths::{IngestedDataset, SingleNodeFixture};
 use crate::support::client::sql;
 use crate::support::cluster::{Cluster, Setup, TestTopology};
+use crate::support::stored_table::StoredTable;
 
 const KEYS: [&str; 13] = [
     "parameter",
@@ -138,6 +145,83 @@ async fn partial_aggregates_match_the_reference() {
         "too few statements were pushed down: {plain_counts:?}, {distinct_counts:?}"
     );
     assert!(groups > 15_000, "{groups} groups");
+}
+
+/// Each series has hundreds of rows in a partition, so a scan copies whole runs to aggregate them.
+#[tokio::test]
+async fn aggregates_of_long_runs_match_the_reference() {
+    let columns = vec![
+        ColumnDef::new("series", DataType::Int32, ColumnRole::Tag),
+        ColumnDef::new("reading", DataType::Float64, ColumnRole::Field),
+        ColumnDef::new("step", DataType::Int64, ColumnRole::Field),
+    ];
+    let schema = TableSchema::new(TableDefinition { columns, series_key: vec![0], ..Default::default() }).unwrap();
+    let parts = [0, 1, 2].map(|partition| {
+        let rows = || partition * 200..6000;
+        let columns: Vec<ArrayRef> = vec![
+            Arc::new(Int32Array::from_iter_values(rows().map(|row| row / 150))),
+            Arc::new(Float64Array::from_iter(
+                rows().map(|row| (row % 7 > 0).then(|| f64::from(row % 90 + partition) / 100.0)),
+            )),
+            Arc::new(Int64Array::from_iter_values(rows().map(i64::from))),
+        ];
+        (&schema, RecordBatch::try_new(Arc::clone(schema.arrow()), columns).unwrap())
+    });
+    let table = StoredTable::from_parts(&schema, &parts, Layout { zone_rows: 1000 });
+    let node = SingleNodeFixture::from_table(table.store(|_| false), table.pinned());
+    for key in ["series", "series % 4", "step % 5"] {
+        for condition in ["true", "series % 3 = 1", "step BETWEEN 1100 AND 1400", "reading > 0.5"] {
+            let sql = format!(
+                "SELECT {key}, count(*), avg(reading), sum(step), max(series) FROM observations WHERE {condition} GROUP BY 1"
+            );
+            assert!(check_against_reference(&node, &sql, 1).await > 0, "{sql}");
+        }
+    }
+}
+
+/// Checks that a statement returns the reference result, and returns its number of rows.
+pub(super) async fn check_against_reference(node: &SingleNodeFixture, sql: &str, key_count: usize) -> usize {
+    let query = async |path| node.query(sql, path).await.unwrap_or_else(|error| panic!("{sql}: {error}"));
+    let (actual, expected) = (query(ScanPath::Any).await, query(ScanPath::Reference).await);
+    assert_eq!(actual.len(), expected.len(), "{sql}");
+    for (actual, expected) in actual.iter().zip(&expected) {
+        assert!(rows_match(actual, expected, key_count), "{sql}\n{actual}\n{expected}");
+    }
+    actual.len()
+}
+
+/// Sites come and go, so some of the shared runs are empty in each partition. The scans are long enough for larger jobs,
+/// and selective enough for the matches of several zones to be aggregated together.
+#[tokio::test]
+async fn long_scans_of_changing_sites_match_the_reference() {
+    let directory = tempfile::tempdir().unwrap();
+    let root = directory.path().join("generated");
+    generate(&root, &GenerateOptions { days: 24, sites: 60, ..GenerateOptions::default() }).unwrap();
+    let (node, mut groups) = (SingleNodeFixture::from_directory(&root), 0);
+    for condition in
+        ["true", "aqi = 31", "utc = '2020-08-20 03:00'", "site_name LIKE '%1%' AND aqi % 40 = 1", "agency LIKE '%a%'"]
+    {
+        for (sql, key_count) in [
+            (
+                format!(
+                    "SELECT agency, utc::date, count(aqi), avg(concentration), max(latitude) FROM observations WHERE {condition} GROUP BY 1, 2"
+                ),
+                2,
+            ),
+            (
+                format!(
+                    "SELECT count(DISTINCT aqs_id), count(DISTINCT aqi), sum(aqi) FROM observations WHERE {condition}"
+                ),
+                0,
+            ),
+            (format!("SELECT full_aqs_id, median(aqi), min(agency) FROM observations WHERE {condition} GROUP BY 1"), 1),
+            (format!("SELECT aqi FROM observations WHERE {condition} AND aqi > 0 ORDER BY 1 DESC LIMIT 9"), 1),
+            (format!("SELECT concentration FROM observations WHERE {condition} ORDER BY 1 DESC LIMIT 3"), 1),
+        ] {
+            groups += check_against_reference(&node, &sql, key_count).await;
+        }
+    }
+    assert!(groups > 500, "{groups}");
 }
 
 /// Each distinct value is counted once, regardless of the other distinct aggregates in the group.

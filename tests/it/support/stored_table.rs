@@ -83,7 +83,10 @@ impl StoredTable {
     /// Returns a store with all partitions. `prefers_disk` is called with the index of each.
     pub fn store(&self, prefers_disk: impl Fn(usize) -> bool) -> Arc<Store> {
         let store = Arc::new(Store::default());
-        (0..self.partitions.len()).for_each(|index| self.insert(index, &store, prefers_disk(index)));
+        MemoryPartition::new_all(self.partitions.clone()).into_iter().for_each(|partition| store.insert(partition));
+        (0..self.partitions.len())
+            .filter(|index| prefers_disk(*index))
+            .for_each(|index| self.insert(index, &store, true));
         store
     }
 

@@ -37,7 +37,7 @@ pub(crate) fn compact(table: &TableSchema, batch: &RecordBatch) -> Result<Shared
         })
     });
     let columns = columns.collect::<Result<Vec<_>, ArrowError>>()?;
-    Ok(SharedRows { columns, run_ends })
+    Ok(SharedRows { columns, run_ends, run_sharers: 1 })
 }
 
 /// Copies the given rows of a column, and its dictionary, into new buffers. A decoder's buffers may be twice as large

@@ -9,7 +9,7 @@ use std::sync::Arc;
 use arrow::array::{Array, ArrayRef, AsArray, DictionaryArray, Int32Array, RecordBatch, StringDictionaryBuilder};
 use arrow::buffer::{BooleanBuffer, NullBuffer};
 use arrow::compute::interleave;
-use arrow::datatypes::{DataType, Int32Type};
+use arrow::datatypes::{DataType, FieldRef, Int32Type};
 use arrow::error::ArrowError;
 use overlay_core::lengths::to_u32;
 use overlay_core::table::dictionary_type;
@@ -17,6 +17,10 @@ use overlay_core::table::dictionary_type;
 use super::{SharedRows, StoredColumn, ZoneColumnView, ZoneRows};
 use crate::dictionary_column::DictionaryColumn;
 use crate::ordered::{self, Number, with_number_type};
+use crate::row_slice::new_batch;
+
+/// The length from which the cost of visiting a run is negligible.
+const LONG_RUN_ROWS: usize = 64;
 
 /// Some rows and columns of a zone, still in their stored encoding.
 #[derive(Debug, Clone)]
@@ -24,6 +28,8 @@ pub struct SelectedRows {
     zone: ZoneRows,
     projection: Vec<usize>,
     mask: Option<BooleanBuffer>,
+    /// Whether the rows belong to a stored partition, which exists independently of this view.
+    is_stored: bool,
 }
 
 /// Consecutive rows of one [`SelectedRows`], including those that are not selected.
@@ -44,7 +50,12 @@ pub type PlacedSpan = (Span, usize);
 impl SelectedRows {
     /// Selects the columns in `projection` and the rows set in `mask`, or all rows if it is `None`.
     pub fn new(zone: &ZoneRows, projection: &[usize], mask: Option<&BooleanBuffer>) -> SelectedRows {
-        SelectedRows { zone: zone.clone(), projection: projection.to_vec(), mask: mask.cloned() }
+        SelectedRows { zone: zone.clone(), projection: projection.to_vec(), mask: mask.cloned(), is_stored: true }
+    }
+
+    /// Marks the rows as temporary, so that they count towards [`SelectedRows::retained_bytes`].
+    pub fn temporary(self) -> SelectedRows {
+        SelectedRows { is_stored: false, ..self }
     }
 
     /// Selects a whole batch. With `compress`, numeric columns with few distinct values are dictionary-encoded.
@@ -53,9 +64,57 @@ impl SelectedRows {
             Some(coded) => StoredColumn::Coded(coded),
             None => StoredColumn::ByRow(Arc::clone(column)),
         };
-        let shared = SharedRows { columns: batch.columns().iter().map(store).collect(), run_ends: Vec::new() };
+        let shared = SharedRows::without_runs(batch.columns().iter().map(store).collect());
         let zone = ZoneRows::new(batch.schema(), shared, batch.num_rows());
-        SelectedRows { zone, projection: (0..batch.num_columns()).collect(), mask: None }
+        SelectedRows { zone, projection: (0..batch.num_columns()).collect(), mask: None, is_stored: false }
+    }
+
+    /// Returns the number of selected rows.
+    pub fn count(&self) -> usize {
+        self.mask.as_ref().map_or(self.zone.len(), BooleanBuffer::count_set_bits)
+    }
+
+    /// Returns whether the partition shares its runs with others, and they are short enough for [`interleave_runs`] to
+    /// pay.
+    pub fn has_short_shared_runs(&self) -> bool {
+        self.zone.shared.run_sharers > 1 && self.zone.len() < self.zone.runs.len() * LONG_RUN_ROWS
+    }
+
+    /// Returns whether the runs are long, and the selected rows form no more ranges than there are runs.
+    pub fn has_long_spans(&self) -> bool {
+        let runs = self.zone.runs.len();
+        let is_unbroken = |mask: &BooleanBuffer| mask.set_slices().nth(runs).is_none();
+        runs > 0 && self.zone.len() >= runs * LONG_RUN_ROWS && self.mask.as_ref().is_none_or(is_unbroken)
+    }
+
+    /// Returns whether both are of one partition that has runs, or of partitions that share them.
+    pub fn has_runs_of(&self, other: &SelectedRows) -> bool {
+        let mut columns = self.zone.shared.columns.iter().zip(&other.zone.shared.columns);
+        columns.any(|pair| matches!(pair, (StoredColumn::ByRun(a), StoredColumn::ByRun(b)) if Arc::ptr_eq(a, b)))
+    }
+
+    /// Calls `f` with each range of selected rows that lies in one run, as a span of `source`.
+    fn for_each_span(&self, source: u32, mut f: impl FnMut(Span)) {
+        let (ends, offset, mut run) = (&self.zone.shared.run_ends, self.zone.start, self.zone.runs.start);
+        let mut add = |(mut start, end): (usize, usize)| {
+            if ends.get(run).is_some_and(|run_end| *run_end as usize + LONG_RUN_ROWS < offset + start) {
+                run += ends[run..self.zone.runs.end].partition_point(|run_end| *run_end as usize <= offset + start);
+            }
+            while start < end {
+                let run_end = ends.get(run).map_or(end, |run_end| *run_end as usize - offset);
+                if run_end <= start {
+                    run += 1;
+                    continue;
+                }
+                let len = run_end.min(end) - start;
+                f(Span { source, start: start as u32, len: len as u32, run: run as u32 });
+                start += len;
+            }
+        };
+        match &self.mask {
+            Some(mask) => mask.set_slices().for_each(add),
+            None => add((0, self.zone.len())),
+        }
     }
 
     /// Returns the selected rows of the zone, or `None` if all are selected.
@@ -63,9 +122,11 @@ impl SelectedRows {
         self.mask.as_ref()
     }
 
-    /// Returns the bytes of the columns, including the rows of other zones that share them.
-    pub fn memory_bytes(&self) -> usize {
-        self.zone.memory_bytes()
+    /// Returns the bytes that this view keeps in memory, including those of other zones that share its columns. Returns
+    /// 0 if `previous` already keeps them.
+    pub fn retained_bytes(&self, previous: Option<&SelectedRows>) -> usize {
+        let is_kept = previous.is_some_and(|previous| Arc::ptr_eq(&previous.zone.shared, &self.zone.shared));
+        if self.is_stored || is_kept { 0 } else { self.zone.memory_bytes() }
     }
 
     /// Returns the values of `columns` once per run if they are all run-end encoded, and otherwise once per row. Also
@@ -135,6 +196,66 @@ pub fn gather(
         DataType::Boolean | DataType::Decimal128(..) => gather.any_type(),
         _ => with_number_type!(data_type, N => gather.numbers::<N>(data_type), _ => gather.any_type()),
     }
+}
+
+/// Decodes the selected rows of `sources`, one after another. They must have the same projection.
+pub fn concat(sources: &[SelectedRows]) -> Result<RecordBatch, ArrowError> {
+    let first = sources.first().ok_or_else(not_decodable)?;
+    let (mut spans, mut rows) = (Vec::new(), 0);
+    for (number, source) in (0..).zip(sources) {
+        source.for_each_span(number, |span| {
+            spans.push((span, rows));
+            rows += span.len as usize;
+        });
+    }
+    let schema = Arc::new(first.zone.schema.project(&first.projection)?);
+    let fields = schema.fields().iter().enumerate();
+    let columns = fields.map(|(column, field)| gather(sources, &spans, rows, column, field.data_type()));
+    new_batch(&schema, columns.collect::<Result<_, _>>()?, rows)
+}
+
+/// Copies the selected rows of `sources` so that those of each run are adjacent, without decoding them. The sources must
+/// have the same projection and the same runs; see [`SelectedRows::has_runs_of`].
+///
+/// Reading the sources once, in order, is much faster than visiting all of them for every few series.
+pub fn interleave_runs(sources: &[SelectedRows]) -> Result<ZoneRows, ArrowError> {
+    let first = sources.first().ok_or_else(not_decodable)?;
+    let mut spans: Vec<PlacedSpan> = Vec::with_capacity(sources.iter().map(|source| source.zone.runs.len()).sum());
+    let mut run_ends = vec![0_u32; first.zone.shared.run_ends.len()];
+    for (number, source) in (0..).zip(sources) {
+        source.for_each_span(number, |span| {
+            spans.push((span, run_ends[span.run as usize] as usize));
+            run_ends[span.run as usize] += span.len;
+        });
+    }
+    (1..run_ends.len()).for_each(|run| run_ends[run] += run_ends[run - 1]);
+    spans
+        .iter_mut()
+        .filter(|(span, _)| span.run > 0)
+        .for_each(|(span, at)| *at += run_ends[span.run as usize - 1] as usize);
+    let rows = run_ends.last().map_or(0, |end| *end as usize);
+
+    let offsets: Vec<usize> = sources.iter().map(|source| source.zone.start).collect();
+    let copy = |(table_column, field): (usize, &FieldRef)| {
+        let Some(column) = first.projection.iter().position(|column| *column == table_column) else {
+            return Ok(StoredColumn::NotRead);
+        };
+        if let Some(StoredColumn::ByRun(values)) = first.stored(column) {
+            return Ok(StoredColumn::ByRun(Arc::clone(values)));
+        }
+        let coded = sources.iter().map(|source| match source.stored(column)? {
+            StoredColumn::Coded(coded) => Some(coded),
+            _ => None,
+        });
+        let combine = |coded: Vec<_>| DictionaryColumn::combine(&coded, &offsets, &spans, rows);
+        match coded.collect::<Option<_>>().and_then(combine) {
+            Some(coded) => Ok(StoredColumn::Coded(coded)),
+            None => gather(sources, &spans, rows, column, field.data_type()).map(StoredColumn::ByRow),
+        }
+    };
+    let columns = first.zone.schema.fields().iter().enumerate().map(copy).collect::<Result<_, ArrowError>>()?;
+    let shared = SharedRows { columns, run_ends, run_sharers: first.zone.shared.run_sharers };
+    Ok(ZoneRows::new(Arc::clone(&first.zone.schema), shared, rows))
 }
 
 struct Gather<'a> {

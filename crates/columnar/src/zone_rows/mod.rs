@@ -3,22 +3,27 @@
 //! The tags of a series, such as a site's location and name, are constant over its rows, and those rows are adjacent in
 //! a partition. Tags are therefore run-end encoded: each *run* stores one value and the row at which it ends. Times and
 //! fields are stored as one small code per row (see [`crate::dictionary_column`]). A row of air-quality data takes
-//! about 12 bytes instead of the 67 of the table's types. Selecting rows decodes them again.
+//! about 8 bytes instead of the 67 of the table's types. Selecting rows decodes them again.
+//!
+//! Partitions that are encoded together share their dictionaries and the values of their runs. A series that is absent
+//! from one of them has an empty run there.
 //!
 //! Invariant: decoding returns the original rows in the schema's types. Columns that would not benefit, because the
 //! rows are in another order or have many distinct values, are stored unchanged.
 //!
-//! [`mod@compact`] chooses the encodings, [`selection`] decodes selected rows, and [`gather`] reorders the rows of
-//! many zones.
+//! [`mod@compact`] chooses the encodings, `share` removes what partitions have in common, [`selection`] decodes
+//! selected rows, and [`gather`] reorders the rows of many zones. [`file_column`] encodes what was read from disk.
 
 mod compact;
+pub mod file_column;
 pub mod gather;
 mod selection;
+mod share;
 
 use std::ops::Range;
 use std::sync::Arc;
 
-use arrow::array::{Array, ArrayRef, RecordBatch, UInt32Array, new_null_array};
+use arrow::array::{Array, ArrayRef, BooleanBufferBuilder, RecordBatch, UInt32Array, new_null_array};
 use arrow::buffer::BooleanBuffer;
 use arrow::compute::take;
 use arrow::datatypes::SchemaRef;
@@ -41,14 +46,32 @@ pub struct ZoneRows {
     schema: SchemaRef,
     start: usize,
     rows: usize,
+    /// The indices of the runs that overlap the rows.
+    runs: Range<usize>,
 }
 
 /// The rows of a partition, shared by its zones.
 #[derive(Debug)]
 struct SharedRows {
     columns: Vec<StoredColumn>,
-    /// The exclusive end row of each run, in ascending order. Empty if no column is run-end encoded.
+    /// The exclusive end row of each run, never decreasing. Empty if no column is run-end encoded.
     run_ends: Vec<u32>,
+    /// The number of partitions that have the same values of their runs.
+    run_sharers: usize,
+}
+
+impl SharedRows {
+    fn without_runs(columns: Vec<StoredColumn>) -> SharedRows {
+        SharedRows { columns, run_ends: Vec::new(), run_sharers: 1 }
+    }
+
+    /// Returns the runs from the one that contains the first of `rows` to the one that contains the last.
+    fn runs_of(&self, rows: Range<usize>) -> Range<usize> {
+        let ends = &self.run_ends;
+        let first = ends.partition_point(|end| *end as usize <= rows.start);
+        let ending_inside = ends[first..].partition_point(|end| (*end as usize) < rows.end);
+        if rows.is_empty() { first..first } else { first..(first + ending_inside + 1).min(ends.len()) }
+    }
 }
 
 #[derive(Debug)]
@@ -86,14 +109,14 @@ impl ZoneRows {
     /// Wraps a batch without encoding it.
     pub fn plain(batch: &RecordBatch) -> ZoneRows {
         let columns = batch.columns().iter().map(|column| StoredColumn::ByRow(Arc::clone(column))).collect();
-        ZoneRows::new(batch.schema(), SharedRows { columns, run_ends: Vec::new() }, batch.num_rows())
+        ZoneRows::new(batch.schema(), SharedRows::without_runs(columns), batch.num_rows())
     }
 
     /// Wraps a subset of the schema's columns, each with `rows` values. Selecting a column that is `None` is an error.
     pub fn from_columns(schema: &SchemaRef, columns: Vec<Option<ArrayRef>>, rows: usize) -> ZoneRows {
         let columns =
             columns.into_iter().map(|column| column.map_or(StoredColumn::NotRead, StoredColumn::ByRow)).collect();
-        ZoneRows::new(Arc::clone(schema), SharedRows { columns, run_ends: Vec::new() }, rows)
+        ZoneRows::new(Arc::clone(schema), SharedRows::without_runs(columns), rows)
     }
 
     /// Encodes the rows of a partition, compressing each column that benefits.
@@ -105,8 +128,16 @@ impl ZoneRows {
         }
     }
 
+    /// Stores only once the tags and dictionaries that neighbouring partitions of `table` have in common. Skips a
+    /// partition of which another view exists.
+    pub fn share(table: &TableSchema, partitions: &mut [&mut ZoneRows]) {
+        let mut stored: Vec<_> = partitions.iter_mut().filter_map(|rows| Arc::get_mut(&mut rows.shared)).collect();
+        share::share(table, &mut stored);
+        partitions.iter_mut().for_each(|rows| **rows = rows.slice(0, rows.len()));
+    }
+
     fn new(schema: SchemaRef, shared: SharedRows, rows: usize) -> ZoneRows {
-        ZoneRows { shared: Arc::new(shared), schema, start: 0, rows }
+        ZoneRows { runs: shared.runs_of(0..rows), shared: Arc::new(shared), schema, start: 0, rows }
     }
 
     /// Returns a view in which the further columns of `schema` are null. Its leading columns must be those of the rows.
@@ -124,14 +155,16 @@ impl ZoneRows {
             "{rows} rows at offset {start} are out of bounds for a zone of {} rows",
             self.rows
         );
-        ZoneRows { start: self.start + start, rows, ..self.clone() }
+        let start = self.start + start;
+        ZoneRows { start, rows, runs: self.shared.runs_of(start..start + rows), ..self.clone() }
     }
 
-    /// Returns the memory used by the whole partition in bytes, including dictionaries. A dictionary shared by several
-    /// columns is counted for each.
+    /// Returns the memory used by the whole partition in bytes, including its share of what it has in common with
+    /// others.
     pub fn memory_bytes(&self) -> usize {
         let columns = self.shared.columns.iter().map(|column| match column {
-            StoredColumn::ByRow(values) | StoredColumn::ByRun(values) => values.get_buffer_memory_size(),
+            StoredColumn::ByRow(values) => values.get_buffer_memory_size(),
+            StoredColumn::ByRun(values) => values.get_buffer_memory_size().div_ceil(self.shared.run_sharers),
             StoredColumn::Coded(coded) => coded.memory_bytes(),
             StoredColumn::NotRead => 0,
         });
@@ -141,7 +174,8 @@ impl ZoneRows {
     /// Merges this view with `next` if they are adjacent in the same partition.
     pub fn try_merge(&self, next: &ZoneRows) -> Option<ZoneRows> {
         let is_adjacent = Arc::ptr_eq(&self.shared, &next.shared) && self.start + self.rows == next.start;
-        is_adjacent.then(|| ZoneRows { rows: self.rows + next.rows, ..self.clone() })
+        let rows = self.rows + next.rows;
+        is_adjacent.then(|| ZoneRows { rows, runs: self.shared.runs_of(self.start..self.start + rows), ..self.clone() })
     }
 
     /// Returns the number of rows.
@@ -216,17 +250,42 @@ impl ZoneRows {
         }
     }
 
-    /// Returns the indices of the runs that overlap these rows.
-    fn runs(&self) -> Range<usize> {
-        let ends = &self.shared.run_ends;
-        let end = self.start + self.rows;
-        let first = ends.partition_point(|run_end| *run_end as usize <= self.start);
-        // The last overlapping run ends at or after the end of the zone.
-        let ending_inside = ends[first..].partition_point(|run_end| (*run_end as usize) < end);
-        if self.rows == 0 { first..first } else { first..(first + ending_inside + 1).min(ends.len()) }
+    /// Returns the values of a run-end encoded column for all runs of the partition. Partitions that share them return
+    /// the same `Arc`.
+    pub fn all_run_values(&self, column: usize) -> Option<&ArrayRef> {
+        match self.shared.columns.get(column)? {
+            StoredColumn::ByRun(values) => Some(values),
+            _ => None,
+        }
     }
 
-    /// Returns the row range of each overlapping run, clipped to this view and relative to its first row.
+    /// Returns the indices of the partition's runs that overlap these rows.
+    pub fn runs(&self) -> Range<usize> {
+        self.runs.clone()
+    }
+
+    /// Returns the rows of the runs that are set in `runs`, which has one bit for each of [`ZoneRows::runs`]. The
+    /// ranges ascend and are not empty.
+    pub fn rows_of_runs(&self, runs: &BooleanBuffer) -> Vec<Range<usize>> {
+        let ends = &self.shared.run_ends[self.runs()];
+        let start_of =
+            |run: usize| run.checked_sub(1).map_or(0, |last| (ends[last] as usize - self.start).min(self.rows));
+        runs.set_slices().map(|(first, end)| start_of(first)..start_of(end)).filter(|rows| !rows.is_empty()).collect()
+    }
+
+    /// Returns one bit per row, which is set for the rows in the ascending `ranges`.
+    pub fn mask_of(&self, ranges: &[Range<usize>]) -> BooleanBuffer {
+        let mut bits = BooleanBufferBuilder::new(self.rows);
+        for range in ranges {
+            bits.append_n(range.start - bits.len(), false);
+            bits.append_n(range.len(), true);
+        }
+        bits.append_n(self.rows - bits.len(), false);
+        bits.finish()
+    }
+
+    /// Returns the row range of each overlapping run, clipped to this view and relative to its first row. A range
+    /// may be empty.
     pub fn run_ranges(&self) -> impl Iterator<Item = Range<usize>> + '_ {
         let mut offset = 0;
         self.shared.run_ends[self.runs()].iter().map(move |run_end| {
@@ -274,12 +333,42 @@ mod tests {
         let compacted = ZoneRows::compact(&observations::table(), &batch);
         assert!(!compacted.shared.run_ends.is_empty(), "sorted rows should be run-end encoded");
         assert!(compacted.shared.run_ends.len() * compact::ROWS_PER_RUN_MIN <= batch.num_rows());
-        let plain = ZoneRows::plain(&batch);
+        check_rows(&compacted, &batch);
+    }
+
+    #[test]
+    fn similar_partitions_share_their_tags() {
+        let (table, batch) = (observations::table(), sorted_partition());
+        let rows = batch.num_rows();
+        let reversed = UInt32Array::from_iter_values((0..rows as u32).rev());
+        let with_gap = [batch.slice(0, rows / 2), batch.slice(rows / 2 + 40, rows - rows / 2 - 40)];
+        let batches = [
+            batch.slice(30, rows - 30),
+            // Its runs are in another order.
+            arrow::compute::take_record_batch(&batch, &reversed).unwrap(),
+            batch.slice(0, rows - 50),
+            arrow::compute::concat_batches(&batch.schema(), &with_gap).unwrap(),
+            // It has too few of the runs.
+            batch.slice(0, rows / 3),
+        ];
+        let mut partitions = batches.each_ref().map(|batch| ZoneRows::compact(&table, batch));
+        let bytes = |partitions: &[ZoneRows]| partitions.iter().map(ZoneRows::memory_bytes).sum::<usize>();
+        let bytes_before = bytes(&partitions);
+        ZoneRows::share(&table, &mut partitions.each_mut());
+        let tags = partitions.each_ref().map(|rows| rows.all_run_values(0).unwrap());
+        assert_eq!(tags.map(|values| Arc::ptr_eq(values, tags[0])), [true, false, true, true, false]);
+        assert!(bytes(&partitions) * 10 < bytes_before * 8, "{} of {bytes_before}", bytes(&partitions));
+        partitions.iter().zip(&batches).for_each(|(rows, batch)| check_rows(rows, batch));
+    }
+
+    /// Checks that random selections from `compacted` equal those from `batch`.
+    fn check_rows(compacted: &ZoneRows, batch: &RecordBatch) {
+        let plain = ZoneRows::plain(batch);
         let mut random = fastrand::Rng::with_seed(7);
         for _ in 0..200 {
             let start = random.usize(0..=batch.num_rows());
             let rows = random.usize(0..=(batch.num_rows() - start).min(300));
-            let [zone, plain_zone] = [&compacted, &plain].map(|all| all.slice(start, rows));
+            let [zone, plain_zone] = [compacted, &plain].map(|all| all.slice(start, rows));
             assert_eq!(zone.to_batch().unwrap(), batch.slice(start, rows));
             let projection: Vec<usize> = (0..batch.num_columns()).filter(|_| random.bool()).collect();
             let selected_quarters = random.u8(0..5);
@@ -287,6 +376,8 @@ mod tests {
             for selected in [None, Some(&mask)] {
                 let expected = plain_zone.select(&projection, selected).unwrap();
                 assert_eq!(zone.select(&projection, selected).unwrap(), expected, "{start} {rows}");
+                let view = gather::SelectedRows::new(&zone, &projection, selected);
+                assert_eq!(gather::concat(&[view]).unwrap(), expected, "{start} {rows}");
                 let block = zone.pack(&projection, selected).unwrap();
                 let block = RowBlock::open(block.bytes().clone(), &expected.schema()).unwrap();
                 assert_eq!(block.to_batch().unwrap(), expected, "{start} {rows}");

@@ -74,7 +74,8 @@ impl<'a> Selection<'a> {
     pub fn selected_runs(&self) -> (Vec<u32>, Vec<u32>) {
         let runs = self.zone.runs();
         let Some(mask) = self.mask else {
-            return (runs.map(to_u32).collect(), self.zone.run_ranges().map(|rows| to_u32(rows.len())).collect());
+            let runs = runs.zip(self.zone.run_ranges()).filter(|(_, rows)| !rows.is_empty());
+            return runs.map(|(run, rows)| (to_u32(run), to_u32(rows.len()))).unzip();
         };
         let (mut selected, mut counts) = (Vec::new(), Vec::new());
         let mut indices = self.indices(mask).values().as_ref();

@@ -25,22 +25,25 @@ pub struct ExactFloatSum {
     pub inexact: f64,
 }
 
-/// Returns `n` if `value` is the float nearest to `n / 10`.
-pub fn tenths(value: f64) -> Option<i64> {
-    all_tenths(&[value])?.next()
+/// Near 1.5 * 2^52, consecutive floats are consecutive integers with consecutive bit patterns.
+const ROUNDING_BIAS: f64 = (3_u64 << 51) as f64;
+
+/// Returns the integer nearest to `value`, which must be below 2^51, as a float and as an integer. Unlike a conversion,
+/// this has no branches and vectorizes.
+fn round(value: f64) -> (f64, i64) {
+    let biased = value + ROUNDING_BIAS;
+    (biased - ROUNDING_BIAS, biased.to_bits().wrapping_sub(ROUNDING_BIAS.to_bits()) as i64)
 }
 
-/// Applies [`tenths`] to every value, or returns `None` if it fails for any. Avoids branches and float-to-integer
-/// conversions so that the loop vectorizes.
+fn is_tenths(value: f64) -> bool {
+    (value.abs() < EXACT_UPPER_BOUND) & (round(value * 10.0).0 / 10.0 == value)
+}
+
+/// Returns `n` for each value if all are the floats nearest to some `n / 10`.
 pub fn all_tenths(values: &[f64]) -> Option<impl Iterator<Item = i64>> {
-    // Near 1.5 * 2^52, consecutive floats are consecutive integers with consecutive bit patterns. Adding this constant
-    // therefore rounds to an integer.
-    const ROUNDING_BIAS: f64 = (3_u64 << 51) as f64;
-    let rounded = |value: &f64| value * 10.0 + ROUNDING_BIAS;
-    let is_tenths =
-        |value: &f64| (value.abs() < EXACT_UPPER_BOUND) & ((rounded(value) - ROUNDING_BIAS) / 10.0 == *value);
-    let tenths = values.iter().map(move |value| rounded(value).to_bits().wrapping_sub(ROUNDING_BIAS.to_bits()) as i64);
-    values.iter().fold(true, |all, value| all & is_tenths(value)).then_some(tenths)
+    // The loop over a chunk vectorizes because it does not exit early.
+    let are_tenths = values.chunks(64).all(|chunk| chunk.iter().fold(true, |all, value| all & is_tenths(*value)));
+    are_tenths.then(|| values.iter().map(|value| round(value * 10.0).1))
 }
 
 impl ExactFloatSum {
@@ -50,17 +53,20 @@ impl ExactFloatSum {
     }
 
     /// Creates the sum of a single value.
+    #[inline]
     pub fn new(value: f64) -> ExactFloatSum {
-        if let Some(tenths) = tenths(value) {
-            return ExactFloatSum::from_tenths(tenths);
-        }
-        if !(EXACT_LOWER_BOUND..EXACT_UPPER_BOUND).contains(&value.abs()) {
+        if value != 0.0 && !(EXACT_LOWER_BOUND..EXACT_UPPER_BOUND).contains(&value.abs()) {
             return ExactFloatSum { units: 0, inexact: value };
         }
-        // Scaling by a power of two is exact and yields an integer. Multiplying by ten may need more digits than a
-        // float has, so it is done after the conversion. The result is below 2^98.
-        let scaled = value * (1_u128 << UNIT_BITS) as f64;
-        ExactFloatSum { units: scaled as i128 * 10, inexact: 0.0 }
+        // Times 2^64, the value is an integer below 2^94. Converting that to 128 bits is slow, so it is split into two
+        // halves that each fit in a float. Every step is exact, and the result is below 2^98.
+        const HALF_BITS: u32 = 47;
+        let scaled = value * (1_u64 << (UNIT_BITS - HALF_BITS)) as f64;
+        let (rounded, high) = round(scaled);
+        let (_, low) = round((scaled - rounded) * (1_u64 << HALF_BITS) as f64);
+        let tenths = (round(value * 10.0).1 << (UNIT_BITS - HALF_BITS), 0);
+        let (high, low) = std::hint::select_unpredictable(is_tenths(value), tenths, (high * 10, low * 10));
+        ExactFloatSum { units: (i128::from(high) << HALF_BITS) + i128::from(low), inexact: 0.0 }
     }
 
     pub fn add(&mut self, other: ExactFloatSum) {
@@ -110,6 +116,15 @@ mod tests {
     fn mean_of_equal_values_is_that_value() {
         for value in (1..10_000).map(|hundredths| f64::from(hundredths) / 100.0) {
             assert_eq!((sum(&[value]).sum(), sum(&[value; 7]).mean(7)), (value, value));
+        }
+    }
+
+    #[test]
+    fn converts_other_values_exactly() {
+        let mut random = fastrand::Rng::with_seed(5);
+        for _ in 0..100_000 {
+            let value = (1.0 + random.f64()) * 2_f64.powi(random.i32(-11..30)) * if random.bool() { 1.0 } else { -1.0 };
+            assert_eq!(ExactFloatSum::new(value).units, (value * 2_f64.powi(64)) as i128 * 10, "{value}");
         }
     }
 

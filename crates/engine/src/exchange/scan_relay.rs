@@ -159,19 +159,21 @@ impl ScanRun {
         ZoneFilter::new(predicate, projection.clone(), table, *scan_path)
     }
 
-    fn stage(&self) -> datafusion::error::Result<Option<ZoneStage>> {
+    fn stage(&self, filter: &ZoneFilter) -> datafusion::error::Result<Option<ZoneStage>> {
         let Some(stage) = &self.request.scan.stage else { return Ok(None) };
         if self.request.scan.projection.is_empty() || self.request.limit.is_some() {
             return plan_err!("a scan with a partial stage must project at least one column and must not have a limit");
         }
-        ZoneStage::new(stage, &self.relay.functions, &self.request.scan.table).map(Some)
+        ZoneStage::new(stage, &self.relay.functions, &self.request.scan.table, filter).map(Some)
     }
 
     /// Returns the settings for merging the partial aggregates that pass through this node, or `None` if merging cannot
     /// reduce them.
     fn state_merge(&self) -> Option<StateMergeConfig> {
         // An invalid stage is rejected by the node that executes it.
-        let Ok(Some(ZoneStage::Groups(groups))) = self.stage() else { return None };
+        let Ok(Some(ZoneStage::Groups(groups))) = self.filter().and_then(|filter| self.stage(&filter)) else {
+            return None;
+        };
         if groups.has_per_partition_groups() {
             return None;
         }
@@ -210,8 +212,8 @@ impl ScanRun {
     }
 
     fn scan(self: &Arc<Self>, partitions: Vec<PartitionId>) -> ScanStream {
-        let (filter, stage) = match self.filter().and_then(|filter| Ok((filter, self.stage()?))) {
-            Ok((filter, stage)) => (Arc::new(filter), stage),
+        let (filter, stage) = match self.filter().and_then(|filter| Ok((self.stage(&filter)?, filter))) {
+            Ok((stage, filter)) => (Arc::new(filter), stage),
             Err(error) => {
                 return single_message(self.failure(FailureKind::Internal, error.to_string(), partitions, None));
             }

@@ -77,7 +77,7 @@ impl OverlayScanExec {
         let metrics = BaselineMetrics::new(&self.metrics, 0);
         let record = move |rows: &LeafRows| match rows {
             LeafRows::Slice(rows) => metrics.record_output(rows.rows()),
-            LeafRows::Stored(_, count) => metrics.record_output(*count),
+            LeafRows::Stored(rows) => metrics.record_output(rows.count()),
         };
         read_rows(reader).inspect_ok(record).boxed()
     }
@@ -314,6 +314,7 @@ impl ExecutionPlan for OverlayScanExec {
             )));
         }
         let reader = LeafReader::new(Arc::clone(&self.context), self.spec.clone());
+        let reader = if self.spec.scan.stage.is_some() { reader.with_stored_rows() } else { reader };
         let metrics = BaselineMetrics::new(&self.metrics, partition);
         let batches = read_stream(reader).inspect_ok(move |rows| metrics.record_output(rows.rows()));
         let batches = batches.map(|rows| Ok(rows?.to_batch()?));

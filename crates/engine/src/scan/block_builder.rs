@@ -10,7 +10,7 @@ use overlay_core::PartitionId;
 use overlay_core::lengths::to_u32;
 
 use super::predicate::Matches;
-use super::{Error, PendingZone, ScanJobs, ZoneOutcome, column_bytes};
+use super::{Error, PendingZone, ScanJobs, ZoneOutcome};
 use crate::message::{ZoneAccess, ZoneResult};
 
 /// Accumulates the zones of one job into blocks.
@@ -53,7 +53,7 @@ impl ScanJobs {
             };
             let entry = pending.stored_zone();
             let mut result = self.empty_result(requested, entry, pending.partition.zones.len(), ZoneAccess::Scanned);
-            result.bytes_scanned = column_bytes(&entry.rows, self.filter.columns());
+            result.bytes_scanned = self.filter.bytes_of(&entry.rows);
             result.cpu = pending.evaluation_cpu() + (self.work_clock)().since(start);
             builder.add(result, &entry.rows, matches);
         }

@@ -1,19 +1,22 @@
 //! Scans the zones stored on this node, as small jobs on a pool supplied by the caller.
 //!
 //! A query keeps only a few jobs in flight per pool thread, so it cannot fill the pool's queue. Jobs never block, and
-//! their results are consumed in zone order. A job that is dropped or panics produces an error, never a truncated
+//! their results are consumed in the order of the jobs. A job that is dropped or panics produces an error, never a truncated
 //! stream. Cancellation is checked between zones. A zone that is decided by its bounds or its index needs no job.
 //!
 //! - `job` groups zones into jobs, and `parquet_scan` reads zones from disk.
 //! - [`predicate`] filters zones, using `run_predicate` and `short_circuit`.
 //! - [`evaluation`] splits slow predicates into time slices.
 //! - [`zone_stage`] applies top-k or partial aggregation ([`zone_groups`]).
-//! - `block_builder` and [`group_merge`] combine the output of several zones.
+//! - `block_builder`, `combined_zones` and [`group_merge`] combine the output of several zones.
+//! - `memo` remembers what has been computed for the dictionaries and runs that zones share.
 
 mod block_builder;
+mod combined_zones;
 pub mod evaluation;
 pub mod group_merge;
 mod job;
+mod memo;
 mod parquet_scan;
 pub mod predicate;
 mod run_predicate;
@@ -47,10 +50,11 @@ use crate::message::{ZoneAccess, ZonePayload, ZoneResult};
 use crate::storage::pre_aggregates::PreAggregates;
 use crate::storage::store::PartitionStorage;
 use crate::storage::zone::Zone;
+use combined_zones::CombinedZones;
 use evaluation::{Evaluation, RowCost};
 use job::{FilterMethod, JobZones, PendingZone, Task, Tasks};
 use predicate::{EvaluationError, Matches, ZoneFilter};
-use zone_stage::ZoneStage;
+use zone_stage::{TopK, ZoneStage};
 
 /// The approximate maximum size of one part of a zone's rows. It keeps messages far below a connection's size limit and
 /// lets streams interleave. A part is larger only if a single row is.
@@ -59,7 +63,7 @@ pub const PART_BYTES_MAX: usize = 1 << 20;
 /// The number of jobs per pool thread that a scan keeps queued, running or waiting to be consumed.
 ///
 /// If this is too small, the pool of a busy node finishes the queued jobs before the query's task is scheduled to queue
-/// more, so the query gets less than its fair share of the CPU. A larger value buffers more rows, at about 2 MB per
+/// more, so the query gets less than its fair share of the CPU. A larger value buffers more rows, at 2 to 6 MB per
 /// job.
 const JOBS_PER_THREAD: usize = 8;
 
@@ -104,7 +108,8 @@ impl RowBudget {
 pub enum Output {
     /// Arrow batches, for a consumer in this process.
     Batches,
-    /// Like `Batches`, but a view of the stored rows where that is cheaper. The scan must have no stage or limit.
+    /// Like `Batches`, for a consumer that accepts every zone or fails. Where that is cheaper, rows stay in their
+    /// stored encoding, and a zone's output includes that of other zones. The scan must have no limit.
     Stored,
     /// Packed blocks, which are forwarded to a client without being decoded.
     Packed,
@@ -246,20 +251,21 @@ impl ScanJobs {
 
     /// Executes the task on the calling thread.
     fn execute(&self, task: Task) -> Vec<ZoneOutcome> {
-        match task {
+        let outcomes = match task {
             Task::Zones(JobZones { resolved: mut outcomes, pending }) => {
                 let is_same_partition =
                     |previous: &PendingZone, next: &PendingZone| previous.requested == next.requested;
-                for zones in pending.chunk_by(is_same_partition) {
-                    match self.shares_blocks() {
-                        true => outcomes.extend(self.scan_into_blocks(zones)),
-                        false => outcomes.extend(zones.iter().map(|zone| self.scan_zone(zone))),
-                    }
+                match self.shares_blocks() {
+                    true => outcomes
+                        .extend(pending.chunk_by(is_same_partition).flat_map(|zones| self.scan_into_blocks(zones))),
+                    false if pending.is_empty() => {}
+                    false => outcomes.extend(self.scan_zones(&pending)),
                 }
-                if self.is_aggregating() { Self::coalesce(outcomes) } else { outcomes }
+                outcomes
             }
             Task::Read(file) => self.scan_file(file),
-        }
+        };
+        if self.is_aggregating() || !self.output.is_packed() { Self::coalesce(outcomes) } else { outcomes }
     }
 
     /// Returns whether the zones of a job are packed into shared blocks. A limit prevents this, because it is applied
@@ -274,6 +280,12 @@ impl ScanJobs {
     /// Returns whether the scan emits partial aggregate states instead of rows.
     fn is_aggregating(&self) -> bool {
         matches!(self.stage, Some(ZoneStage::Groups(_)))
+    }
+
+    /// Returns the top-k stage and the column by whose bounds it can exclude zones, if any.
+    fn top_k_column(&self) -> Option<(&TopK, usize)> {
+        let Some(ZoneStage::Top(top)) = &self.stage else { return None };
+        Some((top, top.ordered_column(self.filter.table())?))
     }
 
     /// Reduces the matches to the zone's top-k rows, if the scan has a top-k stage.
@@ -328,23 +340,23 @@ impl ScanJobs {
         }
     }
 
-    fn scan_zone(&self, pending: &PendingZone) -> ZoneOutcome {
-        let (requested, zone) = (pending.requested, pending.zone);
-        if self.should_stop() {
-            return ZoneOutcome::Skipped(requested);
-        }
+    fn scan_zones(&self, zones: &[PendingZone]) -> Vec<ZoneOutcome> {
         let start = (self.work_clock)();
-        match self.filter_zone(pending) {
-            Ok(Some(mut results)) => {
-                let cpu_time = pending.evaluation_cpu() + (self.work_clock)().since(start);
-                if let Some(first) = results.first_mut() {
-                    first.cpu = cpu_time;
-                }
-                ZoneOutcome::Completed(results, cpu_time)
-            }
-            Ok(None) => ZoneOutcome::Skipped(requested),
-            Err(error) => self.failure_outcome(requested, zone, &error),
+        let (mut outcomes, mut combined) = (Vec::new(), CombinedZones::default());
+        for pending in zones {
+            let requested = pending.requested;
+            let results = if self.should_stop() { Ok(None) } else { self.filter_zone(pending, &mut combined) };
+            outcomes.push(match results {
+                Ok(Some(results)) if results.is_empty() => continue,
+                Ok(Some(results)) => ZoneOutcome::Completed(results, Duration::ZERO),
+                Ok(None) => ZoneOutcome::Skipped(requested),
+                Err(error) => self.failure_outcome(requested, pending.zone, &error),
+            });
         }
+        outcomes.extend(combined.finish(self));
+        let evaluation_cpu: Duration = zones.iter().map(PendingZone::evaluation_cpu).sum();
+        charge(&mut outcomes, evaluation_cpu + (self.work_clock)().since(start));
+        outcomes
     }
 
     fn matches(&self, pending: &PendingZone) -> datafusion::error::Result<Matches> {
@@ -359,26 +371,49 @@ impl ScanJobs {
         }
     }
 
-    fn filter_zone(&self, pending: &PendingZone) -> Result<Option<Vec<ZoneResult>>, Error> {
-        let stored_zone = pending.stored_zone();
+    /// Returns the zone's results, none if they are deferred to `combined`, or `None` if the limit allows no row.
+    fn filter_zone(
+        &self,
+        pending: &PendingZone,
+        combined: &mut CombinedZones,
+    ) -> Result<Option<Vec<ZoneResult>>, Error> {
+        let (stored_zone, index) = (pending.stored_zone(), &pending.partition.index);
         let mut result =
             self.empty_result(pending.requested, stored_zone, pending.partition.zones.len(), ZoneAccess::Scanned);
-        result.bytes_scanned = column_bytes(&stored_zone.rows, self.filter.columns());
-        if let (Some(ZoneStage::Groups(groups)), FilterMethod::TakeAll) = (&self.stage, &pending.filter_method) {
-            let states = groups
-                .aggregate_all(&stored_zone.rows, pending.partition.index.pre_aggregates(pending.zone as usize))?;
+        if let Some((top, column)) = self.top_k_column()
+            && index.bounds(column).is_some_and(|bounds| top.excludes(&bounds[pending.zone as usize]))
+        {
+            return Ok(Some(vec![ZoneResult { access: ZoneAccess::ZoneMap, ..result }]));
+        }
+        result.bytes_scanned = self.filter.bytes_of(&stored_zone.rows);
+        if let (Some(ZoneStage::Groups(groups)), FilterMethod::TakeAll) = (&self.stage, &pending.filter_method)
+            && groups.has_pre_aggregates()
+        {
+            let states = groups.aggregate_all(&stored_zone.rows, index.pre_aggregates(pending.zone as usize))?;
             return Ok(Some(vec![Self::emit_states(result, states)]));
         }
         let matches = self.apply_top_k(&stored_zone.rows, self.matches(pending)?)?;
-        if self.output == Output::Stored && matches.rows * VIEW_ROWS_PER_MATCH_MAX > stored_zone.rows.len() {
+        if matches.rows == 0 {
+            return Ok(Some(vec![result]));
+        }
+        if self.output == Output::Stored {
             let rows = SelectedRows::new(&stored_zone.rows, self.filter.projection(), matches.mask());
-            return Ok(Some(vec![ZoneResult {
-                rows: matches.rows as u64,
-                payload: ZonePayload::Stored(rows),
-                ..result
-            }]));
+            let Some(declined) = combined.add(self, result, rows, matches.rows) else { return Ok(Some(Vec::new())) };
+            result = declined;
+        }
+        if self.may_emit_views() && matches.rows * VIEW_ROWS_PER_MATCH_MAX > stored_zone.rows.len() {
+            let view = SelectedRows::new(&stored_zone.rows, self.filter.projection(), matches.mask());
+            return Ok(Some(vec![Self::emit_view(result, view)]));
         }
         self.emit_rows(result, &stored_zone.rows, &matches)
+    }
+
+    fn may_emit_views(&self) -> bool {
+        self.output == Output::Stored && self.stage.is_none()
+    }
+
+    fn emit_view(result: ZoneResult, view: SelectedRows) -> ZoneResult {
+        ZoneResult { rows: view.count() as u64, payload: ZonePayload::Stored(view), ..result }
     }
 
     /// Attaches as many matching rows to `result` as the limit allows. Returns `None` if rows match but the limit
@@ -420,8 +455,8 @@ impl ScanJobs {
         result
     }
 
-    /// Combines consecutive successful outcomes. States are small, so one message per zone would cost more than the
-    /// states themselves.
+    /// Combines consecutive successful outcomes. For states and local rows, one message per zone would cost more
+    /// than its content.
     fn coalesce(outcomes: Vec<ZoneOutcome>) -> Vec<ZoneOutcome> {
         let mut coalesced: Vec<ZoneOutcome> = Vec::new();
         for outcome in outcomes {
@@ -468,12 +503,14 @@ impl ScanJobs {
     }
 }
 
-/// Returns the size in bytes of the columns' values in the table's types. A value of variable size counts as its
-/// dictionary key or offset.
-fn column_bytes(rows: &ZoneRows, columns: impl Iterator<Item = usize>) -> u64 {
-    let width = |column: usize| match rows.schema().field(column).data_type() {
-        arrow::datatypes::DataType::Boolean => 1,
-        other => other.primitive_width().unwrap_or(size_of::<i32>()),
-    };
-    columns.map(|column| (width(column) * rows.len()) as u64).sum()
+/// Adds the CPU time of several zones to the first that was completed.
+fn charge(outcomes: &mut [ZoneOutcome], cpu: Duration) {
+    let first = outcomes.iter_mut().find_map(|outcome| match outcome {
+        ZoneOutcome::Completed(results, cpu_time) => results.first_mut().zip(Some(cpu_time)),
+        ZoneOutcome::Skipped(_) | ZoneOutcome::Failed(..) | ZoneOutcome::QueryFailed(..) => None,
+    });
+    if let Some((first, cpu_time)) = first {
+        first.cpu += cpu;
+        *cpu_time += cpu;
+    }
 }

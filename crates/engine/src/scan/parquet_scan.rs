@@ -1,26 +1,31 @@
 //! Scans zones from a partition's Parquet file, with late materialization.
 //!
-//! Zones that their bounds exclude are not read. For the others, the predicate's columns are read first; the remaining
-//! columns are read only for zones with a matching row. The data is then processed like an in-memory zone and dropped.
+//! Zones that their bounds exclude are not read. For the others, the columns of the undecided
+//! conditions are read first; the remaining columns are read only for zones with a matching row. The data is then processed like an in-memory zone and dropped.
 //! A zone is always decoded completely, because its pages end at zone boundaries and a page is decompressed as a unit.
 
 use std::sync::Arc;
 use std::time::Duration;
 
-use arrow::array::{Array, ArrayRef};
-use arrow::compute::concat;
-use arrow::datatypes::SchemaRef;
+use overlay_columnar::ordered;
 use overlay_columnar::zone_rows::ZoneRows;
-use overlay_core::PartitionId;
+use overlay_columnar::zone_rows::file_column::FileColumn;
+use overlay_columnar::zone_rows::gather::SelectedRows;
 use overlay_core::lengths::to_u32;
+use overlay_core::{PartitionId, TableSchema};
 
 use super::evaluation::Evaluation;
-use super::predicate::{Matches, ZoneFilter};
-use super::{Error, ScanJobs, ZoneOutcome};
+use super::predicate::Matches;
+use super::{Error, ScanJobs, ZoneOutcome, charge};
 use crate::message::{ZoneAccess, ZoneResult};
+use crate::range_predicate::{RangePredicate, Term};
 use crate::storage::disk_partition::{OpenPartition, PartitionOnDisk};
+use crate::storage::statistics::ZoneMap;
 use crate::storage::zone::Zone;
 use crate::storage::zone_index::{Verdict, ZoneIndex};
+
+/// The most bytes per matching value that the consumer of a view may retain.
+const VIEW_VALUE_BYTES_MAX: usize = 8;
 
 /// The on-disk zones of one job.
 pub(super) struct FileScan {
@@ -38,7 +43,8 @@ struct OpenZones {
     /// The outcomes of the zones that did not have to be read.
     outcomes: Vec<ZoneOutcome>,
     reads: ZoneReads,
-    index: ZoneIndex,
+    /// The terms that the file's bounds do not decide, or `None` if DataFusion evaluates the predicate.
+    terms: Option<RangePredicate>,
     /// One entry per zone if DataFusion evaluates the predicate, otherwise empty.
     evaluations: Vec<Evaluation>,
     /// The CPU time spent reading.
@@ -46,11 +52,10 @@ struct OpenZones {
 }
 
 /// Some columns of several zones, concatenated in zone order.
-#[derive(Default)]
 struct ZoneReads {
     zones: Vec<Zone>,
     /// Indexed by the file's columns. The table may have more, which are null.
-    columns: Vec<Option<ArrayRef>>,
+    columns: Vec<Option<FileColumn>>,
     file_bytes: u64,
 }
 
@@ -100,15 +105,7 @@ impl ScanJobs {
         };
         let attributed_cpu: Duration = outcomes.iter().map(cpu_time_of).sum();
         let read_cpu = earlier_cpu + (self.work_clock)().since(start).saturating_sub(attributed_cpu);
-        // Charge the cost of reading all the zones to the first one.
-        let first = outcomes.iter_mut().find_map(|outcome| match outcome {
-            ZoneOutcome::Completed(results, cpu_time) => results.first_mut().zip(Some(cpu_time)),
-            ZoneOutcome::Skipped(_) | ZoneOutcome::Failed(..) | ZoneOutcome::QueryFailed(..) => None,
-        });
-        if let Some((first, cpu_time)) = first {
-            first.cpu += read_cpu;
-            *cpu_time += read_cpu;
-        }
+        charge(&mut outcomes, read_cpu);
         outcomes
     }
 
@@ -118,48 +115,72 @@ impl ScanJobs {
         let (requested, on_disk) = (file.requested, &file.on_disk);
         let partition = on_disk.open()?;
         let zone_count = partition.zone_count();
-        let (mut outcomes, mut resolved, mut zones_to_read) = (Vec::new(), Vec::new(), Vec::new());
-        for (zone, may_match) in self.may_match(&partition, &file.zones) {
-            if zone as usize >= zone_count {
-                let message = format!("zone {zone} does not exist; the partition has {zone_count} zones");
-                outcomes.push(ZoneOutcome::Failed(requested, message));
-                continue;
-            }
-            let rows = partition.file.rows_in_zone(zone as usize);
+        let (zones, unknown_zones): (Vec<_>, Vec<_>) =
+            file.zones.iter().map(|zone| *zone as usize).partition(|zone| *zone < zone_count);
+        let unknown = |zone| format!("zone {zone} does not exist; the partition has {zone_count} zones");
+        let mut outcomes: Vec<_> =
+            unknown_zones.iter().map(|zone| ZoneOutcome::Failed(requested, unknown(zone))).collect();
+        let (may_match, terms) = self.check_bounds(&partition, &zones);
+        let matches_all = terms.as_ref().map_or(self.filter.matches_all(), |terms| terms.terms.is_empty());
+        let (mut resolved, mut zones_to_read) = (Vec::new(), Vec::new());
+        for (zone, may_match) in zones.into_iter().zip(may_match) {
+            let rows = partition.file.rows_in_zone(zone);
             let matching_rows = match () {
                 _ if rows == 0 || !may_match => 0,
-                _ if self.filter.matches_all() && self.counts_suffice() => rows,
+                _ if matches_all && self.counts_suffice() => rows,
                 _ => {
-                    zones_to_read.push(zone as usize);
+                    zones_to_read.push(zone);
                     continue;
                 }
             };
-            let no_columns = ZoneRows::from_columns(self.filter.schema(), Vec::new(), rows);
-            let zone = Zone { partition: on_disk.id(), index: zone, rows: no_columns };
+            let no_columns = ZoneRows::from_columns(self.filter.table().arrow(), Vec::new(), rows);
+            let zone = Zone { partition: on_disk.id(), index: to_u32(zone), rows: no_columns };
             let result = self.empty_result(requested, &zone, zone_count, ZoneAccess::ZoneMap);
             resolved.push(ZoneResult { rows: matching_rows as u64, ..result });
         }
         if !resolved.is_empty() {
             outcomes.push(ZoneOutcome::Completed(resolved, Duration::ZERO));
         }
-        let reads = match zones_to_read.is_empty() {
-            true => ZoneReads::default(),
-            false => ZoneReads::new(on_disk.id(), &partition, &zones_to_read, &self.filter)?,
+        let columns = match &terms {
+            Some(terms) => terms.terms.iter().map(Term::column).collect(),
+            None => self.filter.predicate_columns().to_vec(),
         };
-        let index = ZoneIndex::build(&reads.zones, None);
-        let is_evaluated = self.filter.resolve(&index).is_none();
-        let evaluations = reads.zones.iter().filter(|_| is_evaluated).map(|_| Evaluation::new()).collect();
+        let reads = ZoneReads::new(on_disk.id(), &partition, self.filter.table(), &zones_to_read, &columns, &[])?;
+        let evaluations = reads.zones.iter().filter(|_| terms.is_none()).map(|_| Evaluation::new()).collect();
         let cpu = (self.work_clock)().since(start);
-        Ok(Box::new(OpenZones { partition, outcomes, reads, index, evaluations, cpu }))
+        Ok(Box::new(OpenZones { partition, outcomes, reads, terms, evaluations, cpu }))
     }
 
-    /// Returns whether each zone may contain a match, according to the bounds in the file.
-    fn may_match(&self, partition: &OpenPartition, zones: &[u32]) -> Vec<(u32, bool)> {
-        let (Some(first), Some(last)) = (zones.iter().min(), zones.iter().max()) else { return Vec::new() };
-        let map = partition.zone_map.slice(*first as usize, (last - first) as usize + 1);
-        let may_match = self.filter.may_match(&map);
-        let may_match_zone = |zone: &u32| may_match.get((zone - first) as usize).copied().unwrap_or(true);
-        zones.iter().map(|zone| (*zone, may_match_zone(zone))).collect()
+    /// Returns whether each zone may contribute a row, according to the bounds in the file. If the predicate can be
+    /// compared directly, also returns the terms that some of those zones' rows may not satisfy.
+    fn check_bounds(&self, partition: &OpenPartition, zones: &[usize]) -> (Vec<bool>, Option<RangePredicate>) {
+        let top_bounds = self.top_k_column().and_then(|(top, column)| Some((top, partition.key_bounds(column)?)));
+        let is_excluded = |zone: &usize| {
+            top_bounds.as_ref().is_some_and(|(top, bounds)| bounds.get(*zone).is_some_and(|zone| top.excludes(zone)))
+        };
+        let mut may_match: Vec<bool> = zones.iter().map(|zone| !is_excluded(zone)).collect();
+        let is_comparable = |term: &Term| {
+            let column = partition.file.schema().columns.get(term.column());
+            column
+                .is_some_and(|column| matches!(term, Term::Text { .. }) || ordered::always_has_keys(&column.data_type))
+        };
+        let Some(predicate) = self.filter.conjunction().filter(|predicate| predicate.terms.iter().all(is_comparable))
+        else {
+            let by_pruning =
+                self.filter.may_match(&ZoneMap::from_file(&partition.file, self.filter.predicate_columns()));
+            zones.iter().zip(&mut may_match).for_each(|(zone, may)| *may &= by_pruning.get(*zone) != Some(&false));
+            return (may_match, None);
+        };
+        let decisions: Vec<_> = predicate.terms.iter().map(|term| partition.decide(term, zones)).collect();
+        for decisions in &decisions {
+            may_match.iter_mut().zip(decisions).for_each(|(may, decision)| *may &= *decision != Some(false));
+        }
+        let is_undecided = |decisions: &[Option<bool>]| {
+            may_match.iter().zip(decisions).any(|(may, by_bounds)| *may && by_bounds.is_none())
+        };
+        let terms = predicate.terms.iter().zip(&decisions).filter(|(_, decisions)| is_undecided(decisions));
+        let terms = terms.map(|(term, _)| term.clone()).collect();
+        (may_match, Some(RangePredicate { terms }))
     }
 
     /// Filters the opened zones, then reads the projected columns of those that emit rows.
@@ -176,16 +197,20 @@ impl ScanJobs {
         let matches = self.opened_zone_matches(&opened)?;
         let OpenZones { partition: opened, mut outcomes, reads, .. } = opened;
         let emits_rows = |matches: &Matches| matches.rows > 0 && !self.filter.counts_only();
-        let emitting_zones: Vec<usize> = (0..matches.len()).filter(|index| emits_rows(&matches[*index])).collect();
-        let projected_reads = match emitting_zones.is_empty() {
-            true => None,
-            false => Some(reads.with_columns(&opened, &emitting_zones, self.filter.projection())?),
-        };
         let (with_rows, without_rows): (Vec<_>, Vec<_>) =
             reads.zones.iter().zip(matches).partition(|(_, matches)| emits_rows(matches));
-        let with_rows =
-            projected_reads.iter().flat_map(|read| &read.zones).zip(with_rows.into_iter().map(|(_, matches)| matches));
-        let mut file_bytes = reads.file_bytes + projected_reads.as_ref().map_or(0, |read| read.file_bytes);
+        let emitting_zones: Vec<usize> = with_rows.iter().map(|(zone, _)| zone.index as usize).collect();
+        let (table, projection) = (self.filter.table(), self.filter.projection());
+        let reusable = if without_rows.is_empty() { reads.columns.as_slice() } else { &[] };
+        let projected =
+            ZoneReads::new(reads.zones[0].partition, &opened, table, &emitting_zones, projection, reusable)?;
+        // A view keeps all rows that were read in memory, so it must not be much larger than a copy of the matches.
+        let matching_rows: usize = with_rows.iter().map(|(_, matches)| matches.rows).sum();
+        let is_compact =
+            |zone: &Zone| zone.rows.memory_bytes() <= matching_rows * projection.len() * VIEW_VALUE_BYTES_MAX;
+        let emits_views = self.may_emit_views() && projected.zones.first().is_some_and(is_compact);
+        let with_rows = projected.zones.iter().zip(with_rows.into_iter().map(|(_, matches)| matches));
+        let mut file_bytes = reads.file_bytes + projected.file_bytes;
 
         let mut builder = self.block_builder(requested);
         for (zone, matches) in without_rows.into_iter().chain(with_rows) {
@@ -195,6 +220,11 @@ impl ScanJobs {
             let matches = self.apply_top_k(&zone.rows, matches)?;
             if self.shares_blocks() {
                 builder.add(result, &zone.rows, matches);
+                continue;
+            }
+            if emits_views && matches.rows > 0 {
+                let view = SelectedRows::new(&zone.rows, projection, matches.mask()).temporary();
+                outcomes.push(ZoneOutcome::Completed(vec![Self::emit_view(result, view)], Duration::ZERO));
                 continue;
             }
             outcomes.push(match self.emit_rows(result, &zone.rows, &matches) {
@@ -210,10 +240,12 @@ impl ScanJobs {
     /// Returns the matching rows of each opened zone.
     fn opened_zone_matches(&self, opened: &OpenZones) -> datafusion::error::Result<Vec<Matches>> {
         let zones = || opened.reads.zones.iter().map(|zone| &zone.rows);
-        let Some(terms) = self.filter.resolve(&opened.index) else {
+        let Some(terms) = &opened.terms else {
             let evaluated = opened.evaluations.iter().zip(zones());
             return evaluated.map(|(evaluation, rows)| evaluation.matches(&self.filter, rows)).collect();
         };
+        let index = ZoneIndex::without_bounds(&opened.reads.zones);
+        let Some(terms) = index.resolve(terms) else { return zones().map(|rows| self.filter.apply(rows)).collect() };
         let matches = zones().enumerate().map(|(index, rows)| match terms.verdict(index) {
             Verdict::NoRow => Ok(Matches::none(rows)),
             Verdict::EveryRow => Ok(Matches::all(rows)),
@@ -224,85 +256,30 @@ impl ScanJobs {
 }
 
 impl ZoneReads {
-    /// Reads the predicate's columns of `zones`, which must be ascending.
+    /// Reads `columns` of `zones`, which must be ascending. Takes those in `known`, which has the same zones, from there.
     fn new(
         id: PartitionId,
         partition: &OpenPartition,
+        table: &TableSchema,
         zones: &[usize],
-        filter: &ZoneFilter,
+        columns: &[usize],
+        known: &[Option<FileColumn>],
     ) -> Result<ZoneReads, Error> {
-        let mut by_column = vec![None; partition.file.schema().columns.len()];
-        let columns: Vec<usize> =
-            filter.predicate_columns().iter().copied().filter(|column| *column < by_column.len()).collect();
-        let data = partition.file.read(zones, &columns)?;
-        for (column, values) in columns.iter().zip(data.batch.columns()) {
-            by_column[*column] = Some(Arc::clone(values));
-        }
-        Ok(ZoneReads::from_columns(id, partition, filter.schema(), zones, by_column, data.file_bytes))
-    }
+        let is_wanted = |column: &usize| columns.contains(column) && !zones.is_empty();
+        let in_file = 0..partition.file.schema().columns.len();
+        let known = |column: usize| known.get(column).filter(|_| is_wanted(&column))?.clone();
+        let mut by_column: Vec<Option<FileColumn>> = in_file.clone().map(known).collect();
+        let missing: Vec<usize> = in_file.filter(|column| is_wanted(column) && by_column[*column].is_none()).collect();
+        let read = partition.file.read(zones, &missing)?;
+        missing.iter().zip(read.columns).for_each(|(column, values)| by_column[*column] = Some(values));
 
-    fn from_columns(
-        id: PartitionId,
-        partition: &OpenPartition,
-        table: &SchemaRef,
-        zones: &[usize],
-        columns: Vec<Option<ArrayRef>>,
-        file_bytes: u64,
-    ) -> ZoneReads {
         let rows_of = |zone: &usize| partition.file.rows_in_zone(*zone);
-        let rows = zones.iter().map(rows_of).sum();
-        let all_rows = ZoneRows::from_columns(table, columns.clone(), rows);
-        let mut start = 0;
+        let (all_rows, mut start) = (ZoneRows::from_file(table, &by_column, zones.iter().map(rows_of).sum())?, 0);
         let zones = zones.iter().map(|zone| {
             let rows = all_rows.slice(start, rows_of(zone));
             start += rows.len();
             Zone { partition: id, index: to_u32(*zone), rows }
         });
-        ZoneReads { zones: zones.collect(), columns, file_bytes }
-    }
-
-    /// Returns the zones at `indices` with the columns in `projection`, reading those that are still missing.
-    fn with_columns(
-        &self,
-        partition: &OpenPartition,
-        indices: &[usize],
-        projection: &[usize],
-    ) -> Result<ZoneReads, Error> {
-        let Some(Zone { partition: id, rows: first_rows, .. }) = self.zones.first() else {
-            return Err("internal error: the Parquet scan has no zone to read".into());
-        };
-        let zones: Vec<usize> = indices.iter().map(|index| self.zones[*index].index as usize).collect();
-        let mut missing_columns: Vec<usize> =
-            projection.iter().copied().filter(|column| matches!(self.columns.get(*column), Some(None))).collect();
-        missing_columns.sort_unstable();
-        missing_columns.dedup();
-        let data = partition.file.read(&zones, &missing_columns)?;
-        let mut columns = vec![None; self.columns.len()];
-        for (column, values) in missing_columns.iter().zip(data.batch.columns()) {
-            columns[*column] = Some(Arc::clone(values));
-        }
-        for column in projection {
-            if let Some(Some(values)) = self.columns.get(*column) {
-                columns[*column] = Some(self.select_zones(values, indices)?);
-            }
-        }
-        Ok(ZoneReads::from_columns(*id, partition, first_rows.schema(), &zones, columns, data.file_bytes))
-    }
-
-    /// Selects the values that belong to the zones at `indices`.
-    fn select_zones(&self, values: &ArrayRef, indices: &[usize]) -> Result<ArrayRef, Error> {
-        if indices.len() == self.zones.len() {
-            return Ok(Arc::clone(values));
-        }
-        let mut start = 0;
-        let spans: Vec<ArrayRef> = (self.zones.iter())
-            .map(|zone| {
-                let span = values.slice(start, zone.rows.len());
-                start += zone.rows.len();
-                span
-            })
-            .collect();
-        let spans: Vec<&dyn Array> = indices.iter().map(|index| spans[*index].as_ref()).collect();
-        Ok(concat(&spans)?)
+        Ok(ZoneReads { zones: zones.collect(), columns: by_column, file_bytes: read.file_bytes })
     }
 }

@@ -3,13 +3,14 @@
 //! A predicate is a DataFusion physical expression over the table's schema. In general, DataFusion evaluates it and
 //! prunes with it, using our statistics. For a [`RangePredicate`], direct comparisons do both.
 
+use std::collections::BTreeSet;
 use std::ops::Range;
 use std::sync::{Arc, OnceLock};
 
 use arrow::array::{Array, BooleanBufferBuilder, RecordBatch};
 use arrow::buffer::BooleanBuffer;
 use arrow::compute::prep_null_mask_filter;
-use arrow::datatypes::SchemaRef;
+use arrow::datatypes::{DataType, SchemaRef};
 use datafusion::common::pruning::PruningStatistics;
 use datafusion::error::{DataFusionError, Result};
 use datafusion::physical_expr::utils::{collect_columns, reassign_expr_columns};
@@ -75,9 +76,11 @@ pub struct ZoneFilter {
     run_predicate: Option<RunPredicate>,
     /// Built on first use, because range predicates do not need it.
     pruning: OnceLock<Option<PruningPredicate>>,
-    schema: SchemaRef,
+    table: TableSchema,
     projection: Vec<usize>,
     path: ScanPath,
+    /// See [`ZoneFilter::bytes_of`].
+    row_bytes: usize,
 }
 
 impl ZoneFilter {
@@ -102,14 +105,27 @@ impl ZoneFilter {
         let projected_predicate = predicate.as_ref().map(|predicate| project_expr(predicate, schema)).transpose()?;
         let general_predicate = predicate.as_ref().filter(|_| conjunction.is_none() && path != ScanPath::Reference);
         let run_predicate = general_predicate.and_then(|predicate| RunPredicate::split(predicate, table));
-        let (pruning, schema) = (OnceLock::new(), Arc::clone(schema));
-        Ok(ZoneFilter { predicate, projected_predicate, conjunction, run_predicate, pruning, schema, projection, path })
+        let columns: BTreeSet<&usize> =
+            projected_predicate.iter().flat_map(|(_, columns)| columns).chain(&projection).collect();
+        let row_bytes = columns.into_iter().map(|column| value_bytes(schema.field(*column).data_type())).sum();
+        let (pruning, table) = (OnceLock::new(), table.clone());
+        Ok(ZoneFilter {
+            predicate,
+            projected_predicate,
+            conjunction,
+            run_predicate,
+            pruning,
+            table,
+            projection,
+            path,
+            row_bytes,
+        })
     }
 
     /// Returns whether each container (a zone or a partition) in `statistics` may contain a matching row.
     pub fn may_match(&self, statistics: &dyn PruningStatistics) -> Vec<bool> {
         let pruning = self.pruning.get_or_init(|| {
-            self.predicate.as_ref().and_then(|predicate| build_pruning_predicate(predicate, &self.schema))
+            self.predicate.as_ref().and_then(|predicate| build_pruning_predicate(predicate, self.table.arrow()))
         });
         prune(pruning.as_ref(), statistics)
     }
@@ -129,14 +145,24 @@ impl ZoneFilter {
         &self.projection
     }
 
-    /// Returns the table's columns.
-    pub fn schema(&self) -> &SchemaRef {
-        &self.schema
+    /// Returns the schema of the table.
+    pub fn table(&self) -> &TableSchema {
+        &self.table
+    }
+
+    /// Returns the predicate as direct comparisons, if it has that form and the scan path allows it.
+    pub fn conjunction(&self) -> Option<&RangePredicate> {
+        self.conjunction.as_ref()
     }
 
     /// Returns whether there is no predicate, so that every row matches.
     pub fn matches_all(&self) -> bool {
         self.predicate.is_none()
+    }
+
+    /// Returns whether the predicate is known to exclude the rows in which `column` is null.
+    pub fn rejects_nulls(&self, column: usize) -> bool {
+        self.conjunction.iter().flat_map(|conjunction| &conjunction.terms).any(|term| term.column() == column)
     }
 
     /// Returns whether the scan needs only the number of rows.
@@ -197,12 +223,17 @@ impl ZoneFilter {
         zone.pack(&self.projection, matches.mask.as_ref())
     }
 
-    /// Returns the indices of the columns that the predicate or the projection references.
-    pub fn columns(&self) -> impl Iterator<Item = usize> {
-        let mut columns = [self.projection(), self.predicate_columns()].concat();
-        columns.sort_unstable();
-        columns.dedup();
-        columns.into_iter()
+    /// Returns the size of the zone's values in the columns that the predicate or the projection references.
+    pub fn bytes_of(&self, zone: &ZoneRows) -> u64 {
+        (self.row_bytes * zone.len()) as u64
+    }
+}
+
+/// Returns the size of a value in a table's type. A value of variable size counts as its dictionary key or offset.
+fn value_bytes(data_type: &DataType) -> usize {
+    match data_type {
+        DataType::Boolean => 1,
+        other => other.primitive_width().unwrap_or(size_of::<i32>()),
     }
 }
 

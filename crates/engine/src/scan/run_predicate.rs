@@ -1,5 +1,5 @@
-//! Evaluates conditions on run-end encoded columns, such as `site_name LIKE '%,%'`, once per run. The result
-//! for a string is remembered for the rest of the scan, because the same series occur in every partition.
+//! Evaluates conditions on run-end encoded columns, such as `site_name LIKE '%,%'`, once per run. The results also
+//! serve the other partitions that share those runs.
 //!
 //! This gives the same result as evaluating each row, because a pushed-down condition depends only on the values in its
 //! row. If a conjunct raises an error, the caller falls back to [`super::short_circuit`], because another conjunct may
@@ -7,30 +7,28 @@
 
 use std::sync::Arc;
 
-use arrow::array::{
-    Array, ArrayRef, AsArray, BooleanBufferBuilder, DictionaryArray, Int32Array, RecordBatch, StringArray,
-    TypedDictionaryArray,
-};
+use arrow::array::{Array, ArrayRef, AsArray, DictionaryArray, Int32Array, RecordBatch};
 use arrow::buffer::BooleanBuffer;
 use arrow::compute::take;
 use arrow::datatypes::{Int32Type, SchemaRef};
-use datafusion::common::HashMap;
 use datafusion::physical_expr::utils::{collect_columns, reassign_expr_columns};
 use datafusion::physical_expr::{PhysicalExpr, conjunction_opt, split_conjunction};
-use overlay_columnar::zone_rows::{ZoneColumnView, ZoneRows};
+use overlay_columnar::ordered::collect_mask;
+use overlay_columnar::zone_rows::ZoneRows;
 use overlay_core::TableSchema;
 use parking_lot::RwLock;
 
-/// The size at which a condition stops remembering results: about 15,000 site names.
-const RESULT_BYTES_MAX: usize = 1 << 20;
-/// The size of a remembered result, apart from its string, in a hash table that may be half empty.
-const ENTRY_BYTES: usize = 48;
+use super::memo::Memo;
+
+/// The result for each run, or `None` if it has not been evaluated yet.
+type RunResults = Arc<RwLock<Vec<Option<bool>>>>;
 
 /// A predicate split into its per-run and per-row conjuncts.
 pub(super) struct RunPredicate {
-    /// At least one.
-    per_run: Vec<TagCondition>,
+    per_run: Conditions,
     per_row: Option<Conditions>,
+    /// Keyed by the values of one tag, because partitions share all tags or none.
+    results: Memo<ArrayRef, RunResults>,
 }
 
 /// A conjunction, rewritten over only the columns it references.
@@ -52,16 +50,15 @@ impl RunPredicate {
             Some(expr) => Some(Conditions::new(expr, table.arrow())?),
             None => None,
         };
-        let tag =
-            |expr| Some(TagCondition { condition: Conditions::new(expr, table.arrow())?, results: RwLock::default() });
-        let per_run: Vec<_> = per_run.into_iter().map(tag).collect::<Option<_>>()?;
-        (!per_run.is_empty()).then_some(RunPredicate { per_run, per_row })
+        let per_run = Conditions::new(conjunction_opt(per_run)?, table.arrow())?;
+        Some(RunPredicate { per_run, per_row, results: Memo::default() })
     }
 
     /// Returns the row mask, or `None` if the zone is not run-end encoded or a condition fails.
     pub fn mask(&self, zone: &ZoneRows) -> Option<BooleanBuffer> {
-        let mask = self.tag_mask(zone, |tag, runs| tag.recall(&runs).or_else(|| tag.evaluate(runs)))?;
-        match self.per_row.as_ref().filter(|_| mask.count_set_bits() > 0) {
+        let rows = zone.rows_of_runs(&self.recall(zone).or_else(|| self.evaluate(zone))?);
+        let mask = zone.mask_of(&rows);
+        match self.per_row.as_ref().filter(|_| !rows.is_empty()) {
             Some(per_row) => Some(&mask & &per_row.evaluate(&zone.select(&per_row.columns, None).ok()?)?),
             None => Some(mask),
         }
@@ -69,66 +66,32 @@ impl RunPredicate {
 
     /// Like [`RunPredicate::mask`], but returns `None` instead of evaluating any expression.
     pub fn known_mask(&self, zone: &ZoneRows) -> Option<BooleanBuffer> {
-        self.per_row.is_none().then(|| self.tag_mask(zone, |tag, runs| tag.recall(&runs)))?
+        let rows = zone.rows_of_runs(&self.recall(zone)?);
+        (self.per_row.is_none() || rows.is_empty()).then(|| zone.mask_of(&rows))
     }
 
-    /// Combines the conditions on tags. `run_mask` returns one bit per run, given the values of a condition's columns.
-    fn tag_mask(
-        &self,
-        zone: &ZoneRows,
-        run_mask: impl Fn(&TagCondition, Vec<ArrayRef>) -> Option<BooleanBuffer>,
-    ) -> Option<BooleanBuffer> {
-        let run_values = |column: &usize| match zone.column(*column) {
-            ZoneColumnView::Runs(values) => Some(values),
-            _ => None,
-        };
-        let mask_of =
-            |tag: &TagCondition| run_mask(tag, tag.condition.columns.iter().map(run_values).collect::<Option<_>>()?);
-        let runs = self.per_run.iter().map(mask_of).reduce(|all, next| Some(&all? & &next?))??;
-        let mut mask = BooleanBufferBuilder::new(zone.len());
-        for (is_match, rows) in runs.iter().zip(zone.run_ranges()) {
-            mask.append_n(rows.len(), is_match);
-        }
-        Some(mask.finish())
-    }
-}
-
-/// A conjunct that references only tags.
-struct TagCondition {
-    condition: Conditions,
-    /// The result for each string seen so far, and the bytes of those entries. Used if there is one string column.
-    results: RwLock<(HashMap<Box<str>, bool>, usize)>,
-}
-
-impl TagCondition {
-    /// Returns the result for each run, if all of them are known.
-    fn recall(&self, runs: &[ArrayRef]) -> Option<BooleanBuffer> {
-        let (strings, results) = (only_strings(runs)?, self.results.read());
-        strings.into_iter().map(|string| results.0.get(string?).copied()).collect()
+    fn results(&self, zone: &ZoneRows) -> Option<RunResults> {
+        let values = zone.all_run_values(*self.per_run.columns.first()?)?;
+        self.results.get(values, Arc::ptr_eq, || Ok::<_, ()>(Arc::new(RwLock::new(vec![None; values.len()])))).ok()
     }
 
-    fn evaluate(&self, runs: Vec<ArrayRef>) -> Option<BooleanBuffer> {
-        let columns = runs.into_iter().map(compact_dictionary).collect::<Option<_>>()?;
-        let runs = RecordBatch::try_new(Arc::clone(&self.condition.schema), columns).ok()?;
-        let mask = self.condition.evaluate(&runs)?;
-        if let Some(strings) = only_strings(runs.columns()) {
-            let (results, bytes) = &mut *self.results.write();
-            for (string, is_match) in strings.into_iter().zip(&mask) {
-                if let Some(string) =
-                    string.filter(|string| *bytes < RESULT_BYTES_MAX && !results.contains_key(*string))
-                {
-                    *bytes += string.len() + ENTRY_BYTES;
-                    results.insert(string.into(), is_match);
-                }
-            }
-        }
+    /// Returns the result for each run of the zone, if all of them are known.
+    fn recall(&self, zone: &ZoneRows) -> Option<BooleanBuffer> {
+        let results = self.results(zone)?;
+        let results = &results.read()[zone.runs()];
+        let are_known = results.iter().fold(true, |are_known, result| are_known & result.is_some());
+        are_known.then(|| collect_mask(results, |result| result == Some(true)))
+    }
+
+    fn evaluate(&self, zone: &ZoneRows) -> Option<BooleanBuffer> {
+        let runs = zone.runs();
+        let values = |column: &usize| compact_dictionary(zone.all_run_values(*column)?.slice(runs.start, runs.len()));
+        let columns = self.per_run.columns.iter().map(values).collect::<Option<_>>()?;
+        let mask = self.per_run.evaluate(&RecordBatch::try_new(Arc::clone(&self.per_run.schema), columns).ok()?)?;
+        let results = self.results(zone)?;
+        results.write()[runs].iter_mut().zip(&mask).for_each(|(result, is_match)| *result = Some(is_match));
         Some(mask)
     }
-}
-
-fn only_strings(columns: &[ArrayRef]) -> Option<TypedDictionaryArray<'_, Int32Type, StringArray>> {
-    let [column] = columns else { return None };
-    column.as_dictionary_opt::<Int32Type>()?.downcast_dict()
 }
 
 impl Conditions {

@@ -14,9 +14,10 @@ use overlay_core::TableSchema;
 use overlay_core::plural::plural;
 use parking_lot::Mutex;
 
-use super::predicate::Matches;
+use super::predicate::{Matches, ZoneFilter};
 use super::zone_groups::ZoneGroups;
 use crate::message::{PartialStage, TopRows};
+use crate::storage::zone_index::Bounds;
 
 /// A stage, ready to be applied to zones.
 pub enum ZoneStage {
@@ -25,12 +26,17 @@ pub enum ZoneStage {
 }
 
 impl ZoneStage {
-    /// Prepares a stage for zones with the schema `table`.
+    /// Prepares a stage for the rows that `filter` selects from zones with the schema `table`.
     ///
     /// # Errors
     /// Fails if the stage is invalid. Our planner never produces such a stage, but requests from other nodes are not
     /// trusted.
-    pub fn new(stage: &PartialStage, functions: &TaskContext, table: &TableSchema) -> Result<ZoneStage> {
+    pub fn new(
+        stage: &PartialStage,
+        functions: &TaskContext,
+        table: &TableSchema,
+        filter: &ZoneFilter,
+    ) -> Result<ZoneStage> {
         match stage {
             PartialStage::Aggregate(aggregate) => {
                 Ok(ZoneStage::Groups(ZoneGroups::new(aggregate.bind(functions, table.arrow())?, table)?))
@@ -42,7 +48,8 @@ impl ZoneStage {
                     let columns = plural(columns, "column");
                     return plan_err!("invalid top-k sort keys {:?} for a table with {columns}", top.order);
                 }
-                Ok(ZoneStage::Top(TopK { top: top.clone(), best: Mutex::default() }))
+                let may_have_nulls = !filter.rejects_nulls(top.order[0].column);
+                Ok(ZoneStage::Top(TopK { top: top.clone(), best: Mutex::default(), may_have_nulls }))
             }
         }
     }
@@ -55,11 +62,16 @@ pub struct TopK {
     top: TopRows,
     /// The best ranks of the first sort key so far, at most `top.count`.
     best: Mutex<BinaryHeap<i128>>,
+    /// Whether the first sort key can be null in a matching row.
+    may_have_nulls: bool,
 }
 
 impl TopK {
     /// Returns the matching rows of a zone that may be among the first.
     pub(super) fn select(&self, zone: &ZoneRows, matches: Matches) -> Result<Matches> {
+        if matches.rows == 0 {
+            return Ok(matches);
+        }
         let matches = top_matches(&self.top, zone, self.within_threshold(zone, matches))?;
         if matches.rows == 0 {
             return Ok(matches);
@@ -86,11 +98,29 @@ impl TopK {
         }
     }
 
+    /// Returns the worst rank among the best rows so far, once there are enough of them.
+    fn threshold(&self) -> Option<i128> {
+        Some(self.best.lock()).filter(|best| best.len() == self.top.count).and_then(|best| best.peek().copied())
+    }
+
+    /// Returns the first sort key's column, if it is [`ordered`].
+    pub(super) fn ordered_column(&self, table: &TableSchema) -> Option<usize> {
+        Some(self.top.order[0].column).filter(|column| ordered::is_ordered(&table.columns[*column].data_type))
+    }
+
+    /// Returns whether no row of a zone is among the first, given its bounds in [`TopK::ordered_column`].
+    pub(super) fn excludes(&self, bounds: &Bounds) -> bool {
+        let order = self.top.order[0];
+        self.threshold().is_some_and(|threshold| {
+            let best_key = if order.descending { bounds.high } else { bounds.low };
+            let is_null_among_first = bounds.has_nulls && self.may_have_nulls && self.rank(None) <= threshold;
+            !is_null_among_first && self.rank(Some(best_key)) > threshold
+        })
+    }
+
     /// Removes the matches whose first sort key is a value that ranks after the best rows so far.
     fn within_threshold(&self, zone: &ZoneRows, matches: Matches) -> Matches {
-        let threshold =
-            Some(self.best.lock()).filter(|best| best.len() == self.top.count).and_then(|best| best.peek().copied());
-        let Some(rank) = threshold.filter(|rank| *rank != i128::MAX) else { return matches };
+        let Some(rank) = self.threshold().filter(|rank| *rank != i128::MAX) else { return matches };
         let order = self.top.order[0];
         let (low, high) = match i64::try_from(rank) {
             Ok(rank) if order.descending => (!rank, i64::MAX),
@@ -101,7 +131,8 @@ impl TopK {
         let mask = match zone.column(order.column) {
             ZoneColumnView::Coded(coded, rows) => {
                 let (mut words, mut codes) = (vec![0; zone.len().div_ceil(64)], vec![coded.codes_between(low, high)]);
-                codes.extend(order.nulls_first.then(|| coded.value_count()..coded.value_count() + 1));
+                let has_first_nulls = order.nulls_first && self.may_have_nulls;
+                codes.extend(has_first_nulls.then(|| coded.value_count()..coded.value_count() + 1));
                 for codes in codes.iter().filter(|codes| !codes.is_empty()) {
                     coded.set_matching_bits(rows.clone(), codes, rows.start, &mut words);
                 }

@@ -32,6 +32,12 @@ use crate::planning::leaf::OverlayScanExec;
 /// faster, but decoding does not yield and takes a few milliseconds per column at this size.
 const PASS_ROWS: usize = 1 << 19;
 
+/// The most rows that are decoded together if the spans are long. The columns then stay in the CPU's cache.
+const CACHED_PASS_ROWS: usize = 1 << 15;
+
+/// The average span length from which reading adjacent series together gains nothing.
+const LONG_SPAN_ROWS: usize = 128;
+
 /// Batches are compressed once the buffer has this size. Below it, memory matters less than the time to compress.
 const UNCOMPRESSED_BYTES_MAX: usize = 64 << 20;
 
@@ -119,9 +125,11 @@ impl SeriesBuffer {
             MemoryLimit::Finite(bytes) => bytes / threads / LIMIT_BYTES_PER_ROW,
             MemoryLimit::Infinite | MemoryLimit::Unknown => PASS_ROWS,
         };
+        let total_rows: usize = (0..count).map(rows).sum();
+        let spans: usize = buffered.iter().flat_map(|input| &input.series).map(Vec::len).sum();
+        let rows_max = if total_rows >= spans * LONG_SPAN_ROWS { CACHED_PASS_ROWS } else { PASS_ROWS };
         // Several passes per thread even out their different speeds.
-        let pass_rows =
-            ((0..count).map(rows).sum::<usize>() / (4 * threads)).min(affordable_rows).clamp(BATCH_ROWS, PASS_ROWS);
+        let pass_rows = (total_rows / (4 * threads)).min(affordable_rows).clamp(BATCH_ROWS, rows_max);
         let passes = pack((0..count).map(rows), pass_rows);
         Ok(SeriesBuffer { inputs: buffered, passes, pass_rows, next_pass: AtomicUsize::new(0), _memory: memory })
     }
@@ -182,16 +190,15 @@ impl BufferedInput {
         let (mut numbering_bytes, mut variable_bytes, mut batch_rows) = (0, 0, 0);
         while let Some(rows) = stream.try_next().await? {
             let rows = match rows {
-                LeafRows::Stored(rows, _) => rows,
+                LeafRows::Stored(rows) => rows,
                 LeafRows::Slice(rows) => {
                     let batch = rows.to_batch()?;
                     variable_bytes += batch.columns().iter().map(copied_bytes).sum::<usize>();
                     batch_rows += batch.num_rows();
-                    let rows = SelectedRows::from_batch(&batch, memory.size() > UNCOMPRESSED_BYTES_MAX);
-                    memory.try_grow(rows.memory_bytes())?;
-                    rows
+                    SelectedRows::from_batch(&batch, memory.size() > UNCOMPRESSED_BYTES_MAX)
                 }
             };
+            memory.try_grow(rows.retained_bytes(this.sources.last()))?;
             let added_bytes = this.add(rows, numbering)?;
             let grown = numbering.memory_bytes(0).saturating_sub(numbering_bytes);
             numbering_bytes += grown;
@@ -219,13 +226,19 @@ impl BufferedInput {
         let mut bytes = 2 * (size_of::<SelectedRows>() + new_series * (size_of::<Vec<Span>>() + size_of::<usize>()));
         bytes += rows.mask().map_or(0, |mask| mask.len().div_ceil(8));
         for (span, number) in spans.into_iter().zip(numbers) {
-            if rows.mask().is_some_and(|mask| selected_count(mask, span) == 0) {
+            if span.len == 0 || rows.mask().is_some_and(|mask| selected_count(mask, span) == 0) {
                 continue;
             }
             self.series_rows[number as usize] += span.len as usize;
             let series = &mut self.series[number as usize];
             match series.last_mut() {
-                Some(last) if last.source == span.source && last.start + last.len == span.start => last.len += span.len,
+                Some(last)
+                    if last.source == span.source
+                        && last.start + last.len == span.start
+                        && (last.len as usize) < BATCH_ROWS =>
+                {
+                    last.len += span.len
+                }
                 _ => {
                     let capacity = series.capacity();
                     series.push(span);
@@ -305,7 +318,12 @@ fn copied_bytes(column: &ArrayRef) -> usize {
 }
 
 fn selected_count(mask: &BooleanBuffer, span: Span) -> usize {
-    mask.inner().count_set_bits_offset(mask.offset() + span.start as usize, span.len as usize)
+    let (start, len) = (mask.offset() + span.start as usize, span.len as usize);
+    match mask.values()[start / 8..].first_chunk() {
+        // Arrow's general method takes five times as long for a short span.
+        Some(word) if len <= 56 => (u64::from_le_bytes(*word) >> (start % 8) & ((1 << len) - 1)).count_ones() as usize,
+        _ => mask.inner().count_set_bits_offset(start, len),
+    }
 }
 
 /// Returns the number `first + i`, repeated `counts[i]` times, for each `i`.

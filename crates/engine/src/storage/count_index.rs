@@ -5,9 +5,9 @@
 //! ([`overlay_columnar::dictionary_column`]) with cumulative row counts, so a count takes two binary searches.
 //! Measurements have few decimal places, so a zone of thousands of rows has only a few hundred distinct values.
 //!
-//! If a zone has more than one distinct value per [`ROWS_PER_VALUE_MIN`] rows, the tag values that exceed this ratio
-//! are not indexed and must be scanned. A column that is not dictionary-encoded is not indexed at all. The index never
-//! takes more than 3 bytes per row.
+//! A zone's index has at most [`VALUES_MAX`] values, or 1.5 KB. The tag values that do not fit, or that have more than one
+//! distinct value per [`ROWS_PER_VALUE_MIN`] rows, must be scanned. A column that is not dictionary-encoded is not
+//! indexed at all.
 
 use std::ops::Range;
 
@@ -17,6 +17,10 @@ use overlay_columnar::zone_rows::{ZoneColumnView, ZoneRows};
 
 /// The minimum number of rows per distinct value for which an index is worthwhile.
 const ROWS_PER_VALUE_MIN: usize = 2;
+
+/// The most distinct values in the index of a zone. Counting a zone's codes takes only a few microseconds, which does not
+/// justify more memory.
+const VALUES_MAX: usize = 256;
 
 /// The count index of one zone.
 #[derive(Debug)]
@@ -61,8 +65,8 @@ impl CountIndex {
         spans.sort_unstable_by_key(|(key, span)| (*key, span.start));
         for same_key in spans.chunk_by(|a, b| a.0 == b.0) {
             for (_, span) in same_key {
-                (range.start + span.start..range.start + span.end)
-                    .for_each(|row| rows_per_code[numbers.code(row)] += 1);
+                let codes = numbers.codes(range.start + span.start..range.start + span.end);
+                codes.into_iter().for_each(|code| rows_per_code[usize::from(code)] += 1);
             }
             let mut rows = 0;
             let (mut codes, mut cumulative_rows) = (Vec::new(), Vec::new());
@@ -80,10 +84,12 @@ impl CountIndex {
             let counts = Some(Counts { codes: codes.into(), cumulative_rows: cumulative_rows.into() });
             groups.push(Group { key: same_key[0].0, rows, counts });
         }
-        if distinct_values * ROWS_PER_VALUE_MIN > zone.len() {
-            for group in &mut groups {
-                group.counts = group.counts.take().filter(|counts| counts.is_worthwhile(group.rows));
-            }
+        let mut free_values = VALUES_MAX;
+        let are_all_worthwhile = distinct_values * ROWS_PER_VALUE_MIN <= zone.len();
+        for group in &mut groups {
+            let counts = group.counts.take().filter(|counts| counts.codes.len() <= free_values);
+            group.counts = counts.filter(|counts| are_all_worthwhile || counts.is_worthwhile(group.rows));
+            free_values -= group.counts.as_ref().map_or(0, |counts| counts.codes.len());
         }
         Some(CountIndex { groups: groups.into_boxed_slice() })
     }
@@ -144,4 +150,31 @@ fn dictionary_keys(texts: &ArrayRef) -> Option<Vec<i64>> {
         texts => Some(texts.keys().values().iter().map(|key| key.as_usize() as i64).collect()),
         _ => None
     )
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Arc;
+
+    use arrow::array::{DictionaryArray, Float64Array, RecordBatch};
+    use arrow::datatypes::Int32Type;
+    use overlay_core::TableSchema;
+    use overlay_core::table::{ColumnDef, ColumnRole, TableDefinition};
+
+    use super::*;
+
+    #[test]
+    fn omits_tag_values_that_exceed_the_limit() {
+        let tags: DictionaryArray<Int32Type> = (0..6000).map(|row| ["a", "b", "c"][row / 2000]).collect();
+        let values = (0..6000).map(|row| (row % [VALUES_MAX - 1, 2, 1][row / 2000]) as f64);
+        let values: ArrayRef = Arc::new(Float64Array::from_iter_values(values));
+        let columns = vec![
+            ColumnDef::new("tag", tags.data_type().clone(), ColumnRole::Tag),
+            ColumnDef::new("value", values.data_type().clone(), ColumnRole::Field),
+        ];
+        let table = TableSchema::new(TableDefinition { columns, ..TableDefinition::default() }).unwrap();
+        let batch = RecordBatch::try_new(Arc::clone(table.arrow()), vec![Arc::new(tags), values]).unwrap();
+        let index = CountIndex::build(&ZoneRows::compact(&table, &batch), 0, 1).unwrap();
+        assert_eq!([0, 1, 2].map(|key| index.count(Some(&[key]), Some(&(0..1)))), [Some(8), None, Some(2000)]);
+    }
 }

@@ -10,15 +10,20 @@
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 
+use arrow::array::{Array, AsArray};
+use overlay_columnar::ordered;
 use overlay_core::{PartitionId, TableSchema};
+use overlay_ingest::partition_file::ZoneBounds;
 use overlay_ingest::{Cache, Error, PartitionFile};
 
 use super::cache_metrics::{CacheMetrics, LookupCounters};
-use super::statistics::ZoneMap;
+
+use super::zone_index::Bounds;
+use crate::range_predicate::Term;
 
 /// The maximum size of a node's cached file metadata. A typical partition of the AirNow 2020 dataset needs 27 kB, so
-/// this covers about 2,400 partitions.
-pub const FOOTER_BYTES_MAX: u64 = 64 << 20;
+/// this covers about 4,900 partitions.
+pub const FOOTER_BYTES_MAX: u64 = 128 << 20;
 
 /// A partition in its Parquet file.
 #[derive(Debug)]
@@ -32,12 +37,10 @@ pub struct PartitionOnDisk {
     is_corrupt: AtomicBool,
 }
 
-/// A partition's opened file and its zone map.
+/// A partition's opened file.
 #[derive(Debug)]
 pub struct OpenPartition {
     pub file: PartitionFile,
-    /// Built from the page bounds in the file.
-    pub zone_map: ZoneMap,
 }
 
 /// The memory budget and counters for one node's cached file metadata (Parquet footers).
@@ -84,13 +87,52 @@ impl FooterBudget {
 }
 
 impl OpenPartition {
-    fn new(file: PartitionFile) -> OpenPartition {
-        OpenPartition { zone_map: ZoneMap::from_file(&file), file }
-    }
-
     /// Returns the number of zones. An empty partition has one empty zone.
     pub fn zone_count(&self) -> usize {
         self.file.zone_count().max(1)
+    }
+
+    /// Returns the bounds of an [`ordered`] column in each zone, if the file has them.
+    pub(crate) fn key_bounds(&self, column: usize) -> Option<Vec<Bounds>> {
+        let ZoneBounds { min, max, null_count } = self.file.bounds(column)?;
+        let (min, max) = (ordered::keys(min)?, ordered::keys(max)?);
+        let bounds = min.iter().zip(&max).zip(null_count).enumerate().map(|(zone, ((low, high), nulls))| {
+            let (low, high) = match nulls == Some(self.file.rows_in_zone(zone) as u64) {
+                true => (i64::MAX, i64::MIN),
+                false => (low.unwrap_or(i64::MIN), high.unwrap_or(i64::MAX)),
+            };
+            Bounds { low, high, has_nulls: nulls != Some(0) }
+        });
+        Some(bounds.collect())
+    }
+
+    /// Returns for each of `zones` whether every row satisfies `term` or none does, if the file's bounds decide that.
+    pub(crate) fn decide(&self, term: &Term, zones: &[usize]) -> Vec<Option<bool>> {
+        let decisions: Option<Vec<_>> = match term {
+            Term::Number { column, low, high } => self.key_bounds(*column).map(|bounds| {
+                let decide = |zone: &Bounds| match zone.low.max(*low) > zone.high.min(*high) {
+                    true => Some(false),
+                    false => (*low <= zone.low && zone.high <= *high && !zone.has_nulls).then_some(true),
+                };
+                zones.iter().map(|zone| decide(bounds.get(*zone)?)).collect()
+            }),
+            Term::Text { column, any_of } => {
+                self.file.bounds(*column).and_then(|ZoneBounds { min, max, null_count }| {
+                    let (min, max) = (min.as_string_opt::<i32>()?, max.as_string_opt::<i32>()?);
+                    let decide = |zone: usize| {
+                        let is_known = zone < min.len() && min.is_valid(zone) && max.is_valid(zone);
+                        let range = is_known.then(|| min.value(zone)..=max.value(zone))?;
+                        let has_no_nulls = null_count.is_valid(zone) && null_count.value(zone) == 0;
+                        match any_of.iter().any(|text| range.contains(&text.as_str())) {
+                            true => (range.start() == range.end() && has_no_nulls).then_some(true),
+                            false => Some(false),
+                        }
+                    };
+                    Some(zones.iter().copied().map(decide).collect())
+                })
+            }
+        };
+        decisions.unwrap_or_else(|| vec![None; zones.len()])
     }
 
     fn memory_bytes(&self) -> u64 {
@@ -141,6 +183,12 @@ impl PartitionOnDisk {
         u32::try_from(zones).expect("a partition's zone count fits in 32 bits")
     }
 
+    /// Returns the number of rows in a zone, or 0 if it does not exist.
+    pub fn rows_in_zone(&self, zone: u32) -> usize {
+        let zone_rows = self.zone_rows as u64;
+        self.rows.saturating_sub(u64::from(zone) * zone_rows).min(zone_rows) as usize
+    }
+
     /// Records that the file is corrupt or missing.
     pub fn mark_corrupt(&self) {
         self.is_corrupt.store(true, Ordering::Relaxed);
@@ -159,7 +207,7 @@ impl PartitionOnDisk {
         }
         self.footers.lookups.record_miss();
         let entry = self.cache.manifest().entry(&self.id).expect("the constructor found the partition in the manifest");
-        let opened = Arc::new(OpenPartition::new(self.cache.open_partition(entry)?));
+        let opened = Arc::new(OpenPartition { file: self.cache.open_partition(entry)? });
         let bytes = opened.memory_bytes();
         // Two jobs may open the file concurrently. The second job's copy is dropped after use.
         if self.footers.try_reserve(bytes) && self.cached_file.set(Arc::clone(&opened)).is_err() {

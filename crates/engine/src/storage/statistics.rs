@@ -22,11 +22,14 @@ use crate::range_predicate::key_bounds;
 #[derive(Debug)]
 pub struct ZoneMap {
     schema: SchemaRef,
-    columns: Vec<Option<ColumnBounds>>,
+    /// The bounds that do not follow from `index`.
+    columns: Vec<Option<Box<ColumnBounds>>>,
+    /// Its bounds are converted for each use, because arrays of a few values take far more memory than the values.
+    index: Option<Arc<ZoneIndex>>,
     rows: ArrayRef,
 }
 
-#[derive(Debug)]
+#[derive(Debug, Clone)]
 struct ColumnBounds {
     min: ArrayRef,
     max: ArrayRef,
@@ -34,50 +37,39 @@ struct ColumnBounds {
 }
 
 impl ZoneMap {
-    /// Converts the bounds in the index of `zones`, which must not be empty. Only plain strings, which the index omits,
+    /// Exposes the bounds in the index of `zones`, which must not be empty. Only plain strings, which the index omits,
     /// are read.
-    pub fn from_index(zones: &[Zone], index: &ZoneIndex) -> ZoneMap {
+    pub fn from_index(zones: &[Zone], index: &Arc<ZoneIndex>) -> ZoneMap {
         let schema = Arc::clone(zones[0].rows.schema());
         let rows = UInt64Array::from_iter_values(zones.iter().map(|zone| zone.rows.len() as u64));
         let fields = schema.fields().iter().enumerate();
         let bounds = |(column, field): (usize, &FieldRef)| match field.data_type() {
-            DataType::Utf8 => string_bounds(zones, column),
-            data_type => column_bounds(index, column, data_type, &rows),
+            DataType::Utf8 => string_bounds(zones, column).map(Box::new),
+            _ => None,
         };
         let columns = fields.map(bounds).collect();
-        ZoneMap { schema, columns, rows: Arc::new(rows) }
+        ZoneMap { schema, columns, index: Some(Arc::clone(index)), rows: Arc::new(rows) }
     }
 
-    /// Builds the zone map from a file's page statistics, without reading any page.
-    pub fn from_file(file: &PartitionFile) -> ZoneMap {
+    /// Builds the zone map of some columns from a file's page statistics, without reading any page.
+    pub fn from_file(file: &PartitionFile, columns: &[usize]) -> ZoneMap {
         let schema = Arc::clone(file.schema().arrow());
         let bounds = |column| {
-            let bounds = file.bounds(column)?;
+            let bounds = columns.contains(&column).then(|| file.bounds(column))??;
             let null_count = Arc::new(bounds.null_count.clone());
-            Some(ColumnBounds { min: Arc::clone(&bounds.min), max: Arc::clone(&bounds.max), null_count })
+            Some(Box::new(ColumnBounds { min: Arc::clone(&bounds.min), max: Arc::clone(&bounds.max), null_count }))
         };
         let columns = (0..schema.fields().len()).map(bounds).collect();
         // A partition without rows has one zone.
         let rows = (0..file.zone_count().max(1)).map(|zone| file.rows_in_zone(zone) as u64);
-        ZoneMap { columns, rows: Arc::new(UInt64Array::from_iter_values(rows)), schema }
+        ZoneMap { columns, index: None, rows: Arc::new(UInt64Array::from_iter_values(rows)), schema }
     }
 
-    /// Returns a zero-copy view of up to `zones` zones, starting at `start`.
-    pub fn slice(&self, start: usize, zones: usize) -> ZoneMap {
-        let start = start.min(self.rows.len());
-        let zones = zones.min(self.rows.len() - start);
-        let slice = |array: &ArrayRef| array.slice(start, zones);
-        let columns = self.columns.iter().map(|column| {
-            let column = column.as_ref()?;
-            let (min, max) = (slice(&column.min), slice(&column.max));
-            Some(ColumnBounds { min, max, null_count: slice(&column.null_count) })
-        });
-        ZoneMap { schema: Arc::clone(&self.schema), columns: columns.collect(), rows: slice(&self.rows) }
-    }
-
-    fn bounds(&self, column: &Column) -> Option<&ColumnBounds> {
-        let index = self.schema.index_of(&column.name).ok()?;
-        self.columns[index].as_ref()
+    fn bounds(&self, column: &Column) -> Option<ColumnBounds> {
+        let column = self.schema.index_of(&column.name).ok()?;
+        let data_type = self.schema.field(column).data_type();
+        let from_index = || column_bounds(self.index.as_ref()?, column, data_type, self.rows.as_primitive());
+        self.columns[column].as_deref().cloned().or_else(from_index)
     }
 }
 
@@ -114,11 +106,11 @@ fn string_bounds(zones: &[Zone], column: usize) -> Option<ColumnBounds> {
 
 impl PruningStatistics for ZoneMap {
     fn min_values(&self, column: &Column) -> Option<ArrayRef> {
-        self.bounds(column).map(|bounds| Arc::clone(&bounds.min))
+        self.bounds(column).map(|bounds| bounds.min)
     }
 
     fn max_values(&self, column: &Column) -> Option<ArrayRef> {
-        self.bounds(column).map(|bounds| Arc::clone(&bounds.max))
+        self.bounds(column).map(|bounds| bounds.max)
     }
 
     fn num_containers(&self) -> usize {
@@ -126,7 +118,7 @@ impl PruningStatistics for ZoneMap {
     }
 
     fn null_counts(&self, column: &Column) -> Option<ArrayRef> {
-        self.bounds(column).map(|bounds| Arc::clone(&bounds.null_count))
+        self.bounds(column).map(|bounds| bounds.null_count)
     }
 
     fn row_counts(&self) -> Option<ArrayRef> {
@@ -249,7 +241,7 @@ mod tests {
         .unwrap();
         let id = PartitionId { date: Date::new(2020, 8, 10).unwrap(), digest: 0 };
         let zones = [0, 1, 2].map(|zone| Zone::new(id, zone, &batch.slice(2 * zone as usize, 2)));
-        let map = ZoneMap::from_index(&zones, &ZoneIndex::build(&zones, None));
+        let map = ZoneMap::from_index(&zones, &Arc::new(ZoneIndex::build(&zones, None)));
         let min = |name| map.min_values(&Column::from_name(name)).unwrap();
         let max = |name| map.max_values(&Column::from_name(name)).unwrap();
         assert_eq!(min("f").as_primitive(), &Float64Array::from(vec![-0.0, -7.0, 3.0]));

@@ -7,6 +7,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use arrow::array::RecordBatch;
 use overlay_columnar::zone_rows::ZoneRows;
 use overlay_core::lengths::to_u32;
 use overlay_core::stats::PartitionStats;
@@ -38,13 +39,34 @@ pub struct MemoryPartition {
 impl MemoryPartition {
     /// Encodes a partition's rows with [`ZoneRows::compact`] and splits them into zones.
     pub fn new(partition: &Partition) -> MemoryPartition {
-        let all_rows = ZoneRows::compact(&partition.schema, &partition.batch);
+        MemoryPartition::from_rows(partition, &ZoneRows::compact(&partition.schema, &partition.batch))
+    }
+
+    /// Encodes neighbouring partitions together; see [`ZoneRows::share`]. Only one of them is held decoded at a time.
+    pub fn new_all(partitions: impl IntoIterator<Item = Partition>) -> Vec<MemoryPartition> {
+        let encode = |partition: Partition| {
+            let rows = ZoneRows::compact(&partition.schema, &partition.batch);
+            (Partition { batch: RecordBatch::new_empty(partition.batch.schema()), ..partition }, rows)
+        };
+        let mut encoded: Vec<(Partition, ZoneRows)> = partitions.into_iter().map(encode).collect();
+        let mut tables: Vec<TableSchema> = Vec::new();
+        while let Some((first, _)) = encoded.iter().find(|(partition, _)| !tables.contains(&partition.schema)) {
+            let table = first.schema.clone();
+            let of_table = encoded.iter_mut().filter(|(partition, _)| partition.schema == table);
+            ZoneRows::share(&table, &mut of_table.map(|(_, rows)| rows).collect::<Vec<_>>());
+            tables.push(table);
+        }
+        encoded.iter().map(|(partition, rows)| MemoryPartition::from_rows(partition, rows)).collect()
+    }
+
+    /// Builds the partition from `all_rows`, which replace its batch.
+    fn from_rows(partition: &Partition, all_rows: &ZoneRows) -> MemoryPartition {
         let build_zone = |index: usize| {
             let start = index * partition.zone_rows;
             let rows = all_rows.slice(start, partition.zone_rows.min(all_rows.len() - start));
             Zone { partition: partition.id, index: to_u32(index), rows }
         };
-        let zones: Vec<Zone> = (0..partition.zone_count().max(1)).map(build_zone).collect();
+        let zones: Vec<Zone> = (0..all_rows.len().div_ceil(partition.zone_rows).max(1)).map(build_zone).collect();
         let index = Arc::new(ZoneIndex::build(&zones, partition.schema.count_index));
         MemoryPartition {
             id: partition.id,

@@ -1,13 +1,13 @@
 //! Column bounds and counts for evaluating [`RangePredicate`]s on a partition's zones.
 //!
-//! The index is built once, when a partition is loaded, and takes about 1 to 3 bytes per row. For each zone it decides
+//! The index is built once, when a partition is loaded, and takes a fraction of a byte per row. For each zone it decides
 //! whether no row matches, every row matches, or the rows must be compared, and it performs that comparison. Invariant:
 //! the index describes exactly the zones it was built from, which are immutable.
 
 use std::ops::Range;
 use std::sync::Arc;
 
-use arrow::array::{Array, ArrayRef, AsArray, BooleanBufferBuilder, downcast_dictionary_array};
+use arrow::array::{Array, ArrayRef, AsArray, downcast_dictionary_array};
 use arrow::buffer::BooleanBuffer;
 use arrow::datatypes::ArrowNativeType;
 use overlay_columnar::dictionary_column::DictionaryColumn;
@@ -25,7 +25,7 @@ pub struct ZoneIndex {
     /// Indexed by column, then by zone. `None` for a column of an unsupported type.
     bounds: Vec<Option<Vec<Bounds>>>,
     /// For each column, the dictionary that all zones share, if any.
-    dictionaries: Vec<Option<ArrayRef>>,
+    dictionaries: Vec<Option<SharedDictionary>>,
     /// Indexed by zone.
     counts: Vec<Option<CountIndex>>,
     /// The string column and the numeric column that [`CountIndex`] covers.
@@ -38,7 +38,7 @@ pub struct ZoneIndex {
 /// The minimum and maximum of a column in a zone, as an [`ordered`] key or a dictionary key. If all values
 /// are null, `low > high`.
 #[derive(Debug, Clone, Copy)]
-pub(super) struct Bounds {
+pub(crate) struct Bounds {
     pub low: i64,
     pub high: i64,
     pub has_nulls: bool,
@@ -94,11 +94,24 @@ impl ZoneIndex {
         });
         ZoneIndex {
             bounds: columns.clone().map(|index| column(index).map(|column| column_bounds(&column)).collect()).collect(),
-            dictionaries: columns.map(|index| shared_dictionary(column(index))).collect(),
+            dictionaries: columns.map(|index| SharedDictionary::find(column(index))).collect(),
             counts: counts.collect(),
             count_columns,
             pre_aggregates: zones.iter().map(|_| PreAggregates::default()).collect(),
             rows_per_zone: zones.iter().map(|zone| zone.rows.len()).collect(),
+        }
+    }
+
+    /// Builds an index that has only the dictionaries, for zones that are compared once. Its bounds decide nothing.
+    pub fn without_bounds(zones: &[Zone]) -> ZoneIndex {
+        let columns = 0..zones.first().map_or(0, |zone| zone.rows.schema().fields().len());
+        let unknown = Bounds { low: i64::MIN, high: i64::MAX, has_nulls: true };
+        let dictionary = |index| SharedDictionary::find(zones.iter().map(|zone| zone.rows.column(index)));
+        ZoneIndex {
+            bounds: columns.clone().map(|_| Some(vec![unknown; zones.len()])).collect(),
+            dictionaries: columns.map(dictionary).collect(),
+            rows_per_zone: zones.iter().map(|zone| zone.rows.len()).collect(),
+            ..ZoneIndex::default()
         }
     }
 
@@ -111,20 +124,7 @@ impl ZoneIndex {
             }
             Term::Text { column, any_of } => {
                 self.bounds(*column)?;
-                let dictionary = self.dictionary(*column)?.as_string::<i32>();
-                let mut keys: Vec<i64> = Vec::with_capacity(any_of.len());
-                for text in any_of {
-                    // Binary search is valid because `shared_dictionary` accepts only sorted dictionaries.
-                    let (mut low, mut high) = (0, dictionary.len());
-                    while low < high {
-                        let middle = (low + high) / 2;
-                        if dictionary.value(middle) < text.as_str() { low = middle + 1 } else { high = middle }
-                    }
-                    if low < dictionary.len() && dictionary.value(low) == text {
-                        keys.push(low as i64);
-                    }
-                }
-                keys.sort_unstable();
+                let keys = self.dictionaries.get(*column)?.as_ref()?.keys_of(any_of);
                 Some(ResolvedTerm::Keys { column: *column, keys })
             }
         });
@@ -133,13 +133,14 @@ impl ZoneIndex {
     }
 
     /// Returns the bounds of a column in each zone, or `None` if its type is not indexed.
-    pub(super) fn bounds(&self, column: usize) -> Option<&[Bounds]> {
+    pub(crate) fn bounds(&self, column: usize) -> Option<&[Bounds]> {
         self.bounds.get(column)?.as_deref()
     }
 
     /// Returns the sorted dictionary that the bounds of a string column refer to.
     pub(super) fn dictionary(&self, column: usize) -> Option<&ArrayRef> {
-        self.dictionaries.get(column)?.as_ref()
+        let dictionary = self.dictionaries.get(column)?.as_ref()?;
+        dictionary.is_sorted.then_some(&dictionary.strings)
     }
 
     /// Returns the pre-aggregates of a zone. Panics if `zone` is out of range.
@@ -219,11 +220,7 @@ impl ResolvedTerms<'_> {
                 }
                 ZoneColumnView::Rows(values) | ZoneColumnView::Runs(values) => {
                     let matches = term.mask(&values)?;
-                    if covers_all_rows(&spans, rows.len()) {
-                        matches
-                    } else {
-                        &matches & &mask_from_spans(&spans, rows.len())
-                    }
+                    if covers_all_rows(&spans, rows.len()) { matches } else { &matches & &rows.mask_of(&spans) }
                 }
             };
             mask = Some(match mask {
@@ -231,7 +228,7 @@ impl ResolvedTerms<'_> {
                 Some(previous) => &previous & &term_mask,
             });
         }
-        Some(mask.unwrap_or_else(|| mask_from_spans(&spans, rows.len())))
+        Some(mask.unwrap_or_else(|| rows.mask_of(&spans)))
     }
 
     /// Counts the rows that satisfy the terms in `undecided`. Equals the number of bits set in [`ResolvedTerms::mask`],
@@ -249,7 +246,7 @@ impl ResolvedTerms<'_> {
         }
     }
 
-    /// Evaluates the terms on run-end encoded columns. Returns the matching row ranges, ascending and non-adjacent, and
+    /// Evaluates the terms on run-end encoded columns. Returns the matching row ranges, ascending, and
     /// the remaining terms.
     ///
     /// A partition is sorted by its series key, so there are few ranges, and rows outside them are never read.
@@ -270,30 +267,12 @@ impl ResolvedTerms<'_> {
             }
         }
         let Some(run_mask) = run_mask else { return Some((std::iter::once(0..rows.len()).collect(), row_terms)) };
-        let mut spans: Vec<Range<usize>> = Vec::new();
-        for (is_match, run) in run_mask.iter().zip(rows.run_ranges()) {
-            match spans.last_mut() {
-                _ if !is_match => {}
-                Some(last) if last.end == run.start => last.end = run.end,
-                _ => spans.push(run),
-            }
-        }
-        Some((spans, row_terms))
+        Some((rows.rows_of_runs(&run_mask), row_terms))
     }
 }
 
 fn covers_all_rows(spans: &[Range<usize>], rows: usize) -> bool {
     matches!(spans, [only] if only.len() == rows)
-}
-
-fn mask_from_spans(spans: &[Range<usize>], rows: usize) -> BooleanBuffer {
-    let mut bits = BooleanBufferBuilder::new(rows);
-    for span in spans {
-        bits.append_n(span.start - bits.len(), false);
-        bits.append_n(span.len(), true);
-    }
-    bits.append_n(rows - bits.len(), false);
-    bits.finish()
 }
 
 impl ResolvedTerm {
@@ -366,19 +345,48 @@ fn array_bounds(column: &ArrayRef) -> Option<Bounds> {
     Some(Bounds { low, high, has_nulls: column.null_count() > 0 })
 }
 
-/// Returns a column's dictionary if all zones share it and it is strictly ascending and free of nulls. Each string then
-/// has at most one key, which a binary search finds.
-fn shared_dictionary<'a>(mut column: impl Iterator<Item = ZoneColumnView<'a>>) -> Option<ArrayRef> {
-    let first = column.next()?.into_values()?;
-    let first = first.as_any_dictionary_opt()?.values();
-    let strings = first.as_string_opt::<i32>()?;
-    let ascending = (1..strings.len()).all(|index| strings.value(index - 1) < strings.value(index));
-    let shared = column.all(|other| {
-        let Some(other) = other.into_values() else { return false };
-        other.as_any_dictionary_opt().is_some_and(|other| {
-            let (a, b) = (first.as_string::<i32>(), other.values().as_string_opt::<i32>());
-            b.is_some_and(|b| a.values().ptr_eq(b.values()) && a.offsets() == b.offsets())
-        })
-    });
-    (ascending && shared && strings.null_count() == 0).then(|| Arc::clone(first))
+/// The dictionary of a string column in all zones. It has no nulls.
+#[derive(Debug)]
+struct SharedDictionary {
+    strings: ArrayRef,
+    /// Whether the strings strictly ascend, as they do in memory. In a file, they are in order of first appearance.
+    is_sorted: bool,
+}
+
+impl SharedDictionary {
+    fn find<'a>(mut column: impl Iterator<Item = ZoneColumnView<'a>>) -> Option<SharedDictionary> {
+        let first = column.next()?.into_values()?;
+        let first = first.as_any_dictionary_opt()?.values();
+        let strings = first.as_string_opt::<i32>()?;
+        let is_sorted = (1..strings.len()).all(|index| strings.value(index - 1) < strings.value(index));
+        let is_shared = column.all(|other| {
+            let Some(other) = other.into_values() else { return false };
+            let other = other.as_any_dictionary_opt().and_then(|other| other.values().as_string_opt::<i32>());
+            other.is_some_and(|other| strings.values().ptr_eq(other.values()) && strings.offsets() == other.offsets())
+        });
+        (is_shared && strings.null_count() == 0).then(|| SharedDictionary { strings: Arc::clone(first), is_sorted })
+    }
+
+    /// Returns the ascending keys of those strings that occur.
+    fn keys_of(&self, wanted: &[String]) -> Vec<i64> {
+        let strings = self.strings.as_string::<i32>();
+        let mut wanted: Vec<&str> = wanted.iter().map(String::as_str).collect();
+        wanted.sort_unstable();
+        if !self.is_sorted {
+            // Equality compares the lengths first, so it is faster than a search for one string.
+            let is_wanted =
+                |text| if let [only] = wanted[..] { only == text } else { wanted.binary_search(&text).is_ok() };
+            let keys = (0..strings.len()).filter(|key| is_wanted(strings.value(*key)));
+            return keys.map(|key| key as i64).collect();
+        }
+        let key_of = |text: &str| {
+            let (mut low, mut high) = (0, strings.len());
+            while low < high {
+                let middle = (low + high) / 2;
+                if strings.value(middle) < text { low = middle + 1 } else { high = middle }
+            }
+            (low < strings.len() && strings.value(low) == text).then_some(low as i64)
+        };
+        wanted.into_iter().filter_map(key_of).collect()
+    }
 }

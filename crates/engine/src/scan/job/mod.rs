@@ -14,7 +14,8 @@ use overlay_core::lengths::to_u32;
 
 use super::evaluation::Evaluation;
 use super::parquet_scan::FileScan;
-use super::{ScanJobs, ZoneOutcome};
+use super::zone_stage::ZoneStage;
+use super::{Output, ScanJobs, ZoneOutcome};
 use crate::message::{ZoneAccess, ZoneResult};
 use crate::storage::disk_partition::PartitionOnDisk;
 use crate::storage::store::{MemoryPartition, PartitionStorage};
@@ -28,7 +29,14 @@ use crate::storage::zone_index::Verdict;
 /// handoffs, more messages and smaller blocks. A larger value balances threads less evenly and delays other queries.
 const ZONES_PER_JOB: usize = 8;
 
-/// The number of zones per job for a partition on disk. Reading a zone costs much more than comparing it.
+/// The factor by which the jobs of a long scan grow if their output is small. Such a job takes one or two milliseconds.
+const JOB_GROWTH_MAX: usize = 12;
+
+/// The number of jobs per thread that a scan must still have after they have grown, so that threads finish together.
+const GROWN_JOBS_PER_THREAD: usize = 2;
+
+/// The number of zones per job for a partition on disk. Reading a zone costs much more than comparing it. A job that
+/// has grown by a larger factor reads that many zones, because every job decodes the dictionaries.
 const ZONES_PER_READ: usize = 4;
 
 /// The maximum number of zones that the calling task filters inline, by direct comparison. Queueing and switching
@@ -115,16 +123,11 @@ impl JobZones {
         self.resolved.is_empty() && self.pending.is_empty()
     }
 
-    /// Returns whether there is enough work for one job.
-    fn is_full(&self) -> bool {
-        self.resolved.len() >= RESOLVED_PARTITIONS_MAX || self.fitting_count() < self.pending.len()
-    }
-
     /// Returns how many of the pending zones fit in one job: at least one, unless there are none.
-    fn fitting_count(&self) -> usize {
+    fn fitting_count(&self, weight_max: usize) -> usize {
         let mut weight = 0;
         let fits = self.pending.iter().take_while(|pending| {
-            let fits = weight < ZONES_PER_JOB;
+            let fits = weight < weight_max;
             weight += pending.filter_method.weight();
             fits
         });
@@ -160,6 +163,8 @@ pub(super) struct Tasks {
     zones: JobZones,
     /// The remaining zones of a partition on disk. They follow the zones in memory.
     file: Option<PendingFile>,
+    /// The total [`FilterMethod::weight`] at which a job is full.
+    weight_max: usize,
 }
 
 /// The zones to read from one file. Their bounds are checked once the file is open.
@@ -172,7 +177,16 @@ struct PendingFile {
 impl Tasks {
     /// Creates the tasks for `partitions`. Each entry lists the requested zones, or `None` for all of them.
     pub fn new(jobs: &Arc<ScanJobs>, partitions: Vec<(PartitionId, PartitionStorage, Option<Vec<u32>>)>) -> Tasks {
-        Tasks { jobs: Arc::clone(jobs), partitions: partitions.into_iter(), zones: JobZones::default(), file: None }
+        let zones: usize = partitions.iter().map(|(_, storage, _)| storage.zone_count()).sum();
+        let growth = zones / (ZONES_PER_JOB * GROWN_JOBS_PER_THREAD * jobs.pool.threads());
+        let weight_max = ZONES_PER_JOB * growth.min(jobs.growth_max()).max(1);
+        Tasks {
+            jobs: Arc::clone(jobs),
+            partitions: partitions.into_iter(),
+            zones: JobZones::default(),
+            file: None,
+            weight_max,
+        }
     }
 }
 
@@ -180,11 +194,18 @@ impl Iterator for Tasks {
     type Item = Task;
 
     fn next(&mut self) -> Option<Task> {
-        while self.file.is_none() && !self.zones.is_full() {
+        // Every zone weighs at least 1.
+        while self.file.is_none()
+            && self.zones.resolved.len() < RESOLVED_PARTITIONS_MAX
+            && self.zones.pending.len() <= self.weight_max
+        {
             let Some((requested, storage, zone_ids)) = self.partitions.next() else { break };
             match storage {
                 PartitionStorage::InMemory(partition) => {
                     self.jobs.plan_partition(requested, &partition, zone_ids, &mut self.zones)
+                }
+                PartitionStorage::OnDisk(on_disk) if zone_ids.is_none() && self.jobs.counts_all_rows() => {
+                    self.zones.resolved.push(self.jobs.count_from_manifest(requested, &on_disk));
                 }
                 PartitionStorage::OnDisk(on_disk) => {
                     let zones = zone_ids.unwrap_or_else(|| (0..on_disk.zone_count()).collect());
@@ -193,12 +214,12 @@ impl Iterator for Tasks {
             }
         }
         if !self.zones.is_empty() {
-            let rest = self.zones.pending.split_off(self.zones.fitting_count());
+            let rest = self.zones.pending.split_off(self.zones.fitting_count(self.weight_max));
             let next = JobZones { resolved: Vec::new(), pending: rest };
             return Some(Task::Zones(std::mem::replace(&mut self.zones, next)));
         }
         let mut file = self.file.take()?;
-        let rest = file.zones.split_off(ZONES_PER_READ.min(file.zones.len()));
+        let rest = file.zones.split_off(file.zones.len().min(ZONES_PER_READ.max(self.weight_max / ZONES_PER_JOB)));
         let zones = std::mem::replace(&mut file.zones, rest);
         let read = Task::Read(FileScan::new(file.requested, Arc::clone(&file.on_disk), zones));
         self.file = Some(file).filter(|file| !file.zones.is_empty());
@@ -207,6 +228,35 @@ impl Iterator for Tasks {
 }
 
 impl ScanJobs {
+    /// Returns the factor by which jobs may grow without holding many rows or running for long.
+    fn growth_max(&self) -> usize {
+        match &self.stage {
+            Some(ZoneStage::Groups(groups)) => {
+                // Keys other than tags can form nearly as many groups as there are rows.
+                let growth = if groups.has_only_tag_keys() { JOB_GROWTH_MAX } else { JOB_GROWTH_MAX / 4 };
+                growth * 4 / groups.operand_count().max(4)
+            }
+            Some(ZoneStage::Top(_)) => JOB_GROWTH_MAX,
+            None if self.counts_suffice() || self.output == Output::Stored => JOB_GROWTH_MAX,
+            None => 1,
+        }
+    }
+
+    fn counts_all_rows(&self) -> bool {
+        self.filter.matches_all() && self.counts_suffice()
+    }
+
+    /// Reports the rows of each zone without opening the file, which would read all of it.
+    fn count_from_manifest(&self, requested: PartitionId, on_disk: &PartitionOnDisk) -> ZoneOutcome {
+        let count = |index| {
+            let rows = ZoneRows::from_columns(self.filter.table().arrow(), Vec::new(), on_disk.rows_in_zone(index));
+            let zone = Zone { partition: on_disk.id(), index, rows };
+            let result = self.empty_result(requested, &zone, on_disk.zone_count() as usize, ZoneAccess::ZoneMap);
+            ZoneResult { rows: result.rows_scanned, ..result }
+        };
+        ZoneOutcome::Completed((0..on_disk.zone_count()).map(count).collect(), Duration::ZERO)
+    }
+
     /// Adds the zones of one partition to `job`. Zones that need no scan are reported in a single outcome, because a
     /// selective query has many of them.
     pub(super) fn plan_partition(

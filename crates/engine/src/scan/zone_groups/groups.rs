@@ -4,16 +4,15 @@ use std::hint::select_unpredictable;
 use std::ops::Range;
 use std::sync::Arc;
 
-use arrow::array::{Array, ArrayRef, AsArray, Float64Array, Int64Array};
-use arrow::buffer::{BooleanBuffer, NullBuffer};
-use arrow::datatypes::{Float64Type, Int16Type, UInt64Type};
+use arrow::array::{ArrayRef, Float64Array, Int64Array};
+use arrow::buffer::BooleanBuffer;
 use datafusion::error::Result;
 use overlay_columnar::zone_rows::ZoneRows;
 
+use super::inputs::{Inputs, Numbers};
 use super::{RunLookup, ValueIndexing, Values, joint_codes, refine};
-use crate::aggregation::exact_float_sum::{ExactFloatSum, all_tenths};
 use crate::aggregation::merge::split_halves;
-use crate::aggregation::{BoundState, StateKind, encode_as_integers};
+use crate::aggregation::{BoundState, StateKind};
 use crate::scan::predicate::Matches;
 
 /// If there are fewer key codes than this, totals are indexed directly by code, which avoids assigning a group number
@@ -22,15 +21,6 @@ const DENSE_CODES_MAX: usize = 1 << 11;
 
 /// Indexing by code visits every row, so it is used only if at least one in this many rows matches.
 const DENSE_ROWS_PER_MATCH_MAX: usize = 4;
-
-/// The magnitude below which a zone's sum and count fit together in 64 bits. Measurements in tenths ([`all_tenths`])
-/// are below it.
-const SMALL_VALUE_LIMIT: u64 = 1 << 34;
-/// The number of bits for the count. It covers twice the usual zone size; a zone read from a file may be larger.
-const COUNT_BITS: u32 = 14;
-
-/// Per group: the number of values, their fixed-point sum, and the floating-point remainder.
-type Sums = (Vec<i64>, Vec<i128>, Vec<f64>);
 
 /// The groups of a zone.
 pub(super) struct Groups {
@@ -172,69 +162,67 @@ impl Groups {
             columns.push(Arc::new(Int64Array::from(self.sizes())));
             return Ok(());
         };
-        if state.kind == StateKind::Count
-            && let Some(counts) = self.counts_of_whole_spans(argument)
-        {
-            columns.push(Arc::new(Int64Array::from(counts)));
-            return Ok(());
-        }
+        let inputs = argument.inputs(state)?;
         match &argument.indexing {
-            ValueIndexing::Rows => self.aggregate_values(state, &argument.values, |row| row, columns),
-            ValueIndexing::Codes(codes) => {
-                self.aggregate_values(state, &argument.values, |row| usize::from(codes[row]), columns)
-            }
+            ValueIndexing::Rows => self.aggregate_values(state, inputs, |row| row, columns),
+            ValueIndexing::Codes(codes) => self.aggregate_values(state, inputs, |row| usize::from(codes[row]), columns),
             ValueIndexing::Runs => {
                 let runs = runs.runs_of_all_rows();
-                self.aggregate_values(state, &argument.values, |row| runs[row] as usize, columns)
-            }
-        }
-    }
-
-    /// Like `aggregate`, with `index_of` mapping each row to its index in `values`.
-    fn aggregate_values(
-        &self,
-        state: &BoundState,
-        values: &ArrayRef,
-        index_of: impl Fn(usize) -> usize + Copy,
-        columns: &mut Vec<ArrayRef>,
-    ) -> Result<()> {
-        let nulls = values.nulls().filter(|nulls| nulls.null_count() > 0);
-        let int_array = |numbers: Vec<i64>| Arc::new(Int64Array::from(numbers)) as ArrayRef;
-        match state.kind {
-            StateKind::Count => columns.push(int_array(self.counts(nulls, index_of))),
-            StateKind::Sum => {
-                let (counts, sums, remainders) = match state.is_float {
-                    true => self.float_sums(values, nulls, index_of)?,
-                    false => self.integer_sums(values, nulls, index_of)?,
-                };
-                let (high, low) = sums.into_iter().map(split_halves).unzip();
-                columns.extend([int_array(counts), int_array(high), int_array(low)]);
-                if state.is_float {
-                    let remainders =
-                        if remainders.is_empty() { vec![0.0; self.representative_rows.len()] } else { remainders };
-                    columns.push(Arc::new(Float64Array::from(remainders)));
-                }
-            }
-            StateKind::Min | StateKind::Max => {
-                let is_min = state.kind == StateKind::Min;
-                let identity = if is_min { i64::MAX } else { i64::MIN };
-                let numbers = to_i64_values(values, identity)?;
-                let extremes = match is_min {
-                    true => self.fold(identity, |best, row| numbers[index_of(row)].min(best)),
-                    false => self.fold(identity, |best, row| numbers[index_of(row)].max(best)),
-                };
-                if !extremes.contains(&identity) {
-                    // Every group has a value.
-                    columns.push(int_array(extremes));
-                    return Ok(());
-                }
-                let counts = self.counts(nulls, index_of);
-                let extremes =
-                    extremes.into_iter().zip(counts).map(|(extremes, count)| (count > 0).then_some(extremes));
-                columns.push(Arc::new(extremes.collect::<Int64Array>()));
+                self.aggregate_values(state, inputs, |row| runs[row] as usize, columns);
             }
         }
         Ok(())
+    }
+
+    /// Like `aggregate`, with `index_of` mapping each row to its index in `inputs`.
+    fn aggregate_values(
+        &self,
+        state: &BoundState,
+        inputs: &Inputs,
+        index_of: impl Fn(usize) -> usize + Copy,
+        columns: &mut Vec<ArrayRef>,
+    ) {
+        let counts = || match &inputs.is_valid {
+            None => self.sizes(),
+            Some(is_valid) => self.fold(0, |count, row| count + i64::from(is_valid[index_of(row)])),
+        };
+        let (counts, sums, remainders): (_, Vec<i128>, _) = match &inputs.numbers {
+            Numbers::None => return columns.push(Arc::new(Int64Array::from(counts()))),
+            Numbers::Keys { keys, identity } => {
+                let extremes = match state.kind {
+                    StateKind::Min => self.fold(*identity, |best, row| keys[index_of(row)].min(best)),
+                    _ => self.fold(*identity, |best, row| keys[index_of(row)].max(best)),
+                };
+                let has_values = extremes.contains(identity).then(|| counts().iter().map(|count| *count > 0).collect());
+                return columns.push(Arc::new(Int64Array::new(extremes.into(), has_values)));
+            }
+            Numbers::Packed { packed, count_bits, unit } if self.matching_rows < 1 << count_bits => {
+                let totals = self.fold(0, |sum, row| sum + packed[index_of(row)]);
+                let sums = totals.iter().map(|total| i128::from(total >> count_bits) * unit).collect();
+                (totals.iter().map(|total| total & ((1 << count_bits) - 1)).collect(), sums, None)
+            }
+            Numbers::Packed { packed, count_bits, unit } => {
+                let sums = self.fold(0, |sum, row| sum + (packed[index_of(row)] >> count_bits));
+                (counts(), sums.into_iter().map(|sum| i128::from(sum) * unit).collect(), None)
+            }
+            Numbers::Wide { units, inexact } => {
+                let remainders =
+                    inexact.as_ref().map(|inexact| self.fold(0.0, |sum, row| sum + inexact[index_of(row)]));
+                let Some(is_valid) = &inputs.is_valid else {
+                    return push_sums(
+                        columns,
+                        state,
+                        self.sizes(),
+                        self.fold(0, |sum, row| sum + units[index_of(row)]),
+                        remainders,
+                    );
+                };
+                let add = |(count, sum), index: usize| (count + i64::from(is_valid[index]), sum + units[index]);
+                let (counts, sums) = self.fold((0, 0), |total, row| add(total, index_of(row))).into_iter().unzip();
+                (counts, sums, remainders)
+            }
+        };
+        push_sums(columns, state, counts, sums, remainders);
     }
 
     /// Returns the number of rows in each group.
@@ -243,115 +231,6 @@ impl Groups {
         let mut sizes = vec![0; self.representative_rows.len()];
         spans.iter().for_each(|span| sizes[span.group as usize] += span.matching_rows as i64);
         sizes
-    }
-
-    /// Returns the number of non-null values in each group.
-    fn counts(&self, nulls: Option<&NullBuffer>, index_of: impl Fn(usize) -> usize + Copy) -> Vec<i64> {
-        match nulls {
-            None => self.sizes(),
-            Some(nulls) => {
-                let mut is_valid = vec![1_u8; nulls.len()];
-                fill_nulls(&mut is_valid, Some(nulls), 0);
-                self.fold(0, |count, row| count + i64::from(is_valid[index_of(row)]))
-            }
-        }
-    }
-
-    /// Counts the non-null values one span at a time. Returns `None` unless all rows match and the groups are spans.
-    fn counts_of_whole_spans(&self, argument: &Values) -> Option<Vec<i64>> {
-        let GroupMembership::Spans { spans, mask } = &self.members else { return None };
-        let nulls = argument.values.nulls().filter(|_| mask.is_empty())?;
-        let null_code = nulls.len().checked_sub(1).filter(|last| nulls.null_count() == 1 && nulls.is_null(*last));
-        let mut counts = vec![0; self.representative_rows.len()];
-        for RowSpan { group, rows, .. } in spans {
-            counts[*group as usize] += match (&argument.indexing, null_code) {
-                (ValueIndexing::Rows, _) => {
-                    nulls.buffer().count_set_bits_offset(nulls.offset() + rows.start, rows.len()) as i64
-                }
-                (ValueIndexing::Codes(codes), Some(null_code)) => {
-                    i64::from(codes[rows.clone()].iter().map(|code| u32::from(*code != null_code as u16)).sum::<u32>())
-                }
-                _ => return None,
-            };
-        }
-        Some(counts)
-    }
-
-    /// Returns each group's count and sum. All values are below [`SMALL_VALUE_LIMIT`], so the count and sum accumulate
-    /// in one integer, with the count in the low bits.
-    fn small_sums(
-        &self,
-        values: impl Iterator<Item = i64>,
-        nulls: Option<&NullBuffer>,
-        index_of: impl Fn(usize) -> usize + Copy,
-    ) -> (Vec<i64>, Vec<i64>) {
-        if self.matching_rows >= 1 << COUNT_BITS {
-            let mut values: Vec<i64> = values.collect();
-            fill_nulls(&mut values, nulls, 0);
-            return (self.counts(nulls, index_of), self.fold(0, |sum, row| sum + values[index_of(row)]));
-        }
-        let mut packed_values: Vec<i64> = values.map(|value| (value << COUNT_BITS) + 1).collect();
-        fill_nulls(&mut packed_values, nulls, 0);
-        let packed_totals = self.fold(0, |sum, row| sum + packed_values[index_of(row)]);
-        packed_totals.into_iter().map(|packed| (packed & ((1 << COUNT_BITS) - 1), packed >> COUNT_BITS)).unzip()
-    }
-
-    /// Returns the counts, the sums in units of [`ExactFloatSum`], and the remainders, if there are any.
-    fn float_sums(
-        &self,
-        values: &ArrayRef,
-        nulls: Option<&NullBuffer>,
-        index_of: impl Fn(usize) -> usize + Copy,
-    ) -> Result<Sums> {
-        if values.data_type().is_integer() {
-            let (counts, sums, remainders) = self.integer_sums(values, nulls, index_of)?;
-            let units_per_one = ExactFloatSum::from_tenths(10).units;
-            return Ok((counts, sums.into_iter().map(|sum| sum * units_per_one).collect(), remainders));
-        }
-        let mut floats = values.as_primitive::<Float64Type>().values().to_vec();
-        fill_nulls(&mut floats, nulls, 0.0);
-        if let Some(tenths) = all_tenths(&floats) {
-            let (counts, sums) = self.small_sums(tenths, nulls, index_of);
-            return Ok((
-                counts,
-                sums.into_iter().map(|tenths| ExactFloatSum::from_tenths(tenths).units).collect(),
-                vec![],
-            ));
-        }
-        let values = values.as_primitive::<Float64Type>().iter();
-        let values: Vec<ExactFloatSum> =
-            values.map(|value| value.map_or(ExactFloatSum::default(), ExactFloatSum::new)).collect();
-        let sums = self.fold(ExactFloatSum::default(), |mut sum, row| {
-            sum.add(values[index_of(row)]);
-            sum
-        });
-        let (units, remainders) = sums.into_iter().map(|sum| (sum.units, sum.inexact)).unzip();
-        Ok((self.counts(nulls, index_of), units, remainders))
-    }
-
-    /// Returns the counts and sums of integers, which have no remainders.
-    fn integer_sums(
-        &self,
-        values: &ArrayRef,
-        nulls: Option<&NullBuffer>,
-        index_of: impl Fn(usize) -> usize + Copy,
-    ) -> Result<Sums> {
-        let widened = |(counts, sums): (_, Vec<i64>)| (counts, sums.into_iter().map(i128::from).collect(), vec![]);
-        if let Some(small) = values.as_primitive_opt::<Int16Type>() {
-            return Ok(widened(self.small_sums(small.values().iter().map(|value| i64::from(*value)), nulls, index_of)));
-        }
-        if let Some(unsigned) = values.as_primitive_opt::<UInt64Type>() {
-            // The keys of this type are not its values.
-            let numbers: Vec<u64> = unsigned.iter().map(Option::unwrap_or_default).collect();
-            let sums = self.fold(0_i128, |sum, row| sum + i128::from(numbers[index_of(row)]));
-            return Ok((self.counts(nulls, index_of), sums, vec![]));
-        }
-        let numbers = to_i64_values(values, 0)?;
-        if numbers.iter().fold(0, |bits, number| bits | number.unsigned_abs()) < SMALL_VALUE_LIMIT {
-            return Ok(widened(self.small_sums(numbers.into_iter(), nulls, index_of)));
-        }
-        let sums = self.fold(0_i128, |sum, row| sum + i128::from(numbers[index_of(row)]));
-        Ok((self.counts(nulls, index_of), sums, vec![]))
     }
 
     /// Folds the rows of each group, in order.
@@ -390,6 +269,21 @@ impl Groups {
     }
 }
 
+/// Appends the columns of a sum's state.
+fn push_sums(
+    columns: &mut Vec<ArrayRef>,
+    state: &BoundState,
+    counts: Vec<i64>,
+    sums: Vec<i128>,
+    remainders: Option<Vec<f64>>,
+) {
+    let (groups, (high, low)) = (counts.len(), sums.into_iter().map(split_halves).unzip());
+    columns.extend([counts, high, low].map(|numbers| Arc::new(Int64Array::from(numbers)) as ArrayRef));
+    if state.is_float {
+        columns.push(Arc::new(Float64Array::from(remainders.unwrap_or_else(|| vec![0.0; groups]))));
+    }
+}
+
 /// Counts the set bits in the range `bits`.
 fn count_set_bits(words: &[u64], bits: &Range<usize>) -> usize {
     let (mut position, mut count) = (bits.start, 0);
@@ -401,22 +295,9 @@ fn count_set_bits(words: &[u64], bits: &Range<usize>) -> usize {
     count
 }
 
-/// Returns the keys of the values, with `null_value` in place of nulls.
-fn to_i64_values(values: &ArrayRef, null_value: i64) -> Result<Vec<i64>> {
-    let mut numbers = Vec::from(encode_as_integers(values)?.into_parts().1);
-    fill_nulls(&mut numbers, values.nulls(), null_value);
-    Ok(numbers)
-}
-
-fn fill_nulls<T: Copy>(values: &mut [T], nulls: Option<&NullBuffer>, fill_value: T) {
-    if let Some(nulls) = nulls {
-        fill_unset(values, nulls.inner(), fill_value);
-    }
-}
-
 /// Replaces the values whose bit is unset. Optimized for the common cases: a few scattered values, or all rows of one
 /// parameter.
-fn fill_unset<T: Copy>(values: &mut [T], bits: &BooleanBuffer, fill_value: T) {
+pub(super) fn fill_unset<T: Copy>(values: &mut [T], bits: &BooleanBuffer, fill_value: T) {
     for (values, word) in values.chunks_mut(64).zip(bits.bit_chunks().iter_padded()) {
         if word == 0 {
             values.fill(fill_value);

@@ -3,9 +3,10 @@
 //! Rows are processed in their stored encoding. A run-end encoded value is read once per run, and an expression over
 //! one column is evaluated on its distinct values instead of its rows. Groups are found by the codes of their keys,
 //! through a direct lookup table if there are few codes. Consecutive rows of one group are aggregated as a span. The
-//! `groups` submodule assigns rows to groups and computes the states.
+//! `groups` submodule assigns rows to groups and computes the states from `inputs`.
 
 mod groups;
+mod inputs;
 
 use std::cell::OnceCell;
 use std::sync::{Arc, OnceLock};
@@ -21,14 +22,15 @@ use datafusion::physical_expr::expressions::{CastExpr, Column, Literal};
 use overlay_columnar::zone_rows::{ZoneColumnView, ZoneRows};
 use overlay_core::TableSchema;
 use overlay_core::table::dictionary_type;
-use parking_lot::Mutex;
 
+use super::memo::Memo;
 use super::predicate::{EvaluationError, Matches, project_expr};
 use crate::aggregation::merge::{FinalAggregate, GroupMerger};
 use crate::aggregation::{BoundAggregate, BoundState, StateKind, encode_as_integers};
 
 use crate::storage::pre_aggregates::{PreAggregates, StateColumn};
 use groups::Groups;
+use inputs::Inputs;
 
 /// The maximum number of codes for a direct lookup table; more are hashed. A table is allocated per zone, and at 256
 /// KiB it still fits in the CPU cache.
@@ -55,13 +57,18 @@ struct Operand {
     expr: Arc<dyn PhysicalExpr>,
     columns: Vec<usize>,
     schema: SchemaRef,
-    /// The most recent dictionary and the expression's values on it. The zones of a partition share a dictionary, which
-    /// may have thousands of entries.
-    last_dictionary: Mutex<Option<(Buffer, ArrayRef, SharedCodes)>>,
+    /// The expression's values on recent dictionaries, each of which may have thousands of entries.
+    on_dictionaries: Memo<Buffer, (ArrayRef, Arc<Derived>)>,
 }
 
-/// The code of each value and the exclusive upper bound of the codes, computed on first use.
-type SharedCodes = Arc<OnceLock<(Vec<u32>, usize)>>;
+/// The forms of an expression's values that are computed on first use.
+#[derive(Debug, Default)]
+struct Derived {
+    /// For a key: the code of each value and the exclusive upper bound of the codes.
+    codes: OnceLock<(Vec<u32>, usize)>,
+    /// For the argument of a state.
+    inputs: OnceLock<Inputs>,
+}
 
 /// How a row maps to an index into its column's values.
 enum ValueIndexing {
@@ -77,7 +84,7 @@ enum ValueIndexing {
 struct Values {
     indexing: ValueIndexing,
     values: ArrayRef,
-    codes: SharedCodes,
+    derived: Arc<Derived>,
 }
 
 /// Integer codes for the values of a key. Equal values have equal codes.
@@ -94,7 +101,7 @@ impl ZoneGroups {
         let operand = |expr: &Arc<dyn PhysicalExpr>| {
             let (expr, columns) = project_expr(expr, table.arrow())?;
             let schema = Arc::new(table.arrow().project(&columns)?);
-            Ok(Operand { expr, schema, columns, last_dictionary: Mutex::default() })
+            Ok(Operand { expr, schema, columns, on_dictionaries: Memo::default() })
         };
         let BoundAggregate { keys, extra_keys, states, schema } = aggregate;
         let keys = keys.iter().map(operand).collect::<Result<Vec<_>>>()?;
@@ -121,6 +128,26 @@ impl ZoneGroups {
         self.keys[..self.keys.len() - self.extra_keys].iter().any(|key| {
             key.columns.first().copied() == self.table.time_column() && is_day_or_finer(&key.expr, &key.schema)
         })
+    }
+
+    /// Returns whether there are keys, and all of them depend only on tags.
+    pub fn is_by_tags(&self) -> bool {
+        !self.keys.is_empty() && self.has_only_tag_keys()
+    }
+
+    /// Returns whether no key depends on a column other than a tag.
+    pub fn has_only_tag_keys(&self) -> bool {
+        self.keys.iter().flat_map(|key| &key.columns).all(|column| self.table.is_tag(*column))
+    }
+
+    /// Returns whether the states of a whole zone can be cached; see [`ZoneGroups::aggregate_all`].
+    pub fn has_pre_aggregates(&self) -> bool {
+        self.pre_aggregate_columns.is_some()
+    }
+
+    /// Returns the number of keys and states, which determines the cost of a row.
+    pub fn operand_count(&self) -> usize {
+        self.keys.len() + self.states.len()
     }
 
     /// Creates a merger for the states of several zones.
@@ -165,9 +192,9 @@ impl ZoneGroups {
     /// Aggregates all rows of a zone, and caches the states if they qualify as pre-aggregates. Fails like
     /// [`ZoneGroups::aggregate`].
     pub fn aggregate_all(&self, zone: &ZoneRows, cache: &PreAggregates) -> Result<RecordBatch> {
-        let all = Matches::all(zone);
-        let Some(names) = &self.pre_aggregate_columns else { return self.aggregate(zone, &all) };
-        self.group(zone, &all).inspect(|states| cache.insert(names, states.columns()))
+        let states = self.aggregate(zone, &Matches::all(zone))?;
+        self.pre_aggregate_columns.iter().for_each(|names| cache.insert(names, states.columns()));
+        Ok(states)
     }
 
     fn operands(&self) -> impl Iterator<Item = &Operand> {
@@ -305,19 +332,10 @@ impl Operand {
             ZoneColumnView::Rows(values) => Ok(Values::new(ValueIndexing::Rows, self.apply(values)?)),
             ZoneColumnView::Runs(values) => Ok(Values::new(ValueIndexing::Runs, self.apply(values)?)),
             ZoneColumnView::Coded(coded, rows) => {
-                let last = self.last_dictionary.lock().clone();
-                let (values, codes) = match last {
-                    Some((dictionary, values, codes)) if dictionary.ptr_eq(coded.dictionary_buffer()) => {
-                        (values, codes)
-                    }
-                    _ => {
-                        let (values, codes) = (self.apply(coded.dictionary_with_null())?, SharedCodes::default());
-                        *self.last_dictionary.lock() =
-                            Some((coded.dictionary_buffer().clone(), Arc::clone(&values), Arc::clone(&codes)));
-                        (values, codes)
-                    }
-                };
-                Ok(Values { indexing: ValueIndexing::Codes(coded.codes(rows)), values, codes })
+                let evaluate = || self.apply(coded.dictionary_with_null()).map(|values| (values, Arc::default()));
+                let (values, derived) =
+                    self.on_dictionaries.get(coded.dictionary_buffer(), Buffer::ptr_eq, evaluate)?;
+                Ok(Values { indexing: ValueIndexing::Codes(coded.codes(rows)), values, derived })
             }
             ZoneColumnView::NotRead => Err(DataFusionError::Internal(format!("column {column} was not read"))),
         }
@@ -351,7 +369,7 @@ impl Operand {
 
 impl Values {
     fn new(indexing: ValueIndexing, values: ArrayRef) -> Values {
-        Values { indexing, values, codes: SharedCodes::default() }
+        Values { indexing, values, derived: Arc::default() }
     }
 
     /// Encodes plain strings as a dictionary of this zone, whose keys can serve as codes.
@@ -369,14 +387,13 @@ impl Values {
     }
 
     fn codes(&self) -> Result<KeyCodes<'_>> {
-        let (codes, count) = match self.codes.get() {
-            Some(codes) => codes,
-            None => {
-                let assigned = self.assign_codes()?;
-                self.codes.get_or_init(|| assigned)
-            }
-        };
+        let (codes, count) = get_or_compute(&self.derived.codes, || self.assign_codes())?;
         Ok(KeyCodes { indexing: &self.indexing, codes, count: *count })
+    }
+
+    /// Returns the inputs of `state`, which must be the same in every call.
+    fn inputs(&self, state: &BoundState) -> Result<&Inputs> {
+        get_or_compute(&self.derived.inputs, || Inputs::new(state, &self.values))
     }
 
     fn assign_codes(&self) -> Result<(Vec<u32>, usize)> {
@@ -409,6 +426,13 @@ impl Values {
             missing.for_each(|(code, _)| *code = count as u32);
         }
         Ok((codes, count + usize::from(has_nulls)))
+    }
+}
+
+fn get_or_compute<T>(cell: &OnceLock<T>, compute: impl FnOnce() -> Result<T>) -> Result<&T> {
+    match cell.get() {
+        Some(value) => Ok(value),
+        None => compute().map(|value| cell.get_or_init(|| value)),
     }
 }
 
