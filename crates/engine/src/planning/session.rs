@@ -35,6 +35,7 @@ use overlay_core::api::request::{CATALOG, SCHEMA};
 use overlay_core::time_zone::TimeZone;
 use parking_lot::Mutex;
 
+use super::aggregate_pushdown::PUSHDOWN_FUNCTIONS;
 use super::deterministic_order::with_deterministic_order;
 use super::exchange_strategy::{ExchangeStrategy, TreeExchange, physical_rule};
 use super::extension::Extension;
@@ -73,8 +74,8 @@ const PARALLEL_ROWS_MIN: f64 = 500_000.0;
 /// The minimum row count for parallel execution of a plan with a join.
 const PARALLEL_JOIN_ROWS_MIN: f64 = 300_000.0;
 
-/// The minimum row count for parallel execution of a plan with a window, whose sort takes several times as long per
-/// row.
+/// The minimum row count for parallel execution of a plan with a window or with an aggregate such as a median, which
+/// take several times as long per row.
 const PARALLEL_WINDOW_ROWS_MIN: f64 = 100_000.0;
 
 /// A query to plan.
@@ -552,7 +553,11 @@ fn has_window(plan: &LogicalPlan) -> bool {
 }
 
 fn parallel_rows_min(plan: &LogicalPlan) -> f64 {
-    if has_window(plan) {
+    let is_pushable = |call: &Expr| matches!(call.clone().unalias(), Expr::AggregateFunction(call) if PUSHDOWN_FUNCTIONS.contains(&call.func.name()));
+    let needs_rows = |node: &LogicalPlan| {
+        Ok(matches!(node, LogicalPlan::Aggregate(aggregate) if !aggregate.aggr_expr.iter().all(is_pushable)))
+    };
+    if has_window(plan) || plan.exists(needs_rows).unwrap_or(false) {
         PARALLEL_WINDOW_ROWS_MIN
     } else if plan.exists(|node| Ok(matches!(node, LogicalPlan::Join(_)))).unwrap_or(false) {
         PARALLEL_JOIN_ROWS_MIN

@@ -80,7 +80,10 @@ impl SeriesAggregate {
             let (mut numbers, mut results) = (Vec::new(), vec![Vec::new(); self.calls.len()]);
             for (number, rows) in (part.first..).zip(part.ranges()).filter(|(_, rows)| !rows.is_empty()) {
                 if reducers.is_empty() {
-                    reducers = self.calls.iter().map(|call| Reducer::new(&call.function)).collect::<Result<_>>()?;
+                    let calls = self.calls.iter().zip(&operands);
+                    reducers = calls
+                        .map(|(call, (operands, _))| Reducer::new(&call.function, operands))
+                        .collect::<Result<_>>()?;
                 }
                 for (reducer, (operands, mask)) in reducers.iter_mut().zip(&operands) {
                     let mask = mask.as_ref().map(|mask| mask.slice(rows.start, rows.len()));
@@ -94,8 +97,8 @@ impl SeriesAggregate {
                 memory.try_resize(reducers.iter().map(Reducer::memory_bytes).sum())?;
                 if parts_left == 0 {
                     numbers.push(to_u32(number));
-                    for (reducer, results) in reducers.drain(..).zip(&mut results) {
-                        results.push(reducer.finish()?);
+                    for ((reducer, call), results) in reducers.iter_mut().zip(&self.calls).zip(&mut results) {
+                        results.push(reducer.finish(&call.function)?);
                     }
                 }
             }
