@@ -5,18 +5,23 @@
     cargo build --release
     python3 benches/analyst.py datasets/2020-fire
     target/release/overlay-ingest generate /tmp/decade --days 3650 --sites 1500
-    python3 benches/analyst.py /tmp/decade --rounds 3
+    python3 benches/analyst.py /tmp/decade           # 102 million rows
+    python3 benches/analyst.py /tmp/decade --disk    # with memory for a tenth of them, against DuckDB on the same files
+    python3 benches/analyst.py --metrics 100000000   # generated disk metrics with 10 tags and 10 fields
 
 Method:
 - Overlay is one node with its default limits, queried over HTTP for Arrow. The peers run in process, on their own storage,
   sorted by series and time. All use two threads.
-- Each round runs every query on all three in turn, with new literals. Round 0 is a warm-up and is not counted.
+- Each round runs every query on all systems in turn, with new literals. Round 0 is a warm-up and is not counted.
 - Every result must match DuckDB's. Large results are reduced by an outer aggregate.
 
 Prints the median and range in milliseconds, and the best peer's median divided by Overlay's. Requires Linux.
 """
 
 import argparse
+import contextlib
+import glob
+import json
 import math
 import os
 import pathlib
@@ -34,65 +39,94 @@ import chdb.session
 import duckdb
 import pyarrow.ipc
 
+import importing
 import protocols
-import scale
 
 THREADS = 2
-ONE = "FROM observations WHERE parameter = 'PM2.5' AND latitude > {latitude}"
-SERIES = "PARTITION BY full_aqs_id ORDER BY utc"
+# The columns and values of each table that take the roles in the queries.
+AIR = {
+    "table": "observations", "kind": "parameter", "site": "full_aqs_id", "name": "site_name", "owner": "agency", "time": "utc",
+    "position": "latitude", "value": "concentration", "raw": "raw_concentration", "first": "PM2.5", "second": "OZONE",
+}
+METRICS = {
+    "table": "disks", "kind": "device", "site": "host", "name": "service", "owner": "team", "time": "ts",
+    "position": "rack", "value": "busy", "raw": "latency", "first": "sda", "second": "sdb",
+}
+COLUMN_TYPES = dict.fromkeys(["kind", "site", "name", "owner"], "LowCardinality(String)") | {
+    "time": "DateTime('UTC')", "position": "Float64", "value": "Nullable(Float64)", "raw": "Nullable(Float64)",
+}
+ONE = "FROM {table} WHERE {kind} = '{first}' AND {position} > {lowest}"
+SERIES = "PARTITION BY {site} ORDER BY {time}"
 QUERIES = {
-    "count over a range": "SELECT count(*) FROM observations WHERE raw_concentration BETWEEN {low} AND {low} + 30",
-    "one site's history": "SELECT parameter, count(*), avg(concentration) FROM observations WHERE full_aqs_id = '{site}' GROUP BY 1",
-    "100 highest readings": "SELECT concentration, site_name, utc " + ONE + " AND concentration IS NOT NULL "
-    "ORDER BY concentration DESC, utc, site_name LIMIT 100",
-    "LIKE, by agency": "SELECT agency, count(*), avg(concentration) FROM observations WHERE lower(site_name) LIKE '%{letters}%' GROUP BY 1",
-    "mean by month": "SELECT extract(year FROM utc), extract(month FROM utc), avg(concentration) " + ONE + " GROUP BY 1, 2",
-    "mean by local hour": "SELECT {local_hour}, avg(concentration) " + ONE + " GROUP BY 1",
-    "exceedance days per site": "SELECT full_aqs_id, count(*) FROM (SELECT full_aqs_id, CAST(utc AS date) AS day, "
-    "avg(concentration) AS mean " + ONE + " GROUP BY 1, 2) d WHERE mean > 35.00001 GROUP BY 1",
-    "standard deviation per site": "SELECT full_aqs_id, stddev_samp(concentration) " + ONE + " GROUP BY 1",
-    "median per parameter": "SELECT parameter, {median} FROM observations WHERE latitude > {latitude} GROUP BY 1",
-    "98th percentile per site": "SELECT full_aqs_id, {percentile} " + ONE + " GROUP BY 1",
-    "latest reading per site": "SELECT full_aqs_id, {arg_max}(concentration, utc) " + ONE + " GROUP BY 1",
-    "rolling mean per site": "SELECT count(*), max(mean) FROM (SELECT avg(concentration) OVER (" + SERIES
+    "count over a range": "SELECT count(*) FROM {table} WHERE {raw} BETWEEN {low} AND {low} + 30",
+    "one site's history": "SELECT {kind}, count(*), avg({value}) FROM {table} WHERE {site} = '{one_site}' GROUP BY 1",
+    "100 highest readings": "SELECT {value}, {name}, {time} " + ONE + " AND {value} IS NOT NULL ORDER BY 1 DESC, 3, 2 LIMIT 100",
+    "LIKE, by agency": "SELECT {owner}, count(*), avg({value}) FROM {table} WHERE lower({name}) LIKE '%{letters}%' GROUP BY 1",
+    "mean by month": "SELECT extract(year FROM {time}), extract(month FROM {time}), avg({value}) " + ONE + " GROUP BY 1, 2",
+    "mean by local hour": "SELECT {local_hour}, avg({value}) " + ONE + " GROUP BY 1",
+    "exceedance days per site": "SELECT {site}, count(*) FROM (SELECT {site}, CAST({time} AS date) AS day, "
+    "avg({value}) AS mean " + ONE + " GROUP BY 1, 2) d WHERE mean > 35.00001 GROUP BY 1",
+    "standard deviation per site": "SELECT {site}, stddev_samp({value}) " + ONE + " GROUP BY 1",
+    "median per parameter": "SELECT {kind}, {median} FROM {table} WHERE {position} > {lowest} GROUP BY 1",
+    "98th percentile per site": "SELECT {site}, {percentile} " + ONE + " GROUP BY 1",
+    "latest reading per site": "SELECT {site}, {arg_max}({value}, {time}) " + ONE + " GROUP BY 1",
+    "rolling mean per site": "SELECT count(*), max(mean) FROM (SELECT avg({value}) OVER (" + SERIES
     + " ROWS BETWEEN 23 PRECEDING AND CURRENT ROW) AS mean " + ONE + ") w",
-    "lag per site": "SELECT count(*), max(step) FROM (SELECT concentration - lag(concentration) OVER (" + SERIES + ") AS step " + ONE + ") w",
-    "join on site and hour": "SELECT count(*), avg(p.concentration + o.concentration) FROM (SELECT * " + ONE + ") p "
-    "JOIN (SELECT * FROM observations WHERE parameter = 'OZONE') o ON o.full_aqs_id = p.full_aqs_id AND o.utc = p.utc",
-    "group per site and hour": "SELECT count(*), max(mean) FROM (SELECT avg(concentration) AS mean " + ONE + " GROUP BY full_aqs_id, utc) g",
+    "lag per site": "SELECT count(*), max(step) FROM (SELECT {value} - lag({value}) OVER (" + SERIES + ") AS step " + ONE + ") w",
+    "join on site and hour": "SELECT count(*), avg(p.{value} + o.{value}) FROM (SELECT * " + ONE + ") p "
+    "JOIN (SELECT * FROM {table} WHERE {kind} = '{second}') o ON o.{site} = p.{site} AND o.{time} = p.{time}",
+    "group per site and hour": "SELECT count(*), max(mean) FROM (SELECT avg({value}) AS mean " + ONE + " GROUP BY {site}, {time}) g",
 }
 STANDARD = {
-    "local_hour": "extract(hour FROM utc AT TIME ZONE 'America/Los_Angeles')",
-    "median": "median(concentration)",
-    "percentile": "quantile_cont(concentration, 0.98)",
+    "local_hour": "extract(hour FROM {time} AT TIME ZONE 'America/Los_Angeles')",
+    "median": "median({value})",
+    "percentile": "quantile_cont({value}, 0.98)",
     "arg_max": "arg_max",
 }
 CLICKHOUSE = {
-    "local_hour": "toHour(utc, 'America/Los_Angeles')",
-    "median": "quantileExactInclusive(0.5)(concentration)",
-    "percentile": "quantileExactInclusive(0.98)(concentration)",
+    "local_hour": "toHour({time}, 'America/Los_Angeles')",
+    "median": "quantileExactInclusive(0.5)({value})",
+    "percentile": "quantileExactInclusive(0.98)({value})",
     "arg_max": "argMax",
 }
-COLUMNS = "parameter, full_aqs_id, utc, site_name, agency, latitude, concentration, raw_concentration"
 
 
-def open_duckdb(directory, files):
-    database = duckdb.connect(f"{directory}/duckdb", config={"threads": THREADS})
-    database.execute("SET TimeZone = 'UTC'; SET enable_progress_bar = false")
-    database.execute(f"CREATE TABLE IF NOT EXISTS observations AS SELECT {COLUMNS} FROM '{files}' ORDER BY 1, 2, 3; CHECKPOINT")
+def metrics_rows(first, count):
+    """Returns a DuckDB query for rows of disk metrics: four devices on each of 1,000 hosts, every five minutes."""
+    noise = lambda salt, range: f"(hash(i, {salt}) % {range})::INTEGER"
+    pick = lambda salt, words: f"{words.split()}[(hash(h, {salt}) % {len(words.split())})::INTEGER + 1]"
+    return f"""
+        SELECT TIMESTAMPTZ '2024-01-01 00:00Z' + to_minutes(i // 4000 * 5) AS ts, printf('host-%04d', h) AS host,
+          ['sda', 'sdb', 'sdc', 'sdd'][i % 4 + 1] AS device, {pick(1, "eu us asia africa")} AS region,
+          'dc' || h % 12 AS datacenter, (h % 97)::DOUBLE AS rack, {pick(2, "debian alpine fedora")} AS os, {pick(3, "x86 arm")} AS arch,
+          {pick(4, "core data edge growth infra mobile web")} AS team, {pick(5, "prod staging test")} AS stage,
+          {pick(6, "Cart Search Login Orders Planner Billing Monitor Scheduler Renderer Ledger")} || '-' || h % 20 AS service,
+          CASE WHEN {noise(0, 100)} > 0 THEN (h % 50 * 100 + {noise(1, 5000)}) / 100 END AS busy,
+          -20 * ln(({noise(2, 1000000)} + 1) / 1e6) AS latency, {noise(3, 2000)} AS reads, {noise(4, 500)} AS writes,
+          {noise(5, 32)} AS queue, {noise(6, 300)} / 10 + 25 AS temperature, (h % 60 + i // 4000000) / 100 AS used,
+          ({noise(7, 1000)} = 0)::INTEGER AS errors, {noise(8, 150)} / 10 AS watts, {noise(9, 100)} AS merges
+        FROM (SELECT i, i // 4 % 1000 AS h FROM range({first}, {first + count}) AS t(i))"""
+
+
+def open_duckdb(directory, files, roles, in_place):
+    database = duckdb.connect(":memory:" if in_place else f"{directory}/duckdb", config={"threads": THREADS})
+    database.execute("SET TimeZone = 'UTC'; SET enable_progress_bar = false; SET parquet_metadata_cache = true")
+    rows = f"SELECT {', '.join(roles[role] for role in COLUMN_TYPES)} FROM '{files}'"
+    definition = "VIEW {table} AS {rows}" if in_place else "TABLE IF NOT EXISTS {table} AS {rows} ORDER BY {kind}, {site}, {time}"
+    database.execute(f"CREATE {definition}; CHECKPOINT".format(**roles, rows=rows))
     return lambda sql: database.sql(sql).to_arrow_table()
 
 
-def open_clickhouse(directory, files):
+def open_clickhouse(directory, files, roles):
     session = chdb.session.Session(f"{directory}/clickhouse")
     session.query(f"SET max_threads = {THREADS}, session_timezone = 'UTC'")
-    if str(session.query("EXISTS observations")).strip() == "0":
-        tags = ", ".join(f"{tag} LowCardinality(String)" for tag in ("parameter", "full_aqs_id", "site_name", "agency"))
-        fields = "utc DateTime('UTC'), latitude Float64, concentration Nullable(Float64), raw_concentration Nullable(Float64)"
-        session.query(f"CREATE TABLE observations ({tags}, {fields}) ENGINE = MergeTree ORDER BY (parameter, full_aqs_id, utc)")
-        session.query(f"INSERT INTO observations ({COLUMNS}) SELECT {COLUMNS} FROM file('{files}', Parquet)")
+    table, names = roles["table"], ", ".join(roles[role] for role in COLUMN_TYPES)
+    if str(session.query(f"EXISTS {table}")).strip() == "0":
+        columns = ", ".join(f"{roles[role]} {column_type}" for role, column_type in COLUMN_TYPES.items())
+        session.query(f"CREATE TABLE {table} ({columns}) ENGINE = MergeTree ORDER BY " + "({kind}, {site}, {time})".format(**roles))
+        session.query(f"INSERT INTO {table} ({names}) SELECT {names} FROM file('{files}', Parquet)")
         # Otherwise, background merges would compete with the queries.
-        session.query("OPTIMIZE TABLE observations FINAL")
+        session.query(f"OPTIMIZE TABLE {table} FINAL")
     return lambda sql: pyarrow.ipc.open_stream(session.query(sql, "ArrowStream").bytes()).read_all()
 
 
@@ -118,18 +152,18 @@ def are_equal(table, expected):
     return table.shape == expected.shape and all(is_close(a, b) for pair in pairs for a, b in zip(*pair))
 
 
-def measure(systems, rounds, seed):
+def measure(systems, roles, rounds, seed):
     """Returns the milliseconds of each query and system."""
     rng, times = random.Random(seed), {name: {system: [] for system in systems} for name in QUERIES}
-    sites = systems["DuckDB"]("SELECT DISTINCT full_aqs_id FROM observations ORDER BY 1").column(0).to_pylist()
+    sites = systems["DuckDB"]("SELECT DISTINCT {site} FROM {table} ORDER BY 1".format(**roles)).column(0).to_pylist()
     for round_index in range(rounds + 1):
-        # The latitude excludes no site. It only makes each statement new to the caches.
-        literals = {"latitude": -90 + round_index, "low": rng.randrange(10), "site": rng.choice(sites)}
+        # The lowest position excludes no site. It only makes each statement new to the caches.
+        literals = {"lowest": -90 - round_index, "low": round_index + rng.randrange(10) / 10, "one_site": rng.choice(sites)}
         literals["letters"] = ["ar", "an", "er", "on", "or", "in", "en", "le"][round_index % 8]
         for name, template in QUERIES.items():
             expected = None
             for system, query in systems.items():
-                sql = template.format(**literals, **(CLICKHOUSE if system == "ClickHouse" else STANDARD))
+                sql = template.format(**roles, **literals, **(CLICKHOUSE if system == "ClickHouse" else STANDARD)).format(**roles)
                 start = time.perf_counter()
                 result = query(sql)
                 if round_index > 0:
@@ -140,15 +174,27 @@ def measure(systems, rounds, seed):
     return times
 
 
+def speedup(by_system):
+    medians = {system: statistics.median(ms) for system, ms in by_system.items()}
+    ours = medians.pop("Overlay")
+    return min(medians.values()) / ours
+
+
 def show(times):
-    print("| Query | Overlay | DuckDB | ClickHouse | Speedup |\n|---|---|---|---|---|")
-    speedups = []
+    systems = next(iter(times.values()))
+    print(f"| Query | {' | '.join(systems)} | Speedup |\n|---|{'---|' * (len(systems) + 1)}")
     for name, by_system in times.items():
-        ours, *peers = samples = [by_system[system] for system in ("Overlay", "DuckDB", "ClickHouse")]
-        speedups.append(min(map(statistics.median, peers)) / statistics.median(ours))
-        cells = (f"{statistics.median(ms):,.1f} ({min(ms):,.0f} to {max(ms):,.0f})" for ms in samples)
-        print(f"| {name} | {' | '.join(cells)} | {speedups[-1]:.2f} |")
+        cells = (f"{statistics.median(ms):,.1f} ({min(ms):,.0f} to {max(ms):,.0f})" for ms in by_system.values())
+        print(f"| {name} | {' | '.join(cells)} | {speedup(by_system):.2f} |")
+    speedups = [*map(speedup, times.values())]
     print(f"\ngeometric mean {statistics.geometric_mean(speedups):.2f}, minimum {min(speedups):.2f}")
+
+
+def resident(state):
+    """Returns the current and peak resident memory in bytes of the node with this state directory."""
+    [pid] = pathlib.Path(state).glob("nodes/*/pid")
+    status = pathlib.Path("/proc", pid.read_text().split()[0], "status").read_text()
+    return [int(re.search(rf"{name}:\s*(\d+)", status)[1]) << 10 for name in ("VmRSS", "VmHWM")]
 
 
 def wait_until_loaded(address):
@@ -156,32 +202,87 @@ def wait_until_loaded(address):
     held = lambda: re.search(rb"data_bytes_held\S* (\d+)", protocols.body(f"http://{address}/metrics"))[1]
     before = None
     while before != (before := held()):
-        time.sleep(4)
+        time.sleep(5)
+
+
+@contextlib.contextmanager
+def default_node(binary, directory):
+    """Runs the node that `overlay up` starts in a directory without a configuration. Yields it and its address."""
+    node = importing.Node(binary, directory)
+    node.run("up", "--detach")
+    try:
+        [address] = pathlib.Path(directory).glob(".overlay/nodes/*/address")
+        yield node, address.read_text().strip()
+    finally:
+        node.run("down")
+
+
+def prepare_air(arguments, directory):
+    """Ingests the dataset. Returns the Parquet files, the node's state directory, and a context that runs the node."""
+    subprocess.run([f"{arguments.overlay}-ingest", arguments.dataset, "--cache", f"{directory}/cache"], check=True, capture_output=True)
+    files = f"{directory}/cache/**/*.parquet"
+    days = sorted(day.name for day in pathlib.Path(arguments.dataset, "data").iterdir())
+    changes = {"teams": {"all": {"from": days[0], "to": days[-1]}}}
+    if arguments.disk:
+        changes["limits"] = {"data_bytes_max": sum(map(os.path.getsize, glob.glob(files, recursive=True))) // 10}
+
+    @contextlib.contextmanager
+    def node():
+        with protocols.overlay(arguments.overlay, arguments.dataset, "embedded.json", directory, changes) as (address, _):
+            yield address
+
+    return files, f"{directory}/state", node()
+
+
+def prepare_metrics(arguments, directory):
+    """Like `prepare_air`, but generates the rows and imports them with no options."""
+    file = f"{directory}/disks.parquet"
+    if not os.path.exists(file):
+        importing.run_duckdb(f"COPY ({metrics_rows(0, arguments.metrics)}) TO '{file}'")
+        with default_node(arguments.overlay, directory) as (importer, _):
+            importer.run("import", file)
+
+    @contextlib.contextmanager
+    def node():
+        with default_node(arguments.overlay, directory) as (_, address):
+            yield address
+
+    return file, f"{directory}/.overlay", node()
 
 
 def main():
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
-    parser.add_argument("dataset")
-    parser.add_argument("--overlay", default="target/release/overlay", help="the overlay program (default: %(default)s)")
-    parser.add_argument("--rounds", type=int, default=7)
+    source = parser.add_mutually_exclusive_group(required=True)
+    source.add_argument("dataset", nargs="?")
+    source.add_argument("--metrics", type=int, metavar="ROWS", help="use generated disk metrics instead of a dataset")
+    parser.add_argument("--disk", action="store_true", help="keep only a tenth of the dataset in memory")
+    parser.add_argument("--overlay", type=os.path.abspath, default="target/release/overlay", help="the program (default: %(default)s)")
+    parser.add_argument("--rounds", type=int, default=5)
     parser.add_argument("--seed", type=int, default=1)
     parser.add_argument("--keep", metavar="DIR", help="keep the loaded data of all systems here, and reuse it")
+    parser.add_argument("--json", type=pathlib.Path, metavar="FILE", help="also write the speedups, for benches/chart.py")
     arguments = parser.parse_args()
-    binary = os.path.abspath(arguments.overlay)
+    if arguments.disk and arguments.metrics:
+        parser.error("--disk needs a dataset")
     with tempfile.TemporaryDirectory(prefix="overlay-analyst-") as temporary:
         directory = os.path.abspath(arguments.keep or temporary)
-        subprocess.run([f"{binary}-ingest", arguments.dataset, "--cache", f"{directory}/cache"], check=True, capture_output=True)
-        files = f"{directory}/cache/**/*.parquet"
-        systems = {"DuckDB": open_duckdb(directory, files), "ClickHouse": open_clickhouse(directory, files)}
-        days = sorted(day.name for day in pathlib.Path(arguments.dataset, "data").iterdir())
+        os.makedirs(directory, exist_ok=True)
+        roles, prepare = (METRICS, prepare_metrics) if arguments.metrics else (AIR, prepare_air)
+        files, state, node = prepare(arguments, directory)
+        systems = {"DuckDB": open_duckdb(directory, files, roles, arguments.disk)}
+        if not arguments.disk:
+            systems["ClickHouse"] = open_clickhouse(directory, files, roles)
         start = time.perf_counter()
-        changes = {"teams": {"all": {"from": days[0], "to": days[-1]}}}
-        with protocols.overlay(binary, arguments.dataset, "embedded.json", directory, changes) as (address, _):
-            rows = overlay_query(address, "SELECT count(*) FROM observations").column(0)[0].as_py()
+        with node as address:
+            rows = overlay_query(address, f"SELECT count(*) FROM {roles['table']}").column(0)[0].as_py()
             print(f"{rows:,} rows, counted {time.perf_counter() - start:.1f} s after the start; seed {arguments.seed}")
             wait_until_loaded(address)
-            print(f"{scale.resident(directory)[0] / rows:.1f} resident bytes per row\n")
-            show(measure(systems | {"Overlay": lambda sql: overlay_query(address, sql)}, arguments.rounds, arguments.seed))
+            print(f"{resident(state)[0] / rows:.1f} resident bytes per row\n")
+            times = measure(systems | {"Overlay": lambda sql: overlay_query(address, sql)}, roles, arguments.rounds, arguments.seed)
+            show(times)
+            print(f"at most {resident(state)[1] >> 20:,} MiB resident")
+        if arguments.json:
+            arguments.json.write_text(json.dumps({name: speedup(by_system) for name, by_system in times.items()}))
 
 
 if __name__ == "__main__":

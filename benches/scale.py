@@ -1,99 +1,79 @@
 #!/usr/bin/env python3
-"""Measures how GROUP BY scales with the row count, and checks that a query whose groups exceed memory is rejected.
+"""Measures how queries scale from 100 million to a billion rows on one node.
 
-    cargo build --profile dist
-    python3 benches/scale.py --overlay target/dist/overlay
+    python3 -m pip install -r benches/requirements.txt
+    cargo build --release
+    python3 benches/scale.py
 
-Generates 30 million rows (5 GB in a temporary directory) and loads a quarter, half and all of the days into one node. Each round
-uses a different literal. Prints:
-- the median and spread of the latency over HTTP, in milliseconds;
-- the slope of log time against log rows, which is 1 for linear scaling;
-- resident bytes per row. These are read from /proc, so the script requires Linux.
+Generates and imports six columns of the disk metrics in `analyst.py`, in slices of 100 million rows. Only one slice exists outside
+the node at a time. After the first and the last slice, it runs each query with new literals and checks the results against DuckDB's
+on the slices. Prints the median and range in milliseconds, and the node's peak memory. Requires Linux.
 """
 
 import argparse
-import datetime
-import json
-import math
 import os
-import pathlib
-import re
 import statistics
-import subprocess
 import sys
 import tempfile
-import time
-import urllib.error
-import urllib.parse
 
-import peers
-import protocols
+import duckdb
 
-FIRST_DAY = datetime.date(2020, 8, 10)
-MEMORY = "256MiB"
-# Grouping by the site's ID would be computed one series at a time, in little memory.
-MANY_KEYS = "SELECT max(mean) FROM (SELECT avg(concentration) AS mean FROM observations GROUP BY latitude, utc)"
+import analyst
+import importing
 
-
-def query(address, sql):
-    return protocols.body(f"http://{address}/api/v1/query?format=csv&sql={urllib.parse.quote(sql)}")
-
-
-def milliseconds(address, sql):
-    start = time.perf_counter()
-    query(address, sql)
-    return (time.perf_counter() - start) * 1e3
+# 87 whole days.
+SLICE_ROWS = 87 * 288 * 4000
+DAY = "ts >= '2024-02-01 00:00Z' AND ts < '2024-02-02 00:00Z'"
+# Each query has one key, followed by counts and sums, so the results for slices can be added.
+QUERIES = {
+    "full: count a range": "SELECT 1, count(*) FROM disks WHERE busy BETWEEN {literal} AND 40",
+    "full: by team": "SELECT team, count(*), sum(busy) FROM disks WHERE queue > {literal} GROUP BY 1",
+    "full: by hour": "SELECT extract(hour FROM ts), sum(queue) FROM disks WHERE busy > {literal} GROUP BY 1",
+    "pruned: one day by host": f"SELECT host, sum(busy) FROM disks WHERE {DAY} AND queue > {{literal}} GROUP BY 1",
+    "pruned: one host and day": f"SELECT device, count(*) FROM disks WHERE {DAY} AND host = 'host-000{{literal}}' GROUP BY 1",
+}
 
 
-def resident(directory):
-    """Returns the node's current and peak resident memory in bytes."""
-    [pid] = pathlib.Path(directory, "state", "nodes").glob("A*/pid")
-    status = pathlib.Path("/proc", pid.read_text().split()[0], "status").read_text()
-    return [int(re.search(rf"{name}:\s*(\d+)", status)[1]) << 10 for name in ("VmRSS", "VmHWM")]
-
-
-def too_many_keys(address, directory):
-    print(f"\nby latitude and hour, limited to {MEMORY}; the node uses {resident(directory)[0] >> 20} MiB")
-    for _ in range(3):
-        try:
-            query(address, MANY_KEYS)
-            sys.exit("the query succeeded; there are too few groups to exceed the memory limit")
-        except urllib.error.HTTPError as response:
-            error = json.load(response)["error"]
-        print(f"  {error['reason']}: {error['message']}\n    {resident(directory)[1] >> 20} MiB peak")
+def measure(address, database, rounds):
+    """Returns the median milliseconds of each query."""
+    medians = {}
+    for index, (name, template) in enumerate(QUERIES.items()):
+        run = lambda literal: importing.timed(lambda: analyst.overlay_query(address, template.format(literal=literal)))
+        (_, result), *timed = map(run, range(rounds + 1))
+        key, *totals = database.table(f"slices_{index}").columns
+        sums = ", ".join(f'sum("{total}")::DOUBLE' for total in totals)
+        if not analyst.are_equal(result, database.sql(f'SELECT "{key}", {sums} FROM slices_{index} GROUP BY 1').to_arrow_table()):
+            sys.exit(f"{name}: the result differs from DuckDB's\n{result}")
+        ms = [seconds * 1e3 for seconds, _ in timed]
+        medians[name] = statistics.median(ms)
+        print(f"  {name:26} {importing.spread(ms)} ms", flush=True)
+    return medians
 
 
 def main():
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
-    parser.add_argument("--overlay", default="target/dist/overlay", help="the overlay program (default: %(default)s)")
-    parser.add_argument("--days", type=int, default=1100)
-    parser.add_argument("--rounds", type=int, default=7)
+    parser.add_argument("--overlay", type=os.path.abspath, default="target/release/overlay", help="the program (default: %(default)s)")
+    parser.add_argument("--slices", type=int, default=10)
+    parser.add_argument("--rounds", type=int, default=5, choices=range(1, 10))
     arguments = parser.parse_args()
-    binary = os.path.abspath(arguments.overlay)
-    statements = {name: sql for name, sql in peers.STATEMENTS.items() if "JOIN" not in sql}
-    sizes, medians = [], {name: [] for name in statements}
-    with tempfile.TemporaryDirectory(prefix="overlay-scale-") as directory:
-        data = f"{directory}/2020-fire"
-        subprocess.run([f"{binary}-ingest", "generate", data, "--days", str(arguments.days), "--sites", "1500"], check=True)
-        subprocess.run([f"{binary}-ingest", data, "--cache", f"{directory}/cache"], check=True, capture_output=True)
-        for days in (arguments.days // 4, arguments.days // 2, arguments.days):
-            team = {"from": f"{FIRST_DAY:%Y%m%d}", "to": f"{FIRST_DAY + datetime.timedelta(days - 1):%Y%m%d}"}
-            changes = {"teams": {"all": team}, "limits": {"memory_bytes_max": MEMORY}}
-            with protocols.overlay(binary, data, "embedded.json", directory, changes) as (address, _):
-                rows = int(query(address, "SELECT count(*) FROM observations").split()[-1])
-                sizes.append(rows)
-                print(f"\n{rows:,} rows, {resident(directory)[0] / rows:.1f} resident bytes per row")
-                for name, sql in statements.items():
-                    literals = (1 + round_index / 10 for round_index in range(arguments.rounds + 1))
-                    _, *ms = (milliseconds(address, sql.format(literal=literal)) for literal in literals)
-                    medians[name].append(statistics.median(ms))
-                    print(f"  {name:34s} {medians[name][-1]:8.1f} ms   ({min(ms):.1f} to {max(ms):.1f})")
-                if days == arguments.days:
-                    too_many_keys(address, directory)
-    print("\nslopes")
-    for name, ms in medians.items():
-        slope, _ = statistics.linear_regression([*map(math.log, sizes)], [*map(math.log, ms)])
-        print(f"  {name:34s} {slope:8.2f}")
+    database, medians = duckdb.connect(config={"threads": analyst.THREADS}), []
+    database.execute("SET TimeZone = 'UTC'; SET enable_progress_bar = false")
+    with tempfile.TemporaryDirectory(prefix="overlay-scale-") as directory, analyst.default_node(arguments.overlay, directory) as (node, address):
+        file = f"{directory}/disks.parquet"
+        for number in range(arguments.slices):
+            rows = analyst.metrics_rows(number * SLICE_ROWS, SLICE_ROWS)
+            database.execute(f"COPY (SELECT ts, host, device, team, busy, queue FROM ({rows})) TO '{file}'")
+            for index, template in enumerate(QUERIES.values()):
+                query = template.format(literal=0).replace("FROM disks", f"FROM '{file}'")
+                database.execute(f"INSERT INTO slices_{index} {query}" if number else f"CREATE TABLE slices_{index} AS {query}")
+            seconds, _ = importing.timed(lambda: node.run("import", file))
+            print(f"{node.count('disks'):,} rows after an import of {seconds:.0f} s", flush=True)
+            if number in (0, arguments.slices - 1):
+                analyst.wait_until_loaded(address)
+                medians.append(measure(address, database, arguments.rounds))
+        print(f"\nat most {analyst.resident(f'{directory}/.overlay')[1] >> 20:,} MiB resident; times grew by these factors:")
+    for name in QUERIES:
+        print(f"  {name:26} {medians[-1][name] / medians[0][name]:.1f}")
 
 
 if __name__ == "__main__":
