@@ -134,6 +134,12 @@ async fn long_series_are_reduced_in_parts_and_windows_need_little_memory() {
     let sql = "SELECT count(*), max(previous) FROM (SELECT lag(concentration) OVER (PARTITION BY full_aqs_id, parameter \
                ORDER BY utc) AS previous FROM observations)";
     assert_eq!(small.query(sql, ScanPath::Any).await, Ok(node.query(sql, ScanPath::Reference).await.expect(sql)));
+
+    // Copying these five columns would take 3.3 MB.
+    let smaller = node.with_engine(Engine::new(3 << 20, 1, Default::default()).expect("the engine can be created"));
+    let sql = "SELECT full_aqs_id, median(concentration + raw_concentration + aqi + category), max(utc) \
+               FROM observations GROUP BY 1";
+    assert_eq!(smaller.query(sql, ScanPath::Any).await, Ok(node.query(sql, ScanPath::Any).await.expect(sql)));
 }
 
 #[tokio::test]

@@ -80,6 +80,16 @@ impl SelectedRows {
         self.zone.shared.run_sharers > 1 && self.zone.len() < self.zone.runs.len() * LONG_RUN_ROWS
     }
 
+    /// Returns the bytes per row that [`interleave_runs`] copies, or `None` if a column has values of variable size.
+    pub fn interleaved_row_bytes(&self) -> Option<usize> {
+        let bytes = |column: usize| match self.stored(column)? {
+            StoredColumn::ByRun(_) | StoredColumn::NotRead => Some(0),
+            StoredColumn::Coded(_) => Some(size_of::<u16>()),
+            StoredColumn::ByRow(values) => values.data_type().primitive_width(),
+        };
+        (0..self.projection.len()).map(bytes).sum()
+    }
+
     /// Returns whether the runs are long, and the selected rows form no more ranges than there are runs.
     pub fn has_long_spans(&self) -> bool {
         let runs = self.zone.runs.len();

@@ -26,7 +26,7 @@ use crate::message::{BranchFailure, ScanMessage, ScanRequest, ZoneAccess, ZoneSc
 use crate::scan::evaluation::RowCost;
 use crate::scan::predicate::ZoneFilter;
 use crate::scan::zone_stage::ZoneStage;
-use crate::scan::{Output, PART_BYTES_MAX, RowBudget, ScanJobs, ZoneOutcome};
+use crate::scan::{CopyBudget, Output, PART_BYTES_MAX, RowBudget, ScanJobs, ZoneOutcome};
 use crate::storage::store::Store;
 
 /// The time that each hop subtracts from the deadline, so that its report arrives before the caller times out.
@@ -238,6 +238,7 @@ impl ScanRun {
             filter,
             stage,
             row_budget: Arc::clone(&self.row_budget),
+            copy_budget: CopyBudget::new(self.relay.functions.memory_pool().memory_limit()),
             row_cost: RowCost::default(),
             cancel_token: self.cancel_token.clone(),
             output: self.output,

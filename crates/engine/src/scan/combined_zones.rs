@@ -6,9 +6,11 @@
 //! The output of a combination is attached to any of its zones, so the reader must accept all or none of them; see
 //! [`super::Output::Stored`].
 
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
 use arrow::array::RecordBatch;
+use datafusion::execution::memory_pool::MemoryLimit;
 use overlay_columnar::zone_rows::gather::{SelectedRows, concat, interleave_runs};
 
 use super::predicate::Matches;
@@ -22,9 +24,37 @@ const ROWS_PER_MATCH_MIN: u64 = 32;
 /// The number of partitions from which longer runs make up for copying the rows.
 const INTERLEAVED_PARTITIONS_MIN: usize = 3;
 
+/// The widest rows that are interleaved, in bytes. The output of a job is not charged until it is consumed.
+const INTERLEAVED_ROW_BYTES_MAX: usize = 16;
+
 /// The zones of one job whose output is deferred.
 #[derive(Default)]
 pub(super) struct CombinedZones(Vec<Combination>);
+
+/// The bytes of interleaved rows that a scan may still emit. Its reader keeps them until the statement ends, so further
+/// rows are left in place, which is slower but takes almost no memory.
+#[derive(Debug, Default)]
+pub struct CopyBudget(AtomicUsize);
+
+impl CopyBudget {
+    /// Allows a quarter of the memory for plans, so that both inputs of a join leave half of it.
+    pub fn new(limit: MemoryLimit) -> CopyBudget {
+        CopyBudget(AtomicUsize::new(match limit {
+            MemoryLimit::Finite(bytes) => bytes / 4,
+            MemoryLimit::Infinite | MemoryLimit::Unknown => usize::MAX,
+        }))
+    }
+
+    fn has_bytes(&self) -> bool {
+        self.0.load(Ordering::Relaxed) > 0
+    }
+
+    /// Returns whether `bytes` were left. If not, the budget is used up.
+    fn take(&self, bytes: usize) -> bool {
+        let left = self.0.fetch_update(Ordering::Relaxed, Ordering::Relaxed, |left| Some(left.saturating_sub(bytes)));
+        left.is_ok_and(|left| left >= bytes)
+    }
+}
 
 /// At least one zone.
 struct Combination {
@@ -59,6 +89,11 @@ impl CombinedZones {
             }
             _ => return Some(result),
         };
+        if method == Method::Interleave
+            && rows.interleaved_row_bytes().is_none_or(|bytes| bytes > INTERLEAVED_ROW_BYTES_MAX)
+        {
+            return Some(result);
+        }
         let fits = |last: &&mut Combination| {
             last.method == method && (method == Method::Concatenate || rows.has_runs_of(&last.rows[0]))
         };
@@ -94,8 +129,12 @@ impl Combination {
             }
             (Some(ZoneStage::Top(_)), _) => self.attach_batch(concat(&self.rows)?),
             (None, _) => {
-                if self.results.chunk_by(|a, b| a.partition == b.partition).count() >= INTERLEAVED_PARTITIONS_MIN {
-                    self.rows = vec![SelectedRows::new(&interleave_runs(&self.rows)?, projection, None).temporary()];
+                let partitions = self.results.chunk_by(|a, b| a.partition == b.partition).count();
+                if partitions >= INTERLEAVED_PARTITIONS_MIN && jobs.copy_budget.has_bytes() {
+                    let copy = interleave_runs(&self.rows)?;
+                    if jobs.copy_budget.take(copy.memory_bytes()) {
+                        self.rows = vec![SelectedRows::new(&copy, projection, None).temporary()];
+                    }
                 }
                 for (result, rows) in self.results.iter_mut().zip(self.rows.drain(..)) {
                     result.rows = result.rows_scanned.min(rows.count() as u64);

@@ -39,7 +39,7 @@ mod tests {
     fn forgets_the_oldest_value_at_its_limit() {
         let memo = Memo::default();
         let get = |key: usize, value: &'static str| memo.get(&key, usize::eq, || Ok::<_, ()>(value)).unwrap();
-        (0..ENTRIES_MAX).for_each(|key| drop(get(key, "first")));
+        (0..ENTRIES_MAX).for_each(|key| assert_eq!(get(key, "first"), "first"));
         assert_eq!([get(0, "second"), get(ENTRIES_MAX, "second")], ["first", "second"]);
         assert_eq!([get(1, "second"), get(0, "second")], ["first", "second"]);
     }

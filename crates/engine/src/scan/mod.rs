@@ -51,6 +51,7 @@ use crate::storage::pre_aggregates::PreAggregates;
 use crate::storage::store::PartitionStorage;
 use crate::storage::zone::Zone;
 use combined_zones::CombinedZones;
+pub use combined_zones::CopyBudget;
 use evaluation::{Evaluation, RowCost};
 use job::{FilterMethod, JobZones, PendingZone, Task, Tasks};
 use predicate::{EvaluationError, Matches, ZoneFilter};
@@ -63,7 +64,7 @@ pub const PART_BYTES_MAX: usize = 1 << 20;
 /// The number of jobs per pool thread that a scan keeps queued, running or waiting to be consumed.
 ///
 /// If this is too small, the pool of a busy node finishes the queued jobs before the query's task is scheduled to queue
-/// more, so the query gets less than its fair share of the CPU. A larger value buffers more rows, at 2 to 6 MB per
+/// more, so the query gets less than its fair share of the CPU. A larger value buffers more rows, at 2 to 12 MB per
 /// job.
 const JOBS_PER_THREAD: usize = 8;
 
@@ -136,6 +137,7 @@ pub struct ScanJobs {
     /// The operation applied to the matching rows before they are emitted.
     pub stage: Option<ZoneStage>,
     pub row_budget: Arc<RowBudget>,
+    pub copy_budget: CopyBudget,
     pub row_cost: RowCost,
     pub cancel_token: CancelToken,
     pub output: Output,

@@ -67,6 +67,11 @@ pub struct TopK {
 }
 
 impl TopK {
+    /// Returns the most rows that a zone emits.
+    pub(super) fn count(&self) -> usize {
+        self.top.count
+    }
+
     /// Returns the matching rows of a zone that may be among the first.
     pub(super) fn select(&self, zone: &ZoneRows, matches: Matches) -> Result<Matches> {
         if matches.rows == 0 {

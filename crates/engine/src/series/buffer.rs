@@ -214,7 +214,15 @@ impl BufferedInput {
     /// Adds the spans of `rows` to their series, and returns the bytes that this takes.
     fn add(&mut self, rows: SelectedRows, numbering: &mut GroupMerger) -> Result<usize> {
         let columns: Vec<usize> = self.input.keys.iter().map(|(_, column)| *column).collect();
-        let (keys, spans) = rows.runs_of(&columns, to_u32(self.sources.len()))?;
+        let (mut keys, mut spans) = rows.runs_of(&columns, to_u32(self.sources.len()))?;
+        // A series without a selected row must not be numbered, because each number takes memory.
+        let has_rows = |span: &Span| span.len > 0 && rows.mask().is_none_or(|mask| selected_count(mask, *span) > 0);
+        let kept: Vec<u32> = (0..to_u32(spans.len())).filter(|index| has_rows(&spans[*index as usize])).collect();
+        if kept.len() < spans.len() {
+            spans = kept.iter().map(|index| spans[*index as usize]).collect();
+            let kept = UInt32Array::from(kept);
+            keys = keys.iter().map(|key| take(key, &kept, None)).collect::<Result<_, _>>()?;
+        }
         let encode = |key: &ArrayRef| match ordered::is_ordered(key.data_type()) {
             true => Ok(Arc::new(encode_as_integers(key)?) as ArrayRef),
             false => cast(key, &dictionary_type()),
@@ -226,9 +234,6 @@ impl BufferedInput {
         let mut bytes = 2 * (size_of::<SelectedRows>() + new_series * (size_of::<Vec<Span>>() + size_of::<usize>()));
         bytes += rows.mask().map_or(0, |mask| mask.len().div_ceil(8));
         for (span, number) in spans.into_iter().zip(numbers) {
-            if span.len == 0 || rows.mask().is_some_and(|mask| selected_count(mask, span) == 0) {
-                continue;
-            }
             self.series_rows[number as usize] += span.len as usize;
             let series = &mut self.series[number as usize];
             match series.last_mut() {

@@ -32,6 +32,9 @@ const ZONES_PER_JOB: usize = 8;
 /// The factor by which the jobs of a long scan grow if their output is small. Such a job takes one or two milliseconds.
 const JOB_GROWTH_MAX: usize = 12;
 
+/// The limit on a job's growth times the rows that each zone of a top-k scan may emit: the size of a zone.
+const GROWN_TOP_ROWS_MAX: usize = 8192;
+
 /// The number of jobs per thread that a scan must still have after they have grown, so that threads finish together.
 const GROWN_JOBS_PER_THREAD: usize = 2;
 
@@ -236,7 +239,7 @@ impl ScanJobs {
                 let growth = if groups.has_only_tag_keys() { JOB_GROWTH_MAX } else { JOB_GROWTH_MAX / 4 };
                 growth * 4 / groups.operand_count().max(4)
             }
-            Some(ZoneStage::Top(_)) => JOB_GROWTH_MAX,
+            Some(ZoneStage::Top(top)) => JOB_GROWTH_MAX.min(GROWN_TOP_ROWS_MAX / top.count().max(1)),
             None if self.counts_suffice() || self.output == Output::Stored => JOB_GROWTH_MAX,
             None => 1,
         }

@@ -63,6 +63,7 @@ fn scan_jobs(projection: Vec<usize>, cancel: CancelToken) -> Arc<ScanJobs> {
         filter: Arc::new(ZoneFilter::new(None, projection, &schema, ScanPath::Any).unwrap()),
         stage: None,
         row_budget: Arc::new(RowBudget::new(None)),
+        copy_budget: Default::default(),
         row_cost: RowCost::default(),
         cancel_token: cancel,
         output: Output::Packed,
