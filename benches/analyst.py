@@ -222,7 +222,7 @@ def prepare_air(arguments, directory):
     subprocess.run([f"{arguments.overlay}-ingest", arguments.dataset, "--cache", f"{directory}/cache"], check=True, capture_output=True)
     files = f"{directory}/cache/**/*.parquet"
     days = sorted(day.name for day in pathlib.Path(arguments.dataset, "data").iterdir())
-    changes = {"teams": {"all": {"from": days[0], "to": days[-1]}}}
+    changes = {"dataset": {"name": pathlib.Path(arguments.dataset).resolve().name}, "teams": {"all": {"from": days[0], "to": days[-1]}}}
     if arguments.disk:
         changes["limits"] = {"data_bytes_max": sum(map(os.path.getsize, glob.glob(files, recursive=True))) // 10}
 
