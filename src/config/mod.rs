@@ -246,8 +246,11 @@ pub struct Limits {
     pub result_disk_bytes_max: u64,
     /// Bytes of partitions that a node loads into memory; default 8 GiB. The remaining partitions are read from disk.
     pub data_bytes_max: u64,
-    /// Bytes that a process may use for SQL joins, sorts and grouping; default 2 GiB. Beyond that, the query fails.
+    /// Bytes that a process may use for SQL joins, sorts and grouping; default 2 GiB.
     pub memory_bytes_max: u64,
+    /// Bytes of disk under `state_dir` for sorts and groupings that exceed `memory_bytes_max`; default 32 GiB, and 0
+    /// disables spilling.
+    pub spill_bytes_max: u64,
     /// The maximum rows per chunk, 1 to 1048576; default 65536. It bounds `chunk_size` and adaptive chunks.
     pub chunk_rows_max: u32,
     /// The timeout in seconds for a query that specifies none; default 60. A query may request more or less.

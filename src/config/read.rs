@@ -261,6 +261,7 @@ fn read_limits(section: ConfigSection) -> Option<Limits> {
     let result_disk_bytes_max = section.optional("result_disk_bytes_max", 4 << 30, bytes_or_zero);
     let data_bytes_max = section.optional("data_bytes_max", 8 << 30, bytes);
     let memory_bytes_max = section.optional("memory_bytes_max", super::MEMORY_BYTES_DEFAULT, bytes);
+    let spill_bytes_max = section.optional("spill_bytes_max", 32 << 30, bytes_or_zero);
     let chunk_rows_max = section.optional("chunk_rows_max", DEFAULT_CHUNK_ROWS_MAX, integer(1, 1 << 20));
     let deadline_s = section.optional("deadline_s", super::DEADLINE_S_DEFAULT, integer(1, SECONDS_PER_DAY));
     let idle_s = section.optional("idle_s", 30, integer(1, SECONDS_PER_DAY));
@@ -275,6 +276,7 @@ fn read_limits(section: ConfigSection) -> Option<Limits> {
         result_disk_bytes_max: result_disk_bytes_max?,
         data_bytes_max: data_bytes_max?,
         memory_bytes_max: memory_bytes_max?,
+        spill_bytes_max: spill_bytes_max?,
         chunk_rows_max: chunk_rows_max?,
         deadline_s: deadline_s?,
         idle_s: idle_s?,

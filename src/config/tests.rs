@@ -153,6 +153,7 @@ fn omitted_keys_have_backward_compatible_defaults() {
         result_disk_bytes_max: 4 << 30,
         data_bytes_max: 8 << 30,
         memory_bytes_max: 2 << 30,
+        spill_bytes_max: 32 << 30,
         chunk_rows_max: 65_536,
         deadline_s: 60,
         idle_s: 30,

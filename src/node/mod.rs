@@ -209,7 +209,11 @@ impl Node {
         self.tasks.abort_all();
         let runner = Arc::clone(&self.runner);
         // The cleanup fails only by panicking. In that case, the next start of the node removes the files.
-        let _ = tokio::task::spawn_blocking(move || runner.results.clear()).await;
+        let remove_files = move || {
+            runner.results.clear();
+            runner.operator_spill.clear();
+        };
+        let _ = tokio::task::spawn_blocking(remove_files).await;
         self.context.membership.state_dir().remove_address();
     }
 }

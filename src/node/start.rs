@@ -54,7 +54,7 @@ use super::query::runner::QueryRunner;
 use super::query::runtimes::QueryRuntimes;
 use super::query::service::QueryService;
 use super::query::spill::ResultSpiller;
-use super::query::spill_files::SpillDirectory;
+use super::query::spill_files::{OPERATORS_DIR, RESULTS_DIR, SpillDirectory};
 use super::runtime::context::NodeContext;
 use super::runtime::environment::Environment;
 use super::runtime::host_cache::HostCache;
@@ -434,8 +434,11 @@ fn query_runner(
         functions: engine.functions(),
         cache: cache.clone().map(|cache| cache as Arc<_>),
     });
-    let (state_dir, disk_bytes_max) = (node.membership.state_dir().path(), config.limits.result_disk_bytes_max);
-    let spill_dir = SpillDirectory::open(state_dir, disk_bytes_max, plan_runtime.handle().clone(), &environment.disk)?;
+    let open_spill_dir = |name: &str, bytes_max: u64| {
+        let dir = node.membership.state_dir().path().join(name);
+        SpillDirectory::open(dir, bytes_max, plan_runtime.handle().clone(), &environment.disk)
+    };
+    let spill_dir = open_spill_dir(RESULTS_DIR, config.limits.result_disk_bytes_max)?;
     let unknown_strategy = |kind: &str| NodeError::Engine(format!("unknown {kind} strategy"));
     let registry = Arc::new(GuardedState::new(query_registry(config, Arc::clone(spill_dir.budget()))?));
     let forwarding =
@@ -458,6 +461,7 @@ fn query_runner(
         planner,
         runtimes: QueryRuntimes::new(plan_runtime.handle().clone(), sql, holds_data),
         results: ResultSpiller::new(Arc::clone(node), Arc::clone(&registry), spill_dir, chunking.into()),
+        operator_spill: Arc::new(open_spill_dir(OPERATORS_DIR, config.limits.spill_bytes_max)?),
         memory: MemoryMonitor::new(Arc::clone(node), Arc::clone(&registry), Arc::clone(&relay.store)),
         relay,
         registry,

@@ -26,7 +26,7 @@ pub(super) fn mean_bytes(array: &ArrayRef) -> f64 {
 }
 
 /// Estimates the size of a batch in Arrow format, in bytes.
-pub(super) fn batch_bytes(batch: &RecordBatch) -> u64 {
+pub fn batch_bytes(batch: &RecordBatch) -> u64 {
     sum_over_columns(batch, |_, column| match column.as_any_dictionary_opt() {
         // Count the keys and each dictionary value once, up to one value per row.
         Some(dictionary) => {

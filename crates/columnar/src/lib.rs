@@ -36,7 +36,7 @@
 
 #![cfg_attr(test, allow(clippy::disallowed_methods))]
 
-mod array_size;
+pub mod array_size;
 mod chunk;
 pub mod decode_dictionaries;
 pub mod dictionary_column;

@@ -8,6 +8,7 @@
 //! - [`billing`]: measures the cost of queries and charges it to teams.
 //! - [`result_cache`]: looks up and records results in the host cache.
 //! - [`spill`], [`spill_files`]: store result rows in memory and on disk.
+//! - [`operator_files`]: the files to which sorts and groupings spill.
 //! - [`failure`]: converts engine errors into client failures.
 //! - [`forwarding`]: forwards queries from other nodes to the Leader.
 //! - [`local`]: runs queries without a cluster, for `--local`.
@@ -17,6 +18,7 @@ pub(crate) mod core_monitor;
 pub(crate) mod failure;
 pub(crate) mod forwarding;
 pub mod local;
+pub(crate) mod operator_files;
 pub(crate) mod planner;
 pub(crate) mod result_cache;
 pub(crate) mod runner;

@@ -25,12 +25,13 @@ use overlay_engine::exchange::scan_relay::ScanRelay;
 use overlay_engine::message::ScanPath;
 use overlay_engine::planning::plan_cache::RowSelection;
 use overlay_engine::planning::query_plan::QueryPlan;
-use overlay_engine::planning::session::Engine;
+use overlay_engine::planning::session::{Engine, PlanError};
 use overlay_scheduler::cancellation::{CancelReason, CancelToken};
 use parking_lot::Mutex;
 
 use super::billing::Billing;
 use super::failure::{deadline_failure, plan_failure};
+use super::operator_files::OperatorFiles;
 use crate::air_quality;
 use crate::leader::catalog_snapshot::CatalogSnapshot;
 use crate::node::membership::{AGREEMENT_TIMEOUT, MembershipView, STARTUP_GRACE};
@@ -137,32 +138,11 @@ impl QueryPlanner {
             }
             let context = self.build_context(id, spec, cancel, deadline, &catalog);
             let planning_started_at = self.node.now();
-            let plan = {
-                let share = self.billing.scheduling_share(id);
-                let slice = match &spec.kind {
-                    QueryKind::Sql(sql) if sql.len() > SHORT_SQL_BYTES_MAX => {
-                        self.billing.pool().long_time_slice(&share).await
-                    }
-                    _ => self.billing.pool().time_slice(&share).await,
-                };
-                let selection = RowSelection {
-                    limit: spec.limit,
-                    fixed_order: spec.fixed_order,
-                    time_zone: spec.time_zone,
-                    parameters_only: spec.parameters_only,
-                };
-                let planning = async {
-                    let query = air_quality::engine_query(&spec.kind, &context.tables, spec.time_zone)?;
-                    self.engine.plan(&context, &query, selection).await
-                };
-                let (plan, cpu) = self.billing.measure_cpu(planning).await;
-                drop(slice);
-                self.billing.bill_planning(id, cpu);
-                plan.map_err(|error| match cancel.reason() {
-                    Some(CancelReason::Deadline) => deadline_failure(self.node.me()),
-                    _ => plan_failure(error, self.node.me()),
-                })?
-            };
+            let planning = Box::pin(async {
+                let query = air_quality::engine_query(&spec.kind, &context.tables, spec.time_zone)?;
+                self.engine.plan(&context, &query, row_selection(spec)).await
+            });
+            let plan = self.run_planner(spec, &context, planning).await?;
             let planning_time = self.node.now().since(planning_started_at);
             match self.wait_reason(&catalog, &plan.partitions) {
                 None => return Ok(ReadyPlan { catalog, context, plan, planning_time }),
@@ -173,6 +153,50 @@ impl QueryPlanner {
                 Some(_) => self.wait_for_change(&mut changes, wait_deadline).await,
             }
         }
+    }
+
+    /// Plans a query again after `first` ran out of memory, on the same catalog. Waits until there is enough memory
+    /// to spill with.
+    pub(crate) async fn plan_spilling(
+        &self,
+        spec: &QuerySpec,
+        first: ReadyPlan,
+        files: OperatorFiles,
+    ) -> Result<ReadyPlan, Failure> {
+        let ReadyPlan { catalog, context, plan, planning_time } = first;
+        let schema = plan.schema();
+        // A join holds its memory for as long as its plan exists.
+        drop(plan);
+        let grant = self.engine.memory_grant().await;
+        // Partitions that the first plan read must not count as covered.
+        let context = Arc::new(QueryContext { coverage: Arc::default(), ..QueryContext::clone(&context) });
+        let planning = Box::pin(async {
+            let query = air_quality::engine_query(&spec.kind, &context.tables, spec.time_zone)?;
+            self.engine.plan_spilling(&context, &query, row_selection(spec), schema, grant, Arc::new(files)).await
+        });
+        let plan = self.run_planner(spec, &context, planning).await?;
+        Ok(ReadyPlan { catalog, context, plan, planning_time })
+    }
+
+    /// Runs `planning` in a time slice, and bills it to the query.
+    async fn run_planner(
+        &self,
+        spec: &QuerySpec,
+        context: &QueryContext,
+        planning: impl Future<Output = Result<QueryPlan, PlanError>>,
+    ) -> Result<QueryPlan, Failure> {
+        let share = self.billing.scheduling_share(context.query);
+        let slice = match &spec.kind {
+            QueryKind::Sql(sql) if sql.len() > SHORT_SQL_BYTES_MAX => self.billing.pool().long_time_slice(&share).await,
+            _ => self.billing.pool().time_slice(&share).await,
+        };
+        let (plan, cpu) = self.billing.measure_cpu(planning).await;
+        drop(slice);
+        self.billing.bill_planning(context.query, cpu);
+        plan.map_err(|error| match context.cancel_token.reason() {
+            Some(CancelReason::Deadline) => deadline_failure(self.node.me()),
+            _ => plan_failure(error, self.node.me()),
+        })
     }
 
     fn build_context(
@@ -276,4 +300,9 @@ impl QueryPlanner {
         };
         read_partitions.iter().any(is_available_soon).then_some(WaitReason::PartitionUnavailable)
     }
+}
+
+fn row_selection(spec: &QuerySpec) -> RowSelection {
+    let QuerySpec { limit, fixed_order, time_zone, parameters_only, .. } = *spec;
+    RowSelection { limit, fixed_order, time_zone, parameters_only }
 }

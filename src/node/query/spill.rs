@@ -20,7 +20,7 @@ use overlay_scheduler::meter::{Meter, Usage};
 use overlay_scheduler::share::Flow;
 use parking_lot::Mutex;
 
-use super::spill_files::{SpillDirectory, SpillFileWriter};
+use super::spill_files::{SpillDirectory, SpillFileWriter, write_error_reason};
 use crate::delivery::result::ChunkingParams;
 use crate::delivery::spill::SpillRows;
 use crate::delivery::store::SpillCandidate;
@@ -180,15 +180,11 @@ impl ResultSpiller {
     /// Converts a write error. It fails only this query; other results may fit in memory.
     fn write_failure(&self, error: &io::Error) -> Failure {
         tracing::warn!(%error, folder = %self.files.dir.display(), "cannot write result rows to disk");
-        let reason = match error.kind() {
-            io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded => Reason::SpillFull,
-            _ => Reason::SpillIo,
-        };
         let message = format!(
             "cannot spill rows in excess of limits.result_bytes_max to state_dir: {error}; free disk space \
                  there, or set limits.result_disk_bytes_max to 0"
         );
-        self.node.fail(reason, message)
+        self.node.fail(write_error_reason(error), message)
     }
 
     /// Loads a chunk, reading any spilled rows from disk.

@@ -1,4 +1,5 @@
-//! Manages the files that hold spilled result rows, in a directory of the node that only its owner may read.
+//! Manages the files that hold spilled rows, in directories of the node that only its owner may read. One is for
+//! results, and one for [`super::operator_files`].
 //!
 //! The result store decides which rows to spill, and [`crate::delivery::spill`] defines the format. This module
 //! creates, writes, reads and removes the files, on threads that may block. A result is divided into files of up to
@@ -15,6 +16,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use overlay_core::api::query_id::QueryId;
+use overlay_core::api::reason::Reason;
 use overlay_ingest::disk::{Disk, FileChange};
 use tokio::runtime::Handle;
 use tokio::sync::Mutex;
@@ -25,8 +27,10 @@ use crate::node::runtime::state_dir::StateError;
 
 /// The size at which a new file is started.
 const FILE_BYTES_MAX: u64 = 64 << 20;
-/// The name of the spill directory within the node's state directory.
-const DIR_NAME: &str = "spool";
+/// The directory for results, within the node's state directory.
+pub const RESULTS_DIR: &str = "spool";
+/// The directory for sorts and groupings, within the node's state directory.
+pub const OPERATORS_DIR: &str = "spill";
 
 /// A node's spill directory.
 pub struct SpillDirectory {
@@ -42,8 +46,7 @@ pub struct SpillDirectory {
 
 impl SpillDirectory {
     /// Creates an empty spill directory. Existing files are removed, because no result outlives its process.
-    pub fn open(state_dir: &Path, bytes_max: u64, runtime: Handle, disk: &Disk) -> Result<SpillDirectory, StateError> {
-        let dir = state_dir.join(DIR_NAME);
+    pub fn open(dir: PathBuf, bytes_max: u64, runtime: Handle, disk: &Disk) -> Result<SpillDirectory, StateError> {
         remove_dir_if_exists(&dir)
             .and_then(|()| disk.check_allowed(FileChange::CreateDir, &dir))
             .and_then(|()| os::create_private_dir(&dir))
@@ -64,6 +67,18 @@ impl SpillDirectory {
         &self.budget
     }
 
+    /// Returns an empty file, which is created on its first write.
+    pub(super) fn new_file(&self, id: QueryId) -> Arc<DiskSpillFile> {
+        let number = self.next_file_number.fetch_add(1, Ordering::Relaxed);
+        Arc::new(DiskSpillFile {
+            path: self.dir.join(format!("{id}-{number}.rows")),
+            bytes: AtomicU64::new(0),
+            budget: Arc::clone(&self.budget),
+            disk: self.disk.clone(),
+            runtime: self.runtime.clone(),
+        })
+    }
+
     /// Removes all files at shutdown. Files that cannot be removed now are removed at the next start.
     pub fn clear(&self) {
         if let Err(error) = remove_dir_if_exists(&self.dir) {
@@ -80,13 +95,36 @@ pub(crate) fn remove_dir_if_exists(dir: &Path) -> io::Result<()> {
     }
 }
 
-/// One spill file of one result.
-struct DiskSpillFile {
+/// Returns the reason code for a failed write.
+pub(super) fn write_error_reason(error: &io::Error) -> Reason {
+    match error.kind() {
+        io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded => Reason::SpillFull,
+        _ => Reason::SpillIo,
+    }
+}
+
+/// One spill file of one query.
+pub(super) struct DiskSpillFile {
     path: PathBuf,
     /// The bytes reserved from `budget`.
     bytes: AtomicU64,
     budget: Arc<SpillBudget>,
+    disk: Disk,
     runtime: Handle,
+}
+
+impl DiskSpillFile {
+    /// Reserves space for the next write and returns its offset, or `None` if the budget is exhausted. A partial write
+    /// is thus accounted for in full.
+    pub fn reserve(&self, bytes: u64) -> Option<u64> {
+        self.budget.try_reserve(bytes).then(|| self.bytes.fetch_add(bytes, Ordering::AcqRel))
+    }
+
+    /// Appends bytes for which space has been reserved. Blocks.
+    pub fn append(&self, content: &[u8]) -> io::Result<()> {
+        self.disk.check_allowed(FileChange::Write, &self.path)?;
+        os::append_to_private_file(&self.path)?.write_all(content)
+    }
 }
 
 impl SpillFile for DiskSpillFile {
@@ -132,31 +170,15 @@ impl<'a> SpillFileWriter<'a> {
         if let Some(file) = self.file.as_ref().filter(|file| file.bytes.load(Ordering::Acquire) < FILE_BYTES_MAX) {
             return Arc::clone(file);
         }
-        let number = self.directory.next_file_number.fetch_add(1, Ordering::Relaxed);
-        let file = Arc::new(DiskSpillFile {
-            path: self.directory.dir.join(format!("{}-{number}.rows", self.id)),
-            bytes: AtomicU64::new(0),
-            budget: Arc::clone(&self.directory.budget),
-            runtime: self.directory.runtime.clone(),
-        });
-        self.file = Some(Arc::clone(&file));
-        file
+        Arc::clone(self.file.insert(self.directory.new_file(self.id)))
     }
 
     /// Writes a batch. Returns `None` if the disk budget is exhausted.
     pub async fn write(&mut self, payload: SpillRows) -> io::Result<Option<SpilledBatch>> {
-        let length = payload.bytes().len() as u64;
-        if !self.directory.budget.try_reserve(length) {
-            return Ok(None);
-        }
         let file = self.current_file();
-        // Count the bytes before writing, so that a partial write is accounted for in full.
-        let offset = file.bytes.fetch_add(length, Ordering::AcqRel);
-        let disk = self.directory.disk.clone();
+        let Some(offset) = file.reserve(payload.bytes().len() as u64) else { return Ok(None) };
         let write_task = self.directory.runtime.spawn_blocking(move || {
-            disk.check_allowed(FileChange::Write, &file.path)?;
-            let mut handle = os::append_to_private_file(&file.path)?;
-            handle.write_all(payload.bytes())?;
+            file.append(payload.bytes())?;
             Ok(payload.to_spilled_batch(file, offset))
         });
         write_task.await.map_err(io::Error::other)?.map(Some)

@@ -98,7 +98,8 @@ fn node_survives_memory_hungry_statements() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn rejected_statements_report_reason_and_free_memory() {
     let sandbox = TestSandbox::with_data_and_config("embedded.json", |config| {
-        config["limits"]["memory_bytes_max"] = json!("16MiB")
+        config["limits"]["memory_bytes_max"] = json!("16MiB");
+        config["limits"]["spill_bytes_max"] = json!(0);
     });
     let up = sandbox.up(&[]);
     let (client, pid) = (Client::new(&sandbox.address("A")), sandbox.pid("A"));

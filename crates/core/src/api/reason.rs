@@ -201,7 +201,7 @@ reasons! {
     ResultBytes = "RESULT_BYTES", ResourceExhausted, 507, "53400", FAILED;
     /// A limit on the number or size of datasets, or on the number of joined nodes, was reached.
     CatalogLimit = "DATASETS", ResourceExhausted, 507, "53400", FAILED;
-    /// The disk that contains `state_dir` has no space left for spilled rows.
+    /// The disk that contains `state_dir` has no space left for spilled rows, or `spill_bytes_max` is used up.
     SpillFull = "SPOOL_FULL", ResourceExhausted, 507, "53100", FAILED;
     /// A node reached its limit on concurrent scans.
     TooManyScans = "SCANS", ResourceExhausted, 429, "53300", FAILED;

@@ -3,9 +3,13 @@
 //! - [`scheduled_plan`] runs every operator in time slices of the fair CPU scheduler.
 //! - [`yielding_join`] lets long-running joins yield and be cancelled.
 //! - [`metered_memory`] attributes operator memory to the query that uses it.
+//! - [`window_memory`] reserves the memory of DataFusion's window operators.
+//! - [`memory_grant`] sets memory aside for a plan that spills to disk.
 //! - [`result_reservations`] delays queries until the result store has space for their estimated results.
 
+pub mod memory_grant;
 pub mod metered_memory;
 pub mod result_reservations;
 pub mod scheduled_plan;
+pub mod window_memory;
 pub mod yielding_join;

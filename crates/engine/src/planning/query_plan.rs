@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use arrow::array::{ArrayRef, AsArray, RecordBatch, RecordBatchOptions, StringArray};
+use arrow::array::{ArrayRef, AsArray, RecordBatch, StringArray};
 use arrow::datatypes::SchemaRef;
 use datafusion::error::{DataFusionError, Result};
 use datafusion::execution::TaskContext;
@@ -16,6 +16,7 @@ use datafusion::physical_plan::{ExecutionPlan, execute_stream};
 use futures::stream::BoxStream;
 use futures::{StreamExt, TryStreamExt};
 use overlay_columnar::RowSlice;
+use overlay_columnar::plain_strings::cast_to_schema;
 use overlay_core::PartitionId;
 use overlay_core::api::snapshot::PlanOperator;
 use overlay_scheduler::meter::Meter;
@@ -29,7 +30,7 @@ use crate::series::SeriesExec;
 
 /// A physical plan that is ready to execute.
 pub struct QueryPlan {
-    /// The result schema: the plan's schema with user-facing column names.
+    /// The result schema: the plan's schema with user-facing column names. A spilling plan has that of the first plan.
     pub(super) schema: SchemaRef,
     pub(super) plan: Arc<dyn ExecutionPlan>,
     pub(super) task_context: Arc<TaskContext>,
@@ -74,6 +75,12 @@ impl QueryPlan {
         Ok(true)
     }
 
+    /// Returns whether `error` means that the plan ran out of memory, so that a spilling plan may succeed.
+    pub fn is_out_of_memory(&self, error: &DataFusionError) -> bool {
+        matches!(error.find_root(), DataFusionError::ResourcesExhausted(_))
+            && self.meter.last_allocation_error().is_some()
+    }
+
     /// Starts the plan on the current runtime.
     ///
     /// A plan that is a single leaf returns rows in the encoding in which they arrived. Set `packed` if the rows will
@@ -83,10 +90,13 @@ impl QueryPlan {
             return Ok(leaf.row_slices(packed));
         }
         let batches = execute_stream(Arc::clone(&self.plan), Arc::clone(&self.task_context))?;
-        let meter = Arc::clone(&self.meter);
+        let (meter, can_spill) =
+            (Arc::clone(&self.meter), self.task_context.runtime_env().disk_manager.tmp_files_enabled());
         // A sort that runs out of memory tries to spill and reports only that it cannot. Restore the original error.
         let batches = batches.map_err(move |error| match (error.find_root(), meter.last_allocation_error()) {
-            (DataFusionError::ResourcesExhausted(_), Some(message)) => DataFusionError::ResourcesExhausted(message),
+            (DataFusionError::ResourcesExhausted(_), Some(message)) if !can_spill => {
+                DataFusionError::ResourcesExhausted(message)
+            }
             _ => error,
         });
         if self.is_explain_analyze {
@@ -96,12 +106,7 @@ impl QueryPlan {
             return Ok(batches.map_ok(RowSlice::from).boxed());
         }
         let schema = Arc::clone(&self.schema);
-        let rename = move |batch: RecordBatch| {
-            let options = RecordBatchOptions::new().with_row_count(Some(batch.num_rows()));
-            let renamed = RecordBatch::try_new_with_options(Arc::clone(&schema), batch.columns().to_vec(), &options)?;
-            Ok(RowSlice::from(renamed))
-        };
-        Ok(batches.map(move |batch| batch.and_then(&rename)).boxed())
+        Ok(batches.map(move |batch| Ok(cast_to_schema(&batch?, &schema)?.into())).boxed())
     }
 }
 
@@ -125,10 +130,10 @@ fn clean_explain_output(analysis: &RecordBatch) -> Result<RecordBatch> {
 
 /// The reasons why a subtree may be read only partly, or not at all.
 #[derive(Clone, Copy, Default)]
-/// An ancestor has a limit, and no operator in between consumes its whole input first, as a sort does.
 pub(super) struct EarlyStopCauses {
-    /// The subtree is an input of a join, or of a union below a limit. The other input can make it unnecessary.
+    /// An ancestor has a limit, and no operator in between consumes its whole input first, as a sort does.
     limit: bool,
+    /// The subtree is an input of a join, or of a union below a limit. The other input can make it unnecessary.
     branch: bool,
 }
 

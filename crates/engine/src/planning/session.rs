@@ -1,11 +1,12 @@
 //! Configures DataFusion and plans queries.
 //!
-//! Each query has its own session. All sessions of a process share one runtime environment, which has a memory pool,
-//! does not spill to disk, and has an empty object-store registry so that no file can be read.
+//! Each query has its own session. All sessions of a process share one runtime environment, which has a memory pool and
+//! an empty object-store registry, so that no file can be read. Only [`Engine::plan_spilling`] uses the disk.
 
 use std::panic::AssertUnwindSafe;
 use std::sync::{Arc, OnceLock};
 
+use arrow::datatypes::{Schema, SchemaRef};
 use datafusion::catalog::{
     CatalogProvider, CatalogProviderList, MemoryCatalogProvider, MemoryCatalogProviderList, MemorySchemaProvider,
     SchemaProvider, TableProvider,
@@ -19,6 +20,7 @@ use datafusion::execution::disk_manager::{DiskManagerBuilder, DiskManagerMode};
 use datafusion::execution::memory_pool::FairSpillPool;
 use datafusion::execution::object_store::ObjectStoreRegistry;
 use datafusion::execution::runtime_env::{RuntimeEnv, RuntimeEnvBuilder};
+use datafusion::execution::spill_file::TempFileFactory;
 use datafusion::execution::{SessionState, SessionStateBuilder, TaskContext};
 use datafusion::logical_expr::planner::ExprPlanner;
 use datafusion::logical_expr::{Expr, LogicalPlan, LogicalPlanBuilder, cast};
@@ -31,6 +33,7 @@ use futures::FutureExt;
 use object_store::ObjectStore;
 use overlay_cluster::routing::DatasetId;
 use overlay_columnar::decode_dictionaries::plain_schema;
+use overlay_columnar::plain_strings::with_plain_strings;
 use overlay_core::api::request::{CATALOG, SCHEMA};
 use overlay_core::time_zone::TimeZone;
 use parking_lot::Mutex;
@@ -49,9 +52,11 @@ use super::query_tables::{NamedSchema, QueryTable, QueryTables};
 use super::sql_error::{StatementError, planner_message};
 use super::sql_rejection::SqlRejection;
 use super::string_views::{with_dictionaries, with_views};
-use super::{allow_list, information_schema, sql_policy};
+use super::{allow_list, information_schema, spilling, sql_policy};
 use crate::exchange::leaf_reader::QueryContext;
+use crate::execution::memory_grant::MemoryGrant;
 use crate::execution::metered_memory::with_metered_pool;
+use crate::execution::window_memory::with_window_reservations;
 use crate::functions::interval_multiply::IntervalMultiplyPlanner;
 use crate::functions::string_limits;
 use crate::functions::string_reservations::FunctionMemory;
@@ -83,6 +88,15 @@ const PARALLEL_WINDOW_ROWS_MIN: f64 = 100_000.0;
 pub enum Query<'a> {
     Sql(&'a str),
     Table(Box<TableQuery>),
+}
+
+impl Query<'_> {
+    fn parse(&self, context: &QueryContext) -> Result<Option<Statement>, PlanError> {
+        match self {
+            Query::Table(_) => Ok(None),
+            Query::Sql(sql) => Ok(Some(sql_policy::parse(sql, &context.tables)?)),
+        }
+    }
 }
 
 /// Selects rows and columns of one table, without SQL.
@@ -125,8 +139,10 @@ impl From<DataFusionError> for PlanError {
 enum StringRepresentation {
     /// Dictionaries, as stored.
     Dictionary,
-    /// Plain strings. These are slower, but some functions accept nothing else.
-    Plain,
+    /// String views. These are slower, but some functions accept no dictionaries.
+    View,
+    /// `Utf8`, for a plan that spills.
+    Contiguous,
 }
 
 /// A physical plan and its execution context.
@@ -148,6 +164,7 @@ pub struct Engine {
     /// The template for per-query sessions. It has the functions and rules but no tables.
     pub(super) state: SessionState,
     task_context: Arc<TaskContext>,
+    memory_bytes_max: usize,
     pub(super) extension: Extension,
     fast_path: FastPathPlanner,
     plan_cache: PlanCache,
@@ -170,6 +187,7 @@ impl Engine {
         Ok(Engine {
             state,
             task_context,
+            memory_bytes_max,
             extension,
             fast_path,
             plan_cache: PlanCache::default(),
@@ -219,22 +237,52 @@ impl Engine {
         query: &Query<'_>,
         selection: RowSelection,
     ) -> Result<QueryPlan, PlanError> {
-        // DataFusion counts rows in signed 64-bit integers, so treat a larger limit as none.
-        let limit = selection.limit.filter(|limit| i64::try_from(*limit).is_ok());
-        let selection = RowSelection { limit, ..selection };
-        let statement = match query {
-            Query::Table(_) => None,
-            Query::Sql(sql) => Some(sql_policy::parse(sql, &context.tables)?),
-        };
+        let (statement, selection) = (query.parse(context)?, without_huge_limit(selection));
         let allows_fast_path = !selection.fixed_order && !selection.parameters_only;
         let fast_plan = self.plan_fast_path(context, query, statement.as_ref(), selection).filter(|_| allows_fast_path);
         let is_fast_path = fast_plan.is_some();
-        let PhysicalPlan { plan, task_context, is_repeatable } = match fast_plan {
+        let physical = match fast_plan {
             // The fast path accepts only columns and literals, so its result is always repeatable.
             Some(plan) => PhysicalPlan { plan, task_context: Arc::clone(&self.task_context), is_repeatable: true },
             None => self.plan_full(context, query, statement, selection).await?,
         };
-        let plan = in_time_zone(plan, selection.time_zone)?;
+        Ok(QueryPlan { is_fast_path, ..Self::finish_plan(physical, context, query, selection)? })
+    }
+
+    /// Waits until the memory for a spilling plan is free, and reserves it. The caller must limit the wait.
+    pub async fn memory_grant(&self) -> MemoryGrant {
+        MemoryGrant::acquire(&self.state.runtime_env().memory_pool, self.memory_bytes_max).await
+    }
+
+    /// Plans a query again after it ran out of memory, so that its sorts and groupings spill to `files`. `schema` is
+    /// the result schema of its first plan. `context` must have an empty coverage.
+    pub async fn plan_spilling(
+        &self,
+        context: &Arc<QueryContext>,
+        query: &Query<'_>,
+        selection: RowSelection,
+        schema: SchemaRef,
+        grant: MemoryGrant,
+        files: Arc<dyn TempFileFactory>,
+    ) -> Result<QueryPlan, PlanError> {
+        let (mut statement, selection) = (query.parse(context)?, without_huge_limit(selection));
+        if let Some(statement) = statement.as_mut().and_then(sql_policy::query_of) {
+            cast_labels::label(statement);
+        }
+        let template = spilling::session(&self.state, grant, files)?;
+        let planning =
+            self.plan_once(&template, context, query, statement, StringRepresentation::Contiguous, selection);
+        Ok(QueryPlan { schema, ..Self::finish_plan(catch_panic(planning).await?, context, query, selection)? })
+    }
+
+    /// Registers the leaves of a plan with the query's coverage, and describes its result.
+    fn finish_plan(
+        PhysicalPlan { plan, task_context, is_repeatable }: PhysicalPlan,
+        context: &QueryContext,
+        query: &Query<'_>,
+        RowSelection { limit, time_zone, .. }: RowSelection,
+    ) -> Result<QueryPlan> {
+        let plan = in_time_zone(plan, time_zone)?;
         let (mut rows_estimate, mut partitions) = (None, Vec::new());
         register_leaves(&plan, context, EarlyStopCauses::default(), &mut |leaf| {
             rows_estimate = leaf.rows_estimate();
@@ -252,7 +300,7 @@ impl Engine {
             plan,
             task_context,
             meter,
-            is_fast_path,
+            is_fast_path: false,
             is_explain_analyze,
             is_repeatable,
             rows_estimate,
@@ -288,11 +336,8 @@ impl Engine {
         statement: Option<Statement>,
         selection: RowSelection,
     ) -> Result<PhysicalPlan, PlanError> {
-        // Runs the planner and converts a panic into an error for this query.
         let attempt = |statement: Option<Statement>, representation: StringRepresentation| {
-            let planning = AssertUnwindSafe(self.plan_once(context, query, statement, representation, selection));
-            let panicked = || PlanError::Failed("internal error in the planner; try rewriting the statement".into());
-            planning.catch_unwind().map(move |planned| planned.unwrap_or_else(|_| Err(panicked())))
+            catch_panic(self.plan_once(&self.state, context, query, statement, representation, selection))
         };
         let Some(mut statement) = statement else { return attempt(None, StringRepresentation::Dictionary).await };
         if !sql_policy::query_of(&mut statement).is_some_and(|query| cast_labels::groups_by_value_and_cast(query)) {
@@ -305,11 +350,12 @@ impl Engine {
             cast_labels::label(statement);
         }
         // An error from this attempt does not mention internal dictionary types.
-        attempt(Some(statement), StringRepresentation::Plain).await
+        attempt(Some(statement), StringRepresentation::View).await
     }
 
     async fn plan_once(
         &self,
+        template: &SessionState,
         context: &Arc<QueryContext>,
         query: &Query<'_>,
         statement: Option<Statement>,
@@ -317,11 +363,14 @@ impl Engine {
         selection: RowSelection,
     ) -> Result<PhysicalPlan, PlanError> {
         let tables = QueryTables::try_new(context)?;
-        let mut state = self.session(&tables, representation)?;
+        let mut state = self.session(template, &tables, representation)?;
         state.config_mut().options_mut().execution.time_zone = Some(selection.time_zone.name().to_owned());
         let key = match query {
-            Query::Sql(sql) => Some(PlanKey { sql: sql.to_string(), selection }),
-            Query::Table(_) => None,
+            // A spilling plan must neither use nor replace the cached first plan.
+            Query::Sql(sql) if representation != StringRepresentation::Contiguous => {
+                Some(PlanKey { sql: sql.to_string(), selection })
+            }
+            _ => None,
         };
         let cached = key.as_ref().and_then(|key| self.plan_cache.get(key, &tables));
         let (optimized, unoptimized) = match cached {
@@ -365,6 +414,7 @@ impl Engine {
         };
         // Call the query planner directly, because the session's method would optimize the plan again.
         let plan = state.query_planner().create_physical_plan(&executable, &state).await?;
+        let plan = with_window_reservations(plan)?;
         let plan = unwrap_lone_leaf(with_dictionaries(plan, optimized.schema().as_arrow())?);
         // Only repeatable plans are cached, so a cache hit is repeatable.
         let is_repeatable = unoptimized.as_ref().is_none_or(is_repeatable);
@@ -372,7 +422,7 @@ impl Engine {
             self.plan_cache.insert(key, &logical, &optimized, &tables);
         }
         // The plan already contains its functions, so the task context needs no function registry.
-        let (session, config) = (state.session_id().to_owned(), self.state.config().clone());
+        let (session, config) = (state.session_id().to_owned(), template.config().clone());
         let task = TaskContext::new(None, session, config, [].into(), [].into(), [].into(), [].into(), runtime);
         Ok(PhysicalPlan { plan, task_context: Arc::new(task), is_repeatable })
     }
@@ -391,13 +441,19 @@ impl Engine {
     }
 
     /// Creates a query's session, which differs from the template only in its catalog.
-    fn session(&self, tables: &QueryTables, representation: StringRepresentation) -> Result<SessionState> {
+    fn session(
+        &self,
+        template: &SessionState,
+        tables: &QueryTables,
+        representation: StringRepresentation,
+    ) -> Result<SessionState> {
         let catalog_options = &self.state.config_options().catalog;
         let (schema, catalog) = (Arc::new(MemorySchemaProvider::new()), Arc::new(MemoryCatalogProvider::new()));
         for entry in tables.iter() {
             let table: Arc<dyn TableProvider> = match representation {
                 StringRepresentation::Dictionary => Arc::clone(&entry.table) as _,
-                StringRepresentation::Plain => Arc::new(ViewTable::new(with_plain_strings(entry)?, None)),
+                StringRepresentation::View => cast_table(entry, &plain_schema(&entry.table.schema()))?,
+                StringRepresentation::Contiguous => cast_table(entry, &with_plain_strings(&entry.table.schema()))?,
             };
             schema.register_table(entry.name.to_string(), table)?;
         }
@@ -410,7 +466,7 @@ impl Engine {
         }
         let catalogs = Arc::new(MemoryCatalogProviderList::new());
         catalogs.register_catalog(catalog_options.default_catalog.clone(), catalog);
-        let mut state = self.state.clone();
+        let mut state = template.clone();
         state.register_catalog_list(catalogs);
         state.mark_start_execution();
         Ok(state)
@@ -448,10 +504,9 @@ fn plan_table_query(tables: &QueryTables, query: &TableQuery) -> Result<LogicalP
     Ok(builder.select(query.columns.iter().copied())?.build()?)
 }
 
-/// Returns a view of the table with its dictionary columns cast to plain strings.
-fn with_plain_strings(entry: &QueryTable) -> Result<LogicalPlan> {
+/// Returns a view of the table with its columns cast to the types in `plain`.
+fn cast_table(entry: &QueryTable, plain: &Schema) -> Result<Arc<dyn TableProvider>> {
     let stored = entry.table.schema();
-    let plain = plain_schema(&stored);
     let columns = stored.fields().iter().zip(plain.fields()).map(|(stored, plain)| {
         let column = Expr::Column(Column::from_name(stored.name()));
         match stored.data_type() == plain.data_type() {
@@ -459,7 +514,8 @@ fn with_plain_strings(entry: &QueryTable) -> Result<LogicalPlan> {
             false => cast(column, plain.data_type().clone()).alias(plain.name()),
         }
     });
-    LogicalPlanBuilder::scan(TableReference::bare(&*entry.name), entry.source(), None)?.project(columns)?.build()
+    let scan = LogicalPlanBuilder::scan(TableReference::bare(&*entry.name), entry.source(), None)?;
+    Ok(Arc::new(ViewTable::new(scan.project(columns)?.build()?, None)))
 }
 
 /// Returns whether to use this physical optimizer rule of DataFusion.
@@ -564,6 +620,19 @@ fn parallel_rows_min(plan: &LogicalPlan) -> f64 {
     } else {
         PARALLEL_ROWS_MIN
     }
+}
+
+/// Converts a panic of the planner into an error for this query.
+async fn catch_panic(
+    planning: impl Future<Output = Result<PhysicalPlan, PlanError>>,
+) -> Result<PhysicalPlan, PlanError> {
+    let panicked = |_| Err(PlanError::Failed("internal error in the planner; try rewriting the statement".into()));
+    AssertUnwindSafe(planning).catch_unwind().await.unwrap_or_else(panicked)
+}
+
+/// Removes a limit that exceeds the signed 64-bit integers in which DataFusion counts rows.
+fn without_huge_limit(selection: RowSelection) -> RowSelection {
+    RowSelection { limit: selection.limit.filter(|limit| i64::try_from(*limit).is_ok()), ..selection }
 }
 
 /// Applies `limit` to the plan.

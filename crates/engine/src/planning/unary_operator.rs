@@ -47,4 +47,4 @@ macro_rules! unary_operator {
         }
     };
 }
-pub(super) use unary_operator;
+pub(crate) use unary_operator;

@@ -183,7 +183,7 @@ fn flatten<I: Iterator<Item = Result<RecordBatch>> + Send + 'static>(
 }
 
 /// Splits rows into batches of their own memory. A consumer that retains a slice is charged for its whole buffer.
-fn split_into_batches(rows: RecordBatch) -> impl Iterator<Item = Result<RecordBatch>> + Send {
+pub(crate) fn split_into_batches(rows: RecordBatch) -> impl Iterator<Item = Result<RecordBatch>> + Send {
     (0..rows.num_rows()).step_by(BATCH_ROWS).map(move |start| {
         let len = BATCH_ROWS.min(rows.num_rows() - start);
         let copy = |column: &ArrayRef| -> Result<ArrayRef> {

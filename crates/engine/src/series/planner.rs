@@ -28,9 +28,21 @@ use crate::planning::leaf::OverlayScanExec;
 
 /// Replaces all eligible operators. Must run before DataFusion's rules insert sorts and exchanges.
 pub fn optimize(plan: Arc<dyn ExecutionPlan>, threads: usize) -> Result<Arc<dyn ExecutionPlan>> {
+    replace(plan, threads, |plan| window(plan).or_else(|| aggregate(plan)).or_else(|| join(plan)))
+}
+
+/// Like [`optimize`] for one thread, but keeps the windows and groupings, whose usual plans can spill to disk.
+pub fn optimize_joins(plan: Arc<dyn ExecutionPlan>) -> Result<Arc<dyn ExecutionPlan>> {
+    replace(plan, 1, join)
+}
+
+fn replace(
+    plan: Arc<dyn ExecutionPlan>,
+    threads: usize,
+    replacement: fn(&Arc<dyn ExecutionPlan>) -> Option<Replacement>,
+) -> Result<Arc<dyn ExecutionPlan>> {
     let rewritten = plan.transform_down(|plan| {
-        let replacement = window(&plan).or_else(|| aggregate(&plan)).or_else(|| join(&plan));
-        Ok(match replacement {
+        Ok(match replacement(&plan) {
             Some((sources, operation)) => {
                 let sources = sources.into_iter().map(|source| (source.child, source.input)).collect();
                 Transformed::yes(Arc::new(SeriesExec::new(sources, operation, plan.schema(), threads)) as _)

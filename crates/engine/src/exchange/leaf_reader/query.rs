@@ -112,6 +112,7 @@ pub trait ClusterStateSource: Send + Sync {
 }
 
 /// The per-query state shared by all leaves. It is created before planning and is read-only afterwards.
+#[derive(Clone)]
 pub struct QueryContext {
     pub query: QueryId,
     pub team: Option<Team>,

@@ -1,0 +1,105 @@
+//! Statements that exceed the memory limit spill to disk. They return the same rows as with enough memory, and their
+//! files are removed however they end.
+
+use std::fs;
+use std::path::PathBuf;
+
+use futures::future::join_all;
+use overlay_core::api::reason::Reason;
+use serde_json::{Value, json};
+
+use crate::support::client::sql;
+use crate::support::cluster::{Cluster, Setup, TestTopology, WAIT_TIMEOUT, wait_until};
+
+const MEMORY: &str = "4MiB";
+const SORT: &str = "SELECT * FROM observations ORDER BY concentration, site_name, full_aqs_id, parameter, utc";
+
+/// Each needs more than [`MEMORY`], and has a defined order.
+const STATEMENTS: [&str; 6] = [
+    SORT,
+    "SELECT * FROM observations ORDER BY aqi, full_aqs_id, parameter, utc LIMIT 9 OFFSET 60000",
+    "SELECT latitude, parameter, utc, count(*), max(aqi), sum(aqi), min(agency) FROM observations GROUP BY 1, 2, 3 \
+     ORDER BY 4, 5, 1, 2, 3 LIMIT 500",
+    "SELECT count(DISTINCT site_name || agency || parameter || utc::text) FROM observations",
+    "SELECT sum(abs(step)), max(name) FROM (SELECT aqi - lag(aqi) OVER w AS step, lead(site_name || agency) OVER w AS name \
+     FROM observations WINDOW w AS (PARTITION BY parameter ORDER BY utc, full_aqs_id))",
+    "SELECT sum(n * aqi), sum(length(name)) FROM (SELECT aqi, count(*) OVER w AS n, max(site_name || agency) OVER w AS name \
+     FROM observations WINDOW w AS (PARTITION BY utc, category))",
+];
+
+async fn start(topology: TestTopology, limits: Value) -> Cluster {
+    Cluster::start(Setup { topology, limits, sites: 300, ..Setup::default() }).await
+}
+
+fn spill_dir(cluster: &Cluster) -> PathBuf {
+    let dirs = fs::read_dir(cluster.dir().join("state")).unwrap();
+    dirs.map(|entry| entry.unwrap().path().join("A/spill")).find(|dir| dir.is_dir()).unwrap()
+}
+
+async fn wait_for_files(cluster: &Cluster, should_exist: bool) {
+    wait_until("spill files appear or disappear", async || match fs::read_dir(spill_dir(cluster)).unwrap().count() {
+        count if (count > 0) == should_exist => Ok(()),
+        count => Err(format!("{count} files")),
+    })
+    .await;
+}
+
+async fn assert_fails(cluster: &Cluster, statement: &str, reason: Reason, text: &str) {
+    let failure = cluster.query(sql(statement)).await.err().expect(statement);
+    assert!(failure.reason == Some(reason) && failure.message.contains(text), "{statement}: {failure:?}");
+}
+
+#[tokio::test]
+async fn concurrent_statements_spill_and_return_the_same_rows() {
+    let unlimited = start(TestTopology::Embedded, json!({})).await;
+    let without_disk = start(TestTopology::Embedded, json!({ "memory_bytes_max": MEMORY, "spill_bytes_max": 0 })).await;
+    let spilling = start(TestTopology::SixNodes, json!({ "memory_bytes_max": MEMORY, "threads": 2 })).await;
+    let results = join_all(STATEMENTS.map(|statement| spilling.query(sql(statement)))).await;
+    for (statement, actual) in STATEMENTS.into_iter().zip(results) {
+        assert_fails(&without_disk, statement, Reason::Memory, "limits.memory_bytes_max").await;
+        let (actual, expected) = (actual.expect(statement), unlimited.query(sql(statement)).await.unwrap());
+        assert_eq!(actual.schema, expected.schema, "{statement}");
+        assert!(!expected.rows.is_empty() && actual.ordered_rows == expected.ordered_rows, "{statement}");
+        assert_eq!(actual.footer.coverage.answered, expected.footer.coverage.partitions, "{statement}");
+    }
+    wait_for_files(&spilling, false).await;
+
+    // A repartition that spills can deadlock.
+    let plan = spilling.query(sql(&format!("EXPLAIN ANALYZE {}", STATEMENTS[5]))).await.unwrap().rows.concat();
+    assert!(plan.contains("SortExec") && !plan.contains("RepartitionExec"), "{plan}");
+}
+
+#[tokio::test]
+async fn reports_what_fits_neither_in_memory_nor_on_disk() {
+    let cluster = start(TestTopology::Embedded, json!({ "memory_bytes_max": MEMORY, "spill_bytes_max": "1MiB" })).await;
+    assert_fails(&cluster, SORT, Reason::SpillFull, "limits.spill_bytes_max").await;
+    wait_for_files(&cluster, false).await;
+    for (statement, text) in [
+        ("SELECT *, count(*) OVER () FROM observations", "WindowAggExec needs"),
+        (
+            "SELECT max(n) FROM (SELECT sum(aqi) OVER (ROWS 100000 PRECEDING) AS n FROM observations)",
+            "WindowAggExec needs",
+        ),
+        ("SELECT * FROM observations a JOIN observations b ON a.aqi > b.aqi + 9000", "join fewer rows"),
+    ] {
+        assert_fails(&cluster, statement, Reason::Memory, text).await;
+    }
+}
+
+#[tokio::test]
+async fn cancellation_and_restart_remove_the_files() {
+    let mut cluster = start(TestTopology::Embedded, json!({ "memory_bytes_max": MEMORY })).await;
+    let endless = "SELECT aqi * n FROM generate_series(1, 10000) AS s(n), observations ORDER BY 1";
+    // Only two grants exist, so the third round shows that they are released too.
+    for _ in 0..3 {
+        let id = cluster.client().node().submit(sql(endless), "test", Some(WAIT_TIMEOUT)).await.unwrap().id;
+        wait_for_files(&cluster, true).await;
+        cluster.client().node().cancel(id).await.unwrap();
+        wait_for_files(&cluster, false).await;
+    }
+    let dir = spill_dir(&cluster);
+    cluster.kill("A");
+    fs::create_dir_all(&dir).and_then(|()| fs::write(dir.join("left.rows"), "rows")).unwrap();
+    cluster.start_node(&"A".into()).await;
+    assert!(!dir.join("left.rows").exists());
+}
