@@ -327,14 +327,17 @@ pub enum DatasetCommand {
         #[arg(long, value_enum)]
         format: Option<ListFormat>,
     },
-    /// Copy a dataset's Parquet files, unchanged, to a directory
+    /// Write a dataset as Parquet files, CSV or a Delta table
     Export {
         name: String,
-        /// A new or empty directory
+        /// A new or empty directory, or for a Delta table also s3://BUCKET/PREFIX
         #[arg(short, long, value_name = "DIR")]
         output: PathBuf,
-        /// Write CSV instead: DIR/NAME.csv, or for AirNow data DIR/data/YYYYMMDD/YYYYMMDD-HH.csv
-        #[arg(long)]
+        /// Output format
+        #[arg(long, value_enum, default_value_t)]
+        format: dataset::ExportFormat,
+        /// Short for --format csv
+        #[arg(long, conflicts_with = "format")]
         csv: bool,
     },
     /// Remove a dataset and all its versions

@@ -1,4 +1,4 @@
-//! `overlay dataset export`: writes a dataset as CSV, or as a Parquet cache that can be read and imported again.
+//! `overlay dataset export`: writes a dataset as CSV, a Delta table, or a Parquet cache that can be imported again.
 
 use std::fs;
 use std::io::{self, Write};
@@ -15,6 +15,7 @@ use overlay_core::{TableSchema, observations};
 use overlay_ingest::rows::concat_rows;
 use overlay_ingest::{CacheBuilder, CsvExporter, Error, PartitionReplica};
 
+use super::delta::DeltaTable;
 use super::{fetch_entry, to_cli_error};
 use crate::cli::error::{CliError, Exit};
 use crate::cli::output::destination::{self, PartFile};
@@ -24,30 +25,66 @@ use crate::cli::output::unassigned_days;
 /// Maximum number of partitions downloaded concurrently.
 const CONCURRENT_FETCHES_MAX: usize = 2;
 
+/// The format of an export.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, clap::ValueEnum)]
+pub enum ExportFormat {
+    /// The dataset's own files, unchanged
+    #[default]
+    Parquet,
+    /// DIR/NAME.csv, or for AirNow data DIR/data/YYYYMMDD/YYYYMMDD-HH.csv
+    Csv,
+    /// A Delta Lake table
+    Delta,
+}
+
 /// The writer for the selected output format.
 enum Export {
     Parquet(Box<CacheBuilder>),
     AirNow(CsvExporter),
     Csv(CsvFile),
+    Delta(DeltaTable),
 }
 
 impl Export {
+    async fn create(format: ExportFormat, output: &Path, name: &str, schema: &TableSchema) -> Result<Export, CliError> {
+        let location = output.to_string_lossy();
+        if location.split_once("://").is_some_and(|(scheme, _)| (scheme, format) != ("s3", ExportFormat::Delta)) {
+            let error = CliError::new(Exit::USAGE, format!("cannot export to {location}"));
+            return Err(error.hint("give a directory, or an s3:// URL with --format delta"));
+        }
+        let export = match format {
+            ExportFormat::Parquet => CacheBuilder::create(output, name, schema).map(Box::new).map(Export::Parquet),
+            ExportFormat::Csv if observations::is_table(schema) => CsvExporter::create(output).map(Export::AirNow),
+            ExportFormat::Csv => CsvFile::create(output, name, schema).map(Export::Csv),
+            ExportFormat::Delta => return DeltaTable::create(&location, name, schema).await.map(Export::Delta),
+        };
+        export.map_err(write_error)
+    }
+
     /// Writes one partition and returns the number of bytes written.
-    fn add(&mut self, partition: &PartitionReplica) -> Result<u64, Error> {
-        match self {
+    async fn add(&mut self, partition: &PartitionReplica) -> Result<u64, CliError> {
+        let bytes = match self {
             Export::Parquet(cache) => cache.add(partition).map(|()| partition.file().len() as u64),
             Export::AirNow(exporter) => exporter.add(partition),
             Export::Csv(file) => file.add(partition),
-        }
+            Export::Delta(table) => return table.add(partition).await,
+        };
+        bytes.map_err(write_error)
     }
 
-    fn commit(self) -> Result<(), Error> {
-        match self {
+    async fn commit(self) -> Result<(), CliError> {
+        let committed = match self {
             Export::Parquet(cache) => cache.commit(),
             Export::AirNow(exporter) => exporter.commit(),
             Export::Csv(CsvFile { part, path, .. }) => part.map_or(Ok(()), PartFile::commit).map_err(io_error(&path)),
-        }
+            Export::Delta(table) => return table.commit().await,
+        };
+        committed.map_err(write_error)
     }
+}
+
+fn write_error(error: Error) -> CliError {
+    CliError::from_error(Exit::FAILED, &error)
 }
 
 /// One CSV file with a header, which appears when it is complete.
@@ -86,7 +123,7 @@ fn io_error(path: &Path) -> impl Fn(io::Error) -> Error {
 }
 
 /// Exports the current version into a new or empty directory. A failed export leaves no dataset there.
-pub async fn run(client: &Client, name: &str, output: &Path, csv: bool) -> Result<Exit, CliError> {
+pub async fn run(client: &Client, name: &str, output: &Path, format: ExportFormat) -> Result<Exit, CliError> {
     let entry = fetch_entry(client, name).await?;
     let Some(version) = entry.current() else {
         return Err(CliError::new(Exit::USAGE, format!("dataset {name:?} was removed, so it cannot be exported")));
@@ -95,25 +132,27 @@ pub async fn run(client: &Client, name: &str, output: &Path, csv: bool) -> Resul
         Origin::Configured => check_complete(client, name, version.rows()).await?,
         _ => Vec::new(),
     };
-    let write_error = |error: Error| CliError::from_error(Exit::FAILED, &error);
-    let is_air_quality = observations::is_table(&version.schema);
-    let writer = match csv {
-        true if is_air_quality => CsvExporter::create(output).map(Export::AirNow),
-        true => CsvFile::create(output, name, &version.schema).map(Export::Csv),
-        false => CacheBuilder::create(output, name, &version.schema).map(Box::new).map(Export::Parquet),
-    };
-    let mut export = writer.map_err(write_error)?;
+    let mut export = Export::create(format, output, name, &version.schema).await?;
     let ids = version.partitions.iter().map(|partition| partition.metadata.id);
     let mut downloads =
         stream::iter(ids.map(async |id| client.download_partition(&id).await)).buffered(CONCURRENT_FETCHES_MAX);
     let mut total_bytes = 0;
-    while let Some(download) = downloads.next().await {
-        total_bytes += export.add(&download.map_err(to_cli_error(client))?).map_err(write_error)?;
+    let copy = async {
+        while let Some(download) = downloads.next().await {
+            total_bytes += export.add(&download.map_err(to_cli_error(client))?).await?;
+        }
+        Ok(())
+    };
+    if let Err(error) = copy.await {
+        if let Export::Delta(table) = export {
+            table.abort().await;
+        }
+        return Err(error);
     }
-    export.commit().map_err(write_error)?;
+    export.commit().await?;
     let (partitions, rows) =
         (plural(version.partitions.len(), "partition"), plural(format_count(version.rows()), "row"));
-    let format_name = if csv { "CSV" } else { "Parquet" };
+    let format_name = if format == ExportFormat::Csv { "CSV" } else { "Parquet" };
     println!("{partitions}, {rows}, {} of {format_name} in {}", format_bytes(total_bytes), output.display());
     if unassigned.is_empty() {
         return Ok(Exit::OK);

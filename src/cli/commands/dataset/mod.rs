@@ -1,8 +1,9 @@
 //! `overlay dataset`: lists, edits and removes the datasets of a running cluster.
 //!
 //! - [`describe`] prints catalog entries.
-//! - [`export`] downloads a dataset.
+//! - [`export`] downloads a dataset, and [`delta`] writes it as a Delta table.
 
+mod delta;
 mod describe;
 mod export;
 
@@ -16,6 +17,7 @@ use overlay_core::plural::{agree, plural};
 use overlay_transport::services::DatasetEdit;
 
 use self::describe::{list, show};
+pub use self::export::ExportFormat;
 use super::{DatasetCommand, import};
 use crate::cli::arguments::{GlobalArgs, ListFormat};
 use crate::cli::error::{CliError, Exit};
@@ -35,7 +37,9 @@ pub fn run(global: &GlobalArgs, command: DatasetCommand) -> Result<Exit, CliErro
     let task = async {
         match command {
             DatasetCommand::Add(_) => unreachable!("handled above"),
-            DatasetCommand::Export { name, output, csv } => export::run(&client, &name, &output, csv).await,
+            DatasetCommand::Export { name, output, format, csv } => {
+                export::run(&client, &name, &output, if csv { ExportFormat::Csv } else { format }).await
+            }
             DatasetCommand::List { tags, format } => {
                 let entries = fetch_entries(&client).await?;
                 let has_all_tags = |entry: &DatasetEntry| tags.iter().all(|tag| entry.tags.contains(tag));
