@@ -283,6 +283,12 @@ impl DictionaryColumn {
         }
     }
 
+    /// Returns the smallest and largest key in the dictionary, or `None` if a row may be null.
+    pub(crate) fn dictionary_bounds(&self) -> Option<(i64, i64)> {
+        let keys = &self.dictionary.keys;
+        Some((*keys.first()?, *keys.last()?)).filter(|_| !self.has_nulls())
+    }
+
     /// Returns the bytes of the codes and of this column's share of the dictionary.
     pub fn memory_bytes(&self) -> usize {
         let (len, bits) = self.codes.shape();
@@ -354,8 +360,10 @@ impl DictionaryColumn {
     /// Writes the numbers of a range of rows to `output`. `N` must represent the column's type.
     pub(crate) fn decode_into<N: Number>(&self, rows: Range<usize>, output: &mut [N]) {
         let table = self.dictionary.numbers.typed_data::<N>();
+        // Every code is in range. Clamping it removes the bounds check, so that the loop is unrolled.
+        let Some(last) = table.len().checked_sub(1) else { return };
         with_codes!(&self.codes, rows, codes => {
-            output.iter_mut().zip(codes).for_each(|(number, code)| *number = table[usize::from(*code)]);
+            output.iter_mut().zip(codes).for_each(|(number, code)| *number = table[usize::from(*code).min(last)]);
         });
     }
 

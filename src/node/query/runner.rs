@@ -323,7 +323,7 @@ impl QueryRunner {
             if slice.rows() > 0 {
                 has_rows = true;
                 *recorder = recorder.take().and_then(|recorder| recorder.record(&slice));
-                let has_gaps = context.coverage.has_gaps();
+                let has_gaps = spec.allow_partial && context.coverage.has_gaps();
                 let stored = self.results.store_rows(slice, has_gaps, encoding, &mut writer, &context.meter).await;
                 stored.map_err(AttemptError::Other)?;
             }

@@ -188,7 +188,12 @@ impl SingleNodeFixture {
     /// Returns a node with the same data and another engine.
     pub(crate) fn with_engine(&self, engine: Engine) -> SingleNodeFixture {
         SingleNodeFixture {
-            relay: Arc::clone(&self.relay),
+            relay: relay(
+                self.relay.node_id.clone(),
+                Arc::clone(&self.relay.store),
+                Arc::clone(&self.relay.remote),
+                &engine,
+            ),
             cluster_view: Arc::clone(&self.cluster_view),
             engine,
             time_zone: self.time_zone,

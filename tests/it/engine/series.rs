@@ -1,14 +1,22 @@
 //! Tests windows, groupings and joins that are computed one series at a time against DataFusion's own operators.
 
+use std::sync::Arc;
+
+use arrow::array::{Int32Array, RecordBatch};
+use arrow::datatypes::DataType;
 use fastrand::Rng;
+use overlay_core::TableSchema;
+use overlay_core::table::{ColumnDef, ColumnRole, TableDefinition};
 use overlay_engine::message::ScanPath;
 use overlay_engine::planning::session::Engine;
 use overlay_ingest::airnow::generate::{GenerateOptions, generate};
+use overlay_ingest::schema::Layout;
 
 use super::scan_paths::{IngestedDataset, SingleNodeFixture};
 use super::stages::{check_against_reference, explain};
 use crate::support::client::sql;
 use crate::support::cluster::{Cluster, Setup};
+use crate::support::stored_table::StoredTable;
 
 /// Conditions that select all rows, whole runs, most rows of a run, very few rows and none.
 const CONDITIONS: [&str; 6] =
@@ -140,6 +148,42 @@ async fn long_series_are_reduced_in_parts_and_windows_need_little_memory() {
     let sql = "SELECT full_aqs_id, median(concentration + raw_concentration + aqi + category), max(utc) \
                FROM observations GROUP BY 1";
     assert_eq!(smaller.query(sql, ScanPath::Any).await, Ok(node.query(sql, ScanPath::Any).await.expect(sql)));
+}
+
+/// The first or last partition decides the result, unless it has no usable row or overlaps its neighbour.
+#[tokio::test]
+async fn first_and_last_values_of_long_series_match_the_reference() {
+    let columns = [("series", ColumnRole::Tag), ("step", ColumnRole::Field), ("reading", ColumnRole::Field)];
+    let columns = columns.map(|(name, role)| ColumnDef::new(name, DataType::Int32, role)).into();
+    let schema = TableSchema::new(TableDefinition { columns, series_key: vec![0], ..Default::default() }).unwrap();
+    // The steps of a partition are 3,001 higher than those of the previous one, and span 6,000.
+    let parts = [0, 1, 2].map(|partition| {
+        let step = |row: i32| partition * 3001 + row % 2000 * 3;
+        let has_reading = |row: i32| match row / 2000 {
+            0 => partition == 1,
+            1 => partition != 2 || row % 2000 < 10,
+            2 => partition != 0 || row % 2000 > 1990,
+            _ => true,
+        };
+        let column = |value: &dyn Fn(i32) -> Option<i32>| Arc::new(Int32Array::from_iter((0..10_000).map(value))) as _;
+        let columns = vec![
+            column(&|row| Some(row / 2000)),
+            column(&|row| Some(step(row))),
+            column(&|row| has_reading(row).then(|| step(row))),
+        ];
+        (&schema, RecordBatch::try_new(Arc::clone(schema.arrow()), columns).unwrap())
+    });
+    let table = StoredTable::from_parts(&schema, &parts, Layout { zone_rows: 1500 });
+    let node = SingleNodeFixture::from_table(table.store(|_| false), table.pinned());
+    for aggregates in [
+        "arg_max(reading, step)",
+        "arg_min(reading, step)",
+        "arg_max(step, step), arg_max(reading, step) FILTER (WHERE step < 7000)",
+        "arg_max(reading, step), arg_min(reading, step)",
+        "arg_max(reading, step), count(*)",
+    ] {
+        assert_eq!(check(&node, &format!("SELECT series, {aggregates} FROM observations GROUP BY 1"), 1).await, 5);
+    }
 }
 
 #[tokio::test]

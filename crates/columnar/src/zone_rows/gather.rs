@@ -127,6 +127,12 @@ impl SelectedRows {
         }
     }
 
+    /// Returns bounds of a column's [`ordered`] keys, if it has no nulls and they are known without reading a row.
+    pub fn key_bounds(&self, column: usize) -> Option<(i64, i64)> {
+        let StoredColumn::Coded(coded) = self.stored(column)? else { return None };
+        coded.dictionary_bounds()
+    }
+
     /// Returns the selected rows of the zone, or `None` if all are selected.
     pub fn mask(&self) -> Option<&BooleanBuffer> {
         self.mask.as_ref()

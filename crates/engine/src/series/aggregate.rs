@@ -3,6 +3,7 @@
 //! No group spans two series, so its state is freed as soon as its series is done.
 
 use std::fmt;
+use std::ops::Range;
 use std::sync::Arc;
 
 use arrow::array::{Array, ArrayRef, AsArray, BooleanArray, Float64Array, RecordBatch, UInt32Array};
@@ -60,18 +61,48 @@ impl fmt::Display for SeriesAggregate {
 
 impl SeriesOperation for SeriesAggregate {
     fn compute(self: Arc<Self>, pass: Pass, memory: MemoryReservation) -> Result<Batches> {
-        if self.keys.iter().all(|key| matches!(key, GroupKey::Series(_))) {
-            return Ok(self.reduce(pass, memory));
+        if self.has_one_row_per_series() {
+            if let Some(rows) = self.deciding_rows(&pass, &memory.new_empty())? {
+                return Ok(self.reduce(std::iter::once(Ok(rows)), pass, memory));
+            }
+            return Ok(self.reduce(pass.decode_in_parts(memory.new_empty()), pass, memory));
         }
         let units = pass.decode(0, &memory)?.into_units();
         Ok(flatten(units.map(move |unit| self.group(&unit, pass.keys(), &memory.new_empty()).map(split_into_batches))))
     }
+
+    fn has_one_row_per_series(&self) -> bool {
+        self.keys.iter().all(|key| matches!(key, GroupKey::Series(_)))
+    }
 }
 
 impl SeriesAggregate {
+    /// Returns a few rows of a long series that determine every aggregate, as its last partition does for the latest
+    /// reading.
+    fn deciding_rows(&self, pass: &Pass, memory: &MemoryReservation) -> Result<Option<SeriesRows>> {
+        let Some(orders @ [order]) = self.calls.first().map(|call| call.function.order_bys()) else { return Ok(None) };
+        if self.calls.iter().any(|call| call.function.order_bys() != orders) {
+            return Ok(None);
+        }
+        let Some((rows, next_rank)) = pass.decode_leading(order, memory).transpose()? else { return Ok(None) };
+        for call in &self.calls {
+            let (operands, mask) = call.evaluate(&rows.batch)?;
+            let mut reducer = Reducer::new(&call.function, &operands)?;
+            reducer.add(&select(&operands, mask.as_ref(), &(0..rows.batch.num_rows()))?)?;
+            if !reducer.is_decided_before(next_rank) {
+                return Ok(None);
+            }
+        }
+        Ok(Some(rows))
+    }
+
     /// Computes one row per series. A long series is read in parts, so it need not fit in memory.
-    fn reduce(self: Arc<Self>, pass: Pass, memory: MemoryReservation) -> Batches {
-        let parts = pass.decode_in_parts(memory.new_empty());
+    fn reduce(
+        self: Arc<Self>,
+        parts: impl ExactSizeIterator<Item = Result<SeriesRows>> + Send + 'static,
+        pass: Pass,
+        memory: MemoryReservation,
+    ) -> Batches {
         let (mut parts_left, mut reducers) = (parts.len(), Vec::<Reducer>::new());
         Box::new(parts.map(move |part| {
             let part = part?;
@@ -86,13 +117,7 @@ impl SeriesAggregate {
                         .collect::<Result<_>>()?;
                 }
                 for (reducer, (operands, mask)) in reducers.iter_mut().zip(&operands) {
-                    let mask = mask.as_ref().map(|mask| mask.slice(rows.start, rows.len()));
-                    let mask = mask.filter(|mask| mask.true_count() < mask.len());
-                    let select = |operand: &ArrayRef| {
-                        let operand = operand.slice(rows.start, rows.len());
-                        mask.as_ref().map_or_else(|| Ok(Arc::clone(&operand)), |mask| filter(&operand, mask))
-                    };
-                    reducer.add(&operands.iter().map(select).collect::<Result<Vec<_>, _>>()?)?;
+                    reducer.add(&select(operands, mask.as_ref(), &rows)?)?;
                 }
                 memory.try_resize(reducers.iter().map(Reducer::memory_bytes).sum())?;
                 if parts_left == 0 {
@@ -165,6 +190,16 @@ impl AggregateCall {
         let mask = mask.map(|mask| datafusion::common::cast::as_boolean_array(&mask).cloned()).transpose()?;
         Ok((self.operands.iter().map(evaluate).collect::<Result<_>>()?, mask))
     }
+}
+
+/// Returns the values of `operands` in those `rows` that pass the filter `mask`.
+fn select(operands: &[ArrayRef], mask: Option<&BooleanArray>, rows: &Range<usize>) -> Result<Vec<ArrayRef>> {
+    let mask = mask.map(|mask| mask.slice(rows.start, rows.len())).filter(|mask| mask.true_count() < mask.len());
+    let select = |operand: &ArrayRef| {
+        let operand = operand.slice(rows.start, rows.len());
+        mask.as_ref().map_or_else(|| Ok(Arc::clone(&operand)), |mask| filter(&operand, mask))
+    };
+    Ok(operands.iter().map(select).collect::<Result<_, _>>()?)
 }
 
 /// The groups of a unit, numbered in order of first appearance.

@@ -12,8 +12,9 @@ use arrow::datatypes::{DataType, Field, Schema, SchemaRef};
 use datafusion::common::Result;
 use datafusion::execution::TaskContext;
 use datafusion::execution::memory_pool::{MemoryConsumer, MemoryLimit, MemoryReservation};
-use datafusion::physical_expr::PhysicalExpr;
+use datafusion::physical_expr::expressions::Column;
 use datafusion::physical_expr::utils::collect_columns;
+use datafusion::physical_expr::{PhysicalExpr, PhysicalSortExpr};
 use datafusion::physical_plan::ExecutionPlan;
 use datafusion::physical_plan::coop::CooperativeExec;
 use futures::{StreamExt, TryStreamExt};
@@ -132,6 +133,11 @@ impl SeriesBuffer {
         let pass_rows = (total_rows / (4 * threads)).min(affordable_rows).clamp(BATCH_ROWS, rows_max);
         let passes = pack((0..count).map(rows), pass_rows);
         Ok(SeriesBuffer { inputs: buffered, passes, pass_rows, next_pass: AtomicUsize::new(0), _memory: memory })
+    }
+
+    /// Returns the number of results of [`Pass::decode_in_parts`] that may be computed without yielding.
+    pub fn parts_per_step(&self) -> usize {
+        PASS_ROWS / self.pass_rows
     }
 
     /// Claims a pass that no thread has taken.
@@ -396,6 +402,29 @@ impl Pass {
                 None => pass.decode(0, &memory),
             }
         })
+    }
+
+    /// Decodes only the spans of a single series whose bounds come first in `order`. Also returns the best key that any
+    /// other row can have, inverted if `order` descends. Returns `None` if the bounds exclude too few rows.
+    pub fn decode_leading(
+        &self,
+        order: &PhysicalSortExpr,
+        memory: &MemoryReservation,
+    ) -> Option<Result<(SeriesRows, i64)>> {
+        let input = &self.buffer.inputs[0];
+        let [spans] = &input.series[self.series.clone()] else { return None };
+        let column = input.input.columns[order.expr.downcast_ref::<Column>()?.index()].downcast_ref::<Column>()?;
+        let rank = |span: &Span| {
+            let (low, high) = input.sources[span.source as usize].key_bounds(column.index())?;
+            Some(if order.options.descending { !high } else { low })
+        };
+        let ranks: Vec<i64> = spans.iter().map(rank).collect::<Option<_>>()?;
+        let best = ranks.iter().min()?;
+        let next_best = *ranks.iter().filter(|rank| *rank > best).min()?;
+        let leading: Vec<Span> =
+            spans.iter().zip(&ranks).filter(|(_, rank)| *rank == best).map(|(span, _)| *span).collect();
+        let is_short = leading.iter().map(|span| span.len as usize).sum::<usize>() <= self.buffer.pass_rows;
+        is_short.then(|| Ok((input.decode(self.series.start, &[&leading], memory)?, next_best)))
     }
 
     /// Returns the key columns, with one value for each series of the whole buffer.

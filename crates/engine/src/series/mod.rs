@@ -23,6 +23,7 @@ use std::fmt;
 use std::sync::Arc;
 
 use arrow::array::{Array, ArrayRef, AsArray, MutableArrayData, RecordBatch, RecordBatchOptions, make_array};
+use arrow::compute::concat_batches;
 use arrow::datatypes::SchemaRef;
 use datafusion::common::stats::Precision;
 use datafusion::common::tree_node::TreeNodeRecursion;
@@ -55,6 +56,11 @@ type Batches = Box<dyn Iterator<Item = Result<RecordBatch>> + Send>;
 trait SeriesOperation: fmt::Debug + fmt::Display + Send + Sync {
     /// Returns the result for the series of one pass. `memory` is empty, and must cover the pass's working memory.
     fn compute(self: Arc<Self>, pass: Pass, memory: MemoryReservation) -> Result<Batches>;
+
+    /// Returns whether each series yields one row, and each batch is computed from one part of a pass.
+    fn has_one_row_per_series(&self) -> bool {
+        false
+    }
 }
 
 type SharedBuffer = Shared<BoxFuture<'static, Result<Arc<SeriesBuffer>, Arc<DataFusionError>>>>;
@@ -146,13 +152,17 @@ impl ExecutionPlan for SeriesExec {
         let memory = MemoryConsumer::new(NAME).register(context.memory_pool());
         let (operation, metrics) = (Arc::clone(&self.operation), BaselineMetrics::new(&self.metrics, partition));
         let output = self.buffer(&context).map_err(DataFusionError::Shared).map_ok(move |buffer| {
+            let batches_per_step = if operation.has_one_row_per_series() { buffer.parts_per_step() } else { 1 };
             let mut batches = std::iter::from_fn(move || buffer.next_pass()).flat_map(move |pass| {
                 let batches = Arc::clone(&operation).compute(pass, memory.new_empty());
                 batches.unwrap_or_else(|error| Box::new(std::iter::once(Err(error))))
             });
             stream::iter(std::iter::from_fn(move || {
                 let _timer = metrics.elapsed_compute().timer();
-                Some(batches.next()?.inspect(|batch| metrics.record_output(batch.num_rows())))
+                Some(
+                    concat_next(batches.by_ref().take(batches_per_step))?
+                        .inspect(|batch| metrics.record_output(batch.num_rows())),
+                )
             }))
         });
         Ok(Box::pin(RecordBatchStreamAdapter::new(self.schema(), stream::once(output).try_flatten())))
@@ -170,6 +180,21 @@ impl ExecutionPlan for SeriesExec {
         let num_rows = inputs.first().map_or(Precision::Absent, |input| input.num_rows.to_inexact());
         Ok(Arc::new(Statistics { num_rows, ..Statistics::new_unknown(&self.schema()) }))
     }
+}
+
+/// Concatenates batches until they have [`BATCH_ROWS`] rows. Scheduling and delivering a batch of one row would take as
+/// long as computing it.
+fn concat_next(mut batches: impl Iterator<Item = Result<RecordBatch>>) -> Option<Result<RecordBatch>> {
+    Some(batches.next()?.and_then(|first| {
+        let (schema, mut rows, mut taken) = (first.schema(), first.num_rows(), vec![first]);
+        while rows < BATCH_ROWS
+            && let Some(batch) = batches.next().transpose()?
+        {
+            rows += batch.num_rows();
+            taken.push(batch);
+        }
+        Ok(if taken.len() == 1 { taken.remove(0) } else { concat_batches(&schema, &taken)? })
+    }))
 }
 
 /// Returns the batches of each result in turn, or its error.

@@ -98,6 +98,11 @@ impl Reducer {
         }
     }
 
+    /// Returns whether no row can change the result whose sort key, inverted if descending, is at least `rank`.
+    pub fn is_decided_before(&self, rank: i64) -> bool {
+        matches!(self, Reducer::First { best: (Some(best), _), .. } if *best < i128::from(rank))
+    }
+
     /// Returns the size of the state in bytes.
     pub fn memory_bytes(&self) -> usize {
         match self {
