@@ -15,16 +15,22 @@ const MEMORY: &str = "4MiB";
 const SORT: &str = "SELECT * FROM observations ORDER BY concentration, site_name, full_aqs_id, parameter, utc";
 
 /// Each needs more than [`MEMORY`], and has a defined order.
-const STATEMENTS: [&str; 6] = [
+const STATEMENTS: [&str; 8] = [
     SORT,
     "SELECT * FROM observations ORDER BY aqi, full_aqs_id, parameter, utc LIMIT 9 OFFSET 60000",
     "SELECT latitude, parameter, utc, count(*), max(aqi), sum(aqi), min(agency) FROM observations GROUP BY 1, 2, 3 \
      ORDER BY 4, 5, 1, 2, 3 LIMIT 500",
-    "SELECT count(DISTINCT site_name || agency || parameter || utc::text) FROM observations",
+    "SELECT count(*) FROM (SELECT DISTINCT site_name || agency || parameter || utc::text FROM observations)",
     "SELECT sum(abs(step)), max(name) FROM (SELECT aqi - lag(aqi) OVER w AS step, lead(site_name || agency) OVER w AS name \
      FROM observations WINDOW w AS (PARTITION BY parameter ORDER BY utc, full_aqs_id))",
     "SELECT sum(n * aqi), sum(length(name)) FROM (SELECT aqi, count(*) OVER w AS n, max(site_name || agency) OVER w AS name \
      FROM observations WINDOW w AS (PARTITION BY utc, category))",
+    // The frame is far longer than any partition.
+    "SELECT sum(n), max(site_name || agency) FROM (SELECT *, sum(aqi) OVER (PARTITION BY utc \
+     ORDER BY full_aqs_id, parameter, site_name, agency ROWS 1000000 PRECEDING) AS n FROM observations)",
+    // The grouping's input is sorted by its last key. Its output is not, once it has spilled.
+    "SELECT parameter, max(n) > 0 FROM (SELECT *, row_number() OVER (PARTITION BY parameter ORDER BY aqi) AS n \
+     FROM observations) GROUP BY utc, site_name, agency, parameter ORDER BY parameter",
 ];
 
 async fn start(topology: TestTopology, limits: Value) -> Cluster {
@@ -54,7 +60,7 @@ async fn concurrent_statements_spill_and_return_the_same_rows() {
     let unlimited = start(TestTopology::Embedded, json!({})).await;
     let without_disk = start(TestTopology::Embedded, json!({ "memory_bytes_max": MEMORY, "spill_bytes_max": 0 })).await;
     let spilling = start(TestTopology::SixNodes, json!({ "memory_bytes_max": MEMORY, "threads": 2 })).await;
-    let results = join_all(STATEMENTS.map(|statement| spilling.query(sql(statement)))).await;
+    let results = join_all(STATEMENTS.map(|statement| Box::pin(spilling.query(sql(statement))))).await;
     for (statement, actual) in STATEMENTS.into_iter().zip(results) {
         assert_fails(&without_disk, statement, Reason::Memory, "limits.memory_bytes_max").await;
         let (actual, expected) = (actual.expect(statement), unlimited.query(sql(statement)).await.unwrap());

@@ -1,11 +1,12 @@
 //! Reserves the memory that DataFusion's window operators hold, and limits it to one window partition.
 //!
 //! Those operators reserve nothing. `WindowAggExec`, which computes frames that extend to the end of a partition, also
-//! collects its whole input. That input is sorted by partition, so this module runs it on a few partitions at a time.
+//! collects its whole input. That input is sorted by partition, so a spilling plan runs it on a few partitions at a time.
 
 use std::collections::VecDeque;
 use std::fmt;
 use std::sync::Arc;
+use std::time::Duration;
 
 use arrow::array::RecordBatch;
 use datafusion::common::tree_node::{Transformed, TransformedResult, TreeNode, TreeNodeRecursion};
@@ -81,21 +82,31 @@ impl ExecutionPlan for WindowExec {
             let held = Arc::clone(&held);
             move |batch| batch.and_then(|batch| held.lock().add_input(&batch).map(|()| batch))
         });
-        let run = move |rows: Batches| {
+        // A first plan must run out of memory before its first row, because it cannot be replaced afterwards.
+        let is_spilling = context.runtime_env().disk_manager.tmp_files_enabled();
+        let split_keys = if is_spilling { functions[0].partition_by().to_vec() } else { Vec::new() };
+        let metrics = BaselineMetrics::new(&self.metrics, partition);
+        let compute_time = metrics.elapsed_compute().clone();
+        let run = move |rows: Batches| -> Result<_> {
             let properties = Arc::clone(window.children()[0].properties());
             let source = Arc::new(StreamExec { rows: Mutex::new(Some(rows)), properties });
-            replace_children_if_necessary(Arc::clone(&window), vec![source])?.execute(partition, Arc::clone(&context))
+            let copy = replace_children_if_necessary(Arc::clone(&window), vec![source])?;
+            let (compute_time, mut recorded_nanos) = (compute_time.clone(), 0);
+            Ok(copy.execute(partition, Arc::clone(&context))?.inspect(move |_| {
+                let nanos = copy.metrics().and_then(|metrics| metrics.elapsed_compute()).unwrap_or(0);
+                compute_time.add_duration(Duration::from_nanos(nanos.saturating_sub(recorded_nanos) as u64));
+                recorded_nanos = nanos;
+            }))
         };
         let output = match self.window.is::<WindowAggExec>() {
             false => run(input.boxed())?.boxed(),
-            true => whole_partitions(input.boxed(), functions[0].partition_by().to_vec())
+            true => whole_partitions(input.boxed(), split_keys)
                 .map(move |batches| run(stream::iter(batches?).map(Ok).boxed()))
                 .try_flatten()
                 .map_ok(|rows| stream::iter(split_into_batches(rows)))
                 .try_flatten()
                 .boxed(),
         };
-        let metrics = BaselineMetrics::new(&self.metrics, partition);
         let output = output.inspect_ok(move |batch| {
             metrics.record_output(batch.num_rows());
             held.lock().add_output(batch.num_rows());
@@ -117,6 +128,9 @@ struct HeldRows {
     emitted_rows: usize,
     /// The number of emitted rows that a `ROWS` frame can still include.
     preceding_rows: usize,
+    /// The number of rows in `batches` that are known to precede the last partition.
+    closed_rows: usize,
+    partition_by: Vec<Arc<dyn PhysicalExpr>>,
     result_bytes_per_row: usize,
 }
 
@@ -133,23 +147,39 @@ impl HeldRows {
             let is_constant = frame.start_bound.is_unbounded() && frame.end_bound.is_unbounded();
             result_bytes_per_row += RESULT_BYTES + if is_constant { 0 } else { size_of::<ScalarValue>() };
         }
-        HeldRows { memory, batches: VecDeque::new(), emitted_rows: 0, preceding_rows, result_bytes_per_row }
+        HeldRows {
+            memory,
+            batches: VecDeque::new(),
+            emitted_rows: 0,
+            preceding_rows,
+            closed_rows: 0,
+            partition_by: functions[0].partition_by().to_vec(),
+            result_bytes_per_row,
+        }
     }
 
     fn add_input(&mut self, batch: &RecordBatch) -> Result<()> {
         // The operator concatenates its batches, so it has two copies of each.
         let bytes = 2 * batch_bytes(batch) as usize + batch.num_rows() * self.result_bytes_per_row;
         self.memory.try_grow(bytes)?;
+        if self.preceding_rows > 0
+            && batch.num_rows() > 0
+            && last_partition_start(&self.partition_by, None, batch)?.is_some()
+        {
+            self.closed_rows = self.batches.iter().map(|(rows, _)| rows).sum();
+        }
         self.batches.push_back((batch.num_rows(), bytes));
         Ok(())
     }
 
     fn add_output(&mut self, rows: usize) {
         self.emitted_rows += rows;
-        while let Some((rows, bytes)) =
-            self.batches.pop_front_if(|(rows, _)| *rows <= self.emitted_rows.saturating_sub(self.preceding_rows))
-        {
+        let mut unneeded_rows =
+            self.emitted_rows.saturating_sub(self.preceding_rows).max(self.closed_rows.min(self.emitted_rows));
+        while let Some((rows, bytes)) = self.batches.pop_front_if(|(rows, _)| *rows <= unneeded_rows) {
+            unneeded_rows -= rows;
             self.emitted_rows -= rows;
+            self.closed_rows = self.closed_rows.saturating_sub(rows);
             self.memory.shrink(bytes);
         }
     }

@@ -20,6 +20,7 @@ use datafusion::physical_plan::limit::GlobalLimitExec;
 use datafusion::physical_plan::sorts::sort::SortExec;
 
 use super::exchange_strategy::physical_rule;
+use super::sql::plan_properties;
 use crate::execution::memory_grant::MemoryGrant;
 use crate::series;
 
@@ -52,6 +53,7 @@ pub(super) fn session(
     let rules = template.physical_optimizers().iter().filter_map(|rule| match rule.name() {
         "aggregate_pushdown" => None,
         "by_series" => Some(physical_rule("joins_by_series", |plan, _| series::planner::optimize_joins(plan))),
+        "fewer_claims" => Some(physical_rule("fewer_claims", |plan, _| plan_properties::optimize_for_spilling(plan))),
         _ => Some(Arc::clone(rule)),
     });
     let full_sorts = physical_rule("full_sorts", |plan, _| without_large_top_k(plan));

@@ -24,7 +24,7 @@ use datafusion::execution::{SendableRecordBatchStream, TaskContext};
 use datafusion::physical_expr::equivalence::{EquivalenceClass, EquivalenceGroup};
 use datafusion::physical_expr::expressions::{Column, Literal};
 use datafusion::physical_expr::{EquivalenceProperties, PhysicalExpr};
-use datafusion::physical_plan::aggregates::AggregateExec;
+use datafusion::physical_plan::aggregates::{AggregateExec, AggregateMode};
 use datafusion::physical_plan::execution_plan::CardinalityEffect;
 use datafusion::physical_plan::joins::{CrossJoinExec, HashJoinExec, NestedLoopJoinExec, SortMergeJoinExec};
 use datafusion::physical_plan::projection::{ProjectionExec, make_with_child};
@@ -37,6 +37,22 @@ use crate::planning::unary_operator::unary_operator;
 /// Inserts a [`FewerClaimsExec`] above each affected operator. Must run after join selection, and before sorts and
 /// exchanges are planned.
 pub fn optimize(plan: Arc<dyn ExecutionPlan>) -> Result<Arc<dyn ExecutionPlan>> {
+    restrict(plan, trusted_properties)
+}
+
+/// Like [`optimize`], for a plan that spills. A grouping of partly sorted rows declares their order, but once it has
+/// spilled, it emits the groups in the order of all its keys.
+pub fn optimize_for_spilling(plan: Arc<dyn ExecutionPlan>) -> Result<Arc<dyn ExecutionPlan>> {
+    restrict(plan, |plan| match plan.downcast_ref::<AggregateExec>() {
+        Some(grouping) if *grouping.mode() != AggregateMode::Partial => Some(TrustedProperties::None),
+        _ => trusted_properties(plan),
+    })
+}
+
+fn restrict(
+    plan: Arc<dyn ExecutionPlan>,
+    trusted_properties: fn(&dyn ExecutionPlan) -> Option<TrustedProperties>,
+) -> Result<Arc<dyn ExecutionPlan>> {
     let wrap = |plan: Arc<dyn ExecutionPlan>| match trusted_properties(plan.as_ref()) {
         Some(trusted) => Ok(Transformed::yes(Arc::new(FewerClaimsExec::new(plan, trusted)?) as Arc<dyn ExecutionPlan>)),
         None => Ok(Transformed::no(plan)),
