@@ -56,7 +56,7 @@ def main():
         subprocess.run([f"{arguments.overlay}-ingest", data, "--cache", f"{directory}/cache"], check=True, capture_output=True)
         duckdb.execute("SET enable_progress_bar = false")
         duckdb.execute(f"CREATE VIEW observations AS FROM read_parquet('{directory}/cache/**/*.parquet', hive_partitioning = false)")
-        [half] = duckdb.sql("SELECT count(*) // 2 FROM observations").fetchone()
+        [(half,)] = duckdb.sql("SELECT count(*) // 2 FROM observations").fetchall()
         days = sorted(os.listdir(f"{data}/data"))
         changes = {"teams": {"all": {"from": days[0], "to": days[-1]}}, "limits": {"memory_bytes_max": arguments.memory, "deadline_s": 600}}
         with protocols.overlay(arguments.overlay, data, "embedded.json", directory, changes) as (address, _):
