@@ -3,12 +3,14 @@
 
 use std::fs;
 use std::path::PathBuf;
+use std::time::Duration;
 
 use futures::future::join_all;
 use overlay_core::api::reason::Reason;
+use overlay_core::api::request::QuerySpec;
 use serde_json::{Value, json};
 
-use crate::support::client::sql;
+use crate::support::client;
 use crate::support::cluster::{Cluster, Setup, TestTopology, WAIT_TIMEOUT, wait_until};
 
 const MEMORY: &str = "4MiB";
@@ -32,6 +34,11 @@ const STATEMENTS: [&str; 8] = [
     "SELECT parameter, max(n) > 0 FROM (SELECT *, row_number() OVER (PARTITION BY parameter ORDER BY aqi) AS n \
      FROM observations) GROUP BY utc, site_name, agency, parameter ORDER BY parameter",
 ];
+
+/// Allows more time than usual, because statements wait for each other to finish spilling.
+fn sql(statement: &str) -> QuerySpec {
+    QuerySpec { time_left: Some(Duration::from_secs(300)), ..client::sql(statement) }
+}
 
 async fn start(topology: TestTopology, limits: Value) -> Cluster {
     Cluster::start(Setup { topology, limits, sites: 300, ..Setup::default() }).await
