@@ -357,7 +357,11 @@ mod tests {
         ZoneRows::share(&table, &mut partitions.each_mut());
         let tags = partitions.each_ref().map(|rows| rows.all_run_values(0).unwrap());
         assert_eq!(tags.map(|values| Arc::ptr_eq(values, tags[0])), [true, false, true, true, false]);
-        assert!(bytes(&partitions) * 10 < bytes_before * 8, "{} of {bytes_before}", bytes(&partitions));
+        // Three copies of the tags have become one.
+        let shared_tags = (0..batch.num_columns()).filter_map(|column| partitions[0].all_run_values(column));
+        let tag_bytes: usize = shared_tags.map(|values| values.get_buffer_memory_size()).sum();
+        let saved_bytes = bytes_before - bytes(&partitions);
+        assert!(saved_bytes > tag_bytes, "{saved_bytes} bytes saved, {tag_bytes} bytes of tags");
         partitions.iter().zip(&batches).for_each(|(rows, batch)| check_rows(rows, batch));
     }
 
