@@ -2,7 +2,7 @@
 //!
 //! Without a predicate, the statistics come from the manifest and are exact. With one, they are estimates that affect
 //! only cost decisions, such as the build side of a join and the degree of parallelism. Results are never computed from
-//! statistics, even exact ones, because such a result would have no coverage. [`super::session`] removes the optimizer
+//! statistics, even exact ones, because such a result would have no coverage. `super::configuration` removes the optimizer
 //! rule that would do so.
 
 use std::collections::BTreeSet;

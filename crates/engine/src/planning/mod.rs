@@ -2,6 +2,7 @@
 //!
 //! - [`session`] plans queries, and [`query_plan`] executes the result. [`fast_path`] plans the most common queries,
 //!   and [`plan_cache`] caches plans. An [`extension`] adds the functions of a subject area.
+//! - `configuration` selects the options, rules and functions of DataFusion.
 //! - [`sql_policy`] decides which SQL is accepted, based on the [`allow_list`]. [`sql_rejection`] and [`sql_error`]
 //!   produce the error messages.
 //! - [`sql`] rewrites statements where DataFusion deviates from SQL semantics. [`sql_parameters`] binds parameter
@@ -24,6 +25,7 @@ pub mod aggregate_merge;
 pub mod aggregate_pushdown;
 pub mod allow_list;
 pub mod compared_strings;
+mod configuration;
 pub mod deterministic_order;
 pub mod estimate;
 pub mod exchange_strategy;

@@ -1,4 +1,4 @@
-//! Configures DataFusion and plans queries.
+//! Plans queries.
 //!
 //! Each query has its own session. All sessions of a process share one runtime environment, which has a memory pool and
 //! an empty object-store registry, so that no file can be read. Only [`Engine::plan_spilling`] uses the disk.
@@ -18,33 +18,26 @@ use datafusion::error::{DataFusionError, Result};
 use datafusion::execution::context::SQLOptions;
 use datafusion::execution::disk_manager::{DiskManagerBuilder, DiskManagerMode};
 use datafusion::execution::memory_pool::FairSpillPool;
-use datafusion::execution::object_store::ObjectStoreRegistry;
-use datafusion::execution::runtime_env::{RuntimeEnv, RuntimeEnvBuilder};
+use datafusion::execution::runtime_env::RuntimeEnvBuilder;
 use datafusion::execution::spill_file::TempFileFactory;
 use datafusion::execution::{SessionState, SessionStateBuilder, TaskContext};
-use datafusion::logical_expr::planner::ExprPlanner;
 use datafusion::logical_expr::{Expr, LogicalPlan, LogicalPlanBuilder, cast};
-use datafusion::physical_optimizer::optimizer::PhysicalOptimizer;
 use datafusion::physical_plan::ExecutionPlan;
 use datafusion::physical_plan::analyze::AnalyzeExec;
-use datafusion::prelude::SessionConfig;
 use datafusion::sql::parser::Statement;
 use futures::FutureExt;
-use object_store::ObjectStore;
 use overlay_cluster::routing::DatasetId;
 use overlay_columnar::decode_dictionaries::plain_schema;
 use overlay_columnar::plain_strings::with_plain_strings;
-use overlay_core::api::request::{CATALOG, SCHEMA};
-use overlay_core::time_zone::TimeZone;
 use parking_lot::Mutex;
 
 use super::aggregate_pushdown::PUSHDOWN_FUNCTIONS;
+use super::configuration::{EmptyStoreRegistry, allowed_functions_context, session_state};
 use super::deterministic_order::with_deterministic_order;
-use super::exchange_strategy::{ExchangeStrategy, TreeExchange, physical_rule};
+use super::exchange_strategy::TreeExchange;
 use super::extension::Extension;
 use super::fast_path::{FastPathPlanner, FastPathQuery};
 use super::output_types::{in_time_zone, with_integer_fields};
-use super::parameter_types::{self, ParameterOperands};
 use super::plan_cache::{PlanCache, PlanKey, RowSelection, is_repeatable};
 use super::plan_search::any_node;
 use super::query_plan::{EarlyStopCauses, QueryPlan, register_leaves, unwrap_lone_leaf};
@@ -52,24 +45,15 @@ use super::query_tables::{NamedSchema, QueryTable, QueryTables};
 use super::sql_error::{StatementError, planner_message};
 use super::sql_rejection::SqlRejection;
 use super::string_views::{with_dictionaries, with_views};
-use super::{allow_list, information_schema, spilling, sql_policy};
+use super::{information_schema, parameter_types, spilling, sql_policy};
 use crate::exchange::leaf_reader::QueryContext;
 use crate::execution::memory_grant::MemoryGrant;
 use crate::execution::metered_memory::with_metered_pool;
 use crate::execution::window_memory::with_window_reservations;
-use crate::functions::interval_multiply::IntervalMultiplyPlanner;
-use crate::functions::string_limits;
 use crate::functions::string_reservations::FunctionMemory;
 use crate::message::ScanPath;
-use crate::planning::sql::bounded_rules::{bounded_rules, with_cancellation};
-use crate::planning::sql::decimals::DecimalOperators;
-use crate::planning::sql::join_using::MergedColumnPlanner;
-use crate::planning::sql::number_types::WideOperands;
-use crate::planning::sql::semi_joins::DeduplicateSemiJoins;
-use crate::planning::sql::signed_results::SignedResults;
-use crate::planning::sql::times::TimePlanner;
-use crate::planning::sql::{aggregates, analysis, cast_labels, common_types, lowering, output_names, plan_properties};
-use crate::series;
+use crate::planning::sql::bounded_rules::with_cancellation;
+use crate::planning::sql::{cast_labels, lowering, output_names};
 use crate::storage::cache_metrics::CacheMetrics;
 
 /// The minimum total row count of the leaves for parallel execution. Below it, repartitioning and merging cost as much
@@ -518,92 +502,6 @@ fn cast_table(entry: &QueryTable, plain: &Schema) -> Result<Arc<dyn TableProvide
     Ok(Arc::new(ViewTable::new(scan.project(columns)?.build()?, None)))
 }
 
-/// Returns whether to use this physical optimizer rule of DataFusion.
-fn is_rule_enabled(rule: &str) -> bool {
-    // A result computed from statistics would have no coverage. Without this rule, leaves can safely report exact
-    // statistics.
-    let is_from_statistics = rule == "aggregate_statistics";
-    // After an outer join, this rule moves a condition to the wrong side if both sides have a column of the same name.
-    // Leaves have already received their conditions by then.
-    let is_filter_pushdown = rule.starts_with("FilterPushdown");
-    !is_from_statistics && !is_filter_pushdown
-}
-
-fn session_state(
-    runtime: Arc<RuntimeEnv>,
-    target_partitions: usize,
-    exchange: &dyn ExchangeStrategy,
-    extension: &Extension,
-) -> SessionState {
-    let mut config = SessionConfig::new()
-        .with_target_partitions(target_partitions)
-        .with_information_schema(false)
-        .with_create_default_catalog_and_schema(true)
-        .with_default_catalog_and_schema(CATALOG, SCHEMA);
-    let options = config.options_mut();
-    options.execution.enable_recursive_ctes = false;
-    // Functions that are registered with this setting return instants. Each query then sets its own zone.
-    options.execution.time_zone = Some(TimeZone::UTC.name().to_owned());
-    // An expression such as CASE or coalesce can be non-nullable in the logical plan but nullable in the physical plan.
-    // The check would then fail GROUP BY and DISTINCT.
-    options.execution.skip_physical_aggregate_schema_check = true;
-    // With work stealing, a partition that is polled alone would drain its siblings.
-    options.execution.enable_file_stream_work_stealing = false;
-    // This optimization pushes a LIMIT through windows (datafusion#25066), and confuses a column with a key of the same
-    // name.
-    options.optimizer.enable_topk_aggregation = false;
-    let rules = PhysicalOptimizer::new().rules.into_iter().filter(|rule| is_rule_enabled(rule.name()));
-    let rules = rules.flat_map(|rule| match rule.name() {
-        "join_selection" => vec![rule, physical_rule("fewer_claims", |plan, _| plan_properties::optimize(plan))],
-        _ => vec![rule],
-    });
-    let by_series = physical_rule("by_series", |plan, options| {
-        series::planner::optimize(plan, options.execution.target_partitions)
-    });
-    let mut state = SessionStateBuilder::new()
-        .with_config(config)
-        .with_runtime_env(runtime)
-        .with_default_features()
-        .with_relation_planners(vec![Arc::new(output_names::UniqueSubqueryColumns)])
-        .with_physical_optimizer_rules(exchange.rules(std::iter::once(by_series).chain(rules).collect()));
-    // DataFusion's table functions can generate unlimited rows. See `sql::table_functions` for the bounded
-    // replacements.
-    *state.table_functions() = None;
-    state.window_functions().get_or_insert_default().extend(extension.window_functions.iter().cloned());
-    let mut functions = string_limits::with_size_limits(state.scalar_functions().take().unwrap_or_default());
-    // The first planner that handles an expression wins.
-    let planners: Vec<Arc<dyn ExprPlanner>> = vec![
-        Arc::new(MergedColumnPlanner),
-        Arc::new(ParameterOperands),
-        Arc::new(IntervalMultiplyPlanner),
-        Arc::new(TimePlanner),
-        Arc::new(SignedResults),
-        Arc::new(WideOperands),
-        Arc::new(DecimalOperators),
-    ];
-    state.expr_planners().get_or_insert_default().splice(0..0, planners);
-    functions.extend(allow_list::overlay_scalar_functions().chain([common_types::coalesce()]));
-    functions.extend(extension.scalar_functions.iter().cloned());
-    let aggregates = aggregates::functions(state.aggregate_functions().take().unwrap_or_default());
-    state
-        .with_type_planner(Arc::new(TimePlanner))
-        .with_scalar_functions(functions)
-        .with_aggregate_functions(aggregates)
-        .with_analyzer_rules(analysis::rules(extension.rewrites))
-        .with_optimizer_rules(bounded_rules([Arc::new(DeduplicateSemiJoins) as _]))
-        .build()
-}
-
-/// Returns the context for decoding expressions from other nodes, which contains only the allowed functions. Planning
-/// sessions also register the denied ones, in order to report them as unavailable.
-fn allowed_functions_context(state: &SessionState, extension: &Extension) -> TaskContext {
-    let mut functions = state.scalar_functions().clone();
-    functions.retain(|_, function| allow_list::is_function_allowed(function.name(), extension));
-    let (id, config, runtime) =
-        (state.session_id().to_owned(), state.config().clone(), Arc::clone(state.runtime_env()));
-    TaskContext::new(None, id, config, functions, [].into(), [].into(), [].into(), runtime)
-}
-
 fn has_window(plan: &LogicalPlan) -> bool {
     any_node(plan, |node| Ok(matches!(node, LogicalPlan::Window(_)))).unwrap_or(true)
 }
@@ -644,19 +542,5 @@ fn with_limit(logical: LogicalPlan, limit: Option<u64>) -> Result<LogicalPlan> {
             LogicalPlanBuilder::from(logical).limit(0, Some(fetch))?.build()
         }
         _ => Ok(logical),
-    }
-}
-
-/// A registry without stores: `SELECT * FROM '/etc/passwd.csv'` finds nothing.
-#[derive(Debug)]
-struct EmptyStoreRegistry;
-
-impl ObjectStoreRegistry for EmptyStoreRegistry {
-    fn register_store(&self, _: &url::Url, _: Arc<dyn ObjectStore>) -> Option<Arc<dyn ObjectStore>> {
-        None
-    }
-
-    fn get_store(&self, url: &url::Url) -> Result<Arc<dyn ObjectStore>> {
-        Err(DataFusionError::Plan(format!("cannot read {url}: access to files and object stores is disabled")))
     }
 }

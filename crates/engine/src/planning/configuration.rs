@@ -1,0 +1,131 @@
+//! Configures DataFusion: its options, optimizer rules and functions.
+
+use std::sync::Arc;
+
+use datafusion::error::{DataFusionError, Result};
+use datafusion::execution::object_store::ObjectStoreRegistry;
+use datafusion::execution::runtime_env::RuntimeEnv;
+use datafusion::execution::{SessionState, SessionStateBuilder, TaskContext};
+use datafusion::logical_expr::planner::ExprPlanner;
+use datafusion::physical_optimizer::optimizer::PhysicalOptimizer;
+use datafusion::prelude::SessionConfig;
+use object_store::ObjectStore;
+use overlay_core::api::request::{CATALOG, SCHEMA};
+use overlay_core::time_zone::TimeZone;
+
+use super::allow_list;
+use super::exchange_strategy::{ExchangeStrategy, physical_rule};
+use super::extension::Extension;
+use super::parameter_types::ParameterOperands;
+use crate::functions::interval_multiply::IntervalMultiplyPlanner;
+use crate::functions::string_limits;
+use crate::planning::sql::bounded_rules::bounded_rules;
+use crate::planning::sql::decimals::DecimalOperators;
+use crate::planning::sql::join_using::MergedColumnPlanner;
+use crate::planning::sql::number_types::WideOperands;
+use crate::planning::sql::semi_joins::DeduplicateSemiJoins;
+use crate::planning::sql::signed_results::SignedResults;
+use crate::planning::sql::times::TimePlanner;
+use crate::planning::sql::{aggregates, analysis, common_types, output_names, plan_properties};
+use crate::series;
+
+/// Returns whether to use this physical optimizer rule of DataFusion.
+fn is_rule_enabled(rule: &str) -> bool {
+    // A result computed from statistics would have no coverage. Without this rule, leaves can safely report exact
+    // statistics.
+    let is_from_statistics = rule == "aggregate_statistics";
+    // After an outer join, this rule moves a condition to the wrong side if both sides have a column of the same name.
+    // Leaves have already received their conditions by then.
+    let is_filter_pushdown = rule.starts_with("FilterPushdown");
+    !is_from_statistics && !is_filter_pushdown
+}
+
+/// Returns the template for sessions: the options, functions and rules, but no tables.
+pub(super) fn session_state(
+    runtime: Arc<RuntimeEnv>,
+    target_partitions: usize,
+    exchange: &dyn ExchangeStrategy,
+    extension: &Extension,
+) -> SessionState {
+    let mut config = SessionConfig::new()
+        .with_target_partitions(target_partitions)
+        .with_information_schema(false)
+        .with_create_default_catalog_and_schema(true)
+        .with_default_catalog_and_schema(CATALOG, SCHEMA);
+    let options = config.options_mut();
+    options.execution.enable_recursive_ctes = false;
+    // Functions that are registered with this setting return instants. Each query then sets its own zone.
+    options.execution.time_zone = Some(TimeZone::UTC.name().to_owned());
+    // An expression such as CASE or coalesce can be non-nullable in the logical plan but nullable in the physical plan.
+    // The check would then fail GROUP BY and DISTINCT.
+    options.execution.skip_physical_aggregate_schema_check = true;
+    // With work stealing, a partition that is polled alone would drain its siblings.
+    options.execution.enable_file_stream_work_stealing = false;
+    // This optimization pushes a LIMIT through windows (datafusion#25066), and confuses a column with a key of the same
+    // name.
+    options.optimizer.enable_topk_aggregation = false;
+    let rules = PhysicalOptimizer::new().rules.into_iter().filter(|rule| is_rule_enabled(rule.name()));
+    let rules = rules.flat_map(|rule| match rule.name() {
+        "join_selection" => vec![rule, physical_rule("fewer_claims", |plan, _| plan_properties::optimize(plan))],
+        _ => vec![rule],
+    });
+    let by_series = physical_rule("by_series", |plan, options| {
+        series::planner::optimize(plan, options.execution.target_partitions)
+    });
+    let mut state = SessionStateBuilder::new()
+        .with_config(config)
+        .with_runtime_env(runtime)
+        .with_default_features()
+        .with_relation_planners(vec![Arc::new(output_names::UniqueSubqueryColumns)])
+        .with_physical_optimizer_rules(exchange.rules(std::iter::once(by_series).chain(rules).collect()));
+    // DataFusion's table functions can generate unlimited rows. See `sql::table_functions` for the bounded
+    // replacements.
+    *state.table_functions() = None;
+    state.window_functions().get_or_insert_default().extend(extension.window_functions.iter().cloned());
+    let mut functions = string_limits::with_size_limits(state.scalar_functions().take().unwrap_or_default());
+    // The first planner that handles an expression wins.
+    let planners: Vec<Arc<dyn ExprPlanner>> = vec![
+        Arc::new(MergedColumnPlanner),
+        Arc::new(ParameterOperands),
+        Arc::new(IntervalMultiplyPlanner),
+        Arc::new(TimePlanner),
+        Arc::new(SignedResults),
+        Arc::new(WideOperands),
+        Arc::new(DecimalOperators),
+    ];
+    state.expr_planners().get_or_insert_default().splice(0..0, planners);
+    functions.extend(allow_list::overlay_scalar_functions().chain([common_types::coalesce()]));
+    functions.extend(extension.scalar_functions.iter().cloned());
+    let aggregates = aggregates::functions(state.aggregate_functions().take().unwrap_or_default());
+    state
+        .with_type_planner(Arc::new(TimePlanner))
+        .with_scalar_functions(functions)
+        .with_aggregate_functions(aggregates)
+        .with_analyzer_rules(analysis::rules(extension.rewrites))
+        .with_optimizer_rules(bounded_rules([Arc::new(DeduplicateSemiJoins) as _]))
+        .build()
+}
+
+/// Returns the context for decoding expressions from other nodes, which contains only the allowed functions. Planning
+/// sessions also register the denied ones, in order to report them as unavailable.
+pub(super) fn allowed_functions_context(state: &SessionState, extension: &Extension) -> TaskContext {
+    let mut functions = state.scalar_functions().clone();
+    functions.retain(|_, function| allow_list::is_function_allowed(function.name(), extension));
+    let (id, config, runtime) =
+        (state.session_id().to_owned(), state.config().clone(), Arc::clone(state.runtime_env()));
+    TaskContext::new(None, id, config, functions, [].into(), [].into(), [].into(), runtime)
+}
+
+/// A registry without stores: `SELECT * FROM '/etc/passwd.csv'` finds nothing.
+#[derive(Debug)]
+pub(super) struct EmptyStoreRegistry;
+
+impl ObjectStoreRegistry for EmptyStoreRegistry {
+    fn register_store(&self, _: &url::Url, _: Arc<dyn ObjectStore>) -> Option<Arc<dyn ObjectStore>> {
+        None
+    }
+
+    fn get_store(&self, url: &url::Url) -> Result<Arc<dyn ObjectStore>> {
+        Err(DataFusionError::Plan(format!("cannot read {url}: access to files and object stores is disabled")))
+    }
+}
