@@ -10,7 +10,8 @@ fn main() -> Result<(), Box<dyn Error>> {
     // Cargo runs this script in `crates/transport`.
     let directory = "../../proto";
     println!("cargo:rerun-if-changed={directory}");
-    let files = protox::compile(["overlay.proto", "peer.proto", "datasets.proto", "members.proto"], [directory])?;
+    let files =
+        protox::compile(["overlay.proto", "peer.proto", "datasets.proto", "members.proto", "mesh.proto"], [directory])?;
     // The descriptors are served by gRPC reflection.
     fs::write(Path::new(&env::var("OUT_DIR")?).join("descriptors.bin"), files.encode_to_vec())?;
     // Use `Bytes` for row data, so that it is forwarded without being copied out of the message.

@@ -31,6 +31,8 @@ use overlay_core::api::status::NodeStatus;
 use overlay_core::{NodeId, PartitionId};
 use overlay_engine::exchange::scan_relay::ScanStream;
 use overlay_engine::message::ScanRequest;
+use overlay_scheduler::meter::Usage;
+use overlay_scheduler::share::Share;
 use overlay_transport::access_control::{AccessControl, CallerTrust};
 use overlay_transport::chunk_message::ChunkMessage;
 use overlay_transport::cluster_key::{ClusterKey, KeyStep};
@@ -218,6 +220,8 @@ impl PeerService for NoPeers {
     fn exchange_shared(&self, _: SharedStateUpdate) -> SharedStateUpdate {
         SharedStateUpdate::default()
     }
+
+    fn charge(&self, _: &Share, _: Usage) {}
 }
 
 #[async_trait]

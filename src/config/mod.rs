@@ -220,6 +220,20 @@ pub struct StrategyConfig {
     /// Rows per chunk, 1 to `chunk_rows_max`; default 200. A lower value delivers the first rows sooner; a higher one
     /// needs fewer calls but more memory per call. The chunking strategy determines its exact meaning.
     pub chunk_size: u32,
+    /// Default `auto`.
+    pub exchange: Exchange,
+}
+
+/// Where the joins, windows, sorts and groupings of a statement run.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
+#[serde(rename_all = "lowercase")]
+pub enum Exchange {
+    /// On the mesh if they are large, and otherwise on the tree.
+    Auto,
+    /// On the Leader. Rows travel only over the cluster's links.
+    Tree,
+    /// On all members wherever possible. Rows travel directly between them.
+    Mesh,
 }
 
 /// The resource limits of each process.

@@ -5,7 +5,6 @@
 use std::collections::BTreeMap;
 use std::path::Path;
 
-use overlay_cluster::routing::EXCHANGE;
 use overlay_core::DateRange;
 
 use super::error::{ConfigFault, Problems};
@@ -237,16 +236,19 @@ fn read_strategies(section: ConfigSection, chunk_rows_max: u32) -> Option<Strate
     let chunking_strategy = read_strategy("chunking_strategy", &super::chunking_names());
     let fairness_strategy = read_strategy("fairness_strategy", &super::fairness_names());
     let chunk_size = section.optional("chunk_size", DEFAULT_CHUNK_SIZE.min(chunk_rows_max), integer(1, chunk_rows_max));
-    // There is only one exchange strategy, so the value is validated but not stored.
-    let exchange = read_strategy("exchange", &[EXCHANGE]);
+    let exchange = read_strategy("exchange", &["auto", "tree", "mesh"]).map(|name| match name.as_str() {
+        "tree" => Exchange::Tree,
+        "mesh" => Exchange::Mesh,
+        _ => Exchange::Auto,
+    });
     section.report_unknown_keys();
-    exchange?;
     Some(StrategyConfig {
         forwarding_strategy: forwarding_strategy?,
         async_forwarding: async_forwarding?,
         chunking_strategy: chunking_strategy?,
         fairness_strategy: fairness_strategy?,
         chunk_size: chunk_size?,
+        exchange: exchange?,
     })
 }
 

@@ -143,6 +143,7 @@ fn omitted_keys_have_backward_compatible_defaults() {
         chunking_strategy: "fixed".into(),
         fairness_strategy: "strict".into(),
         chunk_size: 200,
+        exchange: Exchange::Auto,
     };
     let limits = Limits {
         queue_capacity: 200,

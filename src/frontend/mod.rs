@@ -2,7 +2,8 @@
 //!
 //! Each frontend translates its protocol into [`ClientService`] calls and never bypasses that service, so admission,
 //! fairness, coverage and deadlines apply as for any other client. Rows are written through
-//! [`upload::UploadService`], and an operator's commands go to [`operator::OperatorService`].
+//! [`upload::UploadService`], and an operator's commands go to [`operator::OperatorService`]. The tickets that
+//! the Leader has issued are read through [`direct_read::DirectReadService`].
 //!
 //! - [`http`] serves curl, pandas, browsers and Prometheus.
 //! - [`flight_sql`] serves ADBC, JDBC and the Python package.
@@ -17,6 +18,7 @@ use axum::response::Response;
 use overlay_core::api::failure::Failure;
 use overlay_transport::services::ClientService;
 
+pub mod direct_read;
 #[cfg(feature = "flight-sql")]
 pub mod flight_sql;
 #[cfg(feature = "http")]
@@ -27,6 +29,7 @@ mod result_rows;
 pub mod upload;
 
 type Service = Arc<dyn ClientService>;
+type DirectReads = Arc<dyn direct_read::DirectReadService>;
 type Operator = Arc<dyn operator::OperatorService>;
 pub(crate) type Uploads = Arc<dyn upload::UploadService>;
 
@@ -41,9 +44,9 @@ pub(crate) fn http_routes(clients: &Service, uploads: &Uploads, operator: Operat
 
 /// Returns the Flight SQL routes; empty in a build without Flight SQL.
 #[cfg_attr(not(feature = "flight-sql"), expect(unused_variables, reason = "the Flight SQL frontend is disabled"))]
-pub(crate) fn grpc_routes(clients: &Service, uploads: &Uploads) -> Router {
+pub(crate) fn grpc_routes(clients: &Service, uploads: &Uploads, direct_reads: DirectReads) -> Router {
     #[cfg(feature = "flight-sql")]
-    return flight_sql::routes(Arc::clone(clients), Arc::clone(uploads));
+    return flight_sql::routes(Arc::clone(clients), Arc::clone(uploads), direct_reads);
     #[cfg(not(feature = "flight-sql"))]
     Router::new()
 }

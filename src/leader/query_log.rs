@@ -213,6 +213,7 @@ impl Record {
             rows_scanned: spans.iter().fold(0, |sum, span| sum.saturating_add(span.work.rows_scanned)),
             cached: self.execution.is_cached,
             routes: routes.into_iter().cloned().collect(),
+            shuffles: self.execution.timeline.as_ref().map_or_else(Vec::new, |timeline| timeline.shuffles()),
             error: self.execution.error.as_ref().map(|error| truncate(error, text_bytes)),
         }
     }

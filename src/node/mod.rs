@@ -6,6 +6,7 @@
 //!
 //! - [`data`]: local partitions, replicas, uploads and dataset writes.
 //! - [`membership`]: the node's view of the cluster, and the tasks that maintain it.
+//! - `mesh`: joins, windows, sorts and groupings that run on all members.
 //! - `monitor`: snapshots of the cluster, and the other requests of the console.
 //! - [`query`]: planning, execution and result delivery on the Leader.
 //! - [`runtime`]: threads, memory, the state directory, logs and operating system calls.
@@ -16,6 +17,7 @@
 pub mod data;
 mod error;
 pub mod membership;
+pub(crate) mod mesh;
 pub(crate) mod monitor;
 pub mod query;
 pub mod runtime;

@@ -19,6 +19,7 @@ use overlay_scheduler::admission::{Admission, AdmissionLimits};
 use overlay_scheduler::guarded_state::GuardedState;
 use overlay_scheduler::{chunking, fairness};
 use overlay_transport::access_control::{AccessControl, AllowedSites};
+use overlay_transport::cluster_key::ClusterKey;
 use overlay_transport::connection_limiter::ConnectionLimiter;
 use overlay_transport::connector::Incoming;
 use overlay_transport::services::{ClientServices, LinkKind};
@@ -43,11 +44,13 @@ use super::membership::leave::DepartureManager;
 use super::membership::link_tasks::{Dialer, maintain_link, run_membership_ticks};
 use super::membership::probing::{GossipPort, Prober};
 use super::membership::{self, Membership, ProcessProperties, key_file};
+use super::mesh::{self, Mesh};
 use super::monitor::Monitor;
 use super::monitor::operator::Operator;
 use super::monitor::system_tables::SystemTables;
 use super::query::billing::Billing;
 use super::query::core_monitor::CoreMonitor;
+use super::query::direct_read::DirectReads;
 use super::query::forwarding::QueryForwarder;
 use super::query::planner::QueryPlanner;
 use super::query::runner::QueryRunner;
@@ -56,7 +59,7 @@ use super::query::service::QueryService;
 use super::query::spill::ResultSpiller;
 use super::query::spill_files::{OPERATORS_DIR, RESULTS_DIR, SpillDirectory};
 use super::runtime::context::NodeContext;
-use super::runtime::environment::Environment;
+use super::runtime::environment::{Environment, Threads};
 use super::runtime::host_cache::HostCache;
 use super::runtime::injected_faults::ActiveFaults;
 use super::runtime::log_stream::LogStreams;
@@ -71,7 +74,7 @@ use super::services::status::StatusView;
 use super::services::trace::Tracer;
 use super::{Node, NodeError, fingerprint};
 use crate::air_quality;
-use crate::config::{Config, HttpPort, ProcessConfig, join_host_port};
+use crate::config::{Config, Exchange, HttpPort, ProcessConfig, join_host_port};
 use crate::delivery::spill::SpillBudget;
 use crate::delivery::store::{ResultStore, StoreLimits};
 use crate::frontend;
@@ -133,9 +136,9 @@ impl Node {
         let links = Arc::new(PeerLinks::default());
         let plan_runtime =
             environment.threads.plan_runtime(thread_budget(&config)).map_err(|error| startup_error(&error))?;
-        let runner = Arc::new(query_runner(&context, &links, &environment, &plan_runtime)?);
         let faults = config.lessons.then(ActiveFaults::default);
         let dialer = Dialer::new(Arc::clone(&environment.connector), &context, key.clone(), faults.clone());
+        let runner = Arc::new(query_runner(&context, &links, &dialer, &key, &environment, &plan_runtime)?);
         let adopted_links =
             Arc::new(AdoptedLinks::new(Arc::clone(&context.membership), Arc::clone(&links), dialer.clone()));
         let tracer =
@@ -157,7 +160,7 @@ impl Node {
             links: Arc::clone(&links),
             adopted_links: Arc::clone(&adopted_links),
             tracer: tracer.clone(),
-            pool: runner.pool().clone(),
+            billing: Arc::clone(&runner.billing),
             load: {
                 let runner = Arc::clone(&runner);
                 Arc::new(move || runner.load())
@@ -211,7 +214,9 @@ impl Node {
                 frontend::http_routes(&clients.any_node, &ingestion, Arc::clone(&operator) as _)
             }
         };
-        let frontends = frontend::grpc_routes(&clients.any_node, &ingestion).merge(http.clone());
+        let direct_reads = Arc::new(DirectReads::new(Arc::clone(&runner), dialer.clone()));
+        let frontends = frontend::grpc_routes(&clients.any_node, &ingestion, direct_reads).merge(http.clone());
+        let routes = frontends.merge(mesh::routes(&runner.mesh));
         let access = Arc::new(AccessControl {
             key: key.clone(),
             trust: Arc::new(KnownHosts::new(Arc::clone(&context), port.number)),
@@ -224,7 +229,7 @@ impl Node {
         });
         let on_close = wait_until_closed(closing.clone());
         let (health, serving) =
-            server::serve(port.incoming, Arc::new(peer_api), clients, frontends, Arc::clone(&access), on_close);
+            server::serve(port.incoming, Arc::new(peer_api), clients, routes, Arc::clone(&access), on_close);
         context.membership.state_dir().write_address(&context.address, std::process::id())?;
 
         let mut tasks = JoinSet::new();
@@ -411,6 +416,8 @@ async fn open_uploads(membership: &Membership, environment: &Environment) -> Res
 fn query_runner(
     node: &Arc<NodeContext>,
     links: &Arc<PeerLinks>,
+    dialer: &Dialer,
+    key: &ClusterKey,
     environment: &Environment,
     plan_runtime: &BackgroundRuntime,
 ) -> Result<QueryRunner, NodeError> {
@@ -453,13 +460,19 @@ fn query_runner(
     };
     let cores = CoreMonitor::new(Arc::clone(node), pool.clone(), holds_data, !colocated.is_empty());
     let work_clock = Arc::clone(&relay.work_clock);
+    let runtimes = Arc::new(QueryRuntimes::new(plan_runtime.handle().clone(), sql, holds_data));
+    let mesh = Mesh::new(Arc::clone(node), Arc::clone(&relay), pool.clone(), Arc::clone(&runtimes), dialer.clone());
     let billing = Arc::new(Billing::new(Arc::clone(node), Arc::clone(&registry), pool, colocated, work_clock));
     let planner =
         QueryPlanner::new(Arc::clone(node), Arc::clone(&relay), Arc::clone(&billing), engine, forwarding.into());
     Ok(QueryRunner {
         node: Arc::clone(node),
         planner,
-        runtimes: QueryRuntimes::new(plan_runtime.handle().clone(), sql, holds_data),
+        // The mesh reads the real clock and draws its own random numbers, so a simulation could not repeat it.
+        exchange: if environment.threads == Threads::Shared { Exchange::Tree } else { config.strategies.exchange },
+        mesh: Arc::new(mesh),
+        key: key.clone(),
+        runtimes,
         results: ResultSpiller::new(Arc::clone(node), Arc::clone(&registry), spill_dir, chunking.into()),
         operator_spill: Arc::new(open_spill_dir(OPERATORS_DIR, config.limits.spill_bytes_max)?),
         memory: MemoryMonitor::new(Arc::clone(node), Arc::clone(&registry), Arc::clone(&relay.store)),

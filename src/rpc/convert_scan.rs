@@ -18,11 +18,14 @@ use overlay_engine::message::{
     ZonePayload, ZoneResult, ZoneScan,
 };
 use overlay_engine::wire_predicate::WirePredicate;
+use overlay_scheduler::meter::Usage;
+use overlay_scheduler::share::{Flow, Share};
 use overlay_transport::convert::Wire;
 use overlay_transport::convert::bounds::{
     check_column_count, check_cpu_time, check_partition_size, check_scan_size, check_unique, check_zone_size,
 };
 use overlay_transport::convert::membership::wire_code;
+use overlay_transport::convert::query::parse_query_id;
 use overlay_transport::grpc_status::{malformed, micros, millis, time_left_from_millis};
 use overlay_transport::wire;
 use overlay_transport::wire::scan_request::Stage;
@@ -112,7 +115,43 @@ fn aggregate_from_wire(aggregate: wire::PartialAggregate) -> Result<PartialAggre
     })
 }
 
-pub(crate) fn scan_request_from_wire(request: wire::ScanRequest) -> Result<ScanRequest, Failure> {
+/// Takes the part of a request that describes the work per zone.
+pub(crate) fn zone_scan_from_wire(request: &mut wire::ScanRequest) -> Result<ZoneScan, Failure> {
+    check_column_count(request.projection.len())?;
+    Ok(ZoneScan {
+        table: Wire::from_wire(std::mem::take(&mut request.schema))?,
+        leaf: request.leaf,
+        projection: request.projection.iter().map(|column| *column as usize).collect(),
+        predicate: WirePredicate::from_bytes(std::mem::take(&mut request.predicate)),
+        stage: request.stage.take().map(stage_from_wire).transpose()?.map(Arc::new),
+        scan_path: *SCAN_PATHS.get(request.scan_path as usize).ok_or_else(|| malformed("unknown scan path"))?,
+    })
+}
+
+pub(crate) fn share_to_wire(Share { flow, client, query, weight }: &Share) -> wire::Share {
+    wire::Share { query_id: query.to_string(), team: flow.0.clone().into_wire(), client: *client, weight: *weight }
+}
+
+pub(crate) fn share_from_wire(share: Option<wire::Share>) -> Result<Share, Failure> {
+    let wire::Share { query_id, team, client, weight } = share.unwrap_or_default();
+    Ok(Share { flow: Flow(Wire::from_wire(team)?), client, query: parse_query_id(&query_id)?, weight })
+}
+
+pub(crate) fn usage_to_wire(Usage { cpu, bytes_sent, rows_scanned }: Usage) -> wire::Usage {
+    wire::Usage { cpu_us: micros(cpu), bytes_sent, rows_scanned }
+}
+
+pub(crate) fn usage_from_wire(usage: Option<wire::Usage>) -> Result<Usage, Failure> {
+    let usage = usage.unwrap_or_default();
+    Ok(Usage {
+        cpu: check_cpu_time(Duration::from_micros(usage.cpu_us))?,
+        bytes_sent: check_scan_size(usage.bytes_sent, "bytes sent")?,
+        rows_scanned: check_scan_size(usage.rows_scanned, "rows scanned")?,
+    })
+}
+
+pub(crate) fn scan_request_from_wire(mut request: wire::ScanRequest) -> Result<ScanRequest, Failure> {
+    let scan = zone_scan_from_wire(&mut request)?;
     let wrong_length = |id: Vec<u8>| malformed(format!("query id has {} bytes; expected 16", id.len()));
     let query: [u8; 16] = request.query_id.try_into().map_err(wrong_length)?;
     let orders: Vec<ScanOrder> = Wire::from_wire(request.orders)?;
@@ -120,18 +159,9 @@ pub(crate) fn scan_request_from_wire(request: wire::ScanRequest) -> Result<ScanR
     let zones = request.zones.into_iter().map(zone_list).collect::<Result<BTreeMap<_, _>, Failure>>()?;
     // A duplicate would be scanned twice and appear twice in the result.
     check_unique(orders.iter().flat_map(|order| &order.partitions), "partition")?;
-    check_column_count(request.projection.len())?;
     for zones in zones.values() {
         check_unique(zones, "zone")?;
     }
-    let scan = ZoneScan {
-        table: Wire::from_wire(request.schema)?,
-        leaf: request.leaf,
-        projection: request.projection.iter().map(|column| *column as usize).collect(),
-        predicate: WirePredicate::from_bytes(request.predicate),
-        stage: request.stage.map(stage_from_wire).transpose()?.map(Arc::new),
-        scan_path: *SCAN_PATHS.get(request.scan_path as usize).ok_or_else(|| malformed("unknown scan path"))?,
-    };
     Ok(ScanRequest {
         query: QueryId(u128::from_be_bytes(query)),
         attempt: request.attempt,

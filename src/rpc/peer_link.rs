@@ -14,6 +14,8 @@ use overlay_core::{NodeId, PartitionId};
 use overlay_engine::exchange::scan_relay::{RemoteError, RemoteScan};
 use overlay_engine::message::{ScanMessage, ScanRequest};
 use overlay_scheduler::cancellation::{CancelReason, CancelToken};
+use overlay_scheduler::meter::Usage;
+use overlay_scheduler::share::Share;
 use overlay_transport::channel::{AddressResolver, channel};
 use overlay_transport::cluster_key::ClusterKey;
 use overlay_transport::connector::SharedConnector;
@@ -30,7 +32,7 @@ use tonic::Request;
 use tonic::service::interceptor::InterceptedService;
 use tonic::transport::Channel;
 
-use super::convert_scan::{scan_message_from_wire, scan_request_to_wire};
+use super::convert_scan::{scan_message_from_wire, scan_request_to_wire, share_to_wire, usage_to_wire};
 
 /// The messages of a scan that runs on a neighbour.
 type RemoteMessages = BoxStream<'static, Result<ScanMessage, RemoteError>>;
@@ -125,6 +127,12 @@ impl PeerLink {
         timeout: Duration,
     ) -> Result<SharedStateUpdate, Failure> {
         Wire::from_wire(call_with_timeout(timeout, self.client.clone().exchange_shared(update.into_wire())).await?)
+    }
+
+    /// Reports the cost of a direct read to the Leader.
+    pub async fn charge(&self, share: &Share, usage: Usage, timeout: Duration) -> Result<(), Failure> {
+        let request = wire::ChargeRequest { share: Some(share_to_wire(share)), usage: Some(usage_to_wire(usage)) };
+        call_with_timeout(timeout, self.client.clone().charge(request)).await.map(drop)
     }
 
     async fn scan(&self, request: ScanRequest) -> Result<RemoteMessages, RemoteError> {

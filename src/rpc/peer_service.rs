@@ -6,6 +6,8 @@ use overlay_core::PartitionId;
 use overlay_core::api::failure::Failure;
 use overlay_engine::exchange::scan_relay::ScanStream;
 use overlay_engine::message::ScanRequest;
+use overlay_scheduler::meter::Usage;
+use overlay_scheduler::share::Share;
 use overlay_transport::services::{
     AnnounceResponse, AnnouncementBatch, FetchRequest, Hello, HelloResponse, ReplicaStream, SharedStateUpdate,
 };
@@ -39,4 +41,7 @@ pub trait PeerService: Send + Sync + 'static {
 
     /// Merges the neighbour's replicated state and returns the state that the neighbour lacks.
     fn exchange_shared(&self, update: SharedStateUpdate) -> SharedStateUpdate;
+
+    /// Charges a team for a direct read that the caller has served.
+    fn charge(&self, share: &Share, usage: Usage);
 }

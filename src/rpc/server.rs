@@ -42,7 +42,7 @@ use tonic::{Request, Response, Status};
 use tonic_health::ServingStatus;
 use tower::layer::layer_fn;
 
-use super::convert_scan::{scan_message_to_wire, scan_request_from_wire};
+use super::convert_scan::{scan_message_to_wire, scan_request_from_wire, share_from_wire, usage_from_wire};
 use super::peer_service::PeerService;
 
 /// The interval and timeout of keepalive pings to clients and neighbours.
@@ -214,6 +214,12 @@ impl Peer for PeerServiceAdapter {
     ) -> Result<Response<wire::CopyChange>, Status> {
         let partition = parse(request)?;
         Ok(Response::new(wire::CopyChange { changed: self.0.delete_replica(partition).await.map_err(to_status)? }))
+    }
+
+    async fn charge(&self, request: Request<wire::ChargeRequest>) -> Result<Response<wire::ChargeReply>, Status> {
+        let wire::ChargeRequest { share, usage } = request.into_inner();
+        self.0.charge(&share_from_wire(share).map_err(to_status)?, usage_from_wire(usage).map_err(to_status)?);
+        Ok(Response::new(wire::ChargeReply {}))
     }
 
     async fn exchange_shared(&self, request: Request<wire::SharedNews>) -> Result<Response<wire::SharedNews>, Status> {

@@ -103,8 +103,20 @@ fn modules_of_the_top_crate_import_only_lower_layers() {
 #[test]
 fn wire_types_stay_in_the_transport_layer() {
     // Flight SQL is a gRPC protocol of its own, and predicates travel in DataFusion's protobuf format.
-    let allowed = ["crates/transport/", "src/rpc/", "src/frontend/flight_sql/", "crates/engine/src/wire_predicate.rs"];
+    let allowed = [
+        "crates/transport/",
+        "src/rpc/",
+        "src/node/mesh/rpc.rs",
+        "src/frontend/flight_sql/",
+        "crates/engine/src/wire_predicate.rs",
+    ];
     assert_confined(&["tonic::", "prost::", "::wire::", "::wire;"], &allowed);
+}
+
+/// Its API changes with every major release.
+#[test]
+fn datafusion_distributed_stays_in_one_module() {
+    assert_confined(&["datafusion_distributed"], &["src/node/mesh/"]);
 }
 
 #[test]

@@ -41,6 +41,7 @@ impl CachedResult {
             limit,
             fixed_order,
             parameters_only,
+            ticket_rows,
             team: _,
             encoding: _,
             time_left: _,
@@ -71,7 +72,7 @@ impl CachedResult {
                 json!([table, parameter, bounds, dates, bbox, agency, site_contains, hour, aqi_min, columns])
             }
         };
-        let request = json!([query, time_zone.name(), limit, fixed_order, parameters_only]).to_string();
+        let request = json!([query, time_zone.name(), limit, fixed_order, parameters_only, ticket_rows]).to_string();
         CacheKey::new(EntryKind::Query, &[request.as_bytes(), &data_version.to_le_bytes()])
     }
 

@@ -90,11 +90,16 @@ pub fn decode(bytes: &[u8], functions: &TaskContext, schema: &Schema) -> Result<
     let node = PhysicalExprNode::decode(bytes)
         .map_err(|error| DataFusionError::Plan(format!("could not decode predicate: {error}")))?;
     let expr = parse_physical_expr(&node, functions, schema, &DefaultPhysicalExtensionCodec {})?;
-    expr.apply(|part| match forbidden_construct(part) {
-        Some(construct) => plan_err!("{construct} is not allowed in a scan predicate"),
-        None => Ok(TreeNodeRecursion::Continue),
-    })?;
+    check(&expr, "a scan predicate")?;
     Ok(expr)
+}
+
+/// Fails if an expression from another node uses a construct that statements may not contain. `place` is for the message.
+pub fn check(expr: &Arc<dyn PhysicalExpr>, place: &str) -> Result<TreeNodeRecursion> {
+    expr.apply(|part| match forbidden_construct(part) {
+        Some(construct) => plan_err!("{construct} is not allowed in {place}"),
+        None => Ok(TreeNodeRecursion::Continue),
+    })
 }
 
 /// Describes the expression if it is too expensive to allow. The Leader already rejects such statements, but a scanning

@@ -62,6 +62,13 @@ pub const GRPC_METHODS: &[(&str, Permission)] = &[
     ("/overlay.v1.Peer/ReplicatePartition", Peer),
     ("/overlay.v1.Peer/DeletePartition", Peer),
     ("/overlay.v1.Peer/ExchangeShared", Peer),
+    ("/overlay.v1.Peer/Charge", Peer),
+    ("/overlay.v1.Mesh/Probe", Peer),
+    ("/overlay.v1.Mesh/OpenSession", Peer),
+    ("/overlay.v1.Mesh/AddTask", Peer),
+    ("/overlay.v1.Mesh/CloseSession", Peer),
+    // The other methods of datafusion-distributed stay closed. They would accept plans without our allow-list.
+    ("/worker.WorkerService/ExecuteTask", Peer),
     // DoAction prepares and cancels queries. DoPut binds parameters or ingests rows, which only its first message
     // reveals. For the latter, the handler calls `access_control::authorize_upload`.
     ("/arrow.flight.protocol.FlightService/Handshake", Read),

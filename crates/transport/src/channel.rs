@@ -18,12 +18,17 @@ const KEEPALIVE_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Creates a lazy channel that resolves `address` on every connection attempt.
 pub fn channel(connector: SharedConnector, address: AddressResolver) -> Channel {
+    channel_with_window(connector, address, STREAM_WINDOW_BYTES)
+}
+
+/// Like [`channel`], with a lower limit on the unread bytes of each response.
+pub fn channel_with_window(connector: SharedConnector, address: AddressResolver, window_bytes: u32) -> Channel {
     // The URI's host is never resolved, because the connector uses `address` instead.
     Endpoint::from_static("http://overlay")
         .connect_timeout(CONNECT_TIMEOUT)
         .http2_keep_alive_interval(KEEPALIVE_INTERVAL)
         .keep_alive_timeout(KEEPALIVE_TIMEOUT)
-        .initial_stream_window_size(STREAM_WINDOW_BYTES)
+        .initial_stream_window_size(window_bytes)
         .initial_connection_window_size(CONNECTION_WINDOW_BYTES)
         .max_frame_size(FRAME_BYTES_MAX)
         .tcp_nodelay(true)

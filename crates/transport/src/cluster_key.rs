@@ -127,8 +127,21 @@ impl ClusterKey {
         Err(Failure::new(Reason::ClusterKey, message))
     }
 
+    /// Returns `ticket` prefixed with a signature that every node of the cluster can verify.
+    pub fn sign_ticket(&self, ticket: &str) -> String {
+        format!("{} {ticket}", ticket_signature(self.0.read().current.as_ref(), ticket).to_hex())
+    }
+
+    /// Verifies and strips the signature of a ticket. Returns `None` if the key or the content does not match.
+    pub fn verify_ticket<'a>(&self, signed: &'a str) -> Option<&'a str> {
+        let (received, ticket) = signed.split_once(' ')?;
+        let (received, ring) = (blake3::Hash::from_hex(received).ok()?, self.0.read());
+        let mut accepted = ring.current.iter().chain(&ring.alternate);
+        accepted.any(|key| ticket_signature(Some(key), ticket) == received).then_some(ticket)
+    }
+
     /// Adds the key to a call's metadata.
-    pub(super) fn attach(&self, metadata: &mut MetadataMap) {
+    pub fn attach(&self, metadata: &mut MetadataMap) {
         if let Some(key) = &self.0.read().current {
             metadata.insert(HEADER, key.clone());
         }
@@ -139,6 +152,11 @@ impl ClusterKey {
 fn signature(key: Option<&AsciiMetadataValue>, cluster: &str, datagram: &[u8]) -> blake3::Hash {
     let secret = [key.map_or(&[0; KEY_HEX_DIGITS][..], AsciiMetadataValue::as_bytes), cluster.as_bytes()].concat();
     blake3::keyed_hash(&blake3::derive_key("overlay membership datagrams 1", &secret), datagram)
+}
+
+fn ticket_signature(key: Option<&AsciiMetadataValue>, ticket: &str) -> blake3::Hash {
+    let secret = blake3::derive_key("overlay direct read tickets 1", key.map_or(&[], AsciiMetadataValue::as_bytes));
+    blake3::keyed_hash(&secret, ticket.as_bytes())
 }
 
 fn session_token(key: Option<&AsciiMetadataValue>, expiry_s: u64) -> String {

@@ -22,7 +22,7 @@ use tonic::metadata::KeyRef;
 const HEADER_PREFIX: &str = "overlay-";
 
 /// All supported headers.
-const HEADER_NAMES: [&str; 8] = [
+const HEADER_NAMES: [&str; 9] = [
     "overlay-team",
     "overlay-client",
     "overlay-tz",
@@ -31,6 +31,7 @@ const HEADER_NAMES: [&str; 8] = [
     "overlay-dictionaries",
     "overlay-from-chunk",
     "overlay-max-endpoints",
+    "overlay-direct-rows",
 ];
 
 /// The options set by a call's headers.
@@ -51,6 +52,8 @@ pub struct CallOptions {
     pub from_chunk: Option<u64>,
     /// How many endpoints the client reads; one by default, because some drivers ignore all but the first.
     pub endpoints_max: Option<NonZeroU64>,
+    /// Requests a direct read, with about this many stored rows per endpoint.
+    pub direct_rows: Option<NonZeroU64>,
 }
 
 impl CallOptions {
@@ -83,6 +86,7 @@ impl CallOptions {
                 "overlay-dictionaries" => options.dictionaries = parse_value(name, value)?,
                 "overlay-from-chunk" => options.from_chunk = Some(parse_value(name, value)?),
                 "overlay-max-endpoints" => options.endpoints_max = Some(parse_value(name, value)?),
+                "overlay-direct-rows" => options.direct_rows = Some(parse_value(name, value)?),
                 other => {
                     let reason = format!("unknown header; expected one of {}", HEADER_NAMES.join(", "));
                     return Err(invalid(other, value, &reason));
@@ -147,6 +151,7 @@ mod tests {
             ("overlay-dictionaries", "true"),
             ("overlay-from-chunk", "7"),
             ("overlay-max-endpoints", "4"),
+            ("overlay-direct-rows", "9"),
             ("overlay-team", "blue"),
         ]);
         let expected = CallOptions {
@@ -158,6 +163,7 @@ mod tests {
             dictionaries: true,
             from_chunk: Some(7),
             endpoints_max: NonZeroU64::new(4),
+            direct_rows: NonZeroU64::new(9),
         };
         assert_eq!(parsed.expect("the headers are valid"), expected);
         for (name, value, expected_text) in [

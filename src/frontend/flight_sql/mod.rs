@@ -9,6 +9,7 @@
 //! - `call_options` reads query options from headers.
 //! - `metadata` serves the catalog and capability commands.
 //! - `prepared` implements prepared statements.
+//! - `direct` lets other engines read from the replica nodes.
 //! - `ingest` implements bulk ingestion.
 //! - `do_get`, `rows` and `row_message` stream result rows.
 //! - `status` converts failures to gRPC statuses.
@@ -16,6 +17,7 @@
 //! The protocol is specified in <https://arrow.apache.org/docs/format/FlightSql.html>.
 
 mod call_options;
+mod direct;
 mod do_get;
 mod ingest;
 mod metadata;
@@ -63,7 +65,7 @@ use tonic::{Request, Response, Status, Streaming};
 use tower::ServiceExt;
 
 use super::result_rows::conversion_failure;
-use super::{Service, Uploads};
+use super::{DirectReads, Service, Uploads};
 use call_options::CallOptions;
 use prepared::PreparedStatement;
 use rows::QueryTicket;
@@ -91,8 +93,8 @@ const PART_ROWS_MIN: u64 = 50_000;
 const PARTS_MAX: u64 = 8;
 
 /// Returns the routes of the Flight SQL service.
-pub fn routes(service: Service, uploads: Uploads) -> Router {
-    let flight = FlightSql { queries: service, uploads };
+pub fn routes(service: Service, uploads: Uploads, direct_reads: DirectReads) -> Router {
+    let flight = FlightSql { queries: service, uploads, direct_reads };
     let do_get_route = post(do_get::do_get).with_state(flight.clone());
     let other_methods = FlightServiceServer::new(flight)
         .max_decoding_message_size(REQUEST_BYTES_MAX)
@@ -121,6 +123,7 @@ pub(super) fn rejection(path: &str, failure: &Failure) -> Option<axum::response:
 struct FlightSql {
     queries: Service,
     uploads: Uploads,
+    direct_reads: DirectReads,
 }
 
 type FlightStream<T> = BoxStream<'static, Result<T, Status>>;
@@ -185,6 +188,9 @@ impl FlightSql {
         options: &CallOptions,
     ) -> Result<FlightInfo, Status> {
         match self.parse_command(&descriptor.cmd, options)? {
+            FlightRequest::Statement(query) if options.direct_rows.is_some() => {
+                self.direct_info(*query, descriptor, options).await
+            }
             FlightRequest::Statement(query) => {
                 let (ticket, header) = self.start(*query, options).await.map_err(to_status)?;
                 result_info(&ticket, &header, descriptor, options)
@@ -251,6 +257,11 @@ impl FlightSql {
         let options = CallOptions::from_request(&request).map_err(to_status)?;
         let ticket = &request.into_inner().ticket;
         match read_command(ticket)? {
+            Command::TicketStatementQuery(ref query)
+                if let Some(ticket) = query.statement_handle.strip_prefix(direct::HANDLE_PREFIX.as_bytes()) =>
+            {
+                self.read_directly(ticket)
+            }
             Command::TicketStatementQuery(_) => {
                 rows::stream_query(&self.queries, QueryTicket::from_bytes(ticket)?, options.from_chunk)
                     .map_err(to_status)
@@ -392,11 +403,11 @@ impl FlightService for FlightSql {
         let ticket = match QueryTicket::from_bytes(&descriptor.cmd) {
             Ok(ticket) => ticket,
             Err(_) => match self.parse_command(&descriptor.cmd, &options)? {
-                FlightRequest::Statement(query) => {
+                FlightRequest::Statement(query) if options.direct_rows.is_none() => {
                     let id = self.queries.submit(*query, &options.client).await.map_err(to_status)?.id;
                     QueryTicket { id, chunks: None, dictionaries: options.dictionaries }
                 }
-                FlightRequest::Metadata(_) => {
+                _ => {
                     let info = self.build_flight_info(descriptor, &options).await?;
                     return Ok(Response::new(PollInfo::new().with_info(info)));
                 }

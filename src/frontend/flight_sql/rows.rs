@@ -29,6 +29,7 @@ use super::row_message::RowMessage;
 use super::status::to_status;
 use super::{FlightStream, malformed, read_command};
 use crate::frontend::Service;
+use crate::frontend::direct_read::Encoder;
 use crate::frontend::result_rows::{FrontendBatch, ResultRowReader, encoding_failure, prefetch_one};
 
 /// The target size of the rows in one message. Some clients accept at most 4 MiB; smaller messages need more time
@@ -221,6 +222,18 @@ pub fn stream_batch(rows: &RecordBatch) -> Result<FlightStream<Bytes>, Failure> 
     writer.write(rows)?;
     writer.finish()?;
     Ok(stream::iter(writer.take_messages().into_iter().map(Ok)).boxed())
+}
+
+/// Returns an encoder for the rows of a direct read.
+pub fn encoder() -> Encoder {
+    let mut writer = None;
+    Box::new(move |rows, is_last| {
+        let writer = match &mut writer {
+            Some(writer) => writer,
+            none => none.insert(FlightWriter::new(&with_type_names(rows.schema_ref()), false)?),
+        };
+        if is_last { writer.finish() } else { writer.write(rows) }.map(|()| writer.take_messages())
+    })
 }
 
 /// Streams the result of a query, or a part of it. With `from_chunk`, messages also carry resume points.

@@ -7,6 +7,7 @@ use std::time::Duration;
 use futures::FutureExt;
 use overlay_core::NodeId;
 use overlay_core::api::reason::{FailureKind, Reason};
+use overlay_transport::channel::AddressResolver;
 use overlay_transport::cluster_key::ClusterKey;
 use overlay_transport::connector::SharedConnector;
 use overlay_transport::services::{Hello, LinkKind};
@@ -59,13 +60,19 @@ impl Dialer {
 
     /// Returns a lazy connection to a peer. The peer's address is looked up when the connection is dialled.
     pub fn link(&self, peer: &NodeId) -> PeerLink {
+        let (connector, address, key) = self.connection_parts(peer);
+        PeerLink::new(connector, address, key)
+    }
+
+    /// Returns what a connection to a peer needs. The connector applies any injected faults.
+    pub fn connection_parts(&self, peer: &NodeId) -> (SharedConnector, AddressResolver, ClusterKey) {
         let mut connector = Arc::clone(&self.connector);
         if let Some(faults) = &self.faults {
             connector = faults.wrap_connector(&self.hello.process_id, peer, connector);
         }
         let (membership, peer) = (Arc::downgrade(&self.membership), peer.clone());
         let address = move || membership.upgrade()?.dial_address(&peer);
-        PeerLink::new(connector, Arc::new(address), self.key.clone())
+        (connector, Arc::new(address), self.key.clone())
     }
 
     /// Returns a connection to a fixed address, whichever node listens there.

@@ -132,6 +132,13 @@ impl Billing {
         }
     }
 
+    /// Charges a team for a direct read, which the serving node has already scheduled.
+    pub(crate) fn bill_direct_read(&self, share: &Share, usage: Usage) {
+        let team = share.flow.0.as_ref().filter(|team| self.node.membership.config().teams.contains_key(*team));
+        let cost = Cost { bytes_sent: usage.bytes_sent, ..Cost::cpu(usage.cpu) };
+        self.registry.lock().charge_overhead(&self.build_share(share.query, team, share.client), cost);
+    }
+
     /// Returns the flow, client and weight under which a query is billed.
     pub(crate) fn query_share(&self, id: QueryId, spec: &QuerySpec, client: &str) -> Share {
         self.build_share(id, spec.team.as_ref(), checksum(client.as_bytes()))

@@ -27,7 +27,10 @@ pub(crate) fn deadline_failure(me: &NodeId) -> Failure {
 /// Converts an execution error.
 pub(crate) fn execution_failure(error: &DataFusionError, me: &NodeId) -> Failure {
     let fail = |reason, message: String| Failure::new(reason, message).with_node(me);
-    if let Some(read_error) = find_read_error(error) {
+    if let Some(failure) = find_cause::<Failure>(error) {
+        return failure.clone();
+    }
+    if let Some(read_error) = find_cause::<ReadError>(error) {
         return match read_error {
             ReadError::Missing(gaps) | ReadError::Expired(gaps) => {
                 let reason = match read_error {
@@ -66,12 +69,12 @@ pub(crate) fn execution_failure(error: &DataFusionError, me: &NodeId) -> Failure
     }
 }
 
-/// Finds a `ReadError` at any depth of the error chain.
-fn find_read_error(error: &DataFusionError) -> Option<&ReadError> {
+/// Finds an error of type `E` at any depth of the error chain.
+fn find_cause<E: std::error::Error + 'static>(error: &DataFusionError) -> Option<&E> {
     let mut source: Option<&(dyn std::error::Error + 'static)> = Some(error);
     while let Some(error) = source {
-        if let Some(read_error) = error.downcast_ref::<ReadError>() {
-            return Some(read_error);
+        if let Some(cause) = error.downcast_ref() {
+            return Some(cause);
         }
         source = match error.downcast_ref::<DataFusionError>() {
             Some(DataFusionError::External(inner)) => Some(inner.as_ref()),

@@ -3,6 +3,8 @@
 //! - [`service`]: the API that all frontends call.
 //! - [`runner`]: starts admitted queries and drives each to completion.
 //! - [`planner`]: plans a query once the partitions that it needs are available.
+//! - [`execution`]: runs a plan on the tree, on the mesh or with spilling.
+//! - [`tickets`], [`direct_read`]: let other engines read from the replica nodes.
 //! - [`runtimes`]: chooses the threads for each stage of a query.
 //! - [`core_monitor`]: estimates idle cores for admission.
 //! - [`billing`]: measures the cost of queries and charges it to teams.
@@ -15,6 +17,8 @@
 
 pub(crate) mod billing;
 pub(crate) mod core_monitor;
+pub(crate) mod direct_read;
+pub(crate) mod execution;
 pub(crate) mod failure;
 pub(crate) mod forwarding;
 pub mod local;
@@ -26,3 +30,4 @@ pub(crate) mod runtimes;
 pub(crate) mod service;
 pub(crate) mod spill;
 pub(crate) mod spill_files;
+pub(crate) mod tickets;

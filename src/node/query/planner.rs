@@ -8,11 +8,13 @@
 //! unknown; otherwise the leaf reader reports the missing partitions. A query is pinned to the manifest of its final
 //! plan, and its result includes no later changes.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-use overlay_cluster::routing::forwarding::Forwarding;
+use arrow::datatypes::SchemaRef;
+use overlay_cluster::routing::forwarding::{self, Forwarding};
 use overlay_core::api::failure::Failure;
 use overlay_core::api::query_id::QueryId;
 use overlay_core::api::reason::Reason;
@@ -25,8 +27,9 @@ use overlay_engine::exchange::scan_relay::ScanRelay;
 use overlay_engine::message::ScanPath;
 use overlay_engine::planning::plan_cache::RowSelection;
 use overlay_engine::planning::query_plan::QueryPlan;
-use overlay_engine::planning::session::{Engine, PlanError};
+use overlay_engine::planning::session::{Engine, PlanError, catch_panic};
 use overlay_scheduler::cancellation::{CancelReason, CancelToken};
+use overlay_scheduler::share::Share;
 use parking_lot::Mutex;
 
 use super::billing::Billing;
@@ -35,6 +38,7 @@ use super::operator_files::OperatorFiles;
 use crate::air_quality;
 use crate::leader::catalog_snapshot::CatalogSnapshot;
 use crate::node::membership::{AGREEMENT_TIMEOUT, MembershipView, STARTUP_GRACE};
+use crate::node::mesh::StagedPlan;
 use crate::node::runtime::context::NodeContext;
 
 /// The maximum time that a query waits for the cluster to settle. Nodes check for new data every second. A longer wait
@@ -155,36 +159,46 @@ impl QueryPlanner {
         }
     }
 
-    /// Plans a query again after `first` ran out of memory, on the same catalog. Waits until there is enough memory
-    /// to spill with.
+    /// Plans a query again for the members that are not `lost`. `context` must have an empty coverage.
+    pub(crate) async fn plan_for_mesh(
+        &self,
+        spec: &QuerySpec,
+        context: &Arc<QueryContext>,
+        lost: &BTreeSet<NodeId>,
+    ) -> Result<(QueryPlan, StagedPlan), Failure> {
+        let planning = Box::pin(catch_panic(async {
+            let query = air_quality::engine_query(&spec.kind, &context.tables, spec.time_zone)?;
+            let plan = self.engine.plan_for_mesh(context, &query, row_selection(spec)).await?;
+            let stages = StagedPlan::new(&plan, context, lost).await?;
+            Ok((plan, stages))
+        }));
+        self.run_planner(spec, context, planning).await
+    }
+
+    /// Plans a query again after it ran out of memory, for a result with `schema`. Waits until there is enough memory
+    /// to spill with. `context` must have an empty coverage.
     pub(crate) async fn plan_spilling(
         &self,
         spec: &QuerySpec,
-        first: ReadyPlan,
+        context: &Arc<QueryContext>,
+        schema: SchemaRef,
         files: OperatorFiles,
-    ) -> Result<ReadyPlan, Failure> {
-        let ReadyPlan { catalog, context, plan, planning_time } = first;
-        let schema = plan.schema();
-        // A join holds its memory for as long as its plan exists.
-        drop(plan);
+    ) -> Result<QueryPlan, Failure> {
         let grant = self.engine.memory_grant().await;
-        // Partitions that the first plan read must not count as covered.
-        let context = Arc::new(QueryContext { coverage: Arc::default(), ..QueryContext::clone(&context) });
         let planning = Box::pin(async {
             let query = air_quality::engine_query(&spec.kind, &context.tables, spec.time_zone)?;
-            self.engine.plan_spilling(&context, &query, row_selection(spec), schema, grant, Arc::new(files)).await
+            self.engine.plan_spilling(context, &query, row_selection(spec), schema, grant, Arc::new(files)).await
         });
-        let plan = self.run_planner(spec, &context, planning).await?;
-        Ok(ReadyPlan { catalog, context, plan, planning_time })
+        self.run_planner(spec, context, planning).await
     }
 
     /// Runs `planning` in a time slice, and bills it to the query.
-    async fn run_planner(
+    async fn run_planner<T>(
         &self,
         spec: &QuerySpec,
         context: &QueryContext,
-        planning: impl Future<Output = Result<QueryPlan, PlanError>>,
-    ) -> Result<QueryPlan, Failure> {
+        planning: impl Future<Output = Result<T, PlanError>>,
+    ) -> Result<T, Failure> {
         let share = self.billing.scheduling_share(context.query);
         let slice = match &spec.kind {
             QueryKind::Sql(sql) if sql.len() > SHORT_SQL_BYTES_MAX => self.billing.pool().long_time_slice(&share).await,
@@ -207,26 +221,15 @@ impl QueryPlanner {
         deadline: Moment,
         catalog: &CatalogSnapshot,
     ) -> Arc<QueryContext> {
-        let config = self.node.membership.config();
-        let share = self.billing.scheduling_share(id);
         Arc::new(QueryContext {
-            query: id,
             team: spec.team.clone(),
-            client: share.client,
-            weight: share.weight,
-            leader: self.node.membership.instance(),
-            relay: Arc::clone(&self.relay),
-            cluster: Arc::new(self.cluster_view()),
             tables: Arc::clone(catalog.tables()),
             forwarding: Arc::clone(&self.forwarding.lock()),
-            asynchronous: config.strategies.async_forwarding,
+            asynchronous: self.node.membership.config().strategies.async_forwarding,
             rotation: self.query_counter.fetch_add(1, Ordering::Relaxed),
             allow_partial: spec.allow_partial,
             cancel_token: cancel.clone(),
-            deadline,
-            coverage: Arc::default(),
-            scan_path: ScanPath::Any,
-            meter: Arc::default(),
+            ..scan_context(&self.node, &self.relay, &self.billing.scheduling_share(id), deadline)
         })
     }
 
@@ -299,6 +302,34 @@ impl QueryPlanner {
             self.is_starting() || placed.is_some_and(|placed| placed.iter().any(will_load))
         };
         read_partitions.iter().any(is_available_soon).then_some(WaitReason::PartitionUnavailable)
+    }
+}
+
+/// Returns a context without tables, whose leaves read each partition from its nearest replica or fail.
+pub(crate) fn scan_context(
+    node: &NodeContext,
+    relay: &Arc<ScanRelay>,
+    share: &Share,
+    deadline: Moment,
+) -> QueryContext {
+    QueryContext {
+        query: share.query,
+        team: share.flow.0.clone(),
+        client: share.client,
+        weight: share.weight,
+        leader: node.membership.instance(),
+        relay: Arc::clone(relay),
+        cluster: Arc::new(MembershipView { membership: Arc::clone(&node.membership), relay: Arc::clone(relay) }),
+        tables: Arc::default(),
+        forwarding: forwarding::by_name("parallel").expect("the strategy is built in").into(),
+        asynchronous: true,
+        rotation: 0,
+        allow_partial: false,
+        cancel_token: CancelToken::default(),
+        deadline,
+        coverage: Arc::default(),
+        scan_path: ScanPath::Any,
+        meter: Arc::default(),
     }
 }
 

@@ -21,7 +21,7 @@ use std::time::Duration;
 
 use overlay_client::cached_result::CachedResult;
 use overlay_cluster::routing::Load;
-use overlay_columnar::encoding::{Encoding, row_block};
+use overlay_columnar::encoding::row_block;
 use overlay_core::Link;
 use overlay_core::api::failure::Failure;
 use overlay_core::api::query_id::QueryId;
@@ -38,20 +38,24 @@ use overlay_scheduler::cpu_pool::CpuPool;
 use overlay_scheduler::executor::ScanPool;
 use overlay_scheduler::guarded_state::GuardedState;
 use overlay_scheduler::meter::Meter;
+use overlay_transport::cluster_key::ClusterKey;
 use tokio::runtime::Handle;
 use tokio::task::JoinSet;
 
 use super::billing::Billing;
 use super::core_monitor::CoreMonitor;
-use super::failure::{deadline_failure, execution_failure};
-use super::operator_files::OperatorFiles;
+use super::execution::Execution;
+use super::failure::deadline_failure;
 use super::planner::{QueryPlanner, ReadyPlan};
 use super::result_cache::{self, ResultLookup, ResultRecorder};
 use super::runtimes::QueryRuntimes;
 use super::spill::ResultSpiller;
 use super::spill_files::SpillDirectory;
+use super::tickets;
+use crate::config::Exchange;
 use crate::leader::coverage_check::verify;
 use crate::leader::query_registry::QueryRegistry;
+use crate::node::mesh::Mesh;
 use crate::node::runtime::context::NodeContext;
 use crate::node::runtime::host_cache::HostCache;
 use crate::node::runtime::memory_pressure::MemoryMonitor;
@@ -69,7 +73,11 @@ pub struct QueryRunner {
     /// Shared with the components that charge queries, store their rows, or end them.
     pub registry: Arc<GuardedState<QueryRegistry>>,
     pub planner: QueryPlanner,
-    pub runtimes: QueryRuntimes,
+    pub exchange: Exchange,
+    pub mesh: Arc<Mesh>,
+    /// Signs the tickets of direct reads.
+    pub key: ClusterKey,
+    pub runtimes: Arc<QueryRuntimes>,
     pub cores: CoreMonitor,
     pub billing: Arc<Billing>,
     pub results: ResultSpiller,
@@ -236,12 +244,15 @@ impl QueryRunner {
         id: QueryId,
         spec: &QuerySpec,
         deadline: Moment,
-        mut ready_plan: ReadyPlan,
+        ready_plan: ReadyPlan,
         recorder: Option<ResultRecorder>,
         abort_token: CancelToken,
     ) -> Result<Footer, Failure> {
-        let ReadyPlan { catalog, context, plan, .. } = &ready_plan;
-        let mut recorder =
+        let ReadyPlan { catalog, context, plan, planning_time } = match spec.ticket_rows {
+            Some(rows) => tickets::issue(&self.node, &self.key, spec, rows, ready_plan)?,
+            None => ready_plan,
+        };
+        let recorder =
             recorder.filter(|recorder| plan.is_repeatable && Some(recorder.data_version) == catalog.data_version());
         let estimated_rows = plan.rows_estimate.unwrap_or_else(|| catalog.total_rows(&plan.partitions));
         let tables_version = plan.is_repeatable.then(|| catalog.version_of(&context.coverage.datasets()));
@@ -251,20 +262,20 @@ impl QueryRunner {
         let encoding = self.results.open(id, spec, plan.schema(), plan.rows_estimate, &context.meter).await?;
         let (pool, share, meter) = (self.pool().clone(), self.billing.scheduling_share(id), Arc::clone(&context.meter));
         let scheduling = PlanScheduling::new(pool, share, meter, abort_token, Arc::clone(&self.relay.work_clock));
-        let mut outcome = self.store_result(spec, &mut ready_plan, &scheduling, &*encoding, &mut recorder).await;
-        if matches!(outcome, Err(AttemptError::OutOfMemory(_))) && self.operator_spill.budget().bytes_max() > 0 {
-            tracing::info!(query = %id, "out of memory; running the query again with spilling");
-            let files = OperatorFiles::new(&self.operator_spill, id, &scheduling.meter);
-            ready_plan = self.planner.plan_spilling(spec, ready_plan, files.clone()).await?;
-            outcome = self.store_result(spec, &mut ready_plan, &scheduling, &*encoding, &mut recorder).await;
-            if let Some(failure) = files.failure() {
-                return Err(failure.with_node(self.node.me()));
-            }
-        }
-        outcome.map_err(|(AttemptError::OutOfMemory(failure) | AttemptError::Other(failure))| failure)?;
-        let ReadyPlan { catalog, context, plan, planning_time } = ready_plan;
-        let schema = plan.schema();
-        drop(plan);
+        let (schema, encoding) = (plan.schema(), &*encoding);
+        let mut execution = Execution {
+            runner: self,
+            spec,
+            context,
+            schema,
+            scheduling,
+            encoding,
+            planning_time,
+            recorder,
+            has_rows: false,
+        };
+        execution.run(plan).await?;
+        let Execution { context, schema, recorder, .. } = execution;
         let unannounced = catalog.unreported_nodes().to_vec();
         let (mut coverage, work) = verify(&context.coverage, &context.tables, catalog.version(), unannounced)?;
         let queried_unassigned_days = context.coverage.unassigned_days();
@@ -295,40 +306,6 @@ impl QueryRunner {
             coverage,
             is_cached: false,
         })
-    }
-
-    /// Executes one plan of a query, and appends its rows to the open result.
-    async fn store_result(
-        &self,
-        spec: &QuerySpec,
-        ReadyPlan { context, plan, planning_time, .. }: &mut ReadyPlan,
-        scheduling: &PlanScheduling,
-        encoding: &dyn Encoding,
-        recorder: &mut Option<ResultRecorder>,
-    ) -> Result<(), AttemptError> {
-        let (id, outline) = (context.query, plan.outline());
-        self.registry().log.plan(id, outline, *planning_time, Arc::clone(&context.coverage.timeline));
-        let fail = |error| AttemptError::Other(execution_failure(&error, self.node.me()));
-        let is_metered = plan.enable_scheduling(scheduling).map_err(fail)?;
-        let meter = (!is_metered).then_some(&*context.meter);
-        // Declared before the stream so that it is dropped after it: leaves report their work when they are dropped.
-        let _colocated_charge = self.billing.charge_colocated_cpu(id, &context.coverage);
-        let mut batches = plan.execute(spec.encoding == row_block::NAME).map_err(fail)?;
-        let (mut writer, mut has_rows) = (self.results.writer(id), false);
-        while let Some(next_slice) = self.billing.next_rows(&mut batches, meter).await {
-            let slice = next_slice.map_err(|error| match !has_rows && plan.is_out_of_memory(&error) {
-                true => AttemptError::OutOfMemory(execution_failure(&error, self.node.me())),
-                false => fail(error),
-            })?;
-            if slice.rows() > 0 {
-                has_rows = true;
-                *recorder = recorder.take().and_then(|recorder| recorder.record(&slice));
-                let has_gaps = spec.allow_partial && context.coverage.has_gaps();
-                let stored = self.results.store_rows(slice, has_gaps, encoding, &mut writer, &context.meter).await;
-                stored.map_err(AttemptError::Other)?;
-            }
-        }
-        Ok(())
     }
 
     async fn look_up_cached_result(&self, spec: &QuerySpec, deadline: Moment) -> ResultLookup {
@@ -409,13 +386,6 @@ impl QueryRunner {
             service_ms: self.pool().average_slice_duration().map_or(0.0, |average| average.as_secs_f32() * 1e3),
         }
     }
-}
-
-/// The reason that one plan of a query failed.
-enum AttemptError {
-    /// Memory ran out before the first row was stored, so another plan can still produce the whole result.
-    OutOfMemory(Failure),
-    Other(Failure),
 }
 
 /// Releases a query's permit if its task panics.

@@ -28,6 +28,11 @@ impl QueryRuntimes {
         if self.stores_data { &self.cpu } else { &self.io }
     }
 
+    /// Returns the only runtime that can drive connections.
+    pub fn for_connections(&self) -> &Handle {
+        &self.io
+    }
+
     /// Returns the runtime for planning and for executing CPU-intensive plans.
     pub fn for_plans(&self, is_sql: bool) -> Handle {
         if is_sql { self.sql.handle() } else { self.cpu.clone() }

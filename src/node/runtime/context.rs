@@ -1,7 +1,7 @@
 //! The state that all components of a node share: membership, the clock and counters.
 
 use std::sync::Arc;
-use std::sync::atomic::AtomicUsize;
+use std::sync::atomic::{AtomicUsize, Ordering};
 
 use overlay_core::NodeId;
 use overlay_core::api::failure::Failure;
@@ -17,6 +17,9 @@ use super::traffic::Traffic;
 use crate::config::fingerprint::Fingerprint;
 use crate::node::membership::{AGREEMENT_TIMEOUT, Membership};
 
+/// The maximum number of concurrent scans on a node: the Leader's 100 running queries with ten leaves each.
+const SCANS_MAX: usize = 1000;
+
 /// The context shared by all of a node's tasks.
 pub struct NodeContext {
     pub membership: Arc<Membership>,
@@ -26,7 +29,7 @@ pub struct NodeContext {
     /// The node's address.
     pub address: String,
     pub fingerprint: Fingerprint,
-    /// The number of scans running on behalf of neighbours.
+    /// The number of scans for neighbours, mesh sessions and direct reads.
     pub running_scans: AtomicUsize,
     /// The rate of outgoing rows and bytes.
     pub traffic: Mutex<Traffic>,
@@ -83,5 +86,27 @@ impl NodeContext {
     /// Returns a node's address, or `unknown`. With port 0, only the addresses of local nodes are known.
     pub fn address_of(&self, id: &NodeId) -> String {
         self.membership.dial_address(id).unwrap_or_else(|| "unknown".to_owned())
+    }
+}
+
+/// Counts work in [`NodeContext::running_scans`] until it is dropped. A draining node waits for that work.
+pub struct ScanGuard(Arc<NodeContext>);
+
+impl ScanGuard {
+    /// Fails with `SCANS` if the node is at its limit.
+    pub fn begin(node: &Arc<NodeContext>) -> Result<ScanGuard, Failure> {
+        match node.running_scans.fetch_update(Ordering::AcqRel, Ordering::Acquire, |n| (n < SCANS_MAX).then_some(n + 1))
+        {
+            Ok(_) => Ok(ScanGuard(Arc::clone(node))),
+            Err(_) => {
+                Err(node.fail(Reason::TooManyScans, format!("the limit of {SCANS_MAX} concurrent scans is reached")))
+            }
+        }
+    }
+}
+
+impl Drop for ScanGuard {
+    fn drop(&mut self) {
+        self.0.running_scans.fetch_sub(1, Ordering::AcqRel);
     }
 }

@@ -1,7 +1,6 @@
 //! Serves calls from neighbours: handshakes, announcements, scans and replica transfers.
 
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use async_trait::async_trait;
@@ -18,6 +17,7 @@ use overlay_engine::scan::Output;
 use overlay_scheduler::cancellation::{CancelReason, CancelToken};
 use overlay_scheduler::cpu_pool::CpuPool;
 use overlay_scheduler::fairness::{Cost, Share};
+use overlay_scheduler::meter::Usage;
 use overlay_transport::services::{
     AnnounceResponse, AnnouncementBatch, FetchRequest, Hello, HelloResponse, LinkKind, ReplicaStream, SharedStateUpdate,
 };
@@ -26,12 +26,11 @@ use super::trace::Tracer;
 use crate::config::fingerprint::Fingerprint;
 use crate::node::data::replicas::ReplicaExchange;
 use crate::node::membership::adopted_links::AdoptedLinks;
-use crate::node::runtime::context::NodeContext;
+use crate::node::query::billing::Billing;
+use crate::node::runtime::context::{NodeContext, ScanGuard};
 use crate::rpc::peer_link::PeerLinks;
 use crate::rpc::peer_service::PeerService;
 
-/// The maximum number of concurrent scans on a node: the Leader's 100 running queries with ten leaves each.
-const SCANS_MAX: usize = 1000;
 /// How long the process at the other end of an existing link has to prove that it is still running.
 const PROBE_TIMEOUT: Duration = Duration::from_millis(700);
 
@@ -46,7 +45,7 @@ pub struct PeerApi {
     pub links: Arc<PeerLinks>,
     pub adopted_links: Arc<AdoptedLinks>,
     pub tracer: Tracer,
-    pub pool: CpuPool,
+    pub billing: Arc<Billing>,
     /// Returns this node's current load.
     pub load: Arc<dyn Fn() -> Load + Send + Sync>,
 }
@@ -105,10 +104,7 @@ impl PeerService for PeerApi {
             let message = format!("routing loop: {me} is already on the route ({route})");
             return Err(Failure::new(Reason::Loop, message).with_node(me));
         }
-        let Some(scan_guard) = ScanGuard::begin(&self.node) else {
-            let message = format!("the limit of {SCANS_MAX} concurrent scans is reached");
-            return Err(Failure::new(Reason::TooManyScans, message).with_node(me));
-        };
+        let scan_guard = ScanGuard::begin(&self.node)?;
         let cancel = CancelToken::default();
         let (stop, time_left) = (cancel.clone(), request.time_left);
         // Dropping the set, with the stream, aborts the task.
@@ -118,7 +114,8 @@ impl PeerService for PeerApi {
             stop.cancel(CancelReason::Deadline);
         });
         let share = request.share();
-        let messages = schedule_sends(self.relay.run(request, cancel, Output::ForPeer), self.pool.clone(), share);
+        let messages =
+            schedule_sends(self.relay.run(request, cancel, Output::ForPeer), self.billing.pool().clone(), share);
         let guards = (scan_guard, timer);
         let (me, load, node) = (me.clone(), Arc::clone(&self.load), Arc::clone(&self.node));
         Ok(messages
@@ -166,6 +163,10 @@ impl PeerService for PeerApi {
 
     fn exchange_shared(&self, update: SharedStateUpdate) -> SharedStateUpdate {
         self.node.membership.exchange_shared(update)
+    }
+
+    fn charge(&self, share: &Share, usage: Usage) {
+        self.billing.bill_direct_read(share, usage);
     }
 }
 
@@ -236,22 +237,5 @@ impl PeerApi {
             },
         };
         link.hello(probe, PROBE_TIMEOUT).await.is_ok_and(|response| response.nonce == nonce)
-    }
-}
-
-/// Counts a scan as running until its stream is dropped.
-struct ScanGuard(Arc<NodeContext>);
-
-impl ScanGuard {
-    fn begin(node: &Arc<NodeContext>) -> Option<ScanGuard> {
-        let acquired =
-            node.running_scans.fetch_update(Ordering::AcqRel, Ordering::Acquire, |n| (n < SCANS_MAX).then_some(n + 1));
-        acquired.ok().map(|_| ScanGuard(Arc::clone(node)))
-    }
-}
-
-impl Drop for ScanGuard {
-    fn drop(&mut self) {
-        self.0.running_scans.fetch_sub(1, Ordering::AcqRel);
     }
 }

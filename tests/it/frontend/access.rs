@@ -111,6 +111,8 @@ async fn policy_lists_every_method_and_route() {
     let mut methods = reflected_methods(address, "v1").await;
     methods.extend(reflected_methods(address, "v1alpha").await);
     methods.extend(FLIGHT_METHODS.split(' ').map(|name| format!("/arrow.flight.protocol.FlightService/{name}")));
+    // datafusion-distributed has no descriptor either.
+    methods.insert("/worker.WorkerService/ExecuteTask".to_owned());
     assert_policy_covers(GRPC_METHODS, &methods);
     assert_policy_covers(HTTP_ROUTES, &overlay::frontend::http::paths().collect());
 }

@@ -2,7 +2,7 @@
 //!
 //! - `range`, `datasets`, `coverage`: correctness of results.
 //! - `chunks`, `spill`, `message_sizes`, `partial_reads`, `host_cache`: storage and delivery of results.
-//! - `operator_spill`: statements that exceed the memory limit.
+//! - `operator_spill`, `mesh`: statements that exceed one node's memory limit.
 //! - `fairness`, `rejections`, `cancel`: admission, scheduling and cleanup.
 
 pub mod cancel;
@@ -12,6 +12,7 @@ pub mod datasets;
 pub mod fairness;
 #[cfg(target_os = "linux")]
 pub mod host_cache;
+pub mod mesh;
 pub mod message_sizes;
 pub mod operator_spill;
 pub mod partial_reads;

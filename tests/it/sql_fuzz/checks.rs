@@ -57,12 +57,12 @@ pub enum Verdict {
     Wrong(Failure),
 }
 
-fn wrong_verdict(statement: &str, kind: &str, detail: String) -> Verdict {
+pub fn wrong_verdict(statement: &str, kind: &str, detail: String) -> Verdict {
     Verdict::Wrong(Failure { statement: statement.to_owned(), kind: kind.to_owned(), detail })
 }
 
 /// Classifies the error of a statement that should have succeeded.
-fn unexpected_error(statement: &str, error: String) -> Verdict {
+pub fn unexpected_error(statement: &str, error: String) -> Verdict {
     // Drop names, numbers and the quoted statement, so that errors of the same kind compare equal.
     let unquoted: String = error.lines().next().unwrap_or_default().split(['"', '\'', '`']).step_by(2).collect();
     let words =

@@ -9,6 +9,8 @@
 //! - [`checks::check_distributed`] compares `--local` with one to six nodes with replicas, and again while one of them
 //!   dies.
 //!
+//! `mesh` also runs the statements on real nodes with the mesh exchange.
+//!
 //! A failing statement is minimized ([`shrink`]) before it is reported.
 //!
 //! Every check runs on observations and on random schemas. For each random schema, the plans of simple statements must
@@ -33,6 +35,8 @@ pub mod distributed;
 mod duckdb;
 mod engine;
 mod identities;
+#[cfg(feature = "flight-sql")]
+mod mesh;
 mod oracles;
 mod postgresql;
 mod queries;

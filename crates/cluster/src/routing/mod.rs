@@ -42,7 +42,3 @@ pub use member_table::{JoinState, JoinedNode, JoinedNodes};
 pub use path::Path;
 pub use placement::{Placement, Replicas};
 pub use topology::{MemberRole, Topology};
-
-/// The name of the exchange method. Rows and partial aggregates travel from replica nodes to the reader along a tree of
-/// links, in which each node forwards the data of its subtree.
-pub const EXCHANGE: &str = "tree";

@@ -183,6 +183,8 @@ reasons! {
     CancelledResult = "cancelled", NotFound, 410, "02000", FAILED;
     /// The query id is unknown or has expired.
     UnknownQuery = "unknown", NotFound, 404, "02000", FAILED, "run the query again; queries are lost when the Leader stops";
+    /// The ticket of a direct read has expired or was not issued by this cluster.
+    InvalidTicket = "TICKET", NotFound, 410, "02000", FAILED, "run the statement again to get new tickets";
     /// The requested chunk is past the end of the result.
     PastTheEnd = "PAST_THE_END", OutOfRange, 400, "02000", FAILED;
 
@@ -242,6 +244,8 @@ reasons! {
         "check `overlay dataset list`; repeating `overlay import` is safe";
     /// A link failed while it was in use.
     NoLink = "NO_LINK", Unavailable, 503, "08006", FAILED;
+    /// A node that computed a part of the statement stopped responding.
+    WorkerLost = "WORKER_LOST", Unavailable, 503, "08006", FAILED, "discard any rows received, and run the statement again";
     /// The Leader restarted and lost the query.
     LeaderRestarted = "LEADER_RESTARTED", Unavailable, 503, "08006", FAILED;
     /// The Leader stopped responding, and another node has taken over.

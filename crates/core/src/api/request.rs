@@ -144,6 +144,8 @@ pub struct QuerySpec {
     /// Whether to plan the statement without running it. The result then has no rows, and has a column `$n` for each
     /// parameter whose type can be inferred.
     pub parameters_only: bool,
+    /// If set, the result lists tickets for reading directly from the replica nodes, each for about this many stored rows.
+    pub ticket_rows: Option<u64>,
 }
 
 impl QuerySpec {
@@ -163,6 +165,7 @@ impl QuerySpec {
             wait_for_totals: false,
             is_read_in_parts: false,
             parameters_only: false,
+            ticket_rows: None,
         }
     }
 

@@ -159,7 +159,18 @@ pub struct QuerySummary {
     pub cached: bool,
     /// The distinct paths from the Leader on which scans were requested.
     pub routes: Vec<Vec<NodeId>>,
+    /// The largest transfers between the stages of a mesh plan. Empty for the tree exchange.
+    #[serde(default)]
+    pub shuffles: Vec<Shuffle>,
     pub error: Option<String>,
+}
+
+/// The rows that one node has sent directly to another for one query.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Shuffle {
+    pub from: NodeId,
+    pub to: NodeId,
+    pub bytes: u64,
 }
 
 /// Describes how a query ran. Long lists are truncated; see `docs/reference/bounds.md`.

@@ -2,15 +2,22 @@
 
 use overlay_cluster::routing::path::Path;
 use overlay_core::api::response::NodeWork;
+use overlay_core::api::snapshot::Shuffle;
 use overlay_core::moment::Moment;
 use parking_lot::Mutex;
 
 /// The maximum number of scans recorded per query.
 pub const SCANS_MAX: usize = 128;
 
+/// The maximum number of shuffles recorded per query: all pairs of six nodes.
+pub const SHUFFLES_MAX: usize = 30;
+
 /// The scans of one query, in the order of their requests. A retry is a new scan.
 #[derive(Debug, Default)]
-pub struct Timeline(Mutex<Vec<ScanSpan>>);
+pub struct Timeline {
+    spans: Mutex<Vec<ScanSpan>>,
+    shuffles: Mutex<Vec<Shuffle>>,
+}
 
 /// One scan on one node, timed by the reader's clock.
 #[derive(Debug, Clone)]
@@ -23,8 +30,8 @@ pub struct ScanSpan {
 
 impl Timeline {
     /// Adds a scan at the end of `path` and returns its index, or `None` if the timeline is full.
-    pub(super) fn begin(&self, path: &Path, now: Moment) -> Option<usize> {
-        let mut spans = self.0.lock();
+    pub fn begin(&self, path: &Path, now: Moment) -> Option<usize> {
+        let mut spans = self.spans.lock();
         (spans.len() < SCANS_MAX).then(|| {
             let work = NodeWork::new(path.destination().clone(), path.nodes().to_vec());
             spans.push(ScanSpan { requested_at: now, last_message_at: now, work });
@@ -33,8 +40,8 @@ impl Timeline {
     }
 
     /// Records a message of a scan, with the node's total work if the message changed it.
-    pub(super) fn record(&self, index: usize, total: Option<&NodeWork>, now: Moment) {
-        let span = &mut self.0.lock()[index];
+    pub fn record(&self, index: usize, total: Option<&NodeWork>, now: Moment) {
+        let span = &mut self.spans.lock()[index];
         span.last_message_at = now;
         if let Some(total) = total {
             let work = &mut span.work;
@@ -43,8 +50,22 @@ impl Timeline {
         }
     }
 
+    /// Records the bytes that one node has sent to another so far. Only the largest shuffles are retained.
+    pub fn record_shuffle(&self, shuffle: Shuffle) {
+        let mut shuffles = self.shuffles.lock();
+        shuffles.retain(|other| (&other.from, &other.to) != (&shuffle.from, &shuffle.to));
+        let position = shuffles.partition_point(|other| other.bytes >= shuffle.bytes);
+        shuffles.insert(position, shuffle);
+        shuffles.truncate(SHUFFLES_MAX);
+    }
+
+    /// Returns the shuffles so far, largest first.
+    pub fn shuffles(&self) -> Vec<Shuffle> {
+        self.shuffles.lock().clone()
+    }
+
     /// Returns the scans so far.
     pub fn spans(&self) -> Vec<ScanSpan> {
-        self.0.lock().clone()
+        self.spans.lock().clone()
     }
 }

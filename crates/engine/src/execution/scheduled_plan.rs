@@ -146,7 +146,12 @@ impl fmt::Debug for PlanScheduling {
 pub fn with_scheduling(plan: Arc<dyn ExecutionPlan>, scheduling: &PlanScheduling) -> Result<Arc<dyn ExecutionPlan>> {
     let children: Result<Vec<_>> =
         plan.children().into_iter().map(|child| with_scheduling(Arc::clone(child), scheduling)).collect();
-    let input = with_yielding_condition(replace_children_if_necessary(plan, children?)?, scheduling)?;
+    schedule_operator(replace_children_if_necessary(plan, children?)?, scheduling)
+}
+
+/// Like [`with_scheduling`], for one operator without its inputs.
+pub fn schedule_operator(plan: Arc<dyn ExecutionPlan>, scheduling: &PlanScheduling) -> Result<Arc<dyn ExecutionPlan>> {
+    let input = with_yielding_condition(plan, scheduling)?;
     Ok(Arc::new(ScheduledExec { input, scheduling: scheduling.clone() }))
 }
 

@@ -9,7 +9,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use arrow::array::RecordBatch;
-use datafusion::common::tree_node::{Transformed, TransformedResult, TreeNode, TreeNodeRecursion};
+use datafusion::common::tree_node::{Transformed, TreeNodeRecursion};
 use datafusion::common::{Result, ScalarValue, internal_datafusion_err};
 use datafusion::execution::memory_pool::{MemoryConsumer, MemoryReservation};
 use datafusion::execution::{SendableRecordBatchStream, TaskContext};
@@ -34,17 +34,16 @@ const RESULT_BYTES: usize = 16;
 
 type Batches = BoxStream<'static, Result<RecordBatch>>;
 
-/// Makes every window operator of an optimized plan reserve its memory. The result rows are unchanged.
-pub fn with_window_reservations(plan: Arc<dyn ExecutionPlan>) -> Result<Arc<dyn ExecutionPlan>> {
-    let wrap = |plan: Arc<dyn ExecutionPlan>| match functions_of(&plan) {
+/// Makes an operator of an optimized plan reserve its memory, if it is a window. The result rows are unchanged.
+pub fn with_window_reservation(plan: Arc<dyn ExecutionPlan>) -> Transformed<Arc<dyn ExecutionPlan>> {
+    match window_functions(&plan) {
         [] => Transformed::no(plan),
-        _ => Transformed::yes(Arc::new(WindowExec::new(&plan, Arc::clone(plan.children()[0]))) as _),
-    };
-    plan.transform_up(|plan| Ok(wrap(plan))).data()
+        _ => Transformed::yes(Arc::new(WindowExec::new(&plan, Arc::clone(plan.children()[0])))),
+    }
 }
 
 /// Returns the functions of a window operator, and none for any other operator.
-fn functions_of(plan: &Arc<dyn ExecutionPlan>) -> &[Arc<dyn WindowExpr>] {
+pub fn window_functions(plan: &Arc<dyn ExecutionPlan>) -> &[Arc<dyn WindowExpr>] {
     let bounded = plan.downcast_ref().map(BoundedWindowAggExec::window_expr);
     bounded.or_else(|| plan.downcast_ref().map(WindowAggExec::window_expr)).unwrap_or_default()
 }
@@ -75,7 +74,7 @@ impl ExecutionPlan for WindowExec {
     unary_operator!("WindowExec", |this, input| WindowExec::new(&this.window, input));
 
     fn execute(&self, partition: usize, context: Arc<TaskContext>) -> Result<SendableRecordBatchStream> {
-        let (window, functions) = (Arc::clone(&self.window), functions_of(&self.window));
+        let (window, functions) = (Arc::clone(&self.window), window_functions(&self.window));
         let memory = MemoryConsumer::new(window.name()).register(context.memory_pool());
         let held = Arc::new(Mutex::new(HeldRows::new(functions, memory)));
         let input = self.input.execute(partition, Arc::clone(&context))?.map({

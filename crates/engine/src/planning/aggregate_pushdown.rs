@@ -48,6 +48,18 @@ pub fn optimize(plan: Arc<dyn ExecutionPlan>) -> Result<Arc<dyn ExecutionPlan>> 
     plan.transform_down(|plan| Ok(try_push_down(&plan)?.map_or(Transformed::no(plan), Transformed::yes))).data()
 }
 
+/// Pushes down only the aggregates whose state is a single row.
+pub(super) fn optimize_totals(plan: Arc<dyn ExecutionPlan>) -> Result<Arc<dyn ExecutionPlan>> {
+    let is_total = |stage: &AggregateExec| {
+        stage.group_expr().is_empty() && !stage.aggr_expr().iter().any(|function| function.is_distinct())
+    };
+    let push_down = |plan| match first_stage(&plan).is_some_and(is_total) {
+        true => Ok(try_push_down(&plan)?.map_or(Transformed::no(plan), Transformed::yes)),
+        false => Ok(Transformed::no(plan)),
+    };
+    plan.transform_down(push_down).data()
+}
+
 /// Returns the stage that reads the input rows, if `plan` is the last stage of an aggregate.
 pub(crate) fn first_stage(plan: &Arc<dyn ExecutionPlan>) -> Option<&AggregateExec> {
     let last = plan.downcast_ref::<AggregateExec>()?;

@@ -17,7 +17,9 @@ use super::allow_list;
 use super::exchange_strategy::{ExchangeStrategy, physical_rule};
 use super::extension::Extension;
 use super::parameter_types::ParameterOperands;
+use crate::functions::checked_sum::exact_sum;
 use crate::functions::interval_multiply::IntervalMultiplyPlanner;
+use crate::functions::sliding_window::MovingAggregate;
 use crate::functions::string_limits;
 use crate::planning::sql::bounded_rules::bounded_rules;
 use crate::planning::sql::decimals::DecimalOperators;
@@ -109,11 +111,19 @@ pub(super) fn session_state(
 /// Returns the context for decoding expressions from other nodes, which contains only the allowed functions. Planning
 /// sessions also register the denied ones, in order to report them as unavailable.
 pub(super) fn allowed_functions_context(state: &SessionState, extension: &Extension) -> TaskContext {
-    let mut functions = state.scalar_functions().clone();
-    functions.retain(|_, function| allow_list::is_function_allowed(function.name(), extension));
+    let is_allowed = |name: &str| allow_list::is_function_allowed(name, extension);
+    let mut scalars = state.scalar_functions().clone();
+    scalars.retain(|_, function| is_allowed(function.name()));
+    let mut windows = state.window_functions().clone();
+    windows.retain(|_, function| is_allowed(function.name()));
+    let mut aggregates = state.aggregate_functions().clone();
+    aggregates.retain(|_, function| is_allowed(function.name()));
+    // Rewrites insert these, so they occur in plans but not in statements.
+    let internal = [exact_sum(), MovingAggregate::Sum.function(), MovingAggregate::Average.function()];
+    aggregates.extend(internal.map(|function| (function.name().to_owned(), function)));
     let (id, config, runtime) =
         (state.session_id().to_owned(), state.config().clone(), Arc::clone(state.runtime_env()));
-    TaskContext::new(None, id, config, functions, [].into(), [].into(), [].into(), runtime)
+    TaskContext::new(None, id, config, scalars, [].into(), aggregates, windows, runtime)
 }
 
 /// A registry without stores: `SELECT * FROM '/etc/passwd.csv'` finds nothing.

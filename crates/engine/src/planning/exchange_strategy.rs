@@ -1,5 +1,4 @@
-//! Strategies for distributing a plan across the nodes. This is the extension point for alternatives to
-//! [`TreeExchange`].
+//! Strategies for distributing a plan across the nodes: [`TreeExchange`], and the one in `super::mesh_plan`.
 //!
 //! A strategy may insert operators into a physical plan and push parts of the plan into its leaves. It does not choose
 //! replicas or paths. It cannot lose rows silently, because it reads through leaves, whose coverage is checked.

@@ -16,11 +16,11 @@ use datafusion::physical_plan::execution_plan::EmissionType;
 use datafusion::physical_plan::metrics::{BaselineMetrics, ExecutionPlanMetricsSet, MetricsSet};
 use datafusion::physical_plan::statistics::StatisticsArgs;
 use datafusion::physical_plan::stream::RecordBatchStreamAdapter;
-use datafusion::physical_plan::{DisplayAs, DisplayFormatType, ExecutionPlan, PlanProperties};
+use datafusion::physical_plan::{DisplayAs, DisplayFormatType, ExecutionPlan, Partitioning, PlanProperties};
 use futures::stream::{self, BoxStream};
 use futures::{Stream, StreamExt, TryStreamExt};
+use overlay_cluster::routing::DatasetId;
 use overlay_cluster::routing::assignment::{FailedPaths, ScanOrder};
-use overlay_cluster::routing::{DatasetId, EXCHANGE};
 use overlay_columnar::RowSlice;
 use overlay_core::api::response::NodeWork;
 use overlay_core::plural::plural;
@@ -99,6 +99,26 @@ impl OverlayScanExec {
         let scan = ZoneScan { stage: Some(Arc::new(stage)), ..self.spec.scan.as_ref().clone() };
         let spec = LeafSpec { schema, scan: Arc::new(scan), ..self.spec.clone() };
         Ok(OverlayScanExec::new(Arc::clone(&self.context), spec, self.predicate.clone(), self.pruned.clone()))
+    }
+
+    /// Returns a copy of the leaf that divides its partitions among `streams` outputs. The leaf must have no limit.
+    pub fn split(&self, streams: usize) -> OverlayScanExec {
+        let (context, predicate) = (Arc::clone(&self.context), self.predicate.clone());
+        let properties = PlanProperties::clone(&self.properties);
+        OverlayScanExec {
+            properties: Arc::new(properties.with_partitioning(Partitioning::UnknownPartitioning(streams))),
+            ..OverlayScanExec::new(context, self.spec.clone(), predicate, self.pruned.clone())
+        }
+    }
+
+    /// Returns the number of outputs, which is 1 unless the leaf was [split](Self::split).
+    pub fn streams(&self) -> usize {
+        self.properties.partitioning.partition_count()
+    }
+
+    /// Returns what the leaf reads.
+    pub fn spec(&self) -> &LeafSpec {
+        &self.spec
     }
 
     /// Decodes and validates `aggregate` as a scanning node would.
@@ -236,6 +256,8 @@ impl OverlayScanExec {
             let LeafSpec { partitions, scan, limit, .. } = &self.spec;
             let row_statistics = leaf_statistics(partitions, &filter, self.table(), &scan.projection, *limit);
             Arc::new(match scan.stage {
+                // Each output has only some of the rows.
+                None if self.streams() > 1 => row_statistics.to_inexact(),
                 None => row_statistics,
                 // A stage never returns more rows than its input has.
                 Some(_) => Statistics {
@@ -248,7 +270,7 @@ impl OverlayScanExec {
 
     /// Returns the total row count of the partitions to read, or `None` if one has no statistics.
     pub fn rows_estimate(&self) -> Option<u64> {
-        self.spec.partitions.iter().map(|partition| partition.stats.as_ref().map(|stats| stats.rows)).sum()
+        self.spec.partitions.iter().map(PinnedPartition::rows).sum()
     }
 }
 
@@ -275,7 +297,11 @@ impl DisplayAs for OverlayScanExec {
         if let Some(limit) = self.spec.limit {
             write!(f, ", limit={limit}")?;
         }
-        write!(f, ", exchange={EXCHANGE}, nodes=[{}]", self.describe_nodes().join("; "))
+        // The stage of a split leaf determines its nodes.
+        if self.streams() > 1 {
+            return Ok(());
+        }
+        write!(f, ", exchange=tree, nodes=[{}]", self.describe_nodes().join("; "))
     }
 }
 
@@ -308,12 +334,14 @@ impl ExecutionPlan for OverlayScanExec {
     }
 
     fn execute(&self, partition: usize, _: Arc<TaskContext>) -> Result<SendableRecordBatchStream> {
-        if partition != 0 {
-            return Err(DataFusionError::Internal(format!(
-                "invalid partition {partition} for OverlayScanExec, which has only one"
-            )));
+        if partition >= self.streams() {
+            return Err(DataFusionError::Internal(format!("OverlayScanExec has no output {partition}")));
         }
-        let reader = LeafReader::new(Arc::clone(&self.context), self.spec.clone());
+        let LeafSpec { scan, dataset, partitions, schema, limit } = &self.spec;
+        let partitions = partitions.iter().skip(partition).step_by(self.streams()).cloned().collect();
+        let (scan, schema) = (Arc::clone(scan), Arc::clone(schema));
+        let spec = LeafSpec { scan, dataset: *dataset, partitions, schema, limit: *limit };
+        let reader = LeafReader::new(Arc::clone(&self.context), spec);
         let reader = if self.spec.scan.stage.is_some() { reader.with_stored_rows() } else { reader };
         let metrics = BaselineMetrics::new(&self.metrics, partition);
         let batches = read_stream(reader).inspect_ok(move |rows| metrics.record_output(rows.rows()));

@@ -11,6 +11,7 @@
 //!   lists a query's tables. [`estimate`] provides statistics, and [`row_count`] implements `count(*)`.
 //! - An [`exchange_strategy`] distributes a plan across the nodes. [`aggregate_pushdown`] and [`top_k_pushdown`] move
 //!   work to the scanning nodes, and [`aggregate_merge`] merges partial aggregates.
+//! - `mesh_plan` prepares a plan for execution in stages on all nodes, and `spilling` for spilling to disk.
 //! - [`string_views`] decodes dictionaries for windows and aggregates on the Leader.
 //! - [`string_in_list`] expands case-insensitive comparisons to the spellings that occur in the data.
 //! - [`deterministic_order`] gives a total order to results that are read in parts.
@@ -34,6 +35,7 @@ pub mod fast_path;
 
 pub mod information_schema;
 pub mod leaf;
+mod mesh_plan;
 mod outline;
 pub mod output_types;
 pub mod parameter_types;

@@ -2,17 +2,20 @@
 
 use std::sync::Arc;
 
-use arrow::array::{ArrayRef, AsArray, RecordBatch, StringArray};
+use arrow::array::{AsArray, RecordBatch, StringArray};
 use arrow::datatypes::SchemaRef;
+use datafusion::common::tree_node::TreeNode;
 use datafusion::error::{DataFusionError, Result};
 use datafusion::execution::TaskContext;
 use datafusion::physical_plan::coop::CooperativeExec;
+use datafusion::physical_plan::explain::ExplainExec;
 use datafusion::physical_plan::joins::{
     CrossJoinExec, HashJoinExec, NestedLoopJoinExec, SortMergeJoinExec, SymmetricHashJoinExec,
 };
 use datafusion::physical_plan::sorts::sort::SortExec;
 use datafusion::physical_plan::union::{InterleaveExec, UnionExec};
 use datafusion::physical_plan::{ExecutionPlan, execute_stream};
+use datafusion::prelude::SessionConfig;
 use futures::stream::BoxStream;
 use futures::{StreamExt, TryStreamExt};
 use overlay_columnar::RowSlice;
@@ -28,18 +31,26 @@ use crate::exchange::leaf_reader::QueryContext;
 use crate::execution::scheduled_plan::{PlanScheduling, with_scheduling, without_scheduling};
 use crate::series::SeriesExec;
 
+/// The operators that neither combine rows nor create any.
+const ROW_WISE_OPERATORS: [&str; 6] =
+    ["ProjectionExec", "FilterExec", "CooperativeExec", "RepartitionExec", "CoalescePartitionsExec", "EmptyExec"];
+
 /// A physical plan that is ready to execute.
 pub struct QueryPlan {
     /// The result schema: the plan's schema with user-facing column names. A spilling plan has that of the first plan.
     pub(super) schema: SchemaRef,
     pub(super) plan: Arc<dyn ExecutionPlan>,
+    /// The operators that `plan` describes or runs, if they are not its children.
+    pub(super) hidden_plan: Option<Arc<dyn ExecutionPlan>>,
+    /// See [`QueryPlan::set_explain_row`].
+    pub(super) explain_rows: Vec<(&'static str, String)>,
     pub(super) task_context: Arc<TaskContext>,
     /// The query's meter, which records failed memory reservations.
     pub(super) meter: Arc<Meter>,
     /// Whether the plan came from the fast path. Such a plan computes too little to need time slices.
     pub(super) is_fast_path: bool,
     /// Whether the plan is an EXPLAIN ANALYZE.
-    pub(super) is_explain_analyze: bool,
+    pub is_explain_analyze: bool,
     /// Whether the result stays valid while the data is unchanged. This is false for `now()`, `random()` and EXPLAIN.
     pub is_repeatable: bool,
     /// An upper bound on the result's row count: the rows of the unpruned partitions, capped at the limit. `None` for
@@ -57,7 +68,56 @@ impl QueryPlan {
 
     /// Describes the first operators of the plan. Call this before [`QueryPlan::enable_scheduling`] adds its own.
     pub fn outline(&self) -> Vec<PlanOperator> {
-        outline(&*self.plan)
+        outline(&**self.hidden_plan.as_ref().unwrap_or(&self.plan))
+    }
+
+    /// Returns the topmost operator.
+    pub fn root(&self) -> &Arc<dyn ExecutionPlan> {
+        &self.plan
+    }
+
+    /// Returns the options with which the plan runs.
+    pub fn config(&self) -> &SessionConfig {
+        self.task_context.session_config()
+    }
+
+    /// Replaces the operators with `root`, which runs `stages`, and casts the result to `schema`.
+    pub fn with_root(
+        self,
+        root: Arc<dyn ExecutionPlan>,
+        stages: Arc<dyn ExecutionPlan>,
+        schema: SchemaRef,
+    ) -> QueryPlan {
+        QueryPlan { plan: root, hidden_plan: Some(stages), schema, ..self }
+    }
+
+    /// Returns whether the plan is an EXPLAIN, with or without ANALYZE.
+    pub fn is_explain(&self) -> bool {
+        self.is_explain_analyze || self.plan.is::<ExplainExec>()
+    }
+
+    /// Adds a row to the result of an EXPLAIN, in place of any row with that `plan_type`. Ignored for other plans.
+    pub fn set_explain_row(&mut self, plan_type: &'static str, text: impl ToString) {
+        if self.is_explain() {
+            self.explain_rows.retain(|(other, _)| *other != plan_type);
+            self.explain_rows.push((plan_type, text.to_string()));
+        }
+    }
+
+    /// Estimates the bytes that the leaves deliver to the plan's joins, windows, sorts and groupings.
+    pub fn gathered_bytes(&self) -> u64 {
+        gathered_bytes(&**self.hidden_plan.as_ref().unwrap_or(&self.plan), false)
+    }
+
+    /// Returns whether the plan only filters and projects one leaf, or has no rows at all. Its result is then the union
+    /// of the results for each partition.
+    pub fn is_row_wise(&self) -> bool {
+        let combines_rows = |plan: &Arc<dyn ExecutionPlan>| match plan.downcast_ref::<OverlayScanExec>() {
+            _ if plan.fetch().is_some() => true,
+            Some(leaf) => leaf.spec().scan.stage.is_some(),
+            None => !ROW_WISE_OPERATORS.contains(&plan.name()),
+        };
+        self.plan.exists(|plan| Ok(combines_rows(plan))).is_ok_and(|exists| !exists)
     }
 
     /// Returns whether the plan is a single leaf, which forwards rows without any computation.
@@ -73,12 +133,6 @@ impl QueryPlan {
         }
         self.plan = with_scheduling(Arc::clone(&self.plan), scheduling)?;
         Ok(true)
-    }
-
-    /// Returns whether `error` means that the plan ran out of memory, so that a spilling plan may succeed.
-    pub fn is_out_of_memory(&self, error: &DataFusionError) -> bool {
-        matches!(error.find_root(), DataFusionError::ResourcesExhausted(_))
-            && self.meter.last_allocation_error().is_some()
     }
 
     /// Starts the plan on the current runtime.
@@ -99,8 +153,9 @@ impl QueryPlan {
             }
             _ => error,
         });
-        if self.is_explain_analyze {
-            return Ok(batches.map(|batch| Ok(clean_explain_output(&batch?)?.into())).boxed());
+        if self.is_explain() {
+            let rows = self.explain_rows.clone();
+            return Ok(batches.map(move |batch| Ok(explain_output(&batch?, &rows)?.into())).boxed());
         }
         if self.schema == self.plan.schema() {
             return Ok(batches.map_ok(RowSlice::from).boxed());
@@ -117,15 +172,24 @@ pub(super) fn unwrap_lone_leaf(plan: Arc<dyn ExecutionPlan>) -> Arc<dyn Executio
     input.filter(|input| input.is::<OverlayScanExec>()).cloned().unwrap_or(plan)
 }
 
-/// Removes the scheduling wrappers from the output of EXPLAIN ANALYZE.
-fn clean_explain_output(analysis: &RecordBatch) -> Result<RecordBatch> {
-    let columns = analysis.columns().iter().map(|column| match column.as_string_opt::<i32>() {
-        Some(strings) => {
-            Arc::new(strings.iter().map(|text| text.map(without_scheduling)).collect::<StringArray>()) as ArrayRef
-        }
-        None => Arc::clone(column),
-    });
-    Ok(RecordBatch::try_new(analysis.schema(), columns.collect())?)
+/// Removes the scheduling wrappers from the single batch of an EXPLAIN, and puts `new_rows` in it.
+fn explain_output(batch: &RecordBatch, new_rows: &[(&str, String)]) -> Result<RecordBatch> {
+    let column = |index: usize| batch.column(index).as_string::<i32>().iter().flatten();
+    let kept = column(0).zip(column(1)).filter(|(plan_type, _)| new_rows.iter().all(|(new, _)| new != plan_type));
+    let kept = kept.map(|(plan_type, text)| (plan_type, without_scheduling(text).trim_end().to_owned()));
+    let (types, texts): (Vec<&str>, Vec<String>) = kept.chain(new_rows.iter().cloned()).unzip();
+    Ok(RecordBatch::try_new(
+        batch.schema(),
+        vec![Arc::new(StringArray::from(types)), Arc::new(StringArray::from(texts))],
+    )?)
+}
+
+fn gathered_bytes(plan: &dyn ExecutionPlan, is_gathered: bool) -> u64 {
+    if let Some(leaf) = plan.downcast_ref::<OverlayScanExec>().filter(|leaf| is_gathered && leaf.accepts_stage()) {
+        return leaf.estimated_statistics().total_byte_size.get_value().map_or(0, |bytes| *bytes as u64);
+    }
+    let gathers = ["Join", "Window", "Sort", "Aggregate", "Series"].iter().any(|kind| plan.name().contains(kind));
+    plan.children().into_iter().map(|child| gathered_bytes(&**child, is_gathered || gathers)).sum()
 }
 
 /// The reasons why a subtree may be read only partly, or not at all.

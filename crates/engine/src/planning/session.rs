@@ -45,11 +45,11 @@ use super::query_tables::{NamedSchema, QueryTable, QueryTables};
 use super::sql_error::{StatementError, planner_message};
 use super::sql_rejection::SqlRejection;
 use super::string_views::{with_dictionaries, with_views};
-use super::{information_schema, parameter_types, spilling, sql_policy};
+use super::{information_schema, mesh_plan, parameter_types, spilling, sql_policy};
 use crate::exchange::leaf_reader::QueryContext;
 use crate::execution::memory_grant::MemoryGrant;
 use crate::execution::metered_memory::with_metered_pool;
-use crate::execution::window_memory::with_window_reservations;
+use crate::execution::window_memory::with_window_reservation;
 use crate::functions::string_reservations::FunctionMemory;
 use crate::message::ScanPath;
 use crate::planning::sql::bounded_rules::with_cancellation;
@@ -129,9 +129,20 @@ enum StringRepresentation {
     Contiguous,
 }
 
+/// The way in which a plan will be executed.
+#[derive(Clone, Copy)]
+enum Purpose<'a> {
+    Tree,
+    Mesh,
+    /// With the session template that provides memory and files.
+    Spilling(&'a SessionState),
+}
+
 /// A physical plan and its execution context.
 struct PhysicalPlan {
     plan: Arc<dyn ExecutionPlan>,
+    /// The plan that an EXPLAIN describes.
+    explained: Option<Arc<dyn ExecutionPlan>>,
     task_context: Arc<TaskContext>,
     /// See [`QueryPlan::is_repeatable`].
     is_repeatable: bool,
@@ -147,6 +158,7 @@ struct MetadataSchemas {
 pub struct Engine {
     /// The template for per-query sessions. It has the functions and rules but no tables.
     pub(super) state: SessionState,
+    mesh_state: OnceLock<SessionState>,
     task_context: Arc<TaskContext>,
     memory_bytes_max: usize,
     pub(super) extension: Extension,
@@ -170,6 +182,7 @@ impl Engine {
         let fast_path = FastPathPlanner::default();
         Ok(Engine {
             state,
+            mesh_state: OnceLock::new(),
             task_context,
             memory_bytes_max,
             extension,
@@ -209,7 +222,7 @@ impl Engine {
         Engine { state, ..self }
     }
 
-    /// Returns a context with the allow-listed functions, which predicates may call.
+    /// Returns a context with the allow-listed functions, which predicates and the stages of a mesh plan may call.
     pub fn functions(&self) -> Arc<TaskContext> {
         Arc::clone(&self.task_context)
     }
@@ -227,10 +240,32 @@ impl Engine {
         let is_fast_path = fast_plan.is_some();
         let physical = match fast_plan {
             // The fast path accepts only columns and literals, so its result is always repeatable.
-            Some(plan) => PhysicalPlan { plan, task_context: Arc::clone(&self.task_context), is_repeatable: true },
-            None => self.plan_full(context, query, statement, selection).await?,
+            Some(plan) => PhysicalPlan {
+                plan,
+                explained: None,
+                task_context: Arc::clone(&self.task_context),
+                is_repeatable: true,
+            },
+            None => self.plan_full(Purpose::Tree, context, query, statement, selection).await?,
         };
         Ok(QueryPlan { is_fast_path, ..Self::finish_plan(physical, context, query, selection)? })
+    }
+
+    /// Plans a query, or the query below EXPLAIN, for the mesh. `context` must have an empty coverage.
+    ///
+    /// The caller cuts the plan into stages, reserves the memory of its windows, and calls [`QueryPlan::with_root`].
+    ///
+    /// # Errors
+    /// Also fails for a valid query that would have a wrong result on the mesh.
+    pub async fn plan_for_mesh(
+        &self,
+        context: &Arc<QueryContext>,
+        query: &Query<'_>,
+        selection: RowSelection,
+    ) -> Result<QueryPlan, PlanError> {
+        let (statement, selection) = (query.parse(context)?, without_huge_limit(selection));
+        let physical = self.plan_full(Purpose::Mesh, context, query, statement, selection).await?;
+        Ok(Self::finish_plan(physical, context, query, selection)?)
     }
 
     /// Waits until the memory for a spilling plan is free, and reserves it. The caller must limit the wait.
@@ -254,14 +289,20 @@ impl Engine {
             cast_labels::label(statement);
         }
         let template = spilling::session(&self.state, grant, files)?;
-        let planning =
-            self.plan_once(&template, context, query, statement, StringRepresentation::Contiguous, selection);
+        let planning = self.plan_once(
+            Purpose::Spilling(&template),
+            context,
+            query,
+            statement,
+            StringRepresentation::Contiguous,
+            selection,
+        );
         Ok(QueryPlan { schema, ..Self::finish_plan(catch_panic(planning).await?, context, query, selection)? })
     }
 
     /// Registers the leaves of a plan with the query's coverage, and describes its result.
     fn finish_plan(
-        PhysicalPlan { plan, task_context, is_repeatable }: PhysicalPlan,
+        PhysicalPlan { plan, explained, task_context, is_repeatable }: PhysicalPlan,
         context: &QueryContext,
         query: &Query<'_>,
         RowSelection { limit, time_zone, .. }: RowSelection,
@@ -282,6 +323,8 @@ impl Engine {
         Ok(QueryPlan {
             schema,
             plan,
+            hidden_plan: explained,
+            explain_rows: Vec::new(),
             task_context,
             meter,
             is_fast_path: false,
@@ -315,13 +358,14 @@ impl Engine {
     /// casts.
     async fn plan_full(
         &self,
+        purpose: Purpose<'_>,
         context: &Arc<QueryContext>,
         query: &Query<'_>,
         statement: Option<Statement>,
         selection: RowSelection,
     ) -> Result<PhysicalPlan, PlanError> {
         let attempt = |statement: Option<Statement>, representation: StringRepresentation| {
-            catch_panic(self.plan_once(&self.state, context, query, statement, representation, selection))
+            catch_panic(self.plan_once(purpose, context, query, statement, representation, selection))
         };
         let Some(mut statement) = statement else { return attempt(None, StringRepresentation::Dictionary).await };
         if !sql_policy::query_of(&mut statement).is_some_and(|query| cast_labels::groups_by_value_and_cast(query)) {
@@ -339,21 +383,25 @@ impl Engine {
 
     async fn plan_once(
         &self,
-        template: &SessionState,
+        purpose: Purpose<'_>,
         context: &Arc<QueryContext>,
         query: &Query<'_>,
         statement: Option<Statement>,
         representation: StringRepresentation,
         selection: RowSelection,
     ) -> Result<PhysicalPlan, PlanError> {
+        let template = match purpose {
+            Purpose::Tree => &self.state,
+            Purpose::Mesh => self.mesh_state.get_or_init(|| mesh_plan::session(&self.state, &self.extension)),
+            Purpose::Spilling(template) => template,
+        };
+        let is_for_mesh = matches!(purpose, Purpose::Mesh);
         let tables = QueryTables::try_new(context)?;
         let mut state = self.session(template, &tables, representation)?;
         state.config_mut().options_mut().execution.time_zone = Some(selection.time_zone.name().to_owned());
         let key = match query {
-            // A spilling plan must neither use nor replace the cached first plan.
-            Query::Sql(sql) if representation != StringRepresentation::Contiguous => {
-                Some(PlanKey { sql: sql.to_string(), selection })
-            }
+            // Other plans must neither use nor replace the cached one.
+            Query::Sql(sql) if matches!(purpose, Purpose::Tree) => Some(PlanKey { sql: sql.to_string(), selection }),
             _ => None,
         };
         let cached = key.as_ref().and_then(|key| self.plan_cache.get(key, &tables));
@@ -374,6 +422,7 @@ impl Engine {
                     false => with_limit(logical, selection.limit)?,
                 };
                 let logical = if selection.fixed_order { with_deterministic_order(logical)? } else { logical };
+                let logical = if is_for_mesh { mesh_plan::checked_query(logical)? } else { logical };
                 (with_cancellation(&context.cancel_token, || state.optimize(&logical))?, Some(logical))
             }
         };
@@ -383,7 +432,7 @@ impl Engine {
         let options = state.config_mut().options_mut();
         options.extensions.insert(FunctionMemory::new(&runtime.memory_pool));
         options.execution.target_partitions = match tables.estimate_scanned_rows(&optimized) {
-            Some(rows) if rows < parallel_rows_min(&optimized) => 1,
+            Some(rows) if !is_for_mesh && rows < parallel_rows_min(&optimized) => 1,
             _ => threads,
         };
         // This optimization pushes a LIMIT through a window, which then sees too few rows (datafusion#25350).
@@ -398,7 +447,13 @@ impl Engine {
         };
         // Call the query planner directly, because the session's method would optimize the plan again.
         let plan = state.query_planner().create_physical_plan(&executable, &state).await?;
-        let plan = with_window_reservations(plan)?;
+        let explained = match &executable {
+            LogicalPlan::Explain(explain) => {
+                state.query_planner().create_physical_plan(&explain.plan, &state).await.ok()
+            }
+            _ => None,
+        };
+        let plan = if is_for_mesh { plan } else { plan.transform_up(|plan| Ok(with_window_reservation(plan)))?.data };
         let plan = unwrap_lone_leaf(with_dictionaries(plan, optimized.schema().as_arrow())?);
         // Only repeatable plans are cached, so a cache hit is repeatable.
         let is_repeatable = unoptimized.as_ref().is_none_or(is_repeatable);
@@ -408,7 +463,7 @@ impl Engine {
         // The plan already contains its functions, so the task context needs no function registry.
         let (session, config) = (state.session_id().to_owned(), template.config().clone());
         let task = TaskContext::new(None, session, config, [].into(), [].into(), [].into(), [].into(), runtime);
-        Ok(PhysicalPlan { plan, task_context: Arc::new(task), is_repeatable })
+        Ok(PhysicalPlan { plan, explained, task_context: Arc::new(task), is_repeatable })
     }
 
     /// Returns the metadata schemas for `tables`. They are rebuilt only when a name or a schema changes.
@@ -521,9 +576,7 @@ fn parallel_rows_min(plan: &LogicalPlan) -> f64 {
 }
 
 /// Converts a panic of the planner into an error for this query.
-async fn catch_panic(
-    planning: impl Future<Output = Result<PhysicalPlan, PlanError>>,
-) -> Result<PhysicalPlan, PlanError> {
+pub async fn catch_panic<T>(planning: impl Future<Output = Result<T, PlanError>>) -> Result<T, PlanError> {
     let panicked = |_| Err(PlanError::Failed("internal error in the planner; try rewriting the statement".into()));
     AssertUnwindSafe(planning).catch_unwind().await.unwrap_or_else(panicked)
 }

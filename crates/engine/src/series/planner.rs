@@ -14,7 +14,6 @@ use datafusion::physical_plan::aggregates::{AggregateMode, aggregate_expressions
 use datafusion::physical_plan::joins::HashJoinExec;
 use datafusion::physical_plan::joins::utils::ColumnIndex;
 use datafusion::physical_plan::projection::ProjectionExec;
-use datafusion::physical_plan::windows::{BoundedWindowAggExec, WindowAggExec};
 use overlay_columnar::ordered;
 use overlay_core::table::dictionary_type;
 
@@ -23,6 +22,7 @@ use super::buffer::SeriesInput;
 use super::join::SeriesJoin;
 use super::window::SeriesWindow;
 use super::{SeriesExec, SeriesOperation};
+use crate::execution::window_memory::window_functions;
 use crate::planning::aggregate_pushdown::first_stage;
 use crate::planning::leaf::OverlayScanExec;
 
@@ -61,8 +61,7 @@ pub fn replaces_aggregate(plan: &Arc<dyn ExecutionPlan>) -> bool {
 type Replacement = (Vec<Source>, Arc<dyn SeriesOperation>);
 
 fn window(plan: &Arc<dyn ExecutionPlan>) -> Option<Replacement> {
-    let bounded = plan.downcast_ref().map(BoundedWindowAggExec::window_expr);
-    let functions = bounded.or_else(|| plan.downcast_ref().map(WindowAggExec::window_expr))?;
+    let functions = window_functions(plan);
     let first = functions.first()?;
     let has_one_window = functions
         .iter()

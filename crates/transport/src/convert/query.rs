@@ -81,6 +81,7 @@ pub(crate) fn spec_to_wire(spec: QuerySpec, client_id: &str) -> wire::QueryReque
         fixed_order: spec.fixed_order,
         in_parts: spec.is_read_in_parts,
         parameters_only: spec.parameters_only,
+        ticket_rows: spec.ticket_rows,
         time_zone: (spec.time_zone != TimeZone::UTC).then(|| spec.time_zone.to_string()),
     }
 }
@@ -104,6 +105,7 @@ pub fn spec_from_wire(request: wire::QueryRequest) -> Result<QuerySpec, Failure>
         fixed_order: request.fixed_order,
         is_read_in_parts: request.in_parts,
         parameters_only: request.parameters_only,
+        ticket_rows: request.ticket_rows,
         cancel_on_disconnect: request.cancel_on_disconnect,
         wait_for_totals: request.wait,
     })

@@ -90,7 +90,7 @@ enum AttemptStart {
 impl LeafReader {
     /// Creates a reader. No request is sent until [`LeafReader::next`] is first called.
     pub fn new(context: Arc<QueryContext>, spec: LeafSpec) -> LeafReader {
-        let expected = spec.partitions.iter().map(|partition| (partition.id, partition.stats.as_ref().map(|s| s.rows)));
+        let expected = spec.partitions.iter().map(|partition| (partition.id, partition.rows()));
         LeafReader {
             tracker: ZoneTracker::new(expected.collect::<Vec<_>>(), spec.limit, context.allow_partial),
             context,

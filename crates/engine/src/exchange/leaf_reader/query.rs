@@ -32,6 +32,16 @@ pub struct PinnedPartition {
 }
 
 impl PinnedPartition {
+    /// Creates a partition of which at most the row count is known. A leaf verifies that count.
+    pub fn with_rows(id: PartitionId, rows: Option<u64>) -> PinnedPartition {
+        PinnedPartition { id, stats: rows.map(|rows| PartitionStats::new(rows, Vec::new())) }
+    }
+
+    /// Returns the row count, if it is known.
+    pub fn rows(&self) -> Option<u64> {
+        self.stats.as_ref().map(|stats| stats.rows)
+    }
+
     /// Returns `false` if the statistics prove that no row satisfies `predicate`.
     pub fn may_match(&self, predicate: &RangePredicate) -> bool {
         self.stats.as_ref().is_none_or(|stats| predicate.may_match(stats))

@@ -62,7 +62,7 @@ fn restrict(
 
 /// The properties of an operator that can be trusted.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum TrustedProperties {
+pub enum TrustedProperties {
     /// Column equivalences only.
     Equivalences,
     None,
@@ -91,14 +91,15 @@ fn trusted_properties(plan: &dyn ExecutionPlan) -> Option<TrustedProperties> {
 
 /// A pass-through operator that declares only the trusted properties of its input.
 #[derive(Debug)]
-struct FewerClaimsExec {
+pub struct FewerClaimsExec {
     input: Arc<dyn ExecutionPlan>,
-    trusted: TrustedProperties,
+    pub trusted: TrustedProperties,
     properties: Arc<PlanProperties>,
 }
 
 impl FewerClaimsExec {
-    fn new(input: Arc<dyn ExecutionPlan>, trusted: TrustedProperties) -> Result<FewerClaimsExec> {
+    /// Hides all properties of `input` except the `trusted` ones.
+    pub fn new(input: Arc<dyn ExecutionPlan>, trusted: TrustedProperties) -> Result<FewerClaimsExec> {
         let mut equivalences = EquivalenceProperties::new(input.schema());
         if trusted == TrustedProperties::Equivalences {
             // Equivalences can save an exchange before a later join on the same key.
