@@ -12,6 +12,7 @@ The client uses Arrow Flight SQL, so any other Flight SQL driver returns the sam
 
 from .answer import Answer, Coverage
 from .connection import Connection, connect
+from .direct import Part
 from .errors import (
     IncompleteAnswer,
     InvalidRequest,
@@ -28,6 +29,7 @@ __all__ = [
     "IncompleteAnswer",
     "InvalidRequest",
     "OverlayError",
+    "Part",
     "Refused",
     "TimeIsOver",
     "Unavailable",

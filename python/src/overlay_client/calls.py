@@ -1,4 +1,4 @@
-"""Makes blocking Flight calls interruptible with Ctrl-C."""
+"""Opens Flight connections, and makes their blocking calls interruptible with Ctrl-C."""
 
 from __future__ import annotations
 
@@ -8,12 +8,22 @@ import threading
 from collections.abc import Callable
 from typing import Any, TypeVar
 
-from .errors import convert_errors
+import pyarrow.flight
+
+from .errors import StatusMiddlewareFactory, convert_errors
 
 T = TypeVar("T")
 
 #: Polling interval in seconds. Once Polars is imported, Ctrl-C no longer interrupts a wait and is handled only between waits.
 _POLL_INTERVAL_S = 0.1
+
+#: Keepalive settings that detect an unresponsive node.
+_KEEPALIVE = [("grpc.keepalive_time_ms", 10_000), ("grpc.keepalive_timeout_ms", 15_000)]
+
+
+def open_flight(location: str) -> pyarrow.flight.FlightClient:
+    """Returns a client that connects on its first call."""
+    return pyarrow.flight.FlightClient(location, generic_options=_KEEPALIVE, middleware=[StatusMiddlewareFactory()])
 
 
 def call(work: Callable[[], T], discard: Callable[[T], Any] | None = None) -> T:

@@ -13,8 +13,8 @@ import pyarrow as pa
 import pyarrow.flight
 
 from .answer import Answer
-from .calls import call
-from .errors import StatusMiddlewareFactory
+from .calls import call, open_flight
+from .direct import PART_ROWS, Filter, Part, quoted, select, to_dask
 from .protobuf import command, content, field, first, flag
 from .upload import Mode, checked_key, find_key, ingest
 
@@ -32,9 +32,6 @@ _ENDPOINTS_MAX = 8
 
 #: Seconds to wait for a cancellation, so that a silent Leader does not delay Ctrl-C for long.
 _CANCEL_TIMEOUT = 3.0
-
-#: Keepalive settings that detect an unresponsive Leader.
-_KEEPALIVE = [("grpc.keepalive_time_ms", 10_000), ("grpc.keepalive_timeout_ms", 15_000)]
 
 _KEY_HEADER = b"overlay-key"
 
@@ -88,9 +85,8 @@ class Connection:
         address = address.removeprefix("grpc://")
         if not re.fullmatch(r"(\[[^]]+]|[^:/]+):\d+", address):
             raise ValueError(f"invalid Leader address {address!r}; expected host:port")
-        self._flight = pyarrow.flight.FlightClient(
-            f"grpc://{address}", generic_options=_KEEPALIVE, middleware=[StatusMiddlewareFactory()]
-        )
+        self._location = f"grpc+tcp://{address}"
+        self._flight = open_flight(self._location)
         named = {"team": team, "client": client, "timeout": timeout, "tz": tz, "allow-partial": str(allow_partial).lower()}
         headers = [(b"overlay-max-endpoints", str(_ENDPOINTS_MAX).encode())]
         for name, value in named.items():
@@ -102,6 +98,7 @@ class Connection:
         self._key = None if cluster_key is None else checked_key(cluster_key, "cluster_key")
         if self._key is not None:
             headers.append((_KEY_HEADER, self._key.encode()))
+        self._headers = tuple(headers)
         self._options = pyarrow.flight.FlightCallOptions(headers=headers)
         self._cancel_options = pyarrow.flight.FlightCallOptions(headers=headers, timeout=_CANCEL_TIMEOUT)
 
@@ -123,11 +120,7 @@ class Connection:
         """
 
         def execute() -> Answer:
-            if values:
-                encoded = command("CommandPreparedStatementQuery", field(1, self._prepare_and_bind(statement, values)))
-            else:
-                encoded = command("CommandStatementQuery", field(1, statement.encode()))
-            info = self._info(encoded)
+            info = self._info(self._command(statement, values))
             return Answer(info, lambda ticket: self._flight.do_get(ticket, self._options), self._cancel)
 
         return call(execute, discard=Answer.cancel)
@@ -177,10 +170,10 @@ class Connection:
             require("latitude >= ? AND latitude <= ?", south, north)
             # If west exceeds east, the box crosses the antimeridian.
             require(f"(longitude >= ? {'AND' if west <= east else 'OR'} longitude <= ?)", west, east)
-        projection = ", ".join(_quoted(column) for column in columns) or "*"
+        projection = ", ".join(quoted(column) for column in columns) or "*"
         where = f" WHERE {' AND '.join(conditions)}" if conditions else ""
         limit_clause = f" LIMIT {int(limit)}" if limit is not None else ""
-        return self.sql(f"SELECT {projection} FROM {_quoted(table or self._default_table())}{where}{limit_clause}", *values)
+        return self.sql(f"SELECT {projection} FROM {quoted(table or self._default_table())}{where}{limit_clause}", *values)
 
     def get_all(self) -> Answer:
         """Returns all observations."""
@@ -193,7 +186,7 @@ class Connection:
         marks = [f"${index + 1}" for index in range(len(keys))]
         key_rows = ", ".join(f"({mark}, {index})" for index, mark in enumerate(marks))
         return self.sql(
-            f"SELECT o.* FROM {_quoted(self._default_table())} AS o"
+            f"SELECT o.* FROM {quoted(self._default_table())} AS o"
             f" JOIN (VALUES {key_rows}) AS requested (key, ordinal) ON o.{KEY} = requested.key"
             f" WHERE o.{KEY} IN ({', '.join(marks)}) ORDER BY ordinal, utc, parameter",
             *keys,
@@ -201,7 +194,35 @@ class Connection:
 
     def get_by_prefix(self, prefix: str) -> Answer:
         """Returns the observations of all sites whose `full_aqs_id` starts with `prefix`."""
-        return self.sql(f"SELECT * FROM {_quoted(self._default_table())} WHERE starts_with({KEY}, ?)", prefix)
+        return self.sql(f"SELECT * FROM {quoted(self._default_table())} WHERE starts_with({KEY}, ?)", prefix)
+
+    def parts(
+        self, source: str, *, columns: Sequence[str] = (), filters: Sequence[Filter] = (), part_rows: int = PART_ROWS
+    ) -> list[Part]:
+        """Divides the current version of a table into at least one part. Parts are read without passing the Leader.
+
+        - `source`: a table name, or a SELECT that only filters and projects one table.
+        - `columns`: the columns to read; all by default.
+        - `filters`: conditions such as `("aqi", ">", 100)`, all of which a row must meet. The nodes evaluate them. The
+          operators are those of comparisons, "in" and "not in" with a list, and "is" and "is not" with None.
+        - `part_rows`: the approximate number of rows per part before filtering. A partition is never divided.
+        """
+        statement, values = select(source, columns, filters)
+        options = pyarrow.flight.FlightCallOptions(headers=[*self._headers, (b"overlay-direct-rows", b"%d" % part_rows)])
+        info = call(lambda: self._info(self._command(statement, values), options))
+
+        def part(endpoint: pyarrow.flight.FlightEndpoint) -> Part:
+            # Any node serves a ticket, so a client that can reach only one still gets its rows.
+            locations = dict.fromkeys([*(location.uri.decode() for location in endpoint.locations), self._location])
+            return Part(info.schema, tuple(locations), endpoint.ticket.ticket, self._headers)
+
+        return [part(endpoint) for endpoint in info.endpoints]
+
+    def to_dask(
+        self, source: str, *, columns: Sequence[str] = (), filters: Sequence[Filter] = (), part_rows: int = PART_ROWS
+    ) -> Any:
+        """Returns a Dask DataFrame with one partition for each of the `parts`. It can be computed for one hour."""
+        return to_dask(self.parts(source, columns=columns, filters=filters, part_rows=part_rows))
 
     def upload(
         self,
@@ -255,8 +276,13 @@ class Connection:
         current = [name for name in self.tables() if "@" not in name]
         return current[0] if len(current) == 1 else "observations"
 
-    def _info(self, encoded: bytes) -> pyarrow.flight.FlightInfo:
-        return self._flight.get_flight_info(pyarrow.flight.FlightDescriptor.for_command(encoded), self._options)
+    def _info(self, encoded: bytes, options: pyarrow.flight.FlightCallOptions | None = None) -> pyarrow.flight.FlightInfo:
+        return self._flight.get_flight_info(pyarrow.flight.FlightDescriptor.for_command(encoded), options or self._options)
+
+    def _command(self, statement: str, values: Sequence[Any]) -> bytes:
+        if values:
+            return command("CommandPreparedStatementQuery", field(1, self._prepare_and_bind(statement, values)))
+        return command("CommandStatementQuery", field(1, statement.encode()))
 
     def _prepare_and_bind(self, statement: str, values: Sequence[Any]) -> bytes:
         """Prepares the statement, binds the values and returns the handle."""
@@ -284,7 +310,3 @@ def _date(date: Date) -> datetime.date:
     if parts is None:
         raise ValueError(f"{date!r} is not a date; write YYYY-MM-DD or YYYYMMDD")
     return datetime.date(int(parts[1]), int(parts[3]), int(parts[4]))
-
-
-def _quoted(name: str) -> str:
-    return '"' + name.replace('"', '""') + '"'
