@@ -25,10 +25,10 @@ export class Cluster {
   private constructor(readonly directory: string) {}
 
   /** Starts a cluster, passes it to `use`, and stops it. */
-  static async run(use: (cluster: Cluster) => Promise<void>) {
+  static async run(use: (cluster: Cluster) => Promise<void>, exchange = "auto") {
     const cluster = new Cluster(await mkdtemp(join(tmpdir(), "overlay-console-")));
     try {
-      await cluster.start();
+      await cluster.start(exchange);
       await use(cluster);
     } finally {
       await cluster.overlay("down").catch((error) => console.error(error));
@@ -36,9 +36,10 @@ export class Cluster {
     }
   }
 
-  private async start() {
+  private async start(exchange: string) {
     const config = JSON.parse(await readFile(join(REPOSITORY, "configs/one_host.json"), "utf8"));
     Object.assign(config, { state_dir: "state", lessons: true, repair_after_s: 2 });
+    Object.assign(config.strategies, { exchange });
     Object.assign(config.dataset, { name: "generated", root: "generated", cache: "cache" });
     for (const node of Object.values<{ port: number }>(config.processes)) node.port = 0;
     await this.write("overlay.json", JSON.stringify(config));

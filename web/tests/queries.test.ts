@@ -1,5 +1,6 @@
 // Tests the Queries and Fairness pages.
 
+import { Cluster } from "./cluster";
 import { button, expect, region, select, test } from "./fixtures";
 
 test("a query from the command line appears with its route", async ({ page, open, cluster }) => {
@@ -20,6 +21,21 @@ test("a query from the command line appears with its route", async ({ page, open
   await expect(details).toContainText("24 answered");
   await expect(details).toContainText("1 row per chunk");
   await expect(details.locator(".plan .plan").first()).toContainText("OverlayScanExec");
+});
+
+test("draws the shuffles of a statement on the mesh", async ({ page }) => {
+  await Cluster.run(async (cluster) => {
+    await cluster.overlay("sql", "SELECT utc, median(aqi) AS shuffled FROM observations GROUP BY utc");
+    const { shuffles } = (await cluster.snapshot()).queries[0]!;
+    expect(shuffles.length).toBeGreaterThan(10);
+    await page.goto(cluster.url);
+    await expect(page.locator(".shuffle")).toHaveCount(shuffles.length);
+    await region(page, "Recent queries")
+      .getByRole("link", { name: /shuffled/ })
+      .click();
+    await expect(region(page, /^Query /)).toContainText(/Shuffled\s*[1-9]/);
+    await page.close();
+  }, "mesh");
 });
 
 test("cancels another client's query", async ({ page, open, cluster }) => {

@@ -94,6 +94,8 @@ export interface QuerySummary {
   cached: boolean;
   /** One path from the Leader for each node that scans. */
   routes: string[][];
+  /** Largest first. */
+  shuffles: { from: string; to: string; bytes: number }[];
   error: string | null;
 }
 

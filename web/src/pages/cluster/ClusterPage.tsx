@@ -6,7 +6,7 @@ import { snapshot } from "../../api/cluster";
 import { events, queries } from "../../api/history";
 import { request } from "../../api/http";
 import type { ClusterSnapshot } from "../../api/types";
-import { count, duration, sum } from "../../lib/format";
+import { bytes, count, duration, sum } from "../../lib/format";
 import { href, route, setParams } from "../../lib/router";
 import { fullScan } from "../../lib/sql";
 import { linkName, nodeStatus, queryStatus, replicationStatus } from "../../lib/status";
@@ -63,6 +63,7 @@ export function ClusterPage() {
             <span class="down">Down or cut</span>
             <span class="adopted">Adopted</span>
             <span class="traced">Route of the {traced && traced.id === pointedId ? "selected" : "latest"} query</span>
+            {traced?.shuffles[0] && <span class="shuffled">Shuffle, up to {bytes(traced.shuffles[0].bytes)}</span>}
           </footer>
         </Card>
       </div>

@@ -1,4 +1,4 @@
-// Draws the nodes and links of the cluster, and animates queries along their routes.
+// Draws the nodes and links of the cluster, and animates queries along their routes and shuffles.
 
 import { Crown, Pause, Scissors, Snail, X } from "lucide-preact";
 import { useEffect, useRef, useState } from "preact/hooks";
@@ -12,6 +12,7 @@ import { layOut, type Layout, type Point } from "./layout";
 /** Longer than the animation in cluster.css and its delay. */
 const PACKET_LIFETIME_MS = 2400;
 const PACKETS_PER_SNAPSHOT_MAX = 9;
+const SHUFFLE_WIDTH_MAX = 6;
 
 interface GraphProps {
   cluster: ClusterSnapshot;
@@ -28,6 +29,7 @@ export function Graph({ cluster, selected, traced, onSelect }: GraphProps) {
   const layout = layOut(cluster.nodes, cluster.links, size);
   const isDrawn = (route: string[]) => route.length > 1 && route.every((id) => layout.centers.has(id));
   const links = cluster.links.filter((link) => isDrawn([link.a, link.b]));
+  const shuffles = (traced?.shuffles ?? []).filter(({ from, to }) => isDrawn([from, to]));
   const isSelected = (link: LinkSnapshot) => [linkName(link), link.a, link.b].includes(selected ?? "");
   const hasLabel = (link: LinkSnapshot) =>
     layout.box.name !== "compact" || link.state !== "up" || linkName(link) === selected;
@@ -44,6 +46,14 @@ export function Graph({ cluster, selected, traced, onSelect }: GraphProps) {
                 .map((route) => path(layout, route))
                 .join("")}
             />
+            {shuffles.map(({ from, to, bytes }) => (
+              <path
+                key={`${from} ${to}`}
+                class="shuffle"
+                stroke-width={Math.max(1, (SHUFFLE_WIDTH_MAX * bytes) / shuffles[0]!.bytes)}
+                d={path(layout, [from, to])}
+              />
+            ))}
             {links.map((link) => (
               <path
                 key={linkName(link)}
@@ -156,7 +166,7 @@ interface Packet {
   created_ms: number;
 }
 
-/** Returns a packet for each route of the new and running queries. Under load, this is a sample. */
+/** Returns a packet for each route and shuffle of the new and running queries. Under load, this is a sample. */
 function usePackets(cluster: ClusterSnapshot): Packet[] {
   const [packets, setPackets] = useState<Packet[]>([]);
   const previous = useRef(cluster);
@@ -166,7 +176,13 @@ function usePackets(cluster: ClusterSnapshot): Packet[] {
     const created_ms = performance.now();
     const added = cluster.queries
       .filter((query) => !ended.has(query.id))
-      .flatMap(({ routes, team }, index) => routes.map((route) => ({ route, team, delay_ms: (index * 170) % 500 })))
+      .flatMap(({ routes, shuffles, team }, index) =>
+        [...shuffles.map(({ from, to }) => [from, to]), ...routes].map((route) => ({
+          route,
+          team,
+          delay_ms: (index * 170) % 500,
+        })),
+      )
       .slice(0, PACKETS_PER_SNAPSHOT_MAX)
       .map((packet, index) => ({ ...packet, key: `${created_ms} ${index}`, created_ms }));
     setPackets((all) => [...all.filter((packet) => created_ms - packet.created_ms < PACKET_LIFETIME_MS), ...added]);

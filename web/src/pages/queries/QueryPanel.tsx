@@ -58,6 +58,7 @@ export function QueryPanel({ id }: { id: string }) {
             Elapsed: duration(query.elapsed_ms),
             Queued: duration(query.queued_ms),
             Scanned: count(query.rows_scanned, "row"),
+            ...(query.shuffles.length > 0 && { Shuffled: bytes(sum(query.scans, (scan) => scan.bytes_sent)) }),
             Returned: count(query.rows, "row"),
           }}
         />
