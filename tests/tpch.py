@@ -1,4 +1,5 @@
-"""Imports the eight TPC-H tables, and compares the results of the 22 queries with DuckDB's, on one node and on six.
+"""Imports the eight TPC-H tables, and compares the results of the 22 queries with DuckDB's, on one node and on six,
+with the tree and with the mesh.
 
     tpch.py OVERLAY [--scale 1] [--format parquet|csv]
 
@@ -8,6 +9,7 @@ whose built-in `tpch` extension supplies the text of the queries. It exits with 
 import argparse
 import contextlib
 import decimal
+import itertools
 import json
 import math
 import os
@@ -23,15 +25,21 @@ import pyarrow as pa
 TABLES = "region nation supplier customer part partsupp orders lineitem".split()
 
 
-@contextlib.contextmanager
-def cluster(program, shipped, directory):
-    """Starts the nodes of a shipped configuration without its dataset, and yields a function that runs a command."""
+def configuration(shipped, exchange):
+    """Returns a shipped configuration without its dataset and ports."""
     config = json.loads((Path(__file__).resolve().parent.parent / "configs" / shipped).read_text())
     del config["dataset"]
     config["state_dir"] = "state"
+    config["strategies"]["exchange"] = exchange
     for process in config["processes"].values():
         process["port"] = 0
-    directory.mkdir()
+    return config
+
+
+@contextlib.contextmanager
+def cluster(program, config, directory):
+    """Starts the nodes of a configuration, and yields a function that runs a command."""
+    directory.mkdir(exist_ok=True)
     (directory / "overlay.json").write_text(json.dumps(config))
     environment = {**os.environ, "OVERLAY_CONFIG": "overlay.json"}
 
@@ -46,6 +54,28 @@ def cluster(program, shipped, directory):
         yield run
     finally:
         run("down")
+
+
+def generate(directory, scale, file_format):
+    """Writes the tables unless they exist, and returns their files by name."""
+    files = {table: directory / f"{table}.{file_format}" for table in TABLES}
+    if not all(file.exists() for file in files.values()):
+        generator = Path(sys.executable).with_name("tpchgen-cli")
+        subprocess.run([generator, file_format, "-s", scale, "--output-dir", directory], check=True)
+    return files
+
+
+def queries(duck):
+    return duck.execute("SELECT query_nr, query FROM tpch_queries()").fetchall()
+
+
+def query(run, sql):
+    return pa.ipc.open_stream(run("sql", sql, "--format", "arrow", "--timeout", "600")).read_all()
+
+
+def exchange(run, sql):
+    """Returns the exchange on which a statement starts, and the reason."""
+    return query(run, f"EXPLAIN {sql}")["plan"][-1].as_py()
 
 
 def is_same(ours, theirs):
@@ -74,30 +104,28 @@ def main():
     failures = 0
     with tempfile.TemporaryDirectory(prefix="overlay-tpch-") as temporary:
         directory = Path(temporary)
-        generator = Path(sys.executable).with_name("tpchgen-cli")
-        subprocess.run([generator, arguments.format, "-s", arguments.scale, "--output-dir", directory], check=True)
-        files = {table: directory / f"{table}.{arguments.format}" for table in TABLES}
+        files = generate(directory, arguments.scale, arguments.format)
         duck = duckdb.connect()
         for table, path in files.items():
             duck.execute(f"CREATE TABLE {table} AS FROM '{path}'")
-        queries = duck.execute("SELECT query_nr, query FROM tpch_queries()").fetchall()
-        expected = {number: duck.execute(sql).fetchall() for number, sql in queries}
+        expected = [(number, sql, duck.execute(sql).fetchall()) for number, sql in queries(duck)]
         duck.close()
 
-        for shipped in ("embedded.json", "one_host.json"):
-            with cluster(arguments.overlay, shipped, directory / Path(shipped).stem) as run:
-                start = time.perf_counter()
-                for path in files.values():
+        for shipped, setting in itertools.product(["embedded.json", "one_host.json"], ["tree", "mesh"]):
+            state = directory / Path(shipped).stem
+            missing = [] if state.exists() else files.values()
+            with cluster(arguments.overlay, configuration(shipped, setting), state) as run:
+                for path in missing:
                     run("import", path)
-                print(f"{shipped}: imported {len(files)} tables in {time.perf_counter() - start:.1f} s")
-                for number, sql in queries:
+                print(f"{shipped} with exchange {setting}")
+                for number, sql, rows in expected:
                     start = time.perf_counter()
                     try:
-                        problem = difference(pa.ipc.open_stream(run("sql", sql, "--format", "arrow")).read_all(), expected[number])
+                        problem = difference(query(run, sql), rows)
                     except RuntimeError as error:
                         problem = str(error)
                     failures += problem is not None
-                    print(f"  Q{number:<2} {time.perf_counter() - start:6.2f} s  {problem or 'correct'}", flush=True)
+                    print(f"  Q{number:<2} {time.perf_counter() - start:6.2f} s  {problem or 'correct'}; {exchange(run, sql)}", flush=True)
     sys.exit(failures > 0)
 
 
