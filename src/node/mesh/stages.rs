@@ -16,6 +16,7 @@ use datafusion_distributed::{
     DesiredTaskCountEvent, DesiredTaskCountEventResponse, DistributedExec, DistributedExt, NetworkBoundaryExt,
     SessionStateBuilderExt,
 };
+use overlay_cluster::routing::announcements::Load;
 use overlay_cluster::routing::assignment::{FailedPaths, Snapshot, assign};
 use overlay_cluster::routing::forwarding;
 use overlay_core::ids::join_ids;
@@ -124,12 +125,16 @@ impl fmt::Display for StagedPlan {
 fn live_workers(mut snapshot: Snapshot, lost: &BTreeSet<NodeId>) -> (Vec<NodeId>, Snapshot) {
     let leader = snapshot.reader.clone();
     snapshot.nodes.retain(|node, view| *node == leader || view.is_alive && !lost.contains(node));
+    // The slowest worker delays all others, and the statement outlasts their current load.
+    for view in snapshot.nodes.values_mut() {
+        view.load = Load { capacity: view.load.capacity, service_ms: 1.0, ..Load::default() };
+    }
     let others = snapshot.nodes.keys().filter(|node| **node != leader);
     snapshot.graph = others.clone().map(|node| Link::between(&leader, node)).collect();
     (std::iter::once(&leader).chain(others).cloned().collect(), snapshot)
 }
 
-/// Chooses the worker for each partition. All replicas are equally near, so only their load matters.
+/// Chooses the worker for each partition. All replicas are equally near, so they are used in proportion to their cores.
 fn assign_leaf(
     leaf: &OverlayScanExec,
     snapshot: &Snapshot,

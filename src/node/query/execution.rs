@@ -112,19 +112,19 @@ impl Execution<'_> {
             (false, true) => MeshUse::Explain,
             (false, false) => MeshUse::Run,
         };
-        tree.set_explain_row(EXCHANGE_ROW, choice);
         let mut declined = None;
         if choice.starts_on_mesh() {
             let tree_context = Arc::clone(&self.context);
             match Box::pin(self.run_on_mesh(mesh_use, choice)).await? {
                 MeshOutcome::Stored => return Ok(()),
                 MeshOutcome::Explained(stages) => tree.set_explain_row("physical_plan", stages),
-                MeshOutcome::Declined(cause) => {
-                    tree.set_explain_row(EXCHANGE_ROW, format!("tree, because {cause}"));
-                    declined = Some(cause);
-                }
+                MeshOutcome::Declined(cause) => declined = Some(cause),
             }
             self.context = tree_context;
+        }
+        match &declined {
+            Some(cause) => tree.set_explain_row(EXCHANGE_ROW, format!("tree, because {cause}")),
+            None => tree.set_explain_row(EXCHANGE_ROW, choice),
         }
         // `store` drops the plan, which holds the memory of its joins.
         let Err(failure) = self.store(tree).await else { return Ok(()) };

@@ -72,8 +72,11 @@ async fn returns_the_rows_of_the_tree() {
         "SELECT aqi FROM observations UNION ALL SELECT category FROM observations",
         "SELECT count(a.aqi), count(b.aqi) FROM observations a FULL JOIN observations b ON a.aqi = b.aqi + 100",
         "SELECT count(b.aqi) FROM (SELECT utc FROM observations ORDER BY 1 LIMIT 1) a LEFT JOIN observations b USING (utc)",
-        "SELECT to_timestamp(to_char(utc, '%Y-%m-%d %H:%M'), '%Y-%m-%d %H:%M'), count(*) FROM observations GROUP BY 1",
+        "SELECT to_timestamp(to_char(utc, '%Y-%m-%d %H:%M'), '%Y-%m-%d %H:%M')::text, count(*) FROM observations GROUP BY 1",
         "SELECT aqi FROM observations JOIN (VALUES (1), (2)) AS v (n) ON n = category",
+        "SELECT count(*) FROM observations WHERE aqi NOT IN (SELECT aqi + 90 FROM observations)",
+        "SELECT count(*) FROM (SELECT aqi FROM observations WHERE aqi > 99) a \
+         FULL JOIN (SELECT aqi FROM observations WHERE aqi > 90) b ON a.aqi < b.aqi",
     ] {
         let (actual, expected) =
             (mesh.query(sql(statement)).await.expect(statement), tree.query(sql(statement)).await.unwrap());
@@ -83,10 +86,10 @@ async fn returns_the_rows_of_the_tree() {
         assert_eq!((actual.schema, actual.footer.coverage.answered), (expected.schema, 12), "{statement}");
     }
     let plan = explain(&mesh, JOIN).await;
-    for text in ["Stage 1 on A, B, C, D, E, F", "exchange=mesh, nodes=[A: 0; B: ", "mesh, because strategies.exchange"]
-    {
+    for text in ["Stage 1 on A, B, C, D, E, F", "exchange=mesh, nodes=[A: 0; B: 3; C: 3"] {
         assert!(plan.contains(text), "{plan}");
     }
+    assert!(plan.ends_with("exchange|mesh, because strategies.exchange is mesh"), "{plan}");
     assert!(explain(&tree, JOIN).await.contains("tree, because strategies.exchange is tree"));
     assert_eq!(workers(&mesh.query(range(&Default::default())).await.unwrap()), "");
     wait_for_sessions(&mesh, "ABCDEF", 0).await;
@@ -110,15 +113,9 @@ async fn plans_that_would_be_wrong_use_the_tree() {
             "would change",
         ),
         (
-            "SELECT count(DISTINCT a.utc) FROM (SELECT utc, max(aqi) AS top FROM observations GROUP BY 1 LIMIT 1) a \
-             JOIN observations b ON b.aqi < a.top",
+            "SELECT count(DISTINCT a.utc) FROM (SELECT utc FROM observations GROUP BY 1 LIMIT 1) a \
+             JOIN observations b ON a.utc <> b.utc",
             "LIMIT below a join",
-        ),
-        ("SELECT count(*) FROM observations WHERE aqi NOT IN (SELECT aqi + 90 FROM observations)", "because"),
-        (
-            "SELECT count(*) FROM (SELECT aqi FROM observations WHERE aqi > 99) a \
-             FULL JOIN (SELECT aqi FROM observations WHERE aqi > 90) b ON a.aqi < b.aqi",
-            "because",
         ),
     ] {
         let outcome = async |cluster: &Cluster| {

@@ -96,10 +96,9 @@ impl QueryPlan {
         self.is_explain_analyze || self.plan.is::<ExplainExec>()
     }
 
-    /// Adds a row to the result of an EXPLAIN, in place of any row with that `plan_type`. Ignored for other plans.
+    /// Adds a row to the result of an EXPLAIN, in place of DataFusion's row with that `plan_type`. Ignored for other plans.
     pub fn set_explain_row(&mut self, plan_type: &'static str, text: impl ToString) {
         if self.is_explain() {
-            self.explain_rows.retain(|(other, _)| *other != plan_type);
             self.explain_rows.push((plan_type, text.to_string()));
         }
     }
