@@ -127,7 +127,7 @@ impl WorkerChannel for Channel {
         let input = |output| {
             let (id, session) = (StreamId { stage, worker, output }, Arc::clone(&self.session));
             let batches = stream::once(open(Arc::clone(&session), id, Arc::clone(context))).try_flatten().boxed();
-            Input { id, session, batches, rows: 0 }.boxed()
+            Input { id, session, batches, rows: 0, has_failed: false }.boxed()
         };
         Ok((request.target_partition_start..request.target_partition_end).map(input).collect())
     }
@@ -151,13 +151,15 @@ struct Input {
     session: Arc<Session>,
     batches: Batches,
     rows: u64,
+    /// The library polls a stream again after an error. The end that follows does not mean that all rows have arrived.
+    has_failed: bool,
 }
 
 impl Stream for Input {
     type Item = Result<RecordBatch>;
 
     fn poll_next(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Option<Self::Item>> {
-        let Input { id, session, batches, rows } = &mut *self;
+        let Input { id, session, batches, rows, has_failed } = &mut *self;
         let next = ready!(batches.poll_next_unpin(context));
         match &next {
             Some(Ok(batch)) => {
@@ -170,9 +172,11 @@ impl Stream for Input {
                 }
             }
             Some(Err(error)) => {
+                *has_failed = true;
                 let failure = from_wire_error(error, &session.spec.workers[id.worker]);
                 return Poll::Ready(Some(Err(DataFusionError::External(Box::new(failure)))));
             }
+            None if *has_failed => {}
             None => session.report.lock().received.extend([(*id, *rows)]),
         }
         Poll::Ready(next)

@@ -66,7 +66,7 @@ async fn returns_the_rows_of_the_tree() {
     for statement in [
         JOIN,
         "SELECT * FROM observations ORDER BY utc, full_aqs_id, parameter",
-        "SELECT site_name, median(aqi), count(DISTINCT utc) FROM observations GROUP BY ROLLUP (site_name)",
+        "SELECT site_name, median(aqi), count(DISTINCT utc) FROM observations GROUP BY ROLLUP (site_name) HAVING count(*) > 1",
         "SELECT utc, aqi - lag(aqi) OVER (PARTITION BY full_aqs_id, parameter ORDER BY utc) FROM observations",
         "SELECT aqi FROM observations WHERE aqi > (SELECT avg(aqi) FROM observations)",
         "SELECT aqi FROM observations UNION ALL SELECT category FROM observations",
@@ -85,6 +85,11 @@ async fn returns_the_rows_of_the_tree() {
         assert!(!statement.ends_with("parameter") || actual.ordered_rows == expected.ordered_rows);
         assert_eq!((actual.schema, actual.footer.coverage.answered), (expected.schema, 12), "{statement}");
     }
+    // The limit closes the sessions while shuffles are still running, which must not count as a loss of rows.
+    let stops_early = "SELECT 1 FROM observations a LEFT JOIN observations b USING (parameter, utc) LIMIT 1";
+    for _ in 0..20 {
+        assert_eq!(workers(&mesh.query(sql(stops_early)).await.unwrap()), "ABCDEF");
+    }
     let plan = explain(&mesh, JOIN).await;
     for text in ["Stage 1 on A, B, C, D, E, F", "exchange=mesh, nodes=[A: 0; B: 3; C: 3"] {
         assert!(plan.contains(text), "{plan}");
@@ -102,12 +107,13 @@ async fn plans_that_would_be_wrong_use_the_tree() {
     for (statement, reason) in [
         ("SELECT count(*) FROM observations WHERE aqi > (SELECT aqi FROM observations WHERE aqi > 90)", "several rows"),
         ("SELECT count(*) FROM observations WHERE aqi > (SELECT 1 UNION ALL SELECT 2)", "several rows"),
+        ("SELECT utc, count(*) FROM observations GROUP BY 1 LIMIT 4294967297", "would change"),
         (
             "SELECT lag(aqi) OVER (PARTITION BY full_aqs_id, parameter ORDER BY utc), \
              lag(aqi) OVER (PARTITION BY full_aqs_id, parameter ORDER BY utc DESC) FROM observations",
             "would change",
         ),
-        ("SELECT bool_or(aqi < 20) FILTER (WHERE aqi > 30) OVER (PARTITION BY utc) FROM observations", "would change"),
+        ("SELECT median(aqi) FILTER (WHERE aqi > 30) OVER (PARTITION BY utc) FROM observations", "would change"),
         (
             "SELECT max(aqi) FROM observations GROUP BY utc INTERSECT ALL SELECT 9 FROM observations GROUP BY utc",
             "would change",

@@ -66,6 +66,11 @@ fn check(seeds: &[u64]) -> Report {
                 Ok(result) => result,
                 Err(failure) => return unexpected_error(&statement.sql, failure.to_string()),
             };
+            // The tree takes over from a failed attempt, which would hide the failure.
+            if workers == 0 && seed % STATEMENTS_PER_KILL != 0 && runtime.block_on(starts_on_mesh(&cluster, &statement))
+            {
+                return unexpected_error(&statement.sql, "the attempt on the mesh failed".to_owned());
+            }
             *by_workers.entry(workers).or_default() += 1;
             match expected.difference_with_tolerance(statement.tolerance, &actual, statement.is_ordered) {
                 Some(difference) => wrong_verdict(&statement.sql, "rows differ from one node", difference),
@@ -90,6 +95,11 @@ async fn replace_table(cluster: &Cluster, table: &StoredTable) {
     };
     driver.execute_ingest(command, stream::iter(table.original_rows.clone().into_iter().map(Ok))).await.unwrap();
     cluster.wait_until_complete().await;
+}
+
+async fn starts_on_mesh(cluster: &Cluster, statement: &Statement) -> bool {
+    let spec = QuerySpec { time_zone: statement.zone.parse().unwrap(), ..sql(&format!("EXPLAIN {}", statement.sql)) };
+    cluster.query(spec).await.is_ok_and(|plan| plan.rows.iter().any(|row| row.starts_with("exchange|mesh")))
 }
 
 /// Returns the result, and the number of nodes that ran its stages.

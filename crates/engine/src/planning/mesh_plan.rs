@@ -10,12 +10,14 @@ use datafusion::common::{Result, plan_err};
 use datafusion::execution::SessionState;
 use datafusion::logical_expr::{Expr, FetchType, LogicalPlan};
 use datafusion::physical_plan::ExecutionPlan;
+use datafusion::physical_plan::limit::LocalLimitExec;
 
 use super::configuration::session_state;
 use super::exchange_strategy::{ExchangeStrategy, PhysicalRule, physical_rule};
 use super::extension::Extension;
 use super::leaf::OverlayScanExec;
 use super::plan_search::{any_expr, any_node};
+use super::sql::limits::UNREACHABLE_LIMIT;
 use super::{aggregate_pushdown, top_k_pushdown};
 
 /// The maximum parallelism of a stage on one node. Each stream needs a buffer for every other node.
@@ -43,7 +45,10 @@ pub(super) fn checked_query(statement: LogicalPlan) -> Result<LogicalPlan> {
         LogicalPlan::Analyze(analyze) => Arc::unwrap_or_clone(analyze.input),
         query => query,
     };
-    let may_have_several_rows = |expr: &Expr| matches!(expr, Expr::ScalarSubquery(scalar) if scalar.outer_ref_columns.is_empty() && !has_one_row_at_most(&scalar.subquery));
+    let may_have_several_rows = |expr: &Expr| match expr {
+        Expr::ScalarSubquery(scalar) => scalar.outer_ref_columns.is_empty() && !has_one_row_at_most(&scalar.subquery),
+        _ => false,
+    };
     if any_node(&query, |node| any_expr(node, may_have_several_rows))? {
         return plan_err!("a scalar subquery may return several rows");
     }
@@ -76,8 +81,20 @@ impl ExchangeStrategy for MeshExchange {
             physical_rule("split_leaves", |plan, options| split_leaves(plan, options.execution.target_partitions)),
         ];
         // A series operator needs all rows of its table on one node.
-        leaf_rules.into_iter().chain(single_node_rules.into_iter().filter(|rule| rule.name() != "by_series")).collect()
+        let rules = single_node_rules.into_iter().filter(|rule| rule.name() != "by_series");
+        let last = physical_rule("unreachable_limits", |plan, _| remove_unreachable_limits(plan));
+        leaf_rules.into_iter().chain(rules).chain([last]).collect()
     }
+}
+
+/// Removes the limits that only served to restrain the optimizer. DataFusion would serialize them in 32 bits.
+fn remove_unreachable_limits(plan: Arc<dyn ExecutionPlan>) -> Result<Arc<dyn ExecutionPlan>> {
+    let remove = |plan: Arc<dyn ExecutionPlan>| match plan.downcast_ref::<LocalLimitExec>() {
+        _ if plan.fetch() < Some(UNREACHABLE_LIMIT as usize) => Transformed::no(plan),
+        Some(limit) => Transformed::yes(Arc::clone(limit.input())),
+        None => Transformed::yes(plan.with_fetch(None).unwrap_or(plan)),
+    };
+    plan.transform_up(|plan| Ok(remove(plan))).data()
 }
 
 fn split_leaves(plan: Arc<dyn ExecutionPlan>, streams: usize) -> Result<Arc<dyn ExecutionPlan>> {

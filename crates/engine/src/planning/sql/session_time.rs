@@ -224,10 +224,7 @@ impl SessionTime<'_> {
             (name, args @ [_, formats @ ..]) if name.starts_with("to_timestamp") && !formats.is_empty() => {
                 let parsed = match name {
                     "to_timestamp" => {
-                        // Other nodes look the function up by name, and find the one that is registered for UTC.
-                        let mut options = ConfigOptions::default();
-                        options.execution.time_zone = Some(TimeZone::UTC.name().to_owned());
-                        cast(to_timestamp_micros(&options).call(args.to_vec()), timestamptz())
+                        cast(to_timestamp_micros(&ConfigOptions::default()).call(args.to_vec()), timestamptz())
                     }
                     _ => with_args(args.to_vec()),
                 };
