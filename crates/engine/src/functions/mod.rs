@@ -16,6 +16,7 @@ pub mod checked_arithmetic;
 pub mod checked_sum;
 pub mod datetime;
 pub mod distance;
+pub mod extremes;
 pub mod finalized_accumulator;
 pub mod interval_multiply;
 pub mod moments;

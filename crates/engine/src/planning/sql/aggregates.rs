@@ -5,12 +5,13 @@ use std::sync::Arc;
 use datafusion::logical_expr::AggregateUDF;
 
 use super::{aggregate_macros, aggregate_order, ordered_sets, percentile};
-use crate::functions::moments;
+use crate::functions::{extremes, moments};
 
 /// Returns the functions to register, given DataFusion's.
 pub fn functions(upstream: Vec<Arc<AggregateUDF>>) -> Vec<Arc<AggregateUDF>> {
     let replace = |function: Arc<AggregateUDF>| match function.name() {
         "percentile_cont" => percentile::exact(function),
+        "min" | "max" => extremes::with_total_order(&function),
         "bool_and" => Arc::unwrap_or_clone(function).with_aliases(["every"]),
         "var" => moments::stable_replacement(Arc::unwrap_or_clone(function).with_aliases(["variance"])),
         name if aggregate_order::COLLECTING_AGGREGATES.contains(&name) => aggregate_order::self_sorting(function),
