@@ -76,10 +76,14 @@ class DirectReads(unittest.TestCase):
         spark = pyspark.sql.SparkSession.builder.master("local[2,2]").config("spark.sql.session.timeZone", "UTC").getOrCreate()
         self.addCleanup(spark.stop)
         overlay_client.spark.register(spark)
-        frame = spark.read.format("overlay").options(address=self.address, part_rows=1).load("observations")
-        frame.createTempView("observations")
-        all_parts = frame.rdd.getNumPartitions()
-        self.assertLess(frame.where(CONDITION).rdd.getNumPartitions(), all_parts)
+        source = spark.read.format("overlay").options(address=self.address, part_rows=1)
+        frame = source.load("observations")
+        pushed = source.option("push_filters", True).load("observations").where(CONDITION)
+        self.assertLess(pushed.rdd.getNumPartitions(), frame.rdd.getNumPartitions())
+        pushed.createTempView("observations")
+        self.assertEqual(rows(spark.sql(TOTALS.format("true")).toArrow()), self.totals(CONDITION))
+
+        frame.createOrReplaceTempView("observations")
         # The statement without a filter comes last, so that it would notice a filter that is left over.
         for condition in (CONDITION, "concentration < 7.5 AND aqi % 2 = 1", "true"):
             self.assertEqual(rows(spark.sql(TOTALS.format(condition)).toArrow()), self.totals(condition), condition)

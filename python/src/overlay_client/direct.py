@@ -15,7 +15,7 @@ from .errors import OverlayError, Refused, Unavailable, convert_errors
 #: The default number of stored rows per part: about 100 MB in pandas.
 PART_ROWS = 1_000_000
 
-#: A condition as in `pandas.read_parquet`: a column, an operator and a value.
+#: A condition: a column, an operator and a value. NULL and NaN compare as in SQL.
 Filter = tuple[str, str, Any]
 
 _COMPARISONS = {"=": "=", "==": "=", "!=": "<>", "<": "<", "<=": "<=", ">": ">", ">=": ">="}

@@ -5,10 +5,15 @@
 
 `load` takes a table name, or a SELECT that only filters and projects. The options are `part_rows`, and `address`,
 `team`, `client`, `tz` and `cluster_key` as in `connect`.
+
+The nodes always apply the conditions of that SELECT. With the option `push_filters`, they also apply those that are
+added to the frame later. Such a frame must be scanned only once: Spark 4.3 keeps the pushed filters, and silently
+applies them to other scans of the same `load`.
 """
 
 from __future__ import annotations
 
+import inspect
 from collections.abc import Iterator, Mapping
 from typing import Any
 
@@ -54,7 +59,7 @@ class OverlaySource(datasource.DataSource):  # type: ignore[misc]
         return from_arrow_schema(pa.schema(fields), prefer_timestamp_ntz=True)
 
     def reader(self, schema: Any) -> _Reader:
-        return _Reader(dict(self.options), to_arrow_schema(schema))
+        return _Reader(dict(self.options), _arrow_schema(schema))
 
 
 class _Reader(datasource.DataSourceReader):  # type: ignore[misc]
@@ -64,11 +69,11 @@ class _Reader(datasource.DataSourceReader):  # type: ignore[misc]
 
     def pushFilters(self, filters: list[Any]) -> Iterator[Any]:
         """Keeps the filters that Overlay evaluates, and yields the others."""
-        values = 0
+        is_enabled, values = self._options.get("push_filters", "").lower() == "true", 0
         for condition in filters:
             operator, value = _OPERATORS.get(type(condition)), getattr(condition, "value", None)
             values += len(condition.value) if operator == "in" else 1
-            if operator and len(condition.attribute) == 1 and values <= _VALUES_MAX:
+            if is_enabled and operator and len(condition.attribute) == 1 and values <= _VALUES_MAX:
                 self._filters.append((condition.attribute[0], operator, value))
             else:
                 yield condition
@@ -87,6 +92,12 @@ def _parts(options: Mapping[str, str], columns: list[str], filters: list[Filter]
     with connect(options.get("address", LEADER), **settings) as overlay:
         part_rows = int(options.get("part_rows", PART_ROWS))
         return overlay.parts(options["path"], columns=columns, filters=filters, part_rows=part_rows)
+
+
+def _arrow_schema(schema: Any) -> pa.Schema:
+    # Newer releases require a zone. Older ones assume UTC, and lack the parameter.
+    takes_zone = "timezone" in inspect.signature(to_arrow_schema).parameters
+    return to_arrow_schema(schema, **({"timezone": "UTC"} if takes_zone else {}))
 
 
 def _spark_type(kind: pa.DataType) -> pa.DataType:
