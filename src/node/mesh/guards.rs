@@ -78,6 +78,8 @@ fn describe(operator: &Plan) -> Result<Vec<String>> {
     for call in operator.downcast_ref().map_or(&[][..], AggregateExec::aggr_expr) {
         // A worker finds a function by its name, which an optimizer rule may have given to another implementation.
         parts.push(format!("{:?}", (call.fun(), call.is_distinct(), call.ignore_nulls())));
+        // The direction of WITHIN GROUP is not serialized, and only `Debug` shows it.
+        parts.push(format!("{call:?}").matches("descending: true").count().to_string());
     }
     for function in window_functions(operator) {
         let text = format!("{function:?}");

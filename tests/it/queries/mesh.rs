@@ -74,6 +74,7 @@ async fn returns_the_rows_of_the_tree() {
         "SELECT count(b.aqi) FROM (SELECT utc FROM observations ORDER BY 1 LIMIT 1) a LEFT JOIN observations b USING (utc)",
         "SELECT to_timestamp(to_char(utc, '%Y-%m-%d %H:%M'), '%Y-%m-%d %H:%M')::text, count(*) FROM observations GROUP BY 1",
         "SELECT aqi FROM observations JOIN (VALUES (1), (2)) AS v (n) ON n = category",
+        "SELECT nowcast(raw_concentration) OVER (PARTITION BY full_aqs_id, parameter ORDER BY utc) FROM observations",
         "SELECT count(*) FROM observations WHERE aqi NOT IN (SELECT aqi + 90 FROM observations)",
         "SELECT count(*) FROM (SELECT aqi FROM observations WHERE aqi > 99) a \
          FULL JOIN (SELECT aqi FROM observations WHERE aqi > 90) b ON a.aqi < b.aqi",
@@ -108,6 +109,12 @@ async fn plans_that_would_be_wrong_use_the_tree() {
         ("SELECT count(*) FROM observations WHERE aqi > (SELECT aqi FROM observations WHERE aqi > 90)", "several rows"),
         ("SELECT count(*) FROM observations WHERE aqi > (SELECT 1 UNION ALL SELECT 2)", "several rows"),
         ("SELECT utc, count(*) FROM observations GROUP BY 1 LIMIT 4294967297", "would change"),
+        ("SELECT percentile_disc(0.2) WITHIN GROUP (ORDER BY aqi DESC) FROM observations GROUP BY utc", "would change"),
+        (
+            "SELECT lag(nullif(aqi % 2, 0)) IGNORE NULLS OVER (PARTITION BY full_aqs_id, parameter ORDER BY utc) \
+             FROM observations",
+            "would change",
+        ),
         (
             "SELECT lag(aqi) OVER (PARTITION BY full_aqs_id, parameter ORDER BY utc), \
              lag(aqi) OVER (PARTITION BY full_aqs_id, parameter ORDER BY utc DESC) FROM observations",
