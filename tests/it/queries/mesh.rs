@@ -74,7 +74,8 @@ async fn returns_the_rows_of_the_tree() {
         "SELECT count(b.aqi) FROM (SELECT utc FROM observations ORDER BY 1 LIMIT 1) a LEFT JOIN observations b USING (utc)",
         "SELECT to_timestamp(to_char(utc, '%Y-%m-%d %H:%M'), '%Y-%m-%d %H:%M')::text, count(*) FROM observations GROUP BY 1",
         "SELECT aqi FROM observations JOIN (VALUES (1), (2)) AS v (n) ON n = category",
-        "SELECT nowcast(raw_concentration) OVER (PARTITION BY full_aqs_id, parameter ORDER BY utc) FROM observations",
+        "SELECT nowcast(raw_concentration) OVER (PARTITION BY full_aqs_id, parameter ORDER BY utc) FROM observations \
+         WHERE parameter = 'PM2.5'",
         "SELECT count(*) FROM observations WHERE aqi NOT IN (SELECT aqi + 90 FROM observations)",
         "SELECT count(*) FROM (SELECT aqi FROM observations WHERE aqi > 99) a \
          FULL JOIN (SELECT aqi FROM observations WHERE aqi > 90) b ON a.aqi < b.aqi",
@@ -154,6 +155,13 @@ async fn auto_runs_a_join_that_no_single_node_can_hold() {
     assert!(
         explain(&auto, "SELECT parameter, max(aqi) FROM observations GROUP BY 1").await.contains("tree, because about")
     );
+
+    // All rows go to one worker, so only spilling helps.
+    let skewed = format!(
+        "SELECT lag({key}) OVER (PARTITION BY aqi < -5 ORDER BY {key} || site_name || agency) AS k FROM observations"
+    );
+    let analysis = explain(&auto, &format!("ANALYZE SELECT max(k) FROM ({skewed})")).await;
+    assert!(analysis.ends_with("the statement spills to the Leader's disk"), "{analysis}");
 }
 
 #[tokio::test]

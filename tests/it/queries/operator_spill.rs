@@ -41,7 +41,9 @@ fn sql(statement: &str) -> QuerySpec {
 }
 
 async fn start(topology: TestTopology, limits: Value) -> Cluster {
-    Cluster::start(Setup { topology, limits, sites: 300, ..Setup::default() }).await
+    let setup = Setup { topology, limits, sites: 300, ..Setup::default() };
+    // On the mesh, some of the statements would fit in memory.
+    Cluster::start_with_overrides(setup, |config| config["strategies"]["exchange"] = json!("tree")).await
 }
 
 fn spill_dir(cluster: &Cluster) -> PathBuf {
