@@ -71,7 +71,7 @@ class DirectReads(unittest.TestCase):
 
         import overlay_client.spark
 
-        os.environ["PYSPARK_PYTHON"] = sys.executable
+        os.environ.update(PYSPARK_PYTHON=sys.executable, SPARK_LOCAL_IP="127.0.0.1")
         # Two threads, and two attempts per task.
         spark = pyspark.sql.SparkSession.builder.master("local[2,2]").config("spark.sql.session.timeZone", "UTC").getOrCreate()
         self.addCleanup(spark.stop)
