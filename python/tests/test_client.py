@@ -66,6 +66,10 @@ def setUpModule() -> None:
     start()
 
 
+def tearDownModule() -> None:
+    subprocess.run(["overlay", "down"], check=True, stdout=subprocess.DEVNULL)
+
+
 def formatted_rows(table: pa.Table) -> list[list[str]]:
     """Formats the rows as the oracle files do."""
 
