@@ -210,7 +210,8 @@ async fn a_worker_lost_before_the_first_row_is_left_out() {
 async fn a_worker_lost_after_the_first_row_fails_the_statement() {
     let mut cluster = start_replicated().await;
     let client = cluster.client();
-    let mut reader = client.open(sql(&ENDLESS.replace("count(*)", "a.utc"))).await.unwrap();
+    let endless = "SELECT a.utc, b.aqi, c.aqi FROM observations a, observations b, observations c";
+    let mut reader = client.open(sql(endless)).await.unwrap();
     reader.next().await.unwrap().unwrap();
     cluster.kill("C");
     let failure = loop {

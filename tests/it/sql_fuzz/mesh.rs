@@ -81,7 +81,7 @@ fn check(seeds: &[u64]) -> Report {
     }
     println!("statements by number of workers, 0 for the tree: {by_workers:?}");
     println!("statements that the tree took over, although no worker was killed: {failed_attempts:?}");
-    // A busy machine can make a probe time out, so isolated cases are no fault.
+    // Just after a restart, a worker may still consider a replica unreachable, so isolated cases are no fault.
     assert!(failed_attempts.len() <= 1 + seeds.len() / 1000);
     assert!(seeds.len() < 20 || by_workers[&6] * 2 > seeds.len(), "most statements must use the mesh");
     report
