@@ -26,10 +26,13 @@ test("a query from the command line appears with its route", async ({ page, open
 test("draws the shuffles of a statement on the mesh", async ({ page }) => {
   await Cluster.run(async (cluster) => {
     await cluster.overlay("sql", "SELECT utc, median(aqi) AS shuffled FROM observations GROUP BY utc");
-    const { shuffles } = (await cluster.snapshot()).queries[0]!;
-    expect(shuffles.length).toBeGreaterThan(10);
     await page.goto(cluster.url);
-    await expect(page.locator(".shuffle")).toHaveCount(shuffles.length);
+    // A snapshot can be slightly older than the statement.
+    await expect(async () => {
+      const shuffles = (await cluster.snapshot()).queries[0]?.shuffles ?? [];
+      expect(shuffles.length).toBeGreaterThan(10);
+      expect(await page.locator(".shuffle").count()).toBe(shuffles.length);
+    }).toPass();
     await region(page, "Recent queries")
       .getByRole("link", { name: /shuffled/ })
       .click();
