@@ -354,6 +354,7 @@ impl Session {
     pub async fn close(&self) -> Result<Report, Failure> {
         self.check_running()?;
         self.stop();
+        // Each leaf holds the context. DataFusion aborts their tasks without a handle to await, so this must poll.
         let leaves_are_dropped = async {
             while Arc::strong_count(&self.context) > 1 {
                 tokio::time::sleep(Duration::from_millis(1)).await;

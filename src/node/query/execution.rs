@@ -87,7 +87,7 @@ impl fmt::Display for Choice {
     }
 }
 
-/// What to do with a mesh plan.
+/// The mode of a mesh plan: ordinary execution, EXPLAIN ANALYZE or EXPLAIN.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum MeshUse {
     Run,

@@ -96,7 +96,7 @@ impl QueryPlan {
         self.is_explain_analyze || self.plan.is::<ExplainExec>()
     }
 
-    /// Adds a row to the result of an EXPLAIN, in place of DataFusion's row with that `plan_type`. Ignored for other plans.
+    /// Adds a row to the result of an EXPLAIN, replacing DataFusion's row with that `plan_type`. Other plans ignore it.
     pub fn set_explain_row(&mut self, plan_type: &'static str, text: impl ToString) {
         if self.is_explain() {
             self.explain_rows.push((plan_type, text.to_string()));
@@ -108,8 +108,8 @@ impl QueryPlan {
         gathered_bytes(&**self.hidden_plan.as_ref().unwrap_or(&self.plan), false)
     }
 
-    /// Returns whether the plan only filters and projects one leaf, or has no rows at all. Its result is then the union
-    /// of the results for each partition.
+    /// Returns whether the plan only filters and projects one leaf, or has no rows at all. Such a plan can run on
+    /// each partition independently.
     pub fn is_row_wise(&self) -> bool {
         let combines_rows = |plan: &Arc<dyn ExecutionPlan>| match plan.downcast_ref::<OverlayScanExec>() {
             _ if plan.fetch().is_some() => true,
