@@ -284,3 +284,17 @@ async fn a_worker_limits_its_sessions_and_applies_the_allow_list() {
     drop(open);
     wait_for_sessions(&cluster, "A", 0).await;
 }
+
+#[tokio::test]
+async fn a_plan_with_too_many_streams_uses_the_tree() {
+    let setup = Setup { topology: TestTopology::Pair, limits: json!({ "threads": 8 }), ..Setup::default() };
+    let cluster = start("mesh", setup).await;
+    // Each grouping and the result need 8 of the 254 streams.
+    for (groupings, expected_workers) in [(30, "AB"), (31, "")] {
+        let branches = vec!["SELECT DISTINCT parameter FROM observations WHERE parameter = 'PM2.5'"; groupings];
+        let statement = branches.join(" UNION ALL ");
+        let result = cluster.query(sql(&statement)).await.unwrap();
+        assert_eq!(workers(&result), expected_workers, "{}", explain(&cluster, &statement).await);
+        assert_eq!(result.rows, vec!["PM2.5"; groupings]);
+    }
+}

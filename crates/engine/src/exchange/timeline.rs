@@ -69,3 +69,17 @@ impl Timeline {
         self.spans.lock().clone()
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn retains_the_latest_totals_of_the_largest_shuffles() {
+        let timeline = Timeline::default();
+        for (node, bytes) in (0..=30).zip(0..).chain([(30, 99)]) {
+            timeline.record_shuffle(Shuffle { from: "A".into(), to: format!("N{node}").as_str().into(), bytes });
+        }
+        assert!(timeline.shuffles().iter().map(|shuffle| shuffle.bytes).eq((1..30).chain([99]).rev()));
+    }
+}
