@@ -156,6 +156,8 @@ fn only_air_quality_code_names_columns() {
         "src/frontend/http/parameters.rs",
         "src/air_quality/",
         "crates/core/src/observations.rs",
+        "crates/core/src/readings.rs",
+        "crates/import/src/preset/",
         "crates/engine/src/planning/sql/table_functions.rs",
     ];
     assert_confined(&names.iter().map(String::as_str).collect::<Vec<_>>(), &allowed);

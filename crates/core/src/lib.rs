@@ -33,6 +33,7 @@ pub mod moment;
 pub mod observations;
 pub mod partition_id;
 pub mod plural;
+pub mod readings;
 pub mod row_counts;
 pub mod stats;
 pub mod suggestion;

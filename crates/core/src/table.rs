@@ -199,6 +199,11 @@ impl TableDefinition {
         self.series_key.iter().copied().chain(self.time_column()).collect()
     }
 
+    /// Returns whether the first columns equal `columns`, apart from their descriptions.
+    pub fn starts_with(&self, columns: &[ColumnDef]) -> bool {
+        columns.len() <= self.columns.len() && columns.iter().zip(&self.columns).all(|(a, b)| a.has_same_storage(b))
+    }
+
     /// Returns whether the column exists and is a tag.
     pub fn is_tag(&self, column: usize) -> bool {
         self.columns.get(column).is_some_and(|column| column.role == ColumnRole::Tag)
@@ -251,6 +256,11 @@ impl ColumnDef {
     /// Declares a column without a description. It is nullable unless it is the time column.
     pub fn new(name: impl Into<String>, data_type: DataType, role: ColumnRole) -> ColumnDef {
         ColumnDef { name: name.into(), data_type, nullable: role != ColumnRole::Time, role, description: String::new() }
+    }
+
+    /// Sets the description.
+    pub fn described(self, description: &str) -> ColumnDef {
+        ColumnDef { description: description.to_owned(), ..self }
     }
 
     fn has_same_storage(&self, other: &ColumnDef) -> bool {
