@@ -9,8 +9,9 @@ ALLOWED = {
     "0BSD", "Apache-2.0", "Apache-2.0 WITH LLVM-exception", "BSD-2-Clause", "BSD-3-Clause", "BSL-1.0", "CC0-1.0", "ISC",
     "MIT", "Unicode-3.0", "Zlib",
 }  # fmt: skip
-# MPL-2.0 requires changes to a package's own files to be published. These packages are used unmodified.
-UNCHANGED = {("foca", "MPL-2.0")}
+# MPL-2.0 requires changes to a package's own files to be published. ODbL-1.0 requires the same of a database, and the
+# attribution in README.md. These packages are used unmodified.
+UNCHANGED = {("foca", "MPL-2.0"), ("tzf-dist", "MIT AND ODbL-1.0")}
 
 
 def is_allowed(licence: str) -> bool:

@@ -4,7 +4,8 @@
 //!
 //! 1. `source` opens and decompresses the inputs. `read` parses them into blocks in which every text column is a
 //!    dictionary, `shape` applies null values and unpivoting, and `profile` classifies each distinct value. The blocks
-//!    are `staged` in a `spool`, which overflows to a temporary file.
+//!    are `staged` in a `spool`, which overflows to a temporary file. If the first file has the layout of a `preset`, that
+//!    replaces the spec.
 //! 2. If the spec has a select, `select` runs it and stages its output in the same way.
 //! 3. `plan` decides the types, the time column and the key from the profiles of the whole input.
 //! 4. `ranges` counts the rows in each time range and chooses the granularity.
@@ -41,6 +42,7 @@ mod names;
 mod options;
 mod pipeline;
 mod plan;
+mod preset;
 mod profile;
 mod ranges;
 mod read;
@@ -79,9 +81,10 @@ use crate::summary::Summary;
 
 pub use error::{Error, ErrorKind};
 pub use options::{ExistingTable, Identity, Input, Options, Phase, Progress, Select, SelectPlanner};
+pub use preset::{PRESETS, preset_text};
 pub use report::{ColumnReport, Reject, Report};
 pub use source::files::{is_url, list_files};
-pub use spec::{Format, ImportSpec, NO_TIME, Unpivot};
+pub use spec::{Format, ImportSpec, Labels, NO_TIME, Preset, Readings, Stamp, Unpivot};
 
 /// The result of an import, ready to be uploaded. Dropping it deletes the files of the cache.
 #[derive(Debug)]
@@ -104,15 +107,30 @@ pub struct Prepared {
 /// # Errors
 /// See [`ErrorKind`]. Bad rows are not errors; they are counted in the report.
 pub fn prepare(inputs: Vec<Input>, options: &Options) -> Result<Prepared, Error> {
-    let (settings, spool) = (Arc::new(Settings::new(options)?), Spool::new(options));
+    let mut settings = Arc::new(Settings::new(&options.spec, options)?);
+    prepare_with(inputs, options, &mut settings).map_err(|error| {
+        match settings.spec.preset.as_ref().map(Preset::to_string) {
+            Some(layout)
+                if matches!(error.kind, ErrorKind::Input | ErrorKind::Usage) && !error.message.contains(&layout) =>
+            {
+                Error { message: format!("{layout}: {error}"), ..error }
+            }
+            _ => error,
+        }
+    })
+}
+
+fn prepare_with(inputs: Vec<Input>, options: &Options, settings: &mut Arc<Settings>) -> Result<Prepared, Error> {
+    let spool = Spool::new(options);
     let dir = tempfile::Builder::new().prefix("overlay-import-").tempdir_in(options.temp_dir());
     let dir = dir.map_err(Error::storage)?;
-    let (staged, inputs) = read::read(inputs, options, &settings, &spool)?;
+    let (staged, inputs) = read::read(inputs, options, settings, &spool)?;
     check_rejects_path(&inputs, options)?;
     let existing = options.existing.as_ref().map(|table| &table.schema);
-    let mut import =
-        Import { options, settings: &settings, inputs: &inputs, existing, summary: Summary::new(&inputs, &settings) };
-    let mut log = RejectLog::new(options);
+    let target = preset::readings::target_schema(&settings.spec, existing)?;
+    let summary = Summary::new(&inputs, settings);
+    let mut import = Import { options, settings, inputs: &inputs, existing: target.as_ref(), summary };
+    let mut log = RejectLog::new(options, settings.spec.preset.is_some() && !options.allows_rejects);
     let (schema, buckets) = match existing {
         Some(schema) if staged.rows + staged.rejected_rows() == 0 => (schema.clone(), None),
         _ => import.distribute(staged, spool, &mut log).map(|(schema, buckets)| (schema, Some(buckets)))?,
@@ -131,6 +149,8 @@ pub fn prepare(inputs: Vec<Input>, options: &Options) -> Result<Prepared, Error>
     summary.add_table(&schema, existing);
     summary.add_warnings();
     let Summary { report, spec, .. } = summary;
+    // What was inferred from these files need not hold for others of the layout.
+    let spec = if spec.preset.is_some() { settings.spec.clone() } else { spec };
     debug_assert_eq!(report.rows_read, report.rows_accepted + report.rows_rejected + report.rows_filtered);
     Ok(Prepared { schema, cache, sources: inputs.digests, spec, report, _dir: dir })
 }
@@ -178,8 +198,9 @@ impl Import<'_> {
         if settings.spec.select.is_some() {
             self.summary.add_input_columns(&targets, &staged.profiles, |_| false);
             self.summary.add_times(&targets, &staged.profiles);
-            (staged, self.summary.report.rows_filtered) =
-                select::run(staged, &targets, inputs, settings, options, spool)?;
+            let selected = select::run(staged, &targets, inputs, settings, options, spool)?;
+            self.summary.add_intervals(&selected.intervals_s);
+            (staged, self.summary.report.rows_filtered) = (selected.staged, selected.filtered);
             targets = plan::output_columns(&staged, settings);
         }
         let plan = Plan::new(targets, &staged, settings, existing)?;

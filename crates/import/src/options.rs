@@ -27,6 +27,10 @@ pub enum Input {
 #[derive(Clone)]
 pub struct Options {
     pub spec: ImportSpec,
+    /// The presets to recognize. One that matches the first file replaces `spec`, unless that is a preset itself.
+    pub presets: Vec<ImportSpec>,
+    /// Whether an import with a preset succeeds despite rejected rows, as other imports do.
+    pub allows_rejects: bool,
     /// The table that the rows are appended to, if it exists and is not being replaced.
     pub existing: Option<ExistingTable>,
     pub identity: Identity,
@@ -108,6 +112,8 @@ impl Default for Options {
     fn default() -> Options {
         Options {
             spec: ImportSpec::default(),
+            presets: Vec::new(),
+            allows_rejects: false,
             existing: None,
             identity: Identity::Digest,
             planner: None,

@@ -62,16 +62,25 @@ pub struct RejectLog {
     pending: Option<BufWriter<File>>,
     first: Vec<Reject>,
     count: u64,
+    /// Whether the first reject fails the import.
+    is_strict: bool,
 }
 
 impl RejectLog {
-    pub fn new(options: &Options) -> RejectLog {
+    pub fn new(options: &Options, is_strict: bool) -> RejectLog {
         let path = options.rejects_path.clone().filter(|_| !options.dry_run);
-        RejectLog { path, temp_dir: options.temp_dir(), pending: None, first: Vec::new(), count: 0 }
+        RejectLog { path, temp_dir: options.temp_dir(), pending: None, first: Vec::new(), count: 0, is_strict }
     }
 
     pub fn add(&mut self, file: &str, mut reject: Reject) -> Result<(), Error> {
         reject.file = file.to_owned();
+        if self.is_strict {
+            let is_date = reject.reason.ends_with("TIMESTAMP") || reject.reason.ends_with("DATE");
+            let format = if is_date { "pass a --time-format if a spreadsheet has changed its dates, " } else { "" };
+            return Err(Error::input(reject.to_string()).with_hint(format!(
+                "nothing was changed; repair or download the file again, {format}or pass --rejects FILE to import its other rows"
+            )));
+        }
         self.write(&reject).map_err(Error::storage)?;
         self.count += 1;
         if self.first.len() < REPORTED_MAX {

@@ -12,6 +12,12 @@ use serde::Serialize;
 /// Invariant: `rows_read == rows_accepted + rows_rejected + rows_filtered`.
 #[derive(Debug, Clone, Default, PartialEq, Serialize)]
 pub struct Report {
+    /// The title and name of the preset.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub layout: Option<String>,
+    /// What the spec assumes about the times and sites of the files.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub assumptions: Vec<String>,
     /// A description of each distinct format among the inputs.
     pub formats: Vec<String>,
     /// The number of files that were imported, including members of archives.
@@ -87,6 +93,7 @@ impl fmt::Display for Report {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let mut lines = Vec::new();
         let mut add = |label: &str, text: String| lines.push(format!("{label:<11} {text}").trim_end().to_owned());
+        self.layout.iter().for_each(|layout| add("Layout:", layout.clone()));
         self.formats.iter().for_each(|format| add("Format:", format.clone()));
         let width = |text: fn(&ColumnReport) -> &String| {
             self.columns.iter().map(|column| text(column).chars().count()).max().unwrap_or(0)
@@ -127,6 +134,7 @@ impl fmt::Display for Report {
         add("Rows:", format!("{read} read = {accepted} accepted + {rejected} rejected{filtered}"));
         self.rejects.iter().for_each(|reject| add("Rejected:", reject.to_string()));
         self.rejects_path.iter().for_each(|path| add("", format!("all rejected rows are in {}", path.display())));
+        self.assumptions.iter().for_each(|assumption| add("Assumed:", assumption.clone()));
         self.notes.iter().for_each(|note| add("Note:", note.clone()));
         f.write_str(&lines.join("\n"))
     }

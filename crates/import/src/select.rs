@@ -1,25 +1,38 @@
 //! Runs the select of a spec over staged blocks, and stages its output as a new typed input.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use arrow::array::{ArrayRef, RecordBatch, StringArray};
-use arrow::compute::concat_batches;
+use arrow::array::{ArrayRef, RecordBatch, StringArray, UInt64Array};
+use arrow::compute::{concat_batches, take_arrays};
 use arrow::datatypes::{DataType, Field, Schema, SchemaRef};
 
 use crate::convert::{Converted, Tally, Target, convert};
 use crate::pipeline::map_in_order;
-use crate::read::{Inputs, typed};
+use crate::preset::intervals::Intervals;
+use crate::preset::readings;
+use crate::read::{Inputs, SourceFile, typed};
 use crate::settings::Settings;
 use crate::shape::{Rows, Shaped, shape_output};
 use crate::spool::Spool;
 use crate::staged::{Slice, Staged};
 use crate::strings::display_value;
-use crate::{Error, Options, Reject, Select};
+use crate::{Error, Options, Readings, Reject, Select};
 
 pub const FILE_NAME_COLUMN: &str = "file_name";
 const PREAMBLE_COLUMN: &str = "preamble";
+const INTERVAL_COLUMN: &str = "interval_s";
 
-/// Returns the output of the select, and the number of rows that its `WHERE` clause removed.
+/// The result of a select.
+pub struct Selected {
+    pub staged: Staged,
+    /// The number of rows that the `WHERE` clause removed.
+    pub filtered: u64,
+    /// The values of `interval_s`, if the select uses it.
+    pub intervals_s: BTreeSet<i64>,
+}
+
+/// Runs the select.
 pub fn run(
     staged: Staged,
     targets: &[Target],
@@ -27,23 +40,31 @@ pub fn run(
     settings: &Arc<Settings>,
     options: &Options,
     spool: &Spool,
-) -> Result<(Staged, u64), Error> {
+) -> Result<Selected, Error> {
     let (sql, planner) = settings.spec.select.as_ref().zip(options.planner.as_ref()).expect("the settings are valid");
     // These columns exist only on request, so that `SELECT *` does not return them.
-    let is_wanted = |name: &&str| settings.select_mentions(name) && targets.iter().all(|target| target.name != *name);
-    let extras: Vec<&str> = [FILE_NAME_COLUMN, PREAMBLE_COLUMN].into_iter().filter(is_wanted).collect();
+    let is_wanted = |name: &str| settings.select_mentions(name) && targets.iter().all(|target| target.name != name);
+    let intervals = is_wanted(INTERVAL_COLUMN).then(|| Intervals::survey(&staged, targets, settings)).transpose()?;
+    let intervals_s = intervals.as_ref().map(Intervals::distinct).unwrap_or_default();
+    let texts = |text: fn(&SourceFile) -> &str| Arc::new(StringArray::from_iter_values(inputs.files.iter().map(text)));
+    let mut extras: Vec<(&str, ArrayRef)> =
+        vec![(FILE_NAME_COLUMN, texts(SourceFile::base_name)), (PREAMBLE_COLUMN, texts(|file| &file.preamble))];
+    extras.retain(|(name, _)| is_wanted(name));
     let fields = targets.iter().map(|target| Field::new(&target.name, target.data_type.clone(), true));
-    let fields = fields.chain(extras.iter().map(|name| Field::new(*name, DataType::Utf8, true)));
+    let fields = fields.chain(intervals.iter().map(|_| Field::new(INTERVAL_COLUMN, DataType::Int64, true)));
+    let fields = fields.chain(extras.iter().map(|(name, _)| Field::new(*name, DataType::Utf8, true)));
     let schema = Arc::new(Schema::new(fields.collect::<Vec<_>>()));
-    let select = planner.plan(sql, Arc::clone(&schema)).map_err(|error| {
-        let names: Vec<_> = targets.iter().map(|target| target.name.as_str()).collect();
-        Error::usage(format!("invalid select: {error}"))
-            .with_hint(format!("input has the columns {}", names.join(", ")))
-    })?;
-    let constants = inputs.files.iter().map(|file| {
-        let value = |name: &&str| if *name == FILE_NAME_COLUMN { file.base_name() } else { &file.preamble }.to_owned();
-        extras.iter().map(value).collect()
-    });
+    let plan = |sql: &str| {
+        planner.plan(sql, Arc::clone(&schema)).map_err(|error| {
+            let names: Vec<_> = targets.iter().map(|target| target.name.as_str()).collect();
+            Error::usage(format!("invalid select: {error}"))
+                .with_hint(format!("input has the columns {}", names.join(", ")))
+        })
+    };
+    let mut select = plan(sql)?;
+    if let Some(Readings { stamp }) = settings.spec.readings {
+        select = plan(&readings::complete(sql, &select.schema(), &settings.spec, stamp)?)?;
+    }
 
     let slices = staged.slices(schema.fields().len().max(select.schema().fields().len()));
     drop(staged);
@@ -51,7 +72,8 @@ pub fn run(
         select,
         schema,
         targets: targets.to_vec(),
-        constants: constants.collect(),
+        intervals,
+        constants: extras.into_iter().map(|(_, values)| values).collect(),
         settings: Arc::clone(settings),
     };
     let (mut output, mut filtered, mut tally) = (Staged::default(), 0, Tally::default());
@@ -65,16 +87,20 @@ pub fn run(
             output.add(done.shaped, done.file, false, spool)
         },
     )?;
-    tally.check(targets)?;
-    Ok((output, filtered))
+    // The types of a preset are right, so a value that does not fit is reported with its line.
+    if settings.spec.preset.is_none() {
+        tally.check(targets)?;
+    }
+    Ok(Selected { staged: output, filtered, intervals_s })
 }
 
 struct Job {
     select: Box<dyn Select>,
     schema: SchemaRef,
     targets: Vec<Target>,
-    /// For each file, the values of the columns that follow `targets`.
-    constants: Vec<Vec<String>>,
+    intervals: Option<Intervals>,
+    /// The last columns, with one value for each file.
+    constants: Vec<ArrayRef>,
     settings: Arc<Settings>,
 }
 
@@ -95,15 +121,17 @@ struct Output {
 
 impl Job {
     fn run(&self, slice: &Slice) -> Result<Done, Error> {
-        let Converted { columns, lines, rejects, tally } = convert(&slice.load()?, &self.targets, &self.settings)?;
+        let Converted { mut columns, lines, rejects, tally } = convert(&slice.load()?, &self.targets, &self.settings)?;
+        if let Some(intervals) = &self.intervals {
+            columns.push(Arc::new(intervals.of_rows(slice.file, &columns, lines.len())?));
+        }
         let mut output = Output { rejects: [slice.rejects()?, rejects].concat(), ..Output::default() };
-        let constants = &self.constants[slice.file];
-        let step = typed::block_rows(constants.iter().map(String::len).sum());
+        let step = typed::block_rows(self.constants.iter().map(|values| display_value(values, slice.file).len()).sum());
         for (start, lines) in (0..).step_by(step).zip(lines.values().chunks(step)) {
-            let repeat = |value: &String| Arc::new(StringArray::new_repeated(value, lines.len())) as ArrayRef;
+            let constants =
+                take_arrays(&self.constants, &UInt64Array::from_value(slice.file as u64, lines.len()), None)?;
             let columns = columns.iter().map(|column| column.slice(start, lines.len()));
-            let batch =
-                RecordBatch::try_new(Arc::clone(&self.schema), columns.chain(constants.iter().map(repeat)).collect())?;
+            let batch = RecordBatch::try_new(Arc::clone(&self.schema), columns.chain(constants).collect())?;
             self.apply(&batch, lines, &mut output)?;
         }
         let schema = output.batches.first().map_or_else(|| self.select.schema(), RecordBatch::schema);

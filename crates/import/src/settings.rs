@@ -4,6 +4,7 @@ use std::sync::atomic::AtomicBool;
 
 use encoding_rs::Encoding;
 
+use crate::preset::columns::Patterns;
 use crate::sql_types::parse_type;
 use crate::values::time::{TimeFormat, Zone};
 use crate::{Error, ImportSpec, NO_TIME, Options};
@@ -14,6 +15,7 @@ const JOINED_TIME_NAME: &str = "datetime";
 /// A valid spec, shared by all jobs.
 pub struct Settings {
     pub spec: ImportSpec,
+    pub patterns: Patterns,
     pub encoding: Option<&'static Encoding>,
     pub quote: Option<u8>,
     pub time_format: Option<TimeFormat>,
@@ -30,8 +32,14 @@ pub struct Settings {
 }
 
 impl Settings {
-    pub fn new(options: &Options) -> Result<Settings, Error> {
-        let spec = options.spec.clone();
+    pub fn new(spec: &ImportSpec, options: &Options) -> Result<Settings, Error> {
+        let mut spec = spec.clone();
+        for name in spec.columns.keys() {
+            spec.types.entry(name.clone()).or_insert_with(|| "VARCHAR".to_owned());
+        }
+        if !spec.columns.is_empty() && !spec.nulls.contains(&String::new()) {
+            spec.nulls.push(String::new());
+        }
         let require = |condition: bool, message: &str| if condition { Ok(()) } else { Err(Error::usage(message)) };
         let is_usable = |c: char| c.is_ascii() && !matches!(c, '\r' | '\n');
         let quote = spec.quote.as_deref().unwrap_or("\"");
@@ -43,8 +51,13 @@ impl Settings {
         require(matches!(spec.decimal, None | Some('.' | ',')), "the decimal separator must be a point or a comma")?;
         require(spec.key.is_none() || spec.sort.is_none(), "a table is sorted by its key, so omit either key or sort")?;
         require(spec.select.is_none() || options.planner.is_some(), "a select is not available for this import")?;
+        require(spec.readings.is_none() || spec.select.is_some(), "[readings] needs a select")?;
         if let Some(unpivot) = &spec.unpivot {
-            require(unpivot.columns.is_empty() != unpivot.keep.is_empty(), "unpivot needs either columns or keep")?;
+            let choices = [!unpivot.columns.is_empty(), !unpivot.keep.is_empty(), unpivot.matching.is_some()];
+            require(
+                choices.iter().filter(|is_given| **is_given).count() == 1,
+                "unpivot needs one of columns, keep and matching",
+            )?;
             require(
                 !unpivot.values.is_empty() && unpivot.columns.len().is_multiple_of(unpivot.values.len()),
                 "the number of unpivot.columns must be a multiple of the number of unpivot.values",
@@ -62,14 +75,17 @@ impl Settings {
         let existing_time = existing.and_then(|schema| Some(schema.columns[schema.time_column()?].name.as_str()));
         let time_parts = spec.time.iter().filter(|time| time.contains(',')).flat_map(|time| time.split(','));
         let listed = spec.unpivot.iter().flat_map(|unpivot| unpivot.columns.iter().chain(&unpivot.keep));
+        let zone = spec.time_zone.as_deref().map(Zone::new).transpose()?;
         Ok(Settings {
+            patterns: Patterns::new(&spec)?,
             encoding: encoding.transpose()?,
             quote: quote.bytes().next(),
             time_format: spec.time_format.as_deref().map(TimeFormat::new).transpose()?,
-            zone: spec.time_zone.as_deref().map_or(Ok(Zone::Offset(0)), Zone::new)?,
+            zone: zone.filter(|_| spec.readings.is_none()).unwrap_or(Zone::Offset(0)),
             time_parts: time_parts.map(|part| part.trim().to_owned()).collect(),
             joined_time_name: existing_time.unwrap_or(JOINED_TIME_NAME).to_owned(),
-            has_unique_key: existing.map_or(spec.key.is_some(), |schema| schema.has_unique_key),
+            has_unique_key: existing
+                .map_or(spec.key.is_some() || spec.readings.is_some(), |schema| schema.has_unique_key),
             unpivot_found: listed.map(|_| AtomicBool::new(false)).collect(),
             met_repeated_time: AtomicBool::new(false),
             spec,

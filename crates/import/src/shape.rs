@@ -1,4 +1,5 @@
-//! Applies the steps of a spec that need no types to a block: null values, unpivot and joining the parts of the time.
+//! Applies the steps of a spec that need no types to a block: null values, selecting columns, unpivot and joining the
+//! parts of the time.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -6,6 +7,7 @@ use std::sync::atomic::Ordering;
 use arrow::array::{Array, ArrayRef, BooleanArray, UInt64Array};
 use arrow::compute::{nullif, take};
 
+use crate::preset::columns::Headings;
 use crate::profile::{Column, Origin, Profile};
 use crate::settings::Settings;
 use crate::strings::{TextBuilder, as_text, constant_text, to_text, without_unused_values};
@@ -29,15 +31,16 @@ pub struct Shaped {
 }
 
 /// Shapes a block of an input.
-pub fn shape_input(mut rows: Rows, settings: &Settings) -> Result<Shaped, Error> {
+pub fn shape_input(mut rows: Rows, headings: &Headings, settings: &Settings) -> Result<Shaped, Error> {
     if !settings.spec.nulls.is_empty() {
         for column in &mut rows.columns {
             column.values = with_nulls(&column.values, &settings.spec.nulls)?;
         }
     }
+    let selected = settings.patterns.select(&rows.columns, rows.lines.len())?;
     let parts = match &settings.spec.unpivot {
-        Some(unpivot) => unpivoted(&rows.columns, rows.lines.len(), unpivot, settings)?,
-        None => vec![rows.columns],
+        Some(unpivot) => unpivoted(&rows, selected.as_deref(), headings, unpivot, settings)?,
+        None => vec![selected.unwrap_or(rows.columns)],
     };
     profiled(parts, rows.lines, rows.rejects, settings, settings.spec.select.is_none())
 }
@@ -92,13 +95,16 @@ fn with_nulls(column: &ArrayRef, nulls: &[String]) -> Result<ArrayRef, Error> {
     Ok(without_unused_values(nullif(column, arrow::array::as_boolean_array(&is_null))?)?)
 }
 
-/// Returns one set of columns for each group. The sets share the arrays of the columns that stay.
+/// Returns one set of columns for each group. The sets share the arrays of the columns that stay, which are
+/// `selected` if that is given.
 fn unpivoted(
-    columns: &[Column],
-    rows: usize,
+    Rows { columns, lines, .. }: &Rows,
+    selected: Option<&[Column]>,
+    headings: &Headings,
     unpivot: &Unpivot,
     settings: &Settings,
 ) -> Result<Vec<Vec<Column>>, Error> {
+    let rows = lines.len();
     // Files may have different columns, so a listed one that is missing is an error only if no file has it.
     let listed: Vec<_> = unpivot.columns.iter().chain(&unpivot.keep).map(|name| find(columns, name)).collect();
     for (column, found) in listed.iter().zip(&settings.unpivot_found) {
@@ -106,28 +112,43 @@ fn unpivoted(
     }
     let is_listed = |column: &Column| listed.iter().flatten().any(|other| other.label == column.label);
     let unlisted = columns.iter().filter(|column| !is_listed(column));
-    let (kept, turned): (Vec<_>, Vec<_>) = if unpivot.keep.is_empty() {
+    let is_data = |column: &&Column| column.origin != Origin::Unnamed || column.values.null_count() < rows;
+    let (kept, turned): (Vec<_>, Vec<_>) = if let Some(pattern) = &settings.patterns.unpivoted {
+        let matches = |column: &&Column| pattern.is_match(&column.label) && !settings.patterns.selects(column);
+        let (turned, kept): (Vec<_>, _) = unlisted.filter(is_data).partition(matches);
+        (kept, turned.into_iter().map(Some).collect())
+    } else if unpivot.keep.is_empty() {
         (unlisted.collect(), listed.clone())
     } else {
-        let is_data = |column: &&Column| column.origin != Origin::Unnamed || column.values.null_count() < rows;
         (listed.iter().flatten().copied().collect(), unlisted.filter(is_data).map(Some).collect())
     };
+    let kept = selected.map_or(kept, |selected| selected.iter().collect());
     if !turned.len().is_multiple_of(unpivot.values.len()) {
         let (count, size) = (turned.len(), unpivot.values.len());
         return Err(Error::usage(format!("cannot unpivot {count} columns in groups of {size}")));
     }
-    let new_names = || std::iter::once(&unpivot.name).chain(&unpivot.values).map(String::as_str);
+    let new_names =
+        || std::iter::once(&unpivot.name).chain(&unpivot.values).chain(unpivot.headings.keys()).map(String::as_str);
     let all_names = || kept.iter().map(|column| column.label.as_str()).chain(new_names());
     if let Some(name) = new_names().find(|new| all_names().filter(|name| name.eq_ignore_ascii_case(new)).count() > 1) {
         return Err(Error::usage(format!("unpivot would create a second column named {name:?}"))
             .with_hint("set unpivot.name and unpivot.values"));
     }
     let parts = turned.chunks(unpivot.values.len()).filter_map(|group| {
+        let position = columns.element_offset(group[0]?)?;
         let label = constant_text(&group[0]?.label, rows);
         let name = Column { label: unpivot.name.clone(), origin: Origin::Typed, values: label };
         let values = group.iter().zip(&unpivot.values);
         let values = values.filter_map(|(column, label)| Some(Column { label: label.clone(), ..(*column)?.clone() }));
-        Some(kept.iter().copied().cloned().chain([name]).chain(values).collect())
+        Some(
+            kept.iter()
+                .copied()
+                .cloned()
+                .chain([name])
+                .chain(values)
+                .chain(headings.of_column(position, rows))
+                .collect(),
+        )
     });
     Ok(parts.collect())
 }
@@ -135,7 +156,11 @@ fn unpivoted(
 /// Joins the parts of the time with spaces. Returns `None` if there are none, or the block lacks one.
 fn joined_time(columns: &[Column], settings: &Settings) -> Result<Option<Column>, Error> {
     let parts: Option<Vec<_>> = settings.time_parts.iter().map(|name| find(columns, name)).collect();
-    let Some(parts) = parts.filter(|parts| !parts.is_empty()) else { return Ok(None) };
+    parts.filter(|parts| !parts.is_empty()).map(|parts| join(&parts, &settings.joined_time_name)).transpose()
+}
+
+/// Joins one or more columns with spaces. The result is null where any part is.
+pub fn join(parts: &[&Column], label: &str) -> Result<Column, Error> {
     let parts = parts.iter().map(|column| to_text(&column.values)).collect::<Result<Vec<_>, _>>()?;
     let (rows, parts) = (parts[0].len(), parts.iter().filter_map(|part| as_text(part)).collect::<Vec<_>>());
     let (mut builder, mut joined) = (TextBuilder::with_capacity(rows), Vec::new());
@@ -149,5 +174,5 @@ fn joined_time(columns: &[Column], settings: &Settings) -> Result<Option<Column>
         });
         if is_complete { builder.push(joined.trim_ascii_end()) } else { builder.push_null() }
     }
-    Ok(Some(Column { label: settings.joined_time_name.clone(), origin: Origin::Text, values: builder.finish()? }))
+    Ok(Column { label: label.to_owned(), origin: Origin::Text, values: builder.finish()? })
 }

@@ -15,8 +15,8 @@ use crate::Error;
 /// The value of [`ImportSpec::time`] for a table without a time column.
 pub const NO_TIME: &str = "none";
 
-/// The settings of an import. Rows pass through the reader options, `unpivot`, `types` and `select` in that order.
-/// `time`, `key`, `sort`, `tags` and `count_index` refer to the result.
+/// The settings of an import. Rows pass through the reader options, `columns`, `unpivot`, `types`, `select` and
+/// `readings` in that order. `time`, `key`, `sort`, `tags` and `count_index` refer to the result.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct ImportSpec {
@@ -37,6 +37,8 @@ pub struct ImportSpec {
     /// The names of the leading CSV columns. They replace those of the header.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub names: Vec<String>,
+    /// The key of the array that holds the records, if JSON wraps them in an object.
+    pub records: Option<String>,
     /// Additional values that mean null. A number also matches its other spellings: `-999` matches `-999.0`.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub nulls: Vec<String>,
@@ -46,6 +48,7 @@ pub struct ImportSpec {
     /// A `strftime` format such as `%d/%m/%Y %H:%M`, or `epoch`, `epoch_ms`, `epoch_us` or `epoch_ns`.
     pub time_format: Option<String>,
     /// The zone of times that state none: an IANA name, or an ISO 8601 offset such as `+05:30`. The default is UTC.
+    /// With `readings`, it is instead the zone of sites that have no other.
     pub time_zone: Option<String>,
     /// The time range of a partition.
     pub granularity: Option<Granularity>,
@@ -57,13 +60,66 @@ pub struct ImportSpec {
     pub tags: Option<Vec<String>>,
     /// A tag and a field by which counts are indexed, or an empty list for no index.
     pub count_index: Option<Vec<String>>,
-    /// A `SELECT` from the table `input`. It may also use the columns `file_name` and `preamble`.
+    /// The `columns` that a CSV file may lack. They are then null.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub optional_columns: Vec<String>,
+    /// The columns that identify a series within a file. `interval_s` is the usual time between its rows.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub interval_by: Vec<String>,
+    /// A `SELECT` from the table `input`. It may also use the columns `file_name`, `preamble` and `interval_s`.
     pub select: Option<String>,
+    /// Describes the layout that this spec reads.
+    pub preset: Option<Preset>,
+    /// Gives the table the schema of [readings](overlay_core::readings).
+    pub readings: Option<Readings>,
+    /// The columns to read, by their new names. They are `VARCHAR` unless `types` lists them. An empty string is null.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub columns: BTreeMap<String, Labels>,
     /// The SQL types of the columns before the select, such as `VARCHAR` or `DECIMAL(15,2)`.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub types: BTreeMap<String, String>,
     /// Turns columns into rows.
     pub unpivot: Option<Unpivot>,
+}
+
+/// A known layout. An import with one fails on a rejected row, unless [`crate::Options::allows_rejects`] is set.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct Preset {
+    /// The name for `--preset` and for the column `source`.
+    pub name: String,
+    pub title: String,
+    /// Regular expressions that all match the first 16 KiB of a text, or the column names of a binary file, joined by commas.
+    #[serde(default)]
+    pub signature: Vec<String>,
+    /// The start of the last line of every complete file that has a preamble.
+    pub last_line: Option<String>,
+    /// Sentences for the report.
+    #[serde(default)]
+    pub assumptions: Vec<String>,
+}
+
+/// The settings for a select that returns readings.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct Readings {
+    pub stamp: Stamp,
+}
+
+/// The end of an interval that its time denotes.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub enum Stamp {
+    Start,
+    End,
+}
+
+/// A regular expression for the label of a column, or several for columns that are joined with spaces.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(untagged)]
+pub enum Labels {
+    One(String),
+    Joined(Vec<String>),
 }
 
 /// The format of an input.
@@ -82,7 +138,7 @@ pub enum Format {
     Arrow,
 }
 
-/// Turns each row into one row per listed column. Exactly one of `columns` and `keep` must be given.
+/// Turns each row into one row per listed column. Exactly one of `columns`, `keep` and `matching` must be given.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct Unpivot {
@@ -92,6 +148,12 @@ pub struct Unpivot {
     /// The columns that stay. All others become rows.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub keep: Vec<String>,
+    /// A regular expression for the labels of the columns that become rows.
+    pub matching: Option<String>,
+    /// New columns that hold a value from a line above the header, each with a regular expression for the first field of
+    /// its line.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub headings: BTreeMap<String, String>,
     /// The new column that holds the name of the original column. The default is `name`.
     pub name: String,
     /// The new columns that hold the values. The default is `["value"]`. With several, such as `["value", "status"]`,
@@ -101,14 +163,15 @@ pub struct Unpivot {
 
 impl Default for Unpivot {
     fn default() -> Unpivot {
-        Unpivot { columns: Vec::new(), keep: Vec::new(), name: "name".to_owned(), values: vec!["value".to_owned()] }
+        let (columns, keep, matching, headings) = Default::default();
+        Unpivot { columns, keep, matching, headings, name: "name".to_owned(), values: vec!["value".to_owned()] }
     }
 }
 
 impl ImportSpec {
     /// Adopts the key of the table that the import replaces, unless this spec states a key or a sort order.
     pub fn keep_key_of(&mut self, table: &overlay_core::TableSchema) {
-        if table.has_unique_key && self.key.is_none() && self.sort.is_none() {
+        if table.has_unique_key && self.key.is_none() && self.sort.is_none() && self.readings.is_none() {
             let name = |column: usize| table.columns[column].name.clone();
             self.key = Some(table.series_key.iter().copied().map(name).collect());
             // The time column is part of the key.
@@ -130,6 +193,21 @@ impl ImportSpec {
     /// Formats the spec so that [`ImportSpec::from_toml`] returns an equal one.
     pub fn to_toml(&self) -> String {
         toml::to_string(self).expect("a spec has only plain values")
+    }
+}
+
+impl Labels {
+    pub(crate) fn as_slice(&self) -> &[String] {
+        match self {
+            Labels::One(label) => std::slice::from_ref(label),
+            Labels::Joined(labels) => labels,
+        }
+    }
+}
+
+impl fmt::Display for Preset {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{} (preset {})", self.title, self.name)
     }
 }
 

@@ -9,6 +9,7 @@ use overlay_core::plural::{agree, plural};
 
 use crate::convert::Target;
 use crate::plan::{Plan, date_format_hint};
+use crate::preset::readings;
 use crate::profile::{Profile, WORDS_MAX, is_wide_decimal};
 use crate::read::{Inputs, SourceFile};
 use crate::rejects::shorten;
@@ -48,7 +49,12 @@ impl<'a> Summary<'a> {
             header: given.header.or(unanimous(layouts().map(|csv| csv.has_header))),
             ..given
         };
+        let assumptions = spec.preset.iter().flat_map(|preset| preset.assumptions.clone());
         let mut report = Report {
+            layout: spec.preset.as_ref().map(ToString::to_string),
+            assumptions: assumptions
+                .chain(spec.readings.iter().flat_map(|given| readings::assumptions(&spec, given.stamp)))
+                .collect(),
             formats: files().filter_map(describe_format).collect::<BTreeSet<_>>().into_iter().collect(),
             files: inputs.files.len() as u64,
             skipped_files: inputs.skipped.clone(),
@@ -123,7 +129,7 @@ impl<'a> Summary<'a> {
     /// Describes how times are read.
     pub fn add_times(&mut self, targets: &[Target], profiles: &[Profile]) {
         let times = || with_profiles(targets, profiles).filter(|(_, target, _)| is_time(&target.data_type));
-        for (_, target, profile) in times() {
+        for (_, target, profile) in times().filter(|_| self.spec.readings.is_none()) {
             let has_naive_type =
                 profile.types.iter().any(|data_type| matches!(data_type, DataType::Timestamp(_, None)));
             let is_zoned = matches!(target.data_type, DataType::Timestamp(_, Some(_)));
@@ -138,6 +144,14 @@ impl<'a> Summary<'a> {
                 self.report.notes.push(format!("The {first} is read first, as some dates require: {names}."));
             }
         }
+    }
+
+    /// Reports the values of `interval_s`.
+    pub fn add_intervals(&mut self, intervals_s: &BTreeSet<i64>) {
+        self.report.assumptions.extend(intervals_s.iter().take(LISTED_MAX).map(|interval| match interval {
+            0 => "The times of a series are irregular, so they are instants.".to_owned(),
+            _ => format!("Most rows of a series are {interval} seconds apart."),
+        }));
     }
 
     /// Suggests a better time column for a new table.

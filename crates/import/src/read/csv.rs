@@ -6,6 +6,7 @@
 use memchr::memchr;
 
 use super::text::{Chunk, RECORD_BYTES_MAX};
+use crate::preset::columns::Headings;
 use crate::profile::{Column, Origin};
 use crate::shape::Rows;
 use crate::strings::TextBuilder;
@@ -27,6 +28,7 @@ pub struct Dialect {
     pub columns: Vec<(String, Origin)>,
     /// The text of the header record. Empty if there is none.
     pub header: Vec<u8>,
+    pub headings: Headings,
 }
 
 /// The position of a field's content.

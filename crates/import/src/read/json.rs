@@ -33,6 +33,8 @@ pub struct Splitter {
     /// Whether each line is a record, so that a malformed one does not affect the next. Otherwise, records are the
     /// elements of arrays, or objects that span lines.
     is_by_line: bool,
+    /// If an object wraps the array of records, the number of bytes before the array that are yet to be skipped.
+    wrapper_bytes: Option<usize>,
     block: Records,
     record_start: usize,
     record_line: u64,
@@ -51,11 +53,17 @@ pub fn is_json(head: &[u8]) -> bool {
 }
 
 impl Splitter {
-    pub fn new(head: &[u8]) -> Splitter {
-        let head = head.trim_ascii_start();
+    /// `records` is the key of the array to read, if the start of the text has it.
+    pub fn new(head: &[u8], records: Option<&str>) -> Splitter {
+        let wrapper_bytes = records.and_then(|key| {
+            let array = regex::bytes::Regex::new(&format!(r#""{}"\s*:\s*\["#, regex::escape(key))).ok()?;
+            Some(array.find(head)?.end() - 1)
+        });
+        let head = head[wrapper_bytes.unwrap_or(0)..].trim_ascii_start();
         let first_line = head.split(|byte| *byte == b'\n').next().unwrap_or_default();
         Splitter {
             is_by_line: !head.starts_with(b"[") && first_line.trim_ascii() != b"{",
+            wrapper_bytes,
             block: Records::default(),
             record_start: 0,
             record_line: 1,
@@ -69,8 +77,10 @@ impl Splitter {
 
     /// Consumes text, and returns the blocks that it completes.
     pub fn split(&mut self, text: &[u8]) -> Vec<Records> {
-        let (mut blocks, mut start) = (Vec::new(), 0);
-        while start < text.len() {
+        let (mut blocks, mut start) =
+            (Vec::new(), self.wrapper_bytes.as_mut().map_or(0, std::mem::take).min(text.len()));
+        self.line += memchr::memchr_iter(b'\n', &text[..start]).count() as u64;
+        while start < text.len() && (self.wrapper_bytes.is_none() || self.is_in_array || text[start] == b'[') {
             let rest = &text[start..];
             let boundary = if self.is_by_line { memchr::memchr(b'\n', rest) } else { self.find_boundary(rest) };
             let mut piece = &rest[..boundary.unwrap_or(rest.len())];

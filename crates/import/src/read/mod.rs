@@ -23,13 +23,15 @@ use xxhash_rust::xxh3::xxh3_64_with_seed;
 use self::csv::Dialect;
 use self::text::{Chunk, Chunks};
 use crate::pipeline::{BLOCK_JOB_BYTES, Pipeline};
+use crate::preset::Recognizer;
+use crate::preset::columns::Headings;
 use crate::select::FILE_NAME_COLUMN;
 use crate::settings::Settings;
 use crate::shape::{Rows, Shaped, shape_input};
 use crate::source::{self, Content, Meter, Visitor, charge, read_error};
 use crate::spool::{Spool, data_bytes};
 use crate::staged::Staged;
-use crate::{Error, Format, Identity, Input, Options, Phase, Progress};
+use crate::{Error, Format, Identity, Input, Options, Phase, Progress, Reject};
 
 /// The name of [`Input::Batches`] in messages.
 const BATCHES_NAME: &str = "upload";
@@ -85,11 +87,11 @@ impl SourceFile {
     }
 }
 
-/// Reads all inputs.
+/// Reads all inputs. Replaces `settings` if it recognizes a preset.
 pub fn read(
     inputs: Vec<Input>,
     options: &Options,
-    settings: &Arc<Settings>,
+    settings: &mut Arc<Settings>,
     spool: &Spool,
 ) -> Result<(Staged, Inputs), Error> {
     let meter = Meter::default();
@@ -97,6 +99,7 @@ pub fn read(
         options,
         settings,
         spool,
+        recognizer: Recognizer::new(options)?,
         meter: &meter,
         pipeline: Pipeline::new(),
         unfinished: None,
@@ -113,7 +116,8 @@ pub fn read(
 
 struct Reader<'a> {
     options: &'a Options,
-    settings: &'a Arc<Settings>,
+    settings: &'a mut Arc<Settings>,
+    recognizer: Recognizer<'a>,
     spool: &'a Spool,
     meter: &'a Meter,
     pipeline: Pipeline<Result<Step, Error>>,
@@ -150,7 +154,10 @@ impl Visitor for Reader<'_> {
                 if format == Format::Arrow {
                     typed::decode(&name, || ipc_check::check(&mut seekable, &head, self.options.input_bytes_max))?;
                 }
-                self.read_batches(&name, typed::decode(&name, || typed::open(seekable, format, &head))?, true)?;
+                let batches = typed::decode(&name, || typed::open(seekable, format, &head))?;
+                let labels: Vec<_> = batches.schema().fields().iter().map(|field| field.name().clone()).collect();
+                self.recognize(&name, &labels.join(","))?;
+                self.read_batches(&name, batches, true)?;
                 file.format = Some(format);
             }
             _ if head.contains(&0) && text::evident_encoding(&head).is_none() && self.settings.encoding.is_none() => {
@@ -160,9 +167,15 @@ impl Visitor for Reader<'_> {
                 let unreadable = |error| read_error(&name, error);
                 let mut chunks = Chunks::new(&mut content, &head, self.settings.encoding).map_err(unreadable)?;
                 let start = chunks.peek().map_err(unreadable)?;
+                self.recognize(&name, &String::from_utf8_lossy(start))?;
                 if format.map_or_else(|| json::is_json(start), |format| format == Format::Json) {
-                    self.read_json(json::Splitter::new(start), &mut chunks, &mut file)?;
+                    self.read_json(
+                        json::Splitter::new(start, self.settings.spec.records.as_deref()),
+                        &mut chunks,
+                        &mut file,
+                    )?;
                 } else {
+                    chunks.encoding = chunks.encoding.or(self.settings.encoding);
                     self.read_csv(&mut chunks, &mut file)?;
                 }
                 file.encoding = chunks.encoding;
@@ -183,29 +196,50 @@ impl Visitor for Reader<'_> {
 }
 
 impl Reader<'_> {
+    fn recognize(&mut self, name: &str, start: &str) -> Result<(), Error> {
+        if let Some(spec) = self.recognizer.examine(name, start)? {
+            *self.settings = Arc::new(Settings::new(spec, self.options)?);
+        }
+        Ok(())
+    }
+
     fn read_csv(&mut self, chunks: &mut Chunks<'_>, file: &mut SourceFile) -> Result<(), Error> {
-        let mut next = || chunks.next_lines().map_err(|error| read_error(&file.name, error));
+        let next = |chunks: &mut Chunks<'_>| chunks.next_lines().map_err(|error| read_error(&file.name, error));
         let sniffed = loop {
-            let Some(chunk) = next()? else { return Ok(()) };
+            let Some(chunk) = next(chunks)? else { return Ok(()) };
             if let Some(sniffed) = sniff::sniff(&chunk, self.settings)? {
                 break sniffed;
             }
         };
+        let (labels, spec): (Vec<_>, _) =
+            (sniffed.dialect.columns.iter().map(|(label, _)| label.clone()).collect(), &self.settings.spec);
+        if let Some(name) = self.settings.patterns.missing(&labels).find(|name| !spec.optional_columns.contains(name)) {
+            let reason = format!("no column matches {}", spec.columns[name].as_slice().join(" and "));
+            let reject = Reject::new(sniffed.skip_lines as u64 + 1, "", &labels.join(","), &reason);
+            return Err(Error::input(Reject { file: file.name.clone(), ..reject }.to_string())
+                .with_hint("restore the header, edit [columns] in a copy of the spec, or pass --preset none"));
+        }
         let (delimiter, has_header) = (sniffed.dialect.syntax.delimiter.into(), !sniffed.dialect.header.is_empty());
         file.csv = Some(CsvLayout { delimiter, skip_lines: sniffed.skip_lines, has_header });
         (file.format, file.preamble) = (Some(Format::Csv), sniffed.preamble);
         let (dialect, mut pending) = (Arc::new(sniffed.dialect), Some(sniffed.body));
+        let mut truncated = None;
         while let Some(mut chunk) = pending {
             if chunk.is_last {
                 file.footer = sniff::take_footer(&mut chunk, &dialect);
+                if let Some(preset) = &self.settings.spec.preset {
+                    let last_line = preset.last_line.as_deref().filter(|_| !file.preamble.is_empty());
+                    truncated = sniff::take_truncated(&mut chunk, &file.footer, chunks.is_unterminated, last_line);
+                }
             }
             let dialect = Arc::clone(&dialect);
             self.submit(move |settings| {
                 Ok(Step::Csv { parsed: parse_csv(&chunk, &dialect, settings), chunk, dialect })
             })?;
-            pending = next()?;
+            pending = next(chunks)?;
         }
-        Ok(())
+        let Some(reject) = truncated else { return Ok(()) };
+        self.submit_rows(true, || Ok(Rows { columns: Vec::new(), lines: Vec::new(), rejects: vec![reject] }))
     }
 
     fn read_json(
@@ -252,7 +286,9 @@ impl Reader<'_> {
         folds_names: bool,
         parse: impl FnOnce() -> Result<Rows, Error> + Send + 'static,
     ) -> Result<(), Error> {
-        self.submit(move |settings| Ok(Step::Block { shaped: shape_input(parse()?, settings)?, folds_names }))
+        self.submit(move |settings| {
+            Ok(Step::Block { shaped: shape_input(parse()?, &Headings::default(), settings)?, folds_names })
+        })
     }
 
     fn submit(&mut self, job: impl FnOnce(&Settings) -> Result<Step, Error> + Send + 'static) -> Result<(), Error> {
@@ -302,7 +338,7 @@ impl Reader<'_> {
 
 fn parse_csv(chunk: &Chunk, dialect: &Dialect, settings: &Settings) -> Result<(Shaped, Option<Chunk>), Error> {
     let (rows, unfinished) = csv::parse(chunk, dialect)?;
-    Ok((shape_input(rows, settings)?, unfinished))
+    Ok((shape_input(rows, &dialect.headings, settings)?, unfinished))
 }
 
 /// Returns the format that a file's first bytes show, or else its extension.

@@ -12,7 +12,7 @@ use crate::profile::Origin;
 use crate::settings::Settings;
 use crate::staged::too_many_columns;
 use crate::values::Classes;
-use crate::{Error, names};
+use crate::{Error, Reject, names};
 
 /// The number of records that are examined, which also bounds the preamble that is found without `skip_lines`.
 const RECORDS_MAX: usize = 256;
@@ -64,7 +64,13 @@ pub fn sniff(chunk: &Chunk, settings: &Settings) -> Result<Option<Sniffed>, Erro
             spaced.into_iter().chain(best).max_by_key(|sample| sample.regular().count()).unwrap_or_else(|| sample(b','))
         }
     };
-    let first = if spec.skip_lines.is_none() && sample.is_table() { sample.first_record() } else { 0 };
+    let names_columns = |line: &Line| !spec.columns.is_empty() && settings.patterns.missing(&line.fields).count() == 0;
+    let first = match sample.lines.iter().position(names_columns) {
+        _ if spec.skip_lines.is_some() => 0,
+        Some(header) => header,
+        None if sample.is_table() => sample.first_record(),
+        None => 0,
+    };
     let Some(line) = sample.lines.get(first) else { return Ok(None) };
 
     let has_header = spec.header.unwrap_or_else(|| sample.is_header(first));
@@ -94,8 +100,13 @@ pub fn sniff(chunk: &Chunk, settings: &Settings) -> Result<Option<Sniffed>, Erro
     let count_lines = |end: usize| memchr::memchr_iter(b'\n', &text[..end]).count();
     let body_start = if has_header { line.end } else { line.start };
     let preamble = String::from_utf8_lossy(&text[..line.start]).lines().collect::<Vec<_>>().join("\n");
-    let dialect =
-        Dialect { syntax: sample.syntax, columns: columns.collect(), header: text[line.start..body_start].to_vec() };
+    let headings = settings.patterns.headings(sample.lines[..first].iter().map(|line| line.fields.as_slice()));
+    let dialect = Dialect {
+        syntax: sample.syntax,
+        columns: columns.collect(),
+        header: text[line.start..body_start].to_vec(),
+        headings,
+    };
     let first_line = chunk.first_line + count_lines(body_start) as u64;
     let body = Chunk { bytes: chunk.bytes.slice(body_start..), first_line, is_last: chunk.is_last };
     Ok(Some(Sniffed { dialect, skip_lines: count_lines(line.start), preamble, body }))
@@ -229,4 +240,29 @@ pub fn take_footer(chunk: &mut Chunk, dialect: &Dialect) -> Vec<String> {
     }
     let footer = chunk.bytes.split_off(footer_start);
     String::from_utf8_lossy(&footer).lines().filter(|line| !line.trim().is_empty()).map(str::to_owned).collect()
+}
+
+/// Removes and rejects the last record if the file seems to have been cut off, because its last value may be cut too.
+/// `last_line` is the required start of the footer's last line.
+pub fn take_truncated(
+    chunk: &mut Chunk,
+    footer: &[String],
+    is_unterminated: bool,
+    last_line: Option<&str>,
+) -> Option<Reject> {
+    let reason = match last_line.filter(|end| footer.last().is_none_or(|line| !line.starts_with(end))) {
+        Some(end) => format!("the file is truncated: its last line is not {end:?}"),
+        // Some publishers end a file with a closing quote.
+        None if is_unterminated && footer.is_empty() && !chunk.bytes.ends_with(b"\"\n") => {
+            "the file seems truncated (if it is complete, add a line end to this last line)".to_owned()
+        }
+        None => return None,
+    };
+    let start = memchr::memrchr(b'\n', chunk.bytes.trim_ascii_end()).map_or(0, |position| position + 1);
+    let record = chunk.bytes.split_off(start);
+    Some(Reject::of_record(
+        chunk.first_line + memchr::memchr_iter(b'\n', &chunk.bytes).count() as u64,
+        &record,
+        &reason,
+    ))
 }

@@ -39,6 +39,8 @@ pub struct Chunks<'a> {
     pub encoding: Option<&'static Encoding>,
     /// Whether lines end with a lone `\r`. It is `None` before the first read.
     ends_lines_with_cr: Option<bool>,
+    /// Whether the last line has been read, and had no line end.
+    pub is_unterminated: bool,
     rest: Vec<u8>,
     ready: VecDeque<Chunk>,
     next_line: u64,
@@ -64,7 +66,16 @@ impl<'a> Chunks<'a> {
             None => Box::new(reader),
         };
         let (reader, rest, ready) = (BufReader::new(reader), Vec::new(), VecDeque::new());
-        Ok(Chunks { reader, encoding, ends_lines_with_cr: None, rest, ready, next_line: 1, is_finished: false })
+        Ok(Chunks {
+            reader,
+            encoding,
+            ends_lines_with_cr: None,
+            is_unterminated: false,
+            rest,
+            ready,
+            next_line: 1,
+            is_finished: false,
+        })
     }
 
     /// Returns the next lines. A line that is much longer than [`RECORD_BYTES_MAX`] is cut, but still exceeds it.
@@ -84,6 +95,7 @@ impl<'a> Chunks<'a> {
                 }
             }
             if bytes.last().is_some_and(|last| *last != b'\n') {
+                self.is_unterminated = self.is_finished;
                 bytes.push(b'\n');
             }
             let bytes = self.decode(bytes);
