@@ -161,7 +161,7 @@ def main():
             for number, path in enumerate(files):
                 layout = next(layout for pattern, layout in LAYOUTS.items() if pattern in path.as_posix())
                 try:
-                    overlay("import", path, "--table", f"t{number}", *layout.flags)
+                    overlay("import", path, "--table", f"t{number}", "--preset", "none", *layout.flags)
                     overlay("sql", f"SELECT * FROM t{number}", "-o", f"t{number}.parquet")
                     db.execute(f"CREATE OR REPLACE TABLE actual AS FROM '{directory}/t{number}.parquet'")
                     load_as_text(db, path, layout, Path(directory) / "source.csv")

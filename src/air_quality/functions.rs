@@ -1,238 +1,161 @@
-//! The air-quality SQL functions `aqi`, `aqi_category`, `aqi_category_name`, `aqi_color` and `is_mobile`.
+//! The scalar air-quality functions. They apply the rules of the other modules to columns.
 //!
-//! They apply the rules in [`overlay_ingest::airnow::air_quality`] to columns. Input that those rules do not cover is
-//! an error and never NULL. Examples are an unknown AirNow parameter and a date before the supported AQI standards.
+//! Input that a rule cannot interpret, such as an unknown parameter or an unsuitable unit, is an error. The result is
+//! NULL if an argument is NULL, or if the rule defines no result for valid input.
 
 use std::sync::{Arc, LazyLock};
 
-use arrow::array::{Array, ArrayRef, AsArray, BooleanArray, Int8Array, Int32Array, StringArray};
-use arrow::compute::cast;
-use arrow::datatypes::{DataType, Float64Type, Int64Type, TimeUnit, TimestampSecondType};
-use datafusion::common::{Result, ScalarValue, exec_err, internal_err, plan_err};
-use datafusion::logical_expr::{ColumnarValue, ScalarFunctionArgs, ScalarUDF, ScalarUDFImpl, Signature, Volatility};
+use arrow::array::{
+    Array, ArrayRef, AsArray, BooleanArray, Float64Array, Int8Array, Int32Array, StringArray, TimestampSecondArray,
+};
+use arrow::datatypes::{DataType, Float64Type, TimestampSecondType};
+use datafusion::common::{DataFusionError, Result, exec_datafusion_err, exec_err};
+use datafusion::logical_expr::ScalarUDF;
 use overlay_core::Date;
 use overlay_ingest::airnow::air_quality::{
     Parameter, Pollutant, Standard, category, category_color, category_name, is_mobile,
 };
 
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
-enum Function {
-    Aqi,
-    Category,
-    CategoryName,
-    Color,
-    IsMobile,
-}
+use super::indices::{self, Index};
+use super::names::{parameter_name, unit_name};
+use super::scalar::Argument::{self, Instant, Number, Text, WallClock};
+use super::scalar::{Strings, WALL_CLOCK_TYPE, each_row, finite, function, instant_type};
+use super::units::{self, Unit};
+use super::zones::{self, StandardTime};
+
+/// The function `time_zone_at`.
+pub static TIME_ZONE_AT: LazyLock<Arc<ScalarUDF>> =
+    LazyLock::new(|| function("time_zone_at(latitude, longitude)", &[Number, Number], DataType::Utf8, time_zone_at));
 
 /// Returns the functions, for registration in a session.
-pub fn functions() -> impl Iterator<Item = Arc<ScalarUDF>> {
-    static FUNCTIONS: LazyLock<[Arc<ScalarUDF>; 5]> = LazyLock::new(|| {
-        [
-            (Function::Aqi, "aqi", DataType::Int32),
-            (Function::Category, "aqi_category", DataType::Int8),
-            (Function::CategoryName, "aqi_category_name", DataType::Utf8),
-            (Function::Color, "aqi_color", DataType::Utf8),
-            (Function::IsMobile, "is_mobile", DataType::Boolean),
-        ]
-        .map(|(function, name, return_type)| {
-            let signature = Signature::user_defined(Volatility::Immutable);
-            Arc::new(ScalarUDF::new_from_impl(AirQuality { function, name, return_type, signature }))
+pub fn functions() -> Vec<Arc<ScalarUDF>> {
+    use DataType::{Boolean, Float64, Int8, Int32, Utf8};
+    const INDEX: &[Argument] = &[Argument::Index];
+    const READING: &[Argument] = &[Text, Number, Text];
+    vec![
+        function(
+            "aqi(parameter, concentration, '2012' | '2024' | utc), for example aqi(parameter, concentration, utc)",
+            &[Text, Number, Argument::Standard],
+            Int32,
+            aqi,
+        ),
+        function("aqi_category(aqi) with an index value, not a category", INDEX, Int8, |args| {
+            Ok(Arc::new(categories(args).collect::<Int8Array>()))
+        }),
+        function("aqi_category_name(aqi) with an index value, not a category", INDEX, Utf8, |args| {
+            Ok(Arc::new(categories(args).map(|category| category_name(category?)).collect::<StringArray>()))
+        }),
+        function("aqi_color(aqi) with an index value, not a category", INDEX, Utf8, |args| {
+            Ok(Arc::new(categories(args).map(|category| category_color(category?)).collect::<StringArray>()))
+        }),
+        function(
+            "eu_aqi(parameter, value, unit [, 'revised' | 'original'])",
+            &[Text, Number, Text, Text],
+            Int32,
+            |args| index(args, &indices::EUROPE),
+        ),
+        function("uk_daqi(parameter, value, unit)", READING, Int32, |args| index(args, &indices::UNITED_KINGDOM)),
+        function("india_aqi(parameter, value, unit)", READING, Int32, |args| index(args, &indices::INDIA)),
+        function("aqhi(ozone_ppb, no2_ppb, pm25)", &[Number; 3], Int32, |args| {
+            each_row::<Int32Array, _>(args, |row| Ok(numbers(args, row).map(indices::aqhi)))
+        }),
+        function("aqhi_plus(pm25)", &[Number], Int32, |args| {
+            each_row::<Int32Array, _>(args, |row| Ok(number(&args[0], row).map(indices::aqhi_plus)))
+        }),
+        function("purpleair_pm25(pm25_atm, humidity)", &[Number; 2], Float64, |args| {
+            each_row::<Float64Array, _>(args, |row| Ok(numbers(args, row).map(indices::purpleair_pm25)))
+        }),
+        function(
+            "convert_unit(parameter, value, unit, new_unit [, celsius])",
+            &[Text, Number, Text, Text, Number],
+            Float64,
+            convert_unit,
+        ),
+        function("parameter_name(text)", &[Text], Utf8, |args| {
+            map_strings::<StringArray, _>(args, shared_parameter_name)
+        }),
+        function("unit_name(text)", &[Text], Utf8, |args| {
+            map_strings::<StringArray, Arc<str>>(args, |name| Ok(unit_name(name).into()))
+        }),
+        function("is_mobile(full_aqs_id)", &[Text], Boolean, |args| {
+            map_strings::<BooleanArray, _>(args, |id| Ok(is_mobile(id)))
+        }),
+        Arc::clone(&TIME_ZONE_AT),
+        function("time_zone_of_offset(hours_ahead_of_utc)", &[Number], Utf8, |args| {
+            each_row::<StringArray, _>(args, |row| {
+                number(&args[0], row).map(zones::of_offset).transpose().map_err(DataFusionError::Execution)
+            })
+        }),
+        function("standard_time(utc, time_zone)", &[Instant, Text], WALL_CLOCK_TYPE, |args| {
+            let (times, mut zone) = (args[0].as_primitive::<TimestampSecondType>(), StandardTime::new(&args[1])?);
+            each_row::<TimestampSecondArray, _>(args, |row| {
+                if times.is_valid(row) { zone.local(row, times.value(row)) } else { Ok(None) }
+            })
+        }),
+        function("from_standard_time(timestamp, time_zone)", &[WallClock, Text], instant_type(), |args| {
+            let (times, mut zone) = (args[0].as_primitive::<TimestampSecondType>(), StandardTime::new(&args[1])?);
+            let instants =
+                times.iter().enumerate().map(|(row, time)| time.map_or(Ok(None), |time| zone.instant(row, time)));
+            Ok(Arc::new(instants.collect::<Result<TimestampSecondArray>>()?.with_timezone("UTC")))
+        }),
+    ]
+}
+
+fn number(column: &ArrayRef, row: usize) -> Option<f64> {
+    finite(column.as_primitive(), row)
+}
+
+/// Returns the first `N` arguments of a row, if they are all finite.
+fn numbers<const N: usize>(args: &[ArrayRef], row: usize) -> Option<[f64; N]> {
+    let values: [Option<f64>; N] = std::array::from_fn(|index| number(&args[index], row));
+    values.iter().all(Option::is_some).then(|| values.map(Option::unwrap_or_default))
+}
+
+fn map_strings<A: Array + FromIterator<Option<T>> + 'static, T: Clone>(
+    args: &[ArrayRef],
+    parse: fn(&str) -> Result<T, String>,
+) -> Result<ArrayRef> {
+    let mut strings = Strings::new(&args[0], parse)?;
+    each_row::<A, _>(args, |row| strings.get(row))
+}
+
+fn shared_parameter_name(name: &str) -> Result<Arc<str>, String> {
+    Ok(parameter_name(name).into())
+}
+
+/// Parses the name of an AQI standard.
+pub fn parse_standard(name: &str) -> Result<Standard, String> {
+    match name {
+        "2012" => Ok(Standard::Revision2012),
+        "2024" => Ok(Standard::Revision2024),
+        _ => Err(format!(
+            "unrecognized AQI standard {name:?}; use '2012', '2024', or a timestamp such as the column utc"
+        )),
+    }
+}
+
+fn aqi(args: &[ArrayRef]) -> Result<ArrayRef> {
+    let mut parameters = Strings::new(&args[0], |name| {
+        Parameter::from_name(name).ok_or_else(|| {
+            let valid_names = Parameter::names().collect::<Vec<_>>().join(", ");
+            format!("unrecognized AirNow parameter {name:?}; valid parameters are {valid_names}")
         })
-    });
-    FUNCTIONS.iter().cloned()
-}
-
-#[derive(Debug, PartialEq, Eq, Hash)]
-struct AirQuality {
-    function: Function,
-    name: &'static str,
-    return_type: DataType,
-    signature: Signature,
-}
-
-impl AirQuality {
-    /// Returns the correct usage, for error messages.
-    fn usage(&self) -> &'static str {
-        match self.function {
-            Function::Aqi => {
-                "aqi(parameter, concentration, '2012' | '2024' | utc), for example aqi(parameter, concentration, \
-                     utc)"
-            }
-            Function::Category => "aqi_category(aqi) with an index value, not a category",
-            Function::CategoryName => "aqi_category_name(aqi) with an index value, not a category",
-            Function::Color => "aqi_color(aqi) with an index value, not a category",
-            Function::IsMobile => "is_mobile(full_aqs_id)",
-        }
-    }
-}
-
-/// Coerces a string argument. Dictionaries are preserved, so that each distinct string is processed once.
-fn coerce_string(data_type: &DataType) -> Option<DataType> {
-    match data_type {
-        DataType::Dictionary(_, values) if **values == DataType::Utf8 => Some(data_type.clone()),
-        DataType::Utf8 | DataType::Utf8View | DataType::LargeUtf8 | DataType::Null | DataType::Dictionary(..) => {
-            Some(DataType::Utf8)
-        }
-        _ => None,
-    }
-}
-
-/// Coerces an AQI argument. Fractional values such as averages are rounded later. Int8 is rejected because it is the
-/// type of a category number (1 to 6), which would always be classified as "Good" if passed by mistake.
-fn coerce_index(data_type: &DataType) -> Option<DataType> {
-    let is_index = data_type.is_null() || (data_type.is_numeric() && *data_type != DataType::Int8);
-    is_index.then_some(DataType::Float64)
-}
-
-fn coerce_concentration(data_type: &DataType) -> Option<DataType> {
-    (data_type.is_numeric() || data_type.is_null()).then_some(DataType::Float64)
-}
-
-/// Coerces the argument that selects the standard, which is either its name or a time.
-fn coerce_standard(data_type: &DataType) -> Option<DataType> {
-    match data_type {
-        DataType::Timestamp(_, Some(_)) => Some(DataType::Timestamp(TimeUnit::Second, Some("UTC".into()))),
-        DataType::Timestamp(_, None) | DataType::Date32 => Some(DataType::Timestamp(TimeUnit::Second, None)),
-        other => coerce_string(other),
-    }
-}
-
-impl ScalarUDFImpl for AirQuality {
-    fn name(&self) -> &str {
-        self.name
-    }
-
-    fn signature(&self) -> &Signature {
-        &self.signature
-    }
-
-    fn coerce_types(&self, arg_types: &[DataType]) -> Result<Vec<DataType>> {
-        let types = match (self.function, arg_types) {
-            (Function::Aqi, [parameter, concentration, standard]) => {
-                vec![coerce_string(parameter), coerce_concentration(concentration), coerce_standard(standard)]
-            }
-            (Function::Category | Function::CategoryName | Function::Color, [index]) => vec![coerce_index(index)],
-            (Function::IsMobile, [id]) => vec![coerce_string(id)],
-            _ => vec![None],
+    })?;
+    let (values, times) = (args[1].as_primitive(), args[2].as_primitive_opt::<TimestampSecondType>());
+    let mut names = times.is_none().then(|| Strings::new(&args[2], parse_standard)).transpose()?;
+    each_row::<Int32Array, _>(args, |row| {
+        let Some(Parameter::Pollutant(pollutant)) = parameters.get(row)? else { return Ok(None) };
+        let standard = match (&mut names, times) {
+            (Some(names), _) => names.get(row)?,
+            (None, Some(times)) if times.is_valid(row) => Some(standard_at(times.value(row), pollutant)?),
+            (None, _) => None,
         };
-        match types.into_iter().collect() {
-            Some(types) => Ok(types),
-            None => plan_err!("invalid arguments; use {}", self.usage()),
-        }
-    }
-
-    fn return_type(&self, _: &[DataType]) -> Result<DataType> {
-        Ok(self.return_type.clone())
-    }
-
-    fn invoke_with_args(&self, args: ScalarFunctionArgs) -> Result<ColumnarValue> {
-        let is_constant = args.args.iter().all(|value| matches!(value, ColumnarValue::Scalar(_)));
-        let values = ColumnarValue::values_to_arrays(&args.args)?;
-        let result: ArrayRef = match (self.function, values.as_slice()) {
-            (Function::Aqi, [parameter, concentration, standard]) => {
-                Arc::new(compute_aqi(parameter, concentration, standard)?)
-            }
-            (Function::Category, [index]) => Arc::new(categories(index)?),
-            (Function::CategoryName, [index]) => {
-                let names = categories(index)?.iter().map(|category| category_name(category?)).collect::<StringArray>();
-                Arc::new(names)
-            }
-            (Function::Color, [index]) => {
-                Arc::new(categories(index)?.iter().map(|category| category_color(category?)).collect::<StringArray>())
-            }
-            (Function::IsMobile, [id]) => {
-                let lookup = StringLookup::new(id, is_mobile)?;
-                Arc::new((0..id.len()).map(|row| lookup.get(row).copied()).collect::<BooleanArray>())
-            }
-            _ => return internal_err!("{} was called with {} arguments", self.name(), values.len()),
-        };
-        Ok(match is_constant {
-            true => ColumnarValue::Scalar(ScalarValue::try_from_array(&result, 0)?),
-            false => ColumnarValue::Array(result),
-        })
-    }
-}
-
-/// The results of a function over a string column, computed once per dictionary entry if the column has a dictionary.
-struct StringLookup<T> {
-    results: Vec<Option<T>>,
-    /// The dictionary key of each row, if the column has a dictionary.
-    keys: Option<ArrayRef>,
-}
-
-impl<T> StringLookup<T> {
-    fn new(column: &ArrayRef, function: impl Fn(&str) -> T) -> Result<StringLookup<T>> {
-        let (values, keys) = match column.as_any_dictionary_opt() {
-            Some(dictionary) => (Arc::clone(dictionary.values()), Some(cast(dictionary.keys(), &DataType::Int64)?)),
-            None => (Arc::clone(column), None),
-        };
-        let Some(strings) = values.as_string_opt::<i32>() else {
-            return internal_err!("expected a string array, got {}", values.data_type());
-        };
-        Ok(StringLookup { results: strings.iter().map(|text| text.map(&function)).collect(), keys })
-    }
-
-    /// Returns the result for `row`, or `None` if its string is NULL.
-    fn get(&self, row: usize) -> Option<&T> {
-        let index = match &self.keys {
-            Some(keys) => {
-                let keys = keys.as_primitive::<Int64Type>();
-                keys.is_valid(row).then(|| usize::try_from(keys.value(row)).ok())??
-            }
-            None => row,
-        };
-        self.results.get(index)?.as_ref()
-    }
-}
-
-/// Computes the AQI of each row. An invalid dictionary entry is an error only if a row uses it.
-fn compute_aqi(parameter: &ArrayRef, concentration: &ArrayRef, standard: &ArrayRef) -> Result<Int32Array> {
-    let parameters = StringLookup::new(parameter, |name| Parameter::from_name(name).ok_or_else(|| name.to_owned()))?;
-    let concentrations = concentration.as_primitive::<Float64Type>();
-    let standards = match standard.data_type() {
-        DataType::Timestamp(..) => None,
-        _ => Some(StringLookup::new(standard, |name| match name {
-            "2012" => Ok(Standard::Revision2012),
-            "2024" => Ok(Standard::Revision2024),
-            other => Err(other.to_owned()),
-        })?),
-    };
-    let aqi_at = |row: usize| -> Result<Option<i32>> {
-        let Some(parameter) = parameters.get(row) else { return Ok(None) };
-        let pollutant = match parameter {
-            Ok(Parameter::Pollutant(pollutant)) => *pollutant,
-            Ok(Parameter::WithoutIndex) => return Ok(None),
-            Err(name) => {
-                let valid_names = Parameter::names().collect::<Vec<_>>().join(", ");
-                return exec_err!("unrecognized AirNow parameter {name:?}; valid parameters are {valid_names}");
-            }
-        };
-        let standard = match &standards {
-            Some(lookup) => match lookup.get(row) {
-                Some(Ok(standard)) => *standard,
-                Some(Err(name)) => {
-                    return exec_err!(
-                        "unrecognized AQI standard {name:?}; use '2012', '2024', or a timestamp such as the column utc"
-                    );
-                }
-                None => return Ok(None),
-            },
-            None => {
-                let times = standard.as_primitive::<TimestampSecondType>();
-                if times.is_null(row) {
-                    return Ok(None);
-                }
-                standard_at(times.value(row), pollutant)?
-            }
-        };
-        Ok(concentrations.is_valid(row).then(|| pollutant.aqi(standard, concentrations.value(row))).flatten())
-    };
-    (0..parameter.len()).map(aqi_at).collect()
+        Ok(standard.zip(finite(values, row)).and_then(|(standard, value)| pollutant.aqi(standard, value)))
+    })
 }
 
 fn standard_at(seconds: i64, pollutant: Pollutant) -> Result<Standard> {
-    let applicable = Date::from_unix_seconds(seconds).and_then(|day| Standard::in_effect_on(day, pollutant));
-    match applicable {
+    match Date::from_unix_seconds(seconds).and_then(|day| Standard::in_effect_on(day, pollutant)) {
         Some(standard) => Ok(standard),
         None => exec_err!(
             "no AQI standard is available for this date (from 2015-12-28 for ozone, 2013-03-18 for other \
@@ -241,10 +164,58 @@ fn standard_at(seconds: i64, pollutant: Pollutant) -> Result<Standard> {
     }
 }
 
-fn categories(index: &ArrayRef) -> Result<Int8Array> {
-    let Some(indices) = index.as_primitive_opt::<Float64Type>() else {
-        return internal_err!("expected Float64 index values, got {}", index.data_type());
+fn categories(args: &[ArrayRef]) -> impl Iterator<Item = Option<i8>> {
+    let indices = args[0].as_primitive::<Float64Type>().iter();
+    indices.map(|index| category(index.filter(|index| !index.is_nan())?.round() as i64))
+}
+
+/// Computes `default`, or the version of the European index that a fourth argument names.
+fn index(args: &[ArrayRef], default: &'static Index) -> Result<ArrayRef> {
+    let (mut parameters, mut units) =
+        (Strings::new(&args[0], shared_parameter_name)?, Strings::new(&args[2], str::parse)?);
+    let version = |name: &str| match name {
+        "revised" => Ok(&indices::EUROPE),
+        "original" => Ok(&indices::EUROPE_ORIGINAL),
+        _ => Err(format!("unrecognized version {name:?}; use 'revised' or 'original'")),
     };
-    let category_of = |index: f64| if index.is_nan() { None } else { category(index.round() as i64) };
-    Ok(indices.iter().map(|value| category_of(value?)).collect())
+    let mut versions = args.get(3).map(|names| Strings::new(names, version)).transpose()?;
+    each_row::<Int32Array, _>(args, |row| {
+        let index = versions.as_mut().map_or(Ok(Some(default)), |versions| versions.get(row))?;
+        let Some((index, parameter)) = index.zip(parameters.get(row)?) else { return Ok(None) };
+        let Some((bands, value)) = index.bands(&parameter).zip(number(&args[1], row)) else { return Ok(None) };
+        let Some(unit): Option<Unit> = units.get(row)? else { return Ok(None) };
+        let value = unit.scale(value, Unit::MICROGRAMS).ok_or_else(|| {
+            exec_datafusion_err!(
+                "this index needs {parameter} by mass, not by volume; pass convert_unit(parameter, value, unit, \
+                 'UG/M3', 20) and 'UG/M3' to convert it at 20 °C"
+            )
+        })?;
+        Ok(Some((index.rate)(bands, value)))
+    })
+}
+
+fn convert_unit(args: &[ArrayRef]) -> Result<ArrayRef> {
+    let mut parameters = Strings::new(&args[0], shared_parameter_name)?;
+    let (mut old_units, mut new_units) = (Strings::new(&args[2], str::parse)?, Strings::new(&args[3], str::parse)?);
+    each_row::<Float64Array, _>(args, |row| {
+        let celsius = args.get(4).map(|column| number(column, row));
+        let Some(value) = number(&args[1], row).filter(|_| celsius != Some(None)) else { return Ok(None) };
+        let (Some(parameter), Some(from), Some(to)) = (parameters.get(row)?, old_units.get(row)?, new_units.get(row)?)
+        else {
+            return Ok(None);
+        };
+        units::convert(&parameter, value, from, to, celsius.flatten()).map(Some).map_err(DataFusionError::Execution)
+    })
+}
+
+fn time_zone_at(args: &[ArrayRef]) -> Result<ArrayRef> {
+    // The rows of a site are adjacent, and a lookup can take microseconds.
+    let mut previous = (None, None);
+    each_row::<StringArray, _>(args, |row| {
+        let position = numbers(args, row);
+        if position != previous.0 {
+            previous = (position, position.map_or(Ok(None), zones::at).map_err(DataFusionError::Execution)?);
+        }
+        Ok(previous.1)
+    })
 }

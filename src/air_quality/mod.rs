@@ -1,13 +1,23 @@
 //! Air quality as a module on top of the engine, which knows nothing about pollutants or sites.
 //!
-//! - `functions` and `nowcast` compute the Air Quality Index and the NowCast average in SQL. `nowcast_arguments` passes
-//!   a window's keys to the latter.
+//! - `functions` lists the scalar SQL functions, which `scalar` defines. Their rules are in `indices`, `units`, `names`
+//!   and `zones`.
+//! - `nowcast` is a window function, to which `nowcast_arguments` passes the window's keys.
+//! - `views` defines the sites, hours and days of a table. `averaging` computes the latter two by the `daily_rules`.
 //! - `range_query` translates the filters of `overlay query` into a query on a table.
 
+mod averaging;
+mod daily_rules;
 mod functions;
+mod indices;
+mod names;
 mod nowcast;
 mod nowcast_arguments;
 mod range_query;
+mod scalar;
+mod units;
+mod views;
+mod zones;
 
 use overlay_core::api::request::QueryKind;
 use overlay_core::time_zone::TimeZone;
@@ -15,12 +25,15 @@ use overlay_engine::exchange::leaf_reader::PinnedTable;
 use overlay_engine::planning::extension::Extension;
 use overlay_engine::planning::session::{PlanError, Query};
 
-/// Returns the air-quality functions, for [`Engine::new`](overlay_engine::planning::session::Engine::new).
+pub use daily_rules::Rules;
+
+/// Returns the air-quality functions and views, for [`Engine::new`](overlay_engine::planning::session::Engine::new).
 pub fn extension() -> Extension {
     Extension {
-        scalar_functions: functions::functions().collect(),
+        scalar_functions: functions::functions(),
         window_functions: vec![nowcast::function()],
         rewrites: &[nowcast_arguments::rewrite],
+        views: &views::VIEWS,
     }
 }
 

@@ -116,7 +116,8 @@ impl PartitionEvaluator for Evaluator {
         if timestamps.windows(2).any(is_within_one_hour) {
             return exec_err!(
                 "{NAME} requires at most one row per hour in each partition; use OVER (PARTITION BY full_aqs_id, \
-                     parameter ORDER BY utc)"
+                 parameter ORDER BY utc), or for sub-hourly readings the view TABLE_hourly with OVER (PARTITION BY \
+                 monitor_id, parameter ORDER BY utc)"
             );
         }
         Ok(Arc::new((0..rows).map(nowcast_at).collect::<Result<Float64Array>>()?))

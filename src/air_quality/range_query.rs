@@ -6,13 +6,14 @@ use datafusion::functions::string::expr_fn::{btrim, contains, lower};
 use datafusion::logical_expr::{Expr, col, lit};
 use datafusion::scalar::ScalarValue;
 use overlay_cluster::routing::inventory::DatasetId;
-use overlay_core::Date;
 use overlay_core::api::request::{RangeFilter, default_table};
 use overlay_core::time_zone::TimeZone;
+use overlay_core::{Date, readings};
 use overlay_engine::exchange::leaf_reader::PinnedTable;
 use overlay_engine::functions::datetime::calendar::SECOND;
 use overlay_engine::functions::datetime::call;
 use overlay_engine::functions::datetime::zone_rules::ZoneRules;
+use overlay_engine::functions::distance;
 use overlay_engine::planning::session::{PlanError, TableQuery};
 use overlay_engine::planning::sql_error::unknown_table_message;
 
@@ -75,14 +76,15 @@ fn resolve_table<'a>(
 /// Returns the conditions as one expression, or `None` when every row matches. Dates and the hour are in `zone`.
 fn filter_expr(filter: &RangeFilter, table: &PinnedTable, zone: TimeZone) -> Result<Option<Expr>> {
     let mut conditions = Vec::new();
+    let value = || col(if readings::is_table(&table.schema) { "value" } else { "concentration" });
     if let Some(parameter) = &filter.parameter {
         conditions.push(parameter_condition(parameter, table));
     }
     if let Some(min) = filter.min {
-        conditions.push(col("concentration").gt_eq(lit(min)));
+        conditions.push(value().gt_eq(lit(min)));
     }
     if let Some(max) = filter.max {
-        conditions.push(col("concentration").lt_eq(lit(max)));
+        conditions.push(value().lt_eq(lit(max)));
     }
     if let Some(dates) = filter.dates {
         let start_of = |date: Date| {
@@ -99,6 +101,10 @@ fn filter_expr(filter: &RangeFilter, table: &PinnedTable, zone: TimeZone) -> Res
             false => longitude(bbox.west, bbox.east),
             true => longitude(bbox.west, 180.0).or(longitude(-180.0, bbox.east)),
         });
+    }
+    if let Some(near) = filter.near {
+        let points = vec![col("latitude"), col("longitude"), lit(near.latitude), lit(near.longitude)];
+        conditions.push(distance::function().call(points).lt_eq(lit(near.radius_km)));
     }
     if let Some(agency) = &filter.agency {
         // Some agency names in the dataset have a trailing space.

@@ -10,7 +10,7 @@ use bytes::{Buf, Bytes};
 use overlay_columnar::RowSlice;
 use overlay_columnar::encoding::row_block::RowBlock;
 use overlay_columnar::encoding::schema::{decode_schema, encode_schema};
-use overlay_core::api::request::{BoundingBox, QueryKind, QuerySpec, RangeFilter};
+use overlay_core::api::request::{BoundingBox, Circle, QueryKind, QuerySpec, RangeFilter};
 use overlay_core::api::response::CoverageSummary;
 use overlay_core::lengths::to_u32;
 use overlay_host::{CacheKey, EntryKind};
@@ -59,6 +59,7 @@ impl CachedResult {
                 max,
                 dates,
                 bbox,
+                near,
                 agency,
                 site_contains,
                 hour,
@@ -69,7 +70,8 @@ impl CachedResult {
                 let bounds = [min, max].map(|bound| bound.map(f64::to_bits));
                 let bbox =
                     bbox.map(|BoundingBox { south, west, north, east }| [south, west, north, east].map(f64::to_bits));
-                json!([table, parameter, bounds, dates, bbox, agency, site_contains, hour, aqi_min, columns])
+                let near = near.map(|Circle { latitude, longitude, radius_km }| [latitude, longitude, radius_km]);
+                json!([table, parameter, bounds, dates, bbox, near, agency, site_contains, hour, aqi_min, columns])
             }
         };
         let request = json!([query, time_zone.name(), limit, fixed_order, parameters_only, ticket_rows]).to_string();

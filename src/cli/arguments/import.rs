@@ -3,21 +3,52 @@
 use std::path::PathBuf;
 
 use clap::Args;
+use clap::builder::{PossibleValuesParser, TypedValueParser};
+use overlay_core::Date;
 use overlay_core::table::Granularity;
-use overlay_import::{Format, ImportSpec};
+use overlay_import::{Format, ImportSpec, PRESETS, Readings, Stamp, preset_text};
 
+use super::query::parse_seconds;
 use crate::cli::error::{CliError, Exit};
+
+/// The value of `--preset` that downloads AirNow's files.
+pub const AIRNOW_FEED: &str = "airnow";
+/// The value of `--preset` that turns recognition off.
+const NO_PRESET: &str = "none";
 
 #[derive(Debug, Args)]
 pub struct ImportArgs {
     /// Files, directories, glob patterns, http(s):// or s3:// URLs, or - for stdin
-    #[arg(required = true, value_name = "PATH")]
+    #[arg(required_unless_present = "preset", value_name = "PATH")]
     pub paths: Vec<String>,
     /// Table name: a lower-case letter, then a-z 0-9 _ [default: the name of the first PATH]
     #[arg(long, value_name = "NAME")]
     pub table: Option<String>,
     #[command(flatten)]
     pub options: ImportOptions,
+    #[command(flatten)]
+    pub feed: FeedArgs,
+}
+
+#[derive(Debug, Default, Args)]
+#[command(next_help_heading = "Downloading with --preset airnow")]
+pub struct FeedArgs {
+    /// First UTC day or hour, such as 2024-04-10 or 2024-04-10T18
+    #[arg(long, value_name = "DATE", value_parser = |text: &str| parse_hour(text, 0), required_if_eq("preset", AIRNOW_FEED))]
+    #[arg(conflicts_with_all = ["paths", "watch", "replace", "dry_run", "rejects"])]
+    pub from: Option<i64>,
+    /// Last UTC day or hour, inclusive [default: now]
+    #[arg(long, value_name = "DATE", value_parser = |text: &str| parse_hour(text, 23), requires = "from")]
+    pub to: Option<i64>,
+    /// Keep running, and import new hours and the revisions of the last 48
+    #[arg(long, requires = "from", conflicts_with = "to")]
+    pub follow: bool,
+    /// Pause between two checks of --follow
+    #[arg(long, value_name = "SECONDS", default_value_t = 600.0, value_parser = parse_seconds, requires = "follow")]
+    pub poll: f64,
+    /// Directory that has AirNow's files below YYYY/YYYYMMDD/
+    #[arg(long, value_name = "URL", default_value = "https://files.airnowtech.org/airnow", requires = "from")]
+    pub base_url: String,
 }
 
 #[derive(Debug, Args)]
@@ -33,7 +64,7 @@ pub struct DatasetAddArgs {
 
 impl From<DatasetAddArgs> for ImportArgs {
     fn from(DatasetAddArgs { name, paths, options }: DatasetAddArgs) -> ImportArgs {
-        ImportArgs { paths, table: Some(name), options }
+        ImportArgs { paths, table: Some(name), options, feed: FeedArgs::default() }
     }
 }
 
@@ -49,6 +80,8 @@ pub struct ImportOptions {
     #[arg(long)]
     pub watch: bool,
     /// File for rejected rows, as CSV or .jsonl [default: TABLE.rejects.csv]
+    ///
+    /// With a preset, a rejected row fails the import unless this is given.
     #[arg(long, value_name = "FILE")]
     pub rejects: Option<PathBuf>,
     /// Tag the table; may be repeated
@@ -65,6 +98,16 @@ pub struct ImportOptions {
 #[derive(Debug, Default, PartialEq, Args)]
 #[command(next_help_heading = "Overriding what is inferred")]
 pub struct SpecArgs {
+    /// Layout of air-quality files [default: recognised from their content]
+    ///
+    /// none keeps the columns of the files, and airnow downloads AirNow's. With --dry-run and no PATH, prints the preset's
+    /// spec for you to edit.
+    #[arg(long, value_name = "NAME", conflicts_with = "file")]
+    #[arg(value_parser = PossibleValuesParser::new(PRESETS.iter().map(|(name, _)| *name).chain([AIRNOW_FEED, NO_PRESET])))]
+    pub preset: Option<String>,
+    /// Whether a time in an air-quality file is the start or the end of its interval
+    #[arg(long, value_parser = PossibleValuesParser::new(["start", "end"]).map(|name| if name == "end" { Stamp::End } else { Stamp::Start }))]
+    pub stamp: Option<Stamp>,
     /// Import spec, as --dry-run writes it; the flags below override it
     #[arg(long = "spec", value_name = "FILE")]
     file: Option<PathBuf>,
@@ -75,6 +118,8 @@ pub struct SpecArgs {
     #[arg(long, value_name = "FORMAT")]
     time_format: Option<String>,
     /// Zone of times that state none, such as Europe/London or +05:30 [default: UTC]
+    ///
+    /// With a preset, it is the zone of the sites that have neither coordinates nor a UTC offset.
     #[arg(long, value_name = "ZONE", allow_hyphen_values = true)]
     time_zone: Option<String>,
     /// Columns that, with the time, identify a row; importing the same key again updates the row
@@ -113,21 +158,36 @@ pub struct SpecArgs {
 }
 
 impl SpecArgs {
-    /// Reads the spec file, if there is one, and applies the flags to it.
+    /// Reads the spec file or the preset, if there is one, and applies the flags to it.
     pub fn to_spec(&self) -> Result<ImportSpec, CliError> {
-        let mut spec = match &self.file {
-            None => ImportSpec::default(),
-            Some(path) => ImportSpec::from_toml(&std::fs::read_to_string(path).map_err(|error| {
+        match &self.file {
+            None => self.parse(self.preset.as_deref().and_then(preset_text).unwrap_or_default()),
+            Some(path) => self.parse(&std::fs::read_to_string(path).map_err(|error| {
                 CliError::with_cause(Exit::USAGE, format!("cannot read {}", path.display()), &error)
-            })?)
-            .map_err(CliError::from_import)?,
-        };
+            })?),
+        }
+    }
+
+    /// Returns the presets to recognize, with the flags applied. There are none if a flag refers to the file's own columns.
+    pub fn presets(&self) -> Result<Vec<ImportSpec>, CliError> {
+        let names_columns = self.file.is_some() || self.time.is_some() || self.key.is_some() || !self.types.is_empty();
+        let is_wanted = !names_columns && self.preset.as_deref() != Some(NO_PRESET);
+        PRESETS.iter().filter(|_| is_wanted).map(|(_, text)| self.parse(text)).collect()
+    }
+
+    /// Parses a spec and applies the flags to it.
+    pub fn parse(&self, toml: &str) -> Result<ImportSpec, CliError> {
+        Ok(self.apply(ImportSpec::from_toml(toml).map_err(CliError::from_import)?))
+    }
+
+    fn apply(&self, mut spec: ImportSpec) -> ImportSpec {
         spec.nulls.extend(self.nulls.iter().cloned());
         for (column, data_type) in &self.types {
             spec.types.retain(|other, _| other == column || !other.eq_ignore_ascii_case(column));
             spec.types.insert(column.clone(), data_type.clone());
         }
-        Ok(ImportSpec {
+        ImportSpec {
+            readings: spec.readings.map(|readings| self.stamp.map_or(readings, |stamp| Readings { stamp })),
             time: self.time.clone().or(spec.time),
             time_format: self.time_format.clone().or(spec.time_format),
             time_zone: self.time_zone.clone().or(spec.time_zone),
@@ -142,8 +202,17 @@ impl SpecArgs {
             encoding: self.encoding.clone().or(spec.encoding),
             header: (self.header || self.no_header).then_some(self.header).or(spec.header),
             ..spec
-        })
+        }
     }
+}
+
+/// Parses a day or an hour as the number of hours since 1970.
+fn parse_hour(text: &str, default_hour: u8) -> Result<i64, String> {
+    let (date, hour) =
+        text.split_once('T').map_or((text, Some(default_hour)), |(date, hour)| (date, hour.parse().ok()));
+    let (date, hour) =
+        date.parse::<Date>().ok().zip(hour.filter(|hour| *hour < 24)).ok_or("expected YYYY-MM-DD or YYYY-MM-DDTHH")?;
+    Ok(i64::from(date.days()) * 24 + i64::from(hour))
 }
 
 fn parse_column_type(text: &str) -> Result<(String, String), String> {

@@ -21,7 +21,7 @@ use super::local_state;
 use crate::config::join_host_port;
 use crate::node::runtime::log::LINES_MAX;
 
-pub use import::{DatasetAddArgs, ImportArgs, ImportOptions, SpecArgs};
+pub use import::{AIRNOW_FEED, DatasetAddArgs, FeedArgs, ImportArgs, ImportOptions, SpecArgs};
 pub use query::{GetArgs, RangeArgs, ResultArgs, RowFormat, SqlArgs, encoding_help, parse_encoding, parse_seconds};
 pub use sql_help::sql_help;
 pub use strategies::{OverrideArgs, chunking_help, fairness_help, forwarding_help};

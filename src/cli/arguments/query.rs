@@ -56,6 +56,12 @@ pub struct RangeArgs {
     /// position; see is_mobile(full_aqs_id) in SQL.
     #[arg(long, value_name = "S,W,N,E", allow_hyphen_values = true)]
     pub bbox: Option<BoundingBox>,
+    /// Only sites near this position, in degrees; omits sites without coordinates
+    #[arg(long, value_name = "LAT,LON", allow_hyphen_values = true, requires = "within")]
+    pub near: Option<String>,
+    /// Greatest distance from --near, such as 25km, 500m or 10mi
+    #[arg(long, value_name = "DISTANCE", requires = "near")]
+    pub within: Option<String>,
     /// Full agency name (case-insensitive)
     #[arg(long, value_name = "NAME")]
     pub agency: Option<String>,
@@ -93,7 +99,7 @@ pub struct GetArgs {
     #[arg(long, value_name = "TEXT")]
     pub prefix: Option<String>,
     /// Column that contains the site id
-    #[arg(long, value_name = "COLUMN", default_value = "full_aqs_id", value_parser = ["full_aqs_id", "aqs_id"])]
+    #[arg(long, value_name = "COLUMN", default_value = "full_aqs_id", value_parser = ["full_aqs_id", "aqs_id", "site_id"])]
     pub by: String,
     /// Table to read [default: the first configured dataset, or the only added one]
     #[arg(long, visible_alias = "dataset", value_name = "NAME")]
@@ -127,6 +133,9 @@ pub struct ResultArgs {
     /// .parquet, .arrow, .arrows or .txt.
     #[arg(short, long, value_name = "FILE")]
     pub output: Option<PathBuf>,
+    /// Write one row per site and time and one column per parameter, with the names that R's openair expects
+    #[arg(long)]
+    pub wide: bool,
     /// Session time zone, such as America/Los_Angeles: days and hours are local to it, and times print with its offset
     #[arg(long = "tz", env = "OVERLAY_TZ", value_name = "ZONE", default_value_t)]
     pub time_zone: TimeZone,

@@ -5,15 +5,22 @@ use overlay_core::observations;
 use crate::cli::output::table::{TextTable, wrap};
 
 /// The functions provided in addition to standard SQL.
-const FUNCTIONS: [(&str, &str); 8] = [
+const FUNCTIONS: [(&str, &str); 15] = [
     ("aqi(parameter, concentration, utc)", "Air Quality Index; pass '2012' or '2024' as utc to choose the breakpoints"),
     ("aqi_category(aqi)", "category number, 1 to 6"),
     ("aqi_category_name(aqi)", "category name, such as Moderate"),
     ("aqi_color(aqi)", "category color, such as #FFFF00"),
     ("nowcast(raw_concentration) OVER (…)", "PARTITION BY full_aqs_id, parameter ORDER BY utc; for particles"),
+    ("eu_aqi(parameter, value, unit)", "European index; also uk_daqi and india_aqi"),
+    ("aqhi(ozone_ppb, no2_ppb, pm25)", "Canadian index; also aqhi_plus(pm25)"),
+    ("purpleair_pm25(pm25_atm, humidity)", "EPA's correction for PurpleAir sensors"),
+    ("convert_unit(parameter, value, …)", "then unit, new_unit and, between mass and volume, celsius"),
+    ("time_zone_at(lat, lon)", "IANA time zone"),
+    ("standard_time(utc, time_zone)", "local time without daylight saving"),
     ("is_mobile(full_aqs_id)", "whether the monitor is mobile; its position is the last known one"),
     ("distance_km(lat, lon, lat, lon)", "great-circle distance"),
     ("hours(from, to)", "a table with one row per hour, in column utc"),
+    ("TABLE_daily(hours_min => 18)", "a view of local days; SHOW VIEWS also lists TABLE_hourly and TABLE_sites"),
 ];
 
 /// The maximum line width, which fits a standard terminal.

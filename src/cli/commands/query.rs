@@ -12,7 +12,7 @@ use overlay_client::{Client, is_leader_lost};
 use overlay_core::api::failure::Failure;
 use overlay_core::api::query_id::QueryId;
 use overlay_core::api::reason::Reason;
-use overlay_core::api::request::{BoundingBox, QueryKind, QuerySpec, RangeFilter};
+use overlay_core::api::request::{BoundingBox, Circle, QueryKind, QuerySpec, RangeFilter};
 use overlay_core::api::response::{Footer, QueryState};
 use overlay_core::plural::plural;
 use overlay_core::{DateRange, Team};
@@ -28,6 +28,7 @@ use crate::cli::interrupt::{Interrupt, interrupted_error};
 use crate::cli::output::chunk_sizes::ChunkSizes;
 use crate::cli::output::empty_result::{self, QueryExecutor};
 use crate::cli::output::footer::{self, ClientTiming};
+use crate::cli::output::wide::WideTable;
 use crate::cli::output::{OutputFileFormat, RowWriter, WriteError, destination};
 use crate::cli::target::{self, Target};
 use crate::node::runtime::host_cache;
@@ -61,6 +62,7 @@ pub fn range_query(arguments: RangeArgs) -> Result<QueryKind, CliError> {
     {
         return Err(CliError::new(Exit::USAGE, format!("--from {} is after --to {}", dates.from, dates.to)));
     }
+    let near = arguments.near.zip(arguments.within).map(|(near, within)| Circle::parse(&near, &within));
     let filter = RangeFilter {
         table: arguments.table.map(|name| arguments.version.map_or(name.clone(), |number| format!("{name}@{number}"))),
         parameter: arguments.parameter,
@@ -68,6 +70,7 @@ pub fn range_query(arguments: RangeArgs) -> Result<QueryKind, CliError> {
         max: arguments.max,
         dates,
         bbox: arguments.bbox,
+        near: near.transpose().map_err(|message| CliError::new(Exit::USAGE, message))?,
         agency: arguments.agency,
         site_contains: arguments.site_contains,
         hour: arguments.hour,
@@ -230,9 +233,33 @@ struct Printer<'a> {
     options: &'a ResultArgs,
     interrupt: &'a Interrupt,
     writer: Option<RowWriter>,
+    /// With `--wide`, the rows so far. They are written at the end.
+    wide: Option<WideTable>,
 }
 
 impl Printer<'_> {
+    fn write(&mut self, schema: &SchemaRef, batch: &RecordBatch) -> Result<(), WriteError> {
+        match self.options.wide {
+            true => self.wide.get_or_insert_default().add(schema, batch),
+            false => self.open(schema)?.write(batch),
+        }
+    }
+
+    fn finish(mut self) -> Result<(), WriteError> {
+        if let Some(wide) = self.wide.take() {
+            let (batch, note) = wide.finish()?;
+            self.open(&batch.schema())?.write(&batch)?;
+            if !self.options.quiet {
+                eprintln!("note: {note}");
+            }
+        }
+        let Some(writer) = self.writer else { return Ok(()) };
+        if let Some(note) = writer.warning() {
+            eprintln!("note: {note}");
+        }
+        writer.finish()
+    }
+
     fn open(&mut self, schema: &SchemaRef) -> Result<&mut RowWriter, WriteError> {
         if let Some(ref mut writer) = self.writer {
             return Ok(writer);
@@ -289,7 +316,7 @@ fn print_cached(
     timing: &mut ClientTiming,
 ) -> Result<Option<Footer>, CliError> {
     let (elapsed, row_count) = (started.elapsed(), rows.iter().map(|slice| slice.rows() as u64).sum());
-    let mut printer = Printer { options, interrupt, writer: None };
+    let mut printer = Printer { options, interrupt, writer: None, wide: None };
     // Like the Leader, emit an empty batch so that an empty result still has its columns.
     let empty_batch = rows.is_empty().then(|| RecordBatch::new_empty(Arc::clone(&schema)).into());
     for slice in rows.into_iter().chain(empty_batch) {
@@ -297,7 +324,7 @@ fn print_cached(
             return Err(printer.discard_output(interrupted_error()));
         }
         let batch = slice.to_batch().map_err(|error| WriteError::Failed(error.to_string()));
-        match batch.and_then(|batch| printer.open(&schema)?.write(&batch)) {
+        match batch.and_then(|batch| printer.write(&schema, &batch)) {
             Ok(()) => {}
             Err(WriteError::Closed) => return Ok(None),
             Err(WriteError::Failed(reason)) => return Err(printer.discard_output(write_error(&reason))),
@@ -334,7 +361,7 @@ async fn query_leader(
         () = interrupt.wait() => return Err(interrupted_error()),
         () = &mut overdue => return Err(timeout_error(client)),
     };
-    let mut printer = Printer { options, interrupt, writer: None };
+    let mut printer = Printer { options, interrupt, writer: None, wide: None };
     // An output file is not visible until it is complete, so the query can safely start over once.
     let mut may_restart = options.output.is_some() && !options.no_resume;
     loop {
@@ -355,11 +382,12 @@ async fn query_leader(
                 timing.first_rows.get_or_insert(started.elapsed());
                 chunks.record(batch.num_rows() as u64);
                 let schema = stream.schema().map(Arc::clone).unwrap_or_else(|| batch.schema());
-                printer.open(&schema).and_then(|writer| writer.write(&batch))
+                printer.write(&schema, &batch)
             }
             Some(Err(failure)) if may_restart && is_leader_lost(&failure) => {
                 eprintln!("{failure}; restarting the query on the current Leader");
                 printer.writer.take().map(RowWriter::abandon);
+                printer.wide = None;
                 *chunks = ChunkSizes::default();
                 may_restart = false;
                 let time_left = timeout.map(|timeout| timeout.saturating_sub(started.elapsed()));
@@ -408,7 +436,7 @@ fn timeout_error(client: &Client) -> CliError {
 
 /// Verifies the row count against the footer, then finishes the output and moves the file into place.
 fn finish_output(mut printer: Printer<'_>, footer: Option<Footer>) -> Result<Option<Footer>, CliError> {
-    let rows = printer.writer.as_ref().map_or(0, RowWriter::rows);
+    let rows = printer.writer.as_ref().map(RowWriter::rows).or(printer.wide.as_ref().map(WideTable::rows)).unwrap_or(0);
     if let Some(footer_rows) = footer.as_ref().map(|footer| footer.rows).filter(|footer_rows| *footer_rows != rows) {
         let error = CliError::new(
             Exit::FAILED,
@@ -416,11 +444,7 @@ fn finish_output(mut printer: Printer<'_>, footer: Option<Footer>) -> Result<Opt
         );
         return Err(printer.discard_output(error.hint("this is a bug; do not use the result, and please report it")));
     }
-    let Some(writer) = printer.writer else { return Ok(footer) };
-    if let Some(note) = writer.warning() {
-        eprintln!("note: {note}");
-    }
-    match writer.finish() {
+    match printer.finish() {
         Ok(()) => Ok(footer),
         Err(WriteError::Closed) => Ok(None),
         Err(WriteError::Failed(reason)) => Err(write_error(&reason)),
@@ -437,15 +461,11 @@ async fn query_local(
         eprintln!("{warning}");
     }
     let deadline = options.timeout.map_or(*deadline, Duration::from_secs_f64);
-    let mut printer = Printer { options, interrupt, writer: None };
+    let mut printer = Printer { options, interrupt, writer: None, wide: None };
     let mut is_output_closed = false;
     let selection = RowSelection { limit: options.limit, time_zone: options.time_zone, ..RowSelection::default() };
     let execution = local.query_with(ScanPath::Any, query, selection, deadline, |schema, batch| {
-        let write_result = printer.open(schema).and_then(|writer| match &batch {
-            Some(batch) => writer.write(batch),
-            None => Ok(()),
-        });
-        write_result.map_err(|error| {
+        printer.write(schema, &batch.unwrap_or_else(|| RecordBatch::new_empty(Arc::clone(schema)))).map_err(|error| {
             is_output_closed = matches!(error, WriteError::Closed);
             Failure::new(Reason::Output, format!("cannot write the result: {error}"))
         })

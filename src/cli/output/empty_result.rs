@@ -87,7 +87,11 @@ async fn diagnose(executor: QueryExecutor<'_>, table: &str, filter: &RangeFilter
             _ => format!("table {table} is empty; load data with `overlay import FILE`"),
         });
     }
-    let bounds = ValueBounds::fetch(executor, table, filter.parameter.as_deref()).await?;
+    let bounds_with = |value| ValueBounds::fetch(executor, table, filter.parameter.as_deref(), value);
+    let bounds = match bounds_with("concentration").await {
+        Some(bounds) => bounds,
+        None => bounds_with("value").await?,
+    };
     let mut unmet_conditions = Vec::new();
     if let Some(dates) = filter.dates
         && !executor.has_match(RangeFilter { dates: Some(dates), ..parameter_filter.clone() }).await?
@@ -131,11 +135,16 @@ async fn diagnose(executor: QueryExecutor<'_>, table: &str, filter: &RangeFilter
     })
 }
 
-/// Returns one filter for each of the agency, site, hour and AQI conditions, with the message to show if that filter
-/// matches nothing.
+/// Returns one filter for each of the distance, agency, site, hour and AQI conditions, with the message to show if that
+/// filter matches nothing.
 fn other_conditions(filter: &RangeFilter, base: &RangeFilter) -> Vec<(RangeFilter, String)> {
     let RangeFilter { agency, site_contains, hour, aqi_min, .. } = filter.clone();
     let mut conditions = Vec::new();
+    if let Some(near) = filter.near {
+        let message =
+            format!("no site within {} km of latitude {}, longitude {}", near.radius_km, near.latitude, near.longitude);
+        conditions.push((RangeFilter { near: filter.near, ..base.clone() }, message));
+    }
     if let Some(name) = &agency {
         let message = format!("no agency {name:?}; list the agencies with `SELECT DISTINCT agency`");
         conditions.push((RangeFilter { agency: agency.clone(), ..base.clone() }, message));
@@ -170,8 +179,13 @@ struct ValueBounds {
 }
 
 impl ValueBounds {
-    async fn fetch(executor: QueryExecutor<'_>, table: &str, parameter: Option<&str>) -> Option<ValueBounds> {
-        let bounds = ["utc", "latitude", "longitude", "concentration"].map(|name| format!("min({name}), max({name})"));
+    async fn fetch(
+        executor: QueryExecutor<'_>,
+        table: &str,
+        parameter: Option<&str>,
+        value: &str,
+    ) -> Option<ValueBounds> {
+        let bounds = ["utc", "latitude", "longitude", value].map(|name| format!("min({name}), max({name})"));
         let name = parameter.map(|name| name.to_lowercase().replace('\'', "''"));
         let where_clause = name.map(|name| format!(" WHERE lower(parameter) = '{name}'")).unwrap_or_default();
         let sql = format!("SELECT {} FROM {table}{where_clause}", bounds.join(", "));

@@ -5,6 +5,7 @@
 //!
 //! - `format` and [`destination`] select the encoding and open the output.
 //! - [`table`] renders aligned tables, and [`snapshot`] the live view of a cluster.
+//! - [`wide`] turns parameters into columns.
 //! - [`footer`], [`empty_result`] and [`unassigned_days`] produce the summary and notes for stderr.
 
 use std::io::{self, BufWriter, IsTerminal, Write};
@@ -41,6 +42,7 @@ mod format;
 pub(crate) mod snapshot;
 pub(crate) mod table;
 pub(crate) mod unassigned_days;
+pub mod wide;
 
 pub use format::{OutputFileFormat, RowEncoding};
 

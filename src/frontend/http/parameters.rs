@@ -9,7 +9,7 @@ use std::time::Duration;
 use overlay_columnar::encoding::row_block;
 use overlay_core::api::failure::Failure;
 use overlay_core::api::reason::Reason;
-use overlay_core::api::request::{QueryKind, QuerySpec, RangeFilter};
+use overlay_core::api::request::{Circle, QueryKind, QuerySpec, RangeFilter};
 use overlay_core::time_zone::TimeZone;
 use overlay_core::{Date, DateRange, Team};
 
@@ -17,7 +17,7 @@ use super::formats::HttpFormat;
 use crate::frontend::upload::invalid_option as invalid;
 
 /// All supported parameters.
-const PARAMETER_NAMES: [&str; 20] = [
+const PARAMETER_NAMES: [&str; 22] = [
     "sql",
     "table",
     "parameter",
@@ -26,6 +26,8 @@ const PARAMETER_NAMES: [&str; 20] = [
     "from",
     "to",
     "bbox",
+    "near",
+    "within",
     "agency",
     "site_contains",
     "hour",
@@ -41,8 +43,22 @@ const PARAMETER_NAMES: [&str; 20] = [
 ];
 
 /// The parameters that define a range query. They cannot be combined with `sql`.
-const RANGE_PARAMETER_NAMES: [&str; 12] =
-    ["table", "parameter", "min", "max", "from", "to", "bbox", "agency", "site_contains", "hour", "aqi_min", "columns"];
+const RANGE_PARAMETER_NAMES: [&str; 14] = [
+    "table",
+    "parameter",
+    "min",
+    "max",
+    "from",
+    "to",
+    "bbox",
+    "near",
+    "within",
+    "agency",
+    "site_contains",
+    "hour",
+    "aqi_min",
+    "columns",
+];
 
 /// A parsed query request.
 #[derive(Debug)]
@@ -71,6 +87,7 @@ impl Parameters {
         let (mut from, mut to) = (None, None);
         let mut parsed = Parameters { spec: QuerySpec::new(QueryKind::Sql(String::new())), client: None, format: None };
         let (mut is_range, mut seen) = (false, BTreeSet::new());
+        let (mut near, mut within) = (None, None);
         for pair in pairs.chain(statement) {
             let (name, value) = pair?;
             if !seen.insert(name.clone()) {
@@ -89,6 +106,8 @@ impl Parameters {
                 "from" => from = Some(parse_value::<Date>("from", &value)?),
                 "to" => to = Some(parse_value::<Date>("to", &value)?),
                 "bbox" => filter.bbox = Some(parse_value("bbox", &value)?),
+                "near" => near = Some(value),
+                "within" => within = Some(value),
                 "agency" => filter.agency = Some(value),
                 "site_contains" => filter.site_contains = Some(value),
                 "hour" => filter.hour = Some(parse_hour(&value)?),
@@ -113,6 +132,12 @@ impl Parameters {
             filter.dates =
                 Some(DateRange { from: from.unwrap_or(DateRange::ALL.from), to: to.unwrap_or(DateRange::ALL.to) });
         }
+        let circle = match (near, within) {
+            (None, None) => Ok(None),
+            (Some(near), Some(within)) => Circle::parse(&near, &within).map(Some),
+            _ => Err("near and within must be given together, as in near=37.77,-122.42&within=25km".to_owned()),
+        };
+        filter.near = circle.map_err(|message| Failure::new(Reason::InvalidQuery, message))?;
         if sql.is_some() && is_range {
             let message = "sql cannot be combined with range parameters; remove them or use a WHERE clause";
             return Err(Failure::new(Reason::InvalidQuery, message));
@@ -234,6 +259,9 @@ mod tests {
             ("sql=SELECT 1&aqi_min=5", "cannot be combined with range parameters"),
             ("format=xml", "csv, json, jsonl, arrow, parquet"),
             ("sql=SELECT 1&min=5", "cannot be combined with range parameters"),
+            ("near=1,2", "together"),
+            ("near=1,2&within=25", "with a unit"),
+            ("near=-122,37&within=1km", "latitude from -90"),
             ("bbox=1,2,3", "south,west,north,east"),
         ] {
             let failure = Parameters::parse(query, None, b"").expect_err(query);

@@ -11,20 +11,20 @@ use crate::support::program::{Process, TestSandbox, eventually};
 
 const SENSORS: &str = "Time,Sensor,PM25\n2024-01-01 00:00,007,3.5\n2024-01-01 01:00,007,NA\n2024-01-01 00:00,012,8\n";
 
-fn write(sandbox: &TestSandbox, name: &str, text: &str) {
+pub fn write(sandbox: &TestSandbox, name: &str, text: &str) {
     fs::create_dir_all(sandbox.path(name).parent().unwrap()).unwrap();
     fs::write(sandbox.path(name), text).unwrap();
 }
 
 /// Runs a command whose arguments have no spaces, checks its exit code and stderr, and returns stdout.
 #[track_caller]
-fn run(sandbox: &TestSandbox, command: &str, code: i32, patterns: &[&str]) -> String {
+pub fn run(sandbox: &TestSandbox, command: &str, code: i32, patterns: &[&str]) -> String {
     sandbox.run_expecting(&command.split(' ').collect::<Vec<_>>(), code, patterns)
 }
 
 /// Imports files, and checks the numbers of inserted, updated and unchanged rows.
 #[track_caller]
-fn import(sandbox: &TestSandbox, arguments: &str, code: i32, [inserted, updated, unchanged]: [u32; 3]) -> String {
+pub fn import(sandbox: &TestSandbox, arguments: &str, code: i32, [inserted, updated, unchanged]: [u32; 3]) -> String {
     let stdout = run(sandbox, &format!("import {arguments}"), code, &[]);
     let expected = format!("rows: {inserted} inserted, {updated} updated, {unchanged} unchanged");
     assert!(stdout.starts_with(&expected), "{stdout}");
@@ -33,7 +33,7 @@ fn import(sandbox: &TestSandbox, arguments: &str, code: i32, [inserted, updated,
 
 /// Returns the rows of a result as CSV, separated by spaces.
 #[track_caller]
-fn rows(sandbox: &TestSandbox, sql: &str) -> String {
+pub fn rows(sandbox: &TestSandbox, sql: &str) -> String {
     sandbox.run_expecting(&["sql", sql, "--format", "csv"], 0, &[]).lines().skip(1).collect::<Vec<_>>().join(" ")
 }
 

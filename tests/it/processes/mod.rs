@@ -20,6 +20,7 @@ mod logs;
 mod many_partitions;
 mod one_host;
 mod output;
+mod presets;
 mod rejections;
 mod resource_limits;
 mod shell;

@@ -209,18 +209,20 @@ async fn hours_function_returns_table() {
 
 #[tokio::test]
 async fn tables_describe_themselves() {
-    let columns = "SELECT count(*), min(ordinal_position), max(ordinal_position) FROM information_schema.columns";
+    let columns = "SELECT count(*), min(ordinal_position), max(ordinal_position) FROM information_schema.columns \
+        WHERE table_name = 'observations'";
     check_statements(&[
         ("SHOW TABLES", "observations"),
         ("SHOW TABLES LIKE 'obs%'", "observations"),
         ("SHOW TABLES LIKE 'x%'", ""),
-        ("SELECT upper(table_name) AS table_name FROM information_schema.tables GROUP BY table_name", "OBSERVATIONS"),
+("SHOW VIEWS LIKE '%daily'", "observations_daily"),
+        ("SELECT upper(table_name) AS table_name FROM information_schema.tables GROUP BY table_name ORDER BY 1 LIMIT 1", "OBSERVATIONS"),
         (
-            "SELECT table_schema, table_name, table_type FROM information_schema.tables",
+            "SELECT table_schema, table_name, table_type FROM information_schema.tables WHERE table_type <> 'VIEW'",
             "public|observations|BASE TABLE",
         ),
         (columns, "13|1|13"),
-        ("SELECT data_type FROM information_schema.columns WHERE column_name = 'utc'", "TIMESTAMP WITH TIME ZONE"),
+        ("SELECT DISTINCT data_type FROM information_schema.columns WHERE column_name = 'utc'", "TIMESTAMP WITH TIME ZONE"),
         ("DESCRIBE nothing", "rejected: table \"nothing\" does not exist"),
         ("SHOW COLUMNS FROM nothing", "rejected: table \"nothing\" does not exist"),
         ("DESCRIBE nowhere.observations", "rejected: table \"nowhere.observations\" does not exist"),

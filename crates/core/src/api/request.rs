@@ -22,6 +22,7 @@ pub const SCHEMA: &str = "public";
 
 /// The content of a query: a range filter or an SQL statement.
 #[derive(Debug, Clone, PartialEq)]
+#[expect(clippy::large_enum_variant, reason = "there is one per query")]
 pub enum QueryKind {
     Range(RangeFilter),
     Sql(String),
@@ -66,6 +67,42 @@ impl FromStr for BoundingBox {
     }
 }
 
+/// The points within a great-circle distance of a centre, including the edge.
+#[derive(Debug, Clone, Copy, PartialEq)]
+pub struct Circle {
+    pub latitude: f64,
+    pub longitude: f64,
+    pub radius_km: f64,
+}
+
+impl Circle {
+    /// Creates a circle from degrees and kilometres, or returns a message if one of them is out of range.
+    pub fn new(latitude: f64, longitude: f64, radius_km: f64) -> Result<Circle, String> {
+        if !(-90.0..=90.0).contains(&latitude) || !(-180.0..=180.0).contains(&longitude) {
+            return Err(format!(
+                "{latitude},{longitude} is not a latitude from -90 to 90, followed by a longitude from -180 to 180"
+            ));
+        }
+        if !(0.0..f64::INFINITY).contains(&radius_km) {
+            return Err(format!("the distance must be finite and not negative, but is {radius_km} km"));
+        }
+        Ok(Circle { latitude, longitude, radius_km })
+    }
+
+    /// Parses a centre such as `37.77,-122.42` and a radius such as `25km`, `500m` or `10mi`.
+    pub fn parse(centre: &str, radius: &str) -> Result<Circle, String> {
+        let number = |text: &str| text.trim().parse::<f64>().ok();
+        let position = centre.split_once(',').and_then(|(latitude, longitude)| number(latitude).zip(number(longitude)));
+        let (latitude, longitude) =
+            position.ok_or_else(|| format!("{centre:?} is not a position; expected LAT,LON, such as 37.77,-122.42"))?;
+        let mut units = [("km", 1.0), ("m", 0.001), ("mi", 1.609_344)].into_iter();
+        let radius_km = units.find_map(|(unit, km)| Some(number(radius.strip_suffix(unit)?)? * km));
+        let radius_km =
+            radius_km.ok_or_else(|| format!("{radius:?} is not a distance with a unit, such as 25km, 500m or 10mi"))?;
+        Circle::new(latitude, longitude, radius_km)
+    }
+}
+
 /// The filters of a range query. A row must satisfy all of them. Bounds are inclusive, and a null concentration matches
 /// no bound.
 #[derive(Debug, Clone, Default, PartialEq)]
@@ -81,6 +118,7 @@ pub struct RangeFilter {
     /// An inclusive range of days in the session time zone.
     pub dates: Option<DateRange>,
     pub bbox: Option<BoundingBox>,
+    pub near: Option<Circle>,
     /// The full name of the agency, compared case-insensitively.
     pub agency: Option<String>,
     /// A substring of the site name, compared case-insensitively.
@@ -107,6 +145,8 @@ impl fmt::Display for RangeFilter {
         item(f, "from", self.dates.map(|dates| dates.from))?;
         item(f, "to", self.dates.map(|dates| dates.to))?;
         item(f, "bbox", self.bbox.map(|area| format!("{},{},{},{}", area.south, area.west, area.north, area.east)))?;
+        item(f, "near", self.near.map(|circle| format!("{},{}", circle.latitude, circle.longitude)))?;
+        item(f, "within", self.near.map(|circle| format!("{}km", circle.radius_km)))?;
         self.agency.iter().try_for_each(|name| write!(f, " agency={name}"))?;
         item(f, "site_contains", self.site_contains.as_ref())?;
         item(f, "hour", self.hour)?;

@@ -76,6 +76,7 @@ fn annotate_subtree(plan: &Arc<dyn ExecutionPlan>, inherited: Option<&str>) {
     let reason = match plan.name() {
         name if name.contains("Join") => Some("joins are computed at the Leader"),
         name if name.contains("Window") => Some("windows are computed at the Leader"),
+        "SeriesExec" => Some("views are computed at the Leader"),
         "FilterExec" => Some("the condition cannot be pushed down completely"),
         "AggregateExec" => Some("the aggregate is not directly above the table scan"),
         name if name.starts_with("SortExec") && plan.fetch().is_some() => {

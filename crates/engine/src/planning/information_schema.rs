@@ -1,5 +1,5 @@
-//! Metadata tables: `information_schema`, and the statements `DESCRIBE`, `SHOW TABLES` and `SHOW COLUMNS`, which are
-//! rewritten as queries on them.
+//! Metadata tables: `information_schema`, and the statements `DESCRIBE`, `SHOW TABLES`, `SHOW VIEWS` and
+//! `SHOW COLUMNS`, which are rewritten as queries on them.
 
 use std::sync::Arc;
 
@@ -23,10 +23,11 @@ pub const INFORMATION_SCHEMA: &str = "information_schema";
 /// table therefore produces the usual error.
 pub const DESCRIPTIONS_SCHEMA: &str = "descriptions";
 
-/// Returns the names and providers of the metadata schemas for `tables`.
-pub fn schemas(tables: &[NamedSchema]) -> Result<[(&'static str, Arc<dyn SchemaProvider>); 2]> {
+/// Returns the names and providers of the metadata schemas.
+pub fn schemas(stored: &[NamedSchema], views: &[NamedSchema]) -> Result<[(&'static str, Arc<dyn SchemaProvider>); 2]> {
+    let tables = &[stored, views].concat();
     let (information, descriptions) = (MemorySchemaProvider::new(), MemorySchemaProvider::new());
-    for (name, rows) in [("tables", tables_batch(tables)?), ("columns", columns_batch(tables)?)] {
+    for (name, rows) in [("tables", tables_batch(tables, stored.len())?), ("columns", columns_batch(tables)?)] {
         information.register_table(name.to_owned(), mem_table(rows)?)?;
     }
     for (name, table) in tables {
@@ -38,10 +39,8 @@ pub fn schemas(tables: &[NamedSchema]) -> Result<[(&'static str, Arc<dyn SchemaP
 /// Returns the query that is equivalent to a `SHOW` or `DESCRIBE` statement, or `None` for any other statement.
 pub fn as_query(statement: &Statement) -> Option<String> {
     match statement {
-        Statement::ShowTables { show_options, .. } if show_options.show_in.is_none() => {
-            let filter = where_clause(show_options, "table_name");
-            Some(format!("SELECT table_name FROM {INFORMATION_SCHEMA}.tables{filter} ORDER BY table_name"))
-        }
+        Statement::ShowTables { show_options, .. } => list_query(show_options, "BASE TABLE"),
+        Statement::ShowViews { show_options, materialized: false, .. } => list_query(show_options, "VIEW"),
         Statement::ShowColumns { show_options, .. } => {
             let query = describe_query(show_options.show_in.as_ref()?.parent_name.as_ref()?)?;
             Some(query + &where_clause(show_options, "column_name"))
@@ -49,6 +48,12 @@ pub fn as_query(statement: &Statement) -> Option<String> {
         Statement::ExplainTable { table_name, .. } => describe_query(table_name),
         _ => None,
     }
+}
+
+fn list_query(options: &ShowStatementOptions, table_type: &str) -> Option<String> {
+    let tables = format!("SELECT * FROM {INFORMATION_SCHEMA}.tables WHERE table_type = '{table_type}'");
+    let filter = where_clause(options, "table_name");
+    options.show_in.is_none().then(|| format!("SELECT table_name FROM ({tables}){filter} ORDER BY table_name"))
 }
 
 /// Returns the WHERE clause for a statement's filter, such as `LIKE 'obs%'`.
@@ -85,13 +90,14 @@ fn batch(columns: Vec<(&str, ArrayRef)>) -> Result<RecordBatch> {
     Ok(RecordBatch::try_from_iter_with_nullable(columns.into_iter().map(|(name, column)| (name, column, false)))?)
 }
 
-fn tables_batch(tables: &[NamedSchema]) -> Result<RecordBatch> {
+/// Lists `tables`, of which those after the first `stored` are views.
+fn tables_batch(tables: &[NamedSchema], stored: usize) -> Result<RecordBatch> {
     let repeated = |text: &'static str| strings(tables.iter().map(|_| text));
     batch(vec![
         ("table_catalog", repeated(CATALOG)),
         ("table_schema", repeated(SCHEMA)),
         ("table_name", strings(tables.iter().map(|(name, _)| &**name))),
-        ("table_type", repeated("BASE TABLE")),
+        ("table_type", strings((0..tables.len()).map(|index| if index < stored { "BASE TABLE" } else { "VIEW" }))),
     ])
 }
 

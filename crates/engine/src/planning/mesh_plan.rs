@@ -17,6 +17,7 @@ use super::exchange_strategy::{ExchangeStrategy, PhysicalRule, physical_rule};
 use super::extension::Extension;
 use super::leaf::OverlayScanExec;
 use super::plan_search::{any_expr, any_node};
+use super::series_view::has_series_view;
 use super::sql::limits::UNREACHABLE_LIMIT;
 use super::{aggregate_pushdown, top_k_pushdown};
 
@@ -39,6 +40,7 @@ pub(super) fn session(tree: &SessionState, extension: &Extension) -> SessionStat
 ///
 /// # Errors
 /// Fails if a scalar subquery may return several rows. As a join, it would multiply rows instead of raising an error.
+/// Also fails if the query reads a series view.
 pub(super) fn checked_query(statement: LogicalPlan) -> Result<LogicalPlan> {
     let query = match statement {
         LogicalPlan::Explain(explain) => Arc::unwrap_or_clone(explain.plan),
@@ -51,6 +53,9 @@ pub(super) fn checked_query(statement: LogicalPlan) -> Result<LogicalPlan> {
     };
     if any_node(&query, |node| any_expr(node, may_have_several_rows))? {
         return plan_err!("a scalar subquery may return several rows");
+    }
+    if has_series_view(&query) {
+        return plan_err!("a view is computed by series on the Leader");
     }
     Ok(query)
 }

@@ -1,7 +1,8 @@
 //! Turns SQL and table queries into physical plans over leaves.
 //!
 //! - [`session`] plans queries, and [`query_plan`] executes the result. [`fast_path`] plans the most common queries,
-//!   and [`plan_cache`] caches plans. An [`extension`] adds the functions of a subject area.
+//!   and [`plan_cache`] caches plans. An [`extension`] adds the functions and [`views`] of a subject area, which
+//!   may be a [`series_view`].
 //! - `configuration` selects the options, rules and functions of DataFusion.
 //! - [`sql_policy`] decides which SQL is accepted, based on the [`allow_list`]. [`sql_rejection`] and [`sql_error`]
 //!   produce the error messages.
@@ -45,6 +46,7 @@ pub mod query_plan;
 pub mod query_tables;
 pub mod row_count;
 pub mod row_select;
+pub mod series_view;
 pub mod session;
 mod spilling;
 pub mod sql;
@@ -59,3 +61,4 @@ pub mod table_references;
 pub mod time_ranges;
 pub mod top_k_pushdown;
 pub(crate) mod unary_operator;
+pub mod views;

@@ -4,7 +4,7 @@
 //! tables, which are compared on every hit. Partitions, statistics and replicas come from the table provider, which
 //! each query binds to its own copy of the plan (`bind_tables`). A cached plan therefore stays valid when the manifest
 //! changes. Plans that depend on the current time are not cached, because the optimizer folds calls such as `now()`
-//! into constants.
+//! into constants. Neither are plans that read a view, which a new table could shadow.
 //!
 //! The cache holds at most [`PLANS_MAX`] plans and [`PLANS_BYTES_MAX`] bytes, for statements of up to
 //! [`CACHED_SQL_BYTES_MAX`] bytes.
@@ -21,6 +21,7 @@ use parking_lot::Mutex;
 
 use super::plan_search::{any_expr, any_node};
 use super::query_tables::{NamedSchema, QueryTable, QueryTables, reads_stored_table};
+use super::series_view::reads_series_view;
 use crate::storage::cache_metrics::{CacheMetrics, LookupCounters};
 
 /// The maximum number of cached plans. A plan typically takes a few tens of kilobytes.
@@ -169,10 +170,11 @@ fn bind_tables(
     Ok(rebound?.data)
 }
 
-/// Returns whether every scan reads a stored table, which can be rebound by name.
+/// Returns whether every scan reads a stored table, directly or through a view.
 fn reads_only_stored_tables(plan: &LogicalPlan) -> bool {
-    let reads_other =
-        |node: &LogicalPlan| Ok(matches!(node, LogicalPlan::TableScan(scan) if !reads_stored_table(scan)));
+    let reads_other = |node: &LogicalPlan| {
+        Ok(matches!(node, LogicalPlan::TableScan(scan) if !reads_stored_table(scan) && !reads_series_view(scan)))
+    };
     !any_node(plan, reads_other).unwrap_or(true)
 }
 

@@ -12,6 +12,7 @@ use datafusion::logical_expr::{LogicalPlan, TableScan, TableSource};
 use overlay_cluster::routing::DatasetId;
 use overlay_core::TableSchema;
 
+use super::series_view::with_series_view;
 use super::table::OverlayTable;
 use crate::exchange::leaf_reader::QueryContext;
 
@@ -88,12 +89,15 @@ impl QueryTables {
     pub fn estimate_scanned_rows(&self, plan: &LogicalPlan) -> Option<f64> {
         let mut total_rows = Some(0.0);
         let walk = plan.apply_with_subqueries(|node| {
-            if let LogicalPlan::TableScan(scan) = node
-                && reads_stored_table(scan)
-            {
-                let rows =
-                    self.by_name(&scan.table_name).map(|entry| entry.table.estimate_scan_rows(scan)).transpose()?;
-                total_rows = total_rows.zip(rows.flatten()).map(|(total, rows)| total + rows);
+            let LogicalPlan::TableScan(scan) = node else { return Ok(TreeNodeRecursion::Continue) };
+            let rows = match self.by_name(&scan.table_name).filter(|_| reads_stored_table(scan)) {
+                Some(entry) => Some(entry.table.estimate_scan_rows(&scan.filters, scan.fetch)),
+                None => with_series_view(scan, |view| {
+                    view.table.estimate_scan_rows(&view.table_filters(&scan.filters)?, None)
+                }),
+            };
+            if let Some(rows) = rows {
+                total_rows = total_rows.zip(rows?).map(|(total, rows)| total + rows);
             }
             Ok(TreeNodeRecursion::Continue)
         });

@@ -6,14 +6,14 @@
 use std::panic::AssertUnwindSafe;
 use std::sync::{Arc, OnceLock};
 
-use arrow::datatypes::{Schema, SchemaRef};
+use arrow::datatypes::SchemaRef;
 use datafusion::catalog::{
     CatalogProvider, CatalogProviderList, MemoryCatalogProvider, MemoryCatalogProviderList, MemorySchemaProvider,
     SchemaProvider, TableProvider,
 };
 use datafusion::common::tree_node::TreeNode;
 use datafusion::common::{Column, TableReference};
-use datafusion::datasource::ViewTable;
+use datafusion::datasource::{ViewTable, provider_as_source};
 use datafusion::error::{DataFusionError, Result};
 use datafusion::execution::context::SQLOptions;
 use datafusion::execution::disk_manager::{DiskManagerBuilder, DiskManagerMode};
@@ -41,11 +41,12 @@ use super::output_types::{in_time_zone, with_integer_fields};
 use super::plan_cache::{PlanCache, PlanKey, RowSelection, is_repeatable};
 use super::plan_search::any_node;
 use super::query_plan::{EarlyStopCauses, QueryPlan, register_leaves, unwrap_lone_leaf};
-use super::query_tables::{NamedSchema, QueryTable, QueryTables};
+use super::query_tables::{NamedSchema, QueryTables};
+use super::series_view::has_series_view;
 use super::sql_error::{StatementError, planner_message};
 use super::sql_rejection::SqlRejection;
 use super::string_views::{with_dictionaries, with_views};
-use super::{information_schema, mesh_plan, parameter_types, spilling, sql_policy};
+use super::{information_schema, mesh_plan, parameter_types, spilling, sql_policy, views};
 use crate::exchange::leaf_reader::QueryContext;
 use crate::execution::memory_grant::MemoryGrant;
 use crate::execution::metered_memory::with_metered_pool;
@@ -66,6 +67,9 @@ const PARALLEL_JOIN_ROWS_MIN: f64 = 300_000.0;
 /// The minimum row count for parallel execution of a plan with a window or with an aggregate such as a median, which
 /// take several times as long per row.
 const PARALLEL_WINDOW_ROWS_MIN: f64 = 100_000.0;
+
+/// The minimum row count for parallel execution of a series view, whose threads exchange no rows.
+const PARALLEL_VIEW_ROWS_MIN: f64 = 15_000.0;
 
 /// A query to plan.
 #[derive(Debug, Clone)]
@@ -399,7 +403,7 @@ impl Engine {
         let tables = QueryTables::try_new(context)?;
         let mut state = self.session(template, &tables, representation)?;
         state.config_mut().options_mut().execution.time_zone = Some(selection.time_zone.name().to_owned());
-        let key = match query {
+        let mut key = match query {
             // Other plans must neither use nor replace the cached one.
             Query::Sql(sql) if matches!(purpose, Purpose::Tree) => Some(PlanKey { sql: sql.to_string(), selection }),
             _ => None,
@@ -410,7 +414,12 @@ impl Engine {
             None => {
                 let logical = match (query, statement) {
                     (Query::Table(query), _) => plan_table_query(&tables, query)?,
-                    (Query::Sql(sql), Some(statement)) => {
+                    (Query::Sql(sql), Some(mut statement)) => {
+                        for (name, view) in views::create(&mut statement, &tables, &state, &self.extension).await? {
+                            let view = with_strings(&name, view, representation)?;
+                            state.schema_for_ref(TableReference::bare(&*name))?.register_table(name, view)?;
+                            key = None;
+                        }
                         plan_sql(&state, &self.extension, &tables.names(), sql, statement).await?
                     }
                     (Query::Sql(_), None) => {
@@ -473,7 +482,7 @@ impl Engine {
         match cache.as_ref().filter(|cached| cached.tables == tables) {
             Some(cached) => Ok(Arc::clone(cached)),
             None => {
-                let schemas = information_schema::schemas(&tables)?;
+                let schemas = information_schema::schemas(&tables, &views::list(&tables, &self.extension))?;
                 Ok(Arc::clone(cache.insert(Arc::new(MetadataSchemas { tables, schemas }))))
             }
         }
@@ -489,11 +498,7 @@ impl Engine {
         let catalog_options = &self.state.config_options().catalog;
         let (schema, catalog) = (Arc::new(MemorySchemaProvider::new()), Arc::new(MemoryCatalogProvider::new()));
         for entry in tables.iter() {
-            let table: Arc<dyn TableProvider> = match representation {
-                StringRepresentation::Dictionary => Arc::clone(&entry.table) as _,
-                StringRepresentation::View => cast_table(entry, &plain_schema(&entry.table.schema()))?,
-                StringRepresentation::Contiguous => cast_table(entry, &with_plain_strings(&entry.table.schema()))?,
-            };
+            let table = with_strings(&entry.name, Arc::clone(&entry.table) as _, representation)?;
             schema.register_table(entry.name.to_string(), table)?;
         }
         catalog.register_schema(&catalog_options.default_schema, schema)?;
@@ -543,9 +548,18 @@ fn plan_table_query(tables: &QueryTables, query: &TableQuery) -> Result<LogicalP
     Ok(builder.select(query.columns.iter().copied())?.build()?)
 }
 
-/// Returns a view of the table with its columns cast to the types in `plain`.
-fn cast_table(entry: &QueryTable, plain: &Schema) -> Result<Arc<dyn TableProvider>> {
-    let stored = entry.table.schema();
+/// Returns the table with its string columns cast to `representation`.
+fn with_strings(
+    name: &str,
+    table: Arc<dyn TableProvider>,
+    representation: StringRepresentation,
+) -> Result<Arc<dyn TableProvider>> {
+    let stored = table.schema();
+    let plain = match representation {
+        StringRepresentation::Dictionary => return Ok(table),
+        StringRepresentation::View => plain_schema(&stored),
+        StringRepresentation::Contiguous => Arc::new(with_plain_strings(&stored)),
+    };
     let columns = stored.fields().iter().zip(plain.fields()).map(|(stored, plain)| {
         let column = Expr::Column(Column::from_name(stored.name()));
         match stored.data_type() == plain.data_type() {
@@ -553,7 +567,7 @@ fn cast_table(entry: &QueryTable, plain: &Schema) -> Result<Arc<dyn TableProvide
             false => cast(column, plain.data_type().clone()).alias(plain.name()),
         }
     });
-    let scan = LogicalPlanBuilder::scan(TableReference::bare(&*entry.name), entry.source(), None)?;
+    let scan = LogicalPlanBuilder::scan(TableReference::bare(name), provider_as_source(table), None)?;
     Ok(Arc::new(ViewTable::new(scan.project(columns)?.build()?, None)))
 }
 
@@ -566,7 +580,9 @@ fn parallel_rows_min(plan: &LogicalPlan) -> f64 {
     let needs_rows = |node: &LogicalPlan| {
         Ok(matches!(node, LogicalPlan::Aggregate(aggregate) if !aggregate.aggr_expr.iter().all(is_pushable)))
     };
-    if has_window(plan) || plan.exists(needs_rows).unwrap_or(false) {
+    if has_series_view(plan) {
+        PARALLEL_VIEW_ROWS_MIN
+    } else if has_window(plan) || plan.exists(needs_rows).unwrap_or(false) {
         PARALLEL_WINDOW_ROWS_MIN
     } else if plan.exists(|node| Ok(matches!(node, LogicalPlan::Join(_)))).unwrap_or(false) {
         PARALLEL_JOIN_ROWS_MIN

@@ -13,7 +13,7 @@ use datafusion::error::Result;
 use datafusion::execution::context::ExecutionProps;
 use datafusion::logical_expr::expr_rewriter::unnormalize_col;
 use datafusion::logical_expr::physical_planning_context::PhysicalPlanningContext;
-use datafusion::logical_expr::{Expr, TableProviderFilterPushDown, TableScan, TableType};
+use datafusion::logical_expr::{Expr, TableProviderFilterPushDown, TableType};
 use datafusion::physical_expr::{PhysicalExpr, conjunction, conjunction_opt, create_physical_expr};
 use datafusion::physical_plan::ExecutionPlan;
 use overlay_cluster::routing::DatasetId;
@@ -61,7 +61,7 @@ impl OverlayTable {
     }
 
     /// Returns whether every node can evaluate the filter: it depends only on the current row and can be serialized.
-    fn is_pushable(&self, filter: &Expr) -> bool {
+    pub(super) fn is_pushable(&self, filter: &Expr) -> bool {
         let needs_context = |expr: &Expr| {
             matches!(
                 expr,
@@ -98,8 +98,8 @@ impl OverlayTable {
     }
 
     /// Estimates the number of rows that a scan returns. Returns `None` if no row counts are available.
-    pub fn estimate_scan_rows(&self, scan: &TableScan) -> Result<Option<f64>> {
-        let filters = scan.filters.iter().map(|filter| self.to_physical(filter)).collect::<Result<Vec<_>>>()?;
+    pub fn estimate_scan_rows(&self, filters: &[Expr], fetch: Option<usize>) -> Result<Option<f64>> {
+        let filters = filters.iter().map(|filter| self.to_physical(filter)).collect::<Result<Vec<_>>>()?;
         let ranges = RangePredicate::from_expr(&conjunction(filters.iter().cloned()), &self.schema);
         let leaf_filter = match &ranges {
             _ if filters.is_empty() => LeafFilter::Unfiltered,
@@ -107,7 +107,7 @@ impl OverlayTable {
             None => LeafFilter::Other,
         };
         let rows = estimate_matching_rows(&self.pinned.partitions, &leaf_filter, &self.pinned.schema);
-        Ok(rows.map(|rows| scan.fetch.map_or(rows, |fetch| rows.min(fetch as f64))))
+        Ok(rows.map(|rows| fetch.map_or(rows, |fetch| rows.min(fetch as f64))))
     }
 
     /// Splits partitions into those that may match and those that cannot.

@@ -17,7 +17,7 @@ use crate::functions::datetime::signatures::is_instant;
 use crate::functions::datetime::zone_rules::ZoneRules;
 
 /// The longest `IN` list that becomes ranges. A longer one is faster as a hash lookup.
-const IN_LIST_LEN_MAX: usize = 64;
+pub(super) const IN_LIST_LEN_MAX: usize = 64;
 
 /// Rewrites the time conditions in a simplified table filter to ranges.
 pub fn to_time_ranges(filter: Expr, columns: &DFSchema) -> Result<Expr> {

@@ -64,6 +64,15 @@ pub struct SeriesInput {
     pub is_read: Vec<bool>,
 }
 
+impl SeriesInput {
+    /// Describes the columns of a child as they are. None of them is a key or is read.
+    pub fn unchanged(schema: SchemaRef) -> SeriesInput {
+        let fields = schema.fields().iter().enumerate();
+        let columns: Vec<_> = fields.map(|(index, field)| Arc::new(Column::new(field.name(), index)) as _).collect();
+        SeriesInput { is_read: vec![false; columns.len()], columns, schema, keys: Vec::new() }
+    }
+}
+
 impl fmt::Display for SeriesInput {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let describe = |(column, _): &(usize, usize)| {

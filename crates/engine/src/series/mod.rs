@@ -10,6 +10,7 @@
 //! - `planner` replaces DataFusion's operators.
 //! - `buffer` lists and decodes the series.
 //! - `window` (with `frames`), `aggregate` (with `reduce`) and `join` compute the results.
+//! - `reduction` computes the views of an extension.
 
 mod aggregate;
 mod buffer;
@@ -17,6 +18,7 @@ mod frames;
 mod join;
 pub mod planner;
 mod reduce;
+pub mod reduction;
 mod window;
 
 use std::fmt;

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use arrow::datatypes::{DataType, SchemaRef};
+use arrow::datatypes::DataType;
 use datafusion::common::tree_node::{Transformed, TransformedResult, TreeNode};
 use datafusion::common::{JoinSide, JoinType, NullEquality, Result};
 use datafusion::physical_expr::PhysicalExpr;
@@ -153,11 +153,7 @@ struct Source {
 impl Source {
     /// Describes the unchanged output of `plan`.
     fn new(plan: &Arc<dyn ExecutionPlan>) -> Source {
-        let schema: SchemaRef = plan.schema();
-        let fields = schema.fields().iter().enumerate();
-        let columns: Vec<_> = fields.map(|(index, field)| Arc::new(Column::new(field.name(), index)) as _).collect();
-        let is_read = vec![false; columns.len()];
-        Source { child: Arc::clone(plan), input: SeriesInput { columns, schema, keys: Vec::new(), is_read } }
+        Source { child: Arc::clone(plan), input: SeriesInput::unchanged(plan.schema()) }
     }
 
     /// Describes `plan` in terms of a leaf that returns plain rows, if only projections are in between.

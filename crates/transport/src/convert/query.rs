@@ -4,7 +4,7 @@ use overlay_columnar::encoding::{ChunkMeta, ENCODINGS};
 use overlay_core::api::failure::Failure;
 use overlay_core::api::query_id::QueryId;
 use overlay_core::api::reason::Reason;
-use overlay_core::api::request::{BoundingBox, QueryKind, QuerySpec, RangeFilter};
+use overlay_core::api::request::{BoundingBox, Circle, QueryKind, QuerySpec, RangeFilter};
 use overlay_core::api::response::{
     CoverageSummary, Footer, MissingPartition, NodeWork, QueryHandle, QueryState, QueryStatus, UnassignedDays,
 };
@@ -61,6 +61,11 @@ pub(crate) fn spec_to_wire(spec: QuerySpec, client_id: &str) -> wire::QueryReque
             lat_max: filter.bbox.map(|bbox| bbox.north),
             lon_min: filter.bbox.map(|bbox| bbox.west),
             lon_max: filter.bbox.map(|bbox| bbox.east),
+            near: filter.near.map(|Circle { latitude, longitude, radius_km }| wire::Circle {
+                latitude,
+                longitude,
+                radius_km,
+            }),
             agency: filter.agency,
             site_contains: filter.site_contains,
             hour: filter.hour.map(u32::from),
@@ -152,6 +157,10 @@ fn filter_from_wire(range: wire::RangeQuery) -> Result<RangeFilter, Failure> {
         max: range.max_value,
         dates,
         bbox,
+        near: range
+            .near
+            .map(|near| Circle::new(near.latitude, near.longitude, near.radius_km).map_err(malformed))
+            .transpose()?,
         columns: range.columns,
     })
 }

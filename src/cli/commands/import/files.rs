@@ -13,7 +13,7 @@ use overlay_cluster::datasets::DatasetEntry;
 use overlay_engine::planning::row_select::RowSelect;
 use overlay_engine::planning::session::Engine;
 use overlay_engine::planning::sql_error::planner_message;
-use overlay_import::{ExistingTable, ImportSpec, Input, Options, Prepared, Report, Select, SelectPlanner};
+use overlay_import::{ExistingTable, Input, Options, Prepared, Report, Select, SelectPlanner};
 use overlay_transport::services::DatasetEdit;
 use tempfile::TempDir;
 
@@ -78,11 +78,15 @@ fn temp_dir() -> Result<TempDir, CliError> {
 }
 
 /// Returns the options for importing into the table of `entry`, which is `None` for a new table.
-pub(super) fn options_for(spec: &ImportSpec, entry: Option<&DatasetEntry>, replace: bool) -> Options {
-    let mut options = Options { spec: spec.clone(), ..Options::default() };
+pub(super) fn options_for(given: &Options, entry: Option<&DatasetEntry>, replace: bool) -> Options {
+    let mut options = Options { cancel: Arc::default(), ..given.clone() };
     let Some((entry, version)) = entry.and_then(|entry| Some((entry, entry.current()?))) else { return options };
     let (schema, spec) = (&version.schema, &mut options.spec);
     if !replace {
+        // Every preset has these columns. A table without them was created from the files' own, and stays that way.
+        if ["source", "site_id", "time_zone"].iter().any(|name| schema.arrow().index_of(name).is_err()) {
+            options.presets.clear();
+        }
         options.existing = Some(ExistingTable { schema: schema.clone(), sources: entry.sources.clone() });
     } else {
         spec.keep_key_of(schema);
@@ -93,12 +97,12 @@ pub(super) fn options_for(spec: &ImportSpec, entry: Option<&DatasetEntry>, repla
 /// Prints the spec on stdout and the report on stderr.
 pub(super) async fn dry_run(
     locations: &[String],
-    spec: &ImportSpec,
+    given: &Options,
     entry: Option<&DatasetEntry>,
     replace: bool,
     interrupt: &Interrupt,
 ) -> Result<Exit, CliError> {
-    let mut options = Options { dry_run: true, ..options_for(spec, entry, replace) };
+    let mut options = Options { dry_run: true, ..options_for(given, entry, replace) };
     // A file that was imported before must still be read to describe it.
     options.existing.iter_mut().for_each(|table| table.sources.clear());
     let Prepared { spec, report, .. } =
@@ -128,10 +132,14 @@ impl Import<'_> {
         let replace = self.options.replace;
         let options = Options {
             rejects_path: Some(self.rejects_path()),
-            ..options_for(&self.spec, self.entry.as_ref(), replace)
+            ..options_for(&self.given, self.entry.as_ref(), replace)
         };
         let staged = stage(locations, options, self.interrupt).await?.map_err(CliError::from_import)?;
         eprintln!("{}", staged.prepared.report);
+        if self.options.spec.stamp.is_some() && staged.prepared.spec.readings.is_none() {
+            return Err(CliError::new(Exit::USAGE, "nothing was added: --stamp needs a preset, and none applies")
+                .hint("name one with --preset, or omit --stamp"));
+        }
         let exit = exit_for(&staged.prepared.report)?;
         if staged.prepared.report.rows_accepted > 0 {
             self.write_staged(&staged, BTreeSet::new(), replace).await?;
@@ -171,7 +179,7 @@ impl Import<'_> {
 }
 
 /// Plans the `select` of a spec with the SQL engine.
-struct EnginePlanner;
+pub(super) struct EnginePlanner;
 
 struct EngineSelect(RowSelect);
 

@@ -3,11 +3,14 @@
 //! - [`files`] imports files of any schema, and [`directory`] a directory of AirNow files or an export.
 //! - [`write`](mod@write) uploads the partitions of either, and prints the outcome.
 //! - [`watch`] repeats the import whenever [`finished_files`] reports new files.
+//! - [`feed`] imports the files that [`download`] fetches from AirNow.
 //! - [`table_name`] derives a name from a path, and [`progress`] draws the progress bar.
 //!
 //! Invariant: the arguments, the table name and the connection to the Leader are checked before any input is read.
 
 mod directory;
+mod download;
+mod feed;
 pub(super) mod files;
 mod finished_files;
 mod progress;
@@ -20,11 +23,11 @@ use std::time::Duration;
 use overlay_client::Client;
 use overlay_cluster::datasets::DatasetEntry;
 use overlay_core::TableSchema;
-use overlay_import::{ImportSpec, is_url};
+use overlay_import::{Options, is_url, preset_text};
 use tokio::task::JoinHandle;
 
 use super::dataset::{find_entry, to_cli_error};
-use crate::cli::arguments::{GlobalArgs, ImportArgs, ImportOptions, SpecArgs};
+use crate::cli::arguments::{AIRNOW_FEED, GlobalArgs, ImportArgs, ImportOptions, SpecArgs};
 use crate::cli::error::{CliError, Exit};
 use crate::cli::interrupt::Interrupt;
 use crate::cli::target;
@@ -46,7 +49,8 @@ struct Import<'a> {
     interrupt: &'a Interrupt,
     options: &'a ImportOptions,
     table: String,
-    spec: ImportSpec,
+    /// The spec and the presets, before they are adapted to the table.
+    given: Options,
     /// See [`target::config_flag`].
     config_flag: String,
     /// The table's catalog entry when it was last fetched, or `None` if the table is new.
@@ -54,15 +58,28 @@ struct Import<'a> {
 }
 
 /// Runs `overlay import`.
-pub fn run(global: &GlobalArgs, ImportArgs { paths, table, options }: ImportArgs) -> Result<Exit, CliError> {
-    let table = table.or_else(|| table_name::from_location(paths.first()?)).ok_or_else(|| {
-        CliError::new(Exit::USAGE, "cannot derive a table name from the first path").hint("add --table NAME")
-    })?;
+pub fn run(global: &GlobalArgs, ImportArgs { paths, table, options, feed }: ImportArgs) -> Result<Exit, CliError> {
+    let preset = options.spec.preset.as_deref();
+    if (preset == Some(AIRNOW_FEED)) != feed.from.is_some() {
+        return Err(CliError::new(Exit::USAGE, "--preset airnow and --from must be given together"));
+    }
+    if paths.is_empty() && feed.from.is_none() {
+        let missing = || CliError::new(Exit::USAGE, "no PATH to import").hint("to print a preset, add --dry-run");
+        print!("{}", preset.and_then(preset_text).filter(|_| options.dry_run).ok_or_else(missing)?);
+        return Ok(Exit::OK);
+    }
+    let table = table
+        .or_else(|| paths.first().map_or(Some(AIRNOW_FEED.to_owned()), |path| table_name::from_location(path)))
+        .ok_or_else(|| {
+            CliError::new(Exit::USAGE, "cannot derive a table name from the first path").hint("add --table NAME")
+        })?;
     check_table_name(&table).map_err(|message| CliError::new(Exit::USAGE, message))?;
     if options.watch && paths.iter().any(|path| path == STDIN || is_url(path)) {
         return Err(CliError::new(Exit::USAGE, "--watch needs local paths, not stdin or a URL"));
     }
-    let (spec, directory) = (options.spec.to_spec()?, directory::recognize(&paths, &options)?);
+    let (spec, presets) = (options.spec.to_spec()?, options.spec.presets()?);
+    let given = Options { spec, presets, allows_rejects: options.rejects.is_some(), ..Options::default() };
+    let directory = directory::recognize(&paths, &options)?;
     let (interrupt, runtime) = (Interrupt::listen(CLEANUP_TIMEOUT)?, target::io_runtime()?);
     let client = target::leader_client(global, &runtime);
     let outcome = runtime.block_on(async {
@@ -73,12 +90,15 @@ pub fn run(global: &GlobalArgs, ImportArgs { paths, table, options }: ImportArgs
                 find_entry(&entries, &table).ok()?.cloned()
             };
             let entry = interrupt.guard(tokio::time::timeout(LOOKUP_TIMEOUT, entry)).await?.ok().flatten();
-            return files::dry_run(&paths, &spec, entry.as_ref(), options.replace, &interrupt).await;
+            return files::dry_run(&paths, &given, entry.as_ref(), options.replace, &interrupt).await;
         }
         let (client, config_flag) = (&client?, target::config_flag(global));
         let mut import =
-            Import { client, interrupt: &interrupt, options: &options, table, spec, config_flag, entry: None };
+            Import { client, interrupt: &interrupt, options: &options, table, given, config_flag, entry: None };
         import.fetch_entry().await?;
+        if let Some(from) = feed.from {
+            return feed::run(&import, from, &feed).await;
+        }
         match directory {
             // An export is complete and does not change, so there is nothing to watch.
             Some(directory::Directory::Export(cache)) => import.add_export(&paths[0], *cache).await,

@@ -139,7 +139,7 @@ impl Watcher<'_, '_> {
             let import = &*self.import;
             let locations: Vec<String> = new_files.iter().map(|file| file.path.display().to_string()).collect();
             let rejects_path = Some(unused_path(&import.rejects_path()));
-            let options = Options { rejects_path, ..options_for(&import.spec, import.entry.as_ref(), replace) };
+            let options = Options { rejects_path, ..options_for(&import.given, import.entry.as_ref(), replace) };
             let staged = match stage(&locations, options, import.interrupt).await? {
                 Ok(staged) => staged,
                 Err(error) if error.kind == ErrorKind::Storage => return Err(CliError::from_import(error)),
@@ -177,13 +177,13 @@ impl Watcher<'_, '_> {
 
     /// Returns whether rows of this path are in a table without a key. Warns if the file has changed since.
     async fn would_duplicate(&self, path: &Path) -> Result<bool, CliError> {
-        let Import { entry, spec, table, interrupt, .. } = &*self.import;
+        let Import { entry, given, table, interrupt, .. } = &*self.import;
         let is_keyless = self.import.appended_schema(false).is_some_and(|schema| !schema.has_unique_key);
         let is_registered = entry.as_ref().is_some_and(|entry| entry.sources.contains(&path_digest(path)));
         if !is_keyless || !(is_registered || self.imported.contains(path)) {
             return Ok(false);
         }
-        let options = Options { dry_run: true, ..options_for(spec, entry.as_ref(), false) };
+        let options = Options { dry_run: true, ..options_for(given, entry.as_ref(), false) };
         let staged = stage(&[path.display().to_string()], options, interrupt).await?;
         if !staged.is_ok_and(|staged| staged.prepared.report.files == 0) {
             eprintln!(

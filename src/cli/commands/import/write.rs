@@ -9,7 +9,7 @@ use overlay_client::datasets::{UploadCount, new_change_id};
 use overlay_cluster::datasets::Origin;
 use overlay_core::plural::{agree, plural};
 use overlay_core::table::Granularity;
-use overlay_core::{PartitionId, TableSchema, Team, observations};
+use overlay_core::{PartitionId, TableSchema, Team, observations, readings};
 use overlay_ingest::Cache;
 use overlay_transport::services::{AddOutcome, DatasetAddition};
 
@@ -34,22 +34,27 @@ pub struct Rows<'a> {
 }
 
 impl Import<'_> {
-    /// Writes the rows in one atomic change.
-    pub(super) async fn write(
-        &mut self,
+    /// Returns the request that writes the rows.
+    pub(super) fn addition(
+        &self,
         Rows { cache, partitions, sources, replace }: Rows<'_>,
-    ) -> Result<(), CliError> {
-        let (schema, flag) = (&cache.manifest().schema, &self.config_flag);
-        let addition = DatasetAddition {
+    ) -> Result<DatasetAddition, CliError> {
+        Ok(DatasetAddition {
             name: self.table.clone(),
-            schema: schema.clone(),
+            schema: cache.manifest().schema.clone(),
             partitions,
             sources,
             tags: self.options.tags.iter().cloned().collect(),
             team: self.options.team.as_deref().map(Team::from),
             replace,
             change: new_change_id().map_err(to_cli_error(self.client))?,
-        };
+        })
+    }
+
+    /// Writes the rows in one atomic change.
+    pub(super) async fn write(&mut self, rows: Rows<'_>) -> Result<(), CliError> {
+        let (cache, addition) = (rows.cache, self.addition(rows)?);
+        let (schema, flag) = (&cache.manifest().schema, &self.config_flag);
         let (uploaded, started) = (UploadCount::default(), Instant::now());
         let outcome = self.upload(cache, addition, &uploaded).await?;
         self.print_outcome(schema, &outcome, &uploaded, started.elapsed());
@@ -135,6 +140,7 @@ impl Import<'_> {
         if summary.rows_before == 0 {
             let sql = match is_air_quality {
                 true => format!("SELECT parameter, count(*) FROM {name} GROUP BY parameter"),
+                false if readings::is_table(schema) => format!("SELECT * FROM {name}_daily LIMIT 5"),
                 false => format!("SELECT * FROM {name} LIMIT 5"),
             };
             eprintln!("query it with: overlay{} sql \"{sql}\"", self.config_flag);

@@ -5,7 +5,7 @@
 use std::str::FromStr;
 
 use chrono::{DateTime, Offset, TimeZone as _};
-use chrono_tz::Tz;
+use chrono_tz::{OffsetComponents, Tz};
 use overlay_core::time_zone::{TimeZone, UnknownTimeZone};
 
 use super::calendar::{DAY, HOUR, MINUTE, SECOND};
@@ -33,6 +33,19 @@ impl ZoneRules {
             ZoneRules::Named(zone) => {
                 let utc = DateTime::from_timestamp_micros(instant).unwrap_or_default().naive_utc();
                 i64::from(zone.offset_from_utc_datetime(&utc).fix().local_minus_utc()) * SECOND
+            }
+        }
+    }
+
+    /// Like [`ZoneRules::offset_at`], but without daylight saving time.
+    pub fn standard_offset_at(self, instant: i64) -> i64 {
+        match self {
+            ZoneRules::Fixed(offset) => offset,
+            // Irish law calls summer time the standard, and the IANA database gives winter a negative saving.
+            ZoneRules::Named(Tz::Europe__Dublin | Tz::Eire) => 0,
+            ZoneRules::Named(zone) => {
+                let utc = DateTime::from_timestamp_micros(instant).unwrap_or_default().naive_utc();
+                zone.offset_from_utc_datetime(&utc).base_utc_offset().num_seconds() * SECOND
             }
         }
     }
@@ -81,11 +94,15 @@ impl From<TimeZone> for ZoneRules {
 impl FromStr for ZoneRules {
     type Err = UnknownTimeZone;
 
-    /// Parses an abbreviation, an IANA name, or a POSIX offset such as `UTC+8` or `+08:00`, both 8 hours *behind* UTC.
+    /// Parses an abbreviation, an IANA name, or a POSIX offset such as `UTC+8`, `<-08>+8` or `+08:00`, all 8 hours
+    /// *behind* UTC.
     fn from_str(name: &str) -> Result<ZoneRules, UnknownTimeZone> {
         let mut words = ABBREVIATIONS.split_whitespace().skip_while(|word| !word.eq_ignore_ascii_case(name));
         let abbreviation_offset = words.nth(1).and_then(|hours| hours.parse::<i64>().ok()).map(|hours| hours * HOUR);
-        let posix = name.trim_start_matches(|c: char| c.is_ascii_alphabetic());
+        let posix = match name.strip_prefix('<').and_then(|rest| rest.split_once('>')) {
+            Some((_, offset)) => offset,
+            None => name.trim_start_matches(|c: char| c.is_ascii_alphabetic()),
+        };
         match abbreviation_offset.or_else(|| parse_offset(posix).map(|behind| -behind)) {
             Some(offset) => Ok(ZoneRules::Fixed(offset)),
             None => name.parse::<TimeZone>().map(ZoneRules::from),
