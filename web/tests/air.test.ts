@@ -108,3 +108,22 @@ test("a chart's tooltip shows a site name with markup as text", async ({ page, o
   await expect(chart).toContainText(MARKUP + MARKUP);
   await expect(chart.locator("img, b")).toHaveCount(0);
 });
+
+test("shows the local standard days of an air-quality table", async ({ page, open, cluster }) => {
+  // These hours end from 01:00 Pacific Standard Time, so 24 are on one day and the last is on the next.
+  const rows = Array.from({ length: 25 }, (_, hour) => {
+    const end = new Date(Date.UTC(2024, 8, 10, 9 + hour)).toISOString();
+    return `1,2,Riverside,${end},45,-123,pm25,µg/m³,${hour < 24 ? 9.09 : 55.5}`;
+  });
+  await cluster.importCsv("openaq", [
+    "location_id,sensors_id,location,datetime,lat,lon,parameter,units,value",
+    ...rows,
+  ]);
+  await open("air?table=openaq");
+  await region(page, "Sites")
+    .getByRole("button", { name: /Riverside/ })
+    .click();
+  const site = region(page, "Riverside");
+  await expect(site.getByRole("table", { name: "Daily means" }).locator("td:not(:empty)")).toHaveText(["50", "151*"]);
+  await expect(site).toContainText("standard time of America/Los_Angeles");
+});

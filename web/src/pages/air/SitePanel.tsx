@@ -1,4 +1,4 @@
-// Shows the time series, calendar and diurnal profile of one site, in the session time zone.
+// Shows the time series, calendar and diurnal profile of one site.
 
 import type { EChartsOption } from "echarts";
 import { X } from "lucide-preact";
@@ -10,7 +10,7 @@ import { theme, themeValue } from "../../lib/theme";
 import { DAY_MS, dateTime, wallClock } from "../../lib/time";
 import { Card, Pending, Scroll } from "../../ui/content";
 import { Button } from "../../ui/controls";
-import { loadSite, type Point, type Selection, type Site } from "./data";
+import { loadSite, type Point, type Selection, type Site, type SiteDetails } from "./data";
 import { describe, quantity, type Scale } from "./scale";
 
 const WEEK_MS = 7 * DAY_MS;
@@ -71,9 +71,18 @@ export function SitePanel({ selection, scale, site, time_ms, onClose, children }
             </div>
             <div class="section">
               <h3>
-                Calendar <span class="note">{scale.title}, daily mean</span>
+                Calendar{" "}
+                <span class="note">
+                  {scale.title}, daily {data.official?.statistic ?? "mean"}
+                </span>
               </h3>
               {calendar}
+              {data.official && (
+                <p class="hint">
+                  Days and hours are in the standard time of {data.official.zone}. * marks an incomplete day, by a
+                  threshold of {data.official.hoursMin} hours.
+                </p>
+              )}
             </div>
           </>
         ) : (
@@ -85,7 +94,7 @@ export function SitePanel({ selection, scale, site, time_ms, onClose, children }
 }
 
 /** Shows the year around `today`, with a row for each week that has readings. */
-function Calendar(props: { days: Point[]; today: number; scale: Scale; selection: Selection }) {
+function Calendar(props: { days: SiteDetails["days"]; today: number; scale: Scale; selection: Selection }) {
   const { days, today, scale, selection } = props;
   if (days.length === 0) return null;
   const monday = (ms: number) => ms - ((new Date(ms).getUTCDay() + 6) % 7) * DAY_MS;
@@ -95,7 +104,7 @@ function Calendar(props: { days: Point[]; today: number; scale: Scale; selection
   const byDay = new Map(days.map((day) => [day.key, day]));
 
   function cell(ms: number) {
-    const day = byDay.get(ms) ?? { value: NaN, aqi: NaN };
+    const day = byDay.get(ms) ?? { value: NaN, aqi: NaN, isIncomplete: false };
     const measure = scale.measure(day);
     const style = scale.classes[scale.classify(measure)];
     return (
@@ -106,6 +115,7 @@ function Calendar(props: { days: Point[]; today: number; scale: Scale; selection
         style={{ background: style?.color, color: style?.ink }}
       >
         {style && number(measure)}
+        {style && day.isIncomplete && "*"}
       </td>
     );
   }

@@ -7,6 +7,12 @@ import { aqiPollutant, unitSymbol, type Source } from "./source";
 export const SITES_MAX = 10_000;
 export const STEPS_MAX = 20_000;
 const PARAMETERS_MAX = 200;
+/** The value columns that the air-quality views summarise, and the column that identifies a site in their table. */
+const SITE_ID_BY_VALUE = new Map([
+  ["value", "site_id"],
+  ["concentration", "full_aqs_id"],
+  ["raw_concentration", "full_aqs_id"],
+]);
 
 /** A quantity in one unit. Readings in different units are never combined. */
 export interface Parameter {
@@ -128,21 +134,61 @@ export async function loadFrames(
   return [...frames.values()];
 }
 
-/** Loads the means of one site by step, by local day (keyed by its wall-clock time), and by local hour of the day. */
-export async function loadSite(selection: Selection, site: Site, signal: AbortSignal) {
+export interface SiteDetails {
+  series: Point[];
+  /** Keyed by the wall-clock time of their start. */
+  days: (Point & { isIncomplete?: boolean })[];
+  /** The means by hour of the day. */
+  hours: Point[];
+  /** Describes days and hours that come from the table's views. Otherwise they are means in the session time zone. */
+  official?: { zone: string; statistic: string; hoursMin: number };
+}
+
+export async function loadSite(selection: Selection, site: Site, signal: AbortSignal): Promise<SiteDetails> {
   const { time, position, step, reading, from } = clauses(selection);
   const [latitude, longitude] = position;
-  const where = `AND ${latitude} = ${site.latitude} AND ${longitude} = ${site.longitude}`;
+  const rows = `${from} AND ${latitude} = ${site.latitude} AND ${longitude} = ${site.longitude}`;
   const meansBy = async (key: string, factor: number) => {
-    const sql = `SELECT ${key}, ${reading} ${from} ${where} GROUP BY 1 ORDER BY 1 DESC LIMIT ${STEPS_MAX}`;
+    const sql = `SELECT ${key}, ${reading} ${rows} GROUP BY 1 ORDER BY 1 DESC LIMIT ${STEPS_MAX}`;
     return (await select(sql, selection.zone, signal, (row) => point(row, factor))).reverse();
   };
-  const [series, days, hours] = await Promise.all([
-    meansBy(step, 1000),
+  const [series, fromViews] = await Promise.all([meansBy(step, 1000), loadViews(selection, rows, signal)]);
+  if (fromViews) return { series, ...fromViews };
+  const [days, hours] = await Promise.all([
     meansBy(`${time}::date`, 1),
     meansBy(`extract(hour FROM ${time}::timestamptz)`, 1),
   ]);
   return { series, days, hours };
+}
+
+/** Loads the days and hours of the site that the clause `rows` selects, if the table has air-quality views. */
+async function loadViews({ source, parameter }: Selection, rows: string, signal: AbortSignal) {
+  const run = <T>(sql: string, convert: (row: Row) => T) => select(sql, "UTC", signal, convert);
+  const names = ["sites", "hourly", "daily"].map((suffix) => `${source.table}_${suffix}`);
+  const id = SITE_ID_BY_VALUE.get(source.value);
+  const views = id && source.parameter === "parameter" ? await run("SHOW VIEWS", (row) => row.text(0)) : [];
+  if (!names.every((name) => views.includes(name))) return undefined;
+
+  const [sites, hourly, daily] = names.map(identifier);
+  const ids = await run(`SELECT DISTINCT ${id} ${rows} LIMIT ${SITES_MAX}`, (row) => literal(row.text(0)));
+  if (ids.length === 0) return undefined;
+  const ofSite = `WHERE site_id IN (${ids})`;
+  const unit = parameter.storedUnit ? `AND unit = ${literal(parameter.storedUnit)}` : "";
+  const ofSeries = `${ofSite} AND parameter = ${literal(parameter.name)} ${unit} AND value IS NOT NULL`;
+  const [[zone = ""], hours] = await Promise.all([
+    run(`SELECT min(time_zone) FROM ${sites} ${ofSite}`, (row) => row.text(0)),
+    run(`SELECT hour(local_time), avg(value), NULL::float8 FROM ${hourly} ${ofSeries} GROUP BY 1`, (row) =>
+      point(row, 1),
+    ),
+  ]);
+  // A day needs three quarters of its hours. Some datasets have only every second hour.
+  const hoursMin = hours.length === 12 && hours.every(({ key }) => key % 2 === hours[0]!.key % 2) ? 9 : 18;
+  const days = await run(
+    `SELECT DISTINCT ON (day) day, value, aqi, complete::int, statistic FROM ${daily}(hours_min => ${hoursMin})
+    ${ofSeries} ORDER BY day DESC, complete DESC, value DESC LIMIT ${STEPS_MAX}`,
+    (row) => ({ ...point(row, 1), isIncomplete: !row.number(3), statistic: row.text(4) }),
+  );
+  return { days: days.reverse(), hours, official: { zone, statistic: days[0]?.statistic ?? "mean", hoursMin } };
 }
 
 function clauses({ source, parameter }: Selection) {
