@@ -1,0 +1,105 @@
+"""Imports the publishers' real files, and compares the tables and their views with independent figures."""
+
+import os
+import random
+import re
+import unittest
+from datetime import datetime, timedelta
+from pathlib import Path
+from zoneinfo import ZoneInfo
+
+from support import DAILY_COLUMNS, DAILY_SQL, Node, comparable
+
+SAMPLES = Path(os.environ["SAMPLES"]).resolve()
+# The preset of each sample, and the standard offset of its sites in hours.
+LAYOUTS = {
+    "airnow-hourlydata": ("airnow-hourlydata", None),
+    "airnow-hourlyaqobs": ("airnow-hourlyaqobs", None),
+    "aqs-airdata": ("aqs-airdata", -5),
+    "aqs-api": ("aqs-api", -5),
+    "aqs-daily": ("aqs-daily", -5),
+    "location-2178": ("openaq-archive", -7),
+    "location-2975": ("openaq-archive", 2),
+    "openaq-explorer": ("openaq-explorer", -5),
+    "eea": ("eea", 1),
+    "uk-air": ("uk-air", 0),
+    "sensor-community": ("sensor-community", 1),
+    "cpcb": ("cpcb", 5.5),
+}
+
+
+def samples():
+    """Yields the path, preset, offset and figures of each sample that the samples' README lists, except ISD-Lite."""
+    rows = re.findall(r"^\| (\S+/\S+) \| (\d+ \|.*) \|$", (SAMPLES / "README.md").read_text(), re.M)
+    assert len(rows) >= 18
+    for name, figures in rows:
+        if not name.startswith("isd-lite"):
+            yield SAMPLES / name, *next(layout for part, layout in LAYOUTS.items() if part in name), figures.split(" | ")
+
+
+def standard_offset_s(zone, time):
+    if fixed := re.match(r"<([-+])(\d\d)(\d\d)>", zone):
+        return int(fixed[1] + "60") * (int(fixed[2]) * 60 + int(fixed[3]))
+    return int((ZoneInfo(zone).utcoffset(time) - ZoneInfo(zone).dst(time)).total_seconds())
+
+
+class Samples(unittest.TestCase):
+    @classmethod
+    def setUpClass(cls):
+        cls.node = cls.enterClassContext(Node(os.environ["BIN_DIR"]))
+        cls.node.run("import", Path(os.environ["FIRE"]).resolve(), "--table", "fire")
+
+    def check_daily(self, view, readings, offset, hours_min=18):
+        db = self.node.db
+        zones = self.node.query(readings).aggregate("time_zone, min(utc)::TIMESTAMP").fetchall()
+        offsets = " ".join(f"WHEN '{zone}' THEN {standard_offset_s(zone, time)}" for zone, time in zones)
+        offset_s = f"CASE time_zone {offsets} END" if offset is None else int(offset * 3600)
+        expected = db.sql(DAILY_SQL.format(readings=f"(SELECT *, {offset_s} AS offset_s FROM result)", hours_min=hours_min)).fetchall()
+        actual = self.node.query(f"SELECT {DAILY_COLUMNS} FROM {view}").fetchall()
+        self.assertTrue(len(actual) == len(expected) > 0, (len(actual), len(expected)))
+        self.assertEqual([pair for pair in zip(comparable(actual), comparable(expected)) if pair[0] != pair[1]][:3], [])
+
+    def test_figures_and_days(self):
+        for path, preset, offset, (readings, _, sites, first, last, missing, total) in samples():
+            with self.subTest(path.name):
+                self.assertIn(f"(preset {preset})", self.node.run("import", path, "--table", "t", "--replace"))
+                # The README gives local dates for daily files, OpenAQ's own stamps, and AQS's monitors.
+                shift = timedelta(hours=offset if len(first) == 10 else int("openaq" in preset))
+                site = "monitor_id" if "aqs" in preset else "site_id"
+                figures = f"count(*), count(DISTINCT {site}), count_if(NOT valid), min(utc)::timestamp, max(utc)::timestamp, sum(value)"
+                *actual, actual_total = self.node.query(f"SELECT {figures} FROM t").fetchall()[0]
+                times = [datetime.fromisoformat(time) - shift for time in (first, last)]
+                self.assertEqual(actual, [int(readings), int(sites), int(missing), *times])
+                self.assertAlmostEqual(actual_total, float(total), delta=6e-5)
+                self.check_daily("t_daily", "SELECT * FROM t", offset)
+
+    def test_days_of_the_fire_season(self):
+        readings = """SELECT full_aqs_id AS site_id, full_aqs_id AS monitor_id, parameter, unit, utc, raw_concentration AS value,
+            3600 AS duration, NULL::text AS variant, NULL::text AS flag, 'mean' AS statistic, time_zone_at(latitude, longitude) AS time_zone
+            FROM fire WHERE full_aqs_id LIKE '84006%'"""
+        for hours_min in (9, 18):
+            self.check_daily(f"fire_daily(hours_min => {hours_min}) WHERE site_id LIKE '84006%'", readings, -8, hours_min)
+
+    def test_openaq_equals_airnow_at_the_same_instant(self):
+        self.node.run("import", SAMPLES / "openaq-archive/location-2178-2020.csv", "--table", "openaq", "--stamp", "start")
+        rows = self.node.query("""SELECT count(*), max(abs(convert_unit(parameter, value, o.unit, f.unit) - raw_concentration))
+            FROM openaq o JOIN fire f USING (utc, parameter)
+            WHERE full_aqs_id = '840350010023' AND parameter IN ('PM2.5', 'OZONE') GROUP BY parameter""").fetchall()
+        self.assertEqual([(hours > 90, difference < 1e-9) for hours, difference in rows], [(True, True)] * 2, rows)
+        self.check_daily("openaq_daily", "SELECT * FROM openaq", -7)
+
+    def test_damaged_files_change_nothing(self):
+        seed = int(os.environ.get("SEED", random.randrange(2**32)))
+        generator = random.Random(seed)
+        for path, preset, *_ in samples():
+            if path.suffix not in (".csv", ".dat"):
+                continue
+            lines = path.read_bytes().split(b"\n")[:100]
+            line = generator.randrange(20, 99)
+            truncated = [*lines[:line], lines[line][: generator.randrange(1, len(lines[line]) - 1)]]
+            damaged = [*lines[:line], re.sub(rb"\d", b"x", lines[line]), *lines[line + 1 :], b""]
+            for content in (truncated, damaged):
+                with self.subTest(path.name, seed=seed, line=content[line]):
+                    (self.node.directory / "bad.csv").write_bytes(b"\n".join(content))
+                    self.assertRegex(self.node.run("import", "bad.csv", code=1), rf'\(preset {preset}\): bad.csv:{line + 1}: .*: ".')
+        self.assertNotIn(("bad",), self.node.query("SHOW TABLES").fetchall())
