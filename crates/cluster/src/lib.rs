@@ -7,6 +7,7 @@
 //! - [`liveness`]: detects failed members with the SWIM protocol.
 //! - [`routing`]: link-state routing, replica placement, Leader succession, and the assignment of scans to replicas.
 //! - [`datasets`]: the catalog of datasets, replicated with version vectors.
+//! - [`tokens`]: the replicated table of access tokens.
 //!
 //! # Example
 //!
@@ -30,3 +31,4 @@
 pub mod datasets;
 pub mod liveness;
 pub mod routing;
+pub mod tokens;

@@ -1,0 +1,166 @@
+//! The replicated table of access tokens. It holds only hashes of their secrets.
+//!
+//! Tables merge by union, and a revocation is permanent. Replicas therefore converge in any order, and a node that
+//! missed a revocation cannot undo it.
+
+use std::collections::BTreeMap;
+use std::fmt;
+use std::str::FromStr;
+
+use overlay_core::Team;
+use serde::{Deserialize, Serialize};
+use xxhash_rust::xxh3::xxh3_64;
+
+/// The maximum number of tokens, including revoked ones. Such a table takes about 2 MB.
+pub const TOKENS_MAX: usize = 10_000;
+/// How long an expired token stays listed: 30 days.
+const EXPIRED_RETENTION_S: u64 = 30 * 86_400;
+
+/// What a token allows. Each role includes the ones before it.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub enum AccessRole {
+    Read,
+    Write,
+    Admin,
+}
+
+impl fmt::Display for AccessRole {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(match self {
+            AccessRole::Read => "read",
+            AccessRole::Write => "write",
+            AccessRole::Admin => "admin",
+        })
+    }
+}
+
+impl FromStr for AccessRole {
+    type Err = &'static str;
+
+    fn from_str(name: &str) -> Result<AccessRole, Self::Err> {
+        let roles = [AccessRole::Read, AccessRole::Write, AccessRole::Admin];
+        roles.into_iter().find(|role| role.to_string() == name).ok_or("the role must be read, write or admin")
+    }
+}
+
+/// An access token without its secret. Times are in seconds since the Unix epoch.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub struct AccessToken {
+    /// The first field, so that a revoked entry compares greater and wins a merge.
+    pub is_revoked: bool,
+    /// The BLAKE3 hash of the secret, in hexadecimal.
+    pub hash: String,
+    pub name: String,
+    /// The team that is billed.
+    pub team: Team,
+    pub role: AccessRole,
+    pub created_s: u64,
+    pub expires_s: Option<u64>,
+}
+
+impl AccessToken {
+    /// Returns "revoked" or "expired" if the token is not valid at `now_s`.
+    pub fn invalid_state(&self, now_s: u64) -> Option<&'static str> {
+        match self.is_revoked {
+            true => Some("revoked"),
+            false => self.expires_s.is_some_and(|expires_s| expires_s <= now_s).then_some("expired"),
+        }
+    }
+}
+
+/// The access tokens of a cluster, by hash.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct TokenTable {
+    tokens: BTreeMap<String, AccessToken>,
+    digest: u64,
+}
+
+impl TokenTable {
+    /// Returns the token whose secret has this hash.
+    pub fn get(&self, hash: &str) -> Option<&AccessToken> {
+        self.tokens.get(hash)
+    }
+
+    /// Returns all tokens, ordered by hash.
+    pub fn to_vec(&self) -> Vec<AccessToken> {
+        self.tokens.values().cloned().collect()
+    }
+
+    /// Returns a digest of the content, which is 0 for an empty table.
+    pub fn digest(&self) -> u64 {
+        self.digest
+    }
+
+    /// Adds tokens and revocations, and returns whether the table changed.
+    pub fn merge(&mut self, tokens: impl IntoIterator<Item = AccessToken>) -> bool {
+        for token in tokens {
+            if self.get(&token.hash).is_none_or(|known| *known < token) {
+                self.tokens.insert(token.hash.clone(), token);
+            }
+        }
+        // The newest token stands in for the clock, so that all replicas drop the same entries.
+        let newest_s = self.tokens.values().map(|token| token.created_s).max().unwrap_or_default();
+        let cutoff_s = newest_s.saturating_sub(EXPIRED_RETENTION_S);
+        self.tokens.retain(|_, token| token.expires_s.is_none_or(|expires_s| expires_s >= cutoff_s));
+        let hash = |token| xxh3_64(&serde_json::to_vec(token).expect("a token serializes"));
+        let digest = self.tokens.values().map(hash).fold(0, u64::wrapping_add);
+        std::mem::replace(&mut self.digest, digest) != digest
+    }
+
+    /// Checks that `token` may be added. Adding a known token again is allowed, so that a request can be retried.
+    ///
+    /// # Errors
+    /// Returns the reason if a valid token has the same name, or if the table would exceed [`TOKENS_MAX`].
+    pub fn check_new(&self, token: &AccessToken) -> Result<(), String> {
+        let mut others = self.tokens.values().filter(|other| other.hash != token.hash);
+        if others.any(|other| other.name == token.name && other.invalid_state(token.created_s).is_none()) {
+            return Err(format!("a token named {} exists; revoke it or choose another name", token.name));
+        }
+        let mut next = self.clone();
+        next.merge([token.clone()]);
+        match next.tokens.len() {
+            ..=TOKENS_MAX => Ok(()),
+            _ => Err(format!(
+                "the limit of {TOKENS_MAX} tokens is reached; a token counts until 30 days after it expires"
+            )),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn token(number: usize, created_s: u64, expires_s: Option<u64>) -> AccessToken {
+        let (hash, name) = (number.to_string(), format!("t{number}"));
+        AccessToken {
+            is_revoked: false,
+            hash,
+            name,
+            team: "green".into(),
+            role: AccessRole::Read,
+            created_s,
+            expires_s,
+        }
+    }
+
+    #[test]
+    fn revocation_wins_in_either_order() {
+        let (valid, revoked) = (token(1, 9, None), AccessToken { is_revoked: true, ..token(1, 5, None) });
+        let (mut first, mut second) = (TokenTable::default(), TokenTable::default());
+        assert!(first.merge([valid.clone()]) && first.merge([revoked.clone()]));
+        assert!(second.merge([revoked]) && !second.merge([valid]));
+        assert_eq!(first, second);
+        assert_eq!(first.get("1").unwrap().invalid_state(10), Some("revoked"));
+    }
+
+    #[test]
+    fn full_table_has_room_after_tokens_expire() {
+        let mut table = TokenTable::default();
+        table.merge((0..TOKENS_MAX).map(|number| token(number, 0, Some(100))));
+        assert!(table.check_new(&token(0, 0, Some(100))).is_ok());
+        assert!(table.check_new(&token(TOKENS_MAX, 100 + EXPIRED_RETENTION_S, None)).is_err());
+        assert!(table.check_new(&token(TOKENS_MAX, 101 + EXPIRED_RETENTION_S, None)).is_ok());
+    }
+}
