@@ -4,6 +4,8 @@
 //! or finished, stays until the idle timeout passes without client activity. A result that was read completely in
 //! parallel parts expires at whichever timeout comes first.
 
+use std::time::Duration;
+
 use overlay_core::moment::Moment;
 use overlay_scheduler::share::Flow;
 
@@ -13,6 +15,9 @@ use crate::delivery::result::ResultBuffer;
 
 /// The fixed cost of a result, which bounds the number of empty results.
 pub(super) const RESULT_OVERHEAD_BYTES: u64 = 1024;
+
+/// The longest pause between two requests of a client that still counts as reading.
+const READ_PAUSE_MAX: Duration = Duration::from_secs(2);
 
 /// How much of a finished result has been read. Variants are listed in eviction order.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -72,6 +77,12 @@ impl ResultEntry {
     /// Returns the later of the last read and the end of the query.
     pub fn unread_since(&self) -> Moment {
         self.last_read.max(self.ended_at).unwrap_or(self.last_activity)
+    }
+
+    /// Returns whether rows remain to be delivered to a client that was recently active.
+    pub fn has_active_reader(&self, now: Moment) -> bool {
+        let is_pending = self.result.failure().is_none() && self.progress() != ReadProgress::Read;
+        is_pending && now.since(self.unread_since()) < READ_PAUSE_MAX
     }
 
     /// Returns the reason for which the result has expired, if it has.

@@ -553,6 +553,11 @@ impl ResultStore {
             false => Err(over_budget(self)),
         }
     }
+
+    /// Returns whether a client is fetching a result, or is about to.
+    pub fn has_active_readers(&self, now: Moment) -> bool {
+        self.results.values().any(|entry| entry.has_active_reader(now))
+    }
 }
 
 #[cfg(test)]

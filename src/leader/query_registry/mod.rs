@@ -535,6 +535,11 @@ impl QueryRegistry {
         self.admission.load()
     }
 
+    /// Returns whether a client is fetching a result, or is about to.
+    pub fn has_active_readers(&self, now: Moment) -> bool {
+        self.results.has_active_readers(now)
+    }
+
     /// Returns the admission counters.
     pub fn admission_counters(&self) -> AdmissionCounters {
         self.admission.counters()

@@ -12,6 +12,7 @@ use std::time::Duration;
 use overlay_core::api::failure::Failure;
 use overlay_core::api::query_id::QueryId;
 use overlay_core::api::reason::FailureKind;
+use overlay_core::api::reason::Reason;
 use overlay_core::api::request::QuerySpec;
 use overlay_core::api::response::QueryHandle;
 use overlay_transport::cluster_key::ClusterKey;
@@ -25,8 +26,10 @@ use crate::node::runtime::context::NodeContext;
 const TRACKED_QUERIES_MAX: usize = 10_000;
 /// How long to wait for a response after the query's deadline.
 const DEADLINE_GRACE: Duration = Duration::from_secs(1);
-/// The maximum number of Leaders to try if the Leader changes during submission.
-const SUBMIT_ATTEMPTS_MAX: usize = 3;
+/// The maximum number of attempts if the Leader changes during submission.
+const SUBMIT_ATTEMPTS_MAX: usize = 20;
+/// How long to wait for a successor before trying a Leader again that has stepped down, or has not taken over yet.
+const HANDOVER_PAUSE: Duration = Duration::from_millis(250);
 
 /// Submits queries to the Leader and tracks which node accepted each.
 pub struct QueryForwarder {
@@ -85,6 +88,9 @@ impl QueryForwarder {
                     self.record_accepted(handle.id, address);
                     handle.hops.insert(0, self.node.me().clone());
                     return Ok(Some(handle));
+                }
+                Err(failure) if matches!(failure.reason, Some(Reason::Draining | Reason::NotTheLeader)) => {
+                    let _ = tokio::time::timeout(HANDOVER_PAUSE, changes.changed()).await;
                 }
                 Err(failure) if is_unreachable(&failure) => break,
                 Err(failure) => return Err(failure),
