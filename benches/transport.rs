@@ -19,6 +19,7 @@ use overlay::rpc::peer_service::PeerService;
 use overlay::rpc::server::serve;
 use overlay_cluster::datasets::{ChangeId, DatasetEntry};
 use overlay_cluster::routing::trace::{Trace, TraceHop, TraceRequest};
+use overlay_cluster::tokens::AccessToken;
 use overlay_columnar::encoding::checksum;
 use overlay_core::api::failure::Failure;
 use overlay_core::api::metrics::Metrics;
@@ -257,6 +258,18 @@ impl MemberService for NoPeers {
         unsupported()
     }
 
+    async fn create_access_token(&self, _: AccessToken) -> Result<(), Failure> {
+        unsupported()
+    }
+
+    async fn list_access_tokens(&self) -> Result<Vec<AccessToken>, Failure> {
+        unsupported()
+    }
+
+    async fn revoke_access_token(&self, _: &str) -> Result<(), Failure> {
+        unsupported()
+    }
+
     async fn join(&self, _: JoinApplication) -> Result<JoinAcceptance, Failure> {
         unsupported()
     }
@@ -310,6 +323,7 @@ pub fn bench(criterion: &mut Criterion) {
         let service = Arc::new(FixedMessages { large: vec![7; MESSAGE_BYTES].into(), small: vec![7; 100].into() });
         let access = AccessControl {
             key: ClusterKey::default(),
+            authenticator: None,
             trust: Arc::clone(&service) as _,
             sites: Default::default(),
             unix_time: Duration::default,

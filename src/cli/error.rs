@@ -40,7 +40,7 @@ impl CliError {
         // Connection failures have no Overlay reason code.
         if failure.kind == FailureKind::Unavailable && failure.reason.is_none() {
             let error = CliError::new(Exit::UNREACHABLE, format!("cannot reach a node at {address}"))
-                .hint("start the cluster with `overlay up --detach`, or diagnose it with `overlay doctor`");
+                .hint(connection_hint(&failure.message));
             return CliError { causes: vec![failure.message.clone()], ..error };
         }
         let exit = reason_of(failure).map_or(Exit::FAILED, |reason| reason.row().exit);
@@ -107,6 +107,17 @@ fn reason_of(failure: &Failure) -> Option<Reason> {
         (None, FailureKind::DeadlineExceeded) => Some(Reason::Timeout),
         (None, FailureKind::InvalidArgument) => Some(Reason::Malformed),
         (reason, _) => reason,
+    }
+}
+
+/// Suggests a remedy for a failed connection. The gRPC library reports the cause only as text.
+fn connection_hint(cause: &str) -> &'static str {
+    if cause.contains("TLS handshake") {
+        "check that the node uses TLS, that OVERLAY_CA names its ca.crt, and that its certificate covers this address"
+    } else if cause.contains("refused") {
+        "start the cluster with `overlay up --detach`, or diagnose it with `overlay doctor`"
+    } else {
+        "start the cluster with `overlay up --detach`, or diagnose it with `overlay doctor`; for TLS, use tls://HOST:PORT"
     }
 }
 

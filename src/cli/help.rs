@@ -11,12 +11,12 @@ const COMMAND_GROUPS: [(&str, &[&str]); 6] = [
     ("Query", &["query", "sql", "shell", "get"]),
     ("Data", &["import", "dataset", "partitions", "host-cache"]),
     ("Inspect", &["status", "console", "doctor", "logs", "metrics", "trace", "peers", "check", "test", "bench"]),
-    ("Cluster", &["node", "join-token", "leave", "key", "control"]),
+    ("Cluster", &["node", "join-token", "leave", "key", "tls", "token", "control"]),
     ("Lessons", &["kill", "restart", "pause", "resume", "slow", "cut", "heal"]),
 ];
 
 /// Options that `-h` omits in every command.
-const RARE_OPTIONS: [&str; 22] = [
+const RARE_OPTIONS: [&str; 23] = [
     "leader",
     "forwarding-strategy",
     "async-forwarding",
@@ -27,6 +27,7 @@ const RARE_OPTIONS: [&str; 22] = [
     "host-cache",
     "dataset-root",
     "clients-insecure",
+    "plaintext",
     "log-to-stderr",
     "while-stdin-open",
     "as",

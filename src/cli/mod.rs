@@ -3,7 +3,7 @@
 //! Stdout carries only data. Progress, footers and errors go to stderr.
 //!
 //! - `arguments`, `help` and `commands` define and implement the commands.
-//! - `target` resolves the configuration and node that a command addresses.
+//! - `target` resolves the configuration and node that a command addresses, and `access` how it connects.
 //! - `local_state` and `unconfigured` support clusters without a configuration file.
 //! - `spawn` starts and stops node processes.
 //! - `output`, `error` and `interrupt` handle results, errors and Ctrl-C.
@@ -12,6 +12,7 @@
 #[macro_use]
 mod stdout;
 
+mod access;
 mod arguments;
 mod commands;
 mod error;
@@ -68,6 +69,8 @@ pub fn run() -> ExitCode {
         Command::JoinToken { revoke: true } => commands::members::revoke_tokens(common),
         Command::Leave { id, force } => commands::members::leave(common, &id, force),
         Command::Key(KeyCommand::Rotate) => commands::members::rotate_key(common),
+        Command::Tls(tls) => commands::tls::run(common, tls),
+        Command::Token(token) => commands::token::run(common, token),
         Command::Up(up) => commands::up::run(common, &up),
         Command::Down(down) => commands::up::down(common, &down),
         Command::Status(status) => commands::status::run(common, &status),
@@ -89,8 +92,8 @@ pub fn run() -> ExitCode {
         Command::Partitions(partitions) => commands::partitions::run(common, &partitions),
         Command::Lesson(lesson) => commands::lessons::run(common, &lesson),
         Command::Bench(bench) => commands::bench::run(common, &bench),
-        Command::Test(test) => commands::system_test::run(&test),
-        Command::Config(ConfigCommand::Check { file }) => commands::config_check::run(common, file),
+        Command::Test(test) => commands::system_test::run(common, &test),
+        Command::Config(ConfigCommand::Check { file, rolling }) => commands::config_check::run(common, file, rolling),
         Command::Completions { shell } => commands::manual::completions(shell),
         Command::Man { folder } => commands::manual::man(folder.as_deref()),
     };

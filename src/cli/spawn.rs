@@ -140,8 +140,7 @@ pub fn stderr_tail(id: &NodeId) -> String {
 /// Stops a node whose state directory was removed but which still responds at its address.
 async fn stop_without_state_dir(target: &Target, id: &NodeId) -> StopOutcome {
     const CALL_TIMEOUT: Duration = Duration::from_millis(500);
-    let Ok(address) = target.address(id) else { return StopOutcome::NotRunning };
-    let client = target.client_for(&address);
+    let Ok(client) = target.owner_client(id) else { return StopOutcome::NotRunning };
     let fetch_pid =
         async || Some(client.status(CALL_TIMEOUT).await.ok().filter(|status| status.process_id == *id)?.pid);
     let is_responding = async || fetch_pid().await.is_some();
@@ -212,8 +211,8 @@ pub async fn stop(target: &Target, ids: &[NodeId]) -> Vec<(NodeId, StopOutcome)>
             // A paused node cannot handle the shutdown request.
             let _ = original_pid.map(|pid| os::pause(pid, false));
         }
-        if let Ok(address) = target.address(id) {
-            let response = target.client_for(&address).node().shutdown(true, Duration::from_secs(2)).await;
+        if let Ok(client) = target.owner_client(id) {
+            let response = client.node().shutdown(true, Duration::from_secs(2)).await;
             // Without the key, fall back to a signal. Any other failure is detected below, because the node keeps
             // running.
             if response.is_err_and(|failure| failure.reason == Some(Reason::ClusterKey)) {

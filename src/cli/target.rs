@@ -12,9 +12,11 @@ use overlay_transport::connector::{SharedConnector, Tcp};
 use overlay_transport::unix_sockets::UnixSocketFirst;
 use tokio::runtime::Runtime;
 
+use super::access::{ClusterAccess, is_tls_requested};
 use super::arguments::{GlobalArgs, OverrideArgs};
 use super::error::{CliError, Exit};
 use super::local_state;
+use crate::config::TLS_DIR;
 use crate::config::{Config, Overrides, join_host_port};
 use crate::node::runtime::state_dir;
 use crate::node::{NodeError, dial_address, fingerprint};
@@ -91,7 +93,7 @@ impl Target {
 
     /// Converts the error of a node in this process, adding the command that fixes it as a hint.
     pub fn node_error(&self, error: &NodeError) -> CliError {
-        let is_setup_error = matches!(error, NodeError::Key(_));
+        let is_setup_error = matches!(error, NodeError::Key(_) | NodeError::Tls(_));
         let cli_error = CliError::from_error(if is_setup_error { Exit::USAGE } else { Exit::FAILED }, error);
         let root = error.dataset_root().unwrap_or(&self.config.default_dataset().root);
         let command =
@@ -135,7 +137,9 @@ impl Target {
         if addresses.is_empty() {
             self.address(&self.config.leader().id)?;
         }
-        Ok(Client::with_candidates(connector(&self.config), addresses).with_key(self.key()))
+        let mut access = self.access()?;
+        access.connector = UnixSocketFirst::with_fallback(access.connector, &self.config.state_dir);
+        Ok(access.client(&addresses))
     }
 
     /// Fails if the node's address now belongs to another program, whose responses would be mistaken for the node's.
@@ -149,8 +153,20 @@ impl Target {
     }
 
     /// Returns a client for the node at `address`.
-    pub fn client_for(&self, address: &str) -> Client {
-        Client::new(address).with_key(self.key())
+    pub fn client_for(&self, address: &str) -> Result<Client, CliError> {
+        Ok(self.access()?.client(&[address]))
+    }
+
+    /// Returns a client for starting and stopping a node of this host. It presents the cluster key, whatever token the
+    /// user has, and prefers the Unix socket, so that it works even if the certificate has expired.
+    pub fn owner_client(&self, id: &NodeId) -> Result<Client, CliError> {
+        let connector = UnixSocketFirst::with_fallback(self.access()?.connector, &self.config.state_dir);
+        Ok(Client::with_connector(connector, &self.address(id)?).with_key(self.key()))
+    }
+
+    /// Returns the connector and the credential. Fails if the environment specifies invalid ones.
+    pub fn access(&self) -> Result<ClusterAccess, CliError> {
+        ClusterAccess::new(self.config.uses_tls().then(|| self.config.tls_dir()).as_deref(), self.key())
     }
 
     /// Returns the cluster key, if this host has it. Without the key, nodes reject privileged calls with an
@@ -204,7 +220,7 @@ impl Target {
     }
 }
 
-/// Returns a connector that prefers Unix sockets and falls back to TCP.
+/// Returns a connector that prefers Unix sockets and falls back to TCP without TLS.
 pub fn connector(config: &Config) -> SharedConnector {
     UnixSocketFirst::with_fallback(Arc::new(Tcp), &config.state_dir)
 }
@@ -234,15 +250,19 @@ pub fn apply_env_overrides(config: &mut Config) -> Result<Vec<String>, CliError>
 pub fn leader_client(global_args: &GlobalArgs, runtime: &Runtime) -> Result<Client, CliError> {
     let _runtime_guard = runtime.enter();
     if !global_args.leader.is_empty() {
-        let client = Client::with_candidates(Arc::new(Tcp), global_args.leader.clone());
-        // The environment comes first, because this directory may belong to another cluster.
-        let key = local_state::key_from_env().unwrap_or_else(|| {
-            Target::read(global_args, &OverrideArgs::default())
-                .map_or_else(|_| local_state::key(), |target| target.key())
-        });
-        return Ok(client.with_key(key));
+        return client_at(global_args, &global_args.leader);
     }
     Target::read(global_args, &OverrideArgs::default())?.current_client(runtime)
+}
+
+/// Returns a client for addresses from the command line. The cluster of this directory, if there is one, supplies what
+/// the environment does not.
+pub fn client_at(global_args: &GlobalArgs, addresses: &[String]) -> Result<Client, CliError> {
+    let config = Target::read(global_args, &OverrideArgs::default()).ok().map(|target| target.config);
+    let state_dir = config.as_ref().map_or_else(local_state::state_path, |config| config.state_dir.clone());
+    let key = local_state::key_from_env().unwrap_or_else(|| local_state::key_in(&state_dir));
+    let uses_tls = is_tls_requested(addresses) || config.is_some_and(|config| config.uses_tls());
+    Ok(ClusterAccess::new(uses_tls.then(|| state_dir.join(TLS_DIR)).as_deref(), key)?.client(addresses))
 }
 
 /// Returns the table of the first configured dataset. Returns `None` if no dataset is configured; the default table

@@ -55,6 +55,9 @@ impl Fingerprint {
         if !config.succession.is_empty() {
             add("succession".into(), &overlay_core::ids::join_ids(&config.succession, " "));
         }
+        if config.uses_tls() {
+            add("tls".into(), "");
+        }
         for (id, process) in config.processes.iter().filter(|(id, _)| config.is_shared(id)) {
             add(format!("processes.{id}.role"), &process.role.to_string());
             add(format!("processes.{id}.team"), process.team.as_str());
@@ -67,8 +70,7 @@ impl Fingerprint {
         Fingerprint(keys)
     }
 
-    /// Adds the program's release. Plans refer to functions by name, and a name may mean something else in another
-    /// release.
+    /// Adds the series of compatible releases that the program belongs to.
     pub fn with_release(mut self, release: &str) -> Fingerprint {
         self.0.insert(RELEASE_KEY.into(), xxh3_64(release.as_bytes()));
         self

@@ -119,6 +119,10 @@ pub struct Config {
     /// The order in which nodes take over while the Leader is down; empty by default. Unlisted nodes follow, team
     /// leaders first.
     pub succession: Vec<NodeId>,
+    /// Whether even a cluster on loopback uses TLS and authentication; default false. See [`Config::uses_tls`].
+    pub tls: bool,
+    /// Whether a cluster beyond loopback runs without TLS and authentication; default false.
+    pub plaintext: bool,
     /// Whether nodes accept unauthenticated queries from any host. The default, false, accepts them only from the
     /// cluster's own hosts.
     pub clients_insecure: bool,
@@ -310,6 +314,9 @@ impl ProcessConfig {
     }
 }
 
+/// The subdirectory of the state directory that holds a host's certificates.
+pub const TLS_DIR: &str = "tls";
+
 /// The default distance between the gRPC and HTTP ports. A host's gRPC ports are consecutive, and no host runs 1,000
 /// nodes.
 const HTTP_PORT_OFFSET: u16 = 1000;
@@ -345,7 +352,7 @@ pub fn join_host_port(host: &str, port: u16) -> String {
 }
 
 /// Returns whether `host` is reachable only from this machine.
-fn is_loopback(host: &str) -> bool {
+pub(crate) fn is_loopback(host: &str) -> bool {
     host == "localhost" || host.parse::<IpAddr>().is_ok_and(|ip| ip.is_loopback())
 }
 
@@ -403,6 +410,16 @@ impl Config {
     /// Returns whether all processes are reachable only from this machine.
     pub fn is_on_loopback(&self) -> bool {
         self.processes.values().all(ProcessConfig::is_on_loopback)
+    }
+
+    /// Returns whether every TCP port requires TLS, and every request a credential.
+    pub fn uses_tls(&self) -> bool {
+        self.tls || !(self.plaintext || self.is_on_loopback())
+    }
+
+    /// Returns the directory of this host's certificates.
+    pub fn tls_dir(&self) -> PathBuf {
+        self.state_dir.join(TLS_DIR)
     }
 
     /// Returns the process with this id.

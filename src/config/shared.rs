@@ -70,6 +70,10 @@ impl Config {
             "processes": self.processes.iter().filter(|(id, _)| self.is_shared(id)).map(process).collect::<Map<String, Value>>(),
         });
         object[MEMBERS_KEY] = json!(members);
+        // Omitted if false, because nodes of an earlier release reject unknown keys.
+        for (key, _) in [("tls", self.uses_tls()), ("plaintext", self.plaintext)].iter().filter(|(_, is_set)| *is_set) {
+            object[*key] = json!(true);
+        }
         if !self.is_replicas_default {
             object["replicas"] = match self.replicas {
                 Replicas::Count(count) => json!(count),

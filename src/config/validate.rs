@@ -21,6 +21,9 @@ pub(super) fn check(draft: &Draft, problems: &Problems) {
     if let Some(datasets) = &draft.datasets {
         check_datasets(datasets, problems);
     }
+    if (draft.tls, draft.plaintext) == (Some(true), Some(true)) {
+        problems.add("plaintext", ConfigFault::new("contradicts \"tls\": true").hint("remove one of the two keys"));
+    }
     if let Some(teams) = &draft.teams {
         check_dates(teams, problems);
     }

@@ -11,6 +11,7 @@ use futures::stream::BoxStream;
 use overlay_columnar::encoding::schema::{decode_schema, encode_schema};
 use overlay_core::api::failure::Failure;
 use overlay_core::api::reason::Reason;
+use overlay_transport::principal::Principal;
 use serde::{Deserialize, Serialize};
 
 /// Converts a batch to messages for the client. The flag marks the last batch, which has no rows.
@@ -19,7 +20,12 @@ pub type Encoder = Box<dyn FnMut(&RecordBatch, bool) -> Result<Vec<Bytes>, Failu
 /// Serves tickets.
 pub trait DirectReadService: Send + Sync + 'static {
     /// Streams the rows of a ticket, in no particular order. The stream ends with a failure unless it had all rows.
-    fn read(&self, ticket: &str, encoder: Encoder) -> Result<BoxStream<'static, Result<Vec<Bytes>, Failure>>, Failure>;
+    fn read(
+        &self,
+        ticket: &str,
+        principal: &Principal,
+        encoder: Encoder,
+    ) -> Result<BoxStream<'static, Result<Vec<Bytes>, Failure>>, Failure>;
 }
 
 /// One part of a statement's result.

@@ -35,18 +35,18 @@ pub(crate) type Uploads = Arc<dyn upload::UploadService>;
 
 /// Returns the HTTP routes; empty in a build without HTTP.
 #[cfg_attr(not(feature = "http"), expect(unused_variables, reason = "the HTTP frontend is disabled"))]
-pub(crate) fn http_routes(clients: &Service, uploads: &Uploads, operator: Operator) -> Router {
+pub(crate) fn http_routes(clients: &Service, uploads: &Uploads, operator: Operator, uses_tls: bool) -> Router {
     #[cfg(feature = "http")]
-    return http::routes(Arc::clone(clients), Arc::clone(uploads), operator);
+    return http::routes(Arc::clone(clients), Arc::clone(uploads), operator, uses_tls);
     #[cfg(not(feature = "http"))]
     Router::new()
 }
 
 /// Returns the Flight SQL routes; empty in a build without Flight SQL.
 #[cfg_attr(not(feature = "flight-sql"), expect(unused_variables, reason = "the Flight SQL frontend is disabled"))]
-pub(crate) fn grpc_routes(clients: &Service, uploads: &Uploads, direct_reads: DirectReads) -> Router {
+pub(crate) fn grpc_routes(clients: &Service, uploads: &Uploads, direct_reads: DirectReads, uses_tls: bool) -> Router {
     #[cfg(feature = "flight-sql")]
-    return flight_sql::routes(Arc::clone(clients), Arc::clone(uploads), direct_reads);
+    return flight_sql::routes(Arc::clone(clients), Arc::clone(uploads), direct_reads, uses_tls);
     #[cfg(not(feature = "flight-sql"))]
     Router::new()
 }

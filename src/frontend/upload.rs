@@ -8,6 +8,7 @@ use std::fmt::Display;
 use async_trait::async_trait;
 use bytes::Bytes;
 use futures::stream::BoxStream;
+use overlay_core::Team;
 use overlay_core::api::failure::Failure;
 use overlay_core::api::reason::Reason;
 use overlay_core::row_counts::RowCounts;
@@ -48,6 +49,8 @@ pub struct Upload {
     pub is_dry_run: bool,
     /// Uploads to one table with the same value are applied once.
     pub idempotency_key: Option<Vec<u8>>,
+    /// The team that is billed for converting the file.
+    pub billed_team: Option<Team>,
     spec: ImportSpec,
 }
 
@@ -79,6 +82,7 @@ impl Upload {
             skips_invalid_rows: false,
             is_dry_run: false,
             idempotency_key: None,
+            billed_team: None,
             spec: ImportSpec::default(),
         }
     }

@@ -25,6 +25,8 @@ pub enum NodeError {
     State(#[from] state_dir::StateError),
     #[error(transparent)]
     Key(#[from] key_file::KeyError),
+    #[error(transparent)]
+    Tls(#[from] overlay_transport::tls::TlsError),
     #[error("cannot run the node: {0}")]
     Engine(String),
     #[error("cannot load this node's partitions")]
@@ -68,6 +70,11 @@ impl NodeError {
             NodeError::IdInUse { .. } => Some(
                 "if this state directory is a copy, stop the original first, or join from an empty directory with \
                  `overlay node --join HOST:PORT`"
+                    .to_owned(),
+            ),
+            NodeError::Tls(_) => Some(
+                "listening beyond loopback requires TLS: run `overlay tls init` on one host and copy the files that it \
+                 names; on a trusted network, you can set \"plaintext\": true instead"
                     .to_owned(),
             ),
             NodeError::Key(error) => Some(error.hint()),

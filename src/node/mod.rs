@@ -34,8 +34,9 @@ use overlay_host::HostDirectory;
 use overlay_ingest::schema::{LAYOUT_VERSION, observations};
 use overlay_scheduler::admission::AdmissionCounters;
 use overlay_scheduler::cpu_pool::CpuPool;
-use overlay_transport::connector::Tcp;
+use overlay_transport::connector::{SharedConnector, Tcp};
 use overlay_transport::services::{Hello, LinkKind};
+use overlay_transport::tls::TlsClient;
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 
@@ -59,6 +60,9 @@ use membership::retirement::RetiredDirectory;
 /// The protocol version. Incremented for every wire change that older nodes cannot handle.
 pub const PROTOCOL_VERSION: u32 = 9;
 
+/// The oldest release that this one can link with. Raise it if a function changes its meaning, because plans refer to
+/// functions by name. Releases must also share a version of DataFusion, whose serialized plans are not portable.
+const COMPATIBLE_SINCE: &str = "0.1.0";
 /// How long a draining node waits for running queries to finish.
 pub const DRAIN_MAX: Duration = Duration::from_secs(20);
 /// How long connections may take to close after draining. Idle connections could otherwise keep the server open
@@ -66,7 +70,7 @@ pub const DRAIN_MAX: Duration = Duration::from_secs(20);
 const CLOSE_TIMEOUT: Duration = Duration::from_millis(500);
 /// Returns the fingerprint of a configuration combined with this build.
 pub fn fingerprint(config: &Config) -> Fingerprint {
-    let release = format!("{} with DataFusion {}", env!("CARGO_PKG_VERSION"), datafusion::DATAFUSION_VERSION);
+    let release = format!("{} with DataFusion {}", COMPATIBLE_SINCE, datafusion::DATAFUSION_VERSION);
     Fingerprint::new(config, PROTOCOL_VERSION, LAYOUT_VERSION, &format!("{:?}", observations().fields()))
         .with_release(&release)
 }
@@ -85,7 +89,9 @@ pub fn dial_address(config: &Config, id: &NodeId) -> Option<String> {
 pub async fn check_not_running(config: &Config, id: &NodeId) -> Result<(), NodeError> {
     let Some(address) = dial_address(config, id) else { return Ok(()) };
     let (key, link_address) = (membership::key_file::read(config)?.unwrap_or_default(), address.clone());
-    let link = PeerLink::new(Arc::new(Tcp), Arc::new(move || Some(link_address.clone())), key);
+    let connector: SharedConnector =
+        if config.uses_tls() { Arc::new(TlsClient::for_directory(&config.tls_dir())?) } else { Arc::new(Tcp) };
+    let link = PeerLink::new(connector, Arc::new(move || Some(link_address.clone())), key);
     let fingerprint = fingerprint(config).keys().clone();
     let hello = Hello { process_id: id.clone(), incarnation: 0, nonce: 0, fingerprint, kind: LinkKind::Configured };
     if membership::identity::is_id_in_use(&link, hello).await {
@@ -183,13 +189,18 @@ impl Node {
         }
     }
 
-    /// Shuts the node down: rejects new work, waits up to `timeout` for running queries, then closes its connections.
+    /// Shuts the node down: rejects new work, waits up to `timeout` for running queries and their readers, then closes
+    /// its connections.
     pub async fn drain(mut self, timeout: Duration) {
         self.health.set_serving(false).await;
         self.context.shutdown.send_replace(Some(true));
         self.context.membership.set_draining();
         let until_idle = async {
-            while !self.runner.is_idle() || self.context.running_scans.load(std::sync::atomic::Ordering::Relaxed) > 0 {
+            let has_readers = || self.runner.registry().has_active_readers(self.context.now());
+            while !self.runner.is_idle()
+                || has_readers()
+                || self.context.running_scans.load(std::sync::atomic::Ordering::Relaxed) > 0
+            {
                 tokio::time::sleep(Duration::from_millis(20)).await;
             }
         };

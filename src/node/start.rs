@@ -19,10 +19,12 @@ use overlay_scheduler::admission::{Admission, AdmissionLimits};
 use overlay_scheduler::guarded_state::GuardedState;
 use overlay_scheduler::{chunking, fairness};
 use overlay_transport::access_control::{AccessControl, AllowedSites};
+use overlay_transport::authentication::Authenticator;
 use overlay_transport::cluster_key::ClusterKey;
 use overlay_transport::connection_limiter::ConnectionLimiter;
 use overlay_transport::connector::Incoming;
 use overlay_transport::services::{ClientServices, LinkKind};
+use overlay_transport::tls::NodeTls;
 use overlay_transport::unix_sockets::{self, UnixSocketFirst};
 use parking_lot::Mutex;
 use tokio::sync::watch;
@@ -99,6 +101,11 @@ impl Node {
         let fingerprint = fingerprint(&config);
         let state_dir = StateDir::open(&config, id, &environment.disk)?;
         let key = key_file::read_or_create(&config, config.leader().host == process.host)?;
+        let tls = config.uses_tls().then(|| NodeTls::open(&config.tls_dir(), &process.host)).transpose()?;
+        if let Some(tls) = &tls {
+            environment.listener = Arc::new(tls.clone());
+            environment.connector = Arc::new(tls.clone());
+        }
         let (mut port, http_port) = open_ports(&config, &process, &state_dir, &environment).await?;
         if environment.shares_host_resources && config.unix_sockets {
             port = port.with_unix_socket(&config);
@@ -211,14 +218,18 @@ impl Node {
         let http = match process.http_port {
             HttpPort::Off => Router::new(),
             HttpPort::Default | HttpPort::Fixed(_) => {
-                frontend::http_routes(&clients.any_node, &ingestion, Arc::clone(&operator) as _)
+                frontend::http_routes(&clients.any_node, &ingestion, Arc::clone(&operator) as _, tls.is_some())
             }
         };
         let direct_reads = Arc::new(DirectReads::new(Arc::clone(&runner), dialer.clone()));
-        let frontends = frontend::grpc_routes(&clients.any_node, &ingestion, direct_reads).merge(http.clone());
+        let frontends =
+            frontend::grpc_routes(&clients.any_node, &ingestion, direct_reads, tls.is_some()).merge(http.clone());
         let routes = frontends.merge(mesh::routes(&runner.mesh));
         let access = Arc::new(AccessControl {
             key: key.clone(),
+            authenticator: tls
+                .as_ref()
+                .map(|_| Authenticator { tokens: context.membership.access_tokens(), unix_time: os::unix_time }),
             trust: Arc::new(KnownHosts::new(Arc::clone(&context), port.number)),
             sites: AllowedSites {
                 host_names: config.http_hosts.iter().chain([&process.host]).cloned().collect(),
@@ -235,6 +246,9 @@ impl Node {
         let mut tasks = JoinSet::new();
         tasks.spawn(async move { serving.await.map_err(NodeError::Serve) });
         tasks.spawn(async move { match tokens.watch().await {} });
+        if let Some(tls) = tls.clone() {
+            tasks.spawn(async move { match tls.reload_on_change().await {} });
+        }
         let prober = Prober { node: Arc::clone(&context), port: gossip, key, faults: faults.clone() };
         prober.start(&mut tasks, probe_runtime.handle(), wait_until_closed(closing.clone()));
         let http_address = http_port.as_ref().map(|port| port.address.clone());
@@ -296,7 +310,7 @@ struct Port {
 
 /// Opens the main port and, if enabled, the HTTP-only port.
 ///
-/// The HTTP port has no authentication, so it binds to loopback unless `clients_insecure` is set; a local proxy can add
+/// Without TLS, the HTTP port binds to loopback unless `clients_insecure` is set; a local proxy can add
 /// authentication. Failing to bind it is fatal only if it was configured explicitly.
 async fn open_ports(
     config: &Config,
@@ -316,7 +330,7 @@ async fn open_ports(
     if process.listen_address.is_some() {
         main.address = join_host_port(&process.host, process.port);
     }
-    let host = if config.clients_insecure { host } else { "127.0.0.1" };
+    let host = if config.uses_tls() || config.clients_insecure { host } else { "127.0.0.1" };
     let open_http = async |port| open(host, port, state_dir.previous_http_port()).await;
     let http = match (process.http_port, cfg!(feature = "http")) {
         (HttpPort::Off, _) | (HttpPort::Default, false) => None,

@@ -11,6 +11,7 @@ use futures::{Stream, StreamExt};
 use overlay_columnar::encoding::EncodeError;
 use overlay_columnar::encoding::schema::encode_schema;
 use overlay_core::api::failure::Failure;
+use overlay_core::api::query_id::QueryId;
 use overlay_core::api::reason::Reason;
 use overlay_core::api::request::QuerySpec;
 use overlay_core::api::response::ResultHeader;
@@ -27,6 +28,7 @@ use overlay_transport::convert::replica::replica_fragment_to_wire;
 use overlay_transport::convert::snapshot::json_to_wire;
 use overlay_transport::grpc_status::to_status;
 use overlay_transport::node_connection::LEADER_ONLY_HEADER;
+use overlay_transport::principal::Principal;
 use overlay_transport::services::{ClientService, ClientServices, HelloResponse};
 use overlay_transport::wire::overlay_server::{Overlay, OverlayServer};
 use overlay_transport::wire::peer_server::{Peer, PeerServer};
@@ -273,12 +275,18 @@ fn zone_result_bytes(result: &ZoneResult) -> usize {
 /// Returns the query and the client's name, which defaults to the caller's address.
 fn parse_query(request: Request<wire::QueryRequest>) -> Result<(QuerySpec, String), Status> {
     let caller = request.extensions().get::<Caller>().and_then(|caller| caller.host);
-    let request = request.into_inner();
+    let (_, extensions, request) = request.into_parts();
     let client = match (request.client_id.as_str(), caller) {
         ("", Some(address)) => address.to_string(),
         (name, _) => name.to_owned(),
     };
-    Ok((spec_from_wire(request).map_err(to_status)?, client))
+    let spec = spec_from_wire(request).map_err(to_status)?;
+    Ok((QuerySpec { team: Principal::of(&extensions).billed_team(spec.team), ..spec }, client))
+}
+
+/// Parses the id of a query, and checks that the caller may access it.
+fn owned_query_id(uid: &str, extensions: &tonic::Extensions) -> Result<QueryId, Status> {
+    parse_query_id(uid).and_then(|id| Principal::of(extensions).check_query(id)).map_err(to_status)
 }
 
 fn to_chunk_batch(message: Result<ChunkMessage, Failure>) -> Result<ChunkBatch, Status> {
@@ -323,8 +331,8 @@ impl Overlay for ClientServiceAdapter {
     }
 
     async fn get_chunk(&self, request: Request<wire::ChunkRequest>) -> Result<Response<wire::ChunkReply>, Status> {
-        let (metadata, _, request) = request.into_parts();
-        let (clients, id) = (self.service_for(&metadata), parse_query_id(&request.uid).map_err(to_status)?);
+        let (metadata, extensions, request) = request.into_parts();
+        let (clients, id) = (self.service_for(&metadata), owned_query_id(&request.uid, &extensions)?);
         if request.columns_only {
             let ResultHeader { schema, total_chunks, total_records } =
                 clients.result_header(id).await.map_err(to_status)?;
@@ -344,8 +352,8 @@ impl Overlay for ClientServiceAdapter {
         &self,
         request: Request<wire::StreamRequest>,
     ) -> Result<Response<Self::StreamChunksStream>, Status> {
-        let (metadata, _, request) = request.into_parts();
-        let id = parse_query_id(&request.uid).map_err(to_status)?;
+        let (metadata, extensions, request) = request.into_parts();
+        let id = owned_query_id(&request.uid, &extensions)?;
         let wire::StreamRequest { from_index, until_index, acknowledged_through, .. } = request;
         let messages = self.service_for(&metadata).stream(id, from_index, until_index, acknowledged_through);
         Ok(Response::new(messages.map(to_chunk_batch).boxed()))
@@ -363,19 +371,19 @@ impl Overlay for ClientServiceAdapter {
     }
 
     async fn cancel(&self, request: Request<wire::CancelRequest>) -> Result<Response<wire::CancelReply>, Status> {
-        let (metadata, _, request) = request.into_parts();
-        let id = parse_query_id(&request.uid).map_err(to_status)?;
+        let (metadata, extensions, request) = request.into_parts();
+        let id = owned_query_id(&request.uid, &extensions)?;
         let previous_state = self.service_for(&metadata).cancel(id).await.map_err(to_status)?;
         Ok(Response::new(wire::CancelReply { status: previous_state.name().to_owned() }))
     }
 
     async fn get_status(&self, request: Request<wire::StatusRequest>) -> Result<Response<wire::StatusReply>, Status> {
-        let (metadata, _, wire::StatusRequest { uid }) = request.into_parts();
+        let (metadata, extensions, wire::StatusRequest { uid }) = request.into_parts();
         let mut reply = wire::StatusReply::default();
         if uid.is_empty() {
             reply.node = Some(Wire::into_wire(self.clients.leader_only.node_status()));
         } else {
-            let id = parse_query_id(&uid).map_err(to_status)?;
+            let id = owned_query_id(&uid, &extensions)?;
             reply.query = Some(Wire::into_wire(self.service_for(&metadata).query_status(id).await.map_err(to_status)?));
         }
         Ok(Response::new(reply))

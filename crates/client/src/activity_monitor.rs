@@ -95,4 +95,8 @@ impl Connector for ActivityMonitor {
         let (connecting, last_received) = (self.connector.connect(address), Arc::clone(&self.last_received));
         async move { Ok(connecting.await?.with_read_callback(move || *last_received.lock() = Instant::now())) }.boxed()
     }
+
+    fn is_encrypted(&self) -> bool {
+        self.connector.is_encrypted()
+    }
 }

@@ -10,8 +10,8 @@ use std::time::Duration;
 
 use overlay_core::api::failure::Failure;
 use overlay_core::api::reason::{FailureKind, Reason};
-use overlay_transport::cluster_key::ClusterKey;
 use overlay_transport::connector::SharedConnector;
+use overlay_transport::credential::Credential;
 use overlay_transport::node_connection::NodeConnection;
 use tokio::time::Instant;
 
@@ -67,10 +67,10 @@ pub(super) fn should_try_other_node(failure: &Failure) -> bool {
 
 impl Candidates {
     /// Creates the candidates. Each connects on first use.
-    pub(super) fn new(connector: &SharedConnector, addresses: Vec<String>, key: &ClusterKey) -> Candidates {
+    pub(super) fn new(connector: &SharedConnector, addresses: Vec<String>, credential: &Credential) -> Candidates {
         let new_candidate = |address: String| {
             let monitor = Arc::new(ActivityMonitor::new(Arc::clone(connector)));
-            let connection = NodeConnection::new(Arc::clone(&monitor) as _, address.clone(), key.clone());
+            let connection = NodeConnection::new(Arc::clone(&monitor) as _, address.clone(), credential.clone());
             Candidate { address, connection, monitor }
         };
         Candidates { nodes: addresses.into_iter().map(new_candidate).collect(), current: AtomicUsize::new(0) }

@@ -42,8 +42,9 @@ impl Client {
         let mut addresses = self.candidates.addresses();
         let suspect_address = addresses.remove(index);
         // Use new connections, because the existing ones may be broken.
-        let connect =
-            |address: &String| NodeConnection::new(Arc::clone(&self.connector), address.clone(), self.key.clone());
+        let connect = |address: &String| {
+            NodeConnection::new(Arc::clone(&self.connector), address.clone(), self.credential.clone())
+        };
         let (suspect, other_nodes) = (connect(&suspect_address), addresses.iter().map(connect).collect::<Vec<_>>());
         while !other_nodes.is_empty() {
             // A busy node may send no rows for a long time but still responds to probes. So does a former Leader that

@@ -54,6 +54,7 @@ use overlay_core::api::snapshot::{ClusterSnapshot, Strategies, StrategyChange};
 use overlay_core::api::status::NodeStatus;
 use overlay_transport::cluster_key::ClusterKey;
 use overlay_transport::connector::{SharedConnector, Tcp};
+use overlay_transport::credential::Credential;
 use overlay_transport::node_connection::NodeConnection;
 use tokio::time::Instant;
 
@@ -71,7 +72,7 @@ pub struct Client {
     /// The name that the client reports to the Leader. Clones share it.
     id: Arc<str>,
     retry_budget: Arc<RetryBudget>,
-    key: ClusterKey,
+    credential: Credential,
     /// Whether a partly read result continues on a new Leader after a failover.
     resume_enabled: bool,
 }
@@ -93,32 +94,47 @@ impl Client {
         // If the system provides no random bytes, all clients of this process get the same name and are scheduled as
         // one client.
         let suffix = getrandom::u64().unwrap_or_else(|_| u64::from(std::process::id()));
-        let key = ClusterKey::default();
-        let candidates = Arc::new(Candidates::new(&connector, addresses, &key));
+        let credential = Credential::default();
+        let candidates = Arc::new(Candidates::new(&connector, addresses, &credential));
         Client {
             candidates,
             connector,
             id: format!("overlay-{suffix:016x}").into(),
             retry_budget: Arc::default(),
-            key,
+            credential,
             resume_enabled: true,
         }
     }
 
     /// Returns a clone with its own connection, for more concurrent requests than one connection allows.
     pub fn with_new_connection(&self) -> Client {
-        let candidates = Candidates::new(&self.connector, self.candidates.addresses(), &self.key);
+        let candidates = Candidates::new(&self.connector, self.candidates.addresses(), &self.credential);
         Client { candidates: Arc::new(candidates), ..self.clone() }
     }
 
-    /// Sets the cluster key, which privileged calls require.
-    pub fn with_key(self, key: ClusterKey) -> Client {
-        Client { key, ..self }.with_new_connection()
+    /// Returns a separately named client for another node of the cluster, with the same connector and credential.
+    pub fn for_node(&self, address: &str) -> Client {
+        Client::with_connector(Arc::clone(&self.connector), address).with_credential(self.credential.clone())
     }
 
-    /// Returns the cluster key that this client presents.
-    pub fn key(&self) -> &ClusterKey {
-        &self.key
+    /// Sets the cluster key, which grants every permission.
+    pub fn with_key(self, key: ClusterKey) -> Client {
+        self.with_credential(key.into())
+    }
+
+    /// Sets the cluster key or an access token.
+    pub fn with_credential(self, credential: Credential) -> Client {
+        Client { credential, ..self }.with_new_connection()
+    }
+
+    /// Returns the credential that this client presents.
+    pub fn credential(&self) -> &Credential {
+        &self.credential
+    }
+
+    /// Returns whether the client connects with TLS.
+    pub fn uses_tls(&self) -> bool {
+        self.connector.is_encrypted()
     }
 
     /// Sets the client's name, so that it keeps its identity across processes.

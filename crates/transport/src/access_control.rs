@@ -1,8 +1,9 @@
 //! Enforces the [`crate::access_policy`] on every listener, before a request reaches its handler.
 //!
 //! The checks run in this order: the path is listed, the request does not come from a page of another site
-//! (`cross_site`), and the caller has the permission. Handlers make no access decisions, except that `Join` verifies
-//! its token. A handler that receives rows calls [`authorize_upload`].
+//! (`cross_site`), and the caller has the permission. Handlers make only the decisions that depend on the message:
+//! `Join` verifies its token, a handler that receives rows calls [`authorize_upload`], and the [`Principal`] determines
+//! the billed team and the accessible results.
 
 use std::net::IpAddr;
 use std::sync::Arc;
@@ -11,18 +12,22 @@ use std::time::Duration;
 use async_trait::async_trait;
 use axum::extract::{Request, State};
 use axum::http::request::Parts;
-use axum::http::{Extensions, Method, StatusCode, header};
+use axum::http::{Extensions, HeaderValue, Method, StatusCode, header};
 use axum::middleware::Next;
 use axum::response::{IntoResponse, Response};
+use overlay_cluster::tokens::AccessRole;
 use overlay_core::api::failure::Failure;
 use overlay_core::api::reason::Reason;
 use tonic::Status;
 
 use crate::access_policy::{self, ApiKind, Permission};
-use crate::cluster_key::{ClusterKey, SESSION_HEADER};
+use crate::authentication::Authenticator;
+use crate::cluster_key::{ClusterKey, HEADER, SESSION_HEADER};
 use crate::connector::Caller;
+use crate::credential::presented_token;
 use crate::cross_site;
 use crate::grpc_status::to_status;
+use crate::principal::Principal;
 use crate::request_buffers::UploadSwitch;
 
 pub use crate::cross_site::AllowedSites;
@@ -40,6 +45,8 @@ pub trait CallerTrust: Send + Sync + 'static {
 /// Decides whether a request may reach its handler.
 pub struct AccessControl {
     pub key: ClusterKey,
+    /// `None` in a cluster without authentication, which relies on `trust` instead.
+    pub authenticator: Option<Authenticator>,
     pub trust: Arc<dyn CallerTrust>,
     pub sites: AllowedSites,
     /// Returns the current time, against which sessions expire.
@@ -52,22 +59,23 @@ pub struct AccessControl {
 #[derive(Debug, Clone, Copy)]
 pub(super) struct TokenExemption;
 
-/// Records whether a request has the cluster key or an operator session.
+/// Records whether a request has the write permission.
 #[derive(Clone)]
-struct KeyCheck(Result<(), Failure>);
+struct WriteCheck(Result<(), Failure>);
 
 /// Fails unless the caller has the write permission.
 pub fn check_write_permission(extensions: &Extensions) -> Result<(), Failure> {
-    match extensions.get::<KeyCheck>() {
-        Some(KeyCheck(result)) => result.clone(),
-        None => Err(Failure::new(Reason::ClusterKey, "the cluster key of the call was not checked")),
+    match extensions.get::<WriteCheck>() {
+        Some(WriteCheck(result)) => result.clone(),
+        None => Err(Failure::new(Reason::ClusterKey, "the credential of the call was not checked")),
     }
 }
 
 /// Checks the write permission, and exempts the rest of the request body from the limits on its size and total time.
 /// The handler must consume the body as it arrives, and limit its size.
-pub fn authorize_upload(extensions: &Extensions) -> Result<(), Failure> {
+pub fn authorize_upload(extensions: &Extensions, table: &str) -> Result<(), Failure> {
     check_write_permission(extensions)?;
+    Principal::of(extensions).audit(&format!("upload to {table}"));
     extensions.get::<UploadSwitch>().into_iter().for_each(UploadSwitch::turn_on);
     Ok(())
 }
@@ -81,7 +89,7 @@ pub async fn enforce(State(access): State<Arc<AccessControl>>, request: Request,
     let origin = access.sites.allowed_origin(&head, permission).filter(|_| kind == ApiKind::Http);
     let mut response = match access.authorize(&mut head, kind, permission, origin.is_some()).await {
         Ok(()) if origin.is_some() && head.method == Method::OPTIONS => StatusCode::NO_CONTENT.into_response(),
-        Ok(()) => next.run(Request::from_parts(head, body)).await,
+        Ok(()) => access.run(Request::from_parts(head, body), permission, next).await,
         Err(failure) => match ((access.frontend_rejection)(head.uri.path(), &failure), kind) {
             (Some(response), _) => response,
             (None, ApiKind::Grpc) => to_status(failure).into_http(),
@@ -89,6 +97,9 @@ pub async fn enforce(State(access): State<Arc<AccessControl>>, request: Request,
             (None, ApiKind::Http) => StatusCode::NOT_FOUND.into_response(),
         },
     };
+    if response.status() == StatusCode::UNAUTHORIZED && access.authenticator.is_some() {
+        response.headers_mut().insert(header::WWW_AUTHENTICATE, HeaderValue::from_static("Bearer"));
+    }
     if let Some(origin) = origin {
         cross_site::allow_origin(response.headers_mut(), origin);
     }
@@ -107,6 +118,26 @@ pub async fn not_found(request: Request) -> Response {
 }
 
 impl AccessControl {
+    /// Runs the handler of an authorized request.
+    async fn run(&self, request: Request, permission: Permission, next: Next) -> Response {
+        let principal = Principal::of(request.extensions()).clone();
+        let Some(authenticator) = &self.authenticator else { return next.run(request).await };
+        // The console polls the log, which would fill it with these lines.
+        let reads_log =
+            ["/api/v1/logs/", "/overlay.v1.Overlay/GetLogs"].iter().any(|path| request.uri().path().starts_with(path));
+        if permission == Permission::Admin && !reads_log {
+            principal.audit(request.uri().path());
+        }
+        let response = next.run(request).await;
+        match principal {
+            // The outcome of a change is always delivered, even if the change revoked the caller's own token.
+            Principal::Token(token) if permission == Permission::Read || reads_log => {
+                response.map(|body| authenticator.guard(body, &token))
+            }
+            _ => response,
+        }
+    }
+
     async fn authorize(
         &self,
         head: &mut Parts,
@@ -114,8 +145,9 @@ impl AccessControl {
         permission: Permission,
         has_allowed_origin: bool,
     ) -> Result<(), Failure> {
-        // gRPC clients choose their authority freely, and browsers cannot speak HTTP/2 without TLS.
-        if kind == ApiKind::Http {
+        // gRPC clients choose their authority freely, and browsers cannot speak HTTP/2 without TLS. With TLS, the
+        // certificate determines the valid names.
+        if kind == ApiKind::Http && self.authenticator.is_none() {
             self.sites.check_host_name(head)?;
         }
         if !has_allowed_origin {
@@ -125,14 +157,20 @@ impl AccessControl {
             Some(token) => self.key.check_session(token.as_bytes(), (self.unix_time)()),
             None => self.key.check(&head.headers),
         };
-        head.extensions.insert(KeyCheck(key_check.clone()));
+        head.extensions.insert(WriteCheck(key_check.clone()));
         let Err(key_error) = key_check else {
             head.extensions.insert(TokenExemption);
+            head.extensions.insert(Principal::Operator);
             return Ok(());
         };
+        if let Some(authenticator) = &self.authenticator {
+            // A CORS preflight request carries no credentials, and does not reach a handler.
+            let is_preflight = has_allowed_origin && head.method == Method::OPTIONS;
+            return if is_preflight { Ok(()) } else { authorize_token(authenticator, head, permission, key_error) };
+        }
         let caller = head.extensions.get::<Caller>().cloned().unwrap_or_default();
         match permission {
-            Permission::Public => Ok(()),
+            Permission::Public | Permission::Status => Ok(()),
             Permission::Read => match caller.host {
                 Some(host) => self.trust.check_host(host).await,
                 // Only a pipe within this process has no address.
@@ -147,4 +185,34 @@ impl AccessControl {
             }
         }
     }
+}
+
+/// Authorizes a request that has no valid cluster key, in a cluster with authentication.
+fn authorize_token(
+    authenticator: &Authenticator,
+    head: &mut Parts,
+    permission: Permission,
+    key_error: Failure,
+) -> Result<(), Failure> {
+    let role = match permission {
+        Permission::Public | Permission::Join => return Ok(()),
+        Permission::Peer => return Err(key_error),
+        Permission::Status | Permission::Read => AccessRole::Read,
+        Permission::Write => AccessRole::Write,
+        Permission::Admin => AccessRole::Admin,
+    };
+    let secret = presented_token(&head.headers);
+    if secret.is_none() && [HEADER, SESSION_HEADER].iter().any(|name| head.headers.contains_key(*name)) {
+        return Err(key_error);
+    }
+    let token = authenticator.verify(secret.as_deref())?;
+    let require = |role| {
+        let message =
+            || format!("the request needs the role {role}, but the token {} has the role {}", token.name, token.role);
+        if token.role >= role { Ok(()) } else { Err(Failure::new(Reason::Forbidden, message())) }
+    };
+    require(role)?;
+    head.extensions.insert(WriteCheck(require(AccessRole::Write)));
+    head.extensions.insert(Principal::Token(token));
+    Ok(())
 }

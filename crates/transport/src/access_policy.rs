@@ -3,24 +3,31 @@
 //! The policy denies by default. A path that is not listed here never reaches its handler, so a new method or route
 //! needs a row before it works. [`crate::access_control`] enforces the table. On HTTP routes, an operator session
 //! can take the place of the cluster key.
+//!
+//! The cluster key grants every permission. A cluster with TLS also has authentication: it accepts access tokens, and
+//! grants nothing on account of the caller's host.
 
-use Permission::{Admin, Join, Peer, Public, Read, Write};
+use Permission::{Admin, Join, Peer, Public, Read, Status, Write};
 
 /// The permission that a call requires.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Permission {
-    /// Health, status, metrics and API descriptions. Granted to every caller.
+    /// Health checks, API descriptions and the console's files. Granted to every caller.
     Public,
-    /// Queries, rows and table metadata. Granted to hosts of the cluster and to callers with the cluster key.
+    /// Status and metrics. Requires a token of any role; without authentication, granted to every caller.
+    Status,
+    /// Queries, rows and table metadata. Requires a token of any role; without authentication, granted to hosts of the
+    /// cluster. A token other than an administrator's reaches only the results of its team.
     Read,
-    /// Uploads and other changes to datasets. Requires the cluster key.
+    /// Uploads and other changes to datasets. Requires a write or admin token.
     Write,
-    /// Logs, settings, membership, keys and shutdown. Requires the cluster key.
+    /// Logs, settings, membership, tokens, keys and shutdown. Requires an admin token.
     Admin,
     /// Calls between nodes. Requires the cluster key.
     Peer,
-    /// Joining the cluster. Requires the cluster key or a join token, unless the cluster listens on loopback only and
-    /// the caller runs as the same user as the node. The token is part of the message, so the handler verifies it.
+    /// Joining the cluster. Requires the cluster key or a join token, unless the cluster listens on loopback only,
+    /// without authentication, and the caller runs as the same user as the node. The join token is part of the message,
+    /// so the handler verifies it.
     Join,
 }
 
@@ -31,8 +38,8 @@ pub const GRPC_METHODS: &[(&str, Permission)] = &[
     ("/overlay.v1.Overlay/GetChunk", Read),
     ("/overlay.v1.Overlay/StreamChunks", Read),
     ("/overlay.v1.Overlay/Cancel", Read),
-    ("/overlay.v1.Overlay/GetStatus", Public),
-    ("/overlay.v1.Overlay/GetMetrics", Public),
+    ("/overlay.v1.Overlay/GetStatus", Status),
+    ("/overlay.v1.Overlay/GetMetrics", Status),
     ("/overlay.v1.Overlay/GetDataVersion", Read),
     ("/overlay.v1.Overlay/Forward", Read),
     ("/overlay.v1.Overlay/GetSnapshot", Read),
@@ -50,6 +57,9 @@ pub const GRPC_METHODS: &[(&str, Permission)] = &[
     ("/overlay.v1.Members/Join", Join),
     ("/overlay.v1.Members/CreateJoinToken", Admin),
     ("/overlay.v1.Members/RevokeJoinTokens", Admin),
+    ("/overlay.v1.Members/CreateAccessToken", Admin),
+    ("/overlay.v1.Members/ListAccessTokens", Admin),
+    ("/overlay.v1.Members/RevokeAccessToken", Admin),
     ("/overlay.v1.Members/Leave", Admin),
     ("/overlay.v1.Members/RotateKey", Admin),
     ("/overlay.v1.Members/ChangeKey", Peer),
@@ -100,7 +110,7 @@ pub const HTTP_ROUTES: &[(&str, Permission)] = &[
     ("/api/v1/queries/{name}", Read),
     ("/api/v1/tables", Read),
     ("/api/v1/tables/{name}", Write),
-    ("/api/v1/session", Admin),
+    ("/api/v1/session", Write),
     ("/api/v1/logs/{name}", Admin),
     ("/api/v1/cancel/{name}", Admin),
     ("/api/v1/control", Admin),
@@ -110,8 +120,8 @@ pub const HTTP_ROUTES: &[(&str, Permission)] = &[
     ("/assets/{name}", Public),
     ("/api/v1/strategies", Public),
     ("/api/v1/openapi.json", Public),
-    ("/api/v1/status", Public),
-    ("/metrics", Public),
+    ("/api/v1/status", Status),
+    ("/metrics", Status),
     ("/healthz", Public),
     ("/readyz", Public),
 ];

@@ -1,8 +1,7 @@
 //! The secret that the nodes of a cluster share. It authorizes the calls listed in [`crate::access_policy`] and signs
 //! datagrams.
 //!
-//! The key and all rows are sent unencrypted, so an eavesdropper on the network can read both. Where that matters, run
-//! the cluster on an encrypted network such as WireGuard.
+//! In a cluster without [`crate::tls`], an eavesdropper on the network can read the key.
 
 use std::hint::black_box;
 use std::sync::Arc;

@@ -200,6 +200,11 @@ impl Connected for Connection {
 pub trait Connector: Send + Sync {
     /// Opens a new connection.
     fn connect(&self, address: String) -> BoxFuture<'static, io::Result<Connection>>;
+
+    /// Returns whether connections use TLS where they leave the host.
+    fn is_encrypted(&self) -> bool {
+        false
+    }
 }
 
 /// Connects over TCP with Nagle's algorithm disabled, because it adds 40 ms per message pair.

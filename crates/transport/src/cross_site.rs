@@ -55,7 +55,8 @@ impl AllowedSites {
 /// Lets a page of `origin` send a request and read the response; see <https://fetch.spec.whatwg.org/#http-cors-protocol>.
 pub(super) fn allow_origin(response: &mut HeaderMap, origin: HeaderValue) {
     response.insert("access-control-allow-origin", origin);
-    response.insert("access-control-allow-headers", HeaderValue::from_static("*"));
+    // The wildcard does not cover `authorization`.
+    response.insert("access-control-allow-headers", HeaderValue::from_static("*, authorization"));
     response.insert("access-control-expose-headers", HeaderValue::from_static("*"));
     response.append("vary", HeaderValue::from_static("origin"));
 }

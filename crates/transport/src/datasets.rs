@@ -12,14 +12,15 @@ use tonic::service::interceptor::InterceptedService;
 use tonic::transport::Channel;
 use tonic::{Request, Response, Status};
 
-use crate::cluster_key::ClusterKey;
 use crate::convert::bounds::check_unique;
 use crate::convert::dataset::{
     edit_from_wire, edit_to_wire, entry_from_wire, entry_to_wire, upload_fragment_from_wire, upload_fragment_to_wire,
 };
 use crate::convert::replica::{replica_fragment_from_wire, replica_fragment_to_wire};
 use crate::convert::{Wire, list_to_wire};
+use crate::credential::Credential;
 use crate::grpc_status::{to_failure, to_status};
+use crate::principal::Principal;
 use crate::services::{AddOutcome, DatasetAddition, DatasetEdit, DatasetService, ReplicaStream, UploadFragment};
 use crate::wire::datasets_client::DatasetsClient;
 use crate::wire::datasets_server::{Datasets, DatasetsServer};
@@ -61,7 +62,9 @@ impl Datasets for DatasetAdapter {
     }
 
     async fn upload_piece(&self, request: Request<wire::PartitionPiece>) -> Result<Response<wire::PieceReply>, Status> {
-        let fragment = upload_fragment_from_wire(request.into_inner()).map_err(to_status)?;
+        let (_, extensions, piece) = request.into_parts();
+        let mut fragment = upload_fragment_from_wire(piece).map_err(to_status)?;
+        fragment.team = Principal::of(&extensions).billed_team(fragment.team);
         let received = self.0.upload(fragment).await.map_err(to_status)?;
         Ok(Response::new(wire::PieceReply { received }))
     }
@@ -70,6 +73,7 @@ impl Datasets for DatasetAdapter {
         &self,
         request: Request<wire::DatasetAddRequest>,
     ) -> Result<Response<wire::DatasetAddReply>, Status> {
+        Principal::of(request.extensions()).audit(&format!("write to {}", request.get_ref().name));
         let addition = Wire::from_wire(request.into_inner()).map_err(to_status)?;
         Ok(Response::new(self.0.add(addition).await.map_err(to_status)?.into_wire()))
     }
@@ -78,7 +82,9 @@ impl Datasets for DatasetAdapter {
         &self,
         request: Request<wire::DatasetEditRequest>,
     ) -> Result<Response<wire::DatasetEditReply>, Status> {
-        let (name, edit, change) = edit_from_wire(request.into_inner()).map_err(to_status)?;
+        let (_, extensions, request) = request.into_parts();
+        let (name, edit, change) = edit_from_wire(request).map_err(to_status)?;
+        Principal::of(&extensions).audit(&format!("edit {name}: {edit:?}"));
         let nodes_told = self.0.edit(&name, edit, change).await.map_err(to_status)?;
         Ok(Response::new(wire::DatasetEditReply { nodes_told }))
     }
@@ -98,13 +104,13 @@ impl Datasets for DatasetAdapter {
 /// A client for the dataset calls of one node. Cheap to clone.
 #[derive(Clone)]
 pub struct DatasetConnection {
-    client: DatasetsClient<InterceptedService<Channel, ClusterKey>>,
+    client: DatasetsClient<InterceptedService<Channel, Credential>>,
 }
 
 impl DatasetConnection {
     /// Creates a client on an existing channel.
-    pub(super) fn new(channel: Channel, key: ClusterKey) -> DatasetConnection {
-        let client = DatasetsClient::with_interceptor(channel, key)
+    pub(super) fn new(channel: Channel, credential: Credential) -> DatasetConnection {
+        let client = DatasetsClient::with_interceptor(channel, credential)
             .max_decoding_message_size(MESSAGE_BYTES_MAX)
             .max_encoding_message_size(MESSAGE_BYTES_MAX);
         DatasetConnection { client }

@@ -23,6 +23,8 @@ fn kind_to_code(kind: FailureKind) -> Code {
         FailureKind::DeadlineExceeded => Code::DeadlineExceeded,
         FailureKind::Unavailable => Code::Unavailable,
         FailureKind::FailedPrecondition => Code::FailedPrecondition,
+        FailureKind::Unauthenticated => Code::Unauthenticated,
+        FailureKind::PermissionDenied => Code::PermissionDenied,
         FailureKind::AlreadyExists => Code::AlreadyExists,
         FailureKind::Cancelled => Code::Cancelled,
         FailureKind::DataLoss => Code::DataLoss,
@@ -41,6 +43,8 @@ fn code_to_kind(code: Code) -> FailureKind {
         // A connection that breaks under a call is reported as Unknown by the HTTP/2 layer.
         Code::Unavailable | Code::Unknown => FailureKind::Unavailable,
         Code::FailedPrecondition => FailureKind::FailedPrecondition,
+        Code::Unauthenticated => FailureKind::Unauthenticated,
+        Code::PermissionDenied => FailureKind::PermissionDenied,
         Code::AlreadyExists => FailureKind::AlreadyExists,
         Code::Cancelled | Code::Aborted => FailureKind::Cancelled,
         Code::DataLoss => FailureKind::DataLoss,

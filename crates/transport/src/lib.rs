@@ -8,8 +8,9 @@
 //! |---|---|
 //! | Protocol | [`wire`] (generated), `convert`, `grpc_status`, `codec`, `chunk_batch`, [`chunk_message`] |
 //! | Services and clients | [`services`], [`node_connection`], [`datasets`], [`members`] |
-//! | Connections | [`connector`], [`listener`], [`channel`], [`unix_sockets`], [`datagrams`], `coalescing` |
-//! | Access control | [`access_policy`], [`access_control`], [`cluster_key`], `cross_site` |
+//! | Connections | [`connector`], [`listener`], [`tls`], [`channel`], [`unix_sockets`], [`datagrams`], `coalescing` |
+//! | Access control | [`access_policy`], [`access_control`], [`principal`], `cross_site` |
+//! | Credentials | [`credential`], [`cluster_key`], [`authentication`] |
 //! | Limits | [`connection_limiter`], `call_tracking`, `request_buffers`, `response_buffers` |
 //! | Failure experiments | [`fault_injection`] |
 //!
@@ -29,6 +30,7 @@
 
 pub mod access_control;
 pub mod access_policy;
+pub mod authentication;
 pub mod call_tracking;
 pub mod channel;
 pub mod chunk_batch;
@@ -39,6 +41,7 @@ mod codec;
 pub mod connection_limiter;
 pub mod connector;
 pub mod convert;
+pub mod credential;
 mod cross_site;
 pub mod datagrams;
 pub mod datasets;
@@ -47,9 +50,11 @@ pub mod grpc_status;
 pub mod listener;
 pub mod members;
 pub mod node_connection;
+pub mod principal;
 mod request_buffers;
 mod response_buffers;
 pub mod services;
+pub mod tls;
 pub mod unix_sockets;
 
 /// The maximum size of a message between nodes. Zones are sent in parts of about 1 MiB, but a row cannot be split, and

@@ -71,7 +71,7 @@ impl Listener for Tcp {
 
 /// Binds the address, retrying briefly if the port is in use. Overlay's default ports lie in the ephemeral range, so an
 /// outgoing connection of any process may occupy one temporarily.
-async fn bind(address: &str) -> io::Result<TcpListener> {
+pub(super) async fn bind(address: &str) -> io::Result<TcpListener> {
     let mut attempts_left = BIND_ATTEMPTS_MAX;
     loop {
         attempts_left -= 1;
@@ -85,6 +85,11 @@ async fn bind(address: &str) -> io::Result<TcpListener> {
 /// Returns the listener's connections with Nagle's algorithm disabled. tonic's own setting does not apply to a listener
 /// supplied by the caller.
 pub fn tcp_incoming(listener: TcpListener, limiter: Arc<ConnectionLimiter>) -> Incoming {
+    admit_connections(accept_tcp(listener), limiter)
+}
+
+/// Accepts connections and sets their socket options.
+pub(super) fn accept_tcp(listener: TcpListener) -> impl Stream<Item = io::Result<(TcpStream, SocketAddr)>> {
     let accepted = stream::poll_fn(move |cx| listener.poll_accept(cx).map(Some));
     let configure = |accepted: io::Result<(TcpStream, SocketAddr)>| {
         let (stream, address) = accepted?;
@@ -92,7 +97,7 @@ pub fn tcp_incoming(listener: TcpListener, limiter: Arc<ConnectionLimiter>) -> I
         configure_socket(&stream).map_err(|error| io::Error::new(ErrorKind::ConnectionAborted, error))?;
         Ok((stream, address))
     };
-    admit_connections(accepted.map(configure), limiter)
+    accepted.map(configure)
 }
 
 /// Applies the connection limit and the handshake timeouts to accepted streams. A connection that is not admitted is

@@ -1,8 +1,9 @@
-//! The gRPC server adapter and client for joining and leaving a running cluster, and for rotating its key.
+//! The gRPC server adapter and client for joining and leaving a running cluster, and for its key and tokens.
 
 use std::sync::Arc;
 
 use async_trait::async_trait;
+use overlay_cluster::tokens::AccessToken;
 use overlay_core::NodeId;
 use overlay_core::api::failure::Failure;
 use tonic::service::interceptor::InterceptedService;
@@ -10,10 +11,12 @@ use tonic::transport::Channel;
 use tonic::{Request, Response, Status};
 
 use crate::access_control::TokenExemption;
-use crate::cluster_key::{ClusterKey, KeyStep};
+use crate::cluster_key::KeyStep;
 use crate::convert::Wire;
 use crate::convert::membership::{is_plausible_address, wire_code};
+use crate::credential::Credential;
 use crate::grpc_status::{malformed, to_failure, to_status};
+use crate::principal::Principal;
 use crate::services::{JoinAcceptance, JoinApplication, KeyRotation, LeaveOutcome, MemberService};
 use crate::wire;
 use crate::wire::members_client::MembersClient;
@@ -44,6 +47,36 @@ impl Members for MemberAdapter {
         _: Request<wire::RevokeTokensRequest>,
     ) -> Result<Response<wire::RevokeTokensReply>, Status> {
         Ok(Response::new(wire::RevokeTokensReply { revoked: self.0.revoke_tokens().map_err(to_status)? }))
+    }
+
+    async fn create_access_token(
+        &self,
+        request: Request<wire::AccessToken>,
+    ) -> Result<Response<wire::AccessTokenChanged>, Status> {
+        let (_, extensions, token) = request.into_parts();
+        let token = AccessToken::from_wire(token).map_err(to_status)?;
+        let action = format!("create the {} token {} for team {}", token.role, token.name, token.team);
+        self.0.create_access_token(token).await.map_err(to_status)?;
+        Principal::of(&extensions).audit(&action);
+        Ok(Response::new(wire::AccessTokenChanged {}))
+    }
+
+    async fn list_access_tokens(
+        &self,
+        _: Request<wire::AccessTokenListRequest>,
+    ) -> Result<Response<wire::AccessTokenList>, Status> {
+        let tokens = self.0.list_access_tokens().await.map_err(to_status)?;
+        Ok(Response::new(wire::AccessTokenList { tokens: tokens.into_wire() }))
+    }
+
+    async fn revoke_access_token(
+        &self,
+        request: Request<wire::AccessTokenName>,
+    ) -> Result<Response<wire::AccessTokenChanged>, Status> {
+        let name = &request.get_ref().name;
+        self.0.revoke_access_token(name).await.map_err(to_status)?;
+        Principal::of(request.extensions()).audit(&format!("revoke the token {name}"));
+        Ok(Response::new(wire::AccessTokenChanged {}))
     }
 
     async fn join(&self, request: Request<wire::JoinRequest>) -> Result<Response<wire::JoinReply>, Status> {
@@ -91,13 +124,13 @@ impl Members for MemberAdapter {
 /// A client for the membership calls of one node. Cheap to clone.
 #[derive(Clone)]
 pub struct MemberConnection {
-    client: MembersClient<InterceptedService<Channel, ClusterKey>>,
+    client: MembersClient<InterceptedService<Channel, Credential>>,
 }
 
 impl MemberConnection {
     /// Creates a client on an existing channel.
-    pub(super) fn new(channel: Channel, key: ClusterKey) -> MemberConnection {
-        MemberConnection { client: MembersClient::with_interceptor(channel, key) }
+    pub(super) fn new(channel: Channel, credential: Credential) -> MemberConnection {
+        MemberConnection { client: MembersClient::with_interceptor(channel, credential) }
     }
 
     /// Creates a token that lets one node join within an hour.
@@ -110,6 +143,24 @@ impl MemberConnection {
     pub async fn revoke_tokens(&self) -> Result<u32, Failure> {
         let reply = self.client.clone().revoke_join_tokens(wire::RevokeTokensRequest {}).await.map_err(to_failure)?;
         Ok(reply.into_inner().revoked)
+    }
+
+    /// Adds an access token on all reachable nodes.
+    pub async fn create_access_token(&self, token: AccessToken) -> Result<(), Failure> {
+        let token: wire::AccessToken = token.into_wire();
+        self.client.clone().create_access_token(token).await.map_err(to_failure).map(drop)
+    }
+
+    /// Returns the access tokens, including revoked and recently expired ones.
+    pub async fn list_access_tokens(&self) -> Result<Vec<AccessToken>, Failure> {
+        let reply = self.client.clone().list_access_tokens(wire::AccessTokenListRequest {}).await;
+        Wire::from_wire(reply.map_err(to_failure)?.into_inner().tokens)
+    }
+
+    /// Revokes an access token on all reachable nodes.
+    pub async fn revoke_access_token(&self, name: &str) -> Result<(), Failure> {
+        let request = wire::AccessTokenName { name: name.to_owned() };
+        self.client.clone().revoke_access_token(request).await.map_err(to_failure).map(drop)
     }
 
     /// Requests to join the cluster.

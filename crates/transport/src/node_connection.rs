@@ -28,6 +28,7 @@ use crate::connector::SharedConnector;
 use crate::convert::Wire;
 use crate::convert::query::{batch_from_wire, chunk_from_wire, parse_query_id, parse_query_state, spec_to_wire};
 use crate::convert::snapshot::json_from_wire;
+use crate::credential::Credential;
 use crate::datasets::DatasetConnection;
 use crate::grpc_status::{call_with_timeout, malformed, millis, to_failure};
 use crate::members::MemberConnection;
@@ -39,9 +40,9 @@ use crate::{MESSAGE_BYTES_MAX, wire};
 /// instead of forwarding the call.
 pub const LEADER_ONLY_HEADER: &str = "overlay-wants-leader";
 
-/// Adds [`LEADER_ONLY_HEADER`] to every call, and the key if there is one.
+/// Adds [`LEADER_ONLY_HEADER`] to every call, and the credential if there is one.
 #[derive(Clone)]
-struct CallHeaders(ClusterKey);
+struct CallHeaders(Credential);
 
 impl Interceptor for CallHeaders {
     fn call(&mut self, mut request: Request<()>) -> Result<Request<()>, Status> {
@@ -55,31 +56,34 @@ impl Interceptor for CallHeaders {
 pub struct NodeConnection {
     client: OverlayClient<InterceptedService<Channel, CallHeaders>>,
     /// Sent with privileged calls.
-    key: ClusterKey,
+    credential: Credential,
     datasets: DatasetConnection,
     members: MemberConnection,
 }
 
 impl NodeConnection {
-    /// Creates a connection, which is established on first use.
-    pub fn new(connector: SharedConnector, address: String, key: ClusterKey) -> NodeConnection {
-        NodeConnection::with_headers(connector, address, key, CallHeaders(ClusterKey::default()))
+    /// Creates a connection, which is established on first use. Without TLS, only the calls that require the credential
+    /// expose it.
+    pub fn new(connector: SharedConnector, address: String, credential: impl Into<Credential>) -> NodeConnection {
+        let credential = credential.into();
+        let headers = CallHeaders(if connector.is_encrypted() { credential.clone() } else { Credential::default() });
+        NodeConnection::with_headers(connector, address, credential, headers)
     }
 
     /// Creates a connection for a node that forwards its clients' queries. Every call carries the key, so the node is
     /// authorized regardless of its source address.
     pub fn for_forwarding(connector: SharedConnector, address: String, key: ClusterKey) -> NodeConnection {
-        NodeConnection::with_headers(connector, address, key.clone(), CallHeaders(key))
+        NodeConnection::with_headers(connector, address, key.clone().into(), CallHeaders(key.into()))
     }
 
-    fn with_headers(connector: SharedConnector, address: String, key: ClusterKey, headers: CallHeaders) -> Self {
+    fn with_headers(connector: SharedConnector, address: String, credential: Credential, headers: CallHeaders) -> Self {
         let channel = channel(connector, Arc::new(move || Some(address.clone())));
-        let datasets = DatasetConnection::new(channel.clone(), key.clone());
-        let members = MemberConnection::new(channel.clone(), key.clone());
+        let datasets = DatasetConnection::new(channel.clone(), credential.clone());
+        let members = MemberConnection::new(channel.clone(), credential.clone());
         let client = OverlayClient::with_interceptor(channel, headers)
             .max_decoding_message_size(MESSAGE_BYTES_MAX)
             .max_encoding_message_size(MESSAGE_BYTES_MAX);
-        NodeConnection { client, key, datasets, members }
+        NodeConnection { client, credential, datasets, members }
     }
 
     /// Returns the membership client, which shares this connection.
@@ -209,7 +213,7 @@ impl NodeConnection {
         options: LogRequest,
         timeout: Duration,
     ) -> Result<BoxStream<'static, Result<Vec<String>, Failure>>, Failure> {
-        let request = self.with_key(Request::new(options.into_wire()));
+        let request = self.with_credential(Request::new(options.into_wire()));
         let stream = call_with_timeout(timeout, self.client.clone().get_logs(request)).await?;
         Ok(stream.map(|reply| reply.map(|reply| reply.lines).map_err(to_failure)).boxed())
     }
@@ -228,25 +232,25 @@ impl NodeConnection {
 
     /// Cancels the query that a snapshot lists under `id`, and returns its previous state.
     pub async fn kill_query(&self, id: &str, timeout: Duration) -> Result<QueryState, Failure> {
-        let request = self.with_key(Request::new(wire::LoggedQuery { id: id.to_owned() }));
+        let request = self.with_credential(Request::new(wire::LoggedQuery { id: id.to_owned() }));
         parse_query_state(&call_with_timeout(timeout, self.client.clone().kill_query(request)).await?.status)
     }
 
     /// Switches strategies, and returns those in effect.
     pub async fn control(&self, change: StrategyChange, timeout: Duration) -> Result<Strategies, Failure> {
-        let request = self.with_key(Request::new(change.into_wire()));
+        let request = self.with_credential(Request::new(change.into_wire()));
         Wire::from_wire(call_with_timeout(timeout, self.client.clone().control(request)).await?)
     }
 
-    /// Attaches the cluster key to a request.
-    fn with_key<T>(&self, mut request: Request<T>) -> Request<T> {
-        self.key.attach(request.metadata_mut());
+    /// Attaches the credential to a request.
+    fn with_credential<T>(&self, mut request: Request<T>) -> Request<T> {
+        self.credential.attach(request.metadata_mut());
         request
     }
 
     /// Requests that the node shut down.
     pub async fn shutdown(&self, graceful: bool, timeout: Duration) -> Result<(), Failure> {
-        let request = self.with_key(with_timeout(wire::ShutdownRequest { graceful }, Some(timeout)));
+        let request = self.with_credential(with_timeout(wire::ShutdownRequest { graceful }, Some(timeout)));
         self.client.clone().shutdown(request).await.map_err(to_failure)?;
         Ok(())
     }

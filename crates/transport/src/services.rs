@@ -16,6 +16,7 @@ use overlay_cluster::routing::announcements::{Announcement, Load};
 use overlay_cluster::routing::inventory::{Inventory, ListVersion};
 use overlay_cluster::routing::path::Path;
 use overlay_cluster::routing::trace::Trace;
+use overlay_cluster::tokens::AccessToken;
 use overlay_core::api::failure::Failure;
 use overlay_core::api::metrics::Metrics;
 use overlay_core::api::query_id::QueryId;
@@ -123,12 +124,16 @@ pub struct SharedStateUpdate {
     pub proposal: Vec<EntryPatch>,
     /// Inventories of dead members that the receiver lacks.
     pub inventories: Vec<(NodeId, Inventory)>,
+    /// The digest of the sender's access tokens.
+    pub tokens_digest: u64,
+    /// All of the sender's access tokens, if the receiver reported another digest.
+    pub tokens: Vec<AccessToken>,
 }
 
 impl SharedStateUpdate {
     /// Returns whether the update carries more than summaries and the member table.
     pub fn has_payload(&self) -> bool {
-        !(self.entries.is_empty() && self.proposal.is_empty() && self.inventories.is_empty())
+        !(self.entries.is_empty() && self.proposal.is_empty() && self.inventories.is_empty() && self.tokens.is_empty())
     }
 }
 
@@ -253,6 +258,15 @@ pub trait MemberService: Send + Sync + 'static {
 
     /// Revokes all unused tokens and returns their number.
     fn revoke_tokens(&self) -> Result<u32, Failure>;
+
+    /// Adds an access token, and returns when all reachable members have it.
+    async fn create_access_token(&self, token: AccessToken) -> Result<(), Failure>;
+
+    /// Returns the access tokens, including revoked and recently expired ones.
+    async fn list_access_tokens(&self) -> Result<Vec<AccessToken>, Failure>;
+
+    /// Revokes an access token, and returns when all reachable members reject it.
+    async fn revoke_access_token(&self, name: &str) -> Result<(), Failure>;
 
     /// Admits a node to the cluster.
     async fn join(&self, application: JoinApplication) -> Result<JoinAcceptance, Failure>;

@@ -40,6 +40,10 @@ impl Connector for UnixSocketFirst {
             }
         })
     }
+
+    fn is_encrypted(&self) -> bool {
+        self.fallback.is_encrypted()
+    }
 }
 
 /// Accepts connections on a Unix socket. They count as loopback connections and share the same connection limits.

@@ -18,6 +18,7 @@ use clap::{Args, ValueEnum};
 use overlay_ingest::config_file::BUNDLED_CONFIG_PATH;
 
 use super::local_state;
+use crate::cli::access::TLS_SCHEME;
 use crate::config::join_host_port;
 use crate::node::runtime::log::LINES_MAX;
 
@@ -37,7 +38,10 @@ pub struct GlobalArgs {
     #[arg(long, global = true, env = "OVERLAY_CONFIG", default_value = BUNDLED_CONFIG_PATH, hide_default_value = true, value_name = "FILE")]
     pub config: PathBuf,
     /// Addresses to try for the Leader, instead of those in the configuration
-    #[arg(long, global = true, value_name = "HOST:PORT,…", value_delimiter = ',', value_parser = parse_address)]
+    ///
+    /// For a cluster with TLS, write tls://HOST:PORT, put an access token in OVERLAY_TOKEN, and the path of the
+    /// cluster's ca.crt in OVERLAY_CA.
+    #[arg(long, global = true, value_name = "HOST:PORT,…", value_delimiter = ',', value_parser = parse_leader)]
     pub leader: Vec<String>,
 }
 
@@ -52,6 +56,13 @@ impl GlobalArgs {
     pub fn config_path(&self) -> PathBuf {
         let generated = local_state::generated_config_path();
         if !self.has_config_file() && generated.exists() { generated } else { self.config.clone() }
+    }
+}
+
+fn parse_leader(text: &str) -> Result<String, String> {
+    match [TLS_SCHEME, "grpc+tls://", "https://"].iter().find_map(|scheme| text.strip_prefix(scheme)) {
+        Some(address) => Ok(format!("{TLS_SCHEME}{}", parse_address(address)?)),
+        None => parse_address(text),
     }
 }
 
@@ -95,8 +106,8 @@ pub struct NodeArgs {
     /// Join the cluster of the node at this address; needs no configuration
     ///
     /// The host name may resolve to several nodes. `overlay join-token` prints the value. The token is optional only
-    /// for the same user on loopback, on Linux.
-    #[arg(long, value_name = "HOST:PORT#TOKEN")]
+    /// for the same user on loopback, on Linux. Pass a token in the environment, where other users cannot see it.
+    #[arg(long, env = "OVERLAY_JOIN", hide_env_values = true, value_name = "HOST:PORT#TOKEN")]
     pub join: Option<String>,
     /// Address that other nodes connect to, if it differs from the listening address
     #[arg(long, env = ADVERTISE_VARIABLE, value_name = "HOST:PORT", value_parser = parse_address)]
@@ -107,7 +118,10 @@ pub struct NodeArgs {
     /// Without a configuration: local directory of the first dataset [default: receive replicas]
     #[arg(long, value_name = "DIR")]
     pub data: Option<PathBuf>,
-    /// In a new cluster, accept queries from any host without authentication
+    /// Without a configuration: listen beyond loopback without TLS and authentication
+    #[arg(long, conflicts_with = "join")]
+    pub plaintext: bool,
+    /// In a new cluster with --plaintext, accept queries from any host
     #[arg(long, conflicts_with = "join")]
     pub clients_insecure: bool,
     #[command(flatten)]

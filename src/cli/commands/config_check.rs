@@ -1,17 +1,23 @@
 //! `overlay config check`: validates a configuration file and reports all of its errors in one run.
 
 use std::path::PathBuf;
+use std::time::Duration;
 
 use overlay_core::DateRange;
 
+use super::call_leader;
 use crate::cli::arguments::{GlobalArgs, OverrideArgs};
 use crate::cli::error::{CliError, Exit};
 use crate::cli::output::table::TextTable;
 use crate::cli::target::Target;
+use crate::config::fingerprint::{Fingerprint, is_program_key};
 use crate::config::join_host_port;
+use crate::node::fingerprint;
+
+const STATUS_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Validates the file and prints its nodes, teams, fingerprint and warnings.
-pub fn run(global: &GlobalArgs, file: Option<PathBuf>) -> Result<Exit, CliError> {
+pub fn run(global: &GlobalArgs, file: Option<PathBuf>, rolling: bool) -> Result<Exit, CliError> {
     let path = file.unwrap_or_else(|| global.config_path());
     let target = Target::read_file(&path, &OverrideArgs::default())?;
     let config = &target.config;
@@ -38,6 +44,32 @@ pub fn run(global: &GlobalArgs, file: Option<PathBuf>) -> Result<Exit, CliError>
     for warning in config.warnings() {
         println!("warning: {warning}");
     }
+    if rolling {
+        check_rolling(global, &target)?;
+        println!("the running nodes can be restarted with this file one at a time");
+    }
     println!("{}: ok", path.display());
     Ok(Exit::OK)
+}
+
+/// Fails unless a node with this program and the configuration of `next` could link with the running nodes.
+fn check_rolling(global: &GlobalArgs, next: &Target) -> Result<(), CliError> {
+    const OUTAGE_HINT: &str = "stop all nodes, apply the change on every host, and start them again";
+    let status = call_leader(global, async |client| client.status(STATUS_TIMEOUT).await).map_err(|error| {
+        error.hint("compare with the running cluster: `overlay --config CURRENT_FILE config check NEW_FILE --rolling`")
+    })?;
+    let mut keys = fingerprint(&next.config).differences(&Fingerprint::from_keys(status.fingerprint_keys));
+    // Nodes that still have the old file would keep dialling the old address.
+    for member in &status.members {
+        let fixed = next.config.process(&member.process_id).filter(|node| node.port != 0);
+        if fixed.is_some_and(|node| join_host_port(&node.host, node.port) != member.address) {
+            keys.push(format!("the address of {}", member.process_id));
+        }
+    }
+    let subject = match keys.iter().any(|key| is_program_key(key)) {
+        _ if keys.is_empty() => return Ok(()),
+        true => format!("this release cannot link with release {}", status.version),
+        false => "this change cannot be rolled out node by node".to_owned(),
+    };
+    Err(CliError::new(Exit::USAGE, format!("{subject}: all nodes must agree on {}", keys.join(", "))).hint(OUTAGE_HINT))
 }

@@ -4,9 +4,11 @@ use std::time::Duration;
 
 use overlay_core::api::snapshot::StrategyChange;
 use overlay_core::api::status::NodeStatus;
+use overlay_transport::credential::Credential;
 
 use super::call_leader;
 use super::status::can_reach;
+use crate::cli::access::console_url;
 use crate::cli::arguments::{GlobalArgs, OverrideArgs};
 use crate::cli::error::{CliError, Exit};
 use crate::cli::target::Target;
@@ -19,18 +21,26 @@ const CALL_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Prints the link.
 pub fn run(global: &GlobalArgs) -> Result<Exit, CliError> {
-    let (status, key) = call_leader(global, async |client| {
+    let (status, credential, uses_tls) = call_leader(global, async |client| {
         // Check that the cluster accepts the key from which the token is derived.
-        client.control(StrategyChange::default(), CALL_TIMEOUT).await?;
-        Ok((client.status(CALL_TIMEOUT).await?, client.key().clone()))
+        if let Credential::Key(_) = client.credential() {
+            client.control(StrategyChange::default(), CALL_TIMEOUT).await?;
+        }
+        Ok((client.status(CALL_TIMEOUT).await?, client.credential().clone(), client.uses_tls()))
     })?;
     let target = Target::read(global, &OverrideArgs::default()).ok().filter(|_| global.leader.is_empty());
     let address = address(target.as_ref(), &status).ok_or_else(|| {
         let hint = "remove \"http_port\": \"off\" from the configuration, and use a build with the feature `http`";
         CliError::new(Exit::FAILED, "no reachable node serves HTTP").hint(hint)
     })?;
+    let url = console_url(address, uses_tls);
+    let Credential::Key(key) = credential else {
+        println!("{url}");
+        eprintln!("sign in with your access token");
+        return Ok(Exit::OK);
+    };
     let token = key.session_token(os::unix_time() + Duration::from_secs(SESSION_HOURS * 3600));
-    println!("http://{address}/#session={token}");
+    println!("{url}#session={token}");
     eprintln!(
         "anyone with this link can operate the cluster for {SESSION_HOURS} hours; `overlay key rotate` revokes it"
     );

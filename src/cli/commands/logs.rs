@@ -47,7 +47,7 @@ async fn stream_log(
     arguments: &LogsArgs,
 ) -> Result<Exit, CliError> {
     let Some(address) = address else { return print_log_file(target, id, arguments) };
-    let client = target.client_for(&address);
+    let client = target.client_for(&address)?;
     let request = LogRequest { node: id.clone(), lines: arguments.lines, follow: arguments.follow };
     let mut lines = match client.node().logs(request, CALL_TIMEOUT).await {
         Ok(lines) => lines,

@@ -5,17 +5,18 @@ use overlay_core::api::failure::Failure;
 use overlay_core::plural::{agree, plural};
 use overlay_transport::members::MemberConnection;
 
+use crate::cli::access::TLS_SCHEME;
 use crate::cli::arguments::GlobalArgs;
 use crate::cli::error::{CliError, Exit};
 
 /// Calls the Leader's member service and returns its response and address.
-fn call_members<T>(
+pub(super) fn call_members<T>(
     global_args: &GlobalArgs,
     call: impl AsyncFn(&MemberConnection) -> Result<T, Failure>,
 ) -> Result<(T, String), CliError> {
     super::call_leader(global_args, async |client| {
         let response = client.call_leader(async |node| call(node.members()).await).await?;
-        Ok((response, client.address().to_owned()))
+        Ok((response, format!("{}{}", if client.uses_tls() { TLS_SCHEME } else { "" }, client.address())))
     })
 }
 
@@ -23,7 +24,7 @@ fn call_members<T>(
 pub fn create_token(global_args: &GlobalArgs) -> Result<Exit, CliError> {
     let (token, address) = call_members(global_args, MemberConnection::create_token)?;
     println!("{address}#{token}");
-    eprintln!("valid for one node and one hour; use it with `overlay node --join HOST:PORT#TOKEN`");
+    eprintln!("valid for one node and one hour; use it with `OVERLAY_JOIN=HOST:PORT#TOKEN overlay node`");
     Ok(Exit::OK)
 }
 

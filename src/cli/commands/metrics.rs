@@ -34,7 +34,7 @@ pub fn run(global_args: &GlobalArgs, arguments: &MetricsArgs) -> Result<Exit, Cl
         };
         let _runtime_guard = runtime.enter();
         for (id, address) in nodes {
-            clients.push((id.to_string(), Client::new(&address)));
+            clients.push((id.to_string(), target.client_for(&address)?));
         }
     } else {
         clients.push(("the Leader".to_owned(), target::leader_client(global_args, &runtime)?));

@@ -27,6 +27,8 @@ pub(crate) mod query;
 pub(crate) mod shell;
 pub(crate) mod status;
 pub(crate) mod system_test;
+pub(crate) mod tls;
+pub(crate) mod token;
 pub(crate) mod trace;
 pub(crate) mod up;
 
@@ -84,7 +86,7 @@ pub enum Command {
     #[command(after_help = "Examples:
   overlay node --id B
   overlay node
-  overlay node --join 192.168.1.2:60051#TOKEN")]
+  OVERLAY_JOIN=192.168.1.2:60051#TOKEN overlay node")]
     Node(NodeArgs),
     /// Print a token that lets one node join within an hour
     JoinToken {
@@ -103,6 +105,12 @@ pub enum Command {
     /// Manage the cluster key, which authorizes nodes and writes
     #[command(subcommand)]
     Key(KeyCommand),
+    /// Manage the certificates that encrypt connections
+    #[command(subcommand)]
+    Tls(tls::TlsCommand),
+    /// Manage the access tokens of users and programs
+    #[command(subcommand)]
+    Token(token::TokenCommand),
     /// Start the configured nodes (a single node if none are configured)
     ///
     /// Uses the nearest overlay.json or configs/one_host.json in this directory or its parents. If there is none,
@@ -380,6 +388,9 @@ pub enum ConfigCommand {
     Check {
         /// The file to check [default: the configuration in use]
         file: Option<PathBuf>,
+        /// Fail unless the running nodes can switch to this file and this release one at a time
+        #[arg(long)]
+        rolling: bool,
     },
 }
 

@@ -36,6 +36,7 @@ pub fn run(global_args: &GlobalArgs, arguments: &NodeArgs) -> Result<Exit, CliEr
     os::raise_descriptor_limit();
     limit_panic_messages();
     let (target, id) = resolve_identity(global_args, arguments)?;
+    target.config.process(&id).map_or(Ok(()), |process| super::tls::prepare_host(&target, &process.host))?;
     let log_path = (!arguments.log_to_stderr).then(|| local_state::project().directory.join(log::log_path(&id)));
     init_logging(log_path.as_deref()).map_err(|error| {
         let path = log_path.as_deref().unwrap_or(Path::new("stderr")).display();
@@ -92,10 +93,10 @@ fn resolve_configured_node(global_args: &GlobalArgs, arguments: &NodeArgs) -> Re
         let message = format!("{file} defines several nodes, but no node id was specified");
         return Err(CliError::new(Exit::USAGE, message).hint(format!("pass --id with one of: {ids}")));
     };
-    if arguments.team.is_some() || arguments.data.is_some() || arguments.clients_insecure {
+    if arguments.team.is_some() || arguments.data.is_some() || arguments.plaintext || arguments.clients_insecure {
         let message = format!(
-            "--team, --data and --clients-insecure apply only to nodes without a configuration, but {id} is \
-                 defined in {file}"
+            "--team, --data, --plaintext and --clients-insecure apply only to nodes without a configuration, but \
+                 {id} is defined in {file}"
         );
         return Err(CliError::new(Exit::USAGE, message).hint("edit the configuration file, or use --dataset-root"));
     }

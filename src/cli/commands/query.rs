@@ -301,7 +301,8 @@ async fn look_up_cached(
     spec: &QuerySpec,
     options: &ResultArgs,
 ) -> Option<CachedResult> {
-    if !global_args.leader.is_empty() || spec.team.is_some() {
+    // With authentication, only a node can decide whether the caller may read a result.
+    if !global_args.leader.is_empty() || spec.team.is_some() || client.uses_tls() {
         return None;
     }
     let cache = host_cache::open(&Target::read(global_args, &OverrideArgs::default()).ok()?.config).ok()?;

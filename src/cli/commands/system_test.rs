@@ -24,6 +24,7 @@ use overlay_core::api::request::{QueryKind, QuerySpec, RangeFilter};
 use overlay_core::plural::plural;
 use overlay_transport::chunk_message::ChunkMessage;
 
+use crate::cli::arguments::GlobalArgs;
 use crate::cli::arguments::parse_seconds;
 use crate::cli::error::{CliError, Exit};
 use crate::cli::target;
@@ -56,11 +57,15 @@ pub struct TestArgs {
 }
 
 /// Runs all checks in order. A failed check does not stop the others, but an unreachable Leader does.
-pub fn run(arguments: &TestArgs) -> Result<Exit, CliError> {
+pub fn run(global_args: &GlobalArgs, arguments: &TestArgs) -> Result<Exit, CliError> {
     let runtime = target::io_runtime()?;
     let tester = {
         let _runtime_guard = runtime.enter();
-        Tester { client: Client::new(&arguments.address), arguments, failure_count: 0 }
+        Tester {
+            client: target::client_at(global_args, std::slice::from_ref(&arguments.address))?,
+            arguments,
+            failure_count: 0,
+        }
     };
     let failed = runtime.block_on(tester.run_checks())?;
     runtime.shutdown_timeout(Duration::from_millis(100));

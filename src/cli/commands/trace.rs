@@ -2,7 +2,6 @@
 
 use std::time::Duration;
 
-use overlay_client::Client;
 use overlay_cluster::routing::trace::{Trace, TraceBranch, TraceHop};
 use overlay_core::NodeId;
 
@@ -21,7 +20,7 @@ pub fn run(global_args: &GlobalArgs, arguments: &TraceArgs) -> Result<Exit, CliE
             let target = Target::read(global_args, &OverrideArgs::default())?;
             let address = target.address(&target.configured_node_id(id)?)?;
             let _runtime_guard = runtime.enter();
-            Client::new(&address)
+            target.client_for(&address)?
         }
     };
     let time_left = Duration::try_from_secs_f64(arguments.timeout)

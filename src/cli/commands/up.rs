@@ -3,12 +3,13 @@
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
-use overlay_client::Client;
 use overlay_core::NodeId;
 use overlay_core::api::status::{CONFIGURATIONS_DIFFER, NodeStatus};
 use overlay_core::plural::plural;
 
+use super::tls;
 use super::{lessons, status};
+use crate::cli::access::console_url;
 use crate::cli::arguments::{DownArgs, GlobalArgs, UpArgs};
 use crate::cli::error::{CliError, Exit};
 use crate::cli::output::table::{TextTable, format_count};
@@ -52,6 +53,8 @@ pub fn run(global_args: &GlobalArgs, arguments: &UpArgs) -> Result<Exit, CliErro
         }
     }
     ensure_key(&target)?;
+    tls::local_hosts(&target).iter().try_for_each(|host| tls::prepare_host(&target, host))?;
+    target.access()?;
     let runtime = target::io_runtime()?;
     let mut started = Vec::with_capacity(ids.len());
     for id in &ids {
@@ -154,8 +157,8 @@ pub async fn wait_until_serving(target: &Target, started: &mut [NodeProcess]) ->
         let polled_at = Instant::now();
         let mut statuses = Vec::with_capacity(started.len());
         for process in started.iter() {
-            if let Ok(address) = target.address(&process.id)
-                && let Ok(status) = Client::new(&address).status(STATUS_TIMEOUT).await
+            if let Ok(client) = target.owner_client(&process.id)
+                && let Ok(status) = client.status(STATUS_TIMEOUT).await
                 && status.process_id == process.id
                 && status.pid == process.child.id()
             {
@@ -231,8 +234,7 @@ fn check_running(started: &mut [NodeProcess]) -> Result<(), CliError> {
 
 /// Returns the status of the configured Leader, or `None` if it is unreachable.
 async fn leader_status(target: &Target) -> Option<NodeStatus> {
-    let address = target.address(&target.config.leader().id).ok()?;
-    Client::new(&address).status(LEADER_STATUS_TIMEOUT).await.ok()
+    target.owner_client(&target.config.leader().id).ok()?.status(LEADER_STATUS_TIMEOUT).await.ok()
 }
 
 /// Returns whether the node is ready, and the Leader lists it as ready with all of its rows.
@@ -298,9 +300,8 @@ fn next_steps(global_args: &GlobalArgs, target: &Target, leader: Option<&NodeSta
                 ),
             });
             if let Some(address) = super::console::address(Some(target), leader) {
-                text.push_str(&format!(
-                    "watch: http://{address}/   # the console; to operate it: overlay{config_flag} console\n"
-                ));
+                let url = console_url(address, target.config.uses_tls());
+                text.push_str(&format!("watch: {url}   # the console; to operate it: overlay{config_flag} console\n"));
             }
         }
         None => {

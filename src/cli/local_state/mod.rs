@@ -13,9 +13,10 @@ use overlay_cluster::routing::JoinedNodes;
 use overlay_core::NodeId;
 use overlay_ingest::config_file::{Project, STATE_DIR};
 use overlay_transport::cluster_key::ClusterKey;
+use overlay_transport::tls::CERTIFICATE_FILE;
 
 use super::error::{CliError, Exit};
-use crate::config::{Config, join_host_port};
+use crate::config::{Config, TLS_DIR, is_loopback, join_host_port};
 use crate::node::membership::key_file::{self, KeyError};
 use crate::node::membership::retirement::RetiredDirectory;
 use crate::node::runtime::state_dir;
@@ -42,6 +43,11 @@ pub fn project() -> &'static Project {
 /// Returns the state directory of nodes without a configuration file.
 pub fn state_path() -> PathBuf {
     project().directory.join(STATE_DIR)
+}
+
+/// Returns the certificate directory of nodes without a configuration file, if it has a certificate.
+pub fn installed_tls_dir() -> Option<PathBuf> {
+    Some(state_path().join(TLS_DIR)).filter(|dir| dir.join(CERTIFICATE_FILE).exists())
 }
 
 /// Returns whether the cluster is a single stopped node on loopback whose port is now used by another program. That
@@ -163,12 +169,14 @@ pub struct NodeAddress {
 }
 
 impl NodeAddress {
-    /// Parses an already validated `--advertise HOST:PORT` value.
-    pub fn advertised(address: &str) -> NodeAddress {
+    /// Parses an already validated `--advertise HOST:PORT` value. A loopback address is bound as it is, so that it
+    /// needs no TLS, unless `is_plaintext` is set, as for a container with a published port.
+    pub fn advertised(address: &str, is_plaintext: bool) -> NodeAddress {
         let (host, port) = address.rsplit_once(':').unwrap_or((address, ""));
         let (host, port) = (host.trim_matches(['[', ']']).to_owned(), port.parse().unwrap_or_default());
         let wildcard = if host.parse::<IpAddr>().is_ok_and(|ip| ip.is_ipv6()) { "::" } else { "0.0.0.0" };
-        NodeAddress { host, port, bind_address: Some((wildcard.to_owned(), port)) }
+        let bind_host = if is_loopback(&host) && !is_plaintext { host.clone() } else { wildcard.to_owned() };
+        NodeAddress { host, port, bind_address: Some((bind_host, port)) }
     }
 
     /// Finds a free port on `host`: `preferred` if it is available, otherwise any.

@@ -15,7 +15,7 @@ use serde_json::{Value, json};
 use crate::cli::arguments::{NodeArgs, OverrideArgs};
 use crate::cli::error::{CliError, Exit};
 use crate::cli::local_state::{
-    NodeAddress, generated_config_path, is_port_taken_over, project, rename_node_dir, state_path,
+    NodeAddress, generated_config_path, installed_tls_dir, is_port_taken_over, project, rename_node_dir, state_path,
 };
 use crate::cli::target::{self, Target};
 use crate::config::{Config, DEFAULT_TABLE, join_host_port};
@@ -33,7 +33,7 @@ pub fn create(arguments: &NodeArgs) -> Result<NodeAddress, CliError> {
         CliError::with_cause(Exit::FAILED, "cannot create a cluster in this directory", error)
     };
     let own_address = match &arguments.advertise {
-        Some(address) => NodeAddress::advertised(address),
+        Some(address) => NodeAddress::advertised(address, arguments.plaintext),
         None => NodeAddress::with_free_port(Ipv4Addr::LOCALHOST.into(), Some(DEFAULT_PORT))
             .map_err(|error| create_error(&error))?,
     };
@@ -56,6 +56,8 @@ pub fn create(arguments: &NodeArgs) -> Result<NodeAddress, CliError> {
         },
         // Takes effect once other nodes join.
         "replicas": 2,
+        "tls": !arguments.plaintext && installed_tls_dir().is_some(),
+        "plaintext": arguments.plaintext,
         "clients_insecure": arguments.clients_insecure,
         "state_dir": STATE_DIR,
         "processes": { id: process },
@@ -78,8 +80,11 @@ pub fn start_new(arguments: &NodeArgs) -> Result<(Config, NodeId), CliError> {
     Ok((config, id))
 }
 
-/// Resumes the node created earlier in this directory. `--advertise` changes its address.
+/// Resumes the node created earlier in this directory. `--advertise` and `--plaintext` change its settings.
 pub fn resume(arguments: &NodeArgs) -> Result<(Config, NodeId), CliError> {
+    if arguments.plaintext {
+        edit_config("\"plaintext\"", |document| document["plaintext"] = json!(true))?;
+    }
     if arguments.advertise.is_none() {
         move_if_port_taken()?;
     }
@@ -94,7 +99,7 @@ pub fn resume(arguments: &NodeArgs) -> Result<(Config, NodeId), CliError> {
     let port = config.leader().bind_address().1;
     rename_node_dir(&id, port, port)?;
     let Some(address) = &arguments.advertise else { return Ok((config, id)) };
-    change_address(&id, port, &NodeAddress::advertised(address))?;
+    change_address(&id, port, &NodeAddress::advertised(address, config.plaintext))?;
     load_config()
 }
 
@@ -114,14 +119,20 @@ pub fn move_if_port_taken() -> Result<(), CliError> {
 
 /// Stores a new address for the node, which previously listened on `old_port`.
 fn change_address(id: &NodeId, old_port: u16, address: &NodeAddress) -> Result<(), CliError> {
-    let parsed = fs::read(generated_config_path()).ok().and_then(|text| serde_json::from_slice::<Value>(&text).ok());
-    let mut document = parsed.ok_or_else(|| {
-        let message = format!("cannot store the new address: {} is not plain JSON", generated_config_path().display());
-        CliError::new(Exit::USAGE, message).hint(format!("set \"port\" or \"advertise\" of {id} in that file"))
-    })?;
-    set_address(&mut document["processes"][id.as_str()], address);
-    write_config(&document)?;
+    let keys = format!("\"port\" or \"advertise\" of {id}");
+    edit_config(&keys, |document| set_address(&mut document["processes"][id.as_str()], address))?;
     rename_node_dir(id, old_port, address.port)
+}
+
+/// Changes the generated configuration. `keys` tells the user what to set if that is not possible.
+fn edit_config(keys: &str, edit: impl FnOnce(&mut Value)) -> Result<(), CliError> {
+    let parsed = fs::read(generated_config_path()).ok().and_then(|text| serde_json::from_slice::<Value>(&text).ok());
+    let mut document = parsed.filter(Value::is_object).ok_or_else(|| {
+        let message = format!("cannot store the new setting: {} is not plain JSON", generated_config_path().display());
+        CliError::new(Exit::USAGE, message).hint(format!("set {keys} in that file"))
+    })?;
+    edit(&mut document);
+    write_config(&document)
 }
 
 fn load_config() -> Result<(Config, NodeId), CliError> {

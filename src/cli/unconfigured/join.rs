@@ -12,8 +12,10 @@ use overlay_core::plural::plural;
 use overlay_core::{NodeId, Team};
 use overlay_transport::cluster_key::ClusterKey;
 use overlay_transport::services::{JoinAcceptance, JoinApplication};
+use overlay_transport::tls::NodeTls;
 use tokio::time::{Instant, sleep, timeout};
 
+use crate::cli::access::{ClusterAccess, TLS_SCHEME};
 use crate::cli::arguments::NodeArgs;
 use crate::cli::error::{CliError, Exit};
 use crate::cli::local_state::record::{JoinRecord, claim, claim_resumable};
@@ -39,6 +41,14 @@ const RETRY_DELAY: Duration = Duration::from_millis(250);
 /// node rejoins its previous cluster.
 pub fn join(arguments: &NodeArgs, invitation: Option<&str>) -> Result<(Config, NodeId), CliError> {
     let (peer_address, secret) = invitation.map_or(("", ""), |text| text.split_once('#').unwrap_or((text, "")));
+    let tls_dir = local_state::installed_tls_dir();
+    let requires_tls =
+        peer_address.starts_with(TLS_SCHEME) || local_state::load_config().is_some_and(|config| config.tls);
+    let peer_address = peer_address.trim_start_matches(TLS_SCHEME);
+    if requires_tls && tls_dir.is_none() {
+        let error = CliError::new(Exit::USAGE, "the cluster uses TLS, but there is no certificate in .overlay/tls");
+        return Err(error.hint("run `overlay tls init HOST` on the first host, and copy the files that it names"));
+    }
     let resolved = if peer_address.is_empty() { Ok(Vec::new()) } else { resolve(peer_address) };
     let key = ClusterKey::parse(secret).unwrap_or_else(local_state::key);
     let requested_id = arguments.id.as_deref().map(NodeId::from);
@@ -46,6 +56,8 @@ pub fn join(arguments: &NodeArgs, invitation: Option<&str>) -> Result<(Config, N
     // When rejoining, contact only nodes that have the same key. A stored address may now belong to another cluster on
     // this machine, which would admit the same user without a token.
     let must_share_key = invitation.is_none() && key.is_set();
+    // A node authenticates with the key, even if its user has an access token.
+    let access = ClusterAccess { credential: key.clone().into(), ..ClusterAccess::new(tls_dir.as_deref(), key)? };
     let runtime = target::io_runtime()?;
     let mut candidates = claim_resumable(matches_id);
     let record = loop {
@@ -57,6 +69,8 @@ pub fn join(arguments: &NodeArgs, invitation: Option<&str>) -> Result<(Config, N
             local_state::rename_node_dir(&previous.id, previous.listening_port(), previous.listening_port())?;
         }
         let mut peers: Vec<String> = match (&resolved, &previous) {
+            // The certificate is for the name, not for the addresses that it resolves to.
+            (Ok(resolved), _) if tls_dir.is_some() && !resolved.is_empty() => vec![peer_address.to_owned()],
             (Ok(resolved), _) => resolved.iter().map(SocketAddr::to_string).collect(),
             // The host name may no longer resolve because its nodes are gone, so rely on the stored peers.
             (Err(_), Some(_)) => Vec::new(),
@@ -65,6 +79,11 @@ pub fn join(arguments: &NodeArgs, invitation: Option<&str>) -> Result<(Config, N
         peers.extend(previous.iter().flat_map(JoinRecord::peers));
         peers.truncate(PEERS_MAX);
         let address = choose_address(arguments, &peers, previous.as_ref())?;
+        if let Some(dir) = &tls_dir {
+            // Checked before the node becomes a member and its token is used up.
+            let hint = format!("run `overlay tls init {}` on the first host, or change --advertise", address.host);
+            NodeTls::open(dir, &address.host).map_err(|error| CliError::from_error(Exit::USAGE, &error).hint(hint))?;
+        }
         let application = JoinApplication {
             id: previous.as_ref().map(|record| record.id.clone()),
             admitted_ms: previous.as_ref().map_or(0, JoinRecord::admitted_ms),
@@ -74,7 +93,7 @@ pub fn join(arguments: &NodeArgs, invitation: Option<&str>) -> Result<(Config, N
             port: address.port,
             token: Some(secret.to_owned()),
         };
-        let response = runtime.block_on(request_join_with_retry(&peers, application, &key, must_share_key));
+        let response = runtime.block_on(request_join_with_retry(&peers, application, &access, must_share_key));
         let (record, key) = match (response, &previous) {
             (Ok((acceptance, leader)), _) => {
                 eprintln!("{} joins team {} of the cluster led by {leader}", acceptance.id, acceptance.team);
@@ -127,9 +146,9 @@ fn is_transient(failure: &Failure) -> bool {
 async fn request_join_with_retry(
     peers: &[String],
     application: JoinApplication,
-    key: &ClusterKey,
+    access: &ClusterAccess,
     must_share_key: bool,
-) -> Result<(JoinAcceptance, NodeId), Failure> {
+) -> Result<(JoinAcceptance, String), Failure> {
     if peers.is_empty() {
         return Err(Failure::without_reason(
             FailureKind::Unavailable,
@@ -138,7 +157,7 @@ async fn request_join_with_retry(
     }
     let (deadline, mut has_reported) = (Instant::now() + LEADER_WAIT_MAX, false);
     loop {
-        match request_join(peers, &application, key, must_share_key).await {
+        match request_join(peers, &application, access, must_share_key).await {
             Err(failure) if application.id.is_none() && is_transient(&failure) && Instant::now() < deadline => {
                 if !std::mem::replace(&mut has_reported, true) {
                     eprintln!("waiting up to {} s for a Leader at {}", LEADER_WAIT_MAX.as_secs(), peers.join(", "));
@@ -155,9 +174,9 @@ async fn request_join_with_retry(
 async fn request_join(
     peers: &[String],
     application: &JoinApplication,
-    key: &ClusterKey,
+    access: &ClusterAccess,
     must_share_key: bool,
-) -> Result<(JoinAcceptance, NodeId), Failure> {
+) -> Result<(JoinAcceptance, String), Failure> {
     let check_key = async |client: &Client| {
         if !must_share_key {
             return Ok(());
@@ -167,8 +186,16 @@ async fn request_join(
         rejection.filter(|failure| failure.reason == Some(Reason::ClusterKey)).map_or(Ok(()), Err)
     };
     let probe = async |peer: &String| {
-        let client = Client::new(peer).with_key(key.clone());
-        let status = client.status(CALL_TIMEOUT).await?;
+        let client = access.client(&[peer]);
+        let status = match client.status(CALL_TIMEOUT).await {
+            // A join token does not reveal the status. It is valid only at the Leader, whose address accompanies it.
+            Err(failure)
+                if !must_share_key && matches!(failure.reason, Some(Reason::AccessToken | Reason::ClusterKey)) =>
+            {
+                None
+            }
+            status => Some(status?),
+        };
         check_key(&client).await.map(|()| (status, client))
     };
     let ((status, responder), _) = select_ok(peers.iter().map(|peer| probe(peer).boxed_local())).await?;
@@ -176,16 +203,17 @@ async fn request_join(
         let result = timeout(JOIN_TIMEOUT, client.node().members().join(application.clone())).await;
         result.unwrap_or_else(|_| Err(Failure::new(Reason::Timeout, format!("{} did not respond", client.address()))))
     };
+    let Some(status) = status else { return Ok((join(&responder).await?, responder.address().to_owned())) };
     let leader = status.members.iter().find(|member| member.process_id == status.leader);
     let leader_address = leader.map(|leader| &leader.announced_address).filter(|address| !address.is_empty());
-    let acceptance = match leader_address.map(|address| Client::new(address).with_key(key.clone())) {
+    let acceptance = match leader_address.map(|address| access.client(&[address])) {
         Some(leader) if check_key(&leader).await.is_ok() => match join(&leader).await {
             Err(failure) if application.id.is_some() && is_transient(&failure) => join(&responder).await,
             result => result,
         },
         _ => join(&responder).await,
     };
-    Ok((acceptance?, status.leader))
+    Ok((acceptance?, status.leader.to_string()))
 }
 
 /// Resolves a name to all of its addresses, since several nodes may share one name.
@@ -211,7 +239,7 @@ fn choose_address(
     previous: Option<&JoinRecord>,
 ) -> Result<NodeAddress, CliError> {
     if let Some(address) = &arguments.advertise {
-        return Ok(NodeAddress::advertised(address));
+        return Ok(NodeAddress::advertised(address, false));
     }
     if let Some(record) = previous.filter(|record| record.listens_at.is_some()) {
         let JoinRecord { host, port, listens_at: bind_address, .. } = record.clone();

@@ -16,6 +16,7 @@ use overlay_core::api::request::{QueryKind, QuerySpec};
 use overlay_core::time_zone::TimeZone;
 use overlay_transport::cluster_key;
 use overlay_transport::connector::Caller;
+use overlay_transport::principal::Principal;
 use tonic::Request;
 use tonic::metadata::KeyRef;
 
@@ -37,6 +38,7 @@ const HEADER_NAMES: [&str; 9] = [
 /// The options set by a call's headers.
 #[derive(Debug, Default, PartialEq)]
 pub struct CallOptions {
+    pub principal: Principal,
     /// The team that is billed.
     pub team: Option<Team>,
     /// The client's self-chosen name, or else its address.
@@ -64,7 +66,8 @@ impl CallOptions {
     pub fn from_request<T>(request: &Request<T>) -> Result<CallOptions, Failure> {
         let caller = request.extensions().get::<Caller>().and_then(|caller| caller.host);
         let client = caller.map(|host| host.to_string()).unwrap_or_default();
-        let mut options = CallOptions { client, ..CallOptions::default() };
+        let principal = Principal::of(request.extensions()).clone();
+        let mut options = CallOptions { principal, client, ..CallOptions::default() };
         for name in request.metadata().keys() {
             let KeyRef::Ascii(key) = name else { continue };
             let name = key.as_str();
@@ -93,6 +96,7 @@ impl CallOptions {
                 }
             }
         }
+        options.team = options.principal.billed_team(options.team);
         Ok(options)
     }
 

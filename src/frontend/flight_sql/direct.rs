@@ -44,15 +44,19 @@ impl FlightSql {
         });
         let mut info = flight_info(&with_plain_strings(&with_type_names(&schema)), tickets, descriptor)?;
         for (flight_endpoint, endpoint) in info.endpoint.iter_mut().zip(&endpoints) {
-            let location = |address| Location { uri: format!("grpc+tcp://{address}") };
+            let transport = if self.uses_tls { "tls" } else { "tcp" };
+            let location = |address| Location { uri: format!("grpc+{transport}://{address}") };
             flight_endpoint.location = endpoint.addresses.iter().map(location).collect();
         }
         Ok(info.with_ordered(false))
     }
 
     /// Streams the rows of a ticket, given the handle without its prefix.
-    pub(super) fn read_directly(&self, ticket: &[u8]) -> Result<FlightStream<Bytes>, Status> {
-        let messages = self.direct_reads.read(&String::from_utf8_lossy(ticket), rows::encoder()).map_err(to_status)?;
+    pub(super) fn read_directly(&self, ticket: &[u8], options: &CallOptions) -> Result<FlightStream<Bytes>, Status> {
+        let messages = self
+            .direct_reads
+            .read(&String::from_utf8_lossy(ticket), &options.principal, rows::encoder())
+            .map_err(to_status)?;
         Ok(messages.map_err(to_status).map_ok(|messages| stream::iter(messages).map(Ok)).try_flatten().boxed())
     }
 }

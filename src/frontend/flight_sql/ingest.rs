@@ -15,6 +15,7 @@ use overlay_core::lengths::to_u32;
 use overlay_import::Format;
 use overlay_transport::MESSAGE_BYTES_MAX;
 use overlay_transport::grpc_status::find_failure;
+use overlay_transport::principal::Principal;
 use tonic::{Code, Status};
 
 use super::{malformed, reject_transaction, to_status, unsupported};
@@ -23,10 +24,12 @@ use crate::frontend::upload::{IfExists, Upload, UploadService};
 /// Writes the rows of `messages` to the table that `command` names.
 pub async fn ingest(
     uploads: &dyn UploadService,
+    principal: &Principal,
     command: CommandStatementIngest,
     messages: impl Stream<Item = Result<FlightData, Status>> + Send + 'static,
 ) -> Result<DoPutUpdateResult, Status> {
-    let upload = parse_command(command)?;
+    let mut upload = parse_command(command)?;
+    upload.billed_team = principal.billed_team(None);
     let framed = messages.map(|message| frame(message.map_err(|status| stream_failure(&status))?));
     let body = framed.map_ok(|parts| stream::iter(parts.map(Ok))).try_flatten().boxed();
     let outcome = uploads.upload(upload, body).await.map_err(to_status)?;

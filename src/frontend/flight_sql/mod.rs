@@ -57,6 +57,8 @@ use overlay_core::api::reason::Reason;
 use overlay_core::api::request::QuerySpec;
 use overlay_core::api::response::ResultHeader;
 use overlay_transport::access_control::{authorize_upload, check_write_permission};
+use overlay_transport::credential::{Credential, presented_token};
+use overlay_transport::principal::Principal;
 use overlay_transport::{MESSAGE_BYTES_MAX, REQUEST_BYTES_MAX};
 use prost::Message;
 use tonic::metadata::MetadataValue;
@@ -93,8 +95,8 @@ const PART_ROWS_MIN: u64 = 50_000;
 const PARTS_MAX: u64 = 8;
 
 /// Returns the routes of the Flight SQL service.
-pub fn routes(service: Service, uploads: Uploads, direct_reads: DirectReads) -> Router {
-    let flight = FlightSql { queries: service, uploads, direct_reads };
+pub fn routes(service: Service, uploads: Uploads, direct_reads: DirectReads, uses_tls: bool) -> Router {
+    let flight = FlightSql { queries: service, uploads, direct_reads, uses_tls };
     let do_get_route = post(do_get::do_get).with_state(flight.clone());
     let other_methods = FlightServiceServer::new(flight)
         .max_decoding_message_size(REQUEST_BYTES_MAX)
@@ -124,6 +126,7 @@ struct FlightSql {
     queries: Service,
     uploads: Uploads,
     direct_reads: DirectReads,
+    uses_tls: bool,
 }
 
 type FlightStream<T> = BoxStream<'static, Result<T, Status>>;
@@ -260,12 +263,14 @@ impl FlightSql {
             Command::TicketStatementQuery(ref query)
                 if let Some(ticket) = query.statement_handle.strip_prefix(direct::HANDLE_PREFIX.as_bytes()) =>
             {
-                self.read_directly(ticket)
+                self.read_directly(ticket, &options)
             }
-            Command::TicketStatementQuery(_) => {
-                rows::stream_query(&self.queries, QueryTicket::from_bytes(ticket)?, options.from_chunk)
-                    .map_err(to_status)
-            }
+            Command::TicketStatementQuery(_) => rows::stream_query(
+                &self.queries,
+                check_owner(QueryTicket::from_bytes(ticket)?, &options)?,
+                options.from_chunk,
+            )
+            .map_err(to_status),
             _ => match self.parse_command(ticket, &options)? {
                 FlightRequest::Metadata(rows) => rows::stream_batch(&rows).map_err(to_status),
                 // Only `GetFlightInfo` and `PollFlightInfo` start statements.
@@ -277,11 +282,14 @@ impl FlightSql {
     }
 
     /// Cancels the query that `info` describes.
-    async fn cancel(&self, info: &FlightInfo) -> Result<CancelStatus, Status> {
+    async fn cancel(&self, info: &FlightInfo, options: &CallOptions) -> Result<CancelStatus, Status> {
         let ticket = info.endpoint.first().and_then(|endpoint| endpoint.ticket.as_ref());
         let ticket = ticket.ok_or_else(|| Status::invalid_argument("the FlightInfo has no ticket"))?;
-        let previous_state =
-            self.queries.cancel(QueryTicket::from_bytes(&ticket.ticket)?.id).await.map_err(to_status)?;
+        let previous_state = self
+            .queries
+            .cancel(check_owner(QueryTicket::from_bytes(&ticket.ticket)?, options)?.id)
+            .await
+            .map_err(to_status)?;
         Ok(if previous_state.has_ended() { CancelStatus::NotCancellable } else { CancelStatus::Cancelled })
     }
 }
@@ -299,6 +307,11 @@ impl Drop for StartGuard {
             self.service.abandon(self.id);
         }
     }
+}
+
+/// Returns the ticket if the caller may access its query.
+fn check_owner(ticket: QueryTicket, options: &CallOptions) -> Result<QueryTicket, Status> {
+    options.principal.check_query(ticket.id).map(|_| ticket).map_err(to_status)
 }
 
 fn malformed(error: &dyn Display) -> Status {
@@ -373,14 +386,17 @@ fn once<T: Send + 'static>(value: T) -> FlightStream<T> {
 impl FlightService for FlightSql {
     type HandshakeStream = FlightStream<HandshakeResponse>;
 
-    /// Accepts any user name and password without checking them: a client that may connect may run queries. Clients
-    /// that send credentials expect a token in return.
+    /// Returns the password, which the access policy has verified, as the Bearer token for later calls. Clients that
+    /// send a password expect a token even from a cluster without authentication.
     async fn handshake(
         &self,
-        _: Request<Streaming<HandshakeRequest>>,
+        request: Request<Streaming<HandshakeRequest>>,
     ) -> Result<Response<Self::HandshakeStream>, Status> {
         let mut response = Response::new(once(HandshakeResponse::default()));
-        response.metadata_mut().insert("authorization", MetadataValue::from_static("Bearer anybody"));
+        match presented_token(request.metadata().as_ref()).and_then(|secret| Credential::token(&secret)) {
+            Some(token) => token.attach(response.metadata_mut()),
+            None => drop(response.metadata_mut().insert("authorization", MetadataValue::from_static("Bearer anybody"))),
+        }
         Ok(response)
     }
 
@@ -401,7 +417,7 @@ impl FlightService for FlightSql {
         let options = CallOptions::from_request(&request).map_err(to_status)?;
         let descriptor = request.into_inner();
         let ticket = match QueryTicket::from_bytes(&descriptor.cmd) {
-            Ok(ticket) => ticket,
+            Ok(ticket) => check_owner(ticket, &options)?,
             Err(_) => match self.parse_command(&descriptor.cmd, &options)? {
                 FlightRequest::Statement(query) if options.direct_rows.is_none() => {
                     let id = self.queries.submit(*query, &options.client).await.map_err(to_status)?.id;
@@ -457,8 +473,10 @@ impl FlightService for FlightSql {
                 Ok(Response::new(once(PutResult { app_metadata: result.encode_to_vec().into() })))
             }
             Some(Command::CommandStatementIngest(command)) => {
-                authorize_upload(&extensions).map_err(to_status)?;
-                let result = ingest::ingest(&*self.uploads, command, once(first).chain(messages)).await?;
+                authorize_upload(&extensions, &command.table).map_err(to_status)?;
+                let result =
+                    ingest::ingest(&*self.uploads, Principal::of(&extensions), command, once(first).chain(messages))
+                        .await?;
                 Ok(Response::new(once(PutResult { app_metadata: result.encode_to_vec().into() })))
             }
             Some(other) => Err(unsupported(other.type_url())),
@@ -485,14 +503,14 @@ impl FlightService for FlightSql {
             }
             CANCEL_FLIGHT_INFO => {
                 let request = CancelFlightInfoRequest::decode(body).map_err(|error| malformed(&error))?;
-                let status = self.cancel(&request.info.unwrap_or_default()).await? as i32;
+                let status = self.cancel(&request.info.unwrap_or_default(), &options).await? as i32;
                 CancelFlightInfoResult { status }.encode_to_vec().into()
             }
             CANCEL_QUERY => {
                 let request: ActionCancelQueryRequest = unpack(&body)?;
                 let info = FlightInfo::decode(request.info).map_err(|error| malformed(&error))?;
                 // `CancelStatus` and `CancelResult` use the same numeric values.
-                let result = self.cancel(&info).await? as i32;
+                let result = self.cancel(&info, &options).await? as i32;
                 ActionCancelQueryResult { result }.as_any().encode_to_vec().into()
             }
             other => return Err(unsupported(other)),

@@ -12,11 +12,13 @@ use axum::response::{IntoResponse, Response};
 use axum::routing::{MethodRouter, get, post};
 use futures::stream;
 use overlay_cluster::routing::forwarding;
+use overlay_cluster::tokens::AccessRole;
 use overlay_core::api::failure::Failure;
 use overlay_core::api::reason::Reason;
 use overlay_core::api::snapshot::Strategies;
 use overlay_core::{NodeId, Team};
 use overlay_scheduler::{chunking, fairness};
+use overlay_transport::principal::Principal;
 use serde_json::json;
 
 use super::parameters::{decode_pair, parse_value};
@@ -56,14 +58,19 @@ pub(super) fn routes() -> [(&'static str, MethodRouter<Arc<HttpFrontend>>); 10] 
         ("/api/v1/events", get(events)),
         ("/api/v1/queries/{name}", get(describe_query)),
         ("/api/v1/strategies", get(strategies)),
-        // A request that reaches its handler has a valid session.
-        ("/api/v1/session", get(StatusCode::NO_CONTENT)),
+        ("/api/v1/session", get(session)),
         ("/api/v1/logs/{name}", get(log)),
         ("/api/v1/cancel/{name}", post(cancel)),
         ("/api/v1/control", post(control)),
         ("/api/v1/faults", post(inject_fault)),
         ("/api/v1/load", post(generate_load)),
     ]
+}
+
+/// Reports the role of a caller that may change something. The access policy has rejected all others.
+async fn session(request: Request) -> Response {
+    let role = if Principal::of(request.extensions()).has_role(AccessRole::Admin) { "admin" } else { "write" };
+    (StatusCode::NO_CONTENT, [("overlay-role", role)]).into_response()
 }
 
 async fn snapshot(State(frontend): Frontend) -> Outcome {

@@ -45,6 +45,7 @@ use overlay_transport::REQUEST_BYTES_MAX;
 use overlay_transport::access_policy::{self, ApiKind};
 use overlay_transport::connector::Caller;
 use overlay_transport::grpc_status::find_failure;
+use overlay_transport::principal::Principal;
 use serde_json::json;
 use tokio::sync::Semaphore;
 
@@ -77,6 +78,7 @@ struct HttpFrontend {
     service: Service,
     uploads: Uploads,
     operator: Operator,
+    uses_tls: bool,
     event_streams: Arc<Semaphore>,
     retained: RetainedResults,
     readers: RangeReaders,
@@ -84,11 +86,12 @@ struct HttpFrontend {
 }
 
 /// Builds the router.
-pub fn routes(service: Service, uploads: Uploads, operator: Operator) -> Router {
+pub fn routes(service: Service, uploads: Uploads, operator: Operator, uses_tls: bool) -> Router {
     let frontend = Arc::new(HttpFrontend {
         service,
         uploads,
         operator,
+        uses_tls,
         event_streams: Arc::new(Semaphore::new(EVENT_STREAMS_MAX)),
         retained: RetainedResults::default(),
         readers: RangeReaders::default(),
@@ -188,7 +191,8 @@ async fn serve_query(frontend: &HttpFrontend, request: Request) -> Result<Respon
     let body = read_body(body).await?;
     let query_string = head.uri.query().unwrap_or_default();
     let header_value = |name| head.headers.get(name).and_then(|value| value.to_str().ok());
-    let parameters = Parameters::parse(query_string, header_value(header::CONTENT_TYPE), &body)?;
+    let mut parameters = Parameters::parse(query_string, header_value(header::CONTENT_TYPE), &body)?;
+    parameters.spec.team = Principal::of(&head.extensions).billed_team(parameters.spec.team);
     let path_format: Option<HttpFormat> = head.uri.path().rsplit_once('.').and_then(|(_, name)| name.parse().ok());
     if parameters.format.zip(path_format).is_some_and(|(from_parameter, from_path)| from_parameter != from_path) {
         let message = format!("the format parameter contradicts the path {}; remove one of them", head.uri.path());
@@ -205,7 +209,8 @@ async fn serve_query(frontend: &HttpFrontend, request: Request) -> Result<Respon
     let caller = head.extensions.get::<Caller>().and_then(|caller| caller.host);
     let client = parameters.client.or(caller.map(|host| host.to_string())).unwrap_or_default();
     let selection = ByteSelection::from_request(&head)?;
-    let request_key = format!("{} {query_string} {}", format.media_type(), String::from_utf8_lossy(&body));
+    let request_key =
+        format!("{:?} {} {query_string} {}", parameters.spec.team, format.media_type(), String::from_utf8_lossy(&body));
     let reader = ReaderKey::new(caller, &head.headers, &request_key);
     // A GET that follows a HEAD must have the length and ETag that the HEAD announced.
     let needs_complete_result =
@@ -266,7 +271,8 @@ impl HttpFrontend {
         let leader = status.members.iter().find(|member| member.process_id == status.leader)?;
         // An address without a port is unknown.
         let (_, port) = leader.address.rsplit_once(':')?;
-        let url = format!("http://{}{}", leader.address, uri.path_and_query()?);
+        let scheme = if self.uses_tls { "https" } else { "http" };
+        let url = format!("{scheme}://{}{}", leader.address, uri.path_and_query()?);
         let location = HeaderValue::try_from(url).ok().filter(|_| port.parse::<u16>().is_ok())?;
         let mut response = error_response(failure);
         *response.status_mut() = StatusCode::TEMPORARY_REDIRECT;

@@ -15,6 +15,7 @@ use overlay_core::api::failure::Failure;
 use overlay_core::api::reason::Reason;
 use overlay_import::Format;
 use overlay_transport::access_control::authorize_upload;
+use overlay_transport::principal::Principal;
 use serde_json::json;
 
 use super::parameters::{decode_pair, parse_value};
@@ -52,7 +53,7 @@ pub(super) async fn upload(State(frontend): State<Arc<HttpFrontend>>, request: R
 
 async fn serve_upload(frontend: &HttpFrontend, request: Request) -> Result<Response, Failure> {
     let (head, body) = request.into_parts();
-    authorize_upload(&head.extensions)?;
+    authorize_upload(&head.extensions, last_segment(&head.uri))?;
     let upload = parse_request(&head)?;
     if body.size_hint().lower() > UPLOAD_BYTES_MAX {
         return Err(too_large());
@@ -81,6 +82,7 @@ async fn serve_upload(frontend: &HttpFrontend, request: Request) -> Result<Respo
 
 fn parse_request(head: &Parts) -> Result<Upload, Failure> {
     let mut upload = Upload::new(last_segment(&head.uri).to_owned());
+    upload.billed_team = Principal::of(&head.extensions).billed_team(None);
     upload.format = declared_format(&head.headers)?;
     // An empty key is typically an unset shell variable. Using it would discard every upload but the first.
     upload.idempotency_key = match head.headers.get(IDEMPOTENCY_KEY_HEADER) {

@@ -206,7 +206,7 @@ impl Ingestion {
             let _slot = slot;
             overlay_import::prepare(vec![input], &options)
         });
-        match self.writer.billing.run_as_write(job, None, work).await {
+        match self.writer.billing.run_as_write(job, upload.billed_team.as_ref(), work).await {
             Ok(prepared) => prepared.map_err(import_failure),
             Err(error) => Err(self.writer.node.fail(Reason::Panic, format!("cannot import the upload: {error}"))),
         }

@@ -187,20 +187,27 @@ impl Membership {
             catalog,
             list_versions,
             joined_nodes: state.members.nodes().clone(),
+            tokens_digest: state.tokens.digest(),
             ..SharedStateUpdate::default()
         }
     }
 
     /// Merges a neighbour's message and returns the response.
     ///
-    /// The response carries one kind of payload, which keeps it within the message limit: committed entries, else the
-    /// proposal, else partition lists.
+    /// The response carries one kind of payload, which keeps it within the message limit: access tokens, else
+    /// committed entries, else the proposal, else partition lists.
     pub fn exchange_shared(&self, mut incoming: SharedStateUpdate) -> SharedStateUpdate {
         self.merge_member_table(std::mem::take(&mut incoming.joined_nodes));
+        self.merge_access_tokens(incoming.tokens);
         self.merge_datasets(&incoming.entries, &incoming.proposal);
         self.merge_inventories(incoming.inventories);
         let (mut response, catalog) = (self.shared_summary(), self.datasets());
-        response.entries = catalog.patches_for(&incoming.catalog);
+        if response.tokens_digest != incoming.tokens_digest {
+            response.tokens = self.access_tokens().read().to_vec();
+        }
+        if !response.has_payload() {
+            response.entries = catalog.patches_for(&incoming.catalog);
+        }
         if !response.has_payload() {
             response.proposal = catalog.proposal_for(&incoming.catalog);
         }

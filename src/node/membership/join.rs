@@ -6,12 +6,14 @@ use std::sync::Arc;
 
 use async_trait::async_trait;
 use overlay_cluster::routing::{JoinState, JoinedNode, JoinedNodes};
+use overlay_cluster::tokens::AccessToken;
 use overlay_core::api::failure::Failure;
 use overlay_core::api::reason::Reason;
 use overlay_core::{NodeId, Team};
 use overlay_transport::cluster_key::KeyStep;
 use overlay_transport::services::{Hello, JoinAcceptance, JoinApplication, KeyRotation, LeaveOutcome, MemberService};
 
+use super::access_tokens;
 use super::adopted_links::AdoptedLinks;
 use super::datasets::unix_ms;
 use super::identity::is_id_in_use;
@@ -26,7 +28,7 @@ use crate::node::runtime::context::NodeContext;
 /// The maximum number of joined members at any one time.
 const MEMBERS_MAX: usize = 500;
 
-/// Serves the calls that add and remove members and rotate the cluster key.
+/// Serves the calls that add and remove members, rotate the cluster key and manage access tokens.
 pub struct MemberManager {
     pub node: Arc<NodeContext>,
     pub key_rotator: KeyRotator,
@@ -127,6 +129,18 @@ impl MemberService for MemberManager {
     fn revoke_tokens(&self) -> Result<u32, Failure> {
         self.node.ensure_leader("members are added and removed")?;
         Ok(u32::try_from(self.key_rotator.tokens.revoke()).unwrap_or(u32::MAX))
+    }
+
+    async fn create_access_token(&self, token: AccessToken) -> Result<(), Failure> {
+        access_tokens::create(&self.node, token).await
+    }
+
+    async fn list_access_tokens(&self) -> Result<Vec<AccessToken>, Failure> {
+        access_tokens::list(&self.node).await
+    }
+
+    async fn revoke_access_token(&self, name: &str) -> Result<(), Failure> {
+        access_tokens::revoke(&self.node, name).await
     }
 
     async fn join(&self, application: JoinApplication) -> Result<JoinAcceptance, Failure> {

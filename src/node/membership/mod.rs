@@ -11,6 +11,7 @@
 //! - [`liveness`]: which members are alive.
 //! - [`member_table`]: the members that joined at run time.
 //! - [`datasets`]: the replica of the dataset catalog.
+//! - [`access_tokens`]: the replica of the access tokens.
 //! - [`inventories`]: the stored partition list of every member.
 //! - [`placement`]: the current placement, and its computation on the Leader.
 //! - [`synchronization`]: agreement with the other members.
@@ -25,6 +26,7 @@
 //! - [`key_file`], [`key_rotation`]: store and rotate the cluster key.
 //! - [`known_hosts`]: identifies callers that do not have the cluster key.
 
+mod access_tokens;
 pub(crate) mod adopted_links;
 pub mod datasets;
 mod exchange;
@@ -67,6 +69,7 @@ use tokio::sync::{Notify, watch};
 
 use super::runtime::state_dir::StateDir;
 use crate::config::Config;
+use access_tokens::TokenReplica;
 use datasets::CatalogReplica;
 use exchange::NeighborTable;
 use inventories::InventoryStore;
@@ -111,6 +114,7 @@ struct MembershipState {
     liveness: LivenessTable,
     members: MemberTable,
     datasets: CatalogReplica,
+    tokens: TokenReplica,
     inventories: InventoryStore,
     placer: Placer,
     sync: Synchronization,
@@ -118,9 +122,9 @@ struct MembershipState {
 }
 
 impl MembershipState {
-    /// Returns the digest of the state that all nodes must agree on: the dataset catalog and the member table.
+    /// Returns the digest of the state that all nodes must agree on: the catalog, the member table and the tokens.
     fn shared_digest(&self) -> u64 {
-        self.datasets.digest().rotate_left(1) ^ self.members.digest()
+        self.datasets.digest().rotate_left(1) ^ self.members.digest() ^ self.tokens.digest()
     }
 
     /// Queues the current announcement of `origin` for every neighbour but `sender`, and stores its partition list.
@@ -169,6 +173,7 @@ impl Membership {
             liveness: LivenessTable::new(now),
             members,
             datasets,
+            tokens: TokenReplica::open(&state_dir)?,
             inventories,
             placer,
             sync: Synchronization::new(nonce, now),

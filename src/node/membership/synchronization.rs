@@ -80,6 +80,9 @@ impl Membership {
             let mut state = self.lock();
             state.sync.tick(now);
             state.datasets.retry_save();
+            if state.tokens.has_unsaved_changes() {
+                state.tokens.save();
+            }
         }
         self.announce_self();
     }

@@ -21,6 +21,7 @@ use overlay_engine::planning::session::Query;
 use overlay_scheduler::fairness::Cost;
 use overlay_scheduler::meter::Usage;
 use overlay_scheduler::share::{Flow, Share};
+use overlay_transport::principal::Principal;
 use parking_lot::Mutex;
 use tokio::sync::{Semaphore, mpsc};
 
@@ -60,10 +61,16 @@ impl DirectReads {
 }
 
 impl DirectReadService for DirectReads {
-    fn read(&self, ticket: &str, encoder: Encoder) -> Result<BoxStream<'static, Result<Vec<Bytes>, Failure>>, Failure> {
+    fn read(
+        &self,
+        ticket: &str,
+        principal: &Principal,
+        encoder: Encoder,
+    ) -> Result<BoxStream<'static, Result<Vec<Bytes>, Failure>>, Failure> {
         let node = &self.runner.node;
         let ticket = Ticket::verify(ticket, &self.runner.key, os::unix_time())
             .map_err(|failure| failure.with_node(node.me()))?;
+        principal.check_owner(|team| ticket.team.as_ref() == Some(team))?;
         let busy = |_| {
             node.fail(
                 Reason::TooManyScans,

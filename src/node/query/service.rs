@@ -28,6 +28,7 @@ use overlay_scheduler::chunking;
 use overlay_scheduler::executor::ScanPool;
 use overlay_scheduler::fairness::{self, Cost, Share};
 use overlay_transport::chunk_message::ChunkMessage;
+use overlay_transport::principal::bind_to_team;
 use tokio::sync::{oneshot, watch};
 use tokio::task::JoinSet;
 
@@ -75,7 +76,10 @@ impl QueryService {
         let now = node.now();
         let time_left = spec.time_left.unwrap_or(Duration::from_secs(node.membership.config().limits.deadline_s));
         let time_left = time_left.min(TIME_LEFT_MAX);
-        let id = node.new_query_id()?;
+        let id = match &spec.team {
+            Some(team) if node.membership.config().uses_tls() => bind_to_team(node.new_query_id()?, team),
+            _ => node.new_query_id()?,
+        };
         let QuerySpec { wait_for_totals, allow_partial: partial_allowed, cancel_on_disconnect, .. } = spec;
         let share = runner.billing.query_share(id, &spec, client);
         let cores = runner.cores.snapshot();

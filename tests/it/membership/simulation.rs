@@ -174,6 +174,7 @@ fn config(fixture: &Cluster, state: &Path, seed: u64) -> Arc<Config> {
 pub fn simulated_config(mut json: serde_json::Value, state: &Path) -> Arc<Config> {
     json["state_dir"] = state.to_str().expect("the path is valid UTF-8").into();
     // The client runs on its own host, and host names exist only in the simulation.
+    json["plaintext"] = true.into();
     json["clients_insecure"] = true.into();
     for (id, process) in json["processes"].as_object_mut().expect("the configuration lists processes") {
         process["host"] = id.to_lowercase().into();

@@ -281,7 +281,7 @@ fn joining_requires_token_or_cluster_key() {
     let (first, second) = (Host::new(), Host::new());
     let free_address = || format!("127.0.0.1:{}", free_port());
     let (address, second_address) = (free_address(), free_address());
-    let (_founder, bound_address) = first.start_node(&["--advertise", &address], &[]);
+    let (_founder, bound_address) = first.start_node(&["--advertise", &address, "--plaintext"], &[]);
     assert_eq!(bound_address, address);
     second.run_expecting(&["node", "--join", &address], 2, &["the join token is missing"]);
     let issue_token = |revoked: bool| {

@@ -284,7 +284,7 @@ impl WriteSimulation {
         };
         let joining = JoiningProcess { process: &process, state_dir: &self.config.state_dir, dataset_root: None };
         let mut config = Config::from_shared_json(&acceptance.shared_config, joining)?;
-        (config.limits.threads, config.clients_insecure) = (1, true);
+        (config.limits.threads, config.plaintext, config.clients_insecure) = (1, true, true);
         let mut node = Node::start(Arc::new(config), &acceptance.id, environment).await?;
         let leaving = async {
             loop {

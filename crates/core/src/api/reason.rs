@@ -27,6 +27,10 @@ pub enum FailureKind {
     Unavailable,
     /// The request is not valid in the current state or on this node.
     FailedPrecondition,
+    /// The request has no valid credential.
+    Unauthenticated,
+    /// The request's credential does not allow it.
+    PermissionDenied,
     /// Another process with the same id is running.
     AlreadyExists,
     /// The request was cancelled.
@@ -51,6 +55,8 @@ impl FailureKind {
             FailureKind::DeadlineExceeded => "DEADLINE_EXCEEDED",
             FailureKind::Unavailable => "UNAVAILABLE",
             FailureKind::FailedPrecondition => "FAILED_PRECONDITION",
+            FailureKind::Unauthenticated => "UNAUTHENTICATED",
+            FailureKind::PermissionDenied => "PERMISSION_DENIED",
             FailureKind::AlreadyExists => "ALREADY_EXISTS",
             FailureKind::Cancelled => "CANCELLED",
             FailureKind::DataLoss => "DATA_LOSS",
@@ -273,6 +279,13 @@ reasons! {
     ForeignHost = "FOREIGN_HOST", FailedPrecondition, 403, "28000", USAGE,
         "run the query on a host of the cluster, or allow all hosts with \"clients_insecure\": true in the \
              configuration";
+    /// The access token is missing, unknown, expired or revoked.
+    AccessToken = "ACCESS_TOKEN", Unauthenticated, 401, "28P01", USAGE,
+        "get a token from an administrator (`overlay token create`); the CLI and Python read it from OVERLAY_TOKEN";
+    /// The role or the team of the access token does not allow the request.
+    Forbidden = "FORBIDDEN", PermissionDenied, 403, "42501", USAGE;
+    /// An access token cannot be created, listed or revoked as requested.
+    TokenRequest = "TOKEN_REQUEST", FailedPrecondition, 409, "55000", USAGE;
     /// The join token is invalid or has already been used.
     JoinToken = "JOIN_TOKEN", FailedPrecondition, 401, "28000", USAGE,
         "create a token by running `overlay join-token` in the directory that contains the cluster's configuration";

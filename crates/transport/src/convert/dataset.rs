@@ -7,6 +7,7 @@ use overlay_cluster::datasets::{
 };
 use overlay_cluster::routing::inventory::{Inventory, KnownPartition, ListVersion, UNLISTED};
 use overlay_cluster::routing::{JoinState, JoinedNode, JoinedNodes};
+use overlay_cluster::tokens::{AccessRole, AccessToken};
 use overlay_core::api::failure::Failure;
 use overlay_core::api::reason::Reason;
 use overlay_core::row_counts::RowCounts;
@@ -131,6 +132,15 @@ impl Wire<wire::Inventory> for (NodeId, Inventory) {
     }
 }
 
+representation!(AccessRole as String, |role| role.to_string(), |name| name.parse().map_err(malformed));
+message! {
+    AccessToken as wire::AccessToken { hash, name, team, role, created_s, expires_s, is_revoked } checked by check_hash
+}
+
+fn check_hash(token: &AccessToken) -> Result<(), Failure> {
+    blake3::Hash::from_hex(&token.hash).map(drop).map_err(|_| malformed("a token's hash must be 64 hexadecimal digits"))
+}
+
 impl Wire<wire::SharedNews> for SharedStateUpdate {
     fn into_wire(self) -> wire::SharedNews {
         wire::SharedNews {
@@ -142,6 +152,8 @@ impl Wire<wire::SharedNews> for SharedStateUpdate {
             entries: self.entries.into_wire(),
             proposal: self.proposal.into_wire(),
             inventories: self.inventories.into_wire(),
+            tokens_digest: self.tokens_digest,
+            tokens: self.tokens.into_wire(),
         }
     }
 
@@ -155,6 +167,8 @@ impl Wire<wire::SharedNews> for SharedStateUpdate {
         let proposed: Option<Stamp> = Wire::from_wire(update.proposed)?;
         let proposal = proposed.map(|stamp| ProposalId { changed_at: update.proposed_at_ms, stamp });
         Ok(SharedStateUpdate {
+            tokens_digest: update.tokens_digest,
+            tokens: Wire::from_wire(update.tokens)?,
             catalog: CatalogSummary { stamps, proposal },
             list_versions: Wire::from_wire(update.lists)?,
             joined_nodes,

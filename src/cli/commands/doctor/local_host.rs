@@ -8,6 +8,7 @@ use std::path::{Path, PathBuf};
 
 use overlay_core::NodeId;
 use overlay_core::plural::{agree, plural};
+use overlay_transport::tls::NodeTls;
 
 use super::finding::Finding;
 use super::probe::{Probe, ProbeOutcome, conflicting_address};
@@ -53,6 +54,15 @@ pub fn check_configuration(global_args: &GlobalArgs, target: &Target, local_ids:
         }
     });
     findings.extend(check_cluster_key(config, local_nodes.iter().any(|process| process.id == config.leader().id)));
+    findings.extend(local_nodes.first().filter(|_| config.uses_tls()).map(|process| {
+        match NodeTls::open(&config.tls_dir(), &process.host) {
+            Ok(_) => Finding::ok(format!("the TLS certificate is valid for {}", process.host)),
+            Err(error) => Finding::warning(
+                error.to_string(),
+                "run `overlay tls init` on one host, and copy the files that it names",
+            ),
+        }
+    }));
     findings
 }
 

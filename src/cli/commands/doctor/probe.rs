@@ -3,7 +3,6 @@
 use std::io;
 use std::time::{Duration, Instant};
 
-use overlay_client::Client;
 use overlay_core::NodeId;
 use overlay_core::api::status::NodeStatus;
 use overlay_transport::connector::dial;
@@ -133,14 +132,14 @@ async fn probe_node(target: &Target, id: &NodeId, local_ids: &[NodeId]) -> Probe
         None => ProbeOutcome::NoAddress,
         Some(address) => {
             let reason = format!("no response within {} s", PROBE_TIMEOUT.as_secs());
-            let outcome = tokio::time::timeout(PROBE_TIMEOUT, probe_address(address)).await;
+            let outcome = tokio::time::timeout(PROBE_TIMEOUT, probe_address(target, address)).await;
             outcome.unwrap_or(ProbeOutcome::Unreachable(reason))
         }
     };
     Probe { id: id.clone(), host, address, is_local: local_ids.contains(id), outcome }
 }
 
-async fn probe_address(address: &str) -> ProbeOutcome {
+async fn probe_address(target: &Target, address: &str) -> ProbeOutcome {
     // Try a plain connection first, because the OS error is more specific than the gRPC status.
     if let Err(error) = dial(address).await {
         return match error.kind() {
@@ -148,7 +147,10 @@ async fn probe_address(address: &str) -> ProbeOutcome {
             _ => ProbeOutcome::Unreachable(error.to_string()),
         };
     }
-    let client = Client::new(address);
+    let client = match target.client_for(address) {
+        Ok(client) => client,
+        Err(error) => return ProbeOutcome::Unreachable(error.to_single_line()),
+    };
     let mut best_sample: Option<(NodeStatus, ClockOffset)> = None;
     for _ in 0..CLOCK_SAMPLES {
         let (sent_at_us, start) = (micros(os::unix_time()), Instant::now());

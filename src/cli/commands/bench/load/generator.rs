@@ -68,11 +68,11 @@ pub type StopSignal = watch::Receiver<bool>;
 /// Runs the load against a Leader. Dropping the future cancels all requests.
 pub async fn run(run: LoadRun, address: &str, stats: &Arc<LiveStats>) -> Vec<Record> {
     let (_stop_sender, stop) = watch::channel(false);
-    run_until(run, address, stats, stop).await
+    run_until(run, &Client::new(address), stats, stop).await
 }
 
 /// Like [`run`], but returns early when `stop` becomes true. The records then cover finished and in-flight requests.
-pub async fn run_until(run: LoadRun, address: &str, stats: &Arc<LiveStats>, mut stop: StopSignal) -> Vec<Record> {
+pub async fn run_until(run: LoadRun, leader: &Client, stats: &Arc<LiveStats>, mut stop: StopSignal) -> Vec<Record> {
     let origin = Instant::now() + STARTUP_DELAY;
     let last_source_end = run.sources.iter().map(|source| source.timing.until).max().unwrap_or_default();
     // A closed loop with a fixed number of requests has no time limit.
@@ -81,7 +81,7 @@ pub async fn run_until(run: LoadRun, address: &str, stats: &Arc<LiveStats>, mut 
     let mut clients: HashMap<usize, Client> = HashMap::new();
     let senders = run.sources.into_iter().enumerate().map(|(index, source)| {
         let schedule = Schedule::new(source.timing, seed, index);
-        let client = clients.entry(source.client).or_insert_with(|| Client::new(address));
+        let client = clients.entry(source.client).or_insert_with(|| leader.for_node(leader.address()));
         Sender::start(source, schedule, clock.clone(), Rng::with_seed(seed ^ index as u64), client, Arc::clone(stats))
     });
     let senders = Senders(senders.collect());

@@ -16,7 +16,6 @@ use overlay_bench::live_stats::{LiveStats, LiveStatsSnapshot};
 use overlay_client::Client;
 use overlay_core::api::snapshot::{ClusterSnapshot, NodeSnapshot};
 use overlay_core::plural::plural;
-use overlay_transport::cluster_key::ClusterKey;
 use overlay_transport::services::LogRequest;
 
 use crate::cli::output::snapshot::{CLEAR_SCREEN, render_nodes, render_teams};
@@ -46,16 +45,15 @@ pub struct LiveDisplay {
 
 impl LiveDisplay {
     /// Starts the display.
-    pub fn start(leader: &str, key: ClusterKey, stats: Arc<LiveStats>, interval: Duration) -> LiveDisplay {
+    pub fn start(leader: Client, stats: Arc<LiveStats>, interval: Duration) -> LiveDisplay {
         let (shutdown, shutdown_receiver) = channel();
-        let leader = leader.to_owned();
         let thread = std::thread::spawn(move || {
             // Without a runtime there is no display, but the load still runs.
             let Ok(runtime) = tokio::runtime::Builder::new_current_thread().enable_all().build() else { return };
             let (started, is_terminal) = (Instant::now(), std::io::stderr().is_terminal());
             while let Err(RecvTimeoutError::Timeout) = shutdown_receiver.recv_timeout(interval) {
                 let text = if is_terminal {
-                    let snapshot = runtime.block_on(take_snapshot(&leader, &key, &stats, started.elapsed()));
+                    let snapshot = runtime.block_on(take_snapshot(&leader, &stats, started.elapsed()));
                     format!("{CLEAR_SCREEN}{}", render(&snapshot))
                 } else {
                     progress_line(started.elapsed(), &stats.snapshot())
@@ -76,10 +74,10 @@ impl Drop for LiveDisplay {
     }
 }
 
-async fn take_snapshot(leader: &str, key: &ClusterKey, stats: &LiveStats, elapsed: Duration) -> LiveSnapshot {
-    let cluster = Client::new(leader).with_key(key.clone()).snapshot(POLL_TIMEOUT).await.ok();
+async fn take_snapshot(leader: &Client, stats: &LiveStats, elapsed: Duration) -> LiveSnapshot {
+    let cluster = leader.for_node(leader.address()).snapshot(POLL_TIMEOUT).await.ok();
     let requests = cluster.iter().flat_map(|cluster| &cluster.nodes).map(|node| async {
-        let lines = last_lines(node, key).await;
+        let lines = last_lines(node, leader).await;
         (!lines.is_empty()).then(|| (node.id.to_string(), lines))
     });
     let logs = join_all(requests).await.into_iter().flatten().collect();
@@ -87,8 +85,8 @@ async fn take_snapshot(leader: &str, key: &ClusterKey, stats: &LiveStats, elapse
 }
 
 /// Fetches the last lines of a node's log. Returns no lines if the request fails.
-async fn last_lines(node: &NodeSnapshot, key: &ClusterKey) -> Vec<String> {
-    let client = Client::new(&node.address).with_key(key.clone());
+async fn last_lines(node: &NodeSnapshot, leader: &Client) -> Vec<String> {
+    let client = leader.for_node(&node.address);
     let request = LogRequest { node: node.id.clone(), lines: LOG_LINES, follow: false };
     let Ok(mut stream) = client.node().logs(request, POLL_TIMEOUT).await else { return Vec::new() };
     let mut lines = Vec::new();

@@ -175,7 +175,6 @@ async fn run_load(
     stats: &Arc<LiveStats>,
     stop: &StopSignal,
 ) -> Vec<Record> {
-    let leader = client.address();
     let warm_up = Duration::from_secs_f64(arguments.warm_up);
     let source = |pace, until| RequestSource {
         client: 0,
@@ -193,17 +192,17 @@ async fn run_load(
         seed: arguments.seed,
     };
     let interval = Duration::from_secs_f64(arguments.update_interval);
-    let show = || LiveDisplay::start(leader, client.key().clone(), Arc::clone(stats), interval);
+    let show = || LiveDisplay::start(client.clone(), Arc::clone(stats), interval);
     if let Some(rate) = arguments.rate {
         let duration = Duration::from_secs_f64(arguments.duration.unwrap_or(DEFAULT_DURATION_S));
         let source = source(Pace::Poisson { rate }, warm_up + duration);
         let _live = show();
-        return generator::run_until(run(source, warm_up), leader, stats, stop.clone()).await;
+        return generator::run_until(run(source, warm_up), client, stats, stop.clone()).await;
     }
     let concurrency = arguments.concurrency.unwrap_or(DEFAULT_CONCURRENCY) as usize;
     if !warm_up.is_zero() {
         let source = source(Pace::Closed { concurrency, requests: None }, warm_up);
-        generator::run_until(run(source, Duration::ZERO), leader, &Arc::default(), stop.clone()).await;
+        generator::run_until(run(source, Duration::ZERO), client, &Arc::default(), stop.clone()).await;
         if *stop.borrow() {
             return Vec::new();
         }
@@ -211,7 +210,7 @@ async fn run_load(
     let requests = Some(arguments.requests.unwrap_or(DEFAULT_REQUESTS));
     let source = source(Pace::Closed { concurrency, requests }, Duration::MAX);
     let _live = show();
-    generator::run_until(run(source, Duration::ZERO), leader, stats, stop.clone()).await
+    generator::run_until(run(source, Duration::ZERO), client, stats, stop.clone()).await
 }
 
 /// Returns the metadata of a run: version, build, system, cores, command line, seed and time.
@@ -262,7 +261,7 @@ fn read_config(global: &GlobalArgs) -> Value {
 async fn node_metrics(client: &Client) -> Map<String, Value> {
     let Ok(status) = client.status(STATUS_TIMEOUT).await else { return Map::new() };
     let requests = status.members.iter().map(|member| async {
-        let metrics = Client::new(&member.address).metrics(STATUS_TIMEOUT).await.ok()?;
+        let metrics = client.for_node(&member.address).metrics(STATUS_TIMEOUT).await.ok()?;
         Some((member.process_id.to_string(), serde_json::to_value(metrics).ok()?))
     });
     futures::future::join_all(requests).await.into_iter().flatten().collect()

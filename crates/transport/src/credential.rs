@@ -1,0 +1,79 @@
+//! The secret with which a client proves its permissions: the cluster key or an access token.
+
+use axum::http::{HeaderMap, header};
+use base64::Engine;
+use base64::engine::general_purpose::STANDARD_NO_PAD;
+use tonic::metadata::{AsciiMetadataValue, MetadataMap};
+use tonic::service::Interceptor;
+use tonic::{Request, Status};
+
+use crate::cluster_key::ClusterKey;
+
+/// Precedes the 64 hexadecimal digits of an access token, so that secret scanners can recognize it.
+pub const TOKEN_PREFIX: &str = "ovl_";
+
+/// What a client sends with its calls. The default sends nothing.
+#[derive(Clone)]
+pub enum Credential {
+    Key(ClusterKey),
+    /// The value of the `authorization` header.
+    Token(AsciiMetadataValue),
+}
+
+impl Default for Credential {
+    fn default() -> Credential {
+        Credential::Key(ClusterKey::default())
+    }
+}
+
+impl Credential {
+    /// Wraps the secret of an access token. Returns `None` if it does not have the form of one.
+    pub fn token(secret: &str) -> Option<Credential> {
+        let digits = secret.strip_prefix(TOKEN_PREFIX)?;
+        let is_token = digits.len() == 64 && digits.bytes().all(|byte| byte.is_ascii_hexdigit());
+        let mut value = AsciiMetadataValue::try_from(format!("Bearer {secret}")).ok().filter(|_| is_token)?;
+        // Keeps the token out of the debug output of requests.
+        value.set_sensitive(true);
+        Some(Credential::Token(value))
+    }
+
+    /// Adds the credential to a call's metadata.
+    pub fn attach(&self, metadata: &mut MetadataMap) {
+        match self {
+            Credential::Key(key) => key.attach(metadata),
+            Credential::Token(value) => drop(metadata.insert("authorization", value.clone())),
+        }
+    }
+}
+
+impl From<ClusterKey> for Credential {
+    fn from(key: ClusterKey) -> Credential {
+        Credential::Key(key)
+    }
+}
+
+impl Interceptor for Credential {
+    fn call(&mut self, mut request: Request<()>) -> Result<Request<()>, Status> {
+        self.attach(request.metadata_mut());
+        Ok(request)
+    }
+}
+
+/// Returns the hash under which a token is stored. The secret has 256 random bits, so it needs no salt or stretching.
+pub fn token_hash(secret: &str) -> String {
+    blake3::hash(secret.as_bytes()).to_string()
+}
+
+/// Returns the secret of a request: a Bearer token (RFC 6750), or the password of Basic authentication (RFC 7617).
+pub fn presented_token(headers: &HeaderMap) -> Option<String> {
+    let (scheme, value) = headers.get(header::AUTHORIZATION)?.to_str().ok()?.split_once(' ')?;
+    match scheme.to_ascii_lowercase().as_str() {
+        "bearer" => Some(value.trim().to_owned()),
+        "basic" => {
+            // ADBC omits the padding.
+            let decoded = STANDARD_NO_PAD.decode(value.trim().trim_end_matches('=')).ok()?;
+            Some(str::from_utf8(&decoded).ok()?.split_once(':')?.1.to_owned())
+        }
+        _ => None,
+    }
+}

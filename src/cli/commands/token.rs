@@ -1,0 +1,117 @@
+//! `overlay token`: creates, lists and revokes access tokens.
+
+use std::time::Duration;
+
+use clap::Subcommand;
+use overlay_cluster::tokens::{AccessRole, AccessToken};
+use overlay_transport::credential::{TOKEN_PREFIX, token_hash};
+use overlay_transport::members::MemberConnection;
+use serde_json::{Map, Value};
+
+use super::members::call_members;
+use crate::cli::arguments::{GlobalArgs, ListArgs, ListFormat};
+use crate::cli::error::{CliError, Exit};
+use crate::cli::output::table::TextTable;
+use crate::cli::output::to_json;
+use crate::config::is_name;
+use crate::node::membership::key_file;
+use crate::node::runtime::os;
+
+const COLUMNS: [&str; 6] = ["name", "team", "role", "state", "created", "expires"];
+
+#[derive(Debug, Subcommand)]
+pub enum TokenCommand {
+    /// Create a token and print its secret, which cannot be shown again
+    #[command(after_help = "Examples:
+  overlay token create --team green --role read --expires 30d
+  overlay token create --team pink --role write --name logger")]
+    Create {
+        /// The team that is billed for the token's requests
+        #[arg(long)]
+        team: String,
+        /// What the token allows: read, write or admin
+        #[arg(long)]
+        role: AccessRole,
+        /// Lifetime, such as 12h or 30d [default: unlimited]
+        #[arg(long, value_name = "DURATION", value_parser = parse_lifetime)]
+        expires: Option<Duration>,
+        /// The name in lists and logs [default: the role and a random suffix]
+        #[arg(long)]
+        name: Option<String>,
+    },
+    /// List the tokens, without their secrets
+    List(ListArgs),
+    /// Revoke a token on all nodes
+    Revoke {
+        /// The token's name, as shown by `overlay token list`
+        name: String,
+    },
+}
+
+/// Runs the command on the Leader.
+pub fn run(global_args: &GlobalArgs, command: TokenCommand) -> Result<Exit, CliError> {
+    match command {
+        TokenCommand::Create { team, role, expires, name } => {
+            // The secret is generated here, so the request has only its hash and can be repeated after a failover.
+            let digits = key_file::generate().map_err(|error| CliError::from_error(Exit::FAILED, &error))?;
+            let secret = format!("{TOKEN_PREFIX}{digits}");
+            let (hash, created_s) = (token_hash(&secret), os::unix_time().as_secs());
+            let name = name.unwrap_or_else(|| format!("{role}-{hash:.8}"));
+            let expires_s = expires.map(|lifetime| created_s + lifetime.as_secs());
+            let token =
+                AccessToken { is_revoked: false, hash, name, team: team.as_str().into(), role, created_s, expires_s };
+            call_members(global_args, async |members| members.create_access_token(token.clone()).await)?;
+            println!("{secret}");
+            eprintln!("created the {role} token {} for team {team}; its secret cannot be shown again", token.name);
+        }
+        TokenCommand::List(ListArgs { format }) => {
+            print_list(call_members(global_args, MemberConnection::list_access_tokens)?.0, format)?;
+        }
+        // A secret that is passed by mistake must not reach the node's log.
+        TokenCommand::Revoke { name } if !is_name(&name) => {
+            return Err(CliError::new(Exit::USAGE, "expected the name of a token").hint("see `overlay token list`"));
+        }
+        TokenCommand::Revoke { name } => {
+            call_members(global_args, async |members| members.revoke_access_token(&name).await)?;
+            println!("revoked {name}");
+        }
+    }
+    Ok(Exit::OK)
+}
+
+fn print_list(mut tokens: Vec<AccessToken>, format: Option<ListFormat>) -> Result<(), CliError> {
+    tokens.sort_by_key(|token| (token.created_s, token.name.clone()));
+    let format_time = |seconds: u64| {
+        let time = i64::try_from(seconds).ok().and_then(arrow::temporal_conversions::timestamp_s_to_datetime);
+        time.map(|time| time.format("%FT%TZ").to_string()).unwrap_or_default()
+    };
+    let rows = tokens.into_iter().map(|token| {
+        let state = token.invalid_state(os::unix_time().as_secs()).unwrap_or("valid").to_owned();
+        let expires = token.expires_s.map_or_else(|| "never".to_owned(), format_time);
+        vec![token.name, token.team.to_string(), token.role.to_string(), state, format_time(token.created_s), expires]
+    });
+    match format.unwrap_or(ListFormat::Table) {
+        ListFormat::Table => {
+            let mut table = TextTable::new(&COLUMNS);
+            rows.for_each(|row| table.add_row(row));
+            print!("{}", table.render());
+        }
+        ListFormat::Csv => {
+            println!("{}", COLUMNS.join(","));
+            rows.for_each(|row| println!("{}", row.join(",")));
+        }
+        ListFormat::Json => {
+            let object =
+                |row: Vec<String>| COLUMNS.map(str::to_owned).into_iter().zip(row.into_iter().map(Value::from));
+            println!("{}", to_json(&rows.map(object).map(Map::from_iter).collect::<Vec<_>>())?);
+        }
+    }
+    Ok(())
+}
+
+fn parse_lifetime(text: &str) -> Result<Duration, &'static str> {
+    let in_unit =
+        |(unit, seconds): (char, u64)| Some(u64::from(text.strip_suffix(unit)?.parse::<u32>().ok()?) * seconds);
+    let seconds = [('s', 1), ('m', 60), ('h', 3600), ('d', 86_400)].into_iter().find_map(in_unit);
+    seconds.filter(|seconds| *seconds > 0).map(Duration::from_secs).ok_or("expected a duration such as 30m, 12h or 30d")
+}
