@@ -21,9 +21,11 @@ _POLL_INTERVAL_S = 0.1
 _KEEPALIVE = [("grpc.keepalive_time_ms", 10_000), ("grpc.keepalive_timeout_ms", 15_000)]
 
 
-def open_flight(location: str) -> pyarrow.flight.FlightClient:
-    """Returns a client that connects on its first call."""
-    return pyarrow.flight.FlightClient(location, generic_options=_KEEPALIVE, middleware=[StatusMiddlewareFactory()])
+def open_flight(location: str, authorities: bytes | None = None) -> pyarrow.flight.FlightClient:
+    """Returns a client that connects on its first call. `authorities` are the PEM certificates to trust."""
+    return pyarrow.flight.FlightClient(
+        location, tls_root_certs=authorities, generic_options=_KEEPALIVE, middleware=[StatusMiddlewareFactory()]
+    )
 
 
 def call(work: Callable[[], T], discard: Callable[[T], Any] | None = None) -> T:

@@ -4,6 +4,8 @@ from __future__ import annotations
 
 import datetime
 import math
+import os
+import pathlib
 import re
 from collections.abc import Sequence
 from types import TracebackType
@@ -47,8 +49,13 @@ def connect(
     allow_partial: bool = False,
     tz: str | None = None,
     cluster_key: str | None = None,
+    token: str | None = None,
+    ca_file: str | os.PathLike[str] | None = None,
 ) -> Connection:
-    """Connects to the Leader at `host:port`.
+    """Connects to the Leader at `host:port`, or with TLS at `tls://host:port`.
+
+    With TLS, `token` is an access token, which determines the team, and `ca_file` is the cluster's `ca.crt`. The
+    defaults are the variables `OVERLAY_TOKEN` and `OVERLAY_CA`. A publicly signed certificate needs no `ca_file`.
 
     Queries are charged to `team`. `client` identifies the caller for fair sharing between clients. A query fails after
     `timeout` seconds; the default is the Leader's limit. With `allow_partial`, a result may omit dates that no node can
@@ -64,7 +71,15 @@ def connect(
     The connection is opened by the first query.
     """
     return Connection(
-        address, team=team, client=client, timeout=timeout, allow_partial=allow_partial, tz=tz, cluster_key=cluster_key
+        address,
+        team=team,
+        client=client,
+        timeout=timeout,
+        allow_partial=allow_partial,
+        tz=tz,
+        cluster_key=cluster_key,
+        token=token,
+        ca_file=ca_file,
     )
 
 
@@ -81,14 +96,24 @@ class Connection:
         allow_partial: bool,
         tz: str | None = None,
         cluster_key: str | None = None,
+        token: str | None = None,
+        ca_file: str | os.PathLike[str] | None = None,
     ) -> None:
-        address = address.removeprefix("grpc://")
+        address, uses_tls = re.subn(r"^(grpc\+)?tls://", "", address.removeprefix("grpc://"))
         if not re.fullmatch(r"(\[[^]]+]|[^:/]+):\d+", address):
             raise ValueError(f"invalid Leader address {address!r}; expected host:port")
-        self._location = f"grpc+tcp://{address}"
-        self._flight = open_flight(self._location)
+        if uses_tls:
+            token, ca_file = token or os.environ.get("OVERLAY_TOKEN"), ca_file or os.environ.get("OVERLAY_CA")
+        elif token or ca_file:
+            raise ValueError(f"token and ca_file require TLS; connect to tls://{address}")
+        if token and not re.fullmatch(r"ovl_[0-9a-f]{64}", token.strip()):
+            raise ValueError("invalid token; expected the line that `overlay token create` printed")
+        self._token_headers = [(b"authorization", f"Bearer {token.strip()}".encode())] if token else []
+        self._authorities = pathlib.Path(ca_file).read_bytes() if ca_file else None
+        self._location = f"grpc+{'tls' if uses_tls else 'tcp'}://{address}"
+        self._flight = open_flight(self._location, self._authorities)
         named = {"team": team, "client": client, "timeout": timeout, "tz": tz, "allow-partial": str(allow_partial).lower()}
-        headers = [(b"overlay-max-endpoints", str(_ENDPOINTS_MAX).encode())]
+        headers = [(b"overlay-max-endpoints", str(_ENDPOINTS_MAX).encode()), *self._token_headers]
         for name, value in named.items():
             if not str(value).isascii():
                 raise ValueError(f"{name} must contain only ASCII characters, got {value!r}")
@@ -214,7 +239,7 @@ class Connection:
         def part(endpoint: pyarrow.flight.FlightEndpoint) -> Part:
             # Any node serves a ticket, so a client that can reach only one still gets its rows.
             locations = dict.fromkeys([*(location.uri.decode() for location in endpoint.locations), self._location])
-            return Part(info.schema, tuple(locations), endpoint.ticket.ticket, self._headers)
+            return Part(info.schema, tuple(locations), endpoint.ticket.ticket, self._headers, self._authorities)
 
         return [part(endpoint) for endpoint in info.endpoints]
 
@@ -236,7 +261,9 @@ class Connection:
         time_zone: str | None = None,
         granularity: str | None = None,
     ) -> int:
-        """Writes all rows of `data` to a table, or none of them, and returns their number. Requires the cluster key.
+        """Writes all rows of `data` to a table, or none of them, and returns their number.
+
+        Requires a token with the write role, or the cluster key.
 
         `data` is a pandas or Polars DataFrame, or any object with `__arrow_c_stream__`, such as a pyarrow Table or a
         DuckDB relation. A pandas index becomes a column if it has a name or holds times.
@@ -257,8 +284,8 @@ class Connection:
             "granularity": granularity,
         }
         options = {name: value for name, value in named.items() if value is not None}
-        cluster_key = self._key or find_key(self._host)
-        headers = [(_KEY_HEADER, cluster_key.encode())] if cluster_key else []
+        cluster_key = self._key or (None if self._token_headers else find_key(self._host))
+        headers = [(_KEY_HEADER, cluster_key.encode())] if cluster_key else self._token_headers
         return ingest(self._flight, pyarrow.flight.FlightCallOptions(headers=headers), table, data, mode, options)
 
     def tables(self) -> dict[str, pa.Schema]:

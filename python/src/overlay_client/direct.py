@@ -31,13 +31,14 @@ class Part:
     locations: tuple[str, ...]
     ticket: bytes = dataclasses.field(repr=False)
     headers: tuple[tuple[bytes, bytes], ...] = dataclasses.field(repr=False)
+    authorities: bytes | None = dataclasses.field(default=None, repr=False)
 
     def batches(self) -> Iterator[pa.RecordBatch]:
         """Yields the rows in no particular order. Tries the next node only until a row has arrived."""
         options, has_rows = pyarrow.flight.FlightCallOptions(headers=list(self.headers)), False
         for location in self.locations:
             try:
-                with open_flight(location) as flight, convert_errors():
+                with open_flight(location, self.authorities) as flight, convert_errors():
                     for chunk in flight.do_get(pyarrow.flight.Ticket(self.ticket), options):
                         has_rows = True
                         yield chunk.data

@@ -80,6 +80,7 @@ _HINTS = {
     "TIMEOUT": _TIMEOUT_HINT,
     "MISSING_PARTITIONS": _PARTIAL_HINT,
     "NEVER_ANNOUNCED": _PARTIAL_HINT,
+    "ACCESS_TOKEN": "pass a valid token as token=..., or set OVERLAY_TOKEN",
     "CLUSTER_KEY": "pass the content of the cluster's cluster.key as cluster_key=..., or set OVERLAY_KEY",
 }
 

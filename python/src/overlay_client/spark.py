@@ -4,7 +4,7 @@
     frame = spark.read.format("overlay").option("address", "127.0.0.1:60051").load("observations")
 
 `load` takes a table name, or a SELECT that only filters and projects. The options are `part_rows`, and `address`,
-`team`, `client`, `tz` and `cluster_key` as in `connect`.
+`team`, `client`, `tz`, `token`, `ca_file` and `cluster_key` as in `connect`.
 
 The nodes always apply the conditions of that SELECT. With the option `push_filters`, they also apply those that are
 added to the frame later. Such a frame must be scanned only once: Spark 4.3 keeps the pushed filters, and silently
@@ -24,7 +24,7 @@ from pyspark.sql.pandas.types import from_arrow_schema, to_arrow_schema
 from .connection import LEADER, connect
 from .direct import PART_ROWS, Filter, Part
 
-_CONNECTION_OPTIONS = ("team", "client", "tz", "cluster_key")
+_CONNECTION_OPTIONS = ("team", "client", "tz", "token", "ca_file", "cluster_key")
 
 _OPERATORS = {
     datasource.EqualTo: "=",
