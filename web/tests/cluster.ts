@@ -25,10 +25,10 @@ export class Cluster {
   private constructor(readonly directory: string) {}
 
   /** Starts a cluster, passes it to `use`, and stops it. */
-  static async run(use: (cluster: Cluster) => Promise<void>, exchange = "auto") {
+  static async run(use: (cluster: Cluster) => Promise<void>, exchange = "auto", settings = {}) {
     const cluster = new Cluster(await mkdtemp(join(tmpdir(), "overlay-console-")));
     try {
-      await cluster.start(exchange);
+      await cluster.start(exchange, settings);
       await use(cluster);
     } finally {
       await cluster.overlay("down").catch((error) => console.error(error));
@@ -36,9 +36,9 @@ export class Cluster {
     }
   }
 
-  private async start(exchange: string) {
+  private async start(exchange: string, settings: object) {
     const config = JSON.parse(await readFile(join(REPOSITORY, "configs/one_host.json"), "utf8"));
-    Object.assign(config, { state_dir: "state", lessons: true, repair_after_s: 2 });
+    Object.assign(config, { state_dir: "state", lessons: true, repair_after_s: 2 }, settings);
     Object.assign(config.strategies, { exchange });
     Object.assign(config.dataset, { name: "generated", root: "generated", cache: "cache" });
     for (const node of Object.values<{ port: number }>(config.processes)) node.port = 0;
@@ -46,9 +46,10 @@ export class Cluster {
     await this.execute("overlay-ingest", ["generate", "generated", "--days", "24", "--sites", "60"]);
     await this.execute("overlay-ingest", ["generated"]);
     await this.overlay("up", "--detach");
-    const link = /(http:\S+)\/#session=(\S+)/.exec(await this.overlay("console"))!;
+    const link = /(https?:\S+)\/#session=(\S+)/.exec(await this.overlay("console"))!;
     [this.url, this.token] = [link[1]!, link[2]!];
-    await this.settle();
+    // `settle` uses HTTP requests, which would need the cluster's certificate authority.
+    await (config.tls ? this.overlay("status", "--wait", "60") : this.settle());
   }
 
   /** Runs the command line, and returns its standard output followed by its standard error. */

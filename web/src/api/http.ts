@@ -1,12 +1,15 @@
 // Sends requests to the node that serves the page, and turns failures into errors that can be shown to the user.
 
-import { signal } from "@preact/signals";
+import { computed, signal } from "@preact/signals";
 import { stored } from "../lib/stored";
 
-/** The token of the operator session, or an empty string. */
+/** An access token, the token of an operator session, or an empty string. */
 export const sessionToken = stored("session", "");
-/** Whether the node accepts the token. */
-export const isOperator = signal(false);
+/** The role that the node has confirmed for the token. */
+export const role = signal("read");
+export const isOperator = computed(() => role.value === "admin");
+export const mayWrite = computed(() => role.value !== "read");
+export const hasAccessToken = computed(() => sessionToken.value.startsWith("ovl_"));
 
 /** A failed request. `reason` is a code from docs/reference/errors.md, if the node sent one. */
 export class ApiError extends Error {
@@ -16,6 +19,11 @@ export class ApiError extends Error {
   ) {
     super(message);
   }
+}
+
+/** Returns whether a request failed because its token is missing or invalid. */
+export function isUnauthenticated(error: unknown): boolean {
+  return ["CLUSTER_KEY", "ACCESS_TOKEN"].includes((error as ApiError | null)?.reason ?? "");
 }
 
 export interface RequestOptions {
@@ -43,7 +51,8 @@ export async function request(method: "GET" | "POST", path: string, options: Req
     .join("&");
   // This header proves that the request is same-origin where browsers omit Sec-Fetch-Site.
   const headers = new Headers({ "x-requested-with": "overlay" });
-  if (sessionToken.peek()) headers.set("overlay-session", sessionToken.peek());
+  if (hasAccessToken.peek()) headers.set("authorization", `Bearer ${sessionToken.peek()}`);
+  else if (sessionToken.peek()) headers.set("overlay-session", sessionToken.peek());
   // Browsers guess the type of a file from its name. The node detects it from the content.
   if (body instanceof Blob) headers.set("content-type", "application/octet-stream");
 
@@ -57,6 +66,6 @@ export async function request(method: "GET" | "POST", path: string, options: Req
   if (response.ok) return response;
 
   const error = (await response.json().catch(() => null))?.error;
-  if (error?.reason === "CLUSTER_KEY") isOperator.value = false;
+  if (isUnauthenticated(error)) role.value = "read";
   throw new ApiError(error?.message ?? `The request failed with HTTP status ${response.status}.`, error?.reason);
 }

@@ -1,7 +1,7 @@
 // Obtains the operator session from the link that `overlay console` prints.
 
 import { replaceHash } from "../lib/router";
-import { ApiError, isOperator, request, sessionToken } from "./http";
+import { hasAccessToken, isUnauthenticated, request, role, sessionToken } from "./http";
 
 /** Accepts the token in the address bar, now and later. `onInvalid` is called if the node rejects one. */
 export function startSession(onInvalid: (error: Error) => void) {
@@ -15,18 +15,17 @@ export async function verifySession() {
   const token = sessionToken.value;
   if (!token) return;
   try {
-    await request("GET", "session");
-    isOperator.value = true;
+    role.value = (await request("GET", "session")).headers.get("overlay-role") ?? "read";
   } catch (error) {
     // After any other failure, the token is verified again when the event stream reconnects.
-    if (error instanceof ApiError && error.reason === "CLUSTER_KEY" && sessionToken.value === token)
-      sessionToken.value = "";
+    if (isUnauthenticated(error) && sessionToken.value === token) sessionToken.value = "";
   }
 }
 
-/** Returns the address of another node's console, with this session. */
+/** Returns the address of another node's console, with the operator session. Access tokens are kept out of links. */
 export function consoleUrl(address: string): string {
-  return `http://${address}/${sessionToken.value && `#session=${sessionToken.value}`}`;
+  const fragment = sessionToken.value && !hasAccessToken.value ? `#session=${sessionToken.value}` : "";
+  return `${location.protocol}//${address}/${fragment}`;
 }
 
 /** Moves a token from the address bar to storage, so that it is not projected or shared by accident. */

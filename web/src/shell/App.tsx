@@ -1,10 +1,12 @@
 // The frame around every page: navigation, the state of the connection, and loading pages on demand.
 
+import { computed } from "@preact/signals";
 import {
   Activity,
   Copyright,
   Database,
   Lock,
+  LogOut,
   Moon,
   Network,
   Scale,
@@ -16,7 +18,7 @@ import {
 } from "lucide-preact";
 import { useEffect, useErrorBoundary } from "preact/hooks";
 import { hasSnapshot, snapshot, streamError } from "../api/cluster";
-import { isOperator } from "../api/http";
+import { hasAccessToken, isOperator, isUnauthenticated, mayWrite } from "../api/http";
 import { consoleUrl } from "../api/session";
 import { useRequest } from "../lib/hooks";
 import { href, route } from "../lib/router";
@@ -26,6 +28,7 @@ import { ClusterPage } from "../pages/cluster/ClusterPage";
 import { Badge, Empty, Failure, Loading, Notice } from "../ui/content";
 import { Button } from "../ui/controls";
 import { Toast } from "../ui/toast";
+import { SignIn, switchToken } from "./SignIn";
 import "./shell.css";
 
 const PAGES = [
@@ -38,6 +41,7 @@ const PAGES = [
 ].map((page) => ({ ...page, name: page.title.toLowerCase() }));
 
 const OTHER_NODES_MAX = 6;
+const needsSignIn = computed(() => isUnauthenticated(streamError.value));
 
 export function App() {
   const current = PAGES.find((page) => page.name === route.value.page);
@@ -62,8 +66,10 @@ export function App() {
       </header>
       <main>
         <h1 class="visually-hidden">{title}</h1>
-        <ConnectionNotice />
-        {current ? (
+        {!needsSignIn.value && <ConnectionNotice />}
+        {needsSignIn.value ? (
+          <SignIn />
+        ) : current ? (
           <Page key={current.name} page={current} />
         ) : (
           <Empty icon={SearchX} title="This page does not exist">
@@ -97,8 +103,9 @@ function SessionState() {
       )}
       <span class="access" title={isOperator.value ? undefined : "Run `overlay console` for an operator link"}>
         {isOperator.value ? <ShieldCheck /> : <Lock />}
-        <span>{isOperator.value ? "Operator" : "Read-only"}</span>
+        <span>{isOperator.value ? "Operator" : mayWrite.value ? "Read and write" : "Read-only"}</span>
       </span>
+      {hasAccessToken.value && <Button icon={LogOut} label="Sign out" kind="quiet" onClick={() => switchToken("")} />}
       <Button
         icon={isDark ? Sun : Moon}
         label={`Use the ${isDark ? "light" : "dark"} theme`}

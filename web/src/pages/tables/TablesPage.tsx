@@ -3,7 +3,7 @@
 import { Database, SquareTerminal, Upload } from "lucide-preact";
 import { useLayoutEffect, useRef, useState } from "preact/hooks";
 import { snapshot } from "../../api/cluster";
-import { isOperator } from "../../api/http";
+import { mayWrite } from "../../api/http";
 import { useTables } from "../../api/tables";
 import type { TableDescription, TableSnapshot } from "../../api/types";
 import { count } from "../../lib/format";
@@ -107,7 +107,7 @@ function DropZone() {
   const [upload, setUpload] = useState<{ file: File; id: number }>();
   const [isOver, setOver] = useState(false);
   const input = useRef<HTMLInputElement>(null);
-  const open = (file?: File) => file && isOperator.value && setUpload({ file, id: performance.now() });
+  const open = (file?: File) => file && mayWrite.value && setUpload({ file, id: performance.now() });
 
   // Listen before the first paint, so that no drop is missed.
   useLayoutEffect(() => {
@@ -127,11 +127,11 @@ function DropZone() {
     <section class={`drop-zone ${isOver ? "over" : ""}`} aria-label="Import">
       <Empty icon={Upload} title="Drop a file to import it">
         CSV, JSON, Parquet or Arrow
-        <Button disabled={!isOperator.value} onClick={() => input.current!.click()}>
+        <Button disabled={!mayWrite.value} onClick={() => input.current!.click()}>
           Choose a file
         </Button>
       </Empty>
-      <OperatorHint action="import" />
+      {!mayWrite.value && <OperatorHint action="import" />}
       <input
         ref={input}
         type="file"

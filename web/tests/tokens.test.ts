@@ -1,0 +1,27 @@
+// Signs in to a node that uses TLS and access tokens.
+
+import { expect, test } from "@playwright/test";
+import { Cluster } from "./cluster";
+import { button, runSql } from "./fixtures";
+
+// The browser does not know the cluster's certificate authority.
+test.use({ ignoreHTTPSErrors: true });
+
+test("a token opens the console with its role, until it is revoked", ({ page }) =>
+  Cluster.run(
+    async (cluster) => {
+      await page.goto(`${cluster.url}/#/sql`);
+      for (const [role, label] of Object.entries({ read: "Read-only", write: "Read and write", admin: "Operator" })) {
+        const output = await cluster.overlay("token", "create", "--team", "pink", "--role", role, "--name", role);
+        await page.getByLabel("Access token").fill(/ovl_\w+/.exec(output)![0]);
+        await button(page, "Sign in").click();
+        await expect(page.getByRole("banner")).toContainText(new RegExp(`Live from A.*${label}`));
+        await runSql(page, "SELECT 'forty' || 'two' AS answer");
+        await expect(page.getByText("fortytwo")).toBeVisible();
+        await cluster.overlay("token", "revoke", role);
+        await expect(page.getByText(`the access token ${role} is revoked`)).toBeVisible();
+      }
+    },
+    "auto",
+    { tls: true },
+  ));
