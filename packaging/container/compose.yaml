@@ -28,8 +28,9 @@ x-key: &key
 services:
   a:
     <<: *node
-    # Accept clients from outside the Compose network. The port is published only on the host's loopback interface.
-    command: [node, --clients-insecure, --log-to-stderr]
+    # Accept clients from outside the Compose network, without TLS. That network is private to this machine, and the
+    # port is published only on its loopback interface.
+    command: [node, --plaintext, --clients-insecure, --log-to-stderr]
     environment: { <<: *key, NODE_ID: A, ADVERTISE_ADDR: "a:60051" }
     ports: ["127.0.0.1:60051:60051"]
     volumes: ["data_a:/data"]
