@@ -88,7 +88,7 @@ config["state_dir"] = ".overlay"
 config["limits"]["result_bytes_max"] = "1MiB"
 for number, process in enumerate(config["processes"].values(), 1):
     process.update(host=f"10.77.0.{number}", port=60051)
-print(json.dumps(config))
+print(json.dumps(config | {"plaintext": True}))
 END
 overlay-ingest "$work_dir/data" >/dev/null
 export OVERLAY_KEY=$(python3 -c 'import secrets; print(secrets.token_hex(32))')

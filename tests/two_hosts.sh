@@ -90,12 +90,60 @@ assert_equal $((first_half + second_half)) "$all" "the halves together"
 pm25_rows=$(cat "$work_dir"/all/data/*/*.csv | grep -c '"PM2.5"')
 printf '%s rows: %s on %s, %s on %s\n' "$all" "$first_half" $first "$second_half" $second
 
+# Nodes do not listen beyond loopback without certificates. A function stands in for scp.
+check $first 2 "overlay up --detach" "overlay tls init" "plaintext"
+scp() { cp "$1" "${2/192.168.1.2:\/path\/to\/overlay/../oh2}" "$3"; }
+export -f scp
+mapfile -t steps < <(documented_commands 2)
+check $first 0 "${steps[0]}" "192.168.1.2: installed" "192.168.1.1: copy"
+check $second 0 "${steps[1]}"
+
+# Records the packets between the hosts until `stop_capture`.
+start_capture() {
+    coproc capture {
+        exec ip netns exec $first python3 -c '
+import socket, sys
+packets = socket.socket(socket.AF_PACKET, socket.SOCK_RAW, socket.htons(3))  # ETH_P_ALL
+packets.setsockopt(socket.SOL_SOCKET, 33, 64 << 20)  # SO_RCVBUFFORCE
+packets.bind(("veth0", 0))
+print(flush=True)
+with open(sys.argv[1], "wb") as file:
+    while b"end of capture" not in (packet := packets.recv(1 << 17)):
+        file.write(packet)' "$work_dir/packets"
+    }
+    capture_pid=$!
+    read -r <&"${capture[0]}"
+}
+
+# Sends a row in both directions, and sets `exposed` to what the recorded packets reveal.
+stop_capture() {
+    on $second "printf 'place,n\nConfidential Valley,1\n' >places.csv"
+    check $second 0 "overlay import places.csv --replace"
+    check $second 0 "overlay sql 'SELECT place FROM places'" "Confidential Valley"
+    check $second 0 "overlay dataset remove places"
+    on $second "echo 'end of capture' >/dev/udp/192.168.1.2/9"
+    wait "$capture_pid"
+    exposed=$(grep -aoE 'Confidential Valley|PM2\.5|Bearer ovl_|HTTP/2' "$work_dir/packets" | sort -u | xargs || true)
+}
+
+# Prints the HTTP status of a URL.
+cat >"$work_dir/$second/http_status.py" <<'END'
+import os, ssl, sys, urllib.error, urllib.request
+headers = {"Authorization": f"Bearer {os.environ['OVERLAY_TOKEN']}"} if "OVERLAY_TOKEN" in os.environ else {}
+context = ssl.create_default_context(cafile=".overlay/tls/ca.crt")
+try:
+    print(urllib.request.urlopen(urllib.request.Request(sys.argv[1], headers=headers), context=context).status)
+except urllib.error.HTTPError as error:
+    print(error.status, error.read().decode())
+END
+start_capture
+
 # Before any node runs, doctor succeeds and lists the next steps. A missing cache only slows the start.
 check $first 0 "overlay doctor" "192.168.1.2:60051 is free" "no cache, so every start parses" \
     "C E F are not running: 192.168.1.1 is reachable, but nothing listens on TCP 60053 60055 60056" 'on 192.168.1.1, run `overlay'
 
 # The first host alone.
-while read -r line; do check $first 0 "$line"; done < <(documented_commands 2)
+while read -r line; do check $first 0 "$line"; done < <(documented_commands 3)
 grep -qF 'not running yet: C E F on 192.168.1.1; run `overlay' <<<"$output" || { echo "$output"; exit 1; }
 check $first 1 "overlay status" "host 192.168.1.1: C E F; 0 of 3 ready" "; incomplete"
 check $first 1 "overlay query --quiet" "C, E, F" "hint: "
@@ -106,7 +154,7 @@ check $first 2 "overlay down --only C" "C is configured to run on 192.168.1.1, n
 # A host cannot join without the cluster key.
 check $second 2 "overlay up --detach" "does not have the cluster key: .overlay/cluster.key is missing" \
     "copy it here: mkdir -p .overlay && scp -p 192.168.1.2:"
-check $second 2 "overlay logs A" "the call has no key" "copy cluster.key"
+check $second 2 "overlay logs A" "requires an access token"
 mkdir -p "$work_dir/$second/.overlay"
 (umask 077; printf 'ab%.0s' {1..32} >"$work_dir/$second/.overlay/cluster.key")
 check $second 2 "overlay logs A" "the call has the key of another cluster"
@@ -116,7 +164,7 @@ check $second 2 "overlay up --detach" "is readable by users other than its owner
 chmod 600 "$work_dir/$second/.overlay/cluster.key"
 
 # Both hosts.
-while read -r line; do check $second 0 "$line"; done < <(documented_commands 2)
+while read -r line; do check $second 0 "$line"; done < <(documented_commands 3)
 for host in $first $second; do
     check $host 0 "overlay status --wait 30" "host 192.168.1.1: C E F; 3 of 3 ready" "; complete"
     check $host 0 "overlay doctor" "up in both directions: A–B A–E B–C B–D D–E E–F" "this host (±" \
@@ -131,25 +179,13 @@ for host in $first $second; do
     check $host 130 "timeout --preserve-status -s INT 2 overlay logs A --follow" "serving"
 done
 
-# A client at an unknown address is rejected, and the error names the address. A node that calls from that address has
-# the key, so it can forward its own clients' queries.
-ip -n $second address add 192.168.1.9/24 dev veth0
-ip -n $second route replace 192.168.1.0/24 dev veth0 src 192.168.1.9
-# Prints the HTTP status of a URL.
-cat >"$work_dir/$second/http_status.py" <<'END'
-import sys, urllib.error, urllib.request
-try:
-    print(urllib.request.urlopen(sys.argv[1]).status)
-except urllib.error.HTTPError as error:
-    print(error.status, error.read().decode())
-END
-check $second 2 "overlay --leader 192.168.1.2:60051 query PM2.5 5 35" \
-    "192.168.1.9 is not a host of this cluster" "clients_insecure"
-check $second 0 "python3 http_status.py 'http://192.168.1.2:60051/api/v1/query?parameter=PM2.5'" 403 FOREIGN_HOST
-check $second 0 "python3 http_status.py http://192.168.1.2:60051/metrics" 200
-check $second 0 "python3 http_status.py 'http://192.168.1.1:60053/api/v1/query?parameter=PM2.5'" 200
-ip -n $second route replace 192.168.1.0/24 dev veth0 src 192.168.1.1
-ip -n $second address del 192.168.1.9/24 dev veth0
+# A host of the cluster needs a token too. Nothing so far has crossed the link in clear text.
+token=$(on $first "overlay token create --team pink --role read")
+check $second 0 "python3 http_status.py 'https://192.168.1.2:60051/api/v1/query?parameter=PM2.5'" 401 ACCESS_TOKEN
+OVERLAY_TOKEN=$token check $second 0 "python3 http_status.py 'https://192.168.1.2:61051/api/v1/query?parameter=PM2.5'" 200
+OVERLAY_TOKEN=$token check $second 0 "overlay --leader tls://192.168.1.2:60051 query PM2.5 5 35 --limit 5" "5 rows"
+stop_capture
+assert_equal "$exposed" "" "clear text with TLS"
 
 held() { on $first "overlay partitions --format csv" | awk -F, -v nodes="[$1]" '$6 ~ nodes {print $1}' | sort | tr '\n' ' '; }
 days=$(cd "$work_dir/all/data" && echo * '')
@@ -219,10 +255,13 @@ for lost in "$first:192.168.1.1 $second:192.168.1.2" "$first:192.168.1.1"; do
 done
 
 # One host has only its cache and the other only its CSV files. The partitions and rows must not change.
+# From here on, the cluster runs in plain text.
 ids() { on $first "overlay partitions --format csv" | cut -d, -f1-5 | sort; }
 before=$(ids)
 check $first 0 "overlay down"
 check $second 0 "overlay down"
+sed -i 's/"tls"/"plaintext"/' "$work_dir"/*/configs/two_hosts.json
+start_capture
 on $first "rm -r datasets/2020-fire/data"
 on $second "rm -r datasets/2020-fire/.overlay"
 check $first 0 "overlay up --detach"
@@ -233,6 +272,23 @@ check $first 0 "overlay query --format csv -o rows.csv"
 assert_equal $(($(wc -l <"$work_dir/$first/rows.csv") - 1)) "$all" "rows with a cache on one host and CSV files on the other"
 check $first 0 "overlay doctor" "using only the cache datasets/2020-fire/.overlay," "rows from CSV" "rows from cache without CSV"
 check $second 0 "overlay logs C" "no cache in datasets/2020-fire/.overlay: parsing the CSV files"
+
+# A client at an unknown address is rejected, and the error names the address. A node that calls from that address has
+# the key, so it can forward its own clients' queries.
+ip -n $second address add 192.168.1.9/24 dev veth0
+ip -n $second route replace 192.168.1.0/24 dev veth0 src 192.168.1.9
+check $second 2 "overlay --leader 192.168.1.2:60051 query PM2.5 5 35" \
+    "192.168.1.9 is not a host of this cluster" "clients_insecure"
+check $second 0 "python3 http_status.py 'http://192.168.1.2:60051/api/v1/query?parameter=PM2.5'" 403 FOREIGN_HOST
+check $second 0 "python3 http_status.py http://192.168.1.2:60051/metrics" 200
+check $second 0 "python3 http_status.py 'http://192.168.1.1:60053/api/v1/query?parameter=PM2.5'" 200
+ip -n $second route replace 192.168.1.0/24 dev veth0 src 192.168.1.1
+ip -n $second address del 192.168.1.9/24 dev veth0
+
+# The capture does find what is not encrypted.
+OVERLAY_TOKEN=$token check $second 0 "python3 http_status.py http://192.168.1.2:60051/metrics" 200
+stop_capture
+assert_equal "$exposed" "Bearer ovl_ Confidential Valley HTTP/2 PM2.5" "clear text without TLS"
 
 check $second 0 "overlay down" "C stopped" "E stopped" "F stopped"
 check $first 0 "overlay down" "A stopped" "B stopped" "D stopped"
