@@ -45,6 +45,9 @@ impl CatalogSnapshot {
         for (name, manifest) in names.iter_mut().zip(&mut manifests).filter(|(name, _)| added.is_adopted(name)) {
             name.clear();
             manifest.unassigned_days = UnassignedDaySet::default();
+            // Partitions that have expired or were replaced are no longer placed, so that nodes release them.
+            let referenced = added.referenced_partitions();
+            manifest.partitions.retain(|id, _| referenced.contains(id));
         }
         let added = added.tables();
         let mut default_name = expected.tables.first();

@@ -158,6 +158,19 @@ impl ReplicaMaintainer {
         }
     }
 
+    /// Returns the replicas of added and adopted datasets in ascending order. The catalog decides how long they are kept.
+    fn catalog_replicas(&self) -> Vec<PartitionId> {
+        let (catalog, config) = (self.membership.datasets(), self.membership.config());
+        let is_adopted = |id: &PartitionId| {
+            let dataset = self.data.dataset_of_replica(id).and_then(|dataset| dataset.get_in(&config.datasets));
+            dataset.is_some_and(|dataset| catalog.is_adopted(&dataset.table))
+        };
+        let mut ids = self.data.replicas().added_dataset_ids();
+        ids.extend(self.data.replicas().ids().into_iter().filter(is_adopted));
+        ids.sort_unstable();
+        ids
+    }
+
     fn record_referenced(&mut self, referenced: &BTreeSet<PartitionId>) {
         let added = self.data.replicas().added_dataset_ids().into_iter();
         self.ever_referenced =
@@ -168,8 +181,7 @@ impl ReplicaMaintainer {
     /// any member is unreachable, because that member's catalog may still refer to them.
     fn drop_removed(&mut self) {
         let Some(placement) = self.membership.placement() else { return };
-        let (added, referenced) =
-            (self.data.replicas().added_dataset_ids(), self.membership.datasets().referenced_partitions());
+        let (added, referenced) = (self.catalog_replicas(), self.membership.datasets().referenced_partitions());
         let is_placed = |id: &PartitionId| placement.added.contains(id) || placement.replica_nodes.contains_key(id);
         let removed: Vec<PartitionId> =
             added.iter().filter(|id| !referenced.contains(id) && !is_placed(id)).copied().collect();
@@ -178,8 +190,8 @@ impl ReplicaMaintainer {
         let is_acknowledged = self.membership.is_catalog_stored_by_all();
         let mut has_evicted = false;
         for id in removed {
-            let ttl =
-                if self.ever_referenced.contains(&id) { REMOVED_PARTITION_TTL } else { UNREFERENCED_PARTITION_TTL };
+            let was_referenced = self.ever_referenced.contains(&id) || self.data.dataset_of_replica(&id).is_some();
+            let ttl = if was_referenced { REMOVED_PARTITION_TTL } else { UNREFERENCED_PARTITION_TTL };
             let time_since_removal = self.removed_at.entry(id).or_insert_with(Instant::now).elapsed();
             if time_since_removal >= ttl && self.store.find(&id).is_some() {
                 self.store.remove(&id);
