@@ -34,6 +34,7 @@ use super::data::ingestion::Ingestion;
 use super::data::local_datasets::HostData;
 use super::data::placement_follower;
 use super::data::replicas::{ReplicaExchange, maintain_replicas, transfer_slots};
+use super::data::retention::apply_retention;
 use super::data::uploads::{self, Uploads};
 use super::data::writes::{DatasetWriter, expire_uploads};
 use super::membership::adopted_links::{self, AdoptedLinks};
@@ -211,6 +212,7 @@ impl Node {
             admission_lock: Default::default(),
         };
         let (datasets, members) = (Arc::new(datasets), Arc::new(members));
+        let retention = apply_retention(Arc::clone(&datasets));
         let ingestion: frontend::Uploads =
             Arc::new(Ingestion::new(Arc::clone(&datasets), Arc::clone(&environment.connector), key.clone()));
         let departures = Arc::clone(&members.departures).resume_handovers();
@@ -265,6 +267,7 @@ impl Node {
             tasks.spawn(async move { match faults.poll_file(config).await {} });
         }
         spawn_query_tasks(&mut tasks, &runner, port.limiter);
+        tasks.spawn(async move { match retention.await {} });
         let expiry = expire_uploads(Arc::clone(&exchange));
         tasks.spawn(async move { match expiry.await {} });
         if let Some(data) = &data {

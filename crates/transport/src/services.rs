@@ -10,7 +10,7 @@ use arrow::array::RecordBatch;
 use async_trait::async_trait;
 use bytes::Bytes;
 use futures::stream::BoxStream;
-use overlay_cluster::datasets::{CatalogSummary, ChangeId, ChangeSummary, DatasetEntry, EntryPatch};
+use overlay_cluster::datasets::{CatalogSummary, ChangeId, ChangeSummary, DatasetEntry, EntryPatch, Retention};
 use overlay_cluster::routing::JoinedNodes;
 use overlay_cluster::routing::announcements::{Announcement, Load};
 use overlay_cluster::routing::inventory::{Inventory, ListVersion};
@@ -188,6 +188,10 @@ pub struct AddOutcome {
 pub enum DatasetEdit {
     Remove,
     Rename(String),
+    /// Sets or clears the retention period, and drops the partitions that have expired.
+    Retain(Option<Retention>),
+    /// Creates the dataset without rows.
+    Create(TableSchema),
     Tag {
         added: BTreeSet<String>,
         removed: BTreeSet<String>,

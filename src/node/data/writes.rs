@@ -180,12 +180,20 @@ impl DatasetService for DatasetWriter {
                     self.check_not_configured(&catalog, to)?;
                     without_partitions(adopted.rename(name, to, &author))
                 }
+                DatasetEdit::Retain(retention) => without_partitions(adopted.retain(name, *retention, &author)),
+                DatasetEdit::Create(schema) => {
+                    self.check_name(name)?;
+                    without_partitions(adopted.create(name, schema.clone(), &author))
+                }
                 DatasetEdit::Tag { added, removed } => without_partitions(adopted.tag(name, added, removed, &author)),
                 DatasetEdit::Resolve { keep, replace } => {
                     self.plan_resolution(&catalog, name, keep.as_deref(), *replace, &author).await
                 }
             };
             self.commit(&catalog, plan?).await?;
+            if matches!(edit, DatasetEdit::Retain(_)) {
+                self.discard_expired_uploads(&catalog);
+            }
         }
         let (_, nodes_notified) = self.acknowledge(change).await?;
         tracing::info!(dataset = name, ?edit, "changed the dataset");
@@ -202,7 +210,7 @@ const WRITE_OPERATION: &str = "datasets are changed";
 
 impl DatasetWriter {
     /// Returns the catalog to plan against, or `None` if this is a retry of a change that was committed.
-    async fn begin_write(&self, change: ChangeId) -> Result<Option<(Arc<DatasetCatalog>, Author)>, Failure> {
+    pub(super) async fn begin_write(&self, change: ChangeId) -> Result<Option<(Arc<DatasetCatalog>, Author)>, Failure> {
         self.node.membership.wait_until_agreed().await?;
         self.node.ensure_leader(WRITE_OPERATION)?;
         let (catalog, author) = self.node.membership.begin_change(change);
@@ -210,7 +218,7 @@ impl DatasetWriter {
     }
 
     /// Replicates the plan's partitions, proposes it, and waits for the commit.
-    async fn commit(&self, catalog: &DatasetCatalog, (proposal, partitions): Plan) -> Result<(), Failure> {
+    pub(super) async fn commit(&self, catalog: &DatasetCatalog, (proposal, partitions): Plan) -> Result<(), Failure> {
         let membership = &self.node.membership;
         // Replica nodes can fetch only partitions that have been announced.
         uploads::announce_available(&self.exchange.uploads, membership, self.exchange.data.as_deref());
@@ -225,7 +233,7 @@ impl DatasetWriter {
     }
 
     /// Checks that a change is committed and durable. Returns its summary and how many nodes have it on disk.
-    async fn acknowledge(&self, change: ChangeId) -> Result<(ChangeSummary, u32), Failure> {
+    pub(super) async fn acknowledge(&self, change: ChangeId) -> Result<(ChangeSummary, u32), Failure> {
         let membership = &self.node.membership;
         membership.wait_until_agreed().await.map_err(|failure| self.unknown_outcome(&failure.message))?;
         let (catalog, (stored, reachable)) = (membership.datasets(), membership.count_catalog_replicas());

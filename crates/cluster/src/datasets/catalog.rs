@@ -327,6 +327,7 @@ impl DatasetCatalog {
                     changed_at,
                     tags,
                     origin: Origin::Added,
+                    retention: None,
                     sources: BTreeSet::new(),
                     versions,
                     receipts: Vec::new(),

@@ -7,6 +7,7 @@ use overlay_core::stats::ColumnStats;
 use overlay_core::{Date, NodeId, TableSchema, Team, observations};
 use serde::{Deserialize, Serialize};
 
+use super::retention::Retention;
 use super::version_vector::{Stamp, VersionVector};
 use crate::routing::KnownPartition;
 
@@ -27,6 +28,8 @@ pub struct DatasetEntry {
     pub changed_at: u64,
     pub tags: BTreeSet<String>,
     pub origin: Origin,
+    /// The age beyond which partitions are dropped, if any.
+    pub retention: Option<Retention>,
     /// The digests of the files that were imported into a table without a key. Importing one again has no effect.
     pub sources: BTreeSet<u64>,
     /// The retained versions in ascending order; the last is current. Empty in a tombstone, which prevents older
@@ -49,7 +52,7 @@ pub enum Origin {
     Adopted,
 }
 
-/// An immutable snapshot of a dataset's partitions.
+/// A snapshot of a dataset's partitions. It changes only when partitions expire.
 #[derive(Debug, Clone, PartialEq, Deserialize)]
 pub struct DatasetVersion {
     /// The version number, starting at 1.
@@ -127,6 +130,11 @@ impl DatasetPartition {
     /// Returns the number of rows, or 0 if it is unknown.
     pub fn rows(&self) -> u64 {
         self.metadata.stats.as_ref().map_or(0, |stats| stats.rows)
+    }
+
+    /// Returns the time of the newest row, or `None` without statistics or a time column.
+    pub fn newest_unix_s(&self, schema: &TableSchema) -> Option<i64> {
+        Some(self.metadata.stats.as_ref()?.time_bounds(schema)?.max)
     }
 
     /// Returns whether both partitions have the same rows and team, regardless of which change wrote them.
@@ -210,9 +218,12 @@ impl DatasetEntry {
         self.current().map_or(&[], |version| &version.partitions)
     }
 
-    /// Returns whether both entries have the same tags and current partitions, regardless of their histories.
+    /// Returns whether both entries have the same settings and current partitions, regardless of their histories.
     pub(super) fn has_same_content(&self, other: &DatasetEntry) -> bool {
-        self.tags == other.tags && have_same_content(self.current_partitions(), other.current_partitions())
+        self.tags == other.tags
+            && self.retention == other.retention
+            && self.versions.is_empty() == other.versions.is_empty()
+            && have_same_content(self.current_partitions(), other.current_partitions())
     }
 
     /// Appends the receipts that are new, and drops the oldest beyond [`RECEIPTS_MAX`].

@@ -7,6 +7,7 @@
 //!
 //! - [`entry`]: the state of one dataset after a change.
 //! - [`writes`]: validates a write and builds its proposal.
+//! - [`retention`]: decides which partitions have expired.
 //! - [`patch`]: the incremental encoding used on disk and on the wire.
 //!
 //! This module is synchronous and performs no I/O. Placement is decided by [`crate::routing::placement`].
@@ -14,12 +15,14 @@
 pub mod catalog;
 pub mod entry;
 pub mod patch;
+pub mod retention;
 pub mod version_vector;
 pub mod writes;
 
 pub use catalog::{CatalogSummary, DatasetCatalog, Proposal, ProposalId, side_names};
 pub use entry::{ChangeId, ChangeSummary, DatasetEntry, DatasetPartition, DatasetVersion, Origin, Receipt};
 pub use patch::{EntryPatch, VersionPatch};
+pub use retention::Retention;
 pub use version_vector::{Stamp, VersionVector, WriterId};
 pub use writes::{Addition, Author, DatasetError};
 

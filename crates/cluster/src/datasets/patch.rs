@@ -7,6 +7,7 @@ use overlay_core::{Date, NodeId, PartitionId, TableSchema, observations};
 use serde::{Deserialize, Serialize};
 
 use super::entry::{DatasetEntry, DatasetPartition, DatasetVersion, Origin, Receipt, have_same_content};
+use super::retention::Retention;
 use super::version_vector::Stamp;
 
 /// The maximum number of partitions in all retained versions of all datasets, counted once per version. It is twice the
@@ -28,6 +29,8 @@ pub struct EntryPatch {
     pub tags: BTreeSet<String>,
     #[serde(default)]
     pub origin: Origin,
+    #[serde(default, rename = "retention_hours", skip_serializing_if = "Option::is_none")]
+    pub retention: Option<Retention>,
     /// The source digests that are either in the entry or in the base, but not in both.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub toggled_sources: BTreeSet<u64>,
@@ -74,6 +77,7 @@ impl EntryPatch {
             changed_at: entry.changed_at,
             tags: entry.tags.clone(),
             origin: entry.origin,
+            retention: entry.retention,
             toggled_sources: toggle(&entry.sources, base),
             versions: entry.versions.iter().enumerate().map(version).collect(),
             receipts: entry.receipts.iter().filter(is_new).cloned().collect(),
@@ -92,6 +96,7 @@ impl EntryPatch {
             changed_at: self.changed_at,
             tags: self.tags.clone(),
             origin: self.origin,
+            retention: self.retention,
             sources: toggle(&self.toggled_sources, base),
             versions: Vec::new(),
             receipts: base.map(|base| base.receipts.clone()).unwrap_or_default(),

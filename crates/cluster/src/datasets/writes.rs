@@ -12,6 +12,7 @@ use super::entry::{
     have_same_content,
 };
 use super::patch::RETAINED_PARTITIONS_MAX;
+use super::retention::Retention;
 use super::version_vector::{Stamp, WriterId};
 
 /// The maximum number of datasets. Every query takes a snapshot of all of them.
@@ -37,6 +38,8 @@ pub enum DatasetError {
     NoConflict(String),
     #[error("the conflict in dataset {name:?} has no side {side:?}; its sides are {sides}")]
     UnknownSide { name: String, side: String, sides: String },
+    #[error("dataset {0:?} has no time column, so its rows have no age; import it with --time")]
+    NoTimeColumn(String),
     #[error("{0}")]
     LimitExceeded(String),
 }
@@ -160,6 +163,17 @@ impl DatasetCatalog {
         Ok(build_proposal([(name, entry)], author, summary))
     }
 
+    /// Proposes to create a dataset without rows.
+    pub fn create(&self, name: &str, schema: TableSchema, author: &Author) -> Result<Proposal, DatasetError> {
+        if self.get(name)?.is_some() {
+            return Err(DatasetError::AlreadyExists(name.to_owned()));
+        }
+        let version = DatasetVersion { number: 1, created_at: author.unix_ms, schema, partitions: Vec::new() };
+        let entry = DatasetEntry { versions: vec![version], ..self.tombstone(name, author) };
+        self.check_limits(name, &entry)?;
+        Ok(build_proposal([(name, entry)], author, ChangeSummary::default()))
+    }
+
     /// Proposes to remove a dataset with all its versions.
     pub fn remove(&self, name: &str, author: &Author) -> Result<Proposal, DatasetError> {
         self.get_existing(name)?;
@@ -183,13 +197,28 @@ impl DatasetCatalog {
         Ok(build_proposal([(name, entry)], author, ChangeSummary::default()))
     }
 
+    /// Proposes to set or clear the retention period, and to drop the expired partitions from all versions. No version
+    /// is created: it would equal the one before it, and displace one that differs.
+    pub fn retain(&self, name: &str, retention: Option<Retention>, author: &Author) -> Result<Proposal, DatasetError> {
+        let time_column = self.get_existing(name)?.current().and_then(|version| version.schema.time_column());
+        let mut entry = DatasetEntry { retention, ..self.successor(name, author) };
+        if let Some(retention) = retention {
+            time_column.ok_or_else(|| DatasetError::NoTimeColumn(name.to_owned()))?;
+            for DatasetVersion { schema, partitions, .. } in &mut entry.versions {
+                partitions.retain(|partition| !retention.has_expired(partition, schema, author.unix_ms));
+            }
+        }
+        Ok(build_proposal([(name, entry)], author, ChangeSummary::default()))
+    }
+
     /// Proposes to rename a dataset to a name that is not in use.
     pub fn rename(&self, name: &str, new_name: &str, author: &Author) -> Result<Proposal, DatasetError> {
-        let DatasetEntry { tags, sources, versions, .. } = self.get_existing(name)?.clone();
+        let DatasetEntry { tags, retention, sources, versions, .. } = self.get_existing(name)?.clone();
         if self.get(new_name)?.is_some() {
             return Err(DatasetError::AlreadyExists(new_name.to_owned()));
         }
-        let renamed = restamped(DatasetEntry { tags, sources, versions, ..self.successor(new_name, author) });
+        let renamed =
+            restamped(DatasetEntry { tags, retention, sources, versions, ..self.successor(new_name, author) });
         Ok(build_proposal(
             [(new_name, renamed), (name, self.tombstone(name, author))],
             author,
@@ -216,8 +245,8 @@ impl DatasetCatalog {
     }
 
     /// Proposes to resolve a conflict with the given partitions, and the tags and sources of `sides`. If there are no partitions,
-    /// the dataset is removed. Limits are not checked, because the sides already exist and a conflict must always be
-    /// resolvable.
+    /// the dataset is removed, unless a side is an empty table. Limits are not checked, because the sides already exist
+    /// and a conflict must always be resolvable.
     pub fn resolve(
         &self,
         name: &str,
@@ -227,7 +256,11 @@ impl DatasetCatalog {
         author: &Author,
     ) -> Proposal {
         let mut entry = self.tombstone(name, author);
-        if !partitions.is_empty() {
+        let existing = || sides.iter().filter(|side| side.current().is_some());
+        if !partitions.is_empty() || existing().any(|side| side.current_partitions().is_empty()) {
+            // The longest period wins, because resolving must not delete rows that a side meant to keep.
+            let periods: Option<Vec<Retention>> = existing().map(|side| side.retention).collect();
+            entry.retention = periods.into_iter().flatten().max();
             let numbers = self.entries(name).iter().filter_map(|entry| Some(entry.current()?.number));
             let number = numbers.max().unwrap_or(0).saturating_add(1);
             partitions.sort_by_key(|partition| partition.metadata.id);
@@ -243,7 +276,7 @@ impl DatasetCatalog {
         let mut entry = self.tombstone(name, author);
         if let Some(current) = effective_entry(self.entries(name)) {
             (entry.tags, entry.versions) = (current.tags.clone(), current.versions.clone());
-            entry.sources = current.sources.clone();
+            (entry.sources, entry.retention) = (current.sources.clone(), current.retention);
         }
         entry
     }
@@ -262,6 +295,7 @@ impl DatasetCatalog {
             changed_at: author.unix_ms,
             tags: BTreeSet::new(),
             origin: parents.iter().map(|parent| parent.origin).max().unwrap_or_default(),
+            retention: None,
             sources: BTreeSet::new(),
             versions: Vec::new(),
             receipts: Vec::new(),

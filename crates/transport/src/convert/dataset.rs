@@ -3,7 +3,7 @@
 
 use overlay_cluster::datasets::{
     CatalogSummary, ChangeId, ChangeSummary, DatasetEntry, DatasetPartition, EntryPatch, Origin, ProposalId, Receipt,
-    Stamp, VersionPatch, WriterId,
+    Retention, Stamp, VersionPatch, WriterId,
 };
 use overlay_cluster::routing::inventory::{Inventory, KnownPartition, ListVersion, UNLISTED};
 use overlay_cluster::routing::{JoinState, JoinedNode, JoinedNodes};
@@ -27,6 +27,7 @@ const COUNTER_MAX: u64 = 1 << 62;
 message! {
     EntryPatch as wire::DatasetEntry {
         name, base, stamp, clock, changed_by, changed_at: changed_at_ms, tags, origin, toggled_sources, versions, receipts,
+        retention: retention_hours,
     }
 }
 message! { VersionPatch as wire::DatasetVersion { number, created_at: made_at_ms, from, schema, written: partitions, removed } }
@@ -53,6 +54,9 @@ representation!(
 const ORIGINS: [Origin; 3] = [Origin::Added, Origin::Configured, Origin::Adopted];
 representation!(Origin as u32, |origin| wire_code(&ORIGINS, &origin), |code| {
     ORIGINS.get(code as usize).copied().ok_or_else(|| malformed(format!("unknown dataset origin {code}")))
+});
+representation!(Option<Retention> as u32, |retention| retention.map_or(0, Retention::hours), |hours| {
+    Ok(Retention::from_hours(hours))
 });
 representation!(ChangeId as u64, |change| change.0, |change| Ok(ChangeId(change)));
 representation!(ChangeSummary as Option<wire::ChangeSummary>, |summary| Some(summary_to_wire(&summary)), |summary| {
@@ -282,6 +286,8 @@ pub(crate) fn edit_to_wire(name: &str, edit: DatasetEdit, change: ChangeId) -> w
     let edit = match edit {
         DatasetEdit::Remove => Edit::Remove(true),
         DatasetEdit::Rename(to) => Edit::Rename(to),
+        DatasetEdit::Retain(retention) => Edit::RetentionHours(retention.into_wire()),
+        DatasetEdit::Create(schema) => Edit::Create(schema.into_wire()),
         DatasetEdit::Tag { added, removed } => {
             Edit::Tags(wire::DatasetTags { added: added.into_wire(), removed: removed.into_wire() })
         }
@@ -294,10 +300,14 @@ pub(crate) fn edit_to_wire(name: &str, edit: DatasetEdit, change: ChangeId) -> w
 
 pub(crate) fn edit_from_wire(request: wire::DatasetEditRequest) -> Result<(String, DatasetEdit, ChangeId), Failure> {
     use wire::dataset_edit_request::Edit;
-    let missing = || malformed("the request specifies no dataset edit; set remove, rename, tags or resolve");
+    let missing = || {
+        malformed("the request specifies no dataset edit; set remove, rename, retention_hours, create, tags or resolve")
+    };
     let edit = match request.edit.ok_or_else(missing)? {
         Edit::Remove(_) => DatasetEdit::Remove,
         Edit::Rename(to) => DatasetEdit::Rename(to),
+        Edit::RetentionHours(hours) => DatasetEdit::Retain(Wire::from_wire(hours)?),
+        Edit::Create(schema) => DatasetEdit::Create(Wire::from_wire(schema)?),
         Edit::Tags(wire::DatasetTags { added, removed }) => {
             DatasetEdit::Tag { added: Wire::from_wire(added)?, removed: Wire::from_wire(removed)? }
         }
