@@ -117,7 +117,22 @@ impl Client {
         self.write(upload, async |datasets| datasets.add(&addition).await).await
     }
 
-    /// Removes, renames, tags or resolves a dataset. Returns how many nodes have stored the change.
+    /// Like [`Client::add_dataset`], but calls `read` for each partition that the cluster lacks.
+    pub async fn add_replicas(
+        &self,
+        addition: &DatasetAddition,
+        read: impl AsyncFn(PartitionId) -> Result<PartitionReplica, Failure>,
+    ) -> Result<AddOutcome, Failure> {
+        let upload = async |datasets: &DatasetConnection| {
+            for (id, received) in datasets.offer(&addition.partitions).await? {
+                upload_replica(datasets, read(id).await?, received, &addition.team, &UploadCount::default()).await?;
+            }
+            Ok(())
+        };
+        self.write(upload, async |datasets| datasets.add(addition).await).await
+    }
+
+    /// Edits a dataset. Returns how many nodes have stored the change.
     pub async fn edit_dataset(&self, name: &str, edit: &DatasetEdit, change: ChangeId) -> Result<u32, Failure> {
         // Find the Leader first, by offering no partitions. If connecting fails at that point, the edit was certainly
         // not applied.
@@ -207,14 +222,24 @@ async fn upload_partition(
     let task_result = tokio::task::spawn_blocking(move || PartitionReplica::from_cache(&cache, &owned_entry)).await;
     let read_result = task_result.map_err(|error| Failure::new(Reason::ShuttingDown, error.to_string()))?;
     let replica = read_result.map_err(|error| Failure::new(Reason::Storage, error.to_string()))?;
-    let manifest = replica.header().to_bytes();
+    upload_replica(datasets, replica, resume_offset, team, uploaded).await
+}
+
+async fn upload_replica(
+    datasets: &DatasetConnection,
+    replica: PartitionReplica,
+    resume_offset: u64,
+    team: &Option<Team>,
+    uploaded: &UploadCount,
+) -> Result<(), Failure> {
+    let (id, manifest) = (replica.id(), replica.header().to_bytes());
     let file = Bytes::from(replica.into_file());
     uploaded.partitions.fetch_add(1, Ordering::Relaxed);
     let (mut offset, mut restarts) = (resume_offset, 0);
     while offset < file.len() as u64 {
         let end = (offset + FRAGMENT_BYTES).min(file.len() as u64);
         let fragment = UploadFragment {
-            partition: entry.id,
+            partition: id,
             manifest: (offset == 0).then(|| manifest.clone()),
             offset,
             data: file.slice(offset as usize..end as usize),
@@ -226,8 +251,7 @@ async fn upload_partition(
             restarts += 1;
         }
         if restarts > RESTARTS_MAX {
-            let message =
-                format!("cannot upload partition {}: the Leader repeatedly discarded the partial file", entry.id);
+            let message = format!("cannot upload partition {id}: the Leader repeatedly discarded the partial file");
             return Err(Failure::new(Reason::Corrupt, message));
         }
         offset = acknowledged;
