@@ -9,7 +9,7 @@ use super::output::table::wrap;
 const COMMAND_GROUPS: [(&str, &[&str]); 6] = [
     ("Start", &["demo", "up", "down", "config", "completions", "man"]),
     ("Query", &["query", "sql", "shell", "get"]),
-    ("Data", &["import", "dataset", "partitions", "host-cache"]),
+    ("Data", &["import", "dataset", "backup", "restore", "partitions", "host-cache"]),
     ("Inspect", &["status", "console", "doctor", "logs", "metrics", "trace", "peers", "check", "test", "bench"]),
     ("Cluster", &["node", "join-token", "leave", "key", "tls", "token", "control"]),
     ("Lessons", &["kill", "restart", "pause", "resume", "slow", "cut", "heal"]),

@@ -85,6 +85,8 @@ pub fn run() -> ExitCode {
         Command::Console => commands::console::run(common),
         Command::Control(command) => commands::control::run(common, &command),
         Command::Dataset(dataset) => commands::dataset::run(common, dataset),
+        Command::Backup(backup) => commands::backup::run(common, &backup),
+        Command::Restore(restore) => commands::backup::restore::run(common, &restore),
         Command::HostCache { command, json } => commands::host_cache::run(common, command, json),
         Command::Peers(peers) => commands::peers::run(common, &peers),
         Command::Logs(logs) => commands::logs::run(common, &logs),

@@ -2,6 +2,7 @@
 //!
 //! Doc comments on the clap types in this file are the `--help` text.
 
+pub(crate) mod backup;
 pub(crate) mod bench;
 pub(crate) mod check;
 pub(crate) mod config_check;
@@ -182,9 +183,26 @@ pub enum Command {
     #[command(after_help = r#"Examples:
   overlay dataset list
   overlay dataset show sensors
-  overlay dataset export sensors -o backup"#)]
+  overlay dataset export sensors -o exported"#)]
     #[command(subcommand)]
     Dataset(DatasetCommand),
+    /// Copy all tables to a directory or to S3
+    ///
+    /// Adds a snapshot of the current version of every table, while the cluster runs. Only partitions that the backup
+    /// lacks are copied.
+    ///
+    /// Exit codes: 0 success, 1 no snapshot was added, 3 the snapshot omits the data that the output lists.
+    #[command(after_help = "Examples:
+  overlay backup /mnt/backups/overlay
+  overlay backup s3://my-bucket/overlay --verify")]
+    Backup(backup::BackupArgs),
+    /// Load a backup into an empty cluster of any size
+    ///
+    /// Verifies the whole snapshot before it changes anything. Run it again to continue an interrupted restore.
+    #[command(after_help = "Examples:
+  overlay restore /mnt/backups/overlay
+  overlay restore s3://my-bucket/overlay --snapshot 12 --dry-run")]
+    Restore(backup::RestoreArgs),
     /// Show the liveness of every node and the state of every link
     Peers(ListArgs),
     /// Show the end of a node's log, from any host
@@ -350,6 +368,14 @@ pub enum DatasetCommand {
     },
     /// Remove a dataset and all its versions
     Remove { name: String },
+    /// Drop partitions beyond an age, now and from now on
+    ///
+    /// A partition is dropped from all versions once its newest row is older than the period. This cannot be undone.
+    Retain {
+        name: String,
+        /// Days or hours, such as 90d or 36h; `off` keeps all rows from now on
+        period: String,
+    },
     /// Rename a dataset
     Rename { name: String, to: String },
     /// Add tags to a dataset

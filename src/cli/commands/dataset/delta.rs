@@ -147,7 +147,8 @@ fn time_bounds(times: &ArrayRef) -> Option<[String; 2]> {
     Some([text(first)?, text(last.checked_add(999)?)?])
 }
 
-fn open_store(location: &str) -> Result<Box<dyn ObjectStore>, CliError> {
+/// Opens an `s3://` URL, or a directory, which is created if necessary.
+pub fn open_store(location: &str) -> Result<Box<dyn ObjectStore>, CliError> {
     let Some(rest) = location.strip_prefix("s3://") else {
         fs::create_dir_all(location).map_err(|error| store_error(location, &error))?;
         return Ok(Box::new(
@@ -164,7 +165,12 @@ fn open_store(location: &str) -> Result<Box<dyn ObjectStore>, CliError> {
 }
 
 fn store_error(location: &str, error: &dyn std::error::Error) -> CliError {
-    let error = CliError::new(Exit::FAILED, format!("cannot write to {location}: {error}"));
+    access_error("write to", location, error)
+}
+
+/// Describes a failed `action` on a directory or an `s3://` URL.
+pub fn access_error(action: &str, location: &str, error: &dyn std::error::Error) -> CliError {
+    let error = CliError::new(Exit::FAILED, format!("cannot {action} {location}: {error}"));
     match location.starts_with("s3://") {
         true => error.hint(
             "check AWS_REGION, AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY, and AWS_ENDPOINT for another provider",

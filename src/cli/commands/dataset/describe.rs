@@ -48,6 +48,7 @@ fn dataset_json((name, entry): &(String, DatasetEntry)) -> Value {
             "partitions": version.partitions.iter().map(partition).collect::<Vec<_>>() })
     };
     json!({ "name": name, "origin": entry.origin, "tags": entry.tags, "changed_by": entry.changed_by.to_string(),
+        "retention_hours": entry.retention,
         "changed_at_ms": entry.changed_at, "versions": entry.versions.iter().map(version).collect::<Vec<_>>() })
 }
 
@@ -128,6 +129,9 @@ pub fn show(name: String, entry: DatasetEntry, format: ListFormat) -> Result<Exi
     print!("{}", table.render());
     if !entry.tags.is_empty() {
         println!("tags: {}", format_tags(&entry.tags));
+    }
+    if let Some(retention) = entry.retention {
+        println!("retention: {retention}");
     }
     if entry.origin == Origin::Configured {
         println!("configured: it follows its directory until it is first changed");

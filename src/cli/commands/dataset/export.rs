@@ -165,7 +165,7 @@ pub async fn run(client: &Client, name: &str, output: &Path, format: ExportForma
 
 /// Checks that the listed partitions of a configured dataset are all that it has, and returns its unassigned days. The
 /// list shows only what nodes have reported so far, whereas a query verifies its coverage.
-async fn check_complete(client: &Client, name: &str, listed_rows: u64) -> Result<Vec<UnassignedDays>, CliError> {
+pub async fn check_complete(client: &Client, name: &str, listed_rows: u64) -> Result<Vec<UnassignedDays>, CliError> {
     let count =
         QuerySpec::new(QueryKind::Sql(format!("SELECT count(*) FROM \"{name}\" HAVING count(*) = {listed_rows}")));
     let mut reader = client.open(count).await.map_err(to_cli_error(client))?;

@@ -3,15 +3,15 @@
 //! - [`describe`] prints catalog entries.
 //! - [`export`] downloads a dataset, and [`delta`] writes it as a Delta table.
 
-mod delta;
+pub(super) mod delta;
 mod describe;
-mod export;
+pub(super) mod export;
 
 use std::collections::BTreeSet;
 
 use overlay_client::Client;
 use overlay_client::datasets::new_change_id;
-use overlay_cluster::datasets::{DatasetEntry, Origin};
+use overlay_cluster::datasets::{DatasetEntry, Origin, Retention};
 use overlay_core::api::failure::Failure;
 use overlay_core::plural::{agree, plural};
 use overlay_transport::services::DatasetEdit;
@@ -61,6 +61,7 @@ pub fn run(global: &GlobalArgs, command: DatasetCommand) -> Result<Exit, CliErro
                 show(name, entry, format.unwrap_or(ListFormat::Table))
             }
             DatasetCommand::Remove { name } => edit(&client, &name, DatasetEdit::Remove, "removed").await,
+            DatasetCommand::Retain { name, period } => retain(&client, &name, &period).await,
             DatasetCommand::Rename { name, to } => {
                 let outcome = format!("renamed to {to}");
                 edit(&client, &name, DatasetEdit::Rename(to), &outcome).await
@@ -96,13 +97,28 @@ async fn edit(client: &Client, name: &str, edit: DatasetEdit, outcome: &str) -> 
     println!("{name} {outcome}; {} {} the change", plural(nodes, "node"), agree(nodes, "has", "have"));
     if entries.iter().any(|(other, entry)| other == name && entry.origin == Origin::Configured) {
         let note = match &edit {
-            DatasetEdit::Remove => format!(
-                "note: the files of {name} are untouched, and stay loaded until it is taken out of the configuration"
-            ),
+            DatasetEdit::Remove => format!("note: the files of {name} are untouched; only its replicas are deleted"),
             DatasetEdit::Rename(to) => adoption_note(to),
             _ => adoption_note(name),
         };
         eprintln!("{note}");
+    }
+    Ok(Exit::OK)
+}
+
+async fn retain(client: &Client, name: &str, period: &str) -> Result<Exit, CliError> {
+    let retention = (period != "off").then(|| period.parse::<Retention>()).transpose();
+    let retention = retention.map_err(|message| CliError::new(Exit::USAGE, message))?;
+    let entry = fetch_entry(client, name).await?;
+    let outcome = retention.map_or("keeps all rows".to_owned(), |period| format!("keeps rows for {period}"));
+    // An edit would adopt the dataset for nothing.
+    if retention.is_none() && entry.origin == Origin::Configured {
+        println!("{name} {outcome}");
+        return Ok(Exit::OK);
+    }
+    edit(client, name, DatasetEdit::Retain(retention), &outcome).await?;
+    if retention.is_some() && entry.origin != Origin::Added {
+        eprintln!("note: retention deletes the replicas of {name}, but no files in its configured directory");
     }
     Ok(Exit::OK)
 }

@@ -1,0 +1,277 @@
+//! The files of a backup, in a directory or on S3.
+//!
+//! ```text
+//! partitions/ID.parquet      a partition's file, unchanged
+//! partitions/ID.json         its manifest, with the file's digest and a checksum of its own
+//! snapshots/00000001.json    the tables and their partitions, with a checksum
+//! ```
+//!
+//! Invariant: each file is durable before the file that refers to it is written, and snapshots are never overwritten.
+
+use std::collections::BTreeSet;
+use std::fmt::Display;
+use std::fs::File;
+use std::path::Path;
+
+use bytes::Bytes;
+use futures::TryStreamExt;
+use object_store::{ObjectStore, ObjectStoreExt, PutMode};
+use overlay_cluster::datasets::{DatasetEntry, DatasetPartition, Retention};
+use overlay_core::plural::plural;
+use overlay_core::{PartitionId, TableSchema, Team};
+use overlay_ingest::{Disk, Error, PartitionReplica, ReplicaManifest};
+use serde::{Deserialize, Serialize};
+use serde_json::value::RawValue;
+use xxhash_rust::xxh3::xxh3_128;
+
+use crate::cli::commands::dataset::delta::{access_error, open_store};
+use crate::cli::error::{CliError, Exit};
+use crate::cli::output::table::format_count;
+
+/// The version of the snapshot format.
+const FORMAT: u32 = 1;
+
+/// The current version of every table in one state of the catalog.
+#[derive(Default, Serialize, Deserialize)]
+pub struct Snapshot {
+    pub tables: Vec<Table>,
+    /// Descriptions of the data that could not be included.
+    pub omissions: Vec<String>,
+}
+
+/// One version of a table, with the settings of its [`DatasetEntry`].
+#[derive(Serialize, Deserialize)]
+pub struct Table {
+    pub name: String,
+    pub schema: TableSchema,
+    pub tags: BTreeSet<String>,
+    #[serde(rename = "retention_hours")]
+    pub retention: Option<Retention>,
+    pub sources: BTreeSet<u64>,
+    /// Sorted by id.
+    pub partitions: Vec<Partition>,
+}
+
+/// The part of a [`DatasetPartition`] that a restore needs.
+#[derive(Serialize, Deserialize)]
+pub struct Partition {
+    pub id: PartitionId,
+    pub rows: u64,
+    pub csv_bytes: u64,
+    /// The time of the newest row.
+    pub newest_unix_s: Option<i64>,
+    pub team: Option<Team>,
+}
+
+#[derive(Serialize, Deserialize)]
+struct SnapshotFile {
+    format: u32,
+    /// Covers the text of `snapshot`.
+    checksum: String,
+    snapshot: Box<RawValue>,
+}
+
+impl Snapshot {
+    /// Returns the partitions of all tables.
+    pub fn partition_ids(&self) -> BTreeSet<PartitionId> {
+        self.tables.iter().flat_map(|table| &table.partitions).map(|partition| partition.id).collect()
+    }
+
+    /// Formats the numbers of tables and rows.
+    pub fn summary(&self) -> String {
+        let partitions = self.tables.iter().flat_map(|table| &table.partitions);
+        let rows = partitions.map(|partition| partition.rows).fold(0, u64::saturating_add);
+        format!("{}, {}", plural(self.tables.len(), "table"), plural(format_count(rows), "row"))
+    }
+
+    /// Prints the omissions and returns the exit code that they imply.
+    pub fn report_omissions(&self) -> Exit {
+        for omission in &self.omissions {
+            eprintln!("not in the snapshot: {omission}");
+        }
+        if self.omissions.is_empty() { Exit::OK } else { Exit::PARTIAL }
+    }
+}
+
+impl Table {
+    /// Describes the current version of a dataset. Returns `None` if it was removed.
+    pub fn new(name: &str, entry: &DatasetEntry) -> Option<Table> {
+        let version = entry.current()?;
+        let partition = |partition: &DatasetPartition| Partition {
+            id: partition.metadata.id,
+            rows: partition.rows(),
+            csv_bytes: partition.metadata.csv_bytes,
+            newest_unix_s: partition.newest_unix_s(&version.schema),
+            team: partition.team.clone(),
+        };
+        Some(Table {
+            name: name.to_owned(),
+            schema: version.schema.clone(),
+            tags: entry.tags.clone(),
+            retention: entry.retention,
+            sources: entry.sources.clone(),
+            partitions: version.partitions.iter().map(partition).collect(),
+        })
+    }
+}
+
+/// A backup location.
+pub struct Archive {
+    store: Box<dyn ObjectStore>,
+    /// The directory or URL.
+    location: String,
+}
+
+impl Archive {
+    /// Opens a backup, and creates its directory if necessary.
+    pub fn create(location: &str) -> Result<Archive, CliError> {
+        if location.contains("://") && !is_s3(location) {
+            let error = CliError::new(Exit::USAGE, format!("invalid backup location {location:?}"));
+            return Err(error.hint("give a directory or s3://BUCKET/PREFIX"));
+        }
+        Ok(Archive { store: open_store(location)?, location: location.to_owned() })
+    }
+
+    /// Opens an existing backup.
+    pub fn open(location: &str) -> Result<Archive, CliError> {
+        if is_s3(location) || Path::new(location).is_dir() {
+            Archive::create(location)
+        } else {
+            Err(no_backup(location))
+        }
+    }
+
+    /// Returns the numbers of the snapshots.
+    pub async fn snapshot_numbers(&self) -> Result<BTreeSet<u32>, CliError> {
+        let files = self.store.list(Some(&"snapshots".into())).try_collect::<Vec<_>>().await;
+        let files = files.map_err(|error| access_error("list", &self.location, &error))?;
+        Ok(files.iter().filter_map(|file| file.location.filename()?.strip_suffix(".json")?.parse().ok()).collect())
+    }
+
+    /// Adds a snapshot whose partitions have all been written, and returns its number.
+    pub async fn write_snapshot(&self, snapshot: &Snapshot) -> Result<u32, CliError> {
+        let failed = |error: serde_json::Error| CliError::from_error(Exit::FAILED, &error);
+        let snapshot = serde_json::value::to_raw_value(snapshot).map_err(failed)?;
+        let file = SnapshotFile { format: FORMAT, checksum: checksum(&snapshot), snapshot };
+        let number = self.snapshot_numbers().await?.last().map_or(1, |last| last.saturating_add(1));
+        self.write(&snapshot_name(number), serde_json::to_vec(&file).map_err(failed)?, PutMode::Create).await?;
+        Ok(number)
+    }
+
+    /// Reads and verifies a snapshot, by default the latest, and returns it with its number.
+    pub async fn read_snapshot(&self, number: Option<u32>) -> Result<(u32, Snapshot), CliError> {
+        let numbers = self.snapshot_numbers().await?;
+        let latest = *numbers.last().ok_or_else(|| no_backup(&self.location))?;
+        let number = number.unwrap_or(latest);
+        if !numbers.contains(&number) {
+            let message = format!("{} has no snapshot {number}; the latest is {latest}", self.location);
+            return Err(CliError::new(Exit::USAGE, message));
+        }
+        let name = snapshot_name(number);
+        let malformed = |error: serde_json::Error| self.corrupt(&name, error);
+        let file: SnapshotFile = serde_json::from_slice(&self.read(&name).await?).map_err(malformed)?;
+        if file.format != FORMAT {
+            let message = format!("{} has format {}; expected {FORMAT}", self.path(&name), file.format);
+            return Err(CliError::new(Exit::FAILED, message).hint("restore it with the release that wrote it"));
+        }
+        if file.checksum != checksum(&file.snapshot) {
+            return Err(self.corrupt(&name, "its checksum does not match"));
+        }
+        Ok((number, serde_json::from_str(file.snapshot.get()).map_err(malformed)?))
+    }
+
+    /// Returns whether a partition has a valid manifest and a file of the right size. The file is not read.
+    pub async fn has_partition(&self, id: PartitionId) -> bool {
+        let Ok(manifest) = self.read_manifest(id).await else { return false };
+        self.store.head(&file_name(id).into()).await.is_ok_and(|file| file.size == manifest.entry().file_bytes)
+    }
+
+    /// Writes a partition, replacing any damaged copy.
+    pub async fn write_partition(&self, replica: PartitionReplica) -> Result<(), CliError> {
+        let (id, manifest) = (replica.id(), replica.header().to_bytes());
+        self.write(&file_name(id), replica.into_file(), PutMode::Overwrite).await?;
+        self.write(&manifest_name(id), manifest, PutMode::Overwrite).await
+    }
+
+    /// Reads and verifies a partition.
+    pub async fn read_partition(&self, id: PartitionId) -> Result<PartitionReplica, CliError> {
+        let (manifest, name) = (self.read_manifest(id).await?, file_name(id));
+        manifest.with_file(self.read(&name).await?.into()).map_err(|error| self.corrupt(&name, cause(error)))
+    }
+
+    async fn read_manifest(&self, id: PartitionId) -> Result<ReplicaManifest, CliError> {
+        let name = manifest_name(id);
+        match ReplicaManifest::read(&self.read(&name).await?) {
+            Ok(manifest) if manifest.entry().id == id => Ok(manifest),
+            Ok(manifest) => Err(self.corrupt(&name, format!("it describes partition {}", manifest.entry().id))),
+            Err(error) => Err(self.corrupt(&name, cause(error))),
+        }
+    }
+
+    async fn read(&self, name: &str) -> Result<Bytes, CliError> {
+        let content = async { self.store.get(&name.into()).await?.bytes().await };
+        content.await.map_err(|error| match error {
+            object_store::Error::NotFound { .. } => self.corrupt(name, "it is missing"),
+            error => access_error("read", &self.path(name), &error),
+        })
+    }
+
+    async fn write(&self, name: &str, content: Vec<u8>, mode: PutMode) -> Result<(), CliError> {
+        let path = self.path(name);
+        let stored = self.store.put_opts(&name.into(), content.into(), mode.into()).await;
+        stored.map_err(|error| access_error("write", &path, &error))?;
+        if is_s3(&self.location) {
+            return Ok(());
+        }
+        // The local store syncs neither the file nor the two directories above it.
+        let sync = |path: &Path| {
+            File::options().write(true).open(path)?.sync_all()?;
+            path.ancestors().skip(1).take(2).try_for_each(|dir| Disk::default().sync_dir(dir))
+        };
+        sync(Path::new(&path)).map_err(|error| access_error("sync", &path, &error))
+    }
+
+    fn path(&self, name: &str) -> String {
+        format!("{}/{name}", self.location.trim_end_matches('/'))
+    }
+
+    fn corrupt(&self, name: &str, cause: impl Display) -> CliError {
+        CliError::new(Exit::FAILED, format!("the backup is corrupt: {}: {cause}", self.path(name))).hint(
+            "replace the file from another copy, run `overlay backup --verify` on the original cluster, or restore an \
+             earlier --snapshot",
+        )
+    }
+}
+
+fn is_s3(location: &str) -> bool {
+    location.starts_with("s3://")
+}
+
+fn snapshot_name(number: u32) -> String {
+    format!("snapshots/{number:08}.json")
+}
+
+fn manifest_name(id: PartitionId) -> String {
+    format!("partitions/{id}.json")
+}
+
+fn file_name(id: PartitionId) -> String {
+    format!("partitions/{id}.parquet")
+}
+
+fn checksum(snapshot: &RawValue) -> String {
+    format!("{:032x}", xxh3_128(snapshot.get().as_bytes()))
+}
+
+/// Describes an error without its path, which is not that of the file in the backup.
+fn cause(error: Error) -> String {
+    match error {
+        Error::BadManifest { reason, .. } | Error::CorruptPartition { reason, .. } => reason,
+        error => error.to_string(),
+    }
+}
+
+fn no_backup(location: &str) -> CliError {
+    CliError::new(Exit::USAGE, format!("{location} has no snapshots"))
+        .hint("give the directory or s3:// URL to which `overlay backup` wrote")
+}

@@ -1,0 +1,198 @@
+//! `overlay restore`: loads a snapshot through ordinary writes, so that the cluster places and replicates it.
+//!
+//! Each table is built under a staging name and then renamed, so a table that has its own name is complete. Every step
+//! can be repeated, which is how an interrupted restore continues.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use futures::{StreamExt, TryStreamExt, stream};
+use overlay_client::Client;
+use overlay_client::datasets::new_change_id;
+use overlay_cluster::datasets::DatasetEntry;
+use overlay_core::api::failure::Failure;
+use overlay_core::api::reason::Reason;
+use overlay_core::{PartitionId, Team};
+use overlay_transport::services::{DatasetAddition, DatasetEdit};
+use xxhash_rust::xxh3::Xxh3;
+
+use super::CONCURRENT_COPIES;
+use super::archive::{Archive, Snapshot, Table};
+use crate::cli::arguments::GlobalArgs;
+use crate::cli::commands::dataset::to_cli_error;
+use crate::cli::error::{CliError, Exit};
+use crate::cli::target;
+
+/// The size of the rows as CSV at which a write is ended. The Leader holds at most 16 GiB of uploads, for an hour.
+const BATCH_CSV_BYTES: u64 = 4 << 30;
+
+#[derive(Debug, clap::Args)]
+pub struct RestoreArgs {
+    /// A directory, or s3://BUCKET/PREFIX
+    location: String,
+    /// The snapshot to restore [default: the latest]
+    #[arg(long, value_name = "NUMBER")]
+    snapshot: Option<u32>,
+    /// Only verify the snapshot; needs no cluster
+    #[arg(long)]
+    dry_run: bool,
+    /// Leave retention off, so that rows that have expired since the backup are kept
+    #[arg(long)]
+    no_retention: bool,
+}
+
+/// Runs `overlay restore`.
+pub fn run(global: &GlobalArgs, arguments: &RestoreArgs) -> Result<Exit, CliError> {
+    let runtime = target::io_runtime()?;
+    let client = (!arguments.dry_run).then(|| target::leader_client(global, &runtime)).transpose()?;
+    runtime.block_on(async {
+        let archive = Archive::open(&arguments.location)?;
+        let (number, mut snapshot) = archive.read_snapshot(arguments.snapshot).await?;
+        if arguments.no_retention {
+            snapshot.tables.iter_mut().for_each(|table| table.retention = None);
+        }
+        let Some(client) = &client else {
+            verify(&archive, &snapshot).await?;
+            println!("snapshot {number} is intact: {}", snapshot.summary());
+            return Ok(snapshot.report_omissions());
+        };
+        let entries = client.list_for_write().await.map_err(to_cli_error(client))?;
+        check_empty(&entries, &snapshot)?;
+        verify(&archive, &snapshot).await?;
+        let restore = Restore { client, archive, existing: entries.into_iter().collect() };
+        for table in &snapshot.tables {
+            restore.restore_table(table).await.map_err(|failure| {
+                eprintln!("{} was not restored; run the same command again to continue", table.name);
+                to_cli_error(client)(failure)
+            })?;
+            eprintln!("restored {}", table.name);
+        }
+        println!("restored snapshot {number}: {}", snapshot.summary());
+        Ok(snapshot.report_omissions())
+    })
+}
+
+async fn verify(archive: &Archive, snapshot: &Snapshot) -> Result<(), CliError> {
+    let reads = stream::iter(snapshot.partition_ids()).map(|id| archive.read_partition(id));
+    reads.buffered(CONCURRENT_COPIES).map_ok(drop).try_collect().await
+}
+
+/// Fails if the cluster has anything that an earlier restore of this snapshot would not have left.
+fn check_empty(entries: &[(String, DatasetEntry)], snapshot: &Snapshot) -> Result<(), CliError> {
+    let staging_names: BTreeSet<String> = snapshot.tables.iter().map(staging_name).collect();
+    for (name, entry) in entries.iter().filter(|(name, _)| !staging_names.contains(name)) {
+        if !snapshot.tables.iter().any(|table| table.name == *name && is_restored(table, entry)) {
+            let message = format!("the cluster is not empty: its table {name:?} does not match the snapshot");
+            let hint = format!("restore into a new cluster, or discard the table with `overlay dataset remove {name}`");
+            return Err(CliError::new(Exit::FAILED, message).hint(hint));
+        }
+    }
+    Ok(())
+}
+
+/// Returns whether `entry` has exactly the partitions of `table`, apart from any that have expired.
+fn is_restored(table: &Table, entry: &DatasetEntry) -> bool {
+    let Some(version) = entry.current() else { return false };
+    let actual: BTreeSet<PartitionId> = version.partitions.iter().map(|partition| partition.metadata.id).collect();
+    let expected: BTreeSet<PartitionId> = table.partitions.iter().map(|partition| partition.id).collect();
+    // The entry's last change is at least as late as its last expiry.
+    let limit_s = entry.retention.map(|retention| retention.limit_s(entry.changed_at));
+    let mut absent = table.partitions.iter().filter(|partition| !actual.contains(&partition.id));
+    version.schema == table.schema
+        && actual.is_subset(&expected)
+        && (entry.retention.is_none() || entry.retention == table.retention)
+        && absent.all(|partition| partition.newest_unix_s.zip(limit_s).is_some_and(|(newest, limit)| newest < limit))
+}
+
+/// Returns a name that depends on the table's content, so that the rows of two snapshots are never mixed.
+fn staging_name(table: &Table) -> String {
+    let mut hash = Xxh3::new();
+    hash.update(table.name.as_bytes());
+    hash.update(table.schema.json().as_bytes());
+    table.partitions.iter().for_each(|partition| hash.update(&partition.id.digest.to_le_bytes()));
+    format!("restoring_{:016x}", hash.digest())
+}
+
+struct Restore<'a> {
+    client: &'a Client,
+    archive: Archive,
+    /// The datasets of the cluster before this run.
+    existing: BTreeMap<String, DatasetEntry>,
+}
+
+impl Restore<'_> {
+    async fn restore_table(&self, table: &Table) -> Result<(), Failure> {
+        if !self.existing.contains_key(&table.name) {
+            let staging = staging_name(table);
+            if table.partitions.is_empty() && !self.existing.contains_key(&staging) {
+                self.edit(&staging, DatasetEdit::Create(table.schema.clone())).await?;
+            }
+            self.add_partitions(&staging, table).await?;
+            self.edit(&staging, DatasetEdit::Rename(table.name.clone())).await?;
+        }
+        if !table.tags.is_empty() {
+            self.edit(&table.name, DatasetEdit::Tag { added: table.tags.clone(), removed: BTreeSet::new() }).await?;
+        }
+        if table.retention.is_some() {
+            self.edit(&table.name, DatasetEdit::Retain(table.retention)).await?;
+        }
+        Ok(())
+    }
+
+    async fn add_partitions(&self, name: &str, table: &Table) -> Result<(), Failure> {
+        let read = async |id: PartitionId| {
+            self.archive.read_partition(id).await.map_err(|error| Failure::new(Reason::Storage, error.to_single_line()))
+        };
+        let mut batches = batches(table).into_iter().peekable();
+        while let Some(Batch { team, partitions, .. }) = batches.next() {
+            let mut addition = DatasetAddition {
+                name: name.to_owned(),
+                schema: table.schema.clone(),
+                partitions,
+                // The Leader ignores a write whose sources it already has.
+                sources: if batches.peek().is_none() { table.sources.clone() } else { BTreeSet::new() },
+                tags: BTreeSet::new(),
+                team,
+                replace: false,
+                change: new_change_id()?,
+            };
+            let mut outcome = self.client.add_replicas(&addition, &read).await;
+            if outcome.as_ref().is_err_and(|failure| failure.reason == Some(Reason::InvalidQuery))
+                && let Some(team) = addition.team.take()
+            {
+                eprintln!("note: team {team} stores no data here, so its part of {} is placed by date", table.name);
+                outcome = self.client.add_replicas(&addition, &read).await;
+            }
+            outcome?;
+        }
+        Ok(())
+    }
+
+    async fn edit(&self, name: &str, edit: DatasetEdit) -> Result<(), Failure> {
+        self.client.edit_dataset(name, &edit, new_change_id()?).await.map(drop)
+    }
+}
+
+/// The partitions of one write.
+struct Batch {
+    team: Option<Team>,
+    partitions: Vec<PartitionId>,
+    csv_bytes: u64,
+}
+
+/// Divides a table into writes. The partitions of a date stay together, because the Leader would otherwise merge them.
+fn batches(table: &Table) -> Vec<Batch> {
+    let mut batches: Vec<Batch> = Vec::new();
+    for day in table.partitions.chunk_by(|a, b| a.id.date == b.id.date) {
+        let (team, ids) = (&day[0].team, day.iter().map(|partition| partition.id));
+        let csv_bytes = day.iter().map(|partition| partition.csv_bytes).fold(0, u64::saturating_add);
+        let has_room = |batch: &Batch| batch.csv_bytes.saturating_add(csv_bytes) <= BATCH_CSV_BYTES;
+        match batches.iter_mut().find(|batch| batch.team == *team && has_room(batch)) {
+            Some(batch) => {
+                batch.partitions.extend(ids);
+                batch.csv_bytes += csv_bytes;
+            }
+            None => batches.push(Batch { team: team.clone(), partitions: ids.collect(), csv_bytes }),
+        }
+    }
+    batches
+}
