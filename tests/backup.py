@@ -1,0 +1,288 @@
+#!/usr/bin/env python3
+"""Tests backup, restore and retention with real processes, against the rows that were imported.
+
+The retention test is idle for most of its 90 s, because nodes delete a file 70 s after its partition was dropped. The
+header of `delta_export.py` shows how to run a server for `--s3`.
+"""
+
+import argparse
+import json
+import os
+import subprocess
+import tempfile
+import threading
+import time
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import contextmanager
+from datetime import datetime, timedelta, timezone
+from pathlib import Path
+
+TIMEOUT_S = 180
+POLL_INTERVAL_S = 0.2
+NOON = datetime.now(timezone.utc).replace(hour=12, minute=0, second=0, microsecond=0)
+ENVIRONMENT = {name: value for name, value in os.environ.items() if not name.startswith("OVERLAY_")}
+
+
+class Cluster:
+    """Fully linked nodes of one team, in a directory of their own. The first is the Leader."""
+
+    def __init__(self, bin_dir, directory, nodes, team="green", **settings):
+        self.program, self.directory = bin_dir / "overlay", directory
+        roles = ["leader", "team_leader"] + ["worker"] * len(nodes)
+        common = {"team": team, "host": "127.0.0.1", "port": 0, "holds_data": True}
+        config = {
+            "teams": {team: {"from": "20000101", "to": "20991231", "weight": 1}},
+            "replicas": min(2, len(nodes)),
+            "lessons": True,
+            "membership": {"down_after_ms": 3000},
+            "processes": {
+                id: {"id": id, "role": role, "neighbors": list(nodes.replace(id, "")), **common} for id, role in zip(nodes, roles)
+            },
+        }
+        directory.mkdir()
+        (directory / "overlay.json").write_text(json.dumps(config | settings))
+
+    @contextmanager
+    def running(self):
+        try:
+            self.run("up", "--detach")
+            yield self
+        finally:
+            self.run("down")
+
+    @contextmanager
+    def start(self, *words):
+        pipes = {"stdout": subprocess.PIPE, "stderr": subprocess.PIPE, "text": True}
+        with subprocess.Popen([self.program, *words], cwd=self.directory, env=ENVIRONMENT, **pipes) as process:
+            try:
+                yield process
+            finally:
+                process.kill()
+
+    def run(self, *words, **expected):
+        with self.start(*words) as process:
+            return finish(process, **expected)
+
+    def load(self, table, rows, *flags, header="at,id"):
+        lines = [header, *(",".join(map(str, row)) for row in rows)]
+        (self.directory / f"{table}.csv").write_text("\n".join(lines) + "\n")
+        self.run("import", f"{table}.csv", "--table", table, *flags)
+
+    def rows(self, table, columns="*"):
+        return sorted(self.run("sql", f'SELECT {columns} FROM "{table}"', "--format", "csv").splitlines()[1:])
+
+    def ids(self, table):
+        return sorted(map(int, self.rows(table, "id")))
+
+    def datasets(self):
+        return {dataset["name"]: dataset for dataset in json.loads(self.run("dataset", "list", "--format", "json"))}
+
+    def definitions(self):
+        layout = lambda version: [version[key] for key in ("columns", "key", "granularity")]
+        return {name: (d["tags"], d["retention_hours"], layout(d["versions"][-1])) for name, d in self.datasets().items()}
+
+    def partitions(self, table):
+        return [partition["partition"] for partition in self.datasets()[table]["versions"][-1]["partitions"]]
+
+    def stored(self, kind="*"):
+        """Returns the partition of each replica and upload on the disk of any node."""
+        return [path.name for path in self.directory.glob(f".overlay/nodes/*/{kind}/????????-*")]
+
+
+def finish(process, code=0, message=""):
+    output, errors = process.communicate(timeout=TIMEOUT_S)
+    assert process.returncode == code and message in output + errors, (process, output, errors)
+    return output
+
+
+def wait_until(condition):
+    deadline = time.monotonic() + TIMEOUT_S
+    while not condition():
+        assert time.monotonic() < deadline, "timed out"
+        time.sleep(POLL_INTERVAL_S)
+
+
+def days_ago(days):
+    return NOON - timedelta(days=days)
+
+
+@contextmanager
+def stalled_backup(cluster, backup, partition, **expected):
+    """Runs the block after a backup has listed the tables, and before it downloads `partition`."""
+    # The backup first looks for the partition's manifest, and opening a pipe blocks until it has a writer.
+    pipe = backup / "partitions" / f"{partition}.json"
+    pipe.parent.mkdir(parents=True)
+    os.mkfifo(pipe)
+    with cluster.start("backup", backup) as process:
+        wait_until(lambda: any(pipe.parent.glob("*.parquet")) or process.poll() is not None)
+        yield
+        assert process.poll() is None, process.communicate()
+        with open(pipe, "r+b", buffering=0):
+            finish(process, **expected)
+
+
+def back_up_during_appends_and_failover(cluster, backup):
+    """Returns the versions of table `live` that the snapshot may have, as lists of ids."""
+    versions, is_done = [], threading.Event()
+
+    def append():
+        # Each append is merged into three partitions, so a mix of two versions would have gaps.
+        first = 3 * len(versions)
+        cluster.load("live", [(days_ago(day), first + day) for day in range(3)], "--granularity", "day", "--key", "id")
+        versions.append(list(range(first + 3)))
+
+    def keep_appending():
+        while not is_done.is_set():
+            append()
+
+    def wait_for_appends(count):
+        target = len(versions) + count
+        wait_until(lambda: len(versions) >= target or (writer.done() and writer.result()))
+
+    with ThreadPoolExecutor() as threads:
+        writer = threads.submit(keep_appending)
+        try:
+            wait_for_appends(2)
+            acknowledged = len(versions)
+            with stalled_backup(cluster, backup, cluster.partitions("events")[0]):
+                wait_for_appends(2)
+                cluster.run("kill", "A")
+            wait_for_appends(1)
+        finally:
+            is_done.set()
+        writer.result()
+    return versions[acknowledged - 1 :]
+
+
+def flip_bit(content, offset):
+    return content[:offset] + bytes([content[offset] ^ 1]) + content[offset + 1 :]
+
+
+def check_detects_corruption(empty, backup, partition):
+    for name in f"partitions/{partition}.parquet", f"partitions/{partition}.json", "snapshots/00000001.json":
+        intact = (backup / name).read_bytes()
+        for damaged in flip_bit(intact, len(intact) // 2), intact[: len(intact) // 2]:
+            (backup / name).write_bytes(damaged)
+            empty.run("restore", backup, "--snapshot", "1", code=1, message=name)
+        if name.startswith("partitions"):
+            (backup / name).unlink()
+            empty.run("restore", backup, code=1, message=f"{name}: it is missing")
+        (backup / name).write_bytes(intact)
+    assert not empty.datasets() and not empty.stored()
+
+
+def generate_dataset(bin_dir, files):
+    """Returns the configuration of a dataset with two days of 2020."""
+    subprocess.run([bin_dir / "overlay-ingest", "generate", files, "--days", "2", "--sites", "3"], check=True, capture_output=True)
+    return {"name": "airnow", "root": str(files), "cache": str(files / ".overlay")}
+
+
+def check_backup(bin_dir, root, s3):
+    backup, dataset = root / "backup", generate_dataset(bin_dir, root / "airnow")
+    events = [(days_ago(5), 0), (days_ago(5), 0), (days_ago(4), 1)]
+    with Cluster(bin_dir, root / "source", "ABC", dataset=dataset).running() as source:
+        source.load("events", events, "--granularity", "day", "--tag", "raw")
+        source.load("events", [(days_ago(3), 2, "new")], "--team", "green", header="at,id,added")
+        source.load("names", [(1, "north"), (2, "south")], header="id,name")
+        source.load("emptied", [(days_ago(100), 0)])
+        for table in "events", "emptied":
+            source.run("dataset", "retain", table, "90d")
+        source.run("dataset", "retain", "names", "90d", code=2, message="no time column")
+        expected = {table: source.rows(table) for table in ("observations", "events", "names", "emptied")}
+        assert expected["observations"] and len(expected["events"]) == 4 and not expected["emptied"]
+
+        versions = back_up_during_appends_and_failover(source, backup)
+        definitions, [partition] = source.definitions(), source.partitions("names")
+        source.run("backup", backup, message="snapshot 2")
+        source.run("backup", backup, message="copied 0 partitions")
+        file = backup / "partitions" / f"{partition}.parquet"
+        file.write_bytes(flip_bit(file.read_bytes(), 10))
+        source.run("backup", backup, "--verify", message="copied 1 partition,")
+        source.load("names", [(3, "east")], header="id,name")
+        source.run("restore", backup, code=1, message="not empty")
+    source.run("restore", backup, "--dry-run", message="snapshot 4 is intact")
+
+    def check_restored(cluster, replicas):
+        assert cluster.definitions() == definitions
+        assert cluster.ids("live") in versions
+        # The table still knows which files it has.
+        cluster.load("events", events)
+        assert {table: cluster.rows(table) for table in expected} == expected
+        assert all(cluster.stored("copies").count(id) >= replicas for id in cluster.partitions("live"))
+
+    with Cluster(bin_dir, root / "one", "A").running() as one:
+        check_detects_corruption(one, backup, partition)
+        for _ in range(2):
+            one.run("restore", backup, "--snapshot", "1")
+        check_restored(one, replicas=1)
+        if s3:
+            backup = f"{s3}/{root.name}"
+            one.run("backup", backup)
+            one.run("backup", backup, message="copied 0 partitions")
+
+    with Cluster(bin_dir, root / "six", "ABCDEF", team="pink").running() as six:
+        # This note appears between the two writes of table `events`. Leaving the block kills the process.
+        with six.start("restore", backup, "--snapshot", "1") as interrupted:
+            assert any("team green" in line for line in interrupted.stderr)
+        six.run("restore", backup, "--snapshot", "1")
+        check_restored(six, replicas=2)
+
+
+def check_retention(bin_dir, root):
+    dataset = generate_dataset(bin_dir, root / "airnow")
+    with Cluster(bin_dir, root / "cluster", "ABC", replicas="all", dataset=dataset).running() as cluster:
+        wait_until(lambda: len(cluster.stored()) == 6)
+        cluster.run("dataset", "retain", "observations", "90d")
+        cluster.load("kept", [(days_ago(1), 0)], "--granularity", "day")
+        for period in "0d", "3m", "90":
+            cluster.run("dataset", "retain", "kept", period, code=2, message="invalid retention period")
+        for period in "90d", "off":
+            cluster.run("dataset", "retain", "kept", period)
+        cluster.load("kept", [(days_ago(200), 1)])
+        # The limit falls between two rows of one partition.
+        march, november = (datetime(2020, month, 1, tzinfo=timezone.utc) for month in (3, 11))
+        cluster.load("yearly", [(march, 0), (november, 1)], "--granularity", "year")
+        cluster.run("dataset", "retain", "yearly", f"{(NOON - march).days - 100}d")
+
+        cluster.load("readings", [(days_ago(day), day) for day in (88, 92, 100)], "--granularity", "day")
+        cluster.load("readings", [(days_ago(1), 1)])
+        oldest = cluster.partitions("readings")[0]
+        assert cluster.stored("copies").count(oldest) == 3
+        # A backup must also survive the deletion of a partition that it has listed.
+        with stalled_backup(cluster, root / "backup", oldest, message="retrying"):
+            cluster.run("dataset", "retain", "readings", "90d")
+            assert (cluster.ids("readings"), cluster.ids("readings@1")) == ([1, 88], [88])
+            soon_expired = datetime.now(timezone.utc) - timedelta(days=90, seconds=-5)
+            cluster.load("readings", [(soon_expired, 90)])
+            wait_until(lambda: len(cluster.partitions("readings")) == 2)
+            remaining = [id for table in cluster.datasets() for id in cluster.partitions(table)]
+            wait_until(lambda: sorted(cluster.stored()) == sorted(3 * remaining))
+        cluster.run("restore", root / "backup", "--dry-run", message="4 tables, 6 rows")
+
+    # The period survives a restart, a rename and a failover.
+    with cluster.running():
+        cluster.run("dataset", "rename", "readings", "renamed")
+        cluster.run("dataset", "show", "renamed", message="retention: 90d")
+        cluster.run("kill", "A")
+        cluster.load("renamed", [(days_ago(95), 95)])
+        wait_until(lambda: len(cluster.partitions("renamed")) == 2)
+        assert [cluster.ids(table) for table in ("renamed", "kept", "yearly")] == [[1, 88], [0, 1], [0, 1]]
+        assert not cluster.rows("observations") and list((root / "airnow").rglob("*.csv"))
+
+
+def main():
+    parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
+    parser.add_argument("bin_dir", type=Path)
+    parser.add_argument("test", choices=["backup", "retention"])
+    parser.add_argument("--s3", metavar="URL", help="also back up and restore below this prefix")
+    arguments = parser.parse_args()
+    with tempfile.TemporaryDirectory() as directory:
+        if arguments.test == "backup":
+            check_backup(arguments.bin_dir.resolve(), Path(directory), arguments.s3)
+        else:
+            check_retention(arguments.bin_dir.resolve(), Path(directory))
+    print(f"{arguments.test}: ok")
+
+
+if __name__ == "__main__":
+    main()
