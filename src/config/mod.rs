@@ -113,6 +113,8 @@ pub struct Config {
     /// Whether processes that share a `state_dir` connect over Unix sockets; default true. If false, all traffic uses
     /// TCP, where it can be captured.
     pub unix_sockets: bool,
+    /// Whether the node writes a line of JSON for each query that it leads; default false.
+    pub query_log: bool,
     /// Whether a node without a route to the Leader may open a link that is not configured; default true. If false,
     /// losing a cut vertex makes the nodes behind it unreachable.
     pub adopt_links: bool,

@@ -80,6 +80,9 @@ impl Config {
                 Replicas::All => json!("all"),
             };
         }
+        if self.query_log {
+            object["query_log"] = json!(true);
+        }
         if let Some(minimum) = self.replicas_min {
             object["replicas_min"] = json!(minimum);
         }

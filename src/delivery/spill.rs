@@ -26,6 +26,7 @@ pub struct SpillBudget {
     bytes_max: u64,
     bytes: AtomicU64,
     bytes_peak: AtomicU64,
+    bytes_total: AtomicU64,
 }
 
 impl SpillBudget {
@@ -49,6 +50,11 @@ impl SpillBudget {
         self.bytes_peak.load(Ordering::Acquire)
     }
 
+    /// Returns the sum of all reservations, including those that were released.
+    pub fn bytes_total(&self) -> u64 {
+        self.bytes_total.load(Ordering::Relaxed)
+    }
+
     /// Returns whether `bytes` are free now. Another thread may reserve them before the caller does.
     pub fn has_capacity(&self, bytes: u64) -> bool {
         self.bytes().saturating_add(bytes) <= self.bytes_max
@@ -62,6 +68,7 @@ impl SpillBudget {
             return false;
         };
         self.bytes_peak.fetch_max(before + bytes, Ordering::AcqRel);
+        self.bytes_total.fetch_add(bytes, Ordering::Relaxed);
         true
     }
 

@@ -1,10 +1,11 @@
-//! Records how recent queries ran, for the console and `system.queries`.
+//! Records how recent queries ran, for the console, `system.queries`, the metrics and the query log file.
 //!
 //! A record outlives the query's result. It is published under a prefix of the query's id, because the full id allows
 //! any client to read or cancel the result.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
+use std::sync::mpsc::SyncSender;
 use std::time::Duration;
 
 use overlay_columnar::encoding::ChunkMeta;
@@ -16,6 +17,8 @@ use overlay_core::api::snapshot::{ChunkDetail, CoverageDetail, PlanOperator, Que
 use overlay_core::moment::Moment;
 use overlay_engine::exchange::timeline::{ScanSpan, Timeline};
 use overlay_scheduler::share::Flow;
+
+use super::query_outcome::{Outcome, QueryTotals};
 
 /// The number of ended queries that are retained. Admission bounds the number of active ones.
 const ENDED_MAX: usize = 1000;
@@ -32,6 +35,16 @@ pub struct QueryLog {
     records: BTreeMap<QueryId, Arc<Record>>,
     /// The ended queries, oldest first.
     ended: VecDeque<QueryId>,
+    totals: QueryTotals,
+    subscriber: Option<SyncSender<EndedQuery>>,
+}
+
+/// A query that has just ended.
+pub struct EndedQuery {
+    pub record: Arc<Record>,
+    pub outcome: Outcome,
+    /// The reason code of its failure.
+    pub reason: Option<&'static str>,
 }
 
 /// The current time, by the node's clock and as Unix time.
@@ -69,22 +82,47 @@ struct Execution {
 }
 
 impl QueryLog {
+    /// Sends each query that ends from now on to `subscriber`, unless its channel is full.
+    pub fn subscribe(&mut self, subscriber: SyncSender<EndedQuery>) {
+        self.subscriber = Some(subscriber);
+    }
+
+    /// Returns the totals since the node started.
+    pub fn totals(&self) -> QueryTotals {
+        self.totals.clone()
+    }
+
     /// Records that a query was queued.
     pub(super) fn submit(&mut self, id: QueryId, kind: &QueryKind, flow: Flow, now: Moment) {
-        let statement = match kind {
-            QueryKind::Sql(sql) => truncate(sql, TEXT_BYTES_MAX),
-            QueryKind::Range(filter) => truncate(&filter.to_string(), TEXT_BYTES_MAX),
-        };
-        let (state, execution) = (QueryState::Accepted, Execution::default());
-        let record =
-            Record { id, state, statement, flow, submitted_at: now, started_at: None, ended_at: None, execution };
-        self.records.insert(id, Arc::new(record));
+        self.records.insert(id, Arc::new(Record::new(id, kind, flow, now)));
+    }
+
+    /// Reports a query that failed before it was queued. Its record is not retained, so that a flood of such queries
+    /// cannot displace the others.
+    pub fn reject(&mut self, id: QueryId, kind: &QueryKind, flow: Flow, failure: &Failure, now: Moment) {
+        let mut record = Record { state: QueryState::Failed, ended_at: Some(now), ..Record::new(id, kind, flow, now) };
+        record.execution.error = Some(truncate(&failure.message, TEXT_BYTES_MAX));
+        self.report(Arc::new(record), Some(failure), now);
+    }
+
+    /// Adds an ended query to the totals, and passes it to the subscriber.
+    fn report(&mut self, record: Arc<Record>, failure: Option<&Failure>, now: Moment) {
+        let outcome = Outcome::of(record.state, failure);
+        self.totals.count(outcome);
+        if failure.is_none() {
+            self.totals.duration.record(now.since(record.submitted_at));
+        }
+        if let Some(subscriber) = &self.subscriber {
+            let query = EndedQuery { record, outcome, reason: failure.map(Failure::reason_code) };
+            self.totals.unlogged += u64::from(subscriber.try_send(query).is_err());
+        }
     }
 
     /// Records that a query left the queue.
     pub(super) fn start(&mut self, id: QueryId, now: Moment) {
         if let Some(record) = self.records.get_mut(&id).map(Arc::make_mut) {
             (record.state, record.started_at) = (QueryState::Running, Some(now));
+            self.totals.queue_wait.record(now.since(record.submitted_at));
         }
     }
 
@@ -118,7 +156,8 @@ impl QueryLog {
         failure: Option<&Failure>,
         now: Moment,
     ) {
-        let Some(record) = self.records.get_mut(&id).map(Arc::make_mut) else { return };
+        let Some(shared) = self.records.get_mut(&id) else { return };
+        let record = Arc::make_mut(shared);
         (record.state, record.ended_at) = (state, Some(now));
         let execution = &mut record.execution;
         execution.error = failure.map(|failure| truncate(&failure.message, TEXT_BYTES_MAX));
@@ -133,6 +172,8 @@ impl QueryLog {
                 gaps: coverage.gaps.iter().take(GAPS_MAX).cloned().collect(),
             });
         }
+        let record = Arc::clone(shared);
+        self.report(record, failure, now);
         self.ended.push_back(id);
         if self.ended.len() > ENDED_MAX
             && let Some(oldest) = self.ended.pop_front()
@@ -168,6 +209,15 @@ impl QueryLog {
 }
 
 impl Record {
+    fn new(id: QueryId, kind: &QueryKind, flow: Flow, now: Moment) -> Record {
+        let statement = match kind {
+            QueryKind::Sql(sql) => truncate(sql, TEXT_BYTES_MAX),
+            QueryKind::Range(filter) => truncate(&filter.to_string(), TEXT_BYTES_MAX),
+        };
+        let (state, execution) = (QueryState::Accepted, Execution::default());
+        Record { id, state, statement, flow, submitted_at: now, started_at: None, ended_at: None, execution }
+    }
+
     /// Returns everything that is recorded about the query.
     pub fn detail(&self, now: Now) -> QueryDetail {
         let (execution, spans) = (&self.execution, self.spans());

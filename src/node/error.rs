@@ -29,6 +29,8 @@ pub enum NodeError {
     Tls(#[from] overlay_transport::tls::TlsError),
     #[error("cannot run the node: {0}")]
     Engine(String),
+    #[error("cannot open the query log {}", path.display())]
+    QueryLog { path: PathBuf, source: io::Error },
     #[error("cannot load this node's partitions")]
     Load(#[from] read_partitions::LoadError),
     #[error("the node's server stopped accepting requests")]

@@ -55,6 +55,7 @@ use super::query::billing::Billing;
 use super::query::core_monitor::CoreMonitor;
 use super::query::direct_read::DirectReads;
 use super::query::forwarding::QueryForwarder;
+use super::query::log_file;
 use super::query::planner::QueryPlanner;
 use super::query::runner::QueryRunner;
 use super::query::runtimes::QueryRuntimes;
@@ -176,7 +177,7 @@ impl Node {
         };
         let (close_connections, closing) = watch::channel(false);
         let log = Arc::new(LogStreams::new(closing.clone()));
-        let status_view = StatusView { runner: Arc::clone(&runner), data: data.clone() };
+        let status_view = StatusView { runner: Arc::clone(&runner), data: data.clone(), tables: Arc::default() };
         let monitor = Arc::new(Monitor::new(status_view.clone(), Arc::clone(&environment.connector), key.clone()));
         runner.planner.engine().set_system_schema(Arc::new(SystemTables(Arc::downgrade(&monitor))));
         let operator = Arc::new(Operator::new(Arc::clone(&monitor), Arc::clone(&log)));
@@ -465,6 +466,11 @@ fn query_runner(
     let spill_dir = open_spill_dir(RESULTS_DIR, config.limits.result_disk_bytes_max)?;
     let unknown_strategy = |kind: &str| NodeError::Engine(format!("unknown {kind} strategy"));
     let registry = Arc::new(GuardedState::new(query_registry(config, Arc::clone(spill_dir.budget()))?));
+    if config.query_log {
+        let path = node.membership.state_dir().path().join(log_file::FILE_NAME);
+        let file = log_file::start(node, &path).map_err(|source| NodeError::QueryLog { path, source })?;
+        registry.lock().log.subscribe(file);
+    }
     let forwarding =
         forwarding::by_name(&config.strategies.forwarding_strategy).ok_or_else(|| unknown_strategy("forwarding"))?;
     let chunking =

@@ -72,8 +72,8 @@ fn scalar_fields(metrics: &Metrics) -> Result<Vec<(String, String)>, CliError> {
         other => other.to_string(),
     };
     let map = value.as_object().cloned().unwrap_or_default();
-    // Array-valued metrics are omitted; `overlay check` shows the per-team statistics.
-    let is_scalar = |value: &serde_json::Value| !value.is_array();
+    // Lists and histograms are omitted; `overlay check` shows the per-team statistics.
+    let is_scalar = |value: &serde_json::Value| !value.is_array() && !value.is_object();
     let scalars = map.iter().filter(|(_, value)| is_scalar(value));
     let mut fields: Vec<_> = scalars.map(|(name, value)| (name.clone(), format_value(value))).collect();
     fields.sort_by_key(|(name, _)| name != "process_id");

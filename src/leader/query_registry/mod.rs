@@ -138,7 +138,9 @@ impl QueryRegistry {
             }
             Err(error) => {
                 self.rejected_count += 1;
-                return Err(rejection_failure(&error));
+                let failure = rejection_failure(&error);
+                self.log.reject(id, &spec.kind, share.flow, &failure, now);
+                return Err(failure);
             }
         }
         self.admitted_count += 1;

@@ -11,6 +11,7 @@
 //! - [`result_cache`]: looks up and records results in the host cache.
 //! - [`spill`], [`spill_files`]: store result rows in memory and on disk.
 //! - [`operator_files`]: the files to which sorts and groupings spill.
+//! - [`log_file`]: writes a line of JSON for each ended query.
 //! - [`failure`]: converts engine errors into client failures.
 //! - [`forwarding`]: forwards queries from other nodes to the Leader.
 //! - [`local`]: runs queries without a cluster, for `--local`.
@@ -22,6 +23,7 @@ pub(crate) mod execution;
 pub(crate) mod failure;
 pub(crate) mod forwarding;
 pub mod local;
+pub(crate) mod log_file;
 pub(crate) mod operator_files;
 pub(crate) mod planner;
 pub(crate) mod result_cache;

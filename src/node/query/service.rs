@@ -26,7 +26,7 @@ use overlay_engine::planning::sql_parameters;
 use overlay_engine::planning::sql_rejection::{SQL_BYTES_MAX, SqlRejection};
 use overlay_scheduler::chunking;
 use overlay_scheduler::executor::ScanPool;
-use overlay_scheduler::fairness::{self, Cost, Share};
+use overlay_scheduler::fairness::{self, Cost, Flow, Share};
 use overlay_transport::chunk_message::ChunkMessage;
 use overlay_transport::principal::bind_to_team;
 use tokio::sync::{oneshot, watch};
@@ -72,7 +72,6 @@ impl QueryService {
     pub async fn submit(&self, spec: QuerySpec, client: &str) -> Result<QueryHandle, Failure> {
         self.validate(&spec, client)?;
         let (runner, node) = (&self.runner, &self.runner.node);
-        runner.memory.check_memory(&spec)?;
         let now = node.now();
         let time_left = spec.time_left.unwrap_or(Duration::from_secs(node.membership.config().limits.deadline_s));
         let time_left = time_left.min(TIME_LEFT_MAX);
@@ -80,6 +79,10 @@ impl QueryService {
             Some(team) if node.membership.config().uses_tls() => bind_to_team(node.new_query_id()?, team),
             _ => node.new_query_id()?,
         };
+        if let Err(failure) = runner.memory.check_memory(&spec) {
+            runner.registry().log.reject(id, &spec.kind, Flow(spec.team.clone()), &failure, now);
+            return Err(failure);
+        }
         let QuerySpec { wait_for_totals, allow_partial: partial_allowed, cancel_on_disconnect, .. } = spec;
         let share = runner.billing.query_share(id, &spec, client);
         let cores = runner.cores.snapshot();

@@ -16,6 +16,7 @@ use overlay_scheduler::admission::FlowCounters;
 use overlay_scheduler::fairness::Flow;
 use overlay_transport::grpc_status::micros;
 
+use super::table_health::TableHealth;
 use crate::leader::catalog_snapshot::CatalogSnapshot;
 use crate::node::data::local_datasets::HostData;
 use crate::node::query::runner::QueryRunner;
@@ -26,6 +27,7 @@ use crate::node::runtime::os;
 pub struct StatusView {
     pub runner: Arc<QueryRunner>,
     pub data: Option<Arc<HostData>>,
+    pub tables: Arc<TableHealth>,
 }
 
 impl StatusView {
@@ -159,9 +161,14 @@ impl StatusView {
     /// slices.
     pub fn metrics(&self) -> Metrics {
         let (runner, node) = (&self.runner, &self.runner.node);
-        let (admission, results, (admitted, rejected)) = {
+        let (admission, results, (admitted, rejected), totals) = {
             let registry = runner.registry();
-            (registry.admission_counters(), registry.result_counters(), registry.admission_totals())
+            (
+                registry.admission_counters(),
+                registry.result_counters(),
+                registry.admission_totals(),
+                registry.log.totals(),
+            )
         };
         let membership = &node.membership;
         let (config, strategies) = (membership.config(), runner.strategies());
@@ -179,6 +186,14 @@ impl StatusView {
         };
         let (host_cache_hits, host_cache_misses) =
             runner.cache.as_ref().map_or((0, 0), |cache| cache.hits_and_misses());
+        let (topology, catalog, leader) = (membership.topology(), membership.catalog(), membership.leader().id);
+        let (members_dead, is_leader_serving) = membership.with_announcements(|announcements| {
+            let dead = topology.members.keys().filter(|member| !announcements.is_reachable(member)).count();
+            let is_serving = announcements.get(&leader).is_some_and(|leader| leader.state != NodeState::Draining);
+            (dead, is_serving && announcements.is_reachable(&leader))
+        });
+        let has_leader = is_leader_serving && membership.is_synchronized();
+        let spill = runner.operator_spill.budget();
         Metrics {
             process_id: membership.me().to_string(),
             role: own_member.role.to_string(),
@@ -230,6 +245,19 @@ impl StatusView {
             queries_refused: rejected,
             scans_running: node.running_scans.load(Ordering::Relaxed) as u64,
             uptime_ms: node.now().since_start().as_millis() as u64,
+            is_leader: has_leader && leader == *membership.me(),
+            has_leader,
+            members: to_u32(topology.members.len()),
+            members_dead: to_u32(members_dead),
+            members_unreported: to_u32(catalog.unreported_nodes().len()),
+            spill_bytes: spill.bytes(),
+            spill_bytes_max: spill.bytes_max(),
+            spill_written_bytes: spill.bytes_total(),
+            query_log_dropped: totals.unlogged,
+            tables: self.tables.metrics(membership, &catalog),
+            outcomes: totals.outcomes(),
+            query_duration: totals.duration,
+            query_wait: totals.queue_wait,
             peers: membership.round_trips().into_iter().map(peer_metrics).collect(),
             flows: admission.flows.iter().map(|(flow, counters)| flow_metrics(flow, counters)).collect(),
         }

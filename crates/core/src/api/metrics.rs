@@ -8,6 +8,8 @@
 
 use serde::{Deserialize, Serialize};
 
+use super::histogram::Histogram;
+
 /// The behavior of a metric over time.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum MetricKind {
@@ -151,6 +153,24 @@ macro_rules! node_metrics {
             scans_running: u64 = Gauge One;
             /// Time since the node started.
             uptime_ms: u64 = Gauge Millis;
+            /// Whether this node is the Leader and accepts queries.
+            is_leader: bool = Gauge One;
+            /// Whether this node has caught up with the cluster and can reach a Leader, which may be itself.
+            has_leader: bool = Gauge One;
+            /// Number of members of the cluster, alive or not.
+            members: u32 = Gauge One;
+            /// Number of members that are down or that this node cannot reach.
+            members_dead: u32 = Gauge One;
+            /// Number of members that have never listed their partitions, so that results cannot be verified.
+            members_unreported: u32 = Gauge One;
+            /// Disk space used by sorts and groupings that exceed their memory.
+            spill_bytes: u64 = Gauge Bytes;
+            /// Disk space limit for sorts and groupings.
+            spill_bytes_max: u64 = Gauge Bytes;
+            /// Bytes that sorts and groupings have spilled to disk.
+            spill_written_bytes: u64 = Counter Bytes;
+            /// Queries omitted from the query log because its disk was too slow.
+            query_log_dropped: u64 = Counter One;
         }
     };
 }
@@ -197,6 +217,40 @@ macro_rules! peer_metrics {
     };
 }
 
+/// The table of per-table metrics. See `node_metrics`.
+#[macro_export]
+macro_rules! table_metrics {
+    ($then:ident $with:tt) => {
+        $then! {
+            $with
+            /// The table's name.
+            table: String = Label One;
+            /// Number of partitions in the table's current version.
+            partitions: u64 = Gauge One;
+            /// Number of partitions that no reachable node serves.
+            partitions_missing: u64 = Gauge One;
+            /// Number of partitions that are available but have fewer replicas than configured.
+            partitions_under_replicated: u64 = Gauge One;
+            /// Unix time of the table's newest row; absent without rows or a time column.
+            newest_timestamp_ms: Option<f64> = Gauge Millis;
+        }
+    };
+}
+
+/// The table of per-outcome metrics. See `node_metrics`.
+#[macro_export]
+macro_rules! outcome_metrics {
+    ($then:ident $with:tt) => {
+        $then! {
+            $with
+            /// How the queries ended: succeeded, partial, invalid, cancelled, rejected, timed_out or failed.
+            outcome: String = Label One;
+            /// Number of queries that have ended on this node, by outcome.
+            queries: u64 = Counter One;
+        }
+    };
+}
+
 macro_rules! define {
     (
         { $(#[$about:meta])* $name:ident $($more:tt)* }
@@ -233,6 +287,22 @@ node_metrics!(define {
     pub flows: Vec<FlowMetrics>,
     /// One entry for each neighbor whose link is up.
     pub peers: Vec<PeerMetrics>,
+    /// One entry for each table.
+    pub tables: Vec<TableMetrics>,
+    /// One entry for each possible outcome of a query.
+    pub outcomes: Vec<OutcomeMetrics>,
+    /// The time from submission until the result was computed.
+    pub query_duration: Histogram,
+    /// The time from submission until the query started.
+    pub query_wait: Histogram,
+});
+table_metrics!(define {
+    /// The availability of one table, as one node sees it.
+    TableMetrics
+});
+outcome_metrics!(define {
+    /// The queries that ended in the same way.
+    OutcomeMetrics
 });
 flow_metrics!(define {
     /// The Leader's metrics for one team, or for the queries that specify no team.
@@ -261,5 +331,6 @@ values! {
     f64: value => Some(*value);
     bool: value => Some(f64::from(u8::from(*value)));
     Option<u64>: value => value.map(|value| value as f64);
+    Option<f64>: value => *value;
     String: _value => None;
 }

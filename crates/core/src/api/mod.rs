@@ -10,9 +10,11 @@
 //! - [`status`]: a node's view of itself and of the cluster.
 //! - [`snapshot`]: the live view of the cluster and its queries.
 //! - [`metrics`]: metric definitions.
+//! - [`histogram`]: the distribution of durations.
 //! - [`prometheus`]: formats metrics for Prometheus.
 
 pub mod failure;
+pub mod histogram;
 pub mod metrics;
 pub mod prometheus;
 pub mod query_id;

@@ -6,7 +6,8 @@
 
 use std::fmt::Write as _;
 
-use super::metrics::{FlowMetrics, MetricKind, MetricRow, Metrics, PeerMetrics, Unit};
+use super::histogram::{BOUNDS_MS, Histogram};
+use super::metrics::{FlowMetrics, MetricKind, MetricRow, Metrics, OutcomeMetrics, PeerMetrics, TableMetrics, Unit};
 
 /// An exposition format. The formats differ in how metric families are named and in the end-of-file marker.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -59,24 +60,61 @@ pub fn format_metrics(nodes: &[Metrics], format: ScrapeFormat) -> String {
     }
     let samples = nodes.iter().map(|node| (format!("node=\"{}\"", escape_label(&node.process_id)), node.numbers()));
     write_families(&mut output, format, "", Metrics::ROWS, &samples.collect::<Vec<_>>());
-    let flows = nodes.iter().flat_map(|node| {
-        let labels = |flow: &FlowMetrics| {
-            format!("node=\"{}\",team=\"{}\"", escape_label(&node.process_id), escape_label(&flow.flow))
-        };
-        node.flows.iter().map(move |flow| (labels(flow), flow.numbers()))
-    });
-    write_families(&mut output, format, "team_queries_", FlowMetrics::ROWS, &flows.collect::<Vec<_>>());
-    let peers = nodes.iter().flat_map(|node| {
-        let labels = |peer: &PeerMetrics| {
-            format!("node=\"{}\",peer=\"{}\"", escape_label(&node.process_id), escape_label(&peer.peer))
-        };
-        node.peers.iter().map(move |peer| (labels(peer), peer.numbers()))
-    });
-    write_families(&mut output, format, "link_", PeerMetrics::ROWS, &peers.collect::<Vec<_>>());
+    let flows = labeled_samples(nodes, "team", |node| node.flows.iter().map(|row| (&row.flow, row.numbers())));
+    write_families(&mut output, format, "team_queries_", FlowMetrics::ROWS, &flows);
+    let peers = labeled_samples(nodes, "peer", |node| node.peers.iter().map(|row| (&row.peer, row.numbers())));
+    write_families(&mut output, format, "link_", PeerMetrics::ROWS, &peers);
+    let tables = labeled_samples(nodes, "table", |node| node.tables.iter().map(|row| (&row.table, row.numbers())));
+    write_families(&mut output, format, "table_", TableMetrics::ROWS, &tables);
+    let outcomes =
+        labeled_samples(nodes, "outcome", |node| node.outcomes.iter().map(|row| (&row.outcome, row.numbers())));
+    write_families(&mut output, format, "", OutcomeMetrics::ROWS, &outcomes);
+    let help = "Time from the submission of a query until its result was computed.";
+    write_histograms(&mut output, format, "overlay_query_duration_seconds", help, nodes, |node| &node.query_duration);
+    let help = "Time from the submission of a query until it started.";
+    write_histograms(&mut output, format, "overlay_query_wait_seconds", help, nodes, |node| &node.query_wait);
     if format == ScrapeFormat::OpenMetrics {
         output.push_str("# EOF\n");
     }
     output
+}
+
+/// Returns the labels and values of each node's `rows`, which `label` distinguishes.
+fn labeled_samples<'a, Rows: Iterator<Item = (&'a String, Vec<Option<f64>>)>>(
+    nodes: &'a [Metrics],
+    label: &str,
+    rows: impl Fn(&'a Metrics) -> Rows,
+) -> Vec<(String, Vec<Option<f64>>)> {
+    let mut samples = Vec::new();
+    for node in nodes {
+        let id = escape_label(&node.process_id);
+        for (name, values) in rows(node) {
+            samples.push((format!("node=\"{id}\",{label}=\"{}\"", escape_label(name)), values));
+        }
+    }
+    samples
+}
+
+/// Appends a metric family with one histogram for each node.
+fn write_histograms(
+    output: &mut String,
+    format: ScrapeFormat,
+    name: &str,
+    help: &str,
+    nodes: &[Metrics],
+    histogram: fn(&Metrics) -> &Histogram,
+) {
+    output.push_str(&format.family_header(name, "histogram", help));
+    for node in nodes {
+        let (id, Histogram { buckets, count, sum_us }) = (escape_label(&node.process_id), histogram(node));
+        for (bound_ms, bucket) in BOUNDS_MS.into_iter().zip(buckets) {
+            // `Debug` writes `1.0` and not `1`, which is the canonical form in OpenMetrics.
+            let _ = writeln!(output, "{name}_bucket{{node=\"{id}\",le=\"{:?}\"}} {bucket}", bound_ms as f64 / 1e3);
+        }
+        let _ = writeln!(output, "{name}_bucket{{node=\"{id}\",le=\"+Inf\"}} {count}");
+        let _ = writeln!(output, "{name}_count{{node=\"{id}\"}} {count}");
+        let _ = writeln!(output, "{name}_sum{{node=\"{id}\"}} {}", *sum_us as f64 / 1e6);
+    }
 }
 
 /// Appends every metric family that has at least one sample.

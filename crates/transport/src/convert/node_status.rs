@@ -1,11 +1,13 @@
 //! Wire representation of node status, metrics and log requests.
 
 use overlay_core::api::failure::Failure;
-use overlay_core::api::metrics::{FlowMetrics, Metrics, PeerMetrics};
+use overlay_core::api::histogram::Histogram;
+use overlay_core::api::metrics::{FlowMetrics, Metrics, OutcomeMetrics, PeerMetrics, TableMetrics};
 use overlay_core::api::status::{MemberStatus, NodeStatus, PartitionStatus};
-use overlay_core::{flow_metrics, node_metrics, peer_metrics};
+use overlay_core::{flow_metrics, node_metrics, outcome_metrics, peer_metrics, table_metrics};
 
 use super::{Wire, message};
+use crate::grpc_status::malformed;
 use crate::services::LogRequest;
 use crate::wire;
 
@@ -43,4 +45,21 @@ macro_rules! metrics_message {
 
 flow_metrics!(metrics_message { FlowMetrics as wire::FlowMetrics });
 peer_metrics!(metrics_message { PeerMetrics as wire::PeerMetrics });
-node_metrics!(metrics_message { Metrics as wire::MetricsReply, flows, peers });
+table_metrics!(metrics_message { TableMetrics as wire::TableMetrics });
+outcome_metrics!(metrics_message { OutcomeMetrics as wire::OutcomeMetrics });
+node_metrics!(metrics_message {
+    Metrics as wire::MetricsReply, flows, peers, tables, outcomes, query_duration, query_wait
+});
+
+impl Wire<Option<wire::Histogram>> for Histogram {
+    fn into_wire(self) -> Option<wire::Histogram> {
+        Some(wire::Histogram { buckets: self.buckets.to_vec(), count: self.count, sum_us: self.sum_us })
+    }
+
+    fn from_wire(received: Option<wire::Histogram>) -> Result<Histogram, Failure> {
+        // An older release sends no histograms.
+        let Some(wire::Histogram { buckets, count, sum_us }) = received else { return Ok(Histogram::default()) };
+        let buckets = buckets.try_into().map_err(|_| malformed("a histogram has the wrong number of buckets"))?;
+        Ok(Histogram { buckets, count, sum_us })
+    }
+}
