@@ -124,6 +124,7 @@ pub const HTTP_ROUTES: &[(&str, Permission)] = &[
     ("/metrics", Status),
     ("/healthz", Public),
     ("/readyz", Public),
+    ("/api/v1/health", Public),
 ];
 
 /// The kind of API that a path belongs to.

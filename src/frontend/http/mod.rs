@@ -8,6 +8,7 @@
 //! - `formats` and `compression` encode response bodies.
 //! - `byte_ranges` and `retained_results` serve HEAD and Range requests.
 //! - `tables` lists tables and serves uploads.
+//! - `health` checks that all data is available.
 //! - `console` serves the files of the web console, and `cluster` the routes that observe and operate the cluster.
 
 mod byte_ranges;
@@ -15,6 +16,7 @@ mod cluster;
 mod compression;
 mod console;
 mod formats;
+mod health;
 mod parameters;
 mod retained_results;
 mod tables;
@@ -126,6 +128,7 @@ fn handlers() -> impl Iterator<Item = (String, MethodRouter<Arc<HttpFrontend>>)>
         ("/metrics", get(metrics)),
         ("/healthz", get(|| async { "ok\n" })),
         ("/readyz", get(ready)),
+        ("/api/v1/health", get(health::cluster_health)),
     ];
     // Some programs infer the format from the file extension.
     let extension_routes = HttpFormat::names().map(|name| (format!("{QUERY_PATH}.{name}"), get(query).post(query)));

@@ -1,0 +1,33 @@
+//! The health check of the whole cluster, as this node sees it.
+
+use std::sync::Arc;
+
+use axum::extract::State;
+use axum::http::StatusCode;
+use axum::response::{IntoResponse, Response};
+use serde_json::json;
+
+use super::{HttpFrontend, json_response};
+
+/// Returns 503 unless every table can be read completely. The route is public, so the body contains no names.
+pub(super) async fn cluster_health(State(frontend): State<Arc<HttpFrontend>>) -> Response {
+    let metrics = frontend.service.metrics();
+    let missing: u64 = metrics.tables.iter().map(|table| table.partitions_missing).sum();
+    let under_replicated: u64 = metrics.tables.iter().map(|table| table.partitions_under_replicated).sum();
+    let (code, status) = if !metrics.has_leader || missing > 0 || metrics.members_unreported > 0 {
+        (StatusCode::SERVICE_UNAVAILABLE, "unavailable")
+    } else if under_replicated > 0 || metrics.members_dead > 0 {
+        (StatusCode::OK, "degraded")
+    } else {
+        (StatusCode::OK, "ok")
+    };
+    let body = json!({
+        "status": status,
+        "has_leader": metrics.has_leader,
+        "members_dead": metrics.members_dead,
+        "members_unreported": metrics.members_unreported,
+        "partitions_missing": missing,
+        "partitions_under_replicated": under_replicated,
+    });
+    (code, json_response(&body)).into_response()
+}
