@@ -1,0 +1,74 @@
+# Alert rules for Overlay. docs/operate/monitoring.md explains them, and tests/alerts.py tests them.
+#
+# Scrape all nodes of a cluster in one job whose name starts with "overlay". Every node reports its own view of the
+# cluster. The rules use the Leader's, because that view decides whether queries succeed.
+groups:
+  - name: overlay
+    rules:
+      - alert: OverlayNoLeader
+        expr: count by (job) (up{job=~"overlay.*"}) unless on (job) overlay_is_leader == 1
+        for: 1m
+        labels:
+          severity: critical
+        annotations:
+          summary: No node of {{ $labels.job }} reports that it is the Leader.
+          description: Run `overlay status`. If it shows a Leader, check that Prometheus can scrape that node.
+
+      - alert: OverlayDataUnavailable
+        expr: |
+          max by (job, table) (
+            (overlay_table_partitions_missing > 0 or overlay_members_unreported > 0)
+            and on (job, instance) overlay_is_leader == 1
+          )
+        for: 1m
+        labels:
+          severity: critical
+        annotations:
+          summary: Queries of {{ or $labels.table "all tables" }} in {{ $labels.job }} cannot read all partitions.
+          description: Start the nodes that are down. `overlay partitions` shows which nodes last had each partition.
+
+      - alert: OverlayUnderReplicated
+        expr: |
+          max by (job, table) (
+            overlay_table_partitions_under_replicated and on (job, instance) overlay_is_leader == 1
+          ) > 0
+        # Leaves time for repair.
+        for: 15m
+        labels:
+          severity: warning
+        annotations:
+          summary: "{{ $value }} partitions of {{ $labels.table }} in {{ $labels.job }} have too few replicas."
+          description: Repair needs enough live nodes and disk space. Run `overlay doctor`.
+
+      - alert: OverlayMemberDown
+        expr: max by (job) (overlay_members_dead and on (job, instance) overlay_is_leader == 1) > 0
+        # Leaves time for a restart.
+        for: 5m
+        labels:
+          severity: warning
+        annotations:
+          summary: The Leader of {{ $labels.job }} cannot reach {{ $value }} of its members.
+          description: Run `overlay peers`, then restart the members or repair the network.
+
+      # The minimum count keeps a single query from raising the following alerts on a quiet cluster.
+      - alert: OverlayQueriesFailing
+        expr: |
+          (sum by (job) (increase(overlay_queries_total{outcome=~"failed|timed_out"}[10m])) >= 3)
+            / sum by (job) (increase(overlay_queries_total[10m])) > 0.05
+        for: 5m
+        labels:
+          severity: warning
+        annotations:
+          summary: "{{ $value | humanizePercentage }} of the queries in {{ $labels.job }} fail or time out."
+          description: The table system.queries and the query log contain the errors.
+
+      - alert: OverlayOverloaded
+        expr: |
+          (sum by (job) (increase(overlay_queries_total{outcome="rejected"}[10m])) >= 3)
+            / sum by (job) (increase(overlay_queries_total[10m])) > 0.05
+        for: 5m
+        labels:
+          severity: warning
+        annotations:
+          summary: "{{ $value | humanizePercentage }} of the queries in {{ $labels.job }} are rejected."
+          description: Run `overlay check` to see which team causes the load.
