@@ -95,6 +95,11 @@ impl Connection {
         Connection { caller: Caller { host, port, lease: Some(lease), is_over_unix_socket: false }, ..self }
     }
 
+    /// Returns the remote end of an incoming connection.
+    pub fn caller(&self) -> &Caller {
+        &self.caller
+    }
+
     /// Marks the connection as having arrived over a Unix socket.
     pub fn over_unix_socket(mut self) -> Connection {
         self.caller.is_over_unix_socket = true;
