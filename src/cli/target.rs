@@ -234,6 +234,7 @@ pub fn apply_overrides(config: &mut Config, arguments: &OverrideArgs) -> Result<
         fairness_strategy: arguments.fairness_strategy.clone(),
         chunk_size: arguments.chunk_size,
         result_ttl_s: arguments.result_ttl,
+        postgres_port: arguments.postgres_port,
         host_cache: arguments.host_cache.clone(),
         dataset_root: arguments.dataset_root.clone(),
     };

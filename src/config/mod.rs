@@ -295,6 +295,8 @@ pub struct ProcessConfig {
     /// The address to bind if it differs from the advertised one, such as 0.0.0.0 in a container.
     pub listen_address: Option<(String, u16)>,
     pub http_port: HttpPort,
+    /// The port for PostgreSQL clients, if they are served; 0 for any free port.
+    pub postgres_port: Option<u16>,
     /// The UDP port for failure detection; 0 for any free port. Defaults to the same number as the gRPC port. Other
     /// nodes learn it from the process's announcements.
     pub gossip_port: Option<u16>,

@@ -23,6 +23,7 @@ pub struct Overrides {
     pub host_cache: Option<String>,
     /// The root of the first dataset. A cache under the old root moves with it.
     pub dataset_root: Option<PathBuf>,
+    pub postgres_port: Option<u16>,
 }
 
 impl Config {
@@ -93,6 +94,10 @@ impl Config {
                 bytes_or_zero(&size.parse().map_or_else(|_| ConfigValue::String(size.clone()), ConfigValue::Integer));
             updated.host_cache.bytes_max = problems.record("--host-cache", parsed).unwrap_or_default();
         }
+        if let Some(port) = overrides.postgres_port {
+            // A node reads only its own entry.
+            updated.processes.values_mut().for_each(|process| process.postgres_port = Some(port));
+        }
         if let Some(root) = &overrides.dataset_root {
             let parsed = path(&ConfigValue::String(root.to_string_lossy().into_owned()));
             if problems.record("--dataset-root", parsed).is_some() {
@@ -143,6 +148,7 @@ mod tests {
             result_ttl_s: Some(9),
             host_cache: Some("2MiB".into()),
             dataset_root: Some("/data".into()),
+            postgres_port: None,
         };
         config.apply(&valid).unwrap();
         assert_eq!(config.strategies.forwarding_strategy, "round_robin");

@@ -50,6 +50,7 @@ pub(super) struct DraftProcess {
     pub port: Option<u16>,
     pub listen_address: Option<(String, u16)>,
     pub http_port: Option<HttpPort>,
+    pub postgres_port: Option<Option<u16>>,
     pub gossip_port: Option<Option<u16>>,
     pub neighbors: Option<Vec<NodeId>>,
     /// The configured value, or the default for the role.
@@ -69,6 +70,7 @@ impl Draft {
                 port: draft.port?,
                 listen_address: draft.listen_address,
                 http_port: draft.http_port?,
+                postgres_port: draft.postgres_port?,
                 gossip_port: draft.gossip_port?,
                 neighbors: draft.neighbors?,
                 holds_data: draft.holds_data?,
@@ -344,9 +346,21 @@ fn read_process(key: &str, section: ConfigSection, problems: &Problems) -> Draft
         }
     };
     let http_port = section.optional("http_port", HttpPort::Default, http_port);
+    let postgres_port = section.optional("postgres_port", None, |value| integer(0, u16::MAX)(value).map(Some));
     let gossip_port = section.optional("gossip_port", None, |value| integer(0, u16::MAX)(value).map(Some));
     let neighbors = read_ids(&section, "neighbors", problems);
     let holds_data = section.optional("holds_data", role != Some(Role::Leader), boolean);
     section.report_unknown_keys();
-    DraftProcess { role, team, host, port, listen_address, http_port, gossip_port, neighbors, holds_data }
+    DraftProcess {
+        role,
+        team,
+        host,
+        port,
+        listen_address,
+        http_port,
+        postgres_port,
+        gossip_port,
+        neighbors,
+        holds_data,
+    }
 }

@@ -174,6 +174,7 @@ mod tests {
                 port: 7,
                 listen_address: None,
                 http_port: HttpPort::Default,
+                postgres_port: None,
                 gossip_port: None,
                 neighbors: vec!["B".into()],
                 holds_data: true,

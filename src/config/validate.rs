@@ -180,7 +180,11 @@ fn check_addresses(processes: &ProcessTable, problems: &Problems) {
             Some(HttpPort::Fixed(port)) => Some(port),
             _ => None,
         };
-        [(id, draft, "port", draft.port), (id, draft, "http_port", http_port)]
+        [
+            (id, draft, "port", draft.port),
+            (id, draft, "http_port", http_port),
+            (id, draft, "postgres_port", draft.postgres_port.flatten()),
+        ]
     });
     for (id, draft, key, port) in ports {
         let (Some(host), Some(port)) = (&draft.host, port.filter(|port| *port != 0)) else { continue };

@@ -7,7 +7,8 @@
 //!
 //! - [`http`] serves curl, pandas, browsers and Prometheus.
 //! - [`flight_sql`] serves ADBC, JDBC and the Python package.
-//! - `result_rows` reads result rows for both.
+//! - [`postgres`] serves psql, Grafana, R and PostgreSQL drivers.
+//! - `result_rows` reads result rows for all of them.
 //!
 //! Each frontend is a Cargo feature of the same name, enabled by default.
 
@@ -24,7 +25,9 @@ pub mod flight_sql;
 #[cfg(feature = "http")]
 pub mod http;
 pub mod operator;
-#[cfg(any(feature = "flight-sql", feature = "http"))]
+#[cfg(feature = "postgres")]
+pub mod postgres;
+#[cfg(any(feature = "flight-sql", feature = "http", feature = "postgres"))]
 mod result_rows;
 pub mod upload;
 

@@ -168,6 +168,7 @@ impl ResultRowReader {
 }
 
 /// Prefetches one item, so that the next item is computed while the current one is being sent.
+#[cfg_attr(not(any(feature = "flight-sql", feature = "http")), expect(dead_code, reason = "its users are disabled"))]
 pub fn prefetch_one<S: Stream + Unpin>(mut stream: S) -> impl Stream<Item = S::Item> {
     let mut prefetched: Option<Option<S::Item>> = None;
     stream::poll_fn(move |cx| {

@@ -241,12 +241,22 @@ impl Node {
             unix_time: os::unix_time,
             frontend_rejection: frontend::rejection,
         });
+        #[cfg(feature = "postgres")]
+        let postgres = open_postgres_port(&process, &context, &port.limiter).await?.map(|incoming| {
+            let (service, entropy) = (Arc::clone(&clients.any_node), Arc::clone(&context.entropy));
+            let closed = wait_until_closed(closing.clone());
+            frontend::postgres::serve(incoming, service, Arc::clone(&access) as _, entropy, closed)
+        });
         let on_close = wait_until_closed(closing.clone());
         let (health, serving) =
             server::serve(port.incoming, Arc::new(peer_api), clients, routes, Arc::clone(&access), on_close);
         context.membership.state_dir().write_address(&context.address, std::process::id())?;
 
         let mut tasks = JoinSet::new();
+        #[cfg(feature = "postgres")]
+        if let Some(serving) = postgres {
+            tasks.spawn(serving.map(Ok));
+        }
         tasks.spawn(async move { serving.await.map_err(NodeError::Serve) });
         tasks.spawn(async move { match tokens.watch().await {} });
         if let Some(tls) = tls.clone() {
@@ -351,7 +361,29 @@ async fn open_ports(
             }
         },
     };
+    if process.postgres_port.is_some() && !cfg!(feature = "postgres") {
+        let message = format!("{} has a postgres_port, but this build does not include PostgreSQL support", process.id);
+        return Err(startup_error(&message));
+    }
     Ok((main, http))
+}
+
+/// Opens the PostgreSQL port, if enabled, on the host of the main port, and publishes its address.
+#[cfg(feature = "postgres")]
+async fn open_postgres_port(
+    process: &ProcessConfig,
+    node: &NodeContext,
+    limiter: &Arc<ConnectionLimiter>,
+) -> Result<Option<Incoming>, NodeError> {
+    let Some(port) = process.postgres_port else { return Ok(None) };
+    let (host, _) = process.bind_address();
+    let address = join_host_port(host, port);
+    let opened = overlay_transport::listener::listen_raw(&address, Arc::clone(limiter)).await;
+    let (bound, incoming) = opened.map_err(|source| NodeError::Listen { id: process.id.clone(), address, source })?;
+    let address = join_host_port(host, bound.port());
+    tracing::info!(address, "serving PostgreSQL");
+    node.membership.state_dir().write_postgres_address(&address)?;
+    Ok(Some(incoming))
 }
 
 impl Port {

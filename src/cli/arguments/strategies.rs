@@ -30,6 +30,9 @@ pub struct OverrideArgs {
     /// Directory of the first configured dataset
     #[arg(long, value_name = "DIR")]
     pub dataset_root: Option<PathBuf>,
+    /// Serve PostgreSQL clients on this port; 0 selects a free port for each node
+    #[arg(long, value_name = "PORT")]
+    pub postgres_port: Option<u16>,
 }
 
 /// Formats the help for a strategy flag: its purpose, followed by each strategy's name and description.

@@ -43,6 +43,10 @@ pub fn run(global_args: &GlobalArgs, arguments: &UpArgs) -> Result<Exit, CliErro
         return Err(CliError::new(Exit::USAGE, "no node in the configuration has an address of this host")
             .hint("check the hosts with `overlay config check`"));
     }
+    if ids.len() > 1 && arguments.overrides.postgres_port.is_some_and(|port| port != 0) {
+        return Err(CliError::new(Exit::USAGE, format!("{} nodes cannot share one --postgres-port", ids.len()))
+            .hint("pass 0 for free ports, or set \"postgres_port\" for one process in the configuration"));
+    }
     for id in &ids {
         if state_dir::is_locked(&target.config, id) {
             let running_fingerprint = state_dir::local_fingerprint(&target.config, id);

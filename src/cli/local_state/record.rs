@@ -43,6 +43,7 @@ impl JoinRecord {
             port: self.port,
             listen_address: self.listens_at.clone(),
             http_port: HttpPort::Default,
+            postgres_port: None,
             gossip_port: None,
             neighbors: self.neighbors.clone(),
             holds_data: true,

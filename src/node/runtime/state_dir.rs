@@ -36,6 +36,8 @@ const INCARNATION_FILE: &str = "incarnation";
 const ADDRESS_FILE: &str = "address";
 /// The address of the HTTP-only port, if there is one.
 const HTTP_ADDRESS_FILE: &str = "http_address";
+/// The address of the PostgreSQL port, if there is one.
+const POSTGRES_ADDRESS_FILE: &str = "postgres_address";
 const PID_FILE: &str = "pid";
 const FINGERPRINT_FILE: &str = "fingerprint";
 const LOCK_FILE: &str = "lock";
@@ -221,9 +223,15 @@ impl StateDir {
         self.write(HTTP_ADDRESS_FILE, address.as_bytes())
     }
 
+    /// Publishes the address of the PostgreSQL port.
+    #[cfg(feature = "postgres")]
+    pub fn write_postgres_address(&self, address: &str) -> Result<(), StateError> {
+        self.write(POSTGRES_ADDRESS_FILE, address.as_bytes())
+    }
+
     /// Removes the published addresses and process id.
     pub fn remove_address(&self) {
-        for file in [ADDRESS_FILE, HTTP_ADDRESS_FILE, PID_FILE] {
+        for file in [ADDRESS_FILE, HTTP_ADDRESS_FILE, POSTGRES_ADDRESS_FILE, PID_FILE] {
             // Errors are harmless, because the lock determines whether the node is running.
             let _ = fs::remove_file(self.dir.join(file));
         }

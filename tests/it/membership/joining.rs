@@ -49,6 +49,7 @@ async fn join_at(cluster: &mut Cluster, leader: &str, team: Option<&str>, name: 
         port: free_address.port(),
         listen_address: None,
         http_port: HttpPort::Default,
+        postgres_port: None,
         gossip_port: None,
         neighbors: welcome.neighbors,
         holds_data: true,

@@ -278,6 +278,7 @@ impl WriteSimulation {
             port: PORT,
             listen_address: None,
             http_port: HttpPort::Off,
+            postgres_port: None,
             gossip_port: None,
             neighbors: acceptance.neighbors,
             holds_data: true,

@@ -1,0 +1,105 @@
+//! Serves read-only queries over version 3.0 of the PostgreSQL protocol, for psql, Grafana, R and JDBC.
+//!
+//! `pgwire` encodes and decodes the messages. The session loop is Overlay's own, so that every buffer and table has a
+//! limit, and rows are encoded in batches under the CPU scheduler.
+//!
+//! - `startup` negotiates TLS and checks credentials; `session` then handles the messages that `socket` reads.
+//! - `statement` separates session commands, which may change `settings`, from queries.
+//! - `parameters` binds values, and `catalog` translates the statements with which clients list tables.
+//! - `cursor` runs a query, and `rows` encodes its result.
+
+use std::collections::BTreeMap;
+use std::io;
+use std::pin::pin;
+use std::sync::Arc;
+
+use async_trait::async_trait;
+use futures::StreamExt;
+use overlay_core::Team;
+use overlay_core::api::failure::Failure;
+use overlay_transport::access_control::AccessControl;
+use overlay_transport::connector::{Caller, Connection, Incoming};
+use parking_lot::Mutex;
+use tokio::sync::watch;
+use tokio::task::JoinSet;
+
+use super::Service;
+
+mod catalog;
+mod cursor;
+mod error;
+mod parameters;
+mod rows;
+mod session;
+mod settings;
+mod socket;
+mod startup;
+mod statement;
+
+/// Encrypts connections and decides who may run statements.
+#[async_trait]
+pub trait Gatekeeper: Send + Sync {
+    /// Returns whether sessions need TLS and a password.
+    fn is_secure(&self) -> bool;
+
+    /// Performs the server's side of the TLS handshake.
+    async fn start_tls(&self, connection: Connection) -> io::Result<Connection>;
+
+    /// Checks the credentials, at startup and before every statement. Returns the team to bill, if they fix one.
+    async fn authorize(&self, caller: &Caller, password: Option<&str>) -> Result<Option<Team>, Failure>;
+}
+
+#[async_trait]
+impl Gatekeeper for AccessControl {
+    fn is_secure(&self) -> bool {
+        false
+    }
+
+    async fn start_tls(&self, _connection: Connection) -> io::Result<Connection> {
+        Err(io::ErrorKind::Unsupported.into())
+    }
+
+    async fn authorize(&self, caller: &Caller, _password: Option<&str>) -> Result<Option<Team>, Failure> {
+        if let Some(host) = caller.host {
+            self.trust.check_host(host).await?;
+        }
+        Ok(None)
+    }
+}
+
+/// A function that fills a buffer with unguessable bytes.
+type Entropy = Arc<dyn Fn(&mut [u8]) -> io::Result<()> + Send + Sync>;
+/// The process id and the secret with which a client cancels the statements of its session. Both are random.
+type CancelKey = (i32, i32);
+
+/// The state that all sessions share.
+struct Server {
+    service: Service,
+    gatekeeper: Arc<dyn Gatekeeper>,
+    entropy: Entropy,
+    /// One entry per authorized session.
+    cancel_signals: Mutex<BTreeMap<CancelKey, watch::Sender<()>>>,
+}
+
+/// Serves connections until `closed` completes, which also ends all sessions.
+pub async fn serve(
+    mut incoming: Incoming,
+    service: Service,
+    gatekeeper: Arc<dyn Gatekeeper>,
+    entropy: Entropy,
+    closed: impl Future<Output = ()>,
+) {
+    let server = Arc::new(Server { service, gatekeeper, entropy, cancel_signals: Mutex::default() });
+    let (mut sessions, mut closed) = (JoinSet::new(), pin!(closed));
+    loop {
+        tokio::select! {
+            () = &mut closed => return,
+            Some(_) = sessions.join_next() => {}
+            Some(accepted) = incoming.next() => {
+                if let Ok(connection) = accepted {
+                    sessions.spawn(startup::serve_connection(Arc::clone(&server), connection));
+                }
+            }
+        }
+    }
+}
