@@ -245,7 +245,7 @@ impl Node {
         let postgres = open_postgres_port(&process, &context, &port.limiter).await?.map(|incoming| {
             let (service, entropy) = (Arc::clone(&clients.any_node), Arc::clone(&context.entropy));
             let closed = wait_until_closed(closing.clone());
-            frontend::postgres::serve(incoming, service, Arc::clone(&access) as _, entropy, closed)
+            frontend::postgres::serve(incoming, service, Arc::clone(&access), tls.clone(), entropy, closed)
         });
         let on_close = wait_until_closed(closing.clone());
         let (health, serving) =

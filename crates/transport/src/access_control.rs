@@ -16,6 +16,7 @@ use axum::http::{Extensions, HeaderValue, Method, StatusCode, header};
 use axum::middleware::Next;
 use axum::response::{IntoResponse, Response};
 use overlay_cluster::tokens::AccessRole;
+use overlay_core::Team;
 use overlay_core::api::failure::Failure;
 use overlay_core::api::reason::Reason;
 use tonic::Status;
@@ -118,6 +119,16 @@ pub async fn not_found(request: Request) -> Response {
 }
 
 impl AccessControl {
+    /// Checks the read permission in a protocol other than HTTP. Returns the team to bill, if a token determines it.
+    pub async fn authorize_reader(&self, caller: &Caller, token: Option<&str>) -> Result<Option<Team>, Failure> {
+        match (&self.authenticator, caller.host) {
+            (Some(authenticator), _) => Ok(Some(authenticator.verify(token)?.team)),
+            (None, Some(host)) => self.trust.check_host(host).await.map(|()| None),
+            // Only a pipe within this process has no address.
+            (None, None) => Ok(None),
+        }
+    }
+
     /// Runs the handler of an authorized request.
     async fn run(&self, request: Request, permission: Permission, next: Next) -> Response {
         let principal = Principal::of(request.extensions()).clone();
@@ -171,11 +182,7 @@ impl AccessControl {
         let caller = head.extensions.get::<Caller>().cloned().unwrap_or_default();
         match permission {
             Permission::Public | Permission::Status => Ok(()),
-            Permission::Read => match caller.host {
-                Some(host) => self.trust.check_host(host).await,
-                // Only a pipe within this process has no address.
-                None => Ok(()),
-            },
+            Permission::Read => self.authorize_reader(&caller, None).await.map(drop),
             Permission::Write | Permission::Admin | Permission::Peer => Err(key_error),
             Permission::Join => {
                 if self.trust.is_local_owner(&caller).await {

@@ -118,9 +118,8 @@ pub fn admit_connections<S: AsyncRead + AsyncWrite + Unpin + Send + 'static>(
 pub async fn listen_raw(address: &str, limiter: Arc<ConnectionLimiter>) -> io::Result<(SocketAddr, Incoming)> {
     let listener = bind(address).await?;
     let bound = listener.local_addr()?;
-    let accepted = stream::poll_fn(move |cx| listener.poll_accept(cx).map(Some));
-    let admitted = Backoff::new(accepted, ACCEPT_RETRY_DELAY).filter_map(move |(stream, address)| {
-        let lease = configure_socket(&stream).ok().and_then(|()| limiter.try_acquire(address.ip()));
+    let admitted = Backoff::new(accept_tcp(listener), ACCEPT_RETRY_DELAY).filter_map(move |(stream, address)| {
+        let lease = limiter.try_acquire(address.ip());
         std::future::ready(lease.map(|lease| Ok(Connection::new(stream).with_caller(address, lease))))
     });
     Ok((bound, Box::pin(admitted)))

@@ -220,6 +220,7 @@ fn server_name(host: &str) -> io::Result<ServerName<'static>> {
 }
 
 /// Prefers AES-128, which matches the strength of the key exchange and takes 10 rounds instead of 14.
+#[expect(deprecated, reason = "ring has no post-quantum key exchange, but aws-lc-rs would be a second crypto library")]
 fn provider() -> Arc<CryptoProvider> {
     let mut provider = ring::default_provider();
     provider.cipher_suites.sort_by_key(|suite| suite.suite() != CipherSuite::TLS13_AES_128_GCM_SHA256);

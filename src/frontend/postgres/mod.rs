@@ -13,12 +13,10 @@ use std::io;
 use std::pin::pin;
 use std::sync::Arc;
 
-use async_trait::async_trait;
 use futures::StreamExt;
-use overlay_core::Team;
-use overlay_core::api::failure::Failure;
 use overlay_transport::access_control::AccessControl;
-use overlay_transport::connector::{Caller, Connection, Incoming};
+use overlay_transport::connector::Incoming;
+use overlay_transport::tls::NodeTls;
 use parking_lot::Mutex;
 use tokio::sync::watch;
 use tokio::task::JoinSet;
@@ -36,37 +34,6 @@ mod socket;
 mod startup;
 mod statement;
 
-/// Encrypts connections and decides who may run statements.
-#[async_trait]
-pub trait Gatekeeper: Send + Sync {
-    /// Returns whether sessions need TLS and a password.
-    fn is_secure(&self) -> bool;
-
-    /// Performs the server's side of the TLS handshake.
-    async fn start_tls(&self, connection: Connection) -> io::Result<Connection>;
-
-    /// Checks the credentials, at startup and before every statement. Returns the team to bill, if they fix one.
-    async fn authorize(&self, caller: &Caller, password: Option<&str>) -> Result<Option<Team>, Failure>;
-}
-
-#[async_trait]
-impl Gatekeeper for AccessControl {
-    fn is_secure(&self) -> bool {
-        false
-    }
-
-    async fn start_tls(&self, _connection: Connection) -> io::Result<Connection> {
-        Err(io::ErrorKind::Unsupported.into())
-    }
-
-    async fn authorize(&self, caller: &Caller, _password: Option<&str>) -> Result<Option<Team>, Failure> {
-        if let Some(host) = caller.host {
-            self.trust.check_host(host).await?;
-        }
-        Ok(None)
-    }
-}
-
 /// A function that fills a buffer with unguessable bytes.
 type Entropy = Arc<dyn Fn(&mut [u8]) -> io::Result<()> + Send + Sync>;
 /// The process id and the secret with which a client cancels the statements of its session. Both are random.
@@ -75,7 +42,9 @@ type CancelKey = (i32, i32);
 /// The state that all sessions share.
 struct Server {
     service: Service,
-    gatekeeper: Arc<dyn Gatekeeper>,
+    access: Arc<AccessControl>,
+    /// If set, sessions need TLS and a password.
+    tls: Option<NodeTls>,
     entropy: Entropy,
     /// One entry per authorized session.
     cancel_signals: Mutex<BTreeMap<CancelKey, watch::Sender<()>>>,
@@ -85,11 +54,12 @@ struct Server {
 pub async fn serve(
     mut incoming: Incoming,
     service: Service,
-    gatekeeper: Arc<dyn Gatekeeper>,
+    access: Arc<AccessControl>,
+    tls: Option<NodeTls>,
     entropy: Entropy,
     closed: impl Future<Output = ()>,
 ) {
-    let server = Arc::new(Server { service, gatekeeper, entropy, cancel_signals: Mutex::default() });
+    let server = Arc::new(Server { service, access, tls, entropy, cancel_signals: Mutex::default() });
     let (mut sessions, mut closed) = (JoinSet::new(), pin!(closed));
     loop {
         tokio::select! {

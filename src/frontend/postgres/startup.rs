@@ -7,6 +7,7 @@ use std::time::Duration;
 use bytes::{Buf, BytesMut};
 use overlay_core::Team;
 use overlay_transport::connector::{Caller, Connection};
+use overlay_transport::tls::NodeTls;
 use pgwire::messages::cancel::CancelRequest;
 use pgwire::messages::startup::{
     Authentication, BackendKeyData, GssEncRequest, NegotiateProtocolVersion, SecretKey, SslRequest, Startup,
@@ -19,7 +20,7 @@ use super::error::{Error, INVALID_AUTHORIZATION, PROTOCOL_VIOLATION, Result};
 use super::session::Session;
 use super::settings::Settings;
 use super::socket::Socket;
-use super::{CancelKey, Gatekeeper, Server};
+use super::{CancelKey, Server};
 
 /// The time for the startup message, including TLS, and then again for the password. A client that prompts for a
 /// password reconnects afterwards.
@@ -40,7 +41,7 @@ pub struct Login {
 impl Login {
     /// Checks the credentials again, and returns the team that they fix. A failure ends the session.
     pub async fn authorize(&self) -> Result<Option<Team>> {
-        let team = self.server.gatekeeper.authorize(&self.caller, self.password.as_deref()).await;
+        let team = self.server.access.authorize_reader(&self.caller, self.password.as_deref()).await;
         team.map_err(|failure| Error::from(failure).fatal())
     }
 }
@@ -54,7 +55,7 @@ impl Drop for Login {
 /// Serves a connection until it ends.
 pub async fn serve_connection(server: Arc<Server>, connection: Connection) {
     let caller = connection.caller().clone();
-    let negotiation = timeout(STARTUP_TIMEOUT, negotiate(&*server.gatekeeper, connection));
+    let negotiation = timeout(STARTUP_TIMEOUT, negotiate(server.tls.as_ref(), connection));
     let Ok(Ok((connection, packet, is_encrypted))) = negotiation.await else { return };
     let mut socket = Socket::new(connection, caller.lease.clone());
     let session = async {
@@ -65,7 +66,7 @@ pub async fn serve_connection(server: Arc<Server>, connection: Connection) {
             }
             return Ok(());
         }
-        if server.gatekeeper.is_secure() && !is_encrypted {
+        if server.tls.is_some() && !is_encrypted {
             return Err(Error::new(INVALID_AUTHORIZATION, "this server requires TLS; use sslmode=verify-full"));
         }
         let login = timeout(STARTUP_TIMEOUT, log_in(server, caller, &mut socket, packet));
@@ -79,10 +80,7 @@ pub async fn serve_connection(server: Arc<Server>, connection: Connection) {
 /// Answers requests for encryption. Returns the connection, the first other packet, and whether TLS is in use.
 ///
 /// Reads no byte beyond a packet, so that plain text injected before the handshake never counts as encrypted.
-async fn negotiate(
-    gatekeeper: &dyn Gatekeeper,
-    mut connection: Connection,
-) -> io::Result<(Connection, BytesMut, bool)> {
+async fn negotiate(tls: Option<&NodeTls>, mut connection: Connection) -> io::Result<(Connection, BytesMut, bool)> {
     let mut is_encrypted = false;
     for _ in 0..STARTUP_PACKETS_MAX {
         let length = connection.read_u32().await?;
@@ -96,11 +94,11 @@ async fn negotiate(
         if !wants_tls && !GssEncRequest::is_gss_enc_request_packet(&packet) {
             return Ok((connection, packet, is_encrypted));
         }
-        let starts_tls = wants_tls && gatekeeper.is_secure() && !is_encrypted;
-        connection.write_u8(if starts_tls { b'S' } else { b'N' }).await?;
+        let tls = tls.filter(|_| wants_tls && !is_encrypted);
+        connection.write_u8(if tls.is_some() { b'S' } else { b'N' }).await?;
         connection.flush().await?;
-        if starts_tls {
-            (connection, is_encrypted) = (gatekeeper.start_tls(connection).await?, true);
+        if let Some(tls) = tls {
+            (connection, is_encrypted) = (Connection::new(tls.accept(connection).await?), true);
         }
     }
     Err(ErrorKind::InvalidData.into())
@@ -119,7 +117,7 @@ async fn log_in(
     if startup.protocol_number_minor > 0 || !extensions.is_empty() {
         socket.send(NegotiateProtocolVersion::new(ProtocolVersion::PROTOCOL3_0.into(), extensions))?;
     }
-    let password = if server.gatekeeper.is_secure() { Some(read_password(socket).await?) } else { None };
+    let password = if server.tls.is_some() { Some(read_password(socket).await?) } else { None };
     let mut random = [0; 8];
     (server.entropy)(&mut random)?;
     let (process_id, secret) = ((&random[..4]).get_i32() & i32::MAX, (&random[4..]).get_i32());
