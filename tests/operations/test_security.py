@@ -141,7 +141,7 @@ class Security(unittest.TestCase):
             self.assertIn("OVERLAY_TOKEN", cluster.run(*sql, code=2, cwd=laptop, OVERLAY_CA=cluster.ca_file))
             self.assertIn("OVERLAY_CA", cluster.run(*sql, code=4, cwd=laptop, OVERLAY_TOKEN=self.pink))
             self.assertIn("tls://", cluster.run("--leader", address, "sql", "SELECT 1", code=4, cwd=laptop))
-        cluster.http(cluster.state("C"), "/api/v1/query?team=green", self.pink, "SELECT 1 AS by_http")
+        self.assertEqual(cluster.http(cluster.state("C"), "/api/v1/query?as=green", self.pink, "SELECT 1 AS by_http")[0], 200)
         with overlay_client.connect(f"tls://{address}", token=self.pink, ca_file=cluster.ca_file, team="green") as python:
             python.sql("SELECT 1 AS by_python").to_arrow()
             self.assertEqual(sum(part.to_arrow().num_rows for part in python.parts("readings")), ROWS)
