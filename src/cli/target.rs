@@ -266,6 +266,23 @@ pub fn client_at(global_args: &GlobalArgs, addresses: &[String]) -> Result<Clien
     Ok(ClusterAccess::new(uses_tls.then(|| state_dir.join(TLS_DIR)).as_deref(), key)?.client(addresses))
 }
 
+/// Returns clients for the members that the node at `--leader` reports: all of them, or exactly the one with `id`.
+pub fn member_clients(
+    global_args: &GlobalArgs,
+    id: Option<&str>,
+    runtime: &Runtime,
+) -> Result<Vec<(String, Client)>, CliError> {
+    let (leader, _runtime_guard) = (leader_client(global_args, runtime)?, runtime.enter());
+    let status = runtime.block_on(leader.status(LOOKUP_TIMEOUT));
+    let mut members = status.map_err(|failure| CliError::from_failure(&failure, leader.address()))?.members;
+    members.retain(|member| id.is_none_or(|id| member.process_id.as_str() == id));
+    if members.is_empty() {
+        let message = format!("the cluster has no node {:?}", id.unwrap_or_default());
+        return Err(CliError::new(Exit::USAGE, message).hint("`overlay status` lists the nodes"));
+    }
+    Ok(members.iter().map(|member| (member.process_id.to_string(), leader.for_node(&member.address))).collect())
+}
+
 /// Returns the table of the first configured dataset. Returns `None` if no dataset is configured; the default table
 /// must then be chosen from the Leader's tables.
 pub fn configured_table(global_args: &GlobalArgs) -> Option<String> {

@@ -196,7 +196,10 @@ impl Node {
         self.context.shutdown.send_replace(Some(true));
         self.context.membership.set_draining();
         let until_idle = async {
-            let has_readers = || self.runner.registry().has_active_readers(self.context.now());
+            let has_readers = || {
+                Arc::strong_count(&self.context.forwarded_calls) > 1
+                    || self.runner.registry().has_active_readers(self.context.now())
+            };
             while !self.runner.is_idle()
                 || has_readers()
                 || self.context.running_scans.load(std::sync::atomic::Ordering::Relaxed) > 0

@@ -137,6 +137,7 @@ impl Node {
             entropy: Arc::clone(&environment.entropy),
             address: port.address,
             fingerprint,
+            forwarded_calls: Arc::default(),
             running_scans: AtomicUsize::new(0),
             traffic: Mutex::default(),
             shutdown,
@@ -259,8 +260,9 @@ impl Node {
         }
         tasks.spawn(async move { serving.await.map_err(NodeError::Serve) });
         tasks.spawn(async move { match tokens.watch().await {} });
-        if let Some(tls) = tls.clone() {
-            tasks.spawn(async move { match tls.reload_on_change().await {} });
+        if let Some(tls) = tls {
+            tasks.spawn(tls.clone().warn_before_expiry().map(|never| match never {}));
+            tasks.spawn(tls.reload_on_change().map(|never| match never {}));
         }
         let prober = Prober { node: Arc::clone(&context), port: gossip, key, faults: faults.clone() };
         prober.start(&mut tasks, probe_runtime.handle(), wait_until_closed(closing.clone()));

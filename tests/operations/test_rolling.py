@@ -4,8 +4,10 @@ Set PREVIOUS_PROGRAM to the `overlay` of an earlier release to test an upgrade f
 """
 
 import concurrent.futures
+import contextlib
 import json
 import os
+import signal
 import threading
 import unittest
 
@@ -57,3 +59,14 @@ class Rolling(unittest.TestCase):
                     for load in loads:
                         load.result()
             print(f"{len(completed)} queries while {node} restarted")
+
+    def test_stopping_node_finishes_the_results_that_it_relays(self):
+        cluster = Cluster(self.addCleanup)
+        with contextlib.closing(cluster.connect_http(cluster.state("C"))) as connection:
+            # 80 MB, which is more than all buffers on the way.
+            connection.request("POST", "/api/v1/query.csv", "SELECT repeat('x', 1000) FROM readings a, readings b WHERE b.value < 40")
+            response = connection.getresponse()
+            os.kill(int(cluster.state("C", "pid")), signal.SIGTERM)
+            # An idle node starts and finishes stopping meanwhile.
+            cluster.run("down", "--only", "B")
+            self.assertEqual(response.read().count(b"x" * 1000), ROWS * 40)

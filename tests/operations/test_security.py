@@ -140,6 +140,9 @@ class Security(unittest.TestCase):
             cluster.run(*sql, cwd=laptop, OVERLAY_TOKEN=self.pink, OVERLAY_CA=cluster.ca_file)
             self.assertIn("OVERLAY_TOKEN", cluster.run(*sql, code=2, cwd=laptop, OVERLAY_CA=cluster.ca_file))
             self.assertIn("OVERLAY_CA", cluster.run(*sql, code=4, cwd=laptop, OVERLAY_TOKEN=self.pink))
+            admin = {"cwd": laptop, "OVERLAY_TOKEN": self.tokens["admin"], "OVERLAY_CA": cluster.ca_file}
+            self.assertIn("id=C", cluster.run(*sql[:2], "logs", "C", "-n", "1000", **admin))
+            self.assertIn('"C"', cluster.run(*sql[:2], "metrics", "C", "--format", "json", **admin))
             self.assertIn("tls://", cluster.run("--leader", address, "sql", "SELECT 1", code=4, cwd=laptop))
         self.assertEqual(cluster.http(cluster.state("C"), "/api/v1/query?as=green", self.pink, "SELECT 1 AS by_http")[0], 200)
         with overlay_client.connect(f"tls://{address}", token=self.pink, ca_file=cluster.ca_file, team="green") as python:
@@ -219,8 +222,10 @@ class Security(unittest.TestCase):
         (cluster.dir / ".overlay/tls/node.key").write_text("damaged")
         wait_until(lambda: "keeping the previous certificates" in cluster.log("B"))
         self.assertEqual(cluster.total(cluster.state("B"), self.pink), TOTAL)
+        cluster.run("tls", "init", "127.0.0.1,air.example")
         cluster.run("tls", "init")
         wait_until(lambda: ssl.get_server_certificate(address) != before)
+        cluster.tls_context().wrap_socket(socket.create_connection(address), server_hostname="air.example").close()
         self.assertEqual(cluster.total(cluster.state("B"), self.pink), TOTAL)
 
     def test_node_joins_with_a_certificate_and_a_join_token(self):

@@ -218,6 +218,10 @@ fn authorize_token(
             || format!("the request needs the role {role}, but the token {} has the role {}", token.name, token.role);
         if token.role >= role { Ok(()) } else { Err(Failure::new(Reason::Forbidden, message())) }
     };
+    // Only writes and administrative requests can fail here. The console probes its role with the session route.
+    if token.role < role && head.uri.path() != "/api/v1/session" {
+        Principal::Token(token.clone()).audit(&format!("denied: {}", head.uri.path()));
+    }
     require(role)?;
     head.extensions.insert(WriteCheck(require(AccessRole::Write)));
     head.extensions.insert(Principal::Token(token));

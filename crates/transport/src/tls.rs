@@ -22,7 +22,7 @@ use tokio_rustls::rustls::client::danger::ServerCertVerifier;
 use tokio_rustls::rustls::crypto::{CryptoProvider, ring};
 use tokio_rustls::rustls::pki_types::pem::PemObject;
 use tokio_rustls::rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName, UnixTime};
-use tokio_rustls::rustls::{CipherSuite, ClientConfig, RootCertStore, ServerConfig};
+use tokio_rustls::rustls::{self, CertificateError, CipherSuite, ClientConfig, RootCertStore, ServerConfig};
 use tokio_rustls::server::TlsStream;
 use tokio_rustls::{Accept, TlsAcceptor, TlsConnector};
 
@@ -38,6 +38,7 @@ pub const CERTIFICATE_FILE: &str = "node.crt";
 /// The node's private key.
 pub const KEY_FILE: &str = "node.key";
 
+const DAY: Duration = Duration::from_secs(86_400);
 const RELOAD_INTERVAL: Duration = Duration::from_secs(1);
 /// rustls reads at most one 16 KiB record at a time, which would cost a system call each.
 const READ_BUFFER_BYTES: usize = 64 << 10;
@@ -126,7 +127,26 @@ impl NodeTls {
     /// # Errors
     /// Fails unless the key matches the certificate, and other nodes would accept the certificate for `host`.
     pub fn open(dir: &Path, host: &str) -> Result<NodeTls, TlsError> {
-        Ok(NodeTls { dir: dir.to_owned(), host: host.to_owned(), current: Arc::new(RwLock::new(load(dir, host)?)) })
+        Ok(NodeTls {
+            dir: dir.to_owned(),
+            host: host.to_owned(),
+            current: Arc::new(RwLock::new(load(dir, host, Duration::ZERO)?)),
+        })
+    }
+
+    /// Returns a warning if the certificate in the directory will not be valid in 30 days.
+    pub fn renewal_warning(&self) -> Option<String> {
+        let path = self.dir.join(CERTIFICATE_FILE);
+        let is_due = load(&self.dir, &self.host, 30 * DAY).is_err();
+        is_due.then(|| format!("the TLS certificate {} will not be valid in 30 days", path.display()))
+    }
+
+    /// Logs the [`NodeTls::renewal_warning`] once a day.
+    pub async fn warn_before_expiry(self) -> Infallible {
+        loop {
+            self.renewal_warning().inspect(|warning| tracing::warn!("{warning}; renew it"));
+            tokio::time::sleep(DAY).await;
+        }
     }
 
     /// Uses changed files for new connections. Keeps the previous certificates while the files are unusable.
@@ -137,7 +157,7 @@ impl NodeTls {
             let read = |name| tokio::fs::read(self.dir.join(name)).map(Result::ok);
             let files = Some(futures::future::join_all([CA_FILE, CERTIFICATE_FILE, KEY_FILE].map(read)).await);
             if files != loaded_files {
-                match load(&self.dir, &self.host).map_err(|error| error.to_string()) {
+                match load(&self.dir, &self.host, Duration::ZERO).map_err(|error| error.to_string()) {
                     Ok(next) => {
                         *self.current.write() = next;
                         (loaded_files, last_problem) = (files, String::new());
@@ -187,12 +207,15 @@ impl Listener for NodeTls {
     }
 }
 
-fn load(dir: &Path, host: &str) -> Result<(TlsAcceptor, TlsClient), TlsError> {
+/// Reads the files, and verifies that they are still valid after `margin`.
+fn load(dir: &Path, host: &str, margin: Duration) -> Result<(TlsAcceptor, TlsClient), TlsError> {
     let (certificate_path, key_path) = (dir.join(CERTIFICATE_FILE), dir.join(KEY_FILE));
     let (chain, client) = (read_certificates(&certificate_path)?, TlsClient::for_directory(dir)?);
     let name = server_name(host).map_err(|error| unusable(&certificate_path, error))?;
-    let verified = client.verifier.verify_server_cert(&chain[0], &chain[1..], &name, &[], UnixTime::now());
-    verified.map_err(|error| unusable(&certificate_path, format!("other nodes would reject it: {error}")))?;
+    let time = UnixTime::since_unix_epoch(Duration::from_secs(UnixTime::now().as_secs()) + margin);
+    let verified = client.verifier.verify_server_cert(&chain[0], &chain[1..], &name, &[], time);
+    verified
+        .map_err(|error| unusable(&certificate_path, format!("other nodes would reject it: {}", explain(&error))))?;
     let key = std::fs::read(&key_path).map_err(|error| unusable(&key_path, error))?;
     // The parser's error may quote the file.
     let key =
@@ -202,10 +225,23 @@ fn load(dir: &Path, host: &str) -> Result<(TlsAcceptor, TlsClient), TlsError> {
         .expect("ring supports TLS 1.2 and 1.3")
         .with_no_client_auth()
         .with_single_cert(chain, key)
-        .map_err(|error| unusable(&key_path, error))?;
+        .map_err(|error| unusable(&key_path, explain(&error)))?;
     config.alpn_protocols = ["h2", "http/1.1", "postgresql"].map(Vec::from).into();
     config.ignore_client_order = true;
     Ok((TlsAcceptor::from(Arc::new(config)), client))
+}
+
+/// Describes the common mistakes, which rustls reports only by name.
+fn explain(error: &rustls::Error) -> String {
+    use rustls::Error::{InconsistentKeys, InvalidCertificate};
+    match error {
+        InconsistentKeys(_) => format!("it is not the key of {CERTIFICATE_FILE}"),
+        InvalidCertificate(CertificateError::UnknownIssuer) => {
+            format!("its authority is not in {CA_FILE}, or an intermediate certificate is missing")
+        }
+        _ if error.to_string().contains("CaUsedAsEndEntity") => "it needs basicConstraints=CA:FALSE".to_owned(),
+        _ => error.to_string(),
+    }
 }
 
 /// Reads at least one certificate.

@@ -118,8 +118,8 @@ pub struct NodeArgs {
     /// Without a configuration: local directory of the first dataset [default: receive replicas]
     #[arg(long, value_name = "DIR")]
     pub data: Option<PathBuf>,
-    /// Without a configuration: listen beyond loopback without TLS and authentication
-    #[arg(long, conflicts_with = "join")]
+    /// Without a configuration: listen beyond loopback without TLS and authentication, from now on
+    #[arg(long)]
     pub plaintext: bool,
     /// In a new cluster with --plaintext, accept queries from any host
     #[arg(long, conflicts_with = "join")]

@@ -71,5 +71,11 @@ fn check_rolling(global: &GlobalArgs, next: &Target) -> Result<(), CliError> {
         true => format!("this release cannot link with release {}", status.version),
         false => "this change cannot be rolled out node by node".to_owned(),
     };
-    Err(CliError::new(Exit::USAGE, format!("{subject}: all nodes must agree on {}", keys.join(", "))).hint(OUTAGE_HINT))
+    let is_tls_implied = keys == ["tls"] && next.config.uses_tls() && !next.config.tls;
+    let hint = if is_tls_implied {
+        format!("set \"plaintext\": true to continue without TLS, or {OUTAGE_HINT}")
+    } else {
+        OUTAGE_HINT.to_owned()
+    };
+    Err(CliError::new(Exit::USAGE, format!("{subject}: all nodes must agree on {}", keys.join(", "))).hint(hint))
 }

@@ -4,6 +4,7 @@ use std::io::{self, Write};
 use std::time::Duration;
 
 use futures::StreamExt;
+use overlay_client::Client;
 use overlay_core::NodeId;
 use overlay_core::api::failure::Failure;
 use overlay_core::api::reason::{FailureKind, Reason};
@@ -24,35 +25,41 @@ const CLEANUP_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Prints the last lines of the log and, with `-f`, new lines as they are written.
 pub fn run(global_args: &GlobalArgs, arguments: &LogsArgs) -> Result<Exit, CliError> {
-    let target = Target::read(global_args, &OverrideArgs::default())?;
     let interrupt = Interrupt::listen(CLEANUP_TIMEOUT)?;
     let runtime = target::io_runtime()?;
-    let (id, address) = match target.configured_node_id(&arguments.id) {
+    let (id, _runtime_guard) = (NodeId::from(arguments.id.as_str()), runtime.enter());
+    let target =
+        global_args.leader.is_empty().then(|| Target::read(global_args, &OverrideArgs::default())).transpose()?;
+    let client = match &target {
+        None => target::member_clients(global_args, Some(&arguments.id), &runtime)?.remove(0).1,
         // A node without an address is not running here, and is not known to run elsewhere.
-        Ok(id) => (id.clone(), target.address(&id).ok()),
-        Err(_) => target.node(&arguments.id, &runtime).map(|(id, address)| (id, Some(address)))?,
+        Some(target) if target.config.process(&id).is_some() && target.address(&id).is_err() => {
+            return print_log_file(target, &id, arguments);
+        }
+        Some(target) => target.client_for(&target.node(&arguments.id, &runtime)?.1)?,
     };
     runtime.block_on(async {
         tokio::select! {
-            result = stream_log(&target, &id, address, arguments) => result,
+            result = stream_log(target.as_ref(), &id, &client, arguments) => result,
             () = interrupt.wait() => Ok(Exit::INTERRUPTED),
         }
     })
 }
 
 async fn stream_log(
-    target: &Target,
+    target: Option<&Target>,
     id: &NodeId,
-    address: Option<String>,
+    client: &Client,
     arguments: &LogsArgs,
 ) -> Result<Exit, CliError> {
-    let Some(address) = address else { return print_log_file(target, id, arguments) };
-    let client = target.client_for(&address)?;
+    let address = client.address();
     let request = LogRequest { node: id.clone(), lines: arguments.lines, follow: arguments.follow };
     let mut lines = match client.node().logs(request, CALL_TIMEOUT).await {
         Ok(lines) => lines,
-        Err(failure) if is_unreachable(&failure) => return print_log_file(target, id, arguments),
-        Err(failure) => return Err(CliError::from_failure(&failure, &address)),
+        Err(failure) if let Some(target) = target.filter(|_| is_unreachable(&failure)) => {
+            return print_log_file(target, id, arguments);
+        }
+        Err(failure) => return Err(CliError::from_failure(&failure, address)),
     };
     while let Some(response) = lines.next().await {
         match response {
@@ -64,7 +71,7 @@ async fn stream_log(
                 let hint = format!("run `overlay logs {id}` on its host to see the end of its log");
                 return Err(CliError::with_cause(Exit::UNREACHABLE, message, &failure).hint(hint));
             }
-            Err(failure) => return Err(CliError::from_failure(&failure, &address)),
+            Err(failure) => return Err(CliError::from_failure(&failure, address)),
         }
     }
     if arguments.follow {

@@ -21,7 +21,10 @@ const CALL_TIMEOUT: Duration = Duration::from_secs(5);
 pub fn run(global_args: &GlobalArgs, arguments: &MetricsArgs) -> Result<Exit, CliError> {
     let runtime = target::io_runtime()?;
     let mut clients: Vec<(String, Client)> = Vec::new();
-    if arguments.all || arguments.id.is_some() {
+    let names_nodes = arguments.all || arguments.id.is_some();
+    if names_nodes && !global_args.leader.is_empty() {
+        clients = target::member_clients(global_args, arguments.id.as_deref(), &runtime)?;
+    } else if names_nodes {
         let target = Target::read(global_args, &OverrideArgs::default())?;
         let nodes = match &arguments.id {
             Some(id) => vec![target.node(id, &runtime)?],

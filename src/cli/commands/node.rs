@@ -42,7 +42,10 @@ pub fn run(global_args: &GlobalArgs, arguments: &NodeArgs) -> Result<Exit, CliEr
         let path = log_path.as_deref().unwrap_or(Path::new("stderr")).display();
         CliError::with_cause(Exit::FAILED, format!("cannot write the log to {path}"), &error)
     })?;
-    for warning in target.config.warnings() {
+    let is_exposed = target.config.plaintext && !target.config.is_on_loopback();
+    let exposure =
+        is_exposed.then(|| "plaintext is set: traffic is not encrypted, and no token is required".to_owned());
+    for warning in target.config.warnings().into_iter().chain(exposure) {
         tracing::warn!("{warning}");
         eprintln!("warning: {warning}");
     }
@@ -132,7 +135,7 @@ async fn serve(
     eprintln!("{id} serves at {}", node.address());
     if let Some(address) = node.http_address() {
         tracing::info!(address, "serving HTTP");
-        eprintln!("{id} also serves HTTP at {address}");
+        eprintln!("{id} also serves {} at {address}", if target.config.uses_tls() { "HTTPS" } else { "HTTP" });
     }
     os::notify_service_manager(&format!("READY=1\nSTATUS=serves at {}", node.address()));
     if let Some(warning) = node.data_warning() {

@@ -25,6 +25,8 @@ use crate::node::runtime::os;
 
 const CA_DIR: &str = "ca";
 const CA_KEY_FILE: &str = "ca.key";
+/// The names in the certificate beside it, one per line. A renewal keeps them.
+const NAMES_FILE: &str = "names";
 const DAY: Duration = Duration::from_secs(86_400);
 const CA_DAYS: u32 = 3650;
 /// Apple's systems reject server certificates that are valid for more than 825 days.
@@ -69,7 +71,8 @@ pub fn run(global_args: &GlobalArgs, TlsCommand::Init { mut hosts }: TlsCommand)
     let (own_dir, own_hosts) = (state_dir.join(TLS_DIR), target.iter().flat_map(local_hosts).collect::<BTreeSet<_>>());
     if own_dir.join(CERTIFICATE_FILE).exists() && !state_dir.join(CA_DIR).join(CA_KEY_FILE).exists() {
         let message = format!("{} has a certificate that was issued elsewhere", own_dir.display());
-        return Err(CliError::new(Exit::USAGE, message).hint("run this command on the host that has ca/ca.key"));
+        return Err(CliError::new(Exit::USAGE, message)
+            .hint("renew it where it was issued, or remove that directory to start a new authority"));
     }
     if hosts.is_empty() {
         let configured = config.map(cluster_hosts).unwrap_or_else(|| ["localhost".to_owned()].into());
@@ -88,7 +91,7 @@ pub fn run(global_args: &GlobalArgs, TlsCommand::Init { mut hosts }: TlsCommand)
         authority.issue(names, &dir).map_err(|error| creation_error(&dir, &*error))?;
         match is_own {
             true => println!("{host}: installed in {}", dir.display()),
-            false => println!("{host}: copy the files in {} to STATE_DIR/{TLS_DIR} on that host", dir.display()),
+            false => println!("{host}: copy the files in {} to {} on that host", dir.display(), own_dir.display()),
         }
     }
     println!("clients must trust {}", authority.dir.join(CA_FILE).display());
@@ -125,7 +128,18 @@ pub fn prepare_host(target: &Target, host: &str) -> Result<(), CliError> {
             );
         }
     }
-    NodeTls::open(&dir, host).map(drop).map_err(|error| target.node_error(&error.into()))
+    NodeTls::open(&dir, host).map(drop).map_err(|error| {
+        let error = target.node_error(&error.into());
+        match (is_missing(), config.joined.is_some()) {
+            (true, false) => error,
+            (true, true) => error.hint(format!(
+                "run `overlay tls init {host}` on the first host, or restart the first node with --plaintext"
+            )),
+            (false, _) => error.hint(format!(
+                "correct the files, or if Overlay created them, run `overlay tls init {host}` on the first host"
+            )),
+        }
+    })
 }
 
 /// Returns the hosts of the nodes that are configured to run on this machine.
@@ -172,13 +186,20 @@ impl Authority {
 
     /// Writes a new key, its certificate and the CA's certificate to `dir`. The certificate also covers loopback.
     fn issue(&self, names: Vec<String>, dir: &Path) -> Result<(), Box<dyn Error>> {
-        let names: BTreeSet<_> = names.into_iter().chain(["localhost", "127.0.0.1", "::1"].map(String::from)).collect();
-        let mut params = certificate_params("Overlay node", names.into_iter().collect(), CERTIFICATE_DAYS)?;
+        let previous = fs::read_to_string(dir.join(NAMES_FILE)).unwrap_or_default();
+        let names: BTreeSet<_> = names
+            .into_iter()
+            .chain(previous.lines().map(String::from))
+            .chain(["localhost", "127.0.0.1", "::1"].map(String::from))
+            .collect();
+        let names = Vec::from_iter(names);
+        let mut params = certificate_params("Overlay node", names.clone(), CERTIFICATE_DAYS)?;
         params.key_usages = vec![KeyUsagePurpose::DigitalSignature];
         params.extended_key_usages = vec![ExtendedKeyUsagePurpose::ServerAuth];
         let key = KeyPair::generate()?;
         fs::create_dir_all(dir)?;
         replace(dir, CA_FILE, &fs::read_to_string(self.dir.join(CA_FILE))?)?;
+        replace(dir, NAMES_FILE, &names.join("\n"))?;
         replace(dir, KEY_FILE, &key.serialize_pem())?;
         Ok(replace(dir, CERTIFICATE_FILE, &params.signed_by(&key, &self.issuer)?.pem())?)
     }

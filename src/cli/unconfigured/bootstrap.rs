@@ -56,7 +56,7 @@ pub fn create(arguments: &NodeArgs) -> Result<NodeAddress, CliError> {
         },
         // Takes effect once other nodes join.
         "replicas": 2,
-        "tls": !arguments.plaintext && installed_tls_dir().is_some(),
+        "tls": installed_tls_dir().is_some(),
         "plaintext": arguments.plaintext,
         "clients_insecure": arguments.clients_insecure,
         "state_dir": STATE_DIR,
@@ -83,7 +83,9 @@ pub fn start_new(arguments: &NodeArgs) -> Result<(Config, NodeId), CliError> {
 /// Resumes the node created earlier in this directory. `--advertise` and `--plaintext` change its settings.
 pub fn resume(arguments: &NodeArgs) -> Result<(Config, NodeId), CliError> {
     if arguments.plaintext {
-        edit_config("\"plaintext\"", |document| document["plaintext"] = json!(true))?;
+        edit_config("\"plaintext\"", |document| {
+            (document["plaintext"], document["tls"]) = (json!(true), json!(false))
+        })?;
     }
     if arguments.advertise.is_none() {
         move_if_port_taken()?;

@@ -42,8 +42,8 @@ const RETRY_DELAY: Duration = Duration::from_millis(250);
 pub fn join(arguments: &NodeArgs, invitation: Option<&str>) -> Result<(Config, NodeId), CliError> {
     let (peer_address, secret) = invitation.map_or(("", ""), |text| text.split_once('#').unwrap_or((text, "")));
     let tls_dir = local_state::installed_tls_dir();
-    let requires_tls =
-        peer_address.starts_with(TLS_SCHEME) || local_state::load_config().is_some_and(|config| config.tls);
+    let requires_tls = peer_address.starts_with(TLS_SCHEME)
+        || local_state::load_config().is_some_and(|config| config.tls && !arguments.plaintext);
     let peer_address = peer_address.trim_start_matches(TLS_SCHEME);
     if requires_tls && tls_dir.is_none() {
         let error = CliError::new(Exit::USAGE, "the cluster uses TLS, but there is no certificate in .overlay/tls");

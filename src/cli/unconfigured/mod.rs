@@ -38,6 +38,13 @@ pub fn resolve_node(arguments: &NodeArgs) -> Result<(Target, NodeId), CliError> 
         let message = format!("invalid node id {truncated:?}: use 1 to 32 characters from A-Z a-z 0-9 _ -");
         return Err(CliError::new(Exit::USAGE, message));
     }
+    if let Some(dir) = local_state::installed_tls_dir().filter(|_| arguments.plaintext) {
+        let hint = format!(
+            "to turn TLS off, stop all nodes, remove {} on each, and start the first node first",
+            dir.display()
+        );
+        return Err(CliError::new(Exit::USAGE, "--plaintext is given, but this node has a TLS certificate").hint(hint));
+    }
     local_state::save_key_from_env(&state_path())?;
     let (mut config, id) = match &arguments.join {
         Some(invitation) => join::join(arguments, Some(invitation))?,

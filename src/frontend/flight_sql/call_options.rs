@@ -159,6 +159,7 @@ mod tests {
             ("overlay-team", "blue"),
         ]);
         let expected = CallOptions {
+            principal: Principal::Anonymous,
             team: Some(Team::from("blue")),
             client: "notebook".to_owned(),
             time_zone: "Asia/Tokyo".parse().ok(),

@@ -31,6 +31,8 @@ pub struct NodeContext {
     pub fingerprint: Fingerprint,
     /// The number of scans for neighbours, mesh sessions and direct reads.
     pub running_scans: AtomicUsize,
+    /// Cloned by each call that relays a result from the Leader, so that draining can wait for them.
+    pub forwarded_calls: Arc<()>,
     /// The rate of outgoing rows and bytes.
     pub traffic: Mutex<Traffic>,
     /// Set to `Some(graceful)` when shutdown is requested.

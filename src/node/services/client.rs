@@ -72,14 +72,20 @@ impl ClientService for ClientApi {
 
     async fn chunk(&self, id: QueryId, index: u64, acknowledged_through: Option<u64>) -> Result<ChunkMessage, Failure> {
         match self.remote_owner(id) {
-            Some(leader) => leader.chunk(id, index, acknowledged_through, None).await,
+            Some(leader) => {
+                let _call = Arc::clone(&self.node.forwarded_calls);
+                leader.chunk(id, index, acknowledged_through, None).await
+            }
             None => self.queries.chunk(id, index, acknowledged_through).await,
         }
     }
 
     async fn result_header(&self, id: QueryId) -> Result<ResultHeader, Failure> {
         match self.remote_owner(id) {
-            Some(leader) => leader.result_header(id).await,
+            Some(leader) => {
+                let _call = Arc::clone(&self.node.forwarded_calls);
+                leader.result_header(id).await
+            }
             None => self.queries.head(id).await,
         }
     }
@@ -95,7 +101,13 @@ impl ClientService for ClientApi {
             Some(leader) => {
                 let open_stream =
                     async move { leader.stream_range(id, from_index, until_index, acknowledged_through).await };
-                open_stream.try_flatten_stream().boxed()
+                let call = Arc::clone(&self.node.forwarded_calls);
+                open_stream
+                    .try_flatten_stream()
+                    .inspect(move |_| {
+                        let _owned_by_stream = &call;
+                    })
+                    .boxed()
             }
             None => self.queries.stream(id, from_index, until_index, acknowledged_through),
         }

@@ -55,8 +55,11 @@ pub fn check_configuration(global_args: &GlobalArgs, target: &Target, local_ids:
     });
     findings.extend(check_cluster_key(config, local_nodes.iter().any(|process| process.id == config.leader().id)));
     findings.extend(local_nodes.first().filter(|_| config.uses_tls()).map(|process| {
-        match NodeTls::open(&config.tls_dir(), &process.host) {
-            Ok(_) => Finding::ok(format!("the TLS certificate is valid for {}", process.host)),
+        match NodeTls::open(&config.tls_dir(), &process.host).map(|tls| tls.renewal_warning()) {
+            Ok(Some(warning)) => {
+                Finding::warning(warning, "renew it; `overlay tls init` renews the certificates that it created")
+            }
+            Ok(None) => Finding::ok(format!("the TLS certificate is valid for {}", process.host)),
             Err(error) => Finding::warning(
                 error.to_string(),
                 "run `overlay tls init` on one host, and copy the files that it names",
