@@ -169,6 +169,10 @@ fn psql(outline: &Outline) -> Option<String> {
         "select pol.polname, pol.polpermissive,",
         "select oid, stxrelid::pg_catalog.regclass,",
         "select pubname, null",
+        "select true as sametable, conname,",
+        "select conname, conrelid::pg_catalog.regclass as ontable,",
+        "select c.conname, a.attname, c.connoinherit,",
+        "select pg_catalog.pg_get_viewdef(",
         "select r.rulename, trim(",
     ];
     Some(if outline.starts_with(r#"select n.nspname as "Schema", c.relname as "Name", case c.relkind"#) {
@@ -195,8 +199,6 @@ fn psql(outline: &Outline) -> Option<String> {
         )
     } else if absent_features.iter().any(|start| outline.starts_with(start))
         || outline.contains("from pg_catalog.pg_class c, pg_catalog.pg_inherits i where")
-        || outline.starts_with("select pg_catalog.pg_get_viewdef(")
-        || (outline.starts_with("select") && outline.contains("pg_catalog.pg_partition_ancestors("))
     {
         NO_ROWS.to_owned()
     } else {
