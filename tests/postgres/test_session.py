@@ -31,7 +31,7 @@ class Session(unittest.TestCase):
         moment = datetime(1969, 8, 10, 1, 2, 3, 450000)
         values = [None, True, False, -7, 70000, -(2**62), 100.5, 1e300, -math.inf, "", "é'; -- \\ $1", "a''b", "a\\'b", "2020-08-10 -07"]
         values += [moment, moment.replace(tzinfo=timezone.utc), date(2020, 8, 10), time(1, 2, 3, 4), timedelta(-2, 5, 6)]
-        values += map(Decimal, ["0", "-12345.678", "0.00001", "100000000"])
+        values += map(Decimal, ["0", "-12345.678", "0.00001", "100000000", "0.1234567890123456789012", "1.5E-20", "1E+25"])
         for value in values:
             for placeholder, binary in [("%t", True), ("%b", False)]:
                 with self.subTest(value=value, placeholder=placeholder):
@@ -47,6 +47,8 @@ class Session(unittest.TestCase):
             ("site_name = ANY(%s)", ["San Jose - Jackson St.", "Eloy"], "ARRAY['San Jose - Jackson St.', 'Eloy']"),
             ("aqi = ANY(%b)", [20, None, 30], "ARRAY[20, 30]"),
             ("true LIMIT %s", 0, "0"),
+            ("true LIMIT %s", "1", "1"),
+            ("aqi / %s > 10", Decimal(4), "4.0"),
         ]:
             with self.subTest(condition):
                 sql = f"SELECT count(*) FROM observations WHERE {condition}"

@@ -29,13 +29,35 @@ pub fn bind(service: &dyn ClientService, sql: &str, parameters: &[Parameter]) ->
     if values.is_empty() {
         return Ok(sql.to_owned());
     }
-    let casts = tokenize(sql)?.into_iter().filter_map(|token| {
-        let number: usize = token.text.strip_prefix('$')?.parse().ok()?;
-        Some((token.bytes, format!("CAST(${number} AS {})", values.get(number.checked_sub(1)?)?.1?)))
+    let tokens = tokenize(sql)?;
+    let casts = tokens.iter().zip(tokens.iter().skip(1)).filter_map(|(previous, token)| {
+        let index = token.text.strip_prefix('$')?.parse::<usize>().ok()?.checked_sub(1)?;
+        let cast = match (parameters.get(index)?, previous.text.as_str()) {
+            // The engine accepts no string literal here.
+            ((Type::UNKNOWN, _), "limit" | "offset") => "bigint".to_owned(),
+            // Without a scale, the engine would round to 16 digits.
+            ((Type::NUMERIC, Some(text)), _) => format!("numeric(38, {})", plain_decimal(text)?.1),
+            _ => values.get(index)?.1?.to_owned(),
+        };
+        Some((token.bytes.clone(), format!("CAST({} AS {cast})", token.text)))
     });
     let sql = replace(sql, casts);
     let row = RecordBatch::try_from_iter(values.into_iter().map(|(value, _)| ("", value)));
     Ok(service.bind_parameters(&sql, &row.map_err(|error| conversion_failure(&error))?)?)
+}
+
+/// Rewrites a number such as `1.5E-7` without the exponent, which the engine's cast rejects. Also returns its scale.
+fn plain_decimal(number: &str) -> Option<(String, usize)> {
+    let (sign, magnitude) = number.split_at(usize::from(number.starts_with(['-', '+'])));
+    let (digits, exponent) = magnitude.split_once(['e', 'E']).unwrap_or((magnitude, "0"));
+    let (whole, fraction) = digits.split_once('.').unwrap_or((digits, ""));
+    let exponent = exponent.parse::<i8>().ok().filter(|_| whole.len() + fraction.len() > 0)?;
+    let zeros = "0".repeat(exponent.unsigned_abs().into());
+    let padded = [&zeros, whole, fraction, &zeros].concat();
+    let (whole, fraction) =
+        padded.split_at_checked((zeros.len() + whole.len()).checked_add_signed(exponent.into())?)?;
+    let (whole, fraction) = (whole.trim_start_matches('0'), fraction.trim_end_matches('0'));
+    Some((format!("{sign}{whole:0>1}.{fraction:0<1}"), fraction.len()))
 }
 
 /// Returns a parameter's value, and the type to which the statement must cast it.
@@ -57,6 +79,7 @@ fn to_arrow((data_type, text): &Parameter) -> Result<(ArrayRef, Option<&str>)> {
         Type::INT2 | Type::INT4 | Type::INT8 => text.trim().parse().ok().map(integer),
         Type::FLOAT4 => text.trim().parse::<f32>().ok().map(f64::from).map(float),
         Type::FLOAT8 => text.trim().parse().ok().map(float),
+        Type::NUMERIC => plain_decimal(text).map(|(text, _)| string(Some(&text))),
         _ if cast.is_some() && is_date_with_offset(text.as_bytes()) => {
             Some(string(Some(&text.replacen(' ', " 00:00:00", 1))))
         }
