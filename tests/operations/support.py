@@ -21,6 +21,8 @@ sys.path.insert(0, str(PROJECT / "python/src"))
 NODES = "ABC"
 ROWS = 2000
 TOTAL_SQL, TOTAL = "SELECT sum(value) AS total FROM readings", sum(range(ROWS))
+#: Returns 80 MB, which is more than all buffers on the way.
+LARGE_SQL = f"SELECT '{'x' * 1000}' AS text FROM readings a, readings b WHERE b.value < 40"
 
 
 def wait_until(condition, seconds=30):

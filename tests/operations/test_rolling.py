@@ -11,7 +11,7 @@ import signal
 import threading
 import unittest
 
-from support import NODES, PROGRAM, ROWS, TOTAL, TOTAL_SQL, Cluster, wait_until
+from support import LARGE_SQL, NODES, PROGRAM, ROWS, TOTAL, TOTAL_SQL, Cluster, wait_until
 
 import overlay_client
 
@@ -63,9 +63,9 @@ class Rolling(unittest.TestCase):
     def test_stopping_node_finishes_the_results_that_it_relays(self):
         cluster = Cluster(self.addCleanup)
         with contextlib.closing(cluster.connect_http(cluster.state("C"))) as connection:
-            # 80 MB, which is more than all buffers on the way.
-            connection.request("POST", "/api/v1/query.csv", "SELECT repeat('x', 1000) FROM readings a, readings b WHERE b.value < 40")
+            connection.request("POST", "/api/v1/query.csv", LARGE_SQL)
             response = connection.getresponse()
+            self.assertEqual(response.status, 200)
             os.kill(int(cluster.state("C", "pid")), signal.SIGTERM)
             # An idle node starts and finishes stopping meanwhile.
             cluster.run("down", "--only", "B")

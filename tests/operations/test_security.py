@@ -14,7 +14,7 @@ import subprocess
 import tempfile
 import unittest
 
-from support import NODES, PROGRAM, PROJECT, ROWS, TOTAL, TOTAL_SQL, Cluster, wait_until
+from support import LARGE_SQL, NODES, PROGRAM, PROJECT, ROWS, TOTAL, TOTAL_SQL, Cluster, wait_until
 
 os.environ["GRPC_ENABLE_FORK_SUPPORT"] = "0"
 
@@ -196,6 +196,8 @@ class Security(unittest.TestCase):
         self.assertEqual(session.execute(TOTAL_SQL).fetchall(), [(TOTAL,)])
         events.request("GET", "/api/v1/events", headers=dict(bearer(token)))
         stream = events.getresponse()
+        rows = self.postgres(token).cursor().stream(LARGE_SQL)
+        next(rows)
         cluster.run("down", "--only", "C")
 
         def is_rejected(node):
@@ -205,6 +207,7 @@ class Security(unittest.TestCase):
         self.assertTrue(is_rejected("A") and is_rejected("B"))
         self.assertRaises((http.client.IncompleteRead, OSError), lambda: [stream.read(1 << 12) for _ in range(100)])
         self.assertRaisesRegex(psycopg.Error, "revoked", session.execute, TOTAL_SQL)
+        self.assertRaises(psycopg.Error, list, rows)
         self.assertIn("is revoked", cluster.run(*cached_query, code=2, OVERLAY_TOKEN=token))
         # C has missed the revocation, and learns it from the next Leader.
         os.kill(int(cluster.state("A", "pid")), signal.SIGKILL)

@@ -37,6 +37,10 @@ class Session(unittest.TestCase):
                 with self.subTest(value=value, placeholder=placeholder):
                     self.assertEqual(self.rows(f"SELECT {placeholder}", [value], binary=binary), [(value,)])
 
+    def test_nanoseconds_are_truncated(self):
+        rows = self.rows("SELECT time '01:02:03.123456789', interval '1 day 1.123456789 seconds'")
+        self.assertEqual(rows, [(time(1, 2, 3, 123456), timedelta(1, 1, 123456))])
+
     def test_parameters_equal_literals(self):
         for condition, value, literal in [
             ("aqi > %s", 100.5, "100.5"),

@@ -169,6 +169,10 @@ fn value_writer(column: &ArrayRef, is_binary: bool) -> Result<ValueWriter<'_>, A
             out.extend_from_slice(text.as_bytes());
         })?,
         (&Type::NUMERIC, true) => from_text(column, write_numeric)?,
+        // Drivers reject more than six fractional digits.
+        (&(Type::TIME | Type::INTERVAL), false) => from_text(column, |text, out| {
+            out.extend(text.bytes().take(text.rfind('.').map_or(text.len(), |point| point + 7)));
+        })?,
         (&Type::INTERVAL, true) => {
             let values = as_intervals(column)?;
             infallible(move |row, out| {

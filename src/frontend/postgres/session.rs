@@ -364,6 +364,7 @@ impl Session<'_> {
             let Some((messages, count)) = self.socket.interruptible(next).await? else {
                 return self.socket.send(CommandComplete::new(format!("SELECT {sent}")));
             };
+            self.login.authorize().await?;
             self.socket.send_encoded(messages).await?;
             sent += count;
         }
