@@ -107,7 +107,7 @@ impl Client {
             let remaining = missing.clone().map(|(entry, received)| entry.file_bytes.saturating_sub(received));
             let total = uploaded.bytes.load(Ordering::Relaxed) + remaining.sum::<u64>();
             uploaded.bytes_total.store(total, Ordering::Relaxed);
-            let team = &addition.team;
+            let team = if addition.billed_team.is_some() { &addition.billed_team } else { &addition.team };
             let uploads =
                 missing.map(|(entry, received)| upload_partition(datasets, cache, entry, received, team, uploaded));
             stream::iter(uploads).buffer_unordered(concurrency).try_collect::<()>().await?;

@@ -73,8 +73,10 @@ impl Datasets for DatasetAdapter {
         &self,
         request: Request<wire::DatasetAddRequest>,
     ) -> Result<Response<wire::DatasetAddReply>, Status> {
-        Principal::of(request.extensions()).audit(&format!("write to {}", request.get_ref().name));
-        let addition = Wire::from_wire(request.into_inner()).map_err(to_status)?;
+        let principal = Principal::of(request.extensions()).clone();
+        let mut addition = DatasetAddition::from_wire(request.into_inner()).map_err(to_status)?;
+        addition.billed_team = principal.billed_team(addition.billed_team);
+        principal.audit(&format!("write to {}", addition.name));
         Ok(Response::new(self.0.add(addition).await.map_err(to_status)?.into_wire()))
     }
 

@@ -167,6 +167,8 @@ pub struct DatasetAddition {
     pub tags: BTreeSet<String>,
     /// The team whose nodes store the partitions. If `None`, each partition's date determines the team.
     pub team: Option<Team>,
+    /// The team that is billed for the write, instead of `team`. An access token overrides it.
+    pub billed_team: Option<Team>,
     /// Removes all rows of the dataset that are not in `partitions`.
     pub replace: bool,
     /// Identifies this write across retries.

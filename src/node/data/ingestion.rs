@@ -125,6 +125,7 @@ impl Ingestion {
                 sources: BTreeSet::new(),
                 tags: BTreeSet::new(),
                 team: None,
+                billed_team: upload.billed_team.clone(),
                 replace: upload.if_exists == IfExists::Replace,
                 change,
             };

@@ -10,6 +10,7 @@ use std::sync::Arc;
 
 use overlay_cluster::datasets::writes::partitions_to_merge;
 use overlay_cluster::datasets::{Addition, Author, DatasetCatalog, DatasetEntry, DatasetPartition};
+use overlay_core::Team;
 use overlay_core::api::failure::Failure;
 use overlay_core::api::reason::Reason;
 use overlay_core::plural::plural;
@@ -32,6 +33,8 @@ struct Merging<'a> {
     /// See [`Merge::new`].
     match_columns: Vec<usize>,
     uploads: &'a Uploads,
+    /// The team to bill, instead of that of each partition.
+    billed_team: Option<&'a Team>,
     /// The partitions that planning has added to the uploads. They are deleted if it fails or is abandoned.
     computed: Mutex<BTreeSet<PartitionId>>,
 }
@@ -44,9 +47,9 @@ impl Drop for Merging<'_> {
 
 impl<'a> Merging<'a> {
     /// Matches rows by their unique key, or not at all if there is none.
-    fn by_key(schema: &'a TableSchema, uploads: &'a Uploads) -> Merging<'a> {
+    fn by_key(schema: &'a TableSchema, uploads: &'a Uploads, billed_team: Option<&'a Team>) -> Merging<'a> {
         let match_columns = if schema.has_unique_key { schema.sort_columns() } else { Vec::new() };
-        Merging { schema, match_columns, uploads, computed: Mutex::default() }
+        Merging { schema, match_columns, uploads, billed_team, computed: Mutex::default() }
     }
 
     /// Deletes a superseded partition if it was only an intermediate result.
@@ -96,8 +99,10 @@ impl DatasetWriter {
             ..Addition::new(schema.clone())
         };
         let is_repeated = self.has_sources(entry.filter(|_| !request.replace), request)?;
-        let (merging, incoming_ids) =
-            (Merging::by_key(&schema, &self.exchange.uploads), request.partitions.iter().copied().collect());
+        let (merging, incoming_ids) = (
+            Merging::by_key(&schema, &self.exchange.uploads, request.billed_team.as_ref()),
+            request.partitions.iter().copied().collect(),
+        );
         for (date, incoming) in self.incoming_partitions(request)? {
             let existing = current.map_or(&[][..], |version| version.partitions_of(date));
             let mut partitions = existing.to_vec();
@@ -146,7 +151,7 @@ impl DatasetWriter {
             );
             self.node.fail(Reason::DatasetConflict, message)
         })?;
-        let mut merging = Merging::by_key(&schema, &self.exchange.uploads);
+        let mut merging = Merging::by_key(&schema, &self.exchange.uploads, None);
         if !schema.has_unique_key {
             // Rows from before the split are on both sides, and only their values identify them.
             merging.match_columns.extend(0..schema.columns.len());
@@ -208,7 +213,8 @@ impl DatasetWriter {
             for candidate in candidates {
                 let (replica, remainder);
                 replica = self.read(&candidate).await?;
-                (remainder, merge) = self.compute(known, move || Ok((merge.subtract(replica)?, merge))).await?;
+                (remainder, merge) =
+                    self.compute(merging, known, move || Ok((merge.subtract(replica)?, merge))).await?;
                 match remainder {
                     Some(rows) if rows.id() == candidate.metadata.id => partitions.push(candidate),
                     Some(rows) => partitions.push(self.supersede(merging, &candidate, known, rows).await?),
@@ -267,7 +273,7 @@ impl DatasetWriter {
             && self.partition_metadata(&existing.metadata.id).is_some()
         {
             let (mut merge, replica) = (self.start_merge(merging, new).await?, self.read(existing).await?);
-            counts = self.compute(new, move || merge.absorb(&replica).map(|()| merge.counts())).await?;
+            counts = self.compute(merging, new, move || merge.absorb(&replica).map(|()| merge.counts())).await?;
             if counts.unchanged == existing.rows() && counts.unchanged == new.rows() {
                 return Ok(counts);
             }
@@ -307,17 +313,18 @@ impl DatasetWriter {
         for index in updated {
             let (replica, replacement);
             replica = self.read(&partitions[index]).await?;
-            (replacement, merge) = self.compute(&incoming, move || Ok((merge.update(&replica)?, merge))).await?;
+            (replacement, merge) =
+                self.compute(merging, &incoming, move || Ok((merge.update(&replica)?, merge))).await?;
             if let Some(replacement) = replacement {
                 partitions[index] = self.supersede(merging, &partitions[index], &incoming, replacement).await?;
             }
         }
         for index in &absorbed {
             let replica = self.read(&partitions[*index]).await?;
-            merge = self.compute(&incoming, move || merge.absorb(&replica).map(|()| merge)).await?;
+            merge = self.compute(merging, &incoming, move || merge.absorb(&replica).map(|()| merge)).await?;
         }
         let counts = merge.counts();
-        let merged = match self.compute(&incoming, move || merge.finish()).await? {
+        let merged = match self.compute(merging, &incoming, move || merge.finish()).await? {
             MergedPartition::Existing => return Ok(counts),
             MergedPartition::Incoming => incoming,
             MergedPartition::New(replica) => self.store(merging, &incoming, *replica).await?,
@@ -330,7 +337,7 @@ impl DatasetWriter {
     async fn start_merge(&self, merging: &Merging<'_>, incoming: &DatasetPartition) -> Result<Merge, Failure> {
         let (schema, columns, replica) =
             (merging.schema.clone(), merging.match_columns.clone(), self.read(incoming).await?);
-        self.compute(incoming, move || Merge::new(&schema, replica, columns)).await
+        self.compute(merging, incoming, move || Merge::new(&schema, replica, columns)).await
     }
 
     async fn read(&self, partition: &DatasetPartition) -> Result<PartitionReplica, Failure> {
@@ -353,7 +360,7 @@ impl DatasetWriter {
         if uploads.entry(&replica.id()).is_none() {
             merging.computed.lock().insert(replica.id());
         }
-        let metadata = self.compute(incoming, move || Ok(uploads.insert(&replica))).await??;
+        let metadata = self.compute(merging, incoming, move || Ok(uploads.insert(&replica))).await??;
         Ok(DatasetPartition { metadata, team: None, stamp: None })
     }
 
@@ -370,14 +377,18 @@ impl DatasetWriter {
         Ok(DatasetPartition { team: old.team.clone(), ..new })
     }
 
-    /// Runs one step of the work for `incoming` on a blocking thread, and bills it to that partition's team.
+    /// Runs one step of the work for `incoming` on a blocking thread, and bills it.
     async fn compute<T: Send + 'static>(
         &self,
+        merging: &Merging<'_>,
         incoming: &DatasetPartition,
         step: impl FnOnce() -> Result<T, overlay_ingest::Error> + Send + 'static,
     ) -> Result<T, Failure> {
         let work = self.exchange.threads.run_blocking(step);
-        let outcome = self.billing.run_write_job(&incoming.metadata.id, incoming.team.as_ref(), work).await;
+        let outcome = self
+            .billing
+            .run_write_job(&incoming.metadata.id, merging.billed_team.or(incoming.team.as_ref()), work)
+            .await;
         outcome.map_err(|error| self.node.fail(Reason::ShuttingDown, error.to_string()))?.map_err(to_failure)
     }
 

@@ -50,6 +50,7 @@ fn addition(name: &str, tags: &[&str]) -> DatasetAddition {
         sources: Default::default(),
         tags,
         team: None,
+        billed_team: None,
         replace: false,
         change: new_change_id().expect("a change id can be generated"),
     }

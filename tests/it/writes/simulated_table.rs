@@ -136,6 +136,7 @@ pub fn addition(name: &str, cache: &Cache, change: ChangeId) -> DatasetAddition 
         sources: BTreeSet::new(),
         tags: BTreeSet::new(),
         team: None,
+        billed_team: None,
         replace: false,
         change,
     }

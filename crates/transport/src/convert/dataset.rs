@@ -35,7 +35,9 @@ message! { DatasetPartition as wire::DatasetPartition { metadata: known, team, s
 message! { Receipt as wire::Receipt { change, summary } }
 message! { Stamp as wire::Stamp { counter, writer } checked by check_counter }
 message! {
-    DatasetAddition as wire::DatasetAddRequest { name, schema, partitions, sources, tags, team, replace, change }
+    DatasetAddition as wire::DatasetAddRequest {
+        name, schema, partitions, sources, tags, team, billed_team, replace, change
+    }
     checked by check_addition
 }
 message! { AddOutcome as wire::DatasetAddReply { summary, replicas: copies, nodes_notified: nodes_told } }

@@ -152,6 +152,7 @@ impl Restore<'_> {
                 sources: if batches.peek().is_none() { table.sources.clone() } else { BTreeSet::new() },
                 tags: BTreeSet::new(),
                 team,
+                billed_team: None,
                 replace: false,
                 change: new_change_id()?,
             };

@@ -46,6 +46,7 @@ impl Import<'_> {
             sources,
             tags: self.options.tags.iter().cloned().collect(),
             team: self.options.team.as_deref().map(Team::from),
+            billed_team: None,
             replace,
             change: new_change_id().map_err(to_cli_error(self.client))?,
         })
