@@ -239,6 +239,14 @@ def check_retention(bin_dir, root):
         for period in "90d", "off":
             cluster.run("dataset", "retain", "kept", period)
         cluster.load("kept", [(days_ago(200), 1)])
+        # A date lasts until the end of its day, and the file of an emptied table can be imported again.
+        hours_since_midnight = 60 + (datetime.now(timezone.utc) - NOON) // timedelta(hours=1)
+        for hours, ids in (1, []), (hours_since_midnight - 12, [0]):
+            cluster.load("dates", [(days_ago(2).date(), 0)])
+            for period in f"{hours}h", "off":
+                cluster.run("dataset", "retain", "dates", period)
+            assert cluster.ids("dates") == ids
+        cluster.run("dataset", "remove", "dates")
         # The limit falls between two rows of one partition.
         march, november = (datetime(2020, month, 1, tzinfo=timezone.utc) for month in (3, 11))
         cluster.load("yearly", [(march, 0), (november, 1)], "--granularity", "year")

@@ -194,6 +194,12 @@ impl TableDefinition {
         self.columns.iter().position(|column| column.role == ColumnRole::Time)
     }
 
+    /// Returns whether the time column holds dates.
+    pub fn is_time_a_date(&self) -> bool {
+        self.time_column()
+            .is_some_and(|index| matches!(self.columns[index].data_type, DataType::Date32 | DataType::Date64))
+    }
+
     /// Returns the columns that a partition is sorted by: the series key, then the time.
     pub fn sort_columns(&self) -> Vec<usize> {
         self.series_key.iter().copied().chain(self.time_column()).collect()

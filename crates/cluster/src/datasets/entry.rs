@@ -132,9 +132,11 @@ impl DatasetPartition {
         self.metadata.stats.as_ref().map_or(0, |stats| stats.rows)
     }
 
-    /// Returns the time of the newest row, or `None` without statistics or a time column.
+    /// Returns the time of the newest row, or `None` without statistics or a time column. A date counts as its
+    /// last second, so that retention never drops a part of the period.
     pub fn newest_unix_s(&self, schema: &TableSchema) -> Option<i64> {
-        Some(self.metadata.stats.as_ref()?.time_bounds(schema)?.max)
+        let rest_of_day_s = if schema.is_time_a_date() { 86_399 } else { 0 };
+        Some(self.metadata.stats.as_ref()?.time_bounds(schema)?.max.saturating_add(rest_of_day_s))
     }
 
     /// Returns whether both partitions have the same rows and team, regardless of which change wrote them.

@@ -207,6 +207,10 @@ impl DatasetCatalog {
             for DatasetVersion { schema, partitions, .. } in &mut entry.versions {
                 partitions.retain(|partition| !retention.has_expired(partition, schema, author.unix_ms));
             }
+            // The files of an emptied table can be imported again without duplicating rows.
+            if entry.current().is_some_and(|version| version.partitions.is_empty()) {
+                entry.sources.clear();
+            }
         }
         Ok(build_proposal([(name, entry)], author, ChangeSummary::default()))
     }
