@@ -212,13 +212,13 @@ pub async fn stop(target: &Target, ids: &[NodeId]) -> Vec<(NodeId, StopOutcome)>
             // A paused node cannot handle the shutdown request.
             let _ = original_pid.map(|pid| os::pause(pid, false));
         }
-        if let Ok(client) = target.owner_client(id) {
-            let response = client.node().shutdown(true, Duration::from_secs(2)).await;
-            // Without the key, fall back to a signal. Any other failure is detected below, because the node keeps
-            // running.
-            if response.is_err_and(|failure| failure.reason == Some(Reason::ClusterKey)) {
-                let _ = original_pid.map(os::terminate);
-            }
+        let is_accepted = match target.owner_client(id) {
+            Ok(client) => client.node().shutdown(true, Duration::from_secs(2)).await.is_ok(),
+            Err(_) => false,
+        };
+        // The key or the TLS settings may differ from the node's. The signal also makes it drain.
+        if !is_accepted && is_running() {
+            let _ = original_pid.map(os::terminate);
         }
         let start = Instant::now();
         while is_running() && start.elapsed() < STOP_TIMEOUT {

@@ -94,6 +94,8 @@ impl Config {
         let mut document: Value = serde_json::from_str(shared).unwrap_or_default();
         let members = document.as_object_mut().and_then(|object| object.remove(MEMBERS_KEY));
         let mut config = Config::parse(document.to_string(), "configuration received from the cluster")?;
+        // A Leader with TLS always sends that key. One from before TLS sent neither.
+        config.plaintext |= !config.tls && !config.is_on_loopback();
         let JoiningProcess { process, state_dir, dataset_root } = joining;
         for (index, dataset) in config.datasets.iter_mut().enumerate() {
             // The node receives the other datasets as replicas.
