@@ -17,15 +17,15 @@ groups:
       - alert: OverlayDataUnavailable
         expr: |
           max by (job, table) (
-            (overlay_table_partitions_missing > 0 or overlay_members_unreported > 0)
+            (overlay_table_partitions_missing > 0 or overlay_members_unreported > 0 or overlay_tables_in_conflict > 0)
             and on (job, instance) overlay_is_leader == 1
           )
         for: 1m
         labels:
           severity: critical
         annotations:
-          summary: Queries of {{ or $labels.table "all tables" }} in {{ $labels.job }} cannot read all partitions.
-          description: Start the nodes that are down. `overlay partitions` shows which nodes last had each partition.
+          summary: Queries of {{ or $labels.table "some tables" }} in {{ $labels.job }} cannot read all partitions.
+          description: Start the nodes that are down, and check `overlay dataset conflicts`. `overlay partitions` shows which nodes last had each partition.
 
       - alert: OverlayUnderReplicated
         expr: |

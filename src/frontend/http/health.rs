@@ -14,7 +14,8 @@ pub(super) async fn cluster_health(State(frontend): State<Arc<HttpFrontend>>) ->
     let metrics = frontend.service.metrics();
     let missing: u64 = metrics.tables.iter().map(|table| table.partitions_missing).sum();
     let under_replicated: u64 = metrics.tables.iter().map(|table| table.partitions_under_replicated).sum();
-    let (code, status) = if !metrics.has_leader || missing > 0 || metrics.members_unreported > 0 {
+    let has_unreadable_data = missing > 0 || metrics.members_unreported > 0 || metrics.tables_in_conflict > 0;
+    let (code, status) = if !metrics.has_leader || has_unreadable_data {
         (StatusCode::SERVICE_UNAVAILABLE, "unavailable")
     } else if under_replicated > 0 || metrics.members_dead > 0 {
         (StatusCode::OK, "degraded")
@@ -28,6 +29,7 @@ pub(super) async fn cluster_health(State(frontend): State<Arc<HttpFrontend>>) ->
         "members_unreported": metrics.members_unreported,
         "partitions_missing": missing,
         "partitions_under_replicated": under_replicated,
+        "tables_in_conflict": metrics.tables_in_conflict,
     });
     (code, json_response(&body)).into_response()
 }

@@ -192,6 +192,9 @@ impl StatusView {
             let is_serving = announcements.get(&leader).is_some_and(|leader| leader.state != NodeState::Draining);
             (dead, is_serving && announcements.is_reachable(&leader))
         });
+        let datasets = membership.datasets();
+        let conflicting_writes = datasets.iter().filter(|(name, _)| datasets.get(name).is_err()).count();
+        let conflicting_files = catalog.manifests().iter().filter(|manifest| !manifest.conflicts.is_empty()).count();
         let has_leader = is_leader_serving && membership.is_synchronized();
         let spill = runner.operator_spill.budget();
         Metrics {
@@ -249,6 +252,7 @@ impl StatusView {
             has_leader,
             members: to_u32(topology.members.len()),
             members_dead: to_u32(members_dead),
+            tables_in_conflict: to_u32(conflicting_writes + conflicting_files),
             members_unreported: to_u32(catalog.unreported_nodes().len()),
             spill_bytes: spill.bytes(),
             spill_bytes_max: spill.bytes_max(),

@@ -333,6 +333,7 @@ async fn conflicting_writes_across_split_are_kept_until_resolved() {
     .await;
     let rejected = add(&cluster_client, &west, addition("fire", &[])).await.expect_err("the conflict is unresolved");
     assert_eq!(rejected.reason_code(), "DATASET_CONFLICT");
+    assert_eq!(cluster_client.metrics(Duration::from_secs(5)).await.unwrap().tables_in_conflict, 2);
     check_rows(&cluster_client, "fire@C", &[&west.oracle], "one side").await;
     check_rows(&cluster_client, "fire@E", &[&east.oracle], "the other").await;
     let failure =

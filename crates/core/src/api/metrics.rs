@@ -163,6 +163,8 @@ macro_rules! node_metrics {
             members_dead: u32 = Gauge One;
             /// Number of members that have never listed their partitions, so that results cannot be verified.
             members_unreported: u32 = Gauge One;
+            /// Number of tables that cannot be read completely until a conflict is resolved.
+            tables_in_conflict: u32 = Gauge One;
             /// Disk space used by sorts and groupings that exceed their memory.
             spill_bytes: u64 = Gauge Bytes;
             /// Disk space limit for sorts and groupings.
