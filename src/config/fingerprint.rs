@@ -142,6 +142,7 @@ mod tests {
         assert_eq!(differences(&|_| {}), "");
         let addresses_and_limits = |config: &mut Config| {
             config.datasets[0].root = "/elsewhere".into();
+            config.plaintext = true;
             config.limits.threads = 3;
             config.strategies.chunk_size = 1;
             config.state_dir = "/state".into();
@@ -154,6 +155,7 @@ mod tests {
             }
         };
         assert_eq!(differences(&addresses_and_limits), "");
+        assert_eq!(differences(&|c| c.tls = true), "tls");
         assert_eq!(differences(&|c| c.datasets[0].name = "x".into()), "dataset.name");
         assert_eq!(differences(&|c| c.datasets[0].table = "x".into()), "dataset.table");
         assert_eq!(differences(&|c| c.replicas = Replicas::All), "replicas");

@@ -39,9 +39,9 @@ fn shipped_files_describe_the_documented_clusters() {
         |host: &str| two_hosts.processes.values().filter(|p| p.host == host).map(|p| p.id.as_str()).collect::<String>();
     assert_eq!((ids_on_host("192.168.1.2"), ids_on_host("192.168.1.1")), ("ABD".to_string(), "CEF".to_string()));
     assert_eq!(
-        Fingerprint::new(&one_host, 1, 1, "s"),
-        Fingerprint::new(&two_hosts, 1, 1, "s"),
-        "only addresses differ"
+        Fingerprint::new(&one_host, 1, 1, "s").differences(&Fingerprint::new(&two_hosts, 1, 1, "s")),
+        ["tls"],
+        "only addresses and TLS differ"
     );
     let five_processes = load("five_process.json");
     assert_eq!(links(&five_processes), "A-B B-C B-D C-E D-E");

@@ -43,8 +43,10 @@ impl AllowedSites {
 
     /// Returns the request's origin if its pages may use routes with this permission.
     pub(super) fn allowed_origin(&self, head: &Parts, permission: Permission) -> Option<HeaderValue> {
-        let origin =
-            head.headers.get("origin").filter(|_| matches!(permission, Permission::Public | Permission::Read))?;
+        let origin = head
+            .headers
+            .get("origin")
+            .filter(|_| matches!(permission, Permission::Public | Permission::Status | Permission::Read))?;
         self.origins
             .iter()
             .any(|allowed| origin.as_bytes().eq_ignore_ascii_case(allowed.as_bytes()))
@@ -68,7 +70,7 @@ pub(super) fn check_initiator(head: &Parts, permission: Permission) -> Result<()
     let is_link = head.method == Method::GET
         && header_equals("sec-fetch-mode", "navigate")
         && header_equals("sec-fetch-dest", "document");
-    let is_public = permission == Permission::Public;
+    let is_public = matches!(permission, Permission::Public | Permission::Status);
     let refers_to_other_site = |name| {
         let own_authority = authority(head);
         header(head, name).is_some_and(|url| own_authority.is_none() || authority_of(&url) != own_authority.as_deref())

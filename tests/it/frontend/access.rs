@@ -274,6 +274,7 @@ async fn try_token(address: &str, token: &str) -> Option<Reason> {
 async fn start_exposed() -> Cluster {
     let setup = Setup { topology: TestTopology::Pair, days: 1, sites: 2, ..Setup::default() };
     Cluster::start_with_overrides(setup, |config| {
+        config["plaintext"] = true.into();
         for id in ["A", "B"] {
             config["processes"][id]["host"] = "127.1".into();
         }
