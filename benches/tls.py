@@ -21,6 +21,7 @@ import overlay_client
 import pyarrow as pa
 
 ROWS, ROUNDS, SEED = 2_000_000, 15, 1
+SMALL = "SELECT * {} AND time < '2020-09-13T12:28:00Z'"
 
 
 def workloads(stack, table, uses_tls):
@@ -43,8 +44,9 @@ def workloads(stack, table, uses_tls):
                     pass
 
     return {
-        "100 small queries, HTTP": lambda: http("SELECT * {} AND time < '2020-09-13T12:28:00Z'", "csv", 100),
+        "100 small queries, HTTP": lambda: http(SMALL, "csv", 100),
         "10 groupings, HTTP": lambda: http("SELECT site, avg(value) {} GROUP BY site", "csv", 10),
+        "100 small queries, Flight SQL": lambda: [flight.sql(SMALL.format(next(sources))).to_arrow() for _ in range(100)],
         "all rows as CSV, HTTP": lambda: http("SELECT * {}", "csv"),
         "all rows to Parquet, CLI": lambda: cluster.run("sql", f"SELECT * {next(sources)}", "-o", "rows.parquet"),
         "all rows as Arrow, Flight SQL": lambda: flight.sql(f"SELECT * {next(sources)}").to_arrow(),

@@ -219,6 +219,14 @@ class Security(unittest.TestCase):
         self.assertTrue(all(map(is_rejected, NODES)))
         self.assertEqual(cluster.total(cluster.state("C"), self.pink), TOTAL)
 
+    def test_only_authenticated_http_connections_stay_open(self):
+        connection = self.enter(self.cluster.connect_http(self.cluster.state("A")))
+        for token, expected in [(self.pink, (200, False)), (self.pink, (200, False)), (None, (401, True))]:
+            connection.request("POST", "/api/v1/query", TOTAL_SQL, dict(bearer(token)))
+            response = connection.getresponse()
+            response.read()
+            self.assertEqual((response.status, response.will_close), expected)
+
     def test_certificates_reload(self):
         cluster, address = self.cluster, host_and_port(self.cluster.state("B"))
         before = ssl.get_server_certificate(address)

@@ -23,6 +23,7 @@ use tonic::Status;
 
 use crate::access_policy::{self, ApiKind, Permission};
 use crate::authentication::Authenticator;
+use crate::call_tracking::KeepAlive;
 use crate::cluster_key::{ClusterKey, HEADER, SESSION_HEADER};
 use crate::connector::Caller;
 use crate::credential::presented_token;
@@ -139,7 +140,11 @@ impl AccessControl {
         if permission == Permission::Admin && !reads_log {
             principal.audit(request.uri().path());
         }
-        let response = next.run(request).await;
+        let mut response = next.run(request).await;
+        // A TLS handshake takes longer than a small query.
+        if principal != Principal::Anonymous && response.status().is_success() {
+            response.extensions_mut().insert(KeepAlive);
+        }
         match principal {
             // The outcome of a change is always delivered, even if the change revoked the caller's own token.
             Principal::Token(token) if permission == Permission::Read || reads_log => {

@@ -2,7 +2,7 @@
 //!
 //! Also restricts HTTP/1. gRPC requires HTTP/2, but its services would respond over HTTP/1 too, which a page of another
 //! site could exploit through a browser, for example to shut down a node. HTTP/1 is therefore limited to the HTTP
-//! routes, and to one request per connection so that no idle connection remains.
+//! routes, and to one request per connection so that no idle connection remains, unless a response has `KeepAlive`.
 
 use std::pin::Pin;
 use std::task::{Context, Poll, ready};
@@ -19,6 +19,10 @@ use crate::connection_limiter::{CallGuard, ConnectionLease, ConnectionState};
 use crate::connector::Caller;
 use crate::request_buffers::{RequestBody, UploadSwitch};
 use crate::response_buffers::SplitMessage;
+
+/// Marks a response whose HTTP/1 connection may stay open. The connection limiter closes it if it needs the slot.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct KeepAlive;
 
 /// A service wrapper that marks a connection as busy until the last byte of each response has been sent.
 #[derive(Debug, Clone)]
@@ -54,7 +58,7 @@ where
         async move {
             let mut response =
                 pending_response.await?.map(|body| TrackedBody { body, lease, message: None, _call: call });
-            if is_http1 {
+            if is_http1 && response.extensions().get::<KeepAlive>().is_none() {
                 set_connection_close(&mut response);
             }
             Ok(response)
