@@ -61,7 +61,8 @@ class Rolling(unittest.TestCase):
             print(f"{len(completed)} queries while {node} restarted")
 
     def test_stopping_node_finishes_the_results_that_it_relays(self):
-        cluster = Cluster(self.addCleanup)
+        # Two nodes stop, so the third needs all partitions.
+        cluster = Cluster(self.addCleanup, replicas="all")
         with contextlib.closing(cluster.connect_http(cluster.state("C"))) as connection:
             connection.request("POST", "/api/v1/query.csv", LARGE_SQL)
             response = connection.getresponse()
