@@ -56,15 +56,8 @@ impl DatasetWriter {
             catalog.retain(name, Some(retention), &author).map_err(|error| self.rejection_failure(&error))?;
         self.commit(&catalog, (proposal, BTreeSet::new())).await?;
         self.acknowledge(change).await?;
-        self.discard_expired_uploads(&catalog);
+        self.discard_uploads(&catalog, &[]);
         tracing::info!(dataset = name, %retention, "dropped expired partitions");
         Ok(())
-    }
-
-    /// Deletes the uploads of partitions that were dropped since `before`. They would otherwise be kept for an hour, like
-    /// those of an interrupted import.
-    pub(super) fn discard_expired_uploads(&self, before: &DatasetCatalog) {
-        let referenced = self.node.membership.datasets().referenced_partitions();
-        before.referenced_partitions().difference(&referenced).for_each(|id| self.exchange.uploads.remove(id));
     }
 }

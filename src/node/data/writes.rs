@@ -139,15 +139,9 @@ impl DatasetService for DatasetWriter {
             self.commit(&catalog, self.plan_addition(&adopted, &addition, &author).await?).await?;
         }
         let (summary, nodes_notified) = self.acknowledge(addition.change).await?;
+        self.discard_uploads(&before, &addition.partitions);
 
         let catalog = membership.datasets();
-        let referenced = catalog.referenced_partitions();
-        // Uploads that the catalog does not refer to were merged into other partitions, by this write or an earlier one.
-        for id in
-            addition.partitions.iter().chain(&before.referenced_partitions()).filter(|id| !referenced.contains(id))
-        {
-            self.exchange.uploads.remove(id);
-        }
         let current = catalog.get(&addition.name).ok().flatten().and_then(DatasetEntry::current);
         let dates: BTreeSet<Date> = addition.partitions.iter().map(|id| id.date).collect();
         let written_partitions =
@@ -169,6 +163,7 @@ impl DatasetService for DatasetWriter {
             self.check_name(to)?;
         }
         let _guard = self.write_lock.lock().await;
+        let before = self.node.membership.datasets();
         if let Some((catalog, author)) = self.begin_write(change).await? {
             let without_partitions = |proposed: Result<Proposal, DatasetError>| {
                 proposed.map(|proposal| (proposal, BTreeSet::new())).map_err(|error| self.rejection_failure(&error))
@@ -191,11 +186,9 @@ impl DatasetService for DatasetWriter {
                 }
             };
             self.commit(&catalog, plan?).await?;
-            if matches!(edit, DatasetEdit::Retain(_)) {
-                self.discard_expired_uploads(&catalog);
-            }
         }
         let (_, nodes_notified) = self.acknowledge(change).await?;
+        self.discard_uploads(&before, &[]);
         tracing::info!(dataset = name, ?edit, "changed the dataset");
         Ok(nodes_notified)
     }
@@ -230,6 +223,15 @@ impl DatasetWriter {
             return Err(self.node.fail(Reason::NotSynchronized, message));
         }
         membership.wait_until_agreed().await.map_err(|failure| self.unknown_outcome(&failure.message))
+    }
+
+    /// Deletes the uploads that an acknowledged change has dropped from `before`, or has `received` and merged into
+    /// other partitions. They would otherwise stay for [`UPLOAD_RETENTION`].
+    pub(super) fn discard_uploads(&self, before: &DatasetCatalog, received: &[PartitionId]) {
+        let referenced = self.node.membership.datasets().referenced_partitions();
+        for id in received.iter().chain(&before.referenced_partitions()).filter(|id| !referenced.contains(id)) {
+            self.exchange.uploads.remove(id);
+        }
     }
 
     /// Checks that a change is committed and durable. Returns its summary and how many nodes have it on disk.
