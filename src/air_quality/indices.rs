@@ -29,7 +29,7 @@ pub static EUROPE: Index = Index {
     rate: band_number,
 };
 
-/// The same index before that revision.
+/// The European Environment Agency's index with the bands that preceded those of [`EUROPE`].
 pub static EUROPE_ORIGINAL: Index = Index {
     bands: &[
         ("PM2.5", &[10, 20, 25, 50, 75]),

@@ -16,7 +16,7 @@ pub const TOKENS_MAX: usize = 10_000;
 /// How long an expired token stays listed: 30 days.
 const EXPIRED_RETENTION_S: u64 = 30 * 86_400;
 
-/// What a token allows. Each role includes the ones before it.
+/// The permission level of a token. `Write` includes `Read`, and `Admin` includes both.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum AccessRole {

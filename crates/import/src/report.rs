@@ -15,7 +15,7 @@ pub struct Report {
     /// The title and name of the preset.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub layout: Option<String>,
-    /// What the spec assumes about the times and sites of the files.
+    /// The import spec's assumptions about timestamps and site ids.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub assumptions: Vec<String>,
     /// A description of each distinct format among the inputs.

@@ -12,7 +12,7 @@ use crate::cluster_key::ClusterKey;
 /// Precedes the 64 hexadecimal digits of an access token, so that secret scanners can recognize it.
 pub const TOKEN_PREFIX: &str = "ovl_";
 
-/// What a client sends with its calls. The default sends nothing.
+/// The secret that authenticates a request. The default is an empty key, which adds no header.
 #[derive(Clone)]
 pub enum Credential {
     Key(ClusterKey),

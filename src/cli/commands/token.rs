@@ -29,7 +29,7 @@ pub enum TokenCommand {
         /// The team that is billed for the token's requests
         #[arg(long)]
         team: String,
-        /// What the token allows: read, write or admin
+        /// Permission level: read, write or admin
         #[arg(long)]
         role: AccessRole,
         /// Lifetime, such as 12h or 30d [default: unlimited]

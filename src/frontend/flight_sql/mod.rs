@@ -395,7 +395,9 @@ impl FlightService for FlightSql {
         let mut response = Response::new(once(HandshakeResponse::default()));
         match presented_token(request.metadata().as_ref()).and_then(|secret| Credential::token(&secret)) {
             Some(token) => token.attach(response.metadata_mut()),
-            None => drop(response.metadata_mut().insert("authorization", MetadataValue::from_static("Bearer anybody"))),
+            None => {
+                drop(response.metadata_mut().insert("authorization", MetadataValue::from_static("Bearer anonymous")))
+            }
         }
         Ok(response)
     }
