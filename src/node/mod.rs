@@ -8,6 +8,7 @@
 //! - [`membership`]: the node's view of the cluster, and the tasks that maintain it.
 //! - `mesh`: joins, windows, sorts and groupings that run on all members.
 //! - `monitor`: snapshots of the cluster, and the other requests of the console.
+//! - `ports`: the listening sockets.
 //! - [`query`]: planning, execution and result delivery on the Leader.
 //! - [`runtime`]: threads, memory, the state directory, logs and operating system calls.
 //! - [`services`]: the handlers for calls from clients and peers.
@@ -19,6 +20,7 @@ mod error;
 pub mod membership;
 pub(crate) mod mesh;
 pub(crate) mod monitor;
+mod ports;
 pub mod query;
 pub mod runtime;
 pub mod services;

@@ -1,6 +1,5 @@
 //! Starts a node: opens its state and ports, assembles its components, and spawns its background tasks.
 
-use std::io;
 use std::sync::Arc;
 use std::sync::atomic::AtomicUsize;
 use std::time::Duration;
@@ -13,7 +12,6 @@ use overlay_core::{DateRange, NodeId};
 use overlay_engine::exchange::scan_relay::ScanRelay;
 use overlay_engine::planning::session::Engine;
 use overlay_engine::storage::store::Store;
-use overlay_host::HostDirectory;
 use overlay_ingest::ReplicaStore;
 use overlay_scheduler::admission::{Admission, AdmissionLimits};
 use overlay_scheduler::guarded_state::GuardedState;
@@ -22,10 +20,9 @@ use overlay_transport::access_control::{AccessControl, AllowedSites};
 use overlay_transport::authentication::Authenticator;
 use overlay_transport::cluster_key::ClusterKey;
 use overlay_transport::connection_limiter::ConnectionLimiter;
-use overlay_transport::connector::Incoming;
 use overlay_transport::services::{ClientServices, LinkKind};
 use overlay_transport::tls::NodeTls;
-use overlay_transport::unix_sockets::{self, UnixSocketFirst};
+use overlay_transport::unix_sockets::UnixSocketFirst;
 use parking_lot::Mutex;
 use tokio::sync::watch;
 use tokio::task::JoinSet;
@@ -76,9 +73,9 @@ use super::services::client::ClientApi;
 use super::services::peer::PeerApi;
 use super::services::status::StatusView;
 use super::services::trace::Tracer;
-use super::{Node, NodeError, fingerprint};
+use super::{Node, NodeError, fingerprint, ports};
 use crate::air_quality;
-use crate::config::{Config, Exchange, HttpPort, ProcessConfig, join_host_port};
+use crate::config::{Config, Exchange, HttpPort, ProcessConfig};
 use crate::delivery::spill::SpillBudget;
 use crate::delivery::store::{ResultStore, StoreLimits};
 use crate::frontend;
@@ -86,9 +83,6 @@ use crate::leader::query_registry::QueryRegistry;
 use crate::rpc::peer_link::PeerLinks;
 use crate::rpc::server;
 
-/// The maximum number of incoming connections, whose memory is not otherwise accounted for. The limit is also capped at
-/// half of the process's file descriptors, leaving the rest for files and outgoing connections.
-const CONNECTIONS_MAX: usize = 4096;
 /// How often to check for overdue queries.
 const EXPIRE_INTERVAL: Duration = Duration::from_millis(100);
 
@@ -108,7 +102,7 @@ impl Node {
             environment.listener = Arc::new(tls.clone());
             environment.connector = Arc::new(tls.clone());
         }
-        let (mut port, http_port) = open_ports(&config, &process, &state_dir, &environment).await?;
+        let (mut port, http_port) = ports::open_ports(&config, &process, &state_dir, &environment).await?;
         if environment.shares_host_resources && config.unix_sockets {
             port = port.with_unix_socket(&config);
             environment.connector = UnixSocketFirst::with_fallback(environment.connector, &config.state_dir);
@@ -243,7 +237,7 @@ impl Node {
             frontend_rejection: frontend::rejection,
         });
         #[cfg(feature = "postgres")]
-        let postgres = open_postgres_port(&process, &context, &port.limiter).await?.map(|incoming| {
+        let postgres = ports::open_postgres_port(&process, &context, &port.limiter).await?.map(|incoming| {
             let (service, entropy) = (Arc::clone(&clients.any_node), Arc::clone(&context.entropy));
             let closed = wait_until_closed(closing.clone());
             frontend::postgres::serve(incoming, service, Arc::clone(&access), tls.clone(), entropy, closed)
@@ -310,124 +304,8 @@ impl Node {
     }
 }
 
-fn startup_error(error: &dyn std::fmt::Display) -> NodeError {
+pub(super) fn startup_error(error: &dyn std::fmt::Display) -> NodeError {
     NodeError::Engine(error.to_string())
-}
-
-/// A listening port.
-struct Port {
-    /// The address that other nodes dial.
-    address: String,
-    /// The bound port number.
-    number: u16,
-    incoming: Incoming,
-    limiter: Arc<ConnectionLimiter>,
-}
-
-/// Opens the main port and, if enabled, the HTTP-only port.
-///
-/// Without TLS, the HTTP port binds to loopback unless `clients_insecure` is set; a local proxy can add
-/// authentication. Failing to bind it is fatal only if it was configured explicitly.
-async fn open_ports(
-    config: &Config,
-    process: &ProcessConfig,
-    state_dir: &StateDir,
-    environment: &Environment,
-) -> Result<(Port, Option<Port>), NodeError> {
-    let limiter =
-        ConnectionLimiter::new(os::descriptors_max().map_or(CONNECTIONS_MAX, |limit| CONNECTIONS_MAX.min(limit / 2)));
-    let open = async |host: &str, port, previous_port| {
-        let opened = Port::open(host, port, previous_port, &limiter, environment).await;
-        opened.map_err(|(address, source)| NodeError::Listen { id: process.id.clone(), address, source })
-    };
-    let (host, port) = process.bind_address();
-    let mut main = open(host, port, state_dir.previous_port()).await?;
-    // Advertise the dial address if it differs from the listening address.
-    if process.listen_address.is_some() {
-        main.address = join_host_port(&process.host, process.port);
-    }
-    let host = if config.uses_tls() || config.clients_insecure { host } else { "127.0.0.1" };
-    let open_http = async |port| open(host, port, state_dir.previous_http_port()).await;
-    let http = match (process.http_port, cfg!(feature = "http")) {
-        (HttpPort::Off, _) | (HttpPort::Default, false) => None,
-        (HttpPort::Fixed(_), false) => {
-            let message = format!("{} has an http_port, but this build does not include HTTP support", process.id);
-            return Err(startup_error(&message));
-        }
-        (HttpPort::Fixed(port), true) => Some(open_http(port).await?),
-        (HttpPort::Default, true) => match open_http(config.default_http_port(process).unwrap_or(0)).await {
-            Ok(port) => Some(port),
-            Err(error) => {
-                tracing::info!(%error, "cannot bind the default HTTP port; using a free port instead");
-                open_http(0).await.ok()
-            }
-        },
-    };
-    if process.postgres_port.is_some() && !cfg!(feature = "postgres") {
-        let message = format!("{} has a postgres_port, but this build does not include PostgreSQL support", process.id);
-        return Err(startup_error(&message));
-    }
-    Ok((main, http))
-}
-
-/// Opens the PostgreSQL port, if enabled, on the host of the main port, and publishes its address.
-#[cfg(feature = "postgres")]
-async fn open_postgres_port(
-    process: &ProcessConfig,
-    node: &NodeContext,
-    limiter: &Arc<ConnectionLimiter>,
-) -> Result<Option<Incoming>, NodeError> {
-    let Some(port) = process.postgres_port else { return Ok(None) };
-    let (host, _) = process.bind_address();
-    let address = join_host_port(host, port);
-    let opened = overlay_transport::listener::listen_raw(&address, Arc::clone(limiter)).await;
-    let (bound, incoming) = opened.map_err(|source| NodeError::Listen { id: process.id.clone(), address, source })?;
-    let address = join_host_port(host, bound.port());
-    tracing::info!(address, "serving PostgreSQL");
-    node.membership.state_dir().write_postgres_address(&address)?;
-    Ok(Some(incoming))
-}
-
-impl Port {
-    /// Also accepts connections from local processes on a Unix socket, if one can be created.
-    fn with_unix_socket(self, config: &Config) -> Port {
-        match HostDirectory::create(&config.state_dir).and_then(|dir| dir.listen(&self.address)) {
-            Ok(listener) => {
-                let local = unix_sockets::incoming(listener, Arc::clone(&self.limiter));
-                Port { incoming: Box::pin(futures::stream::select(self.incoming, local)), ..self }
-            }
-            Err(error) => {
-                tracing::info!(%error, "cannot create a Unix socket in state_dir; local processes will connect over TCP");
-                self
-            }
-        }
-    }
-
-    /// Binds a port. For port 0, tries the previous run's port first, so that other nodes find this one at its old
-    /// address. The error includes the address.
-    async fn open(
-        host: &str,
-        port: u16,
-        previous_port: Option<u16>,
-        limiter: &Arc<ConnectionLimiter>,
-        environment: &Environment,
-    ) -> Result<Port, (String, io::Error)> {
-        let listen = |address: String| environment.listener.listen(address, Arc::clone(limiter));
-        let limiter = Arc::clone(limiter);
-        if let Some(previous_port) = previous_port.filter(|_| port == 0) {
-            let address = join_host_port(host, previous_port);
-            if let Ok((_, incoming)) = listen(address.clone()).await {
-                return Ok(Port { address, number: previous_port, incoming, limiter });
-            }
-        }
-        let address = join_host_port(host, port);
-        match listen(address.clone()).await {
-            Ok((bound, incoming)) => {
-                Ok(Port { address: join_host_port(host, bound.port()), number: bound.port(), incoming, limiter })
-            }
-            Err(source) => Err((address, source)),
-        }
-    }
 }
 
 /// Opens the data of the node's team, or returns `None` if the node stores no data.
