@@ -61,14 +61,16 @@ def main():
     with contextlib.ExitStack() as stack:
         plain, encrypted = workloads(stack, table, False), workloads(stack, table, True)
         for name in plain:
-            samples = [], []
-            for _, (run, durations) in itertools.product(range(ROUNDS), zip([plain[name], encrypted[name]], samples)):
-                start = time.perf_counter()
+            samples, client_samples = ([], []), ([], [])
+            for _, (mode, run) in itertools.product(range(ROUNDS), enumerate([plain[name], encrypted[name]])):
+                start, client_start = time.perf_counter(), time.process_time()
                 run()
-                durations.append(1000 * (time.perf_counter() - start))
+                samples[mode].append(1000 * (time.perf_counter() - start))
+                client_samples[mode].append(1000 * (time.process_time() - client_start))
             cells = [f"{statistics.median(ms):.0f} ms ({min(ms):.0f} to {max(ms):.0f})" for ms in samples]
             ratio = statistics.median(samples[0]) / statistics.median(samples[1])
-            print(f"{name:30} plain {cells[0]:24} TLS {cells[1]:24} {ratio:.2f}x")
+            client = " and ".join(f"{statistics.median(ms):.0f}" for ms in client_samples)
+            print(f"{name:30} plain {cells[0]:24} TLS {cells[1]:24} {ratio:.2f}x   CPU time in Python {client} ms")
 
 
 if __name__ == "__main__":

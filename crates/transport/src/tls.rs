@@ -44,6 +44,12 @@ const RELOAD_INTERVAL: Duration = Duration::from_secs(1);
 const READ_BUFFER_BYTES: usize = 64 << 10;
 /// Fits an encrypted HTTP/2 frame of the maximum size, so that it is sent with one system call.
 const WRITE_BUFFER_BYTES: usize = FRAME_BYTES_MAX as usize + 4096;
+/// The maximum record size, which is deliberately not the default of 16 KiB.
+///
+/// rustls copies each record's data to just after the start of a new buffer. If records are a multiple of the page size,
+/// all copies from an aligned message are offset by the same few bytes within a page. On AMD Zen 3, `memcpy` is over ten
+/// times as slow for offsets of 1 to 31 bytes, so copying took twice as long as encrypting.
+const RECORD_BYTES_MAX: usize = 16_000;
 
 /// A certificate or key file that cannot be used.
 #[derive(Debug, thiserror::Error)]
@@ -81,6 +87,7 @@ impl TlsClient {
             .with_webpki_verifier(Arc::clone(&verifier))
             .with_no_client_auth();
         config.alpn_protocols = vec![b"h2".to_vec()];
+        config.max_fragment_size = Some(RECORD_BYTES_MAX);
         Ok(TlsClient { config: Arc::new(config), verifier })
     }
 
@@ -228,6 +235,7 @@ fn load(dir: &Path, host: &str, margin: Duration) -> Result<(TlsAcceptor, TlsCli
         .map_err(|error| unusable(&key_path, explain(&error)))?;
     config.alpn_protocols = ["h2", "http/1.1", "postgresql"].map(Vec::from).into();
     config.ignore_client_order = true;
+    config.max_fragment_size = Some(RECORD_BYTES_MAX);
     Ok((TlsAcceptor::from(Arc::new(config)), client))
 }
 
