@@ -88,10 +88,11 @@ config["state_dir"] = ".overlay"
 config["limits"]["result_bytes_max"] = "1MiB"
 for number, process in enumerate(config["processes"].values(), 1):
     process.update(host=f"10.77.0.{number}", port=60051)
-print(json.dumps(config | {"plaintext": True}))
+print(json.dumps(config))
 END
 overlay-ingest "$work_dir/data" >/dev/null
 export OVERLAY_KEY=$(python3 -c 'import secrets; print(secrets.token_hex(32))')
+env -C "$work_dir" overlay --config six.json tls init >/dev/null
 ip netns add "$net-switch"
 ip -n "$net-switch" link add switch up type bridge
 for id in $all; do
@@ -104,6 +105,7 @@ for id in $all; do
     mkdir -p "$work_dir/$id/.overlay"
     cp "$work_dir/six.json" "$work_dir/$id/"
     truncate -s 16M "$work_dir/$id/disk" && mkfs.ext4 -q -m 0 "$work_dir/$id/disk" && mount -o loop "$work_dir/$id/disk" "$work_dir/$id/.overlay"
+    cp -rp "$work_dir/.overlay/ca/hosts/${address[$id]}" "$work_dir/$id/.overlay/tls"
 done
 for id in $all; do on $id overlay up --detach >"$work_dir/output" 2>&1 & done
 wait
