@@ -180,8 +180,9 @@ class Security(unittest.TestCase):
         cluster.run("dataset", "remove", "by_cli", OVERLAY_TOKEN=self.pink)
         cluster.run("join-token", "--revoke", OVERLAY_TOKEN=self.tokens["admin"])
         cluster.run("token", "revoke", self.pink, code=2)
-        for action in ["upload to by_flight", "upload to by_http", "write to by_cli", "edit by_cli: Remove"]:
+        for action in ["upload to by_flight", "upload to by_http", "write to by_cli", "edit by_cli: remove"]:
             self.assertIn(f'audit token="pink" action="{action}', cluster.log("A"))
+        self.assertIn('audit token="read" action="denied: upload to by_flight"', cluster.log("A"))
         self.assertRegex(cluster.log("A"), 'audit token="admin" action=".*RevokeJoinTokens')
         secrets = [self.pink, *(self.tokens[role] for role in ROLES)]
         found = subprocess.run(["grep", "-rlsF", "\n".join(secret[4:] for secret in secrets), cluster.dir], capture_output=True)
@@ -254,6 +255,23 @@ class Security(unittest.TestCase):
             wait_until(lambda: cluster.total(address, self.pink) == TOTAL)
             cluster.run("leave", "J")
             node.communicate()
+        for action in "admit", "remove":
+            self.assertIn(f'action="{action} the node J"', "".join(map(cluster.log, NODES)))
+
+    def test_own_certificate_is_accepted_and_its_expiry_announced(self):
+        host = self.cluster.dir / "own"
+        (tls_dir := host / ".overlay/tls").mkdir(parents=True)
+        (tls_dir / "ca.crt").symlink_to("node.crt")
+        node = self.cluster.config["processes"]["A"] | {"neighbors": []}
+        (host / "overlay.json").write_text(json.dumps(self.cluster.config | {"replicas": 1, "processes": {"A": node}}))
+        self.addCleanup(self.cluster.run, "down", cwd=host)
+        for days, warns in [(31, False), (29, True)]:
+            request = f"openssl req -x509 -newkey rsa:2048 -nodes -days {days} -keyout node.key -out node.crt -subj /CN=node"
+            extensions = " -addext subjectAltName=IP:127.0.0.1 -addext basicConstraints=CA:FALSE"
+            subprocess.run((request + extensions).split(), cwd=tls_dir, check=True, capture_output=True)
+            for arguments in ["up", "--detach"], ["sql", "SELECT 1"], ["down"]:
+                self.cluster.run(*arguments, cwd=host)
+            self.assertEqual("will not be valid in 30 days" in (host / "logs/A.log").read_text(), warns)
 
     def test_several_hosts_need_certificates(self):
         hosts = self.cluster.config["processes"]

@@ -76,8 +76,9 @@ pub fn check_write_permission(extensions: &Extensions) -> Result<(), Failure> {
 /// Checks the write permission, and exempts the rest of the request body from the limits on its size and total time.
 /// The handler must consume the body as it arrives, and limit its size.
 pub fn authorize_upload(extensions: &Extensions, table: &str) -> Result<(), Failure> {
-    check_write_permission(extensions)?;
-    Principal::of(extensions).audit(&format!("upload to {table}"));
+    let (principal, action) = (Principal::of(extensions), format!("upload to {table}"));
+    check_write_permission(extensions).inspect_err(|_| principal.audit(&format!("denied: {action}")))?;
+    principal.audit(&action);
     extensions.get::<UploadSwitch>().into_iter().for_each(UploadSwitch::turn_on);
     Ok(())
 }

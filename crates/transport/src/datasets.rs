@@ -86,7 +86,7 @@ impl Datasets for DatasetAdapter {
     ) -> Result<Response<wire::DatasetEditReply>, Status> {
         let (_, extensions, request) = request.into_parts();
         let (name, edit, change) = edit_from_wire(request).map_err(to_status)?;
-        Principal::of(&extensions).audit(&format!("edit {name}: {edit:?}"));
+        Principal::of(&extensions).audit(&format!("edit {name}: {edit}"));
         let nodes_told = self.0.edit(&name, edit, change).await.map_err(to_status)?;
         Ok(Response::new(wire::DatasetEditReply { nodes_told }))
     }

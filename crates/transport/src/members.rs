@@ -81,7 +81,7 @@ impl Members for MemberAdapter {
 
     async fn join(&self, request: Request<wire::JoinRequest>) -> Result<Response<wire::JoinReply>, Status> {
         let needs_token = request.extensions().get::<TokenExemption>().is_none();
-        let request = request.into_inner();
+        let (_, extensions, request) = request.into_parts();
         if !is_plausible_address(&request.host) {
             return Err(to_status(malformed("the join request has an invalid host name")));
         }
@@ -96,11 +96,14 @@ impl Members for MemberAdapter {
             port,
             token: needs_token.then_some(request.token),
         };
-        Ok(Response::new(self.0.join(application).await.map_err(to_status)?.into_wire()))
+        let acceptance = self.0.join(application).await.map_err(to_status)?;
+        Principal::of(&extensions).audit(&format!("admit the node {}", acceptance.id));
+        Ok(Response::new(acceptance.into_wire()))
     }
 
     async fn leave(&self, request: Request<wire::LeaveRequest>) -> Result<Response<wire::LeaveReply>, Status> {
-        let wire::LeaveRequest { id, force } = request.into_inner();
+        let (_, extensions, wire::LeaveRequest { id, force }) = request.into_parts();
+        Principal::of(&extensions).audit(&format!("remove the node {id}"));
         let outcome = self.0.leave(&NodeId::from(id.as_str()), force).await.map_err(to_status)?;
         Ok(Response::new(outcome.into_wire()))
     }

@@ -3,6 +3,7 @@
 //! The `overlay` crate implements these traits in its `node` module and serves them over gRPC in `rpc::server`.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -205,6 +206,26 @@ pub enum DatasetEdit {
         /// Discards all sides other than `keep`.
         replace: bool,
     },
+}
+
+impl fmt::Display for DatasetEdit {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            DatasetEdit::Remove => write!(f, "remove"),
+            DatasetEdit::Rename(to) => write!(f, "rename to {to}"),
+            DatasetEdit::Retain(Some(period)) => write!(f, "retain for {period}"),
+            DatasetEdit::Retain(None) => write!(f, "retain all rows"),
+            DatasetEdit::Create(_) => write!(f, "create"),
+            DatasetEdit::Tag { added, removed } => {
+                write!(f, "tag")?;
+                added.iter().try_for_each(|tag| write!(f, " +{tag}"))?;
+                removed.iter().try_for_each(|tag| write!(f, " -{tag}"))
+            }
+            DatasetEdit::Resolve { keep: None, .. } => write!(f, "resolve"),
+            DatasetEdit::Resolve { keep: Some(side), replace: false } => write!(f, "resolve, preferring {side}"),
+            DatasetEdit::Resolve { keep: Some(side), replace: true } => write!(f, "resolve, keeping only {side}"),
+        }
+    }
 }
 
 /// A node's request to join the cluster.
