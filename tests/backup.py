@@ -228,6 +228,38 @@ def check_backup(bin_dir, root, s3):
         check_restored(six, replicas=2)
 
 
+def check_hidden_table(bin_dir, root):
+    """Adds a dataset to the configuration under the name of an imported table."""
+    cluster, backup = Cluster(bin_dir, root / "hidden", "A"), root / "hidden_backup"
+    with cluster.running():
+        cluster.load("air", [(days_ago(100), 7)])
+    file, dataset = cluster.directory / "overlay.json", generate_dataset(bin_dir, root / "air") | {"table": "air"}
+    file.write_text(json.dumps(json.loads(file.read_text()) | {"dataset": dataset}))
+    with cluster.running():
+        for command in ["backup", backup], ["restore", backup, "--dry-run"]:
+            cluster.run(*command, code=3, message="not in the snapshot: the configured table air")
+        for command in ["retain", "air", "90d"], ["export", "air", "-o", "out"]:
+            cluster.run("dataset", *command, code=2, message="overlay dataset rename air")
+        cluster.run("dataset", "rename", "air", "imported")
+        assert cluster.ids("imported") == [7]
+        cluster.run("backup", backup, message=f"2 tables, {len(cluster.rows('air')) + 1} rows")
+
+
+@contextmanager
+def expiry_without_majority(bin_dir, root):
+    """Checks that one of three nodes keeps an expired row during the block, which must outlast the 5 s between checks."""
+    with Cluster(bin_dir, root / "minority", "ABC", replicas="all").running() as cluster:
+        cluster.load("readings", [(days_ago(1), 1)], "--granularity", "day")
+        cluster.run("dataset", "retain", "readings", "90d")
+        for node in "BC":
+            cluster.run("kill", node)
+        cluster.load("readings", [(days_ago(100), 100)])
+        yield
+        assert cluster.ids("readings") == [1, 100]
+        cluster.run("restart", "B")
+        wait_until(lambda: len(cluster.partitions("readings")) == 1)
+
+
 def check_retention(bin_dir, root):
     dataset = generate_dataset(bin_dir, root / "airnow")
     with Cluster(bin_dir, root / "cluster", "ABC", replicas="all", dataset=dataset).running() as cluster:
@@ -258,7 +290,7 @@ def check_retention(bin_dir, root):
         assert cluster.stored("copies").count(oldest) == 3
         # A backup must also survive the deletion of a partition that it has listed.
         with stalled_backup(cluster, root / "backup", oldest, message="retrying"):
-            cluster.run("dataset", "retain", "readings", "90d")
+            cluster.run("dataset", "retain", "readings", "90d", message="had 4 rows and now has 2")
             assert (cluster.ids("readings"), cluster.ids("readings@1")) == ([1, 88], [88])
             soon_expired = datetime.now(timezone.utc) - timedelta(days=90, seconds=-5)
             cluster.load("readings", [(soon_expired, 90)])
@@ -285,10 +317,13 @@ def main():
     parser.add_argument("--s3", metavar="URL", help="also back up and restore below this prefix")
     arguments = parser.parse_args()
     with tempfile.TemporaryDirectory() as directory:
+        bin_dir, root = arguments.bin_dir.resolve(), Path(directory)
         if arguments.test == "backup":
-            check_backup(arguments.bin_dir.resolve(), Path(directory), arguments.s3)
+            check_hidden_table(bin_dir, root)
+            check_backup(bin_dir, root, arguments.s3)
         else:
-            check_retention(arguments.bin_dir.resolve(), Path(directory))
+            with expiry_without_majority(bin_dir, root):
+                check_retention(bin_dir, root)
     print(f"{arguments.test}: ok")
 
 

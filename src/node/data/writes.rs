@@ -95,7 +95,10 @@ impl DatasetService for DatasetWriter {
             let version = snapshot.configured_version(self.adoptable_dataset(&datasets, &snapshot, table)?, 0);
             Some((table.clone(), datasets.initial_entry(table, version, Origin::Configured, &author)))
         });
-        let added = datasets.existing_datasets().into_iter().map(|(name, entry)| (name.to_owned(), entry.clone()));
+        let added = datasets.existing_datasets().into_iter().map(|(name, entry)| {
+            let origin = self.configured_dataset(&datasets, &snapshot, name).map_or(entry.origin, |_| Origin::Hidden);
+            (name.to_owned(), DatasetEntry { origin, ..entry.clone() })
+        });
         Ok(configured.chain(added).collect())
     }
 
@@ -175,7 +178,10 @@ impl DatasetService for DatasetWriter {
                     self.check_not_configured(&catalog, to)?;
                     without_partitions(adopted.rename(name, to, &author))
                 }
-                DatasetEdit::Retain(retention) => without_partitions(adopted.retain(name, *retention, &author)),
+                DatasetEdit::Retain(retention) => {
+                    self.check_not_hidden(&catalog, name)?;
+                    without_partitions(adopted.retain(name, *retention, &author))
+                }
                 DatasetEdit::Create(schema) => {
                     self.check_name(name)?;
                     without_partitions(adopted.create(name, schema.clone(), &author))
@@ -189,7 +195,7 @@ impl DatasetService for DatasetWriter {
         }
         let (_, nodes_notified) = self.acknowledge(change).await?;
         self.discard_uploads(&before, &[]);
-        tracing::info!(dataset = name, ?edit, "changed the dataset");
+        tracing::info!(dataset = name, %edit, "changed the dataset");
         Ok(nodes_notified)
     }
 

@@ -50,6 +50,8 @@ pub enum Origin {
     Configured,
     /// The dataset was written to or removed. The entry hides it, so later changes to its files have no effect.
     Adopted,
+    /// An added entry that the dataset currently hides from queries. Only listings use this value.
+    Hidden,
 }
 
 /// A snapshot of a dataset's partitions. It changes only when partitions expire.

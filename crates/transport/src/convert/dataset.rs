@@ -53,7 +53,7 @@ representation!(
         false => TableSchema::from_json(&json).map_err(|error| malformed(error.to_string())),
     }
 );
-const ORIGINS: [Origin; 3] = [Origin::Added, Origin::Configured, Origin::Adopted];
+const ORIGINS: [Origin; 4] = [Origin::Added, Origin::Configured, Origin::Adopted, Origin::Hidden];
 representation!(Origin as u32, |origin| wire_code(&ORIGINS, &origin), |code| {
     ORIGINS.get(code as usize).copied().ok_or_else(|| malformed(format!("unknown dataset origin {code}")))
 });

@@ -19,7 +19,7 @@ use overlay_core::plural::plural;
 use self::archive::{Archive, Snapshot, Table};
 pub use self::restore::RestoreArgs;
 use super::dataset::export::check_complete;
-use super::dataset::to_cli_error;
+use super::dataset::{hidden_table_message, to_cli_error};
 use crate::cli::arguments::GlobalArgs;
 use crate::cli::error::{CliError, Exit};
 use crate::cli::output::table::format_bytes;
@@ -131,6 +131,9 @@ impl Backup<'_> {
                 snapshot
                     .omissions
                     .extend(unassigned_days::summary_lines(&unassigned).into_iter().map(|(_, line)| line));
+            }
+            if entry.origin == Origin::Hidden {
+                snapshot.omissions.push(format!("the configured table {name}: {}", hidden_table_message(name)));
             }
             snapshot.tables.extend(Table::new(name, entry));
         }

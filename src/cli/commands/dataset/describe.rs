@@ -79,7 +79,11 @@ pub fn list(entries: &NamedEntries, format: ListFormat, empty_message: &str) -> 
         };
         let label = if has_conflict(name) { format!("{name}@{side}") } else { name.clone() };
         let count = version.partitions.len();
-        let origin = if entry.origin == Origin::Configured { "configured" } else { "imported" };
+        let origin = match entry.origin {
+            Origin::Configured => "configured",
+            Origin::Added | Origin::Adopted => "imported",
+            Origin::Hidden => "hidden",
+        };
         if format == ListFormat::Csv {
             let (from, to) =
                 version.dates().map_or_else(Default::default, |(from, to)| (from.to_string(), to.to_string()));

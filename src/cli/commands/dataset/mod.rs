@@ -11,7 +11,7 @@ use std::collections::BTreeSet;
 
 use overlay_client::Client;
 use overlay_client::datasets::new_change_id;
-use overlay_cluster::datasets::{DatasetEntry, Origin, Retention};
+use overlay_cluster::datasets::{DatasetEntry, DatasetVersion, Origin, Retention};
 use overlay_core::api::failure::Failure;
 use overlay_core::plural::{agree, plural};
 use overlay_transport::services::DatasetEdit;
@@ -21,6 +21,7 @@ pub use self::export::ExportFormat;
 use super::{DatasetCommand, import};
 use crate::cli::arguments::{GlobalArgs, ListFormat};
 use crate::cli::error::{CliError, Exit};
+use crate::cli::output::table::format_count;
 use crate::cli::target;
 
 /// Catalog entries with their dataset names. A dataset that was changed on both sides of a network split has one entry
@@ -117,6 +118,13 @@ async fn retain(client: &Client, name: &str, period: &str) -> Result<Exit, CliEr
         return Ok(Exit::OK);
     }
     edit(client, name, DatasetEdit::Retain(retention), &outcome).await?;
+    // The change is committed, so a failure to describe it is not an error.
+    if retention.is_some()
+        && let Ok(after) = fetch_entry(client, name).await
+    {
+        let rows = |entry: &DatasetEntry| format_count(entry.current().map_or(0, DatasetVersion::rows));
+        println!("{name} had {} and now has {}", plural(rows(&entry), "row"), rows(&after));
+    }
     if retention.is_some() && entry.origin != Origin::Added {
         eprintln!("note: retention deletes the replicas of {name}, but no files in its configured directory");
     }
@@ -130,7 +138,15 @@ pub(super) fn adoption_note(name: &str) -> String {
     )
 }
 
-/// Returns the catalog entry of a dataset. Fails if the dataset does not exist or has a conflict.
+/// Explains an entry whose origin is [`Origin::Hidden`].
+pub(super) fn hidden_table_message(name: &str) -> String {
+    format!(
+        "a configured and an imported table are both named {name}; rename the imported one with \
+         `overlay dataset rename {name} NEW_NAME`"
+    )
+}
+
+/// Returns the catalog entry of a dataset. Fails if the dataset does not exist, is hidden or has a conflict.
 async fn fetch_entry(client: &Client, name: &str) -> Result<DatasetEntry, CliError> {
     let entries = fetch_entries(client).await?;
     find_entry(&entries, name)?.cloned().ok_or_else(|| {
@@ -141,10 +157,13 @@ async fn fetch_entry(client: &Client, name: &str) -> Result<DatasetEntry, CliErr
     })
 }
 
-/// Returns the entry of a dataset if it exists. Fails if it has a conflict.
+/// Returns the entry of a dataset if it exists. Fails if it is hidden or has a conflict.
 pub(super) fn find_entry<'a>(entries: &'a NamedEntries, name: &str) -> Result<Option<&'a DatasetEntry>, CliError> {
     let mut sides = entries.iter().filter(|(other, _)| other == name).map(|(_, entry)| entry);
     match (sides.next(), sides.next()) {
+        (Some(entry), None) if entry.origin == Origin::Hidden => {
+            Err(CliError::new(Exit::USAGE, hidden_table_message(name)))
+        }
         (entry, None) => Ok(entry),
         _ => Err(CliError::new(Exit::FAILED, format!("dataset {name:?} was changed on both sides of a network split"))
             .hint("list the sides with `overlay dataset conflicts`, then run `overlay dataset resolve`")),
