@@ -220,6 +220,25 @@ class Security(unittest.TestCase):
         self.assertTrue(all(map(is_rejected, NODES)))
         self.assertEqual(cluster.total(cluster.state("C"), self.pink), TOTAL)
 
+    def test_revocation_ends_uploads(self):
+        cluster, token = self.cluster, self.cluster.token("uploader", "write")
+        request = self.enter(cluster.connect_http(cluster.state("A")))
+        headers = dict(bearer(token)) | {"transfer-encoding": "chunked"}
+        request.request("POST", "/api/v1/tables/late_http", b"8\r\nvalue\n1\n\r\n", headers)
+        batch = pa.record_batch({"value": [1]})
+
+        def batches():
+            yield batch
+            wait_until(lambda: all(f"upload to late_{protocol}" in cluster.log("A") for protocol in ["http", "flight"]))
+            cluster.run("token", "revoke", "uploader")
+
+        with overlay_client.connect(f"tls://{cluster.state('A')}", token=token, ca_file=cluster.ca_file) as python:
+            rows = pa.RecordBatchReader.from_batches(batch.schema, batches())
+            self.assertRaisesRegex(overlay_client.OverlayError, "is revoked", python.upload, "late_flight", rows)
+        request.send(b"0\r\n\r\n")
+        self.assertEqual(request.getresponse().status, 401)
+        self.assertNotIn("late_", cluster.run("dataset", "list"))
+
     def test_only_authenticated_http_connections_stay_open(self):
         connection = self.enter(self.cluster.connect_http(self.cluster.state("A")))
         for token, expected in [(self.pink, (200, False)), (self.pink, (200, False)), (None, (401, True))]:

@@ -132,7 +132,7 @@ impl AccessControl {
     }
 
     /// Runs the handler of an authorized request.
-    async fn run(&self, request: Request, permission: Permission, next: Next) -> Response {
+    async fn run(&self, mut request: Request, permission: Permission, next: Next) -> Response {
         let principal = Principal::of(request.extensions()).clone();
         let Some(authenticator) = &self.authenticator else { return next.run(request).await };
         // The console polls the log, which would fill it with these lines.
@@ -141,6 +141,10 @@ impl AccessControl {
         if permission == Permission::Admin && !reads_log {
             principal.audit(request.uri().path());
         }
+        if let Principal::Token(token) = &principal {
+            request = request.map(|body| authenticator.guard(body, token));
+        }
+        let upload = request.extensions().get::<UploadSwitch>().cloned().unwrap_or_default();
         let mut response = next.run(request).await;
         // A TLS handshake takes longer than a small query.
         if principal != Principal::Anonymous && response.status().is_success() {
@@ -148,7 +152,7 @@ impl AccessControl {
         }
         match principal {
             // The outcome of a change is always delivered, even if the change revoked the caller's own token.
-            Principal::Token(token) if permission == Permission::Read || reads_log => {
+            Principal::Token(token) if (permission == Permission::Read && !upload.is_on()) || reads_log => {
                 response.map(|body| authenticator.guard(body, &token))
             }
             _ => response,

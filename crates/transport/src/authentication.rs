@@ -1,4 +1,4 @@
-//! Verifies access tokens, and ends the responses of tokens that cease to be valid.
+//! Verifies access tokens, and ends the requests and responses of tokens that cease to be valid.
 
 use std::pin::Pin;
 use std::sync::Arc;
@@ -14,6 +14,7 @@ use overlay_core::api::reason::Reason;
 use parking_lot::RwLock;
 
 use crate::credential::token_hash;
+use crate::grpc_status::to_status;
 
 /// Checks tokens against this node's replica of the table.
 #[derive(Clone)]
@@ -44,7 +45,7 @@ impl Authenticator {
         }
     }
 
-    /// Makes `body` fail once the token is invalid. Otherwise a stream of events or logs would outlive a revocation.
+    /// Makes `body` fail once the token is invalid. Otherwise an upload or a stream of events would outlive a revocation.
     pub(super) fn guard(&self, body: Body, token: &AccessToken) -> Body {
         Body::new(GuardedBody { body, authenticator: self.clone(), hash: token.hash.clone() })
     }
@@ -62,8 +63,9 @@ impl http_body::Body for GuardedBody {
 
     fn poll_frame(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Result<Frame<Bytes>, axum::Error>>> {
         let frame = ready!(Pin::new(&mut self.body).poll_frame(cx));
-        let check = || self.authenticator.verify_hash(&self.hash).map_err(axum::Error::new);
-        Poll::Ready(frame.map(|frame| check().and(frame)))
+        // The end of the body is checked too, because it is what commits an upload.
+        self.authenticator.verify_hash(&self.hash).map_err(|failure| axum::Error::new(to_status(failure)))?;
+        Poll::Ready(frame)
     }
 
     fn is_end_stream(&self) -> bool {

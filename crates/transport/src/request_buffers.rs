@@ -32,6 +32,10 @@ const REQUEST_TIMEOUT: Duration = Duration::from_secs(30);
 pub struct UploadSwitch(Arc<AtomicBool>);
 
 impl UploadSwitch {
+    pub fn is_on(&self) -> bool {
+        self.0.load(Ordering::Relaxed)
+    }
+
     pub fn turn_on(&self) {
         self.0.store(true, Ordering::Relaxed);
     }
@@ -77,7 +81,7 @@ impl http_body::Body for RequestBody {
                 return Poll::Ready(Some(Err(to_status(Failure::new(Reason::RequestTime, message)))));
             }
         };
-        if self.upload.0.load(Ordering::Relaxed) {
+        if self.upload.is_on() {
             self.deadline = None;
             return Poll::Ready(frame);
         }
