@@ -111,7 +111,8 @@ impl TokenTable {
     /// Checks that `token` may be added. Adding a known token again is allowed, so that a request can be retried.
     ///
     /// # Errors
-    /// Returns the reason if a valid token has the same name, or if the table would exceed [`TOKENS_MAX`].
+    /// Returns the reason if a valid token has the same name, if the token would be dropped at once, or if the
+    /// table would exceed [`TOKENS_MAX`].
     pub fn check_new(&self, token: &AccessToken) -> Result<(), String> {
         let mut others = self.tokens.values().filter(|other| other.hash != token.hash);
         if others.any(|other| other.name == token.name && other.invalid_state(token.created_s).is_none()) {
@@ -119,6 +120,11 @@ impl TokenTable {
         }
         let mut next = self.clone();
         next.merge([token.clone()]);
+        if next.get(&token.hash).is_none() {
+            return Err("the token would expire long before the newest one was created; compare the Leader's clock \
+                        with `overlay token list`, or choose a longer lifetime"
+                .to_owned());
+        }
         match next.tokens.len() {
             ..=TOKENS_MAX => Ok(()),
             _ => Err(format!(
@@ -153,6 +159,14 @@ mod tests {
         assert!(second.merge([revoked]) && !second.merge([valid]));
         assert_eq!(first, second);
         assert_eq!(first.get("1").unwrap().invalid_state(10), Some("revoked"));
+    }
+
+    #[test]
+    fn rejects_token_that_a_wrong_clock_would_drop() {
+        let mut table = TokenTable::default();
+        table.merge([token(0, 100 + EXPIRED_RETENTION_S, None)]);
+        assert!(table.check_new(&token(1, 0, Some(99))).is_err());
+        assert!(table.check_new(&token(1, 0, Some(100))).is_ok());
     }
 
     #[test]
