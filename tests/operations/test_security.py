@@ -292,6 +292,13 @@ class Security(unittest.TestCase):
                 self.cluster.run(*arguments, cwd=host)
             self.assertEqual("will not be valid in 30 days" in (host / "logs/A.log").read_text(), warns)
 
+    def test_team_with_tokens_cannot_be_removed(self):
+        cluster = self.cluster
+        cluster.run("config", "check", "--rolling")
+        teams = {"green": cluster.config["teams"]["green"]}
+        (cluster.dir / "next.json").write_text(json.dumps(cluster.config | {"teams": teams}))
+        self.assertIn("removes team pink", cluster.run("config", "check", "next.json", "--rolling", code=2))
+
     def test_several_hosts_need_certificates(self):
         hosts = self.cluster.config["processes"]
         config = self.cluster.config | {"tls": False, "state_dir": "other"}

@@ -4,8 +4,10 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use overlay_core::DateRange;
+use overlay_transport::members::MemberConnection;
 
 use super::call_leader;
+use super::members::call_members;
 use crate::cli::arguments::{GlobalArgs, OverrideArgs};
 use crate::cli::error::{CliError, Exit};
 use crate::cli::output::table::TextTable;
@@ -13,6 +15,7 @@ use crate::cli::target::Target;
 use crate::config::fingerprint::{Fingerprint, is_program_key};
 use crate::config::join_host_port;
 use crate::node::fingerprint;
+use crate::node::runtime::os;
 
 const STATUS_TIMEOUT: Duration = Duration::from_secs(5);
 
@@ -46,6 +49,7 @@ pub fn run(global: &GlobalArgs, file: Option<PathBuf>, rolling: bool) -> Result<
     }
     if rolling {
         check_rolling(global, &target)?;
+        check_token_teams(global, &target)?;
         println!("the running nodes can be restarted with this file one at a time");
     }
     println!("{}: ok", path.display());
@@ -78,4 +82,16 @@ fn check_rolling(global: &GlobalArgs, next: &Target) -> Result<(), CliError> {
         OUTAGE_HINT.to_owned()
     };
     Err(CliError::new(Exit::USAGE, format!("{subject}: all nodes must agree on {}", keys.join(", "))).hint(hint))
+}
+
+/// Fails if `next` lacks the team of a valid token, whose queries would then be rejected.
+fn check_token_teams(global: &GlobalArgs, next: &Target) -> Result<(), CliError> {
+    if !next.config.uses_tls() {
+        return Ok(());
+    }
+    let (tokens, _) = call_members(global, MemberConnection::list_access_tokens)?;
+    let mut valid = tokens.iter().filter(|token| token.invalid_state(os::unix_time().as_secs()).is_none());
+    let Some(token) = valid.find(|token| !next.config.teams.contains_key(&token.team)) else { return Ok(()) };
+    let message = format!("this change removes team {}, to which the token {} belongs", token.team, token.name);
+    Err(CliError::new(Exit::USAGE, message).hint("keep the team, or revoke its tokens first; see `overlay token list`"))
 }
