@@ -299,6 +299,13 @@ class Security(unittest.TestCase):
         (cluster.dir / "next.json").write_text(json.dumps(cluster.config | {"teams": teams}))
         self.assertIn("removes team pink", cluster.run("config", "check", "next.json", "--rolling", code=2))
 
+    def test_loopback_cluster_admits_no_other_host(self):
+        cluster = Cluster(self.addCleanup)
+        join = ["node", "--id", "J", "--join", cluster.state("A"), "--advertise", "192.0.2.1:1"]
+        with tempfile.TemporaryDirectory() as host:
+            self.assertIn("needs a cluster with TLS", cluster.run(*join, code=2, cwd=host))
+        self.assertEqual(len(json.loads(cluster.run("status", "--format", "json"))["members"]), len(NODES))
+
     def test_several_hosts_need_certificates(self):
         hosts = self.cluster.config["processes"]
         config = self.cluster.config | {"tls": False, "state_dir": "other"}

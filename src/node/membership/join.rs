@@ -21,7 +21,7 @@ use super::key_file;
 use super::key_rotation::KeyRotator;
 use super::leave::DepartureManager;
 use super::link_tasks::Dialer;
-use crate::config::is_name;
+use crate::config::{is_loopback, is_name};
 use crate::node::data::writes::wait_until_propagated;
 use crate::node::runtime::context::NodeContext;
 
@@ -153,6 +153,13 @@ impl MemberService for MemberManager {
             self.key_rotator.tokens.verify(token)?;
         }
         let (membership, config) = (&self.node.membership, self.node.membership.config());
+        // The node could not start, and would remain as a dead member.
+        if !(config.uses_tls() || config.plaintext || is_loopback(&host)) {
+            let message = format!(
+                "a node on {host} needs a cluster with TLS or \"plaintext\": true; advertise a loopback address instead"
+            );
+            return Err(self.node.fail(Reason::InvalidQuery, message));
+        }
         let admission_guard = self.admission_lock.lock().await;
         match (&id, &name) {
             (Some(id), _) => self.check_rejoin(id, admitted_ms, token.is_none()).await?,
