@@ -4,6 +4,7 @@ import contextlib
 import http.client
 import json
 import os
+import pathlib
 import random
 import re
 import shutil
@@ -258,6 +259,16 @@ class Security(unittest.TestCase):
         wait_until(lambda: ssl.get_server_certificate(address) != before)
         cluster.tls_context().wrap_socket(socket.create_connection(address), server_hostname="air.example").close()
         self.assertEqual(cluster.total(cluster.state("B"), self.pink), TOTAL)
+
+    def test_renewal_keeps_added_authorities(self):
+        ca_file = self.cluster.dir / self.cluster.ca_file
+        with tempfile.TemporaryDirectory() as other:
+            self.cluster.run("tls", "init", cwd=other)
+            bundle = pathlib.Path(other, ".overlay/ca/ca.crt").read_bytes() + self.ca
+        ca_file.write_bytes(bundle)
+        self.cluster.run("tls", "init")
+        self.assertEqual(ca_file.read_bytes(), bundle)
+        self.assertEqual(self.cluster.total(self.cluster.state("B"), self.pink), TOTAL)
 
     def test_node_joins_with_a_certificate_and_a_join_token(self):
         cluster, host = self.cluster, self.cluster.dir / "joining"

@@ -162,6 +162,8 @@ fn creation_error(dir: &Path, error: &dyn Error) -> CliError {
 struct Authority {
     dir: PathBuf,
     issuer: Issuer<'static, KeyPair>,
+    /// The PEM certificates of this CA, and of any others that the operator has installed beside it.
+    trusted: String,
     _lock: File,
 }
 
@@ -181,10 +183,13 @@ impl Authority {
             replace(&dir, CA_KEY_FILE, &key.serialize_pem())?;
         }
         let key = KeyPair::from_pem(&fs::read_to_string(dir.join(CA_KEY_FILE))?)?;
-        Ok(Authority { dir, issuer: Issuer::new(params, key), _lock: lock })
+        let own = fs::read_to_string(dir.join(CA_FILE))?;
+        let installed = fs::read_to_string(state_dir.join(TLS_DIR).join(CA_FILE)).ok();
+        let trusted = installed.filter(|installed| installed.contains(own.trim())).unwrap_or(own);
+        Ok(Authority { dir, issuer: Issuer::new(params, key), trusted, _lock: lock })
     }
 
-    /// Writes a new key, its certificate and the CA's certificate to `dir`. The certificate also covers loopback.
+    /// Writes a new key, its certificate and the trusted CAs to `dir`. The certificate also covers loopback.
     fn issue(&self, names: Vec<String>, dir: &Path) -> Result<(), Box<dyn Error>> {
         let previous = fs::read_to_string(dir.join(NAMES_FILE)).unwrap_or_default();
         let names: BTreeSet<_> = names
@@ -198,7 +203,7 @@ impl Authority {
         params.extended_key_usages = vec![ExtendedKeyUsagePurpose::ServerAuth];
         let key = KeyPair::generate()?;
         fs::create_dir_all(dir)?;
-        replace(dir, CA_FILE, &fs::read_to_string(self.dir.join(CA_FILE))?)?;
+        replace(dir, CA_FILE, &self.trusted)?;
         replace(dir, NAMES_FILE, &names.join("\n"))?;
         replace(dir, KEY_FILE, &key.serialize_pem())?;
         Ok(replace(dir, CERTIFICATE_FILE, &params.signed_by(&key, &self.issuer)?.pem())?)
