@@ -31,7 +31,7 @@ impl Retention {
     }
 
     /// Returns whether the statistics prove that every row of the partition is older than the period.
-    pub(super) fn has_expired(self, partition: &DatasetPartition, schema: &TableSchema, unix_ms: u64) -> bool {
+    pub fn has_expired(self, partition: &DatasetPartition, schema: &TableSchema, unix_ms: u64) -> bool {
         partition.newest_unix_s(schema).is_some_and(|newest| newest < self.limit_s(unix_ms))
     }
 }

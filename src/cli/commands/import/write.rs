@@ -6,7 +6,7 @@ use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
 use overlay_client::datasets::{UploadCount, new_change_id};
-use overlay_cluster::datasets::Origin;
+use overlay_cluster::datasets::{DatasetPartition, Origin};
 use overlay_core::plural::{agree, plural};
 use overlay_core::table::Granularity;
 use overlay_core::{PartitionId, TableSchema, Team, observations, readings};
@@ -18,6 +18,8 @@ use super::progress::ImportProgress;
 use crate::cli::commands::dataset::{adoption_note, to_cli_error};
 use crate::cli::error::{CliError, Exit};
 use crate::cli::output::table::{format_bytes, format_count};
+use crate::node::data::uploads::to_known_partition;
+use crate::node::membership::datasets::unix_ms;
 
 const PROGRESS_INTERVAL: Duration = Duration::from_millis(100);
 /// How long Ctrl-C waits for the outcome of a write that the Leader may already be committing.
@@ -69,7 +71,23 @@ impl Import<'_> {
             entry.origin = Origin::Adopted;
             eprintln!("{}", adoption_note(&self.table));
         }
+        self.warn_if_expired(cache);
         Ok(())
+    }
+
+    /// Warns if the table's retention period will drop partitions of `cache` at once.
+    fn warn_if_expired(&self, cache: &Cache) {
+        let Some(retention) = self.entry.as_ref().and_then(|entry| entry.retention) else { return };
+        let manifest = cache.manifest();
+        let expired = manifest.partitions.iter().filter(|entry| {
+            let partition = DatasetPartition { metadata: to_known_partition(entry), team: None, stamp: None };
+            retention.has_expired(&partition, &manifest.schema, unix_ms())
+        });
+        let rows: u64 = expired.map(|entry| entry.rows).sum();
+        if rows > 0 {
+            let rows = plural(format_count(rows), "older row");
+            eprintln!("warning: {} keeps rows for {retention}, so {rows} of this import will be dropped", self.table);
+        }
     }
 
     /// Sends the addition and shows its progress. An error after Ctrl-C states whether the table may have changed.
