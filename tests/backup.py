@@ -63,10 +63,10 @@ class Cluster:
         with self.start(*words) as process:
             return finish(process, **expected)
 
-    def load(self, table, rows, *flags, header="at,id"):
+    def load(self, table, rows, *flags, header="at,id", **expected):
         lines = [header, *(",".join(map(str, row)) for row in rows)]
         (self.directory / f"{table}.csv").write_text("\n".join(lines) + "\n")
-        self.run("import", f"{table}.csv", "--table", table, *flags)
+        self.run("import", f"{table}.csv", "--table", table, *flags, **expected)
 
     def rows(self, table, columns="*"):
         return sorted(self.run("sql", f'SELECT {columns} FROM "{table}"', "--format", "csv").splitlines()[1:])
@@ -245,16 +245,21 @@ def check_hidden_table(bin_dir, root):
         cluster.run("backup", backup, message=f"2 tables, {len(cluster.rows('air')) + 1} rows")
 
 
-@contextmanager
-def expiry_without_majority(bin_dir, root):
-    """Checks that one of three nodes keeps an expired row during the block, which must outlast the 5 s between checks."""
-    with Cluster(bin_dir, root / "minority", "ABC", replicas="all").running() as cluster:
-        cluster.load("readings", [(days_ago(1), 1)], "--granularity", "day")
-        cluster.run("dataset", "retain", "readings", "90d")
+def check_isolated_node(bin_dir, root):
+    """Leaves one of three nodes, which lacks most partitions of one table."""
+    with Cluster(bin_dir, root / "isolated", "ABC", replicas=1).running() as cluster:
+        cluster.load("lost", [(days_ago(day), day) for day in range(20)], "--granularity", "day")
+        wait_until(lambda: not cluster.stored("uploads"))
         for node in "BC":
             cluster.run("kill", node)
-        cluster.load("readings", [(days_ago(100), 100)])
-        yield
+        cluster.load("readings", [(days_ago(1), 1)], "--granularity", "day")
+        cluster.run("dataset", "retain", "readings", "90d")
+        cluster.load("readings", [(days_ago(100), 100)], message="will be dropped")
+        backup = root / "isolated_backup"
+        cluster.run("backup", backup, code=3, message="1 table, 2 rows")
+        for omission in "table lost", "unreachable members have (2 of 3)":
+            cluster.run("restore", backup, "--dry-run", code=3, message=omission)
+        # The retries of the backup have outlasted several checks for expiry, which needs a majority.
         assert cluster.ids("readings") == [1, 100]
         cluster.run("restart", "B")
         wait_until(lambda: len(cluster.partitions("readings")) == 1)
@@ -322,8 +327,8 @@ def main():
             check_hidden_table(bin_dir, root)
             check_backup(bin_dir, root, arguments.s3)
         else:
-            with expiry_without_majority(bin_dir, root):
-                check_retention(bin_dir, root)
+            with ThreadPoolExecutor() as threads:
+                list(threads.map(lambda check: check(bin_dir, root), [check_retention, check_isolated_node]))
     print(f"{arguments.test}: ok")
 
 

@@ -79,8 +79,7 @@ fn to_cli_error(client: &Client, failure: &Failure) -> CliError {
 
 /// Returns whether the node that reported `status` can reach `id`, directly or through other nodes.
 pub fn can_reach(status: &NodeStatus, id: &NodeId) -> bool {
-    let is_reachable = |state: &str| !matches!(state, "dead" | "unreachable");
-    status.members.iter().any(|member| member.process_id == *id && is_reachable(&member.state))
+    status.members.iter().any(|member| member.process_id == *id && member.is_reachable())
 }
 
 /// Returns the reason why the cluster is not ready, or `None` if it is. Unassigned days are ignored, because no node

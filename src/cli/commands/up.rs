@@ -327,7 +327,7 @@ fn next_steps(global_args: &GlobalArgs, target: &Target, leader: Option<&NodeSta
 /// Returns the ids of the remote nodes that the Leader cannot reach, grouped by host.
 fn absent_remote_nodes(target: &Target, leader: &NodeStatus) -> BTreeMap<String, String> {
     let mut absent: BTreeMap<String, String> = BTreeMap::new();
-    for member in leader.members.iter().filter(|member| matches!(member.state.as_str(), "dead" | "unreachable")) {
+    for member in leader.members.iter().filter(|member| !member.is_reachable()) {
         let Some(process) = target.config.process(&member.process_id) else { continue };
         if !spawn::is_on_this_host(process) {
             let ids = absent.entry(process.host.clone()).or_default();

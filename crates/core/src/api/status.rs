@@ -91,6 +91,11 @@ pub struct MemberStatus {
 }
 
 impl MemberStatus {
+    /// Returns whether a path of live links leads from the reporting node to the member.
+    pub fn is_reachable(&self) -> bool {
+        !matches!(self.state.as_str(), "dead" | "unreachable")
+    }
+
     /// Returns whether the member has a link to `peer` that is not in its configuration.
     pub fn has_adopted(&self, peer: &NodeId) -> bool {
         self.links.contains(peer) && !self.neighbors.contains(peer)

@@ -11,7 +11,7 @@ use std::time::Duration;
 
 use futures::{StreamExt, stream};
 use overlay_client::Client;
-use overlay_cluster::datasets::Origin;
+use overlay_cluster::datasets::{DatasetEntry, Origin};
 use overlay_core::PartitionId;
 use overlay_core::api::failure::Failure;
 use overlay_core::plural::plural;
@@ -31,6 +31,7 @@ const CONCURRENT_COPIES: usize = 2;
 /// With [`RETRY_PAUSE`], enough attempts for several failovers.
 const ATTEMPTS_MAX: u32 = 30;
 const RETRY_PAUSE: Duration = Duration::from_secs(1);
+const STATUS_TIMEOUT: Duration = Duration::from_secs(30);
 
 #[derive(Debug, clap::Args)]
 pub struct BackupArgs {
@@ -50,18 +51,8 @@ pub fn run(global: &GlobalArgs, arguments: &BackupArgs) -> Result<Exit, CliError
             Backup { client: &client, archive: Archive::create(&arguments.location)?, verify: arguments.verify };
         // Report an inaccessible location before anything is downloaded.
         backup.archive.snapshot_numbers().await?;
-        let (mut progress, mut attempts) = (Progress::default(), 1);
-        let snapshot = loop {
-            match backup.attempt(&mut progress).await {
-                Ok(snapshot) => break snapshot,
-                Err(AttemptError::Transient(error)) if attempts < ATTEMPTS_MAX => {
-                    eprintln!("retrying ({attempts} of {ATTEMPTS_MAX}): {}", error.to_single_line());
-                }
-                Err(AttemptError::Transient(error) | AttemptError::Permanent(error)) => return Err(error),
-            }
-            attempts += 1;
-            tokio::time::sleep(RETRY_PAUSE).await;
-        };
+        let mut progress = Progress::default();
+        let snapshot = backup.take_snapshot(&mut progress).await?;
         let number = backup.archive.write_snapshot(&snapshot).await?;
         let (copied, bytes) = (plural(progress.copied, "partition"), format_bytes(progress.copied_bytes));
         println!("snapshot {number} in {}: {}; copied {copied}, {bytes}", arguments.location, snapshot.summary());
@@ -90,18 +81,104 @@ enum AttemptError {
     Permanent(CliError),
 }
 
+impl AttemptError {
+    fn into_inner(self) -> CliError {
+        let (AttemptError::Transient(error) | AttemptError::Permanent(error)) = self;
+        error
+    }
+}
+
+/// The tables that one attempt has copied.
+struct Attempt {
+    snapshot: Snapshot,
+    /// Further omissions, which another attempt may avoid.
+    gaps: Vec<String>,
+}
+
 impl Backup<'_> {
+    /// Makes attempts until one has no gaps. The last is accepted with its gaps, so that one unavailable table does not
+    /// prevent the backup of the others.
+    async fn take_snapshot(&self, progress: &mut Progress) -> Result<Snapshot, CliError> {
+        for number in 1..ATTEMPTS_MAX {
+            let problem = match self.attempt(progress).await {
+                Ok(Attempt { snapshot, gaps }) if gaps.is_empty() => return Ok(snapshot),
+                Ok(Attempt { gaps, .. }) => format!("missing {}", gaps[0]),
+                Err(AttemptError::Transient(error))
+                    if progress.has_reached_cluster || error.exit != Exit::UNREACHABLE =>
+                {
+                    error.to_single_line()
+                }
+                Err(error) => return Err(error.into_inner()),
+            };
+            eprintln!("retrying ({number} of {ATTEMPTS_MAX}): {problem}");
+            tokio::time::sleep(RETRY_PAUSE).await;
+        }
+        let Attempt { mut snapshot, gaps } = self.attempt(progress).await.map_err(AttemptError::into_inner)?;
+        if snapshot.tables.is_empty() && !gaps.is_empty() {
+            let message = format!("no snapshot was added; missing {}", gaps.join("; "));
+            return Err(
+                CliError::new(Exit::FAILED, message).hint("start the nodes that are down; see `overlay status`")
+            );
+        }
+        snapshot.omissions.extend(gaps);
+        Ok(snapshot)
+    }
+
     /// Lists the tables and copies their partitions.
-    async fn attempt(&self, progress: &mut Progress) -> Result<Snapshot, AttemptError> {
-        let snapshot = self.list().await.map_err(|error| match error {
-            AttemptError::Transient(error) if error.exit == Exit::UNREACHABLE && !progress.has_reached_cluster => {
-                AttemptError::Permanent(error)
-            }
-            error => error,
-        })?;
+    async fn attempt(&self, progress: &mut Progress) -> Result<Attempt, AttemptError> {
+        let listing = self.client.call_leader(async |node| {
+            Ok((node.node_status(STATUS_TIMEOUT).await?.members, node.datasets().list().await?))
+        });
+        let (members, entries) = listing.await.map_err(|failure| self.classify(failure))?;
         progress.has_reached_cluster = true;
+        let (mut snapshot, mut gaps) = (Snapshot::default(), Vec::new());
+        // An isolated node also leads, but its catalog may be far behind.
+        let unreachable = members.iter().filter(|member| !member.is_reachable()).count();
+        if 2 * unreachable >= members.len() {
+            gaps.push(format!(
+                "any writes that only the unreachable members have ({unreachable} of {})",
+                members.len()
+            ));
+        }
+        for sides in entries.chunk_by(|a, b| a.0 == b.0) {
+            let (name, entry) = &sides[0];
+            if sides.len() > 1 {
+                snapshot.omissions.push(format!("table {name}, which has a conflict; see `overlay dataset conflicts`"));
+                continue;
+            }
+            match self.add_table(name, entry, &mut snapshot, progress).await {
+                Err(AttemptError::Transient(error)) => gaps.push(format!("table {name}: {}", error.to_single_line())),
+                outcome => outcome?,
+            }
+        }
+        Ok(Attempt { snapshot, gaps })
+    }
+
+    /// Copies all partitions of a table, and then adds it to `snapshot`.
+    async fn add_table(
+        &self,
+        name: &str,
+        entry: &DatasetEntry,
+        snapshot: &mut Snapshot,
+        progress: &mut Progress,
+    ) -> Result<(), AttemptError> {
+        let Some(version) = entry.current() else { return Ok(()) };
+        match entry.origin {
+            Origin::Configured => {
+                let unassigned =
+                    check_complete(self.client, name, version.rows()).await.map_err(AttemptError::Transient)?;
+                snapshot
+                    .omissions
+                    .extend(unassigned_days::summary_lines(&unassigned).into_iter().map(|(_, line)| line));
+            }
+            Origin::Hidden => {
+                snapshot.omissions.push(format!("the configured table {name}: {}", hidden_table_message(name)))
+            }
+            Origin::Added | Origin::Adopted => {}
+        }
         // Start with the newest partitions, which appends replace soonest.
-        let missing = (&snapshot.partition_ids() - &progress.stored).into_iter().rev();
+        let ids = version.partitions.iter().rev().map(|partition| partition.metadata.id);
+        let missing: Vec<_> = ids.filter(|id| !progress.stored.contains(id)).collect();
         let mut copies = stream::iter(missing)
             .map(|id| async move { (id, self.copy(id).await) })
             .buffer_unordered(CONCURRENT_COPIES);
@@ -112,32 +189,8 @@ impl Backup<'_> {
             }
             progress.stored.insert(id);
         }
-        Ok(snapshot)
-    }
-
-    async fn list(&self) -> Result<Snapshot, AttemptError> {
-        let entries = self.client.call_leader(async |node| node.datasets().list().await).await;
-        let entries = entries.map_err(|failure| self.classify(failure))?;
-        let mut snapshot = Snapshot::default();
-        for sides in entries.chunk_by(|a, b| a.0 == b.0) {
-            let (name, entry) = &sides[0];
-            if sides.len() > 1 {
-                snapshot.omissions.push(format!("table {name}, which has a conflict; see `overlay dataset conflicts`"));
-                continue;
-            }
-            if let Some(version) = entry.current().filter(|_| entry.origin == Origin::Configured) {
-                let unassigned =
-                    check_complete(self.client, name, version.rows()).await.map_err(AttemptError::Transient)?;
-                snapshot
-                    .omissions
-                    .extend(unassigned_days::summary_lines(&unassigned).into_iter().map(|(_, line)| line));
-            }
-            if entry.origin == Origin::Hidden {
-                snapshot.omissions.push(format!("the configured table {name}: {}", hidden_table_message(name)));
-            }
-            snapshot.tables.extend(Table::new(name, entry));
-        }
-        Ok(snapshot)
+        snapshot.tables.extend(Table::new(name, entry));
+        Ok(())
     }
 
     /// Copies a partition and returns its size, or returns `None` if the archive already has it.
