@@ -113,7 +113,7 @@ impl Ingestion {
             }
             check_rejects(&report, upload)?;
             if report.rows_accepted == 0 {
-                // The catalog has no empty tables.
+                // An addition needs at least one partition.
                 let no_rows = || Failure::new(Reason::InvalidRows, "nothing was changed: the upload has no rows");
                 let version = base.filter(|_| upload.if_exists == IfExists::Append).ok_or_else(no_rows)?.number;
                 return Ok(UploadOutcome { version: Some(version), written: Default::default(), report });
