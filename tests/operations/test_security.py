@@ -248,6 +248,10 @@ class Security(unittest.TestCase):
             response.read()
             self.assertEqual((response.status, response.will_close), expected)
 
+    def test_certificates_use_p256(self):
+        for certificate in self.ca, ssl.get_server_certificate(host_and_port(self.cluster.state("A"))).encode():
+            self.assertIn(b"NIST CURVE: P-256", subprocess.check_output(["openssl", "x509", "-text"], input=certificate))
+
     def test_certificates_reload(self):
         cluster, address = self.cluster, host_and_port(self.cluster.state("B"))
         before = ssl.get_server_certificate(address)

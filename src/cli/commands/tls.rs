@@ -14,6 +14,7 @@ use clap::Subcommand;
 use overlay_transport::tls::{CA_FILE, CERTIFICATE_FILE, KEY_FILE, NodeTls};
 use rcgen::{
     BasicConstraints, CertificateParams, DnType, ExtendedKeyUsagePurpose, IsCa, Issuer, KeyPair, KeyUsagePurpose,
+    PKCS_ECDSA_P256_SHA256,
 };
 
 use crate::cli::arguments::{GlobalArgs, OverrideArgs};
@@ -178,7 +179,7 @@ impl Authority {
         params.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
         params.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign];
         if !dir.join(CA_KEY_FILE).exists() {
-            let key = KeyPair::generate()?;
+            let key = KeyPair::generate_for(&PKCS_ECDSA_P256_SHA256)?;
             replace(&dir, CA_FILE, &params.self_signed(&key)?.pem())?;
             replace(&dir, CA_KEY_FILE, &key.serialize_pem())?;
         }
@@ -201,7 +202,7 @@ impl Authority {
         let mut params = certificate_params("Overlay node", names.clone(), CERTIFICATE_DAYS)?;
         params.key_usages = vec![KeyUsagePurpose::DigitalSignature];
         params.extended_key_usages = vec![ExtendedKeyUsagePurpose::ServerAuth];
-        let key = KeyPair::generate()?;
+        let key = KeyPair::generate_for(&PKCS_ECDSA_P256_SHA256)?;
         fs::create_dir_all(dir)?;
         replace(dir, CA_FILE, &self.trusted)?;
         replace(dir, NAMES_FILE, &names.join("\n"))?;
