@@ -254,7 +254,7 @@ def check_isolated_node(bin_dir, root):
             cluster.run("kill", node)
         cluster.load("readings", [(days_ago(1), 1)], "--granularity", "day")
         cluster.run("dataset", "retain", "readings", "90d")
-        cluster.load("readings", [(days_ago(100), 100)], message="will be dropped")
+        cluster.load("readings", [(days_ago(100), 100)], message="has 1 older row")
         backup = root / "isolated_backup"
         cluster.run("backup", backup, code=3, message="1 table, 2 rows")
         for omission in "table lost", "unreachable members have (2 of 3)":

@@ -75,7 +75,7 @@ impl Import<'_> {
         Ok(())
     }
 
-    /// Warns if the table's retention period will drop partitions of `cache` at once.
+    /// Warns about expired partitions in `cache`. Their rows are dropped at once, unless they are merged with newer ones.
     fn warn_if_expired(&self, cache: &Cache) {
         let Some(retention) = self.entry.as_ref().and_then(|entry| entry.retention) else { return };
         let manifest = cache.manifest();
@@ -86,7 +86,7 @@ impl Import<'_> {
         let rows: u64 = expired.map(|entry| entry.rows).sum();
         if rows > 0 {
             let rows = plural(format_count(rows), "older row");
-            eprintln!("warning: {} keeps rows for {retention}, so {rows} of this import will be dropped", self.table);
+            eprintln!("warning: {} keeps rows for {retention}, and this import has {rows}", self.table);
         }
     }
 
