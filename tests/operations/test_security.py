@@ -240,6 +240,10 @@ class Security(unittest.TestCase):
         self.assertEqual(request.getresponse().status, 401)
         self.assertNotIn("late_", cluster.run("dataset", "list"))
 
+    def test_rejection_reaches_a_client_that_is_still_sending(self):
+        for path, status in [("/api/v1/query", 413), ("/api/v1/tables/large", 403)] * 5:
+            self.assertEqual(self.cluster.http(self.cluster.state("A"), path, self.tokens["read"], bytes(2 << 20))[0], status)
+
     def test_only_authenticated_http_connections_stay_open(self):
         connection = self.enter(self.cluster.connect_http(self.cluster.state("A")))
         for token, expected in [(self.pink, (200, False)), (self.pink, (200, False)), (None, (401, True))]:

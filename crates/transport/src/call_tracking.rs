@@ -43,7 +43,8 @@ where
 
     fn call(&mut self, mut request: http::Request<Body>) -> Self::Future {
         let is_http1 = request.version() < http::Version::HTTP_2;
-        if is_http1 && is_grpc_path(request.uri().path()) {
+        let is_grpc = is_grpc_path(request.uri().path());
+        if is_http1 && is_grpc {
             let mut rejection = http::Response::new(TrackedBody::default());
             *rejection.status_mut() = http::StatusCode::HTTP_VERSION_NOT_SUPPORTED;
             set_connection_close(&mut rejection);
@@ -53,8 +54,10 @@ where
         let call = lease.as_ref().map(ConnectionLease::begin_call);
         let upload = UploadSwitch::default();
         request.extensions_mut().insert(upload.clone());
-        let pending_response =
-            self.0.call(request.map(|body| Body::new(RequestBody::new(body, lease.clone(), upload))));
+        let pending_response = self.0.call(request.map(|body| {
+            let body = RequestBody::new(body, lease.clone(), upload);
+            Body::new(if is_grpc { body } else { body.lingering() })
+        }));
         async move {
             let mut response =
                 pending_response.await?.map(|body| TrackedBody { body, lease, message: None, _call: call });

@@ -14,10 +14,12 @@ use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
 use bytes::Bytes;
-use http_body::{Frame, SizeHint};
+use futures::TryStreamExt;
+use http_body::{Body as _, Frame, SizeHint};
 use overlay_core::api::failure::Failure;
 use overlay_core::api::reason::Reason;
-use tokio::time::{Sleep, sleep};
+use tokio::runtime::Handle;
+use tokio::time::{Sleep, sleep, timeout};
 use tonic::Status;
 use tonic::body::Body;
 
@@ -26,6 +28,8 @@ use crate::grpc_status::to_status;
 
 /// The time allowed for a request to arrive completely. A shorter timeout would fail large scan requests on slow links.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(30);
+/// How long the rest of a rejected request is read and discarded: several round trips on a slow link.
+const LINGER_TIME: Duration = Duration::from_secs(1);
 
 /// A request extension that marks the body as an authorized upload.
 #[derive(Clone, Default)]
@@ -50,12 +54,20 @@ pub struct RequestBody {
     bytes: u64,
     /// Started when the body first has to wait for data.
     deadline: Option<Pin<Box<Sleep>>>,
+    lingers: bool,
 }
 
 impl RequestBody {
     /// Wraps `body`, charging its bytes to the connection's lease if there is one.
     pub fn new(body: Body, lease: Option<ConnectionLease>, upload: UploadSwitch) -> RequestBody {
-        RequestBody { body, lease, upload, bytes: 0, deadline: None }
+        RequestBody { body, lease, upload, bytes: 0, deadline: None, lingers: false }
+    }
+
+    /// Keeps reading for a moment after the handler has dropped the body. A client that is still sending would
+    /// otherwise get a reset instead of the error response (RFC 9112, 9.6).
+    pub fn lingering(mut self) -> RequestBody {
+        self.lingers = true;
+        self
     }
 }
 
@@ -63,6 +75,13 @@ impl Drop for RequestBody {
     fn drop(&mut self) {
         if let Some(lease) = &self.lease {
             lease.release_request_bytes(self.bytes);
+        }
+        if self.lingers
+            && !self.body.is_end_stream()
+            && let Ok(runtime) = Handle::try_current()
+        {
+            let rest = axum::body::Body::new(std::mem::take(&mut self.body)).into_data_stream();
+            runtime.spawn(async { timeout(LINGER_TIME, rest.map_ok(drop).try_collect::<()>()).await });
         }
     }
 }
@@ -108,7 +127,7 @@ impl http_body::Body for RequestBody {
 
 #[cfg(test)]
 mod tests {
-    use futures::{StreamExt, TryStreamExt, stream};
+    use futures::{StreamExt, stream};
 
     use super::*;
     use crate::connection_limiter::ConnectionLimiter;
@@ -125,6 +144,16 @@ mod tests {
         let body = RequestBody::new(Body::new(axum::body::Body::from_stream(fragments)), lease, upload);
         let result = axum::body::Body::new(body).into_data_stream().map_ok(drop).try_collect::<()>().await;
         result.err().map(|error| find_failure(&error).and_then(|failure| failure.reason).expect("a reason"))
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn lingers_for_a_limited_time() {
+        let (sender, mut receiver) = tokio::sync::mpsc::channel::<Result<Bytes, Status>>(1);
+        let body = axum::body::Body::from_stream(stream::poll_fn(move |context| receiver.poll_recv(context)));
+        let start = tokio::time::Instant::now();
+        drop(RequestBody::new(Body::new(body), None, UploadSwitch::default()).lingering());
+        sender.closed().await;
+        assert_eq!(start.elapsed(), LINGER_TIME);
     }
 
     #[tokio::test(start_paused = true)]
