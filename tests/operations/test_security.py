@@ -200,6 +200,9 @@ class Security(unittest.TestCase):
         stream = events.getresponse()
         rows = self.postgres(token).cursor().stream(LARGE_SQL)
         next(rows)
+        python = self.enter(overlay_client.connect(f"tls://{cluster.state('A')}", token=token, ca_file=cluster.ca_file))
+        batches = iter(python.sql(LARGE_SQL))
+        next(batches)
         cluster.run("down", "--only", "C")
 
         def is_rejected(node):
@@ -210,6 +213,7 @@ class Security(unittest.TestCase):
         self.assertRaises((http.client.IncompleteRead, OSError), lambda: [stream.read(1 << 12) for _ in range(100)])
         self.assertRaisesRegex(psycopg.Error, "revoked", session.execute, TOTAL_SQL)
         self.assertRaises(psycopg.Error, list, rows)
+        self.assertRaisesRegex(overlay_client.OverlayError, "is revoked", list, batches)
         self.assertIn("is revoked", cluster.run(*cached_query, code=2, OVERLAY_TOKEN=token))
         # C has missed the revocation, and learns it from the next Leader.
         os.kill(int(cluster.state("A", "pid")), signal.SIGKILL)

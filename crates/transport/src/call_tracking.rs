@@ -60,7 +60,7 @@ where
         }));
         async move {
             let mut response =
-                pending_response.await?.map(|body| TrackedBody { body, lease, message: None, _call: call });
+                pending_response.await?.map(|body| TrackedBody { body, is_grpc, lease, message: None, _call: call });
             if is_http1 && response.extensions().get::<KeepAlive>().is_none() {
                 set_connection_close(&mut response);
             }
@@ -85,6 +85,7 @@ fn is_grpc_path(path: &str) -> bool {
 #[derive(Default)]
 pub struct TrackedBody {
     body: Body,
+    is_grpc: bool,
     lease: Option<ConnectionLease>,
     /// The unsent remainder of a large message.
     message: Option<SplitMessage<ConnectionState>>,
@@ -108,7 +109,15 @@ impl http_body::Body for TrackedBody {
         if let Some(fragment) = self.next_fragment() {
             return Poll::Ready(Some(Ok(fragment)));
         }
-        let frame = ready!(Pin::new(&mut self.body).poll_frame(context));
+        let frame = match ready!(Pin::new(&mut self.body).poll_frame(context)) {
+            // An error would reset the stream, which tells the client no reason.
+            Some(Err(status)) if self.is_grpc => {
+                self.body = Body::empty();
+                let mut trailers = http::HeaderMap::new();
+                Some(status.add_header(&mut trailers).map(|()| Frame::trailers(trailers)))
+            }
+            frame => frame,
+        };
         if let Some(Ok(frame)) = &frame
             && let Some(data) = frame.data_ref()
         {
