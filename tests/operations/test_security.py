@@ -162,6 +162,15 @@ class Security(unittest.TestCase):
         wait_until(lambda: len(billed()) >= 5)
         self.assertEqual(billed(), {(name, "pink") for name in ["cli", "http", "python", "adbc", "postgres"]})
 
+    def test_team_that_only_writes_is_billed(self):
+        cluster = Cluster(self.addCleanup, tls=True)
+        token = cluster.token("logger", "write", "pink")
+        cluster.run("import", "readings.csv", "--table", "logged", "--team", "green", OVERLAY_TOKEN=token)
+        metrics = cluster.http(cluster.state("A"), "/metrics", token)[1]
+        charged = dict(re.findall(r'charged_seconds_total\{node="A",team="(\w+)"\} (\S+)', metrics))
+        self.assertGreater(float(charged.get("pink", 0)), 0)
+        self.assertNotIn("green", charged)
+
     def test_postgres_requires_tls_and_a_valid_token(self):
         for name in ["expired", "revoked", "unknown", "none"]:
             self.assertRaisesRegex(psycopg.OperationalError, "token|password", self.postgres, self.tokens[name])

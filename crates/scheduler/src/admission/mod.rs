@@ -220,6 +220,8 @@ impl Admission {
 
     /// Charges a flow for work that belongs to none of its queries, such as handling a rejected request.
     pub fn charge_overhead(&mut self, share: &Share, cost: Cost) {
+        // List the flow in the statistics, even if it never sends a query.
+        self.flow_state(&share.flow).weight = share.weight;
         self.account.charge_flow(share, cost);
     }
 

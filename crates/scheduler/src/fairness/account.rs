@@ -285,10 +285,11 @@ impl Account {
     /// Charges a flow for cost that belongs to no query. No state is retained for the client.
     pub(crate) fn charge_flow(&mut self, share: &Share, cost: Cost) {
         let cost = cost.core_time();
-        if let Some(account) = self.flows.get_mut(&share.flow) {
-            account.charged += cost;
-        }
-        self.flow_level.charge(&share.flow, cost, share.weight.max(1));
+        // A flow that only writes has no account yet.
+        let account = self.flows.entry(share.flow.clone()).or_default();
+        account.weight = share.weight.max(1);
+        account.charged += cost;
+        self.flow_level.charge(&share.flow, cost, account.weight);
     }
 
     /// Charges cost that arises after a query has finished, from storing and sending its result.
