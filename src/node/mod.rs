@@ -178,6 +178,7 @@ impl Node {
     pub async fn run(&mut self) -> Result<bool, NodeError> {
         loop {
             tokio::select! {
+                biased;
                 task_result = self.tasks.join_next() => match task_result {
                     Some(Ok(Err(error))) => return Err(error),
                     Some(Ok(Ok(()))) => {}

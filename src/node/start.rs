@@ -117,6 +117,7 @@ impl Node {
             address: port.address.as_str().into(),
             gossip_port: gossip.advertised,
             cores: to_u32(thread_budget(&config)),
+            wall_clock: Arc::clone(&environment.wall_clock),
         };
         let list_partitions = |previous: Option<&[_]>| data.as_ref().and_then(|data| data.all_partitions(previous));
         let (shared_config, shared_clock) = (Arc::clone(&config), Arc::clone(&clock));
@@ -486,6 +487,7 @@ fn spawn_query_tasks(
     tasks.spawn(async move {
         loop {
             tokio::select! {
+                biased;
                 () = starter.pool().wait_idle() => {}
                 () = starter.node.membership.wait_for_idle_cores() => {}
             }

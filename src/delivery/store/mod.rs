@@ -22,7 +22,7 @@
 //! stored or removed, and the reason is recorded for the last [`TOMBSTONES_MAX`] removals.
 
 use std::cmp::Reverse;
-use std::collections::{BTreeMap, HashMap};
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -146,9 +146,9 @@ pub struct StoreCounters {
 pub struct ResultStore {
     limits: StoreLimits,
     disk: Arc<SpillBudget>,
-    results: HashMap<QueryId, ResultEntry>,
+    results: BTreeMap<QueryId, ResultEntry>,
     /// The number of connected readers per query, which may not have a result yet.
-    readers: HashMap<QueryId, usize>,
+    readers: BTreeMap<QueryId, usize>,
     tombstones: Tombstones,
     bytes: u64,
     bytes_peak: u64,
@@ -168,8 +168,8 @@ impl ResultStore {
         ResultStore {
             limits,
             disk,
-            results: HashMap::new(),
-            readers: HashMap::new(),
+            results: BTreeMap::new(),
+            readers: BTreeMap::new(),
             tombstones: Tombstones::new(TOMBSTONES_MAX),
             bytes: 0,
             bytes_peak: 0,

@@ -4,7 +4,7 @@
 //! query ends through [`QueryRegistry::end`], which releases its permit and records the outcome. `billing` charges
 //! queries for their costs. The registry only holds state; the tasks that run queries are in `node`.
 
-use std::collections::{BTreeMap, HashMap, VecDeque};
+use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -69,7 +69,7 @@ pub struct QueryRegistry {
     pub log: QueryLog,
     admission: Admission,
     results: ResultStore,
-    queries: HashMap<QueryId, Query>,
+    queries: BTreeMap<QueryId, Query>,
     ended_ids: VecDeque<QueryId>,
     rejected_count: u64,
     admitted_count: u64,
@@ -112,7 +112,7 @@ impl QueryRegistry {
             log: QueryLog::default(),
             admission,
             results,
-            queries: HashMap::new(),
+            queries: BTreeMap::new(),
             ended_ids: VecDeque::new(),
             rejected_count: 0,
             admitted_count: 0,

@@ -12,7 +12,6 @@ use overlay_cluster::datasets::{ChangeId, DatasetCatalog, Retention};
 use overlay_core::api::failure::Failure;
 
 use super::writes::DatasetWriter;
-use crate::node::membership::datasets::unix_ms;
 use crate::node::runtime::periodic;
 
 /// The interval between checks. A check reads only the catalog in memory.
@@ -25,7 +24,7 @@ pub async fn apply_retention(writer: Arc<DatasetWriter>) -> Infallible {
         checks.tick().await;
         let catalog = writer.node.membership.datasets();
         for (name, _) in catalog.existing_datasets() {
-            if writer.due_retention(&catalog, name, unix_ms()).is_some()
+            if writer.due_retention(&catalog, name, writer.node.membership.unix_ms()).is_some()
                 && let Err(error) = writer.expire(name).await
             {
                 tracing::warn!(dataset = name, %error, "cannot drop expired partitions; the Leader will try again");

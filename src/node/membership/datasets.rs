@@ -10,7 +10,6 @@ use overlay_transport::services::SharedStateUpdate;
 
 use super::Membership;
 use crate::node::runtime::journal::Journal;
-use crate::node::runtime::os;
 use crate::node::runtime::state_dir::{StateDir, StateError};
 
 const DATASETS_FILE: &str = "datasets.json";
@@ -140,7 +139,7 @@ impl Membership {
     pub fn begin_change(&self, change: ChangeId) -> (Arc<DatasetCatalog>, Author) {
         let datasets = &mut self.lock().datasets;
         let writer = datasets.next_writer(&self.me);
-        (Arc::clone(datasets.catalog()), Author { node: self.me.clone(), writer, change, unix_ms: unix_ms() })
+        (Arc::clone(datasets.catalog()), Author { node: self.me.clone(), writer, change, unix_ms: self.unix_ms() })
     }
 
     /// Starts replicating a proposal. Returns false if this node no longer leads, or if another change came first.
@@ -226,9 +225,4 @@ impl Membership {
             self.announce_self();
         }
     }
-}
-
-/// Returns the Unix time in milliseconds, or 0 if the clock is set before 1970.
-pub fn unix_ms() -> u64 {
-    u64::try_from(os::unix_time().as_millis()).unwrap_or(u64::MAX)
 }

@@ -15,7 +15,6 @@ use overlay_transport::services::{Hello, JoinAcceptance, JoinApplication, KeyRot
 
 use super::access_tokens;
 use super::adopted_links::AdoptedLinks;
-use super::datasets::unix_ms;
 use super::identity::is_id_in_use;
 use super::key_file;
 use super::key_rotation::KeyRotator;
@@ -108,7 +107,7 @@ impl MemberManager {
         };
         let name = (1..u32::MAX).map(|n| format!("N{n}")).find(is_free).unwrap_or_default();
         let uptime_ms = u64::try_from(self.node.now().since_start().as_millis()).unwrap_or(u64::MAX);
-        let started_ms = unix_ms().saturating_sub(uptime_ms);
+        let started_ms = membership.unix_ms().saturating_sub(uptime_ms);
         let has_announced = |(id, node): (&NodeId, &JoinedNode)| {
             node.admitted_ms >= started_ms || membership.newest_incarnation(id) > 0
         };
@@ -171,7 +170,9 @@ impl MemberService for MemberManager {
         let admitted_ms = match is_rejoining {
             true => admitted_ms,
             // Later than every other admission, even if an earlier Leader's clock was ahead.
-            false => joined.iter().map(|(_, node)| node.admitted_ms.saturating_add(1)).fold(unix_ms(), u64::max),
+            false => {
+                joined.iter().map(|(_, node)| node.admitted_ms.saturating_add(1)).fold(membership.unix_ms(), u64::max)
+            }
         };
         let previous_entry = joined.member(&id);
         let ranges = config.team_ranges();

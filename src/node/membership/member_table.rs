@@ -9,7 +9,6 @@ use overlay_core::api::failure::Failure;
 use overlay_core::api::reason::Reason;
 use overlay_core::{NodeId, PartitionId};
 
-use super::datasets::unix_ms;
 use super::{Membership, MembershipState};
 use crate::config::{Config, join_host_port};
 use crate::node::dial_address;
@@ -154,7 +153,7 @@ impl Membership {
         {
             let mut state = self.lock();
             let mut next = state.members.nodes().clone();
-            next.update(id, unix_ms(), node);
+            next.update(id, self.unix_ms(), node);
             let result = self.state_dir.store_value(JOINED_FILE, &next);
             result.map_err(|error| Failure::new(Reason::Storage, error.to_string()).with_node(&self.me))?;
             self.set_member_table(&mut state, next);

@@ -65,8 +65,10 @@ use overlay_engine::message::NodeInstance;
 use overlay_scheduler::executor::Clock;
 use overlay_scheduler::guarded_state::GuardedState;
 use overlay_transport::services::{AnnounceResponse, AnnouncementBatch};
+use parking_lot::Mutex;
 use tokio::sync::{Notify, watch};
 
+use super::runtime::environment::WallClock;
 use super::runtime::state_dir::StateDir;
 use crate::config::Config;
 use access_tokens::TokenReplica;
@@ -96,12 +98,14 @@ pub struct Membership {
     /// The Leader as this node sees it. Its incarnation is 0 until it has announced itself.
     leadership: watch::Sender<NodeInstance>,
     clock: Clock,
+    wall_clock: WallClock,
     state_dir: StateDir,
     state: GuardedState<MembershipState>,
     /// The placement this node acts on.
     placement: watch::Sender<Option<Arc<Placement>>>,
-    /// Incremented whenever an announcement changes the state, and every second.
-    change_counter: watch::Sender<u64>,
+    /// Notified whenever an announcement changes the state, and every second. Each subscriber has its own channel,
+    /// because a shared one wakes its waiters in random order.
+    subscribers: Mutex<Vec<watch::Sender<()>>>,
     /// Notified when another node reports idle cores.
     capacity_reported: Notify,
 }
@@ -144,6 +148,7 @@ pub struct ProcessProperties {
     pub gossip_port: Option<u16>,
     /// The number of cores available for scans.
     pub cores: u32,
+    pub wall_clock: WallClock,
 }
 
 impl Membership {
@@ -166,6 +171,7 @@ impl Membership {
         let source_partitions = update_list(inventories.manifest().reported_by(&me));
         let (ids, placement) = (topology.members.keys().cloned().collect(), placer.current().cloned());
         let now = clock();
+        let wall_clock = Arc::clone(&process.wall_clock);
         let state = MembershipState {
             own: LocalState::new(me.clone(), incarnation, process, topology.holds_data(&me), source_partitions),
             announcements: Announcements::new(me.clone(), ids, config.membership.probe_settings().down_after),
@@ -176,7 +182,7 @@ impl Membership {
             tokens: TokenReplica::open(&state_dir)?,
             inventories,
             placer,
-            sync: Synchronization::new(nonce, now),
+            sync: Synchronization::new(nonce, now, Arc::clone(&wall_clock)),
             loads: LiveLoads::default(),
         };
         let membership = Membership {
@@ -186,10 +192,11 @@ impl Membership {
             leadership: watch::Sender::new(NodeInstance { id: config.leader().id.clone(), incarnation: 0 }),
             config,
             clock,
+            wall_clock,
             state_dir,
             state: GuardedState::new(state),
             placement: watch::Sender::new(placement),
-            change_counter: watch::Sender::new(0),
+            subscribers: Mutex::default(),
             capacity_reported: Notify::new(),
         };
         membership.announce_self();
@@ -225,6 +232,16 @@ impl Membership {
         self.leadership.borrow().clone()
     }
 
+    /// Returns the Unix time by this node's clock.
+    pub fn unix_time(&self) -> Duration {
+        (self.wall_clock)()
+    }
+
+    /// Returns [`Membership::unix_time`] in milliseconds.
+    pub fn unix_ms(&self) -> u64 {
+        u64::try_from(self.unix_time().as_millis()).unwrap_or(u64::MAX)
+    }
+
     /// Returns this node's state directory.
     pub fn state_dir(&self) -> &StateDir {
         &self.state_dir
@@ -251,8 +268,10 @@ impl Membership {
     }
 
     /// Subscribes to changes of the membership state.
-    pub fn changes(&self) -> watch::Receiver<u64> {
-        self.change_counter.subscribe()
+    pub fn changes(&self) -> watch::Receiver<()> {
+        let (sender, receiver) = watch::channel(());
+        self.subscribers.lock().push(sender);
+        receiver
     }
 
     /// Returns whether this node is the Leader.
@@ -306,7 +325,7 @@ impl Membership {
 
     fn notify_changed(&self) {
         self.lock().neighbors.notify_pending();
-        self.change_counter.send_modify(|count| *count += 1);
+        self.subscribers.lock().retain(|subscriber| subscriber.send(()).is_ok());
     }
 
     /// Applies a neighbour's announcements, and forwards the new ones to the other neighbours.

@@ -19,8 +19,8 @@ use overlay_core::api::reason::Reason;
 use overlay_core::moment::Moment;
 use tokio::time::Instant;
 
-use super::datasets::unix_ms;
 use super::{Membership, MembershipState, STARTUP_GRACE};
+use crate::node::runtime::environment::WallClock;
 
 /// The shortest gap between two ticks that counts as a pause; ticks are normally 1 s apart. It must be less than the
 /// time after which the other nodes replace a silent Leader: 3 s for an exchange to time out, plus 1 s without links.
@@ -38,12 +38,19 @@ pub(super) struct Synchronization {
     /// When the process started or last resumed.
     awake_since: Moment,
     /// The last tick, also in Unix time: the monotonic clock stops while a machine is suspended.
-    last_tick: (Moment, u64),
+    last_tick: (Moment, Duration),
+    wall_clock: WallClock,
 }
 
 impl Synchronization {
-    pub(super) fn new(initial_term: u64, now: Moment) -> Synchronization {
-        Synchronization { term: initial_term, is_synchronized: false, awake_since: now, last_tick: (now, unix_ms()) }
+    pub(super) fn new(initial_term: u64, now: Moment, wall_clock: WallClock) -> Synchronization {
+        Synchronization {
+            term: initial_term,
+            is_synchronized: false,
+            awake_since: now,
+            last_tick: (now, wall_clock()),
+            wall_clock,
+        }
     }
 
     pub(super) fn begin_term(&mut self) {
@@ -58,12 +65,12 @@ impl Synchronization {
             self.begin_term();
             self.awake_since = now;
         }
-        self.last_tick = (now, unix_ms());
+        self.last_tick = (now, (self.wall_clock)());
     }
 
     fn was_paused(&self, now: Moment) -> bool {
-        let (tick_at, tick_unix_ms) = self.last_tick;
-        now.since(tick_at).max(Duration::from_millis(unix_ms().saturating_sub(tick_unix_ms))) >= PAUSE_MIN
+        let (tick_at, tick_unix_time) = self.last_tick;
+        now.since(tick_at).max((self.wall_clock)().saturating_sub(tick_unix_time)) >= PAUSE_MIN
     }
 
     pub(super) fn is_synchronized(&self, now: Moment) -> bool {

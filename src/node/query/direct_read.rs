@@ -87,6 +87,7 @@ impl DirectReadService for DirectReads {
         let last_message = sender.clone().try_reserve_owned().expect("the channel is empty");
         self.runner.runtimes.for_plans(true).spawn(async move {
             let outcome = tokio::select! {
+                biased;
                 outcome = read.send_rows(encoder, &sender) => outcome,
                 () = sender.closed() => Ok(()),
             };

@@ -79,6 +79,7 @@ impl QueryForwarder {
             let Some(address) = self.leader_address() else { break };
             let connection = self.connect(address.clone());
             let response = tokio::select! {
+                biased;
                 response = connection.submit(spec.clone(), client, Some(time_left.saturating_add(DEADLINE_GRACE))) => response,
                 // The Leader failed or was replaced. No rows were delivered yet, so it is safe to resubmit.
                 _ = changes.changed() => continue,

@@ -238,7 +238,7 @@ impl QueryPlanner {
     }
 
     /// Waits for a membership change, which is signalled at least once per second.
-    async fn wait_for_change(&self, changes: &mut tokio::sync::watch::Receiver<u64>, wait_deadline: Moment) {
+    async fn wait_for_change(&self, changes: &mut tokio::sync::watch::Receiver<()>, wait_deadline: Moment) {
         let time_left = wait_deadline.since(self.node.now());
         tokio::time::sleep(REPLAN_DELAY.min(time_left)).await;
         // Check again after either a change or the timeout. The channel closes only when the node stops.

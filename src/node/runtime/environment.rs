@@ -1,4 +1,5 @@
-//! A node's external dependencies: the network, randomness, threads and the disk. Time comes from Tokio.
+//! A node's external dependencies: the network, randomness, threads, the disk and the wall clock. Elapsed time
+//! comes from Tokio.
 //!
 //! [`Environment::system`] provides the real ones. A simulation supplies its own network, one seed for all randomness,
 //! and no extra threads, so that a whole cluster runs on one thread and each seed determines one history. Files are
@@ -6,6 +7,7 @@
 
 use std::io;
 use std::sync::Arc;
+use std::time::Duration;
 
 use overlay_core::moment::Moment;
 use overlay_ingest::Disk;
@@ -23,6 +25,9 @@ use super::threads::{self, BackgroundRuntime};
 /// A function that fills a buffer with unguessable bytes.
 pub type Entropy = Arc<dyn Fn(&mut [u8]) -> io::Result<()> + Send + Sync>;
 
+/// A function that returns the Unix time. It may be wrong, and may jump in either direction.
+pub type WallClock = Arc<dyn Fn() -> Duration + Send + Sync>;
+
 /// The environment in which a node runs.
 #[derive(Clone)]
 pub struct Environment {
@@ -30,6 +35,7 @@ pub struct Environment {
     pub listener: Arc<dyn Listener>,
     pub datagrams: Arc<dyn DatagramNetwork>,
     pub entropy: Entropy,
+    pub wall_clock: WallClock,
     pub threads: Threads,
     pub disk: Disk,
     /// Whether nodes with the same state directory may share Unix sockets and memory. False in a simulation.
@@ -54,6 +60,7 @@ impl Environment {
             listener: Arc::new(Tcp),
             datagrams: Arc::new(Udp),
             entropy: Arc::new(|bytes| getrandom::fill(bytes).map_err(io::Error::other)),
+            wall_clock: Arc::new(super::os::unix_time),
             threads: Threads::Dedicated,
             disk: Disk::default(),
             shares_host_resources: true,

@@ -54,7 +54,7 @@ impl StatusView {
             fingerprint: node.fingerprint.to_string(),
             version: env!("CARGO_PKG_VERSION").to_owned(),
             fingerprint_keys: node.fingerprint.keys().clone(),
-            unix_us: micros(os::unix_time()),
+            unix_us: micros(membership.unix_time()),
             data_source: self.data_source(),
             disk: os::disk_identity(membership.state_dir().path()).unwrap_or_default(),
             links,

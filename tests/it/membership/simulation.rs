@@ -418,6 +418,11 @@ pub fn simulator(seed: u64, duration: Duration) -> Sim<'static> {
         .build()
 }
 
+/// Returns the time of a correct clock. Every simulation starts on 1 September 2020.
+pub fn simulated_unix_time() -> Duration {
+    Duration::from_secs(1_598_918_400) + turmoil::sim_elapsed().unwrap_or_default()
+}
+
 /// Returns the environment of a simulated node.
 pub fn environment(seed: u64) -> Environment {
     Environment {
@@ -425,6 +430,7 @@ pub fn environment(seed: u64) -> Environment {
         listener: Arc::new(SimulatedNetwork),
         datagrams: Arc::new(SimulatedDatagrams::for_seed(seed)),
         entropy: entropy(seed),
+        wall_clock: Arc::new(simulated_unix_time),
         threads: Threads::Shared,
         disk: Disk::default(),
         shares_host_resources: false,
@@ -551,9 +557,6 @@ fn faults_never_cause_wrong_results() {
     assert!(failed.is_empty(), "replay a failed seed with OVERLAY_SEEDS=SEED: {failed:?}");
 }
 
-/// Determinism is not perfect: headers contain the wall-clock time, whose length varies by a few bytes, and tokio wakes
-/// multiple waiters in random order. One reproducible seed out of three is therefore enough. A sample of only three
-/// seeds would miss that rate by chance too often.
 #[test]
 fn same_seed_gives_same_history() {
     let fixture = prepare_fixture();
@@ -564,5 +567,5 @@ fn same_seed_gives_same_history() {
         }
         first == second
     };
-    assert_eq!((0..9).filter(|seed| is_reproducible(*seed)).take(3).count(), 3);
+    assert_eq!((0..9).filter(|seed| is_reproducible(*seed)).count(), 9);
 }

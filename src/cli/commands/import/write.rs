@@ -19,7 +19,7 @@ use crate::cli::commands::dataset::{adoption_note, to_cli_error};
 use crate::cli::error::{CliError, Exit};
 use crate::cli::output::table::{format_bytes, format_count};
 use crate::node::data::uploads::to_known_partition;
-use crate::node::membership::datasets::unix_ms;
+use crate::node::runtime::os;
 
 const PROGRESS_INTERVAL: Duration = Duration::from_millis(100);
 /// How long Ctrl-C waits for the outcome of a write that the Leader may already be committing.
@@ -81,7 +81,7 @@ impl Import<'_> {
         let manifest = cache.manifest();
         let expired = manifest.partitions.iter().filter(|entry| {
             let partition = DatasetPartition { metadata: to_known_partition(entry), team: None, stamp: None };
-            retention.has_expired(&partition, &manifest.schema, unix_ms())
+            retention.has_expired(&partition, &manifest.schema, os::unix_time().as_secs() * 1000)
         });
         let rows: u64 = expired.map(|entry| entry.rows).sum();
         if rows > 0 {
