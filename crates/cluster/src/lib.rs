@@ -6,6 +6,7 @@
 //!
 //! - [`liveness`]: detects failed members with the SWIM protocol.
 //! - [`routing`]: link-state routing, replica placement, Leader succession, and the assignment of scans to replicas.
+//! - [`consensus`]: decides the order of changes by majority.
 //! - [`datasets`]: the catalog of datasets, replicated with version vectors.
 //! - [`tokens`]: the replicated table of access tokens.
 //!
@@ -28,6 +29,7 @@
 
 #![cfg_attr(test, allow(clippy::disallowed_methods))]
 
+pub mod consensus;
 pub mod datasets;
 pub mod liveness;
 pub mod routing;

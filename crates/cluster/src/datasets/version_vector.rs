@@ -18,7 +18,7 @@ const WRITERS_MAX: usize = 1000;
 ///
 /// A state directory can be cloned or restored from a backup undetectably, and a node using it would reuse counters.
 /// The id is therefore never reused: each process generates a new one.
-#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(transparent)]
 pub struct WriterId(Arc<str>);
 
@@ -41,7 +41,7 @@ impl From<&str> for WriterId {
 }
 
 /// Identifies one change. Its counter is greater than that of every change it includes.
-#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct Stamp {
     pub counter: u64,
     pub writer: WriterId,

@@ -1,0 +1,265 @@
+//! Decides the order of changes by majority.
+//!
+//! Each change is one instance of Paxos (Lamport, "Paxos Made Simple", 2001), whose acceptors are the voters that the
+//! previous change left. There are no requests or responses: every node announces its [`Ledger`], and copies any later
+//! position or proposal that it sees. A node *supports* the Leader while it has stored the same ledger, and the Leader
+//! takes a step whenever a majority supports it:
+//!
+//! | The ledger has | In Paxos | The Leader |
+//! |---|---|---|
+//! | no proposal | phase 1 found no value | may propose any change |
+//! | a proposal of an earlier ballot | phase 1 found a value | proposes it again in its own ballot |
+//! | a proposal of the Leader's ballot | phase 2 is complete | commits it |
+//!
+//! There is no log either. Committed state is merged between neighbours, and the caller passes in only the votes of
+//! nodes whose committed state equals its own. Safety does not depend on who leads, or on how many nodes do.
+//!
+//! A node that has lost its ledger votes again only after a majority of the others has supported a ballot that began
+//! after the loss (Liskov and Cowling, "Viewstamped Replication Revisited", 2012, section 4.3).
+
+mod ledger;
+#[cfg(test)]
+mod model;
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use overlay_core::NodeId;
+
+use crate::datasets::Stamp;
+pub use ledger::{Accepted, Ballot, Change, Ledger, Position, Standing, Vote};
+
+/// The sides of a network split that accept changes.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
+pub enum WriteMode {
+    /// Only a side with more than half of the voters.
+    Majority,
+    /// Every side. Version vectors detect concurrent changes when the split ends.
+    Available,
+}
+
+impl WriteMode {
+    /// Returns the name in the configuration.
+    pub fn name(self) -> &'static str {
+        match self {
+            WriteMode::Majority => "majority",
+            WriteMode::Available => "available",
+        }
+    }
+}
+
+/// The members of the cluster and their votes, as one node sees them.
+#[derive(Debug)]
+pub struct View<'a> {
+    pub members: BTreeSet<&'a NodeId>,
+    /// The members that should stop voting.
+    pub leaving: BTreeSet<&'a NodeId>,
+    /// The votes to consider, including the node's own. They may be arbitrarily old.
+    pub votes: BTreeMap<&'a NodeId, &'a Vote>,
+}
+
+/// One node's part in the protocol. The caller stores [`Consensus::ledger`] after each change.
+#[derive(Debug, Clone, PartialEq, Eq, Hash)]
+pub struct Consensus {
+    process: u64,
+    configured_mode: Option<WriteMode>,
+    ledger: Ledger,
+    /// Set while `ledger.promised` is a ballot that this node leads.
+    leadership: Option<Leadership>,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Hash)]
+struct Leadership {
+    /// The processes that were known not to be intact when the ballot began.
+    recovering: BTreeSet<u64>,
+    /// Whether a quorum has shown that this node has every change of earlier ballots.
+    is_established: bool,
+}
+
+impl Consensus {
+    /// Resumes from a stored ledger. `process` must differ from that of every other process, past or present.
+    pub fn new(process: u64, configured_mode: Option<WriteMode>, ledger: Ledger) -> Consensus {
+        Consensus { process, configured_mode, ledger, leadership: None }
+    }
+
+    /// Returns the state to store.
+    pub fn ledger(&self) -> &Ledger {
+        &self.ledger
+    }
+
+    /// Returns the vote to announce.
+    pub fn vote(&self, is_stored: bool) -> Vote {
+        let established = self.leadership.as_ref().filter(|leadership| leadership.is_established);
+        let admitted = established.map(|leadership| leadership.recovering.clone()).unwrap_or_default();
+        Vote { process: self.process, ledger: self.ledger.clone(), is_stored, admitted }
+    }
+
+    /// Copies a later position or proposal from any node. A change of the catalog is accepted only if its stamp is
+    /// `available`, which means that the caller has its content.
+    pub fn learn(&mut self, other: &Ledger, available: Option<&Stamp>) {
+        if other.position > self.ledger.position {
+            self.ledger.position = other.position.clone();
+            self.ledger.accepted = None;
+        }
+        if let Some(accepted) = &other.accepted
+            && other.progress() > self.ledger.progress()
+            && other.proposal().is_none_or(|stamp| Some(stamp) == available)
+        {
+            if accepted.ballot > self.ledger.promised {
+                self.resign();
+            }
+            self.ledger.accept(accepted.clone());
+        }
+    }
+
+    /// Promises the ballot of the node that this one regards as the Leader.
+    pub fn follow(&mut self, leader: &Vote) {
+        self.resign();
+        self.ledger.promised = self.ledger.promised.max(leader.ledger.promised);
+        if leader.admitted.contains(&self.process) && self.ledger.progress() >= leader.ledger.progress() {
+            self.ledger.standing = Standing::Intact;
+        }
+    }
+
+    /// Ends this node's ballot, if it leads one.
+    pub fn resign(&mut self) {
+        self.leadership = None;
+    }
+
+    /// Begins a ballot unless this node leads one that all `followers` can support.
+    pub fn lead(&mut self, followers: &[&Vote]) {
+        let highest = followers.iter().map(|vote| vote.ledger.promised).fold(self.ledger.promised, Ballot::max);
+        let recovering = followers.iter().filter(|vote| vote.ledger.standing != Standing::Intact);
+        let recovering: BTreeSet<u64> = recovering.map(|vote| vote.process).collect();
+        let covers_all = self.leadership.as_ref().is_some_and(|current| recovering.is_subset(&current.recovering));
+        if highest > self.ledger.promised || !covers_all {
+            self.ledger.promised = Ballot { round: highest.round + 1, process: self.process };
+            self.leadership = Some(Leadership { recovering, is_established: false });
+        }
+    }
+
+    /// Takes the Leader's next step if a quorum supports it. Returns the change that it has committed, if any.
+    pub fn advance(&mut self, view: &View) -> Option<Change> {
+        if !self.is_supported(view) {
+            return None;
+        }
+        let leadership = self.leadership.as_mut()?;
+        let ballot = self.ledger.promised;
+        match self.ledger.accepted.take() {
+            Some(accepted) if accepted.ballot == ballot => {
+                self.ledger.position.index += 1;
+                if let Change::Voters(voters) = &accepted.change {
+                    self.ledger.position.voters = voters.clone();
+                }
+                return Some(accepted.change);
+            }
+            Some(earlier) => self.ledger.accept(Accepted { ballot, ..earlier }),
+            None => {
+                let was_established = std::mem::replace(&mut leadership.is_established, true);
+                self.ledger.standing = Standing::Intact;
+                let voters = self.next_voters(view);
+                // Every ballot commits once. Otherwise a proposal that only an absent node has could still be
+                // committed after its files have been deleted.
+                if !was_established || voters != self.ledger.position.voters {
+                    self.ledger.accept(Accepted { ballot, change: Change::Voters(voters) });
+                }
+            }
+        }
+        None
+    }
+
+    /// Proposes a change of the catalog if [`Consensus::can_propose`], and returns whether it did.
+    pub fn propose(&mut self, stamp: Stamp, view: &View) -> bool {
+        let can_propose = self.can_propose(view);
+        if can_propose {
+            self.ledger.accept(Accepted { ballot: self.ledger.promised, change: Change::Catalog(stamp) });
+        }
+        can_propose
+    }
+
+    /// Returns whether this node leads, nothing is proposed, and a quorum has stored everything that is committed.
+    pub fn can_propose(&self, view: &View) -> bool {
+        self.is_established() && self.ledger.accepted.is_none() && self.is_supported(view)
+    }
+
+    /// Returns whether this node leads a ballot and has every change of earlier ballots.
+    pub fn is_established(&self) -> bool {
+        self.leadership.as_ref().is_some_and(|leadership| leadership.is_established)
+    }
+
+    /// Makes this node, `me`, the only voter without asking the others. It adds them again as they become reachable.
+    /// Changes that only unreachable nodes have are concurrent with all later ones.
+    pub fn force(&mut self, me: &NodeId) {
+        self.resign();
+        self.ledger.position.epoch += 1;
+        self.ledger.position.voters = BTreeSet::from([me.clone()]);
+        self.ledger.accepted.take_if(|accepted| matches!(accepted.change, Change::Voters(_)));
+        self.ledger.standing = Standing::Intact;
+    }
+
+    /// Returns the mode in force. Two voters default to [`WriteMode::Available`], because their majority would not
+    /// survive any failure. Two that remain of a larger cluster after [`Consensus::force`] do not.
+    pub fn mode(&self, view: &View) -> WriteMode {
+        let is_pair = self.voters(view).len() == 2 && (self.ledger.position.epoch == 0 || view.members.len() == 2);
+        self.configured_mode.unwrap_or(if is_pair { WriteMode::Available } else { WriteMode::Majority })
+    }
+
+    /// Returns the nodes that decide the next change.
+    pub fn voters<'a>(&'a self, view: &View<'a>) -> BTreeSet<&'a NodeId> {
+        match &self.ledger.position.voters {
+            voters if voters.is_empty() => view.members.clone(),
+            voters => voters.iter().collect(),
+        }
+    }
+
+    /// Returns whether the votes that `counts` selects are enough for a change.
+    pub fn is_quorum(&self, view: &View, counts: impl Fn(&Vote) -> bool) -> bool {
+        match self.mode(view) {
+            // If most nodes have lost state, all nodes together have everything that is left.
+            WriteMode::Majority => self.is_majority(view, &counts) || self.is_unanimous(view, &counts),
+            WriteMode::Available => {
+                view.votes.values().filter(|vote| counts(vote)).count() >= view.votes.len().clamp(1, 2)
+            }
+        }
+    }
+
+    /// Returns whether the votes that `counts` selects include a node of every possible quorum.
+    pub fn intersects_every_quorum(&self, view: &View, counts: impl Fn(&Vote) -> bool) -> bool {
+        match self.mode(view) {
+            WriteMode::Majority => self.is_quorum(view, counts),
+            WriteMode::Available => self.is_unanimous(view, counts),
+        }
+    }
+
+    /// Returns whether `counts` selects more than half of the voters, ignoring those that have lost state.
+    pub fn is_majority(&self, view: &View, counts: impl Fn(&Vote) -> bool) -> bool {
+        view.has_majority_of(&self.voters(view), counts)
+    }
+
+    /// Returns whether `counts` selects every voter and every other member.
+    pub fn is_unanimous(&self, view: &View, counts: impl Fn(&Vote) -> bool) -> bool {
+        self.voters(view).union(&view.members).all(|id| view.votes.get(id).is_some_and(|vote| counts(vote)))
+    }
+
+    fn is_supported(&self, view: &View) -> bool {
+        self.is_quorum(view, |vote| vote.is_stored && vote.ledger.matches(&self.ledger))
+    }
+
+    /// Adds the members that have caught up and removes those that leave, unless the result could decide nothing.
+    fn next_voters(&self, view: &View) -> BTreeSet<NodeId> {
+        let current = self.voters(view);
+        let has_caught_up =
+            |id: &NodeId| view.votes.get(id).is_some_and(|vote| vote.is_stored && vote.ledger.can_vote());
+        let staying = view.members.difference(&view.leaving).copied();
+        let next: BTreeSet<&NodeId> = staying.filter(|id| current.contains(id) || has_caught_up(id)).collect();
+        let needs_no_majority = self.configured_mode == Some(WriteMode::Available) && !next.is_empty();
+        let can_decide = needs_no_majority || view.has_majority_of(&next, |vote| vote.is_stored);
+        if can_decide { next } else { current }.into_iter().cloned().collect()
+    }
+}
+
+impl View<'_> {
+    fn has_majority_of(&self, voters: &BTreeSet<&NodeId>, counts: impl Fn(&Vote) -> bool) -> bool {
+        let votes = voters.iter().filter_map(|id| self.votes.get(id));
+        2 * votes.filter(|vote| vote.ledger.can_vote() && counts(vote)).count() > voters.len()
+    }
+}
