@@ -11,7 +11,7 @@ const COMMAND_GROUPS: [(&str, &[&str]); 6] = [
     ("Query", &["query", "sql", "shell", "get"]),
     ("Data", &["import", "dataset", "backup", "restore", "partitions", "host-cache"]),
     ("Inspect", &["status", "console", "doctor", "logs", "metrics", "trace", "peers", "check", "test", "bench"]),
-    ("Cluster", &["node", "join-token", "leave", "key", "tls", "token", "control"]),
+    ("Cluster", &["node", "join-token", "leave", "force-majority", "key", "tls", "token", "control"]),
     ("Lessons", &["kill", "restart", "pause", "resume", "slow", "cut", "heal"]),
 ];
 

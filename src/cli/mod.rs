@@ -68,6 +68,7 @@ pub fn run() -> ExitCode {
         Command::JoinToken { revoke: false } => commands::members::create_token(common),
         Command::JoinToken { revoke: true } => commands::members::revoke_tokens(common),
         Command::Leave { id, force } => commands::members::leave(common, &id, force),
+        Command::ForceMajority { yes } => commands::members::force_majority(common, yes),
         Command::Key(KeyCommand::Rotate) => commands::members::rotate_key(common),
         Command::Tls(tls) => commands::tls::run(common, tls),
         Command::Token(token) => commands::token::run(common, token),

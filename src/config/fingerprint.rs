@@ -55,6 +55,9 @@ impl Fingerprint {
         if !config.succession.is_empty() {
             add("succession".into(), &overlay_core::ids::join_ids(&config.succession, " "));
         }
+        if let Some(mode) = config.write_mode {
+            add("write_mode".into(), mode.name());
+        }
         if config.uses_tls() {
             add("tls".into(), "");
         }

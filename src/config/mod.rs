@@ -39,6 +39,7 @@ pub use overrides::Overrides;
 pub use shared::JoiningProcess;
 pub use value::{is_name, is_table_name};
 
+use overlay_cluster::consensus::WriteMode;
 use overlay_cluster::liveness::ProbeSettings;
 use overlay_cluster::routing::{Graph, JoinedNodes, MemberRole, Replicas, Topology, forwarding};
 use overlay_core::suggestion::suggestion;
@@ -99,6 +100,8 @@ pub struct Config {
     /// creates the other replicas afterwards. An explicit value is enforced even while members are down, so writes can
     /// then fail.
     pub replicas_min: Option<u32>,
+    /// The sides of a network split that accept changes. By default, it depends on the number of members.
+    pub write_mode: Option<WriteMode>,
     /// The number of versions retained per added dataset, including the current one; 1 to 100, default 2. An old
     /// version uses memory and disk for the partitions that the next version lacks.
     pub versions_kept: usize,

@@ -83,6 +83,9 @@ impl Config {
         if self.query_log {
             object["query_log"] = json!(true);
         }
+        if let Some(mode) = self.write_mode {
+            object["write_mode"] = json!(mode.name());
+        }
         if let Some(minimum) = self.replicas_min {
             object["replicas_min"] = json!(minimum);
         }

@@ -3,6 +3,7 @@
 use std::fmt::Display;
 use std::path::PathBuf;
 
+use overlay_cluster::consensus::WriteMode;
 use overlay_cluster::routing::Replicas;
 use overlay_core::suggestion::suggestion;
 use overlay_core::{Date, Role};
@@ -237,6 +238,12 @@ pub(super) fn replicas(value: &ConfigValue) -> Result<Replicas, ConfigFault> {
 /// Parses a minimum number of replicas.
 pub(super) fn replicas_min(value: &ConfigValue) -> Result<u32, ConfigFault> {
     integer(1, 1000)(value)
+}
+
+/// Parses `"majority"` or `"available"`.
+pub(super) fn write_mode(value: &ConfigValue) -> Result<WriteMode, ConfigFault> {
+    let name = one_of(&[WriteMode::Majority, WriteMode::Available].map(WriteMode::name))(value)?;
+    Ok(if name == WriteMode::Majority.name() { WriteMode::Majority } else { WriteMode::Available })
 }
 
 /// Parses a membership interval, from 10 ms to one hour.

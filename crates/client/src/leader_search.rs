@@ -55,12 +55,20 @@ impl LeaderSearch {
     }
 }
 
-/// Returns whether another node may succeed, because this one is unreachable, shutting down or not the Leader.
+/// Returns whether another node may succeed, because this one is unreachable, shutting down, not the Leader, or
+/// in a minority.
 pub(super) fn should_try_other_node(failure: &Failure) -> bool {
     match failure.reason {
         None => failure.kind == FailureKind::Unavailable,
         Some(reason) => {
-            matches!(reason, Reason::NotTheLeader | Reason::LeaderSilent | Reason::Draining | Reason::ShuttingDown)
+            matches!(
+                reason,
+                Reason::NotTheLeader
+                    | Reason::LeaderSilent
+                    | Reason::Draining
+                    | Reason::ShuttingDown
+                    | Reason::NoMajority
+            )
         }
     }
 }
@@ -117,12 +125,16 @@ impl Candidates {
             return Err(failure);
         }
         search.any_responded |= failure.reason.is_some();
-        search.first_failure.get_or_insert(failure);
+        // A Leader without a majority explains the failures of the other nodes, and has already waited for them.
+        let lacks_majority = |failure: &Failure| failure.reason == Some(Reason::NoMajority);
+        if search.first_failure.is_none() || lacks_majority(&failure) {
+            search.first_failure = Some(failure);
+        }
         search.attempts += 1;
         self.advance_from(index);
         if search.attempts.is_multiple_of(self.nodes.len()) {
             let is_over = !search.any_responded || search.started.elapsed() >= search.timeout;
-            if let Some(first_failure) = search.first_failure.take_if(|_| is_over) {
+            if let Some(first_failure) = search.first_failure.take_if(|first| is_over || lacks_majority(first)) {
                 return Err(first_failure);
             }
             search.any_responded = false;

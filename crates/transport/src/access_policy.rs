@@ -61,6 +61,7 @@ pub const GRPC_METHODS: &[(&str, Permission)] = &[
     ("/overlay.v1.Members/ListAccessTokens", Admin),
     ("/overlay.v1.Members/RevokeAccessToken", Admin),
     ("/overlay.v1.Members/Leave", Admin),
+    ("/overlay.v1.Members/ForceMajority", Admin),
     ("/overlay.v1.Members/RotateKey", Admin),
     ("/overlay.v1.Members/ChangeKey", Peer),
     ("/overlay.v1.Peer/Hello", Peer),

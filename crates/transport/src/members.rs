@@ -17,7 +17,7 @@ use crate::convert::membership::{is_plausible_address, wire_code};
 use crate::credential::Credential;
 use crate::grpc_status::{malformed, to_failure, to_status};
 use crate::principal::Principal;
-use crate::services::{JoinAcceptance, JoinApplication, KeyRotation, LeaveOutcome, MemberService};
+use crate::services::{ForceOutcome, JoinAcceptance, JoinApplication, KeyRotation, LeaveOutcome, MemberService};
 use crate::wire;
 use crate::wire::members_client::MembersClient;
 use crate::wire::members_server::{Members, MembersServer};
@@ -108,6 +108,11 @@ impl Members for MemberAdapter {
         Ok(Response::new(outcome.into_wire()))
     }
 
+    async fn force_majority(&self, request: Request<wire::ForceRequest>) -> Result<Response<wire::ForceReply>, Status> {
+        let outcome = self.0.force_majority(request.get_ref().is_confirmed).await.map_err(to_status)?;
+        Ok(Response::new(outcome.into_wire()))
+    }
+
     async fn rotate_key(&self, _: Request<wire::RotateKeyRequest>) -> Result<Response<wire::RotateKeyReply>, Status> {
         Ok(Response::new(self.0.rotate_key().await.map_err(to_status)?.into_wire()))
     }
@@ -189,6 +194,12 @@ impl MemberConnection {
     pub async fn remove(&self, id: &NodeId, force: bool) -> Result<LeaveOutcome, Failure> {
         let request = wire::LeaveRequest { id: id.to_string(), force };
         Wire::from_wire(self.client.clone().leave(request).await.map_err(to_failure)?.into_inner())
+    }
+
+    /// Lets the reachable members write without a majority. Only reports the consequences unless `is_confirmed`.
+    pub async fn force_majority(&self, is_confirmed: bool) -> Result<ForceOutcome, Failure> {
+        let request = wire::ForceRequest { is_confirmed };
+        Wire::from_wire(self.client.clone().force_majority(request).await.map_err(to_failure)?.into_inner())
     }
 
     /// Replaces the cluster key with a new one.

@@ -11,7 +11,7 @@ use arrow::array::RecordBatch;
 use async_trait::async_trait;
 use bytes::Bytes;
 use futures::stream::BoxStream;
-use overlay_cluster::datasets::{CatalogSummary, ChangeId, ChangeSummary, DatasetEntry, EntryPatch, Retention};
+use overlay_cluster::datasets::{CatalogSummary, ChangeId, ChangeSummary, DatasetEntry, EntryPatch, Retention, Stamp};
 use overlay_cluster::routing::JoinedNodes;
 use overlay_cluster::routing::announcements::{Announcement, Load};
 use overlay_cluster::routing::inventory::{Inventory, ListVersion};
@@ -115,6 +115,8 @@ pub struct ReplicaFragment {
 pub struct SharedStateUpdate {
     /// The sender's dataset catalog.
     pub catalog: CatalogSummary,
+    /// The announced proposal whose content the sender lacks.
+    pub wanted_proposal: Option<Stamp>,
     /// The version of each partition list that the sender stores.
     pub list_versions: BTreeMap<NodeId, ListVersion>,
     /// The sender's whole member table.
@@ -259,6 +261,17 @@ pub struct JoinAcceptance {
     pub key: Option<String>,
 }
 
+/// The consequences of forcing a minority to continue.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct ForceOutcome {
+    pub remaining: Vec<NodeId>,
+    pub excluded: Vec<NodeId>,
+    /// The time of the last change of a table that the remaining members have, in Unix milliseconds, or 0.
+    pub last_change_ms: u64,
+    /// By table, the number of rows of which the remaining members have no replica.
+    pub unavailable_rows: BTreeMap<String, u64>,
+}
+
 /// The result of removing a member.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct LeaveOutcome {
@@ -300,6 +313,9 @@ pub trait MemberService: Send + Sync + 'static {
 
     /// Removes a member once other members store its partitions. `force` removes a dead member even if they do not.
     async fn leave(&self, id: &NodeId, force: bool) -> Result<LeaveOutcome, Failure>;
+
+    /// Lets the reachable members write without a majority. Only reports the consequences unless `is_confirmed`.
+    async fn force_majority(&self, is_confirmed: bool) -> Result<ForceOutcome, Failure>;
 
     /// Distributes a new cluster key to all members. The old key is no longer accepted afterwards.
     async fn rotate_key(&self) -> Result<KeyRotation, Failure>;

@@ -1,7 +1,9 @@
-//! `overlay join-token`, `leave` and `key rotate`: manage the membership of a running cluster.
+//! `overlay join-token`, `leave`, `force-majority` and `key rotate`: manage the membership of a running cluster.
 
+use arrow::temporal_conversions::timestamp_s_to_datetime;
 use overlay_core::NodeId;
 use overlay_core::api::failure::Failure;
+use overlay_core::ids::join_ids;
 use overlay_core::plural::{agree, plural};
 use overlay_transport::members::MemberConnection;
 
@@ -50,6 +52,30 @@ pub fn leave(global_args: &GlobalArgs, id: &str, force: bool) -> Result<Exit, Cl
     Ok(Exit::OK)
 }
 
+/// States what a minority may lose by continuing alone and, if `is_confirmed`, lets it continue.
+pub fn force_majority(global_args: &GlobalArgs, is_confirmed: bool) -> Result<Exit, CliError> {
+    let (outcome, _) = call_members(global_args, async |members| members.force_majority(is_confirmed).await)?;
+    let remaining = join_ids(&outcome.remaining, ", ");
+    let excluded = join_ids(&outcome.excluded, ", ");
+    println!("Continuing on {remaining} without {excluded} may lose:");
+    match timestamp_s_to_datetime((outcome.last_change_ms / 1000).cast_signed()) {
+        Some(time) if outcome.last_change_ms > 0 => println!("- any write acknowledged after {time} UTC"),
+        _ => println!("- every imported table"),
+    }
+    println!("- recent changes of members and tokens; a revoked token may be valid again");
+    for (table, rows) in &outcome.unavailable_rows {
+        println!("- {} of {table} without a reachable replica", plural(*rows, "row"));
+    }
+    println!("Do not let {excluded} run cut off from {remaining}: both sides could write, and their changes conflict.");
+    if !is_confirmed {
+        return Err(
+            CliError::new(Exit::USAGE, "nothing was changed").hint("to continue, repeat the command with --yes")
+        );
+    }
+    println!("{remaining} now {} writes", agree(outcome.remaining.len(), "accepts", "accept"));
+    Ok(Exit::OK)
+}
+
 /// Replaces the cluster key, which locks out non-members that have the old key.
 pub fn rotate_key(global_args: &GlobalArgs) -> Result<Exit, CliError> {
     let (rotation, _) = call_members(global_args, MemberConnection::rotate_key)?;
@@ -59,7 +85,7 @@ pub fn rotate_key(global_args: &GlobalArgs) -> Result<Exit, CliError> {
     if rotation.unreachable.is_empty() {
         return Ok(Exit::OK);
     }
-    let unreachable = overlay_core::ids::join_ids(&rotation.unreachable, " ");
+    let unreachable = join_ids(&rotation.unreachable, " ");
     eprintln!("unreachable, and locked out until they have the new key: {unreachable}");
     eprintln!("copy STATE_DIR/cluster.key to their hosts, then restart them");
     Ok(Exit::PARTIAL)

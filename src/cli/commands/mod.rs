@@ -99,9 +99,18 @@ pub enum Command {
     Leave {
         /// Node id, as shown by `overlay status`
         id: String,
-        /// Remove a dead node immediately, even if it has the only replica of some partitions
+        /// Remove a dead node immediately, even if it has the only replica of some partitions or writes
         #[arg(long)]
         force: bool,
+    },
+    /// Resume writes after most nodes were lost for good
+    ///
+    /// The reachable members continue without the others. Acknowledged changes that only the others have stored may be
+    /// lost. Without --yes, the command only states what may be lost.
+    ForceMajority {
+        /// Accept the loss and continue
+        #[arg(long)]
+        yes: bool,
     },
     /// Manage the cluster key, which authorizes nodes and writes
     #[command(subcommand)]

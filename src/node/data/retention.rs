@@ -38,10 +38,7 @@ impl DatasetWriter {
     fn due_retention(&self, catalog: &DatasetCatalog, name: &str, unix_ms: u64) -> Option<Retention> {
         let membership = &self.node.membership;
         let entry = catalog.get(name).ok().flatten()?;
-        let has_majority = || {
-            let (_, reachable) = membership.count_catalog_replicas();
-            2 * reachable > membership.topology().members.len()
-        };
+        let has_majority = || membership.check_majority().is_ok();
         entry.retention.filter(|_| membership.is_leader() && entry.has_expired_partitions(unix_ms) && has_majority())
     }
 

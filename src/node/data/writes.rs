@@ -2,11 +2,11 @@
 //!
 //! A write takes these steps; `docs/design/consistency.md` explains why.
 //!
-//! 1. Wait until the reachable members agree on the catalog. If it has a receipt for the change id, return that.
+//! 1. Wait until a quorum of members agrees on the catalog. If it has a receipt for the change id, return that.
 //! 2. Merge the uploaded partitions ([`super::uploads`]) with the existing ones ([`super::merging`]).
 //! 3. Place the resulting partitions and wait until their replica nodes have stored them.
-//! 4. Propose the change. It is committed once all reachable members have the proposal.
-//! 5. Acknowledge it once all reachable members have the commit.
+//! 4. Propose the change. It is committed once a quorum has stored the proposal.
+//! 5. Acknowledge it once a quorum has stored the commit, and all reachable members have it.
 //!
 //! The first write to a configured dataset adopts it: its partitions become version 1 in the catalog, and from then on
 //! it is like any other dataset.
@@ -28,7 +28,7 @@ use overlay_core::api::failure::Failure;
 use overlay_core::api::reason::Reason;
 use overlay_core::lengths::to_u32;
 use overlay_core::plural::{agree, plural};
-use overlay_core::{Date, NodeId, PartitionId};
+use overlay_core::{Date, PartitionId};
 use overlay_engine::planning::sql_policy;
 use overlay_transport::services::{
     AddOutcome, DatasetAddition, DatasetEdit, DatasetService, ReplicaStream, UploadFragment,
@@ -48,8 +48,6 @@ use crate::node::runtime::periodic;
 
 /// How long replication may continue without completing another partition.
 const REPLICATION_STALL_TIMEOUT: Duration = Duration::from_secs(30);
-/// How long to wait for a change to reach the other members. Unreachable members receive it later.
-const PROPAGATION_TIMEOUT: Duration = Duration::from_secs(5);
 /// How long an upload that belongs to no dataset is retained, so that an interrupted `add` can resume.
 const UPLOAD_RETENTION: Duration = Duration::from_secs(3600);
 const UPLOAD_CHECK_INTERVAL: Duration = Duration::from_secs(1);
@@ -104,6 +102,10 @@ impl DatasetService for DatasetWriter {
 
     async fn offer(&self, partitions: Vec<PartitionId>) -> Result<BTreeMap<PartitionId, u64>, Failure> {
         self.node.ensure_synchronized_leader(WRITE_OPERATION).await?;
+        // Reject the write before its upload. Waiting in every case would queue it behind other writes.
+        if self.node.membership.check_majority().is_err() {
+            self.node.ensure_writable(WRITE_OPERATION).await?;
+        }
         let missing = partitions.into_iter().filter(|id| self.partition_metadata(id).is_none());
         Ok(missing.map(|id| (id, self.exchange.uploads.received_bytes(&id))).collect())
     }
@@ -210,8 +212,7 @@ const WRITE_OPERATION: &str = "datasets are changed";
 impl DatasetWriter {
     /// Returns the catalog to plan against, or `None` if this is a retry of a change that was committed.
     pub(super) async fn begin_write(&self, change: ChangeId) -> Result<Option<(Arc<DatasetCatalog>, Author)>, Failure> {
-        self.node.membership.wait_until_agreed().await?;
-        self.node.ensure_leader(WRITE_OPERATION)?;
+        self.node.ensure_writable(WRITE_OPERATION).await?;
         let (catalog, author) = self.node.membership.begin_change(change);
         Ok(catalog.receipt(change).is_none().then_some((catalog, author)))
     }
@@ -223,12 +224,13 @@ impl DatasetWriter {
         uploads::announce_available(&self.exchange.uploads, membership, self.exchange.data.as_deref());
         let _placement_guard = PendingPlacementGuard::begin(membership, catalog.with_committed(&proposal));
         self.wait_until_replicated(&partitions).await?;
+        self.node.ensure_writable(WRITE_OPERATION).await?;
         if !membership.propose(proposal) {
             self.node.ensure_leader(WRITE_OPERATION)?;
             let message = "another Leader changed the catalog during the write; nothing was changed";
             return Err(self.node.fail(Reason::NotSynchronized, message));
         }
-        membership.wait_until_agreed().await.map_err(|failure| self.unknown_outcome(&failure.message))
+        membership.wait_until_durable().await.map(drop)
     }
 
     /// Deletes the uploads that an acknowledged change has dropped from `before`, or has `received` and merged into
@@ -243,16 +245,10 @@ impl DatasetWriter {
     /// Checks that a change is committed and durable. Returns its summary and how many nodes have it on disk.
     pub(super) async fn acknowledge(&self, change: ChangeId) -> Result<(ChangeSummary, u32), Failure> {
         let membership = &self.node.membership;
-        membership.wait_until_agreed().await.map_err(|failure| self.unknown_outcome(&failure.message))?;
-        let (catalog, (stored, reachable)) = (membership.datasets(), membership.count_catalog_replicas());
-        let Some(receipt) = catalog.receipt(change).filter(|_| membership.is_leader()) else {
-            return Err(self.unknown_outcome("another node became the Leader"));
-        };
-        if stored < reachable.min(2) {
-            return Err(
-                self.unknown_outcome(&format!("only {stored} of {} could write it to disk", plural(reachable, "node")))
-            );
-        }
+        // A receipt that arrives during the wait might not be durable yet.
+        let catalog = membership.datasets();
+        let stored = membership.wait_until_durable().await?;
+        let receipt = catalog.receipt(change).ok_or_else(|| membership.unknown_outcome("another Leader intervened"))?;
         Ok((receipt.summary.clone(), to_u32(stored)))
     }
 
@@ -331,11 +327,6 @@ impl DatasetWriter {
         self.node.fail(reason, error.to_string())
     }
 
-    fn unknown_outcome(&self, cause: &str) -> Failure {
-        self.node
-            .fail(Reason::OutcomeUnknown, format!("the change is not confirmed and may still take effect: {cause}"))
-    }
-
     pub(super) fn check_name(&self, name: &str) -> Result<(), Failure> {
         check_table_name(name).map_err(|message| self.node.fail(Reason::InvalidDatasetRequest, message))
     }
@@ -410,23 +401,6 @@ pub fn check_table_name(name: &str) -> Result<(), String> {
         return Ok(());
     };
     Err(format!("invalid dataset name {:?}: {reason}", name.chars().take(64).collect::<String>()))
-}
-
-/// Waits until the other live nodes have this node's catalog and member table, ignoring `except`, a node that is
-/// joining or leaving. Returns how many nodes have them, including this one.
-pub async fn wait_until_propagated(membership: &Membership, except: Option<&NodeId>) -> u32 {
-    let mut changes = membership.changes();
-    let started = Instant::now();
-    loop {
-        changes.mark_unchanged();
-        let mut peers = membership.peer_agreement();
-        peers.retain(|(node, _)| Some(node) != except);
-        let up_to_date = peers.iter().filter(|(_, agrees)| *agrees).count();
-        if up_to_date == peers.len() || started.elapsed() >= PROPAGATION_TIMEOUT {
-            return u32::try_from(up_to_date + 1).unwrap_or(u32::MAX);
-        }
-        let _ = tokio::time::timeout(PROPAGATION_TIMEOUT / 10, changes.changed()).await;
-    }
 }
 
 /// Deletes uploads that their replica nodes have confirmed or that were abandoned, until the node stops.

@@ -86,6 +86,7 @@ pub async fn list(node: &NodeContext) -> Result<Vec<AccessToken>, Failure> {
 
 /// Adds a token. Its lifetime is kept, but starts now by this node's clock.
 pub async fn create(node: &NodeContext, token: AccessToken) -> Result<(), Failure> {
+    node.ensure_writable(OPERATION).await?;
     list(node).await?;
     let invalid = |message: String| node.fail(Reason::TokenRequest, message);
     if !is_name(&token.name) {
@@ -108,6 +109,7 @@ pub async fn create(node: &NodeContext, token: AccessToken) -> Result<(), Failur
 
 /// Revokes every token with this name. Both sides of a network split may have created one.
 pub async fn revoke(node: &NodeContext, name: &str) -> Result<(), Failure> {
+    node.ensure_writable(OPERATION).await?;
     let named = list(node).await?.into_iter().filter(|token| token.name == name);
     let revoked: Vec<_> = named.map(|token| AccessToken { is_revoked: true, ..token }).collect();
     if revoked.is_empty() {
@@ -116,15 +118,8 @@ pub async fn revoke(node: &NodeContext, name: &str) -> Result<(), Failure> {
     replicate(node, revoked).await
 }
 
-/// Applies a change and waits until every reachable member has it.
+/// Applies a change and waits until a quorum has stored it and every reachable member has it.
 async fn replicate(node: &NodeContext, tokens: Vec<AccessToken>) -> Result<(), Failure> {
     node.membership.merge_access_tokens(tokens);
-    node.membership.wait_until_agreed().await?;
-    node.ensure_leader(OPERATION)?;
-    match node.membership.lock().tokens.has_unsaved_changes() {
-        true => {
-            Err(node.fail(Reason::Storage, format!("the change is in effect, but {TOKENS_FILE} cannot be written")))
-        }
-        false => Ok(()),
-    }
+    node.membership.wait_until_durable().await.map(drop)
 }

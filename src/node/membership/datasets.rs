@@ -1,12 +1,15 @@
 //! This node's replica of the dataset catalog: its journal, the Leader's proposals, and the exchange with neighbours.
-//! The rules for merging are in [`overlay_cluster::datasets`]; [`super::synchronization`] decides when a proposal is
+//! The rules for merging are in [`overlay_cluster::datasets`]; [`super::majority`] decides when a proposal is
 //! committed.
 
 use std::sync::Arc;
 
+use overlay_cluster::consensus::Ledger;
 use overlay_cluster::datasets::{Author, ChangeId, DatasetCatalog, EntryPatch, Proposal, WriterId};
 use overlay_core::NodeId;
 use overlay_transport::services::SharedStateUpdate;
+use serde::{Deserialize, Serialize};
+use serde_json::Value;
 
 use super::Membership;
 use crate::node::runtime::journal::Journal;
@@ -16,12 +19,16 @@ const DATASETS_FILE: &str = "datasets.json";
 
 /// This node's replica of the dataset catalog, and the identity under which this process writes to it.
 ///
-/// Invariant: `digest` is the digest of `catalog`, and the journal holds the catalog's committed entries unless
-/// [`CatalogReplica::has_unsaved_changes`].
+/// Invariant: `digest` is the digest of `catalog`.
 pub(super) struct CatalogReplica {
     catalog: Arc<DatasetCatalog>,
     digest: u64,
     journal: Journal,
+    /// The state that the journal holds.
+    saved_catalog: Arc<DatasetCatalog>,
+    saved_ledger: Ledger,
+    /// Set after a failed write until the next tick, so that a failing disk is not tried for every announcement.
+    is_save_delayed: bool,
     /// The numeric part of this process's [`WriterId`]. It starts at a random value.
     writer_number: u64,
     last_proposal: Option<Proposal>,
@@ -29,25 +36,66 @@ pub(super) struct CatalogReplica {
     pending_catalog: Option<Arc<DatasetCatalog>>,
 }
 
+/// One line of the journal. The ledger shares it with the catalog, so that both change atomically.
+#[derive(Default, Serialize, Deserialize)]
+struct Record {
+    /// The entries that were committed since the previous line.
+    entries: Vec<EntryPatch>,
+    /// The content of the ledger's proposal.
+    proposal: Vec<EntryPatch>,
+    ledger: Ledger,
+}
+
+impl Record {
+    fn new(catalog: &DatasetCatalog, earlier: &DatasetCatalog, ledger: &Ledger) -> Record {
+        Record {
+            entries: catalog.patches_since(earlier),
+            proposal: catalog.proposal_for(&catalog.summary()),
+            ledger: ledger.clone(),
+        }
+    }
+
+    /// Parses a line. Earlier releases stored a list of patches, and before that a map from names to entries.
+    fn parse(line: Value) -> Result<Record, serde_json::Error> {
+        let entries = match line {
+            Value::Array(_) => serde_json::from_value(line)?,
+            _ if line["ledger"].is_object() => return serde_json::from_value(line),
+            _ => DatasetCatalog::from_legacy(line)?.patches_since(&DatasetCatalog::default()),
+        };
+        Ok(Record { entries, ..Record::default() })
+    }
+}
+
 impl CatalogReplica {
-    /// Reads the catalog. A file in the format of release 0.1.0 is converted by the next write.
+    /// Reads the catalog, the proposal and the ledger.
     pub(super) fn open(state_dir: &StateDir, writer_number: u64) -> Result<CatalogReplica, StateError> {
         let path = state_dir.path().join(DATASETS_FILE);
-        let (journal, replay) = Journal::open::<serde_json::Value, Vec<EntryPatch>>(path, state_dir.disk())?;
-        let (snapshot, changes) = replay.unwrap_or_else(|| (serde_json::Value::Array(Vec::new()), Vec::new()));
-        let snapshot = match snapshot.is_object() {
-            true => DatasetCatalog::from_legacy(snapshot).map(|catalog| (catalog, Vec::new())),
-            false => serde_json::from_value(snapshot).map(|patches| (DatasetCatalog::default(), patches)),
-        };
-        let (mut catalog, patches) = snapshot.map_err(|error| journal.corruption_error(error.to_string()))?;
-        for patch in patches.iter().chain(changes.iter().flatten()) {
-            if !catalog.merge_patch(patch) {
+        let (journal, replay) = Journal::open::<Value, Value>(path, state_dir.disk())?;
+        let mut catalog = DatasetCatalog::default();
+        let mut record = Record::default();
+        for line in replay.into_iter().flat_map(|(snapshot, changes)| std::iter::once(snapshot).chain(changes)) {
+            record = Record::parse(line).map_err(|error| journal.corruption_error(error.to_string()))?;
+            if let Some(patch) = record.entries.iter().find(|patch| !catalog.merge_patch(patch)) {
                 let message = format!("a change of dataset {:?} does not follow the previous one", patch.name);
                 return Err(journal.corruption_error(message));
             }
         }
-        let (digest, catalog) = (catalog.digest(), Arc::new(catalog));
-        Ok(CatalogReplica { catalog, digest, journal, writer_number, last_proposal: None, pending_catalog: None })
+        catalog.set_proposal(catalog.decode_proposal(&record.proposal));
+        if catalog.proposal().map(Proposal::stamp) != record.ledger.proposal() {
+            return Err(journal.corruption_error("the accepted proposal is missing".to_owned()));
+        }
+        let catalog = Arc::new(catalog);
+        Ok(CatalogReplica {
+            digest: catalog.digest(),
+            saved_catalog: Arc::clone(&catalog),
+            saved_ledger: record.ledger,
+            is_save_delayed: false,
+            catalog,
+            journal,
+            writer_number,
+            last_proposal: None,
+            pending_catalog: None,
+        })
     }
 
     pub(super) fn catalog(&self) -> &Arc<DatasetCatalog> {
@@ -72,60 +120,79 @@ impl CatalogReplica {
         WriterId::new(me, self.writer_number)
     }
 
-    /// Adds this process's proposal. Returns false if another change came first.
-    fn propose(&mut self, proposal: Proposal) -> bool {
-        let mut next = DatasetCatalog::clone(&self.catalog);
-        if next.proposal().is_some() || !next.propose(proposal.clone()) {
-            return false;
-        }
-        self.last_proposal = Some(proposal);
-        self.replace(next);
-        true
+    /// Adds this process's proposal.
+    pub(super) fn propose(&mut self, proposal: Proposal) {
+        self.last_proposal = Some(proposal.clone());
+        self.set_proposal(Some(proposal));
     }
 
-    /// Commits the pending proposal, if there is one.
+    pub(super) fn set_proposal(&mut self, proposal: Option<Proposal>) {
+        if self.catalog.proposal().map(Proposal::stamp) != proposal.as_ref().map(Proposal::stamp) {
+            Arc::make_mut(&mut self.catalog).set_proposal(proposal);
+        }
+    }
+
+    /// Commits the proposal. It is discarded instead if the other side of a split has changed its datasets meanwhile.
     pub(super) fn commit(&mut self) {
-        if let Some(proposal) = self.catalog.proposal() {
+        if let Some(proposal) = self.catalog.proposal().filter(|proposal| self.catalog.is_committable(proposal)) {
             self.replace(self.catalog.with_committed(proposal));
         }
+        self.set_proposal(None);
     }
 
-    /// Merges a neighbour's entries and proposal. Returns whether the catalog changed.
-    fn merge(&mut self, entries: &[EntryPatch], proposal: &[EntryPatch]) -> bool {
+    /// Merges a neighbour's committed entries.
+    fn merge(&mut self, entries: &[EntryPatch]) {
         let mut next = DatasetCatalog::clone(&self.catalog);
-        let merged_count = entries.iter().filter(|patch| next.merge_patch(patch)).count();
-        let is_changed = next.merge_proposal(proposal) || merged_count > 0;
-        if is_changed {
+        if entries.iter().filter(|patch| next.merge_patch(patch)).count() > 0 {
             self.replace(next);
         }
-        is_changed
     }
 
-    /// Replaces the catalog and journals its new entries. If the write fails, the node continues with the catalog in
-    /// memory, announces that it is unsaved, and retries on every tick.
     fn replace(&mut self, next: DatasetCatalog) {
-        let patches = next.patches_since(&self.catalog);
-        let snapshot = || next.patches_since(&DatasetCatalog::default());
-        if !patches.is_empty()
-            && let Err(error) = self.journal.record(&patches, snapshot)
-        {
-            tracing::warn!(error = &error as &dyn std::error::Error, "cannot store the dataset catalog; retrying");
-        }
         self.digest = next.digest();
         self.catalog = Arc::new(next);
     }
 
-    /// Returns whether the journal lacks a change because a write failed.
-    pub(super) fn has_unsaved_changes(&self) -> bool {
-        self.journal.last_write_failed()
+    pub(super) fn saved_ledger(&self) -> &Ledger {
+        &self.saved_ledger
     }
 
-    pub(super) fn retry_save(&mut self) {
-        if self.has_unsaved_changes()
-            && self.journal.rewrite(&self.catalog.patches_since(&DatasetCatalog::default())).is_ok()
-        {
-            tracing::info!("the dataset catalog is stored again");
+    /// Returns whether the journal holds the catalog and `ledger`.
+    pub(super) fn is_saved(&self, ledger: &Ledger) -> bool {
+        Arc::ptr_eq(&self.saved_catalog, &self.catalog) && self.saved_ledger == *ledger
+    }
+
+    /// Journals the catalog and `ledger` if they have changed. If the write fails, the node continues with them in
+    /// memory, and its vote does not count.
+    pub(super) fn save(&mut self, ledger: &Ledger) {
+        if self.is_saved(ledger) || self.is_save_delayed {
+            return;
         }
+        let is_retry = self.journal.last_write_failed();
+        let change = Record::new(&self.catalog, &self.saved_catalog, ledger);
+        match self.journal.record(&change, || Record::new(&self.catalog, &DatasetCatalog::default(), ledger)) {
+            Ok(()) => {
+                self.saved_catalog = Arc::clone(&self.catalog);
+                self.saved_ledger = change.ledger;
+                if is_retry {
+                    tracing::info!("the dataset catalog is stored again");
+                }
+            }
+            Err(error) => {
+                self.is_save_delayed = true;
+                if !is_retry {
+                    tracing::warn!(
+                        error = &error as &dyn std::error::Error,
+                        "cannot store the dataset catalog; retrying"
+                    );
+                }
+            }
+        }
+    }
+
+    /// Lets the next [`CatalogReplica::save`] repeat a failed write.
+    pub(super) fn allow_retry(&mut self) {
+        self.is_save_delayed = false;
     }
 }
 
@@ -142,18 +209,6 @@ impl Membership {
         (Arc::clone(datasets.catalog()), Author { node: self.me.clone(), writer, change, unix_ms: self.unix_ms() })
     }
 
-    /// Starts replicating a proposal. Returns false if this node no longer leads, or if another change came first.
-    pub fn propose(&self, proposal: Proposal) -> bool {
-        {
-            let mut state = self.lock();
-            if !self.is_leader() || !state.datasets.propose(proposal) {
-                return false;
-            }
-        }
-        self.announce_self();
-        true
-    }
-
     /// Includes the partitions of `next` in the placement, in addition to those of the catalog. `None` removes them
     /// again.
     pub fn set_pending_catalog(&self, next: Option<DatasetCatalog>) {
@@ -161,11 +216,12 @@ impl Membership {
         self.announce_self();
     }
 
-    /// Returns whether the neighbour announced a different catalog, member table or partition lists.
+    /// Returns whether the neighbour announced a different catalog, proposal, member table or partition lists.
     pub fn shared_state_differs_from(&self, neighbor: &NodeId) -> bool {
         let state = self.lock();
         state.announcements.get(neighbor).is_some_and(|announcement| {
             announcement.shared_digest != state.shared_digest()
+                || announcement.sync.vote.ledger.proposal() != state.consensus.ledger().proposal()
                 || announcement.sync.lists_digest != self.lists_digest(&state)
         })
     }
@@ -185,6 +241,7 @@ impl Membership {
         SharedStateUpdate {
             catalog,
             list_versions,
+            wanted_proposal: state.wanted_proposal().cloned(),
             joined_nodes: state.members.nodes().clone(),
             tokens_digest: state.tokens.digest(),
             ..SharedStateUpdate::default()
@@ -207,7 +264,7 @@ impl Membership {
         if !response.has_payload() {
             response.entries = catalog.patches_for(&incoming.catalog);
         }
-        if !response.has_payload() {
+        if !response.has_payload() && incoming.wanted_proposal.as_ref() == catalog.proposal().map(Proposal::stamp) {
             response.proposal = catalog.proposal_for(&incoming.catalog);
         }
         if !response.has_payload() {
@@ -220,9 +277,9 @@ impl Membership {
         if entries.is_empty() && proposal.is_empty() {
             return;
         }
-        let is_changed = self.lock().datasets.merge(entries, proposal);
-        if is_changed {
-            self.announce_self();
-        }
+        let state = &mut *self.lock();
+        state.datasets.merge(entries);
+        state.learn_votes(state.datasets.catalog().decode_proposal(proposal));
+        self.announce_locked(state, (self.clock)());
     }
 }

@@ -343,7 +343,7 @@ impl Membership {
             tracing::info!(%neighbor, "link up");
             self.announce_self();
         } else if !response.resend.is_empty() {
-            self.notify_changed();
+            self.notify_changed(&self.lock());
         }
     }
 

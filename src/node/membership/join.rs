@@ -11,7 +11,9 @@ use overlay_core::api::failure::Failure;
 use overlay_core::api::reason::Reason;
 use overlay_core::{NodeId, Team};
 use overlay_transport::cluster_key::KeyStep;
-use overlay_transport::services::{Hello, JoinAcceptance, JoinApplication, KeyRotation, LeaveOutcome, MemberService};
+use overlay_transport::services::{
+    ForceOutcome, Hello, JoinAcceptance, JoinApplication, KeyRotation, LeaveOutcome, MemberService,
+};
 
 use super::access_tokens;
 use super::adopted_links::AdoptedLinks;
@@ -21,7 +23,6 @@ use super::key_rotation::KeyRotator;
 use super::leave::DepartureManager;
 use super::link_tasks::Dialer;
 use crate::config::{is_loopback, is_name};
-use crate::node::data::writes::wait_until_propagated;
 use crate::node::runtime::context::NodeContext;
 
 /// The maximum number of joined members at any one time.
@@ -159,6 +160,9 @@ impl MemberService for MemberManager {
             );
             return Err(self.node.fail(Reason::InvalidQuery, message));
         }
+        if id.is_none() {
+            self.node.ensure_writable("members are added and removed").await?;
+        }
         let admission_guard = self.admission_lock.lock().await;
         match (&id, &name) {
             (Some(id), _) => self.check_rejoin(id, admitted_ms, token.is_none()).await?,
@@ -210,7 +214,11 @@ impl MemberService for MemberManager {
             JoinedNode { admitted_ms, version: 0, state, team: team.clone(), host, port, neighbors: neighbors.clone() };
         membership.update_member(id.clone(), entry)?;
         drop(admission_guard);
-        wait_until_propagated(membership, Some(&id)).await;
+        if is_rejoining {
+            membership.wait_until_propagated(&id).await;
+        } else {
+            membership.wait_until_durable().await?;
+        }
         let address_of = |id: &NodeId| {
             let address = membership.dial_address(id)?;
             let (host, port) = address.rsplit_once(':')?;
@@ -222,13 +230,17 @@ impl MemberService for MemberManager {
     }
 
     async fn leave(&self, id: &NodeId, force: bool) -> Result<LeaveOutcome, Failure> {
-        self.node.ensure_synchronized_leader("members are added and removed").await?;
         self.departures.remove(id, force).await
+    }
+
+    async fn force_majority(&self, is_confirmed: bool) -> Result<ForceOutcome, Failure> {
+        self.node.ensure_leader("a majority is forced")?;
+        self.node.membership.force_majority(is_confirmed).await
     }
 
     async fn rotate_key(&self) -> Result<KeyRotation, Failure> {
         // A member that has not announced itself yet would be locked out.
-        self.node.ensure_synchronized_leader("the cluster key is rotated").await?;
+        self.node.ensure_writable("the cluster key is rotated").await?;
         self.key_rotator.rotate(&self.node).await
     }
 

@@ -14,6 +14,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::future::join_all;
+use overlay_cluster::consensus::WriteMode;
 use overlay_cluster::routing::{JoinState, JoinedNode, Replicas};
 use overlay_core::api::failure::Failure;
 use overlay_core::api::reason::Reason;
@@ -27,7 +28,6 @@ use tokio::time::Instant;
 use super::Membership;
 use super::link_tasks::Dialer;
 use crate::node::data::local_datasets::HostData;
-use crate::node::data::writes::wait_until_propagated;
 use crate::node::runtime::context::NodeContext;
 
 /// How long a handover may continue without another partition being confirmed.
@@ -63,12 +63,13 @@ impl DepartureManager {
     /// `LAST_REPLICA` if partitions would be lost, `NOT_HELD` if too few members confirm them. The node stays a member.
     pub async fn remove(&self, id: &NodeId, force: bool) -> Result<LeaveOutcome, Failure> {
         let membership = &*self.node.membership;
-        self.node.ensure_leader("members are added and removed")?;
+        self.node.ensure_writable("members are added and removed").await?;
         // A client repeats its request if the Leader failed before it responded.
         if membership.joined_nodes().has_state(id, JoinState::Left) {
             return Ok(LeaveOutcome::default());
         }
         self.check_removable(id)?;
+        let may_write_alone = membership.write_mode() == WriteMode::Available && membership.is_voter(id);
         let handover = Handover::begin(self, id);
         let mut affected = PartitionSet::new();
         let (mut min_pending, mut last_progress_at) = (usize::MAX, Instant::now());
@@ -92,10 +93,18 @@ impl DepartureManager {
             }
             let lost_partitions = self.partitions_lost_by_removal(id, is_running, &affected);
             if force && !is_running {
+                handover.set_state(JoinState::Leaving)?;
                 let partitions = to_u32(required.keys().filter(|id| !lost_partitions.contains(id)).count());
                 break LeaveOutcome { partitions, abandoned: to_u32(lost_partitions.len()) };
             }
             self.check_nothing_lost(id, is_running, &lost_partitions)?;
+            if !is_running && may_write_alone {
+                let message = format!(
+                    "{id} is unreachable, and in the write mode `available` it may have acknowledged writes that no other \
+                     member has; start it again, or abandon them with `overlay leave {id} --force`"
+                );
+                return Err(self.node.fail(Reason::LastReplica, message));
+            }
             let replicas_per_team = match is_running {
                 true => self.replicas_needed(id, required.values().collect())?,
                 false => BTreeMap::new(),
@@ -129,9 +138,14 @@ impl DepartureManager {
             })
             .await?;
         };
-        self.node.ensure_leader("members are added and removed")?;
+        self.node.ensure_writable("members are added and removed").await?;
+        if membership.is_voter(id) {
+            let message =
+                format!("without {id}, the reachable members would be no majority; start or remove the others first");
+            return Err(self.node.fail(Reason::NotReplicated, message));
+        }
         handover.set_state(JoinState::Left)?;
-        wait_until_propagated(membership, Some(id)).await;
+        membership.wait_until_durable().await?;
         Ok(outcome)
     }
 

@@ -13,6 +13,9 @@ use overlay_engine::storage::store::Store;
 
 use super::{Membership, MembershipState, ProcessProperties};
 
+/// Enough for a single node to begin a ballot and commit two changes. Further steps wait for the next tick.
+const ANNOUNCEMENT_ROUNDS_MAX: usize = 8;
+
 /// The fields of this node's announcement that describe the node itself. Other components supply the remaining fields.
 pub(super) struct LocalState {
     /// The next announcement, without its links, partition list, shared digest, placement and synchronisation report.
@@ -145,22 +148,26 @@ impl Membership {
     /// Publishes a new announcement if this node's state, partitions or links have changed. Must be called every second
     /// and after every change.
     pub fn announce_self(&self) {
-        let now = (self.clock)();
-        {
-            let mut state = self.lock();
-            self.update_liveness(&mut state, now);
-            self.announce_once(&mut state, now);
-            // The announcement may have changed this node's links, and with them its Leader.
-            let report = self.sync_report(&state);
-            if state.announcements.get(&self.me).is_some_and(|own| own.sync != report) {
-                self.announce_once(&mut state, now);
-            }
-        }
-        self.notify_changed();
+        self.announce_locked(&mut self.lock(), (self.clock)());
     }
 
-    fn announce_once(&self, state: &mut MembershipState, now: Moment) {
+    pub(super) fn announce_locked(&self, state: &mut MembershipState, now: Moment) {
+        self.update_liveness(state, now);
+        // An announcement can change this node's Leader through its links, or complete a quorum with its vote.
+        for _ in 0..ANNOUNCEMENT_ROUNDS_MAX {
+            if !self.announce_once(state, now) {
+                break;
+            }
+        }
+        self.notify_changed(state);
+    }
+
+    /// Returns whether there was anything new to announce.
+    fn announce_once(&self, state: &mut MembershipState, now: Moment) -> bool {
+        self.update_ledger(state);
         self.act_on_agreement(state, now);
+        self.update_lease(state, now);
+        state.store_vote();
         // A placement computed from an outdated catalog would move partitions for nothing.
         match self.is_leader() && state.sync.is_synchronized(now) {
             true => self.update_placement(state, now),
@@ -177,11 +184,13 @@ impl Membership {
             sync: self.sync_report(state),
             ..state.own.announcement()
         };
-        if state.announcements.get(&self.me) != Some(&own_announcement) {
+        let is_new = state.announcements.get(&self.me) != Some(&own_announcement);
+        if is_new {
             state.announcements.announce(Announcement { sequence: state.own.next_sequence(), ..own_announcement }, now);
             state.propagate(&self.me, None);
             self.update_liveness(state, now);
         }
+        is_new
     }
 
     /// Announces that this node serves the partitions in `store`.

@@ -22,6 +22,7 @@ pub(super) struct MemberTable {
     digest: u64,
     /// The partitions that other members held when this node learned of its removal.
     handed_over: BTreeSet<PartitionId>,
+    has_unsaved_changes: bool,
 }
 
 impl MemberTable {
@@ -29,7 +30,7 @@ impl MemberTable {
     pub(super) fn open(state_dir: &StateDir, config: &Config) -> Result<MemberTable, StateError> {
         let mut nodes: JoinedNodes = state_dir.load_value(JOINED_FILE)?.unwrap_or_default();
         nodes.merge_all(&config.members);
-        Ok(MemberTable { digest: nodes.digest(), nodes, handed_over: BTreeSet::new() })
+        Ok(MemberTable { digest: nodes.digest(), nodes, handed_over: BTreeSet::new(), has_unsaved_changes: false })
     }
 
     pub(super) fn nodes(&self) -> &JoinedNodes {
@@ -38,6 +39,20 @@ impl MemberTable {
 
     pub(super) fn digest(&self) -> u64 {
         self.digest
+    }
+
+    pub(super) fn has_unsaved_changes(&self) -> bool {
+        self.has_unsaved_changes
+    }
+
+    pub(super) fn save(&mut self, state_dir: &StateDir) {
+        let result = state_dir.store_value(JOINED_FILE, &self.nodes);
+        if let Err(error) = &result
+            && !self.has_unsaved_changes
+        {
+            tracing::warn!(%error, "cannot store the member table; retrying");
+        }
+        self.has_unsaved_changes = result.is_err();
     }
 
     /// Replaces the table and logs the changes. Calls `held_by_others` if `next` removes this node.
@@ -170,11 +185,8 @@ impl Membership {
             if !next.merge_all(&neighbor_table) {
                 return;
             }
-            // A failed write is not fatal: the table can be recovered from other nodes.
-            if let Err(error) = self.state_dir.store_value(JOINED_FILE, &next) {
-                tracing::warn!(%error, "cannot store the member table");
-            }
             self.set_member_table(&mut state, next);
+            state.members.save(&self.state_dir);
         }
         self.announce_self();
     }

@@ -15,6 +15,8 @@
 //! - [`inventories`]: the stored partition list of every member.
 //! - [`placement`]: the current placement, and its computation on the Leader.
 //! - [`synchronization`]: agreement with the other members.
+//! - [`majority`]: the votes that decide each change.
+//! - [`lease`]: the proof that a Leader's state is current.
 //! - [`peer_state`], [`overview`]: views for other tasks and for queries.
 //!
 //! Tasks and services:
@@ -37,10 +39,12 @@ pub(crate) mod join_tokens;
 pub mod key_file;
 pub(crate) mod key_rotation;
 pub(crate) mod known_hosts;
+mod lease;
 pub(crate) mod leave;
 pub(crate) mod link_tasks;
 mod liveness;
 mod local_state;
+mod majority;
 pub mod member_table;
 mod overview;
 mod peer_state;
@@ -53,6 +57,7 @@ use std::collections::BTreeSet;
 use std::sync::{Arc, MutexGuard};
 use std::time::Duration;
 
+use overlay_cluster::consensus::{Consensus, Ledger, Standing};
 use overlay_cluster::routing::announcements::{Announcement, Announcements, NodeState, ReceiveOutcome};
 use overlay_cluster::routing::inventory::KnownPartition;
 use overlay_cluster::routing::placement::Placement;
@@ -76,6 +81,7 @@ use datasets::CatalogReplica;
 use exchange::NeighborTable;
 use inventories::InventoryStore;
 pub use inventories::has_stored_list;
+use lease::Lease;
 use liveness::LivenessTable;
 pub use liveness::ProbeTarget;
 use local_state::LocalState;
@@ -122,6 +128,8 @@ struct MembershipState {
     inventories: InventoryStore,
     placer: Placer,
     sync: Synchronization,
+    consensus: Consensus,
+    lease: Lease,
     loads: LiveLoads,
 }
 
@@ -167,6 +175,13 @@ impl Membership {
         let placer = Placer::open(&state_dir)?;
         let datasets = CatalogReplica::open(&state_dir, nonce)?;
         let members = MemberTable::open(&state_dir, &config)?;
+        let tokens = TokenReplica::open(&state_dir)?;
+        let mut ledger = datasets.saved_ledger().clone();
+        // A node that has just joined knows that the cluster is not new.
+        let is_joining = config.joined.is_some() && ledger.standing == Standing::Blank;
+        if state_dir.has_lost_state() || is_joining {
+            ledger = Ledger { standing: Standing::Recovering, ..Ledger::default() };
+        }
         let topology = member_table::build_topology(&config, members.nodes(), &me, 0);
         let source_partitions = update_list(inventories.manifest().reported_by(&me));
         let (ids, placement) = (topology.members.keys().cloned().collect(), placer.current().cloned());
@@ -179,10 +194,12 @@ impl Membership {
             liveness: LivenessTable::new(now),
             members,
             datasets,
-            tokens: TokenReplica::open(&state_dir)?,
+            tokens,
             inventories,
             placer,
             sync: Synchronization::new(nonce, now, Arc::clone(&wall_clock)),
+            consensus: Consensus::new(nonce, config.write_mode, ledger),
+            lease: Lease::default(),
             loads: LiveLoads::default(),
         };
         let membership = Membership {
@@ -311,6 +328,7 @@ impl Membership {
         }
         if id == self.me && !self.is_leader() {
             state.sync.begin_term();
+            state.consensus.resign();
         }
         let leader = NodeInstance { id, incarnation };
         self.leadership.send_if_modified(|current| {
@@ -323,8 +341,8 @@ impl Membership {
         });
     }
 
-    fn notify_changed(&self) {
-        self.lock().neighbors.notify_pending();
+    fn notify_changed(&self, state: &MembershipState) {
+        state.neighbors.notify_pending();
         self.subscribers.lock().retain(|subscriber| subscriber.send(()).is_ok());
     }
 

@@ -1,13 +1,13 @@
 //! Decides when this node knows the cluster's state well enough to serve queries and commit writes.
 //!
 //! The members *agree* with this node when every reachable member announces the same catalog, member table and
-//! partition lists. If this node is the Leader, every member must also echo its current term. A member echoes the term
+//! partition lists. If this node is the Leader, every member must also echo its ledger and term. It echoes the term
 //! only after it has accepted this node as Leader, which proves that its announcement is recent and that it has stopped
 //! committing changes of its own.
 //!
 //! A new term begins when the process starts, takes over as Leader, or resumes after a pause. The node is
-//! *synchronised* from the first agreement in a term. A Leader commits a proposal only on agreement, so any successor
-//! has the proposal and commits the same change. `docs/design/consistency.md` states the resulting guarantees.
+//! *synchronised* from the first agreement in a term. Agreement keeps the reachable members up to date, however few
+//! they are; [`super::majority`] decides whether they are enough for a change.
 
 use std::time::Duration;
 
@@ -27,6 +27,8 @@ use crate::node::runtime::environment::WallClock;
 const PAUSE_MIN: Duration = Duration::from_millis(2_500);
 /// How long a request waits for agreement. An unreachable member stops counting within about 10 s.
 pub const AGREEMENT_TIMEOUT: Duration = Duration::from_secs(20);
+/// How long a restarting member waits for its address to reach the others.
+const PROPAGATION_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// This node's progress towards agreement.
 ///
@@ -58,14 +60,20 @@ impl Synchronization {
         self.is_synchronized = false;
     }
 
-    /// Records a tick, and begins a new term if it follows a pause.
-    fn tick(&mut self, now: Moment) {
-        if self.was_paused(now) {
+    /// Records a tick, and begins a new term if it follows a pause. Returns whether it does.
+    fn tick(&mut self, now: Moment) -> bool {
+        let was_paused = self.was_paused(now);
+        if was_paused {
             tracing::warn!("this node was paused; it synchronises with the cluster before it serves requests");
             self.begin_term();
             self.awake_since = now;
         }
         self.last_tick = (now, (self.wall_clock)());
+        was_paused
+    }
+
+    pub(super) fn is_followed_by(&self, peer: &Announcement) -> bool {
+        peer.sync.leader_term == self.term
     }
 
     fn was_paused(&self, now: Moment) -> bool {
@@ -85,8 +93,14 @@ impl Membership {
         let now = (self.clock)();
         {
             let mut state = self.lock();
-            state.sync.tick(now);
-            state.datasets.retry_save();
+            if state.sync.tick(now) {
+                state.consensus.resign();
+                state.lease.revoke();
+            }
+            state.datasets.allow_retry();
+            if state.members.has_unsaved_changes() {
+                state.members.save(&self.state_dir);
+            }
             if state.tokens.has_unsaved_changes() {
                 state.tokens.save();
             }
@@ -104,28 +118,34 @@ impl Membership {
     /// # Errors
     /// `NOT_SYNCHRONIZED` after `timeout`, naming the members that do not agree.
     pub async fn wait_until_synchronized(&self, timeout: Duration) -> Result<(), Failure> {
-        self.wait_until(timeout, |state, now| state.sync.is_synchronized(now)).await
+        self.wait_for(timeout, |state, now| state.sync.is_synchronized(now).then_some(())).await
     }
 
-    /// Waits until the members agree and no proposal is pending, or until this node no longer leads.
-    ///
-    /// # Errors
-    /// `NOT_SYNCHRONIZED` after [`AGREEMENT_TIMEOUT`].
-    pub async fn wait_until_agreed(&self) -> Result<(), Failure> {
-        self.wait_until(AGREEMENT_TIMEOUT, |state, now| {
-            let is_idle = state.sync.is_synchronized(now) && state.datasets.catalog().proposal().is_none();
-            !self.is_leader() || (is_idle && self.disagreeing_members(state, now).is_empty())
-        })
-        .await
+    /// Waits briefly until the live members other than `except` have this node's member table.
+    pub async fn wait_until_propagated(&self, except: &NodeId) {
+        let has_arrived = |state: &mut MembershipState, _| {
+            state.announcements.iter().all(|peer| peer.origin == *except || state.has_same_commits(peer)).then_some(())
+        };
+        // The remaining members receive it later.
+        let _ = self.wait_for(PROPAGATION_TIMEOUT, has_arrived).await;
     }
 
-    async fn wait_until(
+    /// Calls `outcome` after each change until it returns a value. Fails with `NOT_SYNCHRONIZED` after `timeout`.
+    pub(super) async fn wait_for<T>(
         &self,
         timeout: Duration,
-        is_met: impl Fn(&MembershipState, Moment) -> bool,
-    ) -> Result<(), Failure> {
-        let (mut changes, deadline) = (self.changes(), Instant::now() + timeout);
-        while !is_met(&self.lock(), (self.clock)()) {
+        mut outcome: impl FnMut(&mut MembershipState, Moment) -> Option<T>,
+    ) -> Result<T, Failure> {
+        let deadline = Instant::now() + timeout;
+        loop {
+            let mut changes = {
+                let mut state = self.lock();
+                if let Some(value) = outcome(&mut state, (self.clock)()) {
+                    return Ok(value);
+                }
+                // Changes are signalled under the lock, so none is missed.
+                self.changes()
+            };
             if tokio::time::timeout_at(deadline, changes.changed()).await.is_err() {
                 let members =
                     overlay_core::ids::join_ids(&self.disagreeing_members(&self.lock(), (self.clock)()), ", ");
@@ -134,38 +154,16 @@ impl Membership {
                 return Err(Failure::new(Reason::NotSynchronized, message).with_node(me));
             }
         }
-        Ok(())
     }
 
-    /// Returns how many nodes, this one included, have this node's catalog on disk, and how many are reachable.
-    pub fn count_catalog_replicas(&self) -> (usize, usize) {
-        let state = self.lock();
-        let reachable = || state.announcements.iter().filter(|peer| state.announcements.is_reachable(&peer.origin));
-        (reachable().filter(|peer| has_stored_catalog(peer, &state)).count(), reachable().count())
-    }
-
-    /// Returns whether every member, alive or not, is known to have this node's catalog on disk. Until then, a member
-    /// with an older catalog may still refer to partitions that this catalog has dropped.
-    pub fn is_catalog_stored_by_all(&self) -> bool {
-        let (topology, state) = (self.topology(), self.lock());
-        let has_catalog = |member| {
-            let announcement = state.announcements.get(member);
-            state.announcements.is_reachable(member)
-                && announcement.is_some_and(|announcement| has_stored_catalog(announcement, &state))
-        };
-        state.sync.is_synchronized((self.clock)()) && topology.members.keys().all(has_catalog)
-    }
-
-    /// Marks this node as synchronised if the members agree. A Leader then commits the pending proposal, whether it is
-    /// its own or a predecessor's.
+    /// Marks this node as synchronised if the members agree. A Leader then takes its next step towards a commit.
     pub(super) fn act_on_agreement(&self, state: &mut MembershipState, now: Moment) {
-        let must_commit = state.datasets.catalog().proposal().is_some() && self.is_leader();
-        let has_work = must_commit || !state.sync.is_synchronized;
+        let has_work = self.is_leader() || !state.sync.is_synchronized;
         if !has_work || state.sync.was_paused(now) || !self.disagreeing_members(state, now).is_empty() {
             return;
         }
-        if must_commit {
-            state.datasets.commit();
+        if self.is_leader() {
+            self.advance_ledger(state);
         }
         state.sync.is_synchronized = true;
     }
@@ -181,7 +179,8 @@ impl Membership {
             leader_term: leader_term.unwrap_or_default(),
             lists_digest: self.lists_digest(state),
             down: state.liveness.ended_members().cloned().collect(),
-            is_catalog_unstored: state.datasets.has_unsaved_changes(),
+            vote: state.vote(),
+            poll: state.lease.poll(),
         }
     }
 
@@ -190,16 +189,17 @@ impl Membership {
     }
 
     /// Returns the members that must agree and do not.
-    fn disagreeing_members(&self, state: &MembershipState, now: Moment) -> Vec<NodeId> {
+    pub(super) fn disagreeing_members(&self, state: &MembershipState, now: Moment) -> Vec<NodeId> {
         let (announcements, sync) = (&state.announcements, &state.sync);
         let (lists_digest, is_leader) = (self.lists_digest(state), self.is_leader());
         let disagrees = |peer: &Announcement| {
             let is_equal = peer.shared_digest == state.shared_digest() && peer.sync.lists_digest == lists_digest;
+            let follows = sync.is_followed_by(peer) && peer.sync.vote.ledger.matches(state.consensus.ledger());
             match peer.state {
                 // A draining peer commits nothing more and synchronises when it restarts, but this node may lack its
                 // last commits.
                 NodeState::Draining => !is_equal && !sync.is_synchronized && announcements.is_reachable(&peer.origin),
-                _ => !is_equal || (is_leader && peer.sync.leader_term != sync.term),
+                _ => !is_equal || (is_leader && !follows),
             }
         };
         // After a start or a pause the links come up one by one, so a member's absence proves nothing yet.
@@ -226,9 +226,4 @@ impl Membership {
             && peers.all(|peer| peer.sync.down.contains(member))
             && state.neighbors.has_failed_since(member, state.sync.awake_since).unwrap_or(true)
     }
-}
-
-/// Returns whether the node that made `announcement` has this node's catalog on disk.
-fn has_stored_catalog(announcement: &Announcement, state: &MembershipState) -> bool {
-    announcement.shared_digest == state.shared_digest() && !announcement.sync.is_catalog_unstored
 }

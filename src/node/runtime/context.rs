@@ -72,6 +72,18 @@ impl NodeContext {
         self.ensure_leader(action)
     }
 
+    /// Like [`NodeContext::ensure_leader`], but also waits until enough members support this node for a change.
+    pub async fn ensure_writable(&self, action: &str) -> Result<(), Failure> {
+        let outcome = self.membership.wait_until_writable().await;
+        self.ensure_leader(action)?;
+        outcome.map_err(|failure| match failure.reason {
+            Some(Reason::NoMajority) => {
+                self.fail(Reason::NoMajority, format!("{action} only with a majority, but {}", failure.message))
+            }
+            _ => failure,
+        })
+    }
+
     /// Returns whether shutdown has been requested.
     pub fn is_shutting_down(&self) -> bool {
         self.shutdown.borrow().is_some()

@@ -20,6 +20,7 @@
 use std::fs::{self, File, TryLockError};
 use std::io::{self, Read};
 use std::path::{Path, PathBuf};
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use overlay_cluster::routing::JoinedNodes;
 use overlay_cluster::routing::announcements::incarnation_max;
@@ -76,6 +77,7 @@ pub struct StateDir {
     fingerprint: Fingerprint,
     disk: Disk,
     lock: File,
+    has_lost_state: AtomicBool,
 }
 
 fn node_dir(config: &Config, id: &NodeId) -> PathBuf {
@@ -119,7 +121,8 @@ impl StateDir {
         // Remove these so that the previous process is not mistaken for this one.
         let _ = fs::remove_file(dir.join(PID_FILE));
         let _ = fs::remove_file(dir.join(FINGERPRINT_FILE));
-        let state = StateDir { dir, data_dir, fingerprint, disk: disk.clone(), lock };
+        let state =
+            StateDir { dir, data_dir, fingerprint, disk: disk.clone(), lock, has_lost_state: AtomicBool::new(false) };
         if !state.dir.join(INCARNATION_FILE).exists() {
             state.migrate_legacy_state(&config.state_dir, id)?;
         }
@@ -150,6 +153,16 @@ impl StateDir {
         let _ = fs::remove_dir_all(legacy_dir);
         tracing::info!(incarnation, "migrated the state of an earlier version");
         Ok(())
+    }
+
+    /// Records that replicated state could not be read, so that the node does not vote until it has recovered.
+    pub fn record_loss(&self) {
+        self.has_lost_state.store(true, Ordering::Relaxed);
+    }
+
+    /// Returns whether [`StateDir::record_loss`] was called.
+    pub fn has_lost_state(&self) -> bool {
+        self.has_lost_state.load(Ordering::Relaxed)
     }
 
     /// Returns the directory's path.

@@ -9,6 +9,7 @@ use std::{fs, io};
 
 use futures::future::BoxFuture;
 use overlay_client::datasets::UploadCount;
+use overlay_cluster::consensus::WriteMode;
 use overlay_cluster::datasets::ChangeId;
 use overlay_ingest::airnow::generate::{GenerateOptions, generate};
 use overlay_ingest::{Cache, Layout};
@@ -86,7 +87,7 @@ fn append_to_a_large_dataset_costs_at_most_64_kib_per_node() {
     let (root, from) = (state_dir.path().join("large"), "20200801".parse().unwrap());
     generate(&root, &GenerateOptions { days, sites: 1, from, ..GenerateOptions::default() }).unwrap();
     ingest(&root, Layout::default());
-    let world = WriteSimulation::new(&template, state_dir.path(), 0, &Arc::default());
+    let world = WriteSimulation::new(&template, state_dir.path(), 0, WriteMode::Majority, &Arc::default());
     let (traffic, client) = (Traffic::default(), world.clone());
     let mut sim = world.start_with(|host| Arc::new(CountingNetwork { host, traffic: Arc::clone(&traffic) }));
     sim.host("n", || async { Ok(()) });

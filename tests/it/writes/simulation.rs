@@ -28,6 +28,7 @@ use overlay::node::membership::key_file;
 use overlay::node::runtime::environment::Environment;
 use overlay_client::Client;
 use overlay_client::datasets::UploadCount;
+use overlay_cluster::consensus::WriteMode;
 use overlay_cluster::datasets::ChangeId;
 use overlay_core::Role;
 use overlay_core::api::failure::Failure;
@@ -165,10 +166,12 @@ impl WriteSimulation {
         template: &Cluster,
         state_dir: &Path,
         seed: u64,
+        mode: WriteMode,
         totals: &Arc<Mutex<SimulationCounters>>,
     ) -> WriteSimulation {
         let mut json = template.config_json.clone();
         (json["replicas"], json["repair_after_s"]) = (2.into(), [2, 20][seed as usize % 2].into());
+        json["write_mode"] = mode.name().into();
         let restarts = Arc::new(HOSTS.map(|host| (host, AtomicBool::new(false))).into());
         let uploads = template.dir().join("uploads");
         WriteSimulation {
@@ -498,9 +501,10 @@ fn set_split(sim: &Sim<'_>, side: &[&str], is_cut: bool) {
 fn run_seed(template: &Cluster, table: SimulatedTable, seed: u64, totals: &Arc<Mutex<SimulationCounters>>) {
     fastrand::seed(seed);
     let state = tempfile::tempdir().unwrap();
-    let world =
-        WriteSimulation { table: Arc::new(table), ..WriteSimulation::new(template, state.path(), seed, totals) };
     let has_splits = seed % 3 == 2;
+    let mode = if has_splits { WriteMode::Available } else { WriteMode::Majority };
+    let world =
+        WriteSimulation { table: Arc::new(table), ..WriteSimulation::new(template, state.path(), seed, mode, totals) };
     let (mut sim, mut rng) = (world.start(), Rng::with_seed(seed + 3));
     let joiner = (world.clone(), environment(!seed));
     sim.host("n", move || joiner.0.clone().join_and_leave(joiner.1.clone()));
@@ -596,7 +600,7 @@ fn run_seeds(default_seeds: Range<u64>, table: fn(u64) -> SimulatedTable) {
 #[test]
 fn replicas_are_deleted_only_after_every_member_acknowledged_the_removal() {
     let (template, state) = (template_cluster(), tempfile::tempdir().unwrap());
-    let world = WriteSimulation::new(&template, state.path(), 0, &Arc::default());
+    let world = WriteSimulation::new(&template, state.path(), 0, WriteMode::Available, &Arc::default());
     let mut sim = world.start();
     sim.host("n", || async { Ok(()) });
     let mut step = 0;

@@ -2,10 +2,7 @@
 //!
 //! An entry *includes* a change if the change is in its version vector.
 //!
-//! Invariants:
-//! - No entry of a dataset includes another. A dataset has several entries only after concurrent changes.
-//! - The proposal, if there is one, includes every committed entry of the datasets that it changes. Otherwise it is
-//!   discarded, so a change that was never committed cannot cause a conflict.
+//! Invariant: no entry of a dataset includes another. A dataset has several entries only after concurrent changes.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -31,7 +28,7 @@ pub struct DatasetCatalog {
     entries: BTreeMap<String, Vec<Arc<DatasetEntry>>>,
     /// The previous entry of each dataset. It is kept as a patch base for neighbors that are one change behind.
     replaced: BTreeMap<String, Arc<DatasetEntry>>,
-    /// The uncommitted change, if any. It is held only in memory and is invisible to queries.
+    /// The uncommitted change that [`crate::consensus`] has accepted, if any. It is invisible to queries.
     proposal: Option<Proposal>,
 }
 
@@ -39,26 +36,17 @@ pub struct DatasetCatalog {
 #[derive(Debug, Clone, PartialEq)]
 pub struct Proposal(pub(super) Vec<(String, Arc<DatasetEntry>)>);
 
-/// Orders proposals. When a node receives two, it retains the later one.
-#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
-pub struct ProposalId {
-    /// Milliseconds of Unix time.
-    pub changed_at: u64,
-    pub stamp: Stamp,
-}
-
 /// A summary of a catalog replica, from which a neighbor determines the entries to send.
 #[derive(Debug, Clone, Default, PartialEq)]
 pub struct CatalogSummary {
     /// The stamps of each dataset's entries.
     pub stamps: BTreeMap<String, Vec<Stamp>>,
-    pub proposal: Option<ProposalId>,
 }
 
 impl Proposal {
-    fn id(&self) -> ProposalId {
-        let (_, entry) = &self.0[0];
-        ProposalId { changed_at: entry.changed_at, stamp: entry.stamp.clone() }
+    /// Returns the stamp that identifies the change.
+    pub fn stamp(&self) -> &Stamp {
+        &self.0[0].1.stamp
     }
 }
 
@@ -119,12 +107,11 @@ impl DatasetCatalog {
         self.entries.values().flatten().flat_map(|entry| &entry.receipts).find(|receipt| receipt.change == change)
     }
 
-    /// Returns a digest of the entries and the proposal. A stamp identifies its entry, so only stamps are hashed.
+    /// Returns a digest of the committed entries. A stamp identifies its entry, so only stamps are hashed.
     pub fn digest(&self) -> u64 {
         let mut hash = Xxh3::new();
-        let proposed = self.proposal.iter().map(|proposal| ("", &proposal.0[0].1));
         let committed = self.iter().flat_map(|(name, entries)| entries.iter().map(move |entry| (name, entry)));
-        for (name, entry) in committed.chain(proposed) {
+        for (name, entry) in committed {
             for string in [name, entry.stamp.writer.as_str()] {
                 hash.update(string.as_bytes());
                 hash.update(&[0]);
@@ -139,14 +126,9 @@ impl DatasetCatalog {
         self.proposal.as_ref()
     }
 
-    /// Stores `proposal` unless it is outdated or a later one is already stored. Returns whether it was stored.
-    pub fn propose(&mut self, proposal: Proposal) -> bool {
-        let is_accepted =
-            self.is_committable(&proposal) && self.proposal.as_ref().is_none_or(|stored| stored.id() < proposal.id());
-        if is_accepted {
-            self.proposal = Some(proposal);
-        }
-        is_accepted
+    /// Replaces the change that awaits its commit.
+    pub fn set_proposal(&mut self, proposal: Option<Proposal>) {
+        self.proposal = proposal;
     }
 
     /// Returns the catalog with `proposal` committed.
@@ -164,7 +146,7 @@ impl DatasetCatalog {
     }
 
     /// Returns whether `proposal` can still be committed without a conflict.
-    fn is_committable(&self, proposal: &Proposal) -> bool {
+    pub fn is_committable(&self, proposal: &Proposal) -> bool {
         let is_compatible = |(name, entry): &(String, Arc<DatasetEntry>)| {
             self.includes(name, &entry.stamp)
                 || self.entries(name).iter().all(|committed| entry.clock.includes(&committed.stamp))
@@ -192,7 +174,6 @@ impl DatasetCatalog {
             self.replaced.remove(name);
             self.drop_old_tombstones();
         }
-        self.proposal = self.proposal.take().filter(|proposal| self.is_committable(proposal));
         true
     }
 
@@ -215,10 +196,7 @@ impl DatasetCatalog {
     /// Returns the summary of this replica.
     pub fn summary(&self) -> CatalogSummary {
         let stamps = |entries: &[Arc<DatasetEntry>]| entries.iter().map(|entry| entry.stamp.clone()).collect();
-        CatalogSummary {
-            stamps: self.iter().map(|(name, entries)| (name.to_owned(), stamps(entries))).collect(),
-            proposal: self.proposal.as_ref().map(Proposal::id),
-        }
+        CatalogSummary { stamps: self.iter().map(|(name, entries)| (name.to_owned(), stamps(entries))).collect() }
     }
 
     /// Returns patches for committed entries that a neighbor lacks, up to the size of one message.
@@ -242,18 +220,9 @@ impl DatasetCatalog {
         missing.map(|(name, entry)| self.patch(name, entry, peer_summary)).take_while(fits).collect()
     }
 
-    /// Returns the proposal as patches for a neighbor. The list is empty in two cases:
-    /// - The neighbor already has this proposal or a later one.
-    /// - The neighbor has committed a change to one of the proposal's datasets that this replica lacks. Usually that
-    ///   change is the proposal itself.
+    /// Returns the proposal as patches for a replica with this summary.
     pub fn proposal_for(&self, peer_summary: &CatalogSummary) -> Vec<EntryPatch> {
-        let has_peer_changes = |(name, _): &(String, Arc<DatasetEntry>)| {
-            peer_summary.stamps.get(name).into_iter().flatten().all(|stamp| self.includes(name, stamp))
-        };
-        let is_missing = |proposal: &&Proposal| {
-            Some(proposal.id()) > peer_summary.proposal && proposal.0.iter().all(has_peer_changes)
-        };
-        let entries = self.proposal.iter().filter(is_missing).flat_map(|proposal| &proposal.0);
+        let entries = self.proposal.iter().flat_map(|proposal| &proposal.0);
         entries.map(|(name, entry)| self.patch(name, entry, peer_summary)).collect()
     }
 
@@ -290,11 +259,11 @@ impl DatasetCatalog {
             && self.decode(patch).is_some_and(|entry| self.merge(&patch.name, entry))
     }
 
-    /// Decodes a neighbor's proposal and passes it to [`DatasetCatalog::propose`].
-    pub fn merge_proposal(&mut self, patches: &[EntryPatch]) -> bool {
+    /// Decodes the result of [`DatasetCatalog::proposal_for`]. Returns `None` if it is empty or malformed.
+    pub fn decode_proposal(&self, patches: &[EntryPatch]) -> Option<Proposal> {
         let entries: Option<Vec<_>> =
             patches.iter().map(|patch| Some((patch.name.clone(), self.decode(patch)?))).collect();
-        entries.is_some_and(|entries| !entries.is_empty() && self.propose(Proposal(entries)))
+        entries.filter(|entries| !entries.is_empty()).map(Proposal)
     }
 
     /// Reads the catalog format of release 0.1.0, in which each node was one writer.

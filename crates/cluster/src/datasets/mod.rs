@@ -1,7 +1,7 @@
 //! The replicated catalog of datasets that are added at run time.
 //!
 //! Every node stores the whole [`catalog`]. The Leader turns a write into a [`Proposal`], replicates it, and then
-//! commits it; `docs/design/consistency.md` describes the protocol. During a split each side has a Leader, so two
+//! commits it; `docs/design/consistency.md` describes the protocol. In the write mode `available`, two
 //! writes can be concurrent. The [`version_vector`] detects that, and both results are retained until an operator
 //! resolves them.
 //!
@@ -19,7 +19,7 @@ pub mod retention;
 pub mod version_vector;
 pub mod writes;
 
-pub use catalog::{CatalogSummary, DatasetCatalog, Proposal, ProposalId, side_names};
+pub use catalog::{CatalogSummary, DatasetCatalog, Proposal, side_names};
 pub use entry::{ChangeId, ChangeSummary, DatasetEntry, DatasetPartition, DatasetVersion, Origin, Receipt};
 pub use patch::{EntryPatch, VersionPatch};
 pub use retention::Retention;

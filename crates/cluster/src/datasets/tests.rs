@@ -83,7 +83,7 @@ impl Replica {
         for patch in other.catalog.patches_for(&summary) {
             next.merge_patch(&patch);
         }
-        next.merge_proposal(&other.catalog.proposal_for(&summary));
+        next.set_proposal(next.decode_proposal(&other.catalog.proposal_for(&summary)));
         self.replace_catalog(next);
     }
 
@@ -197,12 +197,16 @@ fn proposal_is_invisible_and_yields_to_a_committed_change() {
     let (mut a, mut d) = replica_pair();
     let mut successor = d.restarted("B", 2);
     let proposal = a.catalog.add("fire", addition(vec![day(3, 1)]), &a.author).unwrap();
-    assert!(a.catalog.propose(proposal.clone()));
+    assert!(a.catalog.is_committable(&proposal));
+    a.catalog.set_proposal(Some(proposal.clone()));
     successor.pull(&a);
     assert_eq!((successor.catalog.proposal(), successor.tables().as_str()), (Some(&proposal), "fire [1:1 2:1]"));
     d.add("fire", vec![day(4, 1)]).unwrap();
     a.sync(&mut d);
-    assert_eq!((a.catalog.proposal(), a.tables().as_str()), (None, "fire [1:1 2:1 4:1] fire@1 [1:1 2:1]"));
+    assert_eq!(
+        (a.catalog.is_committable(&proposal), a.tables().as_str()),
+        (false, "fire [1:1 2:1 4:1] fire@1 [1:1 2:1]")
+    );
     assert_eq!(a.catalog.digest(), d.catalog.digest());
 }
 

@@ -34,6 +34,7 @@ use xxhash_rust::xxh3::Xxh3;
 
 use super::inventory::{UNLISTED, symmetric_difference};
 use super::{Graph, KnownPartition, Placement};
+use crate::consensus::Vote;
 
 /// The lower bound for the current Unix time, in case the clock was never set: the start of 2020.
 const UNIX_SECONDS_MIN: u64 = 1_577_836_800;
@@ -151,8 +152,17 @@ pub struct SyncReport {
     pub lists_digest: u64,
     /// The members that the node considers down.
     pub down: Vec<NodeId>,
-    /// Whether the node has failed to write its dataset catalog to disk.
-    pub is_catalog_unstored: bool,
+    pub vote: Vote,
+    pub poll: Poll,
+}
+
+/// A Leader's request to confirm its ballot, or a follower's response.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub struct Poll {
+    /// Counts the polls of the promised ballot, from 1.
+    pub number: u64,
+    /// The node's clock when it sent or answered the poll, in Unix milliseconds.
+    pub unix_ms: u64,
 }
 
 impl Announcement {
@@ -249,6 +259,11 @@ impl Announcements {
         self.latest.retain(|node, _| members.contains(node));
         self.members = members;
         self.graph_version += 1;
+    }
+
+    /// Returns the nodes whose announcements are accepted.
+    pub fn members(&self) -> impl Iterator<Item = &NodeId> {
+        self.members.iter()
     }
 
     /// Returns whether announcements from `origin` are accepted.

@@ -245,6 +245,9 @@ reasons! {
     NotReplicated = "NOT_HELD", Unavailable, 503, "58000", FAILED, "check `overlay status`, then retry";
     /// The node has started or resumed, and has not yet caught up with the members that it can reach.
     NotSynchronized = "NOT_SYNCHRONIZED", Unavailable, 503, "57P03", FAILED, "check `overlay status`, then retry";
+    /// Too few members are reachable to make a change, or to confirm that a result is current.
+    NoMajority = "NO_MAJORITY", Unavailable, 503, "57P03", FAILED,
+        "start or reconnect the other members; if they are lost for good, see `overlay force-majority`";
     /// A write was interrupted and may or may not have taken effect.
     OutcomeUnknown = "OUTCOME_UNKNOWN", Unavailable, 503, "40003", FAILED,
         "check `overlay dataset list`; repeating `overlay import` is safe";

@@ -2,8 +2,8 @@
 //! nodes.
 
 use overlay_cluster::datasets::{
-    CatalogSummary, ChangeId, ChangeSummary, DatasetEntry, DatasetPartition, EntryPatch, Origin, ProposalId, Receipt,
-    Retention, Stamp, VersionPatch, WriterId,
+    CatalogSummary, ChangeId, ChangeSummary, DatasetEntry, DatasetPartition, EntryPatch, Origin, Receipt, Retention,
+    Stamp, VersionPatch, WriterId,
 };
 use overlay_cluster::routing::inventory::{Inventory, KnownPartition, ListVersion, UNLISTED};
 use overlay_cluster::routing::{JoinState, JoinedNode, JoinedNodes};
@@ -22,7 +22,7 @@ use crate::services::{AddOutcome, DatasetAddition, DatasetEdit, SharedStateUpdat
 use crate::wire;
 
 /// The maximum change counter. No writer reaches it, and incrementing it cannot overflow.
-const COUNTER_MAX: u64 = 1 << 62;
+pub(super) const COUNTER_MAX: u64 = 1 << 62;
 
 message! {
     EntryPatch as wire::DatasetEntry {
@@ -151,8 +151,7 @@ impl Wire<wire::SharedNews> for SharedStateUpdate {
     fn into_wire(self) -> wire::SharedNews {
         wire::SharedNews {
             stamps: self.catalog.stamps.into_wire(),
-            proposed_at_ms: self.catalog.proposal.as_ref().map_or(0, |id| id.changed_at),
-            proposed: self.catalog.proposal.map(|id| id.stamp.into_wire()),
+            wanted_proposal: self.wanted_proposal.into_wire(),
             lists: self.list_versions.into_wire(),
             joined: self.joined_nodes.iter().map(joined_to_wire).collect(),
             entries: self.entries.into_wire(),
@@ -170,12 +169,11 @@ impl Wire<wire::SharedNews> for SharedStateUpdate {
             joined_nodes.merge(id, node);
         }
         let stamps = Wire::from_wire(update.stamps)?;
-        let proposed: Option<Stamp> = Wire::from_wire(update.proposed)?;
-        let proposal = proposed.map(|stamp| ProposalId { changed_at: update.proposed_at_ms, stamp });
         Ok(SharedStateUpdate {
             tokens_digest: update.tokens_digest,
             tokens: Wire::from_wire(update.tokens)?,
-            catalog: CatalogSummary { stamps, proposal },
+            catalog: CatalogSummary { stamps },
+            wanted_proposal: Wire::from_wire(update.wanted_proposal)?,
             list_versions: Wire::from_wire(update.lists)?,
             joined_nodes,
             entries: Wire::from_wire(update.entries)?,

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::time::{SystemTime, UNIX_EPOCH};
 
 use overlay_cluster::routing::ScanOrder;
-use overlay_cluster::routing::announcements::{Announcement, Load, NodeState, SyncReport, incarnation_max};
+use overlay_cluster::routing::announcements::{Announcement, Load, NodeState, Poll, SyncReport, incarnation_max};
 use overlay_cluster::routing::inventory::{DatasetId, KnownPartition};
 use overlay_cluster::routing::placement::Placement;
 use overlay_core::api::failure::Failure;
@@ -19,7 +19,8 @@ use super::bounds::{check_cores, check_partition_size};
 use super::{Wire, list_to_wire, message, representation, required};
 use crate::grpc_status::malformed;
 use crate::services::{
-    AnnounceResponse, AnnouncementBatch, Hello, HelloResponse, JoinAcceptance, KeyRotation, LeaveOutcome, LinkKind,
+    AnnounceResponse, AnnouncementBatch, ForceOutcome, Hello, HelloResponse, JoinAcceptance, KeyRotation, LeaveOutcome,
+    LinkKind,
 };
 use crate::wire;
 use crate::wire::column_stats::Kind;
@@ -42,6 +43,7 @@ message! {
 message! { ScanOrder as wire::ScanOrder { path, partitions } }
 message! { JoinAcceptance as wire::JoinReply { id, team, neighbors, shared_config: agreed, key } }
 message! { LeaveOutcome as wire::LeaveReply { partitions, abandoned } }
+message! { ForceOutcome as wire::ForceReply { remaining, excluded, last_change_ms, unavailable_rows } }
 message! { KeyRotation as wire::RotateKeyReply { updated: told, unreachable: untold } }
 
 representation!(Announcement as wire::Announcement, |sent| announcement_to_wire(sent), |received| {
@@ -133,7 +135,9 @@ fn announcement_to_wire(announcement: Announcement) -> wire::Announcement {
         leader_term: announcement.sync.leader_term,
         lists_digest: announcement.sync.lists_digest,
         down: list_to_wire(&announcement.sync.down),
-        catalog_unstored: announcement.sync.is_catalog_unstored,
+        vote: Some(announcement.sync.vote.into_wire()),
+        poll: announcement.sync.poll.number,
+        poll_unix_ms: announcement.sync.poll.unix_ms,
     }
 }
 
@@ -199,7 +203,8 @@ fn announcement_from_wire(announcement: wire::Announcement) -> Result<Announceme
             leader_term: announcement.leader_term,
             lists_digest: announcement.lists_digest,
             down: Wire::from_wire(announcement.down)?,
-            is_catalog_unstored: announcement.catalog_unstored,
+            vote: announcement.vote.map(Wire::from_wire).transpose()?.unwrap_or_default(),
+            poll: Poll { number: announcement.poll, unix_ms: announcement.poll_unix_ms },
         },
     })
 }

@@ -7,6 +7,7 @@
 //! messages. [`bounds`] checks received numbers.
 
 pub mod bounds;
+mod consensus;
 pub mod dataset;
 pub mod membership;
 pub mod node_status;

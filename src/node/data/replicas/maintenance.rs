@@ -187,7 +187,7 @@ impl ReplicaMaintainer {
             added.iter().filter(|id| !referenced.contains(id) && !is_placed(id)).copied().collect();
         self.removed_at.retain(|id, _| removed.binary_search(id).is_ok());
         self.record_referenced(&referenced);
-        let is_acknowledged = self.membership.is_catalog_stored_by_all();
+        let is_acknowledged = self.membership.is_catalog_final();
         let mut has_evicted = false;
         for id in removed {
             let was_referenced = self.ever_referenced.contains(&id) || self.data.dataset_of_replica(&id).is_some();
