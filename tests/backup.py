@@ -106,6 +106,10 @@ def days_ago(days):
     return NOON - timedelta(days=days)
 
 
+def soon_expired():
+    return datetime.now(timezone.utc) - timedelta(days=90, seconds=-10)
+
+
 @contextmanager
 def stalled_backup(cluster, backup, partition, **expected):
     """Runs the block after a backup has listed the tables, and before it downloads `partition`."""
@@ -247,22 +251,26 @@ def check_hidden_table(bin_dir, root):
 
 def check_isolated_node(bin_dir, root):
     """Leaves one of three nodes, which lacks most partitions of one table."""
-    with Cluster(bin_dir, root / "isolated", "ABC", replicas=1).running() as cluster:
+    with Cluster(bin_dir, root / "isolated", "ABC", replicas=1, write_mode="available").running() as cluster:
         cluster.load("lost", [(days_ago(day), day) for day in range(20)], "--granularity", "day")
+        cluster.load("readings", [(days_ago(100), 100)], "--granularity", "day")
+        cluster.run("dataset", "retain", "readings", "90d")
         wait_until(lambda: not cluster.stored("uploads"))
         for node in "BC":
             cluster.run("kill", node)
-        cluster.load("readings", [(days_ago(1), 1)], "--granularity", "day")
-        cluster.run("dataset", "retain", "readings", "90d")
-        cluster.load("readings", [(days_ago(100), 100)], message="has 1 older row")
+        cluster.load("readings", [(days_ago(1), 1), (days_ago(100), 100)], code=3, message="rejected 1 expired row")
+        cluster.load("readings", [(soon_expired(), 90)])
         backup = root / "isolated_backup"
         cluster.run("backup", backup, code=3, message="1 table, 2 rows")
         for omission in "table lost", "unreachable members have (2 of 3)":
             cluster.run("restore", backup, "--dry-run", code=3, message=omission)
         # The retries of the backup have outlasted several checks for expiry, which needs a majority.
-        assert cluster.ids("readings") == [1, 100]
+        assert cluster.ids("readings") == [1, 90]
         cluster.run("restart", "B")
         wait_until(lambda: len(cluster.partitions("readings")) == 1)
+    with Cluster(bin_dir, root / "restored", "A").running() as cluster:
+        for _ in range(2):
+            cluster.run("restore", backup, code=3, message="dropped 1 expired row of readings")
 
 
 def check_retention(bin_dir, root):
@@ -297,21 +305,20 @@ def check_retention(bin_dir, root):
         with stalled_backup(cluster, root / "backup", oldest, message="retrying"):
             cluster.run("dataset", "retain", "readings", "90d", message="had 4 rows and now has 2")
             assert (cluster.ids("readings"), cluster.ids("readings@1")) == ([1, 88], [88])
-            soon_expired = datetime.now(timezone.utc) - timedelta(days=90, seconds=-5)
-            cluster.load("readings", [(soon_expired, 90)])
+            cluster.load("readings", [(soon_expired(), 90)])
             wait_until(lambda: len(cluster.partitions("readings")) == 2)
             remaining = [id for table in cluster.datasets() for id in cluster.partitions(table)]
             wait_until(lambda: sorted(cluster.stored()) == sorted(3 * remaining))
-        cluster.run("restore", root / "backup", "--dry-run", message="4 tables, 6 rows")
+        cluster.run("restore", root / "backup", "--dry-run", message="4 tables, 5 rows")
 
     # The period survives a restart, a rename and a failover.
     with cluster.running():
         cluster.run("dataset", "rename", "readings", "renamed")
         cluster.run("dataset", "show", "renamed", message="retention: 90d")
         cluster.run("kill", "A")
-        cluster.load("renamed", [(days_ago(95), 95)])
+        cluster.load("renamed", [(soon_expired(), 90)])
         wait_until(lambda: len(cluster.partitions("renamed")) == 2)
-        assert [cluster.ids(table) for table in ("renamed", "kept", "yearly")] == [[1, 88], [0, 1], [0, 1]]
+        assert [cluster.ids(table) for table in ("renamed", "kept", "yearly")] == [[1, 88], [0, 1], [1]]
         assert not cluster.rows("observations") and list((root / "airnow").rglob("*.csv"))
 
 

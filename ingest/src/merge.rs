@@ -10,9 +10,11 @@ use arrow::array::{BooleanArray, RecordBatch, UInt32Array};
 use arrow::compute::{filter_record_batch, take_record_batch};
 use arrow::error::ArrowError;
 use arrow::row::{RowConverter, SortField};
+use overlay_columnar::ordered;
 use overlay_core::TableSchema;
 use overlay_core::lengths::to_u32;
 use overlay_core::row_counts::RowCounts;
+use overlay_core::stats::unix_seconds;
 
 use crate::rows::{SortOrder, concat_rows, sort_rows};
 use crate::{Error, PartitionReplica};
@@ -160,6 +162,21 @@ impl Merge {
         let date = self.incoming.id().date;
         move |error| Error::Encode { date, source: error.into() }
     }
+}
+
+/// Removes the rows that are older than `limit_s`, in Unix seconds. A date counts as its last second. Returns `None` if
+/// no row remains.
+pub fn trim(partition: PartitionReplica, limit_s: i64) -> Result<Option<PartitionReplica>, Error> {
+    let schema = partition.schema();
+    let rows = partition.rows()?;
+    let Some(column) = schema.time_column().map(|column| rows.column(column)) else { return Ok(Some(partition)) };
+    let Some(times) = ordered::keys(column) else { return Ok(Some(partition)) };
+    let is_recent = |time: i64| schema.last_second_of(unix_seconds(time, column.data_type())) >= limit_s;
+    let is_kept: Vec<bool> = times.iter().map(|time| time.is_none_or(is_recent)).collect();
+    let rows = filter_record_batch(&rows, &BooleanArray::from(is_kept))
+        .and_then(|rows| concat_rows(schema, &[rows]))
+        .map_err(|error| Error::Encode { date: partition.id().date, source: error.into() })?;
+    (rows.num_rows() > 0).then(|| PartitionReplica::from_rows(schema, &rows, partition.id().digest)).transpose()
 }
 
 /// Counts the positions at which the rows in `left` and `right` differ in any column.

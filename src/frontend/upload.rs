@@ -47,7 +47,7 @@ pub struct Upload {
     pub skips_invalid_rows: bool,
     /// Whether the file is only read and reported on.
     pub is_dry_run: bool,
-    /// Uploads to one table with the same value are applied once.
+    /// Uploads to one table with the same value are applied once, for as long as the table has their rows.
     pub idempotency_key: Option<Vec<u8>>,
     /// The team that is billed for converting the file.
     pub billed_team: Option<Team>,

@@ -31,6 +31,7 @@ use super::data::ingestion::Ingestion;
 use super::data::local_datasets::HostData;
 use super::data::placement_follower;
 use super::data::replicas::{ReplicaExchange, maintain_replicas, transfer_slots};
+use super::data::resolution::merge_concurrent_changes;
 use super::data::retention::apply_retention;
 use super::data::uploads::{self, Uploads};
 use super::data::writes::{DatasetWriter, expire_uploads};
@@ -197,6 +198,8 @@ impl Node {
             exchange: Arc::clone(&exchange),
             billing: Arc::clone(&runner.billing),
             write_lock: Default::default(),
+            failed_merges: Default::default(),
+            last_passes: Default::default(),
         };
         let tokens = Arc::new(JoinTokens::new(Arc::clone(&context)));
         let key_rotator =
@@ -209,6 +212,7 @@ impl Node {
             admission_lock: Default::default(),
         };
         let (datasets, members) = (Arc::new(datasets), Arc::new(members));
+        let merges = merge_concurrent_changes(Arc::clone(&datasets));
         let retention = apply_retention(Arc::clone(&datasets));
         let ingestion: frontend::Uploads =
             Arc::new(Ingestion::new(Arc::clone(&datasets), Arc::clone(&environment.connector), key.clone()));
@@ -276,6 +280,7 @@ impl Node {
         }
         spawn_query_tasks(&mut tasks, &runner, port.limiter);
         tasks.spawn(async move { match retention.await {} });
+        tasks.spawn(async move { match merges.await {} });
         let expiry = expire_uploads(Arc::clone(&exchange));
         tasks.spawn(async move { match expiry.await {} });
         if let Some(data) = &data {

@@ -151,6 +151,11 @@ impl TableSchema {
         self == narrower || self.difference_from(narrower).is_none()
     }
 
+    /// Returns the last second that a value of the time column stands for: the end of the day if it is a date.
+    pub fn last_second_of(&self, unix_s: i64) -> i64 {
+        unix_s.saturating_add(if self.is_time_a_date() { 86_399 } else { 0 })
+    }
+
     /// Returns the schema of a table that has rows of both schemas: the one that [extends](Self::extends) the other.
     ///
     /// # Errors

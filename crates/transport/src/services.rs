@@ -11,7 +11,9 @@ use arrow::array::RecordBatch;
 use async_trait::async_trait;
 use bytes::Bytes;
 use futures::stream::BoxStream;
-use overlay_cluster::datasets::{CatalogSummary, ChangeId, ChangeSummary, DatasetEntry, EntryPatch, Retention, Stamp};
+use overlay_cluster::datasets::{
+    CatalogSummary, ChangeId, ChangeSummary, DatasetEntry, EntryPatch, IdempotencyKey, Retention, Stamp,
+};
 use overlay_cluster::routing::JoinedNodes;
 use overlay_cluster::routing::announcements::{Announcement, Load};
 use overlay_cluster::routing::inventory::{Inventory, ListVersion};
@@ -176,6 +178,10 @@ pub struct DatasetAddition {
     pub replace: bool,
     /// Identifies this write across retries.
     pub change: ChangeId,
+    /// Identifies the rows across separate writes, for as long as the table has them.
+    pub idempotency_key: Option<IdempotencyKey>,
+    /// Whether rows older than the retention period are omitted and counted. Otherwise they fail the write.
+    pub skips_expired_rows: bool,
 }
 
 /// The outcome of a [`DatasetAddition`].
@@ -193,7 +199,7 @@ pub struct AddOutcome {
 pub enum DatasetEdit {
     Remove,
     Rename(String),
-    /// Sets or clears the retention period, and drops the partitions that have expired.
+    /// Sets or clears the retention period, and drops the rows that have expired.
     Retain(Option<Retention>),
     /// Creates the dataset without rows.
     Create(TableSchema),
@@ -203,7 +209,7 @@ pub enum DatasetEdit {
     },
     /// Resolves a conflict between concurrent versions of the dataset (its *sides*) by merging their rows.
     Resolve {
-        /// The side whose values win where a row differs.
+        /// The side whose values win where several sides changed a row.
         keep: Option<String>,
         /// Discards all sides other than `keep`.
         replace: bool,

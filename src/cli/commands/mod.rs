@@ -377,9 +377,10 @@ pub enum DatasetCommand {
     },
     /// Remove a dataset and all its versions
     Remove { name: String },
-    /// Drop partitions beyond an age, now and from now on
+    /// Drop rows beyond an age, now and from now on
     ///
-    /// A partition is dropped from all versions once its newest row is older than the period. This cannot be undone.
+    /// Rows that are older than the period are dropped from all versions. This cannot be undone. If retention has paused
+    /// after a jump of the clock or a long outage, this command resumes it.
     Retain {
         name: String,
         /// Days or hours, such as 90d or 36h; `off` keeps all rows from now on
@@ -408,7 +409,7 @@ pub enum DatasetCommand {
     /// Resolve a conflict by merging the rows of all sides
     Resolve {
         name: String,
-        /// The side whose values win where a row differs, as `conflicts` shows it after the @
+        /// The side whose values win where several sides changed a row, as `conflicts` shows it after the @
         #[arg(long, value_name = "NODE")]
         keep: Option<String>,
         /// Keep only that side, and discard the rows of the others

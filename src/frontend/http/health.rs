@@ -17,7 +17,7 @@ pub(super) async fn cluster_health(State(frontend): State<Arc<HttpFrontend>>) ->
     let has_unreadable_data = missing > 0 || metrics.members_unreported > 0 || metrics.tables_in_conflict > 0;
     let (code, status) = if !metrics.has_leader || has_unreadable_data {
         (StatusCode::SERVICE_UNAVAILABLE, "unavailable")
-    } else if under_replicated > 0 || metrics.members_dead > 0 {
+    } else if under_replicated > 0 || metrics.members_dead > 0 || metrics.tables_retention_paused > 0 {
         (StatusCode::OK, "degraded")
     } else {
         (StatusCode::OK, "ok")
@@ -30,6 +30,7 @@ pub(super) async fn cluster_health(State(frontend): State<Arc<HttpFrontend>>) ->
         "partitions_missing": missing,
         "partitions_under_replicated": under_replicated,
         "tables_in_conflict": metrics.tables_in_conflict,
+        "tables_retention_paused": metrics.tables_retention_paused,
     });
     (code, json_response(&body)).into_response()
 }

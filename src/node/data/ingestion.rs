@@ -19,7 +19,7 @@ use async_trait::async_trait;
 use futures::TryStreamExt;
 use overlay_client::Client;
 use overlay_client::datasets::UploadCount;
-use overlay_cluster::datasets::{ChangeId, DatasetVersion};
+use overlay_cluster::datasets::{DatasetVersion, IdempotencyKey};
 use overlay_core::api::failure::Failure;
 use overlay_core::api::reason::Reason;
 use overlay_core::plural::{agree, plural};
@@ -30,7 +30,7 @@ use overlay_transport::services::DatasetAddition;
 use tokio::io::{AsyncWriteExt, BufWriter};
 use tokio::runtime::Handle;
 use tokio::sync::{Semaphore, oneshot};
-use xxhash_rust::xxh3::xxh3_64;
+use xxhash_rust::xxh3::{Xxh3, xxh3_64};
 
 use super::writes::DatasetWriter;
 use crate::frontend::upload::{
@@ -81,11 +81,11 @@ impl UploadService for Ingestion {
             retry_after: Some(RETRY_AFTER),
             ..node.fail(Reason::TooManyUploads, format!("this node is already receiving {UPLOADS_MAX} uploads"))
         })?;
-        let file = receive(body, &self.temp_dir, UPLOAD_BYTES_MAX).await?;
+        let (file, body_digest) = receive(body, &self.temp_dir, UPLOAD_BYTES_MAX).await?;
         // A body can appear to end normally when its HTTP/2 stream is reset. The server then drops this future as soon
         // as it yields.
         tokio::task::yield_now().await;
-        self.write(&upload, &file).await
+        self.write(&upload, &file, idempotency_key(&upload, body_digest)).await
     }
 }
 
@@ -102,12 +102,18 @@ impl Ingestion {
         Ingestion { writer, connector, key, temp_dir, upload_slots, conversion_slots }
     }
 
-    async fn write(&self, upload: &Upload, file: &File) -> Result<UploadOutcome, Failure> {
-        let (client, change) = (self.client(), self.change_id(upload)?);
+    async fn write(
+        &self,
+        upload: &Upload,
+        file: &File,
+        idempotency_key: Option<IdempotencyKey>,
+    ) -> Result<UploadOutcome, Failure> {
+        let client = self.client();
+        let change = self.writer.new_change_id()?;
         let (mut base, mut attempts) = (base_version(&client, upload).await?, 1);
         loop {
             let prepared = self.convert(upload, file, base.as_ref()).await?;
-            let report = prepared.report.clone();
+            let mut report = prepared.report.clone();
             if upload.is_dry_run {
                 return Ok(UploadOutcome { version: None, written: Default::default(), report });
             }
@@ -128,6 +134,8 @@ impl Ingestion {
                 billed_team: upload.billed_team.clone(),
                 replace: upload.if_exists == IfExists::Replace,
                 change,
+                idempotency_key,
+                skips_expired_rows: upload.skips_invalid_rows,
             };
             let cache = Arc::clone(&prepared.cache);
             let commit = move |client: Client| async move {
@@ -135,6 +143,13 @@ impl Ingestion {
             };
             let failure = match call_on_thread(&client, commit).await {
                 Ok(added) => {
+                    let expired = added.summary.rows_expired;
+                    if expired > 0 {
+                        report.rows_accepted = report.rows_accepted.saturating_sub(expired);
+                        report.rows_rejected += expired;
+                        let rows = plural(expired, "expired row");
+                        report.notes.push(format!("Rejected {rows}, older than the retention period of the table."));
+                    }
                     return Ok(UploadOutcome {
                         version: Some(added.summary.version),
                         written: added.summary.written,
@@ -171,15 +186,6 @@ impl Ingestion {
         Client::with_candidates(Arc::clone(&self.connector), addresses).with_key(self.key.clone())
     }
 
-    /// Derives the id from the idempotency key, so that the Leader recognises a repeated upload as a retry.
-    fn change_id(&self, upload: &Upload) -> Result<ChangeId, Failure> {
-        let seed = match &upload.idempotency_key {
-            Some(key) => [upload.table.as_bytes(), b"/", key].concat(),
-            None => self.writer.node.new_query_id()?.0.to_le_bytes().to_vec(),
-        };
-        Ok(ChangeId(xxh3_64(&seed).max(1)))
-    }
-
     /// Converts the file to partitions that can be appended to `base`, or replace it.
     async fn convert(&self, upload: &Upload, file: &File, base: Option<&DatasetVersion>) -> Result<Prepared, Failure> {
         let (job, cancel) = (self.writer.node.new_query_id()?, CancelGuard::default());
@@ -214,19 +220,28 @@ impl Ingestion {
     }
 }
 
-/// Copies `body` to an unnamed file in `dir`.
-async fn receive(mut body: UploadBody, dir: &Path, bytes_max: u64) -> Result<File, Failure> {
+/// Returns the upload's idempotency key, bound to everything that determines its rows.
+fn idempotency_key(upload: &Upload, body_digest: u64) -> Option<IdempotencyKey> {
+    let digest = xxh3_64(upload.idempotency_key.as_ref()?);
+    let content = format!("{body_digest} {} {}", upload.if_exists == IfExists::Replace, upload.spec().to_toml());
+    Some(IdempotencyKey { digest, content: xxh3_64(content.as_bytes()) })
+}
+
+/// Copies `body` to an unnamed file in `dir`. Returns the file and its digest.
+async fn receive(mut body: UploadBody, dir: &Path, bytes_max: u64) -> Result<(File, u64), Failure> {
     let file = fs::create_dir_all(dir).and_then(|()| tempfile::tempfile_in(dir)).map_err(storage_failure)?;
     let (mut writer, mut bytes) = (BufWriter::with_capacity(256 << 10, tokio::fs::File::from_std(file)), 0);
+    let mut hash = Box::new(Xxh3::new());
     while let Some(fragment) = body.try_next().await? {
         bytes += fragment.len() as u64;
         if bytes > bytes_max {
             return Err(too_large());
         }
+        hash.update(&fragment);
         writer.write_all(&fragment).await.map_err(storage_failure)?;
     }
     writer.flush().await.map_err(storage_failure)?;
-    Ok(writer.into_inner().into_std().await)
+    Ok((writer.into_inner().into_std().await, hash.digest()))
 }
 
 /// Returns the version that the upload appends to or replaces, or `None` if it creates the table.
@@ -300,7 +315,7 @@ mod tests {
     async fn receives_up_to_the_limit() {
         let dir = tempfile::tempdir().unwrap();
         let body = || stream::iter(["abc", "de"].map(|text| Ok(Bytes::from(text)))).boxed();
-        assert_eq!(receive(body(), dir.path(), 5).await.unwrap().metadata().unwrap().len(), 5);
+        assert_eq!(receive(body(), dir.path(), 5).await.unwrap().0.metadata().unwrap().len(), 5);
         assert_eq!(receive(body(), dir.path(), 4).await.unwrap_err().reason, Some(Reason::RequestBytes));
     }
 }

@@ -1,4 +1,4 @@
-//! Plans the partitions that result from adding rows to a dataset or from resolving a conflict.
+//! Plans the partitions that result from adding rows to a dataset, and subtracts rows from partitions.
 //!
 //! A time range may have several partitions, as in a size-tiered log-structured merge tree (O'Neil et al., 1996).
 //! Incoming rows *absorb* the small partitions of their range, and any that are no larger than they have become. Other
@@ -8,15 +8,14 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use overlay_cluster::datasets::writes::partitions_to_merge;
 use overlay_cluster::datasets::{Addition, Author, DatasetCatalog, DatasetEntry, DatasetPartition};
 use overlay_core::Team;
 use overlay_core::api::failure::Failure;
 use overlay_core::api::reason::Reason;
-use overlay_core::plural::plural;
+use overlay_core::plural::{agree, plural};
 use overlay_core::row_counts::RowCounts;
 use overlay_core::{Date, PartitionId, TableSchema};
-use overlay_ingest::merge::{Merge, MergedPartition};
+use overlay_ingest::merge::{self, Merge, MergedPartition};
 use overlay_ingest::{PARTITION_BYTES_MAX, PARTITION_ROWS_MAX, PartitionReplica};
 use overlay_transport::services::DatasetAddition;
 use parking_lot::Mutex;
@@ -28,10 +27,10 @@ use super::writes::{DatasetWriter, Plan};
 const SMALL_PARTITION_ROWS: u64 = 1 << 17;
 
 /// The state of planning one write.
-struct Merging<'a> {
-    schema: &'a TableSchema,
+pub(super) struct Merging<'a> {
+    pub schema: &'a TableSchema,
     /// See [`Merge::new`].
-    match_columns: Vec<usize>,
+    pub match_columns: Vec<usize>,
     uploads: &'a Uploads,
     /// The team to bill, instead of that of each partition.
     billed_team: Option<&'a Team>,
@@ -47,7 +46,7 @@ impl Drop for Merging<'_> {
 
 impl<'a> Merging<'a> {
     /// Matches rows by their unique key, or not at all if there is none.
-    fn by_key(schema: &'a TableSchema, uploads: &'a Uploads, billed_team: Option<&'a Team>) -> Merging<'a> {
+    pub fn by_key(schema: &'a TableSchema, uploads: &'a Uploads, billed_team: Option<&'a Team>) -> Merging<'a> {
         let match_columns = if schema.has_unique_key { schema.sort_columns() } else { Vec::new() };
         Merging { schema, match_columns, uploads, billed_team, computed: Mutex::default() }
     }
@@ -59,9 +58,9 @@ impl<'a> Merging<'a> {
         }
     }
 
-    /// Retains the computed partitions.
-    fn finish(mut self) {
-        self.computed.get_mut().clear();
+    /// Retains the computed partitions that are in `results`, and deletes the others.
+    pub fn finish(mut self, results: &BTreeSet<PartitionId>) {
+        self.computed.get_mut().retain(|id| !results.contains(id));
     }
 
     /// Returns the start of the partition's time range in Unix seconds.
@@ -69,9 +68,9 @@ impl<'a> Merging<'a> {
         self.schema.granularity?.start(partition.metadata.stats.as_ref()?.time_bounds(self.schema)?.min)
     }
 
-    fn may_match(&self, existing: &DatasetPartition, incoming: &DatasetPartition) -> bool {
+    fn may_match(&self, columns: &[usize], existing: &DatasetPartition, incoming: &DatasetPartition) -> bool {
         let stats = existing.metadata.stats.as_ref().zip(incoming.metadata.stats.as_ref());
-        !self.match_columns.is_empty() && stats.is_none_or(|(a, b)| a.may_overlap(b, self.schema, &self.match_columns))
+        !columns.is_empty() && stats.is_none_or(|(a, b)| a.may_overlap(b, self.schema, columns))
     }
 }
 
@@ -93,21 +92,30 @@ impl DatasetWriter {
         };
         let mut addition = Addition {
             sources: request.sources.clone(),
+            idempotency_key: request.idempotency_key,
             tags: request.tags.clone(),
             replace: request.replace,
             versions_kept: self.node.membership.config().versions_kept,
             ..Addition::new(schema.clone())
         };
         let is_repeated = self.has_sources(entry.filter(|_| !request.replace), request)?;
-        let (merging, incoming_ids) = (
-            Merging::by_key(&schema, &self.exchange.uploads, request.billed_team.as_ref()),
-            request.partitions.iter().copied().collect(),
-        );
-        for (date, incoming) in self.incoming_partitions(request)? {
+        let merging = Merging::by_key(&schema, &self.exchange.uploads, request.billed_team.as_ref());
+        let mut incoming = self.incoming_partitions(request)?;
+        if let Some(limit_s) = self.incoming_limit_s(&request.name, entry).await {
+            addition.rows_expired = self.omit_expired(&merging, request, &mut incoming, limit_s).await?;
+        }
+        addition.oldest_unix_s = incoming.iter().filter_map(|partition| partition.oldest_unix_s(&schema)).min();
+        addition.newest_unix_s = incoming.iter().filter_map(|partition| partition.newest_unix_s(&schema)).max();
+        let incoming_ids = incoming.iter().map(|partition| partition.metadata.id).collect();
+        let mut by_date: BTreeMap<Date, Vec<DatasetPartition>> = BTreeMap::new();
+        for partition in incoming {
+            by_date.entry(partition.metadata.id.date).or_default().push(partition);
+        }
+        for (date, incoming) in by_date {
             let existing = current.map_or(&[][..], |version| version.partitions_of(date));
             let mut partitions = existing.to_vec();
             if is_repeated {
-                addition.written.unchanged += incoming.iter().map(DatasetPartition::rows).sum::<u64>();
+                addition.written.unchanged += count_rows(&incoming);
             } else if request.replace {
                 let is_comparable = schema.has_unique_key && current.is_some_and(|version| version.schema == schema);
                 addition.written += self.replace(&merging, is_comparable, &mut partitions, incoming).await?;
@@ -123,102 +131,90 @@ impl DatasetWriter {
         }
         let ids = addition.partitions.iter().map(|partition| partition.metadata.id).collect();
         let proposal = catalog.add(&request.name, addition, author).map_err(|error| self.rejection_failure(&error))?;
-        merging.finish();
+        merging.finish(&ids);
         Ok((proposal, ids))
     }
 
-    /// Plans a change that merges all sides of a conflict. With `replace`, keeps only the side named `keep`.
-    pub(super) async fn plan_resolution(
-        &self,
-        catalog: &DatasetCatalog,
-        name: &str,
-        keep: Option<&str>,
-        replace: bool,
-        author: &Author,
-    ) -> Result<Plan, Failure> {
-        let mut sides = catalog.conflict(name, keep).map_err(|error| self.rejection_failure(&error))?;
-        if replace && keep.is_some() {
-            sides.drain(..sides.len() - 1);
-        }
-        let mut schemas = sides.iter().filter_map(|side| side.current()).map(|version| &version.schema);
-        let Some(first_schema) = schemas.next() else {
-            let proposal = catalog.resolve(name, &sides, overlay_core::observations::table(), Vec::new(), author);
-            return Ok((proposal, BTreeSet::new()));
-        };
-        let schema = schemas.try_fold(first_schema.clone(), |merged, next| merged.merged_with(next)).map_err(|difference| {
-            let message = format!(
-                "the sides of dataset {name:?} have incompatible schemas: {difference}; choose one with --keep and --replace"
-            );
-            self.node.fail(Reason::DatasetConflict, message)
-        })?;
-        let mut merging = Merging::by_key(&schema, &self.exchange.uploads, None);
-        if !schema.has_unique_key {
-            // Rows from before the split are on both sides, and only their values identify them.
-            merging.match_columns.extend(0..schema.columns.len());
-        }
-
-        let (mut partitions, mut merged_ids, mut differing_rows) = (Vec::new(), BTreeSet::new(), BTreeMap::new());
-        for candidates in partitions_to_merge(&sides, schema.has_unique_key).into_values() {
-            let Some((first, rest)) = candidates.split_first() else { continue };
-            let mut merged: Vec<DatasetPartition> = first.iter().copied().cloned().collect();
-            for side in rest {
-                if !schema.has_unique_key {
-                    let added = self.subtract(&merging, side.iter().copied().cloned().collect(), &merged).await?;
-                    merged.extend(added);
-                    continue;
-                }
-                let side_ids = side.iter().map(|partition| partition.metadata.id).collect();
-                for partition in side {
-                    let counts =
-                        self.append(&merging, &mut merged, DatasetPartition::clone(partition), &side_ids).await?;
-                    if counts.updated > 0 {
-                        *differing_rows.entry(partition.metadata.id.date_label()).or_insert(0) += counts.updated;
-                    }
-                }
-            }
-            merged_ids.extend(merged.iter().filter(|_| !rest.is_empty()).map(|partition| partition.metadata.id));
-            partitions.extend(merged);
-        }
-        if keep.is_none() && !differing_rows.is_empty() {
-            let (rows, dates) = (differing_rows.values().sum::<u64>(), differing_rows.into_keys().collect::<Vec<_>>());
-            let message = format!(
-                "the sides of dataset {name:?} have different values in {}, first on {}; choose one with --keep",
-                plural(rows, "row"),
-                dates[0]
-            );
-            return Err(Failure { dates, ..self.node.fail(Reason::DatasetConflict, message) });
-        }
-        merging.finish();
-        Ok((catalog.resolve(name, &sides, schema, partitions, author), merged_ids))
-    }
-
-    /// Removes one equal row from `partitions` for each row of `known`, and returns what remains.
-    async fn subtract(
+    /// Removes the rows before `limit_s` from `incoming` and returns their number, if the request permits that.
+    async fn omit_expired(
         &self,
         merging: &Merging<'_>,
-        mut partitions: Vec<DatasetPartition>,
+        request: &DatasetAddition,
+        incoming: &mut Vec<DatasetPartition>,
+        limit_s: i64,
+    ) -> Result<u64, Failure> {
+        let total = count_rows(incoming);
+        for partition in std::mem::take(incoming) {
+            incoming.extend(self.trim(merging, &partition, limit_s).await?);
+        }
+        let expired = total.saturating_sub(count_rows(incoming));
+        let would_empty_table = request.replace && incoming.is_empty();
+        if expired == 0 || (request.skips_expired_rows && !would_empty_table) {
+            return Ok(expired);
+        }
+        let message = format!(
+            "nothing was changed: {expired} of {} {} expired; the retention period of table {:?} begins on {}; omit \
+             the older rows, or extend the period with `overlay dataset retain`",
+            plural(total, "row"),
+            agree(expired, "has", "have"),
+            request.name,
+            Date::from_unix_seconds(limit_s).unwrap_or(Date::NONE),
+        );
+        Err(self.node.fail(Reason::InvalidRows, message))
+    }
+
+    /// Returns the rows of a partition that are not older than `limit_s`, if there are any.
+    pub(super) async fn trim(
+        &self,
+        merging: &Merging<'_>,
+        partition: &DatasetPartition,
+        limit_s: i64,
+    ) -> Result<Option<DatasetPartition>, Failure> {
+        if partition.ends_before(merging.schema, limit_s) {
+            return Ok(None);
+        }
+        if !partition.has_rows_before(merging.schema, limit_s) {
+            return Ok(Some(partition.clone()));
+        }
+        let replica = self.read(partition.metadata.id).await?;
+        match self.compute(merging, partition, move || merge::trim(replica, limit_s)).await? {
+            Some(rows) => self.supersede(merging, partition, partition, rows).await.map(Some),
+            None => Ok(None),
+        }
+    }
+
+    /// Removes from `partitions` one row for each row of `known` that is equal in `columns`, and returns what remains.
+    pub(super) async fn subtract(
+        &self,
+        merging: &Merging<'_>,
+        columns: &[usize],
+        partitions: &[DatasetPartition],
         known: &[DatasetPartition],
     ) -> Result<Vec<DatasetPartition>, Failure> {
+        let mut partitions = partitions.to_vec();
         let is_in = |list: &[DatasetPartition], id| list.iter().any(|other| other.metadata.id == id);
         let unshared = Vec::from_iter(known.iter().filter(|known| !is_in(&partitions, known.metadata.id)));
         partitions.retain(|partition| !is_in(known, partition.metadata.id));
         for known in unshared {
             let (candidates, others): (Vec<_>, Vec<_>) =
-                partitions.into_iter().partition(|partition| merging.may_match(partition, known));
+                partitions.into_iter().partition(|partition| merging.may_match(columns, partition, known));
             partitions = others;
             if candidates.is_empty() {
                 continue;
             }
-            let mut merge = self.start_merge(merging, known).await?;
+            let mut merge = self.start_merge(merging, columns, known).await?;
             for candidate in candidates {
                 let (replica, remainder);
-                replica = self.read(&candidate).await?;
+                replica = self.read(candidate.metadata.id).await?;
                 (remainder, merge) =
                     self.compute(merging, known, move || Ok((merge.subtract(replica)?, merge))).await?;
                 match remainder {
                     Some(rows) if rows.id() == candidate.metadata.id => partitions.push(candidate),
-                    Some(rows) => partitions.push(self.supersede(merging, &candidate, known, rows).await?),
-                    None => merging.discard(&candidate),
+                    Some(rows) => {
+                        let remainder = self.store(merging, known, rows).await?;
+                        partitions.push(DatasetPartition { team: candidate.team, ..remainder });
+                    }
+                    None => {}
                 }
             }
         }
@@ -227,7 +223,7 @@ impl DatasetWriter {
 
     /// Returns whether the dataset already has the files of the request, because a concurrent import has added them.
     fn has_sources(&self, entry: Option<&DatasetEntry>, request: &DatasetAddition) -> Result<bool, Failure> {
-        match entry.map_or(0, |entry| entry.sources.intersection(&request.sources).count()) {
+        match entry.map_or(0, |entry| entry.source_digests().intersection(&request.sources).count()) {
             0 => Ok(false),
             count if count == request.sources.len() => Ok(true),
             _ => {
@@ -236,8 +232,8 @@ impl DatasetWriter {
         }
     }
 
-    fn incoming_partitions(&self, request: &DatasetAddition) -> Result<BTreeMap<Date, Vec<DatasetPartition>>, Failure> {
-        let mut by_date: BTreeMap<Date, Vec<DatasetPartition>> = BTreeMap::new();
+    fn incoming_partitions(&self, request: &DatasetAddition) -> Result<Vec<DatasetPartition>, Failure> {
+        let mut partitions = Vec::new();
         for id in &request.partitions {
             let metadata = self.partition_metadata(id).ok_or_else(|| {
                 let message = format!("partition {id} was not uploaded; add the dataset again");
@@ -246,10 +242,9 @@ impl DatasetWriter {
             if self.exchange.uploads.schema(id).is_some_and(|schema| !request.schema.extends(&schema)) {
                 return Err(self.invalid_request(format!("partition {id} does not have the schema of the request")));
             }
-            let partition = DatasetPartition { metadata, team: request.team.clone(), stamp: None };
-            by_date.entry(id.date).or_default().push(partition);
+            partitions.push(DatasetPartition { metadata, team: request.team.clone(), stamp: None });
         }
-        Ok(by_date)
+        Ok(partitions)
     }
 
     /// Replaces the partitions of one date. If the rows are the same, the existing partition is kept, so that no new
@@ -272,7 +267,8 @@ impl DatasetWriter {
             && counts.unchanged == 0
             && self.partition_metadata(&existing.metadata.id).is_some()
         {
-            let (mut merge, replica) = (self.start_merge(merging, new).await?, self.read(existing).await?);
+            let mut merge = self.start_merge(merging, &merging.match_columns, new).await?;
+            let replica = self.read(existing.metadata.id).await?;
             counts = self.compute(merging, new, move || merge.absorb(&replica).map(|()| merge.counts())).await?;
             if counts.unchanged == existing.rows() && counts.unchanged == new.rows() {
                 return Ok(counts);
@@ -301,7 +297,7 @@ impl DatasetWriter {
             .retain(|index| is_in_range(&partitions[*index]) && !siblings.contains(&partitions[*index].metadata.id));
         let count = absorbed_count(&incoming, candidates.iter().map(|index| &partitions[*index]));
         let (absorbed, mut updated) = (candidates[..count].to_vec(), candidates[count..].to_vec());
-        updated.retain(|index| merging.may_match(&partitions[*index], &incoming));
+        updated.retain(|index| merging.may_match(&merging.match_columns, &partitions[*index], &incoming));
         if absorbed.is_empty() && updated.is_empty() {
             let counts = RowCounts { inserted: incoming.rows(), ..RowCounts::default() };
             partitions.push(incoming);
@@ -309,10 +305,10 @@ impl DatasetWriter {
         }
 
         let team = incoming.team.clone().or_else(|| partitions[0].team.clone());
-        let mut merge = self.start_merge(merging, &incoming).await?;
+        let mut merge = self.start_merge(merging, &merging.match_columns, &incoming).await?;
         for index in updated {
             let (replica, replacement);
-            replica = self.read(&partitions[index]).await?;
+            replica = self.read(partitions[index].metadata.id).await?;
             (replacement, merge) =
                 self.compute(merging, &incoming, move || Ok((merge.update(&replica)?, merge))).await?;
             if let Some(replacement) = replacement {
@@ -320,7 +316,7 @@ impl DatasetWriter {
             }
         }
         for index in &absorbed {
-            let replica = self.read(&partitions[*index]).await?;
+            let replica = self.read(partitions[*index].metadata.id).await?;
             merge = self.compute(merging, &incoming, move || merge.absorb(&replica).map(|()| merge)).await?;
         }
         let counts = merge.counts();
@@ -334,14 +330,19 @@ impl DatasetWriter {
         Ok(counts)
     }
 
-    async fn start_merge(&self, merging: &Merging<'_>, incoming: &DatasetPartition) -> Result<Merge, Failure> {
-        let (schema, columns, replica) =
-            (merging.schema.clone(), merging.match_columns.clone(), self.read(incoming).await?);
+    async fn start_merge(
+        &self,
+        merging: &Merging<'_>,
+        columns: &[usize],
+        incoming: &DatasetPartition,
+    ) -> Result<Merge, Failure> {
+        let schema = merging.schema.clone();
+        let columns = columns.to_vec();
+        let replica = self.read(incoming.metadata.id).await?;
         self.compute(merging, incoming, move || Merge::new(&schema, replica, columns)).await
     }
 
-    async fn read(&self, partition: &DatasetPartition) -> Result<PartitionReplica, Failure> {
-        let id = partition.metadata.id;
+    pub(super) async fn read(&self, id: PartitionId) -> Result<PartitionReplica, Failure> {
         self.exchange.read(id).await.map_err(|failure| {
             let message =
                 format!("nothing was changed: cannot read the existing rows of {}: {failure}", id.date_label());
@@ -392,9 +393,13 @@ impl DatasetWriter {
         outcome.map_err(|error| self.node.fail(Reason::ShuttingDown, error.to_string()))?.map_err(to_failure)
     }
 
-    fn invalid_request(&self, reason: String) -> Failure {
+    pub(super) fn invalid_request(&self, reason: String) -> Failure {
         self.node.fail(Reason::InvalidDatasetRequest, format!("nothing was changed: {reason}"))
     }
+}
+
+pub(super) fn count_rows(partitions: &[DatasetPartition]) -> u64 {
+    partitions.iter().map(DatasetPartition::rows).sum()
 }
 
 /// Returns how many partitions `incoming` absorbs, given those of its time range in ascending size. The result stays

@@ -7,7 +7,8 @@
 //! - `reload` switches to a dataset that was ingested again.
 //! - `replicas` copies partitions between nodes.
 //! - `uploads` and `writes` handle clients' uploads and dataset changes, and `merging` plans the partitions.
-//! - `retention` drops partitions that have expired.
+//! - `retention` drops rows that have expired.
+//! - `resolution` merges the sides of a network split.
 //! - `ingestion` imports the files that arrive over HTTP and Flight SQL.
 
 pub mod ingestion;
@@ -18,6 +19,7 @@ pub(crate) mod placement_follower;
 pub(crate) mod read_partitions;
 pub(crate) mod reload;
 pub(crate) mod replicas;
+pub(crate) mod resolution;
 pub(crate) mod retention;
 pub(crate) mod source;
 pub(crate) mod uploads;

@@ -36,7 +36,10 @@ use overlay_transport::services::{
 use tokio::sync::Mutex;
 use tokio::time::Instant;
 
+use super::merging::count_rows;
 use super::replicas::ReplicaExchange;
+use super::resolution::FailedMerge;
+use super::retention::LastPasses;
 use super::uploads;
 use crate::config::{DatasetConfig, is_table_name};
 use crate::leader::catalog_snapshot::CatalogSnapshot;
@@ -60,6 +63,9 @@ pub struct DatasetWriter {
     pub billing: Arc<Billing>,
     /// Serialises writes: each is planned against the result of the previous one.
     pub write_lock: Mutex<()>,
+    /// Has at most one item for each table that is in conflict.
+    pub failed_merges: parking_lot::Mutex<BTreeMap<String, FailedMerge>>,
+    pub last_passes: parking_lot::Mutex<LastPasses>,
 }
 
 /// A proposed catalog change, and the partitions that must be replicated before it is proposed.
@@ -106,6 +112,8 @@ impl DatasetService for DatasetWriter {
         if self.node.membership.check_majority().is_err() {
             self.node.ensure_writable(WRITE_OPERATION).await?;
         }
+        // Every write begins here, and its client may list the tables next.
+        self.merge_tables().await;
         let missing = partitions.into_iter().filter(|id| self.partition_metadata(id).is_none());
         Ok(missing.map(|id| (id, self.exchange.uploads.received_bytes(&id))).collect())
     }
@@ -136,14 +144,24 @@ impl DatasetService for DatasetWriter {
         if addition.partitions.is_empty() {
             return Err(self.node.fail(Reason::InvalidDatasetRequest, "a dataset must have at least one partition"));
         }
+        self.merge_table(&addition.name).await?;
+        let mut change = addition.change;
         let _guard = self.write_lock.lock().await;
         let before = membership.datasets();
         if let Some((catalog, author)) = self.begin_write(addition.change).await? {
             self.check_not_hidden(&catalog, &addition.name)?;
             let adopted = self.with_adopted(&catalog, &addition.name, !addition.replace, &author)?;
-            self.commit(&catalog, self.plan_addition(&adopted, &addition, &author).await?).await?;
+            if let Some(earlier) = self.earlier_upload(&catalog, &addition)? {
+                change = earlier;
+            } else {
+                let plan = self.plan_addition(&adopted, &addition, &author).await?;
+                if addition.replace {
+                    log_deletion(&adopted, &plan.0, &addition.name, "replace");
+                }
+                self.apply(&catalog, plan).await?;
+            }
         }
-        let (summary, nodes_notified) = self.acknowledge(addition.change).await?;
+        let (summary, nodes_notified) = self.acknowledge(change).await?;
         self.discard_uploads(&before, &addition.partitions);
 
         let catalog = membership.datasets();
@@ -167,6 +185,9 @@ impl DatasetService for DatasetWriter {
         if let DatasetEdit::Rename(to) = &edit {
             self.check_name(to)?;
         }
+        if !matches!(edit, DatasetEdit::Resolve { .. }) {
+            self.merge_table(name).await?;
+        }
         let _guard = self.write_lock.lock().await;
         let before = self.node.membership.datasets();
         if let Some((catalog, author)) = self.begin_write(change).await? {
@@ -182,7 +203,7 @@ impl DatasetService for DatasetWriter {
                 }
                 DatasetEdit::Retain(retention) => {
                     self.check_not_hidden(&catalog, name)?;
-                    without_partitions(adopted.retain(name, *retention, &author))
+                    self.plan_retention(&adopted, name, *retention, &author).await
                 }
                 DatasetEdit::Create(schema) => {
                     self.check_name(name)?;
@@ -192,8 +213,11 @@ impl DatasetService for DatasetWriter {
                 DatasetEdit::Resolve { keep, replace } => {
                     self.plan_resolution(&catalog, name, keep.as_deref(), *replace, &author).await
                 }
-            };
-            self.commit(&catalog, plan?).await?;
+            }?;
+            if matches!(edit, DatasetEdit::Remove | DatasetEdit::Resolve { keep: Some(_), .. }) {
+                log_deletion(&adopted, &plan.0, name, &edit.to_string());
+            }
+            self.apply(&catalog, plan).await?;
         }
         let (_, nodes_notified) = self.acknowledge(change).await?;
         self.discard_uploads(&before, &[]);
@@ -252,6 +276,40 @@ impl DatasetWriter {
         Ok((receipt.summary.clone(), to_u32(stored)))
     }
 
+    /// Commits a plan, without the ancestors that no merge can need any more.
+    pub(super) async fn apply(&self, catalog: &DatasetCatalog, mut plan: Plan) -> Result<(), Failure> {
+        if self.node.membership.is_catalog_final() {
+            plan.0.forget_ancestors();
+        }
+        self.commit(catalog, plan).await
+    }
+
+    /// Generates the id of a write that originates on this node.
+    pub(super) fn new_change_id(&self) -> Result<ChangeId, Failure> {
+        Ok(ChangeId((self.node.new_query_id()?.0 as u64).max(1)))
+    }
+
+    /// Returns the change that has already written the rows of `addition`, according to its idempotency key.
+    fn earlier_upload(
+        &self,
+        catalog: &DatasetCatalog,
+        addition: &DatasetAddition,
+    ) -> Result<Option<ChangeId>, Failure> {
+        let Some(key) = addition.idempotency_key else { return Ok(None) };
+        catalog.get(&addition.name).map_err(|error| self.rejection_failure(&error))?;
+        let mut uploads = catalog.entries(&addition.name).iter().flat_map(|entry| &entry.uploads);
+        let problem = match uploads.find(|upload| upload.source.digest == key.digest) {
+            None => return Ok(None),
+            Some(upload) if upload.content != key.content => "had another body or other options; use a new key",
+            Some(upload) if !upload.is_partly_expired => return Ok(Some(upload.change)),
+            // Writing the remaining rows again does not duplicate them.
+            Some(_) if addition.replace || addition.schema.has_unique_key => return Ok(None),
+            Some(_) => "was applied, but some of its rows have expired since; send only those, with a new key",
+        };
+        Err(self
+            .invalid_request(format!("an earlier upload to {:?} with this Idempotency-Key {problem}", addition.name)))
+    }
+
     /// Returns the configured dataset of this name if queries still read its files.
     fn configured_dataset(
         &self,
@@ -304,7 +362,7 @@ impl DatasetWriter {
     }
 
     /// Fails if an added dataset of this name is hidden by a configured one, so that no query would see a write to it.
-    fn check_not_hidden(&self, catalog: &DatasetCatalog, name: &str) -> Result<(), Failure> {
+    pub(super) fn check_not_hidden(&self, catalog: &DatasetCatalog, name: &str) -> Result<(), Failure> {
         if matches!(catalog.get(name), Ok(None)) { Ok(()) } else { self.check_not_configured(catalog, name) }
     }
 
@@ -388,6 +446,18 @@ impl DatasetWriter {
             // The membership signals a change at least once per second.
             let _ = tokio::time::timeout(REPLICATION_STALL_TIMEOUT / 30, changes.changed()).await;
         }
+    }
+}
+
+/// Logs that `proposal` deletes rows of a table, counting those of all sides. This precedes the commit, because another
+/// Leader may complete it.
+pub(super) fn log_deletion(catalog: &DatasetCatalog, proposal: &Proposal, name: &str, reason: &str) {
+    let rows = |catalog: &DatasetCatalog| -> u64 {
+        catalog.entries(name).iter().map(|entry| count_rows(entry.current_partitions())).sum()
+    };
+    if !matches!(catalog.get(name), Ok(None)) {
+        let rows_after = rows(&catalog.with_committed(proposal));
+        tracing::info!(dataset = name, reason, rows_before = rows(catalog), rows_after, "deleting rows");
     }
 }
 

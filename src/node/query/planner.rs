@@ -60,6 +60,14 @@ enum WaitReason {
     PartitionUnavailable,
 }
 
+/// Returns whether a planning error mentions a table that exists only as the sides of a split. The Leader is probably
+/// merging them.
+fn names_unmerged_table(failure: &Failure, catalog: &CatalogSnapshot) -> bool {
+    let names: BTreeSet<&str> = catalog.tables().iter().map(|table| &*table.name).collect();
+    let mut sides = names.iter().filter_map(|name| name.split_once('@'));
+    sides.any(|(table, _)| !names.contains(table) && failure.message.contains(table))
+}
+
 /// Plans queries on the Leader.
 ///
 /// Invariant: a plan and its context are built from the same catalog, which is returned with them.
@@ -146,7 +154,13 @@ impl QueryPlanner {
                 let query = air_quality::engine_query(&spec.kind, &context.tables, spec.time_zone)?;
                 self.engine.plan(&context, &query, row_selection(spec)).await
             });
-            let plan = self.run_planner(spec, &context, planning).await?;
+            let plan = match self.run_planner(spec, &context, planning).await {
+                Err(failure) if !is_wait_over && names_unmerged_table(&failure, &catalog) => {
+                    self.wait_for_change(&mut changes, wait_deadline).await;
+                    continue;
+                }
+                plan => plan?,
+            };
             let planning_time = self.node.now().since(planning_started_at);
             match self.wait_reason(&catalog, &plan.partitions) {
                 None => return Ok(ReadyPlan { catalog, context, plan, planning_time }),

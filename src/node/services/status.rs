@@ -253,6 +253,14 @@ impl StatusView {
             members: to_u32(topology.members.len()),
             members_dead: to_u32(members_dead),
             tables_in_conflict: to_u32(conflicting_writes + conflicting_files),
+            tables_retention_paused: to_u32(
+                membership
+                    .datasets()
+                    .existing_datasets()
+                    .iter()
+                    .filter_map(|(_, entry)| entry.paused_retention())
+                    .count(),
+            ),
             members_unreported: to_u32(catalog.unreported_nodes().len()),
             spill_bytes: spill.bytes(),
             spill_bytes_max: spill.bytes_max(),

@@ -13,7 +13,9 @@ use arrow_flight::{FlightData, FlightDescriptor};
 use futures::{Stream, StreamExt, future, stream};
 use overlay::frontend::upload::UPLOAD_BYTES_MAX;
 use overlay::node::data::ingestion::UPLOADS_MAX;
+use overlay_client::datasets::new_change_id;
 use overlay_transport::MESSAGE_BYTES_MAX;
+use overlay_transport::services::DatasetEdit;
 use prost::Message;
 use serde_json::json;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
@@ -80,6 +82,10 @@ impl Fixture {
 
     async fn rows(&self, statement: &str) -> Vec<String> {
         self.cluster.query(sql(statement)).await.expect(statement).rows
+    }
+
+    async fn edit(&self, table: &str, edit: DatasetEdit) {
+        self.cluster.client().edit_dataset(table, &edit, new_change_id().unwrap()).await.expect("the edit succeeds");
     }
 
     async fn has_table(&self, table: &str) -> bool {
@@ -160,6 +166,46 @@ async fn http_applies_an_idempotency_key_once_per_table() {
         assert_eq!(counts(&fixture.post(table, headers, CSV).await), [2, 0, 0, 0]);
         assert_eq!(fixture.rows(&format!("SELECT count(*) FROM {table}")).await, [total], "{table} {headers}");
     }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn idempotency_key_ends_with_its_rows() {
+    let fixture = Fixture::start().await;
+    let key = "Idempotency-Key: 1\r\n";
+    let load = async |table: &str, total: &str| {
+        assert_eq!(counts(&fixture.post(table, key, CSV).await), [2, 0, 0, 0]);
+        assert_eq!(fixture.rows(&format!("SELECT count(*) FROM {table}")).await, [total]);
+    };
+    load("t", "2").await;
+    fixture.edit("t", DatasetEdit::Remove).await;
+    load("t", "2").await;
+    fixture.edit("t", DatasetEdit::Rename("renamed".into())).await;
+    load("t", "2").await;
+    load("renamed", "2").await;
+    counts(&fixture.post("t?replace=true", "", CSV).await);
+    load("t", "4").await;
+    for (target, body) in [("t", &*CSV.replace("1.5", "7.5")), ("t?replace=true", CSV), ("t?null=1.5", CSV)] {
+        let response = fixture.post(target, key, body).await;
+        assert!(response.status == 400 && response.text().contains("use a new key"), "{}", response.text());
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn expired_rows_are_rejected() {
+    let fixture = Fixture::start().await;
+    counts(&fixture.post("t", "", CSV).await);
+    fixture.edit("t", DatasetEdit::Retain("7d".parse().ok())).await;
+    let mixed = format!("{CSV}2099-01-01T00:00:00Z,c,3.5\n");
+    for (target, body) in [("t", &*mixed), ("t?replace=true&skip_invalid=true", CSV)] {
+        let response = fixture.post(target, "", body).await;
+        assert!(response.status == 400 && response.text().contains("INVALID_ROWS"), "{}", response.text());
+    }
+    let times: ArrayRef = Arc::new(arrow::array::TimestampSecondArray::from(vec![5]).with_timezone("UTC"));
+    let batch = RecordBatch::try_from_iter([("at", times)]).unwrap();
+    let status = fixture.ingest(command("t", Create, Append), &[batch]).await.unwrap_err();
+    assert!(status.message().contains("1 of 1 row has expired"), "{status}");
+    assert_eq!(counts(&fixture.post("t?skip_invalid=true", "", mixed).await), [1, 0, 0, 2]);
+    assert_eq!(fixture.rows("SELECT sensor FROM t").await, ["c"]);
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -51,6 +51,8 @@ fn addition(name: &str, tags: &[&str]) -> DatasetAddition {
         tags,
         team: None,
         billed_team: None,
+        idempotency_key: None,
+        skips_expired_rows: false,
         replace: false,
         change: new_change_id().expect("a change id can be generated"),
     }
@@ -284,11 +286,11 @@ async fn resumed_upload_skips_data_already_sent() {
 }
 
 /// During a network split, each side has its own Leader and adds partitions to the same dataset. Nothing is lost, and
-/// the conflict is not resolved automatically.
+/// only a row that differs needs an operator.
 #[tokio::test(flavor = "multi_thread")]
 async fn conflicting_writes_across_split_are_kept_until_resolved() {
     let setup = Setup { adopt_links: false, ..Setup::default() };
-    let mut cluster = Cluster::start(setup).await;
+    let mut cluster = Cluster::start_with_overrides(setup, |config| config["write_mode"] = "available".into()).await;
     let (west, east) = (
         generate_dataset(cluster.dir(), "west", "20200812", 3, 10),
         generate_dataset(cluster.dir(), "east", "20200825", 3, 11),
@@ -326,22 +328,20 @@ async fn conflicting_writes_across_split_are_kept_until_resolved() {
     wait_until_led_by(&cluster, "A", "ABCDEF").await;
     cluster.wait_until_complete().await;
     let cluster_client = cluster.client();
-    wait_until("A has both sides' entries", async || match list(&cluster_client).await.len() {
-        4 => Ok(()),
-        entries => Err(format!("{entries} entries")),
+    wait_until("only smoke has two sides", async || {
+        let entries = cluster_client.list_for_write().await.map_err(|failure| failure.to_string())?;
+        let names: Vec<_> = entries.iter().map(|(name, _)| name).filter(|name| *name != "observations").collect();
+        if names == ["fire", "smoke", "smoke"] { Ok(()) } else { Err(format!("{names:?}")) }
     })
     .await;
-    let rejected = add(&cluster_client, &west, addition("fire", &[])).await.expect_err("the conflict is unresolved");
+    let rejected = add(&cluster_client, &west, addition("smoke", &[])).await.expect_err("the conflict is unresolved");
     assert_eq!(rejected.reason_code(), "DATASET_CONFLICT");
-    assert_eq!(cluster_client.metrics(Duration::from_secs(5)).await.unwrap().tables_in_conflict, 2);
-    check_rows(&cluster_client, "fire@C", &[&west.oracle], "one side").await;
-    check_rows(&cluster_client, "fire@E", &[&east.oracle], "the other").await;
+    assert_eq!(cluster_client.metrics(Duration::from_secs(5)).await.unwrap().tables_in_conflict, 1);
+    check_rows(&cluster_client, "smoke@C", &[&ours.oracle], "one side").await;
+    check_rows(&cluster_client, "smoke@E", &[&theirs.oracle], "the other").await;
     let failure =
-        collect_result(&cluster_client, sql("SELECT count(*) FROM fire")).await.err().expect("the name is ambiguous");
-    assert!(failure.message.contains("fire@"), "{failure:?}");
-    edit(&cluster_client, "fire", DatasetEdit::Resolve { keep: None, replace: false })
-        .await
-        .expect("both sides are merged");
+        collect_result(&cluster_client, sql("SELECT count(*) FROM smoke")).await.err().expect("the name is ambiguous");
+    assert!(failure.message.contains("smoke@"), "{failure:?}");
     check_rows(&cluster_client, "fire", &[&west.oracle, &east.oracle], "both").await;
 
     let resolve = |keep: Option<&str>| DatasetEdit::Resolve { keep: keep.map(str::to_owned), replace: false };

@@ -2,6 +2,7 @@
 //!
 //! - `added_datasets`, `append_cost`: datasets written through the cluster.
 //! - `large_partitions`: which partitions a write rewrites.
+//! - `merges`, `retention`: network splits and wrong clocks, on a `scripted_cluster`.
 //! - `reload`: configured datasets that are ingested again.
 //! - `replicas`: replication and repair.
 //! - `simulation`: writes under random faults, checked against a model. `simulated_table` provides its rows.
@@ -10,7 +11,10 @@ pub mod added_datasets;
 #[cfg(target_os = "linux")]
 pub mod append_cost;
 pub mod large_partitions;
+pub mod merges;
 pub mod reload;
 pub mod replicas;
+pub mod retention;
+pub mod scripted_cluster;
 pub mod simulated_table;
 pub mod simulation;

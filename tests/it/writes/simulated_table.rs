@@ -137,6 +137,8 @@ pub fn addition(name: &str, cache: &Cache, change: ChangeId) -> DatasetAddition 
         tags: BTreeSet::new(),
         team: None,
         billed_team: None,
+        idempotency_key: None,
+        skips_expired_rows: false,
         replace: false,
         change,
     }

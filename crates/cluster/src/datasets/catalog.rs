@@ -56,7 +56,8 @@ impl DatasetCatalog {
         self.entries.iter().map(|(name, entries)| (name.as_str(), entries.as_slice()))
     }
 
-    pub(super) fn entries(&self, name: &str) -> &[Arc<DatasetEntry>] {
+    /// Returns the committed entries of a dataset, including tombstones.
+    pub fn entries(&self, name: &str) -> &[Arc<DatasetEntry>] {
         self.entries.get(name).map_or(&[], Vec::as_slice)
     }
 
@@ -95,11 +96,18 @@ impl DatasetCatalog {
         tables
     }
 
-    /// Returns every partition that a committed entry or the proposal refers to.
+    /// Returns every partition that a committed entry or the proposal refers to, or that resolving a conflict needs.
     pub fn referenced_partitions(&self) -> BTreeSet<PartitionId> {
         let proposed = self.proposal.iter().flat_map(|proposal| &proposal.0).map(|(_, entry)| entry);
         let entries = self.entries.values().flatten().chain(proposed);
-        entries.flat_map(|entry| entry.partitions()).map(|partition| partition.metadata.id).collect()
+        let in_conflict = self.entries.values().filter(|entries| effective_entry(entries).is_none()).flatten();
+        let ancestors = in_conflict.flat_map(|entry| &entry.superseded).map(|old| old.id);
+        entries.flat_map(|entry| entry.partitions()).map(|partition| partition.metadata.id).chain(ancestors).collect()
+    }
+
+    /// Returns the earlier partitions that a merge needs if an unreachable member has written concurrently.
+    pub fn superseded_partitions(&self) -> BTreeSet<PartitionId> {
+        self.entries.values().flatten().flat_map(|entry| &entry.superseded).map(|old| old.id).collect()
     }
 
     /// Returns the receipt of a committed change.
@@ -298,6 +306,10 @@ impl DatasetCatalog {
                     origin: Origin::Added,
                     retention: None,
                     sources: BTreeSet::new(),
+                    uploads: BTreeSet::new(),
+                    superseded: BTreeSet::new(),
+                    expiry: Default::default(),
+                    last_changes: Default::default(),
                     versions,
                     receipts: Vec::new(),
                 };

@@ -7,7 +7,9 @@ use overlay_core::stats::ColumnStats;
 use overlay_core::{Date, NodeId, TableSchema, Team, observations};
 use serde::{Deserialize, Serialize};
 
-use super::retention::Retention;
+use super::ancestry::{LastChanges, SupersededPartition};
+use super::retention::{Expiry, Retention};
+use super::sources::{KeyedUpload, Source};
 use super::version_vector::{Stamp, VersionVector};
 use crate::routing::KnownPartition;
 
@@ -28,10 +30,16 @@ pub struct DatasetEntry {
     pub changed_at: u64,
     pub tags: BTreeSet<String>,
     pub origin: Origin,
-    /// The age beyond which partitions are dropped, if any.
+    /// The age beyond which rows are dropped, if any.
     pub retention: Option<Retention>,
-    /// The digests of the files that were imported into a table without a key. Importing one again has no effect.
-    pub sources: BTreeSet<u64>,
+    pub expiry: Expiry,
+    /// The files that were imported into a table without a key. Importing one again has no effect.
+    pub sources: BTreeSet<Source>,
+    /// The recent uploads that had an idempotency key.
+    pub uploads: BTreeSet<KeyedUpload>,
+    /// The earlier partitions that a merge with a concurrent entry may need.
+    pub superseded: BTreeSet<SupersededPartition>,
+    pub last_changes: LastChanges,
     /// The retained versions in ascending order; the last is current. Empty in a tombstone, which prevents older
     /// entries from restoring a removed dataset.
     pub versions: Vec<DatasetVersion>,
@@ -54,7 +62,7 @@ pub enum Origin {
     Hidden,
 }
 
-/// A snapshot of a dataset's partitions. It changes only when partitions expire.
+/// A snapshot of a dataset's partitions. It changes only when rows expire.
 #[derive(Debug, Clone, PartialEq, Deserialize)]
 pub struct DatasetVersion {
     /// The version number, starting at 1.
@@ -78,13 +86,14 @@ pub struct DatasetPartition {
     /// The team that stores the partition, if one was specified. Otherwise the date determines the team.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub team: Option<Team>,
-    /// The change that wrote the partition. `None` before it is written, and in catalogs of earlier releases.
+    /// The change that wrote the partition. `None` before it is written, if it comes from a configured dataset, and in
+    /// catalogs of earlier releases.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub stamp: Option<Stamp>,
 }
 
 /// Identifies a write across retries. The client chooses it at random.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(transparent)]
 pub struct ChangeId(pub u64);
 
@@ -114,6 +123,9 @@ pub struct ChangeSummary {
     pub rows: u64,
     /// The effect of the addition on individual rows.
     pub written: RowCounts,
+    /// The number of rows that were not written because they are older than the retention period.
+    #[serde(default)]
+    pub rows_expired: u64,
 }
 
 impl ChangeSummary {
@@ -137,8 +149,12 @@ impl DatasetPartition {
     /// Returns the time of the newest row, or `None` without statistics or a time column. A date counts as its
     /// last second, so that retention never drops a part of the period.
     pub fn newest_unix_s(&self, schema: &TableSchema) -> Option<i64> {
-        let rest_of_day_s = if schema.is_time_a_date() { 86_399 } else { 0 };
-        Some(self.metadata.stats.as_ref()?.time_bounds(schema)?.max.saturating_add(rest_of_day_s))
+        Some(schema.last_second_of(self.metadata.stats.as_ref()?.time_bounds(schema)?.max))
+    }
+
+    /// Returns the time of the oldest row, in the same way as [`Self::newest_unix_s`].
+    pub fn oldest_unix_s(&self, schema: &TableSchema) -> Option<i64> {
+        Some(schema.last_second_of(self.metadata.stats.as_ref()?.time_bounds(schema)?.min))
     }
 
     /// Returns whether both partitions have the same rows and team, regardless of which change wrote them.
@@ -218,7 +234,8 @@ impl DatasetEntry {
         self.versions.iter().flat_map(|version| &version.partitions)
     }
 
-    pub(super) fn current_partitions(&self) -> &[DatasetPartition] {
+    /// Returns the partitions of the current version.
+    pub fn current_partitions(&self) -> &[DatasetPartition] {
         self.current().map_or(&[], |version| &version.partitions)
     }
 

@@ -2,27 +2,33 @@
 //!
 //! Every node stores the whole [`catalog`]. The Leader turns a write into a [`Proposal`], replicates it, and then
 //! commits it; `docs/design/consistency.md` describes the protocol. In the write mode `available`, two
-//! writes can be concurrent. The [`version_vector`] detects that, and both results are retained until an operator
-//! resolves them.
+//! writes can be concurrent. The [`version_vector`] detects that, and both results are retained until they are
+//! merged.
 //!
 //! - [`entry`]: the state of one dataset after a change.
 //! - [`writes`]: validates a write and builds its proposal.
-//! - [`retention`]: decides which partitions have expired.
+//! - [`retention`]: decides when rows expire.
+//! - [`sources`]: recognises repeated files and uploads.
+//! - [`ancestry`]: finds the common ancestor of concurrent entries.
 //! - [`patch`]: the incremental encoding used on disk and on the wire.
 //!
 //! This module is synchronous and performs no I/O. Placement is decided by [`crate::routing::placement`].
 
+pub mod ancestry;
 pub mod catalog;
 pub mod entry;
 pub mod patch;
 pub mod retention;
+pub mod sources;
 pub mod version_vector;
 pub mod writes;
 
+pub use ancestry::{LastChanges, SupersededPartition};
 pub use catalog::{CatalogSummary, DatasetCatalog, Proposal, side_names};
 pub use entry::{ChangeId, ChangeSummary, DatasetEntry, DatasetPartition, DatasetVersion, Origin, Receipt};
 pub use patch::{EntryPatch, VersionPatch};
-pub use retention::Retention;
+pub use retention::{Expiry, ExpiryStep, Retention};
+pub use sources::{IdempotencyKey, KeyedUpload, Source};
 pub use version_vector::{Stamp, VersionVector, WriterId};
 pub use writes::{Addition, Author, DatasetError};
 

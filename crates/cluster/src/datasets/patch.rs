@@ -6,8 +6,10 @@ use std::collections::BTreeSet;
 use overlay_core::{Date, NodeId, PartitionId, TableSchema, observations};
 use serde::{Deserialize, Serialize};
 
+use super::ancestry::{LastChanges, SupersededPartition};
 use super::entry::{DatasetEntry, DatasetPartition, DatasetVersion, Origin, Receipt, have_same_content};
-use super::retention::Retention;
+use super::retention::{Expiry, Retention};
+use super::sources::{KeyedUpload, SOURCE_BYTES, Source};
 use super::version_vector::Stamp;
 
 /// The maximum number of partitions in all retained versions of all datasets, counted once per version. It is twice the
@@ -31,9 +33,19 @@ pub struct EntryPatch {
     pub origin: Origin,
     #[serde(default, rename = "retention_hours", skip_serializing_if = "Option::is_none")]
     pub retention: Option<Retention>,
-    /// The source digests that are either in the entry or in the base, but not in both.
+    /// `None` if the dataset never had a retention period, and in catalogs of earlier releases.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub expiry: Option<Expiry>,
+    /// `None` if they are those of the base.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub last_changes: Option<LastChanges>,
+    /// The sources that are either in the entry or in the base, but not in both. The next two sets are alike.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
-    pub toggled_sources: BTreeSet<u64>,
+    pub toggled_sources: BTreeSet<Source>,
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub toggled_uploads: BTreeSet<KeyedUpload>,
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub toggled_superseded: BTreeSet<SupersededPartition>,
     /// One patch for each retained version.
     pub versions: Vec<VersionPatch>,
     /// The receipts that the base does not have.
@@ -78,7 +90,12 @@ impl EntryPatch {
             tags: entry.tags.clone(),
             origin: entry.origin,
             retention: entry.retention,
-            toggled_sources: toggle(&entry.sources, base),
+            expiry: (entry.retention.is_some() || entry.expiry != Expiry::default()).then_some(entry.expiry),
+            last_changes: Some(entry.last_changes.clone())
+                .filter(|last| base.is_none_or(|base| base.last_changes != *last)),
+            toggled_sources: toggle(&entry.sources, base.map(|base| &base.sources)),
+            toggled_uploads: toggle(&entry.uploads, base.map(|base| &base.uploads)),
+            toggled_superseded: toggle(&entry.superseded, base.map(|base| &base.superseded)),
             versions: entry.versions.iter().enumerate().map(version).collect(),
             receipts: entry.receipts.iter().filter(is_new).cloned().collect(),
         }
@@ -97,7 +114,18 @@ impl EntryPatch {
             tags: self.tags.clone(),
             origin: self.origin,
             retention: self.retention,
-            sources: toggle(&self.toggled_sources, base),
+            expiry: self
+                .expiry
+                .unwrap_or(Expiry { unix_ms: self.retention.map_or(0, |_| self.changed_at), is_paused: false }),
+            last_changes: self
+                .last_changes
+                .as_ref()
+                .or(base.map(|base| &base.last_changes))
+                .cloned()
+                .unwrap_or_default(),
+            sources: toggle(&self.toggled_sources, base.map(|base| &base.sources)),
+            uploads: toggle(&self.toggled_uploads, base.map(|base| &base.uploads)),
+            superseded: toggle(&self.toggled_superseded, base.map(|base| &base.superseded)),
             versions: Vec::new(),
             receipts: base.map(|base| base.receipts.clone()).unwrap_or_default(),
         };
@@ -128,16 +156,17 @@ impl EntryPatch {
         const ITEM_BYTES: usize = 128;
         let version_items: usize = self.versions.iter().map(|version| 1 + version.removed.len()).sum();
         let written_partitions = self.versions.iter().flat_map(|version| &version.written);
-        ITEM_BYTES * (3 + self.clock.len() + self.receipts.len() + self.tags.len() + version_items)
+        ITEM_BYTES * (6 + self.clock.len() + self.receipts.len() + self.tags.len() + version_items)
             + written_partitions.map(DatasetPartition::encoded_bytes).sum::<usize>()
             + self.versions.iter().flat_map(|version| &version.schema).map(|schema| schema.json().len()).sum::<usize>()
-            + self.toggled_sources.len() * size_of::<u64>()
+            + self.toggled_sources.len() * SOURCE_BYTES
+            + ITEM_BYTES * (self.toggled_uploads.len() + 2 * self.toggled_superseded.len())
     }
 }
 
-/// Returns the symmetric difference with the sources of `base`, which both encodes and decodes them.
-fn toggle(sources: &BTreeSet<u64>, base: Option<&DatasetEntry>) -> BTreeSet<u64> {
-    base.map_or_else(|| sources.clone(), |base| sources ^ &base.sources)
+/// Returns the symmetric difference with the items of the base, which both encodes and decodes them.
+fn toggle<T: Ord + Clone>(items: &BTreeSet<T>, base: Option<&BTreeSet<T>>) -> BTreeSet<T> {
+    base.map_or_else(|| items.clone(), |base| items ^ base)
 }
 
 fn schema_of(version: Option<&DatasetVersion>) -> TableSchema {

@@ -4,9 +4,10 @@ use fastrand::Rng;
 use overlay_core::stats::PartitionStats;
 use overlay_core::{Date, PartitionId, observations};
 
+use super::ancestry::{SUPERSEDED_MAX, common_ancestor};
 use super::catalog::TOMBSTONES_MAX;
 use super::entry::RECEIPTS_MAX;
-use super::writes::{DATASETS_MAX, PARTITIONS_MAX, partitions_to_merge};
+use super::writes::{DATASETS_MAX, PARTITIONS_MAX};
 use super::*;
 use crate::routing::KnownPartition;
 
@@ -165,17 +166,41 @@ fn write_after_a_restore_conflicts_with_the_lost_history() {
 }
 
 #[test]
-fn resolving_merges_only_days_that_both_sides_rewrote() {
+fn finds_the_common_ancestor_after_many_writes_and_restarts() {
     let (mut a, mut d) = replica_pair();
-    a.add("fire", vec![day(1, 2), day(3, 2)]).unwrap();
-    d.add("fire", vec![day(3, 3), day(4, 3)]).unwrap();
+    for digest in 2..20 {
+        a.add("fire", vec![day(1, digest), day(3, digest)]).unwrap();
+        d.add("fire", vec![day(1, 100 + digest)]).unwrap();
+        if digest == 10 {
+            d = d.restarted("D", 2);
+        }
+    }
     a.sync(&mut d);
-    let plan = |keep| {
-        let by_date = partitions_to_merge(&a.catalog.conflict("fire", keep).unwrap(), true);
-        by_date.into_values().map(|sides| format_partitions(sides.concat())).collect::<Vec<_>>()
-    };
-    assert_eq!(plan(Some("D")), ["1:2", "2:1", "3:2 3:3", "4:3"]);
-    assert_eq!(plan(Some("A")), ["1:2", "2:1", "3:3 3:2", "4:3"]);
+    let sides = a.catalog.conflict("fire", None).unwrap();
+    assert_eq!(common_ancestor(&sides[..1], sides[1]), [day(1, 1).metadata.id, day(2, 1).metadata.id]);
+    assert_eq!(a.catalog.superseded_partitions().len(), 2, "one for each change of writer");
+}
+
+#[test]
+fn remembers_superseded_partitions_up_to_the_limit() {
+    let mut a = Replica::new("A");
+    for process in 1..4 {
+        a.author.writer = WriterId::new(&a.author.node, process);
+        a.add("fire", (0..=SUPERSEDED_MAX as i64 / 2).map(|n| day(n, process.into())).collect()).unwrap();
+    }
+    assert_eq!(a.catalog.superseded_partitions().len(), SUPERSEDED_MAX);
+    let mut proposal = a.catalog.add("fire", addition(Vec::new()), &a.author).unwrap();
+    proposal.forget_ancestors();
+    assert!(a.catalog.with_committed(&proposal).superseded_partitions().is_empty());
+}
+
+#[test]
+fn reads_sources_and_retention_of_earlier_releases() {
+    let json = serde_json::json!({ "name": "fire", "base": null, "stamp": { "counter": 1, "writer": "A" }, "clock": [],
+        "changed_by": "A", "changed_at": 7, "tags": [], "retention_hours": 1, "toggled_sources": [u64::MAX],
+        "versions": [], "receipts": [] });
+    let entry = serde_json::from_value::<EntryPatch>(json).unwrap().apply(None).unwrap();
+    assert_eq!((entry.source_digests(), entry.expiry.unix_ms), ([u64::MAX].into(), 7));
 }
 
 #[test]

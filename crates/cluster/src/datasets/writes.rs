@@ -4,16 +4,19 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use overlay_core::row_counts::RowCounts;
-use overlay_core::{Date, NodeId, TableSchema};
+use overlay_core::{NodeId, PartitionId, TableSchema};
 
+use super::ancestry::LastChanges;
 use super::catalog::{DatasetCatalog, Proposal, effective_entry, is_removed, side_names};
 use super::entry::{
     ChangeId, ChangeSummary, DatasetEntry, DatasetPartition, DatasetVersion, Origin, Receipt, by_date,
     have_same_content,
 };
 use super::patch::RETAINED_PARTITIONS_MAX;
-use super::retention::Retention;
+use super::retention::{Expiry, Retention};
+use super::sources::{IdempotencyKey, KeyedUpload, SOURCE_BYTES, Source};
 use super::version_vector::{Stamp, WriterId};
+use crate::routing::KnownPartition;
 
 /// The maximum number of datasets. Every query takes a snapshot of all of them.
 pub(super) const DATASETS_MAX: usize = 1000;
@@ -61,6 +64,13 @@ pub struct Addition {
     pub schema: TableSchema,
     /// The digests of the imported files; see [`DatasetEntry::sources`].
     pub sources: BTreeSet<u64>,
+    pub idempotency_key: Option<IdempotencyKey>,
+    /// The time of the oldest incoming row; see [`DatasetPartition::oldest_unix_s`].
+    pub oldest_unix_s: Option<i64>,
+    /// The time of the newest incoming row.
+    pub newest_unix_s: Option<i64>,
+    /// See [`ChangeSummary::rows_expired`].
+    pub rows_expired: u64,
     /// The partitions of each date that is written. They replace all partitions of that date, so they must include any
     /// existing rows that should remain.
     pub partitions: Vec<DatasetPartition>,
@@ -76,15 +86,32 @@ pub struct Addition {
 impl Addition {
     /// Creates an addition that writes nothing yet and retains one version.
     pub fn new(schema: TableSchema) -> Addition {
-        let (sources, partitions, written, tags) = Default::default();
-        Addition { schema, sources, partitions, written, tags, replace: false, versions_kept: 1 }
+        Addition {
+            schema,
+            sources: BTreeSet::new(),
+            idempotency_key: None,
+            oldest_unix_s: None,
+            newest_unix_s: None,
+            rows_expired: 0,
+            partitions: Vec::new(),
+            written: RowCounts::default(),
+            tags: BTreeSet::new(),
+            replace: false,
+            versions_kept: 1,
+        }
     }
 }
 
 impl DatasetCatalog {
     /// Returns the entry that makes `version` the only version of a dataset.
     pub fn initial_entry(&self, name: &str, version: DatasetVersion, origin: Origin, author: &Author) -> DatasetEntry {
-        restamped(DatasetEntry { origin, versions: vec![version], ..self.tombstone(name, author) })
+        // The partitions get no stamp, so that two sides that adopt the same files have them as their ancestor.
+        DatasetEntry {
+            origin,
+            versions: vec![version],
+            last_changes: LastChanges::default(),
+            ..self.tombstone(name, author)
+        }
     }
 
     /// Returns the catalog with the configured dataset `name` in it, against which the first write to that dataset is
@@ -109,7 +136,8 @@ impl DatasetCatalog {
         }
     }
 
-    fn get_existing(&self, name: &str) -> Result<&DatasetEntry, DatasetError> {
+    /// Returns the entry of a dataset that must exist and have no conflict.
+    pub fn get_existing(&self, name: &str) -> Result<&DatasetEntry, DatasetError> {
         self.get(name)?.ok_or_else(|| DatasetError::Unknown(name.to_owned()))
     }
 
@@ -121,7 +149,11 @@ impl DatasetCatalog {
     pub fn add(&self, name: &str, addition: Addition, author: &Author) -> Result<Proposal, DatasetError> {
         let previous_version = self.get(name)?.and_then(DatasetEntry::current);
         let mut entry = self.successor(name, author);
-        let mut summary = ChangeSummary { written: addition.written, ..ChangeSummary::default() };
+        let mut summary = ChangeSummary {
+            written: addition.written,
+            rows_expired: addition.rows_expired,
+            ..ChangeSummary::default()
+        };
         let previous = by_date(previous_version.iter().flat_map(|version| &version.partitions));
         let previous_days = previous.len() as u64;
         let mut partitions = if addition.replace { BTreeMap::new() } else { previous };
@@ -137,9 +169,23 @@ impl DatasetCatalog {
             partitions.insert(date, written);
         }
         if addition.replace {
-            entry.sources.clear();
+            entry.forget_sources();
         }
-        entry.sources.extend(addition.sources);
+        if !addition.partitions.is_empty() {
+            let source =
+                |digest| Source { digest, counter: entry.stamp.counter, newest_unix_s: addition.newest_unix_s };
+            entry.sources.extend((&addition.sources - &entry.source_digests()).into_iter().map(source));
+            if let Some(IdempotencyKey { digest, content }) = addition.idempotency_key {
+                entry.uploads.retain(|upload| upload.source.digest != digest);
+                entry.uploads.insert(KeyedUpload {
+                    source: source(digest),
+                    content,
+                    change: author.change,
+                    oldest_unix_s: addition.oldest_unix_s,
+                    is_partly_expired: false,
+                });
+            }
+        }
         summary.days = partitions.len() as u64;
         if let Some(previous_version) = previous_version {
             summary.days_removed = previous_days + summary.days_added - summary.days;
@@ -158,9 +204,12 @@ impl DatasetCatalog {
             self.check_limits(name, &entry)?;
         }
         summary.rows = entry.current().map_or(0, DatasetVersion::rows);
+        if !addition.tags.is_subset(&entry.tags) {
+            entry.last_changes.tags = Some(entry.stamp.clone());
+        }
         entry.tags.extend(addition.tags);
         check_tags(&entry.tags)?;
-        Ok(build_proposal([(name, entry)], author, summary))
+        Ok(self.build_proposal([(name, entry)], author, summary))
     }
 
     /// Proposes to create a dataset without rows.
@@ -171,13 +220,13 @@ impl DatasetCatalog {
         let version = DatasetVersion { number: 1, created_at: author.unix_ms, schema, partitions: Vec::new() };
         let entry = DatasetEntry { versions: vec![version], ..self.tombstone(name, author) };
         self.check_limits(name, &entry)?;
-        Ok(build_proposal([(name, entry)], author, ChangeSummary::default()))
+        Ok(self.build_proposal([(name, entry)], author, ChangeSummary::default()))
     }
 
     /// Proposes to remove a dataset with all its versions.
     pub fn remove(&self, name: &str, author: &Author) -> Result<Proposal, DatasetError> {
         self.get_existing(name)?;
-        Ok(build_proposal([(name, self.tombstone(name, author))], author, ChangeSummary::default()))
+        Ok(self.build_proposal([(name, self.tombstone(name, author))], author, ChangeSummary::default()))
     }
 
     /// Proposes to add and remove tags.
@@ -191,39 +240,87 @@ impl DatasetCatalog {
         self.get_existing(name)?;
         let mut entry = self.successor(name, author);
         entry.tags = &(&entry.tags | added) - removed;
+        entry.last_changes.tags = Some(entry.stamp.clone());
         if !added.is_empty() {
             check_tags(&entry.tags)?;
         }
-        Ok(build_proposal([(name, entry)], author, ChangeSummary::default()))
+        Ok(self.build_proposal([(name, entry)], author, ChangeSummary::default()))
     }
 
-    /// Proposes to set or clear the retention period, and to drop the expired partitions from all versions. No version
-    /// is created: it would equal the one before it, and displace one that differs.
+    /// Proposes to set or clear the retention period, without dropping rows.
     pub fn retain(&self, name: &str, retention: Option<Retention>, author: &Author) -> Result<Proposal, DatasetError> {
         let time_column = self.get_existing(name)?.current().and_then(|version| version.schema.time_column());
-        let mut entry = DatasetEntry { retention, ..self.successor(name, author) };
-        if let Some(retention) = retention {
-            time_column.ok_or_else(|| DatasetError::NoTimeColumn(name.to_owned()))?;
-            for DatasetVersion { schema, partitions, .. } in &mut entry.versions {
-                partitions.retain(|partition| !retention.has_expired(partition, schema, author.unix_ms));
-            }
-            // The files of an emptied table can be imported again without duplicating rows.
-            if entry.current().is_some_and(|version| version.partitions.is_empty()) {
-                entry.sources.clear();
-            }
+        if retention.is_some() && time_column.is_none() {
+            return Err(DatasetError::NoTimeColumn(name.to_owned()));
         }
-        Ok(build_proposal([(name, entry)], author, ChangeSummary::default()))
+        Ok(self.build_proposal(
+            [(name, self.with_retention(name, retention, author))],
+            author,
+            ChangeSummary::default(),
+        ))
+    }
+
+    /// Proposes a pass of expiry at `unix_ms`, which replaces partitions in all versions by what remains of them. No
+    /// version is created: it would equal the one before it, and displace one that differs.
+    pub fn expire(
+        &self,
+        name: &str,
+        retention: Retention,
+        unix_ms: u64,
+        remainders: &BTreeMap<PartitionId, Option<KnownPartition>>,
+        author: &Author,
+    ) -> Proposal {
+        let mut entry = self.with_retention(name, Some(retention), author);
+        entry.expiry = Expiry { unix_ms, is_paused: false };
+        let remainder = |old: DatasetPartition| match remainders.get(&old.metadata.id) {
+            Some(rest) => Some(DatasetPartition { metadata: rest.clone()?, stamp: Some(entry.stamp.clone()), ..old }),
+            None => Some(old),
+        };
+        for version in &mut entry.versions {
+            version.partitions = version.partitions.drain(..).filter_map(remainder).collect();
+            version.partitions.sort_by_key(|partition| partition.metadata.id);
+        }
+        entry.forget_expired_sources();
+        self.build_proposal([(name, entry)], author, ChangeSummary::default())
+    }
+
+    /// Proposes to record that expiry is paused.
+    pub fn pause_expiry(&self, name: &str, author: &Author) -> Proposal {
+        let mut entry = self.successor(name, author);
+        entry.expiry.is_paused = true;
+        self.build_proposal([(name, entry)], author, ChangeSummary::default())
+    }
+
+    fn with_retention(&self, name: &str, retention: Option<Retention>, author: &Author) -> DatasetEntry {
+        let mut entry = self.successor(name, author);
+        if entry.retention != retention {
+            entry.retention = retention;
+            entry.last_changes.retention = Some(entry.stamp.clone());
+        }
+        entry
     }
 
     /// Proposes to rename a dataset to a name that is not in use.
     pub fn rename(&self, name: &str, new_name: &str, author: &Author) -> Result<Proposal, DatasetError> {
-        let DatasetEntry { tags, retention, sources, versions, .. } = self.get_existing(name)?.clone();
+        self.get_existing(name)?;
         if self.get(new_name)?.is_some() {
             return Err(DatasetError::AlreadyExists(new_name.to_owned()));
         }
-        let renamed =
-            restamped(DatasetEntry { tags, retention, sources, versions, ..self.successor(new_name, author) });
-        Ok(build_proposal(
+        let DatasetEntry { tags, retention, expiry, sources, uploads, versions, receipts, .. } =
+            self.successor(name, author);
+        let mut renamed = DatasetEntry { tags, retention, expiry, versions, ..self.tombstone(new_name, author) };
+        // The existing stamps and counters belong to the history of the old name.
+        for partition in renamed.versions.iter_mut().flat_map(|version| &mut version.partitions) {
+            partition.stamp = Some(renamed.stamp.clone());
+        }
+        let moved = |source: Source| Source { counter: renamed.stamp.counter, ..source };
+        renamed.sources = sources.into_iter().map(moved).collect();
+        renamed.uploads =
+            uploads.iter().map(|upload| KeyedUpload { source: moved(upload.source), ..*upload }).collect();
+        renamed.add_receipts(
+            receipts.into_iter().filter(|receipt| uploads.iter().any(|upload| upload.change == receipt.change)),
+        );
+        Ok(self.build_proposal(
             [(new_name, renamed), (name, self.tombstone(name, author))],
             author,
             ChangeSummary::default(),
@@ -248,9 +345,9 @@ impl DatasetCatalog {
         Ok(sides.into_iter().map(|(_, entry)| &**entry).collect())
     }
 
-    /// Proposes to resolve a conflict with the given partitions, and the tags and sources of `sides`. If there are no partitions,
-    /// the dataset is removed, unless a side is an empty table. Limits are not checked, because the sides already exist
-    /// and a conflict must always be resolvable.
+    /// Proposes to resolve a conflict with the given partitions, and the settings and sources of `sides`, which must not
+    /// be tombstones. Without sides and partitions, the dataset is removed. Limits are not checked, because the sides
+    /// already exist and a conflict must always be resolvable.
     pub fn resolve(
         &self,
         name: &str,
@@ -260,27 +357,33 @@ impl DatasetCatalog {
         author: &Author,
     ) -> Proposal {
         let mut entry = self.tombstone(name, author);
-        let existing = || sides.iter().filter(|side| side.current().is_some());
-        if !partitions.is_empty() || existing().any(|side| side.current_partitions().is_empty()) {
-            // The longest period wins, because resolving must not delete rows that a side meant to keep.
-            let periods: Option<Vec<Retention>> = existing().map(|side| side.retention).collect();
-            entry.retention = periods.into_iter().flatten().max();
+        if !partitions.is_empty() || !sides.is_empty() {
+            entry.inherit(sides);
+            for partition in &mut partitions {
+                let id = partition.metadata.id;
+                let has_it = |side: &Arc<DatasetEntry>| {
+                    side.current_partitions().binary_search_by_key(&id, |other| other.metadata.id).is_ok()
+                };
+                // A partition that one side has removed counts as written again.
+                let mut lacking = self.entries(name).iter().filter(|side| !has_it(side));
+                if lacking.any(|side| partition.stamp.as_ref().is_none_or(|stamp| side.clock.includes(stamp))) {
+                    partition.stamp = Some(entry.stamp.clone());
+                }
+            }
             let numbers = self.entries(name).iter().filter_map(|entry| Some(entry.current()?.number));
             let number = numbers.max().unwrap_or(0).saturating_add(1);
             partitions.sort_by_key(|partition| partition.metadata.id);
             entry.versions.push(DatasetVersion { number, created_at: author.unix_ms, schema, partitions });
-            entry.tags = sides.iter().flat_map(|side| &side.tags).cloned().collect();
-            entry.sources = sides.iter().flat_map(|side| &side.sources).copied().collect();
         }
-        build_proposal([(name, restamped(entry))], author, ChangeSummary::default())
+        self.build_proposal([(name, entry)], author, ChangeSummary::default())
     }
 
     /// Returns an entry that includes all entries of the dataset and has its current content.
     fn successor(&self, name: &str, author: &Author) -> DatasetEntry {
         let mut entry = self.tombstone(name, author);
-        if let Some(current) = effective_entry(self.entries(name)) {
-            (entry.tags, entry.versions) = (current.tags.clone(), current.versions.clone());
-            (entry.sources, entry.retention) = (current.sources.clone(), current.retention);
+        if let Ok(Some(current)) = self.get(name) {
+            entry.versions = current.versions.clone();
+            entry.inherit(&Vec::from_iter(self.entries(name).iter().map(Arc::as_ref)));
         }
         entry
     }
@@ -294,12 +397,20 @@ impl DatasetCatalog {
         let parents = self.entries(name);
         let mut entry = DatasetEntry {
             clock: parents.iter().flat_map(|parent| parent.clock.stamps()).chain([stamp.clone()]).collect(),
+            last_changes: LastChanges {
+                tags: Some(stamp.clone()),
+                retention: Some(stamp.clone()),
+                discard: Some(stamp.clone()),
+            },
             stamp,
             changed_by: author.node.clone(),
             changed_at: author.unix_ms,
             tags: BTreeSet::new(),
             origin: parents.iter().map(|parent| parent.origin).max().unwrap_or_default(),
             retention: None,
+            expiry: Expiry::default(),
+            uploads: BTreeSet::new(),
+            superseded: BTreeSet::new(),
             sources: BTreeSet::new(),
             versions: Vec::new(),
             receipts: Vec::new(),
@@ -308,13 +419,28 @@ impl DatasetCatalog {
         entry
     }
 
+    fn build_proposal<const N: usize>(
+        &self,
+        entries: [(&str, DatasetEntry); N],
+        author: &Author,
+        summary: ChangeSummary,
+    ) -> Proposal {
+        let complete = |(name, mut entry): (&str, DatasetEntry)| {
+            entry.add_receipts([Receipt { change: author.change, summary: summary.clone() }]);
+            entry.uploads.retain(|upload| entry.receipts.iter().any(|receipt| receipt.change == upload.change));
+            entry.record_superseded(self.entries(name));
+            (name.to_owned(), Arc::new(entry))
+        };
+        Proposal(entries.map(complete).into())
+    }
+
     /// Checks that the catalog would stay within its limits if `entry` replaced the dataset's entries.
     fn check_limits(&self, name: &str, entry: &DatasetEntry) -> Result<(), DatasetError> {
         let other_datasets = || self.iter().filter(|(other, entries)| *other != name && !is_removed(entries));
         let entries = || other_datasets().flat_map(|(_, entries)| entries).map(Arc::as_ref).chain([entry]);
         let retained_partitions = || entries().flat_map(DatasetEntry::partitions);
         let schema_bytes = entries().flat_map(|entry| &entry.versions).map(|version| version.schema.json().len());
-        let source_bytes = entries().map(|entry| entry.sources.len() * size_of::<u64>());
+        let source_bytes = entries().map(|entry| entry.sources.len() * SOURCE_BYTES);
         let metadata_bytes =
             retained_partitions().map(DatasetPartition::encoded_bytes).chain(schema_bytes).chain(source_bytes);
         let limits = [
@@ -330,71 +456,6 @@ impl DatasetCatalog {
             None => Ok(()),
         }
     }
-}
-
-/// Returns, for each date, the partitions of each side that must be merged to resolve a conflict, in the order of
-/// `sides`. Every list has at least one partition.
-///
-/// A partition is omitted if it is superseded, that is, if another side had it and later rewrote that date. A date that
-/// one side removed is retained, because resolving must not delete rows. Without a unique key, a side's partitions are
-/// omitted only together, so that a row that it added is not mistaken for an equal, older row.
-pub fn partitions_to_merge<'a>(
-    sides: &[&'a DatasetEntry],
-    has_unique_key: bool,
-) -> BTreeMap<Date, Vec<Vec<&'a DatasetPartition>>> {
-    let has_seen = |side: &DatasetEntry, partition: &DatasetPartition| {
-        partition.stamp.as_ref().is_some_and(|stamp| side.clock.includes(stamp))
-    };
-    let select_partitions = |date: Date| {
-        let partitions_of =
-            |side: &'a DatasetEntry| side.current().map_or(&[][..], |version| version.partitions_of(date));
-        let is_superseded = |side: &DatasetEntry, partition: &DatasetPartition| {
-            let has_rewritten =
-                |other: &'a DatasetEntry| partitions_of(other).iter().any(|newer| !has_seen(side, newer));
-            let has_kept = |other: &'a DatasetEntry| {
-                partitions_of(other).iter().any(|kept| kept.metadata.id == partition.metadata.id)
-            };
-            sides.iter().any(|other| has_seen(other, partition) && has_rewritten(other) && !has_kept(other))
-        };
-        let remaining = |side: &&'a DatasetEntry| {
-            let all = partitions_of(side);
-            let keeps_all = !has_unique_key && !all.iter().all(|partition| is_superseded(side, partition));
-            Vec::from_iter(all.iter().filter(|partition| keeps_all || !is_superseded(side, partition)))
-        };
-        let mut selected: Vec<Vec<&DatasetPartition>> = sides.iter().map(remaining).collect();
-        // If the sides resolved an earlier conflict differently, every partition can appear superseded. Merge all of
-        // them in that case.
-        if selected.iter().all(Vec::is_empty) {
-            selected = sides.iter().map(|side| partitions_of(side).iter().collect()).collect();
-        }
-        selected.retain(|partitions| !partitions.is_empty());
-        selected.dedup_by(|a, b| a.iter().map(|a| a.metadata.id).eq(b.iter().map(|b| b.metadata.id)));
-        (date, selected)
-    };
-    let partitions = sides.iter().flat_map(|side| side.current_partitions());
-    let dates: BTreeSet<Date> = partitions.map(|partition| partition.metadata.id.date).collect();
-    dates.into_iter().map(select_partitions).collect()
-}
-
-/// Marks every partition as written by the entry's own change. Used after a rename or a conflict resolution, where the
-/// existing stamps belong to another dataset or side.
-fn restamped(mut entry: DatasetEntry) -> DatasetEntry {
-    for partition in entry.versions.iter_mut().flat_map(|version| &mut version.partitions) {
-        partition.stamp = Some(entry.stamp.clone());
-    }
-    entry
-}
-
-fn build_proposal<const N: usize>(
-    entries: [(&str, DatasetEntry); N],
-    author: &Author,
-    summary: ChangeSummary,
-) -> Proposal {
-    let with_receipt = |(name, mut entry): (&str, DatasetEntry)| {
-        entry.add_receipts([Receipt { change: author.change, summary: summary.clone() }]);
-        (name.to_owned(), Arc::new(entry))
-    };
-    Proposal(entries.map(with_receipt).into())
 }
 
 fn check_tags(tags: &BTreeSet<String>) -> Result<(), DatasetError> {

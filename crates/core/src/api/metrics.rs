@@ -165,6 +165,8 @@ macro_rules! node_metrics {
             members_unreported: u32 = Gauge One;
             /// Number of tables that cannot be read completely until a conflict is resolved.
             tables_in_conflict: u32 = Gauge One;
+            /// Number of tables whose retention is paused because the clock has jumped.
+            tables_retention_paused: u32 = Gauge One;
             /// Disk space used by sorts and groupings that exceed their memory.
             spill_bytes: u64 = Gauge Bytes;
             /// Disk space limit for sorts and groupings.

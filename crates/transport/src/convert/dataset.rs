@@ -2,8 +2,8 @@
 //! nodes.
 
 use overlay_cluster::datasets::{
-    CatalogSummary, ChangeId, ChangeSummary, DatasetEntry, DatasetPartition, EntryPatch, Origin, Receipt, Retention,
-    Stamp, VersionPatch, WriterId,
+    CatalogSummary, ChangeId, ChangeSummary, DatasetEntry, DatasetPartition, EntryPatch, Expiry, IdempotencyKey,
+    KeyedUpload, LastChanges, Origin, Receipt, Retention, Source, Stamp, SupersededPartition, VersionPatch, WriterId,
 };
 use overlay_cluster::routing::inventory::{Inventory, KnownPartition, ListVersion, UNLISTED};
 use overlay_cluster::routing::{JoinState, JoinedNode, JoinedNodes};
@@ -27,22 +27,29 @@ pub(super) const COUNTER_MAX: u64 = 1 << 62;
 message! {
     EntryPatch as wire::DatasetEntry {
         name, base, stamp, clock, changed_by, changed_at: changed_at_ms, tags, origin, toggled_sources, versions, receipts,
-        retention: retention_hours,
+        retention: retention_hours, expiry, last_changes, toggled_uploads, toggled_superseded,
     }
 }
 message! { VersionPatch as wire::DatasetVersion { number, created_at: made_at_ms, from, schema, written: partitions, removed } }
 message! { DatasetPartition as wire::DatasetPartition { metadata: known, team, stamp } }
+message! { Source as wire::DatasetSource { digest, counter, newest_unix_s } }
+message! { KeyedUpload as wire::KeyedUpload { source, content, change, oldest_unix_s, is_partly_expired } }
+message! { IdempotencyKey as wire::IdempotencyKey { digest, content } }
+message! { SupersededPartition as wire::SupersededPartition { id, stamp, removed_by } }
+message! { Expiry as wire::Expiry { unix_ms, is_paused } }
+message! { LastChanges as wire::LastChanges { tags, retention, discard } }
 message! { Receipt as wire::Receipt { change, summary } }
 message! { Stamp as wire::Stamp { counter, writer } checked by check_counter }
 message! {
     DatasetAddition as wire::DatasetAddRequest {
-        name, schema, partitions, sources, tags, team, billed_team, replace, change
+        name, schema, partitions, sources, tags, team, billed_team, replace, change, idempotency_key, skips_expired_rows
     }
     checked by check_addition
 }
 message! { AddOutcome as wire::DatasetAddReply { summary, replicas: copies, nodes_notified: nodes_told } }
 
 required!(Stamp as wire::Stamp, "a dataset entry has no stamp");
+required!(Source as wire::DatasetSource, "an upload has no idempotency key");
 required!(KnownPartition as wire::KnownPartition, "a dataset partition has no id");
 representation!(WriterId as String, |writer| writer.as_str().to_owned(), |name| Ok(name.as_str().into()));
 representation!(
@@ -261,6 +268,7 @@ fn summary_to_wire(summary: &ChangeSummary) -> wire::ChangeSummary {
         rows_inserted: summary.written.inserted,
         rows_updated: summary.written.updated,
         rows_unchanged: summary.written.unchanged,
+        rows_expired: summary.rows_expired,
     }
 }
 
@@ -273,6 +281,7 @@ fn summary_from_wire(summary: wire::ChangeSummary) -> ChangeSummary {
         days: summary.days,
         rows_before: summary.rows_before,
         rows: summary.rows,
+        rows_expired: summary.rows_expired,
         written: RowCounts {
             inserted: summary.rows_inserted,
             updated: summary.rows_updated,

@@ -91,7 +91,7 @@ macro_rules! unchanged {
 
 pub(super) use {message, representation, required};
 
-unchanged!(bool, u32, u64, f32, f64, String, BTreeMap<String, u64>);
+unchanged!(bool, u32, u64, i64, f32, f64, String, BTreeMap<String, u64>);
 representation!(NodeId as String, |id| id.to_string(), |name| Ok(name.as_str().into()));
 representation!(Team as String, |team| team.to_string(), |name| Ok(name.as_str().into()));
 representation!(Role as String, |role| role.to_string(), |name| parse_role(&name));

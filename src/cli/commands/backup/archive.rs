@@ -109,7 +109,7 @@ impl Table {
             schema: version.schema.clone(),
             tags: entry.tags.clone(),
             retention: entry.retention,
-            sources: entry.sources.clone(),
+            sources: entry.source_digests(),
             partitions: version.partitions.iter().map(partition).collect(),
         })
     }

@@ -11,6 +11,7 @@ use overlay_client::datasets::new_change_id;
 use overlay_cluster::datasets::DatasetEntry;
 use overlay_core::api::failure::Failure;
 use overlay_core::api::reason::Reason;
+use overlay_core::plural::plural;
 use overlay_core::{PartitionId, Team};
 use overlay_transport::services::{DatasetAddition, DatasetEdit};
 use xxhash_rust::xxh3::Xxh3;
@@ -67,8 +68,29 @@ pub fn run(global: &GlobalArgs, arguments: &RestoreArgs) -> Result<Exit, CliErro
             eprintln!("restored {}", table.name);
         }
         println!("restored snapshot {number}: {}", snapshot.summary());
-        Ok(snapshot.report_omissions())
+        let exit = snapshot.report_omissions();
+        let entries = client.list_for_write().await.map_err(to_cli_error(client))?;
+        Ok(if report_expired(&entries, &snapshot) { Exit::PARTIAL } else { exit })
     })
+}
+
+/// Warns about the rows of the snapshot that retention has dropped. Returns whether there are any.
+fn report_expired(entries: &[(String, DatasetEntry)], snapshot: &Snapshot) -> bool {
+    let mut has_expired_rows = false;
+    for table in snapshot.tables.iter().filter(|table| table.retention.is_some()) {
+        let version = entries.iter().find(|(name, _)| *name == table.name).and_then(|(_, entry)| entry.current());
+        let rows = table.partitions.iter().map(|partition| partition.rows).fold(0, u64::saturating_add);
+        let expired = version.map_or(0, |version| rows.saturating_sub(version.rows()));
+        if expired > 0 {
+            has_expired_rows = true;
+            eprintln!(
+                "warning: dropped {} of {}; to keep all rows, remove the table and restore with --no-retention",
+                plural(expired, "expired row"),
+                table.name
+            );
+        }
+    }
+    has_expired_rows
 }
 
 async fn verify(archive: &Archive, snapshot: &Snapshot) -> Result<(), CliError> {
@@ -89,18 +111,25 @@ fn check_empty(entries: &[(String, DatasetEntry)], snapshot: &Snapshot) -> Resul
     Ok(())
 }
 
-/// Returns whether `entry` has exactly the partitions of `table`, apart from any that have expired.
+/// Returns whether `entry` has exactly the partitions of `table`, apart from any rows that have expired.
 fn is_restored(table: &Table, entry: &DatasetEntry) -> bool {
     let Some(version) = entry.current() else { return false };
-    let actual: BTreeSet<PartitionId> = version.partitions.iter().map(|partition| partition.metadata.id).collect();
-    let expected: BTreeSet<PartitionId> = table.partitions.iter().map(|partition| partition.id).collect();
-    // The entry's last change is at least as late as its last expiry.
-    let limit_s = entry.retention.map(|retention| retention.limit_s(entry.changed_at));
-    let mut absent = table.partitions.iter().filter(|partition| !actual.contains(&partition.id));
+    let limit_s = entry.retention.map(|retention| retention.limit_s(entry.expiry.unix_ms));
+    // A partition that has lost some rows has another id, but still has its newest row.
+    let identify = |id: PartitionId, newest_s: Option<i64>| match limit_s.zip(newest_s) {
+        Some((limit_s, newest_s)) if id.date.unix_seconds() < limit_s => {
+            (newest_s >= limit_s).then_some((None, newest_s))
+        }
+        _ => Some((Some(id), 0)),
+    };
+    let actual = version
+        .partitions
+        .iter()
+        .filter_map(|partition| identify(partition.metadata.id, partition.newest_unix_s(&version.schema)));
+    let expected = table.partitions.iter().filter_map(|partition| identify(partition.id, partition.newest_unix_s));
     version.schema == table.schema
-        && actual.is_subset(&expected)
         && (entry.retention.is_none() || entry.retention == table.retention)
-        && absent.all(|partition| partition.newest_unix_s.zip(limit_s).is_some_and(|(newest, limit)| newest < limit))
+        && BTreeSet::from_iter(actual) == BTreeSet::from_iter(expected)
 }
 
 /// Returns a name that depends on the table's content, so that the rows of two snapshots are never mixed.
@@ -153,6 +182,8 @@ impl Restore<'_> {
                 tags: BTreeSet::new(),
                 team,
                 billed_team: None,
+                idempotency_key: None,
+                skips_expired_rows: false,
                 replace: false,
                 change: new_change_id()?,
             };
@@ -195,5 +226,7 @@ fn batches(table: &Table) -> Vec<Batch> {
             None => batches.push(Batch { team: team.clone(), partitions: ids.collect(), csv_bytes }),
         }
     }
+    // The last write registers the table's files, which are remembered until its newest row expires.
+    batches.sort_by_key(|batch| batch.partitions.last().copied());
     batches
 }

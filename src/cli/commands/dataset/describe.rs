@@ -10,7 +10,7 @@ use overlay_columnar::text::csv::CsvRowWriter;
 use overlay_core::TableSchema;
 use serde_json::{Value, json};
 
-use super::NamedEntries;
+use super::{NamedEntries, PAUSE_CAUSE};
 use crate::cli::arguments::ListFormat;
 use crate::cli::error::{CliError, Exit};
 use crate::cli::output::table::{TextTable, format_bytes, format_count};
@@ -48,7 +48,7 @@ fn dataset_json((name, entry): &(String, DatasetEntry)) -> Value {
             "partitions": version.partitions.iter().map(partition).collect::<Vec<_>>() })
     };
     json!({ "name": name, "origin": entry.origin, "tags": entry.tags, "changed_by": entry.changed_by.to_string(),
-        "retention_hours": entry.retention,
+        "retention_hours": entry.retention, "retention_paused": entry.paused_retention().is_some(),
         "changed_at_ms": entry.changed_at, "versions": entry.versions.iter().map(version).collect::<Vec<_>>() })
 }
 
@@ -136,6 +136,10 @@ pub fn show(name: String, entry: DatasetEntry, format: ListFormat) -> Result<Exi
     }
     if let Some(retention) = entry.retention {
         println!("retention: {retention}");
+    }
+    if let Some(retention) = entry.paused_retention() {
+        println!("retention is paused: {PAUSE_CAUSE}");
+        println!("if the clocks are right, run `overlay dataset retain {name} {retention}`");
     }
     if entry.origin == Origin::Configured {
         println!("configured: it follows its directory until it is first changed");

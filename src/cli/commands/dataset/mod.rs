@@ -28,6 +28,9 @@ use crate::cli::target;
 /// per side.
 type NamedEntries = Vec<(String, DatasetEntry)>;
 
+/// Explains why the retention of a table is paused.
+pub(super) const PAUSE_CAUSE: &str = "the clock has advanced further than the elapsed time explains";
+
 /// Runs a `dataset` subcommand.
 pub fn run(global: &GlobalArgs, command: DatasetCommand) -> Result<Exit, CliError> {
     if let DatasetCommand::Add(arguments) = command {
@@ -124,6 +127,11 @@ async fn retain(client: &Client, name: &str, period: &str) -> Result<Exit, CliEr
     {
         let rows = |entry: &DatasetEntry| format_count(entry.current().map_or(0, DatasetVersion::rows));
         println!("{name} had {} and now has {}", plural(rows(&entry), "row"), rows(&after));
+        if after.has_expired_rows(after.expiry.unix_ms) {
+            eprintln!(
+                "warning: some expired rows remain until their partitions can be rewritten; see `overlay doctor`"
+            );
+        }
     }
     if retention.is_some() && entry.origin != Origin::Added {
         eprintln!("note: retention deletes the replicas of {name}, but no files in its configured directory");

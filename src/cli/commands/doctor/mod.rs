@@ -6,6 +6,7 @@
 //! - [`probe`] requests the status of all nodes concurrently, with a timeout of two seconds.
 //! - [`nodes`], [`links`], [`clocks`], [`shared_disks`] and [`missing_partitions`] evaluate the responses.
 //! - [`unassigned_days`] uses the local files and the Leader's status to find days that no node serves.
+//! - [`retention`] asks the Leader for tables whose retention is paused.
 //! - [`finding`] renders the report.
 
 mod clocks;
@@ -17,6 +18,7 @@ mod local_host;
 mod missing_partitions;
 mod nodes;
 mod probe;
+mod retention;
 mod shared_disks;
 mod unassigned_days;
 
@@ -86,7 +88,13 @@ fn run_checks(global_args: &GlobalArgs, report: &mut DoctorReport) -> Result<(),
     });
     report.add("links", fault_warning.into_iter().chain(links::check_links(&target.config, &probes)).collect());
     report.add("this host", host_sharing::check_host_sharing(&target.config, &local_ids, &probes));
-    report.add("clocks", clocks::check_clocks(&probes));
+    let mut clock_findings = clocks::check_clocks(&probes);
+    if probe::leader_status(&probes, &target.config.leader().id).is_some()
+        && let Ok(client) = target::leader_client(global_args, &runtime)
+    {
+        clock_findings.extend(runtime.block_on(retention::check(&client, &flag)));
+    }
+    report.add("clocks", clock_findings);
     let data = match data {
         Ok((findings, unassigned)) => [findings, unassigned_days::check(&target.config, &unassigned, &probes)].concat(),
         Err(error) => vec![Finding::problem(format!("cannot check the data: {error}"), "try again")],

@@ -223,12 +223,10 @@ impl Feed<'_> {
         let (client, cache) = (self.import.client, &prepared.cache);
         let partitions = cache.manifest().partitions.iter().map(|entry| entry.id).collect();
         let addition = self.import.addition(Rows { cache, partitions, sources: BTreeSet::new(), replace: false })?;
-        Ok(client
-            .add_dataset(cache, addition, &UploadCount::default())
-            .await
-            .map_err(to_cli_error(client))?
-            .summary
-            .written)
+        let outcome =
+            client.add_dataset(cache, addition, &UploadCount::default()).await.map_err(to_cli_error(client))?;
+        self.import.warn_if_expired(&outcome);
+        Ok(outcome.summary.written)
     }
 }
 

@@ -87,7 +87,7 @@ pub(super) fn options_for(given: &Options, entry: Option<&DatasetEntry>, replace
         if ["source", "site_id", "time_zone"].iter().any(|name| schema.arrow().index_of(name).is_err()) {
             options.presets.clear();
         }
-        options.existing = Some(ExistingTable { schema: schema.clone(), sources: entry.sources.clone() });
+        options.existing = Some(ExistingTable { schema: schema.clone(), sources: entry.source_digests() });
     } else {
         spec.keep_key_of(schema);
     }
@@ -141,8 +141,16 @@ impl Import<'_> {
                 .hint("name one with --preset, or omit --stamp"));
         }
         let exit = exit_for(&staged.prepared.report)?;
+        let had_retention = self.entry.as_ref().is_some_and(|entry| entry.expiry.unix_ms > 0);
+        if had_retention && !staged.prepared.report.skipped_files.is_empty() {
+            eprintln!(
+                "note: some rows of the skipped files may have expired; to reload them, import all files with --replace"
+            );
+        }
         if staged.prepared.report.rows_accepted > 0 {
-            self.write_staged(&staged, BTreeSet::new(), replace).await?;
+            if self.write_staged(&staged, BTreeSet::new(), replace).await? {
+                return Ok(Exit::PARTIAL);
+            }
         } else {
             println!("{} is already up to date: every file was imported before", self.table);
             self.add_tags().await?;
@@ -150,13 +158,14 @@ impl Import<'_> {
         Ok(exit)
     }
 
-    /// Writes the staged rows, and registers `more_sources` together with the digests of their files.
+    /// Writes the staged rows, and registers `more_sources` together with the digests of their files. Returns whether
+    /// some rows have expired.
     pub(super) async fn write_staged(
         &mut self,
         Staged { prepared, .. }: &Staged,
         more_sources: BTreeSet<u64>,
         replace: bool,
-    ) -> Result<(), CliError> {
+    ) -> Result<bool, CliError> {
         let partitions = prepared.cache.manifest().partitions.iter().map(|entry| entry.id).collect();
         self.write(Rows { cache: &prepared.cache, partitions, sources: &prepared.sources | &more_sources, replace })
             .await

@@ -179,7 +179,9 @@ impl Watcher<'_, '_> {
     async fn would_duplicate(&self, path: &Path) -> Result<bool, CliError> {
         let Import { entry, given, table, interrupt, .. } = &*self.import;
         let is_keyless = self.import.appended_schema(false).is_some_and(|schema| !schema.has_unique_key);
-        let is_registered = entry.as_ref().is_some_and(|entry| entry.sources.contains(&path_digest(path)));
+        let digest = path_digest(path);
+        let is_registered =
+            entry.as_ref().is_some_and(|entry| entry.sources.iter().any(|source| source.digest == digest));
         if !is_keyless || !(is_registered || self.imported.contains(path)) {
             return Ok(false);
         }

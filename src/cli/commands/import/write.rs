@@ -6,7 +6,7 @@ use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
 use overlay_client::datasets::{UploadCount, new_change_id};
-use overlay_cluster::datasets::{DatasetPartition, Origin};
+use overlay_cluster::datasets::Origin;
 use overlay_core::plural::{agree, plural};
 use overlay_core::table::Granularity;
 use overlay_core::{PartitionId, TableSchema, Team, observations, readings};
@@ -18,8 +18,6 @@ use super::progress::ImportProgress;
 use crate::cli::commands::dataset::{adoption_note, to_cli_error};
 use crate::cli::error::{CliError, Exit};
 use crate::cli::output::table::{format_bytes, format_count};
-use crate::node::data::uploads::to_known_partition;
-use crate::node::runtime::os;
 
 const PROGRESS_INTERVAL: Duration = Duration::from_millis(100);
 /// How long Ctrl-C waits for the outcome of a write that the Leader may already be committing.
@@ -49,13 +47,15 @@ impl Import<'_> {
             tags: self.options.tags.iter().cloned().collect(),
             team: self.options.team.as_deref().map(Team::from),
             billed_team: None,
+            idempotency_key: None,
+            skips_expired_rows: true,
             replace,
             change: new_change_id().map_err(to_cli_error(self.client))?,
         })
     }
 
-    /// Writes the rows in one atomic change.
-    pub(super) async fn write(&mut self, rows: Rows<'_>) -> Result<(), CliError> {
+    /// Writes the rows in one atomic change. Returns whether some were omitted because they have expired.
+    pub(super) async fn write(&mut self, rows: Rows<'_>) -> Result<bool, CliError> {
         let (cache, addition) = (rows.cache, self.addition(rows)?);
         let (schema, flag) = (&cache.manifest().schema, &self.config_flag);
         let (uploaded, started) = (UploadCount::default(), Instant::now());
@@ -71,22 +71,15 @@ impl Import<'_> {
             entry.origin = Origin::Adopted;
             eprintln!("{}", adoption_note(&self.table));
         }
-        self.warn_if_expired(cache);
-        Ok(())
+        self.warn_if_expired(&outcome);
+        Ok(outcome.summary.rows_expired > 0)
     }
 
-    /// Warns about expired partitions in `cache`. Their rows are dropped at once, unless they are merged with newer ones.
-    fn warn_if_expired(&self, cache: &Cache) {
-        let Some(retention) = self.entry.as_ref().and_then(|entry| entry.retention) else { return };
-        let manifest = cache.manifest();
-        let expired = manifest.partitions.iter().filter(|entry| {
-            let partition = DatasetPartition { metadata: to_known_partition(entry), team: None, stamp: None };
-            retention.has_expired(&partition, &manifest.schema, os::unix_time().as_secs() * 1000)
-        });
-        let rows: u64 = expired.map(|entry| entry.rows).sum();
-        if rows > 0 {
-            let rows = plural(format_count(rows), "older row");
-            eprintln!("warning: {} keeps rows for {retention}, and this import has {rows}", self.table);
+    /// Warns about the rows that the Leader has omitted.
+    pub(super) fn warn_if_expired(&self, outcome: &AddOutcome) {
+        if outcome.summary.rows_expired > 0 {
+            let rows = plural(format_count(outcome.summary.rows_expired), "expired row");
+            eprintln!("warning: rejected {rows}, older than the retention period of {}", self.table);
         }
     }
 
@@ -142,7 +135,8 @@ impl Import<'_> {
         let removed = if summary.rows_removed() > 0 { format!(", {removed} removed") } else { String::new() };
         println!("rows: {inserted} inserted, {updated} updated, {unchanged} unchanged{removed}");
         if summary.is_unchanged() {
-            println!("{name} is already up to date: {size}, version {}", summary.version);
+            let state = if summary.rows_expired > 0 { "unchanged" } else { "already up to date" };
+            println!("{name} is {state}: {size}, version {}", summary.version);
             return;
         }
         println!("{name} is at version {}: {size}", summary.version);

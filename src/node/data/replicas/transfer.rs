@@ -286,6 +286,11 @@ impl ReplicaExchange {
         Ok(true)
     }
 
+    /// Returns whether another reachable node can supply a partition.
+    pub fn is_fetchable(&self, id: &PartitionId) -> bool {
+        !self.source_paths(id).is_empty()
+    }
+
     /// Fetches a replica from another node.
     async fn fetch(&self, id: PartitionId) -> Result<PartitionReplica, Failure> {
         let mut received = None;

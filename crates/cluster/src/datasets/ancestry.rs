@@ -1,0 +1,141 @@
+//! Finds the common ancestor of concurrent entries, and merges their settings.
+//!
+//! The changes of one writer form a sequence. Where a history forks, at least one branch therefore begins with a change
+//! of writer. An entry remembers each superseded partition that had lived through such a change, so the sides together
+//! know all partitions of their ancestor. The cost depends on the number of failovers, and not on the number of writes.
+
+use std::cmp::Reverse;
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use overlay_core::PartitionId;
+use serde::{Deserialize, Serialize};
+
+use super::catalog::Proposal;
+use super::entry::{DatasetEntry, DatasetPartition};
+use super::sources::Source;
+use super::version_vector::Stamp;
+
+/// The maximum number of superseded partitions in an entry, which suffices to rewrite the largest table once. Beyond
+/// it, the latest are omitted, and their rows are merged as if each side had inserted them.
+pub(super) const SUPERSEDED_MAX: usize = super::writes::PARTITIONS_MAX;
+
+/// A partition that was current earlier, and may still be so on the other side of a split.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub struct SupersededPartition {
+    pub removed_by: Stamp,
+    pub id: PartitionId,
+    /// See [`DatasetPartition::stamp`].
+    pub stamp: Option<Stamp>,
+}
+
+/// The last change of each kind that an entry includes. `None` in catalogs of earlier releases.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct LastChanges {
+    pub tags: Option<Stamp>,
+    pub retention: Option<Stamp>,
+    /// The change that created the table or discarded all its rows.
+    pub discard: Option<Stamp>,
+}
+
+/// Identifies one period in which a partition was current. The same rows can be written again later.
+type Written<'a> = (&'a Option<Stamp>, PartitionId);
+
+fn written(partition: &DatasetPartition) -> Written<'_> {
+    (&partition.stamp, partition.metadata.id)
+}
+
+/// Returns the partitions of the latest state that both `theirs` and some of `ours` include, the latest first.
+///
+/// After merges between three or more sides, the result can also have earlier partitions with the same keys.
+pub fn common_ancestor(ours: &[&DatasetEntry], theirs: &DatasetEntry) -> Vec<PartitionId> {
+    let is_shared = |stamp: &Stamp| theirs.clock.includes(stamp) && ours.iter().any(|side| side.clock.includes(stamp));
+    let superseded = ours.iter().flat_map(|side| &side.superseded).chain(&theirs.superseded);
+    let removed: BTreeSet<Written<'_>> =
+        superseded.filter(|old| is_shared(&old.removed_by)).map(|old| (&old.stamp, old.id)).collect();
+    let our_partitions: BTreeSet<_> = ours.iter().flat_map(|side| side.known_partitions()).collect();
+    let their_partitions: BTreeSet<_> = theirs.known_partitions().collect();
+    let shared = our_partitions.union(&their_partitions).filter(|partition| match partition.0 {
+        Some(stamp) => is_shared(stamp),
+        None => our_partitions.contains(partition) && their_partitions.contains(partition),
+    });
+    let mut ancestor: Vec<_> = shared.filter(|partition| !removed.contains(partition)).collect();
+    ancestor.sort_by_key(|partition| Reverse(partition.0));
+    ancestor.into_iter().map(|(_, id)| *id).collect()
+}
+
+impl Proposal {
+    /// Forgets the partitions that earlier changes superseded. Call it if no member can write to an earlier catalog.
+    pub fn forget_ancestors(&mut self) {
+        for (_, entry) in self.0.iter_mut().filter(|(_, entry)| !entry.superseded.is_empty()) {
+            let entry = Arc::make_mut(entry);
+            entry.superseded.retain(|old| old.removed_by == entry.stamp && !entry.versions.is_empty());
+        }
+    }
+}
+
+impl DatasetEntry {
+    fn known_partitions(&self) -> impl Iterator<Item = Written<'_>> {
+        self.current_partitions().iter().map(written).chain(self.superseded.iter().map(|old| (&old.stamp, old.id)))
+    }
+
+    /// Records the partitions of `parents` that this entry supersedes, if they can belong to a common ancestor.
+    pub(super) fn record_superseded(&mut self, parents: &[Arc<DatasetEntry>]) {
+        let kept: BTreeSet<_> = self.current_partitions().iter().map(written).collect();
+        let has_writer_changed_since = |stamp: &Stamp| {
+            self.clock.stamps().any(|later| later.writer != stamp.writer && later.counter > stamp.counter)
+        };
+        let mut superseded: BTreeSet<_> = parents.iter().flat_map(|parent| &parent.superseded).cloned().collect();
+        for (stamp, id) in parents.iter().flat_map(|parent| parent.current_partitions()).map(written) {
+            if !kept.contains(&(stamp, id)) && stamp.as_ref().is_none_or(has_writer_changed_since) {
+                superseded.insert(SupersededPartition { removed_by: self.stamp.clone(), id, stamp: stamp.clone() });
+            }
+        }
+        self.superseded = superseded.into_iter().take(SUPERSEDED_MAX).collect();
+    }
+
+    /// Takes over the settings and sources of `sides`, which must not be tombstones.
+    pub(super) fn inherit(&mut self, sides: &[&DatasetEntry]) {
+        let (tagged, tags) = self.latest_sides(sides, |changes| &changes.tags);
+        let (retained, retention) = self.latest_sides(sides, |changes| &changes.retention);
+        let (_, discard) = self.latest_sides(sides, |changes| &changes.discard);
+        self.last_changes = LastChanges { tags, retention, discard };
+        self.tags = tagged.iter().flat_map(|side| &side.tags).cloned().collect();
+        // The longest period wins, because merging must not delete rows that a side meant to keep.
+        let periods: Option<Vec<_>> = retained.iter().map(|side| side.retention).collect();
+        self.retention = periods.into_iter().flatten().max();
+        self.expiry = retained.iter().map(|side| side.expiry).max().unwrap_or_default();
+        for side in sides {
+            let discarded_until = sides.iter().filter_map(|other| side.discarded_by(other)).max();
+            let remains = |source: &Source| Some(source.counter) > discarded_until;
+            self.sources.extend(side.sources.iter().filter(|source| remains(source)));
+            self.uploads.extend(side.uploads.iter().filter(|upload| remains(&upload.source)));
+        }
+    }
+
+    /// Returns the counter of the last shared change, if `other` has discarded all rows since then.
+    fn discarded_by(&self, other: &DatasetEntry) -> Option<u64> {
+        other.last_changes.discard.as_ref().filter(|stamp| !self.clock.includes(stamp))?;
+        let stamps = self.clock.stamps().chain(other.clock.stamps());
+        stamps
+            .filter(|stamp| self.clock.includes(stamp) && other.clock.includes(stamp))
+            .map(|stamp| stamp.counter)
+            .max()
+    }
+
+    /// Returns the sides whose last change of one kind no other side has overridden, and the stamp of their combination.
+    fn latest_sides<'a>(
+        &self,
+        sides: &[&'a DatasetEntry],
+        kind: fn(&LastChanges) -> &Option<Stamp>,
+    ) -> (Vec<&'a DatasetEntry>, Option<Stamp>) {
+        let is_overridden = |stamp: &Option<Stamp>| {
+            let mut others = sides.iter().filter(|other| kind(&other.last_changes) > stamp);
+            others.any(|other| stamp.as_ref().is_none_or(|stamp| other.clock.includes(stamp)))
+        };
+        let latest: Vec<_> = sides.iter().copied().filter(|side| !is_overridden(kind(&side.last_changes))).collect();
+        let stamps: BTreeSet<_> = latest.iter().map(|side| kind(&side.last_changes).clone()).collect();
+        let stamp = if stamps.len() == 1 { stamps.into_iter().next().flatten() } else { Some(self.stamp.clone()) };
+        (latest, stamp)
+    }
+}

@@ -1,0 +1,250 @@
+//! Merges the sides of a table that was written during a network split.
+//!
+//! This is a three-way merge of sets of rows: what one side has changed since the common ancestor is applied to the
+//! other. The Leader does so by itself, unless the sides changed the same key in different ways, one of them removed the
+//! table, or their schemas are incompatible. Every step is a subtraction, which holds two partitions in memory.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::convert::Infallible;
+use std::sync::Arc;
+use std::time::Duration;
+
+use overlay_cluster::datasets::ancestry::common_ancestor;
+use overlay_cluster::datasets::{Author, DatasetCatalog, DatasetPartition, Stamp};
+use overlay_core::api::failure::Failure;
+use overlay_core::api::reason::Reason;
+use overlay_core::plural::plural;
+use overlay_core::{Date, PartitionId};
+use tokio::time::Instant;
+
+use super::merging::{Merging, count_rows};
+use super::uploads::to_known_partition;
+use super::writes::{DatasetWriter, Plan};
+
+/// The delay after a failed merge. It doubles with each failure, because only an operator ends a real conflict.
+const RETRY_DELAY_MIN: Duration = Duration::from_secs(1);
+const RETRY_DELAY_MAX: Duration = Duration::from_secs(600);
+/// The longest delay after a failure other than a conflict. Writes wait for the merge, and are retried for 30 s.
+const TRANSIENT_RETRY_DELAY_MAX: Duration = Duration::from_secs(16);
+
+/// The last attempt to merge a table.
+pub struct FailedMerge {
+    sides: Vec<Stamp>,
+    failure: Failure,
+    failed_at: Instant,
+    retry_delay: Duration,
+}
+
+/// The partitions of one date.
+#[derive(Default)]
+struct Sides {
+    ancestor: Vec<PartitionId>,
+    /// The side that wins a conflict.
+    preferred: Vec<DatasetPartition>,
+    other: Vec<DatasetPartition>,
+}
+
+/// Merges concurrent changes whenever this node leads, until it stops.
+pub async fn merge_concurrent_changes(writer: Arc<DatasetWriter>) -> Infallible {
+    let mut changes = writer.node.membership.changes();
+    loop {
+        let _ = tokio::time::timeout(RETRY_DELAY_MIN, changes.changed()).await;
+        writer.merge_tables().await;
+    }
+}
+
+impl DatasetWriter {
+    /// Merges every table that has several sides and needs no decision.
+    pub(super) async fn merge_tables(&self) {
+        let catalog = self.node.membership.datasets();
+        self.failed_merges.lock().retain(|name, _| catalog.get(name).is_err());
+        for (name, _) in catalog.iter() {
+            // The failure has been logged.
+            let _ = self.merge_table(name).await;
+        }
+    }
+
+    /// Merges the sides of a table, if it has several. The caller must not hold the write lock.
+    pub(super) async fn merge_table(&self, name: &str) -> Result<(), Failure> {
+        if self.due_merge(name)?.is_none() {
+            return Ok(());
+        }
+        let _guard = self.write_lock.lock().await;
+        let Some((sides, retry_delay)) = self.due_merge(name)? else { return Ok(()) };
+        self.commit_merge(name).await.inspect_err(|failure| {
+            if retry_delay == RETRY_DELAY_MIN {
+                let hint = "see `overlay dataset conflicts`";
+                tracing::warn!(dataset = name, error = %failure, hint, "cannot merge the sides of a network split");
+            }
+            let failed = FailedMerge { sides, failure: failure.clone(), failed_at: Instant::now(), retry_delay };
+            self.failed_merges.lock().insert(name.to_owned(), failed);
+        })
+    }
+
+    /// Returns the sides to merge and the delay if that fails, or else the failure of a recent attempt.
+    fn due_merge(&self, name: &str) -> Result<Option<(Vec<Stamp>, Duration)>, Failure> {
+        let catalog = self.node.membership.datasets();
+        if catalog.get(name).is_ok() || !self.node.membership.is_leader() {
+            return Ok(None);
+        }
+        let sides = catalog.conflict(name, None).into_iter().flatten().map(|side| side.stamp.clone()).collect();
+        match self.failed_merges.lock().get(name).filter(|last| last.sides == sides) {
+            Some(last) if last.failed_at.elapsed() < last.retry_delay => Err(last.failure.clone()),
+            Some(last) => {
+                let is_conflict = last.failure.reason == Some(Reason::DatasetConflict);
+                let delay_max = if is_conflict { RETRY_DELAY_MAX } else { TRANSIENT_RETRY_DELAY_MAX };
+                Ok(Some((sides, delay_max.min(2 * last.retry_delay))))
+            }
+            None => Ok(Some((sides, RETRY_DELAY_MIN))),
+        }
+    }
+
+    async fn commit_merge(&self, name: &str) -> Result<(), Failure> {
+        let Some((catalog, author)) = self.begin_write(self.new_change_id()?).await? else { return Ok(()) };
+        let Ok(sides) = catalog.conflict(name, None) else { return Ok(()) };
+        if sides.iter().any(|side| side.current().is_none()) {
+            let message = format!("dataset {name:?} was removed or renamed on one side, and changed on another");
+            return Err(self.node.fail(Reason::DatasetConflict, message));
+        }
+        let plan = self.plan_resolution(&catalog, name, None, false, &author).await?;
+        self.apply(&catalog, plan).await?;
+        self.acknowledge(author.change).await?;
+        self.discard_uploads(&catalog, &[]);
+        tracing::info!(dataset = name, sides = sides.len(), "merged the sides of a network split");
+        Ok(())
+    }
+
+    /// Plans a change that merges all sides of a conflict. With `replace`, keeps only the side named `keep`.
+    pub(super) async fn plan_resolution(
+        &self,
+        catalog: &DatasetCatalog,
+        name: &str,
+        keep: Option<&str>,
+        replace: bool,
+        author: &Author,
+    ) -> Result<Plan, Failure> {
+        let mut sides = catalog.conflict(name, keep).map_err(|error| self.rejection_failure(&error))?;
+        if replace && keep.is_some() {
+            sides.drain(..sides.len() - 1);
+        }
+        sides.retain(|side| side.current().is_some());
+        let mut schemas = sides.iter().filter_map(|side| side.current()).map(|version| &version.schema);
+        let first_schema = schemas.next().cloned().unwrap_or_else(overlay_core::observations::table);
+        let schema = schemas.try_fold(first_schema, |merged, next| merged.merged_with(next)).map_err(|difference| {
+            let message = format!(
+                "the sides of dataset {name:?} have incompatible schemas: {difference}; choose one with --keep and --replace"
+            );
+            self.node.fail(Reason::DatasetConflict, message)
+        })?;
+        let merging = Merging::by_key(&schema, &self.exchange.uploads, None);
+        let mut partitions: Vec<DatasetPartition> = Vec::new();
+        let mut conflicts: BTreeMap<Date, u64> = BTreeMap::new();
+        for (index, side) in sides.iter().enumerate() {
+            let mut dates: BTreeMap<Date, Sides> = BTreeMap::new();
+            for id in common_ancestor(&sides[..index], side) {
+                dates.entry(id.date).or_default().ancestor.push(id);
+            }
+            for partition in side.current_partitions() {
+                dates.entry(partition.metadata.id.date).or_default().preferred.push(partition.clone());
+            }
+            for partition in partitions.drain(..) {
+                dates.entry(partition.metadata.id.date).or_default().other.push(partition);
+            }
+            for (date, sides) in dates {
+                let (merged, conflicting_rows) = self.merge_date(&merging, sides).await?;
+                partitions.extend(merged);
+                *conflicts.entry(date).or_default() += conflicting_rows;
+            }
+        }
+        conflicts.retain(|_, rows| *rows > 0);
+        if keep.is_none() && !conflicts.is_empty() {
+            let dates: Vec<_> =
+                conflicts.keys().map(|date| PartitionId { date: *date, digest: 0 }.date_label()).collect();
+            let message = format!(
+                "the sides of dataset {name:?} changed {} in different ways, first on {}; choose one with --keep",
+                plural(conflicts.values().sum::<u64>(), "row"),
+                dates[0]
+            );
+            return Err(Failure { dates, ..self.node.fail(Reason::DatasetConflict, message) });
+        }
+        let computed = &ids(&partitions) - &ids(sides.iter().flat_map(|side| side.current_partitions()));
+        merging.finish(&computed);
+        Ok((catalog.resolve(name, &sides, schema, partitions, author), computed))
+    }
+
+    /// Returns the merged partitions of one date, and the number of keys in conflict.
+    async fn merge_date(&self, merging: &Merging<'_>, sides: Sides) -> Result<(Vec<DatasetPartition>, u64), Failure> {
+        let Sides { mut ancestor, preferred, other } = sides;
+        let ancestor_ids: BTreeSet<PartitionId> = ancestor.iter().copied().collect();
+        if ids(&other) == ancestor_ids || ids(&other) == ids(&preferred) {
+            return Ok((preferred, 0));
+        }
+        if ids(&preferred) == ancestor_ids {
+            return Ok((other, 0));
+        }
+        let shared = &ids(&preferred) & &ids(&other);
+        ancestor.retain(|id| !shared.contains(id));
+        let (mut merged, preferred): (Vec<_>, Vec<_>) =
+            preferred.into_iter().partition(|partition| shared.contains(&partition.metadata.id));
+        let other: Vec<_> = other.into_iter().filter(|partition| !shared.contains(&partition.metadata.id)).collect();
+
+        let values: &[usize] = &Vec::from_iter(0..merging.schema.columns.len());
+        let key: &[usize] = if merging.schema.has_unique_key { &merging.match_columns } else { values };
+        let (ancestor, missing) = self.read_ancestor(merging, key, ancestor).await?;
+        // An update appears as one removed and one added row.
+        let added_by_preferred = self.subtract(merging, values, &preferred, &ancestor).await?;
+        let removed_by_preferred = self.subtract(merging, values, &ancestor, &preferred).await?;
+        let added_by_other = self.subtract(merging, values, &other, &ancestor).await?;
+        let removed_by_other = self.subtract(merging, values, &ancestor, &other).await?;
+        let to_remove = self.subtract(merging, values, &removed_by_other, &removed_by_preferred).await?;
+        let mut to_add = self.subtract(merging, values, &added_by_other, &added_by_preferred).await?;
+        let mut conflicts = 0;
+        if merging.schema.has_unique_key {
+            let deleted = self.subtract(merging, key, &removed_by_other, &added_by_other).await?;
+            let changed_keys = count_rows(&to_add) + count_rows(&deleted);
+            to_add = self.subtract(merging, key, &to_add, &added_by_preferred).await?;
+            to_add = self.subtract(merging, key, &to_add, &removed_by_preferred).await?;
+            let deleted = self.subtract(merging, key, &deleted, &added_by_preferred).await?;
+            conflicts = changed_keys.saturating_sub(count_rows(&to_add) + count_rows(&deleted));
+        }
+        // Without the ancestor, an update by one side looks like a conflict, and `--keep` could revert it.
+        if let Some(failure) = missing.filter(|_| conflicts > 0 && !self.node.membership.is_catalog_final()) {
+            return Err(failure);
+        }
+        merged.extend(self.subtract(merging, values, &preferred, &to_remove).await?);
+        merged.extend(to_add);
+        Ok((merged, conflicts))
+    }
+
+    /// Returns the first row of each key in the partitions `ids`, and a failure if no reachable node has one of them.
+    async fn read_ancestor(
+        &self,
+        merging: &Merging<'_>,
+        key: &[usize],
+        ids: Vec<PartitionId>,
+    ) -> Result<(Vec<DatasetPartition>, Option<Failure>), Failure> {
+        let mut ancestor = Vec::new();
+        let mut missing = None;
+        for id in ids {
+            let metadata = match self.read(id).await {
+                Ok(replica) if merging.schema.extends(replica.schema()) => to_known_partition(replica.entry()),
+                // All sides have replaced these rows.
+                Ok(_) => continue,
+                Err(failure) if self.exchange.is_fetchable(&id) => return Err(failure),
+                Err(failure) => {
+                    tracing::warn!(partition = %id, "no reachable node has a partition from before the network split");
+                    missing = Some(failure);
+                    continue;
+                }
+            };
+            let partition = DatasetPartition { metadata, team: None, stamp: None };
+            let rows = self.subtract(merging, key, &[partition], &ancestor).await?;
+            ancestor.extend(rows);
+        }
+        Ok((ancestor, missing))
+    }
+}
+
+fn ids<'a>(partitions: impl IntoIterator<Item = &'a DatasetPartition>) -> BTreeSet<PartitionId> {
+    partitions.into_iter().map(|partition| partition.metadata.id).collect()
+}

@@ -1,0 +1,97 @@
+//! Tests the three-way merge of tables that were written on several sides of a network split.
+
+use overlay_cluster::datasets::IdempotencyKey;
+use overlay_transport::services::{DatasetAddition, DatasetEdit};
+
+use super::scripted_cluster::{Row, ScriptedCluster};
+
+/// Parses rows such as `a1 b2`, which all have the same time.
+fn rows(text: &str) -> Vec<Row> {
+    text.split(' ').map(|row| (0, row.as_bytes()[0].into(), row[1..].parse().unwrap())).collect()
+}
+
+fn resolve(keep: Option<&str>, replace: bool) -> DatasetEdit {
+    DatasetEdit::Resolve { keep: keep.map(str::to_owned), replace }
+}
+
+#[test]
+fn updates_of_different_keys_merge_after_many_writes_and_restarts() {
+    let mut cluster = ScriptedCluster::start(&["a", "b"], "available");
+    cluster.write_with("a", &rows("a1 b1 c1"), |request| request.tags = ["raw".into()].into()).unwrap();
+    cluster.retain("7d");
+    cluster.set_isolated("a", true);
+    for value in 2..6 {
+        cluster.write("a", &[(0, 'a', value)]);
+        cluster.write("b", &[(0, 'b', value)]);
+    }
+    cluster.edit("b", DatasetEdit::Tag { added: [].into(), removed: ["raw".into()].into() }).unwrap();
+    // Files that nothing needs are deleted in this time.
+    cluster.advance(80);
+    cluster.restart("a");
+    cluster.restart("b");
+    cluster.write("b", &rows("d1"));
+    cluster.set_isolated("a", false);
+    assert_eq!(cluster.rows("t"), "a5 b5 c1 d1");
+    let entry = cluster.entry();
+    assert_eq!((entry.tags, entry.retention), ([].into(), "7d".parse().ok()));
+}
+
+#[test]
+fn sides_that_split_again_merge_against_their_own_ancestor() {
+    let mut cluster = ScriptedCluster::start(&["a", "b", "c"], "available");
+    cluster.write("a", &rows("a1 b1 c1"));
+    cluster.set_isolated("c", true);
+    cluster.write("a", &rows("a2 b2"));
+    cluster.write("c", &rows("c2"));
+    cluster.set_isolated("b", true);
+    cluster.write("a", &rows("a3"));
+    cluster.write("b", &rows("b1"));
+    cluster.advance(80);
+    cluster.set_isolated("a", false);
+    assert_eq!(cluster.rows("t"), "a3 b1 c2");
+}
+
+#[test]
+fn keep_decides_only_keys_that_both_sides_changed() {
+    for (keep, expected) in [("A", "a2 b3 c2 d4 h2"), ("B", "a2 b3 c3 d4 g3 h3")] {
+        let mut cluster = ScriptedCluster::start(&["a", "b"], "available");
+        cluster.write("a", &rows("a1 b1 c1 d1 e1 g1"));
+        cluster.set_isolated("a", true);
+        cluster.write_with("a", &rows("a2 b1 c2 d4 h2"), |request| request.replace = true).unwrap();
+        cluster.write("b", &rows("b3 c3 d4 g3 h3"));
+        cluster.set_isolated("a", false);
+        cluster.advance(80);
+        let failure = cluster.edit("a", resolve(None, false)).unwrap_err();
+        assert!(failure.reason_code() == "DATASET_CONFLICT" && failure.message.contains("3 rows"), "{failure}");
+        cluster.edit("a", resolve(Some(keep), false)).unwrap();
+        assert_eq!(cluster.rows("t"), expected);
+    }
+}
+
+#[test]
+fn keys_end_with_the_rows_that_a_merge_discards() {
+    let mut cluster = ScriptedCluster::start(&["a", "b"], "available");
+    cluster.has_key = false;
+    let upload = |cluster: &mut ScriptedCluster, host, text: &str| {
+        let key = IdempotencyKey { digest: text.as_bytes()[0].into(), content: 0 };
+        let with_key = |request: &mut DatasetAddition| request.idempotency_key = Some(key);
+        cluster.write_with(host, &rows(text), with_key).unwrap();
+    };
+    upload(&mut cluster, "a", "a1 a1");
+    cluster.set_isolated("a", true);
+    cluster.write_with("a", &rows("c1"), |request| request.replace = true).unwrap();
+    upload(&mut cluster, "b", "b1 a1");
+    cluster.set_isolated("a", false);
+    assert_eq!(cluster.rows("t"), "a1 b1 c1");
+    upload(&mut cluster, "a", "a1 a1");
+    upload(&mut cluster, "a", "b1 a1");
+    assert_eq!(cluster.rows("t"), "a1 a1 a1 b1 c1");
+
+    cluster.set_isolated("a", true);
+    cluster.edit("a", DatasetEdit::Remove).unwrap();
+    upload(&mut cluster, "b", "d1");
+    cluster.set_isolated("a", false);
+    cluster.edit("a", resolve(Some("A"), true)).unwrap();
+    upload(&mut cluster, "a", "d1");
+    assert_eq!(cluster.rows("t"), "d1");
+}

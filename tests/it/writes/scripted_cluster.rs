@@ -1,0 +1,177 @@
+//! A simulated cluster with one table `t`, which a test drives step by step.
+
+use std::cell::RefCell;
+use std::collections::BTreeMap;
+use std::io::Cursor;
+use std::rc::Rc;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicI64, Ordering};
+use std::time::Duration;
+
+use overlay::config::Config;
+use overlay::node::Node;
+use overlay::node::membership::key_file;
+use overlay::node::runtime::environment::Environment;
+use overlay_client::Client;
+use overlay_client::datasets::UploadCount;
+use overlay_cluster::datasets::{ChangeId, ChangeSummary, DatasetEntry};
+use overlay_core::TableSchema;
+use overlay_core::api::failure::Failure;
+use overlay_core::table::Granularity;
+use overlay_import::{ExistingTable, Identity, ImportSpec, Input, Options};
+use overlay_transport::services::{DatasetAddition, DatasetEdit};
+use serde_json::json;
+use tempfile::TempDir;
+use turmoil::Sim;
+
+use super::simulated_table::addition;
+use super::simulation::run_for;
+use crate::membership::simulation::{PORT, SimulatedNetwork, environment, simulated_config, simulator};
+use crate::support::client::{collect_result, sql};
+
+/// The Unix time at which a simulation starts: 2020-12-01.
+const START_S: i64 = 1_606_780_800;
+
+/// The age of a row at the start in hours, its sensor and its value.
+pub type Row = (i64, char, u32);
+
+pub struct ScriptedCluster {
+    sim: Sim<'static>,
+    config: Arc<Config>,
+    clock_offsets_h: BTreeMap<&'static str, Arc<AtomicI64>>,
+    /// Whether the first write makes the sensor a key.
+    pub has_key: bool,
+    schema: Option<TableSchema>,
+    calls: u64,
+    _state: TempDir,
+}
+
+impl ScriptedCluster {
+    /// Starts fully linked nodes. The first is the Leader.
+    pub fn start(hosts: &[&'static str], write_mode: &str) -> ScriptedCluster {
+        let mut json = json!({ "teams": { "all": { "from": "20000101", "to": "20991231" } }, "replicas": "all",
+            "write_mode": write_mode, "limits": { "threads": 1 } });
+        let ids: Vec<String> = hosts.iter().map(|host| host.to_uppercase()).collect();
+        for id in &ids {
+            let role = if *id == ids[0] { "leader" } else { "worker" };
+            let neighbors: Vec<_> = ids.iter().filter(|other| *other != id).collect();
+            json["processes"][id] =
+                json!({ "id": id, "role": role, "team": "all", "holds_data": true, "neighbors": neighbors });
+        }
+        let state = tempfile::tempdir().unwrap();
+        let config = simulated_config(json, state.path());
+        let mut sim = simulator(0, Duration::from_secs(3600));
+        let shared = environment(0);
+        let mut clock_offsets_h = BTreeMap::new();
+        for &host in hosts {
+            let offset_h: Arc<AtomicI64> = Arc::clone(clock_offsets_h.entry(host).or_default());
+            let wall_clock = Arc::new(move || {
+                let start_s = START_S + 3600 * offset_h.load(Ordering::Relaxed);
+                Duration::from_secs(start_s as u64) + turmoil::sim_elapsed().unwrap_or_default()
+            });
+            let environment = Environment { wall_clock, ..shared.clone() };
+            let config = Arc::clone(&config);
+            sim.host(host, move || serve(host, Arc::clone(&config), environment.clone()));
+        }
+        run_for(&mut sim, 3_000);
+        ScriptedCluster { sim, config, clock_offsets_h, has_key: true, schema: None, calls: 0, _state: state }
+    }
+
+    pub fn advance(&mut self, seconds: u64) {
+        run_for(&mut self.sim, seconds * 1000);
+    }
+
+    /// Sets the clocks of `hosts` to `hours` after the simulated time.
+    pub fn set_clocks(&self, hosts: &[&str], hours: i64) {
+        hosts.iter().for_each(|host| self.clock_offsets_h[*host].store(hours, Ordering::Relaxed));
+    }
+
+    pub fn restart(&mut self, host: &str) {
+        self.sim.crash(host);
+        self.sim.bounce(host);
+        self.advance(12);
+    }
+
+    /// Cuts or repairs all links of `host`, and waits until the nodes have noticed.
+    pub fn set_isolated(&mut self, host: &str, is_isolated: bool) {
+        for other in self.clock_offsets_h.keys().filter(|other| **other != host) {
+            if is_isolated { self.sim.partition(host, *other) } else { self.sim.repair(host, *other) }
+        }
+        self.advance(15);
+    }
+
+    /// Runs `request` with a client of `host`.
+    pub fn call<T: 'static>(&mut self, host: &str, request: impl AsyncFnOnce(Client) -> T + 'static) -> T {
+        let key = key_file::read(&self.config).unwrap().unwrap();
+        let addresses = vec![format!("{host}:{PORT}")];
+        let result = Rc::new(RefCell::new(None));
+        let slot = Rc::clone(&result);
+        self.calls += 1;
+        self.sim.client(format!("client{}", self.calls), async move {
+            let client = Client::with_candidates(Arc::new(SimulatedNetwork), addresses).named("client").with_key(key);
+            slot.replace(Some(request(client).await));
+            Ok(())
+        });
+        self.sim.run().unwrap();
+        result.take().unwrap()
+    }
+
+    pub fn write(&mut self, host: &str, rows: &[Row]) {
+        self.write_with(host, rows, |_| {}).unwrap();
+    }
+
+    /// Writes rows to the table, which is partitioned by year, after `adjust` has changed the request.
+    pub fn write_with(
+        &mut self,
+        host: &str,
+        rows: &[Row],
+        adjust: impl FnOnce(&mut DatasetAddition),
+    ) -> Result<ChangeSummary, Failure> {
+        let lines = rows.iter().map(|(age_h, sensor, value)| format!("{},{sensor},{value}", START_S - 3600 * age_h));
+        let csv = format!("time,sensor,pm\n{}\n", lines.collect::<Vec<_>>().join("\n"));
+        let spec = ImportSpec {
+            time: Some("time".into()),
+            time_format: Some("epoch".into()),
+            key: self.has_key.then(|| vec!["sensor".into()]),
+            granularity: Some(Granularity::Year),
+            ..ImportSpec::default()
+        };
+        let existing = self.schema.clone().map(|schema| ExistingTable { schema, sources: [].into() });
+        let options = Options { spec, existing, identity: Identity::Unique(self.calls.into()), ..Options::default() };
+        let input = Input::Reader { name: "rows.csv".into(), reader: Box::new(Cursor::new(csv)) };
+        let prepared = overlay_import::prepare(vec![input], &options).unwrap();
+        self.schema = Some(prepared.schema.clone());
+        let cache = Arc::clone(&prepared.cache);
+        let mut request = addition("t", &cache, ChangeId(self.calls + 1));
+        adjust(&mut request);
+        self.call(host, async move |client| {
+            Ok(client.add_dataset(&cache, request, &UploadCount::default()).await?.summary)
+        })
+    }
+
+    pub fn edit(&mut self, host: &str, edit: DatasetEdit) -> Result<u32, Failure> {
+        let change = ChangeId(self.calls + 1);
+        self.call(host, async move |client| client.edit_dataset("t", &edit, change).await)
+    }
+
+    pub fn retain(&mut self, period: &str) {
+        self.edit("a", DatasetEdit::Retain(period.parse().ok())).unwrap();
+    }
+
+    pub fn entry(&mut self) -> DatasetEntry {
+        self.call("a", async |client| client.list_for_write().await.unwrap().remove(0).1)
+    }
+
+    /// Returns the sensors and values of a table, such as `a1 b2`.
+    pub fn rows(&mut self, table: &str) -> String {
+        let query = sql(&format!("SELECT sensor, pm FROM \"{table}\""));
+        self.call("a", async move |client| {
+            collect_result(&client, query).await.unwrap().rows.join(" ").replace('|', "")
+        })
+    }
+}
+
+async fn serve(host: &str, config: Arc<Config>, environment: Environment) -> turmoil::Result {
+    let mut node = Node::start(config, &host.to_uppercase().as_str().into(), environment).await?;
+    Ok(node.run().await.map(drop)?)
+}
