@@ -46,6 +46,8 @@ impl Failure {
             message.truncate(message.len() - omitted_bytes);
             message.push_str(&format!("… ({omitted_bytes} bytes more)"));
         }
+        // Truncating keeps the allocation, and the Leader retains the failures of thousands of queries.
+        message.shrink_to_fit();
         Failure { kind, reason: None, message, node: None, route: Vec::new(), dates: Vec::new(), retry_after: None }
     }
 
@@ -70,6 +72,11 @@ impl Failure {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn truncated_message_frees_its_memory() {
+        assert!(Failure::new(Reason::Engine, "q".repeat(60_000)).message.capacity() < MESSAGE_BYTES_MAX + 100);
+    }
 
     #[test]
     fn truncates_long_message_and_reports_omitted_bytes() {
