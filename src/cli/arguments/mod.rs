@@ -98,7 +98,7 @@ pub struct DemoArgs {
     pub seed: u64,
 }
 
-#[derive(Debug, Default, Args)]
+#[derive(Debug, Clone, Default, Args)]
 pub struct NodeArgs {
     /// Node id in the configuration; without a configuration, the id to use
     #[arg(long, env = ID_VARIABLE, value_name = "ID")]

@@ -2,12 +2,14 @@
 
 use std::io::{self, Write};
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
 use file_rotate::compression::Compression;
 use file_rotate::suffix::AppendCount;
 use file_rotate::{ContentLimit, FileRotate};
 use overlay_core::NodeId;
+use tokio::runtime::Runtime;
 use tracing_subscriber::EnvFilter;
 
 use crate::cli::arguments::{ADVERTISE_VARIABLE, GlobalArgs, ID_VARIABLE, NodeArgs};
@@ -30,6 +32,9 @@ const DEFAULT_LOG_FILTER: &str = "overlay=info,h2=error,hyper=error,warn";
 /// Maximum number of panics printed to stderr, which may be a file that is never rotated. A panic fails only the query
 /// that caused it, and a client can trigger any number of them by sending corrupt Arrow data.
 const PANICS_PRINTED_MAX: usize = 1_000;
+
+/// How often a node without a configuration chooses a port. Only the first choice, the default port, is often contested.
+const PORT_CHOICES_MAX: u32 = 3;
 
 /// Runs the node.
 pub fn run(global_args: &GlobalArgs, arguments: &NodeArgs) -> Result<Exit, CliError> {
@@ -60,7 +65,9 @@ pub fn run(global_args: &GlobalArgs, arguments: &NodeArgs) -> Result<Exit, CliEr
         .enable_all()
         .build()
         .map_err(|error| CliError::with_cause(Exit::FAILED, "cannot start the node's threads", &error))?;
-    let outcome = runtime.block_on(serve(global_args, &target, &id, log_path, arguments.while_stdin_open));
+    let outcome = start(global_args, arguments, &runtime, target, id).and_then(|(node, target, id)| {
+        runtime.block_on(serve(node, global_args, &target, &id, log_path, arguments.while_stdin_open))
+    });
     runtime.shutdown_background();
     if let Err(error) = &outcome {
         tracing::error!("{error:?}");
@@ -68,14 +75,41 @@ pub fn run(global_args: &GlobalArgs, arguments: &NodeArgs) -> Result<Exit, CliEr
     outcome.map(|()| Exit::OK)
 }
 
-/// Determines the configuration and id of this node.
-///
-/// The node runs without a configuration file if it has `--join`, or if there is neither a file nor an `--id` flag. An
-/// id from the environment does not require a file, because every container gets its id that way.
-fn resolve_identity(global_args: &GlobalArgs, arguments: &NodeArgs) -> Result<(Target, NodeId), CliError> {
-    let is_set = |name: &str| std::env::var_os(name).is_some_and(|value| !value.is_empty());
+/// Starts the node. A port that was chosen for it is only certain once it is bound, so it may have to choose again.
+fn start(
+    global_args: &GlobalArgs,
+    arguments: &NodeArgs,
+    runtime: &Runtime,
+    mut target: Target,
+    mut id: NodeId,
+) -> Result<(Node, Target, NodeId), CliError> {
+    let mut choices_left = if is_unconfigured(global_args, arguments) { PORT_CHOICES_MAX - 1 } else { 0 };
+    loop {
+        match runtime.block_on(Node::start(Arc::clone(&target.config), &id, Environment::system())) {
+            Ok(node) => return Ok((node, target, id)),
+            Err(error) if choices_left > 0 && unconfigured::has_lost_port(arguments, &target.config, &error) => {
+                choices_left -= 1;
+                (target, id) = unconfigured::resolve_again(arguments, &target.config, &id)?;
+            }
+            Err(error) => return Err(target.node_error(&error)),
+        }
+    }
+}
+
+/// Returns whether the node runs without a configuration file: it has `--join`, or there is neither a file nor an `--id`
+/// flag. An id from the environment does not require a file, because every container gets its id that way.
+fn is_unconfigured(global_args: &GlobalArgs, arguments: &NodeArgs) -> bool {
     let has_id_flag = arguments.id.is_some() && !is_set(ID_VARIABLE);
-    let (target, id) = match arguments.join.is_some() || !(has_id_flag || global_args.has_config_file()) {
+    arguments.join.is_some() || !(has_id_flag || global_args.has_config_file())
+}
+
+fn is_set(variable: &str) -> bool {
+    std::env::var_os(variable).is_some_and(|value| !value.is_empty())
+}
+
+/// Determines the configuration and id of this node.
+fn resolve_identity(global_args: &GlobalArgs, arguments: &NodeArgs) -> Result<(Target, NodeId), CliError> {
+    let (target, id) = match is_unconfigured(global_args, arguments) {
         true => unconfigured::resolve_node(arguments)?,
         false => resolve_configured_node(global_args, arguments)?,
     };
@@ -111,6 +145,7 @@ fn resolve_configured_node(global_args: &GlobalArgs, arguments: &NodeArgs) -> Re
 }
 
 async fn serve(
+    mut node: Node,
     global_args: &GlobalArgs,
     target: &Target,
     id: &NodeId,
@@ -118,8 +153,6 @@ async fn serve(
     while_stdin_open: bool,
 ) -> Result<(), CliError> {
     let to_cli_error = |error: crate::node::NodeError| target.node_error(&error);
-    let config = std::sync::Arc::clone(&target.config);
-    let mut node = Node::start(config, id, Environment::system()).await.map_err(to_cli_error)?;
     node.enable_memory_monitor();
     if let Ok(program) = std::env::current_exe() {
         let options = global_args.has_config_file().then(|| vec!["--config".into(), global_args.config.clone().into()]);

@@ -16,8 +16,8 @@ use crate::cli::output::table::{TextTable, format_count};
 use crate::cli::output::unassigned_days;
 use crate::cli::spawn::{self, Lifetime, NodeProcess};
 use crate::cli::target::{self, Target};
-use crate::cli::unconfigured;
-
+use crate::cli::{local_state, unconfigured};
+use crate::config::Config;
 use crate::node::membership::key_file::{self, KeyError};
 use crate::node::runtime::{os, state_dir};
 
@@ -37,7 +37,7 @@ pub fn run(global_args: &GlobalArgs, arguments: &UpArgs) -> Result<Exit, CliErro
     if !global_args.has_config_file() {
         unconfigured::ensure_config()?;
     }
-    let target = Target::read_for_nodes(global_args, &arguments.overrides)?;
+    let mut target = Target::read_for_nodes(global_args, &arguments.overrides)?;
     let ids = select_nodes(&target, &arguments.only)?;
     if ids.is_empty() {
         return Err(CliError::new(Exit::USAGE, "no node in the configuration has an address of this host")
@@ -73,8 +73,14 @@ pub fn run(global_args: &GlobalArgs, arguments: &UpArgs) -> Result<Exit, CliErro
     runtime.block_on(async {
         // From here on, Ctrl-C or a terminal hangup stops the started nodes.
         let mut interrupted = std::pin::pin!(os::shutdown_or_hangup_signal());
+        let serving = async {
+            if !global_args.has_config_file() {
+                follow_port(&mut target, &mut started).await?;
+            }
+            wait_until_serving(&target, &mut started).await
+        };
         let ready = tokio::select! {
-            ready = wait_until_serving(&target, &mut started) => ready,
+            ready = serving => ready,
             _ = &mut interrupted => Err(CliError::new(Exit::INTERRUPTED, "interrupted while starting the nodes")),
         };
         let statuses = match ready {
@@ -149,6 +155,28 @@ fn wrong_host_error(target: &Target, id: &NodeId, command: &str) -> CliError {
     let host = target.config.process(id).map(|process| process.host.clone()).unwrap_or_default();
     CliError::new(Exit::USAGE, format!("{id} is configured to run on {host}, not on this host"))
         .hint(format!("on {host}, run `overlay {command} --only {id}`"))
+}
+
+/// Waits until the node of a generated configuration listens, and updates its port in `target`. The node moves if another
+/// process takes its port first.
+async fn follow_port(target: &mut Target, started: &mut [NodeProcess]) -> Result<(), CliError> {
+    let start = Instant::now();
+    while start.elapsed() < START_TIMEOUT {
+        check_running(started)?;
+        // The port is final only if it is read after the node has published its pid.
+        let is_listening =
+            started.iter().all(|node| state_dir::local_pid(&target.config, &node.id) == Some(node.child.id()));
+        let mut config = Config::clone(&target.config);
+        for (id, stored) in local_state::load_config().into_iter().flat_map(|stored| stored.processes) {
+            config.processes.entry(id).and_modify(|process| process.port = stored.port);
+        }
+        *target = Target::from_config(config);
+        if is_listening {
+            break;
+        }
+        tokio::time::sleep(POLL_INTERVAL / 5).await;
+    }
+    Ok(())
 }
 
 /// Waits until every started process serves and has loaded its partitions. Fails if one of them exits.

@@ -55,14 +55,15 @@ pub fn installed_tls_dir() -> Option<PathBuf> {
 pub fn is_port_taken_over(config: &Config) -> bool {
     let node = config.leader();
     let is_port_in_use = |ip| TcpStream::connect_timeout(&SocketAddr::new(ip, node.port), CONNECT_TIMEOUT).is_ok();
-    let is_stopped = || !state_dir::is_locked(config, &node.id);
-    let is_only_member = || config.joined.is_none() && members(config).members().all(|(id, _)| *id == node.id);
     // Check the lock again at the end, because the node may have started while its port was being probed.
-    config.is_on_loopback()
-        && is_stopped()
-        && is_only_member()
-        && node.host.parse().is_ok_and(is_port_in_use)
-        && is_stopped()
+    may_change_port(config) && node.host.parse().is_ok_and(is_port_in_use) && !state_dir::is_locked(config, &node.id)
+}
+
+/// Returns whether the cluster is a single stopped node on loopback, on whose port no other node relies.
+pub fn may_change_port(config: &Config) -> bool {
+    let node = config.leader();
+    let is_only_member = || config.joined.is_none() && members(config).members().all(|(id, _)| *id == node.id);
+    config.is_on_loopback() && !state_dir::is_locked(config, &node.id) && is_only_member()
 }
 
 /// Returns the path of the generated configuration of a cluster created in this directory. The file may not exist.

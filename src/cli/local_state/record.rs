@@ -8,6 +8,7 @@ use std::path::{Path, PathBuf};
 
 use overlay_core::{NodeId, Role, Team};
 use overlay_ingest::Disk;
+use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 
 use super::{NodeAddress, state_path};
@@ -134,13 +135,21 @@ pub fn claim_resumable(matches: impl Fn(&JoinRecord) -> bool) -> impl Iterator<I
     })
 }
 
-/// Tries to lock a node id for the lifetime of this process. Returns whether it succeeded.
+/// The locked files of the ids that this process has claimed.
+static CLAIMS: Mutex<Vec<fs::File>> = Mutex::new(Vec::new());
+
+/// Tries to lock a node id for this process. Returns whether it succeeded.
 pub fn claim(id: &NodeId) -> bool {
     let lock = fs::File::create(records_dir().join(format!("{id}.lock")));
     let Some(lock) = lock.ok().filter(|lock| lock.try_lock().is_ok()) else { return false };
     // The OS releases the lock when the process exits.
-    std::mem::forget(lock);
+    CLAIMS.lock().push(lock);
     true
+}
+
+/// Releases the ids that this process has claimed.
+pub fn release_claims() {
+    CLAIMS.lock().clear();
 }
 
 /// Deletes the record of a node that has left, so that the next join creates a new node.

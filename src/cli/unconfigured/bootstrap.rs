@@ -108,15 +108,17 @@ pub fn resume(arguments: &NodeArgs) -> Result<(Config, NodeId), CliError> {
 /// Moves the node to a free port if another program has taken its port.
 pub fn move_if_port_taken() -> Result<(), CliError> {
     let (config, id) = load_config()?;
-    if !is_port_taken_over(&config) {
-        return Ok(());
-    }
+    if is_port_taken_over(&config) { move_to_free_port(&config, &id) } else { Ok(()) }
+}
+
+/// Moves the node, whose port is in use, to a free one.
+pub fn move_to_free_port(config: &Config, id: &NodeId) -> Result<(), CliError> {
     let address = NodeAddress::with_free_port(Ipv4Addr::LOCALHOST.into(), None);
     let address = address.map_err(|error| {
         CliError::with_cause(Exit::FAILED, "cannot find a free port on 127.0.0.1 for the node", &error)
     })?;
     eprintln!("port {} is in use; {id} moves to {}", config.leader().port, address.host_port());
-    change_address(&id, config.leader().port, &address)
+    change_address(id, config.leader().port, &address)
 }
 
 /// Stores a new address for the node, which previously listened on `old_port`.

@@ -6,13 +6,16 @@
 mod bootstrap;
 mod join;
 
+use std::io::ErrorKind;
+
 use overlay_core::NodeId;
 
 use super::arguments::NodeArgs;
 use super::error::{CliError, Exit};
 use super::local_state::{self, record, state_path};
 use super::target::{self, Target};
-use crate::config::is_name;
+use crate::config::{Config, is_name, join_host_port};
+use crate::node::NodeError;
 
 /// Creates the configuration of a single node for `overlay up`, or reuses the one from an earlier start.
 pub fn ensure_config() -> Result<(), CliError> {
@@ -55,4 +58,24 @@ pub fn resolve_node(arguments: &NodeArgs) -> Result<(Target, NodeId), CliError> 
     target::apply_overrides(&mut config, &arguments.overrides)?;
     target::apply_env_overrides(&mut config)?.iter().for_each(|line| eprintln!("{line}"));
     Ok((Target::from_config(config), id))
+}
+
+/// Returns whether a node failed to start because another process took the port that [`resolve_node`] had found free.
+pub fn has_lost_port(arguments: &NodeArgs, config: &Config, error: &NodeError) -> bool {
+    let NodeError::Listen { id, address, source } = error else { return false };
+    let is_main_port = config.process(id).is_some_and(|node| *address == join_host_port(&node.host, node.port));
+    let is_chosen =
+        arguments.advertise.is_none() && config.process(id).is_some_and(|node| node.listen_address.is_none());
+    let may_move = config.joined.is_some() || local_state::may_change_port(config);
+    source.kind() == ErrorKind::AddrInUse && is_main_port && is_chosen && may_move
+}
+
+/// Repeats [`resolve_node`] with another port, for a node that has lost its own.
+pub fn resolve_again(arguments: &NodeArgs, config: &Config, id: &NodeId) -> Result<(Target, NodeId), CliError> {
+    match config.joined {
+        // Rejoining chooses a port and tells the cluster.
+        Some(_) => record::release_claims(),
+        None => bootstrap::move_to_free_port(config, id)?,
+    }
+    resolve_node(&NodeArgs { id: Some(id.to_string()), ..arguments.clone() })
 }

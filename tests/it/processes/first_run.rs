@@ -138,3 +138,25 @@ fn short_help_has_examples_and_omits_rare_options() {
     assert!(short_help.contains("Examples:") && !short_help.contains("--encoding"), "{short_help}");
     assert!(long_help.contains("Examples:") && long_help.contains("--encoding"), "{long_help}");
 }
+
+#[test]
+fn up_follows_a_node_whose_port_seems_free_but_cannot_be_bound() {
+    let sandbox = TestSandbox::new("embedded.json");
+    fs::remove_file(sandbox.path("overlay.json")).unwrap();
+    let _stop = StopOnDrop(&sandbox);
+    let run = |arguments: &[&str]| run_in_dir(&sandbox, "", arguments, 0, &[]);
+    run(&["up", "--detach"]);
+    run(&["down"]);
+    // A socket that does not listen refuses connections, like the port of a node that is about to start.
+    let rival = tokio::net::TcpSocket::new_v4().unwrap();
+    rival.bind(([127, 0, 0, 1], 0).into()).unwrap();
+    let taken = rival.local_addr().unwrap();
+    let path = sandbox.path(".overlay/overlay.json");
+    let mut config: Value = serde_json::from_slice(&fs::read(&path).unwrap()).unwrap();
+    config["processes"]["N1"]["port"] = json!(taken.port());
+    fs::write(&path, config.to_string()).unwrap();
+
+    let stdout = run(&["up", "--detach"]);
+    assert!(!stdout.contains(&taken.to_string()), "{stdout}");
+    assert_eq!(run(&["sql", "SELECT 1 AS n"]), "n\n1\n");
+}
