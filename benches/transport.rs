@@ -65,6 +65,7 @@ fn message(data: &Bytes) -> Result<ChunkMessage, Failure> {
         partial: false,
         schema: Vec::new(),
         tables_version: None,
+        stale: None,
         total_chunks: None,
         footer: None,
     })
@@ -146,7 +147,7 @@ impl ClientService for FixedMessages {
         unreachable!("the benchmark does not request unassigned days")
     }
 
-    fn data_version(&self) -> Result<Option<u128>, Failure> {
+    async fn data_version(&self) -> Result<Option<u128>, Failure> {
         unsupported()
     }
 
@@ -227,6 +228,10 @@ impl PeerService for NoPeers {
 
 #[async_trait]
 impl DatasetService for NoPeers {
+    async fn confirm_current(&self) -> Result<(), Failure> {
+        unsupported()
+    }
+
     async fn list(&self) -> Result<Vec<(String, DatasetEntry)>, Failure> {
         unsupported()
     }

@@ -16,7 +16,7 @@ const COMMAND_GROUPS: [(&str, &[&str]); 6] = [
 ];
 
 /// Options that `-h` omits in every command.
-const RARE_OPTIONS: [&str; 23] = [
+const RARE_OPTIONS: [&str; 24] = [
     "leader",
     "forwarding-strategy",
     "async-forwarding",
@@ -32,6 +32,7 @@ const RARE_OPTIONS: [&str; 23] = [
     "while-stdin-open",
     "as",
     "allow-partial",
+    "require-current",
     "no-resume",
     "encoding",
     "max-age-ms",

@@ -20,11 +20,12 @@ pub type Encoder = Box<dyn FnMut(&RecordBatch, bool) -> Result<Vec<Bytes>, Failu
 /// Serves tickets.
 pub trait DirectReadService: Send + Sync + 'static {
     /// Streams the rows of a ticket, in no particular order. The stream ends with a failure unless it had all rows.
+    /// `new_encoder` receives the reason why the rows are possibly stale, if there is one.
     fn read(
         &self,
         ticket: &str,
         principal: &Principal,
-        encoder: Encoder,
+        new_encoder: fn(Option<String>) -> Encoder,
     ) -> Result<BoxStream<'static, Result<Vec<Bytes>, Failure>>, Failure>;
 }
 

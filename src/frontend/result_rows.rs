@@ -43,6 +43,7 @@ pub struct ResultRowReader {
     unread: Option<OpenMessage>,
     /// Bytes already billed as sent when the frontend received them.
     billed_bytes: usize,
+    stale: Option<String>,
 }
 
 struct OpenMessage {
@@ -94,7 +95,13 @@ impl ResultRowReader {
             chunks_left,
             unread: None,
             billed_bytes: 0,
+            stale: None,
         }
+    }
+
+    /// Returns [`Footer::stale`], which is known once the first batch has been read.
+    pub fn stale(&self) -> Option<&str> {
+        self.stale.as_deref()
     }
 
     /// Returns the next batch.
@@ -133,7 +140,8 @@ impl ResultRowReader {
             None => schema::decode_schema(&message.schema).map_err(|error| conversion_failure(&error))?,
         };
         let is_first = self.schema.replace(Arc::clone(&schema)).is_none();
-        let ChunkMessage { data, chunks, footer, .. } = message;
+        let ChunkMessage { data, chunks, footer, stale, .. } = message;
+        self.stale = stale;
         self.billed_bytes += data.len();
         if let Some(remaining) = &mut self.chunks_left {
             *remaining = remaining.saturating_sub(chunks.len() as u64);

@@ -334,12 +334,20 @@ impl Overlay for ClientServiceAdapter {
         let (metadata, extensions, request) = request.into_parts();
         let (clients, id) = (self.service_for(&metadata), owned_query_id(&request.uid, &extensions)?);
         if request.columns_only {
-            let ResultHeader { schema, total_chunks, total_records } =
+            let ResultHeader { schema, stale, total_chunks, total_records } =
                 clients.result_header(id).await.map_err(to_status)?;
             let encoding_error = |error: EncodeError| to_status(Failure::new(Reason::Encoding, error.to_string()));
             let (uid, schema) = (request.uid, encode_schema(&schema).map_err(encoding_error)?);
             let rows = total_records.unwrap_or_default();
-            return Ok(Response::new(wire::ChunkReply { uid, schema, total_chunks, rows, ..Default::default() }));
+            let stale = stale.unwrap_or_default();
+            return Ok(Response::new(wire::ChunkReply {
+                uid,
+                schema,
+                total_chunks,
+                rows,
+                stale,
+                ..Default::default()
+            }));
         }
         let chunk = clients.chunk(id, request.chunk_index, request.acknowledged_through).await.map_err(to_status)?;
         let state = clients.query_status(id).await.map_err(to_status)?.state;
@@ -397,7 +405,7 @@ impl Overlay for ClientServiceAdapter {
         &self,
         _: Request<wire::DataVersionRequest>,
     ) -> Result<Response<wire::DataVersionReply>, Status> {
-        let version = self.clients.leader_only.data_version().map_err(to_status)?;
+        let version = self.clients.leader_only.data_version().await.map_err(to_status)?;
         let version = version.map_or(Vec::new(), |version| version.to_be_bytes().to_vec());
         Ok(Response::new(wire::DataVersionReply { version }))
     }

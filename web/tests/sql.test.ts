@@ -56,6 +56,16 @@ test("imports a file with an invalid row only if the user agrees to skip it", as
   expect(await cluster.overlay("sql", "DESCRIBE codes")).toMatch(/code\W+VARCHAR/);
 });
 
+test("shows that a result is possibly stale", async ({ page, open }) => {
+  await page.route(/\/api\/v1\/query\?/, async (route) => {
+    const response = await route.fetch();
+    await route.fulfill({ response, headers: { "overlay-stale": "A reaches 1 of 3 members" } });
+  });
+  await open("sql");
+  await runSql(page, "SELECT 1");
+  await expect(region(page, "Result")).toContainText("possibly stale: A reaches 1 of 3 members");
+});
+
 test("scrolls through a million rows while rendering few of them", async ({ page, open }) => {
   await open("sql");
   await runSql(page, "SELECT a * 1000 + b AS n FROM generate_series(0, 999) a, generate_series(1, 1000) b ORDER BY n");

@@ -46,6 +46,7 @@ impl CachedResult {
             encoding: _,
             time_left: _,
             allow_partial: _,
+            require_current: _,
             cancel_on_disconnect: _,
             wait_for_totals: _,
             is_read_in_parts: _,

@@ -35,6 +35,8 @@ const RESTARTS_MAX: u32 = 3;
 /// How long a write is retried after its first failure: enough for a failover and the next Leader's synchronisation.
 const WRITE_RETRY_TIME: Duration = Duration::from_secs(30);
 const WRITE_RETRY_PAUSE: Duration = Duration::from_millis(500);
+/// The timeout for a status, which lists every partition.
+const STATUS_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Generates a random id for a new write.
 ///
@@ -76,6 +78,20 @@ impl Client {
                 result => return result,
             }
         }
+    }
+
+    /// Lists the datasets. Also returns the reason why the list may lack acknowledged writes, if there is one.
+    pub async fn list_datasets(&self) -> Result<(Vec<(String, DatasetEntry)>, Option<String>), Failure> {
+        let stale = match self.call_leader(async |node| node.datasets().list_current().await).await {
+            Ok(entries) => return Ok((entries, None)),
+            Err(failure) if failure.reason == Some(Reason::NoMajority) => Some(failure.message),
+            // The client was not given the Leader's address.
+            Err(failure) if failure.reason == Some(Reason::NotTheLeader) => {
+                self.status(STATUS_TIMEOUT).await?.no_majority
+            }
+            Err(failure) => return Err(failure),
+        };
+        Ok((self.call_leader(async |node| node.datasets().list().await).await?, stale))
     }
 
     /// Lists the datasets before a write. Waits for a Leader and fails as the write would, but changes nothing.

@@ -247,6 +247,7 @@ mod tests {
                 partial: false,
                 schema: vec![],
                 tables_version: Some(1),
+                stale: None,
                 total_chunks: None,
                 footer: None,
             };
@@ -304,6 +305,7 @@ mod tests {
             partial: true,
             schema: vec![],
             tables_version: Some(1),
+            stale: None,
             total_chunks: None,
             footer: None,
         });
@@ -322,6 +324,7 @@ mod tests {
             partial: false,
             schema: vec![],
             tables_version: Some(1),
+            stale: None,
             total_chunks: None,
             footer: None,
         };

@@ -16,8 +16,8 @@ const VERSION_TIMEOUT: Duration = Duration::from_millis(200);
 impl Client {
     /// Returns the cached result for the current data version, if there is one.
     ///
-    /// The Leader confirms the version in the cache ten times per second. If the last confirmation is older than
-    /// `age_max`, the version is requested from the Leader.
+    /// While it holds a lease, the Leader confirms the version in the cache ten times per second. If the last
+    /// confirmation is older than `age_max`, the version is requested from the Leader.
     pub async fn cached_result(
         &self,
         cache: &CacheReader,

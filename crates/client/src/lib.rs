@@ -244,6 +244,7 @@ impl Client {
             next_chunk_index: 0,
             decoded: Vec::new(),
             footer: None,
+            stale: None,
             can_reconnect,
             deadline,
             reconnects: 0,

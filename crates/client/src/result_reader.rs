@@ -63,6 +63,7 @@ pub struct ResultReader {
     /// Decoded chunks that have not been returned yet, in reverse order.
     pub(super) decoded: Vec<RecordBatch>,
     pub(super) footer: Option<Footer>,
+    pub(super) stale: Option<String>,
     /// Whether the query survives a broken connection, so that the reader can reconnect to it.
     pub(super) can_reconnect: bool,
     /// The query's deadline.
@@ -89,6 +90,11 @@ impl ResultReader {
     /// Returns the result's footer, once the last chunk has arrived.
     pub fn footer(&self) -> Option<&Footer> {
         self.footer.as_ref()
+    }
+
+    /// Returns [`Footer::stale`], which is known once the first chunk has been read.
+    pub fn stale(&self) -> Option<&str> {
+        self.stale.as_deref()
     }
 
     /// Returns the number of times that the query resumed on a new Leader.
@@ -200,6 +206,7 @@ impl ResultReader {
             self.next_chunk_index += 1;
         }
         self.footer.clone_from(&message.footer);
+        self.stale.clone_from(&message.stale);
         Ok(())
     }
 

@@ -21,6 +21,7 @@ const FOOTER_TAG: u32 = 5;
 const SCHEMA_TAG: u32 = 6;
 const UID_TAG: u32 = 7;
 const TABLES_VERSION_TAG: u32 = 8;
+const STALE_TAG: u32 = 9;
 
 /// A message with one or more result chunks, encoded without an intermediate copy of `data`.
 #[derive(Debug, Clone, Default, PartialEq)]
@@ -33,6 +34,7 @@ pub struct ChunkBatch {
     pub schema: Vec<u8>,
     pub uid: String,
     pub tables_version: Vec<u8>,
+    pub stale: String,
 }
 
 impl Message for ChunkBatch {
@@ -64,6 +66,9 @@ impl Message for ChunkBatch {
         if !self.tables_version.is_empty() {
             bytes::encode(TABLES_VERSION_TAG, &self.tables_version, buf);
         }
+        if !self.stale.is_empty() {
+            string::encode(STALE_TAG, &self.stale, buf);
+        }
     }
 
     fn encoded_len(&self) -> usize {
@@ -75,6 +80,7 @@ impl Message for ChunkBatch {
             + self.footer.as_ref().map_or(0, |footer| message::encoded_len(FOOTER_TAG, footer))
             + if self.schema.is_empty() { 0 } else { bytes::encoded_len(SCHEMA_TAG, &self.schema) }
             + if self.uid.is_empty() { 0 } else { string::encoded_len(UID_TAG, &self.uid) }
+            + if self.stale.is_empty() { 0 } else { string::encoded_len(STALE_TAG, &self.stale) }
             + if self.tables_version.is_empty() {
                 0
             } else {
@@ -103,6 +109,7 @@ impl Message for ChunkBatch {
             SCHEMA_TAG => bytes::merge(wire_type, &mut self.schema, buf, ctx),
             UID_TAG => string::merge(wire_type, &mut self.uid, buf, ctx),
             TABLES_VERSION_TAG => bytes::merge(wire_type, &mut self.tables_version, buf, ctx),
+            STALE_TAG => string::merge(wire_type, &mut self.stale, buf, ctx),
             _ => skip_field(wire_type, tag, buf, ctx),
         }
     }
@@ -129,6 +136,7 @@ mod tests {
         bytes.extend([0x3a, 3]);
         bytes.extend(b"uid");
         bytes.extend([0x42, 1, 5]);
+        bytes.extend([0x4a, 1, b's']);
         bytes
     }
 
@@ -142,6 +150,7 @@ mod tests {
             schema: vec![9],
             uid: "uid".to_owned(),
             tables_version: vec![5],
+            stale: "s".to_owned(),
         }
     }
 
@@ -171,6 +180,7 @@ mod tests {
             ("bytes schema", SCHEMA_TAG),
             ("string uid", UID_TAG),
             ("bytes tables_version", TABLES_VERSION_TAG),
+            ("string stale", STALE_TAG),
         ];
         let expected = expected.map(|(field, number)| format!("{field} = {number};"));
         assert_eq!(fields.collect::<Vec<_>>(), expected);
@@ -203,6 +213,6 @@ mod tests {
         // A message may end at any field boundary. Truncation anywhere else is an error.
         let encoded = expected_bytes();
         let valid_lengths = (0..=encoded.len()).filter(|end| ChunkBatch::decode(&encoded[..*end]).is_ok());
-        assert_eq!(valid_lengths.collect::<Vec<_>>(), [0, 8, 18, 27, 29, 35, 38, 43, 46]);
+        assert_eq!(valid_lengths.collect::<Vec<_>>(), [0, 8, 18, 27, 29, 35, 38, 43, 46, 49]);
     }
 }

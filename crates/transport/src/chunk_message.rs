@@ -13,6 +13,8 @@ pub struct ChunkMessage {
     pub checksum: u64,
     /// Whether the result was known to be incomplete when this message was sent.
     pub partial: bool,
+    /// See [`Footer::stale`].
+    pub stale: Option<String>,
     /// The schema, as the header of an Arrow IPC stream. Empty if it has already been sent.
     pub schema: Vec<u8>,
     /// The version of the tables that the rows come from. `None` if unchanged tables may still produce a different

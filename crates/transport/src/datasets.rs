@@ -45,8 +45,11 @@ impl Datasets for DatasetAdapter {
 
     async fn list_datasets(
         &self,
-        _: Request<wire::DatasetListRequest>,
+        request: Request<wire::DatasetListRequest>,
     ) -> Result<Response<Self::ListDatasetsStream>, Status> {
+        if request.get_ref().require_current {
+            self.0.confirm_current().await.map_err(to_status)?;
+        }
         let entries = self.0.list().await.map_err(to_status)?.into_iter().map(|entry| Ok(entry_to_wire(entry)));
         Ok(Response::new(stream::iter(entries).boxed()))
     }
@@ -120,7 +123,16 @@ impl DatasetConnection {
 
     /// Lists the datasets with their names. Several entries with one name are conflicting versions.
     pub async fn list(&self) -> Result<Vec<(String, DatasetEntry)>, Failure> {
-        let entries = self.client.clone().list_datasets(wire::DatasetListRequest {}).await.map_err(to_failure)?;
+        self.request_list(wire::DatasetListRequest { require_current: false }).await
+    }
+
+    /// Like [`DatasetConnection::list`], but fails with `NOT_THE_LEADER` or `NO_MAJORITY` if the list may be stale.
+    pub async fn list_current(&self) -> Result<Vec<(String, DatasetEntry)>, Failure> {
+        self.request_list(wire::DatasetListRequest { require_current: true }).await
+    }
+
+    async fn request_list(&self, request: wire::DatasetListRequest) -> Result<Vec<(String, DatasetEntry)>, Failure> {
+        let entries = self.client.clone().list_datasets(request).await.map_err(to_failure)?;
         entries.into_inner().map(|entry| entry_from_wire(entry.map_err(to_failure)?)).try_collect().await
     }
 

@@ -140,6 +140,7 @@ impl NodeConnection {
         let schema = decode_schema(&reply.schema);
         Ok(ResultHeader {
             schema: schema.map_err(|error| Failure::new(Reason::Corrupt, error.to_string()))?,
+            stale: Wire::from_wire(reply.stale)?,
             total_chunks: reply.total_chunks,
             total_records: reply.total_chunks.map(|_| reply.rows),
         })

@@ -333,6 +333,9 @@ pub trait MemberService: Send + Sync + 'static {
 /// Lists, uploads, changes and downloads datasets. Only the Leader accepts changes.
 #[async_trait]
 pub trait DatasetService: Send + Sync + 'static {
+    /// Fails unless this node is the Leader and its catalog includes every write acknowledged before the call.
+    async fn confirm_current(&self) -> Result<(), Failure>;
+
     /// Returns the configured and added datasets with their names, excluding removed ones.
     async fn list(&self) -> Result<Vec<(String, DatasetEntry)>, Failure>;
 
@@ -434,7 +437,7 @@ pub trait ClientService: Send + Sync + 'static {
 
     /// Returns the data version that a query would read now, or `None` if no stable version is available. Only the
     /// Leader serves this call.
-    fn data_version(&self) -> Result<Option<u128>, Failure>;
+    async fn data_version(&self) -> Result<Option<u128>, Failure>;
 
     /// Returns this node's metrics.
     fn metrics(&self) -> Metrics;

@@ -18,6 +18,7 @@ from .errors import (
     InvalidRequest,
     OverlayError,
     Refused,
+    StaleResultWarning,
     TimeIsOver,
     Unavailable,
 )
@@ -31,6 +32,7 @@ __all__ = [
     "OverlayError",
     "Part",
     "Refused",
+    "StaleResultWarning",
     "TimeIsOver",
     "Unavailable",
     "connect",

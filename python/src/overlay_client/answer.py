@@ -16,6 +16,7 @@ import pyarrow.flight
 from .calls import call
 from .errors import IncompleteAnswer
 from .progress import Progress
+from .protobuf import first
 
 if TYPE_CHECKING:
     import pandas
@@ -35,6 +36,13 @@ class Coverage:
     @property
     def is_complete(self) -> bool:
         return self.status == "ready"
+
+
+def stale_reason(info: pyarrow.flight.FlightInfo) -> str | None:
+    """Returns the reason why a result is possibly stale, if there is one."""
+    # pyarrow 17 does not expose `app_metadata`, which is field 7.
+    reason: str | None = json.loads(first(info.serialize(), 7) or b"{}").get("stale")
+    return reason
 
 
 class _StreamGroup:
@@ -100,6 +108,11 @@ class Answer:
     def schema(self) -> pa.Schema:
         """The schema of the result."""
         return self._info.schema
+
+    @property
+    def stale(self) -> str | None:
+        """The reason why the result may lack acknowledged writes, or None if it includes them all."""
+        return stale_reason(self._info)
 
     @property
     def coverage(self) -> Coverage:

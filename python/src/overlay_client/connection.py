@@ -14,9 +14,10 @@ from typing import Any
 import pyarrow as pa
 import pyarrow.flight
 
-from .answer import Answer
+from .answer import Answer, stale_reason
 from .calls import call, open_flight
 from .direct import PART_ROWS, Filter, Part, quoted, select, to_dask
+from .errors import warn_if_stale
 from .protobuf import command, content, field, first, flag
 from .upload import Mode, checked_key, find_key, ingest
 
@@ -47,6 +48,7 @@ def connect(
     client: str | None = None,
     timeout: float | None = None,
     allow_partial: bool = False,
+    require_current: bool = False,
     tz: str | None = None,
     cluster_key: str | None = None,
     token: str | None = None,
@@ -60,6 +62,9 @@ def connect(
     Queries are charged to `team`. `client` identifies the caller for fair sharing between clients. A query fails after
     `timeout` seconds; the default is the Leader's limit. With `allow_partial`, a result may omit dates that no node can
     serve, and `Answer.coverage` lists them.
+
+    If no majority of the cluster is reachable, a query issues a `StaleResultWarning` and sets `Answer.stale`. With
+    `require_current`, it raises `Unavailable` instead.
 
     `tz` is the session time zone, an IANA name such as "America/Los_Angeles"; the default is UTC. It determines where
     days begin, both in SQL and in `query(dates=...)`, and it is the zone of the timestamps in a result.
@@ -76,6 +81,7 @@ def connect(
         client=client,
         timeout=timeout,
         allow_partial=allow_partial,
+        require_current=require_current,
         tz=tz,
         cluster_key=cluster_key,
         token=token,
@@ -94,6 +100,7 @@ class Connection:
         client: str | None,
         timeout: float | None,
         allow_partial: bool,
+        require_current: bool = False,
         tz: str | None = None,
         cluster_key: str | None = None,
         token: str | None = None,
@@ -113,6 +120,7 @@ class Connection:
         self._location = f"grpc+{'tls' if uses_tls else 'tcp'}://{address}"
         self._flight = open_flight(self._location, self._authorities)
         named = {"team": team, "client": client, "timeout": timeout, "tz": tz, "allow-partial": str(allow_partial).lower()}
+        named["require-current"] = "true" if require_current else None
         headers = [(b"overlay-max-endpoints", str(_ENDPOINTS_MAX).encode()), *self._token_headers]
         for name, value in named.items():
             if not str(value).isascii():
@@ -148,7 +156,9 @@ class Connection:
             info = self._info(self._command(statement, values))
             return Answer(info, lambda ticket: self._flight.do_get(ticket, self._options), self._cancel)
 
-        return call(execute, discard=Answer.cancel)
+        answer = call(execute, discard=Answer.cancel)
+        warn_if_stale(answer.stale)
+        return answer
 
     def query(
         self,
@@ -235,6 +245,7 @@ class Connection:
         statement, values = select(source, columns, filters)
         options = pyarrow.flight.FlightCallOptions(headers=[*self._headers, (b"overlay-direct-rows", b"%d" % part_rows)])
         info = call(lambda: self._info(self._command(statement, values), options))
+        warn_if_stale(stale_reason(info))
 
         def part(endpoint: pyarrow.flight.FlightEndpoint) -> Part:
             # Any node serves a ticket, so a client that can reach only one still gets its rows.

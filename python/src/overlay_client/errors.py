@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import threading
+import warnings
 from collections.abc import Iterator
 from contextlib import contextmanager
 from dataclasses import dataclass, field
@@ -71,6 +72,15 @@ class Unavailable(OverlayError, ConnectionError):
 
 class IncompleteAnswer(OverlayError):
     """The result was truncated. The rows received so far are incomplete."""
+
+
+class StaleResultWarning(UserWarning):
+    """The result may lack acknowledged writes, because the node could not reach a majority of the cluster."""
+
+
+def warn_if_stale(reason: str | None) -> None:
+    if reason:
+        warnings.warn(f"the result is possibly stale: {reason}", StaleResultWarning, stacklevel=3)
 
 
 _TIMEOUT_HINT = "increase the limit with timeout=SECONDS"

@@ -178,6 +178,7 @@ pub fn run_until(
             let _ = writeln!(stderr, "note: {note}");
         }
     }
+    footer::warn_if_stale(footer.stale.as_deref());
     Ok(if footer.state == QueryState::Partial || has_rejects { Exit::PARTIAL } else { Exit::OK })
 }
 
@@ -287,6 +288,7 @@ fn build_spec(query: QueryKind, options: &ResultArgs) -> QuerySpec {
         encoding: options.encoding,
         time_left: options.timeout.map(Duration::from_secs_f64),
         allow_partial: options.allow_partial,
+        require_current: options.require_current,
         limit: options.limit,
         cancel_on_disconnect: true,
         ..QuerySpec::new(query)
@@ -407,6 +409,7 @@ async fn query_leader(
         match write_result {
             Ok(()) => {}
             Err(WriteError::Closed) => {
+                footer::warn_if_stale(stream.stale());
                 stream.cancel().await;
                 return Ok(None);
             }

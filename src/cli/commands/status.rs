@@ -166,10 +166,18 @@ pub fn render(status: &NodeStatus, target: Option<&Target>) -> String {
     {
         text.push_str(&format!("{leader} is the acting Leader, because {process_id} is {state}\n"));
     }
+    if let Some(reason) = &status.no_majority {
+        text.push_str(&format!("{}\n", describe_no_majority(reason)));
+    }
     text.push_str(&render_on_disk_partitions(status));
     text.push_str(&render_hosts(status));
     text.push_str(&render_missing_partitions(status));
     text
+}
+
+/// Describes a missing majority and its consequences.
+pub fn describe_no_majority(reason: &str) -> String {
+    format!("no majority, so writes fail and results are possibly stale: {reason}")
 }
 
 /// Summarizes the partitions without a replica as date ranges, one line per table and set of last replica nodes.

@@ -1,9 +1,10 @@
 //! Renders the footer: the summary of a query that is printed to stderr after its rows.
 
+use std::io::Write;
 use std::time::Duration;
 
 use console::Term;
-use overlay_core::api::response::{CoverageSummary, Footer, NodeWork, QueryState};
+use overlay_core::api::response::{CoverageSummary, Footer, NodeWork, QueryState, stale_warning};
 use overlay_core::plural::plural;
 use overlay_core::{Link, NodeId};
 
@@ -50,6 +51,14 @@ pub fn render(footer: &Footer, is_local: bool) -> String {
         text.push_str("PARTIAL: this result omits the rows of the missing partitions\n");
     }
     text
+}
+
+/// Prints the warning for a result that is possibly stale. `--quiet` does not suppress it, because no exit code shows it.
+pub fn warn_if_stale(reason: Option<&str>) {
+    if let Some(reason) = reason {
+        // A closed stderr is no reason to fail.
+        let _ = writeln!(std::io::stderr(), "warning: {}", stale_warning(reason));
+    }
 }
 
 /// Formats the number of partitions and each outcome that occurred: `24 partitions: 22 answered, 2 pruned`.

@@ -139,6 +139,7 @@ mod tests {
             served_by: "C".into(),
             reported_by: "C".into(),
             leader: "C".into(),
+            no_majority: None,
             lessons: false,
             nodes: vec![
                 node("C", "10.0.0.1:1", 100, Some(busy)),

@@ -23,12 +23,13 @@ use tonic::metadata::KeyRef;
 const HEADER_PREFIX: &str = "overlay-";
 
 /// All supported headers.
-const HEADER_NAMES: [&str; 9] = [
+const HEADER_NAMES: [&str; 10] = [
     "overlay-team",
     "overlay-client",
     "overlay-tz",
     "overlay-timeout",
     "overlay-allow-partial",
+    "overlay-require-current",
     "overlay-dictionaries",
     "overlay-from-chunk",
     "overlay-max-endpoints",
@@ -48,6 +49,8 @@ pub struct CallOptions {
     pub time_left: Option<Duration>,
     /// Allows a partial result. Missing data is reported in the `app_metadata` of the last message.
     pub allow_partial: bool,
+    /// Fails instead of returning a result that is possibly stale.
+    pub require_current: bool,
     /// Sends strings dictionary-encoded, which not every client supports.
     pub dictionaries: bool,
     /// For `DoGet`, the first chunk to send. It lets a client resume after a broken connection.
@@ -86,6 +89,7 @@ impl CallOptions {
                 "overlay-tz" => options.time_zone = Some(parse_value(name, value)?),
                 "overlay-timeout" => options.time_left = Some(parse_seconds(name, value)?),
                 "overlay-allow-partial" => options.allow_partial = parse_value(name, value)?,
+                "overlay-require-current" => options.require_current = parse_value(name, value)?,
                 "overlay-dictionaries" => options.dictionaries = parse_value(name, value)?,
                 "overlay-from-chunk" => options.from_chunk = Some(parse_value(name, value)?),
                 "overlay-max-endpoints" => options.endpoints_max = Some(parse_value(name, value)?),
@@ -111,6 +115,7 @@ impl CallOptions {
             team: self.team.clone(),
             time_left: self.time_left,
             allow_partial: self.allow_partial,
+            require_current: self.require_current,
             ..QuerySpec::new(QueryKind::Sql(statement))
         }
     }
@@ -165,6 +170,7 @@ mod tests {
             time_zone: "Asia/Tokyo".parse().ok(),
             time_left: Some(Duration::from_millis(2500)),
             allow_partial: false,
+            require_current: false,
             dictionaries: true,
             from_chunk: Some(7),
             endpoints_max: NonZeroU64::new(4),

@@ -48,14 +48,14 @@ impl FlightSql {
             let location = |address| Location { uri: format!("grpc+{transport}://{address}") };
             flight_endpoint.location = endpoint.addresses.iter().map(location).collect();
         }
-        Ok(info.with_ordered(false))
+        Ok(info.with_ordered(false).with_app_metadata(rows::stale_metadata(reader.stale())))
     }
 
     /// Streams the rows of a ticket, given the handle without its prefix.
     pub(super) fn read_directly(&self, ticket: &[u8], options: &CallOptions) -> Result<FlightStream<Bytes>, Status> {
         let messages = self
             .direct_reads
-            .read(&String::from_utf8_lossy(ticket), &options.principal, rows::encoder())
+            .read(&String::from_utf8_lossy(ticket), &options.principal, rows::encoder)
             .map_err(to_status)?;
         Ok(messages.map_err(to_status).map_ok(|messages| stream::iter(messages).map(Ok)).try_flatten().boxed())
     }

@@ -364,6 +364,7 @@ fn result_info(
         0 | 1 => flight_info(&header.schema, [ticket.to_bytes()], descriptor)?,
         _ => flight_info(&header.schema, tickets, descriptor)?,
     };
+    let info = info.with_app_metadata(rows::stale_metadata(header.stale.as_deref()));
     // Flight uses -1 for an unknown row count.
     Ok(info.with_total_records(header.total_records.and_then(|rows| i64::try_from(rows).ok()).unwrap_or(-1)))
 }

@@ -204,7 +204,8 @@ impl FlightWriter {
 
     /// Attaches the footer to the last message as `app_metadata`. Overlay's clients read it; others ignore it.
     fn attach_footer(&mut self, footer: &Footer) {
-        let metadata = json!({ "status": footer.state, "rows": footer.rows, "coverage": footer.coverage });
+        let metadata =
+            json!({ "status": footer.state, "rows": footer.rows, "coverage": footer.coverage, "stale": footer.stale });
         if let Some(last) = self.pending_messages.last_mut() {
             last.app_metadata = metadata.to_string().into();
         }
@@ -224,15 +225,24 @@ pub fn stream_batch(rows: &RecordBatch) -> Result<FlightStream<Bytes>, Failure> 
     Ok(stream::iter(writer.take_messages().into_iter().map(Ok)).boxed())
 }
 
-/// Returns an encoder for the rows of a direct read.
-pub fn encoder() -> Encoder {
+/// Returns the `app_metadata` that marks rows as possibly stale. It is empty without a reason.
+pub fn stale_metadata(reason: Option<&str>) -> Bytes {
+    reason.map(|reason| json!({ "stale": reason }).to_string().into()).unwrap_or_default()
+}
+
+/// Returns an encoder for the rows of a direct read. The last message carries `stale`.
+pub fn encoder(stale: Option<String>) -> Encoder {
     let mut writer = None;
     Box::new(move |rows, is_last| {
         let writer = match &mut writer {
             Some(writer) => writer,
             none => none.insert(FlightWriter::new(&with_type_names(rows.schema_ref()), false)?),
         };
-        if is_last { writer.finish() } else { writer.write(rows) }.map(|()| writer.take_messages())
+        if is_last { writer.finish() } else { writer.write(rows) }?;
+        if let Some(last) = writer.pending_messages.last_mut().filter(|_| is_last) {
+            last.app_metadata = stale_metadata(stale.as_deref());
+        }
+        Ok(writer.take_messages())
     })
 }
 

@@ -17,7 +17,7 @@ use overlay_columnar::plain_strings::{cast_to_schema, with_plain_strings};
 use overlay_columnar::text::csv::CsvRowWriter;
 use overlay_columnar::text::json::JsonRowWriter;
 use overlay_core::api::failure::Failure;
-use overlay_core::api::response::Footer;
+use overlay_core::api::response::{Footer, stale_warning};
 use parking_lot::Mutex;
 use serde_json::json;
 
@@ -210,10 +210,15 @@ impl RowEncoder {
             FormatWriter::Csv(_) => Ok(()),
             FormatWriter::Json(rows) => rows.finish().and_then(|()| Ok(self.out.write_all(b"\n")?)),
             FormatWriter::JsonLines(rows) => rows.finish().and_then(|()| {
-                let (status, rows_sent) = (footer.state, footer.rows);
-                let warning = rows.warning();
-                let summary =
-                    json!({ "status": status, "rows": rows_sent, "coverage": footer.coverage, "remark": warning });
+                let remarks =
+                    footer.stale.as_deref().map(stale_warning).into_iter().chain(rows.warning().map(str::to_owned));
+                let summary = json!({
+                    "status": footer.state,
+                    "rows": footer.rows,
+                    "coverage": footer.coverage,
+                    "remark": remarks.reduce(|first, second| format!("{first}; {second}")),
+                    "stale": footer.stale,
+                });
                 Ok(self.out.write_all(format!("{summary}\n").as_bytes())?)
             }),
             // Arrow readers treat a stream without any batch as corrupt.

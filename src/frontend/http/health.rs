@@ -15,7 +15,7 @@ pub(super) async fn cluster_health(State(frontend): State<Arc<HttpFrontend>>) ->
     let missing: u64 = metrics.tables.iter().map(|table| table.partitions_missing).sum();
     let under_replicated: u64 = metrics.tables.iter().map(|table| table.partitions_under_replicated).sum();
     let has_unreadable_data = missing > 0 || metrics.members_unreported > 0 || metrics.tables_in_conflict > 0;
-    let (code, status) = if !metrics.has_leader || has_unreadable_data {
+    let (code, status) = if !metrics.has_leader || !metrics.has_majority || has_unreadable_data {
         (StatusCode::SERVICE_UNAVAILABLE, "unavailable")
     } else if under_replicated > 0 || metrics.members_dead > 0 || metrics.tables_retention_paused > 0 {
         (StatusCode::OK, "degraded")
@@ -25,6 +25,7 @@ pub(super) async fn cluster_health(State(frontend): State<Arc<HttpFrontend>>) ->
     let body = json!({
         "status": status,
         "has_leader": metrics.has_leader,
+        "has_majority": metrics.has_majority,
         "members_dead": metrics.members_dead,
         "members_unreported": metrics.members_unreported,
         "partitions_missing": missing,

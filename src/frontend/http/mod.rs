@@ -229,7 +229,8 @@ async fn serve_query(frontend: &HttpFrontend, request: Request) -> Result<Respon
                 frontend.readers.open(reader, selection, &retained.layout);
             }
             frontend.readers.check(reader, selection, &head.headers, &retained.layout)?;
-            return Ok(frontend.with_headers(retained.to_response(selection, &head.headers)?, retained.id, format));
+            let response = retained.to_response(selection, &head.headers)?;
+            return Ok(frontend.with_headers(response, retained.id, format, retained.stale));
         }
     }
     if selection.is_range() || has_if_match(&head.headers) {
@@ -249,6 +250,7 @@ async fn serve_query(frontend: &HttpFrontend, request: Request) -> Result<Respon
     let mut result = EncodedResult::open(&frontend.service, id, format, coding);
     // Type errors surface with the first rows, so encode those before sending the status.
     let first = result.next().await.transpose()?;
+    let stale = result.rows.stale().map(str::to_owned);
     let rest = stream::unfold(Some(result), |result| async move {
         let mut result = result?;
         let next = result.next().await?;
@@ -256,7 +258,7 @@ async fn serve_query(frontend: &HttpFrontend, request: Request) -> Result<Respon
         Some((next, continues.then_some(result)))
     });
     let body = Body::from_stream(stream::iter(first.map(Ok)).chain(prefetch_one(rest.boxed())));
-    let mut response = frontend.with_headers(body.into_response(), id, format);
+    let mut response = frontend.with_headers(body.into_response(), id, format, stale);
     if let Some(name) = coding.name() {
         response.headers_mut().insert(header::CONTENT_ENCODING, HeaderValue::from_static(name));
     }
@@ -311,7 +313,8 @@ impl HttpFrontend {
             }
             fragments.push(fragment);
         }
-        let retained = RetainedResult::new(id, result.data_version, format, fragments.concat().into());
+        let mut retained = RetainedResult::new(id, result.data_version, format, fragments.concat().into());
+        retained.stale = result.rows.stale().map(str::to_owned);
         self.retained.insert(request_key, retained.clone());
         Ok(Some(retained))
     }
@@ -326,22 +329,24 @@ impl HttpFrontend {
         spec: &QuerySpec,
         client: &str,
     ) -> Result<Option<RetainedResult>, Failure> {
-        let Some(retained) = self.retained.find(request_key) else { return Ok(None) };
+        let Some(mut retained) = self.retained.find(request_key) else { return Ok(None) };
         let probe = QuerySpec { kind: QueryKind::Sql("SELECT 1".to_owned()), ..spec.options_only() };
         let mut rows = ResultRowReader::open(&self.service, self.service.submit(probe, client).await?.id, None);
         loop {
             if let Some(footer) = rows.next().await?.footer {
+                retained.stale = footer.stale;
                 return Ok((footer.coverage.manifest_version == retained.data_version).then_some(retained));
             }
         }
     }
 
     /// Adds the headers that describe a result to `response`.
-    fn with_headers(&self, mut response: Response, id: QueryId, format: HttpFormat) -> Response {
+    fn with_headers(&self, mut response: Response, id: QueryId, format: HttpFormat, stale: Option<String>) -> Response {
         let value = |text: String| HeaderValue::try_from(text).unwrap_or(HeaderValue::from_static(""));
         let headers = response.headers_mut();
         headers.insert(header::CONTENT_TYPE, HeaderValue::from_static(format.media_type()));
         headers.insert(QUERY_ID_HEADER, value(id.to_string()));
+        headers.extend(stale.map(|reason| (STALE_HEADER, value(reason))));
         // A proxy cannot detect data changes, so it must revalidate.
         headers.insert(header::CACHE_CONTROL, HeaderValue::from_static("no-cache"));
         headers.insert(header::VARY, HeaderValue::from_static("accept, accept-encoding"));
@@ -380,6 +385,8 @@ fn body_failure(error: &axum::Error) -> Failure {
 }
 
 const QUERY_ID_HEADER: header::HeaderName = header::HeaderName::from_static("overlay-query-id");
+/// Gives the reason why the result may lack acknowledged writes.
+const STALE_HEADER: header::HeaderName = header::HeaderName::from_static("overlay-stale");
 /// Lists the days that exist in a dataset but cannot be assigned to any node.
 const UNASSIGNED_DAYS_HEADER: header::HeaderName = header::HeaderName::from_static("overlay-days-left-out");
 

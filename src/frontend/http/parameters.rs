@@ -17,7 +17,7 @@ use super::formats::HttpFormat;
 use crate::frontend::upload::invalid_option as invalid;
 
 /// All supported parameters.
-const PARAMETER_NAMES: [&str; 22] = [
+const PARAMETER_NAMES: [&str; 23] = [
     "sql",
     "table",
     "parameter",
@@ -39,6 +39,7 @@ const PARAMETER_NAMES: [&str; 22] = [
     "client",
     "timeout",
     "allow_partial",
+    "require_current",
     "format",
 ];
 
@@ -119,6 +120,7 @@ impl Parameters {
                 "client" => parsed.client = Some(value),
                 "timeout" => parsed.spec.time_left = Some(parse_timeout(&value)?),
                 "allow_partial" => parsed.spec.allow_partial = parse_value("allow_partial", &value)?,
+                "require_current" => parsed.spec.require_current = parse_value("require_current", &value)?,
                 "format" => parsed.format = Some(parse_value("format", &value)?),
                 other => {
                     let truncated_name: String = other.chars().take(64).collect();

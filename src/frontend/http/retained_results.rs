@@ -42,6 +42,8 @@ pub struct RetainedResult {
     pub id: QueryId,
     /// The digest of the catalog that the query was pinned to. It covers the names and contents of all tables.
     pub data_version: String,
+    /// The reason why that version is possibly stale. The caller updates it when it compares the versions.
+    pub stale: Option<String>,
     pub layout: Arc<FileLayout>,
     body: Bytes,
 }
@@ -83,7 +85,13 @@ impl RetainedResults {
 
 impl RetainedResult {
     pub fn new(id: QueryId, data_version: String, format: HttpFormat, body: Bytes) -> RetainedResult {
-        RetainedResult { id, data_version, layout: Arc::new(FileLayout::new(checksum(&body), format, &body)), body }
+        RetainedResult {
+            id,
+            data_version,
+            stale: None,
+            layout: Arc::new(FileLayout::new(checksum(&body), format, &body)),
+            body,
+        }
     }
 
     /// Builds the response for the selected bytes, subject to `If-Match` and `If-Range` (RFC 9110, section 13).

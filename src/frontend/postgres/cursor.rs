@@ -38,6 +38,11 @@ impl Cursor {
         self.unsent.schema()
     }
 
+    /// Returns the reason why the result is possibly stale, if there is one.
+    pub fn stale(&self) -> Option<&str> {
+        self.reader.stale()
+    }
+
     /// Returns the next `DataRow` messages and their number, which is at most `rows_max`; `None` at the end.
     pub async fn next(&mut self, formats: Formats, rows_max: usize) -> Result<Option<(Bytes, usize)>> {
         while self.unsent.num_rows() == 0 {

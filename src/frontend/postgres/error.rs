@@ -5,8 +5,9 @@ use std::io;
 use overlay_core::api::failure::Failure;
 use overlay_core::api::reason::{FailureKind, Reason};
 use pgwire::error::PgWireError;
-use pgwire::messages::response::ErrorResponse;
+use pgwire::messages::response::{ErrorResponse, NoticeResponse};
 
+const WARNING: &str = "01000";
 pub const CONNECTION_FAILURE: &str = "08006";
 pub const PROTOCOL_VIOLATION: &str = "08P01";
 pub const FEATURE_NOT_SUPPORTED: &str = "0A000";
@@ -59,6 +60,12 @@ impl Error {
         let fields = fields.into_iter().filter(|(_, text)| !text.is_empty());
         ErrorResponse::new(fields.map(|(field, text)| (field, text.replace('\0', " "))).collect())
     }
+}
+
+/// Builds a notice with the severity of a warning.
+pub fn warning(message: &str) -> NoticeResponse {
+    let fields = [(b'S', "WARNING"), (b'V', "WARNING"), (b'C', WARNING), (b'M', message)];
+    NoticeResponse::new(fields.map(|(field, text)| (field, text.replace('\0', " "))).into())
 }
 
 impl From<Failure> for Error {

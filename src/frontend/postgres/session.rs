@@ -8,6 +8,7 @@ use std::sync::{Arc, OnceLock};
 use arrow::datatypes::{Schema, SchemaRef};
 use overlay_columnar::encoding::row_block;
 use overlay_core::api::request::{QueryKind, QuerySpec};
+use overlay_core::api::response::stale_warning;
 use overlay_engine::planning::sql_rejection::SQL_BYTES_MAX;
 use overlay_transport::connection_limiter::ConnectionLease;
 use pgwire::api::Type;
@@ -327,7 +328,11 @@ impl Session<'_> {
             }
             Statement::Query(sql) if portal.cursor.is_none() => {
                 let query = QuerySpec { team, ..self.query_spec(sql)? };
-                let schema = portal.cursor.insert(self.open(query).await?).schema();
+                let cursor = portal.cursor.insert(self.open(query).await?);
+                if let Some(reason) = cursor.stale() {
+                    self.socket.send(error::warning(&stale_warning(reason)))?;
+                }
+                let schema = cursor.schema();
                 portal.formats.check(schema.fields().len())?;
                 portal.result_types.check(&schema)?;
             }
@@ -340,6 +345,7 @@ impl Session<'_> {
         Ok(QuerySpec {
             time_zone: self.settings.time_zone,
             time_left: self.settings.statement_timeout,
+            require_current: self.settings.require_current,
             encoding: row_block::NAME,
             cancel_on_disconnect: true,
             ..QuerySpec::new(QueryKind::Sql(catalog::translate(sql, &self.settings)?))

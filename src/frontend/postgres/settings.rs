@@ -22,6 +22,7 @@ const SETTINGS: &[(&str, &str, bool)] = &[
     ("extra_float_digits", "1", false),
     ("integer_datetimes", "on", true),
     ("IntervalStyle", "postgres", true),
+    ("require_current", "off", false),
     ("search_path", SCHEMA, false),
     ("server_encoding", "UTF8", true),
     ("server_version", SERVER_VERSION, true),
@@ -38,6 +39,7 @@ const SETTINGS: &[(&str, &str, bool)] = &[
 pub struct Settings {
     pub time_zone: TimeZone,
     pub statement_timeout: Option<Duration>,
+    pub require_current: bool,
     /// The values that have been set, by the names in [`SETTINGS`].
     values: BTreeMap<&'static str, String>,
 }
@@ -86,6 +88,14 @@ impl Settings {
             ("statement_timeout", _) => {
                 let time = parse_duration(value).ok_or_else(|| invalid("expected a time such as 500ms or 30s"))?;
                 self.statement_timeout = Some(time).filter(|time| !time.is_zero());
+            }
+            ("require_current", word) => {
+                self.require_current = match word {
+                    "on" | "true" | "yes" | "1" => true,
+                    "off" | "false" | "no" | "0" => false,
+                    _ => return Err(invalid("expected on or off")),
+                };
+                value = if self.require_current { "on" } else { "off" };
             }
             ("application_name" | "client_min_messages" | "extra_float_digits", _) => {}
             ("client_encoding", "utf8" | "unicode" | "sqlascii") | ("search_path", "userpublic") => return Ok(()),

@@ -57,6 +57,8 @@ pub struct Query {
     footer: Option<Footer>,
     /// Whether some data is known to be missing.
     partial: bool,
+    /// See [`Footer::stale`].
+    stale: Option<String>,
     /// See [`QueryRegistry::record_plan`].
     tables_version: Option<u128>,
     /// The chunk count, retained after a fully read result has been released.
@@ -99,6 +101,7 @@ pub struct ReadyChunks {
     pub share: Share,
     /// Whether some data is known to be missing.
     pub partial: bool,
+    pub stale: Option<String>,
     pub tables_version: Option<u128>,
     pub total_chunks: Option<u64>,
     /// Present only with the last chunk.
@@ -157,6 +160,7 @@ impl QueryRegistry {
             failure: None,
             footer: None,
             partial: false,
+            stale: None,
             tables_version: None,
             total_chunks: None,
             changed: watch::Sender::new(()),
@@ -181,6 +185,18 @@ impl QueryRegistry {
     pub fn running_query(&self, id: QueryId) -> Option<(Arc<QuerySpec>, CancelToken, Moment)> {
         let query = self.queries.get(&id).filter(|query| query.state == QueryState::Running)?;
         Some((Arc::clone(&query.spec), query.cancel_token.clone(), query.deadline))
+    }
+
+    /// Records why a query may miss acknowledged writes. Its header, its chunks and its footer then carry the reason.
+    pub fn mark_stale(&mut self, id: QueryId, reason: String) {
+        if let Some(query) = self.queries.get_mut(&id) {
+            query.stale = Some(reason);
+        }
+    }
+
+    /// Returns the reason given to [`QueryRegistry::mark_stale`].
+    pub fn stale(&self, id: QueryId) -> Option<String> {
+        self.queries.get(&id)?.stale.clone()
     }
 
     /// Creates the result of a planned query.
@@ -262,6 +278,7 @@ impl QueryRegistry {
                 footer.elapsed = now.since(query.submitted_at);
                 footer.queue_time = query.started_at.unwrap_or(now).since(query.submitted_at);
                 footer.rows = self.results.get(id).map_or(0, |result| result.rows_so_far());
+                footer.stale.clone_from(&query.stale);
                 query.state = footer.state;
                 query.partial |= footer.state == QueryState::Partial;
                 query.footer = Some(footer);
@@ -274,7 +291,11 @@ impl QueryRegistry {
                     self.results.set_in_parts(id);
                 }
             }
-            Err(failure) => {
+            Err(mut failure) => {
+                // The table, version or column that the statement names may exist by now.
+                if let (Some(reason), Some(Reason::InvalidQuery)) = (&query.stale, failure.reason) {
+                    failure.message = [&failure.message, "\nthe catalog is possibly stale: ", reason].concat();
+                }
                 query.state = match failure.kind {
                     FailureKind::Cancelled => QueryState::Cancelled,
                     FailureKind::DeadlineExceeded => QueryState::Expired,
@@ -347,6 +368,7 @@ impl QueryRegistry {
             encoding,
             share: self.scheduling_share(id),
             partial: query.is_some_and(|query| query.partial),
+            stale: self.stale(id),
             tables_version: query.and_then(|query| query.tables_version),
             total_chunks: self.results.get(id).ok().and_then(|result| result.total_chunks()),
             footer: query.filter(|_| includes_last_chunk).and_then(|query| query.footer.clone()),

@@ -136,6 +136,7 @@ fn fully_read_result_is_released() {
             queue_time: zero,
             planning_time: zero,
             is_cached: false,
+            stale: None,
             work,
             adopted_links,
             coverage,

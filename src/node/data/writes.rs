@@ -46,7 +46,7 @@ use crate::leader::catalog_snapshot::CatalogSnapshot;
 use crate::leader::manifest::Manifest;
 use crate::node::membership::{AGREEMENT_TIMEOUT, Membership};
 use crate::node::query::billing::Billing;
-use crate::node::runtime::context::NodeContext;
+use crate::node::runtime::context::{CONFIRMATION_TIMEOUT, NodeContext};
 use crate::node::runtime::periodic;
 
 /// How long replication may continue without completing another partition.
@@ -89,6 +89,11 @@ impl Drop for PendingPlacementGuard<'_> {
 
 #[async_trait]
 impl DatasetService for DatasetWriter {
+    async fn confirm_current(&self) -> Result<(), Failure> {
+        self.node.ensure_synchronized_leader("the catalog is confirmed").await?;
+        self.node.membership.confirm_current(CONFIRMATION_TIMEOUT).await
+    }
+
     async fn list(&self) -> Result<Vec<(String, DatasetEntry)>, Failure> {
         self.node.membership.wait_until_synchronized(AGREEMENT_TIMEOUT).await?;
         let membership = &self.node.membership;

@@ -111,6 +111,13 @@ impl Membership {
         }
     }
 
+    /// Returns whether [`Membership::confirm_current`] would succeed at once. Sends no poll.
+    pub fn holds_lease(&self) -> bool {
+        let state = self.lock();
+        let now = (self.clock)();
+        state.sync.is_synchronized(now) && state.lease.confirmed_at.is_some_and(|at| now < at + LEASE)
+    }
+
     /// Confirms that this Leader has every change that was acknowledged before the call.
     ///
     /// # Errors

@@ -206,6 +206,7 @@ impl Monitor {
             served_by: node.me().clone(),
             reported_by: node.me().clone(),
             leader: node.membership.leader().id,
+            no_majority: node.no_majority(),
             lessons: config.lessons,
             strategies: self.view.runner.strategies(),
             links: links(&members, metrics, &faults),

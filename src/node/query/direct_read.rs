@@ -65,7 +65,7 @@ impl DirectReadService for DirectReads {
         &self,
         ticket: &str,
         principal: &Principal,
-        encoder: Encoder,
+        new_encoder: fn(Option<String>) -> Encoder,
     ) -> Result<BoxStream<'static, Result<Vec<Bytes>, Failure>>, Failure> {
         let node = &self.runner.node;
         let ticket = Ticket::verify(ticket, &self.runner.key, os::unix_time())
@@ -81,6 +81,7 @@ impl DirectReadService for DirectReads {
             self.slots.lock().entry(ticket.team.clone()).or_insert_with(|| Semaphore::new(READS_MAX).into()),
         );
         let guards = (slots.try_acquire_owned().map_err(busy)?, ScanGuard::begin(node)?);
+        let encoder = new_encoder(ticket.stale.clone());
         let (read, dialer) = (Read::new(&self.runner, ticket)?, self.dialer.clone());
         let (sender, receiver) = mpsc::channel(2);
         // The outcome must not wait for the client.

@@ -201,6 +201,7 @@ impl LocalQueryEngine {
             adopted_links: Vec::new(),
             coverage,
             is_cached: false,
+            stale: None,
         })
     }
 }

@@ -56,7 +56,7 @@ use crate::config::Exchange;
 use crate::leader::coverage_check::verify;
 use crate::leader::query_registry::QueryRegistry;
 use crate::node::mesh::Mesh;
-use crate::node::runtime::context::NodeContext;
+use crate::node::runtime::context::{CONFIRMATION_TIMEOUT, NodeContext};
 use crate::node::runtime::host_cache::HostCache;
 use crate::node::runtime::memory_pressure::MemoryMonitor;
 
@@ -175,6 +175,13 @@ impl QueryRunner {
         deadline: Moment,
     ) -> Result<Footer, Failure> {
         self.planner.wait_until_synchronized(deadline).await?;
+        // Half of the remaining time is left for computing a stale result.
+        let timeout = CONFIRMATION_TIMEOUT.min(deadline.since(self.node.now()) / 2);
+        match self.node.membership.confirm_current(timeout).await {
+            Ok(()) => {}
+            Err(failure) if spec.require_current => return Err(failure),
+            Err(failure) => self.registry().mark_stale(id, failure.message),
+        }
         let recorder = match self.look_up_cached_result(&spec, deadline).await {
             ResultLookup::Miss(recorder) => recorder,
             // The cached blocks are sent unchanged, so no thread switch is needed.
@@ -249,7 +256,10 @@ impl QueryRunner {
         abort_token: CancelToken,
     ) -> Result<Footer, Failure> {
         let ReadyPlan { catalog, context, plan, planning_time } = match spec.ticket_rows {
-            Some(rows) => tickets::issue(&self.node, &self.key, spec, rows, ready_plan)?,
+            Some(rows) => {
+                let stale = self.registry().stale(id);
+                tickets::issue(&self.node, &self.key, spec, rows, stale, ready_plan)?
+            }
             None => ready_plan,
         };
         let recorder =
@@ -285,7 +295,7 @@ impl QueryRunner {
             recorder.finish(schema, &coverage, tables_version);
         }
         let state = if coverage.is_complete() { QueryState::Ready } else { QueryState::Partial };
-        // The registry fills in the times and the row count.
+        // The registry fills in the times, the row count and `stale`.
         let topology = self.node.membership.topology();
         let routes = work.iter().map(|work| &work.route).chain(coverage.gaps.iter().map(|gap| &gap.route));
         let adopted: BTreeSet<Link> = routes
@@ -305,12 +315,15 @@ impl QueryRunner {
             adopted_links,
             coverage,
             is_cached: false,
+            stale: None,
         })
     }
 
     async fn look_up_cached_result(&self, spec: &QuerySpec, deadline: Moment) -> ResultLookup {
         let Some(cache) = &self.cache else { return ResultLookup::Miss(None) };
         let Some(version) = self.node.membership.catalog().data_version() else { return ResultLookup::Miss(None) };
+        // An idle Leader has no lease, so this query may have just obtained one.
+        self.publish_version(cache);
         result_cache::look_up(cache, spec, version, deadline.since(self.node.now())).await
     }
 
@@ -343,9 +356,15 @@ impl QueryRunner {
     /// Frees evicted entries of the host cache, and publishes the current data version to its readers. Must be called
     /// ten times per second.
     pub fn maintain_cache(&self) {
-        let (Some(cache), membership) = (&self.cache, &self.node.membership) else { return };
+        let Some(cache) = &self.cache else { return };
         cache.writer.sweep();
-        if membership.is_leader() && membership.is_synchronized() {
+        self.publish_version(cache);
+    }
+
+    /// Tells the readers of the host cache that the data version is current, if this node knows that.
+    fn publish_version(&self, cache: &HostCache) {
+        let membership = &self.node.membership;
+        if membership.is_leader() && membership.holds_lease() {
             cache.writer.confirm_version(|| membership.catalog().data_version());
         }
     }

@@ -162,7 +162,8 @@ impl QueryService {
                 Err(ChunkLookup::Ready(ready)) => break ready.schema,
             }
         };
-        let mut header = ResultHeader { schema, total_chunks: None, total_records: None };
+        let stale = self.runner.registry().stale(id);
+        let mut header = ResultHeader { schema, stale, total_chunks: None, total_records: None };
         if self.runner.registry().spec(id).is_ok_and(|spec| spec.is_read_in_parts) {
             if let Ok(outcome) = tokio::time::timeout(PARTS_WAIT, self.wait_until_finished(id, false)).await {
                 outcome?;
@@ -199,6 +200,7 @@ impl QueryService {
                     checksum: data.checksum(),
                     data,
                     partial: !footer.coverage.is_complete(),
+                    stale: footer.stale.clone(),
                     schema: Vec::new(),
                     tables_version: None,
                     total_chunks: Some(total),
@@ -416,7 +418,9 @@ impl QueryService {
     }
 
     async fn encode(&self, id: QueryId, ready: ReadyChunks, with_schema: bool) -> Result<ChunkMessage, Failure> {
-        let ReadyChunks { bytes, schema, encoding, share, partial, tables_version, total_chunks, footer, .. } = ready;
+        let ReadyChunks {
+            bytes, schema, encoding, share, partial, stale, tables_version, total_chunks, footer, ..
+        } = ready;
         let (mut chunks, mut read_cache) = (Vec::with_capacity(ready.chunks.len()), SpillReadCache::default());
         for plan in ready.chunks {
             let (chunk, updated_cache) = self.runner.results.load_chunk(plan, read_cache).await?;
@@ -451,6 +455,7 @@ impl QueryService {
             checksum,
             data,
             partial,
+            stale,
             schema: encoded_schema,
             tables_version,
             total_chunks,

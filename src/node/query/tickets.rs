@@ -48,6 +48,8 @@ pub struct Ticket {
     pub weight: u32,
     /// The Unix time from which the ticket is rejected.
     pub expires_at_s: u64,
+    /// The reason why the table version is possibly stale.
+    pub stale: Option<String>,
 }
 
 impl Ticket {
@@ -79,6 +81,7 @@ pub fn issue(
     key: &ClusterKey,
     spec: &QuerySpec,
     rows: u64,
+    stale: Option<String>,
     ready: ReadyPlan,
 ) -> Result<ReadyPlan, Failure> {
     let ReadyPlan { catalog, context, plan, planning_time } = ready;
@@ -111,6 +114,7 @@ pub fn issue(
                 client: context.client,
                 weight: context.weight,
                 expires_at_s: (os::unix_time() + TICKET_LIFETIME).as_secs(),
+                stale: stale.clone(),
             };
             // Clients try the addresses in order.
             let first = endpoints.len() % nodes.len();
@@ -184,8 +188,19 @@ mod tests {
         let [key, other_key] = ["a", "b"].map(|digit| ClusterKey::parse(&digit.repeat(64)).unwrap());
         let (sql, time_zone, table, partitions, query, client, weight) = Default::default();
         let (schema, team) = (overlay_core::observations::table(), Some("green".into()));
-        let ticket =
-            Ticket { sql, time_zone, table, schema, partitions, query, team, client, weight, expires_at_s: 100 };
+        let ticket = Ticket {
+            sql,
+            time_zone,
+            table,
+            schema,
+            partitions,
+            query,
+            team,
+            client,
+            weight,
+            expires_at_s: 100,
+            stale: None,
+        };
         let is_valid = |signed: &str, key, now| Ticket::verify(signed, key, Duration::from_secs(now)).is_ok();
         let signed = ticket.sign(&key);
         assert!(is_valid(&signed, &key, 99));

@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
+use std::time::Duration;
 
 use overlay_core::NodeId;
 use overlay_core::api::failure::Failure;
@@ -19,6 +20,9 @@ use crate::node::membership::{AGREEMENT_TIMEOUT, Membership};
 
 /// The maximum number of concurrent scans on a node: the Leader's 100 running queries with ten leaves each.
 const SCANS_MAX: usize = 1000;
+
+/// How long a read waits for a majority before it counts as possibly stale: the timeout of one exchange between nodes.
+pub const CONFIRMATION_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// The context shared by all of a node's tasks.
 pub struct NodeContext {
@@ -82,6 +86,12 @@ impl NodeContext {
             }
             _ => failure,
         })
+    }
+
+    /// Returns the reason why this node's side of the cluster has no majority, if it has none.
+    pub fn no_majority(&self) -> Option<String> {
+        let failure = self.membership.check_majority().err()?;
+        (failure.reason == Some(Reason::NoMajority)).then_some(failure.message)
     }
 
     /// Returns whether shutdown has been requested.

@@ -27,7 +27,7 @@ use super::trace::Tracer;
 use crate::node::monitor::Monitor;
 use crate::node::query::forwarding::QueryForwarder;
 use crate::node::query::service::QueryService;
-use crate::node::runtime::context::NodeContext;
+use crate::node::runtime::context::{CONFIRMATION_TIMEOUT, NodeContext};
 use crate::node::runtime::log_stream::LogStreams;
 
 /// How long the Leader may take to respond to a forwarded call, other than a query.
@@ -166,10 +166,11 @@ impl ClientService for ClientApi {
         self.node.membership.catalog().unassigned_days(|_, _| true)
     }
 
-    fn data_version(&self) -> Result<Option<u128>, Failure> {
+    async fn data_version(&self) -> Result<Option<u128>, Failure> {
         self.node.ensure_leader("the data version is reported")?;
-        let membership = &self.node.membership;
-        Ok(membership.is_synchronized().then(|| membership.catalog().data_version()).flatten())
+        // Without a version, the client runs the query instead of reading the host cache, and so learns that it is stale.
+        let is_current = self.node.membership.confirm_current(CONFIRMATION_TIMEOUT).await.is_ok();
+        Ok(is_current.then(|| self.node.membership.catalog().data_version()).flatten())
     }
 
     fn metrics(&self) -> Metrics {

@@ -151,3 +151,22 @@ async fn different_statement_reuses_cached_scan() {
         assert_ne!(run_query(&cluster, &statement(40, "")).await.rows, first.rows);
     }
 }
+
+#[tokio::test]
+async fn cached_result_of_a_minority_is_marked_as_stale() {
+    let mut cluster = start_with_host_cache().await;
+    let cache = host_cache::open(&parse_config(&cluster.config_json)).expect("the host cache is enabled");
+    let spec = range(&OracleQuery { dates: Some(("20200817", "20200818")), ..OracleQuery::default() });
+    let current = run_query(&cluster, &spec).await;
+    assert_eq!(current.footer.stale, None);
+    ["D", "E", "F"].into_iter().for_each(|id| cluster.kill(id));
+    wait_until("the lease ends", async || {
+        let result = run_query(&cluster, &spec).await;
+        assert_same(&result.rows, &current.rows, "without a majority");
+        (result.footer.is_cached && result.footer.stale.is_some()).then_some(()).ok_or(format!("{:?}", result.footer))
+    })
+    .await;
+    assert!(cluster.client().cached_result(&cache, &spec, Duration::ZERO).await.is_none());
+    let failure = cluster.query(QuerySpec { require_current: true, ..spec }).await.err();
+    assert_eq!(failure.map(|failure| failure.reason_code()), Some("NO_MAJORITY"));
+}

@@ -23,10 +23,12 @@ export interface Result {
   rows: number;
   bytes: number;
   columns: ResultColumn[];
+  /** The reason why the result may lack acknowledged writes. */
+  stale: string | null;
 }
 
 export async function runQuery(sql: string, options: QueryOptions): Promise<Result> {
-  const { id, parts, size } = await fetchResult(sql, "arrow", options);
+  const { id, parts, size, stale } = await fetchResult(sql, "arrow", options);
   const buffer = new Uint8Array(size);
   let offset = 0;
   for (const part of parts) {
@@ -36,7 +38,7 @@ export async function runQuery(sql: string, options: QueryOptions): Promise<Resu
   // These options keep 64-bit integers, timestamps and decimals exact.
   const table = tableFromIPC(buffer, { useBigInt: true, useBigIntTimestamp: true, useDecimalInt: true });
   const columns = table.schema.fields.map((field, index) => resultColumn(field, table.getChildAt(index)));
-  return { id, rows: table.numRows, bytes: size, columns };
+  return { id, rows: table.numRows, bytes: size, columns, stale };
 }
 
 /** Returns the encoded result in the pieces in which it arrived. */
@@ -51,7 +53,7 @@ export async function fetchResult(sql: string, format: string, { zone, limit, si
     const { done, value } = await reader.read().catch(async (error: unknown) => {
       throw signal?.aborted ? error : await incompleteError(id, size);
     });
-    if (done) return { id, parts, size };
+    if (done) return { id, parts, size, stale: response.headers.get("overlay-stale") };
     parts.push(value);
     size += value.length;
     if (size > RESULT_BYTES_MAX) {

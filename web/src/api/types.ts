@@ -6,6 +6,8 @@ export interface ClusterSnapshot {
   /** The Leader, unless it is unreachable. In that case `queries` and `teams` are empty. */
   reported_by: string;
   leader: string;
+  /** The reason why `reported_by` has no majority, if it has none. */
+  no_majority: string | null;
   lessons: boolean;
   strategies: Strategies;
   nodes: NodeSnapshot[];

@@ -138,6 +138,13 @@ function ConnectionNotice() {
       </Notice>
     );
   }
+  if (cluster.no_majority) {
+    return (
+      <Notice tone="warn">
+        <strong>There is no majority.</strong> Writes fail, and results are possibly stale: {cluster.no_majority}.
+      </Notice>
+    );
+  }
   if (cluster.reported_by === cluster.leader) return null;
   return (
     <Notice tone="warn">

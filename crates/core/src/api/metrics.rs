@@ -157,6 +157,8 @@ macro_rules! node_metrics {
             is_leader: bool = Gauge One;
             /// Whether this node has caught up with the cluster and can reach a Leader, which may be itself.
             has_leader: bool = Gauge One;
+            /// Whether this node reaches enough members for writes.
+            has_majority: bool = Gauge One;
             /// Number of members of the cluster, alive or not.
             members: u32 = Gauge One;
             /// Number of members that are down or that this node cannot reach.

@@ -169,6 +169,8 @@ pub struct QuerySpec {
     pub time_left: Option<Duration>,
     /// Whether to return an incomplete result instead of failing if partitions are missing.
     pub allow_partial: bool,
+    /// Whether to fail with `NO_MAJORITY` instead of returning a result that is possibly stale.
+    pub require_current: bool,
     /// The maximum number of rows to return.
     pub limit: Option<u64>,
     /// Whether to sort the rows by their values, so that every run returns an identical result. Sorting takes extra
@@ -199,6 +201,7 @@ impl QuerySpec {
             encoding: DEFAULT_ENCODING,
             time_left: None,
             allow_partial: false,
+            require_current: false,
             limit: None,
             fixed_order: false,
             cancel_on_disconnect: false,

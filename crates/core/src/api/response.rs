@@ -135,6 +135,8 @@ pub struct Footer {
     pub coverage: CoverageSummary,
     /// Whether the rows came from the host cache. If so, `coverage` describes the query that populated the cache.
     pub is_cached: bool,
+    /// The reason why the result may lack acknowledged writes, or `None` if it is known to include them all.
+    pub stale: Option<String>,
 }
 
 impl Footer {
@@ -152,6 +154,7 @@ impl Footer {
             adopted_links,
             coverage,
             is_cached: true,
+            stale: None,
         }
     }
 
@@ -166,10 +169,17 @@ impl Footer {
     }
 }
 
+/// Formats the warning that accompanies a result with [`Footer::stale`].
+pub fn stale_warning(reason: &str) -> String {
+    format!("the result is possibly stale: {reason}")
+}
+
 /// The metadata of a result that is available before its rows are read.
 #[derive(Debug, Clone, PartialEq)]
 pub struct ResultHeader {
     pub schema: SchemaRef,
+    /// See [`Footer::stale`].
+    pub stale: Option<String>,
     /// The number of chunks, if the result is finished and can be read in parts.
     pub total_chunks: Option<u64>,
     pub total_records: Option<u64>,

@@ -18,6 +18,8 @@ pub struct ClusterSnapshot {
     /// The node whose view this is: the Leader, or `served_by` if the Leader did not respond.
     pub reported_by: NodeId,
     pub leader: NodeId,
+    /// The reason why `reported_by` has no majority, if it has none. Writes then fail, and results are possibly stale.
+    pub no_majority: Option<String>,
     /// Whether faults can be injected.
     pub lessons: bool,
     pub strategies: Strategies,

@@ -43,6 +43,8 @@ pub struct NodeStatus {
     pub links: Vec<NodeId>,
     /// The current Leader, according to this node.
     pub leader: NodeId,
+    /// The reason why this node has no majority, if it has none. Writes then fail, and results are possibly stale.
+    pub no_majority: Option<String>,
     /// Configured members that store data but have never sent an announcement.
     #[serde(rename = "unheard")]
     pub unannounced_nodes: Vec<NodeId>,

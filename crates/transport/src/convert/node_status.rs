@@ -14,7 +14,7 @@ use crate::wire;
 message! {
     NodeStatus as wire::NodeStatus {
         process_id, role, team, state, waiting_for, rows, pid, incarnation, fingerprint, version, fingerprint_keys,
-        unix_us, data_source, disk, links, leader, unannounced_nodes: unheard, members, partitions,
+        unix_us, data_source, disk, links, leader, no_majority, unannounced_nodes: unheard, members, partitions,
         unassigned_days: left_out,
     }
 }

@@ -79,6 +79,7 @@ pub(crate) fn spec_to_wire(spec: QuerySpec, client_id: &str) -> wire::QueryReque
         encoding: encoding_to_wire(spec.encoding).into(),
         time_left_ms: spec.time_left.map(millis).unwrap_or(0),
         allow_partial: spec.allow_partial,
+        require_current: spec.require_current,
         limit: spec.limit,
         cancel_on_disconnect: spec.cancel_on_disconnect,
         wait: spec.wait_for_totals,
@@ -106,6 +107,7 @@ pub fn spec_from_wire(request: wire::QueryRequest) -> Result<QuerySpec, Failure>
         encoding: encoding_from_wire(request.encoding)?,
         time_left: (request.time_left_ms > 0).then(|| time_left_from_millis(request.time_left_ms)),
         allow_partial: request.allow_partial,
+        require_current: request.require_current,
         limit: request.limit,
         fixed_order: request.fixed_order,
         is_read_in_parts: request.in_parts,
@@ -171,6 +173,7 @@ pub fn batch_to_wire(message: ChunkMessage) -> ChunkBatch {
         data: message.data,
         checksum: message.checksum,
         partial: message.partial,
+        stale: message.stale.into_wire(),
         footer: message.footer.into_wire(),
         schema: message.schema,
         uid: String::new(),
@@ -184,6 +187,7 @@ pub(crate) fn batch_from_wire(batch: ChunkBatch) -> Result<ChunkMessage, Failure
         data: batch.data,
         checksum: batch.checksum,
         partial: batch.partial,
+        stale: Wire::from_wire(batch.stale)?,
         schema: batch.schema,
         tables_version: batch.tables_version.try_into().ok().map(u128::from_be_bytes),
         total_chunks: None,
@@ -203,6 +207,7 @@ pub fn chunk_to_wire(id: QueryId, message: ChunkMessage, state: QueryState) -> w
         rows: meta.map_or(0, |meta| meta.rows),
         checksum: message.checksum,
         partial: message.partial,
+        stale: message.stale.into_wire(),
         footer: message.footer.into_wire(),
         schema: message.schema,
     }
@@ -215,6 +220,7 @@ pub(crate) fn chunk_from_wire(reply: wire::ChunkReply) -> Result<ChunkMessage, F
         data: reply.data.into(),
         checksum: reply.checksum,
         partial: reply.partial,
+        stale: Wire::from_wire(reply.stale)?,
         schema: reply.schema,
         tables_version: None,
         total_chunks: reply.total_chunks,
@@ -242,7 +248,7 @@ message! {
 message! {
     Footer as wire::Footer {
         rows, coverage, id: uid, state: status, elapsed: elapsed_us, queue_time: queued_us, planning_time: planned_us,
-        is_cached: cached, work: nodes, adopted_links,
+        is_cached: cached, work: nodes, adopted_links, stale,
     }
     derived { rows_scanned, bytes_scanned }
 }

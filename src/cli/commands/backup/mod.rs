@@ -126,13 +126,11 @@ impl Backup<'_> {
 
     /// Lists the tables and copies their partitions.
     async fn attempt(&self, progress: &mut Progress) -> Result<Attempt, AttemptError> {
-        let listing = self.client.call_leader(async |node| {
-            Ok((node.node_status(STATUS_TIMEOUT).await?.members, node.datasets().list().await?))
-        });
-        let (members, entries) = listing.await.map_err(|failure| self.classify(failure))?;
+        let (entries, stale) = self.client.list_datasets().await.map_err(|failure| self.classify(failure))?;
+        let members = self.client.status(STATUS_TIMEOUT).await.map_err(|failure| self.classify(failure))?.members;
         progress.has_reached_cluster = true;
         let (mut snapshot, mut gaps) = (Snapshot::default(), Vec::new());
-        // An isolated node also leads, but its catalog may be far behind.
+        // An isolated node also leads, but its catalog may be far behind, whatever the write mode.
         let unreachable = members.iter().filter(|member| !member.is_reachable()).count();
         if 2 * unreachable >= members.len() {
             gaps.push(format!(
@@ -140,6 +138,7 @@ impl Backup<'_> {
                 members.len()
             ));
         }
+        gaps.extend(stale.map(|reason| format!("any recent writes, because the catalog is possibly stale: {reason}")));
         for sides in entries.chunk_by(|a, b| a.0 == b.0) {
             let (name, entry) = &sides[0];
             if sides.len() > 1 {

@@ -21,6 +21,7 @@ pub use self::export::ExportFormat;
 use super::{DatasetCommand, import};
 use crate::cli::arguments::{GlobalArgs, ListFormat};
 use crate::cli::error::{CliError, Exit};
+use crate::cli::output::footer::warn_if_stale;
 use crate::cli::output::table::format_count;
 use crate::cli::target;
 
@@ -91,7 +92,9 @@ pub(super) fn to_cli_error(client: &Client) -> impl Fn(Failure) -> CliError + '_
 }
 
 async fn fetch_entries(client: &Client) -> Result<NamedEntries, CliError> {
-    client.call_leader(async |node| node.datasets().list().await).await.map_err(to_cli_error(client))
+    let (entries, stale) = client.list_datasets().await.map_err(to_cli_error(client))?;
+    warn_if_stale(stale.as_deref());
+    Ok(entries)
 }
 
 async fn edit(client: &Client, name: &str, edit: DatasetEdit, outcome: &str) -> Result<Exit, CliError> {

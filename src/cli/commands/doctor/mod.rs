@@ -82,6 +82,7 @@ fn run_checks(global_args: &GlobalArgs, report: &mut DoctorReport) -> Result<(),
     let mut node_findings = nodes::check_configured_nodes(&target, &probes, &flag);
     node_findings.extend(nodes::check_joined_nodes(&target, &probes, &flag));
     node_findings.extend(links::check_udp_blocked(&target.config, &probes));
+    node_findings.extend(nodes::check_majority(&probes));
     report.add("nodes", node_findings);
     let fault_warning = lessons::active_faults(&target.config).map(|faults| {
         Finding::warning(format!("injected faults: {faults}"), format!("remove them with `overlay{flag} heal`"))

@@ -9,11 +9,20 @@ use overlay_core::plural::{agree, plural};
 use super::clocks::format_millis;
 use super::finding::Finding;
 use super::probe::{ClockOffset, Probe, ProbeOutcome, conflicting_address};
-use crate::cli::commands::status::can_reach;
+use crate::cli::commands::status::{can_reach, describe_no_majority};
 use crate::cli::output::table::format_count;
 use crate::cli::target::Target;
 use crate::config::fingerprint::is_program_key;
 use crate::node::fingerprint;
+
+/// Returns a problem for each side of the cluster that responds and has no majority.
+pub fn check_majority(probes: &[Probe]) -> Vec<Finding> {
+    let statuses = probes.iter().filter_map(Probe::status);
+    let by_leader: BTreeMap<_, _> =
+        statuses.filter_map(|status| Some((&status.leader, status.no_majority.as_ref()?))).collect();
+    let hint = "start or reconnect the unreachable members; if they are lost, see docs/design/consistency.md";
+    by_leader.into_values().map(|reason| Finding::problem(describe_no_majority(reason), hint)).collect()
+}
 
 /// Returns a finding for each responding node, followed by findings for the unreachable nodes, grouped by host.
 pub fn check_configured_nodes(target: &Target, probes: &[Probe], config_flag: &str) -> Vec<Finding> {

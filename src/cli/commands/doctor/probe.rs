@@ -224,6 +224,7 @@ pub(super) mod tests {
             disk: String::new(),
             links: Vec::new(),
             leader: "A".into(),
+            no_majority: None,
             unannounced_nodes: Vec::new(),
             members: vec![e],
             partitions: Vec::new(),

@@ -53,6 +53,11 @@ export function Results() {
           <Failure title="The query failed" error={current.error} />
         </Scroll>
       )}
+      {done?.result.stale && (
+        <div class="body">
+          <Notice tone="warn">The result is possibly stale: {done.result.stale}.</Notice>
+        </div>
+      )}
       {done?.isCut && (
         <div class="body">
           <Notice tone="warn">

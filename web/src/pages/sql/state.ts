@@ -43,12 +43,12 @@ export async function execute() {
 
 /** Runs a statement again, without a row limit, and saves the result once it is complete. Returns a message. */
 export async function download(text: string, zone: string, format: string): Promise<string> {
-  const { parts, size } = await fetchResult(text, format, { zone });
+  const { parts, size, stale } = await fetchResult(text, format, { zone });
   const link = document.createElement("a");
   // `.arrow` denotes the file format, and the node sends the stream format.
   link.download = `result.${format === "arrow" ? "arrows" : format}`;
   link.href = URL.createObjectURL(new Blob(parts));
   link.click();
   URL.revokeObjectURL(link.href);
-  return `Downloaded ${link.download} (${bytes(size)}).`;
+  return `Downloaded ${link.download} (${bytes(size)}).${stale ? ` It is possibly stale: ${stale}.` : ""}`;
 }
