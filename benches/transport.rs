@@ -41,6 +41,7 @@ use overlay_transport::connection_limiter::ConnectionLimiter;
 use overlay_transport::connector::{Caller, Connection, Connector, Incoming, SharedConnector, Tcp};
 use overlay_transport::listener::tcp_incoming;
 use overlay_transport::node_connection::NodeConnection;
+use overlay_transport::principal::Principal;
 use overlay_transport::services::{
     AddOutcome, AnnounceResponse, AnnouncementBatch, ClientService, ClientServices, DatasetAddition, DatasetEdit,
     DatasetService, FetchRequest, Hello, HelloResponse, JoinAcceptance, JoinApplication, KeyRotation, LeaveOutcome,
@@ -236,23 +237,23 @@ impl DatasetService for NoPeers {
         unsupported()
     }
 
-    async fn offer(&self, _: Vec<PartitionId>) -> Result<BTreeMap<PartitionId, u64>, Failure> {
+    async fn offer(&self, _: Vec<PartitionId>, _: &Principal) -> Result<BTreeMap<PartitionId, u64>, Failure> {
         unsupported()
     }
 
-    async fn upload(&self, _: UploadFragment) -> Result<u64, Failure> {
+    async fn upload(&self, _: UploadFragment, _: &Principal) -> Result<u64, Failure> {
         unsupported()
     }
 
-    async fn add(&self, _: DatasetAddition) -> Result<AddOutcome, Failure> {
+    async fn add(&self, _: DatasetAddition, _: &Principal) -> Result<AddOutcome, Failure> {
         unsupported()
     }
 
-    async fn edit(&self, _: &str, _: DatasetEdit, _: ChangeId) -> Result<u32, Failure> {
+    async fn edit(&self, _: &str, _: DatasetEdit, _: ChangeId, _: &Principal) -> Result<u32, Failure> {
         unsupported()
     }
 
-    async fn download(&self, _: PartitionId) -> Result<ReplicaStream, Failure> {
+    async fn download(&self, _: PartitionId, _: &Principal) -> Result<ReplicaStream, Failure> {
         unsupported()
     }
 }
@@ -272,6 +273,10 @@ impl MemberService for NoPeers {
     }
 
     async fn revoke_access_token(&self, _: &str) -> Result<(), Failure> {
+        unsupported()
+    }
+
+    async fn confirm_access_token(&self, _: &AccessToken) -> Result<(), Failure> {
         unsupported()
     }
 

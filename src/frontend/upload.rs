@@ -13,6 +13,7 @@ use overlay_core::api::failure::Failure;
 use overlay_core::api::reason::Reason;
 use overlay_core::row_counts::RowCounts;
 use overlay_import::{Format, ImportSpec, Report};
+use overlay_transport::credential::Credential;
 
 /// The maximum size of an upload, both as sent and after decompression. `overlay import` has no such limit.
 pub const UPLOAD_BYTES_MAX: u64 = 1 << 30;
@@ -28,10 +29,16 @@ pub type UploadBody = BoxStream<'static, Result<Bytes, Failure>>;
 #[async_trait]
 pub trait UploadService: Send + Sync + 'static {
     /// Writes the rows of `body` as one change. Dropping the future cancels the write, unless it is being committed.
+    /// The write has the permissions of `token`, or without one those of the cluster key.
     ///
     /// # Errors
     /// After any error except `OUTCOME_UNKNOWN`, nothing was changed.
-    async fn upload(&self, upload: Upload, body: UploadBody) -> Result<UploadOutcome, Failure>;
+    async fn upload(
+        &self,
+        upload: Upload,
+        body: UploadBody,
+        token: Option<Credential>,
+    ) -> Result<UploadOutcome, Failure>;
 }
 
 /// The destination and the options of an upload.

@@ -44,6 +44,7 @@ use super::membership::known_hosts::KnownHosts;
 use super::membership::leave::DepartureManager;
 use super::membership::link_tasks::{Dialer, maintain_link, run_membership_ticks};
 use super::membership::probing::{GossipPort, Prober};
+use super::membership::token_authority::LeaderAuthority;
 use super::membership::{self, Membership, ProcessProperties, key_file};
 use super::mesh::{self, Mesh};
 use super::monitor::Monitor;
@@ -197,6 +198,7 @@ impl Node {
             node: Arc::clone(&context),
             exchange: Arc::clone(&exchange),
             billing: Arc::clone(&runner.billing),
+            upload_proofs: Default::default(),
             write_lock: Default::default(),
             failed_merges: Default::default(),
             last_passes: Default::default(),
@@ -230,9 +232,15 @@ impl Node {
         let routes = frontends.merge(mesh::routes(&runner.mesh));
         let access = Arc::new(AccessControl {
             key: key.clone(),
-            authenticator: tls
-                .as_ref()
-                .map(|_| Authenticator { tokens: context.membership.access_tokens(), unix_time: os::unix_time }),
+            authenticator: tls.as_ref().map(|_| Authenticator {
+                tokens: context.membership.access_tokens(),
+                authority: Arc::new(LeaderAuthority {
+                    node: Arc::clone(&context),
+                    connector: Arc::clone(&environment.connector),
+                    key: key.clone(),
+                }),
+                unix_time: os::unix_time,
+            }),
             trust: Arc::new(KnownHosts::new(Arc::clone(&context), port.number)),
             sites: AllowedSites {
                 host_names: config.http_hosts.iter().chain([&process.host]).cloned().collect(),

@@ -281,7 +281,7 @@ fn parse_query(request: Request<wire::QueryRequest>) -> Result<(QuerySpec, Strin
         (name, _) => name.to_owned(),
     };
     let spec = spec_from_wire(request).map_err(to_status)?;
-    Ok((QuerySpec { team: Principal::of(&extensions).billed_team(spec.team), ..spec }, client))
+    Ok((Principal::of(&extensions).restrict_query(spec), client))
 }
 
 /// Parses the id of a query, and checks that the caller may access it.
@@ -389,7 +389,8 @@ impl Overlay for ClientServiceAdapter {
         let (metadata, extensions, wire::StatusRequest { uid }) = request.into_parts();
         let mut reply = wire::StatusReply::default();
         if uid.is_empty() {
-            reply.node = Some(Wire::into_wire(self.clients.leader_only.node_status()));
+            let status = Principal::of(&extensions).restrict_status(self.clients.leader_only.node_status());
+            reply.node = Some(Wire::into_wire(status));
         } else {
             let id = owned_query_id(&uid, &extensions)?;
             reply.query = Some(Wire::into_wire(self.service_for(&metadata).query_status(id).await.map_err(to_status)?));

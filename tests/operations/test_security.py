@@ -28,9 +28,9 @@ from overlay_client.protobuf import command, field, first
 from pyarrow import flight
 
 POLICY = re.findall(r'\("(/[^"]*)", (\w+)\)', (PROJECT / "crates/transport/src/access_policy.rs").read_text())
-ROLES = ["read", "write", "admin"]
+ROLES = ["read", "append", "write", "admin"]
 #: The credentials that each permission admits, as in docs/operate/access.md.
-ADMITTED = {"Status": ROLES, "Read": ROLES, "Write": ROLES[1:], "Admin": ROLES[2:], "Peer": []}
+ADMITTED = {"Status": ROLES, "Read": ROLES, "Append": ROLES[1:], "Write": ROLES[2:], "Admin": ROLES[3:], "Peer": []}
 PORTS = ["address", "http_address", "postgres_address"]
 
 
@@ -183,7 +183,7 @@ class Security(unittest.TestCase):
             with overlay_client.connect(f"tls://{address}", token=token, ca_file=cluster.ca_file) as python:
                 return python.upload("by_flight", pa.table({"value": [1]}))
 
-        self.assertRaisesRegex(overlay_client.OverlayError, "needs the role write", upload, self.tokens["read"])
+        self.assertRaisesRegex(overlay_client.OverlayError, "needs the role append", upload, self.tokens["read"])
         self.assertEqual(upload(self.pink), 1)
         self.assertEqual(cluster.http(address, "/api/v1/tables/by_http", self.pink, "value\n1\n")[0], 200)
         cluster.run("import", "readings.csv", "--table", "by_cli", OVERLAY_TOKEN=self.pink)

@@ -42,6 +42,7 @@ impl CachedResult {
             fixed_order,
             parameters_only,
             ticket_rows,
+            tables,
             team: _,
             encoding: _,
             time_left: _,
@@ -75,7 +76,8 @@ impl CachedResult {
                 json!([table, parameter, bounds, dates, bbox, near, agency, site_contains, hour, aqi_min, columns])
             }
         };
-        let request = json!([query, time_zone.name(), limit, fixed_order, parameters_only, ticket_rows]).to_string();
+        let request =
+            json!([query, time_zone.name(), limit, fixed_order, parameters_only, ticket_rows, tables]).to_string();
         CacheKey::new(EntryKind::Query, &[request.as_bytes(), &data_version.to_le_bytes()])
     }
 

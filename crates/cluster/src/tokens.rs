@@ -8,19 +8,23 @@ use std::fmt;
 use std::str::FromStr;
 
 use overlay_core::Team;
+use overlay_core::api::table_scope::TableScope;
 use serde::{Deserialize, Serialize};
 use xxhash_rust::xxh3::xxh3_64;
 
-/// The maximum number of tokens, including revoked ones. Such a table takes about 2 MB.
+/// The maximum number of tokens, including revoked ones. Such a table takes about 2 MB, and 13 MB if
+/// every token names as many tables as it can.
 pub const TOKENS_MAX: usize = 10_000;
 /// How long an expired token stays listed: 30 days.
 const EXPIRED_RETENTION_S: u64 = 30 * 86_400;
 
-/// The permission level of a token. `Write` includes `Read`, and `Admin` includes both.
+/// The permission level of a token. Each level includes the ones before it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum AccessRole {
     Read,
+    /// Adds rows and creates tables, but cannot change or remove anything that exists.
+    Append,
     Write,
     Admin,
 }
@@ -29,6 +33,7 @@ impl fmt::Display for AccessRole {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
             AccessRole::Read => "read",
+            AccessRole::Append => "append",
             AccessRole::Write => "write",
             AccessRole::Admin => "admin",
         })
@@ -39,8 +44,8 @@ impl FromStr for AccessRole {
     type Err = &'static str;
 
     fn from_str(name: &str) -> Result<AccessRole, Self::Err> {
-        let roles = [AccessRole::Read, AccessRole::Write, AccessRole::Admin];
-        roles.into_iter().find(|role| role.to_string() == name).ok_or("the role must be read, write or admin")
+        let roles = [AccessRole::Read, AccessRole::Append, AccessRole::Write, AccessRole::Admin];
+        roles.into_iter().find(|role| role.to_string() == name).ok_or("the role must be read, append, write or admin")
     }
 }
 
@@ -57,6 +62,8 @@ pub struct AccessToken {
     pub role: AccessRole,
     pub created_s: u64,
     pub expires_s: Option<u64>,
+    #[serde(default, skip_serializing_if = "TableScope::is_unrestricted")]
+    pub tables: TableScope,
 }
 
 impl AccessToken {
@@ -148,6 +155,7 @@ mod tests {
             role: AccessRole::Read,
             created_s,
             expires_s,
+            tables: TableScope::default(),
         }
     }
 

@@ -3,7 +3,7 @@
 //! The checks run in this order: the path is listed, the request does not come from a page of another site
 //! (`cross_site`), and the caller has the permission. Handlers make only the decisions that depend on the message:
 //! `Join` verifies its token, a handler that receives rows calls [`authorize_upload`], and the [`Principal`] determines
-//! the billed team and the accessible results.
+//! the billed team and the accessible tables and results.
 
 use std::net::IpAddr;
 use std::sync::Arc;
@@ -16,7 +16,6 @@ use axum::http::{Extensions, HeaderValue, Method, StatusCode, header};
 use axum::middleware::Next;
 use axum::response::{IntoResponse, Response};
 use overlay_cluster::tokens::AccessRole;
-use overlay_core::Team;
 use overlay_core::api::failure::Failure;
 use overlay_core::api::reason::Reason;
 use tonic::Status;
@@ -26,7 +25,7 @@ use crate::authentication::Authenticator;
 use crate::call_tracking::KeepAlive;
 use crate::cluster_key::{ClusterKey, HEADER, SESSION_HEADER};
 use crate::connector::Caller;
-use crate::credential::presented_token;
+use crate::credential::{Credential, presented_token};
 use crate::cross_site;
 use crate::grpc_status::to_status;
 use crate::principal::Principal;
@@ -61,26 +60,29 @@ pub struct AccessControl {
 #[derive(Debug, Clone, Copy)]
 pub(super) struct TokenExemption;
 
-/// Records whether a request has the write permission.
+/// Records whether a request has the append permission.
 #[derive(Clone)]
-struct WriteCheck(Result<(), Failure>);
+struct AppendCheck(Result<(), Failure>);
 
-/// Fails unless the caller has the write permission.
-pub fn check_write_permission(extensions: &Extensions) -> Result<(), Failure> {
-    match extensions.get::<WriteCheck>() {
-        Some(WriteCheck(result)) => result.clone(),
+/// Fails unless the caller has the append permission.
+pub fn check_append_permission(extensions: &Extensions) -> Result<(), Failure> {
+    match extensions.get::<AppendCheck>() {
+        Some(AppendCheck(result)) => result.clone(),
         None => Err(Failure::new(Reason::ClusterKey, "the credential of the call was not checked")),
     }
 }
 
-/// Checks the write permission, and exempts the rest of the request body from the limits on its size and total time.
+/// Checks the append permission, and exempts the rest of the request body from the limits on its size and total time.
 /// The handler must consume the body as it arrives, and limit its size.
-pub fn authorize_upload(extensions: &Extensions, table: &str) -> Result<(), Failure> {
+///
+/// Returns the caller's access token, if it has used one. The rows must be sent to the Leader with that token.
+pub fn authorize_upload(extensions: &Extensions, table: &str) -> Result<Option<Credential>, Failure> {
     let (principal, action) = (Principal::of(extensions), format!("upload to {table}"));
-    check_write_permission(extensions).inspect_err(|_| principal.audit(&format!("denied: {action}")))?;
+    check_append_permission(extensions).inspect_err(|_| principal.audit(&format!("denied: {action}")))?;
+    principal.check_table(table)?;
     principal.audit(&action);
     extensions.get::<UploadSwitch>().into_iter().for_each(UploadSwitch::turn_on);
-    Ok(())
+    Ok(extensions.get().cloned())
 }
 
 /// Passes the request on if the policy allows it, and responds with the rejection otherwise.
@@ -121,13 +123,13 @@ pub async fn not_found(request: Request) -> Response {
 }
 
 impl AccessControl {
-    /// Checks the read permission in a protocol other than HTTP. Returns the team to bill, if a token determines it.
-    pub async fn authorize_reader(&self, caller: &Caller, token: Option<&str>) -> Result<Option<Team>, Failure> {
+    /// Checks the read permission in a protocol other than HTTP.
+    pub async fn authorize_reader(&self, caller: &Caller, token: Option<&str>) -> Result<Principal, Failure> {
         match (&self.authenticator, caller.host) {
-            (Some(authenticator), _) => Ok(Some(authenticator.verify(token)?.team)),
-            (None, Some(host)) => self.trust.check_host(host).await.map(|()| None),
+            (Some(authenticator), _) => authenticator.verify(token).await.map(Principal::Token),
+            (None, Some(host)) => self.trust.check_host(host).await.map(|()| Principal::Anonymous),
             // Only a pipe within this process has no address.
-            (None, None) => Ok(None),
+            (None, None) => Ok(Principal::Anonymous),
         }
     }
 
@@ -136,8 +138,7 @@ impl AccessControl {
         let principal = Principal::of(request.extensions()).clone();
         let Some(authenticator) = &self.authenticator else { return next.run(request).await };
         // The console polls the log, which would fill it with these lines.
-        let reads_log =
-            ["/api/v1/logs/", "/overlay.v1.Overlay/GetLogs"].iter().any(|path| request.uri().path().starts_with(path));
+        let reads_log = reads_log(request.uri().path());
         if permission == Permission::Admin && !reads_log {
             principal.audit(request.uri().path());
         }
@@ -178,7 +179,7 @@ impl AccessControl {
             Some(token) => self.key.check_session(token.as_bytes(), (self.unix_time)()),
             None => self.key.check(&head.headers),
         };
-        head.extensions.insert(WriteCheck(key_check.clone()));
+        head.extensions.insert(AppendCheck(key_check.clone()));
         let Err(key_error) = key_check else {
             head.extensions.insert(TokenExemption);
             head.extensions.insert(Principal::Operator);
@@ -187,13 +188,17 @@ impl AccessControl {
         if let Some(authenticator) = &self.authenticator {
             // A CORS preflight request carries no credentials, and does not reach a handler.
             let is_preflight = has_allowed_origin && head.method == Method::OPTIONS;
-            return if is_preflight { Ok(()) } else { authorize_token(authenticator, head, permission, key_error) };
+            return if is_preflight {
+                Ok(())
+            } else {
+                authorize_token(authenticator, head, permission, key_error).await
+            };
         }
         let caller = head.extensions.get::<Caller>().cloned().unwrap_or_default();
         match permission {
             Permission::Public | Permission::Status => Ok(()),
             Permission::Read => self.authorize_reader(&caller, None).await.map(drop),
-            Permission::Write | Permission::Admin | Permission::Peer => Err(key_error),
+            Permission::Append | Permission::Write | Permission::Admin | Permission::Peer => Err(key_error),
             Permission::Join => {
                 if self.trust.is_local_owner(&caller).await {
                     head.extensions.insert(TokenExemption);
@@ -205,7 +210,7 @@ impl AccessControl {
 }
 
 /// Authorizes a request that has no valid cluster key, in a cluster with authentication.
-fn authorize_token(
+async fn authorize_token(
     authenticator: &Authenticator,
     head: &mut Parts,
     permission: Permission,
@@ -215,6 +220,7 @@ fn authorize_token(
         Permission::Public | Permission::Join => return Ok(()),
         Permission::Peer => return Err(key_error),
         Permission::Status | Permission::Read => AccessRole::Read,
+        Permission::Append => AccessRole::Append,
         Permission::Write => AccessRole::Write,
         Permission::Admin => AccessRole::Admin,
     };
@@ -222,7 +228,7 @@ fn authorize_token(
     if secret.is_none() && [HEADER, SESSION_HEADER].iter().any(|name| head.headers.contains_key(*name)) {
         return Err(key_error);
     }
-    let token = authenticator.verify(secret.as_deref())?;
+    let token = authenticator.verify(secret.as_deref()).await?;
     let require = |role| {
         let message =
             || format!("the request needs the role {role}, but the token {} has the role {}", token.name, token.role);
@@ -233,7 +239,21 @@ fn authorize_token(
         Principal::Token(token.clone()).audit(&format!("denied: {}", head.uri.path()));
     }
     require(role)?;
-    head.extensions.insert(WriteCheck(require(AccessRole::Write)));
+    let path = head.uri.path();
+    if !token.tables.is_unrestricted() && !access_policy::is_table_scoped(path) {
+        return Err(Principal::Token(token).deny(&format!("use {path}, which concerns all tables")));
+    }
+    // The logs help to find out why there is no majority.
+    if permission == Permission::Admin && !reads_log(path) {
+        authenticator.authority.confirm(&token).await?;
+    }
+    let malformed = || Failure::new(Reason::AccessToken, "the access token is malformed; use `overlay token create`");
+    head.extensions.insert(secret.as_deref().and_then(Credential::token).ok_or_else(malformed)?);
+    head.extensions.insert(AppendCheck(require(AccessRole::Append)));
     head.extensions.insert(Principal::Token(token));
     Ok(())
+}
+
+fn reads_log(path: &str) -> bool {
+    path.starts_with("/api/v1/logs/") || path == "/overlay.v1.Overlay/GetLogs"
 }

@@ -7,7 +7,7 @@
 //! The cluster key grants every permission. A cluster with TLS also has authentication: it accepts access tokens, and
 //! grants nothing on account of the caller's host.
 
-use Permission::{Admin, Join, Peer, Public, Read, Status, Write};
+use Permission::{Admin, Append, Join, Peer, Public, Read, Status, Write};
 
 /// The permission that a call requires.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -19,7 +19,9 @@ pub enum Permission {
     /// Queries, rows and table metadata. Requires a token of any role; without authentication, granted to hosts of the
     /// cluster. A token other than an administrator's reaches only the results of its team.
     Read,
-    /// Uploads and other changes to datasets. Requires a write or admin token.
+    /// Uploads. Requires an append, write or admin token. The Leader checks what the upload would change.
+    Append,
+    /// Other changes to datasets. Requires a write or admin token.
     Write,
     /// Logs, settings, membership, tokens, keys and shutdown. Requires an admin token.
     Admin,
@@ -50,9 +52,9 @@ pub const GRPC_METHODS: &[(&str, Permission)] = &[
     ("/overlay.v1.Overlay/Shutdown", Admin),
     ("/overlay.v1.Datasets/ListDatasets", Read),
     ("/overlay.v1.Datasets/DownloadPartition", Read),
-    ("/overlay.v1.Datasets/OfferPartitions", Write),
-    ("/overlay.v1.Datasets/UploadPiece", Write),
-    ("/overlay.v1.Datasets/AddPartitions", Write),
+    ("/overlay.v1.Datasets/OfferPartitions", Append),
+    ("/overlay.v1.Datasets/UploadPiece", Append),
+    ("/overlay.v1.Datasets/AddPartitions", Append),
     ("/overlay.v1.Datasets/EditDataset", Write),
     ("/overlay.v1.Members/Join", Join),
     ("/overlay.v1.Members/CreateJoinToken", Admin),
@@ -63,6 +65,7 @@ pub const GRPC_METHODS: &[(&str, Permission)] = &[
     ("/overlay.v1.Members/Leave", Admin),
     ("/overlay.v1.Members/ForceMajority", Admin),
     ("/overlay.v1.Members/RotateKey", Admin),
+    ("/overlay.v1.Members/ConfirmAccessToken", Peer),
     ("/overlay.v1.Members/ChangeKey", Peer),
     ("/overlay.v1.Peer/Hello", Peer),
     ("/overlay.v1.Peer/Announce", Peer),
@@ -110,8 +113,8 @@ pub const HTTP_ROUTES: &[(&str, Permission)] = &[
     ("/api/v1/events", Read),
     ("/api/v1/queries/{name}", Read),
     ("/api/v1/tables", Read),
-    ("/api/v1/tables/{name}", Write),
-    ("/api/v1/session", Write),
+    ("/api/v1/tables/{name}", Append),
+    ("/api/v1/session", Append),
     ("/api/v1/logs/{name}", Admin),
     ("/api/v1/cancel/{name}", Admin),
     ("/api/v1/control", Admin),
@@ -128,6 +131,40 @@ pub const HTTP_ROUTES: &[(&str, Permission)] = &[
     ("/api/v1/health", Public),
 ];
 
+/// The paths whose handlers confine a token to its tables. A restricted token is denied all others that need a token.
+const TABLE_SCOPED_PATHS: &[&str] = &[
+    "/overlay.v1.Overlay/Query",
+    "/overlay.v1.Overlay/Ask",
+    "/overlay.v1.Overlay/GetChunk",
+    "/overlay.v1.Overlay/StreamChunks",
+    "/overlay.v1.Overlay/Cancel",
+    "/overlay.v1.Overlay/GetStatus",
+    "/overlay.v1.Datasets/ListDatasets",
+    "/overlay.v1.Datasets/DownloadPartition",
+    "/overlay.v1.Datasets/OfferPartitions",
+    "/overlay.v1.Datasets/UploadPiece",
+    "/overlay.v1.Datasets/AddPartitions",
+    "/overlay.v1.Datasets/EditDataset",
+    "/arrow.flight.protocol.FlightService/Handshake",
+    "/arrow.flight.protocol.FlightService/GetFlightInfo",
+    "/arrow.flight.protocol.FlightService/PollFlightInfo",
+    "/arrow.flight.protocol.FlightService/GetSchema",
+    "/arrow.flight.protocol.FlightService/DoGet",
+    "/arrow.flight.protocol.FlightService/DoPut",
+    "/arrow.flight.protocol.FlightService/DoAction",
+    "/arrow.flight.protocol.FlightService/ListActions",
+    "/api/v1/query",
+    "/api/v1/query.csv",
+    "/api/v1/query.json",
+    "/api/v1/query.jsonl",
+    "/api/v1/query.arrow",
+    "/api/v1/query.parquet",
+    "/api/v1/tables",
+    "/api/v1/tables/{name}",
+    "/api/v1/session",
+    "/api/v1/status",
+];
+
 /// The kind of API that a path belongs to.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum ApiKind {
@@ -137,11 +174,19 @@ pub enum ApiKind {
 
 /// Looks up a request path. Returns `None` if the path is not listed and must be rejected.
 pub fn lookup(path: &str) -> Option<(ApiKind, Permission)> {
-    let matches = |pattern: &str| match pattern.strip_suffix("{name}") {
-        Some(prefix) => path.strip_prefix(prefix).is_some_and(|name| !name.is_empty() && !name.contains('/')),
-        None => pattern == path,
-    };
-    let find = |table: &[(&str, Permission)]| table.iter().find(|row| matches(row.0)).map(|row| row.1);
+    let find = |table: &[(&str, Permission)]| table.iter().find(|row| matches(row.0, path)).map(|row| row.1);
     let method = find(GRPC_METHODS).map(|permission| (ApiKind::Grpc, permission));
     method.or_else(|| find(HTTP_ROUTES).map(|permission| (ApiKind::Http, permission)))
+}
+
+/// Returns whether a token that is restricted to some tables may use this path.
+pub fn is_table_scoped(path: &str) -> bool {
+    TABLE_SCOPED_PATHS.iter().any(|pattern| matches(pattern, path))
+}
+
+fn matches(pattern: &str, path: &str) -> bool {
+    match pattern.strip_suffix("{name}") {
+        Some(prefix) => path.strip_prefix(prefix).is_some_and(|name| !name.is_empty() && !name.contains('/')),
+        None => pattern == path,
+    }
 }

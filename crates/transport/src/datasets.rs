@@ -50,7 +50,9 @@ impl Datasets for DatasetAdapter {
         if request.get_ref().require_current {
             self.0.confirm_current().await.map_err(to_status)?;
         }
-        let entries = self.0.list().await.map_err(to_status)?.into_iter().map(|entry| Ok(entry_to_wire(entry)));
+        let mut entries = self.0.list().await.map_err(to_status)?;
+        entries.retain(|(name, _)| Principal::of(request.extensions()).may_use(name));
+        let entries = entries.into_iter().map(|entry| Ok(entry_to_wire(entry)));
         Ok(Response::new(stream::iter(entries).boxed()))
     }
 
@@ -58,9 +60,10 @@ impl Datasets for DatasetAdapter {
         &self,
         request: Request<wire::DatasetOffer>,
     ) -> Result<Response<wire::DatasetWants>, Status> {
-        let partitions: Vec<PartitionId> = Wire::from_wire(request.into_inner().partitions).map_err(to_status)?;
+        let (_, extensions, offer) = request.into_parts();
+        let partitions: Vec<PartitionId> = Wire::from_wire(offer.partitions).map_err(to_status)?;
         check_unique(&partitions, "partition").map_err(to_status)?;
-        let progress = self.0.offer(partitions).await.map_err(to_status)?;
+        let progress = self.0.offer(partitions, Principal::of(&extensions)).await.map_err(to_status)?;
         Ok(Response::new(wire::DatasetWants { partitions: progress.into_wire() }))
     }
 
@@ -68,7 +71,7 @@ impl Datasets for DatasetAdapter {
         let (_, extensions, piece) = request.into_parts();
         let mut fragment = upload_fragment_from_wire(piece).map_err(to_status)?;
         fragment.team = Principal::of(&extensions).billed_team(fragment.team);
-        let received = self.0.upload(fragment).await.map_err(to_status)?;
+        let received = self.0.upload(fragment, Principal::of(&extensions)).await.map_err(to_status)?;
         Ok(Response::new(wire::PieceReply { received }))
     }
 
@@ -79,8 +82,9 @@ impl Datasets for DatasetAdapter {
         let principal = Principal::of(request.extensions()).clone();
         let mut addition = DatasetAddition::from_wire(request.into_inner()).map_err(to_status)?;
         addition.billed_team = principal.billed_team(addition.billed_team);
+        principal.check_table(&addition.name).map_err(to_status)?;
         principal.audit(&format!("write to {}", addition.name));
-        Ok(Response::new(self.0.add(addition).await.map_err(to_status)?.into_wire()))
+        Ok(Response::new(self.0.add(addition, &principal).await.map_err(to_status)?.into_wire()))
     }
 
     async fn edit_dataset(
@@ -89,8 +93,13 @@ impl Datasets for DatasetAdapter {
     ) -> Result<Response<wire::DatasetEditReply>, Status> {
         let (_, extensions, request) = request.into_parts();
         let (name, edit, change) = edit_from_wire(request).map_err(to_status)?;
-        Principal::of(&extensions).audit(&format!("edit {name}: {edit}"));
-        let nodes_told = self.0.edit(&name, edit, change).await.map_err(to_status)?;
+        let principal = Principal::of(&extensions);
+        principal.check_table(&name).map_err(to_status)?;
+        if let DatasetEdit::Rename(to) = &edit {
+            principal.check_table(to).map_err(to_status)?;
+        }
+        principal.audit(&format!("edit {name}: {edit}"));
+        let nodes_told = self.0.edit(&name, edit, change, principal).await.map_err(to_status)?;
         Ok(Response::new(wire::DatasetEditReply { nodes_told }))
     }
 
@@ -100,8 +109,9 @@ impl Datasets for DatasetAdapter {
         &self,
         request: Request<wire::PartitionRef>,
     ) -> Result<Response<Self::DownloadPartitionStream>, Status> {
-        let id = Wire::from_wire(request.into_inner()).map_err(to_status)?;
-        let fragments = self.0.download(id).await.map_err(to_status)?;
+        let (_, extensions, partition) = request.into_parts();
+        let id = Wire::from_wire(partition).map_err(to_status)?;
+        let fragments = self.0.download(id, Principal::of(&extensions)).await.map_err(to_status)?;
         Ok(Response::new(fragments.map_ok(replica_fragment_to_wire).map_err(to_status).boxed()))
     }
 }

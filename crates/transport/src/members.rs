@@ -55,7 +55,10 @@ impl Members for MemberAdapter {
     ) -> Result<Response<wire::AccessTokenChanged>, Status> {
         let (_, extensions, token) = request.into_parts();
         let token = AccessToken::from_wire(token).map_err(to_status)?;
-        let action = format!("create the {} token {} for team {}", token.role, token.name, token.team);
+        let action = format!(
+            "create the {} token {} for team {} and the tables {}",
+            token.role, token.name, token.team, token.tables
+        );
         self.0.create_access_token(token).await.map_err(to_status)?;
         Principal::of(&extensions).audit(&action);
         Ok(Response::new(wire::AccessTokenChanged {}))
@@ -77,6 +80,15 @@ impl Members for MemberAdapter {
         self.0.revoke_access_token(name).await.map_err(to_status)?;
         Principal::of(request.extensions()).audit(&format!("revoke the token {name}"));
         Ok(Response::new(wire::AccessTokenChanged {}))
+    }
+
+    async fn confirm_access_token(
+        &self,
+        request: Request<wire::AccessToken>,
+    ) -> Result<Response<wire::AccessTokenConfirmed>, Status> {
+        let token = AccessToken::from_wire(request.into_inner()).map_err(to_status)?;
+        self.0.confirm_access_token(&token).await.map_err(to_status)?;
+        Ok(Response::new(wire::AccessTokenConfirmed {}))
     }
 
     async fn join(&self, request: Request<wire::JoinRequest>) -> Result<Response<wire::JoinReply>, Status> {
@@ -169,6 +181,12 @@ impl MemberConnection {
     pub async fn revoke_access_token(&self, name: &str) -> Result<(), Failure> {
         let request = wire::AccessTokenName { name: name.to_owned() };
         self.client.clone().revoke_access_token(request).await.map_err(to_failure).map(drop)
+    }
+
+    /// Fails unless the node is the Leader and confirms that the token is valid.
+    pub async fn confirm_access_token(&self, token: AccessToken) -> Result<(), Failure> {
+        let token: wire::AccessToken = token.into_wire();
+        self.client.clone().confirm_access_token(token).await.map_err(to_failure).map(drop)
     }
 
     /// Requests to join the cluster.

@@ -6,6 +6,10 @@ use overlay_core::Team;
 use overlay_core::api::failure::Failure;
 use overlay_core::api::query_id::QueryId;
 use overlay_core::api::reason::Reason;
+use overlay_core::api::request::QuerySpec;
+use overlay_core::api::response::UnassignedDays;
+use overlay_core::api::status::NodeStatus;
+use overlay_core::api::table_scope::TableScope;
 
 /// The sender of a request, as [`crate::access_control`] has identified it.
 #[derive(Debug, Clone, Default, PartialEq)]
@@ -24,13 +28,63 @@ impl Principal {
         extensions.get().unwrap_or(&Principal::Anonymous)
     }
 
-    /// Returns whether the principal's credential grants `role`.
-    pub fn has_role(&self, role: AccessRole) -> bool {
+    /// Returns the principal's access token, if it has one.
+    pub fn token(&self) -> Option<&AccessToken> {
         match self {
-            Principal::Anonymous => false,
-            Principal::Operator => true,
-            Principal::Token(token) => token.role >= role,
+            Principal::Token(token) => Some(token),
+            Principal::Anonymous | Principal::Operator => None,
         }
+    }
+
+    /// Returns the role in effect. Administration affects all tables, so a restricted token can at most write.
+    pub fn role(&self) -> AccessRole {
+        match self {
+            Principal::Anonymous => AccessRole::Read,
+            Principal::Operator => AccessRole::Admin,
+            Principal::Token(token) if token.tables.is_unrestricted() => token.role,
+            Principal::Token(token) => token.role.min(AccessRole::Write),
+        }
+    }
+
+    /// Returns whether the principal may use `table`, as far as its role allows.
+    pub fn may_use(&self, table: &str) -> bool {
+        self.token().is_none_or(|token| token.tables.includes(table))
+    }
+
+    /// Fails with `FORBIDDEN`, and logs that, unless the principal may use `table`.
+    pub fn check_table(&self, table: &str) -> Result<(), Failure> {
+        if self.may_use(table) { Ok(()) } else { Err(self.deny(&format!("use the table {table:.64}"))) }
+    }
+
+    /// Logs that the principal may not perform `action`, such as `replace rows`, and returns the failure.
+    pub fn deny(&self, action: &str) -> Failure {
+        self.audit(&format!("denied: {action}"));
+        let subject = match self.token() {
+            Some(AccessToken { name, role, tables, .. }) if tables.is_unrestricted() => format!("{role} token {name}"),
+            Some(AccessToken { name, role, tables, .. }) => format!("{role} token {name} (tables: {tables})"),
+            None => "caller".to_owned(),
+        };
+        Failure::new(Reason::Forbidden, format!("the {subject} may not {action}; use a token with more permissions"))
+    }
+
+    /// Applies the team and the tables of the principal's token to a query. Every frontend must call this.
+    pub fn restrict_query(&self, spec: QuerySpec) -> QuerySpec {
+        match self.token() {
+            Some(token) => QuerySpec { team: Some(token.team.clone()), tables: token.tables.clone(), ..spec },
+            None => spec,
+        }
+    }
+
+    /// Removes the tables that the principal may not use from a status.
+    pub fn restrict_status(&self, mut status: NodeStatus) -> NodeStatus {
+        status.partitions.retain(|partition| self.may_use(&partition.table));
+        NodeStatus { unassigned_days: self.restrict_days(status.unassigned_days), ..status }
+    }
+
+    /// Removes the entries that name a table which the principal may not use.
+    pub fn restrict_days(&self, mut days: Vec<UnassignedDays>) -> Vec<UnassignedDays> {
+        days.retain(|days| days.table.iter().all(|table| self.may_use(table)));
+        days
     }
 
     /// Returns the team to bill. A token determines it; other callers choose it.
@@ -41,16 +95,17 @@ impl Principal {
         }
     }
 
-    /// Returns `id` if the principal may read and cancel that query. See [`bind_to_team`].
+    /// Returns `id` if the principal may read and cancel that query. See [`bind_to_owner`].
     pub fn check_query(&self, id: QueryId) -> Result<QueryId, Failure> {
-        self.check_owner(|team| bind_to_team(id, team) == id).map(|()| id)
+        self.check_owner(|token| bind_to_owner(id, &token.team, &token.tables) == id).map(|()| id)
     }
 
-    /// Fails if the principal is limited to the results of its team, and `is_owner` returns false for that team.
-    pub fn check_owner(&self, is_owner: impl FnOnce(&Team) -> bool) -> Result<(), Failure> {
+    /// Fails if the principal is limited to its own results, and `is_owner` returns false for its token.
+    pub fn check_owner(&self, is_owner: impl FnOnce(&AccessToken) -> bool) -> Result<(), Failure> {
         match self {
-            Principal::Token(token) if token.role < AccessRole::Admin && !is_owner(&token.team) => {
-                Err(Failure::new(Reason::Forbidden, format!("the result does not belong to team {}", token.team)))
+            Principal::Token(token) if self.role() < AccessRole::Admin && !is_owner(token) => {
+                let message = format!("the result does not belong to team {}, or is for other tables", token.team);
+                Err(Failure::new(Reason::Forbidden, message))
             }
             _ => Ok(()),
         }
@@ -67,13 +122,13 @@ impl Principal {
     }
 }
 
-/// Replaces the last 32 bits of a random id with a hash of the other bits and the team.
+/// Replaces the last 32 bits of a random id with a hash of the other bits, the team and the tables.
 ///
 /// Every node can then check the owner of a query without a request to the Leader. The hash needs no key: changing it
 /// yields the id of a query that does not exist.
-pub fn bind_to_team(id: QueryId, team: &Team) -> QueryId {
+pub fn bind_to_owner(id: QueryId, team: &Team, tables: &TableScope) -> QueryId {
     let mut bytes = id.0.to_be_bytes();
     let (random, tag) = bytes.split_at_mut(12);
-    blake3::Hasher::new().update(random).update(team.as_str().as_bytes()).finalize_xof().fill(tag);
+    blake3::Hasher::new().update(random).update(format!("{team} {tables}").as_bytes()).finalize_xof().fill(tag);
     QueryId(u128::from_be_bytes(bytes))
 }

@@ -31,6 +31,7 @@ use overlay_core::{NodeId, PartitionId, TableSchema, Team};
 
 use crate::chunk_message::ChunkMessage;
 use crate::cluster_key::KeyStep;
+use crate::principal::Principal;
 
 /// The handshake request that opens a link.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -314,6 +315,9 @@ pub trait MemberService: Send + Sync + 'static {
     /// Revokes an access token, and returns when all reachable members reject it.
     async fn revoke_access_token(&self, name: &str) -> Result<(), Failure>;
 
+    /// Fails unless this node is the Leader, has every acknowledged revocation, and finds the token valid.
+    async fn confirm_access_token(&self, token: &AccessToken) -> Result<(), Failure>;
+
     /// Admits a node to the cluster.
     async fn join(&self, application: JoinApplication) -> Result<JoinAcceptance, Failure>;
 
@@ -340,20 +344,24 @@ pub trait DatasetService: Send + Sync + 'static {
     async fn list(&self) -> Result<Vec<(String, DatasetEntry)>, Failure>;
 
     /// Returns the partitions that must be uploaded, each with the number of bytes already received.
-    async fn offer(&self, partitions: Vec<PartitionId>) -> Result<BTreeMap<PartitionId, u64>, Failure>;
+    async fn offer(
+        &self,
+        partitions: Vec<PartitionId>,
+        caller: &Principal,
+    ) -> Result<BTreeMap<PartitionId, u64>, Failure>;
 
     /// Stores a fragment. Returns the number of bytes received so far, or `u64::MAX` if the partition need not be
     /// uploaded.
-    async fn upload(&self, fragment: UploadFragment) -> Result<u64, Failure>;
+    async fn upload(&self, fragment: UploadFragment, caller: &Principal) -> Result<u64, Failure>;
 
     /// Creates or extends a dataset from uploaded partitions, once all their replica nodes store them.
-    async fn add(&self, addition: DatasetAddition) -> Result<AddOutcome, Failure>;
+    async fn add(&self, addition: DatasetAddition, caller: &Principal) -> Result<AddOutcome, Failure>;
 
     /// Applies an edit and returns the number of nodes that have stored the change.
-    async fn edit(&self, name: &str, edit: DatasetEdit, change: ChangeId) -> Result<u32, Failure>;
+    async fn edit(&self, name: &str, edit: DatasetEdit, change: ChangeId, caller: &Principal) -> Result<u32, Failure>;
 
     /// Streams a partition's file from any node that stores it.
-    async fn download(&self, partition: PartitionId) -> Result<ReplicaStream, Failure>;
+    async fn download(&self, partition: PartitionId, caller: &Principal) -> Result<ReplicaStream, Failure>;
 }
 
 /// A request for part of a node's log.

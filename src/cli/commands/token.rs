@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use clap::Subcommand;
 use overlay_cluster::tokens::{AccessRole, AccessToken};
+use overlay_core::api::table_scope::TableScope;
 use overlay_transport::credential::{TOKEN_PREFIX, token_hash};
 use overlay_transport::members::MemberConnection;
 use serde_json::{Map, Value};
@@ -17,21 +18,24 @@ use crate::config::is_name;
 use crate::node::membership::key_file;
 use crate::node::runtime::os;
 
-const COLUMNS: [&str; 6] = ["name", "team", "role", "state", "created", "expires"];
+const COLUMNS: [&str; 7] = ["name", "team", "role", "state", "created", "expires", "tables"];
 
 #[derive(Debug, Subcommand)]
 pub enum TokenCommand {
     /// Create a token and print its secret, which cannot be shown again
     #[command(after_help = "Examples:
   overlay token create --team green --role read --expires 30d
-  overlay token create --team pink --role write --name logger")]
+  overlay token create --team pink --role append --table readings --name logger")]
     Create {
         /// The team that is billed for the token's requests
         #[arg(long)]
         team: String,
-        /// Permission level: read, write or admin
+        /// Permission level: read, append (also add rows), write (also change and remove tables) or admin
         #[arg(long)]
         role: AccessRole,
+        /// Restrict the token to these tables, which excludes administration [default: all tables]
+        #[arg(long = "table", alias = "tables", value_name = "NAME", value_delimiter = ',')]
+        tables: Vec<String>,
         /// Lifetime, such as 12h or 30d [default: unlimited]
         #[arg(long, value_name = "DURATION", value_parser = parse_lifetime)]
         expires: Option<Duration>,
@@ -51,18 +55,30 @@ pub enum TokenCommand {
 /// Runs the command on the Leader.
 pub fn run(global_args: &GlobalArgs, command: TokenCommand) -> Result<Exit, CliError> {
     match command {
-        TokenCommand::Create { team, role, expires, name } => {
+        TokenCommand::Create { team, role, tables, expires, name } => {
+            let tables = TableScope::new(tables).map_err(|message| CliError::new(Exit::USAGE, message))?;
             // The secret is generated here, so the request has only its hash and can be repeated after a failover.
             let digits = key_file::generate().map_err(|error| CliError::from_error(Exit::FAILED, &error))?;
             let secret = format!("{TOKEN_PREFIX}{digits}");
             let (hash, created_s) = (token_hash(&secret), os::unix_time().as_secs());
             let name = name.unwrap_or_else(|| format!("{role}-{hash:.8}"));
             let expires_s = expires.map(|lifetime| created_s + lifetime.as_secs());
-            let token =
-                AccessToken { is_revoked: false, hash, name, team: team.as_str().into(), role, created_s, expires_s };
+            let token = AccessToken {
+                is_revoked: false,
+                hash,
+                name,
+                team: team.as_str().into(),
+                role,
+                created_s,
+                expires_s,
+                tables,
+            };
             call_members(global_args, async |members| members.create_access_token(token.clone()).await)?;
             println!("{secret}");
             eprintln!("created the {role} token {} for team {team}; its secret cannot be shown again", token.name);
+            if role == AccessRole::Admin && !token.tables.is_unrestricted() {
+                eprintln!("note: administration affects all tables, so this token can only read and write its own");
+            }
         }
         TokenCommand::List(ListArgs { format }) => {
             print_list(call_members(global_args, MemberConnection::list_access_tokens)?.0, format)?;
@@ -88,7 +104,15 @@ fn print_list(mut tokens: Vec<AccessToken>, format: Option<ListFormat>) -> Resul
     let rows = tokens.into_iter().map(|token| {
         let state = token.invalid_state(os::unix_time().as_secs()).unwrap_or("valid").to_owned();
         let expires = token.expires_s.map_or_else(|| "never".to_owned(), format_time);
-        vec![token.name, token.team.to_string(), token.role.to_string(), state, format_time(token.created_s), expires]
+        vec![
+            token.name,
+            token.team.to_string(),
+            token.role.to_string(),
+            state,
+            format_time(token.created_s),
+            expires,
+            token.tables.to_string(),
+        ]
     });
     match format.unwrap_or(ListFormat::Table) {
         ListFormat::Table => {

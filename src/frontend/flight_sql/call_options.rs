@@ -40,7 +40,7 @@ const HEADER_NAMES: [&str; 10] = [
 #[derive(Debug, Default, PartialEq)]
 pub struct CallOptions {
     pub principal: Principal,
-    /// The team that is billed.
+    /// The team to bill, unless a token determines it.
     pub team: Option<Team>,
     /// The client's self-chosen name, or else its address.
     pub client: String,
@@ -100,13 +100,12 @@ impl CallOptions {
                 }
             }
         }
-        options.team = options.principal.billed_team(options.team);
         Ok(options)
     }
 
     /// Builds the query that runs a statement with these options.
     pub fn query_spec(&self, statement: String) -> QuerySpec {
-        QuerySpec {
+        self.principal.restrict_query(QuerySpec {
             time_zone: self.time_zone.unwrap_or_default(),
             encoding: row_block::NAME,
             // A ticket can be read again, so neither the end nor the loss of a stream frees the result.
@@ -117,7 +116,7 @@ impl CallOptions {
             allow_partial: self.allow_partial,
             require_current: self.require_current,
             ..QuerySpec::new(QueryKind::Sql(statement))
-        }
+        })
     }
 }
 

@@ -14,6 +14,7 @@ use overlay_core::api::request::{CATALOG, SCHEMA};
 use overlay_core::lengths::to_u32;
 use overlay_import::Format;
 use overlay_transport::MESSAGE_BYTES_MAX;
+use overlay_transport::credential::Credential;
 use overlay_transport::grpc_status::find_failure;
 use overlay_transport::principal::Principal;
 use tonic::{Code, Status};
@@ -25,6 +26,7 @@ use crate::frontend::upload::{IfExists, Upload, UploadService};
 pub async fn ingest(
     uploads: &dyn UploadService,
     principal: &Principal,
+    token: Option<Credential>,
     command: CommandStatementIngest,
     messages: impl Stream<Item = Result<FlightData, Status>> + Send + 'static,
 ) -> Result<DoPutUpdateResult, Status> {
@@ -32,7 +34,7 @@ pub async fn ingest(
     upload.billed_team = principal.billed_team(None);
     let framed = messages.map(|message| frame(message.map_err(|status| stream_failure(&status))?));
     let body = framed.map_ok(|parts| stream::iter(parts.map(Ok))).try_flatten().boxed();
-    let outcome = uploads.upload(upload, body).await.map_err(to_status)?;
+    let outcome = uploads.upload(upload, body, token).await.map_err(to_status)?;
     Ok(DoPutUpdateResult { record_count: i64::try_from(outcome.report.rows_accepted).unwrap_or(i64::MAX) })
 }
 

@@ -56,7 +56,7 @@ use overlay_core::api::query_id::QueryId;
 use overlay_core::api::reason::Reason;
 use overlay_core::api::request::QuerySpec;
 use overlay_core::api::response::ResultHeader;
-use overlay_transport::access_control::{authorize_upload, check_write_permission};
+use overlay_transport::access_control::{authorize_upload, check_append_permission};
 use overlay_transport::credential::{Credential, presented_token};
 use overlay_transport::principal::Principal;
 use overlay_transport::{MESSAGE_BYTES_MAX, REQUEST_BYTES_MAX};
@@ -104,7 +104,7 @@ pub fn routes(service: Service, uploads: Uploads, direct_reads: DirectReads, use
     // Drivers send a record batch as one message. Only callers who may ingest can make the node buffer that much.
     let server = other_methods.clone();
     let do_put_route = tower::service_fn(move |request: axum::extract::Request| {
-        let may_write = check_write_permission(request.extensions()).is_ok();
+        let may_write = check_append_permission(request.extensions()).is_ok();
         let limit = if may_write { MESSAGE_BYTES_MAX } else { REQUEST_BYTES_MAX };
         server.clone().max_decoding_message_size(limit).oneshot(request)
     });
@@ -153,8 +153,10 @@ impl FlightSql {
                 Ok(FlightRequest::Statement(Box::new(QuerySpec { time_zone, ..options.query_spec(statement) })))
             }
             other => {
-                let rows = metadata::command_result(&other, &self.queries.tables())
-                    .map_err(|error| to_status(conversion_failure(&error)))?;
+                let mut tables = self.queries.tables();
+                tables.retain(|(name, _)| options.principal.may_use(name));
+                let rows =
+                    metadata::command_result(&other, &tables).map_err(|error| to_status(conversion_failure(&error)))?;
                 rows.map(FlightRequest::Metadata).ok_or_else(|| unsupported(other.type_url()))
             }
         }
@@ -476,10 +478,15 @@ impl FlightService for FlightSql {
                 Ok(Response::new(once(PutResult { app_metadata: result.encode_to_vec().into() })))
             }
             Some(Command::CommandStatementIngest(command)) => {
-                authorize_upload(&extensions, &command.table).map_err(to_status)?;
-                let result =
-                    ingest::ingest(&*self.uploads, Principal::of(&extensions), command, once(first).chain(messages))
-                        .await?;
+                let token = authorize_upload(&extensions, &command.table).map_err(to_status)?;
+                let result = ingest::ingest(
+                    &*self.uploads,
+                    Principal::of(&extensions),
+                    token,
+                    command,
+                    once(first).chain(messages),
+                )
+                .await?;
                 Ok(Response::new(once(PutResult { app_metadata: result.encode_to_vec().into() })))
             }
             Some(other) => Err(unsupported(other.type_url())),

@@ -12,7 +12,6 @@ use axum::response::{IntoResponse, Response};
 use axum::routing::{MethodRouter, get, post};
 use futures::stream;
 use overlay_cluster::routing::forwarding;
-use overlay_cluster::tokens::AccessRole;
 use overlay_core::api::failure::Failure;
 use overlay_core::api::reason::Reason;
 use overlay_core::api::snapshot::Strategies;
@@ -69,7 +68,7 @@ pub(super) fn routes() -> [(&'static str, MethodRouter<Arc<HttpFrontend>>); 10] 
 
 /// Reports the role of a caller that may change something. The access policy has rejected all others.
 async fn session(request: Request) -> Response {
-    let role = if Principal::of(request.extensions()).has_role(AccessRole::Admin) { "admin" } else { "write" };
+    let role = Principal::of(request.extensions()).role().to_string();
     (StatusCode::NO_CONTENT, [("overlay-role", role)]).into_response()
 }
 

@@ -159,8 +159,8 @@ async fn ready(State(frontend): State<Arc<HttpFrontend>>) -> (StatusCode, String
     (code, state + "\n")
 }
 
-async fn status(State(frontend): State<Arc<HttpFrontend>>) -> Response {
-    json_response(&frontend.service.node_status())
+async fn status(State(frontend): State<Arc<HttpFrontend>>, request: Request) -> Response {
+    json_response(&Principal::of(request.extensions()).restrict_status(frontend.service.node_status()))
 }
 
 async fn metrics(State(frontend): State<Arc<HttpFrontend>>, headers: HeaderMap) -> Response {
@@ -195,7 +195,8 @@ async fn serve_query(frontend: &HttpFrontend, request: Request) -> Result<Respon
     let query_string = head.uri.query().unwrap_or_default();
     let header_value = |name| head.headers.get(name).and_then(|value| value.to_str().ok());
     let mut parameters = Parameters::parse(query_string, header_value(header::CONTENT_TYPE), &body)?;
-    parameters.spec.team = Principal::of(&head.extensions).billed_team(parameters.spec.team);
+    let principal = Principal::of(&head.extensions);
+    parameters.spec = principal.restrict_query(parameters.spec);
     let path_format: Option<HttpFormat> = head.uri.path().rsplit_once('.').and_then(|(_, name)| name.parse().ok());
     if parameters.format.zip(path_format).is_some_and(|(from_parameter, from_path)| from_parameter != from_path) {
         let message = format!("the format parameter contradicts the path {}; remove one of them", head.uri.path());
@@ -212,8 +213,9 @@ async fn serve_query(frontend: &HttpFrontend, request: Request) -> Result<Respon
     let caller = head.extensions.get::<Caller>().and_then(|caller| caller.host);
     let client = parameters.client.or(caller.map(|host| host.to_string())).unwrap_or_default();
     let selection = ByteSelection::from_request(&head)?;
+    let QuerySpec { team, tables, .. } = &parameters.spec;
     let request_key =
-        format!("{:?} {} {query_string} {}", parameters.spec.team, format.media_type(), String::from_utf8_lossy(&body));
+        format!("{team:?} {tables:?} {} {query_string} {}", format.media_type(), String::from_utf8_lossy(&body));
     let reader = ReaderKey::new(caller, &head.headers, &request_key);
     // A GET that follows a HEAD must have the length and ETag that the HEAD announced.
     let needs_complete_result =
@@ -230,7 +232,7 @@ async fn serve_query(frontend: &HttpFrontend, request: Request) -> Result<Respon
             }
             frontend.readers.check(reader, selection, &head.headers, &retained.layout)?;
             let response = retained.to_response(selection, &head.headers)?;
-            return Ok(frontend.with_headers(response, retained.id, format, retained.stale));
+            return Ok(frontend.with_headers(response, retained.id, format, retained.stale, principal));
         }
     }
     if selection.is_range() || has_if_match(&head.headers) {
@@ -258,7 +260,7 @@ async fn serve_query(frontend: &HttpFrontend, request: Request) -> Result<Respon
         Some((next, continues.then_some(result)))
     });
     let body = Body::from_stream(stream::iter(first.map(Ok)).chain(prefetch_one(rest.boxed())));
-    let mut response = frontend.with_headers(body.into_response(), id, format, stale);
+    let mut response = frontend.with_headers(body.into_response(), id, format, stale, principal);
     if let Some(name) = coding.name() {
         response.headers_mut().insert(header::CONTENT_ENCODING, HeaderValue::from_static(name));
     }
@@ -341,7 +343,14 @@ impl HttpFrontend {
     }
 
     /// Adds the headers that describe a result to `response`.
-    fn with_headers(&self, mut response: Response, id: QueryId, format: HttpFormat, stale: Option<String>) -> Response {
+    fn with_headers(
+        &self,
+        mut response: Response,
+        id: QueryId,
+        format: HttpFormat,
+        stale: Option<String>,
+        principal: &Principal,
+    ) -> Response {
         let value = |text: String| HeaderValue::try_from(text).unwrap_or(HeaderValue::from_static(""));
         let headers = response.headers_mut();
         headers.insert(header::CONTENT_TYPE, HeaderValue::from_static(format.media_type()));
@@ -351,7 +360,7 @@ impl HttpFrontend {
         headers.insert(header::CACHE_CONTROL, HeaderValue::from_static("no-cache"));
         headers.insert(header::VARY, HeaderValue::from_static("accept, accept-encoding"));
         // Even a complete result lacks the rows of unassigned days, and most formats cannot report that in the body.
-        let unassigned = self.service.unassigned_days();
+        let unassigned = principal.restrict_days(self.service.unassigned_days());
         if !unassigned.is_empty() {
             let format_range = |days: &UnassignedDays| {
                 let table = days.table.as_ref().map(|table| format!("{table} ")).unwrap_or_default();

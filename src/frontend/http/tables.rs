@@ -27,8 +27,8 @@ pub const PATH: &str = "/api/v1/tables/{name}";
 /// See <https://datatracker.ietf.org/doc/draft-ietf-httpapi-idempotency-key-header/>.
 const IDEMPOTENCY_KEY_HEADER: &str = "idempotency-key";
 
-/// Describes the current version of every table.
-pub(super) async fn list(State(frontend): State<Arc<HttpFrontend>>) -> Response {
+/// Describes the current version of every table that the caller may use.
+pub(super) async fn list(State(frontend): State<Arc<HttpFrontend>>, request: Request) -> Response {
     let describe = |(name, schema): (String, TableSchema)| {
         let column_name = |index: usize| &schema.columns[index].name;
         let columns = schema.columns.iter();
@@ -43,7 +43,9 @@ pub(super) async fn list(State(frontend): State<Arc<HttpFrontend>>) -> Response 
             "columns": columns.collect::<Vec<_>>(),
         })
     };
-    let tables = frontend.service.tables().into_iter().filter(|(name, _)| !name.contains('@'));
+    let principal = Principal::of(request.extensions());
+    let tables =
+        frontend.service.tables().into_iter().filter(|(name, _)| !name.contains('@') && principal.may_use(name));
     json_response(&tables.map(describe).collect::<Vec<_>>())
 }
 
@@ -53,14 +55,14 @@ pub(super) async fn upload(State(frontend): State<Arc<HttpFrontend>>, request: R
 
 async fn serve_upload(frontend: &HttpFrontend, request: Request) -> Result<Response, Failure> {
     let (head, body) = request.into_parts();
-    authorize_upload(&head.extensions, last_segment(&head.uri))?;
+    let token = authorize_upload(&head.extensions, last_segment(&head.uri))?;
     let upload = parse_request(&head)?;
     if body.size_hint().lower() > UPLOAD_BYTES_MAX {
         return Err(too_large());
     }
     let table = upload.table.clone();
     let body = body.into_data_stream().map_err(|error| body_failure(&error)).boxed();
-    let UploadOutcome { version, written, report } = frontend.uploads.upload(upload, body).await?;
+    let UploadOutcome { version, written, report } = frontend.uploads.upload(upload, body, token).await?;
     Ok(json_response(&json!({
         "table": table,
         "version": version,

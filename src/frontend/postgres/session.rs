@@ -311,14 +311,14 @@ impl Session<'_> {
 
     /// Returns the schema of a query's result, or of its parameters, without computing rows.
     async fn plan(&mut self, sql: &str, parameters_only: bool) -> Result<SchemaRef> {
-        let team = self.login.authorize().await?;
-        let query = QuerySpec { team, limit: Some(0), parameters_only, ..self.query_spec(sql)? };
+        let principal = self.login.authorize().await?;
+        let query = principal.restrict_query(QuerySpec { limit: Some(0), parameters_only, ..self.query_spec(sql)? });
         Ok(self.open(query).await?.schema())
     }
 
     /// Checks that a portal may run, and starts its query unless it is running. Returns the schema of the result.
     async fn start(&mut self, portal: &mut Portal) -> Result<Option<SchemaRef>> {
-        let team = self.login.authorize().await?;
+        let principal = self.login.authorize().await?;
         match &portal.statement {
             Statement::Empty
             | Statement::Command(Command::Commit | Command::Rollback | Command::RollbackToSavepoint) => {}
@@ -327,7 +327,7 @@ impl Session<'_> {
                 return Err(Error::new(error::IN_FAILED_SQL_TRANSACTION, message));
             }
             Statement::Query(sql) if portal.cursor.is_none() => {
-                let query = QuerySpec { team, ..self.query_spec(sql)? };
+                let query = principal.restrict_query(self.query_spec(sql)?);
                 let cursor = portal.cursor.insert(self.open(query).await?);
                 if let Some(reason) = cursor.stale() {
                     self.socket.send(error::warning(&stale_warning(reason)))?;

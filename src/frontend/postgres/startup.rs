@@ -5,8 +5,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::{Buf, BytesMut};
-use overlay_core::Team;
 use overlay_transport::connector::{Caller, Connection};
+use overlay_transport::principal::Principal;
 use overlay_transport::tls::NodeTls;
 use pgwire::messages::cancel::CancelRequest;
 use pgwire::messages::startup::{
@@ -39,10 +39,10 @@ pub struct Login {
 }
 
 impl Login {
-    /// Checks the credentials again, and returns the team that they fix. A failure ends the session.
-    pub async fn authorize(&self) -> Result<Option<Team>> {
-        let team = self.server.access.authorize_reader(&self.caller, self.password.as_deref()).await;
-        team.map_err(|failure| Error::from(failure).fatal())
+    /// Checks the credentials again. A failure ends the session.
+    pub async fn authorize(&self) -> Result<Principal> {
+        let principal = self.server.access.authorize_reader(&self.caller, self.password.as_deref()).await;
+        principal.map_err(|failure| Error::from(failure).fatal())
     }
 }
 
@@ -69,8 +69,9 @@ pub async fn serve_connection(server: Arc<Server>, connection: Connection) {
         if server.tls.is_some() && !is_encrypted {
             return Err(Error::new(INVALID_AUTHORIZATION, "this server requires TLS; use sslmode=verify-full"));
         }
-        let login = timeout(STARTUP_TIMEOUT, log_in(server, caller, &mut socket, packet));
-        let (login, settings) = login.await.map_err(io::Error::from)??;
+        let login = timeout(STARTUP_TIMEOUT, read_login(server, caller, &mut socket, packet));
+        let (login, startup) = login.await.map_err(io::Error::from)??;
+        let settings = log_in(&login, &startup, &mut socket).await?;
         Session::new(login, settings, &mut socket).run().await
     };
     let outcome = session.await;
@@ -104,12 +105,13 @@ async fn negotiate(tls: Option<&NodeTls>, mut connection: Connection) -> io::Res
     Err(ErrorKind::InvalidData.into())
 }
 
-async fn log_in(
+/// Reads the startup message and the password.
+async fn read_login(
     server: Arc<Server>,
     caller: Caller,
     socket: &mut Socket,
     mut packet: BytesMut,
-) -> Result<(Login, Settings)> {
+) -> Result<(Login, Startup)> {
     let startup = Startup::decode(&mut packet, &DecodeContext::default())?;
     let mut startup = startup.ok_or_else(|| Error::new(PROTOCOL_VIOLATION, "incomplete startup message"))?;
     let extensions = startup.parameters.extract_if(.., |name, _| name.starts_with("_pq_."));
@@ -121,13 +123,18 @@ async fn log_in(
     let mut random = [0; 8];
     (server.entropy)(&mut random)?;
     let (process_id, secret) = ((&random[..4]).get_i32() & i32::MAX, (&random[4..]).get_i32());
-    let login = Login { server, caller, password, cancel_key: (process_id, secret) };
+    Ok((Login { server, caller, password, cancel_key: (process_id, secret) }, startup))
+}
+
+/// Authorizes the client. On a node that is still synchronising, this may take longer than [`STARTUP_TIMEOUT`].
+async fn log_in(login: &Login, startup: &Startup, socket: &mut Socket) -> Result<Settings> {
+    let (process_id, secret) = login.cancel_key;
     login.authorize().await?;
     socket.send(Authentication::Ok)?;
     let settings = Settings::from_startup(&startup.parameters)?;
     login.server.cancel_signals.lock().insert(login.cancel_key, socket.cancel_signal.clone());
     socket.send(BackendKeyData::new(process_id, SecretKey::I32(secret)))?;
-    Ok((login, settings))
+    Ok(settings)
 }
 
 async fn read_password(socket: &mut Socket) -> Result<String> {

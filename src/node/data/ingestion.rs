@@ -26,6 +26,7 @@ use overlay_core::plural::{agree, plural};
 use overlay_import::{ErrorKind, ExistingTable, Identity, Input, Options, Prepared, Report};
 use overlay_transport::cluster_key::ClusterKey;
 use overlay_transport::connector::SharedConnector;
+use overlay_transport::credential::Credential;
 use overlay_transport::services::DatasetAddition;
 use tokio::io::{AsyncWriteExt, BufWriter};
 use tokio::runtime::Handle;
@@ -71,7 +72,12 @@ impl Drop for CancelGuard {
 
 #[async_trait]
 impl UploadService for Ingestion {
-    async fn upload(&self, upload: Upload, body: UploadBody) -> Result<UploadOutcome, Failure> {
+    async fn upload(
+        &self,
+        upload: Upload,
+        body: UploadBody,
+        token: Option<Credential>,
+    ) -> Result<UploadOutcome, Failure> {
         let node = &self.writer.node;
         self.writer.check_name(&upload.table)?;
         if node.is_shutting_down() {
@@ -85,7 +91,7 @@ impl UploadService for Ingestion {
         // A body can appear to end normally when its HTTP/2 stream is reset. The server then drops this future as soon
         // as it yields.
         tokio::task::yield_now().await;
-        self.write(&upload, &file, idempotency_key(&upload, body_digest)).await
+        self.write(self.client(token), &upload, &file, idempotency_key(&upload, body_digest)).await
     }
 }
 
@@ -104,11 +110,11 @@ impl Ingestion {
 
     async fn write(
         &self,
+        client: Client,
         upload: &Upload,
         file: &File,
         idempotency_key: Option<IdempotencyKey>,
     ) -> Result<UploadOutcome, Failure> {
-        let client = self.client();
         let change = self.writer.new_change_id()?;
         let (mut base, mut attempts) = (base_version(&client, upload).await?, 1);
         loop {
@@ -174,8 +180,9 @@ impl Ingestion {
         }
     }
 
-    /// Returns a client that tries the Leader, and then its successors.
-    fn client(&self) -> Client {
+    /// Returns a client that tries the Leader, and then its successors. It presents the caller's token, because only
+    /// the Leader knows whether that is still valid, and what the write would change.
+    fn client(&self, token: Option<Credential>) -> Client {
         let membership = &self.writer.node.membership;
         let (leader, topology) = (membership.leader().id, membership.topology());
         let candidates = [&leader].into_iter().chain(topology.succession().into_iter().filter(|id| **id != leader));
@@ -183,7 +190,8 @@ impl Ingestion {
         if addresses.is_empty() {
             addresses.push(self.writer.node.address.clone());
         }
-        Client::with_candidates(Arc::clone(&self.connector), addresses).with_key(self.key.clone())
+        let credential = token.unwrap_or_else(|| self.key.clone().into());
+        Client::with_candidates(Arc::clone(&self.connector), addresses).with_credential(credential)
     }
 
     /// Converts the file to partitions that can be appended to `base`, or replace it.
@@ -251,7 +259,11 @@ async fn base_version(client: &Client, upload: &Upload) -> Result<Option<Dataset
     let current = tables.iter().find(|(name, _)| *name == upload.table).and_then(|(_, entry)| entry.current());
     let refuse = |state| Failure::new(Reason::InvalidDatasetRequest, format!("table {:?} {state}", upload.table));
     match (current, upload.if_exists) {
-        (None, _) if !upload.may_create => Err(refuse("does not exist")),
+        (None, _) if !upload.may_create => {
+            // Without a majority, the list may merely lack the table. This call then fails as the write would.
+            call_on_thread(client, |client: Client| async move { client.list_for_write().await }).await?;
+            Err(refuse("does not exist"))
+        }
         (Some(_), IfExists::Fail) => Err(refuse("already exists")),
         _ => Ok(current.cloned()),
     }

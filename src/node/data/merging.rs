@@ -17,9 +17,11 @@ use overlay_core::row_counts::RowCounts;
 use overlay_core::{Date, PartitionId, TableSchema};
 use overlay_ingest::merge::{self, Merge, MergedPartition};
 use overlay_ingest::{PARTITION_BYTES_MAX, PARTITION_ROWS_MAX, PartitionReplica};
+use overlay_transport::principal::Principal;
 use overlay_transport::services::DatasetAddition;
 use parking_lot::Mutex;
 
+use super::permissions::check_effect;
 use super::uploads::{Uploads, to_failure};
 use super::writes::{DatasetWriter, Plan};
 
@@ -81,6 +83,7 @@ impl DatasetWriter {
         catalog: &DatasetCatalog,
         request: &DatasetAddition,
         author: &Author,
+        caller: &Principal,
     ) -> Result<Plan, Failure> {
         let entry = catalog.get(&request.name).map_err(|error| self.rejection_failure(&error))?;
         let current = entry.and_then(DatasetEntry::current);
@@ -129,6 +132,7 @@ impl DatasetWriter {
                 .partitions
                 .extend(partitions.into_iter().map(|new| DatasetPartition { team: team.cloned(), ..new }));
         }
+        check_effect(caller, &request.name, current, &addition)?;
         let ids = addition.partitions.iter().map(|partition| partition.metadata.id).collect();
         let proposal = catalog.add(&request.name, addition, author).map_err(|error| self.rejection_failure(&error))?;
         merging.finish(&ids);

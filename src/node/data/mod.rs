@@ -9,12 +9,14 @@
 //! - `uploads` and `writes` handle clients' uploads and dataset changes, and `merging` plans the partitions.
 //! - `retention` drops rows that have expired.
 //! - `resolution` merges the sides of a network split.
+//! - `permissions` confines the writes and downloads of access tokens.
 //! - `ingestion` imports the files that arrive over HTTP and Flight SQL.
 
 pub mod ingestion;
 pub(crate) mod local_datasets;
 pub(crate) mod local_partitions;
 mod merging;
+mod permissions;
 pub(crate) mod placement_follower;
 pub(crate) mod read_partitions;
 pub(crate) mod reload;

@@ -12,7 +12,7 @@ use overlay_cluster::routing::KnownPartition;
 use overlay_core::api::failure::Failure;
 use overlay_core::api::reason::Reason;
 use overlay_core::partition_id::DAY_BYTES_MAX;
-use overlay_core::{PartitionId, TableSchema};
+use overlay_core::{PartitionId, TableSchema, Team};
 use overlay_ingest::{Disk, Error, PartitionEntry, PartitionReplica, ReplicaManifest, ReplicaStore};
 use overlay_transport::services::UploadFragment;
 use parking_lot::Mutex;
@@ -37,9 +37,9 @@ pub struct Uploads {
     partial: Mutex<BTreeMap<PartitionId, PartialUpload>>,
 }
 
-struct PartialUpload {
+pub(super) struct PartialUpload {
     header: ReplicaManifest,
-    file: Vec<u8>,
+    pub file: Vec<u8>,
     last_received_at: Instant,
 }
 
@@ -95,6 +95,18 @@ impl Uploads {
         }
         let (received, complete) = self.append(fragment)?;
         let Some(complete) = complete else { return Ok(received) };
+        self.store(complete, team, threads, billing).await.map(|()| received)
+    }
+
+    /// Validates and stores a file that has been received completely, and bills `team` for that.
+    pub(super) async fn store(
+        self: &Arc<Self>,
+        complete: PartialUpload,
+        team: Option<Team>,
+        threads: Threads,
+        billing: &Billing,
+    ) -> Result<(), Failure> {
+        let id = complete.header.entry().id;
         let uploads = Arc::clone(self);
         let store = move || {
             let replica = complete.header.with_file(complete.file)?.with_recomputed_stats()?.into_added();
@@ -102,7 +114,7 @@ impl Uploads {
         };
         let store_task = async move { threads.run_blocking(store).await };
         match billing.run_write_job(&id, team.as_ref(), store_task).await {
-            Ok(result) => result.map(|()| received).map_err(to_failure),
+            Ok(result) => result.map_err(to_failure),
             Err(error) => Err(Failure::new(Reason::ShuttingDown, error.to_string())),
         }
     }
@@ -133,7 +145,7 @@ impl Uploads {
     }
 
     /// Appends a fragment. Returns the number of bytes received so far, and the upload if it is now complete.
-    fn append(&self, fragment: UploadFragment) -> Result<(u64, Option<PartialUpload>), Failure> {
+    pub(super) fn append(&self, fragment: UploadFragment) -> Result<(u64, Option<PartialUpload>), Failure> {
         let UploadFragment { partition: id, manifest, offset, data, team: _ } = fragment;
         let malformed = |message: String| Failure::new(Reason::Malformed, message);
         let mut partial = self.partial.lock();

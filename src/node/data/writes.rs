@@ -30,6 +30,7 @@ use overlay_core::lengths::to_u32;
 use overlay_core::plural::{agree, plural};
 use overlay_core::{Date, PartitionId};
 use overlay_engine::planning::sql_policy;
+use overlay_transport::principal::Principal;
 use overlay_transport::services::{
     AddOutcome, DatasetAddition, DatasetEdit, DatasetService, ReplicaStream, UploadFragment,
 };
@@ -37,6 +38,7 @@ use tokio::sync::Mutex;
 use tokio::time::Instant;
 
 use super::merging::count_rows;
+use super::permissions::{UploadProofs, required_proof};
 use super::replicas::ReplicaExchange;
 use super::resolution::FailedMerge;
 use super::retention::LastPasses;
@@ -61,6 +63,7 @@ pub struct DatasetWriter {
     pub exchange: Arc<ReplicaExchange>,
     /// Schedules and bills the CPU time of writes together with that of queries.
     pub billing: Arc<Billing>,
+    pub upload_proofs: parking_lot::Mutex<UploadProofs>,
     /// Serialises writes: each is planned against the result of the previous one.
     pub write_lock: Mutex<()>,
     /// Has at most one item for each table that is in conflict.
@@ -111,7 +114,11 @@ impl DatasetService for DatasetWriter {
         Ok(configured.chain(added).collect())
     }
 
-    async fn offer(&self, partitions: Vec<PartitionId>) -> Result<BTreeMap<PartitionId, u64>, Failure> {
+    async fn offer(
+        &self,
+        partitions: Vec<PartitionId>,
+        caller: &Principal,
+    ) -> Result<BTreeMap<PartitionId, u64>, Failure> {
         self.node.ensure_synchronized_leader(WRITE_OPERATION).await?;
         // Reject the write before its upload. Waiting in every case would queue it behind other writes.
         if self.node.membership.check_majority().is_err() {
@@ -119,12 +126,16 @@ impl DatasetService for DatasetWriter {
         }
         // Every write begins here, and its client may list the tables next.
         self.merge_tables().await;
-        let missing = partitions.into_iter().filter(|id| self.partition_metadata(id).is_none());
+        let missing =
+            partitions.into_iter().filter(|id| self.lacks_proof(caller, *id) || self.partition_metadata(id).is_none());
         Ok(missing.map(|id| (id, self.exchange.uploads.received_bytes(&id))).collect())
     }
 
-    async fn upload(&self, fragment: UploadFragment) -> Result<u64, Failure> {
+    async fn upload(&self, fragment: UploadFragment, caller: &Principal) -> Result<u64, Failure> {
         self.node.ensure_leader(WRITE_OPERATION)?;
+        if let Some(proof) = required_proof(caller, fragment.partition) {
+            return self.upload_as_proof(fragment, proof, caller).await;
+        }
         if self.exchange.uploads.entry(&fragment.partition).is_none()
             && self.partition_metadata(&fragment.partition).is_some()
         {
@@ -135,7 +146,7 @@ impl DatasetService for DatasetWriter {
         received.map_err(|failure| failure.with_node(self.node.me()))
     }
 
-    async fn add(&self, addition: DatasetAddition) -> Result<AddOutcome, Failure> {
+    async fn add(&self, addition: DatasetAddition, caller: &Principal) -> Result<AddOutcome, Failure> {
         self.node.ensure_leader(WRITE_OPERATION)?;
         self.check_name(&addition.name)?;
         let membership = &self.node.membership;
@@ -154,12 +165,13 @@ impl DatasetService for DatasetWriter {
         let _guard = self.write_lock.lock().await;
         let before = membership.datasets();
         if let Some((catalog, author)) = self.begin_write(addition.change).await? {
+            self.check_addition(caller, &addition)?;
             self.check_not_hidden(&catalog, &addition.name)?;
             let adopted = self.with_adopted(&catalog, &addition.name, !addition.replace, &author)?;
             if let Some(earlier) = self.earlier_upload(&catalog, &addition)? {
                 change = earlier;
             } else {
-                let plan = self.plan_addition(&adopted, &addition, &author).await?;
+                let plan = self.plan_addition(&adopted, &addition, &author, caller).await?;
                 if addition.replace {
                     log_deletion(&adopted, &plan.0, &addition.name, "replace");
                 }
@@ -185,7 +197,7 @@ impl DatasetService for DatasetWriter {
         Ok(AddOutcome { summary, replicas: to_u32(replicas), nodes_notified })
     }
 
-    async fn edit(&self, name: &str, edit: DatasetEdit, change: ChangeId) -> Result<u32, Failure> {
+    async fn edit(&self, name: &str, edit: DatasetEdit, change: ChangeId, caller: &Principal) -> Result<u32, Failure> {
         self.node.ensure_leader(WRITE_OPERATION)?;
         if let DatasetEdit::Rename(to) = &edit {
             self.check_name(to)?;
@@ -196,6 +208,7 @@ impl DatasetService for DatasetWriter {
         let _guard = self.write_lock.lock().await;
         let before = self.node.membership.datasets();
         if let Some((catalog, author)) = self.begin_write(change).await? {
+            self.check_token(caller)?;
             let without_partitions = |proposed: Result<Proposal, DatasetError>| {
                 proposed.map(|proposal| (proposal, BTreeSet::new())).map_err(|error| self.rejection_failure(&error))
             };
@@ -230,7 +243,8 @@ impl DatasetService for DatasetWriter {
         Ok(nodes_notified)
     }
 
-    async fn download(&self, partition: PartitionId) -> Result<ReplicaStream, Failure> {
+    async fn download(&self, partition: PartitionId, caller: &Principal) -> Result<ReplicaStream, Failure> {
+        self.check_download(caller, &partition)?;
         self.exchange.download(partition).await
     }
 }

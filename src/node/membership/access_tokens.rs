@@ -10,6 +10,7 @@ use parking_lot::RwLock;
 
 use super::Membership;
 use crate::config::is_name;
+use crate::node::data::writes::check_table_name;
 use crate::node::runtime::context::NodeContext;
 use crate::node::runtime::journal::Journal;
 use crate::node::runtime::os;
@@ -95,6 +96,7 @@ pub async fn create(node: &NodeContext, token: AccessToken) -> Result<(), Failur
             token.name
         )));
     }
+    token.tables.names().iter().try_for_each(|name| check_table_name(name)).map_err(invalid)?;
     let teams = &node.membership.config().teams;
     if !teams.contains_key(&token.team) {
         let names = teams.keys().map(|team| team.as_str()).collect::<Vec<_>>().join(", ");

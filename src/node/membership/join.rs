@@ -22,6 +22,7 @@ use super::key_file;
 use super::key_rotation::KeyRotator;
 use super::leave::DepartureManager;
 use super::link_tasks::Dialer;
+use super::token_authority::confirm_on_leader;
 use crate::config::{is_loopback, is_name};
 use crate::node::runtime::context::NodeContext;
 
@@ -137,6 +138,10 @@ impl MemberService for MemberManager {
 
     async fn list_access_tokens(&self) -> Result<Vec<AccessToken>, Failure> {
         access_tokens::list(&self.node).await
+    }
+
+    async fn confirm_access_token(&self, token: &AccessToken) -> Result<(), Failure> {
+        confirm_on_leader(&self.node, token).await
     }
 
     async fn revoke_access_token(&self, name: &str) -> Result<(), Failure> {

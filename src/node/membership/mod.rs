@@ -26,6 +26,7 @@
 //! - [`join`], [`join_tokens`], [`identity`]: admit nodes and keep their ids unique.
 //! - [`leave`], [`retirement`]: remove nodes and dispose of their files.
 //! - [`key_file`], [`key_rotation`]: store and rotate the cluster key.
+//! - [`token_authority`]: confirms access tokens with the Leader.
 //! - [`known_hosts`]: identifies callers that do not have the cluster key.
 
 mod access_tokens;
@@ -52,6 +53,7 @@ mod placement;
 pub(crate) mod probing;
 pub mod retirement;
 mod synchronization;
+pub(crate) mod token_authority;
 
 use std::collections::BTreeSet;
 use std::sync::{Arc, MutexGuard};

@@ -70,7 +70,8 @@ impl DirectReadService for DirectReads {
         let node = &self.runner.node;
         let ticket = Ticket::verify(ticket, &self.runner.key, os::unix_time())
             .map_err(|failure| failure.with_node(node.me()))?;
-        principal.check_owner(|team| ticket.team.as_ref() == Some(team))?;
+        principal
+            .check_owner(|token| ticket.team.as_ref() == Some(&token.team) && token.tables.includes(&ticket.table))?;
         let busy = |_| {
             node.fail(
                 Reason::TooManyScans,

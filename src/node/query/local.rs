@@ -161,6 +161,7 @@ impl LocalQueryEngine {
             forwarding: Arc::from((forwarding::STRATEGIES[0].make)()),
             asynchronous: false,
             rotation: 0,
+            has_system_tables: false,
             allow_partial: false,
             cancel_token: CancelToken::default(),
             deadline: start + deadline,

@@ -19,10 +19,11 @@ use overlay_core::api::failure::Failure;
 use overlay_core::api::query_id::QueryId;
 use overlay_core::api::reason::Reason;
 use overlay_core::api::request::{QueryKind, QuerySpec};
+use overlay_core::api::table_scope::TableScope;
 use overlay_core::moment::Moment;
 use overlay_core::plural::agree;
-use overlay_core::{Date, NodeId, PartitionId};
-use overlay_engine::exchange::leaf_reader::{ClusterStateSource, QueryContext};
+use overlay_core::{Date, NodeId, PartitionId, observations};
+use overlay_engine::exchange::leaf_reader::{ClusterStateSource, PinnedTable, QueryContext};
 use overlay_engine::exchange::scan_relay::ScanRelay;
 use overlay_engine::message::ScanPath;
 use overlay_engine::planning::plan_cache::RowSelection;
@@ -237,7 +238,8 @@ impl QueryPlanner {
     ) -> Arc<QueryContext> {
         Arc::new(QueryContext {
             team: spec.team.clone(),
-            tables: Arc::clone(catalog.tables()),
+            tables: restrict_tables(Arc::clone(catalog.tables()), &spec.tables),
+            has_system_tables: spec.tables.is_unrestricted(),
             forwarding: Arc::clone(&self.forwarding.lock()),
             asynchronous: self.node.membership.config().strategies.async_forwarding,
             rotation: self.query_counter.fetch_add(1, Ordering::Relaxed),
@@ -338,6 +340,7 @@ pub(crate) fn scan_context(
         forwarding: forwarding::by_name("parallel").expect("the strategy is built in").into(),
         asynchronous: true,
         rotation: 0,
+        has_system_tables: false,
         allow_partial: false,
         cancel_token: CancelToken::default(),
         deadline,
@@ -345,6 +348,15 @@ pub(crate) fn scan_context(
         scan_path: ScanPath::Any,
         meter: Arc::default(),
     }
+}
+
+/// Replaces the tables outside `scope` by empty, hidden ones. No plan can then read them, however it refers to them.
+fn restrict_tables(tables: Arc<Vec<PinnedTable>>, scope: &TableScope) -> Arc<Vec<PinnedTable>> {
+    if scope.is_unrestricted() {
+        return tables;
+    }
+    let hidden = PinnedTable::new("", observations::table(), Vec::new(), []);
+    Arc::new(tables.iter().map(|table| if scope.includes(&table.name) { table } else { &hidden }).cloned().collect())
 }
 
 fn row_selection(spec: &QuerySpec) -> RowSelection {

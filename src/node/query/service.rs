@@ -28,7 +28,7 @@ use overlay_scheduler::chunking;
 use overlay_scheduler::executor::ScanPool;
 use overlay_scheduler::fairness::{self, Cost, Flow, Share};
 use overlay_transport::chunk_message::ChunkMessage;
-use overlay_transport::principal::bind_to_team;
+use overlay_transport::principal::bind_to_owner;
 use tokio::sync::{oneshot, watch};
 use tokio::task::JoinSet;
 
@@ -76,7 +76,9 @@ impl QueryService {
         let time_left = spec.time_left.unwrap_or(Duration::from_secs(node.membership.config().limits.deadline_s));
         let time_left = time_left.min(TIME_LEFT_MAX);
         let id = match &spec.team {
-            Some(team) if node.membership.config().uses_tls() => bind_to_team(node.new_query_id()?, team),
+            Some(team) if node.membership.config().uses_tls() => {
+                bind_to_owner(node.new_query_id()?, team, &spec.tables)
+            }
             _ => node.new_query_id()?,
         };
         if let Err(failure) = runner.memory.check_memory(&spec) {

@@ -231,6 +231,7 @@ impl SingleNodeFixture {
             forwarding: Arc::from((forwarding::STRATEGIES[0].make)()),
             asynchronous: false,
             rotation: 0,
+            has_system_tables: false,
             allow_partial: false,
             cancel_token: CancelToken::default(),
             deadline: Moment::after(HOUR),

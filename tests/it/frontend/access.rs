@@ -126,7 +126,7 @@ async fn rejection_reason(channel: &Channel, path: &str) -> Option<String> {
 }
 
 fn needs_key(permission: Permission) -> bool {
-    matches!(permission, Permission::Write | Permission::Admin | Permission::Peer)
+    matches!(permission, Permission::Append | Permission::Write | Permission::Admin | Permission::Peer)
 }
 
 #[tokio::test]

@@ -172,8 +172,9 @@ async fn changes_need_a_valid_session_and_a_post_from_the_same_origin() {
     let cluster = Cluster::start_with_overrides(small(TestTopology::Embedded), allow_sites).await;
     let (address, operator) = (cluster.node("A").address(), session(&cluster, 600));
     let (allowed, other) = ("Origin: https://notebook.example.org", "Origin: https://other.example.org");
-    for (path, _) in
-        HTTP_ROUTES.iter().filter(|(_, permission)| matches!(permission, Permission::Write | Permission::Admin))
+    for (path, _) in HTTP_ROUTES
+        .iter()
+        .filter(|(_, permission)| matches!(permission, Permission::Append | Permission::Write | Permission::Admin))
     {
         let path = path.replace("{name}", "x");
         for headers in ["Accept: */*", &session(&cluster, 0), &format!("{operator}0")] {

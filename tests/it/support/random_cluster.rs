@@ -344,6 +344,7 @@ impl SimulatedCluster {
             forwarding: Arc::clone(&self.forwarding),
             asynchronous: self.asynchronous,
             rotation: 1,
+            has_system_tables: false,
             allow_partial,
             cancel_token: CancelToken::default(),
             deadline: Moment::after(HOUR),

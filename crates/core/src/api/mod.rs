@@ -5,6 +5,7 @@
 //! - [`request`]: queries and their options.
 //! - [`response`]: the state, totals, coverage and footer that accompany the rows of a result.
 //! - [`query_id`]: the id by which a client refers to a query and its result.
+//! - [`table_scope`]: the tables that a caller may use.
 //! - [`failure`]: the error type.
 //! - [`reason`]: the table of reason codes and their mapping to each protocol.
 //! - [`status`]: a node's view of itself and of the cluster.
@@ -23,3 +24,4 @@ pub mod request;
 pub mod response;
 pub mod snapshot;
 pub mod status;
+pub mod table_scope;

@@ -285,7 +285,7 @@ reasons! {
     /// The access token is missing, unknown, expired or revoked.
     AccessToken = "ACCESS_TOKEN", Unauthenticated, 401, "28P01", USAGE,
         "get a token from an administrator (`overlay token create`); the CLI and Python read it from OVERLAY_TOKEN";
-    /// The role or the team of the access token does not allow the request.
+    /// The role, the team or the tables of the access token do not allow the request.
     Forbidden = "FORBIDDEN", PermissionDenied, 403, "42501", USAGE;
     /// An access token cannot be created, listed or revoked as requested.
     TokenRequest = "TOKEN_REQUEST", FailedPrecondition, 409, "55000", USAGE;

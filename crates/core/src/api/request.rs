@@ -4,6 +4,7 @@ use std::fmt;
 use std::str::FromStr;
 use std::time::Duration;
 
+use super::table_scope::TableScope;
 use crate::plural::plural;
 use crate::time_zone::TimeZone;
 use crate::{DateRange, Team};
@@ -163,6 +164,8 @@ pub struct QuerySpec {
     pub time_zone: TimeZone,
     /// The team to which the query is charged.
     pub team: Option<Team>,
+    /// The tables that exist for this query. If they are restricted, there are no system tables.
+    pub tables: TableScope,
     /// The name of the chunk encoding.
     pub encoding: &'static str,
     /// The time remaining until the client's deadline, or `None` to use the Leader's `deadline_s`.
@@ -198,6 +201,7 @@ impl QuerySpec {
             kind,
             time_zone: TimeZone::UTC,
             team: None,
+            tables: TableScope::default(),
             encoding: DEFAULT_ENCODING,
             time_left: None,
             allow_partial: false,
@@ -214,7 +218,7 @@ impl QuerySpec {
 
     /// Returns a copy without the statement or filter, which may be large. This copy is retained after a query ends.
     pub fn options_only(&self) -> QuerySpec {
-        QuerySpec { kind: QueryKind::Sql(String::new()), team: self.team.clone(), ..*self }
+        QuerySpec { kind: QueryKind::Sql(String::new()), team: self.team.clone(), tables: self.tables.clone(), ..*self }
     }
 }
 

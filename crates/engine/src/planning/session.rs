@@ -401,7 +401,7 @@ impl Engine {
         };
         let is_for_mesh = matches!(purpose, Purpose::Mesh);
         let tables = QueryTables::try_new(context)?;
-        let mut state = self.session(template, &tables, representation)?;
+        let mut state = self.session(template, &tables, context.has_system_tables, representation)?;
         state.config_mut().options_mut().execution.time_zone = Some(selection.time_zone.name().to_owned());
         let mut key = match query {
             // Other plans must neither use nor replace the cached one.
@@ -493,6 +493,7 @@ impl Engine {
         &self,
         template: &SessionState,
         tables: &QueryTables,
+        has_system_tables: bool,
         representation: StringRepresentation,
     ) -> Result<SessionState> {
         let catalog_options = &self.state.config_options().catalog;
@@ -505,7 +506,7 @@ impl Engine {
         for (name, schema) in &self.metadata_schemas(tables)?.schemas {
             catalog.register_schema(name, Arc::clone(schema))?;
         }
-        if let Some(schema) = self.system_schema.get() {
+        if let Some(schema) = self.system_schema.get().filter(|_| has_system_tables) {
             catalog.register_schema("system", Arc::clone(schema))?;
         }
         let catalogs = Arc::new(MemoryCatalogProviderList::new());

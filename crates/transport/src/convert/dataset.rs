@@ -147,7 +147,8 @@ impl Wire<wire::Inventory> for (NodeId, Inventory) {
 
 representation!(AccessRole as String, |role| role.to_string(), |name| name.parse().map_err(malformed));
 message! {
-    AccessToken as wire::AccessToken { hash, name, team, role, created_s, expires_s, is_revoked } checked by check_hash
+    AccessToken as wire::AccessToken { hash, name, team, role, created_s, expires_s, is_revoked, tables }
+    checked by check_hash
 }
 
 fn check_hash(token: &AccessToken) -> Result<(), Failure> {

@@ -21,6 +21,7 @@ use std::time::Duration;
 
 use overlay_cluster::routing::Path;
 use overlay_core::api::failure::Failure;
+use overlay_core::api::table_scope::TableScope;
 use overlay_core::{Date, NodeId, Role, Team};
 
 use crate::grpc_status::{malformed, micros};
@@ -99,6 +100,7 @@ representation!(Date as String, |date| date.to_string(), |text| parse_date(&text
 representation!(Path as Vec<String>, |path| list_to_wire(path.nodes()), |names| {
     Path::try_from(Vec::<NodeId>::from_wire(names)?).map_err(|error| malformed(error.to_string()))
 });
+representation!(TableScope as Vec<String>, |scope| scope.names(), |names| TableScope::new(names).map_err(malformed));
 // Only for fields in microseconds (`_us`).
 representation!(Duration as u64, |duration| micros(duration), |count| Ok(Duration::from_micros(count)));
 

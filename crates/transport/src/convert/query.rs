@@ -76,6 +76,7 @@ pub(crate) fn spec_to_wire(spec: QuerySpec, client_id: &str) -> wire::QueryReque
     wire::QueryRequest {
         ask: Some(ask),
         team: spec.team.into_wire(),
+        tables: spec.tables.into_wire(),
         encoding: encoding_to_wire(spec.encoding).into(),
         time_left_ms: spec.time_left.map(millis).unwrap_or(0),
         allow_partial: spec.allow_partial,
@@ -104,6 +105,7 @@ pub fn spec_from_wire(request: wire::QueryRequest) -> Result<QuerySpec, Failure>
             .map_err(|error| Failure::new(Reason::InvalidQuery, error.to_string()))?
             .unwrap_or_default(),
         team: Wire::from_wire(request.team)?,
+        tables: Wire::from_wire(request.tables)?,
         encoding: encoding_from_wire(request.encoding)?,
         time_left: (request.time_left_ms > 0).then(|| time_left_from_millis(request.time_left_ms)),
         allow_partial: request.allow_partial,

@@ -135,6 +135,8 @@ pub struct QueryContext {
     pub cluster: Arc<dyn ClusterStateSource>,
     /// The readable tables, indexed by dataset.
     pub tables: Arc<Vec<PinnedTable>>,
+    /// Whether the query may read the schema `system`, which describes all tables and queries.
+    pub has_system_tables: bool,
     pub forwarding: Arc<dyn Forwarding>,
     /// Whether a node sends requests to its branches concurrently instead of one at a time.
     pub asynchronous: bool,
