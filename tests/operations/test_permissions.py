@@ -1,0 +1,130 @@
+"""Tests the role `append` and tokens that are restricted to tables."""
+
+import datetime
+import json
+
+from clients import ClientTest, call_options, statement
+from support import TOTAL, TOTAL_SQL
+
+import grpc
+import overlay_client
+import psycopg
+import pyarrow as pa
+from overlay_client.protobuf import command, field, first, integer
+from pyarrow import flight
+
+
+def reading(hour, value):
+    return f"time,value\n2020-08-01T{hour:02}:00:00Z,{value}\n"
+
+
+class Permissions(ClientTest):
+    @classmethod
+    def setUpClass(cls):
+        super().setUpClass()
+        cls.writer = cls.cluster.token("writer", "write")
+        cls.restricted = cls.cluster.token("restricted", "admin", "green", "--table", "mine,copy,moved")
+        for hour in 0, 1:
+            assert cls.cluster.http(cls.cluster.state("C"), "/api/v1/tables/mine", cls.restricted, reading(hour, 7))[0] == 200
+
+    def assert_denied(self, token, *arguments):
+        self.assertRegex(self.cluster.run(*arguments, code=2, OVERLAY_TOKEN=token), "may not|needs the role")
+
+    def test_append_token_only_adds_rows(self):
+        sensor = self.cluster.token("sensor", "append")
+        for hour in 0, 1, 1:
+            self.assertEqual(self.http("tables/log?key=time", sensor, reading(hour, 1))[0], 200)
+        new_column = "time,value,more\n2020-08-01T05:00:00Z,1,1\n"
+        for path, body in [("log?replace=true", reading(2, 1)), ("log", reading(1, 9)), ("log", new_column)]:
+            self.assertEqual(self.http(f"tables/{path}", sensor, body)[0], 403, body)
+        with self.assertRaisesRegex(overlay_client.OverlayError, "may not replace"):
+            self.python(sensor).upload("log", pa.table({"time": [datetime.datetime(2020, 8, 1)], "value": [1]}), mode="replace")
+        (self.cluster.dir / "log.csv").write_text(reading(3, 1))
+        for options in ["--replace"], ["--tag", "x"], ["--team", "green"]:
+            self.assert_denied(sensor, "import", "log.csv", "--table", "log", *options)
+        for edit in ["remove", "log"], ["rename", "log", "other"], ["retain", "log", "9999d"]:
+            self.assert_denied(sensor, "dataset", *edit)
+        self.cluster.run("import", "log.csv", "--table", "log", OVERLAY_TOKEN=sensor)
+        self.assertEqual(self.http("query", sensor, "SELECT sum(value) AS n FROM log"), (200, "n\n3\n"))
+
+    def test_other_tables_do_not_exist_for_queries(self):
+        for sql in [
+            "SELECT * FROM readings",
+            "SELECT (SELECT max(value) FROM overlay.public.readings) FROM mine",
+            "DESCRIBE readings",
+            "SELECT * FROM system.partitions",
+            "SELECT * FROM system.queries",
+        ]:
+            # The first request fills the caches of plans, results and byte ranges.
+            path = "query?sql=" + sql.replace(" ", "+")
+            self.assertEqual(self.http(path, self.writer, method="HEAD")[0], 200, sql)
+            self.assertEqual(self.http(path, self.restricted, range="bytes=1-2")[0], 400, sql)
+        self.assertIn("does not exist", self.http("query?table=readings", self.restricted)[1])
+        self.assertRaises(psycopg.Error, self.postgres(self.restricted).execute, TOTAL_SQL)
+        self.assertRaises(overlay_client.InvalidRequest, self.python(self.restricted).sql, TOTAL_SQL)
+        self.assertRaises(overlay_client.InvalidRequest, self.python(self.restricted).parts, "readings")
+        widened = field(2, TOTAL_SQL.encode()) + field(17, b"readings")
+        self.assertRaisesRegex(grpc.RpcError, "INVALID_ARGUMENT", self.grpc, "Overlay/Ask", self.restricted, widened)
+        self.assertEqual(self.postgres(self.restricted).execute('SELECT value FROM "mine@1"').fetchall(), [(7,)])
+
+    def test_listings_omit_other_tables(self):
+        client, options = self.flight(), call_options(self.restricted)
+        info = client.get_flight_info(flight.FlightDescriptor.for_command(command("CommandGetTables")), options)
+        listings = [str(client.do_get(info.endpoints[0].ticket, options).read_all())]
+        listings += [self.http(path, self.restricted)[1] for path in ["tables", "status", "query?sql=SHOW+TABLES"]]
+        listings += [str(self.grpc(method, self.restricted)) for method in ["Datasets/ListDatasets", "Overlay/GetStatus"]]
+        for listing in listings:
+            self.assertIn("mine", listing)
+            self.assertNotIn("readings", listing)
+        for path in "snapshot", "events", "queries/0", "logs/A", "load":
+            self.assertEqual(self.http(path, self.restricted)[0], 403)
+
+    def test_tickets_for_other_tables_are_denied(self):
+        client = self.flight()
+        for headers in [], [(b"overlay-direct-rows", b"100000")]:
+
+            def read(table, owner):
+                info = client.get_flight_info(statement(f"SELECT * FROM {table}"), call_options(owner, *headers))
+                return client.do_get(info.endpoints[0].ticket, call_options(self.restricted)).read_all()
+
+            self.assertRaises(flight.FlightUnauthorizedError, read, "readings", self.writer)
+            self.assertEqual(read("mine", self.restricted).num_rows, 2)
+
+    def test_partition_id_does_not_grant_its_rows(self):
+        cluster = self.cluster
+        cluster.run("import", "readings.csv", "--table", "keyed", "--key", "time,value")
+        partitions = json.loads(self.http("status", self.writer)[1])["partitions"]
+        date, digest = next(row["partition"] for row in partitions if row["table"] == "keyed").split("-")
+        day = (datetime.datetime.strptime(date, "%Y%m%d") - datetime.datetime(1970, 1, 1)).days
+        partition = integer(1, 2 * day) + field(2, bytes.fromhex(digest))
+        self.assertTrue(first(self.grpc("Datasets/DownloadPartition", self.writer, partition)[0], 1))
+        self.assertRaisesRegex(grpc.RpcError, "PERMISSION_DENIED", self.grpc, "Datasets/DownloadPartition", self.restricted, partition)
+        addition = field(1, b"copy") + field(2, partition) + b"\x31" + b"changeid"
+        self.assertRaisesRegex(grpc.RpcError, "with this token", self.grpc, "Datasets/AddPartitions", self.restricted, addition)
+        # Having the same rows is allowed.
+        for arguments in [
+            ["import", "readings.csv", "--table", "copy", "--key", "time,value"],
+            ["dataset", "rename", "copy", "moved"],
+            ["backup", "backup"],
+        ]:
+            cluster.run(*arguments, OVERLAY_TOKEN=self.restricted)
+        self.assertEqual(self.http("query", self.restricted, "SELECT sum(value) AS n FROM moved"), (200, f"n\n{TOTAL}\n"))
+
+    def test_restricted_admin_changes_nothing_else(self):
+        self.assertEqual(self.http("tables/readings", self.restricted, reading(0, 1))[0], 403)
+        for arguments in [
+            "import readings.csv --table readings --replace",
+            "dataset remove readings",
+            "dataset rename readings copy",
+            "dataset rename mine other",
+            "token create --team green --role admin",
+            "join-token",
+            "key rotate",
+        ]:
+            self.assert_denied(self.restricted, *arguments.split())
+        self.assertEqual(self.cluster.total(self.cluster.state("A"), self.writer), TOTAL)
+
+    def test_table_names_are_validated(self):
+        names = [f"t{number}" for number in range(17)]
+        for tables, code in (names[:16], 0), (names, 2), ([""], 2), (["t@1"], 2):
+            self.cluster.run("token", "create", "--team", "green", "--role", "read", "--table", ",".join(tables), code=code)
