@@ -15,8 +15,8 @@ use crate::schema::LAYOUT_VERSION;
 /// The Parquet cache of a dataset, as of its last commit.
 #[derive(Debug, Clone)]
 pub struct Cache {
-    dir: PathBuf,
-    manifest: Manifest,
+    pub(crate) dir: PathBuf,
+    pub(crate) manifest: Manifest,
 }
 
 impl Cache {

@@ -4,7 +4,7 @@
 //! committed, verified and read like any other cache.
 //!
 //! ```text
-//! ROOT/PARTITION/            _manifest.json and the Parquet file
+//! ROOT/PARTITION/            the Parquet file and _manifest.json; also _manifest.copy and _unreferenced
 //!      PARTITION.damaged/    a quarantined replica that failed verification
 //!      PARTITION.removed/    a replica that is being deleted
 //! ```
@@ -33,7 +33,7 @@ use crate::cache_writer::{CacheWriter, create_dir, encode_partition, sync_dir};
 use crate::dataset::Dataset;
 use crate::disk::{Disk, FileChange};
 use crate::error::Error;
-use crate::manifest::{Manifest, PartitionEntry};
+use crate::manifest::{FILE_NAME, Manifest, PartitionEntry};
 use crate::parquet_file::{decode, encode};
 use crate::partition::parse_date;
 use crate::rows::{concat_rows, text_bytes};
@@ -44,6 +44,10 @@ const CORRUPT_SUFFIX: &str = ".damaged";
 /// The directory suffix of a replica that is being deleted. If it were deleted file by file under its own name, it
 /// could still look complete after a crash.
 const REMOVED_SUFFIX: &str = ".removed";
+/// A second copy of the manifest, for a replica that no source files could rebuild.
+const MANIFEST_COPY: &str = "_manifest.copy";
+/// The empty file behind [`ReplicaStore::is_marked_unreferenced`].
+const UNREFERENCED_MARK: &str = "_unreferenced";
 
 /// The placeholder dataset name stored in replicas of datasets that were added to a running cluster. The real name is
 /// not stored, because one replica can belong to several such datasets. No configured dataset can have this name.
@@ -279,28 +283,56 @@ pub struct ReplicaStore {
     /// The quarantined replicas. They are tracked in memory because nodes check every missing replica once a second,
     /// which must not touch the disk.
     quarantined: RwLock<BTreeSet<PartitionId>>,
+    unreferenced: RwLock<BTreeSet<PartitionId>>,
+    recoveries: Vec<String>,
+    log_deletion: DeletionLog,
 }
 
+/// Receives the directory of every replica that is deleted, and the reason.
+pub type DeletionLog = fn(&Path, &str);
+
 impl ReplicaStore {
-    /// Loads the committed replicas in `dir` and removes incomplete ones left by a crash. Replicas written by another
-    /// version of this program are left in place, and an error is returned for each.
-    pub fn open(dir: impl Into<PathBuf>, disk: &Disk) -> Result<(ReplicaStore, Vec<Error>), Error> {
+    /// Loads the committed replicas in `dir`, repairs their manifests, and quarantines files without one. Replicas with
+    /// an unusable manifest, as from another version of this program, are left in place, and an error is returned for
+    /// each.
+    pub fn open(
+        dir: impl Into<PathBuf>,
+        disk: &Disk,
+        log_deletion: DeletionLog,
+    ) -> Result<(ReplicaStore, Vec<Error>), Error> {
         let dir = dir.into();
         create_dir(&dir, disk)?;
-        let (mut healthy, mut quarantined, mut errors) = (BTreeMap::new(), BTreeSet::new(), Vec::new());
-        for entry in fs::read_dir(&dir).map_err(Error::io("list", &dir))? {
-            let path = entry.map_err(Error::io("list", &dir))?.path();
+        let paths = list(&dir)?;
+        let mut store = ReplicaStore {
+            dir,
+            disk: disk.clone(),
+            healthy: RwLock::default(),
+            quarantined: RwLock::default(),
+            unreferenced: RwLock::default(),
+            recoveries: Vec::new(),
+            log_deletion,
+        };
+        let mut errors = Vec::new();
+        for path in paths {
             let name = path.file_name().and_then(|name| name.to_str()).unwrap_or_default();
             if name.ends_with(REMOVED_SUFFIX) {
-                remove_dir(&path, disk)?;
+                store.delete(&path, "its deletion was interrupted")?;
             }
-            quarantined.extend(name.strip_suffix(CORRUPT_SUFFIX).and_then(|id| id.parse::<PartitionId>().ok()));
+            store
+                .quarantined
+                .get_mut()
+                .extend(name.strip_suffix(CORRUPT_SUFFIX).and_then(|id| id.parse::<PartitionId>().ok()));
             let Ok(id) = name.parse::<PartitionId>() else { continue };
-            match Cache::open(&path) {
+            let is_parquet = |file: &PathBuf| file.extension().is_some_and(|extension| extension == "parquet");
+            match Cache::open(&path).or_else(|error| store.recover_manifest(&path).ok_or(error)) {
                 Ok(cache) if cache.manifest().entry(&id).is_some() => {
-                    healthy.insert(id, Arc::new(cache));
+                    store.copy_manifest(&path, cache.manifest());
+                    store.unreferenced.get_mut().extend(path.join(UNREFERENCED_MARK).exists().then_some(id));
+                    store.healthy.get_mut().insert(id, Arc::new(cache));
                 }
-                Err(Error::NoCache(_)) => remove_dir(&path, disk)?,
+                // An interrupted write looks like a lost manifest, and the file may be the only copy of its rows.
+                Err(Error::NoCache(_)) if list(&path)?.iter().any(is_parquet) => store.quarantine(&id)?,
+                Err(Error::NoCache(_)) => store.delete(&path, "writing it was interrupted")?,
                 Ok(_) => errors.push(Error::BadManifest {
                     path,
                     reason: "it describes a different partition than its directory name".into(),
@@ -308,8 +340,52 @@ impl ReplicaStore {
                 Err(error) => errors.push(error),
             }
         }
-        let (healthy, quarantined) = (RwLock::new(healthy), RwLock::new(quarantined));
-        Ok((ReplicaStore { dir, disk: disk.clone(), healthy, quarantined }, errors))
+        Ok((store, errors))
+    }
+
+    /// Restores a replica's manifest from its copy, if that is intact.
+    fn recover_manifest(&mut self, dir: &Path) -> Option<Cache> {
+        let text = fs::read(dir.join(MANIFEST_COPY)).ok()?;
+        let ReplicaManifest(manifest) = ReplicaManifest::read(&text).ok()?;
+        let path = dir.join(FILE_NAME);
+        // On a full disk, the replica is served all the same, and the next start tries again.
+        let _ = self.disk.replace(&path, &text);
+        self.recoveries
+            .push(format!("{} was damaged or missing; recovered it without loss from its other copy", path.display()));
+        Some(Cache { dir: dir.to_owned(), manifest })
+    }
+
+    /// Writes the copy of a manifest. Errors are ignored and nothing is synced, because every start checks the copy.
+    fn copy_manifest(&self, dir: &Path, manifest: &Manifest) {
+        if manifest.dataset != ADDED_DATASET_NAME {
+            return;
+        }
+        let path = dir.join(MANIFEST_COPY);
+        let text = manifest.to_bytes();
+        if !fs::read(&path).is_ok_and(|stored| stored == text) {
+            let _ = self.disk.check_allowed(FileChange::Write, &path).and_then(|()| fs::write(&path, text));
+        }
+    }
+
+    /// Describes the manifests that [`ReplicaStore::open`] repaired.
+    pub fn recoveries(&self) -> &[String] {
+        &self.recoveries
+    }
+
+    /// Returns whether a replica is marked as belonging to no table. A new replica of an added dataset has this mark.
+    pub fn is_marked_unreferenced(&self, id: &PartitionId) -> bool {
+        self.unreferenced.read().contains(id)
+    }
+
+    /// Sets or clears a replica's mark, which survives a restart if the disk can be written.
+    pub fn mark_unreferenced(&self, id: &PartitionId, is_unreferenced: bool) {
+        let path = || self.replica_dir(id).join(UNREFERENCED_MARK);
+        let mut marked = self.unreferenced.write();
+        if is_unreferenced && marked.insert(*id) {
+            let _ = self.disk.check_allowed(FileChange::Write, &path()).and_then(|()| fs::write(path(), []));
+        } else if !is_unreferenced && marked.remove(id) {
+            let _ = self.disk.check_allowed(FileChange::Remove, &path()).and_then(|()| fs::remove_file(path()));
+        }
     }
 
     /// Returns the IDs of all replicas in ascending order.
@@ -343,14 +419,26 @@ impl ReplicaStore {
         let entry = replica.entry();
         let dir = self.replica_dir(&entry.id);
         let writer = CacheWriter::open(&dir, &self.disk)?;
-        writer.write(&entry.file, &replica.file)?.finish()?;
-        writer.commit(&replica.manifest)?;
+        let is_new = !dir.join(&entry.file).exists() && !dir.join(FILE_NAME).exists();
+        if is_new && replica.manifest.dataset == ADDED_DATASET_NAME {
+            self.mark_unreferenced(&entry.id, true);
+        }
+        let written = writer.write(&entry.file, &replica.file).and_then(|file| file.finish());
+        if let Err(error) = written.and_then(|()| writer.commit(&replica.manifest)) {
+            if is_new {
+                self.unreferenced.write().remove(&entry.id);
+                // The first error is the one to report.
+                let _ = self.delete(&dir, "writing it failed");
+            }
+            return Err(error);
+        }
+        self.copy_manifest(&dir, &replica.manifest);
         writer.sweep(&replica.manifest)?;
         sync_dir(&self.dir, &self.disk)?;
         let cache = Cache::open(&dir)?;
         self.healthy.write().insert(entry.id, Arc::new(cache));
         self.quarantined.write().remove(&entry.id);
-        remove_dir(&self.quarantine_dir(&entry.id), &self.disk)
+        self.delete(&self.quarantine_dir(&entry.id), "it is damaged, and an intact replica has replaced it")
     }
 
     /// Verifies a replica's file against its manifest. Returns its size in bytes, or 0 if the replica does not exist.
@@ -364,7 +452,10 @@ impl ReplicaStore {
     pub fn quarantine(&self, id: &PartitionId) -> Result<(), Error> {
         self.healthy.write().remove(id);
         let (from, to) = (self.replica_dir(id), self.quarantine_dir(id));
-        remove_dir(&to, &self.disk)?;
+        self.unreferenced.write().remove(id);
+        if from.exists() {
+            self.delete(&to, "it is damaged, and a later replica is quarantined in its place")?;
+        }
         rename_dir(&from, &to, &self.disk)?;
         self.quarantined.write().extend(to.exists().then_some(*id));
         Ok(())
@@ -376,17 +467,29 @@ impl ReplicaStore {
     }
 
     /// Deletes a replica. Scans that are still reading it fail with an error that names the file.
-    pub fn remove(&self, id: &PartitionId) -> Result<(), Error> {
+    pub fn remove(&self, id: &PartitionId, reason: &str) -> Result<(), Error> {
         self.healthy.write().remove(id);
         self.quarantined.write().remove(id);
-        remove_dir(&self.quarantine_dir(id), &self.disk)?;
+        self.unreferenced.write().remove(id);
+        self.delete(&self.quarantine_dir(id), reason)?;
         let trash = self.dir.join(format!("{id}{REMOVED_SUFFIX}"));
-        remove_dir(&trash, &self.disk)?;
+        self.delete(&trash, reason)?;
         rename_dir(&self.replica_dir(id), &trash, &self.disk)?;
-        remove_dir(&trash, &self.disk)
+        self.delete(&trash, reason)
     }
 
-    fn replica_dir(&self, id: &PartitionId) -> PathBuf {
+    /// Removes a replica's directory, if it exists, and logs that. All deletions go through this method.
+    fn delete(&self, dir: &Path, reason: &str) -> Result<(), Error> {
+        match self.disk.check_allowed(FileChange::Remove, dir).and_then(|()| fs::remove_dir_all(dir)) {
+            Ok(()) => (self.log_deletion)(dir, reason),
+            Err(error) if error.kind() == ErrorKind::NotFound => {}
+            Err(error) => return Err(Error::io("remove", dir)(error)),
+        }
+        Ok(())
+    }
+
+    /// Returns the directory in which a replica is stored.
+    pub fn replica_dir(&self, id: &PartitionId) -> PathBuf {
         self.dir.join(id.to_string())
     }
 
@@ -403,12 +506,10 @@ fn rename_dir(from: &Path, to: &Path, disk: &Disk) -> Result<(), Error> {
     }
 }
 
-/// Removes a directory recursively. Succeeds if it does not exist.
-fn remove_dir(path: &Path, disk: &Disk) -> Result<(), Error> {
-    match disk.check_allowed(FileChange::Remove, path).and_then(|()| fs::remove_dir_all(path)) {
-        Err(error) if error.kind() != ErrorKind::NotFound => Err(Error::io("remove", path)(error)),
-        _ => Ok(()),
-    }
+/// Returns the paths of a directory's entries.
+fn list(dir: &Path) -> Result<BTreeSet<PathBuf>, Error> {
+    let paths = fs::read_dir(dir).and_then(|entries| entries.map(|entry| Ok(entry?.path())).collect());
+    paths.map_err(Error::io("list", dir))
 }
 
 #[cfg(test)]
@@ -439,7 +540,8 @@ mod tests {
 
     impl Fixture {
         fn open_store(&self) -> ReplicaStore {
-            let (replicas, unusable) = ReplicaStore::open(self.dir.path().join("copies"), &Disk::default()).unwrap();
+            let (replicas, unusable) =
+                ReplicaStore::open(self.dir.path().join("copies"), &Disk::default(), |_, _| {}).unwrap();
             assert!(unusable.is_empty(), "{unusable:?}");
             replicas
         }
@@ -485,13 +587,13 @@ mod tests {
         fs::remove_file(replicas.replica_dir(&second).join(crate::manifest::FILE_NAME)).unwrap();
         let replicas = fixture.open_store();
         assert_eq!(replicas.ids(), [first]);
-        assert!(!replicas.replica_dir(&second).exists());
+        assert!(replicas.quarantine_dir(&second).join(&fixture.entry(1).file).exists());
         assert_eq!(
             (replicas.verify(&first).unwrap(), replicas.verify(&second).unwrap()),
             (fixture.entry(0).file_bytes, 0)
         );
-        replicas.remove(&first).unwrap();
-        replicas.remove(&first).unwrap();
+        replicas.remove(&first, "test").unwrap();
+        replicas.remove(&first, "test").unwrap();
         assert!(replicas.ids().is_empty() && fixture.open_store().ids().is_empty());
     }
 

@@ -54,6 +54,8 @@ fn announce(node: &str, partition_ids: &str) -> Announcement {
         quarantined: Arc::default(),
         shared_digest: 0,
         disk_bytes_free: 0,
+        is_disk_full: false,
+        pinned_partitions: Arc::default(),
         nonce: 0,
         socket_links: Vec::new(),
         gossip_port: None,

@@ -12,7 +12,6 @@ use overlay_core::{DateRange, NodeId};
 use overlay_engine::exchange::scan_relay::ScanRelay;
 use overlay_engine::planning::session::Engine;
 use overlay_engine::storage::store::Store;
-use overlay_ingest::ReplicaStore;
 use overlay_scheduler::admission::{Admission, AdmissionLimits};
 use overlay_scheduler::guarded_state::GuardedState;
 use overlay_scheduler::{chunking, fairness};
@@ -27,10 +26,11 @@ use parking_lot::Mutex;
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 
+use super::data::garbage::GarbageCollector;
 use super::data::ingestion::Ingestion;
 use super::data::local_datasets::HostData;
 use super::data::placement_follower;
-use super::data::replicas::{ReplicaExchange, maintain_replicas, transfer_slots};
+use super::data::replicas::{ReplicaExchange, maintain_replicas, open_store, transfer_slots};
 use super::data::resolution::merge_concurrent_changes;
 use super::data::retention::apply_retention;
 use super::data::uploads::{self, Uploads};
@@ -139,6 +139,11 @@ impl Node {
             traffic: Mutex::default(),
             shutdown,
         });
+
+        let garbage = GarbageCollector::new(Arc::clone(&context.membership), Arc::clone(&uploads), data.clone());
+        if context.membership.topology().members.len() == 1 {
+            context.membership.state_dir().check_not_lost()?;
+        }
 
         let links = Arc::new(PeerLinks::default());
         let plan_runtime =
@@ -289,6 +294,7 @@ impl Node {
         spawn_query_tasks(&mut tasks, &runner, port.limiter);
         tasks.spawn(async move { match retention.await {} });
         tasks.spawn(async move { match merges.await {} });
+        tasks.spawn(garbage.run(Arc::clone(&runner.relay.store), environment.threads).map(|never| match never {}));
         let expiry = expire_uploads(Arc::clone(&exchange));
         tasks.spawn(async move { match expiry.await {} });
         if let Some(data) = &data {
@@ -336,11 +342,9 @@ async fn open_data(
     let config = Arc::clone(config);
     let (dir, has_stored_list) = (state_dir.replicas_dir(), membership::has_stored_list(state_dir, &process.id)?);
     let disk = environment.disk.clone();
+    let state_disk = Arc::clone(state_dir.disk());
     let open_task = environment.threads.run_blocking(move || {
-        let (replicas, unusable) = ReplicaStore::open(&dir, &disk).map_err(|error| (dir.clone(), error))?;
-        for error in unusable {
-            tracing::warn!(%error, "ignoring an unusable local replica");
-        }
+        let replicas = open_store(&dir, &disk, &state_disk).map_err(|error| (dir.clone(), error))?;
         HostData::open(&config, range, replicas, has_stored_list)
     });
     match open_task.await.map_err(|error| startup_error(&error))? {
@@ -352,7 +356,8 @@ async fn open_data(
 /// Opens the uploads left by previous runs.
 async fn open_uploads(membership: &Membership, environment: &Environment) -> Result<Arc<Uploads>, NodeError> {
     let (dir, disk) = (membership.state_dir().uploads_dir(), environment.disk.clone());
-    let opened = environment.threads.run_blocking(move || Uploads::open(&dir, &disk)).await;
+    let state_disk = Arc::clone(membership.state_dir().disk());
+    let opened = environment.threads.run_blocking(move || Uploads::open(&dir, &disk, state_disk)).await;
     let opened = opened.map_err(|error| startup_error(&error))?;
     opened.map(Arc::new).map_err(|error| startup_error(&error))
 }

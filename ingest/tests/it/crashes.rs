@@ -93,7 +93,7 @@ fn crash_leaves_replica_complete_or_absent() {
     let replica = PartitionReplica::from_cache(&cache, &cache.manifest().partitions[0]).unwrap();
     let (id, dir) = (replica.id(), tree.dir.path().join("copies"));
     let open = |disk: &Disk| {
-        ReplicaStore::open(&dir, disk).map(|(replicas, unusable)| {
+        ReplicaStore::open(&dir, disk, |_, _| {}).map(|(replicas, unusable)| {
             assert!(unusable.is_empty(), "{unusable:?}");
             replicas
         })
@@ -106,7 +106,7 @@ fn crash_leaves_replica_complete_or_absent() {
     type Operation<'a> = &'a dyn Fn(&ReplicaStore) -> Result<(), Error>;
     let store: Operation = &|replicas| replicas.store(&replica);
     let quarantine: Operation = &|replicas| replicas.quarantine(&id);
-    let remove: Operation = &|replicas| replicas.remove(&id);
+    let remove: Operation = &|replicas| replicas.remove(&id, "test");
     let mut crash_points = 0;
     // Each case has a name, the initial replica (`Some(true)` if corrupt), the operation, and whether a replica exists
     // afterwards.

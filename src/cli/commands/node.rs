@@ -222,7 +222,8 @@ fn limit_panic_messages() {
 /// Starts logging to a rotated file, or to stderr if `path` is `None`.
 fn init_logging(path: Option<&Path>) -> io::Result<()> {
     let filter = EnvFilter::try_from_env("OVERLAY_LOG").unwrap_or_else(|_| EnvFilter::new(DEFAULT_LOG_FILTER));
-    let subscriber = tracing_subscriber::fmt().with_env_filter(filter).with_target(false);
+    // Reporting a failed write would panic if stderr is a file on the same full disk.
+    let subscriber = tracing_subscriber::fmt().with_env_filter(filter).with_target(false).log_internal_errors(false);
     let Some(path) = path else {
         subscriber.with_writer(|| SingleLineWriter(io::stderr())).init();
         return Ok(());

@@ -91,6 +91,7 @@ pub fn run(global_args: &GlobalArgs, arguments: &UpArgs) -> Result<Exit, CliErro
             }
         };
         print!("{}", render(&target, &statuses));
+        statuses.iter().for_each(print_storage_warnings);
         let leader = leader_status(&target).await;
         println!("{}", next_steps(global_args, &target, leader.as_ref(), arguments.detach));
         if arguments.detach {
@@ -281,6 +282,14 @@ pub fn describe_state(status: &NodeStatus) -> String {
         "" => status.state.clone(),
         waiting if status.state == "waiting" => format!("waiting for {waiting}"),
         rejection => format!("{}, but {rejection}", status.state),
+    }
+}
+
+fn print_storage_warnings(status: &NodeStatus) {
+    let id = &status.process_id;
+    status.storage_warnings.iter().for_each(|warning| eprintln!("warning: {id}: {warning}"));
+    if status.members.iter().any(|member| member.process_id == *id && member.is_disk_full) {
+        eprintln!("warning: the disk of {id} is full; free some space, or remove a table");
     }
 }
 

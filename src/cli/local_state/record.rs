@@ -1,13 +1,14 @@
-//! Join records, stored as `STATE_DIR/joined/ID.json`.
+//! Join records, stored as journals in `STATE_DIR/joined/ID.json`.
 //!
 //! A record contains the Leader's response to a join. It lets a restarted node keep its identity, find its peers, and
 //! start even if none of them is reachable.
 
+use std::collections::BTreeSet;
 use std::fs;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 
 use overlay_core::{NodeId, Role, Team};
-use overlay_ingest::Disk;
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 
@@ -15,6 +16,7 @@ use super::{NodeAddress, state_path};
 use crate::cli::error::{CliError, Exit};
 use crate::config::{Config, HttpPort, JoiningProcess, ProcessConfig, join_host_port};
 use crate::node::membership::key_file;
+use crate::node::runtime::journal::{COPY_SUFFIX, Journal, JournalFiles, file_paths};
 use crate::node::runtime::state_dir;
 
 /// The identity and configuration of a local node that joined a cluster.
@@ -94,8 +96,10 @@ impl JoinRecord {
             key_file::replace(&state_path(), key).map_err(|error| to_cli_error(&error))?;
         }
         fs::create_dir_all(records_dir()).map_err(|error| to_cli_error(&error))?;
-        let json = serde_json::to_vec_pretty(self).map_err(|error| to_cli_error(&error))?;
-        Disk::default().replace(&record_path(&self.id), &json).map_err(|error| to_cli_error(&error))
+        let disk = Arc::default();
+        Journal::store(record_path(&self.id), &disk, self).map_err(|error| to_cli_error(&error))?;
+        disk.recoveries().iter().for_each(|recovery| eprintln!("warning: {recovery}"));
+        Ok(())
     }
 }
 
@@ -107,13 +111,27 @@ fn records_dir() -> PathBuf {
     state_path().join("joined")
 }
 
+/// Returns the paths of the records of which either copy exists.
+fn record_paths() -> BTreeSet<PathBuf> {
+    let names = fs::read_dir(records_dir()).into_iter().flatten().flatten().map(|file| file.file_name());
+    let paths = names.map(|name| records_dir().join(name.to_string_lossy().trim_end_matches(COPY_SUFFIX)));
+    paths.filter(|path| path.extension().is_some_and(|extension| extension == "json")).collect()
+}
+
+fn read(path: &Path) -> Option<JoinRecord> {
+    JournalFiles::read(path).ok()?.value().ok()?
+}
+
 /// Returns all readable records of this host, ordered by id.
 fn read_all() -> impl Iterator<Item = JoinRecord> {
-    let mut files: Vec<PathBuf> =
-        fs::read_dir(records_dir()).into_iter().flatten().flatten().map(|file| file.path()).collect();
-    files.sort();
-    let records = files.into_iter().filter(|file| file.extension().is_some_and(|extension| extension == "json"));
-    records.filter_map(|file| serde_json::from_slice(&fs::read(file).ok()?).ok())
+    record_paths().into_iter().filter_map(|path| read(&path))
+}
+
+/// Fails if a record has no intact copy. Ignoring it would start a new, empty cluster in the node's directory.
+pub fn check_readable() -> Result<(), CliError> {
+    let Some(path) = record_paths().into_iter().find(|path| read(path).is_none()) else { return Ok(()) };
+    let error = CliError::new(Exit::FAILED, format!("the join record {} has no intact copy", path.display()));
+    Err(error.hint("join the cluster again with `overlay node --join HOST:PORT`"))
 }
 
 /// Returns whether any node of this host has joined a cluster and not left it.
@@ -155,6 +173,8 @@ pub fn release_claims() {
 /// Deletes the record of a node that has left, so that the next join creates a new node.
 pub fn delete(id: &NodeId) {
     // If the deletion fails, the next join detects the stale record.
-    let _ = fs::remove_file(record_path(id));
+    for path in file_paths(&record_path(id)) {
+        let _ = fs::remove_file(path);
+    }
     let _ = fs::remove_file(records_dir().join(format!("{id}.lock")));
 }

@@ -141,6 +141,17 @@ fn edit_config(keys: &str, edit: impl FnOnce(&mut Value)) -> Result<(), CliError
 
 fn load_config() -> Result<(Config, NodeId), CliError> {
     let target = Target::read_file(&generated_config_path(), &OverrideArgs::default())?;
+    // Users may edit the file, so it has no checksum. Damage to this key would start an empty node.
+    if state_path().join("nodes").exists() && !target.config.state_dir.exists() {
+        let message = format!(
+            "state_dir in {} is {}, which does not exist",
+            generated_config_path().display(),
+            target.config.state_dir.display()
+        );
+        return Err(
+            CliError::new(Exit::USAGE, message).hint(format!("set it to {STATE_DIR:?}, or move the state there"))
+        );
+    }
     Ok((Config::clone(&target.config), target.config.leader().id.clone()))
 }
 

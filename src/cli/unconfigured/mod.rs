@@ -26,6 +26,7 @@ pub fn ensure_config() -> Result<(), CliError> {
         let error = CliError::new(Exit::USAGE, "the node of this directory has joined another cluster");
         return Err(error.hint("start it with `overlay node`"));
     }
+    record::check_readable()?;
     bootstrap::create(&NodeArgs::default())?;
     eprintln!("no configuration file found; starting a single node that stores its data in {}", state_path().display());
     Ok(())
@@ -53,7 +54,7 @@ pub fn resolve_node(arguments: &NodeArgs) -> Result<(Target, NodeId), CliError> 
         Some(invitation) => join::join(arguments, Some(invitation))?,
         None if local_state::generated_config_path().exists() => bootstrap::resume(arguments)?,
         None if record::exists() => join::join(arguments, None)?,
-        None => bootstrap::start_new(arguments)?,
+        None => record::check_readable().and_then(|()| bootstrap::start_new(arguments))?,
     };
     target::apply_overrides(&mut config, &arguments.overrides)?;
     target::apply_env_overrides(&mut config)?.iter().for_each(|line| eprintln!("{line}"));

@@ -17,7 +17,11 @@ pub(super) async fn cluster_health(State(frontend): State<Arc<HttpFrontend>>) ->
     let has_unreadable_data = missing > 0 || metrics.members_unreported > 0 || metrics.tables_in_conflict > 0;
     let (code, status) = if !metrics.has_leader || !metrics.has_majority || has_unreadable_data {
         (StatusCode::SERVICE_UNAVAILABLE, "unavailable")
-    } else if under_replicated > 0 || metrics.members_dead > 0 || metrics.tables_retention_paused > 0 {
+    } else if under_replicated > 0
+        || metrics.members_dead > 0
+        || metrics.members_disk_full > 0
+        || metrics.tables_retention_paused > 0
+    {
         (StatusCode::OK, "degraded")
     } else {
         (StatusCode::OK, "ok")
@@ -27,6 +31,7 @@ pub(super) async fn cluster_health(State(frontend): State<Arc<HttpFrontend>>) ->
         "has_leader": metrics.has_leader,
         "has_majority": metrics.has_majority,
         "members_dead": metrics.members_dead,
+        "members_disk_full": metrics.members_disk_full,
         "members_unreported": metrics.members_unreported,
         "partitions_missing": missing,
         "partitions_under_replicated": under_replicated,

@@ -37,6 +37,7 @@ use super::writes::DatasetWriter;
 use crate::frontend::upload::{
     IfExists, UPLOAD_BYTES_MAX, Upload, UploadBody, UploadOutcome, UploadService, too_large,
 };
+use crate::node::runtime::os;
 
 /// The maximum number of uploads in progress. Each holds a temporary file of up to [`UPLOAD_BYTES_MAX`].
 pub const UPLOADS_MAX: usize = 32;
@@ -87,7 +88,7 @@ impl UploadService for Ingestion {
             retry_after: Some(RETRY_AFTER),
             ..node.fail(Reason::TooManyUploads, format!("this node is already receiving {UPLOADS_MAX} uploads"))
         })?;
-        let (file, body_digest) = receive(body, &self.temp_dir, UPLOAD_BYTES_MAX).await?;
+        let (file, body_digest) = receive(body, &self.spool_dir(), UPLOAD_BYTES_MAX).await?;
         // A body can appear to end normally when its HTTP/2 stream is reset. The server then drops this future as soon
         // as it yields.
         tokio::task::yield_now().await;
@@ -180,6 +181,17 @@ impl Ingestion {
         }
     }
 
+    /// Returns the directory for temporary files. A node that is short of space uses the system's, so that it can still
+    /// pass uploads on to other nodes.
+    fn spool_dir(&self) -> PathBuf {
+        let free_bytes = |dir: &Path| os::disk_space(dir).ok().flatten().map_or(0, |space| space.free);
+        let state_dir = self.writer.node.membership.state_dir();
+        let own_bytes = if state_dir.disk().is_full() { 0 } else { free_bytes(state_dir.path()) };
+        let system_dir = std::env::temp_dir();
+        let is_short = own_bytes < UPLOAD_BYTES_MAX.min(free_bytes(&system_dir) / 2);
+        if is_short || fs::create_dir_all(&self.temp_dir).is_err() { system_dir } else { self.temp_dir.clone() }
+    }
+
     /// Returns a client that tries the Leader, and then its successors. It presents the caller's token, because only
     /// the Leader knows whether that is still valid, and what the write would change.
     fn client(&self, token: Option<Credential>) -> Client {
@@ -206,7 +218,7 @@ impl Ingestion {
                 .map(|version| ExistingTable { schema: version.schema.clone(), sources: BTreeSet::new() }),
             identity: Identity::Unique(job.0),
             cancel: Arc::clone(&cancel.0),
-            temp_dir: Some(self.temp_dir.clone()),
+            temp_dir: Some(self.spool_dir()),
             dry_run: upload.is_dry_run,
             input_bytes_max: Some(UPLOAD_BYTES_MAX),
             buffer_bytes_max: BUFFER_BYTES_MAX,
@@ -237,7 +249,7 @@ fn idempotency_key(upload: &Upload, body_digest: u64) -> Option<IdempotencyKey> 
 
 /// Copies `body` to an unnamed file in `dir`. Returns the file and its digest.
 async fn receive(mut body: UploadBody, dir: &Path, bytes_max: u64) -> Result<(File, u64), Failure> {
-    let file = fs::create_dir_all(dir).and_then(|()| tempfile::tempfile_in(dir)).map_err(storage_failure)?;
+    let file = tempfile::tempfile_in(dir).map_err(storage_failure)?;
     let (mut writer, mut bytes) = (BufWriter::with_capacity(256 << 10, tokio::fs::File::from_std(file)), 0);
     let mut hash = Box::new(Xxh3::new());
     while let Some(fragment) = body.try_next().await? {
@@ -304,7 +316,7 @@ fn import_failure(error: overlay_import::Error) -> Failure {
         ErrorKind::Usage => Reason::InvalidQuery,
         ErrorKind::Input => Reason::InvalidRows,
         ErrorKind::TooLarge => Reason::RequestBytes,
-        // The importer's hint is about the system's temporary directory, which a node does not use.
+        // The importer's hint is about the system's temporary directory, which a node rarely uses.
         ErrorKind::Storage => return Failure::new(Reason::Storage, error.message),
         ErrorKind::Cancelled => Reason::Cancelled,
     };
@@ -313,7 +325,10 @@ fn import_failure(error: overlay_import::Error) -> Failure {
 }
 
 fn storage_failure(error: io::Error) -> Failure {
-    Failure::new(Reason::Storage, format!("cannot store the upload in the state directory: {error}"))
+    Failure::new(
+        Reason::Storage,
+        format!("cannot store the upload in a temporary file: {error}; free disk space on the node"),
+    )
 }
 
 #[cfg(test)]

@@ -42,7 +42,7 @@ pub(super) struct Merging<'a> {
 
 impl Drop for Merging<'_> {
     fn drop(&mut self) {
-        self.computed.get_mut().iter().for_each(|id| self.uploads.remove(id));
+        self.computed.get_mut().iter().for_each(|id| self.uploads.remove(id, "the write that computed it failed"));
     }
 }
 
@@ -56,7 +56,7 @@ impl<'a> Merging<'a> {
     /// Deletes a superseded partition if it was only an intermediate result.
     fn discard(&self, partition: &DatasetPartition) {
         if self.computed.lock().remove(&partition.metadata.id) {
-            self.uploads.remove(&partition.metadata.id);
+            self.uploads.remove(&partition.metadata.id, "it was an intermediate result of a write");
         }
     }
 

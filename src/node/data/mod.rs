@@ -10,8 +10,10 @@
 //! - `retention` drops rows that have expired.
 //! - `resolution` merges the sides of a network split.
 //! - `permissions` confines the writes and downloads of access tokens.
+//! - `garbage` deletes the files that no table needs.
 //! - `ingestion` imports the files that arrive over HTTP and Flight SQL.
 
+pub(crate) mod garbage;
 pub mod ingestion;
 pub(crate) mod local_datasets;
 pub(crate) mod local_partitions;

@@ -19,10 +19,11 @@ use parking_lot::Mutex;
 use tokio::time::Instant;
 
 use super::local_datasets::HostData;
-use super::replicas::read_replica;
+use super::replicas::{open_store, read_replica};
 use crate::node::membership::Membership;
 use crate::node::query::billing::Billing;
 use crate::node::runtime::environment::Threads;
+use crate::node::runtime::state_disk::StateDisk;
 
 /// How long an incomplete upload waits for its next fragment.
 const FRAGMENT_TIMEOUT: Duration = Duration::from_secs(60);
@@ -34,6 +35,7 @@ const COMPLETE_BYTES_MAX: u64 = 16 << 30;
 /// The partitions uploaded to one node.
 pub struct Uploads {
     complete: ReplicaStore,
+    state_disk: Arc<StateDisk>,
     partial: Mutex<BTreeMap<PartitionId, PartialUpload>>,
 }
 
@@ -45,12 +47,13 @@ pub(super) struct PartialUpload {
 
 impl Uploads {
     /// Opens the upload directory and indexes the uploads in it.
-    pub fn open(dir: &Path, disk: &Disk) -> Result<Uploads, Error> {
-        let (complete, unusable) = ReplicaStore::open(dir, disk)?;
-        for error in unusable {
-            tracing::warn!(%error, "ignoring an unusable uploaded partition");
-        }
-        Ok(Uploads { complete, partial: Mutex::default() })
+    pub fn open(dir: &Path, disk: &Disk, state_disk: Arc<StateDisk>) -> Result<Uploads, Error> {
+        Ok(Uploads { complete: open_store(dir, disk, &state_disk)?, state_disk, partial: Mutex::default() })
+    }
+
+    /// Returns the files of the complete uploads.
+    pub(super) fn files(&self) -> &ReplicaStore {
+        &self.complete
     }
 
     /// Returns the ids of the complete uploads in ascending order.
@@ -110,7 +113,7 @@ impl Uploads {
         let uploads = Arc::clone(self);
         let store = move || {
             let replica = complete.header.with_file(complete.file)?.with_recomputed_stats()?.into_added();
-            uploads.complete.store(&replica)
+            uploads.write_file(&replica)
         };
         let store_task = async move { threads.run_blocking(store).await };
         match billing.run_write_job(&id, team.as_ref(), store_task).await {
@@ -126,14 +129,20 @@ impl Uploads {
                 format!("partitions awaiting replication exceed {COMPLETE_BYTES_MAX} bytes; see `overlay status`");
             return Err(Failure::new(Reason::CatalogLimit, message));
         }
-        self.complete.store(replica).map_err(to_failure)?;
+        self.write_file(replica).map_err(to_failure)?;
         Ok(to_known_partition(replica.entry()))
     }
 
+    fn write_file(&self, replica: &PartitionReplica) -> Result<(), Error> {
+        self.complete
+            .store(replica)
+            .inspect_err(|error| self.state_disk.record_failed_write(error, replica.entry().file_bytes))
+    }
+
     /// Deletes a complete upload, if it exists. A failure is logged.
-    pub fn remove(&self, id: &PartitionId) {
+    pub fn remove(&self, id: &PartitionId, reason: &str) {
         if self.complete.get(id).is_some()
-            && let Err(error) = self.complete.remove(id)
+            && let Err(error) = self.complete.remove(id, reason)
         {
             tracing::warn!(partition = %id, %error, "cannot delete an uploaded partition");
         }

@@ -28,7 +28,7 @@ use overlay_core::api::failure::Failure;
 use overlay_core::api::reason::Reason;
 use overlay_core::lengths::to_u32;
 use overlay_core::plural::{agree, plural};
-use overlay_core::{Date, PartitionId};
+use overlay_core::{Date, NodeId, PartitionId};
 use overlay_engine::planning::sql_policy;
 use overlay_transport::principal::Principal;
 use overlay_transport::services::{
@@ -53,8 +53,8 @@ use crate::node::runtime::periodic;
 
 /// How long replication may continue without completing another partition.
 const REPLICATION_STALL_TIMEOUT: Duration = Duration::from_secs(30);
-/// How long an upload that belongs to no dataset is retained, so that an interrupted `add` can resume.
-const UPLOAD_RETENTION: Duration = Duration::from_secs(3600);
+/// Replaces [`REPLICATION_STALL_TIMEOUT`] if too few nodes have disk space. It lets the placement react first.
+const FULL_DISK_TIMEOUT: Duration = Duration::from_secs(2);
 const UPLOAD_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Serves the dataset calls of clients.
@@ -143,7 +143,7 @@ impl DatasetService for DatasetWriter {
             return Ok(u64::MAX);
         }
         let received = self.exchange.uploads.receive(fragment, self.exchange.threads, &self.billing).await;
-        received.map_err(|failure| failure.with_node(self.node.me()))
+        received.map_err(|failure| self.redirect_if_full(failure).with_node(self.node.me()))
     }
 
     async fn add(&self, addition: DatasetAddition, caller: &Principal) -> Result<AddOutcome, Failure> {
@@ -171,7 +171,8 @@ impl DatasetService for DatasetWriter {
             if let Some(earlier) = self.earlier_upload(&catalog, &addition)? {
                 change = earlier;
             } else {
-                let plan = self.plan_addition(&adopted, &addition, &author, caller).await?;
+                let plan = self.plan_addition(&adopted, &addition, &author, caller).await;
+                let plan = plan.map_err(|failure| self.redirect_if_full(failure))?;
                 if addition.replace {
                     log_deletion(&adopted, &plan.0, &addition.name, "replace");
                 }
@@ -245,6 +246,8 @@ impl DatasetService for DatasetWriter {
 
     async fn download(&self, partition: PartitionId, caller: &Principal) -> Result<ReplicaStream, Failure> {
         self.check_download(caller, &partition)?;
+        // A backup or an export goes on to download the other partitions of this version.
+        self.node.membership.hold_snapshot(self.node.membership.catalog());
         self.exchange.download(partition).await
     }
 }
@@ -277,11 +280,11 @@ impl DatasetWriter {
     }
 
     /// Deletes the uploads that an acknowledged change has dropped from `before`, or has `received` and merged into
-    /// other partitions. They would otherwise stay for [`UPLOAD_RETENTION`].
+    /// other partitions. They would otherwise stay for up to an hour.
     pub(super) fn discard_uploads(&self, before: &DatasetCatalog, received: &[PartitionId]) {
         let referenced = self.node.membership.datasets().referenced_partitions();
         for id in received.iter().chain(&before.referenced_partitions()).filter(|id| !referenced.contains(id)) {
-            self.exchange.uploads.remove(id);
+            self.exchange.uploads.remove(id, "a committed change merged, removed or replaced the upload");
         }
     }
 
@@ -404,6 +407,30 @@ impl DatasetWriter {
         self.node.fail(reason, error.to_string())
     }
 
+    /// Turns a failure to store an upload into `NOT_THE_LEADER` if another node takes over because of it.
+    fn redirect_if_full(&self, failure: Failure) -> Failure {
+        if failure.reason != Some(Reason::Storage) {
+            return failure;
+        }
+        self.node.membership.announce_self();
+        self.node.ensure_leader(WRITE_OPERATION).err().unwrap_or(failure)
+    }
+
+    /// Fails if full disks leave one of the partitions with fewer than `replicas_min` nodes.
+    fn check_disk_space(&self, ids: &[&PartitionId], replicas_min: usize) -> Result<(), Failure> {
+        let membership = &self.node.membership;
+        let full = membership.full_members();
+        let Some(placement) = membership.placement().filter(|_| !full.is_empty()) else { return Ok(()) };
+        let can_store = |node: &&NodeId| membership.is_alive(node) && !full.contains(*node);
+        let mut placed = ids.iter().filter_map(|id| placement.replica_nodes.get(id));
+        if placed.all(|nodes| nodes.iter().filter(can_store).count() >= replicas_min) {
+            return Ok(());
+        }
+        let names = overlay_core::ids::join_ids(&full, ", ");
+        let message = format!("nothing was added: the disk is full on {names}; free some space, or remove a table");
+        Err(self.node.fail(Reason::Storage, message))
+    }
+
     pub(super) fn check_name(&self, name: &str) -> Result<(), Failure> {
         check_table_name(name).map_err(|message| self.node.fail(Reason::InvalidDatasetRequest, message))
     }
@@ -450,6 +477,9 @@ impl DatasetWriter {
             if pending.len() < min_pending {
                 (min_pending, last_progress_at) = (pending.len(), Instant::now());
             }
+            if last_progress_at.elapsed() >= FULL_DISK_TIMEOUT {
+                self.check_disk_space(&pending, replicas_min.unwrap_or(1))?;
+            }
             if last_progress_at.elapsed() >= REPLICATION_STALL_TIMEOUT {
                 let requirement = replicas_min
                     .map_or(String::new(), |min| format!(" on {}, as replicas_min requires", plural(min, "node")));
@@ -492,29 +522,18 @@ pub fn check_table_name(name: &str) -> Result<(), String> {
     Err(format!("invalid dataset name {:?}: {reason}", name.chars().take(64).collect::<String>()))
 }
 
-/// Deletes uploads that their replica nodes have confirmed or that were abandoned, until the node stops.
+/// Deletes uploads that their replica nodes have confirmed and incomplete ones that were abandoned, until the node stops.
 pub async fn expire_uploads(exchange: Arc<ReplicaExchange>) -> Infallible {
     let (uploads, membership) = (&exchange.uploads, &exchange.node.membership);
-    let mut unreferenced_since: BTreeMap<PartitionId, Instant> = BTreeMap::new();
     let mut checks = periodic(UPLOAD_CHECK_INTERVAL);
     loop {
         checks.tick().await;
         uploads.expire_partial();
         let ids = uploads.ids();
         let referenced = if ids.is_empty() { BTreeSet::new() } else { membership.datasets().referenced_partitions() };
-        unreferenced_since.retain(|id, _| ids.binary_search(id).is_ok() && !referenced.contains(id));
-        for id in ids {
-            let can_delete = match referenced.contains(&id) {
-                true => exchange.is_confirmed_by_replica_nodes(id).await,
-                false => {
-                    let is_placed =
-                        membership.placement().is_some_and(|placement| placement.replica_nodes.contains_key(&id));
-                    unreferenced_since.entry(id).or_insert_with(Instant::now).elapsed() >= UPLOAD_RETENTION
-                        && !is_placed
-                }
-            };
-            if can_delete {
-                uploads.remove(&id);
+        for id in ids.into_iter().filter(|id| referenced.contains(id)) {
+            if exchange.is_confirmed_by_replica_nodes(id).await {
+                uploads.remove(&id, "the replica nodes have verified their copies of the upload");
             }
         }
         uploads::announce_available(uploads, membership, exchange.data.as_deref());

@@ -14,9 +14,8 @@ use crate::node::data::writes::check_table_name;
 use crate::node::runtime::context::NodeContext;
 use crate::node::runtime::journal::Journal;
 use crate::node::runtime::os;
-use crate::node::runtime::state_dir::{StateDir, StateError};
+use crate::node::runtime::state_dir::{StateDir, StateError, TOKENS_FILE};
 
-const TOKENS_FILE: &str = "tokens.json";
 const OPERATION: &str = "access tokens are managed";
 
 /// Invariant: the file holds `table` unless [`TokenReplica::has_unsaved_changes`].

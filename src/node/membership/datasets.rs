@@ -13,9 +13,7 @@ use serde_json::Value;
 
 use super::Membership;
 use crate::node::runtime::journal::Journal;
-use crate::node::runtime::state_dir::{StateDir, StateError};
-
-const DATASETS_FILE: &str = "datasets.json";
+use crate::node::runtime::state_dir::{DATASETS_FILE, StateDir, StateError};
 
 /// This node's replica of the dataset catalog, and the identity under which this process writes to it.
 ///

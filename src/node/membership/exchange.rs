@@ -391,6 +391,7 @@ fn partition_entry_count(announcement: &Announcement) -> usize {
         + announcement.loaded_partitions.len()
         + announcement.on_disk.len()
         + announcement.quarantined.len()
+        + announcement.pinned_partitions.len()
         + announcement.stored_replicas.len()
 }
 

@@ -224,6 +224,7 @@ pub async fn run_membership_ticks(membership: Arc<Membership>) {
         if let Ok(Some(space)) = os::disk_space(membership.state_dir().path()) {
             membership.set_disk_bytes_free(space.free);
         }
+        membership.state_dir().disk().check();
         membership.tick();
     }
 }

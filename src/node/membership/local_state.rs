@@ -54,6 +54,8 @@ impl LocalState {
             shared_digest: 0,
             load: Load { capacity: process.cores, ..Load::default() },
             disk_bytes_free: 0,
+            is_disk_full: false,
+            pinned_partitions: Arc::default(),
             placement: None,
             sync: SyncReport::default(),
         };
@@ -173,12 +175,15 @@ impl Membership {
             true => self.update_placement(state, now),
             false => self.update_absent_members(state, now),
         }
+        let pinned_partitions = self.pinned_partitions(state, now);
         let incarnation = state.own.incarnation();
         let is_own = |placement: &&Arc<Placement>| placement.leader == self.me && placement.incarnation == incarnation;
         let links = state.neighbors.live_links(&self.me, &state.announcements, now);
         let own_announcement = Announcement {
             socket_links: links.iter().filter(|id| state.neighbors.is_over_unix_socket(id)).cloned().collect(),
             links,
+            is_disk_full: self.state_dir.disk().is_full(),
+            pinned_partitions,
             shared_digest: state.shared_digest(),
             placement: state.placer.current().filter(|placement| self.is_leader() && is_own(placement)).cloned(),
             sync: self.sync_report(state),

@@ -13,6 +13,7 @@
 //! - [`datasets`]: the replica of the dataset catalog.
 //! - [`access_tokens`]: the replica of the access tokens.
 //! - [`inventories`]: the stored partition list of every member.
+//! - [`pinned_partitions`]: the dropped partitions that running queries still read.
 //! - [`placement`]: the current placement, and its computation on the Leader.
 //! - [`synchronization`]: agreement with the other members.
 //! - [`majority`]: the votes that decide each change.
@@ -49,6 +50,7 @@ mod majority;
 pub mod member_table;
 mod overview;
 mod peer_state;
+mod pinned_partitions;
 mod placement;
 pub(crate) mod probing;
 pub mod retirement;
@@ -89,6 +91,7 @@ pub use liveness::ProbeTarget;
 use local_state::LocalState;
 use member_table::MemberTable;
 pub use overview::MembershipView;
+use pinned_partitions::SnapshotReaders;
 use placement::Placer;
 pub use synchronization::AGREEMENT_TIMEOUT;
 use synchronization::Synchronization;
@@ -129,6 +132,7 @@ struct MembershipState {
     tokens: TokenReplica,
     inventories: InventoryStore,
     placer: Placer,
+    readers: SnapshotReaders,
     sync: Synchronization,
     consensus: Consensus,
     lease: Lease,
@@ -199,6 +203,7 @@ impl Membership {
             tokens,
             inventories,
             placer,
+            readers: SnapshotReaders::default(),
             sync: Synchronization::new(nonce, now, Arc::clone(&wall_clock)),
             consensus: Consensus::new(nonce, config.write_mode, ledger),
             lease: Lease::default(),

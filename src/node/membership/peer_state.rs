@@ -1,5 +1,7 @@
 //! Read-only queries about other members: liveness, replica locations and contact with the Leader.
 
+use std::collections::BTreeSet;
+
 use overlay_cluster::routing::adoption::LeaderContact;
 use overlay_cluster::routing::announcements::{Announcements, NodeState};
 use overlay_cluster::routing::{Graph, Replicas};
@@ -128,6 +130,18 @@ impl Membership {
             // If every member were required, one dead member would prevent any upload from being deleted.
             Replicas::All => team_members.count().min(2),
         }
+    }
+
+    /// Returns the reachable members, possibly including this node, that do not have this node's catalog on disk.
+    pub fn members_lacking_catalog(&self) -> Vec<NodeId> {
+        let state = self.lock();
+        let lacking = state.reachable().filter(|peer| !state.has_same_commits(peer) || !peer.sync.vote.is_stored);
+        lacking.map(|peer| peer.origin.clone()).collect()
+    }
+
+    /// Returns the live members whose disks are full.
+    pub fn full_members(&self) -> BTreeSet<NodeId> {
+        self.lock().announcements.full_nodes()
     }
 
     /// Returns whether a node is alive, according to the announcements received.

@@ -2,7 +2,7 @@
 //! placement. The algorithm is in [`overlay_cluster::routing::placement`].
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use overlay_cluster::datasets::DatasetCatalog;
@@ -105,8 +105,10 @@ impl Placer {
         announcements: &Announcements,
     ) -> Option<PlacementKey> {
         let previous = self.current().map(|current| (current.leader.clone(), current.incarnation, current.version));
-        let (catalog, gone) = (Arc::clone(catalog), self.gone.clone());
-        let key = PlacementKey { catalog, pending_catalog, gone, absent, incarnation, previous };
+        let catalog = Arc::downgrade(catalog);
+        let gone = self.gone.clone();
+        let full = announcements.full_nodes();
+        let key = PlacementKey { catalog, pending_catalog, gone, absent, full, incarnation, previous };
         let Some((last_key, availability)) = &mut self.last_inputs else { return Some(key) };
         (!last_key.matches(&key) || !availability.is_unchanged(announcements)).then_some(key)
     }
@@ -140,10 +142,11 @@ struct CatalogKey {
 /// computing one for 10,000 partitions takes long enough to delay the exchanges that keep links up.
 struct PlacementKey {
     /// Also covers the topology, the joined nodes and the partition lists; see [`CatalogKey`].
-    catalog: Arc<CatalogSnapshot>,
+    catalog: Weak<CatalogSnapshot>,
     pending_catalog: Option<Arc<DatasetCatalog>>,
     gone: BTreeSet<NodeId>,
     absent: BTreeSet<NodeId>,
+    full: BTreeSet<NodeId>,
     incarnation: u64,
     /// The Leader, its incarnation and the version of the placement that was in force.
     previous: Option<(NodeId, u64, u64)>,
@@ -151,10 +154,11 @@ struct PlacementKey {
 
 impl PlacementKey {
     fn matches(&self, other: &PlacementKey) -> bool {
-        Arc::ptr_eq(&self.catalog, &other.catalog)
+        Weak::ptr_eq(&self.catalog, &other.catalog)
             && self.pending_catalog.as_ref().map(Arc::as_ptr) == other.pending_catalog.as_ref().map(Arc::as_ptr)
             && self.gone == other.gone
             && self.absent == other.absent
+            && self.full == other.full
             && self.incarnation == other.incarnation
             && self.previous == other.previous
     }
@@ -184,6 +188,19 @@ impl Availability {
 
 fn announced_files(announcements: &Announcements) -> Vec<[Arc<Vec<PartitionId>>; 2]> {
     announcements.iter().map(|peer| [Arc::clone(&peer.loaded_partitions), Arc::clone(&peer.stored_replicas)]).collect()
+}
+
+/// Returns the replicas of each member whose disk is full.
+fn stored_by_full_members(
+    announcements: &Announcements,
+    pending: &BTreeSet<PartitionId>,
+) -> BTreeMap<NodeId, BTreeSet<PartitionId>> {
+    let stored = announcements.iter().filter(|peer| peer.is_disk_full).map(|peer| {
+        // The file of a pending partition may be an upload, which the member would have to copy.
+        let files = peer.stored_replicas.iter().filter(|id| !pending.contains(id));
+        (peer.origin.clone(), files.chain(peer.loaded_partitions.iter()).copied().collect())
+    });
+    stored.collect()
 }
 
 fn is_available(announcements: &Announcements, id: &PartitionId) -> bool {
@@ -247,6 +264,7 @@ impl Membership {
             graph: topology.links.clone(),
             replicas: self.config.effective_replicas(state.members.nodes()),
             previous_placement: state.placer.current().cloned(),
+            full_members: stored_by_full_members(&state.announcements, &pending_partitions),
             pending_partitions,
             unreachable_members,
         });
@@ -281,7 +299,9 @@ impl Membership {
         };
         state.placer.cached_catalog(&key).unwrap_or_else(|| {
             let catalog = self.build_catalog(state, &topology, state.datasets.catalog());
-            state.placer.cache_catalog(key, catalog)
+            let catalog = state.placer.cache_catalog(key, catalog);
+            state.readers.track(&catalog);
+            catalog
         })
     }
 

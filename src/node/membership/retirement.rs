@@ -12,7 +12,7 @@ use overlay_core::{NodeId, PartitionId};
 use overlay_ingest::{Disk, ReplicaStore};
 
 use crate::config::Config;
-use crate::node::data::replicas::read_replica;
+use crate::node::data::replicas::{log_deletion, read_replica};
 use crate::node::runtime::state_dir::StateDir;
 
 /// The subdirectory of the state directory that holds the directories of removed nodes.
@@ -54,7 +54,10 @@ impl RetiredDirectory {
                 // The file stem also matches a quarantined replica.
                 let id: Option<PartitionId> = path.file_stem().and_then(|name| name.to_str()?.parse().ok());
                 match id.is_some_and(|id| self.held_elsewhere.contains(&id)) {
-                    true => fs::remove_dir_all(path)?,
+                    true => {
+                        fs::remove_dir_all(&path)?;
+                        log_deletion(&path, "this node has left the cluster, and other members store it");
+                    }
                     false => has_unconfirmed_replicas = true,
                 }
             }
@@ -78,8 +81,9 @@ impl RetiredDirectory {
 pub fn restore_replicas(config: &Config, id: &NodeId) -> io::Result<usize> {
     let Ok(archived) = fs::read_dir(config.state_dir.join(ARCHIVE_DIR)) else { return Ok(0) };
     let disk = Disk::default();
-    let open =
-        |directory: &Path| ReplicaStore::open(directory, &disk).map(|(replicas, _)| replicas).map_err(io::Error::other);
+    let open = |directory: &Path| {
+        ReplicaStore::open(directory, &disk, log_deletion).map(|(replicas, _)| replicas).map_err(io::Error::other)
+    };
     let state = StateDir::open(config, id, &disk).map_err(io::Error::other)?;
     let own_store = open(&state.replicas_dir())?;
     for entry in archived {

@@ -47,10 +47,9 @@ pub struct SpillDirectory {
 impl SpillDirectory {
     /// Creates an empty spill directory. Existing files are removed, because no result outlives its process.
     pub fn open(dir: PathBuf, bytes_max: u64, runtime: Handle, disk: &Disk) -> Result<SpillDirectory, StateError> {
-        remove_dir_if_exists(&dir)
-            .and_then(|()| disk.check_allowed(FileChange::CreateDir, &dir))
-            .and_then(|()| os::create_private_dir(&dir))
-            .map_err(|source| StateError::Io { path: dir.clone(), source })?;
+        remove_dir_if_exists(&dir).map_err(|source| StateError::Io { path: dir.clone(), source })?;
+        // A node must start on a full disk. Each write tries again, and reports the error.
+        let _ = disk.check_allowed(FileChange::CreateDir, &dir).and_then(|()| os::create_private_dir(&dir));
         let budget = Arc::new(SpillBudget::new(bytes_max));
         Ok(SpillDirectory {
             dir,
@@ -123,6 +122,7 @@ impl DiskSpillFile {
     /// Appends bytes for which space has been reserved. Blocks.
     pub fn append(&self, content: &[u8]) -> io::Result<()> {
         self.disk.check_allowed(FileChange::Write, &self.path)?;
+        self.path.parent().map_or(Ok(()), os::create_private_dir)?;
         os::append_to_private_file(&self.path)?.write_all(content)
     }
 }

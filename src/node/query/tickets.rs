@@ -124,6 +124,7 @@ pub fn issue(
             endpoints.push(Endpoint { ticket: ticket.sign(key), addresses });
         }
     }
+    node.membership.hold_snapshot(Arc::clone(&catalog));
     let batch = endpoints_to_batch(&endpoints, &plan.schema())?;
     let (schema, statement) = (batch.schema(), Arc::clone(plan.root()));
     let root = MemorySourceConfig::try_new_exec(&[vec![batch]], Arc::clone(&schema), None);

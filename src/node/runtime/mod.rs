@@ -5,7 +5,7 @@
 //! - [`threads`], [`sql_threads`]: thread counts, priorities and runtimes.
 //! - [`memory_account`], [`memory_pressure`]: the process's memory budget and its enforcement.
 //! - [`host_cache`]: access to the cache shared by the processes of a host.
-//! - [`state_dir`], [`journal`]: state that persists across restarts.
+//! - [`state_dir`], [`state_disk`], [`journal`]: state that persists across restarts.
 //! - [`log`], [`log_stream`]: reading the log file and streaming it to clients.
 //! - [`traffic`]: the rate of outgoing rows and bytes.
 //! - [`injected_faults`]: simulated network faults for lessons.
@@ -23,6 +23,7 @@ pub(crate) mod memory_pressure;
 pub mod os;
 pub(crate) mod sql_threads;
 pub mod state_dir;
+pub mod state_disk;
 pub(crate) mod threads;
 pub(crate) mod traffic;
 

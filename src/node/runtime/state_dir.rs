@@ -7,6 +7,9 @@
 //!                         uploads/ uploaded partitions, until their replica nodes have stored them
 //!                         imports/ temporary files of uploads over HTTP and Flight SQL; emptied at every start
 //!                         datasets.json  the catalog of added datasets
+//!                         tokens.json, joined.json  the access tokens and the member table
+//!                         reserve  space for these files on a full disk
+//!                         lost     exists while state without an intact copy has not been recovered
 //! ```
 //!
 //! A node's identity does not depend on its configuration, so a running node can still be found and stopped after the
@@ -14,22 +17,27 @@
 //! the suffix is omitted.
 //!
 //! Files are replaced atomically (write a temporary file, sync, rename), so a crash leaves either the old or the new
-//! version. The catalog, the manifest and the placement are journals (`super::journal`). A lock on the directory
-//! prevents a second process with the same id on this host.
+//! version. All state that outlives the process is in journals (`super::journal`), which have checksums and a second
+//! copy. A lock on the directory prevents a second process with the same id on this host.
 
 use std::fs::{self, File, TryLockError};
 use std::io::{self, Read};
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use overlay_cluster::routing::JoinedNodes;
 use overlay_cluster::routing::announcements::incarnation_max;
 use overlay_core::NodeId;
+use overlay_core::plural::{agree, plural};
 use overlay_ingest::disk::{Disk, FileChange};
+use parking_lot::Mutex;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
+use super::journal::{Journal, JournalFiles, file_paths};
 use super::os;
+use super::state_disk::StateDisk;
 use crate::config::Config;
 use crate::config::fingerprint::Fingerprint;
 
@@ -44,6 +52,12 @@ const FINGERPRINT_FILE: &str = "fingerprint";
 const LOCK_FILE: &str = "lock";
 /// The member table.
 pub(crate) const JOINED_FILE: &str = "joined.json";
+/// The catalog.
+pub(crate) const DATASETS_FILE: &str = "datasets.json";
+/// The access tokens.
+pub(crate) const TOKENS_FILE: &str = "tokens.json";
+/// Lists the files that had no intact copy, until the node has recovered their content.
+const LOST_FILE: &str = "lost";
 const REPLICAS_DIR: &str = "copies";
 const UPLOADS_DIR: &str = "uploads";
 const IMPORTS_DIR: &str = "imports";
@@ -58,8 +72,14 @@ const FILE_BYTES_MAX: u64 = 64 << 20;
 pub enum StateError {
     #[error("cannot read or write {path}")]
     Io { path: PathBuf, source: io::Error },
-    #[error("{path} is corrupt: {what}; remove the file to start without it")]
+    #[error("{path} cannot be used: {what}; run the release that wrote it, or see docs/operate/disks.md")]
     Corrupt { path: PathBuf, what: String },
+    #[error(
+        "{dir} has no intact copy of {files}, and no other member is known; all data files are kept. Restore the state \
+         (see docs/operate/disks.md), or remove {dir}/{LOST_FILE} to start with its intact part, which may lack \
+         tables, rows, tokens or members"
+    )]
+    Lost { dir: PathBuf, files: String },
     #[error("another node with id {id} is running on this host (pid {pid}) and holds the lock {path}")]
     Locked { id: NodeId, pid: String, path: PathBuf },
 }
@@ -75,9 +95,11 @@ pub struct StateDir {
     /// The subdirectory for partition metadata.
     data_dir: PathBuf,
     fingerprint: Fingerprint,
-    disk: Disk,
+    disk: Arc<StateDisk>,
     lock: File,
     has_lost_state: AtomicBool,
+    /// The directories of the partitions that are kept although the catalog does not refer to them.
+    orphans: Mutex<Vec<PathBuf>>,
 }
 
 fn node_dir(config: &Config, id: &NodeId) -> PathBuf {
@@ -121,12 +143,89 @@ impl StateDir {
         // Remove these so that the previous process is not mistaken for this one.
         let _ = fs::remove_file(dir.join(PID_FILE));
         let _ = fs::remove_file(dir.join(FINGERPRINT_FILE));
-        let state =
-            StateDir { dir, data_dir, fingerprint, disk: disk.clone(), lock, has_lost_state: AtomicBool::new(false) };
-        if !state.dir.join(INCARNATION_FILE).exists() {
+        let disk = Arc::new(StateDisk::new(disk.clone(), &dir));
+        let state = StateDir {
+            dir,
+            data_dir,
+            fingerprint,
+            disk,
+            lock,
+            has_lost_state: AtomicBool::new(false),
+            orphans: Mutex::default(),
+        };
+        let [incarnation, incarnation_copy] = file_paths(&state.dir.join(INCARNATION_FILE));
+        state.repair_replicated_state(incarnation_copy.exists())?;
+        if !incarnation.exists() && !incarnation_copy.exists() {
             state.migrate_legacy_state(&config.state_dir, id)?;
         }
+        state.disk.check();
         Ok(state)
+    }
+
+    /// Repairs or creates the journals that the node cannot rebuild by itself, and records whether any is lost. They are
+    /// created before the incarnation gets its second copy, so they `must_exist` once that does.
+    fn repair_replicated_state(&self, must_exist: bool) -> Result<(), StateError> {
+        let mut journals = Vec::new();
+        let mut lost_names = Vec::new();
+        for name in [DATASETS_FILE, TOKENS_FILE, JOINED_FILE] {
+            let files = JournalFiles::read(&self.dir.join(name))?;
+            if !files.is_recoverable() && (must_exist || files.exist()) {
+                lost_names.push(name);
+            }
+            journals.push(files);
+        }
+        // The repair removes the evidence, so the loss must be durable first.
+        if !lost_names.is_empty() {
+            self.write(LOST_FILE, lost_names.join(", ").as_bytes())?;
+        }
+        if let Some(names) = self.lost_files() {
+            self.record_loss();
+            let dir = self.dir.display();
+            self.disk.report_recovery(format!(
+                "{dir} had no intact copy of {names}; the node recovers it from other members"
+            ));
+        }
+        journals.iter().try_for_each(|files| files.repair(&self.disk))
+    }
+
+    fn lost_files(&self) -> Option<String> {
+        let path = self.dir.join(LOST_FILE);
+        path.exists().then(|| read_bounded(&path).ok().flatten().unwrap_or_default())
+    }
+
+    /// Fails with [`StateError::Lost`] if state was lost, until it is recovered or the operator has accepted the loss.
+    pub fn check_not_lost(&self) -> Result<(), StateError> {
+        self.lost_files().map_or(Ok(()), |files| Err(StateError::Lost { dir: self.dir.clone(), files }))
+    }
+
+    /// Records that the node has stored the cluster's current state, so that its next start is an ordinary one.
+    pub fn finish_recovery(&self) {
+        if self.has_lost_state() && fs::remove_file(self.dir.join(LOST_FILE)).is_ok() {
+            tracing::info!("recovered the lost state from the other members");
+        }
+    }
+
+    /// Records the directories of the partitions that are kept although the catalog does not refer to them.
+    pub fn set_orphans(&self, mut orphans: Vec<PathBuf>) {
+        orphans.sort();
+        let mut known = self.orphans.lock();
+        for path in orphans.iter().filter(|path| known.binary_search(path).is_err()) {
+            tracing::warn!(path = %path.display(), "keeping a partition that the catalog does not know");
+        }
+        *known = orphans;
+    }
+
+    /// Describes the files that were recovered since the start, and those that belong to no table.
+    pub fn warnings(&self) -> Vec<String> {
+        let mut warnings = self.disk.recoveries();
+        let orphans = self.orphans.lock();
+        if let Some(first) = orphans.first() {
+            let count = plural(orphans.len(), "partition");
+            let verb = agree(orphans.len(), "is", "are");
+            warnings
+                .push(format!("{count} that the catalog does not know {verb} kept, starting with {}", first.display()));
+        }
+        warnings
     }
 
     /// Migrates from versions before 0.1.0, which stored a node's state in `STATE_DIR/FINGERPRINT/ID`. Continues from
@@ -203,17 +302,13 @@ impl StateDir {
     /// Increments, stores and returns the incarnation number.
     pub fn next_incarnation(&self) -> Result<u64, StateError> {
         let path = self.dir.join(INCARNATION_FILE);
-        let previous = match read_bounded(&path)? {
-            None => 0,
-            Some(text) => {
-                // The stored number may exceed the highest accepted incarnation by one.
-                let now = os::unix_time();
-                let number = text.trim().parse::<u64>().ok().filter(|number| *number <= incarnation_max(now) + 1);
-                let shown: String = text.chars().take(40).collect();
-                let what = format!("{shown:?} is not a number in the valid range for incarnations");
-                number.ok_or(StateError::Corrupt { path, what })?
-            }
-        };
+        // A lost number is harmless, because neighbours report the highest one that they have seen.
+        let previous: u64 = self.load_value(INCARNATION_FILE)?.unwrap_or(0);
+        // The stored number may exceed the highest accepted incarnation by one.
+        if previous > incarnation_max(os::unix_time()) + 1 {
+            let what = format!("{previous} is not a number in the valid range for incarnations");
+            return Err(StateError::Corrupt { path, what });
+        }
         let next = previous + 1;
         self.set_incarnation(next)?;
         Ok(next)
@@ -221,7 +316,7 @@ impl StateDir {
 
     /// Stores the incarnation, for example when the cluster has seen a higher one than this directory.
     pub fn set_incarnation(&self, incarnation: u64) -> Result<(), StateError> {
-        self.write(INCARNATION_FILE, incarnation.to_string().as_bytes())
+        self.store_value(INCARNATION_FILE, &incarnation)
     }
 
     /// Publishes this node's address, process id and configuration fingerprint to local processes.
@@ -248,6 +343,8 @@ impl StateDir {
             // Errors are harmless, because the lock determines whether the node is running.
             let _ = fs::remove_file(self.dir.join(file));
         }
+        // On a full disk, the next start needs the space of these files.
+        self.disk.check();
     }
 
     /// Returns the path of a file that is valid only for the configured datasets, members and dates.
@@ -256,24 +353,18 @@ impl StateDir {
     }
 
     /// Returns the disk that the directory is on.
-    pub fn disk(&self) -> &Disk {
+    pub fn disk(&self) -> &Arc<StateDisk> {
         &self.disk
     }
 
     /// Stores a value that is valid for any configuration.
     pub fn store_value<T: Serialize>(&self, name: &str, value: &T) -> Result<(), StateError> {
-        self.store_at(self.dir.join(name), value)
-    }
-
-    fn store_at<T: Serialize>(&self, path: PathBuf, value: &T) -> Result<(), StateError> {
-        let bytes = serde_json::to_vec(value);
-        let bytes = bytes.map_err(|error| StateError::Corrupt { path: path.clone(), what: error.to_string() })?;
-        self.disk.replace(&path, &bytes).map_err(io_error(&path))
+        Journal::store(self.dir.join(name), &self.disk, value)
     }
 
     /// Returns the value that [`StateDir::store_value`] stored under a file name, if there is one.
     pub fn load_value<T: DeserializeOwned>(&self, name: &str) -> Result<Option<T>, StateError> {
-        load_from(self.dir.join(name))
+        Ok(Journal::open::<T, ()>(self.dir.join(name), &self.disk)?.1.map(|(value, _)| value))
     }
 
     fn write(&self, name: &str, bytes: &[u8]) -> Result<(), StateError> {
@@ -283,8 +374,7 @@ impl StateDir {
 }
 
 fn load_from<T: DeserializeOwned>(path: PathBuf) -> Result<Option<T>, StateError> {
-    let Some(text) = read_bounded(&path)? else { return Ok(None) };
-    serde_json::from_str(&text).map(Some).map_err(|error| StateError::Corrupt { path, what: error.to_string() })
+    JournalFiles::read(&path)?.value()
 }
 
 /// Locks a directory. Fails if another process holds the lock.
@@ -361,8 +451,7 @@ fn read_bounded(path: &Path) -> Result<Option<String>, StateError> {
 
 #[cfg(test)]
 mod tests {
-    use std::sync::Arc;
-    use std::sync::atomic::{AtomicUsize, Ordering};
+    use std::sync::atomic::AtomicUsize;
     use std::time::Duration;
 
     use overlay_cluster::routing::Replicas;
@@ -372,7 +461,7 @@ mod tests {
 
     impl StateDir {
         fn store<T: Serialize>(&self, name: &str, value: &T) -> Result<(), StateError> {
-            self.store_at(self.data_file(name), value)
+            Journal::store(self.data_file(name), &self.disk, value)
         }
 
         fn load<T: DeserializeOwned>(&self, name: &str) -> Result<Option<T>, StateError> {
@@ -481,16 +570,17 @@ mod tests {
         });
         let state = StateDir::open(&config(&root), &NodeId::from("A"), &failing_disk).unwrap();
         let (mut previous, mut failure_count) = (None, 0);
-        for value in 0..600 {
-            steps_left.store(value % 4, Ordering::SeqCst);
+        for value in 0..80 {
+            steps_left.store(value % 8, Ordering::SeqCst);
             let store_result = state.store_value("datasets.json", &vec![value; 999]);
             failure_count += usize::from(store_result.is_err());
+            steps_left.store(usize::MAX, Ordering::SeqCst);
             let loaded = state.load_value::<Vec<usize>>("datasets.json").unwrap();
             let new = Some(vec![value; 999]);
             assert!(loaded == new || (store_result.is_err() && loaded == previous), "{value}");
             previous = loaded;
         }
-        assert_eq!(failure_count, 300, "half of the failure points precede the end of the write");
+        assert_eq!(failure_count, 40, "half of the failure points precede the end of the write");
     }
 
     #[test]
@@ -501,11 +591,10 @@ mod tests {
         state.store("list.json", &vec![1, 2, 3]).unwrap();
         assert_eq!(state.load::<Vec<u32>>("list.json").unwrap(), Some(vec![1, 2, 3]));
         fs::write(state.data_dir.join("list.json"), "[1, 2").unwrap();
-        let error = state.load::<Vec<u32>>("list.json").unwrap_err();
+        assert_eq!(state.load::<Vec<u32>>("list.json").unwrap(), Some(vec![1, 2, 3]));
+        let error = state.load::<String>("list.json").unwrap_err();
         assert!(error.to_string().contains("list.json"), "{error}");
-        for invalid in ["x", "", "-1", "18446744073709551615"] {
-            fs::write(root.path().join("nodes/A@60051/incarnation"), invalid).unwrap();
-            assert!(state.next_incarnation().unwrap_err().to_string().contains("not a number"), "{invalid}");
-        }
+        state.set_incarnation(u64::MAX).unwrap();
+        assert!(state.next_incarnation().unwrap_err().to_string().contains("not a number"));
     }
 }

@@ -57,6 +57,7 @@ impl StatusView {
             unix_us: micros(membership.unix_time()),
             data_source: self.data_source(),
             disk: os::disk_identity(membership.state_dir().path()).unwrap_or_default(),
+            storage_warnings: membership.state_dir().warnings(),
             links,
             leader: membership.leader().id,
             no_majority: node.no_majority(),
@@ -155,6 +156,7 @@ impl StatusView {
             announcements,
             cores: current.map_or(0, |current| current.load.capacity),
             disk_bytes_free: current.map_or(0, |current| current.disk_bytes_free),
+            is_disk_full: current.is_some_and(|current| current.is_disk_full),
         }
     }
 
@@ -254,6 +256,7 @@ impl StatusView {
             has_majority: node.no_majority().is_none(),
             members: to_u32(topology.members.len()),
             members_dead: to_u32(members_dead),
+            members_disk_full: to_u32(membership.full_members().len()),
             tables_in_conflict: to_u32(conflicting_writes + conflicting_files),
             tables_retention_paused: to_u32(
                 membership

@@ -9,6 +9,8 @@ mod doctor;
 mod faults;
 mod first_run;
 mod frontends;
+#[cfg(target_os = "linux")]
+mod full_disk;
 mod import;
 mod kills;
 mod leader_killed;

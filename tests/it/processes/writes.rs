@@ -105,8 +105,11 @@ fn reads_the_catalog_of_release_0_1_0() {
     sandbox.run_expecting(&["down"], 0, &[]);
     for node in fs::read_dir(sandbox.path("state/nodes")).unwrap() {
         let path = node.unwrap().path().join("datasets.json");
-        let snapshot: Value = serde_json::from_slice(&fs::read(&path).unwrap()).unwrap();
-        let partitions = json!([{ "known": snapshot[0]["versions"][0]["written"][0]["known"] }]);
+        let journal = fs::read_to_string(&path).unwrap();
+        let (_, known) = journal.split_once("\"known\":").unwrap();
+        let known: Value = serde_json::Deserializer::from_str(known).into_iter().next().unwrap().unwrap();
+        fs::remove_file(path.with_extension("json.copy")).unwrap();
+        let partitions = json!([{ "known": known }]);
         let legacy = json!({ "live": [{ "clock": { "A": 1_766_000_000_000_u64 }, "changed_by": "A",
             "changed_at": 1_766_000_000_000_u64, "tags": ["old"],
             "versions": [{ "number": 7, "made_at": 1_766_000_000_000_u64, "partitions": partitions }] }] });

@@ -1,6 +1,7 @@
 //! Tests of changes to stored data.
 //!
 //! - `added_datasets`, `append_cost`: datasets written through the cluster.
+//! - `disks`: damaged state files, full disks and the deletion of superseded files.
 //! - `large_partitions`: which partitions a write rewrites.
 //! - `merges`, `retention`: network splits and wrong clocks, on a `scripted_cluster`.
 //! - `reload`: configured datasets that are ingested again.
@@ -10,6 +11,7 @@
 pub mod added_datasets;
 #[cfg(target_os = "linux")]
 pub mod append_cost;
+pub mod disks;
 pub mod large_partitions;
 pub mod merges;
 pub mod reload;

@@ -135,6 +135,10 @@ pub struct Announcement {
     pub load: Load,
     /// The free space in the state directory, accurate to 20%, or 0 if unknown. For display only.
     pub disk_bytes_free: u64,
+    /// Whether the node cannot store new partitions. It then leads only if no other node can.
+    pub is_disk_full: bool,
+    /// The partitions that the catalog has dropped but that the node's queries may still read, sorted by id.
+    pub pinned_partitions: Arc<Vec<PartitionId>>,
     /// The placement of partitions. Only the Leader publishes one.
     pub placement: Option<Arc<Placement>>,
     pub sync: SyncReport,
@@ -337,6 +341,11 @@ impl Announcements {
         }
         self.graph_version += restored.len() as u64;
         restored
+    }
+
+    /// Returns the live nodes whose disks are full.
+    pub fn full_nodes(&self) -> BTreeSet<NodeId> {
+        self.iter().filter(|node| node.is_disk_full).map(|node| node.origin.clone()).collect()
     }
 
     /// Returns whether `node` was reachable at the last [`Announcements::update_reachability`].

@@ -35,6 +35,7 @@
 //! - The same input produces the same placement on every host.
 //! - A partition is placed only on members of its team, if it has one, and at most once on each.
 //! - A partition is placed on a lost member only if no other member could store it.
+//! - A member with a full disk receives a new partition only if no other member could store it.
 //! - While the members and the configured partitions are unchanged, every partition stays on its nodes. A write
 //!   therefore moves no existing partition.
 
@@ -101,6 +102,8 @@ pub struct PlacementInput {
     pub pending_partitions: BTreeSet<PartitionId>,
     /// The members that are unreachable now. Pending partitions avoid them, so that the write gets all its replicas.
     pub unreachable_members: BTreeSet<NodeId>,
+    /// The members whose disks are full, each with the partitions that it already stores.
+    pub full_members: BTreeMap<NodeId, BTreeSet<PartitionId>>,
 }
 
 /// The nodes that should store each partition.
@@ -165,7 +168,17 @@ pub fn place(input: &PlacementInput) -> Placement {
     let mut replica_nodes = BTreeMap::new();
     let mut unplaceable_partitions = Vec::new();
     for partition in partitions {
-        let eligible_members = eligible_members(input, partition);
+        let mut eligible_members = eligible_members(input, partition);
+        // A member that has the source files can serve the partition without a replica.
+        let has_room = |member: &&NodeId| {
+            input
+                .full_members
+                .get(*member)
+                .is_none_or(|stored| stored.contains(&partition.id) || partition.nodes_with_files.contains(member))
+        };
+        if eligible_members.iter().any(has_room) {
+            eligible_members.retain(has_room);
+        }
         if eligible_members.is_empty() {
             unplaceable_partitions.push(partition.id);
             continue;

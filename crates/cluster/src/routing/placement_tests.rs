@@ -33,6 +33,7 @@ fn input(links: &str, leader: &str, members: &str, days: u32, replicas: Replicas
         previous_placement: None,
         pending_partitions: BTreeSet::new(),
         unreachable_members: BTreeSet::new(),
+        full_members: BTreeMap::new(),
     }
 }
 

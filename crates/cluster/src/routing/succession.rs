@@ -2,7 +2,7 @@
 //!
 //! The configured Leader leads unless it is unreachable or shutting down. In that case the next node in the succession
 //! takes over: first the nodes listed in the configuration, then team leaders, then workers, then joined nodes in order
-//! of admission.
+//! of admission. Nodes whose disks are full come last, because the Leader stores uploads.
 //!
 //! Each node determines the Leader locally from the announcements it has received. There are no elections or leases, so
 //! two nodes may lead for a few seconds, and each side of a split has its own Leader. This cannot produce a wrong
@@ -70,7 +70,7 @@ pub fn leader(
     failed_nodes: &BTreeSet<NodeId>,
     is_starting: bool,
 ) -> Option<(NodeId, u64)> {
-    topology.succession().into_iter().find_map(|node| {
+    let candidates = topology.succession().into_iter().filter_map(|node| {
         let latest = announcements.get_including_expired(node);
         let incarnation = match announcements.get(node) {
             _ if node == own_id => own_incarnation,
@@ -80,7 +80,8 @@ pub fn leader(
             None => is_starting.then(|| latest.map_or(0, |latest| latest.incarnation)),
         };
         incarnation.map(|incarnation| (node.clone(), incarnation))
-    })
+    });
+    candidates.min_by_key(|(node, _)| announcements.get(node).is_some_and(|announcement| announcement.is_disk_full))
 }
 
 #[cfg(test)]
@@ -117,6 +118,8 @@ mod tests {
             quarantined: Arc::default(),
             shared_digest: 0,
             disk_bytes_free: 0,
+            is_disk_full: false,
+            pinned_partitions: Arc::default(),
             nonce: 0,
             socket_links: Vec::new(),
             gossip_port: None,

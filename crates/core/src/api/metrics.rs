@@ -163,6 +163,8 @@ macro_rules! node_metrics {
             members: u32 = Gauge One;
             /// Number of members that are down or that this node cannot reach.
             members_dead: u32 = Gauge One;
+            /// Number of members whose disk is full or read-only, so that they store no new partitions.
+            members_disk_full: u32 = Gauge One;
             /// Number of members that have never listed their partitions, so that results cannot be verified.
             members_unreported: u32 = Gauge One;
             /// Number of tables that cannot be read completely until a conflict is resolved.

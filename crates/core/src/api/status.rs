@@ -39,6 +39,8 @@ pub struct NodeStatus {
     /// Identifies the disk that contains the state directory. Nodes with equal values would lose their replicas
     /// together. Empty if the operating system does not report it.
     pub disk: String,
+    /// The state files that the node has recovered since its start, and the data files that belong to no table.
+    pub storage_warnings: Vec<String>,
     /// The peers to which the node currently has a link.
     pub links: Vec<NodeId>,
     /// The current Leader, according to this node.
@@ -90,6 +92,8 @@ pub struct MemberStatus {
     pub cores: u32,
     /// The free disk space for replicas, accurate to 20%, or 0 if unknown.
     pub disk_bytes_free: u64,
+    /// Whether the member's disk is full or read-only, so that it stores no new partitions.
+    pub is_disk_full: bool,
 }
 
 impl MemberStatus {

@@ -129,6 +129,8 @@ fn announcement_to_wire(announcement: Announcement) -> wire::Announcement {
         copies: list_to_wire(&announcement.stored_replicas),
         shared_digest: announcement.shared_digest,
         disk_bytes_free: announcement.disk_bytes_free,
+        disk_full: announcement.is_disk_full,
+        pinned: list_to_wire(&announcement.pinned_partitions),
         load: Some(announcement.load.into_wire()),
         placement: announcement.placement.map(Arc::unwrap_or_clone).into_wire(),
         term: announcement.sync.term,
@@ -196,6 +198,8 @@ fn announcement_from_wire(announcement: wire::Announcement) -> Result<Announceme
         stored_replicas: Arc::new(sorted_partition_ids(announcement.copies)?),
         shared_digest: announcement.shared_digest,
         disk_bytes_free: announcement.disk_bytes_free,
+        is_disk_full: announcement.disk_full,
+        pinned_partitions: Arc::new(sorted_partition_ids(announcement.pinned)?),
         load,
         placement: announcement.placement.map(Placement::from_wire).transpose()?.map(Arc::new),
         sync: SyncReport {

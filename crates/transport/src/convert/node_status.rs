@@ -15,14 +15,14 @@ message! {
     NodeStatus as wire::NodeStatus {
         process_id, role, team, state, waiting_for, rows, pid, incarnation, fingerprint, version, fingerprint_keys,
         unix_us, data_source, disk, links, leader, no_majority, unannounced_nodes: unheard, members, partitions,
-        unassigned_days: left_out,
+        unassigned_days: left_out, storage_warnings,
     }
 }
 
 message! {
     MemberStatus as wire::MemberStatus {
         process_id, role, team, address, announced_address, state, rows, partitions, links, socket_links, neighbors,
-        liveness, liveness_reason, liveness_ms, incarnation, announcements, cores, disk_bytes_free,
+        liveness, liveness_reason, liveness_ms, incarnation, announcements, cores, disk_bytes_free, is_disk_full,
     }
 }
 

@@ -5,6 +5,7 @@
 //! - [`local_host`], [`host_sharing`] and [`data`] check this host's configuration, ports, disks, sockets and data.
 //! - [`probe`] requests the status of all nodes concurrently, with a timeout of two seconds.
 //! - [`nodes`], [`links`], [`clocks`], [`shared_disks`] and [`missing_partitions`] evaluate the responses.
+//! - [`node_storage`] reports the full disks and damaged files that the nodes have found.
 //! - [`unassigned_days`] uses the local files and the Leader's status to find days that no node serves.
 //! - [`retention`] asks the Leader for tables whose retention is paused.
 //! - [`finding`] renders the report.
@@ -16,6 +17,7 @@ mod host_sharing;
 mod links;
 mod local_host;
 mod missing_partitions;
+mod node_storage;
 mod nodes;
 mod probe;
 mod retention;
@@ -104,6 +106,7 @@ fn run_checks(global_args: &GlobalArgs, report: &mut DoctorReport) -> Result<(),
     report.add("overlay", missing_partitions::check(&target.config, &probes, &flag));
     let mut disk_findings = local_host::check_disks(&target.config);
     disk_findings.extend(shared_disks::check(&target.config, &probes));
+    disk_findings.extend(node_storage::check(&probes, &flag));
     report.add("disk", disk_findings);
     Ok(())
 }

@@ -206,6 +206,7 @@ pub(super) mod tests {
             announcements: 1,
             cores: 1,
             disk_bytes_free: 0,
+            is_disk_full: false,
         };
         let status = NodeStatus {
             process_id: "A".into(),
@@ -222,6 +223,7 @@ pub(super) mod tests {
             unix_us: 0,
             data_source: String::new(),
             disk: String::new(),
+            storage_warnings: Vec::new(),
             links: Vec::new(),
             leader: "A".into(),
             no_majority: None,

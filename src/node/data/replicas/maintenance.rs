@@ -3,10 +3,10 @@
 //! A partition is served before its replica is written, so queries do not wait for the disk. A corrupt replica is
 //! quarantined and recreated from this host's files or from another node.
 //!
-//! Invariant: a replica is deleted only after enough other nodes have confirmed theirs, or after every member has
-//! stored a catalog that does not refer to it.
+//! Invariant: a replica is deleted here only after enough other nodes have confirmed theirs. [`super::super::garbage`]
+//! deletes those that no table needs.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::Duration;
@@ -20,17 +20,10 @@ use super::super::local_datasets::HostData;
 use super::scrubber::Scrubber;
 use super::transfer::ReplicaExchange;
 use crate::node::membership::Membership;
-use crate::node::runtime::{os, periodic};
+use crate::node::runtime::periodic;
 
 /// The interval between maintenance passes.
 const MAINTENANCE_INTERVAL: Duration = Duration::from_secs(1);
-/// How long a partition is still served after its removal from the catalog, for queries that began earlier.
-const REMOVED_PARTITION_TTL: Duration = Duration::from_secs(60);
-/// How long a partition is served if this process never saw it in the catalog. Its write may still be retried.
-const UNREFERENCED_PARTITION_TTL: Duration = Duration::from_secs(3600);
-/// How long a replica's file is retained after the partition is no longer served. The Leader may have just seen the
-/// partition being served, and may be adding it to a dataset again.
-const DELETION_DELAY: Duration = Duration::from_secs(10);
 
 struct ReplicaMaintainer {
     exchange: Arc<ReplicaExchange>,
@@ -40,48 +33,22 @@ struct ReplicaMaintainer {
     /// When to retry each partition that could not be copied. At most one entry per served partition.
     retry_at: BTreeMap<PartitionId, Instant>,
     scrubber: Scrubber,
-    /// For each replica that no added dataset refers to, the time at which this was first noticed.
-    removed_at: BTreeMap<PartitionId, Instant>,
-    /// The partitions that this node has seen in an added dataset.
-    ever_referenced: BTreeSet<PartitionId>,
 }
 
 /// Runs replica maintenance until the node stops.
 pub async fn maintain_replicas(exchange: Arc<ReplicaExchange>, store: Arc<Store>, data: Arc<HostData>) -> Infallible {
     let membership = Arc::clone(&exchange.node.membership);
     let scrubber = Scrubber::new(exchange.node.now());
-    let mut maintainer = ReplicaMaintainer {
-        exchange,
-        membership,
-        store,
-        data,
-        retry_at: BTreeMap::new(),
-        scrubber,
-        removed_at: BTreeMap::new(),
-        ever_referenced: BTreeSet::new(),
-    };
-    let (mut ticks, mut changes) = (periodic(MAINTENANCE_INTERVAL), maintainer.membership.changes());
-    let mut catalog = maintainer.membership.datasets();
+    let mut maintainer = ReplicaMaintainer { exchange, membership, store, data, retry_at: BTreeMap::new(), scrubber };
+    let mut ticks = periodic(MAINTENANCE_INTERVAL);
     loop {
-        tokio::select! {
-            biased;
-            _ = ticks.tick() => {}
-            // Frequent appends supersede a partition in less than one interval.
-            Ok(()) = changes.changed() => {
-                let previous = std::mem::replace(&mut catalog, maintainer.membership.datasets());
-                if !Arc::ptr_eq(&previous, &catalog) {
-                    maintainer.record_referenced(&catalog.referenced_partitions());
-                }
-                continue;
-            }
-        }
+        ticks.tick().await;
         maintainer.evict_corrupt().await;
         maintainer.membership.set_quarantined(maintainer.quarantined_partitions());
         // Loading takes priority.
         if maintainer.membership.node_state().0 == NodeState::Ready {
             maintainer.create_missing_replicas().await;
             maintainer.drop_unneeded().await;
-            maintainer.drop_removed();
             maintainer.scrub_next().await;
         }
     }
@@ -149,63 +116,10 @@ impl ReplicaMaintainer {
             if !(is_unloaded() && self.is_confirmed_elsewhere(id).await && is_unloaded()) {
                 continue;
             }
-            match self.data.replicas().remove(&id) {
-                Ok(()) => tracing::debug!(partition = %id, "deleted a replica that is no longer needed"),
-                Err(error) => {
-                    tracing::warn!(partition = %id, %error, "cannot delete a replica that is no longer needed")
-                }
+            let reason = "other nodes have verified their replicas of it, or of the day's newly ingested partition";
+            if let Err(error) = self.data.replicas().remove(&id, reason) {
+                tracing::warn!(partition = %id, %error, "cannot delete a replica that is no longer needed");
             }
-        }
-    }
-
-    /// Returns the replicas of added and adopted datasets in ascending order. The catalog decides how long they are kept.
-    fn catalog_replicas(&self) -> Vec<PartitionId> {
-        let (catalog, config) = (self.membership.datasets(), self.membership.config());
-        let is_adopted = |id: &PartitionId| {
-            let dataset = self.data.dataset_of_replica(id).and_then(|dataset| dataset.get_in(&config.datasets));
-            dataset.is_some_and(|dataset| catalog.is_adopted(&dataset.table))
-        };
-        let mut ids = self.data.replicas().added_dataset_ids();
-        ids.extend(self.data.replicas().ids().into_iter().filter(is_adopted));
-        ids.sort_unstable();
-        ids
-    }
-
-    fn record_referenced(&mut self, referenced: &BTreeSet<PartitionId>) {
-        let added = self.data.replicas().added_dataset_ids().into_iter();
-        self.ever_referenced =
-            added.filter(|id| self.ever_referenced.contains(id) || referenced.contains(id)).collect();
-    }
-
-    /// Stops serving partitions that no added dataset refers to, and later deletes them. The files are retained while
-    /// any member is unreachable, because that member's catalog may still refer to them.
-    fn drop_removed(&mut self) {
-        let Some(placement) = self.membership.placement() else { return };
-        let (added, referenced) = (self.catalog_replicas(), self.membership.datasets().referenced_partitions());
-        let is_placed = |id: &PartitionId| placement.added.contains(id) || placement.replica_nodes.contains_key(id);
-        let removed: Vec<PartitionId> =
-            added.iter().filter(|id| !referenced.contains(id) && !is_placed(id)).copied().collect();
-        self.removed_at.retain(|id, _| removed.binary_search(id).is_ok());
-        self.record_referenced(&referenced);
-        let is_acknowledged = self.membership.is_catalog_final();
-        let mut has_evicted = false;
-        for id in removed {
-            let was_referenced = self.ever_referenced.contains(&id) || self.data.dataset_of_replica(&id).is_some();
-            let ttl = if was_referenced { REMOVED_PARTITION_TTL } else { UNREFERENCED_PARTITION_TTL };
-            let time_since_removal = self.removed_at.entry(id).or_insert_with(Instant::now).elapsed();
-            if time_since_removal >= ttl && self.store.find(&id).is_some() {
-                self.store.remove(&id);
-                has_evicted = true;
-            } else if time_since_removal >= ttl + DELETION_DELAY
-                && is_acknowledged
-                && let Err(error) = self.data.replicas().remove(&id)
-            {
-                tracing::warn!(partition = %id, %error, "cannot delete a replica of a removed dataset");
-            }
-        }
-        if has_evicted {
-            os::release_freed_memory();
-            self.membership.set_served_partitions(&self.store, NodeState::Ready);
         }
     }
 

@@ -11,11 +11,28 @@ mod maintenance;
 mod scrubber;
 mod transfer;
 
+use std::path::Path;
+
 use overlay_core::PartitionId;
-use overlay_ingest::{Error, PartitionReplica, ReplicaStore};
+use overlay_ingest::{Disk, Error, PartitionReplica, ReplicaStore};
+
+use crate::node::runtime::state_disk::StateDisk;
 
 pub use maintenance::maintain_replicas;
 pub use transfer::{ObtainError, ReplicaExchange, transfer_slots};
+
+/// Opens a directory of replicas or uploads, and reports the damage in it.
+pub fn open_store(dir: &Path, disk: &Disk, state_disk: &StateDisk) -> Result<ReplicaStore, Error> {
+    let (store, unusable) = ReplicaStore::open(dir, disk, log_deletion)?;
+    let ignored = unusable.iter().map(|error| format!("ignoring an unusable local replica: {error}"));
+    ignored.chain(store.recoveries().iter().cloned()).for_each(|message| state_disk.report_recovery(message));
+    Ok(store)
+}
+
+/// Logs the deletion of a replica or an upload.
+pub fn log_deletion(dir: &Path, reason: &str) {
+    tracing::info!(path = %dir.display(), reason, "deleted a partition file");
+}
 
 /// Logs that a replica is corrupt and quarantines it.
 pub fn quarantine(replicas: &ReplicaStore, id: &PartitionId, cause: &Error) {

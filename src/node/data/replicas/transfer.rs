@@ -215,8 +215,10 @@ impl ReplicaExchange {
                 self.fetch(id).await.map_err(ObtainError::Remote)?
             }
         };
-        self.threads.run_blocking(move || data.replicas().store(&replica)).await.map_err(to_obtain_error)??;
-        Ok(())
+        let bytes = replica.entry().file_bytes;
+        let stored =
+            self.threads.run_blocking(move || data.replicas().store(&replica)).await.map_err(to_obtain_error)?;
+        Ok(stored.inspect_err(|error| self.node.membership.state_dir().disk().record_failed_write(error, bytes))?)
     }
 
     /// Reads this node's replica in full and quarantines it if it is corrupt. Returns its size in bytes, or 0 if there
@@ -279,7 +281,9 @@ impl ReplicaExchange {
         // Check for redundancy as well. If two nodes receive this request concurrently, each can fetch the other's
         // replica, so a successful fetch does not prove that another replica will remain.
         let is_redundant = self.is_redundant(id).await;
-        let apply = move || if is_redundant { data.replicas().remove(&id) } else { data.replicas().store(&fetched) };
+        let reason = "its deletion was requested, and other nodes have verified their replicas";
+        let apply =
+            move || if is_redundant { data.replicas().remove(&id, reason) } else { data.replicas().store(&fetched) };
         let done = self.threads.run_blocking(apply);
         let storage_failure = |error: &dyn std::fmt::Display| self.node.fail(Reason::Storage, error.to_string());
         done.await.map_err(|error| storage_failure(&error))?.map_err(|error| storage_failure(&error))?;
