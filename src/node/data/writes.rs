@@ -134,7 +134,10 @@ impl DatasetService for DatasetWriter {
     async fn upload(&self, fragment: UploadFragment, caller: &Principal) -> Result<u64, Failure> {
         self.node.ensure_leader(WRITE_OPERATION)?;
         if let Some(proof) = required_proof(caller, fragment.partition) {
-            return self.upload_as_proof(fragment, proof, caller).await;
+            return self
+                .upload_as_proof(fragment, proof, caller)
+                .await
+                .map_err(|failure| self.redirect_if_full(failure));
         }
         if self.exchange.uploads.entry(&fragment.partition).is_none()
             && self.partition_metadata(&fragment.partition).is_some()
