@@ -1,9 +1,10 @@
 //! Kills the Leader during hourly appends, while clients of every protocol read the table.
 //!
-//! Version N of the table consists of its first N hours. A query may fail, but every result must match exactly one
+//! Version N of the table consists of its first N hours. Every result must match exactly one
 //! version: no older than the last append acknowledged before the query began, and no newer than the last append
-//! started before the query ended.
+//! started before the query ended. A query may fail only with one of the [`EXPECTED_ERRORS`].
 
+use std::collections::BTreeMap;
 use std::fmt::Write as _;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
@@ -30,6 +31,12 @@ const READ_PAUSE: Duration = Duration::from_millis(60);
 /// The maximum number of `dataset add` attempts per hour. One attempt may fail because the Leader dies, but the next
 /// must succeed.
 const ATTEMPTS_MAX: usize = 2;
+
+/// The errors that a reader may get, as a cause and the texts that identify it.
+const EXPECTED_ERRORS: [(&str, &[&str]); 2] = [
+    ("the contacted node was killed", &["at A: no response", "at A: the node is down", "at A: transport error"]),
+    ("the table changed between two ranges", &[": 412 "]),
+];
 
 #[derive(Debug, Clone, Copy)]
 enum Protocol {
@@ -98,6 +105,11 @@ async fn read_flight(address: &str) -> Result<String, Box<dyn std::error::Error>
     let ticket = info.endpoint[0].ticket.clone().expect("the endpoint has a ticket");
     let batches: Vec<RecordBatch> = driver.do_get(ticket).await?.try_collect().await?;
     Ok(batches.iter().flat_map(row_strings).fold(HEADER.to_owned(), |text, row| text + &row.replace('|', ",") + "\n"))
+}
+
+fn classify(error: &str) -> String {
+    let expected = EXPECTED_ERRORS.iter().find(|(_, texts)| texts.iter().any(|text| error.contains(text)));
+    expected.map_or_else(|| format!("unexpected: {error}"), |(cause, _)| (*cause).to_owned())
 }
 
 /// The writer's progress, in hours.
@@ -186,17 +198,21 @@ fn every_result_is_a_current_version_across_leader_kills() {
         for protocol in protocols {
             let mut rng = rng.fork();
             scope.spawn(move || {
-                let (_stop, runtime, mut correct_count, mut failed_count) = (StopOnDrop(progress), runtime(), 0, 0);
+                let _stop = StopOnDrop(progress);
+                let runtime = runtime();
+                let mut outcomes: BTreeMap<String, usize> = BTreeMap::new();
                 while !progress.is_finished.load(Ordering::SeqCst) {
                     // Half of the requests go to the Leader itself, the others to any node.
                     let node = if rng.bool() { "A" } else { NODES[rng.usize(..NODES.len())] };
-                    match progress.check_read(&runtime, sandbox, protocol, node) {
-                        Ok(()) => correct_count += 1,
-                        Err(_) => failed_count += 1,
-                    }
+                    let outcome = match progress.check_read(&runtime, sandbox, protocol, node) {
+                        Ok(()) => "correct".to_owned(),
+                        Err(error) => classify(&format!("{protocol:?} at {node}: {error}")),
+                    };
+                    *outcomes.entry(outcome).or_default() += 1;
                     std::thread::sleep(READ_PAUSE);
                 }
-                println!("{protocol:?}: {correct_count} results checked, {failed_count} queries failed");
+                println!("{protocol:?}: {outcomes:#?}");
+                assert!(!outcomes.keys().any(|outcome| outcome.starts_with("unexpected")), "{outcomes:#?}");
             });
         }
         // Time an undisturbed append under this load, so that kills can be aimed inside one.

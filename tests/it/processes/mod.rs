@@ -18,6 +18,7 @@ mod lessons;
 mod lifecycle;
 mod load;
 mod logs;
+mod majority;
 #[cfg(target_os = "linux")]
 mod many_partitions;
 mod one_host;
