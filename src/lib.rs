@@ -30,6 +30,7 @@
 #![cfg_attr(test, allow(clippy::disallowed_methods))]
 
 pub mod air_quality;
+mod change_signal;
 // `cli` and `node` own the clocks, tasks and threads, and pass them to the other modules.
 #[allow(clippy::disallowed_methods)]
 pub mod cli;

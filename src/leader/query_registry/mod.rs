@@ -26,6 +26,7 @@ use overlay_scheduler::share::Flow;
 use tokio::sync::watch;
 
 use super::query_log::QueryLog;
+use crate::change_signal::ChangeSignal;
 use crate::delivery::result::ChunkingParams;
 use crate::delivery::spill::SpilledBatch;
 use crate::delivery::store::{ExpiryReason, ResultStore, RowPlacement, SpillCandidate, StoreCounters, StoreError};
@@ -63,7 +64,7 @@ pub struct Query {
     tables_version: Option<u128>,
     /// The chunk count, retained after a fully read result has been released.
     total_chunks: Option<u64>,
-    changed: watch::Sender<()>,
+    changed: ChangeSignal,
 }
 
 /// All queries of a Leader.
@@ -163,7 +164,7 @@ impl QueryRegistry {
             stale: None,
             tables_version: None,
             total_chunks: None,
-            changed: watch::Sender::new(()),
+            changed: ChangeSignal::default(),
         };
         self.queries.insert(id, query);
         Ok(())
@@ -176,7 +177,7 @@ impl QueryRegistry {
         if let Some(query) = self.queries.get_mut(&id) {
             query.state = QueryState::Running;
             query.started_at = Some(now);
-            query.changed.send_replace(());
+            query.changed.notify();
         }
         Some(id)
     }
@@ -314,7 +315,7 @@ impl QueryRegistry {
         self.log.end(id, query.state, query.footer.as_ref(), query.failure.as_ref(), now);
         // Drop the statement: it may be long, and thousands of ended queries are retained.
         query.spec = Arc::new(query.spec.options_only());
-        query.changed.send_replace(());
+        query.changed.notify();
         self.ended_ids.push_back(id);
         // Skip queries that are being read. Their number is bounded by the number of connections.
         while self.ended_ids.len() > ENDED_QUERIES_MAX {
@@ -581,7 +582,7 @@ impl QueryRegistry {
 
     fn notify(&self, id: QueryId) {
         if let Some(query) = self.queries.get(&id) {
-            query.changed.send_replace(());
+            query.changed.notify();
         }
     }
 

@@ -74,11 +74,11 @@ use overlay_engine::message::NodeInstance;
 use overlay_scheduler::executor::Clock;
 use overlay_scheduler::guarded_state::GuardedState;
 use overlay_transport::services::{AnnounceResponse, AnnouncementBatch};
-use parking_lot::Mutex;
 use tokio::sync::{Notify, watch};
 
 use super::runtime::environment::WallClock;
 use super::runtime::state_dir::StateDir;
+use crate::change_signal::ChangeSignal;
 use crate::config::Config;
 use access_tokens::TokenReplica;
 use datasets::CatalogReplica;
@@ -114,9 +114,8 @@ pub struct Membership {
     state: GuardedState<MembershipState>,
     /// The placement this node acts on.
     placement: watch::Sender<Option<Arc<Placement>>>,
-    /// Notified whenever an announcement changes the state, and every second. Each subscriber has its own channel,
-    /// because a shared one wakes its waiters in random order.
-    subscribers: Mutex<Vec<watch::Sender<()>>>,
+    /// Notified whenever an announcement changes the state, and every second.
+    changed: ChangeSignal,
     /// Notified when another node reports idle cores.
     capacity_reported: Notify,
 }
@@ -220,7 +219,7 @@ impl Membership {
             state_dir,
             state: GuardedState::new(state),
             placement: watch::Sender::new(placement),
-            subscribers: Mutex::default(),
+            changed: ChangeSignal::default(),
             capacity_reported: Notify::new(),
         };
         membership.announce_self();
@@ -293,9 +292,7 @@ impl Membership {
 
     /// Subscribes to changes of the membership state.
     pub fn changes(&self) -> watch::Receiver<()> {
-        let (sender, receiver) = watch::channel(());
-        self.subscribers.lock().push(sender);
-        receiver
+        self.changed.subscribe()
     }
 
     /// Returns whether this node is the Leader.
@@ -350,7 +347,7 @@ impl Membership {
 
     fn notify_changed(&self, state: &MembershipState) {
         state.neighbors.notify_pending();
-        self.subscribers.lock().retain(|subscriber| subscriber.send(()).is_ok());
+        self.changed.notify();
     }
 
     /// Applies a neighbour's announcements, and forwards the new ones to the other neighbours.

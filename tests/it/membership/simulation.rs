@@ -126,7 +126,7 @@ impl DatagramSocket for SimulatedSocket {
 }
 
 /// Returns a disk on which writes fail while `is_full` is set.
-fn fillable_disk(is_full: Arc<AtomicBool>) -> Disk {
+pub fn fillable_disk(is_full: Arc<AtomicBool>) -> Disk {
     Disk::gated(move |change, _| match change {
         FileChange::CreateDir | FileChange::Write if is_full.load(Ordering::Relaxed) => {
             Err(io::ErrorKind::StorageFull.into())
@@ -440,6 +440,7 @@ pub fn environment(seed: u64) -> Environment {
 /// Runs one seed and returns the client's history.
 fn simulate(fixture: &Arc<Cluster>, seed: u64) -> Vec<String> {
     fastrand::seed(seed);
+
     let state = tempfile::tempdir().expect("a temporary directory");
     let config = config(fixture, state.path(), seed);
     let mut rng = Rng::with_seed(seed);
@@ -567,5 +568,5 @@ fn same_seed_gives_same_history() {
         }
         first == second
     };
-    assert_eq!((0..9).filter(|seed| is_reproducible(*seed)).count(), 9);
+    assert_eq!(seeds(0..9).filter(|seed| !is_reproducible(*seed)).count(), 0);
 }

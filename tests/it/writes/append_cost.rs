@@ -8,6 +8,7 @@ use std::time::Duration;
 use std::{fs, io};
 
 use futures::future::BoxFuture;
+use overlay::node::runtime::environment::Environment;
 use overlay_client::datasets::UploadCount;
 use overlay_cluster::consensus::WriteMode;
 use overlay_cluster::datasets::ChangeId;
@@ -89,7 +90,10 @@ fn append_to_a_large_dataset_costs_at_most_64_kib_per_node() {
     ingest(&root, Layout::default());
     let world = WriteSimulation::new(&template, state_dir.path(), 0, WriteMode::Majority, &Arc::default());
     let (traffic, client) = (Traffic::default(), world.clone());
-    let mut sim = world.start_with(|host| Arc::new(CountingNetwork { host, traffic: Arc::clone(&traffic) }));
+    let mut sim = world.start_with(|host, environment| Environment {
+        connector: Arc::new(CountingNetwork { host, traffic: Arc::clone(&traffic) }),
+        ..environment
+    });
     sim.host("n", || async { Ok(()) });
     run_for(&mut sim, 2_000);
     sim.client("loader", async move {

@@ -7,12 +7,14 @@
 //! - `reload`: configured datasets that are ingested again.
 //! - `replicas`: replication and repair.
 //! - `simulation`: writes under random faults, checked against a model. `simulated_table` provides its rows.
+//! - `majority_faults`: the same model on three nodes, under splits, power cuts, wrong clocks and disk faults.
 
 pub mod added_datasets;
 #[cfg(target_os = "linux")]
 pub mod append_cost;
 pub mod disks;
 pub mod large_partitions;
+pub mod majority_faults;
 pub mod merges;
 pub mod reload;
 pub mod replicas;

@@ -5,7 +5,7 @@
 //! datasets, and abandons some of its writes. Every reported outcome and every query result must match the model, and
 //! no conflict may occur.
 //!
-//! In the second, the network also splits, and sometimes the Leader on one side has been restored from a backup. The
+//! In the second, with `write_mode: available`, the network also splits, and sometimes the Leader on one side has been restored from a backup. The
 //! client appends rows with new keys through any node. After the conflicts are resolved, every acknowledged row must be
 //! present.
 //!
@@ -35,7 +35,6 @@ use overlay_core::api::failure::Failure;
 use overlay_core::api::reason::{FailureKind, Reason};
 use overlay_core::api::request::QuerySpec;
 use overlay_core::row_counts::RowCounts;
-use overlay_transport::connector::Connector;
 use overlay_transport::services::{DatasetAddition, DatasetEdit, JoinApplication};
 use parking_lot::Mutex;
 use tokio::time::{sleep, timeout};
@@ -49,7 +48,7 @@ use crate::writes::simulated_table::{DAYS, Key, Row, SimulatedTable, addition};
 /// The configured nodes, in the order of succession.
 const HOSTS: [&str; 6] = ["a", "b", "e", "c", "d", "f"];
 const DATASET_NAMES: [&str; 2] = ["fire", "smoke"];
-const FAULT_PERIOD: Duration = Duration::from_secs(40);
+pub const FAULT_PERIOD: Duration = Duration::from_secs(40);
 
 /// The rows of a dataset, sorted.
 type Rows = Vec<Row>;
@@ -143,6 +142,7 @@ pub struct SimulationCounters {
     acknowledged: u64,
     uncertain: u64,
     reads: u64,
+    marked_stale: u64,
     conflicts: u64,
     wipes: u64,
     restores: u64,
@@ -153,6 +153,8 @@ pub struct SimulationCounters {
 #[derive(Clone)]
 pub struct WriteSimulation {
     seed: u64,
+    /// The configured nodes, in the order of succession.
+    hosts: &'static [&'static str],
     config: Arc<Config>,
     pub uploads: PathBuf,
     pub table: Arc<SimulatedTable>,
@@ -170,14 +172,26 @@ impl WriteSimulation {
         totals: &Arc<Mutex<SimulationCounters>>,
     ) -> WriteSimulation {
         let mut json = template.config_json.clone();
-        (json["replicas"], json["repair_after_s"]) = (2.into(), [2, 20][seed as usize % 2].into());
         json["write_mode"] = mode.name().into();
-        let restarts = Arc::new(HOSTS.map(|host| (host, AtomicBool::new(false))).into());
-        let uploads = template.dir().join("uploads");
+        WriteSimulation::with_hosts(&HOSTS, json, &template.dir().join("uploads"), state_dir, seed, totals)
+    }
+
+    pub fn with_hosts(
+        hosts: &'static [&'static str],
+        mut json: serde_json::Value,
+        uploads: &Path,
+        state_dir: &Path,
+        seed: u64,
+        totals: &Arc<Mutex<SimulationCounters>>,
+    ) -> WriteSimulation {
+        json["replicas"] = 2.into();
+        json["repair_after_s"] = [2, 20][seed as usize % 2].into();
+        let restarts = Arc::new(hosts.iter().map(|host| (*host, AtomicBool::new(false))).collect());
         WriteSimulation {
             seed,
+            hosts,
             config: simulated_config(json, state_dir),
-            uploads,
+            uploads: uploads.to_owned(),
             table: Arc::new(SimulatedTable::Observations),
             totals: Arc::clone(totals),
             restarts,
@@ -185,18 +199,50 @@ impl WriteSimulation {
     }
 
     fn start(&self) -> Sim<'static> {
-        self.start_with(|_| Arc::new(SimulatedNetwork))
+        self.start_with(|_, environment| environment)
     }
 
-    /// Starts the configured nodes, each with the connector that `connector` returns for its host.
-    pub fn start_with(&self, connector: impl Fn(&'static str) -> Arc<dyn Connector>) -> Sim<'static> {
+    /// Starts the configured nodes, each in the environment that `adapt` returns for its host.
+    pub fn start_with(&self, adapt: impl Fn(&'static str, Environment) -> Environment) -> Sim<'static> {
         let (mut sim, environment) = (simulator(self.seed, Duration::from_secs(400)), environment(self.seed));
-        for host in HOSTS {
-            let (world, environment) =
-                (self.clone(), Environment { connector: connector(host), ..environment.clone() });
+        for &host in self.hosts {
+            let world = self.clone();
+            let environment = adapt(host, environment.clone());
             sim.host(host, move || world.clone().serve(host, environment.clone()));
         }
         sim
+    }
+
+    /// Adds the host of node N, which joins and leaves if `joins`.
+    pub fn start_joiner(&self, sim: &mut Sim<'static>, joins: bool) {
+        let world = self.clone();
+        sim.host("n", move || {
+            let run = world.clone().join_and_leave(environment(!world.seed));
+            async move { if joins { run.await } else { Ok(()) } }
+        });
+    }
+
+    /// Adds a writer and a reader that check every outcome against the model.
+    pub fn start_checked_clients(&self, sim: &mut Sim<'static>) {
+        let timeline = Timeline::new(Mutex::new(vec![BTreeSet::from([Datasets::new()])]));
+        sim.client("writer", self.clone().write_and_check(Arc::clone(&timeline)));
+        sim.client("reader", self.clone().read_and_check(timeline));
+    }
+
+    /// Cuts or repairs every link between `side` and the other nodes.
+    pub fn set_split(&self, sim: &Sim<'_>, side: &[&str], is_cut: bool) {
+        for other in self.hosts.iter().chain(&["n"]).filter(|other| !side.contains(other)) {
+            for host in side {
+                if is_cut { sim.partition(*host, *other) } else { sim.repair(*host, *other) }
+            }
+        }
+    }
+
+    /// Prints an event if this is the only seed to run.
+    pub fn trace(&self, sim: &Sim<'_>, event: std::fmt::Arguments) {
+        if seeds(0..0) == (self.seed..self.seed + 1) {
+            println!("{:?}: {event}", sim.elapsed());
+        }
     }
 
     async fn serve(self, host: &'static str, environment: Environment) -> turmoil::Result {
@@ -222,7 +268,7 @@ impl WriteSimulation {
 
     /// Returns a client that tries the nodes in the order of succession, starting at `first`.
     pub fn client(&self, first: usize) -> Client {
-        let mut addresses: Vec<String> = HOSTS.iter().chain(&["n"]).map(|host| format!("{host}:{PORT}")).collect();
+        let mut addresses: Vec<String> = self.hosts.iter().chain(&["n"]).map(|host| format!("{host}:{PORT}")).collect();
         addresses.rotate_left(first);
         let key = key_file::read(&self.config).unwrap().unwrap();
         Client::with_candidates(Arc::new(SimulatedNetwork), addresses).named("client").with_key(key)
@@ -260,7 +306,7 @@ impl WriteSimulation {
     async fn join_and_leave(self, environment: Environment) -> turmoil::Result {
         let (mut rng, client) = (Rng::with_seed(self.seed), self.client(0));
         sleep(Duration::from_millis(rng.u64(1_000..15_000))).await;
-        let team = Some(["green", "pink"][rng.usize(..2)].into());
+        let team = rng.choice(self.config.team_ranges().into_keys());
         let offer = JoinApplication {
             id: None,
             admitted_ms: 0,
@@ -310,7 +356,8 @@ impl WriteSimulation {
         let mut possible_states = BTreeSet::from([Datasets::new()]);
         let mut is_settled = false;
         while turmoil::elapsed() < FAULT_PERIOD || !is_settled {
-            let (write, client) = (Write::random(&mut rng), self.client(0));
+            let write = Write::random(&mut rng);
+            let client = self.client(rng.usize(..3));
             let candidates: Vec<_> =
                 possible_states.iter().map(|datasets| write.apply(&self.table, datasets.clone())).collect();
             let before_or_after: BTreeSet<_> =
@@ -331,8 +378,8 @@ impl WriteSimulation {
                     self.totals.lock().acknowledged += 1;
                 }
                 Ok(Err(failure)) if failure.reason != Some(Reason::OutcomeUnknown) => {
-                    let is_expected =
-                        failure.kind == FailureKind::Unavailable || failure.reason == Some(Reason::NotTheLeader);
+                    let is_expected = failure.kind == FailureKind::Unavailable
+                        || matches!(failure.reason, Some(Reason::NotTheLeader | Reason::Storage));
                     assert!(is_expected, "{now:?}: {write:?} failed: {failure:?}");
                 }
                 _ => {
@@ -357,7 +404,7 @@ impl WriteSimulation {
         let mut rng = Rng::with_seed(self.seed + 2);
         while turmoil::elapsed() < FAULT_PERIOD {
             let (name, first_state) = (DATASET_NAMES[rng.usize(..4) / 3], timeline.lock().len() - 1);
-            if let Ok(rows) = self.rows_of(name).await {
+            if let Ok(rows) = self.rows_of(name, rng.usize(..3)).await {
                 let (allowed, now) = (&timeline.lock()[first_state..], turmoil::elapsed());
                 let was_current = allowed.iter().flatten().any(|state| state.get(name) == rows.as_ref());
                 assert!(was_current, "{now:?}: stale read of {name}: {rows:?}, expected one of {allowed:?}");
@@ -411,12 +458,12 @@ impl WriteSimulation {
 
     /// Reads a dataset once the cluster has recovered.
     async fn rows_eventually(&self, name: &str) -> Option<Rows> {
-        let rows = self.eventually(name, || self.rows_of(name)).await?;
+        let rows = self.eventually(name, || self.rows_of(name, 0)).await?;
         self.check_fast_paths(name, &rows).await;
         Some(rows)
     }
 
-    async fn eventually<T, F: Future<Output = Result<T, Failure>>>(&self, name: &str, read: impl Fn() -> F) -> T {
+    pub async fn eventually<T, F: Future<Output = Result<T, Failure>>>(&self, name: &str, read: impl Fn() -> F) -> T {
         let deadline = turmoil::elapsed() + Duration::from_secs(45);
         loop {
             match read().await {
@@ -427,18 +474,26 @@ impl WriteSimulation {
         }
     }
 
-    /// Returns the rows of a dataset, or `None` if it does not exist.
-    async fn rows_of(&self, name: &str) -> Result<Option<Rows>, Failure> {
+    /// Returns the rows of a dataset, or `None` if it does not exist. Fails if the result is marked as stale.
+    pub async fn rows_of(&self, name: &str, first: usize) -> Result<Option<Rows>, Failure> {
         let text = format!("SELECT {} FROM {name}", self.table.select_list());
-        let (client, mut rows) = (self.client(0), Rows::new());
+        let client = self.client(first);
+        let mut rows = Rows::new();
         let read = async {
             let mut reader = client.open(QuerySpec { time_left: Some(Duration::from_secs(8)), ..sql(&text) }).await?;
             while let Some(batch) = reader.next().await {
                 rows.extend(self.table.parse(&batch?));
             }
-            Ok::<(), Failure>(())
+            match reader.footer().and_then(|footer| footer.stale.clone()) {
+                Some(cause) => Err(Failure::new(Reason::NoMajority, format!("possibly stale: {cause}"))),
+                None => Ok(()),
+            }
         };
         match read.await {
+            Err(failure) if failure.message.contains("possibly stale") => {
+                self.totals.lock().marked_stale += 1;
+                return Err(failure);
+            }
             Err(failure) if failure.kind == FailureKind::InvalidArgument => {
                 assert!(!failure.message.contains(&format!("{name}@A")), "{name} is in conflict: {failure:?}");
                 return Ok(None);
@@ -487,33 +542,20 @@ pub fn run_for(sim: &mut Sim<'_>, millis: u64) -> bool {
     is_finished
 }
 
-/// Cuts or repairs every link between `side` and the other nodes.
-fn set_split(sim: &Sim<'_>, side: &[&str], is_cut: bool) {
-    for other in HOSTS.iter().chain(&["n"]).filter(|other| !side.contains(other)) {
-        for host in side {
-            if is_cut { sim.partition(*host, *other) } else { sim.repair(*host, *other) }
-        }
-    }
-}
-
 /// Runs one simulation, injecting random faults: 0 restarts a node gracefully, 1 crashes it, 2 also wipes its disk, and
 /// 3 restores its backup instead. Faults 4 to 7 split the network, 6 and 7 after an outage of all nodes.
 fn run_seed(template: &Cluster, table: SimulatedTable, seed: u64, totals: &Arc<Mutex<SimulationCounters>>) {
-    fastrand::seed(seed);
     let state = tempfile::tempdir().unwrap();
     let has_splits = seed % 3 == 2;
     let mode = if has_splits { WriteMode::Available } else { WriteMode::Majority };
     let world =
         WriteSimulation { table: Arc::new(table), ..WriteSimulation::new(template, state.path(), seed, mode, totals) };
     let (mut sim, mut rng) = (world.start(), Rng::with_seed(seed + 3));
-    let joiner = (world.clone(), environment(!seed));
-    sim.host("n", move || joiner.0.clone().join_and_leave(joiner.1.clone()));
+    world.start_joiner(&mut sim, true);
     if has_splits {
         sim.client("writer", world.clone().append_on_all_sides());
     } else {
-        let timeline = Timeline::new(Mutex::new(vec![BTreeSet::from([Datasets::new()])]));
-        sim.client("writer", world.clone().write_and_check(Arc::clone(&timeline)));
-        sim.client("reader", world.clone().read_and_check(timeline));
+        world.start_checked_clients(&mut sim);
     }
     run_for(&mut sim, 3_000);
     HOSTS.iter().for_each(|host| copy_tree(&world.directory(host), &world.backup_dir(host)));
@@ -521,9 +563,7 @@ fn run_seed(template: &Cluster, table: SimulatedTable, seed: u64, totals: &Arc<M
         run_for(&mut sim, rng.u64(1_500..5_000));
         let host = if rng.bool() { "a" } else { HOSTS[rng.usize(..6)] };
         let fault = rng.u8(..if has_splits { 8 } else { 4 });
-        if std::env::var_os("OVERLAY_SEEDS").is_some_and(|seeds| seeds == *seed.to_string()) {
-            println!("{:?}: fault {fault} at {host}", sim.elapsed());
-        }
+        world.trace(&sim, format_args!("fault {fault} at {host}"));
         match fault {
             0 => {
                 world.restarts[host].store(true, Ordering::Relaxed);
@@ -545,7 +585,7 @@ fn run_seed(template: &Cluster, table: SimulatedTable, seed: u64, totals: &Arc<M
             _ => {
                 // Each side has a node of both teams, so that both can accept writes.
                 let side = ["a", "b", "d"];
-                set_split(&sim, &side, true);
+                world.set_split(&sim, &side, true);
                 // After an outage of all nodes, this side returns first, from empty or restored disks.
                 let is_outage = fault >= 6;
                 let late_hosts = HOSTS.iter().filter(|host| is_outage && !side.contains(host));
@@ -556,7 +596,7 @@ fn run_seed(template: &Cluster, table: SimulatedTable, seed: u64, totals: &Arc<M
                 }
                 run_for(&mut sim, rng.u64(8_000..14_000));
                 late_hosts.for_each(|host| sim.bounce(*host));
-                set_split(&sim, &side, false);
+                world.set_split(&sim, &side, false);
             }
         }
     }
@@ -570,20 +610,23 @@ pub fn template_cluster() -> Cluster {
 
 #[test]
 fn no_fault_loses_an_acknowledged_write() {
-    run_seeds(0..6, |_| SimulatedTable::Observations);
+    let template = template_cluster();
+    run_seeds(0..6, |seed, totals| run_seed(&template, SimulatedTable::Observations, seed, totals));
 }
 
 #[test]
 fn no_fault_loses_a_write_to_a_random_schema() {
-    run_seeds(2..6, SimulatedTable::random);
+    let template = template_cluster();
+    run_seeds(2..6, |seed, totals| run_seed(&template, SimulatedTable::random(seed), seed, totals));
 }
 
-fn run_seeds(default_seeds: Range<u64>, table: fn(u64) -> SimulatedTable) {
-    let (template, totals) = (template_cluster(), Arc::<Mutex<SimulationCounters>>::default());
+pub fn run_seeds(default_seeds: Range<u64>, run_seed: impl Fn(u64, &Arc<Mutex<SimulationCounters>>) + Sync) {
+    let totals = Arc::<Mutex<SimulationCounters>>::default();
     let (seeds, failed) = (Mutex::new(seeds(default_seeds)), Mutex::new(Vec::new()));
     let run = || {
         while let Some(seed) = { seeds.lock().next() } {
-            if std::panic::catch_unwind(AssertUnwindSafe(|| run_seed(&template, table(seed), seed, &totals))).is_err() {
+            fastrand::seed(seed);
+            if std::panic::catch_unwind(AssertUnwindSafe(|| run_seed(seed, &totals))).is_err() {
                 eprintln!("seed {seed} failed");
                 failed.lock().push(seed);
             }
@@ -618,12 +661,12 @@ fn replicas_are_deleted_only_after_every_member_acknowledged_the_removal() {
     write(&mut sim, 0, add(18));
     run_for(&mut sim, 2_000);
     // The first row is stored only on B and C.
-    set_split(&sim, &["a", "b", "c"], true);
+    world.set_split(&sim, &["a", "b", "c"], true);
     run_for(&mut sim, 12_000);
     write(&mut sim, 0, Write::Remove { name: "fire" });
     write(&mut sim, 2, add(22));
     run_for(&mut sim, 90_000);
-    set_split(&sim, &["a", "b", "c"], false);
+    world.set_split(&sim, &["a", "b", "c"], false);
     run_for(&mut sim, 12_000);
     let resolver = world.clone();
     sim.client("resolver", async move {
