@@ -426,7 +426,9 @@ impl DatasetWriter {
         let Some(placement) = membership.placement().filter(|_| !full.is_empty()) else { return Ok(()) };
         let can_store = |node: &&NodeId| membership.is_alive(node) && !full.contains(*node);
         let mut placed = ids.iter().filter_map(|id| placement.replica_nodes.get(id));
-        if placed.all(|nodes| nodes.iter().filter(can_store).count() >= replicas_min) {
+        if !membership.is_majority_out_of_space()
+            && placed.all(|nodes| nodes.iter().filter(can_store).count() >= replicas_min)
+        {
             return Ok(());
         }
         let names = overlay_core::ids::join_ids(&full, ", ");
@@ -475,7 +477,8 @@ impl DatasetWriter {
             };
             let pending: Vec<&PartitionId> = ids.iter().filter(is_pending).collect();
             if pending.is_empty() {
-                return Ok(());
+                // The placement avoids full disks, so the rows may be on a single one.
+                return if ids.is_empty() { Ok(()) } else { self.check_disk_space(&[], 0) };
             }
             if pending.len() < min_pending {
                 (min_pending, last_progress_at) = (pending.len(), Instant::now());

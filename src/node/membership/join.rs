@@ -184,6 +184,10 @@ impl MemberService for MemberManager {
             }
         };
         let previous_entry = joined.member(&id);
+        // An absent member of a pair would continue to write alone.
+        if !is_rejoining && previous_entry.is_none() {
+            self.node.ensure_pair_is_complete("a third member is added").await?;
+        }
         let ranges = config.team_ranges();
         let team = match team {
             Some(team) if !ranges.contains_key(&team) => {

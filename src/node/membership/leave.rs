@@ -69,7 +69,7 @@ impl DepartureManager {
             return Ok(LeaveOutcome::default());
         }
         self.check_removable(id)?;
-        let may_write_alone = membership.write_mode() == WriteMode::Available && membership.is_voter(id);
+        let may_write_alone = membership.write_mode() == WriteMode::Available;
         let handover = Handover::begin(self, id);
         let mut affected = PartitionSet::new();
         let (mut min_pending, mut last_progress_at) = (usize::MAX, Instant::now());

@@ -223,6 +223,13 @@ impl Membership {
             && state.consensus.intersects_every_quorum(&state.deciding_view(), has_stored)
     }
 
+    /// Returns whether the majority depends on members that can store votes but no partitions.
+    pub fn is_majority_out_of_space(&self) -> bool {
+        let state = self.lock();
+        let is_quorum = |view: View| state.consensus.is_quorum(&view, |_| true);
+        is_quorum(state.view(|_| true)) && !is_quorum(state.view(|peer| !peer.is_disk_full))
+    }
+
     /// Returns the write mode in force.
     pub fn write_mode(&self) -> WriteMode {
         let state = self.lock();

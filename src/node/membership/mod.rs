@@ -61,7 +61,7 @@ use std::collections::BTreeSet;
 use std::sync::{Arc, MutexGuard};
 use std::time::Duration;
 
-use overlay_cluster::consensus::{Consensus, Ledger, Standing};
+use overlay_cluster::consensus::{Consensus, Standing};
 use overlay_cluster::routing::announcements::{Announcement, Announcements, NodeState, ReceiveOutcome};
 use overlay_cluster::routing::inventory::KnownPartition;
 use overlay_cluster::routing::placement::Placement;
@@ -182,10 +182,11 @@ impl Membership {
         let members = MemberTable::open(&state_dir, &config)?;
         let tokens = TokenReplica::open(&state_dir)?;
         let mut ledger = datasets.saved_ledger().clone();
-        // A node that has just joined knows that the cluster is not new.
-        let is_joining = config.joined.is_some() && ledger.standing == Standing::Blank;
+        // A node that has just joined knows that the cluster is not new. One with tables but no ledger was upgraded.
+        let has_tables = datasets.catalog().iter().next().is_some();
+        let is_joining = config.joined.is_some() && ledger.standing == Standing::Blank && !has_tables;
         if state_dir.has_lost_state() || is_joining {
-            ledger = Ledger { standing: Standing::Recovering, ..Ledger::default() };
+            ledger.standing = Standing::Recovering;
         }
         let topology = member_table::build_topology(&config, members.nodes(), &me, 0);
         let source_partitions = update_list(inventories.manifest().reported_by(&me));

@@ -52,6 +52,7 @@ impl TokenAuthority for LeaderAuthority {
 /// Fails unless this node is the Leader, has every acknowledged revocation, and finds the token valid.
 pub async fn confirm_on_leader(node: &NodeContext, token: &AccessToken) -> Result<(), Failure> {
     node.ensure_writable(OPERATION).await?;
+    node.ensure_pair_is_complete(OPERATION).await?;
     check_valid(node, token)
 }
 

@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
+use overlay_cluster::consensus::WriteMode;
 use overlay_core::NodeId;
 use overlay_core::api::failure::Failure;
 use overlay_core::api::query_id::QueryId;
@@ -92,6 +93,17 @@ impl NodeContext {
     pub fn no_majority(&self) -> Option<String> {
         let failure = self.membership.check_majority().err()?;
         (failure.reason == Some(Reason::NoMajority)).then_some(failure.message)
+    }
+
+    /// Fails with `NO_MAJORITY` if this node may write alone only because the cluster has two members.
+    pub async fn ensure_pair_is_complete(&self, action: &str) -> Result<(), Failure> {
+        if self.membership.config().write_mode.is_some() || self.membership.write_mode() == WriteMode::Majority {
+            return Ok(());
+        }
+        self.membership.confirm_current(AGREEMENT_TIMEOUT).await.map_err(|failure| {
+            let remedy = "start it, or remove it with `overlay leave --force` and the cluster key";
+            self.fail(Reason::NoMajority, format!("{action} only by both members, but {}; {remedy}", failure.message))
+        })
     }
 
     /// Returns whether shutdown has been requested.

@@ -197,9 +197,9 @@ impl Consensus {
     }
 
     /// Returns the mode in force. Two voters default to [`WriteMode::Available`], because their majority would not
-    /// survive any failure. Two that remain of a larger cluster after [`Consensus::force`] do not.
+    /// survive any failure. They do not while there is a third member, so both must agree to let it vote.
     pub fn mode(&self, view: &View) -> WriteMode {
-        let is_pair = self.voters(view).len() == 2 && (self.ledger.position.epoch == 0 || view.members.len() == 2);
+        let is_pair = self.voters(view).len() == 2 && view.members.len() <= 2;
         self.configured_mode.unwrap_or(if is_pair { WriteMode::Available } else { WriteMode::Majority })
     }
 
