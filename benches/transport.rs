@@ -336,7 +336,7 @@ pub fn bench(criterion: &mut Criterion) {
             authenticator: None,
             trust: Arc::clone(&service) as _,
             sites: Default::default(),
-            unix_time: Duration::default,
+            unix_time: Arc::new(Duration::default),
             frontend_rejection: |_, _| None,
         };
         let (_health, serving) = serve(

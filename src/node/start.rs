@@ -251,7 +251,7 @@ impl Node {
                 host_names: config.http_hosts.iter().chain([&process.host]).cloned().collect(),
                 origins: config.http_origins.clone(),
             },
-            unix_time: os::unix_time,
+            unix_time: Arc::clone(&environment.wall_clock),
             frontend_rejection: frontend::rejection,
         });
         #[cfg(feature = "postgres")]

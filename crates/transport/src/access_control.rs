@@ -51,7 +51,7 @@ pub struct AccessControl {
     pub trust: Arc<dyn CallerTrust>,
     pub sites: AllowedSites,
     /// Returns the current time, against which sessions expire.
-    pub unix_time: fn() -> Duration,
+    pub unix_time: Arc<dyn Fn() -> Duration + Send + Sync>,
     /// Formats the rejection for a path that a frontend serves. Returns `None` for all other paths.
     pub frontend_rejection: fn(&str, &Failure) -> Option<Response>,
 }

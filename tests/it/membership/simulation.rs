@@ -181,7 +181,8 @@ pub fn simulated_config(mut json: serde_json::Value, state: &Path) -> Arc<Config
         process["port"] = PORT.into();
     }
     let config = parse_config(&json);
-    key_file::read_or_create(&config, true).unwrap_or_else(|error| panic!("{error}"));
+    // The compressed length of a random key would vary, and message sizes affect the order of tasks.
+    key_file::store_if_absent(state, &"5a".repeat(32)).unwrap_or_else(|error| panic!("{error}"));
     config
 }
 
