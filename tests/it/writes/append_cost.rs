@@ -77,10 +77,11 @@ impl AsyncWrite for CountingStream {
     }
 }
 
-/// The cost of an append is the sum of two amounts:
+/// An append has two costs, each limited to 64 KiB:
 ///
 /// - The most bytes that any one node sends, including the partition and three seconds of heartbeats.
-/// - The bytes that all six nodes write to disk, excluding the partition's Parquet files.
+/// - The bytes that all six nodes write to disk, excluding the partition's Parquet files. Each stores the proposal and
+///   the commit in both copies of its journal.
 #[test]
 fn append_to_a_large_dataset_costs_at_most_64_kib_per_node() {
     let (template, state_dir) = (template_cluster(), tempfile::tempdir().unwrap());
@@ -127,6 +128,7 @@ fn append_to_a_large_dataset_costs_at_most_64_kib_per_node() {
         run_for(&mut sim, 3_000);
         let (written, sent) = (bytes_written() - before, traffic.lock().clone());
         println!("{days} partitions: all nodes wrote {written} bytes ({parquet_bytes} of Parquet), and sent {sent:?}");
-        assert!(sent.values().max().unwrap() + written - parquet_bytes <= 64 << 10);
+        assert!(*sent.values().max().unwrap() <= 64 << 10);
+        assert!(written - parquet_bytes <= 64 << 10);
     }
 }

@@ -106,6 +106,7 @@ impl DatasetCatalog {
     }
 
     /// Returns the earlier partitions that a merge needs if an unreachable member has written concurrently.
+    #[cfg(test)]
     pub fn superseded_partitions(&self) -> BTreeSet<PartitionId> {
         self.entries.values().flatten().flat_map(|entry| &entry.superseded).map(|old| old.id).collect()
     }
