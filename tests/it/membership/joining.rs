@@ -157,8 +157,8 @@ async fn leave_does_not_count_replicas_on_an_unreachable_member() {
 /// Simulates a network partition by running only one side at a time.
 #[tokio::test(flavor = "multi_thread")]
 async fn ids_assigned_on_two_sides_of_a_split_stay_unique() {
-    let mut cluster =
-        Cluster::start(Setup { topology: TestTopology::Pair, days: 2, sites: 4, ..Setup::default() }).await;
+    let setup = Setup { topology: TestTopology::Pair, days: 2, sites: 4, ..Setup::default() };
+    let mut cluster = Cluster::start_with_overrides(setup, |config| config["write_mode"] = json!("available")).await;
     cluster.kill("B");
     let (joined_via_a, joined_via_a_config) = join_at(&mut cluster, "A", None, None).await;
     let (duplicate_id, earlier_config) = join_at(&mut cluster, "A", None, Some("twin")).await;

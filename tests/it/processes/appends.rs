@@ -33,8 +33,13 @@ const READ_PAUSE: Duration = Duration::from_millis(60);
 const ATTEMPTS_MAX: usize = 2;
 
 /// The errors that a reader may get, as a cause and the texts that identify it.
-const EXPECTED_ERRORS: [(&str, &[&str]); 2] = [
-    ("the contacted node was killed", &["at A: no response", "at A: the node is down", "at A: transport error"]),
+const EXPECTED_ERRORS: [(&str, &[&str]); 6] = [
+    ("redirected to the next Leader", &[": 307 ", "NOT_THE_LEADER"]),
+    ("the contacted node was killed", &["at A: no response", "at A: the node is down"]),
+    ("the connection to the Leader broke", &["transport error", "h2 protocol error", "tcp connect error"]),
+    ("the response was visibly cut off", &[": 200 incomplete", ": 206 incomplete"]),
+    // A response to HEAD has no body that could name the cause.
+    ("HEAD found the Leader unavailable", &[": 503 empty"]),
     ("the table changed between two ranges", &[": 412 "]),
 ];
 
@@ -66,6 +71,8 @@ async fn send_expecting(address: &str, request: &str, status: u16) -> Result<Htt
     let reply = try_send_request(address, request).await.ok_or("no response")?;
     match reply.status == status && reply.is_complete {
         true => Ok(reply),
+        false if reply.status == status => Err(format!("{status} incomplete")),
+        false if reply.body.is_empty() => Err(format!("{} empty", reply.status)),
         false => Err(format!("{} {}", reply.status, reply.text().chars().take(300).collect::<String>())),
     }
 }

@@ -19,12 +19,14 @@ fn minority_writes_only_after_it_is_forced_to_continue() {
     import(25, 0, &[]);
     sandbox.run_expecting(&["force-majority", "--yes"], 2, &["nothing to force"]);
 
+    let uploads = sandbox.config().state_dir.join("nodes/A/uploads");
+    eventually("A has deleted its uploads", || fs::read_dir(&uploads).unwrap().next().is_none().then_some(()));
     ["D", "E", "F"].iter().for_each(|id| sandbox.kill(id));
     eventually("A has no majority", || {
         let output = sandbox.run(&["force-majority"]);
         output.stdout_text().contains("1 row of t without a reachable replica").then_some(())
     });
-    import(12, 1, &["NO_MAJORITY", "A reaches 3 of 6 members", "force-majority"]);
+    import(12, 1, &["only with a majority", "A reaches 3 of 6 members", "force-majority"]);
     sandbox.run_expecting(&["force-majority", "--yes"], 0, &[]);
     import(13, 0, &[]);
 

@@ -187,6 +187,23 @@ fn a_restarted_member_does_not_join_another_cluster_at_its_old_address() {
 }
 
 #[test]
+fn leave_does_not_discard_a_write_that_one_of_two_members_acknowledged() {
+    let first = Host::new();
+    let second = Host::new();
+    let (first_node, address) = first.start_member(&[]);
+    let (second_node, _) = second.start_member(&["--join", &address]);
+    first.add_days(2, 1);
+    first.wait_until_replicated(2);
+    kill(first_node);
+    let sum = second.add_days(2, 2);
+    kill(second_node);
+    let (_first, address) = first.start_member(&[]);
+    first.run_expecting(&["leave", "N2"], 1, &["may have acknowledged writes", "--force"]);
+    let _second = second.start_member(&["--join", &address]);
+    eventually("the first node has the write", || (first.run(&["sql", SUM_SQL]).stdout_text() == sum).then_some(()));
+}
+
+#[test]
 fn removing_a_member_never_destroys_a_last_replica() {
     let (first, second) = (Host::new(), Host::new());
     kill(first.start_member(&[]).0);
