@@ -101,7 +101,7 @@ class Minority(ClientTest):
             (["sql", "--require-current", TOTAL_SQL], False, "stderr"),
             (["dataset", "export", "readings", "-o", "exported"], True, "stderr"),
             (["status"], False, "stdout"),
-            (["doctor"], False, "stdout"),
+            (["doctor"], True, "stdout"),
         ]:
             result = subprocess.run([PROGRAM, *arguments], cwd=self.cluster.dir, capture_output=True, text=True, timeout=60)
             self.assertEqual(result.returncode == 0, succeeds, result)

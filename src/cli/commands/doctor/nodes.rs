@@ -20,8 +20,9 @@ pub fn check_majority(probes: &[Probe]) -> Vec<Finding> {
     let statuses = probes.iter().filter_map(Probe::status);
     let by_leader: BTreeMap<_, _> =
         statuses.filter_map(|status| Some((&status.leader, status.no_majority.as_ref()?))).collect();
-    let hint = "start or reconnect the unreachable members; if they are lost, see docs/design/consistency.md";
-    by_leader.into_values().map(|reason| Finding::problem(describe_no_majority(reason), hint)).collect()
+    let hint = "start or reconnect the unreachable members; if they are lost, see `overlay force-majority`";
+    // Like a stopped node, this is normal while the hosts are started one after another.
+    by_leader.into_values().map(|reason| Finding::warning(describe_no_majority(reason), hint)).collect()
 }
 
 /// Returns a finding for each responding node, followed by findings for the unreachable nodes, grouped by host.
