@@ -44,8 +44,8 @@ use overlay_transport::node_connection::NodeConnection;
 use overlay_transport::principal::Principal;
 use overlay_transport::services::{
     AddOutcome, AnnounceResponse, AnnouncementBatch, ClientService, ClientServices, DatasetAddition, DatasetEdit,
-    DatasetService, FetchRequest, Hello, HelloResponse, JoinAcceptance, JoinApplication, KeyRotation, LeaveOutcome,
-    LogRequest, MemberService, ReplicaStream, SharedStateUpdate, UploadFragment,
+    DatasetService, FetchRequest, ForceOutcome, Hello, HelloResponse, JoinAcceptance, JoinApplication, KeyRotation,
+    LeaveOutcome, LogRequest, MemberService, ReplicaStream, SharedStateUpdate, UploadFragment,
 };
 use tokio::sync::mpsc;
 
@@ -289,6 +289,10 @@ impl MemberService for NoPeers {
     }
 
     fn revoke_tokens(&self) -> Result<u32, Failure> {
+        unsupported()
+    }
+
+    async fn force_majority(&self, _: bool) -> Result<ForceOutcome, Failure> {
         unsupported()
     }
 
