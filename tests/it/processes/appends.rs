@@ -37,7 +37,8 @@ const EXPECTED_ERRORS: [(&str, &[&str]); 6] = [
     ("redirected to the next Leader", &[": 307 ", "NOT_THE_LEADER"]),
     ("the contacted node was killed", &["at A: no response", "at A: the node is down"]),
     ("the connection to the Leader broke", &["transport error", "h2 protocol error", "tcp connect error"]),
-    ("the response was visibly cut off", &[": 200 incomplete", ": 206 incomplete"]),
+    // A node aborts a streamed response when it loses the Leader, possibly before the headers have left its buffer.
+    ("the response was visibly cut off", &[": 200 incomplete", ": 206 incomplete", "no response (HttpStream)"]),
     // A response to HEAD has no body that could name the cause.
     ("HEAD found the Leader unavailable", &[": 503 empty"]),
     ("the table changed between two ranges", &[": 412 "]),
@@ -213,7 +214,7 @@ fn every_result_is_a_current_version_across_leader_kills() {
                     let node = if rng.bool() { "A" } else { NODES[rng.usize(..NODES.len())] };
                     let outcome = match progress.check_read(&runtime, sandbox, protocol, node) {
                         Ok(()) => "correct".to_owned(),
-                        Err(error) => classify(&format!("{protocol:?} at {node}: {error}")),
+                        Err(error) => classify(&format!("at {node}: {error} ({protocol:?})")),
                     };
                     *outcomes.entry(outcome).or_default() += 1;
                     std::thread::sleep(READ_PAUSE);
