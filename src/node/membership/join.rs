@@ -184,10 +184,6 @@ impl MemberService for MemberManager {
             }
         };
         let previous_entry = joined.member(&id);
-        // An absent member of a pair would continue to write alone.
-        if !is_rejoining && previous_entry.is_none() {
-            self.node.ensure_pair_is_complete("a third member is added").await?;
-        }
         let ranges = config.team_ranges();
         let team = match team {
             Some(team) if !ranges.contains_key(&team) => {
@@ -204,6 +200,10 @@ impl MemberService for MemberManager {
         if previous_entry.is_none() && joined.members().count() >= MEMBERS_MAX {
             let message = format!("the limit of {MEMBERS_MAX} joined nodes is reached; remove a node first");
             return Err(self.node.fail(Reason::CatalogLimit, message));
+        }
+        // An absent member of a pair would continue to write alone.
+        if !is_rejoining && previous_entry.is_none() {
+            self.node.ensure_pair_is_complete("a third member is added").await?;
         }
         // Redeem the token after all validation, so that an invalid request does not consume it.
         if let Some(token) = token {
