@@ -227,7 +227,10 @@ impl Membership {
     pub fn is_majority_out_of_space(&self) -> bool {
         let state = self.lock();
         let is_quorum = |view: View| state.consensus.is_quorum(&view, |_| true);
-        is_quorum(state.view(|_| true)) && !is_quorum(state.view(|peer| !peer.is_disk_full))
+        // A single node needs no second replica, and counts as full for some seconds after space was freed.
+        self.topology().members.len() > 1
+            && is_quorum(state.view(|_| true))
+            && !is_quorum(state.view(|peer| !peer.is_disk_full))
     }
 
     /// Returns the write mode in force.
