@@ -13,6 +13,8 @@ fill() { cat /dev/zero >> filler || true; }
 "$0" up --detach
 "$0" import ../large.csv --table large
 "$0" import ../row.csv --table kept
+# Deleting an upload later would free space.
+for attempt in $(seq 200); do find . -path "*/uploads/*" | grep -q . || break; sleep 0.1; done
 fill; "$0" down; rm logs/*; fill
 "$0" up --detach
 fill
