@@ -138,14 +138,19 @@ impl FaultInjector {
     }
 }
 
-/// Deletes a file, truncates it or flips one bit.
+/// Deletes a file, truncates it or flips bits.
 fn damage(path: &Path, rng: &mut Rng) {
     let mut bytes = fs::read(path).unwrap_or_default();
     let Some(offset) = rng.choice(0..bytes.len()) else { return };
-    match rng.u8(..3) {
+    match rng.u8(..4) {
         0 => return fs::remove_file(path).unwrap(),
         1 => bytes.truncate(offset),
-        _ => bytes[offset] ^= 1 << rng.u8(..8),
+        2 => bytes[offset] ^= 1 << rng.u8(..8),
+        // These digits remain digits, so the JSON stays valid and only the checksum reveals the damage.
+        _ => bytes
+            .iter_mut()
+            .filter(|byte| matches!(byte, b'2'..=b'9') && rng.u8(..64) == 0)
+            .for_each(|digit| *digit ^= 1),
     }
     fs::write(path, bytes).unwrap();
 }
