@@ -25,6 +25,9 @@ pub enum Error {
     /// The CSV files of one day exceed the size that a partition can index. The run commits nothing.
     #[error("the CSV files of {date} total {bytes} bytes; the limit per day is {limit} bytes")]
     DayTooLarge { date: Date, bytes: u64, limit: u64 },
+    /// The stored rows do not fit the wider type that new rows need.
+    #[error("the new rows need a wider type, but {0}; use another column or table for them")]
+    CannotWiden(String),
     /// No cache was ever committed in this directory. A reader may parse the CSV files instead.
     #[error("no cache found in {}: _manifest.json is missing", .0.display())]
     NoCache(PathBuf),
@@ -107,6 +110,7 @@ impl Error {
             | Error::InvalidRows(_)
             | Error::Io { .. }
             | Error::Encode { .. }
+            | Error::CannotWiden(_)
             | Error::Generate { .. } => {
                 return None;
             }

@@ -62,6 +62,7 @@ pub mod report;
 pub mod rows;
 pub mod run;
 pub mod schema;
+pub mod widening;
 
 pub use airnow::csv_export::CsvExporter;
 pub use batch_stats::batch_stats;

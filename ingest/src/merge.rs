@@ -15,8 +15,9 @@ use overlay_core::TableSchema;
 use overlay_core::lengths::to_u32;
 use overlay_core::row_counts::RowCounts;
 use overlay_core::stats::unix_seconds;
+use overlay_core::upsert::UnstatedColumns;
 
-use crate::rows::{SortOrder, concat_rows, sort_rows};
+use crate::rows::{SortOrder, combine_rows, concat_rows, sort_rows};
 use crate::{Error, PartitionReplica};
 
 /// A merge in progress.
@@ -25,6 +26,7 @@ pub struct Merge {
     incoming: PartitionReplica,
     /// The columns by which an incoming row is matched with an existing one. If empty, no row matches.
     match_columns: Vec<usize>,
+    unstated: UnstatedColumns,
     /// The incoming rows that have not matched an existing row.
     unmatched: RecordBatch,
     /// The rows of the absorbed partitions, with their updates.
@@ -65,11 +67,17 @@ impl Merge {
             unmatched: incoming.rows()?,
             incoming,
             match_columns,
+            unstated: UnstatedColumns::default(),
             absorbed: Vec::new(),
             has_updated_absorbed_rows: false,
             equals_incoming: true,
             counts: RowCounts::default(),
         })
+    }
+
+    /// Makes updates keep the stored values that the incoming rows do not state.
+    pub fn keeping(self, unstated: UnstatedColumns) -> Merge {
+        Merge { unstated, ..self }
     }
 
     /// Updates the matching rows of a partition that stays separate. Returns its replacement if a row has changed.
@@ -139,18 +147,20 @@ impl Merge {
         Ok((!old_rows.is_empty()).then_some(Matches { both, old_rows, new_rows }))
     }
 
-    /// Replaces each matching row of `existing` by its incoming row.
+    /// Updates each matching row of `existing` with its incoming row.
     fn apply_matches(&mut self, existing: RecordBatch) -> Result<(RecordBatch, RowCounts), ArrowError> {
         let Some(Matches { both, old_rows, new_rows }) = self.take_matches(&existing)? else {
             return Ok((existing, RowCounts::default()));
         };
-        let mut sources: Vec<u32> = (0..to_u32(existing.num_rows())).collect();
-        old_rows.iter().zip(&new_rows).for_each(|(old, new)| sources[*old as usize] = *new);
+        let mut pairs: Vec<[u32; 2]> = (0..to_u32(existing.num_rows())).map(|row| [row; 2]).collect();
+        old_rows.iter().zip(&new_rows).for_each(|(old, new)| pairs[*old as usize][1] = *new);
+        let combined = combine_rows(&self.schema, &both, pairs.iter().map(|pair| &pair[..]), &self.unstated)?;
+        self.equals_incoming &= self.unstated.0.is_empty();
         let matched = old_rows.len() as u64;
-        let updated = count_differences(&both, old_rows, new_rows)?;
+        let updated = count_differences(&both, &combined, &old_rows)?;
         let counts = RowCounts { inserted: 0, updated, unchanged: matched - updated };
         self.counts += counts;
-        Ok((if updated > 0 { take_record_batch(&both, &UInt32Array::from(sources))? } else { existing }, counts))
+        Ok((if updated > 0 { combined } else { existing }, counts))
     }
 
     fn to_partition(&self, batches: &[RecordBatch]) -> Result<PartitionReplica, Error> {
@@ -179,17 +189,19 @@ pub fn trim(partition: PartitionReplica, limit_s: i64) -> Result<Option<Partitio
     (rows.num_rows() > 0).then(|| PartitionReplica::from_rows(schema, &rows, partition.id().digest)).transpose()
 }
 
-/// Counts the positions at which the rows in `left` and `right` differ in any column.
-fn count_differences(batch: &RecordBatch, left: Vec<u32>, right: Vec<u32>) -> Result<u64, ArrowError> {
-    let fields = batch.columns().iter().map(|column| SortField::new(column.data_type().clone()));
+/// Counts those of `rows` in which two batches differ in any column.
+fn count_differences(left: &RecordBatch, right: &RecordBatch, rows: &[u32]) -> Result<u64, ArrowError> {
+    let fields = left.columns().iter().map(|column| SortField::new(column.data_type().clone()));
     let converter = RowConverter::new(fields.collect())?;
-    let convert = |rows: &[u32]| {
+    let convert = |batch: &RecordBatch, rows: &[u32]| {
         converter.convert_columns(take_record_batch(batch, &UInt32Array::from(rows.to_vec()))?.columns())
     };
     // The row format repeats every string, so convert a few rows at a time.
     let mut differences = 0;
-    for (left, right) in left.chunks(crate::ZONE_ROWS).zip(right.chunks(crate::ZONE_ROWS)) {
-        differences += convert(left)?.iter().zip(&convert(right)?).filter(|(left, right)| left != right).count() as u64;
+    for rows in rows.chunks(crate::ZONE_ROWS) {
+        differences +=
+            convert(left, rows)?.iter().zip(&convert(right, rows)?).filter(|(left, right)| left != right).count()
+                as u64;
     }
     Ok(differences)
 }

@@ -13,13 +13,14 @@ use arrow::array::{
     Array, ArrayRef, AsArray, DictionaryArray, Int32Array, RecordBatch, StringArray, UInt32Array, new_empty_array,
     new_null_array,
 };
-use arrow::compute::{SortOptions, concat, take_record_batch};
+use arrow::compute::{SortOptions, concat, take, take_record_batch};
 use arrow::datatypes::{ArrowNativeTypeOp, ArrowPrimitiveType, DataType, Float32Type, Float64Type, Int32Type};
 use arrow::error::ArrowError;
 use arrow::row::{RowConverter, SortField};
 use overlay_columnar::ordered;
 use overlay_core::TableSchema;
 use overlay_core::lengths::to_u32;
+use overlay_core::upsert::UnstatedColumns;
 
 /// Concatenates batches and sorts them into a partition's order. Rows that tie keep their order, except that a table
 /// with a unique key keeps only the last of them. The caller can count the others by comparing the numbers of rows.
@@ -27,19 +28,55 @@ use overlay_core::lengths::to_u32;
 /// # Errors
 /// Fails if a batch does not have the leading columns of `schema`.
 pub fn sort_rows(schema: &TableSchema, batches: &[RecordBatch]) -> Result<RecordBatch, ArrowError> {
+    sort_partial_rows(schema, batches, &UnstatedColumns::default())
+}
+
+/// Like [`sort_rows`], but a row does not replace what it leaves `unstated`.
+pub fn sort_partial_rows(
+    schema: &TableSchema,
+    batches: &[RecordBatch],
+    unstated: &UnstatedColumns,
+) -> Result<RecordBatch, ArrowError> {
     let columns = concat_rows(schema, batches)?.columns().iter().map(canonical_floats).collect();
     let rows = RecordBatch::try_new(Arc::clone(schema.arrow()), columns)?;
-    let columns = schema.sort_columns();
+    // A constant column affects neither the groups nor their order, which usually saves the second sort.
+    let mut columns = schema.sort_columns();
+    let is_constant = |column: &ArrayRef| {
+        column.null_count() == 0 && ordered::key_bounds(column).is_some_and(|(low, high)| low == high)
+    };
+    let ignored = columns.extract_if(.., |column| unstated.ignores_key(schema, *column));
+    let needs_second_sort = ignored.filter(|column| !is_constant(rows.column(*column))).count() > 0;
     if columns.is_empty() {
         return Ok(rows);
     }
     let order = SortOrder::new(&rows, &columns)?;
-    if !schema.has_unique_key || order.group_ends.len() == rows.num_rows() {
-        return take_record_batch(&rows, &UInt32Array::from(order.rows));
-    }
-    let last_rows = UInt32Array::from_iter_values(order.groups().filter_map(|group| group.last().copied()));
-    // The dropped rows may have been the only ones with some string.
-    concat_rows(schema, &[take_record_batch(&rows, &last_rows)?])
+    let sorted = if !schema.has_unique_key || order.group_ends.len() == rows.num_rows() {
+        take_record_batch(&rows, &UInt32Array::from(order.rows))?
+    } else {
+        // The dropped rows may have been the only ones with some string.
+        concat_rows(schema, &[combine_rows(schema, &rows, order.groups(), unstated)?])?
+    };
+    if needs_second_sort { sort_rows(schema, &[sorted]) } else { Ok(sorted) }
+}
+
+/// Returns one row for each group: the result of writing its rows in order. No group may be empty.
+pub(crate) fn combine_rows<'a>(
+    schema: &TableSchema,
+    rows: &RecordBatch,
+    groups: impl Iterator<Item = &'a [u32]> + Clone,
+    unstated: &UnstatedColumns,
+) -> Result<RecordBatch, ArrowError> {
+    let last_rows = UInt32Array::from_iter_values(groups.clone().map(|group| group[group.len() - 1]));
+    let columns = rows.columns().iter().enumerate().map(|(index, column)| {
+        if !unstated.0.contains(&index) {
+            return take(column, &last_rows, None);
+        }
+        let is_key = unstated.ignores_key(schema, index);
+        let is_stated = |row: &&u32| !is_key && column.is_valid(**row as usize);
+        let sources = groups.clone().map(|group| *group.iter().rfind(is_stated).unwrap_or(&group[0]));
+        take(column, &UInt32Array::from_iter_values(sources), None)
+    });
+    RecordBatch::try_new(rows.schema(), columns.collect::<Result<_, _>>()?)
 }
 
 /// Removes the sign of zeros, and the sign and payload of NaNs. Returns a column of another type unchanged.
@@ -159,7 +196,7 @@ impl SortOrder {
     }
 
     /// Returns the groups of rows that tie, in order. The rows of a group are ascending.
-    pub fn groups(&self) -> impl Iterator<Item = &[u32]> {
+    pub fn groups(&self) -> impl Iterator<Item = &[u32]> + Clone {
         let starts = std::iter::once(&0).chain(&self.group_ends);
         starts.zip(&self.group_ends).map(|(start, end)| &self.rows[*start as usize..*end as usize])
     }

@@ -60,7 +60,7 @@ use membership::adopted_links::AdoptedLinks;
 use membership::retirement::RetiredDirectory;
 
 /// The protocol version. Incremented for every wire change that older nodes cannot handle.
-pub const PROTOCOL_VERSION: u32 = 10;
+pub const PROTOCOL_VERSION: u32 = 11;
 
 /// The oldest release that this one can link with. Raise it if a function changes its meaning, because plans refer to
 /// functions by name. Releases must also share a version of DataFusion, whose serialized plans are not portable.

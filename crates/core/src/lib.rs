@@ -39,6 +39,8 @@ pub mod stats;
 pub mod suggestion;
 pub mod table;
 pub mod time_zone;
+pub mod upsert;
+pub mod widening;
 
 pub use date::{Date, DateRange};
 pub use ids::{Link, NodeId, Role, Team};

@@ -63,6 +63,7 @@ pub fn table() -> TableSchema {
             // `site_name`, `aqs_id`.
             series_labels: vec![9, 11],
             has_unique_key: true,
+            reader_options: Default::default(),
             granularity: Some(Granularity::Day),
             // `parameter`, `concentration`.
             count_index: Some((3, 4)),

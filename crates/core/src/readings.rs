@@ -22,9 +22,10 @@ static COLUMNS: LazyLock<Vec<ColumnDef>> = LazyLock::new(|| {
             .described("start of the interval"),
         required(ColumnDef::new("duration", DataType::Int64, Tag))
             .described("length of the interval in seconds; 0 for an instant"),
-        ColumnDef::new("value", DataType::Float64, Field).described("measurement; null if missing or invalid"),
+        ColumnDef::new("value", DataType::Float64, Field)
+            .described("measurement; null if missing, or invalid at the publisher"),
         text("unit", "UG/M3, MG/M3, PPB, PPM and so on, as published"),
-        required(ColumnDef::new("valid", DataType::Boolean, Field)).described("whether there is a value"),
+        required(ColumnDef::new("valid", DataType::Boolean, Field)).described("whether the views use the value"),
         ColumnDef::new("flag", dictionary_type(), Field).described("the source's status or qualifier"),
         text("statistic", "mean, max 1-hour mean or max 8-hour mean"),
         text("variant", "distinguishes values that the source publishes for one monitor and interval; usually null"),
@@ -48,6 +49,7 @@ pub fn table(granularity: Granularity) -> TableSchema {
         series_key: KEY.map(index).into(),
         series_labels: ["site_id", "site_name"].map(index).into(),
         has_unique_key: true,
+        reader_options: Default::default(),
         granularity: Some(granularity),
         count_index: None,
     };

@@ -14,6 +14,7 @@ use arrow_schema::{DataType, Field, Schema, SchemaRef};
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
 use crate::Date;
+use crate::widening::is_widening;
 
 /// The maximum number of columns. The widest files of the field, NOAA's GHCNh, have 329.
 pub const COLUMNS_MAX: usize = 1024;
@@ -50,6 +51,9 @@ pub struct TableDefinition {
     pub granularity: Option<Granularity>,
     /// A dictionary-encoded tag and a field. Counts that are filtered only by these columns need no scan.
     pub count_index: Option<(usize, usize)>,
+    /// The options with which the first file of each layout was read. Only the importer interprets them.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub reader_options: BTreeMap<String, String>,
 }
 
 /// The declaration of one column.
@@ -61,6 +65,9 @@ pub struct ColumnDef {
     pub data_type: DataType,
     pub nullable: bool,
     pub role: ColumnRole,
+    /// Whether the column has held only nulls and marks such as `NA`, so that its first value may give it any type.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_untyped: bool,
     /// One line for `DESCRIBE`; may be empty.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub description: String,
@@ -156,16 +163,47 @@ impl TableSchema {
         unix_s.saturating_add(if self.is_time_a_date() { 86_399 } else { 0 })
     }
 
-    /// Returns the schema of a table that has rows of both schemas: the one that [extends](Self::extends) the other.
+    /// Returns whether this schema [extends](Self::extends) `narrower` once the types of that are widened.
+    pub fn includes(&self, narrower: &TableSchema) -> bool {
+        self.extends(narrower) || narrower.widened_for(self).is_ok_and(|widened| self.extends(&widened))
+    }
+
+    /// Returns the schema of a table that has rows of both schemas, which [includes](Self::includes) both. The reader
+    /// options of `self` take precedence.
     ///
     /// # Errors
-    /// Fails if neither does. The message describes `incoming` relative to `self`.
+    /// Fails if there is none. The message describes `incoming` relative to `self`.
     pub fn merged_with(&self, incoming: &TableSchema) -> Result<TableSchema, SchemaError> {
-        match incoming.difference_from(self) {
-            None => Ok(incoming.clone()),
-            Some(_) if self.extends(incoming) => Ok(self.clone()),
-            Some(difference) => Err(SchemaError(difference)),
+        if self == incoming {
+            return Ok(self.clone());
         }
+        let incoming = incoming.widened_for(self)?;
+        let existing = self.widened_for(&incoming)?;
+        let merged = match incoming.difference_from(&existing) {
+            None => &incoming,
+            Some(_) if existing.extends(&incoming) => &existing,
+            Some(difference) => return Err(SchemaError(difference)),
+        };
+        merged.with_reader_options(
+            incoming.reader_options.clone().into_iter().chain(self.reader_options.clone()).collect(),
+        )
+    }
+
+    /// Returns this schema with other [reader options](TableDefinition::reader_options). Fails if they are too large.
+    pub fn with_reader_options(&self, reader_options: BTreeMap<String, String>) -> Result<TableSchema, SchemaError> {
+        TableSchema::new(TableDefinition { reader_options, ..TableDefinition::clone(self) })
+    }
+
+    /// Gives each column the type that it has in `other`, if that is wider.
+    fn widened_for(&self, other: &TableSchema) -> Result<TableSchema, SchemaError> {
+        let mut definition = TableDefinition::clone(self);
+        for (column, other) in definition.columns.iter_mut().zip(&other.columns) {
+            if column.is_untyped || (!other.is_untyped && is_widening(&column.data_type, &other.data_type)) {
+                column.data_type = other.data_type.clone();
+                column.is_untyped = other.is_untyped;
+            }
+        }
+        TableSchema::new(definition)
     }
 
     /// Describes the first reason why this schema does not extend `existing`.
@@ -266,7 +304,14 @@ impl TableDefinition {
 impl ColumnDef {
     /// Declares a column without a description. It is nullable unless it is the time column.
     pub fn new(name: impl Into<String>, data_type: DataType, role: ColumnRole) -> ColumnDef {
-        ColumnDef { name: name.into(), data_type, nullable: role != ColumnRole::Time, role, description: String::new() }
+        ColumnDef {
+            name: name.into(),
+            data_type,
+            nullable: role != ColumnRole::Time,
+            role,
+            is_untyped: false,
+            description: String::new(),
+        }
     }
 
     /// Sets the description.
@@ -289,6 +334,9 @@ impl ColumnDef {
             // A type that does not survive serialization, such as one with field metadata, would differ between nodes.
             _ => parse_type(&data_type.to_string()).as_ref() == Ok(data_type),
         };
+        if self.is_untyped && !self.nullable {
+            return Err("must be nullable while it has no type".to_owned());
+        }
         if !is_storable {
             return Err(format!("has the unsupported type {data_type}"));
         }

@@ -27,6 +27,7 @@ use overlay_core::api::request::QuerySpec;
 use overlay_core::api::response::{QueryHandle, QueryState, QueryStatus, ResultHeader, UnassignedDays};
 use overlay_core::api::snapshot::{ClusterSnapshot, QueryDetail, Strategies, StrategyChange};
 use overlay_core::api::status::NodeStatus;
+use overlay_core::upsert::UnstatedColumns;
 use overlay_core::{NodeId, PartitionId, TableSchema, Team};
 
 use crate::chunk_message::ChunkMessage;
@@ -164,7 +165,7 @@ pub struct UploadFragment {
 pub struct DatasetAddition {
     pub name: String,
     /// The schema of the partitions. Unless `replace` is set, it may differ from the dataset's only by nullable columns
-    /// at the end.
+    /// at the end, and by [wider types](overlay_core::widening).
     pub schema: TableSchema,
     /// If the schema has a unique key, no key may be in two of these partitions.
     pub partitions: Vec<PartitionId>,
@@ -183,6 +184,8 @@ pub struct DatasetAddition {
     pub idempotency_key: Option<IdempotencyKey>,
     /// Whether rows older than the retention period are omitted and counted. Otherwise they fail the write.
     pub skips_expired_rows: bool,
+    /// The columns in which an update keeps the stored values.
+    pub unstated_columns: UnstatedColumns,
 }
 
 /// The outcome of a [`DatasetAddition`].

@@ -14,14 +14,16 @@ use overlay_core::api::failure::Failure;
 use overlay_core::api::reason::Reason;
 use overlay_core::plural::{agree, plural};
 use overlay_core::row_counts::RowCounts;
+use overlay_core::upsert::UnstatedColumns;
 use overlay_core::{Date, PartitionId, TableSchema};
 use overlay_ingest::merge::{self, Merge, MergedPartition};
+use overlay_ingest::widening::widen;
 use overlay_ingest::{PARTITION_BYTES_MAX, PARTITION_ROWS_MAX, PartitionReplica};
 use overlay_transport::principal::Principal;
 use overlay_transport::services::DatasetAddition;
 use parking_lot::Mutex;
 
-use super::permissions::check_effect;
+use super::permissions::{check_effect, permitted_schema};
 use super::uploads::{Uploads, to_failure};
 use super::writes::{DatasetWriter, Plan};
 
@@ -33,6 +35,7 @@ pub(super) struct Merging<'a> {
     pub schema: &'a TableSchema,
     /// See [`Merge::new`].
     pub match_columns: Vec<usize>,
+    unstated: UnstatedColumns,
     uploads: &'a Uploads,
     /// The team to bill, instead of that of each partition.
     billed_team: Option<&'a Team>,
@@ -50,7 +53,25 @@ impl<'a> Merging<'a> {
     /// Matches rows by their unique key, or not at all if there is none.
     pub fn by_key(schema: &'a TableSchema, uploads: &'a Uploads, billed_team: Option<&'a Team>) -> Merging<'a> {
         let match_columns = if schema.has_unique_key { schema.sort_columns() } else { Vec::new() };
-        Merging { schema, match_columns, uploads, billed_team, computed: Mutex::default() }
+        Merging {
+            schema,
+            match_columns,
+            unstated: UnstatedColumns::default(),
+            uploads,
+            billed_team,
+            computed: Mutex::default(),
+        }
+    }
+
+    /// Matches and updates rows only by what `request` states.
+    fn for_request(schema: &'a TableSchema, uploads: &'a Uploads, request: &'a DatasetAddition) -> Merging<'a> {
+        let mut merging = Merging::by_key(schema, uploads, request.billed_team.as_ref());
+        if !request.replace {
+            merging.unstated = request.unstated_columns.clone();
+            merging.unstated.0.extend(request.schema.columns.len()..schema.columns.len());
+            merging.match_columns.retain(|column| !merging.unstated.ignores_key(schema, *column));
+        }
+        merging
     }
 
     /// Deletes a superseded partition if it was only an intermediate result.
@@ -87,9 +108,10 @@ impl DatasetWriter {
     ) -> Result<Plan, Failure> {
         let entry = catalog.get(&request.name).map_err(|error| self.rejection_failure(&error))?;
         let current = entry.and_then(DatasetEntry::current);
-        let schema = match current.filter(|_| !request.replace) {
+        let appended = current.filter(|_| !request.replace);
+        let schema = match appended {
             None => request.schema.clone(),
-            Some(version) => version.schema.merged_with(&request.schema).map_err(|difference| {
+            Some(version) => permitted_schema(caller, &version.schema, &request.schema).map_err(|difference| {
                 self.invalid_request(format!("the rows do not fit table {:?}: {difference}", request.name))
             })?,
         };
@@ -101,9 +123,12 @@ impl DatasetWriter {
             versions_kept: self.node.membership.config().versions_kept,
             ..Addition::new(schema.clone())
         };
-        let is_repeated = self.has_sources(entry.filter(|_| !request.replace), request)?;
-        let merging = Merging::by_key(&schema, &self.exchange.uploads, request.billed_team.as_ref());
+        let is_repeated = !schema.has_unique_key && self.has_sources(entry.filter(|_| !request.replace), request)?;
+        let merging = Merging::for_request(&schema, &self.exchange.uploads, request);
         let mut incoming = self.incoming_partitions(request)?;
+        if !schema.extends(&request.schema) {
+            self.widen(&merging, &mut incoming).await?;
+        }
         if let Some(limit_s) = self.incoming_limit_s(&request.name, entry).await {
             addition.rows_expired = self.omit_expired(&merging, request, &mut incoming, limit_s).await?;
         }
@@ -114,9 +139,18 @@ impl DatasetWriter {
         for partition in incoming {
             by_date.entry(partition.metadata.id.date).or_default().push(partition);
         }
+        // Scans never convert values, so a wider type rewrites every date in this same change.
+        let widened = appended.filter(|version| !schema.extends(&version.schema));
+        for partition in widened.map_or(&[][..], |version| &version.partitions) {
+            by_date.entry(partition.metadata.id.date).or_default();
+        }
         for (date, incoming) in by_date {
             let existing = current.map_or(&[][..], |version| version.partitions_of(date));
             let mut partitions = existing.to_vec();
+            if widened.is_some() {
+                self.widen(&merging, &mut partitions).await?;
+            }
+            let stated_team = request.team.as_ref().filter(|_| !incoming.is_empty());
             if is_repeated {
                 addition.written.unchanged += count_rows(&incoming);
             } else if request.replace {
@@ -127,7 +161,7 @@ impl DatasetWriter {
                     addition.written += self.append(&merging, &mut partitions, partition, &incoming_ids).await?;
                 }
             }
-            let team = request.team.as_ref().or_else(|| existing.first()?.team.as_ref());
+            let team = stated_team.or_else(|| existing.first()?.team.as_ref());
             addition
                 .partitions
                 .extend(partitions.into_iter().map(|new| DatasetPartition { team: team.cloned(), ..new }));
@@ -137,6 +171,23 @@ impl DatasetWriter {
         let proposal = catalog.add(&request.name, addition, author).map_err(|error| self.rejection_failure(&error))?;
         merging.finish(&ids);
         Ok((proposal, ids))
+    }
+
+    /// Rewrites the partitions that have narrower types than the table.
+    pub(super) async fn widen(
+        &self,
+        merging: &Merging<'_>,
+        partitions: &mut [DatasetPartition],
+    ) -> Result<(), Failure> {
+        for partition in partitions {
+            let replica = self.read(partition.metadata.id).await?;
+            if !merging.schema.extends(replica.schema()) {
+                let schema = merging.schema.clone();
+                let widened = self.compute(merging, partition, move || widen(&replica, &schema)).await?;
+                *partition = self.supersede(merging, partition, partition, widened).await?;
+            }
+        }
+        Ok(())
     }
 
     /// Removes the rows before `limit_s` from `incoming` and returns their number, if the request permits that.
@@ -343,7 +394,8 @@ impl DatasetWriter {
         let schema = merging.schema.clone();
         let columns = columns.to_vec();
         let replica = self.read(incoming.metadata.id).await?;
-        self.compute(merging, incoming, move || Merge::new(&schema, replica, columns)).await
+        let merge = self.compute(merging, incoming, move || Merge::new(&schema, replica, columns)).await?;
+        Ok(merge.keeping(merging.unstated.clone()))
     }
 
     pub(super) async fn read(&self, id: PartitionId) -> Result<PartitionReplica, Failure> {

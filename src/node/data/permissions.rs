@@ -8,10 +8,11 @@ use std::collections::{BTreeSet, VecDeque};
 
 use overlay_cluster::datasets::{Addition, DatasetVersion};
 use overlay_cluster::tokens::{AccessRole, AccessToken};
-use overlay_core::PartitionId;
 use overlay_core::api::failure::Failure;
 use overlay_core::api::reason::Reason;
 use overlay_core::plural::plural;
+use overlay_core::table::SchemaError;
+use overlay_core::{PartitionId, TableSchema};
 use overlay_transport::principal::Principal;
 use overlay_transport::services::{DatasetAddition, UploadFragment};
 use xxhash_rust::xxh3::xxh3_128;
@@ -120,7 +121,22 @@ impl DatasetWriter {
     }
 }
 
-/// Fails if the caller may only append, and the planned `addition` would change rows or columns of the table `name`.
+/// Returns the schema after an append. A caller that may only append does not decide how later files are read.
+pub(super) fn permitted_schema(
+    caller: &Principal,
+    table: &TableSchema,
+    incoming: &TableSchema,
+) -> Result<TableSchema, SchemaError> {
+    let merged = table.merged_with(incoming)?;
+    if caller.role() >= AccessRole::Write {
+        Ok(merged)
+    } else {
+        merged.with_reader_options(table.reader_options.clone())
+    }
+}
+
+/// Fails if the caller may only append, and the planned `addition` would update rows or add columns to the table `name`.
+/// Widening a type is permitted: it changes no value, and a sensor's first fraction must not be refused.
 pub(super) fn check_effect(
     caller: &Principal,
     name: &str,
@@ -129,7 +145,7 @@ pub(super) fn check_effect(
 ) -> Result<(), Failure> {
     if caller.role() >= AccessRole::Write {
         Ok(())
-    } else if current.is_some_and(|version| version.schema != addition.schema) {
+    } else if current.is_some_and(|version| version.schema.columns.len() != addition.schema.columns.len()) {
         Err(caller.deny(&format!("change the columns of {name}")))
     } else if addition.written.updated > 0 {
         Err(caller.deny(&format!("update {} of {name}", plural(addition.written.updated, "existing row"))))

@@ -137,6 +137,7 @@ impl DatasetWriter {
             self.node.fail(Reason::DatasetConflict, message)
         })?;
         let merging = Merging::by_key(&schema, &self.exchange.uploads, None);
+        let is_widened = sides.iter().filter_map(|side| side.current()).any(|version| !schema.extends(&version.schema));
         let mut partitions: Vec<DatasetPartition> = Vec::new();
         let mut conflicts: BTreeMap<Date, u64> = BTreeMap::new();
         for (index, side) in sides.iter().enumerate() {
@@ -167,6 +168,9 @@ impl DatasetWriter {
             );
             return Err(Failure { dates, ..self.node.fail(Reason::DatasetConflict, message) });
         }
+        if is_widened {
+            self.widen(&merging, &mut partitions).await?;
+        }
         let computed = &ids(&partitions) - &ids(sides.iter().flat_map(|side| side.current_partitions()));
         merging.finish(&computed);
         Ok((catalog.resolve(name, &sides, schema, partitions, author), computed))
@@ -184,10 +188,13 @@ impl DatasetWriter {
         }
         let shared = &ids(&preferred) & &ids(&other);
         ancestor.retain(|id| !shared.contains(id));
-        let (mut merged, preferred): (Vec<_>, Vec<_>) =
+        let (mut merged, mut preferred): (Vec<_>, Vec<_>) =
             preferred.into_iter().partition(|partition| shared.contains(&partition.metadata.id));
-        let other: Vec<_> = other.into_iter().filter(|partition| !shared.contains(&partition.metadata.id)).collect();
+        let mut other: Vec<_> =
+            other.into_iter().filter(|partition| !shared.contains(&partition.metadata.id)).collect();
 
+        self.widen(merging, &mut preferred).await?;
+        self.widen(merging, &mut other).await?;
         let values: &[usize] = &Vec::from_iter(0..merging.schema.columns.len());
         let key: &[usize] = if merging.schema.has_unique_key { &merging.match_columns } else { values };
         let (ancestor, missing) = self.read_ancestor(merging, key, ancestor).await?;
@@ -227,7 +234,7 @@ impl DatasetWriter {
         let mut missing = None;
         for id in ids {
             let metadata = match self.read(id).await {
-                Ok(replica) if merging.schema.extends(replica.schema()) => to_known_partition(replica.entry()),
+                Ok(replica) if merging.schema.includes(replica.schema()) => to_known_partition(replica.entry()),
                 // All sides have replaced these rows.
                 Ok(_) => continue,
                 Err(failure) if self.exchange.is_fetchable(&id) => return Err(failure),
@@ -237,8 +244,9 @@ impl DatasetWriter {
                     continue;
                 }
             };
-            let partition = DatasetPartition { metadata, team: None, stamp: None };
-            let rows = self.subtract(merging, key, &[partition], &ancestor).await?;
+            let mut partition = [DatasetPartition { metadata, team: None, stamp: None }];
+            self.widen(merging, &mut partition).await?;
+            let rows = self.subtract(merging, key, &partition, &ancestor).await?;
             ancestor.extend(rows);
         }
         Ok((ancestor, missing))

@@ -197,6 +197,7 @@ fn format_error_chain(error: &dyn std::error::Error) -> String {
 pub fn to_failure(error: Error) -> Failure {
     match error {
         Error::DayTooLarge { .. } => Failure::new(Reason::CatalogLimit, error.to_string()),
+        Error::CannotWiden(_) => Failure::new(Reason::InvalidRows, format!("nothing was changed: {error}")),
         _ if error.is_corruption() => Failure::new(Reason::Corrupt, error.to_string()),
         _ => Failure::new(Reason::Storage, format_error_chain(&error)),
     }

@@ -53,6 +53,7 @@ fn addition(name: &str, tags: &[&str]) -> DatasetAddition {
         billed_team: None,
         idempotency_key: None,
         skips_expired_rows: false,
+        unstated_columns: Default::default(),
         replace: false,
         change: new_change_id().expect("a change id can be generated"),
     }

@@ -95,3 +95,18 @@ fn keys_end_with_the_rows_that_a_merge_discards() {
     upload(&mut cluster, "a", "d1");
     assert_eq!(cluster.rows("t"), "d1");
 }
+
+#[test]
+fn sides_merge_after_one_has_widened_a_column() {
+    for (has_key, expected) in [(true, "a2.5 b3 c1 d4"), (false, "a1 a2.5 b1 b3 c1 d4")] {
+        let mut cluster = ScriptedCluster::start(&["a", "b"], "available");
+        cluster.has_key = has_key;
+        cluster.write("a", &rows("a1 b1 c1"));
+        cluster.set_isolated("a", true);
+        cluster.write("b", &[(0, 'b', 3), (10_000, 'd', 4)]);
+        cluster.fraction = ".5";
+        cluster.write("a", &rows("a2"));
+        cluster.set_isolated("a", false);
+        assert_eq!(cluster.rows("t"), expected);
+    }
+}

@@ -42,6 +42,8 @@ pub struct ScriptedCluster {
     /// Whether the first write makes the sensor a key.
     pub has_key: bool,
     schema: Option<TableSchema>,
+    /// The text after each value that is written, such as `.5`.
+    pub fraction: &'static str,
     calls: u64,
     _state: TempDir,
 }
@@ -74,7 +76,16 @@ impl ScriptedCluster {
             sim.host(host, move || serve(host, Arc::clone(&config), environment.clone()));
         }
         run_for(&mut sim, 3_000);
-        ScriptedCluster { sim, config, clock_offsets_h, has_key: true, schema: None, calls: 0, _state: state }
+        ScriptedCluster {
+            sim,
+            config,
+            clock_offsets_h,
+            has_key: true,
+            schema: None,
+            fraction: "",
+            calls: 0,
+            _state: state,
+        }
     }
 
     pub fn advance(&mut self, seconds: u64) {
@@ -127,7 +138,9 @@ impl ScriptedCluster {
         rows: &[Row],
         adjust: impl FnOnce(&mut DatasetAddition),
     ) -> Result<ChangeSummary, Failure> {
-        let lines = rows.iter().map(|(age_h, sensor, value)| format!("{},{sensor},{value}", START_S - 3600 * age_h));
+        let lines = rows
+            .iter()
+            .map(|(age_h, sensor, value)| format!("{},{sensor},{value}{}", START_S - 3600 * age_h, self.fraction));
         let csv = format!("time,sensor,pm\n{}\n", lines.collect::<Vec<_>>().join("\n"));
         let spec = ImportSpec {
             time: Some("time".into()),

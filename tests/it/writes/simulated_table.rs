@@ -139,6 +139,7 @@ pub fn addition(name: &str, cache: &Cache, change: ChangeId) -> DatasetAddition 
         billed_team: None,
         idempotency_key: None,
         skips_expired_rows: false,
+        unstated_columns: Default::default(),
         replace: false,
         change,
     }

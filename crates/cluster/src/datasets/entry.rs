@@ -33,7 +33,7 @@ pub struct DatasetEntry {
     /// The age beyond which rows are dropped, if any.
     pub retention: Option<Retention>,
     pub expiry: Expiry,
-    /// The files that were imported into a table without a key. Importing one again has no effect.
+    /// The digests by which the importer recognizes the files that were imported.
     pub sources: BTreeSet<Source>,
     /// The recent uploads that had an idempotency key.
     pub uploads: BTreeSet<KeyedUpload>,

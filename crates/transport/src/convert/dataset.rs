@@ -11,6 +11,7 @@ use overlay_cluster::tokens::{AccessRole, AccessToken};
 use overlay_core::api::failure::Failure;
 use overlay_core::api::reason::Reason;
 use overlay_core::row_counts::RowCounts;
+use overlay_core::upsert::UnstatedColumns;
 use overlay_core::{NodeId, PartitionId, TableSchema, Team, observations};
 use xxhash_rust::xxh3::xxh3_64;
 
@@ -42,7 +43,8 @@ message! { Receipt as wire::Receipt { change, summary } }
 message! { Stamp as wire::Stamp { counter, writer } checked by check_counter }
 message! {
     DatasetAddition as wire::DatasetAddRequest {
-        name, schema, partitions, sources, tags, team, billed_team, replace, change, idempotency_key, skips_expired_rows
+        name, schema, partitions, sources, tags, team, billed_team, replace, change, idempotency_key, skips_expired_rows,
+        unstated_columns
     }
     checked by check_addition
 }
@@ -67,6 +69,11 @@ representation!(Origin as u32, |origin| wire_code(&ORIGINS, &origin), |code| {
 representation!(Option<Retention> as u32, |retention| retention.map_or(0, Retention::hours), |hours| {
     Ok(Retention::from_hours(hours))
 });
+representation!(
+    UnstatedColumns as Vec<u32>,
+    |columns| columns.0.into_iter().map(overlay_core::lengths::to_u32).collect(),
+    |columns| Ok(UnstatedColumns(columns.into_iter().map(|column| column as usize).collect()))
+);
 representation!(ChangeId as u64, |change| change.0, |change| Ok(ChangeId(change)));
 representation!(ChangeSummary as Option<wire::ChangeSummary>, |summary| Some(summary_to_wire(&summary)), |summary| {
     Ok(summary_from_wire(summary.unwrap_or_default()))

@@ -184,6 +184,7 @@ impl Restore<'_> {
                 billed_team: None,
                 idempotency_key: None,
                 skips_expired_rows: false,
+                unstated_columns: Default::default(),
                 replace: false,
                 change: new_change_id()?,
             };
