@@ -1,5 +1,6 @@
 //! Reduces the readings of a series to hours and days of local standard time.
 
+use std::cmp::Reverse;
 use std::ops::Range;
 use std::sync::Arc;
 
@@ -64,6 +65,20 @@ struct Day<'a> {
     aqi: Option<i32>,
 }
 
+impl Day<'_> {
+    /// Returns how well this row represents its day, compared with others of the same series and day.
+    fn rank(&self, rules: &Rules) -> [bool; 5] {
+        let is_published = self.hours.is_none();
+        [
+            self.value.is_some(),
+            self.duration <= DAY_S + HOUR_S,
+            self.is_complete,
+            self.statistic == rules.statistic.name(),
+            is_published,
+        ]
+    }
+}
+
 impl Reducer for Hourly {
     fn reduce(&self, arguments: &[ArrayRef], series: &[Range<usize>]) -> Result<Reduced> {
         let (mut readings, mut hours) = (Readings::new(arguments)?, Vec::new());
@@ -86,10 +101,16 @@ impl Reducer for Daily {
         let (mut readings, mut days) = (Readings::new(arguments)?, Vec::new());
         for rows in series {
             let rules = readings.rules(rows.start);
+            let first = days.len();
             self.summarize(readings.hours(rows.clone(), &rules)?, &rules, &mut days);
             for row in rows.clone().filter(|row| readings.duration[*row] >= DAILY_DURATION_MIN_S) {
                 days.push(self.pass_through(&mut readings, row, &rules)?);
             }
+            // A day may have both hours and published values.
+            let mut candidates = days.split_off(first);
+            candidates.sort_by_key(|day| (day.day, Reverse(day.rank(&rules)), day.duration));
+            candidates.dedup_by_key(|day| day.day);
+            days.append(&mut candidates);
         }
         let columns = vec![
             ("day", column::<Date32Array, _, _>(&days, |day| i32::try_from(day.day).ok())),

@@ -86,6 +86,9 @@ fn filter_expr(filter: &RangeFilter, table: &PinnedTable, zone: TimeZone) -> Res
     if let Some(max) = filter.max {
         conditions.push(value().lt_eq(lit(max)));
     }
+    if readings::is_table(&table.schema) && filter.min.or(filter.max).is_some() {
+        conditions.push(col("valid"));
+    }
     if let Some(dates) = filter.dates {
         let start_of = |date: Date| {
             let seconds = ZoneRules::from(zone).to_first_instant(date.unix_seconds() * SECOND) / SECOND;

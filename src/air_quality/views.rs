@@ -4,7 +4,7 @@ use std::sync::{Arc, LazyLock};
 
 use arrow::datatypes::DataType;
 use datafusion::common::ScalarValue;
-use datafusion::logical_expr::{Expr, cast, ident, lit};
+use datafusion::logical_expr::{Case, Expr, cast, ident, lit};
 use overlay_core::table::{ColumnDef, ColumnRole, Granularity, TableDefinition, dictionary_type};
 use overlay_core::{TableSchema, observations, readings};
 use overlay_engine::planning::query_tables::NamedSchema;
@@ -77,11 +77,12 @@ fn applies_to(table: &TableSchema) -> bool {
 /// Groups twice, so that the nodes compute the first step. A site has its latest coordinates and name.
 fn sites((name, table): &NamedSchema, _: &ViewArguments) -> Result<ViewDefinition, String> {
     let (stored, value, source, zone) = match readings::is_table(table) {
-        true => ("source, site_id, time_zone", "value", "source".to_owned(), "time_zone"),
+        true => ("source, site_id, time_zone, valid", "value", "source".to_owned(), "time_zone"),
         false => {
             ("full_aqs_id AS site_id", "raw_concentration", format!("'{AIRNOW}'"), "time_zone_at(latitude, longitude)")
         }
     };
+    let counted = if readings::is_table(table) { "CASE WHEN valid THEN present ELSE 0 END" } else { "present" };
     let latest = "ORDER BY latitude IS NOT NULL, last_utc, latitude, longitude, site_name";
     let name = name.replace('"', "\"\"");
     Ok(ViewDefinition::Sql(format!(
@@ -90,10 +91,10 @@ fn sites((name, table): &NamedSchema, _: &ViewArguments) -> Result<ViewDefinitio
             last_value({zone}::text {latest}) AS time_zone, string_agg(DISTINCT measured, ',' ORDER BY measured) AS parameters,
             min(first_utc) AS first_utc, max(last_utc) AS last_utc, sum(readings)::bigint AS readings
         FROM (
-            SELECT *, CASE WHEN readings > 0 THEN parameter::text END AS measured
+            SELECT *, {counted} AS readings, CASE WHEN {counted} > 0 THEN parameter::text END AS measured
             FROM (
                 SELECT {stored}, site_name, latitude, longitude, parameter,
-                    min(utc) AS first_utc, max(utc) AS last_utc, count({value}) AS readings
+                    min(utc) AS first_utc, max(utc) AS last_utc, count({value}) AS present
                 FROM "{name}" GROUP BY ALL
             )
         ) AS series
@@ -119,7 +120,7 @@ fn daily((_, table): &NamedSchema, arguments: &ViewArguments) -> Result<ViewDefi
 
 fn series_view(table: &TableSchema, reducer: impl Reducer + 'static, margin_s: i64) -> ViewDefinition {
     let (keys, column): (&[&str], fn(&str) -> Expr) = match readings::is_table(table) {
-        true => (&SERIES, |name| ident(name)),
+        true => (&SERIES, readings_column),
         false => (&["full_aqs_id", "parameter", "unit"], observations_column),
     };
     ViewDefinition::Series(SeriesView {
@@ -129,6 +130,14 @@ fn series_view(table: &TableSchema, reducer: impl Reducer + 'static, margin_s: i
         reducer: Arc::new(reducer),
         margin_s,
     })
+}
+
+/// Returns a column of a reading as the views use it. A reading that was marked as invalid may still have its value.
+fn readings_column(name: &str) -> Expr {
+    match name {
+        "value" => Expr::Case(Case::new(None, vec![(Box::new(ident("valid")), Box::new(ident(name)))], None)),
+        _ => ident(name),
+    }
 }
 
 /// Returns a column of a reading as an expression over an observation.

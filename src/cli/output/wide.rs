@@ -76,6 +76,7 @@ impl WideTable {
         let (names, values, position) =
             (text(&["site_name"])?, number(VALUE)?, [number(&["latitude"])?, number(&["longitude"])?]);
 
+        let valid = find(&["valid"]).and_then(|column| column.as_boolean_opt());
         let mut known = HashMap::new();
         for (row, (time, value)) in times.as_primitive::<TimestampSecondType>().iter().zip(&values).enumerate() {
             let time = time.ok_or_else(|| WriteError::Failed("--wide needs a time in every row".to_owned()))?;
@@ -91,6 +92,7 @@ impl WideTable {
                 let count = self.column_numbers.len();
                 (site, *self.column_numbers.entry([parameter, unit, variant]).or_insert(count))
             });
+            let value = value.filter(|_| valid.is_none_or(|valid| valid.value(row)));
             self.readings.push(Reading { site, time, column, value: value.unwrap_or(f64::NAN) });
         }
         Ok(())

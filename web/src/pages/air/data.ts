@@ -202,6 +202,7 @@ function clauses({ source, parameter }: Selection) {
     `${position[1]} BETWEEN -180 AND 180`,
     `${time} IS NOT NULL`,
     `${value} IS NOT NULL`,
+    ...(source.valid ? [`${identifier(source.valid)} IS NOT FALSE`] : []),
     ...(source.parameter ? [`${identifier(source.parameter)}::text = ${literal(parameter.name)}`] : []),
     ...(parameter.storedUnit === undefined ? [] : [`${unitText(source)} = ${literal(parameter.storedUnit)}`]),
   ];

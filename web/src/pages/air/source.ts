@@ -20,7 +20,7 @@ export const STEPS = ["minute", "hour", "day", "month"] as const;
 export type Step = (typeof STEPS)[number];
 
 /** The table and the names of its columns. An empty name means that there is no such column. */
-export interface Source extends Record<keyof typeof PATTERNS | "time", string> {
+export interface Source extends Record<keyof typeof PATTERNS | "time" | "valid", string> {
   table: string;
   step: Step;
 }
@@ -56,6 +56,7 @@ export function findSource(table: TableDescription, overrides: Record<string, st
     latitude,
     longitude,
     value,
+    valid: table.columns.find(({ name, type }) => name === "valid" && type === "BOOLEAN")?.name ?? "",
     name: find("name", all) ?? "",
     parameter: find("parameter", all) ?? "",
     // The unit and the index of a row describe its main value only.
