@@ -4,11 +4,13 @@
 //!   and `zones`.
 //! - `nowcast` is a window function, to which `nowcast_arguments` passes the window's keys.
 //! - `views` defines the sites, hours and days of a table. `averaging` computes the latter two by the `daily_rules`.
+//! - `import_select` evaluates the statements of presets for the importer.
 //! - `range_query` translates the filters of `overlay query` into a query on a table.
 
 mod averaging;
 mod daily_rules;
 mod functions;
+mod import_select;
 mod indices;
 mod names;
 mod nowcast;
@@ -26,6 +28,7 @@ use overlay_engine::planning::extension::Extension;
 use overlay_engine::planning::session::{PlanError, Query};
 
 pub use daily_rules::Rules;
+pub use import_select::EnginePlanner;
 
 /// Returns the air-quality functions and views, for [`Engine::new`](overlay_engine::planning::session::Engine::new).
 pub fn extension() -> Extension {

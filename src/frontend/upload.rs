@@ -12,15 +12,38 @@ use overlay_core::Team;
 use overlay_core::api::failure::Failure;
 use overlay_core::api::reason::Reason;
 use overlay_core::row_counts::RowCounts;
-use overlay_import::{Format, ImportSpec, Report};
+use overlay_import::{Format, ImportSpec, PresetChoice, Report, UNNAMED};
 use overlay_transport::credential::Credential;
 
 /// The maximum size of an upload, both as sent and after decompression. `overlay import` has no such limit.
 pub const UPLOAD_BYTES_MAX: u64 = 1 << 30;
 
+/// The limit of common file systems.
+const FILE_NAME_BYTES_MAX: usize = 255;
+
 /// The options that [`Upload::set_option`] accepts.
-pub const OPTION_NAMES: [&str; 10] =
-    ["time", "time_format", "time_zone", "key", "granularity", "type", "null", "delimiter", "header", "names"];
+pub const OPTION_NAMES: [&str; 20] = [
+    "time",
+    "time_format",
+    "time_zone",
+    "key",
+    "granularity",
+    "type",
+    "null",
+    "delimiter",
+    "header",
+    "names",
+    "skip_lines",
+    "unit_lines",
+    "pad_rows",
+    "decimal",
+    "encoding",
+    "records",
+    "sheet",
+    "preset",
+    "stamp",
+    "file_name",
+];
 
 /// The content of an uploaded file. It must end with an error if it is incomplete.
 pub type UploadBody = BoxStream<'static, Result<Bytes, Failure>>;
@@ -58,6 +81,9 @@ pub struct Upload {
     pub idempotency_key: Option<Vec<u8>>,
     /// The team that is billed for converting the file.
     pub billed_team: Option<Team>,
+    pub preset: PresetChoice,
+    /// The name of the file in messages, and for the presets that name a site after it. It is never opened.
+    pub file_name: String,
     spec: ImportSpec,
 }
 
@@ -90,6 +116,8 @@ impl Upload {
             is_dry_run: false,
             idempotency_key: None,
             billed_team: None,
+            preset: PresetChoice::Recognized,
+            file_name: UNNAMED.to_owned(),
             spec: ImportSpec::default(),
         }
     }
@@ -112,6 +140,19 @@ impl Upload {
             "delimiter" => spec.delimiter = Some(value.parse().map_err(|_| invalid(&"expected one character"))?),
             "header" => spec.header = Some(value.parse().map_err(|_| invalid(&"expected true or false"))?),
             "names" => spec.names = list(),
+            "skip_lines" => spec.skip_lines = Some(value.parse().map_err(|_| invalid(&"expected a number"))?),
+            "unit_lines" => spec.unit_lines = Some(value.parse().map_err(|_| invalid(&"expected a number"))?),
+            "pad_rows" => spec.pad_rows = Some(value.parse().map_err(|_| invalid(&"expected true or false"))?),
+            "decimal" => spec.decimal = Some(value.parse().map_err(|_| invalid(&"expected one character"))?),
+            "encoding" => spec.encoding = Some(value.to_owned()),
+            "records" => spec.records = Some(value.to_owned()),
+            "sheet" => spec.sheet = Some(value.to_owned()),
+            "preset" => self.preset = value.parse().map_err(|error: String| invalid(&error))?,
+            "stamp" => spec.stamp = Some(value.parse().map_err(|error: String| invalid(&error))?),
+            "file_name" if value.len() > FILE_NAME_BYTES_MAX => {
+                return Err(invalid(&format!("the limit is {FILE_NAME_BYTES_MAX} bytes")));
+            }
+            "file_name" => self.file_name = value.to_owned(),
             _ => return Err(invalid(&format!("unknown option; the import options are {}", OPTION_NAMES.join(", ")))),
         }
         Ok(())

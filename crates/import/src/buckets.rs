@@ -9,11 +9,13 @@ use arrow::array::{ArrayRef, RecordBatch, UInt32Array};
 use arrow::compute::take;
 use overlay_core::TableSchema;
 use overlay_core::table::{ColumnDef, ColumnRole, TableDefinition};
-use overlay_ingest::rows::{concat_rows, sort_rows};
+use overlay_core::upsert::UnstatedColumns;
+use overlay_ingest::rows::{concat_rows, sort_partial_rows};
 use overlay_ingest::{CacheBuilder, PARTITION_BYTES_MAX, PARTITION_ROWS_MAX, PartitionReplica};
 use xxhash_rust::xxh3::xxh3_128_with_seed;
 
 use crate::convert::{Tally, convert};
+use crate::missing_marks::Extremes;
 use crate::pipeline::map_in_order;
 use crate::plan::Plan;
 use crate::ranges::{Ranges, Size};
@@ -34,6 +36,9 @@ const SORT_ROW_BYTES: u64 = 32;
 /// The accepted rows.
 pub struct Buckets {
     pub rows: u64,
+    pub unstated: UnstatedColumns,
+    /// The extremes of each column.
+    pub extremes: Vec<Extremes>,
     ranges: Arc<Ranges>,
     /// The pieces of each bucket, in input order.
     pieces: Vec<Vec<Stored>>,
@@ -63,7 +68,14 @@ impl Buckets {
         let (slices, total_rows) = (staged.slices(plan.targets.len()), staged.rows);
         drop(staged);
         let pieces = std::iter::repeat_with(Vec::new).take(ranges.bucket_count).collect();
-        let mut buckets = Buckets { rows: 0, ranges: Arc::new(ranges), pieces, input_bytes: inputs.bytes };
+        let mut buckets = Buckets {
+            rows: 0,
+            unstated: plan.unstated.clone(),
+            extremes: vec![Extremes::default(); plan.targets.len()],
+            ranges: Arc::new(ranges),
+            pieces,
+            input_bytes: inputs.bytes,
+        };
         let (job_plan, ranges, settings) = (Arc::clone(plan), Arc::clone(&buckets.ranges), Arc::clone(settings));
         let job = move |slice: Slice| {
             let converted = convert(&slice.load()?, &job_plan.targets, &settings)?;
@@ -71,17 +83,19 @@ impl Buckets {
             rejects.sort_by_key(|reject| reject.line);
             let file = slice.file;
             drop(slice);
+            let extremes = converted.columns.iter().map(Extremes::of).collect::<Result<Vec<_>, _>>()?;
             let pieces = split(&converted.columns, &ranges.buckets_of(&converted.columns)?)
                 .map(|(bucket, columns)| Ok((bucket, spool.store(columns?)?)));
-            Ok((file, pieces.collect::<Result<Vec<_>, Error>>()?, rejects, converted.tally))
+            Ok((file, pieces.collect::<Result<Vec<_>, Error>>()?, rejects, converted.tally, extremes))
         };
         let mut tally = Tally::default();
-        map_in_order(options, slices, job, |(file, pieces, rejects, block_tally)| {
+        map_in_order(options, slices, job, |(file, pieces, rejects, block_tally, extremes)| {
             for (bucket, piece) in pieces {
                 buckets.rows += piece.rows as u64;
                 buckets.pieces[bucket as usize].push(piece);
             }
             tally.merge(block_tally);
+            buckets.extremes.iter_mut().zip(&extremes).for_each(|(all, block)| all.merge(block));
             options.report_progress(progress(Phase::Converting, buckets.rows, total_rows, inputs.bytes));
             rejects.into_iter().try_for_each(|reject| log.add(&inputs.files[file].name, reject))
         })?;
@@ -97,7 +111,7 @@ impl Buckets {
         let unsorted = unsorted.map_err(|error| Error::input(format!("cannot create the table: {error}")))?;
         let pieces = &self.pieces[bucket];
         let Some(count) = cuts(pieces, true).first().copied() else { return Ok(None) };
-        let rows = gather(&unsorted, pieces[..count].iter().map(Stored::load))?;
+        let rows = gather(&unsorted, &self.unstated, pieces[..count].iter().map(Stored::load))?;
         let mut parts: Vec<_> = split(rows.columns(), &self.ranges.ranges_of(rows.columns())).collect();
         let position = parts.iter().position(|(other, _)| *other == range).unwrap_or(0);
         parts.swap_remove(position).1.map(Some)
@@ -125,7 +139,7 @@ impl Buckets {
         let (ranges, job_schema) = (self.ranges, schema.clone());
         let job = move |(ordinal, pieces): (u64, Vec<Stored>)| {
             let (rows, origin) = (size_of_pieces(&pieces).rows, xxh3_128_with_seed(&origin.to_le_bytes(), ordinal));
-            Ok((rows, encode(&job_schema, &ranges, pieces, origin)?))
+            Ok((rows, encode(&job_schema, &self.unstated, &ranges, pieces, origin)?))
         };
         let (mut written, mut done) = (Written::default(), 0);
         options.report_progress(progress(Phase::Writing, done, self.rows, self.input_bytes));
@@ -191,6 +205,7 @@ fn split<'a>(
 /// Concatenates pieces. Only duplicate keys can make them much larger than a partition, so those are then removed.
 fn gather(
     schema: &TableSchema,
+    unstated: &UnstatedColumns,
     pieces: impl Iterator<Item = Result<Vec<ArrayRef>, Error>>,
 ) -> Result<RecordBatch, Error> {
     let (mut batches, mut pending, mut added) = (Vec::new(), 0, Size::default());
@@ -200,7 +215,7 @@ fn gather(
         batches.push(batch);
         pending += 1;
         if schema.has_unique_key && !added.fits_partition() {
-            (batches, pending, added) = (vec![sort_rows(schema, &batches)?], 0, Size::default());
+            (batches, pending, added) = (vec![sort_partial_rows(schema, &batches, unstated)?], 0, Size::default());
         } else if pending == CONCAT_PIECES {
             let joined = concat_rows(schema, &batches.split_off(batches.len() - pending))?;
             batches.push(joined);
@@ -213,16 +228,18 @@ fn gather(
 /// Sorts and encodes the partitions of a bucket, or of a part of one.
 fn encode(
     schema: &TableSchema,
+    unstated: &UnstatedColumns,
     ranges: &Ranges,
     pieces: Vec<Stored>,
     origin: u128,
 ) -> Result<Vec<PartitionReplica>, Error> {
-    let rows = gather(schema, pieces.into_iter().map(|piece| piece.load()))?;
+    let rows = gather(schema, unstated, pieces.into_iter().map(|piece| piece.load()))?;
     let parts: Vec<_> = split(rows.columns(), &ranges.ranges_of(rows.columns())).collect();
     drop(rows);
     let mut replicas = Vec::new();
     for (_, columns) in parts {
-        let sorted = sort_rows(schema, &[RecordBatch::try_new(Arc::clone(schema.arrow()), columns?)?])?;
+        let sorted =
+            sort_partial_rows(schema, &[RecordBatch::try_new(Arc::clone(schema.arrow()), columns?)?], unstated)?;
         // The size of a bucket was an estimate, so the limits are enforced here.
         let (size, total) = (size_of_rows(&sorted), sorted.num_rows());
         let step = total.div_ceil(size.partitions(true)).min(PARTITION_ROWS_MAX);

@@ -3,18 +3,17 @@
 //! There is one way to convert: a column that does not already have its type is formatted as text, and each distinct
 //! value is parsed. Arrow's casts between numbers and between times round silently, so they are not used.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, HashSet};
 use std::ops::Range;
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 
 use arrow::array::{
-    Array, ArrayRef, ArrowPrimitiveType, AsArray, BooleanArray, PrimitiveArray, StringArray, UInt64Array,
+    Array, ArrayRef, ArrowPrimitiveType, AsArray, BooleanArray, Int32Array, PrimitiveArray, StringArray, UInt64Array,
     downcast_integer, new_null_array,
 };
 use arrow::compute::{FilterBuilder, cast, take};
 use arrow::datatypes::{DataType, Date32Type, Decimal128Type, Float32Type, Float64Type, Int64Type, TimeUnit};
-use chrono::MappedLocalTime;
+use chrono::LocalResult::{self, Ambiguous, Single};
 use overlay_columnar::ordered;
 use overlay_core::stats::unix_seconds;
 
@@ -24,7 +23,7 @@ use crate::sql_types::{is_string, is_time, type_name};
 use crate::staged::Loaded;
 use crate::strings::{as_text, display_value, to_text, without_unused_values};
 use crate::values::number::{parse_double, parse_real, parse_scaled, with_decimal_point};
-use crate::values::time::{self, DAY_SECONDS, DateOrder, Moment};
+use crate::values::time::{self, DAY_SECONDS, DateOrder, Moment, Zone};
 use crate::values::{is_null_marker, parse_boolean};
 use crate::{Error, Reject};
 
@@ -45,6 +44,8 @@ pub struct Target {
     pub source: Option<usize>,
     /// Whether the spec states the type.
     pub is_declared: bool,
+    /// Whether the column has no value yet, so that `data_type` is only a placeholder.
+    pub is_untyped: bool,
     /// Whether a null rejects its row.
     pub is_required: bool,
     /// Whether this is the time column.
@@ -53,6 +54,26 @@ pub struct Target {
     /// Whether times have the format of the spec. If not, `date_order` applies.
     pub uses_format: bool,
     pub date_order: DateOrder,
+    /// The file and line of each repeated local time that denotes the earlier of its two instants.
+    pub earlier_rows: Arc<HashSet<(usize, u64)>>,
+}
+
+/// One column of a block with its new type.
+pub struct Parsed {
+    /// A value that does not fit is null, and a repeated local time has its later instant.
+    pub column: ArrayRef,
+    pub faults: Faults,
+    /// The rows that have a repeated local time.
+    pub repeated: Vec<(usize, Repeated)>,
+}
+
+/// A local time that has two instants, because summer time ends.
+#[derive(Clone, Copy)]
+pub struct Repeated {
+    /// The distance between the instants, in the unit of the column.
+    ticks: i64,
+    /// Whether this is the time at which the clock is set back.
+    pub is_end: bool,
 }
 
 /// The accepted and the rejected rows of a block.
@@ -147,6 +168,8 @@ impl Target {
             data_type,
             source: None,
             is_declared: false,
+            is_untyped: false,
+            earlier_rows: Arc::default(),
             is_required: false,
             is_time: false,
             has_decimal_comma: false,
@@ -157,12 +180,25 @@ impl Target {
 
     /// Converts this column of a block. A value that does not fit becomes null and is listed as a fault.
     pub fn convert(&self, block: &Loaded, settings: &Settings) -> Result<(ArrayRef, Faults), Error> {
+        let Parsed { column, faults, mut repeated } = self.parse(block, settings)?;
+        repeated.retain(|(row, _)| self.earlier_rows.contains(&(block.file, block.lines.value(*row))));
+        if repeated.is_empty() {
+            return Ok((column, faults));
+        }
+        let mut times = ordered::keys(&column).expect("times are ordered").values().to_vec();
+        repeated.iter().for_each(|(row, repeated)| times[*row] -= repeated.ticks);
+        Ok((ordered::from_keys(&PrimitiveArray::new(times.into(), column.nulls().cloned()), &self.data_type)?, faults))
+    }
+
+    /// Like [`Target::convert`], but ignores [`Target::earlier_rows`].
+    pub fn parse(&self, block: &Loaded, settings: &Settings) -> Result<Parsed, Error> {
+        let exact = |column| Ok(Parsed { column, faults: Vec::new(), repeated: Vec::new() });
         let source = self.source.and_then(|source| block.columns.get(&source));
         let Some(source) = source.filter(|source| source.null_count() < source.len()) else {
-            return Ok((new_null_array(&self.data_type, block.lines.len()), Vec::new()));
+            return exact(new_null_array(&self.data_type, block.lines.len()));
         };
         if *source.data_type() == self.data_type {
-            return Ok((Arc::clone(source), Vec::new()));
+            return exact(Arc::clone(source));
         }
         let mut text = to_text(source)?;
         if as_text(&text).is_some_and(|(keys, values)| values.len() > keys.len()) {
@@ -171,14 +207,27 @@ impl Target {
         let (keys, values) = as_text(&text).expect("the column was converted to text");
         if is_string(&self.data_type) {
             let strings = if self.data_type == DataType::Utf8 { take(values, keys, None)? } else { Arc::clone(&text) };
-            return Ok((strings, Vec::new()));
+            return exact(strings);
         }
-        let mut parser = Parser { target: self, settings, from: source.data_type(), values, reasons: Vec::new() };
+        let mut parser = Parser {
+            target: self,
+            settings,
+            from: source.data_type(),
+            values,
+            reasons: Vec::new(),
+            repeated: Vec::new(),
+        };
         let column = take(&parser.parse_all()?, keys, None)?;
-        let fault = |(row, key): (usize, Option<i32>)| Some((row, parser.reasons[key? as usize]?));
-        let has_faults = parser.reasons.iter().any(Option::is_some);
-        Ok((column, if has_faults { keys.iter().enumerate().filter_map(fault).collect() } else { Vec::new() }))
+        Ok(Parsed { column, faults: by_row(keys, &parser.reasons), repeated: by_row(keys, &parser.repeated) })
     }
+}
+
+/// Lists the rows whose distinct value has a property.
+fn by_row<T: Copy>(keys: &Int32Array, by_key: &[Option<T>]) -> Vec<(usize, T)> {
+    if by_key.iter().all(Option::is_none) {
+        return Vec::new();
+    }
+    keys.iter().enumerate().filter_map(|(row, key)| Some((row, by_key[key? as usize]?))).collect()
 }
 
 /// Parses the distinct values of a text column.
@@ -190,6 +239,8 @@ struct Parser<'a> {
     values: &'a StringArray,
     /// For each value, why it does not fit.
     reasons: Vec<Option<&'static str>>,
+    /// For each timestamp, whether it has two instants.
+    repeated: Vec<Option<Repeated>>,
 }
 
 impl Parser<'_> {
@@ -218,7 +269,10 @@ impl Parser<'_> {
             DataType::Date32 => Arc::new(self.each::<_, PrimitiveArray<Date32Type>>(|text| days(moment(text)?))),
             DataType::Timestamp(unit, zone) => {
                 let parse = |text: &str| ticks(moment(text)?, *unit, zone.is_some(), settings);
-                ordered::from_keys(&self.each::<_, PrimitiveArray<Int64Type>>(parse), data_type)?
+                let times: Vec<_> = self.each(parse);
+                self.repeated = times.iter().map(|time| time.and_then(|(_, repeated)| repeated)).collect();
+                let times = times.iter().map(|time| time.map(|(ticks, _)| ticks));
+                ordered::from_keys(&PrimitiveArray::<Int64Type>::from_iter(times), data_type)?
             }
             _ => {
                 let parsed = cast(self.values, data_type)?;
@@ -261,19 +315,16 @@ fn days(moment: Moment) -> Result<i32, &'static str> {
 }
 
 /// Converts a time to a number of units. In a column without a zone, a local time is stored as it is.
-fn ticks(moment: Moment, unit: TimeUnit, is_zoned: bool, settings: &Settings) -> Result<i64, &'static str> {
-    let seconds = match moment.offset_seconds {
-        Some(offset) => moment.seconds - i64::from(offset),
-        None if !is_zoned => moment.seconds,
-        None => match settings.zone.to_utc(moment.seconds) {
-            MappedLocalTime::Single(seconds) => seconds,
-            // PostgreSQL also takes the later of the two.
-            MappedLocalTime::Ambiguous(_, later) => {
-                settings.met_repeated_time.store(true, Ordering::Relaxed);
-                later
-            }
-            MappedLocalTime::None => return Err("the clocks of the time zone skipped this time"),
-        },
+fn ticks(
+    moment: Moment,
+    unit: TimeUnit,
+    is_zoned: bool,
+    settings: &Settings,
+) -> Result<(i64, Option<Repeated>), &'static str> {
+    let (seconds, repeated) = match moment.offset_seconds {
+        Some(offset) => (moment.seconds - i64::from(offset), None),
+        None if !is_zoned => (moment.seconds, None),
+        None => to_utc(moment.seconds, settings.zone)?,
     };
     let tick_nanoseconds: u32 = match unit {
         TimeUnit::Second => 1_000_000_000,
@@ -284,6 +335,24 @@ fn ticks(moment: Moment, unit: TimeUnit, is_zoned: bool, settings: &Settings) ->
     if !moment.nanoseconds.is_multiple_of(tick_nanoseconds) {
         return Err("the time has more fractional digits than the column");
     }
-    let whole = seconds.checked_mul((1_000_000_000 / tick_nanoseconds).into());
-    whole.and_then(|whole| whole.checked_add((moment.nanoseconds / tick_nanoseconds).into())).ok_or(INVALID)
+    let per_second = i64::from(1_000_000_000 / tick_nanoseconds);
+    let ticks = seconds
+        .checked_mul(per_second)
+        .and_then(|whole| whole.checked_add((moment.nanoseconds / tick_nanoseconds).into()));
+    Ok((ticks.ok_or(INVALID)?, repeated.map(|repeated| Repeated { ticks: repeated.ticks * per_second, ..repeated })))
+}
+
+/// Converts local seconds to Unix seconds. Of two instants it returns the later, as PostgreSQL does.
+fn to_utc(local: i64, zone: Zone) -> Result<(i64, Option<Repeated>), &'static str> {
+    // A file that labels intervals by their end has the very time at which the clock is changed, a full quarter hour.
+    let second_before = (local % 900 == 0).then(|| zone.to_utc(local - 1));
+    match (zone.to_utc(local), second_before) {
+        (Ambiguous(earlier, later), _) => Ok((later, Some(Repeated { ticks: later - earlier, is_end: false }))),
+        (Single(seconds), Some(Ambiguous(earlier, later))) => {
+            Ok((seconds, Some(Repeated { ticks: later - earlier, is_end: true })))
+        }
+        (Single(seconds), _) => Ok((seconds, None)),
+        (LocalResult::None, Some(Single(seconds))) => Ok((seconds + 1, None)),
+        (LocalResult::None, _) => Err("the clocks of the time zone skipped this time"),
+    }
 }

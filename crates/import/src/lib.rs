@@ -1,11 +1,11 @@
-//! Turns CSV, JSON, Parquet and Arrow data of any schema into a temporary cache of sorted partitions.
+//! Turns CSV, JSON, Excel, Parquet and Arrow data of any schema into a temporary cache of sorted partitions.
 //!
 //! This crate deliberately knows nothing of clusters, and has no SQL engine. [`prepare`] runs these steps:
 //!
 //! 1. `source` opens and decompresses the inputs. `read` parses them into blocks in which every text column is a
 //!    dictionary, `shape` applies null values and unpivoting, and `profile` classifies each distinct value. The blocks
 //!    are `staged` in a `spool`, which overflows to a temporary file. If the first file has the layout of a `preset`, that
-//!    replaces the spec.
+//!    completes the spec, as do the table's `stored_options`. `history` recognizes files that were imported before.
 //! 2. If the spec has a select, `select` runs it and stages its output in the same way.
 //! 3. `plan` decides the types, the time column and the key from the profiles of the whole input.
 //! 4. `ranges` counts the rows in each time range and chooses the granularity.
@@ -14,7 +14,7 @@
 //!
 //! Invariants:
 //!
-//! - Each input is read once, and memory does not grow with its rows.
+//! - Each input is read once, and memory does not grow with its rows. Only a workbook or a single JSON object is held whole.
 //! - Every row that is read is accepted, rejected with a reason, or removed by the select's `WHERE` clause.
 //! - A value is never rounded to fit an integer, decimal or time column.
 //! - The same inputs and options give the same partitions.
@@ -38,6 +38,8 @@
 mod buckets;
 mod convert;
 mod error;
+mod history;
+mod missing_marks;
 mod names;
 mod options;
 mod pipeline;
@@ -47,6 +49,7 @@ mod profile;
 mod ranges;
 mod read;
 mod rejects;
+mod repeated_hour;
 mod report;
 mod select;
 mod settings;
@@ -56,6 +59,7 @@ mod spec;
 mod spool;
 mod sql_types;
 mod staged;
+mod stored_options;
 mod strings;
 mod summary;
 mod values;
@@ -65,12 +69,15 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use overlay_core::TableSchema;
+use overlay_core::upsert::UnstatedColumns;
 use overlay_ingest::replicas::ADDED_DATASET_NAME;
 use overlay_ingest::{Cache, CacheBuilder};
 use xxhash_rust::xxh3::Xxh3;
 
 use crate::buckets::Buckets;
 use crate::plan::{Plan, layout};
+use crate::preset::Recognizer;
+use crate::preset::readings::Findings;
 use crate::ranges::Ranges;
 use crate::read::Inputs;
 use crate::rejects::RejectLog;
@@ -80,7 +87,9 @@ use crate::staged::Staged;
 use crate::summary::Summary;
 
 pub use error::{Error, ErrorKind};
-pub use options::{ExistingTable, Identity, Input, Options, Phase, Progress, Select, SelectPlanner};
+pub use options::{
+    ExistingTable, Identity, Input, Options, Phase, PresetChoice, Progress, Select, SelectPlanner, UNNAMED,
+};
 pub use preset::{PRESETS, preset_text};
 pub use report::{ColumnReport, Reject, Report};
 pub use source::files::{is_url, list_files};
@@ -89,11 +98,13 @@ pub use spec::{Format, ImportSpec, Labels, NO_TIME, Preset, Readings, Stamp, Unp
 /// The result of an import, ready to be uploaded. Dropping it deletes the files of the cache.
 #[derive(Debug)]
 pub struct Prepared {
-    /// The schema of the table. It extends that of the existing table.
+    /// The schema of the table. It includes that of the existing table.
     pub schema: TableSchema,
     /// The partitions. There are none after a dry run, or if no row was accepted.
     pub cache: Arc<Cache>,
-    /// The digests of the imported files. Empty for a table with a key, and for [`Identity::Unique`].
+    /// The columns in which an update keeps the stored values.
+    pub unstated_columns: UnstatedColumns,
+    /// The digests by which later imports recognize these files. Empty for [`Identity::Unique`].
     pub sources: BTreeSet<u64>,
     /// The given spec, completed with what was inferred. Importing the same input with it gives the same table.
     pub spec: ImportSpec,
@@ -107,8 +118,9 @@ pub struct Prepared {
 /// # Errors
 /// See [`ErrorKind`]. Bad rows are not errors; they are counted in the report.
 pub fn prepare(inputs: Vec<Input>, options: &Options) -> Result<Prepared, Error> {
-    let mut settings = Arc::new(Settings::new(&options.spec, options)?);
-    prepare_with(inputs, options, &mut settings).map_err(|error| {
+    let recognizer = Recognizer::new(options)?;
+    let mut settings = Arc::new(Settings::new(recognizer.preset(), None, options)?);
+    prepare_with(inputs, recognizer, options, &mut settings).map_err(|error| {
         match settings.spec.preset.as_ref().map(Preset::to_string) {
             Some(layout)
                 if matches!(error.kind, ErrorKind::Input | ErrorKind::Usage) && !error.message.contains(&layout) =>
@@ -120,12 +132,21 @@ pub fn prepare(inputs: Vec<Input>, options: &Options) -> Result<Prepared, Error>
     })
 }
 
-fn prepare_with(inputs: Vec<Input>, options: &Options, settings: &mut Arc<Settings>) -> Result<Prepared, Error> {
+fn prepare_with(
+    inputs: Vec<Input>,
+    recognizer: Recognizer,
+    options: &Options,
+    settings: &mut Arc<Settings>,
+) -> Result<Prepared, Error> {
     let spool = Spool::new(options);
     let dir = tempfile::Builder::new().prefix("overlay-import-").tempdir_in(options.temp_dir());
     let dir = dir.map_err(Error::storage)?;
-    let (staged, inputs) = read::read(inputs, options, settings, &spool)?;
+    let (staged, inputs) = read::read(inputs, recognizer, options, settings, &spool)?;
     check_rejects_path(&inputs, options)?;
+    if options.spec.stamp.is_some() && settings.spec.readings.is_none() {
+        return Err(Error::usage("--stamp needs a preset, and none applies")
+            .with_hint("name one with --preset, or omit --stamp"));
+    }
     let existing = options.existing.as_ref().map(|table| &table.schema);
     let target = preset::readings::target_schema(&settings.spec, existing)?;
     let summary = Summary::new(&inputs, settings);
@@ -137,6 +158,7 @@ fn prepare_with(inputs: Vec<Input>, options: &Options, settings: &mut Arc<Settin
     };
 
     let mut summary = import.summary;
+    let unstated_columns = buckets.as_ref().map(|buckets| buckets.unstated.clone()).unwrap_or_default();
     let mut builder = CacheBuilder::create(dir.path(), ADDED_DATASET_NAME, &schema).map_err(Error::storage)?;
     if let Some(buckets) = buckets.filter(|_| !options.dry_run) {
         let written = buckets.write(&schema, origin(&inputs, options.identity), &mut builder, options)?;
@@ -152,7 +174,7 @@ fn prepare_with(inputs: Vec<Input>, options: &Options, settings: &mut Arc<Settin
     // What was inferred from these files need not hold for others of the layout.
     let spec = if spec.preset.is_some() { settings.spec.clone() } else { spec };
     debug_assert_eq!(report.rows_read, report.rows_accepted + report.rows_rejected + report.rows_filtered);
-    Ok(Prepared { schema, cache, sources: inputs.digests, spec, report, _dir: dir })
+    Ok(Prepared { schema, unstated_columns, cache, sources: inputs.digests, spec, report, _dir: dir })
 }
 
 /// The state that the steps after reading share.
@@ -187,7 +209,9 @@ impl Import<'_> {
             Some(table) => layout::extended_table(&plan, table)?,
             None => layout::new_table(&plan, spec, granularity, buckets.sample(&plan)?.as_deref())?,
         };
-        Ok((schema, buckets))
+        self.summary.add_missing_marks(&plan.targets, &buckets.extremes, &schema);
+        self.summary.report.notes.extend(stored_options::notes(settings, options));
+        Ok((stored_options::store(schema, settings, options)?, buckets))
     }
 
     /// Runs the select if there is one, and returns the rows of the table and its columns.
@@ -198,14 +222,21 @@ impl Import<'_> {
         if settings.spec.select.is_some() {
             self.summary.add_input_columns(&targets, &staged.profiles, |_| false);
             self.summary.add_times(&targets, &staged.profiles);
+            self.summary.report.notes.extend(repeated_hour::resolve(&mut targets, None, &staged, settings, options)?);
             let selected = select::run(staged, &targets, inputs, settings, options, spool)?;
             self.summary.add_intervals(&selected.intervals_s);
             (staged, self.summary.report.rows_filtered) = (selected.staged, selected.filtered);
             targets = plan::output_columns(&staged, settings);
         }
-        let plan = Plan::new(targets, &staged, settings, existing)?;
+        let findings =
+            settings.spec.readings.map(|_| Findings::take(&mut targets, &staged.profiles)).unwrap_or_default();
+        let mut plan = Plan::new(targets, &staged, settings, existing)?;
+        plan.unstated.0.extend(findings.inferred_key);
+        let repeated = repeated_hour::resolve(&mut plan.targets, plan.key.as_deref(), &staged, settings, options)?;
+        self.summary.report.notes.extend(findings.warning.into_iter().chain(repeated));
         if settings.spec.select.is_none() {
-            let is_new = |column| existing.is_none_or(|table| column >= table.columns.len());
+            let is_new =
+                |column: usize| existing.and_then(|table| table.columns.get(column)).is_none_or(|old| old.is_untyped);
             self.summary.add_input_columns(&plan.targets, &staged.profiles, is_new);
         }
         self.summary.add_times(&plan.targets, &staged.profiles);

@@ -47,3 +47,14 @@ pub fn mentions(name: &str, words: &[&str]) -> bool {
     let name = name.to_ascii_uppercase();
     words.iter().any(|word| name.contains(word))
 }
+
+/// Returns whether a name suggests a time.
+pub fn is_time(name: &str) -> bool {
+    mentions(name, &["TIME", "DATE", "EPOCH", "UTC", "GMT", "START", "YEAR", "MONTH", "DAY"])
+        || name.split('_').any(|word| ["ts", "t", "dt"].iter().any(|short| word.eq_ignore_ascii_case(short)))
+}
+
+/// Returns whether a name suggests the source of a series.
+pub fn is_source(name: &str) -> bool {
+    mentions(name, &["SENSOR", "STATION", "SITE", "DEVICE", "HOST", "LOCATION"]) || name == "id"
+}

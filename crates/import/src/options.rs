@@ -12,6 +12,9 @@ use overlay_core::TableSchema;
 
 use crate::{Error, ErrorKind, ImportSpec};
 
+/// The name of an input that has no file name. The column `file_name` of a select is then null.
+pub const UNNAMED: &str = "upload";
+
 /// A source of rows.
 pub enum Input {
     /// A file, a directory, a glob pattern, or an `http://`, `https://` or `s3://` URL.
@@ -26,13 +29,15 @@ pub enum Input {
 /// The settings of [`crate::prepare`].
 #[derive(Clone)]
 pub struct Options {
+    /// The settings that the user gave. They override those of the table, and those of a preset.
     pub spec: ImportSpec,
-    /// The presets to recognize. One that matches the first file replaces `spec`, unless that is a preset itself.
-    pub presets: Vec<ImportSpec>,
+    pub preset: PresetChoice,
     /// Whether an import with a preset succeeds despite rejected rows, as other imports do.
     pub allows_rejects: bool,
     /// The table that the rows are appended to, if it exists and is not being replaced.
     pub existing: Option<ExistingTable>,
+    /// The table that the rows replace. Its key and time zone stay unless the spec has others.
+    pub replaced: Option<TableSchema>,
     pub identity: Identity,
     /// Required if the spec has a `select`.
     pub planner: Option<Arc<dyn SelectPlanner>>,
@@ -51,6 +56,19 @@ pub struct Options {
     pub input_bytes_max: Option<u64>,
     /// The size of the rows that are held in memory between the phases. Further rows go to temporary files.
     pub buffer_bytes_max: usize,
+    /// The maximum size of a workbook after decompression, and of a JSON object with records. These are held in memory.
+    pub document_bytes_max: usize,
+}
+
+/// Selects among the built-in [presets](crate::PRESETS).
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum PresetChoice {
+    /// Uses none of them.
+    Off,
+    /// Uses the one that matches the first file, unless the spec or the existing table has the file's own columns.
+    Recognized,
+    /// Uses the one with this name.
+    Named(&'static str),
 }
 
 /// The state of the table that an import appends to.
@@ -61,10 +79,10 @@ pub struct ExistingTable {
     pub sources: BTreeSet<u64>,
 }
 
-/// Determines when two imports into a table without a key are the same.
+/// Determines when two imports into a table are the same.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Identity {
-    /// A file is identified by its content, and is skipped if it was imported before.
+    /// A file is identified by its content, and a table without a key skips it if it was imported before.
     Digest,
     /// Nothing is skipped. The number must be random, so that equal rows of two imports are both kept.
     Unique(u128),
@@ -112,7 +130,9 @@ impl Default for Options {
     fn default() -> Options {
         Options {
             spec: ImportSpec::default(),
-            presets: Vec::new(),
+            preset: PresetChoice::Off,
+            replaced: None,
+            document_bytes_max: 1 << 30,
             allows_rejects: false,
             existing: None,
             identity: Identity::Digest,

@@ -15,7 +15,7 @@ use crate::values::{Classes, number};
 const HASHES_MAX: usize = 256;
 
 /// The number of words that are kept to explain why a column is not numeric.
-pub const WORDS_MAX: usize = 3;
+const WORDS_MAX: usize = 3;
 
 /// One column of a block as a reader returns it.
 #[derive(Clone)]
@@ -48,6 +48,10 @@ pub struct Profile {
     pub label: String,
     /// The number of rows that are not null.
     pub values: u64,
+    /// The number of rows that have this column, even if it is null.
+    pub stated_rows: u64,
+    /// The number of distinct numbers and dates in each block, less that of its other strings.
+    pub typed_balance: i64,
     /// The classes of all strings.
     pub classes: Classes,
     /// Whether some input states no type.
@@ -73,6 +77,7 @@ impl Profile {
         let array = &column.values;
         let mut profile = Profile {
             label: column.label.clone(),
+            stated_rows: array.len() as u64,
             values: (array.len() - array.null_count()) as u64,
             classes: if column.origin == Origin::Quoted { Classes::TEXT } else { Classes::default() },
             has_text: column.origin != Origin::Typed,
@@ -95,6 +100,8 @@ impl Profile {
         for value in as_text(array).iter().flat_map(|(_, values)| values.iter().flatten()) {
             let classes = Classes::of(value, format);
             profile.classes |= classes;
+            profile.typed_balance +=
+                i64::from(classes.any(Classes::NUMERIC | Classes::DATES)) - i64::from(classes.any(Classes::TEXT));
             if classes.any(Classes::TEXT) {
                 profile.add_word(value);
             } else if classes.any(Classes::DATES) && profile.date_example.is_none() {
@@ -107,6 +114,8 @@ impl Profile {
 
     pub fn merge(&mut self, other: Profile) {
         self.values += other.values;
+        self.stated_rows += other.stated_rows;
+        self.typed_balance += other.typed_balance;
         self.classes |= other.classes;
         self.has_text |= other.has_text;
         self.is_named |= other.is_named;
@@ -137,6 +146,17 @@ impl Profile {
         }
     }
 
+    /// Returns whether some value is neither null nor a null marker.
+    pub fn has_values(&self) -> bool {
+        !self.types.is_empty() || self.classes.any(Classes::VALUES)
+    }
+
+    /// Returns whether some timestamp states no zone.
+    pub fn has_local_times(&self) -> bool {
+        self.classes.any(Classes::NAIVE)
+            || self.types.iter().any(|stated| matches!(stated, DataType::Timestamp(_, None)))
+    }
+
     /// Estimates the number of distinct strings.
     pub fn distinct_strings(&self) -> u64 {
         match self.smallest_hashes.get(HASHES_MAX - 1) {
@@ -159,7 +179,6 @@ impl Profile {
     fn text_type(&self, has_decimal_comma: bool) -> DataType {
         use Classes as C;
         let classes = self.classes;
-        let fractions = if has_decimal_comma { C::DECIMAL_COMMA | C::AMBIGUOUS_COMMA } else { C::DECIMAL_POINT };
         let is_dated = match self.date_order() {
             _ if classes.any(C::MATCHES_FORMAT) => self.matches_format() && !classes.any(C::NUMERIC),
             Some(_) => classes.only(C::YEAR_FIRST | C::DAY_FIRST | C::MONTH_FIRST | C::EITHER_FIRST),
@@ -168,7 +187,7 @@ impl Profile {
         match () {
             () if classes.only(C::BOOLEAN) => DataType::Boolean,
             () if classes.only(C::INTEGER | C::LONG_INTEGER) => DataType::Int64,
-            () if classes.only(C::INTEGER | C::FLOAT | fractions) => DataType::Float64,
+            () if classes.only(C::INTEGER | C::fractions(has_decimal_comma)) => DataType::Float64,
             () if is_dated && !(classes.any(C::HAS_NANOSECONDS) && classes.any(C::DISTANT)) => self.time_type(),
             () => DataType::Utf8,
         }

@@ -134,7 +134,14 @@ impl Ranges {
             granularity,
             bucket_count: count as usize,
             time: plan.time,
-            hashed: plan.key.iter().flatten().copied().chain(plan.time).collect(),
+            hashed: plan
+                .key
+                .iter()
+                .flatten()
+                .copied()
+                .filter(|key| !plan.unstated.0.contains(key))
+                .chain(plan.time)
+                .collect(),
             starts: histogram.keys().copied().collect(),
             buckets,
             largest: histogram.values().enumerate().max_by_key(|(_, size)| size.rows).map_or(0, |(range, _)| range),

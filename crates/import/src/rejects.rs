@@ -9,7 +9,7 @@ use arrow::array::{ArrayRef, AsArray, StringArray, UInt64Array};
 use arrow::datatypes::UInt64Type;
 
 use crate::spool::{Spool, Stored};
-use crate::{Error, ErrorKind, Options, Reject, Report};
+use crate::{Error, ErrorKind, Options, Reject, Report, UNNAMED};
 
 /// The number of rejects in a report.
 const REPORTED_MAX: usize = 5;
@@ -75,6 +75,11 @@ impl RejectLog {
     pub fn add(&mut self, file: &str, mut reject: Reject) -> Result<(), Error> {
         reject.file = file.to_owned();
         if self.is_strict {
+            if file == UNNAMED && reject.column == "site_id" {
+                return Err(Error::input(reject.to_string()).with_hint(
+                    "if the site is named after the file, pass its file_name; preset=none keeps the file's own columns",
+                ));
+            }
             let is_date = reject.reason.ends_with("TIMESTAMP") || reject.reason.ends_with("DATE");
             let format = if is_date { "pass a --time-format if a spreadsheet has changed its dates, " } else { "" };
             return Err(Error::input(reject.to_string()).with_hint(format!(

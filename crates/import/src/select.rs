@@ -17,10 +17,10 @@ use crate::shape::{Rows, Shaped, shape_output};
 use crate::spool::Spool;
 use crate::staged::{Slice, Staged};
 use crate::strings::display_value;
-use crate::{Error, Options, Readings, Reject, Select};
+use crate::{Error, Options, Reject, Select, UNNAMED};
 
 pub const FILE_NAME_COLUMN: &str = "file_name";
-const PREAMBLE_COLUMN: &str = "preamble";
+pub const PREAMBLE_COLUMN: &str = "preamble";
 const INTERVAL_COLUMN: &str = "interval_s";
 
 /// The result of a select.
@@ -46,9 +46,11 @@ pub fn run(
     let is_wanted = |name: &str| settings.select_mentions(name) && targets.iter().all(|target| target.name != name);
     let intervals = is_wanted(INTERVAL_COLUMN).then(|| Intervals::survey(&staged, targets, settings)).transpose()?;
     let intervals_s = intervals.as_ref().map(Intervals::distinct).unwrap_or_default();
-    let texts = |text: fn(&SourceFile) -> &str| Arc::new(StringArray::from_iter_values(inputs.files.iter().map(text)));
-    let mut extras: Vec<(&str, ArrayRef)> =
-        vec![(FILE_NAME_COLUMN, texts(SourceFile::base_name)), (PREAMBLE_COLUMN, texts(|file| &file.preamble))];
+    let texts = |text: fn(&SourceFile) -> Option<&str>| Arc::new(StringArray::from_iter(inputs.files.iter().map(text)));
+    let mut extras: Vec<(&str, ArrayRef)> = vec![
+        (FILE_NAME_COLUMN, texts(|file| Some(file.base_name()).filter(|_| file.name != UNNAMED))),
+        (PREAMBLE_COLUMN, texts(|file| Some(&file.preamble))),
+    ];
     extras.retain(|(name, _)| is_wanted(name));
     let fields = targets.iter().map(|target| Field::new(&target.name, target.data_type.clone(), true));
     let fields = fields.chain(intervals.iter().map(|_| Field::new(INTERVAL_COLUMN, DataType::Int64, true)));
@@ -62,8 +64,8 @@ pub fn run(
         })
     };
     let mut select = plan(sql)?;
-    if let Some(Readings { stamp }) = settings.spec.readings {
-        select = plan(&readings::complete(sql, &select.schema(), &settings.spec, stamp)?)?;
+    if let Some(rules) = settings.spec.readings {
+        select = plan(&readings::complete(sql, &select.schema(), &settings.spec, rules)?)?;
     }
 
     let slices = staged.slices(schema.fields().len().max(select.schema().fields().len()));

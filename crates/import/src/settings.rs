@@ -7,7 +7,7 @@ use encoding_rs::Encoding;
 use crate::preset::columns::Patterns;
 use crate::sql_types::parse_type;
 use crate::values::time::{TimeFormat, Zone};
-use crate::{Error, ImportSpec, NO_TIME, Options};
+use crate::{Error, ImportSpec, NO_TIME, Options, stored_options};
 
 /// The name of a time column that is joined from several columns.
 const JOINED_TIME_NAME: &str = "datetime";
@@ -15,6 +15,12 @@ const JOINED_TIME_NAME: &str = "datetime";
 /// A valid spec, shared by all jobs.
 pub struct Settings {
     pub spec: ImportSpec,
+    /// The options that the table has stored for this layout.
+    pub stored: Option<ImportSpec>,
+    /// The part of `stored` that applies to these files.
+    pub inherited: ImportSpec,
+    /// The given and the stored options, without those of a built-in preset.
+    pub chosen: ImportSpec,
     pub patterns: Patterns,
     pub encoding: Option<&'static Encoding>,
     pub quote: Option<u8>,
@@ -27,13 +33,18 @@ pub struct Settings {
     pub has_unique_key: bool,
     /// Whether some block had the column, for each one that the unpivot step lists.
     pub unpivot_found: Vec<AtomicBool>,
-    /// Whether a local time occurred twice on the clock of `zone`.
-    pub met_repeated_time: AtomicBool,
 }
 
 impl Settings {
-    pub fn new(spec: &ImportSpec, options: &Options) -> Result<Settings, Error> {
-        let mut spec = spec.clone();
+    /// Combines the given spec, the table's options and a preset. `text` is the start of the first file, if that is
+    /// delimited text.
+    pub fn new(preset: Option<&ImportSpec>, text: Option<&str>, options: &Options) -> Result<Settings, Error> {
+        let stored = stored_options::load(preset.unwrap_or(&options.spec), options)?;
+        let inherited =
+            stored.as_ref().map(|stored| stored_options::applicable(stored, text, options)).unwrap_or_default();
+        let chosen = options.spec.clone().over(stored.clone().unwrap_or_default());
+        let mut spec = options.spec.clone().over(inherited.clone()).over(preset.cloned().unwrap_or_default());
+        options.replaced.iter().for_each(|table| spec.keep_key_of(table));
         for name in spec.columns.keys() {
             spec.types.entry(name.clone()).or_insert_with(|| "VARCHAR".to_owned());
         }
@@ -87,7 +98,9 @@ impl Settings {
             has_unique_key: existing
                 .map_or(spec.key.is_some() || spec.readings.is_some(), |schema| schema.has_unique_key),
             unpivot_found: listed.map(|_| AtomicBool::new(false)).collect(),
-            met_repeated_time: AtomicBool::new(false),
+            stored,
+            inherited,
+            chosen,
             spec,
         })
     }

@@ -34,11 +34,17 @@ pub struct ImportSpec {
     pub skip_lines: Option<usize>,
     /// Whether the first CSV record names the columns.
     pub header: Option<bool>,
+    /// The number of lines between the header and the first row, such as units.
+    pub unit_lines: Option<usize>,
+    /// Whether a CSV record may omit its last fields, which are then null.
+    pub pad_rows: Option<bool>,
     /// The names of the leading CSV columns. They replace those of the header.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub names: Vec<String>,
-    /// The key of the array that holds the records, if JSON wraps them in an object.
+    /// The key of the records, if JSON wraps them in an object. Nested keys may be joined with points.
     pub records: Option<String>,
+    /// The sheet of a workbook. The default is the largest.
+    pub sheet: Option<String>,
     /// Additional values that mean null. A number also matches its other spellings: `-999` matches `-999.0`.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub nulls: Vec<String>,
@@ -50,6 +56,8 @@ pub struct ImportSpec {
     /// The zone of times that state none: an IANA name, or an ISO 8601 offset such as `+05:30`. The default is UTC.
     /// With `readings`, it is instead the zone of sites that have no other.
     pub time_zone: Option<String>,
+    /// Overrides [`Readings::stamp`].
+    pub stamp: Option<Stamp>,
     /// The time range of a partition.
     pub granularity: Option<Granularity>,
     /// The columns that, with the time, identify a row. A later row replaces an earlier one with the same key.
@@ -90,6 +98,7 @@ pub struct Preset {
     pub name: String,
     pub title: String,
     /// Regular expressions that all match the first 16 KiB of a text, or the column names of a binary file, joined by commas.
+    /// A header with all of six or more required `columns` matches too, in any order.
     #[serde(default)]
     pub signature: Vec<String>,
     /// The start of the last line of every complete file that has a preamble.
@@ -104,6 +113,9 @@ pub struct Preset {
 #[serde(deny_unknown_fields)]
 pub struct Readings {
     pub stamp: Stamp,
+    /// Whether a reading that is not valid keeps its value. A publisher's is usually a mark such as -999.
+    #[serde(default)]
+    pub keeps_invalid_values: bool,
 }
 
 /// The end of an interval that its time denotes.
@@ -169,8 +181,25 @@ impl Default for Unpivot {
 }
 
 impl ImportSpec {
+    /// Returns `base` with the settings of this spec applied to it. Null values and types are added to those of `base`.
+    pub fn over(mut self, mut base: ImportSpec) -> ImportSpec {
+        // A table with a key is sorted by it.
+        base.sort.take_if(|_| self.key.is_some());
+        base.types.retain(|name, _| !self.types.keys().any(|own| own.eq_ignore_ascii_case(name)));
+        self.types.append(&mut base.types);
+        self.nulls.append(&mut base.nulls);
+        self.nulls.sort();
+        self.nulls.dedup();
+        // Only the settings that are given are serialized.
+        let settings = [base, self].map(|spec| toml::Table::try_from(spec).expect("a spec has only plain values"));
+        let mut spec: ImportSpec =
+            toml::Table::from_iter(settings.into_iter().flatten()).try_into().expect("the settings come from specs");
+        spec.readings = spec.readings.map(|given| Readings { stamp: spec.stamp.unwrap_or(given.stamp), ..given });
+        spec
+    }
+
     /// Adopts the key of the table that the import replaces, unless this spec states a key or a sort order.
-    pub fn keep_key_of(&mut self, table: &overlay_core::TableSchema) {
+    pub(crate) fn keep_key_of(&mut self, table: &overlay_core::TableSchema) {
         if table.has_unique_key && self.key.is_none() && self.sort.is_none() && self.readings.is_none() {
             let name = |column: usize| table.columns[column].name.clone();
             self.key = Some(table.series_key.iter().copied().map(name).collect());
@@ -214,6 +243,15 @@ impl fmt::Display for Preset {
 impl fmt::Display for Format {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         self.serialize(f)
+    }
+}
+
+impl FromStr for Stamp {
+    type Err = String;
+
+    fn from_str(name: &str) -> Result<Stamp, String> {
+        Stamp::deserialize(name.into_deserializer())
+            .map_err(|_: serde::de::value::Error| "expected start or end".to_owned())
     }
 }
 

@@ -7,11 +7,13 @@ use std::sync::Arc;
 use arrow::array::{ArrayRef, AsArray, UInt64Array};
 use arrow::datatypes::UInt64Type;
 use overlay_core::table::COLUMNS_MAX;
+use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
 
 use crate::pipeline::BLOCK_JOB_BYTES;
 use crate::profile::Profile;
 use crate::shape::Shaped;
 use crate::spool::{Spool, Stored};
+use crate::strings::display_value;
 use crate::{Error, Reject, names, rejects};
 
 /// The number of values that one job converts. A block of few columns grows when it gets all those of the table.
@@ -47,6 +49,8 @@ pub struct Slice {
 
 /// A [`Slice`] in memory.
 pub struct Loaded {
+    /// See [`Slice::file`].
+    pub file: usize,
     /// The columns by the index of their profile. A file need not have all of them.
     pub columns: HashMap<usize, ArrayRef>,
     pub lines: UInt64Array,
@@ -105,6 +109,32 @@ impl Staged {
         Ok(known.unwrap_or(self.profiles.len() - 1))
     }
 
+    /// Returns the digests of the first and the last row, if there is one.
+    pub fn edge_digests(&self) -> Result<Option<[u64; 2]>, Error> {
+        let mut slices = self.slices(1);
+        slices.retain(|(_, slice)| !slice.range.is_empty());
+        let Some(((_, first), (_, last))) = slices.first().zip(slices.last()) else { return Ok(None) };
+        Ok(Some([
+            first.load()?.row_digest(0, self.seeds()),
+            last.load()?.row_digest(last.range.len() - 1, self.seeds()),
+        ]))
+    }
+
+    /// Returns whether the digest of some row satisfies `predicate`.
+    pub fn any_row(&self, predicate: impl Fn(u64) -> bool) -> Result<bool, Error> {
+        for (_, slice) in self.slices(1).iter().rev() {
+            let block = slice.load()?;
+            if (0..block.lines.len()).rev().any(|row| predicate(block.row_digest(row, self.seeds()))) {
+                return Ok(true);
+            }
+        }
+        Ok(false)
+    }
+
+    fn seeds(&self) -> impl Iterator<Item = (usize, u64)> {
+        self.profiles.iter().map(|profile| xxh3_64(profile.name.as_bytes())).enumerate()
+    }
+
     /// Returns the number of records that the readers rejected.
     pub fn rejected_rows(&self) -> u64 {
         self.blocks.iter().flat_map(|block| &block.rejects).map(|stored| stored.rows as u64).sum()
@@ -138,12 +168,22 @@ impl Slice {
         let mut arrays = self.stored.load()?;
         arrays.iter_mut().for_each(|array| *array = array.slice(self.range.start, self.range.len()));
         let lines = arrays[self.columns.len()].as_primitive::<UInt64Type>().clone();
-        Ok(Loaded { columns: self.columns.iter().copied().zip(arrays).collect(), lines })
+        Ok(Loaded { file: self.file, columns: self.columns.iter().copied().zip(arrays).collect(), lines })
     }
 
     /// Returns the rejects of earlier steps.
     pub fn rejects(&self) -> Result<Vec<Reject>, Error> {
         self.rejects.as_deref().map_or(Ok(Vec::new()), rejects::load)
+    }
+}
+
+impl Loaded {
+    /// Returns a digest of a row's text in some columns, each given with a seed. Empty and absent values do not count.
+    pub fn row_digest(&self, row: usize, columns: impl Iterator<Item = (usize, u64)>) -> u64 {
+        let values = columns.filter_map(|(column, seed)| Some((display_value(self.columns.get(&column)?, row), seed)));
+        values
+            .filter(|(text, _)| !text.is_empty())
+            .fold(0, |sum, (text, seed)| sum ^ xxh3_64_with_seed(text.as_bytes(), seed))
     }
 }
 

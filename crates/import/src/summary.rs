@@ -1,26 +1,28 @@
 //! Explains the decisions of an import, as a report for people and as a spec that repeats them.
 
-use std::collections::BTreeSet;
-use std::sync::atomic::Ordering;
+use std::collections::{BTreeMap, BTreeSet};
 
 use arrow::datatypes::DataType;
 use overlay_core::TableSchema;
 use overlay_core::plural::{agree, plural};
 
 use crate::convert::Target;
+use crate::missing_marks::Extremes;
 use crate::plan::{Plan, date_format_hint};
 use crate::preset::readings;
-use crate::profile::{Profile, WORDS_MAX, is_wide_decimal};
+use crate::profile::{Profile, is_wide_decimal};
 use crate::read::{Inputs, SourceFile};
 use crate::rejects::shorten;
 use crate::settings::Settings;
 use crate::sql_types::{is_string, is_time, type_name};
 use crate::values::Classes;
 use crate::values::time::DateOrder;
-use crate::{ColumnReport, Format, ImportSpec, NO_TIME, Report};
+use crate::{ColumnReport, Format, ImportSpec, NO_TIME, Report, names};
 
 /// The number of columns that a note names.
 const LISTED_MAX: usize = 8;
+/// Completes advice that comes when the rows may have been stored already.
+const REPEAT: &str = "with --replace to start the table again";
 
 /// The report and the resolved spec, which are filled in as the import proceeds.
 pub struct Summary<'a> {
@@ -39,7 +41,7 @@ impl<'a> Summary<'a> {
         let layouts = || files().filter_map(|file| file.csv);
         let given = settings.spec.clone();
         let spec = ImportSpec {
-            format: given.format.or(unanimous(files().filter_map(|file| file.format))),
+            format: given.format.or(unanimous(files().filter_map(|file| file.format.filter(|_| !file.is_workbook)))),
             encoding: given.encoding.or(unanimous(files().filter_map(SourceFile::encoding_name)).filter(|name| {
                 // Other files may be ASCII, which UTF-16 does not extend.
                 !name.starts_with("utf-16") || files().all(|file| file.encoding.is_some())
@@ -61,6 +63,9 @@ impl<'a> Summary<'a> {
             empty_files: inputs.empty.clone(),
             ..Report::default()
         };
+        report
+            .notes
+            .extend(BTreeSet::from_iter(files().flat_map(|file| &file.notes)).into_iter().take(LISTED_MAX).cloned());
         if let Some(file) = files().find(|file| !file.footer.is_empty()) {
             let lines = plural(files().map(|file| file.footer.len()).sum::<usize>(), "line");
             let last = shorten(file.footer[file.footer.len() - 1].trim_end_matches([',', ';', '\t', '|']));
@@ -75,7 +80,7 @@ impl<'a> Summary<'a> {
         for (_, target, profile) in columns.iter().filter(|(index, ..)| is_new(*index)) {
             let is_listed = self.spec.types.keys().any(|name| name.eq_ignore_ascii_case(&profile.name));
             let is_nameable = crate::sql_types::parse_type(&type_name(&target.data_type)).is_ok();
-            if profile.has_text && profile.types.is_empty() && !is_listed && is_nameable {
+            if profile.has_text && profile.types.is_empty() && !is_listed && !target.is_untyped && is_nameable {
                 self.spec.types.insert(profile.name.clone(), type_name(&target.data_type));
             }
         }
@@ -91,25 +96,34 @@ impl<'a> Summary<'a> {
         if columns.iter().any(|(_, target, profile)| target.name != profile.label) {
             notes.push("Column names are folded to lower case, as SQL folds names that are not quoted.".to_owned());
         }
-        if let Some(names) = list(strings().filter(|(_, profile)| profile.values == 0)) {
-            notes.push(format!("VARCHAR for lack of values: {names}. Pass --type to choose another type."));
+        if let Some(names) = list(inferred().filter(|(target, _)| target.is_untyped)) {
+            notes.push(format!("No values yet, so the first one will decide the type: {names}."));
         }
         let is_code = |profile: &Profile| profile.classes.only(Classes::NUMERIC);
         if let Some(names) = list(strings().filter(|(_, profile)| is_code(profile))) {
-            notes.push(format!("VARCHAR because a number would lose zeros, digits or separators: {names}."));
-        }
-        let is_nearly_numeric = |profile: &Profile| {
-            let is_measured = profile.distinct_strings() > 2 * WORDS_MAX as u64 && !profile.classes.any(Classes::CODE);
-            is_measured
-                && (1..WORDS_MAX).contains(&profile.words.len())
-                && profile.classes.only(Classes::NUMERIC | Classes::TEXT)
-        };
-        let nearly_numeric = || strings().filter(|(_, profile)| is_nearly_numeric(profile));
-        if let Some((names, (_, first))) = list(nearly_numeric()).zip(nearly_numeric().next()) {
-            let word = &first.words[0];
             notes.push(format!(
-                "VARCHAR because of values such as {word:?}: {names}. Pass --null {word:?} if it means none."
+                "VARCHAR because a number would lose zeros, digits or separators: {names}. --type overrides that."
             ));
+        }
+        let mostly = |classes| {
+            strings().filter(move |(_, profile)| {
+                profile.typed_balance > 0 && profile.classes.any(classes) && profile.classes.any(Classes::TEXT)
+            })
+        };
+        if let Some((names, (_, first))) = list(mostly(Classes::NUMERIC)).zip(mostly(Classes::NUMERIC).next()) {
+            let cause = match first.words.first() {
+                Some(word) => format!("values such as {word:?}: {names}. Pass --null {word:?} if it means none"),
+                None => format!("quotes: {names}. Pass --type '{}=DOUBLE' to compute with them", first.name),
+            };
+            notes.push(format!("Warning: numbers are VARCHAR because of {cause}, {REPEAT}."));
+        }
+        for (Target { name, .. }, Profile { words, .. }) in mostly(Classes::DATES).take(LISTED_MAX) {
+            notes.push(format!("Warning: {name} is VARCHAR because of values such as {words:?}. Pass --time '{name}' to reject those rows, {REPEAT}."));
+        }
+        if let Some(names) =
+            list(strings().filter(|(_, profile)| profile.words.iter().any(|word| word.starts_with(['{', '[']))))
+        {
+            notes.push(format!("Nested values are stored as JSON text: {names}."));
         }
         for (target, profile) in strings().filter(|(_, profile)| profile.classes.only(Classes::DATES)) {
             let (name, hint) = (&target.name, date_format_hint(profile));
@@ -130,13 +144,20 @@ impl<'a> Summary<'a> {
     pub fn add_times(&mut self, targets: &[Target], profiles: &[Profile]) {
         let times = || with_profiles(targets, profiles).filter(|(_, target, _)| is_time(&target.data_type));
         for (_, target, profile) in times().filter(|_| self.spec.readings.is_none()) {
-            let has_naive_type =
-                profile.types.iter().any(|data_type| matches!(data_type, DataType::Timestamp(_, None)));
             let is_zoned = matches!(target.data_type, DataType::Timestamp(_, Some(_)));
-            if (has_naive_type || profile.classes.any(Classes::NAIVE)) && (is_zoned || target.is_time) {
+            if profile.has_local_times() && (is_zoned || target.is_time) {
                 let zone = self.spec.time_zone.as_deref().filter(|_| is_zoned).unwrap_or("UTC");
                 self.report.assumed_time_zone = Some(zone.to_owned());
             }
+        }
+        let zone = targets
+            .iter()
+            .find(|target| names::mentions(&target.name, &["TIMEZONE", "TIME_ZONE", "TZ_", "UTC_OFFSET"]));
+        if let Some(zone) = zone.filter(|_| self.report.assumed_time_zone.is_some() && self.spec.time_zone.is_none()) {
+            self.report.notes.push(format!(
+                "Warning: times are read as UTC, whatever {} says. --time-zone changes that.",
+                zone.name
+            ));
         }
         for (order, first) in [(DateOrder::Day, "day"), (DateOrder::Month, "month")] {
             let proven = times().filter(|(_, target, _)| target.date_order == order && !target.uses_format);
@@ -173,7 +194,11 @@ impl<'a> Summary<'a> {
                 format!("{name} has nulls, so it is not the time column. Pass --time '{name}' to reject those rows.")
             }),
         };
-        self.report.notes.extend(note);
+        let unread = columns().find(|(_, target, _)| plan.time.is_none() && names::is_time(&target.name));
+        let unread = unread.map(|(_, Target { name, .. }, _)| {
+            format!("No time column was recognized. If {name} is one, or part of one, pass --time and --time-format.")
+        });
+        self.report.notes.extend(note.or(unread));
     }
 
     /// Describes the table.
@@ -191,6 +216,18 @@ impl<'a> Summary<'a> {
         (report.time, report.sort) = (schema.time_column().map(name), names(&schema.sort_columns()));
         report.key = if schema.has_unique_key { report.sort.clone() } else { Vec::new() };
 
+        for (old, new) in existing
+            .iter()
+            .flat_map(|table| &table.columns)
+            .zip(&schema.columns)
+            .filter(|(old, new)| old.data_type != new.data_type)
+        {
+            let [from, to] = [old, new].map(|column| type_name(&column.data_type));
+            report.notes.push(match old.is_untyped {
+                true => format!("{} has its first values, and becomes {to}.", new.name),
+                false => format!("{} is widened from {from} to {to}, also in the stored rows.", new.name),
+            });
+        }
         // A name that `time` cannot express was inferred, and will be inferred again.
         let is_special = |name: &String| name.contains(',') || name.eq_ignore_ascii_case(NO_TIME);
         if self.settings.time_parts.is_empty() && !report.time.as_ref().is_some_and(is_special) {
@@ -205,13 +242,31 @@ impl<'a> Summary<'a> {
         spec.count_index = Some(schema.count_index.map_or(Vec::new(), |(tag, field)| names(&[tag, field])));
     }
 
+    /// Warns about numbers that seem to stand for missing values.
+    pub fn add_missing_marks(&mut self, targets: &[Target], extremes: &[Extremes], schema: &TableSchema) {
+        let mut by_mark: BTreeMap<String, Vec<&Target>> = BTreeMap::new();
+        for (column, target) in targets
+            .iter()
+            .enumerate()
+            .filter(|(column, target)| !schema.series_key.contains(column) && !target.name.ends_with("id"))
+        {
+            for mark in extremes[column].marks() {
+                by_mark.entry(format!("{mark:?}").trim_end_matches(".0").to_owned()).or_default().push(target);
+            }
+        }
+        for (mark, columns) in by_mark.into_iter().take(LISTED_MAX) {
+            let names = list(columns.into_iter().map(|target| (target, ()))).unwrap_or_default();
+            self.report.notes.push(format!(
+                "Warning: {mark} looks like a mark for missing values in {names}. If so, pass --null {mark}, {REPEAT}."
+            ));
+        }
+    }
+
     /// Adds the warnings that depend on all rows.
     pub fn add_warnings(&mut self) {
         let report = &mut self.report;
-        if self.settings.met_repeated_time.load(Ordering::Relaxed) {
-            report
-                .notes
-                .push("Some local times occur twice, as summer time ends. The later instant is used.".to_owned());
+        if report.rejects.iter().filter(|reject| reject.reason.contains("fields, found")).count() > 1 {
+            report.notes.push("If rows only omit their last fields, --pad-rows reads those as null.".to_owned());
         }
         if report.rows_duplicate > 0 {
             let (rows, were) = (plural(report.rows_duplicate, "row"), agree(report.rows_duplicate, "was", "were"));
@@ -229,7 +284,7 @@ fn with_profiles<'a>(
 }
 
 /// Joins the names of columns, or returns `None` if there are none.
-fn list<'a>(columns: impl Iterator<Item = (&'a Target, &'a Profile)>) -> Option<String> {
+fn list<'a, T>(columns: impl Iterator<Item = (&'a Target, T)>) -> Option<String> {
     let names: Vec<&str> = columns.map(|(target, _)| target.name.as_str()).collect();
     match names.len() {
         0 => None,
@@ -240,6 +295,7 @@ fn list<'a>(columns: impl Iterator<Item = (&'a Target, &'a Profile)>) -> Option<
 
 fn describe_format(file: &SourceFile) -> Option<String> {
     let name = match file.format? {
+        _ if file.is_workbook => "Excel",
         Format::Csv => "CSV",
         Format::Json => "JSON",
         Format::Parquet => "Parquet",
@@ -248,11 +304,11 @@ fn describe_format(file: &SourceFile) -> Option<String> {
     let mut parts = vec![name.to_owned()];
     parts.extend(file.encoding_name());
     if let Some(csv) = file.csv {
-        parts.push(if csv.delimiter == ' ' {
-            "delimited by spaces".to_owned()
-        } else {
-            format!("delimiter {:?}", csv.delimiter)
-        });
+        match csv.delimiter {
+            _ if file.is_workbook => {}
+            ' ' => parts.push("delimited by spaces".to_owned()),
+            delimiter => parts.push(format!("delimiter {delimiter:?}")),
+        }
         parts.push(if csv.has_header { "header" } else { "no header" }.to_owned());
         parts.extend((csv.skip_lines > 0).then(|| format!("after {}", plural(csv.skip_lines, "skipped line"))));
     }

@@ -6,7 +6,7 @@ use clap::Args;
 use clap::builder::{PossibleValuesParser, TypedValueParser};
 use overlay_core::Date;
 use overlay_core::table::Granularity;
-use overlay_import::{Format, ImportSpec, PRESETS, Readings, Stamp, preset_text};
+use overlay_import::{Format, ImportSpec, Options, PRESETS, PresetChoice, Stamp};
 
 use super::query::parse_seconds;
 use crate::cli::error::{CliError, Exit};
@@ -73,7 +73,7 @@ pub struct ImportOptions {
     /// Check all rows and print the inferred import spec, but change nothing
     #[arg(long, conflicts_with = "watch")]
     pub dry_run: bool,
-    /// Replace all rows and columns of the table; its key is kept unless --key is given
+    /// Replace all rows and columns of the table; its key and time zone are kept unless others are given
     #[arg(long)]
     pub replace: bool,
     /// Keep running, and import each new or changed file once it has been unmodified for 4 seconds
@@ -106,7 +106,7 @@ pub struct SpecArgs {
     #[arg(value_parser = PossibleValuesParser::new(PRESETS.iter().map(|(name, _)| *name).chain([AIRNOW_FEED, NO_PRESET])))]
     pub preset: Option<String>,
     /// Whether a time in an air-quality file is the start or the end of its interval
-    #[arg(long, value_parser = PossibleValuesParser::new(["start", "end"]).map(|name| if name == "end" { Stamp::End } else { Stamp::Start }))]
+    #[arg(long, value_parser = PossibleValuesParser::new(["start", "end"]).try_map(|name| name.parse::<Stamp>()))]
     pub stamp: Option<Stamp>,
     /// Import spec, as --dry-run writes it; the flags below override it
     #[arg(long = "spec", value_name = "FILE")]
@@ -117,7 +117,7 @@ pub struct SpecArgs {
     /// Format of times, such as '%d/%m/%Y %H:%M', or epoch, epoch_ms, epoch_us or epoch_ns
     #[arg(long, value_name = "FORMAT")]
     time_format: Option<String>,
-    /// Zone of times that state none, such as Europe/London or +05:30 [default: UTC]
+    /// Zone of times that state none, such as Europe/London or +05:30 [default: as in the table's first import, or UTC]
     ///
     /// With a preset, it is the zone of the sites that have neither coordinates nor a UTC offset.
     #[arg(long, value_name = "ZONE", allow_hyphen_values = true)]
@@ -146,6 +146,18 @@ pub struct SpecArgs {
     /// Number of lines before the header
     #[arg(long, value_name = "N")]
     skip_lines: Option<usize>,
+    /// Number of lines between the header and the first row, such as units
+    #[arg(long, value_name = "N")]
+    unit_lines: Option<usize>,
+    /// Accept CSV rows that omit their last fields, and read those as null
+    #[arg(long)]
+    pad_rows: bool,
+    /// Key of the records inside a JSON object, such as results or data.hourly [default: the largest list]
+    #[arg(long, value_name = "KEY")]
+    records: Option<String>,
+    /// Sheet of an Excel workbook [default: the largest]
+    #[arg(long, value_name = "NAME")]
+    sheet: Option<String>,
     /// Encoding of text, such as utf-8, utf-16le or latin1
     #[arg(long, value_name = "NAME")]
     encoding: Option<String>,
@@ -158,50 +170,39 @@ pub struct SpecArgs {
 }
 
 impl SpecArgs {
-    /// Reads the spec file or the preset, if there is one, and applies the flags to it.
-    pub fn to_spec(&self) -> Result<ImportSpec, CliError> {
-        match &self.file {
-            None => self.parse(self.preset.as_deref().and_then(preset_text).unwrap_or_default()),
-            Some(path) => self.parse(&std::fs::read_to_string(path).map_err(|error| {
-                CliError::with_cause(Exit::USAGE, format!("cannot read {}", path.display()), &error)
-            })?),
-        }
+    /// Returns the preset and the spec, which is the spec file with the flags applied to it.
+    pub fn to_options(&self) -> Result<Options, CliError> {
+        let Some(path) = &self.file else {
+            let preset = self.preset.as_ref().and_then(|name| name.parse().ok()).unwrap_or(PresetChoice::Recognized);
+            return Ok(Options { spec: self.flags(), preset, ..Options::default() });
+        };
+        let text = std::fs::read_to_string(path)
+            .map_err(|error| CliError::with_cause(Exit::USAGE, format!("cannot read {}", path.display()), &error))?;
+        let spec = self.flags().over(ImportSpec::from_toml(&text).map_err(CliError::from_import)?);
+        Ok(Options { spec, preset: PresetChoice::Off, ..Options::default() })
     }
 
-    /// Returns the presets to recognize, with the flags applied. There are none if a flag refers to the file's own columns.
-    pub fn presets(&self) -> Result<Vec<ImportSpec>, CliError> {
-        let names_columns = self.file.is_some() || self.time.is_some() || self.key.is_some() || !self.types.is_empty();
-        let is_wanted = !names_columns && self.preset.as_deref() != Some(NO_PRESET);
-        PRESETS.iter().filter(|_| is_wanted).map(|(_, text)| self.parse(text)).collect()
-    }
-
-    /// Parses a spec and applies the flags to it.
-    pub fn parse(&self, toml: &str) -> Result<ImportSpec, CliError> {
-        Ok(self.apply(ImportSpec::from_toml(toml).map_err(CliError::from_import)?))
-    }
-
-    fn apply(&self, mut spec: ImportSpec) -> ImportSpec {
-        spec.nulls.extend(self.nulls.iter().cloned());
-        for (column, data_type) in &self.types {
-            spec.types.retain(|other, _| other == column || !other.eq_ignore_ascii_case(column));
-            spec.types.insert(column.clone(), data_type.clone());
-        }
+    fn flags(&self) -> ImportSpec {
         ImportSpec {
-            readings: spec.readings.map(|readings| self.stamp.map_or(readings, |stamp| Readings { stamp })),
-            time: self.time.clone().or(spec.time),
-            time_format: self.time_format.clone().or(spec.time_format),
-            time_zone: self.time_zone.clone().or(spec.time_zone),
-            // A table with a key is sorted by it.
-            sort: spec.sort.filter(|_| self.key.is_none()),
-            key: self.key.clone().or(spec.key),
-            granularity: self.granularity.or(spec.granularity),
-            format: self.format.or(spec.format),
-            delimiter: self.delimiter.or(spec.delimiter),
-            decimal: self.decimal_comma.then_some(',').or(spec.decimal),
-            skip_lines: self.skip_lines.or(spec.skip_lines),
-            encoding: self.encoding.clone().or(spec.encoding),
-            header: (self.header || self.no_header).then_some(self.header).or(spec.header),
-            ..spec
+            nulls: self.nulls.clone(),
+            types: self.types.iter().cloned().collect(),
+            stamp: self.stamp,
+            time: self.time.clone(),
+            time_format: self.time_format.clone(),
+            time_zone: self.time_zone.clone(),
+            key: self.key.clone(),
+            granularity: self.granularity,
+            format: self.format,
+            delimiter: self.delimiter,
+            decimal: self.decimal_comma.then_some(','),
+            skip_lines: self.skip_lines,
+            unit_lines: self.unit_lines,
+            pad_rows: self.pad_rows.then_some(true),
+            records: self.records.clone(),
+            sheet: self.sheet.clone(),
+            encoding: self.encoding.clone(),
+            header: (self.header || self.no_header).then_some(self.header),
+            ..ImportSpec::default()
         }
     }
 }

@@ -65,7 +65,7 @@ const SQL_EXAMPLES: &str = r#"Examples:
 #[command(after_help = r#"Examples:
   overlay demo                    # a tour with generated data
   overlay up --detach             # start a node in this directory
-  overlay import sensors.csv      # load CSV, JSON, Parquet or Arrow files
+  overlay import sensors.csv      # load CSV, JSON, Excel, Parquet or Arrow files
   overlay sql "SELECT * FROM sensors LIMIT 5"
   overlay import --help           # all options of a command"#)]
 #[command(version, max_term_width = 110)]
@@ -155,10 +155,11 @@ pub enum Command {
   overlay get --key 840060670010 840410390060
   overlay get --prefix 84006 -o california.parquet")]
     Get(GetArgs),
-    /// Load CSV, JSON, Parquet or Arrow files into a table
+    /// Load CSV, JSON, Excel, Parquet or Arrow files into a table
     ///
     /// Creates the table or appends to it. The columns, their types and the time column are inferred from the whole
-    /// input. An import is atomic, and it is safe to repeat. Temporary files go to $TMPDIR, or else to /var/tmp.
+    /// input. Later imports reuse the reader options of the first, and widen types if they need to. An import is
+    /// atomic, and it is safe to repeat; a file that grows needs --key. Temporary files go to $TMPDIR, or else to /var/tmp.
     ///
     /// Exit codes: 0 success, 1 nothing was imported, 2 usage error, 3 some rows were rejected, 130 interrupted.
     #[command(after_help = "Examples:

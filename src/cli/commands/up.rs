@@ -330,7 +330,7 @@ fn next_steps(global_args: &GlobalArgs, target: &Target, leader: Option<&NodeSta
                 false => Some(&target.config.default_dataset().table),
             };
             text.push_str(&match table {
-                None => format!("\nload:  overlay{config_flag} import FILE   # CSV, JSON, Parquet or Arrow\n"),
+                None => format!("\nload:  overlay{config_flag} import FILE   # CSV, JSON, Excel, Parquet or Arrow\n"),
                 // The columns of an imported table are not known here.
                 Some(table) if target.config.has_only_placeholder_dataset() => {
                     format!("\nquery: overlay{config_flag} sql \"SELECT * FROM {table} LIMIT 5\"\n")

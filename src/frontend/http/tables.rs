@@ -66,6 +66,8 @@ async fn serve_upload(frontend: &HttpFrontend, request: Request) -> Result<Respo
     Ok(json_response(&json!({
         "table": table,
         "version": version,
+        "layout": report.layout,
+        "assumptions": report.assumptions,
         "formats": report.formats,
         "columns": report.columns,
         "time": report.time,

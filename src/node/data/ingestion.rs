@@ -23,7 +23,7 @@ use overlay_cluster::datasets::{DatasetVersion, IdempotencyKey};
 use overlay_core::api::failure::Failure;
 use overlay_core::api::reason::Reason;
 use overlay_core::plural::{agree, plural};
-use overlay_import::{ErrorKind, ExistingTable, Identity, Input, Options, Prepared, Report};
+use overlay_import::{ErrorKind, ExistingTable, Identity, Input, Options, Prepared, PresetChoice, Report, UNNAMED};
 use overlay_transport::cluster_key::ClusterKey;
 use overlay_transport::connector::SharedConnector;
 use overlay_transport::credential::Credential;
@@ -34,6 +34,7 @@ use tokio::sync::{Semaphore, oneshot};
 use xxhash_rust::xxh3::{Xxh3, xxh3_64};
 
 use super::writes::DatasetWriter;
+use crate::air_quality::EnginePlanner;
 use crate::frontend::upload::{
     IfExists, UPLOAD_BYTES_MAX, Upload, UploadBody, UploadOutcome, UploadService, too_large,
 };
@@ -143,6 +144,7 @@ impl Ingestion {
                 change,
                 idempotency_key,
                 skips_expired_rows: upload.skips_invalid_rows,
+                unstated_columns: prepared.unstated_columns.clone(),
             };
             let cache = Arc::clone(&prepared.cache);
             let commit = move |client: Client| async move {
@@ -209,10 +211,13 @@ impl Ingestion {
     /// Converts the file to partitions that can be appended to `base`, or replace it.
     async fn convert(&self, upload: &Upload, file: &File, base: Option<&DatasetVersion>) -> Result<Prepared, Failure> {
         let (job, cancel) = (self.writer.node.new_query_id()?, CancelGuard::default());
-        let (mut spec, replaces) = (upload.spec(), upload.if_exists == IfExists::Replace);
-        base.iter().filter(|_| replaces).for_each(|version| spec.keep_key_of(&version.schema));
+        let replaces = upload.if_exists == IfExists::Replace;
         let options = Options {
-            spec,
+            spec: upload.spec(),
+            preset: upload.preset,
+            planner: Some(Arc::new(EnginePlanner)),
+            allows_rejects: upload.skips_invalid_rows,
+            replaced: base.filter(|_| replaces).map(|version| version.schema.clone()),
             existing: base
                 .filter(|_| !replaces)
                 .map(|version| ExistingTable { schema: version.schema.clone(), sources: BTreeSet::new() }),
@@ -222,11 +227,12 @@ impl Ingestion {
             dry_run: upload.is_dry_run,
             input_bytes_max: Some(UPLOAD_BYTES_MAX),
             buffer_bytes_max: BUFFER_BYTES_MAX,
+            document_bytes_max: BUFFER_BYTES_MAX,
             ..Options::default()
         };
         let mut file = file.try_clone().map_err(storage_failure)?;
         file.rewind().map_err(storage_failure)?;
-        let input = Input::Reader { name: "upload".to_owned(), reader: Box::new(file) };
+        let input = Input::Reader { name: upload.file_name.clone(), reader: Box::new(file) };
         let slot = Arc::clone(&self.conversion_slots).acquire_owned().await;
         // The thread owns the slot, because it outlives a cancelled request.
         let work = self.writer.exchange.threads.run_blocking(move || {
@@ -243,7 +249,11 @@ impl Ingestion {
 /// Returns the upload's idempotency key, bound to everything that determines its rows.
 fn idempotency_key(upload: &Upload, body_digest: u64) -> Option<IdempotencyKey> {
     let digest = xxh3_64(upload.idempotency_key.as_ref()?);
-    let content = format!("{body_digest} {} {}", upload.if_exists == IfExists::Replace, upload.spec().to_toml());
+    let mut content = format!("{body_digest} {} {}", upload.if_exists == IfExists::Replace, upload.spec().to_toml());
+    // The defaults add nothing, so that keys which were stored before these options existed still match.
+    if upload.preset != PresetChoice::Recognized || upload.file_name != UNNAMED {
+        content += &format!("{:?} {}", upload.preset, upload.file_name);
+    }
     Some(IdempotencyKey { digest, content: xxh3_64(content.as_bytes()) })
 }
 

@@ -12,4 +12,6 @@ pub mod flight_sql;
 #[cfg(feature = "http")]
 pub mod http;
 #[cfg(all(feature = "flight-sql", feature = "http"))]
+mod split_imports;
+#[cfg(all(feature = "flight-sql", feature = "http"))]
 mod uploads;

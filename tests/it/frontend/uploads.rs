@@ -31,14 +31,14 @@ use crate::support::cluster::{Cluster, Setup, TestTopology};
 const CSV: &str = "at,sensor,level\n2020-08-15T01:00:00Z,a,1.5\n2020-08-15T01:00:00Z,b,2.5\n";
 
 /// A cluster whose node B, which is not the Leader, receives the uploads.
-struct Fixture {
-    cluster: Cluster,
+pub struct Fixture {
+    pub cluster: Cluster,
     address: String,
-    key: String,
+    pub key: String,
 }
 
 impl Fixture {
-    async fn start() -> Fixture {
+    pub async fn start() -> Fixture {
         let cluster =
             Cluster::start(Setup { topology: TestTopology::Pair, days: 1, sites: 2, ..Setup::default() }).await;
         let key = std::fs::read_to_string(cluster.dir().join("state/cluster.key")).expect("the key file exists");
@@ -51,7 +51,7 @@ impl Fixture {
         format!("POST /api/v1/tables/{target} HTTP/1.1\r\n{headers}{fixed}\r\n\r\n")
     }
 
-    async fn post(&self, target: &str, headers: &str, body: impl AsRef<[u8]>) -> HttpResponse {
+    pub async fn post(&self, target: &str, headers: &str, body: impl AsRef<[u8]>) -> HttpResponse {
         let mut stream = TcpStream::connect(&self.address).await.expect("a connection");
         let request = [self.head(target, headers, body.as_ref().len()).as_bytes(), body.as_ref()].concat();
         stream.write_all(&request).await.expect("the request can be sent");
@@ -76,11 +76,11 @@ impl Fixture {
         Ok(DoPutUpdateResult::decode(result.app_metadata).expect("the result decodes").record_count)
     }
 
-    async fn ingest(&self, command: CommandStatementIngest, batches: &[RecordBatch]) -> Result<i64, Status> {
+    pub async fn ingest(&self, command: CommandStatementIngest, batches: &[RecordBatch]) -> Result<i64, Status> {
         self.put(&self.key, stream::iter(messages(&command, batches))).await
     }
 
-    async fn rows(&self, statement: &str) -> Vec<String> {
+    pub async fn rows(&self, statement: &str) -> Vec<String> {
         self.cluster.query(sql(statement)).await.expect(statement).rows
     }
 
@@ -96,13 +96,13 @@ impl Fixture {
 
 /// Returns the numbers of inserted, updated, unchanged and rejected rows.
 #[track_caller]
-fn counts(response: &HttpResponse) -> [u64; 4] {
+pub fn counts(response: &HttpResponse) -> [u64; 4] {
     assert_eq!(response.status, 200, "{}", response.text());
     let count = |name| response.json()[format!("rows_{name}")].as_u64().expect("a count");
     ["inserted", "updated", "unchanged", "rejected"].map(count)
 }
 
-fn command(table: &str, if_not_exist: TableNotExistOption, if_exists: TableExistsOption) -> CommandStatementIngest {
+pub fn command(table: &str, if_not_exist: TableNotExistOption, if_exists: TableExistsOption) -> CommandStatementIngest {
     let options = TableDefinitionOptions { if_not_exist: if_not_exist as i32, if_exists: if_exists as i32 };
     CommandStatementIngest { table_definition_options: Some(options), table: table.to_owned(), ..Default::default() }
 }

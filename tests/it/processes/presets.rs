@@ -179,3 +179,54 @@ fn views_and_wide_output_on_a_cluster() {
         2024-05-31T19:30:00Z,Delhi,2,28.6,77.2,18.0,90.0\n";
     assert_eq!([wide("11130m"), wide("7mi")], [expected; 2]);
 }
+
+#[test]
+fn imperfect_files_give_correct_readings() {
+    let sandbox = TestSandbox::with_data("embedded.json");
+    let _up = sandbox.up(&[]);
+    // The order of the rows does not change the inferred duration, and another one does not add readings.
+    for (name, seconds) in [("a.csv", &[0, 1200, 2400, 600, 1800][..]), ("b.csv", &[0, 1200])] {
+        let lines: String = seconds.iter().map(|second| format!("{},1,5\n", 1_719_792_000 + second)).collect();
+        write(&sandbox, name, &format!("time_stamp,sensor_index,pm2.5_atm\n{lines}"));
+    }
+    import(&sandbox, "a.csv b.csv", 0, [5, 0, 0]);
+    import(&sandbox, "b.csv --table a", 0, [0, 0, 2]);
+    assert_eq!(rows(&sandbox, "SELECT duration, count(*) FROM a GROUP BY 1"), "600,5");
+    run(&sandbox, "import a.csv --stamp end", 2, &["--replace"]);
+
+    // Stated durations do identify readings, but a day has one row.
+    write(
+        &sandbox,
+        "eea.csv",
+        "Value,Validity,note,Start,End,AggType,Samplingpoint,Pollutant,Unit\n\
+         10,1,,2024-01-10 00:00,2024-01-10 01:00,hour,p,5,ug.m-3\n\
+         -999,-1,,2024-01-10 01:00,2024-01-10 02:00,hour,p,5,ug.m-3\n\
+         20,1,,2024-01-10 00:00,2024-01-11 00:00,day,p,5,ug.m-3\n",
+    );
+    import(&sandbox, "eea.csv", 0, [3, 0, 0]);
+    assert_eq!(rows(&sandbox, "SELECT day, value FROM eea_daily"), "2024-01-10,20.0");
+
+    // An invalid reading keeps its value, and no view uses it.
+    let flagged = "SELECT * EXCLUDE (valid), valid AND duration = 3600 AS valid FROM eea";
+    sandbox.run_expecting(&["sql", flagged, "-o", "flagged.csv"], 0, &[]);
+    import(&sandbox, "flagged.csv --table eea", 0, [0, 1, 2]);
+    assert_eq!(rows(&sandbox, "SELECT max(value) FROM eea"), "20.0");
+    assert_eq!(rows(&sandbox, "SELECT value, readings FROM eea_daily, eea_sites"), "10.0,1");
+
+    assert!(!run(&sandbox, "query --table eea --min 15", 0, &[]).contains("PM10"));
+    assert!(run(&sandbox, "query --table eea --wide", 0, &[]).contains(",10.0\n"));
+
+    let gases = ["PM25", "PM10", "OZONE", "NO2", "SO2", "CO"].map(|gas| format!(",{gas},{gas}_Unit")).concat();
+    let sites = ["a,34,-118,-8", "b,34,-118,-7", "c,340,-118,-8"]
+        .map(|site| format!("{site},,,01/10/2024,00:00,1{}\n", ",".repeat(11)));
+    write(
+        &sandbox,
+        "zones.csv",
+        &format!("AQSID,Latitude,Longitude,GMTOffset,SiteName,Status,ValidDate,ValidTime{gases}\n{}", sites.concat()),
+    );
+    run(&sandbox, "import zones.csv", 0, &["impossible coordinate"]);
+    assert_eq!(
+        rows(&sandbox, "SELECT latitude, longitude, time_zone FROM zones_sites ORDER BY site_id"),
+        "34.0,-118.0,America/Los_Angeles 34.0,-118.0,Etc/GMT+7 ,-118.0,Etc/GMT+8"
+    );
+}

@@ -3,8 +3,9 @@
 use std::collections::BTreeSet;
 
 use arrow::datatypes::DataType;
-use overlay_core::TableSchema;
+use overlay_core::{TableSchema, observations, readings};
 
+use super::widening::widened_type;
 use super::{Plan, time};
 use crate::convert::Target;
 use crate::settings::Settings;
@@ -34,20 +35,41 @@ pub fn plan(inputs: Vec<Target>, staged: &Staged, settings: &Settings, table: &T
         }
     }
 
+    // The air-quality views depend on the types of these columns.
+    let observations = observations::table();
+    let fixed = [readings::columns(), &observations.columns].into_iter().find(|columns| table.starts_with(columns));
+    let stated = settings.stored.iter().flat_map(|stored| stored.types.keys()).map(String::as_str);
     let mut targets = Vec::new();
     for (index, (column, input)) in table.columns.iter().zip(matched).enumerate() {
-        let (name, data_type) = (&column.name, column.data_type.clone());
+        let name = &column.name;
         let is_key = table.has_unique_key && table.series_key.contains(&index);
         let target = match input {
-            Some(input) => {
-                check_type(&input, &data_type, staged, settings)?;
-                Target { name: name.clone(), data_type, ..input }
+            Some(input) if !input.is_declared && !column.is_untyped && names::find(stated.clone(), name).is_some() => {
+                Target {
+                    name: name.clone(),
+                    data_type: column.data_type.clone(),
+                    is_declared: true,
+                    is_untyped: false,
+                    ..input
+                }
             }
-            None if column.nullable && !is_key => Target::new(name, data_type),
+            Some(input) => {
+                let data_type = match input.source.filter(|_| index >= fixed.map_or(0, <[_]>::len)) {
+                    Some(source) => widened_type(column, &input, source, staged, settings)?,
+                    None => column.data_type.clone(),
+                };
+                if !column.is_untyped {
+                    check_type(&input, &data_type, staged, settings)?;
+                }
+                Target { name: name.clone(), data_type, is_untyped: column.is_untyped && input.is_untyped, ..input }
+            }
+            None if column.nullable && !is_key => {
+                Target { is_untyped: column.is_untyped, ..Target::new(name, column.data_type.clone()) }
+            }
             None => {
                 let found = input_names.iter().cloned().collect::<Vec<_>>().join(", ");
                 return Err(Error::input(format!("the input lacks the column {name:?}, which the table requires"))
-                    .with_hint(format!("it has {found}; pass the flags or the spec of the first import")));
+                    .with_hint(format!("it has {found}; check the header, or pass the spec of the first import")));
             }
         };
         targets.push(Target { is_required: !column.nullable, ..target });
@@ -56,7 +78,12 @@ pub fn plan(inputs: Vec<Target>, staged: &Staged, settings: &Settings, table: &T
         return Err(Error::input("the input has none of the table's columns").with_hint(REPLACE_HINT));
     }
     targets.extend(added);
-    let plan = Plan { targets, time: table.time_column(), key: table.has_unique_key.then(|| table.series_key.clone()) };
+    let plan = Plan {
+        targets,
+        time: table.time_column(),
+        key: table.has_unique_key.then(|| table.series_key.clone()),
+        unstated: Default::default(),
+    };
     check_layout(&plan, settings, table)?;
     Ok(plan)
 }

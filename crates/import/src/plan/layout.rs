@@ -52,7 +52,7 @@ pub fn new_table(
 
     let columns = plan.targets.iter().enumerate().map(|(index, target)| {
         let role = if tags.contains(&index) { ColumnRole::Tag } else { ColumnRole::Field };
-        ColumnDef::new(&target.name, target.data_type.clone(), if target.is_time { ColumnRole::Time } else { role })
+        column_of(target, if target.is_time { ColumnRole::Time } else { role })
     });
     let has_unique_key = plan.key.is_some();
     let series_labels = sample.map(|sample| sample.labels(&plan.targets, &series_key, &tags)).unwrap_or_default();
@@ -62,25 +62,41 @@ pub fn new_table(
         series_labels,
         has_unique_key,
         granularity,
-        count_index: None,
+        ..TableDefinition::default()
     };
-    let is_string_tag = |column: &usize| table.is_tag(*column) && table.columns[*column].data_type == dictionary_type();
-    let is_measurement = |column: &ColumnDef| column.role == ColumnRole::Field && column.data_type == DataType::Float64;
+    let is_string_tag = |column: &usize| {
+        !table.columns[*column].is_untyped
+            && table.is_tag(*column)
+            && table.columns[*column].data_type == dictionary_type()
+    };
+    let is_measurement = |column: &ColumnDef| {
+        column.role == ColumnRole::Field && !column.is_untyped && column.data_type == DataType::Float64
+    };
     table.count_index = match list(&spec.count_index, "count_index").transpose()?.as_deref() {
         None => table.leading_tag().filter(is_string_tag).zip(table.columns.iter().position(is_measurement)),
         Some([]) => None,
-        Some([tag, field]) if is_string_tag(tag) && !table.is_tag(*field) => Some((*tag, *field)),
+        Some([tag, field]) if is_string_tag(tag) && !table.is_tag(*field) && !table.columns[*field].is_untyped => {
+            Some((*tag, *field))
+        }
         Some(_) => return Err(Error::usage("count_index must name a string tag and then a field, or be empty")),
     };
     TableSchema::new(table).map_err(|error| Error::usage(format!("cannot create the table: {error}")))
 }
 
-/// Returns the schema of an existing table with the new columns of the plan.
+/// Returns the schema of an existing table with the types and the new columns of the plan.
 pub fn extended_table(plan: &Plan, table: &TableSchema) -> Result<TableSchema, Error> {
     let mut definition = TableDefinition::clone(table);
+    for (column, target) in definition.columns.iter_mut().zip(&plan.targets) {
+        column.data_type = target.data_type.clone();
+        column.is_untyped = target.is_untyped;
+    }
     let added = plan.targets[table.columns.len()..].iter();
-    definition.columns.extend(added.map(|new| ColumnDef::new(&new.name, new.data_type.clone(), ColumnRole::Field)));
+    definition.columns.extend(added.map(|new| column_of(new, ColumnRole::Field)));
     TableSchema::new(definition).map_err(|error| Error::input(format!("cannot add the new columns: {error}")))
+}
+
+fn column_of(target: &Target, role: ColumnRole) -> ColumnDef {
+    ColumnDef { is_untyped: target.is_untyped, ..ColumnDef::new(&target.name, target.data_type.clone(), role) }
 }
 
 /// A division of rows into groups that are numbered from 0.
@@ -249,10 +265,7 @@ impl Sample {
         key.sort_by_key(cardinality);
 
         // The rows cannot show the key if sources report at different times, or if there is only one source so far.
-        let is_source = |column: &usize| {
-            let name = &targets[*column].name;
-            names::mentions(name, &["SENSOR", "STATION", "SITE", "DEVICE", "HOST", "LOCATION"]) || name == "id"
-        };
+        let is_source = |column: &usize| names::is_source(&targets[*column].name);
         let limit = if key.is_empty() { (self.partition_rows / RUN_ROWS_MIN).max(1) } else { 1 };
         if !key.iter().any(is_source) {
             let sources = candidates.iter().copied().filter(|column| is_source(column) && cardinality(column) <= limit);

@@ -1,15 +1,17 @@
 //! Decides the columns, time and key of the table from the profiles of the input, the spec and the existing table.
 //!
 //! The spec takes precedence over inference. An existing table takes precedence over inference too, and a spec that
-//! contradicts it is an error.
+//! contradicts it is an error. The table's types are widened if the input needs that.
 
 mod existing;
 pub mod layout;
 mod time;
+mod widening;
 
 use arrow::datatypes::DataType;
 use overlay_core::TableSchema;
 use overlay_core::table::dictionary_type;
+use overlay_core::upsert::UnstatedColumns;
 
 use crate::convert::Target;
 use crate::profile::Profile;
@@ -37,6 +39,7 @@ pub struct Plan {
     pub time: Option<usize>,
     /// The unique key without the time column, if there is one.
     pub key: Option<Vec<usize>>,
+    pub unstated: UnstatedColumns,
 }
 
 impl Plan {
@@ -47,20 +50,26 @@ impl Plan {
         settings: &Settings,
         existing: Option<&TableSchema>,
     ) -> Result<Plan, Error> {
-        for part in &settings.time_parts {
+        let has_joined_time =
+            existing.is_some() && targets.iter().any(|target| target.name == settings.joined_time_name);
+        for part in settings.time_parts.iter().filter(|_| !has_joined_time) {
             names::resolve(targets.iter().map(|target| target.name.as_str()), part, "time")?;
         }
         let mut plan = match existing {
             Some(table) => existing::plan(targets, staged, settings, table)?,
             None => {
                 let time = time::choose(&mut targets, staged, settings)?;
-                let mut plan = Plan { targets, time, key: None };
+                let mut plan = Plan { targets, time, key: None, unstated: UnstatedColumns::default() };
                 plan.key = settings.spec.key.as_ref().map(|key| plan.resolve_list(key, "key")).transpose()?;
                 plan
             }
         };
         let old_columns = existing.map_or(0, |table| table.columns.len());
         for (index, target) in plan.targets.iter_mut().enumerate() {
+            let is_omitted = target.source.is_none_or(|source| staged.profiles[source].stated_rows < staged.rows);
+            if is_omitted && plan.key.as_ref().is_some_and(|key| !key.contains(&index)) {
+                plan.unstated.0.insert(index);
+            }
             let Some(profile) = target.source.map(|source| &staged.profiles[source]) else { continue };
             let is_series_key = plan.time.is_some() && plan.key.as_ref().is_some_and(|key| key.contains(&index));
             let few = if is_series_key { FEW_KEY_STRINGS } else { FEW_STRINGS };
@@ -70,6 +79,7 @@ impl Plan {
             }
             target.is_time = plan.time == Some(index);
             target.is_required |= target.is_time;
+            target.is_untyped &= !target.is_time;
             time::choose_syntax(target, profile, settings)?;
         }
         Ok(plan)
@@ -99,7 +109,9 @@ pub fn input_columns(staged: &Staged, inputs: &Inputs, settings: &Settings) -> R
     let mut targets = inferred_columns(staged, settings, has_decimal_comma);
     for (name, type_name) in &settings.spec.types {
         let column = names::resolve(targets.iter().map(|target| target.name.as_str()), name, "a type")?;
-        (targets[column].data_type, targets[column].is_declared) = (parse_type(type_name)?, true);
+        targets[column].data_type = parse_type(type_name)?;
+        targets[column].is_declared = true;
+        targets[column].is_untyped = false;
     }
     let mut profiles = staged.profiles.iter();
     targets.retain(|target| {
@@ -125,7 +137,12 @@ fn inferred_columns(staged: &Staged, settings: &Settings, has_decimal_comma: boo
             DataType::Timestamp(unit, None) if settings.spec.time_zone.is_some() => utc_timestamp(unit),
             data_type => data_type,
         };
-        Target { source: Some(index), has_decimal_comma, ..Target::new(&profile.name, data_type) }
+        Target {
+            source: Some(index),
+            is_untyped: !profile.has_values(),
+            has_decimal_comma,
+            ..Target::new(&profile.name, data_type)
+        }
     });
     targets.collect()
 }

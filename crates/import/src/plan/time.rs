@@ -60,8 +60,7 @@ pub fn stated_name(settings: &Settings) -> Option<&str> {
 /// Returns how well a column suits as the time, or `None` if it cannot be inferred as such.
 fn rank(target: &Target, profile: &Profile, rows: u64, settings: &Settings) -> Option<[bool; 5]> {
     let mentions = |words: &[&str]| names::mentions(&target.name, words);
-    let is_named = mentions(&["TIME", "DATE", "EPOCH", "UTC", "GMT", "START", "YEAR", "MONTH", "DAY"])
-        || target.name.split('_').any(|word| ["ts", "t", "dt"].iter().any(|short| word.eq_ignore_ascii_case(short)));
+    let is_named = names::is_time(&target.name);
     // Many numbers match a format such as `epoch` by accident.
     let is_number = target.data_type.is_numeric();
     let is_formatted = match settings.time_format {

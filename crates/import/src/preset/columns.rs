@@ -12,6 +12,7 @@ use crate::strings::constant_text;
 use crate::{Error, ImportSpec};
 
 /// The compiled patterns. Each matches a whole label.
+#[derive(Clone)]
 pub struct Patterns {
     columns: Vec<(String, Vec<Regex>)>,
     pub unpivoted: Option<Regex>,

@@ -13,6 +13,9 @@ use crate::strings::{as_text, to_text};
 use crate::values::time::DAY_SECONDS;
 use crate::{Error, names};
 
+/// The number of times of a series that are examined. They are its earliest, whatever the order of the rows.
+const TIMES_MAX: usize = 256;
+
 /// The interval of each series. A series is the rows of one file that are equal in the spec's `interval_by`.
 pub struct Intervals {
     /// The indices of `interval_by`.
@@ -21,31 +24,33 @@ pub struct Intervals {
 }
 
 impl Intervals {
-    /// Finds the most common distance between consecutive values of the first time column.
+    /// Finds the most common distance between neighbouring values of the first time column.
     pub fn survey(staged: &Staged, targets: &[Target], settings: &Settings) -> Result<Intervals, Error> {
         let resolve =
             |name: &String| names::resolve(targets.iter().map(|target| target.name.as_str()), name, "interval_by");
         let columns = settings.spec.interval_by.iter().map(resolve).collect::<Result<Vec<_>, _>>()?;
         let time = targets.iter().find(|target| is_time(&target.data_type));
         let time = time.ok_or_else(|| Error::usage("interval_s needs a column of type DATE or TIMESTAMP"))?;
-        let mut seen: HashMap<u64, (i64, BTreeMap<i64, u64>)> = HashMap::new();
-        for (_, slice) in staged.slices(1 + columns.len()) {
-            let block = slice.load()?;
-            let read = |target: &Target| target.convert(&block, settings).map(|(column, _)| column);
-            let (times, keys) = (read(time)?, columns.iter().map(|column| read(&targets[*column])));
-            let series = series_of(slice.file, &keys.collect::<Result<Vec<_>, _>>()?, times.len())?;
-            for (row, time) in seconds(&times).into_iter().enumerate().filter(|(row, _)| times.is_valid(*row)) {
-                let (previous, counts) = seen.entry(series[row]).or_insert((time, BTreeMap::new()));
-                if let Some(interval) =
-                    classify(time.saturating_sub(std::mem::replace(previous, time)).saturating_abs())
-                {
-                    *counts.entry(interval).or_default() += 1;
+        let mut by_series = HashMap::new();
+        for slices in staged.slices(1 + columns.len()).chunk_by(|(_, a), (_, b)| a.file == b.file) {
+            let mut earliest: HashMap<u64, BTreeSet<i64>> = HashMap::new();
+            for (_, slice) in slices {
+                let block = slice.load()?;
+                let read = |target: &Target| target.convert(&block, settings).map(|(column, _)| column);
+                let (times, keys) = (read(time)?, columns.iter().map(|column| read(&targets[*column])));
+                let series = series_of(slice.file, &keys.collect::<Result<Vec<_>, _>>()?, times.len())?;
+                for (row, time) in seconds(&times).into_iter().enumerate().filter(|(row, _)| times.is_valid(*row)) {
+                    let times = earliest.entry(series[row]).or_default();
+                    if times.len() < TIMES_MAX {
+                        times.insert(time);
+                    } else if times.last() > Some(&time) && times.insert(time) {
+                        times.pop_last();
+                    }
                 }
             }
+            by_series.extend(earliest.iter().filter_map(|(series, times)| Some((*series, usual_interval(times)?))));
         }
-        let usual = |counts: BTreeMap<i64, u64>| Some(counts.into_iter().rev().max_by_key(|(_, count)| *count)?.0);
-        let by_series = seen.into_iter().filter_map(|(series, (_, counts))| Some((series, usual(counts)?)));
-        Ok(Intervals { columns, by_series: by_series.collect() })
+        Ok(Intervals { columns, by_series })
     }
 
     /// Returns the interval of each row of converted `columns`. It is null for a series of one row.
@@ -57,6 +62,14 @@ impl Intervals {
     pub fn distinct(&self) -> BTreeSet<i64> {
         self.by_series.values().copied().collect()
     }
+}
+
+/// Returns the most common interval between the times, or of several the shortest.
+fn usual_interval(times: &BTreeSet<i64>) -> Option<i64> {
+    let mut counts: BTreeMap<i64, usize> = BTreeMap::new();
+    let gaps = times.iter().zip(times.iter().skip(1)).map(|(earlier, later)| later.saturating_sub(*earlier));
+    gaps.filter_map(classify).for_each(|interval| *counts.entry(interval).or_default() += 1);
+    Some(counts.into_iter().rev().max_by_key(|(_, count)| *count)?.0)
 }
 
 /// Returns the interval that a gap in seconds suggests. Averages last whole minutes that divide a day; other short gaps

@@ -10,10 +10,14 @@ pub mod columns;
 pub mod intervals;
 pub mod readings;
 
+use std::str::FromStr;
+use std::sync::LazyLock;
+
 use regex::{Regex, RegexBuilder};
 
+use self::columns::Patterns;
 use crate::rejects::shorten;
-use crate::{Error, ImportSpec, Options, Preset};
+use crate::{Error, ImportSpec, Options, Preset, PresetChoice};
 
 macro_rules! presets {
     ($($name:literal),* $(,)?) => {
@@ -54,45 +58,138 @@ pub fn compile(pattern: &str) -> Result<Regex, Error> {
     regex.map_err(|error| Error::usage(format!("invalid pattern in the import spec: {error}")))
 }
 
-/// Finds the layout of each file.
-pub struct Recognizer<'a> {
-    /// The given spec if it is a preset, and then [`Options::presets`], each with its signature.
-    candidates: Vec<(&'a ImportSpec, &'a Preset, Vec<Regex>)>,
-    /// The candidate that applies to this import, once that is decided.
-    chosen: Option<Option<usize>>,
+impl FromStr for PresetChoice {
+    type Err = String;
+
+    fn from_str(name: &str) -> Result<PresetChoice, String> {
+        let names = || PRESETS.iter().map(|(name, _)| *name);
+        match names().find(|candidate| *candidate == name) {
+            Some(name) => Ok(PresetChoice::Named(name)),
+            None if name == "none" => Ok(PresetChoice::Off),
+            None => Err(format!("expected none, {}", Vec::from_iter(names()).join(", "))),
+        }
+    }
 }
 
-impl<'a> Recognizer<'a> {
-    pub fn new(options: &'a Options) -> Result<Recognizer<'a>, Error> {
-        let mut candidates = Vec::new();
-        for spec in std::iter::once(&options.spec).chain(&options.presets) {
-            let Some(preset) = &spec.preset else { continue };
-            let signature = preset.signature.iter().map(|pattern| compile(pattern));
-            candidates.push((spec, preset, signature.collect::<Result<_, _>>()?));
-        }
-        Ok(Recognizer { candidates, chosen: options.spec.preset.as_ref().map(|_| Some(0)) })
+/// The number of required columns from which their names identify a layout.
+const IDENTIFYING_COLUMNS_MIN: usize = 6;
+
+static BUILT_IN: LazyLock<Vec<Layout>> = LazyLock::new(|| {
+    let layout = |text| Layout::new(&ImportSpec::from_toml(text).ok()?).ok()?;
+    PRESETS.iter().map(|(_, text)| layout(text).expect("a built-in preset is valid")).collect()
+});
+
+/// A preset with its compiled patterns.
+#[derive(Clone)]
+struct Layout {
+    spec: ImportSpec,
+    preset: Preset,
+    signature: Vec<Regex>,
+    /// The patterns of the columns, if they identify the layout.
+    columns: Option<Patterns>,
+}
+
+impl Layout {
+    fn new(spec: &ImportSpec) -> Result<Option<Layout>, Error> {
+        let Some(preset) = spec.preset.clone() else { return Ok(None) };
+        let signature = preset.signature.iter().map(|pattern| compile(pattern)).collect::<Result<_, _>>()?;
+        let mut required = ImportSpec { columns: spec.columns.clone(), ..ImportSpec::default() };
+        required.columns.retain(|name, _| !spec.optional_columns.contains(name));
+        let is_identifying = spec.header != Some(false) && required.columns.len() >= IDENTIFYING_COLUMNS_MIN;
+        let columns = is_identifying.then(|| Patterns::new(&required)).transpose()?;
+        Ok(Some(Layout { spec: spec.clone(), preset, signature, columns }))
     }
 
-    /// Examines the start of a file. Returns the spec to use from now on, if this is the first file and has a preset.
+    fn matches(&self, start: &str, labels: &[String]) -> bool {
+        self.signature.iter().all(|pattern| pattern.is_match(start))
+            || self.missing(labels).is_some_and(|missing| missing.is_empty())
+    }
+
+    /// Returns the patterns of the columns that a header lacks, if it has at least three quarters of them.
+    fn missing(&self, labels: &[String]) -> Option<Vec<String>> {
+        let missing: Vec<_> = self
+            .columns
+            .as_ref()?
+            .missing(labels)
+            .map(|name| self.spec.columns[name].as_slice().join(" and "))
+            .collect();
+        (missing.len() * 4 + self.spec.optional_columns.len() <= self.spec.columns.len()).then_some(missing)
+    }
+}
+
+/// Finds the layout of each file.
+pub struct Recognizer {
+    candidates: &'static [Layout],
+    /// The layout of this import.
+    chosen: Option<Layout>,
+    is_stated: bool,
+    is_decided: bool,
+}
+
+impl Recognizer {
+    pub fn new(options: &Options) -> Result<Recognizer, Error> {
+        let spec = &options.spec;
+        let names_columns = spec.time.is_some() || spec.key.is_some() || !spec.types.is_empty();
+        // Every preset has these columns. A table without them was created from the files' own, and stays that way.
+        let mut columns = ["source", "site_id", "time_zone"].iter();
+        let has_own_columns = options
+            .existing
+            .as_ref()
+            .is_some_and(|table| columns.any(|name| table.schema.arrow().index_of(name).is_err()));
+        let chosen = match options.preset {
+            PresetChoice::Named(name) => BUILT_IN.iter().find(|layout| layout.preset.name == name).cloned(),
+            _ => Layout::new(spec)?,
+        };
+        let is_off = options.preset == PresetChoice::Off || names_columns || has_own_columns;
+        Ok(Recognizer {
+            candidates: if is_off { &[] } else { &BUILT_IN },
+            is_stated: chosen.is_some(),
+            is_decided: chosen.is_some(),
+            chosen,
+        })
+    }
+
+    /// Returns the preset that was stated, or that the first file has.
+    pub fn preset(&self) -> Option<&ImportSpec> {
+        self.chosen.as_ref().map(|layout| &layout.spec)
+    }
+
+    /// Examines the start of a file. Returns a warning if it has no preset but resembles one.
     ///
     /// # Errors
-    /// Fails if the file has another layout than the given preset or the earlier files.
-    pub fn examine(&mut self, name: &str, start: &str) -> Result<Option<&'a ImportSpec>, Error> {
+    /// Fails if the file has another layout than the earlier files, or that of another preset than the stated one.
+    pub fn examine(&mut self, name: &str, start: &str) -> Result<Option<String>, Error> {
         let start = start.trim_start();
-        let matches = |index: &usize| self.candidates[*index].2.iter().all(|pattern| pattern.is_match(start));
-        let found = self.chosen.flatten().filter(matches).or_else(|| (0..self.candidates.len()).find(matches));
-        let Some(expected) = self.chosen else {
-            self.chosen = Some(found);
-            return Ok(found.map(|index| self.candidates[index].0));
-        };
-        if found == expected {
+        let line = start.lines().next().unwrap_or_default();
+        let labels: Vec<String> = line.split([',', ';', '|', '\t', '"']).map(|label| label.trim().to_owned()).collect();
+        let found = self.chosen.iter().chain(self.candidates).find(|layout| layout.matches(start, &labels));
+        if !self.is_decided {
+            self.chosen = found.cloned();
+            self.is_decided = true;
+            let near = self
+                .candidates
+                .iter()
+                .filter(|_| self.chosen.is_none())
+                .filter_map(|layout| Some((layout, layout.missing(&labels)?)));
+            return Ok(near.min_by_key(|(_, missing)| missing.len()).map(|(layout, missing)| {
+                format!(
+                    "Warning: the file resembles {}, but no column matches {}. The publisher's missing values and \
+                     time conventions are therefore not applied.",
+                    layout.preset,
+                    missing.join(" or ")
+                )
+            }));
+        }
+        let found = found.map(|layout| &layout.preset);
+        let expected = self.chosen.as_ref().map(|layout| &layout.preset);
+        if found == expected || (self.is_stated && found.is_none()) {
             return Ok(None);
         }
-        let describe = |index: Option<usize>| match index {
-            Some(index) => format!("the layout {}", self.candidates[index].1),
-            None => "an unknown layout".to_owned(),
+        let describe = |preset: Option<&Preset>| {
+            preset.map_or("an unknown layout".to_owned(), |preset| format!("the layout {preset}"))
         };
-        let (found, line) = (describe(found), shorten(start.lines().next().unwrap_or_default()));
+        let found = describe(found);
+        let line = shorten(line);
         let context = match expected {
             Some(_) => format!("expected {}, but found {found}", describe(expected)),
             None => format!("found {found}, which the earlier files do not have"),

@@ -1,24 +1,32 @@
 //! Applies the rules that all sources of [readings](overlay_core::readings) share to the select of a spec.
 
 use arrow::datatypes::Schema;
+use overlay_core::plural::plural;
 use overlay_core::table::Granularity;
 use overlay_core::{TableSchema, readings};
 
+use crate::convert::Target;
+use crate::profile::Profile;
 use crate::values::time::Zone;
-use crate::{Error, ImportSpec, Stamp};
+use crate::{Error, ImportSpec, Readings, Stamp};
 
 /// The name of the time if it is in the site's standard time. It is used where `utc` is null.
-const LOCAL_TIME: &str = "local_time";
+pub const LOCAL_TIME: &str = "local_time";
+/// The name of a duration that the file does not state. It is used where `duration` is null.
+const INFERRED_DURATION: &str = "inferred_duration";
+/// The name of a column that is null unless a coordinate is out of range.
+const BAD_POSITION: &str = "has_impossible_coordinate";
 
 /// The columns that a select must return, besides one of the times.
 const REQUIRED: [&str; 4] = ["site_id", "parameter", "value", "unit"];
 
 /// The other columns, with their values if a select omits them.
-const DEFAULTS: [(&str, &str); 12] = [
+const DEFAULTS: [(&str, &str); 13] = [
     ("monitor_id", "site_id"),
     ("utc", "NULL::timestamptz"),
     (LOCAL_TIME, "NULL::timestamp"),
     ("duration", "3600"),
+    (INFERRED_DURATION, "NULL::bigint"),
     ("valid", "true"),
     ("flag", "NULL::text"),
     ("statistic", "'mean'"),
@@ -42,8 +50,8 @@ pub fn target_schema(spec: &ImportSpec, existing: Option<&TableSchema>) -> Resul
 }
 
 /// Wraps `select`, which has the columns `output`, in a statement that returns all columns of a reading, followed by any
-/// others of `output`.
-pub fn complete(select: &str, output: &Schema, spec: &ImportSpec, stamp: Stamp) -> Result<String, Error> {
+/// others of `output` and by those of [`Findings`].
+pub fn complete(select: &str, output: &Schema, spec: &ImportSpec, rules: Readings) -> Result<String, Error> {
     let has = |name: &str| output.index_of(name).is_ok();
     if let Some(name) = REQUIRED.into_iter().chain((!has(LOCAL_TIME)).then_some("utc")).find(|name| !has(name)) {
         return Err(Error::usage(format!("the select of a spec with [readings] must return the column {name}")));
@@ -51,34 +59,70 @@ pub fn complete(select: &str, output: &Schema, spec: &ImportSpec, stamp: Stamp) 
     let source = format!("'{}'", spec.preset.as_ref().map_or("import", |preset| &preset.name).replace('\'', "''"));
     let omitted = DEFAULTS.into_iter().chain([("source", source.as_str())]).filter(|(name, _)| !has(name));
     let defaults: String = omitted.map(|(name, value)| format!(", {value} AS {name}")).collect();
-    let is_known = |name: &str| name == LOCAL_TIME || readings::columns().iter().any(|column| column.name == name);
+    let is_known = |name: &str| {
+        [LOCAL_TIME, INFERRED_DURATION].contains(&name) || readings::columns().iter().any(|column| column.name == name)
+    };
     let others = output.fields().iter().filter(|field| !is_known(field.name()));
     let others: String = others.map(|field| format!(", \"{}\"", field.name().replace('"', "\"\""))).collect();
     let default_zone = match Zone::new(spec.time_zone.as_deref().unwrap_or("UTC"))? {
         Zone::Offset(seconds) => format!("time_zone_of_offset({})", f64::from(seconds) / 3600.0),
         Zone::Named(zone) => format!("'{zone}'"),
     };
-    let (select, shift) = (select.trim_end().trim_end_matches(';'), if stamp == Stamp::End { "duration" } else { "0" });
+    let select = select.trim_end().trim_end_matches(';');
+    let shift = if rules.stamp == Stamp::End { "length_s" } else { "0" };
+    let has_value = if rules.keeps_invalid_values { "true" } else { "is_valid" };
+    // The zone at the coordinates has the better name, so it replaces a stated offset with which it agrees.
+    let agrees = "(time_zone LIKE 'Etc/%' OR time_zone LIKE '<%') \
+        AND from_standard_time(near_time, time_zone) = from_standard_time(near_time, found_zone)";
+    let agrees = if has("time_zone") && !has("source") { agrees } else { "false" };
     // Publishers put a site without coordinates at 0, 0.
     Ok(format!(
         "SELECT source, site_id::text AS site_id, monitor_id::text AS monitor_id, parameter_name(parameter) AS parameter,
             to_timestamp_seconds(
                 to_unixtime(coalesce(utc::timestamptz, from_standard_time(local_time::timestamp, site_zone))) - {shift}
             ) AS utc,
-            CASE WHEN duration >= 0 THEN duration END AS duration,
-            CASE WHEN is_valid THEN value::float8 END AS value, unit_name(unit) AS unit, is_valid AS valid,
+            CASE WHEN length_s >= 0 THEN length_s END AS duration, CASE WHEN {has_value} THEN value::float8 END AS value, unit_name(unit) AS unit, is_valid AS valid,
             flag, statistic, variant, nullif(trim(site_name), 'N/A') AS site_name,
-            north AS latitude, east AS longitude, site_zone AS time_zone{others}
+            north AS latitude, east AS longitude, site_zone AS time_zone{others},
+            CASE WHEN duration IS NULL THEN true END AS {INFERRED_DURATION},
+            CASE WHEN abs(latitude) > 90 OR abs(longitude) > 180 THEN true END AS {BAD_POSITION}
         FROM (
-            SELECT *, coalesce(time_zone_at(north, east), time_zone, {default_zone}) AS site_zone
+            SELECT *, CASE WHEN {agrees} THEN found_zone ELSE coalesce(time_zone, found_zone, {default_zone}) END AS site_zone
             FROM (
-                SELECT *, coalesce(valid AND abs(value::float8) < 'Infinity'::float8, false) AS is_valid,
-                    CASE WHEN latitude <> 0 OR longitude <> 0 THEN latitude END AS north,
-                    CASE WHEN latitude <> 0 OR longitude <> 0 THEN longitude END AS east
-                FROM (SELECT *{defaults} FROM ({select}\n))
+                SELECT *, time_zone_at(north, east) AS found_zone, coalesce(utc::timestamp, local_time::timestamp) AS near_time
+                FROM (
+                    SELECT *, coalesce(valid AND abs(value::float8) < 'Infinity'::float8, false) AS is_valid,
+                        coalesce(duration, {INFERRED_DURATION}) AS length_s,
+                        CASE WHEN (latitude <> 0 OR longitude <> 0) AND abs(latitude) <= 90 THEN latitude END AS north,
+                        CASE WHEN (latitude <> 0 OR longitude <> 0) AND abs(longitude) <= 180 THEN longitude END AS east
+                    FROM (SELECT *{defaults} FROM ({select}\n))
+                )
             )
         )"
     ))
+}
+
+/// The facts about an import that the statement of [`complete`] returns in extra columns.
+#[derive(Default)]
+pub struct Findings {
+    /// The index of a key column that was inferred.
+    pub inferred_key: Option<usize>,
+    pub warning: Option<String>,
+}
+
+impl Findings {
+    /// Removes the extra columns from `targets`, and evaluates them.
+    pub fn take(targets: &mut Vec<Target>, profiles: &[Profile]) -> Findings {
+        let [inferred, impossible] = [INFERRED_DURATION, BAD_POSITION].map(|name| {
+            targets.retain(|target| target.name != name);
+            profiles.iter().find(|profile| profile.name == name).map_or(0, |profile| profile.values)
+        });
+        Findings {
+            inferred_key: readings::columns().iter().position(|column| inferred > 0 && column.name == "duration"),
+            warning: (impossible > 0)
+                .then(|| format!("Warning: an impossible coordinate is null in {}.", plural(impossible, "row"))),
+        }
+    }
 }
 
 /// Describes how times are interpreted.
@@ -88,7 +132,7 @@ pub fn assumptions(spec: &ImportSpec, stamp: Stamp) -> [String; 2] {
     [
         format!("A time in the file is the {used} of its interval; --stamp {other} changes that. utc is the start."),
         format!(
-            "A site's time zone is that of its coordinates, or else the file's, or else {zone}, which --time-zone changes."
+            "A site's time zone is the file's, or else that of its coordinates, or else {zone}, which --time-zone changes."
         ),
     ]
 }

@@ -26,6 +26,8 @@ pub struct Dialect {
     pub syntax: Syntax,
     /// The label and origin of each column.
     pub columns: Vec<(String, Origin)>,
+    /// The number of fields that a record must have. Further ones may be omitted.
+    pub fields_min: usize,
     /// The text of the header record. Empty if there is none.
     pub header: Vec<u8>,
     pub headings: Headings,
@@ -164,8 +166,14 @@ pub fn parse(chunk: &Chunk, dialect: &Dialect) -> Result<(Rows, Option<Chunk>), 
             Record::StrayQuote => (line_end(text, start), 1, Some("a quoted field has a stray quote".to_owned())),
         };
         let record = &text[start..end];
+        // Writers pad a row without values with too many delimiters.
+        if fields.len() > width && fields[width - 1..].iter().all(|field| field.start == field.end) {
+            fields.truncate(width);
+        }
         let fault = fault.or_else(|| match fields.len() {
-            count if count != width => Some(format!("expected {width} fields, found {count}")),
+            count if count < dialect.fields_min || count > width => {
+                Some(format!("expected {width} fields, found {count}"))
+            }
             _ if !is_utf8 && str::from_utf8(record).is_err() => Some(INVALID_ENCODING.to_owned()),
             _ if width > 1 && record == dialect.header => Some("the record repeats the header".to_owned()),
             _ => None,
@@ -181,6 +189,7 @@ pub fn parse(chunk: &Chunk, dialect: &Dialect) -> Result<(Rows, Option<Chunk>), 
                         builder.push(syntax.content(text, *field, &mut buffer));
                     }
                 }
+                builders[fields.len()..].iter_mut().for_each(TextBuilder::push_null);
                 lines.push(line);
             }
         }

@@ -33,8 +33,6 @@ pub struct Splitter {
     /// Whether each line is a record, so that a malformed one does not affect the next. Otherwise, records are the
     /// elements of arrays, or objects that span lines.
     is_by_line: bool,
-    /// If an object wraps the array of records, the number of bytes before the array that are yet to be skipped.
-    wrapper_bytes: Option<usize>,
     block: Records,
     record_start: usize,
     record_line: u64,
@@ -53,17 +51,11 @@ pub fn is_json(head: &[u8]) -> bool {
 }
 
 impl Splitter {
-    /// `records` is the key of the array to read, if the start of the text has it.
-    pub fn new(head: &[u8], records: Option<&str>) -> Splitter {
-        let wrapper_bytes = records.and_then(|key| {
-            let array = regex::bytes::Regex::new(&format!(r#""{}"\s*:\s*\["#, regex::escape(key))).ok()?;
-            Some(array.find(head)?.end() - 1)
-        });
-        let head = head[wrapper_bytes.unwrap_or(0)..].trim_ascii_start();
+    pub fn new(head: &[u8]) -> Splitter {
+        let head = head.trim_ascii_start();
         let first_line = head.split(|byte| *byte == b'\n').next().unwrap_or_default();
         Splitter {
             is_by_line: !head.starts_with(b"[") && first_line.trim_ascii() != b"{",
-            wrapper_bytes,
             block: Records::default(),
             record_start: 0,
             record_line: 1,
@@ -77,10 +69,9 @@ impl Splitter {
 
     /// Consumes text, and returns the blocks that it completes.
     pub fn split(&mut self, text: &[u8]) -> Vec<Records> {
-        let (mut blocks, mut start) =
-            (Vec::new(), self.wrapper_bytes.as_mut().map_or(0, std::mem::take).min(text.len()));
-        self.line += memchr::memchr_iter(b'\n', &text[..start]).count() as u64;
-        while start < text.len() && (self.wrapper_bytes.is_none() || self.is_in_array || text[start] == b'[') {
+        let mut blocks = Vec::new();
+        let mut start = 0;
+        while start < text.len() {
             let rest = &text[start..];
             let boundary = if self.is_by_line { memchr::memchr(b'\n', rest) } else { self.find_boundary(rest) };
             let mut piece = &rest[..boundary.unwrap_or(rest.len())];
@@ -147,11 +138,13 @@ impl Splitter {
     }
 }
 
-/// Parses records into columns, in order of first appearance. Of repeated keys, the last wins.
-pub fn parse(records: &Records) -> Result<Rows, Error> {
+/// Parses records into columns, in order of first appearance. Of repeated keys, the last wins. Also returns the
+/// labels of the columns that some record omits.
+pub fn parse(records: &Records) -> Result<(Rows, Vec<String>), Error> {
     let mut columns: Vec<(Cow<'_, str>, Origin, TextBuilder)> = Vec::new();
     let (mut by_key, mut lines, mut rejects) = (HashMap::new(), Vec::new(), Vec::new());
     let (mut start, mut indices) = (0, Vec::new());
+    let mut has_gaps = [false; COLUMNS_MAX];
     for (end, line) in records.ends.iter().copied() {
         let record = &records.text[std::mem::replace(&mut start, end)..end];
         let members = match parse_record(record) {
@@ -177,6 +170,7 @@ pub fn parse(records: &Records) -> Result<Rows, Error> {
         }
         for (index, (_, value)) in indices.iter().zip(&members).rev() {
             let (_, origin, builder) = &mut columns[*index];
+            has_gaps[*index] |= builder.keys().len() < lines.len();
             pad(builder, lines.len());
             match value {
                 _ if builder.keys().len() > lines.len() => {}
@@ -195,11 +189,13 @@ pub fn parse(records: &Records) -> Result<Rows, Error> {
     }
     let labels =
         names::distinct_labels(columns.iter().map(|(key, ..)| if key.trim().is_empty() { "column" } else { key }));
+    let omitted = (0..columns.len()).filter(|index| has_gaps[*index] || columns[*index].2.keys().len() < lines.len());
+    let omitted = omitted.map(|index| labels[index].clone()).collect();
     let columns = columns.into_iter().zip(labels).map(|((_, origin, mut builder), label)| {
         pad(&mut builder, lines.len());
         Ok(Column { label, origin, values: builder.finish()? })
     });
-    Ok(Rows { columns: columns.collect::<Result<_, Error>>()?, lines, rejects })
+    Ok((Rows { columns: columns.collect::<Result<_, Error>>()?, lines, rejects }, omitted))
 }
 
 fn pad(builder: &mut TextBuilder, rows: usize) {

@@ -8,20 +8,24 @@
 mod csv;
 mod ipc_check;
 mod json;
+mod response;
 mod sniff;
 mod text;
 pub mod typed;
+pub mod workbook;
 
 use std::collections::BTreeSet;
+use std::fs::File;
 use std::path::Path;
 use std::sync::Arc;
 
 use arrow::array::{RecordBatch, RecordBatchReader};
-use encoding_rs::{Encoding, WINDOWS_1252};
-use xxhash_rust::xxh3::xxh3_64_with_seed;
+use encoding_rs::{Encoding, UTF_8, WINDOWS_1252};
+use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
 
 use self::csv::Dialect;
 use self::text::{Chunk, Chunks};
+use crate::history::History;
 use crate::pipeline::{BLOCK_JOB_BYTES, Pipeline};
 use crate::preset::Recognizer;
 use crate::preset::columns::Headings;
@@ -31,10 +35,7 @@ use crate::shape::{Rows, Shaped, shape_input};
 use crate::source::{self, Content, Meter, Visitor, charge, read_error};
 use crate::spool::{Spool, data_bytes};
 use crate::staged::Staged;
-use crate::{Error, Format, Identity, Input, Options, Phase, Progress, Reject};
-
-/// The name of [`Input::Batches`] in messages.
-const BATCHES_NAME: &str = "upload";
+use crate::{Error, ErrorKind, Format, Identity, Input, Options, Phase, Progress, Reject, UNNAMED};
 
 /// The metadata of all input files.
 #[derive(Default)]
@@ -45,7 +46,7 @@ pub struct Inputs {
     pub skipped: Vec<String>,
     /// The names of the files that have no records.
     pub empty: Vec<String>,
-    /// The digests of `files`, if they are identified by them.
+    /// See [`History::added`].
     pub digests: BTreeSet<u64>,
     /// The size of all inputs before decompression.
     pub bytes: u64,
@@ -63,6 +64,9 @@ pub struct SourceFile {
     pub preamble: String,
     /// The ignored lines at the end.
     pub footer: Vec<String>,
+    /// Sentences for the report.
+    pub notes: Vec<String>,
+    pub is_workbook: bool,
     digest: Option<u64>,
 }
 
@@ -87,9 +91,10 @@ impl SourceFile {
     }
 }
 
-/// Reads all inputs. Replaces `settings` if it recognizes a preset.
+/// Reads all inputs. Replaces `settings` with those that suit the first file.
 pub fn read(
     inputs: Vec<Input>,
+    recognizer: Recognizer,
     options: &Options,
     settings: &mut Arc<Settings>,
     spool: &Spool,
@@ -99,7 +104,9 @@ pub fn read(
         options,
         settings,
         spool,
-        recognizer: Recognizer::new(options)?,
+        recognizer,
+        is_first_file: true,
+        history: History::new(options),
         meter: &meter,
         pipeline: Pipeline::new(),
         unfinished: None,
@@ -111,13 +118,15 @@ pub fn read(
     while let Some(step) = reader.pipeline.pop() {
         reader.consume(step?)?;
     }
-    Ok((reader.staged, Inputs { bytes: meter.read.get(), ..reader.inputs }))
+    Ok((reader.staged, Inputs { bytes: meter.read.get(), digests: reader.history.added, ..reader.inputs }))
 }
 
 struct Reader<'a> {
     options: &'a Options,
     settings: &'a mut Arc<Settings>,
-    recognizer: Recognizer<'a>,
+    recognizer: Recognizer,
+    is_first_file: bool,
+    history: History<'a>,
     spool: &'a Spool,
     meter: &'a Meter,
     pipeline: Pipeline<Result<Step, Error>>,
@@ -156,24 +165,22 @@ impl Visitor for Reader<'_> {
                 }
                 let batches = typed::decode(&name, || typed::open(seekable, format, &head))?;
                 let labels: Vec<_> = batches.schema().fields().iter().map(|field| field.name().clone()).collect();
-                self.recognize(&name, &labels.join(","))?;
+                self.recognize(&mut file, &labels.join(","), false)?;
+                self.check_labels(&name, 1, &labels)?;
                 self.read_batches(&name, batches, true)?;
                 file.format = Some(format);
             }
             _ if head.contains(&0) && text::evident_encoding(&head).is_none() && self.settings.encoding.is_none() => {
-                return Err(Error::unreadable(&name, "it is not CSV, JSON, Parquet or Arrow data"));
+                return Err(Error::unreadable(&name, "it is not CSV, JSON, Excel, Parquet or Arrow data"));
             }
             format => {
                 let unreadable = |error| read_error(&name, error);
                 let mut chunks = Chunks::new(&mut content, &head, self.settings.encoding).map_err(unreadable)?;
                 let start = chunks.peek().map_err(unreadable)?;
-                self.recognize(&name, &String::from_utf8_lossy(start))?;
-                if format.map_or_else(|| json::is_json(start), |format| format == Format::Json) {
-                    self.read_json(
-                        json::Splitter::new(start, self.settings.spec.records.as_deref()),
-                        &mut chunks,
-                        &mut file,
-                    )?;
+                let is_json = format.map_or_else(|| json::is_json(start), |format| format == Format::Json);
+                self.recognize(&mut file, &String::from_utf8_lossy(start), !is_json)?;
+                if is_json {
+                    self.read_json(&mut chunks, &mut file)?;
                 } else {
                     chunks.encoding = chunks.encoding.or(self.settings.encoding);
                     self.read_csv(&mut chunks, &mut file)?;
@@ -181,44 +188,71 @@ impl Visitor for Reader<'_> {
                 file.encoding = chunks.encoding;
             }
         }
-        file.digest = Some(match self.settings.select_mentions(FILE_NAME_COLUMN) {
-            true => xxh3_64_with_seed(file.base_name().as_bytes(), content.digest()),
-            false => content.digest(),
-        });
-        self.submit(move |_| Ok(Step::EndOfFile(file)))
+        self.end_file(file, content.digest())
+    }
+
+    fn workbook(&mut self, content: &Content<'_>, bytes: File) -> Result<(), Error> {
+        let name = &content.name;
+        let is_xls = content.head.starts_with(workbook::XLS_MAGIC);
+        let (text, note) = workbook::to_csv(name, bytes, is_xls, self.settings.chosen.sheet.as_deref(), self.options)?;
+        charge(&self.meter.decoded, text.len(), self.options)?;
+        let mut file =
+            SourceFile { name: name.clone(), notes: Vec::from_iter(note), is_workbook: true, ..SourceFile::default() };
+        let unreadable = |error| read_error(name, error);
+        let mut chunks = Chunks::new(text.as_bytes(), &[], Some(UTF_8)).map_err(unreadable)?;
+        self.recognize(&mut file, &String::from_utf8_lossy(chunks.peek().map_err(unreadable)?), true)?;
+        self.read_csv(&mut chunks, &mut file)?;
+        self.end_file(file, xxh3_64(text.as_bytes()))
     }
 
     fn batches(&mut self, batches: Box<dyn RecordBatchReader + Send>) -> Result<(), Error> {
         // A program that uploads a frame expects the same names back.
-        self.read_batches(BATCHES_NAME, batches, false)?;
-        self.submit(|_| Ok(Step::EndOfFile(SourceFile { name: BATCHES_NAME.to_owned(), ..SourceFile::default() })))
+        self.read_batches(UNNAMED, batches, false)?;
+        self.submit(|_| Ok(Step::EndOfFile(SourceFile { name: UNNAMED.to_owned(), ..SourceFile::default() })))
     }
 }
 
 impl Reader<'_> {
-    fn recognize(&mut self, name: &str, start: &str) -> Result<(), Error> {
-        if let Some(spec) = self.recognizer.examine(name, start)? {
-            *self.settings = Arc::new(Settings::new(spec, self.options)?);
+    fn recognize(&mut self, file: &mut SourceFile, start: &str, is_delimited: bool) -> Result<(), Error> {
+        file.notes.extend(self.recognizer.examine(&file.name, start)?);
+        if std::mem::take(&mut self.is_first_file) {
+            *self.settings =
+                Arc::new(Settings::new(self.recognizer.preset(), is_delimited.then_some(start), self.options)?);
         }
         Ok(())
     }
 
+    fn end_file(&mut self, mut file: SourceFile, digest: u64) -> Result<(), Error> {
+        let uses_name = self.settings.select_mentions(FILE_NAME_COLUMN);
+        file.digest = Some(if uses_name { xxh3_64_with_seed(file.base_name().as_bytes(), digest) } else { digest });
+        self.submit(move |_| Ok(Step::EndOfFile(file)))
+    }
+
+    /// Fails if the header on `line` lacks a column that the spec requires.
+    fn check_labels(&self, file: &str, line: usize, labels: &[String]) -> Result<(), Error> {
+        let spec = &self.settings.spec;
+        let Some(name) = self.settings.patterns.missing(labels).find(|name| !spec.optional_columns.contains(name))
+        else {
+            return Ok(());
+        };
+        let reason = format!("no column matches {}", spec.columns[name].as_slice().join(" and "));
+        let reject = Reject { file: file.to_owned(), ..Reject::new(line as u64, "", &labels.join(","), &reason) };
+        Err(Error::input(reject.to_string())
+            .with_hint("restore the header, edit [columns] in a copy of the spec, or pass --preset none"))
+    }
+
     fn read_csv(&mut self, chunks: &mut Chunks<'_>, file: &mut SourceFile) -> Result<(), Error> {
         let next = |chunks: &mut Chunks<'_>| chunks.next_lines().map_err(|error| read_error(&file.name, error));
+        let delimiter = if file.is_workbook { Some(',') } else { self.settings.spec.delimiter };
         let sniffed = loop {
             let Some(chunk) = next(chunks)? else { return Ok(()) };
-            if let Some(sniffed) = sniff::sniff(&chunk, self.settings)? {
+            if let Some(sniffed) = sniff::sniff(&chunk, delimiter, self.settings)? {
                 break sniffed;
             }
         };
-        let (labels, spec): (Vec<_>, _) =
-            (sniffed.dialect.columns.iter().map(|(label, _)| label.clone()).collect(), &self.settings.spec);
-        if let Some(name) = self.settings.patterns.missing(&labels).find(|name| !spec.optional_columns.contains(name)) {
-            let reason = format!("no column matches {}", spec.columns[name].as_slice().join(" and "));
-            let reject = Reject::new(sniffed.skip_lines as u64 + 1, "", &labels.join(","), &reason);
-            return Err(Error::input(Reject { file: file.name.clone(), ..reject }.to_string())
-                .with_hint("restore the header, edit [columns] in a copy of the spec, or pass --preset none"));
-        }
+        let labels: Vec<_> = sniffed.dialect.columns.iter().map(|(label, _)| label.clone()).collect();
+        self.check_labels(&file.name, sniffed.skip_lines + 1, &labels)?;
+        file.notes.extend(sniffed.notes);
         let (delimiter, has_header) = (sniffed.dialect.syntax.delimiter.into(), !sniffed.dialect.header.is_empty());
         file.csv = Some(CsvLayout { delimiter, skip_lines: sniffed.skip_lines, has_header });
         (file.format, file.preamble) = (Some(Format::Csv), sniffed.preamble);
@@ -242,18 +276,46 @@ impl Reader<'_> {
         self.submit_rows(true, || Ok(Rows { columns: Vec::new(), lines: Vec::new(), rejects: vec![reject] }))
     }
 
-    fn read_json(
-        &mut self,
-        mut splitter: json::Splitter,
-        chunks: &mut Chunks<'_>,
-        file: &mut SourceFile,
-    ) -> Result<(), Error> {
+    fn read_json(&mut self, chunks: &mut Chunks<'_>, file: &mut SourceFile) -> Result<(), Error> {
         file.format = Some(Format::Json);
-        let mut submit = |records| self.submit_rows(true, move || json::parse(&records));
-        while let Some(text) = chunks.next_bytes().map_err(|error| read_error(&file.name, error))? {
-            splitter.split(&text).into_iter().try_for_each(&mut submit)?;
+        let mut next = || chunks.next_bytes().map_err(|error| read_error(&file.name, error));
+        let mut start = Vec::from(next()?.unwrap_or_default());
+        let is_one_object = response::may_be_one_object(&start);
+        while is_one_object && let Some(text) = next()? {
+            start.extend_from_slice(&text);
+            check_document_size(start.len() as u64, self.options)?;
         }
-        submit(splitter.finish(&file.name)?)
+        let path = self.settings.spec.records.as_deref();
+        let found = if is_one_object { response::find(&file.name, &start, path)? } else { None };
+        let mut splitter = json::Splitter::new(if found.is_some() { &[] } else { &start });
+        if let Some((records, note)) = found {
+            file.notes.push(note);
+            for line in records.lines() {
+                charge(&self.meter.decoded, line.len(), self.options)?;
+                self.submit_json(splitter.split(line.as_bytes()))?;
+            }
+        } else {
+            self.submit_json(splitter.split(&start))?;
+            while let Some(text) = next()? {
+                self.submit_json(splitter.split(&text))?;
+            }
+        }
+        self.submit_json(vec![splitter.finish(&file.name)?])
+    }
+
+    fn submit_json(&mut self, blocks: Vec<json::Records>) -> Result<(), Error> {
+        blocks.into_iter().try_for_each(|records| {
+            self.submit(move |settings| {
+                let (rows, omitted) = json::parse(&records)?;
+                let mut shaped = shape_input(rows, &Headings::default(), settings)?;
+                for (profile, _) in
+                    shaped.parts.iter_mut().flatten().filter(|(profile, _)| omitted.contains(&profile.label))
+                {
+                    profile.stated_rows = profile.values;
+                }
+                Ok(Step::Block { shaped, folds_names: true })
+            })
+        })
     }
 
     fn read_batches(
@@ -315,10 +377,8 @@ impl Reader<'_> {
             Step::Block { shaped, folds_names } => self.current.add(shaped, file_index, folds_names, self.spool)?,
             Step::EndOfFile(file) => {
                 let blocks = std::mem::take(&mut self.current);
-                let is_identified = self.options.identity == Identity::Digest && !self.settings.has_unique_key;
-                let is_known = |digest| self.options.existing.as_ref().is_some_and(|old| old.sources.contains(&digest));
-                match file.digest.filter(|_| is_identified) {
-                    Some(digest) if is_known(digest) || !self.inputs.digests.insert(digest) => {
+                match file.digest.filter(|_| self.options.identity == Identity::Digest) {
+                    Some(digest) if !self.history.admit(&file, digest, &blocks, self.settings)? => {
                         self.inputs.skipped.push(file.name);
                     }
                     _ => {
@@ -334,6 +394,19 @@ impl Reader<'_> {
         self.options.report_progress(Progress { phase: Phase::Reading, bytes_done, bytes_total, rows });
         self.options.check_cancelled()
     }
+}
+
+/// Fails if a file that must be held in memory is too large, or if the import was cancelled.
+fn check_document_size(bytes: u64, options: &Options) -> Result<(), Error> {
+    let limit = options.document_bytes_max;
+    if bytes <= limit as u64 {
+        return options.check_cancelled();
+    }
+    Err(Error::new(
+        ErrorKind::TooLarge,
+        format!("a workbook or a single JSON object may have {limit} bytes when decompressed"),
+    )
+    .with_hint("convert it to CSV or JSON Lines"))
 }
 
 fn parse_csv(chunk: &Chunk, dialect: &Dialect, settings: &Settings) -> Result<(Shaped, Option<Chunk>), Error> {

@@ -2,13 +2,15 @@
 //!
 //! Only the structure is taken from the first lines. Types are inferred from all rows.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
+use overlay_core::plural::plural;
 use overlay_core::table::COLUMNS_MAX;
 
 use super::csv::{Dialect, Record, Syntax, line_end};
 use super::text::{Chunk, FOOTER_BYTES_MAX};
 use crate::profile::Origin;
+use crate::rejects::shorten;
 use crate::settings::Settings;
 use crate::staged::too_many_columns;
 use crate::values::Classes;
@@ -20,8 +22,14 @@ const RECORDS_MAX: usize = 256;
 /// The delimiters in order of preference. A comma is last because it also occurs in numbers and prose.
 const DELIMITERS: [u8; 4] = [b'\t', b';', b'|', b','];
 
+/// The number of lines of units and the like that are found below a header.
+const UNIT_LINES_MAX: usize = 8;
+/// The number of short records from which they are taken for the habit of a writer and not for damage.
+const SHORT_RECORDS_MIN: usize = 2;
+
 /// The start of a file.
 pub struct Sniffed {
+    pub notes: Vec<String>,
     pub dialect: Dialect,
     pub skip_lines: usize,
     /// The skipped lines.
@@ -47,14 +55,14 @@ struct Sample<'a> {
 }
 
 /// Examines the first chunk of a file. Returns `None` if it has no records.
-pub fn sniff(chunk: &Chunk, settings: &Settings) -> Result<Option<Sniffed>, Error> {
+pub fn sniff(chunk: &Chunk, delimiter: Option<char>, settings: &Settings) -> Result<Option<Sniffed>, Error> {
     let (text, spec) = (&chunk.bytes[..], &settings.spec);
     let skipped = (0..spec.skip_lines.unwrap_or(0).min(text.len())).fold(0, |position, _| line_end(text, position));
     if skipped == text.len() && !chunk.is_last {
         return Err(Error::usage("skip_lines is too large: the skipped lines must be among the first 30,000 and 4 MB"));
     }
     let sample = |delimiter| Sample::new(text, skipped, Syntax { delimiter, quote: settings.quote }, &spec.nulls);
-    let sample = match spec.delimiter {
+    let sample = match delimiter {
         Some(delimiter) => sample(delimiter as u8),
         None => {
             let present = DELIMITERS.into_iter().filter(|delimiter| memchr::memchr(*delimiter, text).is_some());
@@ -68,7 +76,7 @@ pub fn sniff(chunk: &Chunk, settings: &Settings) -> Result<Option<Sniffed>, Erro
     let first = match sample.lines.iter().position(names_columns) {
         _ if spec.skip_lines.is_some() => 0,
         Some(header) => header,
-        None if sample.is_table() => sample.first_record(),
+        None if sample.is_table() => sample.names_line(sample.first_record()),
         None => 0,
     };
     let Some(line) = sample.lines.get(first) else { return Ok(None) };
@@ -98,18 +106,33 @@ pub fn sniff(chunk: &Chunk, settings: &Settings) -> Result<Option<Sniffed>, Erro
     });
 
     let count_lines = |end: usize| memchr::memchr_iter(b'\n', &text[..end]).count();
-    let body_start = if has_header { line.end } else { line.start };
+    let columns: Vec<_> = columns.collect();
+    // The layout of a preset is known, so there an unusual line is damage.
+    let is_inferred = has_header && spec.preset.is_none();
+    let below = &sample.lines[first + 1..];
+    let unit_lines = spec.unit_lines.or_else(|| is_inferred.then(|| sample.unit_lines(first)));
+    let (units, records) = below.split_at(unit_lines.filter(|_| has_header).unwrap_or(0).min(below.len()));
+    let named = columns.iter().rposition(|(_, origin)| *origin != Origin::Unnamed).map_or(width, |last| last + 1);
+    let shortest = sample.shortest_record(records, named).filter(|_| is_inferred && spec.pad_rows.is_none());
+    let fields_min = if spec.pad_rows == Some(true) { 1 } else { shortest.unwrap_or(named) };
+    let mut notes =
+        Vec::from_iter(shortest.map(|_| "Some rows omit their last fields, which are read as null.".to_owned()));
+    notes.extend(units.first().map(|first| {
+        format!(
+            "Skipped {} below the header, such as {:?}. --unit-lines changes that.",
+            plural(units.len(), "line"),
+            shorten(&first.fields.join(","))
+        )
+    }));
+    let header_end = if has_header { line.end } else { line.start };
+    let body_start = units.last().map_or(header_end, |last| last.end);
     let preamble = String::from_utf8_lossy(&text[..line.start]).lines().collect::<Vec<_>>().join("\n");
     let headings = settings.patterns.headings(sample.lines[..first].iter().map(|line| line.fields.as_slice()));
-    let dialect = Dialect {
-        syntax: sample.syntax,
-        columns: columns.collect(),
-        header: text[line.start..body_start].to_vec(),
-        headings,
-    };
+    let dialect =
+        Dialect { syntax: sample.syntax, columns, fields_min, header: text[line.start..header_end].to_vec(), headings };
     let first_line = chunk.first_line + count_lines(body_start) as u64;
     let body = Chunk { bytes: chunk.bytes.slice(body_start..), first_line, is_last: chunk.is_last };
-    Ok(Some(Sniffed { dialect, skip_lines: count_lines(line.start), preamble, body }))
+    Ok(Some(Sniffed { notes, dialect, skip_lines: count_lines(line.start), preamble, body }))
 }
 
 impl<'a> Sample<'a> {
@@ -184,6 +207,17 @@ impl<'a> Sample<'a> {
         }
     }
 
+    /// Returns the line of a header of several lines that names the columns: the first that names a time.
+    fn names_line(&self, first: usize) -> usize {
+        let names_time = |index: &usize| {
+            let fields = &self.lines[*index].fields;
+            fields.iter().any(|field| names::mentions(field, &["DATE", "DATUM", "TIME"]))
+                && fields.iter().filter(|field| !field.is_empty()).count() * 2 > self.width
+        };
+        let last = if self.is_header(first) { first + self.unit_lines(first) } else { first };
+        (first..=last).find(names_time).unwrap_or(first)
+    }
+
     fn is_header(&self, index: usize) -> bool {
         let (names, values) = self.header_votes(index);
         let year = |field: &String| field.parse::<u16>().ok().filter(|year| (1800..2200).contains(year));
@@ -194,25 +228,109 @@ impl<'a> Sample<'a> {
         names >= values || names_years
     }
 
-    /// Counts the fields of a record that are words above a column of numbers or times, and those that are not words.
+    /// Counts the fields of a record that are words above a column of numbers or times, and those that are values.
     fn header_votes(&self, index: usize) -> (usize, usize) {
-        let typed = Classes::NUMERIC | Classes::DATES | Classes::TIME_OF_DAY | Classes::BOOLEAN;
-        let (mut names, mut values) = (0, 0);
-        for (column, field) in self.lines[index].fields.iter().enumerate() {
-            let below =
-                self.regular().filter(|(other, _)| *other > index).filter_map(|(_, row)| row.fields.get(column));
-            let balance = below.take(16).map(|field| self.classes(field)).fold(0, |balance, classes| {
-                balance + i32::from(classes.any(typed)) - i32::from(classes.any(Classes::TEXT))
-            });
-            names += usize::from(self.classes(field).any(Classes::TEXT) && balance > 0);
-            values += usize::from(self.classes(field).any(typed));
+        let fields = &self.lines[index].fields;
+        let words_above = |classes| {
+            (0..fields.len())
+                .filter(|column| {
+                    self.classes(&fields[*column]).any(Classes::TEXT) && self.has_below(index, *column, classes)
+                })
+                .count()
+        };
+        let count = |classes| fields.iter().filter(|field| self.classes(field).any(classes)).count();
+        let names = words_above(typed());
+        // Numbers name columns too, such as hours, heights or particle sizes.
+        let is_above_times = words_above(Classes::DATES | Classes::TIME_OF_DAY) > 0;
+        let is_scale = self.ascends(index) && !self.ascends(index + 1) && (names > 0 || self.counts_up(index));
+        if fields.len() >= self.width && count(Classes::DATES) == 0 && (is_above_times || is_scale) {
+            (names.max(1), 0)
+        } else {
+            (names, count(typed()))
         }
-        (names, values)
+    }
+
+    /// Returns whether a column has more values of `classes` than words in the rows after `index`.
+    fn has_below(&self, index: usize, column: usize, classes: Classes) -> bool {
+        let below = self.regular().filter(|(other, _)| *other > index).filter_map(|(_, row)| row.fields.get(column));
+        let votes = below
+            .take(16)
+            .map(|field| self.classes(field))
+            .map(|found| i32::from(found.any(classes)) - i32::from(found.any(Classes::TEXT)));
+        votes.sum::<i32>() > 0
+    }
+
+    fn numbers(&self, index: usize) -> Vec<f64> {
+        self.lines.get(index).into_iter().flat_map(|line| &line.fields).filter_map(|field| field.parse().ok()).collect()
+    }
+
+    /// Returns whether a record starts with a word and has at least three numbers, which ascend.
+    fn ascends(&self, index: usize) -> bool {
+        let numbers = self.numbers(index);
+        numbers.len() >= 3
+            && numbers.is_sorted_by(|a, b| a < b)
+            && self.classes(&self.lines[index].fields[0]).any(Classes::TEXT)
+    }
+
+    /// Returns whether a record has at least six numbers, which are consecutive.
+    fn counts_up(&self, index: usize) -> bool {
+        let numbers = self.numbers(index);
+        numbers.len() >= 6 && numbers.is_sorted_by(|a, b| a + 1.0 == *b)
+    }
+
+    /// Returns the number of lines below a header that describe its columns, such as their units.
+    fn unit_lines(&self, header: usize) -> usize {
+        let count = |line: &Line, classes| line.fields.iter().filter(|field| self.classes(field).any(classes)).count();
+        let is_wordy = |line: &&Line| {
+            count(line, Classes::DATES | Classes::TIME_OF_DAY) == 0
+                && count(line, Classes::TEXT) >= 2 * count(line, typed())
+        };
+        let candidates: Vec<&Line> =
+            self.lines[header + 1..].iter().take(UNIT_LINES_MAX).take_while(is_wordy).collect();
+        let last = header + candidates.len();
+        let has_dates = (0..self.width).any(|column| self.has_below(last, column, Classes::DATES));
+        let is_units = |line: &&Line| {
+            let fields = line.fields.iter().enumerate();
+            let words = fields.filter(|(column, field)| {
+                self.classes(field).any(Classes::TEXT) && self.has_below(last, *column, typed())
+            });
+            let words: BTreeSet<&String> = words.map(|(_, word)| word).collect();
+            // Without a date to miss, a row whose values are all `unknown` looks much the same.
+            let is_distinctive = words.len() > 1 || words.iter().any(|word| word.contains(['/', '%', '°', '[', '(']));
+            if has_dates { !words.is_empty() } else { is_distinctive && count(line, typed()) == 0 }
+        };
+        if has_dates {
+            candidates.iter().rposition(is_units).map_or(0, |last| last + 1)
+        } else {
+            candidates.into_iter().take_while(is_units).count()
+        }
+    }
+
+    /// Returns the least number of fields among `records`, if their writer habitually omits some of the `width`.
+    fn shortest_record(&self, records: &[Line], width: usize) -> Option<usize> {
+        // The fields of a short record must look like those of a full one, or else one in the middle may be missing.
+        let longest = records.iter().rev().max_by_key(|line| line.fields.len().min(width))?;
+        let kind = |field: &String| {
+            [Classes::NUMERIC, Classes::DATES, Classes::TEXT].iter().position(|kind| self.classes(field).any(*kind))
+        };
+        let is_aligned = |line: &&Line| {
+            line.fields.iter().zip(&longest.fields).filter_map(|(a, b)| kind(a).zip(kind(b))).all(|(a, b)| a == b)
+        };
+        let short: Vec<&Line> = records.iter().filter(|line| (2..width).contains(&line.fields.len())).collect();
+        let is_habit = short.len() >= SHORT_RECORDS_MIN.max(records.len() / 10) && longest.fields.len() >= width;
+        // Between runs of spaces, any field may be the missing one.
+        let is_safe = self.syntax.delimiter != b' ' && short.iter().all(is_aligned);
+        short.iter().map(|line| line.fields.len()).min().filter(|_| is_habit && is_safe)
     }
 
     fn classes(&self, field: &str) -> Classes {
         if self.nulls.iter().any(|null| null == field) { Classes::MARKER } else { Classes::of(field, None) }
     }
+}
+
+/// Returns the classes of all values but words.
+fn typed() -> Classes {
+    Classes::NUMERIC | Classes::DATES | Classes::TIME_OF_DAY | Classes::BOOLEAN
 }
 
 /// Removes the footer from the last chunk, and returns its lines that are not empty.
@@ -225,15 +343,16 @@ pub fn take_footer(chunk: &mut Chunk, dialect: &Dialect) -> Vec<String> {
     while end > 0 && text.len() - end < FOOTER_BYTES_MAX {
         let start = memchr::memrchr(b'\n', &text[..end - 1]).map_or(0, |position| position + 1);
         let line = &text[start..end];
-        if dialect.syntax.quote.is_some_and(|quote| line.contains(&quote)) {
+        // The line may be the end of a quoted field that has a blank line.
+        let quotes = line.iter().filter(|byte| Some(**byte) == dialect.syntax.quote).count();
+        if quotes % 2 == 1 || !matches!(dialect.syntax.read_record(line, 0, &mut fields), Record::Complete { .. }) {
             break;
         }
-        dialect.syntax.read_record(line, 0, &mut fields);
         let has_value = |field: &&_| !dialect.syntax.content(line, **field, &mut Vec::new()).trim_ascii().is_empty();
         match fields.iter().filter(has_value).count() {
             0 => footer_start = start,
             values if values > (width / 3).max(1) || line[0].is_ascii_digit() => break,
-            _ if fields.len() == width && width < 3 => break,
+            _ if fields.len() == width && (width < 3 || quotes > 0) => break,
             _ => {}
         }
         end = start;

@@ -14,6 +14,7 @@ use std::path::{Path, PathBuf};
 use arrow::array::RecordBatchReader;
 use xxhash_rust::xxh3::Xxh3;
 
+use crate::read::workbook::{XLS_MAGIC, XLSX_MEMBER};
 use crate::{Error, ErrorKind, Input, Options};
 
 /// The number of nested layers of compression and archiving.
@@ -25,6 +26,8 @@ const HEAD_BYTES: u64 = 512;
 /// The receiver of all that the inputs contain.
 pub trait Visitor {
     fn file(&mut self, content: Content<'_>) -> Result<(), Error>;
+    /// Receives an Excel workbook, whose `content` has been read to `file`.
+    fn workbook(&mut self, content: &Content<'_>, file: File) -> Result<(), Error>;
     fn batches(&mut self, batches: Box<dyn RecordBatchReader + Send>) -> Result<(), Error>;
 }
 
@@ -185,20 +188,31 @@ impl Opener<'_> {
         let counter = if is_zip { &self.meter.archived } else { &self.meter.decompressed };
         let (reader, hasher, options) = (Box::new(reader), Xxh3::new(), self.options);
         let mut content = Content { name, head, reader, local, hasher, counter, options };
+        if content.head.starts_with(XLS_MAGIC) {
+            let file = content.read_to_file()?;
+            return self.visitor.workbook(&content, file);
+        }
         if !is_zip {
             return self.visitor.file(content);
         }
         let before = self.meter.read.get().saturating_sub(content.head.len() as u64);
         let file = content.read_to_file()?;
-        self.unpack_zip(&content.name, file, before, layers + 1)
+        self.unpack_zip(&content, file, before, layers + 1)
     }
 
     /// Opens the members of an archive, which starts at `start` in the count of bytes read.
-    fn unpack_zip(&mut self, name: &str, file: File, start: u64, layers: usize) -> Result<(), Error> {
+    fn unpack_zip(&mut self, content: &Content<'_>, file: File, start: u64, layers: usize) -> Result<(), Error> {
+        let name = &content.name;
         let corrupt = |error: zip::result::ZipError| Error::unreadable(name, error);
         let mut archive = zip::ZipArchive::new(BufReader::new(file)).map_err(corrupt)?;
-        if archive.index_for_name("[Content_Types].xml").is_some() {
-            return Err(Error::unreadable(name, "it is an office document").with_hint("save the sheet as CSV"));
+        if archive.index_for_name(XLSX_MEMBER).is_some() {
+            return self.visitor.workbook(content, archive.into_inner().into_inner());
+        }
+        if ["[Content_Types].xml", "META-INF/manifest.xml"]
+            .iter()
+            .any(|member| archive.index_for_name(member).is_some())
+        {
+            return Err(Error::unreadable(name, "it is an office document").with_hint("save the sheet as .xlsx or CSV"));
         }
         let read = &self.meter.read;
         let (end, mut done) = (read.get(), start);

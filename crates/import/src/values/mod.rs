@@ -56,6 +56,12 @@ impl Classes {
     /// All classes from `TEXT` to `TIME_OF_DAY`.
     pub const VALUES: Classes = Classes(0xfffe);
 
+    /// Returns the classes of numbers that need a `DOUBLE`.
+    pub fn fractions(has_decimal_comma: bool) -> Classes {
+        Classes::FLOAT
+            | if has_decimal_comma { Classes::DECIMAL_COMMA | Classes::AMBIGUOUS_COMMA } else { Classes::DECIMAL_POINT }
+    }
+
     /// Classifies a value, ignoring the spaces around it.
     pub fn of(text: &str, format: Option<&TimeFormat>) -> Classes {
         let text = text.trim_ascii();
@@ -74,7 +80,7 @@ impl Classes {
     }
 
     fn of_non_number(text: &str) -> (Classes, Option<Moment>) {
-        if !text.starts_with(|c: char| c.is_ascii_digit()) {
+        if !text.starts_with(|c: char| c.is_ascii_digit() || c == '\'') {
             let is_boolean = text.eq_ignore_ascii_case("true") || text.eq_ignore_ascii_case("false");
             return (if is_boolean { Classes::BOOLEAN } else { Classes::TEXT }, None);
         }
@@ -127,7 +133,7 @@ impl BitOrAssign for Classes {
 
 /// Returns whether a trimmed value means null in a column that is not a string.
 pub fn is_null_marker(text: &str) -> bool {
-    const MARKERS: [&str; 9] = ["", "NA", "N/A", "#N/A", "NULL", "NaN", "NaT", "None", "\\N"];
+    const MARKERS: [&str; 12] = ["", "-", "--", "---", "NA", "N/A", "#N/A", "NULL", "NaN", "NaT", "None", "\\N"];
     text.len() <= 4
         && !text.ends_with(|c: char| c.is_ascii_digit())
         && MARKERS.iter().any(|marker| marker.eq_ignore_ascii_case(text))

@@ -31,7 +31,8 @@ pub enum DateOrder {
 /// Parses a date with a four-digit year and `-`, `/` or `.` as the separator, and an optional time of day and offset.
 /// A date that starts with the year is accepted in any `order`.
 pub fn parse(text: &str, order: DateOrder) -> Option<Moment> {
-    let mut cursor = Cursor(text.as_bytes());
+    // Some publishers add apostrophes to keep spreadsheets from converting a time.
+    let mut cursor = Cursor(text.trim_matches('\'').as_bytes());
     let (year, month, day) = match (cursor.date()?, order) {
         ([(year, 4), (month, 1..=2), (day, 1..=2)], _)
         | ([(day, 1..=2), (month, 1..=2), (year, 4)], DateOrder::Day)
@@ -126,7 +127,11 @@ impl Cursor<'_> {
         }
         self.one_of(b" Tt")?;
         self.0 = self.0.trim_ascii_start();
-        let (seconds, nanoseconds) = self.time_of_day()?;
+        let (seconds, nanoseconds) = match self.0.len() {
+            // A column of hours, from 0 to 23 or from 1 to 24, was joined to the date.
+            1..=2 => (self.number().filter(|(hour, _)| *hour <= 24)?.0 * 3600, 0),
+            _ => self.time_of_day()?,
+        };
         let offset_seconds = if self.0.is_empty() { None } else { Some(self.offset()?) };
         let seconds = midnight + i64::from(seconds);
         self.0.is_empty().then_some(Moment { seconds, nanoseconds, offset_seconds, has_time: true })
@@ -166,8 +171,10 @@ impl TimeFormat {
             }
             TimeFormat::Pattern(items) => parse_pattern(text, items).or_else(|| {
                 // chrono has no hour 24.
-                let (before, after) = text.split_once("24:00")?;
-                let start = parse_pattern(&format!("{before}00:00{after}"), items)?;
+                let mut candidates =
+                    text.rmatch_indices("24").take(2).map(|(at, _)| format!("{}00{}", &text[..at], &text[at + 2..]));
+                let start =
+                    candidates.find_map(|candidate| parse_pattern(&candidate, items)).filter(|start| start.has_time)?;
                 let is_midnight = start.seconds % DAY_SECONDS == 0 && start.nanoseconds == 0;
                 is_midnight.then_some(Moment { seconds: start.seconds + DAY_SECONDS, ..start })
             }),

@@ -1,6 +1,7 @@
 //! Tests `prepare` as its callers use it: bytes and options in, partitions and a report out.
 
 mod append;
+mod field_files;
 mod layout;
 mod sources;
 mod steps;
@@ -43,8 +44,15 @@ fn import_with(bytes: impl AsRef<[u8]>, options: &Options) -> Prepared {
 
     let spec = ImportSpec::from_toml(&prepared.spec.to_toml()).unwrap();
     let again = prepare(vec![file("data", &bytes)], &Options { spec, ..options.clone() }).unwrap();
-    assert_eq!(again.schema, prepared.schema);
-    assert_eq!(again.cache.manifest().partitions, prepared.cache.manifest().partitions);
+    // The table stores the options that were stated, and the ids of its partitions cover them.
+    let content = |prepared: &Prepared| {
+        let partitions = prepared.cache.manifest().partitions.iter();
+        (
+            prepared.schema.with_reader_options([].into()),
+            Vec::from_iter(partitions.map(|entry| entry.file_digest.clone())),
+        )
+    };
+    assert_eq!(content(&again), content(&prepared));
     prepared
 }
 

@@ -62,7 +62,7 @@ fn finds_the_structure_of_a_file() {
 
 #[test]
 fn header_above_ragged_words_is_not_a_preamble() {
-    let prepared = import("name,city,country\nAl,Paris\nBo,Rome\nCy,Oslo,NO\nDi,Bern\n", "");
+    let prepared = import("name,city,country\nAl,Paris\nBo,Rome\nCy,Oslo,NO\nDi,Bern\n", "pad_rows = false");
     assert_eq!(columns(&prepared), "name VARCHAR, city VARCHAR, country VARCHAR");
     assert_eq!((prepared.report.rows_accepted, prepared.report.rows_rejected), (1, 3));
 }
@@ -108,7 +108,7 @@ fn writes_each_bad_record_to_the_rejects_file() {
 
 #[test]
 fn header_is_kept_when_most_rows_are_ragged() {
-    let prepared = import("a,b,c\n1,2\n3,4\n5,6,7\n", "");
+    let prepared = import("a,b,c\n1,2\n3,4\n5,6,7\n", "pad_rows = false");
     assert_eq!((rows(&prepared), rejects(&prepared)), (vec!["5|6|7".into()], vec![(2, ""), (3, "")]));
 }
 

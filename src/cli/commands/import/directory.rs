@@ -102,7 +102,9 @@ impl Import<'_> {
             // The table may merge these partitions with others, after which only this digest identifies the export.
             sources.insert(xxh3_64(&partitions.iter().flat_map(|id| id.digest.to_le_bytes()).collect::<Vec<_>>()));
         }
-        let has_expired_rows = self.write(Rows { cache: &source.cache, partitions, sources, replace }).await?;
+        let has_expired_rows = self
+            .write(Rows { cache: &source.cache, partitions, sources, replace, unstated_columns: Default::default() })
+            .await?;
         Ok(if has_problems || has_expired_rows { Exit::PARTIAL } else { Exit::OK })
     }
 }

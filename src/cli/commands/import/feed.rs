@@ -26,12 +26,13 @@ use overlay_core::plural::plural;
 use overlay_core::row_counts::RowCounts;
 use overlay_core::table::Granularity;
 use overlay_core::{Date, TableSchema, readings};
-use overlay_import::{ExistingTable, Input, Options, Prepared, preset_text};
+use overlay_import::{ExistingTable, Input, Options, Prepared, PresetChoice};
 
 use super::download::{Download, Downloader};
-use super::files::EnginePlanner;
+
 use super::write::Rows;
 use super::{Import, parser_stopped, spawn_parser};
+use crate::air_quality::EnginePlanner;
 use crate::cli::arguments::{AIRNOW_FEED, FeedArgs};
 use crate::cli::commands::dataset::to_cli_error;
 use crate::cli::error::{CliError, Exit};
@@ -175,11 +176,25 @@ impl Feed<'_> {
         Ok(Some(rows))
     }
 
-    async fn parse(&self, path: &str, content: Bytes, preset: &str, hour: i64) -> Result<RecordBatch, CliError> {
+    async fn parse(
+        &self,
+        path: &str,
+        content: Bytes,
+        preset: &'static str,
+        hour: i64,
+    ) -> Result<RecordBatch, CliError> {
         let input = Input::Reader { name: path.to_owned(), reader: Box::new(Cursor::new(content)) };
-        let spec = self.import.options.spec.parse(preset_text(preset).unwrap_or_default())?;
-        let prepared =
-            prepare(input, Options { spec, planner: Some(Arc::new(EnginePlanner)), ..Options::default() }).await?;
+        let spec = self.import.given.spec.clone();
+        let prepared = prepare(
+            input,
+            Options {
+                spec,
+                preset: PresetChoice::Named(preset),
+                planner: Some(Arc::new(EnginePlanner)),
+                ..Options::default()
+            },
+        )
+        .await?;
         let partitions = prepared.cache.manifest().partitions.iter().map(|entry| Ok(prepared.cache.load(entry)?.batch));
         let batches = partitions.collect::<Result<Vec<_>, overlay_ingest::Error>>().map_err(failed)?;
         let rows = concat_readings(&batches).map_err(failed)?;
@@ -222,7 +237,13 @@ impl Feed<'_> {
         let prepared = prepare(input, Options { existing, ..Options::default() }).await?;
         let (client, cache) = (self.import.client, &prepared.cache);
         let partitions = cache.manifest().partitions.iter().map(|entry| entry.id).collect();
-        let addition = self.import.addition(Rows { cache, partitions, sources: BTreeSet::new(), replace: false })?;
+        let addition = self.import.addition(Rows {
+            cache,
+            partitions,
+            sources: BTreeSet::new(),
+            replace: false,
+            unstated_columns: prepared.unstated_columns.clone(),
+        })?;
         let outcome =
             client.add_dataset(cache, addition, &UploadCount::default()).await.map_err(to_cli_error(client))?;
         self.import.warn_if_expired(&outcome);

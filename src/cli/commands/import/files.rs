@@ -6,20 +6,16 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use arrow::array::{BooleanArray, RecordBatch};
-use arrow::datatypes::SchemaRef;
 use overlay_client::datasets::new_change_id;
 use overlay_cluster::datasets::DatasetEntry;
-use overlay_engine::planning::row_select::RowSelect;
-use overlay_engine::planning::session::Engine;
-use overlay_engine::planning::sql_error::planner_message;
-use overlay_import::{ExistingTable, Input, Options, Prepared, Report, Select, SelectPlanner};
+use overlay_import::{ExistingTable, Input, Options, Prepared, Report};
 use overlay_transport::services::DatasetEdit;
 use tempfile::TempDir;
 
 use super::progress::ImportProgress;
 use super::write::Rows;
 use super::{Import, STDIN, parser_stopped, spawn_parser};
+use crate::air_quality::EnginePlanner;
 use crate::cli::commands::dataset::to_cli_error;
 use crate::cli::error::{CliError, Exit};
 use crate::cli::interrupt::Interrupt;
@@ -81,15 +77,11 @@ fn temp_dir() -> Result<TempDir, CliError> {
 pub(super) fn options_for(given: &Options, entry: Option<&DatasetEntry>, replace: bool) -> Options {
     let mut options = Options { cancel: Arc::default(), ..given.clone() };
     let Some((entry, version)) = entry.and_then(|entry| Some((entry, entry.current()?))) else { return options };
-    let (schema, spec) = (&version.schema, &mut options.spec);
-    if !replace {
-        // Every preset has these columns. A table without them was created from the files' own, and stays that way.
-        if ["source", "site_id", "time_zone"].iter().any(|name| schema.arrow().index_of(name).is_err()) {
-            options.presets.clear();
-        }
-        options.existing = Some(ExistingTable { schema: schema.clone(), sources: entry.source_digests() });
+    let schema = version.schema.clone();
+    if replace {
+        options.replaced = Some(schema);
     } else {
-        spec.keep_key_of(schema);
+        options.existing = Some(ExistingTable { schema, sources: entry.source_digests() });
     }
     options
 }
@@ -136,10 +128,6 @@ impl Import<'_> {
         };
         let staged = stage(locations, options, self.interrupt).await?.map_err(CliError::from_import)?;
         eprintln!("{}", staged.prepared.report);
-        if self.options.spec.stamp.is_some() && staged.prepared.spec.readings.is_none() {
-            return Err(CliError::new(Exit::USAGE, "nothing was added: --stamp needs a preset, and none applies")
-                .hint("name one with --preset, or omit --stamp"));
-        }
         let exit = exit_for(&staged.prepared.report)?;
         let had_retention = self.entry.as_ref().is_some_and(|entry| entry.expiry.unix_ms > 0);
         if had_retention && !staged.prepared.report.skipped_files.is_empty() {
@@ -167,8 +155,14 @@ impl Import<'_> {
         replace: bool,
     ) -> Result<bool, CliError> {
         let partitions = prepared.cache.manifest().partitions.iter().map(|entry| entry.id).collect();
-        self.write(Rows { cache: &prepared.cache, partitions, sources: &prepared.sources | &more_sources, replace })
-            .await
+        self.write(Rows {
+            cache: &prepared.cache,
+            partitions,
+            sources: &prepared.sources | &more_sources,
+            replace,
+            unstated_columns: prepared.unstated_columns.clone(),
+        })
+        .await
     }
 
     pub(super) fn rejects_path(&self) -> PathBuf {
@@ -184,28 +178,5 @@ impl Import<'_> {
             self.interrupt.guard(self.client.edit_dataset(&self.table, &edit, change)).await?.map_err(failed)?;
         }
         Ok(())
-    }
-}
-
-/// Plans the `select` of a spec with the SQL engine.
-pub(super) struct EnginePlanner;
-
-struct EngineSelect(RowSelect);
-
-impl SelectPlanner for EnginePlanner {
-    fn plan(&self, sql: &str, input: SchemaRef) -> Result<Box<dyn Select>, String> {
-        // Expressions are evaluated outside a plan, so they use neither the engine's memory pool nor its threads.
-        let engine = Engine::new(0, 1, crate::air_quality::extension()).map_err(|error| error.to_string())?;
-        Ok(Box::new(EngineSelect(RowSelect::plan(&engine, sql, &input).map_err(|error| error.to_string())?)))
-    }
-}
-
-impl Select for EngineSelect {
-    fn schema(&self) -> SchemaRef {
-        self.0.schema()
-    }
-
-    fn apply(&self, rows: &RecordBatch) -> Result<(RecordBatch, Option<BooleanArray>), String> {
-        self.0.apply(rows).map_err(|error| planner_message(error.find_root()))
     }
 }

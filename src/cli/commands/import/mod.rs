@@ -49,7 +49,7 @@ struct Import<'a> {
     interrupt: &'a Interrupt,
     options: &'a ImportOptions,
     table: String,
-    /// The spec and the presets, before they are adapted to the table.
+    /// The spec and the preset, before they are adapted to the table.
     given: Options,
     /// See [`target::config_flag`].
     config_flag: String,
@@ -77,8 +77,7 @@ pub fn run(global: &GlobalArgs, ImportArgs { paths, table, options, feed }: Impo
     if options.watch && paths.iter().any(|path| path == STDIN || is_url(path)) {
         return Err(CliError::new(Exit::USAGE, "--watch needs local paths, not stdin or a URL"));
     }
-    let (spec, presets) = (options.spec.to_spec()?, options.spec.presets()?);
-    let given = Options { spec, presets, allows_rejects: options.rejects.is_some(), ..Options::default() };
+    let given = Options { allows_rejects: options.rejects.is_some(), ..options.spec.to_options()? };
     let directory = directory::recognize(&paths, &options)?;
     let (interrupt, runtime) = (Interrupt::listen(CLEANUP_TIMEOUT)?, target::io_runtime()?);
     let client = target::leader_client(global, &runtime);

@@ -9,6 +9,7 @@ use overlay_client::datasets::{UploadCount, new_change_id};
 use overlay_cluster::datasets::Origin;
 use overlay_core::plural::{agree, plural};
 use overlay_core::table::Granularity;
+use overlay_core::upsert::UnstatedColumns;
 use overlay_core::{PartitionId, TableSchema, Team, observations, readings};
 use overlay_ingest::Cache;
 use overlay_transport::services::{AddOutcome, DatasetAddition};
@@ -31,13 +32,14 @@ pub struct Rows<'a> {
     /// See [`DatasetAddition::sources`].
     pub sources: BTreeSet<u64>,
     pub replace: bool,
+    pub unstated_columns: UnstatedColumns,
 }
 
 impl Import<'_> {
     /// Returns the request that writes the rows.
     pub(super) fn addition(
         &self,
-        Rows { cache, partitions, sources, replace }: Rows<'_>,
+        Rows { cache, partitions, sources, replace, unstated_columns }: Rows<'_>,
     ) -> Result<DatasetAddition, CliError> {
         Ok(DatasetAddition {
             name: self.table.clone(),
@@ -49,6 +51,7 @@ impl Import<'_> {
             billed_team: None,
             idempotency_key: None,
             skips_expired_rows: true,
+            unstated_columns,
             replace,
             change: new_change_id().map_err(to_cli_error(self.client))?,
         })

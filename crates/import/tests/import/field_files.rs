@@ -1,0 +1,177 @@
+//! Layouts that agencies, loggers and APIs produce.
+
+use overlay_import::{ErrorKind, PresetChoice};
+
+use super::*;
+
+#[test]
+fn skips_units_but_not_rows() {
+    for (text, expected) in [
+        ("TOA5,Mast,CR1000X,1\nt,v\nTS,m/s\n\"\",Avg\n2024-01-01,2\n", "t DATE, v BIGINT"),
+        ("t;v\n;ppb\n2024-01-01;2\n", "t DATE, v BIGINT"),
+        ("Limit,0-60\nDate,v\n,ppb\n2024-01-01,2\n2024-01-02,2\n2024-01-03,2\n", "date DATE, v BIGINT"),
+        ("depth,v\nm,K\n1,2\n", "depth BIGINT, v BIGINT"),
+        ("t,v\n2024-01-01,off\n2024-01-02,2\n", "t DATE, v VARCHAR"),
+        ("site,v\na,unknown\nb,2\nc,3\n", "site VARCHAR, v VARCHAR"),
+    ] {
+        let prepared = import(text, "");
+        assert_eq!(columns(&prepared), expected);
+        assert_eq!(has_note(&prepared, "below the header"), expected.ends_with("BIGINT"), "{text}");
+    }
+    assert_eq!(rows(&import("a,b\n0,1\n2,3\n", "unit_lines = 1")), ["2|3"]);
+    assert_eq!(rows(&import("a,b\nm,K\n2,3\n", "unit_lines = 0")), ["m|K", "2|3"]);
+}
+
+#[test]
+fn numbers_can_name_columns() {
+    for (text, second_name) in [
+        ("time,10,2.5\n2024-01-01,1,2\n", "10"),
+        ("year,1,2,3\n2024,5,4,6\n", "1"),
+        ("site,1,2,3,4,5,6\na,5,4,6,1,1,1\n", "1"),
+        ("a,1,2,3\nb,5,4,6\n", "column2"),
+    ] {
+        assert_eq!(import(text, "").report.columns[1].name, second_name, "{text}");
+    }
+}
+
+#[test]
+fn rows_may_omit_their_last_fields() {
+    assert_eq!(rows(&import("a,b,\n1,2\n3,4,\n", "")), ["1|2", "3|4"]);
+    assert_eq!(rows(&import("a,b,c\n1,2,\n3,4\n5,6\n", "")), ["1|2|~", "3|4|~", "5|6|~"]);
+    assert_eq!(rejects(&import("a,b\n1,2\n3,,\n4,5,\n6,7\n", "")), [(4, "")]);
+    let once = "a,b,c\n1,2,3\n4,5\n";
+    assert_eq!(rejects(&import(once, "")), [(3, "")]);
+    assert_eq!(rows(&import(once, "pad_rows = true")), ["1|2|3", "4|5|~"]);
+    assert_eq!(rejects(&import("a,b,c\n1,x,3\n4,5\n6,7\n", "")), [(3, ""), (4, "")]);
+}
+
+#[test]
+fn hour_24_is_the_next_midnight() {
+    for (text, spec) in [
+        ("t\n2024012424\n", "time_format = '%Y%m%d%H'"),
+        ("d,h\n2024-01-24,24\n", "time = 'd,h'"),
+        ("n;t\n1;'2024-01-24 24:00'\n", ""),
+    ] {
+        assert!(rows(&import(text, spec))[0].ends_with("2024-01-25T00:00:00Z"), "{text}");
+    }
+}
+
+/// Each row has its site, its time in Vienna, and its time in UTC.
+#[test]
+fn order_of_rows_decides_the_repeated_hour() {
+    for lines in [
+        "a,02:00,00:00 a,02:00,01:00 a,03:00,02:00",
+        "a,03:00,02:00 a,02:00,01:00 a,02:00,00:00",
+        "a,02:00,00:00 b,02:00,00:00 a,02:00,01:00 b,02:00,01:00",
+        "a,02:00,00:00 a,02:30,00:30 a,02:00,01:00 a,02:30,01:30",
+        "a,02:00,00:00 a,02:00,01:00 a,02:30,00:30 a,02:30,01:30 a,03:00,02:00",
+        "a,02:00,00:00 a,03:00,01:00 a,03:00,02:00",
+        "a,02:00,01:00 b,02:00,01:00",
+    ] {
+        let text: String = lines.split(' ').map(|line| line.replacen(',', ",2021-10-31 ", 1) + "\n").collect();
+        for key in ["", "key = ['site']"] {
+            let rows =
+                rows(&import(format!("site,t,expected\n{text}"), &format!("time_zone = 'Europe/Vienna'\n{key}")));
+            assert_eq!(rows.len(), text.lines().count());
+            assert!(rows.iter().all(|row| row.contains(&format!("T{}:00Z", &row[row.len() - 5..]))), "{rows:?}");
+        }
+    }
+    assert_eq!(rows(&import("t\n2021-03-28 02:00\n", "time_zone = 'Europe/Vienna'")), ["2021-03-28T01:00:00Z"]);
+}
+
+#[test]
+fn warns_about_likely_missing_marks() {
+    for (values, flag) in [
+        ("1 -999", Some("--null -999,")),
+        ("1.5 -99.9", Some("--null -99.9,")),
+        ("360 9999", Some("--null 9999,")),
+        ("1 2 off", Some("--null \"off\"")),
+        ("998 999.9", None),
+        ("-80 -99", None),
+        ("1 -998", None),
+    ] {
+        let prepared = import(format!("v\n{}\n", values.replace(' ', "\n")), "");
+        assert_eq!(has_note(&prepared, flag.unwrap_or("--null")), flag.is_some(), "{}", prepared.report);
+    }
+}
+
+#[test]
+fn finds_the_records_of_a_response() {
+    for text in [
+        r#"{"id": 7, "sent": "2025-01-01", "results": [{"at": {"utc": "2024-01-01"}, "v": 1}, {"at": {"utc": "2024-01-02"}}]}"#,
+        r#"{"id": 7, "units": {"v": "K"}, "daily": {"at_utc": ["2024-01-01", "2024-01-02"], "v": [1, null]}}"#,
+        r#"{"id": 7, "fields": ["at_utc", "v"], "data": [["2024-01-01", 1], ["2024-01-02", null]]}"#,
+        r#"{"series": [{"id": 7, "values": [{"at_utc": "2024-01-01", "v": 1}, {"at_utc": "2024-01-02"}]}]}"#,
+    ] {
+        // The padding makes the document longer than a chunk.
+        let prepared = import(text.replacen(':', &format!(":{}\n", " ".repeat(5 << 20)), 1), "");
+        assert_eq!(columns(&prepared), "at_utc DATE, v BIGINT, id BIGINT");
+        assert_eq!(rows(&prepared), ["2024-01-01|1|7", "2024-01-02|~|7"]);
+    }
+    let two = r#"{"a": [{"n": 1}], "b": [{"n": 2}, 3]}"#;
+    let largest = import(two, "");
+    assert!(has_note(&largest, "--records") && rows(&largest) == ["2"] && rejects(&largest) == [(2, "")]);
+    assert_eq!(rows(&import(two, "records = 'a'")), ["1"]);
+    assert!(failure(two, &options("records = 'c'")).is_usage());
+    assert_eq!(rows(&import(r#"{"t": "2024-01-01", "bins": [1,2], "counts": [3,4]}"#, "")), ["2024-01-01|[1,2]|[3,4]"]);
+}
+
+/// Returns a workbook with the sheets `Notes` and `Data`. Style 1 is a date and time.
+fn workbook() -> Vec<u8> {
+    let text = |cell, text| format!(r#"<c r="{cell}" t="inlineStr"><is><t>{text}</t></is></c>"#);
+    let sheet = |rows: &[String]| {
+        format!("<worksheet><sheetData><row>{}</row></sheetData></worksheet>", rows.join("</row><row>"))
+    };
+    let notes = sheet(&[text("A1", "note"), text("A2", "a, \"b\"")]);
+    let data = sheet(&[
+        text("B1", "Station 7"),
+        text("B3", "Time") + &text("C3", "NO2"),
+        r#"<c r="B4" s="1"><v>45292</v></c><c r="C4"><v>1.5</v></c>"#.to_owned(),
+        r#"<c r="B5" s="1"><v>45292.041666666664</v></c><c r="C5" t="e"><v>#N/A</v></c>"#.to_owned(),
+    ]);
+    let namespace = "http://schemas.openxmlformats.org/officeDocument/2006/relationships";
+    let link = |kind, target| format!(r#"<Relationship Id="{target}" Type="{namespace}/{kind}" Target="{target}"/>"#);
+    let links = |links: String| format!("<Relationships>{links}</Relationships>");
+    let sheets = r#"<sheet name="Notes" r:id="worksheets/1.xml"/><sheet name="Data" r:id="worksheets/2.xml"/>"#;
+    sources::zip(&[
+        ("_rels/.rels", links(link("officeDocument", "xl/workbook.xml")).as_bytes()),
+        (
+            "xl/workbook.xml",
+            format!(r#"<workbook xmlns:r="{namespace}"><sheets>{sheets}</sheets></workbook>"#).as_bytes(),
+        ),
+        (
+            "xl/_rels/workbook.xml.rels",
+            links(link("worksheet", "worksheets/1.xml") + &link("worksheet", "worksheets/2.xml")).as_bytes(),
+        ),
+        ("xl/styles.xml", br#"<styleSheet><cellXfs><xf numFmtId="0"/><xf numFmtId="22"/></cellXfs></styleSheet>"#),
+        ("xl/worksheets/1.xml", notes.as_bytes()),
+        ("xl/worksheets/2.xml", data.as_bytes()),
+        ("xl/media/padding", &[0; 10_000]),
+    ])
+}
+
+#[test]
+fn reads_a_sheet_of_a_workbook() {
+    let prepared = import(workbook(), "");
+    assert_eq!(columns(&prepared), "time TIMESTAMP, no2 DOUBLE");
+    assert_eq!(rows(&prepared), ["2024-01-01T00:00:00Z|1.5", "2024-01-01T01:00:00Z|~"]);
+    assert!(has_note(&prepared, "--sheet"));
+    assert_eq!(rows(&import(workbook(), "sheet = 'notes'")), ["a, \"b\""]);
+    assert!(failure(workbook(), &options("sheet = 'other'")).is_usage());
+}
+
+#[test]
+fn documents_that_are_held_in_memory_have_a_limit() {
+    let limited = |document_bytes_max| Options { document_bytes_max, ..options("") };
+    assert_eq!(failure(workbook(), &limited(10_000)).kind, ErrorKind::TooLarge);
+    let json = format!(r#"{{"a": [{{"n": 1}}]{}}}"#, " ".repeat(5 << 20));
+    import_with(&json, &limited(json.len()));
+    assert_eq!(failure(&json, &limited(json.len() - 1)).kind, ErrorKind::TooLarge);
+}
+
+#[test]
+fn reports_a_near_match_of_a_preset() {
+    let text = "Samplingpoint,Pollutant,Start,End,Value,Unit,AggType\na,5,2024-01-01,2024-01-02,1,ug.m-3,day\n";
+    let prepared = import_with(text, &Options { preset: PresetChoice::Recognized, ..options("") });
+    assert!(has_note(&prepared, "(preset eea), but no column matches Validity"));
+}

@@ -1,0 +1,31 @@
+//! Runs the `select` of an import spec, which may call the air-quality functions.
+
+use arrow::array::{BooleanArray, RecordBatch};
+use arrow::datatypes::SchemaRef;
+use overlay_engine::planning::row_select::RowSelect;
+use overlay_engine::planning::session::Engine;
+use overlay_engine::planning::sql_error::planner_message;
+use overlay_import::{Select, SelectPlanner};
+
+/// Plans the `select` of a spec with the SQL engine.
+pub struct EnginePlanner;
+
+struct EngineSelect(RowSelect);
+
+impl SelectPlanner for EnginePlanner {
+    fn plan(&self, sql: &str, input: SchemaRef) -> Result<Box<dyn Select>, String> {
+        // Expressions are evaluated outside a plan, so they use neither the engine's memory pool nor its threads.
+        let engine = Engine::new(0, 1, super::extension()).map_err(|error| error.to_string())?;
+        Ok(Box::new(EngineSelect(RowSelect::plan(&engine, sql, &input).map_err(|error| error.to_string())?)))
+    }
+}
+
+impl Select for EngineSelect {
+    fn schema(&self) -> SchemaRef {
+        self.0.schema()
+    }
+
+    fn apply(&self, rows: &RecordBatch) -> Result<(RecordBatch, Option<BooleanArray>), String> {
+        self.0.apply(rows).map_err(|error| planner_message(error.find_root()))
+    }
+}
