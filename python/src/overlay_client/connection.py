@@ -271,6 +271,9 @@ class Connection:
         time_format: str | None = None,
         time_zone: str | None = None,
         granularity: str | None = None,
+        preset: str | None = None,
+        stamp: str | None = None,
+        file_name: str | None = None,
     ) -> int:
         """Writes all rows of `data` to a table, or none of them, and returns their number.
 
@@ -284,8 +287,11 @@ class Connection:
         - `time`: the time column of a new table, or "none". It is inferred by default.
         - `key`: the columns that, with the time, identify a row of a new table. Writing such a row again updates it.
         - `time_format`: the `strftime` format of times that are strings.
-        - `time_zone`: the zone of times that have none; the default is UTC.
+        - `time_zone`: the zone of times that have none; the default is that of the table's first import, or UTC.
         - `granularity`: the time range of a partition: "hour", "day", "month" or "year".
+        - `preset`: the layout of a publisher's data, or "none" to keep its own columns. It is recognised by default.
+        - `stamp`: with a preset, whether a time is the "start" or the "end" of its interval.
+        - `file_name`: for the presets that name a site after its file.
         """
         named = {
             "time": time,
@@ -293,6 +299,9 @@ class Connection:
             "time_format": time_format,
             "time_zone": time_zone,
             "granularity": granularity,
+            "preset": preset,
+            "stamp": stamp,
+            "file_name": file_name,
         }
         options = {name: value for name, value in named.items() if value is not None}
         cluster_key = self._key or (None if self._token_headers else find_key(self._host))

@@ -159,6 +159,8 @@ export interface PartitionStatus {
 
 export interface UploadReport extends Omit<TableDescription, "name"> {
   table: string;
+  layout: string | null;
+  assumptions: string[];
   formats: string[];
   columns: (Column & { is_added: boolean })[];
   rows_accepted: number;

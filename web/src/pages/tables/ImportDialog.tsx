@@ -24,6 +24,9 @@ interface Options {
   time_format: string;
   time_zone: string;
   key: string;
+  null: string;
+  sheet: string;
+  preset: string;
   replace: boolean;
   skip_invalid: boolean;
   types: Record<string, string>;
@@ -38,6 +41,9 @@ export function ImportDialog({ file, onClose }: { file: File; onClose: () => voi
     time_format: "",
     time_zone: "",
     key: "",
+    null: "",
+    sheet: "",
+    preset: "",
     replace: false,
     skip_invalid: false,
     types: {},
@@ -62,7 +68,7 @@ export function ImportDialog({ file, onClose }: { file: File; onClose: () => voi
     }
   }
   const textField = (
-    name: "table" | "time" | "time_format" | "time_zone" | "key",
+    name: "table" | "time" | "time_format" | "time_zone" | "key" | "null" | "sheet",
     label: string,
     placeholder?: string,
   ) => (
@@ -96,6 +102,8 @@ export function ImportDialog({ file, onClose }: { file: File; onClose: () => voi
               {textField("time_format", "Time format", "Such as %m/%d/%Y %H:%M")}
               {textField("time_zone", "Zone of local times", "UTC")}
               {textField("key", "Key columns", preview.data?.key.join() || "None")}
+              {textField("null", "Mark for missing values", "Such as -999")}
+              {/\.xls.?$/i.test(file.name) && textField("sheet", "Sheet", "The largest")}
             </div>
             <div class="row">
               <Checkbox
@@ -103,6 +111,13 @@ export function ImportDialog({ file, onClose }: { file: File; onClose: () => voi
                 checked={options.skip_invalid}
                 onChange={(skip_invalid) => change({ skip_invalid })}
               />
+              {(preview.data?.layout || preview.error || options.preset) && (
+                <Checkbox
+                  label="Keep the file's own columns"
+                  checked={options.preset === "none"}
+                  onChange={(isKept) => change({ preset: isKept ? "none" : "" })}
+                />
+              )}
               {(exists || options.replace) && (
                 <Checkbox
                   label="Replace the existing rows instead of appending"
@@ -157,19 +172,19 @@ function InvalidRows({ report, areSkipped }: { report: UploadReport; areSkipped:
 }
 
 function Preview(props: { report: UploadReport; exists: boolean; onType: (column: string, type: string) => void }) {
-  const { formats, rows_accepted, granularity, columns, notes } = props.report;
+  const { layout, assumptions, formats, rows_accepted, granularity, columns, notes } = props.report;
   return (
     <div class="section">
       <h3>
         Inferred schema
         <span class="note">
-          {[...formats, count(rows_accepted, "row"), granularity && `one partition per ${granularity}`]
+          {[layout, ...formats, count(rows_accepted, "row"), granularity && `one partition per ${granularity}`]
             .filter(Boolean)
             .join(" · ")}
         </span>
       </h3>
-      {notes.map((note) => (
-        <Notice key={note} tone="info">
+      {[...assumptions, ...notes].map((note) => (
+        <Notice key={note} tone={note.startsWith("Warning") ? "warn" : "info"}>
           {capitalize(note)}
         </Notice>
       ))}
@@ -188,13 +203,17 @@ function Preview(props: { report: UploadReport; exists: boolean; onType: (column
                 <code>{name}</code> {props.exists && is_added && <Badge tone="info" label="New" />}
               </th>
               <td>
-                <Select
-                  label={`Type of ${name}`}
-                  isLabelHidden
-                  value={type}
-                  options={[...new Set([...TYPES, type])]}
-                  onChange={(type) => props.onType(name, type)}
-                />
+                {layout ? (
+                  type
+                ) : (
+                  <Select
+                    label={`Type of ${name}`}
+                    isLabelHidden
+                    value={type}
+                    options={[...new Set([...TYPES, type])]}
+                    onChange={(type) => props.onType(name, type)}
+                  />
+                )}
               </td>
               <td>{role}</td>
             </tr>
@@ -213,7 +232,7 @@ async function upload(file: File, { table, types, ...options }: Options, dry_run
   }
   if (!table) throw new ApiError("Enter the name of a table.");
   const type = Object.entries(types).map((entry) => entry.join("="));
-  const params = { ...options, type, dry_run };
+  const params = { ...options, type, dry_run, file_name: file.name };
   return postJson<UploadReport>(`tables/${encodeURIComponent(table)}`, { params, body: file, signal });
 }
 

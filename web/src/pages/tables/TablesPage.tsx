@@ -126,7 +126,7 @@ function DropZone() {
   return (
     <section class={`drop-zone ${isOver ? "over" : ""}`} aria-label="Import">
       <Empty icon={Upload} title="Drop a file to import it">
-        CSV, JSON, Parquet or Arrow
+        CSV, JSON, Excel, Parquet or Arrow
         <Button disabled={!mayWrite.value} onClick={() => input.current!.click()}>
           Choose a file
         </Button>
