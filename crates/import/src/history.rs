@@ -45,14 +45,14 @@ impl<'a> History<'a> {
         let seed = used.fold(0, |seed, (_, text)| tagged(seed, text));
         let as_first = |row: u64| tagged(row ^ seed, "first");
         let as_last = |row: u64| tagged(row ^ seed, "last");
-        let edges = rows.edge_digests()?.map(|[first, last]| [as_first(first), as_last(last)]);
+        let edges = rows.edge_digests(settings)?.map(|[first, last]| [as_first(first), as_last(last)]);
         if settings.has_unique_key {
             return edges.map_or(Ok(()), |[first, _]| self.check_times(file, first, settings)).map(|()| true);
         }
 
         let given = &self.options.spec;
         let with_options =
-            tagged(content, &ImportSpec { granularity: None, sheet: None, ..settings.chosen.clone() }.to_toml());
+            tagged(content, &ImportSpec { granularity: None, sheet: None, ..self.own_options(settings) }.to_toml());
         if self.has(content) {
             let granularity =
                 self.options.existing.as_ref().map_or(given.granularity, |table| table.schema.granularity);
@@ -60,8 +60,8 @@ impl<'a> History<'a> {
             return if is_same || *given == ImportSpec::default() { Ok(false) } else { Err(other_options(file)) };
         }
         if let Some([first, last]) = edges
-            && ((self.has(first) && rows.any_row(|row| self.has(as_last(row)))?)
-                || (self.has(last) && rows.any_row(|row| self.has(as_first(row)))?))
+            && ((self.has(first) && rows.any_row(settings, |row| self.has(as_last(row)))?)
+                || (self.has(last) && rows.any_row(settings, |row| self.has(as_first(row)))?))
         {
             let message = format!(
                 "{} repeats the rows of an earlier file, and the table has no key to recognize them by",
@@ -82,7 +82,7 @@ impl<'a> History<'a> {
         let uses_zone = spec.readings.is_none() || settings.select_mentions(preset::readings::LOCAL_TIME);
         let times = ImportSpec {
             time_zone: spec.time_zone.clone().filter(|zone| uses_zone && zone != "UTC"),
-            time_format: spec.time_format.clone(),
+            time_format: self.own_options(settings).time_format,
             stamp: spec.readings.map(|readings| readings.stamp),
             ..ImportSpec::default()
         };
@@ -95,6 +95,17 @@ impl<'a> History<'a> {
             self.add([first_row, with_options]);
         }
         Ok(())
+    }
+
+    /// Returns the options of this import, without a time and a format that are the table's. The first import may infer
+    /// those after it has recorded its files.
+    fn own_options(&self, settings: &Settings) -> ImportSpec {
+        let mut own = settings.chosen.clone();
+        let is_first = self.options.existing.is_none() || (settings.spec.preset.is_some() && settings.stored.is_none());
+        let table = if is_first { own.clone() } else { settings.stored.clone().unwrap_or_default() };
+        own.time.take_if(|time| table.time.as_ref() == Some(time));
+        own.time_format.take_if(|format| table.time_format.as_ref() == Some(format));
+        own
     }
 
     fn has(&self, digest: u64) -> bool {

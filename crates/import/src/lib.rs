@@ -7,7 +7,8 @@
 //!    are `staged` in a `spool`, which overflows to a temporary file. If the first file has the layout of a `preset`, that
 //!    completes the spec, as do the table's `stored_options`. `history` recognizes files that were imported before.
 //! 2. If the spec has a select, `select` runs it and stages its output in the same way.
-//! 3. `plan` decides the types, the time column and the key from the profiles of the whole input.
+//! 3. `plan` decides the types, the time column and the key from the profiles of the whole input. `time_options` first
+//!    looks for a time in several columns or in another format.
 //! 4. `ranges` counts the rows in each time range and chooses the granularity.
 //! 5. `convert` parses the values, and `buckets` distributes the rows by time. `plan::layout` chooses the sort order and
 //!    the tags from one bucket. Each bucket is then sorted and encoded by itself.
@@ -62,6 +63,7 @@ mod staged;
 mod stored_options;
 mod strings;
 mod summary;
+mod time_options;
 mod values;
 
 use std::collections::BTreeSet;
@@ -141,7 +143,7 @@ fn prepare_with(
     let spool = Spool::new(options);
     let dir = tempfile::Builder::new().prefix("overlay-import-").tempdir_in(options.temp_dir());
     let dir = dir.map_err(Error::storage)?;
-    let (staged, inputs) = read::read(inputs, recognizer, options, settings, &spool)?;
+    let (mut staged, inputs) = read::read(inputs, recognizer, options, settings, &spool)?;
     check_rejects_path(&inputs, options)?;
     if options.spec.stamp.is_some() && settings.spec.readings.is_none() {
         return Err(Error::usage("--stamp needs a preset, and none applies")
@@ -149,7 +151,16 @@ fn prepare_with(
     }
     let existing = options.existing.as_ref().map(|table| &table.schema);
     let target = preset::readings::target_schema(&settings.spec, existing)?;
-    let summary = Summary::new(&inputs, settings);
+    let inferred = if existing.is_none() { time_options::infer(&staged, settings)? } else { None };
+    if let Some(inferred) = &inferred {
+        let spec = options.spec.clone().over(inferred.spec.clone());
+        *settings = Arc::new(Settings::new(None, None, &Options { spec, ..options.clone() })?);
+        staged.apply_time_options(&inferred.columns, settings, &spool)?;
+    }
+    let mut summary = Summary::new(&inputs, settings);
+    summary.report.notes.extend(inferred.map(|inferred| {
+        format!("Inferred from the values: {}.", inferred.spec.to_toml().trim_end().replace('\n', ", "))
+    }));
     let mut import = Import { options, settings, inputs: &inputs, existing: target.as_ref(), summary };
     let mut log = RejectLog::new(options, settings.spec.preset.is_some() && !options.allows_rejects);
     let (schema, buckets) = match existing {

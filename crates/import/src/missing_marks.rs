@@ -6,9 +6,12 @@ use arrow::datatypes::{DataType, Float64Type};
 
 use crate::Error;
 
-/// Marks that do not consist of nines: those of NOAA, Campbell loggers and Norway's agency, and the limits of 16 bits.
-const OTHER_MARKS: [f64; 10] =
-    [-888.0, -8888.0, -7777.0, -6999.0, -7999.0, -9900.0, -32767.0, -32768.0, 32767.0, 65535.0];
+/// Marks that do not consist of nines: round numbers, those of the DS18B20, NOAA and Campbell loggers, and
+/// the limits of 16 bits.
+const OTHER_MARKS: [f64; 14] = [
+    -100.0, -127.0, -200.0, -1000.0, -888.0, -8888.0, -7777.0, -6999.0, -7999.0, -9900.0, -32767.0, -32768.0, 32767.0,
+    65535.0,
+];
 /// The fill values of netCDF and GrADS are above this, and no measurement is.
 const FILL_VALUE_MIN: f64 = 1e20;
 

@@ -50,7 +50,7 @@ pub fn mentions(name: &str, words: &[&str]) -> bool {
 
 /// Returns whether a name suggests a time.
 pub fn is_time(name: &str) -> bool {
-    mentions(name, &["TIME", "DATE", "EPOCH", "UTC", "GMT", "START", "YEAR", "MONTH", "DAY"])
+    mentions(name, &["TIME", "DATE", "DATUM", "FECHA", "YYYY", "EPOCH", "UTC", "GMT", "START", "YEAR", "MONTH", "DAY"])
         || name.split('_').any(|word| ["ts", "t", "dt"].iter().any(|short| word.eq_ignore_ascii_case(short)))
 }
 

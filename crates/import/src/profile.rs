@@ -66,6 +66,8 @@ pub struct Profile {
     pub needs_decimal: bool,
     /// The first distinct values of class `TEXT`.
     pub words: Vec<String>,
+    /// The first string, or an empty one.
+    pub first_value: String,
     /// The first value that looks like a date.
     pub date_example: Option<String>,
     /// The smallest distinct hashes of the strings, ascending: the KMV sketch of Bar-Yossef et al. (2002).
@@ -97,6 +99,10 @@ impl Profile {
                 _ => profile.types.push(data_type),
             }
         }
+        profile.first_value = as_text(array)
+            .and_then(|(_, values)| values.iter().next()?)
+            .map(|first| shorten(first.trim()))
+            .unwrap_or_default();
         for value in as_text(array).iter().flat_map(|(_, values)| values.iter().flatten()) {
             let classes = Classes::of(value, format);
             profile.classes |= classes;
@@ -124,6 +130,9 @@ impl Profile {
             if !self.types.contains(&data_type) {
                 self.types.push(data_type);
             }
+        }
+        if self.first_value.is_empty() {
+            self.first_value = other.first_value;
         }
         self.empty_type = self.empty_type.take().or(other.empty_type);
         self.date_example = self.date_example.take().or(other.date_example);

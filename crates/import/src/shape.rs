@@ -161,7 +161,16 @@ fn joined_time(columns: &[Column], settings: &Settings) -> Result<Option<Column>
 
 /// Joins one or more columns with spaces. The result is null where any part is.
 pub fn join(parts: &[&Column], label: &str) -> Result<Column, Error> {
-    let parts = parts.iter().map(|column| to_text(&column.values)).collect::<Result<Vec<_>, _>>()?;
+    Ok(Column {
+        label: label.to_owned(),
+        origin: Origin::Text,
+        values: join_arrays(parts.iter().map(|part| &part.values))?,
+    })
+}
+
+/// Like [`join`], for the values alone.
+pub fn join_arrays<'a>(parts: impl Iterator<Item = &'a ArrayRef>) -> Result<ArrayRef, Error> {
+    let parts = parts.map(to_text).collect::<Result<Vec<_>, _>>()?;
     let (rows, parts) = (parts[0].len(), parts.iter().filter_map(|part| as_text(part)).collect::<Vec<_>>());
     let (mut builder, mut joined) = (TextBuilder::with_capacity(rows), Vec::new());
     for row in 0..rows {
@@ -174,5 +183,5 @@ pub fn join(parts: &[&Column], label: &str) -> Result<Column, Error> {
         });
         if is_complete { builder.push(joined.trim_ascii_end()) } else { builder.push_null() }
     }
-    Ok(Column { label: label.to_owned(), origin: Origin::Text, values: builder.finish()? })
+    Ok(builder.finish()?)
 }

@@ -10,10 +10,12 @@ use overlay_core::table::COLUMNS_MAX;
 use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
 
 use crate::pipeline::BLOCK_JOB_BYTES;
-use crate::profile::Profile;
-use crate::shape::Shaped;
+use crate::profile::{Column, Origin, Profile};
+use crate::settings::Settings;
+use crate::shape::{Shaped, join_arrays};
 use crate::spool::{Spool, Stored};
-use crate::strings::display_value;
+use crate::strings::{as_text, display_value};
+use crate::values::Classes;
 use crate::{Error, Reject, names, rejects};
 
 /// The number of values that one job converts. A block of few columns grows when it gets all those of the table.
@@ -100,6 +102,45 @@ impl Staged {
         Ok(())
     }
 
+    /// Does what reading would have done if the time options of `settings` had been known. `parts` are the time's columns.
+    pub fn apply_time_options(&mut self, parts: &[usize], settings: &Settings, spool: &Spool) -> Result<(), Error> {
+        let format = settings.time_format.as_ref();
+        let mut joined_column = None;
+        for index in 0..self.blocks.len() {
+            let mut arrays = self.blocks[index].stored.load()?;
+            let columns = &self.blocks[index].columns;
+            for (column, array) in columns.iter().zip(&arrays).filter(|_| format.is_some()) {
+                let classes = &mut self.profiles[*column].classes;
+                let mut values = as_text(array).into_iter().flat_map(|(_, values)| values.iter().flatten());
+                let is_number = classes.any(Classes::NUMERIC) && !parts.contains(column);
+                while !is_number
+                    && !classes.any(Classes::DIFFERS_FROM_FORMAT)
+                    && let Some(value) = values.next()
+                {
+                    *classes |= Classes::of(value, format);
+                }
+            }
+            let found: Vec<_> =
+                parts.iter().filter_map(|part| columns.iter().position(|column| column == part)).collect();
+            if found.len() > 1 {
+                let name = settings.joined_time_name.clone();
+                let joined = Column {
+                    label: name.clone(),
+                    origin: Origin::Text,
+                    values: join_arrays(found.iter().map(|part| &arrays[*part]))?,
+                };
+                let mut profile = Profile::of(&joined, format)?;
+                profile.name = name;
+                joined_column = Some(self.merge_profile(joined_column, profile)?);
+                let block = &mut self.blocks[index];
+                arrays.insert(block.columns.len(), joined.values);
+                block.columns.extend(joined_column);
+                block.stored = Arc::new(spool.store(arrays)?);
+            }
+        }
+        Ok(())
+    }
+
     fn merge_profile(&mut self, known: Option<usize>, profile: Profile) -> Result<usize, Error> {
         match known {
             Some(index) => self.profiles[index].merge(profile),
@@ -110,29 +151,32 @@ impl Staged {
     }
 
     /// Returns the digests of the first and the last row, if there is one.
-    pub fn edge_digests(&self) -> Result<Option<[u64; 2]>, Error> {
+    pub fn edge_digests(&self, settings: &Settings) -> Result<Option<[u64; 2]>, Error> {
         let mut slices = self.slices(1);
         slices.retain(|(_, slice)| !slice.range.is_empty());
         let Some(((_, first), (_, last))) = slices.first().zip(slices.last()) else { return Ok(None) };
         Ok(Some([
-            first.load()?.row_digest(0, self.seeds()),
-            last.load()?.row_digest(last.range.len() - 1, self.seeds()),
+            first.load()?.row_digest(0, self.seeds(settings)),
+            last.load()?.row_digest(last.range.len() - 1, self.seeds(settings)),
         ]))
     }
 
     /// Returns whether the digest of some row satisfies `predicate`.
-    pub fn any_row(&self, predicate: impl Fn(u64) -> bool) -> Result<bool, Error> {
+    pub fn any_row(&self, settings: &Settings, predicate: impl Fn(u64) -> bool) -> Result<bool, Error> {
         for (_, slice) in self.slices(1).iter().rev() {
             let block = slice.load()?;
-            if (0..block.lines.len()).rev().any(|row| predicate(block.row_digest(row, self.seeds()))) {
+            if (0..block.lines.len()).rev().any(|row| predicate(block.row_digest(row, self.seeds(settings)))) {
                 return Ok(true);
             }
         }
         Ok(false)
     }
 
-    fn seeds(&self) -> impl Iterator<Item = (usize, u64)> {
-        self.profiles.iter().map(|profile| xxh3_64(profile.name.as_bytes())).enumerate()
+    /// Lists the columns of a row's digest. A joined time is omitted, because the first import may add it later.
+    fn seeds(&self, settings: &Settings) -> impl Iterator<Item = (usize, u64)> {
+        let names = self.profiles.iter().map(|profile| &profile.name).enumerate();
+        let own = names.filter(|(_, name)| settings.time_parts.is_empty() || **name != settings.joined_time_name);
+        own.map(|(column, name)| (column, xxh3_64(name.as_bytes())))
     }
 
     /// Returns the number of records that the readers rejected.
@@ -178,6 +222,14 @@ impl Slice {
 }
 
 impl Loaded {
+    /// Returns some columns joined with spaces, or `None` if the block lacks one.
+    pub fn joined(&self, columns: &[usize]) -> Result<Option<ArrayRef>, Error> {
+        let parts: Option<Vec<_>> = columns.iter().map(|column| self.columns.get(column)).collect();
+        parts
+            .map(|parts| if let [only] = parts[..] { Ok(Arc::clone(only)) } else { join_arrays(parts.into_iter()) })
+            .transpose()
+    }
+
     /// Returns a digest of a row's text in some columns, each given with a seed. Empty and absent values do not count.
     pub fn row_digest(&self, row: usize, columns: impl Iterator<Item = (usize, u64)>) -> u64 {
         let values = columns.filter_map(|(column, seed)| Some((display_value(self.columns.get(&column)?, row), seed)));

@@ -12,7 +12,11 @@ pub fn load(spec: &ImportSpec, options: &Options) -> Result<Option<ImportSpec>, 
     let table = options.existing.as_ref().map(|table| &table.schema).or(options.replaced.as_ref());
     let Some(text) = table.and_then(|table| table.reader_options.get(layout_name(spec))) else { return Ok(None) };
     let stored = ImportSpec::from_toml(text)?;
-    Ok(Some(match options.replaced {
+    Ok(Some(match &options.replaced {
+        // The time is part of the key, which stays.
+        Some(table) if table.has_unique_key => {
+            ImportSpec { time: stored.time.clone(), nulls: Vec::new(), ..value_options(stored) }
+        }
         // Replacing is how wrong options are dropped, but omitting these would shift every row unnoticed.
         Some(_) => ImportSpec { time_zone: stored.time_zone, stamp: stored.stamp, ..ImportSpec::default() },
         None => storable(stored),

@@ -123,7 +123,7 @@ impl<'a> Summary<'a> {
         if let Some(names) =
             list(strings().filter(|(_, profile)| profile.words.iter().any(|word| word.starts_with(['{', '[']))))
         {
-            notes.push(format!("Nested values are stored as JSON text: {names}."));
+            notes.push(format!("Warning: nested values are stored as JSON text: {names}."));
         }
         for (target, profile) in strings().filter(|(_, profile)| profile.classes.only(Classes::DATES)) {
             let (name, hint) = (&target.name, date_format_hint(profile));
@@ -150,9 +150,12 @@ impl<'a> Summary<'a> {
                 self.report.assumed_time_zone = Some(zone.to_owned());
             }
         }
-        let zone = targets
-            .iter()
-            .find(|target| names::mentions(&target.name, &["TIMEZONE", "TIME_ZONE", "TZ_", "UTC_OFFSET"]));
+        let zone = targets.iter().find(|target| {
+            names::mentions(
+                &target.name,
+                &["TIMEZONE", "TIME_ZONE", "TZ_", "UTC_OFFSET", "GMT+", "GMT-", "UTC+", "UTC-"],
+            )
+        });
         if let Some(zone) = zone.filter(|_| self.report.assumed_time_zone.is_some() && self.spec.time_zone.is_none()) {
             self.report.notes.push(format!(
                 "Warning: times are read as UTC, whatever {} says. --time-zone changes that.",

@@ -207,15 +207,19 @@ impl<'a> Sample<'a> {
         }
     }
 
-    /// Returns the line of a header of several lines that names the columns: the first that names a time.
+    /// Returns the line of a header of several lines that names the columns: the first that names a time, or else the
+    /// first that does more than number the columns.
     fn names_line(&self, first: usize) -> usize {
         let names_time = |index: &usize| {
             let fields = &self.lines[*index].fields;
             fields.iter().any(|field| names::mentions(field, &["DATE", "DATUM", "TIME"]))
                 && fields.iter().filter(|field| !field.is_empty()).count() * 2 > self.width
         };
+        let is_distinct = |fields: &[String]| BTreeSet::from_iter(fields).len() == self.width;
         let last = if self.is_header(first) { first + self.unit_lines(first) } else { first };
-        (first..=last).find(names_time).unwrap_or(first)
+        (first..=last).find(names_time).unwrap_or(
+            first + usize::from(last > first && self.counts_up(first) && is_distinct(&self.lines[first + 1].fields)),
+        )
     }
 
     fn is_header(&self, index: usize) -> bool {

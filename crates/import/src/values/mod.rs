@@ -133,8 +133,9 @@ impl BitOrAssign for Classes {
 
 /// Returns whether a trimmed value means null in a column that is not a string.
 pub fn is_null_marker(text: &str) -> bool {
-    const MARKERS: [&str; 12] = ["", "-", "--", "---", "NA", "N/A", "#N/A", "NULL", "NaN", "NaT", "None", "\\N"];
-    text.len() <= 4
+    const MARKERS: [&str; 14] =
+        ["", "NoData", "No data", "-", "--", "---", "NA", "N/A", "#N/A", "NULL", "NaN", "NaT", "None", "\\N"];
+    text.len() <= 7
         && !text.ends_with(|c: char| c.is_ascii_digit())
         && MARKERS.iter().any(|marker| marker.eq_ignore_ascii_case(text))
 }

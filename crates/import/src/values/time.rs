@@ -127,9 +127,14 @@ impl Cursor<'_> {
         }
         self.one_of(b" Tt")?;
         self.0 = self.0.trim_ascii_start();
-        let (seconds, nanoseconds) = match self.0.len() {
+        let (seconds, nanoseconds) = match self.0.iter().position(|byte| b" Z".contains(byte)).unwrap_or(self.0.len()) {
             // A column of hours, from 0 to 23 or from 1 to 24, was joined to the date.
             1..=2 => (self.number().filter(|(hour, _)| *hour <= 24)?.0 * 3600, 0),
+            4 if !self.0.contains(&b':') => {
+                let (digits, _) =
+                    self.number().filter(|(digits, count)| *count == 4 && *digits <= 2400 && digits % 100 < 60)?;
+                (digits / 100 * 3600 + digits % 100 * 60, 0)
+            }
             _ => self.time_of_day()?,
         };
         let offset_seconds = if self.0.is_empty() { None } else { Some(self.offset()?) };

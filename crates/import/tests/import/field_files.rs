@@ -175,3 +175,36 @@ fn reports_a_near_match_of_a_preset() {
     let prepared = import_with(text, &Options { preset: PresetChoice::Recognized, ..options("") });
     assert!(has_note(&prepared, "(preset eea), but no column matches Validity"));
 }
+
+#[test]
+fn infers_times_that_are_split_or_have_another_format() {
+    for (text, expected) in [
+        ("Date,Time\n2024-03-05,01:30\n", "2024-03-05T01:30:00Z"),
+        ("Data;Hora UTC\n2024/03/05;0100 UTC\n2024/03/05;0200 UTC\n", "2024-03-05T01:00:00Z"),
+        ("YYYYMMDD,HH\n20240305,23\n20240305,24\n", "2024-03-05T23:00:00Z"),
+        ("#YY,MM,DD,hh,mm\n2024,03,05,01,30\n", "2024-03-05T01:30:00Z"),
+        ("Year,Month,Day\n1859,3,5\n", "1859-03-05"),
+        ("date\n05-mar-1942\n", "1942-03-05"),
+        ("MESS_DATUM\n2024030501\n", "2024-03-05T01:00:00Z"),
+        ("ts\n1709600400\n", "2024-03-05T01:00:00Z"),
+        ("t\n05/03/24 23:00\n06/03/24 00:00\n", "2024-03-05T23:00:00Z"),
+        ("t\n03/05/2024 23:00\n03/06/2024 00:00\n", "2024-03-05T23:00:00Z"),
+    ] {
+        let first = import(text, "key = []");
+        assert!(rows(&first)[0].ends_with(expected), "{text}{:?}", rows(&first));
+        assert_eq!(rows(&import_with(text, &appending(&first, ""))), rows(&first));
+    }
+    for text in [
+        "t\n01/01/2024\n01/02/2024\n01/03/2024\n",
+        "t\n05/03/2024 23:00\n05/03/2024 24:00\n",
+        "date\n13/03/55\n",
+        "serial\n20240305\n",
+        "time\n3600\n",
+        "firmware\n1.2.13\n",
+    ] {
+        assert_eq!(import(text, "").report.time, None, "{text}");
+    }
+    assert_eq!(import("day,sunrise\n2024-03-05,06:30\n2024-03-06,06:28\n", "").report.time.unwrap(), "day");
+    let joined = "Date,Time\n2024-03-05,01:30\n";
+    assert!(failure(format!("{joined}2024-03-05,02:30\n"), &appending(&import(joined, ""), "")).is_usage());
+}

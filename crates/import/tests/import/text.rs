@@ -170,9 +170,9 @@ fn ambiguous_dates_need_a_format() {
 }
 
 #[test]
-fn reads_epoch_times_only_on_request() {
+fn reads_epoch_times() {
     let text = "id,ts\n5,1700000000500\n";
-    assert_eq!(import(text, "").report.time, None);
+    assert_eq!(import(text, "types = { ts = 'BIGINT' }").report.time, None);
     assert!(failure(text, &options("time = 'ts'")).is_usage());
     assert_eq!(rows(&import(text, "time_format = 'epoch_ms'")), ["5|2023-11-14T22:13:20.500Z"]);
 }
