@@ -25,7 +25,7 @@ from pathlib import Path
 import duckdb
 
 TIMEOUT_S = 300
-NULL_MARKERS = "('', 'na', 'n/a', '#n/a', 'null', 'nan', 'nat', 'none', '\\n')"
+NULL_MARKERS = "('', '-', '--', '---', 'nodata', 'no data', 'na', 'n/a', '#n/a', 'null', 'nan', 'nat', 'none', '\\n')"
 INTEGER = r"-?(0|[1-9]\d*)"
 NUMBER = INTEGER + r"(\.\d+)?"
 
@@ -41,6 +41,8 @@ class Layout:
     # The formats of the date columns that are not ISO 8601, by position.
     formats: tuple = ()
     null: str | None = None
+    # The date and the time of day that Overlay joins into the column `datetime`.
+    joined: tuple = ()
 
 
 # The first pattern that occurs in a path applies.
@@ -48,10 +50,11 @@ LAYOUTS = {
     "airnow-hourlydata": Layout(("--time-format", "%m/%d/%y"), "|", skip=0, formats=((0, "%m/%d/%y"),)),
     "airnow-hourlyaqobs": Layout(("--time-format", "%m/%d/%Y"), formats=((10, "%m/%d/%Y"),)),
     "aqs-airdata-daily": Layout(formats=((0, "%m/%d/%Y"),)),
+    "aqs-api": Layout(joined=("date_gmt", "time_gmt")),
     "isd-lite": Layout(("--null", "-9999"), " ", skip=0, null="-9999"),
     "sensor-community": Layout(delimiter=";"),
-    "uk-air/dundee": Layout(("--null", "No data"), skip=11, null="No data"),
-    "uk-air/saved": Layout(("--null", "No data"), formats=((0, "%d/%m/%Y"),), null="No data"),
+    "uk-air/dundee": Layout(("--null", "No data"), skip=11, null="No data", joined=("date", "time")),
+    "uk-air/saved": Layout(("--null", "No data"), formats=((0, "%d/%m/%Y"),), null="No data", joined=("date", "time")),
     "/stocks.csv": Layout(("--time-format", "%b %d %Y"), formats=((1, "%b %d %Y"),)),
     "": Layout(),
 }
@@ -98,6 +101,11 @@ def columns_of(db, table):
 
 def compare(db, layout, is_csv):
     """Returns the differences between the tables `source` and `actual`."""
+    if layout.joined:
+        expected = """epoch("{}") + epoch(CAST("{}" AS TIME))""".format(*layout.joined)
+        if db.execute(f"FROM actual WHERE epoch(datetime) IS DISTINCT FROM {expected}").fetchone():
+            return ["datetime is not the date plus the time of day"]
+        db.execute("ALTER TABLE actual DROP datetime")
     source, actual = columns_of(db, "source"), columns_of(db, "actual")
     if len(source) != len(actual):
         return [f"{len(actual)} columns instead of {len(source)}"]
