@@ -71,8 +71,8 @@ pub(crate) fn combine_rows<'a>(
         if !unstated.0.contains(&index) {
             return take(column, &last_rows, None);
         }
-        let is_key = unstated.ignores_key(schema, index);
-        let is_stated = |row: &&u32| !is_key && column.is_valid(**row as usize);
+        let is_assumed = unstated.ignores_key(schema, index) || !schema.columns[index].nullable;
+        let is_stated = |row: &&u32| !is_assumed && column.is_valid(**row as usize);
         let sources = groups.clone().map(|group| *group.iter().rfind(is_stated).unwrap_or(&group[0]));
         take(column, &UInt32Array::from_iter_values(sources), None)
     });

@@ -6,7 +6,8 @@ use crate::TableSchema;
 
 /// The indices of the columns whose values the source of some rows does not state.
 ///
-/// - A column outside the key was omitted. A null in it does not replace a stored value.
+/// - A column outside the key was omitted. A null in it does not replace a stored value, nor does the default of a
+///   column that cannot be null.
 /// - A key column was inferred. It does not identify a row, and a stored row keeps its value, so keys stay unique.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct UnstatedColumns(pub BTreeSet<usize>);

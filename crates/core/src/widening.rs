@@ -16,7 +16,9 @@ pub fn is_widening(from: &DataType, to: &DataType) -> bool {
         (Decimal128(from_precision, from_scale), Decimal128(to_precision, to_scale)) => {
             from_scale <= to_scale && whole_digits(from_precision, from_scale) <= whole_digits(to_precision, to_scale)
         }
-        (_, Decimal128(..)) => from.is_integer(),
+        (_, Decimal128(precision, scale)) => {
+            from.is_integer() && whole_digits(precision, scale) > i64::MAX.ilog10() as i16
+        }
         _ => from.is_integer() && to.is_signed_integer() && from.primitive_width() < to.primitive_width(),
     }
 }

@@ -45,21 +45,37 @@ impl<'a> History<'a> {
         let seed = used.fold(0, |seed, (_, text)| tagged(seed, text));
         let as_first = |row: u64| tagged(row ^ seed, "first");
         let as_last = |row: u64| tagged(row ^ seed, "last");
-        let edges = rows.edge_digests(settings)?.map(|[first, last]| [as_first(first), as_last(last)]);
+        let edges = rows.edge_digests(settings)?.map(|[first, before_last, last]| {
+            [as_first(first), as_last(last), as_last(if file.is_unterminated { before_last } else { last })]
+        });
         if settings.has_unique_key {
-            return edges.map_or(Ok(()), |[first, _]| self.check_times(file, first, settings)).map(|()| true);
+            return edges.map_or(Ok(()), |[first, ..]| self.check_times(file, first, settings)).map(|()| true);
         }
 
+        // Earlier builds recorded only this digest, so the options of such a file are unknown.
+        if self.has(content) {
+            return Ok(false);
+        }
+        let content = tagged(content, "content");
         let given = &self.options.spec;
-        let with_options =
-            tagged(content, &ImportSpec { granularity: None, sheet: None, ..self.own_options(settings) }.to_toml());
+        let with_options = tagged(
+            content,
+            &ImportSpec {
+                granularity: None,
+                sheet: None,
+                records: None,
+                day_first: None,
+                ..self.own_options(settings)
+            }
+            .to_toml(),
+        );
         if self.has(content) {
             let granularity =
                 self.options.existing.as_ref().map_or(given.granularity, |table| table.schema.granularity);
             let is_same = self.has(with_options) && given.granularity.or(granularity) == granularity;
             return if is_same || *given == ImportSpec::default() { Ok(false) } else { Err(other_options(file)) };
         }
-        if let Some([first, last]) = edges
+        if let Some([first, last, _]) = edges
             && ((self.has(first) && rows.any_row(settings, |row| self.has(as_last(row)))?)
                 || (self.has(last) && rows.any_row(settings, |row| self.has(as_first(row)))?))
         {

@@ -222,7 +222,7 @@ impl Import<'_> {
         };
         self.summary.add_missing_marks(&plan.targets, &buckets.extremes, &schema);
         self.summary.report.notes.extend(stored_options::notes(settings, options));
-        Ok((stored_options::store(schema, settings, options)?, buckets))
+        Ok((stored_options::store(schema, &plan, settings, options)?, buckets))
     }
 
     /// Runs the select if there is one, and returns the rows of the table and its columns.
@@ -239,10 +239,13 @@ impl Import<'_> {
             (staged, self.summary.report.rows_filtered) = (selected.staged, selected.filtered);
             targets = plan::output_columns(&staged, settings);
         }
-        let findings =
-            settings.spec.readings.map(|_| Findings::take(&mut targets, &staged.profiles)).unwrap_or_default();
+        let findings = settings
+            .spec
+            .readings
+            .map(|rules| Findings::take(&mut targets, &staged.profiles, rules, settings))
+            .unwrap_or_default();
         let mut plan = Plan::new(targets, &staged, settings, existing)?;
-        plan.unstated.0.extend(findings.inferred_key);
+        plan.unstated.0.extend(findings.unstated);
         let repeated = repeated_hour::resolve(&mut plan.targets, plan.key.as_deref(), &staged, settings, options)?;
         self.summary.report.notes.extend(findings.warning.into_iter().chain(repeated));
         if settings.spec.select.is_none() {

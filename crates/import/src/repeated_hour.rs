@@ -30,6 +30,8 @@ struct Survey {
     /// The numbers of rows that are later and earlier than the row before them.
     ascents: usize,
     descents: usize,
+    /// Whether a series has other times twice too, so that a repetition proves nothing.
+    has_ties: bool,
 }
 
 /// Sets [`Target::earlier_rows`] in each column of local times. `key` lists the columns that identify a series, if they
@@ -63,7 +65,7 @@ pub fn resolve(
                 }
                 let nights = rows.chunk_by(|a, b| (a.time - b.time).abs() < DAY_SECONDS);
                 for night in nights.filter(|night| night.iter().any(|row| !row.is_end)) {
-                    let earlier = first_pass(night).filter(|_| is_sorted);
+                    let earlier = first_pass(night).filter(|_| is_sorted && !survey.has_ties);
                     *is_decided.get_or_insert(true) &= earlier.is_some();
                     earlier_rows.extend(earlier.into_iter().flatten().map(|row| (file, row.line)));
                 }
@@ -110,9 +112,14 @@ fn survey(
             let times = seconds(&parsed.column);
             survey.ascents = times.windows(2).filter(|pair| pair[0] < pair[1]).count();
             survey.descents = times.windows(2).filter(|pair| pair[0] > pair[1]).count();
+            let series_of = |row| block.row_digest(row, series.iter().map(|column| (*column, *column as u64)));
+            let before = times[..parsed.repeated[0].0].chunk_by(|a, b| a == b).next_back().map_or(0, <[_]>::len);
+            survey.has_ties =
+                (1..=before).map(|back| series_of(parsed.repeated[0].0 - back)).collect::<HashSet<_>>().len() * 2
+                    <= before
+                    && before > 0;
             for (row, Repeated { is_end, .. }) in parsed.repeated {
-                let digest = block.row_digest(row, series.iter().map(|column| (*column, *column as u64)));
-                survey.by_series.entry(digest).or_default().push(Row {
+                survey.by_series.entry(series_of(row)).or_default().push(Row {
                     line: block.lines.value(row),
                     time: times[row],
                     is_end,
@@ -125,6 +132,7 @@ fn survey(
     map_in_order(options, staged.slices(1), job, |(file, block)| {
         let file = files.entry(file).or_default();
         file.ascents += block.ascents;
+        file.has_ties |= block.has_ties;
         file.descents += block.descents;
         block.by_series.into_iter().for_each(|(series, rows)| file.by_series.entry(series).or_default().extend(rows));
         Ok(())

@@ -53,6 +53,8 @@ pub struct ImportSpec {
     pub time: Option<String>,
     /// A `strftime` format such as `%d/%m/%Y %H:%M`, or `epoch`, `epoch_ms`, `epoch_us` or `epoch_ns`.
     pub time_format: Option<String>,
+    /// Whether the day is first in a date column whose values allow both orders.
+    pub day_first: Option<bool>,
     /// The zone of times that state none: an IANA name, or an ISO 8601 offset such as `+05:30`. The default is UTC.
     /// With `readings`, it is instead the zone of sites that have no other.
     pub time_zone: Option<String>,

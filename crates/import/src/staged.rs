@@ -150,15 +150,16 @@ impl Staged {
         Ok(known.unwrap_or(self.profiles.len() - 1))
     }
 
-    /// Returns the digests of the first and the last row, if there is one.
-    pub fn edge_digests(&self, settings: &Settings) -> Result<Option<[u64; 2]>, Error> {
+    /// Returns the digests of the first row and the last two, if there is a row. The first is never one of
+    /// the last two unless it is the only one.
+    pub fn edge_digests(&self, settings: &Settings) -> Result<Option<[u64; 3]>, Error> {
         let mut slices = self.slices(1);
         slices.retain(|(_, slice)| !slice.range.is_empty());
         let Some(((_, first), (_, last))) = slices.first().zip(slices.last()) else { return Ok(None) };
-        Ok(Some([
-            first.load()?.row_digest(0, self.seeds(settings)),
-            last.load()?.row_digest(last.range.len() - 1, self.seeds(settings)),
-        ]))
+        let end = last.range.len() - 1;
+        let last = last.load()?;
+        let rows = [(&first.load()?, 0), (&last, if end > 1 { end - 1 } else { end }), (&last, end)];
+        Ok(Some(rows.map(|(block, row)| block.row_digest(row, self.seeds(settings)))))
     }
 
     /// Returns whether the digest of some row satisfies `predicate`.

@@ -4,7 +4,10 @@
 
 use overlay_core::TableSchema;
 
+use crate::plan::Plan;
 use crate::settings::Settings;
+use crate::values::Classes;
+use crate::values::time::DateOrder;
 use crate::{Error, ImportSpec, Options, names};
 
 /// Returns the options that were stored for files of the same layout as `spec`, if the import uses any.
@@ -24,8 +27,15 @@ pub fn load(spec: &ImportSpec, options: &Options) -> Result<Option<ImportSpec>, 
 }
 
 /// Returns the schema with the options of this import, if it is the first of its layout.
-pub fn store(schema: TableSchema, settings: &Settings, options: &Options) -> Result<TableSchema, Error> {
-    let text = storable(settings.chosen.clone()).to_toml();
+pub fn store(schema: TableSchema, plan: &Plan, settings: &Settings, options: &Options) -> Result<TableSchema, Error> {
+    let order = plan
+        .targets
+        .iter()
+        .filter(|target| !target.uses_format)
+        .map(|target| target.date_order)
+        .find(|order| *order != DateOrder::Year);
+    let day_first = order.map(|order| order == DateOrder::Day).or(settings.chosen.day_first);
+    let text = storable(ImportSpec { day_first, ..settings.chosen.clone() }).to_toml();
     if settings.spec.preset.is_none() && (options.existing.is_some() || text.is_empty()) {
         return Ok(schema);
     }
@@ -40,14 +50,21 @@ pub fn applicable(stored: &ImportSpec, text: Option<&str>, options: &Options) ->
     let is_column = |label: &str| names::find(columns.clone(), label.trim_matches('"')).is_some();
     // An export or a correction has the table's own header, whatever the first file looked like.
     let has_own_header = |text: &str| text.lines().next().is_some_and(|line| line.split(',').all(is_column));
-    let reader = ImportSpec { types: Default::default(), select: None, ..stored.clone() };
+    let mut reader = ImportSpec { types: Default::default(), select: None, ..stored.clone() };
+    // A later file may lack the lines that the first one had to skip.
+    let lines: Vec<&str> = text.unwrap_or_default().lines().collect();
+    reader.skip_lines.take_if(|count| *count > 0 && is_like_row(&lines, 0, *count));
+    let below_header = reader.skip_lines.unwrap_or(0).saturating_add(1);
+    reader
+        .unit_lines
+        .take_if(|count| *count > 0 && is_like_row(&lines, below_header, below_header.saturating_add(*count)));
     match text {
         _ if has_steps(&options.spec) => value_options(reader),
         Some(text) if !has_own_header(text) => reader,
         _ if reader.skip_lines.unwrap_or(0) == 0 && reader.header != Some(false) && text.is_some() => {
             // Between commas, a decimal comma needs quotes.
             let decimal = reader.decimal.filter(|_| text.is_some_and(|text| text.contains('"')));
-            ImportSpec { delimiter: None, unit_lines: None, decimal, names: Vec::new(), ..reader }
+            ImportSpec { delimiter: None, decimal, names: Vec::new(), ..reader }
         }
         _ => ImportSpec { time: reader.time.clone(), records: reader.records.clone(), ..value_options(reader) },
     }
@@ -81,6 +98,20 @@ pub fn notes(settings: &Settings, options: &Options) -> Vec<String> {
         ));
     }
     notes
+}
+
+/// Returns whether the line at `index` has a date or starts with a digit, and has the shape of the one at `row`.
+fn is_like_row(lines: &[&str], index: usize, row: usize) -> bool {
+    let kinds = |line: &&str| -> Vec<bool> {
+        line.split([',', ';', '|', '\t'])
+            .map(|field| Classes::of(field.trim_matches('"'), None).any(Classes::DATES))
+            .collect()
+    };
+    let starts_with_digit = |line: &&str| line.trim_start_matches('"').starts_with(|c: char| c.is_ascii_digit());
+    lines.get(index).is_some_and(|line| {
+        (starts_with_digit(line) || kinds(line).contains(&true))
+            && lines.get(row).is_none_or(|row| kinds(row) == kinds(line))
+    })
 }
 
 fn layout_name(spec: &ImportSpec) -> &str {
@@ -121,6 +152,6 @@ fn storable(spec: ImportSpec) -> ImportSpec {
 }
 
 /// Returns the options that determine what values mean, in any format.
-fn value_options(ImportSpec { nulls, time_format, time_zone, stamp, .. }: ImportSpec) -> ImportSpec {
-    ImportSpec { nulls, time_format, time_zone, stamp, ..ImportSpec::default() }
+fn value_options(ImportSpec { nulls, time_format, day_first, time_zone, stamp, .. }: ImportSpec) -> ImportSpec {
+    ImportSpec { nulls, time_format, day_first, time_zone, stamp, ..ImportSpec::default() }
 }

@@ -117,12 +117,13 @@ fn formats_of(profile: &Profile) -> Vec<String> {
 
 /// Returns the column that has the time of day of a date, and not that of an event such as the strongest gust.
 fn clock_of(date: usize, profiles: &[Profile]) -> Option<usize> {
-    let repeats = profiles[date].distinct_strings() * 2 <= profiles[date].values;
+    let repeats = profiles[date].distinct_strings() * 2 <= profiles[date].values + 1;
     [date + 1, date.wrapping_sub(1)].into_iter().find(|column| {
         profiles.get(*column).is_some_and(|clock| {
             let is_clock = clock.classes.only(Classes::TIME_OF_DAY);
             (is_clock && (repeats || clock.name == "time"))
                 || (repeats && PARTS[HOUR_PART].0.contains(&first_word(clock)))
+                || clock.name == "hour"
         })
     })
 }
@@ -132,8 +133,17 @@ fn parts_from(year: usize, profiles: &[Profile]) -> Option<(Vec<usize>, Vec<Stri
     let is_part = |(profile, (names, _)): &(&Profile, (&[&str], &str))| {
         names.contains(&first_word(profile)) && profile.classes.only(Classes::INTEGER | Classes::CODE)
     };
-    let formats: Vec<&str> =
+    let mut formats: Vec<&str> =
         profiles[year..].iter().zip(PARTS).take_while(is_part).map(|(_, (_, format))| format).collect();
+    // A minimum and millimetres are abbreviated like minutes.
+    let is_measurement = |minute: &Profile| match first_word(minute) {
+        "min" => minute.name != "min" || profiles.iter().any(|other| other.name == "max"),
+        "mm" => first_word(&profiles[year + HOUR_PART]) != "hh",
+        _ => false,
+    };
+    if profiles.get(year + HOUR_PART + 1).is_some_and(is_measurement) {
+        formats.truncate(HOUR_PART + 1);
+    }
     let end = year + formats.len();
     let has_clock =
         formats.len() == HOUR_PART && profiles.get(end).is_some_and(|next| next.classes.only(Classes::TIME_OF_DAY));

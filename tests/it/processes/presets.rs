@@ -194,6 +194,11 @@ fn imperfect_files_give_correct_readings() {
     assert_eq!(rows(&sandbox, "SELECT duration, count(*) FROM a GROUP BY 1"), "600,5");
     run(&sandbox, "import a.csv --stamp end", 2, &["--replace"]);
 
+    // A file without coordinates does not move its site.
+    write(&sandbox, "c.csv", "time_stamp,sensor_index,pm2.5_atm,latitude,longitude\n1719792000,1,5,52.5,13.4\n");
+    import(&sandbox, "c.csv --table a", 0, [0, 1, 0]);
+    import(&sandbox, "a.csv", 0, [0, 0, 5]);
+
     // Stated durations do identify readings, but a day has one row.
     write(
         &sandbox,

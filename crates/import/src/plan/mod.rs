@@ -67,7 +67,7 @@ impl Plan {
         let old_columns = existing.map_or(0, |table| table.columns.len());
         for (index, target) in plan.targets.iter_mut().enumerate() {
             let is_omitted = target.source.is_none_or(|source| staged.profiles[source].stated_rows < staged.rows);
-            if is_omitted && plan.key.as_ref().is_some_and(|key| !key.contains(&index)) {
+            if is_omitted && !target.is_required && plan.key.as_ref().is_some_and(|key| !key.contains(&index)) {
                 plan.unstated.0.insert(index);
             }
             let Some(profile) = target.source.map(|source| &staged.profiles[source]) else { continue };

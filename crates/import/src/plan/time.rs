@@ -9,7 +9,7 @@ use crate::settings::Settings;
 use crate::sql_types::{is_time, type_name, utc_timestamp};
 use crate::staged::Staged;
 use crate::values::Classes;
-use crate::values::time::TimeFormat;
+use crate::values::time::{DateOrder, TimeFormat};
 use crate::{Error, names};
 
 /// Returns the index of the time column, and gives it the type of a time.
@@ -85,6 +85,12 @@ pub fn choose_syntax(target: &mut Target, profile: &Profile, settings: &Settings
     match (profile.date_order(), &settings.spec.time_format) {
         (Some(order), _) => target.date_order = order,
         (None, _) if target.uses_format => {}
+        (None, _)
+            if let Some(day_first) =
+                settings.spec.day_first.filter(|_| profile.classes.only(Classes::EITHER_FIRST)) =>
+        {
+            target.date_order = if day_first { DateOrder::Day } else { DateOrder::Month };
+        }
         (None, format) => {
             let (name, example) = (&target.name, profile.date_example.as_deref().unwrap_or_default());
             let problem = match format {

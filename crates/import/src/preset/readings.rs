@@ -7,6 +7,7 @@ use overlay_core::{TableSchema, readings};
 
 use crate::convert::Target;
 use crate::profile::Profile;
+use crate::settings::Settings;
 use crate::values::time::Zone;
 use crate::{Error, ImportSpec, Readings, Stamp};
 
@@ -105,20 +106,32 @@ pub fn complete(select: &str, output: &Schema, spec: &ImportSpec, rules: Reading
 /// The facts about an import that the statement of [`complete`] returns in extra columns.
 #[derive(Default)]
 pub struct Findings {
-    /// The index of a key column that was inferred.
-    pub inferred_key: Option<usize>,
+    /// The indices of the columns that the files do not state.
+    pub unstated: Vec<usize>,
     pub warning: Option<String>,
 }
 
 impl Findings {
     /// Removes the extra columns from `targets`, and evaluates them.
-    pub fn take(targets: &mut Vec<Target>, profiles: &[Profile]) -> Findings {
+    pub fn take(targets: &mut Vec<Target>, profiles: &[Profile], rules: Readings, settings: &Settings) -> Findings {
         let [inferred, impossible] = [INFERRED_DURATION, BAD_POSITION].map(|name| {
             targets.retain(|target| target.name != name);
             profiles.iter().find(|profile| profile.name == name).map_or(0, |profile| profile.values)
         });
+        let is_absent = |name: &str| profiles.iter().all(|profile| profile.name != name || profile.values == 0);
+        let is_unstated = |name: &str| match name {
+            // A start that was computed from another duration is that of another reading.
+            "duration" => inferred > 0 && rules.stamp == Stamp::Start,
+            _ if rules.keeps_invalid_values => false,
+            "site_name" | "latitude" | "longitude" => is_absent(name),
+            "time_zone" => {
+                is_absent("latitude") && !settings.select_mentions(name) && settings.chosen.time_zone.is_none()
+            }
+            _ => false,
+        };
+        let columns = readings::columns();
         Findings {
-            inferred_key: readings::columns().iter().position(|column| inferred > 0 && column.name == "duration"),
+            unstated: (0..columns.len()).filter(|column| is_unstated(&columns[*column].name)).collect(),
             warning: (impossible > 0)
                 .then(|| format!("Warning: an impossible coordinate is null in {}.", plural(impossible, "row"))),
         }

@@ -67,6 +67,10 @@ pub struct SourceFile {
     /// Sentences for the report.
     pub notes: Vec<String>,
     pub is_workbook: bool,
+    /// Whether the last line has no line end, so that it may still be being written.
+    pub is_unterminated: bool,
+    /// The path of the records in a JSON object.
+    records: Option<String>,
     digest: Option<u64>,
 }
 
@@ -186,6 +190,7 @@ impl Visitor for Reader<'_> {
                     self.read_csv(&mut chunks, &mut file)?;
                 }
                 file.encoding = chunks.encoding;
+                file.is_unterminated = chunks.is_unterminated;
             }
         }
         self.end_file(file, content.digest())
@@ -223,6 +228,7 @@ impl Reader<'_> {
     }
 
     fn end_file(&mut self, mut file: SourceFile, digest: u64) -> Result<(), Error> {
+        let digest = file.records.as_ref().map_or(digest, |path| xxh3_64_with_seed(path.as_bytes(), digest));
         let uses_name = self.settings.select_mentions(FILE_NAME_COLUMN);
         file.digest = Some(if uses_name { xxh3_64_with_seed(file.base_name().as_bytes(), digest) } else { digest });
         self.submit(move |_| Ok(Step::EndOfFile(file)))
@@ -287,9 +293,17 @@ impl Reader<'_> {
         }
         let path = self.settings.spec.records.as_deref();
         let found = if is_one_object { response::find(&file.name, &start, path)? } else { None };
+
+        // A table that has the list as a column stores such objects whole.
+        let is_column =
+            |path: &str| self.options.existing.iter().any(|table| table.schema.arrow().index_of(path).is_ok());
+        let found = found.filter(|(records, _)| {
+            path.is_some() || !is_column(records.path.split('.').next().unwrap_or_default()) || records.has_own_key()
+        });
         let mut splitter = json::Splitter::new(if found.is_some() { &[] } else { &start });
         if let Some((records, note)) = found {
             file.notes.push(note);
+            file.records = Some(records.path.clone());
             for line in records.lines() {
                 charge(&self.meter.decoded, line.len(), self.options)?;
                 self.submit_json(splitter.split(line.as_bytes()))?;

@@ -18,13 +18,18 @@ const DEPTH_MAX: usize = 6;
 /// The number of candidates after which the search stops.
 const CANDIDATES_MAX: usize = 64;
 
+/// The keys of a time that makes its object a reading, whatever lists that has.
+const READING_TIMES: [&str; 5] = ["time", "timestamp", "datetime", "ts", "received_at"];
+/// The keys under which an empty array means that there are no records.
+const RECORD_KEYS: [&str; 6] = ["results", "data", "records", "rows", "items", "features"];
+
 /// The keys of an object in order, each with the JSON text of its value.
 type Members<'a> = Vec<(String, &'a str)>;
 
 /// A list of records in a document.
 pub struct Records<'a> {
     /// The keys that lead to it, joined by points.
-    path: String,
+    pub path: String,
     shape: Shape<'a>,
     bytes: usize,
     constants: Members<'a>,
@@ -51,7 +56,15 @@ pub fn find<'a>(name: &str, text: &'a [u8], path: Option<&str>) -> Result<Option
     let is_named =
         |records: &Records<'_>| path.is_some_and(|path| format!(".{}", records.path).ends_with(&format!(".{path}")));
     // A reading with a time may have lists of its own, such as a spectrum.
-    found.retain(|records| is_named(records) || (records.len() > 0 && (!has_time(&root) || has_time(&records.get(0)))));
+    let is_reading = has_time(
+        &root.iter().filter(|(key, _)| names::find(READING_TIMES.into_iter(), key).is_some()).cloned().collect(),
+    );
+    let is_dated = has_time(&flatten(root.iter().filter(|(key, _)| !is_metadata(key)).cloned().collect(), 0));
+    let is_content = |records: &Records<'_>| match records.len() {
+        0 => names::find(RECORD_KEYS.into_iter(), &records.path).is_some(),
+        _ => !is_dated || has_time(&records.get(0)),
+    };
+    found.retain(|records| is_named(records) || (!is_reading && is_content(records)));
     found.sort_by_key(|records| (is_named(records), records.bytes));
     let Some(records) = found.pop() else { return Ok(None) };
     let others: Vec<&str> = found.iter().map(|other| other.path.as_str()).collect();
@@ -75,9 +88,14 @@ fn search<'a>(object: &Members<'a>, path: &str, outer: Members<'a>, depth: usize
     if depth == DEPTH_MAX || object.len() > COLUMNS_MAX || found.len() >= CANDIDATES_MAX {
         return;
     }
-    // The time of the response must not become that of its rows.
+    // An object without lists or times, such as the station, describes the records.
+    let describes = |(key, value): &&(String, &str)| {
+        is_plain(value) || (!is_metadata(key) && !value.contains('[') && !has_time(&members(value).unwrap_or_default()))
+    };
+    let described = flatten(object.iter().filter(describes).cloned().collect(), 0);
     let mut constants = outer;
-    constants.extend(object.iter().filter(|(_, value)| is_plain(value) && !is_date(value)).cloned());
+    // The time of the response must not become that of its rows.
+    constants.extend(described.into_iter().filter(|(_, value)| !is_date(value)));
     let mut columns = Vec::new();
     let mut column_bytes = 0;
     for (key, value) in object {
@@ -138,6 +156,11 @@ impl<'a> Records<'a> {
         })
     }
 
+    /// Returns whether the records have a member that is named like the outermost key of their list.
+    pub fn has_own_key(&self) -> bool {
+        self.len() > 0 && self.get(0).iter().any(|(key, _)| self.path.split('.').next() == Some(key))
+    }
+
     fn len(&self) -> usize {
         match &self.shape {
             Shape::Objects(rows) | Shape::Rows { rows, .. } => rows.len(),
@@ -173,6 +196,11 @@ fn flatten(object: Members<'_>, depth: usize) -> Members<'_> {
         flat.extend(inner.filter(|inner| inner.iter().all(is_free)).unwrap_or_else(|| vec![(key.clone(), value)]));
     }
     flat
+}
+
+/// Returns whether a key holds facts about the response and not about its records.
+fn is_metadata(key: &str) -> bool {
+    names::mentions(key, &["META", "UNITS", "HEADER", "LINKS", "PAGIN"])
 }
 
 fn is_plain(value: &str) -> bool {

@@ -76,6 +76,7 @@ pub fn sniff(chunk: &Chunk, delimiter: Option<char>, settings: &Settings) -> Res
     let first = match sample.lines.iter().position(names_columns) {
         _ if spec.skip_lines.is_some() => 0,
         Some(header) => header,
+        None if sample.lines.len() > 1 && sample.lines[0].fields[0] == "TOA5" => 1,
         None if sample.is_table() => sample.names_line(sample.first_record()),
         None => 0,
     };
@@ -284,6 +285,10 @@ impl<'a> Sample<'a> {
 
     /// Returns the number of lines below a header that describe its columns, such as their units.
     fn unit_lines(&self, header: usize) -> usize {
+        // A logger writes these four lines before it has a row to compare them with.
+        if self.lines[0].fields[0] == "TOA5" {
+            return 3usize.min(self.lines.len() - 1).saturating_sub(header);
+        }
         let count = |line: &Line, classes| line.fields.iter().filter(|field| self.classes(field).any(classes)).count();
         let is_wordy = |line: &&Line| {
             count(line, Classes::DATES | Classes::TIME_OF_DAY) == 0
@@ -298,10 +303,12 @@ impl<'a> Sample<'a> {
             let words = fields.filter(|(column, field)| {
                 self.classes(field).any(Classes::TEXT) && self.has_below(last, *column, typed())
             });
-            let words: BTreeSet<&String> = words.map(|(_, word)| word).collect();
+            // A value below the detection limit is data.
+            let words: BTreeSet<&String> =
+                words.map(|(_, word)| word).filter(|word| !word.starts_with(['<', '>'])).collect();
             // Without a date to miss, a row whose values are all `unknown` looks much the same.
             let is_distinctive = words.len() > 1 || words.iter().any(|word| word.contains(['/', '%', '°', '[', '(']));
-            if has_dates { !words.is_empty() } else { is_distinctive && count(line, typed()) == 0 }
+            if has_dates { words.len() > count(line, typed()) } else { is_distinctive && count(line, typed()) == 0 }
         };
         if has_dates {
             candidates.iter().rposition(is_units).map_or(0, |last| last + 1)

@@ -201,3 +201,27 @@ fn rows_of_one_import_keep_what_later_ones_omit() {
         assert_eq!(prepared.unstated_columns.0, [1, 3].into());
     }
 }
+
+#[test]
+fn stored_options_never_skip_rows() {
+    for (first, spec, second) in [
+        ("t,v\nTS,ppb\n2024-01-01,1\n", "unit_lines = 1", "t,v,w\n2024-02-01,1,1\n2024-02-02,1,1\n"),
+        ("t,v\n0,10\n2024-01-01,1\n", "unit_lines = 1", "t,v\n0,10\n2024-02-01,1\n2024-02-02,1\n"),
+        ("note\n2024-01-01,1\n", "skip_lines = 1", "2024-02-01,1\n2024-02-02,1\n"),
+        ("t,v\n13/01/2024,1\n", "", "t,v\n01/02/2024,1\n02/02/2024,1\n"),
+    ] {
+        let second = import_with(second, &appending(&import(first, spec), ""));
+        assert!(second.report.rows_read == 2 && rows(&second)[0].starts_with("2024-02-01"), "{}", second.report);
+    }
+}
+
+#[test]
+fn recognizes_half_written_files_and_those_of_earlier_builds() {
+    assert!(failure("n\n1\n2\n35\n4\n", &appending(&import("n\n1\n2\n3", ""), "")).is_usage());
+    let existing = Some(ExistingTable {
+        schema: import(FIRST, "").schema,
+        sources: [xxhash_rust::xxh3::xxh3_64(FIRST.as_bytes())].into(),
+    });
+    let again = prepare(vec![file("data", FIRST)], &Options { existing, ..options("time_zone = 'Asia/Tokyo'") });
+    assert_eq!(again.unwrap().report.skipped_files, ["data"]);
+}

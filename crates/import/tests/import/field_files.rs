@@ -208,3 +208,22 @@ fn infers_times_that_are_split_or_have_another_format() {
     let joined = "Date,Time\n2024-03-05,01:30\n";
     assert!(failure(format!("{joined}2024-03-05,02:30\n"), &appending(&import(joined, ""), "")).is_usage());
 }
+
+#[test]
+fn unusual_rows_are_not_mistaken_for_structure() {
+    for (text, expected) in [
+        ("site,lead,zinc\nA,<0.5,<0.1\nB,1.2,3\nC,2.2,4\n", "A|<0.5|<0.1"),
+        ("name,city,opened,staff\nA,Rome,unknown,5\nB,Oslo,2020-01-01,6\nC,Bern,2021-01-01,7\n", "A|Rome|unknown|5"),
+        ("year,month,day,hour,min,max\n2024,1,1,0,12,20\n", "2024|1|1|0|12|20|2024-01-01T00:00:00Z"),
+        ("date,hour\n2024-01-01,1\n", "2024-01-01|1|2024-01-01T01:00:00Z"),
+        (r#"{"d":{"at":"2024-01-01"},"tags":[{"k":1}]}"#, r#"{"at":"2024-01-01"}|[{"k":1}]"#),
+        (r#"{"time":"2024-01-01","via":[{"time":"2024-01-02"}]}"#, r#"2024-01-01|[{"time":"2024-01-02"}]"#),
+        (r#"{"station":{"id":"A"},"rows":[{"v":1}]}"#, "1|A"),
+    ] {
+        assert_eq!(rows(&import(text, ""))[0], expected);
+    }
+    assert_eq!(import("TOA5,Mast\nt,v\nTS,C\n,Avg\n", "").report.rows_read, 0);
+    assert!(failure(r#"{"meta":{"found":0},"results":[]}"#, &options("")).message.contains("empty"));
+    let heights = "t,m\n2024-10-27 01:00,2\n2024-10-27 01:00,9\n2024-10-27 02:00,2\n2024-10-27 02:00,9\n";
+    assert!(has_note(&import(heights, "time_zone = 'Europe/Berlin'"), "the later instant"));
+}
