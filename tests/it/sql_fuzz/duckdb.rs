@@ -42,6 +42,10 @@ fn time_bucket(choices: &mut Choices) -> String {
     let width = choices.pick(&["'1 day'", "6 HOUR", "'45 minutes'", "1 DAY", "'1 week'", "'1 month'", "3 MONTH"]);
     let arguments = match choices.below(8) {
         0..5 => time(choices),
+        // DuckDB aligns short buckets to standard time all year. `datetime_functions.slt` covers summer time.
+        5 if matches!(width, "6 HOUR" | "'45 minutes'") => {
+            format!("t.utc, '{}'", choices.pick(&["Asia/Kolkata", "UTC"]))
+        }
         // Not Havana: DuckDB puts the first of its two midnights on 1 November into the bucket of the day before.
         5 => format!("t.utc, '{}'", choices.pick(&["America/Los_Angeles", "Europe/Berlin", "Asia/Kolkata", "UTC"])),
         6 => format!("{}, TIMESTAMP '2020-01-01 02:00:00'", wall_clock(choices)),

@@ -94,9 +94,11 @@ pub fn time_bucket(args: &[ArrayRef], result: &DataType) -> Result<ArrayRef> {
     let rows = zip_non_null(read_intervals(&args[0])?, read_micros(&args[1])?);
     let buckets = match args.get(2).map(Array::data_type) {
         None | Some(DataType::Utf8) => {
-            try_zip_with(rows, read_time_zones(args, 2)?, |(width, time), zone| match width.micros {
-                0 => Ok(zone.to_first_instant(width.bucket(zone.to_local(time), BUCKET_ORIGIN)?)),
-                _ => width.bucket(time, zone.to_instant(BUCKET_ORIGIN)),
+            try_zip_with(rows, read_time_zones(args, 2)?, |(width, time), zone| {
+                let local = width.bucket(zone.to_local(time), BUCKET_ORIGIN)?;
+                let start = if width.micros == 0 { zone.to_first_instant(local) } else { zone.to_instant(local) };
+                // A repeated or skipped start can lie after the time. TimescaleDB then steps back by whole widths.
+                if start > time { width.bucket(time, start) } else { Ok(start) }
             })
         }
         Some(DataType::Interval(_)) => try_zip_with(rows, read_intervals(&args[2])?, |(width, time), offset| {
