@@ -10,8 +10,11 @@
 //!   then compare rows by the remaining keys only, and drop rows that sort first (datafusion#23528).
 //! - For a join of two single-row inputs, planning derives more properties than plan validation does, so validation
 //!   fails.
+//! - A cast or function of a sorted column is assumed to be sorted, even the time of day (datafusion#25506).
+//! - A sort that extends the order of a subquery is moved below its LIMIT, and loses the OFFSET (datafusion#24958).
 //!
-//! A pass-through operator that declares no constants and no ordering is inserted above each affected operator. This
+//! A pass-through operator that declares no constants and no ordering is inserted above each affected operator. In
+//! the last two cases, it is inserted below the operator that would rely on the order. This
 //! costs an extra sort where the ordering was valid.
 
 use std::collections::HashSet;
@@ -25,13 +28,16 @@ use datafusion::physical_expr::equivalence::{EquivalenceClass, EquivalenceGroup}
 use datafusion::physical_expr::expressions::{Column, Literal};
 use datafusion::physical_expr::{EquivalenceProperties, PhysicalExpr};
 use datafusion::physical_plan::aggregates::{AggregateExec, AggregateMode};
-use datafusion::physical_plan::execution_plan::CardinalityEffect;
+use datafusion::physical_plan::execution_plan::{CardinalityEffect, replace_children_if_necessary};
+use datafusion::physical_plan::filter::FilterExec;
 use datafusion::physical_plan::joins::{CrossJoinExec, HashJoinExec, NestedLoopJoinExec, SortMergeJoinExec};
 use datafusion::physical_plan::projection::{ProjectionExec, make_with_child};
+use datafusion::physical_plan::sorts::sort::SortExec;
 use datafusion::physical_plan::statistics::{ChildStats, StatisticsArgs};
 use datafusion::physical_plan::union::UnionExec;
 use datafusion::physical_plan::{DisplayAs, DisplayFormatType, ExecutionPlan, PlanProperties};
 
+use crate::execution::window_memory::window_functions;
 use crate::planning::unary_operator::unary_operator;
 
 /// Inserts a [`FewerClaimsExec`] above each affected operator. Must run after join selection, and before sorts and
@@ -57,7 +63,58 @@ fn restrict(
         Some(trusted) => Ok(Transformed::yes(Arc::new(FewerClaimsExec::new(plan, trusted)?) as Arc<dyn ExecutionPlan>)),
         None => Ok(Transformed::no(plan)),
     };
-    plan.transform_up(wrap).data()
+    plan.transform_up(|plan| hide_input_order(plan)?.transform_data(wrap)).data()
+}
+
+/// Hides the order of an operator's input, unless that order is known to be valid for the operator's keys.
+fn hide_input_order(plan: Arc<dyn ExecutionPlan>) -> Result<Transformed<Arc<dyn ExecutionPlan>>> {
+    let keys = order_keys(&plan);
+    // Grouping sets over sorted rows may emit a group before it is complete (datafusion#24422).
+    let has_one_key_set = plan.downcast_ref::<AggregateExec>().is_none_or(|grouping| grouping.group_expr().is_single());
+    if keys.is_empty() || !has_doubtful_order(plan.children()[0], has_one_key_set.then_some(keys)) {
+        return Ok(Transformed::no(plan));
+    }
+    let input = FewerClaimsExec::new(Arc::clone(plan.children()[0]), TrustedProperties::Equivalences)?;
+    replace_children_if_necessary(plan, vec![Arc::new(input)]).map(Transformed::yes)
+}
+
+/// Returns the expressions by which an operator needs or prefers its input to be sorted.
+fn order_keys(plan: &Arc<dyn ExecutionPlan>) -> Vec<Arc<dyn PhysicalExpr>> {
+    let mut keys = Vec::new();
+    let mut order = Vec::new();
+    if let Some(sort) = plan.downcast_ref::<SortExec>() {
+        order.extend(sort.expr().iter());
+    } else if let Some(function) = window_functions(plan).first() {
+        keys.extend_from_slice(function.partition_by());
+        order.extend(function.order_by());
+    } else if let Some(grouping) = plan.downcast_ref::<AggregateExec>()
+        && !matches!(grouping.mode(), AggregateMode::Final | AggregateMode::FinalPartitioned)
+    {
+        keys = grouping.group_expr().input_exprs();
+        order.extend(grouping.aggr_expr().iter().flat_map(|function| function.order_bys()));
+    }
+    keys.extend(order.into_iter().map(|key| Arc::clone(&key.expr)));
+    keys
+}
+
+/// Returns whether `plan` contains a limit, a sort, or a window that is not sorted by all of `keys`. Leaves declare no
+/// order. `keys` is `None` below an operator through which they cannot be traced.
+fn has_doubtful_order(plan: &Arc<dyn ExecutionPlan>, keys: Option<Vec<Arc<dyn PhysicalExpr>>>) -> bool {
+    if plan.fetch().is_some() || plan.is::<SortExec>() {
+        return true;
+    }
+    if !window_functions(plan).is_empty() {
+        let sorted = order_keys(plan);
+        return !keys.is_some_and(|keys| keys.iter().all(|key| sorted.contains(key)));
+    }
+    let keys = keys.and_then(|keys| match plan.downcast_ref::<ProjectionExec>() {
+        Some(projection) => {
+            let indices = keys.iter().map(|key| key.downcast_ref::<Column>().map(Column::index));
+            indices.map(|index| Some(Arc::clone(&projection.expr()[index?].expr))).collect()
+        }
+        None => plan.downcast_ref::<FilterExec>()?.projection().is_none().then_some(keys),
+    });
+    !plan.is::<FewerClaimsExec>() && plan.children().into_iter().any(|child| has_doubtful_order(child, keys.clone()))
 }
 
 /// The properties of an operator that can be trusted.
