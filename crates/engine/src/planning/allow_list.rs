@@ -1,5 +1,5 @@
-//! The functions and plan nodes that a statement may use. Everything else is rejected, so upgrading DataFusion never
-//! enables a feature implicitly.
+//! The functions and plan nodes that a statement may use, and the optimizer rules that may change its plan. Everything
+//! else is excluded, so upgrading DataFusion never enables a feature implicitly.
 //!
 //! Scanning nodes register only these functions, so a peer cannot make them evaluate one that the Leader would reject.
 
@@ -8,9 +8,13 @@ use std::sync::{Arc, LazyLock};
 
 use datafusion::execution::SessionStateDefaults as Defaults;
 use datafusion::logical_expr::{AggregateUDF, LogicalPlan, ScalarUDF};
+use datafusion::optimizer::Optimizer;
+use datafusion::physical_optimizer::optimizer::PhysicalOptimizer;
 
+use super::exchange_strategy::PhysicalRule;
 use super::extension::Extension;
-use super::sql;
+use super::sql::bounded_rules::{Guard, LogicalRule, UNGUARDED, bounded};
+use super::sql::{self, correlation, filter_pushdown, in_lists, join_keys, unique_keys, windows};
 use crate::functions::string_limits::GROWTH_BY_FUNCTION;
 use crate::functions::{datetime, distance};
 
@@ -33,6 +37,50 @@ const AGGREGATES: &str = "any_value approx_distinct approx_median approx_percent
     arg_max arg_min count_if mode percentile_disc";
 
 const WINDOWS: &str = "cume_dist dense_rank lag lead ntile percent_rank rank row_number";
+
+/// The allowed logical optimizer rules, with their guards.
+const LOGICAL_RULES: [(&str, Guard); 21] = [
+    ("rewrite_set_comparison", UNGUARDED),
+    ("optimize_unions", UNGUARDED),
+    ("simplify_expressions", in_lists::guard),
+    ("replace_distinct_aggregate", unique_keys::guard_duplicates),
+    ("eliminate_join", unique_keys::guard_joins),
+    ("decorrelate_predicate_subquery", correlation::guard_predicates),
+    ("scalar_subquery_to_join", correlation::guard_scalars),
+    ("decorrelate_lateral_join", correlation::guard_lateral),
+    ("extract_equijoin_predicate", join_keys::guard),
+    ("eliminate_duplicated_expr", unique_keys::guard_duplicates),
+    ("eliminate_filter", UNGUARDED),
+    ("eliminate_cross_join", UNGUARDED),
+    ("eliminate_limit", UNGUARDED),
+    ("propagate_empty_relation", UNGUARDED),
+    ("eliminate_outer_join", UNGUARDED),
+    ("push_down_limit", UNGUARDED),
+    ("push_down_filter", filter_pushdown::guard),
+    ("single_distinct_aggregation_to_group_by", UNGUARDED),
+    ("eliminate_group_by_constant", UNGUARDED),
+    ("common_sub_expression_eliminate", windows::guard),
+    ("optimize_projections", unique_keys::guard_groupings),
+];
+
+/// The allowed physical optimizer rules. [`sql::plan_properties`] restricts what they may assume.
+const PHYSICAL_RULES: &str = "OutputRequirements join_selection LimitedDistinctAggregation EnsureRequirements \
+    CombinePartialFinalAggregate OptimizeAggregateOrder ProjectionPushdown LimitPushdown TopKRepartition \
+    EnsureCooperative SanityCheckPlan";
+
+/// Returns the allowed logical optimizer rules in DataFusion's order.
+pub(super) fn logical_rules() -> impl Iterator<Item = LogicalRule> {
+    Optimizer::new().rules.into_iter().filter_map(|rule| {
+        let (_, guard) = LOGICAL_RULES.iter().find(|(name, _)| *name == rule.name())?;
+        Some(bounded(rule, *guard))
+    })
+}
+
+/// Returns the allowed physical optimizer rules in DataFusion's order.
+pub(super) fn physical_rules() -> impl Iterator<Item = PhysicalRule> {
+    let is_allowed = |rule: &PhysicalRule| PHYSICAL_RULES.split_whitespace().any(|name| name == rule.name());
+    PhysicalOptimizer::new().rules.into_iter().filter(is_allowed)
+}
 
 /// Returns the scalar functions that Overlay adds to DataFusion's.
 pub fn overlay_scalar_functions() -> impl Iterator<Item = Arc<ScalarUDF>> {
@@ -97,6 +145,38 @@ mod tests {
     use std::collections::BTreeSet;
 
     use super::*;
+
+    /// Fails if a DataFusion upgrade adds, renames or removes a rule, so that each one is reviewed.
+    #[test]
+    fn every_optimizer_rule_is_reviewed() {
+        let excluded = [
+            // A result computed from statistics would have no coverage. Without this rule, leaves can safely report
+            // exact statistics.
+            "aggregate_statistics",
+            // After an outer join, these move a condition to the wrong side if both sides have a column of the same
+            // name. Leaves have already received their conditions by then.
+            "FilterPushdown",
+            "FilterPushdown(Post)",
+            // This pushes a LIMIT through windows (datafusion#25066), and confuses columns of the same name.
+            "LimitAggregation",
+            // This keeps too few rows if one window looks ahead in the results of another.
+            "LimitPushPastWindows",
+            // These serve structs and sorted files, which tables do not expose.
+            "extract_leaf_expressions",
+            "push_down_leaf_projections",
+            "PushdownSort",
+            // These do nothing with DataFusion's default options.
+            "filter_null_join_keys",
+            "unions_to_filter",
+            "HashJoinBuffering",
+            "WindowTopN",
+        ];
+        let allowed = LOGICAL_RULES.map(|(name, _)| name).into_iter().chain(PHYSICAL_RULES.split_whitespace());
+        let logical = Optimizer::new().rules;
+        let physical = PhysicalOptimizer::new().rules;
+        let upstream = logical.iter().map(|rule| rule.name()).chain(physical.iter().map(|rule| rule.name()));
+        assert_eq!(BTreeSet::from_iter(upstream), BTreeSet::from_iter(allowed.chain(excluded)));
+    }
 
     /// Fails if a DataFusion upgrade adds functions, so that each one is reviewed.
     #[test]

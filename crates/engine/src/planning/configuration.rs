@@ -7,7 +7,7 @@ use datafusion::execution::object_store::ObjectStoreRegistry;
 use datafusion::execution::runtime_env::RuntimeEnv;
 use datafusion::execution::{SessionState, SessionStateBuilder, TaskContext};
 use datafusion::logical_expr::planner::ExprPlanner;
-use datafusion::physical_optimizer::optimizer::PhysicalOptimizer;
+use datafusion::optimizer::extract_equijoin_predicate::ExtractEquijoinPredicate;
 use datafusion::prelude::SessionConfig;
 use object_store::ObjectStore;
 use overlay_core::api::request::{CATALOG, SCHEMA};
@@ -21,26 +21,17 @@ use crate::functions::checked_sum::exact_sum;
 use crate::functions::interval_multiply::IntervalMultiplyPlanner;
 use crate::functions::sliding_window::MovingAggregate;
 use crate::functions::string_limits;
-use crate::planning::sql::bounded_rules::bounded_rules;
+use crate::planning::sql::bounded_rules::{LogicalRule, UNGUARDED, bounded};
 use crate::planning::sql::decimals::DecimalOperators;
 use crate::planning::sql::join_using::MergedColumnPlanner;
 use crate::planning::sql::number_types::WideOperands;
 use crate::planning::sql::semi_joins::DeduplicateSemiJoins;
 use crate::planning::sql::signed_results::SignedResults;
 use crate::planning::sql::times::TimePlanner;
-use crate::planning::sql::{aggregates, analysis, common_types, output_names, plan_properties};
+use crate::planning::sql::{
+    aggregates, analysis, common_types, in_subqueries, output_names, plan_properties, range_frames, unique_keys,
+};
 use crate::series;
-
-/// Returns whether to use this physical optimizer rule of DataFusion.
-fn is_rule_enabled(rule: &str) -> bool {
-    // A result computed from statistics would have no coverage. Without this rule, leaves can safely report exact
-    // statistics.
-    let is_from_statistics = rule == "aggregate_statistics";
-    // After an outer join, this rule moves a condition to the wrong side if both sides have a column of the same name.
-    // Leaves have already received their conditions by then.
-    let is_filter_pushdown = rule.starts_with("FilterPushdown");
-    !is_from_statistics && !is_filter_pushdown
-}
 
 /// Returns the template for sessions: the options, functions and rules, but no tables.
 pub(super) fn session_state(
@@ -63,12 +54,15 @@ pub(super) fn session_state(
     options.execution.skip_physical_aggregate_schema_check = true;
     // With work stealing, a partition that is polled alone would drain its siblings.
     options.execution.enable_file_stream_work_stealing = false;
-    // This optimization pushes a LIMIT through windows (datafusion#25066), and confuses a column with a key of the same
-    // name.
-    options.optimizer.enable_topk_aggregation = false;
-    let rules = PhysicalOptimizer::new().rules.into_iter().filter(|rule| is_rule_enabled(rule.name()));
-    let rules = rules.flat_map(|rule| match rule.name() {
+    // The first of these extracts the keys that `sql::join_keys` has held back.
+    let last_rules: [LogicalRule; 2] = [Arc::new(ExtractEquijoinPredicate), Arc::new(DeduplicateSemiJoins)];
+    let rules = allow_list::physical_rules().flat_map(|rule| match rule.name() {
         "join_selection" => vec![rule, physical_rule("fewer_claims", |plan, _| plan_properties::optimize(plan))],
+        "SanityCheckPlan" => vec![
+            physical_rule("null_peers", |plan, _| range_frames::wait_for_null_peers(plan)),
+            physical_rule("one_probe_stream", |plan, _| in_subqueries::probe_in_one_stream(plan)),
+            rule,
+        ],
         _ => vec![rule],
     });
     let by_series = physical_rule("by_series", |plan, options| {
@@ -78,7 +72,10 @@ pub(super) fn session_state(
         .with_config(config)
         .with_runtime_env(runtime)
         .with_default_features()
-        .with_relation_planners(vec![Arc::new(output_names::UniqueSubqueryColumns)])
+        .with_relation_planners(vec![
+            Arc::new(output_names::UniqueSubqueryColumns),
+            Arc::new(unique_keys::TablesWithoutKeys),
+        ])
         .with_physical_optimizer_rules(exchange.rules(std::iter::once(by_series).chain(rules).collect()));
     // DataFusion's table functions can generate unlimited rows. See `sql::table_functions` for the bounded
     // replacements.
@@ -104,7 +101,9 @@ pub(super) fn session_state(
         .with_scalar_functions(functions)
         .with_aggregate_functions(aggregates)
         .with_analyzer_rules(analysis::rules(extension.rewrites))
-        .with_optimizer_rules(bounded_rules([Arc::new(DeduplicateSemiJoins) as _]))
+        .with_optimizer_rules(
+            allow_list::logical_rules().chain(last_rules.map(|rule| bounded(rule, UNGUARDED))).collect(),
+        )
         .build()
 }
 

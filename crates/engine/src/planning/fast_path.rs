@@ -32,6 +32,7 @@ use super::leaf::OverlayScanExec;
 use super::row_count::RowCountExec;
 use super::session::TableQuery;
 use super::sql::column_scope::normalize_ident;
+use super::sql::in_lists;
 use super::sql_policy;
 use super::time_ranges::to_time_ranges;
 use crate::exchange::leaf_reader::{LeafSpec, PinnedPartition, PinnedTable, QueryContext};
@@ -223,7 +224,8 @@ fn to_physical(
     let simplifier = ExprSimplifier::new(context);
     let coerce = |expr| simplifier.coerce(expr, columns);
     let typed = analysis::rewrite_expression(condition.clone(), columns, zone, coerce).ok()?;
-    let simplified = to_time_ranges(simplifier.simplify(typed).ok()?, columns).ok()?;
+    let simplified = simplifier.simplify(in_lists::hide(typed, true).ok()?.data).and_then(in_lists::reveal);
+    let simplified = to_time_ranges(simplified.ok()?.data, columns).ok()?;
     let planning = PhysicalPlanningContext::default();
     create_physical_expr(&simplified, columns, &ExecutionProps::new(), &planning).ok()
 }

@@ -159,7 +159,7 @@ impl StatementError {
 }
 
 /// The message for a subquery that DataFusion cannot turn into a join.
-const UNSUPPORTED_SUBQUERY: &str = "a subquery of this form is not supported here; write it as a join, or use it in WHERE and \
+pub(super) const UNSUPPORTED_SUBQUERY: &str = "a subquery of this form is not supported here; write it as a join, or use it in WHERE and \
     correlate it by equalities only";
 
 /// The message for a conflict between names that DataFusion has generated.

@@ -11,8 +11,10 @@
 use std::collections::VecDeque;
 
 use datafusion::common::tree_node::{TreeNode, TreeNodeRecursion};
+use datafusion::logical_expr::expr::WindowFunction;
 use datafusion::logical_expr::{
-    BinaryExpr, Cast, Expr, LogicalPlan, TryCast, WindowFrame, WindowFrameBound, WindowFrameUnits,
+    BinaryExpr, Cast, Expr, LogicalPlan, Operator, TryCast, WindowFrame, WindowFrameBound, WindowFrameUnits,
+    WindowFunctionDefinition, lit,
 };
 use datafusion::sql::parser::{DFParserBuilder, Statement};
 use datafusion::sql::sqlparser::ast;
@@ -23,6 +25,7 @@ use datafusion::sql::sqlparser::tokenizer::Token;
 use crate::exchange::leaf_reader::PinnedTable;
 use crate::planning::extension::Extension;
 use crate::planning::sql::aggregate_order::COLLECTING_AGGREGATES;
+use crate::planning::sql::in_lists::is_null;
 use crate::planning::sql::session_time::literal_str;
 use crate::planning::sql::{asof_join, expanded_size, pivot, pivot_tokens, statement, unsupported};
 use crate::planning::sql_error::{syntax_error_message, tokenize};
@@ -257,6 +260,10 @@ fn check_expression(expr: &Expr) -> Option<SqlRejection> {
         Expr::BinaryExpr(BinaryExpr { op, right, .. }) if is_regex(*op) && !is_constant(right) => {
             Some(SqlRejection::RegexNotConstant)
         }
+        // DataFusion simplifies `x XOR x` to 0 even for NULL (datafusion#24248).
+        Expr::BinaryExpr(BinaryExpr { op: Operator::BitwiseXor, .. }) => {
+            Some(SqlRejection::unsupported("XOR", "write (a | b) - (a & b)"))
+        }
         Expr::ScalarFunction(function) => {
             let text = function.args.get(1).and_then(literal_str);
             match function.name() {
@@ -267,14 +274,54 @@ fn check_expression(expr: &Expr) -> Option<SqlRejection> {
                 name if name.starts_with("regexp_") && !function.args.get(1).is_some_and(is_constant) => {
                     Some(SqlRejection::RegexNotConstant)
                 }
+                // DataFusion formats a constant time with the format of the first row (datafusion#25700).
+                "to_char" if !function.args.get(1).is_none_or(is_constant) => {
+                    Some(SqlRejection::unsupported("a format that varies by row", "use CASE with constant formats"))
+                }
+                // DataFusion always takes the group from the first match (datafusion#24991).
+                "regexp_instr" if function.args.len() > 5 && function.args[3] != lit(1_i64) => {
+                    Some(SqlRejection::unsupported("a group of a later match", "pass a later start position"))
+                }
                 "to_char" | "to_date" | "to_timestamp" => text
                     .filter(|format| !format.contains('%'))
                     .map(|format| SqlRejection::TimeFormat(format.to_owned())),
                 _ => None,
             }
         }
+        Expr::AggregateFunction(call) if call.params.distinct => {
+            // DataFusion ignores DISTINCT in the first case (datafusion#24989), and fails in the second (datafusion#25461).
+            let is_unsupported = call.func.name() == "bit_xor" || matches!(&call.params.args[..], [a, b] if a == b);
+            is_unsupported.then(|| unsupported_distinct(call.func.name()))
+        }
+        Expr::WindowFunction(call) => check_window_function(call),
         _ => None,
     }
+}
+
+/// Returns a rejection if DataFusion would ignore or misread a part of the call.
+fn check_window_function(call: &WindowFunction) -> Option<SqlRejection> {
+    let name = call.fun.name();
+    Some(match (name, call.params.args.as_slice()) {
+        _ if call.params.distinct && matches!(call.fun, WindowFunctionDefinition::WindowUDF(_)) => {
+            unsupported_distinct(name)
+        }
+        ("first_value" | "last_value", []) | ("first_value" | "last_value" | "count", [_, _, ..]) => {
+            SqlRejection::Syntax(format!("window function {name} takes one argument"))
+        }
+        ("nth_value", [] | [_]) => SqlRejection::Syntax(format!("window function {name} takes two arguments")),
+        ("lag" | "lead" | "nth_value", [_, offset, ..]) if is_null(offset) => {
+            SqlRejection::unsupported(format!("a NULL offset in {name}"), "pass an integer")
+        }
+        // A frame of NULLs would give 0 (datafusion#26485).
+        ("bit_xor", _) if !call.params.window_frame.is_ever_expanding() => {
+            SqlRejection::unsupported("bit_xor over a moving frame", "start the frame at UNBOUNDED PRECEDING")
+        }
+        _ => return None,
+    })
+}
+
+fn unsupported_distinct(function: &str) -> SqlRejection {
+    SqlRejection::unsupported(format!("{function}(DISTINCT …)"), "use SELECT DISTINCT in a subquery")
 }
 
 /// Returns whether the frame extends at most `COLLECTED_ROWS_MAX` rows in each direction.

@@ -20,9 +20,9 @@ use overlay_core::time_zone::TimeZone;
 use super::volatile_calls::VolatileCalls;
 use super::{
     aggregate_filters, aggregate_macros, aggregate_order, aggregate_subqueries, boolean_tests, cast_equalities,
-    common_types, correlated_keys, decimals, in_lists, in_subqueries, integers, intervals, join_using, limits,
-    multiset_operations, negative_zero, number_types, outer_types, range_frames, rounded_casts, running_extrema,
-    session_time, sliding_windows, string_arguments, times, windows,
+    common_types, decimals, in_lists, in_subqueries, integers, intervals, join_using, limits, multiset_operations,
+    negative_zero, number_types, outer_types, range_frames, rounded_casts, running_extrema, session_time,
+    simplifications, sliding_windows, string_arguments, times, windows,
 };
 use crate::functions::string_limits;
 
@@ -49,6 +49,7 @@ const BEFORE_COERCION: RewritePass = RewritePass {
     top_down: &[common_types::rewrite_list, in_lists::rewrite, boolean_tests::rewrite],
     bottom_up: &[
         number_types::rewrite,
+        simplifications::rewrite,
         common_types::rewrite,
         range_frames::rewrite,
         intervals::rewrite_windows,
@@ -92,11 +93,10 @@ const AFTER_COERCION: RewritePass = RewritePass {
         cast_equalities::move_constant_right,
         cast_equalities::rewrite,
         times::hide_date_difference,
-        in_subqueries::alias_cast_output,
         aggregate_order::match_distinct_key,
     ],
     extension: &[],
-    nodes_last: &[intervals::rewrite_keys, windows::regroup, correlated_keys::rewrite],
+    nodes_last: &[intervals::rewrite_keys, negative_zero::rewrite_results, windows::regroup],
     changes_types: false,
     applies_time_zone: true,
 };
@@ -173,24 +173,29 @@ impl RewritePass {
     /// Rewrites the expressions of one node, preserving output column names.
     fn rewrite_expressions(&self, plan: LogicalPlan, zone: TimeZone) -> Result<Transformed<LogicalPlan>> {
         let columns = input_columns(&plan)?;
-        let names = NamePreserver::new(&plan);
-        let mut rewrite = |expr: Expr| {
-            if matches!(expr, Expr::Column(_)) {
-                return Ok(Transformed::no(expr));
-            }
-            let name = names.save(&expr);
-            let rewritten = self.rewrite(expr, &columns, zone)?;
-            Ok(match rewritten.transformed {
-                true => rewritten.update_data(|expr| name.restore(expr)),
-                false => rewritten,
-            })
-        };
-        plan.map_expressions(|expr| match expr {
-            // Each key of a grouping set is a column with a name of its own.
-            Expr::GroupingSet(_) => expr.map_children(&mut rewrite),
-            _ => rewrite(expr),
-        })
+        map_named_expressions(plan, |expr| self.rewrite(expr, &columns, zone))
     }
+}
+
+/// Applies `rewrite` to each expression of one node, preserving output column names.
+pub fn map_named_expressions(
+    plan: LogicalPlan,
+    rewrite: impl Fn(Expr) -> Result<Transformed<Expr>>,
+) -> Result<Transformed<LogicalPlan>> {
+    let names = NamePreserver::new(&plan);
+    let rewrite = |expr: Expr| {
+        let name = names.save(&expr);
+        let rewritten = rewrite(expr)?;
+        Ok(match rewritten.transformed {
+            true => rewritten.update_data(|expr| name.restore(expr)),
+            false => rewritten,
+        })
+    };
+    plan.map_expressions(|expr| match expr {
+        // Each key of a grouping set is a column with a name of its own.
+        Expr::GroupingSet(_) => expr.map_children(rewrite),
+        _ => rewrite(expr),
+    })
 }
 
 impl fmt::Debug for RewritePass {

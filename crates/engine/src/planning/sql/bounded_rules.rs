@@ -1,4 +1,4 @@
-//! Wraps the optimizer rules to limit plan growth and to support cancellation.
+//! Wraps the optimizer rules to apply their guards, to limit plan growth and to support cancellation.
 //!
 //! When DataFusion pushes a condition below a projection, it inlines the definition of each column. If each subquery in
 //! a chain references a column of the previous one twice, a condition of a few bytes grows to gigabytes, without memory
@@ -11,7 +11,6 @@ use std::sync::Arc;
 use datafusion::common::tree_node::{Transformed, TreeNode, TreeNodeRecursion};
 use datafusion::common::{Result, plan_err};
 use datafusion::logical_expr::{Expr, LogicalPlan};
-use datafusion::optimizer::optimizer::Optimizer;
 use datafusion::optimizer::{ApplyOrder, OptimizerConfig, OptimizerRule};
 use overlay_scheduler::cancellation::CancelToken;
 
@@ -24,12 +23,32 @@ thread_local! {
     static CANCEL_TOKEN: RefCell<Option<CancelToken>> = const { RefCell::new(None) };
 }
 
-/// Returns DataFusion's logical optimizer rules followed by `additional`, each wrapped with the size check.
-pub fn bounded_rules(
-    additional: impl IntoIterator<Item = Arc<dyn OptimizerRule + Send + Sync>>,
-) -> Vec<Arc<dyn OptimizerRule + Send + Sync>> {
-    let rules = Optimizer::new().rules.into_iter().chain(additional);
-    rules.map(|rule| Arc::new(BoundedRule(rule)) as Arc<dyn OptimizerRule + Send + Sync>).collect()
+/// A logical optimizer rule.
+pub type LogicalRule = Arc<dyn OptimizerRule + Send + Sync>;
+
+/// Runs in place of a rule, and applies it only to plans on which it is correct.
+pub type Guard = fn(LogicalPlan, Rule) -> Result<Transformed<LogicalPlan>>;
+
+/// The guard of a rule without known defects.
+pub const UNGUARDED: Guard = |plan, rule| rule.apply(plan);
+
+/// A rule with the configuration of the current query.
+#[derive(Clone, Copy)]
+pub struct Rule<'a> {
+    inner: &'a dyn OptimizerRule,
+    pub config: &'a dyn OptimizerConfig,
+}
+
+impl Rule<'_> {
+    /// Applies the rule without its guard.
+    pub fn apply(self, plan: LogicalPlan) -> Result<Transformed<LogicalPlan>> {
+        self.inner.rewrite(plan, self.config)
+    }
+}
+
+/// Wraps a rule with its guard and the size check.
+pub fn bounded(rule: LogicalRule, guard: Guard) -> LogicalRule {
+    Arc::new(BoundedRule { rule, guard })
 }
 
 /// Runs `optimize` on this thread. The bounded rules fail once `cancel_token` is cancelled.
@@ -46,15 +65,18 @@ pub fn with_cancellation<T>(cancel_token: &CancelToken, optimize: impl FnOnce() 
 }
 
 #[derive(Debug)]
-struct BoundedRule(Arc<dyn OptimizerRule + Send + Sync>);
+struct BoundedRule {
+    rule: LogicalRule,
+    guard: Guard,
+}
 
 impl OptimizerRule for BoundedRule {
     fn name(&self) -> &str {
-        self.0.name()
+        self.rule.name()
     }
 
     fn apply_order(&self) -> Option<ApplyOrder> {
-        self.0.apply_order()
+        self.rule.apply_order()
     }
 
     fn rewrite(&self, plan: LogicalPlan, config: &dyn OptimizerConfig) -> Result<Transformed<LogicalPlan>> {
@@ -62,7 +84,7 @@ impl OptimizerRule for BoundedRule {
         if let Some(reason) = reason {
             return plan_err!("planning was interrupted: {reason}");
         }
-        let rewritten = self.0.rewrite(plan, config)?;
+        let rewritten = (self.guard)(plan, Rule { inner: self.rule.as_ref(), config })?;
         // A pushed-down expression ends up in a new child node, so check the inputs too.
         let mut nodes = std::iter::once(&rewritten.data).chain(rewritten.data.inputs());
         if rewritten.transformed && nodes.any(is_too_large) {

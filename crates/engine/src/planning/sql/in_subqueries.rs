@@ -4,9 +4,6 @@
 //! becomes a mark join, whose mark is false where SQL requires NULL (datafusion#21309). `x NOT IN (…) OR y` then
 //! returns extra rows. This module computes the NULL case explicitly: the result is NULL if no value matches, and
 //! either the subquery returns a NULL, or `x` is NULL and the subquery is not empty.
-//!
-//! If the subquery's value is cast to the type of `x`, it keeps the name of the underlying column. Planning then fails
-//! if the subquery also has an outer reference to that column, so the value is given its own name.
 
 use std::sync::Arc;
 
@@ -17,6 +14,10 @@ use datafusion::logical_expr::utils::{conjunction, split_conjunction_owned};
 use datafusion::logical_expr::{
     BinaryExpr, Expr, ExprSchemable, LogicalPlan, LogicalPlanBuilder, Operator, Subquery, lit, when,
 };
+use datafusion::physical_plan::ExecutionPlan;
+use datafusion::physical_plan::coalesce_partitions::CoalescePartitionsExec;
+use datafusion::physical_plan::execution_plan::replace_children_if_necessary;
+use datafusion::physical_plan::joins::HashJoinExec;
 
 use crate::functions::opaque::opaque;
 
@@ -39,20 +40,18 @@ pub fn rewrite(plan: LogicalPlan) -> Result<Transformed<LogicalPlan>> {
     Ok(Transformed::new_transformed(LogicalPlan::Filter(filter), is_changed))
 }
 
-/// Names the output of a correlated subquery after its cast expression. Must run after type coercion.
-pub fn alias_cast_output(expr: Expr, _: &DFSchema) -> Result<Transformed<Expr>> {
-    let Expr::InSubquery(mut test) = expr else { return Ok(Transformed::no(expr)) };
-    let cast = match test.subquery.subquery.as_ref() {
-        LogicalPlan::Projection(projection) if !test.subquery.outer_ref_columns.is_empty() => {
-            projection.expr.first().filter(|value| matches!(value, Expr::Cast(_))).cloned().zip(Some(&projection.input))
+/// Makes the join of a NOT IN read its subquery as one stream. Otherwise, the last stream to finish may miss that
+/// another has just found a NULL (datafusion#25076).
+pub fn probe_in_one_stream(plan: Arc<dyn ExecutionPlan>) -> Result<Arc<dyn ExecutionPlan>> {
+    let merge = |plan: Arc<dyn ExecutionPlan>| match plan.downcast_ref::<HashJoinExec>() {
+        Some(join) if join.null_aware && join.right().properties().partitioning.partition_count() > 1 => {
+            let values = Arc::new(CoalescePartitionsExec::new(Arc::clone(join.right())));
+            let inputs = vec![Arc::clone(join.left()), values];
+            replace_children_if_necessary(plan, inputs).map(Transformed::yes)
         }
-        _ => None,
+        _ => Ok(Transformed::no(plan)),
     };
-    let Some((value, input)) = cast else { return Ok(Transformed::no(Expr::InSubquery(test))) };
-    let name = value.to_string();
-    let plan = LogicalPlanBuilder::from(Arc::clone(input)).project([value.alias(name)])?.build()?;
-    test.subquery.subquery = Arc::new(plan);
-    Ok(Transformed::yes(Expr::InSubquery(test)))
+    Ok(plan.transform_up(merge)?.data)
 }
 
 /// Rewrites `NOT (x IN (…))` as `x NOT IN (…)`.
@@ -64,10 +63,11 @@ fn push_down_not(condition: Expr) -> Expr {
     }
 }
 
-/// Returns whether DataFusion evaluates `test` correctly as a top-level condition. For NOT IN, the value must reference
-/// a column and the subquery must be uncorrelated.
+/// Returns whether DataFusion evaluates `test` correctly as a top-level condition. For NOT IN, the subquery must be
+/// uncorrelated, and the value must be a column: DataFusion overlooks a NULL that is computed (datafusion#25024).
 fn is_supported_at_top_level(test: &InSubquery) -> bool {
-    !test.negated || (test.subquery.outer_ref_columns.is_empty() && test.expr.any_column_refs())
+    let value = if let Expr::Cast(cast) = test.expr.as_ref() { &cast.expr } else { &test.expr };
+    !test.negated || (test.subquery.outer_ref_columns.is_empty() && matches!(**value, Expr::Column(_)))
 }
 
 fn expand_condition(condition: Expr, columns: &DFSchema) -> Result<Transformed<Expr>> {

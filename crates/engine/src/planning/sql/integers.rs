@@ -33,11 +33,9 @@ pub fn rewrite(expr: Expr, columns: &DFSchema) -> Result<Transformed<Expr>> {
             }
             _ => Ok(Transformed::no(Expr::BinaryExpr(BinaryExpr { left, op, right }))),
         },
+        // The optimizer would also mistake a negation for a bitwise NOT (datafusion#24668).
         Expr::Negative(inner) if is_integer(&inner, columns) && !matches!(*inner, Expr::Literal(..)) => {
-            match magnitude_bound(&inner, columns)? <= i64::MAX as u128 {
-                true => Ok(Transformed::yes(Expr::Negative(Box::new(widen(*inner, columns)?)))),
-                false => build_operation(CheckedOperator::Subtract, lit(0_i64), *inner, columns),
-            }
+            Ok(Transformed::yes(build_operation(CheckedOperator::Subtract, lit(0_i64), *inner, columns)?.data))
         }
         // `abs` computes in its argument's type, in which the minimum value cannot be negated.
         Expr::ScalarFunction(mut call)

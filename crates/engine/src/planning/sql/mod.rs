@@ -31,12 +31,17 @@
 //! - [`in_subqueries`] and [`boolean_tests`] correct the handling of NULL;
 //! - [`aggregate_subqueries`] handles subqueries that always return a row;
 //! - [`cast_equalities`], [`limits`] and [`running_extrema`] block invalid optimizer inferences, using [`opaque`];
-//! - [`correlated_keys`] allows a subquery to be correlated by an expression;
+//! - [`simplifications`] avoids expressions that would be simplified incorrectly;
 //! - [`outer_types`] propagates changed column types into correlated subqueries;
 //! - [`windows`] regroups window functions by sort key;
 //! - [`multiset_operations`] counts duplicates in `INTERSECT ALL` and `EXCEPT ALL`;
 //! - [`percentile`] interpolates at full precision, and [`rounded_casts`] rounds numeric casts;
 //! - [`sliding_windows`] avoids residual rounding errors in moving sums.
+//!
+//! Guards of the optimizer rules in [`super::allow_list`]:
+//! - [`correlation`] moves correlated conditions only past operators where that is valid;
+//! - [`unique_keys`] hides incorrect functional dependencies, and [`join_keys`] keeps each key's rule for NULL;
+//! - [`filter_pushdown`] keeps conditions above totals, and [`in_lists`] keeps lists from being merged.
 //!
 //! Aggregates, decimals and volatile functions:
 //! - [`aggregates`] lists the aggregate functions, including those of [`aggregate_macros`] and [`ordered_sets`];
@@ -50,7 +55,7 @@
 //! - [`string_limits`] limits the size of the strings that functions produce.
 //!
 //! Rewrites that affect execution:
-//! - [`plan_properties`] removes incorrect ordering and constant properties from joins and totals;
+//! - [`plan_properties`] removes incorrect ordering and constant properties;
 //! - [`semi_joins`] deduplicates the subquery side of a semi join.
 
 pub mod aggregate_filters;
@@ -66,18 +71,20 @@ pub mod cast_equalities;
 pub mod cast_labels;
 pub mod column_scope;
 pub mod common_types;
-pub mod correlated_keys;
+pub mod correlation;
 pub mod decimal_literals;
 pub mod decimals;
 pub mod distinct_on;
 pub mod expanded_size;
 pub mod fetch;
+pub mod filter_pushdown;
 pub mod function_call;
 pub mod ignored_clauses;
 pub mod in_lists;
 pub mod in_subqueries;
 pub mod integers;
 pub mod intervals;
+pub mod join_keys;
 pub mod join_using;
 pub mod like_escape;
 pub mod limits;
@@ -103,6 +110,7 @@ pub mod semi_joins;
 pub mod session_time;
 pub mod signed_results;
 pub mod similar_to;
+pub mod simplifications;
 pub mod sliding_windows;
 pub mod statement;
 pub mod string_arguments;
@@ -110,6 +118,7 @@ pub mod subqueries;
 pub mod table_functions;
 pub mod time_syntax;
 pub mod times;
+pub mod unique_keys;
 pub mod unsupported;
 pub mod volatile_calls;
 pub mod volatile_copies;

@@ -13,6 +13,7 @@ use std::sync::Arc;
 
 use arrow::datatypes::{Field, Fields, Schema, SchemaRef};
 use datafusion::common::Result;
+use datafusion::common::tree_node::TreeNode;
 use datafusion::logical_expr as logical;
 use datafusion::logical_expr::LogicalPlanBuilder;
 use datafusion::logical_expr::planner::{PlannedRelation, RelationPlanner, RelationPlannerContext, RelationPlanning};
@@ -67,8 +68,19 @@ impl RelationPlanner for UniqueSubqueryColumns {
             });
             plan = LogicalPlanBuilder::from(plan).project(columns)?.build()?;
         }
-        Ok(RelationPlanning::Planned(Box::new(PlannedRelation::new(plan, alias))))
+        // Without an alias between them, two equal select lists would be applied only once (datafusion#24686).
+        let needs_alias = alias.is_none() && plan.exists(|node| Ok(redefines_column(node)))?;
+        let alias = if needs_alias { Some(subqueries::table_alias("unnamed_subquery")) } else { alias };
+        Ok(RelationPlanning::Planned(Box::new(PlannedRelation::new(super::unique_keys::forget(plan)?, alias))))
     }
+}
+
+/// Returns whether `node` gives a value the name of one of its unqualified input columns.
+fn redefines_column(node: &logical::LogicalPlan) -> bool {
+    let logical::LogicalPlan::Projection(projection) = node else { return false };
+    let is_input =
+        |name| projection.input.schema().iter().any(|(table, field)| table.is_none() && field.name() == name);
+    projection.expr.iter().any(|value| matches!(value, logical::Expr::Alias(alias) if is_input(&alias.name)))
 }
 
 /// Names the columns of a query's own select lists. Must run before any expression in them is rewritten.

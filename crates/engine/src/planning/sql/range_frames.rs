@@ -4,12 +4,16 @@
 //! the type of the sort key, which drops the hours if the key is a date. It does not support ranges over times of day
 //! or intervals.
 
+use std::sync::Arc;
+
 use arrow::datatypes::DataType::{self, Date32, Date64, Duration, Interval, Time32, Time64, Timestamp};
 use arrow::datatypes::TimeUnit;
-use datafusion::common::tree_node::Transformed;
+use datafusion::common::tree_node::{Transformed, TransformedResult, TreeNode};
 use datafusion::common::{DFSchema, Result, ScalarValue, plan_err};
 use datafusion::logical_expr::expr::WindowFunctionParams;
 use datafusion::logical_expr::{Expr, ExprSchemable, WindowFrameBound, WindowFrameUnits, cast};
+use datafusion::physical_plan::windows::{BoundedWindowAggExec, WindowAggExec, WindowExpr};
+use datafusion::physical_plan::{ExecutionPlan, InputOrderMode};
 
 use crate::functions::canonical::interval_to_nanos;
 use crate::functions::datetime::call;
@@ -54,6 +58,27 @@ pub fn rewrite(mut expr: Expr, columns: &DFSchema) -> Result<Transformed<Expr>> 
         *key = cast(cast(std::mem::take(key), Time64(TimeUnit::Nanosecond)), DataType::Int64);
     }
     Ok(Transformed::yes(expr))
+}
+
+/// Computes a window on whole partitions if a frame ends before the current row and its key may be NULL. The frame of
+/// such a row consists of all NULL rows, but the streaming operator stops at the end of a batch (datafusion#25860).
+pub fn wait_for_null_peers(plan: Arc<dyn ExecutionPlan>) -> Result<Arc<dyn ExecutionPlan>> {
+    let replace = |plan: Arc<dyn ExecutionPlan>| {
+        let Some(window) = plan.downcast_ref::<BoundedWindowAggExec>() else { return Ok(Transformed::no(plan)) };
+        let is_affected = |function: &Arc<dyn WindowExpr>| {
+            let frame = function.get_window_frame();
+            frame.units == WindowFrameUnits::Range
+                && matches!(frame.end_bound, WindowFrameBound::Preceding(_))
+                && function.order_by().iter().any(|key| key.expr.nullable(&window.input().schema()).unwrap_or(true))
+        };
+        if window.input_order_mode != InputOrderMode::Sorted || !window.window_expr().iter().any(is_affected) {
+            return Ok(Transformed::no(plan));
+        }
+        let is_partitioned = !window.partition_keys().is_empty();
+        let whole = WindowAggExec::try_new(window.window_expr().to_vec(), Arc::clone(window.input()), is_partitioned)?;
+        Ok(Transformed::yes(Arc::new(whole) as _))
+    };
+    plan.transform_up(replace).data()
 }
 
 /// Rejects frame offsets in days or months over instants. Called for sessions outside UTC, because DataFusion would

@@ -6,6 +6,7 @@
 //! | decimal | integer | nearest, ties away from zero | truncates |
 //! | float | decimal | rounds the first 15 significant digits | multiplies in binary: 1.005 becomes 1.00 |
 //! | decimal | float | nearest | divides in binary, which rounds twice |
+//! | decimal | shorter decimal | nearest | drops the cast in a comparison with a constant |
 
 use arrow::datatypes::DataType;
 use datafusion::common::tree_node::Transformed;
@@ -14,6 +15,7 @@ use datafusion::functions::math::expr_fn::round;
 use datafusion::logical_expr::{BinaryExpr, Cast, Expr, ExprSchemable, TryCast, cast};
 
 use crate::functions::canonical::CanonicalForm;
+use crate::functions::opaque::opaque;
 
 /// The largest scale at which DataFusion's cast to a float is correct. Up to this scale, the unscaled value of a
 /// decimal below 9e9 is exact as a float, so only the division rounds.
@@ -25,6 +27,11 @@ pub fn rewrite(mut expr: Expr, columns: &DFSchema) -> Result<Transformed<Expr>> 
         return Ok(Transformed::no(expr));
     };
     let to = field.data_type();
+    if let Ok(DataType::Decimal128(_, from) | DataType::Decimal256(_, from)) = value.get_type(columns)
+        && matches!(to, DataType::Decimal128(_, scale) | DataType::Decimal256(_, scale) if *scale < from)
+    {
+        return Ok(Transformed::yes(opaque(expr, [])));
+    }
     let prepare: fn(Expr) -> Expr = match value.get_type(columns) {
         Ok(from) if from.is_floating() && to.is_integer() && !CanonicalForm::Integer.is_applied_to(value) => {
             match derives_from_extract(value, columns) {

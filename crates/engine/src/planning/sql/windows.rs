@@ -11,8 +11,19 @@ use datafusion::logical_expr::expr::Sort;
 use datafusion::logical_expr::utils::generate_sort_key;
 use datafusion::logical_expr::{Expr, LogicalPlan, LogicalPlanBuilder, Window};
 
+use super::bounded_rules::Rule;
+
 /// Sort keys, each with a flag that is true for a PARTITION BY key.
 type WindowSortKeys = Vec<(Sort, bool)>;
+
+/// Guards the rule that extracts common subexpressions, which may replace equal keys in different ways.
+pub fn guard(plan: LogicalPlan, rule: Rule) -> Result<Transformed<LogicalPlan>> {
+    let rewritten = rule.apply(plan)?;
+    match rewritten.transformed {
+        true => rewritten.map_data(|plan| Ok(plan.transform_up_with_subqueries(regroup)?.data)),
+        false => Ok(rewritten),
+    }
+}
 
 /// Splits a window node into one node per distinct set of keys. The output columns are unchanged.
 pub fn regroup(plan: LogicalPlan) -> Result<Transformed<LogicalPlan>> {
