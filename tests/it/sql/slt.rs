@@ -1,5 +1,6 @@
 //! Runs the SQL regression tests in `tests/sql/*.slt`; see `tests/sql/README.md` for the format.
 
+use std::collections::BTreeMap;
 use std::future::ready;
 use std::path::Path;
 
@@ -92,7 +93,15 @@ async fn run_file(path: &Path, fixture: &SingleNodeFixture) -> Vec<String> {
         Runner::new(|| ready(Ok(OverlaySession(fixture.with_engine(crate::engine::scan_paths::engine())))));
     let mut upstream_runner = Runner::new(|| ready(Ok(UpstreamSession(SessionContext::new()))));
     let mut failures = Vec::new();
-    for record in sqllogictest::parse_file(path).unwrap_or_else(|error| panic!("{error}")) {
+    let mut tables = String::new();
+    for mut record in sqllogictest::parse_file(path).unwrap_or_else(|error| panic!("{error}")) {
+        if let Record::Query { sql, .. } | Record::Statement { sql, .. } = &mut record {
+            if let Some(definitions) = sql.strip_prefix("DEFINE ") {
+                tables = format!("WITH {definitions}\n");
+                continue;
+            }
+            sql.insert_str(0, &tables);
+        }
         let failure = match is_upstream(&record) {
             true => {
                 upstream_runner.run_async(record).await.err().map(|error| format!("DataFusion has changed: {error}"))
@@ -119,4 +128,24 @@ async fn slt_files_pass() {
         failures.extend(run_file(&path, &fixture).await);
     }
     assert!(failures.is_empty(), "{} records failed:\n{}", failures.len(), failures.join("\n"));
+}
+
+/// Prints how many reports of wrong results were reviewed, by outcome. [`slt_files_pass`] checks the outcomes.
+#[test]
+fn each_datafusion_report_has_one_outcome() {
+    let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/sql/datafusion_reports.slt");
+    let text = std::fs::read_to_string(path).unwrap();
+    let mut outcomes = BTreeMap::new();
+    for report in text.split("\n# datafusion#").skip(1) {
+        let (number, rest) = report.split_once(": ").expect("a description follows the number");
+        let outcome = match rest.lines().nth(1).unwrap_or_default() {
+            _ if rest.starts_with("Unreachable: ") => "unreachable",
+            record if record.starts_with("query error ") => "rejected",
+            record if record.starts_with("query ") => "correct",
+            _ => panic!("report {number} has no query"),
+        };
+        assert!(outcomes.insert(number, outcome).is_none(), "report {number} is listed twice");
+    }
+    let count = |name| format!("{} {name}", outcomes.values().filter(|outcome| **outcome == name).count());
+    println!("{} reviewed: {}", outcomes.len(), ["unreachable", "correct", "rejected"].map(count).join(", "));
 }
