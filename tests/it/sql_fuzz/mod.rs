@@ -37,6 +37,7 @@ mod engine;
 mod identities;
 #[cfg(feature = "flight-sql")]
 mod mesh;
+mod nesting;
 mod oracles;
 mod postgresql;
 mod queries;

@@ -7,18 +7,18 @@ use super::queries::{Statement, statement as any_query};
 use super::scope::{Column, Kind, any_kind, columns_of, key_kind};
 use super::selects::{grouping_key, select_from};
 use super::sources::Source;
-use super::times;
 use super::values::value;
+use super::{nesting, times};
 
 const TABLE: &str = "observations AS t";
-const DIRECTIONS: [&str; 4] = ["", " DESC", " NULLS FIRST", " DESC NULLS LAST"];
+pub const DIRECTIONS: [&str; 4] = ["", " DESC", " NULLS FIRST", " DESC NULLS LAST"];
 /// Identifies a row of the table.
 const ROW_ORDER: &str = "t.utc, t.full_aqs_id, t.parameter";
 
 pub fn statement(choices: &mut Choices) -> Statement {
     choices.is_postgresql = true;
     let (zone, scope) = (times::zone_name(choices), columns_of(choices, "t"));
-    let (topic, sql) = match choices.below(20) {
+    let (topic, sql) = match choices.below(28) {
         0..5 => ("time expression", time_expression(choices, &scope)),
         5..8 => ("local-day filter", local_time_filter(choices)),
         8 | 9 => ("local grouping", local_time_grouping(choices, &scope)),
@@ -27,6 +27,7 @@ pub fn statement(choices: &mut Choices) -> Statement {
         11 => return Statement { tolerance: 1e-6, ..Statement::new("statistics", zone, statistics(choices, &scope)) },
         12 => ("generate_series", series(choices)),
         13 => return Statement { zone, ..distinct_on(choices, &scope) },
+        20.. => return Statement { zone, ..nesting::statement(choices) },
         _ => return Statement { zone, ..any_query(choices) },
     };
     Statement::new(topic, zone, sql)
