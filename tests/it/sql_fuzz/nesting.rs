@@ -154,7 +154,13 @@ fn page(choices: &mut Choices, q: &str, from: &str) -> String {
     // A unique key allows a short order, which a later sort may extend.
     let key = choices.pick(&["x4", "x2"]);
     let items = select_list(|_, name| if name == key { format!("{q}.{name}") } else { format!("min({q}.{name})") });
-    format!("SELECT {items} {from} GROUP BY {q}.{key} ORDER BY {key} {limit}")
+    let page = format!("SELECT {items} {from} GROUP BY {q}.{key} ORDER BY {key} {limit}");
+    let window = match choices.below(4) {
+        0 | 1 => return page,
+        2 => format!("ORDER BY {q}.{key}, {q}.x1"),
+        _ => format!("{} BY CAST({q}.x4 AS TIME)", choices.pick(&["ORDER", "PARTITION"])),
+    };
+    format!("SELECT {} FROM ({page}) AS {q}", with_integer(q, &format!("count(*) OVER ({window})")))
 }
 
 fn unnest(choices: &mut Choices, q: &str, from: &str) -> String {
