@@ -89,10 +89,11 @@ pub fn infer(staged: &Staged, settings: &Settings) -> Result<Option<TimeOptions>
 /// Returns the formats that a column may have. A time of day may follow each.
 fn formats_of(profile: &Profile) -> Vec<String> {
     let example = profile.first_value.as_str();
-    let is_named = names::is_time(&profile.name) && !names::mentions(&profile.name, &["UPTIME", "RUNTIME"]);
+    let is_named = is_time_name(&profile.name);
     let digits = example.bytes().take_while(u8::is_ascii_digit).count();
     let formats: &[&str] = match digits {
-        5.. if !is_named => &[],
+        // The name may be in another language. `best_format` then demands more evidence.
+        5.. if !(is_named || example.starts_with("19") || example.starts_with("20")) => &[],
         8 => &["%Y%m%d"],
         10 if example >= "19" => &["%Y%m%d%H", "epoch"],
         10 => &["epoch"],
@@ -150,6 +151,10 @@ fn parts_from(year: usize, profiles: &[Profile]) -> Option<(Vec<usize>, Vec<Stri
     (formats.len() >= HOUR_PART).then(|| ((year..end + usize::from(has_clock)).collect(), vec![formats.join(" ")]))
 }
 
+fn is_time_name(name: &str) -> bool {
+    names::is_time(name) && !names::mentions(name, &["UPTIME", "RUNTIME"])
+}
+
 fn first_word(profile: &Profile) -> &str {
     profile.name.split(|c: char| !c.is_alphanumeric()).find(|word| !word.is_empty()).unwrap_or_default()
 }
@@ -160,12 +165,15 @@ fn best_format(columns: &[usize], formats: Vec<String>, staged: &Staged) -> Resu
     for format in formats {
         fitting.extend(continuity(columns, &format, staged)?.map(|steps| (steps, format)));
     }
-    // The digits of epochs do not all spell dates.
-    if fitting.len() > 1 {
+
+    let first = &staged.profiles[columns[0]];
+    let is_doubtful = first.classes.any(Classes::NUMERIC) && columns.len() < HOUR_PART && !is_time_name(&first.name);
+    if fitting.len() > 1 || is_doubtful {
+        // The digits of epochs do not all spell dates.
         fitting.retain(|(_, format)| format != "epoch");
     }
     fitting.sort();
-    let runner_up = fitting.iter().rev().nth(1).map(|(steps, _)| *steps);
+    let runner_up = fitting.iter().rev().nth(1).map(|(steps, _)| *steps).or(is_doubtful.then_some(0));
     Ok(fitting
         .pop()
         .filter(|(steps, _)| runner_up.is_none_or(|other| *steps >= 2 * other + DAILY_STEPS_MIN))

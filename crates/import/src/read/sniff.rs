@@ -27,6 +27,9 @@ const UNIT_LINES_MAX: usize = 8;
 /// The number of short records from which they are taken for the habit of a writer and not for damage.
 const SHORT_RECORDS_MIN: usize = 2;
 
+/// The number of digits in the longest timestamp. A line with more probably has several values.
+const VALUE_DIGITS_MAX: usize = 27;
+
 /// The start of a file.
 pub struct Sniffed {
     pub notes: Vec<String>,
@@ -51,6 +54,8 @@ struct Sample<'a> {
     lines: Vec<Line>,
     /// The most common number of fields above 1, or else 1.
     width: usize,
+    /// Whether the file has the format of Campbell loggers, whose second line is the header.
+    is_toa5: bool,
     nulls: &'a [String],
 }
 
@@ -76,7 +81,7 @@ pub fn sniff(chunk: &Chunk, delimiter: Option<char>, settings: &Settings) -> Res
     let first = match sample.lines.iter().position(names_columns) {
         _ if spec.skip_lines.is_some() => 0,
         Some(header) => header,
-        None if sample.lines.len() > 1 && sample.lines[0].fields[0] == "TOA5" => 1,
+        None if sample.lines.len() > 1 && sample.is_toa5 => 1,
         None if sample.is_table() => sample.names_line(sample.first_record()),
         None => 0,
     };
@@ -125,6 +130,10 @@ pub fn sniff(chunk: &Chunk, delimiter: Option<char>, settings: &Settings) -> Res
             shorten(&first.fields.join(","))
         )
     }));
+    let is_record = |line: &Line| line.fields[0].bytes().filter(u8::is_ascii_digit).count() > VALUE_DIGITS_MAX;
+    if width == 1 && records.last().is_some_and(is_record) {
+        notes.push("Warning: no delimiter was found, so each line is one value. Pass --delimiter and --skip-lines; columns of fixed width are not supported.".to_owned());
+    }
     let header_end = if has_header { line.end } else { line.start };
     let body_start = units.last().map_or(header_end, |last| last.end);
     let preamble = String::from_utf8_lossy(&text[..line.start]).lines().collect::<Vec<_>>().join("\n");
@@ -157,12 +166,20 @@ impl<'a> Sample<'a> {
             }
             start = end;
         }
+        let is_comment = |line: &Line| matches!(text[line.start..], [b'#', b' ' | b'\r' | b'\n', ..]);
+        let comments = lines.iter().position(|line| !is_comment(line)).unwrap_or(0);
+        for line in lines[..comments].iter_mut().filter(|_| syntax.delimiter == b' ') {
+            line.fields.remove(0);
+        }
         let mut counts = BTreeMap::new();
-        lines.iter().for_each(|line| *counts.entry(line.fields.len()).or_insert(0) += 1);
+        lines[comments..].iter().for_each(|line| *counts.entry(line.fields.len()).or_insert(0) += 1);
         // Of equally common widths, the one that occurs first wins.
-        let widths = lines.iter().map(|line| line.fields.len()).filter(|width| *width > 1);
+        let widths = lines[comments..].iter().map(|line| line.fields.len()).filter(|width| *width > 1);
         let width = widths.rev().max_by_key(|width| counts[width]).unwrap_or(1);
-        Sample { syntax, lines, width, nulls }
+        // Of the leading comments, only the last few can be the header.
+        let prose = lines[..comments].iter().rposition(|line| line.fields.len() != width).map_or(0, |last| last + 1);
+        lines.drain(..prose);
+        Sample { syntax, lines, width, nulls, is_toa5: text.starts_with(b"TOA5") || text.starts_with(b"\"TOA5\"") }
     }
 
     /// Returns the records that have the common width, with their positions.
@@ -218,7 +235,20 @@ impl<'a> Sample<'a> {
         };
         let is_distinct = |fields: &[String]| BTreeSet::from_iter(fields).len() == self.width;
         let last = if self.is_header(first) { first + self.unit_lines(first) } else { first };
-        (first..=last).find(names_time).unwrap_or(
+        // A summary of the same width may precede the real header.
+        let is_above_rows = |index: &usize| {
+            self.lines[*index].fields.len() == self.width
+                && names_time(index)
+                && self.header_votes(*index).1 == 0
+                && self.lines[*index].fields.iter().enumerate().any(|(column, _)| {
+                    self.has_below(*index, column, Classes::DATES)
+                        && self.lines[..*index]
+                            .iter()
+                            .filter_map(|above| above.fields.get(column))
+                            .all(|field| !self.classes(field).any(Classes::DATES))
+                })
+        };
+        (first..=last).find(names_time).or_else(|| (last + 1..self.lines.len()).find(is_above_rows)).unwrap_or(
             first + usize::from(last > first && self.counts_up(first) && is_distinct(&self.lines[first + 1].fields)),
         )
     }
@@ -285,9 +315,9 @@ impl<'a> Sample<'a> {
 
     /// Returns the number of lines below a header that describe its columns, such as their units.
     fn unit_lines(&self, header: usize) -> usize {
-        // A logger writes these four lines before it has a row to compare them with.
-        if self.lines[0].fields[0] == "TOA5" {
-            return 3usize.min(self.lines.len() - 1).saturating_sub(header);
+        // A logger writes two such lines before it has a row to compare them with.
+        if self.is_toa5 {
+            return 2.min(self.lines.len() - 1 - header);
         }
         let count = |line: &Line, classes| line.fields.iter().filter(|field| self.classes(field).any(classes)).count();
         let is_wordy = |line: &&Line| {
@@ -311,7 +341,10 @@ impl<'a> Sample<'a> {
             if has_dates { words.len() > count(line, typed()) } else { is_distinctive && count(line, typed()) == 0 }
         };
         if has_dates {
-            candidates.iter().rposition(is_units).map_or(0, |last| last + 1)
+            let units = candidates.iter().rposition(is_units).map_or(0, |last| last + 1);
+            // Numbers without a date that follow such lines, such as channel ids, belong to them.
+            let mut following = self.lines[header + 1 + units..].iter().take(UNIT_LINES_MAX - units);
+            units + following.position(|line| count(line, Classes::DATES) > 0).filter(|_| units > 0).unwrap_or(0)
         } else {
             candidates.into_iter().take_while(is_units).count()
         }
@@ -362,6 +395,7 @@ pub fn take_footer(chunk: &mut Chunk, dialect: &Dialect) -> Vec<String> {
         let has_value = |field: &&_| !dialect.syntax.content(line, **field, &mut Vec::new()).trim_ascii().is_empty();
         match fields.iter().filter(has_value).count() {
             0 => footer_start = start,
+            _ if width > 1 && line.trim_ascii().iter().all(|byte| b"-=_*".contains(byte)) => footer_start = start,
             values if values > (width / 3).max(1) || line[0].is_ascii_digit() => break,
             _ if fields.len() == width && (width < 3 || quotes > 0) => break,
             _ => {}

@@ -1,12 +1,13 @@
 //! Decodes text to UTF-8 and cuts it into chunks of whole lines.
 //!
 //! Without a byte order mark or an encoding in the spec, the first chunk that is not ASCII decides between UTF-8 and
-//! Latin-1. Bytes that are invalid in the encoding become invalid UTF-8, so that parsers reject their records.
+//! a legacy encoding. Bytes that are invalid in the encoding become invalid UTF-8, so that parsers reject their records.
 
 use std::collections::VecDeque;
 use std::io::{self, BufRead, BufReader, Read};
 
 use bytes::Bytes;
+use chardetng::{EncodingDetector, Iso2022JpDetection, Utf8Detection};
 use encoding_rs::{Encoding, UTF_8, UTF_16BE, UTF_16LE, WINDOWS_1252};
 use encoding_rs_io::DecodeReaderBytesBuilder;
 use memchr::{memchr, memchr_iter, memmem, memrchr};
@@ -145,7 +146,7 @@ impl<'a> Chunks<'a> {
                 let characters = chunk.valid().bytes().filter(|byte| *byte >= 0xc0).count();
                 (valid + characters, invalid + usize::from(!chunk.invalid().is_empty()))
             });
-            self.encoding = Some(if valid >= invalid { UTF_8 } else { WINDOWS_1252 });
+            self.encoding = Some(if valid >= invalid { UTF_8 } else { legacy_encoding(&bytes) });
         }
         if let Some(encoding) = self.encoding.filter(|encoding| *encoding != UTF_8) {
             if encoding.is_ascii_compatible() {
@@ -173,4 +174,17 @@ impl<'a> Chunks<'a> {
             lines -= share;
         }
     }
+}
+
+/// Guesses the encoding of text that is not UTF-8. Single accents and units are too little evidence against Latin-1.
+fn legacy_encoding(bytes: &[u8]) -> &'static Encoding {
+    const WORD_BYTES_MIN: usize = 4;
+    const SAMPLE_BYTES: usize = 64 << 10;
+    let sample = &bytes[..bytes.len().min(SAMPLE_BYTES)];
+    if !sample.split(u8::is_ascii).any(|word| word.len() >= WORD_BYTES_MIN) {
+        return WINDOWS_1252;
+    }
+    let mut detector = EncodingDetector::new(Iso2022JpDetection::Deny);
+    detector.feed(sample, false);
+    detector.guess(None, Utf8Detection::Deny)
 }

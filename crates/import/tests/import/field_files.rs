@@ -227,3 +227,25 @@ fn unusual_rows_are_not_mistaken_for_structure() {
     let heights = "t,m\n2024-10-27 01:00,2\n2024-10-27 01:00,9\n2024-10-27 02:00,2\n2024-10-27 02:00,9\n";
     assert!(has_note(&import(heights, "time_zone = 'Europe/Berlin'"), "the later instant"));
 }
+
+#[test]
+fn finds_rows_among_comments_summaries_and_rules() {
+    for text in [
+        "# by Ann\n#\n# t v\n2024-01-01 1\n2024-01-02 2\n",
+        "t,v\nISO,C\n,55\n2024-01-01,1\n2024-01-02,2\n",
+        "Summary,PM\nMean,1.5\nMax,2\n\nDate,v\n2024-01-01,1\n2024-01-02,2\n",
+        "t,v\n2024-01-01,1\n2024-01-02,2\n-----\n",
+    ] {
+        let prepared = import(text, "");
+        assert_eq!(rows(&prepared), ["2024-01-01|1", "2024-01-02|2"], "{text}");
+        assert_eq!(rejects(&prepared), []);
+    }
+    assert!(has_note(&import(format!("{}\n", "12.34V".repeat(9)).repeat(3), ""), "no delimiter"));
+}
+
+#[test]
+fn reads_other_scripts() {
+    let days: String = (1..20).map(|day| format!("202401{day:02},강남구\n")).collect();
+    let prepared = import(encoding_rs::EUC_KR.encode(&format!("측정일시,측정소명\n{days}")).0, "");
+    assert_eq!(columns(&prepared), "측정일시 DATE, 측정소명 VARCHAR");
+}
