@@ -25,7 +25,7 @@ from pathlib import Path
 import duckdb
 
 TIMEOUT_S = 300
-NULL_MARKERS = "('', '-', '--', '---', 'nodata', 'no data', 'na', 'n/a', '#n/a', 'null', 'nan', 'nat', 'none', '\\n')"
+NULL_MARKERS = "('', '-', '--', '---', 'm', 'mm', 'n.a.', 'nodata', 'no data', 'na', 'n/a', '#n/a', 'null', 'nan', 'nat', 'none', '\\n')"
 INTEGER = r"-?(0|[1-9]\d*)"
 NUMBER = INTEGER + r"(\.\d+)?"
 

@@ -94,6 +94,7 @@ fn formats_of(profile: &Profile) -> Vec<String> {
     let formats: &[&str] = match digits {
         // The name may be in another language. `best_format` then demands more evidence.
         5.. if !(is_named || example.starts_with("19") || example.starts_with("20")) => &[],
+        6 if profile.name.contains("yymmdd") => &["%y%m%d"],
         8 => &["%Y%m%d"],
         10 if example >= "19" => &["%Y%m%d%H", "epoch"],
         10 => &["epoch"],
@@ -131,8 +132,12 @@ fn clock_of(date: usize, profiles: &[Profile]) -> Option<usize> {
 
 /// Returns the consecutive columns of a year, a month, a day and so on, with their format.
 fn parts_from(year: usize, profiles: &[Profile]) -> Option<(Vec<usize>, Vec<String>)> {
+    // Names in another language go unrecognized, so `best_format` demands more evidence for them.
+    let is_foreign = !PARTS[0].0.contains(&first_word(&profiles[year])) && profiles[year].first_value.len() == 4;
     let is_part = |(profile, (names, _)): &(&Profile, (&[&str], &str))| {
-        names.contains(&first_word(profile)) && profile.classes.only(Classes::INTEGER | Classes::CODE)
+        (names.contains(&first_word(profile))
+            || (is_foreign && PARTS[..HOUR_PART].iter().any(|(date, _)| date == names)))
+            && profile.classes.only(Classes::INTEGER | Classes::CODE)
     };
     let mut formats: Vec<&str> =
         profiles[year..].iter().zip(PARTS).take_while(is_part).map(|(_, (_, format))| format).collect();
@@ -167,7 +172,8 @@ fn best_format(columns: &[usize], formats: Vec<String>, staged: &Staged) -> Resu
     }
 
     let first = &staged.profiles[columns[0]];
-    let is_doubtful = first.classes.any(Classes::NUMERIC) && columns.len() < HOUR_PART && !is_time_name(&first.name);
+    let is_doubtful =
+        first.classes.any(Classes::NUMERIC) && !PARTS[0].0.contains(&first_word(first)) && !is_time_name(&first.name);
     if fitting.len() > 1 || is_doubtful {
         // The digits of epochs do not all spell dates.
         fitting.retain(|(_, format)| format != "epoch");

@@ -200,7 +200,7 @@ fn flatten(object: Members<'_>, depth: usize) -> Members<'_> {
 
 /// Returns whether a key holds facts about the response and not about its records.
 fn is_metadata(key: &str) -> bool {
-    names::mentions(key, &["META", "UNITS", "HEADER", "LINKS", "PAGIN"])
+    names::mentions(key, &["META", "UNITS", "HEADER", "LINKS", "PAGIN", "@"])
 }
 
 fn is_plain(value: &str) -> bool {

@@ -23,7 +23,7 @@ const RECORDS_MAX: usize = 256;
 const DELIMITERS: [u8; 4] = [b'\t', b';', b'|', b','];
 
 /// The number of lines of units and the like that are found below a header.
-const UNIT_LINES_MAX: usize = 8;
+const UNIT_LINES_MAX: usize = 16;
 /// The number of short records from which they are taken for the habit of a writer and not for damage.
 const SHORT_RECORDS_MIN: usize = 2;
 

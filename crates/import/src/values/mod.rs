@@ -133,11 +133,12 @@ impl BitOrAssign for Classes {
 
 /// Returns whether a trimmed value means null in a column that is not a string.
 pub fn is_null_marker(text: &str) -> bool {
-    const MARKERS: [&str; 14] =
-        ["", "NoData", "No data", "-", "--", "---", "NA", "N/A", "#N/A", "NULL", "NaN", "NaT", "None", "\\N"];
+    const MARKERS: [&str; 15] =
+        ["", "N.A.", "NoData", "No data", "-", "--", "---", "NA", "N/A", "#N/A", "NULL", "NaN", "NaT", "None", "\\N"];
     text.len() <= 7
         && !text.ends_with(|c: char| c.is_ascii_digit())
-        && MARKERS.iter().any(|marker| marker.eq_ignore_ascii_case(text))
+        && // These marks of NOAA would be units in lower case.
+(matches!(text, "M" | "MM") || MARKERS.iter().any(|marker| marker.eq_ignore_ascii_case(text)))
 }
 
 /// Parses a value of a column that is declared as `BOOLEAN`.

@@ -8,6 +8,7 @@ use super::*;
 fn infers_the_narrowest_type_that_loses_nothing() {
     for (values, sql_type, expected) in [
         ("1;-2;NA", "BIGINT", "1;-2;~"),
+        ("1;M;N.A.;--", "BIGINT", "1;~;~;~"),
         ("1;2.5;1e3; nan", "DOUBLE", "1.0;2.5;1000.0;~"),
         ("TRUE;false;\"\"", "BOOLEAN", "true;false;~"),
         ("1;007", "VARCHAR", "1;007"),
