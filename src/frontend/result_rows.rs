@@ -56,7 +56,6 @@ struct OpenMessage {
 }
 
 /// A batch of result rows and its position in the result.
-#[cfg_attr(not(feature = "flight-sql"), expect(dead_code, reason = "only Flight SQL reads chunk ranges"))]
 pub struct FrontendBatch {
     /// The rows, possibly none. All batches of a result have the same schema.
     pub rows: RecordBatch,
@@ -105,7 +104,6 @@ impl ResultRowReader {
     }
 
     /// Returns the next batch.
-    #[cfg(feature = "http")]
     pub async fn next(&mut self) -> Result<FrontendBatch, Failure> {
         self.next_as(Ok).await
     }
@@ -176,7 +174,6 @@ impl ResultRowReader {
 }
 
 /// Prefetches one item, so that the next item is computed while the current one is being sent.
-#[cfg_attr(not(any(feature = "flight-sql", feature = "http")), expect(dead_code, reason = "its users are disabled"))]
 pub fn prefetch_one<S: Stream + Unpin>(mut stream: S) -> impl Stream<Item = S::Item> {
     let mut prefetched: Option<Option<S::Item>> = None;
     stream::poll_fn(move |cx| {

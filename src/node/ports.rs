@@ -9,7 +9,6 @@ use overlay_transport::connector::Incoming;
 use overlay_transport::unix_sockets;
 
 use super::NodeError;
-#[cfg(feature = "postgres")]
 use super::runtime::context::NodeContext;
 use super::runtime::environment::Environment;
 use super::runtime::os;
@@ -55,14 +54,10 @@ pub async fn open_ports(
     }
     let host = if config.uses_tls() || config.clients_insecure { host } else { "127.0.0.1" };
     let open_http = async |port| open(host, port, state_dir.previous_http_port()).await;
-    let http = match (process.http_port, cfg!(feature = "http")) {
-        (HttpPort::Off, _) | (HttpPort::Default, false) => None,
-        (HttpPort::Fixed(_), false) => {
-            let message = format!("{} has an http_port, but this build does not include HTTP support", process.id);
-            return Err(startup_error(&message));
-        }
-        (HttpPort::Fixed(port), true) => Some(open_http(port).await?),
-        (HttpPort::Default, true) => match open_http(config.default_http_port(process).unwrap_or(0)).await {
+    let http = match process.http_port {
+        HttpPort::Off => None,
+        HttpPort::Fixed(port) => Some(open_http(port).await?),
+        HttpPort::Default => match open_http(config.default_http_port(process).unwrap_or(0)).await {
             Ok(port) => Some(port),
             Err(error) => {
                 tracing::info!(%error, "cannot bind the default HTTP port; using a free port instead");
@@ -70,15 +65,10 @@ pub async fn open_ports(
             }
         },
     };
-    if process.postgres_port.is_some() && !cfg!(feature = "postgres") {
-        let message = format!("{} has a postgres_port, but this build does not include PostgreSQL support", process.id);
-        return Err(startup_error(&message));
-    }
     Ok((main, http))
 }
 
 /// Opens the PostgreSQL port, if enabled, on the host of the main port, and publishes its address.
-#[cfg(feature = "postgres")]
 pub async fn open_postgres_port(
     process: &ProcessConfig,
     node: &NodeContext,

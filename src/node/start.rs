@@ -254,7 +254,6 @@ impl Node {
             unix_time: Arc::clone(&environment.wall_clock),
             frontend_rejection: frontend::rejection,
         });
-        #[cfg(feature = "postgres")]
         let postgres = ports::open_postgres_port(&process, &context, &port.limiter).await?.map(|incoming| {
             let (service, entropy) = (Arc::clone(&clients.any_node), Arc::clone(&context.entropy));
             let closed = wait_until_closed(closing.clone());
@@ -266,7 +265,6 @@ impl Node {
         context.membership.state_dir().write_address(&context.address, std::process::id())?;
 
         let mut tasks = JoinSet::new();
-        #[cfg(feature = "postgres")]
         if let Some(serving) = postgres {
             tasks.spawn(serving.map(Ok));
         }

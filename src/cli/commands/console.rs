@@ -30,7 +30,7 @@ pub fn run(global: &GlobalArgs) -> Result<Exit, CliError> {
     })?;
     let target = Target::read(global, &OverrideArgs::default()).ok().filter(|_| global.leader.is_empty());
     let address = address(target.as_ref(), &status).ok_or_else(|| {
-        let hint = "remove \"http_port\": \"off\" from the configuration, and use a build with the feature `http`";
+        let hint = "remove \"http_port\": \"off\" from the configuration";
         CliError::new(Exit::FAILED, "no reachable node serves HTTP").hint(hint)
     })?;
     let url = console_url(address, uses_tls);
@@ -52,6 +52,6 @@ pub(super) fn address<'a>(target: Option<&Target>, status: &'a NodeStatus) -> Op
     let is_off =
         |id| target.and_then(|target| target.config.process(id)).is_some_and(|node| node.http_port == HttpPort::Off);
     let members = status.members.iter().filter(|member| can_reach(status, &member.process_id));
-    let serving = members.filter(|member| cfg!(feature = "http") && !is_off(&member.process_id));
+    let serving = members.filter(|member| !is_off(&member.process_id));
     serving.min_by_key(|member| member.process_id != status.leader).map(|member| member.address.as_str())
 }

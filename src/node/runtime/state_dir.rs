@@ -332,7 +332,6 @@ impl StateDir {
     }
 
     /// Publishes the address of the PostgreSQL port.
-    #[cfg(feature = "postgres")]
     pub fn write_postgres_address(&self, address: &str) -> Result<(), StateError> {
         self.write(POSTGRES_ADDRESS_FILE, address.as_bytes())
     }

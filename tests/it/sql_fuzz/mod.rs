@@ -35,7 +35,6 @@ pub mod distributed;
 mod duckdb;
 mod engine;
 mod identities;
-#[cfg(feature = "flight-sql")]
 mod mesh;
 mod nesting;
 mod oracles;

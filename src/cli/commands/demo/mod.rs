@@ -96,10 +96,8 @@ async fn run_steps(arguments: &DemoArgs, invocation: &Invocation, sandbox: &mut 
 
     if arguments.keep {
         out.step("Try it yourself", "The cluster is still running. Stop it when you have finished.").await?;
-        if cfg!(feature = "http") {
-            out.field("console", &format!("http://{}/", sandbox.leader_address()?))?;
-            out.blank()?;
-        }
+        out.field("console", &format!("http://{}/", sandbox.leader_address()?))?;
+        out.blank()?;
         for (note, command) in
             invocation.suggestions(sandbox.directory(), &query, summary::longest_route(&final_result))
         {
