@@ -4,8 +4,8 @@
 //! replaced by queries on `information_schema`. In any other statement, only session functions such as `version()` and
 //! the names in [`RELATIONS`] are replaced; all else reaches the engine as written.
 
+use overlay_core::api::request::SQL_BYTES_MAX;
 use overlay_core::api::request::{CATALOG, SCHEMA};
-use overlay_engine::planning::sql_rejection::SQL_BYTES_MAX;
 use pgwire::api::Type;
 
 use super::error::{Error, PROGRAM_LIMIT_EXCEEDED, Result};

@@ -7,9 +7,9 @@ use std::sync::{Arc, OnceLock};
 
 use arrow::datatypes::{Schema, SchemaRef};
 use overlay_columnar::encoding::row_block;
+use overlay_core::api::request::SQL_BYTES_MAX;
 use overlay_core::api::request::{QueryKind, QuerySpec};
 use overlay_core::api::response::stale_warning;
-use overlay_engine::planning::sql_rejection::SQL_BYTES_MAX;
 use overlay_transport::connection_limiter::ConnectionLease;
 use pgwire::api::Type;
 use pgwire::messages::PgWireFrontendMessage as Request;

@@ -4,8 +4,8 @@
 
 use std::ops::Range;
 
-use datafusion::sql::sqlparser::tokenizer::{Location, Token};
-use overlay_engine::planning::sql_error;
+use sqlparser::dialect::GenericDialect;
+use sqlparser::tokenizer::{Location, Token, Tokenizer};
 
 use super::error::{Error, FEATURE_NOT_SUPPORTED, READ_ONLY_SQL_TRANSACTION, Result, SYNTAX_ERROR};
 
@@ -44,7 +44,8 @@ pub struct Lexeme {
 
 /// Splits SQL into tokens, whose byte ranges ascend and do not overlap.
 pub fn tokenize(sql: &str) -> Result<Vec<Lexeme>> {
-    let tokens = sql_error::tokenize(sql).map_err(|error| Error::new(SYNTAX_ERROR, error.to_string()))?;
+    let tokens = Tokenizer::new(&GenericDialect {}, sql).tokenize_with_location();
+    let tokens = tokens.map_err(|error| Error::new(SYNTAX_ERROR, format!("syntax error: {error}")))?;
     let (mut characters, mut position) = (sql.char_indices(), (1, 1));
     let mut offset = |location: Location| {
         while position < (location.line, location.column)

@@ -9,6 +9,9 @@ use crate::plural::plural;
 use crate::time_zone::TimeZone;
 use crate::{DateRange, Team};
 
+/// The maximum statement length in bytes. An order of magnitude above hand-written queries.
+pub const SQL_BYTES_MAX: usize = 64 * 1024;
+
 /// The name of the chunk encoding that the Rust client and the command line request by default.
 pub const DEFAULT_ENCODING: &str = "packed";
 

@@ -2,8 +2,8 @@
 
 use overlay_core::plural::{agree, plural};
 
-/// The maximum statement length in bytes. An order of magnitude above hand-written queries.
-pub const SQL_BYTES_MAX: usize = 64 * 1024;
+pub use overlay_core::api::request::SQL_BYTES_MAX;
+
 /// The maximum number of operators and nestable keywords. A flat chain of about 2,000 `+` overflows a small stack
 /// (datafusion issue 22229); a hand-written query has a few dozen.
 pub const SQL_OPERATORS_MAX: usize = 500;
