@@ -3,7 +3,7 @@
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, OnceLock};
 
-use overlay::config::Config;
+use overlay_config::Config;
 use overlay_core::{Date, DateRange};
 use overlay_ingest::airnow::generate::{GenerateOptions, generate};
 use overlay_ingest::run::{RunOptions, run};

@@ -5,12 +5,12 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use criterion::{BenchmarkId, Criterion, Throughput};
-use overlay::delivery::ChunkState;
-use overlay::delivery::result::{ChunkingParams, ResultBuffer};
 use overlay_columnar::Chunk;
 use overlay_columnar::encoding::row_block::RowBlock;
 use overlay_columnar::encoding::{self, ENCODINGS};
 use overlay_core::moment::Moment;
+use overlay_delivery::ChunkState;
+use overlay_delivery::result::{ChunkingParams, ResultBuffer};
 use overlay_scheduler::chunking;
 
 pub fn bench(criterion: &mut Criterion) {

@@ -4,8 +4,8 @@
 use std::time::Duration;
 
 use criterion::{BenchmarkId, Criterion, Throughput};
-use overlay::node::query::local::LocalQueryEngine;
 use overlay_core::api::request::QueryKind;
+use overlay_node::query::local::LocalQueryEngine;
 
 const STATEMENTS: [(&str, &str); 3] = [
     ("by parameter", "SELECT parameter, count(*), avg(concentration) FROM observations GROUP BY parameter"),

@@ -4,10 +4,10 @@
 use std::time::Duration;
 
 use criterion::{BenchmarkId, Criterion, Throughput};
-use overlay::node::Node;
-use overlay::node::runtime::environment::Environment;
 use overlay_client::Client;
 use overlay_core::api::request::{QueryKind, QuerySpec, RangeFilter};
+use overlay_node::Node;
+use overlay_node::runtime::environment::Environment;
 
 fn spec(query: QueryKind) -> QuerySpec {
     QuerySpec { time_left: Some(Duration::from_secs(60)), cancel_on_disconnect: true, ..QuerySpec::new(query) }

@@ -32,9 +32,9 @@ use clap::parser::ValueSource;
 
 pub use error::{CliError, Exit};
 
-use crate::node::runtime::os;
 use arguments::NodeArgs;
 use commands::{Arguments, Command, ConfigCommand, KeyCommand};
+use overlay_node::runtime::os;
 
 /// Parses the command line, runs the command and returns its exit code.
 pub fn run() -> ExitCode {

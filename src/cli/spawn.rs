@@ -7,17 +7,17 @@ use std::path::PathBuf;
 use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
 
+use overlay_config::ProcessConfig;
 use overlay_core::NodeId;
 use overlay_core::api::reason::Reason;
+use overlay_node::THREADS_VARIABLE;
+use overlay_node::runtime::log::LOG_DIR;
+use overlay_node::runtime::{os, state_dir};
 
 use super::arguments::{ADVERTISE_VARIABLE, GlobalArgs, ID_VARIABLE, OverrideArgs};
 use super::error::{CliError, Exit};
 use super::local_state;
 use super::target::Target;
-use crate::config::ProcessConfig;
-use crate::node::THREADS_VARIABLE;
-use crate::node::runtime::log::LOG_DIR;
-use crate::node::runtime::{os, state_dir};
 
 /// How long a node may take to stop. It exceeds the time that a node waits for running queries.
 const STOP_TIMEOUT: Duration = Duration::from_secs(25);

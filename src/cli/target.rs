@@ -5,8 +5,12 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use overlay_client::Client;
+use overlay_config::TLS_DIR;
+use overlay_config::{Config, Overrides, join_host_port};
 use overlay_core::NodeId;
 use overlay_ingest::config_file::BUNDLED_CONFIG_PATH;
+use overlay_node::runtime::state_dir;
+use overlay_node::{NodeError, dial_address, fingerprint};
 use overlay_transport::cluster_key::ClusterKey;
 use overlay_transport::connector::{SharedConnector, Tcp};
 use overlay_transport::unix_sockets::UnixSocketFirst;
@@ -16,10 +20,6 @@ use super::access::{ClusterAccess, is_tls_requested};
 use super::arguments::{GlobalArgs, OverrideArgs};
 use super::error::{CliError, Exit};
 use super::local_state;
-use crate::config::TLS_DIR;
-use crate::config::{Config, Overrides, join_host_port};
-use crate::node::runtime::state_dir;
-use crate::node::{NodeError, dial_address, fingerprint};
 
 /// Timeout for status requests that only look up addresses.
 const LOOKUP_TIMEOUT: Duration = Duration::from_secs(2);

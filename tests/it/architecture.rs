@@ -4,18 +4,6 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::path::Path;
 
-/// The modules of the top crate, and the other modules that each may import.
-const LAYERS: &[(&str, &[&str])] = &[
-    ("cli", &["air_quality", "config", "leader", "node"]),
-    ("node", &["air_quality", "config", "delivery", "frontend", "leader", "rpc"]),
-    ("leader", &["delivery"]),
-    ("air_quality", &[]),
-    ("config", &[]),
-    ("delivery", &[]),
-    ("frontend", &[]),
-    ("rpc", &[]),
-];
-
 fn project_dir() -> &'static Path {
     Path::new(env!("CARGO_MANIFEST_DIR"))
 }
@@ -81,6 +69,10 @@ fn heavy_dependencies_stay_in_their_layers() {
         ("overlay-examples", &["datafusion-common", "arrow-array", "tonic"]),
         ("overlay-ingest", &["datafusion-common", "tokio"]),
         ("overlay-engine", &["tonic"]),
+        ("overlay-air-quality", &["tonic"]),
+        ("overlay-config", &["datafusion-common", "tonic"]),
+        ("overlay-delivery", &["datafusion-common", "tonic"]),
+        ("overlay-frontend", &["datafusion-common"]),
     ] {
         let dependencies = dependencies(package);
         for name in forbidden {
@@ -90,12 +82,13 @@ fn heavy_dependencies_stay_in_their_layers() {
 }
 
 #[test]
-fn modules_of_the_top_crate_import_only_lower_layers() {
+fn leader_and_rpc_do_not_import_the_rest_of_the_node() {
     for (path, code) in sources() {
-        let Some((module, _)) = path.strip_prefix("src/").and_then(|path| path.split_once('/')) else { continue };
-        let (_, allowed) = LAYERS.iter().find(|(name, _)| *name == module).expect("every module is in LAYERS");
-        for (other, _) in LAYERS.iter().filter(|(other, _)| *other != module && !allowed.contains(other)) {
-            assert!(!code.contains(&format!("crate::{other}")), "{path} imports {other}");
+        for module in
+            ["leader", "rpc"].into_iter().filter(|module| path.starts_with(&format!("crates/node/src/{module}/")))
+        {
+            let is_allowed = |import: &str| import.starts_with(module) || import.starts_with("change_signal");
+            assert!(code.split("crate::").skip(1).all(is_allowed), "{path}");
         }
     }
 }
@@ -105,9 +98,9 @@ fn wire_types_stay_in_the_transport_layer() {
     // Flight SQL is a gRPC protocol of its own, and predicates travel in DataFusion's protobuf format.
     let allowed = [
         "crates/transport/",
-        "src/rpc/",
-        "src/node/mesh/rpc.rs",
-        "src/frontend/flight_sql/",
+        "crates/node/src/rpc/",
+        "crates/node/src/mesh/rpc.rs",
+        "crates/frontend/src/flight_sql/",
         "crates/engine/src/wire_predicate.rs",
     ];
     assert_confined(&["tonic::", "prost::", "::wire::", "::wire;"], &allowed);
@@ -116,14 +109,14 @@ fn wire_types_stay_in_the_transport_layer() {
 /// Its API changes with every major release.
 #[test]
 fn datafusion_distributed_stays_in_one_module() {
-    assert_confined(&["datafusion_distributed"], &["src/node/mesh/"]);
+    assert_confined(&["datafusion_distributed"], &["crates/node/src/mesh/"]);
 }
 
 #[test]
 fn platform_specific_code_stays_in_few_files() {
     let allowed = [
         "crates/host/",
-        "src/node/runtime/os.rs",
+        "crates/node/src/runtime/os.rs",
         "src/cli/output/destination.rs",
         "ingest/src/cache_writer.rs",
         "ingest/src/config_file.rs",
@@ -153,8 +146,8 @@ fn only_air_quality_code_names_columns() {
     let allowed = [
         "ingest/",
         "src/cli/",
-        "src/frontend/http/parameters.rs",
-        "src/air_quality/",
+        "crates/frontend/src/http/parameters.rs",
+        "crates/air-quality/src/",
         "crates/core/src/observations.rs",
         "crates/core/src/readings.rs",
         "crates/import/src/preset/",

@@ -30,7 +30,7 @@ mod run_directory;
 use std::process::ExitCode;
 
 use clap::Parser;
-use overlay::node::runtime::os;
+use overlay_node::runtime::os;
 
 /// The allocator of `overlay`, so that in-process workloads allocate as that program does.
 #[global_allocator]

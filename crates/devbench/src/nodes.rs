@@ -10,10 +10,10 @@ use std::time::{Duration, Instant};
 
 use overlay::cli::support::{self, Lifetime, machine, set_lifetime, wait_until_ready};
 use overlay::cli::{CliError, Exit};
-use overlay::config::Config;
-use overlay::node::runtime::os;
-use overlay::node::{THREADS_VARIABLE, dial_address};
 use overlay_client::Client;
+use overlay_config::Config;
+use overlay_node::runtime::os;
+use overlay_node::{THREADS_VARIABLE, dial_address};
 use serde_json::{Value, json};
 
 /// Maximum time until every partition is loaded.

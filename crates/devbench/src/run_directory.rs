@@ -8,7 +8,7 @@ use std::path::{Path, PathBuf};
 use std::time::{Duration, SystemTime};
 
 use overlay::cli::{CliError, Exit};
-use overlay::node::runtime::os;
+use overlay_node::runtime::os;
 
 const PREFIX: &str = "overlay-bench-";
 /// Age after which a leftover directory is assumed to have been inspected and may be removed.

@@ -15,12 +15,12 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use clap::{Args, ValueEnum};
+use overlay_config::join_host_port;
 use overlay_ingest::config_file::BUNDLED_CONFIG_PATH;
+use overlay_node::runtime::log::LINES_MAX;
 
 use super::local_state;
 use crate::cli::access::TLS_SCHEME;
-use crate::config::join_host_port;
-use crate::node::runtime::log::LINES_MAX;
 
 pub use import::{AIRNOW_FEED, DatasetAddArgs, FeedArgs, ImportArgs, ImportOptions, SpecArgs};
 pub use query::{GetArgs, RangeArgs, ResultArgs, RowFormat, SqlArgs, encoding_help, parse_encoding, parse_seconds};

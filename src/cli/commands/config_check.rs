@@ -3,7 +3,11 @@
 use std::path::PathBuf;
 use std::time::Duration;
 
+use overlay_config::fingerprint::{Fingerprint, is_program_key};
+use overlay_config::join_host_port;
 use overlay_core::DateRange;
+use overlay_node::fingerprint;
+use overlay_node::runtime::os;
 use overlay_transport::members::MemberConnection;
 
 use super::call_leader;
@@ -12,10 +16,6 @@ use crate::cli::arguments::{GlobalArgs, OverrideArgs};
 use crate::cli::error::{CliError, Exit};
 use crate::cli::output::table::TextTable;
 use crate::cli::target::Target;
-use crate::config::fingerprint::{Fingerprint, is_program_key};
-use crate::config::join_host_port;
-use crate::node::fingerprint;
-use crate::node::runtime::os;
 
 const STATUS_TIMEOUT: Duration = Duration::from_secs(5);
 

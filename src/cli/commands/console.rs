@@ -2,8 +2,10 @@
 
 use std::time::Duration;
 
+use overlay_config::HttpPort;
 use overlay_core::api::snapshot::StrategyChange;
 use overlay_core::api::status::NodeStatus;
+use overlay_node::runtime::os;
 use overlay_transport::credential::Credential;
 
 use super::call_leader;
@@ -12,8 +14,6 @@ use crate::cli::access::console_url;
 use crate::cli::arguments::{GlobalArgs, OverrideArgs};
 use crate::cli::error::{CliError, Exit};
 use crate::cli::target::Target;
-use crate::config::HttpPort;
-use crate::node::runtime::os;
 
 /// How long a session is valid: a working day.
 const SESSION_HOURS: u64 = 12;

@@ -1,5 +1,6 @@
 //! `overlay get`: fetches rows by key. Builds a SQL statement and runs it through [`query`].
 
+use overlay_config::DEFAULT_TABLE;
 use overlay_core::api::request::{QueryKind, RangeFilter};
 
 use super::query;
@@ -7,7 +8,6 @@ use crate::cli::arguments::{GetArgs, GlobalArgs};
 use crate::cli::error::{CliError, Exit};
 use crate::cli::output::empty_result::QueryExecutor;
 use crate::cli::target;
-use crate::config::DEFAULT_TABLE;
 
 /// Maximum number of keys per request. More would exceed the statement length limit.
 const KEYS_MAX: usize = 500;

@@ -1,6 +1,7 @@
 //! `overlay host-cache`: shows or clears the cache that this host's processes share. It contacts no node.
 
 use overlay_host::{CacheReport, EntryKind};
+use overlay_node::runtime::host_cache;
 use serde_json::json;
 
 use super::HostCacheCommand;
@@ -8,7 +9,6 @@ use crate::cli::arguments::{GlobalArgs, OverrideArgs};
 use crate::cli::error::{CliError, Exit};
 use crate::cli::output::table::{TextTable, format_bytes, format_count};
 use crate::cli::target::Target;
-use crate::node::runtime::host_cache;
 
 /// Maximum number of entries in the table, which lists the largest first.
 const TABLE_ROWS_MAX: usize = 20;

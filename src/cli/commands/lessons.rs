@@ -6,16 +6,16 @@
 use std::io;
 use std::time::Duration;
 
+use overlay_config::Config;
 use overlay_core::{Link, NodeId};
+use overlay_node::runtime::injected_faults::InjectedFaults;
+use overlay_node::runtime::{os, state_dir};
 
 use super::{Lesson, up};
 use crate::cli::arguments::{GlobalArgs, OverrideArgs};
 use crate::cli::error::{CliError, Exit};
 use crate::cli::spawn::{self, Lifetime};
 use crate::cli::target::{self, Target};
-use crate::config::Config;
-use crate::node::runtime::injected_faults::InjectedFaults;
-use crate::node::runtime::{os, state_dir};
 
 /// Runs one command and prints its effect and how to observe it.
 pub fn run(global_args: &GlobalArgs, lesson: &Lesson) -> Result<Exit, CliError> {

@@ -3,18 +3,18 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use overlay_config::{DEADLINE_S_DEFAULT, MEMORY_BYTES_DEFAULT};
 use overlay_core::api::request::QueryKind;
 use overlay_core::plural::plural;
 use overlay_engine::planning::table_references::TableReferences;
 use overlay_import::Options;
+use overlay_node::query::local::LocalQueryEngine;
 
 use super::import::files::stage;
 use crate::cli::arguments::{GlobalArgs, OverrideArgs};
 use crate::cli::error::{CliError, Exit};
 use crate::cli::interrupt::Interrupt;
 use crate::cli::target::Target;
-use crate::config::{DEADLINE_S_DEFAULT, MEMORY_BYTES_DEFAULT};
-use crate::node::query::local::LocalQueryEngine;
 
 /// The tables of one local query.
 pub struct LocalTables {

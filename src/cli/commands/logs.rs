@@ -8,6 +8,7 @@ use overlay_client::Client;
 use overlay_core::NodeId;
 use overlay_core::api::failure::Failure;
 use overlay_core::api::reason::{FailureKind, Reason};
+use overlay_node::runtime::log::{self, LogReader};
 use overlay_transport::services::LogRequest;
 
 use crate::cli::arguments::{GlobalArgs, LogsArgs, OverrideArgs};
@@ -15,7 +16,6 @@ use crate::cli::error::{CliError, Exit};
 use crate::cli::interrupt::Interrupt;
 use crate::cli::target::{self, Target};
 use crate::cli::{local_state, spawn};
-use crate::node::runtime::log::{self, LogReader};
 
 /// Timeout for the first response.
 const CALL_TIMEOUT: Duration = Duration::from_secs(5);

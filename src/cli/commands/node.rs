@@ -9,6 +9,11 @@ use file_rotate::compression::Compression;
 use file_rotate::suffix::AppendCount;
 use file_rotate::{ContentLimit, FileRotate};
 use overlay_core::NodeId;
+use overlay_node::monitor::operator::CommandLine;
+use overlay_node::runtime::environment::Environment;
+use overlay_node::runtime::log::{self, LOG_BYTES_MAX, ROTATED_FILES_MAX};
+use overlay_node::runtime::os;
+use overlay_node::{DRAIN_MAX, Node, init_io_thread, io_threads};
 use tokio::runtime::Runtime;
 use tracing_subscriber::EnvFilter;
 
@@ -16,11 +21,6 @@ use crate::cli::arguments::{ADVERTISE_VARIABLE, GlobalArgs, ID_VARIABLE, NodeArg
 use crate::cli::error::{CliError, Exit};
 use crate::cli::target::Target;
 use crate::cli::{local_state, unconfigured};
-use crate::node::monitor::operator::CommandLine;
-use crate::node::runtime::environment::Environment;
-use crate::node::runtime::log::{self, LOG_BYTES_MAX, ROTATED_FILES_MAX};
-use crate::node::runtime::os;
-use crate::node::{DRAIN_MAX, Node, init_io_thread, io_threads};
 
 /// Number of tasks that an I/O thread runs between polls for new events. Each poll costs about a microsecond.
 const EVENT_INTERVAL: u32 = 8;
@@ -152,7 +152,7 @@ async fn serve(
     log_path: Option<PathBuf>,
     while_stdin_open: bool,
 ) -> Result<(), CliError> {
-    let to_cli_error = |error: crate::node::NodeError| target.node_error(&error);
+    let to_cli_error = |error: overlay_node::NodeError| target.node_error(&error);
     node.enable_memory_monitor();
     if let Ok(program) = std::env::current_exe() {
         let options = global_args.has_config_file().then(|| vec!["--config".into(), global_args.config.clone().into()]);

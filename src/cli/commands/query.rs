@@ -19,6 +19,7 @@ use overlay_core::{DateRange, Team};
 use overlay_engine::message::ScanPath;
 use overlay_engine::planning::plan_cache::RowSelection;
 use overlay_engine::planning::sql_rejection::SQL_BYTES_MAX;
+use overlay_node::runtime::host_cache;
 
 use super::get::KeySearch;
 use super::local::{self, LocalTables};
@@ -31,7 +32,6 @@ use crate::cli::output::footer::{self, ClientTiming};
 use crate::cli::output::wide::WideTable;
 use crate::cli::output::{OutputFileFormat, RowWriter, WriteError, destination};
 use crate::cli::target::{self, Target};
-use crate::node::runtime::host_cache;
 
 /// Time allowed after Ctrl-C to cancel the query on the Leader and flush the output.
 pub const CLEANUP_TIMEOUT: Duration = Duration::from_secs(4);

@@ -9,6 +9,7 @@ use overlay_core::api::failure::Failure;
 use overlay_core::api::status::{MemberStatus, NodeStatus};
 use overlay_core::plural::plural;
 use overlay_core::{Date, NodeId, Role, date_summary};
+use overlay_node::runtime::state_dir;
 
 use crate::cli::arguments::{GlobalArgs, ListFormat, OverrideArgs, StatusArgs};
 use crate::cli::error::{CliError, Exit};
@@ -17,7 +18,6 @@ use crate::cli::output::snapshot::{CLEAR_SCREEN, render_nodes, render_tables_and
 use crate::cli::output::table::{TextTable, format_count};
 use crate::cli::output::{to_json, unassigned_days};
 use crate::cli::target::{self, Target};
-use crate::node::runtime::state_dir;
 
 /// Timeout for one status request.
 const CALL_TIMEOUT: Duration = Duration::from_secs(5);

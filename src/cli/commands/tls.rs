@@ -11,6 +11,8 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use clap::Subcommand;
+use overlay_config::{Config, TLS_DIR};
+use overlay_node::runtime::os;
 use overlay_transport::tls::{CA_FILE, CERTIFICATE_FILE, KEY_FILE, NodeTls};
 use rcgen::{
     BasicConstraints, CertificateParams, DnType, ExtendedKeyUsagePurpose, IsCa, Issuer, KeyPair, KeyUsagePurpose,
@@ -21,8 +23,6 @@ use crate::cli::arguments::{GlobalArgs, OverrideArgs};
 use crate::cli::error::{CliError, Exit};
 use crate::cli::target::Target;
 use crate::cli::{local_state, spawn};
-use crate::config::{Config, TLS_DIR};
-use crate::node::runtime::os;
 
 const CA_DIR: &str = "ca";
 const CA_KEY_FILE: &str = "ca.key";

@@ -4,7 +4,10 @@ use std::time::Duration;
 
 use clap::Subcommand;
 use overlay_cluster::tokens::{AccessRole, AccessToken};
+use overlay_config::is_name;
 use overlay_core::api::table_scope::TableScope;
+use overlay_node::membership::key_file;
+use overlay_node::runtime::os;
 use overlay_transport::credential::{TOKEN_PREFIX, token_hash};
 use overlay_transport::members::MemberConnection;
 use serde_json::{Map, Value};
@@ -14,9 +17,6 @@ use crate::cli::arguments::{GlobalArgs, ListArgs, ListFormat};
 use crate::cli::error::{CliError, Exit};
 use crate::cli::output::table::TextTable;
 use crate::cli::output::to_json;
-use crate::config::is_name;
-use crate::node::membership::key_file;
-use crate::node::runtime::os;
 
 const COLUMNS: [&str; 7] = ["name", "team", "role", "state", "created", "expires", "tables"];
 

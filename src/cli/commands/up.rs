@@ -3,9 +3,12 @@
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
+use overlay_config::Config;
 use overlay_core::NodeId;
 use overlay_core::api::status::{CONFIGURATIONS_DIFFER, NodeStatus};
 use overlay_core::plural::plural;
+use overlay_node::membership::key_file::{self, KeyError};
+use overlay_node::runtime::{os, state_dir};
 
 use super::tls;
 use super::{lessons, status};
@@ -17,9 +20,6 @@ use crate::cli::output::unassigned_days;
 use crate::cli::spawn::{self, Lifetime, NodeProcess};
 use crate::cli::target::{self, Target};
 use crate::cli::{local_state, unconfigured};
-use crate::config::Config;
-use crate::node::membership::key_file::{self, KeyError};
-use crate::node::runtime::{os, state_dir};
 
 /// Maximum time for all started processes to respond.
 const START_TIMEOUT: Duration = Duration::from_secs(60);
@@ -109,7 +109,7 @@ pub fn run(global_args: &GlobalArgs, arguments: &UpArgs) -> Result<Exit, CliErro
         }
         // Also report a node that died just before the interrupt.
         if poll_exits(&mut started, &mut exited) {
-            eprintln!("stopping; waiting up to {} s for running queries", crate::node::DRAIN_MAX.as_secs());
+            eprintln!("stopping; waiting up to {} s for running queries", overlay_node::DRAIN_MAX.as_secs());
             stop_all(&target, &mut started).await;
         }
         Ok(if exited.values().all(|is_clean_exit| *is_clean_exit) { Exit::OK } else { Exit::FAILED })
@@ -435,7 +435,7 @@ pub fn down(global_args: &GlobalArgs, arguments: &DownArgs) -> Result<Exit, CliE
             outcomes = &mut stopping => return outcomes,
             () = tokio::time::sleep(Duration::from_secs(1)) => {}
         }
-        eprintln!("waiting up to {} s for running queries", crate::node::DRAIN_MAX.as_secs());
+        eprintln!("waiting up to {} s for running queries", overlay_node::DRAIN_MAX.as_secs());
         stopping.await
     });
     let mut exit = Exit::OK;

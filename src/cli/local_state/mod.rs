@@ -10,16 +10,16 @@ use std::sync::OnceLock;
 use std::time::Duration;
 
 use overlay_cluster::routing::JoinedNodes;
+use overlay_config::{Config, TLS_DIR, is_loopback, join_host_port};
 use overlay_core::NodeId;
 use overlay_ingest::config_file::{Project, STATE_DIR};
+use overlay_node::membership::key_file::{self, KeyError};
+use overlay_node::membership::retirement::RetiredDirectory;
+use overlay_node::runtime::state_dir;
 use overlay_transport::cluster_key::ClusterKey;
 use overlay_transport::tls::CERTIFICATE_FILE;
 
 use super::error::{CliError, Exit};
-use crate::config::{Config, TLS_DIR, is_loopback, join_host_port};
-use crate::node::membership::key_file::{self, KeyError};
-use crate::node::membership::retirement::RetiredDirectory;
-use crate::node::runtime::state_dir;
 
 /// Environment variable that provides the cluster key, for containers where copying a file is impractical.
 const KEY_VARIABLE: &str = "OVERLAY_KEY";

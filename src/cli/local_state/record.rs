@@ -8,16 +8,16 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use overlay_config::{Config, HttpPort, JoiningProcess, ProcessConfig, join_host_port};
 use overlay_core::{NodeId, Role, Team};
+use overlay_node::membership::key_file;
+use overlay_node::runtime::journal::{COPY_SUFFIX, Journal, JournalFiles, file_paths};
+use overlay_node::runtime::state_dir;
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 
 use super::{NodeAddress, state_path};
 use crate::cli::error::{CliError, Exit};
-use crate::config::{Config, HttpPort, JoiningProcess, ProcessConfig, join_host_port};
-use crate::node::membership::key_file;
-use crate::node::runtime::journal::{COPY_SUFFIX, Journal, JournalFiles, file_paths};
-use crate::node::runtime::state_dir;
 
 /// The identity and configuration of a local node that joined a cluster.
 #[derive(Debug, Clone, Serialize, Deserialize)]

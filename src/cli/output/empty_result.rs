@@ -17,10 +17,10 @@ use overlay_engine::message::ScanPath;
 use overlay_engine::planning::compared_strings::strings_compared_with;
 use overlay_engine::planning::plan_cache::RowSelection;
 use overlay_engine::planning::table_references::TableReferences;
+use overlay_node::query::local::LocalQueryEngine;
 
 use super::format_cells;
 use crate::cli::commands::get::KeySearch;
-use crate::node::query::local::LocalQueryEngine;
 
 /// Time limit for computing a note.
 const DIAGNOSIS_TIMEOUT: Duration = Duration::from_secs(3);

@@ -7,9 +7,12 @@ use std::fs;
 use std::net::Ipv4Addr;
 use std::path::Path;
 
+use overlay_config::{Config, DEFAULT_TABLE, join_host_port};
 use overlay_core::{DateRange, NodeId};
 use overlay_ingest::Disk;
 use overlay_ingest::config_file::STATE_DIR;
+use overlay_node::check_not_running;
+use overlay_node::runtime::state_dir;
 use serde_json::{Value, json};
 
 use crate::cli::arguments::{NodeArgs, OverrideArgs};
@@ -18,9 +21,6 @@ use crate::cli::local_state::{
     NodeAddress, generated_config_path, installed_tls_dir, is_port_taken_over, project, rename_node_dir, state_path,
 };
 use crate::cli::target::{self, Target};
-use crate::config::{Config, DEFAULT_TABLE, join_host_port};
-use crate::node::check_not_running;
-use crate::node::runtime::state_dir;
 
 /// The default team name, overridden by `--team`.
 const DEFAULT_TEAM: &str = "all";

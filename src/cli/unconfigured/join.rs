@@ -6,10 +6,13 @@ use std::time::Duration;
 use futures::FutureExt;
 use futures::future::select_ok;
 use overlay_client::Client;
+use overlay_config::Config;
 use overlay_core::api::failure::Failure;
 use overlay_core::api::reason::{FailureKind, Reason};
 use overlay_core::plural::plural;
 use overlay_core::{NodeId, Team};
+use overlay_node::check_not_running;
+use overlay_node::membership::retirement::{RetiredDirectory, restore_replicas};
 use overlay_transport::cluster_key::ClusterKey;
 use overlay_transport::services::{JoinAcceptance, JoinApplication};
 use overlay_transport::tls::NodeTls;
@@ -21,9 +24,6 @@ use crate::cli::error::{CliError, Exit};
 use crate::cli::local_state::record::{JoinRecord, claim, claim_resumable};
 use crate::cli::local_state::{self, NodeAddress};
 use crate::cli::target::{self, Target};
-use crate::config::Config;
-use crate::node::check_not_running;
-use crate::node::membership::retirement::{RetiredDirectory, restore_replicas};
 
 const CALL_TIMEOUT: Duration = Duration::from_secs(5);
 /// Maximum number of peers to contact, counting both resolved addresses and previously known members.

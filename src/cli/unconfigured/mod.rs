@@ -8,14 +8,14 @@ mod join;
 
 use std::io::ErrorKind;
 
+use overlay_config::{Config, is_name, join_host_port};
 use overlay_core::NodeId;
+use overlay_node::NodeError;
 
 use super::arguments::NodeArgs;
 use super::error::{CliError, Exit};
 use super::local_state::{self, record, state_path};
 use super::target::{self, Target};
-use crate::config::{Config, is_name, join_host_port};
-use crate::node::NodeError;
 
 /// Creates the configuration of a single node for `overlay up`, or reuses the one from an earlier start.
 pub fn ensure_config() -> Result<(), CliError> {

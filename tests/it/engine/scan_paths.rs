@@ -9,8 +9,6 @@ use arrow::array::{Array, AsArray, Float64Array, RecordBatch};
 use arrow::datatypes::Float64Type;
 use fastrand::Rng;
 use futures::StreamExt;
-use overlay::leader::coverage_check::verify;
-use overlay::rpc::peer_link::PeerLinks;
 use overlay_cluster::routing::assignment::{NodeView, Snapshot};
 use overlay_cluster::routing::{Graph, Load, forwarding};
 use overlay_core::api::query_id::QueryId;
@@ -31,6 +29,8 @@ use overlay_ingest::airnow::generate::{GenerateOptions, generate};
 use overlay_ingest::run::{RunOptions, run};
 use overlay_ingest::schema::Layout;
 use overlay_ingest::{Cache, Dataset, Partition, batch_stats, parse_date, progress};
+use overlay_node::leader::coverage_check::verify;
+use overlay_node::rpc::peer_link::PeerLinks;
 use overlay_scheduler::cancellation::CancelToken;
 use overlay_scheduler::executor::InlinePool;
 
@@ -114,7 +114,7 @@ fn with_edge_case_values(partition: Partition, high_cardinality: bool, random: &
 }
 
 pub(crate) fn engine() -> Engine {
-    Engine::new(64 << 20, 2, overlay::air_quality::extension()).expect("the engine can be created")
+    Engine::new(64 << 20, 2, overlay_air_quality::extension()).expect("the engine can be created")
 }
 
 pub(crate) fn pin_partition(partition: &Partition) -> PinnedPartition {

@@ -137,7 +137,7 @@ async fn long_series_are_reduced_in_parts_and_windows_need_little_memory() {
                FROM observations GROUP BY unit";
     assert_eq!(check(&node, sql, 1).await, 3);
 
-    let engine = Engine::new(12 << 20, 1, overlay::air_quality::extension()).expect("the engine can be created");
+    let engine = Engine::new(12 << 20, 1, overlay_air_quality::extension()).expect("the engine can be created");
     let small = node.with_engine(engine);
     let sql = "SELECT count(*), max(previous) FROM (SELECT lag(concentration) OVER (PARTITION BY full_aqs_id, parameter \
                ORDER BY utc) AS previous FROM observations)";

@@ -7,11 +7,11 @@ use std::sync::Arc;
 use futures::TryStreamExt;
 use futures::future::BoxFuture;
 use hyper_util::rt::TokioIo;
-use overlay::node::Node;
-use overlay::node::runtime::environment::Environment;
 use overlay_client::Client;
 use overlay_core::api::reason::Reason;
 use overlay_host::HostDirectory;
+use overlay_node::Node;
+use overlay_node::runtime::environment::Environment;
 use overlay_transport::access_policy::{GRPC_METHODS, HTTP_ROUTES, Permission};
 use overlay_transport::cluster_key::{ClusterKey, KeyStep};
 use overlay_transport::connection_limiter::ConnectionLimiter;
@@ -114,7 +114,7 @@ async fn policy_lists_every_method_and_route() {
     // datafusion-distributed has no descriptor either.
     methods.insert("/worker.WorkerService/ExecuteTask".to_owned());
     assert_policy_covers(GRPC_METHODS, &methods);
-    assert_policy_covers(HTTP_ROUTES, &overlay::frontend::http::paths().collect());
+    assert_policy_covers(HTTP_ROUTES, &overlay_frontend::http::paths().collect());
 }
 
 /// Calls a method with a malformed message, so that the call has no effect even if access is granted. Returns the

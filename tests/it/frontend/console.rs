@@ -4,9 +4,9 @@
 use std::collections::BTreeSet;
 use std::time::{Duration, SystemTime};
 
-use overlay::frontend::http::EVENT_STREAMS_MAX;
 use overlay_core::api::request::QuerySpec;
 use overlay_core::api::snapshot::{ClusterSnapshot, LinkState, QueryDetail};
+use overlay_frontend::http::EVENT_STREAMS_MAX;
 use overlay_transport::access_policy::{HTTP_ROUTES, Permission};
 use serde_json::{Value, json};
 use tokio::io::{AsyncBufReadExt, BufReader};
@@ -241,7 +241,8 @@ async fn loads_and_event_streams_are_bounded() {
 
 #[test]
 fn openapi_describes_every_api_route() {
-    let openapi: Value = serde_json::from_str(include_str!("../../../src/frontend/http/openapi.json")).expect("JSON");
+    let openapi: Value =
+        serde_json::from_str(include_str!("../../../crates/frontend/src/http/openapi.json")).expect("JSON");
     let paths =
         HTTP_ROUTES.iter().map(|(path, _)| *path).filter(|path| path.starts_with("/api/") && !path.contains('.'));
     assert_eq!(paths.filter(|path| openapi["paths"][path].is_null()).collect::<Vec<_>>(), [""; 0]);

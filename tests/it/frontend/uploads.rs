@@ -11,9 +11,9 @@ use arrow_flight::sql::{CommandStatementIngest, DoPutUpdateResult, ProstMessageE
 use arrow_flight::utils::batches_to_flight_data;
 use arrow_flight::{FlightData, FlightDescriptor};
 use futures::{Stream, StreamExt, future, stream};
-use overlay::frontend::upload::UPLOAD_BYTES_MAX;
-use overlay::node::data::ingestion::UPLOADS_MAX;
 use overlay_client::datasets::new_change_id;
+use overlay_frontend::upload::UPLOAD_BYTES_MAX;
+use overlay_node::data::ingestion::UPLOADS_MAX;
 use overlay_transport::MESSAGE_BYTES_MAX;
 use overlay_transport::services::DatasetEdit;
 use prost::Message;

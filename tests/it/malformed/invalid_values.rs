@@ -9,8 +9,8 @@ use std::time::{SystemTime, UNIX_EPOCH};
 
 use datafusion::physical_expr::PhysicalExpr;
 use datafusion::physical_expr::expressions::{IsNotNullExpr, NotExpr, col};
-use overlay::config::Config;
 use overlay_cluster::routing::announcements::incarnation_max;
+use overlay_config::Config;
 use overlay_engine::wire_predicate;
 use overlay_ingest::observations;
 use tonic::Code;
@@ -314,7 +314,7 @@ async fn send_invalid_messages(cluster: &TargetCluster) {
         check_status(&leader, method, message.0, label).await;
     }
     let config = Config::load(&cluster.sandbox.path("overlay.json")).expect("the configuration is valid");
-    let fingerprint = overlay::node::fingerprint(&config);
+    let fingerprint = overlay_node::fingerprint(&config);
     for id in NODES {
         let channel = cluster.channel(id);
         for (label, message) in scans(id) {
@@ -417,7 +417,7 @@ async fn node_with_exhausted_incarnation_fails_to_start() {
     let cluster = Cluster::prepare(&Setup::default());
     let config = crate::support::cluster::parse_config(&cluster.config_json);
     let state =
-        overlay::node::runtime::state_dir::StateDir::open(&config, &"A".into(), &overlay_ingest::Disk::default());
+        overlay_node::runtime::state_dir::StateDir::open(&config, &"A".into(), &overlay_ingest::Disk::default());
     state.expect("the state directory opens").set_incarnation(MAX).expect("the write succeeds");
     let mut cluster = cluster;
     let error = cluster.start_node_with_config(&"A".into(), config).await.expect_err("the incarnation cannot increase");

@@ -4,12 +4,12 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use overlay::node::NodeError;
 use overlay_core::NodeId;
 use overlay_core::api::failure::Failure;
 use overlay_core::api::reason::FailureKind;
 use overlay_core::api::request::QuerySpec;
 use overlay_core::api::response::QueryState;
+use overlay_node::NodeError;
 
 use crate::support::client::{CollectedResult, range, sql};
 use crate::support::cluster::{Cluster, Setup, TestTopology, parse_config, wait_until};
@@ -249,7 +249,7 @@ async fn member_that_never_started_is_reported() {
 }
 
 /// Returns a modified configuration with E's actual port, so that F finds E even with a different state directory.
-fn modified_config(cluster: &Cluster, change: impl FnOnce(&mut serde_json::Value)) -> Arc<overlay::config::Config> {
+fn modified_config(cluster: &Cluster, change: impl FnOnce(&mut serde_json::Value)) -> Arc<overlay_config::Config> {
     let mut json = cluster.config_json.clone();
     let port = cluster.node("E").address().rsplit_once(':').expect("host:port").1.parse::<u16>().expect("a port");
     json["processes"]["E"]["port"] = port.into();
@@ -288,10 +288,10 @@ async fn rejects_second_process_with_same_id() {
     // first is alive. Both processes have the same incarnation number.
     let other_state_dir = cluster.dir().join("elsewhere");
     let config = modified_config(&cluster, |json| json["state_dir"] = other_state_dir.to_string_lossy().into());
-    let key = overlay::node::membership::key_file::read_hex(&parse_config(&cluster.config_json))
+    let key = overlay_node::membership::key_file::read_hex(&parse_config(&cluster.config_json))
         .expect("the key file is readable")
         .expect("the cluster has a key");
-    overlay::node::membership::key_file::store_if_absent(&other_state_dir, &key).expect("the key is copied");
+    overlay_node::membership::key_file::store_if_absent(&other_state_dir, &key).expect("the key is copied");
     let original_node = cluster.take_node("F");
     cluster.start_node_with_config(&"F".into(), config).await.expect("the node starts");
     wait_until_link_rejected(&cluster, "E rejected the link: another node is already running as F").await;

@@ -7,12 +7,12 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Instant;
 
-use overlay::config::{Config, HttpPort, JoiningProcess, ProcessConfig};
-use overlay::node::NodeError;
-use overlay::node::membership::key_file;
+use overlay_config::{Config, HttpPort, JoiningProcess, ProcessConfig};
 use overlay_core::api::reason::Reason;
 use overlay_core::api::status::NodeStatus;
 use overlay_core::{NodeId, Role};
+use overlay_node::NodeError;
+use overlay_node::membership::key_file;
 use overlay_transport::services::JoinApplication;
 use serde_json::json;
 

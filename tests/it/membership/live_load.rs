@@ -7,7 +7,6 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use futures::StreamExt;
-use overlay::rpc::peer_link::{PeerLink, PeerLinks};
 use overlay_cluster::routing::Load;
 use overlay_cluster::routing::assignment::ScanOrder;
 use overlay_cluster::routing::path::Path;
@@ -15,6 +14,7 @@ use overlay_core::NodeId;
 use overlay_core::api::query_id::QueryId;
 use overlay_engine::exchange::scan_relay::RemoteScan;
 use overlay_engine::message::{NodeInstance, ScanMessage, ScanRequest, ZoneScan};
+use overlay_node::rpc::peer_link::{PeerLink, PeerLinks};
 use overlay_scheduler::executor::ScanPool;
 use overlay_scheduler::share::{Flow, Share};
 use overlay_transport::connector::Tcp;

@@ -5,8 +5,8 @@ use std::io::Write;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
-use overlay::config::Config;
-use overlay::node::runtime::state_dir::is_locked;
+use overlay_config::Config;
+use overlay_node::runtime::state_dir::is_locked;
 use rustix::process::{Pid, Signal, kill_process, test_kill_process};
 use tempfile::TempDir;
 

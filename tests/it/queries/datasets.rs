@@ -5,10 +5,10 @@ use std::fs;
 use std::path::Path;
 use std::time::Duration;
 
-use overlay::node::query::local::LocalQueryEngine;
 use overlay_core::api::request::{QueryKind, QuerySpec};
 use overlay_core::api::status::NodeStatus;
 use overlay_ingest::airnow::generate::{GenerateOptions, generate};
+use overlay_node::query::local::LocalQueryEngine;
 use serde_json::json;
 
 use crate::support::client::{range, sql};

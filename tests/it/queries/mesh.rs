@@ -11,11 +11,11 @@ use datafusion::physical_plan::ExecutionPlan;
 use datafusion::physical_plan::placeholder_row::PlaceholderRowExec;
 use datafusion::physical_plan::projection::ProjectionExec;
 use datafusion_proto::bytes::physical_plan_to_bytes;
-use overlay::node::runtime::injected_faults::InjectedFaults;
 use overlay_core::Link;
 use overlay_core::api::query_id::QueryId;
 use overlay_core::api::reason::Reason;
 use overlay_core::api::request::QuerySpec;
+use overlay_node::runtime::injected_faults::InjectedFaults;
 use overlay_transport::wire::{self, mesh_client::MeshClient};
 use serde_json::json;
 

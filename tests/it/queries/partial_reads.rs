@@ -4,7 +4,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::StreamExt;
-use overlay::rpc::peer_link::{PeerLink, PeerLinks};
 use overlay_cluster::routing::assignment::ScanOrder;
 use overlay_cluster::routing::path::Path;
 use overlay_core::NodeId;
@@ -13,6 +12,7 @@ use overlay_core::api::request::QuerySpec;
 use overlay_engine::exchange::scan_relay::RemoteScan;
 use overlay_engine::message::{NodeInstance, ScanMessage, ScanRequest, ZonePayload, ZoneScan};
 use overlay_ingest::{Layout, observations};
+use overlay_node::rpc::peer_link::{PeerLink, PeerLinks};
 use overlay_transport::connector::Tcp;
 use serde_json::json;
 

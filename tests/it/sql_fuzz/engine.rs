@@ -5,10 +5,10 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::rc::Rc;
 use std::time::Duration;
 
-use overlay::node::query::local::LocalQueryEngine;
 use overlay_core::api::request::QueryKind;
 use overlay_core::table::ColumnDef;
 use overlay_engine::message::ScanPath;
+use overlay_node::query::local::LocalQueryEngine;
 use tokio::runtime::Runtime;
 
 use super::distributed::{distribute, distribute_over_six};

@@ -8,12 +8,12 @@ use std::time::Duration;
 use std::{fs, io};
 
 use futures::future::BoxFuture;
-use overlay::node::runtime::environment::Environment;
 use overlay_client::datasets::UploadCount;
 use overlay_cluster::consensus::WriteMode;
 use overlay_cluster::datasets::ChangeId;
 use overlay_ingest::airnow::generate::{GenerateOptions, generate};
 use overlay_ingest::{Cache, Layout};
+use overlay_node::runtime::environment::Environment;
 use overlay_transport::connector::{Connection, Connector};
 use parking_lot::Mutex;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};

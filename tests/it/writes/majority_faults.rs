@@ -10,11 +10,11 @@ use std::sync::atomic::{AtomicBool, AtomicI64, Ordering};
 use std::time::Duration;
 
 use fastrand::Rng;
-use overlay::node::runtime::environment::Environment;
 use overlay_client::datasets::UploadCount;
 use overlay_cluster::datasets::{ChangeId, IdempotencyKey, Retention};
 use overlay_core::api::failure::Failure;
 use overlay_core::api::reason::FailureKind;
+use overlay_node::runtime::environment::Environment;
 use overlay_transport::services::{DatasetAddition, DatasetEdit};
 use parking_lot::Mutex;
 use serde_json::json;

@@ -12,10 +12,10 @@ use clap::Args;
 use futures::future::try_join_all;
 use overlay::cli::support::{self, TextTable, format_bytes, format_count};
 use overlay::cli::{CliError, Exit};
-use overlay::node::runtime::host_cache;
 use overlay_client::Client;
 use overlay_core::api::request::{QueryKind, QuerySpec};
 use overlay_host::CacheReader;
+use overlay_node::runtime::host_cache;
 use serde_json::{Value, json};
 
 use super::arguments::BenchRange;

@@ -4,9 +4,9 @@
 use std::time::Duration;
 
 use overlay::cli::{CliError, support};
-use overlay::node::runtime::os;
 use overlay_client::Client;
 use overlay_core::api::status::NodeStatus;
+use overlay_node::runtime::os;
 
 use super::configuration::{EngineTopology, configuration};
 use super::ingest::BenchDataset;

@@ -20,14 +20,14 @@ mod remote;
 mod report;
 mod warm;
 
-use overlay::cli::{CliError, Exit};
-use overlay::config::Config;
-use overlay_engine::message::ScanPath;
-
-use crate::run_directory::RunDirectory;
 use configuration::{EngineTopology, configuration};
 use ingest::BenchDataset;
+use overlay::cli::{CliError, Exit};
+use overlay_config::Config;
+use overlay_engine::message::ScanPath;
 use report::EngineReport;
+
+use crate::run_directory::RunDirectory;
 
 pub use arguments::BenchEngineArgs;
 

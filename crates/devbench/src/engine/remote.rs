@@ -10,10 +10,10 @@ use std::time::{Duration, Instant};
 use arrow::array::RecordBatch;
 use overlay::cli::support::{self, format_cells};
 use overlay::cli::{CliError, Exit};
-use overlay::config::Config;
-use overlay::node::query::local::LocalQueryEngine;
 use overlay_client::Client;
+use overlay_config::Config;
 use overlay_core::api::request::{QueryKind, QuerySpec, RangeFilter};
+use overlay_node::query::local::LocalQueryEngine;
 use tokio::runtime::Runtime;
 
 use super::arguments::BenchPoint;

@@ -11,11 +11,11 @@ use std::time::{Duration, Instant};
 use arrow::array::{AsArray, RecordBatch};
 use arrow::datatypes::Int64Type;
 use overlay::cli::{CliError, Exit, support};
-use overlay::config::Config;
-use overlay::node::query::local::LocalQueryEngine;
+use overlay_config::Config;
 use overlay_core::api::failure::Failure;
 use overlay_core::api::request::{QueryKind, RangeFilter};
 use overlay_engine::message::ScanPath;
+use overlay_node::query::local::LocalQueryEngine;
 use tokio::runtime::Runtime;
 
 use super::ingest::{elapsed_ms, sum_tenths};

@@ -5,8 +5,8 @@ use std::io;
 use std::time::Duration;
 
 use futures::future::{join_all, try_join_all};
-use overlay::node::runtime::os;
 use overlay_bench::record::Record;
+use overlay_node::runtime::os;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tokio::sync::oneshot;

@@ -37,20 +37,6 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use clap::Args;
-use overlay::cli::support::generator::{self, LoadRun};
-use overlay::cli::support::machine::{self, CpuMeter};
-use overlay::cli::support::request::{MixQuery, SendOptions, send};
-use overlay::cli::support::{key_in, query_as_strings, run_metadata};
-use overlay::cli::{CliError, Exit};
-use overlay::node::runtime::os;
-use overlay_bench::live_stats::LiveStats;
-use overlay_bench::record::{self, Record};
-use overlay_client::Client;
-use overlay_core::api::request::QueryKind;
-use overlay_core::api::snapshot::StrategyChange;
-use serde_json::{Map, Value, json};
-
-use super::nodes::Nodes;
 use configuration::{FairnessTopology, configuration, parse_strategy};
 use data::GeneratedData;
 use goals::{MemoryUsage, StrategyMetrics};
@@ -58,7 +44,21 @@ use measures::{
     CONSERVATION_RUNS, ComparedStrategy, Costs, GROUPING, GROUPING_BASELINE, OVERLOAD_PEAKS, PEAK_GROUPING, PEAK_SCAN,
     PROTOCOLS, Runs,
 };
+use overlay::cli::support::generator::{self, LoadRun};
+use overlay::cli::support::machine::{self, CpuMeter};
+use overlay::cli::support::request::{MixQuery, SendOptions, send};
+use overlay::cli::support::{key_in, query_as_strings, run_metadata};
+use overlay::cli::{CliError, Exit};
+use overlay_bench::live_stats::LiveStats;
+use overlay_bench::record::{self, Record};
+use overlay_client::Client;
+use overlay_core::api::request::QueryKind;
+use overlay_core::api::snapshot::StrategyChange;
+use overlay_node::runtime::os;
 use scenarios::{PhaseDurations, Scenarios};
+use serde_json::{Map, Value, json};
+
+use super::nodes::Nodes;
 
 /// Label suffix of the six-node run.
 const SIX_NODES_SUFFIX: &str = "-six";

@@ -16,15 +16,16 @@ mod summary;
 use std::io;
 use std::time::Instant;
 
+use next_commands::Invocation;
+use overlay_node::runtime::os;
+use printer::{Printer, Style};
+use sandbox::Sandbox;
+use steps::Demo;
+
 use crate::cli::arguments::DemoArgs;
 use crate::cli::error::{CliError, Exit};
 use crate::cli::spawn::Lifetime;
 use crate::cli::target;
-use crate::node::runtime::os;
-use next_commands::Invocation;
-use printer::{Printer, Style};
-use sandbox::Sandbox;
-use steps::Demo;
 
 /// The reason why the demo stopped early.
 enum DemoError {

@@ -14,6 +14,7 @@ use overlay_ingest::airnow::generate::{GenerateOptions, GeneratedSize, generate}
 use overlay_ingest::progress::NoProgress;
 use overlay_ingest::run::{RunOptions, run};
 use overlay_ingest::{Dataset, Layout};
+use overlay_node::runtime::os;
 use serde_json::{Value, json};
 use tempfile::TempDir;
 
@@ -22,7 +23,6 @@ use crate::cli::commands::status::not_ready_reason;
 use crate::cli::error::{CliError, Exit};
 use crate::cli::spawn::{self, Lifetime, NodeProcess};
 use crate::cli::target::Target;
-use crate::node::runtime::os;
 
 /// The demo's configuration, except for its ports and paths.
 const CONFIG_TEMPLATE: &str = include_str!("../../../../configs/one_host.json");
@@ -367,8 +367,9 @@ fn config_text(directory: &Path) -> String {
 
 #[cfg(test)]
 mod tests {
+    use overlay_config::Config;
+
     use super::*;
-    use crate::config::Config;
 
     #[test]
     fn configuration_uses_own_directory_and_covers_all_dates() {

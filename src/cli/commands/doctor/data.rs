@@ -1,8 +1,11 @@
 //! Checks this host's CSV files and Parquet caches for the teams that have nodes here.
 
+use overlay_config::{Config, DatasetConfig};
 use overlay_core::plural::{agree, plural};
 use overlay_core::{Date, DateRange, NodeId, Team};
 use overlay_ingest::{Cache, Error};
+use overlay_node::leader::unassigned_days::UnassignedDaySet;
+use overlay_node::{DataSource, LocalDates};
 use rayon::prelude::*;
 
 use super::finding::Finding;
@@ -10,9 +13,6 @@ use super::missing_partitions::abbreviate;
 use super::unassigned_days::date_range_hint;
 use crate::cli::output::table::{format_bytes, format_count};
 use crate::cli::target::{ingest_command, repair_command};
-use crate::config::{Config, DatasetConfig};
-use crate::leader::unassigned_days::UnassignedDaySet;
-use crate::node::{DataSource, LocalDates};
 
 /// Maximum cache size for which digests are verified. For a larger cache, only file lengths are compared.
 const VERIFY_BYTES_MAX: u64 = 2 << 30;

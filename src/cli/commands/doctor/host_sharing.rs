@@ -2,15 +2,15 @@
 
 use std::io::ErrorKind;
 
+use overlay_config::Config;
 use overlay_core::NodeId;
 use overlay_host::HostDirectory;
+use overlay_node::runtime::host_cache;
 
 use super::finding::Finding;
 use super::probe::Probe;
 use crate::cli::commands::peers::describe_transport;
 use crate::cli::output::table::format_bytes;
-use crate::config::Config;
-use crate::node::runtime::host_cache;
 
 /// Reports the transport of each link and the state of the host cache. Returns no findings if no local node is running.
 pub fn check_host_sharing(config: &Config, local_nodes: &[NodeId], probes: &[Probe]) -> Vec<Finding> {

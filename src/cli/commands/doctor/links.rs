@@ -3,6 +3,7 @@
 
 use std::collections::BTreeSet;
 
+use overlay_config::Config;
 use overlay_core::NodeId;
 use overlay_core::api::status::MemberStatus;
 use overlay_core::ids::join_ids;
@@ -10,7 +11,6 @@ use overlay_core::ids::join_ids;
 use super::finding::Finding;
 use super::probe::{Probe, is_gone, status_of};
 use crate::cli::commands::status::can_reach;
-use crate::config::Config;
 
 /// Returns a finding for each broken link, and summaries of the working and unchecked links.
 pub fn check_links(config: &Config, probes: &[Probe]) -> Vec<Finding> {

@@ -6,8 +6,12 @@ use std::io;
 use std::net::{TcpListener, ToSocketAddrs};
 use std::path::{Path, PathBuf};
 
+use overlay_config::{Config, ProcessConfig};
 use overlay_core::NodeId;
 use overlay_core::plural::{agree, plural};
+use overlay_node::membership::key_file::{self, KeyError};
+use overlay_node::runtime::os::{DiskSpace, disk_space};
+use overlay_node::runtime::{log, state_dir};
 use overlay_transport::tls::NodeTls;
 
 use super::finding::Finding;
@@ -16,10 +20,6 @@ use crate::cli::arguments::GlobalArgs;
 use crate::cli::local_state;
 use crate::cli::output::table::format_bytes;
 use crate::cli::target::Target;
-use crate::config::{Config, ProcessConfig};
-use crate::node::membership::key_file::{self, KeyError};
-use crate::node::runtime::os::{DiskSpace, disk_space};
-use crate::node::runtime::{log, state_dir};
 
 /// Free bytes below which `doctor` warns. A node writes its state and up to 32 MiB of logs.
 const FREE_BYTES_LOW: u64 = 1 << 30;

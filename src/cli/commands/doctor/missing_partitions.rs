@@ -4,16 +4,16 @@
 use std::collections::BTreeSet;
 use std::fmt::Display;
 
+use overlay_config::Config;
 use overlay_core::NodeId;
 use overlay_core::api::status::PartitionStatus;
 use overlay_core::plural::{agree, plural};
+use overlay_node::runtime::log;
 
 use super::finding::Finding;
 use super::probe::{Probe, is_gone, leader_status};
 use crate::cli::commands::status::can_reach;
 use crate::cli::output::table::format_count;
-use crate::config::Config;
-use crate::node::runtime::log;
 
 /// Returns findings based on the current Leader's status, or none if the Leader did not respond.
 pub fn check(config: &Config, probes: &[Probe], config_flag: &str) -> Vec<Finding> {

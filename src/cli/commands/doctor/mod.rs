@@ -26,13 +26,14 @@ mod unassigned_days;
 
 use std::sync::Arc;
 
+use finding::{DoctorReport, Finding};
+use overlay_config::{Config, ConfigError};
+
 use super::lessons;
 use crate::cli::arguments::{DoctorArgs, GlobalArgs, OverrideArgs};
 use crate::cli::error::{CliError, Exit};
 use crate::cli::spawn;
 use crate::cli::target::{self, Target};
-use crate::config::{Config, ConfigError};
-use finding::{DoctorReport, Finding};
 
 /// Runs all checks and prints the report.
 pub fn run(global_args: &GlobalArgs, arguments: &DoctorArgs) -> Result<Exit, CliError> {

@@ -2,9 +2,11 @@
 
 use std::collections::BTreeMap;
 
+use overlay_config::fingerprint::is_program_key;
 use overlay_core::NodeId;
 use overlay_core::api::status::{MemberStatus, NodeStatus};
 use overlay_core::plural::{agree, plural};
+use overlay_node::fingerprint;
 
 use super::clocks::format_millis;
 use super::finding::Finding;
@@ -12,8 +14,6 @@ use super::probe::{ClockOffset, Probe, ProbeOutcome, conflicting_address};
 use crate::cli::commands::status::{can_reach, describe_no_majority};
 use crate::cli::output::table::format_count;
 use crate::cli::target::Target;
-use crate::config::fingerprint::is_program_key;
-use crate::node::fingerprint;
 
 /// Returns a problem for each side of the cluster that responds and has no majority.
 pub fn check_majority(probes: &[Probe]) -> Vec<Finding> {

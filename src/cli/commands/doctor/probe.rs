@@ -3,14 +3,14 @@
 use std::io;
 use std::time::{Duration, Instant};
 
+use overlay_config::Config;
 use overlay_core::NodeId;
 use overlay_core::api::status::NodeStatus;
+use overlay_node::runtime::os;
 use overlay_transport::connector::dial;
 use overlay_transport::grpc_status::micros;
 
 use crate::cli::target::Target;
-use crate::config::Config;
-use crate::node::runtime::os;
 
 /// Timeout for probing one node.
 pub const PROBE_TIMEOUT: Duration = Duration::from_secs(2);

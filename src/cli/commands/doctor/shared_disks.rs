@@ -3,11 +3,11 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use overlay_cluster::routing::Replicas;
+use overlay_config::Config;
 use overlay_core::NodeId;
 
 use super::finding::Finding;
 use super::probe::Probe;
-use crate::config::Config;
 
 /// Returns one finding per disk that several data nodes share. This is expected on a single host, but replicas on
 /// different hosts are meant to fail independently.

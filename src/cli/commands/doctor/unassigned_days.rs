@@ -2,15 +2,15 @@
 //! found in this host's files and in the Leader's status.
 
 use overlay_cluster::routing::DatasetId;
+use overlay_config::Config;
 use overlay_core::api::response::UnassignedDays;
 use overlay_core::{Date, Team, date_summary};
+use overlay_node::leader::unassigned_days::{UnassignedDay, UnassignedDaySet};
+use overlay_node::local_row_counts;
 
 use super::finding::Finding;
 use super::probe::{Probe, leader_status};
 use crate::cli::output::unassigned_days::summary_lines;
-use crate::config::Config;
-use crate::leader::unassigned_days::{UnassignedDay, UnassignedDaySet};
-use crate::node::local_row_counts;
 
 /// Returns, for each dataset, the days on this host that are outside every team's date range.
 pub fn find_local(config: &Config) -> Vec<UnassignedDaySet> {

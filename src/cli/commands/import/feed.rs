@@ -19,6 +19,7 @@ use arrow::error::ArrowError;
 use bytes::Bytes;
 use indicatif::{ProgressBar, ProgressStyle};
 use object_store::HeaderValue;
+use overlay_air_quality::EnginePlanner;
 use overlay_client::datasets::UploadCount;
 use overlay_columnar::plain_strings::{cast_to_schema, with_plain_strings};
 use overlay_core::api::request::{QueryKind, QuerySpec};
@@ -27,17 +28,15 @@ use overlay_core::row_counts::RowCounts;
 use overlay_core::table::Granularity;
 use overlay_core::{Date, TableSchema, readings};
 use overlay_import::{ExistingTable, Input, Options, Prepared, PresetChoice};
+use overlay_node::runtime::os;
 
 use super::download::{Download, Downloader};
-
 use super::write::Rows;
 use super::{Import, parser_stopped, spawn_parser};
-use crate::air_quality::EnginePlanner;
 use crate::cli::arguments::{AIRNOW_FEED, FeedArgs};
 use crate::cli::commands::dataset::to_cli_error;
 use crate::cli::error::{CliError, Exit};
 use crate::cli::output::table::format_count;
-use crate::node::runtime::os;
 
 /// The files of an hour, with their presets.
 const FILES: [(&str, &str); 2] = [("HourlyData", "airnow-hourlydata"), ("HourlyAQObs", "airnow-hourlyaqobs")];

@@ -6,6 +6,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
+use overlay_air_quality::EnginePlanner;
 use overlay_client::datasets::new_change_id;
 use overlay_cluster::datasets::DatasetEntry;
 use overlay_import::{ExistingTable, Input, Options, Prepared, Report};
@@ -15,7 +16,6 @@ use tempfile::TempDir;
 use super::progress::ImportProgress;
 use super::write::Rows;
 use super::{Import, STDIN, parser_stopped, spawn_parser};
-use crate::air_quality::EnginePlanner;
 use crate::cli::commands::dataset::to_cli_error;
 use crate::cli::error::{CliError, Exit};
 use crate::cli::interrupt::Interrupt;

@@ -24,6 +24,8 @@ use overlay_client::Client;
 use overlay_cluster::datasets::DatasetEntry;
 use overlay_core::TableSchema;
 use overlay_import::{Options, is_url, preset_text};
+use overlay_node::data::writes::check_table_name;
+use overlay_node::runtime::os;
 use tokio::task::JoinHandle;
 
 use super::dataset::{find_entry, to_cli_error};
@@ -31,8 +33,6 @@ use crate::cli::arguments::{AIRNOW_FEED, GlobalArgs, ImportArgs, ImportOptions, 
 use crate::cli::error::{CliError, Exit};
 use crate::cli::interrupt::Interrupt;
 use crate::cli::target;
-use crate::node::data::writes::check_table_name;
-use crate::node::runtime::os;
 
 /// The path that stands for standard input.
 const STDIN: &str = "-";

@@ -15,7 +15,6 @@ use rustyline::validate::Validator;
 use rustyline::{Context, Helper};
 use tokio::runtime::Runtime;
 
-use crate::air_quality;
 use crate::cli::arguments::GlobalArgs;
 use crate::cli::error::CliError;
 use crate::cli::output::empty_result::QueryExecutor;
@@ -95,7 +94,7 @@ fn candidates(line: &str, position: usize, columns: &[Vec<String>]) -> (usize, V
         names = in_scope.map(|(_, column)| column.as_str()).filter(has_prefix).map(quote).collect();
         // Without a prefix, the columns would be lost among hundreds of other words.
         if !prefix.is_empty() {
-            let extension = air_quality::extension();
+            let extension = overlay_air_quality::extension();
             let functions = allow_list::listed_function_names().chain(extension.function_names());
             names.extend(functions.filter(has_prefix).map(|function| format!("{function}(")));
             let is_lower_case = line[before.len()..position].starts_with(char::is_lowercase);

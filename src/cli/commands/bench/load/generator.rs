@@ -21,13 +21,13 @@ use overlay_bench::record::{Record, Status};
 use overlay_bench::schedule::{Pace, Schedule, Timing, WeightedChoice};
 use overlay_client::Client;
 use overlay_core::Team;
+use overlay_node::init_io_thread;
 use parking_lot::Mutex;
 use tokio::runtime::Handle;
 use tokio::sync::{Notify, oneshot, watch};
 use tokio::task::JoinSet;
 
 use super::request::{MixQuery, RequestOutcome, SendOptions, send};
-use crate::node::init_io_thread;
 
 /// The delay before the first request, which gives the threads time to start.
 const STARTUP_DELAY: Duration = Duration::from_millis(20);

@@ -25,6 +25,8 @@ use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
+use generator::{LoadRun, RequestSource, StopSignal};
+use live::LiveDisplay;
 use overlay_bench::breakdown::{Breakdown, failure_counts};
 use overlay_bench::live_stats::LiveStats;
 use overlay_bench::record::{self, Record, Status};
@@ -33,6 +35,9 @@ use overlay_client::Client;
 use overlay_core::Team;
 use overlay_core::api::failure::Failure;
 use overlay_core::api::request::{QueryKind, QuerySpec};
+use overlay_node::runtime::os;
+use report::LoadReport;
+use request::{MixQuery, SendOptions, send};
 use serde_json::{Map, Value, json};
 use tokio::sync::watch;
 
@@ -42,11 +47,6 @@ use crate::cli::interrupt::{Interrupt, interrupted_error};
 use crate::cli::output::format_cells;
 use crate::cli::output::table::{format_count, terminal_width};
 use crate::cli::target;
-use crate::node::runtime::os;
-use generator::{LoadRun, RequestSource, StopSignal};
-use live::LiveDisplay;
-use report::LoadReport;
-use request::{MixQuery, SendOptions, send};
 
 pub use arguments::LoadArgs;
 pub use compare::CompareArgs;

@@ -1,0 +1,55 @@
+//! Air quality as a module on top of the engine, which knows nothing about pollutants or sites.
+//!
+//! - `functions` lists the scalar SQL functions, which `scalar` defines. Their rules are in `indices`, `units`, `names`
+//!   and `zones`.
+//! - `nowcast` is a window function, to which `nowcast_arguments` passes the window's keys.
+//! - `views` defines the sites, hours and days of a table. `averaging` computes the latter two by the `daily_rules`.
+//! - `import_select` evaluates the statements of presets for the importer.
+//! - `range_query` translates the filters of `overlay query` into a query on a table.
+
+#![warn(clippy::self_named_module_files)]
+#![cfg_attr(test, allow(clippy::disallowed_methods))]
+
+mod averaging;
+mod daily_rules;
+mod functions;
+mod import_select;
+mod indices;
+mod names;
+mod nowcast;
+mod nowcast_arguments;
+mod range_query;
+mod scalar;
+mod units;
+mod views;
+mod zones;
+
+use overlay_core::api::request::QueryKind;
+use overlay_core::time_zone::TimeZone;
+use overlay_engine::exchange::leaf_reader::PinnedTable;
+use overlay_engine::planning::extension::Extension;
+use overlay_engine::planning::session::{PlanError, Query};
+
+pub use daily_rules::Rules;
+pub use import_select::EnginePlanner;
+
+/// Returns the air-quality functions and views, for [`Engine::new`](overlay_engine::planning::session::Engine::new).
+pub fn extension() -> Extension {
+    Extension {
+        scalar_functions: functions::functions(),
+        window_functions: vec![nowcast::function()],
+        rewrites: &[nowcast_arguments::rewrite],
+        views: &views::VIEWS,
+    }
+}
+
+/// Converts a client's query for the engine. The dates and the hour of a range query are in `zone`.
+///
+/// # Errors
+/// [`PlanError::Invalid`] if a range query does not fit `tables`.
+pub fn engine_query<'a>(kind: &'a QueryKind, tables: &[PinnedTable], zone: TimeZone) -> Result<Query<'a>, PlanError> {
+    Ok(match kind {
+        QueryKind::Sql(sql) => Query::Sql(sql),
+        QueryKind::Range(filter) => Query::Table(Box::new(range_query::table_query(filter, tables, zone)?)),
+    })
+}

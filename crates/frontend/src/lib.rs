@@ -1,0 +1,49 @@
+//! Frontends for protocols other than Overlay's own gRPC API.
+//!
+//! Each frontend translates its protocol into [`ClientService`] calls and never bypasses that service, so admission,
+//! fairness, coverage and deadlines apply as for any other client. Rows are written through
+//! [`upload::UploadService`], and an operator's commands go to [`operator::OperatorService`]. The tickets that
+//! the Leader has issued are read through [`direct_read::DirectReadService`].
+//!
+//! - [`http`] serves curl, pandas, browsers and Prometheus.
+//! - [`flight_sql`] serves ADBC, JDBC and the Python package.
+//! - [`postgres`] serves psql, Grafana, R and PostgreSQL drivers.
+//! - `result_rows` reads result rows for all of them.
+
+#![warn(clippy::self_named_module_files)]
+#![cfg_attr(test, allow(clippy::disallowed_methods))]
+
+use std::sync::Arc;
+
+use axum::Router;
+use axum::response::Response;
+use overlay_core::api::failure::Failure;
+use overlay_transport::services::ClientService;
+
+pub mod direct_read;
+pub mod flight_sql;
+pub mod http;
+pub mod operator;
+pub mod postgres;
+mod result_rows;
+pub mod upload;
+
+type Service = Arc<dyn ClientService>;
+type DirectReads = Arc<dyn direct_read::DirectReadService>;
+type Operator = Arc<dyn operator::OperatorService>;
+pub type Uploads = Arc<dyn upload::UploadService>;
+
+/// Returns the HTTP routes.
+pub fn http_routes(clients: &Service, uploads: &Uploads, operator: Operator, uses_tls: bool) -> Router {
+    http::routes(Arc::clone(clients), Arc::clone(uploads), operator, uses_tls)
+}
+
+/// Returns the Flight SQL routes.
+pub fn grpc_routes(clients: &Service, uploads: &Uploads, direct_reads: DirectReads, uses_tls: bool) -> Router {
+    flight_sql::routes(Arc::clone(clients), Arc::clone(uploads), direct_reads, uses_tls)
+}
+
+/// Formats an access failure for the frontend that serves `path`. Returns `None` if no frontend does.
+pub fn rejection(path: &str, failure: &Failure) -> Option<Response> {
+    flight_sql::rejection(path, failure).or_else(|| http::rejection(path, failure))
+}

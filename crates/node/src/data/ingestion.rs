@@ -1,0 +1,358 @@
+//! Imports the files that clients send over HTTP and Flight SQL. Every node does this itself.
+//!
+//! 1. Receive the file completely, into a temporary file. A slow client therefore occupies no thread, an incomplete
+//!    upload is never parsed, and the file can be read twice.
+//! 2. Convert it to partitions that fit the table ([`overlay_import::prepare`]).
+//! 3. Write them through the Leader as `overlay import` does (`super::writes`), with the same retries.
+//!
+//! If another write changes the table's schema between steps 2 and 3, both steps are repeated.
+
+use std::collections::BTreeSet;
+use std::fs::{self, File};
+use std::io::{self, Seek};
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
+
+use async_trait::async_trait;
+use futures::TryStreamExt;
+use overlay_air_quality::EnginePlanner;
+use overlay_client::Client;
+use overlay_client::datasets::UploadCount;
+use overlay_cluster::datasets::{DatasetVersion, IdempotencyKey};
+use overlay_core::api::failure::Failure;
+use overlay_core::api::reason::Reason;
+use overlay_core::plural::{agree, plural};
+use overlay_frontend::upload::{
+    IfExists, UPLOAD_BYTES_MAX, Upload, UploadBody, UploadOutcome, UploadService, too_large,
+};
+use overlay_import::{ErrorKind, ExistingTable, Identity, Input, Options, Prepared, PresetChoice, Report, UNNAMED};
+use overlay_transport::cluster_key::ClusterKey;
+use overlay_transport::connector::SharedConnector;
+use overlay_transport::credential::Credential;
+use overlay_transport::services::DatasetAddition;
+use tokio::io::{AsyncWriteExt, BufWriter};
+use tokio::runtime::Handle;
+use tokio::sync::{Semaphore, oneshot};
+use xxhash_rust::xxh3::{Xxh3, xxh3_64};
+
+use super::writes::DatasetWriter;
+use crate::runtime::os;
+
+/// The maximum number of uploads in progress. Each holds a temporary file of up to [`UPLOAD_BYTES_MAX`].
+pub const UPLOADS_MAX: usize = 32;
+/// The maximum number of uploads that are converted concurrently. With two, a large one does not block small ones.
+const CONVERSIONS_MAX: usize = 2;
+/// The size of the rows that a conversion holds in memory, which the node's memory limits do not account for.
+const BUFFER_BYTES_MAX: usize = 32 << 20;
+/// The maximum number of conversions of one upload.
+const ATTEMPTS_MAX: usize = 3;
+/// The maximum number of rejected rows that an error lists.
+const REJECTS_SHOWN: usize = 5;
+const RETRY_AFTER: Duration = Duration::from_secs(1);
+
+/// Serves the uploads of the frontends.
+pub(crate) struct Ingestion {
+    writer: Arc<DatasetWriter>,
+    connector: SharedConnector,
+    key: ClusterKey,
+    temp_dir: PathBuf,
+    upload_slots: Semaphore,
+    conversion_slots: Arc<Semaphore>,
+}
+
+/// Cancels a conversion when its request is dropped.
+#[derive(Default)]
+struct CancelGuard(Arc<AtomicBool>);
+
+impl Drop for CancelGuard {
+    fn drop(&mut self) {
+        self.0.store(true, Ordering::Relaxed);
+    }
+}
+
+#[async_trait]
+impl UploadService for Ingestion {
+    async fn upload(
+        &self,
+        upload: Upload,
+        body: UploadBody,
+        token: Option<Credential>,
+    ) -> Result<UploadOutcome, Failure> {
+        let node = &self.writer.node;
+        self.writer.check_name(&upload.table)?;
+        if node.is_shutting_down() {
+            return Err(node.fail(Reason::Draining, "this node is shutting down; send the upload to another node"));
+        }
+        let _slot = self.upload_slots.try_acquire().map_err(|_| Failure {
+            retry_after: Some(RETRY_AFTER),
+            ..node.fail(Reason::TooManyUploads, format!("this node is already receiving {UPLOADS_MAX} uploads"))
+        })?;
+        let (file, body_digest) = receive(body, &self.spool_dir(), UPLOAD_BYTES_MAX).await?;
+        // A body can appear to end normally when its HTTP/2 stream is reset. The server then drops this future as soon
+        // as it yields.
+        tokio::task::yield_now().await;
+        self.write(self.client(token), &upload, &file, idempotency_key(&upload, body_digest)).await
+    }
+}
+
+impl Ingestion {
+    /// Creates the service, and deletes the temporary files of earlier runs.
+    pub fn new(writer: Arc<DatasetWriter>, connector: SharedConnector, key: ClusterKey) -> Ingestion {
+        let temp_dir = writer.node.membership.state_dir().imports_dir();
+        if let Err(error) = fs::remove_dir_all(&temp_dir)
+            && error.kind() != io::ErrorKind::NotFound
+        {
+            tracing::warn!(path = %temp_dir.display(), %error, "cannot delete the files of interrupted uploads");
+        }
+        let (upload_slots, conversion_slots) = (Semaphore::new(UPLOADS_MAX), Arc::new(Semaphore::new(CONVERSIONS_MAX)));
+        Ingestion { writer, connector, key, temp_dir, upload_slots, conversion_slots }
+    }
+
+    async fn write(
+        &self,
+        client: Client,
+        upload: &Upload,
+        file: &File,
+        idempotency_key: Option<IdempotencyKey>,
+    ) -> Result<UploadOutcome, Failure> {
+        let change = self.writer.new_change_id()?;
+        let (mut base, mut attempts) = (base_version(&client, upload).await?, 1);
+        loop {
+            let prepared = self.convert(upload, file, base.as_ref()).await?;
+            let mut report = prepared.report.clone();
+            if upload.is_dry_run {
+                return Ok(UploadOutcome { version: None, written: Default::default(), report });
+            }
+            check_rejects(&report, upload)?;
+            if report.rows_accepted == 0 {
+                // An addition needs at least one partition.
+                let no_rows = || Failure::new(Reason::InvalidRows, "nothing was changed: the upload has no rows");
+                let version = base.filter(|_| upload.if_exists == IfExists::Append).ok_or_else(no_rows)?.number;
+                return Ok(UploadOutcome { version: Some(version), written: Default::default(), report });
+            }
+            let addition = DatasetAddition {
+                name: upload.table.clone(),
+                schema: prepared.schema.clone(),
+                partitions: prepared.cache.manifest().partitions.iter().map(|entry| entry.id).collect(),
+                sources: BTreeSet::new(),
+                tags: BTreeSet::new(),
+                team: None,
+                billed_team: upload.billed_team.clone(),
+                replace: upload.if_exists == IfExists::Replace,
+                change,
+                idempotency_key,
+                skips_expired_rows: upload.skips_invalid_rows,
+                unstated_columns: prepared.unstated_columns.clone(),
+            };
+            let cache = Arc::clone(&prepared.cache);
+            let commit = move |client: Client| async move {
+                client.add_dataset(&cache, addition, &UploadCount::default()).await
+            };
+            let failure = match call_on_thread(&client, commit).await {
+                Ok(added) => {
+                    let expired = added.summary.rows_expired;
+                    if expired > 0 {
+                        report.rows_accepted = report.rows_accepted.saturating_sub(expired);
+                        report.rows_rejected += expired;
+                        let rows = plural(expired, "expired row");
+                        report.notes.push(format!("Rejected {rows}, older than the retention period of the table."));
+                    }
+                    return Ok(UploadOutcome {
+                        version: Some(added.summary.version),
+                        written: added.summary.written,
+                        report,
+                    });
+                }
+                Err(failure) if failure.reason == Some(Reason::InvalidDatasetRequest) => failure,
+                Err(failure) => return Err(failure),
+            };
+            let current = base_version(&client, upload).await?;
+            if current.as_ref().map(|version| &version.schema) == base.as_ref().map(|version| &version.schema) {
+                return Err(failure);
+            }
+            if attempts == ATTEMPTS_MAX {
+                let message = "nothing was changed: other writes keep changing the columns of the table";
+                return Err(Failure {
+                    retry_after: Some(RETRY_AFTER),
+                    ..Failure::new(Reason::TooManyUploads, message)
+                });
+            }
+            (base, attempts) = (current, attempts + 1);
+        }
+    }
+
+    /// Returns the directory for temporary files. A node that is short of space uses the system's, so that it can still
+    /// pass uploads on to other nodes.
+    fn spool_dir(&self) -> PathBuf {
+        let free_bytes = |dir: &Path| os::disk_space(dir).ok().flatten().map_or(0, |space| space.free);
+        let state_dir = self.writer.node.membership.state_dir();
+        let own_bytes = if state_dir.disk().is_full() { 0 } else { free_bytes(state_dir.path()) };
+        let system_dir = std::env::temp_dir();
+        let is_short = own_bytes < UPLOAD_BYTES_MAX.min(free_bytes(&system_dir) / 2);
+        if is_short || fs::create_dir_all(&self.temp_dir).is_err() { system_dir } else { self.temp_dir.clone() }
+    }
+
+    /// Returns a client that tries the Leader, and then its successors. It presents the caller's token, because only
+    /// the Leader knows whether that is still valid, and what the write would change.
+    fn client(&self, token: Option<Credential>) -> Client {
+        let membership = &self.writer.node.membership;
+        let (leader, topology) = (membership.leader().id, membership.topology());
+        let candidates = [&leader].into_iter().chain(topology.succession().into_iter().filter(|id| **id != leader));
+        let mut addresses: Vec<String> = candidates.filter_map(|id| membership.dial_address(id)).collect();
+        if addresses.is_empty() {
+            addresses.push(self.writer.node.address.clone());
+        }
+        let credential = token.unwrap_or_else(|| self.key.clone().into());
+        Client::with_candidates(Arc::clone(&self.connector), addresses).with_credential(credential)
+    }
+
+    /// Converts the file to partitions that can be appended to `base`, or replace it.
+    async fn convert(&self, upload: &Upload, file: &File, base: Option<&DatasetVersion>) -> Result<Prepared, Failure> {
+        let (job, cancel) = (self.writer.node.new_query_id()?, CancelGuard::default());
+        let replaces = upload.if_exists == IfExists::Replace;
+        let options = Options {
+            spec: upload.spec(),
+            preset: upload.preset,
+            planner: Some(Arc::new(EnginePlanner)),
+            allows_rejects: upload.skips_invalid_rows,
+            replaced: base.filter(|_| replaces).map(|version| version.schema.clone()),
+            existing: base
+                .filter(|_| !replaces)
+                .map(|version| ExistingTable { schema: version.schema.clone(), sources: BTreeSet::new() }),
+            identity: Identity::Unique(job.0),
+            cancel: Arc::clone(&cancel.0),
+            temp_dir: Some(self.spool_dir()),
+            dry_run: upload.is_dry_run,
+            input_bytes_max: Some(UPLOAD_BYTES_MAX),
+            buffer_bytes_max: BUFFER_BYTES_MAX,
+            document_bytes_max: BUFFER_BYTES_MAX,
+            ..Options::default()
+        };
+        let mut file = file.try_clone().map_err(storage_failure)?;
+        file.rewind().map_err(storage_failure)?;
+        let input = Input::Reader { name: upload.file_name.clone(), reader: Box::new(file) };
+        let slot = Arc::clone(&self.conversion_slots).acquire_owned().await;
+        // The thread owns the slot, because it outlives a cancelled request.
+        let work = self.writer.exchange.threads.run_blocking(move || {
+            let _slot = slot;
+            overlay_import::prepare(vec![input], &options)
+        });
+        match self.writer.billing.run_as_write(job, upload.billed_team.as_ref(), work).await {
+            Ok(prepared) => prepared.map_err(import_failure),
+            Err(error) => Err(self.writer.node.fail(Reason::Panic, format!("cannot import the upload: {error}"))),
+        }
+    }
+}
+
+/// Returns the upload's idempotency key, bound to everything that determines its rows.
+fn idempotency_key(upload: &Upload, body_digest: u64) -> Option<IdempotencyKey> {
+    let digest = xxh3_64(upload.idempotency_key.as_ref()?);
+    let mut content = format!("{body_digest} {} {}", upload.if_exists == IfExists::Replace, upload.spec().to_toml());
+    // The defaults add nothing, so that keys which were stored before these options existed still match.
+    if upload.preset != PresetChoice::Recognized || upload.file_name != UNNAMED {
+        content += &format!("{:?} {}", upload.preset, upload.file_name);
+    }
+    Some(IdempotencyKey { digest, content: xxh3_64(content.as_bytes()) })
+}
+
+/// Copies `body` to an unnamed file in `dir`. Returns the file and its digest.
+async fn receive(mut body: UploadBody, dir: &Path, bytes_max: u64) -> Result<(File, u64), Failure> {
+    let file = tempfile::tempfile_in(dir).map_err(storage_failure)?;
+    let (mut writer, mut bytes) = (BufWriter::with_capacity(256 << 10, tokio::fs::File::from_std(file)), 0);
+    let mut hash = Box::new(Xxh3::new());
+    while let Some(fragment) = body.try_next().await? {
+        bytes += fragment.len() as u64;
+        if bytes > bytes_max {
+            return Err(too_large());
+        }
+        hash.update(&fragment);
+        writer.write_all(&fragment).await.map_err(storage_failure)?;
+    }
+    writer.flush().await.map_err(storage_failure)?;
+    Ok((writer.into_inner().into_std().await, hash.digest()))
+}
+
+/// Returns the version that the upload appends to or replaces, or `None` if it creates the table.
+async fn base_version(client: &Client, upload: &Upload) -> Result<Option<DatasetVersion>, Failure> {
+    let list = |client: Client| async move { client.call_leader(async |node| node.datasets().list().await).await };
+    let tables = call_on_thread(client, list).await?;
+    let current = tables.iter().find(|(name, _)| *name == upload.table).and_then(|(_, entry)| entry.current());
+    let refuse = |state| Failure::new(Reason::InvalidDatasetRequest, format!("table {:?} {state}", upload.table));
+    match (current, upload.if_exists) {
+        (None, _) if !upload.may_create => {
+            // Without a majority, the list may merely lack the table. This call then fails as the write would.
+            call_on_thread(client, |client: Client| async move { client.list_for_write().await }).await?;
+            Err(refuse("does not exist"))
+        }
+        (Some(_), IfExists::Fail) => Err(refuse("already exists")),
+        _ => Ok(current.cloned()),
+    }
+}
+
+/// Makes a call on a thread of its own, because the client's futures are not `Send`. Dropping this future ends it.
+async fn call_on_thread<T: Send + 'static, F: Future<Output = Result<T, Failure>>>(
+    client: &Client,
+    call: impl FnOnce(Client) -> F + Send + 'static,
+) -> Result<T, Failure> {
+    let (client, runtime, (_waiting, abandoned)) = (client.clone(), Handle::current(), oneshot::channel::<()>());
+    let thread = tokio::task::spawn_blocking(move || {
+        runtime.block_on(async {
+            tokio::select! {
+                biased;
+                _ = abandoned => Err(Failure::new(Reason::Cancelled, "the client disconnected")),
+                result = call(client) => result,
+            }
+        })
+    });
+    thread.await.map_err(|error| Failure::new(Reason::OutcomeUnknown, format!("the write was interrupted: {error}")))?
+}
+
+/// Fails if rows were rejected, unless the client accepts that and some rows remain. A client has no rejects file from
+/// which it could recover them.
+fn check_rejects(report: &Report, upload: &Upload) -> Result<(), Failure> {
+    if report.rows_rejected == 0 || (upload.skips_invalid_rows && report.rows_accepted > 0) {
+        return Ok(());
+    }
+    let (rejected, read) = (report.rows_rejected, plural(report.rows_read, "row"));
+    let mut lines = vec![format!("nothing was changed: {rejected} of {read} {} invalid", agree(rejected, "is", "are"))];
+    lines.extend(report.rejects.iter().take(REJECTS_SHOWN).map(ToString::to_string));
+    Err(Failure::new(Reason::InvalidRows, lines.join("\n")))
+}
+
+fn import_failure(error: overlay_import::Error) -> Failure {
+    let reason = match error.kind {
+        ErrorKind::Usage => Reason::InvalidQuery,
+        ErrorKind::Input => Reason::InvalidRows,
+        ErrorKind::TooLarge => Reason::RequestBytes,
+        // The importer's hint is about the system's temporary directory, which a node rarely uses.
+        ErrorKind::Storage => return Failure::new(Reason::Storage, error.message),
+        ErrorKind::Cancelled => Reason::Cancelled,
+    };
+    let hint = error.hint.map(|hint| format!("; {hint}")).unwrap_or_default();
+    Failure::new(reason, format!("nothing was changed: {}{hint}", error.message))
+}
+
+fn storage_failure(error: io::Error) -> Failure {
+    Failure::new(
+        Reason::Storage,
+        format!("cannot store the upload in a temporary file: {error}; free disk space on the node"),
+    )
+}
+
+#[cfg(test)]
+mod tests {
+    use bytes::Bytes;
+    use futures::{StreamExt, stream};
+
+    use super::*;
+
+    #[tokio::test]
+    async fn receives_up_to_the_limit() {
+        let dir = tempfile::tempdir().unwrap();
+        let body = || stream::iter(["abc", "de"].map(|text| Ok(Bytes::from(text)))).boxed();
+        assert_eq!(receive(body(), dir.path(), 5).await.unwrap().0.metadata().unwrap().len(), 5);
+        assert_eq!(receive(body(), dir.path(), 4).await.unwrap_err().reason, Some(Reason::RequestBytes));
+    }
+}

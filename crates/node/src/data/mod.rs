@@ -1,0 +1,30 @@
+//! A node's data: finding, loading and replicating partitions, and serving dataset writes.
+//!
+//! - `source` determines whether rows come from a Parquet cache or from CSV files.
+//! - `local_partitions` lists one dataset's partitions on this host, and `local_datasets` those of all datasets.
+//! - `read_partitions` loads partitions into memory.
+//! - `placement_follower` loads and drops partitions as the placement changes.
+//! - `reload` switches to a dataset that was ingested again.
+//! - `replicas` copies partitions between nodes.
+//! - `uploads` and `writes` handle clients' uploads and dataset changes, and `merging` plans the partitions.
+//! - `retention` drops rows that have expired.
+//! - `resolution` merges the sides of a network split.
+//! - `permissions` confines the writes and downloads of access tokens.
+//! - `garbage` deletes the files that no table needs.
+//! - `ingestion` imports the files that arrive over HTTP and Flight SQL.
+
+pub(crate) mod garbage;
+pub mod ingestion;
+pub(crate) mod local_datasets;
+pub(crate) mod local_partitions;
+mod merging;
+mod permissions;
+pub(crate) mod placement_follower;
+pub(crate) mod read_partitions;
+pub(crate) mod reload;
+pub(crate) mod replicas;
+pub(crate) mod resolution;
+pub(crate) mod retention;
+pub(crate) mod source;
+pub(crate) mod uploads;
+pub mod writes;

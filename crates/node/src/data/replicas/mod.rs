@@ -1,0 +1,50 @@
+//! On-disk replicas of the partitions that this node serves. The node can reload them, and other nodes can fetch them,
+//! even if the dataset and its cache are lost.
+//!
+//! - [`transfer`] sends replicas to other nodes and fetches them from there.
+//! - [`maintenance`] creates missing replicas, replaces corrupt ones and deletes those that have moved.
+//! - [`scrubber`] schedules the periodic verification of replicas.
+//!
+//! [`overlay_cluster::routing::placement`] decides which nodes store each partition.
+
+mod maintenance;
+mod scrubber;
+mod transfer;
+
+use std::path::Path;
+
+use overlay_core::PartitionId;
+use overlay_ingest::{Disk, Error, PartitionReplica, ReplicaStore};
+
+use crate::runtime::state_disk::StateDisk;
+
+pub use maintenance::maintain_replicas;
+pub use transfer::{ObtainError, ReplicaExchange, transfer_slots};
+
+/// Opens a directory of replicas or uploads, and reports the damage in it.
+pub fn open_store(dir: &Path, disk: &Disk, state_disk: &StateDisk) -> Result<ReplicaStore, Error> {
+    let (store, unusable) = ReplicaStore::open(dir, disk, log_deletion)?;
+    let ignored = unusable.iter().map(|error| format!("ignoring an unusable local replica: {error}"));
+    ignored.chain(store.recoveries().iter().cloned()).for_each(|message| state_disk.report_recovery(message));
+    Ok(store)
+}
+
+/// Logs the deletion of a replica or an upload.
+pub fn log_deletion(dir: &Path, reason: &str) {
+    tracing::info!(path = %dir.display(), reason, "deleted a partition file");
+}
+
+/// Logs that a replica is corrupt and quarantines it.
+pub fn quarantine(replicas: &ReplicaStore, id: &PartitionId, cause: &Error) {
+    let date = id.date;
+    tracing::error!(%date, %cause, "the local replica of the partition is corrupt; quarantining and recreating it");
+    if let Err(error) = replicas.quarantine(id) {
+        tracing::warn!(%date, %error, "cannot quarantine the corrupt replica");
+    }
+}
+
+/// Reads the file of a replica. Returns `None` if `store` does not have the partition.
+pub fn read_replica(store: &ReplicaStore, id: &PartitionId) -> Result<Option<PartitionReplica>, Error> {
+    let Some(cache) = store.get(id) else { return Ok(None) };
+    cache.manifest().partition(id.date).map(|entry| PartitionReplica::from_cache(&cache, entry)).transpose()
+}

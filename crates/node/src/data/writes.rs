@@ -1,0 +1,547 @@
+//! Executes dataset writes on the Leader, one at a time.
+//!
+//! A write takes these steps; `docs/design/consistency.md` explains why.
+//!
+//! 1. Wait until a quorum of members agrees on the catalog. If it has a receipt for the change id, return that.
+//! 2. Merge the uploaded partitions ([`super::uploads`]) with the existing ones ([`super::merging`]).
+//! 3. Place the resulting partitions and wait until their replica nodes have stored them.
+//! 4. Propose the change. It is committed once a quorum has stored the proposal.
+//! 5. Acknowledge it once a quorum has stored the commit, and all reachable members have it.
+//!
+//! The first write to a configured dataset adopts it: its partitions become version 1 in the catalog, and from then on
+//! it is like any other dataset.
+//!
+//! A failure before step 4 changes nothing. A later one is reported as `OUTCOME_UNKNOWN`, and the client retries.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::convert::Infallible;
+use std::sync::Arc;
+use std::time::Duration;
+
+use async_trait::async_trait;
+use overlay_cluster::datasets::{
+    Author, ChangeId, ChangeSummary, DatasetCatalog, DatasetEntry, DatasetError, Origin, Proposal,
+};
+use overlay_cluster::routing::KnownPartition;
+use overlay_cluster::routing::inventory::DatasetId;
+use overlay_config::{DatasetConfig, is_table_name};
+use overlay_core::api::failure::Failure;
+use overlay_core::api::reason::Reason;
+use overlay_core::lengths::to_u32;
+use overlay_core::plural::{agree, plural};
+use overlay_core::{Date, NodeId, PartitionId};
+use overlay_engine::planning::sql_policy;
+use overlay_transport::principal::Principal;
+use overlay_transport::services::{
+    AddOutcome, DatasetAddition, DatasetEdit, DatasetService, ReplicaStream, UploadFragment,
+};
+use tokio::sync::Mutex;
+use tokio::time::Instant;
+
+use super::merging::count_rows;
+use super::permissions::{UploadProofs, required_proof};
+use super::replicas::ReplicaExchange;
+use super::resolution::FailedMerge;
+use super::retention::LastPasses;
+use super::uploads;
+use crate::leader::catalog_snapshot::CatalogSnapshot;
+use crate::leader::manifest::Manifest;
+use crate::membership::{AGREEMENT_TIMEOUT, Membership};
+use crate::query::billing::Billing;
+use crate::runtime::context::{CONFIRMATION_TIMEOUT, NodeContext};
+use crate::runtime::periodic;
+
+/// How long replication may continue without completing another partition.
+const REPLICATION_STALL_TIMEOUT: Duration = Duration::from_secs(30);
+/// Replaces [`REPLICATION_STALL_TIMEOUT`] if too few nodes have disk space. It lets the placement react first.
+const FULL_DISK_TIMEOUT: Duration = Duration::from_secs(2);
+const UPLOAD_CHECK_INTERVAL: Duration = Duration::from_secs(1);
+
+/// Serves the dataset calls of clients.
+pub struct DatasetWriter {
+    pub node: Arc<NodeContext>,
+    pub exchange: Arc<ReplicaExchange>,
+    /// Schedules and bills the CPU time of writes together with that of queries.
+    pub billing: Arc<Billing>,
+    pub upload_proofs: parking_lot::Mutex<UploadProofs>,
+    /// Serialises writes: each is planned against the result of the previous one.
+    pub write_lock: Mutex<()>,
+    /// Has at most one item for each table that is in conflict.
+    pub failed_merges: parking_lot::Mutex<BTreeMap<String, FailedMerge>>,
+    pub last_passes: parking_lot::Mutex<LastPasses>,
+}
+
+/// A proposed catalog change, and the partitions that must be replicated before it is proposed.
+pub(super) type Plan = (Proposal, BTreeSet<PartitionId>);
+
+/// While this guard exists, the placement includes a write's new partitions, although they are not in the catalog yet.
+struct PendingPlacementGuard<'a>(&'a Membership);
+
+impl<'a> PendingPlacementGuard<'a> {
+    fn begin(membership: &'a Membership, next: DatasetCatalog) -> PendingPlacementGuard<'a> {
+        membership.set_pending_catalog(Some(next));
+        PendingPlacementGuard(membership)
+    }
+}
+
+impl Drop for PendingPlacementGuard<'_> {
+    fn drop(&mut self) {
+        self.0.set_pending_catalog(None);
+    }
+}
+
+#[async_trait]
+impl DatasetService for DatasetWriter {
+    async fn confirm_current(&self) -> Result<(), Failure> {
+        self.node.ensure_synchronized_leader("the catalog is confirmed").await?;
+        self.node.membership.confirm_current(CONFIRMATION_TIMEOUT).await
+    }
+
+    async fn list(&self) -> Result<Vec<(String, DatasetEntry)>, Failure> {
+        self.node.membership.wait_until_synchronized(AGREEMENT_TIMEOUT).await?;
+        let membership = &self.node.membership;
+        let (datasets, snapshot) = (membership.datasets(), membership.catalog());
+        let author =
+            Author { node: self.node.me().clone(), writer: "configuration".into(), change: ChangeId(0), unix_ms: 0 };
+        let configured = membership.config().datasets.iter().filter_map(|DatasetConfig { table, .. }| {
+            let version = snapshot.configured_version(self.adoptable_dataset(&datasets, &snapshot, table)?, 0);
+            Some((table.clone(), datasets.initial_entry(table, version, Origin::Configured, &author)))
+        });
+        let added = datasets.existing_datasets().into_iter().map(|(name, entry)| {
+            let origin = self.configured_dataset(&datasets, &snapshot, name).map_or(entry.origin, |_| Origin::Hidden);
+            (name.to_owned(), DatasetEntry { origin, ..entry.clone() })
+        });
+        Ok(configured.chain(added).collect())
+    }
+
+    async fn offer(
+        &self,
+        partitions: Vec<PartitionId>,
+        caller: &Principal,
+    ) -> Result<BTreeMap<PartitionId, u64>, Failure> {
+        self.node.ensure_synchronized_leader(WRITE_OPERATION).await?;
+        // Reject the write before its upload. Waiting in every case would queue it behind other writes.
+        if self.node.membership.check_majority().is_err() {
+            self.node.ensure_writable(WRITE_OPERATION).await?;
+        }
+        // Every write begins here, and its client may list the tables next.
+        self.merge_tables().await;
+        let missing =
+            partitions.into_iter().filter(|id| self.lacks_proof(caller, *id) || self.partition_metadata(id).is_none());
+        Ok(missing.map(|id| (id, self.exchange.uploads.received_bytes(&id))).collect())
+    }
+
+    async fn upload(&self, fragment: UploadFragment, caller: &Principal) -> Result<u64, Failure> {
+        self.node.ensure_leader(WRITE_OPERATION)?;
+        if let Some(proof) = required_proof(caller, fragment.partition) {
+            return self
+                .upload_as_proof(fragment, proof, caller)
+                .await
+                .map_err(|failure| self.redirect_if_full(failure));
+        }
+        if self.exchange.uploads.entry(&fragment.partition).is_none()
+            && self.partition_metadata(&fragment.partition).is_some()
+        {
+            // The cluster already has this partition. The maximum offset makes the client skip the rest of the upload.
+            return Ok(u64::MAX);
+        }
+        let received = self.exchange.uploads.receive(fragment, self.exchange.threads, &self.billing).await;
+        received.map_err(|failure| self.redirect_if_full(failure).with_node(self.node.me()))
+    }
+
+    async fn add(&self, addition: DatasetAddition, caller: &Principal) -> Result<AddOutcome, Failure> {
+        self.node.ensure_leader(WRITE_OPERATION)?;
+        self.check_name(&addition.name)?;
+        let membership = &self.node.membership;
+        let teams = membership.config().team_ranges();
+        if let Some(team) = addition.team.as_ref().filter(|team| !teams.contains_key(*team)) {
+            return Err(self.node.fail(
+                Reason::InvalidQuery,
+                format!("team {team:?} does not exist or stores no data; see `overlay status` for the teams"),
+            ));
+        }
+        if addition.partitions.is_empty() {
+            return Err(self.node.fail(Reason::InvalidDatasetRequest, "a dataset must have at least one partition"));
+        }
+        self.merge_table(&addition.name).await?;
+        let mut change = addition.change;
+        let _guard = self.write_lock.lock().await;
+        let before = membership.datasets();
+        if let Some((catalog, author)) = self.begin_write(addition.change).await? {
+            self.check_addition(caller, &addition)?;
+            self.check_not_hidden(&catalog, &addition.name)?;
+            let adopted = self.with_adopted(&catalog, &addition.name, !addition.replace, &author)?;
+            if let Some(earlier) = self.earlier_upload(&catalog, &addition)? {
+                change = earlier;
+            } else {
+                let plan = self.plan_addition(&adopted, &addition, &author, caller).await;
+                let plan = plan.map_err(|failure| self.redirect_if_full(failure))?;
+                if addition.replace {
+                    log_deletion(&adopted, &plan.0, &addition.name, "replace");
+                }
+                self.apply(&catalog, plan).await?;
+            }
+        }
+        let (summary, nodes_notified) = self.acknowledge(change).await?;
+        self.discard_uploads(&before, &addition.partitions);
+
+        let catalog = membership.datasets();
+        let current = catalog.get(&addition.name).ok().flatten().and_then(DatasetEntry::current);
+        let dates: BTreeSet<Date> = addition.partitions.iter().map(|id| id.date).collect();
+        let written_partitions =
+            current.into_iter().flat_map(|version| dates.iter().flat_map(|date| version.partitions_of(*date)));
+        let replicas =
+            written_partitions.map(|partition| self.count_placed_replicas(&partition.metadata.id)).min().unwrap_or(0);
+        tracing::info!(
+            dataset = addition.name,
+            version = summary.version,
+            rows = summary.rows,
+            "added partitions to the dataset"
+        );
+        Ok(AddOutcome { summary, replicas: to_u32(replicas), nodes_notified })
+    }
+
+    async fn edit(&self, name: &str, edit: DatasetEdit, change: ChangeId, caller: &Principal) -> Result<u32, Failure> {
+        self.node.ensure_leader(WRITE_OPERATION)?;
+        if let DatasetEdit::Rename(to) = &edit {
+            self.check_name(to)?;
+        }
+        if !matches!(edit, DatasetEdit::Resolve { .. }) {
+            self.merge_table(name).await?;
+        }
+        let _guard = self.write_lock.lock().await;
+        let before = self.node.membership.datasets();
+        if let Some((catalog, author)) = self.begin_write(change).await? {
+            self.check_token(caller)?;
+            let without_partitions = |proposed: Result<Proposal, DatasetError>| {
+                proposed.map(|proposal| (proposal, BTreeSet::new())).map_err(|error| self.rejection_failure(&error))
+            };
+            let adopted = self.with_adopted(&catalog, name, !matches!(edit, DatasetEdit::Remove), &author)?;
+            let plan = match &edit {
+                DatasetEdit::Remove => without_partitions(adopted.remove(name, &author)),
+                DatasetEdit::Rename(to) => {
+                    self.check_not_configured(&catalog, to)?;
+                    without_partitions(adopted.rename(name, to, &author))
+                }
+                DatasetEdit::Retain(retention) => {
+                    self.check_not_hidden(&catalog, name)?;
+                    self.plan_retention(&adopted, name, *retention, &author).await
+                }
+                DatasetEdit::Create(schema) => {
+                    self.check_name(name)?;
+                    without_partitions(adopted.create(name, schema.clone(), &author))
+                }
+                DatasetEdit::Tag { added, removed } => without_partitions(adopted.tag(name, added, removed, &author)),
+                DatasetEdit::Resolve { keep, replace } => {
+                    self.plan_resolution(&catalog, name, keep.as_deref(), *replace, &author).await
+                }
+            }?;
+            if matches!(edit, DatasetEdit::Remove | DatasetEdit::Resolve { keep: Some(_), .. }) {
+                log_deletion(&adopted, &plan.0, name, &edit.to_string());
+            }
+            self.apply(&catalog, plan).await?;
+        }
+        let (_, nodes_notified) = self.acknowledge(change).await?;
+        self.discard_uploads(&before, &[]);
+        tracing::info!(dataset = name, %edit, "changed the dataset");
+        Ok(nodes_notified)
+    }
+
+    async fn download(&self, partition: PartitionId, caller: &Principal) -> Result<ReplicaStream, Failure> {
+        self.check_download(caller, &partition)?;
+        // A backup or an export goes on to download the other partitions of this version.
+        self.node.membership.hold_snapshot(self.node.membership.catalog());
+        self.exchange.download(partition).await
+    }
+}
+
+/// Describes writes in the error that a node other than the Leader returns: "datasets are changed by the Leader".
+const WRITE_OPERATION: &str = "datasets are changed";
+
+impl DatasetWriter {
+    /// Returns the catalog to plan against, or `None` if this is a retry of a change that was committed.
+    pub(super) async fn begin_write(&self, change: ChangeId) -> Result<Option<(Arc<DatasetCatalog>, Author)>, Failure> {
+        self.node.ensure_writable(WRITE_OPERATION).await?;
+        let (catalog, author) = self.node.membership.begin_change(change);
+        Ok(catalog.receipt(change).is_none().then_some((catalog, author)))
+    }
+
+    /// Replicates the plan's partitions, proposes it, and waits for the commit.
+    pub(super) async fn commit(&self, catalog: &DatasetCatalog, (proposal, partitions): Plan) -> Result<(), Failure> {
+        let membership = &self.node.membership;
+        // Replica nodes can fetch only partitions that have been announced.
+        uploads::announce_available(&self.exchange.uploads, membership, self.exchange.data.as_deref());
+        let _placement_guard = PendingPlacementGuard::begin(membership, catalog.with_committed(&proposal));
+        self.wait_until_replicated(&partitions).await?;
+        self.node.ensure_writable(WRITE_OPERATION).await?;
+        if !membership.propose(proposal) {
+            self.node.ensure_leader(WRITE_OPERATION)?;
+            let message = "another Leader changed the catalog during the write; nothing was changed";
+            return Err(self.node.fail(Reason::NotSynchronized, message));
+        }
+        membership.wait_until_durable().await.map(drop)
+    }
+
+    /// Deletes the uploads that an acknowledged change has dropped from `before`, or has `received` and merged into
+    /// other partitions. They would otherwise stay for up to an hour.
+    pub(super) fn discard_uploads(&self, before: &DatasetCatalog, received: &[PartitionId]) {
+        let referenced = self.node.membership.datasets().referenced_partitions();
+        for id in received.iter().chain(&before.referenced_partitions()).filter(|id| !referenced.contains(id)) {
+            self.exchange.uploads.remove(id, "a committed change merged, removed or replaced the upload");
+        }
+    }
+
+    /// Checks that a change is committed and durable. Returns its summary and how many nodes have it on disk.
+    pub(super) async fn acknowledge(&self, change: ChangeId) -> Result<(ChangeSummary, u32), Failure> {
+        let membership = &self.node.membership;
+        // A receipt that arrives during the wait might not be durable yet.
+        let catalog = membership.datasets();
+        let stored = membership.wait_until_durable().await?;
+        let receipt = catalog.receipt(change).ok_or_else(|| membership.unknown_outcome("another Leader intervened"))?;
+        Ok((receipt.summary.clone(), to_u32(stored)))
+    }
+
+    /// Commits a plan, without the ancestors that no merge can need any more.
+    pub(super) async fn apply(&self, catalog: &DatasetCatalog, mut plan: Plan) -> Result<(), Failure> {
+        if self.node.membership.is_catalog_final() {
+            plan.0.forget_ancestors();
+        }
+        self.commit(catalog, plan).await
+    }
+
+    /// Generates the id of a write that originates on this node.
+    pub(super) fn new_change_id(&self) -> Result<ChangeId, Failure> {
+        Ok(ChangeId((self.node.new_query_id()?.0 as u64).max(1)))
+    }
+
+    /// Returns the change that has already written the rows of `addition`, according to its idempotency key.
+    fn earlier_upload(
+        &self,
+        catalog: &DatasetCatalog,
+        addition: &DatasetAddition,
+    ) -> Result<Option<ChangeId>, Failure> {
+        let Some(key) = addition.idempotency_key else { return Ok(None) };
+        catalog.get(&addition.name).map_err(|error| self.rejection_failure(&error))?;
+        let mut uploads = catalog.entries(&addition.name).iter().flat_map(|entry| &entry.uploads);
+        let problem = match uploads.find(|upload| upload.source.digest == key.digest) {
+            None => return Ok(None),
+            Some(upload) if upload.content != key.content => "had another body or other options; use a new key",
+            Some(upload) if !upload.is_partly_expired => return Ok(Some(upload.change)),
+            // Writing the remaining rows again does not duplicate them.
+            Some(_) if addition.replace || addition.schema.has_unique_key => return Ok(None),
+            Some(_) => "was applied, but some of its rows have expired since; send only those, with a new key",
+        };
+        Err(self
+            .invalid_request(format!("an earlier upload to {:?} with this Idempotency-Key {problem}", addition.name)))
+    }
+
+    /// Returns the configured dataset of this name if queries still read its files.
+    fn configured_dataset(
+        &self,
+        catalog: &DatasetCatalog,
+        snapshot: &CatalogSnapshot,
+        name: &str,
+    ) -> Option<DatasetId> {
+        let config = self.node.membership.config();
+        let (dataset, _) = DatasetId::enumerate(&config.datasets).find(|(_, dataset)| dataset.table == name)?;
+        let is_placeholder =
+            config.has_only_placeholder_dataset() && dataset.get_in(snapshot.manifests())?.partitions.is_empty();
+        (!is_placeholder && !catalog.is_adopted(name)).then_some(dataset)
+    }
+
+    /// Like [`Self::configured_dataset`], but only if it does not hide a dataset that was added under its name earlier.
+    fn adoptable_dataset(&self, catalog: &DatasetCatalog, snapshot: &CatalogSnapshot, name: &str) -> Option<DatasetId> {
+        self.configured_dataset(catalog, snapshot, name).filter(|_| matches!(catalog.get(name), Ok(None)))
+    }
+
+    /// Returns the catalog against which a write to `name` is planned, adopting the dataset if it is a configured one.
+    /// `keeps_rows` is false if the write discards the existing rows.
+    fn with_adopted(
+        &self,
+        catalog: &DatasetCatalog,
+        name: &str,
+        keeps_rows: bool,
+        author: &Author,
+    ) -> Result<DatasetCatalog, Failure> {
+        let snapshot = self.node.membership.catalog();
+        let Some(dataset) = self.adoptable_dataset(catalog, &snapshot, name) else { return Ok(catalog.clone()) };
+        let version = snapshot.configured_version(dataset, author.unix_ms);
+        // A partition that is unknown now would be missing from the dataset for good.
+        let is_known = |manifest: &Manifest| manifest.unreported_nodes.is_empty() && manifest.conflicts.is_empty();
+        let is_loaded = version.partitions.iter().all(|partition| partition.metadata.stats.is_some());
+        if !is_loaded || !dataset.get_in(snapshot.manifests()).is_some_and(is_known) {
+            let message = format!(
+                "nothing was changed: not all nodes have loaded the same files of dataset {name:?}; see `overlay status`"
+            );
+            return Err(self.node.fail(Reason::NotSynchronized, message));
+        }
+        let unassigned = dataset.get_in(snapshot.manifests()).map(|manifest| manifest.unassigned_days.dates());
+        if keeps_rows && unassigned.is_some_and(|mut dates| dates.next().is_some()) {
+            let message = format!(
+                "nothing was changed: some days of dataset {name:?} are stored by no team, and would be left out of it \
+                 permanently; `overlay doctor` lists them and the remedy"
+            );
+            return Err(self.node.fail(Reason::InvalidDatasetRequest, message));
+        }
+        Ok(catalog.with_adopted(name, version, author))
+    }
+
+    /// Fails if an added dataset of this name is hidden by a configured one, so that no query would see a write to it.
+    pub(super) fn check_not_hidden(&self, catalog: &DatasetCatalog, name: &str) -> Result<(), Failure> {
+        if matches!(catalog.get(name), Ok(None)) { Ok(()) } else { self.check_not_configured(catalog, name) }
+    }
+
+    fn check_not_configured(&self, catalog: &DatasetCatalog, name: &str) -> Result<(), Failure> {
+        if self.configured_dataset(catalog, &self.node.membership.catalog(), name).is_none() {
+            return Ok(());
+        }
+        let message = format!(
+            "the name {name:?} belongs to a dataset in the configuration file; give the added dataset another name"
+        );
+        Err(self.node.fail(Reason::InvalidDatasetRequest, message))
+    }
+
+    pub(super) fn rejection_failure(&self, error: &DatasetError) -> Failure {
+        let reason = match error {
+            DatasetError::Conflict { .. } => Reason::DatasetConflict,
+            DatasetError::LimitExceeded(_) => Reason::CatalogLimit,
+            _ => Reason::InvalidDatasetRequest,
+        };
+        self.node.fail(reason, error.to_string())
+    }
+
+    /// Turns a failure to store an upload into `NOT_THE_LEADER` if another node takes over because of it.
+    fn redirect_if_full(&self, failure: Failure) -> Failure {
+        if failure.reason != Some(Reason::Storage) {
+            return failure;
+        }
+        self.node.membership.announce_self();
+        self.node.ensure_leader(WRITE_OPERATION).err().unwrap_or(failure)
+    }
+
+    /// Fails if full disks leave one of the partitions with fewer than `replicas_min` nodes.
+    fn check_disk_space(&self, ids: &[&PartitionId], replicas_min: usize) -> Result<(), Failure> {
+        let membership = &self.node.membership;
+        let full = membership.full_members();
+        let Some(placement) = membership.placement().filter(|_| !full.is_empty()) else { return Ok(()) };
+        let can_store = |node: &&NodeId| membership.is_alive(node) && !full.contains(*node);
+        let mut placed = ids.iter().filter_map(|id| placement.replica_nodes.get(id));
+        if !membership.is_majority_out_of_space()
+            && placed.all(|nodes| nodes.iter().filter(can_store).count() >= replicas_min)
+        {
+            return Ok(());
+        }
+        let names = overlay_core::ids::join_ids(&full, ", ");
+        let message = format!("nothing was added: the disk is full on {names}; free some space, or remove a table");
+        Err(self.node.fail(Reason::Storage, message))
+    }
+
+    pub(super) fn check_name(&self, name: &str) -> Result<(), Failure> {
+        check_table_name(name).map_err(|message| self.node.fail(Reason::InvalidDatasetRequest, message))
+    }
+
+    /// Returns the metadata of a partition that was uploaded to this node or has a replica in the cluster.
+    pub(super) fn partition_metadata(&self, id: &PartitionId) -> Option<KnownPartition> {
+        if let Some(entry) = self.exchange.uploads.entry(id) {
+            return Some(uploads::to_known_partition(&entry));
+        }
+        let membership = &self.node.membership;
+        let metadata = membership.catalog().entry(id)?.partition.clone();
+        let is_available = metadata.stats.is_some() && !membership.replica_nodes(id).is_empty();
+        is_available.then_some(KnownPartition { dataset: Default::default(), ..metadata })
+    }
+
+    /// Counts the partition's replicas, ignoring those on nodes where it is not placed.
+    fn count_placed_replicas(&self, id: &PartitionId) -> usize {
+        let (placement, replica_nodes) = (self.node.membership.placement(), self.node.membership.replica_nodes(id));
+        let placed = placement.iter().filter_map(|placement| placement.replica_nodes.get(id)).flatten();
+        placed.filter(|node| replica_nodes.contains(node)).count()
+    }
+
+    /// Waits until each partition is stored on `replicas_min` nodes. If that is not configured, waits for all live
+    /// nodes on which it is placed.
+    async fn wait_until_replicated(&self, ids: &BTreeSet<PartitionId>) -> Result<(), Failure> {
+        let membership = &self.node.membership;
+        let replicas_min = membership.config().replicas_min.map(|replicas_min| replicas_min as usize);
+        let mut changes = membership.changes();
+        let (mut min_pending, mut last_progress_at) = (usize::MAX, Instant::now());
+        loop {
+            changes.mark_unchanged();
+            // Another Leader would not place these partitions.
+            self.node.ensure_leader(WRITE_OPERATION)?;
+            let placement = membership.placement();
+            let is_pending = |id: &&PartitionId| {
+                let placed = placement.iter().filter_map(|placement| placement.replica_nodes.get(id)).flatten();
+                let alive_count = placed.filter(|node| membership.is_alive(node)).count();
+                self.count_placed_replicas(id) < replicas_min.unwrap_or(alive_count).max(1)
+            };
+            let pending: Vec<&PartitionId> = ids.iter().filter(is_pending).collect();
+            if pending.is_empty() {
+                // The placement avoids full disks, so the rows may be on a single one.
+                return if ids.is_empty() { Ok(()) } else { self.check_disk_space(&[], 0) };
+            }
+            if pending.len() < min_pending {
+                (min_pending, last_progress_at) = (pending.len(), Instant::now());
+            }
+            if last_progress_at.elapsed() >= FULL_DISK_TIMEOUT {
+                self.check_disk_space(&pending, replicas_min.unwrap_or(1))?;
+            }
+            if last_progress_at.elapsed() >= REPLICATION_STALL_TIMEOUT {
+                let requirement = replicas_min
+                    .map_or(String::new(), |min| format!(" on {}, as replicas_min requires", plural(min, "node")));
+                let stored_count = ids.len() - pending.len();
+                let message = format!(
+                    "nothing was added: only {stored_count} of {} {} stored{requirement}",
+                    plural(ids.len(), "partition"),
+                    agree(stored_count, "is", "are")
+                );
+                let dates = pending.iter().map(|id| id.date_label()).collect();
+                return Err(Failure { dates, ..self.node.fail(Reason::NotReplicated, message) });
+            }
+            // The membership signals a change at least once per second.
+            let _ = tokio::time::timeout(REPLICATION_STALL_TIMEOUT / 30, changes.changed()).await;
+        }
+    }
+}
+
+/// Logs that `proposal` deletes rows of a table, counting those of all sides. This precedes the commit, because another
+/// Leader may complete it.
+pub(super) fn log_deletion(catalog: &DatasetCatalog, proposal: &Proposal, name: &str, reason: &str) {
+    let rows = |catalog: &DatasetCatalog| -> u64 {
+        catalog.entries(name).iter().map(|entry| count_rows(entry.current_partitions())).sum()
+    };
+    if !matches!(catalog.get(name), Ok(None)) {
+        let rows_after = rows(&catalog.with_committed(proposal));
+        tracing::info!(dataset = name, reason, rows_before = rows(catalog), rows_after, "deleting rows");
+    }
+}
+
+/// Checks that a dataset may have this name, which SQL can then use without quotes.
+pub fn check_table_name(name: &str) -> Result<(), String> {
+    let reason = if !is_table_name(name) {
+        "expected a lower-case letter followed by up to 62 characters from a-z, 0-9 and _"
+    } else if sql_policy::parse(&format!("SELECT count(*) FROM {name}"), &[]).is_err() {
+        "it is a reserved SQL keyword"
+    } else {
+        return Ok(());
+    };
+    Err(format!("invalid dataset name {:?}: {reason}", name.chars().take(64).collect::<String>()))
+}
+
+/// Deletes uploads that their replica nodes have confirmed and incomplete ones that were abandoned, until the node stops.
+pub async fn expire_uploads(exchange: Arc<ReplicaExchange>) -> Infallible {
+    let (uploads, membership) = (&exchange.uploads, &exchange.node.membership);
+    let mut checks = periodic(UPLOAD_CHECK_INTERVAL);
+    loop {
+        checks.tick().await;
+        uploads.expire_partial();
+        let ids = uploads.ids();
+        let referenced = if ids.is_empty() { BTreeSet::new() } else { membership.datasets().referenced_partitions() };
+        for id in ids.into_iter().filter(|id| referenced.contains(id)) {
+            if exchange.is_confirmed_by_replica_nodes(id).await {
+                uploads.remove(&id, "the replica nodes have verified their copies of the upload");
+            }
+        }
+        uploads::announce_available(uploads, membership, exchange.data.as_deref());
+    }
+}

@@ -1,0 +1,285 @@
+//! The node: builds a server process from its configuration, then joins the cluster, loads data, runs queries and
+//! drains.
+//!
+//! Tasks, timers and connections live here and in the client and transport crates. The policies that they apply are in
+//! the other library crates.
+//!
+//! - [`data`]: local partitions, replicas, uploads and dataset writes.
+//! - [`leader`]: catalog snapshots, the registry of queries, and the coverage check.
+//! - [`rpc`]: the gRPC server and the calls between neighbors.
+//! - [`membership`]: the node's view of the cluster, and the tasks that maintain it.
+//! - `mesh`: joins, windows, sorts and groupings that run on all members.
+//! - `monitor`: snapshots of the cluster, and the other requests of the console.
+//! - `ports`: the listening sockets.
+//! - [`query`]: planning, execution and result delivery on the Leader.
+//! - [`runtime`]: threads, memory, the state directory, logs and operating system calls.
+//! - [`services`]: the handlers for calls from clients and peers.
+//! - [`start`]: assembles these components and spawns their tasks.
+//! - [`error`]: fatal errors.
+
+#![warn(clippy::self_named_module_files)]
+// The node owns the clocks, tasks and threads, and passes them to the other crates.
+#![allow(clippy::disallowed_methods)]
+
+mod change_signal;
+pub mod data;
+mod error;
+#[cfg_attr(not(test), warn(clippy::disallowed_methods))]
+pub mod leader;
+pub mod membership;
+pub(crate) mod mesh;
+pub mod monitor;
+mod ports;
+pub mod query;
+#[cfg_attr(not(test), warn(clippy::disallowed_methods))]
+pub mod rpc;
+pub mod runtime;
+pub mod services;
+mod start;
+
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::time::Duration;
+
+use overlay_config::fingerprint::Fingerprint;
+use overlay_config::{Config, join_host_port};
+use overlay_core::NodeId;
+use overlay_engine::storage::store::Store;
+use overlay_host::HostDirectory;
+use overlay_ingest::schema::{LAYOUT_VERSION, observations};
+use overlay_scheduler::admission::AdmissionCounters;
+use overlay_scheduler::cpu_pool::CpuPool;
+use overlay_transport::connector::{SharedConnector, Tcp};
+use overlay_transport::services::{Hello, LinkKind};
+use overlay_transport::tls::TlsClient;
+use tokio::sync::watch;
+use tokio::task::JoinSet;
+
+use crate::rpc::peer_link::PeerLink;
+use crate::rpc::server;
+
+pub use data::local_partitions::{DataSource, LocalDataset, LocalDates, local_row_counts};
+pub use error::NodeError;
+pub use runtime::threads::{THREADS_VARIABLE, init_io_thread, io_threads};
+
+use query::runner::QueryRunner;
+use runtime::context::NodeContext;
+use runtime::log_stream::LogStreams;
+use runtime::threads::BackgroundRuntime;
+
+use membership::adopted_links::AdoptedLinks;
+use membership::retirement::RetiredDirectory;
+
+/// The protocol version. Incremented for every wire change that older nodes cannot handle.
+pub const PROTOCOL_VERSION: u32 = 11;
+
+/// The oldest release that this one can link with. Raise it if a function changes its meaning, because plans refer to
+/// functions by name. Releases must also share a version of DataFusion, whose serialized plans are not portable.
+const COMPATIBLE_SINCE: &str = "0.1.0";
+/// How long a draining node waits for running queries to finish.
+pub const DRAIN_MAX: Duration = Duration::from_secs(20);
+/// How long connections may take to close after draining. Idle connections could otherwise keep the server open
+/// forever.
+const CLOSE_TIMEOUT: Duration = Duration::from_millis(500);
+/// Returns the fingerprint of a configuration combined with this build.
+pub fn fingerprint(config: &Config) -> Fingerprint {
+    let release = format!("{} with DataFusion {}", COMPATIBLE_SINCE, datafusion::DATAFUSION_VERSION);
+    Fingerprint::new(config, PROTOCOL_VERSION, LAYOUT_VERSION, &format!("{:?}", observations().fields()))
+        .with_release(&release)
+}
+
+/// Returns the address at which a configured process can be dialled. For port 0, this is the address that the process
+/// wrote to `state_dir` after binding.
+pub fn dial_address(config: &Config, id: &NodeId) -> Option<String> {
+    let process = config.process(id)?;
+    match process.port {
+        0 => runtime::state_dir::local_address(config, id),
+        port => Some(join_host_port(&process.host, port)),
+    }
+}
+
+/// Fails with `ID_IN_USE` if the node is already running at its configured address. Call this before starting it.
+pub async fn check_not_running(config: &Config, id: &NodeId) -> Result<(), NodeError> {
+    let Some(address) = dial_address(config, id) else { return Ok(()) };
+    let (key, link_address) = (membership::key_file::read(config)?.unwrap_or_default(), address.clone());
+    let connector: SharedConnector =
+        if config.uses_tls() { Arc::new(TlsClient::for_directory(&config.tls_dir())?) } else { Arc::new(Tcp) };
+    let link = PeerLink::new(connector, Arc::new(move || Some(link_address.clone())), key);
+    let fingerprint = fingerprint(config).keys().clone();
+    let hello = Hello { process_id: id.clone(), incarnation: 0, nonce: 0, fingerprint, kind: LinkKind::Configured };
+    if membership::identity::is_id_in_use(&link, hello).await {
+        Err(NodeError::already_running(id, &address))
+    } else {
+        Ok(())
+    }
+}
+
+/// A running node. Dropping it stops it immediately; [`Node::drain`] shuts it down gracefully.
+pub struct Node {
+    context: Arc<NodeContext>,
+    runner: Arc<QueryRunner>,
+    adopted_links: Arc<AdoptedLinks>,
+    health: server::Health,
+    tasks: JoinSet<Result<(), NodeError>>,
+    close_connections: watch::Sender<bool>,
+    /// Becomes `Some(is_graceful)` when a shutdown is requested.
+    shutdown: watch::Receiver<Option<bool>>,
+    log: Arc<LogStreams>,
+    operator: Arc<monitor::operator::Operator>,
+    _threads: [BackgroundRuntime; 2],
+    http_address: Option<String>,
+    data_warning: Option<String>,
+}
+
+impl Node {
+    /// Returns the node's address.
+    pub fn address(&self) -> &str {
+        &self.context.address
+    }
+
+    /// Returns the address of the HTTP-only port, if there is one.
+    pub fn http_address(&self) -> Option<&str> {
+        self.http_address.as_deref()
+    }
+
+    /// Records the path of this process's log file, so that clients can read it.
+    pub fn set_log_path(&self, path: PathBuf) {
+        self.log.set_path(path);
+    }
+
+    /// Sets how this node runs the commands that the console requests. Only the first call has an effect.
+    pub fn set_command_line(&self, command_line: monitor::operator::CommandLine) {
+        let _ = self.operator.command_line.set(command_line);
+    }
+
+    /// Counts all of the process's memory against this node's limits. Call this only if the process runs no other node.
+    pub fn enable_memory_monitor(&self) {
+        self.runner.memory.enable();
+    }
+
+    /// Returns the CPU pool. Tests occupy all of its slots to stall queries.
+    pub fn pool(&self) -> &CpuPool {
+        self.runner.pool()
+    }
+
+    /// Returns the admission counters of every flow.
+    pub fn admission(&self) -> AdmissionCounters {
+        self.runner.registry().admission_counters()
+    }
+
+    /// Returns the partition store. Tests corrupt it to check that corruption is detected.
+    pub fn store(&self) -> &Arc<Store> {
+        &self.runner.relay.store
+    }
+
+    /// Returns a note for the operator about the data source, or `None` if there is nothing unusual.
+    pub fn data_warning(&self) -> Option<&str> {
+        self.data_warning.as_deref()
+    }
+
+    /// Returns the state directory to dispose of after shutdown, if this node was removed from the cluster.
+    pub fn retired_directory(&self) -> Option<RetiredDirectory> {
+        let membership = &self.context.membership;
+        let retired =
+            || RetiredDirectory::new(membership.config(), membership.state_dir(), membership.handed_over_partitions());
+        membership.has_left().then(retired)
+    }
+
+    /// Waits for a shutdown request and returns whether it is graceful. Fails if the node cannot continue.
+    pub async fn run(&mut self) -> Result<bool, NodeError> {
+        loop {
+            tokio::select! {
+                biased;
+                task_result = self.tasks.join_next() => match task_result {
+                    Some(Ok(Err(error))) => return Err(error),
+                    Some(Ok(Ok(()))) => {}
+                    Some(Err(error)) => return Err(NodeError::Engine(format!("a node task terminated unexpectedly: {error}"))),
+                    None => return Err(NodeError::Engine("all node tasks terminated unexpectedly".into())),
+                },
+                requested = self.shutdown.wait_for(Option::is_some) => {
+                    return Ok(requested.map_or(true, |graceful| graceful.unwrap_or(true)));
+                }
+            }
+        }
+    }
+
+    /// Shuts the node down: rejects new work, waits up to `timeout` for running queries and their readers, then closes
+    /// its connections.
+    pub async fn drain(mut self, timeout: Duration) {
+        self.health.set_serving(false).await;
+        self.context.shutdown.send_replace(Some(true));
+        self.context.membership.set_draining();
+        let until_idle = async {
+            let has_readers = || {
+                Arc::strong_count(&self.context.forwarded_calls) > 1
+                    || self.runner.registry().has_active_readers(self.context.now())
+            };
+            while !self.runner.is_idle()
+                || has_readers()
+                || self.context.running_scans.load(std::sync::atomic::Ordering::Relaxed) > 0
+            {
+                tokio::time::sleep(Duration::from_millis(20)).await;
+            }
+        };
+        if tokio::time::timeout(timeout, until_idle).await.is_err() {
+            tracing::warn!("the drain timeout expired with queries still running");
+        }
+        self.runner.end_all(&format!("{} was shut down", self.context.membership.me()));
+        // The socket is named after the port, so it must be removed while this node still owns the port.
+        if let Ok(dir) = HostDirectory::open(&self.context.membership.config().state_dir) {
+            dir.remove_socket(self.address());
+        }
+        if let Some(cache) = &self.runner.cache {
+            cache.writer.remove_marker();
+        }
+        self.close_connections.send_replace(true);
+        // The server stops when its last connection closes. The other tasks run until they are aborted.
+        let until_closed = async { while let Some(Ok(Ok(()))) = self.tasks.join_next().await {} };
+        let _ = tokio::time::timeout(CLOSE_TIMEOUT, until_closed).await;
+        self.tasks.abort_all();
+        let runner = Arc::clone(&self.runner);
+        // The cleanup fails only by panicking. In that case, the next start of the node removes the files.
+        let remove_files = move || {
+            runner.results.clear();
+            runner.operator_spill.clear();
+        };
+        let _ = tokio::task::spawn_blocking(remove_files).await;
+        self.context.membership.state_dir().remove_address();
+    }
+}
+
+impl Drop for Node {
+    fn drop(&mut self) {
+        self.tasks.abort_all();
+        self.adopted_links.close_all();
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::runtime::environment::Environment;
+    use super::*;
+
+    /// A registry whose invariant has failed may be inconsistent, so the node must stop serving.
+    #[tokio::test(flavor = "multi_thread")]
+    async fn node_stops_after_registry_invariant_fails() {
+        let state_dir = tempfile::tempdir().expect("a temporary directory can be created");
+        let mut config = Config::parse(include_str!("../../../configs/one_host.json"), "one_host.json")
+            .expect("the shipped configuration is valid");
+        config.state_dir = state_dir.path().to_owned();
+        config.processes.values_mut().for_each(|process| process.port = 0);
+        let mut node =
+            Node::start(Arc::new(config), &"A".into(), Environment::system()).await.expect("the node starts");
+        let runner = Arc::clone(&node.runner);
+        let panicking_thread = std::thread::spawn(move || {
+            let _registry = runner.registry();
+            panic!("simulated invariant failure while holding the lock");
+        });
+        assert!(panicking_thread.join().is_err());
+        let result = tokio::time::timeout(Duration::from_secs(30), node.run()).await.expect("the node stops by itself");
+        assert!(
+            matches!(&result, Err(NodeError::Engine(message)) if message.contains("a node task terminated")),
+            "{result:?}"
+        );
+    }
+}

@@ -1,0 +1,364 @@
+//! Plans a query, waiting briefly for transient conditions to clear:
+//!
+//! - after the Leader starts, until the live members have announced their partitions;
+//! - while a dataset is re-ingested, until the nodes of a team agree;
+//! - while a partition is being loaded on the node where it was placed.
+//!
+//! This module decides only when to plan. When the wait expires, the query is rejected if the set of partitions is
+//! unknown; otherwise the leaf reader reports the missing partitions. A query is pinned to the manifest of its final
+//! plan, and its result includes no later changes.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
+
+use arrow::datatypes::SchemaRef;
+use overlay_cluster::routing::forwarding::{self, Forwarding};
+use overlay_core::api::failure::Failure;
+use overlay_core::api::query_id::QueryId;
+use overlay_core::api::reason::Reason;
+use overlay_core::api::request::{QueryKind, QuerySpec};
+use overlay_core::api::table_scope::TableScope;
+use overlay_core::moment::Moment;
+use overlay_core::plural::agree;
+use overlay_core::{Date, NodeId, PartitionId, observations};
+use overlay_engine::exchange::leaf_reader::{ClusterStateSource, PinnedTable, QueryContext};
+use overlay_engine::exchange::scan_relay::ScanRelay;
+use overlay_engine::message::ScanPath;
+use overlay_engine::planning::plan_cache::RowSelection;
+use overlay_engine::planning::query_plan::QueryPlan;
+use overlay_engine::planning::session::{Engine, PlanError, catch_panic};
+use overlay_scheduler::cancellation::{CancelReason, CancelToken};
+use overlay_scheduler::share::Share;
+use parking_lot::Mutex;
+
+use super::billing::Billing;
+use super::failure::{deadline_failure, plan_failure};
+use super::operator_files::OperatorFiles;
+use crate::leader::catalog_snapshot::CatalogSnapshot;
+use crate::membership::{AGREEMENT_TIMEOUT, MembershipView, STARTUP_GRACE};
+use crate::mesh::StagedPlan;
+use crate::runtime::context::NodeContext;
+
+/// The maximum time that a query waits for the cluster to settle. Nodes check for new data every second. A longer wait
+/// tolerates slower disks, but delays the error for a conflict that needs an operator.
+const SETTLE_TIMEOUT: Duration = Duration::from_secs(5);
+/// The minimum pause between two planning attempts, however many announcements arrive.
+const REPLAN_DELAY: Duration = Duration::from_millis(50);
+/// A query stops waiting this long before its deadline, so that its error can name the cause.
+const DEADLINE_MARGIN: Duration = Duration::from_millis(100);
+/// The maximum length of a statement that is planned in a normal time slice. Longer ones are planned as long jobs,
+/// because they may occupy a pool slot for a long time. Handwritten SQL has at most a few hundred bytes.
+const SHORT_SQL_BYTES_MAX: usize = 1024;
+
+/// The reason why a query must wait.
+enum WaitReason {
+    /// The set of partitions that a correct result needs is not known yet.
+    PartitionsUnknown(Failure),
+    /// A partition is being loaded or is about to become reachable.
+    PartitionUnavailable,
+}
+
+/// Returns whether a planning error mentions a table that exists only as the sides of a split. The Leader is probably
+/// merging them.
+fn names_unmerged_table(failure: &Failure, catalog: &CatalogSnapshot) -> bool {
+    let names: BTreeSet<&str> = catalog.tables().iter().map(|table| &*table.name).collect();
+    let mut sides = names.iter().filter_map(|name| name.split_once('@'));
+    sides.any(|(table, _)| !names.contains(table) && failure.message.contains(table))
+}
+
+/// Plans queries on the Leader.
+///
+/// Invariant: a plan and its context are built from the same catalog, which is returned with them.
+pub struct QueryPlanner {
+    node: Arc<NodeContext>,
+    relay: Arc<ScanRelay>,
+    billing: Arc<Billing>,
+    engine: Engine,
+    /// The strategy for new queries.
+    pub(super) forwarding: Mutex<Arc<dyn Forwarding>>,
+    /// Numbers the query contexts; see [`QueryContext::rotation`].
+    query_counter: AtomicU64,
+}
+
+/// A query that can be executed.
+pub struct ReadyPlan {
+    /// The catalog that the query is pinned to.
+    pub catalog: Arc<CatalogSnapshot>,
+    pub context: Arc<QueryContext>,
+    pub plan: QueryPlan,
+    /// The time spent on this plan, including the wait for the CPU pool.
+    pub planning_time: Duration,
+}
+
+impl QueryPlanner {
+    pub fn new(
+        node: Arc<NodeContext>,
+        relay: Arc<ScanRelay>,
+        billing: Arc<Billing>,
+        engine: Engine,
+        forwarding: Arc<dyn Forwarding>,
+    ) -> QueryPlanner {
+        QueryPlanner {
+            node,
+            relay,
+            billing,
+            engine,
+            forwarding: Mutex::new(forwarding),
+            query_counter: AtomicU64::new(0),
+        }
+    }
+
+    pub(crate) fn engine(&self) -> &Engine {
+        &self.engine
+    }
+
+    /// Waits until this node's catalog is current, so that neither a plan nor a cached result is stale.
+    pub(crate) async fn wait_until_synchronized(&self, deadline: Moment) -> Result<(), Failure> {
+        let time_left = deadline.before(DEADLINE_MARGIN).since(self.node.now());
+        self.node.membership.wait_until_synchronized(time_left.min(AGREEMENT_TIMEOUT)).await
+    }
+
+    /// Plans the query as soon as the partitions that it reads have settled, or when no time is left to wait.
+    ///
+    /// # Errors
+    ///
+    /// Planning errors, and `NEVER_ANNOUNCED` or `CONFLICT` if the set of partitions is still unknown.
+    pub(crate) async fn plan_when_settled(
+        &self,
+        id: QueryId,
+        spec: &QuerySpec,
+        cancel: &CancelToken,
+        deadline: Moment,
+    ) -> Result<ReadyPlan, Failure> {
+        let wait_deadline = (self.node.now() + SETTLE_TIMEOUT).min(deadline.before(DEADLINE_MARGIN));
+        // Subscribe before the first check, so that no change is missed.
+        let mut changes = self.node.membership.changes();
+        loop {
+            changes.mark_unchanged();
+            let catalog = self.node.membership.catalog();
+            let is_wait_over = self.node.now() >= wait_deadline;
+            if let Some((failure, is_transient)) = self.unannounced_failure(catalog.unreported_nodes()) {
+                if is_transient && !is_wait_over {
+                    self.wait_for_change(&mut changes, wait_deadline).await;
+                    continue;
+                }
+                if !spec.allow_partial {
+                    return Err(failure);
+                }
+            }
+            let context = self.build_context(id, spec, cancel, deadline, &catalog);
+            let planning_started_at = self.node.now();
+            let planning = Box::pin(async {
+                let query = overlay_air_quality::engine_query(&spec.kind, &context.tables, spec.time_zone)?;
+                self.engine.plan(&context, &query, row_selection(spec)).await
+            });
+            let plan = match self.run_planner(spec, &context, planning).await {
+                Err(failure) if !is_wait_over && names_unmerged_table(&failure, &catalog) => {
+                    self.wait_for_change(&mut changes, wait_deadline).await;
+                    continue;
+                }
+                plan => plan?,
+            };
+            let planning_time = self.node.now().since(planning_started_at);
+            match self.wait_reason(&catalog, &plan.partitions) {
+                None => return Ok(ReadyPlan { catalog, context, plan, planning_time }),
+                Some(WaitReason::PartitionUnavailable) if is_wait_over => {
+                    return Ok(ReadyPlan { catalog, context, plan, planning_time });
+                }
+                Some(WaitReason::PartitionsUnknown(failure)) if is_wait_over => return Err(failure),
+                Some(_) => self.wait_for_change(&mut changes, wait_deadline).await,
+            }
+        }
+    }
+
+    /// Plans a query again for the members that are not `lost`. `context` must have an empty coverage.
+    pub(crate) async fn plan_for_mesh(
+        &self,
+        spec: &QuerySpec,
+        context: &Arc<QueryContext>,
+        lost: &BTreeSet<NodeId>,
+    ) -> Result<(QueryPlan, StagedPlan), Failure> {
+        let planning = Box::pin(catch_panic(async {
+            let query = overlay_air_quality::engine_query(&spec.kind, &context.tables, spec.time_zone)?;
+            let plan = self.engine.plan_for_mesh(context, &query, row_selection(spec)).await?;
+            let stages = StagedPlan::new(&plan, context, lost).await?;
+            Ok((plan, stages))
+        }));
+        self.run_planner(spec, context, planning).await
+    }
+
+    /// Plans a query again after it ran out of memory, for a result with `schema`. Waits until there is enough memory
+    /// to spill with. `context` must have an empty coverage.
+    pub(crate) async fn plan_spilling(
+        &self,
+        spec: &QuerySpec,
+        context: &Arc<QueryContext>,
+        schema: SchemaRef,
+        files: OperatorFiles,
+    ) -> Result<QueryPlan, Failure> {
+        let grant = self.engine.memory_grant().await;
+        let planning = Box::pin(async {
+            let query = overlay_air_quality::engine_query(&spec.kind, &context.tables, spec.time_zone)?;
+            self.engine.plan_spilling(context, &query, row_selection(spec), schema, grant, Arc::new(files)).await
+        });
+        self.run_planner(spec, context, planning).await
+    }
+
+    /// Runs `planning` in a time slice, and bills it to the query.
+    async fn run_planner<T>(
+        &self,
+        spec: &QuerySpec,
+        context: &QueryContext,
+        planning: impl Future<Output = Result<T, PlanError>>,
+    ) -> Result<T, Failure> {
+        let share = self.billing.scheduling_share(context.query);
+        let slice = match &spec.kind {
+            QueryKind::Sql(sql) if sql.len() > SHORT_SQL_BYTES_MAX => self.billing.pool().long_time_slice(&share).await,
+            _ => self.billing.pool().time_slice(&share).await,
+        };
+        let (plan, cpu) = self.billing.measure_cpu(planning).await;
+        drop(slice);
+        self.billing.bill_planning(context.query, cpu);
+        plan.map_err(|error| match context.cancel_token.reason() {
+            Some(CancelReason::Deadline) => deadline_failure(self.node.me()),
+            _ => plan_failure(error, self.node.me()),
+        })
+    }
+
+    fn build_context(
+        &self,
+        id: QueryId,
+        spec: &QuerySpec,
+        cancel: &CancelToken,
+        deadline: Moment,
+        catalog: &CatalogSnapshot,
+    ) -> Arc<QueryContext> {
+        Arc::new(QueryContext {
+            team: spec.team.clone(),
+            tables: restrict_tables(Arc::clone(catalog.tables()), &spec.tables),
+            has_system_tables: spec.tables.is_unrestricted(),
+            forwarding: Arc::clone(&self.forwarding.lock()),
+            asynchronous: self.node.membership.config().strategies.async_forwarding,
+            rotation: self.query_counter.fetch_add(1, Ordering::Relaxed),
+            allow_partial: spec.allow_partial,
+            cancel_token: cancel.clone(),
+            ..scan_context(&self.node, &self.relay, &self.billing.scheduling_share(id), deadline)
+        })
+    }
+
+    fn cluster_view(&self) -> MembershipView {
+        MembershipView { membership: Arc::clone(&self.node.membership), relay: Arc::clone(&self.relay) }
+    }
+
+    /// Waits for a membership change, which is signalled at least once per second.
+    async fn wait_for_change(&self, changes: &mut tokio::sync::watch::Receiver<()>, wait_deadline: Moment) {
+        let time_left = wait_deadline.since(self.node.now());
+        tokio::time::sleep(REPLAN_DELAY.min(time_left)).await;
+        // Check again after either a change or the timeout. The channel closes only when the node stops.
+        let _ = tokio::time::timeout(time_left, changes.changed()).await;
+    }
+
+    /// Returns whether this node started so recently that live members may not have announced themselves yet.
+    fn is_starting(&self) -> bool {
+        self.node.now().since_start() < STARTUP_GRACE
+    }
+
+    /// Returns the failure for members whose partitions are unknown, and whether their announcements are expected soon.
+    /// Returns `None` if `members` is empty.
+    fn unannounced_failure(&self, members: &[NodeId]) -> Option<(Failure, bool)> {
+        let first = members.first()?;
+        let names = overlay_core::ids::join_ids(members, ", ");
+        let verb = agree(members.len(), "has", "have");
+        let message =
+            format!("cannot verify that the result is complete: {names} {verb} never announced a partition list");
+        let failure = self.node.fail(Reason::NeverAnnounced, message);
+        // For a live member only the list is missing, and it has already been requested.
+        let is_alive = |node: &NodeId| self.node.membership.is_alive(node);
+        let is_transient = self.is_starting() || members.iter().any(is_alive);
+        Some((Failure { node: Some(first.clone()), ..failure }, is_transient))
+    }
+
+    /// Returns the reason for the query to wait, if there is one that may clear soon.
+    fn wait_reason(&self, catalog: &CatalogSnapshot, read_partitions: &[PartitionId]) -> Option<WaitReason> {
+        let conflict = catalog.manifests().iter().find_map(|manifest| {
+            let is_read =
+                |date: &Date| manifest.day(*date).is_some_and(|entry| read_partitions.contains(&entry.partition.id));
+            let (date, reports) = manifest.conflicts.iter().find(|(date, _)| is_read(date))?;
+            Some((manifest.unassigned_days.table(), date, reports))
+        });
+        if let Some((table, date, reports)) = conflict {
+            let table_suffix = table.as_ref().map(|table| format!(" of {table}")).unwrap_or_default();
+            let versions = reports.iter().map(|(node, id)| format!("{node} has {id}")).collect::<Vec<_>>().join(", ");
+            let message = format!(
+                "the nodes disagree about {date}{table_suffix}: {versions}; run overlay-ingest on the same files"
+            );
+            return Some(WaitReason::PartitionsUnknown(self.node.fail(Reason::Conflict, message)));
+        }
+        let snapshot = self.cluster_view().snapshot();
+        let reachable = snapshot.graph.reachable(self.node.me());
+        let is_up = |node: &NodeId| node == self.node.me() || reachable.contains(node);
+        let placement = self.node.membership.placement();
+        let is_available_soon = |id: &PartitionId| {
+            let replica_nodes =
+                || snapshot.nodes.iter().filter(|(_, view)| view.is_alive && view.loaded_partitions.contains(id));
+            if replica_nodes().any(|(node, _)| is_up(node)) {
+                return false;
+            }
+            if self.node.membership.may_reconnect(id, None) {
+                return true;
+            }
+            let placed = placement.as_ref().and_then(|placement| placement.replica_nodes.get(id));
+            let will_load = |node: &NodeId| {
+                let view = snapshot.nodes.get(node);
+                view.is_some_and(|view| view.is_alive && !view.loaded_partitions.contains(id)) && is_up(node)
+            };
+            self.is_starting() || placed.is_some_and(|placed| placed.iter().any(will_load))
+        };
+        read_partitions.iter().any(is_available_soon).then_some(WaitReason::PartitionUnavailable)
+    }
+}
+
+/// Returns a context without tables, whose leaves read each partition from its nearest replica or fail.
+pub(crate) fn scan_context(
+    node: &NodeContext,
+    relay: &Arc<ScanRelay>,
+    share: &Share,
+    deadline: Moment,
+) -> QueryContext {
+    QueryContext {
+        query: share.query,
+        team: share.flow.0.clone(),
+        client: share.client,
+        weight: share.weight,
+        leader: node.membership.instance(),
+        relay: Arc::clone(relay),
+        cluster: Arc::new(MembershipView { membership: Arc::clone(&node.membership), relay: Arc::clone(relay) }),
+        tables: Arc::default(),
+        forwarding: forwarding::by_name("parallel").expect("the strategy is built in").into(),
+        asynchronous: true,
+        rotation: 0,
+        has_system_tables: false,
+        allow_partial: false,
+        cancel_token: CancelToken::default(),
+        deadline,
+        coverage: Arc::default(),
+        scan_path: ScanPath::Any,
+        meter: Arc::default(),
+    }
+}
+
+/// Replaces the tables outside `scope` by empty, hidden ones. No plan can then read them, however it refers to them.
+fn restrict_tables(tables: Arc<Vec<PinnedTable>>, scope: &TableScope) -> Arc<Vec<PinnedTable>> {
+    if scope.is_unrestricted() {
+        return tables;
+    }
+    let hidden = PinnedTable::new("", observations::table(), Vec::new(), []);
+    Arc::new(tables.iter().map(|table| if scope.includes(&table.name) { table } else { &hidden }).cloned().collect())
+}
+
+fn row_selection(spec: &QuerySpec) -> RowSelection {
+    let QuerySpec { limit, fixed_order, time_zone, parameters_only, .. } = *spec;
+    RowSelection { limit, fixed_order, time_zone, parameters_only }
+}
