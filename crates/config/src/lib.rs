@@ -71,6 +71,8 @@ pub const DEFAULT_TABLE: &str = "observations";
 const FILE_BYTES_MAX: u64 = 1 << 20;
 /// The default location of the Parquet cache, relative to the dataset's root.
 const CACHE_DIR: &str = ".overlay";
+/// The team of a single node that specifies none.
+pub const DEFAULT_TEAM: &str = "all";
 /// The name of the flow for queries without a team. It is reserved and cannot name a team.
 const NO_TEAM: &str = "none";
 const DEFAULT_CHUNK_SIZE: u32 = 200;

@@ -120,9 +120,15 @@ pub(super) fn read(document: &ConfigValue, problems: &Problems) -> Option<Draft>
         true => read_strings(&root, key, problems, parse),
         false => Some(Vec::new()),
     };
+    let processes = root.section("processes");
+    // A node without teams and peers needs none of the keys that place it in a cluster.
+    let is_alone = !root.has("teams") && processes.as_ref().is_some_and(|section| section.key_count() == 1);
+    let default_team = || [(DEFAULT_TEAM.into(), Some(TeamConfig { range: Some(DateRange::ALL), weight: 1 }))].into();
     let draft = Draft {
         datasets: read_datasets(&root, state_dir.as_deref(), problems),
-        teams: root.section("teams").map(|section| read_teams(section, problems)),
+        teams: is_alone
+            .then(default_team)
+            .or_else(|| root.section("teams").map(|section| read_teams(section, problems))),
         strategies: root.section_or_empty("strategies").and_then(|section| read_strategies(section, chunk_rows_max)),
         limits,
         replicas: root.optional("replicas", Replicas::Count(1), replicas),
@@ -145,7 +151,7 @@ pub(super) fn read(document: &ConfigValue, problems: &Problems) -> Option<Draft>
         http_origins: optional_list("http_origins", origin),
         lessons: root.optional("lessons", false, boolean),
         state_dir,
-        processes: root.section("processes").map(|section| read_processes(section, problems)),
+        processes: processes.map(|section| read_processes(section, is_alone, problems)),
     };
     root.report_unknown_keys();
     Some(draft)
@@ -300,11 +306,11 @@ fn read_limits(section: ConfigSection) -> Option<Limits> {
     })
 }
 
-fn read_processes(section: ConfigSection, problems: &Problems) -> BTreeMap<NodeId, DraftProcess> {
+fn read_processes(section: ConfigSection, is_alone: bool, problems: &Problems) -> BTreeMap<NodeId, DraftProcess> {
     let mut processes = BTreeMap::new();
     for (key, process) in section.named_sections() {
         problems.record(&section.path_of(key), name(&ConfigValue::String(key.to_string())));
-        let draft = process.map(|process| read_process(key, process, problems)).unwrap_or_default();
+        let draft = process.map(|process| read_process(key, process, is_alone, problems)).unwrap_or_default();
         processes.insert(NodeId::from(key), draft);
     }
     processes
@@ -329,14 +335,18 @@ fn read_strings(
     strings.into_iter().collect()
 }
 
-fn read_process(key: &str, section: ConfigSection, problems: &Problems) -> DraftProcess {
+fn read_process(key: &str, section: ConfigSection, is_alone: bool, problems: &Problems) -> DraftProcess {
     let parse_matching_id = |value: &ConfigValue| match name(value)? {
         id if id == key => Ok(id),
         _ => Err(ConfigFault::new(format!("must equal the process's key, {key:?} (got {value})"))),
     };
-    section.required("id", parse_matching_id);
-    let role = section.required("role", role);
-    let team = section.required("team", name).map(|team| Team::from(team.as_str()));
+    let is_default = |key| is_alone && !section.has(key);
+    if !is_default("id") {
+        section.required("id", parse_matching_id);
+    }
+    let role = if is_default("role") { Some(Role::Leader) } else { section.required("role", role) };
+    let team = if is_default("team") { Some(DEFAULT_TEAM.to_owned()) } else { section.required("team", name) };
+    let team = team.map(|team| Team::from(team.as_str()));
     // A process with an advertised address may bind all interfaces.
     let advertised = if section.has("advertise") { Some(section.required("advertise", address)) } else { None };
     let listens_at = section.required("host", if advertised.is_some() { listening_host } else { host });
@@ -351,8 +361,8 @@ fn read_process(key: &str, section: ConfigSection, problems: &Problems) -> Draft
     let http_port = section.optional("http_port", HttpPort::Default, http_port);
     let postgres_port = section.optional("postgres_port", None, |value| integer(0, u16::MAX)(value).map(Some));
     let gossip_port = section.optional("gossip_port", None, |value| integer(0, u16::MAX)(value).map(Some));
-    let neighbors = read_ids(&section, "neighbors", problems);
-    let holds_data = section.optional("holds_data", role != Some(Role::Leader), boolean);
+    let neighbors = if is_default("neighbors") { Some(Vec::new()) } else { read_ids(&section, "neighbors", problems) };
+    let holds_data = section.optional("holds_data", is_alone || role != Some(Role::Leader), boolean);
     section.report_unknown_keys();
     DraftProcess {
         role,

@@ -119,6 +119,11 @@ impl<'a> ConfigSection<'a> {
         }
     }
 
+    /// Returns the number of keys.
+    pub(super) fn key_count(&self) -> usize {
+        self.entries.len()
+    }
+
     /// Returns whether a key is present, regardless of its value.
     pub(super) fn has(&self, key: &'static str) -> bool {
         self.find(key).is_some()

@@ -7,7 +7,7 @@ use std::fs;
 use std::net::Ipv4Addr;
 use std::path::Path;
 
-use overlay_config::{Config, DEFAULT_TABLE, join_host_port};
+use overlay_config::{Config, DEFAULT_TABLE, DEFAULT_TEAM, join_host_port};
 use overlay_core::{DateRange, NodeId};
 use overlay_ingest::Disk;
 use overlay_ingest::config_file::STATE_DIR;
@@ -22,8 +22,6 @@ use crate::cli::local_state::{
 };
 use crate::cli::target::{self, Target};
 
-/// The default team name, overridden by `--team`.
-const DEFAULT_TEAM: &str = "all";
 /// The port to use if it is free.
 const DEFAULT_PORT: u16 = 60_051;
 

@@ -232,3 +232,13 @@ fn watch_skips_unusable_and_changed_files_and_ctrl_c_leaves_nothing() {
     piped.wait().assert_exit(130, &[]);
     assert_eq!((temp_files(), rows(&sandbox, "SELECT count(*) FROM live")), (0, "4".to_owned()));
 }
+
+#[test]
+fn single_configured_node_needs_only_an_address() {
+    let sandbox = TestSandbox::new("embedded.json");
+    write(&sandbox, "overlay.json", r#"{"processes": {"A": {"host": "127.0.0.1", "port": 0}}}"#);
+    let _up = sandbox.up(&[]);
+    write(&sandbox, "sensors.csv", SENSORS);
+    import(&sandbox, "sensors.csv", 0, [3, 0, 0]);
+    assert_eq!(rows(&sandbox, "SELECT sum(pm25) FROM sensors"), "11.5");
+}
