@@ -5,14 +5,12 @@ use clap::{Command, CommandFactory};
 use super::commands::Arguments;
 use super::output::table::wrap;
 
-/// Every command belongs to exactly one group. Summaries come from the commands' definitions.
-const COMMAND_GROUPS: [(&str, &[&str]); 6] = [
-    ("Start", &["demo", "up", "down", "config", "completions", "man"]),
+/// The commands that the help lists. Any other is also a subcommand of one of these.
+const COMMAND_GROUPS: [(&str, &[&str]); 4] = [
+    ("Start", &["demo", "up", "down", "node", "config", "generate"]),
     ("Query", &["query", "sql", "shell", "get"]),
-    ("Data", &["import", "dataset", "backup", "restore", "partitions", "host-cache"]),
-    ("Inspect", &["status", "console", "doctor", "logs", "metrics", "trace", "peers", "check", "test", "bench"]),
-    ("Cluster", &["node", "join-token", "leave", "force-majority", "key", "tls", "token", "control"]),
-    ("Lessons", &["kill", "restart", "pause", "resume", "slow", "cut", "heal"]),
+    ("Data", &["import", "table", "backup", "restore"]),
+    ("Operate", &["status", "console", "doctor", "inspect", "cluster", "fault"]),
 ];
 
 /// Options that `-h` omits in every command.
@@ -48,7 +46,7 @@ const SUMMARY_WIDTH: usize = 65;
 
 /// Returns the command line parser with its help layout.
 pub fn command() -> Command {
-    let command = hide_rare_options(Arguments::command());
+    let command = hide_rare_options(command_tree());
     let styles = command.get_styles();
     let (header, literal) = (styles.get_header(), styles.get_literal());
     let mut template = String::from("{about-with-newline}\n{usage-heading} {usage}\n");
@@ -64,6 +62,14 @@ pub fn command() -> Command {
     command.help_template(template)
 }
 
+/// Returns the command line parser, in which the short spellings of grouped commands are hidden.
+pub fn command_tree() -> Command {
+    Arguments::command().mut_subcommands(|command| {
+        let is_listed = COMMAND_GROUPS.iter().any(|(_, names)| names.contains(&command.get_name()));
+        command.hide(!is_listed)
+    })
+}
+
 fn hide_rare_options(command: Command) -> Command {
     let command = command.mut_args(|option| {
         let is_rare = option.get_long().is_some_and(|name| RARE_OPTIONS.contains(&name));
@@ -77,13 +83,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_command_is_in_exactly_one_group() {
-        let command = Arguments::command();
-        let mut defined: Vec<&str> = command.get_subcommands().map(Command::get_name).collect();
-        let mut grouped: Vec<&str> = COMMAND_GROUPS.iter().flat_map(|(_, names)| *names).copied().collect();
-        defined.sort_unstable();
-        grouped.sort_unstable();
-        assert_eq!(grouped, defined);
+    fn twenty_listed_commands_lead_to_all_others() {
+        let root = command_tree();
+        let (hidden, listed): (Vec<_>, Vec<_>) = root.get_subcommands().partition(|command| command.is_hide_set());
+        assert_eq!(listed.len(), 20);
+        for name in hidden.into_iter().map(Command::get_name) {
+            assert!(listed.iter().any(|group| group.find_subcommand(name).is_some()), "{name}");
+        }
     }
 
     #[test]

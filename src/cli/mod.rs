@@ -32,8 +32,8 @@ use clap::parser::ValueSource;
 
 pub use error::{CliError, Exit};
 
-use arguments::NodeArgs;
-use commands::{Arguments, Command, ConfigCommand, KeyCommand};
+use arguments::{GlobalArgs, NodeArgs};
+use commands::{Arguments, ClusterCommand, Command, ConfigCommand, GenerateCommand, InspectCommand, KeyCommand};
 use overlay_node::runtime::os;
 
 /// Parses the command line, runs the command and returns its exit code.
@@ -65,13 +65,6 @@ pub fn run() -> ExitCode {
     let outcome = match arguments.command {
         Command::Demo(demo) => commands::demo::run(&demo),
         Command::Node(node) => commands::node::run(common, &node),
-        Command::JoinToken { revoke: false } => commands::members::create_token(common),
-        Command::JoinToken { revoke: true } => commands::members::revoke_tokens(common),
-        Command::Leave { id, force } => commands::members::leave(common, &id, force),
-        Command::ForceMajority { yes } => commands::members::force_majority(common, yes),
-        Command::Key(KeyCommand::Rotate) => commands::members::rotate_key(common),
-        Command::Tls(tls) => commands::tls::run(common, tls),
-        Command::Token(token) => commands::token::run(common, token),
         Command::Up(up) => commands::up::run(common, &up),
         Command::Down(down) => commands::up::down(common, &down),
         Command::Status(status) => commands::status::run(common, &status),
@@ -80,25 +73,16 @@ pub fn run() -> ExitCode {
         Command::Sql(sql) => commands::query::run_sql(common, sql),
         Command::Shell(shell) => commands::shell::run(common, &shell),
         Command::Import(import) => commands::import::run(common, *import),
-        Command::Metrics(metrics) => commands::metrics::run(common, &metrics),
-        Command::Trace(trace) => commands::trace::run(common, &trace),
-        Command::Check(check) => commands::check::run(common, &check),
         Command::Console => commands::console::run(common),
-        Command::Control(command) => commands::control::run(common, &command),
-        Command::Dataset(dataset) => commands::dataset::run(common, dataset),
+        Command::Table(dataset) => commands::dataset::run(common, dataset),
         Command::Backup(backup) => commands::backup::run(common, &backup),
         Command::Restore(restore) => commands::backup::restore::run(common, &restore),
-        Command::HostCache { command, json } => commands::host_cache::run(common, command, json),
-        Command::Peers(peers) => commands::peers::run(common, &peers),
-        Command::Logs(logs) => commands::logs::run(common, &logs),
         Command::Doctor(doctor) => commands::doctor::run(common, &doctor),
-        Command::Partitions(partitions) => commands::partitions::run(common, &partitions),
-        Command::Lesson(lesson) => commands::lessons::run(common, &lesson),
-        Command::Bench(bench) => commands::bench::run(common, &bench),
-        Command::Test(test) => commands::system_test::run(common, &test),
+        Command::Cluster(command) | Command::UngroupedCluster(command) => run_cluster(common, command),
+        Command::Inspect(command) | Command::UngroupedInspect(command) => run_inspect(common, command),
+        Command::Generate(command) | Command::UngroupedGenerate(command) => run_generate(command),
+        Command::Fault(fault) | Command::UngroupedFault(fault) => commands::lessons::run(common, &fault),
         Command::Config(ConfigCommand::Check { file, rolling }) => commands::config_check::run(common, file, rolling),
-        Command::Completions { shell } => commands::manual::completions(shell),
-        Command::Man { folder } => commands::manual::man(folder.as_deref()),
     };
     match outcome {
         Ok(exit) => exit.into(),
@@ -106,5 +90,39 @@ pub fn run() -> ExitCode {
             error.print();
             error.exit.into()
         }
+    }
+}
+
+fn run_cluster(common: &GlobalArgs, command: ClusterCommand) -> Result<Exit, CliError> {
+    match command {
+        ClusterCommand::JoinToken { revoke: false } => commands::members::create_token(common),
+        ClusterCommand::JoinToken { revoke: true } => commands::members::revoke_tokens(common),
+        ClusterCommand::Leave { id, force } => commands::members::leave(common, &id, force),
+        ClusterCommand::ForceMajority { yes } => commands::members::force_majority(common, yes),
+        ClusterCommand::Key(KeyCommand::Rotate) => commands::members::rotate_key(common),
+        ClusterCommand::Tls(tls) => commands::tls::run(common, tls),
+        ClusterCommand::Token(token) => commands::token::run(common, token),
+        ClusterCommand::Control(command) => commands::control::run(common, &command),
+        ClusterCommand::HostCache { command, json } => commands::host_cache::run(common, command, json),
+        ClusterCommand::Bench(bench) => commands::bench::run(common, &bench),
+        ClusterCommand::SelfTest(test) => commands::system_test::run(common, &test),
+    }
+}
+
+fn run_inspect(common: &GlobalArgs, command: InspectCommand) -> Result<Exit, CliError> {
+    match command {
+        InspectCommand::Metrics(metrics) => commands::metrics::run(common, &metrics),
+        InspectCommand::Trace(trace) => commands::trace::run(common, &trace),
+        InspectCommand::Queue(check) => commands::check::run(common, &check),
+        InspectCommand::Peers(peers) => commands::peers::run(common, &peers),
+        InspectCommand::Logs(logs) => commands::logs::run(common, &logs),
+        InspectCommand::Partitions(partitions) => commands::partitions::run(common, &partitions),
+    }
+}
+
+fn run_generate(command: GenerateCommand) -> Result<Exit, CliError> {
+    match command {
+        GenerateCommand::Completions { shell } => commands::manual::completions(shell),
+        GenerateCommand::Man { folder } => commands::manual::man(folder.as_deref()),
     }
 }

@@ -11,14 +11,14 @@ use overlay_core::{Link, NodeId};
 use overlay_node::runtime::injected_faults::InjectedFaults;
 use overlay_node::runtime::{os, state_dir};
 
-use super::{Lesson, up};
+use super::{FaultCommand, up};
 use crate::cli::arguments::{GlobalArgs, OverrideArgs};
 use crate::cli::error::{CliError, Exit};
 use crate::cli::spawn::{self, Lifetime};
 use crate::cli::target::{self, Target};
 
 /// Runs one command and prints its effect and how to observe it.
-pub fn run(global_args: &GlobalArgs, lesson: &Lesson) -> Result<Exit, CliError> {
+pub fn run(global_args: &GlobalArgs, lesson: &FaultCommand) -> Result<Exit, CliError> {
     let target = Target::read(global_args, &OverrideArgs::default())?;
     if !target.config.lessons {
         let hint = "set \"lessons\": true in the configuration and restart, or try `overlay demo --keep`";
@@ -26,13 +26,13 @@ pub fn run(global_args: &GlobalArgs, lesson: &Lesson) -> Result<Exit, CliError> 
     }
     let flag = target::config_flag(global_args);
     let message = match lesson {
-        Lesson::Kill { id } => kill(&target, &target.configured_node_id(id)?, &flag)?,
-        Lesson::Pause { id } => pause(&target, &target.configured_node_id(id)?, &flag)?,
-        Lesson::Resume { id } => resume(&target, &target.configured_node_id(id)?)?,
-        Lesson::Restart { id } => restart(global_args, &target, &target.configured_node_id(id)?)?,
-        Lesson::Slow { id, delay } => slow(&target, &target.configured_node_id(id)?, *delay, &flag)?,
-        Lesson::Cut { link } => cut(&target, link, &flag)?,
-        Lesson::Heal => heal(&target, &flag)?,
+        FaultCommand::Kill { id } => kill(&target, &target.configured_node_id(id)?, &flag)?,
+        FaultCommand::Pause { id } => pause(&target, &target.configured_node_id(id)?, &flag)?,
+        FaultCommand::Resume { id } => resume(&target, &target.configured_node_id(id)?)?,
+        FaultCommand::Restart { id } => restart(global_args, &target, &target.configured_node_id(id)?)?,
+        FaultCommand::Slow { id, delay } => slow(&target, &target.configured_node_id(id)?, *delay, &flag)?,
+        FaultCommand::Cut { link } => cut(&target, link, &flag)?,
+        FaultCommand::Heal => heal(&target, &flag)?,
     };
     println!("{message}");
     Ok(Exit::OK)

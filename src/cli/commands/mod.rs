@@ -89,38 +89,6 @@ pub enum Command {
   overlay node
   OVERLAY_JOIN=192.168.1.2:60051#TOKEN overlay node")]
     Node(NodeArgs),
-    /// Print a token that lets one node join within an hour
-    JoinToken {
-        /// Revoke all unused tokens
-        #[arg(long)]
-        revoke: bool,
-    },
-    /// Remove a node after moving its partitions to other nodes
-    Leave {
-        /// Node id, as shown by `overlay status`
-        id: String,
-        /// Remove a dead node immediately, even if it has the only replica of some partitions or writes
-        #[arg(long)]
-        force: bool,
-    },
-    /// Resume writes after most nodes were lost for good
-    ///
-    /// The reachable members continue without the others. Acknowledged changes that only the others have stored may be
-    /// lost. Without --yes, the command only states what may be lost.
-    ForceMajority {
-        /// Accept the loss and continue
-        #[arg(long)]
-        yes: bool,
-    },
-    /// Manage the cluster key, which authorizes nodes and writes
-    #[command(subcommand)]
-    Key(KeyCommand),
-    /// Manage the certificates that encrypt connections
-    #[command(subcommand)]
-    Tls(tls::TlsCommand),
-    /// Manage the access tokens of users and programs
-    #[command(subcommand)]
-    Token(token::TokenCommand),
     /// Start the configured nodes (a single node if none are configured)
     ///
     /// Uses the nearest overlay.json or configs/one_host.json in this directory or its parents. If there is none,
@@ -177,25 +145,13 @@ pub enum Command {
     /// End a statement with a semicolon. Tab completes names, Ctrl-R searches the history, Ctrl-C cancels a statement,
     /// and Ctrl-D exits. Statements from a pipe are run in order until one fails.
     Shell(shell::ShellArgs),
-    /// Show a node's metrics
-    #[command(after_help = "Examples:
-  overlay metrics B
-  overlay metrics --all --format prometheus")]
-    Metrics(MetricsArgs),
-    /// Show the route and round-trip time to every node
-    Trace(TraceArgs),
-    /// Show the Leader's admission queue, with statistics per team
-    Check(ListArgs),
-    /// Switch a strategy of the running cluster
-    #[command(subcommand)]
-    Control(ControlCommand),
     /// List, tag, export and remove tables
     #[command(after_help = r#"Examples:
-  overlay dataset list
-  overlay dataset show sensors
-  overlay dataset export sensors -o exported"#)]
-    #[command(subcommand)]
-    Dataset(DatasetCommand),
+  overlay table list
+  overlay table show sensors
+  overlay table export sensors -o exported"#)]
+    #[command(subcommand, alias = "dataset")]
+    Table(DatasetCommand),
     /// Copy all tables to a directory or to S3
     ///
     /// Adds a snapshot of the current version of every table, while the cluster runs. Only partitions that the backup
@@ -213,21 +169,73 @@ pub enum Command {
   overlay restore /mnt/backups/overlay
   overlay restore s3://my-bucket/overlay --snapshot 12 --dry-run")]
     Restore(backup::RestoreArgs),
-    /// Show the liveness of every node and the state of every link
-    Peers(ListArgs),
-    /// Show the end of a node's log, from any host
-    ///
-    /// Exit codes: 0 success, or the node stopped during --follow; 4 node unreachable; 130 interrupted.
-    #[command(after_help = "Examples:
-  overlay logs N1
-  overlay logs B --follow -n 100")]
-    Logs(LogsArgs),
     /// Check the configuration, ports, peers, clocks, data and disks
     ///
     /// Each warning or problem comes with a remedy. Exit codes: 0 no problem, 1 at least one problem.
     Doctor(DoctorArgs),
-    /// List partitions with their dates, row counts and replicas
-    Partitions(ListArgs),
+    /// Validate a configuration file
+    #[command(subcommand)]
+    Config(ConfigCommand),
+    /// Manage members, keys, tokens and strategies, or test the cluster
+    #[command(subcommand)]
+    Cluster(ClusterCommand),
+    /// Show logs, metrics, routes, peers, partitions or the queue
+    #[command(subcommand)]
+    Inspect(InspectCommand),
+    /// Print shell completions or the manual
+    #[command(subcommand)]
+    Generate(GenerateCommand),
+    /// Kill, pause or cut off nodes, to see how the cluster reacts
+    #[command(subcommand)]
+    Fault(FaultCommand),
+    // The commands of a group also work without its name. The help does not list them.
+    #[command(flatten)]
+    UngroupedCluster(ClusterCommand),
+    #[command(flatten)]
+    UngroupedInspect(InspectCommand),
+    #[command(flatten)]
+    UngroupedGenerate(GenerateCommand),
+    #[command(flatten)]
+    UngroupedFault(FaultCommand),
+}
+
+#[derive(Debug, Subcommand)]
+pub enum ClusterCommand {
+    /// Print a token that lets one node join within an hour
+    JoinToken {
+        /// Revoke all unused tokens
+        #[arg(long)]
+        revoke: bool,
+    },
+    /// Remove a node after moving its partitions to other nodes
+    Leave {
+        /// Node id, as shown by `overlay status`
+        id: String,
+        /// Remove a dead node immediately, even if it has the only replica of some partitions or writes
+        #[arg(long)]
+        force: bool,
+    },
+    /// Resume writes after most nodes were lost for good
+    ///
+    /// The reachable members continue without the others. Acknowledged changes that only the others have stored may be
+    /// lost. Without --yes, the command only states what may be lost.
+    ForceMajority {
+        /// Accept the loss and continue
+        #[arg(long)]
+        yes: bool,
+    },
+    /// Manage the cluster key, which authorizes nodes and writes
+    #[command(subcommand)]
+    Key(KeyCommand),
+    /// Manage the certificates that encrypt connections
+    #[command(subcommand)]
+    Tls(tls::TlsCommand),
+    /// Manage the access tokens of users and programs
+    #[command(subcommand)]
+    Token(token::TokenCommand),
+    /// Switch a strategy of the running cluster
+    #[command(subcommand)]
+    Control(ControlCommand),
     /// Show or clear this host's shared cache of results and scans
     #[command(args_conflicts_with_subcommands = true)]
     HostCache {
@@ -240,29 +248,54 @@ pub enum Command {
     /// Generate load on the Leader and measure latency, throughput and rejections
     ///
     /// Examples:
-    ///   overlay bench --requests 400 --concurrency 20 --query "PM2.5 5 35 --limit 2000"
-    ///   overlay bench --rate 50 --duration 30 --as green=10 --as pink=100 --retry
-    ///   overlay bench --sql "SELECT parameter, count(*) FROM observations GROUP BY parameter" --raw requests.csv
-    ///   overlay bench compare logs/bench-1.json logs/bench-2.json
+    ///   overlay cluster bench --requests 400 --concurrency 20 --query "PM2.5 5 35 --limit 2000"
+    ///   overlay cluster bench --rate 50 --duration 30 --as green=10 --as pink=100 --retry
+    ///   overlay cluster bench --sql "SELECT parameter, count(*) FROM observations GROUP BY parameter" --raw requests.csv
+    ///   overlay cluster bench compare logs/bench-1.json logs/bench-2.json
     ///
     /// Every result is read completely and its rows are counted. Exits with 1 if a query failed or returned a
     /// wrong result; rejections are counted separately. Ctrl-C stops the run and reports the requests so far.
     #[command(verbatim_doc_comment)]
     Bench(Box<BenchArgs>),
     /// Run end-to-end checks against a running Leader
-    Test(TestArgs),
-    /// Validate a configuration file
-    #[command(subcommand)]
-    Config(ConfigCommand),
-    #[command(flatten)]
-    Lesson(Lesson),
+    #[command(alias = "test")]
+    SelfTest(TestArgs),
+}
+
+#[derive(Debug, Subcommand)]
+pub enum InspectCommand {
+    /// Show the end of a node's log, from any host
+    ///
+    /// Exit codes: 0 success, or the node stopped during --follow; 4 node unreachable; 130 interrupted.
+    #[command(after_help = "Examples:
+  overlay inspect logs N1
+  overlay inspect logs B --follow -n 100")]
+    Logs(LogsArgs),
+    /// Show a node's metrics
+    #[command(after_help = "Examples:
+  overlay inspect metrics B
+  overlay inspect metrics --all --format prometheus")]
+    Metrics(MetricsArgs),
+    /// Show the route and round-trip time to every node
+    Trace(TraceArgs),
+    /// Show the liveness of every node and the state of every link
+    Peers(ListArgs),
+    /// List partitions with their dates, row counts and replicas
+    Partitions(ListArgs),
+    /// Show the Leader's admission queue, with statistics per team
+    #[command(alias = "check")]
+    Queue(ListArgs),
+}
+
+#[derive(Debug, Subcommand)]
+pub enum GenerateCommand {
     /// Print a shell completion script
     #[command(after_help = "Examples:
-  overlay completions bash > ~/.local/share/bash-completion/completions/overlay")]
+  overlay generate completions bash > ~/.local/share/bash-completion/completions/overlay")]
     Completions { shell: Shell },
     /// Print the manual, or write its pages to a directory
     #[command(after_help = "Examples:
-  overlay man ~/.local/share/man/man1 && man overlay-query")]
+  overlay generate man ~/.local/share/man/man1 && man overlay-query")]
     Man {
         /// The directory for the pages
         #[arg(value_name = "DIR")]
@@ -286,7 +319,7 @@ pub enum KeyCommand {
 
 /// Fault injection commands. They require `"lessons": true` in the configuration.
 #[derive(Debug, Subcommand)]
-pub enum Lesson {
+pub enum FaultCommand {
     /// Kill a node, as a power failure would (needs "lessons": true)
     Kill {
         /// Node id
@@ -346,24 +379,25 @@ pub enum ControlCommand {
 #[derive(Debug, Subcommand)]
 pub enum DatasetCommand {
     /// The same as `overlay import PATH... --table NAME`
+    #[command(hide = true)]
     Add(Box<DatasetAddArgs>),
-    /// List the configured and imported datasets
+    /// List the configured and imported tables
     List {
-        /// List only datasets with this tag; repeat to require several
+        /// List only tables with this tag; repeat to require several
         #[arg(long = "tag", value_name = "TAG")]
         tags: Vec<String>,
         /// Output format
         #[arg(long, value_enum)]
         format: Option<ListFormat>,
     },
-    /// Show a dataset's columns, key and retained versions
+    /// Show a table's columns, key and retained versions
     Show {
         name: String,
         /// Output format; csv lists only the columns
         #[arg(long, value_enum)]
         format: Option<ListFormat>,
     },
-    /// Write a dataset as Parquet files, CSV or a Delta table
+    /// Write a table as Parquet files, CSV or a Delta table
     Export {
         name: String,
         /// A new or empty directory, or for a Delta table also s3://BUCKET/PREFIX
@@ -376,7 +410,7 @@ pub enum DatasetCommand {
         #[arg(long, conflicts_with = "format")]
         csv: bool,
     },
-    /// Remove a dataset and all its versions
+    /// Remove a table and all its versions
     Remove { name: String },
     /// Drop rows beyond an age, now and from now on
     ///
@@ -387,21 +421,21 @@ pub enum DatasetCommand {
         /// Days or hours, such as 90d or 36h; `off` keeps all rows from now on
         period: String,
     },
-    /// Rename a dataset
+    /// Rename a table
     Rename { name: String, to: String },
-    /// Add tags to a dataset
+    /// Add tags to a table
     Tag {
         name: String,
         #[arg(required = true, value_name = "TAG")]
         tags: Vec<String>,
     },
-    /// Remove tags from a dataset
+    /// Remove tags from a table
     Untag {
         name: String,
         #[arg(required = true, value_name = "TAG")]
         tags: Vec<String>,
     },
-    /// List datasets that were changed on both sides of a network split
+    /// List tables that were changed on both sides of a network split
     Conflicts {
         /// Output format
         #[arg(long, value_enum)]

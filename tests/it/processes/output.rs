@@ -106,7 +106,7 @@ fn manual_and_completions_cover_commands() {
     assert!(script.contains("overlay__subcmd__query") && script.contains("--allow-partial"), "{script}");
     assert!(sandbox.run_expecting(&["man"], 0, &[]).contains(".TH overlay 1"));
     sandbox.run_expecting(&["man", "pages"], 0, &[]);
-    assert!(sandbox.path("pages/overlay-control-fairness.1").exists());
+    assert!(sandbox.path("pages/overlay-cluster-control-fairness.1").exists());
     sandbox.run_expecting(&["completions", "tcl"], 2, &["possible values: bash"]);
 }
 
