@@ -51,7 +51,8 @@ impl CachedDataset {
     /// team leader. With no workers, the Leader stores all data.
     pub fn config(&self, state_dir: &Path, workers: usize) -> Arc<Config> {
         let dates: Vec<Date> = self.dataset.dates(DateRange::ALL).collect();
-        let (first, last) = (dates[0].to_string(), dates[dates.len() - 1].to_string());
+        let first = dates[0].to_string();
+        let last = dates[dates.len() - 1].to_string();
         let mut ids = vec!["A".to_owned()];
         ids.extend((1..=workers).map(|number| format!("W{number}")));
         let processes = ids.iter().enumerate().map(|(index, id)| {

@@ -76,8 +76,11 @@ fn measure(strategy: &dyn Chunking, workload: &Workload, seed: u64) -> Result<Ve
 
 /// Delivers one result, and returns one value per column.
 fn deliver(strategy: &dyn Chunking, total_rows: u64, estimate: u64, read_rows_per_ms: f64) -> Result<[f64; 4], String> {
-    let (mut now_ms, mut first_ms, mut longest_ms) = (0.0, None, 0.0_f64);
-    let (mut delivered, mut chunks) = (0, 0);
+    let mut now_ms = 0.0;
+    let mut first_ms = None;
+    let mut longest_ms = 0.0_f64;
+    let mut delivered = 0;
+    let mut chunks = 0;
     let mut samples: VecDeque<(usize, f64)> = VecDeque::new();
     while delivered < total_rows {
         let (sampled_rows, sampled_ms) = samples.iter().fold((0, 0.0), |sum, (rows, ms)| (sum.0 + rows, sum.1 + ms));

@@ -75,7 +75,8 @@ pub fn score(make: Make<dyn Forwarding>, seed: u64) -> Scores {
 
 fn measure(strategy: &dyn Forwarding, workload: &Workload, seed: u64) -> Vec<f64> {
     let mut cluster = Cluster::new(strategy, workload);
-    let (mut random, mut arrival) = (Rng::with_seed(seed), Moment::START);
+    let mut random = Rng::with_seed(seed);
+    let mut arrival = Moment::START;
     for number in 0..QUERIES as u64 {
         arrival += Duration::from_secs_f64(-(1.0 - random.f64()).ln() / workload.queries_per_s);
         let count = random.usize(1..=6);
@@ -155,7 +156,8 @@ struct Cluster<'a> {
 
 impl<'a> Cluster<'a> {
     fn new(strategy: &'a dyn Forwarding, workload: &Workload) -> Cluster<'a> {
-        let (mut nodes, mut cores) = (BTreeMap::new(), BTreeMap::new());
+        let mut nodes = BTreeMap::new();
+        let mut cores = BTreeMap::new();
         for id in ["A", "B", "C", "D", "E", "F"] {
             let stored = (0..REPLICAS.len()).filter(|index| REPLICAS[*index].contains(id));
             let view = NodeView {

@@ -34,7 +34,8 @@ fn bounds(column: &ArrayRef) -> Option<ColumnStats> {
     if !column.data_type().is_floating() {
         return Some(ColumnStats::Integers(Bounds { min, max }));
     }
-    let (min, max) = (float_from_key(min), float_from_key(max));
+    let min = float_from_key(min);
+    let max = float_from_key(max);
     // JSON has no NaN or infinity.
     (min.is_finite() && max.is_finite()).then_some(ColumnStats::Floats(Bounds { min, max }))
 }

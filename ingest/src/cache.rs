@@ -64,7 +64,8 @@ impl Cache {
             let rows = plural(batch.num_rows(), "row");
             return Err(corrupt(format!("it has {rows}, but the manifest lists {}", entry.rows)));
         }
-        let (schema, zone_rows) = (self.manifest.schema.clone(), self.manifest.zone_rows);
+        let schema = self.manifest.schema.clone();
+        let zone_rows = self.manifest.zone_rows;
         Ok(Partition { id: entry.id, schema, batch, zone_rows, csv_bytes: entry.csv_bytes, stats: entry.stats.clone() })
     }
 

@@ -92,7 +92,8 @@ impl CacheWriter {
     /// because the directory may also contain the user's files.
     pub(crate) fn sweep(&self, manifest: &Manifest) -> Result<(), Error> {
         let list_error = || Error::io("list", &self.dir);
-        let (has_legacy, listed_files) = (has_legacy_manifest(&self.dir), manifest.file_names());
+        let has_legacy = has_legacy_manifest(&self.dir);
+        let listed_files = manifest.file_names();
         for entry in fs::read_dir(&self.dir).map_err(list_error())? {
             let entry = entry.map_err(list_error())?;
             let name = entry.file_name();

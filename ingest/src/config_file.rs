@@ -103,7 +103,8 @@ impl PathBase {
 
     /// Resolves a configured path relative to the working directory; `configs/../data` becomes `data`.
     pub fn resolve(&self, path: &Path) -> PathBuf {
-        let (mut directory, mut rest) = (self.directory.clone(), path);
+        let mut directory = self.directory.clone();
+        let mut rest = path;
         while let Ok(remainder) = rest.strip_prefix("..")
             && matches!(directory.components().next_back(), Some(Component::Normal(_)))
             && !remainder.as_os_str().is_empty()

@@ -39,7 +39,8 @@ pub(crate) fn read(pages: &mut dyn PageReader, wanted: &[usize], column: &Column
     let Some(Page::DictionaryPage { buf, num_values, .. }) = pages.get_next_page()? else { return Ok(None) };
     let Ok(null_index) = u16::try_from(num_values) else { return Ok(None) };
     let values = decode_dictionary(&buf, null_index.into(), column)?;
-    let (mut indices, mut next_page) = (Vec::new(), 0);
+    let mut indices = Vec::new();
+    let mut next_page = 0;
     for page in wanted {
         (next_page..*page).try_for_each(|_| pages.skip_next_page())?;
         next_page = page + 1;
@@ -76,7 +77,8 @@ fn decode_dictionary(page: &[u8], count: usize, column: &ColumnType) -> Result<A
 }
 
 fn decode_strings(mut page: &[u8], count: usize) -> Result<ArrayRef> {
-    let (mut text, mut lengths) = (Vec::with_capacity(page.len()), Vec::with_capacity(count));
+    let mut text = Vec::with_capacity(page.len());
+    let mut lengths = Vec::with_capacity(count);
     for _ in 0..count {
         let string = take_prefixed(&mut page).ok_or_else(malformed)?;
         text.extend_from_slice(string);
@@ -99,14 +101,16 @@ fn decode_page(mut page: &[u8], rows: usize, is_optional: bool, null_index: u16,
     if is_optional {
         decode_hybrid(take_prefixed(&mut page)?, 1, rows, &mut levels)?;
     }
-    let (start, nulls) = (output.len(), levels.iter().map(|level| u32::from(*level == 0)).sum::<u32>() as usize);
+    let start = output.len();
+    let nulls = levels.iter().map(|level| u32::from(*level == 0)).sum::<u32>() as usize;
     if nulls < rows {
         let (bit_width, page) = page.split_first()?;
         decode_hybrid(page, usize::from(*bit_width), rows - nulls, output)?;
         (output[start..].iter().copied().fold(0, u16::max) < null_index).then_some(())?;
     }
     // Move the indices to their rows, starting with the last so that none is overwritten.
-    let (mut source_end, mut end) = (output.len(), rows);
+    let mut source_end = output.len();
+    let mut end = rows;
     output.resize(start + rows, null_index);
     while source_end < start + end {
         let null_row = levels[..end].iter().rposition(|level| *level == 0)?;

@@ -41,7 +41,8 @@ fn main() -> ExitCode {
         Ok(Command::Generate { dir, options }) => {
             generate_with_progress(&dir, &options, &TerminalProgress::new()).map(|generated| {
                 let megabytes = generated.bytes as f64 / 1e6;
-                let (files, rows) = (plural(generated.files, "file"), plural(generated.rows, "row"));
+                let files = plural(generated.files, "file");
+                let rows = plural(generated.rows, "row");
                 print(&format!("{files}, {rows}, {megabytes:.1} MB in {}\n", dir.display()));
                 ExitCode::SUCCESS
             })

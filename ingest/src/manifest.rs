@@ -130,7 +130,8 @@ pub struct RejectsSpan {
 
 /// Returns the error for a manifest with another layout version.
 pub(crate) fn layout_version_error(path: PathBuf, found: u32) -> Error {
-    let (found, required) = (format!("layout version {found}"), format!("layout version {LAYOUT_VERSION}"));
+    let found = format!("layout version {found}");
+    let required = format!("layout version {LAYOUT_VERSION}");
     Error::LayoutMismatch { path, found, required }
 }
 

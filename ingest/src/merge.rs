@@ -129,12 +129,14 @@ impl Merge {
     /// Pairs rows of `existing` with incoming rows, and removes those from `self.unmatched`. Returns `None` if no row
     /// matches.
     fn take_matches(&mut self, existing: &RecordBatch) -> Result<Option<Matches>, ArrowError> {
-        let (existing_count, incoming_count) = (to_u32(existing.num_rows()), self.unmatched.num_rows());
+        let existing_count = to_u32(existing.num_rows());
+        let incoming_count = self.unmatched.num_rows();
         if self.match_columns.is_empty() || incoming_count == 0 {
             return Ok(None);
         }
         let both = concat_rows(&self.schema, &[existing.clone(), self.unmatched.clone()])?;
-        let (mut old_rows, mut new_rows) = (Vec::new(), Vec::new());
+        let mut old_rows = Vec::new();
+        let mut new_rows = Vec::new();
         for group in SortOrder::new(&both, &self.match_columns)?.groups() {
             let (old, new) = group.split_at(group.partition_point(|row| *row < existing_count));
             let pairs = old.len().min(new.len());
@@ -268,18 +270,21 @@ mod tests {
                 };
                 (0..keys).map(reading).collect()
             };
-            let (old, new) = (readings(), readings());
+            let old = readings();
+            let new = readings();
             let mut expected = old.clone();
             expected.extend(&new);
             let inserted = new.keys().filter(|key| !old.contains_key(key)).count() as u64;
             let unchanged = new.iter().filter(|(key, value)| old.get(key) == Some(value)).count() as u64;
             let updated = new.len() as u64 - inserted - unchanged;
 
-            let (existing, incoming) = (parse_readings(&old), parse_readings(&new));
+            let existing = parse_readings(&old);
+            let incoming = parse_readings(&new);
             let schema = existing.schema();
             let mut merge = Merge::new(schema, incoming.clone(), schema.sort_columns()).unwrap();
             merge.absorb(&existing).unwrap();
-            let (counts, merged) = (merge.counts(), merge.finish().unwrap());
+            let counts = merge.counts();
+            let merged = merge.finish().unwrap();
             assert_eq!(counts, RowCounts { inserted, updated, unchanged }, "seed {seed}");
             assert_eq!(merged == MergedPartition::Existing, expected == old, "seed {seed}");
             let (outcome, result) = match merged {

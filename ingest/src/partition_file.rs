@@ -232,7 +232,8 @@ impl PartitionFile {
 type Footer = (ArrowReaderMetadata, Vec<OnceLock<Option<Box<ZoneBounds>>>>, Pages);
 
 fn read_footer(schema: &TableSchema, file: &Bytes, entry: &PartitionEntry) -> Result<Footer, String> {
-    let (rows, stats) = (entry.rows, &entry.stats);
+    let rows = entry.rows;
+    let stats = &entry.stats;
     let options = ArrowReaderOptions::new().with_page_index_policy(PageIndexPolicy::Required);
     let footer = ArrowReaderMetadata::load(file, options).map_err(|error| error.to_string())?;
     check_file_schema(footer.schema(), schema.arrow())?;
@@ -372,7 +373,8 @@ mod tests {
     impl Fixture {
         fn new(zone_rows: usize) -> Fixture {
             let dir = tempfile::tempdir().unwrap();
-            let (root, cache) = (dir.path().join("set"), dir.path().join("cache"));
+            let root = dir.path().join("set");
+            let cache = dir.path().join("cache");
             generate(&root, &GenerateOptions { days: 1, sites: 30, ..GenerateOptions::default() }).unwrap();
             let layout = Layout { zone_rows };
             let options = RunOptions { cache: cache.clone(), range: DateRange::ALL, layout, force: false };
@@ -391,7 +393,8 @@ mod tests {
 
     /// Reads and decodes columns, and also returns the bytes read.
     fn read_batch(file: &PartitionFile, zones: &[usize], columns: &[usize]) -> Result<(RecordBatch, u64), Error> {
-        let (read, mut by_column) = (file.read(zones, columns)?, vec![None; file.schema().columns.len()]);
+        let read = file.read(zones, columns)?;
+        let mut by_column = vec![None; file.schema().columns.len()];
         columns.iter().zip(read.columns).for_each(|(column, values)| by_column[*column] = Some(values));
         let rows = zones.iter().map(|zone| file.rows_in_zone(*zone)).sum();
         let rows = ZoneRows::from_file(file.schema(), &by_column, rows).unwrap();
@@ -452,7 +455,8 @@ mod tests {
             let utc = observations().index_of("utc").unwrap();
             let seconds =
                 |column: &ArrayRef| cast(column, &DataType::Int64).unwrap().as_primitive::<Int64Type>().clone();
-            let (mins, maxes) = (seconds(&file.bounds(utc).unwrap().min), seconds(&file.bounds(utc).unwrap().max));
+            let mins = seconds(&file.bounds(utc).unwrap().min);
+            let maxes = seconds(&file.bounds(utc).unwrap().max);
             for zone in 0..partition.zone_count() {
                 let hours = seconds(partition.zone(zone).column(utc));
                 assert_eq!((Some(mins.value(zone)), Some(maxes.value(zone))), (min(&hours), max(&hours)));
@@ -466,7 +470,8 @@ mod tests {
         let file = fixture.cache.open_partition(fixture.entry()).unwrap();
         let all_zones: Vec<usize> = (0..file.zone_count()).collect();
         let bytes = |zones: &[usize], columns: &[usize]| file.read(zones, columns).unwrap().file_bytes;
-        let (all_columns, one_column) = (bytes(&all_zones, &(0..13).collect::<Vec<_>>()), bytes(&all_zones, &[4]));
+        let all_columns = bytes(&all_zones, &(0..13).collect::<Vec<_>>());
+        let one_column = bytes(&all_zones, &[4]);
         assert!(
             all_columns < fixture.entry().file_bytes && one_column * 4 < all_columns,
             "{one_column} of {all_columns}"

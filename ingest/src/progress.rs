@@ -41,7 +41,8 @@ impl TerminalProgress {
     }
 
     fn update_message(&self, count: &ProgressCounts) {
-        let (files_total, rows) = (plural(count.files_total, "file"), plural(count.rows, "row"));
+        let files_total = plural(count.files_total, "file");
+        let rows = plural(count.rows, "row");
         self.bar.set_message(format!("{}/{files_total}  {rows}", count.files));
     }
 }

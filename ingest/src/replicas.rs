@@ -63,7 +63,8 @@ pub struct PartitionReplica {
 impl PartitionReplica {
     /// Reads and verifies a partition of a cache.
     pub fn from_cache(cache: &Cache, entry: &PartitionEntry) -> Result<PartitionReplica, Error> {
-        let (file, source) = (cache.read(entry)?, cache.manifest());
+        let file = cache.read(entry)?;
+        let source = cache.manifest();
         Ok(PartitionReplica::new(
             &source.dataset,
             &source.schema,
@@ -130,7 +131,8 @@ impl PartitionReplica {
         layout: Layout,
     ) -> Result<PartitionReplica, Error> {
         let stats = batch_stats(schema, rows);
-        let (date, csv_bytes) = (start_date(schema, &stats)?, text_bytes(rows));
+        let date = start_date(schema, &stats)?;
+        let csv_bytes = text_bytes(rows);
         if csv_bytes > DAY_BYTES_MAX {
             return Err(Error::DayTooLarge { date, bytes: csv_bytes, limit: DAY_BYTES_MAX });
         }
@@ -206,7 +208,8 @@ impl ReplicaManifest {
         let origin = || PathBuf::from("sent by another node");
         let manifest = Manifest::parse(text, origin())?;
         if manifest.layout_version != LAYOUT_VERSION || manifest.partitions.len() != 1 {
-            let (partitions, version) = (manifest.partitions.len(), manifest.layout_version);
+            let partitions = manifest.partitions.len();
+            let version = manifest.layout_version;
             let reason = format!(
                 "it lists {partitions} partitions of layout version {version}; expected one partition of version \
                      {LAYOUT_VERSION}"
@@ -254,7 +257,8 @@ impl CacheBuilder {
     /// Writes a partition, in any order. One that lacks the table's last columns is rewritten with nulls in them, so that
     /// all files of the cache have the same columns.
     pub fn add(&mut self, replica: &PartitionReplica) -> Result<(), Error> {
-        let (schema, id) = (&self.manifest.schema, replica.id());
+        let schema = &self.manifest.schema;
+        let id = replica.id();
         if replica.schema() != schema {
             let encode_error = |error: ArrowError| Error::Encode { date: id.date, source: error.into() };
             let rows = concat_rows(schema, &[replica.rows()?]).map_err(encode_error)?;
@@ -451,7 +455,8 @@ impl ReplicaStore {
     /// Stops listing a replica and keeps its files for inspection until a healthy replica is stored.
     pub fn quarantine(&self, id: &PartitionId) -> Result<(), Error> {
         self.healthy.write().remove(id);
-        let (from, to) = (self.replica_dir(id), self.quarantine_dir(id));
+        let from = self.replica_dir(id);
+        let to = self.quarantine_dir(id);
         self.unreferenced.write().remove(id);
         if from.exists() {
             self.delete(&to, "it is damaged, and a later replica is quarantined in its place")?;
@@ -529,7 +534,8 @@ mod tests {
 
     fn new_fixture() -> Fixture {
         let dir = tempfile::tempdir().unwrap();
-        let (root, cache) = (dir.path().join("set"), dir.path().join("cache"));
+        let root = dir.path().join("set");
+        let cache = dir.path().join("cache");
         generate(&root, &GenerateOptions { days: 2, sites: 10, ..GenerateOptions::default() }).unwrap();
         let dataset = Dataset::open(&root).unwrap();
         let options =
@@ -578,7 +584,8 @@ mod tests {
     #[test]
     fn replica_exists_from_commit_until_removal() {
         let fixture = new_fixture();
-        let (first, second) = (fixture.entry(0).id, fixture.entry(1).id);
+        let first = fixture.entry(0).id;
+        let second = fixture.entry(1).id;
         let replicas = fixture.open_store();
         replicas.store(&fixture.replica(0)).unwrap();
         replicas.store(&fixture.replica(0)).unwrap();

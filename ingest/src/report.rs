@@ -189,14 +189,17 @@ impl fmt::Display for IngestReport {
             format_count(totals.files),
             format_megabytes(totals.csv_bytes)
         )?;
-        let (accepted, rejected) = (format_count(totals.accepted), format_count(totals.rejected));
+        let accepted = format_count(totals.accepted);
+        let rejected = format_count(totals.rejected);
         writeln!(f, "  rows in     {:>11} = {accepted} ok + {rejected} rejected", format_count(totals.rows_in))?;
-        let (rebuilt, bytes) = (totals.rebuilt, format_megabytes(totals.parquet_bytes));
+        let rebuilt = totals.rebuilt;
+        let bytes = format_megabytes(totals.parquet_bytes);
         let up_to_date = totals.partitions.saturating_sub(rebuilt);
         write!(f, "  partitions  {:>11}   {bytes} of Parquet; ", format_count(totals.partitions))?;
         writeln!(f, "{rebuilt} written, {up_to_date} up to date")?;
         let per_second = |number: u64| (number as f64 / totals.seconds.max(1e-9)) as u64;
-        let (rows, bytes) = (per_second(totals.rows_read), per_second(totals.csv_bytes_read));
+        let rows = per_second(totals.rows_read);
+        let bytes = per_second(totals.csv_bytes_read);
         let rate = match totals.rebuilt {
             0 => "no files needed parsing".to_owned(),
             _ => format!("{} rows/s, {}/s", format_count(rows), format_megabytes(bytes)),
@@ -210,8 +213,8 @@ impl fmt::Display for IngestReport {
             writeln!(f, "{gap}  {:width$}  {rows:>11} {noun}   {} to {}", team.name, team.range.from, team.range.to)?;
         }
         if !totals.unassigned_rows.is_empty() {
-            let (rows, days) =
-                (totals.unassigned_rows.values().sum(), date_summary::ranges(totals.unassigned_rows.keys().copied()));
+            let rows = totals.unassigned_rows.values().sum();
+            let days = date_summary::ranges(totals.unassigned_rows.keys().copied());
             let noun = agree(rows, "row ", "rows");
             writeln!(
                 f,

@@ -120,7 +120,8 @@ fn concat_dictionaries(parts: &[ArrayRef]) -> Result<ArrayRef, ArrowError> {
     let typed = typed.collect::<Option<Vec<_>>>().ok_or_else(wrong_type)?;
 
     // Number the distinct strings in order of first appearance, then replace each number by its rank.
-    let (mut numbers, mut strings) = (HashMap::new(), Vec::new());
+    let mut numbers = HashMap::new();
+    let mut strings = Vec::new();
     let mut numbers_by_key = Vec::with_capacity(typed.len());
     for (dictionary, values) in &typed {
         let mut part_numbers = vec![0; values.len()];
@@ -275,7 +276,9 @@ mod tests {
             let definition = TableDefinition { columns, series_key: vec![0, 1], has_unique_key, ..Default::default() };
             let schema = TableSchema::new(definition).unwrap();
 
-            let (mut batches, mut expected, mut next_row) = (Vec::new(), BTreeMap::<_, Vec<i64>>::new(), 0..);
+            let mut batches = Vec::new();
+            let mut expected = BTreeMap::<_, Vec<i64>>::new();
+            let mut next_row = 0..;
             for _ in 0..random.usize(..4) {
                 let row = |_| {
                     let text = [None, Some(""), Some("b"), Some("a")][random.usize(..4)];

@@ -182,7 +182,8 @@ fn read_old_cache(dataset: &Dataset, options: &RunOptions) -> Result<OldCache, E
         let list = |descriptions: &[String]| {
             differing.iter().map(|&index| descriptions[index].as_str()).collect::<Vec<_>>().join(", ")
         };
-        let (found, required) = (list(&found), list(&required));
+        let found = list(&found);
+        let required = list(&required);
         return Err(Error::LayoutMismatch { path: manifest_path(&options.cache), found, required });
     }
     let mut rejects = Vec::new();

@@ -48,7 +48,8 @@ const SUMMARY_WIDTH: usize = 65;
 pub fn command() -> Command {
     let command = hide_rare_options(command_tree());
     let styles = command.get_styles();
-    let (header, literal) = (styles.get_header(), styles.get_literal());
+    let header = styles.get_header();
+    let literal = styles.get_literal();
     let mut template = String::from("{about-with-newline}\n{usage-heading} {usage}\n");
     for (group, names) in COMMAND_GROUPS {
         template.push_str(&format!("\n{header}{group}:{header:#}\n"));

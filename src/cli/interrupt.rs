@@ -39,8 +39,8 @@ impl Interrupt {
         let (sender, pressed) = watch::channel(false);
         let (stop, stopped) = oneshot::channel();
         let interrupt = Interrupt { pressed, is_acknowledged: Arc::default(), partial_file: Arc::default(), stop };
-        let (is_acknowledged, partial_file) =
-            (Arc::clone(&interrupt.is_acknowledged), Arc::clone(&interrupt.partial_file));
+        let is_acknowledged = Arc::clone(&interrupt.is_acknowledged);
+        let partial_file = Arc::clone(&interrupt.partial_file);
         let setup_error =
             |error: std::io::Error| CliError::with_cause(Exit::FAILED, "cannot install the Ctrl-C handler", &error);
         // Use a separate runtime, because the command's own threads may all be busy.

@@ -272,7 +272,8 @@ pub fn member_clients(
     id: Option<&str>,
     runtime: &Runtime,
 ) -> Result<Vec<(String, Client)>, CliError> {
-    let (leader, _runtime_guard) = (leader_client(global_args, runtime)?, runtime.enter());
+    let leader = leader_client(global_args, runtime)?;
+    let _runtime_guard = runtime.enter();
     let status = runtime.block_on(leader.status(LOOKUP_TIMEOUT));
     let mut members = status.map_err(|failure| CliError::from_failure(&failure, leader.address()))?.members;
     members.retain(|member| id.is_none_or(|id| member.process_id.as_str() == id));

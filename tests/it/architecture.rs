@@ -46,7 +46,8 @@ fn assert_confined(patterns: &[&str], allowed: &[&str]) {
 /// Returns the packages that `package` depends on in `Cargo.lock`, directly or indirectly, including for its tests.
 fn dependencies(package: &str) -> BTreeSet<String> {
     let lock = fs::read_to_string(project_dir().join("Cargo.lock")).unwrap();
-    let (mut visited, mut pending) = (BTreeSet::new(), vec![package.to_owned()]);
+    let mut visited = BTreeSet::new();
+    let mut pending = vec![package.to_owned()];
     while let Some(name) = pending.pop() {
         let header = format!("\nname = {name:?}\n");
         let entries: Vec<&str> = lock.split("[[package]]").filter(|entry| entry.starts_with(&header)).collect();

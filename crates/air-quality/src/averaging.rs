@@ -81,7 +81,8 @@ impl Day<'_> {
 
 impl Reducer for Hourly {
     fn reduce(&self, arguments: &[ArrayRef], series: &[Range<usize>]) -> Result<Reduced> {
-        let (mut readings, mut hours) = (Readings::new(arguments)?, Vec::new());
+        let mut readings = Readings::new(arguments)?;
+        let mut hours = Vec::new();
         for rows in series {
             hours.extend(readings.hours(rows.clone(), &readings.rules(rows.start))?);
         }
@@ -98,7 +99,8 @@ impl Reducer for Hourly {
 
 impl Reducer for Daily {
     fn reduce(&self, arguments: &[ArrayRef], series: &[Range<usize>]) -> Result<Reduced> {
-        let (mut readings, mut days) = (Readings::new(arguments)?, Vec::new());
+        let mut readings = Readings::new(arguments)?;
+        let mut days = Vec::new();
         for rows in series {
             let rules = readings.rules(rows.start);
             let first = days.len();
@@ -134,7 +136,8 @@ impl Daily {
         hours.sort_by_key(|hour| hour.local);
         for same_day in hours.chunk_by(|a, b| a.local.div_euclid(DAY_S) == b.local.div_euclid(DAY_S)) {
             let day = same_day[0].local.div_euclid(DAY_S);
-            let (start, mut values): (_, Hours) = (day * DAY_S - MARGIN_HOURS as i64 * HOUR_S, [None; _]);
+            let start = day * DAY_S - MARGIN_HOURS as i64 * HOUR_S;
+            let mut values: Hours = [None; _];
             for hour in &hours[hours.partition_point(|hour| hour.local < start)..] {
                 let Some(value) = values.get_mut(((hour.local - start) / HOUR_S) as usize) else { break };
                 *value = value.or(hour.value);
@@ -158,7 +161,8 @@ impl Daily {
     fn pass_through<'a>(&self, readings: &mut Readings<'a>, row: usize, rules: &Rules) -> Result<Day<'a>> {
         // A publisher's day can begin at 23:00 standard time, so the date is that of its middle.
         let day = (readings.local(row)? + DAY_S / 2 - 1).div_euclid(DAY_S);
-        let (value, duration) = (finite(readings.value, row), readings.duration[row]);
+        let value = finite(readings.value, row);
+        let duration = readings.duration[row];
         let statistic = text(readings.statistic, row).unwrap_or(Statistic::Mean.name());
         let has_index = statistic == rules.statistic.name() && duration <= DAY_S + HOUR_S;
         Ok(Day {
@@ -198,7 +202,8 @@ impl<'a> Readings<'a> {
             return internal_err!("expected the arguments {ARGUMENTS:?}");
         };
         let utc = utc.as_primitive::<TimestampSecondType>().values();
-        let (duration, value) = (duration.as_primitive::<Int64Type>().values(), value.as_primitive());
+        let duration = duration.as_primitive::<Int64Type>().values();
+        let value = value.as_primitive();
         Ok(Readings { utc, duration, value, zone: StandardTime::new(zone)?, parameter, unit, statistic, flag })
     }
 
@@ -215,7 +220,8 @@ impl<'a> Readings<'a> {
     fn hours(&mut self, rows: Range<usize>, rules: &Rules) -> Result<Vec<Hour>> {
         let Readings { utc, duration, value, .. } = *self;
         let is_short = |row: &usize| duration[*row] < DAILY_DURATION_MIN_S;
-        let (mut hours, mut next) = (Vec::with_capacity(rows.len()), rows.start);
+        let mut hours = Vec::with_capacity(rows.len());
+        let mut next = rows.start;
         while let Some(row) = (next..rows.end).find(is_short) {
             let local = self.local(row)?;
             let past_hour = local.rem_euclid(HOUR_S);
@@ -231,7 +237,8 @@ impl<'a> Readings<'a> {
 
 fn text(column: &ArrayRef, row: usize) -> Option<&str> {
     let dictionary = column.as_dictionary_opt::<Int32Type>()?;
-    let (key, values) = (dictionary.key(row)?, dictionary.values().as_string_opt::<i32>()?);
+    let key = dictionary.key(row)?;
+    let values = dictionary.values().as_string_opt::<i32>()?;
     values.is_valid(key).then(|| values.value(key))
 }
 

@@ -153,6 +153,7 @@ impl Rules {
 /// Returns the count and the sum of the values in the 8 hours from each of `starts`.
 fn sums_of_8(hours: &Hours, starts: Range<usize>) -> impl Iterator<Item = (usize, f64)> {
     // Missing hours are unpredictable, so the sums avoid branches.
-    let (counts, values) = (hours.map(|value| usize::from(value.is_some())), hours.map(|value| value.unwrap_or(0.0)));
+    let counts = hours.map(|value| usize::from(value.is_some()));
+    let values = hours.map(|value| value.unwrap_or(0.0));
     starts.map(move |start| (counts[start..start + 8].iter().sum(), values[start..start + 8].iter().sum()))
 }

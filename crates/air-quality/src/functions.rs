@@ -141,7 +141,8 @@ fn aqi(args: &[ArrayRef]) -> Result<ArrayRef> {
             format!("unrecognized AirNow parameter {name:?}; valid parameters are {valid_names}")
         })
     })?;
-    let (values, times) = (args[1].as_primitive(), args[2].as_primitive_opt::<TimestampSecondType>());
+    let values = args[1].as_primitive();
+    let times = args[2].as_primitive_opt::<TimestampSecondType>();
     let mut names = times.is_none().then(|| Strings::new(&args[2], parse_standard)).transpose()?;
     each_row::<Int32Array, _>(args, |row| {
         let Some(Parameter::Pollutant(pollutant)) = parameters.get(row)? else { return Ok(None) };
@@ -171,8 +172,8 @@ fn categories(args: &[ArrayRef]) -> impl Iterator<Item = Option<i8>> {
 
 /// Computes `default`, or the version of the European index that a fourth argument names.
 fn index(args: &[ArrayRef], default: &'static Index) -> Result<ArrayRef> {
-    let (mut parameters, mut units) =
-        (Strings::new(&args[0], shared_parameter_name)?, Strings::new(&args[2], str::parse)?);
+    let mut parameters = Strings::new(&args[0], shared_parameter_name)?;
+    let mut units = Strings::new(&args[2], str::parse)?;
     let version = |name: &str| match name {
         "revised" => Ok(&indices::EUROPE),
         "original" => Ok(&indices::EUROPE_ORIGINAL),
@@ -196,7 +197,8 @@ fn index(args: &[ArrayRef], default: &'static Index) -> Result<ArrayRef> {
 
 fn convert_unit(args: &[ArrayRef]) -> Result<ArrayRef> {
     let mut parameters = Strings::new(&args[0], shared_parameter_name)?;
-    let (mut old_units, mut new_units) = (Strings::new(&args[2], str::parse)?, Strings::new(&args[3], str::parse)?);
+    let mut old_units = Strings::new(&args[2], str::parse)?;
+    let mut new_units = Strings::new(&args[3], str::parse)?;
     each_row::<Float64Array, _>(args, |row| {
         let celsius = args.get(4).map(|column| number(column, row));
         let Some(value) = number(&args[1], row).filter(|_| celsius != Some(None)) else { return Ok(None) };

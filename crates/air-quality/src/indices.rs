@@ -76,7 +76,8 @@ fn band_number(bands: &[u32], value: f64) -> i32 {
 fn interpolate_india(bands: &[u32], value: f64) -> i32 {
     const INDICES: [f64; 6] = [0.0, 50.0, 100.0, 200.0, 300.0, 400.0];
     let band = bands.iter().position(|end| value <= f64::from(*end)).unwrap_or(bands.len() - 1);
-    let (low, high) = (band.checked_sub(1).map_or(0.0, |below| bands[below].into()), f64::from(bands[band]));
+    let low = band.checked_sub(1).map_or(0.0, |below| bands[below].into());
+    let high = f64::from(bands[band]);
     (INDICES[band] + (value.max(0.0) - low) * (INDICES[band + 1] - INDICES[band]) / (high - low)).round() as i32
 }
 

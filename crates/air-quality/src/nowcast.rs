@@ -95,8 +95,8 @@ impl PartitionEvaluator for Evaluator {
         let Some(digits) = parameter.map(decimal_places).transpose()? else {
             return Ok(Arc::new(Float64Array::new_null(rows)));
         };
-        let (times, concentrations) =
-            (time.as_primitive::<TimestampSecondType>(), concentration.as_primitive::<Float64Type>());
+        let times = time.as_primitive::<TimestampSecondType>();
+        let concentrations = concentration.as_primitive::<Float64Type>();
         // Rows with a NULL time sort to one end and have no preceding hours.
         let timestamps = (0..rows).map(|row| times.is_valid(row).then(|| times.value(row)));
         let timestamps: Vec<Option<i64>> = timestamps.collect();
@@ -143,12 +143,14 @@ fn nowcast(hours: &[Option<f64>; WINDOW_HOURS], digits: u32) -> Option<f64> {
         return None;
     }
     let present = || hours.iter().flatten().copied();
-    let (min, max) = (present().min_by(f64::total_cmp)?, present().max_by(f64::total_cmp)?);
+    let min = present().min_by(f64::total_cmp)?;
+    let max = present().max_by(f64::total_cmp)?;
     if max <= 0.0 {
         return Some(0.0);
     }
     let weight = (min / max).max(0.5);
-    let (mut sum, mut weights) = (0.0, 0.0);
+    let mut sum = 0.0;
+    let mut weights = 0.0;
     for (hours_ago, value) in
         hours.iter().enumerate().filter_map(|(hours_ago, value)| Some((hours_ago as i32, (*value)?)))
     {
@@ -163,7 +165,8 @@ fn nowcast(hours: &[Option<f64>; WINDOW_HOURS], digits: u32) -> Option<f64> {
         return Some(0.0);
     }
     let scale = 10f64.powi(digits as i32);
-    let (scaled, nearest) = (mean * scale, (mean * scale).round());
+    let scaled = mean * scale;
+    let nearest = (mean * scale).round();
     // Near a truncation boundary, use exact arithmetic so that rounding errors cannot change the result.
     let is_below = (scaled - nearest).abs() < 1e-6 && is_mean_below(hours, (min, max), nearest / scale);
     Some(if (scaled - nearest).abs() < 1e-6 { nearest - f64::from(u8::from(is_below)) } else { scaled.floor() } / scale)
@@ -194,7 +197,9 @@ fn is_mean_below(hours: &[Option<f64>; WINDOW_HOURS], (min, max): (f64, f64), va
             })?;
             Some(powers)
         };
-        let (p_powers, q_powers, value) = (powers(p)?, powers(q)?, to_hundredths(value)?);
+        let p_powers = powers(p)?;
+        let q_powers = powers(q)?;
+        let value = to_hundredths(value)?;
         let mut sum = i256::ZERO;
         for (hours_ago, hour) in hours.iter().enumerate() {
             let Some(hour) = hour else { continue };

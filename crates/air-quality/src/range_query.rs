@@ -23,7 +23,8 @@ use overlay_engine::planning::sql_error::unknown_table_message;
 /// [`PlanError::Invalid`] if the table or a column does not exist, or a column is listed twice.
 pub fn table_query(filter: &RangeFilter, tables: &[PinnedTable], zone: TimeZone) -> Result<TableQuery, PlanError> {
     let (dataset, table) = resolve_table(filter, tables)?;
-    let (schema, condition) = (table.schema.arrow(), filter_expr(filter, table, zone)?);
+    let schema = table.schema.arrow();
+    let condition = filter_expr(filter, table, zone)?;
     let used_columns = condition.iter().flat_map(Expr::column_refs).map(|column| &column.name);
     if let Some(column) = used_columns.filter(|column| schema.index_of(column).is_err()).min() {
         let name = &table.name;

@@ -35,8 +35,8 @@ pub fn of_offset(hours: f64) -> Result<String, String> {
     if !(-12.0..=14.0).contains(&hours) {
         return Err(format!("the UTC offset must be from -12 to 14 hours, not {hours}"));
     }
-    let (minutes, (sign, opposite)) =
-        ((hours.abs() * 60.0).round() as u32, if hours < 0.0 { ('-', '+') } else { ('+', '-') });
+    let minutes = (hours.abs() * 60.0).round() as u32;
+    let (sign, opposite) = if hours < 0.0 { ('-', '+') } else { ('+', '-') };
     Ok(match (minutes / 60, minutes % 60) {
         (0, 0) => "UTC".to_owned(),
         (hours, 0) => format!("Etc/GMT{opposite}{hours}"),
@@ -84,7 +84,8 @@ impl StandardTime {
         let Some(zone) = self.zones.get(row)? else { return Ok(None) };
         let offset_at = |instant: i64| zone.standard_offset_at(instant.saturating_mul(SECOND)) / SECOND;
         // No zone has two transitions within two days.
-        let (offset, end) = (offset_at(instant), instant.saturating_add(2 * DAY_S));
+        let offset = offset_at(instant);
+        let end = instant.saturating_add(2 * DAY_S);
         if offset == offset_at(end) {
             self.cached = (self.zones.key(row), instant..end, offset);
         }

@@ -62,7 +62,8 @@ mod tests {
             times.sort_unstable_by(f64::total_cmp);
             for percent in [1.0, 50.0, 95.0, 99.0, 100.0] {
                 let rank = (times.len() as f64 * percent / 100.0).ceil() as usize;
-                let (actual, expected) = (latencies.percentile(percent), times[rank.max(1) - 1]);
+                let actual = latencies.percentile(percent);
+                let expected = times[rank.max(1) - 1];
                 assert!((actual / expected - 1.0).abs() < 1e-4, "seed {seed}, p{percent}: {actual}, not {expected}");
             }
             assert_eq!(latencies.max(), times[times.len() - 1], "seed {seed}");

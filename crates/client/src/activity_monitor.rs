@@ -61,7 +61,8 @@ impl ActivityMonitor {
         work: impl Future<Output = T>,
     ) -> Result<T, Failure> {
         let Some(deadline) = deadline else { return Ok(work.await) };
-        let (started, mut work) = (Instant::now(), pin!(work));
+        let started = Instant::now();
+        let mut work = pin!(work);
         loop {
             let last_activity = self.last_received.lock().max(started);
             let (give_up_at, message) = match last_activity > deadline {
@@ -92,7 +93,8 @@ impl ActivityMonitor {
 
 impl Connector for ActivityMonitor {
     fn connect(&self, address: String) -> BoxFuture<'static, io::Result<Connection>> {
-        let (connecting, last_received) = (self.connector.connect(address), Arc::clone(&self.last_received));
+        let connecting = self.connector.connect(address);
+        let last_received = Arc::clone(&self.last_received);
         async move { Ok(connecting.await?.with_read_callback(move || *last_received.lock() = Instant::now())) }.boxed()
     }
 

@@ -113,7 +113,9 @@ impl CachedResult {
         let coverage = serde_json::from_slice(&read_section(&mut entry)?).ok()?;
         let mut slices = Vec::new();
         while !entry.is_empty() {
-            let (block_rows, from, rows) = (read_u32(&mut entry)?, read_u32(&mut entry)?, read_u32(&mut entry)?);
+            let block_rows = read_u32(&mut entry)?;
+            let from = read_u32(&mut entry)?;
+            let rows = read_u32(&mut entry)?;
             let block = RowBlock::open_unchecked(read_section(&mut entry)?, &schema, block_rows);
             slices.push((from + rows <= block_rows).then_some(RowSlice::Packed { block, from, rows })?);
         }

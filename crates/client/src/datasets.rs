@@ -209,7 +209,8 @@ impl Client {
         self.call_leader(async |node| {
             let corruption_error = |error: overlay_ingest::Error| Failure::new(Reason::Corrupt, error.to_string());
             let mut fragments = node.datasets().download(id).await?;
-            let (mut manifest, mut file) = (None, Vec::new());
+            let mut manifest = None;
+            let mut file = Vec::new();
             while let Some(fragment) = fragments.next().await {
                 let fragment = fragment?;
                 if let Some(manifest_bytes) = fragment.manifest {
@@ -234,7 +235,8 @@ async fn upload_partition(
     team: &Option<Team>,
     uploaded: &UploadCount,
 ) -> Result<(), Failure> {
-    let (cache, owned_entry) = (Arc::clone(cache), entry.clone());
+    let cache = Arc::clone(cache);
+    let owned_entry = entry.clone();
     let task_result = tokio::task::spawn_blocking(move || PartitionReplica::from_cache(&cache, &owned_entry)).await;
     let read_result = task_result.map_err(|error| Failure::new(Reason::ShuttingDown, error.to_string()))?;
     let replica = read_result.map_err(|error| Failure::new(Reason::Storage, error.to_string()))?;
@@ -248,10 +250,12 @@ async fn upload_replica(
     team: &Option<Team>,
     uploaded: &UploadCount,
 ) -> Result<(), Failure> {
-    let (id, manifest) = (replica.id(), replica.header().to_bytes());
+    let id = replica.id();
+    let manifest = replica.header().to_bytes();
     let file = Bytes::from(replica.into_file());
     uploaded.partitions.fetch_add(1, Ordering::Relaxed);
-    let (mut offset, mut restarts) = (resume_offset, 0);
+    let mut offset = resume_offset;
+    let mut restarts = 0;
     while offset < file.len() as u64 {
         let end = (offset + FRAGMENT_BYTES).min(file.len() as u64);
         let fragment = UploadFragment {

@@ -45,7 +45,8 @@ impl Client {
         let connect = |address: &String| {
             NodeConnection::new(Arc::clone(&self.connector), address.clone(), self.credential.clone())
         };
-        let (suspect, other_nodes) = (connect(&suspect_address), addresses.iter().map(connect).collect::<Vec<_>>());
+        let suspect = connect(&suspect_address);
+        let other_nodes = addresses.iter().map(connect).collect::<Vec<_>>();
         while !other_nodes.is_empty() {
             // A busy node may send no rows for a long time but still responds to probes. So does a former Leader that
             // is finishing its queries.

@@ -228,7 +228,8 @@ impl Client {
         let encoding = encoding::by_name(spec.encoding)
             .ok_or_else(|| Failure::new(Reason::NoEncoding, format!("unknown encoding {}", spec.encoding)))?;
         let can_reconnect = !spec.cancel_on_disconnect;
-        let (started, node) = (Instant::now(), self.candidates.connection(candidate_index).clone());
+        let started = Instant::now();
+        let node = self.candidates.connection(candidate_index).clone();
         let deadline = spec.time_left.and_then(|left| started.checked_add(left));
         let request = node.submit_and_stream(spec.clone(), &self.id);
         let request = self.candidates.monitor(candidate_index).while_responsive(&node, deadline, false, request);

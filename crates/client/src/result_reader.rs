@@ -179,7 +179,8 @@ impl ResultReader {
     /// Returns `None` if no stream is open, `Some(Err(_))` if the Leader is silent for too long, and otherwise the
     /// stream's next item.
     async fn receive(&mut self) -> Option<Result<Option<Result<ChunkMessage, Failure>>, Failure>> {
-        let (next, has_rows) = (self.messages.as_mut()?.next(), self.next_chunk_index > 0);
+        let next = self.messages.as_mut()?.next();
+        let has_rows = self.next_chunk_index > 0;
         let next = self.client.candidates.monitor(self.candidate_index).while_responsive(
             &self.node,
             self.deadline,
@@ -296,7 +297,8 @@ impl ResultReader {
         }
         tokio::time::sleep(RECONNECT_PAUSE * 2u32.pow(self.reconnects)).await;
         self.reconnects += 1;
-        let (streaming, has_rows) = (self.node.stream(self.id, self.next_chunk_index, None), self.next_chunk_index > 0);
+        let streaming = self.node.stream(self.id, self.next_chunk_index, None);
+        let has_rows = self.next_chunk_index > 0;
         let streaming = self.client.candidates.monitor(self.candidate_index).while_responsive(
             &self.node,
             self.deadline,

@@ -146,7 +146,8 @@ mod tests {
     use super::*;
 
     fn token(number: usize, created_s: u64, expires_s: Option<u64>) -> AccessToken {
-        let (hash, name) = (number.to_string(), format!("t{number}"));
+        let hash = number.to_string();
+        let name = format!("t{number}");
         AccessToken {
             is_revoked: false,
             hash,
@@ -161,8 +162,10 @@ mod tests {
 
     #[test]
     fn revocation_wins_in_either_order() {
-        let (valid, revoked) = (token(1, 9, None), AccessToken { is_revoked: true, ..token(1, 5, None) });
-        let (mut first, mut second) = (TokenTable::default(), TokenTable::default());
+        let valid = token(1, 9, None);
+        let revoked = AccessToken { is_revoked: true, ..token(1, 5, None) };
+        let mut first = TokenTable::default();
+        let mut second = TokenTable::default();
         assert!(first.merge([valid.clone()]) && first.merge([revoked.clone()]));
         assert!(second.merge([revoked]) && !second.merge([valid]));
         assert_eq!(first, second);

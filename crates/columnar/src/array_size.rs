@@ -8,7 +8,8 @@ pub(super) fn array_bytes(array: &ArrayRef) -> u64 {
     // Arrow's slice size includes all items of a list array.
     if let Some(lists) = array.as_list_opt::<i32>() {
         let offsets = lists.value_offsets();
-        let (start, end) = (offsets[0] as usize, offsets[lists.len()] as usize);
+        let start = offsets[0] as usize;
+        let end = offsets[lists.len()] as usize;
         return size_of_val(offsets) as u64 + array_bytes(&lists.values().slice(start, end - start));
     }
     // Arrow's slice size omits the data buffers of the two view types. For types that it cannot measure, the full

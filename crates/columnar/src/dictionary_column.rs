@@ -165,7 +165,8 @@ impl DictionaryColumn {
             2 => usize::from(u8::MAX),
             _ => usize::from(u16::MAX),
         };
-        let (numbers, nulls) = (ordered::numbers::<N>(column)?, column.nulls());
+        let numbers = ordered::numbers::<N>(column)?;
+        let nulls = column.nulls();
         let mut distinct = CodeAssigner::new(codes_max.min(column.len() / ROWS_PER_VALUE_MIN));
         let mut unsorted_codes: Vec<u16> = Vec::with_capacity(column.len());
         for (row, value) in numbers.iter().enumerate() {
@@ -234,8 +235,10 @@ impl DictionaryColumn {
         // Converting many codes at once vectorizes, and reads them from memory in order.
         for nearby in spans.chunk_by(|(a, _), (b, _)| a.source == b.source && b.start <= a.start + a.len + GAP_ROWS_MAX)
         {
-            let (first, last) = (nearby[0].0, nearby[nearby.len() - 1].0);
-            let (source, offset) = (first.source as usize, offsets[first.source as usize]);
+            let first = nearby[0].0;
+            let last = nearby[nearby.len() - 1].0;
+            let source = first.source as usize;
+            let offset = offsets[first.source as usize];
             let mut codes =
                 sources[source].codes(offset + first.start as usize..offset + (last.start + last.len) as usize);
             match new_codes.get(source).zip(are_shifted.get(source)) {
@@ -244,7 +247,8 @@ impl DictionaryColumn {
                 None => {}
             }
             for (span, at) in nearby {
-                let (from, len) = ((span.start - first.start) as usize, span.len as usize);
+                let from = (span.start - first.start) as usize;
+                let len = span.len as usize;
                 output[*at..][..len].copy_from_slice(&codes[from..][..len]);
             }
         }
@@ -398,7 +402,8 @@ fn widen<C: Into<u16>>(code: C) -> u16 {
 /// value that is too large.
 fn range_predicate<C: ArrowNativeTypeOp>(code_range: &Range<usize>) -> impl Fn(C) -> bool + Copy + use<C> {
     // The range never includes the null code, so its length also fits in `C`.
-    let (first, length) = (C::usize_as(code_range.start), C::usize_as(code_range.len()));
+    let first = C::usize_as(code_range.start);
+    let length = C::usize_as(code_range.len());
     move |code| code.sub_wrapping(first) < length
 }
 

@@ -126,7 +126,8 @@ impl GrowingDictionary {
             return *key;
         }
         // A result has fewer than 2^31 distinct strings; more would not fit in memory.
-        let (key, text) = (self.strings.len() as i32, Arc::<str>::from(text));
+        let key = self.strings.len() as i32;
+        let text = Arc::<str>::from(text);
         self.keys.insert(Arc::clone(&text), key);
         self.strings.push(text);
         key

@@ -20,7 +20,8 @@ pub fn interval_text(months: i32, days: i32, nanos: i64) -> String {
     }
     if nanos != 0 || fields.is_empty() {
         let sign = if nanos < 0 { "-" } else { positive_sign };
-        let (seconds, fraction) = (nanos.unsigned_abs() / NANOS_PER_SECOND, nanos.unsigned_abs() % NANOS_PER_SECOND);
+        let seconds = nanos.unsigned_abs() / NANOS_PER_SECOND;
+        let fraction = nanos.unsigned_abs() % NANOS_PER_SECOND;
         let time = format!("{sign}{:02}:{:02}:{:02}.{fraction:09}", seconds / 3600, seconds / 60 % 60, seconds % 60);
         fields.push(time.trim_end_matches('0').trim_end_matches('.').to_owned());
     }

@@ -115,7 +115,8 @@ fn decode_dictionary<K: ArrowDictionaryKeyType>(
     offsets.push(0);
     for run in column.keys().values().chunk_by(|key, next| key == next) {
         let text = string_at(strings, run[0].as_usize());
-        let (start, end) = (bytes.len(), bytes.len() + text.len() * run.len());
+        let start = bytes.len();
+        let end = bytes.len() + text.len() * run.len();
         if i32::try_from(end).is_err() {
             return Err(ArrowError::OffsetOverflowError(end));
         }

@@ -15,7 +15,8 @@ pub struct ColumnMismatch {
 
 /// Compares the columns of two schemas.
 pub fn check(expected: &Schema, actual: &Schema) -> Result<(), ColumnMismatch> {
-    let (expected, actual) = (expected.fields(), actual.fields());
+    let expected = expected.fields();
+    let actual = actual.fields();
     let is_equal = expected.len() == actual.len()
         && expected.iter().zip(actual).all(|(a, b)| a.name() == b.name() && a.data_type() == b.data_type());
     if is_equal {

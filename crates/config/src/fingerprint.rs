@@ -137,7 +137,8 @@ mod tests {
         let differences = |change: &dyn Fn(&mut Config)| {
             let mut other = base.clone();
             change(&mut other);
-            let (base, other) = (Fingerprint::new(&base, 1, 1, "s"), Fingerprint::new(&other, 1, 1, "s"));
+            let base = Fingerprint::new(&base, 1, 1, "s");
+            let other = Fingerprint::new(&other, 1, 1, "s");
             assert_eq!(base.differences(&other), other.differences(&base));
             assert_eq!(base.digest() == other.digest(), base.differences(&other).is_empty());
             base.differences(&other).join(" ")
@@ -185,7 +186,8 @@ mod tests {
         other_links.datasets[0].name = "x".into();
         other_links.teams.retain(|team, _| team.as_str() == "green");
         assert_eq!(data_subset(&base).differences(&data_subset(&other_links)), ["dataset.name", "teams.pink"]);
-        let (a, b) = (Fingerprint::new(&base, 1, 1, "s"), Fingerprint::new(&base, 2, 3, "t"));
+        let a = Fingerprint::new(&base, 1, 1, "s");
+        let b = Fingerprint::new(&base, 2, 3, "t");
         assert_eq!(a.differences(&b), ["layout", "protocol", "schema"]);
         let [older, newer] = ["0.1.0", "0.1.1"].map(|release| a.clone().with_release(release));
         assert_eq!(older.differences(&newer), ["release"]);

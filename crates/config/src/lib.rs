@@ -456,7 +456,9 @@ impl Config {
     /// Returns the initial topology.
     pub fn topology(&self) -> Topology {
         let member = |process: &ProcessConfig| {
-            let (team, role, holds_data) = (process.team.clone(), process.role, process.holds_data);
+            let team = process.team.clone();
+            let role = process.role;
+            let holds_data = process.holds_data;
             (process.id.clone(), MemberRole { team, role, holds_data })
         };
         Topology {

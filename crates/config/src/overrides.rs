@@ -101,7 +101,8 @@ impl Config {
         if let Some(root) = &overrides.dataset_root {
             let parsed = path(&ConfigValue::String(root.to_string_lossy().into_owned()));
             if problems.record("--dataset-root", parsed).is_some() {
-                let (original, dataset) = (self.default_dataset(), &mut updated.datasets[0]);
+                let original = self.default_dataset();
+                let dataset = &mut updated.datasets[0];
                 if let Ok(relative_path) = original.cache.strip_prefix(&original.root) {
                     dataset.cache = root.join(relative_path);
                 }

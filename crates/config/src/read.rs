@@ -183,7 +183,8 @@ fn read_membership(section: ConfigSection) -> Option<MembershipConfig> {
 /// Reads either a single `dataset` or a list of `datasets`. Without either, the cluster has only imported tables.
 fn read_datasets(root: &ConfigSection, state_dir: Option<&Path>, problems: &Problems) -> Option<Vec<DatasetConfig>> {
     if !root.has("dataset") && !root.has("datasets") {
-        let (name, root) = (DEFAULT_TABLE.to_owned(), Config::placeholder_root(state_dir?, DEFAULT_TABLE));
+        let name = DEFAULT_TABLE.to_owned();
+        let root = Config::placeholder_root(state_dir?, DEFAULT_TABLE);
         return Some(vec![DatasetConfig { table: name.clone(), name, cache: root.join(CACHE_DIR), root }]);
     }
     if !root.has("datasets") {

@@ -33,7 +33,9 @@ impl Config {
         let process = |(id, process): (&NodeId, &ProcessConfig)| {
             let (host, port) = address_of(id).unwrap_or_else(|| (process.host.clone(), process.port));
             let neighbors: Vec<&str> = process.neighbors.iter().map(NodeId::as_str).collect();
-            let (id, role, team) = (id.as_str(), process.role.to_string(), process.team.as_str());
+            let id = id.as_str();
+            let role = process.role.to_string();
+            let team = process.team.as_str();
             let mut object = json!({ "id": id, "role": role, "team": team, "host": host, "port": port,
                 "neighbors": neighbors, "holds_data": process.holds_data });
             if let Some((listens_at, listen_port)) = &process.listen_address {

@@ -60,8 +60,8 @@ pub(super) fn check_replicas_min(replicas: Replicas, replicas_min: Option<u32>, 
 
 /// Checks that a member is suspected before it is marked down.
 pub(super) fn check_membership(membership: &MembershipConfig, path: &str, problems: &Problems) {
-    let (down_ms, suspect_ms) =
-        (membership.down_after_ms, membership.probe_interval_ms * u64::from(SUSPECTED_AFTER_PROBES));
+    let down_ms = membership.down_after_ms;
+    let suspect_ms = membership.probe_interval_ms * u64::from(SUSPECTED_AFTER_PROBES);
     if down_ms <= suspect_ms {
         let message = format!(
             "must be more than {SUSPECTED_AFTER_PROBES} × probe_interval_ms = {suspect_ms} ms (got {down_ms} ms)"

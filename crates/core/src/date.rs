@@ -86,7 +86,9 @@ impl FromStr for Date {
             return Err(invalid_date());
         }
         let number = digits.iter().fold(0, |number, digit| number * 10 + u32::from(digit - b'0'));
-        let (year, month, day) = (number / 10_000, number / 100 % 100, number % 100);
+        let year = number / 10_000;
+        let month = number / 100 % 100;
+        let day = number % 100;
         Date::new(year as u16, month as u8, day as u8).ok_or_else(invalid_date)
     }
 }

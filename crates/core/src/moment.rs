@@ -56,7 +56,8 @@ mod tests {
     #[test]
     fn arithmetic_saturates() {
         let second = Duration::from_secs(1);
-        let (early, late) = (Moment::START + second, Moment::after(Duration::MAX));
+        let early = Moment::START + second;
+        let late = Moment::after(Duration::MAX);
         assert_eq!((late + second, early.since(late), early.before(2 * second)), (late, Duration::ZERO, Moment::START));
         assert_eq!((early + second).since(early), second);
     }

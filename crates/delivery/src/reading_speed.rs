@@ -97,7 +97,8 @@ mod tests {
     fn old_measurements_are_forgotten() {
         let mut speed = ReadingSpeed::default();
         for i in 0..20 {
-            let (start, duration) = (ms(i * 1_000), Duration::from_millis(if i < 12 { 500 } else { 1 }));
+            let start = ms(i * 1_000);
+            let duration = Duration::from_millis(if i < 12 { 500 } else { 1 });
             speed.on_request(start);
             speed.on_delivery(10);
             speed.on_encoded(start);

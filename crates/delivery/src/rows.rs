@@ -133,7 +133,8 @@ impl RowBuffer {
     /// Returns two upper bounds on the encoded size of rows `from..to`: on their own, and when added to a message that
     /// contains the preceding row.
     pub fn size(&self, from: u64, to: u64) -> (u64, u64) {
-        let (mut standalone, mut incremental) = (0, 0);
+        let mut standalone = 0;
+        let mut incremental = 0;
         for (buffered, rows) in self.overlapping(from, to) {
             let bytes = buffered.size.bytes_for(rows);
             standalone += bytes;
@@ -146,7 +147,8 @@ impl RowBuffer {
     /// Returns the largest end offset, up to `to`, at which the rows starting at `from` encode to at most `bytes_max`.
     /// At least one row is always included. The offset may be beyond the rows appended so far.
     pub fn end_within(&self, from: u64, to: u64, bytes_max: u64) -> u64 {
-        let (mut end, mut remaining_bytes) = (from, bytes_max);
+        let mut end = from;
+        let mut remaining_bytes = bytes_max;
         for (buffered, rows) in self.overlapping(from, to) {
             let fitting_rows = buffered.size.rows_that_fit(rows, remaining_bytes);
             end += fitting_rows;

@@ -278,7 +278,8 @@ pub(super) mod tests {
         let length = file.0.lock().unwrap().len();
         let mut random = fastrand::Rng::with_seed(3);
         for _ in 0..200 {
-            let (position, bit) = (random.usize(..length), random.u8(..8));
+            let position = random.usize(..length);
+            let bit = random.u8(..8);
             file.0.lock().unwrap()[position] ^= 1 << bit;
             let error = spilled.load().expect_err("the corruption is detected");
             assert!(matches!(error, SpillReadError::Corrupt(_)), "bit {bit} of byte {position}: {error}");

@@ -125,7 +125,8 @@ impl Upload {
     /// Sets one of [`OPTION_NAMES`]. `type` and `null` add to their earlier values.
     pub fn set_option(&mut self, name: &str, value: &str) -> Result<(), Failure> {
         let invalid = |reason: &dyn Display| invalid_option(name, value, reason);
-        let (spec, list) = (&mut self.spec, || value.split(',').map(str::to_owned).collect());
+        let spec = &mut self.spec;
+        let list = || value.split(',').map(str::to_owned).collect();
         match name {
             "time" => spec.time = Some(value.to_owned()),
             "time_format" => spec.time_format = Some(value.to_owned()),

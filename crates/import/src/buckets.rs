@@ -65,7 +65,8 @@ impl Buckets {
         spool: Spool,
         log: &mut RejectLog,
     ) -> Result<Buckets, Error> {
-        let (slices, total_rows) = (staged.slices(plan.targets.len()), staged.rows);
+        let slices = staged.slices(plan.targets.len());
+        let total_rows = staged.rows;
         drop(staged);
         let pieces = std::iter::repeat_with(Vec::new).take(ranges.bucket_count).collect();
         let mut buckets = Buckets {
@@ -76,7 +77,9 @@ impl Buckets {
             pieces,
             input_bytes: inputs.bytes,
         };
-        let (job_plan, ranges, settings) = (Arc::clone(plan), Arc::clone(&buckets.ranges), Arc::clone(settings));
+        let job_plan = Arc::clone(plan);
+        let ranges = Arc::clone(&buckets.ranges);
+        let settings = Arc::clone(settings);
         let job = move |slice: Slice| {
             let converted = convert(&slice.load()?, &job_plan.targets, &settings)?;
             let mut rejects = [slice.rejects()?, converted.rejects].concat();
@@ -136,12 +139,15 @@ impl Buckets {
             let size = size_of_pieces(&pieces);
             ((2 * size.bytes + SORT_ROW_BYTES * size.rows) as usize, (ordinal as u64, pieces))
         });
-        let (ranges, job_schema) = (self.ranges, schema.clone());
+        let ranges = self.ranges;
+        let job_schema = schema.clone();
         let job = move |(ordinal, pieces): (u64, Vec<Stored>)| {
-            let (rows, origin) = (size_of_pieces(&pieces).rows, xxh3_128_with_seed(&origin.to_le_bytes(), ordinal));
+            let rows = size_of_pieces(&pieces).rows;
+            let origin = xxh3_128_with_seed(&origin.to_le_bytes(), ordinal);
             Ok((rows, encode(&job_schema, &self.unstated, &ranges, pieces, origin)?))
         };
-        let (mut written, mut done) = (Written::default(), 0);
+        let mut written = Written::default();
+        let mut done = 0;
         options.report_progress(progress(Phase::Writing, done, self.rows, self.input_bytes));
         map_in_order(options, jobs, job, |(rows, replicas)| {
             for replica in replicas {
@@ -174,7 +180,8 @@ fn size_of_rows(rows: &RecordBatch) -> Size {
 /// Divides a bucket into groups of similar size that each fill a partition. Returns the number of pieces in each.
 fn cuts(pieces: &[Stored], is_time_range: bool) -> Vec<usize> {
     let total = size_of_pieces(pieces);
-    let (count, mut before) = (total.partitions(is_time_range) as u64, Size::default());
+    let count = total.partitions(is_time_range) as u64;
+    let mut before = Size::default();
     let groups = pieces.iter().map(|piece| {
         let group = (before.rows * count / total.rows, before.bytes * count / total.bytes.max(1));
         before += size_of_pieces(std::slice::from_ref(piece));
@@ -189,7 +196,8 @@ fn split<'a>(
     columns: &'a [ArrayRef],
     groups: &[u32],
 ) -> impl Iterator<Item = (u32, Result<Vec<ArrayRef>, Error>)> + use<'a> {
-    let (mut rows_by_group, mut start) = (BTreeMap::<u32, Vec<u32>>::new(), 0);
+    let mut rows_by_group = BTreeMap::<u32, Vec<u32>>::new();
+    let mut start = 0;
     for run in groups.chunk_by(|a, b| a == b) {
         rows_by_group.entry(run[0]).or_default().extend(start..start + run.len() as u32);
         start += run.len() as u32;
@@ -208,7 +216,9 @@ fn gather(
     unstated: &UnstatedColumns,
     pieces: impl Iterator<Item = Result<Vec<ArrayRef>, Error>>,
 ) -> Result<RecordBatch, Error> {
-    let (mut batches, mut pending, mut added) = (Vec::new(), 0, Size::default());
+    let mut batches = Vec::new();
+    let mut pending = 0;
+    let mut added = Size::default();
     for columns in pieces {
         let batch = RecordBatch::try_new(Arc::clone(schema.arrow()), columns?)?;
         added += size_of_rows(&batch);
@@ -241,7 +251,8 @@ fn encode(
         let sorted =
             sort_partial_rows(schema, &[RecordBatch::try_new(Arc::clone(schema.arrow()), columns?)?], unstated)?;
         // The size of a bucket was an estimate, so the limits are enforced here.
-        let (size, total) = (size_of_rows(&sorted), sorted.num_rows());
+        let size = size_of_rows(&sorted);
+        let total = sorted.num_rows();
         let step = total.div_ceil(size.partitions(true)).min(PARTITION_ROWS_MAX);
         for start in (0..total).step_by(step) {
             let rows = sorted.slice(start, step.min(total - start));

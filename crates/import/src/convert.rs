@@ -93,7 +93,9 @@ type Faults = Vec<(usize, &'static str)>;
 
 /// Converts a block. A row is rejected for the first of its columns that does not fit.
 pub fn convert(block: &Loaded, targets: &[Target], settings: &Settings) -> Result<Converted, Error> {
-    let (mut columns, mut rejects, mut tally) = (Vec::new(), BTreeMap::new(), Tally::default());
+    let mut columns = Vec::new();
+    let mut rejects = BTreeMap::new();
+    let mut tally = Tally::default();
     for target in targets {
         let source = target.source.and_then(|source| block.columns.get(&source));
         let value = |row| source.map(|source| display_value(source, row)).unwrap_or_default();
@@ -127,7 +129,8 @@ pub fn convert(block: &Loaded, targets: &[Target], settings: &Settings) -> Resul
 
 /// Returns the Unix seconds of a column of dates or timestamps. Those of nulls are arbitrary.
 pub fn seconds(column: &ArrayRef) -> Vec<i64> {
-    let (keys, data_type) = (ordered::keys(column).expect("times are ordered"), column.data_type());
+    let keys = ordered::keys(column).expect("times are ordered");
+    let data_type = column.data_type();
     keys.values().iter().map(|key| unix_seconds(*key, data_type)).collect()
 }
 
@@ -143,7 +146,8 @@ impl Tally {
     pub fn check(&self, targets: &[Target]) -> Result<(), Error> {
         for (target, tally) in targets.iter().zip(&self.0) {
             let (false, Some(value)) = tally else { continue };
-            let (name, data_type) = (&target.name, type_name(&target.data_type));
+            let name = &target.name;
+            let data_type = type_name(&target.data_type);
             let message = format!("no value of column {name:?} is a valid {data_type}; the first is {value:?}");
             let error = if target.is_declared { Error::usage(message) } else { Error::input(message) };
             return Err(error.with_hint(match is_time(&target.data_type) {
@@ -245,7 +249,9 @@ struct Parser<'a> {
 
 impl Parser<'_> {
     fn parse_all(&mut self) -> Result<ArrayRef, Error> {
-        let (target, settings, from) = (self.target, self.settings, self.from);
+        let target = self.target;
+        let settings = self.settings;
+        let from = self.from;
         macro_rules! integers {
             ($type:ty) => {
                 Arc::new(self.numbers::<$type>(|text| parse_scaled(text, 0)?.try_into().ok()))

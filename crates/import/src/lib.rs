@@ -207,7 +207,8 @@ impl Import<'_> {
     ) -> Result<(TableSchema, Buckets), Error> {
         let Import { options, settings, inputs, existing, .. } = *self;
         self.summary.report.rows_read = staged.rows + staged.rejected_rows();
-        let (next_spool, spec) = (spool.for_next_phase(), &settings.spec);
+        let next_spool = spool.for_next_phase();
+        let spec = &settings.spec;
         drop(spool);
         let (staged, plan) = self.plan(staged, &next_spool.for_next_phase())?;
         let plan = Arc::new(plan);

@@ -54,7 +54,8 @@ pub fn map_in_order<I: Send + 'static, T: Send + 'static>(
     job: impl Fn(I) -> Result<T, Error> + Send + Sync + 'static,
     mut consume: impl FnMut(T) -> Result<(), Error>,
 ) -> Result<(), Error> {
-    let (job, mut pipeline) = (Arc::new(job), Pipeline::new());
+    let job = Arc::new(job);
+    let mut pipeline = Pipeline::new();
     let mut consume = |result: Result<T, Error>| options.check_cancelled().and(result).and_then(&mut consume);
     for (bytes, item) in items {
         while let Some(result) = pipeline.make_room(bytes) {

@@ -99,7 +99,8 @@ impl Ranges {
         let mut choices: Vec<_> = Granularity::ALL.into_iter().filter(|choice| *choice >= finest).collect();
         choices.truncate(if stated.is_some() { 1 } else { choices.len() });
         let mut histogram = Histogram::new();
-        let (job_plan, settings) = (Arc::clone(plan), Arc::clone(settings));
+        let job_plan = Arc::clone(plan);
+        let settings = Arc::clone(settings);
         let job = move |slice: Slice| hours(&slice.load()?, &job_plan, &settings);
         map_in_order(options, staged.slices(1), job, |hours| {
             add_to(&mut histogram, hours, choices[0]);
@@ -119,7 +120,9 @@ impl Ranges {
 
     fn new(histogram: &Histogram, granularity: Option<Granularity>, plan: &Plan) -> Ranges {
         let capacity = (histogram.values().map(|size| size.load()).sum::<f64>() / SHARED_BUCKETS).clamp(0.1, 0.6);
-        let (mut buckets, mut count, mut last_load) = (Vec::new(), 0, f64::INFINITY);
+        let mut buckets = Vec::new();
+        let mut count = 0;
+        let mut last_load = f64::INFINITY;
         for size in histogram.values() {
             last_load += size.load();
             if last_load <= capacity {
@@ -156,7 +159,8 @@ impl Ranges {
     /// Returns the range of each converted row.
     pub fn ranges_of(&self, columns: &[ArrayRef]) -> Vec<u32> {
         let Some(time) = self.time else { return vec![0; columns[0].len()] };
-        let (mut range, mut bounds) = (0, 0..0);
+        let mut range = 0;
+        let mut bounds = 0..0;
         let range_of = |time: i64| {
             if !bounds.contains(&time) {
                 range = self.starts.partition_point(|start| *start <= time) - 1;

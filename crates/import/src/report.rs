@@ -98,7 +98,8 @@ impl fmt::Display for Report {
         let width = |text: fn(&ColumnReport) -> &String| {
             self.columns.iter().map(|column| text(column).chars().count()).max().unwrap_or(0)
         };
-        let (name_width, type_width) = (width(|column| &column.name), width(|column| &column.sql_type));
+        let name_width = width(|column| &column.name);
+        let type_width = width(|column| &column.sql_type);
         for (index, ColumnReport { name, sql_type, role, is_added }) in self.columns.iter().enumerate() {
             let role = format!("{role:?}{}", if *is_added { " (new)" } else { "" }).to_lowercase();
             add(
@@ -130,7 +131,9 @@ impl fmt::Display for Report {
         }
         let filtered =
             if self.rows_filtered > 0 { format!(" + {} filtered", self.rows_filtered) } else { String::new() };
-        let (read, accepted, rejected) = (self.rows_read, self.rows_accepted, self.rows_rejected);
+        let read = self.rows_read;
+        let accepted = self.rows_accepted;
+        let rejected = self.rows_rejected;
         add("Rows:", format!("{read} read = {accepted} accepted + {rejected} rejected{filtered}"));
         self.rejects.iter().for_each(|reject| add("Rejected:", reject.to_string()));
         self.rejects_path.iter().for_each(|path| add("", format!("all rejected rows are in {}", path.display())));

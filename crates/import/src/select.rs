@@ -78,7 +78,9 @@ pub fn run(
         constants: extras.into_iter().map(|(_, values)| values).collect(),
         settings: Arc::clone(settings),
     };
-    let (mut output, mut filtered, mut tally) = (Staged::default(), 0, Tally::default());
+    let mut output = Staged::default();
+    let mut filtered = 0;
+    let mut tally = Tally::default();
     map_in_order(
         options,
         slices,

@@ -124,7 +124,8 @@ fn unpivoted(
     };
     let kept = selected.map_or(kept, |selected| selected.iter().collect());
     if !turned.len().is_multiple_of(unpivot.values.len()) {
-        let (count, size) = (turned.len(), unpivot.values.len());
+        let count = turned.len();
+        let size = unpivot.values.len();
         return Err(Error::usage(format!("cannot unpivot {count} columns in groups of {size}")));
     }
     let new_names =
@@ -171,8 +172,10 @@ pub fn join(parts: &[&Column], label: &str) -> Result<Column, Error> {
 /// Like [`join`], for the values alone.
 pub fn join_arrays<'a>(parts: impl Iterator<Item = &'a ArrayRef>) -> Result<ArrayRef, Error> {
     let parts = parts.map(to_text).collect::<Result<Vec<_>, _>>()?;
-    let (rows, parts) = (parts[0].len(), parts.iter().filter_map(|part| as_text(part)).collect::<Vec<_>>());
-    let (mut builder, mut joined) = (TextBuilder::with_capacity(rows), Vec::new());
+    let rows = parts[0].len();
+    let parts = parts.iter().filter_map(|part| as_text(part)).collect::<Vec<_>>();
+    let mut builder = TextBuilder::with_capacity(rows);
+    let mut joined = Vec::new();
     for row in 0..rows {
         joined.clear();
         let is_complete = parts.iter().all(|(keys, values)| {

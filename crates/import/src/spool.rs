@@ -50,7 +50,8 @@ impl Spool {
 
     /// Stores at least one column.
     pub fn store(&self, columns: Vec<ArrayRef>) -> Result<Stored, Error> {
-        let (rows, bytes) = (columns[0].len(), data_bytes(&columns));
+        let rows = columns[0].len();
+        let bytes = data_bytes(&columns);
         // This counts the whole of each buffer that the columns keep alive.
         let reserved_bytes = columns.iter().map(|column| column.get_array_memory_size()).sum();
         let reserve = |free: usize| free.checked_sub(reserved_bytes);

@@ -48,7 +48,8 @@ pub fn parse_type(name: &str) -> Result<DataType, Error> {
         None => (upper.as_str(), Vec::new()),
     };
     let decimal = |precision: &str, scale: &str| {
-        let (precision, scale): (u8, u8) = (precision.parse().ok()?, scale.parse().ok()?);
+        let precision: u8 = precision.parse().ok()?;
+        let scale: u8 = scale.parse().ok()?;
         ((1..=38).contains(&precision) && scale <= precision).then_some(DataType::Decimal128(precision, scale as i8))
     };
     let data_type = match (base, arguments.as_slice()) {

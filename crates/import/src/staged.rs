@@ -69,7 +69,8 @@ impl Staged {
             (parts, lines) = (vec![Vec::new()], lines.slice(0, 0));
         }
         for part in parts {
-            let (mut columns, mut arrays) = (Vec::new(), Vec::new());
+            let mut columns = Vec::new();
+            let mut arrays = Vec::new();
             for (mut profile, array) in part {
                 let known = self.by_label.get(&profile.label).copied();
                 if known.is_none() {

@@ -65,7 +65,8 @@ impl TextBuilder {
         if self.spans.len() * 2 >= self.slots.len() {
             self.grow();
         }
-        let (hash, mask) = (xxh3_64(value) as u32, self.slots.len() - 1);
+        let hash = xxh3_64(value) as u32;
+        let mask = self.slots.len() - 1;
         let mut slot = hash as usize & mask;
         loop {
             match self.slots[slot] {
@@ -74,7 +75,8 @@ impl TextBuilder {
                 _ => slot = (slot + 1) & mask,
             }
         }
-        let (key, start) = (self.spans.len() as i32, self.bytes.len());
+        let key = self.spans.len() as i32;
+        let start = self.bytes.len();
         self.bytes.extend_from_slice(value);
         self.spans.push((start as u32, self.bytes.len() as u32));
         self.slots[slot] = (hash, key);
@@ -139,7 +141,8 @@ pub fn to_text(column: &ArrayRef) -> Result<ArrayRef, ArrowError> {
         return Ok(Arc::clone(column));
     }
     let formatter = ArrayFormatter::try_new(column, &FormatOptions::new())?;
-    let (mut builder, mut text) = (TextBuilder::with_capacity(column.len()), String::new());
+    let mut builder = TextBuilder::with_capacity(column.len());
+    let mut text = String::new();
     for row in 0..column.len() {
         if column.is_null(row) {
             builder.push_null();
@@ -162,7 +165,8 @@ pub fn display_value(column: &dyn Array, row: usize) -> String {
 /// Removes the values that no row of a text column uses. Returns other columns unchanged.
 pub fn without_unused_values(column: ArrayRef) -> Result<ArrayRef, ArrowError> {
     let Some((keys, values)) = as_text(&column) else { return Ok(column) };
-    let (mut new_keys, mut used) = (vec![NONE; values.len()], Vec::new());
+    let mut new_keys = vec![NONE; values.len()];
+    let mut used = Vec::new();
     let mut renumber = |key: i32| {
         let new_key = &mut new_keys[key as usize];
         if *new_key == NONE {

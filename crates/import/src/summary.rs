@@ -126,7 +126,8 @@ impl<'a> Summary<'a> {
             notes.push(format!("Warning: nested values are stored as JSON text: {names}."));
         }
         for (target, profile) in strings().filter(|(_, profile)| profile.classes.only(Classes::DATES)) {
-            let (name, hint) = (&target.name, date_format_hint(profile));
+            let name = &target.name;
+            let hint = date_format_hint(profile);
             notes.push(format!("{name} is VARCHAR because its dates do not show whether the day is first; {hint}."));
         }
         let is_narrowed = |(target, profile): &(&Target, &Profile)| {
@@ -214,7 +215,8 @@ impl<'a> Summary<'a> {
             role: column.role,
             is_added: existing.is_some_and(|table| index >= table.columns.len()),
         });
-        let (report, spec) = (&mut self.report, &mut self.spec);
+        let report = &mut self.report;
+        let spec = &mut self.spec;
         (report.columns, report.granularity) = (columns.collect(), schema.granularity);
         (report.time, report.sort) = (schema.time_column().map(name), names(&schema.sort_columns()));
         report.key = if schema.has_unique_key { report.sort.clone() } else { Vec::new() };
@@ -272,7 +274,8 @@ impl<'a> Summary<'a> {
             report.notes.push("If rows only omit their last fields, --pad-rows reads those as null.".to_owned());
         }
         if report.rows_duplicate > 0 {
-            let (rows, were) = (plural(report.rows_duplicate, "row"), agree(report.rows_duplicate, "was", "were"));
+            let rows = plural(report.rows_duplicate, "row");
+            let were = agree(report.rows_duplicate, "was", "were");
             let key = report.key.join(", ");
             report.notes.push(format!("Warning: {rows} {were} replaced by a later row with the same key ({key})."));
         }

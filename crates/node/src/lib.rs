@@ -101,7 +101,8 @@ pub fn dial_address(config: &Config, id: &NodeId) -> Option<String> {
 /// Fails with `ID_IN_USE` if the node is already running at its configured address. Call this before starting it.
 pub async fn check_not_running(config: &Config, id: &NodeId) -> Result<(), NodeError> {
     let Some(address) = dial_address(config, id) else { return Ok(()) };
-    let (key, link_address) = (membership::key_file::read(config)?.unwrap_or_default(), address.clone());
+    let key = membership::key_file::read(config)?.unwrap_or_default();
+    let link_address = address.clone();
     let connector: SharedConnector =
         if config.uses_tls() { Arc::new(TlsClient::for_directory(&config.tls_dir())?) } else { Arc::new(Tcp) };
     let link = PeerLink::new(connector, Arc::new(move || Some(link_address.clone())), key);

@@ -120,7 +120,8 @@ impl Node {
             wall_clock: Arc::clone(&environment.wall_clock),
         };
         let list_partitions = |previous: Option<&[_]>| data.as_ref().and_then(|data| data.all_partitions(previous));
-        let (shared_config, shared_clock) = (Arc::clone(&config), Arc::clone(&clock));
+        let shared_config = Arc::clone(&config);
+        let shared_clock = Arc::clone(&clock);
         let membership =
             Membership::new(id.clone(), shared_config, shared_clock, state_dir, list_partitions, properties)?;
         let uploads = open_uploads(&membership, &environment).await?;
@@ -216,7 +217,8 @@ impl Node {
             dialer: dialer.clone(),
             admission_lock: Default::default(),
         };
-        let (datasets, members) = (Arc::new(datasets), Arc::new(members));
+        let datasets = Arc::new(datasets);
+        let members = Arc::new(members);
         let merges = merge_concurrent_changes(Arc::clone(&datasets));
         let retention = apply_retention(Arc::clone(&datasets));
         let ingestion: overlay_frontend::Uploads =
@@ -253,7 +255,8 @@ impl Node {
             frontend_rejection: overlay_frontend::rejection,
         });
         let postgres = ports::open_postgres_port(&process, &context, &port.limiter).await?.map(|incoming| {
-            let (service, entropy) = (Arc::clone(&clients.any_node), Arc::clone(&context.entropy));
+            let service = Arc::clone(&clients.any_node);
+            let entropy = Arc::clone(&context.entropy);
             let closed = wait_until_closed(closing.clone());
             overlay_frontend::postgres::serve(incoming, service, Arc::clone(&access), tls.clone(), entropy, closed)
         });
@@ -336,7 +339,8 @@ async fn open_data(
     }
     let range = config.teams.get(&process.team).and_then(|team| team.range).unwrap_or(DateRange::ALL);
     let config = Arc::clone(config);
-    let (dir, has_stored_list) = (state_dir.replicas_dir(), membership::has_stored_list(state_dir, &process.id)?);
+    let dir = state_dir.replicas_dir();
+    let has_stored_list = membership::has_stored_list(state_dir, &process.id)?;
     let disk = environment.disk.clone();
     let state_disk = Arc::clone(state_dir.disk());
     let open_task = environment.threads.run_blocking(move || {
@@ -351,7 +355,8 @@ async fn open_data(
 
 /// Opens the uploads left by previous runs.
 async fn open_uploads(membership: &Membership, environment: &Environment) -> Result<Arc<Uploads>, NodeError> {
-    let (dir, disk) = (membership.state_dir().uploads_dir(), environment.disk.clone());
+    let dir = membership.state_dir().uploads_dir();
+    let disk = environment.disk.clone();
     let state_disk = Arc::clone(membership.state_dir().disk());
     let opened = environment.threads.run_blocking(move || Uploads::open(&dir, &disk, state_disk)).await;
     let opened = opened.map_err(|error| startup_error(&error))?;
@@ -366,7 +371,8 @@ fn query_runner(
     environment: &Environment,
     plan_runtime: &BackgroundRuntime,
 ) -> Result<QueryRunner, NodeError> {
-    let (config, clock) = (node.membership.config(), &node.clock);
+    let config = node.membership.config();
+    let clock = &node.clock;
     let threads = thread_budget(config);
     let pool = environment.threads.scan_pool(threads, clock).map_err(|error| startup_error(&error))?;
     let sql = SqlThreads::start(environment.threads, threads, Arc::clone(clock));
@@ -402,7 +408,8 @@ fn query_runner(
         forwarding::by_name(&config.strategies.forwarding_strategy).ok_or_else(|| unknown_strategy("forwarding"))?;
     let chunking =
         chunking::by_name(&config.strategies.chunking_strategy).ok_or_else(|| unknown_strategy("chunking"))?;
-    let (sql, holds_data) = (sql.map_err(|error| startup_error(&error))?, node.membership.own_role().holds_data);
+    let sql = sql.map_err(|error| startup_error(&error))?;
+    let holds_data = node.membership.own_role().holds_data;
     let colocated = if environment.shares_host_resources {
         super::runtime::threads::colocated_nodes(config, node.me())
     } else {
@@ -470,11 +477,13 @@ fn spawn_link_tasks(
     for neighbor in &process.neighbors {
         let link = dialer.link(neighbor);
         links.insert(neighbor.clone(), link.clone());
-        let (membership, hello) = (Arc::clone(&node.membership), dialer.hello(LinkKind::Configured));
+        let membership = Arc::clone(&node.membership);
+        let hello = dialer.hello(LinkKind::Configured);
         tasks.spawn(maintain_link(membership, Arc::clone(links), neighbor.clone(), link, hello).map(|_| Ok(())));
     }
     tasks.spawn(run_membership_ticks(Arc::clone(&node.membership)).map(Ok));
-    let (membership, clock) = (Arc::clone(&node.membership), Arc::clone(&node.clock));
+    let membership = Arc::clone(&node.membership);
+    let clock = Arc::clone(&node.clock);
     tasks.spawn(adopted_links::run_adoption(Arc::downgrade(adopted), membership, clock).map(Ok));
 }
 

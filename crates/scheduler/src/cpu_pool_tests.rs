@@ -178,7 +178,8 @@ fn random_traffic_releases_every_slot() {
 fn underserved_flow_gets_express_slice() {
     let (pool, set_time) = pool_with_manual_clock();
     let request = |flow: &str| {
-        let (pool, share) = (pool.clone(), share(flow, 1));
+        let pool = pool.clone();
+        let share = share(flow, 1);
         Box::pin(async move { pool.time_slice(&share).await })
     };
     let first = request("a").now_or_never().expect("the node is idle");
@@ -190,7 +191,8 @@ fn underserved_flow_gets_express_slice() {
     assert_eq!(pool.load(), (1, 0));
     // Another flow arrives, which has received no service for 20 ms.
     let express = request("b").now_or_never().expect("an express slice is granted");
-    let (mut third, mut next) = (request("a"), request("b"));
+    let mut third = request("a");
+    let mut next = request("b");
     assert!(next.as_mut().now_or_never().is_none(), "there is only one express slice");
     assert!(third.as_mut().now_or_never().is_none(), "the running flow gets no express slice");
     assert_eq!(pool.load(), (1, 2));
@@ -213,10 +215,12 @@ fn underserved_flow_gets_express_slice() {
 fn sending_waits_only_for_underserved_flows() {
     let (pool, _set_time) = pool_with_manual_clock();
     let release = block_thread(&pool);
-    let (sending_share, other_share) = (share("a", 1), share("b", 2));
+    let sending_share = share("a", 1);
+    let other_share = share("b", 2);
     let (order_sender, order) = mpsc::channel();
     let spawn = |share: &Share| {
-        let (order_sender, query) = (order_sender.clone(), share.query.0);
+        let order_sender = order_sender.clone();
+        let query = share.query.0;
         pool.spawn(share, Box::new(move || order_sender.send(query).expect("the receiver is alive")));
     };
     spawn(&sending_share);

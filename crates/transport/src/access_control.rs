@@ -77,7 +77,8 @@ pub fn check_append_permission(extensions: &Extensions) -> Result<(), Failure> {
 ///
 /// Returns the caller's access token, if it has used one. The rows must be sent to the Leader with that token.
 pub fn authorize_upload(extensions: &Extensions, table: &str) -> Result<Option<Credential>, Failure> {
-    let (principal, action) = (Principal::of(extensions), format!("upload to {table}"));
+    let principal = Principal::of(extensions);
+    let action = format!("upload to {table}");
     check_append_permission(extensions).inspect_err(|_| principal.audit(&format!("denied: {action}")))?;
     principal.check_table(table)?;
     principal.audit(&action);

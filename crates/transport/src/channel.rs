@@ -33,7 +33,8 @@ pub fn channel_with_window(connector: SharedConnector, address: AddressResolver,
         .max_frame_size(FRAME_BYTES_MAX)
         .tcp_nodelay(true)
         .connect_with_connector_lazy(tower::service_fn(move |_: Uri| {
-            let (connector, address) = (Arc::clone(&connector), address());
+            let connector = Arc::clone(&connector);
+            let address = address();
             async move {
                 let address =
                     address.ok_or_else(|| std::io::Error::other("the address of the node is not known yet"))?;

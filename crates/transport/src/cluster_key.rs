@@ -134,7 +134,8 @@ impl ClusterKey {
     /// Verifies and strips the signature of a ticket. Returns `None` if the key or the content does not match.
     pub fn verify_ticket<'a>(&self, signed: &'a str) -> Option<&'a str> {
         let (received, ticket) = signed.split_once(' ')?;
-        let (received, ring) = (blake3::Hash::from_hex(received).ok()?, self.0.read());
+        let received = blake3::Hash::from_hex(received).ok()?;
+        let ring = self.0.read();
         let mut accepted = ring.current.iter().chain(&ring.alternate);
         accepted.any(|key| ticket_signature(Some(key), ticket) == received).then_some(ticket)
     }
@@ -191,7 +192,9 @@ mod tests {
             caller.attach(&mut metadata);
             assert_eq!(server.check(&metadata.into_headers()).is_ok(), expected);
         };
-        let (key_a, key_b, no_key) = (key("a"), key("b"), ClusterKey::default());
+        let key_a = key("a");
+        let key_b = key("b");
+        let no_key = ClusterKey::default();
         check(&key_a, &key_a, true);
         check(&key_a, &key_b, false);
         check(&no_key, &key_a, false);
@@ -203,7 +206,8 @@ mod tests {
     /// once it is complete.
     #[test]
     fn rotates_key_without_downtime() {
-        let (old_key, new_key) = (key("a"), key("b"));
+        let old_key = key("a");
+        let new_key = key("b");
         let steps = [KeyStep::Accept, KeyStep::Use, KeyStep::RetireOld];
         let key_after_steps = |count: usize| {
             let node = key("a");
@@ -221,7 +225,8 @@ mod tests {
         };
         for count in 0..=steps.len() {
             for peer_count in [count, (count + 1).min(steps.len())] {
-                let (node, peer) = (key_after_steps(count), key_after_steps(peer_count));
+                let node = key_after_steps(count);
+                let peer = key_after_steps(peer_count);
                 assert!(accepts(&node, &peer) && accepts(&peer, &node), "{count}");
             }
         }
@@ -230,7 +235,8 @@ mod tests {
 
     #[test]
     fn verifies_only_unmodified_datagrams() {
-        let (receiver, signed) = (key("a"), key("a").sign("ours", b"ping"));
+        let receiver = key("a");
+        let signed = key("a").sign("ours", b"ping");
         assert_eq!(receiver.verify("ours", &signed), Some(&b"ping"[..]));
         assert_eq!(receiver.verify("theirs", &signed), None);
         assert_eq!(receiver.verify("ours", &ClusterKey::default().sign("ours", b"ping")), None);
@@ -243,7 +249,8 @@ mod tests {
 
     #[test]
     fn sessions_need_the_key_and_expire() {
-        let (seconds, no_key) = (Duration::from_secs, ClusterKey::default());
+        let seconds = Duration::from_secs;
+        let no_key = ClusterKey::default();
         let is_valid =
             |server: &ClusterKey, token: &str, now| server.check_session(token.as_bytes(), seconds(now)).is_ok();
         let token = key("a").session_token(seconds(100));

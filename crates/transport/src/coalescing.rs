@@ -123,7 +123,8 @@ mod tests {
         let mut random = fastrand::Rng::with_seed(1);
         let data: Vec<u8> = std::iter::repeat_with(|| random.u8(..)).take(60 * FULL_FRAME_BYTES).collect();
         let writing = async {
-            let (mut connection, mut rest) = (CoalescingStream::new(writer), &data[..]);
+            let mut connection = CoalescingStream::new(writer);
+            let mut rest = &data[..];
             while !rest.is_empty() {
                 let length = if random.u8(0..8) > 0 { FULL_FRAME_BYTES } else { random.usize(1..20_000) };
                 let next = IoSlice::new(&rest[..length.min(rest.len())]);

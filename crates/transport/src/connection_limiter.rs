@@ -91,8 +91,10 @@ struct Lease {
 impl ConnectionLimiter {
     /// Creates a limiter for `max` connections, or for one if `max` is 0.
     pub fn new(max: usize) -> Arc<ConnectionLimiter> {
-        let (logical_clock, request_bytes) = (AtomicU64::new(0), AtomicU64::new(0));
-        let (state, responses) = (Mutex::default(), Mutex::default());
+        let logical_clock = AtomicU64::new(0);
+        let request_bytes = AtomicU64::new(0);
+        let state = Mutex::default();
+        let responses = Mutex::default();
         Arc::new(ConnectionLimiter { max_connections: max.max(1), state, logical_clock, request_bytes, responses })
     }
 

@@ -91,7 +91,8 @@ impl Connection {
 
     /// Records the caller's address and the connection's lease.
     pub fn with_caller(self, address: SocketAddr, lease: ConnectionLease) -> Connection {
-        let (host, port) = (Some(address.ip()), address.port());
+        let host = Some(address.ip());
+        let port = address.port();
         Connection { caller: Caller { host, port, lease: Some(lease), is_over_unix_socket: false }, ..self }
     }
 
@@ -366,7 +367,8 @@ mod tests {
     async fn busy_connection_yields() {
         let data: Vec<u8> = (0..4 * YIELD_BYTES).map(|byte| byte as u8).collect();
         let (near, far) = tokio::io::duplex(data.len() + 3);
-        let (mut near, mut far) = (Connection::new(near), Connection::new(far));
+        let mut near = Connection::new(near);
+        let mut far = Connection::new(far);
         let count_yields = |mut transfer: Pin<Box<dyn Future<Output = ()> + '_>>| {
             (0..).take_while(|_| transfer.as_mut().now_or_never().is_none()).take(100).count()
         };

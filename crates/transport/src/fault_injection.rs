@@ -42,13 +42,16 @@ pub struct FaultyConnector {
 
 impl Connector for FaultyConnector {
     fn connect(&self, address: String) -> BoxFuture<'static, io::Result<Connection>> {
-        let (connector, current_fault) = (Arc::clone(&self.connector), Arc::clone(&self.current_fault));
+        let connector = Arc::clone(&self.connector);
+        let current_fault = Arc::clone(&self.current_fault);
         Box::pin(async move {
             while current_fault().is_cut {
                 tokio::time::sleep(POLL_INTERVAL).await;
             }
             let connection = connector.connect(address).await?;
-            let (delayed, read_timer, write_timer) = (VecDeque::new(), None, None);
+            let delayed = VecDeque::new();
+            let read_timer = None;
+            let write_timer = None;
             Ok(Connection::new(FaultyStream { connection, current_fault, delayed, read_timer, write_timer }))
         })
     }

@@ -371,7 +371,8 @@ mod tests {
     async fn closes_connection_without_preface_or_request() {
         let preface = PREFACE;
         // A six-byte SETTINGS frame, its acknowledgement, and a HEADERS frame.
-        let (settings, settings_ack) = ([0, 0, 6, 4, 0, 0, 0, 0, 0, 1, 1, 1, 1, 1, 1], [0, 0, 0, 4, 1, 0, 0, 0, 0]);
+        let settings = [0, 0, 6, 4, 0, 0, 0, 0, 0, 1, 1, 1, 1, 1, 1];
+        let settings_ack = [0, 0, 0, 4, 1, 0, 0, 0, 0];
         let request = [0, 0, 1, HEADERS_FRAME_TYPE, 4, 0, 0, 0, 1];
         let full_handshake = [preface, &settings, &settings_ack, &request].concat();
         for length in 0..full_handshake.len() {

@@ -108,7 +108,8 @@ impl<C> Default for ResponseBuffers<C> {
 impl<C> ResponseBuffers<C> {
     /// Starts tracking a message for a connection from `host`. It counts until its last fragment is dropped.
     pub fn track(&mut self, connection: &Arc<C>, host: IpAddr, bytes: Bytes) -> SplitMessage<C> {
-        let (connection, has_progressed) = (Arc::clone(connection), AtomicBool::new(true));
+        let connection = Arc::clone(connection);
+        let has_progressed = AtomicBool::new(true);
         let message = Arc::new(UnreadMessage { connection, host, bytes: bytes.len() as u64, has_progressed });
         self.0.push(TrackedMessage { message: Arc::downgrade(&message), stalled_since: None });
         SplitMessage { rest: bytes, message }
@@ -153,7 +154,8 @@ fn largest_overdue<C>(
     buffered_messages: &[(Arc<UnreadMessage<C>>, Option<Moment>)],
     is_overdue: impl Fn(Option<Moment>) -> bool,
 ) -> Option<Arc<C>> {
-    let (mut by_host, mut by_connection) = (BTreeMap::new(), BTreeMap::new());
+    let mut by_host = BTreeMap::new();
+    let mut by_connection = BTreeMap::new();
     for (message, _) in buffered_messages {
         *by_host.entry(message.host).or_insert(0) += message.bytes;
         *by_connection.entry(Arc::as_ptr(&message.connection)).or_insert(0) += message.bytes;
@@ -187,7 +189,8 @@ mod tests {
         host: u8,
         messages: usize,
     ) -> Vec<SplitMessage<u32>> {
-        let (connection, host) = (Arc::new(connection), IpAddr::from([10, 0, 0, host]));
+        let connection = Arc::new(connection);
+        let host = IpAddr::from([10, 0, 0, host]);
         (0..messages).map(|_| buffers.track(&connection, host, vec![0; MESSAGE_BYTES].into())).collect()
     }
 

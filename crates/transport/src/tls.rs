@@ -159,7 +159,8 @@ impl NodeTls {
     /// Uses changed files for new connections. Keeps the previous certificates while the files are unusable.
     pub async fn reload_on_change(self) -> Infallible {
         // `None` at first, because the files may have changed since `open`.
-        let (mut loaded_files, mut last_problem) = (None, String::new());
+        let mut loaded_files = None;
+        let mut last_problem = String::new();
         loop {
             let read = |name| tokio::fs::read(self.dir.join(name)).map(Result::ok);
             let files = Some(futures::future::join_all([CA_FILE, CERTIFICATE_FILE, KEY_FILE].map(read)).await);
@@ -216,8 +217,10 @@ impl Listener for NodeTls {
 
 /// Reads the files, and verifies that they are still valid after `margin`.
 fn load(dir: &Path, host: &str, margin: Duration) -> Result<(TlsAcceptor, TlsClient), TlsError> {
-    let (certificate_path, key_path) = (dir.join(CERTIFICATE_FILE), dir.join(KEY_FILE));
-    let (chain, client) = (read_certificates(&certificate_path)?, TlsClient::for_directory(dir)?);
+    let certificate_path = dir.join(CERTIFICATE_FILE);
+    let key_path = dir.join(KEY_FILE);
+    let chain = read_certificates(&certificate_path)?;
+    let client = TlsClient::for_directory(dir)?;
     let name = server_name(host).map_err(|error| unusable(&certificate_path, error))?;
     let time = UnixTime::since_unix_epoch(Duration::from_secs(UnixTime::now().as_secs()) + margin);
     let verified = client.verifier.verify_server_cert(&chain[0], &chain[1..], &name, &[], time);

@@ -31,7 +31,8 @@ impl UnixSocketFirst {
 
 impl Connector for UnixSocketFirst {
     fn connect(&self, address: String) -> BoxFuture<'static, io::Result<Connection>> {
-        let (dir, fallback) = (HostDirectory::open(&self.state_dir), Arc::clone(&self.fallback));
+        let dir = HostDirectory::open(&self.state_dir);
+        let fallback = Arc::clone(&self.fallback);
         Box::pin(async move {
             // Socket errors are ignored; only the fallback's outcome is reported.
             match async { dir?.connect(&address).await }.await {

@@ -161,7 +161,8 @@ impl Pollutant {
             None => (0, 0),
         };
         let (high, index_high) = bands[band_index];
-        let (run, rise) = (i128::from(high - low), i128::from(index_high - index_low));
+        let run = i128::from(high - low);
+        let rise = i128::from(index_high - index_low);
         let doubled_numerator = 2 * (value - i128::from(low)) * rise + (2 * i128::from(index_low) + 1) * run;
         i32::try_from(doubled_numerator / (2 * run)).ok()
     }

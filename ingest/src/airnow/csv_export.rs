@@ -100,7 +100,8 @@ fn hourly_files(rows: &RecordBatch, date: Date) -> Vec<Vec<u8>> {
     let (year, month, day) = date.ymd();
     for row in 0..rows.num_rows() {
         let second = times.value(row).rem_euclid(24 * SECONDS_PER_HOUR);
-        let (hour, minute) = (second / SECONDS_PER_HOUR, second % SECONDS_PER_HOUR / 60);
+        let hour = second / SECONDS_PER_HOUR;
+        let minute = second % SECONDS_PER_HOUR / 60;
         let file = &mut files[hour as usize];
         for (index, cells) in columns.iter().enumerate() {
             file.extend_from_slice(if index == 0 { b"\"" } else { b"\",\"" });

@@ -52,7 +52,8 @@ impl<'a> DayFiles<'a> {
         date: Date,
         on_file_done: &dyn Fn(u64, u64),
     ) -> Result<DayFiles<'a>, Error> {
-        let (files, rows) = (dataset.files(date), DayRows::new(date, dataset.csv_bytes(date)));
+        let files = dataset.files(date);
+        let rows = DayRows::new(date, dataset.csv_bytes(date));
         let mut day = DayFiles { root: &dataset.root, date, files, rows, results: Vec::new(), buffer: Vec::new() };
         for (file_index, file) in files.iter().enumerate() {
             let result = day.read_file(file_index)?;
@@ -77,7 +78,8 @@ impl<'a> DayFiles<'a> {
 
     fn read_file(&mut self, file_index: usize) -> Result<FileResult, Error> {
         let file = &self.files[file_index];
-        let (entry, rejects) = (SourceEntry::new(file), RejectList::new(&file.path));
+        let entry = SourceEntry::new(file);
+        let rejects = RejectList::new(&file.path);
         let mut result = FileResult { entry, rejects, deferred_records: Vec::new() };
         if file.rejection.is_some() {
             result.entry.digest = digest_file(self.root, file, &mut self.buffer)?.digest;
@@ -110,7 +112,9 @@ impl<'a> DayFiles<'a> {
             if window.is_last() {
                 return Ok(());
             }
-            let (line, offset, is_truncated) = (records.next_line_number(), records.offset(), records.is_truncated());
+            let line = records.next_line_number();
+            let offset = records.offset();
+            let is_truncated = records.is_truncated();
             lines = line - 1;
             if is_truncated {
                 let prefix = window.text()[offset..][..RAW_BYTES_MAX].to_vec();

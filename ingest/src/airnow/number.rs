@@ -110,7 +110,8 @@ pub(crate) fn parse_short_decimal(text: &[u8]) -> Option<(ShortDecimal, &[u8])> 
     word ^= u64::from(negative) * u64::from(b'-' ^ b'0');
     word &= bytes_below(length);
     let point = find_byte(word, b'.');
-    let (mut digits, mut decimals) = (length, 0);
+    let mut digits = length;
+    let mut decimals = 0;
     if point != 0 {
         let point_index = point.trailing_zeros() / 8;
         let before = word & bytes_below(point_index);

@@ -146,7 +146,8 @@ impl<'a> Iterator for Records<'a> {
                 break line;
             }
         };
-        let (line, start) = (self.lines_before, first.start);
+        let line = self.lines_before;
+        let start = first.start;
         let plain_fields = split_plain(&self.text[first.clone()]);
         let end = if plain_fields.is_some() { first.end } else { self.consume_record(&first) };
         Some(RawRecord { line, start, text: &self.text[start..end], plain_fields })

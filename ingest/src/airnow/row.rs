@@ -182,7 +182,8 @@ impl DayRows {
         }
         let series = self.series_table.get_or_insert(record, latitude, longitude, site_parameter);
         // A day has fewer than 2^31 bytes, so line numbers and row indices fit in a `u32`.
-        let (line, file) = (line as u32, self.file.file_index);
+        let line = line as u32;
+        let file = self.file.file_index;
         self.accept(Row { series, line, file, minute, aqi, category, concentration, raw_concentration });
         Ok(())
     }
@@ -294,7 +295,8 @@ fn decode_utc(text: &[u8; UTC_BYTES]) -> Option<(Date, u16)> {
         return None;
     }
     let date = Date::new(digits(0, 4)?, digits(5, 7)? as u8, digits(8, 10)? as u8)?;
-    let (hour, minute) = (digits(11, 13)?, digits(14, 16)?);
+    let hour = digits(11, 13)?;
+    let minute = digits(14, 16)?;
     (hour < 24 && minute < 60).then(|| (date, hour * 60 + minute))
 }
 

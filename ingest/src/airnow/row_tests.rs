@@ -109,7 +109,8 @@ fn negative_zero_is_normalized() {
     for text in ["-0", "-0.0", "-0.00", "-0e3", "-1e-999"] {
         let mut rows = DayRows::new("20200810".parse().unwrap(), 0);
         push(&mut rows, &[(0, text), (1, text), (4, text), (6, text)]).unwrap();
-        let (row, series) = (rows.rows[0], rows.series_table.all_series()[0]);
+        let row = rows.rows[0];
+        let series = rows.series_table.all_series()[0];
         let numbers = [series.latitude, series.longitude, row.concentration, row.raw_concentration];
         assert_eq!(numbers.map(f64::to_bits), [0; 4], "{text}");
     }

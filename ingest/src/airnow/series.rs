@@ -163,7 +163,8 @@ impl SeriesTable {
         // The fifth quote opens the timestamp. The next four close it, enclose the parameter and open the
         // concentration.
         let head_end = quotes.nth(4)? + 1;
-        let (parameter_start, value_start) = (quotes.next()?, quotes.nth(2)? + 1);
+        let parameter_start = quotes.next()?;
+        let value_start = quotes.nth(2)? + 1;
         self.by_text.get(&text_hash(&text[..head_end], &text[parameter_start..value_start])).copied()
     }
 

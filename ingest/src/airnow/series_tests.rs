@@ -20,7 +20,8 @@ fn with_passes(files: &[Vec<u8>]) -> impl Iterator<Item = (&Vec<u8>, FilePass)> 
 }
 
 fn parse_with_fast_path(files: &[Vec<u8>]) -> (RecordBatch, Rejected) {
-    let (mut rows, mut rejected) = (empty_day(), Vec::new());
+    let mut rows = empty_day();
+    let mut rejected = Vec::new();
     for (file, pass) in with_passes(files) {
         rows.begin_file(pass);
         let on_skipped = |record: &RawRecord, cause| rejected.push((record.line, record.text.to_vec(), cause));
@@ -30,7 +31,8 @@ fn parse_with_fast_path(files: &[Vec<u8>]) -> (RecordBatch, Rejected) {
 }
 
 fn parse_with_slow_path(files: &[Vec<u8>]) -> (RecordBatch, Rejected) {
-    let (mut rows, mut rejected) = (empty_day(), Vec::new());
+    let mut rows = empty_day();
+    let mut rejected = Vec::new();
     for (file, pass) in with_passes(files) {
         rows.begin_file(pass);
         for record in Records::new(file, 0, true) {
@@ -53,7 +55,9 @@ fn check(files: &[Vec<u8>], context: &str) {
 
 /// Returns the number of rows that take the fast path, and the total number of rows.
 fn count_fast_path_rows(files: &[Vec<u8>]) -> (usize, usize) {
-    let (mut rows, mut fast, mut total) = (empty_day(), 0, 0);
+    let mut rows = empty_day();
+    let mut fast = 0;
+    let mut total = 0;
     for (file, pass) in with_passes(files) {
         rows.begin_file(pass);
         let mut records = Records::new(file, 0, true);
@@ -111,7 +115,8 @@ fn random_files(random: &mut Rng) -> Vec<Vec<u8>> {
                     .unwrap();
                 let category =
                     random.choice(if is_edge_case { ["200", "1.5", "-128"] } else { ["1", "-999", "6"] }).unwrap();
-                let (value, raw) = (random_measurement(random), random_measurement(random));
+                let value = random_measurement(random);
+                let raw = random_measurement(random);
                 file += &format!(
                     "{head},\"2020-08-10T0{hour}:{minute:02}\",{parameter},\"{value}\",{unit},\"{raw}\",\"{aqi}\",\
                      \"{category}\",{tail}\n"

@@ -405,6 +405,7 @@ fn identify_date_matches_parse_date() {
             assert_eq!(identify_date(&dataset, day, LAYOUT).unwrap(), (parsed.id, parsed.csv_bytes), "{name} {day}");
         }
     }
-    let (day, other) = (date("20200810"), tree.dataset().with_name("other"));
+    let day = date("20200810");
+    let other = tree.dataset().with_name("other");
     assert_ne!(identify_date(&other, day, LAYOUT).unwrap(), identify_date(&tree.dataset(), day, LAYOUT).unwrap());
 }

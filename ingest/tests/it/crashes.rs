@@ -18,7 +18,8 @@ use crate::tree::{Tree, row};
 /// Returns a disk that allows `changes` file changes and fails all later ones, and a counter of those failures.
 fn disk_failing_after(changes: usize) -> (Disk, Arc<AtomicUsize>) {
     let failures = Arc::new(AtomicUsize::new(0));
-    let (remaining, failure_count) = (AtomicUsize::new(changes), Arc::clone(&failures));
+    let remaining = AtomicUsize::new(changes);
+    let failure_count = Arc::clone(&failures);
     let disk = Disk::gated(move |_, _| {
         let allowed = remaining.fetch_update(Ordering::SeqCst, Ordering::SeqCst, |remaining| remaining.checked_sub(1));
         allowed.map(drop).map_err(|_| {
@@ -91,7 +92,8 @@ fn crash_leaves_replica_complete_or_absent() {
     tree.run();
     let cache = Cache::open(tree.cache()).unwrap();
     let replica = PartitionReplica::from_cache(&cache, &cache.manifest().partitions[0]).unwrap();
-    let (id, dir) = (replica.id(), tree.dir.path().join("copies"));
+    let id = replica.id();
+    let dir = tree.dir.path().join("copies");
     let open = |disk: &Disk| {
         ReplicaStore::open(&dir, disk, |_, _| {}).map(|(replicas, unusable)| {
             assert!(unusable.is_empty(), "{unusable:?}");

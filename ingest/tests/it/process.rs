@@ -162,7 +162,8 @@ fn usage_and_configuration_errors_exit_with_2() {
 fn configured_cache_applies_only_to_its_dataset() {
     let tree = Tree::empty();
     tree.write("20200810/20200810-01.csv", row("a"));
-    let (root, config) = (tree.root(), tree.dir.path().join("c.json"));
+    let root = tree.root();
+    let config = tree.dir.path().join("c.json");
     let write_config = |dataset: &Path| {
         let cache = tree.dir.path().join("elsewhere");
         let json = serde_json::json!({"dataset": {"root": dataset, "cache": cache}});
@@ -181,7 +182,8 @@ fn configured_cache_applies_only_to_its_dataset() {
 #[test]
 fn configured_name_overrides_directory_name() {
     let dir = tempfile::tempdir().unwrap();
-    let (root, config) = (dir.path().join("some-folder"), dir.path().join("c.json"));
+    let root = dir.path().join("some-folder");
+    let config = dir.path().join("c.json");
     run_and_check(&["generate", path_str(&root), "--days", "1", "--sites", "3"], 0, &[]);
     let ingested_name = |dataset: Value| {
         fs::write(&config, serde_json::json!({ "dataset": dataset }).to_string()).unwrap();

@@ -333,7 +333,9 @@ fn reports_malformed_files_and_ingests_the_rest() {
         (&|text| format!("\u{feff}{}", text.replace('\n', "\r\n")).into_bytes(), None, 0, 0),
         (&|text| text.replace("\"", "").replace(", ", " ").into_bytes(), None, 0, 0),
     ];
-    let (mut accepted_rows, mut rejected_rows, mut expected_rejections) = (generated.rows, 0, Vec::new());
+    let mut accepted_rows = generated.rows;
+    let mut rejected_rows = 0;
+    let mut expected_rejections = Vec::new();
     for (index, (corrupt, rejection, lost_rows, invalid_rows)) in cases.iter().enumerate() {
         let name = format!("202008{}/202008{}-{:02}.csv", 10 + index, 10 + index, index);
         let path = tree.root().join("data").join(&name);

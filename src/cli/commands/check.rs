@@ -20,7 +20,8 @@ pub fn run(global: &GlobalArgs, arguments: &ListArgs) -> Result<Exit, CliError> 
             for flow in &metrics.flows {
                 let FlowMetrics { flow: team, active, queued, admitted, refused, displaced, charged_us, .. } = flow;
                 let format_wait = |us: Option<u64>| us.map(|us| us.to_string()).unwrap_or_default();
-                let (p50, p99) = (format_wait(flow.wait_p50_us), format_wait(flow.wait_p99_us));
+                let p50 = format_wait(flow.wait_p50_us);
+                let p99 = format_wait(flow.wait_p99_us);
                 println!("{team},{active},{queued},{admitted},{refused},{displaced},{p50},{p99},{charged_us}");
             }
         }

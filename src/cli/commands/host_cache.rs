@@ -59,7 +59,9 @@ fn render(mut report: CacheReport) -> String {
     };
     let [hits, misses, evictions, corrupt_count] =
         [report.hits, report.misses, report.evictions, report.corrupt].map(format_count);
-    let (count, used, capacity) = (report.entries.len(), format_bytes(report.bytes), format_bytes(report.bytes_max));
+    let count = report.entries.len();
+    let used = format_bytes(report.bytes);
+    let capacity = format_bytes(report.bytes_max);
     format!(
         "{entries}entries {count}, {used} of {capacity}; hits {hits}, misses {misses}, evictions {evictions}, corrupt \
              {corrupt_count}\n"

@@ -133,7 +133,8 @@ fn cut(target: &Target, link: &str, config_flag: &str) -> Result<String, CliErro
     let ends = link.split_once('-').ok_or_else(|| {
         CliError::new(Exit::USAGE, format!("invalid link {link:?}")).hint("specify two node ids, such as A-B")
     })?;
-    let (a, b) = (target.configured_node_id(ends.0)?, target.configured_node_id(ends.1)?);
+    let a = target.configured_node_id(ends.0)?;
+    let b = target.configured_node_id(ends.1)?;
     if a == b {
         return Err(CliError::new(
             Exit::USAGE,

@@ -56,7 +56,8 @@ pub async fn open(global: &GlobalArgs, query: &QueryKind, interrupt: &Interrupt)
                 error
             }
         })?;
-        let (report, cache) = (&staged.prepared.report, &staged.prepared.cache);
+        let report = &staged.prepared.report;
+        let cache = &staged.prepared.cache;
         if let Some(first) = report.rejects.first() {
             eprintln!(
                 "warning: the query omits {} of {file}; the first is {first}",

@@ -27,7 +27,8 @@ const CLEANUP_TIMEOUT: Duration = Duration::from_secs(1);
 pub fn run(global_args: &GlobalArgs, arguments: &LogsArgs) -> Result<Exit, CliError> {
     let interrupt = Interrupt::listen(CLEANUP_TIMEOUT)?;
     let runtime = target::io_runtime()?;
-    let (id, _runtime_guard) = (NodeId::from(arguments.id.as_str()), runtime.enter());
+    let id = NodeId::from(arguments.id.as_str());
+    let _runtime_guard = runtime.enter();
     let target =
         global_args.leader.is_empty().then(|| Target::read(global_args, &OverrideArgs::default())).transpose()?;
     let client = match &target {

@@ -80,7 +80,8 @@ pub fn force_majority(global_args: &GlobalArgs, is_confirmed: bool) -> Result<Ex
 pub fn rotate_key(global_args: &GlobalArgs) -> Result<Exit, CliError> {
     let (rotation, _) = call_members(global_args, MemberConnection::rotate_key)?;
     let count = rotation.updated.len();
-    let (nodes, verb) = (plural(count, "node"), agree(count, "has", "have"));
+    let nodes = plural(count, "node");
+    let verb = agree(count, "has", "have");
     println!("{nodes} now {verb} the new key; the old key is no longer accepted");
     if rotation.unreachable.is_empty() {
         return Ok(Exit::OK);

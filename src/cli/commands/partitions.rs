@@ -58,7 +58,8 @@ fn render_matrix(status: &NodeStatus) -> String {
     headings.extend(members.iter().map(NodeId::as_str));
     headings.extend((!is_single_table).then_some("table"));
     let mut table = TextTable::new(&headings);
-    let (mut assigned_count, mut present_count) = (0, 0);
+    let mut assigned_count = 0;
+    let mut present_count = 0;
     for partition in &status.partitions {
         let rows = partition.rows.map(format_count).unwrap_or_default();
         let mut row = vec![

@@ -74,7 +74,8 @@ pub fn run(global_args: &GlobalArgs, arguments: &ListArgs) -> Result<Exit, CliEr
 fn render_members(status: &NodeStatus) -> String {
     let mut table = TextTable::new(&["member", "state", ">for", "reason"]);
     for member in &status.members {
-        let (id, state_age) = (member.process_id.to_string(), format!("{} s", member.liveness_ms / 1000));
+        let id = member.process_id.to_string();
+        let state_age = format!("{} s", member.liveness_ms / 1000);
         table.add_row(vec![id, member.liveness.clone(), state_age, member.liveness_reason.clone()]);
     }
     table.render()

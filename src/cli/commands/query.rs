@@ -148,7 +148,8 @@ pub fn run_until(
     let outcome = runtime.block_on(async {
         if let Some(client) = client.transpose()? {
             let client = if options.no_resume { client.without_resuming() } else { client };
-            let (spec, started) = (build_spec(query.clone(), options), Instant::now());
+            let spec = build_spec(query.clone(), options);
+            let started = Instant::now();
             let footer = match look_up_cached(global_args, &client, &spec, options).await {
                 Some(cached) => print_cached(cached, started, options, interrupt, &mut timing)?,
                 None => query_leader(&client, spec, options, interrupt, &mut timing, &mut chunks).await?,
@@ -318,7 +319,8 @@ fn print_cached(
     interrupt: &Interrupt,
     timing: &mut ClientTiming,
 ) -> Result<Option<Footer>, CliError> {
-    let (elapsed, row_count) = (started.elapsed(), rows.iter().map(|slice| slice.rows() as u64).sum());
+    let elapsed = started.elapsed();
+    let row_count = rows.iter().map(|slice| slice.rows() as u64).sum();
     let mut printer = Printer { options, interrupt, writer: None, wide: None };
     // Like the Leader, emit an empty batch so that an empty result still has its columns.
     let empty_batch = rows.is_empty().then(|| RecordBatch::new_empty(Arc::clone(&schema)).into());

@@ -137,7 +137,8 @@ impl Tester<'_> {
     async fn check_single_request(&self) -> Result<SingleRequestOutcome, String> {
         let started = Instant::now();
         let mut reader = self.client.open(self.spec()).await.map_err(describe_failure)?;
-        let (mut rows, mut chunks) = (0, 0);
+        let mut rows = 0;
+        let mut chunks = 0;
         while let Some(batch) = reader.next().await {
             rows += batch.map_err(describe_failure)?.num_rows() as u64;
             chunks += 1;
@@ -199,7 +200,9 @@ impl Tester<'_> {
         let (chunks, records) =
             chunks.zip(records).ok_or("the Leader reported no totals, although the request waited for them")?;
         let mut stream = self.client.node().stream(id, 0, None).await.map_err(describe_failure)?;
-        let (mut streamed_batches, mut schema, mut has_footer) = (Vec::new(), None, false);
+        let mut streamed_batches = Vec::new();
+        let mut schema = None;
+        let mut has_footer = false;
         while let Some(message) = stream.next().await {
             let message = message.map_err(describe_failure)?;
             let expected_indexes = streamed_batches.len() as u64..;
@@ -330,7 +333,8 @@ struct SingleRequestOutcome {
 impl Display for SingleRequestOutcome {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         let SingleRequestOutcome { rows, chunks, elapsed, routes } = self;
-        let (rows, chunks) = (plural(rows, "row"), plural(chunks, "chunk"));
+        let rows = plural(rows, "row");
+        let chunks = plural(chunks, "chunk");
         write!(f, "{rows} in {chunks} in {:.3} s; routes {}", elapsed.as_secs_f64(), routes.join(", "))
     }
 }

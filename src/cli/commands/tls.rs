@@ -69,7 +69,8 @@ pub fn run(global_args: &GlobalArgs, TlsCommand::Init { mut hosts }: TlsCommand)
     let target = has_cluster.then(|| Target::read(global_args, &OverrideArgs::default())).transpose()?;
     let config = target.as_ref().map(|target| &*target.config);
     let state_dir = config.map_or_else(local_state::state_path, |config| config.state_dir.clone());
-    let (own_dir, own_hosts) = (state_dir.join(TLS_DIR), target.iter().flat_map(local_hosts).collect::<BTreeSet<_>>());
+    let own_dir = state_dir.join(TLS_DIR);
+    let own_hosts = target.iter().flat_map(local_hosts).collect::<BTreeSet<_>>();
     if own_dir.join(CERTIFICATE_FILE).exists() && !state_dir.join(CA_DIR).join(CA_KEY_FILE).exists() {
         let message = format!("{} has a certificate that was issued elsewhere", own_dir.display());
         return Err(CliError::new(Exit::USAGE, message)
@@ -107,7 +108,8 @@ pub fn run(global_args: &GlobalArgs, TlsCommand::Init { mut hosts }: TlsCommand)
 /// Checks that a node on `host` can start. If the whole cluster is on that host, missing certificates are created,
 /// because nothing needs to be distributed.
 pub fn prepare_host(target: &Target, host: &str) -> Result<(), CliError> {
-    let (config, dir) = (&target.config, target.config.tls_dir());
+    let config = &target.config;
+    let dir = target.config.tls_dir();
     if !config.uses_tls() {
         return Ok(());
     }
@@ -212,7 +214,8 @@ impl Authority {
 }
 
 fn certificate_params(subject: &str, names: Vec<String>, days: u32) -> Result<CertificateParams, rcgen::Error> {
-    let (mut params, now) = (CertificateParams::new(names)?, rcgen::date_time_ymd(1970, 1, 1) + os::unix_time());
+    let mut params = CertificateParams::new(names)?;
+    let now = rcgen::date_time_ymd(1970, 1, 1) + os::unix_time();
     params.distinguished_name.push(DnType::CommonName, subject);
     // The clocks of other hosts may be behind.
     (params.not_before, params.not_after) = (now - DAY, now + DAY * days);

@@ -60,7 +60,8 @@ pub fn run(global_args: &GlobalArgs, command: TokenCommand) -> Result<Exit, CliE
             // The secret is generated here, so the request has only its hash and can be repeated after a failover.
             let digits = key_file::generate().map_err(|error| CliError::from_error(Exit::FAILED, &error))?;
             let secret = format!("{TOKEN_PREFIX}{digits}");
-            let (hash, created_s) = (token_hash(&secret), os::unix_time().as_secs());
+            let hash = token_hash(&secret);
+            let created_s = os::unix_time().as_secs();
             let name = name.unwrap_or_else(|| format!("{role}-{hash:.8}"));
             let expires_s = expires.map(|lifetime| created_s + lifetime.as_secs());
             let token = AccessToken {

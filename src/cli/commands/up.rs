@@ -183,8 +183,11 @@ async fn follow_port(target: &mut Target, started: &mut [NodeProcess]) -> Result
 /// Waits until every started process serves and has loaded its partitions. Fails if one of them exits.
 pub async fn wait_until_serving(target: &Target, started: &mut [NodeProcess]) -> Result<Vec<NodeStatus>, CliError> {
     let start = Instant::now();
-    let (mut last_all_responding_at, mut idle_since) = (start, None);
-    let (mut rows_loaded, mut last_progress_at, mut has_reported) = (0, start, false);
+    let mut last_all_responding_at = start;
+    let mut idle_since = None;
+    let mut rows_loaded = 0;
+    let mut last_progress_at = start;
+    let mut has_reported = false;
     loop {
         check_running(started)?;
         let polled_at = Instant::now();

@@ -117,7 +117,8 @@ pub fn retire(config: &Config, id: &NodeId, directory: RetiredDirectory) -> Resu
 /// Renames a node's directory, `ID@PORT`, after the node's port has changed.
 pub fn rename_node_dir(id: &NodeId, old_port: u16, new_port: u16) -> Result<(), CliError> {
     let nodes_dir = state_path().join("nodes");
-    let (previous, target) = (nodes_dir.join(format!("{id}@{old_port}")), nodes_dir.join(format!("{id}@{new_port}")));
+    let previous = nodes_dir.join(format!("{id}@{old_port}"));
+    let target = nodes_dir.join(format!("{id}@{new_port}"));
     let prefix = format!("{id}@");
     let entries = fs::read_dir(&nodes_dir).into_iter().flatten().flatten();
     let node_entries = entries.filter(|entry| entry.file_name().to_string_lossy().starts_with(&prefix));
@@ -174,7 +175,8 @@ impl NodeAddress {
     /// needs no TLS, unless `is_plaintext` is set, as for a container with a published port.
     pub fn advertised(address: &str, is_plaintext: bool) -> NodeAddress {
         let (host, port) = address.rsplit_once(':').unwrap_or((address, ""));
-        let (host, port) = (host.trim_matches(['[', ']']).to_owned(), port.parse().unwrap_or_default());
+        let host = host.trim_matches(['[', ']']).to_owned();
+        let port = port.parse().unwrap_or_default();
         let wildcard = if host.parse::<IpAddr>().is_ok_and(|ip| ip.is_ipv6()) { "::" } else { "0.0.0.0" };
         let bind_host = if is_loopback(&host) && !is_plaintext { host.clone() } else { wildcard.to_owned() };
         NodeAddress { host, port, bind_address: Some((bind_host, port)) }

@@ -106,7 +106,8 @@ mod tests {
     #[test]
     fn symlinks_and_sockets_are_not_replaced() {
         let directory = tempfile::tempdir().unwrap();
-        let (target, link) = (directory.path().join("target"), directory.path().join("link"));
+        let target = directory.path().join("target");
+        let link = directory.path().join("link");
         fs::write(&target, "old").unwrap();
         std::os::unix::fs::symlink(&target, &link).unwrap();
         let (mut out, part) = open(Some(&link)).unwrap();

@@ -155,7 +155,8 @@ fn render_bar(start: Duration, end: Duration, total: Duration) -> String {
         return String::new();
     }
     let cell = |time: Duration| (time.as_secs_f64() / total.as_secs_f64() * BAR_CELLS).round() as usize;
-    let (first, last) = (cell(start), cell(end));
+    let first = cell(start);
+    let last = cell(end);
     let marks = if last > first { "█".repeat(last - first) } else { "▏".to_owned() };
     format!("{}{marks}", " ".repeat(first))
 }

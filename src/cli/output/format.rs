@@ -74,7 +74,8 @@ impl OutputFileFormat {
                 *encoding
             }
             (Some((suffix, ..)), Some(requested)) => {
-                let (name, supported) = (format_name(requested), supported_extensions());
+                let name = format_name(requested);
+                let supported = supported_extensions();
                 return Err(format!(
                     "--format {name} conflicts with the file extension .{suffix}; supported extensions: {supported}"
                 ));

@@ -48,7 +48,8 @@ pub fn render_nodes(snapshot: &ClusterSnapshot) -> String {
     let total_rows: u64 = hosts.values().map(|(_, rows)| rows).sum();
     for (host, (partitions, rows)) in hosts {
         let percent = 100.0 * rows as f64 / total_rows.max(1) as f64;
-        let (partitions, rows) = (plural(partitions, "partition"), plural(format_count(rows), "row"));
+        let partitions = plural(partitions, "partition");
+        let rows = plural(format_count(rows), "row");
         text += &format!("data on {host}: {partitions}, {rows}, {percent:.0} %\n");
     }
     text

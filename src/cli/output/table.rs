@@ -223,7 +223,8 @@ mod tests {
 
     #[test]
     fn shortens_text_before_omitting_columns_and_never_shortens_numbers() {
-        let (header, row) = (["site", ">rows", "team"], ["Crescent City Airport", "1234567890123456", "green"]);
+        let header = ["site", ">rows", "team"];
+        let row = ["Crescent City Airport", "1234567890123456", "green"];
         assert_eq!(
             render_fitted(&header, &row, 46).lines().last(),
             Some("Crescent City Airport  1234567890123456  green")

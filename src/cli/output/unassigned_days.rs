@@ -43,8 +43,8 @@ mod tests {
             team: team.map(Team::from),
             rows,
         };
-        let (first, second) =
-            (days("20200925", "20200925", None, Some(5)), days("20201001", "20201009", None, Some(1_000)));
+        let first = days("20200925", "20200925", None, Some(5));
+        let second = days("20201001", "20201009", None, Some(1_000));
         let green_days = days("20200811", "20200811", Some("green"), None);
         let other_table_days = UnassignedDays { table: Some("other".to_owned()), ..second.clone() };
         let render = |unassigned: &[UnassignedDays]| {

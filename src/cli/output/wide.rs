@@ -73,8 +73,9 @@ impl WideTable {
         let number = |names| read(names, DataType::Float64).map(|column| column.as_primitive::<Float64Type>().clone());
         let times = read(TIME, DataType::Timestamp(TimeUnit::Second, self.zone.clone()))?;
         let keys = [text(ID)?, text(&["source"])?, text(&["parameter"])?, text(&["unit"])?, text(&["variant"])?];
-        let (names, values, position) =
-            (text(&["site_name"])?, number(VALUE)?, [number(&["latitude"])?, number(&["longitude"])?]);
+        let names = text(&["site_name"])?;
+        let values = number(VALUE)?;
+        let position = [number(&["latitude"])?, number(&["longitude"])?];
 
         let valid = find(&["valid"]).and_then(|column| column.as_boolean_opt());
         let mut known = HashMap::new();
@@ -117,7 +118,8 @@ impl WideTable {
             ("latitude".to_owned(), Arc::new(sites().map(|site| site.position[0]).collect::<Float64Array>())),
             ("longitude".to_owned(), Arc::new(sites().map(|site| site.position[1]).collect::<Float64Array>())),
         ];
-        let (mut notes, mut averaged) = (vec![format!("--wide wrote {}", plural(rows.len(), "row"))], 0usize);
+        let mut notes = vec![format!("--wide wrote {}", plural(rows.len(), "row"))];
+        let mut averaged = 0usize;
         for (key, column) in &self.column_numbers {
             let rules = Rules::new(&key[0], &key[1]);
             let means = rows.iter().map(|row| {

@@ -35,7 +35,8 @@ pub fn create(arguments: &NodeArgs) -> Result<NodeAddress, CliError> {
         None => NodeAddress::with_free_port(Ipv4Addr::LOCALHOST.into(), Some(DEFAULT_PORT))
             .map_err(|error| create_error(&error))?,
     };
-    let (id, team) = (arguments.id.as_deref().unwrap_or("N1"), arguments.team.as_deref().unwrap_or(DEFAULT_TEAM));
+    let id = arguments.id.as_deref().unwrap_or("N1");
+    let team = arguments.team.as_deref().unwrap_or(DEFAULT_TEAM);
     let root = match &arguments.data {
         Some(data) if project().directory.as_os_str().is_empty() => data.clone(),
         Some(data) => std::path::absolute(data).map_err(|error| create_error(&error))?,

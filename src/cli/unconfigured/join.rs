@@ -155,7 +155,8 @@ async fn request_join_with_retry(
             "no address is known for the cluster; use `overlay node --join HOST:PORT`",
         ));
     }
-    let (deadline, mut has_reported) = (Instant::now() + LEADER_WAIT_MAX, false);
+    let deadline = Instant::now() + LEADER_WAIT_MAX;
+    let mut has_reported = false;
     loop {
         match request_join(peers, &application, access, must_share_key).await {
             Err(failure) if application.id.is_none() && is_transient(&failure) && Instant::now() < deadline => {

@@ -65,7 +65,8 @@ async fn check_seed(seed: u64, engine: &Engine) -> SeedOutcome {
     let allow_partial = random.u8(0..3) == 0;
     let context = cluster.context(allow_partial);
     let mut reader = LeafReader::new(Arc::clone(&context), cluster.leaf(limit));
-    let (mut rows, mut error) = (Vec::new(), None);
+    let mut rows = Vec::new();
+    let mut error = None;
     while let Some(batch) = reader.next().await {
         match batch {
             Ok(block) => rows.extend(values(&block.into_batch().expect("the batch decodes"))),
@@ -168,7 +169,8 @@ async fn result_is_complete_without_faults() {
         let has_faults =
             |cluster: &SimulatedCluster| cluster.traffic.faults.lock().unwrap().iter().any(|fault| *fault != "none");
         let mut reader = LeafReader::new(cluster.context(false), cluster.leaf(None));
-        let (mut rows, mut failed) = (Vec::new(), false);
+        let mut rows = Vec::new();
+        let mut failed = false;
         while let Some(batch) = reader.next().await {
             match batch {
                 Ok(block) => rows.extend(values(&block.into_batch().expect("the batch decodes"))),
@@ -234,7 +236,8 @@ async fn read_naively(cluster: &SimulatedCluster) -> Vec<i64> {
 #[tokio::test]
 async fn naive_reader_duplicates_and_loses_rows() {
     let engine = engine();
-    let (mut duplicated, mut lost) = (0, 0);
+    let mut duplicated = 0;
+    let mut lost = 0;
     for seed in 0..SEEDS / 4 {
         let (cluster, _relays) = generate_cluster(seed, &engine, FaultMode::Random);
         let rows = read_naively(&cluster).await;
@@ -250,7 +253,8 @@ async fn naive_reader_duplicates_and_loses_rows() {
 #[tokio::test]
 async fn one_cut_link_loses_no_rows_with_two_replicas() {
     let engine = engine();
-    let (mut cut_runs, mut naive_wrong_runs) = (0, 0);
+    let mut cut_runs = 0;
+    let mut naive_wrong_runs = 0;
     for seed in seeds() {
         let _guard = SeedGuard(seed);
         let (cluster, _relays) = generate_cluster(seed, &engine, FaultMode::OneCut);
@@ -342,9 +346,12 @@ fn expected_groups<'a>(rows: impl Iterator<Item = &'a Vec<i64>>) -> Groups {
 #[tokio::test]
 async fn groups_count_every_row_once_wherever_they_are_merged() {
     let engine = engine();
-    let (mut complete, mut partial, mut rejected) = (0, 0, 0);
+    let mut complete = 0;
+    let mut partial = 0;
+    let mut rejected = 0;
     // The numbers of blocks and calls in runs without faults.
-    let (mut blocks, mut calls) = (0, 0);
+    let mut blocks = 0;
+    let mut calls = 0;
     for seed in seeds() {
         let _guard = SeedGuard(seed);
         let (cluster, _relays) = generate_cluster(seed, &engine, FaultMode::Random);

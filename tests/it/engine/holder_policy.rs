@@ -24,7 +24,8 @@ use crate::support::random_cluster::HOUR;
 
 /// Plans an expression with a plain DataFusion session, which has no allow-list.
 fn plan_unchecked(sql: &str) -> Arc<dyn PhysicalExpr> {
-    let (session, schema) = (SessionContext::new(), observations().to_dfschema().expect("the table schema is valid"));
+    let session = SessionContext::new();
+    let schema = observations().to_dfschema().expect("the table schema is valid");
     session.create_physical_expr(session.parse_sql_expr(sql, &schema).expect(sql), &schema).expect(sql)
 }
 
@@ -54,7 +55,8 @@ fn grouped_count_scan(keys: &[&str], extra_keys: usize) -> ZoneScan {
 
 /// Runs a scan, and returns the number of zones received and the concatenated failure messages.
 async fn run_scan(node: &SingleNodeFixture, scan: ZoneScan) -> (usize, String) {
-    let (partition_ids, forwarding) = (node.relay.store.ids(), (forwarding::STRATEGIES[0].make)());
+    let partition_ids = node.relay.store.ids();
+    let forwarding = (forwarding::STRATEGIES[0].make)();
     let request = ScanRequest {
         query: QueryId(1),
         attempt: 0,
@@ -71,7 +73,8 @@ async fn run_scan(node: &SingleNodeFixture, scan: ZoneScan) -> (usize, String) {
         scan: Arc::new(scan),
         limit: None,
     };
-    let (mut zones, mut errors) = (0, String::new());
+    let mut zones = 0;
+    let mut errors = String::new();
     for message in node.relay.run(request, CancelToken::default(), Output::ForPeer).collect::<Vec<_>>().await {
         match message {
             ScanMessage::Zones(results) => zones += results.len(),

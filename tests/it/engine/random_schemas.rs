@@ -34,11 +34,15 @@ fn nodes(table: &StoredTable) -> [(&'static str, SingleNodeFixture); 3] {
 /// Set `OVERLAY_SEEDS` to run other seeds.
 #[tokio::test]
 async fn fast_paths_match_the_reference_on_random_schemas() {
-    let (mut statements, mut with_rows, mut failures) = (0, 0, Vec::new());
+    let mut statements = 0;
+    let mut with_rows = 0;
+    let mut failures = Vec::new();
     for seed in seeds(0..12) {
-        let (generated, mut rng) = (RandomTable::new(seed), Rng::with_seed(!seed));
+        let generated = RandomTable::new(seed);
+        let mut rng = Rng::with_seed(!seed);
         let table = StoredTable::new(&generated, seed);
-        let (nodes, failures_before) = (nodes(&table), failures.len());
+        let nodes = nodes(&table);
+        let failures_before = failures.len();
         let mut expected: Vec<String> = table.original_rows.iter().flat_map(format_as_stored).collect();
         expected.sort();
         for (place, node) in &nodes {
@@ -75,7 +79,8 @@ async fn fast_paths_match_the_reference_on_random_schemas() {
 fn random_query(rng: &mut Rng, table: &RandomTable) -> String {
     let columns: Vec<&ColumnDef> = table.schema.columns.iter().filter(|column| !column.data_type.is_nested()).collect();
     let [first, second] = [0; 2].map(|_| columns[rng.usize(..columns.len())]);
-    let (key, value) = (&first.name, &second.name);
+    let key = &first.name;
+    let value = &second.name;
     let mut conditions: Vec<String> = (0..rng.usize(..3)).map(|_| random_condition(rng, table)).collect();
     let direction = |rng: &mut Rng| rng.choice(["", " DESC", " NULLS FIRST", " DESC NULLS LAST"]).unwrap();
     let (items, tail) = match rng.u8(..8) {
@@ -110,7 +115,8 @@ fn random_condition(rng: &mut Rng, table: &RandomTable) -> String {
         Some((tag, field)) => [tag, field][rng.usize(..2)],
         None => rng.usize(..table.rows.num_columns()),
     };
-    let (name, values) = (&table.schema.columns[column].name, table.rows.column(column));
+    let name = &table.schema.columns[column].name;
+    let values = table.rows.column(column);
     let [first, second] = [0; 2].map(|_| literal(values, rng.usize(..values.len())));
     match (first.zip(second), rng.u8(..8)) {
         (None, _) | (_, 0) => format!("{name} IS {}NULL", rng.choice(["", "NOT "]).unwrap()),

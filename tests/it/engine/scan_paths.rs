@@ -315,7 +315,8 @@ fn random_condition(random: &mut Rng) -> String {
 
 #[tokio::test]
 async fn all_scan_paths_return_the_same_rows() {
-    let (mut queries, mut rows) = (0, 0);
+    let mut queries = 0;
+    let mut rows = 0;
     for seed in 0..2 {
         let node = SingleNodeFixture::new(seed);
         let mut random = Rng::with_seed(seed ^ 0x5eed);
@@ -395,7 +396,8 @@ pub(crate) struct IngestedDataset {
 impl IngestedDataset {
     pub(crate) fn new(seed: u64) -> IngestedDataset {
         let directory = tempfile::tempdir().expect("the temporary directory is writable");
-        let (root, cache) = (directory.path().join("generated"), directory.path().join("cache"));
+        let root = directory.path().join("generated");
+        let cache = directory.path().join("cache");
         generate(&root, &GenerateOptions { days: 3, sites: 25, seed, ..GenerateOptions::default() })
             .expect("the dataset can be generated");
         let dataset = Dataset::open(&root).expect("the dataset was just generated");

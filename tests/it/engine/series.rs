@@ -60,7 +60,9 @@ async fn window_frames_match_the_reference() {
         "ORDER BY aqi GROUPS 1 PRECEDING",
         "",
     ];
-    let (ingested, mut random, mut rows) = (IngestedDataset::new(41), Rng::with_seed(41), 0);
+    let ingested = IngestedDataset::new(41);
+    let mut random = Rng::with_seed(41);
+    let mut rows = 0;
     let nodes = nodes(&ingested);
     for window in windows {
         let calls = functions.map(|function| format!("{function} OVER (PARTITION BY full_aqs_id {window})")).join(", ");
@@ -101,7 +103,9 @@ async fn aggregates_match_the_reference() {
 
 #[tokio::test]
 async fn joins_match_the_reference() {
-    let (ingested, mut random, mut rows) = (IngestedDataset::new(43), Rng::with_seed(43), 0);
+    let ingested = IngestedDataset::new(43);
+    let mut random = Rng::with_seed(43);
+    let mut rows = 0;
     for node in nodes(&ingested) {
         for (join, on) in [
             ("JOIN", "a.utc = b.utc"),
@@ -197,7 +201,8 @@ async fn rows_of_other_nodes_are_put_in_time_order() {
     };
     let rows = async |statement: String| cluster.query(sql(&statement)).await.expect("the query succeeds").rows;
     // A computed key is left to DataFusion.
-    let (by_series, sorted) = (statement("full_aqs_id"), statement("full_aqs_id || '.'"));
+    let by_series = statement("full_aqs_id");
+    let sorted = statement("full_aqs_id || '.'");
     assert!(rows(format!("EXPLAIN {by_series}")).await.join("\n").contains("SeriesExec"));
     assert!(!rows(format!("EXPLAIN {sorted}")).await.join("\n").contains("SeriesExec"));
     assert!(rows(by_series).await == rows(sorted).await);

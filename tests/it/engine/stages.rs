@@ -108,7 +108,8 @@ fn needs_distinct_values(sql: &str) -> bool {
 
 /// Returns whether two rows are equal, allowing for rounding errors in the aggregates.
 pub(super) fn rows_match(row: &str, other: &str, key_count: usize) -> bool {
-    let (row, other): (Vec<&str>, Vec<&str>) = (row.split('|').collect(), other.split('|').collect());
+    let row: Vec<&str> = row.split('|').collect();
+    let other: Vec<&str> = other.split('|').collect();
     let is_close = |(index, (cell, expected)): (usize, (&&str, &&str))| {
         let numbers = cell.parse::<f64>().ok().zip(expected.parse::<f64>().ok()).filter(|_| index >= key_count);
         cell == expected || numbers.is_some_and(|(a, b)| (a - b).abs() <= 1e-9 * a.abs().max(b.abs()))
@@ -127,7 +128,9 @@ async fn partial_aggregates_match_the_reference() {
     let mut random = Rng::with_seed(21);
     // Each pair counts (all statements, pushed-down statements). Statements that need distinct values are counted
     // separately.
-    let (mut distinct_counts, mut plain_counts, mut groups) = ((0, 0), (0, 0), 0);
+    let mut distinct_counts = (0, 0);
+    let mut plain_counts = (0, 0);
+    let mut groups = 0;
     for _ in 0..280 {
         let (sql, keys) = random_grouping(&mut random);
         let node = random.choice(&nodes).expect("there is at least one node");
@@ -182,7 +185,8 @@ async fn aggregates_of_long_runs_match_the_reference() {
 /// Checks that a statement returns the reference result, and returns its number of rows.
 pub(super) async fn check_against_reference(node: &SingleNodeFixture, sql: &str, key_count: usize) -> usize {
     let query = async |path| node.query(sql, path).await.unwrap_or_else(|error| panic!("{sql}: {error}"));
-    let (actual, expected) = (query(ScanPath::Any).await, query(ScanPath::Reference).await);
+    let actual = query(ScanPath::Any).await;
+    let expected = query(ScanPath::Reference).await;
     assert_eq!(actual.len(), expected.len(), "{sql}");
     for (actual, expected) in actual.iter().zip(&expected) {
         assert!(rows_match(actual, expected, key_count), "{sql}\n{actual}\n{expected}");
@@ -197,7 +201,8 @@ async fn long_scans_of_changing_sites_match_the_reference() {
     let directory = tempfile::tempdir().unwrap();
     let root = directory.path().join("generated");
     generate(&root, &GenerateOptions { days: 24, sites: 60, ..GenerateOptions::default() }).unwrap();
-    let (node, mut groups) = (SingleNodeFixture::from_directory(&root), 0);
+    let node = SingleNodeFixture::from_directory(&root);
+    let mut groups = 0;
     for condition in
         ["true", "aqi = 31", "utc = '2020-08-20 03:00'", "site_name LIKE '%1%' AND aqi % 40 = 1", "agency LIKE '%a%'"]
     {
@@ -263,7 +268,8 @@ async fn top_k_per_zone_matches_the_reference() {
                 )
             })
             .collect();
-        let (condition, limit) = (CONDITIONS[random.usize(..CONDITIONS.len())], random.usize(1..90));
+        let condition = CONDITIONS[random.usize(..CONDITIONS.len())];
+        let limit = random.usize(1..90);
         let sql = format!(
             "SELECT {} FROM observations WHERE {condition} ORDER BY {} LIMIT {limit}",
             columns.join(", "),
@@ -318,8 +324,8 @@ async fn result_is_bit_identical_for_any_number_of_nodes() {
     for statement in statements.take(40) {
         let [single_result, distributed_result] =
             [&single_node, &six_nodes].map(|cluster| cluster.query(sql(&statement)));
-        let (single_result, distributed_result) =
-            (single_result.await.expect("the query succeeds"), distributed_result.await.expect("the query succeeds"));
+        let single_result = single_result.await.expect("the query succeeds");
+        let distributed_result = distributed_result.await.expect("the query succeeds");
         assert_eq!(distributed_result.rows, single_result.rows, "{statement}");
         assert!(distributed_result.footer.coverage.is_complete());
     }
@@ -400,7 +406,8 @@ async fn explain_analyze_reports_the_work_of_each_node() {
         let lines = text.lines().filter(|line| line.contains("Exec"));
         lines.map(|line| line.split([':', ',']).next().unwrap_or_default().to_owned()).collect::<Vec<_>>()
     };
-    let (planned, analysed) = (operators(&planned), operators(&analysed));
+    let planned = operators(&planned);
+    let analysed = operators(&analysed);
     assert_eq!(planned[1..], analysed[1..], "{analysed:?}");
 }
 
@@ -488,7 +495,8 @@ async fn string_views_preserve_rows_order_and_types() {
 
 #[tokio::test]
 async fn case_insensitive_parameter_filter_uses_comparisons() {
-    let (node, cluster) = (SingleNodeFixture::new(30), Cluster::start(Setup::default()).await);
+    let node = SingleNodeFixture::new(30);
+    let cluster = Cluster::start(Setup::default()).await;
     let filter_sql = |condition: &str| format!("SELECT utc, aqi FROM observations WHERE {condition} ORDER BY 1, 2");
     for (condition, equivalent, uses_comparisons) in [
         ("upper(parameter) = 'PM2.5'", "parameter = 'PM2.5'", true),

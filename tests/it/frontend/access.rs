@@ -97,8 +97,8 @@ async fn reflected_methods(address: &str, version: &str) -> BTreeSet<String> {
 #[track_caller]
 fn assert_policy_covers(table: &[(&str, Permission)], served_paths: &BTreeSet<String>) {
     let policy_paths: BTreeSet<String> = table.iter().map(|(path, _)| (*path).to_owned()).collect();
-    let (missing, stale): (Vec<_>, Vec<_>) =
-        (served_paths.difference(&policy_paths).collect(), policy_paths.difference(served_paths).collect());
+    let missing: Vec<_> = served_paths.difference(&policy_paths).collect();
+    let stale: Vec<_> = policy_paths.difference(served_paths).collect();
     assert!(missing.is_empty(), "add these to crates/transport/src/access_policy.rs: {missing:?}");
     assert!(stale.is_empty(), "the policy lists paths that are not served: {stale:?}");
     assert_eq!(policy_paths.len(), table.len(), "a path is listed twice");
@@ -132,11 +132,13 @@ fn needs_key(permission: Permission) -> bool {
 #[tokio::test]
 async fn state_changing_calls_need_the_key_on_loopback_and_unix_sockets() {
     let cluster = start(TestTopology::Embedded).await;
-    let (address, state_dir) = (cluster.node("A").address().to_owned(), cluster.dir().join("state"));
+    let address = cluster.node("A").address().to_owned();
+    let state_dir = cluster.dir().join("state");
     let socket_address = address.clone();
     let over_socket =
         Endpoint::from_static("http://overlay").connect_with_connector_lazy(tower::service_fn(move |_| {
-            let (directory, address) = (HostDirectory::open(&state_dir), socket_address.clone());
+            let directory = HostDirectory::open(&state_dir);
+            let address = socket_address.clone();
             async move { directory?.connect(&address).await.map(TokioIo::new) }
         }));
     let other_key = ClusterKey::parse(&"ab".repeat(32)).expect("the key is valid");
@@ -185,7 +187,8 @@ async fn foreign_hosts_without_the_key_reach_only_public_paths() {
     let environment = Environment { listener: Arc::new(ForeignCallers), ..Environment::system() };
     let node =
         Node::start(parse_config(&cluster.config_json), &"A".into(), environment).await.expect("the node starts");
-    let (foreign, authorised) = (channel(node.address()), keyed_channel(node.address(), cluster.key()));
+    let foreign = channel(node.address());
+    let authorised = keyed_channel(node.address(), cluster.key());
     let mut reachable = Vec::new();
     for (path, _) in GRPC_METHODS {
         if rejection_reason(&foreign, path).await.is_none() {
@@ -263,7 +266,8 @@ async fn pages_of_other_sites_cannot_run_statements() {
 
 /// Presents a token with a team that does not exist, so that a valid token is verified but not consumed.
 async fn try_token(address: &str, token: &str) -> Option<Reason> {
-    let (team, token) = (Some("none".into()), Some(token.to_owned()));
+    let team = Some("none".into());
+    let token = Some(token.to_owned());
     let offer =
         JoinApplication { id: None, admitted_ms: 0, name: None, team, host: "127.0.0.1".into(), port: 1, token };
     Client::new(address).node().members().join(offer).await.expect_err("there is no such team").reason
@@ -300,7 +304,8 @@ async fn issue_token(cluster: &Cluster, id: &str) -> String {
 #[tokio::test(flavor = "multi_thread")]
 async fn revocation_key_rotation_and_leader_change_invalidate_tokens() {
     let mut cluster = start_exposed().await;
-    let (a, b) = (cluster.node("A").address().to_owned(), cluster.node("B").address().to_owned());
+    let a = cluster.node("A").address().to_owned();
+    let b = cluster.node("B").address().to_owned();
     let token = issue_token(&cluster, "A").await;
     assert_eq!(cluster.client().node().members().revoke_tokens().await.expect("revoking tokens succeeds"), 1);
     assert_eq!(try_token(&a, &token).await, Some(Reason::JoinToken), "revoked");

@@ -114,7 +114,8 @@ async fn every_node_reports_queries_and_failures_as_the_leader_sees_them() {
 #[tokio::test]
 async fn system_tables_do_not_hide_tables_of_the_same_name() {
     let cluster = Cluster::start(small(TestTopology::Embedded)).await;
-    let (address, operator) = (cluster.node("A").address(), session(&cluster, 600));
+    let address = cluster.node("A").address();
+    let operator = session(&cluster, 600);
     let preview = post(address, "/api/v1/tables/nodes?dry_run=true", &operator, "id,size\nx,1\ny,2\n").await.json();
     assert_eq!((&preview["version"], &preview["columns"][1]["type"]), (&Value::Null, &json!("BIGINT")), "{preview}");
     assert_eq!(get_json::<Vec<Value>>(address, "/api/v1/tables").await.len(), 1, "a dry run creates no table");
@@ -133,7 +134,8 @@ async fn system_tables_do_not_hide_tables_of_the_same_name() {
 #[tokio::test]
 async fn strategies_change_together_or_not_at_all() {
     let cluster = Cluster::start(Setup::default()).await;
-    let (address, operator) = (cluster.node("F").address(), session(&cluster, 600));
+    let address = cluster.node("F").address();
+    let operator = session(&cluster, 600);
     let largest_chunk =
         async || run_and_describe(&cluster, "min=0").await.1.chunks.iter().map(|chunk| chunk.rows).max();
     post(address, "/api/v1/control?chunking=fixed&fairness=best", &operator, "").await.assert_rejected(400, "STRATEGY");
@@ -148,7 +150,9 @@ async fn strategies_change_together_or_not_at_all() {
 #[tokio::test]
 async fn an_operator_cancels_a_running_query_but_not_a_finished_result() {
     let cluster = Cluster::start(Setup { topology: TestTopology::Pair, ..Setup::default() }).await;
-    let (address, operator, client) = (cluster.node("B").address(), session(&cluster, 600), cluster.client());
+    let address = cluster.node("B").address();
+    let operator = session(&cluster, 600);
+    let client = cluster.client();
     let slow =
         sql("SELECT count(*) FROM observations a, observations b, observations c WHERE a.aqi + b.aqi = c.aqi * c.aqi");
     let finished = QuerySpec { wait_for_totals: true, ..range(&OracleQuery::default()) };
@@ -170,8 +174,10 @@ async fn changes_need_a_valid_session_and_a_post_from_the_same_origin() {
         config["http_origins"] = json!(["https://notebook.example.org"]);
     };
     let cluster = Cluster::start_with_overrides(small(TestTopology::Embedded), allow_sites).await;
-    let (address, operator) = (cluster.node("A").address(), session(&cluster, 600));
-    let (allowed, other) = ("Origin: https://notebook.example.org", "Origin: https://other.example.org");
+    let address = cluster.node("A").address();
+    let operator = session(&cluster, 600);
+    let allowed = "Origin: https://notebook.example.org";
+    let other = "Origin: https://other.example.org";
     for (path, _) in HTTP_ROUTES
         .iter()
         .filter(|(_, permission)| matches!(permission, Permission::Append | Permission::Write | Permission::Admin))
@@ -210,7 +216,8 @@ async fn changes_need_a_valid_session_and_a_post_from_the_same_origin() {
 #[tokio::test]
 async fn loads_and_event_streams_are_bounded() {
     let mut cluster = Cluster::start(small(TestTopology::Embedded)).await;
-    let (address, operator) = (cluster.node("A").address().to_owned(), session(&cluster, 600));
+    let address = cluster.node("A").address().to_owned();
+    let operator = session(&cluster, 600);
     for parameters in
         ["rates=all:501&duration_s=1", "rates=all:1&duration_s=301", "rates=all:NaN&duration_s=1", "rates=all:1"]
     {
@@ -232,7 +239,8 @@ async fn loads_and_event_streams_are_bounded() {
     send_request(&address, &get("/api/v1/events")).await.assert_rejected(429, "EVENT_STREAMS");
     // Open streams must not delay a shutdown.
     cluster.drain("A").await;
-    let (mut lines, mut rest) = (streams.remove(0), Vec::new());
+    let mut lines = streams.remove(0);
+    let mut rest = Vec::new();
     while let Ok(Some(line)) = lines.next_line().await {
         rest.push(line);
     }

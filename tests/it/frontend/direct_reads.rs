@@ -94,8 +94,8 @@ async fn limits_concurrent_reads_and_frees_the_slots_of_abandoned_ones() {
     driver.set_header("overlay-direct-rows", "1000000");
     let info = driver.execute("SELECT * FROM observations".to_owned(), None).await.unwrap();
     let ticket = || info.endpoint[0].ticket.clone().unwrap();
-    let (mut slow_client, mut unread) =
-        (FlightServiceClient::new(small_window_channel(cluster.node("A").address())), Vec::new());
+    let mut slow_client = FlightServiceClient::new(small_window_channel(cluster.node("A").address()));
+    let mut unread = Vec::new();
     for _ in 0..32 {
         unread.push(slow_client.do_get(ticket()).await.unwrap());
     }

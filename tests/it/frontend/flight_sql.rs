@@ -139,7 +139,8 @@ async fn endpoints_can_be_read_concurrently_and_repeatedly() {
     abandoned.message().await.expect("the stream starts with the schema").expect("the stream starts with the schema");
     drop(abandoned);
     let parts = tickets.iter().map(|ticket| {
-        let (mut driver, ticket) = (driver.clone(), ticket.clone());
+        let mut driver = driver.clone();
+        let ticket = ticket.clone();
         async move {
             let rows: Vec<RecordBatch> = driver.do_get(ticket).await?.try_collect().await?;
             Ok::<_, FlightError>(rows.iter().map(|batch| batch.num_rows() as i64).sum::<i64>())
@@ -250,7 +251,9 @@ async fn ticket_resumes_from_chunk() {
         driver.set_header("overlay-dictionaries", dictionaries);
         let info = driver.execute(statement.clone(), None).await.expect("the query starts");
         let ticket = info.endpoint[0].ticket.clone().expect("the endpoint has a ticket");
-        let (mut rows, mut streams, mut next) = (Vec::new(), 0, Some(0));
+        let mut rows = Vec::new();
+        let mut streams = 0;
+        let mut next = Some(0);
         while let Some(from_chunk) = next {
             let (new_rows, resume_chunk) = read_to_resume_point(&mut driver, &ticket, from_chunk).await;
             rows.extend(new_rows);
@@ -512,7 +515,8 @@ async fn jdbc_browses_catalogs() {
     java.arg(concat!(env!("CARGO_MANIFEST_DIR"), "/tests/jdbc/Browse.java"));
     java.arg(format!("jdbc:arrow-flight-sql://{}/?useEncryption=false", cluster.node("A").address()));
     let output = java.output().await.expect("java is installed");
-    let (stdout, stderr) = (String::from_utf8_lossy(&output.stdout), String::from_utf8_lossy(&output.stderr));
+    let stdout = String::from_utf8_lossy(&output.stdout);
+    let stderr = String::from_utf8_lossy(&output.stderr);
     assert!(output.status.success(), "{stderr}");
     let lines: Vec<&str> = stdout.lines().collect();
     let count = cluster.oracle.rows.iter().filter(|row| row.text("parameter") == "PM2.5").count();

@@ -66,7 +66,8 @@ pub async fn send_request(address: &str, request: &str) -> HttpResponse {
 
 /// Sends a request to a node that may be down; returns `None` unless a status and the announced body length arrive.
 pub async fn try_send_request(address: &str, request: &str) -> Option<HttpResponse> {
-    let (mut stream, mut received) = (TcpStream::connect(address).await.ok()?, Vec::new());
+    let mut stream = TcpStream::connect(address).await.ok()?;
+    let mut received = Vec::new();
     stream.write_all(request.as_bytes()).await.ok()?;
     let _ = stream.read_to_end(&mut received).await;
     received.windows(4).position(|window| window == b"\r\n\r\n")?;
@@ -270,7 +271,8 @@ async fn tz_selects_local_days_in_streamed_and_ranged_results() {
     for query in [statement, "from=2020-08-20&to=20200820&columns=utc"] {
         let mut tags = Vec::new();
         for (zone, offset, count) in [("UTC", "Z", in_utc), ("America/Los_Angeles", "-07:00", in_los_angeles)] {
-            let (streamed, form) = (get(&format!("/api/v1/query.csv?{query}&tz={zone}")), format!("tz={zone}&{query}"));
+            let streamed = get(&format!("/api/v1/query.csv?{query}&tz={zone}"));
+            let form = format!("tz={zone}&{query}");
             let posted = get("/api/v1/query.csv").replacen("GET", "POST", 1);
             let posted = with_headers(&posted, &format!("Content-Length: {}", form.len())) + &form;
             let ranged = with_headers(&streamed, "Range: bytes=0-9999999");

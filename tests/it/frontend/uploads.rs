@@ -154,7 +154,8 @@ async fn http_creates_upserts_and_replaces() {
 #[tokio::test(flavor = "multi_thread")]
 async fn http_applies_an_idempotency_key_once_per_table() {
     let fixture = Fixture::start().await;
-    let (first, second) = ("Idempotency-Key: 1\r\n", "Idempotency-Key: 2\r\n");
+    let first = "Idempotency-Key: 1\r\n";
+    let second = "Idempotency-Key: 2\r\n";
     for (table, headers, total) in [
         ("one", first, "2"),
         ("one", first, "2"),
@@ -268,7 +269,8 @@ async fn concurrent_first_uploads_succeed_up_to_the_limit() {
 #[tokio::test(flavor = "multi_thread")]
 async fn flight_ingest_follows_the_table_options() {
     let fixture = Fixture::start().await;
-    let (must_exist, must_be_new) = (TableNotExistOption::Fail, TableExistsOption::Fail);
+    let must_exist = TableNotExistOption::Fail;
+    let must_be_new = TableExistsOption::Fail;
     for if_exists in [must_be_new, Append, Replace] {
         assert_eq!(reason(fixture.ingest(command("t", must_exist, if_exists), &[numbers([0])]).await), "DATASET");
     }
@@ -305,7 +307,8 @@ async fn flight_ingest_follows_the_table_options() {
 #[tokio::test(flavor = "multi_thread")]
 async fn flight_ingest_needs_the_key_and_a_complete_valid_stream() {
     let fixture = Fixture::start().await;
-    let (create, other_key) = (command("t", Create, Append), "ab".repeat(32));
+    let create = command("t", Create, Append);
+    let other_key = "ab".repeat(32);
     let valid = messages(&create, &[numbers(0..100)]);
     assert_eq!(reason(fixture.put(&other_key, stream::iter(valid.clone())).await), "CLUSTER_KEY");
     let large_first = FlightData { data_body: vec![0; 1 << 20].into(), ..valid[0].clone() };

@@ -102,7 +102,8 @@ fn malformed_connections_do_not_affect_node() {
             let wrong_length =
                 [call_prefix.clone(), vec![255, 255, 255, 0, 0, 0, 0, 0, 1], random_bytes(&mut rng, 300)].concat();
             send_bytes(&address, &wrong_length);
-            let (kind, stream) = (rng.u8(..), rng.u32(..));
+            let kind = rng.u8(..);
+            let stream = rng.u32(..);
             let unknown_frame = frame(kind, rng.u8(..), stream, &random_bytes(&mut rng, 100));
             send_bytes(&address, &[call_prefix, unknown_frame].concat());
         }

@@ -49,7 +49,8 @@ async fn unread_responses_are_bounded() {
     let request = Message::new().bytes(1, result.id.to_string()).0;
     let address = cluster.node("A").address();
 
-    let (stalled_channel, reading_channel) = (small_window_channel(address), channel(address));
+    let stalled_channel = small_window_channel(address);
+    let reading_channel = channel(address);
     let pending_calls = (0..UNREAD_CALLS).map(|_| open(&stalled_channel, "Overlay/GetChunk", request.clone()));
     let wait_for_close = async {
         // On a busy machine, the connection may be closed before all calls have responses.

@@ -76,8 +76,8 @@ async fn check_results(cluster: &Cluster, label: &str) {
 async fn wait_until_settled(cluster: &Cluster, members: usize) -> BTreeMap<NodeId, u64> {
     let is_settled = |status: &NodeStatus| {
         let all_placed = status.partitions.iter().all(|partition| {
-            let (mut replica_nodes, mut assigned_nodes) =
-                (partition.replica_nodes.clone(), partition.target_nodes.clone());
+            let mut replica_nodes = partition.replica_nodes.clone();
+            let mut assigned_nodes = partition.target_nodes.clone();
             replica_nodes.sort();
             assigned_nodes.sort();
             !assigned_nodes.is_empty() && replica_nodes == assigned_nodes
@@ -141,7 +141,8 @@ async fn leave_does_not_count_replicas_on_an_unreachable_member() {
         config["repair_after_s"] = json!(0);
     })
     .await;
-    let (leaving, dead) = (join(&mut cluster, None).await, join(&mut cluster, None).await);
+    let leaving = join(&mut cluster, None).await;
+    let dead = join(&mut cluster, None).await;
     wait_until_settled(&cluster, 3).await;
     cluster.kill(dead.as_str());
     let members = cluster.client().node().members().clone();

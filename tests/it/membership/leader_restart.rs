@@ -39,7 +39,8 @@ async fn partitions(cluster: &Cluster) -> Vec<PartitionStatus> {
 
 async fn restart_under_load(setup: Setup) {
     let mut cluster = Cluster::start(setup).await;
-    let (before, initial_placement) = (loaded_partitions(&cluster), partitions(&cluster).await);
+    let before = loaded_partitions(&cluster);
+    let initial_placement = partitions(&cluster).await;
     for round in 0..3 {
         // Freeze one worker, so that the queries start but cannot finish.
         let frozen_worker = cluster.freeze("C");

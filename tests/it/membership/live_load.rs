@@ -93,7 +93,9 @@ async fn busy_node_is_assigned_less_until_idle() {
     let share = Share { flow: Flow(Some("busy".into())), client: 1, query: QueryId(1), weight: 1 };
     // Each job requeues itself, which lets query zones run in between, so C is slow but not dead.
     fn spawn_busy_job(pool: &overlay_scheduler::cpu_pool::CpuPool, share: &Share, busy: &Arc<AtomicBool>) {
-        let (next_pool, next_share, still_busy) = (pool.clone(), share.clone(), Arc::clone(busy));
+        let next_pool = pool.clone();
+        let next_share = share.clone();
+        let still_busy = Arc::clone(busy);
         pool.spawn(
             share,
             Box::new(move || {

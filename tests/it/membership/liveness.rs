@@ -61,7 +61,8 @@ async fn idle_cluster_sends_no_announcements() {
     let announcement_count =
         async || cluster.status("A").await.members.iter().map(|member| member.announcements).sum::<u64>();
     wait_until("three seconds pass without an announcement", async || {
-        let (before, age) = (announcement_count().await, cluster.member("A").await.liveness_ms);
+        let before = announcement_count().await;
+        let age = cluster.member("A").await.liveness_ms;
         wait_for_liveness(&cluster, "A", "alive", age + 3_000).await;
         let new_announcements = announcement_count().await - before;
         if new_announcements == 0 { Ok(()) } else { Err(format!("{new_announcements} more")) }

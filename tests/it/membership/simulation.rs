@@ -158,7 +158,8 @@ fn has_replicas_only(seed: u64) -> bool {
 fn config(fixture: &Cluster, state: &Path, seed: u64) -> Arc<Config> {
     let mut json = fixture.config_json.clone();
     if has_replicas_only(seed) {
-        let (cache, cache_copy) = (fixture.dataset_dir().join(".overlay"), state.join(DATASET_DIR).join(".overlay"));
+        let cache = fixture.dataset_dir().join(".overlay");
+        let cache_copy = state.join(DATASET_DIR).join(".overlay");
         fs::create_dir_all(&cache_copy).expect("the directory can be created");
         for file in fs::read_dir(cache).expect("the cache directory exists").flatten() {
             fs::copy(file.path(), cache_copy.join(file.file_name())).expect("the cache file can be copied");
@@ -287,7 +288,8 @@ async fn run_client(fixture: Arc<Cluster>, seed: u64, history: History) -> turmo
     let client = Client::with_candidates(Arc::new(SimulatedNetwork), nodes.to_vec()).named("client");
     loop {
         let query = rng.choice(QUERIES).expect("not empty");
-        let (is_grouped, allow_partial) = (rng.u8(..4) == 0, rng.bool());
+        let is_grouped = rng.u8(..4) == 0;
+        let allow_partial = rng.bool();
         let base_spec = if is_grouped { sql(GROUPING_SQL) } else { range(&query) };
         let timeout = if rng.u8(..3) == 0 { LONG_QUERY_TIMEOUT } else { QUERY_TIMEOUT };
         let spec = QuerySpec { time_left: Some(timeout), allow_partial, ..base_spec };
@@ -306,7 +308,9 @@ async fn run_client(fixture: Arc<Cluster>, seed: u64, history: History) -> turmo
                     if is_grouped { expected_groups(oracle) } else { expected_rows(oracle, &query) },
                 );
                 assert!(allow_partial || result.footer.state == QueryState::Ready, "{:?}", result.footer);
-                let (rows, state, gaps) = (result.rows.len(), result.footer.state, result.footer.coverage.gaps.len());
+                let rows = result.rows.len();
+                let state = result.footer.state;
+                let gaps = result.footer.coverage.gaps.len();
                 format!("{rows} rows, {state}, {gaps} missing, {} Leaders lost", result.failovers)
             }
             Err(failure) => {
@@ -351,10 +355,8 @@ impl Fault {
 
     fn random(hosts: &[String], disks: &[Arc<AtomicBool>], rng: &mut Rng) -> Fault {
         let mut host_pair = rng.choose_multiple(hosts.iter().cloned(), 2).into_iter();
-        let (first, second) = (
-            host_pair.next().expect("there are at least two hosts"),
-            host_pair.next().expect("there are at least two hosts"),
-        );
+        let first = host_pair.next().expect("there are at least two hosts");
+        let second = host_pair.next().expect("there are at least two hosts");
         match rng.u8(..5) {
             0 => Fault::crash(&first, hosts),
             1 => Fault::Cut(first, second),
@@ -453,9 +455,12 @@ fn simulate(fixture: &Arc<Cluster>, seed: u64) -> Vec<String> {
         let is_full = Arc::new(AtomicBool::new(false));
         disks.push(Arc::clone(&is_full));
         let environment = Environment { disk: fillable_disk(Arc::clone(&is_full)), ..environment.clone() };
-        let (id, config) = (id.clone(), Arc::clone(&config));
+        let id = id.clone();
+        let config = Arc::clone(&config);
         sim.host(host(&id), move || {
-            let (id, config, environment) = (id.clone(), Arc::clone(&config), environment.clone());
+            let id = id.clone();
+            let config = Arc::clone(&config);
+            let environment = environment.clone();
             let is_full = Arc::clone(&is_full);
             async move {
                 let mut node = loop {
@@ -530,8 +535,10 @@ pub fn seeds(default: std::ops::Range<u64>) -> std::ops::Range<u64> {
 #[test]
 fn faults_never_cause_wrong_results() {
     let fixture = prepare_fixture();
-    let (seeds, failed_seeds) = (Mutex::new(seeds(0..50)), Mutex::new(Vec::new()));
-    let (results, resumed) = (AtomicUsize::new(0), AtomicUsize::new(0));
+    let seeds = Mutex::new(seeds(0..50));
+    let failed_seeds = Mutex::new(Vec::new());
+    let results = AtomicUsize::new(0);
+    let resumed = AtomicUsize::new(0);
     let run_seeds = || {
         while let Some(seed) = { seeds.lock().expect("the lock is not poisoned").next() } {
             match std::panic::catch_unwind(AssertUnwindSafe(|| simulate(&fixture, seed))) {
@@ -563,7 +570,8 @@ fn faults_never_cause_wrong_results() {
 fn same_seed_gives_same_history() {
     let fixture = prepare_fixture();
     let is_reproducible = |seed| {
-        let (first, second) = (simulate(&fixture, seed), simulate(&fixture, seed));
+        let first = simulate(&fixture, seed);
+        let second = simulate(&fixture, seed);
         if let Some(difference) = first.iter().zip(&second).find(|(first, second)| first != second) {
             println!("seed {seed} diverges at {difference:?}");
         }

@@ -177,7 +177,8 @@ async fn client_abandons_silent_leader_once_replaced() {
     let cluster = Cluster::start(Setup::default()).await;
     let failover_client = client(&cluster, "ABECDF");
     let frozen = cluster.freeze("C");
-    let (mut open_results, full_scan) = (Vec::new(), range(&OracleQuery::default()));
+    let mut open_results = Vec::new();
+    let full_scan = range(&OracleQuery::default());
     for client in [failover_client.clone().without_resuming(), failover_client] {
         let mut reader = client.open(full_scan.clone()).await.expect("the query opens");
         let first_batch =

@@ -190,17 +190,20 @@ fn follows_a(runtime: &Runtime, sandbox: &TestSandbox, node: &str) -> bool {
 fn every_result_is_a_current_version_across_leader_kills() {
     let env_or_default =
         |name: &str, default: u64| std::env::var(name).map_or(default, |value| value.parse().expect("a number"));
-    let (kills, seed): (u64, u64) = (env_or_default("OVERLAY_KILLS", 2), env_or_default("OVERLAY_SEED", 23));
+    let kills: u64 = env_or_default("OVERLAY_KILLS", 2);
+    let seed: u64 = env_or_default("OVERLAY_SEED", 23);
     println!("seed {seed}, {kills} kills");
     let mut rng = fastrand::Rng::with_seed(seed);
     let sandbox = &TestSandbox::with_data_and_config("one_host.json", |config| config["replicas"] = json!(2));
     let mut nodes = NODES.map(|id| sandbox.start(&["node", "--id", id]));
     sandbox.wait_until_ready();
-    let (progress, started) = (&Progress::default(), Instant::now());
+    let progress = &Progress::default();
+    let started = Instant::now();
     progress.append(sandbox);
     let protocols =
         [Protocol::Cli, Protocol::HttpStream, Protocol::HttpRanges, Protocol::HttpValidatedRanges, Protocol::FlightSql];
-    let (main_runtime, mut failed_appends) = (runtime(), 0);
+    let main_runtime = runtime();
+    let mut failed_appends = 0;
     std::thread::scope(|scope| {
         let _stop = StopOnDrop(progress);
         for protocol in protocols {

@@ -45,7 +45,8 @@ fn killed_node_is_reported_with_route_and_dates_and_rejoins() {
     sandbox.run_expecting(&["query", "--format", "table"], 1, &patterns);
     let status = sandbox.run_expecting(&["status"], 1, &[]);
     let ranges = overlay_core::date_summary::ranges(dates.iter().map(|date| date.parse().unwrap()));
-    let (ranges, count) = (overlay_core::date_summary::format_ranges(&ranges), dates.len());
+    let ranges = overlay_core::date_summary::format_ranges(&ranges);
+    let count = dates.len();
     let missing: Vec<&str> = status.lines().filter(|line| line.starts_with("missing: ")).collect();
     assert_eq!(missing, [format!("missing: {ranges} ({count} partitions of observations, last stored on F)")]);
 

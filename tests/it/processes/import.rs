@@ -110,8 +110,8 @@ fn imports_append_update_and_replace_rows() {
     write(&sandbox, "bad.csv", "Time,Sensor,PM25\n2024-01-03 00:00,007,low\nnever,007,1\n");
     run(&sandbox, "import bad.csv --table keyed --rejects ./bad.csv", 2, &["would overwrite"]);
     run(&sandbox, "import bad.csv --table keyed --header", 1, &["no row is valid"]);
-    let (all_rows, expected) =
-        ("SELECT sensor, pm25, rh FROM keyed ORDER BY time, sensor", "007,3.5, 012,8.0, 007,4.5, 012,9.0, 007,1.5,40");
+    let all_rows = "SELECT sensor, pm25, rh FROM keyed ORDER BY time, sensor";
+    let expected = "007,3.5, 012,8.0, 007,4.5, 012,9.0, 007,1.5,40";
     assert_eq!(rows(&sandbox, all_rows), expected);
     assert_eq!(rows(&sandbox, "SELECT count(*) FROM keyed WHERE rh IS NULL"), "4");
     run(&sandbox, "dataset export keyed -o text --csv", 0, &[]);
@@ -221,7 +221,8 @@ fn watch_skips_unusable_and_changed_files_and_ctrl_c_leaves_nothing() {
     watcher.terminate();
 
     // The pipe stays open, so this import is still reading when it is interrupted.
-    let (temp_dir, (reader, mut writer)) = (sandbox.path("temp"), std::io::pipe().unwrap());
+    let temp_dir = sandbox.path("temp");
+    let (reader, mut writer) = std::io::pipe().unwrap();
     fs::create_dir(&temp_dir).unwrap();
     writer.write_all(b"Time,Sensor,PM25\n2024-01-01 04:00,007,2\n").unwrap();
     let mut command = sandbox.command(&["import", "-", "--table", "live"]);

@@ -52,7 +52,8 @@ impl Expectation {
     }
 
     fn run_query(&self, sandbox: &TestSandbox, client: usize, round: usize) -> Outcome {
-        let (file, start) = (format!("answer-{client}.csv"), Instant::now());
+        let file = format!("answer-{client}.csv");
+        let start = Instant::now();
         let writes_file = round.is_multiple_of(2);
         let output = match writes_file {
             true => sandbox.run(&["query", "PM2.5", "5", "35", "--timeout", "30", "-o", &file]),
@@ -122,7 +123,9 @@ fn killed_one_after_the_other() {
     let outcomes: Vec<Outcome> = std::thread::scope(|scope| {
         let threads: Vec<_> = (0..clients)
             .map(|client| {
-                let (sandbox, expected, is_finished) = (&sandbox, &expected, &is_finished);
+                let sandbox = &sandbox;
+                let expected = &expected;
+                let is_finished = &is_finished;
                 scope.spawn(move || {
                     let rounds = (0..).take_while(|_| !is_finished.load(Ordering::Relaxed));
                     rounds.map(|round| expected.run_query(sandbox, client, round)).collect::<Vec<_>>()

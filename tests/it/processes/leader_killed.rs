@@ -36,7 +36,8 @@ fn killed_leader_causes_resume_or_error_and_restarts_correctly() {
     let up = sandbox.up(&[]);
     let expected = csv_text::select(&sandbox.dataset_dir(), |_| true);
     let initial_placement = sandbox.run_expecting(&["partitions", "--format", "csv"], 0, &[]);
-    let (pids, initial_load_counts) = (WORKERS.map(|id| sandbox.pid(id)), load_counts(&sandbox));
+    let pids = WORKERS.map(|id| sandbox.pid(id));
+    let initial_load_counts = load_counts(&sandbox);
 
     sandbox.signal("F", Signal::STOP);
     let csv = sandbox.start(&["query", "--format", "csv", "--timeout", "60"]);
@@ -48,7 +49,10 @@ fn killed_leader_causes_resume_or_error_and_restarts_correctly() {
     }
     sandbox.kill("A");
     sandbox.signal("F", Signal::CONT);
-    let (csv, json, table, file) = (csv.wait(), json.wait(), table.wait(), file.wait());
+    let csv = csv.wait();
+    let json = json.wait();
+    let table = table.wait();
+    let file = file.wait();
     csv.assert_exit(0, &["resuming the query on the current Leader"]);
     assert_same(&csv_text::parse_result(&csv.stdout_text()), &expected, "stdout resumed on another Leader");
     check_interrupted(&json, json.stdout_text().matches("{\"latitude\"").count());

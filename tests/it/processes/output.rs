@@ -71,7 +71,8 @@ fn get_fetches_rows_by_key() {
     let mut keys: Vec<String> = all_rows.iter().map(|row| key_of(row)).collect();
     keys.sort();
     keys.dedup();
-    let (last, first) = (keys[keys.len() - 1].as_str(), keys[0].as_str());
+    let last = keys[keys.len() - 1].as_str();
+    let first = keys[0].as_str();
 
     let output = sandbox.run(&["get", "--format", "csv", "--key", last, "8400", first, last]);
     output.assert_exit(0, &["note: no rows found for 8400\n"]);

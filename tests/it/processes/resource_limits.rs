@@ -102,7 +102,8 @@ async fn rejected_statements_report_reason_and_free_memory() {
         config["limits"]["spill_bytes_max"] = json!(0);
     });
     let up = sandbox.up(&[]);
-    let (client, pid) = (Client::new(&sandbox.address("A")), sandbox.pid("A"));
+    let client = Client::new(&sandbox.address("A"));
+    let pid = sandbox.pid("A");
     let expect_failure = async |statement: &str| collect_result(&client, sql(statement)).await.err().expect(statement);
     let self_join =
         "(SELECT a.utc, a.aqi, b.utc AS other, b.site_name FROM observations a JOIN observations b USING (parameter))";
@@ -119,7 +120,8 @@ async fn rejected_statements_report_reason_and_free_memory() {
         // Any of several operators may fail here, and its error reports only that spilling is unavailable.
         (format!("SELECT count(*) FROM (SELECT DISTINCT * FROM {self_join})"), ""),
     ];
-    let (rejected, mut resident_mib) = (rejected_statements(), Vec::new());
+    let rejected = rejected_statements();
+    let mut resident_mib = Vec::new();
     for _ in 0..6 {
         for (statement, operator) in &oversized_statements {
             let failure = expect_failure(statement).await;

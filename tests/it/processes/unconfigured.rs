@@ -97,7 +97,8 @@ impl Host {
         eventually("all nodes are ready and all partitions are replicated", || {
             let status = self.run(&["status", "--format", "json"]);
             let status: Value = serde_json::from_str(&status.stdout_text()).ok()?;
-            let (nodes, days) = (status["members"].as_array()?, status["partitions"].as_array()?);
+            let nodes = status["members"].as_array()?;
+            let days = status["partitions"].as_array()?;
             let is_ready = nodes.iter().filter(|node| node["state"] == "ready").count() == members;
             let is_replicated =
                 days.iter().all(|day| day["holders"].as_array().is_some_and(|replica_nodes| replica_nodes.len() == 2));
@@ -158,7 +159,8 @@ fn the_first_node_can_die_and_nodes_restart_in_any_order_at_new_addresses() {
 
 #[test]
 fn a_cloned_state_directory_is_rejected() {
-    let (first, second) = (Host::new(), Host::new());
+    let first = Host::new();
+    let second = Host::new();
     let (_first, address) = first.start_member(&[]);
     let (second_node, _) = second.start_member(&["--join", &address]);
     first.wait_until_replicated(2);
@@ -177,7 +179,9 @@ fn a_cloned_state_directory_is_rejected() {
 
 #[test]
 fn a_restarted_member_does_not_join_another_cluster_at_its_old_address() {
-    let (first, second, unrelated_host) = (Host::new(), Host::new(), Host::new());
+    let first = Host::new();
+    let second = Host::new();
+    let unrelated_host = Host::new();
     let (founder, address) = first.start_member(&[]);
     let (member, _) = second.start_member(&["--join", &address]);
     [member, founder].into_iter().for_each(kill);
@@ -205,7 +209,8 @@ fn leave_does_not_discard_a_write_that_one_of_two_members_acknowledged() {
 
 #[test]
 fn removing_a_member_never_destroys_a_last_replica() {
-    let (first, second) = (Host::new(), Host::new());
+    let first = Host::new();
+    let second = Host::new();
     kill(first.start_member(&[]).0);
     let file = first.0.path().join(".overlay/overlay.json");
     let mut config: Value = serde_json::from_slice(&std::fs::read(&file).unwrap()).unwrap();
@@ -213,7 +218,8 @@ fn removing_a_member_never_destroys_a_last_replica() {
     std::fs::write(&file, config.to_string()).unwrap();
     let (_first, address) = first.start_member(&[]);
     let (second_node, _) = second.start_member(&["--join", &address]);
-    let (first_version_sum, sum) = (first.add_days(12, 1), first.add_days(12, 2));
+    let first_version_sum = first.add_days(12, 1);
+    let sum = first.add_days(12, 2);
     let check_versions = || {
         assert_eq!(first.run_expecting(&["sql", SUM_SQL], 0, &[]), sum);
         assert_eq!(first.run_expecting(&["sql", &SUM_SQL.replace("fire", "\"fire@1\"")], 0, &[]), first_version_sum);
@@ -246,7 +252,8 @@ fn removing_a_member_never_destroys_a_last_replica() {
 
 #[test]
 fn single_node_forms_cluster_that_others_join() {
-    let (first, second) = (Host::new(), Host::new());
+    let first = Host::new();
+    let second = Host::new();
     let files = first.0.path().join("files");
     let generated = generate(&files, &GenerateOptions { days: 3, sites: 10, ..GenerateOptions::default() }).unwrap();
     let (founder, address) = first.start_node(&[], &[("GOSSIP_FANOUT", "3")]);
@@ -295,9 +302,11 @@ fn single_node_forms_cluster_that_others_join() {
 /// If other machines can reach a node, joining requires a token or the cluster key.
 #[test]
 fn joining_requires_token_or_cluster_key() {
-    let (first, second) = (Host::new(), Host::new());
+    let first = Host::new();
+    let second = Host::new();
     let free_address = || format!("127.0.0.1:{}", free_port());
-    let (address, second_address) = (free_address(), free_address());
+    let address = free_address();
+    let second_address = free_address();
     let (_founder, bound_address) = first.start_node(&["--advertise", &address, "--plaintext"], &[]);
     assert_eq!(bound_address, address);
     second.run_expecting(&["node", "--join", &address], 2, &["the join token is missing"]);

@@ -21,10 +21,12 @@ use crate::support::program::TestSandbox;
 pub fn write_hour(sandbox: &TestSandbox, hour: usize, sites: usize) -> String {
     let days = (18..=31).map(|day| (8, day)).chain((1..=24).map(|day| (9, day)));
     let (month, day) = days.into_iter().nth(hour / 24).expect("an hour within the dates of the teams");
-    let (date, hour_of_day) = (Date::new(2020, month, day).expect("the date is valid"), hour % 24);
+    let date = Date::new(2020, month, day).expect("the date is valid");
+    let hour_of_day = hour % 24;
     let mut rows = String::new();
     for site in 0..sites {
-        let (utc, site_id) = (format!("2020-{month:02}-{day:02}T{hour_of_day:02}:00"), format!("06{site:07}"));
+        let utc = format!("2020-{month:02}-{day:02}T{hour_of_day:02}:00");
+        let site_id = format!("06{site:07}");
         let row = format!("41.5,-124.2,{utc},PM2.5,{hour}.0,UG/M3,18.0,62,2,Harbor,District,{site_id},840{site_id}");
         writeln!(rows, "\"{}\"", row.replace(',', "\",\"")).expect("the write succeeds");
     }
@@ -94,7 +96,8 @@ async fn byte_ranges_never_mix_or_outlive_table_versions() {
         let [first, second, third] =
             ["first", "second", "third"].map(|agent| RangeClient::new(&sandbox, node, agent, "csv"));
         assert_eq!(first.count_rows().await, 10);
-        let (length, etag) = (first.length().await, first.head().await.header("etag"));
+        let length = first.length().await;
+        let etag = first.head().await.header("etag");
         let remaining_range = format!("Range: bytes=10-{}", length - 1);
         add_day(&sandbox, "other", usize::from(node == "F"), 10);
         assert_eq!(first.get(&remaining_range).await.status, 206, "another table has changed");
@@ -166,7 +169,8 @@ async fn resumes_a_result_only_if_its_tables_are_unchanged() {
     add_day(&sandbox, "appended", 1, 10);
     // Recreate the table, so that its version is 1 again, with all the old rows and some that sort before them.
     sandbox.run_expecting(&["dataset", "remove", "recreated"], 0, &[]);
-    let (old_dir, new_dir) = (write_hour(&sandbox, 0, SITES), write_hour(&sandbox, 24, 10));
+    let old_dir = write_hour(&sandbox, 0, SITES);
+    let new_dir = write_hour(&sandbox, 24, 10);
     fs::rename(sandbox.path(&new_dir).join("data/20200819"), sandbox.path(&old_dir).join("data/20200819"))
         .expect("the directory can be moved");
     sandbox.run_expecting(&["dataset", "add", "recreated", &old_dir], 0, &[]);

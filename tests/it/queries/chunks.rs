@@ -159,7 +159,8 @@ async fn stream_can_start_at_any_chunk() {
     let (id, total) = run_to_completion(&cluster, full_scan()).await;
     for from in [0, 3, total - 1, 5] {
         let mut stream = client.node().stream(id, from, None).await.expect("the stream opens");
-        let (mut next, mut footer) = (from, None);
+        let mut next = from;
+        let mut footer = None;
         while let Some(message) = stream.next().await {
             let message = message.expect("the stream yields a message");
             for meta in &message.chunks {
@@ -408,7 +409,9 @@ async fn adaptive_chunks_grow_for_fast_reader_and_shrink_for_slow_one() {
     wait_for_state(&cluster, id, QueryState::Ready).await;
     let client = cluster.client();
     let mut stream = client.node().stream(id, 0, None).await.expect("the stream opens");
-    let (mut largest, mut rows, mut has_shrunk) = (0, 0, false);
+    let mut largest = 0;
+    let mut rows = 0;
+    let mut has_shrunk = false;
     while let Some(message) = stream.next().await {
         let message = message.expect("the stream yields a message");
         let sizes: Vec<u64> = message.chunks.iter().map(|chunk| chunk.rows).collect();

@@ -77,7 +77,8 @@ async fn each_dataset_is_queried_by_its_table_name() {
     }
     cluster.wait_until_complete().await;
 
-    let (first_rows, second_rows) = (expected_rows(&cluster.oracle), expected_rows(&Oracle::read(&root)));
+    let first_rows = expected_rows(&cluster.oracle);
+    let second_rows = expected_rows(&Oracle::read(&root));
     assert_ne!(first_rows, second_rows);
     let result = cluster.query(range(&PM25_QUERY)).await.expect("the first dataset is the default");
     assert_eq!((result.rows, result.footer.coverage.partitions), (first_rows.clone(), 12));

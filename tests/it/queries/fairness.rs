@@ -62,7 +62,8 @@ async fn check_running(strategy: &str, expected: (usize, usize)) {
     let cluster = start_embedded(strategy, json!({ "threads": 1 })).await;
     let time_slice = hold_time_slice(&cluster).await;
     let clients: Vec<Client> = (0..10).map(|_| cluster.client()).collect();
-    let (mut team_queries, mut teamless_queries) = (Vec::new(), Vec::new());
+    let mut team_queries = Vec::new();
+    let mut teamless_queries = Vec::new();
     for n in 0..170 {
         let has_team = n < 110;
         let id = submit(&clients[n % 10], with_team(has_team, sql("SELECT count(*) FROM observations"))).await;
@@ -163,7 +164,8 @@ async fn switching_strategy_drops_no_query() {
     results.push(first_query);
     wait_until("all are admitted", async || {
         let metrics = cluster.metrics().await;
-        let (running, waiting) = (metrics.active_requests, metrics.queue_size);
+        let running = metrics.active_requests;
+        let waiting = metrics.queue_size;
         if running == 10 && waiting == 51 { Ok(()) } else { Err(format!("{running} run and {waiting} wait")) }
     })
     .await;
@@ -197,7 +199,8 @@ async fn late_query_of_another_flow_finishes_early() {
         .await;
     };
     let submit_query = |has_team: bool| {
-        let (finish_order, client) = (Arc::clone(&finish_order), cluster.client());
+        let finish_order = Arc::clone(&finish_order);
+        let client = cluster.client();
         tokio::spawn(async move {
             // With `wait_for_totals`, the call returns when the query finishes, so the time to read the result is
             // excluded.
@@ -256,7 +259,8 @@ struct RecordingPool {
 
 impl RecordingPool {
     fn spawn(&self, share: &Share, job: Job) {
-        let (order, query) = (Arc::clone(&self.order), share.query.0);
+        let order = Arc::clone(&self.order);
+        let query = share.query.0;
         let recorded = Box::new(move || {
             order.lock().expect("the task does not panic").push(query);
             job();

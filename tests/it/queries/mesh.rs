@@ -62,7 +62,8 @@ async fn wait_for_sessions(cluster: &Cluster, nodes: &str, expected: u64) {
 
 #[tokio::test]
 async fn returns_the_rows_of_the_tree() {
-    let (mesh, tree) = (start_replicated().await, start("tree", Setup::default()).await);
+    let mesh = start_replicated().await;
+    let tree = start("tree", Setup::default()).await;
     for statement in [
         JOIN,
         "SELECT * FROM observations ORDER BY utc, full_aqs_id, parameter",
@@ -80,8 +81,8 @@ async fn returns_the_rows_of_the_tree() {
         "SELECT count(*) FROM (SELECT aqi FROM observations WHERE aqi > 99) a \
          FULL JOIN (SELECT aqi FROM observations WHERE aqi > 90) b ON a.aqi < b.aqi",
     ] {
-        let (actual, expected) =
-            (mesh.query(sql(statement)).await.expect(statement), tree.query(sql(statement)).await.unwrap());
+        let actual = mesh.query(sql(statement)).await.expect(statement);
+        let expected = tree.query(sql(statement)).await.unwrap();
         assert_eq!(workers(&actual), "ABCDEF", "{}", explain(&mesh, statement).await);
         assert_same(&actual.rows, &expected.rows, statement);
         assert!(!statement.ends_with("parameter") || actual.ordered_rows == expected.ordered_rows);
@@ -105,7 +106,8 @@ async fn returns_the_rows_of_the_tree() {
 /// The rows are compared first, so that a missing guard shows its consequence.
 #[tokio::test]
 async fn plans_that_would_be_wrong_use_the_tree() {
-    let (mesh, tree) = (start_replicated().await, start("tree", Setup::default()).await);
+    let mesh = start_replicated().await;
+    let tree = start("tree", Setup::default()).await;
     for (statement, reason) in [
         ("SELECT count(*) FROM observations WHERE aqi > (SELECT aqi FROM observations WHERE aqi > 90)", "several rows"),
         ("SELECT count(*) FROM observations WHERE aqi > (SELECT 1 UNION ALL SELECT 2)", "several rows"),
@@ -144,7 +146,8 @@ async fn plans_that_would_be_wrong_use_the_tree() {
 #[tokio::test]
 async fn auto_runs_a_join_that_no_single_node_can_hold() {
     let setup = || Setup { limits: json!({ "memory_bytes_max": "12MiB" }), sites: 700, ..Setup::default() };
-    let (auto, tree) = (start("auto", setup()).await, start("tree", setup()).await);
+    let auto = start("auto", setup()).await;
+    let tree = start("tree", setup()).await;
     let key = "utc::text || full_aqs_id || parameter";
     let statement =
         format!("WITH o AS (SELECT {key} AS key FROM observations) SELECT count(*) FROM o a JOIN o b USING (key)");
@@ -167,7 +170,8 @@ async fn auto_runs_a_join_that_no_single_node_can_hold() {
 #[tokio::test]
 async fn members_that_cannot_connect_use_the_tree() {
     let mut cluster = Cluster::prepare(&Setup::default());
-    let (mut config, mut faults) = (cluster.config_json.clone(), InjectedFaults::default());
+    let mut config = cluster.config_json.clone();
+    let mut faults = InjectedFaults::default();
     (config["lessons"], config["strategies"]["exchange"]) = (json!(true), json!("mesh"));
     faults.cut(&Link::between(&"C".into(), &"F".into()));
     faults.write(&parse_config(&config)).unwrap();
@@ -271,7 +275,8 @@ async fn a_worker_limits_its_sessions_and_applies_the_allow_list() {
     assert_eq!(worker.open_session(session(32)).await.unwrap_err().code(), tonic::Code::ResourceExhausted);
 
     let row: Arc<dyn ExecutionPlan> = Arc::new(PlaceholderRowExec::new(Arc::new(Schema::empty())));
-    let (repeat, options) = (datafusion::functions::string::repeat(), Arc::new(ConfigOptions::default()));
+    let repeat = datafusion::functions::string::repeat();
+    let options = Arc::new(ConfigOptions::default());
     let call = ScalarFunctionExpr::try_new(repeat, vec![lit("a"), lit(2_i64)], &row.schema(), options).unwrap();
     let projection = ProjectionExec::try_new([(Arc::new(call) as Arc<dyn PhysicalExpr>, "a".to_owned())], row.clone());
     for (plan, text) in [(row, "PlaceholderRowExec is not allowed"), (Arc::new(projection.unwrap()), "function repeat")]

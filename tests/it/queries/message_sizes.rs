@@ -99,7 +99,8 @@ impl DefaultClient {
 
     /// Fetches a result chunk by chunk and returns its row count.
     async fn count_by_chunk(&self, request: QueryRequest) -> Result<u64, Status> {
-        let (query_path, chunk_path) = ("/overlay.v1.Overlay/Query", "/overlay.v1.Overlay/GetChunk");
+        let query_path = "/overlay.v1.Overlay/Query";
+        let chunk_path = "/overlay.v1.Overlay/GetChunk";
         let request = Request::new(QueryRequest { wait: true, ..request });
         let codec = ProstCodec::<QueryRequest, QueryReply>::default();
         let reply = self.grpc().await.unary(request, PathAndQuery::from_static(query_path), codec).await?.into_inner();

@@ -72,7 +72,8 @@ async fn concurrent_statements_spill_and_return_the_same_rows() {
     let results = join_all(STATEMENTS.map(|statement| Box::pin(spilling.query(sql(statement))))).await;
     for (statement, actual) in STATEMENTS.into_iter().zip(results) {
         assert_fails(&without_disk, statement, Reason::Memory, "limits.memory_bytes_max").await;
-        let (actual, expected) = (actual.expect(statement), unlimited.query(sql(statement)).await.unwrap());
+        let actual = actual.expect(statement);
+        let expected = unlimited.query(sql(statement)).await.unwrap();
         assert_eq!(actual.schema, expected.schema, "{statement}");
         assert!(!expected.rows.is_empty() && actual.ordered_rows == expected.ordered_rows, "{statement}");
         assert_eq!(actual.footer.coverage.answered, expected.footer.coverage.partitions, "{statement}");

@@ -122,7 +122,9 @@ async fn check_stalled_scans() {
         stalled_streams.push(stream);
     }
     let full_scan = async {
-        let (mut rows, mut bytes, mut done) = (0, 0, false);
+        let mut rows = 0;
+        let mut bytes = 0;
+        let mut done = false;
         let mut stream = links.scan(&worker_id, request.clone()).await.expect("the stream opens");
         while let Some(message) = stream.next().await {
             match message.expect("the link does not fail") {

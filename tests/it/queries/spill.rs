@@ -70,8 +70,8 @@ async fn wait_until_empty(cluster: &Cluster) {
 
 #[tokio::test]
 async fn spilled_result_is_byte_identical() {
-    let (limited, unlimited) =
-        (start_embedded(json!({})).await, start_embedded(json!({ "result_bytes_max": "64MiB" })).await);
+    let limited = start_embedded(json!({})).await;
+    let unlimited = start_embedded(json!({ "result_bytes_max": "64MiB" })).await;
     for encoding in ["json", "arrow_ipc"] {
         let spec = || QuerySpec { encoding, ..sql(ALL_ROWS_SQL) };
         let (id, total) = run_to_completion(&limited, spec()).await;

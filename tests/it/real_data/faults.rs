@@ -41,14 +41,16 @@ fn worker_killed_during_queries_is_reported_and_rejoins() {
     let sandbox = real_data.sandbox("one_host.json");
     let up = sandbox.up(&[]);
     let dates = dates_of_f(&sandbox);
-    let (available_rows, pids) = (reference_rows_except(&dates), ["A", "B", "C", "D", "E"].map(|id| sandbox.pid(id)));
+    let available_rows = reference_rows_except(&dates);
+    let pids = ["A", "B", "C", "D", "E"].map(|id| sandbox.pid(id));
     assert!(available_rows.len() < reference_rows().len());
 
     // Two clients query in a loop. Each result is either complete or an error that names F.
     let should_stop = AtomicBool::new(false);
     let (complete, failed) = std::thread::scope(|scope| {
         let run_client = || {
-            let (mut complete, mut failed) = (0, 0);
+            let mut complete = 0;
+            let mut failed = 0;
             let start = Instant::now();
             let mut is_last = false;
             // The time limit stops the clients if the test fails elsewhere.

@@ -136,7 +136,8 @@ fn check_sql(sandbox: &TestSandbox, options: &[&str]) {
     for statement in statements {
         let path = |path: &Path| path.to_str().unwrap().to_owned();
         let output_path = sandbox.path("answer.csv");
-        let (sql_file, output_file) = (path(&statement), path(&output_path));
+        let sql_file = path(&statement);
+        let output_file = path(&output_path);
         let output = sandbox.run(&[&["sql", "-f", &sql_file, "-o", &output_file][..], options].concat());
         output.assert_exit(0, &["coverage: 43 partitions"]);
         let mut compare = Command::new("python3");

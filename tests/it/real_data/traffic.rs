@@ -51,8 +51,8 @@ impl AsyncRead for CountingReader {
 fn leader_traffic_scales_with_groups() {
     let real_data = lock_real_data();
     let sandbox = real_data.sandbox_with_config("one_host.json", |config| config["unix_sockets"] = false.into());
-    let (runtime, bytes) =
-        (tokio::runtime::Runtime::new().expect("the runtime can be created"), Arc::<AtomicUsize>::default());
+    let runtime = tokio::runtime::Runtime::new().expect("the runtime can be created");
+    let bytes = Arc::<AtomicUsize>::default();
     let environment =
         Environment { connector: Arc::new(CountingConnector(Arc::clone(&bytes))), ..Environment::system() };
     let leader =
@@ -73,8 +73,8 @@ fn leader_traffic_scales_with_groups() {
             format!("SELECT {keys}, {} FROM observations WHERE {condition} GROUP BY {keys}", aggregates.join(", "));
         let before = bytes.load(Ordering::Relaxed);
         let result = runtime.block_on(async { collect_result(&Client::new(leader.address()), sql(&statement)).await });
-        let (received, groups) =
-            (bytes.load(Ordering::Relaxed) - before, result.expect("the query succeeds").rows.len());
+        let received = bytes.load(Ordering::Relaxed) - before;
+        let groups = result.expect("the query succeeds").rows.len();
         let bound = 32 * groups * aggregates.len() * LEADER_LINKS + (4 << 10) * PARTITIONS;
         println!("by {keys}: {groups} groups, {received} bytes, target {bound}");
         // Distinct values must be transferred: three bytes per site and day, plus the site ids from each node.

@@ -131,7 +131,8 @@ async fn nowcast_matches_formula_on_generated_dataset() {
     let expected: Vec<(String, Option<f64>)> = hours
         .keys()
         .map(|(site, hour)| {
-            let (day, hour_of_day): (i32, i32) = (hour[8..10].parse().unwrap(), hour[11..].parse().unwrap());
+            let day: i32 = hour[8..10].parse().unwrap();
+            let hour_of_day: i32 = hour[11..].parse().unwrap();
             let value_at = |hours_ago: i32| {
                 let absolute_hour = day * 24 + hour_of_day - hours_ago;
                 let hour_key = format!("{}{:02}T{:02}", &hour[..8], absolute_hour / 24, absolute_hour % 24);
@@ -167,7 +168,8 @@ fn reference_nowcast(hours: Vec<Option<f64>>) -> Option<f64> {
         return None;
     }
     let present_values = || hours.iter().flatten().copied();
-    let (min, max) = (present_values().fold(f64::MAX, f64::min), present_values().fold(f64::MIN, f64::max));
+    let min = present_values().fold(f64::MAX, f64::min);
+    let max = present_values().fold(f64::MIN, f64::max);
     let weight = if max > 0.0 { (min / max).max(0.5) } else { 1.0 };
     let weighted =
         hours.iter().enumerate().filter_map(|(hours_ago, hour)| Some((weight.powi(hours_ago as i32), (*hour)?)));

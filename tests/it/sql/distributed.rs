@@ -50,7 +50,8 @@ async fn sql_results_match_oracle() {
             let values = |column: &str| rows.iter().filter_map(|row| row.number(column)).collect::<Vec<f64>>();
             let (values, aqi) = (values("concentration"), values("aqi"));
             let sum = if aqi.is_empty() { "null".to_owned() } else { aqi.iter().sum::<f64>().to_string() };
-            let (min, max) = (values.iter().copied().reduce(f64::min), values.iter().copied().reduce(f64::max));
+            let min = values.iter().copied().reduce(f64::min);
+            let max = values.iter().copied().reduce(f64::max);
             format!("{}|{}|{sum}|{}|{}", rows.len(), values.len(), min.unwrap(), max.unwrap())
         });
         groups.into_iter().map(|(parameter, aggregates)| format!("{parameter}|{aggregates}")).collect()

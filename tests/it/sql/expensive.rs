@@ -140,7 +140,8 @@ fn no_keyword_overflows_parser_stack() {
 #[ignore = "runs in a child process, which it might crash"]
 fn parse_every_keyword_in_every_position() {
     let hits_operator_limit = |sql: &str| parse(sql, &[]).is_err_and(|error| error.to_string().contains("operators"));
-    let (mut limited_count, mut unlimited_count) = (0, 0);
+    let mut limited_count = 0;
+    let mut unlimited_count = 0;
     for keyword in ALL_KEYWORDS {
         for shape_index in 0..6 {
             // Repeat the keyword as often as the policy allows.

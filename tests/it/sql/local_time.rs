@@ -7,7 +7,8 @@ use crate::engine::scan_paths::SingleNodeFixture;
 
 /// Returns a node with every hour of five days, the third of which is the daylight-saving transition `transition`.
 fn node_around_transition(transition: &str) -> SingleNodeFixture {
-    let (directory, transition) = (tempfile::tempdir().unwrap(), transition.parse::<overlay_core::Date>().unwrap());
+    let directory = tempfile::tempdir().unwrap();
+    let transition = transition.parse::<overlay_core::Date>().unwrap();
     let from = overlay_core::Date::from_unix_seconds(transition.unix_seconds() - 2 * 86_400).unwrap();
     let root = directory.path().join("data");
     generate(&root, &GenerateOptions { from, days: 5, sites: 1, every_hour: true, ..GenerateOptions::default() })

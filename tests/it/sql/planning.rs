@@ -60,7 +60,8 @@ async fn smaller_join_input_is_build_side() {
         let join = plan.split_once("HashJoinExec").unwrap_or_else(|| panic!("{sql}: {plan}")).1;
         // A hash join's first input is its build side.
         let mut leaves = join.lines().filter(|line| line.contains("OverlayScanExec"));
-        let (build, probe) = (leaves.next().unwrap_or_default(), leaves.next().unwrap_or_default());
+        let build = leaves.next().unwrap_or_default();
+        let probe = leaves.next().unwrap_or_default();
         assert!(build.contains("parameter@") || build.contains("nobody"), "{sql}: {plan}");
         assert!(!probe.contains("parameter@") && !probe.contains("nobody"), "{sql}: {plan}");
     }

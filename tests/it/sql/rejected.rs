@@ -28,7 +28,8 @@ pub fn rejected_statements() -> Vec<String> {
 #[tokio::test]
 async fn rejected_statements_are_client_errors_and_hold_no_resources() {
     let cluster = Cluster::start(Setup { topology: TestTopology::Embedded, ..Setup::default() }).await;
-    let (statements, mut unexpected) = (rejected_statements(), Vec::new());
+    let statements = rejected_statements();
+    let mut unexpected = Vec::new();
     for statement in &statements {
         match cluster.query(QuerySpec { time_left: Some(WAIT_TIMEOUT), ..sql(statement) }).await {
             Err(failure)

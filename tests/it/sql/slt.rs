@@ -123,7 +123,8 @@ async fn slt_files_pass() {
     files.retain(|path| path.file_name().is_some_and(|name| name.to_string_lossy().contains(&name_filter)));
     files.sort();
     assert!(!files.is_empty(), "no file matches {name_filter:?}");
-    let (fixture, mut failures) = (SingleNodeFixture::new(3), Vec::new());
+    let fixture = SingleNodeFixture::new(3);
+    let mut failures = Vec::new();
     for path in files {
         failures.extend(run_file(&path, &fixture).await);
     }

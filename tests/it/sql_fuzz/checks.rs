@@ -77,7 +77,8 @@ pub fn unexpected_error(statement: &str, error: String) -> Verdict {
 /// Runs a statement in its time zone on Overlay and on an oracle. Compares the values, and also the column types of
 /// dates and times.
 pub fn check_with_oracle(statement: &Statement, engine: &mut EngineUnderTest, oracle: &mut SqlOracle) -> Verdict {
-    let (Statement { sql, is_ordered, zone, topic, tolerance }, name) = (statement, oracle.name);
+    let Statement { sql, is_ordered, zone, topic, tolerance } = statement;
+    let name = oracle.name;
     let expected = match oracle.query(zone, sql) {
         Ok(expected) => expected,
         Err(error) => return Verdict::Inconclusive(format!("{name}: {}", error.split('"').next().unwrap_or_default())),

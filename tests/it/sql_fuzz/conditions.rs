@@ -96,8 +96,8 @@ fn comparison(choices: &mut Choices, scope: &[Column], depth: usize) -> String {
 /// Compares a value with the elements of an array.
 fn quantified_comparison(choices: &mut Choices, scope: &[Column]) -> String {
     let kind = key_kind(choices);
-    let (left, operator) =
-        (simple_value(choices, scope, kind), choices.pick(&["= ANY", "= ANY", "<> ALL", "> ANY", "<= ALL"]));
+    let left = simple_value(choices, scope, kind);
+    let operator = choices.pick(&["= ANY", "= ANY", "<> ALL", "> ANY", "<= ALL"]);
     let mut list = choices.list(1, 4, |choices| literal(choices, kind));
     if choices.one_in(5) {
         list.push("NULL".to_owned());

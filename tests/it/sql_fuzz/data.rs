@@ -82,7 +82,8 @@ pub fn random_table(observations: &StoredTable, seed: u64) -> (StoredTable, Colu
     let distinct_labels = Vec::from_iter(BTreeSet::from_iter(&labels));
     let series = labels.iter().map(|label| distinct_labels.binary_search(&label).unwrap()).collect();
 
-    let (mut draft, mut names) = (TableDraft::new(rng, series, time, keys.into()), [&["utc"][..], &KEYS].concat());
+    let mut draft = TableDraft::new(rng, series, time, keys.into());
+    let mut names = [&["utc"][..], &KEYS].concat();
     for (name, kind) in OBSERVATION_COLUMNS.into_iter().chain(EXTRA_COLUMNS) {
         if !names.contains(&name) {
             let data_type = random_type(&mut draft.rng, kind);
@@ -90,7 +91,8 @@ pub fn random_table(observations: &StoredTable, seed: u64) -> (StoredTable, Colu
             names.push(name);
         }
     }
-    let (has_time, has_unique_key) = (draft.rng.u8(..4) > 0, draft.rng.bool());
+    let has_time = draft.rng.u8(..4) > 0;
+    let has_unique_key = draft.rng.bool();
     let table = draft.finish(has_time, has_unique_key);
     let actual_names = table.positions.iter().map(|position| table.schema.columns[*position].name.clone());
     (StoredTable::new(&table, seed), ColumnNames(Rc::new(names.into_iter().zip(actual_names).collect())))

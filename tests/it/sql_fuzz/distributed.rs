@@ -44,7 +44,8 @@ impl RemoteScan for Children {
 /// after the failure, if any.
 pub fn distribute(reader: &mut SingleNodeFixture, table: &StoredTable, seed: u64, kill_one: bool) -> bool {
     let mut rng = Rng::with_seed(seed);
-    let (node_count, replicas) = (rng.usize(1..=6), rng.usize(1..=3));
+    let node_count = rng.usize(1..=6);
+    let replicas = rng.usize(1..=3);
     let parents: Vec<usize> = (0..=node_count).map(|node| rng.usize(..node.max(1))).collect();
     let failed_node = kill_one.then(|| rng.usize(1..=node_count));
     let stays_reachable = |node: &usize| {
@@ -78,7 +79,8 @@ pub fn distribute_over_six(reader: &mut SingleNodeFixture, table: &StoredTable) 
 fn connect(reader: &mut SingleNodeFixture, stores: &[Arc<Store>], parents: &[usize], failure: Option<(usize, isize)>) {
     let node_count = stores.len() - 1;
     let id = |node: usize| NodeId::from(format!("n{node}").as_str());
-    let (mut children, mut relays) = (BTreeMap::<usize, Children>::new(), Vec::new());
+    let mut children = BTreeMap::<usize, Children>::new();
+    let mut relays = Vec::new();
     for node in (0..=node_count).rev() {
         let remote = Arc::new(children.remove(&node).unwrap_or_default());
         let node_relay = relay(id(node), Arc::clone(&stores[node]), remote, &reader.engine);

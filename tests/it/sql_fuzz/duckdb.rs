@@ -31,7 +31,8 @@ fn time_function(choices: &mut Choices) -> String {
         0 | 1 => format!("SELECT t.utc, {call} AS x1 FROM observations AS t"),
         2 | 3 => format!("SELECT {call} AS x1, count(*), sum(t.concentration) FROM observations AS t GROUP BY 1"),
         _ => {
-            let (field, operator) = (choices.pick(&["hour", "day", "month"]), choices.pick(&["=", "<", ">="]));
+            let field = choices.pick(&["hour", "day", "month"]);
+            let operator = choices.pick(&["=", "<", ">="]);
             let filter = format!("{field}({}) {operator} {}", time(choices), choices.pick(&["1", "2", "3", "8", "11"]));
             format!("SELECT t.utc, {call} AS x1 FROM observations AS t WHERE {filter}")
         }
@@ -143,7 +144,8 @@ fn filtered_table(condition: &str) -> String {
 }
 
 fn series_filter(choices: &mut Choices) -> String {
-    let (parameter, site) = (choices.pick(&["PM2.5", "CO", "RADON"]), choices.below(3));
+    let parameter = choices.pick(&["PM2.5", "CO", "RADON"]);
+    let site = choices.below(3);
     format!("t.parameter = '{parameter}' AND t.aqs_id = '06000000{site}'")
 }
 

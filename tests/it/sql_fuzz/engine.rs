@@ -106,7 +106,8 @@ impl LocalEngine {
     }
 
     pub fn query(&self, sql: &str) -> QueryOutcome {
-        let (kind, mut batches) = (QueryKind::Sql(sql.to_owned()), Vec::new());
+        let kind = QueryKind::Sql(sql.to_owned());
+        let mut batches = Vec::new();
         let outcome = self.local.query(&kind, None, QUERY_TIMEOUT, |_, batch| {
             batches.extend(batch);
             Ok(())

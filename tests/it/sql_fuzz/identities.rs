@@ -48,7 +48,8 @@ fn split_by_day(choices: &mut Choices) -> SumIdentity {
 /// Checks only the row count of a limit, because it may return any rows.
 fn limit_identity(choices: &mut Choices) -> SumIdentity {
     let kinds = choices.list(1, 3, key_kind);
-    let (query, limit) = (select(choices, &kinds, 1), choices.pick(&["1", "7", "200"]));
+    let query = select(choices, &kinds, 1);
+    let limit = choices.pick(&["1", "7", "200"]);
     let total = format!("SELECT least(count(*), {limit}) AS n FROM ({query}) AS q");
     SumIdentity { total, parts: vec![format!("SELECT count(*) AS n FROM ({query} LIMIT {limit}) AS q")] }
 }

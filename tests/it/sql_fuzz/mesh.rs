@@ -43,7 +43,8 @@ fn check(seeds: &[u64]) -> Report {
     let setup = Setup { replicas: json!(2), sites: 1, ..Setup::default() };
     let mut cluster = runtime
         .block_on(Cluster::start_with_overrides(setup, |config| config["strategies"]["exchange"] = json!("mesh")));
-    let (mut report, mut by_workers) = (Report::default(), BTreeMap::<usize, usize>::new());
+    let mut report = Report::default();
+    let mut by_workers = BTreeMap::<usize, usize>::new();
     let mut failed_attempts = Vec::new();
     for (table, parity) in [(data::days(), 0), (data::transition_days(), 1)] {
         runtime.block_on(replace_table(&cluster, &table));
@@ -90,7 +91,8 @@ fn check(seeds: &[u64]) -> Report {
 async fn replace_table(cluster: &Cluster, table: &StoredTable) {
     let mut driver = connect(cluster.node("A").address()).await;
     driver.set_header("overlay-key", std::fs::read_to_string(cluster.dir().join("state/cluster.key")).unwrap().trim());
-    let (if_not_exist, if_exists) = (TableNotExistOption::Create as i32, TableExistsOption::Replace as i32);
+    let if_not_exist = TableNotExistOption::Create as i32;
+    let if_exists = TableExistsOption::Replace as i32;
     let command = CommandStatementIngest {
         table: "observations".to_owned(),
         table_definition_options: Some(TableDefinitionOptions { if_not_exist, if_exists }),
@@ -109,7 +111,8 @@ async fn starts_on_mesh(cluster: &Cluster, statement: &Statement) -> bool {
 /// Returns the result, and the number of nodes that ran its stages.
 async fn query(client: overlay_client::Client, statement: &Statement) -> Result<(ComparableResult, usize), Failure> {
     let spec = QuerySpec { time_zone: statement.zone.parse().unwrap(), ..sql(&statement.sql) };
-    let (mut reader, mut batches) = (client.open(spec).await?, Vec::new());
+    let mut reader = client.open(spec).await?;
+    let mut batches = Vec::new();
     while let Some(batch) = reader.next().await {
         batches.push(batch?);
     }
@@ -125,8 +128,8 @@ async fn query_with_kill(
 ) -> Result<(ComparableResult, usize), Failure> {
     let start = Instant::now();
     query(cluster.client(), statement).await?;
-    let (delay, victim): (Duration, _) =
-        (start.elapsed().mul_f64(rng.f64()), ["B", "C", "D", "E", "F"][rng.usize(..5)]);
+    let delay: Duration = start.elapsed().mul_f64(rng.f64());
+    let victim = ["B", "C", "D", "E", "F"][rng.usize(..5)];
     let (outcome, ()) = tokio::join!(query(cluster.client(), statement), async {
         tokio::time::sleep(delay).await;
         cluster.kill(victim);

@@ -116,12 +116,14 @@ fn for_each_table(
 /// Runs the four checks that share a grammar on the statements of these seeds. The DuckDB check runs only if
 /// `with_duckdb` is set.
 fn run_checks(schemas: Schemas, seeds: &[u64], with_duckdb: bool) -> Report {
-    let (engine, mut duckdb) = (engine(), with_duckdb.then(SqlOracle::duckdb_without_zones));
+    let engine = engine();
+    let mut duckdb = with_duckdb.then(SqlOracle::duckdb_without_zones);
     for_each_table(schemas, &data::days(), seeds, |Round { table, names, seeds, shrink_time }| {
         let engine_under_test = Rc::new(EngineUnderTest::new(table));
         let rules = RuleCheck::new(Rc::clone(&engine_under_test), &engine.rules());
         duckdb.iter_mut().for_each(|duckdb| duckdb.load(table));
-        let (local, mut distributed) = (LocalEngine::new(table), EngineUnderTest::new(table));
+        let local = LocalEngine::new(table);
+        let mut distributed = EngineUnderTest::new(table);
         let check_count = 5 + usize::from(with_duckdb);
         Report::collect(seeds.iter().copied(), check_count, shrink_time, &mut |seed, check, choices| {
             choices.names = names.clone();
@@ -141,7 +143,8 @@ fn run_checks(schemas: Schemas, seeds: &[u64], with_duckdb: bool) -> Report {
 
 /// Runs each statement once on six nodes. Every fifth is compared with DuckDB, and the others with PostgreSQL.
 fn compare_with_oracles(schemas: Schemas, seeds: &[u64]) -> Report {
-    let (mut postgresql, mut duckdb) = (SqlOracle::postgresql(), SqlOracle::duckdb());
+    let mut postgresql = SqlOracle::postgresql();
+    let mut duckdb = SqlOracle::duckdb();
     for_each_table(schemas, &data::transition_days(), seeds, |Round { table, names, seeds, shrink_time }| {
         postgresql.load(table);
         duckdb.load(table);
@@ -223,14 +226,16 @@ fn run_in_parallel(check_seeds: impl Fn(&[u64]) -> Report + Sync) -> (Report, us
         None => (parse_number(&selection), parse_number(&selection) + 1),
     };
     assert!(first < end && end <= STATEMENTS_MAX, "a run has the statements 0..{STATEMENTS_MAX}, not {selection}");
-    let (seeds, count) = (run_seed * STATEMENTS_MAX + first..run_seed * STATEMENTS_MAX + end, (end - first) as usize);
+    let seeds = run_seed * STATEMENTS_MAX + first..run_seed * STATEMENTS_MAX + end;
+    let count = (end - first) as usize;
     let threads = std::thread::available_parallelism().map_or(1, usize::from).min(count);
     let mut report = Report::default();
     std::thread::scope(|scope| {
         let spawn_worker = |thread| {
             // The seeds of a random schema stay together, so that it is generated once.
             let is_own = |seed: &u64| (seed / STATEMENTS_PER_SCHEMA) as usize % threads == thread;
-            let (seeds, check_seeds) = (Vec::from_iter(seeds.clone().filter(is_own)), &check_seeds);
+            let seeds = Vec::from_iter(seeds.clone().filter(is_own));
+            let check_seeds = &check_seeds;
             scope.spawn(move || if seeds.is_empty() { Report::default() } else { check_seeds(&seeds) })
         };
         let workers: Vec<_> = (0..threads).map(spawn_worker).collect();
@@ -259,8 +264,8 @@ fn print_all_results() {
     if let Ok(seed) = std::env::var("OVERLAY_TABLE") {
         (table, _) = data::random_table(&table, parse_number(&seed));
     }
-    let (mut engine_under_test, mut oracles) =
-        (EngineUnderTest::on_six_nodes(&table), [SqlOracle::postgresql(), SqlOracle::duckdb()]);
+    let mut engine_under_test = EngineUnderTest::on_six_nodes(&table);
+    let mut oracles = [SqlOracle::postgresql(), SqlOracle::duckdb()];
     oracles.iter_mut().for_each(|oracle| oracle.load(&table));
     for line in std::env::var("OVERLAY_SQL").expect("a statement in OVERLAY_SQL").lines() {
         let zone_and_sql = line.trim().strip_prefix("SET TIME ZONE '").and_then(|rest| rest.split_once("'; "));

@@ -60,7 +60,8 @@ impl SqlOracle {
     }
 
     fn ask(&mut self, request: &Value) -> Result<ComparableResult, String> {
-        let (mut line, request) = (String::new(), format!("{request}\n"));
+        let mut line = String::new();
+        let request = format!("{request}\n");
         let write_result = self.process.stdin.as_mut().expect("stdin is piped").write_all(request.as_bytes());
         let read_result = write_result.and_then(|()| self.responses.read_line(&mut line));
         assert!(

@@ -17,7 +17,8 @@ const ROW_ORDER: &str = "t.utc, t.full_aqs_id, t.parameter";
 
 pub fn statement(choices: &mut Choices) -> Statement {
     choices.is_postgresql = true;
-    let (zone, scope) = (times::zone_name(choices), columns_of(choices, "t"));
+    let zone = times::zone_name(choices);
+    let scope = columns_of(choices, "t");
     let (topic, sql) = match choices.below(28) {
         0..5 => ("time expression", time_expression(choices, &scope)),
         5..8 => ("local-day filter", local_time_filter(choices)),
@@ -206,7 +207,8 @@ fn distinct_on(choices: &mut Choices, scope: &[Column]) -> Statement {
     if !order.is_empty() {
         sql += &format!(" ORDER BY {}", order.join(", "));
     }
-    let (in_order, is_nested) = (ordered_key_count == keys.len(), choices.one_in(5));
+    let in_order = ordered_key_count == keys.len();
+    let is_nested = choices.one_in(5);
     if in_order {
         sql += choices.pick(&["", "", " LIMIT 3", " OFFSET 1 FETCH FIRST 2 ROWS ONLY"]);
     }

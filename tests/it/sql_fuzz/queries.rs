@@ -58,7 +58,8 @@ fn body(choices: &mut Choices, kinds: &[Kind], depth: usize) -> String {
             return select(choices, kinds, depth);
         }
         let operator = choices.pick(&["UNION ALL", "UNION", "INTERSECT", "EXCEPT", "INTERSECT ALL", "EXCEPT ALL"]);
-        let (first, second) = (body(choices, kinds, 0), body(choices, kinds, depth - 1));
+        let first = body(choices, kinds, 0);
+        let second = body(choices, kinds, depth - 1);
         // Parenthesize a set operation on the right: they are left-associative, and INTERSECT binds tighter.
         let is_select = !["UNION", "INTERSECT", "EXCEPT"].iter().any(|word| second.contains(word));
         if is_select { format!("{first} {operator} {second}") } else { format!("{first} {operator} ({second})") }
@@ -88,8 +89,8 @@ fn order_and_limit(choices: &mut Choices, kinds: &[Kind]) -> String {
     let limit = match choices.below(8) {
         0..3 => String::new(),
         3 if choices.is_postgresql => {
-            let (offset, count) =
-                (choices.pick(&["", " OFFSET 1 ROW"]), choices.pick(&["FIRST 3 ROWS", "NEXT 30 ROWS", "FIRST ROW"]));
+            let offset = choices.pick(&["", " OFFSET 1 ROW"]);
+            let count = choices.pick(&["FIRST 3 ROWS", "NEXT 30 ROWS", "FIRST ROW"]);
             format!("{offset} FETCH {count} ONLY")
         }
         3..6 => format!(" LIMIT {}", choices.pick(&["1", "3", "10", "30", "100"])),

@@ -108,7 +108,9 @@ impl Report {
         println!("\nWRONG");
         print_by_kind(&self.wrong, SHOWN_MAX);
         let inconclusive: usize = self.inconclusive.values().map(|(count, _)| count).sum();
-        let (correct, wrong, unsupported) = (self.correct, self.wrong.len(), self.unsupported.len());
+        let correct = self.correct;
+        let wrong = self.wrong.len();
+        let unsupported = self.unsupported.len();
         println!(
             "\n{correct} right, {wrong} wrong, {unsupported} unsupported, {inconclusive} without a reference result"
         );
@@ -131,10 +133,12 @@ fn print_by_kind(findings: &[Finding], shown_max: usize) {
         findings.sort_by_key(|finding| finding.failure.statement.len());
         for _ in 0..shown_max {
             let Some(&Finding { seed, failure, .. }) = findings.first() else { break };
-            let (count_before, shown_words) = (findings.len(), keywords(failure));
+            let count_before = findings.len();
+            let shown_words = keywords(failure);
             findings.retain(|finding| !shown_words.is_subset(&keywords(&finding.failure)));
-            let (statement, detail, alike) =
-                (truncate(&failure.statement), truncate(&failure.detail), count_before - findings.len());
+            let statement = truncate(&failure.statement);
+            let detail = truncate(&failure.detail);
+            let alike = count_before - findings.len();
             println!("      {statement}\n          {detail} [{alike} alike; {}]", replay_settings(*seed));
         }
     }

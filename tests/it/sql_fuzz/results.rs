@@ -121,7 +121,8 @@ impl ComparableResult {
         other: &ComparableResult,
         in_order: bool,
     ) -> Option<String> {
-        let (reference, actual) = (self.formatted_rows(in_order), other.formatted_rows(in_order));
+        let reference = self.formatted_rows(in_order);
+        let actual = other.formatted_rows(in_order);
         if reference.len() != actual.len() {
             let rows_at =
                 |index| [&actual, &reference].map(|rows| rows.get(index).map_or("none", |row: &(String, _)| &row.0));

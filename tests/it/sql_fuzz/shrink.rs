@@ -35,7 +35,8 @@ pub fn shrink(
 ) -> Failure {
     let (recorded, parts) = original.into_recorded();
     let mut smallest = SmallestFailure { failure, recorded, parts };
-    let (mut tries, start) = (0, Instant::now());
+    let mut tries = 0;
+    let start = Instant::now();
     let mut attempt = |candidate: Vec<u32>, smallest: &mut SmallestFailure| {
         if tries == ATTEMPTS_MAX || start.elapsed() > time_max {
             return false;

@@ -94,7 +94,8 @@ const JOINS: [&str; 4] = ["JOIN", "LEFT JOIN", "RIGHT JOIN", "FULL JOIN"];
 
 /// Joins the table with itself on at least two keys, to keep the result small.
 fn joined_tables(choices: &mut Choices) -> Source {
-    let (left, right) = (table(choices), table(choices));
+    let left = table(choices);
+    let right = table(choices);
     let join = choices.pick(&JOINS);
     let names: &[&str] =
         [&["full_aqs_id", "utc"][..], &["parameter", "utc"], &PRIMARY_KEY, &["site_name", "utc", "aqi"]]
@@ -103,7 +104,8 @@ fn joined_tables(choices: &mut Choices) -> Source {
         return join_using(&left, join, &right, names);
     }
     let alias_of = |source: &Source| source.text.rsplit(' ').next().unwrap_or_default().to_owned();
-    let (a, b) = (alias_of(&left), alias_of(&right));
+    let a = alias_of(&left);
+    let b = alias_of(&right);
     let mut on: Vec<String> = names.iter().map(|name| format!("{a}.{name} = {b}.{name}")).collect();
     if choices.one_in(2) {
         let scope: Vec<Column> = left.columns.iter().chain(&right.columns).cloned().collect();

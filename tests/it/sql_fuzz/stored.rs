@@ -37,7 +37,8 @@ fn results_match_stored_duckdb_results() {
     let stored = std::fs::read_to_string(expected_path()).expect("expected.txt is in the repository");
     let mut lines = stored.lines();
     assert_eq!(lines.next(), Some(test_data_digest().as_str()), "the test data has changed; {REGENERATE_HINT}");
-    let (mut checked, mut mismatches) = (0, Vec::new());
+    let mut checked = 0;
+    let mut mismatches = Vec::new();
     for expected in lines {
         let seed: u64 = expected.split(' ').next().and_then(|seed| seed.parse().ok()).expect("a seed comes first");
         let generated = statement(&mut Choices::seeded(seed));

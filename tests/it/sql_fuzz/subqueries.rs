@@ -12,7 +12,8 @@ pub fn condition(choices: &mut Choices, scope: &[Column]) -> String {
     let kind = key_kind(choices);
     match choices.below(5) {
         0 => {
-            let (outer, selected) = (value(choices, scope, kind, 0), value(choices, &inner_scope, kind, 1));
+            let outer = value(choices, scope, kind, 0);
+            let selected = value(choices, &inner_scope, kind, 1);
             let correlation = if choices.one_in(3) { correlate(choices, scope, &inner_scope) } else { None };
             format!(
                 "{outer} {negation}IN (SELECT {selected} FROM observations AS {alias}{})",

@@ -149,7 +149,8 @@ fn extract_field(choices: &mut Choices, scope: &[Column], depth: usize) -> Strin
 /// Compares dates, instants and wall-clock values with each other, or two times of day.
 pub fn comparison(choices: &mut Choices, scope: &[Column], depth: usize) -> String {
     if choices.one_in(8) {
-        let (time, time_of_day) = (value(choices, scope, Kind::Time, depth), choices.pick(&CLOCK_TIMES));
+        let time = value(choices, scope, Kind::Time, depth);
+        let time_of_day = choices.pick(&CLOCK_TIMES);
         return format!("CAST({time} AS TIME) {} {}'{time_of_day}'", operator(choices), choices.pick(&["TIME ", ""]));
     }
     let first = time_or_date(choices, scope, depth);

@@ -110,7 +110,8 @@ fn typed_expression(choices: &mut Choices, scope: &[Column], kind: Kind, depth: 
     match kind {
         Kind::Integer => integer_expression(choices, &mut operand),
         Kind::ExactFloat => {
-            let (first, second) = (operand(kind, choices), operand(kind, choices));
+            let first = operand(kind, choices);
+            let second = operand(kind, choices);
             match choices.below(7) {
                 0..3 => format!("({first} {} {second})", choices.pick(&["+", "-"])),
                 3 => format!("({first} * {})", literal(choices, Kind::Integer)),
@@ -122,7 +123,8 @@ fn typed_expression(choices: &mut Choices, scope: &[Column], kind: Kind, depth: 
             }
         }
         Kind::InexactFloat => {
-            let (first, second) = (operand(Kind::ExactFloat, choices), operand(Kind::ExactFloat, choices));
+            let first = operand(Kind::ExactFloat, choices);
+            let second = operand(Kind::ExactFloat, choices);
             match choices.below(4) {
                 0 => format!("({first} / NULLIF({second}, 0))"),
                 1 => format!("sqrt(abs({first}))"),

@@ -337,8 +337,8 @@ impl Cluster {
                 member.state == "ready" && links == expected
             });
             let all_placed = status.partitions.iter().all(|partition| {
-                let (mut replica_nodes, mut targets) =
-                    (partition.replica_nodes.clone(), partition.target_nodes.clone());
+                let mut replica_nodes = partition.replica_nodes.clone();
+                let mut targets = partition.target_nodes.clone();
                 replica_nodes.sort();
                 targets.sort();
                 !replica_nodes.is_empty() && replica_nodes == targets

@@ -140,7 +140,8 @@ pub fn assert_same(actual: &[String], expected: &[String], label: &str) {
     let mismatch = actual.iter().zip(expected).position(|(actual, expected)| actual != expected);
     let first_difference = mismatch.or((actual.len() != expected.len()).then(|| actual.len().min(expected.len())));
     if let Some(index) = first_difference {
-        let (actual_row, expected_row) = (actual.get(index), expected.get(index));
+        let actual_row = actual.get(index);
+        let expected_row = expected.get(index);
         panic!(
             "{label}: got {} rows, expected {}; first difference: got {actual_row:?}, expected {expected_row:?}",
             actual.len(),

@@ -147,7 +147,9 @@ impl Oracle {
 
 /// Parses CSV records with quoted or unquoted fields.
 fn parse_records(text: &str) -> Vec<Vec<String>> {
-    let (mut records, mut record, mut field) = (Vec::new(), Vec::new(), String::new());
+    let mut records = Vec::new();
+    let mut record = Vec::new();
+    let mut field = String::new();
     let mut in_quotes = false;
     let mut characters = text.chars().peekable();
     while let Some(character) = characters.next() {

@@ -291,7 +291,8 @@ impl Process {
     pub fn start(command: &mut Command, label: String) -> Process {
         restore_default_sighup(command);
         let mut child = command.stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap();
-        let (stdout, stderr) = (Arc::default(), Arc::default());
+        let stdout = Arc::default();
+        let stderr = Arc::default();
         let readers = vec![
             read_all(child.stdout.take().expect("the stream is piped"), Arc::clone(&stdout)),
             read_all(child.stderr.take().expect("the stream is piped"), Arc::clone(&stderr)),

@@ -208,7 +208,8 @@ pub fn generate_cluster(seed: u64, engine: &Engine, fault_mode: FaultMode) -> (S
     };
     let relays: BTreeMap<NodeId, Arc<ScanRelay>> = ids.iter().map(|id| (id.clone(), relay(id, &mut rng))).collect();
     let mut partitions_by_node: BTreeMap<NodeId, HashSet<PartitionId>> = BTreeMap::new();
-    let (mut rows, mut false_claims) = (BTreeMap::new(), BTreeSet::new());
+    let mut rows = BTreeMap::new();
+    let mut false_claims = BTreeSet::new();
     for number in 0..rng.usize(1..8) {
         let id = PartitionId {
             date: Date::new(2020, 8, 1 + number as u8).expect("the date is valid"),

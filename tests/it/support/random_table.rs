@@ -45,14 +45,15 @@ impl RandomTable {
         let time_type = time_type(&mut rng);
         let step_s = if time_type == DataType::Date32 { 86_400 } else { rng.choice([1, 600, 7_200, 86_400]).unwrap() };
         // The last hour of 1969, or of August 2020.
-        let (start_s, series_count) =
-            (rng.choice([-3_600, 1_598_914_800]).unwrap(), rng.choice([1, 6, 6, 10]).unwrap());
+        let start_s = rng.choice([-3_600, 1_598_914_800]).unwrap();
+        let series_count = rng.choice([1, 6, 6, 10]).unwrap();
         let length = 240 / series_count;
         let seconds = (0..240).map(|row| start_s + (row % length) as i64 * step_s);
         let series = (0..240).map(|row| row / length).collect();
         let mut draft = TableDraft::with_random_keys(rng, series, times(seconds, &time_type));
         draft.push_random_columns(8);
-        let (has_time, has_unique_key) = (draft.rng.u8(..4) > 0, draft.rng.bool());
+        let has_time = draft.rng.u8(..4) > 0;
+        let has_unique_key = draft.rng.bool();
         draft.finish(has_time, has_unique_key)
     }
 }
@@ -60,7 +61,8 @@ impl RandomTable {
 impl TableDraft {
     /// Starts a table in which `keys` identify the series of a row.
     pub fn new(rng: Rng, series: Vec<usize>, time: ArrayRef, keys: Vec<ArrayRef>) -> TableDraft {
-        let (key_count, keys) = (keys.len(), keys.into_iter().map(|key| (key, ColumnRole::Tag)));
+        let key_count = keys.len();
+        let keys = keys.into_iter().map(|key| (key, ColumnRole::Tag));
         let columns = [(time, ColumnRole::Field)].into_iter().chain(keys).collect();
         TableDraft { rng, series, key_count, columns, optional_columns: Vec::new() }
     }
@@ -94,8 +96,10 @@ impl TableDraft {
 
     /// Adds a column that has one value per series, a few values, or many. Each favours another encoding.
     pub fn push_random(&mut self, data_type: &DataType, range: ValueRange) {
-        let (rng, row_count) = (&mut self.rng, self.series.len());
-        let (is_per_series, value_count) = (rng.u8(..3) == 0, if rng.bool() { 6 } else { row_count });
+        let rng = &mut self.rng;
+        let row_count = self.series.len();
+        let is_per_series = rng.u8(..3) == 0;
+        let value_count = if rng.bool() { 6 } else { row_count };
         let values = random_values(rng, data_type, range, value_count);
         let null_pattern = rng.u8(..12);
         let index = |series: &usize| {

@@ -39,8 +39,8 @@ fn format_column(column: &dyn Array) -> Vec<String> {
 /// Formats a timestamp as `YYYY-MM-DDTHH:MM` by counting days from 2020-01-01. All test data is from 2020.
 fn format_minute(seconds: i64) -> String {
     const START_OF_2020_S: i64 = 1_577_836_800;
-    let (mut day, second_of_day) =
-        ((seconds - START_OF_2020_S).div_euclid(86_400), (seconds - START_OF_2020_S).rem_euclid(86_400));
+    let mut day = (seconds - START_OF_2020_S).div_euclid(86_400);
+    let second_of_day = (seconds - START_OF_2020_S).rem_euclid(86_400);
     for (month, days) in [31, 29, 31, 30, 31, 30, 31, 31, 30, 31, 30, 31].into_iter().enumerate() {
         if day < days {
             return format!(

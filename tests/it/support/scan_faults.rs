@@ -211,7 +211,8 @@ fn split_randomly(message: ScanMessage, schema: &SchemaRef, rng: &mut Rng) -> Ve
             if part == 0 || from < until {
                 let payload =
                     if from < until { pack_rows(&batch.slice(from, until - from)) } else { ZonePayload::None };
-                let (is_last_part, rows) = (until == offset + rows, (until - from) as u64);
+                let is_last_part = until == offset + rows;
+                let rows = (until - from) as u64;
                 messages.push(ScanMessage::Zones(vec![ZoneResult {
                     part,
                     is_last_part,

@@ -33,13 +33,15 @@ impl StoredTable {
     /// Wraps partitions that have the same schema and no files.
     pub fn in_memory(partitions: Vec<Partition>) -> StoredTable {
         let original_rows = partitions.iter().map(|partition| partition.batch.clone()).collect();
-        let (schema, files) = (partitions[0].schema.clone(), vec![None; partitions.len()]);
+        let schema = partitions[0].schema.clone();
+        let files = vec![None; partitions.len()];
         StoredTable { schema, partitions, original_rows, files, _directory: None }
     }
 
     /// Divides the rows into at least six partitions of several zones. A third of them have the older schema.
     pub fn new(table: &RandomTable, seed: u64) -> StoredTable {
-        let (mut rng, RandomTable { schema, rows, .. }) = (Rng::with_seed(seed), table);
+        let mut rng = Rng::with_seed(seed);
+        let RandomTable { schema, rows, .. } = table;
         let starts = match schema.time_column().zip(schema.granularity) {
             Some((column, granularity)) => range_starts(rows.column(column), granularity),
             None => vec![0; rows.num_rows()],

@@ -66,7 +66,8 @@ async fn add(
 ) -> Result<(AddOutcome, UploadCount), Failure> {
     let cache = Arc::new(Cache::open(dataset.root.join(".overlay")).expect("the cache can be opened"));
     let partitions = cache.manifest().partitions.iter().map(|entry| entry.id).collect();
-    let (upload_count, addition) = (UploadCount::default(), DatasetAddition { partitions, ..addition });
+    let upload_count = UploadCount::default();
+    let addition = DatasetAddition { partitions, ..addition };
     client.add_dataset(&cache, addition, &upload_count).await.map(|outcome| (outcome, upload_count))
 }
 
@@ -206,7 +207,8 @@ async fn result_never_mixes_versions() {
     let counts = [first_data.oracle.rows.len(), second_data.oracle.rows.len()];
     assert_ne!(counts[0], counts[1]);
     add(&cluster_client, &first_data, addition("fire", &[])).await.expect("the dataset is added");
-    let (mut counts_seen, mut completed) = (BTreeSet::new(), 0);
+    let mut counts_seen = BTreeSet::new();
+    let mut completed = 0;
     let queries = async {
         while completed < 300 || counts_seen.len() < 2 {
             let text = if completed % 2 == 0 { "count(utc)" } else { "sum(one) FROM (SELECT 1 AS one, utc" };
@@ -247,7 +249,8 @@ async fn resumed_upload_skips_data_already_sent() {
     let send = async |day: usize, divisor: usize| {
         let replica = PartitionReplica::from_cache(&cache, &entries[day]).expect("the replica is readable");
         let file = replica.file()[..replica.file().len() / divisor].to_vec();
-        let (partition, manifest) = (replica.id(), Some(replica.header().to_bytes()));
+        let partition = replica.id();
+        let manifest = Some(replica.header().to_bytes());
         let fragment = UploadFragment { partition, manifest, offset: 0, data: file.into(), team: None };
         datasets.upload(fragment).await
     };
@@ -256,8 +259,8 @@ async fn resumed_upload_skips_data_already_sent() {
     }
     send(9, 2).await.expect("half of the partition is accepted");
     let (_, sent) = add(&cluster_client, &fire, addition("fire", &[])).await.expect("the dataset is added");
-    let (sent_bytes, total_bytes) =
-        (sent.bytes.load(Ordering::Relaxed), entries.iter().map(|entry| entry.file_bytes).sum::<u64>());
+    let sent_bytes = sent.bytes.load(Ordering::Relaxed);
+    let total_bytes = entries.iter().map(|entry| entry.file_bytes).sum::<u64>();
     println!("of {total_bytes} bytes, 95% of which were already uploaded, {sent_bytes} were sent");
     assert!(sent_bytes > 0 && sent_bytes * 100 <= total_bytes * 15, "{sent_bytes} of {total_bytes}");
     check_rows(&cluster_client, "fire", &[&fire.oracle], "after the resumed upload").await;
@@ -292,10 +295,8 @@ async fn resumed_upload_skips_data_already_sent() {
 async fn conflicting_writes_across_split_are_kept_until_resolved() {
     let setup = Setup { adopt_links: false, ..Setup::default() };
     let mut cluster = Cluster::start_with_overrides(setup, |config| config["write_mode"] = "available".into()).await;
-    let (west, east) = (
-        generate_dataset(cluster.dir(), "west", "20200812", 3, 10),
-        generate_dataset(cluster.dir(), "east", "20200825", 3, 11),
-    );
+    let west = generate_dataset(cluster.dir(), "west", "20200812", 3, 10);
+    let east = generate_dataset(cluster.dir(), "east", "20200825", 3, 11);
     // Without A and B there is no route between C and the others.
     cluster.kill("A");
     wait_until_led_by(&cluster, "B", "BCDEF").await;
@@ -309,7 +310,8 @@ async fn conflicting_writes_across_split_are_kept_until_resolved() {
         .await
         .expect("E accepts the write as Leader of its side");
     // Both sides also write one day of another dataset, and disagree about some of its rows.
-    let (ours, theirs) = (generate_dataset(cluster.dir(), "ours", "20200812", 1, 14), cluster.dir().join("theirs"));
+    let ours = generate_dataset(cluster.dir(), "ours", "20200812", 1, 14);
+    let theirs = cluster.dir().join("theirs");
     let read_csv = |root: &Path| {
         std::fs::read_to_string(root.join("data/20200812/20200812-01.csv")).expect("the file is readable")
     };
@@ -369,9 +371,10 @@ async fn write_gets_all_its_replicas_while_a_member_is_down() {
 #[tokio::test(flavor = "multi_thread")]
 async fn retry_at_the_next_leader_returns_the_original_outcome() {
     let mut cluster = Cluster::start(Setup { replicas: json!(2), ..Setup::default() }).await;
-    let (cluster_client, fire) =
-        (client(&cluster, "ABECDF"), generate_dataset(cluster.dir(), "fire", "20200818", 2, 13));
-    let (original_addition, rename) = (addition("fire", &[]), DatasetEdit::Rename("smoke".into()));
+    let cluster_client = client(&cluster, "ABECDF");
+    let fire = generate_dataset(cluster.dir(), "fire", "20200818", 2, 13);
+    let original_addition = addition("fire", &[]);
+    let rename = DatasetEdit::Rename("smoke".into());
     let [rename_id, remove_id] = [(); 2].map(|()| new_change_id().expect("a change id can be generated"));
     let (first, _) = add(&cluster_client, &fire, original_addition.clone()).await.expect("the dataset is added");
     cluster_client.edit_dataset("fire", &rename, rename_id).await.expect("the dataset is renamed");
@@ -417,7 +420,8 @@ async fn host_cache_never_returns_stale_version() {
     let cluster = crate::queries::host_cache::start_with_host_cache().await;
     let cache = overlay_node::runtime::host_cache::open(&crate::support::cluster::parse_config(&cluster.config_json))
         .expect("the host cache is enabled");
-    let (client, spec) = (cluster.client(), sql("SELECT count(utc) FROM fire"));
+    let client = cluster.client();
+    let spec = sql("SELECT count(utc) FROM fire");
     let [acknowledged, completed, hits] = [0; 3].map(AtomicUsize::new);
     let add_day = async |day: usize| {
         let day_data = generate_dataset(cluster.dir(), &format!("day {day}"), &format!("202008{}", 15 + day), 1, 7);

@@ -84,13 +84,16 @@ impl AsyncWrite for CountingStream {
 ///   the commit in both copies of its journal.
 #[test]
 fn append_to_a_large_dataset_costs_at_most_64_kib_per_node() {
-    let (template, state_dir) = (template_cluster(), tempfile::tempdir().unwrap());
+    let template = template_cluster();
+    let state_dir = tempfile::tempdir().unwrap();
     let days = std::env::var("OVERLAY_PARTITIONS").map_or(200, |days| days.parse().unwrap());
-    let (root, from) = (state_dir.path().join("large"), "20200801".parse().unwrap());
+    let root = state_dir.path().join("large");
+    let from = "20200801".parse().unwrap();
     generate(&root, &GenerateOptions { days, sites: 1, from, ..GenerateOptions::default() }).unwrap();
     ingest(&root, Layout::default());
     let world = WriteSimulation::new(&template, state_dir.path(), 0, WriteMode::Majority, &Arc::default());
-    let (traffic, client) = (Traffic::default(), world.clone());
+    let traffic = Traffic::default();
+    let client = world.clone();
     let mut sim = world.start_with(|host, environment| Environment {
         connector: Arc::new(CountingNetwork { host, traffic: Arc::clone(&traffic) }),
         ..environment
@@ -114,7 +117,8 @@ fn append_to_a_large_dataset_costs_at_most_64_kib_per_node() {
         counters.lines().find_map(|line| line.strip_prefix("wchar: ")?.parse().ok()).unwrap()
     };
     for (step, day) in (2..).zip(DAYS) {
-        let (write, client) = (Write::Add { name: "fire", key: (day, 0), value: 0, replace: false }, world.clone());
+        let write = Write::Add { name: "fire", key: (day, 0), value: 0, replace: false };
+        let client = world.clone();
         // The file is written four times: as the upload, as the merged partition, and as its two replicas.
         let parquet_bytes = 4 * world.table.cache(&world.uploads, ((day, 0), 0), ChangeId(step)).manifest().partitions
             [0]
@@ -126,7 +130,8 @@ fn append_to_a_large_dataset_costs_at_most_64_kib_per_node() {
         });
         sim.run().unwrap();
         run_for(&mut sim, 3_000);
-        let (written, sent) = (bytes_written() - before, traffic.lock().clone());
+        let written = bytes_written() - before;
+        let sent = traffic.lock().clone();
         println!("{days} partitions: all nodes wrote {written} bytes ({parquet_bytes} of Parquet), and sent {sent:?}");
         assert!(*sent.values().max().unwrap() <= 64 << 10);
         assert!(written - parquet_bytes <= 64 << 10);

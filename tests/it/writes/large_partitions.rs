@@ -24,8 +24,10 @@ async fn appends_merge_partitions_of_similar_size_and_updates_reach_large_ones()
     let column = |name| ColumnDef { nullable: false, ..ColumnDef::new(name, DataType::Int64, ColumnRole::Field) };
     let columns = vec![column("id"), column("amount")];
     let definition = TableDefinition { columns, series_key: vec![0], has_unique_key: true, ..Default::default() };
-    let (schema, client) = (TableSchema::new(definition).unwrap(), cluster.client());
-    let (mut model, mut change) = (BTreeMap::new(), 0);
+    let schema = TableSchema::new(definition).unwrap();
+    let client = cluster.client();
+    let mut model = BTreeMap::new();
+    let mut change = 0;
 
     // Writes one amount for a range of ids. Returns the size and id of each partition, in ascending size.
     let mut write = async |ids: Range<i64>, amount: i64| {

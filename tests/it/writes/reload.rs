@@ -111,13 +111,17 @@ async fn wait_for_version(cluster: &Cluster, probe: &VersionProbe, version: u32)
 async fn check_results_have_one_version(topology: TestTopology) {
     let cluster = Cluster::start(Setup { topology, edit_dataset: write_first_version, ..Setup::default() }).await;
     let probe = Arc::new(VersionProbe::new(&cluster));
-    let (done, newest_version) = (Arc::new(AtomicBool::new(false)), Arc::new(AtomicU32::new(1)));
+    let done = Arc::new(AtomicBool::new(false));
+    let newest_version = Arc::new(AtomicU32::new(1));
     let readers: Vec<_> = (0..3)
         .map(|reader| {
-            let (client, probe) = (cluster.client(), Arc::clone(&probe));
-            let (done, newest) = (Arc::clone(&done), Arc::clone(&newest_version));
+            let client = cluster.client();
+            let probe = Arc::clone(&probe);
+            let done = Arc::clone(&done);
+            let newest = Arc::clone(&newest_version);
             tokio::spawn(async move {
-                let (mut versions, mut iteration) = (vec![], reader);
+                let mut versions = vec![];
+                let mut iteration = reader;
                 while !done.load(Ordering::Acquire) {
                     match probe.version(&client, iteration).await {
                         Ok(version) => versions.push(version),

@@ -222,7 +222,8 @@ async fn two_hundred_flipped_bits_are_found_and_repaired_on_request() {
         let dir = replicas_dir(&cluster, "C").join(id.to_string());
         let path = dir.join(&Cache::open(&dir).expect("the replica is readable").manifest().partitions[0].file);
         let intact = fs::read(&path).expect("the replica file is readable");
-        let (mut corrupted, bit) = (intact.clone(), rng.usize(..intact.len() * 8));
+        let mut corrupted = intact.clone();
+        let bit = rng.usize(..intact.len() * 8);
         corrupted[bit / 8] ^= 1 << (bit % 8);
         fs::write(&path, corrupted).expect("the write succeeds");
         // The node may already be repairing the replica on its own.
@@ -240,8 +241,9 @@ async fn replicas_stay_in_team_and_last_one_is_not_lost_silently() {
     let mut cluster = start_cluster(json!({ "threads": 1 })).await;
     wait_until_replicated(&cluster, "BCDEF").await;
     remove_dataset(&cluster);
-    let (link, green_partition, pink_partition) =
-        (link_to(&cluster, "B"), cluster.node("B").store().ids()[0], cluster.node("D").store().ids()[0]);
+    let link = link_to(&cluster, "B");
+    let green_partition = cluster.node("B").store().ids()[0];
+    let pink_partition = cluster.node("D").store().ids()[0];
     let rejected =
         link.replicate(&pink_partition, WAIT_TIMEOUT).await.expect_err("the partition belongs to another team");
     assert!(rejected.message.contains("does not belong to team green"), "{rejected}");

@@ -117,7 +117,8 @@ fn written_row(table: &RandomTable, row: Row) -> RecordBatch {
 /// most of a seed's run time.
 fn observation_cache(directory: &Path, ((day, hour), value): Row) -> Arc<Cache> {
     static PARSE_LOCK: LazyLock<Mutex<()>> = LazyLock::new(Mutex::default);
-    let (root, _guard) = (directory.join(format!("{day}-{hour}-{value}")), PARSE_LOCK.lock());
+    let root = directory.join(format!("{day}-{hour}-{value}"));
+    let _guard = PARSE_LOCK.lock();
     if !root.exists() {
         fs::create_dir_all(root.join(format!("data/202008{day}"))).unwrap();
         let row = format!("41.5,-124.2,2020-08-{day}T{hour:02}:00,PM2.5,17.3,UG/M3,18,{value},2,Site,Agency,6,8406\n");

@@ -81,7 +81,8 @@ impl Outcome {
 impl Write {
     fn random(rng: &mut Rng) -> Write {
         let name_index = rng.usize(..4) / 3;
-        let (name, to) = (DATASET_NAMES[name_index], DATASET_NAMES[1 - name_index]);
+        let name = DATASET_NAMES[name_index];
+        let to = DATASET_NAMES[1 - name_index];
         match rng.u8(..12) {
             0 => Write::Remove { name },
             1 => Write::Rename { name, to },
@@ -102,7 +103,8 @@ impl Write {
                 rows.retain(|(other, _)| !replace && !is_match(other));
                 rows.push((key, value));
                 rows.sort_unstable();
-                let (inserted, unchanged) = (before.is_none().into(), (before == Some(value)).into());
+                let inserted = before.is_none().into();
+                let unchanged = (before == Some(value)).into();
                 Outcome::added(table, replace, RowCounts { inserted, unchanged, updated: 1 - inserted - unchanged })
             }
             Write::Rename { to, .. } if datasets.contains_key(to) => Outcome::Rejected,
@@ -204,7 +206,8 @@ impl WriteSimulation {
 
     /// Starts the configured nodes, each in the environment that `adapt` returns for its host.
     pub fn start_with(&self, adapt: impl Fn(&'static str, Environment) -> Environment) -> Sim<'static> {
-        let (mut sim, environment) = (simulator(self.seed, Duration::from_secs(400)), environment(self.seed));
+        let mut sim = simulator(self.seed, Duration::from_secs(400));
+        let environment = environment(self.seed);
         for &host in self.hosts {
             let world = self.clone();
             let environment = adapt(host, environment.clone());
@@ -304,7 +307,8 @@ impl WriteSimulation {
 
     /// Joins as node N, serves for a while, and leaves. Its directory is deleted as soon as it has left.
     async fn join_and_leave(self, environment: Environment) -> turmoil::Result {
-        let (mut rng, client) = (Rng::with_seed(self.seed), self.client(0));
+        let mut rng = Rng::with_seed(self.seed);
+        let client = self.client(0);
         sleep(Duration::from_millis(rng.u64(1_000..15_000))).await;
         let team = rng.choice(self.config.team_ranges().into_keys());
         let offer = JoinApplication {
@@ -403,9 +407,11 @@ impl WriteSimulation {
     async fn read_and_check(self, timeline: Timeline) -> turmoil::Result {
         let mut rng = Rng::with_seed(self.seed + 2);
         while turmoil::elapsed() < FAULT_PERIOD {
-            let (name, first_state) = (DATASET_NAMES[rng.usize(..4) / 3], timeline.lock().len() - 1);
+            let name = DATASET_NAMES[rng.usize(..4) / 3];
+            let first_state = timeline.lock().len() - 1;
             if let Ok(rows) = self.rows_of(name, rng.usize(..3)).await {
-                let (allowed, now) = (&timeline.lock()[first_state..], turmoil::elapsed());
+                let allowed = &timeline.lock()[first_state..];
+                let now = turmoil::elapsed();
                 let was_current = allowed.iter().flatten().any(|state| state.get(name) == rows.as_ref());
                 assert!(was_current, "{now:?}: stale read of {name}: {rows:?}, expected one of {allowed:?}");
                 self.totals.lock().reads += 1;
@@ -419,12 +425,13 @@ impl WriteSimulation {
         let mut rng = Rng::with_seed(self.seed + 1);
         let mut keys: Vec<Key> = DAYS.iter().flat_map(|day| (0..24).map(|hour| (*day, hour))).collect();
         rng.shuffle(&mut keys);
-        let (mut acknowledged, mut attempted) = (BTreeSet::new(), BTreeSet::new());
+        let mut acknowledged = BTreeSet::new();
+        let mut attempted = BTreeSet::new();
         for key in keys.into_iter().take_while(|_| turmoil::elapsed() < FAULT_PERIOD) {
             // With a random schema, some writes add columns, possibly on only one side.
             let value = u8::from(key.1 >= 20);
-            let (write, client) =
-                (Write::Add { name: "fire", key, value, replace: false }, self.client(rng.usize(..3)));
+            let write = Write::Add { name: "fire", key, value, replace: false };
+            let client = self.client(rng.usize(..3));
             attempted.insert(key);
             match timeout(Duration::from_secs(8), write.send(&client, &self, ChangeId(rng.u64(1..)))).await {
                 Ok(Ok(_)) => drop(acknowledged.insert(key)),
@@ -550,7 +557,8 @@ fn run_seed(template: &Cluster, table: SimulatedTable, seed: u64, totals: &Arc<M
     let mode = if has_splits { WriteMode::Available } else { WriteMode::Majority };
     let world =
         WriteSimulation { table: Arc::new(table), ..WriteSimulation::new(template, state.path(), seed, mode, totals) };
-    let (mut sim, mut rng) = (world.start(), Rng::with_seed(seed + 3));
+    let mut sim = world.start();
+    let mut rng = Rng::with_seed(seed + 3);
     world.start_joiner(&mut sim, true);
     if has_splits {
         sim.client("writer", world.clone().append_on_all_sides());
@@ -622,7 +630,8 @@ fn no_fault_loses_a_write_to_a_random_schema() {
 
 pub fn run_seeds(default_seeds: Range<u64>, run_seed: impl Fn(u64, &Arc<Mutex<SimulationCounters>>) + Sync) {
     let totals = Arc::<Mutex<SimulationCounters>>::default();
-    let (seeds, failed) = (Mutex::new(seeds(default_seeds)), Mutex::new(Vec::new()));
+    let seeds = Mutex::new(seeds(default_seeds));
+    let failed = Mutex::new(Vec::new());
     let run = || {
         while let Some(seed) = { seeds.lock().next() } {
             fastrand::seed(seed);
@@ -642,7 +651,8 @@ pub fn run_seeds(default_seeds: Range<u64>, run_seed: impl Fn(u64, &Arc<Mutex<Si
 /// split, and may be deleted only after all members have acknowledged a removal.
 #[test]
 fn replicas_are_deleted_only_after_every_member_acknowledged_the_removal() {
-    let (template, state) = (template_cluster(), tempfile::tempdir().unwrap());
+    let template = template_cluster();
+    let state = tempfile::tempdir().unwrap();
     let world = WriteSimulation::new(&template, state.path(), 0, WriteMode::Available, &Arc::default());
     let mut sim = world.start();
     sim.host("n", || async { Ok(()) });

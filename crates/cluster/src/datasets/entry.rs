@@ -189,7 +189,8 @@ impl DatasetVersion {
     /// Returns the first and the last day with rows, or `None` without partitions or a time column.
     pub fn dates(&self) -> Option<(Date, Date)> {
         self.schema.time_column()?;
-        let (first, last) = (self.partitions.first()?.metadata.id.date, self.partitions.last()?.metadata.id.date);
+        let first = self.partitions.first()?.metadata.id.date;
+        let last = self.partitions.last()?.metadata.id.date;
         let times = |date| {
             self.partitions_of(date)
                 .iter()

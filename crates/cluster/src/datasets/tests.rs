@@ -56,7 +56,8 @@ impl Replica {
         let mut catalog = DatasetCatalog::default();
         assert!(journal.iter().all(|patch| catalog.merge_patch(patch)));
         assert!(catalog.iter().map(stamps).eq(self.catalog.iter().map(stamps)));
-        let (node, change) = (node.into(), ChangeId(process << 32));
+        let node = node.into();
+        let change = ChangeId(process << 32);
         Replica { catalog, journal, author: Author { writer: WriterId::new(&node, process), node, change, unix_ms: 0 } }
     }
 
@@ -80,7 +81,8 @@ impl Replica {
 
     /// Receives one message from `other`.
     fn pull(&mut self, other: &Replica) {
-        let (summary, mut next) = (self.catalog.summary(), self.catalog.clone());
+        let summary = self.catalog.summary();
+        let mut next = self.catalog.clone();
         for patch in other.catalog.patches_for(&summary) {
             next.merge_patch(&patch);
         }
@@ -264,11 +266,13 @@ fn replicas_converge_on_latest_concurrent_changes() {
         let mut histories: BTreeMap<(&str, Stamp), BTreeSet<Stamp>> = BTreeMap::new();
         let mut sides = [0; 4];
         for step in 1..120 {
-            let (index, other) = (random.usize(..4), random.usize(..4));
+            let index = random.usize(..4);
+            let other = random.usize(..4);
             match random.u8(..10) {
                 0 => sides = [0; 4].map(|_| random.usize(..2)),
                 1..=3 => {
-                    let (name, replica) = (["fire", "smoke"][random.usize(..2)], &mut replicas[index]);
+                    let name = ["fire", "smoke"][random.usize(..2)];
+                    let replica = &mut replicas[index];
                     let parents = replica.catalog.entries(name).iter().map(|entry| entry.stamp.clone());
                     let history =
                         parents.flat_map(|stamp| histories[&(name, stamp.clone())].iter().cloned().chain([stamp]));
@@ -335,7 +339,8 @@ fn remembers_receipts_up_to_the_limit() {
 
 #[test]
 fn accepts_appends_at_the_partition_limit_and_rejects_growth() {
-    let (mut a, last) = (Replica::new("A"), PARTITIONS_MAX as i64 - 1);
+    let mut a = Replica::new("A");
+    let last = PARTITIONS_MAX as i64 - 1;
     a.add("fire", (0..=last).map(|n| day(n, 1)).collect()).unwrap();
     a.add("fire", vec![day(last, 2)]).unwrap();
     assert!(matches!(a.add("fire", vec![day(last + 1, 1)]), Err(DatasetError::LimitExceeded(_))));
@@ -375,7 +380,8 @@ fn upgrade_retains_both_sides_of_a_conflict_by_one_node() {
         serde_json::json!({ "clock": clock, "changed_by": "A", "changed_at": digest, "tags": [],
             "versions": [{ "number": 1, "made_at": 7, "partitions": [day(1, digest)] }] })
     };
-    let (before_wipe, after_wipe) = (serde_json::json!({ "A": 100, "B": 50 }), serde_json::json!({ "A": 300 }));
+    let before_wipe = serde_json::json!({ "A": 100, "B": 50 });
+    let after_wipe = serde_json::json!({ "A": 300 });
     let json = serde_json::json!({ "fire": [entry(before_wipe, 1), entry(after_wipe, 2)] });
     let upgraded = Replica { catalog: DatasetCatalog::from_legacy(json).unwrap(), ..Replica::new("A") };
     assert_eq!(upgraded.tables(), "fire@A [1:1] fire@A.2 [1:2]");

@@ -193,7 +193,8 @@ impl DatasetCatalog {
         }
         if !summary.is_unchanged() || previous_version.is_some_and(|version| version.schema != addition.schema) {
             summary.version += 1;
-            let (schema, partitions) = (addition.schema, partitions.into_values().flatten().collect());
+            let schema = addition.schema;
+            let partitions = partitions.into_values().flatten().collect();
             entry.versions.push(DatasetVersion {
                 number: summary.version,
                 created_at: author.unix_ms,

@@ -213,9 +213,11 @@ impl FailureDetector {
             .swim
             .iter_members()
             .find(|candidate| candidate.id().id == *member && candidate.state() == State::Suspect)?;
-        let (src, dst) = (self.swim.identity().clone(), suspect.id().clone());
+        let src = self.swim.identity().clone();
+        let dst = suspect.id().clone();
         // Follow foca's wire format: the header, the number of updates, then the updates.
-        let (header, mut datagram) = (Header { src, src_incarnation: 0, dst, message: Message::Gossip }, Vec::new());
+        let header = Header { src, src_incarnation: 0, dst, message: Message::Gossip };
+        let mut datagram = Vec::new();
         PostcardCodec.encode_header(&header, &mut datagram).ok()?;
         datagram.extend(1_u16.to_be_bytes());
         PostcardCodec.encode_member(suspect, &mut datagram).ok()?;

@@ -153,7 +153,8 @@ fn transient_faults_never_mark_a_member_down() {
 #[test]
 fn members_reconnect_after_a_split() {
     for seed in 0..50 {
-        let (mut network, side) = (Network::new(6, seed), 1 + seed as usize % 3);
+        let mut network = Network::new(6, seed);
+        let side = 1 + seed as usize % 3;
         network.split(side);
         network.run(15);
         assert_eq!(network.count(ProbeVerdict::Down), 2 * side * (6 - side), "seed {seed}");
@@ -215,7 +216,8 @@ fn traffic_per_member_does_not_grow_with_cluster_size() {
         let idle_rate = std::mem::take(&mut network.bytes_sent) / count / 60;
         (0..count.div_ceil(100)).for_each(|number| drop(network.members.remove(&id(number))));
         let seconds = network.seconds_to_converge();
-        let (crash_count, detection_rate) = (count - network.members.len(), network.bytes_sent / count / seconds);
+        let crash_count = count - network.members.len();
+        let detection_rate = network.bytes_sent / count / seconds;
         println!("{count} members send {idle_rate} B/s each; {crash_count} crashes detected by all after {seconds} s, at {detection_rate} B/s");
         assert!(idle_rate <= 1024 && seconds <= 30);
         idle_rate

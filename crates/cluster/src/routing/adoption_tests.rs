@@ -138,7 +138,8 @@ impl AdoptionSimulation {
 
     fn tick(&mut self) {
         self.now += TICK;
-        let (links, configured) = (self.all_links(), self.live_subgraph(&self.configured_links));
+        let links = self.all_links();
+        let configured = self.live_subgraph(&self.configured_links);
         let connected =
             if self.failed_nodes.contains(&self.leader) { BTreeSet::new() } else { links.reachable(&self.leader) };
         let mut nodes = std::mem::take(&mut self.nodes);

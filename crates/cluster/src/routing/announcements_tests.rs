@@ -263,7 +263,8 @@ enum Body {
 impl LossyCluster {
     fn new(seed: u64) -> LossyCluster {
         let mut random = fastrand::Rng::with_seed(seed);
-        let (count, extra_links) = (random.usize(2..9), random.usize(0..8));
+        let count = random.usize(2..9);
+        let extra_links = random.usize(0..8);
         let graph = random_connected(&mut random, count, extra_links);
         let ids = graph.reachable(&"a".into());
         let nodes =

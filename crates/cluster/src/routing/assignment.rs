@@ -141,7 +141,8 @@ pub fn assign(
     partitions.sort_unstable();
     partitions.dedup();
     // The loop runs for thousands of partitions in every query, so it reuses its lists.
-    let (mut options, mut candidates) = (Vec::new(), Vec::new());
+    let mut options = Vec::new();
+    let mut candidates = Vec::new();
     for partition in partitions {
         options.clear();
         for (index, LiveNode { id: node, view, best_path, .. }) in nodes.iter().enumerate() {

@@ -131,7 +131,8 @@ fn split_reports_misrouted_orders() {
 
 /// Builds a random cluster in which some links and nodes are down and each partition has one to three replicas.
 fn random_snapshot(random: &mut fastrand::Rng) -> Snapshot {
-    let (count, extra) = (random.usize(1..9), random.usize(0..9));
+    let count = random.usize(1..9);
+    let extra = random.usize(0..9);
     let graph = random_connected(random, count, extra);
     let ids: Vec<NodeId> =
         if count == 1 { vec!["a".into()] } else { graph.reachable(&"a".into()).into_iter().collect() };
@@ -296,7 +297,8 @@ fn capacity_divides_work_in_proportion_to_speed() {
         let mut cluster = snapshot("B:1,2,3,4,5,6,7,8,9,10,11,12 C:1,2,3,4,5,6,7,8,9,10,11,12", "");
         let service_ms = [random.f64() * 9.0 + 1.0, random.f64() * 9.0 + 1.0];
         // Per node: the remaining work in milliseconds, and the number of partitions assigned.
-        let (mut remaining_ms, mut assigned) = ([0.0, 0.0], [0.0, 0.0]);
+        let mut remaining_ms = [0.0, 0.0];
+        let mut assigned = [0.0, 0.0];
         let ideal_share = service_ms[1] / (service_ms[0] + service_ms[1]);
         for query_number in 0..400 {
             for (n, id) in ["B", "C"].into_iter().enumerate() {

@@ -128,7 +128,8 @@ mod tests {
 
     /// Checks the estimate at `now_ms` for a node with an announced load and a later report of (load, time).
     fn check(announced: u32, report: (u32, u64), now_ms: u64, expected: u32) {
-        let (mut loads, node) = (LiveLoads::default(), NodeId::from("B"));
+        let mut loads = LiveLoads::default();
+        let node = NodeId::from("B");
         loads.record_report(&node, load_with_jobs(report.0), at_ms(report.1));
         let load = loads.load(&node, load_with_jobs(announced), at_ms(now_ms));
         assert_eq!((load.active, load.service_ms.round() as u32, load.capacity), (expected, report.0, 4));
@@ -169,7 +170,8 @@ mod tests {
 
     #[test]
     fn assignments_count_until_next_report() {
-        let (mut loads, node) = (LiveLoads::default(), NodeId::from("B"));
+        let mut loads = LiveLoads::default();
+        let node = NodeId::from("B");
         let queued = |loads: &LiveLoads, now| loads.load(&"B".into(), load_with_jobs(0), at_ms(now)).queued;
         loads.record_assignment(&node, 3, at_ms(100));
         loads.record_assignment(&node, 4, at_ms(110));
@@ -188,8 +190,11 @@ mod tests {
     fn estimate_stays_between_reported_and_announced_load() {
         for seed in 0..1_000 {
             let mut random = fastrand::Rng::with_seed(seed);
-            let (mut loads, node) = (LiveLoads::default(), NodeId::from("B"));
-            let (mut last_report, mut now, mut previous_distance) = (None, Moment::START, None);
+            let mut loads = LiveLoads::default();
+            let node = NodeId::from("B");
+            let mut last_report = None;
+            let mut now = Moment::START;
+            let mut previous_distance = None;
             let announced = load_with_jobs(random.u32(..1_000));
             for _ in 0..20 {
                 now += ms(random.u64(..700));

@@ -185,7 +185,8 @@ mod tests {
     use crate::routing::Graph;
 
     fn node(admitted_ms: u64, state: JoinState) -> JoinedNode {
-        let (team, host) = ("green".into(), "10.0.0.7".into());
+        let team = "green".into();
+        let host = "10.0.0.7".into();
         JoinedNode { admitted_ms, version: 0, state, team, host, port: 60_051, neighbors: vec!["gone".into()] }
     }
 
@@ -202,7 +203,8 @@ mod tests {
             table.update(id.clone(), unix_ms, entry);
             table
         };
-        let (removed, updated) = (table(10, node(5, JoinState::Left)), table(99, node(5, JoinState::Member)));
+        let removed = table(10, node(5, JoinState::Left));
+        let updated = table(99, node(5, JoinState::Member));
         for (mut merged, other) in [(removed.clone(), &updated), (updated.clone(), &removed)] {
             merged.merge_all(other);
             merged.update(id.clone(), 100, node(5, JoinState::Member));
@@ -214,7 +216,8 @@ mod tests {
 
     #[test]
     fn cluster_stays_connected_after_any_two_failures() {
-        let (configured, mut joined) = (single_node_topology("first"), JoinedNodes::default());
+        let configured = single_node_topology("first");
+        let mut joined = JoinedNodes::default();
         assert_eq!((joined.extend_topology(&configured, 0), joined.digest()), (configured.clone(), 0));
         for (admitted_ms, id) in (1..).zip(["e", "d", "c", "b", "a"]) {
             joined.update(id.into(), admitted_ms, node(admitted_ms, JoinState::Member));

@@ -211,7 +211,8 @@ mod tests {
     fn shortest_path_matches_brute_force() {
         for seed in 0..600 {
             let mut random = fastrand::Rng::with_seed(seed);
-            let (nodes, extra_links) = (random.usize(2..8), random.usize(0..9));
+            let nodes = random.usize(2..8);
+            let extra_links = random.usize(0..9);
             let graph = random_connected(&mut random, nodes, extra_links);
             let ids: Vec<NodeId> = graph.reachable(&"a".into()).into_iter().collect();
             let team: BTreeSet<NodeId> = ids.iter().filter(|_| random.bool()).cloned().collect();

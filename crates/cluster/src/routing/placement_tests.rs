@@ -105,7 +105,8 @@ fn skips_lost_members() {
         let before = input(DENSE_TOPOLOGY, "A", "D E F G", 60, Replicas::Count(replicas));
         let mut with_lost_member = before.clone();
         with_lost_member.lost_members = [NodeId::from("F")].into();
-        let (original_placement, moved) = (place(&before), replicas_moved(&before, &with_lost_member));
+        let original_placement = place(&before);
+        let moved = replicas_moved(&before, &with_lost_member);
         let lost = original_placement.partitions_on(&"F".into()).len();
         let after = place(&with_lost_member);
         assert!(after.partitions_on(&"F".into()).is_empty());
@@ -139,7 +140,8 @@ fn reingested_partition_stays_on_its_nodes() {
     for partition in &mut after.partitions {
         partition.id.digest += 1_000_000;
     }
-    let (before, after) = (place(&before), place(&after));
+    let before = place(&before);
+    let after = place(&after);
     assert!(before.replica_nodes.values().eq(after.replica_nodes.values()));
     assert_ne!(before.version, after.version);
 }
@@ -150,7 +152,8 @@ fn version_depends_only_on_content() {
     let mut later = first.clone();
     (later.leader, later.incarnation) = ("D".into(), 9);
     later.partitions.reverse();
-    let (first, later) = (place(&first), place(&later));
+    let first = place(&first);
+    let later = place(&later);
     assert_eq!((first.version, &first.replica_nodes), (later.version, &later.replica_nodes));
     let json = serde_json::to_string(&first).unwrap();
     assert_eq!(serde_json::from_str::<Placement>(&json).unwrap(), first);
@@ -181,7 +184,8 @@ fn replicas_avoid_sharing_a_cut_node() {
 
 /// Counts the replicas that must be created when the input changes from `before` to `after`.
 fn replicas_moved(before: &PlacementInput, after: &PlacementInput) -> usize {
-    let (before, after) = (place(before), place(after));
+    let before = place(before);
+    let after = place(after);
     let count_new_replicas = |(id, nodes): (&PartitionId, &Vec<NodeId>)| {
         nodes.iter().filter(|node| !before.replica_nodes[id].contains(node)).count()
     };
@@ -217,7 +221,8 @@ fn adding_or_removing_a_member_moves_few_replicas() {
 /// replicas. Ten sets of dates are used to average out the randomness of the hash.
 #[test]
 fn membership_churn_moves_close_to_minimum() {
-    let (mut moved, mut minimum) = (0, 0);
+    let mut moved = 0;
+    let mut minimum = 0;
     for date_set in 0..10 {
         let mut current = input("A-B A-E B-C B-D D-E E-F", "A", "B C D E F", 43, Replicas::Count(2));
         for (partition, day) in current.partitions.iter_mut().zip(0..) {

@@ -170,7 +170,8 @@ mod tests {
         let topology = Topology { links: pairs.into_iter().collect(), ..topology() };
         let mut announcements =
             Announcements::new("A".into(), topology.members.keys().cloned().collect(), EXPIRE_AFTER);
-        let (mut unlinked, mut sequence) = (UnlinkedNodes::default(), 0);
+        let mut unlinked = UnlinkedNodes::default();
+        let mut sequence = 0;
         let mut failed_nodes_at = |links: [&str; 4], ms| {
             sequence += 1;
             let now = Moment::START + Duration::from_millis(ms);

@@ -72,7 +72,8 @@ fn write_chunks(chunks: &[Chunk], schema: &SchemaRef) -> Result<(Vec<u8>, Vec<Ch
     let bytes = batches.iter().map(batch_bytes).sum::<u64>() as usize;
     let mut writer = StreamWriter::try_new(Vec::with_capacity(bytes + bytes / 8 + 4096), schema)?;
     let mut metas = Vec::with_capacity(chunks.len());
-    let (mut rows_before, mut bytes_before) = (0, 0);
+    let mut rows_before = 0;
+    let mut bytes_before = 0;
     let mut batches = batches.iter();
     for chunk in chunks {
         let rows = chunk.rows();

@@ -88,7 +88,8 @@ fn compact_column(column: &ArrayRef, keep: Keep) -> Result<ArrayRef, ArrowError>
         DataType::LargeList(item) => compact_list(column.as_list::<i64>(), item, keep)?,
         DataType::FixedSizeList(item, size) => {
             let list = column.as_fixed_size_list();
-            let (values, nulls) = (compact_column(list.values(), keep)?, list.nulls().cloned());
+            let values = compact_column(list.values(), keep)?;
+            let nulls = list.nulls().cloned();
             Arc::new(FixedSizeListArray::try_new_with_length(Arc::clone(item), *size, values, nulls, list.len())?)
         }
         DataType::Map(item, is_sorted) => {

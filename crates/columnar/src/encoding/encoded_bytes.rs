@@ -122,7 +122,8 @@ mod tests {
         let large = Bytes::from((0..3 * SHARED_BYTES_MIN).map(|byte| byte as u8).collect::<Vec<_>>());
         let small = Bytes::from_static(b"small");
         for order in ["", "p", "s", "l", "psl", "ll", "lpspl", "sss", "plplpl"] {
-            let (mut writer, mut expected) = (EncodedBytesWriter::default(), Vec::new());
+            let mut writer = EncodedBytesWriter::default();
+            let mut expected = Vec::new();
             for kind in order.chars() {
                 match kind {
                     'p' => writer.append_copy(b"header"),

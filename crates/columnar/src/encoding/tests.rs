@@ -89,7 +89,8 @@ fn every_encoding_preserves_temporal_values() {
         .map(|(index, column)| (format!("c{index}"), column.expect("the cast is supported")));
     let batch = RecordBatch::try_from_iter(named).expect("the columns have equal lengths");
     for entry in ENCODINGS {
-        let (encoding, chunk) = ((entry.make)(), Chunk { index: 0, slices: vec![batch.clone().into()], is_last: true });
+        let encoding = (entry.make)();
+        let chunk = Chunk { index: 0, slices: vec![batch.clone().into()], is_last: true };
         let (encoded, metas) = encoding.encode_message(&[chunk], &batch.schema()).expect(entry.name);
         let decoded = encoding.decode(&encoded.to_contiguous(), &metas, &batch.schema()).expect(entry.name);
         assert_eq!(decoded, std::slice::from_ref(&batch), "{}", entry.name);
@@ -122,7 +123,8 @@ fn every_encoding_round_trips() {
                     bytes: standalone.len() as u64,
                 };
                 assert!(encoding.decode(&standalone, &[meta], &schema()).is_ok(), "{} {ends:?}", entry.name);
-                let (estimate, actual) = (encoding.estimate_bytes(&chunk.slices), standalone.len() as u64);
+                let estimate = encoding.estimate_bytes(&chunk.slices);
+                let actual = standalone.len() as u64;
                 if chunk.rows() >= 50 {
                     assert!(
                         actual / 2 <= estimate && estimate <= actual * 3,

@@ -52,8 +52,10 @@ pub fn as_intervals(values: &dyn Array) -> Result<IntervalMonthDayNanoArray, Arr
     let DataType::Duration(unit) = values.data_type() else {
         return Ok(cast(values, &DataType::Interval(IntervalUnit::MonthDayNano))?.as_primitive().clone());
     };
-    let (unit_nanos, counts) = (unit_nanos(*unit), cast(values, &DataType::Int64)?);
-    let (units_per_day, counts): (i64, &Int64Array) = (NANOS_PER_DAY / unit_nanos, counts.as_primitive());
+    let unit_nanos = unit_nanos(*unit);
+    let counts = cast(values, &DataType::Int64)?;
+    let units_per_day: i64 = NANOS_PER_DAY / unit_nanos;
+    let counts: &Int64Array = counts.as_primitive();
     counts.try_unary(|count| match i32::try_from(count / units_per_day) {
         Ok(days) => Ok(IntervalMonthDayNano::new(0, days, count % units_per_day * unit_nanos)),
         Err(_) => Err(ArrowError::CastError(format!("a duration of {count} {unit} is out of range for an interval"))),

@@ -105,7 +105,9 @@ impl SelectedRows {
 
     /// Calls `f` with each range of selected rows that lies in one run, as a span of `source`.
     fn for_each_span(&self, source: u32, mut f: impl FnMut(Span)) {
-        let (ends, offset, mut run) = (&self.zone.shared.run_ends, self.zone.start, self.zone.runs.start);
+        let ends = &self.zone.shared.run_ends;
+        let offset = self.zone.start;
+        let mut run = self.zone.runs.start;
         let mut add = |(mut start, end): (usize, usize)| {
             if ends.get(run).is_some_and(|run_end| *run_end as usize + LONG_RUN_ROWS < offset + start) {
                 run += ends[run..self.zone.runs.end].partition_point(|run_end| *run_end as usize <= offset + start);
@@ -186,7 +188,8 @@ impl SelectedRows {
         if !matches!(stored, StoredColumn::ByRun(_)) {
             return rows.zip(at..).for_each(|(row, at)| f(row, at..at + 1));
         }
-        let (mut run, mut row) = (span.run as usize, rows.start);
+        let mut run = span.run as usize;
+        let mut row = rows.start;
         while row < rows.end {
             let end = rows.end.min(self.zone.shared.run_ends[run] as usize);
             f(run, at + (row - rows.start)..at + (end - rows.start));
@@ -217,7 +220,8 @@ pub fn gather(
 /// Decodes the selected rows of `sources`, one after another. They must have the same projection.
 pub fn concat(sources: &[SelectedRows]) -> Result<RecordBatch, ArrowError> {
     let first = sources.first().ok_or_else(not_decodable)?;
-    let (mut spans, mut rows) = (Vec::new(), 0);
+    let mut spans = Vec::new();
+    let mut rows = 0;
     for (number, source) in (0..).zip(sources) {
         source.for_each_span(number, |span| {
             spans.push((span, rows));
@@ -302,10 +306,12 @@ fn not_decodable() -> ArrowError {
 
 impl Gather<'_> {
     fn numbers<N: Number>(&self, data_type: &DataType) -> Result<ArrayRef, ArrowError> {
-        let (mut output, mut validity) = (vec![N::default(); self.rows], Validity::default());
+        let mut output = vec![N::default(); self.rows];
+        let mut validity = Validity::default();
         for &(span, at) in self.spans {
             let source = &self.sources[span.source as usize];
-            let (from, to) = (source.partition_rows(span), at..at + span.len as usize);
+            let from = source.partition_rows(span);
+            let to = at..at + span.len as usize;
             match source.stored(self.column) {
                 None => validity.flags(self.rows)[to].fill(false),
                 Some(StoredColumn::NotRead) => return Err(not_decodable()),
@@ -334,7 +340,9 @@ impl Gather<'_> {
     /// Builds a new dictionary, because each partition has its own.
     fn strings(&self) -> Result<ArrayRef, ArrowError> {
         let mut dictionary = StringDictionaryBuilder::<Int32Type>::new();
-        let (mut output, mut validity, mut appended) = (vec![0; self.rows], Validity::default(), Ok(()));
+        let mut output = vec![0; self.rows];
+        let mut validity = Validity::default();
+        let mut appended = Ok(());
         for &(span, at) in self.spans {
             let source = &self.sources[span.source as usize];
             let (stored, column) = match source.stored(self.column) {
@@ -347,7 +355,8 @@ impl Gather<'_> {
                     continue;
                 }
             };
-            let (strings, mut last) = (column.values().as_string::<i32>(), None);
+            let strings = column.values().as_string::<i32>();
+            let mut last = None;
             source.for_each_value(stored, (span, at), |index, to| match (column.key(index), last) {
                 (Some(key), Some((last_key, new_key))) if key == last_key => output[to].fill(new_key),
                 (Some(key), _) if strings.is_valid(key) => match dictionary.append(strings.value(key)) {
@@ -363,7 +372,8 @@ impl Gather<'_> {
     }
 
     fn any_type(&self) -> Result<ArrayRef, ArrowError> {
-        let (mut arrays, mut indices) = (Vec::<ArrayRef>::new(), vec![(0, 0); self.rows]);
+        let mut arrays = Vec::<ArrayRef>::new();
+        let mut indices = vec![(0, 0); self.rows];
         let mut last_source = None;
         for &(span, at) in self.spans {
             let source = &self.sources[span.source as usize];

@@ -338,7 +338,8 @@ mod tests {
 
     #[test]
     fn similar_partitions_share_their_tags() {
-        let (table, batch) = (observations::table(), sorted_partition());
+        let table = observations::table();
+        let batch = sorted_partition();
         let rows = batch.num_rows();
         let reversed = UInt32Array::from_iter_values((0..rows as u32).rev());
         let with_gap = [batch.slice(0, rows / 2), batch.slice(rows / 2 + 40, rows - rows / 2 - 40)];
@@ -392,7 +393,8 @@ mod tests {
     #[test]
     fn skips_run_encoding_when_unsuitable() {
         let batch = sorted_partition();
-        let (table, mut without_tags) = (observations::table(), TableDefinition::clone(&observations::table()));
+        let table = observations::table();
+        let mut without_tags = TableDefinition::clone(&observations::table());
         without_tags
             .columns
             .iter_mut()

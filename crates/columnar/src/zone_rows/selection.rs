@@ -77,7 +77,8 @@ impl<'a> Selection<'a> {
             let runs = runs.zip(self.zone.run_ranges()).filter(|(_, rows)| !rows.is_empty());
             return runs.map(|(run, rows)| (to_u32(run), to_u32(rows.len()))).unzip();
         };
-        let (mut selected, mut counts) = (Vec::new(), Vec::new());
+        let mut selected = Vec::new();
+        let mut counts = Vec::new();
         let mut indices = self.indices(mask).values().as_ref();
         let ends = &self.zone.shared.run_ends;
         let mut run = runs.start;

@@ -57,7 +57,8 @@ fn share_runs(table: &TableSchema, partitions: &mut [&mut SharedRows]) -> Result
         }
         let values = order.values(&union)?;
         for (rows, runs) in partitions[group.clone()].iter_mut().zip(&keys[group]) {
-            let (mut own, mut end) = (runs.iter().zip(&rows.run_ends).peekable(), 0);
+            let mut own = runs.iter().zip(&rows.run_ends).peekable();
+            let mut end = 0;
             let end_of = |key: &Row| {
                 end = own.next_if(|(own_key, _)| own_key == key).map_or(end, |(_, end)| *end);
                 end
@@ -71,7 +72,9 @@ fn share_runs(table: &TableSchema, partitions: &mut [&mut SharedRows]) -> Result
 
 /// Returns the number of leading partitions whose runs are similar enough to be shared, and those runs in order.
 fn similar_prefix(partitions: &[Rows]) -> (usize, Vec<Row<'_>>) {
-    let (mut union, mut fewest, mut count) = (HashSet::new(), usize::MAX, 0);
+    let mut union = HashSet::new();
+    let mut fewest = usize::MAX;
+    let mut count = 0;
     for runs in partitions {
         let new_runs: Vec<Row> = runs.iter().filter(|run| !union.contains(run)).collect();
         fewest = fewest.min(runs.num_rows());

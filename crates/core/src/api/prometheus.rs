@@ -53,8 +53,10 @@ pub fn format_metrics(nodes: &[Metrics], format: ScrapeFormat) -> String {
         "The node's id, role, team and state, as labels. The value is always 1.",
     );
     for node in nodes {
-        let (id, role) = (escape_label(&node.process_id), escape_label(&node.role));
-        let (team, state) = (escape_label(&node.team), escape_label(&node.state));
+        let id = escape_label(&node.process_id);
+        let role = escape_label(&node.role);
+        let team = escape_label(&node.team);
+        let state = escape_label(&node.state);
         let _ =
             writeln!(output, "overlay_node_info{{node=\"{id}\",role=\"{role}\",team=\"{team}\",state=\"{state}\"}} 1");
     }
@@ -106,7 +108,8 @@ fn write_histograms(
 ) {
     output.push_str(&format.family_header(name, "histogram", help));
     for node in nodes {
-        let (id, Histogram { buckets, count, sum_us }) = (escape_label(&node.process_id), histogram(node));
+        let id = escape_label(&node.process_id);
+        let Histogram { buckets, count, sum_us } = histogram(node);
         for (bound_ms, bucket) in BOUNDS_MS.into_iter().zip(buckets) {
             // `Debug` writes `1.0` and not `1`, which is the canonical form in OpenMetrics.
             let _ = writeln!(output, "{name}_bucket{{node=\"{id}\",le=\"{:?}\"}} {bucket}", bound_ms as f64 / 1e3);

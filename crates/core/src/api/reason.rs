@@ -393,7 +393,9 @@ mod tests {
             String::from("| reason | gRPC | HTTP | SQLSTATE | exit | meaning |\n|---|---|---|---|---|---|\n");
         for reason in Reason::ALL {
             let ReasonRow { code, kind, http, sqlstate, exit, description, .. } = reason.row();
-            let (kind, exit, meaning) = (kind.name(), exit.0, description.trim());
+            let kind = kind.name();
+            let exit = exit.0;
+            let meaning = description.trim();
             let _ = writeln!(table, "| `{code}` | {kind} | {http} | {sqlstate} | {exit} | {meaning} |");
         }
         let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../docs/reference/errors.md");

@@ -363,10 +363,12 @@ impl ResultBuffer {
         if index >= self.chunk_ends.len() as u64 {
             return None;
         }
-        let (start, end) = (self.chunk_start(index), self.chunk_start(index + 1));
+        let start = self.chunk_start(index);
+        let end = self.chunk_start(index + 1);
         let is_last = self.all_boundaries_fixed() && index + 1 == self.chunk_ends.len() as u64;
         let (standalone, incremental) = self.rows.size(start, end);
-        let (bytes, incremental_bytes) = (self.frame_bytes + standalone, self.frame_bytes + incremental);
+        let bytes = self.frame_bytes + standalone;
+        let incremental_bytes = self.frame_bytes + incremental;
         Some(ChunkPlan { index, fragments: self.rows.fragments(start, end), is_last, bytes, incremental_bytes })
     }
 }

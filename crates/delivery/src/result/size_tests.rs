@@ -52,7 +52,8 @@ fn string_column(random: &mut fastrand::Rng, rows: usize, distinct: usize, longe
 /// Builds a batch with table-like columns. `with_computed` adds column types that only SQL expressions produce.
 fn random_batch(random: &mut fastrand::Rng, with_computed: bool) -> RecordBatch {
     let rows = random.usize(1..1_500);
-    let (distinct, longest) = (random.usize(1..=rows.min(200)), random.usize(40..400_000));
+    let distinct = random.usize(1..=rows.min(200));
+    let longest = random.usize(40..400_000);
     let mut columns: Vec<(&str, ArrayRef)> = vec![
         ("n", Arc::new((0..rows).map(|_| Some(random.f64())).collect::<Float64Array>())),
         ("small", Arc::new((0..rows).map(|row| Some(row as i16).filter(|row| row % 3 > 0)).collect::<Int16Array>())),
@@ -129,7 +130,8 @@ fn encoded_chunks_stay_within_size_bounds() {
         assert_eq!(plans.iter().map(ChunkPlan::rows).sum::<usize>(), rows.num_rows(), "{context}");
         let mut previous: Option<(Chunk, u64)> = None;
         for plan in plans {
-            let (bytes, incremental_bytes) = (plan.bytes, plan.incremental_bytes);
+            let bytes = plan.bytes;
+            let incremental_bytes = plan.incremental_bytes;
             assert!(bytes <= CHUNK_BYTES_MAX || plan.rows() == 1, "{bytes} bytes, {context}");
             let chunk = plan.load(&mut SpillReadCache::default()).expect("all rows are in memory");
             let index = chunk.index;

@@ -83,7 +83,8 @@ impl StoreUsage {
 
     /// Returns whether a flow exceeds its share of memory or disk.
     pub fn exceeds_share(&self, flow: &Flow) -> bool {
-        let (used, share) = (self.by_flow.get(flow).copied().unwrap_or_default(), self.share());
+        let used = self.by_flow.get(flow).copied().unwrap_or_default();
+        let share = self.share();
         used.memory > share.memory || used.disk > share.disk
     }
 
@@ -146,7 +147,9 @@ mod tests {
     /// In `results`, `b30` is an unread result of flow `b` with 30 bytes. The prefix `r` means fully read, `h` half
     /// read and `!` not evictable. `expected` lists the victims' positions, or is `-` if the request fails.
     fn check(results: &str, requested: u64, expected: &str) {
-        let (mut candidates, mut by_flow, mut free) = (Vec::new(), BTreeMap::<Flow, StoreSpace>::new(), 1_000);
+        let mut candidates = Vec::new();
+        let mut by_flow = BTreeMap::<Flow, StoreSpace>::new();
+        let mut free = 1_000;
         for (number, result) in results.split_whitespace().enumerate() {
             let kind = result.chars().next().expect("the entry is not empty");
             let rest = result.trim_start_matches(['r', 'h', '!']);

@@ -209,7 +209,8 @@ impl ResultStore {
         let entry = self.results.get(&id).ok_or_else(|| StoreError::Gone(self.tombstones.reason(id)))?;
         entry.result.check_appendable(rows)?;
         let cost = entry.result.append_cost(rows);
-        let (flow, bytes_after) = (entry.flow.clone(), entry.bytes().saturating_add(cost));
+        let flow = entry.flow.clone();
+        let bytes_after = entry.bytes().saturating_add(cost);
         self.evict_delivered(cost.saturating_add(bytes_after.max(self.limits.bytes_max / RESERVE_DIVISOR)));
         let free_after = self.limits.bytes_max.saturating_sub(self.bytes.saturating_add(cost));
         // Spilling saves nothing if the rows are no larger than the entry that would track them.
@@ -452,7 +453,8 @@ impl ResultStore {
     /// Modifies a stored result and updates the byte counts. All modifications must go through this function.
     fn update<R>(&mut self, id: QueryId, update: impl FnOnce(&mut ResultEntry) -> R) -> Option<R> {
         let entry = self.results.get_mut(&id)?;
-        let (flow, before) = (entry.flow.clone(), entry.space());
+        let flow = entry.flow.clone();
+        let before = entry.space();
         let output = update(entry);
         let after = entry.space();
         if before != after {
@@ -487,7 +489,8 @@ impl ResultStore {
 
     /// Returns whether `flow` can add `bytes` in memory. The reserve is available only to flows within their share.
     fn fits_in_memory(&self, flow: &Flow, bytes: u64) -> bool {
-        let (bytes_max, after) = (self.limits.bytes_max, self.bytes.saturating_add(bytes));
+        let bytes_max = self.limits.bytes_max;
+        let after = self.bytes.saturating_add(bytes);
         after <= bytes_max - bytes_max / RESERVE_DIVISOR || (after <= bytes_max && self.is_within_share(flow, bytes))
     }
 

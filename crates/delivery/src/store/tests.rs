@@ -246,7 +246,8 @@ fn large_results_spill_and_small_ones_stay_in_memory() {
         open(store, id, at(0)).expect("the store has enough space");
         (0..batches).filter(|_| append_batch(store, id).expect("there is space") == RowPlacement::Disk).count()
     };
-    let (large_spilled, small_spilled) = (append_all(&mut store, 0, 100), append_all(&mut store, 1, 5));
+    let large_spilled = append_all(&mut store, 0, 100);
+    let small_spilled = append_all(&mut store, 1, 5);
     assert!((75..=85).contains(&large_spilled), "{large_spilled} of 100 batches on disk");
     assert_eq!(small_spilled, 0);
     let second_spilled = append_all(&mut store, 2, 100);
@@ -300,7 +301,8 @@ fn random_operations_release_all_disk_space() {
         let mut random = fastrand::Rng::with_seed(seed);
         let mut store = store_with_disk(random.u64(1..10), random.u64(0..20));
         for step in 0..300 {
-            let (id, now) = (random.u128(0..8), at(step));
+            let id = random.u128(0..8);
+            let now = at(step);
             match random.u8(0..9) {
                 0 | 1 if store.get(QueryId(id)).is_err() => drop(open(&mut store, id, now)),
                 2..=4 => drop(append_batch(&mut store, id)),
@@ -353,7 +355,9 @@ fn team_below_its_share_loses_no_result() {
                 ChunkingParams { chunk_size: BATCH_ROWS as usize, chunk_rows_max: BATCH_ROWS as usize, ..params() };
             store.open(QueryId(id), flow, Arc::clone(&schema), params, now)
         };
-        let (mut large_results, mut unread_ids, mut lost_results) = (VecDeque::new(), VecDeque::new(), 0);
+        let mut large_results = VecDeque::new();
+        let mut unread_ids = VecDeque::new();
+        let mut lost_results = 0;
         for step in 0..3_400_u32 {
             let now = Moment::after(Duration::from_millis(step.into()));
             // Append one batch to a large result, or finish it.

@@ -62,7 +62,8 @@ struct RoundTimes(Vec<(&'static str, Vec<f64>)>);
 
 /// Runs the benchmark and prints a table.
 pub fn run(arguments: &BenchHostArgs) -> Result<Exit, CliError> {
-    let (dataset, run_dir) = (BenchDataset::open(&arguments.dataset)?, RunDirectory::create(false)?);
+    let dataset = BenchDataset::open(&arguments.dataset)?;
+    let run_dir = RunDirectory::create(false)?;
     ingest::csv_to_parquet(&dataset, &run_dir.cache())?;
     let start = async |name: &str, key: &str, value: Value| {
         let mut config = configuration(&dataset, &run_dir, EngineTopology::OneHost);
@@ -138,8 +139,8 @@ impl HostBench {
                 .await
                 .ok_or_else(cache_miss_error)?;
         }
-        let (leader, to_cli_error) =
-            (self.cached.node(), |failure| CliError::from_failure(&failure, self.cached.address()));
+        let leader = self.cached.node();
+        let to_cli_error = |failure| CliError::from_failure(&failure, self.cached.address());
         for (name, leader_label) in [
             ("submit to ready, cache miss", "  Leader time, cache miss"),
             ("submit to ready, cache hit", "  Leader time, cache hit"),
@@ -165,9 +166,12 @@ impl HostBench {
         for max in (0..RANGE_COUNT).map(|step| 6.0 + f64::from(step)) {
             ranges.push((max, totals(&fetch(&self.tcp, range_query(max)).await?)));
         }
-        let (started, ranges) = (Instant::now(), &ranges);
+        let started = Instant::now();
+        let ranges = &ranges;
         let clients = (0..CLIENT_COUNT).map(|seed| async move {
-            let (mut random, mut results, mut bytes_peak) = (fastrand::Rng::with_seed(seed), 0, 0);
+            let mut random = fastrand::Rng::with_seed(seed);
+            let mut results = 0;
+            let mut bytes_peak = 0;
             while started.elapsed() < duration {
                 let (max, expected) = ranges[random.usize(..ranges.len())];
                 match if random.bool() { self.read_from_cache(max).await } else { None } {

@@ -86,7 +86,8 @@ impl WarmData {
         }
         let start = Instant::now();
         let batches = self.query(&query)?;
-        let (ms, rows) = (elapsed_ms(start), batches.iter().map(|batch| batch.num_rows() as u64).sum());
+        let ms = elapsed_ms(start);
+        let rows = batches.iter().map(|batch| batch.num_rows() as u64).sum();
         Ok(WorkloadResult { ms, rows, ..WorkloadResult::default() })
     }
 
@@ -136,6 +137,7 @@ pub fn warm_up_ranges(range: &RangeFilter) -> Vec<RangeFilter> {
 /// Returns the statement that counts the rows in the range.
 pub fn count_sql(table: &str, range: &RangeFilter) -> String {
     let parameter = range.parameter.as_deref().unwrap_or_default().replace('\'', "''");
-    let (min, max) = (range.min.unwrap_or(f64::MIN), range.max.unwrap_or(f64::MAX));
+    let min = range.min.unwrap_or(f64::MIN);
+    let max = range.max.unwrap_or(f64::MAX);
     format!("SELECT count(*) FROM {table} WHERE parameter = '{parameter}' AND concentration BETWEEN {min} AND {max}")
 }

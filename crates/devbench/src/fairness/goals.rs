@@ -134,7 +134,8 @@ impl StrategyMetrics {
             goals.push(Goal::at_most("slow_reader", "others_p99_ratio", slow_reader.others_p99_ratio, 1.2));
         }
         if let Some(memory) = self.memory {
-            let (peak, budget) = (memory.rss_bytes_max as f64, memory.budget_bytes as f64);
+            let peak = memory.rss_bytes_max as f64;
+            let budget = memory.budget_bytes as f64;
             goals.push(Goal::at_most("slow_reader", "rss_bytes_max", peak, budget));
         }
         if let Some(hostile) = &self.hostile_clients {

@@ -96,8 +96,8 @@ async fn send_malformed(leader: String, time: Duration) -> io::Result<()> {
     let send = move || {
         os::lower_thread_priority(SENDER_NICENESS);
         tokio::runtime::Builder::new_current_thread().enable_all().build()?.block_on(async {
-            let (flight, mut ticks) =
-                (RawGrpcClient::new(&leader)?, tokio::time::interval(time * ROUNDS / MALFORMED_REQUESTS));
+            let flight = RawGrpcClient::new(&leader)?;
+            let mut ticks = tokio::time::interval(time * ROUNDS / MALFORMED_REQUESTS);
             for _ in 0..MALFORMED_REQUESTS / ROUNDS {
                 ticks.tick().await;
                 let mut response = String::new();

@@ -246,7 +246,8 @@ impl<'a> Runs<'a> {
     /// Compares received with fair service in each second of `scenario`. Also compares the modest team's latencies with
     /// those in the baseline run named `alone`.
     fn equal_teams(&self, scenario: &str, alone: &str, costs: Costs) -> Option<EqualTeamsMetrics> {
-        let (run, alone) = (self.run(scenario)?, self.run(alone)?);
+        let run = self.run(scenario)?;
+        let alone = self.run(alone)?;
         let cost = |record: &Record| costs.cost_of(record);
         let received = received_service(run, cost, window_count(run));
         let indices = fairness_indices(&received, &fair_service(run, cost, &BTreeMap::new(), &received));
@@ -293,10 +294,12 @@ impl<'a> Runs<'a> {
     fn protocol_shares(&self, protocol: Protocol) -> Option<ProtocolShares> {
         let peak =
             |protocol: Protocol| self.mean_peak((0..=PROTOCOL_ROUNDS).map(|round| protocol.solo_run_name(round)));
-        let (native_peak, protocol_peak) = (peak(Protocol::Own)?, peak(protocol)?);
+        let native_peak = peak(Protocol::Own)?;
+        let protocol_peak = peak(protocol)?;
         let cost = |record: &Record| 1.0 / if &*record.team == GREEDY_TEAM { protocol_peak } else { native_peak };
         // Concatenate the one-second windows of all rounds.
-        let (mut modest, mut greedy) = (Vec::new(), Vec::new());
+        let mut modest = Vec::new();
+        let mut greedy = Vec::new();
         for run in (1..=PROTOCOL_ROUNDS).filter_map(|round| self.run(&protocol.shared_run_name(round))) {
             let windows = window_count(run);
             let mut received = received_service(run, cost, windows);
@@ -366,7 +369,9 @@ impl<'a> Runs<'a> {
     /// Returns the effect of hostile clients on other clients.
     pub fn hostile_clients(&self) -> Option<HostileClientMetrics> {
         let [idle, unread, malformed] = HOSTILE_RUNS.map(|name| self.noisy_neighbor(HOSTILE_BASELINE, name));
-        let (idle, unread, malformed) = (idle?, unread?, malformed?);
+        let idle = idle?;
+        let unread = unread?;
+        let malformed = malformed?;
         Some(HostileClientMetrics {
             idle_p99_ratio: idle.others_p99_ratio,
             unread_p99_ratio: unread.others_p99_ratio,
@@ -376,7 +381,8 @@ impl<'a> Runs<'a> {
     }
 
     fn noisy_neighbor(&self, baseline_run: &str, noisy_run: &str) -> Option<NoisyNeighborMetrics> {
-        let (baseline, noisy) = (self.run(baseline_run)?, self.run(noisy_run)?);
+        let baseline = self.run(baseline_run)?;
+        let noisy = self.run(noisy_run)?;
         let percentile = |run: &[&Record], kind, percent| {
             let of_kind = run.iter().copied().filter(|record| is_measured_for(record, MODEST_TEAM, kind));
             of_kind.map(penalized_latency_ms).collect::<Latencies>().percentile(percent)
@@ -543,7 +549,8 @@ mod tests {
             assert_eq!(shares.len(), 1, "protocols that were not measured have no entry");
             shares[&Protocol::Http].clone()
         };
-        let (fair, unfair) = (shares_with(40), shares_with(80));
+        let fair = shares_with(40);
+        let unfair = shares_with(80);
         assert!(fair.jain_1s > 0.99 && fair.min_max_share > 0.95, "{fair:?}");
         assert!(unfair.min_max_share < 0.6 && unfair.received_ratio < 0.6, "{unfair:?}");
     }

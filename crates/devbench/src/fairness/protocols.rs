@@ -47,7 +47,8 @@ pub async fn run(nodes: &Nodes, scenarios: &Scenarios, parameter: &str) -> Vec<R
                 records.extend(run_load(nodes, scenarios.backlogged(&name, &[MODEST_TEAM, GREEDY_TEAM])).await);
                 continue;
             }
-            let (team, run) = (team(protocol), run_name(&name));
+            let team = team(protocol);
+            let run = run_name(&name);
             let native_load = run_load(nodes, scenarios.backlogged(&name, &[MODEST_TEAM]));
             let (external_records, native_records) =
                 tokio::join!(team.run_scans(&run, durations.warm_up, durations.run), native_load);
@@ -147,7 +148,9 @@ impl ExternalClientTeam<'_> {
         let request = format!("GET {path} HTTP/1.1\r\nHost: {leader}\r\nConnection: close\r\n\r\n");
         stream.write_all(request.as_bytes()).await?;
         let mut buffer = vec![0; READ_BUFFER_BYTES];
-        let (mut bytes, mut head, mut tail) = (0, Vec::new(), Vec::new());
+        let mut bytes = 0;
+        let mut head = Vec::new();
+        let mut tail = Vec::new();
         loop {
             let read = stream.read(&mut buffer).await?;
             if read == 0 {

@@ -35,7 +35,8 @@ impl RawGrpcClient {
         request.metadata_mut().insert("overlay-team", MetadataValue::from_static(team));
         request.metadata_mut().insert("overlay-max-endpoints", 8_u64.into());
         let info = flight.get_flight_info(request).await.map_err(io::Error::other)?.into_inner();
-        let (mut id, mut bytes) = (None, 0);
+        let mut id = None;
+        let mut bytes = 0;
         for ticket in info.endpoint.into_iter().filter_map(|endpoint| endpoint.ticket) {
             let handle = Any::decode(&ticket.ticket[..])?.unpack::<TicketStatementQuery>().map_err(io::Error::other)?;
             // Each handle starts with the query id.

@@ -152,7 +152,8 @@ impl PartialAggregate {
             return Err(invalid_aggregate(format!("its size of {bytes} bytes exceeds the limit of {WIRE_BYTES_MAX}")));
         }
         if self.extra_keys > self.keys.len() {
-            let (extra_keys, keys) = (self.extra_keys, self.keys.len());
+            let extra_keys = self.extra_keys;
+            let keys = self.keys.len();
             return Err(invalid_aggregate(format!("it declares {extra_keys} extra keys but has only {keys} keys")));
         }
         let decode_expression = |expr: &WireExpression| decode(&expr.0, functions, table);
@@ -207,7 +208,9 @@ fn is_int_encodable(expr: &Arc<dyn PhysicalExpr>, table: &Schema) -> bool {
 /// Returns whether `expr` reads at least one column, is deterministic, and consists only of operations that cost about
 /// as much as a comparison.
 fn is_cheap_row_expression(expr: &Arc<dyn PhysicalExpr>, table: &Schema) -> bool {
-    let (mut is_cheap, mut has_column, mut node_count) = (true, false, 0);
+    let mut is_cheap = true;
+    let mut has_column = false;
+    let mut node_count = 0;
     let traversal = expr.apply(|node| {
         has_column |= node.is::<Column>();
         node_count += 1;

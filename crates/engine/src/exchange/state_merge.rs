@@ -64,7 +64,9 @@ struct MergeBuffer {
 pub(super) fn merge_partial_states(config: StateMergeConfig, messages: ScanStream) -> ScanStream {
     let tracker = ZoneTracker::new(config.partitions.iter().map(|id| (*id, None)), None, false);
     let timer = Some(Box::pin(sleep(config.time_left)));
-    let (buffered, done_messages, output_queue) = (Vec::new(), Vec::new(), VecDeque::new());
+    let buffered = Vec::new();
+    let done_messages = Vec::new();
+    let output_queue = VecDeque::new();
     let merger = MergeBuffer {
         config,
         tracker,
@@ -154,7 +156,8 @@ impl MergeBuffer {
         if buffered.is_empty() {
             return;
         }
-        let (groups, clock) = (Arc::clone(&self.config.groups), Arc::clone(&self.config.work_clock));
+        let groups = Arc::clone(&self.config.groups);
+        let clock = Arc::clone(&self.config.work_clock);
         let (sender, receiver) = oneshot::channel();
         let job = move || {
             let start = clock();

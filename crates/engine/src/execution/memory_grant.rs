@@ -115,7 +115,9 @@ mod tests {
     async fn third_grant_waits_for_a_release() {
         let pool: Arc<dyn MemoryPool> = Arc::new(GreedyMemoryPool::new(1000));
         let acquire = || MemoryGrant::acquire(&pool, 1000);
-        let (first, _second, mut third) = (acquire().await, acquire().await, acquire().boxed());
+        let first = acquire().await;
+        let _second = acquire().await;
+        let mut third = acquire().boxed();
         assert!((&mut third).now_or_never().is_none());
         drop(first);
         assert_eq!(third.await.bytes(), 400);

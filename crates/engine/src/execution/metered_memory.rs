@@ -102,7 +102,8 @@ mod tests {
     #[test]
     fn meters_each_query_separately() {
         let shared = RuntimeEnvBuilder::new().with_memory_pool(Arc::new(GreedyMemoryPool::new(100))).build().unwrap();
-        let (first_meter, second_meter) = (Arc::<Meter>::default(), Arc::<Meter>::default());
+        let first_meter = Arc::<Meter>::default();
+        let second_meter = Arc::<Meter>::default();
         let pools =
             [&first_meter, &second_meter].map(|meter| Arc::clone(&with_metered_pool(&shared, meter).memory_pool));
         let reserve = |pool, bytes| {

@@ -188,7 +188,8 @@ mod tests {
     /// - `-1` drops the first request, whether it is waiting or granted.
     /// - `=2` asserts that the second request has been granted.
     async fn check(script: &str) {
-        let (pool, schema) = (ResultReservations::new(8 * 100), schema());
+        let pool = ResultReservations::new(8 * 100);
+        let schema = schema();
         let flows = ["a", "b", "c"].map(flow);
         let mut requests: Vec<ReservationRequest<'_>> = Vec::new();
         for step in script.split_whitespace() {
@@ -255,7 +256,8 @@ mod tests {
 
     #[tokio::test]
     async fn proceeds_without_reservation_after_half_the_time() {
-        let (pool, flow) = (ResultReservations::new(8), flow("a"));
+        let pool = ResultReservations::new(8);
+        let flow = flow("a");
         let full_reservation = pool.reserve(Some(1), &schema(), &flow, HOUR).await;
         assert!(full_reservation.is_some());
         assert!(pool.reserve(Some(1), &schema(), &flow, Duration::from_millis(2)).await.is_none());
@@ -271,7 +273,8 @@ mod tests {
     async fn random_requests_do_not_leak_capacity() {
         for seed in 0..200 {
             let mut random = fastrand::Rng::with_seed(seed);
-            let (pool, schema) = (ResultReservations::new(8 * 100), schema());
+            let pool = ResultReservations::new(8 * 100);
+            let schema = schema();
             let flows = ["a", "b", "c"].map(flow);
             let mut requests = Vec::new();
             for _ in 0..60 {

@@ -78,7 +78,9 @@ impl PartitionStream for Source {
     }
 
     fn execute(&self, _: Arc<TaskContext>) -> SendableRecordBatchStream {
-        let (name, recorder, remaining) = (self.name, Arc::clone(&self.recorder), AtomicUsize::new(self.batches));
+        let name = self.name;
+        let recorder = Arc::clone(&self.recorder);
+        let remaining = AtomicUsize::new(self.batches);
         let mut is_pending = false;
         let batches = stream::poll_fn(move |context| {
             recorder.record_poll();
@@ -200,7 +202,8 @@ async fn dropped_plan_releases_time_slice() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
 async fn pause_yields_time_slice_to_waiting_query() {
     let recorder = PollRecorder::with_threads(1);
-    let (scheduling, other_share) = (scheduling_for("a", 1, &recorder), scheduling_for("b", 2, &recorder).share);
+    let scheduling = scheduling_for("a", 1, &recorder);
+    let other_share = scheduling_for("b", 2, &recorder).share;
     let pool = recorder.pool();
     let task = tokio::spawn(async move {
         let (slice, permit) = scheduling.clone().acquire_slice().await.expect("the semaphore is open");

@@ -74,7 +74,8 @@ impl ExecutionPlan for WindowExec {
     unary_operator!("WindowExec", |this, input| WindowExec::new(&this.window, input));
 
     fn execute(&self, partition: usize, context: Arc<TaskContext>) -> Result<SendableRecordBatchStream> {
-        let (window, functions) = (Arc::clone(&self.window), window_functions(&self.window));
+        let window = Arc::clone(&self.window);
+        let functions = window_functions(&self.window);
         let memory = MemoryConsumer::new(window.name()).register(context.memory_pool());
         let held = Arc::new(Mutex::new(HeldRows::new(functions, memory)));
         let input = self.input.execute(partition, Arc::clone(&context))?.map({
@@ -90,7 +91,8 @@ impl ExecutionPlan for WindowExec {
             let properties = Arc::clone(window.children()[0].properties());
             let source = Arc::new(StreamExec { rows: Mutex::new(Some(rows)), properties });
             let copy = replace_children_if_necessary(Arc::clone(&window), vec![source])?;
-            let (compute_time, mut recorded_nanos) = (compute_time.clone(), 0);
+            let compute_time = compute_time.clone();
+            let mut recorded_nanos = 0;
             Ok(copy.execute(partition, Arc::clone(&context))?.inspect(move |_| {
                 let nanos = copy.metrics().and_then(|metrics| metrics.elapsed_compute()).unwrap_or(0);
                 compute_time.add_duration(Duration::from_nanos(nanos.saturating_sub(recorded_nanos) as u64));
@@ -135,7 +137,8 @@ struct HeldRows {
 
 impl HeldRows {
     fn new(functions: &[Arc<dyn WindowExpr>], memory: MemoryReservation) -> HeldRows {
-        let (mut preceding_rows, mut result_bytes_per_row) = (0, 0);
+        let mut preceding_rows = 0;
+        let mut result_bytes_per_row = 0;
         for frame in functions.iter().map(|function| function.get_window_frame()) {
             if let (WindowFrameUnits::Rows, WindowFrameBound::Preceding(ScalarValue::UInt64(Some(rows)))) =
                 (frame.units, &frame.start_bound)

@@ -37,7 +37,8 @@ pub fn with_yielding_condition(
     if let Some(join) = plan.downcast_ref::<NestedLoopJoinExec>()
         && let Some(filter) = join.filter()
     {
-        let (left, right) = (Arc::clone(join.left()), Arc::clone(join.right()));
+        let left = Arc::clone(join.left());
+        let right = Arc::clone(join.right());
         let projection = join.projection().as_ref().map(|columns| columns.to_vec());
         let join = NestedLoopJoinExec::try_new(left, right, Some(wrap_filter(filter)), join.join_type(), projection)?;
         return Ok(Arc::new(join));

@@ -37,7 +37,8 @@ const ALL: [(CheckedOperator, Operator, &str); 6] = [
 
 static FUNCTIONS: LazyLock<[Arc<ScalarUDF>; 6]> = LazyLock::new(|| {
     ALL.map(|(checked, operator, name)| {
-        let (notation, arg_types) = (Notation::Infix(operator), Some([DataType::Int64, DataType::Int64]));
+        let notation = Notation::Infix(operator);
+        let arg_types = Some([DataType::Int64, DataType::Int64]);
         strict::function(name, notation, arg_types, |_| DataType::Int64, move |args| checked.apply(args))
     })
 });

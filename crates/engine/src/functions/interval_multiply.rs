@@ -45,7 +45,8 @@ impl ExprPlanner for IntervalMultiplyPlanner {
             return Ok(PlannerResult::Original(expr));
         }
         let is_interval = |data_type: &DataType| matches!(data_type, DataType::Interval(_) | DataType::Duration(_));
-        let (left, right) = (expr.left.get_type(schema)?, expr.right.get_type(schema)?);
+        let left = expr.left.get_type(schema)?;
+        let right = expr.right.get_type(schema)?;
         let (interval, interval_type, factor) = match expr.op {
             BinaryOperator::Divide if is_interval(&left) && right.is_numeric() => {
                 (expr.left, left, lit(1.0) / cast(expr.right, DataType::Float64))

@@ -99,7 +99,8 @@ impl Moments {
     }
 
     fn correlation(self) -> f64 {
-        let (x, y) = (self.x.sum_of_squares, self.y.sum_of_squares);
+        let x = self.x.sum_of_squares;
+        let y = self.y.sum_of_squares;
         // A single square root has less rounding error, unless the product overflows or underflows.
         let scale = if (x * y).is_normal() { (x * y).sqrt() } else { x.sqrt() * y.sqrt() };
         (self.sum_of_products / scale).clamp(-1.0, 1.0)
@@ -110,7 +111,8 @@ impl Moments {
         let [y, x] = [0, values.len() - 1].map(|index| values[index].as_primitive::<Float64Type>());
         y.iter().zip(x).enumerate().map(move |(row, pair)| match pair {
             (Some(y), Some(x)) if filter.is_none_or(|filter| filter.is_valid(row) && filter.value(row)) => {
-                let (y, x) = (Variable::new(y), Variable::new(x));
+                let y = Variable::new(y);
+                let x = Variable::new(x);
                 Moments { count: 1.0, y, x, sum_of_products: y.sum_of_squares + x.sum_of_squares }
             }
             _ => Moments::default(),
@@ -124,7 +126,8 @@ impl Moments {
         let present = values.nulls().map(|nulls| filter(values, &BooleanArray::new(nulls.inner().clone(), None)));
         let present = present.transpose().ok()?;
         let values = present.as_ref().unwrap_or(values).as_primitive::<Float64Type>().values();
-        let (origin, count) = (*values.first()?, values.len() as f64);
+        let origin = *values.first()?;
+        let count = values.len() as f64;
         let offset = sum_of(values, |value| value - origin) / count;
         let sum_of_squares = sum_of(values, |value| (value - origin - offset).powi(2));
         let x = Variable { origin, offset, sum_of_squares };
@@ -176,7 +179,8 @@ impl WindowSummary for Moments {
             offset: own.offset + distance * other_fraction,
             sum_of_squares: own.sum_of_squares + other.sum_of_squares + distance * distance * weight,
         };
-        let (dy, dx) = (self.y.mean_difference(other.y), self.x.mean_difference(other.x));
+        let dy = self.y.mean_difference(other.y);
+        let dx = self.x.mean_difference(other.x);
         let sum_of_products = self.sum_of_products + other.sum_of_products + dy * dx * weight;
         Moments {
             count,

@@ -199,9 +199,11 @@ mod tests {
                 (0..60).map(|_| (random.u8(..5) > 0).then(|| f64::from(random.i32(-99..99)) / 10.0)).collect();
             for aggregate in ALL {
                 let mut window = SlidingAccumulator::new(move |total| ScalarValue::Float64(aggregate.result(total)));
-                let (mut from, mut to) = (0, 0);
+                let mut from = 0;
+                let mut to = 0;
                 while to < values.len() {
-                    let (next_from, next_to) = (random.usize(from..=to), random.usize(to + 1..=values.len()));
+                    let next_from = random.usize(from..=to);
+                    let next_to = random.usize(to + 1..=values.len());
                     let slice = |range: &[Option<f64>]| [Arc::new(Float64Array::from(range.to_vec())) as ArrayRef];
                     window.update_batch(&slice(&values[to..next_to])).unwrap();
                     window.retract_batch(&slice(&values[from..next_from])).unwrap();

@@ -99,7 +99,8 @@ impl ExecutionPlan for AggregateMergeExec {
             ResultColumn::State(aggregate) => Some(*aggregate),
             ResultColumn::Values(..) => None,
         });
-        let (key_count, totals) = (self.key_count, self.totals.clone());
+        let key_count = self.key_count;
+        let totals = self.totals.clone();
         let input_kind = self.input_kind.clone();
         let state_schema = match &input_kind {
             MergeInput::States => self.input.schema(),

@@ -161,7 +161,8 @@ fn partial_aggregate(aggregate: &AggregateExec, source: &Source<'_>) -> Result<P
         return Ok(Err("grouping sets cannot be pushed down".to_owned()));
     }
     let table = source.leaf.table_schema();
-    let (mut states, mut columns) = (Vec::new(), Vec::new());
+    let mut states = Vec::new();
+    let mut columns = Vec::new();
     // Keys that are needed only by aggregates such as `count(DISTINCT …)`.
     let mut extra_keys: Vec<Arc<dyn PhysicalExpr>> = Vec::new();
     for (function, filter) in aggregate.aggr_expr().iter().zip(aggregate.filter_expr()) {

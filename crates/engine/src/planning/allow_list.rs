@@ -111,8 +111,8 @@ fn is_listed(name: &str) -> bool {
 /// Returns whether `name` is the name or an alias of a DataFusion function that is not allowed.
 pub fn is_denied(name: &str) -> bool {
     static NAMES: LazyLock<HashSet<String>> = LazyLock::new(|| {
-        let (scalars, higher_order) =
-            (Defaults::default_scalar_functions(), Defaults::default_higher_order_functions());
+        let scalars = Defaults::default_scalar_functions();
+        let higher_order = Defaults::default_higher_order_functions();
         let scalars = scalars.iter().map(|function| (function.name(), function.aliases()));
         let functions = scalars.chain(higher_order.iter().map(|function| (function.name(), function.aliases())));
         let denied = functions.filter(|(name, _)| !is_listed(name));

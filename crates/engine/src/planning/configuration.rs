@@ -120,8 +120,9 @@ pub(super) fn allowed_functions_context(state: &SessionState, extension: &Extens
     // Rewrites insert these, so they occur in plans but not in statements.
     let internal = [exact_sum(), MovingAggregate::Sum.function(), MovingAggregate::Average.function()];
     aggregates.extend(internal.map(|function| (function.name().to_owned(), function)));
-    let (id, config, runtime) =
-        (state.session_id().to_owned(), state.config().clone(), Arc::clone(state.runtime_env()));
+    let id = state.session_id().to_owned();
+    let config = state.config().clone();
+    let runtime = Arc::clone(state.runtime_env());
     TaskContext::new(None, id, config, scalars, [].into(), aggregates, windows, runtime)
 }
 

@@ -182,7 +182,8 @@ impl KeyCardinality {
 /// Fields are measurements, which cluster near their minimum. Tags and times are assumed to be uniform between their
 /// bounds.
 fn selectivity(term: &Term, stats: &PartitionStats, table: &TableSchema) -> f64 {
-    let (column, column_stats) = (&table.columns[term.column()], stats.column(term.column()));
+    let column = &table.columns[term.column()];
+    let column_stats = stats.column(term.column());
     match (term, column_stats) {
         (Term::Text { any_of, .. }, Some(ColumnStats::Texts(texts))) => {
             any_of.iter().filter(|text| texts.contains(text)).count() as f64 / texts.len().max(1) as f64
@@ -197,7 +198,8 @@ fn selectivity(term: &Term, stats: &PartitionStats, table: &TableSchema) -> f64 
                 ColumnRole::Time => unix_seconds(width as i64, &column.data_type) as f64 / 3600.0 + 1.0,
                 _ => width as f64 + 1.0,
             };
-            let (low, high) = (span.min.max(*low), span.max.min(*high));
+            let low = span.min.max(*low);
+            let high = span.max.min(*high);
             (count(high.max(low).abs_diff(low)) / count(span.max.abs_diff(span.min))).clamp(0.0, 1.0)
         }
         (Term::Number { .. }, _) => DEFAULT_SELECTIVITY,
@@ -206,7 +208,8 @@ fn selectivity(term: &Term, stats: &PartitionStats, table: &TableSchema) -> f64 
 
 /// Returns the fraction of a coordinate span that lies within a range.
 fn span_selectivity(span: Bounds<f64>, low: i64, high: i64) -> f64 {
-    let (low, high) = (span.min.max(float_from_key(low)), span.max.min(float_from_key(high)));
+    let low = span.min.max(float_from_key(low));
+    let high = span.max.min(float_from_key(high));
     match span.max - span.min {
         width if width > 0.0 => ((high - low) / width).clamp(SERIES_SELECTIVITY, 1.0),
         _ => 1.0,
@@ -285,7 +288,8 @@ mod tests {
     #[test]
     fn unfiltered_statistics_are_exact() {
         let partitions = [partition(10, 100), partition(14, 20)];
-        let (schema, no_filter) = (observations::table(), LeafFilter::Unfiltered);
+        let schema = observations::table();
+        let no_filter = LeafFilter::Unfiltered;
         let projection = ["concentration", "aqi", "parameter", "utc", "full_aqs_id"].map(column);
         let statistics = leaf_statistics(&partitions, &no_filter, &schema, &projection, None);
         assert_eq!(statistics.num_rows, Precision::Exact(120));
@@ -314,7 +318,8 @@ mod tests {
 
     #[test]
     fn each_condition_lowers_the_estimate() {
-        let (partitions, schema) = ([partition(10, 1000), partition(14, 1000)], observations::table());
+        let partitions = [partition(10, 1000), partition(14, 1000)];
+        let schema = observations::table();
         let estimate = |conjunction: &RangePredicate| {
             let statistics = leaf_statistics(&partitions, &LeafFilter::Range(conjunction), &schema, &[4], None);
             assert!(matches!(statistics.num_rows, Precision::Inexact(_)), "{statistics:?}");

@@ -102,7 +102,8 @@ impl FastPathPlanner {
     ) -> Option<FastPathQuery> {
         let mut remainder = statement.clone();
         let select = as_select_mut(&mut remainder)?;
-        let (condition, name) = (select.selection.take(), take_table_name(select)?);
+        let condition = select.selection.take();
+        let name = take_table_name(select)?;
         let (dataset, table) = DatasetId::enumerate(tables).find(|(_, table)| *table.name == name)?;
         let selection = self.match_template(table.schema.arrow(), &remainder)?;
         let columns = Arc::clone(table.schema.arrow()).to_dfschema_ref().ok()?;
@@ -121,7 +122,8 @@ impl FastPathPlanner {
         if select_all == statement {
             return Some(FastPathSelection::Columns((0..schema.fields().len()).collect()));
         }
-        let (mut template, mut remainder) = (select_all.clone(), statement.clone());
+        let mut template = select_all.clone();
+        let mut remainder = statement.clone();
         let names = std::mem::take(&mut as_select_mut(&mut remainder)?.projection);
         as_select_mut(&mut template)?.projection.clear();
         if template != remainder {

@@ -26,7 +26,8 @@ pub const DESCRIPTIONS_SCHEMA: &str = "descriptions";
 /// Returns the names and providers of the metadata schemas.
 pub fn schemas(stored: &[NamedSchema], views: &[NamedSchema]) -> Result<[(&'static str, Arc<dyn SchemaProvider>); 2]> {
     let tables = &[stored, views].concat();
-    let (information, descriptions) = (MemorySchemaProvider::new(), MemorySchemaProvider::new());
+    let information = MemorySchemaProvider::new();
+    let descriptions = MemorySchemaProvider::new();
     for (name, rows) in [("tables", tables_batch(tables, stored.len())?), ("columns", columns_batch(tables)?)] {
         information.register_table(name.to_owned(), mem_table(rows)?)?;
     }

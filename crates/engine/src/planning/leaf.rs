@@ -59,7 +59,8 @@ impl OverlayScanExec {
     ) -> OverlayScanExec {
         let properties = single_partition(&spec.schema, EmissionType::Incremental);
         let metrics = ExecutionPlanMetricsSet::new();
-        let (statistics, no_pushdown_reason) = (OnceLock::new(), OnceLock::new());
+        let statistics = OnceLock::new();
+        let no_pushdown_reason = OnceLock::new();
         OverlayScanExec { context, spec, predicate, pruned, properties, statistics, no_pushdown_reason, metrics }
     }
 
@@ -103,7 +104,8 @@ impl OverlayScanExec {
 
     /// Returns a copy of the leaf that divides its partitions among `streams` outputs. The leaf must have no limit.
     pub fn split(&self, streams: usize) -> OverlayScanExec {
-        let (context, predicate) = (Arc::clone(&self.context), self.predicate.clone());
+        let context = Arc::clone(&self.context);
+        let predicate = self.predicate.clone();
         let properties = PlanProperties::clone(&self.properties);
         OverlayScanExec {
             properties: Arc::new(properties.with_partitioning(Partitioning::UnknownPartitioning(streams))),
@@ -339,7 +341,8 @@ impl ExecutionPlan for OverlayScanExec {
         }
         let LeafSpec { scan, dataset, partitions, schema, limit } = &self.spec;
         let partitions = partitions.iter().skip(partition).step_by(self.streams()).cloned().collect();
-        let (scan, schema) = (Arc::clone(scan), Arc::clone(schema));
+        let scan = Arc::clone(scan);
+        let schema = Arc::clone(schema);
         let spec = LeafSpec { scan, dataset: *dataset, partitions, schema, limit: *limit };
         let reader = LeafReader::new(Arc::clone(&self.context), spec);
         let reader = if self.spec.scan.stage.is_some() { reader.with_stored_rows() } else { reader };

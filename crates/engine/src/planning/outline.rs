@@ -14,7 +14,8 @@ const DESCRIPTION_BYTES_MAX: usize = 300;
 
 /// Returns the first operators of `plan` in pre-order.
 pub(super) fn outline(plan: &dyn ExecutionPlan) -> Vec<PlanOperator> {
-    let (mut operators, mut pending) = (Vec::new(), vec![(0, plan)]);
+    let mut operators = Vec::new();
+    let mut pending = vec![(0, plan)];
     while operators.len() < OPERATORS_MAX
         && let Some((depth, plan)) = pending.pop()
     {

@@ -17,7 +17,8 @@ use crate::functions::datetime::calendar::TimeField;
 
 /// Sets the session time zone on the result's `timestamptz` columns, so that clients display them in that zone.
 pub fn in_time_zone(plan: Arc<dyn ExecutionPlan>, zone: TimeZone) -> Result<Arc<dyn ExecutionPlan>> {
-    let (schema, mut is_changed) = (plan.schema(), false);
+    let schema = plan.schema();
+    let mut is_changed = false;
     let columns = schema.fields().iter().enumerate().map(|(index, field)| {
         let mut column: Arc<dyn PhysicalExpr> = Arc::new(Column::new(field.name(), index));
         let zoned_type = with_time_zone(field.data_type(), zone);

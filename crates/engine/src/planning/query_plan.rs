@@ -143,8 +143,8 @@ impl QueryPlan {
             return Ok(leaf.row_slices(packed));
         }
         let batches = execute_stream(Arc::clone(&self.plan), Arc::clone(&self.task_context))?;
-        let (meter, can_spill) =
-            (Arc::clone(&self.meter), self.task_context.runtime_env().disk_manager.tmp_files_enabled());
+        let meter = Arc::clone(&self.meter);
+        let can_spill = self.task_context.runtime_env().disk_manager.tmp_files_enabled();
         // A sort that runs out of memory tries to spill and reports only that it cannot. Restore the original error.
         let batches = batches.map_err(move |error| match (error.find_root(), meter.last_allocation_error()) {
             (DataFusionError::ResourcesExhausted(_), Some(message)) if !can_spill => {

@@ -51,7 +51,8 @@ impl RowSelect {
     /// Fails if the statement is invalid, or if it combines, orders or counts rows.
     pub fn plan(engine: &Engine, sql: &str, input: &SchemaRef) -> Result<RowSelect, PlanError> {
         let input = plain_schema(input);
-        let (state, names) = (session(engine, &input)?, [INPUT.to_owned()]);
+        let state = session(engine, &input)?;
+        let names = [INPUT.to_owned()];
         let planned = plan_sql(&state, &engine.extension, &names, sql, sql_policy::parse(sql, &[])?).now_or_never();
         let logical = planned.ok_or_else(|| PlanError::Failed("the catalog did not respond at once".to_owned()))??;
         if any_node(&logical, |node| Ok(!is_row_by_row(node)))? {
@@ -81,7 +82,8 @@ impl RowSelect {
         let scanned = input.project(&self.columns)?;
         let columns = scanned.columns().iter().zip(self.scanned.fields());
         let columns = columns.map(|(column, field)| cast(column, field.data_type())).collect::<Result<_, _>>()?;
-        let (mut rows, mut kept) = (batch(&self.scanned, columns, input.num_rows())?, None);
+        let mut rows = batch(&self.scanned, columns, input.num_rows())?;
+        let mut kept = None;
         for step in &self.steps {
             let evaluate = |expr: &Arc<dyn PhysicalExpr>| expr.evaluate(&rows)?.into_array(rows.num_rows());
             rows = match step {
@@ -154,7 +156,8 @@ fn not_row_by_row() -> PlanError {
 
 /// Returns a session whose only table is the input.
 fn session(engine: &Engine, input: &SchemaRef) -> Result<SessionState> {
-    let (schema, catalog) = (Arc::new(MemorySchemaProvider::new()), Arc::new(MemoryCatalogProvider::new()));
+    let schema = Arc::new(MemorySchemaProvider::new());
+    let catalog = Arc::new(MemoryCatalogProvider::new());
     schema.register_table(INPUT.to_owned(), Arc::new(EmptyTable::new(Arc::clone(input))))?;
     catalog.register_schema(SCHEMA, schema)?;
     let catalogs = Arc::new(MemoryCatalogProviderList::new());

@@ -72,7 +72,8 @@ fn time_column(schema: &TableSchema) -> Option<&ColumnDef> {
 impl SeriesViewProvider {
     /// Returns conditions that keep all rows of the table on which the view's matching rows depend.
     pub fn table_filters(&self, filters: &[Expr]) -> Result<Vec<Expr>> {
-        let (columns, mut translated) = (self.schema().to_dfschema()?, Vec::new());
+        let columns = self.schema().to_dfschema()?;
+        let mut translated = Vec::new();
         for filter in filters {
             translated.extend(self.translate(&to_time_ranges(unnormalize_col(filter.clone()), &columns)?));
         }
@@ -114,7 +115,8 @@ impl SeriesViewProvider {
 
     /// Translates a comparison of the view's time with a constant.
     fn time_condition(&self, column: &Expr, op: Operator, constant: &Expr) -> Option<Expr> {
-        let (view_time, table_time) = (time_column(&self.schema)?, time_column(&self.table.pinned().schema)?);
+        let view_time = time_column(&self.schema)?;
+        let table_time = time_column(&self.table.pinned().schema)?;
         column.try_as_col().filter(|column| column.name == view_time.name)?;
         let constant = constant.as_literal()?.to_array().ok()?;
         let seconds = unix_seconds(ordered::keys(&constant)?.iter().next()??, constant.data_type());
@@ -158,7 +160,8 @@ impl TableProvider for SeriesViewProvider {
         filters: &[Expr],
         _limit: Option<usize>,
     ) -> Result<Arc<dyn ExecutionPlan>> {
-        let (SeriesView { keys, arguments, reducer, .. }, table) = (&self.definition, &self.table.pinned().schema);
+        let SeriesView { keys, arguments, reducer, .. } = &self.definition;
+        let table = &self.table.pinned().schema;
         let time = time_column(table).ok_or_else(|| internal_datafusion_err!("the table has no time column"))?;
         let schema = datafusion::common::project_schema(self.schema.arrow(), projection)?;
         let copied: Vec<_> = schema.fields().iter().map(|field| self.copied(field.name())).collect();

@@ -238,7 +238,8 @@ impl Engine {
         query: &Query<'_>,
         selection: RowSelection,
     ) -> Result<QueryPlan, PlanError> {
-        let (statement, selection) = (query.parse(context)?, without_huge_limit(selection));
+        let statement = query.parse(context)?;
+        let selection = without_huge_limit(selection);
         let allows_fast_path = !selection.fixed_order && !selection.parameters_only;
         let fast_plan = self.plan_fast_path(context, query, statement.as_ref(), selection).filter(|_| allows_fast_path);
         let is_fast_path = fast_plan.is_some();
@@ -267,7 +268,8 @@ impl Engine {
         query: &Query<'_>,
         selection: RowSelection,
     ) -> Result<QueryPlan, PlanError> {
-        let (statement, selection) = (query.parse(context)?, without_huge_limit(selection));
+        let statement = query.parse(context)?;
+        let selection = without_huge_limit(selection);
         let physical = self.plan_full(Purpose::Mesh, context, query, statement, selection).await?;
         Ok(Self::finish_plan(physical, context, query, selection)?)
     }
@@ -288,7 +290,8 @@ impl Engine {
         grant: MemoryGrant,
         files: Arc<dyn TempFileFactory>,
     ) -> Result<QueryPlan, PlanError> {
-        let (mut statement, selection) = (query.parse(context)?, without_huge_limit(selection));
+        let mut statement = query.parse(context)?;
+        let selection = without_huge_limit(selection);
         if let Some(statement) = statement.as_mut().and_then(sql_policy::query_of) {
             cast_labels::label(statement);
         }
@@ -312,7 +315,8 @@ impl Engine {
         RowSelection { limit, time_zone, .. }: RowSelection,
     ) -> Result<QueryPlan> {
         let plan = in_time_zone(plan, time_zone)?;
-        let (mut rows_estimate, mut partitions) = (None, Vec::new());
+        let mut rows_estimate = None;
+        let mut partitions = Vec::new();
         register_leaves(&plan, context, EarlyStopCauses::default(), &mut |leaf| {
             rows_estimate = leaf.rows_estimate();
             partitions.extend(leaf.partitions());
@@ -470,7 +474,8 @@ impl Engine {
             self.plan_cache.insert(key, &logical, &optimized, &tables);
         }
         // The plan already contains its functions, so the task context needs no function registry.
-        let (session, config) = (state.session_id().to_owned(), template.config().clone());
+        let session = state.session_id().to_owned();
+        let config = template.config().clone();
         let task = TaskContext::new(None, session, config, [].into(), [].into(), [].into(), [].into(), runtime);
         Ok(PhysicalPlan { plan, explained, task_context: Arc::new(task), is_repeatable })
     }
@@ -497,7 +502,8 @@ impl Engine {
         representation: StringRepresentation,
     ) -> Result<SessionState> {
         let catalog_options = &self.state.config_options().catalog;
-        let (schema, catalog) = (Arc::new(MemorySchemaProvider::new()), Arc::new(MemoryCatalogProvider::new()));
+        let schema = Arc::new(MemorySchemaProvider::new());
+        let catalog = Arc::new(MemoryCatalogProvider::new());
         for entry in tables.iter() {
             let table = with_strings(&entry.name, Arc::clone(&entry.table) as _, representation)?;
             schema.register_table(entry.name.to_string(), table)?;

@@ -65,7 +65,8 @@ pub fn bind(sql: &str, values: &RecordBatch) -> Result<String, SqlRejection> {
 }
 
 fn substitute(sql: &str, uses: &[ParameterUse], replacement: impl Fn(&ParameterUse) -> String) -> String {
-    let (mut replaced, mut end) = (String::with_capacity(sql.len()), 0);
+    let mut replaced = String::with_capacity(sql.len());
+    let mut end = 0;
     for usage in uses {
         // Surround the replacement with spaces so that it cannot merge with an adjacent token.
         replaced.extend([&sql[end..usage.bytes.start], " ", &replacement(usage), " "]);
@@ -83,7 +84,8 @@ fn find_parameters(sql: &str) -> Result<Vec<ParameterUse>, SqlRejection> {
         return Err(SqlRejection::TooLong(sql.len()));
     }
     let tokens = tokenize(sql)?;
-    let (mut uses, mut unnumbered_count) = (Vec::new(), 0);
+    let mut uses = Vec::new();
+    let mut unnumbered_count = 0;
     let mut spans = ByteOffsetCursor::new(sql);
     let mut previous: Option<&TokenWithSpan> = None;
     for token in &tokens {
@@ -146,7 +148,8 @@ impl ByteOffsetCursor<'_> {
     }
 
     fn bytes(&mut self, token: &TokenWithSpan) -> Range<usize> {
-        let (start, end) = (token.span.start, token.span.end);
+        let start = token.span.start;
+        let end = token.span.end;
         self.byte_at(start.line, start.column)..self.byte_at(end.line, end.column)
     }
 
@@ -221,7 +224,8 @@ fn to_sql_literal(values: &ArrayRef) -> Result<String, SqlRejection> {
 
 /// Writes each field with its own sign and unit, which is the form that Arrow's parser accepts.
 fn interval_literal(IntervalMonthDayNano { months, days, nanoseconds }: IntervalMonthDayNano) -> String {
-    let (sign, nanos) = (if nanoseconds < 0 { "-" } else { "" }, nanoseconds.unsigned_abs());
+    let sign = if nanoseconds < 0 { "-" } else { "" };
+    let nanos = nanoseconds.unsigned_abs();
     let seconds = format!("{sign}{}.{:09}", nanos / 1_000_000_000, nanos % 1_000_000_000);
     format!("INTERVAL '{months} months {days} days {} seconds'", seconds.trim_end_matches('0').trim_end_matches('.'))
 }

@@ -146,7 +146,8 @@ pub fn query_of(statement: &mut Statement) -> Option<&mut ast::Statement> {
 
 /// Enforces the nesting and operator limits. Returns an upper bound on the parser's recursion depth.
 fn check_tokens(sql: &str) -> Result<usize, SqlRejection> {
-    let (mut operators, mut depth) = (0usize, 0usize);
+    let mut operators = 0usize;
+    let mut depth = 0usize;
     for token in tokenize(sql)? {
         match token.token {
             Token::LParen | Token::LBracket | Token::LBrace => {

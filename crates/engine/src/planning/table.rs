@@ -51,7 +51,8 @@ impl OverlayTable {
     ) -> Result<OverlayTable> {
         let schema = Arc::clone(pinned.schema.arrow());
         let df_schema = Arc::clone(&schema).to_dfschema()?;
-        let (context, next_leaf_id) = (Arc::clone(context), Arc::clone(next_leaf_id));
+        let context = Arc::clone(context);
+        let next_leaf_id = Arc::clone(next_leaf_id);
         Ok(OverlayTable { context, dataset, pinned: pinned.clone(), schema, df_schema, next_leaf_id })
     }
 

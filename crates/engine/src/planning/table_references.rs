@@ -24,7 +24,8 @@ pub struct TableReferences {
 impl TableReferences {
     /// Parses `sql` and returns its tables.
     pub fn of(sql: &str) -> Result<TableReferences, SqlRejection> {
-        let (mut statement, mut references) = (sql_policy::parse(sql, &[])?, TableReferences::default());
+        let mut statement = sql_policy::parse(sql, &[])?;
+        let mut references = TableReferences::default();
         if let Some(query) = sql_policy::query_of(&mut statement) {
             let _ = visit_relations(&*query, |relation| {
                 match relation.0.last().and_then(|part| part.as_ident()) {

@@ -68,7 +68,9 @@ pub(super) fn merge_states(
     zone_counts: BTreeMap<PartitionId, usize>,
     zones: BoxStream<'static, ZoneOutcome>,
 ) -> impl Stream<Item = ZoneOutcome> + Send {
-    let (incomplete_results, complete_results, ready_outcomes) = (BTreeMap::new(), Vec::new(), VecDeque::new());
+    let incomplete_results = BTreeMap::new();
+    let complete_results = Vec::new();
+    let ready_outcomes = VecDeque::new();
     let cpu_time = Duration::ZERO;
     let merge = GroupMerge {
         jobs,
@@ -148,7 +150,8 @@ impl GroupMerge {
         }
         let mut partitions: Vec<PartitionId> = results.iter().map(|result| result.requested).collect();
         partitions.dedup();
-        let (jobs, may_merge) = (Arc::clone(&self.jobs), !self.is_ineffective);
+        let jobs = Arc::clone(&self.jobs);
+        let may_merge = !self.is_ineffective;
         let (sender, receiver) = oneshot::channel();
         let job = move || {
             let start = (jobs.work_clock)();
@@ -246,7 +249,8 @@ pub fn with_shared_block(block: &RowBlock, mut results: Vec<ZoneResult>) -> Vec<
         result.rows = remaining.min(result.rows);
         remaining -= result.rows;
     }
-    let (bytes, count) = (block.bytes().clone(), to_u32(results.len()));
+    let bytes = block.bytes().clone();
+    let count = to_u32(results.len());
     if let Some(first) = results.first_mut() {
         first.payload = ZonePayload::Packed { xxh3: checksum(&bytes), bytes, result_count: count };
     }

@@ -344,7 +344,8 @@ impl ScanJobs {
 
     fn scan_zones(&self, zones: &[PendingZone]) -> Vec<ZoneOutcome> {
         let start = (self.work_clock)();
-        let (mut outcomes, mut combined) = (Vec::new(), CombinedZones::default());
+        let mut outcomes = Vec::new();
+        let mut combined = CombinedZones::default();
         for pending in zones {
             let requested = pending.requested;
             let results = if self.should_stop() { Ok(None) } else { self.filter_zone(pending, &mut combined) };
@@ -379,7 +380,8 @@ impl ScanJobs {
         pending: &PendingZone,
         combined: &mut CombinedZones,
     ) -> Result<Option<Vec<ZoneResult>>, Error> {
-        let (stored_zone, index) = (pending.stored_zone(), &pending.partition.index);
+        let stored_zone = pending.stored_zone();
+        let index = &pending.partition.index;
         let mut result =
             self.empty_result(pending.requested, stored_zone, pending.partition.zones.len(), ZoneAccess::Scanned);
         if let Some((top, column)) = self.top_k_column()

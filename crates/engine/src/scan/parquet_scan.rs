@@ -112,7 +112,8 @@ impl ScanJobs {
     /// Opens the file and reads the predicate's columns, skipping zones whose result follows from the file's metadata.
     fn open(&self, file: &FileScan) -> Result<Box<OpenZones>, Error> {
         let start = (self.work_clock)();
-        let (requested, on_disk) = (file.requested, &file.on_disk);
+        let requested = file.requested;
+        let on_disk = &file.on_disk;
         let partition = on_disk.open()?;
         let zone_count = partition.zone_count();
         let (zones, unknown_zones): (Vec<_>, Vec<_>) =
@@ -122,7 +123,8 @@ impl ScanJobs {
             unknown_zones.iter().map(|zone| ZoneOutcome::Failed(requested, unknown(zone))).collect();
         let (may_match, terms) = self.check_bounds(&partition, &zones);
         let matches_all = terms.as_ref().map_or(self.filter.matches_all(), |terms| terms.terms.is_empty());
-        let (mut resolved, mut zones_to_read) = (Vec::new(), Vec::new());
+        let mut resolved = Vec::new();
+        let mut zones_to_read = Vec::new();
         for (zone, may_match) in zones.into_iter().zip(may_match) {
             let rows = partition.file.rows_in_zone(zone);
             let matching_rows = match () {
@@ -200,7 +202,8 @@ impl ScanJobs {
         let (with_rows, without_rows): (Vec<_>, Vec<_>) =
             reads.zones.iter().zip(matches).partition(|(_, matches)| emits_rows(matches));
         let emitting_zones: Vec<usize> = with_rows.iter().map(|(zone, _)| zone.index as usize).collect();
-        let (table, projection) = (self.filter.table(), self.filter.projection());
+        let table = self.filter.table();
+        let projection = self.filter.projection();
         let reusable = if without_rows.is_empty() { reads.columns.as_slice() } else { &[] };
         let projected =
             ZoneReads::new(reads.zones[0].partition, &opened, table, &emitting_zones, projection, reusable)?;
@@ -274,7 +277,8 @@ impl ZoneReads {
         missing.iter().zip(read.columns).for_each(|(column, values)| by_column[*column] = Some(values));
 
         let rows_of = |zone: &usize| partition.file.rows_in_zone(*zone);
-        let (all_rows, mut start) = (ZoneRows::from_file(table, &by_column, zones.iter().map(rows_of).sum())?, 0);
+        let all_rows = ZoneRows::from_file(table, &by_column, zones.iter().map(rows_of).sum())?;
+        let mut start = 0;
         let zones = zones.iter().map(|zone| {
             let rows = all_rows.slice(start, rows_of(zone));
             start += rows.len();

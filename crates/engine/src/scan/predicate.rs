@@ -108,7 +108,8 @@ impl ZoneFilter {
         let columns: BTreeSet<&usize> =
             projected_predicate.iter().flat_map(|(_, columns)| columns).chain(&projection).collect();
         let row_bytes = columns.into_iter().map(|column| value_bytes(schema.field(*column).data_type())).sum();
-        let (pruning, table) = (OnceLock::new(), table.clone());
+        let pruning = OnceLock::new();
+        let table = table.clone();
         Ok(ZoneFilter {
             predicate,
             projected_predicate,

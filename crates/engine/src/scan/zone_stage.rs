@@ -135,7 +135,8 @@ impl TopK {
         };
         let mask = match zone.column(order.column) {
             ZoneColumnView::Coded(coded, rows) => {
-                let (mut words, mut codes) = (vec![0; zone.len().div_ceil(64)], vec![coded.codes_between(low, high)]);
+                let mut words = vec![0; zone.len().div_ceil(64)];
+                let mut codes = vec![coded.codes_between(low, high)];
                 let has_first_nulls = order.nulls_first && self.may_have_nulls;
                 codes.extend(has_first_nulls.then(|| coded.value_count()..coded.value_count() + 1));
                 for codes in codes.iter().filter(|codes| !codes.is_empty()) {
@@ -159,7 +160,8 @@ impl TopK {
 fn top_candidates(top: &TopRows, zone: &ZoneRows, matches: Matches) -> Matches {
     let Some(order) = top.order.first() else { return matches };
     let ZoneColumnView::Coded(coded, rows) = zone.column(order.column) else { return matches };
-    let (codes, value_count) = (coded.codes(rows), coded.value_count());
+    let codes = coded.codes(rows);
+    let value_count = coded.value_count();
     // The rank of a code in sort order. Nulls rank before or after all values.
     let rank = |code: u16| match usize::from(code) {
         null_code if null_code == value_count && order.nulls_first => 0,

@@ -103,12 +103,14 @@ impl SeriesAggregate {
         pass: Pass,
         memory: MemoryReservation,
     ) -> Batches {
-        let (mut parts_left, mut reducers) = (parts.len(), Vec::<Reducer>::new());
+        let mut parts_left = parts.len();
+        let mut reducers = Vec::<Reducer>::new();
         Box::new(parts.map(move |part| {
             let part = part?;
             parts_left -= 1;
             let operands = self.calls.iter().map(|call| call.evaluate(&part.batch)).collect::<Result<Vec<_>>>()?;
-            let (mut numbers, mut results) = (Vec::new(), vec![Vec::new(); self.calls.len()]);
+            let mut numbers = Vec::new();
+            let mut results = vec![Vec::new(); self.calls.len()];
             for (number, rows) in (part.first..).zip(part.ranges()).filter(|(_, rows)| !rows.is_empty()) {
                 if reducers.is_empty() {
                     let calls = self.calls.iter().zip(&operands);
@@ -145,7 +147,8 @@ impl SeriesAggregate {
         };
         let keys = self.keys.iter().filter_map(evaluate).collect::<Result<Vec<_>>>()?;
         let Groups { of_rows, first_rows, series } = Groups::find(unit, &keys)?;
-        let (first_rows, count) = (UInt32Array::from(first_rows), series.len());
+        let first_rows = UInt32Array::from(first_rows);
+        let count = series.len();
         let keys = keys.iter().map(|key| take(key, &first_rows, None)).collect::<Result<_, _>>()?;
         let aggregate = |call: &AggregateCall| {
             let (operands, mask) = call.evaluate(&unit.batch)?;
@@ -220,7 +223,8 @@ impl Groups {
             [key] if key.null_count() == 0 => ordered::keys(key),
             _ => None,
         };
-        let (mut in_series, schema) = (Vec::new(), schema_of(keys.iter().map(|key| key.data_type().clone())));
+        let mut in_series = Vec::new();
+        let schema = schema_of(keys.iter().map(|key| key.data_type().clone()));
         for (series, rows) in (unit.first..).zip(unit.ranges()).filter(|(_, rows)| !rows.is_empty()) {
             match numbers.as_ref().map(|numbers| &numbers.values()[rows.clone()]) {
                 // Times, and the buckets that they fall in, usually ascend and then need no hashing.
@@ -259,14 +263,16 @@ fn exact_sums(
     groups: &[usize],
     count: usize,
 ) -> Option<ArrayRef> {
-    let (name, is_float) = (function.fun().name(), *function.field().data_type() == DataType::Float64);
+    let name = function.fun().name();
+    let is_float = *function.field().data_type() == DataType::Float64;
     let [operand] = operands else { return None };
     let values = operand.as_primitive_opt::<Float64Type>()?;
     if !matches!(name, "sum" | "avg") || !is_float || function.is_distinct() {
         return None;
     }
     let passed = mask.and_then(|mask| NullBuffer::union(mask.nulls(), Some(&NullBuffer::new(mask.values().clone()))));
-    let (mut counts, mut floats) = (vec![0_i64; count], values.values().to_vec());
+    let mut counts = vec![0_i64; count];
+    let mut floats = values.values().to_vec();
     groups.iter().for_each(|group| counts[*group] += 1);
     if let Some(included) = NullBuffer::union(values.nulls(), passed.as_ref()) {
         for row in (!included.inner()).set_indices() {

@@ -158,7 +158,8 @@ impl SeriesBuffer {
 
 /// Divides items into consecutive ranges whose sizes add up to at most `size_max`, or that have only one item.
 pub fn pack(sizes: impl Iterator<Item = usize>, size_max: usize) -> Vec<Range<usize>> {
-    let (mut ranges, mut total) = (Vec::<Range<usize>>::new(), 0);
+    let mut ranges = Vec::<Range<usize>>::new();
+    let mut total = 0;
     for (index, size) in sizes.enumerate() {
         match ranges.last_mut() {
             Some(last) if total + size <= size_max => (last.end, total) = (index + 1, total + size),
@@ -200,9 +201,12 @@ impl BufferedInput {
             None => child.execute(0, Arc::clone(context))?.map_ok(|batch| LeafRows::Slice(batch.into())).boxed(),
         };
         let (sources, series, series_rows, keys) = Default::default();
-        let (input, child_schema) = (input.clone(), child.schema());
+        let input = input.clone();
+        let child_schema = child.schema();
         let mut this = BufferedInput { input, child_schema, sources, series, series_rows, keys, variable_bytes: 0 };
-        let (mut numbering_bytes, mut variable_bytes, mut batch_rows) = (0, 0, 0);
+        let mut numbering_bytes = 0;
+        let mut variable_bytes = 0;
+        let mut batch_rows = 0;
         while let Some(rows) = stream.try_next().await? {
             let rows = match rows {
                 LeafRows::Stored(rows) => rows,
@@ -285,7 +289,8 @@ impl BufferedInput {
         for spans in series {
             let mut count = 0;
             for span in *spans {
-                let (start, len) = (span.start as usize, span.len as usize);
+                let start = span.start as usize;
+                let len = span.len as usize;
                 let mask = self.sources[span.source as usize].mask();
                 let selected = mask.map_or(len, |mask| selected_count(mask, *span));
                 if let Some(mask) = mask.filter(|_| selected < len) {
@@ -338,7 +343,8 @@ fn copied_bytes(column: &ArrayRef) -> usize {
 }
 
 fn selected_count(mask: &BooleanBuffer, span: Span) -> usize {
-    let (start, len) = (mask.offset() + span.start as usize, span.len as usize);
+    let start = mask.offset() + span.start as usize;
+    let len = span.len as usize;
     match mask.values()[start / 8..].first_chunk() {
         // Arrow's general method takes five times as long for a short span.
         Some(word) if len <= 56 => (u64::from_le_bytes(*word) >> (start % 8) & ((1 << len) - 1)).count_ones() as usize,
@@ -405,7 +411,8 @@ impl Pass {
         };
         parts.into_iter().map(move |part| {
             memory.free();
-            let (input, series) = (&pass.buffer.inputs[0], pass.series.start);
+            let input = &pass.buffer.inputs[0];
+            let series = pass.series.start;
             match part {
                 Some(spans) => input.decode(series, &[&input.series[series][spans]], &memory),
                 None => pass.decode(0, &memory),
@@ -459,7 +466,8 @@ impl SeriesRows {
 
     /// Returns some of the series, by their position here.
     pub fn slice(&self, series: Range<usize>) -> SeriesRows {
-        let (start, end) = (self.offsets[series.start], self.offsets[series.end]);
+        let start = self.offsets[series.start];
+        let end = self.offsets[series.end];
         let offsets = self.offsets[series.start..=series.end].iter().map(|offset| offset - start).collect();
         SeriesRows { batch: self.batch.slice(start, end - start), first: self.first + series.start, offsets }
     }

@@ -24,7 +24,8 @@ pub fn evaluate(function: &dyn WindowExpr, series: &RecordBatch) -> Result<Optio
     let sliding = any.downcast_ref().map(SlidingAggregateWindowExpr::get_aggregate_expr);
     let aggregate = sliding.or_else(|| any.downcast_ref().map(PlainAggregateWindowExpr::get_aggregate_expr));
     let Some(aggregate) = aggregate.filter(|aggregate| !aggregate.is_distinct()) else { return Ok(None) };
-    let (name, is_float) = (aggregate.fun().name(), *aggregate.field().data_type() == DataType::Float64);
+    let name = aggregate.fun().name();
+    let is_float = *aggregate.field().data_type() == DataType::Float64;
     let is_covered = matches!(name, "sum" | "moving_sum" | "avg" | "moving_avg" | "min" | "max") && is_float;
     if !(is_covered || name == "count") || function.expressions().len() != 1 {
         return Ok(None);
@@ -38,7 +39,8 @@ pub fn evaluate(function: &dyn WindowExpr, series: &RecordBatch) -> Result<Optio
     }
     let Some(values) = values.as_primitive_opt::<Float64Type>() else { return Ok(None) };
     // These are the first and last floats in the total order.
-    let (first, last) = (f64::from_bits(u64::MAX), f64::from_bits(u64::MAX >> 1));
+    let first = f64::from_bits(u64::MAX);
+    let last = f64::from_bits(u64::MAX >> 1);
     let mut results = match name {
         "min" => slide(&frames, values, last, |a, b| std::cmp::min_by(a, b, f64::total_cmp)),
         "max" => slide(&frames, values, first, |a, b| std::cmp::max_by(a, b, f64::total_cmp)),
@@ -70,7 +72,9 @@ fn slide(frames: &[Range<usize>], values: &Float64Array, identity: f64, combine:
         Some(_) => values.iter().map(|value| value.unwrap_or(identity)).collect(),
     };
     // Each value before `middle` has been combined with its successors up to `middle`. `back` covers `middle..end`.
-    let (mut middle, mut end, mut back) = (0, 0, identity);
+    let mut middle = 0;
+    let mut end = 0;
+    let mut back = identity;
     let result = |frame: &Range<usize>| {
         if frame.start > middle {
             values[frame.start..frame.end].iter_mut().rfold(identity, |later, value| {
@@ -88,7 +92,8 @@ fn slide(frames: &[Range<usize>], values: &Float64Array, identity: f64, combine:
 
 /// Returns the rows in the frame of each row, or `None` for an unsupported frame.
 fn frames(function: &dyn WindowExpr, series: &RecordBatch) -> Result<Option<Vec<Range<usize>>>> {
-    let (frame, rows) = (function.get_window_frame(), series.num_rows());
+    let frame = function.get_window_frame();
+    let rows = series.num_rows();
     let offsets = |key_type| offset(&frame.start_bound, key_type).zip(offset(&frame.end_bound, key_type));
     if frame.units == WindowFrameUnits::Rows {
         let position = |row: usize, offset: i64| (row as i64).saturating_add(offset).clamp(0, rows as i64) as usize;
@@ -105,7 +110,9 @@ fn frames(function: &dyn WindowExpr, series: &RecordBatch) -> Result<Option<Vec<
     else {
         return Ok(None);
     };
-    let (keys, mut start, mut end) = (keys.values(), 0, 0);
+    let keys = keys.values();
+    let mut start = 0;
+    let mut end = 0;
     let frame = |key: &i64| {
         let low = if before == i64::MIN { i128::MIN } else { i128::from(*key) + i128::from(before) };
         let high = if after == i64::MAX { i128::MAX } else { i128::from(*key) + i128::from(after) };

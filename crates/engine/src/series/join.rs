@@ -38,7 +38,8 @@ pub struct SeriesJoin {
 
 impl fmt::Display for SeriesJoin {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let ([left, right], join_type) = (&self.on, if self.is_left { "Left" } else { "Inner" });
+        let [left, right] = &self.on;
+        let join_type = if self.is_left { "Left" } else { "Inner" };
         write!(f, "join_type={join_type}, on=[({left}, {right})]")?;
         self.filter.iter().try_for_each(|filter| write!(f, ", filter={}", filter.expression()))
     }
@@ -123,7 +124,8 @@ impl Merge {
     /// Returns the left and right rows of up to [`BATCH_ROWS`] pairs, or `None` at the end.
     fn next_pairs(&mut self, keeps_unmatched: bool) -> Option<[Vec<u32>; 2]> {
         let Merge { left, right, can_match, series, next_left, first_right, partners } = self;
-        let (mut left_rows, mut right_rows) = (Vec::with_capacity(BATCH_ROWS), Vec::with_capacity(BATCH_ROWS));
+        let mut left_rows = Vec::with_capacity(BATCH_ROWS);
+        let mut right_rows = Vec::with_capacity(BATCH_ROWS);
         while left_rows.len() < BATCH_ROWS {
             if let Some(position) = partners.next() {
                 let (row, _) = right.at(position);

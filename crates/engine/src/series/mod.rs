@@ -88,8 +88,8 @@ impl SeriesExec {
         threads: usize,
     ) -> SeriesExec {
         let (children, inputs): (Vec<_>, Vec<_>) = sources.into_iter().unzip();
-        let (equivalences, partitioning) =
-            (EquivalenceProperties::new(schema), Partitioning::UnknownPartitioning(threads));
+        let equivalences = EquivalenceProperties::new(schema);
+        let partitioning = Partitioning::UnknownPartitioning(threads);
         let properties = PlanProperties::new(equivalences, partitioning, EmissionType::Final, Boundedness::Bounded);
         let (pending, metrics) = Default::default();
         SeriesExec { children, inputs: inputs.into(), operation, properties: Arc::new(properties), pending, metrics }
@@ -152,7 +152,8 @@ impl ExecutionPlan for SeriesExec {
 
     fn execute(&self, partition: usize, context: Arc<TaskContext>) -> Result<SendableRecordBatchStream> {
         let memory = MemoryConsumer::new(NAME).register(context.memory_pool());
-        let (operation, metrics) = (Arc::clone(&self.operation), BaselineMetrics::new(&self.metrics, partition));
+        let operation = Arc::clone(&self.operation);
+        let metrics = BaselineMetrics::new(&self.metrics, partition);
         let output = self.buffer(&context).map_err(DataFusionError::Shared).map_ok(move |buffer| {
             let batches_per_step = if operation.has_one_row_per_series() { buffer.parts_per_step() } else { 1 };
             let mut batches = std::iter::from_fn(move || buffer.next_pass()).flat_map(move |pass| {
@@ -188,7 +189,9 @@ impl ExecutionPlan for SeriesExec {
 /// long as computing it.
 fn concat_next(mut batches: impl Iterator<Item = Result<RecordBatch>>) -> Option<Result<RecordBatch>> {
     Some(batches.next()?.and_then(|first| {
-        let (schema, mut rows, mut taken) = (first.schema(), first.num_rows(), vec![first]);
+        let schema = first.schema();
+        let mut rows = first.num_rows();
+        let mut taken = vec![first];
         while rows < BATCH_ROWS
             && let Some(batch) = batches.next().transpose()?
         {

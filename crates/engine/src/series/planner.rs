@@ -110,7 +110,8 @@ fn join(plan: &Arc<dyn ExecutionPlan>) -> Option<Replacement> {
         JoinType::Left if join.filter().is_none() => true,
         _ => return None,
     };
-    let (mut left, mut right) = (Source::of_leaf(join.left())?, Source::of_leaf(join.right())?);
+    let mut left = Source::of_leaf(join.left())?;
+    let mut right = Source::of_leaf(join.right())?;
     let mut others = Vec::new();
     for (left_expr, right_expr) in join.on() {
         match left.tag_key(left_expr).zip(right.tag_key(right_expr)) {

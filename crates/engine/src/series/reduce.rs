@@ -62,7 +62,8 @@ impl Reducer {
         match self {
             Reducer::General(accumulator) => accumulator.update_batch(operands),
             Reducer::First { best, order, ignores_nulls } => {
-                let (values, keys) = (&operands[0], encode_as_integers(&operands[1])?);
+                let values = &operands[0];
+                let keys = encode_as_integers(&operands[1])?;
                 let flip = if order.descending { -1 } else { 0 };
                 let rank = |row: usize| match keys.is_valid(row) {
                     true => i128::from(keys.value(row) ^ flip),
@@ -198,8 +199,8 @@ mod tests {
         let mut random = fastrand::Rng::with_seed(9);
         for (len, distinct) in [(100, 10), (LIST_VALUES_MAX * 2, 1000), (LIST_VALUES_MAX * 2, HISTOGRAM_VALUES_MAX * 4)]
         {
-            let (mut values, mut set) =
-                (Vec::from_iter((0..len).map(|_| random.usize(..distinct) as f64)), Multiset::default());
+            let mut values = Vec::from_iter((0..len).map(|_| random.usize(..distinct) as f64));
+            let mut set = Multiset::default();
             values.chunks(50_000).for_each(|values| set.add(values));
             assert_eq!(set.list.is_empty(), distinct == 1000);
             values.sort_by(f64::total_cmp);

@@ -35,7 +35,8 @@ impl LookupCounters {
 
     /// Returns the counters together with the cache's current size.
     pub fn metrics(&self, entries: u64, bytes: u64) -> CacheMetrics {
-        let (hits, misses) = (self.hits.load(Ordering::Relaxed), self.misses.load(Ordering::Relaxed));
+        let hits = self.hits.load(Ordering::Relaxed);
+        let misses = self.misses.load(Ordering::Relaxed);
         CacheMetrics { entries, bytes, hits, misses }
     }
 }

@@ -69,7 +69,8 @@ impl CountIndex {
                 codes.into_iter().for_each(|code| rows_per_code[usize::from(code)] += 1);
             }
             let mut rows = 0;
-            let (mut codes, mut cumulative_rows) = (Vec::new(), Vec::new());
+            let mut codes = Vec::new();
+            let mut cumulative_rows = Vec::new();
             for (code, count) in
                 rows_per_code.iter().enumerate().filter(|(code, count)| *code < null_code && **count > 0)
             {

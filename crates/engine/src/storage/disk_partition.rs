@@ -61,7 +61,8 @@ impl Default for FooterBudget {
 impl FooterBudget {
     /// Creates a budget of `bytes_max` bytes.
     pub fn new(bytes_max: u64) -> FooterBudget {
-        let (bytes, entries) = (AtomicU64::new(0), AtomicU64::new(0));
+        let bytes = AtomicU64::new(0);
+        let entries = AtomicU64::new(0);
         FooterBudget { bytes_max, bytes, entries, lookups: LookupCounters::default() }
     }
 
@@ -95,7 +96,8 @@ impl OpenPartition {
     /// Returns the bounds of an [`ordered`] column in each zone, if the file has them.
     pub(crate) fn key_bounds(&self, column: usize) -> Option<Vec<Bounds>> {
         let ZoneBounds { min, max, null_count } = self.file.bounds(column)?;
-        let (min, max) = (ordered::keys(min)?, ordered::keys(max)?);
+        let min = ordered::keys(min)?;
+        let max = ordered::keys(max)?;
         let bounds = min.iter().zip(&max).zip(null_count).enumerate().map(|(zone, ((low, high), nulls))| {
             let (low, high) = match nulls == Some(self.file.rows_in_zone(zone) as u64) {
                 true => (i64::MAX, i64::MIN),
@@ -118,7 +120,8 @@ impl OpenPartition {
             }),
             Term::Text { column, any_of } => {
                 self.file.bounds(*column).and_then(|ZoneBounds { min, max, null_count }| {
-                    let (min, max) = (min.as_string_opt::<i32>()?, max.as_string_opt::<i32>()?);
+                    let min = min.as_string_opt::<i32>()?;
+                    let max = max.as_string_opt::<i32>()?;
                     let decide = |zone: usize| {
                         let is_known = zone < min.len() && min.is_valid(zone) && max.is_valid(zone);
                         let range = is_known.then(|| min.value(zone)..=max.value(zone))?;

@@ -188,7 +188,8 @@ impl ResolvedTerms<'_> {
     pub fn count(&self, zone: usize, rows: &ZoneRows, undecided: &[usize]) -> Option<u64> {
         let (strings, numbers) = self.index.count_columns?;
         let index = self.index.counts[zone].as_ref()?;
-        let (mut keys, mut codes) = (None, None);
+        let mut keys = None;
+        let mut codes = None;
         for position in undecided {
             match &self.terms[*position] {
                 ResolvedTerm::Keys { column, keys: matching } if *column == strings => keys = Some(matching.as_slice()),
@@ -380,7 +381,8 @@ impl SharedDictionary {
             return keys.map(|key| key as i64).collect();
         }
         let key_of = |text: &str| {
-            let (mut low, mut high) = (0, strings.len());
+            let mut low = 0;
+            let mut high = strings.len();
             while low < high {
                 let middle = (low + high) / 2;
                 if strings.value(middle) < text { low = middle + 1 } else { high = middle }

@@ -30,8 +30,9 @@ impl FlightSql {
         let ticket_rows = options.direct_rows.map(u64::from);
         let query = QuerySpec { ticket_rows, is_read_in_parts: false, cancel_on_disconnect: true, ..query };
         let id = self.queries.submit(query, &options.client).await.map_err(to_status)?.id;
-        let (mut reader, mut batches, mut is_last) =
-            (ResultRowReader::open(&self.queries, id, None), Vec::new(), false);
+        let mut reader = ResultRowReader::open(&self.queries, id, None);
+        let mut batches = Vec::new();
+        let mut is_last = false;
         while !is_last {
             let batch = reader.next_as(Ok).await.map_err(to_status)?;
             batches.push(batch.rows);

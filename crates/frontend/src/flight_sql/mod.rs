@@ -358,7 +358,8 @@ fn result_info(
     descriptor: FlightDescriptor,
     options: &CallOptions,
 ) -> Result<FlightInfo, Status> {
-    let (chunks, rows) = (header.total_chunks.unwrap_or_default(), header.total_records.unwrap_or_default());
+    let chunks = header.total_chunks.unwrap_or_default();
+    let rows = header.total_records.unwrap_or_default();
     let parts = (rows / PART_ROWS_MIN).min(PARTS_MAX).min(chunks).min(options.endpoints_max.map_or(1, u64::from));
     let part = |part: u64| part * chunks / parts.max(1);
     let tickets = (0..parts).map(|n| QueryTicket { chunks: Some(part(n)..part(n + 1)), ..ticket.clone() }.to_bytes());

@@ -96,7 +96,8 @@ impl RowMessage {
 
 /// Takes buffers that total exactly `length` bytes. Returns `None` if no buffer ends at that offset.
 fn take_exact(buffers: &mut impl Iterator<Item = Buffer>, length: usize) -> Option<Vec<Buffer>> {
-    let (mut taken, mut remaining) = (Vec::new(), length);
+    let mut taken = Vec::new();
+    let mut remaining = length;
     while remaining > 0 {
         let buffer = buffers.next()?;
         remaining = remaining.checked_sub(buffer.len())?;

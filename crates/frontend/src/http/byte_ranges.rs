@@ -89,7 +89,8 @@ impl ByteSelection {
             ("", last) => ByteSelection::Last(last.parse().ok()?),
             (first, "") => ByteSelection::Part { first: first.parse().ok()?, end: None },
             (first, last) => {
-                let (first, last) = (first.parse().ok()?, last.parse::<usize>().ok()?);
+                let first = first.parse().ok()?;
+                let last = last.parse::<usize>().ok()?;
                 (first <= last).then_some(ByteSelection::Part { first, end: Some(last.saturating_add(1)) })?
             }
         })
@@ -210,7 +211,8 @@ impl RangeReaders {
         if readers.len() == READERS_MAX {
             readers.pop_front();
         }
-        let (opening_request, opened_result) = (discriminant(&selection), Some(Arc::clone(result)));
+        let opening_request = discriminant(&selection);
+        let opened_result = Some(Arc::clone(result));
         readers.push_back(RangeReader { key, opening_request, active_at: Instant::now(), opened_result, superseded });
     }
 
@@ -279,7 +281,8 @@ mod tests {
 
     #[tokio::test]
     async fn rejects_ranges_of_a_client_that_was_evicted() {
-        let (readers, headers) = (RangeReaders::default(), HeaderMap::new());
+        let readers = RangeReaders::default();
+        let headers = HeaderMap::new();
         let result = Arc::new(FileLayout::new(1, HttpFormat::Csv, &Bytes::from_static(b"n\n1\n")));
         for client in 0..=READERS_MAX {
             readers.open(ReaderKey(client as u128), ByteSelection::Length, &result);

@@ -141,7 +141,8 @@ async fn inject_fault(State(frontend): Frontend, uri: Uri) -> Outcome {
 
 async fn generate_load(State(frontend): Frontend, request: Request) -> Outcome {
     let mut query = QueryString::parse(request.uri())?;
-    let (rates, duration) = (parse_rates(&query.take("rates")?)?, query.take("duration_s")?);
+    let rates = parse_rates(&query.take("rates")?)?;
+    let duration = query.take("duration_s")?;
     query.finish()?;
     let duration_s = duration.parse().ok().filter(|seconds| (1..=LOAD_SECONDS_MAX).contains(seconds));
     let duration_s = duration_s

@@ -138,7 +138,8 @@ impl RowEncoder {
         let writer = match format {
             HttpFormat::Csv => {
                 if let Some(field) = schema.fields().iter().find(|field| field.data_type().is_nested()) {
-                    let (name, data_type) = (field.name(), field.data_type());
+                    let name = field.name();
+                    let data_type = field.data_type();
                     let message = format!("CSV cannot represent column {name:?} of type {data_type}; use format=json");
                     return Err(encoding_failure(message));
                 }

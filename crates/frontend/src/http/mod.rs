@@ -307,7 +307,8 @@ impl HttpFrontend {
         }
         let id = self.service.submit(QuerySpec { fixed_order: true, ..spec.clone() }, client).await?.id;
         let mut result = EncodedResult::open(&self.service, id, format, BodyCoding::Identity).with_fixed_batches();
-        let (mut fragments, mut bytes) = (Vec::new(), 0);
+        let mut fragments = Vec::new();
+        let mut bytes = 0;
         while let Some(fragment) = result.next().await.transpose()? {
             bytes += fragment.len();
             if bytes > RETAINED_BYTES_MAX {

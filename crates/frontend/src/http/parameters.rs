@@ -84,11 +84,15 @@ impl Parameters {
         let (form, statement) = if is_form { (body, "") } else { ("", body) };
         let statement = (!statement.is_empty()).then(|| Ok(("sql".to_owned(), statement.to_owned())));
         let pairs = query.split('&').chain(form.split('&')).filter(|pair| !pair.is_empty()).map(decode_pair);
-        let (mut filter, mut sql) = (RangeFilter::default(), None);
-        let (mut from, mut to) = (None, None);
+        let mut filter = RangeFilter::default();
+        let mut sql = None;
+        let mut from = None;
+        let mut to = None;
         let mut parsed = Parameters { spec: QuerySpec::new(QueryKind::Sql(String::new())), client: None, format: None };
-        let (mut is_range, mut seen) = (false, BTreeSet::new());
-        let (mut near, mut within) = (None, None);
+        let mut is_range = false;
+        let mut seen = BTreeSet::new();
+        let mut near = None;
+        let mut within = None;
         for pair in pairs.chain(statement) {
             let (name, value) = pair?;
             if !seen.insert(name.clone()) {
@@ -182,7 +186,8 @@ pub fn decode_pair(pair: &str) -> Result<(String, String), Failure> {
 
 fn percent_decode(text: &str) -> Option<String> {
     let digit = |byte: Option<u8>| u8::try_from(char::from(byte?).to_digit(16)?).ok();
-    let (mut bytes, mut decoded) = (text.bytes(), Vec::with_capacity(text.len()));
+    let mut bytes = text.bytes();
+    let mut decoded = Vec::with_capacity(text.len());
     while let Some(byte) = bytes.next() {
         decoded.push(match byte {
             b'+' => b' ',

@@ -99,7 +99,8 @@ impl RetainedResult {
     /// # Errors
     /// `RESULT_CHANGED` if `If-Match` names only other results.
     pub fn to_response(&self, selection: ByteSelection, headers: &HeaderMap) -> Result<Response, Failure> {
-        let (length, tag) = (self.body.len(), format!("\"{:016x}\"", self.layout.tag));
+        let length = self.body.len();
+        let tag = format!("\"{:016x}\"", self.layout.tag);
         let lists = headers.get_all(header::IF_MATCH).iter().filter_map(|value| value.to_str().ok());
         let is_match =
             lists.flat_map(|list| list.split(',')).any(|listed| [tag.as_str(), "*"].contains(&listed.trim()));

@@ -73,10 +73,15 @@ pub fn translate(sql: &str, settings: &Settings) -> Result<String> {
 /// Replaces session functions by their values, and defines the [`RELATIONS`] that the statement reads.
 fn replace_names(sql: &str, tokens: &[Lexeme], settings: &Settings) -> Result<String> {
     let words = texts(tokens);
-    let (mut edits, mut definitions, mut added_bytes) = (Vec::new(), Vec::new(), 0);
-    let (mut next, mut depth, mut is_in_select_list) = (1, 0, false);
+    let mut edits = Vec::new();
+    let mut definitions = Vec::new();
+    let mut added_bytes = 0;
+    let mut next = 1;
+    let mut depth = 0;
+    let mut is_in_select_list = false;
     while next < words.len() {
-        let (start, previous) = (next, words[next - 1]);
+        let start = next;
+        let previous = words[next - 1];
         next += 1;
         match previous {
             "(" | "[" => depth += 1,
@@ -140,7 +145,10 @@ impl Outline<'_> {
 
     /// Returns the strings, or lists of strings, that directly follow `pattern`, as literals.
     fn literals_after(&self, pattern: &str) -> Vec<String> {
-        let (pattern, mut offset, mut is_after, mut literals) = (pattern.replace(' ', ""), 0, false, Vec::new());
+        let pattern = pattern.replace(' ', "");
+        let mut offset = 0;
+        let mut is_after = false;
+        let mut literals = Vec::new();
         for token in self.tokens {
             offset += token.text.len();
             match token.text.as_str() {
@@ -187,7 +195,8 @@ fn psql(outline: &Outline) -> Option<String> {
         let oid = "replace(table_name, '''', '''''')";
         format!("SELECT {oid} AS oid, table_schema, table_name FROM {TABLES} WHERE {name} AND {schema} ORDER BY 3")
     } else if outline.starts_with("select c.relchecks, c.relkind, c.relhasindex,") {
-        let (table, flags) = (outline.filter("where c.oid =", "table_name ="), "false, ".repeat(7));
+        let table = outline.filter("where c.oid =", "table_name =");
+        let flags = "false, ".repeat(7);
         format!("SELECT 0, {KIND}, {flags} '', 0, '', 'p', 'd', NULL FROM {TABLES} WHERE {table}")
     } else if outline.starts_with("select a.attname, pg_catalog.format_type(a.atttypid, a.atttypmod), (select") {
         let table = outline.filter("where a.attrelid =", "table_name =");
@@ -213,7 +222,8 @@ fn grafana(outline: &Outline) -> Option<String> {
             r#"CASE WHEN {name} ~ '^[a-z_][a-z0-9_]*$' THEN {name} ELSE '"' || replace({name}, '"', '""') || '"' END"#
         )
     };
-    let (table, column) = (quoted("table_name"), quoted("column_name"));
+    let table = quoted("table_name");
+    let column = quoted("column_name");
     if !outline.contains("string_to_array(current_setting(") {
         None
     } else if outline.contains(r#"as "table" from information_schema.tables"#) {

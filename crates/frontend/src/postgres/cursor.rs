@@ -27,8 +27,8 @@ impl Cursor {
     /// Submits a query and waits for its first rows.
     pub async fn open(service: &Service, query: QuerySpec, client: &str) -> Result<Cursor> {
         let id = service.submit(query, client).await?.id;
-        let (reader, unsent) =
-            (ResultRowReader::open(service, id, None), RecordBatch::new_empty(Schema::empty().into()));
+        let reader = ResultRowReader::open(service, id, None);
+        let unsent = RecordBatch::new_empty(Schema::empty().into());
         let mut cursor = Cursor { service: Arc::clone(service), id, reader, unsent, has_footer: false };
         cursor.read_batch().await?;
         Ok(cursor)

@@ -55,7 +55,8 @@ impl Error {
     /// Builds the message for the client. Its detail field is the reason code.
     pub fn response(&self) -> ErrorResponse {
         let severity = if self.is_fatal { "FATAL" } else { "ERROR" };
-        let (message, reason) = (self.failure.message.as_str(), self.failure.reason_code());
+        let message = self.failure.message.as_str();
+        let reason = self.failure.reason_code();
         let fields = [(b'S', severity), (b'V', severity), (b'C', self.sqlstate), (b'M', message), (b'D', reason)];
         let fields = fields.into_iter().filter(|(_, text)| !text.is_empty());
         ErrorResponse::new(fields.map(|(field, text)| (field, text.replace('\0', " "))).collect())

@@ -60,7 +60,8 @@ pub async fn serve(
     closed: impl Future<Output = ()>,
 ) {
     let server = Arc::new(Server { service, access, tls, entropy, cancel_signals: Mutex::default() });
-    let (mut sessions, mut closed) = (JoinSet::new(), pin!(closed));
+    let mut sessions = JoinSet::new();
+    let mut closed = pin!(closed);
     loop {
         tokio::select! {
             () = &mut closed => return,

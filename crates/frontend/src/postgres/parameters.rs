@@ -56,7 +56,8 @@ fn plain_decimal(number: &str) -> Option<(String, usize)> {
     let padded = [&zeros, whole, fraction, &zeros].concat();
     let (whole, fraction) =
         padded.split_at_checked((zeros.len() + whole.len()).checked_add_signed(exponent.into())?)?;
-    let (whole, fraction) = (whole.trim_start_matches('0'), fraction.trim_end_matches('0'));
+    let whole = whole.trim_start_matches('0');
+    let fraction = fraction.trim_end_matches('0');
     Some((format!("{sign}{whole:0>1}.{fraction:0<1}"), fraction.len()))
 }
 
@@ -136,7 +137,9 @@ fn scalar_text(data_type: &Type, mut bytes: &[u8]) -> Option<String> {
         (&Type::TIMESTAMP, 8) => timestamp(bytes.get_i64())?.to_string(),
         (&Type::TIMESTAMPTZ, 8) => format!("{}+00", timestamp(bytes.get_i64())?),
         (&Type::INTERVAL, 16) => {
-            let (micros, days, months) = (bytes.get_i64(), bytes.get_i32(), bytes.get_i32());
+            let micros = bytes.get_i64();
+            let days = bytes.get_i32();
+            let months = bytes.get_i32();
             interval_text(months, days, micros.checked_mul(1_000)?)
         }
         (&(Type::TEXT | Type::VARCHAR | Type::BPCHAR | Type::NAME), _) if !bytes.contains(&0) => {
@@ -154,8 +157,10 @@ fn timestamp(micros: i64) -> Option<NaiveDateTime> {
 fn numeric_text(mut bytes: &[u8]) -> Option<String> {
     /// Covers the 38 decimal digits that the engine supports.
     const WEIGHT_MAX: i32 = 10;
-    let (count, weight) = (bytes.get_u16(), i32::from(bytes.get_i16()));
-    let (sign, _scale) = (bytes.get_u16(), bytes.get_u16());
+    let count = bytes.get_u16();
+    let weight = i32::from(bytes.get_i16());
+    let sign = bytes.get_u16();
+    let _scale = bytes.get_u16();
     if bytes.len() != 2 * usize::from(count) || weight.abs() > WEIGHT_MAX || !matches!(sign, 0 | NUMERIC_NEGATIVE) {
         return None;
     }
@@ -170,7 +175,9 @@ fn numeric_text(mut bytes: &[u8]) -> Option<String> {
 /// Converts an array of at most one dimension.
 fn array_text(mut bytes: &[u8]) -> Option<String> {
     let mut header = bytes.split_off(..12)?;
-    let (dimensions, _has_nulls, item_type) = (header.get_u32(), header.get_u32(), Type::from_oid(header.get_u32())?);
+    let dimensions = header.get_u32();
+    let _has_nulls = header.get_u32();
+    let item_type = Type::from_oid(header.get_u32())?;
     let count = match dimensions {
         0 => 0,
         1 => bytes.split_off(..8)?.get_u32(),

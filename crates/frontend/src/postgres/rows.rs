@@ -80,7 +80,8 @@ fn type_size(data_type: &Type) -> i16 {
 /// Describes a result. The table OIDs are 0, because drivers would look up any other in the catalog.
 pub fn describe(schema: &Schema, formats: &Formats) -> RowDescription {
     let fields = schema.fields().iter().enumerate().map(|(index, field)| {
-        let (name, data_type) = (field.name().replace('\0', " "), postgres_type(field.data_type()));
+        let name = field.name().replace('\0', " ");
+        let data_type = postgres_type(field.data_type());
         FieldDescription::new(name, 0, 0, data_type.oid(), type_size(&data_type), -1, formats.is_binary(index).into())
     });
     RowDescription::new(fields.collect())
@@ -150,7 +151,8 @@ fn value_writer(column: &ArrayRef, is_binary: bool) -> Result<ValueWriter<'_>, A
     let data_type = postgres_type(column.data_type());
     Ok(match (&data_type, is_binary) {
         (&Type::BOOL, _) => {
-            let (values, symbols) = (column.as_boolean(), if is_binary { [0, 1] } else { *b"ft" });
+            let values = column.as_boolean();
+            let symbols = if is_binary { [0, 1] } else { *b"ft" };
             infallible(move |row, out| out.push(symbols[usize::from(values.value(row))]))
         }
         (&(Type::INT2 | Type::INT4 | Type::INT8), true) => {
@@ -183,7 +185,8 @@ fn value_writer(column: &ArrayRef, is_binary: bool) -> Result<ValueWriter<'_>, A
             })
         }
         (&Type::DATE, true) => {
-            let (days, epoch) = (column.as_primitive::<Date32Type>(), (EPOCH_MICROS / MICROS_PER_DAY) as i32);
+            let days = column.as_primitive::<Date32Type>();
+            let epoch = (EPOCH_MICROS / MICROS_PER_DAY) as i32;
             infallible(move |row, out| out.put_i32(days.value(row).saturating_sub(epoch)))
         }
         (&Type::TIME, true) => {
@@ -199,7 +202,8 @@ fn value_writer(column: &ArrayRef, is_binary: bool) -> Result<ValueWriter<'_>, A
 
 /// Passes each value to `write` as the command line prints it.
 fn from_text<'a>(column: &'a ArrayRef, write: impl Fn(&str, &mut Vec<u8>) + 'a) -> Result<ValueWriter<'a>, ArrowError> {
-    let (values, mut text) = (formatter(column.as_ref())?, String::new());
+    let values = formatter(column.as_ref())?;
+    let mut text = String::new();
     Ok(Box::new(move |row, out| {
         text.clear();
         values.value(row).write(&mut text).map(|()| write(&text, out))
@@ -215,7 +219,8 @@ fn timestamp_writer(
     let counts = cast(column, &DataType::Int64)?.as_primitive::<Int64Type>().clone();
     let zone = zone.map(str::parse::<Tz>).transpose()?;
     // Consecutive rows often have the same time.
-    let (mut previous, mut text) = (None, String::new());
+    let mut previous = None;
+    let mut text = String::new();
     let mut write = move |row, out: &mut Vec<u8>| {
         let micros = match unit {
             TimeUnit::Nanosecond => counts.value(row).div_euclid(1_000),
@@ -239,7 +244,8 @@ fn timestamp_text(micros: i64, zone: Option<Tz>) -> Option<String> {
     let instant = DateTime::from_timestamp_micros(micros)?.naive_utc();
     let offset = zone.map(|zone| zone.offset_from_utc_datetime(&instant).fix());
     let local = offset.map_or(Some(instant), |offset| instant.checked_add_offset(offset))?;
-    let ((is_common_era, year), mut text) = (local.year_ce(), String::with_capacity(32));
+    let (is_common_era, year) = local.year_ce();
+    let mut text = String::with_capacity(32);
     write!(text, "{year:04}-{:02}-{:02} {}", local.month(), local.day(), local.time()).ok()?;
     if local.nanosecond() != 0 {
         text.truncate(text.trim_end_matches('0').len());
@@ -255,7 +261,8 @@ fn timestamp_text(micros: i64, zone: Option<Tz>) -> Option<String> {
 fn write_numeric(text: &str, out: &mut Vec<u8>) {
     let magnitude = text.trim_start_matches('-');
     let (whole, fraction) = magnitude.split_once('.').unwrap_or((magnitude, ""));
-    let (whole_width, fraction_width) = (whole.len().next_multiple_of(4), fraction.len().next_multiple_of(4));
+    let whole_width = whole.len().next_multiple_of(4);
+    let fraction_width = fraction.len().next_multiple_of(4);
     let padded = format!("{whole:0>whole_width$}{fraction:0<fraction_width$}");
     let to_digit = |group: &[u8]| group.iter().fold(0, |digit, byte| digit * 10 + u16::from(byte & 0xf));
     let mut digits: Vec<u16> = padded.as_bytes().chunks(4).map(to_digit).skip_while(|digit| *digit == 0).collect();

@@ -91,7 +91,8 @@ impl ResultTypes {
 
 impl Session<'_> {
     pub fn new(login: Login, settings: Settings, socket: &mut Socket) -> Session<'_> {
-        let (initial_settings, status) = (settings.clone(), TransactionStatus::Idle);
+        let initial_settings = settings.clone();
+        let status = TransactionStatus::Idle;
         let (settings_at_begin, reported, statements, portals) = Default::default();
         Session { login, socket, settings, initial_settings, settings_at_begin, reported, status, statements, portals }
     }
@@ -219,7 +220,8 @@ impl Session<'_> {
     }
 
     async fn bind(&mut self, request: Bind) -> Result<()> {
-        let (name, values) = (request.portal_name, request.parameters);
+        let name = request.portal_name;
+        let values = request.parameters;
         if name.is_some() && self.portals.contains_key(&name) {
             return Err(Error::new(error::DUPLICATE_CURSOR, "the portal already exists"));
         }
@@ -228,7 +230,8 @@ impl Session<'_> {
             return Err(Error::new(error::PROGRAM_LIMIT_EXCEEDED, message));
         }
         let mut prepared = self.prepared(&request.statement_name)?;
-        let (count, formats) = (prepared.parameter_types.len(), Formats(request.parameter_format_codes.into()));
+        let count = prepared.parameter_types.len();
+        let formats = Formats(request.parameter_format_codes.into());
         if values.len() != count {
             let message = format!("expected {count} parameter values, received {}", values.len());
             return Err(Error::new(error::PROTOCOL_VIOLATION, message));
@@ -262,7 +265,8 @@ impl Session<'_> {
         let Statement::Query(sql) = statement else { return self.socket.send(NoData::new()) };
         let (sql, count) = self.login.server.service.number_parameters(&sql)?;
         // Planning needs values. A string may have to be a number, a unit of time, a date or an array.
-        let (mut string, mut alternatives) = ("1", ["day", "2000-01-01", "{}"].into_iter());
+        let mut string = "1";
+        let mut alternatives = ["day", "2000-01-01", "{}"].into_iter();
         let schema = loop {
             let examples: Vec<_> =
                 parameter_types.iter().map(|data_type| parameters::example(data_type, string)).collect();

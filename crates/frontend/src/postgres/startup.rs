@@ -122,7 +122,8 @@ async fn read_login(
     let password = if server.tls.is_some() { Some(read_password(socket).await?) } else { None };
     let mut random = [0; 8];
     (server.entropy)(&mut random)?;
-    let (process_id, secret) = ((&random[..4]).get_i32() & i32::MAX, (&random[4..]).get_i32());
+    let process_id = (&random[..4]).get_i32() & i32::MAX;
+    let secret = (&random[4..]).get_i32();
     Ok((Login { server, caller, password, cancel_key: (process_id, secret) }, startup))
 }
 

@@ -46,7 +46,8 @@ pub struct Lexeme {
 pub fn tokenize(sql: &str) -> Result<Vec<Lexeme>> {
     let tokens = Tokenizer::new(&GenericDialect {}, sql).tokenize_with_location();
     let tokens = tokens.map_err(|error| Error::new(SYNTAX_ERROR, format!("syntax error: {error}")))?;
-    let (mut characters, mut position) = (sql.char_indices(), (1, 1));
+    let mut characters = sql.char_indices();
+    let mut position = (1, 1);
     let mut offset = |location: Location| {
         while position < (location.line, location.column)
             && let Some((_, character)) = characters.next()
@@ -75,7 +76,8 @@ pub fn texts(tokens: &[Lexeme]) -> Vec<&str> {
 
 /// Replaces byte ranges, which must ascend and not overlap.
 pub fn replace(sql: &str, edits: impl IntoIterator<Item = (Range<usize>, String)>) -> String {
-    let (mut replaced, mut end) = (String::new(), 0);
+    let mut replaced = String::new();
+    let mut end = 0;
     for (bytes, text) in edits {
         replaced.extend([&sql[end..bytes.start], " ", &text, " "]);
         end = bytes.end;

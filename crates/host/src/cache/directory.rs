@@ -61,7 +61,8 @@ impl SlotMetadata {
         let MemoryAddress { pid, descriptor, token } = self.address;
         let location = u64::from(pid) << 32 | u64::from(descriptor);
         let created_and_kind = (self.created_at.as_millis() as u64) << 1 | self.kind as u64;
-        let (writer, generation) = (slot.writer.into(), slot.generation.into());
+        let writer = slot.writer.into();
+        let generation = slot.generation.into();
         let check = checksum([self.tag, location, token, created_and_kind, self.bytes, writer, generation]);
         [self.tag, location, token, created_and_kind, check]
     }

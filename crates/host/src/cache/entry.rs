@@ -62,7 +62,8 @@ impl Entry {
         let header_word = |index: usize| u64::from_le_bytes(header.as_chunks().0[index]);
         let is_valid = [0, 1, 2].map(header_word) == [MAGIC, generation.into(), content.len() as u64]
             && xxh3_64(checksummed_bytes) == u64::from_le_bytes(*checksum);
-        let (digest, expires_at) = (*header.last_chunk()?, Duration::from_micros(header_word(3)));
+        let digest = *header.last_chunk()?;
+        let expires_at = Duration::from_micros(header_word(3));
         is_valid.then(|| Entry { digest, expires_at, content: bytes.slice_ref(content) })
     }
 }

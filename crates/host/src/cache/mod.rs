@@ -141,7 +141,8 @@ impl CacheReader {
 
     /// Returns the current statistics.
     pub fn report(&self) -> CacheReport {
-        let (segment, now) = (&self.segment, uptime());
+        let segment = &self.segment;
+        let now = uptime();
         let entry = |(_, SlotMetadata { kind, bytes, created_at, address, .. })| EntryReport {
             kind,
             bytes,

@@ -76,7 +76,8 @@ fn key_depends_on_part_boundaries() {
 #[test]
 fn cache_exists_until_last_writer_exits() {
     let state = tempdir().unwrap();
-    let (first, second) = (writer(state.path(), LIMITS), writer(state.path(), LIMITS));
+    let first = writer(state.path(), LIMITS);
+    let second = writer(state.path(), LIMITS);
     assert!(insert(&first, 1) && insert(&second, 2));
     let retained_content = second.get(&key(1));
     drop(first);
@@ -99,8 +100,10 @@ fn rejects_directory_accessible_to_other_users() {
 
 #[test]
 fn entries_and_versions_expire_despite_reads() {
-    let (state, ttl) = (tempdir().unwrap(), Duration::from_millis(50));
-    let (writer, started) = (writer(state.path(), CacheLimits { ttl, ..LIMITS }), uptime());
+    let state = tempdir().unwrap();
+    let ttl = Duration::from_millis(50);
+    let writer = writer(state.path(), CacheLimits { ttl, ..LIMITS });
+    let started = uptime();
     assert_eq!(writer.reader().confirmed_version(Duration::MAX), None);
     writer.confirm_version(|| Some(7 << 100));
     insert(&writer, 1);
@@ -139,7 +142,9 @@ fn concurrent_operations_never_return_wrong_content() {
     let (state, writers) = (state.path(), [(); 6].map(|()| writer(state.path(), LIMITS)));
     std::thread::scope(|scope| {
         for seed in 0..20 {
-            let (writers, reader, mut random) = (&writers, reader(state).unwrap(), Rng::with_seed(seed));
+            let writers = &writers;
+            let reader = reader(state).unwrap();
+            let mut random = Rng::with_seed(seed);
             scope.spawn(move || {
                 for _ in 0..500 {
                     get_or_insert(&writers[random.usize(..6)], &mut random);
@@ -156,7 +161,8 @@ fn concurrent_operations_never_return_wrong_content() {
 #[test]
 fn flipped_slot_bit_causes_miss_and_recovers() {
     let state = tempdir().unwrap();
-    let (writer, reader) = (writer(state.path(), LIMITS), reader(state.path()).unwrap());
+    let writer = writer(state.path(), LIMITS);
+    let reader = reader(state.path()).unwrap();
     // Skip bits 64 to 127. They hold the reference bit, which is only an eviction hint and is not checksummed.
     for bit in (0..64).chain(128..SLOT_WORDS * 64) {
         assert!(insert(&writer, 1) && is_cached(&reader, 1));
@@ -208,10 +214,12 @@ fn writers_that_are_killed_leak_no_entries() {
         eprintln!("writing");
         return (0..100_000).for_each(|_| get_or_insert(&writer, &mut random));
     }
-    let (state, mut random) = (tempdir().unwrap(), Rng::with_seed(1));
+    let state = tempdir().unwrap();
+    let mut random = Rng::with_seed(1);
     let survivor = writer(state.path(), limits);
     assert!((0..20).all(|number| insert(&survivor, number)));
-    let (bytes_before, mut children_with_entries) = (survivor.reader().report().bytes, 0);
+    let bytes_before = survivor.reader().report().bytes;
+    let mut children_with_entries = 0;
     for _ in 0..200 {
         let mut command = Command::new(std::env::current_exe().unwrap());
         command.args(["writers_that_are_killed", "--nocapture"]).env(STATE_DIR_VARIABLE, state.path());

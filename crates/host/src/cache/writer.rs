@@ -142,7 +142,8 @@ impl CacheWriter {
     /// Evicts with the CLOCK algorithm: the hand cycles through the slots and evicts entries that have not been read
     /// since its previous pass.
     fn evict_down_to(&self, count_max: usize, bytes_max: u64, is_candidate: impl Fn(&Slot) -> bool) {
-        let (segment, slots) = (&self.reader.segment, self.reader.segment.slots());
+        let segment = &self.reader.segment;
+        let slots = self.reader.segment.slots();
         let mut hand = (0..2 * SLOT_COUNT)
             .map(|_| slots.at(segment.increment(Counter::ClockHand) as usize % SLOT_COUNT))
             .filter(&is_candidate);
@@ -158,7 +159,8 @@ impl CacheWriter {
 
     /// Closes this writer's evicted and expired entries, then frees its slots that no longer have an entry.
     fn release_stale(&self) {
-        let (slots, now) = (self.reader.segment.slots(), uptime());
+        let slots = self.reader.segment.slots();
+        let now = uptime();
         let mut own_entries = self.own_entries.lock();
         own_entries.retain(|index, own| {
             own.as_ref().is_none_or(|own| slots.at(*index) == own.slot && now < own.entry.expires_at)
@@ -172,7 +174,8 @@ impl CacheWriter {
     /// second.
     pub fn sweep(&self) {
         self.release_stale();
-        let (segment, slots) = (&self.reader.segment, self.reader.segment.slots());
+        let segment = &self.reader.segment;
+        let slots = self.reader.segment.slots();
         let mut live_writers = BTreeSet::from([self.id]);
         for slot in slots.iter().filter(|slot| slot.phase != Phase::Free) {
             if live_writers.contains(&slot.writer) || is_byte_locked(&segment.0.file, slot.writer) {

@@ -12,7 +12,8 @@ type Words = Arc<Vec<AtomicU64>>;
 
 fn check(description: &str, slots: usize, scenario: fn(Words)) {
     let schedules = Arc::new(AtomicUsize::new(0));
-    let (mut model, counter) = (loom::model::Builder::new(), Arc::clone(&schedules));
+    let mut model = loom::model::Builder::new();
+    let counter = Arc::clone(&schedules);
     model.preemption_bound = Some(4);
     model.check(move || {
         counter.fetch_add(1, Ordering::Relaxed);
@@ -24,7 +25,8 @@ fn check(description: &str, slots: usize, scenario: fn(Words)) {
 /// Inserts a record in which all five words and the size in bytes equal the writer's ID, so that a torn read is
 /// detectable.
 fn insert(words: &Words, writer: u32, bytes_max: u64) -> Option<Slot> {
-    let (slots, number) = (Slots(words), u64::from(writer));
+    let slots = Slots(words);
+    let number = u64::from(writer);
     slots.publish(slots.claim(writer, number, bytes_max)?, &[number; 5])
 }
 
@@ -32,7 +34,8 @@ fn insert(words: &Words, writer: u32, bytes_max: u64) -> Option<Slot> {
 fn reader_never_sees_torn_record() {
     check("one reader while the slot is freed and reused", 1, |words| {
         let first = insert(&words, 1, 9).expect("the table is empty");
-        let (reader_words, writer_words) = (Arc::clone(&words), Arc::clone(&words));
+        let reader_words = Arc::clone(&words);
+        let writer_words = Arc::clone(&words);
         let reader = spawn(move || {
             let slot = Slots(&reader_words).at(0);
             let number = u64::from(slot.writer);

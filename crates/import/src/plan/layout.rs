@@ -131,7 +131,8 @@ impl Groups {
         if self.count * other.count > DENSE_PAIRS_MAX.min(16 * self.of_row.len()) {
             return Groups::new(pairs.map(|pair| pair as u64));
         }
-        let (mut numbers, mut count) = (vec![u32::MAX; self.count * other.count], 0);
+        let mut numbers = vec![u32::MAX; self.count * other.count];
+        let mut count = 0;
         let number = |pair: usize| {
             if numbers[pair] == u32::MAX {
                 (numbers[pair], count) = (count, count + 1);
@@ -160,7 +161,9 @@ impl Sample {
         counts.sort_unstable();
         // Consecutive times from the middle show how often values change between neighbouring rows of a series.
         let wanted = SAMPLE_VALUES / rows.len();
-        let (mut start, mut end, mut sampled) = (counts.len() / 2, counts.len() / 2, 0);
+        let mut start = counts.len() / 2;
+        let mut end = counts.len() / 2;
+        let mut sampled = 0;
         while (sampled < wanted || end - start < SAMPLE_TIMES_MIN) && end - start < counts.len() {
             let added = if end < counts.len() { end } else { start - 1 };
             (start, end, sampled) = (start.min(added), end.max(added + 1), sampled + counts[added].1);

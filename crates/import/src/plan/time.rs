@@ -39,7 +39,8 @@ pub fn choose(targets: &mut [Target], staged: &Staged, settings: &Settings) -> R
     };
     let is_unreadable = target.data_type != DataType::Utf8 && settings.time_format.is_none();
     if target.is_declared || is_unreadable {
-        let (name, data_type) = (&target.name, type_name(&target.data_type));
+        let name = &target.name;
+        let data_type = type_name(&target.data_type);
         return Err(Error::usage(format!("the time column {name:?} has type {data_type}")).with_hint(
             "it must be a DATE or TIMESTAMP; for numbers, pass a --time-format such as epoch, epoch_ms or %Y%m%d",
         ));
@@ -92,7 +93,8 @@ pub fn choose_syntax(target: &mut Target, profile: &Profile, settings: &Settings
             target.date_order = if day_first { DateOrder::Day } else { DateOrder::Month };
         }
         (None, format) => {
-            let (name, example) = (&target.name, profile.date_example.as_deref().unwrap_or_default());
+            let name = &target.name;
+            let example = profile.date_example.as_deref().unwrap_or_default();
             let problem = match format {
                 Some(format) => format!("do not have the format {format:?}"),
                 None => "do not show whether the day or the month is first".to_owned(),

@@ -37,7 +37,8 @@ impl Intervals {
             for (_, slice) in slices {
                 let block = slice.load()?;
                 let read = |target: &Target| target.convert(&block, settings).map(|(column, _)| column);
-                let (times, keys) = (read(time)?, columns.iter().map(|column| read(&targets[*column])));
+                let times = read(time)?;
+                let keys = columns.iter().map(|column| read(&targets[*column]));
                 let series = series_of(slice.file, &keys.collect::<Result<Vec<_>, _>>()?, times.len())?;
                 for (row, time) in seconds(&times).into_iter().enumerate().filter(|(row, _)| times.is_valid(*row)) {
                     let times = earliest.entry(series[row]).or_default();

@@ -64,12 +64,14 @@ impl Syntax {
             position
         };
         let is_line_end = |position: usize| text[position] == b'\n' || text[position..].starts_with(b"\r\n");
-        let (mut position, mut lines) = (if is_spaced { skip(start) } else { start }, 1);
+        let mut position = if is_spaced { skip(start) } else { start };
+        let mut lines = 1;
         fields.clear();
         loop {
             let first = skip(position);
             if let Some(quote) = self.quote.filter(|quote| text[first] == *quote) {
-                let (mut end, mut has_escapes) = (first + 1, false);
+                let mut end = first + 1;
+                let mut has_escapes = false;
                 loop {
                     end = find_either(text, end, quote, b'\n');
                     match text.get(end) {
@@ -128,7 +130,8 @@ fn find_either(text: &[u8], mut position: usize, a: u8, b: u8) -> usize {
     const ONES: u64 = u64::from_le_bytes([1; 8]);
     while let Some(word) = text[position..].first_chunk::<8>() {
         let word = u64::from_le_bytes(*word);
-        let (x, y) = (word ^ (ONES * u64::from(a)), word ^ (ONES * u64::from(b)));
+        let x = word ^ (ONES * u64::from(a));
+        let y = word ^ (ONES * u64::from(b));
         // The lowest set bit marks the first byte of `x` or `y` that is zero.
         let zeros = ((x.wrapping_sub(ONES) & !x) | (y.wrapping_sub(ONES) & !y)) & (ONES << 7);
         if zeros != 0 {
@@ -147,13 +150,19 @@ pub fn line_end(text: &[u8], position: usize) -> usize {
 /// Parses a chunk that starts at a record. If it ends inside quotes, also returns the unfinished record, which must be
 /// parsed again with the next chunk. Blank lines are not records.
 pub fn parse(chunk: &Chunk, dialect: &Dialect) -> Result<(Rows, Option<Chunk>), Error> {
-    let (text, syntax, width) = (&chunk.bytes[..], dialect.syntax, dialect.columns.len());
+    let text = &chunk.bytes[..];
+    let syntax = dialect.syntax;
+    let width = dialect.columns.len();
     let rows_max = memchr::memchr_iter(b'\n', text).count().min(text.len() / width.max(1) + 1);
     let mut builders: Vec<_> = (0..width).map(|_| TextBuilder::with_capacity(rows_max)).collect();
-    let (mut lines, mut rejects, mut unfinished) = (Vec::with_capacity(rows_max), Vec::new(), None);
-    let (mut fields, mut buffer) = (Vec::new(), Vec::new());
+    let mut lines = Vec::with_capacity(rows_max);
+    let mut rejects = Vec::new();
+    let mut unfinished = None;
+    let mut fields = Vec::new();
+    let mut buffer = Vec::new();
     let is_utf8 = str::from_utf8(text).is_ok();
-    let (mut start, mut line) = (0, chunk.first_line);
+    let mut start = 0;
+    let mut line = chunk.first_line;
     while start < text.len() {
         let (end, line_count, fault) = match syntax.read_record(text, start, &mut fields) {
             Record::Complete { end, lines } if end - start <= RECORD_BYTES_MAX => (end, lines, None),

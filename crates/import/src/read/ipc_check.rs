@@ -64,7 +64,8 @@ impl<R: Read + Seek> Checker<'_, R> {
         }
         let header = self.bytes(offset + 4, header_bytes)?;
         let header = root_as_message(&header).map_err(|_| corrupt())?;
-        let (body_start, body_bytes) = (body_start.unwrap_or(offset + 4 + header_bytes), header.bodyLength());
+        let body_start = body_start.unwrap_or(offset + 4 + header_bytes);
+        let body_bytes = header.bodyLength();
         require(is_within(body_start, body_bytes, self.length))?;
         let dictionary = header.header_as_dictionary_batch().and_then(|dictionary| dictionary.data());
         if let Some(batch) = header.header_as_record_batch().or(dictionary) {

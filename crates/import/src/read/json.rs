@@ -142,8 +142,11 @@ impl Splitter {
 /// labels of the columns that some record omits.
 pub fn parse(records: &Records) -> Result<(Rows, Vec<String>), Error> {
     let mut columns: Vec<(Cow<'_, str>, Origin, TextBuilder)> = Vec::new();
-    let (mut by_key, mut lines, mut rejects) = (HashMap::new(), Vec::new(), Vec::new());
-    let (mut start, mut indices) = (0, Vec::new());
+    let mut by_key = HashMap::new();
+    let mut lines = Vec::new();
+    let mut rejects = Vec::new();
+    let mut start = 0;
+    let mut indices = Vec::new();
     let mut has_gaps = [false; COLUMNS_MAX];
     for (end, line) in records.ends.iter().copied() {
         let record = &records.text[std::mem::replace(&mut start, end)..end];

@@ -159,7 +159,8 @@ enum Step {
 
 impl Visitor for Reader<'_> {
     fn file(&mut self, mut content: Content<'_>) -> Result<(), Error> {
-        let (name, head) = (content.name.clone(), content.head.clone());
+        let name = content.name.clone();
+        let head = content.head.clone();
         let mut file = SourceFile { name: name.clone(), ..SourceFile::default() };
         match self.settings.spec.format.or_else(|| evident_format(&name, &head)) {
             Some(format @ (Format::Parquet | Format::Arrow)) => {
@@ -259,10 +260,12 @@ impl Reader<'_> {
         let labels: Vec<_> = sniffed.dialect.columns.iter().map(|(label, _)| label.clone()).collect();
         self.check_labels(&file.name, sniffed.skip_lines + 1, &labels)?;
         file.notes.extend(sniffed.notes);
-        let (delimiter, has_header) = (sniffed.dialect.syntax.delimiter.into(), !sniffed.dialect.header.is_empty());
+        let delimiter = sniffed.dialect.syntax.delimiter.into();
+        let has_header = !sniffed.dialect.header.is_empty();
         file.csv = Some(CsvLayout { delimiter, skip_lines: sniffed.skip_lines, has_header });
         (file.format, file.preamble) = (Some(Format::Csv), sniffed.preamble);
-        let (dialect, mut pending) = (Arc::new(sniffed.dialect), Some(sniffed.body));
+        let dialect = Arc::new(sniffed.dialect);
+        let mut pending = Some(sniffed.body);
         let mut truncated = None;
         while let Some(mut chunk) = pending {
             if chunk.is_last {
@@ -339,9 +342,11 @@ impl Reader<'_> {
         folds_names: bool,
     ) -> Result<(), Error> {
         // The empty batch declares the columns even if there are no rows.
-        let (mut pending, mut next_row) = (Some(RecordBatch::new_empty(batches.schema())), 1);
+        let mut pending = Some(RecordBatch::new_empty(batches.schema()));
+        let mut next_row = 1;
         while let Some(batch) = pending {
-            let (bytes, rows) = (data_bytes(batch.columns()), batch.num_rows());
+            let bytes = data_bytes(batch.columns());
+            let rows = batch.num_rows();
             charge(&self.meter.decoded, bytes, self.options)?;
             let step = typed::block_rows(bytes / rows.max(1));
             for start in (0..rows.max(1)).step_by(step) {
@@ -403,7 +408,8 @@ impl Reader<'_> {
                 }
             }
         }
-        let (bytes_done, bytes_total) = (self.meter.read.get(), self.meter.total.get());
+        let bytes_done = self.meter.read.get();
+        let bytes_total = self.meter.total.get();
         let rows = self.staged.rows + self.current.rows;
         self.options.report_progress(Progress { phase: Phase::Reading, bytes_done, bytes_total, rows });
         self.options.check_cancelled()

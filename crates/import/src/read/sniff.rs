@@ -61,7 +61,8 @@ struct Sample<'a> {
 
 /// Examines the first chunk of a file. Returns `None` if it has no records.
 pub fn sniff(chunk: &Chunk, delimiter: Option<char>, settings: &Settings) -> Result<Option<Sniffed>, Error> {
-    let (text, spec) = (&chunk.bytes[..], &settings.spec);
+    let text = &chunk.bytes[..];
+    let spec = &settings.spec;
     let skipped = (0..spec.skip_lines.unwrap_or(0).min(text.len())).fold(0, |position, _| line_end(text, position));
     if skipped == text.len() && !chunk.is_last {
         return Err(Error::usage("skip_lines is too large: the skipped lines must be among the first 30,000 and 4 MB"));
@@ -147,7 +148,9 @@ pub fn sniff(chunk: &Chunk, delimiter: Option<char>, settings: &Settings) -> Res
 
 impl<'a> Sample<'a> {
     fn new(text: &[u8], mut start: usize, syntax: Syntax, nulls: &'a [String]) -> Sample<'a> {
-        let (mut lines, mut fields, mut buffer) = (Vec::new(), Vec::new(), Vec::new());
+        let mut lines = Vec::new();
+        let mut fields = Vec::new();
+        let mut buffer = Vec::new();
         while start < text.len() && lines.len() < RECORDS_MAX {
             let (end, fields) = match syntax.read_record(text, start, &mut fields) {
                 Record::Complete { end, .. } => {
@@ -382,8 +385,11 @@ fn typed() -> Classes {
 /// A footer starts with a line that has no values, and has only notes after it. Without that line, a note cannot be
 /// told from a truncated record, so it is rejected like one.
 pub fn take_footer(chunk: &mut Chunk, dialect: &Dialect) -> Vec<String> {
-    let (text, width, mut fields) = (&chunk.bytes[..], dialect.columns.len(), Vec::new());
-    let (mut end, mut footer_start) = (text.len(), text.len());
+    let text = &chunk.bytes[..];
+    let width = dialect.columns.len();
+    let mut fields = Vec::new();
+    let mut end = text.len();
+    let mut footer_start = text.len();
     while end > 0 && text.len() - end < FOOTER_BYTES_MAX {
         let start = memchr::memrchr(b'\n', &text[..end - 1]).map_or(0, |position| position + 1);
         let line = &text[start..end];

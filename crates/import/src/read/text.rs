@@ -66,7 +66,9 @@ impl<'a> Chunks<'a> {
             Some(encoding) => Box::new(DecodeReaderBytesBuilder::new().encoding(Some(encoding)).build(reader)),
             None => Box::new(reader),
         };
-        let (reader, rest, ready) = (BufReader::new(reader), Vec::new(), VecDeque::new());
+        let reader = BufReader::new(reader);
+        let rest = Vec::new();
+        let ready = VecDeque::new();
         Ok(Chunks {
             reader,
             encoding,

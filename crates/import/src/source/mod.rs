@@ -186,7 +186,9 @@ impl Opener<'_> {
             _ => false,
         };
         let counter = if is_zip { &self.meter.archived } else { &self.meter.decompressed };
-        let (reader, hasher, options) = (Box::new(reader), Xxh3::new(), self.options);
+        let reader = Box::new(reader);
+        let hasher = Xxh3::new();
+        let options = self.options;
         let mut content = Content { name, head, reader, local, hasher, counter, options };
         if content.head.starts_with(XLS_MAGIC) {
             let file = content.read_to_file()?;
@@ -215,7 +217,8 @@ impl Opener<'_> {
             return Err(Error::unreadable(name, "it is an office document").with_hint("save the sheet as .xlsx or CSV"));
         }
         let read = &self.meter.read;
-        let (end, mut done) = (read.get(), start);
+        let end = read.get();
+        let mut done = start;
         for index in 0..archive.len() {
             let mut member = archive.by_index(index).map_err(corrupt)?;
             let path = String::from_utf8_lossy(member.name_raw()).into_owned();
@@ -223,7 +226,8 @@ impl Opener<'_> {
                 continue;
             }
             // Progress through a member is estimated from its compression ratio.
-            let (compressed, size) = (member.compressed_size(), member.size().max(1));
+            let compressed = member.compressed_size();
+            let size = member.size().max(1);
             let mut position = 0u64;
             let mut reader = Observed(&mut member, |bytes| {
                 position += bytes;

@@ -63,7 +63,8 @@ impl Session<'_> {
 
     /// Downloads one object, or all that are below a prefix that ends with `/` or that match a pattern.
     fn download_objects(&self, location: &str, on_size: &dyn Fn(u64), on_file: &mut OnFile<'_>) -> Result<(), Error> {
-        let (name, (bucket, key)) = (format!("s3://{location}"), location.split_once('/').unwrap_or((location, "")));
+        let name = format!("s3://{location}");
+        let (bucket, key) = location.split_once('/').unwrap_or((location, ""));
         let with_hint = |error: Error| {
             error.with_hint("set AWS_REGION, and either credentials or AWS_SKIP_SIGNATURE=true for a public bucket")
         };

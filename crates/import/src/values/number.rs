@@ -80,7 +80,8 @@ pub fn parse_double(text: &str) -> Option<f64> {
 
 /// Returns the nearest `REAL`, with the same exceptions as [`parse_double`].
 pub fn parse_real(text: &str) -> Option<f32> {
-    let (wide, value) = (parse_double(text)?, text.parse::<f32>().ok()?);
+    let wide = parse_double(text)?;
+    let value = text.parse::<f32>().ok()?;
     let is_out_of_range = value.is_infinite() != wide.is_infinite() || (value == 0.0) != (wide == 0.0);
     let is_changed = text.parse::<i128>().is_ok_and(|integer| integer != value as i128);
     (!is_out_of_range && !is_changed).then_some(value)

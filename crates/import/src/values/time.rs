@@ -82,15 +82,20 @@ impl Cursor<'_> {
     }
 
     fn date(&mut self) -> Option<[(u32, usize); 3]> {
-        let (first, separator, second) = (self.number()?, self.one_of(b"-/.")?, self.number()?);
+        let first = self.number()?;
+        let separator = self.one_of(b"-/.")?;
+        let second = self.number()?;
         self.one_of(&[separator])?;
         Some([first, second, self.number()?])
     }
 
     /// Consumes a time of day, and returns its seconds and nanoseconds. `24:00` is the end of the day.
     fn time_of_day(&mut self) -> Option<(u32, u32)> {
-        let ((mut hour, _), _, minute) = (self.number()?, self.one_of(b":")?, self.sexagesimal()?);
-        let (mut second, mut nanoseconds) = (0, 0);
+        let (mut hour, _) = self.number()?;
+        let _ = self.one_of(b":")?;
+        let minute = self.sexagesimal()?;
+        let mut second = 0;
+        let mut nanoseconds = 0;
         if self.one_of(b":").is_some() {
             second = self.sexagesimal()?;
             if self.one_of(b".,").is_some() {

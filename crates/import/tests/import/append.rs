@@ -25,7 +25,8 @@ fn matches_columns_by_name_and_appends_new_ones() {
 
 #[test]
 fn leading_zeros_are_dropped_only_on_request() {
-    let (first, text) = (import(FIRST, ""), "t,n\n2024-02-01,007\n2024-02-01,0\n");
+    let first = import(FIRST, "");
+    let text = "t,n\n2024-02-01,007\n2024-02-01,0\n";
     assert_eq!(rejects(&import_with(text, &appending(&first, ""))), [(2, "n")]);
     let declared = prepare(vec![file("data", text)], &appending(&first, "types = { n = 'BIGINT' }")).unwrap();
     assert_eq!(declared.report.rows_accepted, 2);

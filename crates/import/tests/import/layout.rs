@@ -13,11 +13,15 @@ use super::*;
 
 #[test]
 fn finds_series_and_tags_in_shuffled_rows() {
-    let (mut random, mut lines) = (seeded(), Vec::new());
+    let mut random = seeded();
+    let mut lines = Vec::new();
     for (hour, place, gas) in (0..48 * 60 * 3).map(|n| (n / 180, n / 3 % 60, n % 3)) {
-        let (level, reading, grade) = (random.u32(..200), random.f64(), random.u8(..4));
+        let level = random.u32(..200);
+        let reading = random.f64();
+        let grade = random.u8(..4);
         let time = format!("2024-01-{:02} {:02}:00", 1 + hour / 24, hour % 24);
-        let (town, unit) = (place / 2 * 2, gas / 2);
+        let town = place / 2 * 2;
+        let unit = gas / 2;
         if random.u8(..10) > 0 {
             lines.push(format!(
                 "{level},{grade},{reading},t{town},{place}.5,p{place},u{unit},g{gas},{time},r{}\n",
@@ -40,7 +44,8 @@ fn finds_series_and_tags_in_shuffled_rows() {
 
 #[test]
 fn unrelated_events_get_no_series() {
-    let (mut random, mut text) = (seeded(), "at,kind,amount\n".to_owned());
+    let mut random = seeded();
+    let mut text = "at,kind,amount\n".to_owned();
     for _ in 0..20_000 {
         writeln!(text, "2024-01-{:02},k{},{}", random.u8(1..29), random.u8(..5), random.u32(..3000)).unwrap();
     }
@@ -57,10 +62,12 @@ fn time_is_a_complete_column_and_preferably_a_timestamp() {
 
 #[test]
 fn spilled_rows_match_a_map_of_keys() {
-    let (mut random, mut expected) = (seeded(), BTreeMap::new());
+    let mut random = seeded();
+    let mut expected = BTreeMap::new();
     let mut files = vec!["t,id,n\n".to_owned(); 70];
     for n in 0..210_000 {
-        let (t, id) = (format!("2024-{:02}-{:02}T00:00:00Z", random.u8(1..4), random.u8(1..9)), random.u32(..9000));
+        let t = format!("2024-{:02}-{:02}T00:00:00Z", random.u8(1..4), random.u8(1..9));
+        let id = random.u32(..9000);
         writeln!(files[n / 3000], "{t},s{id},{n}").unwrap();
         expected.insert((t.clone(), format!("s{id}")), format!("{t}|s{id}|{n}"));
     }

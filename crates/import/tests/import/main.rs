@@ -72,7 +72,8 @@ fn partitions(prepared: &Prepared) -> impl Iterator<Item = RecordBatch> {
 
 /// Returns the stored rows with `|` between values and `~` for null.
 fn rows(prepared: &Prepared) -> Vec<String> {
-    let (mut rows, format) = (Vec::new(), FormatOptions::new().with_null("~"));
+    let mut rows = Vec::new();
+    let format = FormatOptions::new().with_null("~");
     for batch in partitions(prepared) {
         let columns: Vec<_> = batch.columns().iter().map(|c| ArrayFormatter::try_new(c, &format).unwrap()).collect();
         let row = |row| columns.iter().map(|column| column.value(row).to_string()).collect::<Vec<_>>().join("|");

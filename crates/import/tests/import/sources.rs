@@ -111,11 +111,13 @@ fn downloads_over_http() {
 #[test]
 fn cancelled_or_dry_import_leaves_no_files() {
     let dir = tempfile::tempdir().unwrap();
-    let (text, seen) = ("a,b\n1,2\nragged\n", Arc::new(Mutex::new(Vec::new())));
+    let text = "a,b\n1,2\nragged\n";
+    let seen = Arc::new(Mutex::new(Vec::new()));
     let base =
         || Options { temp_dir: Some(dir.path().into()), rejects_path: Some(dir.path().join("r")), ..options("") };
 
-    let (mut cancelled, phases) = (base(), Arc::clone(&seen));
+    let mut cancelled = base();
+    let phases = Arc::clone(&seen);
     let cancel = Arc::clone(&cancelled.cancel);
     cancelled.progress = Some(Arc::new(move |progress: Progress| {
         phases.lock().push(progress.phase);

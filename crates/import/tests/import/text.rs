@@ -123,7 +123,10 @@ fn rejects_records_above_one_mebibyte() {
 
 #[test]
 fn quoted_line_ends_survive_block_boundaries() {
-    let (mut random, mut text, mut expected, mut lines) = (seeded(), "n,s\n".to_owned(), Vec::new(), 1);
+    let mut random = seeded();
+    let mut text = "n,s\n".to_owned();
+    let mut expected = Vec::new();
+    let mut lines = 1;
     while text.len() < 9 << 20 {
         let parts = ["\n", "\n7,", "\"", "\r\n", ",", "é", "some longer words of text"];
         let value: String = (0..random.usize(1..40)).map(|_| parts[random.usize(..parts.len())]).collect();

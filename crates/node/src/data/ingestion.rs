@@ -106,7 +106,8 @@ impl Ingestion {
         {
             tracing::warn!(path = %temp_dir.display(), %error, "cannot delete the files of interrupted uploads");
         }
-        let (upload_slots, conversion_slots) = (Semaphore::new(UPLOADS_MAX), Arc::new(Semaphore::new(CONVERSIONS_MAX)));
+        let upload_slots = Semaphore::new(UPLOADS_MAX);
+        let conversion_slots = Arc::new(Semaphore::new(CONVERSIONS_MAX));
         Ingestion { writer, connector, key, temp_dir, upload_slots, conversion_slots }
     }
 
@@ -118,7 +119,8 @@ impl Ingestion {
         idempotency_key: Option<IdempotencyKey>,
     ) -> Result<UploadOutcome, Failure> {
         let change = self.writer.new_change_id()?;
-        let (mut base, mut attempts) = (base_version(&client, upload).await?, 1);
+        let mut base = base_version(&client, upload).await?;
+        let mut attempts = 1;
         loop {
             let prepared = self.convert(upload, file, base.as_ref()).await?;
             let mut report = prepared.report.clone();
@@ -198,7 +200,8 @@ impl Ingestion {
     /// the Leader knows whether that is still valid, and what the write would change.
     fn client(&self, token: Option<Credential>) -> Client {
         let membership = &self.writer.node.membership;
-        let (leader, topology) = (membership.leader().id, membership.topology());
+        let leader = membership.leader().id;
+        let topology = membership.topology();
         let candidates = [&leader].into_iter().chain(topology.succession().into_iter().filter(|id| **id != leader));
         let mut addresses: Vec<String> = candidates.filter_map(|id| membership.dial_address(id)).collect();
         if addresses.is_empty() {
@@ -210,7 +213,8 @@ impl Ingestion {
 
     /// Converts the file to partitions that can be appended to `base`, or replace it.
     async fn convert(&self, upload: &Upload, file: &File, base: Option<&DatasetVersion>) -> Result<Prepared, Failure> {
-        let (job, cancel) = (self.writer.node.new_query_id()?, CancelGuard::default());
+        let job = self.writer.node.new_query_id()?;
+        let cancel = CancelGuard::default();
         let replaces = upload.if_exists == IfExists::Replace;
         let options = Options {
             spec: upload.spec(),
@@ -260,7 +264,8 @@ fn idempotency_key(upload: &Upload, body_digest: u64) -> Option<IdempotencyKey> 
 /// Copies `body` to an unnamed file in `dir`. Returns the file and its digest.
 async fn receive(mut body: UploadBody, dir: &Path, bytes_max: u64) -> Result<(File, u64), Failure> {
     let file = tempfile::tempfile_in(dir).map_err(storage_failure)?;
-    let (mut writer, mut bytes) = (BufWriter::with_capacity(256 << 10, tokio::fs::File::from_std(file)), 0);
+    let mut writer = BufWriter::with_capacity(256 << 10, tokio::fs::File::from_std(file));
+    let mut bytes = 0;
     let mut hash = Box::new(Xxh3::new());
     while let Some(fragment) = body.try_next().await? {
         bytes += fragment.len() as u64;
@@ -296,7 +301,9 @@ async fn call_on_thread<T: Send + 'static, F: Future<Output = Result<T, Failure>
     client: &Client,
     call: impl FnOnce(Client) -> F + Send + 'static,
 ) -> Result<T, Failure> {
-    let (client, runtime, (_waiting, abandoned)) = (client.clone(), Handle::current(), oneshot::channel::<()>());
+    let client = client.clone();
+    let runtime = Handle::current();
+    let (_waiting, abandoned) = oneshot::channel::<()>();
     let thread = tokio::task::spawn_blocking(move || {
         runtime.block_on(async {
             tokio::select! {
@@ -315,7 +322,8 @@ fn check_rejects(report: &Report, upload: &Upload) -> Result<(), Failure> {
     if report.rows_rejected == 0 || (upload.skips_invalid_rows && report.rows_accepted > 0) {
         return Ok(());
     }
-    let (rejected, read) = (report.rows_rejected, plural(report.rows_read, "row"));
+    let rejected = report.rows_rejected;
+    let read = plural(report.rows_read, "row");
     let mut lines = vec![format!("nothing was changed: {rejected} of {read} {} invalid", agree(rejected, "is", "are"))];
     lines.extend(report.rejects.iter().take(REJECTS_SHOWN).map(ToString::to_string));
     Err(Failure::new(Reason::InvalidRows, lines.join("\n")))

@@ -95,7 +95,8 @@ impl LocalDataset {
         snapshot: LocalSnapshot,
         checked_stamp: Option<FileStamp>,
     ) -> LocalDataset {
-        let (snapshot, checked_stamp) = (RwLock::new(Arc::new(snapshot)), Mutex::new(checked_stamp));
+        let snapshot = RwLock::new(Arc::new(snapshot));
+        let checked_stamp = Mutex::new(checked_stamp);
         LocalDataset { config: config.clone(), range, snapshot, checked_stamp }
     }
 
@@ -211,7 +212,8 @@ impl LocalSnapshot {
             csv_bytes: csv_bytes.min(DAY_BYTES_MAX),
             stats: None,
         });
-        let (in_range, source) = (Arc::new(partitions.collect()), RowSource::Csv { dataset, is_fallback });
+        let in_range = Arc::new(partitions.collect());
+        let source = RowSource::Csv { dataset, is_fallback };
         Ok(LocalSnapshot { in_range, out_of_range: source.partitions_outside(range), csv_file_counts, source })
     }
 

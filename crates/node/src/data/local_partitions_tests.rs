@@ -32,8 +32,10 @@ fn range(from: &str, to: &str) -> DateRange {
 #[test]
 fn ids_and_rows_are_equal_for_all_sources() {
     let dir = tempfile::tempdir().unwrap();
-    let (root, other_root) = (generate_dataset(dir.path(), "here"), generate_dataset(dir.path(), "there"));
-    let (cache, no_cache) = (dir.path().join("cache"), dir.path().join("none"));
+    let root = generate_dataset(dir.path(), "here");
+    let other_root = generate_dataset(dir.path(), "there");
+    let cache = dir.path().join("cache");
+    let no_cache = dir.path().join("none");
     ingest(&root, &cache, DateRange::ALL);
     let load_all = |root: &Path, cache: &Path, expected: DataSource| {
         let config = config(root, cache);
@@ -79,7 +81,8 @@ fn ids_and_rows_are_equal_for_all_sources() {
 #[test]
 fn parses_uncached_dates_and_rejects_stale_cache() {
     let dir = tempfile::tempdir().unwrap();
-    let (root, cache) = (generate_dataset(dir.path(), "root"), dir.path().join("cache"));
+    let root = generate_dataset(dir.path(), "root");
+    let cache = dir.path().join("cache");
     ingest(&root, &cache, range("20200810", "20200811"));
     let config = config(&root, &cache);
     let source =
@@ -101,7 +104,8 @@ fn parses_uncached_dates_and_rejects_stale_cache() {
 #[test]
 fn lists_partitions_outside_own_range() {
     let dir = tempfile::tempdir().unwrap();
-    let (root, cache) = (generate_dataset(dir.path(), "root"), dir.path().join("cache"));
+    let root = generate_dataset(dir.path(), "root");
+    let cache = dir.path().join("cache");
     let check = |range: DateRange, source: DataSource, in_range_count: usize, with_row_counts: usize| {
         let data = LocalDataset::open(&config(&root, &cache), range).unwrap();
         let partitions = data.all_partitions();
@@ -116,7 +120,8 @@ fn lists_partitions_outside_own_range() {
             with_row_counts
         );
     };
-    let (two_days, empty_range) = (range("20200810", "20200811"), range("20210101", "20210102"));
+    let two_days = range("20200810", "20200811");
+    let empty_range = range("20210101", "20210102");
     check(two_days, DataSource::Csv, 2, 0);
     check(empty_range, DataSource::Csv, 0, 0);
     let data = LocalDataset::open(&config(&root, &cache), empty_range).unwrap();
@@ -145,7 +150,8 @@ fn files_that_change_after_they_were_listed_are_not_loaded() {
 fn partitions_beyond_memory_limit_stay_on_disk() {
     let dir = tempfile::tempdir().unwrap();
     let root = generate_dataset(dir.path(), "set");
-    let (cache, no_cache) = (dir.path().join("cache"), dir.path().join("none"));
+    let cache = dir.path().join("cache");
+    let no_cache = dir.path().join("none");
     ingest(&root, &cache, DateRange::ALL);
     let ids = |data: &LocalDataset| data.partitions().iter().map(|entry| entry.id).collect::<Vec<_>>();
     let cached = LocalDataset::open(&config(&root, &cache), DateRange::ALL).unwrap();
@@ -179,7 +185,8 @@ fn partitions_beyond_memory_limit_stay_on_disk() {
 #[test]
 fn corrupt_file_does_not_affect_the_partitions_loaded_with_it() {
     let dir = tempfile::tempdir().unwrap();
-    let (root, cache) = (generate_dataset(dir.path(), "set"), dir.path().join("cache"));
+    let root = generate_dataset(dir.path(), "set");
+    let cache = dir.path().join("cache");
     ingest(&root, &cache, DateRange::ALL);
     let cached = LocalDataset::open(&config(&root, &cache), DateRange::ALL).unwrap();
     let ids: Vec<PartitionId> = cached.partitions().iter().map(|entry| entry.id).collect();

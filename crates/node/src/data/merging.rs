@@ -351,7 +351,8 @@ impl DatasetWriter {
         candidates
             .retain(|index| is_in_range(&partitions[*index]) && !siblings.contains(&partitions[*index].metadata.id));
         let count = absorbed_count(&incoming, candidates.iter().map(|index| &partitions[*index]));
-        let (absorbed, mut updated) = (candidates[..count].to_vec(), candidates[count..].to_vec());
+        let absorbed = candidates[..count].to_vec();
+        let mut updated = candidates[count..].to_vec();
         updated.retain(|index| merging.may_match(&merging.match_columns, &partitions[*index], &incoming));
         if absorbed.is_empty() && updated.is_empty() {
             let counts = RowCounts { inserted: incoming.rows(), ..RowCounts::default() };
@@ -461,7 +462,8 @@ pub(super) fn count_rows(partitions: &[DatasetPartition]) -> u64 {
 /// Returns how many partitions `incoming` absorbs, given those of its time range in ascending size. The result stays
 /// within half of the limits of a partition, so that partitions of about the intended size are left alone.
 fn absorbed_count<'a>(incoming: &DatasetPartition, ascending: impl Iterator<Item = &'a DatasetPartition>) -> usize {
-    let (mut rows, mut bytes) = (incoming.rows(), incoming.metadata.csv_bytes);
+    let mut rows = incoming.rows();
+    let mut bytes = incoming.metadata.csv_bytes;
     let is_absorbed = |existing: &&DatasetPartition| {
         let is_small = existing.rows() <= rows.max(SMALL_PARTITION_ROWS);
         (rows, bytes) = (rows + existing.rows(), bytes + existing.metadata.csv_bytes);

@@ -132,7 +132,8 @@ fn schedule_retry(retries: &mut Retries, id: PartitionId, cause: &ObtainError) {
     if attempts != log_at_attempt {
         return;
     }
-    let (date, hint) = (id.date, hint.unwrap_or("ingest the dataset again, or restart the node"));
+    let date = id.date;
+    let hint = hint.unwrap_or("ingest the dataset again, or restart the node");
     let error: &dyn std::error::Error = cause;
     tracing::error!(%date, error, hint, "cannot load this partition; skipping it");
 }
@@ -190,7 +191,9 @@ impl Loader {
         due: BTreeSet<PartitionId>,
         retries: &Retries,
     ) -> Result<BTreeMap<PartitionId, ObtainError>, LoadError> {
-        let (membership, store, data) = (&self.membership, &self.store, &self.data);
+        let membership = &self.membership;
+        let store = &self.store;
+        let data = &self.data;
         let loaded: BTreeSet<PartitionId> = store.ids().into_iter().collect();
         let mut missing: BTreeSet<PartitionId> = due.difference(&loaded).copied().collect();
         let (node_state, _) = membership.node_state();
@@ -373,7 +376,8 @@ impl Loader {
 
     /// Drops the partitions that are no longer required, but only once all their new replica nodes report serving them.
     fn drop_unneeded(&self, placement: &Placement, required: &BTreeSet<PartitionId>) {
-        let (membership, store) = (&self.membership, &self.store);
+        let membership = &self.membership;
+        let store = &self.store;
         let mut has_dropped = false;
         for id in store.ids() {
             if required.contains(&id) {

@@ -73,7 +73,8 @@ pub(crate) fn serve_from_disk(
     if partitions.len() < ids.len() || partitions.iter().map(PartitionOnDisk::rows).sum::<u64>() <= group_rows {
         return Vec::new();
     }
-    let (mut groups, mut rows) = (Vec::<Vec<PartitionId>>::new(), 0);
+    let mut groups = Vec::<Vec<PartitionId>>::new();
+    let mut rows = 0;
     for partition in partitions {
         match groups.last_mut() {
             Some(group) if rows < group_rows => group.push(partition.id()),
@@ -128,7 +129,8 @@ pub(crate) fn load_partitions(
     // These are plain threads instead of rayon pools. A rayon worker that waits for another pool steals the next
     // partition onto its own stack, so thousands of partitions would overflow the stack.
     let thread_count = thread::available_parallelism().map_or(1, usize::from).min(ids.len());
-    let (groups, next_index) = (group(files, ids, thread_count), AtomicUsize::new(0));
+    let groups = group(files, ids, thread_count);
+    let next_index = AtomicUsize::new(0);
     let decode = || -> Result<Vec<_>, LoadError> {
         let claimed_groups = std::iter::from_fn(|| groups.get(next_index.fetch_add(1, Ordering::Relaxed)));
         Ok(claimed_groups.map(|group| load(group)).collect::<Result<Vec<_>, _>>()?.into_iter().flatten().collect())
@@ -152,7 +154,8 @@ pub(crate) fn load_partitions(
 fn group<'a>(files: &dyn PartitionFiles, ids: &'a [PartitionId], thread_count: usize) -> Vec<&'a [PartitionId]> {
     let values = |id| files.on_disk(id).map_or(0, |file| file.rows() * file.schema().columns.len() as u64);
     let length_max = ids.len().div_ceil(thread_count.max(1)).min(GROUP_PARTITIONS_MAX);
-    let (mut groups, mut rest) = (Vec::new(), ids);
+    let mut groups = Vec::new();
+    let mut rest = ids;
     while !rest.is_empty() {
         let mut total = 0;
         let fitting = rest.iter().take(length_max).take_while(|id| {

@@ -92,7 +92,8 @@ impl Uploads {
         threads: Threads,
         billing: &Billing,
     ) -> Result<u64, Failure> {
-        let (id, team) = (fragment.partition, fragment.team.clone());
+        let id = fragment.partition;
+        let team = fragment.team.clone();
         if let Some(entry) = self.entry(&id) {
             return Ok(entry.file_bytes);
         }
@@ -182,7 +183,8 @@ impl Uploads {
         }
         upload.file.extend_from_slice(&data);
         upload.last_received_at = Instant::now();
-        let (received, file_bytes) = (upload.file.len() as u64, upload.header.entry().file_bytes);
+        let received = upload.file.len() as u64;
+        let file_bytes = upload.header.entry().file_bytes;
         // A file that is longer than its header declares fails validation later.
         let complete = if received < file_bytes { None } else { partial.remove(&id) };
         Ok((received, complete))

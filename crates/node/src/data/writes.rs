@@ -100,7 +100,8 @@ impl DatasetService for DatasetWriter {
     async fn list(&self) -> Result<Vec<(String, DatasetEntry)>, Failure> {
         self.node.membership.wait_until_synchronized(AGREEMENT_TIMEOUT).await?;
         let membership = &self.node.membership;
-        let (datasets, snapshot) = (membership.datasets(), membership.catalog());
+        let datasets = membership.datasets();
+        let snapshot = membership.catalog();
         let author =
             Author { node: self.node.me().clone(), writer: "configuration".into(), change: ChangeId(0), unix_ms: 0 };
         let configured = membership.config().datasets.iter().filter_map(|DatasetConfig { table, .. }| {
@@ -453,7 +454,8 @@ impl DatasetWriter {
 
     /// Counts the partition's replicas, ignoring those on nodes where it is not placed.
     fn count_placed_replicas(&self, id: &PartitionId) -> usize {
-        let (placement, replica_nodes) = (self.node.membership.placement(), self.node.membership.replica_nodes(id));
+        let placement = self.node.membership.placement();
+        let replica_nodes = self.node.membership.replica_nodes(id);
         let placed = placement.iter().filter_map(|placement| placement.replica_nodes.get(id)).flatten();
         placed.filter(|node| replica_nodes.contains(node)).count()
     }
@@ -464,7 +466,8 @@ impl DatasetWriter {
         let membership = &self.node.membership;
         let replicas_min = membership.config().replicas_min.map(|replicas_min| replicas_min as usize);
         let mut changes = membership.changes();
-        let (mut min_pending, mut last_progress_at) = (usize::MAX, Instant::now());
+        let mut min_pending = usize::MAX;
+        let mut last_progress_at = Instant::now();
         loop {
             changes.mark_unchanged();
             // Another Leader would not place these partitions.
@@ -530,7 +533,8 @@ pub fn check_table_name(name: &str) -> Result<(), String> {
 
 /// Deletes uploads that their replica nodes have confirmed and incomplete ones that were abandoned, until the node stops.
 pub async fn expire_uploads(exchange: Arc<ReplicaExchange>) -> Infallible {
-    let (uploads, membership) = (&exchange.uploads, &exchange.node.membership);
+    let uploads = &exchange.uploads;
+    let membership = &exchange.node.membership;
     let mut checks = periodic(UPLOAD_CHECK_INTERVAL);
     loop {
         checks.tick().await;

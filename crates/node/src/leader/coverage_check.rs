@@ -30,7 +30,8 @@ pub fn verify(
     let mut worst_outcomes: BTreeMap<DatasetId, Vec<&PartitionOutcome>> = BTreeMap::new();
     let mut work: Vec<NodeWork> = Vec::new();
     for (leaf, report) in &leaves {
-        let (worst, mut in_order) = (worst_outcomes.entry(report.dataset).or_default(), report.outcomes.iter());
+        let worst = worst_outcomes.entry(report.dataset).or_default();
+        let mut in_order = report.outcomes.iter();
         for (index, id) in partition_ids(report.dataset, tables).enumerate() {
             // A complete report needs no search.
             let next = in_order.next().filter(|(next_id, _)| **next_id == id).map(|(_, outcome)| outcome);

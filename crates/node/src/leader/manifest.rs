@@ -332,8 +332,8 @@ impl StoredManifest {
                 StoredChange::Holds { node: origin, toggled }
             }
             _ => {
-                let (partition_list, loaded_partitions) =
-                    (announcement.partition_list.as_ref()?.to_vec(), loaded_partitions.to_vec());
+                let partition_list = announcement.partition_list.as_ref()?.to_vec();
+                let loaded_partitions = loaded_partitions.to_vec();
                 let inventory =
                     Inventory { incarnation, sequence, partition_list_digest, partition_list, loaded_partitions };
                 StoredChange::Inventory { node: origin, inventory }

@@ -139,7 +139,9 @@ fn live_reports_override_dead_ones_and_can_conflict() {
 fn stored_list_of_live_node_is_used_only_if_digest_matches() {
     let without_list = |announcement: &Announcement| Announcement { partition_list: None, ..announcement.clone() };
     let unlisted = |node| Announcement { partition_list_digest: UNLISTED, partition_list: None, ..announce(node, "") };
-    let (b, c, d) = (announce("B", "10:1"), announce("C", "10:2"), announce("D", ""));
+    let b = announce("B", "10:1");
+    let c = announce("C", "10:2");
+    let d = announce("D", "");
     check(&[b.clone(), without_list(&c), d.clone()], &[], "10:1 B; unreported C");
     check(&[b.clone(), without_list(&c), d.clone()], &[announce("C", "11:1")], "10:1 B; unreported C");
     check(&[b.clone(), without_list(&c), d.clone()], std::slice::from_ref(&c), "10:2 BC; conflict 10 B=1 C=2");

@@ -214,13 +214,15 @@ impl Record {
             QueryKind::Sql(sql) => truncate(sql, TEXT_BYTES_MAX),
             QueryKind::Range(filter) => truncate(&filter.to_string(), TEXT_BYTES_MAX),
         };
-        let (state, execution) = (QueryState::Accepted, Execution::default());
+        let state = QueryState::Accepted;
+        let execution = Execution::default();
         Record { id, state, statement, flow, submitted_at: now, started_at: None, ended_at: None, execution }
     }
 
     /// Returns everything that is recorded about the query.
     pub fn detail(&self, now: Now) -> QueryDetail {
-        let (execution, spans) = (&self.execution, self.spans());
+        let execution = &self.execution;
+        let spans = self.spans();
         let summary = self.summary(TEXT_BYTES_MAX, now);
         let scans = spans.into_iter().map(|ScanSpan { requested_at, last_message_at, work }| ScanDetail {
             node: work.node,
@@ -249,7 +251,8 @@ impl Record {
 
     /// Summarizes the query, with its statement and error truncated to `text_bytes`.
     pub fn summary(&self, text_bytes: usize, now: Now) -> QuerySummary {
-        let (spans, end) = (self.spans(), self.ended_at.unwrap_or(now.moment));
+        let spans = self.spans();
+        let end = self.ended_at.unwrap_or(now.moment);
         let routes: BTreeSet<_> = spans.iter().map(|span| &span.work.route).collect();
         QuerySummary {
             id: self.id.prefix(),

@@ -65,7 +65,8 @@ impl UnassignedDaySet {
                     last.rows = last.rows.zip(*rows).map(|(total, rows)| total.saturating_add(rows));
                 }
                 _ => {
-                    let (table, team) = (self.table.clone(), team.clone());
+                    let table = self.table.clone();
+                    let team = team.clone();
                     ranges.push(UnassignedDays { table, from: *date, to: *date, team, rows: *rows });
                 }
             }

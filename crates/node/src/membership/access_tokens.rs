@@ -43,7 +43,8 @@ impl TokenReplica {
     }
 
     pub(super) fn save(&mut self) {
-        let (tokens, is_retry) = (self.table.read().to_vec(), self.has_unsaved_changes());
+        let tokens = self.table.read().to_vec();
+        let is_retry = self.has_unsaved_changes();
         if let Err(error) = self.file.rewrite(&tokens)
             && !is_retry
         {

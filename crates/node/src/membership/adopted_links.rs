@@ -77,7 +77,8 @@ impl AdoptedLinks {
         self.links.insert(peer.clone(), link.clone());
         let hello = self.dialer.hello(kind);
         let link_task = maintain_link(Arc::clone(&self.membership), Arc::clone(&self.links), peer.clone(), link, hello);
-        let (this, peer_id) = (Arc::downgrade(self), peer.clone());
+        let this = Arc::downgrade(self);
+        let peer_id = peer.clone();
         let task = tokio::spawn(async move {
             let reason = link_task.await;
             // The upgrade fails if the node has stopped in the meantime.
@@ -156,7 +157,8 @@ pub async fn run_adoption(adopted_links: Weak<AdoptedLinks>, membership: Arc<Mem
 /// Returns the members to which this node may adopt a link, starting with the first in the succession. Excludes this
 /// node and its configured neighbours. An isolated Leader tries any of them.
 fn adoption_candidates(membership: &Membership) -> Vec<NodeId> {
-    let (topology, me) = (membership.topology(), membership.me());
+    let topology = membership.topology();
+    let me = membership.me();
     if !membership.config().adopt_links {
         return Vec::new();
     }

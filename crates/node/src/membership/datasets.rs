@@ -234,8 +234,8 @@ impl Membership {
     /// Returns the message that opens an exchange: summaries only.
     pub fn shared_summary(&self) -> SharedStateUpdate {
         let state = self.lock();
-        let (catalog, list_versions) =
-            (state.datasets.catalog().summary(), state.inventories.manifest().list_versions());
+        let catalog = state.datasets.catalog().summary();
+        let list_versions = state.inventories.manifest().list_versions();
         SharedStateUpdate {
             catalog,
             list_versions,
@@ -255,7 +255,8 @@ impl Membership {
         self.merge_access_tokens(incoming.tokens);
         self.merge_datasets(&incoming.entries, &incoming.proposal);
         self.merge_inventories(incoming.inventories);
-        let (mut response, catalog) = (self.shared_summary(), self.datasets());
+        let mut response = self.shared_summary();
+        let catalog = self.datasets();
         if response.tokens_digest != incoming.tokens_digest {
             response.tokens = self.access_tokens().read().to_vec();
         }

@@ -27,7 +27,8 @@ pub async fn is_id_in_use(link: &PeerLink, hello: Hello) -> bool {
 
 /// Keeps this node's entry in the member table current. Returns when another process turns out to have its id.
 pub async fn maintain_identity(node: Arc<NodeContext>, dialer: Dialer) -> NodeError {
-    let (membership, me) = (&node.membership, node.me());
+    let membership = &node.membership;
+    let me = node.me();
     let mut changes = membership.changes();
     loop {
         if let Some(evidence) = membership.id_conflict() {
@@ -61,7 +62,8 @@ fn expected_entry(node: &NodeContext, published_entry: Option<&JoinedNode>) -> O
         return None;
     }
     let (host, port) = node.address.rsplit_once(':')?;
-    let (host, port) = (host.trim_matches(['[', ']']).to_owned(), port.parse().ok()?);
+    let host = host.trim_matches(['[', ']']).to_owned();
+    let port = port.parse().ok()?;
     let state = steady_state(membership.config(), node.me());
     Some(match published_entry {
         Some(entry) if entry.state == JoinState::Leaving => JoinedNode { host, port, ..entry.clone() },

@@ -73,7 +73,8 @@ impl Membership {
         &self,
         neighbor_versions: &BTreeMap<NodeId, ListVersion>,
     ) -> Vec<(NodeId, Inventory)> {
-        let (topology, state) = (self.topology(), self.lock());
+        let topology = self.topology();
+        let state = self.lock();
         let is_missing = |(node, inventory): &(&NodeId, &Inventory)| {
             topology.members.contains_key(*node)
                 && !has_announced_list(&state.announcements, node)
@@ -94,7 +95,8 @@ impl Membership {
             return;
         }
         {
-            let (topology, mut state) = (self.topology(), self.lock());
+            let topology = self.topology();
+            let mut state = self.lock();
             for (node, inventory) in inventories {
                 if topology.members.contains_key(&node) && !has_announced_list(&state.announcements, &node) {
                     state.inventories.import(node, inventory);

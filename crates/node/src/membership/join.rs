@@ -46,7 +46,8 @@ impl MemberManager {
         let membership = &self.node.membership;
         let truncated_id: String = name.as_str().chars().take(64).collect();
         let is_same_id = |id: &&NodeId| id.as_str().eq_ignore_ascii_case(name.as_str());
-        let (topology, config) = (membership.topology(), membership.config());
+        let topology = membership.topology();
+        let config = membership.config();
         let problem = match topology.members.keys().chain(config.processes.keys()).find(is_same_id) {
             _ if !is_name(name.as_str()) => {
                 "is not a valid node id: expected 1 to 32 characters from A-Z, a-z, 0-9, _ and -"
@@ -102,7 +103,8 @@ impl MemberManager {
     /// itself since the Leader started, because its member table may come from an old backup. In all other cases the id
     /// has a random suffix: `N4-7c1e09`.
     fn new_id(&self, joined: &JoinedNodes) -> Result<NodeId, Failure> {
-        let (membership, config) = (&self.node.membership, self.node.membership.config());
+        let membership = &self.node.membership;
+        let config = self.node.membership.config();
         let ids = || joined.iter().map(|(id, _)| id).chain(config.processes.keys());
         let is_free = |name: &String| {
             !ids().any(|id| id.as_str().split('-').next().is_some_and(|stem| stem.eq_ignore_ascii_case(name)))
@@ -157,7 +159,8 @@ impl MemberService for MemberManager {
         if let Some(token) = &token {
             self.key_rotator.tokens.verify(token)?;
         }
-        let (membership, config) = (&self.node.membership, self.node.membership.config());
+        let membership = &self.node.membership;
+        let config = self.node.membership.config();
         // The node could not start, and would remain as a dead member.
         if !(config.uses_tls() || config.plaintext || is_loopback(&host)) {
             let message = format!(
@@ -174,7 +177,8 @@ impl MemberService for MemberManager {
             (None, Some(name)) => self.check_requested_id(name)?,
             (None, None) => {}
         }
-        let (joined, is_rejoining) = (membership.joined_nodes(), id.is_some());
+        let joined = membership.joined_nodes();
+        let is_rejoining = id.is_some();
         let id = id.or(name).map_or_else(|| self.new_id(&joined), Ok)?;
         let admitted_ms = match is_rejoining {
             true => admitted_ms,

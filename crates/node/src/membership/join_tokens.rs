@@ -96,7 +96,8 @@ impl JoinTokens {
     /// Locks the state and discards the tokens that are no longer valid.
     fn lock_and_prune(&self) -> MutexGuard<'_, TokenState> {
         let mut state = self.state.lock();
-        let (membership, now) = (&self.node.membership, self.node.now());
+        let membership = &self.node.membership;
+        let now = self.node.now();
         let topology = membership.topology();
         let unreachable: BTreeSet<NodeId> = membership.with_announcements(|announcements| {
             let members = topology.members.keys();

@@ -44,7 +44,8 @@ impl KeyError {
         match self {
             KeyError::Missing { path, leader_host } => {
                 let source_path = std::path::absolute(path).unwrap_or_else(|_| path.clone());
-                let (from, dir) = (source_path.display(), path.parent().unwrap_or(path).display());
+                let from = source_path.display();
+                let dir = path.parent().unwrap_or(path).display();
                 format!(
                     "run `overlay up` on {leader_host} to create the key, then copy it here: mkdir -p {dir} && \
                          scp -p {leader_host}:{from} {dir}/"

@@ -54,7 +54,8 @@ impl CallerTrust for KnownHosts {
         if caller.is_over_unix_socket {
             return true;
         }
-        let (caller_address, port) = (SocketAddr::new(host, caller.port), self.port);
+        let caller_address = SocketAddr::new(host, caller.port);
+        let port = self.port;
         tokio::task::spawn_blocking(move || os::is_connection_from_same_user(caller_address, port))
             .await
             .unwrap_or(false)

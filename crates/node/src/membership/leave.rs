@@ -72,7 +72,8 @@ impl DepartureManager {
         let may_write_alone = membership.write_mode() == WriteMode::Available;
         let handover = Handover::begin(self, id);
         let mut affected = PartitionSet::new();
-        let (mut min_pending, mut last_progress_at) = (usize::MAX, Instant::now());
+        let mut min_pending = usize::MAX;
+        let mut last_progress_at = Instant::now();
         let outcome = loop {
             let was_leaving = membership.joined_nodes().has_state(id, JoinState::Leaving);
             let stored_replicas = self.list_replicas(id).await;
@@ -202,7 +203,9 @@ impl DepartureManager {
     /// Selects the partitions that belong to a retained version or to a write in progress, each with its team if it has one.
     fn required_partitions(&self, partitions: &PartitionSet) -> BTreeMap<PartitionId, Option<Team>> {
         let membership = &self.node.membership;
-        let (catalog, placement, topology) = (membership.catalog(), membership.placement(), membership.topology());
+        let catalog = membership.catalog();
+        let placement = membership.placement();
+        let topology = membership.topology();
         let team_of = |id: &PartitionId| {
             let first = placement.as_ref().and_then(|placement| placement.replica_nodes.get(id)?.first());
             let placed_team = first.and_then(|node| topology.members.get(node)).map(|member| member.team.clone());
@@ -214,7 +217,8 @@ impl DepartureManager {
     /// Returns the partitions that no handover can save if the member is removed.
     fn partitions_lost_by_removal(&self, id: &NodeId, is_running: bool, affected: &PartitionSet) -> PartitionSet {
         let membership = &self.node.membership;
-        let (catalog, available) = (membership.catalog(), membership.partitions_available_without(id));
+        let catalog = membership.catalog();
+        let available = membership.partitions_available_without(id);
         let lost = catalog.entries().filter(|entry| {
             let partition = &entry.partition.id;
             // A partition of a configured dataset exists only while a member has its source files.
@@ -254,7 +258,8 @@ impl DepartureManager {
         teams: BTreeSet<&Option<Team>>,
     ) -> Result<BTreeMap<Option<Team>, usize>, Failure> {
         let membership = &self.node.membership;
-        let (joined, members) = (membership.joined_nodes(), membership.topology().data_members());
+        let joined = membership.joined_nodes();
+        let members = membership.topology().data_members();
         let mut replicas_per_team = BTreeMap::new();
         for team in teams {
             let team_members = members
@@ -298,7 +303,8 @@ impl DepartureManager {
         replicas_per_team: &BTreeMap<Option<Team>, usize>,
     ) -> usize {
         let membership = &self.node.membership;
-        let (joined, placement) = (membership.joined_nodes(), membership.placement());
+        let joined = membership.joined_nodes();
+        let placement = membership.placement();
         let mut served: Vec<(&PartitionId, &Vec<NodeId>)> = Vec::new();
         for (id, team) in required {
             let Some(nodes) = placement.as_ref().and_then(|placement| placement.replica_nodes.get(id)) else {
@@ -359,7 +365,9 @@ impl<'a> Handover<'a> {
         // The cluster's founding node has no entry if it died before it could publish one.
         let entry = membership.joined_nodes().get(self.id).cloned().unwrap_or_else(|| {
             let founder = membership.config().leader();
-            let (team, host, port) = (founder.team.clone(), founder.host.clone(), founder.port);
+            let team = founder.team.clone();
+            let host = founder.host.clone();
+            let port = founder.port;
             JoinedNode { admitted_ms: 0, version: 0, state, team, host, port, neighbors: Vec::new() }
         });
         membership.update_member(self.id.clone(), JoinedNode { state, ..entry })

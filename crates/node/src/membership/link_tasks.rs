@@ -70,7 +70,8 @@ impl Dialer {
         if let Some(faults) = &self.faults {
             connector = faults.wrap_connector(&self.hello.process_id, peer, connector);
         }
-        let (membership, peer) = (Arc::downgrade(&self.membership), peer.clone());
+        let membership = Arc::downgrade(&self.membership);
+        let peer = peer.clone();
         let address = move || membership.upgrade()?.dial_address(&peer);
         (connector, Arc::new(address), self.key.clone())
     }

@@ -176,7 +176,8 @@ impl Membership {
         update_list: impl FnOnce(Option<&[KnownPartition]>) -> Option<Vec<KnownPartition>>,
         process: ProcessProperties,
     ) -> Result<Membership, super::runtime::state_dir::StateError> {
-        let (incarnation, nonce) = (state_dir.next_incarnation()?, process.nonce);
+        let incarnation = state_dir.next_incarnation()?;
+        let nonce = process.nonce;
         let inventories = InventoryStore::open(&state_dir)?;
         let placer = Placer::open(&state_dir)?;
         let datasets = CatalogReplica::open(&state_dir, nonce)?;
@@ -191,7 +192,8 @@ impl Membership {
         }
         let topology = member_table::build_topology(&config, members.nodes(), &me, 0);
         let source_partitions = update_list(inventories.manifest().reported_by(&me));
-        let (ids, placement) = (topology.members.keys().cloned().collect(), placer.current().cloned());
+        let ids = topology.members.keys().cloned().collect();
+        let placement = placer.current().cloned();
         let now = clock();
         let wall_clock = Arc::clone(&process.wall_clock);
         let state = MembershipState {
@@ -356,7 +358,8 @@ impl Membership {
     pub fn receive(&self, update: AnnouncementBatch) -> Result<AnnounceResponse, Failure> {
         let now = (self.clock)();
         let mut resend = Vec::new();
-        let (mut has_new_announcement, mut is_incarnation_raised) = (false, false);
+        let mut has_new_announcement = false;
+        let mut is_incarnation_raised = false;
         let (incarnation, has_reconnected) = {
             let state = &mut *self.lock();
             let Some(has_reconnected) = state.neighbors.record_call(&update.from, now) else {

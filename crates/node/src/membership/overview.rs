@@ -29,7 +29,8 @@ pub struct MembershipView {
 impl Membership {
     /// Returns the core usage of the other scanning nodes that reported their load recently, or `None` if none did.
     pub fn peer_cores(&self) -> Option<Cores> {
-        let (now, topology) = ((self.clock)(), self.topology());
+        let now = (self.clock)();
+        let topology = self.topology();
         let state = self.lock();
         let loads =
             state.announcements.iter().map(|peer| (&peer.origin, peer.load)).filter_map(|(node, announced_load)| {
@@ -48,7 +49,8 @@ impl Membership {
 
 impl ClusterStateSource for MembershipView {
     fn snapshot(&self) -> Snapshot {
-        let (now, topology) = ((self.membership.clock)(), self.membership.topology());
+        let now = (self.membership.clock)();
+        let topology = self.membership.topology();
         let mut snapshot = {
             let state = self.membership.lock();
             let announcements = &state.announcements;

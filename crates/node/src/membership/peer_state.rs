@@ -29,7 +29,8 @@ impl Membership {
 
     /// Returns the state of this node's contact with the Leader.
     pub fn leader_contact(&self) -> LeaderContact {
-        let (leader, topology) = (self.leader().id, self.topology());
+        let leader = self.leader().id;
+        let topology = self.topology();
         // A node that leads only because its predecessors are unreachable may itself be the one that is cut off.
         let is_acting_leader = leader == self.me && topology.succession().first() != Some(&&self.me);
         let state = self.lock();
@@ -122,7 +123,8 @@ impl Membership {
 
     /// Returns how many nodes of `node`'s team must have a partition before one of its replicas may be deleted.
     pub fn replicas_required(&self, node: &NodeId) -> usize {
-        let (members, joined) = (self.topology().data_members(), self.joined_nodes());
+        let members = self.topology().data_members();
+        let joined = self.joined_nodes();
         let leaving: Vec<&NodeId> = super::member_table::leaving_members(&joined).collect();
         let team_members = members.iter().filter(|(id, team)| members.get(node) == Some(team) && !leaving.contains(id));
         match self.config.effective_replicas(&joined) {

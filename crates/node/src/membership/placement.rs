@@ -221,7 +221,8 @@ impl Membership {
         self.update_absent_members(state, now);
         let unreachable_members: BTreeSet<NodeId> =
             topology.members.keys().filter(|member| !state.announcements.is_reachable(member)).cloned().collect();
-        let (pending_catalog, incarnation) = (state.datasets.pending_catalog().cloned(), state.own.incarnation());
+        let pending_catalog = state.datasets.pending_catalog().cloned();
+        let incarnation = state.own.incarnation();
         let key = state.placer.changed_inputs(
             &catalog,
             pending_catalog,

@@ -57,7 +57,8 @@ impl GossipPort {
     ) -> Result<GossipPort, NodeError> {
         let address = |port| join_host_port(process.bind_address().0, port);
         let bind = async |port| {
-            let (network, address) = (Arc::clone(&environment.datagrams), address(port));
+            let network = Arc::clone(&environment.datagrams);
+            let address = address(port);
             let socket = runtime.spawn(async move { network.bind(&address).await }).await??;
             let advertised = Some(socket.port()?).filter(|port| *port != grpc_port);
             io::Result::Ok(GossipPort { socket, advertised })
@@ -92,7 +93,8 @@ impl Prober {
         shutdown: impl Future<Output = ()> + Send + 'static,
     ) {
         let membership = Arc::clone(&self.node.membership);
-        let (me, settings) = (membership.instance(), membership.config().membership.probe_settings());
+        let me = membership.instance();
+        let settings = membership.config().membership.probe_settings();
         let detector = FailureDetector::new(&me.id, me.incarnation, &settings, membership.nonce());
         let (targets, targets_receiver) = watch::channel(ProbeTargets::new());
         let (verdicts, verdicts_receiver) = watch::channel(Verdicts::new());
@@ -116,10 +118,13 @@ impl Prober {
         let cluster_fingerprint = self.node.fingerprint.to_string();
         let mut random = fastrand::Rng::with_seed(self.node.membership.nonce());
         let mut buffer = [0; SIGNATURE_BYTES + DATAGRAM_BYTES_MAX];
-        let (mut targets, mut reconnect_at, mut late_since) = (ProbeTargets::new(), Moment::START, None);
+        let mut targets = ProbeTargets::new();
+        let mut reconnect_at = Moment::START;
+        let mut late_since = None;
         tokio::pin!(shutdown);
         loop {
-            let (now, due) = (self.node.now(), detector.next_due().map_or(reconnect_at, |due| due.min(reconnect_at)));
+            let now = self.node.now();
+            let due = detector.next_due().map_or(reconnect_at, |due| due.min(reconnect_at));
             late_since = (due <= now).then(|| late_since.unwrap_or(now));
             let may_receive = late_since.is_none_or(|since| now.since(since) < TIMER_DELAY_MAX);
             tokio::select! {

@@ -149,7 +149,8 @@ impl Membership {
             if tokio::time::timeout_at(deadline, changes.changed()).await.is_err() {
                 let members =
                     overlay_core::ids::join_ids(&self.disagreeing_members(&self.lock(), (self.clock)()), ", ");
-                let (me, seconds) = (&self.me, timeout.as_secs_f64());
+                let me = &self.me;
+                let seconds = timeout.as_secs_f64();
                 let message = format!("{me} could not synchronise within {seconds:.1} s; it is waiting for {members}");
                 return Err(Failure::new(Reason::NotSynchronized, message).with_node(me));
             }
@@ -190,8 +191,10 @@ impl Membership {
 
     /// Returns the members that must agree and do not.
     pub(super) fn disagreeing_members(&self, state: &MembershipState, now: Moment) -> Vec<NodeId> {
-        let (announcements, sync) = (&state.announcements, &state.sync);
-        let (lists_digest, is_leader) = (self.lists_digest(state), self.is_leader());
+        let announcements = &state.announcements;
+        let sync = &state.sync;
+        let lists_digest = self.lists_digest(state);
+        let is_leader = self.is_leader();
         let disagrees = |peer: &Announcement| {
             let is_equal = peer.shared_digest == state.shared_digest() && peer.sync.lists_digest == lists_digest;
             let follows = sync.is_followed_by(peer) && peer.sync.vote.ledger.matches(state.consensus.ledger());

@@ -78,7 +78,8 @@ impl Attempt {
         share: Share,
         time_zone: TimeZone,
     ) -> Result<Attempt, Vec<Failure>> {
-        let (now, workers) = (mesh.node.now(), plan.workers.clone());
+        let now = mesh.node.now();
+        let workers = plan.workers.clone();
         let spec = |id| SessionSpec { id, share, workers, time_left: context.deadline.since(now), time_zone };
         let own =
             mesh.node.new_query_id().and_then(|id| mesh.open_session(spec(id))).map_err(|failure| vec![failure])?;
@@ -90,7 +91,8 @@ impl Attempt {
         let timeline = &context.coverage.timeline;
         let spans = plan.workers.iter().map(|node| timeline.begin(&Path::single(node.clone()), now)).collect();
         let progress = Mutex::new(vec![Progress::default(); plan.workers.len()]);
-        let ((sender, failures), context) = (mpsc::channel(1), Arc::clone(context));
+        let (sender, failures) = mpsc::channel(1);
+        let context = Arc::clone(context);
         let unsent_tasks = watch::Sender::new(plan.task_count());
         let coordinator =
             Arc::new(Coordinator { session, plan, unsent_tasks, context, progress, spans, failures: sender });
@@ -123,7 +125,8 @@ impl Attempt {
 
     /// Like [`Attempt::into_result`], but discards the rows and produces those of EXPLAIN ANALYZE, which have `schema`.
     pub fn into_analysis(self, schema: SchemaRef) -> Plan {
-        let (coordinator, output_schema) = (Arc::clone(&self.coordinator), Arc::clone(&schema));
+        let coordinator = Arc::clone(&self.coordinator);
+        let output_schema = Arc::clone(&schema);
         let analysis = async move {
             self.into_rows().try_for_each(|_| async { Ok(()) }).await?;
             let types: ArrayRef = Arc::new(StringArray::from(vec!["physical_plan", "nodes"]));
@@ -254,9 +257,11 @@ impl Coordinator {
 
     /// Bills the increase in a worker's totals, and publishes them in the query's timeline.
     fn record(&self, worker: usize, latest: Progress) {
-        let (mut progress, timeline, workers) =
-            (self.progress.lock(), &self.context.coverage.timeline, &self.plan.workers);
-        let (new, old) = (latest.usage, progress[worker].usage);
+        let mut progress = self.progress.lock();
+        let timeline = &self.context.coverage.timeline;
+        let workers = &self.plan.workers;
+        let new = latest.usage;
+        let old = progress[worker].usage;
         // The final report can overtake a periodic one.
         if new.cpu < old.cpu {
             return;
@@ -276,7 +281,8 @@ impl Coordinator {
     }
 
     fn work(&self, progress: &[Progress], worker: usize) -> NodeWork {
-        let (node, Progress { usage, bytes_scanned, .. }) = (&self.plan.workers[worker], &progress[worker]);
+        let node = &self.plan.workers[worker];
+        let Progress { usage, bytes_scanned, .. } = &progress[worker];
         NodeWork {
             cpu: usage.cpu,
             rows_scanned: usage.rows_scanned,
@@ -287,10 +293,12 @@ impl Coordinator {
     }
 
     fn describe_work(&self) -> String {
-        let (progress, size) = (self.progress.lock(), |bytes: u64| human_readable_size(bytes as usize));
+        let progress = self.progress.lock();
+        let size = |bytes: u64| human_readable_size(bytes as usize);
         let lines = progress.iter().enumerate().map(|(worker, own)| {
             let NodeWork { node, cpu, bytes_sent, .. } = self.work(&progress, worker);
-            let (memory, received) = (size(own.peak_memory_bytes), size(own.bytes_received.iter().sum()));
+            let memory = size(own.peak_memory_bytes);
+            let received = size(own.bytes_received.iter().sum());
             format!("{node}: cpu={cpu:.1?}, peak_memory={memory}, sent={}, received={received}", size(bytes_sent))
         });
         lines.collect::<Vec<_>>().join("\n")

@@ -116,7 +116,8 @@ impl WorkerChannel for Channel {
         _: ExecutionPlanMetricsSet,
         context: &Arc<TaskContext>,
     ) -> Result<Vec<Batches>> {
-        let (stage, worker) = (request.task_key.stage_id, request.task_key.task_number);
+        let stage = request.task_key.stage_id;
+        let worker = request.task_key.task_number;
         if worker >= self.session.links.len() {
             return internal_err!("the session has no worker {worker}");
         }
@@ -125,7 +126,8 @@ impl WorkerChannel for Channel {
             coordinator.wait_for_tasks().await;
         }
         let input = |output| {
-            let (id, session) = (StreamId { stage, worker, output }, Arc::clone(&self.session));
+            let id = StreamId { stage, worker, output };
+            let session = Arc::clone(&self.session);
             let batches = stream::once(open(Arc::clone(&session), id, Arc::clone(context))).try_flatten().boxed();
             Input { id, session, batches, rows: 0, has_failed: false }.boxed()
         };
@@ -165,7 +167,8 @@ impl Stream for Input {
             Some(Ok(batch)) => {
                 *rows += batch.num_rows() as u64;
                 if id.worker != session.me {
-                    let (bytes, scheduling) = (batch_bytes(batch), &session.scheduling);
+                    let bytes = batch_bytes(batch);
+                    let scheduling = &session.scheduling;
                     session.report.lock().progress.bytes_received[id.worker] += bytes;
                     scheduling.meter.add(Usage { bytes_sent: bytes, ..Usage::default() });
                     scheduling.pool.charge(&scheduling.share, Cost::network(bytes).core_time());

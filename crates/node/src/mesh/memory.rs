@@ -119,9 +119,11 @@ impl MemoryPool for TaskPool {
 /// Delays the batches of `input` while the queues in `pool` are long, and fails once no memory is left.
 pub fn with_gate(input: Plan, pool: Arc<TaskPool>) -> Plan {
     operator::map_streams(input, move |batches, context| {
-        let (pool, probe) = (Arc::clone(&pool), MemoryConsumer::new("the shuffle").register(context.memory_pool()));
+        let pool = Arc::clone(&pool);
+        let probe = MemoryConsumer::new("the shuffle").register(context.memory_pool());
         let batches = batches.and_then(move |batch| {
-            let (pool, has_space) = (Arc::clone(&pool), probe.try_grow(1).map(|()| probe.free()));
+            let pool = Arc::clone(&pool);
+            let has_space = probe.try_grow(1).map(|()| probe.free());
             async move {
                 pool.wait_for_consumers().await;
                 has_space.map(|_| batch)
@@ -149,7 +151,8 @@ mod tests {
         let runtime = Arc::new(RuntimeEnv { memory_pool: Arc::clone(&pool) as _, ..RuntimeEnv::default() });
         let held = MemoryConsumer::new(consumer).register(&runtime.memory_pool);
         held.grow(bytes);
-        let (row, start): (Plan, _) = (Arc::new(PlaceholderRowExec::new(Arc::new(Schema::empty()))), Instant::now());
+        let row: Plan = Arc::new(PlaceholderRowExec::new(Arc::new(Schema::empty())));
+        let start = Instant::now();
         collect(with_gate(row, pool), Arc::new(TaskContext::default().with_runtime(runtime))).await?;
         Ok(start.elapsed())
     }

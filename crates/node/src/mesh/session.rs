@@ -123,8 +123,10 @@ impl Session {
         let me = spec.workers.iter().position(|worker| worker == node.me());
         let me = me.ok_or_else(|| node.fail(Reason::Malformed, "this node is not a worker of the session"))?;
         let context = Arc::new(scan_context(node, &mesh.relay, &spec.share, node.now() + spec.time_left));
-        let (meter, cancel_token) = (Arc::clone(&context.meter), context.cancel_token.clone());
-        let (share, work_clock) = (spec.share.clone(), Arc::clone(&mesh.relay.work_clock));
+        let meter = Arc::clone(&context.meter);
+        let cancel_token = context.cancel_token.clone();
+        let share = spec.share.clone();
+        let work_clock = Arc::clone(&mesh.relay.work_clock);
         let links = {
             let _io = mesh.runtimes.for_connections().enter();
             spec.workers
@@ -188,7 +190,8 @@ impl Session {
 
     /// Adds this worker's task of a distributed stage.
     pub async fn add_task(self: &Arc<Self>, task: Task) -> Result<(), Failure> {
-        let (session, (sender, outcome)) = (Arc::clone(self), oneshot::channel());
+        let session = Arc::clone(self);
+        let (sender, outcome) = oneshot::channel();
         // Decoding recurses, and only the SQL threads have a stack that is large enough.
         self.spawn(async move {
             let added = session.decode_and_add(task).await;
@@ -204,7 +207,8 @@ impl Session {
             let unread = leaf.partitions.iter().map(|partition| (partition.id, PartitionOutcome::NotNeeded)).collect();
             self.context.coverage.finish_leaf(leaf.scan.leaf, LeafEnd::NotExecuted, unread, Vec::new());
         }
-        let (stage, plan) = (task.stage, codec::decode(task, &self.context, &self.functions)?);
+        let stage = task.stage;
+        let plan = codec::decode(task, &self.context, &self.functions)?;
         // The allow-list covers one stage.
         if plan.exists(|operator| Ok(operator.is_network_boundary() && !operator.children().is_empty()))? {
             return plan_err!("a task must not contain another stage");
@@ -221,7 +225,9 @@ impl Session {
             Some(_) => return plan_err!("stage {stage} already has a task on this node"),
             None => return Ok(()),
         };
-        let (session, node, worker) = (Arc::downgrade(self), self.node().clone(), self.me);
+        let session = Arc::downgrade(self);
+        let node = self.node().clone();
+        let worker = self.me;
         let outputs = operator::from_streams(plan.properties(), move |output| match session.upgrade() {
             Some(session) => session.start_output(StreamId { stage, worker, output }),
             None => Err(channel::to_wire_error(&ended(&node))),
@@ -300,8 +306,10 @@ impl Session {
             },
             None => return Err(channel::to_wire_error(&ended)),
         };
-        let (mut batches, mut rows) = (operator::execute(plan, id.output, context), 0);
-        let (session, (sender, receiver)) = (Arc::clone(&self), mpsc::channel(1));
+        let mut batches = operator::execute(plan, id.output, context);
+        let mut rows = 0;
+        let session = Arc::clone(&self);
+        let (sender, receiver) = mpsc::channel(1);
         self.spawn(async move {
             loop {
                 let mut next = batches.try_next().await.map_err(|error| session.failure(&error));
@@ -376,11 +384,13 @@ fn metered_runtime(context: &QueryContext, memory_pool: Arc<TaskPool>) -> Arc<Ru
 }
 
 fn functions(spec: &SessionSpec, context: &QueryContext, memory: &Arc<SessionMemory>) -> TaskContext {
-    let (allowed, runtime) = (&context.relay.functions, metered_runtime(context, memory.task_pool()));
+    let allowed = &context.relay.functions;
+    let runtime = metered_runtime(context, memory.task_pool());
     let mut config = allowed.session_config().clone();
     config.options_mut().execution.time_zone = Some(spec.time_zone.name().to_owned());
     config.options_mut().extensions.insert(FunctionMemory::new(&runtime.memory_pool));
-    let (scalars, aggregates, windows) =
-        (allowed.scalar_functions().clone(), allowed.aggregate_functions().clone(), allowed.window_functions().clone());
+    let scalars = allowed.scalar_functions().clone();
+    let aggregates = allowed.aggregate_functions().clone();
+    let windows = allowed.window_functions().clone();
     TaskContext::new(None, String::new(), config, scalars, [].into(), aggregates, windows, runtime)
 }

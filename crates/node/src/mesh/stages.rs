@@ -62,7 +62,8 @@ impl StagedPlan {
     ) -> Result<StagedPlan, PlanError> {
         let (workers, snapshot) = live_workers(context.cluster.snapshot(), lost);
         let root = cut(plan, workers.len()).await?;
-        let (stages, mut assignment) = (stages(&root), Assignment::new());
+        let stages = stages(&root);
+        let mut assignment = Assignment::new();
         // A stream that waits for a slot on its connection could block those that hold the slots.
         let streams = stages.iter().flat_map(|stage| operators(&stage.plan)).filter(|plan| plan.is_network_boundary());
         let streams = streams.map(|boundary| streams_per_task(boundary, workers.len())).sum::<usize>();
@@ -90,7 +91,8 @@ impl StagedPlan {
     }
 
     fn part_of(&self, leaf: &OverlayScanExec, worker: usize) -> LeafSpec {
-        let (mut spec, readers) = (leaf.spec().clone(), &self.assignment[&leaf.leaf_id()]);
+        let mut spec = leaf.spec().clone();
+        let readers = &self.assignment[&leaf.leaf_id()];
         spec.partitions.retain(|partition| readers[&partition.id] == worker);
         spec
     }

@@ -57,10 +57,8 @@ mod tests {
     #[test]
     fn rejects_lost_and_repeated_rows() {
         let id = PartitionId { date: "20200810".parse().unwrap(), digest: 1 };
-        let (read, stream) = (
-            ReadPartition { leaf: 0, id, outcome: PartitionOutcome::PartlyRead },
-            StreamId { stage: 1, worker: 0, output: 1 },
-        );
+        let read = ReadPartition { leaf: 0, id, outcome: PartitionOutcome::PartlyRead };
+        let stream = StreamId { stage: 1, worker: 0, output: 1 };
         let is_accepted = |change: &dyn Fn(&mut Vec<Report>)| {
             let producer = Report { partitions: vec![read.clone()], sent: [(stream, 7)].into(), ..Report::default() };
             let mut reports = vec![producer, Report { received: [(stream, 7)].into(), ..Report::default() }];

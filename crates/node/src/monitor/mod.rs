@@ -188,7 +188,9 @@ impl Monitor {
     }
 
     fn build_snapshot(&self, metrics: &MemberMetrics) -> ClusterSnapshot {
-        let (node, now, members) = (self.node(), self.now(), self.view.members());
+        let node = self.node();
+        let now = self.now();
+        let members = self.view.members();
         let config = node.membership.config();
         let faults = config.lessons.then(|| InjectedFaults::read(config).ok()).flatten().unwrap_or_default();
         let (mut teams, mut queries) = Default::default();
@@ -220,7 +222,8 @@ impl Monitor {
     /// Summarizes the current version of each table.
     fn tables(&self) -> Vec<TableSnapshot> {
         let membership = &self.node().membership;
-        let (catalog, placement) = (membership.catalog(), membership.placement());
+        let catalog = membership.catalog();
+        let placement = membership.placement();
         let mut tables = Vec::new();
         for pinned in catalog.tables().iter().filter(|table| !table.is_hidden() && !table.name.contains('@')) {
             let mut table = TableSnapshot { name: pinned.name.to_string(), ..TableSnapshot::default() };
@@ -271,7 +274,8 @@ fn node_snapshot(member: MemberStatus, metrics: &MemberMetrics, faults: &Injecte
 
 /// Lists the configured links, and the adopted links that are up.
 fn links(members: &[MemberStatus], metrics: &MemberMetrics, faults: &InjectedFaults) -> Vec<LinkSnapshot> {
-    let (mut configured, mut reported) = (BTreeSet::new(), BTreeSet::new());
+    let mut configured = BTreeSet::new();
+    let mut reported = BTreeSet::new();
     for MemberStatus { process_id: id, neighbors, links, .. } in members {
         configured.extend(neighbors.iter().map(|peer| Link::between(id, peer)));
         reported.extend(links.iter().map(|peer| (id, peer)));

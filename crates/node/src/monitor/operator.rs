@@ -51,7 +51,8 @@ pub(crate) struct Operator {
 
 impl Operator {
     pub fn new(monitor: Arc<Monitor>, log: Arc<LogStreams>) -> Operator {
-        let (fault_slots, load_slot) = (Semaphore::new(FAULT_COMMANDS_MAX), Semaphore::new(1));
+        let fault_slots = Semaphore::new(FAULT_COMMANDS_MAX);
+        let load_slot = Semaphore::new(1);
         Operator { monitor, log, command_line: OnceLock::new(), fault_slots, load_slot }
     }
 
@@ -82,7 +83,8 @@ impl Operator {
 #[async_trait]
 impl OperatorService for Operator {
     async fn log(&self, id: &NodeId) -> Result<Vec<String>, Failure> {
-        let (node, request) = (self.monitor.node(), LogRequest { node: id.clone(), lines: LOG_LINES, follow: false });
+        let node = self.monitor.node();
+        let request = LogRequest { node: id.clone(), lines: LOG_LINES, follow: false };
         let read = async {
             let lines = match self.monitor.connection(id) {
                 Some(connection) => connection.logs(request, LOG_TIMEOUT).await?,

@@ -92,7 +92,8 @@ fn rejections(counters: &FlowCounters) -> u64 {
 fn max_min_shares(claims: &[Claim]) -> Vec<f64> {
     let mut order: Vec<usize> = (0..claims.len()).collect();
     order.sort_by(|a, b| (claims[*a].demand / claims[*a].weight).total_cmp(&(claims[*b].demand / claims[*b].weight)));
-    let (mut capacity, mut weight) = (1.0, claims.iter().map(|claim| claim.weight).sum::<f64>());
+    let mut capacity = 1.0;
+    let mut weight = claims.iter().map(|claim| claim.weight).sum::<f64>();
     let mut shares = vec![0.0; claims.len()];
     for index in order {
         let claim = &claims[index];

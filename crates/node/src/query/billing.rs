@@ -194,7 +194,8 @@ impl Billing {
 
     /// Runs `work` and returns its output and CPU time. The future may wait and move between threads.
     pub(crate) async fn measure_cpu<T>(&self, work: impl Future<Output = T>) -> (T, Duration) {
-        let (mut work, mut cpu) = (pin!(work), Duration::ZERO);
+        let mut work = pin!(work);
+        let mut cpu = Duration::ZERO;
         let measured = poll_fn(|context| {
             let start = (self.work_clock)();
             let poll = work.as_mut().poll(context);

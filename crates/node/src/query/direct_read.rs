@@ -83,7 +83,8 @@ impl DirectReadService for DirectReads {
         );
         let guards = (slots.try_acquire_owned().map_err(busy)?, ScanGuard::begin(node)?);
         let encoder = new_encoder(ticket.stale.clone());
-        let (read, dialer) = (Read::new(&self.runner, ticket)?, self.dialer.clone());
+        let read = Read::new(&self.runner, ticket)?;
+        let dialer = self.dialer.clone();
         let (sender, receiver) = mpsc::channel(2);
         // The outcome must not wait for the client.
         let last_message = sender.clone().try_reserve_owned().expect("the channel is empty");
@@ -116,7 +117,8 @@ struct Read {
 
 impl Read {
     fn new(runner: &Arc<QueryRunner>, ticket: Ticket) -> Result<Read, Failure> {
-        let (node, Ticket { sql, client, weight, .. }) = (&runner.node, &ticket);
+        let node = &runner.node;
+        let Ticket { sql, client, weight, .. } = &ticket;
         let (Ok(query), Ok(time_zone)) = (ticket.query.parse(), ticket.time_zone.parse()) else {
             return Err(node.fail(Reason::InvalidTicket, "the ticket is from another release"));
         };
@@ -131,11 +133,13 @@ impl Read {
 
     async fn send_rows(&self, mut encode: Encoder, sender: &mpsc::Sender<Message>) -> Result<(), Failure> {
         let Read { runner, context, share, .. } = self;
-        let (me, query) = (runner.node.me(), Query::Sql(&self.sql));
+        let me = runner.node.me();
+        let query = Query::Sql(&self.sql);
         let plan = self.compute(Box::pin(runner.planner.engine().plan(context, &query, self.selection))).await;
         let mut plan = plan.map_err(|error| plan_failure(error, me))?;
-        let (meter, token, clock) =
-            (Arc::clone(&context.meter), context.cancel_token.clone(), Arc::clone(&runner.relay.work_clock));
+        let meter = Arc::clone(&context.meter);
+        let token = context.cancel_token.clone();
+        let clock = Arc::clone(&runner.relay.work_clock);
         let scheduling = PlanScheduling::new(runner.pool().clone(), share.clone(), meter, token, clock);
         let fail = |error| self.explain_gaps(execution_failure(&error, me));
         let mut slices = plan.enable_scheduling(&scheduling).and_then(|_| plan.execute(false)).map_err(fail)?;
@@ -150,7 +154,8 @@ impl Read {
 
     /// Tells a version that no longer exists from a node that is down.
     fn explain_gaps(&self, failure: Failure) -> Failure {
-        let (node, table) = (&self.runner.node, &self.context.tables[0]);
+        let node = &self.runner.node;
+        let table = &self.context.tables[0];
         let catalog = node.membership.catalog();
         let is_dropped = table.partitions.iter().any(|partition| catalog.entry(&partition.id).is_none());
         match failure.reason {
@@ -171,7 +176,8 @@ impl Read {
     }
 
     async fn send(&self, messages: Vec<Bytes>, rows: usize, sender: &mpsc::Sender<Message>) -> Result<(), Failure> {
-        let (node, bytes) = (&self.runner.node, messages.iter().map(|message| message.len() as u64).sum());
+        let node = &self.runner.node;
+        let bytes = messages.iter().map(|message| message.len() as u64).sum();
         self.context.meter.add(Usage { bytes_sent: bytes, ..Usage::default() });
         self.runner.pool().charge(&self.share, Cost::network(bytes).core_time());
         node.traffic.lock().add(rows as u64, bytes, node.now());
@@ -181,7 +187,8 @@ impl Read {
 
     /// Adds the cost of the read to the team's account on the Leader.
     async fn charge(&self, dialer: &Dialer) {
-        let (membership, usage) = (&self.runner.node.membership, self.context.meter.take());
+        let membership = &self.runner.node.membership;
+        let usage = self.context.meter.take();
         if membership.is_leader() {
             return self.runner.billing.bill_direct_read(&self.share, usage);
         }

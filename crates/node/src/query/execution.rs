@@ -167,7 +167,8 @@ impl Execution<'_> {
     }
 
     async fn run_on_mesh(&mut self, mesh_use: MeshUse, choice: Choice) -> Result<MeshOutcome, Failure> {
-        let (mut lost, mut attempts_left) = (BTreeSet::new(), MESH_ATTEMPTS_MAX);
+        let mut lost = BTreeSet::new();
+        let mut attempts_left = MESH_ATTEMPTS_MAX;
         loop {
             let mut failures = match self.attempt(mesh_use, choice, &lost).await {
                 Ok(outcome) => return Ok(outcome),
@@ -177,7 +178,8 @@ impl Execution<'_> {
             let lost_before = lost.len();
             let losses = failures.iter().filter(|failure| failure.reason == Some(Reason::WorkerLost));
             lost.extend(losses.filter_map(|failure| failure.node.clone()));
-            let (failure, node) = (failures.swap_remove(0), &self.runner.node);
+            let failure = failures.swap_remove(0);
+            let node = &self.runner.node;
             // The sessions end at the deadline too, which looks like the loss of their workers.
             if node.now() >= self.context.deadline {
                 return Err(deadline_failure(node.me()));
@@ -205,8 +207,9 @@ impl Execution<'_> {
             Ok(planned) => planned,
             Err(cause) => return Ok(MeshOutcome::Declined(cause)),
         };
-        let (operators, share, schema) =
-            (Arc::clone(&stages.root), self.scheduling.share.clone(), Arc::clone(&self.schema));
+        let operators = Arc::clone(&stages.root);
+        let share = self.scheduling.share.clone();
+        let schema = Arc::clone(&self.schema);
         let attempt = Attempt::open(mesh, stages, &self.context, share, self.spec.time_zone).await?;
         let root = match mesh_use {
             MeshUse::Run => attempt.into_result(),
@@ -241,8 +244,10 @@ impl Execution<'_> {
 
     /// Executes one plan, and appends its rows to the result.
     async fn store(&mut self, mut plan: QueryPlan) -> Result<(), Failure> {
-        let (runner, context) = (self.runner, &self.context);
-        let (id, outline) = (context.query, plan.outline());
+        let runner = self.runner;
+        let context = &self.context;
+        let id = context.query;
+        let outline = plan.outline();
         runner.registry().log.plan(id, outline, self.planning_time, Arc::clone(&context.coverage.timeline));
         let fail = |error| execution_failure(&error, runner.node.me());
         let is_metered = plan.enable_scheduling(&self.scheduling).map_err(fail)?;

@@ -55,9 +55,12 @@ impl LocalQueryEngine {
     pub fn open(config: &Config) -> Result<LocalQueryEngine, NodeError> {
         let store = Arc::new(Store::default());
         let table_names = config.tables();
-        let (mut tables, mut all_unassigned, mut data_warning) = (Vec::new(), Vec::new(), None);
+        let mut tables = Vec::new();
+        let mut all_unassigned = Vec::new();
+        let mut data_warning = None;
         for (id, dataset) in DatasetId::enumerate(&config.datasets) {
-            let (mut partitions, mut unassigned) = (Vec::new(), UnassignedDaySet::new(id, &table_names));
+            let mut partitions = Vec::new();
+            let mut unassigned = UnassignedDaySet::new(id, &table_names);
             for (team, range) in &config.team_ranges() {
                 let root = &dataset.root;
                 let data_error =

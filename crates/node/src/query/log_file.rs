@@ -31,7 +31,8 @@ pub fn start(node: &NodeContext, path: &Path) -> io::Result<SyncSender<EndedQuer
     let limit = ContentLimit::BytesSurpassed(LOG_BYTES_MAX);
     let mut file = FileRotate::new(path, AppendCount::new(ROTATED_FILES_MAX), limit, Compression::None, None);
     let (sender, receiver) = mpsc::sync_channel(PENDING_MAX);
-    let (me, clock) = (node.me().clone(), Arc::clone(&node.clock));
+    let me = node.me().clone();
+    let clock = Arc::clone(&node.clock);
     std::thread::Builder::new().name("query-log".to_owned()).spawn(move || {
         let mut is_failing = false;
         for query in receiver {

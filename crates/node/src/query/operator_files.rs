@@ -109,7 +109,8 @@ impl SpillFile for OperatorFile {
     }
 
     fn read_stream(&self) -> Result<BoxStream<'static, Result<Bytes>>> {
-        let (file, blocks) = (self.clone(), self.blocks.lock().clone());
+        let file = self.clone();
+        let blocks = self.blocks.lock().clone();
         Ok(stream::iter(blocks).map(move |block| Ok(file.read(block)?)).boxed())
     }
 

@@ -204,7 +204,9 @@ impl QueryRunner {
         let progress = match ready_plan {
             Some(ready_plan) if ready_plan.plan.is_pass_through() => ControlFlow::Continue((ready_plan, recorder)),
             ready_plan => {
-                let (runner, spec, cancel_token) = (Arc::clone(self), Arc::clone(&spec), cancel.clone());
+                let runner = Arc::clone(self);
+                let spec = Arc::clone(&spec);
+                let cancel_token = cancel.clone();
                 let abort_token = CancelToken::default();
                 let _cancel_on_drop = abort_token.cancel_on_drop();
                 // Plan and execute in one task: each thread switch costs a small query 5% of its time.
@@ -270,9 +272,12 @@ impl QueryRunner {
         // Held until the last row is stored or the query ends otherwise.
         let _reservation = self.results.reserve(spec, plan.rows_estimate, &plan.schema(), deadline).await;
         let encoding = self.results.open(id, spec, plan.schema(), plan.rows_estimate, &context.meter).await?;
-        let (pool, share, meter) = (self.pool().clone(), self.billing.scheduling_share(id), Arc::clone(&context.meter));
+        let pool = self.pool().clone();
+        let share = self.billing.scheduling_share(id);
+        let meter = Arc::clone(&context.meter);
         let scheduling = PlanScheduling::new(pool, share, meter, abort_token, Arc::clone(&self.relay.work_clock));
-        let (schema, encoding) = (plan.schema(), &*encoding);
+        let schema = plan.schema();
+        let encoding = &*encoding;
         let mut execution = Execution {
             runner: self,
             spec,
@@ -302,7 +307,8 @@ impl QueryRunner {
             .flat_map(|route| route.windows(2).map(|ends| Link::between(&ends[0], &ends[1])))
             .filter(|link| !topology.links.contains(link))
             .collect();
-        let (elapsed, queue_time) = (Duration::ZERO, Duration::ZERO);
+        let elapsed = Duration::ZERO;
+        let queue_time = Duration::ZERO;
         let adopted_links = adopted.into_iter().collect();
         Ok(Footer {
             id,
@@ -335,7 +341,8 @@ impl QueryRunner {
         deadline: Moment,
         cached: CachedResult,
     ) -> Result<Footer, Failure> {
-        let (meter, rows) = (Arc::<Meter>::default(), cached.rows.iter().map(|slice| slice.rows() as u64).sum());
+        let meter = Arc::<Meter>::default();
+        let rows = cached.rows.iter().map(|slice| slice.rows() as u64).sum();
         self.registry().record_plan(id, 0, Arc::clone(&meter), Some(cached.tables_version));
         // Only range queries reserve result space. SQL queries reserve none, whether or not their result is cached.
         let reserved_rows = matches!(spec.kind, QueryKind::Range(_)).then_some(rows);

@@ -71,7 +71,8 @@ impl QueryService {
     /// - With `spec.wait`, any failure of the query.
     pub async fn submit(&self, spec: QuerySpec, client: &str) -> Result<QueryHandle, Failure> {
         self.validate(&spec, client)?;
-        let (runner, node) = (&self.runner, &self.runner.node);
+        let runner = &self.runner;
+        let node = &self.runner.node;
         let now = node.now();
         let time_left = spec.time_left.unwrap_or(Duration::from_secs(node.membership.config().limits.deadline_s));
         let time_left = time_left.min(TIME_LEFT_MAX);
@@ -213,7 +214,8 @@ impl QueryService {
             until_index.is_none() && registry.spec(id).is_ok_and(|spec| spec.cancel_on_disconnect)
         };
         let runner = Arc::clone(&service.runner);
-        let (guard, reader) = (CancelOnDrop { runner, id, armed }, ReaderGuard::new(&service.runner, id));
+        let guard = CancelOnDrop { runner, id, armed };
+        let reader = ReaderGuard::new(&service.runner, id);
         let initial_state = Some((guard, from_index, true, None::<PrefetchedMessage>));
         stream::unfold(initial_state, move |state| {
             // Keep the reader registered until the last message has been sent.
@@ -328,7 +330,8 @@ impl QueryService {
     ) -> Result<Option<T>, Failure> {
         let Some(name) = name else { return Ok(None) };
         by_name(name).map(Some).ok_or_else(|| {
-            let (name, names) = (format!("{name:.64}"), names.collect::<Vec<_>>().join(", "));
+            let name = format!("{name:.64}");
+            let names = names.collect::<Vec<_>>().join(", ");
             self.runner
                 .node
                 .fail(Reason::Strategy, format!("unknown {kind} strategy {name:?}; available strategies: {names}"))
@@ -423,7 +426,8 @@ impl QueryService {
         let ReadyChunks {
             bytes, schema, encoding, share, partial, stale, tables_version, total_chunks, footer, ..
         } = ready;
-        let (mut chunks, mut read_cache) = (Vec::with_capacity(ready.chunks.len()), SpillReadCache::default());
+        let mut chunks = Vec::with_capacity(ready.chunks.len());
+        let mut read_cache = SpillReadCache::default();
         for plan in ready.chunks {
             let (chunk, updated_cache) = self.runner.results.load_chunk(plan, read_cache).await?;
             chunks.push(chunk);
@@ -443,7 +447,8 @@ impl QueryService {
         };
         let node = &self.runner.node;
         let (data, metas) = encoded.map_err(|error| self.encode_failure(&error))?;
-        let (now, bytes) = (node.now(), data.len() as u64);
+        let now = node.now();
+        let bytes = data.len() as u64;
         {
             let mut registry = self.runner.registry();
             registry.record_encoding(id, Cost { bytes_sent: bytes, ..Cost::cpu(cpu) }, now);

@@ -126,7 +126,8 @@ pub fn issue(
     }
     node.membership.hold_snapshot(Arc::clone(&catalog));
     let batch = endpoints_to_batch(&endpoints, &plan.schema())?;
-    let (schema, statement) = (batch.schema(), Arc::clone(plan.root()));
+    let schema = batch.schema();
+    let statement = Arc::clone(plan.root());
     let root = MemorySourceConfig::try_new_exec(&[vec![batch]], Arc::clone(&schema), None);
     let mut plan = plan.with_root(root.map_err(|error| node.fail(Reason::Plan, error.to_string()))?, statement, schema);
     (plan.is_repeatable, plan.partitions) = (false, Vec::new());
@@ -136,7 +137,8 @@ pub fn issue(
 
 /// Returns the table of the statement, unless it names none or several.
 fn only_table<'a>(sql: &str, context: &'a QueryContext) -> Option<&'a PinnedTable> {
-    let (references, scanned) = (TableReferences::of(sql).ok()?, context.coverage.datasets());
+    let references = TableReferences::of(sql).ok()?;
+    let scanned = context.coverage.datasets();
     let is_named = |table: &PinnedTable| references.names.contains(&*table.name);
     let mut tables =
         DatasetId::enumerate(&context.tables).filter(|(id, table)| scanned.contains(id) || is_named(table));
@@ -150,7 +152,8 @@ fn by_replica_nodes<'a>(
     table: &'a PinnedTable,
     ids: &[PartitionId],
 ) -> Result<BTreeMap<Vec<NodeId>, Vec<&'a PinnedPartition>>, Failure> {
-    let (snapshot, ids) = (context.cluster.snapshot(), HashSet::<_>::from_iter(ids));
+    let snapshot = context.cluster.snapshot();
+    let ids = HashSet::<_>::from_iter(ids);
     let mut lists: BTreeMap<Vec<NodeId>, Vec<_>> = BTreeMap::new();
     for partition in table.partitions.iter().filter(|partition| ids.contains(&partition.id)) {
         let nodes =
@@ -167,7 +170,9 @@ fn by_replica_nodes<'a>(
 
 /// Divides `partitions` into at least one group. A group ends once it has `rows` rows.
 fn groups<'a>(partitions: &[&'a PinnedPartition], rows: u64) -> Vec<Vec<&'a PinnedPartition>> {
-    let (mut groups, mut group, mut group_rows) = (Vec::new(), Vec::new(), 0);
+    let mut groups = Vec::new();
+    let mut group = Vec::new();
+    let mut group_rows = 0;
     for partition in partitions {
         if !group.is_empty() && group_rows >= rows || group.len() == PARTITIONS_MAX {
             groups.push(std::mem::take(&mut group));
@@ -188,7 +193,8 @@ mod tests {
     fn ticket_is_valid_only_unchanged_in_its_cluster_and_until_it_expires() {
         let [key, other_key] = ["a", "b"].map(|digit| ClusterKey::parse(&digit.repeat(64)).unwrap());
         let (sql, time_zone, table, partitions, query, client, weight) = Default::default();
-        let (schema, team) = (overlay_core::observations::table(), Some("green".into()));
+        let schema = overlay_core::observations::table();
+        let team = Some("green".into());
         let ticket = Ticket {
             sql,
             time_zone,

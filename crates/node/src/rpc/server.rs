@@ -111,8 +111,8 @@ pub fn serve(
     };
     let invariant = "the build script generates valid descriptors";
     // Older tools use the v1alpha reflection service.
-    let (reflection, reflection_alpha) =
-        (reflection_builder().build_v1().expect(invariant), reflection_builder().build_v1alpha().expect(invariant));
+    let reflection = reflection_builder().build_v1().expect(invariant);
+    let reflection_alpha = reflection_builder().build_v1alpha().expect(invariant);
     let routes = Routes::from(frontends.fallback(not_found))
         .add_service(health)
         .add_service(peers)
@@ -256,7 +256,8 @@ fn coalesce(messages: impl Stream<Item = ScanMessage> + Send) -> impl Stream<Ite
             // message.
             let mut remaining_in_payload = 0;
             for result in results {
-                let (result_bytes, results_in_payload) = (zone_result_bytes(&result), result.payload.result_count());
+                let result_bytes = zone_result_bytes(&result);
+                let results_in_payload = result.payload.result_count();
                 match merged.last_mut() {
                     Some(ScanMessage::Zones(current))
                         if remaining_in_payload > 0 || bytes + result_bytes <= PART_BYTES_MAX =>
@@ -343,12 +344,14 @@ impl Overlay for ClientServiceAdapter {
 
     async fn get_chunk(&self, request: Request<wire::ChunkRequest>) -> Result<Response<wire::ChunkReply>, Status> {
         let (metadata, extensions, request) = request.into_parts();
-        let (clients, id) = (self.service_for(&metadata), owned_query_id(&request.uid, &extensions)?);
+        let clients = self.service_for(&metadata);
+        let id = owned_query_id(&request.uid, &extensions)?;
         if request.columns_only {
             let ResultHeader { schema, stale, total_chunks, total_records } =
                 clients.result_header(id).await.map_err(to_status)?;
             let encoding_error = |error: EncodeError| to_status(Failure::new(Reason::Encoding, error.to_string()));
-            let (uid, schema) = (request.uid, encode_schema(&schema).map_err(encoding_error)?);
+            let uid = request.uid;
+            let schema = encode_schema(&schema).map_err(encoding_error)?;
             let rows = total_records.unwrap_or_default();
             let stale = stale.unwrap_or_default();
             return Ok(Response::new(wire::ChunkReply {

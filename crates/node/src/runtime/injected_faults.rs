@@ -119,7 +119,9 @@ pub struct ActiveFaults(Arc<Mutex<InjectedFaults>>);
 impl ActiveFaults {
     /// Wraps a connector so that connections between two nodes are subject to the active faults.
     pub fn wrap_connector(&self, me: &NodeId, peer: &NodeId, connector: SharedConnector) -> SharedConnector {
-        let (active, me, peer) = (self.clone(), me.clone(), peer.clone());
+        let active = self.clone();
+        let me = me.clone();
+        let peer = peer.clone();
         Arc::new(FaultyConnector {
             connector,
             current_fault: Arc::new(move || active.0.lock().fault_between(&me, &peer)),

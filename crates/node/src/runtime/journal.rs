@@ -406,7 +406,8 @@ mod tests {
     #[test]
     fn catches_up_after_a_failed_write() {
         let directory = tempfile::tempdir().unwrap();
-        let (path, is_full) = (directory.path().join("list.json"), Arc::new(AtomicBool::new(false)));
+        let path = directory.path().join("list.json");
+        let is_full = Arc::new(AtomicBool::new(false));
         let gate = Arc::clone(&is_full);
         let disk = Disk::gated(
             move |_, _| if gate.load(Ordering::Relaxed) { Err(ErrorKind::StorageFull.into()) } else { Ok(()) },
@@ -423,7 +424,8 @@ mod tests {
     #[test]
     fn file_size_is_bounded_across_restarts() {
         let directory = tempfile::tempdir().unwrap();
-        let (path, item) = (directory.path().join("list.json"), "x".repeat(CHANGES_BYTES_MIN / 10));
+        let path = directory.path().join("list.json");
+        let item = "x".repeat(CHANGES_BYTES_MIN / 10);
         for _ in 0..30 {
             open(&path, &Arc::default()).unwrap().0.record(&item, || ["small"]).unwrap();
             assert!(fs::metadata(&path).unwrap().len() <= CHANGES_BYTES_MIN as u64 + 40);

@@ -56,7 +56,8 @@ impl LogReader {
         let mut start = None;
         for mut file in std::iter::once(newest).chain(older) {
             let offset = search_back(&mut file, &mut remaining, &mut budget, &mut at_end)?;
-            let (found, position) = (offset.is_some() || budget == 0, offset.unwrap_or(0));
+            let found = offset.is_some() || budget == 0;
+            let position = offset.unwrap_or(0);
             start = Some((file, position));
             if found {
                 break;

@@ -63,7 +63,8 @@ impl LogStreams {
         let reader = LogReader::open(path, request.lines)
             .map_err(|error| fail(Reason::NoLog, format!("cannot read {}: {error}", path.display())))?;
         let remaining = (!request.follow).then_some(request.lines.min(LINES_MAX) as usize);
-        let (closing, me) = (self.closing.clone(), me.clone());
+        let closing = self.closing.clone();
+        let me = me.clone();
         let lines = LogCursor { reader: Some(reader), remaining, closing, me, _permit: permit };
         Ok(stream::unfold(lines, |mut cursor| async move { cursor.next().await.map(|next| (next, cursor)) }).boxed())
     }

@@ -64,7 +64,8 @@ fn reader_follows_rotations() {
         let mut log = rotating_log(&path, 400);
         write(&mut log, 0);
         let mut reader = LogReader::open(&path, 0).unwrap();
-        let (mut line_count, mut lines_read) = (1, Vec::new());
+        let mut line_count = 1;
+        let mut lines_read = Vec::new();
         while line_count < 200 {
             // Only a few rotations happen between reads, so that no file is deleted unread.
             for _ in 0..random.usize(0..20) {

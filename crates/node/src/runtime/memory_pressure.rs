@@ -42,7 +42,8 @@ impl MemoryMonitor {
     /// second.
     pub(crate) fn poll(&self) {
         let Some((account, used)) = self.account.get().zip(os::anonymous_memory_bytes()) else { return };
-        let (now, data_bytes) = (self.node.now(), self.store.memory_bytes());
+        let now = self.node.now();
+        let data_bytes = self.store.memory_bytes();
         let exceeded_budget = account.update(used, data_bytes, now);
         let mut registry = self.registry.lock();
         if account.should_release(used, data_bytes, registry.load() == (0, 0), now) {

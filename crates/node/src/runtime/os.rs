@@ -34,7 +34,8 @@ pub fn shutdown_signal() -> impl Future<Output = io::Result<()>> {
         let terminate = signal(SignalKind::terminate());
         let interrupt = signal(SignalKind::interrupt());
         async {
-            let (mut terminate, mut interrupt) = (terminate?, interrupt?);
+            let mut terminate = terminate?;
+            let mut interrupt = interrupt?;
             tokio::select! {
                 _ = terminate.recv() => Ok(()),
                 _ = interrupt.recv() => Ok(()),
@@ -270,7 +271,8 @@ pub fn thread_usage() -> Option<ThreadUsage> {
             usage.assume_init()
         };
         let time = |value: libc::timeval| {
-            let (seconds, micros) = (u64::try_from(value.tv_sec).ok()?, u64::try_from(value.tv_usec).ok()?);
+            let seconds = u64::try_from(value.tv_sec).ok()?;
+            let micros = u64::try_from(value.tv_usec).ok()?;
             Some(Duration::from_secs(seconds) + Duration::from_micros(micros))
         };
         Some(ThreadUsage { cpu: time(usage.ru_utime)? + time(usage.ru_stime)?, voluntary_switches: usage.ru_nvcsw })
@@ -287,7 +289,8 @@ pub fn thread_cpu_time() -> Option<Duration> {
         let mut time = libc::timespec { tv_sec: 0, tv_nsec: 0 };
         // SAFETY: the call writes one `timespec` through the pointer and does not retain it.
         let status = unsafe { libc::clock_gettime(libc::CLOCK_THREAD_CPUTIME_ID, &raw mut time) };
-        let (seconds, nanos) = (u64::try_from(time.tv_sec).ok()?, u32::try_from(time.tv_nsec).ok()?);
+        let seconds = u64::try_from(time.tv_sec).ok()?;
+        let nanos = u32::try_from(time.tv_nsec).ok()?;
         (status == 0).then(|| Duration::new(seconds, nanos))
     }
     #[cfg(not(target_os = "linux"))]
@@ -429,7 +432,8 @@ pub fn set_time_slice(length: Duration) {
     #[cfg(target_os = "linux")]
     {
         const SIZE: libc::c_uint = size_of::<libc::sched_attr>() as libc::c_uint;
-        let (this_thread, no_flags) = (0, 0);
+        let this_thread = 0;
+        let no_flags = 0;
         let mut attributes = std::mem::MaybeUninit::<libc::sched_attr>::zeroed();
         // SAFETY: the first call writes at most `SIZE` bytes of integers through the pointer, and the zeroed value is
         // also valid. The second call reads them. Neither retains the pointer, and they affect only this thread's

@@ -478,7 +478,8 @@ mod tests {
     #[test]
     fn counts_starts_and_rejects_second_process() {
         let root = tempfile::tempdir().unwrap();
-        let (config, id) = (config(&root), NodeId::from("A"));
+        let config = config(&root);
+        let id = NodeId::from("A");
         for start in 1..=3 {
             let state = StateDir::open(&config, &id, &Disk::default()).unwrap();
             assert_eq!(state.next_incarnation().unwrap(), start);
@@ -524,9 +525,11 @@ mod tests {
     #[test]
     fn migrates_state_of_earlier_version() {
         let root = tempfile::tempdir().unwrap();
-        let (config, id) = (config(&root), NodeId::from("A"));
+        let config = config(&root);
+        let id = NodeId::from("A");
         let fingerprint = crate::fingerprint(&config).to_string();
-        let (own_dir, other_dir) = (root.path().join(fingerprint).join("A"), root.path().join("0123456789abcdef/A"));
+        let own_dir = root.path().join(fingerprint).join("A");
+        let other_dir = root.path().join("0123456789abcdef/A");
         for (dir, incarnation, manifest) in [(&own_dir, "5", "1"), (&other_dir, "9\n", "2")] {
             fs::create_dir_all(dir.join("spool")).unwrap();
             fs::write(dir.join("incarnation"), incarnation).unwrap();
@@ -568,7 +571,8 @@ mod tests {
             step.map(drop).map_err(|_| io::Error::other("simulated power failure"))
         });
         let state = StateDir::open(&config(&root), &NodeId::from("A"), &failing_disk).unwrap();
-        let (mut previous, mut failure_count) = (None, 0);
+        let mut previous = None;
+        let mut failure_count = 0;
         for value in 0..80 {
             steps_left.store(value % 8, Ordering::SeqCst);
             let store_result = state.store_value("datasets.json", &vec![value; 999]);

@@ -71,7 +71,8 @@ pub(crate) fn init_scan_thread() {
 /// instead, because the thread was unavailable to other jobs.
 pub(crate) fn cpu_time_job_runner(clock: Clock) -> JobRunner {
     Arc::new(move |job| {
-        let (start, before) = (clock(), os::thread_usage());
+        let start = clock();
+        let before = os::thread_usage();
         job();
         let elapsed = clock().since(start);
         match (before, os::thread_usage()) {

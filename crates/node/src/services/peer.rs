@@ -106,7 +106,8 @@ impl PeerService for PeerApi {
         }
         let scan_guard = ScanGuard::begin(&self.node)?;
         let cancel = CancelToken::default();
-        let (stop, time_left) = (cancel.clone(), request.time_left);
+        let stop = cancel.clone();
+        let time_left = request.time_left;
         // Dropping the set, with the stream, aborts the task.
         let mut timer = tokio::task::JoinSet::new();
         timer.spawn(async move {
@@ -117,7 +118,9 @@ impl PeerService for PeerApi {
         let messages =
             schedule_sends(self.relay.run(request, cancel, Output::ForPeer), self.billing.pool().clone(), share);
         let guards = (scan_guard, timer);
-        let (me, load, node) = (me.clone(), Arc::clone(&self.load), Arc::clone(&self.node));
+        let me = me.clone();
+        let load = Arc::clone(&self.load);
+        let node = Arc::clone(&self.node);
         Ok(messages
             .map(move |message| {
                 let _ = &guards;
@@ -173,7 +176,8 @@ impl PeerService for PeerApi {
 /// Schedules outgoing rows under their team's share, including rows that are only relayed.
 fn schedule_sends(messages: ScanStream, pool: CpuPool, share: Share) -> ScanStream {
     let scheduled = messages.then(move |message| {
-        let (pool, share) = (pool.clone(), share.clone());
+        let pool = pool.clone();
+        let share = share.clone();
         async move {
             if let ScanMessage::Zones(results) = &message
                 && let bytes @ SCHEDULED_BYTES_MIN.. =
@@ -196,7 +200,9 @@ fn without_finished_scan(load: Load) -> Load {
 impl PeerApi {
     /// Checks whether the caller may open this kind of link. The error is a reason and a message.
     fn check_link(&self, hello: &Hello) -> Result<(), (Reason, String)> {
-        let (me, config, peer) = (self.node.membership.me(), self.node.membership.config(), &hello.process_id);
+        let me = self.node.membership.me();
+        let config = self.node.membership.config();
+        let peer = &hello.process_id;
         let topology = self.node.membership.topology();
         let is_configured = topology.are_neighbors(me, peer);
         match hello.kind {

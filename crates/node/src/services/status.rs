@@ -72,14 +72,16 @@ impl StatusView {
     /// Returns the status of every member.
     pub fn members(&self) -> Vec<MemberStatus> {
         let membership = &self.runner.node.membership;
-        let (topology, catalog) = (membership.topology(), membership.catalog());
+        let topology = membership.topology();
+        let catalog = membership.catalog();
         topology.members.iter().map(|(id, member)| self.member_status(id, member, &topology, &catalog)).collect()
     }
 
     /// Returns the status of every partition.
     pub fn partitions(&self) -> Vec<PartitionStatus> {
         let membership = &self.runner.node.membership;
-        let (catalog, placement) = (membership.catalog(), membership.placement());
+        let catalog = membership.catalog();
+        let placement = membership.placement();
         // A partition that several versions or datasets share is stored, and listed, once.
         let mut listed_ids = BTreeSet::new();
         catalog
@@ -125,11 +127,13 @@ impl StatusView {
         topology: &Topology,
         catalog: &CatalogSnapshot,
     ) -> MemberStatus {
-        let (node, membership) = (&self.runner.node, &self.runner.node.membership);
+        let node = &self.runner.node;
+        let membership = &self.runner.node.membership;
         let (current, is_reachable, newest) = membership.with_announcements(|announcements| {
             (announcements.get(id).cloned(), announcements.is_reachable(id), announcements.highest_number(id))
         });
-        let (current, (incarnation, announcements)) = (current.as_ref(), newest.unwrap_or_default());
+        let current = current.as_ref();
+        let (incarnation, announcements) = newest.unwrap_or_default();
         let (liveness, time_in_state) = membership.liveness(id).unwrap_or((Liveness::NO_CONTACT, Duration::ZERO));
         let state = match current {
             Some(current) if is_reachable => current.state.name(),
@@ -163,7 +167,8 @@ impl StatusView {
     /// Returns the node's metrics. `turns_given` and `turns_waiting` count the CPU pool's running and waiting time
     /// slices.
     pub fn metrics(&self) -> Metrics {
-        let (runner, node) = (&self.runner, &self.runner.node);
+        let runner = &self.runner;
+        let node = &self.runner.node;
         let (admission, results, (admitted, rejected), totals) = {
             let registry = runner.registry();
             (
@@ -174,22 +179,26 @@ impl StatusView {
             )
         };
         let membership = &node.membership;
-        let (config, strategies) = (membership.config(), runner.strategies());
+        let config = membership.config();
+        let strategies = runner.strategies();
         let own_member = membership.own_role();
         let (state, _) = membership.node_state();
         let partitions = self.runner.relay.store.ids();
         let (turns_given, turns_waiting) = runner.pool().load();
         let (rows_per_s, bytes_per_s) = node.traffic.lock().per_second(node.now());
-        let (pid, rows_held) = (std::process::id(), self.runner.relay.store.rows());
-        let (plan_cache, footer_cache) =
-            (runner.planner.engine().plan_cache_metrics(), self.runner.relay.store.footers().metrics());
+        let pid = std::process::id();
+        let rows_held = self.runner.relay.store.rows();
+        let plan_cache = runner.planner.engine().plan_cache_metrics();
+        let footer_cache = self.runner.relay.store.footers().metrics();
         let peer_metrics = |(peer, round_trip): (NodeId, Duration)| PeerMetrics {
             peer: peer.to_string(),
             round_trip_us: micros(round_trip),
         };
         let (host_cache_hits, host_cache_misses) =
             runner.cache.as_ref().map_or((0, 0), |cache| cache.hits_and_misses());
-        let (topology, catalog, leader) = (membership.topology(), membership.catalog(), membership.leader().id);
+        let topology = membership.topology();
+        let catalog = membership.catalog();
+        let leader = membership.leader().id;
         let (members_dead, is_leader_serving) = membership.with_announcements(|announcements| {
             let dead = topology.members.keys().filter(|member| !announcements.is_reachable(member)).count();
             let is_serving = announcements.get(&leader).is_some_and(|leader| leader.state != NodeState::Draining);

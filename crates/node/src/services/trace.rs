@@ -46,7 +46,8 @@ impl Tracer {
         let topology = self.node.membership.topology();
         let me = self.node.membership.me();
         let graph = self.node.membership.with_announcements(|announcements| announcements.graph());
-        let (mut paths, mut unreached) = (Vec::new(), Vec::new());
+        let mut paths = Vec::new();
+        let mut unreached = Vec::new();
         for (node, member) in topology.members.iter().filter(|(node, _)| *node != me) {
             let prefer = |hop: &NodeId| topology.is_in_team(hop, &member.team);
             match shortest(&graph, me, node, &prefer, &BTreeSet::new()) {

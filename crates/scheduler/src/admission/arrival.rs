@@ -53,7 +53,8 @@ impl Admission {
                 None => Ok(Decision::Wait),
             };
         }
-        let (queued, active) = (self.queue.len(), self.running.len());
+        let queued = self.queue.len();
+        let active = self.running.len();
         let retry_after = self.retry_hints.next(self.service_times.average(), active, now);
         if excessive_time.is_some() {
             // Do not displace another query for one that would miss its deadline.

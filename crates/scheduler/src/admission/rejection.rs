@@ -101,7 +101,8 @@ impl RetryHints {
         let completion_interval =
             mean_service_time.map_or(DEFAULT_RETRY_DELAY, |service| service / to_u32(active.max(1)));
         self.latest_retry = self.latest_retry.max(now) + completion_interval;
-        let (delay_min, delay_max) = (*RETRY_DELAY_RANGE.start(), *RETRY_DELAY_RANGE.end());
+        let delay_min = *RETRY_DELAY_RANGE.start();
+        let delay_max = *RETRY_DELAY_RANGE.end();
         let hint = self.latest_retry.since(now).max(completion_interval);
         if hint <= delay_max || completion_interval > delay_max {
             return clamp_delay(hint);

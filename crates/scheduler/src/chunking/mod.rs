@@ -118,7 +118,8 @@ pub(crate) mod tests {
     fn any_two_strategies_differ() {
         for (i, first) in STRATEGIES.iter().enumerate() {
             for second in &STRATEGIES[i + 1..] {
-                let (a, b) = ((first.make)(), (second.make)());
+                let a = (first.make)();
+                let b = (second.make)();
                 let differ = contract::inputs().iter().any(|input| a.next_rows(input) != b.next_rows(input));
                 assert!(differ, "{} and {} never differ", first.name, second.name);
             }

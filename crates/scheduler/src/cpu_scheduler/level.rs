@@ -80,7 +80,9 @@ impl<K, C> Default for Level<K, C> {
 impl<K, C> Level<K, C> {
     /// Creates a level that grants `credit`, expressed as service at weight 1.
     pub fn with_credit(credit: Duration) -> Level<K, C> {
-        let (members, ready, debtors) = (BTreeMap::new(), BTreeSet::new(), BTreeSet::new());
+        let members = BTreeMap::new();
+        let ready = BTreeSet::new();
+        let debtors = BTreeSet::new();
         Level { members, ready, debtors, virtual_now: VirtualTime::default(), credit, active_members: 0 }
     }
 }

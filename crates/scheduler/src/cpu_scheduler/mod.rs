@@ -127,7 +127,8 @@ impl<T> CpuScheduler<T> {
         let query = *queries.first().expect("a ready client has a ready query");
         let jobs = queries.get_mut(&query).expect(JOB_IS_REGISTERED);
         let job = jobs.queue.pop_front().expect("a ready query has work");
-        let (estimated_cost, has_more) = (jobs.last_cost, !jobs.queue.is_empty());
+        let estimated_cost = jobs.last_cost;
+        let has_more = !jobs.queue.is_empty();
 
         queries.begin_service(&query);
         queries.charge(&query, estimated_cost, 1);

@@ -30,7 +30,8 @@ fn run_script(script: &str, expected: &str) {
                 let mut next = || letters.next().expect("a job name consists of a flow, a client and a query");
                 let flow = next();
                 let digit = |c: char| u64::from(c.to_digit(10).expect("the client and the query are digits"));
-                let (client, query) = (digit(next()), u128::from(digit(next())));
+                let client = digit(next());
+                let query = u128::from(digit(next()));
                 let weight = if flow == '-' { 0 } else { 1 + u32::from(flow.is_uppercase()) };
                 scheduler.push(&share(&flow.to_string(), weight, client, query), name.to_owned());
             }
@@ -76,7 +77,9 @@ struct Server {
 
 impl Server {
     fn new(threads: usize) -> Server {
-        let (scheduler, running_jobs, service_by_owner) = (CpuScheduler::default(), Vec::new(), BTreeMap::new());
+        let scheduler = CpuScheduler::default();
+        let running_jobs = Vec::new();
+        let service_by_owner = BTreeMap::new();
         Server { scheduler, running_jobs, threads, now: Moment::START, service_by_owner, dispatch_count: 0 }
     }
 
@@ -110,12 +113,14 @@ impl Server {
 fn backlogged_flows_differ_by_at_most_one_job_each() {
     for seed in 0..2_000 {
         let mut random = fastrand::Rng::with_seed(seed);
-        let (flows, threads) = (random.usize(2..=5), random.usize(1..=4));
+        let flows = random.usize(2..=5);
+        let threads = random.usize(1..=4);
         let weights: Vec<u32> = (0..flows).map(|_| random.u32(1..=8)).collect();
         let job_micros_max: Vec<u64> = (0..flows).map(|_| random.u64(1..=JOB_MICROS_MAX)).collect();
         let mut server = Server::new(threads);
         let push = |server: &mut Server, random: &mut fastrand::Rng, flow: usize| {
-            let (client, query) = (random.u64(0..3), random.u128(0..6));
+            let client = random.u64(0..3);
+            let query = random.u128(0..6);
             let share = share(&flow.to_string(), weights[flow], client, query);
             server.scheduler.push(&share, (flow, us(random.u64(1..=job_micros_max[flow]))));
         };
@@ -133,7 +138,8 @@ fn backlogged_flows_differ_by_at_most_one_job_each() {
                         / f64::from(weights[flow])
                 };
                 let job_max = |flow: usize| us(job_micros_max[flow].max(500)).as_secs_f64() / f64::from(weights[flow]);
-                let (lag, bound) = ((per_weight(a) - per_weight(b)).abs(), threads as f64 * (job_max(a) + job_max(b)));
+                let lag = (per_weight(a) - per_weight(b)).abs();
+                let bound = threads as f64 * (job_max(a) + job_max(b));
                 assert!(lag <= bound + 1e-9, "{lag} s > {bound} s: {a} and {b} of weights {weights:?}, seed {seed}");
             }
         }
@@ -187,7 +193,9 @@ fn zero_cost_jobs_are_scheduled_fairly() {
 
 #[test]
 fn reports_whether_another_query_is_next() {
-    let (own_query, same_team, other_team) = (share("a", 1, 1, 1), share("a", 1, 2, 2), share("b", 1, 3, 3));
+    let own_query = share("a", 1, 1, 1);
+    let same_team = share("a", 1, 2, 2);
+    let other_team = share("b", 1, 3, 3);
     let mut scheduler = CpuScheduler::default();
     assert!(!scheduler.is_other_query_next(&own_query), "the queue is empty");
     scheduler.push(&own_query, 1);
@@ -233,7 +241,8 @@ fn idle_flow_earns_bounded_credit() {
         server.start_jobs();
         server.finish_next_job();
     }
-    let (first, second) = (server.service_by_owner[&0] - us(1_000_000), server.service_by_owner[&1]);
+    let first = server.service_by_owner[&0] - us(1_000_000);
+    let second = server.service_by_owner[&1];
     let ahead = second - first;
     assert!(ahead <= BURST_CREDIT + us(1000) && ahead + us(1000) >= BURST_CREDIT, "{ahead:?} ahead");
 }
@@ -285,7 +294,8 @@ fn dispatches_every_job_once_and_retains_no_state() {
     for seed in 0..500 {
         let mut random = fastrand::Rng::with_seed(seed);
         let mut scheduler = CpuScheduler::default();
-        let (mut dispatched, mut tickets) = (Vec::new(), Vec::new());
+        let mut dispatched = Vec::new();
+        let mut tickets = Vec::new();
         let job_count = random.usize(1..400);
         for job in 0..job_count {
             let flow = random.u8(0..4).to_string();

@@ -38,7 +38,8 @@ fn final_charge_equals_measured_cost() {
 #[test]
 fn long_query_is_charged_at_planning_and_while_running() {
     let mut account = Account::default();
-    let (green, pink) = (share("green", 1), share("pink", 2));
+    let green = share("green", 1);
+    let pink = share("pink", 2);
     let background = start(&mut account, &pink);
     // Establish a cost of 1 µs per row for the flow.
     let mut first = start(&mut account, &green);
@@ -66,7 +67,8 @@ fn overestimate_never_becomes_credit() {
     for seed in 0..2_000 {
         let mut random = fastrand::Rng::with_seed(seed);
         let mut account = Account::default();
-        let (green, pink) = (share("green", 1), share("pink", 2));
+        let green = share("green", 1);
+        let pink = share("pink", 2);
         account.on_arrival(&pink);
         let mut total_cost = Duration::ZERO;
         for _ in 0..30 {
@@ -94,7 +96,8 @@ fn overestimate_never_becomes_credit() {
 #[test]
 fn cost_after_finish_is_debt_while_other_flows_are_active() {
     let mut account = Account::default();
-    let (green, pink) = (share("green", 1), share("pink", 2));
+    let green = share("green", 1);
+    let pink = share("pink", 2);
     let memory_cost = Cost { byte_seconds_held: (512 << 20) as f64, ..Cost::default() };
     let pink_bill = start(&mut account, &pink);
     let bill = start(&mut account, &green);
@@ -117,7 +120,8 @@ fn run_query(account: &mut Account, share: &Share, cost: Duration) {
 #[test]
 fn result_work_counts_as_backlog_until_grace_period_ends() {
     let mut account = Account::default();
-    let (streaming, querying) = (share("streaming", 1), share("querying", 2));
+    let streaming = share("streaming", 1);
+    let querying = share("querying", 2);
     account.on_arrival(&querying);
     for chunk in 0..3 {
         account.begin_result_work(&streaming);
@@ -141,7 +145,8 @@ fn result_work_counts_as_backlog_until_grace_period_ends() {
 fn lag_is_bounded_without_queued_queries() {
     for (has_query_waiting, expected) in [(false, LAG_MAX + ms(100)), (true, ms(10_000))] {
         let mut account = Account::default();
-        let (slow, busy) = (share("slow", 1), share("busy", 2));
+        let slow = share("slow", 1);
+        let busy = share("busy", 2);
         account.begin_result_work(&slow);
         account.on_arrival(&busy);
         if has_query_waiting {

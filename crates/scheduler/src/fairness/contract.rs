@@ -25,7 +25,8 @@ pub fn check(make: fn() -> Box<dyn Fairness>) -> Result<(), String> {
 
 /// Checks `may_start` for `flow` while the teams green and pink fill the node.
 fn check_starts(make: fn() -> Box<dyn Fairness>, flow: &Flow, limits: &FairnessLimits) -> Result<(), String> {
-    let (strategy, pink_share) = (make(), share("pink", 1));
+    let strategy = make();
+    let pink_share = share("pink", 1);
     if !strategy.may_start(flow, 1, &Account::default(), limits) {
         return Err(format!("on an idle node every team may start a query, but {flow} may not"));
     }

@@ -251,7 +251,8 @@ mod tests {
             assert!(FairQueue.may_start(&team("behind"), 1, &account, &limits));
             FairQueue.may_start(&ahead.flow, 1, &account, &limits)
         };
-        let (idle, busy) = (limits(100, 60), with_busy_cores(limits(100, 60)));
+        let idle = limits(100, 60);
+        let busy = with_busy_cores(limits(100, 60));
         assert!(!may_start(200, &["ahead", "behind"], busy));
         assert!(may_start(200, &["ahead", "behind"], idle));
         assert!(may_start(5_000, &["ahead", "behind"], busy), "throttling is suspended while a long query runs");
@@ -263,9 +264,11 @@ mod tests {
     #[test]
     fn long_query_of_third_flow_suspends_throttling() {
         let mut account = account_with_running(&[("behind", 1)]);
-        let (ahead, third) = (share("ahead", 1), share("third", 1));
+        let ahead = share("ahead", 1);
+        let third = share("third", 1);
         [&ahead, &ahead, &third, &share("behind", 1)].into_iter().for_each(|share| account.on_arrival(share));
-        let (mut bill, mut long_bill) = (account.on_start(&ahead), account.on_start(&third));
+        let mut bill = account.on_start(&ahead);
+        let mut long_bill = account.on_start(&third);
         account.charge(&mut bill, Cost::cpu(Duration::from_millis(200)), 1);
         let limits = with_busy_cores(limits(100, 60));
         assert!(!FairQueue.may_start(&ahead.flow, 1, &account, &limits));

@@ -131,7 +131,8 @@ pub fn simulate(
         end: Moment::START,
         has_idled_with_queue: false,
     };
-    let (mut now, mut next_request) = (Moment::START, 0);
+    let mut now = Moment::START;
+    let mut next_request = 0;
     let cpu_share = |query: usize| match order {
         CpuOrder::ByShare => arrivals[query].share.clone(),
         CpuOrder::Arrival => Share { weight: 0, ..arrivals[query].share.clone() },
@@ -210,7 +211,8 @@ pub fn ideal_service(
     let mut demand = vec![0.0; workloads.len()];
     (0..windows)
         .map(|index| {
-            let (from, to) = (window * index as u32, window * (index as u32 + 1));
+            let from = window * index as u32;
+            let to = window * (index as u32 + 1);
             for request in arrivals
                 .iter()
                 .filter(|request| request.arrived_at >= Moment::after(from) && request.arrived_at < Moment::after(to))

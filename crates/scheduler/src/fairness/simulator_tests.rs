@@ -61,7 +61,8 @@ fn saturating_teams_share_by_weight() {
                 .map(|workload| (service(workload) / sum * 7.0 / f64::from(workload.weight) - 1.0).abs())
                 .fold(0.0, f64::max)
         };
-        let (fair_deviation, fifo_deviation) = (max_deviation("fair_queue"), max_deviation("fifo"));
+        let fair_deviation = max_deviation("fair_queue");
+        let fifo_deviation = max_deviation("fifo");
         assert!(fair_deviation <= 0.05, "fair_queue deviates from the weights by {fair_deviation}, seed {seed}");
         assert!(fifo_deviation > 0.2, "fifo deviates by only {fifo_deviation}, seed {seed}");
     }
@@ -90,7 +91,8 @@ fn no_team_lags_its_share_by_more_than_a_few_zones() {
         let mut arrivals = Vec::new();
         for workload in &teams {
             arrivals.extend((0..QUERIES).map(|_| {
-                let (flow, client) = (team(workload.name), random.u64(0..workload.clients));
+                let flow = team(workload.name);
+                let client = random.u64(0..workload.clients);
                 let share = Share { flow, client, query: QueryId(0), weight: workload.weight };
                 SimRequest { arrived_at: Moment::START, share, zones: random.u32(workload.zones.clone()) }
             }));
@@ -136,7 +138,8 @@ fn no_team_lags_its_share_by_more_than_a_few_zones() {
 /// `fifo`, the light team is slowed down and the shares are unfair.
 #[test]
 fn greedy_team_does_not_slow_down_light_team() {
-    let (duration, window) = (Duration::from_secs(3), Duration::from_secs(1));
+    let duration = Duration::from_secs(3);
+    let window = Duration::from_secs(1);
     for seed in 0..8 {
         let mut random = Rng::with_seed(seed);
         let teams = [team_workload("modest", 1, 0.3, 1..=4), team_workload("greedy", 1, 10.0, 1..=40)];

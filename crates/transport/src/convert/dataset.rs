@@ -143,8 +143,8 @@ impl Wire<wire::Inventory> for (NodeId, Inventory) {
     fn from_wire(inventory: wire::Inventory) -> Result<Self, Failure> {
         let version = inventory.version.unwrap_or_default();
         let (node, ListVersion { incarnation, sequence, digest }) = Wire::from_wire(version)?;
-        let (partition_list, loaded_partitions) =
-            (Wire::from_wire(inventory.known)?, sorted_partition_ids(inventory.holds)?);
+        let partition_list = Wire::from_wire(inventory.known)?;
+        let loaded_partitions = sorted_partition_ids(inventory.holds)?;
         Ok((
             node,
             Inventory { incarnation, sequence, partition_list_digest: digest, partition_list, loaded_partitions },

@@ -94,7 +94,8 @@ pub fn site_name(number: u32, mobile: bool) -> String {
         return "N/A".to_owned();
     }
     let number = if number % 90 == 89 { number - 1 } else { number } as usize;
-    let (town, street) = (TOWNS[number % TOWNS.len()], STREETS[number / TOWNS.len() % STREETS.len()]);
+    let town = TOWNS[number % TOWNS.len()];
+    let street = STREETS[number / TOWNS.len() % STREETS.len()];
     match (number % 160, number / (TOWNS.len() * STREETS.len())) {
         (3, 0) => format!("{town}, North{street}"),
         (3, suffix) => format!("{town}, North{street} {suffix}"),

@@ -156,7 +156,10 @@ pub fn reflect_rank(rank: i32) -> i32 {
 /// Interpolates linearly at `x`. `xs` must be ascending, and its range must include `x`.
 pub fn interpolate<const N: usize>(xs: &[i32; N], ys: &[i32; N], x: i32) -> i32 {
     let upper = xs.partition_point(|&point| point <= x).clamp(1, N - 1);
-    let (x0, x1, y0, y1) = (xs[upper - 1], xs[upper], ys[upper - 1], ys[upper]);
+    let x0 = xs[upper - 1];
+    let x1 = xs[upper];
+    let y0 = ys[upper - 1];
+    let y1 = ys[upper];
     let rise = i64::from(y1 - y0) * i64::from(x - x0);
     y0 + (rise / i64::from(x1 - x0)) as i32
 }

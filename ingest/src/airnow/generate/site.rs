@@ -115,7 +115,8 @@ impl Site {
                 Series { pollutant, base, drift: 0 }
             })
             .collect();
-        let (name, agency) = (site_name(number, mobile), choose_agency(number, mobile, random));
+        let name = site_name(number, mobile);
+        let agency = choose_agency(number, mobile, random);
         let (aqs_id, full_aqs_id) = site_ids(number, mobile, random);
         Site {
             longitude,

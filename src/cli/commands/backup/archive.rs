@@ -188,14 +188,16 @@ impl Archive {
 
     /// Writes a partition, replacing any damaged copy.
     pub async fn write_partition(&self, replica: PartitionReplica) -> Result<(), CliError> {
-        let (id, manifest) = (replica.id(), replica.header().to_bytes());
+        let id = replica.id();
+        let manifest = replica.header().to_bytes();
         self.write(&file_name(id), replica.into_file(), PutMode::Overwrite).await?;
         self.write(&manifest_name(id), manifest, PutMode::Overwrite).await
     }
 
     /// Reads and verifies a partition.
     pub async fn read_partition(&self, id: PartitionId) -> Result<PartitionReplica, CliError> {
-        let (manifest, name) = (self.read_manifest(id).await?, file_name(id));
+        let manifest = self.read_manifest(id).await?;
+        let name = file_name(id);
         manifest.with_file(self.read(&name).await?.into()).map_err(|error| self.corrupt(&name, cause(error)))
     }
 

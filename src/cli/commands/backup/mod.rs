@@ -54,7 +54,8 @@ pub fn run(global: &GlobalArgs, arguments: &BackupArgs) -> Result<Exit, CliError
         let mut progress = Progress::default();
         let snapshot = backup.take_snapshot(&mut progress).await?;
         let number = backup.archive.write_snapshot(&snapshot).await?;
-        let (copied, bytes) = (plural(progress.copied, "partition"), format_bytes(progress.copied_bytes));
+        let copied = plural(progress.copied, "partition");
+        let bytes = format_bytes(progress.copied_bytes);
         println!("snapshot {number} in {}: {}; copied {copied}, {bytes}", arguments.location, snapshot.summary());
         Ok(snapshot.report_omissions())
     })
@@ -129,7 +130,8 @@ impl Backup<'_> {
         let (entries, stale) = self.client.list_datasets().await.map_err(|failure| self.classify(failure))?;
         let members = self.client.status(STATUS_TIMEOUT).await.map_err(|failure| self.classify(failure))?.members;
         progress.has_reached_cluster = true;
-        let (mut snapshot, mut gaps) = (Snapshot::default(), Vec::new());
+        let mut snapshot = Snapshot::default();
+        let mut gaps = Vec::new();
         // An isolated node also leads, but its catalog may be far behind, whatever the write mode.
         let unreachable = members.iter().filter(|member| !member.is_reachable()).count();
         if 2 * unreachable >= members.len() {

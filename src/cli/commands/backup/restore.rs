@@ -216,7 +216,8 @@ struct Batch {
 fn batches(table: &Table) -> Vec<Batch> {
     let mut batches: Vec<Batch> = Vec::new();
     for day in table.partitions.chunk_by(|a, b| a.id.date == b.id.date) {
-        let (team, ids) = (&day[0].team, day.iter().map(|partition| partition.id));
+        let team = &day[0].team;
+        let ids = day.iter().map(|partition| partition.id);
         let csv_bytes = day.iter().map(|partition| partition.csv_bytes).fold(0, u64::saturating_add);
         let has_room = |batch: &Batch| batch.csv_bytes.saturating_add(csv_bytes) <= BATCH_CSV_BYTES;
         match batches.iter_mut().find(|batch| batch.team == *team && has_room(batch)) {

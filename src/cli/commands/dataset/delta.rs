@@ -79,7 +79,8 @@ impl DeltaTable {
             "format": { "provider": "parquet", "options": {} }, "partitionColumns": [], "configuration": {},
         });
         let actions = vec![json!({ "protocol": protocol }), json!({ "metaData": metadata })];
-        let (location, table) = (location.to_owned(), table.clone());
+        let location = location.to_owned();
+        let table = table.clone();
         Ok(DeltaTable { store, location, id, created_ms, table, file_schema, actions, files: Vec::new() })
     }
 
@@ -93,7 +94,8 @@ impl DeltaTable {
         let mut writer = ParquetRowWriter::new(Vec::new(), &self.file_schema).map_err(failed)?;
         let file = writer.write(&rows).and_then(|()| writer.finish()).map_err(failed)?;
 
-        let (path, bytes) = (Path::from(format!("part-{:05}-{}.parquet", self.files.len(), self.id)), file.len());
+        let path = Path::from(format!("part-{:05}-{}.parquet", self.files.len(), self.id));
+        let bytes = file.len();
         self.files.push(path.clone());
         self.store.put(&path, file.into()).await.map_err(|error| store_error(&self.location, &error))?;
         self.actions.push(json!({ "add": {
@@ -198,7 +200,8 @@ fn cast_exactly(values: &ArrayRef, field: &Field) -> Result<ArrayRef, CliError> 
         return Ok(converted);
     }
     let row = (0..values.len()).find(|row| restored.slice(*row, 1) != values.slice(*row, 1)).unwrap_or(0);
-    let (value, name) = (array_value_to_string(values, row).map_err(failed)?, field.name());
+    let value = array_value_to_string(values, row).map_err(failed)?;
+    let name = field.name();
     Err(not_representable(format!("Delta cannot store the value {value} of column {name:?} exactly")))
 }
 

@@ -87,9 +87,12 @@ pub fn list(entries: &NamedEntries, format: ListFormat, empty_message: &str) -> 
         if format == ListFormat::Csv {
             let (from, to) =
                 version.dates().map_or_else(Default::default, |(from, to)| (from.to_string(), to.to_string()));
-            let (rows, csv, tags) = (version.rows(), version.csv_bytes(), format_tags(&entry.tags));
+            let rows = version.rows();
+            let csv = version.csv_bytes();
+            let tags = format_tags(&entry.tags);
             let starts = version.partitions.chunk_by(|a, b| a.metadata.id.date == b.metadata.id.date);
-            let (days, number) = (version.dates().map_or(0, |_| starts.count()), version.number);
+            let days = version.dates().map_or(0, |_| starts.count());
+            let number = version.number;
             println!("{label},{days},{from},{to},{rows},{csv},{number},{tags},{changed_by},{count},{origin}");
             continue;
         }
@@ -126,7 +129,8 @@ pub fn show(name: String, entry: DatasetEntry, format: ListFormat) -> Result<Exi
     for (age, version) in entry.versions.iter().rev().enumerate() {
         // The table name to use in SQL.
         let table_name = if age == 0 { name.clone() } else { format!("\"{name}@{}\"", version.number) };
-        let (rows, csv) = (format_count(version.rows()), format_bytes(version.csv_bytes()));
+        let rows = format_count(version.rows());
+        let csv = format_bytes(version.csv_bytes());
         let number = version.number.to_string();
         table.add_row(vec![table_name, number, version.partitions.len().to_string(), format_dates(version), rows, csv]);
     }

@@ -150,8 +150,8 @@ pub async fn run(client: &Client, name: &str, output: &Path, format: ExportForma
         return Err(error);
     }
     export.commit().await?;
-    let (partitions, rows) =
-        (plural(version.partitions.len(), "partition"), plural(format_count(version.rows()), "row"));
+    let partitions = plural(version.partitions.len(), "partition");
+    let rows = plural(format_count(version.rows()), "row");
     let format_name = if format == ExportFormat::Csv { "CSV" } else { "Parquet" };
     println!("{partitions}, {rows}, {} of {format_name} in {}", format_bytes(total_bytes), output.display());
     if unassigned.is_empty() {

@@ -72,11 +72,13 @@ pub fn run(global: &GlobalArgs, command: DatasetCommand) -> Result<Exit, CliErro
                 edit(&client, &name, DatasetEdit::Rename(to), &outcome).await
             }
             DatasetCommand::Tag { name, tags } => {
-                let (added, removed) = (tags.into_iter().collect(), BTreeSet::new());
+                let added = tags.into_iter().collect();
+                let removed = BTreeSet::new();
                 edit(&client, &name, DatasetEdit::Tag { added, removed }, "tagged").await
             }
             DatasetCommand::Untag { name, tags } => {
-                let (added, removed) = (BTreeSet::new(), tags.into_iter().collect());
+                let added = BTreeSet::new();
+                let removed = tags.into_iter().collect();
                 edit(&client, &name, DatasetEdit::Tag { added, removed }, "untagged").await
             }
             DatasetCommand::Resolve { name, keep, replace } => {

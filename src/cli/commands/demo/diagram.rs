@@ -23,10 +23,12 @@ pub fn cluster(dead: &[NodeId]) -> String {
 pub fn side_by_side(left: &str, right: &str) -> String {
     const GAP: usize = 4;
     let width = left.lines().map(|line| line.chars().count()).max().unwrap_or(0) + GAP;
-    let (mut left, mut right) = (left.lines(), right.lines());
+    let mut left = left.lines();
+    let mut right = right.lines();
     let mut text = String::new();
     loop {
-        let (left_line, right_line) = (left.next(), right.next());
+        let left_line = left.next();
+        let right_line = right.next();
         if left_line.is_none() && right_line.is_none() {
             return text;
         }

@@ -75,7 +75,8 @@ impl RunningQuery {
             batches.push(batch.map_err(to_cli_error)?);
         }
         let schema = stream.schema().cloned().unwrap_or_else(|| Arc::new(Schema::empty()));
-        let (footer, failovers) = (stream.footer().cloned(), stream.times_resumed());
+        let footer = stream.footer().cloned();
+        let failovers = stream.times_resumed();
         stream.cancel().await;
         let footer = footer.ok_or_else(|| {
             to_cli_error(Failure::new(

@@ -41,12 +41,14 @@ pub async fn generate_data(
     out.step("Generate and ingest data", explanation).await?;
     let data = sandbox.create(arguments.days, arguments.seed).await?;
     let dates = format!("{} to {}", data.dates[0], data.dates[data.dates.len() - 1]);
-    let (csv, files) = (&data.generated, plural(format_count(data.generated.files), "CSV file"));
+    let csv = &data.generated;
+    let files = plural(format_count(data.generated.files), "CSV file");
     out.field(
         "generated",
         &format!("{} in {files}, {}, {dates}", summary::format_rows(csv.rows), format_bytes(csv.bytes)),
     )?;
-    let (partitions, rejected) = (plural(data.dates.len(), "partition"), summary::format_rows(data.rows_rejected));
+    let partitions = plural(data.dates.len(), "partition");
+    let rejected = summary::format_rows(data.rows_rejected);
     out.field("ingested", &format!("{partitions}, {}, {rejected} rejected", format_bytes(data.parquet_bytes)))?;
     Ok(data)
 }
@@ -186,8 +188,10 @@ impl<'a> Demo<'a> {
         self.out.step("Kill a second worker before repair starts", explanation).await?;
         self.kill(&workers[1])?;
         self.out.blank()?;
-        let ([first, second], lost_dates) = (workers, self.dates_stored_only_on(workers));
-        let (count, dates) = (plural(lost_dates.len(), "partition"), wrap(&lost_dates.join(" "), 50).join("\n"));
+        let [first, second] = workers;
+        let lost_dates = self.dates_stored_only_on(workers);
+        let count = plural(lost_dates.len(), "partition");
+        let dates = wrap(&lost_dates.join(" "), 50).join("\n");
         let caption = format!("{first} and {second} had both replicas of {count}:\n{dates}");
         self.out.block(Style::Plain, &diagram::side_by_side(&diagram::cluster(workers), &caption))?;
         self.out.blank()?;

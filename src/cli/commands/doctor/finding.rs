@@ -106,8 +106,9 @@ impl DoctorReport {
             }
             text.push('\n');
         }
-        let (ok, warnings, problems) =
-            (self.count(Severity::Ok), self.count(Severity::Warning), self.count(Severity::Problem));
+        let ok = self.count(Severity::Ok);
+        let warnings = self.count(Severity::Warning);
+        let problems = self.count(Severity::Problem);
         let _ = writeln!(text, "{ok} ok, {}, {}", plural(warnings, "warning"), plural(problems, "problem"));
         text
     }

@@ -15,7 +15,8 @@ use crate::cli::commands::status::can_reach;
 /// Returns a finding for each broken link, and summaries of the working and unchecked links.
 pub fn check_links(config: &Config, probes: &[Probe]) -> Vec<Finding> {
     let mut findings = Vec::new();
-    let (mut working_links, mut unchecked_links) = (Vec::new(), Vec::new());
+    let mut working_links = Vec::new();
+    let mut unchecked_links = Vec::new();
     for link in config.links().links() {
         let (a, b) = link.ends();
         match (reaches(probes, a, b), reaches(probes, b, a)) {
@@ -61,7 +62,8 @@ fn one_way_finding(config: &Config, probes: &[Probe], from: &NodeId, to: &NodeId
     if let Some(dial_target) =
         dialled.filter(|member| !member.announced_address.is_empty() && member.announced_address != member.address)
     {
-        let (configured, actual) = (&dial_target.address, &dial_target.announced_address);
+        let configured = &dial_target.address;
+        let actual = &dial_target.announced_address;
         let text = format!("one-way link: {to} dials {from} at {configured}, but its address is {actual}");
         let hint = format!("copy the same configuration file to the host of {to}, then restart {to}");
         return Finding::problem(text, hint);

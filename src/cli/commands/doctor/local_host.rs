@@ -33,8 +33,9 @@ pub fn check_configuration(global_args: &GlobalArgs, target: &Target, local_ids:
     let link_count = config.links().links().count();
     let count = config.processes.len();
     let processes = format!("{count} {}", agree(count, "process", "processes"));
-    let (file, links, fingerprint) =
-        (global_args.config_path().display().to_string(), plural(link_count, "link"), &target.fingerprint);
+    let file = global_args.config_path().display().to_string();
+    let links = plural(link_count, "link");
+    let fingerprint = &target.fingerprint;
     let mut findings =
         vec![Finding::ok(format!("{file}: {processes}, {links}, teams {teams}; fingerprint {fingerprint}"))];
     for warning in config.warnings() {

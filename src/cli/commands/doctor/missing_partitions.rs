@@ -45,7 +45,8 @@ pub fn check(config: &Config, probes: &[Probe], config_flag: &str) -> Vec<Findin
         } else {
             format!("; last stored on {last_replica_nodes}")
         };
-        let (missing_count, total) = (missing.len(), status.partitions.len());
+        let missing_count = missing.len();
+        let total = status.partitions.len();
         let message = format!(
             "no live replica for {missing_count} of {}: {}{last_stored}",
             plural(total, "partition"),

@@ -72,7 +72,9 @@ fn run_checks(global_args: &GlobalArgs, report: &mut DoctorReport) -> Result<(),
     let runtime = target::io_runtime()?;
     let (probes, data) = runtime.block_on(async {
         let data = tokio::task::spawn_blocking({
-            let (target, local, flag) = (Arc::clone(&target), local_ids.clone(), flag.clone());
+            let target = Arc::clone(&target);
+            let local = local_ids.clone();
+            let flag = flag.clone();
             move || {
                 let unassigned = unassigned_days::find_local(&target.config);
                 (data::check_data(&target.config, &local, &unassigned, &flag), unassigned)

@@ -98,7 +98,8 @@ fn is_reachable_from_any(probes: &[Probe], id: &NodeId) -> bool {
 
 /// Checks a node that responded or has no usable address. Returns `None` for cases that are reported elsewhere.
 fn check_node(target: &Target, probe: &Probe) -> Option<Finding> {
-    let (id, host) = (&probe.id, &probe.host);
+    let id = &probe.id;
+    let host = &probe.host;
     let address = probe.address.as_deref().unwrap_or_default();
     match &probe.outcome {
         ProbeOutcome::Responded { status, .. } if status.process_id != *id => {
@@ -139,7 +140,8 @@ fn check_status(target: &Target, probe: &Probe, status: &NodeStatus, clock: &Clo
                 "these keys must match on every host; copy the same configuration file to each, then restart {id}"
             ),
         };
-        let (version, keys) = (&status.version, differing_keys.join(", "));
+        let version = &status.version;
+        let keys = differing_keys.join(", ");
         let text = format!("{id} {location} has a different configuration (version {version}): {keys}");
         return Finding::problem(text, hint);
     }

@@ -153,7 +153,8 @@ async fn probe_address(target: &Target, address: &str) -> ProbeOutcome {
     };
     let mut best_sample: Option<(NodeStatus, ClockOffset)> = None;
     for _ in 0..CLOCK_SAMPLES {
-        let (sent_at_us, start) = (micros(os::unix_time()), Instant::now());
+        let sent_at_us = micros(os::unix_time());
+        let start = Instant::now();
         let status = match client.status(PROBE_TIMEOUT).await {
             Ok(status) => status,
             Err(_) if best_sample.is_some() => break,

@@ -73,7 +73,8 @@ impl Import<'_> {
     }
 
     async fn add_directory(&mut self, source: &ParsedDirectory) -> Result<Exit, CliError> {
-        let (schema, replace) = (&source.cache.manifest().schema, self.options.replace);
+        let schema = &source.cache.manifest().schema;
+        let replace = self.options.replace;
         if let Some(Err(difference)) = self.appended_schema(replace).map(|table| table.merged_with(schema)) {
             let message = format!("nothing was added: the rows do not fit table {:?}: {difference}", self.table);
             return Err(CliError::new(Exit::USAGE, message).hint("choose another --table, or use --replace"));
@@ -164,14 +165,16 @@ impl ParsedDirectory {
 
     /// Prints the skipped files and the number of rejected rows. Returns whether there were any.
     pub fn report_problems(&self) -> bool {
-        let (directory, skipped) = (&self.root, self.skipped_files());
+        let directory = &self.root;
+        let skipped = self.skipped_files();
         for (path, reason) in skipped.iter().take(SKIPPED_FILES_SHOWN) {
             eprintln!("skipped {}: {reason}", directory.join(path).display());
         }
         let rejected = self.cache.manifest().rejects.as_ref().map_or(0, |rejects| rejects.rows);
         let has_problems = !skipped.is_empty() || rejected > 0;
         if has_problems {
-            let (files, rows) = (plural(skipped.len(), "file"), plural(format_count(rejected), "row"));
+            let files = plural(skipped.len(), "file");
+            let rows = plural(format_count(rejected), "row");
             eprintln!("{files} skipped, {rows} rejected; run `overlay-ingest {}` for details", directory.display());
         }
         has_problems
@@ -180,7 +183,8 @@ impl ParsedDirectory {
 
 /// Brings the Parquet cache in `directory` up to date and opens it.
 fn build_cache(dataset: &Dataset, directory: &Path) -> Result<Cache, Error> {
-    let (range, layout) = (DateRange::ALL, Layout::default());
+    let range = DateRange::ALL;
+    let layout = Layout::default();
     ingest(
         dataset,
         &RunOptions { cache: directory.to_owned(), range, layout, force: false },

@@ -78,7 +78,8 @@ impl Downloader {
             _ => return Err(format!("the server responded with {}", response.status()).into()),
         }
         let etag = response.headers().get("etag").cloned();
-        let (mut body, mut content) = (response.into_body().bytes_stream(), Vec::new());
+        let mut body = response.into_body().bytes_stream();
+        let mut content = Vec::new();
         while let Some(bytes) = body.try_next().await? {
             content.extend_from_slice(&bytes);
             if content.len() > FILE_BYTES_MAX {

@@ -108,7 +108,8 @@ impl Feed<'_> {
     async fn import_range(&mut self, hours: RangeInclusive<i64>) -> Pass {
         let style = ProgressStyle::with_template("{msg} {bar:24} {pos}/{len} hours  {eta} left");
         let bar = ProgressBar::new(hours.clone().count() as u64).with_style(style.expect("the template is valid"));
-        let (mut pass, mut failures) = (Pass::default(), 0);
+        let mut pass = Pass::default();
+        let mut failures = 0;
         for hour in hours.clone() {
             bar.set_message(hour_name(hour));
             let outcome = self.import_hour(hour, &bar).await;
@@ -138,7 +139,8 @@ impl Feed<'_> {
 
     /// Returns `None` if the server has no file of this hour, or a damaged one, which must not hold up later hours.
     async fn import_hour(&mut self, hour: i64, bar: &ProgressBar) -> Result<Option<RowCounts>, CliError> {
-        let (day, mut etags) = (date_of(hour), self.etags.get(&hour).cloned().unwrap_or_default());
+        let day = date_of(hour);
+        let mut etags = self.etags.get(&hour).cloned().unwrap_or_default();
         let paths = FILES.map(|(name, _)| format!("{}/{day}/{name}_{day}{:02}.dat", day.ymd().0, hour.rem_euclid(24)));
         let get = |file: usize| self.downloader.get(&paths[file], etags[file].as_ref());
         let downloads: [Download; 2] = tokio::try_join!(get(0), get(1))?.into();
@@ -206,7 +208,8 @@ impl Feed<'_> {
 
     /// Returns the valid stored readings of an hour, as they would be if AirNow had withdrawn them.
     async fn stored_as_withdrawn(&self, hour: i64) -> Result<RecordBatch, CliError> {
-        let (Import { client, table, .. }, mut batches) = (self.import, Vec::new());
+        let Import { client, table, .. } = self.import;
+        let mut batches = Vec::new();
         if self.table_exists {
             let columns = readings::columns().iter().map(|column| match column.name.as_str() {
                 "value" => "NULL::float8 AS value",
@@ -214,7 +217,8 @@ impl Feed<'_> {
                 "flag" => "'withdrawn' AS flag",
                 name => name,
             });
-            let (columns, start) = (columns.collect::<Vec<_>>().join(", "), hour_name(hour));
+            let columns = columns.collect::<Vec<_>>().join(", ");
+            let start = hour_name(hour);
             let covered = format!("utc BETWEEN '{start}:00:00Z' AND '{start}:59:59Z'");
             let sql = format!("SELECT {columns} FROM {table} WHERE source = '{AIRNOW_FEED}' AND valid AND {covered}");
             let spec = QuerySpec { cancel_on_disconnect: true, ..QuerySpec::new(QueryKind::Sql(sql)) };
@@ -234,7 +238,8 @@ impl Feed<'_> {
         let input = Input::Batches(Box::new(RecordBatchIterator::new([Ok(rows.clone())], rows.schema())));
         let existing = Some(ExistingTable { schema: self.schema.clone(), sources: BTreeSet::new() });
         let prepared = prepare(input, Options { existing, ..Options::default() }).await?;
-        let (client, cache) = (self.import.client, &prepared.cache);
+        let client = self.import.client;
+        let cache = &prepared.cache;
         let partitions = cache.manifest().partitions.iter().map(|entry| entry.id).collect();
         let addition = self.import.addition(Rows {
             cache,
@@ -271,14 +276,16 @@ fn merge(
     withdrawn: RecordBatch,
     [hourly_data, observations]: [Option<RecordBatch>; 2],
 ) -> Result<RecordBatch, ArrowError> {
-    let (schema, observations) = (withdrawn.schema(), observations.unwrap_or_else(|| withdrawn.slice(0, 0)));
+    let schema = withdrawn.schema();
+    let observations = observations.unwrap_or_else(|| withdrawn.slice(0, 0));
     let readings = match hourly_data {
         Some(readings) => readings,
         None => filter_record_batch(&observations, observations["valid"].as_boolean())?,
     };
     let count = withdrawn.num_rows() + readings.num_rows();
     let all = concat_batches(&schema, [&withdrawn, &readings, &observations])?;
-    let (ids, latitudes) = (all["site_id"].as_string::<i32>(), &all["latitude"]);
+    let ids = all["site_id"].as_string::<i32>();
+    let latitudes = &all["latitude"];
     let located: HashMap<_, _> =
         (0..ids.len()).filter(|row| latitudes.is_valid(*row)).map(|row| (ids.value(row), row)).collect();
     let sites: UInt64Array = (0..count).map(|row| *located.get(ids.value(row)).unwrap_or(&row) as u64).collect();

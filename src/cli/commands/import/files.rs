@@ -44,9 +44,11 @@ pub async fn stage(
         STDIN => Input::Reader { name: "stdin".to_owned(), reader: Box::new(std::io::stdin()) },
         _ => Input::Location(location.clone()),
     };
-    let (inputs, temp_dir, progress) =
-        (locations.iter().map(input).collect(), temp_dir()?, Arc::new(ImportProgress::new()));
-    let (cancel, shown) = (Arc::clone(&options.cancel), Arc::clone(&progress));
+    let inputs = locations.iter().map(input).collect();
+    let temp_dir = temp_dir()?;
+    let progress = Arc::new(ImportProgress::new());
+    let cancel = Arc::clone(&options.cancel);
+    let shown = Arc::clone(&progress);
     let options = Options {
         planner: Some(Arc::new(EnginePlanner)),
         progress: Some(Arc::new(move |update| shown.show(update))),
@@ -173,7 +175,8 @@ impl Import<'_> {
     async fn add_tags(&self) -> Result<(), CliError> {
         let added: BTreeSet<String> = self.options.tags.iter().cloned().collect();
         if self.entry.as_ref().is_some_and(|entry| !added.is_subset(&entry.tags)) {
-            let (edit, failed) = (DatasetEdit::Tag { added, removed: BTreeSet::new() }, to_cli_error(self.client));
+            let edit = DatasetEdit::Tag { added, removed: BTreeSet::new() };
+            let failed = to_cli_error(self.client);
             let change = new_change_id().map_err(&failed)?;
             self.interrupt.guard(self.client.edit_dataset(&self.table, &edit, change)).await?.map_err(failed)?;
         }

@@ -79,7 +79,9 @@ impl FinishedFiles {
 
 fn quiet_period(path: &Path) -> Duration {
     let is_unterminated = || -> io::Result<bool> {
-        let (mut file, mut head, mut last) = (File::open(path)?, Vec::new(), [0]);
+        let mut file = File::open(path)?;
+        let mut head = Vec::new();
+        let mut last = [0];
         (&file).take(HEAD_BYTES).read_to_end(&mut head)?;
         file.seek(SeekFrom::End(-1))?;
         file.read_exact(&mut last)?;
@@ -103,8 +105,10 @@ mod tests {
         for (path, content) in paths.iter().zip(["PAR1\0", "", "\n", "no line end"]) {
             fs::write(path, content).unwrap();
         }
-        let (mut tracker, start) = (FinishedFiles::default(), Instant::now());
-        let (mut reports, mut finished) = (Vec::new(), Vec::new());
+        let mut tracker = FinishedFiles::default();
+        let start = Instant::now();
+        let mut reports = Vec::new();
+        let mut finished = Vec::new();
         for second in 0..30 {
             if second < 10 {
                 fs::write(&paths[1], "\n".repeat(second + 1)).unwrap();

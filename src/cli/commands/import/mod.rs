@@ -79,7 +79,8 @@ pub fn run(global: &GlobalArgs, ImportArgs { paths, table, options, feed }: Impo
     }
     let given = Options { allows_rejects: options.rejects.is_some(), ..options.spec.to_options()? };
     let directory = directory::recognize(&paths, &options)?;
-    let (interrupt, runtime) = (Interrupt::listen(CLEANUP_TIMEOUT)?, target::io_runtime()?);
+    let interrupt = Interrupt::listen(CLEANUP_TIMEOUT)?;
+    let runtime = target::io_runtime()?;
     let client = target::leader_client(global, &runtime);
     let outcome = runtime.block_on(async {
         if options.dry_run {
@@ -91,7 +92,8 @@ pub fn run(global: &GlobalArgs, ImportArgs { paths, table, options, feed }: Impo
             let entry = interrupt.guard(tokio::time::timeout(LOOKUP_TIMEOUT, entry)).await?.ok().flatten();
             return files::dry_run(&paths, &given, entry.as_ref(), options.replace, &interrupt).await;
         }
-        let (client, config_flag) = (&client?, target::config_flag(global));
+        let client = &client?;
+        let config_flag = target::config_flag(global);
         let mut import =
             Import { client, interrupt: &interrupt, options: &options, table, given, config_flag, entry: None };
         import.fetch_entry().await?;

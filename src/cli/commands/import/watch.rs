@@ -35,7 +35,8 @@ struct Watcher<'a, 'b> {
 /// Runs until it is interrupted.
 pub(super) async fn run(import: &mut Import<'_>, locations: &[String]) -> Result<Exit, CliError> {
     eprintln!("watching {}; press Ctrl-C to stop", locations.join(" "));
-    let (interrupt, mut last_listing_error) = (import.interrupt, String::new());
+    let interrupt = import.interrupt;
+    let mut last_listing_error = String::new();
     let (tracker, written, handled, imported) = Default::default();
     let mut watcher = Watcher { import, locations, tracker, is_airnow: false, written, handled, imported };
     loop {
@@ -82,7 +83,8 @@ impl Watcher<'_, '_> {
 
     /// Writes the days of the finished files that have changed since the last call.
     async fn add_airnow(&mut self, mut dataset: Dataset, finished: &[FileState]) -> Result<(), CliError> {
-        let (root, paths) = (dataset.root.clone(), finished.iter().map(|file| &file.path).collect::<BTreeSet<_>>());
+        let root = dataset.root.clone();
+        let paths = finished.iter().map(|file| &file.path).collect::<BTreeSet<_>>();
         dataset.retain_files(|file| paths.contains(&root.join(&file.path)));
         let source = ParsedDirectory::parse(dataset.clone(), self.import.interrupt).await?;
         // A file that was reopened while it was parsed may end in the middle of a row.

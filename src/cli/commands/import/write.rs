@@ -59,9 +59,12 @@ impl Import<'_> {
 
     /// Writes the rows in one atomic change. Returns whether some were omitted because they have expired.
     pub(super) async fn write(&mut self, rows: Rows<'_>) -> Result<bool, CliError> {
-        let (cache, addition) = (rows.cache, self.addition(rows)?);
-        let (schema, flag) = (&cache.manifest().schema, &self.config_flag);
-        let (uploaded, started) = (UploadCount::default(), Instant::now());
+        let cache = rows.cache;
+        let addition = self.addition(rows)?;
+        let schema = &cache.manifest().schema;
+        let flag = &self.config_flag;
+        let uploaded = UploadCount::default();
+        let started = Instant::now();
         let outcome = self.upload(cache, addition, &uploaded).await?;
         self.print_outcome(schema, &outcome, &uploaded, started.elapsed());
         if outcome.nodes_notified == 1 && outcome.replicas > 0 && !outcome.summary.is_unchanged() {
@@ -95,7 +98,8 @@ impl Import<'_> {
     ) -> Result<AddOutcome, CliError> {
         let entries = &cache.manifest().partitions;
         let (rows, bytes) = entries.iter().fold((0, 0), |sum, entry| (sum.0 + entry.rows, sum.1 + entry.file_bytes));
-        let (progress, rows_per_byte) = (ImportProgress::new(), rows as f64 / bytes.max(1) as f64);
+        let progress = ImportProgress::new();
+        let rows_per_byte = rows as f64 / bytes.max(1) as f64;
         let show_progress = async {
             loop {
                 tokio::time::sleep(PROGRESS_INTERVAL).await;
@@ -128,7 +132,9 @@ impl Import<'_> {
     }
 
     fn print_outcome(&self, schema: &TableSchema, outcome: &AddOutcome, uploaded: &UploadCount, elapsed: Duration) {
-        let (name, summary, is_air_quality) = (&self.table, &outcome.summary, observations::is_table(schema));
+        let name = &self.table;
+        let summary = &outcome.summary;
+        let is_air_quality = observations::is_table(schema);
         // The summary counts the dates on which partitions start.
         let span = schema.granularity.map(|unit| plural(summary.days, &unit.max(Granularity::Day).to_string()));
         let size = span.into_iter().chain([plural(format_count(summary.rows), "row")]).collect::<Vec<_>>().join(", ");

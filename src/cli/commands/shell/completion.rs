@@ -122,7 +122,8 @@ mod tests {
     fn complete(line: &str) -> Vec<String> {
         let columns = [["sensors", "pm2.5 (µg)"], ["sensors", "order"], ["sites", "pm_class"]];
         let columns = columns.map(|row| row.map(str::to_owned).to_vec());
-        let (position, line) = (line.find('|').unwrap(), line.replace('|', ""));
+        let position = line.find('|').unwrap();
+        let line = line.replace('|', "");
         let (start, words) = candidates(&line, position, &columns);
         words.iter().map(|word| format!("{}{word}", &line[..start])).collect()
     }

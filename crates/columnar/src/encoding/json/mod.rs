@@ -50,7 +50,8 @@ impl Encoding for JsonEncoding {
     }
 
     fn decode(&self, bytes: &[u8], metas: &[ChunkMeta], schema: &SchemaRef) -> Result<Vec<RecordBatch>, DecodeError> {
-        let (mut batches, mut rest) = (Vec::with_capacity(metas.len()), bytes);
+        let mut batches = Vec::with_capacity(metas.len());
+        let mut rest = bytes;
         for meta in metas {
             let length = usize::try_from(meta.bytes).unwrap_or(usize::MAX);
             let Some((array, after)) = rest.split_at_checked(length) else { break };

@@ -26,7 +26,8 @@ pub(super) fn replacements(values: &ArrayRef) -> Result<Option<StringArray>, Arr
     match values.data_type() {
         interval if is_interval(interval) => format_selected(values, |_| true).map(Some),
         data_type @ DataType::Timestamp(unit, _) if has_named_time_zone(data_type) => {
-            let (counts, units_per_second) = (cast(values, &DataType::Int64)?, 1_000_000_000 / unit_nanos(*unit));
+            let counts = cast(values, &DataType::Int64)?;
+            let units_per_second = 1_000_000_000 / unit_nanos(*unit);
             let counts = counts.as_primitive::<Int64Type>();
             let is_before_cutoff = |row| counts.value(row) < WHOLE_MINUTE_OFFSETS_FROM_S * units_per_second;
             if !(0..counts.len()).any(is_before_cutoff) {

@@ -44,7 +44,8 @@ pub(super) fn name_bytes(name: &str) -> u64 {
 pub(super) fn value_bytes(field: &FieldRef, values: &ArrayRef) -> Result<Vec<u64>, ArrowError> {
     let options = EncoderOptions::default();
     let mut column = JsonColumn::new(0, field, values, &options)?;
-    let (mut buffer, prefix_len) = (Vec::new(), column.prefix.len());
+    let mut buffer = Vec::new();
+    let prefix_len = column.prefix.len();
     let bytes = (0..values.len()).map(|row| {
         buffer.clear();
         column.write(row, &mut buffer);
@@ -113,7 +114,8 @@ mod tests {
             writer.write(&part).unwrap();
             writer.write(&part).unwrap();
             writer.finish().unwrap();
-            let (mut actual, mut is_first) = (vec![b'['], true);
+            let mut actual = vec![b'['];
+            let mut is_first = true;
             super::append_rows(&part, &mut is_first, &mut actual).unwrap();
             super::append_rows(&part, &mut is_first, &mut actual).unwrap();
             actual.push(b']');

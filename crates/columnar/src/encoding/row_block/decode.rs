@@ -49,7 +49,9 @@ impl<'a> Block<'a> {
         if rows == (0..self.header.rows) {
             return BlockPart { block: self, rows, runs: 0..run_lengths.len(), run_rows: Cow::Borrowed(run_lengths) };
         }
-        let (mut first_run, mut run_rows, mut start) = (0, Vec::new(), 0);
+        let mut first_run = 0;
+        let mut run_rows = Vec::new();
+        let mut start = 0;
         for (run, count) in run_lengths.iter().enumerate() {
             let end = start + *count as usize;
             let overlap = rows.end.min(end).saturating_sub(rows.start.max(start));
@@ -187,7 +189,8 @@ impl<'a> JoinedColumn<'a> {
     where
         K::Native: Integer,
     {
-        let (mut string_bytes, mut all_lengths) = (Vec::new(), Vec::new());
+        let mut string_bytes = Vec::new();
+        let mut all_lengths = Vec::new();
         let mut strings_max = u64::MAX;
         for (_, view) in self.views() {
             if let Body::Strings { lengths, bytes, .. } = &view.body {

@@ -63,7 +63,8 @@ pub(super) fn write<T: Integer>(values: &[T], is_skipped: Option<&dyn Fn(usize) 
 }
 
 fn write_all<T: Integer>(values: &[T], out: &mut Vec<u8>) {
-    let (mut min, mut max) = (i64::MAX, i64::MIN);
+    let mut min = i64::MAX;
+    let mut max = i64::MIN;
     for value in values {
         min = min.min(value.widened());
         max = max.max(value.widened());
@@ -86,7 +87,8 @@ fn write_all<T: Integer>(values: &[T], out: &mut Vec<u8>) {
 /// Encodes values given as `codes` into an ascending `dictionary`. An out-of-bounds code means null and decodes as the
 /// minimum. The minimum, maximum and step are computed from the dictionary, which is shorter than `codes`.
 pub(super) fn write_codes(dictionary: &[i64], codes: impl ExactSizeIterator<Item = usize> + Clone, out: &mut Vec<u8>) {
-    let (min, max) = (dictionary.first().copied().unwrap_or(0), dictionary.last().copied().unwrap_or(0));
+    let min = dictionary.first().copied().unwrap_or(0);
+    let max = dictionary.last().copied().unwrap_or(0);
     let spread = max.wrapping_sub(min) as u64;
     let mut steps: Vec<u64> = dictionary.iter().map(|number| number.wrapping_sub(min) as u64).collect();
     let mut step = divide(common_step(steps.iter().copied(), spread), &mut steps);
@@ -169,7 +171,8 @@ pub(super) struct EncodedIntegers<'a> {
 impl<'a> EncodedIntegers<'a> {
     /// Parses the next `count` integers from `input` without decoding them.
     pub fn parse(input: &mut Input<'a>, count: usize) -> Result<EncodedIntegers<'a>, String> {
-        let (min, step) = (i64::from_le_bytes(input.read_array()?), i64::from_le_bytes(input.read_array()?));
+        let min = i64::from_le_bytes(input.read_array()?);
+        let step = i64::from_le_bytes(input.read_array()?);
         let [width] = input.read_array()?;
         if ![0, 1, 2, 4, 8].contains(&width) {
             return Err(format!("invalid integer width of {width} bytes; expected 0, 1, 2, 4 or 8"));
@@ -202,7 +205,8 @@ impl<'a> EncodedIntegers<'a> {
     /// Decodes the values, applies `convert` and appends the results. The compiler fuses decoding and conversion into
     /// one loop.
     pub fn decode_into<T: Integer, U: Clone>(&self, convert: impl Fn(T) -> U, out: &mut Vec<U>) {
-        let (min, step) = (T::narrowed(self.min), T::narrowed(self.step));
+        let min = T::narrowed(self.min);
+        let step = T::narrowed(self.step);
         let number = |steps: i64| convert(T::stepped(min, step, T::narrowed(steps)));
         match self.width {
             0 => out.extend(std::iter::repeat_n(convert(min), self.count)),

@@ -182,7 +182,8 @@ fn write_part(first_row: usize, rows: usize, block: &Bytes, out: &mut EncodedByt
 
 /// Decodes one batch per entry of `metas`. Also returns the number of rows left over.
 fn read_chunks(bytes: &[u8], metas: &[ChunkMeta], schema: &SchemaRef) -> Result<(Vec<RecordBatch>, u64), String> {
-    let (mut input, mut parts) = (Input::new(bytes), Vec::new());
+    let mut input = Input::new(bytes);
+    let mut parts = Vec::new();
     while !input.is_empty() {
         parts.push(read_part(&mut input, schema)?);
     }
@@ -193,7 +194,9 @@ fn read_chunks(bytes: &[u8], metas: &[ChunkMeta], schema: &SchemaRef) -> Result<
 }
 
 fn read_part<'a>(input: &mut Input<'a>, schema: &'a SchemaRef) -> Result<(Block<'a>, Range<usize>), String> {
-    let (first_row, rows, length) = (input.read_count()?, input.read_count()?, input.read_count()?);
+    let first_row = input.read_count()?;
+    let rows = input.read_count()?;
+    let length = input.read_count()?;
     let block = Block::parse(input.read_bytes(length)?, schema)?;
     match first_row.checked_add(rows).filter(|end| *end <= block.rows()) {
         Some(end) => Ok((block, first_row..end)),
@@ -233,7 +236,9 @@ impl PackedRows {
     pub fn next_batch(&mut self, schema: &SchemaRef, rows_min: usize) -> Result<RecordBatch, DecodeError> {
         let bytes = &self.unread.to_contiguous();
         let read = || {
-            let (mut input, mut parts, mut count) = (Input::new(bytes), Vec::new(), 0);
+            let mut input = Input::new(bytes);
+            let mut parts = Vec::new();
+            let mut count = 0;
             while count < rows_min && !input.is_empty() {
                 let (block, rows) = read_part(&mut input, schema)?;
                 count += rows.len();
@@ -244,7 +249,8 @@ impl PackedRows {
         };
         let (batch, bytes_left) =
             catch_decode_panic(NAME, bytes, || Ok(read()))?.map_err(|reason| decode_error(bytes, reason))?;
-        let (expected, actual) = (self.rows_left, batch.num_rows() as u64);
+        let expected = self.rows_left;
+        let actual = batch.num_rows() as u64;
         if actual > expected || (bytes_left == 0 && actual < expected) {
             return Err(DecodeError::CountMismatch { quantity: "rows remaining in the message", expected, actual });
         }

@@ -154,7 +154,8 @@ impl RowBlock {
                 (own.name(), own.data_type()) == (other.name(), other.data_type())
                     && (other.is_nullable() || !own.is_nullable())
             };
-            let (own, other) = (self.schema.fields(), schema.fields());
+            let own = self.schema.fields();
+            let other = schema.fields();
             if own.len() != other.len() || !own.iter().zip(other).all(is_compatible) {
                 return None;
             }

@@ -62,7 +62,8 @@ impl<'a> Block<'a> {
         if input.read_array()? != MAGIC {
             return Err("not a row block, or written by another version of the format".to_owned());
         }
-        let (rows, run_count) = (input.read_count()?, input.read_count()?);
+        let rows = input.read_count()?;
+        let run_count = input.read_count()?;
         if rows > BLOCK_ROWS_MAX || run_count > rows {
             return Err(format!("invalid block header: {} in {run_count} runs", plural(rows, "row")));
         }

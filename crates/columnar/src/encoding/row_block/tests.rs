@@ -158,7 +158,8 @@ fn strings_round_trip_without_unused_dictionary_values() {
     check_key_type::<UInt32Type>(&strings, &keys);
     check_key_type::<UInt64Type>(&strings, &keys);
     round_trip_width(dictionary::<Int32Type>(&[], &[None, None]));
-    let (first, last) = ("a", "b");
+    let first = "a";
+    let last = "b";
     let nulls = StringArray::from(vec![Some(first), None, Some(last)]);
     round_trip_width(
         DictionaryArray::<Int32Type>::try_new(vec![0, 1, 2, 1].into(), Arc::new(nulls)).expect("valid keys"),
@@ -236,7 +237,8 @@ fn dictionary_codes_round_trip_as_their_values() {
                 .collect();
             let column = DictionaryCodes { dictionary: Arc::clone(dictionary), codes };
             let decoded = batch(vec![column.decode().expect("valid codes")]);
-            let (schema, rows) = (decoded.schema(), decoded.num_rows());
+            let schema = decoded.schema();
+            let rows = decoded.num_rows();
             let input = RowsByRun { schema, rows, runs: Vec::new(), columns: vec![BlockColumn::Codes(column)] };
             let bytes = encode(&input);
             assert_eq!(
@@ -298,7 +300,8 @@ fn decodes_parts_of_several_blocks_as_one_batch() {
         let schema = Arc::clone(blocks[0].schema());
         let parsed: Vec<read::Block<'_>> =
             blocks.iter().map(|block| read::Block::parse(block.bytes(), &schema).expect("the block parses")).collect();
-        let (mut parts, mut expected) = (Vec::new(), Vec::new());
+        let mut parts = Vec::new();
+        let mut expected = Vec::new();
         for (parsed, block) in parsed.iter().zip(&blocks) {
             let start = if random.bool() { 0 } else { random.usize(0..=block.rows()) };
             let end = if random.bool() { block.rows() } else { random.usize(start..=block.rows()) };
@@ -366,7 +369,8 @@ fn mutated_block_is_rejected_or_decodes() {
         assert!(!open_and_read(bytes[..length].to_vec(), &rows.schema), "truncated to {length} bytes");
     }
     assert!(!open_and_read([bytes.as_slice(), &[0]].concat(), &rows.schema), "one trailing byte");
-    let (mut accepted, mut rejected) = (0, 0);
+    let mut accepted = 0;
+    let mut rejected = 0;
     for seed in 0..20_000 {
         let mut random = Rng::with_seed(seed);
         let mut mutated = bytes.clone();

@@ -33,7 +33,8 @@ pub(in crate::encoding) fn arrow_value_bytes(values: &ArrayRef) -> Vec<u64> {
             values.as_binary_view().views().iter().map(|view| 17 + u64::from(*view as u32)).collect()
         }
         DataType::Dictionary(key, _) => {
-            let (dictionary, key_bytes) = (values.as_any_dictionary(), 1 + key_bytes(key));
+            let dictionary = values.as_any_dictionary();
+            let key_bytes = 1 + key_bytes(key);
             if dictionary.values().is_empty() {
                 return vec![key_bytes; values.len()];
             }

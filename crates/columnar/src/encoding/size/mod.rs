@@ -86,7 +86,8 @@ impl Size {
 
     /// Returns how many of `rows` rows fit in `bytes`, by binary search.
     pub fn rows_that_fit(self, rows: u64, bytes: u64) -> u64 {
-        let (mut fits, mut too_many) = (0, rows + 1);
+        let mut fits = 0;
+        let mut too_many = rows + 1;
         while fits + 1 < too_many {
             let middle = fits + (too_many - fits) / 2;
             match self.bytes_for(middle) <= bytes {
@@ -215,7 +216,8 @@ fn exact_row_bytes(row: &RecordBatch, encoding: &dyn Encoding) -> Result<u64, Po
     if bytes <= ROW_BYTES_MAX {
         return Ok(bytes);
     }
-    let (schema, mut largest) = (row.schema(), (0, ""));
+    let schema = row.schema();
+    let mut largest = (0, "");
     for (field, values) in schema.fields().iter().zip(row.columns()) {
         let bytes = encoding.value_bytes(field, values)?.first().copied().unwrap_or(0);
         largest = largest.max((bytes, field.name().as_str()));
@@ -241,7 +243,9 @@ pub fn split_by_size(
 /// Bounds the size of a block's rows from its longest strings. Returns `None` if the bound is unknown or exceeds
 /// [`ORDINARY_ROW_BYTES`] per row.
 fn estimate_block(block: &RowBlock, encoding: &(impl Measure + ?Sized)) -> Option<Size> {
-    let (mut per_row, mut variable_total, mut variable_row_max) = (encoding.row_bytes(block.schema()), 0, 0);
+    let mut per_row = encoding.row_bytes(block.schema());
+    let mut variable_total = 0;
+    let mut variable_row_max = 0;
     for (field, dictionary) in block.schema().fields().iter().zip(block.dictionaries().ok()?) {
         let Some(strings) = dictionary else {
             per_row += encoding.fixed_bytes(field.data_type())?;

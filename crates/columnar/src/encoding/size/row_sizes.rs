@@ -41,7 +41,8 @@ pub(super) struct SizedRange {
 
 impl SizedRows {
     pub fn new(batch: &RecordBatch, encoding: &dyn Encoding) -> Result<SizedRows, ArrowError> {
-        let (mut per_row, mut variable_columns) = (encoding.row_bytes(&batch.schema()), Vec::new());
+        let mut per_row = encoding.row_bytes(&batch.schema());
+        let mut variable_columns = Vec::new();
         for (field, values) in batch.schema().fields().iter().zip(batch.columns()) {
             if let Some(bytes) = encoding.fixed_bytes(field.data_type()) {
                 per_row += bytes;
@@ -72,7 +73,8 @@ impl SizedRows {
     /// Adds a row to the portion with the given number. Returns two counts of variable-width bytes: those that the row
     /// adds to the portion, and those that it would need if it shared no values with other rows.
     fn add(&mut self, row: usize, portion: u32) -> (u64, u64) {
-        let (mut added, mut standalone) = (0, 0);
+        let mut added = 0;
+        let mut standalone = 0;
         for column in &mut self.variable_columns {
             match column {
                 VaryingSize::ByRow(bytes) => {
@@ -95,10 +97,15 @@ impl SizedRows {
     /// Splits the rows into portions. The size limit of a portion is the larger of `bytes_max` and the size of its
     /// first row plus [`EXTRA_PORTION_BYTES`].
     pub fn split(mut self, bytes_max: u64) -> Vec<SizedRange> {
-        let (frame, per_row) = (self.frame, self.per_row);
-        let (mut portions, mut current): (Vec<SizedRange>, u32) = (Vec::new(), 1);
+        let frame = self.frame;
+        let per_row = self.per_row;
+        let mut portions: Vec<SizedRange> = Vec::new();
+        let mut current: u32 = 1;
         // The state of the current portion.
-        let (mut start, mut variable_total, mut variable_row_max, mut first_row_bytes) = (0, 0, 0, 0);
+        let mut start = 0;
+        let mut variable_total = 0;
+        let mut variable_row_max = 0;
+        let mut first_row_bytes = 0;
         let sized_range = |rows: Range<usize>, variable_total, variable_row_max| SizedRange {
             rows,
             size: Size::Rows { frame, per_row, variable_total, variable_row_max },

@@ -16,7 +16,8 @@ fn rows_with_string(text: String) -> RowSlice {
 fn rejects_row_above_3_mib_and_names_its_column() {
     // Column names, the schema and padding count toward the limit. The error must report the row's size, which is just
     // above 3 MiB (3,145,728 bytes) and therefore starts with the digits 31457.
-    let (fits, too_large) = ("x".repeat((3 << 20) - 4_096), "x".repeat((3 << 20) + 1));
+    let fits = "x".repeat((3 << 20) - 4_096);
+    let too_large = "x".repeat((3 << 20) + 1);
     for entry in ENCODINGS {
         let encoding = (entry.make)();
         assert_eq!(

@@ -313,8 +313,9 @@ impl AccumulatorColumn {
                 }
             }
             AccumulatorColumn::Floats { sums, .. } => {
-                let (count, high, low) =
-                    (count_values(next_column()?)?, integer_values(next_column()?)?, integer_values(next_column()?)?);
+                let count = count_values(next_column()?)?;
+                let high = integer_values(next_column()?)?;
+                let low = integer_values(next_column()?)?;
                 let inexact_sums = non_null(next_column()?)?.as_primitive::<Float64Type>().values();
                 for (row, group) in rows {
                     let units = from_halves(high[row], low[row]);
@@ -323,10 +324,12 @@ impl AccumulatorColumn {
                 }
             }
             AccumulatorColumn::Integers { sums, .. } => {
-                let (count, high, low) =
-                    (count_values(next_column()?)?, integer_values(next_column()?)?, integer_values(next_column()?)?);
+                let count = count_values(next_column()?)?;
+                let high = integer_values(next_column()?)?;
+                let low = integer_values(next_column()?)?;
                 for (row, group) in rows {
-                    let (sum, added) = (&mut sums[group], from_halves(high[row], low[row]));
+                    let sum = &mut sums[group];
+                    let added = from_halves(high[row], low[row]);
                     sum.0 = sum.0.checked_add(count[row]).ok_or_else(overflow_error)?;
                     sum.1 = sum.1.checked_add(added).ok_or_else(overflow_error)?;
                 }

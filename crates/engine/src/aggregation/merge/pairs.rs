@@ -73,11 +73,13 @@ mod tests {
 
     #[test]
     fn assigns_ids_in_order_of_first_appearance() {
-        let (mut pairs, mut expected) = (PairInterner::default(), HashMap::new());
+        let mut pairs = PairInterner::default();
+        let mut expected = HashMap::new();
         let mut random = fastrand::Rng::with_seed(1);
         let mut random_near = |bound: usize| random.u32(bound as u32 - 20..bound as u32 + 20);
         for _ in 0..5_000 {
-            let (pair, next) = ((random_near(DIRECT_GROUPS_MAX), random_near(DIRECT_IDS_MAX)), expected.len() as u32);
+            let pair = (random_near(DIRECT_GROUPS_MAX), random_near(DIRECT_IDS_MAX));
+            let next = expected.len() as u32;
             let id = pairs.intern(pair.0, pair.1);
             assert_eq!((id, pairs.pairs_by_id[id as usize]), (*expected.entry(pair).or_insert(next), pair));
         }

@@ -358,7 +358,9 @@ impl LeafReader {
                 for result in results {
                     let path = self.paths_by_partition.get(&result.partition);
                     let route = path.map_or_else(Vec::new, |path| path.nodes().to_vec());
-                    let (node, code, message) = (Some(result.node), FailureKind::DataLoss, message.clone());
+                    let node = Some(result.node);
+                    let code = FailureKind::DataLoss;
+                    let message = message.clone();
                     self.corrupt_partitions.insert(result.partition);
                     self.gaps.insert(result.partition, Gap { node, route, code, message });
                 }

@@ -135,11 +135,14 @@ impl PartitionProgress {
 
     /// Checks that the zone can have `rows` rows, which is the count of one result or of all its parts so far.
     fn check_rows(&self, result: &ZoneResult, rows: u64) -> Result<(), Violation> {
-        let (scanned, max) = (result.rows_scanned, self.rows_max());
+        let scanned = result.rows_scanned;
+        let max = self.rows_max();
         if rows <= scanned && scanned <= max {
             return Ok(());
         }
-        let (node, partition, zone) = (result.node.to_string(), result.partition, result.zone);
+        let node = result.node.to_string();
+        let partition = result.partition;
+        let zone = result.zone;
         Err(Violation::TooManyRows { node, partition, zone, rows, scanned, max })
     }
 }
@@ -237,7 +240,8 @@ impl ZoneTracker {
                 returned: partition,
             });
         }
-        let (zone, zones) = (result.zone, result.zone_count);
+        let zone = result.zone;
+        let zones = result.zone_count;
         if zone >= zones {
             return Err(Violation::NoSuchZone { node: node(), partition, zone, zones });
         }

@@ -124,7 +124,8 @@ impl TimeField {
 
     /// Extracts the field from an interval. For `epoch`, a year has 365.25 days and a month has 30.
     pub fn extract_from_interval(self, CalendarInterval { months, days, micros }: CalendarInterval) -> Result<f64> {
-        let (years, months) = (months / 12, months % 12);
+        let years = months / 12;
+        let months = months % 12;
         Ok(match self {
             TimeField::SubDay(unit) => time_of_day_field(micros, unit),
             TimeField::Day => days.into(),
@@ -184,7 +185,8 @@ impl CalendarInterval {
     /// 23 or 25 hours. Microseconds are added as elapsed time.
     pub fn add_to(self, mut instant: i64, zone: ZoneRules) -> Result<i64> {
         if self.months != 0 {
-            let (local, months) = (to_datetime(zone.to_local(instant))?, Months::new(self.months.unsigned_abs()));
+            let local = to_datetime(zone.to_local(instant))?;
+            let months = Months::new(self.months.unsigned_abs());
             let shifted =
                 if self.months < 0 { local.checked_sub_months(months) } else { local.checked_add_months(months) };
             instant = zone.to_instant(check_range(shifted.map(|shifted| shifted.and_utc().timestamp_micros()))?);
@@ -204,7 +206,8 @@ impl CalendarInterval {
             (0, 1..) => check_range(time.checked_sub((time - origin).rem_euclid(width))),
             (1.., 0) => {
                 let month_of = |time| to_datetime(time).map(|time| time.year() * 12 + time.month0() as i32);
-                let (month, origin_month) = (month_of(time)?, month_of(origin)?);
+                let month = month_of(time)?;
+                let origin_month = month_of(origin)?;
                 let start = month.saturating_sub((month - origin_month).rem_euclid(self.months));
                 let date = NaiveDate::from_ymd_opt(start.div_euclid(12), start.rem_euclid(12) as u32 + 1, 1);
                 check_range(date.map(midnight))

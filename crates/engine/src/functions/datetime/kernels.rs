@@ -42,7 +42,8 @@ pub fn timezone(args: &[ArrayRef], result: &DataType) -> Result<ArrayRef> {
 
 /// `date_part(field, value [, zone])`.
 pub fn date_part(args: &[ArrayRef], _: &DataType) -> Result<ArrayRef> {
-    let (fields, data_type) = (parse_cached::<TimeField>(&args[0], |error| error)?, args[1].data_type());
+    let fields = parse_cached::<TimeField>(&args[0], |error| error)?;
+    let data_type = args[1].data_type();
     let parts = match data_type {
         DataType::Timestamp(..) => try_zip_with(
             fields,
@@ -64,10 +65,8 @@ pub fn date_part(args: &[ArrayRef], _: &DataType) -> Result<ArrayRef> {
 
 /// `date_trunc(unit, time [, zone])`.
 pub fn date_trunc(args: &[ArrayRef], result: &DataType) -> Result<ArrayRef> {
-    let (units, times) = (
-        parse_cached::<TimeField>(&args[0], |error| error)?,
-        zip_non_null(read_micros(&args[1])?, read_time_zones(args, 2)?),
-    );
+    let units = parse_cached::<TimeField>(&args[0], |error| error)?;
+    let times = zip_non_null(read_micros(&args[1])?, read_time_zones(args, 2)?);
     to_array(try_zip_with(units, times, |unit, (time, zone)| unit.truncate(time, zone))?, result)
 }
 
@@ -163,7 +162,8 @@ pub fn timestamp_from_text(args: &[ArrayRef], result: &DataType) -> Result<Array
 
 /// `parse_interval(string, is_strict)`.
 pub fn interval_from_text(args: &[ArrayRef], _: &DataType) -> Result<ArrayRef> {
-    let (strings, is_strict) = (args[0].as_string::<i32>().iter().collect(), args[1].as_boolean().iter().collect());
+    let strings = args[0].as_string::<i32>().iter().collect();
+    let is_strict = args[1].as_boolean().iter().collect();
     let intervals = try_zip_with(strings, is_strict, |text, is_strict| or_null(parse_interval(text), is_strict))?;
     Ok(Arc::new(intervals.into_iter().map(Option::flatten).collect::<IntervalMonthDayNanoArray>()))
 }
@@ -174,7 +174,8 @@ fn or_null<T>(parsed: Result<T>, is_strict: bool) -> Result<Option<T>> {
 
 /// `to_text(value [, zone])`.
 pub fn to_text(args: &[ArrayRef], _: &DataType) -> Result<ArrayRef> {
-    let (values, data_type) = (&args[0], args[0].data_type());
+    let values = &args[0];
+    let data_type = args[0].data_type();
     let strings: ArgumentValues<String> = match data_type {
         DataType::Float64 => values.as_primitive::<Float64Type>().iter().map(|value| value.map(format_float)).collect(),
         DataType::Timestamp(..) => try_zip_with(read_micros(values)?, read_time_zones(args, 1)?, |time, zone| {
@@ -227,7 +228,8 @@ fn series(first: i64, last: i64, direction: i64, next: impl Fn(i64) -> Result<Op
     if direction == 0 {
         return exec_err!("generate_series step size cannot equal zero");
     }
-    let (mut values, mut value) = (Vec::new(), Some(first));
+    let mut values = Vec::new();
+    let mut value = Some(first);
     while let Some(current) = value.filter(|value| if direction > 0 { *value <= last } else { *value >= last }) {
         if values.len() == SERIES_ROWS_MAX {
             return exec_err!(
@@ -248,7 +250,8 @@ fn build_lists<T: Copy>(
     let DataType::List(field) = result else {
         return internal_err!("expected a list type for the series, got {result}");
     };
-    let (mut values, mut lengths) = (Vec::new(), Vec::new());
+    let mut values = Vec::new();
+    let mut lengths = Vec::new();
     for row in &rows {
         let list = row.map(&list).transpose()?.unwrap_or_default();
         lengths.push(list.len());
@@ -262,7 +265,8 @@ fn build_lists<T: Copy>(
         }
     }
     let nulls: NullBuffer = rows.iter().map(Option::is_some).collect();
-    let (offsets, values) = (OffsetBuffer::from_lengths(lengths), to_array(values, field.data_type())?);
+    let offsets = OffsetBuffer::from_lengths(lengths);
+    let values = to_array(values, field.data_type())?;
     Ok(Arc::new(ListArray::try_new(Arc::clone(field), offsets, values, Some(nulls))?))
 }
 
@@ -334,7 +338,8 @@ fn parse_cached<T: FromStr + Copy>(
     names: &ArrayRef,
     to_error: fn(T::Err) -> DataFusionError,
 ) -> Result<ArgumentValues<T>> {
-    let (mut cache, mut last) = (HashMap::new(), None);
+    let mut cache = HashMap::new();
+    let mut last = None;
     let mut parse = |name| {
         let value = match last.filter(|(previous, _)| *previous == name).or_else(|| Some((name, *cache.get(name)?))) {
             Some((_, value)) => value,

@@ -53,7 +53,8 @@ fn parse_date(text: &str) -> Option<NaiveDate> {
 /// Parses `HH:MM[:SS[.f]]`, up to 24:00, into microseconds.
 fn parse_time(text: &str) -> Option<i64> {
     let mut parts = text.splitn(3, ':');
-    let (hour, minute): (u8, u8) = (parts.next()?.parse().ok()?, parts.next()?.parse().ok()?);
+    let hour: u8 = parts.next()?.parse().ok()?;
+    let minute: u8 = parts.next()?.parse().ok()?;
     let second: f64 = parts.next().map_or(Some(0.0), |second| second.parse().ok())?;
     let fraction = (second.min(61.0) * SECOND as f64).round_ties_even() as i64;
     let time = i64::from(hour) * HOUR + i64::from(minute) * MINUTE + fraction;

@@ -73,7 +73,8 @@ impl ZoneRules {
     ///
     /// Returns `None` if `local` lies within an hour that daylight saving time repeats or skips.
     pub fn threshold(self, local: i64) -> Option<i64> {
-        let (first, last) = (self.to_first_instant(local), self.to_instant(local));
+        let first = self.to_first_instant(local);
+        let last = self.to_instant(local);
         let is_fall_back_target = self.to_local(last - 1) >= local;
         (self.to_local(first - 1) < local && (first == last || is_fall_back_target)).then_some(first)
     }
@@ -118,8 +119,8 @@ pub fn parse_offset(text: &str) -> Option<i64> {
     };
     let mut units = [(HOUR, 24), (MINUTE, 60), (SECOND, 60)].into_iter();
     let parts = digits.split(':').map(|part| {
-        let ((unit, limit), is_digits) =
-            (units.next()?, part.len() <= 2 && part.bytes().all(|byte| byte.is_ascii_digit()));
+        let (unit, limit) = units.next()?;
+        let is_digits = part.len() <= 2 && part.bytes().all(|byte| byte.is_ascii_digit());
         part.parse::<i64>().ok().filter(|count| is_digits && *count < limit).map(|count| count * unit)
     });
     parts.sum::<Option<i64>>().map(|offset| sign * offset)
@@ -142,7 +143,8 @@ mod tests {
             ("Australia/Lord_Howe", 1_586_012_400),
         ];
         for (name, transition) in transitions {
-            let (zone, transition): (ZoneRules, i64) = (name.parse().unwrap(), transition * SECOND);
+            let zone: ZoneRules = name.parse().unwrap();
+            let transition: i64 = transition * SECOND;
             assert_ne!(zone.offset_at(transition - 1), zone.offset_at(transition), "{name}");
             let quarter_hours_around = |time: i64| (-16..16).map(move |quarter| time + quarter * 15 * MINUTE);
             let thresholds = quarter_hours_around(zone.to_local(transition))

@@ -44,7 +44,8 @@ pub fn rewrite(mut expr: Expr, columns: &DFSchema) -> Result<Transformed<Expr>> 
 /// Makes `value` NULL unless `filter` holds.
 fn guard(value: &mut Expr, filter: &Expr, columns: &DFSchema) {
     let is_boolean = value.get_type(columns).is_ok_and(|data_type| data_type == DataType::Boolean);
-    let (filter, then) = (Box::new(filter.clone()), Box::new(std::mem::take(value)));
+    let filter = Box::new(filter.clone());
+    let then = Box::new(std::mem::take(value));
     *value = Expr::Case(match is_boolean {
         // The optimizer rewrites a searched Boolean CASE to AND and OR, which do not guard evaluation.
         true => Case::new(Some(filter), vec![(Box::new(lit(true)), then)], None),

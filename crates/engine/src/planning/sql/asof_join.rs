@@ -156,7 +156,8 @@ struct AsofCondition {
 impl AsofCondition {
     fn from_join(join: &Join) -> Result<AsofCondition> {
         use Operator::{Eq, Gt, GtEq, IsNotDistinctFrom, Lt, LtEq};
-        let (left, right) = (join.left.schema(), join.right.schema());
+        let left = join.left.schema();
+        let right = join.right.schema();
         let mut comparisons: Vec<_> = join.on.iter().map(|(left, right)| (left.clone(), Eq, right.clone())).collect();
         if let (JoinConstraint::Using, None, Some((_, last, _))) =
             (join.join_constraint, &join.filter, comparisons.last_mut())
@@ -191,7 +192,8 @@ impl AsofCondition {
             };
             comparisons.push((a.as_ref().clone(), op, b.as_ref().clone()));
         }
-        let (mut keys, mut inequalities) = (Vec::new(), Vec::new());
+        let mut keys = Vec::new();
+        let mut inequalities = Vec::new();
         for (a, op, b) in comparisons {
             // The union of the two sides would convert both to strings.
             if is_string(&a.get_type(left)?) != is_string(&b.get_type(right)?) {
@@ -216,12 +218,15 @@ impl AsofCondition {
 fn merge(join: &Join, AsofCondition { keys, times, inequality, filters }: AsofCondition) -> Result<LogicalPlan> {
     let column_name = |index: usize| format!("__asof_{index}");
     let column = |index: usize| Expr::Column(Column::from_name(column_name(index)));
-    let (left_columns, right_columns) = (join.left.schema().columns(), join.right.schema().columns());
+    let left_columns = join.left.schema().columns();
+    let right_columns = join.right.schema().columns();
 
     // Build the columns of the union. Each is a pair of its expressions for left rows and for right rows. In order,
     // they are the keys, the time, a flag that is true for right rows, the left columns and the right columns.
-    let (time_index, side_index) = (keys.len(), keys.len() + 1);
-    let (first_left, first_right) = (side_index + 1, side_index + 1 + left_columns.len());
+    let time_index = keys.len();
+    let side_index = keys.len() + 1;
+    let first_left = side_index + 1;
+    let first_right = side_index + 1 + left_columns.len();
     let mut pairs = keys;
     // A left row with a NULL time sorts before all right rows, so it has no match.
     pairs.push(match conjunction(filters.0) {

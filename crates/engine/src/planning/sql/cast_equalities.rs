@@ -49,7 +49,8 @@ pub fn rewrite(expr: Expr, columns: &DFSchema) -> Result<Transformed<Expr>> {
 /// Returns whether the cast maps different values to different results.
 fn is_injective(expr: &Expr, columns: &DFSchema) -> Result<bool> {
     let (Expr::Cast(Cast { expr, field }) | Expr::TryCast(TryCast { expr, field })) = expr else { return Ok(false) };
-    let (from, to) = (expr.get_type(columns)?, field.data_type());
+    let from = expr.get_type(columns)?;
+    let to = field.data_type();
     let values = match &from {
         DataType::Dictionary(_, values) => values.as_ref(),
         plain => plain,

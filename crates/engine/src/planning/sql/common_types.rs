@@ -54,7 +54,8 @@ pub fn rewrite(mut expr: Expr, columns: &DFSchema) -> Result<Transformed<Expr>> 
         Expr::Between(between)
             if (is_time(&between.low) || is_time(&between.high)) && type_of(&between.low) != type_of(&between.high) =>
         {
-            let (value, negated) = (between.expr.as_ref().clone(), between.negated);
+            let value = between.expr.as_ref().clone();
+            let negated = between.negated;
             let low = rewrite(value.clone().gt_eq(between.low.as_ref().clone()), columns)?.data;
             let high = rewrite(value.lt_eq(between.high.as_ref().clone()), columns)?.data;
             expr = if negated { !low.and(high) } else { low.and(high) };
@@ -115,7 +116,8 @@ fn to_decimal_literal(operand: &mut Expr, other: &DataType) -> bool {
         ScalarValue::Int64(Some(value)) => value.to_string(),
         _ => return false,
     };
-    let ((whole, fraction), digits) = (text.split_once('.').unwrap_or((&text, "")), scale as usize);
+    let (whole, fraction) = text.split_once('.').unwrap_or((&text, ""));
+    let digits = scale as usize;
     let unscaled = format!("{whole}{fraction:0<digits$}").parse::<i128>().ok();
     let exact =
         unscaled.filter(|value| fraction.len() <= digits && value.unsigned_abs() < 10_u128.pow(precision.into()));

@@ -75,8 +75,8 @@ impl DecimalDigits {
             ref integer if integer.is_integer() => (20, 0),
             _ => return None,
         };
-        let (integer_digits, is_wide) =
-            (i16::from(precision) - i16::from(scale), matches!(data_type, DataType::Decimal256(..)));
+        let integer_digits = i16::from(precision) - i16::from(scale);
+        let is_wide = matches!(data_type, DataType::Decimal256(..));
         Some(DecimalDigits { integer_digits, scale, is_decimal: data_type.is_decimal(), is_wide })
     }
 }

@@ -103,7 +103,9 @@ pub fn lower(plan: LogicalPlan) -> Result<Transformed<LogicalPlan>> {
     let mut keys = indices[..key_count].to_vec();
     keys.sort_unstable();
     keys.dedup();
-    let (mut sorted_indices, mut group_order, mut within_group) = (Vec::new(), Vec::new(), Vec::<SortExpr>::new());
+    let mut sorted_indices = Vec::new();
+    let mut group_order = Vec::new();
+    let mut within_group = Vec::<SortExpr>::new();
     for (&index, bits) in indices[key_count..].iter().zip(directions.bytes()) {
         if sorted_indices.contains(&index) {
             continue;

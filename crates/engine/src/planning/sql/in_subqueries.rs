@@ -73,7 +73,8 @@ fn is_supported_at_top_level(test: &InSubquery) -> bool {
 fn expand_condition(condition: Expr, columns: &DFSchema) -> Result<Transformed<Expr>> {
     match condition {
         Expr::BinaryExpr(BinaryExpr { left, op: op @ (Operator::And | Operator::Or), right }) => {
-            let (left, right) = (expand_condition(*left, columns)?, expand_condition(*right, columns)?);
+            let left = expand_condition(*left, columns)?;
+            let right = expand_condition(*right, columns)?;
             let is_changed = left.transformed || right.transformed;
             let combined = BinaryExpr::new(Box::new(left.data), op, Box::new(right.data));
             Ok(Transformed::new_transformed(Expr::BinaryExpr(combined), is_changed))

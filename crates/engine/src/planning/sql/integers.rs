@@ -63,7 +63,8 @@ pub fn rewrite(expr: Expr, columns: &DFSchema) -> Result<Transformed<Expr>> {
 
 /// Builds a 64-bit operation, using DataFusion's unchecked operator if overflow is impossible.
 fn build_operation(checked: CheckedOperator, left: Expr, right: Expr, columns: &DFSchema) -> Result<Transformed<Expr>> {
-    let (left_max, right_max) = (magnitude_bound(&left, columns)?, magnitude_bound(&right, columns)?);
+    let left_max = magnitude_bound(&left, columns)?;
+    let right_max = magnitude_bound(&right, columns)?;
     let result_max = match checked {
         CheckedOperator::Add | CheckedOperator::Subtract => left_max.saturating_add(right_max),
         CheckedOperator::Multiply => left_max.saturating_mul(right_max),
@@ -73,7 +74,8 @@ fn build_operation(checked: CheckedOperator, left: Expr, right: Expr, columns: &
     };
     let are_both_int64 =
         [&left, &right].into_iter().all(|side| side.get_type(columns).is_ok_and(|t| t == DataType::Int64));
-    let (left, right) = (widen(left, columns)?, widen(right, columns)?);
+    let left = widen(left, columns)?;
+    let right = widen(right, columns)?;
     Ok(match result_max <= i64::MAX as u128 {
         true => {
             let unchecked = Expr::BinaryExpr(BinaryExpr::new(Box::new(left), checked.operator(), Box::new(right)));
@@ -136,7 +138,8 @@ fn magnitude_bound(expr: &Expr, columns: &DFSchema) -> Result<u128> {
                 .try_fold(0, |max, next| next.map(|next| next.max(max)))?
         }
         Expr::BinaryExpr(BinaryExpr { left, op, right }) => {
-            let (left, right) = (magnitude_bound(left, columns)?, magnitude_bound(right, columns)?);
+            let left = magnitude_bound(left, columns)?;
+            let right = magnitude_bound(right, columns)?;
             match op {
                 Operator::Plus | Operator::Minus => left.saturating_add(right),
                 Operator::Multiply => left.saturating_mul(right),

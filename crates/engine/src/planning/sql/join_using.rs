@@ -172,7 +172,8 @@ fn replace_in_wildcard(options: &mut WildcardAdditionalOptions, merged: &[UsingC
     let replaced = merged.iter().filter(|column| column.differs_from_left);
     let items: Vec<_> = replaced
         .map(|column| {
-            let (expr, column_name) = (column.value.clone(), column.name.clone());
+            let expr = column.value.clone();
+            let column_name = column.name.clone();
             Box::new(ReplaceSelectElement { expr, column_name, as_keyword: true })
         })
         .collect();

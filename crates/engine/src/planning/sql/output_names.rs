@@ -190,7 +190,8 @@ impl NameReferences {
 /// Returns the input columns that are known to be available to ORDER BY. These are the columns that the select list
 /// reads. In a grouped query, only grouping keys qualify.
 fn known_inputs(select: &Select) -> HashSet<String> {
-    let (mut names, mut qualified) = (HashSet::new(), HashSet::new());
+    let mut names = HashSet::new();
+    let mut qualified = HashSet::new();
     collect_names(&select.projection, &mut names, &mut qualified);
     names.extend(qualified);
     match &select.group_by {

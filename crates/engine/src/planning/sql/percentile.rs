@@ -81,7 +81,8 @@ impl AggregateUDFImpl for ExactPercentile {
         if args.return_type().is_null() || args.expr_fields.first().is_none_or(|field| field.data_type().is_null()) {
             return self.0.accumulator(args);
         }
-        let (fraction, data_type) = (ascending_fraction(&args)?, args.return_type().clone());
+        let fraction = ascending_fraction(&args)?;
+        let data_type = args.return_type().clone();
         let finalize = move |accumulator: &mut dyn Accumulator| {
             let state = accumulator.state()?.iter().map(ScalarValue::to_array).collect::<Result<Vec<ArrayRef>>>()?;
             let value = match state.first().and_then(|lists| lists.as_list_opt::<i32>()) {
@@ -96,7 +97,8 @@ impl AggregateUDFImpl for ExactPercentile {
     }
 
     fn create_groups_accumulator(&self, args: AccumulatorArgs) -> Result<Box<dyn GroupsAccumulator>> {
-        let (fraction, data_type) = (ascending_fraction(&args)?, args.return_type().clone());
+        let fraction = ascending_fraction(&args)?;
+        let data_type = args.return_type().clone();
         let finalize = move |accumulator: &mut dyn GroupsAccumulator, emit_to| {
             let state = accumulator.state(emit_to)?;
             let Some(lists) = state.first().and_then(|lists| lists.as_list_opt::<i32>()) else {

@@ -124,7 +124,8 @@ fn entry_condition(columns: &[Expr], entry: &ExprWithAlias) -> Result<(Expr, Str
         Expr::Tuple(values) => values.as_slice(),
         value => std::slice::from_ref(value),
     };
-    let (mut conditions, mut names) = (Vec::new(), Vec::new());
+    let mut conditions = Vec::new();
+    let mut names = Vec::new();
     for (column, value) in columns.iter().zip(values) {
         let column = Expr::Nested(Box::new(column.clone()));
         let value = match value {

@@ -50,7 +50,8 @@ fn is_membership(op: &BinaryOperator, is_any: bool) -> bool {
 /// Rewrites a comparison with an array, and a test for membership in a subquery.
 pub fn rewrite(expr: &mut ast::Expr) -> Result<(), SqlRejection> {
     let Some((left, op, right, is_any)) = split_comparison(expr) else { return Ok(()) };
-    let (is_membership, negated) = (is_membership(op, is_any), !is_any);
+    let is_membership = is_membership(op, is_any);
+    let negated = !is_any;
     let left = Box::new(ast::Expr::Nested(Box::new(left.clone())));
     if let ast::Expr::Subquery(subquery) = right {
         if is_membership {
@@ -122,7 +123,8 @@ fn parse_array(text: &str) -> Option<Vec<Value>> {
             rest = rest.strip_prefix(',')?.trim_start();
         }
         if let Some(quoted) = rest.strip_prefix('"') {
-            let (mut value, mut chars) = (String::new(), quoted.chars());
+            let mut value = String::new();
+            let mut chars = quoted.chars();
             loop {
                 match chars.next()? {
                     '"' => break,

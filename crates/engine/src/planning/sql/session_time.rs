@@ -289,7 +289,8 @@ fn chrono_format(format: Option<&str>) -> Result<String> {
     let Some(format) = format else {
         return plan_err!("the format of strftime must be a constant; use CASE to choose between several calls");
     };
-    let (mut translated, mut characters) = (String::new(), format.chars());
+    let mut translated = String::new();
+    let mut characters = format.chars();
     while let Some(character) = characters.next() {
         translated.push(character);
         match (character == '%').then(|| characters.next()).flatten() {

@@ -32,7 +32,8 @@ pub fn rewrite(expr: &mut Expr) {
             };
             for arg in list.args.iter_mut().take(integer_arg_count) {
                 if let FunctionArg::Unnamed(FunctionArgExpr::Expr(field)) = arg {
-                    let (expr, data_type) = (Box::new(take(field)), DataType::Int(None));
+                    let expr = Box::new(take(field));
+                    let data_type = DataType::Int(None);
                     *field = Expr::Cast { kind: CastKind::Cast, expr, data_type, array: false, format: None };
                 }
             }

@@ -59,7 +59,9 @@ impl ExprPlanner for TimePlanner {
             Expr::Case(_) => common_types::rewrite(operand, columns).map(|typed| typed.data),
             other => Ok(other),
         };
-        let (op, mut left, mut right) = (expr.op, unify_case(expr.left)?, unify_case(expr.right)?);
+        let op = expr.op;
+        let mut left = unify_case(expr.left)?;
+        let mut right = unify_case(expr.right)?;
         let (Ok(left_type), Ok(right_type)) = (left.get_type(columns), right.get_type(columns)) else {
             return Ok(PlannerResult::Original(RawBinaryExpr { op, left, right }));
         };

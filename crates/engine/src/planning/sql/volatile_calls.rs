@@ -78,7 +78,8 @@ impl ExtractedCalls {
             other => other,
         };
         let output = node.schema().columns().into_iter().map(Expr::Column);
-        let (names, is_distinct_on) = (NamePreserver::new(&node), matches!(node, LogicalPlan::Distinct(_)));
+        let names = NamePreserver::new(&node);
+        let is_distinct_on = matches!(node, LogicalPlan::Distinct(_));
         let node = node.map_expressions(|expr| {
             let name = names.save(&expr);
             let expr = if is_distinct_on { self.extract_key(expr) } else { self.extract(expr) }?;

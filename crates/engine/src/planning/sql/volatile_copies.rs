@@ -123,7 +123,8 @@ impl VisitorMut for VolatileCopies {
     }
 
     fn post_visit_select(&mut self, select: &mut Select) -> ControlFlow<SqlRejection> {
-        let (mut items, mut aggregates) = (HashSet::new(), HashSet::new());
+        let mut items = HashSet::new();
+        let mut aggregates = HashSet::new();
         for item in &mut select.projection {
             if let SelectItem::ExprWithAlias { expr, alias } = item
                 && has_direct_call(expr)

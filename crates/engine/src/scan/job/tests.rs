@@ -44,7 +44,8 @@ fn partitions_with_zone_rows(zone_rows: usize) -> Vec<Arc<MemoryPartition>> {
 
 /// Writes the generated dataset to a Parquet cache and returns all its partitions.
 fn partitions_on_disk(dir: &TempDir, zone_rows: usize) -> ScanTargets {
-    let (dataset, path) = (generate_dataset(dir), dir.path().join("cache"));
+    let dataset = generate_dataset(dir);
+    let path = dir.path().join("cache");
     let options = RunOptions { cache: path.clone(), range: DateRange::ALL, layout: Layout { zone_rows }, force: false };
     run(&dataset, &options, &progress::NoProgress).unwrap();
     let cache = Arc::new(Cache::open(&path).unwrap());
@@ -272,7 +273,8 @@ impl ScanPool for YieldCountingPool {
 #[test]
 fn slow_evaluation_yields_between_time_slices() {
     let dir = tempfile::tempdir().unwrap();
-    let (in_memory, on_disk) = (targets(&partitions_with_zone_rows(1000), |_| None), partitions_on_disk(&dir, 1000));
+    let in_memory = targets(&partitions_with_zone_rows(1000), |_| None);
+    let on_disk = partitions_on_disk(&dir, 1000);
     let schema = overlay_core::observations::table();
     let condition = (col("concentration") * lit(2.0)).gt(lit(20.0));
     let predicate = SessionContext::new()
@@ -281,7 +283,8 @@ fn slow_evaluation_yields_between_time_slices() {
     // The clock advances by `step` milliseconds on each read. A step of 0 freezes it.
     let scan = |partitions: &ScanTargets, step: u64| {
         let filter = ZoneFilter::new(Some(Arc::clone(&predicate)), vec![0], &schema, ScanPath::Any).unwrap();
-        let (pool, clock_reads) = (Arc::new(YieldCountingPool::default()), AtomicU64::new(0));
+        let pool = Arc::new(YieldCountingPool::default());
+        let clock_reads = AtomicU64::new(0);
         let jobs = ScanJobs {
             pool: Arc::clone(&pool) as Arc<dyn ScanPool>,
             filter: Arc::new(filter),

@@ -94,7 +94,8 @@ impl Groups {
             _ => zone.run_ranges().map(span).enumerate().collect(),
         };
         runs.retain(|(_, span)| span.matching_rows > 0);
-        let (mut groups, mut count) = (vec![0; runs.len()], runs.len().min(1));
+        let mut groups = vec![0; runs.len()];
+        let mut count = runs.len().min(1);
         for key in keys {
             // Once every run is its own group, further keys (a site's name and location after its ID) add nothing.
             if count < runs.len() {
@@ -129,7 +130,8 @@ impl Groups {
         if let Some(mask) = matches.mask() {
             fill_unset(&mut codes, mask, excluded_code);
         }
-        let (mut first_rows, mut unseen_codes) = (vec![None; count], count);
+        let mut first_rows = vec![None; count];
+        let mut unseen_codes = count;
         for (row, code) in codes.iter().enumerate() {
             if let Some(first @ None) = first_rows.get_mut(*code as usize) {
                 *first = Some(row as u32);
@@ -277,7 +279,8 @@ fn push_sums(
     sums: Vec<i128>,
     remainders: Option<Vec<f64>>,
 ) {
-    let (groups, (high, low)) = (counts.len(), sums.into_iter().map(split_halves).unzip());
+    let groups = counts.len();
+    let (high, low) = sums.into_iter().map(split_halves).unzip();
     columns.extend([counts, high, low].map(|numbers| Arc::new(Int64Array::from(numbers)) as ArrayRef));
     if state.is_float {
         columns.push(Arc::new(Float64Array::from(remainders.unwrap_or_else(|| vec![0.0; groups]))));
@@ -286,7 +289,8 @@ fn push_sums(
 
 /// Counts the set bits in the range `bits`.
 fn count_set_bits(words: &[u64], bits: &Range<usize>) -> usize {
-    let (mut position, mut count) = (bits.start, 0);
+    let mut position = bits.start;
+    let mut count = 0;
     while position < bits.end {
         let bit_count = (64 - position % 64).min(bits.end - position);
         count += (words[position / 64] >> (position % 64) << (64 - bit_count)).count_ones() as usize;

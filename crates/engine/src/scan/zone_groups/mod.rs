@@ -453,7 +453,8 @@ impl<'a> RunLookup<'a> {
     }
 
     fn runs_of(&self, rows: &[u32]) -> Vec<u32> {
-        let (starts, mut run) = (self.starts(), 0);
+        let starts = self.starts();
+        let mut run = 0;
         let runs = rows.iter().map(|row| {
             // Try the next run before a binary search. That guess is right when each run is its own group.
             run = match starts.get(run..run + 2) {

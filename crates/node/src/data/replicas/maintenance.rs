@@ -56,7 +56,8 @@ pub async fn maintain_replicas(exchange: Arc<ReplicaExchange>, store: Arc<Store>
 
 impl ReplicaMaintainer {
     async fn create_missing_replicas(&mut self) {
-        let (served, started) = (self.store.ids(), Instant::now());
+        let served = self.store.ids();
+        let started = Instant::now();
         self.retry_at.retain(|id, _| served.binary_search(id).is_ok());
         for id in served {
             // Leave the rest for the next pass, so that corruption found by a scan is handled promptly.
@@ -71,7 +72,8 @@ impl ReplicaMaintainer {
                 // A full disk or an unreachable node is unlikely to recover immediately.
                 let delay = Duration::from_secs(self.membership.config().repair_interval_s);
                 if self.retry_at.insert(id, Instant::now() + delay).is_none() {
-                    let (date, hint) = (id.date, "queries are not affected; the node retries every repair_interval_s");
+                    let date = id.date;
+                    let hint = "queries are not affected; the node retries every repair_interval_s";
                     tracing::warn!(%date, %error, hint, "cannot store a replica of the partition");
                 }
                 continue;

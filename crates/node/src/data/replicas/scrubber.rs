@@ -51,7 +51,8 @@ mod tests {
     fn reads_each_replica_once_per_round_within_rate_limit() {
         let id = |digest| PartitionId { date: "20200815".parse().unwrap(), digest };
         let replicas: Vec<PartitionId> = (0..5).map(id).collect();
-        let (mut scrubber, mut now) = (Scrubber::new(Moment::START), Moment::START);
+        let mut scrubber = Scrubber::new(Moment::START);
+        let mut now = Moment::START;
         let mut reads = Vec::new();
         while now < Moment::START + 2 * ROUND_PAUSE + Duration::from_secs(60) {
             if let Some(id) = scrubber.next(&replicas, now) {

@@ -98,7 +98,8 @@ impl ReplicaExchange {
 
     /// Reads a partition from this node's own files.
     async fn read_local(&self, id: PartitionId, permit: Permit) -> Result<(Option<PartitionReplica>, Permit), Failure> {
-        let (uploads, data) = (Arc::clone(&self.uploads), self.data.clone());
+        let uploads = Arc::clone(&self.uploads);
+        let data = self.data.clone();
         let read = self.threads.run_blocking(move || {
             let replica = match (uploads.read(&id), data) {
                 (Ok(None), Some(data)) => data.read_replica(&id),
@@ -132,7 +133,8 @@ impl ReplicaExchange {
     /// Returns whether a partition is placed on enough nodes and each has just verified its replica on disk.
     /// Announcements are not sufficient: they can be seconds old, and do not reveal a corrupt file.
     pub async fn is_confirmed_by_replica_nodes(&self, id: PartitionId) -> bool {
-        let (membership, me) = (&self.node.membership, self.node.me());
+        let membership = &self.node.membership;
+        let me = self.node.me();
         let placed = membership.placement().and_then(|placement| placement.replica_nodes.get(&id).cloned());
         let Some(placed) = placed.filter(|placed| membership.is_held_by_all(&id, placed)) else {
             return false;
@@ -172,7 +174,8 @@ impl ReplicaExchange {
         let start = usize::try_from(offset).unwrap_or(usize::MAX).min(file.len());
         let pool = self.pool.clone();
         let fragments = stream::unfold((Some(header), start), move |(header, start)| {
-            let (pool, file) = (pool.clone(), file.clone());
+            let pool = pool.clone();
+            let file = file.clone();
             async move {
                 if header.is_none() && start == file.len() {
                     return None;
@@ -201,7 +204,8 @@ impl ReplicaExchange {
             return Err(ObtainError::Remote(self.no_replica("it does not store data")));
         };
         let to_obtain_error = |error: tokio::task::JoinError| ObtainError::Remote(self.no_replica(&error.to_string()));
-        let (host_data, uploads) = (Arc::clone(&data), Arc::clone(&self.uploads));
+        let host_data = Arc::clone(&data);
+        let uploads = Arc::clone(&self.uploads);
         let read = move || match uploads.read(&id) {
             Ok(None) => host_data.read_from_datasets(&id),
             uploaded => uploaded,
@@ -385,7 +389,8 @@ impl ReplicaExchange {
     /// Parses a replica's header and checks that it describes the requested partition.
     fn parse_header(&self, encoded: &[u8], id: PartitionId) -> Result<ReplicaManifest, Failure> {
         let header = ReplicaManifest::read(encoded).map_err(|error| self.corruption_failure(&error.to_string()))?;
-        let (entry, catalog) = (header.entry(), self.node.membership.catalog());
+        let entry = header.entry();
+        let catalog = self.node.membership.catalog();
         let expected_rows = catalog.entry(&id).and_then(|entry| entry.partition.stats.as_ref()).map(|stats| stats.rows);
         if entry.id != id || expected_rows.is_some_and(|rows| rows != entry.rows) || entry.file_bytes > DAY_BYTES_MAX {
             let actual = format!("{} with {} and {} bytes", entry.id, plural(entry.rows, "row"), entry.file_bytes);

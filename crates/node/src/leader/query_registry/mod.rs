@@ -346,8 +346,10 @@ impl QueryRegistry {
             Err(other) => return other,
         };
         let Ok(result) = self.results.get(id) else { return ChunkLookup::Failed(self.unavailable_failure(id)) };
-        let (schema, encoding) = (Arc::clone(result.schema()), Arc::clone(result.encoding()));
-        let (mut packer, mut bytes_max) = (MessagePacker::new(TARGET_MESSAGE_BYTES), first.bytes);
+        let schema = Arc::clone(result.schema());
+        let encoding = Arc::clone(result.encoding());
+        let mut packer = MessagePacker::new(TARGET_MESSAGE_BYTES);
+        let mut bytes_max = first.bytes;
         let mut chunks = vec![first];
         while let Some(last) = chunks.last()
             && packer.add(last.estimate_bytes(&*encoding))

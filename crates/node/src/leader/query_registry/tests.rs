@@ -53,7 +53,8 @@ fn work_is_billed_while_a_query_runs_and_when_it_is_cancelled() {
 fn unresponsive_query_is_ended_after_grace_period() {
     let at = |ms| Moment::after(Duration::from_millis(ms));
     let mut registry = registry();
-    let (first, second) = (QueryId(1), QueryId(2));
+    let first = QueryId(1);
+    let second = QueryId(2);
     registry.offer(first, spec(), share(first), at(1000), at(0)).unwrap();
     registry.offer(second, spec(), share(second), at(9000), at(0)).unwrap();
     assert_eq!(registry.start_next(at(0)), Some(first));
@@ -91,7 +92,8 @@ fn ended_query_leaks_no_permit_or_result() {
     ];
     for (name, end) in ends {
         for is_planned in [false, true] {
-            let (mut registry, id) = (registry(), QueryId(1));
+            let mut registry = registry();
+            let id = QueryId(1);
             registry.offer(id, spec(), share(id), at(60_000), at(0)).unwrap();
             assert_eq!(registry.start_next(at(0)), Some(id));
             if is_planned {
@@ -118,14 +120,18 @@ fn ended_query_leaks_no_permit_or_result() {
 #[test]
 fn fully_read_result_is_released() {
     let at = |ms| Moment::after(Duration::from_millis(ms));
-    let (mut registry, id) = (registry(), QueryId(1));
+    let mut registry = registry();
+    let id = QueryId(1);
     registry.offer(id, spec(), share(id), at(60_000), at(0)).unwrap();
     assert_eq!(registry.start_next(at(0)), Some(id));
     registry.open_result(id, Arc::new(arrow::datatypes::Schema::empty()), params(), at(1)).unwrap();
     registry.release_result(id);
     assert_eq!(registry.result_counters().results, 1, "it has not ended");
-    let (zero, coverage) = (Duration::ZERO, CoverageSummary::default());
-    let (state, work, adopted_links) = (QueryState::Ready, Vec::new(), Vec::new());
+    let zero = Duration::ZERO;
+    let coverage = CoverageSummary::default();
+    let state = QueryState::Ready;
+    let work = Vec::new();
+    let adopted_links = Vec::new();
     registry.end(
         id,
         Ok(Footer {

@@ -236,7 +236,9 @@ fn random_traffic_agrees_with_a_naive_model() {
     let flows = [team("green"), team("pink"), Flow(None)];
     for seed in 0..150 {
         let mut random = fastrand::Rng::with_seed(seed);
-        let (capacity, global_max, flow_max) = (random.usize(0..6), random.usize(1..7), random.usize(1..5));
+        let capacity = random.usize(0..6);
+        let global_max = random.usize(1..7);
+        let flow_max = random.usize(1..5);
         let mut admission = strict_admission(capacity, global_max, flow_max);
         let mut queue: Vec<(u128, usize)> = Vec::new();
         let mut running: Vec<(u128, usize)> = Vec::new();
@@ -407,7 +409,8 @@ fn expected_wait_stays_accurate_after_strategy_change() {
     let ms = Duration::from_millis;
     let mut admission = admission_with("fifo", 200, 40, 40);
     admission.update_cores(2, false);
-    let (mut now, mut last_id) = (at(0), 0);
+    let mut now = at(0);
+    let mut last_id = 0;
     let mut offer = |admission: &mut Admission, now: Moment| {
         last_id += 1;
         admission.offer(QueryId(last_id), share("green", 1), now + secs(5), now).is_ok()
@@ -477,7 +480,8 @@ fn strategies_are_switched_without_dropping_a_query() {
     for seed in 0..200 {
         let mut random = fastrand::Rng::with_seed(seed);
         let mut admission = admission_with("fifo", 500, 10, 6);
-        let (mut running, mut finished_ids) = (Vec::new(), Vec::new());
+        let mut running = Vec::new();
+        let mut finished_ids = Vec::new();
         for id in 0..200_u128 {
             let flow = ["green", "pink", "blue"][random.usize(..3)];
             assert_eq!(admission.offer(QueryId(id), share(flow, random.u64(..3)), NEVER, at(0)), Ok(None));

@@ -98,7 +98,9 @@ impl LoadArgs {
         for sql in &self.sql {
             // Apply the argument validation of `overlay sql`, with the same error messages.
             parse::<SqlArgs>("sql", &[sql])?;
-            let (name, kind, time_zone) = (query_name(sql), QueryKind::Sql(sql.clone()), self.time_zone);
+            let name = query_name(sql);
+            let kind = QueryKind::Sql(sql.clone());
+            let time_zone = self.time_zone;
             queries.push(MixQuery { name, kind, time_zone, limit: None, allow_partial: false, expected_rows: None });
         }
         for query in &mut queries {
@@ -116,7 +118,9 @@ fn parse_range_query(text: &str) -> Result<MixQuery, CliError> {
         let message = format!("--query {text:?}: --local, --output, --format and --as are not allowed inside --query");
         return Err(CliError::new(Exit::USAGE, message).hint("to choose teams, pass --as separately from --query"));
     }
-    let (time_zone, limit, allow_partial) = (options.time_zone, options.limit, options.allow_partial);
+    let time_zone = options.time_zone;
+    let limit = options.limit;
+    let allow_partial = options.allow_partial;
     Ok(MixQuery {
         name: query_name(text),
         kind: range_query(range)?,

@@ -56,7 +56,8 @@ fn read_report(path: &Path) -> Result<Value, CliError> {
 }
 
 fn render(before: &Value, after: &Value) -> String {
-    let (before, after) = (flatten_metrics(before), flatten_metrics(after));
+    let before = flatten_metrics(before);
+    let after = flatten_metrics(after);
     let mut table = TextTable::new(&["", ">before", ">after", ">change"]);
     let mut rows = 0;
     for (name, old) in &before {

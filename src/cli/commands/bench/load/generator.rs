@@ -77,7 +77,8 @@ pub async fn run_until(run: LoadRun, leader: &Client, stats: &Arc<LiveStats>, mu
     let last_source_end = run.sources.iter().map(|source| source.timing.until).max().unwrap_or_default();
     // A closed loop with a fixed number of requests has no time limit.
     let deadline = origin.checked_add(last_source_end.saturating_add(run.grace));
-    let (clock, seed) = (RunClock { name: run.name, origin, measurement_start: origin + run.warm_up }, run.seed);
+    let clock = RunClock { name: run.name, origin, measurement_start: origin + run.warm_up };
+    let seed = run.seed;
     let mut clients: HashMap<usize, Client> = HashMap::new();
     let senders = run.sources.into_iter().enumerate().map(|(index, source)| {
         let schedule = Schedule::new(source.timing, seed, index);
@@ -205,7 +206,9 @@ impl Sender {
             pending: VecDeque::new(),
             _shutdown: shutdown_sender,
         };
-        let (state, done, is_stopped) = (Mutex::new(state), Notify::new(), AtomicBool::new(false));
+        let state = Mutex::new(state);
+        let done = Notify::new();
+        let is_stopped = AtomicBool::new(false);
         let sender = Arc::new(Sender { source, clock, handle, clients, stats, state, done, is_stopped });
         let pacer = Arc::clone(&sender);
         std::thread::spawn(move || pacer.pace(schedule));
@@ -312,7 +315,8 @@ impl Sender {
         state.in_flight.insert(id, in_flight);
         while state.tasks.try_join_next().is_some() {}
         let request = RequestGuard { sender: Arc::clone(self), id, connection, outcome: None };
-        let (client, options) = (self.clients[connection].clone(), self.source.options);
+        let client = self.clients[connection].clone();
+        let options = self.source.options;
         let sending = async move { request.complete(send(&client, &query, team, options).await) };
         state.tasks.spawn_on(sending, &self.handle);
     }

@@ -50,7 +50,8 @@ impl LiveDisplay {
         let thread = std::thread::spawn(move || {
             // Without a runtime there is no display, but the load still runs.
             let Ok(runtime) = tokio::runtime::Builder::new_current_thread().enable_all().build() else { return };
-            let (started, is_terminal) = (Instant::now(), std::io::stderr().is_terminal());
+            let started = Instant::now();
+            let is_terminal = std::io::stderr().is_terminal();
             while let Err(RecvTimeoutError::Timeout) = shutdown_receiver.recv_timeout(interval) {
                 let text = if is_terminal {
                     let snapshot = runtime.block_on(take_snapshot(&leader, &stats, started.elapsed()));

@@ -85,7 +85,8 @@ pub async fn send(client: &Client, query: &MixQuery, team: Option<Team>, options
         error: None,
     };
     let spec = query.spec(team, options);
-    let (attempts, mut reader) = (Arc::new(AtomicU32::new(1)), None);
+    let attempts = Arc::new(AtomicU32::new(1));
+    let mut reader = None;
     let attempt_counter = Arc::clone(&attempts);
     let on_retry = move |_: &Failure, _| {
         attempt_counter.fetch_add(1, Ordering::Relaxed);
