@@ -237,7 +237,7 @@ fn watch_skips_unusable_and_changed_files_and_ctrl_c_leaves_nothing() {
 #[test]
 fn single_configured_node_needs_only_an_address() {
     let sandbox = TestSandbox::new("embedded.json");
-    write(&sandbox, "overlay.json", r#"{"processes": {"A": {"host": "127.0.0.1", "port": 0}}}"#);
+    write(&sandbox, "overlay.json", r#"{"state_dir": "state", "processes": {"A": {"host": "127.0.0.1", "port": 0}}}"#);
     let _up = sandbox.up(&[]);
     write(&sandbox, "sensors.csv", SENSORS);
     import(&sandbox, "sensors.csv", 0, [3, 0, 0]);

@@ -218,7 +218,7 @@ fn imperfect_files_give_correct_readings() {
     assert_eq!(rows(&sandbox, "SELECT max(value) FROM eea"), "20.0");
     assert_eq!(rows(&sandbox, "SELECT value, readings FROM eea_daily, eea_sites"), "10.0,1");
 
-    assert!(!run(&sandbox, "query --table eea --min 15", 0, &[]).contains("PM10"));
+    assert!(!run(&sandbox, "query PM10 15 25 --table eea", 0, &[]).contains("PM10"));
     assert!(run(&sandbox, "query --table eea --wide", 0, &[]).contains(",10.0\n"));
 
     let gases = ["PM25", "PM10", "OZONE", "NO2", "SO2", "CO"].map(|gas| format!(",{gas},{gas}_Unit")).concat();
