@@ -53,6 +53,13 @@ impl SimulatedTable {
         let mut rows_by_text = BTreeMap::new();
         for row in all_rows() {
             let written = written_row(&table, row);
+            if table.schema.has_unique_key {
+                // An update with the older schema keeps the values of the added columns.
+                let newer = written_row(&table, (row.0, 1));
+                let columns = [written.columns(), &newer.columns()[written.num_columns()..]].concat();
+                rows_by_text
+                    .insert(format_as_stored(&RecordBatch::try_new(newer.schema(), columns).unwrap()).remove(0), row);
+            }
             for batch in [with_null_columns(&written, &table.schema), written] {
                 rows_by_text.insert(format_as_stored(&batch).remove(0), row);
             }
