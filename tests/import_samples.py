@@ -41,20 +41,22 @@ class Layout:
     # The formats of the date columns that are not ISO 8601, by position.
     formats: tuple = ()
     null: str | None = None
-    # The date and the time of day that Overlay joins into the column `datetime`.
-    joined: tuple = ()
+    # The Unix seconds of the column `datetime`, if Overlay joins one from several columns.
+    joined: str | None = None
 
 
+DATE_AND_TIME = 'epoch("date") + epoch("time"::TIME)'
+FOUR_COLUMNS = "epoch(make_timestamp(column1, column2::INT, column3::INT, column4::INT, 0, 0))"
 # The first pattern that occurs in a path applies.
 LAYOUTS = {
     "airnow-hourlydata": Layout(("--time-format", "%m/%d/%y"), "|", skip=0, formats=((0, "%m/%d/%y"),)),
     "airnow-hourlyaqobs": Layout(("--time-format", "%m/%d/%Y"), formats=((10, "%m/%d/%Y"),)),
     "aqs-airdata-daily": Layout(formats=((0, "%m/%d/%Y"),)),
-    "aqs-api": Layout(joined=("date_gmt", "time_gmt")),
-    "isd-lite": Layout(("--null", "-9999"), " ", skip=0, null="-9999"),
+    "aqs-api": Layout(joined="epoch(date_gmt) + epoch(time_gmt::TIME)"),
+    "isd-lite": Layout(("--null", "-9999"), " ", skip=0, null="-9999", joined=FOUR_COLUMNS),
     "sensor-community": Layout(delimiter=";"),
-    "uk-air/dundee": Layout(("--null", "No data"), skip=11, null="No data", joined=("date", "time")),
-    "uk-air/saved": Layout(("--null", "No data"), formats=((0, "%d/%m/%Y"),), null="No data", joined=("date", "time")),
+    "uk-air/dundee": Layout(("--null", "No data"), skip=11, null="No data", joined=DATE_AND_TIME),
+    "uk-air/saved": Layout(("--null", "No data"), formats=((0, "%d/%m/%Y"),), null="No data", joined=DATE_AND_TIME),
     "/stocks.csv": Layout(("--time-format", "%b %d %Y"), formats=((1, "%b %d %Y"),)),
     "": Layout(),
 }
@@ -102,8 +104,7 @@ def columns_of(db, table):
 def compare(db, layout, is_csv):
     """Returns the differences between the tables `source` and `actual`."""
     if layout.joined:
-        expected = """epoch("{}") + epoch(CAST("{}" AS TIME))""".format(*layout.joined)
-        if db.execute(f"FROM actual WHERE epoch(datetime) IS DISTINCT FROM {expected}").fetchone():
+        if db.execute(f"FROM actual WHERE epoch(datetime) IS DISTINCT FROM {layout.joined}").fetchone():
             return ["datetime is not the date plus the time of day"]
         db.execute("ALTER TABLE actual DROP datetime")
     source, actual = columns_of(db, "source"), columns_of(db, "actual")

@@ -150,6 +150,14 @@ fn parts_from(year: usize, profiles: &[Profile]) -> Option<(Vec<usize>, Vec<Stri
     if profiles.get(year + HOUR_PART + 1).is_some_and(is_measurement) {
         formats.truncate(HOUR_PART + 1);
     }
+    if is_foreign
+        && formats.len() == HOUR_PART
+        && profiles
+            .get(year + HOUR_PART)
+            .is_some_and(|next| next.classes.only(Classes::INTEGER | Classes::CODE) && next.distinct_strings() == 24)
+    {
+        formats.push(PARTS[HOUR_PART].1);
+    }
     let end = year + formats.len();
     let has_clock =
         formats.len() == HOUR_PART && profiles.get(end).is_some_and(|next| next.classes.only(Classes::TIME_OF_DAY));
