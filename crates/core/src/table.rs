@@ -455,14 +455,20 @@ mod tests {
     }
 
     #[test]
-    fn only_added_nullable_columns_are_compatible() {
-        let (table, wider) = (observations::table(), changed(|table| table.columns.push(field("a"))).unwrap());
+    fn only_added_nullable_columns_and_wider_types_are_compatible() {
+        let table = observations::table();
+        let wider = changed(|table| {
+            table.columns.push(field("a"));
+            table.columns[7].data_type = DataType::Int64;
+        })
+        .unwrap();
+        assert!(wider.includes(&table) && !wider.extends(&table));
         assert_eq!(table.merged_with(&wider), Ok(wider.clone()));
         assert_eq!(wider.merged_with(&table), Ok(wider.clone()));
         assert!(wider.merged_with(&changed(|table| table.columns.push(field("b"))).unwrap()).is_err());
         for incompatible in [
             changed(|table| table.columns.push(ColumnDef { nullable: false, ..field("a") })),
-            changed(|table| table.columns[7].data_type = DataType::Int64),
+            changed(|table| table.columns[7].data_type = DataType::Utf8),
             changed(|table| table.has_unique_key = false),
             changed(|table| table.granularity = Some(Granularity::Month)),
         ] {
