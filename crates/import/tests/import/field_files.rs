@@ -252,3 +252,20 @@ fn reads_other_scripts() {
     let prepared = import(encoding_rs::EUC_KR.encode(&format!("측정일시,측정소명\n{days}")).0, "");
     assert_eq!(columns(&prepared), "측정일시 DATE, 측정소명 VARCHAR");
 }
+
+#[test]
+fn searches_stop_at_their_limits() {
+    let rows_read = |text: String| import(text, "").report.rows_read;
+    let units = |lines| format!("t,v\n{}{}", "TS,ppb\n".repeat(lines), "2024-01-01,1\n".repeat(20));
+    assert_eq!([16, 17].map(units).map(rows_read), [20, 21]);
+
+    let records = r#"[{"n": 1}, {"n": 2}]"#;
+    let nested = |depth| format!("{}{records}{}", r#"{"a": "#.repeat(depth), "}".repeat(depth));
+    assert_eq!([6, 7].map(nested).map(rows_read), [2, 1]);
+
+    let lists = |count| {
+        let smaller: String = (1..count).map(|key| format!(r#""k{key}": [{{"n": 0}}], "#)).collect();
+        format!(r#"{{{smaller}"last": {records}}}"#)
+    };
+    assert_eq!([64, 65].map(lists).map(rows_read), [2, 1]);
+}
