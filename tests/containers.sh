@@ -113,7 +113,7 @@ for service in f e d c b a; do start $service; done
 eventually "six nodes are ready" all_ready
 within a --version
 "$overlay-ingest" generate "$work_dir/a/season" --days 12 --sites 30 --seed 4
-within a dataset add season season
+within a import season
 eventually "each partition has two replicas" all_ready
 rows=$(cat "$work_dir"/a/season/data/*/*.csv | wc -l)
 for service in a f; do

@@ -161,7 +161,7 @@ done
 fails_with_full_disk() { ! on A "$@" >/dev/null 2>"$work_dir/output" && grep -q 'No space left' "$work_dir/output"; }
 for id in $all; do dd if=/dev/zero of="$work_dir/$id/.overlay/filler" bs=1k 2>/dev/null || sync -f "$work_dir/$id/.overlay"; done
 fails_with_full_disk overlay sql "SELECT a.* FROM observations AS a, (SELECT 1 FROM observations LIMIT 200)"
-fails_with_full_disk overlay dataset add more "$work_dir/away"
+fails_with_full_disk overlay import --table more "$work_dir/away"
 fails_with_full_disk overlay-ingest "$work_dir/away" --cache .overlay/cache
 returns_days A 16
 rm "$work_dir"/?/.overlay/filler

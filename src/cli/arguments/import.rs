@@ -1,4 +1,4 @@
-//! Arguments of `overlay import` and of its alias, `overlay dataset add`.
+//! Arguments of `overlay import`.
 
 use std::path::PathBuf;
 
@@ -30,7 +30,7 @@ pub struct ImportArgs {
     pub feed: FeedArgs,
 }
 
-#[derive(Debug, Default, Args)]
+#[derive(Debug, Args)]
 #[command(next_help_heading = "Downloading with --preset airnow")]
 pub struct FeedArgs {
     /// First UTC day or hour, such as 2024-04-10 or 2024-04-10T18
@@ -49,23 +49,6 @@ pub struct FeedArgs {
     /// Directory that has AirNow's files below YYYY/YYYYMMDD/
     #[arg(long, value_name = "URL", default_value = "https://files.airnowtech.org/airnow", requires = "from")]
     pub base_url: String,
-}
-
-#[derive(Debug, Args)]
-pub struct DatasetAddArgs {
-    /// Table name: a lower-case letter, then a-z 0-9 _
-    pub name: String,
-    /// Files, directories, glob patterns, URLs, or - for stdin
-    #[arg(required = true, value_name = "PATH")]
-    pub paths: Vec<String>,
-    #[command(flatten)]
-    pub options: ImportOptions,
-}
-
-impl From<DatasetAddArgs> for ImportArgs {
-    fn from(DatasetAddArgs { name, paths, options }: DatasetAddArgs) -> ImportArgs {
-        ImportArgs { paths, table: Some(name), options, feed: FeedArgs::default() }
-    }
 }
 
 #[derive(Debug, Args)]

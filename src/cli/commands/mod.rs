@@ -42,9 +42,9 @@ use overlay_client::Client;
 use overlay_core::api::failure::Failure;
 
 use super::arguments::{
-    DatasetAddArgs, DemoArgs, DoctorArgs, DownArgs, GetArgs, GlobalArgs, ImportArgs, ListArgs, ListFormat, LogsArgs,
-    MetricsArgs, NodeArgs, RangeArgs, SqlArgs, StatusArgs, TraceArgs, UpArgs, chunking_help, fairness_help,
-    forwarding_help, parse_delay, sql_help,
+    DemoArgs, DoctorArgs, DownArgs, GetArgs, GlobalArgs, ImportArgs, ListArgs, ListFormat, LogsArgs, MetricsArgs,
+    NodeArgs, RangeArgs, SqlArgs, StatusArgs, TraceArgs, UpArgs, chunking_help, fairness_help, forwarding_help,
+    parse_delay, sql_help,
 };
 use super::commands::bench::BenchArgs;
 use super::commands::system_test::TestArgs;
@@ -378,9 +378,6 @@ pub enum ControlCommand {
 
 #[derive(Debug, Subcommand)]
 pub enum DatasetCommand {
-    /// The same as `overlay import PATH... --table NAME`
-    #[command(hide = true)]
-    Add(Box<DatasetAddArgs>),
     /// List the configured and imported tables
     List {
         /// List only tables with this tag; repeat to require several

@@ -28,7 +28,7 @@ const HEADER: &str = "hour,site\n";
 const SQL: &str = "SELECT CAST(concentration AS BIGINT) AS hour, full_aqs_id AS site FROM live ORDER BY utc DESC, site";
 /// The pause between a reader's queries. It limits the load and is not used for synchronization.
 const READ_PAUSE: Duration = Duration::from_millis(60);
-/// The maximum number of `dataset add` attempts per hour. One attempt may fail because the Leader dies, but the next
+/// The maximum number of `import` attempts per hour. One attempt may fail because the Leader dies, but the next
 /// must succeed.
 const ATTEMPTS_MAX: usize = 2;
 
@@ -166,7 +166,7 @@ impl Progress {
         let hour = self.started.fetch_add(1, Ordering::SeqCst);
         let directory = write_hour(sandbox, hour, SITES);
         for failed_attempts in 0..ATTEMPTS_MAX {
-            let output = sandbox.run(&["dataset", "add", "live", &directory]);
+            let output = sandbox.run(&["import", "--table", "live", &directory]);
             if output.code == Some(0) {
                 self.acknowledged.store(hour + 1, Ordering::SeqCst);
                 return failed_attempts;

@@ -45,7 +45,7 @@ fn adding_a_season_under_query_load() {
     let load = start_load("600");
     eventually("the load is running", || load.stderr_text().contains(" ok, ").then_some(()));
     let start = Instant::now();
-    sandbox.run_expecting(&["dataset", "add", "season", "season"], 0, &[]);
+    sandbox.run_expecting(&["import", "--table", "season", "season"], 0, &[]);
     let elapsed = start.elapsed().as_secs_f64();
     load.signal(Signal::INT);
     let (loaded_p99, total) = parse_p99(&load.wait().stdout_text());

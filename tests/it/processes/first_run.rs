@@ -42,8 +42,8 @@ fn up_without_configuration_starts_a_node_that_keeps_its_data() {
     assert!(stdout.contains("127.0.0.1:") && stdout.contains("overlay import"), "{stdout}");
     run_in_subdir(&["up"], 1, &["overlay down"]);
 
-    let mut add = sandbox.command(&["dataset", "add", "fire", "data-set"]);
-    let added = Process::start(add.env_remove("OVERLAY_CONFIG"), "dataset add".to_owned()).wait();
+    let mut add = sandbox.command(&["import", "--table", "fire", "data-set"]);
+    let added = Process::start(add.env_remove("OVERLAY_CONFIG"), "import".to_owned()).wait();
     added.assert_exit(0, &[]);
     assert!(!added.stderr.contains("other node"), "{}", added.stderr);
     let count_rows = |arguments: &[&str]| run_in_subdir(arguments, 0, &[]).lines().count() - 1;
@@ -53,9 +53,9 @@ fn up_without_configuration_starts_a_node_that_keeps_its_data() {
     assert_eq!((count_rows(&["query"]), count_rows(&["get", "--prefix", ""])), (total_rows, total_rows));
     assert_eq!(run_in_subdir(&["sql", "SHOW TABLES"], 0, &[]), "table_name\nfire\n");
     run_in_subdir(&["sql", "SELECT count(*) FROM observations"], 2, &["fire"]);
-    run_in_subdir(&["dataset", "add", "smoke", "../../data-set"], 0, &[]);
+    run_in_subdir(&["import", "--table", "smoke", "../../data-set"], 0, &[]);
     run_in_subdir(&["query"], 2, &["fire, smoke", "--table"]);
-    run_in_subdir(&["dataset", "add", "observations", "../../data-set"], 0, &[]);
+    run_in_subdir(&["import", "--table", "observations", "../../data-set"], 0, &[]);
     assert_eq!(
         (count_rows(&["query"]), count_rows(&["sql", "SELECT utc FROM observations"])),
         (total_rows, total_rows)

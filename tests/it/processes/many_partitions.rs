@@ -123,7 +123,7 @@ fn configured_dataset_works_at_the_partition_limit() {
     assert!(status.contains("9,999 rows in 9999 partitions; complete"), "{status}");
     timed("query", || check_partitions(&sandbox, "observations", PARTITIONS_MAX - 1));
     write_days(&sandbox.path("next"), PARTITIONS_MAX, 1);
-    timed("add", || sandbox.run_expecting(&["dataset", "add", "live", "next"], 0, &[]));
+    timed("add", || sandbox.run_expecting(&["import", "--table", "live", "next"], 0, &[]));
     check_partitions(&sandbox, "live", 1);
     sandbox.kill("F");
     timed("repair", || wait_until_replicated(&sandbox, 2, "F"));
@@ -148,7 +148,7 @@ fn added_dataset_works_at_the_partition_limit() {
         let dir_name = format!("from-{offset}");
         write_days(&sandbox.path(&dir_name), offset, count);
         timed(&format!("add {count} to {offset}"), || {
-            sandbox.run_expecting(&["dataset", "add", "live", &dir_name], 0, &[])
+            sandbox.run_expecting(&["import", "--table", "live", &dir_name], 0, &[])
         });
     }
     timed("query", || check_partitions(&sandbox, "live", PARTITIONS_MAX));

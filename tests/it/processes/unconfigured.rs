@@ -65,7 +65,7 @@ impl Host {
         let name = format!("files-{seed}");
         let options = GenerateOptions { days, sites: 4, seed, ..GenerateOptions::default() };
         generate(&self.0.path().join(&name), &options).unwrap();
-        self.run_expecting(&["dataset", "add", "fire", &name, "--replace"], 0, &[]);
+        self.run_expecting(&["import", "--table", "fire", &name, "--replace"], 0, &[]);
         self.run_expecting(&["sql", SUM_SQL], 0, &[])
     }
 
@@ -268,7 +268,7 @@ fn single_node_forms_cluster_that_others_join() {
         &["N1 is already running in this directory", &format!("overlay node --join {address}")],
     );
     // Commands run in the node's directory find it.
-    first.run_expecting(&["dataset", "add", "fire", "files"], 0, &[]);
+    first.run_expecting(&["import", "--table", "fire", "files"], 0, &[]);
     let rows = format!("rows\n{}\n", generated.rows);
     assert_eq!(first.run_expecting(&["sql", COUNT_SQL], 0, &[]), rows);
 
@@ -293,7 +293,7 @@ fn single_node_forms_cluster_that_others_join() {
     assert_eq!(second.run_expecting(&["sql", COUNT_SQL], 0, &[]), rows);
 
     first.run_expecting(&["dataset", "export", "fire", "-o", "out", "--csv"], 0, &[]);
-    first.run_expecting(&["dataset", "add", "copy", "out"], 0, &[]);
+    first.run_expecting(&["import", "--table", "copy", "out"], 0, &[]);
     let difference_sql = "SELECT count(*) AS rows FROM (SELECT * FROM fire EXCEPT SELECT * FROM copy)";
     assert_eq!(first.run_expecting(&["sql", difference_sql], 0, &[]), "rows\n0\n");
     drop(second_node);

@@ -39,7 +39,7 @@ pub fn write_hour(sandbox: &TestSandbox, hour: usize, sites: usize) -> String {
 
 /// Adds one hour of a day to a table.
 fn add_day(sandbox: &TestSandbox, table: &str, day: usize, sites: usize) {
-    sandbox.run_expecting(&["dataset", "add", table, &write_hour(sandbox, day * 24, sites)], 0, &[]);
+    sandbox.run_expecting(&["import", "--table", table, &write_hour(sandbox, day * 24, sites)], 0, &[]);
 }
 
 /// An HTTP client that reads one URL in byte ranges.
@@ -173,7 +173,7 @@ async fn resumes_a_result_only_if_its_tables_are_unchanged() {
     let new_dir = write_hour(&sandbox, 24, 10);
     fs::rename(sandbox.path(&new_dir).join("data/20200819"), sandbox.path(&old_dir).join("data/20200819"))
         .expect("the directory can be moved");
-    sandbox.run_expecting(&["dataset", "add", "recreated", &old_dir], 0, &[]);
+    sandbox.run_expecting(&["import", "--table", "recreated", &old_dir], 0, &[]);
     sandbox.kill("A");
 
     for (label, mut result, rows, expected) in open_results {

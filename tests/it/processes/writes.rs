@@ -1,4 +1,4 @@
-//! Tests `overlay dataset add` on real processes: merging by key, watching a directory, a Leader that is paused or has
+//! Tests `overlay import` on real processes: merging by key, watching a directory, a Leader that is paused or has
 //! lost its state, and upgrades.
 
 use std::fs;
@@ -32,7 +32,7 @@ fn aqi_values(sandbox: &TestSandbox, table: &str) -> String {
 
 #[track_caller]
 fn check_add(sandbox: &TestSandbox, arguments: &[&str], code: i32, expected_counts: &str) {
-    let output = sandbox.run_expecting(&[&["dataset", "add", "live"], arguments].concat(), code, &[]);
+    let output = sandbox.run_expecting(&[&["import", "--table", "live"], arguments].concat(), code, &[]);
     assert_eq!(output.lines().next(), Some(format!("rows: {expected_counts}").as_str()));
 }
 
@@ -50,14 +50,14 @@ fn add_merges_by_key_and_removes_rows_only_with_replace() {
     write_hour(&sandbox, "third", 1, &[(2, 21), (3, 25)]);
     write_hour(&sandbox, "third", 2, &[]);
     check_add(&sandbox, &["third"], 3, "1 inserted, 1 updated, 0 unchanged");
-    sandbox.run_expecting(&["dataset", "add", "live", "third", "--replace"], 1, &["20200901-02.csv: empty"]);
+    sandbox.run_expecting(&["import", "--table", "live", "third", "--replace"], 1, &["20200901-02.csv: empty"]);
     assert_eq!(aqi_values(&sandbox, "live"), "10 21 25 30");
     check_add(&sandbox, &["first", "--replace"], 0, "0 inserted, 1 updated, 1 unchanged, 2 removed");
     assert_eq!(aqi_values(&sandbox, "live"), "10 20");
 
     // Keep rewriting the file of hour 4, so that the watcher treats it as unfinished and adds only hour 3.
     write_hour(&sandbox, "watched", 3, &[(1, 40)]);
-    let watcher = sandbox.start(&["dataset", "add", "live", "watched", "--watch", "--replace"]);
+    let watcher = sandbox.start(&["import", "--table", "live", "watched", "--watch", "--replace"]);
     eventually("the finished file is added", || {
         write_hour(&sandbox, "watched", 4, &[(1, 50)]);
         (aqi_values(&sandbox, "live") == "10 20 40").then_some(())

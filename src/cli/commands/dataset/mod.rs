@@ -18,7 +18,7 @@ use overlay_transport::services::DatasetEdit;
 
 use self::describe::{list, show};
 pub use self::export::ExportFormat;
-use super::{DatasetCommand, import};
+use super::DatasetCommand;
 use crate::cli::arguments::{GlobalArgs, ListFormat};
 use crate::cli::error::{CliError, Exit};
 use crate::cli::output::footer::warn_if_stale;
@@ -34,14 +34,10 @@ pub(super) const PAUSE_CAUSE: &str = "the clock has advanced further than the el
 
 /// Runs a `dataset` subcommand.
 pub fn run(global: &GlobalArgs, command: DatasetCommand) -> Result<Exit, CliError> {
-    if let DatasetCommand::Add(arguments) = command {
-        return import::run(global, (*arguments).into());
-    }
     let runtime = target::io_runtime()?;
     let client = target::leader_client(global, &runtime)?;
     let task = async {
         match command {
-            DatasetCommand::Add(_) => unreachable!("handled above"),
             DatasetCommand::Export { name, output, format, csv } => {
                 export::run(&client, &name, &output, if csv { ExportFormat::Csv } else { format }).await
             }
