@@ -9,7 +9,6 @@ use overlay_node::runtime::os;
 use overlay_transport::credential::Credential;
 
 use super::call_leader;
-use super::status::can_reach;
 use crate::cli::access::console_url;
 use crate::cli::arguments::{GlobalArgs, OverrideArgs};
 use crate::cli::error::{CliError, Exit};
@@ -51,7 +50,7 @@ pub fn run(global: &GlobalArgs) -> Result<Exit, CliError> {
 pub(super) fn address<'a>(target: Option<&Target>, status: &'a NodeStatus) -> Option<&'a str> {
     let is_off =
         |id| target.and_then(|target| target.config.process(id)).is_some_and(|node| node.http_port == HttpPort::Off);
-    let members = status.members.iter().filter(|member| can_reach(status, &member.process_id));
+    let members = status.members.iter().filter(|member| status.can_reach(&member.process_id));
     let serving = members.filter(|member| !is_off(&member.process_id));
     serving.min_by_key(|member| member.process_id != status.leader).map(|member| member.address.as_str())
 }

@@ -8,7 +8,6 @@ use overlay_core::plural::{agree, plural};
 use overlay_core::{NodeId, Team};
 
 use super::call_leader;
-use super::status::can_reach;
 use crate::cli::arguments::{GlobalArgs, ListArgs, ListFormat};
 use crate::cli::error::{CliError, Exit};
 use crate::cli::output::table::{TextTable, format_count};
@@ -83,7 +82,7 @@ fn render_matrix(status: &NodeStatus) -> String {
 
 /// Returns the state of a member's replica, or an empty string if the member neither has nor needs one.
 fn replica_state(status: &NodeStatus, partition: &PartitionStatus, member: &NodeId) -> &'static str {
-    let is_reachable = can_reach(status, member);
+    let is_reachable = status.can_reach(member);
     match (partition.replica_nodes.contains(member), partition.target_nodes.contains(member)) {
         _ if partition.quarantined.contains(member) => "quarantined",
         (true, true) if partition.on_disk.contains(member) => "on disk",

@@ -1,13 +1,12 @@
 //! `overlay peers`: shows the liveness of every member and the state of every link. A link is either configured, or was
 //! adopted at run time by a node that was cut off from the Leader.
 
-use std::collections::BTreeSet;
 use std::time::Duration;
 
-use overlay_core::api::status::{MemberStatus, NodeStatus};
+use overlay_core::NodeId;
+use overlay_core::api::status::{LinkStatus, NodeStatus};
 use overlay_core::ids::join_ids;
 use overlay_core::plural::{agree, plural};
-use overlay_core::{Link, NodeId};
 use serde::Serialize;
 
 use super::{call_leader, lessons};
@@ -17,8 +16,8 @@ use crate::cli::output::table::TextTable;
 use crate::cli::output::to_json;
 use crate::cli::target::{self, Target};
 
-/// One link as the Leader sees it.
-#[derive(Debug, PartialEq, Serialize)]
+/// A link, and how its ends are connected.
+#[derive(Serialize)]
 struct LinkRow {
     a: NodeId,
     b: NodeId,
@@ -29,7 +28,7 @@ struct LinkRow {
     /// The ends that report the link as up.
     #[serde(rename = "heard_by")]
     reported_by: Vec<NodeId>,
-    /// The result of [`describe_transport`]; empty unless the link is up.
+    /// The result of [`NodeStatus::describe_transport`]; empty unless the link is up.
     #[serde(rename = "over")]
     transport: &'static str,
 }
@@ -81,47 +80,16 @@ fn render_members(status: &NodeStatus) -> String {
     table.render()
 }
 
-/// Returns every link that is configured or that a live member reports.
 fn link_rows(status: &NodeStatus) -> Vec<LinkRow> {
-    let collect_links = |peers_of: fn(&MemberStatus) -> &Vec<NodeId>| -> BTreeSet<Link> {
-        let members = status.members.iter();
-        members.flat_map(|member| peers_of(member).iter().map(|peer| Link::between(&member.process_id, peer))).collect()
+    let row = |LinkStatus { link, is_adopted, reported_by }: LinkStatus| LinkRow {
+        a: link.ends().0.clone(),
+        b: link.ends().1.clone(),
+        kind: if is_adopted { "adopted" } else { "configured" },
+        state: ["down", "one way", "up"][reported_by.len()],
+        reported_by,
+        transport: status.describe_transport(&link).unwrap_or_default(),
     };
-    let configured = collect_links(|member| &member.neighbors);
-    let reported = collect_links(|member| &member.links);
-    let row = |link: &Link| {
-        let reports_link = |from: &NodeId, to: &NodeId| {
-            status.members.iter().any(|member| member.process_id == *from && member.links.contains(to))
-        };
-        let (a, b) = link.ends();
-        let ends = [(a, b), (b, a)];
-        let reported_by: Vec<NodeId> =
-            ends.into_iter().filter(|(from, to)| reports_link(from, to)).map(|(from, _)| from.clone()).collect();
-        LinkRow {
-            a: a.clone(),
-            b: b.clone(),
-            kind: if configured.contains(link) { "configured" } else { "adopted" },
-            state: ["down", "one way", "up"][reported_by.len()],
-            reported_by,
-            transport: describe_transport(status, link).unwrap_or_default(),
-        }
-    };
-    configured.union(&reported).map(row).collect()
-}
-
-/// Describes a link's transport and, for TCP, why no Unix socket is used. Returns `None` unless the link is up.
-pub fn describe_transport(status: &NodeStatus, link: &Link) -> Option<&'static str> {
-    let endpoint_info = |id: &NodeId, peer: &NodeId| {
-        let member = status.members.iter().find(|member| member.process_id == *id && member.links.contains(peer))?;
-        Some((member.socket_links.contains(peer), member.announced_address.rsplit_once(':').map(|(host, _)| host)))
-    };
-    let (a, b) = link.ends();
-    Some(match (endpoint_info(a, b)?, endpoint_info(b, a)?) {
-        ((true, _), (true, _)) => "Unix socket",
-        ((true, _), _) | (_, (true, _)) => "Unix socket and TCP (one each way)",
-        ((_, host_a), (_, host_b)) if host_a != host_b => "TCP (different hosts)",
-        _ => "TCP (no socket in a shared state_dir)",
-    })
+    LinkStatus::between(&status.members).into_iter().map(row).collect()
 }
 
 fn render_summary(rows: &[LinkRow]) -> String {

@@ -77,11 +77,6 @@ fn to_cli_error(client: &Client, failure: &Failure) -> CliError {
     CliError::from_failure(failure, client.address())
 }
 
-/// Returns whether the node that reported `status` can reach `id`, directly or through other nodes.
-pub fn can_reach(status: &NodeStatus, id: &NodeId) -> bool {
-    status.members.iter().any(|member| member.process_id == *id && member.is_reachable())
-}
-
 /// Returns the reason why the cluster is not ready, or `None` if it is. Unassigned days are ignored, because no node
 /// will ever store them.
 pub fn not_ready_reason(status: &NodeStatus) -> Option<String> {

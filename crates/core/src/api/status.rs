@@ -1,11 +1,14 @@
 //! The status that a node reports about itself and the cluster.
+//!
+//! A node answers from its own state, so its status is available without a Leader or a majority. The nodes and links
+//! of a [`super::snapshot::ClusterSnapshot`] are derived from these types.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use serde::Serialize;
 
 use super::response::UnassignedDays;
-use crate::{NodeId, Role, Team};
+use crate::{Link, NodeId, Role, Team};
 
 /// The phrase that precedes the list of differing configuration keys in [`NodeStatus::waiting_for`], when a neighbor
 /// rejects this node because of its configuration.
@@ -57,6 +60,28 @@ pub struct NodeStatus {
     pub unassigned_days: Vec<UnassignedDays>,
 }
 
+impl NodeStatus {
+    /// Returns whether this node can reach `id`, directly or through other nodes.
+    pub fn can_reach(&self, id: &NodeId) -> bool {
+        self.members.iter().any(|member| member.process_id == *id && member.is_reachable())
+    }
+
+    /// Describes a link's transport and, for TCP, why no Unix socket is used. Returns `None` unless the link is up.
+    pub fn describe_transport(&self, link: &Link) -> Option<&'static str> {
+        let endpoint_info = |id: &NodeId, peer: &NodeId| {
+            let member = self.members.iter().find(|member| member.process_id == *id && member.links.contains(peer))?;
+            Some((member.socket_links.contains(peer), member.announced_address.rsplit_once(':').map(|(host, _)| host)))
+        };
+        let (a, b) = link.ends();
+        Some(match (endpoint_info(a, b)?, endpoint_info(b, a)?) {
+            ((true, _), (true, _)) => "Unix socket",
+            ((true, _), _) | (_, (true, _)) => "Unix socket and TCP (one each way)",
+            ((_, host_a), (_, host_b)) if host_a != host_b => "TCP (different hosts)",
+            _ => "TCP (no socket in a shared state_dir)",
+        })
+    }
+}
+
 /// The status of a member, according to the reporting node.
 #[derive(Debug, Clone, PartialEq, Serialize)]
 pub struct MemberStatus {
@@ -105,6 +130,41 @@ impl MemberStatus {
     /// Returns whether the member has a link to `peer` that is not in its configuration.
     pub fn has_adopted(&self, peer: &NodeId) -> bool {
         self.links.contains(peer) && !self.neighbors.contains(peer)
+    }
+}
+
+/// The status of a link, according to the reporting node.
+#[derive(Debug, Clone, PartialEq)]
+pub struct LinkStatus {
+    pub link: Link,
+    /// Whether the link is absent from the configuration.
+    pub is_adopted: bool,
+    /// The ends that report the link as up.
+    pub reported_by: Vec<NodeId>,
+}
+
+impl LinkStatus {
+    /// Returns every link that is configured or that one of `members` reports, in order.
+    pub fn between(members: &[MemberStatus]) -> Vec<LinkStatus> {
+        let mut configured = BTreeSet::new();
+        let mut reported = BTreeSet::new();
+        for MemberStatus { process_id: id, neighbors, links, .. } in members {
+            configured.extend(neighbors.iter().map(|peer| Link::between(id, peer)));
+            reported.extend(links.iter().map(|peer| (id, peer)));
+        }
+        let live: BTreeSet<Link> = reported.iter().map(|(a, b)| Link::between(a, b)).collect();
+        let status = |link: &Link| {
+            let (a, b) = link.ends();
+            let directions = [(a, b), (b, a)].into_iter().filter(|direction| reported.contains(direction));
+            let reported_by = directions.map(|(from, _)| from.clone()).collect();
+            LinkStatus { link: link.clone(), is_adopted: !configured.contains(link), reported_by }
+        };
+        configured.union(&live).map(status).collect()
+    }
+
+    /// Returns whether both ends report the link. A one-way link is not used.
+    pub fn is_up(&self) -> bool {
+        self.reported_by.len() == 2
     }
 }
 

@@ -11,7 +11,7 @@ pub mod operator;
 pub(crate) mod system_tables;
 mod team_shares;
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -19,13 +19,13 @@ use futures::future::join_all;
 use overlay_core::api::failure::Failure;
 use overlay_core::api::metrics::Metrics;
 
+use overlay_core::NodeId;
 use overlay_core::api::reason::Reason;
 use overlay_core::api::snapshot::{
     ClusterSnapshot, LinkSnapshot, LinkState, NodeMetrics, NodeSnapshot, QueryDetail, QuerySummary, TableSnapshot,
 };
-use overlay_core::api::status::MemberStatus;
+use overlay_core::api::status::{LinkStatus, MemberStatus};
 use overlay_core::moment::Moment;
-use overlay_core::{Link, NodeId};
 use overlay_transport::cluster_key::ClusterKey;
 use overlay_transport::connector::SharedConnector;
 use overlay_transport::node_connection::NodeConnection;
@@ -274,24 +274,20 @@ fn node_snapshot(member: MemberStatus, metrics: &MemberMetrics, faults: &Injecte
 
 /// Lists the configured links, and the adopted links that are up.
 fn links(members: &[MemberStatus], metrics: &MemberMetrics, faults: &InjectedFaults) -> Vec<LinkSnapshot> {
-    let mut configured = BTreeSet::new();
-    let mut reported = BTreeSet::new();
-    for MemberStatus { process_id: id, neighbors, links, .. } in members {
-        configured.extend(neighbors.iter().map(|peer| Link::between(id, peer)));
-        reported.extend(links.iter().map(|peer| (id, peer)));
-    }
-    let mutual = reported.iter().filter(|(a, b)| reported.contains(&(*b, *a)));
-    let up: BTreeSet<Link> = mutual.map(|(a, b)| Link::between(a, b)).collect();
-    let describe = |link: &Link| {
-        let (a, b) = link.ends();
-        let state = match (faults.fault_between(a, b).is_cut, up.contains(link)) {
+    let describe = |status: LinkStatus| {
+        let (a, b) = status.link.ends();
+        let state = match (faults.fault_between(a, b).is_cut, status.is_up()) {
             (true, _) => LinkState::Cut,
             (false, true) => LinkState::Up,
             (false, false) => LinkState::Down,
         };
         let peer = metrics.get(a).and_then(|metrics| metrics.peers.iter().find(|peer| peer.peer == b.as_str()));
         let round_trip_ms = peer.filter(|_| state == LinkState::Up).map(|peer| peer.round_trip_us as f64 / 1e3);
-        LinkSnapshot { a: a.clone(), b: b.clone(), state, adopted: !configured.contains(link), round_trip_ms }
+        LinkSnapshot { a: a.clone(), b: b.clone(), state, adopted: status.is_adopted, round_trip_ms }
     };
-    configured.union(&up).map(describe).collect()
+    LinkStatus::between(members)
+        .into_iter()
+        .filter(|status| status.is_up() || !status.is_adopted)
+        .map(describe)
+        .collect()
 }

@@ -9,7 +9,6 @@ use overlay_node::runtime::host_cache;
 
 use super::finding::Finding;
 use super::probe::Probe;
-use crate::cli::commands::peers::describe_transport;
 use crate::cli::output::table::format_bytes;
 
 /// Reports the transport of each link and the state of the host cache. Returns no findings if no local node is running.
@@ -33,7 +32,7 @@ pub fn check_host_sharing(config: &Config, local_nodes: &[NodeId], probes: &[Pro
     let mut links_by_transport = std::collections::BTreeMap::<&str, Vec<String>>::new();
     for link in config.links().links() {
         let (a, b) = link.ends();
-        if let Some(kind) = describe_transport(status, &link) {
+        if let Some(kind) = status.describe_transport(&link) {
             links_by_transport.entry(kind).or_default().push(format!("{a}–{b}"));
         }
     }

@@ -10,7 +10,6 @@ use overlay_core::ids::join_ids;
 
 use super::finding::Finding;
 use super::probe::{Probe, is_gone, status_of};
-use crate::cli::commands::status::can_reach;
 
 /// Returns a finding for each broken link, and summaries of the working and unchecked links.
 pub fn check_links(config: &Config, probes: &[Probe]) -> Vec<Finding> {
@@ -85,7 +84,7 @@ fn reaches(probes: &[Probe], from: &NodeId, to: &NodeId) -> Option<bool> {
     if is_gone(probes, from) {
         return None;
     }
-    let witnesses = probes.iter().filter_map(Probe::status).filter(|status| can_reach(status, from));
+    let witnesses = probes.iter().filter_map(Probe::status).filter(|status| status.can_reach(from));
     let announced = witnesses.flat_map(|status| &status.members).find(|member| member.process_id == *from);
     announced.map(|member| member.links.contains(to))
 }

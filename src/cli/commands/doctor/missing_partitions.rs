@@ -12,7 +12,6 @@ use overlay_node::runtime::log;
 
 use super::finding::Finding;
 use super::probe::{Probe, is_gone, leader_status};
-use crate::cli::commands::status::can_reach;
 use crate::cli::output::table::format_count;
 
 /// Returns findings based on the current Leader's status, or none if the Leader did not respond.
@@ -32,7 +31,7 @@ pub fn check(config: &Config, probes: &[Probe], config_flag: &str) -> Vec<Findin
         findings.push(Finding::warning(message, format!("on {hosts}, run `overlay{config_flag} up`")));
     }
     // The Leader keeps listing the replicas of an unreachable or stopped node for a few seconds.
-    let is_alive = |node: &NodeId| can_reach(status, node) && !is_gone(probes, node);
+    let is_alive = |node: &NodeId| status.can_reach(node) && !is_gone(probes, node);
     let is_missing = |partition: &&PartitionStatus| !partition.replica_nodes.iter().any(is_alive);
     let missing: Vec<&PartitionStatus> = status.partitions.iter().filter(is_missing).collect();
     if !missing.is_empty() {

@@ -11,7 +11,7 @@ use overlay_node::fingerprint;
 use super::clocks::format_millis;
 use super::finding::Finding;
 use super::probe::{ClockOffset, Probe, ProbeOutcome, conflicting_address};
-use crate::cli::commands::status::{can_reach, describe_no_majority};
+use crate::cli::commands::status::describe_no_majority;
 use crate::cli::output::table::format_count;
 use crate::cli::target::Target;
 
@@ -75,7 +75,7 @@ pub fn check_configured_nodes(target: &Target, probes: &[Probe], config_flag: &s
 pub fn check_joined_nodes(target: &Target, probes: &[Probe], config_flag: &str) -> Vec<Finding> {
     let Some(status) = probes.iter().filter_map(Probe::status).next() else { return Vec::new() };
     let joined_members = status.members.iter().filter(|member| target.config.process(&member.process_id).is_none());
-    let unreachable = joined_members.filter(|member| !can_reach(status, &member.process_id));
+    let unreachable = joined_members.filter(|member| !status.can_reach(&member.process_id));
     let finding = |member: &MemberStatus| {
         let id = &member.process_id;
         let hint = format!("restart it with its original command, or remove it with `overlay{config_flag} leave {id}`");
@@ -93,7 +93,7 @@ fn address_mismatch(probe: &Probe, actual: &str) -> Finding {
 }
 
 fn is_reachable_from_any(probes: &[Probe], id: &NodeId) -> bool {
-    probes.iter().filter_map(Probe::status).any(|status| can_reach(status, id))
+    probes.iter().filter_map(Probe::status).any(|status| status.can_reach(id))
 }
 
 /// Checks a node that responded or has no usable address. Returns `None` for cases that are reported elsewhere.
