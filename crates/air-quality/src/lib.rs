@@ -6,6 +6,7 @@
 //! - `views` defines the sites, hours and days of a table. `averaging` computes the latter two by the `daily_rules`.
 //! - `import_select` evaluates the statements of presets for the importer.
 //! - `range_query` translates the filters of `overlay query` into a query on a table.
+//! - `wide` turns the parameters of a result into columns.
 
 #![warn(clippy::self_named_module_files)]
 #![cfg_attr(test, allow(clippy::disallowed_methods))]
@@ -22,6 +23,7 @@ mod range_query;
 mod scalar;
 mod units;
 mod views;
+mod wide;
 mod zones;
 
 use overlay_core::api::request::QueryKind;
@@ -32,6 +34,7 @@ use overlay_engine::planning::session::{PlanError, Query};
 
 pub use daily_rules::Rules;
 pub use import_select::EnginePlanner;
+pub use wide::WideTable;
 
 /// Returns the air-quality functions and views, for [`Engine::new`](overlay_engine::planning::session::Engine::new).
 pub fn extension() -> Extension {

@@ -7,6 +7,7 @@ use std::time::{Duration, Instant};
 use arrow::array::RecordBatch;
 use arrow::datatypes::SchemaRef;
 use futures::FutureExt;
+use overlay_air_quality::WideTable;
 use overlay_client::cached_result::CachedResult;
 use overlay_client::{Client, is_leader_lost};
 use overlay_core::api::failure::Failure;
@@ -29,7 +30,6 @@ use crate::cli::interrupt::{Interrupt, interrupted_error};
 use crate::cli::output::chunk_sizes::ChunkSizes;
 use crate::cli::output::empty_result::{self, QueryExecutor};
 use crate::cli::output::footer::{self, ClientTiming};
-use crate::cli::output::wide::WideTable;
 use crate::cli::output::{OutputFileFormat, RowWriter, WriteError, destination};
 use crate::cli::target::{self, Target};
 
@@ -242,14 +242,14 @@ struct Printer<'a> {
 impl Printer<'_> {
     fn write(&mut self, schema: &SchemaRef, batch: &RecordBatch) -> Result<(), WriteError> {
         match self.options.wide {
-            true => self.wide.get_or_insert_default().add(schema, batch),
+            true => self.wide.get_or_insert_default().add(schema, batch).map_err(WriteError::other),
             false => self.open(schema)?.write(batch),
         }
     }
 
     fn finish(mut self) -> Result<(), WriteError> {
         if let Some(wide) = self.wide.take() {
-            let (batch, note) = wide.finish()?;
+            let (batch, note) = wide.finish().map_err(WriteError::other)?;
             self.open(&batch.schema())?.write(&batch)?;
             if !self.options.quiet {
                 eprintln!("note: {note}");
@@ -328,7 +328,7 @@ fn print_cached(
         if interrupt.wait().now_or_never().is_some() {
             return Err(printer.discard_output(interrupted_error()));
         }
-        let batch = slice.to_batch().map_err(|error| WriteError::Failed(error.to_string()));
+        let batch = slice.to_batch().map_err(WriteError::other);
         match batch.and_then(|batch| printer.write(&schema, &batch)) {
             Ok(()) => {}
             Err(WriteError::Closed) => return Ok(None),

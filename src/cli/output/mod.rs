@@ -5,7 +5,6 @@
 //!
 //! - `format` and [`destination`] select the encoding and open the output.
 //! - [`table`] renders aligned tables, and [`snapshot`] the live view of a cluster.
-//! - [`wide`] turns parameters into columns.
 //! - [`footer`], [`empty_result`] and [`unassigned_days`] produce the summary and notes for stderr.
 
 use std::io::{self, BufWriter, IsTerminal, Write};
@@ -42,7 +41,6 @@ mod format;
 pub(crate) mod snapshot;
 pub(crate) mod table;
 pub(crate) mod unassigned_days;
-pub mod wide;
 
 pub use format::{OutputFileFormat, RowEncoding};
 
@@ -59,6 +57,13 @@ pub enum WriteError {
     Closed,
     #[error("{0}")]
     Failed(String),
+}
+
+impl WriteError {
+    /// Wraps an error that does not mean that stdout was closed.
+    pub fn other(error: impl ToString) -> WriteError {
+        WriteError::Failed(error.to_string())
+    }
 }
 
 impl From<io::Error> for WriteError {

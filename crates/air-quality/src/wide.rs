@@ -3,6 +3,7 @@
 //! The columns are known only after the last row, so the client holds the whole result, as R does.
 
 use std::collections::{BTreeMap, HashMap};
+use std::error::Error;
 use std::sync::Arc;
 
 use arrow::array::{
@@ -10,10 +11,9 @@ use arrow::array::{
 };
 use arrow::compute::cast;
 use arrow::datatypes::{DataType, Float64Type, Schema, TimeUnit, TimestampSecondType};
-use overlay_air_quality::Rules;
 use overlay_core::plural::plural;
 
-use super::WriteError;
+use crate::Rules;
 
 /// The maximum number of readings, and of cells in the output. Each takes up to 32 bytes.
 const VALUES_MAX: usize = if cfg!(test) { 8 } else { 50_000_000 };
@@ -54,13 +54,13 @@ impl WideTable {
     }
 
     /// Adds rows of a table of readings or observations, or of one of their views.
-    pub fn add(&mut self, schema: &Schema, batch: &RecordBatch) -> Result<(), WriteError> {
+    pub fn add(&mut self, schema: &Schema, batch: &RecordBatch) -> Result<(), Box<dyn Error>> {
         const TIME: &[&str] = &["utc", "day"];
         const VALUE: &[&str] = &["value", "raw_concentration"];
         const ID: &[&str] = &["site_id", "full_aqs_id"];
         let find = |names: &[&str]| names.iter().find_map(|name| Some(batch.column(schema.index_of(name).ok()?)));
         if let Some(names) = [TIME, ID, &["parameter"], VALUE].into_iter().find(|names| find(names).is_none()) {
-            return Err(WriteError::Failed(format!("--wide needs a column named {}", names.join(" or "))));
+            return Err(format!("--wide needs a column named {}", names.join(" or ")).into());
         }
         check_size(self.readings.len() + batch.num_rows())?;
         if let Some(DataType::Timestamp(_, zone)) = find(TIME).map(Array::data_type) {
@@ -80,7 +80,7 @@ impl WideTable {
         let valid = find(&["valid"]).and_then(|column| column.as_boolean_opt());
         let mut known = HashMap::new();
         for (row, (time, value)) in times.as_primitive::<TimestampSecondType>().iter().zip(&values).enumerate() {
-            let time = time.ok_or_else(|| WriteError::Failed("--wide needs a time in every row".to_owned()))?;
+            let time = time.ok_or("--wide needs a time in every row")?;
             let key = keys.each_ref().map(|key| if key.is_valid(row) { key.value(row) } else { "" });
             let (site, column) = *known.entry(key).or_insert_with(|| {
                 let [id, source, parameter, unit, variant] = key.map(str::to_owned);
@@ -100,7 +100,7 @@ impl WideTable {
     }
 
     /// Returns the rows, sorted by site and time, and a note that gives the units.
-    pub fn finish(mut self) -> Result<(RecordBatch, String), WriteError> {
+    pub fn finish(mut self) -> Result<(RecordBatch, String), Box<dyn Error>> {
         self.make_site_names_unique();
         let mut ranks = vec![0; self.sites.len()];
         self.site_numbers.values().enumerate().for_each(|(rank, site)| ranks[*site] = rank);
@@ -159,12 +159,10 @@ impl WideTable {
     }
 }
 
-fn check_size(values: usize) -> Result<(), WriteError> {
+fn check_size(values: usize) -> Result<(), Box<dyn Error>> {
     match values <= VALUES_MAX {
         true => Ok(()),
-        false => {
-            Err(WriteError::Failed(format!("--wide holds at most {VALUES_MAX} values; select fewer sites or days")))
-        }
+        false => Err(format!("--wide holds at most {VALUES_MAX} values; select fewer sites or days").into()),
     }
 }
 
@@ -173,7 +171,7 @@ mod tests {
     use super::*;
 
     /// Converts readings at different times, with one letter of `parameters` each.
-    fn convert(parameters: &str) -> Result<usize, WriteError> {
+    fn convert(parameters: &str) -> Result<usize, Box<dyn Error>> {
         let rows = parameters.len();
         let batch = RecordBatch::try_from_iter([
             ("utc", Arc::new(TimestampSecondArray::from_iter_values(0..rows as i64)) as ArrayRef),
